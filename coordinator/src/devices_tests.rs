@@ -312,6 +312,15 @@ fn a_split_parts_what_a_shared_serial_had_joined() {
     assert!(world.tables.all::<ReviewRow>(Table::Review, &[]).unwrap().is_empty());
     hand_in(&mut world, &[observation(5, &sight(5, 2, 9))]);
     assert_eq!(world.devices().len(), 2, "the decision holds for what comes later");
+    assert!(is_quoted(&world, "00:20:6b:00:00:02"));
+}
+
+/// Whether the audit names something, and only between backticks: support bundles leave that out.
+fn is_quoted(world: &World, what: &str) -> bool {
+    let audit: Vec<quire_proto::store::AuditRow> = world.tables.all(Table::Audit, &[]).unwrap();
+    let parts = audit.iter().flat_map(|row| row.what.split('`').enumerate());
+    let places: Vec<usize> = parts.filter(|(_, part)| part.contains(what)).map(|(n, _)| n).collect();
+    !places.is_empty() && places.iter().all(|n| n % 2 == 1)
 }
 
 #[test]
@@ -322,8 +331,9 @@ fn a_case_that_is_settled_leaves_the_list_until_that_is_taken_back() {
     world.done(decide(Decide::Settle(case.id.clone())));
     let number = world.index;
     assert!(world.tables.all::<ReviewRow>(Table::Review, &[]).unwrap().is_empty());
-    assert!(world.refused(decide(Decide::Settle(case.id))).contains("no case"));
+    assert!(world.refused(decide(Decide::Settle(case.id.clone()))).contains("no case"));
     world.done(decide(Decide::Undo(number)));
+    assert!(is_quoted(&world, &case.id));
     assert_eq!(world.tables.all::<ReviewRow>(Table::Review, &[]).unwrap().len(), 1);
 }
 

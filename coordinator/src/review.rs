@@ -108,7 +108,8 @@ fn split(tables: &Overlay<'_>, split: &Split) -> Result<Result<Plan, String>, Fa
             row.id
         )));
     }
-    let what = format!("split {} from device {}", apart.join(", "), row.id);
+    // Support bundles leave out what is quoted.
+    let what = format!("split `{}` from device {}", apart.join(", ").replace('`', "'"), row.id);
     let one = row.faces.first().cloned().unwrap_or_default();
     let counted = counted(&row).into_iter().collect();
     Ok(Ok((DecisionRow { what, one, apart, counted, ..DecisionRow::default() }, row.faces)))
@@ -166,7 +167,7 @@ fn settle(tables: &Overlay<'_>, case: &str) -> Result<Result<Plan, String>, Faul
     for id in &row.devices {
         around.extend(tables.row::<DeviceRow>(Table::Devices, id.as_bytes())?.unwrap_or_default().faces);
     }
-    let what = format!("settled {case} as it stands");
+    let what = format!("settled `{}` as it stands", case.replace('`', "'"));
     Ok(Ok((DecisionRow { what, settled: case.to_owned(), ..DecisionRow::default() }, around)))
 }
 
