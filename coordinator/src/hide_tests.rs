@@ -33,11 +33,13 @@ fn a_device_that_is_hidden_later_leaves_the_web_admin_with_its_alerts_and_comes_
         let news: Vec<bool> = world.outbox().into_iter().filter_map(|entry| Some(entry.news?.gone)).collect();
         (news.last().copied(), news.len(), alert::open_upstream(&world.tables).unwrap().len())
     };
-    assert_eq!(told(&mut world, &[]), (None, 0, 1));
+    let waits = |world: &World| world.outbox().iter().any(|entry| entry.alert.is_some());
+    assert_eq!((told(&mut world, &[]), waits(&world)), ((None, 0, 1), true));
     for _ in 0..2 {
         assert_eq!(told(&mut world, &["10.0.0.5/32"]), (Some(true), 1, 0));
+        assert!(!waits(&world), "its words name the device");
     }
-    assert_eq!(told(&mut world, &[]), (Some(false), 2, 1));
+    assert_eq!((told(&mut world, &[]), waits(&world)), ((Some(false), 2, 1), true));
 }
 
 #[test]

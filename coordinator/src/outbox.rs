@@ -14,9 +14,10 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use quire_proto::store::{AlertNews, DeviceNews, Meta, OutboxDay, OutboxEntry, ReadingRow};
+use quire_proto::store::{AlertNews, DeviceNews, DeviceRow, Meta, OutboxDay, OutboxEntry, ReadingRow};
 
 use crate::glimpse::{Dated, Waiting, has_total};
+use crate::news;
 use crate::record::hidden;
 use crate::rows::{self, number_key, reading_key};
 use crate::tables::{Fault, Overlay, Read, ReadExt as _, Table, after};
@@ -115,7 +116,9 @@ fn whole(tables: &(impl Read + ?Sized), entry: OutboxEntry) -> Result<Option<Out
 pub fn waiting(tables: &(impl Read + ?Sized), from: u64, most: usize) -> Result<Vec<(u64, Bytes)>, Fault> {
     let (meta, mut entries) = (rows::meta(tables)?, Vec::new());
     for (_, stored) in tables.range(Table::Outbox, &number_key(from), most)? {
-        if let Some(entry) = whole(tables, decode(stored)?)?.filter(|entry| !is_hidden(&meta, entry)) {
+        if let Some(entry) = whole(tables, decode(stored)?)?
+            && !is_hidden(tables, &meta, &entry)?
+        {
             let entry = OutboxEntry { uncounted: false, turn: false, ..entry };
             entries.push((entry.seq, entry.encode_to_vec().into()));
         }
@@ -123,10 +126,14 @@ pub fn waiting(tables: &(impl Read + ?Sized), from: u64, most: usize) -> Result<
     Ok(entries)
 }
 
-fn is_hidden(meta: &Meta, entry: &OutboxEntry) -> bool {
+fn is_hidden(tables: &(impl Read + ?Sized), meta: &Meta, entry: &OutboxEntry) -> Result<bool, Fault> {
+    if let Some(alert) = &entry.alert {
+        let device: Option<DeviceRow> = tables.row(Table::Devices, alert.device.as_bytes())?;
+        return Ok(device.is_some_and(|device| news::is_hidden(meta, &device)));
+    }
     let read = entry.row.as_ref().map(|row| &row.address);
     let told = entry.news.as_ref().filter(|news| !news.gone).map(|news| &news.address);
-    read.or(told).is_some_and(|address| hidden(meta, address))
+    Ok(read.or(told).is_some_and(|address| hidden(meta, address)))
 }
 
 /// Appends what the Web Admin is to learn of a device, in place of the entry `before` of the same one where that still
