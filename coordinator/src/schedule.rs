@@ -11,6 +11,7 @@ use quire_proto::id::Millis;
 use quire_proto::store::{SweepMark, UnitRow};
 
 use crate::planner;
+use crate::record::AHEAD_MS;
 use crate::settings::{duration_ms, in_words};
 
 const MINUTE_MS: u64 = 60_000;
@@ -212,6 +213,16 @@ impl Sweeps {
                 look.map_or(Millis(u64::MAX), |look| look.at).min(schedule.next_slot(self.last))
             }
         }
+    }
+}
+
+/// Notes that a sweep is wanted, at the leader's time `at_ms`. One that ended in the future, by a calendar that has been set right
+/// since, would pass for the answer.
+pub(crate) fn ask(unit: &mut UnitRow, at_ms: u64) {
+    unit.asked_at_ms = at_ms;
+    let begun = unit.sweep.iter_mut().filter(|sweep| sweep.finished).map(|sweep| &mut sweep.started_at_ms);
+    for time in begun.chain([&mut unit.swept_at_ms]).filter(|time| **time > at_ms.saturating_add(AHEAD_MS)) {
+        *time = at_ms.saturating_sub(1);
     }
 }
 

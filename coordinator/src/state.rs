@@ -279,7 +279,7 @@ fn put_settings(
         // Where known addresses alone are asked, those that another segment names are left to that one.
         let known_only = unit.prefix.parse().is_ok_and(planner::is_known_only);
         if settings.sweep_again || known_only {
-            unit.asked_at_ms = at_ms;
+            crate::schedule::ask(&mut unit, at_ms);
             tables.put(Table::Units, unit.unit.as_bytes(), &unit);
         }
     }
@@ -464,7 +464,7 @@ fn ask(tables: &mut Overlay<'_>, index: u64, at_ms: u64, ask: &Ask) -> Result<An
             let mut asked = 0;
             for mut unit in rows::units(tables)? {
                 if segment.is_empty() || unit.segment == *segment || unit.unit == *segment {
-                    unit.asked_at_ms = at_ms;
+                    crate::schedule::ask(&mut unit, at_ms);
                     tables.put(Table::Units, unit.unit.as_bytes(), &unit);
                     asked += 1;
                 }

@@ -518,6 +518,19 @@ fn requests_name_what_they_mean() {
     assert!(world.unit().asked_at_ms > 0);
 }
 
+#[test]
+fn a_sweep_that_ended_in_the_future_answers_no_request() {
+    let mut world = World::new();
+    let ahead = u64::MAX / 2;
+    let sweep = Some(SweepMark { started_at_ms: ahead, finished: true, ..SweepMark::default() });
+    let unit = UnitRow { sweep, swept_at_ms: ahead, ..world.unit() };
+    world.tables.change(|tables| tables.put(Table::Units, UNIT.as_bytes(), &unit));
+    world.done(Kind::Ask(Ask { by: "op".into(), what: Some(AskWhat::SweepSegment(String::new())) }));
+    let (unit, schedule) = (world.unit(), crate::schedule::Schedule::default());
+    assert!(crate::progress::is_due(&unit, &schedule, quire_proto::id::Millis(unit.asked_at_ms)));
+    assert!(!crate::progress::is_done(&unit));
+}
+
 /// One step of a random history: who speaks, which device is where.
 fn step() -> impl Strategy<Value = (u64, u8, u8, bool)> {
     (1u64..3, 0u8..4, 0u8..4, any::<bool>())

@@ -120,7 +120,7 @@ fn look_again(
     for mut unit in rows::units(tables)? {
         let may_be_theirs = unit.zone == ANY_ZONE || zones.contains(&unit.zone);
         if may_be_theirs && unit.prefix.parse().is_ok_and(is_around) {
-            unit.asked_at_ms = led_at_ms;
+            crate::schedule::ask(&mut unit, led_at_ms);
             tables.put(Table::Units, unit.unit.as_bytes(), &unit);
         }
     }
