@@ -257,14 +257,32 @@ fn the_first_alert_of_a_device_is_seen_soon() {
     assert_eq!((next.reading, cost.packets), (Some(whole(&jammed)), 3));
 }
 
+fn asks_alerts(request: &Request) -> bool {
+    let (Request::Get(oids) | Request::GetNext(oids) | Request::GetBulk { oids, .. }) = request;
+    oids[0].to_string().starts_with("1.3.6.1.2.1.43.18.")
+}
+
+#[test]
+fn silence_ends_no_alert_and_hides_no_end() {
+    let responder = Responder::of(&with_alerts(PRINTER, &[(1, 11, 2, 1109)]));
+    let first = responder.read(Via::SnmpV1, None).0;
+    let mut read = Read::new(Via::SnmpV1, Some(first.plan));
+    while let Some(request) = read.poll_request() {
+        read.handle(if asks_alerts(&request) { Err(Miss::Silent) } else { Ok(responder.answer(&request)) });
+    }
+    let silent = read.finish();
+    assert_eq!(silent.reading, first.reading);
+    let mended = Responder::of(PRINTER);
+    assert_eq!(
+        mended.read(Via::SnmpV1, Some(silent.plan)).0.reading,
+        mended.read(Via::SnmpV1, None).0.reading
+    );
+}
+
 #[test]
 fn a_device_that_is_silent_about_its_alerts_keeps_its_counters() {
     let text = with_alerts(PRINTER, &[(1, 13, 1, 8)]);
     let responder = Responder::of(&text);
-    let asks_alerts = |request: &Request| {
-        let (Request::Get(oids) | Request::GetNext(oids) | Request::GetBulk { oids, .. }) = request;
-        oids[0].to_string().starts_with("1.3.6.1.2.1.43.18.")
-    };
     // One answer that is lost is asked for again, otherwise.
     let mut times = 0;
     let mut read = Read::new(Via::SnmpV2c, None);

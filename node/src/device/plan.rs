@@ -421,7 +421,7 @@ impl ReadPlan {
         if self.singles() + count > MOST_SINGLES { 0 } else { count }
     }
 
-    fn known_alerts(&self) -> &Alerts {
+    pub(super) fn known_alerts(&self) -> &Alerts {
         self.alerts.as_deref().unwrap_or(Alerts::none())
     }
 

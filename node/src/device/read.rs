@@ -462,7 +462,8 @@ impl Read {
             Phase::Alerts(walk) if walk.bulk() => walk.without_bulk(),
             Phase::Alerts(_) => {
                 // All else is known: a table that silences the device costs its alerts, not its counters.
-                self.plan.mute_alerts = true;
+                // One that has told some does not choke on it: they hold until it says otherwise.
+                self.plan.mute_alerts = !self.planned || self.plan.known_alerts().is_empty();
                 self.phase = Phase::Done;
             }
             Phase::Done => {}
