@@ -39,8 +39,11 @@ const NEXT: &str = "SELECT key, site, device, at_ms, received_at_ms FROM reading
 /// The keys of the readings of device `$1` of the cluster of site `$2`.
 macro_rules! of_device {
     () => {
-        "SELECT key FROM readings WHERE device = $1
-             AND site IN (SELECT key FROM sites WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $2))"
+        concat!(
+            "SELECT key FROM readings WHERE device = $1 AND site IN (",
+            crate::identity::registrations!(),
+            ")"
+        )
     };
 }
 

@@ -28,6 +28,8 @@ macro_rules! registrations {
         "SELECT key FROM sites WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $2)"
     };
 }
+pub(crate) use registrations;
+
 /// The readings of the cluster of site `$2` and of face `$3`. PostgreSQL's index has the beginning of a face.
 macro_rules! of_face {
     () => {

@@ -163,6 +163,7 @@ fn keep_reading(
     if device.faces.len() > 1
         && let Some(seen) = sighting.seen()
     {
+        let place = Place { at_ms, ..place };
         let latest = if newest { faces::bare(&device) } else { as_of(&place, node, observation, stored) };
         faces::remember(tables, (&face, &seen.reading), (latest, newest))?;
     }
@@ -331,7 +332,7 @@ fn as_of(place: &Place<'_>, node: NodeId, observation: &Observation, stored: &By
         node: node.0,
         hops: observation.hops,
         reading: stored.clone(),
-        metered_at_ms: observation.at_ms,
+        metered_at_ms: place.at_ms,
         ..DeviceRow::default()
     }
 }

@@ -28,13 +28,15 @@ pub fn waits(rule: &AlertRule) -> Option<u64> {
 
 /// Drops the rows of all other rules than these: nobody sees whether their conditions go on holding, and they may come back.
 pub(crate) fn wait_only_for(tables: &mut Overlay<'_>, meta: &mut Meta, rules: &[u64]) -> Result<(), Fault> {
-    for (key, _) in tables.range(Table::Alerts, WAITING, usize::MAX)? {
-        let row: Option<AlertRow> = tables.row(Table::Alerts, &key)?;
-        if row.is_some_and(|row| !rules.contains(&row.waits)) {
-            tables.delete(Table::Alerts, &key);
-            meta.alerts_waiting = meta.alerts_waiting.saturating_sub(1);
+    let mut others = Vec::new();
+    tables.each(Table::Alerts, WAITING, |key, row: AlertRow| {
+        if !rules.contains(&row.waits) {
+            others.push(key.to_vec());
         }
-    }
+        true
+    })?;
+    others.iter().for_each(|key| tables.delete(Table::Alerts, key));
+    meta.alerts_waiting = meta.alerts_waiting.saturating_sub(others.len() as u64);
     Ok(())
 }
 
