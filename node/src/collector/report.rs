@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, ProposeError};
 
 /// Observations in one entry of the log: with 1 KB each an entry of half a megabyte, which a follower
 /// fetches between two heartbeats.
@@ -23,6 +23,11 @@ const BATCH: usize = 500;
 /// Octets in one entry of the log. A quarter of what a proposal may hold (`PROPOSAL_OCTETS`), so that
 /// devices that say a lot cannot wedge the spool with a batch that is refused for ever.
 const BATCH_OCTETS: usize = 1 << 20;
+
+/// An entry that takes longer is followed by smaller ones, down to so many octets: on a thin line a full one would be given up and
+/// sent again for ever, and the leader's claim, which has two seconds, waits behind it.
+const SLOW: Duration = Duration::from_millis(1_500);
+const LEAST_OCTETS: usize = 32 << 10;
 
 /// A moment for others to come along, so that a busy node commits hundreds at once.
 const GATHER: Duration = Duration::from_millis(50);
@@ -44,7 +49,8 @@ impl Reporter {
     /// A reporter and the task that commits what it takes.
     pub(crate) fn new(cluster: Cluster) -> (Reporter, Proposer) {
         let news = Arc::new(Notify::new());
-        let proposer = Proposer { cluster: cluster.clone(), news: Arc::clone(&news) };
+        let proposer =
+            Proposer { cluster: cluster.clone(), news: Arc::clone(&news), size: Size(BATCH_OCTETS) };
         (Reporter { cluster, news }, proposer)
     }
 
@@ -84,11 +90,12 @@ impl Reporter {
 pub(crate) struct Proposer {
     cluster: Cluster,
     news: Arc<Notify>,
+    size: Size,
 }
 
 impl Proposer {
     /// Works until told to stop.
-    pub(crate) async fn run(self, stop: CancellationToken) -> anyhow::Result<()> {
+    pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
@@ -102,19 +109,25 @@ impl Proposer {
         }
     }
 
-    async fn empty_the_spool(&self) {
+    async fn empty_the_spool(&mut self) {
         let spool = self.cluster.spool();
         loop {
             let observations = match spool.page(BATCH) {
                 Ok(page) if page.is_empty() => return,
-                Ok(page) => one_entry(page),
+                Ok(page) => self.size.one_entry(page),
                 Err(error) => {
                     tracing::error!(%error, "the spool cannot be read");
                     return;
                 }
             };
+            let (octets, began) = (observations.iter().map(Bytes::len).sum(), clock::steady());
             let record = Record { node: self.cluster.me().id.0, observations };
-            match self.cluster.propose(Kind::Record(record), PATIENCE).await.map(|outcome| outcome.result) {
+            let proposed = self.cluster.propose(Kind::Record(record), PATIENCE).await;
+            // What nobody took says nothing of the line.
+            if !matches!(proposed, Err(ProposeError::NoQuorum)) {
+                self.size.handle(octets, clock::steady().saturating_duration_since(began));
+            }
+            match proposed.map(|outcome| outcome.result) {
                 Ok(Some(Answer::RecordedThrough(through))) => {
                     if let Err(error) = spool.trim(through) {
                         tracing::error!(%error, "the spool cannot be trimmed");
@@ -135,16 +148,30 @@ impl Proposer {
     }
 }
 
-/// As many of the oldest observations as fit into one entry, but always one.
-fn one_entry(mut page: Vec<Bytes>) -> Vec<Bytes> {
-    let mut octets = 0;
-    let fitting = page.iter().take_while(|observation| {
-        octets += observation.len();
-        octets <= BATCH_OCTETS
-    });
-    let fitting = fitting.count().max(1);
-    page.truncate(fitting);
-    page
+/// Octets that the next entry holds at most.
+struct Size(usize);
+
+impl Size {
+    /// As many of the oldest observations as fit into one entry, but always one.
+    fn one_entry(&self, mut page: Vec<Bytes>) -> Vec<Bytes> {
+        let mut octets = 0;
+        let fitting = page.iter().take_while(|observation| {
+            octets += observation.len();
+            octets <= self.0
+        });
+        let fitting = fitting.count().max(1);
+        page.truncate(fitting);
+        page
+    }
+
+    /// An entry of so many octets was committed, or given up, after so long.
+    fn handle(&mut self, octets: usize, took: Duration) {
+        if took <= SLOW {
+            self.0 = self.0.max(octets + octets / 4).min(BATCH_OCTETS);
+        } else if octets > LEAST_OCTETS {
+            self.0 = (octets / if took < PATIENCE { 2 } else { 8 }).clamp(LEAST_OCTETS, BATCH_OCTETS);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -154,8 +181,27 @@ mod tests {
     #[test]
     fn an_entry_holds_what_fits_and_always_one() {
         let page = |sizes: &[usize]| sizes.iter().map(|size| Bytes::from(vec![0; *size])).collect::<Vec<_>>();
+        let one_entry = |page| Size(BATCH_OCTETS).one_entry(page);
         assert_eq!(one_entry(page(&[10; 500])).len(), 500);
         assert_eq!(one_entry(page(&[60_000; 500])).len(), BATCH_OCTETS / 60_000);
         assert_eq!(one_entry(page(&[BATCH_OCTETS + 1, 10])).len(), 1);
+    }
+
+    #[test]
+    fn entries_become_as_large_as_the_line_carries_in_time() {
+        let mut size = Size(BATCH_OCTETS);
+        let mut send = |octets_a_second: usize| {
+            let took = Duration::from_secs_f64(size.0 as f64 / octets_a_second as f64).min(PATIENCE);
+            size.handle(size.0, took);
+            (size.0, took)
+        };
+        let thin: Vec<Duration> = (0..50).map(|_| send(48 << 10).1).collect();
+        assert!(
+            thin[0] == PATIENCE && thin[2..].iter().all(|took| *took < Duration::from_secs(2)),
+            "{thin:?}"
+        );
+        assert_eq!((0..20).map(|_| send(10 << 20).0).last(), Some(BATCH_OCTETS));
+        size.handle(900, PATIENCE);
+        assert_eq!(size.0, BATCH_OCTETS, "a small one that met an election says nothing of the line");
     }
 }
