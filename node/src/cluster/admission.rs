@@ -15,6 +15,11 @@ const ANSWER: Duration = Duration::from_secs(1);
 /// A process that is said to be there twice may be its own predecessor, whose connections a dead host left
 /// open: those are closed after 6 s ([`super::network::endpoint`]).
 const PREDECESSOR: Duration = Duration::from_secs(8);
+/// Who refuses is asked again after so long. Only that much of the time between two refusals counts: a machine that stood still
+/// meanwhile has not closed anything.
+pub(super) const ASKED_AGAIN: Duration = Duration::from_millis(500);
+/// After so many questions in vain, its refusal counts no more: 15 s where nothing comes back.
+const UNANSWERED: u32 = 6;
 
 /// What a removed node is told.
 pub(super) const REMOVED: &str = "this node was removed from the cluster: what this directory holds is out of use. Let \
@@ -45,12 +50,21 @@ pub enum Admission {
 pub struct Answers {
     welcome: BTreeSet<u64>,
     unreachable: BTreeSet<u64>,
-    /// When each first and last said so, without another word between.
-    duplicate: BTreeMap<u64, (Instant, Instant)>,
+    duplicate: BTreeMap<u64, Doubt>,
     older: Option<u64>,
     removed: bool,
     /// Who votes, by the last word of a leader.
     voters: Option<BTreeSet<u64>>,
+}
+
+/// A node sees this process twice, and has said nothing else since.
+struct Doubt {
+    /// When it said so last.
+    at: Instant,
+    /// For how long it has been saying so.
+    lasted: Duration,
+    /// How often it was asked in vain since.
+    unanswered: u32,
 }
 
 impl Answers {
@@ -67,7 +81,10 @@ impl Answers {
                 self.older = Some(node);
             }
             Verdict::Duplicate => {
-                self.duplicate.entry(node).or_insert((now, now)).1 = now;
+                let more =
+                    |doubt: &Doubt| doubt.lasted + now.saturating_duration_since(doubt.at).min(ASKED_AGAIN);
+                let lasted = self.duplicate.get(&node).map_or(Duration::ZERO, more);
+                self.duplicate.insert(node, Doubt { at: now, lasted, unanswered: 0 });
             }
             Verdict::Removed => self.removed = true,
             Verdict::Leaving => self.handle_unreachable(node),
@@ -86,6 +103,16 @@ impl Answers {
         self.unreachable.insert(node);
         // Whoever is gone has no other process of ours in sight either.
         self.duplicate.remove(&node);
+    }
+
+    /// A node was asked in vain. One whose host has gone since it saw the predecessor would keep this process out for ever, so
+    /// in the end it is as any other that never answered.
+    pub fn handle_silence(&mut self, node: u64) {
+        let Some(doubt) = self.duplicate.get_mut(&node) else { return };
+        doubt.unanswered += 1;
+        if doubt.unanswered >= UNANSWERED {
+            self.handle_unreachable(node);
+        }
     }
 
     /// Whether somebody sees this process twice.
@@ -112,10 +139,9 @@ impl Answers {
         };
         let waited = now.saturating_duration_since(since) >= ANSWER;
         let patient = !waited && (self.doubted() || !others.iter().all(asked));
-        let twin = self.duplicate.values().any(|(first, last)| {
-            // Old to one, and to another twice there for long: no predecessor is both. Who said so at first and was not
-            // heard since may have seen the predecessor alone.
-            (self.older.is_some() && waited) || last.saturating_duration_since(*first) >= PREDECESSOR
+        let twin = self.duplicate.values().any(|doubt| {
+            // Old to one, and to another twice there for long: no predecessor is both.
+            (self.older.is_some() && waited) || doubt.lasted >= PREDECESSOR
         });
         let known = self.voters.iter().chain([voters]).any(|voters| self.suffice(me, voters));
         match (self.older, twin) {
@@ -207,8 +233,10 @@ mod tests {
         answers.handle(2, Verdict::Duplicate, start);
         answers.handle(3, Verdict::Welcome, start);
         assert_eq!(gate(&answers, 7), Admission::Waiting);
-        assert_eq!(gate(&answers, 60), Admission::Waiting, "what was said of the predecessor counts no more");
-        answers.handle(2, Verdict::Duplicate, start + Duration::from_secs(8));
+        assert_eq!(gate(&answers, 60), Admission::Waiting, "this process may have stood still");
+        (1..16).for_each(|time| answers.handle(2, Verdict::Duplicate, start + ASKED_AGAIN * time));
+        assert_eq!(gate(&answers, 15), Admission::Waiting);
+        answers.handle(2, Verdict::Duplicate, start + ASKED_AGAIN * 16);
         assert!(matches!(gate(&answers, 8), Admission::Shut(why) if why.contains("duplicate node id")));
         answers.handle(2, Verdict::Welcome, start);
         assert_eq!(gate(&answers, 8), Admission::Open);
@@ -216,5 +244,34 @@ mod tests {
         answers.handle(3, Verdict::Older, start);
         assert_eq!(gate(&answers, 0), Admission::Waiting, "its predecessor may be going");
         assert!(matches!(gate(&answers, 1), Admission::Shut(why) if why.contains("duplicate node id")));
+    }
+
+    #[test]
+    fn a_member_whose_host_went_after_it_saw_the_predecessor_keeps_nobody_out() {
+        let (start, others) = (Instant::now(), BTreeSet::from([2, 3]));
+        let mut answers = Answers::default();
+        let gate = |answers: &Answers| answers.admission(1, &three(), &others, start, start + PREDECESSOR);
+        answers.handle(3, Verdict::Welcome, start);
+        for _ in 0..2 {
+            answers.handle(2, Verdict::Duplicate, start);
+            (1..UNANSWERED).for_each(|_| answers.handle_silence(2));
+            assert_eq!(gate(&answers), Admission::Waiting);
+        }
+        answers.handle_silence(2);
+        assert_eq!(gate(&answers), Admission::Open);
+    }
+
+    #[test]
+    fn a_member_that_stood_still_has_not_seen_a_twin_meanwhile() {
+        let (start, others) = (Instant::now(), BTreeSet::from([2, 3]));
+        let mut answers = Answers::default();
+        answers.handle(3, Verdict::Welcome, start);
+        // For six seconds of its own it holds the predecessor's connection.
+        let back = start + Duration::from_secs(25);
+        let words = (0..3).map(|time| start + ASKED_AGAIN * time);
+        for at in words.chain((0..10).map(|time| back + ASKED_AGAIN * time)) {
+            answers.handle(2, Verdict::Duplicate, at);
+            assert_eq!(answers.admission(1, &three(), &others, start, at), Admission::Waiting);
+        }
     }
 }

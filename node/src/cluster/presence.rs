@@ -22,7 +22,7 @@ use quire_proto::id::NodeId;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::admission::{Admission, Answers};
+use super::admission::{ASKED_AGAIN, Admission, Answers};
 use super::network::{Net, known_peer};
 use super::raft::{LogId, Peer, Raft, Vote, end_of_log};
 use super::recover::applied;
@@ -37,7 +37,7 @@ use crate::clock;
 /// Between two dials after a stream broke; doubled up to [`SELDOM`]. A dying process may accept once more.
 const OFTEN: Duration = Duration::from_millis(5);
 /// Between two dials of a node that stays away: how late it is seen again.
-const SELDOM: Duration = Duration::from_millis(500);
+const SELDOM: Duration = ASKED_AGAIN;
 
 /// For others to say that they know this process.
 const INTRODUCTION: Duration = Duration::from_secs(3);
@@ -300,7 +300,10 @@ impl Presence {
                         tracing::warn!(node, "{STRANGE}");
                     }
                 }
-                Err(error) => tracing::debug!(node, %error, "attend"),
+                Err(error) => {
+                    tracing::debug!(node, %error, "attend");
+                    self.answers().handle_silence(node);
+                }
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(SELDOM);

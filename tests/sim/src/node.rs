@@ -108,7 +108,7 @@ pub struct Node {
     /// When it started.
     pub at: Duration,
     /// Processes in touch.
-    pub present: Mutex<BTreeMap<u64, (Bytes, usize)>>,
+    pub present: Mutex<BTreeMap<u64, Caller>>,
     /// Its part of the zone's packets a second.
     pub share: Mutex<Share>,
     /// When its last packets went out, and how many; whoever has this is the next to send.
@@ -119,6 +119,14 @@ pub struct Node {
     /// What may not be contacted, as the collector told it last.
     pub exclude: Mutex<Vec<ipnet::IpNet>>,
     settings: Mutex<(u64, Arc<Settings>, Duration)>,
+}
+
+/// A process in touch.
+pub struct Caller {
+    session: Bytes,
+    streams: usize,
+    /// Where it is.
+    pub peer: Peer,
 }
 
 /// How a process ended before it ran.
@@ -310,7 +318,7 @@ impl Node {
         }
         let mut present = lock(&self.present);
         let seen = self.birth.disk.look(|image| image.seen.get(&node).cloned()).unwrap_or_default();
-        match judge(present.get(&node).map(|(session, _)| session), &seen, asks) {
+        match judge(present.get(&node).map(|caller| &caller.session), &seen, asks) {
             Err(refusal) => {
                 self.checks.count("introductions refused");
                 return *refusal;
@@ -321,13 +329,15 @@ impl Node {
             }
             Ok(_) => {}
         }
-        present.entry(node).or_insert_with(|| (asks.session.clone(), 0)).1 += 1;
-        drop(present);
         let (here, there) = (Arc::clone(self), self.world.machine_of(&caller));
+        let incarnation = self.world.birth(there).map_or(0, |birth| birth.incarnation);
+        let (session, peer) = (asks.session.clone(), Peer { machine: there, incarnation });
+        present.entry(node).or_insert(Caller { session, streams: 0, peer }).streams += 1;
+        drop(present);
         spawn_in(Some(Arc::clone(&self.process)), async move {
             here.net.broken(here.birth.machine, there, &caller).await;
             let mut present = lock(&here.present);
-            if let Some((_, streams)) = present.get_mut(&node) {
+            if let Some(Caller { streams, .. }) = present.get_mut(&node) {
                 *streams = streams.saturating_sub(1);
                 if *streams == 0 {
                     present.remove(&node);
@@ -337,7 +347,9 @@ impl Node {
         let last = self.birth.disk.look(|image| image.last());
         let last =
             last.map(|id| LogId { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index });
-        AttendReply { last: Some(last.unwrap_or_default()), ..AttendReply::default() }
+        let standing = self.standing();
+        let voters = standing.voters.into_iter().filter(|_| standing.leads && standing.quorum).collect();
+        AttendReply { last: Some(last.unwrap_or_default()), voters, ..AttendReply::default() }
     }
 
     /// When the leader spoke last, and who it was.

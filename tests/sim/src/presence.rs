@@ -122,6 +122,7 @@ fn wanted(node: &Node) -> BTreeSet<u64> {
     }
     if *node.admission.borrow() == Admission::Waiting {
         wanted.extend(&node.others);
+        wanted.extend(lock(&node.present).keys());
     }
     wanted.remove(&node.birth.me);
     wanted
@@ -159,9 +160,11 @@ async fn attend(node: Arc<Node>, other: u64) {
             ..AttendRequest::default()
         };
         let links = node.links();
-        let peer = links.peer(other, node.known_peer(other));
+        let caller = lock(&node.present).get(&other).map(|caller| caller.peer.clone());
+        let known = node.known_peer(other).or(caller);
+        let peer = links.peer(other, known.clone());
         let ask = Ask::Attend(asks, Arc::clone(&node.process));
-        match within(DIAL, links.ask(other, node.known_peer(other), ask)).await {
+        match within(DIAL, links.ask(other, known, ask)).await {
             Ok(Reply::Attend(reply)) => {
                 let verdict = reply.verdict();
                 let seen = node.birth.disk.look(|image| image.seen.get(&other).cloned()).unwrap_or_default();
@@ -173,6 +176,7 @@ async fn attend(node: Arc<Node>, other: u64) {
                             node.birth.machine, node.birth.me
                         )
                     });
+                    lock(&node.answers).handle_voters(&reply.voters);
                     lock(&node.answers).handle(other, verdict, instant(steady()));
                     judge(&node);
                 }
@@ -180,14 +184,14 @@ async fn attend(node: Arc<Node>, other: u64) {
                     pause = OFTEN_MS;
                     back(&node, other);
                     // In touch until the connection breaks.
-                    let there = peer.and_then(|peer| node.world.process_on(peer.machine));
-                    if let (Some(there), Some(peer)) = (there, links.peer(other, None)) {
+                    let there = peer.as_ref().and_then(|peer| node.world.process_on(peer.machine));
+                    if let (Some(there), Some(peer)) = (there, peer) {
                         node.net.broken(node.birth.machine, peer.machine, &there).await;
                     }
                 }
             }
             Err(NoReply::Refused) => leave(&node, other),
-            Ok(_) | Err(NoReply::Lost) => {}
+            Ok(_) | Err(NoReply::Lost) => lock(&node.answers).handle_silence(other),
         }
         sleep_ms(pause).await;
         pause = (pause * 2).min(SELDOM_MS);

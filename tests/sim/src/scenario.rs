@@ -1,5 +1,6 @@
 //! One run: a cluster is made, works, is broken in every way there is, is mended, and must then be whole.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -193,16 +194,17 @@ async fn watch(world: World) {
     }
 }
 
-/// Healthy processes that all reach each other, if they have a majority of the voters.
+/// Healthy processes that all reach each other, if they have a majority of the voters; of several such, the leader's.
 fn majority(world: &World) -> Option<Vec<Arc<Node>>> {
     let healthy: Vec<Arc<Node>> = world.healthy();
-    let open: Vec<Arc<Node>> =
+    let mut open: Vec<Arc<Node>> =
         healthy.into_iter().filter(|node| *node.admission.borrow() == Admission::Open).collect();
+    open.sort_by_key(|node| node.held.borrow().is_none());
     let both = |one: &Node, other: &Node| {
         let (one, other) = (one.birth.machine, other.birth.machine);
         world.net.passes(one, other) && world.net.passes(other, one)
     };
-    let newest = open.iter().max_by_key(|node| node.applied())?;
+    let newest = open.iter().min_by_key(|node| Reverse(node.applied()))?;
     let voters: BTreeSet<u64> =
         newest.raft.metrics().borrow_watched().membership_config.membership().voter_ids().collect();
     for centre in &open {
