@@ -5,6 +5,7 @@
 
 mod ahead;
 pub mod alert;
+pub mod attendance;
 pub mod backoff;
 pub mod campaign;
 pub mod claim;

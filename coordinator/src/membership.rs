@@ -27,6 +27,8 @@ use crate::rows;
 pub const REPLACE_AFTER_MS: u64 = 60_000;
 /// Milliseconds for which a node must have been alive without a break before it may become a voter.
 pub const PROMOTE_AFTER_MS: u64 = 1_000;
+/// A peer that lacks fewer entries than a busy second brings has caught up.
+pub const CAUGHT_UP: u64 = 100;
 
 /// A row of the members table with what the leader knows of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,13 +96,6 @@ pub fn silent_at_first(meta: &Meta, member: NodeId, led: Duration) -> Duration {
     if meta.heard.is_empty() || rows::heard(meta, member.0).is_some() { led } else { Duration::MAX }
 }
 
-/// Notes whether a member lives; `seen` says since when it does, or does not. Never since a time that is yet to come: the
-/// leader's clock may have been ahead, and a lost voter would be waited for until then.
-pub fn note(seen: &mut (bool, Millis), lives: bool, now: Millis) {
-    let since = if seen.0 == lives { seen.1.min(now) } else { now };
-    *seen = (lives, since);
-}
-
 /// The next change, if one is due.
 pub fn decide(view: &MembersView) -> Option<MembershipChange> {
     // Until it is gone through with, the old voters and the new ones have to agree to everything.
@@ -153,13 +148,14 @@ pub fn better(me: u64, members: &[Member], meta: &Meta) -> Option<(&'static str,
 }
 
 /// Who should lead instead: of the voters that are fit to lead the one that lacks least. `lag` says how many entries a
-/// node lacks, `None` where it was not heard lately.
+/// node lacks, `None` where it was not heard lately. Never one that has not caught up: it would refuse, and with every election
+/// that follows, its snapshot would begin again.
 pub fn successor<'m>(
     voters: impl IntoIterator<Item = &'m Member>,
     lag: impl Fn(NodeId) -> Option<u64>,
 ) -> Option<NodeId> {
     let fit = voters.into_iter().filter(|member| is_fit(member)).map(|member| NodeId(member.id));
-    fit.filter_map(|id| Some((lag(id)?, id))).min().map(|(_, id)| id)
+    fit.filter_map(|id| Some((lag(id).filter(|lag| *lag <= CAUGHT_UP)?, id))).min().map(|(_, id)| id)
 }
 
 fn majority_lives(voters: &BTreeSet<NodeId>, members: &BTreeMap<NodeId, &MemberView>) -> bool {
@@ -349,16 +345,6 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_ahead_keeps_nobody_waiting() {
-        let mut seen = (true, Millis(0));
-        note(&mut seen, false, Millis(NOW.0 + 86_400_000));
-        note(&mut seen, false, NOW);
-        assert_eq!(seen, (false, NOW), "its time counts from when the clock was set right");
-        note(&mut seen, false, Millis(NOW.0 + 1));
-        assert_eq!(seen, (false, NOW));
-    }
-
-    #[test]
     fn five_with_two_dead_become_three_that_can_lose_another() {
         let mut view = view(5, &[1, 2, 3, 4, 5]);
         dead(&mut view, 2, REPLACE_AFTER_MS);
@@ -457,6 +443,7 @@ mod tests {
         voters[3].trouble = "the disk is full".into();
         assert_eq!(successor(&voters, lag), Some(NodeId(2)));
         assert_eq!(successor(&voters[..1], lag), None, "not heard");
+        assert_eq!(successor(&voters, |_| Some(CAUGHT_UP + 1)), None, "far behind");
     }
 
     #[test]

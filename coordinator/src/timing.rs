@@ -61,12 +61,6 @@ pub fn succession_ms(beat_ms: u64) -> u64 {
     5 * beat_ms
 }
 
-/// A peer that acknowledged nothing for so long is dead for planning, milliseconds: fifteen heartbeats, about as long as a
-/// silent leader is waited for.
-pub fn absent_ms(beat_ms: u64) -> u64 {
-    15 * beat_ms
-}
-
 /// What the beat should be, where 99 of 100 synced writes take `fsync_us` and answers take `way`.
 pub fn beat_ms(fsync_us: u64, way: Way) -> u64 {
     let with_margin = |us: u64| (us.saturating_mul(5) / 4).div_ceil(1_000);
@@ -222,6 +216,13 @@ impl Measures {
         Some(Way { p90_us: rtt.percentile_us(90, now)?, p99_us: rtt.percentile_us(99, now)? })
     }
 
+    /// A peer that acknowledged nothing for so long is dead for planning, milliseconds: fifteen heartbeats, about as long as a
+    /// silent leader is waited for. Of the beat that its own way asks for, where that is longer than the one in force: learners
+    /// have no say in it, and openraft drops the answers of a distant one.
+    pub fn absent_ms(&mut self, peer: NodeId, in_force_ms: u64, now: Millis) -> u64 {
+        15 * self.way(peer, now).map_or(0, |way| beat_ms(0, way)).max(in_force_ms)
+    }
+
     /// The beat for these peers and this node: the slowest disk and the longest way; peers that answer nobody don't
     /// count. `None` where nothing is known.
     pub fn wanted_ms(&mut self, peers: impl IntoIterator<Item = NodeId>, now: Millis) -> Option<u64> {
@@ -372,6 +373,17 @@ mod tests {
         pacemaker.handle_alone(None);
         pacemaker.handle_leader(120);
         assert_eq!(pacemaker.beat_ms(), 120);
+    }
+
+    #[test]
+    fn a_distant_peer_is_waited_for_longer() {
+        let mut measures = Measures::default();
+        for (peer, ms) in [(2, 1), (3, 300)] {
+            (0..ENOUGH)
+                .for_each(|_| measures.handle_answer(NodeId(peer), Duration::from_millis(ms), Millis(0)));
+        }
+        let [near, far, new] = [2, 3, 4].map(|peer| measures.absent_ms(NodeId(peer), FLOOR_MS, Millis(0)));
+        assert!(near == 1_500 && new == near && far > 15 * 300, "{near}, {far}, {new}");
     }
 
     proptest! {

@@ -10,10 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use quire_coordinator::attendance::Attendance;
 use quire_coordinator::claim::Claim as ClaimCore;
-use quire_coordinator::membership::{self, MemberView, MembersView, MembershipChange};
+use quire_coordinator::membership::{self, CAUGHT_UP, MemberView, MembersView, MembershipChange};
 use quire_coordinator::planner::{self, Change, NodeView, PlanView};
-use quire_coordinator::timing::{Measured, absent_ms};
+use quire_coordinator::timing::Measured;
 use quire_coordinator::{rows, upgrade};
 use quire_proto::id::{Epoch, Millis, NodeId};
 use quire_proto::store::command::Kind;
@@ -34,9 +35,6 @@ const PLAN_ROWS: usize = 500;
 /// Lazy balancing looks so often, though nothing changed.
 const LOOK_AGAIN_MS: u64 = 5_000;
 
-/// A peer that lacks fewer entries than a busy second brings has caught up.
-const CAUGHT_UP: u64 = 100;
-
 /// How long one of the leader's own commits may take.
 const PATIENCE: Duration = Duration::from_secs(2);
 
@@ -54,8 +52,7 @@ pub(crate) struct Leader {
     planned: Option<PlanInputs>,
     /// Since when this node leads, and in which term.
     leading: Option<(u64, Instant)>,
-    /// Since when each member has been alive (true) or silent (false), in this leadership.
-    seen: BTreeMap<NodeId, (bool, Millis)>,
+    seen: Attendance,
 }
 
 /// What a plan depends on; while it stays the same there is nothing to plan.
@@ -81,7 +78,7 @@ impl Leader {
         held: watch::Sender<Option<Epoch>>,
         link: watch::Receiver<Link>,
     ) -> Self {
-        let (claim, seen) = (ClaimCore::new(), BTreeMap::new());
+        let (claim, seen) = (ClaimCore::new(), Attendance::default());
         Leader { cluster, claim, held, link, planned: None, leading: None, seen }
     }
 
@@ -108,10 +105,7 @@ impl Leader {
             self.keep_claim().await?;
             match self.tell_held() {
                 Some(epoch) => self.duties(epoch).await?,
-                None => {
-                    self.planned = None;
-                    self.seen.clear();
-                }
+                None => self.planned = None,
             }
         }
         self.held.send_replace(None);
@@ -198,13 +192,9 @@ impl Leader {
 
     /// Notes who is alive, and since when.
     fn look_at(&mut self, members: &[Member]) {
-        let (alive, now) = (self.alive(members), clock::now());
-        self.seen.retain(|id, _| members.iter().any(|member| member.id == id.0));
-        for member in members {
-            let id = NodeId(member.id);
-            let lives = alive.contains(&id);
-            membership::note(self.seen.entry(id).or_insert((lives, now)), lives, now);
-        }
+        let (alive, term) = (self.alive(members), self.leading.map_or(0, |(term, _)| term));
+        let lives = members.iter().map(|member| NodeId(member.id)).map(|id| (id, alive.contains(&id)));
+        self.seen.look(lives, (term, clock::ticks()), clock::now());
     }
 
     /// Who is not known to be gone and acknowledged lately, this node included. A new leader gives those
@@ -212,12 +202,12 @@ impl Leader {
     fn alive(&self, members: &[Member]) -> BTreeSet<NodeId> {
         let (heard, gone) = (self.cluster.heard(), self.cluster.gone());
         let led = self.leading.map_or(Duration::ZERO, |(_, since)| clock::steady() - since);
-        let patience = Duration::from_millis(absent_ms(self.cluster.timing().pace.beat_ms()));
         let meta = rows::meta(&self.cluster.view()).unwrap_or_default();
         let lives = |id: &NodeId| {
             let silent = heard.get(id).copied();
             let back = |gone: &Duration| silent.is_some_and(|silent| silent < *gone);
-            silent.unwrap_or(membership::silent_at_first(&meta, *id, led)) < patience
+            silent.unwrap_or(membership::silent_at_first(&meta, *id, led))
+                < self.cluster.timing().absence(*id)
                 && gone.get(id).is_none_or(back)
         };
         let me = self.cluster.me().id;
@@ -237,7 +227,7 @@ impl Leader {
     }
 
     fn seen(&self, member: &Member) -> (bool, Millis) {
-        self.seen.get(&NodeId(member.id)).copied().unwrap_or_default()
+        self.seen.of(NodeId(member.id))
     }
 
     /// Who lacks little of the log, this node included.

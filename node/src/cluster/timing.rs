@@ -96,6 +96,12 @@ impl Timing {
         if node == me { self.measures().own(now) } else { self.measures().of(node, now) }
     }
 
+    /// For how long a peer may acknowledge nothing before it counts as dead.
+    pub(crate) fn absence(&self, peer: NodeId) -> Duration {
+        let now = self.now();
+        Duration::from_millis(self.measures().absent_ms(peer, self.pace.beat_ms(), now))
+    }
+
     /// One candidate's turn.
     pub(crate) fn turn(&self) -> Duration {
         Duration::from_millis(timing::turn_ms(self.pace.beat_ms()))

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{ChangeMembers, ServerState};
+use quire_coordinator::attendance::Attendance;
 use quire_coordinator::claim::Claim as ClaimCore;
-use quire_coordinator::membership::{self, MemberView, MembersView, MembershipChange};
+use quire_coordinator::membership::{self, CAUGHT_UP, MemberView, MembersView, MembershipChange};
 use quire_coordinator::planner::{self, Change, NodeView, PlanView};
 use quire_coordinator::rows;
 use quire_proto::id::{Epoch, Millis, NodeId};
@@ -19,12 +20,11 @@ use quire_proto::store::{Claim, Heard, Member, Meta, ReachRow};
 use super::node::{Node, members, peer_of};
 use super::propose::Failed;
 use super::runtime::{calendar_ms, sleep_ms, steady, ticks, timeout};
-use super::timing::{patience, silence, succession};
+use super::timing::{silence, succession};
 
 const TICK_MS: u64 = 200;
 const PLAN_ROWS: usize = 500;
 const LOOK_AGAIN_MS: u64 = 5_000;
-const CAUGHT_UP: u64 = 100;
 const PATIENCE: Duration = Duration::from_secs(2);
 const MEMBERSHIP_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -125,7 +125,7 @@ struct Leader {
     claim: ClaimCore,
     planned: Option<PlanInputs>,
     leading: Option<(u64, Duration)>,
-    seen: BTreeMap<u64, (bool, Millis)>,
+    seen: Attendance,
 }
 
 fn now() -> Millis {
@@ -134,7 +134,7 @@ fn now() -> Millis {
 
 /// Does the leader's duties while this process leads.
 pub async fn lead(node: Arc<Node>) {
-    let (claim, seen) = (ClaimCore::new(), BTreeMap::new());
+    let (claim, seen) = (ClaimCore::new(), Attendance::default());
     let mut leader = Leader { node, claim, planned: None, leading: None, seen };
     loop {
         sleep_ms(TICK_MS).await;
@@ -148,10 +148,7 @@ pub async fn lead(node: Arc<Node>) {
         leader.keep_claim().await;
         match leader.tell_held() {
             Some(epoch) => leader.duties(epoch).await,
-            None => {
-                leader.planned = None;
-                leader.seen.clear();
-            }
+            None => leader.planned = None,
         }
     }
 }
@@ -203,7 +200,8 @@ impl Leader {
             let silent = heard.get(id).copied();
             let back =
                 |since: &Duration| silent.is_some_and(|silent| silent < steady().saturating_sub(*since));
-            silent.unwrap_or(membership::silent_at_first(&meta, NodeId(*id), led)) < patience()
+            silent.unwrap_or(membership::silent_at_first(&meta, NodeId(*id), led))
+                < self.node.timing.absence(*id)
                 && gone.get(id).is_none_or(back)
         };
         let me = self.node.birth.me;
@@ -211,16 +209,13 @@ impl Leader {
     }
 
     fn look_at(&mut self, members: &[Member]) {
-        let (alive, now) = (self.alive(members), now());
-        self.seen.retain(|id, _| members.iter().any(|member| member.id == *id));
-        for member in members {
-            let lives = alive.contains(&member.id);
-            membership::note(self.seen.entry(member.id).or_insert((lives, now)), lives, now);
-        }
+        let (alive, term) = (self.alive(members), self.leading.map_or(0, |(term, _)| term));
+        let lives = members.iter().map(|member| (NodeId(member.id), alive.contains(&member.id)));
+        self.seen.look(lives, (term, ticks()), now());
     }
 
     fn seen(&self, member: &Member) -> (bool, Millis) {
-        self.seen.get(&member.id).copied().unwrap_or_default()
+        self.seen.of(NodeId(member.id))
     }
 
     async fn plan(&mut self, claim: Epoch, members: &[Member]) {

@@ -36,12 +36,12 @@ pub fn succession() -> Duration {
     Duration::from_millis(timing::succession_ms(beat_ms()))
 }
 
-/// How long a peer may acknowledge nothing before it counts as dead.
-pub fn patience() -> Duration {
-    Duration::from_millis(timing::absent_ms(beat_ms()))
-}
-
 impl Timing {
+    /// How long a peer may acknowledge nothing before it counts as dead.
+    pub fn absence(&self, peer: u64) -> Duration {
+        Duration::from_millis(lock(&self.measures).absent_ms(NodeId(peer), beat_ms(), ticks()))
+    }
+
     /// A write, begun then, is on disk.
     pub fn synced(&self, begun: Duration) {
         lock(&self.measures).handle_fsync(steady().saturating_sub(begun), ticks());

@@ -1,0 +1,71 @@
+//! Since when each member has been alive, or silent, as one leader sees it: what replacing a voter and moving units wait for.
+
+use std::collections::BTreeMap;
+
+use quire_proto::id::{Millis, NodeId};
+
+/// A leader that has not looked for longer, milliseconds, does not know what happened meanwhile. A slow commit makes a claim
+/// lapse for less: were all forgotten at each, a dead voter would stay for as long as a living one's disk is slow.
+const GAP_MS: u64 = 10_000;
+
+/// What the looks of one leadership came to.
+#[derive(Clone, Debug, Default)]
+pub struct Attendance {
+    members: BTreeMap<NodeId, (bool, Millis)>,
+    /// Raft's term and the steady time of the last look.
+    looked: Option<(u64, Millis)>,
+}
+
+impl Attendance {
+    /// Notes whether each member lives, in Raft's `term`, at the steady time `ticks` and the calendar's `now`.
+    pub fn look(
+        &mut self,
+        members: impl IntoIterator<Item = (NodeId, bool)>,
+        (term, ticks): (u64, Millis),
+        now: Millis,
+    ) {
+        let last = self.looked.replace((term, ticks));
+        let goes_on = last.is_some_and(|(then, at)| then == term && ticks.0.saturating_sub(at.0) <= GAP_MS);
+        let since = |id, lives| match self.members.get(&id) {
+            // Never since a time that is yet to come: the calendar may have been ahead.
+            Some((lived, since)) if goes_on && *lived == lives => now.min(*since),
+            _ => now,
+        };
+        self.members = members.into_iter().map(|(id, lives)| (id, (lives, since(id, lives)))).collect();
+    }
+
+    /// Whether a member lived at the last look, and since when it does or does not.
+    pub fn of(&self, member: NodeId) -> (bool, Millis) {
+        self.members.get(&member).copied().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Since when a member is silent, after looks in these terms at these steady times, by a calendar that says the same.
+    fn silent_since(looks: &[(u64, u64)]) -> u64 {
+        let mut attendance = Attendance::default();
+        for (term, at) in looks {
+            attendance.look([(NodeId(2), false)], (*term, Millis(*at)), Millis(*at));
+        }
+        attendance.of(NodeId(2)).1.0
+    }
+
+    #[test]
+    fn a_claim_that_lapsed_for_a_moment_loses_nothing() {
+        assert_eq!(silent_since(&[(1, 100), (1, 4_000), (1, 9_000), (1, 15_000)]), 100);
+        assert_eq!(silent_since(&[(1, 100), (1, 15_000)]), 15_000, "it may have been back");
+        assert_eq!(silent_since(&[(1, 100), (3, 4_000)]), 4_000, "another led meanwhile");
+    }
+
+    #[test]
+    fn a_clock_that_was_ahead_keeps_nobody_waiting() {
+        let mut attendance = Attendance::default();
+        for (lives, now) in [(true, 0), (false, 86_400_000), (false, 500), (false, 501)] {
+            attendance.look([(NodeId(2), lives)], (1, Millis(0)), Millis(now));
+        }
+        assert_eq!(attendance.of(NodeId(2)), (false, Millis(500)), "from when the clock was set right");
+    }
+}
