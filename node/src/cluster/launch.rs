@@ -38,11 +38,14 @@ use super::vault::Vault;
 use super::volume::Volume;
 use super::writer::{Joiner, Writer};
 use super::{Me, OpenError, refusal};
+use crate::clock;
 use crate::tls::{Acceptor, Connector, Key, Trust};
 
 /// A lone voter elects itself within one election timeout; a slow disk gets longer, and a recovery numbers everything anew
 /// that waits for the Web Admin.
 const FIRST_ELECTION: Duration = Duration::from_secs(300);
+/// Between two looks for rows that nobody needs.
+const SPARE: Duration = Duration::from_secs(60);
 
 /// A started node.
 pub(crate) struct Running {
@@ -158,16 +161,26 @@ fn lasting(feed: &Feed, task: impl Future<Output = ()> + Send + 'static) -> Join
     })
 }
 
-/// Has the database take less memory than it would, and less room where the node ended before tables were gone that a snapshot
-/// had replaced. The node works already.
-async fn spare(store: Store) {
-    let spared = away(move || {
-        store.bound_dictionaries()?;
-        Ok(store.compact_idle()?)
-    });
-    if let Err(error) = spared.await {
-        tracing::debug!(%error, "the database takes more than it needs");
+/// Has the database take less memory than it would, and less room: for tables that a snapshot had replaced when the node ended,
+/// and for a snapshot that never came whole. Until aborted; the node works already.
+async fn spare(store: Store, gate: Gate) {
+    for look in 0_u64.. {
+        let (store, gate) = (store.clone(), gate.clone());
+        if let Err(error) = away(move || spare_once(&store, &gate, look == 0)).await {
+            tracing::debug!(%error, "the database takes more than it needs");
+        }
+        tokio::time::sleep(SPARE).await;
     }
+}
+
+fn spare_once(store: &Store, gate: &Gate, first: bool) -> std::io::Result<()> {
+    if first {
+        store.bound_dictionaries()?;
+    }
+    if gate.clear(store, clock::steady())? || first {
+        store.compact_idle()?;
+    }
+    Ok(())
 }
 
 /// What the listener and presence share.
@@ -180,6 +193,7 @@ struct Shared {
     start: Arc<Start>,
     counter: Counter,
     timing: Timing,
+    gate: Gate,
 }
 
 impl Shared {
@@ -200,7 +214,7 @@ impl Shared {
             roll: Roll(proposer.store.clone()),
             raft: proposer.raft.clone(),
             net: proposer.net.clone(),
-            gate: Gate::default(),
+            gate: self.gate.clone(),
             last_word: self.last_word.clone(),
             leaving: self.leaving.subscribe(),
             admission: self.start.admission.clone(),
@@ -267,6 +281,7 @@ pub(crate) async fn launch(
         start: Arc::new(start),
         counter: Counter::new(),
         timing: timing.clone(),
+        gate: Gate::default(),
     };
     let life = tuning.certificate_life;
     let entrance = Entrance::new(place.listener, tuning.strangers);
@@ -284,8 +299,8 @@ pub(crate) async fn launch(
     let heard = (last_word, feed.clone());
     let observe = standing::observe(raft, heard, gone.subscribe(), timing.clone(), tell);
     let observing = lasting(&feed, observe);
-    let purging = lasting(&feed, volume.keep(proposer.raft.clone(), shelf));
-    let sparing = lasting(&feed, spare(store.clone()));
+    let purging = lasting(&feed, volume.keep(proposer.raft.clone(), shelf, tuning.keep_entries));
+    let sparing = lasting(&feed, spare(store.clone(), shared.gate.clone()));
     let pacing = lasting(&feed, timing.clone().keep(store, standing.clone()));
     Ok(Running {
         me,
@@ -380,8 +395,8 @@ mod tests {
     use super::*;
 
     /// Else a full disk, of which the node died, would stay full.
-    #[tokio::test]
-    async fn tables_that_were_replaced_before_a_crash_leave_the_disk_at_the_next_start() {
+    #[test]
+    fn tables_that_were_replaced_before_a_crash_leave_the_disk_at_the_next_start() {
         let dir = tempfile::TempDir::new().unwrap();
         let store = Store::open(dir.path()).unwrap();
         let idle = store.family(STATE[1]).unwrap();
@@ -397,7 +412,7 @@ mod tests {
         let mut batch = WriteBatch::default();
         batch.delete_range_cf(idle, [0u8].as_slice(), [0xff].as_slice());
         store.write(batch).unwrap();
-        spare(store.clone()).await;
+        spare_once(&store, &Gate::default(), true).unwrap();
         let left = files();
         assert!(full > 10_000 && left < full / 10, "{full} octets became {left}");
     }

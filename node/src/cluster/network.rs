@@ -20,6 +20,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use prost::Message as _;
 use quire_coordinator::rows;
 use quire_proto::cluster as proto;
 use quire_proto::cluster::raft_client::RaftClient;
@@ -50,6 +51,8 @@ pub(crate) const MESSAGE_OCTETS: usize = 16 << 20;
 const CONNECT: Duration = Duration::from_secs(2);
 /// A batch of entries waits for the peer's disk, not only for its processor.
 const APPEND: Duration = Duration::from_secs(5);
+/// And for the line, as thin as so many octets a second: what is given up is sent again whole, and would never pass.
+const THINNEST: u64 = 32 << 10;
 /// How late an answer may be and still be measured: at 10 heartbeats a second, 50 wait for a silent host at most.
 const LATE: Duration = Duration::from_secs(5);
 
@@ -442,6 +445,7 @@ impl RaftNetworkV2<Types> for Link {
             committed: rpc.leader_commit.as_ref().map(wire::log_id),
             beat_ms: self.net.0.timing.pace.beat_ms(),
         };
+        let patience = APPEND + Duration::from_secs(request.encoded_len() as u64 / THINNEST);
         let mut client = self.client();
         let call = async move { client.append(request).await };
         let reply = match heartbeat {
@@ -450,11 +454,16 @@ impl RaftNetworkV2<Types> for Link {
                     self.measured(call, |reply: &proto::AppendReply| Some((reply.fsync_us, reply.at_ms)));
                 self.within(RPCTypes::AppendEntries, stretch(option.hard_ttl()), call).await?
             }
-            false => self.within(RPCTypes::AppendEntries, APPEND, call).await?,
+            false => self.within(RPCTypes::AppendEntries, patience, call).await?,
         };
         use proto::append_reply::Result as Kind;
         Ok(match reply.result() {
-            Kind::Success => AppendEntriesResponse::Success,
+            Kind::Success => {
+                let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+                let [last, committed] = [last, rpc.leader_commit].map(|id| id.map_or(0, |id| id.index));
+                self.net.0.shelf.acknowledged(self.target, last, committed);
+                AppendEntriesResponse::Success
+            }
             Kind::Partial => {
                 AppendEntriesResponse::PartialSuccess(reply.matching.as_ref().map(wire::to_log_id))
             }
@@ -491,7 +500,7 @@ impl RaftNetworkV2<Types> for Link {
             return Err(StreamingError::Network(NetworkError::from_string(reason)));
         };
         let shelf = self.net.0.shelf.clone();
-        let reading = shelf.read(&outgoing, self.staged(&outgoing.id).await?);
+        let reading = shelf.read(self.target, &outgoing, self.staged(&outgoing.id).await?);
         let head = proto::SnapshotHead {
             envelope: self.envelope(),
             vote: Some(wire::vote(&vote)),
@@ -510,7 +519,7 @@ impl RaftNetworkV2<Types> for Link {
         };
         sending.abort();
         if reply.is_ok() {
-            shelf.done(&outgoing.id);
+            shelf.arrived(self.target, &outgoing.id, snapshot.meta.last_log_id.map_or(0, |last| last.index));
         }
         let vote = vote_of(reply?.into_inner().vote).map_err(StreamingError::from)?;
         Ok(SnapshotResponse::new(vote))
@@ -534,7 +543,7 @@ impl RaftNetworkV2<Types> for Link {
     }
 }
 
-/// Feeds a snapshot into its stream; four batches of 1 MiB wait at most. Stops when nobody receives.
+/// Feeds a snapshot into its stream; four batches wait at most. Stops when nobody receives.
 async fn send(
     head: proto::SnapshotHead,
     mut reading: Reading,

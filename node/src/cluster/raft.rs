@@ -9,6 +9,7 @@ use std::ops::{Bound, RangeBounds};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::{Stream, TryStreamExt as _, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{Config, LogState, OptionalSend, RaftLogReader, SnapshotPolicy};
 use prost::Message;
@@ -78,7 +79,7 @@ pub(crate) struct Tuning {
     pub(crate) election_max_ms: u64,
     /// A snapshot costs nothing here (it is a view), so it follows the log closely.
     pub(crate) snapshot_entries: u64,
-    /// Of a few hundred octets, as most are; where they are larger, [`super::volume`] bounds the log.
+    /// Of a few hundred octets, as most are; where they are larger, [`super::volume`] keeps fewer.
     pub(crate) keep_entries: u64,
     /// The latest cluster version that this program knows.
     pub(crate) cluster_version: u32,
@@ -118,7 +119,8 @@ impl Tuning {
             // A restarted leader asks for votes, which brings its tables up to date first.
             enable_leader_restore: Some(false),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_entries),
-            max_in_snapshot_log_to_keep: self.keep_entries,
+            // `volume` purges.
+            max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: self.snapshot_entries + self.keep_entries,
             install_snapshot_timeout: 600_000,
             max_payload_entries: 512,
@@ -216,7 +218,7 @@ impl Reader {
             gathered = gathered.saturating_add(value.len());
             let entry = wire::stored_entry(value)?;
             if entries.last().is_some_and(|before| before.log_id.index + 1 != entry.log_id.index) {
-                return Err(wire::damaged("the log", format!("a hole before {}", entry.log_id)));
+                return Err(hole(&entry));
             }
             entries.push(entry);
             walk.next();
@@ -226,23 +228,55 @@ impl Reader {
     }
 }
 
+fn hole(before: &Entry) -> io::Error {
+    wire::damaged("the log", format!("a hole before {}", before.log_id))
+}
+
+/// The first index of a range, and the first behind it.
+fn bounds(range: &impl RangeBounds<u64>) -> (u64, Option<u64>) {
+    let from = match range.start_bound() {
+        Bound::Included(index) => *index,
+        Bound::Excluded(index) => index + 1,
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(index) => index.checked_add(1),
+        Bound::Excluded(index) => Some(*index),
+        Bound::Unbounded => None,
+    };
+    (from, end)
+}
+
 impl RaftLogReader<Types> for Reader {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        let from = match range.start_bound() {
-            Bound::Included(index) => *index,
-            Bound::Excluded(index) => index + 1,
-            Bound::Unbounded => 0,
-        };
-        let end = match range.end_bound() {
-            Bound::Included(index) => index.checked_add(1),
-            Bound::Excluded(index) => Some(*index),
-            Bound::Unbounded => None,
-        };
-        let reader = self.clone();
+        let (reader, (from, end)) = (self.clone(), bounds(&range));
         away(move || reader.entries(from, end, usize::MAX)).await
+    }
+
+    /// Piece by piece: what waits to be applied may be all the log.
+    async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
+        let (reader, (from, end)) = (self.clone(), bounds(&range));
+        let pieces = stream::try_unfold((from, false), move |(from, goes_on)| {
+            let reader = reader.clone();
+            async move {
+                if end.is_some_and(|end| from >= end) {
+                    return io::Result::Ok(None);
+                }
+                let entries = away(move || reader.entries(from, end, READ_OCTETS)).await?;
+                if let Some(first) = entries.first().filter(|first| goes_on && first.log_id.index != from) {
+                    return Err(hole(first));
+                }
+                let next = entries.last().map(|last| (last.log_id.index + 1, true));
+                Ok(next.map(|next| (stream::iter(entries.into_iter().map(Ok)), next)))
+            }
+        });
+        pieces.try_flatten()
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {

@@ -56,7 +56,7 @@ const JOIN_OCTETS: usize = 16 << 10;
 /// Nobody may hold a handshake longer.
 const HANDSHAKE: Duration = Duration::from_secs(5);
 /// A snapshot stream that brings nothing for this long is given up, and its place is free.
-const SNAPSHOT_PART: Duration = Duration::from_secs(10);
+const SNAPSHOT_PART: Duration = Duration::from_secs(30);
 
 /// When the leader last spoke to us; what a follower knows of the quorum.
 #[derive(Clone, Default)]

@@ -5,7 +5,7 @@
 //! batch in memory. A stream that breaks is gone on with: the sender keeps the view and what it had digested after each
 //! batch ([`Shelf`]), the receiver its rows ([`Gate`]). One digest covers all of it, whatever the number of streams.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -18,19 +18,21 @@ use rocksdb::WriteBatch;
 use tokio::sync::{Mutex as Turns, OwnedMutexGuard};
 
 use super::raft::SnapshotMeta;
-use super::store::{STATE, Store, View};
+use super::store::{STATE, Store, Tables, View};
 use crate::clock;
 
-/// Rows and octets of a batch: whichever comes first. A row is at most a proposal, 4 MiB.
+/// Rows and octets of a batch: whichever comes first. A row is at most a proposal, 4 MiB. Only whole batches count, so one
+/// has to pass a thin line in seconds.
 const BATCH_ROWS: usize = 4096;
-const BATCH_OCTETS: usize = 1 << 20;
+const BATCH_OCTETS: usize = 256 << 10;
 
-/// A view that nobody reads is kept so long: openraft tries again within a second, a host restarts in a minute.
+/// A view that nobody reads is kept so long, and so is what came of one: openraft tries again within a second, a host restarts
+/// in a minute.
 const IDLE: Duration = Duration::from_secs(120);
 /// And no longer than this altogether, for it holds back the space of what changes: 3 GB at 1 MB a second.
 const LONGEST: Duration = Duration::from_secs(3_600);
-/// Batches that a stream can go on behind, the newest: about 4 GiB of rows, 1 MiB of marks.
-const MARKS: usize = 4096;
+/// Batches that a stream can go on behind, the newest: about 2 GiB of rows, 3 MiB of marks.
+const MARKS: usize = 8192;
 
 /// What openraft carries between its parts as snapshot data.
 pub(crate) enum Copy {
@@ -40,13 +42,22 @@ pub(crate) enum Copy {
     Staged(Staged),
 }
 
-/// Where the one view is kept that is being sent; clones share it.
+/// Where the one view is kept that is being sent, and who still needs the log behind it; clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Shelf(Arc<Mutex<Option<Held>>>);
+pub(crate) struct Shelf(Arc<Mutex<Shelved>>);
+
+#[derive(Default)]
+struct Shelved {
+    held: Option<Held>,
+    /// Who has got a snapshot and not yet what was committed meanwhile: its last entry, and since when it has that.
+    behind: BTreeMap<u64, (u64, Instant)>,
+}
 
 struct Held {
     outgoing: Outgoing,
     meta: SnapshotMeta,
+    /// Who began to get it, and does not have it yet.
+    readers: BTreeSet<u64>,
     taken: Instant,
     read: Instant,
     marks: BTreeMap<u64, Mark>,
@@ -74,8 +85,14 @@ pub(crate) struct Outgoing {
 }
 
 impl Shelf {
-    fn held(&self) -> MutexGuard<'_, Option<Held>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Without what nobody came back for.
+    fn shelved(&self) -> MutexGuard<'_, Shelved> {
+        let mut shelved = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = clock::steady();
+        let over = |since: Instant, most| now.saturating_duration_since(since) > most;
+        shelved.held.take_if(|held| over(held.read, IDLE) || over(held.taken, LONGEST));
+        shelved.behind.retain(|_, (_, since)| !over(*since, IDLE));
+        shelved
     }
 
     /// The view whose sending is not done, else a new one with its `meta`, under the name `id`.
@@ -84,52 +101,73 @@ impl Shelf {
         id: impl FnOnce() -> io::Result<String>,
         new: impl FnOnce() -> io::Result<(SnapshotMeta, View)>,
     ) -> io::Result<(SnapshotMeta, Outgoing)> {
-        self.clear();
-        let mut held = self.held();
-        if let Some(held) = &*held {
+        let mut shelved = self.shelved();
+        if let Some(held) = &shelved.held {
             return Ok((held.meta.clone(), held.outgoing.clone()));
         }
         let (meta, view) = new()?;
         let (outgoing, now) = (Outgoing { id: id()?, view }, clock::steady());
-        let (taken, read, marks) = (now, now, BTreeMap::new());
-        *held = Some(Held { outgoing: outgoing.clone(), meta: meta.clone(), taken, read, marks });
+        let (taken, read, marks, readers) = (now, now, BTreeMap::new(), BTreeSet::new());
+        shelved.held =
+            Some(Held { outgoing: outgoing.clone(), meta: meta.clone(), readers, taken, read, marks });
         Ok((meta, outgoing))
     }
 
-    /// Through which entry the view reaches that is being sent.
-    pub(crate) fn sending(&self) -> Option<u64> {
-        self.clear();
-        self.held().as_ref().map(|held| held.meta.last_log_id.map_or(0, |last| last.index))
+    /// Behind which entry the log has to stay, or somebody who gets a snapshot, or has just got one, needs another.
+    pub(crate) fn needed_behind(&self) -> Option<u64> {
+        let shelved = self.shelved();
+        let sent = shelved.held.iter().map(|held| held.meta.last_log_id.map_or(0, |last| last.index));
+        sent.chain(shelved.behind.values().map(|(last, _)| *last)).min()
     }
 
     /// Lets go of a view that nobody came back for.
     pub(crate) fn clear(&self) {
-        let now = clock::steady();
-        let over = |since: Instant, most| now.saturating_duration_since(since) > most;
-        self.held().take_if(|held| over(held.read, IDLE) || over(held.taken, LONGEST));
+        drop(self.shelved());
     }
 
-    /// It arrived, or cannot be gone on with.
-    pub(crate) fn done(&self, id: &str) {
-        self.held().take_if(|held| held.outgoing.id == id);
+    /// The log goes through `index`, whoever needs it: what ends before is of no use any more.
+    pub(crate) fn give_up_before(&self, index: u64) {
+        let mut shelved = self.shelved();
+        shelved.held.take_if(|held| held.meta.last_log_id.is_none_or(|last| last.index < index));
+        shelved.behind.retain(|_, (last, _)| *last >= index);
     }
 
-    /// Reads on behind so many rows; from the beginning where that place is not known.
-    pub(crate) fn read(&self, outgoing: &Outgoing, rows: u64) -> Reading {
-        let held = self.held();
-        let own = held.as_ref().filter(|held| held.outgoing.id == outgoing.id);
-        let mark = own.and_then(|held| held.marks.get(&rows).cloned());
-        let view = outgoing.view.clone();
+    /// The view `id`, which reaches through entry `last`, arrived at `node`.
+    pub(crate) fn arrived(&self, node: u64, id: &str, last: u64) {
+        let mut shelved = self.shelved();
+        shelved.behind.insert(node, (last, clock::steady()));
+        shelved
+            .held
+            .take_if(|held| held.outgoing.id == id && held.readers.remove(&node) && held.readers.is_empty());
+    }
+
+    /// `node` has the log through entry `last`, of which so much was `committed` when that was sent.
+    pub(crate) fn acknowledged(&self, node: u64, last: u64, committed: u64) {
+        let mut shelved = self.shelved();
+        if last >= committed {
+            shelved.behind.remove(&node);
+        } else if let Some(known) = shelved.behind.get_mut(&node).filter(|(known, _)| *known < last) {
+            *known = (last, clock::steady());
+        }
+    }
+
+    /// Reads on for `node` behind so many rows; from the beginning where that place is not known.
+    pub(crate) fn read(&self, node: u64, outgoing: &Outgoing, rows: u64) -> Reading {
+        let mut shelved = self.shelved();
+        let mark = shelved.held.as_mut().filter(|held| held.outgoing.id == outgoing.id).and_then(|held| {
+            held.readers.insert(node);
+            held.marks.get(&rows).cloned()
+        });
         Reading {
-            view,
+            view: outgoing.view.clone(),
             at: mark.unwrap_or_else(Mark::start),
             shelf: Some((self.clone(), outgoing.id.clone())),
         }
     }
 
     fn note(&self, id: &str, at: &Mark) {
-        let mut held = self.held();
-        let Some(held) = held.as_mut().filter(|held| held.outgoing.id == id) else { return };
+        let mut shelved = self.shelved();
+        let Some(held) = shelved.held.as_mut().filter(|held| held.outgoing.id == id) else { return };
         held.read = clock::steady();
         held.marks.insert(at.rows, at.clone());
         if held.marks.len() > MARKS {
@@ -177,7 +215,7 @@ impl Reading {
 }
 
 /// Only one snapshot is received at a time, until it is in force or dropped; what came of one whose stream broke is kept
-/// until the next begins. Clones share it.
+/// until the next begins, or for [`IDLE`]. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct Gate(Arc<Turns<Option<Kept>>>);
 
@@ -187,6 +225,8 @@ struct Kept {
     family: usize,
     digest: Context,
     rows: u64,
+    /// When the last of them came.
+    at: Instant,
 }
 
 impl Gate {
@@ -199,6 +239,25 @@ impl Gate {
     pub(crate) fn staged(&self, id: &str) -> io::Result<u64> {
         Ok(self.turn()?.as_ref().filter(|kept| kept.id == id).map_or(0, |kept| kept.rows))
     }
+
+    /// Deletes rows that nobody will go on with, for they may be as many as the tables have; true if there were any. The sender
+    /// may have lost the lead, or this process its predecessor's digest. Blocks on the disk.
+    pub(crate) fn clear(&self, store: &Store, now: Instant) -> io::Result<bool> {
+        let Ok(mut turn) = self.turn() else { return Ok(false) };
+        turn.take_if(|kept| now.saturating_duration_since(kept.at) > IDLE);
+        let idle = 1 - store.active()?;
+        if turn.is_some() || (Tables { store, active: idle }).is_empty()? {
+            return Ok(false);
+        }
+        empty(store, idle)?;
+        Ok(true)
+    }
+}
+
+fn empty(store: &Store, family: usize) -> io::Result<()> {
+    let mut batch = WriteBatch::default();
+    batch.delete_range_cf(store.family(STATE[family])?, [0u8].as_slice(), [0xff].as_slice());
+    Ok(store.write(batch)?)
 }
 
 /// Rows being received into the family that is not in force. Dropped before its end, it can be gone on with.
@@ -235,10 +294,9 @@ impl Staging {
         let mut turn = gate.turn()?;
         *turn = None;
         let family = 1 - store.active()?;
-        let mut batch = WriteBatch::default();
-        batch.delete_range_cf(store.family(STATE[family])?, [0u8].as_slice(), [0xff].as_slice());
-        store.write(batch)?;
-        let kept = Kept { id: id.to_owned(), family, digest: Context::new(&SHA256), rows: 0 };
+        empty(store, family)?;
+        let (digest, at) = (Context::new(&SHA256), clock::steady());
+        let kept = Kept { id: id.to_owned(), family, digest, rows: 0, at };
         Ok(Staging { store: store.clone(), open: Some((kept, turn)) })
     }
 
@@ -268,6 +326,7 @@ impl Staging {
         }
         kept.digest.update(&rows.encode_to_vec());
         kept.rows += rows.rows.len() as u64;
+        kept.at = clock::steady();
         self.store.write(batch)?;
         self.open = Some((kept, turn));
         Ok(())
@@ -326,7 +385,7 @@ mod tests {
         batches: usize,
     ) -> (Option<io::Result<Staged>>, u64) {
         let behind = gate.staged(&outgoing.id).unwrap();
-        let mut reading = shelf.read(outgoing, behind);
+        let mut reading = shelf.read(2, outgoing, behind);
         let first = reading.rows();
         let mut staging = Staging::go_on(store, gate, &outgoing.id, first).unwrap();
         for _ in 0..batches {
@@ -367,8 +426,52 @@ mod tests {
         assert_eq!(sent, whole - came, "only the rest");
         drop(staged.unwrap().unwrap());
         assert_eq!(copied(&to), 3_000);
-        shelf.done("first");
+        shelf.arrived(2, "first", 0);
         assert_eq!(shelved(&shelf, &from, "second").id, "second");
+    }
+
+    #[test]
+    fn the_log_stays_until_the_slowest_reader_has_what_followed() {
+        let dir = TempDir::new().unwrap();
+        let (from, shelf) = (filled(&dir), Shelf::default());
+        let outgoing = shelved(&shelf, &from, "one");
+        let mut slow = shelf.read(3, &outgoing, 0);
+        drop(shelf.read(2, &outgoing, 0));
+        shelf.arrived(2, "one", 0);
+        shelf.acknowledged(2, 50, 50);
+        slow.next().unwrap();
+        assert_eq!(shelf.read(3, &outgoing, slow.rows()).rows(), slow.rows(), "the other one goes on");
+        assert_eq!(shelf.needed_behind(), Some(0));
+        shelf.arrived(3, "one", 0);
+        shelf.acknowledged(3, 20, 50);
+        assert_eq!(shelf.needed_behind(), Some(20));
+        shelf.acknowledged(3, 60, 60);
+        assert_eq!(shelf.needed_behind(), None);
+        assert_eq!(shelved(&shelf, &from, "two").id, "two");
+        shelf.arrived(3, "two", 60);
+        shelf.give_up_before(61);
+        assert_eq!((shelf.needed_behind(), shelved(&shelf, &from, "three").id.as_str()), (None, "three"));
+    }
+
+    #[test]
+    fn rows_that_nobody_goes_on_with_leave_the_disk() {
+        let dir = TempDir::new().unwrap();
+        let (from, to) = (filled(&dir), Store::open(&dir.path().join("two")).unwrap());
+        let (shelf, gate) = (Shelf::default(), Gate::default());
+        let outgoing = shelved(&shelf, &from, "one");
+        let late = || clock::steady() + IDLE * 2;
+        assert!(!gate.clear(&to, late()).unwrap());
+        assert!(stream((&shelf, &outgoing), (&to, &gate), 2).0.is_none());
+        assert!(!gate.clear(&to, clock::steady()).unwrap(), "the rest may still come");
+        assert!(gate.clear(&to, late()).unwrap() && gate.staged("one").unwrap() == 0);
+        assert!(stream((&shelf, &outgoing), (&to, &gate), 2).0.is_none());
+        let restarted = Gate::default();
+        assert!(restarted.clear(&to, clock::steady()).unwrap());
+        assert!(Tables { store: &to, active: 1 }.is_empty().unwrap());
+        let staged = stream((&shelf, &outgoing), (&to, &restarted), usize::MAX).0;
+        assert!(!restarted.clear(&to, late()).unwrap(), "it is about to be in force");
+        assert_eq!(copied(&to), 3_000);
+        drop(staged);
     }
 
     #[test]
@@ -377,7 +480,7 @@ mod tests {
         let (from, to) = (filled(&dir), Store::open(&dir.path().join("two")).unwrap());
         let (shelf, gate) = (Shelf::default(), Gate::default());
         let outgoing = shelved(&shelf, &from, "one");
-        let mut reading = shelf.read(&outgoing, 0);
+        let mut reading = shelf.read(2, &outgoing, 0);
         let mut staging = Staging::go_on(&to, &gate, "one", 0).unwrap();
         let mut rows = reading.next().unwrap().unwrap();
         rows.rows[7].value = vec![0xff; 1_000].into();

@@ -343,6 +343,16 @@ pub(crate) struct Tables<'a> {
     pub(crate) active: usize,
 }
 
+impl Tables<'_> {
+    /// Whether no table has a row.
+    pub(crate) fn is_empty(&self) -> Result<bool, StoreError> {
+        let mut walk = self.store.db().raw_iterator_cf(self.store.family(STATE[self.active])?);
+        walk.seek_to_first();
+        walk.status().map_err(|reason| StoreError::new("read the tables", reason))?;
+        Ok(!walk.valid())
+    }
+}
+
 impl Read for Tables<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         get(self.store.db(), self.store.db(), self.active, table, key)

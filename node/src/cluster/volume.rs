@@ -1,4 +1,5 @@
-//! How much the log holds: openraft bounds it in entries, and an entry may be four octets or four million.
+//! How much the log holds. openraft would bound it in entries, which may be four octets or four million, and purge what follows
+//! a snapshot that is still on its way.
 //!
 //! What it must never do: purge what no snapshot covers; openraft sees to that.
 
@@ -46,9 +47,9 @@ impl Volume {
         }
     }
 
-    /// Through which entry the log may go, once it holds twice what is kept. Behind `sending`, where a snapshot that is
-    /// being sent ends, more is kept.
-    fn excess(&self, sending: Option<u64>) -> Option<u64> {
+    /// Through which entry the log may go, once it holds twice what is kept. Behind `needed`, where somebody goes on
+    /// after a snapshot, more is kept.
+    fn excess(&self, needed: Option<u64>) -> Option<u64> {
         let mut marks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let appended = marks.appended;
         let (_, oldest) = *marks.marks.front()?;
@@ -56,7 +57,7 @@ impl Volume {
             return None;
         }
         let goes = |(index, then): &(u64, u64)| {
-            let wanted = sending.is_some_and(|sending| *index > sending);
+            let wanted = needed.is_some_and(|needed| *index > needed);
             appended - then >= if wanted { KEPT_FOR_A_SNAPSHOT } else { KEPT_OCTETS }
         };
         let mut through = None;
@@ -66,24 +67,34 @@ impl Volume {
         through.map(|(index, _)| index)
     }
 
-    /// Keeps the log small until aborted.
-    pub(super) async fn keep(self, raft: Raft, shelf: Shelf) {
+    /// Keeps the log small until aborted: to so many `entries`, and fewer where they are large.
+    pub(super) async fn keep(self, raft: Raft, shelf: Shelf, entries: u64) {
         let mut look = tokio::time::interval(LOOK);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut snapshots = raft.watch_snapshot_progress();
+        let (mut large, mut purged) = (0, 0);
         loop {
-            look.tick().await;
-            let Some(through) = self.excess(shelf.sending()) else { continue };
-            // A snapshot is a view: it costs nothing, and without one nothing is purged.
-            let purged = match raft.trigger().snapshot().await {
-                Ok(()) => {
-                    look.tick().await;
-                    raft.trigger().purge_log(through).await
+            tokio::select! {
+                _ = look.tick() => {}
+                changed = snapshots.changed() => if changed.is_err() { return },
+            }
+            let needed = shelf.needed_behind();
+            if let Some(through) = self.excess(needed) {
+                large = through;
+                shelf.give_up_before(through);
+                // A snapshot is a view: it costs nothing, and without one nothing is purged.
+                if raft.trigger().snapshot().await.is_err() {
+                    return;
                 }
-                Err(fatal) => Err(fatal),
-            };
-            if let Err(fatal) = purged {
-                tracing::debug!(%fatal, "the log is not purged");
-                return;
+            }
+            let covered = snapshots.get().map_or(0, |last| last.index);
+            let old = covered.saturating_sub(entries).min(needed.unwrap_or(u64::MAX));
+            let through = old.max(large.min(covered));
+            if through > purged {
+                purged = through;
+                if raft.trigger().purge_log(through).await.is_err() {
+                    return;
+                }
             }
         }
     }

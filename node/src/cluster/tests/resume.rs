@@ -15,11 +15,12 @@ use super::*;
 const ROWS: u64 = 400 * 2 * 60_000;
 const BREAKS_AFTER: u64 = 30 << 20;
 
-/// Forwards connections; the first that carried [`BREAKS_AFTER`] octets to the node ends there.
+/// Forwards connections; the first that carried [`BREAKS_AFTER`] octets to the node stands still until `goes_on`, and ends.
 struct Relay {
     to: watch::Sender<Option<SocketAddr>>,
     there: AtomicU64,
     breaks: AtomicU64,
+    goes_on: tokio::sync::Notify,
 }
 
 impl Relay {
@@ -27,7 +28,8 @@ impl Relay {
         let listener = TcpListener::bind(SocketAddr::from((own_host(), 0))).await.unwrap();
         let address = listener.local_addr().unwrap();
         let (there, breaks) = (AtomicU64::new(0), AtomicU64::new(0));
-        let relay = Arc::new(Relay { to: watch::Sender::new(None), there, breaks });
+        let relay =
+            Arc::new(Relay { to: watch::Sender::new(None), there, breaks, goes_on: Default::default() });
         let accepting = Arc::clone(&relay);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -53,6 +55,7 @@ impl Relay {
             let once = carried > BREAKS_AFTER
                 && self.breaks.compare_exchange(0, 1, Ordering::Relaxed, Ordering::Relaxed).is_ok();
             if once {
+                self.goes_on.notified().await;
                 break;
             }
         }
@@ -61,15 +64,14 @@ impl Relay {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_whose_connection_broke_brings_only_the_rest() {
+async fn a_snapshot_whose_connection_broke_brings_only_the_rest_and_the_log_waits_for_it() {
     let dir = TempDir::new().unwrap();
     let tuning = Tuning { snapshot_entries: 20, keep_entries: 0, ..Tuning::default() };
     let one = init_tuned(&dir, "n1", tuning).await;
-    let mut last = 0;
     for n in 0..400_u64 {
         let reaches = vec![Reach { segment: format!("{n:060000}"), ..Reach::default() }];
         let report = command::Kind::ReportReach(ReportReach { node: 1, reaches });
-        last = one.propose(report, PATIENCE).await.unwrap().index;
+        one.propose(report, PATIENCE).await.unwrap();
     }
     let (address, relay) = Relay::start().await;
     let token = one.create_token(Duration::from_secs(60), "test").await.unwrap();
@@ -77,6 +79,13 @@ async fn a_snapshot_whose_connection_broke_brings_only_the_rest() {
     let two = Cluster::join(behind, &one.me().address, &token).await.unwrap();
     relay.to.send_replace(Some(two.me().listen));
     one.add_learner(&member(&one, &two)).await.unwrap();
+    wait("half of the snapshot", || relay.breaks.load(Ordering::Relaxed) == 1).await;
+    // Five times as much as the log would keep: without it, another snapshot would follow.
+    let mut last = 0;
+    for _ in 0..100 {
+        last = one.propose(mode("normal"), PATIENCE).await.unwrap().index;
+    }
+    relay.goes_on.notify_one();
     caught_up(&two, last).await;
     told(&[&one, &two]).await;
     let index = one.propose(mode("service"), PATIENCE).await.unwrap().index;

@@ -3,9 +3,10 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use openraft::storage::RaftStateMachine as _;
+use futures::StreamExt as _;
+use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use openraft::testing::log::{StoreBuilder, Suite};
-use openraft::{EntryPayload, RaftSnapshotBuilder as _, StorageError};
+use openraft::{EntryPayload, RaftLogReader as _, RaftSnapshotBuilder as _, StorageError};
 use prost::Message as _;
 use quire_coordinator::state;
 use quire_coordinator::tables::{Key, MemoryTables, Read as _, ReadExt as _, Table};
@@ -24,9 +25,10 @@ use tempfile::TempDir;
 use super::wait;
 use crate::cluster::changes::Feed;
 use crate::cluster::machine::Machine;
-use crate::cluster::raft::{Entry, Id, Log, LogId, Proposal, Types};
+use crate::cluster::raft::{Entry, Id, Log, LogId, Proposal, Types, index_key};
 use crate::cluster::snapshot::Shelf;
-use crate::cluster::store::{STATE, Store, Tables, state_key};
+use crate::cluster::store::{LOG, STATE, Store, Tables, state_key};
+use crate::cluster::wire;
 use crate::cluster::writer::{Joiner, Writer};
 
 /// Remembers every store's threads, so that none outlives the test.
@@ -51,6 +53,28 @@ async fn openrafts_own_suite_passes() {
     let joiners = std::mem::take(&mut *builder.0.lock().unwrap());
     assert!(joiners.len() > 10);
     tokio::task::spawn_blocking(|| joiners.into_iter().for_each(Joiner::join)).await.unwrap();
+}
+
+/// What a later piece would hold is changed after the first one was read.
+#[tokio::test]
+async fn what_waits_to_be_applied_is_read_piece_by_piece_and_a_hole_is_seen() {
+    let dir = TempDir::new().unwrap();
+    let store = Store::open(dir.path()).unwrap();
+    let family = store.family(LOG).unwrap();
+    for index in 1..=4 {
+        let payload = EntryPayload::Normal(Proposal(vec![0; 600 << 10].into()));
+        let stored = wire::entry(&Entry { log_id: id(index), payload }).encode_to_vec();
+        store.db().put_cf(family, index_key(index), stored).unwrap();
+    }
+    let writer = Writer::start(&store, crate::cluster::timing::Timing::open(&store).unwrap()).unwrap();
+    let joiner = writer.joiner();
+    let mut reader = Log::new(store.clone(), writer, Default::default()).get_log_reader().await;
+    let mut entries = Box::pin(reader.entries_stream(1..5).await);
+    assert_eq!(entries.next().await.unwrap().unwrap().log_id, id(1));
+    store.db().delete_cf(family, index_key(3)).unwrap();
+    assert_eq!(entries.next().await.unwrap().unwrap().log_id, id(2));
+    assert!(entries.next().await.unwrap().unwrap_err().to_string().contains("a hole before"));
+    tokio::task::spawn_blocking(|| joiner.join()).await.unwrap();
 }
 
 /// In memtables and in files, overwritten, removed one by one and as a range, in either family.
