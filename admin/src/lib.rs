@@ -63,9 +63,9 @@ use crate::link::{LinkService, Links, MESSAGE_OCTETS_MAX};
 use crate::store::{Store, StoreError};
 use crate::tls::Authority;
 
-/// A link whose other end vanished (a suspended VM) is gone after 15 seconds.
+/// A link whose other end vanished (a suspended VM) is gone after 25 seconds: on a thin line, a site's answer waits behind its batches.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How soon a revocation or a job of the command line reaches a live stream. Looking costs one short question.
 const WATCH_EVERY: Duration = Duration::from_millis(250);
 /// Old readings are thinned out in pieces, and others write in between. A million devices need three a second.

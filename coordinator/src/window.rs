@@ -23,9 +23,10 @@ pub const MAX_BATCH_OCTETS: usize = 512 * 1024;
 /// Batches without a receipt: 4 x 512 KiB = 2 MiB in memory at the most, and at 100 ms round trip
 /// 4 x 500 / 0.1 s = 20,000 entries a second. At the bound nothing is fetched until a receipt comes.
 pub const MAX_IN_FLIGHT: usize = 4;
-/// Milliseconds without a receipt after which the link counts as dead: the server stores a batch within
-/// a second, and a suspended VM holds its TCP connections.
-pub const RECEIPT_WITHIN_MS: u64 = 30_000;
+/// Milliseconds without a receipt after which the link counts as dead: longer than the server gives its database, and than a batch
+/// waits behind the parts of a bundle on a thin line. What is given up is sent again whole, and would take as long again. A
+/// host that is gone is found by the connection's keep-alive.
+pub const RECEIPT_WITHIN_MS: u64 = 330_000;
 
 /// What the server said cannot be: the link must close and a human must look.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -47,6 +47,11 @@ const SERVER_NAME: &str = "quire-admin";
 /// How long dialling may take.
 const DIAL: Duration = Duration::from_secs(5);
 
+/// How long the answer to a keep-alive may take, and the octets that the kernel holds before it sends them. The question waits
+/// behind these and some 80 KB of TLS and HTTP/2, which a line of 128 kbit/s carries in six seconds.
+const PONG: Duration = Duration::from_secs(15);
+const UNSENT: u32 = 16 << 10;
+
 /// Between two looks for an enrolment that is not there yet.
 const LOOK: Duration = Duration::from_secs(1);
 
@@ -201,7 +206,7 @@ async fn dial(url: &str, connector: Connector) -> anyhow::Result<Channel> {
         .context("prepare the channel")?
         .connect_timeout(DIAL)
         .http2_keep_alive_interval(Duration::from_secs(5))
-        .keep_alive_timeout(Duration::from_secs(5))
+        .keep_alive_timeout(PONG)
         .keep_alive_while_idle(true);
     let service = service_fn(move |_: Uri| {
         let (connector, authority) = (connector.clone(), authority.clone());
@@ -209,6 +214,7 @@ async fn dial(url: &str, connector: Connector) -> anyhow::Result<Channel> {
             let addresses: Vec<SocketAddr> = tokio::net::lookup_host(&authority).await?.collect();
             let stream = connect(&addresses, DIAL).await?;
             stream.set_nodelay(true)?;
+            socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT)?;
             let stream = connector.connect(SERVER_NAME, stream).await.map_err(std::io::Error::other)?;
             Ok::<_, std::io::Error>(TokioIo::new(stream))
         }

@@ -27,6 +27,7 @@ use quire_proto::upstream::{
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::codec::CompressionEncoding;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
@@ -59,8 +60,8 @@ const ALIVE_LOOK: Duration = Duration::from_secs(1);
 /// In Normal mode the stream stays so long after the welcome and after each job, for jobs to arrive.
 const LINGER: Duration = Duration::from_secs(2);
 
-/// How long the server may take to welcome.
-const WELCOME: Duration = Duration::from_secs(10);
+/// How long the server may take to welcome; its database may be busy with the batches of others.
+const WELCOME: Duration = Duration::from_secs(60);
 
 /// How long a commit on behalf of the link may take.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -154,7 +155,7 @@ impl Session {
             },
         });
         up.send(FromSite { epoch: self.epoch.0, what: Some(hello) }).await.context("say hello")?;
-        let mut client = LinkClient::new(channel);
+        let mut client = LinkClient::new(channel).send_compressed(CompressionEncoding::Zstd);
         let open = client.stream(ReceiverStream::new(outward));
         let mut down = match tokio::time::timeout(WELCOME, open).await {
             Err(_) => anyhow::bail!("the Web Admin does not welcome the stream"),

@@ -85,7 +85,8 @@ async fn enrolled(dir: &TempDir) -> (Tools, Epoch, mpsc::Receiver<Stream>) {
         Some((stream, (listener, acceptor)))
     });
     let (hand, streams) = mpsc::channel(1);
-    let server = tonic::transport::Server::builder().add_service(LinkServer::new(Admin(hand)));
+    let link = LinkServer::new(Admin(hand)).accept_compressed(tonic::codec::CompressionEncoding::Zstd);
+    let server = tonic::transport::Server::builder().add_service(link);
     tokio::spawn(async move { server.serve_with_incoming(incoming).await });
 
     let certificate_der = sign(cluster.upstream_key(), "n1.quire").into();
@@ -380,7 +381,8 @@ async fn a_web_admin_that_reads_nothing_for_a_while_is_heard_all_the_same() {
     let (tools, epoch, mut streams) = enrolled(&dir).await;
     let endless: Bundler = Arc::new(|| {
         let (pieces, taken) = mpsc::channel::<io::Result<Bytes>>(1);
-        tokio::spawn(async move { while pieces.send(Ok(vec![0; 256 << 10].into())).await.is_ok() {} });
+        let noise: Bytes = (0..256 << 10).map(|_| rand::random::<u8>()).collect();
+        tokio::spawn(async move { while pieces.send(Ok(noise.clone())).await.is_ok() {} });
         taken
     });
     let tools = Tools { bundler: endless, ..tools };

@@ -25,9 +25,9 @@ use super::runtime::{lock, sleep, sleep_ms, spawn_in, steady, ticks, timeout};
 
 const LOOK: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(5);
-const WELCOME: Duration = Duration::from_secs(10);
+const WELCOME: Duration = Duration::from_secs(60);
 /// Keep-alives of the link, and their patience.
-const DEAF_MS: u64 = 10_000;
+const DEAF_MS: u64 = 20_000;
 
 /// What a site sends.
 enum Up {
