@@ -69,14 +69,20 @@ impl EnrollmentService {
         // Checked before the code is spent.
         let checked = check_all(&self.authority, &request.requests).map_err(Status::invalid_argument)?;
         let hashed = RegisterRequest { code: String::new(), ..request.clone() }.encode_to_vec();
-        let registration = Registration {
-            code: &request.code,
-            cluster_id: &request.cluster_id,
-            cluster_name: &request.cluster_name,
-            request_sha256: &secret::sha256(&hashed),
-            nodes: &names(&request.requests),
-        };
-        let (site_id, site) = self.store.register(&registration, now).await.map_err(refuse)?;
+        let (store, asked) = (self.store.clone(), request.clone());
+        // It goes on when the site gives up: what a large one takes along may take longer, and it finds that done when it asks again.
+        let registered = tokio::spawn(async move {
+            let registration = Registration {
+                code: &asked.code,
+                cluster_id: &asked.cluster_id,
+                cluster_name: &asked.cluster_name,
+                request_sha256: &secret::sha256(&hashed),
+                nodes: &names(&asked.requests),
+            };
+            store.register(&registration, now).await
+        });
+        let registered = registered.await.map_err(|_| Status::internal("registering failed"))?;
+        let (site_id, site) = registered.map_err(refuse)?;
         let mut certificates = Vec::with_capacity(checked.len());
         for request in &checked {
             let certificate_der = self.authority.sign(request, &site_id, now).map_err(|error| {

@@ -14,7 +14,7 @@ use quire_proto::upstream::{
     Batch, FromSite, Hello, IssuedCertificate, JobResult, Received, Refused, SignRequest, Signed, ToSite,
     from_site, link_server, to_site,
 };
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
@@ -47,6 +47,8 @@ pub(crate) struct Links {
     /// By site key. The store's numbers say which stream is the newer one: nobody holds this while the database works, so
     /// that one site's locked row keeps no other out.
     live: Mutex<HashMap<i64, Live>>,
+    /// Batches wait here and not for a connection, so that a Hello or a person waits for one of them at most.
+    batches: Semaphore,
 }
 
 #[derive(Debug)]
@@ -58,7 +60,9 @@ struct Live {
 
 impl Links {
     pub(crate) fn new(authority: Arc<Authority>, store: Store, stop: CancellationToken) -> Self {
-        Links { authority, store, stop, live: Mutex::default() }
+        let writers = store.write.options().get_max_connections();
+        let batches = Semaphore::new(writers.saturating_sub(1).max(1) as usize);
+        Links { authority, store, stop, live: Mutex::default(), batches }
     }
 
     /// Lets streams look for jobs, revocation and newer streams, which other processes may have written to the database.
@@ -294,7 +298,9 @@ impl Session {
     }
 
     async fn take(&mut self, holder: Holder, batch: &Batch) -> Result<(), End> {
+        let turn = self.links.batches.acquire().await;
         let taken = self.links.store.take(holder, batch.first_seq, &batch.entries, clock::now()).await?;
+        drop(turn);
         metrics::counter!("quire_admin_readings_stored_total").increment(taken.stored);
         metrics::counter!("quire_admin_readings_skipped_total").increment(taken.skipped);
         metrics::counter!("quire_admin_readings_duplicate_total").increment(taken.duplicates);

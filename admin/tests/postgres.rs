@@ -112,13 +112,17 @@ async fn pages_of_readings_leave_none_out() {
 
 /// Until a statement that begins so waits for what somebody else has locked.
 async fn blocked(dir: &tempfile::TempDir, statement: &str) {
+    so_many_blocked(dir, statement, 1).await;
+}
+
+async fn so_many_blocked(dir: &tempfile::TempDir, statement: &str, many: i64) {
     let mut watcher = database::connect(dir.path()).await;
     let waits = "SELECT count(*) FROM pg_stat_activity
         WHERE datname = current_database() AND wait_event_type = 'Lock' AND query LIKE $1 || '%'";
     let seen = async {
-        while sqlx::query_scalar::<_, i64>(waits).bind(statement).fetch_one(&mut watcher).await.unwrap() == 0
-        {
-        }
+        while sqlx::query_scalar::<_, i64>(waits).bind(statement).fetch_one(&mut watcher).await.unwrap()
+            < many
+        {}
     };
     tokio::time::timeout(Duration::from_secs(30), seen).await.expect("it waits within 30 s");
 }
@@ -161,6 +165,50 @@ async fn a_site_that_is_locked_keeps_no_other_out() {
     let (_second, _) = free.welcomed(admin.listen, 1, 6).await;
     other.execute("ROLLBACK").await.unwrap();
     assert!(matches!(coming.next().await, Some(to_site::What::Welcome(_))));
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn batches_of_more_sites_than_there_are_writers_keep_no_hello_out() {
+    let (dir, admin, cluster) = enrolled().await;
+    let mut busy = Vec::new();
+    for n in 10..20 {
+        let mut other = Cluster::new(n, 1);
+        other.enroll(&admin, &admin.add_site(&format!("site-{n}")).await).await;
+        busy.push(other.welcomed(admin.listen, 1, 5).await.0);
+    }
+    let mut other = database::connect(dir.path()).await;
+    other.execute("BEGIN; LOCK TABLE readings").await.unwrap();
+    for link in &mut busy {
+        let entries = entries(1, 2).into_iter().map(Into::into).collect();
+        link.send(5, from_site::What::Batch(Batch { first_seq: 1, entries })).await;
+    }
+    so_many_blocked(&dir, "", 7).await;
+    let (_link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+    other.execute("ROLLBACK").await.unwrap();
+    for link in &mut busy {
+        assert_eq!(received(link.next().await), 2);
+    }
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn a_registration_that_outlasts_the_patience_of_its_site_is_done() {
+    let (dir, admin, bystander) = enrolled().await;
+    let (code, mut cluster) = (admin.add_site("large").await, Cluster::new(8, 1));
+    let mut other = database::connect(dir.path()).await;
+    other.execute("BEGIN; LOCK TABLE typed").await.unwrap();
+    tokio::select! {
+        answer = cluster.try_enroll(&admin, &code) => panic!("{answer:?}"),
+        () = blocked(&dir, "INSERT INTO typed") => {}
+    }
+    // By then the server has seen that the other one went.
+    drop(bystander.welcomed(admin.listen, 1, 5).await);
+    other.execute("ROLLBACK").await.unwrap();
+    let bound = "SELECT count(*) FROM sites WHERE cluster_id IS NOT NULL";
+    let done =
+        async { while sqlx::query_scalar::<_, i64>(bound).fetch_one(&mut other).await.unwrap() < 2 {} };
+    tokio::time::timeout(Duration::from_secs(30), done).await.expect("it is done within 30 s");
     admin.stop().await;
 }
 
