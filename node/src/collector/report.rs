@@ -24,7 +24,7 @@ const BATCH: usize = 500;
 /// devices that say a lot cannot wedge the spool with a batch that is refused for ever.
 const BATCH_OCTETS: usize = 1 << 20;
 
-/// An entry that takes longer is followed by smaller ones, down to so many octets: on a thin line a full one would be given up and
+/// An entry whose size costs more time is followed by smaller ones, down to what the thinnest line carries in a second: on a thin line a full one would be given up and
 /// sent again for ever, and the leader's claim, which has two seconds, waits behind it.
 const SLOW: Duration = Duration::from_millis(1_500);
 const LEAST_OCTETS: usize = 32 << 10;
@@ -49,8 +49,7 @@ impl Reporter {
     /// A reporter and the task that commits what it takes.
     pub(crate) fn new(cluster: Cluster) -> (Reporter, Proposer) {
         let news = Arc::new(Notify::new());
-        let proposer =
-            Proposer { cluster: cluster.clone(), news: Arc::clone(&news), size: Size(BATCH_OCTETS) };
+        let proposer = Proposer { cluster: cluster.clone(), news: Arc::clone(&news), size: Size::FULL };
         (Reporter { cluster, news }, proposer)
     }
 
@@ -148,16 +147,23 @@ impl Proposer {
     }
 }
 
-/// Octets that the next entry holds at most.
-struct Size(usize);
+/// How large entries are.
+struct Size {
+    /// What the next one holds at most.
+    octets: usize,
+    /// What the last small one took that no line explains: smaller ones are no help against distance or a slow disk.
+    delay: Duration,
+}
 
 impl Size {
+    const FULL: Size = Size { octets: BATCH_OCTETS, delay: Duration::ZERO };
+
     /// As many of the oldest observations as fit into one entry, but always one.
     fn one_entry(&self, mut page: Vec<Bytes>) -> Vec<Bytes> {
         let mut octets = 0;
         let fitting = page.iter().take_while(|observation| {
             octets += observation.len();
-            octets <= self.0
+            octets <= self.octets
         });
         let fitting = fitting.count().max(1);
         page.truncate(fitting);
@@ -166,10 +172,14 @@ impl Size {
 
     /// An entry of so many octets was committed, or given up, after so long.
     fn handle(&mut self, octets: usize, took: Duration) {
-        if took <= SLOW {
-            self.0 = self.0.max(octets + octets / 4).min(BATCH_OCTETS);
+        let in_time = took < PATIENCE;
+        if in_time && octets <= LEAST_OCTETS {
+            self.delay = took.saturating_sub(Duration::from_secs_f64(octets as f64 / LEAST_OCTETS as f64));
+        }
+        if in_time && took <= self.delay + SLOW {
+            self.octets = self.octets.max(octets + octets / 4).min(BATCH_OCTETS);
         } else if octets > LEAST_OCTETS {
-            self.0 = (octets / if took < PATIENCE { 2 } else { 8 }).clamp(LEAST_OCTETS, BATCH_OCTETS);
+            self.octets = (octets / if in_time { 2 } else { 8 }).clamp(LEAST_OCTETS, BATCH_OCTETS);
         }
     }
 }
@@ -181,7 +191,7 @@ mod tests {
     #[test]
     fn an_entry_holds_what_fits_and_always_one() {
         let page = |sizes: &[usize]| sizes.iter().map(|size| Bytes::from(vec![0; *size])).collect::<Vec<_>>();
-        let one_entry = |page| Size(BATCH_OCTETS).one_entry(page);
+        let one_entry = |page| Size::FULL.one_entry(page);
         assert_eq!(one_entry(page(&[10; 500])).len(), 500);
         assert_eq!(one_entry(page(&[60_000; 500])).len(), BATCH_OCTETS / 60_000);
         assert_eq!(one_entry(page(&[BATCH_OCTETS + 1, 10])).len(), 1);
@@ -189,11 +199,11 @@ mod tests {
 
     #[test]
     fn entries_become_as_large_as_the_line_carries_in_time() {
-        let mut size = Size(BATCH_OCTETS);
+        let mut size = Size::FULL;
         let mut send = |octets_a_second: usize| {
-            let took = Duration::from_secs_f64(size.0 as f64 / octets_a_second as f64).min(PATIENCE);
-            size.handle(size.0, took);
-            (size.0, took)
+            let took = Duration::from_secs_f64(size.octets as f64 / octets_a_second as f64).min(PATIENCE);
+            size.handle(size.octets, took);
+            (size.octets, took)
         };
         let thin: Vec<Duration> = (0..50).map(|_| send(48 << 10).1).collect();
         assert!(
@@ -202,6 +212,8 @@ mod tests {
         );
         assert_eq!((0..20).map(|_| send(10 << 20).0).last(), Some(BATCH_OCTETS));
         size.handle(900, PATIENCE);
-        assert_eq!(size.0, BATCH_OCTETS, "a small one that met an election says nothing of the line");
+        assert_eq!(size.octets, BATCH_OCTETS, "a small one that met an election says nothing of the line");
+        (0..30).for_each(|_| size.handle(size.octets, 2 * SLOW));
+        assert_eq!(size.octets, BATCH_OCTETS, "every size takes as long");
     }
 }
