@@ -18,8 +18,9 @@ const PREDECESSOR: Duration = Duration::from_secs(8);
 /// Who refuses is asked again after so long. Only that much of the time between two refusals counts: a machine that stood still
 /// meanwhile has not closed anything.
 pub(super) const ASKED_AGAIN: Duration = Duration::from_millis(500);
-/// After so many questions in vain, its refusal counts no more: 15 s where nothing comes back.
-const UNANSWERED: u32 = 6;
+/// Its refusal counts no more after so many questions in vain and so long. Both, for questions may fail at once, and this process
+/// may have stood still.
+const UNANSWERED: (u32, Duration) = (6, Duration::from_secs(15));
 
 /// What a removed node is told.
 pub(super) const REMOVED: &str = "this node was removed from the cluster: what this directory holds is out of use. Let \
@@ -107,10 +108,10 @@ impl Answers {
 
     /// A node was asked in vain. One whose host has gone since it saw the predecessor would keep this process out for ever, so
     /// in the end it is as any other that never answered.
-    pub fn handle_silence(&mut self, node: u64) {
+    pub fn handle_silence(&mut self, node: u64, now: Instant) {
         let Some(doubt) = self.duplicate.get_mut(&node) else { return };
         doubt.unanswered += 1;
-        if doubt.unanswered >= UNANSWERED {
+        if doubt.unanswered >= UNANSWERED.0 && now.saturating_duration_since(doubt.at) >= UNANSWERED.1 {
             self.handle_unreachable(node);
         }
     }
@@ -252,12 +253,13 @@ mod tests {
         let mut answers = Answers::default();
         let gate = |answers: &Answers| answers.admission(1, &three(), &others, start, start + PREDECESSOR);
         answers.handle(3, Verdict::Welcome, start);
-        for _ in 0..2 {
+        let (times, late) = (UNANSWERED.0, start + UNANSWERED.1);
+        for (times, at) in [(10 * times, start), (times - 1, late)] {
             answers.handle(2, Verdict::Duplicate, start);
-            (1..UNANSWERED).for_each(|_| answers.handle_silence(2));
+            (0..times).for_each(|_| answers.handle_silence(2, at));
             assert_eq!(gate(&answers), Admission::Waiting);
         }
-        answers.handle_silence(2);
+        answers.handle_silence(2, late);
         assert_eq!(gate(&answers), Admission::Open);
     }
 

@@ -41,8 +41,8 @@ const SELDOM: Duration = ASKED_AGAIN;
 
 /// For others to say that they know this process.
 const INTRODUCTION: Duration = Duration::from_secs(3);
-/// For them to make up their mind where one of them sees it twice.
-const DOUBT: Duration = Duration::from_secs(10);
+/// For them to make up their mind where one of them sees it twice: 8 s on a LAN, more where each question has a long way.
+const DOUBT: Duration = Duration::from_secs(30);
 /// For the entries that others have and this process lacks, where nobody leads who could bring them.
 const CATCH_UP: Duration = Duration::from_secs(10);
 /// The same where somebody leads: a snapshot takes its time, and where none ever arrives whole the devices are still read.
@@ -302,7 +302,7 @@ impl Presence {
                 }
                 Err(error) => {
                     tracing::debug!(node, %error, "attend");
-                    self.answers().handle_silence(node);
+                    self.answers().handle_silence(node, clock::steady());
                 }
             }
             tokio::time::sleep(pause).await;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
+use quire_coordinator::membership::CAUGHT_UP;
 use quire_proto::cluster as proto;
 use quire_proto::id::NodeId;
 use tonic::Status;
@@ -11,6 +12,7 @@ use tonic::Status;
 use super::ChangeError;
 use super::network::{Lane, Net};
 use super::raft::Raft;
+use super::standing;
 
 /// How long the leader may take to take note.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -27,6 +29,11 @@ pub(crate) async fn let_lead(raft: &Raft, me: u64, to: u64) -> Result<(), Change
     }
     if !metrics.membership_config.membership().voter_ids().any(|voter| voter == to) {
         return Err(ChangeError::Refused(format!("node {to} does not vote, so it cannot lead")));
+    }
+    if let Some(lag) = standing::lag(raft).get(&NodeId(to)).filter(|lag| **lag > CAUGHT_UP) {
+        return Err(ChangeError::Refused(format!(
+            "node {to} lacks {lag} entries: try again when it has caught up"
+        )));
     }
     let asked = raft.trigger().transfer_leader(to).await;
     asked.map_err(|fatal| ChangeError::Stopped(fatal.to_string()))

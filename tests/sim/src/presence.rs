@@ -49,7 +49,7 @@ pub async fn run(node: Arc<Node>) {
 /// Waits until others know this process, as `start::open` does; false when they refuse it.
 pub async fn introduced(node: &Arc<Node>) -> bool {
     let until = steady() + Duration::from_secs(3);
-    let doubtful = until + Duration::from_secs(10);
+    let doubtful = until + Duration::from_secs(30);
     loop {
         match &*node.admission.borrow() {
             Admission::Open => return true,
@@ -191,7 +191,7 @@ async fn attend(node: Arc<Node>, other: u64) {
                 }
             }
             Err(NoReply::Refused) => leave(&node, other),
-            Ok(_) | Err(NoReply::Lost) => lock(&node.answers).handle_silence(other),
+            Ok(_) | Err(NoReply::Lost) => lock(&node.answers).handle_silence(other, instant(steady())),
         }
         sleep_ms(pause).await;
         pause = (pause * 2).min(SELDOM_MS);
