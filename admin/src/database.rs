@@ -35,7 +35,7 @@ const POSTGRES_SESSION: &str =
 /// Console pages and listings that read at the same time.
 const READERS_MAX: u32 = 4;
 /// Streams of sites that ask something at the same time. They do not wait behind people, whose reports can take long: a site gives
-/// up when it has no welcome after ten seconds.
+/// up when it has no welcome after a minute.
 const STREAMS_MAX: u32 = 2;
 /// Batches of sites that PostgreSQL stores at the same time; SQLite has one writer.
 const WRITERS_MAX: u32 = 8;

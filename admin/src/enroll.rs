@@ -10,6 +10,7 @@ use prost::Message as _;
 use quire_proto::id::Millis;
 use quire_proto::upstream::enrollment_server::Enrollment;
 use quire_proto::upstream::{CertificateRequest, IssuedCertificate, RegisterReply, RegisterRequest};
+use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use crate::clock;
@@ -29,13 +30,17 @@ const WRONG_PER_MINUTE: u32 = 5;
 /// Peers remembered, 64 octets each; beyond it all are forgotten, which helps only a guesser with as many
 /// addresses, and he guesses at 120 bits.
 const PEERS_MAX: usize = 4096;
+/// At a time: one that takes long, its repetition, and another site's.
+const REGISTRATIONS_MAX: usize = 3;
 
 /// The service that answers `Register`.
 #[derive(Debug)]
 pub(crate) struct EnrollmentService {
-    pub(crate) authority: Arc<Authority>,
-    pub(crate) store: Store,
-    pub(crate) wrong: WrongCodes,
+    authority: Arc<Authority>,
+    store: Store,
+    wrong: WrongCodes,
+    /// Registrations under way: they go on without their callers, who may be strangers.
+    turns: Arc<Semaphore>,
 }
 
 #[tonic::async_trait]
@@ -56,6 +61,11 @@ impl Enrollment for EnrollmentService {
 }
 
 impl EnrollmentService {
+    pub(crate) fn new(authority: Arc<Authority>, store: Store) -> Self {
+        let (wrong, turns) = (WrongCodes::default(), Arc::new(Semaphore::new(REGISTRATIONS_MAX)));
+        EnrollmentService { authority, store, wrong, turns }
+    }
+
     async fn answer(&self, request: &RegisterRequest, now: Millis) -> Result<RegisterReply, Status> {
         if request.cluster_id.len() != 16 {
             return Err(Status::invalid_argument("a cluster id is 16 octets"));
@@ -69,9 +79,11 @@ impl EnrollmentService {
         // Checked before the code is spent.
         let checked = check_all(&self.authority, &request.requests).map_err(Status::invalid_argument)?;
         let hashed = RegisterRequest { code: String::new(), ..request.clone() }.encode_to_vec();
+        let turn = Arc::clone(&self.turns).acquire_owned().await;
         let (store, asked) = (self.store.clone(), request.clone());
         // It goes on when the site gives up: what a large one takes along may take longer, and it finds that done when it asks again.
         let registered = tokio::spawn(async move {
+            let _turn = turn;
             let registration = Registration {
                 code: &asked.code,
                 cluster_id: &asked.cluster_id,

@@ -143,11 +143,7 @@ impl Server {
         let mut tasks = JoinSet::new();
         let entrance = Entrance::new(listener, listener::STRANGERS);
         let incoming = listener::incoming(entrance, config, stop.clone());
-        let enrollment = EnrollmentService {
-            authority: Arc::clone(&authority),
-            store: store.clone(),
-            wrong: Default::default(),
-        };
+        let enrollment = EnrollmentService::new(Arc::clone(&authority), store.clone());
         let serving = tonic::transport::Server::builder()
             .http2_keepalive_interval(Some(KEEP_ALIVE))
             .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))

@@ -202,7 +202,11 @@ async fn a_registration_that_outlasts_the_patience_of_its_site_is_done() {
         answer = cluster.try_enroll(&admin, &code) => panic!("{answer:?}"),
         () = blocked(&dir, "INSERT INTO typed") => {}
     }
-    // By then the server has seen that the other one went.
+    // Strangers who go at once leave no work behind that would take all writers.
+    for _ in 0..20 {
+        let mut stranger = Cluster::new(8, 1);
+        let _ = tokio::time::timeout(Duration::from_millis(100), stranger.try_enroll(&admin, "guess")).await;
+    }
     drop(bystander.welcomed(admin.listen, 1, 5).await);
     other.execute("ROLLBACK").await.unwrap();
     let bound = "SELECT count(*) FROM sites WHERE cluster_id IS NOT NULL";

@@ -217,24 +217,38 @@ fn day_of(row: &Dated) -> Vec<u8> {
     day_key(row.device.as_bytes(), row.at_ms)
 }
 
-/// Numbers what waits from `base` on, in its order and without gaps. All of it is in one entry's writes: with their readings,
-/// of 0.7 KB each, a million waiting entries are 0.7 GB for a moment that comes once in a cluster's life.
-pub(crate) fn renumber(tables: &mut Overlay<'_>, meta: &mut Meta, base: u64) -> Result<(), Fault> {
-    // They are thinned out anew.
-    for (day, _) in tables.range(Table::OutboxDays, &[], usize::MAX)? {
-        tables.delete(Table::OutboxDays, &day);
-    }
-    let mut next = base;
-    for (key, stored) in tables.range(Table::Outbox, &[], usize::MAX)? {
+/// Entries that one entry of the log numbers anew: with their readings some 7 MB. A month without the Web Admin leaves three
+/// million of 100,000 devices.
+pub(crate) const RENUMBERED: usize = 10_000;
+
+/// Numbers what waits from `base` on, in its order and without gaps; false where more is left for another call, before which
+/// nothing else may happen. Meanwhile `outbox_acked` is the last old number that went, and `outbox_compacted` the last new one.
+pub(crate) fn renumber(tables: &mut Overlay<'_>, meta: &mut Meta, base: u64) -> Result<bool, Fault> {
+    let from = if meta.outbox_compacted < base { 0 } else { meta.outbox_acked + 1 };
+    let mut next = base.max(meta.outbox_compacted + 1);
+    let page = tables.between(Table::Outbox, &number_key(from), &number_key(base), RENUMBERED)?;
+    let last = page.get(RENUMBERED - 1).map(|(key, _)| number(key));
+    for (key, stored) in page {
         tables.delete(Table::Outbox, &key);
+        // They are thinned out anew.
+        if let Some(row) = glimpse(stored.clone())?.row {
+            tables.delete(Table::OutboxDays, &day_of(&row));
+        }
         // The history knows the numbers that were.
         let Some(entry) = whole(tables, decode(stored)?)? else { continue };
         tables.put(Table::Outbox, &number_key(next), &OutboxEntry { seq: next, ..entry });
         next += 1;
     }
+    if let Some(last) = last {
+        (meta.outbox_acked, meta.outbox_compacted) = (last, next - 1);
+        return Ok(false);
+    }
+    for (day, _) in tables.range(Table::OutboxDays, &[], usize::MAX)? {
+        tables.delete(Table::OutboxDays, &day);
+    }
     (meta.outbox_acked, meta.outbox_next) = (base - 1, next);
     meta.outbox_compacted = base - 1;
-    Ok(())
+    Ok(true)
 }
 
 fn number(key: &[u8]) -> u64 {

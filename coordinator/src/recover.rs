@@ -36,8 +36,16 @@ pub(crate) fn apply(
 ) -> Result<Answer, Fault> {
     let mut meta = rows::meta(tables)?;
     let Some(keep) = &recover.keep else { return Ok(refuse("a recovery names no node")) };
+    if recover.base > 0 && recover.base == meta.outbox_base {
+        // An attempt that a crash ended was still in the log.
+        return Ok(Answer::Done(true));
+    }
     if recover.base < meta.outbox_next || recover.base <= meta.outbox_base {
         return Ok(refuse(format!("numbers through {} are taken", meta.outbox_next)));
+    }
+    if !outbox::renumber(tables, &mut meta, recover.base)? {
+        rows::put_meta(tables, &meta);
+        return Ok(Answer::Done(false));
     }
     for member in rows::members(tables)? {
         tables.delete(Table::Members, &number_key(member.id));
@@ -46,7 +54,6 @@ pub(crate) fn apply(
     // Those who are left out may have the cluster key that was on its way.
     rotation::removed(tables)?;
     forget_reach(tables, keep)?;
-    outbox::renumber(tables, &mut meta, recover.base)?;
     meta.outbox_base = recover.base;
     // The epoch stays: the next claim's is higher.
     meta.claim_node = 0;
@@ -69,4 +76,37 @@ fn forget_reach(tables: &mut Overlay<'_>, keep: &Member) -> Result<(), Fault> {
         tables.delete(Table::Reach, &rows::reach_key(NodeId(row.node), segment));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_proto::store::command::Kind;
+    use quire_proto::store::{Command, Meta, OutboxEntry};
+
+    use super::*;
+    use crate::state;
+    use crate::tables::{MemoryTables, ReadExt as _};
+
+    #[test]
+    fn a_long_outbox_is_numbered_anew_in_pieces_and_in_its_order() {
+        let (mut tables, many) = (MemoryTables::default(), 2 * outbox::RENUMBERED as u64 + 7);
+        let entry = |n: u64, seq| OutboxEntry { seq, zone: n.to_string(), ..OutboxEntry::default() };
+        tables.change(|tables| {
+            (1..=many).for_each(|n| tables.put(Table::Outbox, &number_key(3 * n), &entry(n, 3 * n)));
+            let outbox_next = 3 * many + 1;
+            rows::put_meta(tables, &Meta { outbox_next, outbox_compacted: many, ..Meta::default() });
+        });
+        let answers = [1, 2, 3].map(|index| {
+            // As after a crash: it is worked out anew.
+            let base = base(rows::meta(&tables).unwrap().outbox_next);
+            let recover = Recover { base, keep: Some(Member::default()), by: "op".into() };
+            let command = Command { kind: Some(Kind::Recover(recover)), ..Command::default() };
+            tables.change(|tables| state::apply(tables, index, &command)).unwrap().result.unwrap()
+        });
+        assert_eq!(answers, [false, false, true].map(Answer::Done));
+        let wanted: Vec<_> = (1..=many).map(|n| entry(n, base(0) + n - 1)).collect();
+        assert!(tables.all::<OutboxEntry>(Table::Outbox, &[]).unwrap() == wanted);
+        let meta = rows::meta(&tables).unwrap();
+        assert_eq!((meta.outbox_acked, meta.outbox_next), (base(0) - 1, base(0) + many));
+    }
 }

@@ -504,7 +504,8 @@ fn a_recovered_cluster_has_one_member_and_numbers_that_nobody_used() {
     let meta = rows::meta(&world.tables).unwrap();
     assert_eq!((meta.outbox_base, meta.outbox_acked, meta.outbox_next), (base, base - 1, base + 1));
     assert_eq!(world.devices().len(), 2, "what is known stays");
-    assert!(world.refused(recover(base)).contains("taken"), "twice");
+    world.done(recover(base));
+    assert_eq!(rows::meta(&world.tables).unwrap(), meta, "twice is once");
     assert!(crate::recover::base(base) > base && crate::recover::base(base - 1) == base);
 }
 

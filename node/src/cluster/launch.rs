@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use quire_look::Entrance;
-use quire_proto::store::command;
+use quire_proto::store::{Outcome, command, outcome};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -41,8 +41,8 @@ use super::{Me, OpenError, refusal};
 use crate::clock;
 use crate::tls::{Acceptor, Connector, Key, Trust};
 
-/// A lone voter elects itself within one election timeout; a slow disk gets longer, and a recovery numbers everything anew
-/// that waits for the Web Admin.
+/// A lone voter elects itself within one election timeout; a slow disk gets longer, and a recovery applies all that its log
+/// still holds.
 const FIRST_ELECTION: Duration = Duration::from_secs(300);
 /// Between two looks for rows that nobody needs.
 const SPARE: Duration = Duration::from_secs(60);
@@ -146,7 +146,13 @@ pub(crate) async fn alone(
         let members = BTreeMap::from([(me.id.0, peer)]);
         engine.proposer.raft.initialize(members).await.map_err(OpenError::during(what))?;
     }
-    let committed = engine.proposer.propose(first, FIRST_ELECTION).await;
+    let committed = loop {
+        match engine.proposer.propose(first.clone(), FIRST_ELECTION).await {
+            // Each has done a part of a recovery, of which there are only so many.
+            Ok(Outcome { result: Some(outcome::Result::Done(false)), .. }) => {}
+            committed => break committed,
+        }
+    };
     engine.stop().await?;
     committed.map(|_| ()).map_err(OpenError::during(what))
 }

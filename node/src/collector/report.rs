@@ -151,12 +151,13 @@ impl Proposer {
 struct Size {
     /// What the next one holds at most.
     octets: usize,
-    /// What the last small one took that no line explains: smaller ones are no help against distance or a slow disk.
-    delay: Duration,
+    /// What the last two small ones took that no line explains: smaller ones are no help against distance or a slow disk. The
+    /// lesser counts, for one may have met an election.
+    delays: [Duration; 2],
 }
 
 impl Size {
-    const FULL: Size = Size { octets: BATCH_OCTETS, delay: Duration::ZERO };
+    const FULL: Size = Size { octets: BATCH_OCTETS, delays: [Duration::ZERO; 2] };
 
     /// As many of the oldest observations as fit into one entry, but always one.
     fn one_entry(&self, mut page: Vec<Bytes>) -> Vec<Bytes> {
@@ -174,11 +175,13 @@ impl Size {
     fn handle(&mut self, octets: usize, took: Duration) {
         let in_time = took < PATIENCE;
         if in_time && octets <= LEAST_OCTETS {
-            self.delay = took.saturating_sub(Duration::from_secs_f64(octets as f64 / LEAST_OCTETS as f64));
+            let line = Duration::from_secs_f64(octets as f64 / LEAST_OCTETS as f64);
+            self.delays = [self.delays[1], took.saturating_sub(line)];
         }
-        if in_time && took <= self.delay + SLOW {
+        if in_time && took <= self.delays[0].min(self.delays[1]) + SLOW {
             self.octets = self.octets.max(octets + octets / 4).min(BATCH_OCTETS);
         } else if octets > LEAST_OCTETS {
+            self.delays = if in_time { self.delays } else { Size::FULL.delays };
             self.octets = (octets / if in_time { 2 } else { 8 }).clamp(LEAST_OCTETS, BATCH_OCTETS);
         }
     }
@@ -200,6 +203,7 @@ mod tests {
     #[test]
     fn entries_become_as_large_as_the_line_carries_in_time() {
         let mut size = Size::FULL;
+        size.handle(900, PATIENCE - SLOW);
         let mut send = |octets_a_second: usize| {
             let took = Duration::from_secs_f64(size.octets as f64 / octets_a_second as f64).min(PATIENCE);
             size.handle(size.octets, took);

@@ -358,7 +358,8 @@ impl Site {
         self.state.index = base;
         self.state.nodes = vec![Node::new(base), Node::new(base + 1)];
         let (keep, by) = (Some(member(base)), "operator".to_owned());
-        self.done(now_ms, Kind::Recover(Recover { base, keep, by }));
+        let recover = Kind::Recover(Recover { base, keep, by });
+        while self.done(now_ms, recover.clone()) == Answer::Done(false) {}
         assert!(self.store.revoke_site(NAME, Millis(now_ms)).await.unwrap());
         self.enrolled = Enrolled::new(&self.store, NAME, &CLUSTER, Millis(now_ms)).await.unwrap();
         self.enroll(now_ms);
