@@ -39,8 +39,8 @@ pub enum Ask {
     Transfer(openraft::raft::TransferLeaderRequest<Types>),
     /// A command for the log.
     Propose(Bytes),
-    /// An introduction, from which machine.
-    Attend(AttendRequest, Arc<Process>),
+    /// An introduction, from which process; and its stream, by which each end learns that the other has closed it.
+    Attend(AttendRequest, Arc<Process>, tokio::sync::oneshot::Sender<()>),
 }
 
 /// What a node answers.

@@ -20,7 +20,7 @@ use quire_proto::cluster::attend_reply::Verdict;
 use quire_proto::cluster::{AttendReply, AttendRequest, LogId};
 use quire_proto::id::{Epoch, NodeId};
 use quire_proto::store::{Bootstrap, Link, Member, command::Kind};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 use super::checks::{CLUSTER_ID, Checks};
 use super::disk::Disk;
@@ -248,8 +248,8 @@ impl Node {
         if envelope.to != self.birth.me || envelope.incarnation != self.birth.incarnation {
             return Reply::Refused("another node is meant".to_owned());
         }
-        if let Ask::Attend(asks, caller) = ask {
-            return Reply::Attend(self.attended(envelope.from, &asks, caller));
+        if let Ask::Attend(asks, caller, stream) = ask {
+            return Reply::Attend(self.attended(envelope.from, &asks, (caller, stream)));
         }
         if self.lacks(envelope.from) {
             return Reply::Refused("not a member any more".to_owned());
@@ -312,7 +312,12 @@ impl Node {
     }
 
     /// An introduction, judged by the node's own code; who is welcome is in touch until the connection breaks.
-    fn attended(self: &Arc<Self>, node: u64, asks: &AttendRequest, caller: Arc<Process>) -> AttendReply {
+    fn attended(
+        self: &Arc<Self>,
+        node: u64,
+        asks: &AttendRequest,
+        (caller, mut stream): (Arc<Process>, oneshot::Sender<()>),
+    ) -> AttendReply {
         if self.lacks(node) {
             return AttendReply { verdict: Verdict::Removed.into(), ..AttendReply::default() };
         }
@@ -335,7 +340,16 @@ impl Node {
         present.entry(node).or_insert(Caller { session, streams: 0, peer }).streams += 1;
         drop(present);
         spawn_in(Some(Arc::clone(&self.process)), async move {
-            here.net.broken(here.birth.machine, there, &caller).await;
+            let hung_up = async {
+                stream.closed().await;
+                !caller.is_dead() && here.net.passes(there, here.birth.machine)
+            };
+            tokio::select! {
+                biased;
+                () = here.net.broken(here.birth.machine, there, &caller) => {}
+                true = hung_up => {}
+            }
+            let _ = stream.send(());
             let mut present = lock(&here.present);
             if let Some(Caller { streams, .. }) = present.get_mut(&node) {
                 *streams = streams.saturating_sub(1);

@@ -163,7 +163,8 @@ async fn attend(node: Arc<Node>, other: u64) {
         let caller = lock(&node.present).get(&other).map(|caller| caller.peer.clone());
         let known = node.known_peer(other).or(caller);
         let peer = links.peer(other, known.clone());
-        let ask = Ask::Attend(asks, Arc::clone(&node.process));
+        let (stream, closed) = tokio::sync::oneshot::channel();
+        let ask = Ask::Attend(asks, Arc::clone(&node.process), stream);
         match within(DIAL, links.ask(other, known, ask)).await {
             Ok(Reply::Attend(reply)) => {
                 let verdict = reply.verdict();
@@ -186,7 +187,12 @@ async fn attend(node: Arc<Node>, other: u64) {
                     // In touch until the connection breaks.
                     let there = peer.as_ref().and_then(|peer| node.world.process_on(peer.machine));
                     if let (Some(there), Some(peer)) = (there, peer) {
-                        node.net.broken(node.birth.machine, peer.machine, &there).await;
+                        tokio::select! {
+                            biased;
+                            () = node.net.broken(node.birth.machine, peer.machine, &there) => {}
+                            // While this process stood still.
+                            Ok(()) = closed => {}
+                        }
                     }
                 }
             }

@@ -21,6 +21,11 @@ const FOUND: &[(u64, u64, &str)] = &[
     (214, 4, "the same"),
     (7, 10, "a leader that was asked to hand over to itself took no more writes"),
     (2069, 10, "a rightful node was shut out by what was said of its predecessor before a partition"),
+    (
+        7043,
+        7,
+        "of the simulation: a process that had stood still never saw that others had closed its streams",
+    ),
 ];
 
 /// What must have happened in all seeds together, at the least.
