@@ -388,6 +388,7 @@ impl Checks {
     /// A user is tried at a device at most once in a sweep, whoever owns the unit: devices lock users.
     pub fn one_trial_a_sweep(&self, address: &str, sweep: (u64, u64), user: u32, node: u64) {
         self.count("trials");
+        self.tell(|| format!("node {node} tries user {user} at {address} in the sweep {sweep:?}"));
         let trial = (address.to_owned(), sweep.0, sweep.1, user);
         let before = lock(&self.0).trials.insert(trial, node);
         self.holds(before.is_none(), || {

@@ -448,6 +448,13 @@ impl Sweep {
             ..SweepMark::default()
         };
         let _sweeping = tools.node.checks.sweeps(&row.unit, epoch.0, tools.node.birth.me);
+        let (me, unit) = (tools.node.birth.me, &row.unit);
+        tools.node.checks.tell(|| {
+            format!(
+                "node {me} sweeps {unit} as of {}; asked at {}, {before:?}",
+                started_at.0, row.asked_at_ms
+            )
+        });
         Sweep { tools, row, prefix, epoch, coverage, mark, _sweeping }
     }
 
