@@ -24,8 +24,8 @@ const BATCH: usize = 500;
 /// devices that say a lot cannot wedge the spool with a batch that is refused for ever.
 const BATCH_OCTETS: usize = 1 << 20;
 
-/// An entry whose size costs more time is followed by smaller ones, down to what the thinnest line carries in a second: on a thin line a full one would be given up and
-/// sent again for ever, and the leader's claim, which has two seconds, waits behind it.
+/// An entry whose size costs more time is followed by smaller ones, down to what the thinnest line carries in a second. There
+/// a full one would be given up and sent again for ever, and the leader's claim, which has two seconds, waits behind it.
 const SLOW: Duration = Duration::from_millis(1_500);
 const LEAST_OCTETS: usize = 32 << 10;
 
