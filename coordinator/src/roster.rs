@@ -144,8 +144,8 @@ struct Unit {
     row: OwnUnit,
     /// What this node finished itself, which the rows may not show yet.
     finished: Option<Millis>,
-    /// When that sweep began, by whichever calendar: its name.
-    ended: Option<Millis>,
+    /// When that sweep began, by whichever calendar: its name. And that of the one that the row showed then, which is over, too.
+    ended: [Option<Millis>; 2],
     /// The request that the last sweep handed out was for, by the proposer's clock: however far that is ahead, it is
     /// answered once.
     answered: Millis,
@@ -469,7 +469,7 @@ impl Roster {
         known.again = (known.repeats > 0).then(|| Millis(now.0.saturating_add(SWEEP_AGAIN_AFTER_MS)));
         if known.row.epoch == epoch {
             known.finished = known.finished.max(Some(now.min(began)));
-            known.ended = Some(began);
+            known.ended = [Some(began), known.row.sweep.map(|shown| shown.started_at)];
         } else {
             known.answered = Millis(0);
         }
@@ -539,7 +539,7 @@ impl Roster {
 impl Unit {
     fn new(row: OwnUnit) -> Unit {
         let (answered, not_before, due) = (Millis(0), Millis(0), Millis(0));
-        Unit { row, finished: None, ended: None, answered, not_before, again: None, repeats: 0, due }
+        Unit { row, finished: None, ended: [None; 2], answered, not_before, again: None, repeats: 0, due }
     }
 
     /// As the row has them, and what this node did since.
@@ -547,7 +547,7 @@ impl Unit {
         let Unit { row, finished, ended, answered, .. } = self;
         let known = Sweeps::new(row.swept_at, row.sweep, row.asked_at, row.first_look);
         let open = |sweep: LatestSweep| {
-            *ended != Some(sweep.started_at) && finished.is_none_or(|at| at < sweep.started_at)
+            !ended.contains(&Some(sweep.started_at)) && finished.is_none_or(|at| at < sweep.started_at)
         };
         Sweeps {
             last: known.last.max(finished.unwrap_or_default()),

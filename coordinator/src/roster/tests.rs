@@ -311,6 +311,22 @@ fn a_sweep_begun_by_a_calendar_that_is_ahead_holds_up_nothing_once_it_is_done() 
 }
 
 #[test]
+fn nor_is_it_taken_up_again_after_others_of_which_the_row_knows_nothing_yet() {
+    let mut roster = roster(1);
+    let sweep = Some(LatestSweep { started_at: Millis(NOW.0 + 24 * HOUR), finished: false });
+    roster.set_units(&[OwnUnit { sweep, ..own(0, 0) }]);
+    let task = roster.poll(NOW).unwrap();
+    roster.handle_done(&task, NOW);
+    for asked_at in [Millis(NOW.0 + 9), Millis(NOW.0 + 19)] {
+        roster.set_unit(&OwnUnit { sweep, asked_at, ..own(0, 0) });
+        let task = roster.poll(asked_at).unwrap();
+        assert_eq!(sweep_of(Some(task.clone())).1, asked_at);
+        roster.handle_done(&task, asked_at);
+        assert_eq!(roster.poll(asked_at), None);
+    }
+}
+
+#[test]
 fn a_take_over_reads_the_most_overdue_first_and_living_before_dead() {
     let mut roster = roster(1);
     let rows = [device(1, NOW.0 - 3 * HOUR), device(2, NOW.0 - 9 * HOUR), device(3, NOW.0 - 6 * HOUR)];
