@@ -12,7 +12,7 @@ use quire_proto::store::{Link, Member, Recover};
 use crate::rows::{self, number_key};
 use crate::state::{audit, refuse};
 use crate::tables::{Fault, Overlay, Table};
-use crate::{expiry, news, outbox, rotation};
+use crate::{expiry, news, outbox, rotation, tokens};
 
 /// Numbers left out at each recovery: at 280 entries a second, a century of what was lost. There is room for 2^23
 /// recoveries, and for 8,000 in the 53 bits that JSON readers keep.
@@ -54,6 +54,7 @@ pub(crate) fn apply(
     // Those who are left out may have the cluster key that was on its way.
     rotation::removed(tables)?;
     forget_reach(tables, keep)?;
+    tokens::close_joins(tables)?;
     meta.outbox_base = recover.base;
     // The epoch stays: the next claim's is higher.
     meta.claim_node = 0;

@@ -497,7 +497,10 @@ fn a_recovered_cluster_has_one_member_and_numbers_that_nobody_used() {
     let keep = Member { id: 9, name: "n9".into(), ..Member::default() };
     let recover = |base| Kind::Recover(Recover { base, keep: Some(keep.clone()), by: "op".into() });
     assert!(world.refused(recover(1)).contains("taken"));
+    let open = TokenRow { id: "open".into(), ..TokenRow::default() };
+    world.tables.change(|tables| tables.put(Table::Tokens, b"open", &open));
     world.done(recover(base));
+    assert_eq!(world.tables.row::<TokenRow>(Table::Tokens, b"open").unwrap(), None, "it may be used up");
     assert_eq!(rows::members(&world.tables).unwrap(), std::slice::from_ref(&keep));
     let numbered: Vec<_> = world.outbox().into_iter().map(|entry| (entry.seq, entry.row)).collect();
     assert_eq!(numbered, [(base, waiting[0].clone())], "what was not acknowledged, and nothing else");

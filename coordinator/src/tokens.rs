@@ -34,6 +34,15 @@ pub(crate) fn revoke(
     Ok(Answer::Changes(what))
 }
 
+/// Takes back all join tokens that are open: where entries of the log were lost, any of them may have been used, or taken back.
+pub(crate) fn close_joins(tables: &mut Overlay<'_>) -> Result<(), Fault> {
+    let tokens: Vec<TokenRow> = tables.all(Table::Tokens, &[])?;
+    for token in tokens.iter().filter(|token| token.used_by == 0) {
+        tables.delete(Table::Tokens, token.id.as_bytes());
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use quire_proto::store::{ApiTokenRow, AuditRow};
