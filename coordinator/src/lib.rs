@@ -41,6 +41,7 @@ pub mod progress;
 mod reach;
 mod record;
 pub mod recover;
+pub mod retention;
 mod review;
 pub mod roster;
 pub mod rotation;

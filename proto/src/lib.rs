@@ -39,7 +39,8 @@ pub mod upstream {
     include!(concat!(env!("OUT_DIR"), "/quire.upstream.v1.rs"));
 }
 
-/// The version of everything that crosses a wire between Quire programs.
+/// The version of everything that crosses a wire between Quire programs. A later one is refused, so it rises only where nothing of
+/// before can be understood; what nodes are upgraded across one by one goes by [`CLUSTER_VERSION`].
 pub const WIRE_VERSION: u32 = 1;
 
 /// The latest cluster version that this program knows: it rises with every release that adds commands, fields of the log

@@ -107,7 +107,7 @@ impl Engine {
         let mut config = tuning.config(&me.cluster_name);
         config.enable_elect = elect;
         let config = config.validate().map_err(OpenError::during("configure Raft"))?;
-        let volume = Volume::default();
+        let volume = Volume::new(tuning.keep_entries);
         let log = Log::new(store.clone(), writer, volume.clone());
         let raft = timing.pace.keep(Raft::new(me.id.0, Arc::new(config), net.clone(), log, machine)).await;
         let raft = raft.map_err(OpenError::during("open the log"))?;
@@ -221,6 +221,7 @@ impl Shared {
             raft: proposer.raft.clone(),
             net: proposer.net.clone(),
             gate: self.gate.clone(),
+            headroom: space::Headroom::of(vault.path()),
             last_word: self.last_word.clone(),
             leaving: self.leaving.subscribe(),
             admission: self.start.admission.clone(),
@@ -305,7 +306,7 @@ pub(crate) async fn launch(
     let heard = (last_word, feed.clone());
     let observe = standing::observe(raft, heard, gone.subscribe(), timing.clone(), tell);
     let observing = lasting(&feed, observe);
-    let purging = lasting(&feed, volume.keep(proposer.raft.clone(), shelf, tuning.keep_entries));
+    let purging = lasting(&feed, volume.keep(proposer.raft.clone(), shelf));
     let sparing = lasting(&feed, spare(store.clone(), shared.gate.clone()));
     let pacing = lasting(&feed, timing.clone().keep(store, standing.clone()));
     Ok(Running {

@@ -313,7 +313,7 @@ impl RaftStateMachine<Types> for Machine {
         let installed = installed.await;
         self.or_end(installed)?;
         // This node led once: the log behind what it was sending then is gone now.
-        self.shelf.give_up_before(meta.last_log_id.map_or(0, |last| last.index));
+        self.shelf.with(|shelf| shelf.give_up_before(meta.last_log_id.map_or(0, |last| last.index)));
         self.marks = marks;
         self.wanted = true;
         self.feed.tell_everything();

@@ -394,10 +394,12 @@ impl Link {
         async move { asking.await.map_err(|_| Status::cancelled("this node is stopping"))? }
     }
 
-    /// How many rows of a view the peer has already.
+    /// How many rows of a view the peer has already; an error where it has no room for the others.
     async fn staged(&self, id: &str) -> RpcResult<u64> {
-        let mut client = self.client();
-        let request = proto::StagedRequest { envelope: self.envelope(), id: id.to_owned() };
+        let (mut client, store) = (self.client(), self.net.0.store.clone());
+        // Where it is not known, the peer still looks before each batch.
+        let (octets, _) = away(move || Ok(store.sizes()?)).await.unwrap_or_default();
+        let request = proto::StagedRequest { envelope: self.envelope(), id: id.to_owned(), octets };
         match tokio::time::timeout(APPEND, client.staged(request)).await {
             Ok(Ok(reply)) => Ok(reply.into_inner().rows),
             Ok(Err(status)) => Err(Self::failed(&status)),

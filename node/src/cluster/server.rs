@@ -35,6 +35,7 @@ use super::raft::{Proposal, Raft, SnapshotMeta, Types, away};
 use super::register::Register;
 use super::roll::{Roll, broken};
 use super::snapshot::{Copy, Gate, Staged, Staging};
+use super::space::Headroom;
 use super::standing::Standing;
 use super::store::Store;
 use super::timing::Timing;
@@ -94,6 +95,7 @@ pub(crate) struct Members {
     /// Told where members are.
     pub(crate) net: Net,
     pub(crate) gate: Gate,
+    pub(crate) headroom: Headroom,
     pub(crate) last_word: LastWord,
     /// True from when this process stops.
     pub(crate) leaving: watch::Receiver<bool>,
@@ -232,7 +234,9 @@ impl Members {
                 .map_err(|_| Status::deadline_exceeded("the snapshot stands still"))??;
             match part.and_then(|part| part.part) {
                 Some(Part::Rows(rows)) => {
+                    let headroom = self.headroom.clone();
                     staging = away(move || {
+                        headroom.admit(0)?;
                         staging.add(&rows)?;
                         Ok(staging)
                     })
@@ -355,6 +359,10 @@ impl Service for Members {
     ) -> Result<Response<proto::StagedReply>, Status> {
         self.admit_to_raft(&request, request.get_ref().envelope.as_ref())?;
         let rows = self.gate.staged(&request.get_ref().id).map_err(broken)?;
+        // One that is under way had room when it began. Rows arrive less compressed than they lie at the sender.
+        let octets = if rows == 0 { request.get_ref().octets.saturating_mul(2) } else { 0 };
+        let headroom = self.headroom.clone();
+        away(move || headroom.admit(octets)).await.map_err(broken)?;
         Ok(Response::new(proto::StagedReply { rows }))
     }
 

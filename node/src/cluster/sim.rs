@@ -64,10 +64,7 @@ pub fn left(dir: &Path) -> io::Result<Left> {
 /// When openraft refuses the node's own configuration.
 pub fn raft_config(cluster_name: &str, snapshot_entries: u64, keep_entries: u64) -> openraft::Config {
     let tuning = super::raft::Tuning { snapshot_entries, keep_entries, ..super::raft::Tuning::default() };
-    // Without the node's `volume`, openraft purges.
-    match (openraft::Config { max_in_snapshot_log_to_keep: keep_entries, ..tuning.config(cluster_name) })
-        .validate()
-    {
+    match tuning.config(cluster_name).validate() {
         Ok(config) => config,
         Err(error) => panic!("the node's configuration of Raft is refused: {error}"),
     }

@@ -5,12 +5,13 @@
 //! batch in memory. A stream that breaks is gone on with: the sender keeps the view and what it had digested after each
 //! batch ([`Shelf`]), the receiver its rows ([`Gate`]). One digest covers all of it, whatever the number of streams.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use prost::Message;
+use quire_coordinator::retention;
 use quire_coordinator::tables::after;
 use quire_proto::cluster::{SnapshotEnd, SnapshotRows, StateRow};
 use ring::digest::{Context, SHA256};
@@ -26,11 +27,8 @@ use crate::clock;
 const BATCH_ROWS: usize = 4096;
 const BATCH_OCTETS: usize = 256 << 10;
 
-/// A view that nobody reads is kept so long, and so is what came of one: openraft tries again within a second, a host restarts
-/// in a minute.
-const IDLE: Duration = Duration::from_secs(120);
-/// And no longer than this altogether, for it holds back the space of what changes: 3 GB at 1 MB a second.
-const LONGEST: Duration = Duration::from_secs(3_600);
+/// For how long what came of a view is kept.
+const IDLE: Duration = Duration::from_millis(retention::IDLE_MS);
 /// Batches that a stream can go on behind, the newest: about 2 GiB of rows, 3 MiB of marks.
 const MARKS: usize = 8192;
 
@@ -44,22 +42,12 @@ pub(crate) enum Copy {
 
 /// Where the one view is kept that is being sent, and who still needs the log behind it; clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Shelf(Arc<Mutex<Shelved>>);
+pub(crate) struct Shelf(Arc<Mutex<retention::Shelf<Held>>>);
 
-#[derive(Default)]
-struct Shelved {
-    held: Option<Held>,
-    /// Who has got a snapshot and not yet what was committed meanwhile: its last entry, and since when it has that.
-    behind: BTreeMap<u64, (u64, Instant)>,
-}
-
-struct Held {
+/// A view on the shelf.
+pub(crate) struct Held {
     outgoing: Outgoing,
     meta: SnapshotMeta,
-    /// Who began to get it, and does not have it yet.
-    readers: BTreeSet<u64>,
-    taken: Instant,
-    read: Instant,
     marks: BTreeMap<u64, Mark>,
 }
 
@@ -86,13 +74,10 @@ pub(crate) struct Outgoing {
 
 impl Shelf {
     /// Without what nobody came back for.
-    fn shelved(&self) -> MutexGuard<'_, Shelved> {
-        let mut shelved = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = clock::steady();
-        let over = |since: Instant, most| now.saturating_duration_since(since) > most;
-        shelved.held.take_if(|held| over(held.read, IDLE) || over(held.taken, LONGEST));
-        shelved.behind.retain(|_, (_, since)| !over(*since, IDLE));
-        shelved
+    pub(crate) fn with<T>(&self, act: impl FnOnce(&mut retention::Shelf<Held>) -> T) -> T {
+        let mut shelf = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        shelf.handle_timeout(clock::ticks());
+        act(&mut shelf)
     }
 
     /// The view whose sending is not done, else a new one with its `meta`, under the name `id`.
@@ -101,63 +86,37 @@ impl Shelf {
         id: impl FnOnce() -> io::Result<String>,
         new: impl FnOnce() -> io::Result<(SnapshotMeta, View)>,
     ) -> io::Result<(SnapshotMeta, Outgoing)> {
-        let mut shelved = self.shelved();
-        if let Some(held) = &shelved.held {
-            return Ok((held.meta.clone(), held.outgoing.clone()));
-        }
-        let (meta, view) = new()?;
-        let (outgoing, now) = (Outgoing { id: id()?, view }, clock::steady());
-        let (taken, read, marks, readers) = (now, now, BTreeMap::new(), BTreeSet::new());
-        shelved.held =
-            Some(Held { outgoing: outgoing.clone(), meta: meta.clone(), readers, taken, read, marks });
-        Ok((meta, outgoing))
-    }
-
-    /// Behind which entry the log has to stay, or somebody who gets a snapshot, or has just got one, needs another.
-    pub(crate) fn needed_behind(&self) -> Option<u64> {
-        let shelved = self.shelved();
-        let sent = shelved.held.iter().map(|held| held.meta.last_log_id.map_or(0, |last| last.index));
-        sent.chain(shelved.behind.values().map(|(last, _)| *last)).min()
+        self.with(|shelf| {
+            if let Some(held) = shelf.held() {
+                return Ok((held.meta.clone(), held.outgoing.clone()));
+            }
+            let (meta, view) = new()?;
+            let outgoing = Outgoing { id: id()?, view };
+            let held = Held { outgoing: outgoing.clone(), meta: meta.clone(), marks: BTreeMap::new() };
+            shelf.hold(held, meta.last_log_id.map_or(0, |last| last.index), clock::ticks());
+            Ok((meta, outgoing))
+        })
     }
 
     /// Lets go of a view that nobody came back for.
     pub(crate) fn clear(&self) {
-        drop(self.shelved());
-    }
-
-    /// The log goes through `index`, whoever needs it: what ends before is of no use any more.
-    pub(crate) fn give_up_before(&self, index: u64) {
-        let mut shelved = self.shelved();
-        shelved.held.take_if(|held| held.meta.last_log_id.is_none_or(|last| last.index < index));
-        shelved.behind.retain(|_, (last, _)| *last >= index);
+        self.with(|_| ());
     }
 
     /// The view `id`, which reaches through entry `last`, arrived at `node`.
     pub(crate) fn arrived(&self, node: u64, id: &str, last: u64) {
-        let mut shelved = self.shelved();
-        shelved.behind.insert(node, (last, clock::steady()));
-        shelved
-            .held
-            .take_if(|held| held.outgoing.id == id && held.readers.remove(&node) && held.readers.is_empty());
+        self.with(|shelf| shelf.arrived(node, |held| held.outgoing.id == id, last, clock::ticks()));
     }
 
     /// `node` has the log through entry `last`, of which so much was `committed` when that was sent.
     pub(crate) fn acknowledged(&self, node: u64, last: u64, committed: u64) {
-        let mut shelved = self.shelved();
-        if last >= committed {
-            shelved.behind.remove(&node);
-        } else if let Some(known) = shelved.behind.get_mut(&node).filter(|(known, _)| *known < last) {
-            *known = (last, clock::steady());
-        }
+        self.with(|shelf| shelf.acknowledged(node, last, committed, clock::ticks()));
     }
 
     /// Reads on for `node` behind so many rows; from the beginning where that place is not known.
     pub(crate) fn read(&self, node: u64, outgoing: &Outgoing, rows: u64) -> Reading {
-        let mut shelved = self.shelved();
-        let mark = shelved.held.as_mut().filter(|held| held.outgoing.id == outgoing.id).and_then(|held| {
-            held.readers.insert(node);
-            held.marks.get(&rows).cloned()
-        });
+        let is = |held: &Held| held.outgoing.id == outgoing.id;
+        let mark = self.with(|shelf| shelf.read(node, is)?.marks.get(&rows).cloned());
         Reading {
             view: outgoing.view.clone(),
             at: mark.unwrap_or_else(Mark::start),
@@ -166,13 +125,13 @@ impl Shelf {
     }
 
     fn note(&self, id: &str, at: &Mark) {
-        let mut shelved = self.shelved();
-        let Some(held) = shelved.held.as_mut().filter(|held| held.outgoing.id == id) else { return };
-        held.read = clock::steady();
-        held.marks.insert(at.rows, at.clone());
-        if held.marks.len() > MARKS {
-            held.marks.pop_first();
-        }
+        self.with(|shelf| {
+            let Some(held) = shelf.went_on(|held| held.outgoing.id == id, clock::ticks()) else { return };
+            held.marks.insert(at.rows, at.clone());
+            if held.marks.len() > MARKS {
+                held.marks.pop_first();
+            }
+        });
     }
 }
 
@@ -441,16 +400,19 @@ mod tests {
         shelf.acknowledged(2, 50, 50);
         slow.next().unwrap();
         assert_eq!(shelf.read(3, &outgoing, slow.rows()).rows(), slow.rows(), "the other one goes on");
-        assert_eq!(shelf.needed_behind(), Some(0));
+        assert_eq!(shelf.with(|shelf| shelf.needed_behind()), Some(0));
         shelf.arrived(3, "one", 0);
         shelf.acknowledged(3, 20, 50);
-        assert_eq!(shelf.needed_behind(), Some(20));
+        assert_eq!(shelf.with(|shelf| shelf.needed_behind()), Some(20));
         shelf.acknowledged(3, 60, 60);
-        assert_eq!(shelf.needed_behind(), None);
+        assert_eq!(shelf.with(|shelf| shelf.needed_behind()), None);
         assert_eq!(shelved(&shelf, &from, "two").id, "two");
         shelf.arrived(3, "two", 60);
-        shelf.give_up_before(61);
-        assert_eq!((shelf.needed_behind(), shelved(&shelf, &from, "three").id.as_str()), (None, "three"));
+        shelf.with(|shelf| shelf.give_up_before(61));
+        assert_eq!(
+            (shelf.with(|shelf| shelf.needed_behind()), shelved(&shelf, &from, "three").id.as_str()),
+            (None, "three")
+        );
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::fs::{self, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use nix::sys::statvfs::{Statvfs, statvfs};
@@ -45,6 +46,8 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const COMPACTION: u64 = 400 << 20;
 /// For how long nothing else must have helped before old readings go: dips of the room pass, and nodes come back.
 const LASTING: Duration = Duration::from_secs(600);
+/// How often the log says that a snapshot finds no room. The leader asks every second.
+const REMIND: Duration = Duration::from_secs(600);
 
 /// How much room there is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,6 +96,44 @@ impl Room {
 /// With how many free octets a node that stepped back works again, on a disk of `size`.
 pub(crate) fn enough_room(size: u64) -> u64 {
     2 * Room { free: 0, size }.low()
+}
+
+/// Keeps snapshots from filling the disk: a node that is behind can still vote, and one on a full disk ends. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Headroom {
+    dir: PathBuf,
+    reminded: Arc<Mutex<Option<Instant>>>,
+}
+
+impl Headroom {
+    pub(super) fn of(dir: &Path) -> Headroom {
+        Headroom { dir: dir.to_owned(), reminded: Arc::default() }
+    }
+
+    /// Blocks on the disk.
+    ///
+    /// # Errors
+    /// When so many more `octets` of a snapshot would leave less than the reserve is. Not less than [`Room::low`]: the
+    /// others may need the vote of a node that is short of room.
+    pub(super) fn admit(&self, octets: u64) -> io::Result<()> {
+        let needed = octets.saturating_add(RESERVE_OCTETS);
+        // Where it is not known, `keep` says so.
+        let Some(room) = Room::of(&self.dir).ok().filter(|room| room.free < needed) else { return Ok(()) };
+        let why = format!(
+            "no room for a snapshot: {} MB are free on the disk of {}, and this node stays behind the others until {} MB are; \
+             make room there",
+            room.free >> 20,
+            self.dir.display(),
+            needed.div_ceil(1 << 20)
+        );
+        let (mut reminded, now) =
+            (self.reminded.lock().unwrap_or_else(PoisonError::into_inner), clock::steady());
+        if reminded.is_none_or(|at| now.saturating_duration_since(at) >= REMIND) {
+            *reminded = Some(now);
+            tracing::error!("{why}");
+        }
+        Err(io::Error::new(io::ErrorKind::StorageFull, why))
+    }
 }
 
 /// What a node that stepped back for lack of room knows of its way back.

@@ -46,6 +46,27 @@ async fn both_ends_know_each_other_by_the_same_authority() {
 }
 
 #[tokio::test]
+async fn nothing_older_than_tls_1_3_is_spoken() {
+    let authority = Authority::generate("site").unwrap();
+    let one = end(&authority, 1);
+    let agrees = async |version| {
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(one.ca.clone().into()).unwrap();
+        let config =
+            rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+        let config = config.with_protocol_versions(&[version]).unwrap().with_root_certificates(roots);
+        let client = tokio_rustls::TlsConnector::from(Arc::new(config.with_no_client_auth()));
+        let (near, far) = tokio::io::duplex(64 * 1024);
+        let acceptor = Acceptor::new(one.identity.clone(), trust(&one.ca));
+        let (server, _) =
+            tokio::join!(acceptor.accept(near), client.connect("node-1.quire".try_into().unwrap(), far));
+        server.is_ok()
+    };
+    assert!(agrees(&rustls::version::TLS13).await);
+    assert!(!agrees(&rustls::version::TLS12).await);
+}
+
+#[tokio::test]
 async fn another_authoritys_certificate_is_refused() {
     let (ours, theirs) = (Authority::generate("a").unwrap(), Authority::generate("b").unwrap());
     let (one, foreign) = (end(&ours, 1), end(&theirs, 2));

@@ -175,7 +175,8 @@ async fn only_members_reach_raft_and_only_in_this_incarnation() {
     let clone = quire_proto::cluster::Envelope { incarnation: two.me().incarnation.clone(), ..good.clone() };
     let other = quire_proto::cluster::Envelope { cluster_id: vec![7; 16].into(), ..good.clone() };
     let astray = quire_proto::cluster::Envelope { to: second, ..good.clone() };
-    for envelope in [clone, other, astray] {
+    let later = quire_proto::cluster::Envelope { wire_version: good.wire_version + 1, ..good.clone() };
+    for envelope in [clone, other, astray, later] {
         let refused = says(&one, holder(&ours, second), envelope).await;
         assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
     }

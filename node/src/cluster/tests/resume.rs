@@ -1,4 +1,4 @@
-//! A snapshot over a connection that breaks.
+//! A snapshot over a connection that breaks, and to a disk that is too small.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,7 +6,8 @@ use quire_proto::store::{Reach, ReportReach};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::members::{caught_up, member};
+use super::members::{caught_up, member, speak};
+use super::rotation::{envelope, forged, stolen};
 use super::*;
 
 /// Octets of the rows, which carry their segment in key and value, and after how many the connection breaks. What is
@@ -94,6 +95,27 @@ async fn a_snapshot_whose_connection_broke_brings_only_the_rest_and_the_log_wait
     assert_eq!(relay.breaks.load(Ordering::Relaxed), 1);
     let carried = relay.there.load(Ordering::Relaxed);
     assert!(carried < ROWS + BREAKS_AFTER / 2, "{carried} octets went there: it was sent again whole");
+    for node in [one, two] {
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_that_would_fill_the_disk_is_refused_before_it_begins() {
+    let dir = TempDir::new().unwrap();
+    let one = init(&dir, "n1").await;
+    let two = join_tuned(&dir, "n2", &one, Tuning::default()).await;
+    let second = two.me().id.0;
+    let mut client = speak(&one, forged(&stolen(&one), &one, second));
+    let of = |octets| quire_proto::cluster::StagedRequest {
+        envelope: Some(envelope(second, &one)),
+        id: "view".into(),
+        octets,
+    };
+    let refused = client.staged(of(u64::MAX)).await.unwrap_err();
+    assert!(refused.message().starts_with("no room for a snapshot"), "{refused}");
+    assert_eq!(refused.code(), tonic::Code::Unavailable, "the sender pauses before it asks again");
+    assert_eq!(client.staged(of(1 << 20)).await.unwrap().into_inner().rows, 0);
     for node in [one, two] {
         node.shutdown().await;
     }

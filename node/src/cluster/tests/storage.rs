@@ -28,6 +28,7 @@ use crate::cluster::machine::Machine;
 use crate::cluster::raft::{Entry, Id, Log, LogId, Proposal, Types, index_key};
 use crate::cluster::snapshot::Shelf;
 use crate::cluster::store::{LOG, STATE, Store, Tables, state_key};
+use crate::cluster::volume::Volume;
 use crate::cluster::wire;
 use crate::cluster::writer::{Joiner, Writer};
 
@@ -42,7 +43,7 @@ impl StoreBuilder<Types, Log, Machine, TempDir> for Builder {
         let writer = Writer::start(&store, crate::cluster::timing::Timing::open(&store).unwrap()).unwrap();
         self.0.lock().unwrap().push(writer.joiner());
         let machine = Machine::open(store.clone(), Feed::new(), Shelf::default(), 0).unwrap();
-        Ok((dir, Log::new(store, writer, Default::default()), machine))
+        Ok((dir, Log::new(store, writer, Volume::new(u64::MAX)), machine))
     }
 }
 
@@ -68,7 +69,7 @@ async fn what_waits_to_be_applied_is_read_piece_by_piece_and_a_hole_is_seen() {
     }
     let writer = Writer::start(&store, crate::cluster::timing::Timing::open(&store).unwrap()).unwrap();
     let joiner = writer.joiner();
-    let mut reader = Log::new(store.clone(), writer, Default::default()).get_log_reader().await;
+    let mut reader = Log::new(store.clone(), writer, Volume::new(u64::MAX)).get_log_reader().await;
     let mut entries = Box::pin(reader.entries_stream(1..5).await);
     assert_eq!(entries.next().await.unwrap().unwrap().log_id, id(1));
     store.db().delete_cf(family, index_key(3)).unwrap();
