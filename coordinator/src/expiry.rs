@@ -66,7 +66,8 @@ pub(crate) fn hear(tables: &mut Overlay<'_>, meta: &mut Meta, heard: &[Heard]) -
 pub(crate) fn follow_unit(tables: &mut Overlay<'_>, meta: &Meta, unit: &UnitRow) -> Result<(), Fault> {
     let way: Option<ReachRow> =
         tables.row(Table::Reach, &rows::reach_key(NodeId(unit.node), &unit.segment))?;
-    let reaches = way.and_then(|row| row.reach).is_some_and(|reach| reach.reachable);
+    let reaches =
+        way.and_then(|row| row.reach).is_some_and(|reach| crate::topology::way_to(&reach, &unit.prefix).1);
     go_by(tables, meta, unit.unit.as_bytes(), reaches.then_some(unit.node))
 }
 

@@ -125,7 +125,7 @@ impl Extent {
     }
 
     /// Adds to `left` what of the prefix is not in it, in the fewest prefixes.
-    pub(crate) fn carve(&self, prefix: IpNet, left: &mut Vec<IpNet>) {
+    pub fn carve(&self, prefix: IpNet, left: &mut Vec<IpNet>) {
         let ((family, first), (_, last)) = (place(prefix.network()), place(prefix.broadcast()));
         let latest = self.ranges[family].range(..=last).next_back();
         if latest.is_none_or(|(_, end)| *end < first) {

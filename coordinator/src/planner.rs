@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, btree_map};
 use ipnet::IpNet;
 use quire_proto::id::{ANY_ZONE, Millis, NodeId, UnitId};
 
-use crate::topology::{Reach, ReachMap};
+use crate::topology::{self, Distance, Links, Reach, ReachMap};
 use balance::Loads;
 pub use explain::{Candidate, Explanation, UnitExplanation, Verdict, explain};
 pub(crate) use units::V4_UNIT;
@@ -118,6 +118,8 @@ pub struct PlanView {
     pub nodes: Vec<NodeView>,
     /// Ways from nodes to segments.
     pub reach: ReachMap,
+    /// Where nodes stand inside segments.
+    pub links: Links,
     /// The operator's word, in the order in which it counts.
     pub placements: Vec<Placement>,
     /// The leader's time.
@@ -144,6 +146,16 @@ impl PlanView {
             let zone = place.zone == ANY_ZONE || place.zone == spec.zone;
             zone && place.segment.contains(&spec.prefix)
         })
+    }
+
+    fn links_of(&self, node: NodeId, spec: &UnitSpec) -> &[IpNet] {
+        self.links.get(&spec.segment).and_then(|links| links.get(&node)).map_or(&[], Vec::as_slice)
+    }
+
+    /// How far a unit is from a node.
+    pub fn distance(&self, node: NodeId, spec: &UnitSpec) -> Distance {
+        let way = self.reach.get(&spec.segment).and_then(|ways| ways.get(&node));
+        Distance::of(self.links_of(node, spec), way.and_then(|way| way.hops), spec.prefix)
     }
 }
 
@@ -232,23 +244,32 @@ fn rank_by(view: &PlanView, ways: Option<&NodeWays>, node: &NodeView, spec: &Uni
     if place.is_some_and(|place| place.forbid.contains(&node.id)) {
         return None;
     }
-    let pinned = place.is_some_and(|place| place.pin == Some(node.id));
-    let hops = |hops: Option<u32>| match pinned {
-        true => PINNED,
-        false => hops.map_or(UNKNOWN, |hops| hops.saturating_add(1)),
-    };
-    match ways.and_then(|ways| Some((ways, ways.get(&node.id)?))) {
-        None => Some(hops(None)),
-        Some((ways, way)) if !way.reachable || is_kept_out(view, (ways, way), spec) => None,
-        Some((_, way)) => Some(hops(way.hops)),
+    let (way, own) = (ways.and_then(|ways| ways.get(&node.id)), view.links_of(node.id, spec));
+    // What is said of a segment is said of what lies on none of the node's own links.
+    if let Some((ways, way)) = ways.zip(way).filter(|_| topology::hops_from_links(own, spec.prefix).is_none())
+    {
+        if !way.reachable {
+            return (!own.is_empty()).then_some(LAST);
+        }
+        if is_kept_out(view, (ways, way), spec) {
+            return None;
+        }
     }
+    if place.is_some_and(|place| place.pin == Some(node.id)) {
+        return Some(PINNED);
+    }
+    Some(match Distance::of(own, way.and_then(|way| way.hops), spec.prefix) {
+        Distance::Hops(hops) => hops.saturating_add(1).min(UNKNOWN),
+        Distance::Inside => INSIDE,
+        Distance::Unknown => UNKNOWN,
+    })
 }
 
 /// Whether devices of the segment answer another node that could have the unit, and not the one whose way this is: a
 /// firewall may let only some through. Where they answer nobody, that tells nothing, and all nodes are equal.
 fn is_kept_out(view: &PlanView, (ways, way): (&NodeWays, &Reach), spec: &UnitSpec) -> bool {
     let hears = |node: &NodeView| {
-        ways.get(&node.id).is_some_and(|way| way.is_silent(view.now) == Some(false))
+        ways.get(&node.id).is_some_and(|way| way.reachable && way.is_silent(view.now) == Some(false))
             && rank_by(view, Some(ways), node, spec).is_some()
     };
     way.is_silent(view.now) == Some(true)
@@ -257,16 +278,23 @@ fn is_kept_out(view: &PlanView, (ways, way): (&NodeWays, &Reach), spec: &UnitSpe
 
 /// The rank of who is pinned, and of unknown hops; known ones rank between, one higher than they are.
 const PINNED: u32 = 0;
-const UNKNOWN: u32 = u32::MAX;
+const UNKNOWN: u32 = u32::MAX - 1;
+/// Of who stands inside a segment and has no route to the first address beyond its links: it may have routes to other parts.
+const LAST: u32 = u32::MAX;
+/// As one hop, the least that it can be. One measurement would stand for all the segment's networks, and give all of them to
+/// whoever is next to its middle.
+const INSIDE: u32 = 2;
 
 /// The nodes that are nearest to a unit; equal lists are kept once, because most units share theirs.
 struct Tiers<'v> {
     /// The first is empty.
     lists: Vec<Vec<Place>>,
     by_list: BTreeMap<Vec<Place>, usize>,
-    /// Units that nothing tells apart: of one segment, zone and placement.
-    by_segment: BTreeMap<(&'v str, IpNet, Option<usize>), usize>,
+    by_segment: BTreeMap<Alike<'v>, usize>,
 }
+
+/// Units that nothing tells apart: of one zone, segment and placement. Those on nodes' own links go by their prefix, too.
+type Alike<'v> = (&'v str, IpNet, Option<usize>, Option<IpNet>);
 
 /// The list of a unit that does not move.
 const NO_TIER: usize = 0;
@@ -280,7 +308,9 @@ impl Default for Tiers<'_> {
 
 impl<'v> Tiers<'v> {
     fn of(&mut self, view: &PlanView, nodes: &Nodes<'_>, spec: &'v UnitSpec) -> usize {
-        let key = (spec.zone.as_str(), spec.segment, view.placement(spec));
+        let mut links = view.links.get(&spec.segment).into_iter().flat_map(BTreeMap::values);
+        let on_a_link = links.any(|own| topology::hops_from_links(own, spec.prefix).is_some());
+        let key = (spec.zone.as_str(), spec.segment, view.placement(spec), on_a_link.then_some(spec.prefix));
         if let Some(tier) = self.by_segment.get(&key) {
             return *tier;
         }
@@ -388,7 +418,6 @@ impl<'v> Item<'v> {
         if self.row.is_some_and(|row| row.owner == node && row.segment == self.spec.segment) {
             return None;
         }
-        let way = view.reach.get(&self.spec.segment).and_then(|ways| ways.get(&node));
         let before = self.row.map(|row| row.owner).filter(|owner| *owner != node);
         let hand_over =
             before.is_some_and(|owner| view.nodes.iter().any(|node| node.id == owner && node.alive));
@@ -397,7 +426,7 @@ impl<'v> Item<'v> {
             node,
             spec: self.spec.clone(),
             cost: self.cost,
-            hops: way.and_then(|way| way.hops),
+            hops: view.distance(node, self.spec).hops(),
             hand_over,
         })
     }

@@ -9,7 +9,7 @@ use quire_proto::store::{DeviceRow, Grant, Meta, Reach, ReachRow, ReportReach, U
 
 use crate::state::refuse;
 use crate::tables::{Fault, Overlay, ReadExt as _, Table};
-use crate::{expiry, rows};
+use crate::{expiry, rows, topology};
 
 /// Where the units stand in [`Table::Granted`] that a node has in a segment.
 fn granted_in(node: u64, segment: &str) -> Vec<u8> {
@@ -31,7 +31,7 @@ pub(crate) fn report(tables: &mut Overlay<'_>, report: &ReportReach) -> Result<A
         let before: Option<ReachRow> = tables.row(Table::Reach, &key)?;
         tables.put(Table::Reach, &key, &ReachRow { node: report.node, reach: Some(reach.clone()) });
         // Nothing follows from times and losses, which change most.
-        let way = |reach: &Reach| (reach.hops, reach.reachable);
+        let way = |reach: &Reach| (reach.hops, reach.reachable, reach.links.clone());
         if before.and_then(|row| row.reach).as_ref().map(way) != Some(way(reach)) {
             follow(tables, &meta, report.node, reach)?;
         }
@@ -49,9 +49,10 @@ fn follow(tables: &mut Overlay<'_>, meta: &Meta, node: u64, reach: &Reach) -> Re
     })?;
     for id in units {
         let Some(mut unit) = tables.row::<UnitRow>(Table::Units, &id)? else { continue };
-        if unit.hops != reach.hops {
+        let (hops, _) = topology::way_to(reach, &unit.prefix);
+        if unit.hops != hops {
             let unknown = unit.hops.is_none();
-            unit.hops = reach.hops;
+            unit.hops = hops;
             tables.put(Table::Units, &id, &unit);
             if unknown {
                 tell_devices(tables, &unit)?;
@@ -66,7 +67,7 @@ fn follow(tables: &mut Overlay<'_>, meta: &Meta, node: u64, reach: &Reach) -> Re
 pub(crate) fn hops(tables: &Overlay<'_>, grant: &Grant) -> Result<Option<u32>, Fault> {
     let key = rows::reach_key(NodeId(grant.node), &grant.segment);
     let row: Option<ReachRow> = tables.row(Table::Reach, &key)?;
-    Ok(row.and_then(|row| row.reach).map_or(grant.hops, |reach| reach.hops))
+    Ok(row.and_then(|row| row.reach).map_or(grant.hops, |reach| topology::way_to(&reach, &grant.prefix).0))
 }
 
 /// Devices that were read before the way to their unit was measured are as far as the unit is.

@@ -13,7 +13,7 @@ use quire_proto::store::{
 };
 
 use crate::tables::{Fault, Overlay, Read, ReadExt, Table, after, behind};
-use crate::topology::{Reach, ReachMap};
+use crate::topology::{Links, Reach, ReachMap};
 
 /// The one key of [`Table::Meta`].
 const META: &[u8] = b"meta";
@@ -291,21 +291,24 @@ pub fn reaches(tables: &(impl Read + ?Sized)) -> Result<Vec<ReachRow>, Fault> {
     tables.all(Table::Reach, &[])
 }
 
-/// Every node's measured ways, by segment.
+/// Every node's measured ways, by segment; and its own links inside segments.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn reach_map(tables: &(impl Read + ?Sized)) -> Result<ReachMap, Fault> {
-    let mut map = ReachMap::new();
+pub fn reach_map(tables: &(impl Read + ?Sized)) -> Result<(ReachMap, Links), Fault> {
+    let (mut map, mut links) = (ReachMap::new(), Links::new());
     for row in reaches(tables)? {
         let Some(reach) = row.reach else { continue };
         if let Ok(segment) = reach.segment.parse() {
+            for link in reach.links.iter().filter_map(|link| link.parse().ok()) {
+                links.entry(segment).or_default().entry(NodeId(row.node)).or_default().push(link);
+            }
             let (silent, turned) = (reach.silent, Millis(reach.turned_ms));
             let way = Reach { hops: reach.hops, reachable: reach.reachable, silent, turned };
             map.entry(segment).or_default().insert(NodeId(row.node), way);
         }
     }
-    Ok(map)
+    Ok((map, links))
 }
 
 /// The key of a node's own surroundings in [`Table::Routers`].

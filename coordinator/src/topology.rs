@@ -2,12 +2,13 @@
 //!
 //! Measures nothing itself and believes no router: routes and tables are the shell's evidence.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::time::Duration;
 
 use ipnet::IpNet;
 use quire_proto::id::{Millis, NodeId};
-use quire_proto::store::{Member, Meta};
+use quire_proto::store::{self, Member, Meta};
 
 use crate::rows;
 
@@ -41,6 +42,72 @@ pub type ReachMap = BTreeMap<IpNet, BTreeMap<NodeId, Reach>>;
 /// 0 when the whole segment lies on one of the node's own links; otherwise own links say nothing.
 pub fn hops_from_links(own: &[IpNet], segment: IpNet) -> Option<u32> {
     own.iter().any(|link| link.contains(&segment)).then_some(0)
+}
+
+/// The nodes' own links that lie inside a wider segment, by that.
+pub type Links = BTreeMap<IpNet, BTreeMap<NodeId, Vec<IpNet>>>;
+
+/// Links that are told of one segment; a machine with more is a router.
+const MOST_LINKS: usize = 64;
+
+/// Those of a node's own links that are parts of a segment. A single address is no link.
+pub fn links_inside(own: &[IpNet], segment: IpNet) -> Vec<IpNet> {
+    if hops_from_links(own, segment).is_some() {
+        return Vec::new();
+    }
+    let is_part = |link: &&IpNet| segment.contains(*link) && link.prefix_len() < link.max_prefix_len();
+    own.iter().filter(is_part).copied().collect::<BTreeSet<_>>().into_iter().take(MOST_LINKS).collect()
+}
+
+/// What a node's way to a segment says of one `unit` there: its hops, and whether the node reaches any of it.
+pub fn way_to(way: &store::Reach, unit: &str) -> (Option<u32>, bool) {
+    let own: Vec<IpNet> = way.links.iter().filter_map(|link| link.parse().ok()).collect();
+    let touches = |unit: &IpNet| own.iter().any(|link| link.contains(unit) || unit.contains(link));
+    match unit.parse() {
+        Ok(unit) if touches(&unit) => (hops_from_links(&own, unit), true),
+        Ok(_) | Err(_) => (way.hops, way.reachable),
+    }
+}
+
+/// How far a unit is from a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Distance {
+    /// So many routers lie between.
+    Hops(u32),
+    /// The node stands in another part of the unit's segment.
+    Inside,
+    /// Nobody could tell.
+    Unknown,
+}
+
+impl Distance {
+    /// By a node's `own` links inside the unit's segment, and else by the `hops` that it measured to that.
+    pub fn of(own: &[IpNet], hops: Option<u32>, unit: IpNet) -> Distance {
+        match hops_from_links(own, unit).or(hops) {
+            Some(hops) => Distance::Hops(hops),
+            None if own.is_empty() => Distance::Unknown,
+            None => Distance::Inside,
+        }
+    }
+
+    /// Where they were counted.
+    pub fn hops(self) -> Option<u32> {
+        match self {
+            Distance::Hops(hops) => Some(hops),
+            Distance::Inside | Distance::Unknown => None,
+        }
+    }
+}
+
+impl fmt::Display for Distance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Distance::Hops(1) => f.write_str("1 hop"),
+            Distance::Hops(hops) => write!(f, "{hops} hops"),
+            Distance::Inside => f.write_str("inside the segment"),
+            Distance::Unknown => f.write_str("unknown hops"),
+        }
+    }
 }
 
 /// What is kept for a node that the leader does not hear, as a part of the zone's rate, divided by the node's place in the
@@ -170,6 +237,18 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
     use quire_proto::store::Heard;
+
+    #[test]
+    fn links_inside_a_segment_speak_for_their_units_alone() {
+        let net = |text: &str| text.parse::<IpNet>().unwrap();
+        let own = ["10.1.4.0/23", "10.1.9.64/26", "10.1.4.0/23", "10.1.200.7/32", "10.2.0.0/24"].map(net);
+        let inside = links_inside(&own, net("10.1.0.0/16"));
+        assert_eq!(inside, own[..2]);
+        assert_eq!(links_inside(&own, net("10.2.0.0/24")), [], "that is a link as a whole");
+        let way = store::Reach { links: inside.iter().map(IpNet::to_string).collect(), ..Default::default() };
+        let told = ["10.1.5.0/24", "10.1.9.0/24", "10.1.6.0/24"].map(|unit| way_to(&way, unit));
+        assert_eq!(told, [(Some(0), true), (None, true), (None, false)]);
+    }
 
     #[test]
     fn own_links_are_zero_hops_away() {

@@ -26,6 +26,15 @@ pub(crate) fn links() -> Vec<IpNet> {
     running.filter_map(|interface| network(&interface)).map(|net| net.trunc()).collect()
 }
 
+/// Those of them that make it a part of a site's network: no tunnels, and none that end inside this machine.
+pub(crate) fn lans() -> Vec<IpNet> {
+    let apart = InterfaceFlags::IFF_LOOPBACK | InterfaceFlags::IFF_POINTOPOINT;
+    let lans = getifaddrs().into_iter().flatten().filter(|interface| {
+        runs(interface) && !interface.flags.intersects(apart) && !is_inside(&interface.interface_name)
+    });
+    lans.filter_map(|interface| network(&interface)).map(|net| net.trunc()).collect()
+}
+
 /// This machine's addresses on links that don't run. The kernel keeps the route of a link whose cable was pulled, and
 /// goes on sending from there.
 pub(crate) fn dead_ends() -> Vec<IpAddr> {

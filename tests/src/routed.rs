@@ -171,18 +171,21 @@ impl Lab {
         self.dir.path().join(name)
     }
 
+    /// [`PRINTERS`] of a `seed` on a host, from address 10 of the /24 that begins with `net`.
+    pub fn printers(&mut self, host: &str, net: &str, seed: u64) -> Result<()> {
+        let fleet = Programs::find()?.path("quire-fleet").display().to_string();
+        for printer in 0..PRINTERS {
+            self.ip(host, &format!("addr add {net}.{}/24 dev lan0", 10 + printer))?;
+        }
+        let (base, count, seed) = (format!("{net}.10"), PRINTERS.to_string(), seed.to_string());
+        let args = [fleet.as_str(), "--any-address", "--base", &base, "--port", "161", "--printers", &count];
+        self.spawn(host, host, &[&args[..], &["--others", "0", "--seed", &seed]].concat())
+    }
+
     /// Printers in every segment and r1, r2 and r3 as told; waits until all answer.
     pub fn serve(&mut self, routers: [Router<'_>; 3]) -> Result<()> {
-        let fleet = Programs::find()?.path("quire-fleet").display().to_string();
         for n in 0..=3 {
-            let host = format!("h{n}");
-            for printer in 0..PRINTERS {
-                self.ip(&host, &format!("addr add 10.77.{n}.{}/24 dev lan0", 10 + printer))?;
-            }
-            let (base, count, seed) = (format!("10.77.{n}.10"), PRINTERS.to_string(), (100 + n).to_string());
-            let args =
-                [fleet.as_str(), "--any-address", "--base", &base, "--port", "161", "--printers", &count];
-            self.spawn(&host, &host, &[&args[..], &["--others", "0", "--seed", &seed]].concat())?;
+            self.printers(&format!("h{n}"), &format!("10.77.{n}"), 100 + n)?;
         }
         let snmpd = Snmpd::program().context("snmpd is not installed")?.display().to_string();
         let config = self.path("snmpd.conf");
@@ -283,12 +286,18 @@ impl Lab {
 
     /// A cluster of the nodes n1, n2 and so on, each in a namespace with its address there.
     pub fn cluster(&self, seats: &[(&str, &str)]) -> Result<Cluster> {
+        self.cluster_in(&[], seats)
+    }
+
+    /// The same, of which the first nodes stand in these zones.
+    pub fn cluster_in(&self, zones: &[&str], seats: &[(&str, &str)]) -> Result<Cluster> {
+        let mut zones = zones.iter().map(|zone| ("QUIRE_ZONE".to_owned(), PathBuf::from(zone)));
         let mut cluster = Cluster::empty(own_host(), Ports::From(7_480))?;
         let names: Vec<String> = (1..=seats.len()).map(|n| format!("n{n}")).collect();
         for (name, (namespace, host)) in names.iter().zip(seats) {
             let host: IpAddr = host.parse().context("read an address")?;
             let namespace = Some(self.name_of(namespace));
-            cluster.place(name, Place { host, namespace, environment: Vec::new() });
+            cluster.place(name, Place { host, namespace, environment: zones.next().into_iter().collect() });
         }
         cluster.form(&names.iter().map(String::as_str).collect::<Vec<_>>())?;
         Ok(cluster)

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use quire_tests::cluster::{Cluster, Programs};
 use quire_tests::process::{complain, wait};
-use quire_tests::routed::{Lab, PATIENCE, Router, printers};
+use quire_tests::routed::{Lab, PATIENCE, PRINTERS, Router, printers};
 use quire_tests::world::Recordings;
 use quire_tests::world::Snmpd;
 use serde_json::Value;
@@ -360,5 +360,73 @@ fn a_wrong_password_is_tried_once_a_pass_at_a_router_and_the_right_one_opens_it(
         // Once by each of the two nodes at the most, at whichever of its addresses: both may come at the same moment.
         ensure!(wrong <= 2, "{router} met {wrong} wrong passwords in one round");
     }
+    cluster.finish()
+}
+
+/// Node and hops of the units `10.77.N.0/24`, by N; of those that are not asked for, anything.
+fn await_owners(cluster: &Cluster, wanted: &[(u8, &str, Option<u64>)]) -> Result<()> {
+    wait(&format!("units to be with {wanted:?}"), PATIENCE, || {
+        let units = cluster.list(&["units"])?;
+        for (third, node, hops) in wanted {
+            let name = format!("any:10.77.{third}.0/24");
+            let unit = units.iter().find(|unit| unit["unit"] == name.as_str()).context("no such unit")?;
+            ensure!(unit["node"] == *node && unit["hops"].as_u64() == *hops, "{unit}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn nodes_inside_a_wide_segment_have_their_own_links_unless_the_operator_says_otherwise() -> Result<()> {
+    let Some(mut lab) = Lab::start("w")? else { return Ok(()) };
+    lab.serve([Router::Silent; 3])?;
+    let cluster = lab.cluster(&[N1, ("h2", "10.77.2.2"), ("r3", "10.77.102.2")])?;
+    let wide = settings("segments = [\"10.77.0.0/22\"]");
+    cluster.apply(&wide)?;
+    await_owners(&cluster, &[(0, "n1", Some(0)), (2, "n2", Some(0)), (3, "n3", Some(0))])?;
+    let place = "[[placement]]\nsegment = \"10.77.2.0/24\"\npin = \"n1\"\nforbid = [\"n2\"]\n";
+    cluster.apply(&format!("{wide}{place}"))?;
+    await_owners(&cluster, &[(0, "n1", Some(0)), (2, "n1", None), (3, "n3", Some(0))])?;
+    let said = cluster.any(&["plan", "--explain", "10.77.2.10"])?.ok()?;
+    for (node, verdict) in [("n1", "pinned"), ("n2", "forbidden"), ("n3", "inside the segment")] {
+        ensure!(said.lines().any(|line| line.contains(node) && line.contains(verdict)), "{node}: {said}");
+    }
+    cluster.finish()
+}
+
+#[test]
+fn the_same_prefix_in_two_zones_is_two_networks() -> Result<()> {
+    let Some(mut lab) = Lab::start("z")? else { return Ok(()) };
+    for (node, host, seed) in [("n", "h0", 1), ("r2", "h2", 2)] {
+        lab.ip(node, "addr add 192.168.7.1/24 dev lan0")?;
+        lab.printers(host, "192.168.7", seed)?;
+    }
+    let mut cluster = lab.cluster_in(&["a", "b"], &[N1, ("r2", "10.77.101.2")])?;
+    let zoned = |zone: &str| format!("{{ prefix = \"192.168.7.0/24\", zone = \"{zone}\" }}");
+    cluster.apply(&settings(&format!(
+        "segments = [{}, {}]\nschedule = \"every 1m\"",
+        zoned("a"),
+        zoned("b")
+    )))?;
+    wait("the printers of both", PATIENCE, || {
+        let devices = cluster.list(&["devices"])?;
+        let of =
+            |key: &str| devices.iter().map(|device| device[key].to_string()).collect::<BTreeSet<_>>().len();
+        let read_by = |node: &str| devices.iter().filter(|device| device["node"] == node).count();
+        ensure!(
+            [devices.len(), of("serial"), of("address")] == [2 * PRINTERS, 2 * PRINTERS, PRINTERS],
+            "{devices:?}"
+        );
+        ensure!([read_by("n1"), read_by("n2")] == [PRINTERS; 2], "{devices:?}");
+        Ok(())
+    })?;
+    // Its addresses are the other node's, too, and not its printers.
+    cluster.kill("n2")?;
+    wait("the unit of zone b to be nobody's", PATIENCE, || {
+        let units = cluster.list(&["units"])?;
+        let owners: Vec<Option<&str>> = units.iter().map(|unit| unit["node"].as_str()).collect();
+        ensure!(owners == [Some("n1"), None], "{units:?}");
+        Ok(())
+    })?;
     cluster.finish()
 }

@@ -6,7 +6,8 @@ use std::net::IpAddr;
 
 use quire_proto::id::{ANY_ZONE, Millis, NodeId, UnitId};
 
-use super::{NodeView, PINNED, PlanView, UNKNOWN, UnitSpec, rank};
+use super::{NodeView, PINNED, PlanView, UnitSpec, rank};
+use crate::topology::Distance;
 
 /// The answer to "who looks after this address, and why".
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,10 +51,10 @@ pub enum Verdict {
     Pinned,
     /// The operator does not want it here.
     Forbidden,
-    /// As near as any; hops where known.
-    Nearest(Option<u32>),
+    /// As near as any.
+    Nearest(Distance),
     /// Could, but others are nearer.
-    Farther(Option<u32>),
+    Farther(Distance),
     /// Does not answer.
     Dead,
     /// An operator wants it free of work.
@@ -70,16 +71,11 @@ pub enum Verdict {
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let hops = |hops: &Option<u32>| match hops {
-            None => "unknown hops".to_owned(),
-            Some(1) => "1 hop".to_owned(),
-            Some(hops) => format!("{hops} hops"),
-        };
         match self {
             Verdict::Pinned => f.write_str("pinned by the settings"),
             Verdict::Forbidden => f.write_str("forbidden by the settings"),
-            Verdict::Nearest(way) => write!(f, "nearest, {}", hops(way)),
-            Verdict::Farther(way) => write!(f, "possible, but others come first, {}", hops(way)),
+            Verdict::Nearest(way) => write!(f, "nearest, {way}"),
+            Verdict::Farther(way) => write!(f, "possible, but others come first, {way}"),
             Verdict::Dead => f.write_str("does not answer"),
             Verdict::Draining => f.write_str("is draining"),
             Verdict::Witness => f.write_str("is a witness and collects nothing"),
@@ -144,12 +140,11 @@ fn verdict(view: &PlanView, node: &NodeView, spec: &UnitSpec, best: Option<u32>)
         return Verdict::Unable;
     }
     let forbidden = view.placement(spec).is_some_and(|at| view.placements[at].forbid.contains(&node.id));
-    let hops = |rank: u32| (rank != UNKNOWN).then(|| rank - 1);
     match rank(view, node, spec) {
         None if forbidden => Verdict::Forbidden,
         None => Verdict::Unreachable,
         Some(PINNED) => Verdict::Pinned,
-        Some(rank) if Some(rank) == best => Verdict::Nearest(hops(rank)),
-        Some(rank) => Verdict::Farther(hops(rank)),
+        Some(rank) if Some(rank) == best => Verdict::Nearest(view.distance(node.id, spec)),
+        Some(_) => Verdict::Farther(view.distance(node.id, spec)),
     }
 }

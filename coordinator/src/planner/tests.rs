@@ -81,6 +81,34 @@ fn owned(view: &PlanView) -> Vec<usize> {
 }
 
 #[test]
+fn nodes_inside_a_wide_segment_have_their_own_links_and_share_the_rest() {
+    let (mut view, wide) = (view(12, 3), net("10.0.0.0/8"));
+    let way = |hops, reachable| Reach { hops, reachable, ..Reach::default() };
+    view.reach.insert(wide, [(N1, way(None, true)), (N2, way(None, true)), (N3, way(Some(5), true))].into());
+    let links = [(N1, vec![net("10.0.10.0/23"), net("10.0.5.248/29")]), (N2, vec![net("10.0.0.0/24")])];
+    view.links.insert(wide, links.into());
+    let owner = |view: &PlanView, third: u8| {
+        view.current[&UnitId::new(ANY_ZONE, net(&format!("10.0.{third}.0/24")))].owner
+    };
+    settle_and_wait(&mut view);
+    settle_and_wait(&mut view);
+    assert_eq!([0, 10, 11].map(|third| owner(&view, third)), [N2, N1, N1]);
+    assert!(owned(&view)[..2].iter().all(|units| (5..=7).contains(units)), "{:?}", owned(&view));
+    assert_eq!(owned(&view)[2], 0, "it is far outside");
+    let said = explain(&view, "10.0.0.7".parse().unwrap()).units.remove(0).candidates;
+    let said: Vec<String> = said.iter().map(|node| node.verdict.to_string()).collect();
+    assert_eq!(said[..2], ["possible, but others come first, inside the segment", "nearest, 0 hops"]);
+
+    // Networks of printers without a router.
+    view.reach.get_mut(&wide).unwrap().extend([(N1, way(None, false)), (N2, way(None, false))]);
+    settle_and_wait(&mut view);
+    assert_eq!(owned(&view), [2, 1, 9]);
+    view.nodes[2].alive = false;
+    settle(&mut view);
+    assert_eq!(owned(&view).iter().sum::<usize>(), 12, "they may have routes to some of them");
+}
+
+#[test]
 fn a_first_plan_is_even() {
     let mut view = view(64, 3);
     assert_eq!(settle(&mut view), 64);
@@ -291,7 +319,10 @@ fn an_explanation_names_everybody() {
     let unit = &said.units[0];
     assert_eq!((unit.owner, unit.granted_at, unit.unit.as_str()), (N1, Some(NOW), "any:10.0.1.0/24"));
     let verdicts: Vec<Verdict> = unit.candidates.iter().map(|candidate| candidate.verdict).collect();
-    assert_eq!(verdicts, [Verdict::Nearest(Some(1)), Verdict::Farther(None), Verdict::Witness]);
+    assert_eq!(
+        verdicts,
+        [Verdict::Nearest(Distance::Hops(1)), Verdict::Farther(Distance::Unknown), Verdict::Witness]
+    );
     assert_eq!(verdicts[0].to_string(), "nearest, 1 hop");
     assert!(explain(&view, "192.0.2.1".parse().unwrap()).units.is_empty());
 }
@@ -330,7 +361,7 @@ fn the_operators_word_stands_above_hops_and_balance() {
     let address = "10.0.2.7".parse().unwrap();
     let verdicts: Vec<Verdict> =
         explain(&view, address).units[0].candidates.iter().map(|candidate| candidate.verdict).collect();
-    assert_eq!(verdicts, [Verdict::Forbidden, Verdict::Nearest(None), Verdict::Forbidden]);
+    assert_eq!(verdicts, [Verdict::Forbidden, Verdict::Nearest(Distance::Unknown), Verdict::Forbidden]);
     assert_eq!(explain(&view, "10.0.1.7".parse().unwrap()).units[0].candidates[2].verdict, Verdict::Pinned);
 
     // Who is pinned and gone is stood in for; who is forbidden is not taken even then.

@@ -21,7 +21,8 @@ impl PlanView {
         now: Millis,
     ) -> Result<PlanView, Fault> {
         let segments = rows::segments(tables)?;
-        let reach = with_found(rows::reach_map(tables)?, &segments);
+        let (reach, links) = rows::reach_map(tables)?;
+        let reach = with_found(reach, &segments);
         let members = rows::members(tables)?;
         let found = found::wanted(&segments, &settings.discovery, &reach, &found::zones(&members));
         Ok(PlanView {
@@ -30,6 +31,7 @@ impl PlanView {
             nodes,
             placements: placements(settings, &members),
             reach,
+            links,
             now,
         })
     }

@@ -59,8 +59,8 @@ pub fn next_visit(
     let me = me.map(|member| NodeView::of(member, true, Millis(0))).filter(NodeView::is_eligible);
     let Some(me) = me else { return Ok(None) };
     // Other nodes matter only where devices are known that answer them.
-    let (reach, placements) = (rows::reach_map(tables)?, placements(settings, &members));
-    let view = PlanView { reach, placements, now, ..PlanView::default() };
+    let ((reach, links), placements) = (rows::reach_map(tables)?, placements(settings, &members));
+    let view = PlanView { reach, links, placements, now, ..PlanView::default() };
     let nodes = members.iter().filter(|member| !member.witness);
     let (all, mates) = (nodes.clone().count(), nodes.filter(|member| member.zone == me.zone).count());
     let mut turns = BTreeMap::new();

@@ -166,7 +166,7 @@ fn credentials(old: &[SnmpCredential], new: &[SnmpCredential], said: &mut Vec<St
 
 fn logins(old: &Settings, new: &Settings, said: &mut Vec<String>) {
     let names = |settings: &Settings| -> BTreeSet<String> {
-        settings.http_logins.iter().map(|login| format!("{} on {}", login.user, login.segment)).collect()
+        settings.http_logins.iter().map(super::HttpLogin::label).collect()
     };
     let (before, after) = (names(old), names(new));
     sets("login", &before, &after, said);

@@ -1,6 +1,9 @@
 //! Who to be when asking devices: SNMP communities and users, and logins of web pages.
 
+use std::net::IpAddr;
+
 use ipnet::IpNet;
+use quire_proto::id::ANY_ZONE;
 use quire_proto::store::Meta;
 use quire_proto::usm::{AuthProtocol, KeyExtension, PrivProtocol};
 
@@ -61,10 +64,25 @@ fn one_of<T: Copy>(all: &[T], word: fn(T) -> &'static str, text: &str) -> Result
 pub struct HttpLogin {
     /// The devices it is for.
     pub segment: IpNet,
+    /// Whose nodes offer it; [`ANY_ZONE`]: all.
+    pub zone: String,
     /// Name on the device's page.
     pub user: String,
     /// Its password.
     pub password: Secret,
+}
+
+impl HttpLogin {
+    /// Whether a node of `zone` may offer it at an address.
+    pub fn is_for(&self, zone: &str, address: IpAddr) -> bool {
+        (self.zone == ANY_ZONE || self.zone == zone) && self.segment.contains(&address)
+    }
+
+    /// Whose it is and for where, for listings.
+    pub(super) fn label(&self) -> String {
+        let zone = if self.zone == ANY_ZONE { String::new() } else { format!(" in zone {}", self.zone) };
+        format!("{} on {}{zone}", self.user, self.segment)
+    }
 }
 
 /// What is tried where the settings say nothing.
@@ -267,8 +285,10 @@ pub(super) fn http_login(item: &Field<'_>) -> Option<HttpLogin> {
     let segment = segment.and_then(|field| field.parsed("\"10.1.0.0/16\"", prefix));
     let user = form.need("user", "write user = \"NAME\"").and_then(|field| field.text("\"viewer\""));
     let password = form.need("password", "write password = \"…\"").and_then(|field| secret(&field, 1));
-    form.finish(&["segment", "user", "password"]);
-    Some(HttpLogin { segment: segment?, user: user?.to_owned(), password: password? })
+    let zone =
+        form.take("zone").map_or(Some(ANY_ZONE.to_owned()), |field| field.parsed("\"hq\"", super::zone));
+    form.finish(&["segment", "zone", "user", "password"]);
+    Some(HttpLogin { segment: segment?, zone: zone?, user: user?.to_owned(), password: password? })
 }
 
 #[cfg(test)]

@@ -21,6 +21,11 @@ pub struct Placement {
 }
 
 impl Placement {
+    /// Whether it is one for the unit of a zone.
+    pub fn holds(&self, zone: &str, unit: IpNet) -> bool {
+        (self.zone == ANY_ZONE || self.zone == zone) && self.segment.contains(&unit)
+    }
+
     /// Who is wanted and who is not, for listings.
     pub(super) fn label(&self) -> String {
         let zone = if self.zone == ANY_ZONE { String::new() } else { format!(" in zone {}", self.zone) };

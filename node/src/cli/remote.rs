@@ -157,6 +157,7 @@ const REACHABILITY: &[Column] = &[
     ("REACHABLE", "reachable"),
     ("SILENT", "silent"),
     ("HOPS", "hops"),
+    ("OWN LINKS", "links"),
     ("RTT MS", "rtt_ms"),
     ("LOST %", "lost_percent"),
     ("MEASURED", "measured_at"),

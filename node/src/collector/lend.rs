@@ -10,8 +10,9 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use ipnet::IpNet;
 use quire_coordinator::planner::NodeView;
-use quire_coordinator::rows;
+use quire_coordinator::settings::Placement;
 use quire_coordinator::tables::Fault;
+use quire_coordinator::{rows, topology};
 use quire_proto::cluster::show_miss::Why;
 use quire_proto::cluster::show_reply::Result as Came;
 use quire_proto::cluster::{ShowMiss, ShowReply, ShowRequest, ShownPage};
@@ -91,7 +92,7 @@ fn missed(refusals: &[Code]) -> Option<BrowserMiss> {
 }
 
 /// The nodes that may be asked for a page of the device at `ip`: alive, with Chromium, on a way to its segment, and in
-/// its zone where it has one, because elsewhere the address is another device's. The nearest first.
+/// its zone where it has one, because elsewhere the address is another device's; none that is forbidden there. The nearest first.
 fn able(cluster: &Cluster, ip: IpAddr) -> Result<Vec<NodeId>, Fault> {
     let (view, me) = (cluster.view(), cluster.me().id.0);
     let units = rows::units(&view)?;
@@ -100,10 +101,15 @@ fn able(cluster: &Cluster, ip: IpAddr) -> Result<Vec<NodeId>, Fault> {
     };
     let meta = rows::meta(&view)?;
     let reaches = rows::reaches(&view)?;
-    let way = |node: u64| {
+    let hops = |node: u64| {
         let mut ways = reaches.iter().filter(|row| row.node == node).filter_map(|row| row.reach.as_ref());
-        ways.find(|reach| reach.segment == unit.segment && reach.reachable && !reach.silent)
+        let way = ways.find(|reach| reach.segment == unit.segment && !reach.silent)?;
+        let (hops, reachable) = topology::way_to(way, &unit.prefix);
+        reachable.then_some(hops.unwrap_or(u32::MAX))
     };
+    let settings = cluster.settings().ok().flatten();
+    let holds = |place: &&Placement| unit.prefix.parse().is_ok_and(|prefix| place.holds(&unit.zone, prefix));
+    let place = settings.iter().flat_map(|settings| &settings.placements).find(holds);
     let mut able: Vec<(u32, u64)> = rows::members(&view)?
         .iter()
         .filter(|member| member.id != me && member.capabilities.iter().any(|name| name == CHROMIUM))
@@ -112,7 +118,8 @@ fn able(cluster: &Cluster, ip: IpAddr) -> Result<Vec<NodeId>, Fault> {
             NodeView::of(member, heard, Millis(0)).is_eligible()
         })
         .filter(|member| unit.zone == ANY_ZONE || member.zone == unit.zone)
-        .filter_map(|member| Some((way(member.id)?.hops.unwrap_or(u32::MAX), member.id)))
+        .filter(|member| place.is_none_or(|place| !place.forbid.contains(&member.name)))
+        .filter_map(|member| Some((hops(member.id)?, member.id)))
         .collect();
     able.sort_unstable();
     Ok(able.into_iter().map(|(_, id)| NodeId(id)).collect())

@@ -96,7 +96,7 @@ pub(super) async fn news(
     due: bool,
     lines: impl Future<Output = Lines>,
 ) -> Vec<Reach> {
-    let way = |way: &Reach| (way.hops, way.reachable, way.silent);
+    let way = |way: &Reach| (way.hops, way.reachable, way.silent, way.links.clone());
     let line = |way: &Reach| (way.rtt_us, way.loss_per_mille);
     let is_new = |told: &Reach| {
         known.get(&told.segment).is_none_or(|before| (way(before), line(before)) != (way(told), line(told)))

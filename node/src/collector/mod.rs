@@ -249,7 +249,7 @@ impl Collector {
             snmp,
             reporter,
             ways: Ways::default(),
-            web: Arc::new(web::Web::new(browser)),
+            web: Arc::new(web::Web::new(browser, &cluster.me().zone)),
             engines: Engines::among(Arc::new(trials::Nodes(cluster.clone()))),
             settings,
             settings_index: 0,

@@ -1,7 +1,7 @@
 //! Which segments this node reaches, and over how many routers.
 //!
 //! A segment on one of the node's own links is 0 hops away; one that no route leads to, or only one over a link without
-//! a carrier, is unreachable, whatever its distance was.
+//! a carrier, is unreachable, whatever its distance was. One that has own links inside it has no one distance: these are told.
 //! All others have their turn once an hour, one after another. Where no router told the distance, a few datagrams measure it
 //! (IPv4); where these tell nothing, the answers of two known devices do. The same two for all nodes: if each went by the
 //! devices that it reads, it would seem nearest to them. Where nobody answers, the distance stays what it was.
@@ -18,11 +18,13 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use ipnet::{IpNet, Ipv4Net};
 use quire_coordinator::explore::Verdict;
+use quire_coordinator::extent::Extent;
 use quire_coordinator::found::{self, State, Zones};
-use quire_coordinator::settings::{Discovery, Settings};
+use quire_coordinator::settings::{Discovery, Segment, Settings};
 use quire_coordinator::tables::{ReadExt as _, Table};
 use quire_coordinator::topology::{self, ASK_EVERY_MS, ReachMap};
 use quire_coordinator::{planner, rows};
+use quire_proto::id::ANY_ZONE;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Reach, ReachRow, ReportReach};
 use tokio::task::JoinSet;
@@ -207,7 +209,7 @@ impl Reachability {
         let known: Known = known.map(|reach| (reach.segment.clone(), reach)).collect();
         let (ways, dead) = (Ways::of(&self.cluster, &settings)?, routes::dead_ends());
         let routed = |segment| is_routed(segment, &dead);
-        let ways = reaches(&ways, &routes::links(), (&self.distances, &known), routed);
+        let ways = reaches(&ways, (&routes::links(), &routes::lans()), (&self.distances, &known), routed);
         let judged = |way: Reach| {
             let before = known.get(&way.segment);
             with_silence(way, before, self.silent.as_ref())
@@ -295,12 +297,14 @@ impl Ways {
     /// The settings' segments, and what nodes of this zone found: of those the routers' tables know the distance, or
     /// it is measured as the others are.
     fn of(cluster: &Cluster, settings: &Settings) -> anyhow::Result<Ways> {
-        let segments = settings.discovery.segments.iter();
+        let me = cluster.me();
+        // Here the addresses of another zone are those of another network, which nobody asked to be searched.
+        let is_here = |segment: &&Segment| segment.zone == ANY_ZONE || segment.zone == me.zone;
+        let segments = settings.discovery.segments.iter().filter(is_here);
         let mut told: BTreeMap<IpNet, Option<u32>> = segments.map(|segment| (segment.prefix, None)).collect();
         let (mut unsure, mut refused) = (BTreeSet::new(), Vec::new());
         // No datagram measures IPv6, so what lies inside a found segment counts as far as the whole.
         let six: Vec<IpNet> = told.keys().filter(|prefix| prefix.addr().is_ipv6()).copied().collect();
-        let me = cluster.me();
         let mut rows = rows::segments(&cluster.view())?;
         rows.retain(|row| row.zone == me.zone);
         for (row, judged) in found::judge(&rows, &settings.discovery, &ReachMap::new(), &Zones::new()) {
@@ -328,24 +332,38 @@ impl Ways {
     }
 }
 
-/// The node's ways, by its own `links` and what the kernel says of routes to segments. What nothing measures now is as
+/// The node's ways, by its own `links`, those of them that are `lans`, and what the kernel says of routes to segments. What nothing measures now is as
 /// far as it was `known` to be, also by the process before this one.
 fn reaches(
     ways: &Ways,
-    links: &[IpNet],
+    (links, lans): (&[IpNet], &[IpNet]),
     (distances, known): (&Distances, &Known),
     routed: impl Fn(IpNet) -> bool,
 ) -> Vec<Reach> {
     let measured_at_ms = clock::now().0;
     let reach = |(segment, told): (&IpNet, &Option<u32>)| {
-        let (name, reachable) = (segment.to_string(), routed(*segment));
+        let (name, inside) = (segment.to_string(), topology::links_inside(lans, *segment));
+        let own = topology::hops_from_links(links, *segment);
+        if own.is_none() && !inside.is_empty() {
+            let (reachable, links) =
+                (routed(beyond(&inside, *segment)), inside.iter().map(IpNet::to_string).collect());
+            return Reach { segment: name, reachable, links, measured_at_ms, ..Reach::default() };
+        }
+        let reachable = routed(*segment);
         let measured = || distances.get(segment).and_then(|(hops, _)| *hops);
         // Only own links are 0 hops away, and what these say comes first.
         let before = || known.get(&name).and_then(|before| before.hops).filter(|hops| *hops > 0);
-        let hops = topology::hops_from_links(links, *segment).or(*told).or_else(measured).or_else(before);
+        let hops = own.or(*told).or_else(measured).or_else(before);
         Reach { segment: name, hops, reachable, measured_at_ms, ..Reach::default() }
     };
     ways.told.iter().map(reach).collect()
+}
+
+/// The first part of a segment that lies on none of the links inside it; the segment where there is none.
+fn beyond(inside: &[IpNet], segment: IpNet) -> IpNet {
+    let mut rest = Vec::new();
+    Extent::of(inside).carve(segment, &mut rest);
+    rest.first().copied().unwrap_or(segment)
 }
 
 /// The way with whether devices are silent there, and since when: that outlives other news of it, and this process.
@@ -413,11 +431,27 @@ mod tests {
         let distances: Distances = [(far, (Some(2), clock::steady()))].into();
         let known = Known::from([(own.to_string(), Reach { hops: Some(0), ..Reach::default() })]);
         let told = |links: &[IpNet], routed: bool| -> Vec<(Option<u32>, bool)> {
-            let reaches = reaches(&ways, links, (&distances, &known), |_| routed);
+            let reaches = reaches(&ways, (links, links), (&distances, &known), |_| routed);
             reaches.into_iter().map(|reach| (reach.hops, reach.reachable)).collect()
         };
         assert_eq!(told(&[own], true), [(Some(0), true), (Some(2), true)]);
         assert_eq!(told(&[], false), [(None, false), (Some(2), false)]);
+    }
+
+    #[test]
+    fn of_a_segment_around_its_link_a_node_tells_that_and_whether_it_reaches_the_rest() {
+        let (wide, own): (IpNet, IpNet) = ("10.1.0.0/16".parse().unwrap(), "10.1.0.0/24".parse().unwrap());
+        let ways = Ways { told: [(wide, None)].into(), ..Ways::default() };
+        let known = Known::from([(wide.to_string(), Reach { hops: Some(3), ..Reach::default() })]);
+        let on_the_link = |to: IpNet| own.contains(&to.addr());
+        let way = reaches(
+            &ways,
+            (&[own, "10.1.200.0/24".parse().unwrap()], &[own]),
+            (&Distances::new(), &known),
+            on_the_link,
+        )
+        .remove(0);
+        assert_eq!((way.hops, way.reachable, way.links), (None, false, vec![own.to_string()]));
     }
 
     #[test]
@@ -427,7 +461,7 @@ mod tests {
         let hops = |told: Option<u32>, measured: &[Option<u32>]| {
             let ways = Ways { told: [(far, told)].into(), ..Ways::default() };
             let distances: Distances = measured.iter().map(|hops| (far, (*hops, clock::steady()))).collect();
-            reaches(&ways, &[], (&distances, &known), |_| true)[0].hops
+            reaches(&ways, (&[], &[]), (&distances, &known), |_| true)[0].hops
         };
         assert_eq!(hops(None, &[]), Some(3), "after a restart");
         assert_eq!(hops(None, &[None]), Some(3), "nobody answers now");
@@ -502,6 +536,17 @@ mod tests {
         assert_eq!(asked(&[1, 2], 0), [at(1), at(2)]);
         assert_eq!(asked(&[2, 3], 5), [at(3)]);
         assert_eq!(asked(&[1, 2, 3], 60), [at(1), at(2)]);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn no_way_is_looked_for_to_the_segments_of_other_zones() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let cluster = crate::cluster::tests::init(&dir, "n1").await;
+        let text = r#"[discovery]
+            segments = ["10.1.0.0/24", { prefix = "10.2.0.0/24", zone = "hq" }, { prefix = "10.3.0.0/24", zone = "other" }]"#;
+        let ways = Ways::of(&cluster, &Settings::parse(text).unwrap()).unwrap();
+        assert!(ways.told.keys().map(IpNet::to_string).eq(["10.1.0.0/24", "10.2.0.0/24"]), "{:?}", ways.told);
+        cluster.shutdown().await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -7,8 +7,8 @@
 use std::time::{Duration, Instant};
 
 use quire_coordinator::planner::{self, Turn};
-use quire_coordinator::rows;
 use quire_coordinator::tables::{Fault, Read, ReadExt as _, Table};
+use quire_coordinator::{rows, topology};
 use quire_proto::id::Millis;
 use quire_proto::store::{ReachRow, UnitRow};
 use tokio::task::JoinSet;
@@ -106,7 +106,7 @@ impl Collector {
         let Some(row) = tables.row::<UnitRow>(Table::Units, turn.unit.as_bytes())? else { return Ok(None) };
         // The row says how far it is from its owner.
         let way: Option<ReachRow> = tables.row(Table::Reach, &rows::reach_key(me, &row.segment))?;
-        let hops = way.and_then(|way| way.reach).and_then(|reach| reach.hops);
+        let hops = way.and_then(|way| way.reach).and_then(|reach| topology::way_to(&reach, &row.prefix).0);
         let visit = Visit { turn, epoch: row.epoch, stop: CancellationToken::new() };
         Ok(Some((visit, UnitSweep::visit(&self.tools, UnitRow { hops, ..row })?)))
     }

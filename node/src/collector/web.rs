@@ -154,17 +154,19 @@ pub(crate) struct Web {
     /// A bound is the number of devices that a node owns.
     known: Mutex<HashMap<IpAddr, Known>>,
     browser: Browser,
+    zone: String,
 }
 
 impl Web {
-    /// The visits of a node with this browser.
-    pub(super) fn new(browser: Browser) -> Web {
+    /// The visits of a node of `zone` with this browser.
+    pub(super) fn new(browser: Browser, zone: &str) -> Web {
         Web {
             active: Arc::new(Semaphore::new(ACTIVE)),
             reading: Arc::new(Semaphore::new(READING)),
             sweeping: Arc::new(Semaphore::new(SWEEPING)),
             known: Mutex::default(),
             browser,
+            zone: zone.to_owned(),
         }
     }
 
@@ -177,6 +179,7 @@ impl Web {
             sweeping: self.sweeping.clone(),
             known: Mutex::default(),
             browser: self.browser.clone(),
+            zone: self.zone.clone(),
         }
     }
 
@@ -187,7 +190,7 @@ impl Web {
             return Asking::default();
         }
         let browser = settings.http.chromium.then(|| self.browser.clone());
-        Asking { browser, ..asking(settings, ip, &known, pin) }
+        Asking { browser, ..asking(settings, (&self.zone, ip), &known, pin) }
     }
 
     /// Remembers what somebody learnt of a device's web server.
@@ -235,7 +238,7 @@ impl Web {
         }
         let Ok(_room) = room.try_acquire() else { return remember(standard, &known.identity) };
         let Ok(_turn) = self.active.acquire().await else { return standard };
-        let asking = asking(settings, ip, &known, pin);
+        let asking = asking(settings, (&self.zone, ip), &known, pin);
         let (whole, learnt) = web::complete(standard, ip, &asking).await;
         // As it is by now: another read of the device may have learnt something meanwhile.
         let mut all = self.known();
@@ -260,8 +263,8 @@ fn remember(reading: Reading, identity: &[u8]) -> Reading {
     if same { merge(reading, identity, Reading::default()) } else { reading }
 }
 
-fn asking(settings: &Settings, ip: IpAddr, known: &Known, pin: &Pin) -> Asking {
-    let login = settings.http_logins.iter().find(|login| login.segment.contains(&ip));
+fn asking(settings: &Settings, (zone, ip): (&str, IpAddr), known: &Known, pin: &Pin) -> Asking {
+    let login = settings.http_logins.iter().find(|login| login.is_for(zone, ip));
     let login = login.filter(|_| !known.login_refused);
     let mut ports = settings.http.ports.clone();
     if login.is_some() && pin.get().is_some() {
@@ -312,20 +315,32 @@ mod tests {
         );
         let mut known = Known::default();
         let none = Pin::default();
-        let asked = asking(&settings, "10.1.2.3".parse().unwrap(), &known, &none);
+        let asked = asking(&settings, ("hq", "10.1.2.3".parse().unwrap()), &known, &none);
         assert!(asked.login.is_some());
         assert!(!format!("{asked:?}").contains("top secret"));
-        assert!(asking(&settings, "10.2.2.3".parse().unwrap(), &known, &none).login.is_none());
+        assert!(asking(&settings, ("hq", "10.2.2.3".parse().unwrap()), &known, &none).login.is_none());
         known.login_refused = true;
-        assert!(asking(&settings, "10.1.2.3".parse().unwrap(), &known, &none).login.is_none());
+        assert!(asking(&settings, ("hq", "10.1.2.3".parse().unwrap()), &known, &none).login.is_none());
+    }
+
+    #[test]
+    fn the_login_of_a_zone_is_offered_in_no_other() {
+        let settings = settings(
+            "[[http_login]]\nsegment = \"10.1.0.0/16\"\nzone = \"a\"\nuser = \"u\"\npassword = \"p\"\n",
+        );
+        let ip = "10.1.2.3".parse().unwrap();
+        let offers =
+            |zone| Web::new(Browser::off(), zone).asking(&settings, ip, &Pin::default()).login.is_some();
+        assert_eq!(["a", "b"].map(offers), [true, false]);
     }
 
     #[test]
     fn a_login_that_needs_a_certificate_is_offered_where_there_is_one() {
         let text =
             "[[http_login]]\nsegment = \"10.1.0.0/16\"\nuser = \"viewer\"\npassword = \"top secret\"\n";
-        let ports =
-            |ip: &str, pin| asking(&settings(text), ip.parse().unwrap(), &Known::default(), &pin).ports;
+        let ports = |ip: &str, pin| {
+            asking(&settings(text), ("hq", ip.parse().unwrap()), &Known::default(), &pin).ports
+        };
         assert_eq!(ports("10.1.2.3", Pin::of(&[1; 32])), [443, 80, 8080]);
         assert_eq!(ports("10.1.2.3", Pin::default()), [80, 443, 8080]);
         assert_eq!(ports("10.2.2.3", Pin::of(&[1; 32])), [80, 443, 8080], "it gets none");
@@ -351,7 +366,7 @@ mod tests {
         let ip: IpAddr = "127.0.0.1".parse().unwrap();
         let mut standard = Reading { via: vec![Via::SnmpV2c], ..Reading::default() };
         standard.facts.vendor = Some("HP".into());
-        let web = Web::new(Browser::off());
+        let web = Web::new(Browser::off(), "hq");
         let read = async |mut pin: Pin| {
             web.complete(&settings, standard.clone(), ip, Lane::Read, &mut pin).await.counters.total
         };
@@ -368,7 +383,7 @@ mod tests {
             "[discovery]\nexclude = [\"10.1.0.5\"]\n[[http_login]]\nsegment = \"10.1.0.0/16\"\n\
              user = \"viewer\"\npassword = \"top secret\"\n",
         );
-        let (web, ip) = (Web::new(Browser::off()), "10.1.2.3".parse().unwrap());
+        let (web, ip) = (Web::new(Browser::off(), "hq"), "10.1.2.3".parse().unwrap());
         let (first, other) = (Fingerprint([1; 32]), Fingerprint([2; 32]));
         let mut pin = Pin::default();
         let before = web.asking(&settings, ip, &pin);
@@ -392,7 +407,7 @@ mod tests {
         let settings = settings(
             "[[http_login]]\nsegment = \"10.1.0.0/16\"\nuser = \"viewer\"\npassword = \"top secret\"\n",
         );
-        let (old, ip) = (Web::new(Browser::off()), "10.1.2.3".parse().unwrap());
+        let (old, ip) = (Web::new(Browser::off(), "hq"), "10.1.2.3".parse().unwrap());
         let (new, mut pin) = (old.afresh(), Pin::default());
         let _room = old.active.try_acquire().unwrap();
         old.learn(ip, &Learnt { login_refused: true, ..Learnt::default() }, &mut pin);
@@ -403,7 +418,7 @@ mod tests {
 
     #[test]
     fn what_is_known_of_addresses_that_left_goes() {
-        let web = Web::new(Browser::off());
+        let web = Web::new(Browser::off(), "hq");
         let (stays, left): (IpAddr, IpAddr) = ("10.1.2.3".parse().unwrap(), "10.1.3.3".parse().unwrap());
         for ip in [stays, left] {
             web.learn(ip, &Learnt { login_refused: true, ..Learnt::default() }, &mut Pin::default());
@@ -414,7 +429,7 @@ mod tests {
 
     #[test]
     fn each_strange_certificate_is_warned_of_once_and_not_without_end() {
-        let (web, ip) = (Web::new(Browser::off()), "10.1.2.3".parse().unwrap());
+        let (web, ip) = (Web::new(Browser::off(), "hq"), "10.1.2.3".parse().unwrap());
         let mut pin = Pin::of(&[1; 32]);
         let mut meet = |octet| {
             let met = Learnt { fingerprint: Some(Fingerprint([octet; 32])), ..Learnt::default() };
@@ -470,7 +485,7 @@ mod tests {
         let mut standard = Reading { via: vec![Via::SnmpV2c], ..Reading::default() };
         standard.facts.vendor = Some("HP".into());
         standard.facts.mac = "00:11:22:33:44:55".parse().ok();
-        let (web, mut pin) = (Web::new(Browser::off()), Pin::default());
+        let (web, mut pin) = (Web::new(Browser::off(), "hq"), Pin::default());
         let whole = web.complete(&settings, standard.clone(), ip, Lane::Read, &mut pin).await;
         assert_eq!((whole.facts.serial.as_deref(), whole.counters.total), (Some("CND8F5PF0F"), Some(7)));
         assert_eq!(whole.via, [Via::SnmpV2c, Via::Http]);
@@ -521,7 +536,7 @@ mod tests {
         let ip: IpAddr = "127.0.0.1".parse().unwrap();
         let mut standard = Reading { via: vec![Via::SnmpV2c], ..Reading::default() };
         standard.facts.vendor = Some("HP".into());
-        let (web, mut pin) = (Web::new(Browser::off()), Pin::default());
+        let (web, mut pin) = (Web::new(Browser::off(), "hq"), Pin::default());
         let bare = web.complete(&settings, standard.clone(), ip, Lane::Read, &mut pin).await;
         assert_eq!(bare.counters.total, None);
         busy.store(false, std::sync::atomic::Ordering::SeqCst);
@@ -532,7 +547,7 @@ mod tests {
     /// The schedule and a sweep may read a device at the same time.
     #[tokio::test]
     async fn a_login_that_is_refused_during_a_visit_stays_refused() {
-        let (web, ip) = (Arc::new(Web::new(Browser::off())), IpAddr::from([127, 0, 0, 1]));
+        let (web, ip) = (Arc::new(Web::new(Browser::off(), "hq")), IpAddr::from([127, 0, 0, 1]));
         let other = web.clone();
         let router = axum::Router::new().fallback(move || async move {
             let refused = Learnt { login_refused: true, ..Learnt::default() };
@@ -551,7 +566,7 @@ mod tests {
     #[tokio::test]
     async fn without_ports_nothing_is_asked() {
         let settings = settings("[http]\nports = []\n");
-        let (web, mut pin) = (Web::new(Browser::off()), Pin::default());
+        let (web, mut pin) = (Web::new(Browser::off(), "hq"), Pin::default());
         let ip = "127.0.0.1".parse().unwrap();
         let whole = web.complete(&settings, Reading::default(), ip, Lane::Read, &mut pin).await;
         assert_eq!(whole, Reading::default());

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use quire_coordinator::planner::{self, Candidate, Change, NodeView, PlanView, UnitExplanation};
-use quire_coordinator::rows;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::tables::{Fault, Read, ReadExt as _, Table};
+use quire_coordinator::{rows, topology};
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{Member, Reach, ReachRow};
 use serde_json::{Value, json};
@@ -94,13 +94,14 @@ fn candidate(
 ) -> Value {
     let node = view.nodes.iter().find(|node| node.id == said.node);
     let reach = view.reach.get(&unit.spec.segment).and_then(|ways| ways.get(&said.node));
+    let (_, reaches_any) = topology::way_to(way, &unit.spec.prefix.to_string());
     json!({
         "node": names.get(&said.node.0),
         "verdict": said.verdict.to_string(),
         "alive": node.is_some_and(|node| node.alive),
         "draining": node.is_some_and(|node| node.draining),
-        "reachable": reach.map(|reach| reach.reachable),
-        "hops": reach.and_then(|reach| reach.hops),
+        "reachable": reach.map(|reach| reach.reachable || reaches_any),
+        "hops": view.distance(said.node, &unit.spec).hops(),
         "rtt_ms": facts::rtt_ms(way),
         "lost_percent": facts::lost_percent(way),
         "units": view.current.values().filter(|row| row.owner == said.node).count(),

@@ -373,6 +373,7 @@ pub(super) fn way(row: ReachRow, names: &Names, lives: impl Fn(NodeId) -> bool) 
         "reachable": alive && reach.reachable,
         "silent": reach.silent.then_some(true),
         "hops": reach.hops,
+        "links": (!reach.links.is_empty()).then_some(&reach.links),
         "rtt_ms": rtt_ms(&reach),
         "lost_percent": lost_percent(&reach),
         "measured_at": time(reach.measured_at_ms),

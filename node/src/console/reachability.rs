@@ -68,12 +68,14 @@ impl Matrix {
 }
 
 /// The routers in between; `yes` where nobody could count them, `no` where no route leads there, `silent` where one does
-/// and known devices do not answer.
+/// and known devices do not answer. A node stands `inside` a segment that is wider than its links, or reaches its `own links` alone.
 fn word(reach: &Reach) -> String {
     match reach.hops {
+        _ if !reach.reachable && !reach.links.is_empty() => "own links".to_owned(),
         _ if !reach.reachable => "no".to_owned(),
         _ if reach.silent => "silent".to_owned(),
         Some(hops) => hops.to_string(),
+        None if !reach.links.is_empty() => "inside".to_owned(),
         None => "yes".to_owned(),
     }
 }

@@ -40,7 +40,7 @@ pub(super) fn page(
     let default = Settings::default();
     let discovery = &settings.unwrap_or(&default).discovery;
     let names = facts::names(tables)?;
-    let reach = rows::reach_map(tables)?;
+    let (reach, _) = rows::reach_map(tables)?;
     let zones = found::zones(&rows::members(tables)?);
     let rows = rows::segments(tables)?;
     let judged = found::judge(&rows, discovery, &reach, &zones);

@@ -1,11 +1,11 @@
 //! The settings: what is valid and yet hardly meant. Quotes no secret.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ipnet::IpNet;
 use quire_coordinator::settings::{AuthProtocol, PrivProtocol, Segment, Settings, SnmpCredential};
-use quire_coordinator::{found, rows};
+use quire_coordinator::{found, planner, rows};
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::Member;
 
@@ -106,7 +106,17 @@ fn of(settings: &Settings, site: &Site) -> Vec<Finding> {
             );
         }
     }
+    let units = if settings.placements.is_empty() { BTreeMap::new() } else { planner::units(settings) };
     for (n, place) in settings.placements.iter().enumerate() {
+        let around = units.values().any(|unit| unit.prefix.contains(&place.segment));
+        if around && !units.values().any(|unit| place.segment.contains(&unit.prefix)) {
+            let what = format!(
+                "{} is only a part of a unit, and units are placed whole: it has no effect",
+                place.segment
+            );
+            let fix = "name it in [discovery] segments, too: then it is a unit";
+            found.push(Finding::note(CHECK, what, fix).about(format!("placement[{}]", n + 1)));
+        }
         for name in place.pin.iter().chain(&place.forbid).filter(|name| !site.nodes.contains(*name)) {
             let what = format!("there is no node {name}: that part of it has no effect");
             let fix = "correct the name; `quire members` lists them";
@@ -177,6 +187,12 @@ mod tests {
         assert!(bad[3].what.contains("md5 and des"));
         assert!(!format!("{bad:?}").contains("hidden"));
         assert_eq!(found("")[0].state, State::Note);
+        let placed = |more: &str| {
+            let place = "[[placement]]\nsegment = \"10.1.2.128/25\"\npin = \"n1\"\n";
+            found(&format!("[discovery]\nsegments = [\"10.1.0.0/16\"{more}]\n{place}")).remove(0)
+        };
+        assert!(placed("").what.contains("only a part of a unit"), "{:?}", placed(""));
+        assert_eq!(placed(", \"10.1.2.128/25\"").state, State::Ok);
         let range = "[discovery]\nsegments = [{ prefix = \"10.1.0.5-90\", zone = \"gone\" }]\nexclude = ";
         let in_part = found(&format!("{range}[\"10.1.0.32/27\"]"));
         assert_eq!((in_part.len(), in_part[0].about.as_str()), (1, "10.1.0.5-10.1.0.90"), "{in_part:?}");

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use quire_coordinator::rows;
 use quire_coordinator::tables::{Fault, Read, ReadExt as _, Table};
-use quire_proto::id::Millis;
+use quire_proto::id::{ANY_ZONE, Millis};
 use quire_proto::reading::Status;
 use quire_proto::store::{DeviceRow, Member, UnitRow};
 
@@ -83,11 +83,15 @@ fn met(units: &[UnitRow]) -> Finding {
     Finding::note(CHECK, format!("{searched}, and nobody answered SNMP"), fix)
 }
 
-/// By segment.
+/// By segment, with its zone where it has one.
 fn groups(tables: &impl Read) -> Result<BTreeMap<String, Group>, Fault> {
     let (mut units, mut groups) = (BTreeMap::new(), BTreeMap::<String, Group>::new());
     tables.each(Table::Units, &[], |_, unit: UnitRow| {
-        units.insert(unit.unit, (unit.segment, unit.node));
+        let segment = match unit.zone.as_str() {
+            ANY_ZONE => unit.segment,
+            zone => format!("{zone}:{}", unit.segment),
+        };
+        units.insert(unit.unit, (segment, unit.node));
         true
     })?;
     tables.each(Table::Devices, &[], |_, device: DeviceRow| {
@@ -126,16 +130,26 @@ mod tests {
 
     /// Segments by their third octet, each with so many devices, of which the first are silent.
     fn found(segments: &[(u8, u8, u8)]) -> Vec<Finding> {
+        found_in(&vec![ANY_ZONE; segments.len()], segments)
+    }
+
+    fn found_in(zones: &[&str], segments: &[(u8, u8, u8)]) -> Vec<Finding> {
         let mut tables = MemoryTables::default();
         tables.change(|tables| {
             tables.put(Table::Members, b"1", &Member { id: 1, name: "n1".into(), ..Member::default() });
-            for (segment, known, silent) in segments {
-                let (unit, prefix) = (format!("any:10.0.{segment}.0/24"), format!("10.0.{segment}.0/24"));
-                let row = UnitRow { unit: unit.clone(), segment: prefix, node: 1, ..UnitRow::default() };
+            for (zone, (segment, known, silent)) in zones.iter().zip(segments) {
+                let (unit, prefix) = (format!("{zone}:10.0.{segment}.0/24"), format!("10.0.{segment}.0/24"));
+                let row = UnitRow {
+                    unit: unit.clone(),
+                    zone: (*zone).into(),
+                    segment: prefix,
+                    node: 1,
+                    ..UnitRow::default()
+                };
                 tables.put(Table::Units, unit.as_bytes(), &row);
                 for host in 0..*known {
                     let row = DeviceRow {
-                        id: format!("d{segment}-{host}"),
+                        id: format!("d{zone}{segment}-{host}"),
                         unit: unit.clone(),
                         misses: if host < *silent { 3 } else { 1 },
                         metered_at_ms: 1_000 + u64::from(host),
@@ -172,6 +186,8 @@ mod tests {
         assert!(one[0].fix.contains("`quire discover ADDRESS` on n1"), "{one:?}");
         let all = found(&[(1, 32, 31), (2, 4, 4), (3, 1, 1)]);
         assert_eq!((all.len(), all[0].state, all[0].about.as_str()), (1, State::Problem, ""), "{all:?}");
+        let site = found_in(&["a", "b"], &[(1, 20, 0), (1, 10, 10)]);
+        assert_eq!((site.len(), site[0].about.as_str()), (1, "b:10.0.1.0/24"), "{site:?}");
         for good in [&[(1, 2, 2)][..], &[(1, 10, 8)], &[(1, 10, 0), (2, 2, 2)], &[]] {
             let found = found(good);
             assert_eq!((found.len(), found[0].state), (1, State::Ok), "{found:?}");

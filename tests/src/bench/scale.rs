@@ -6,19 +6,20 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use ipnet::{IpNet, Ipv4Net};
 use prost::Message as _;
-use quire_coordinator::planner::{self, Change, CurrentUnit, NodeView, PlanView};
+use quire_coordinator::planner::{self, Change, CurrentUnit, NodeView, PlanView, UnitSpec};
 use quire_coordinator::settings::Segment;
 use quire_coordinator::state;
 use quire_coordinator::tables::{MemoryTables, Overlay};
 use quire_coordinator::topology::Reach;
 use quire_proto::convert;
-use quire_proto::id::{Millis, NodeId};
+use quire_proto::id::{Millis, NodeId, UnitId, fnv1a};
 use quire_proto::reading::{Counters, Facts, Reading, Via};
 use quire_proto::store::command::Kind;
 use quire_proto::store::observation::What;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
-    self, Ack, Bootstrap, Claim, Command, Enroll, Grant, Member, Observation, Plan, Record, ReportReach,
+    self, Ack, Bootstrap, Claim, Command, CreateToken, Enroll, Grant, Join, Member, Observation, Plan,
+    Record, ReportReach,
 };
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -81,13 +82,23 @@ fn view(size: Size) -> PlanView {
         let near = (1..=size.nodes).filter(|id| zone(*id) == segment.zone);
         near.map(|id| (NodeId(id), Reach { hops: Some(1), reachable: true, ..Reach::default() })).collect()
     };
+    let wanted = planner::units_of(&segments, &[]);
+    // As measured: most segments have a few printers, one in a hundred has a hundred times their work.
+    let row = |(unit, spec): (&UnitId, &UnitSpec)| {
+        let dice = fnv1a(unit.as_str().bytes()) >> 16;
+        let cost = (1_000 + dice % 9_000) * if (dice >> 16).is_multiple_of(100) { 100 } else { 1 };
+        (
+            unit.clone(),
+            CurrentUnit { owner: NodeId::NOBODY, cost, granted_at: Millis(0), segment: spec.segment },
+        )
+    };
     PlanView {
-        current: BTreeMap::new(),
-        wanted: planner::units_of(&segments, &[]),
+        current: wanted.iter().map(row).collect(),
+        wanted,
         nodes: (1..=size.nodes).map(node).collect(),
         reach: segments.iter().map(|segment| (segment.prefix, ways(segment))).collect(),
-        placements: Vec::new(),
         now: Millis(NOW),
+        ..PlanView::default()
     }
 }
 
@@ -106,13 +117,8 @@ fn plans(size: Size) -> Result<Vec<Row>> {
         changes.len(),
         view.wanted.len()
     );
-    for change in changes {
-        if let Change::Grant { unit, node, spec, cost, .. } = change {
-            let row = CurrentUnit { owner: node, cost, granted_at: Millis(NOW), segment: spec.segment };
-            view.current.insert(unit, row);
-        }
-    }
-    let spread = spread(&view);
+    carry_out(&mut view, changes);
+    let even = spread(&view);
     view.now.0 += 60_000;
     let (idle, look) = timed(|| planner::plan(&view));
     ensure!(idle.is_empty(), "a plan that stands is changed in {} places", idle.len());
@@ -123,11 +129,18 @@ fn plans(size: Size) -> Result<Vec<Row>> {
     }
     let (moves, died) = timed(|| planner::plan(&view));
     ensure!(moves.len() == lost, "{} units move, {lost} were the dead node's", moves.len());
+    carry_out(&mut view, moves);
+    ensure!(view.current.values().all(|unit| unit.owner != dead), "others than the dead node's units moved");
+    let after = spread(&view);
     let ms = |seconds: f64| format!("{:.1} ms", seconds * 1e3);
     let row = |what: &str, value: String, ratio: String| Row::new(what, "planner", value, &on).against(ratio);
     Ok(vec![
         row("scale: first plan", ms(first), goal(first, false, 1.0, " s")),
-        row("scale: cost spread within a zone", format!("{spread:.2} %"), goal(spread, false, 5.0, " %")),
+        row(
+            "scale: cost spread within a zone; after a death",
+            format!("{even:.2} %; {after:.2} %"),
+            goal(even.max(after), false, 5.0, " %"),
+        ),
         row("scale: a look at a plan that stands", ms(look), String::new()),
         row(
             "scale: one node dies",
@@ -137,10 +150,19 @@ fn plans(size: Size) -> Result<Vec<Row>> {
     ])
 }
 
-/// By how much the node with the most carries more than the one with the least, of the mean, in the worst zone.
+fn carry_out(view: &mut PlanView, changes: Vec<Change>) {
+    for change in changes {
+        if let Change::Grant { unit, node, spec, cost, .. } = change {
+            let row = CurrentUnit { owner: node, cost, granted_at: view.now, segment: spec.segment };
+            view.current.insert(unit, row);
+        }
+    }
+}
+
+/// By how much the living node with the most carries more than the one with the least, of the mean, in the worst zone.
 fn spread(view: &PlanView) -> f64 {
     let mut loads: BTreeMap<String, BTreeMap<NodeId, u64>> = BTreeMap::new();
-    for node in &view.nodes {
+    for node in view.nodes.iter().filter(|node| node.alive) {
         loads.entry(node.zone.clone()).or_default().insert(node.id, 0);
     }
     for (id, unit) in &view.current {
@@ -160,6 +182,8 @@ fn spread(view: &PlanView) -> f64 {
 struct Machine {
     tables: MemoryTables,
     index: u64,
+    /// The members' ids.
+    nodes: Vec<u64>,
 }
 
 impl Machine {
@@ -172,10 +196,36 @@ impl Machine {
         self.tables.commit(writes.into_iter());
         outcome.result.context("an entry without an outcome")
     }
+
+    fn join(&mut self, number: u64) -> Result<()> {
+        let name = format!("n{number}");
+        self.apply(Kind::CreateToken(CreateToken {
+            id: name.clone(),
+            expires_at_ms: NOW + 1,
+            ..CreateToken::default()
+        }))?;
+        let member = Member {
+            name: name.clone(),
+            address: format!("{name}:7440"),
+            zone: zone(number),
+            cluster_version: quire_proto::CLUSTER_VERSION,
+            ..Member::default()
+        };
+        let joined =
+            self.apply(Kind::Join(Join { token_id: name, member: Some(member), ..Join::default() }))?;
+        let Answer::Node(node) = joined else { anyhow::bail!("a join was answered by {joined:?}") };
+        self.nodes.push(node);
+        Ok(())
+    }
+
+    /// Who has the unit of a segment: each node as many in a row as an entry has readings.
+    fn owner(&self, segment: u32) -> u64 {
+        self.nodes[(segment / RECORD) as usize % self.nodes.len()]
+    }
 }
 
 fn applies(size: Size) -> Result<Vec<Row>> {
-    let mut machine = Machine { tables: MemoryTables::default(), index: 0 };
+    let mut machine = Machine { tables: MemoryTables::default(), index: 0, nodes: vec![1] };
     let before = own_memory("VmRSS");
     machine.apply(Kind::Bootstrap(Bootstrap {
         cluster_id: Bytes::from_static(b"sixteen octets!!"),
@@ -188,6 +238,7 @@ fn applies(size: Size) -> Result<Vec<Row>> {
         }),
         ..Bootstrap::default()
     }))?;
+    (2..=size.nodes).try_for_each(|number| machine.join(number))?;
     machine.apply(Kind::Enroll(Enroll { site: "bench".into(), ..Enroll::default() }))?;
     let Answer::Epoch(claim) = machine.apply(Kind::Claim(Claim { node: 1, ..Claim::default() }))? else {
         anyhow::bail!("no claim");
@@ -204,7 +255,8 @@ fn applies(size: Size) -> Result<Vec<Row>> {
     reported?;
     let rate = |seconds: f64| f64::from(size.devices) / seconds;
     let on = format!(
-        "entries of {RECORD} readings, one thread, tables in memory, no disk, each entry acknowledged upstream at once"
+        "{} members, entries of {RECORD} readings, one thread, tables in memory, no disk, each entry acknowledged upstream at once",
+        size.nodes
     );
     let row =
         |what: &str, value: String, ratio: String| Row::new(what, "state machine", value, &on).against(ratio);
@@ -230,14 +282,14 @@ fn applies(size: Size) -> Result<Vec<Row>> {
     ])
 }
 
-/// Grants all units to node 1, as entries of a plan; answers the epoch of each.
+/// Grants all units, as entries of a plan; answers the epoch of each.
 fn grant(machine: &mut Machine, claim: u64, segments: u32) -> Result<Vec<u64>> {
     let mut epochs = Vec::new();
     let numbers: Vec<u32> = (0..segments).collect();
     for some in numbers.chunks(500) {
         let grant = |n: &u32| Grant {
             unit: format!("{}:{}", zone(u64::from(*n)), prefix(*n)),
-            node: 1,
+            node: machine.owner(*n),
             zone: zone(u64::from(*n)),
             prefix: prefix(*n).to_string(),
             segment: prefix(*n).to_string(),
@@ -254,11 +306,12 @@ fn grant(machine: &mut Machine, claim: u64, segments: u32) -> Result<Vec<u64>> {
     Ok(epochs)
 }
 
-/// Node 1, which has all units, is another distance away from the first segments than it was.
+/// The owners of the first segments are another distance away from them than they were.
 fn report(machine: &mut Machine, segments: u32) -> Result<()> {
-    for segment in (0..segments).map(|n| prefix(n).to_string()) {
+    for n in 0..segments {
+        let (node, segment) = (machine.owner(n), prefix(n).to_string());
         let reach = store::Reach { segment, hops: Some(2), reachable: true, ..store::Reach::default() };
-        let answer = machine.apply(Kind::ReportReach(ReportReach { node: 1, reaches: vec![reach] }))?;
+        let answer = machine.apply(Kind::ReportReach(ReportReach { node, reaches: vec![reach] }))?;
         ensure!(answer == Answer::Done(true), "the report was answered by {answer:?}");
     }
     Ok(())
@@ -269,7 +322,8 @@ fn record(machine: &mut Machine, claim: u64, size: Size, epochs: &[u64], done: u
     for from in (0..size.devices).step_by(RECORD as usize) {
         let through = size.devices.min(from + RECORD);
         let observations = (from..through).map(|n| observation(n, done, size.segments, epochs)).collect();
-        let answer = machine.apply(Kind::Record(Record { node: 1, observations }))?;
+        let answer = machine
+            .apply(Kind::Record(Record { node: machine.owner(from % size.segments), observations }))?;
         let last = u64::from(done + through);
         ensure!(answer == Answer::RecordedThrough(last), "recorded {answer:?}, not {last}");
         machine.apply(Kind::Ack(Ack { claim, through: u64::MAX }))?;
@@ -322,7 +376,7 @@ mod tests {
         let rows = rows(Size { nodes: 20, segments: 400, devices: 2_000 }).unwrap();
         assert_eq!(rows.len(), 9);
         assert!(
-            rows.iter().any(|row| row.what.ends_with("one node dies") && row.value.contains("20 units move"))
+            rows.iter().any(|row| row.what.ends_with("one node dies") && !row.value.contains(" 0 units"))
         );
     }
 }
