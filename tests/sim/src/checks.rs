@@ -49,8 +49,8 @@ struct Ledger {
     observations: BTreeMap<(u64, u64), u64>,
     /// Committed readings by id, and how the Web Admin numbers them once it has them.
     readings: BTreeMap<String, Option<u64>>,
-    /// Of the Web Admin: the highest epoch that was accepted, and whose it is.
-    writer: (u64, u64),
+    /// Committed claims: whose each epoch is.
+    claims: BTreeMap<u64, u64>,
     /// SNMPv3 users tried: by address, the sweep's start, settings and user.
     trials: BTreeMap<(String, u64, u64, u32), u64>,
     zones: BTreeMap<String, Zone>,
@@ -245,9 +245,25 @@ impl Checks {
         match command.kind {
             Some(Kind::Plan(plan)) if !refused => self.planned(index, &plan),
             Some(Kind::Record(record)) => self.recorded(&record),
-            Some(Kind::Claim(claim)) if !refused && claim.renews == 0 => self.count("claims"),
+            Some(Kind::Claim(claim)) => {
+                if let Some(Said::Epoch(epoch)) = answer.0.result {
+                    self.claimed(epoch, claim.node);
+                }
+            }
             Some(Kind::PutSettings(_)) => self.count("settings"),
             _ => {}
+        }
+    }
+
+    /// The epochs of claims never fall, and each is one node's.
+    fn claimed(&self, epoch: u64, node: u64) {
+        let before = lock(&self.0).claims.last_key_value().map(|(epoch, node)| (*epoch, *node));
+        if before != Some((epoch, node)) {
+            self.count("claims");
+            self.holds(before.is_none_or(|(last, _)| last < epoch), || {
+                format!("node {node} claims {epoch} after {before:?}")
+            });
+            lock(&self.0).claims.insert(epoch, node);
         }
     }
 
@@ -352,11 +368,21 @@ impl Checks {
 }
 
 impl Checks {
-    /// One writer upstream: the epochs that the Web Admin accepts never fall, and one epoch is one node's.
-    pub fn one_accepted_writer(&self, epoch: u64, node: u64) {
-        let before = std::mem::replace(&mut lock(&self.0).writer, (epoch, node));
-        let fine = epoch > before.0 || (epoch == before.0 && node == before.1);
-        self.holds(fine, || format!("the Web Admin accepts epoch {epoch} of node {node} after {before:?}"));
+    /// One writer upstream: whoever comes to the Web Admin names a claim that is committed, and its own. That accepts none below
+    /// the highest, so all that it accepts at a time is one node's.
+    pub fn writer_has_the_claim(&self, epoch: u64, node: u64) {
+        let holder = lock(&self.0).claims.get(&epoch).copied();
+        self.holds(holder == Some(node), || {
+            format!("node {node} comes with claim {epoch}, which is {holder:?}'s")
+        });
+    }
+
+    /// A slow follower survives the purging of the log: while that waits for it, the same leader need not send it a snapshot `again`.
+    pub fn one_snapshot_is_enough(&self, node: u64, again: bool) {
+        self.tell(|| format!("node {node} is sent a snapshot"));
+        self.holds(!again, || {
+            format!("node {node} needs another snapshot, though the log was to wait for it")
+        });
     }
 
     /// What arrives upstream is committed here and arrives once.

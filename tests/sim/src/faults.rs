@@ -34,11 +34,13 @@ pub async fn one(world: &World, dice: &mut SmallRng) {
     let kind = dice.random_range(0..100);
     world.checks.trace(&(kind, machine, ms));
     match kind {
-        0..12 => kill(world, machine, dice, false),
+        0..8 => kill(world, machine, dice, false),
+        8..12 => outage(world, machine, dice).await,
         12..22 => kill(world, machine, dice, true),
         22..28 => freeze(world, machine, ms, false),
         28..34 => freeze(world, machine, ms, true),
-        34..42 => partition(world, &machines, dice, ms),
+        34..37 => isolation(world, machine, dice).await,
+        37..42 => partition(world, &machines, dice, ms),
         42..48 => one_way(world, &machines, dice, ms),
         48..52 => lossy(world, dice, ms),
         52..55 => slow(world, dice, ms),
@@ -83,6 +85,42 @@ fn kill(world: &World, machine: usize, dice: &mut SmallRng, power: bool) {
     later(world, away, move |world| world.start(machine));
 }
 
+/// A machine is off, and nothing else breaks, for so long that the others must have its work by then.
+async fn outage(world: &World, machine: usize, dice: &mut SmallRng) {
+    let (away, power) = (dice.random_range(30_000..50_000), dice.random_range(0..2) == 0);
+    told(world, "outages", format!("machine {machine} is off for {away} ms, power {power}"));
+    world.stop(machine, power);
+    sleep_ms(away).await;
+    world.start(machine);
+}
+
+/// As an outage, but the machine is only cut off, and in the middle of its sweeps: it has more to say of them when it is back.
+async fn isolation(world: &World, machine: usize, dice: &mut SmallRng) {
+    world.disturb();
+    sweep_all(world, dice).await;
+    sleep_ms(dice.random_range(200..2_000)).await;
+    let away = dice.random_range(25_000..40_000);
+    told(world, "isolations", format!("machine {machine} is cut off for {away} ms"));
+    let others: Vec<usize> = world.in_use().into_iter().filter(|other| *other != machine).collect();
+    let cut = |cut| {
+        for other in &others {
+            world.net.cut(machine, *other, cut);
+            world.net.cut(*other, machine, cut);
+        }
+    };
+    cut(true);
+    sleep_ms(away).await;
+    world.disturb();
+    cut(false);
+}
+
+async fn sweep_all(world: &World, dice: &mut SmallRng) {
+    if let Some(node) = anyone(world, dice) {
+        let ask = Ask { by: "operator".to_owned(), what: Some(AskWhat::SweepSegment(String::new())) };
+        let _ = command(&node, Kind::Ask(ask)).await;
+    }
+}
+
 fn kill_leader(world: &World, dice: &mut SmallRng) {
     if let Some(leader) = leader(world) {
         kill(world, leader.birth.machine, dice, false);
@@ -109,6 +147,9 @@ fn partition(world: &World, machines: &[usize], dice: &mut SmallRng, ms: u64) {
             }
         }
     }
+    if pairs.is_empty() {
+        return;
+    }
     told(world, "partitions", format!("a partition for {ms} ms: {side:?} of {machines:?}"));
     pairs.iter().for_each(|(from, to)| world.net.cut(*from, *to, true));
     later(world, ms, move |world| pairs.iter().for_each(|(from, to)| world.net.cut(*from, *to, false)));
@@ -123,6 +164,9 @@ fn one_way(world: &World, machines: &[usize], dice: &mut SmallRng, ms: u64) {
         .filter(|other| **other != from && (alone || **other == to))
         .map(|to| (from, *to))
         .collect();
+    if pairs.is_empty() {
+        return;
+    }
     told(world, "one-way partitions", format!("nothing from {from} to {pairs:?} for {ms} ms"));
     pairs.iter().for_each(|(from, to)| world.net.cut(*from, *to, true));
     later(world, ms, move |world| pairs.iter().for_each(|(from, to)| world.net.cut(*from, *to, false)));
@@ -356,12 +400,7 @@ async fn operate(world: &World, dice: &mut SmallRng) {
             world.checks.count("jobs");
             world.admin.order(job);
         }
-        2 => {
-            if let Some(node) = anyone(world, dice) {
-                let ask = Ask { by: "operator".to_owned(), what: Some(AskWhat::SweepSegment(String::new())) };
-                let _ = command(&node, Kind::Ask(ask)).await;
-            }
-        }
+        2 => sweep_all(world, dice).await,
         _ => {
             if world.in_use().len() < 6 {
                 join(world).await;

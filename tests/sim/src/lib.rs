@@ -4,7 +4,7 @@
 //! What is real: openraft with the node's own timing; everything that the coordinator decides; who may take part
 //! (`admission`, `register`), the feed of changes, the handover of units and the outbox's entries of the node. What
 //! stands in for the node's shell, because it needs sockets and RocksDB: the tasks that call these (`duties`, `collect`,
-//! `site`, `presence`, `propose`), the disk, the network and the Web Admin's database. Each names the file that it follows.
+//! `site`, `presence`, `propose`, `volume`), the disk, the network and the Web Admin's database. Each names the file that it follows.
 //!
 //! A seed is a run: the same seed gives the same trace, which a test holds. A run in which too little happened counts
 //! as not run.
@@ -14,6 +14,7 @@ pub mod collect;
 pub mod disk;
 pub mod duties;
 pub mod faults;
+pub mod fence;
 pub mod machine;
 pub mod net;
 pub mod node;
@@ -28,6 +29,7 @@ pub mod site;
 pub mod spool;
 pub mod timing;
 pub mod transport;
+pub mod volume;
 pub mod watch;
 pub mod world;
 

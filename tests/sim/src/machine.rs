@@ -17,15 +17,17 @@ use quire_proto::store::Outcome;
 
 use super::checks::Checks;
 use super::disk::Disk;
+use super::fence::Former;
 use super::raft::{Answer, Entry, LogId, SnapshotMeta, StoredMembership, Types, Vote};
 use super::runtime::{chance, pick, sleep_ms, steady};
 use super::timing::Timing;
+use super::volume::Volume;
 
 /// Entries that share one batch, as in the node.
 const TOGETHER: usize = 64;
 
 /// The log.
-pub struct Log(pub Disk, pub Timing);
+pub struct Log(pub Disk, pub Timing, pub Volume);
 
 /// Reads the log.
 #[derive(Clone)]
@@ -87,6 +89,11 @@ impl RaftLogStorage<Types> for Log {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let (timing, begun) = (self.1.clone(), steady());
         away().await;
+        for entry in &entries {
+            let command =
+                if let EntryPayload::Normal(proposal) = &entry.payload { proposal.0.len() } else { 0 };
+            self.2.appended(entry.log_id.index, command as u64);
+        }
         match self.0.write(|batch| entries.into_iter().for_each(|entry| batch.append(entry))) {
             Ok(number) => {
                 let flushed = move |result| {
@@ -127,12 +134,14 @@ pub struct Copy {
     pub digest: u64,
 }
 
-type Snapshot = openraft::type_config::alias::SnapshotOf<Types, Copy>;
+/// The same with what it covers.
+pub type Snapshot = openraft::type_config::alias::SnapshotOf<Types, Copy>;
 
 /// The state machine of one process.
 pub struct Machine {
     disk: Disk,
     feed: Feed,
+    volume: Volume,
     checks: Checks,
     /// For the checks: which node this is.
     node: u64,
@@ -142,8 +151,8 @@ pub struct Machine {
 impl Machine {
     /// On a disk; tells `feed` what changes and `checks` what it does.
     #[must_use]
-    pub fn new(disk: Disk, feed: Feed, checks: Checks, node: u64) -> Machine {
-        Machine { disk, feed, checks, node, wanted: false }
+    pub fn new(disk: Disk, feed: Feed, volume: Volume, (checks, node): (Checks, u64)) -> Machine {
+        Machine { disk, feed, volume, checks, node, wanted: false }
     }
 
     /// As the node's `machine::commit`: applies entries in order and commits them with the marks they reach.
@@ -151,8 +160,13 @@ impl Machine {
         let (tables, applied, mut membership) = self.disk.look(|image| {
             // The overlay borrows its base for longer than the lock is held, so the entries are applied under it.
             let mut overlay = Overlay::new(&image.tables);
-            let applied =
-                entries.iter().map(|entry| obey(&mut overlay, entry)).collect::<io::Result<Vec<_>>>();
+            let watched = |entry: &Entry| {
+                let former = Former::of(&overlay, entry, &self.checks);
+                let answer = obey(&mut overlay, entry);
+                former.changed_nothing(&overlay, &self.checks);
+                answer
+            };
+            let applied = entries.iter().map(watched).collect::<io::Result<Vec<_>>>();
             let writes: Vec<(Table, Bytes, Option<Bytes>)> = overlay.into_writes().collect();
             (writes, applied, image.membership.clone())
         });
@@ -236,13 +250,14 @@ impl RaftStateMachine<Types> for Machine {
             batch.marks(meta.last_log_id, meta.last_membership.clone());
         })?;
         self.wanted = true;
+        self.volume.installed(meta.last_log_id.map_or(0, |id| id.index));
         self.feed.tell_everything();
         self.checks.installed(self.node, meta.last_log_id.map_or(0, |id| id.index), copy.digest);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        Ok(self.wanted.then(|| snapshot(&self.disk)))
+        Ok(self.wanted.then(|| self.volume.take(|| snapshot(&self.disk))))
     }
 }
 

@@ -33,6 +33,7 @@ use super::runtime::{Process, calendar_ms, lock, spawn, spawn_in, steady};
 use super::spool::Spool;
 use super::timing::Timing;
 use super::transport::Links;
+use super::volume::Volume;
 use super::world::World;
 use super::{collect, site, timing};
 
@@ -116,6 +117,8 @@ pub struct Node {
     last_word: Mutex<Option<(Duration, u64)>>,
     /// What it measured.
     pub timing: Timing,
+    /// What its log holds, and for whom.
+    pub volume: Volume,
     /// What may not be contacted, as the collector told it last.
     pub exclude: Mutex<Vec<ipnet::IpNet>>,
     settings: Mutex<(u64, Arc<Settings>, Duration)>,
@@ -146,15 +149,18 @@ impl Node {
         let mut config = raft_config("simulated", world.plan.snapshot_entries, world.plan.snapshot_entries);
         config.enable_elect = open;
         let feed = Feed::new();
-        let machine = Machine::new(birth.disk.clone(), feed.clone(), checks.clone(), birth.me);
+        let volume = Volume::new(&world.plan, checks.clone());
+        let machine =
+            Machine::new(birth.disk.clone(), feed.clone(), volume.clone(), (checks.clone(), birth.me));
         let timing = Timing::default();
-        let log = Log(birth.disk.clone(), timing.clone());
+        let log = Log(birth.disk.clone(), timing.clone(), volume.clone());
         let links = Links {
             machine: birth.machine,
             me: birth.me,
             net: net.clone(),
             disk: birth.disk.clone(),
             timing: timing.clone(),
+            volume: volume.clone(),
         };
         let raft = Raft::new(birth.me, Arc::new(config), links, log, machine).await;
         let raft = raft.map_err(|fatal| fatal.to_string())?;
@@ -186,6 +192,7 @@ impl Node {
             last_turn: tokio::sync::Mutex::default(),
             last_word: Mutex::default(),
             timing,
+            volume,
             exclude: Mutex::default(),
             settings: Mutex::new((0, Arc::new(Settings::default()), Duration::ZERO)),
             birth,
@@ -199,6 +206,7 @@ impl Node {
         node.serve();
         spawn(presence::run(Arc::clone(&node)));
         spawn(timing::keep(Arc::clone(&node)));
+        spawn(node.volume.clone().keep(node.raft.clone()));
         spawn(Arc::clone(&node).end_with_raft());
         Ok(node)
     }

@@ -20,6 +20,8 @@ pub struct Paces {
     pub elections: u64,
     /// The heartbeat after ten minutes of quick disks.
     pub quick_ms: u64,
+    /// Elections because a follower was cut off for 50 s, and came back: with pre-vote, none.
+    pub disruptions: u64,
     /// From when the leader fell silent until another led.
     pub replaced: Duration,
 }
@@ -30,6 +32,19 @@ fn beats(world: &World) -> impl Iterator<Item = u64> {
 
 fn term(world: &World) -> u64 {
     world.nodes().iter().map(|node| node.standing().term).max().unwrap_or(0)
+}
+
+/// By how much the term has risen afterwards.
+async fn follower_comes_back(world: &World, leader: usize) -> u64 {
+    let (before, follower) = (term(world), if leader == 1 { 2 } else { 1 });
+    for (cut, ms) in [(true, 50_000), (false, 60_000)] {
+        for other in world.in_use().into_iter().filter(|other| *other != follower) {
+            world.net.cut(follower, other, cut);
+            world.net.cut(other, follower, cut);
+        }
+        sleep_ms(ms).await;
+    }
+    term(world) - before
 }
 
 /// Three machines, whose disks are slow and then quick again; then the leader falls silent.
@@ -63,6 +78,7 @@ pub async fn run(world: World) -> Paces {
     sleep_ms(600_000).await;
     seen.quick_ms = beats(&world).max().unwrap_or(0);
     let Some(first) = leader(&world) else { return seen };
+    seen.disruptions = follower_comes_back(&world, first.birth.machine).await;
     let began = elapsed();
     world.freeze(first.birth.machine, true, false);
     let other = || {

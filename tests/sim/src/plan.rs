@@ -1,5 +1,6 @@
 //! What a run is made of, drawn from its seed before anything happens.
 
+use quire_coordinator::retention::KEPT_OCTETS;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -21,6 +22,8 @@ pub struct Plan {
     pub snapshot_entries: u64,
     /// Most seconds between two faults.
     pub pace: u64,
+    /// Of the log.
+    pub kept_octets: u64,
 }
 
 impl Plan {
@@ -35,6 +38,7 @@ impl Plan {
             // Small ones, so that followers that were away need snapshots.
             snapshot_entries: [40, 150, 2_000][dice.random_range(0..3)],
             pace: dice.random_range(6..30),
+            kept_octets: [8 << 10, 64 << 10, KEPT_OCTETS][dice.random_range(0..3)],
         }
     }
 }

@@ -164,6 +164,7 @@ impl Node {
             net: self.net.clone(),
             disk: birth.disk.clone(),
             timing: self.timing.clone(),
+            volume: self.volume.clone(),
         }
     }
 

@@ -37,6 +37,8 @@ const SETTLE: Duration = Duration::from_millis(faults::NEGLECT_MS);
 /// and their way to the Web Admin two more.
 const REPORT: Duration = Duration::from_secs(50);
 const CONVERGE: Duration = SETTLE.saturating_add(REPORT);
+/// Entries of a quiet cluster in the two minutes for which a log waits for a follower that is gone, and of the busy minute before.
+const LOG_SLACK: u64 = 1_500;
 /// An operator's patience.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -190,6 +192,9 @@ async fn watch(world: World) {
         }
         if let Some(whole) = majority(&world) {
             world.checks.owned_within_a_bound(unowned(&world, &whole), BOUND);
+            if whole.len() < world.in_use().len() {
+                world.checks.count("ownership checked without a node");
+            }
         }
     }
 }
@@ -355,6 +360,17 @@ fn finish(world: &World) {
     world.checks.count("runs that ended whole");
     world.checks.none_lost_on_the_way();
     jobs_done_once(world);
+    logs_are_short(world);
+}
+
+/// No log is kept for nobody: it holds what is kept behind the last snapshot, and what came since.
+fn logs_are_short(world: &World) {
+    for node in world.nodes() {
+        let entries = node.birth.disk.look(|image| image.log.len()) as u64;
+        if entries > 2 * world.plan.snapshot_entries + LOG_SLACK {
+            world.checks.violated(format!("node {} keeps {entries} entries of the log", node.birth.me));
+        }
+    }
 }
 
 /// What the Web Admin wants done is done once, if the site said so, and at most once if it did not.

@@ -94,12 +94,12 @@ impl Admin {
 
     /// As `intake::admit`.
     fn admit(&self, node: u64, base: u64, epoch: u64) -> Option<(u64, u64)> {
+        self.checks.writer_has_the_claim(epoch, node);
         let mut state = lock(&self.state);
         if epoch < state.epoch || (epoch == state.epoch && state.node != node) || epoch == 0 {
             self.checks.count("links refused");
             return None;
         }
-        self.checks.one_accepted_writer(epoch, node);
         (state.epoch, state.node) = (epoch, node);
         state.through = state.through.map(|through| through.max(base.saturating_sub(1)));
         state.connection += 1;

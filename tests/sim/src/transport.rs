@@ -20,11 +20,15 @@ use super::machine::Copy;
 use super::net::{Ask, Envelope, Net, NoReply, Reply};
 use super::node::peer_of;
 use super::raft::{Peer, Types, Vote};
-use super::runtime::{beat_ms, spawn, steady, stretch, timeout};
+use super::runtime::{beat_ms, chance, pick, sleep_ms, spawn, steady, stretch, timeout};
 use super::timing::Timing;
+use super::volume::{Volume, last_of};
 
 /// A batch of entries waits for the peer's disk, as in the node.
 const APPEND: Duration = Duration::from_secs(5);
+
+/// The longest that a snapshot is on its way.
+const SLOW_SNAPSHOT_MS: u64 = 8_000;
 
 type RpcResult<T> = Result<T, RPCError<Types>>;
 
@@ -41,6 +45,8 @@ pub struct Links {
     pub disk: Disk,
     /// What learns how long answers take.
     pub timing: Timing,
+    /// What learns who needs which part of the log.
+    pub volume: Volume,
 }
 
 impl Links {
@@ -132,8 +138,15 @@ impl RaftNetworkV2<Types> for Link {
     ) -> RpcResult<AppendEntriesResponse<Types>> {
         let heartbeat = rpc.entries.is_empty();
         let patience = if heartbeat { stretch(option.hard_ttl()) } else { APPEND };
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+        let [last, committed] = [last, rpc.leader_commit].map(|id| id.map_or(0, |id| id.index));
         match self.within(RPCTypes::AppendEntries, patience, Ask::Append(rpc, beat_ms()), heartbeat).await? {
-            Reply::Append(reply, _) => Ok(reply),
+            Reply::Append(reply, _) => {
+                if reply == AppendEntriesResponse::Success {
+                    self.links.volume.acknowledged(self.target, last, committed);
+                }
+                Ok(reply)
+            }
             other => Err(strange(&other)),
         }
     }
@@ -163,15 +176,26 @@ impl RaftNetworkV2<Types> for Link {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let ask = Ask::Snapshot(vote, snapshot.meta, snapshot.snapshot);
-        let call = self.links.ask(self.target, Some(self.peer.clone()), ask);
+        let last = last_of(&snapshot);
+        self.links.volume.sends(self.target, vote, last);
+        let call = async {
+            // Now and then for so long that the log has gone on by more than is kept.
+            if chance(300) {
+                sleep_ms(pick(0..SLOW_SNAPSHOT_MS)).await;
+            }
+            let ask = Ask::Snapshot(vote, snapshot.meta, snapshot.snapshot);
+            self.links.ask(self.target, Some(self.peer.clone()), ask).await
+        };
         let reply = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
             reply = call => reply,
         };
         match reply {
-            Ok(Reply::Snapshot(vote)) => Ok(SnapshotResponse::new(vote)),
+            Ok(Reply::Snapshot(theirs)) => {
+                self.links.volume.arrived(self.target, vote, last);
+                Ok(SnapshotResponse::new(theirs))
+            }
             Ok(other) => Err(strange(&other).into()),
             Err(_) => Err(StreamingError::Unreachable(Unreachable::from_string("lost"))),
         }

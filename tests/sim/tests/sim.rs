@@ -1,6 +1,8 @@
 //! Whole clusters under virtual time: what `make sim` runs by the thousand, in as many seeds as a minute of two cores
 //! allows.
 
+use std::collections::BTreeMap;
+
 use quire_coordinator::timing::{CEILING_MS, FLOOR_MS};
 use quire_sim::{Report, paces, run, run_all, total};
 
@@ -29,7 +31,7 @@ const FOUND: &[(u64, u64, &str)] = &[
 ];
 
 /// What must have happened in all seeds together, at the least.
-const EACH_FAULT: [&str; 21] = [
+const EACH_FAULT: &[&str] = &[
     "kills",
     "power cuts",
     "batches lost with power",
@@ -51,14 +53,27 @@ const EACH_FAULT: [&str; 21] = [
     "processes shut out",
     "paces slowed",
     "paces quickened",
+    "outages",
+    "isolations",
+    "rollbacks",
+    "clones",
+    "snapshots installed",
+    "logs too large",
+    "logs kept for a snapshot",
+    "trials",
+    "sweeps of former owners",
+    "units swept right after a planned move",
+    "ownership checked without a node",
 ];
 
 /// Runs seeds on two threads; nothing may be wrong with any.
-fn all_fine(seeds: impl Iterator<Item = (u64, u64)> + Send) -> Vec<Report> {
-    let reports = run_all(seeds, 2, false, |_| {});
+fn all_fine(seeds: impl Iterator<Item = (u64, u64)>) -> Vec<Report> {
+    let minutes: BTreeMap<u64, u64> = seeds.collect();
+    let reports = run_all(minutes.clone().into_iter(), 2, false, |_| {});
     let wrong = |report: &Report| {
         let (seed, wrong) = (report.seed, report.wrong()?);
-        Some(format!("seed {seed}: {wrong}; `make sim SIM=\"--seeds 1 --from {seed} --trace\"`"))
+        let replay = format!("--seeds 1 --from {seed} --minutes {} --trace", minutes[&seed]);
+        Some(format!("seed {seed}: {wrong}; `make sim SIM=\"{replay}\"`"))
     };
     let wrong: Vec<String> = reports.iter().filter_map(wrong).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -77,7 +92,7 @@ fn slow_disks_cause_no_elections_and_quick_ones_a_quick_replacement() {
     for seed in 1..=3 {
         let seen = paces(seed);
         assert!((FLOOR_MS + 1..=CEILING_MS).contains(&seen.slow_ms), "seed {seed}: {seen:?}");
-        assert_eq!(seen.elections, 0, "seed {seed}: {seen:?}");
+        assert_eq!((seen.elections, seen.disruptions), (0, 0), "seed {seed}: {seen:?}");
         assert_eq!(seen.quick_ms, FLOOR_MS, "seed {seed}: {seen:?}");
         assert!((1..2_000).contains(&seen.replaced.as_millis()), "seed {seed}: {seen:?}");
     }
@@ -88,7 +103,7 @@ fn clusters_survive_everything_that_breaks() {
     let reports = all_fine((1..=SEEDS).map(|seed| (seed, MINUTES)));
     assert_eq!(reports.len() as u64, SEEDS);
     let counts = total(&reports);
-    let missing: Vec<&str> = EACH_FAULT.into_iter().filter(|fault| !counts.contains_key(fault)).collect();
+    let missing: Vec<&str> = EACH_FAULT.iter().copied().filter(|fault| !counts.contains_key(fault)).collect();
     assert!(missing.is_empty(), "never happened: {missing:?} in {counts:?}");
 }
 
