@@ -413,15 +413,20 @@ fn answer(what: to_site::What) -> ToSite {
     ToSite { what: Some(what), at_ms: clock::now().0 }
 }
 
+/// What the log says of readings that came under two numbers; tests of whole clusters look for it.
+pub const KEPT_ASIDE: &str = "readings with the ids of others are kept aside";
+/// The same where both are alike.
+pub const CAME_AGAIN: &str = "readings came again that are here already";
+
 /// Logs what somebody may want to know of a batch.
 fn tell(site: &str, taken: &Taken) {
     let (duplicates, conflicts) = (taken.duplicates, taken.conflicts);
     if conflicts > 0 {
-        tracing::warn!(site, conflicts, "readings with the ids of others are kept aside");
+        tracing::warn!(site, conflicts, "{KEPT_ASIDE}");
     }
     if duplicates > 0 {
         // So it is after each new registration: the site begins with all that waits there.
-        tracing::info!(site, duplicates, "readings came again that are here already");
+        tracing::info!(site, duplicates, "{CAME_AGAIN}");
     }
 }
 

@@ -8,6 +8,7 @@ use quire_proto::id::Millis;
 use quire_proto::upstream::Hello;
 
 use crate::intake::Holder;
+pub use crate::link::{CAME_AGAIN, KEPT_ASIDE};
 use crate::secret;
 use crate::store::{LinkError, Registration, Site, Store};
 

@@ -270,7 +270,7 @@ pub fn links(log: &str) -> (Vec<Link>, Vec<String>) {
     let links = opened
         .filter_map(|line| Some(Link { node: number(line, "node=")?, epoch: number(line, "epoch=")? }))
         .collect();
-    let known = log.lines().filter(|line| line.contains("readings above the mark are known"));
+    let known = log.lines().filter(|line| line.contains("came again") || line.contains("kept aside"));
     (links, known.map(str::to_owned).collect())
 }
 
@@ -299,15 +299,20 @@ pub fn write(events: &[Event], file: &Path) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use quire_admin::sim::{CAME_AGAIN, KEPT_ASIDE};
+
     use super::*;
 
     #[test]
     fn the_web_admins_log_tells_of_its_streams() {
-        let log = "2026-11-22T21:00:00Z  INFO quire_admin::link: link opened site=\"a\" node=17 epoch=88 through=3 mode=\"service\"\n\
-                   2026-11-22T21:00:01Z  INFO quire_admin::link: something else node=1 epoch=1\n\
-                   2026-11-22T21:00:02Z  WARN quire_admin::link: readings above the mark are known site=\"a\" duplicates=1 conflicts=0\n";
-        let (links, repeated) = links(log);
+        let log = format!(
+            "2026-11-22T21:00:00Z  INFO quire_admin::link: link opened site=\"a\" node=17 epoch=88 through=3 mode=\"service\"\n\
+             2026-11-22T21:00:01Z  INFO quire_admin::link: something else node=1 epoch=1\n\
+             2026-11-22T21:00:02Z  INFO quire_admin::link: {CAME_AGAIN} site=\"a\" duplicates=1\n\
+             2026-11-22T21:00:03Z  WARN quire_admin::link: {KEPT_ASIDE} site=\"a\" conflicts=1\n"
+        );
+        let (links, repeated) = links(&log);
         assert_eq!(links, [Link { node: 17, epoch: 88 }]);
-        assert_eq!(repeated.len(), 1);
+        assert_eq!(repeated.len(), 2);
     }
 }

@@ -7,8 +7,10 @@
 use super::checks;
 use super::history::{Event, History, Recorder, What};
 use super::site::{RATE, Site};
+use crate::cluster::TRANSITION;
+use crate::process::wait;
 use anyhow::{Context, Result, ensure};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// How often a device is read (`cluster::settings`).
@@ -50,7 +52,12 @@ pub fn run(nodes: usize, rounds: usize) -> Result<Option<Upgrade>> {
             let stop = Instant::now();
             site.cluster.stop(&name)?;
             upgrade.stopping.push(stop.elapsed());
-            stops.push((name.clone(), began.elapsed()));
+            let stopped = began.elapsed();
+            stops.push((name.clone(), stopped));
+            // Started again at once, it would have its units back before anybody missed it.
+            wait(&format!("the units of {name} to be with others"), TRANSITION, || {
+                unowned(&recorder.events(), &name, stopped).map(drop)
+            })?;
             site.cluster.restart(&name)?;
             recorder.note(&name, What::Started);
             site.cluster.await_whole().with_context(|| format!("after the upgrade of {name}"))?;
@@ -69,27 +76,29 @@ pub fn run(nodes: usize, rounds: usize) -> Result<Option<Upgrade>> {
     Ok(Some(upgrade))
 }
 
-/// From the end of a node's process until any node's tables gave its last unit away, or it was started again; nothing
-/// where all had been given away before.
+/// From the end of a node's process until any node's tables gave its last unit to another; nothing where all had been given
+/// away before.
+///
+/// # Errors
+/// While one is still with it, or with nobody.
 fn unowned(events: &[Event], stopped: &str, at: Duration) -> Result<Duration> {
+    let started = |event: &Event| event.node == stopped && event.what == What::Started && event.at > at;
+    let is_idle = |owner: &str| owner == stopped || owner.is_empty();
     let mut owners: BTreeMap<&str, (&str, u64)> = BTreeMap::new();
     let mut last = at;
-    let started = |event: &&Event| event.node == stopped && event.what == What::Started && event.at > at;
-    let back = events.iter().find(started).map_or(Duration::MAX, |event| event.at);
-    let mut waited = BTreeSet::new();
-    for event in events {
+    for event in events.iter().take_while(|event| !started(event)) {
         let What::Unit { unit, owner, epoch } = &event.what else { continue };
-        let known = owners.entry(unit).or_default();
-        if *epoch <= known.1 {
-            continue;
+        let known = owners.entry(unit).or_insert((owner, *epoch));
+        if *epoch > known.1 {
+            if is_idle(known.0) {
+                last = last.max(event.at);
+            }
+            *known = (owner, *epoch);
         }
-        // It may get the unit back later, and lose it once more: that is another time.
-        if known.0 == stopped && event.at > at && waited.insert(unit) {
-            last = last.max(event.at.min(back));
-        }
-        *known = (owner, *epoch);
     }
     ensure!(!owners.is_empty(), "no unit was seen");
+    let left: Vec<_> = owners.iter().filter(|(_, (owner, _))| is_idle(owner)).collect();
+    ensure!(left.is_empty(), "nobody works on {left:?}");
     Ok(last - at)
 }
 
@@ -114,21 +123,22 @@ mod tests {
     use crate::accidents::history::Stored;
 
     #[test]
-    fn a_unit_is_unowned_until_the_first_later_grant() {
+    fn a_unit_is_unowned_until_another_node_has_it() {
         let unit = |at: u64, owner: &str, epoch| Event {
             at: Duration::from_millis(at),
             node: "n3".to_owned(),
             what: What::Unit { unit: "u".to_owned(), owner: owner.to_owned(), epoch },
         };
-        let events = [unit(10, "n1", 1), unit(1_400, "n2", 2), unit(3_000, "n1", 3)];
-        let gap = |at| unowned(&events, "n1", Duration::from_millis(at)).unwrap();
-        assert_eq!(gap(1_000), Duration::from_millis(400));
-        assert_eq!(gap(1_500), Duration::ZERO, "it had been given away before");
-        let gap = |events: &[Event]| unowned(events, "n1", Duration::from_millis(1_000)).unwrap();
-        assert_eq!(gap(&[unit(10, "n1", 1), unit(60_000, "n2", 2)]), Duration::from_secs(59));
-        let at = Duration::from_secs(3);
-        let started = Event { at, node: "n1".to_owned(), what: What::Started };
-        assert_eq!(gap(&[unit(10, "n1", 1), started, unit(60_000, "n2", 2)]), Duration::from_secs(2));
+        let gap =
+            |events: &[Event]| unowned(events, "n1", Duration::from_secs(1)).ok().map(|gap| gap.as_millis());
+        let started = Event { at: Duration::from_secs(3), node: "n1".to_owned(), what: What::Started };
+        assert_eq!(
+            gap(&[unit(10, "n1", 1), unit(1_400, "n2", 2), started.clone(), unit(4_000, "n1", 3)]),
+            Some(400)
+        );
+        assert_eq!(gap(&[unit(10, "n1", 1), unit(900, "n2", 2)]), Some(0), "it had been given away before");
+        assert_eq!(gap(&[unit(10, "n1", 1), unit(1_100, "", 2), unit(2_000, "n2", 3)]), Some(1_000));
+        assert_eq!(gap(&[unit(10, "n1", 1), started, unit(60_000, "n2", 2)]), None, "nobody took it over");
         assert!(unowned(&[], "n1", Duration::ZERO).is_err());
     }
 
