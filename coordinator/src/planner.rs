@@ -245,17 +245,18 @@ fn rank_by(view: &PlanView, ways: Option<&NodeWays>, node: &NodeView, spec: &Uni
         return None;
     }
     let (way, own) = (ways.and_then(|ways| ways.get(&node.id)), view.links_of(node.id, spec));
+    let pinned = place.is_some_and(|place| place.pin == Some(node.id));
     // What is said of a segment is said of what lies on none of the node's own links.
     if let Some((ways, way)) = ways.zip(way).filter(|_| topology::hops_from_links(own, spec.prefix).is_none())
     {
         if !way.reachable {
-            return (!own.is_empty()).then_some(LAST);
+            return (!own.is_empty()).then_some(if pinned { PINNED } else { LAST });
         }
         if is_kept_out(view, (ways, way), spec) {
             return None;
         }
     }
-    if place.is_some_and(|place| place.pin == Some(node.id)) {
+    if pinned {
         return Some(PINNED);
     }
     Some(match Distance::of(own, way.and_then(|way| way.hops), spec.prefix) {
@@ -269,7 +270,9 @@ fn rank_by(view: &PlanView, ways: Option<&NodeWays>, node: &NodeView, spec: &Uni
 /// firewall may let only some through. Where they answer nobody, that tells nothing, and all nodes are equal.
 fn is_kept_out(view: &PlanView, (ways, way): (&NodeWays, &Reach), spec: &UnitSpec) -> bool {
     let hears = |node: &NodeView| {
-        ways.get(&node.id).is_some_and(|way| way.reachable && way.is_silent(view.now) == Some(false))
+        let reaches =
+            |way: &Reach| way.reachable || topology::touches(view.links_of(node.id, spec), spec.prefix);
+        ways.get(&node.id).is_some_and(|way| reaches(way) && way.is_silent(view.now) == Some(false))
             && rank_by(view, Some(ways), node, spec).is_some()
     };
     way.is_silent(view.now) == Some(true)

@@ -59,12 +59,16 @@ pub fn links_inside(own: &[IpNet], segment: IpNet) -> Vec<IpNet> {
     own.iter().filter(is_part).copied().collect::<BTreeSet<_>>().into_iter().take(MOST_LINKS).collect()
 }
 
+/// Whether some addresses of a unit are on one of these links: they need no route.
+pub(crate) fn touches(own: &[IpNet], unit: IpNet) -> bool {
+    own.iter().any(|link| link.contains(&unit) || unit.contains(link))
+}
+
 /// What a node's way to a segment says of one `unit` there: its hops, and whether the node reaches any of it.
 pub fn way_to(way: &store::Reach, unit: &str) -> (Option<u32>, bool) {
     let own: Vec<IpNet> = way.links.iter().filter_map(|link| link.parse().ok()).collect();
-    let touches = |unit: &IpNet| own.iter().any(|link| link.contains(unit) || unit.contains(link));
     match unit.parse() {
-        Ok(unit) if touches(&unit) => (hops_from_links(&own, unit), true),
+        Ok(unit) if touches(&own, unit) => (hops_from_links(&own, unit), true),
         Ok(_) | Err(_) => (way.hops, way.reachable),
     }
 }

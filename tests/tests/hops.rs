@@ -140,7 +140,7 @@ fn addresses_of_ipv6_are_asked_where_a_router_has_spoken_with_them() -> Result<(
         complain("left out: IPv6 behind a router (snmpsim is not installed)");
         return Ok(());
     }
-    let Some(mut lab) = Lab::start("v")? else { return Ok(()) };
+    let Some(mut lab) = Lab::start("6")? else { return Ok(()) };
     let six = [
         ("n", "up0", "fd00:77:100::2/64"),
         ("r1", "down0", "fd00:77:100::1/64"),

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use quire_proto::id::{ANY_ZONE, Millis, NodeId, UnitId};
 
-use super::{NodeView, PINNED, PlanView, UnitSpec, rank};
+use super::{LAST, NodeView, PINNED, PlanView, UnitSpec, rank};
 use crate::topology::Distance;
 
 /// The answer to "who looks after this address, and why".
@@ -55,6 +55,8 @@ pub enum Verdict {
     Nearest(Distance),
     /// Could, but others are nearer.
     Farther(Distance),
+    /// Stands inside the segment, and may have no route to the unit.
+    LastResort,
     /// Does not answer.
     Dead,
     /// An operator wants it free of work.
@@ -76,6 +78,7 @@ impl fmt::Display for Verdict {
             Verdict::Forbidden => f.write_str("forbidden by the settings"),
             Verdict::Nearest(way) => write!(f, "nearest, {way}"),
             Verdict::Farther(way) => write!(f, "possible, but others come first, {way}"),
+            Verdict::LastResort => f.write_str("last resort: may have no route beyond its own links"),
             Verdict::Dead => f.write_str("does not answer"),
             Verdict::Draining => f.write_str("is draining"),
             Verdict::Witness => f.write_str("is a witness and collects nothing"),
@@ -144,6 +147,7 @@ fn verdict(view: &PlanView, node: &NodeView, spec: &UnitSpec, best: Option<u32>)
         None if forbidden => Verdict::Forbidden,
         None => Verdict::Unreachable,
         Some(PINNED) => Verdict::Pinned,
+        Some(LAST) => Verdict::LastResort,
         Some(rank) if Some(rank) == best => Verdict::Nearest(view.distance(node.id, spec)),
         Some(_) => Verdict::Farther(view.distance(node.id, spec)),
     }

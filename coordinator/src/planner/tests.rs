@@ -109,6 +109,27 @@ fn nodes_inside_a_wide_segment_have_their_own_links_and_share_the_rest() {
 }
 
 #[test]
+fn a_node_without_a_route_gets_the_unit_around_its_link_if_it_is_pinned_or_nobody_else_is_answered() {
+    let (mut view, wide) = (view(1, 2), net("10.0.0.0/8"));
+    let outside = Reach { hops: Some(2), reachable: true, ..Reach::default() };
+    view.reach.insert(wide, [(N1, Reach::default()), (N2, outside)].into());
+    view.links.insert(wide, [(N1, vec![net("10.0.0.0/25")])].into());
+    let owners = |mut view: PlanView| {
+        settle(&mut view);
+        owned(&view)
+    };
+    assert_eq!(owners(view.clone()), [0, 1]);
+    assert_eq!(
+        explain(&view, "10.0.0.7".parse().unwrap()).units[0].candidates[0].verdict,
+        Verdict::LastResort
+    );
+    let pin = Placement { segment: wide, zone: ANY_ZONE.into(), pin: Some(N1), forbid: Vec::new() };
+    assert_eq!(owners(PlanView { placements: vec![pin], ..view.clone() }), [1, 0]);
+    view.reach.get_mut(&wide).unwrap().insert(N2, Reach { silent: true, ..outside });
+    assert_eq!(owners(view), [1, 0]);
+}
+
+#[test]
 fn a_first_plan_is_even() {
     let mut view = view(64, 3);
     assert_eq!(settle(&mut view), 64);

@@ -9,7 +9,7 @@ use quire_coordinator::settings::Discovery;
 use quire_coordinator::tables::{Fault, Read};
 use quire_coordinator::topology::ReachMap;
 use quire_proto::id::ANY_ZONE;
-use quire_proto::store::{Member, ReachRow, SegmentRow, UnitRow};
+use quire_proto::store::{Member, Reach, ReachRow, SegmentRow, UnitRow};
 
 use super::{Finding, counted};
 
@@ -30,10 +30,18 @@ pub(super) fn look(
 fn work(units: &[UnitRow], reaches: &[ReachRow], members: &[Member], discovery: &Discovery) -> Vec<Finding> {
     let segments: BTreeSet<(&str, &str)> =
         units.iter().map(|unit| (unit.segment.as_str(), unit.zone.as_str())).collect();
-    let reached = reached(reaches, members);
+    let beyond = reached(reaches, members, |reach| reach.reachable);
+    let reached = reached(reaches, members, |reach| reach.reachable || !reach.links.is_empty());
     let unreached = segments.iter().filter(|segment| reached.get(*segment) == Some(&false));
     let mut found: Vec<Finding> =
         unreached.map(|(segment, zone)| unreachable(segment, zone, discovery)).collect();
+    let in_part = |segment: &&(&str, &str)| beyond.get(*segment) != reached.get(*segment);
+    found.extend(segments.iter().filter(in_part).map(|(segment, _)| {
+        let what = "nodes reach their own links in it, and may have no route to the rest";
+        let fix =
+            "give a node a route there, or name only what it reaches; `quire reachability` lists the links";
+        Finding::note(CHECK, what, fix).about(*segment)
+    }));
     let idle: Vec<&UnitRow> = units.iter().filter(|unit| unit.node == 0).collect();
     for zone in idle.iter().map(|unit| unit.zone.as_str()).collect::<BTreeSet<_>>() {
         let count = idle.iter().filter(|unit| unit.zone == zone).count();
@@ -68,13 +76,17 @@ fn work(units: &[UnitRow], reaches: &[ReachRow], members: &[Member], discovery: 
 
 /// Whether any node reaches a segment, by segment and zone: the same prefix in another zone is another network. What no node
 /// has looked at is not in it.
-fn reached<'r>(reaches: &'r [ReachRow], members: &'r [Member]) -> BTreeMap<(&'r str, &'r str), bool> {
+fn reached<'r>(
+    reaches: &'r [ReachRow],
+    members: &'r [Member],
+    does: impl Fn(&Reach) -> bool,
+) -> BTreeMap<(&'r str, &'r str), bool> {
     let zones: BTreeMap<u64, &str> = members.iter().map(|member| (member.id, member.zone.as_str())).collect();
     let mut reached = BTreeMap::new();
     for row in reaches {
         let (Some(reach), Some(zone)) = (&row.reach, zones.get(&row.node)) else { continue };
         for zone in [*zone, ANY_ZONE] {
-            *reached.entry((reach.segment.as_str(), zone)).or_insert(false) |= reach.reachable;
+            *reached.entry((reach.segment.as_str(), zone)).or_insert(false) |= does(reach);
         }
     }
     reached
@@ -113,7 +125,7 @@ fn undecided(segments: &[SegmentRow], discovery: &Discovery) -> Option<Finding> 
 #[cfg(test)]
 mod tests {
     use quire_coordinator::settings::Settings;
-    use quire_proto::store::{FoundSegment, Reach, SegmentWay};
+    use quire_proto::store::{FoundSegment, SegmentWay};
 
     use super::*;
     use crate::doctor::State;
@@ -156,6 +168,10 @@ mod tests {
         assert!(bad[1].fix.contains("`quire segments refuse 10.2.0.0/24 --zone a`"), "{bad:?}");
         assert!(bad[2].about == "c" && bad[2].fix.contains("no node stands in this zone"), "{bad:?}");
         assert_eq!(bad[2].what, "1 unit has no node");
+        let inside =
+            Reach { segment: "10.1.0.0/24".into(), links: vec!["10.1.0.0/25".into()], ..Reach::default() };
+        let part = work(&[unit("10.1.0.0/24", "a", 1)], &[ReachRow { node: 1, reach: Some(inside) }]);
+        assert_eq!((part.len(), part[0].state), (1, State::Note), "{part:?}");
     }
 
     #[test]
