@@ -14,7 +14,7 @@ use quire_proto::id::NodeId;
 use tonic::Status;
 
 use super::admission::{Admission, OLDER, PUT_BACK};
-use super::raft::{Entry, LogId, Proposal, Vote, away, entry_at};
+use super::raft::{Entry, LogId, Proposal, Vote, away, entry_at, of_state};
 use super::recover::applied;
 use super::roll::broken;
 use super::server::Members;
@@ -91,7 +91,7 @@ impl Members {
 
     /// The node `from` sends another history than was applied here.
     async fn refuse(&self, from: u64, vote: Vote) -> Result<(), Status> {
-        let voted = self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(broken)?;
+        let voted = of_state(&self.raft, |state| *state.vote_ref()).await.map_err(broken)?;
         if vote < voted {
             // It does not lead any more, and what it has more than others never counted. Raft tells it so.
             return Ok(());

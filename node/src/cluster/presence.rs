@@ -24,7 +24,7 @@ use tokio::task::JoinHandle;
 
 use super::admission::{ASKED_AGAIN, Admission, Answers};
 use super::network::{Net, known_peer};
-use super::raft::{LogId, Peer, Raft, Vote, end_of_log};
+use super::raft::{LogId, Peer, Raft, Vote, end_of_log, of_state};
 use super::recover::applied;
 use super::register::{Register, counts};
 use super::server::LastWord;
@@ -90,7 +90,7 @@ pub(crate) struct Start {
 impl Start {
     /// Whom a process that begins with `admission` has to be known to.
     pub(crate) async fn new(raft: &Raft, store: &Store, admission: Admission) -> Result<Self, String> {
-        let voters = raft.with_raft_state(|state| state.membership_state.effective().voter_ids().collect());
+        let voters = of_state(raft, |state| state.membership_state.effective().voter_ids().collect());
         let voters: BTreeSet<u64> = voters.await.map_err(|fatal| fatal.to_string())?;
         let view = store.view().map_err(|error| error.to_string())?;
         let members = rows::members(&view).map_err(|fault| fault.to_string())?;

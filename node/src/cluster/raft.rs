@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt as _, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{Config, LogState, OptionalSend, RaftLogReader, SnapshotPolicy};
+use openraft::{Config, LogState, OptionalSend, RaftLogReader, RaftState, SnapshotPolicy};
 use prost::Message;
 use quire_coordinator::timing::{ELECTION_BEATS, UNKNOWN_MS};
 use quire_proto::store;
@@ -170,6 +170,16 @@ pub(crate) fn last_entry(store: &Store) -> io::Result<Option<LogId>> {
 /// The last entry that was purged from the log in `store`.
 fn purged(store: &Store) -> io::Result<Option<LogId>> {
     wire::mark("the purge mark", store.meta(key::PURGED)?)
+}
+
+/// What `look` finds in Raft's state. Whoever asks may leave before the answer, as a call does that its peer gives up.
+pub(crate) async fn of_state<T: Send + 'static>(
+    raft: &Raft,
+    look: impl FnOnce(&RaftState<Types>) -> T + Send + 'static,
+) -> io::Result<T> {
+    let (tell, told) = tokio::sync::oneshot::channel();
+    raft.external_request(move |state| drop(tell.send(look(state)))).await.map_err(io::Error::other)?;
+    told.await.map_err(|_| io::Error::other("Raft has stopped"))
 }
 
 /// The vote that was cast last.
