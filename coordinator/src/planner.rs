@@ -17,7 +17,8 @@ mod units;
 mod view;
 mod visits;
 
-use std::collections::{BTreeMap, btree_map};
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
 
 use ipnet::IpNet;
 use quire_proto::id::{ANY_ZONE, Millis, NodeId, UnitId};
@@ -223,6 +224,11 @@ impl<'v> Nodes<'v> {
         Nodes(nodes)
     }
 
+    fn of_zone(&self, zone: &str) -> Vec<Place> {
+        let there = (0..).zip(&self.0).filter(|(_, node)| zone == ANY_ZONE || node.zone == zone);
+        there.map(|(place, _)| place).collect()
+    }
+
     fn place(&self, id: NodeId) -> Option<Place> {
         self.0.binary_search_by_key(&id, |node| node.id).ok().and_then(|place| Place::try_from(place).ok())
     }
@@ -294,6 +300,8 @@ struct Tiers<'v> {
     lists: Vec<Vec<Place>>,
     by_list: BTreeMap<Vec<Place>, usize>,
     by_segment: BTreeMap<Alike<'v>, usize>,
+    /// Who may have units of a zone at all.
+    by_zone: BTreeMap<&'v str, Vec<Place>>,
 }
 
 /// Units that nothing tells apart: of one zone, segment and placement. Those on nodes' own links go by their prefix, too.
@@ -305,7 +313,12 @@ const NO_TIER: usize = 0;
 impl Default for Tiers<'_> {
     fn default() -> Self {
         let none = Vec::new();
-        Tiers { lists: vec![none.clone()], by_list: [(none, NO_TIER)].into(), by_segment: BTreeMap::new() }
+        Tiers {
+            lists: vec![none.clone()],
+            by_list: [(none, NO_TIER)].into(),
+            by_segment: BTreeMap::new(),
+            by_zone: BTreeMap::new(),
+        }
     }
 }
 
@@ -317,10 +330,10 @@ impl<'v> Tiers<'v> {
         if let Some(tier) = self.by_segment.get(&key) {
             return *tier;
         }
-        let mut best = u32::MAX;
-        let mut list = Vec::new();
-        for (place, node) in (0..).zip(&nodes.0) {
-            let Some(rank) = rank(view, node, spec) else { continue };
+        let (mut best, mut list, ways) = (u32::MAX, Vec::new(), view.reach.get(&spec.segment));
+        let of_zone = self.by_zone.entry(&spec.zone).or_insert_with(|| nodes.of_zone(&spec.zone));
+        for place in of_zone.iter().copied() {
+            let Some(rank) = rank_by(view, ways, nodes.0[usize::from(place)], spec) else { continue };
             if rank < best {
                 best = rank;
                 list.clear();
@@ -355,52 +368,34 @@ struct Item<'v> {
 /// walk finds them.
 fn items<'v>(view: &'v PlanView, nodes: &Nodes<'_>) -> (Vec<Item<'v>>, Vec<&'v UnitId>) {
     let (mut rows, mut gone) = (view.current.iter().peekable(), Vec::new());
-    let mut reach = Cursor::of(&view.reach);
+    let barring = barring(&view.reach);
     let mut items = Vec::with_capacity(view.wanted.len());
     for (unit, spec) in &view.wanted {
-        while let Some((earlier, _)) = rows.next_if(|(earlier, _)| *earlier < unit) {
-            gone.push(earlier);
-        }
-        let row = rows.next_if(|(same, _)| *same == unit).map(|(_, row)| row);
-        items.push(Item::new(view, nodes, &mut reach, (unit, spec), row));
+        let row = loop {
+            match rows.peek().map(|(next, _)| (*next).cmp(unit)) {
+                Some(Ordering::Less) => gone.extend(rows.next().map(|(earlier, _)| earlier)),
+                Some(Ordering::Equal) => break rows.next().map(|(_, row)| row),
+                Some(Ordering::Greater) | None => break None,
+            }
+        };
+        items.push(Item::new(view, nodes, &barring, (unit, spec), row));
     }
     gone.extend(rows.map(|(unit, _)| unit));
     (items, gone)
 }
 
-/// Finds the ways to segments that are asked for in nearly their order: a few steps on instead of a search through
-/// the whole map, which is most of a take-over's time with 100,000 segments.
-struct Cursor<'v> {
-    map: &'v ReachMap,
-    at: std::iter::Peekable<btree_map::Range<'v, IpNet, NodeWays>>,
-}
-
-impl<'v> Cursor<'v> {
-    /// Segments of several zones lie between each other: ten zones are ten steps.
-    const STEPS: usize = 16;
-
-    fn of(map: &'v ReachMap) -> Self {
-        Cursor { map, at: map.range::<IpNet, _>(..).peekable() }
-    }
-
-    fn find(&mut self, segment: &IpNet) -> Option<&'v NodeWays> {
-        for _ in 0..Self::STEPS {
-            match self.at.peek() {
-                Some((same, ways)) if *same == segment => return Some(ways),
-                Some((earlier, _)) if *earlier < segment => drop(self.at.next()),
-                Some(_) | None => break,
-            }
-        }
-        self.at = self.map.range(segment..).peekable();
-        self.at.peek().filter(|(same, _)| *same == segment).map(|(_, ways)| *ways)
-    }
+/// The ways to those segments that bar anybody. Most bar nobody, and to look each one up would be most of a take-over's time with
+/// 100,000 segments.
+fn barring(reach: &ReachMap) -> BTreeMap<IpNet, &NodeWays> {
+    let bars = |ways: &NodeWays| ways.values().any(|way| !way.reachable || way.silent);
+    reach.iter().filter(|(_, ways)| bars(ways)).map(|(segment, ways)| (*segment, ways)).collect()
 }
 
 impl<'v> Item<'v> {
     fn new(
         view: &PlanView,
         nodes: &Nodes<'_>,
-        reach: &mut Cursor<'_>,
+        barring: &BTreeMap<IpNet, &NodeWays>,
         (unit, spec): (&'v UnitId, &'v UnitSpec),
         row: Option<&'v CurrentUnit>,
     ) -> Self {
@@ -408,7 +403,7 @@ impl<'v> Item<'v> {
         let cost = row.map_or_else(|| cost(spec.prefix), |row| row.cost).max(1);
         let owner = row.and_then(|row| nodes.place(row.owner)).filter(|place| {
             let node = nodes.0[usize::from(*place)];
-            rank_by(view, reach.find(&spec.segment), node, spec).is_some()
+            rank_by(view, barring.get(&spec.segment).copied(), node, spec).is_some()
         });
         let movable = row.is_some_and(|row| {
             row.segment == spec.segment && row.granted_at.has_lasted(REBALANCE_AFTER_MS, view.now)
