@@ -152,7 +152,11 @@ pub async fn run(node: Arc<Node>) {
         }
         collector.let_go();
         let Birth { me, zone, .. } = &collector.node.birth;
-        collector.node.checks.one_rate_a_zone(zone, *me, collector.node.part());
+        let part = collector.node.part();
+        // Without settings it sends nothing, as while its first snapshot is on the way.
+        if collector.settings_index > 0 {
+            collector.node.checks.one_rate_a_zone(zone, *me, part);
+        }
         collector.start_due();
         let now = calendar_ms();
         let due = collector.roster.poll_timeout().map(|at| at.0.saturating_sub(now));

@@ -28,6 +28,7 @@ const FOUND: &[(u64, u64, &str)] = &[
         7,
         "of the simulation: a process that had stood still never saw that others had closed its streams",
     ),
+    (10027, 4, "of the simulation: a node that had no tables yet counted as one that sends"),
 ];
 
 /// What must have happened in all seeds together, at the least.
