@@ -9,6 +9,9 @@
 //! (unknown ones last); balanced by cost; as few moves as possible. A death is answered at once and moves the dead node's
 //! units alone; better hops and better balance wait for [`REBALANCE_AFTER_MS`].
 //!
+//! One exception: a node that stands inside a segment is its last resort even without a route beyond its own links, for one
+//! address tells little of the others.
+//!
 //! Never: reads a clock, draws lots, remembers anything between calls. `plan` of an applied plan is empty.
 
 mod balance;

@@ -83,7 +83,7 @@ fn view(size: Size) -> PlanView {
         near.map(|id| (NodeId(id), Reach { hops: Some(1), reachable: true, ..Reach::default() })).collect()
     };
     let wanted = planner::units_of(&segments, &[]);
-    // As measured: most segments have a few printers, one in a hundred has a hundred times their work.
+    // Made up: most segments have a few printers, one in a hundred has a hundred times their work.
     let row = |(unit, spec): (&UnitId, &UnitSpec)| {
         let dice = fnv1a(unit.as_str().bytes()) >> 16;
         let cost = (1_000 + dice % 9_000) * if (dice >> 16).is_multiple_of(100) { 100 } else { 1 };
