@@ -9,37 +9,13 @@
 //! Architecture Invariant: what a site is told to be received is on disk; a site has one stream, that of the
 //! highest epoch ever accepted.
 
-pub mod alerts;
-mod api;
-mod bills;
-pub mod bundles;
+pub mod billing;
 pub mod cli;
 mod clock;
-mod columns;
-mod console;
-pub mod database;
-mod device;
-mod enroll;
-mod history;
-mod identity;
-mod intake;
-pub mod jobs;
-mod link;
-mod listener;
-pub mod listing;
-mod month_ends;
-mod pages;
-pub mod period;
-mod print;
-mod readings;
-mod secret;
-mod selection;
+pub mod console;
+pub mod link;
 pub mod sim;
 pub mod store;
-mod tally;
-pub mod tls;
-pub mod usage;
-pub mod users;
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -49,19 +25,19 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use jiff::tz::TimeZone;
-use quire_look::Entrance;
 use quire_proto::upstream::enrollment_server::EnrollmentServer;
 use quire_proto::upstream::link_server::LinkServer;
+use quire_web::Entrance;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::codec::CompressionEncoding;
 
-use crate::database::{ANSWER_TIMEOUT, DatabaseUrl};
-use crate::enroll::EnrollmentService;
+use crate::link::enroll::EnrollmentService;
+use crate::link::tls::Authority;
 use crate::link::{LinkService, Links, MESSAGE_OCTETS_MAX};
+use crate::store::database::{ANSWER_TIMEOUT, DatabaseUrl};
 use crate::store::{Store, StoreError};
-use crate::tls::Authority;
 
 /// A link whose other end vanished (a suspended VM) is gone after 25 seconds: on a thin line, a site's answer waits behind its batches.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
@@ -141,15 +117,15 @@ impl Server {
             tracing::warn!("another recorder of metrics is installed: /metrics stays empty");
         }
         let mut tasks = JoinSet::new();
-        let entrance = Entrance::new(listener, listener::STRANGERS);
-        let incoming = listener::incoming(entrance, config, stop.clone());
+        let entrance = Entrance::new(listener, link::listener::STRANGERS);
+        let incoming = link::listener::incoming(entrance, config, stop.clone());
         let enrollment = EnrollmentService::new(Arc::clone(&authority), store.clone());
         let serving = tonic::transport::Server::builder()
             .http2_keepalive_interval(Some(KEEP_ALIVE))
             .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
             .max_concurrent_streams(STREAMS_PER_CONNECTION)
             .add_service(
-                EnrollmentServer::new(enrollment).max_decoding_message_size(enroll::MESSAGE_OCTETS_MAX),
+                EnrollmentServer::new(enrollment).max_decoding_message_size(link::enroll::MESSAGE_OCTETS_MAX),
             )
             .add_service(
                 LinkServer::new(LinkService(Arc::clone(&links)))
@@ -246,7 +222,7 @@ async fn lock(dir: &Path) -> anyhow::Result<File> {
 }
 
 fn lock_file(dir: &Path) -> anyhow::Result<File> {
-    tls::open_private(&dir.join("serve.lock"))
+    link::tls::open_private(&dir.join("serve.lock"))
 }
 
 /// Stands in the data directory of a Web Admin whose database is a server.

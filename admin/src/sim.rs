@@ -7,9 +7,9 @@ use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use quire_proto::upstream::Hello;
 
-use crate::intake::Holder;
+use crate::link::intake::Holder;
 pub use crate::link::{CAME_AGAIN, KEPT_ASIDE};
-use crate::secret;
+use crate::store::secret;
 use crate::store::{LinkError, Registration, Site, Store};
 
 /// The same store, whose months begin at another zone's midnight.

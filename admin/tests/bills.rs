@@ -6,10 +6,10 @@ mod site;
 
 use prost::Message as _;
 use prost::bytes::Bytes;
-use quire_admin::period::Period;
+use quire_admin::billing::period::Period;
+use quire_admin::billing::usage::UsageLine;
 use quire_admin::sim::{Enrolled, Stream};
 use quire_admin::store::Store;
-use quire_admin::usage::UsageLine;
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::Counters;

@@ -4,7 +4,7 @@
 
 mod site;
 
-use quire_admin::jobs::JobKind;
+use quire_admin::link::jobs::JobKind;
 use quire_proto::upstream::{BundlePart, JobResult, from_site, job, to_site};
 use ring::digest::{SHA256, digest};
 use site::{Admin, Cluster, Link, entries, received};

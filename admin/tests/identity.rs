@@ -5,7 +5,7 @@
 mod site;
 
 use prost::Message as _;
-use quire_admin::listing::{DeviceLine, DeviceOrder, DeviceQuery};
+use quire_admin::console::listing::{DeviceLine, DeviceOrder, DeviceQuery};
 use quire_proto::convert;
 use quire_proto::reading::{Facts, Reading, Status};
 use quire_proto::store::{AlertNews, DeviceNews, OutboxEntry, Typed};

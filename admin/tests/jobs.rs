@@ -12,7 +12,7 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
     let (dir, admin, cluster) = enrolled().await;
     let other = site::open(dir.path()).await;
     let key = 1;
-    let kind = quire_admin::jobs::JobKind::Sweep("10.1.0.0/16".to_owned());
+    let kind = quire_admin::link::jobs::JobKind::Sweep("10.1.0.0/16".to_owned());
     let id = other.add_job(key, &kind, site::now()).await.unwrap();
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let job = |answer| match answer {
@@ -23,11 +23,11 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
     assert_eq!(first.id, id);
     assert_eq!(first.what, Some(job::What::SweepSegment("10.1.0.0/16".to_owned())));
     // Live, while the first one is still open; and only the new one.
-    let kind = quire_admin::jobs::JobKind::ServiceMode(true);
+    let kind = quire_admin::link::jobs::JobKind::ServiceMode(true);
     let second_id = other.add_job(key, &kind, site::now()).await.unwrap();
     assert_eq!(job(link.next().await).id, second_id);
     let source = "//! name: acme\n".to_owned();
-    let kind = quire_admin::jobs::JobKind::Script(source.clone());
+    let kind = quire_admin::link::jobs::JobKind::Script(source.clone());
     let script = other.add_job(key, &kind, site::now()).await.unwrap();
     let sent = job(link.next().await);
     assert_eq!((sent.id, sent.what), (script.clone(), Some(job::What::ScriptSource(source))));
@@ -51,7 +51,7 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
 #[tokio::test]
 async fn jobs_beyond_the_first_hundred_are_not_forgotten() {
     let (_dir, admin, cluster) = enrolled().await;
-    let kind = quire_admin::jobs::JobKind::ServiceMode(true);
+    let kind = quire_admin::link::jobs::JobKind::ServiceMode(true);
     for _ in 0..130 {
         admin.store.add_job(1, &kind, site::now()).await.unwrap();
     }
@@ -72,7 +72,7 @@ async fn jobs_beyond_the_first_hundred_are_not_forgotten() {
 async fn what_a_revoked_site_never_fetched_is_not_kept() {
     let (dir, admin, _cluster) = enrolled().await;
     let secret = "correct-horse-battery-staple";
-    let kind = quire_admin::jobs::JobKind::Settings(format!("# {secret}"));
+    let kind = quire_admin::link::jobs::JobKind::Settings(format!("# {secret}"));
     admin.store.add_job(1, &kind, site::now()).await.unwrap();
     assert!(admin.store.revoke_site("acme-berlin", site::now()).await.unwrap());
     let job = admin.store.jobs(None).await.unwrap().remove(0);

@@ -6,7 +6,7 @@ mod site;
 
 use prost::Message as _;
 use prost::bytes::Bytes;
-use quire_admin::listing::DeviceQuery;
+use quire_admin::console::listing::DeviceQuery;
 use quire_proto::store::OutboxEntry;
 use quire_proto::upstream::enrollment_client::EnrollmentClient;
 use quire_proto::upstream::{FromSite, Goodbye, SignRequest, from_site, to_site};
@@ -210,7 +210,7 @@ async fn a_late_reading_is_history_and_leaves_the_device_as_it_is() {
     let row = late.row.as_mut().unwrap();
     (row.late, row.at_ms) = (true, 1_699_999_999_000);
     assert_eq!(received(link.batch(5, 4, vec![prost::Message::encode_to_vec(&late)]).await), 4);
-    let query = quire_admin::listing::DeviceQuery { limit: 10, ..Default::default() };
+    let query = quire_admin::console::listing::DeviceQuery { limit: 10, ..Default::default() };
     let devices = admin.store.devices(&query).await.unwrap();
     assert_eq!(devices.len(), 3);
     assert_eq!((devices[0].id.as_str(), devices[0].counters.total), ("d0", Some(1003)));
@@ -320,7 +320,7 @@ async fn the_link_signs_for_nodes_that_joined_later() {
     let Some(to_site::What::Signed(signed)) = link.next().await else { panic!("not signed") };
     assert_eq!(signed.certificates.iter().map(|one| one.node).collect::<Vec<_>>(), [4]);
     let certificate = rustls_pki_types::CertificateDer::from(signed.certificates[0].certificate_der.to_vec());
-    assert_eq!(quire_admin::tls::identity(&certificate).unwrap().node, 4);
+    assert_eq!(quire_admin::link::tls::identity(&certificate).unwrap().node, 4);
     admin.stop().await;
 }
 

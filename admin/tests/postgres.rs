@@ -27,7 +27,7 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use quire_admin::jobs::JobKind;
+use quire_admin::link::jobs::JobKind;
 use quire_proto::upstream::{Batch, from_site, to_site};
 use site::{Admin, Cluster, database, enrolled, entries, received};
 use sqlx::Executor as _;

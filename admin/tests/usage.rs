@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use prost::Message as _;
 use prost::bytes::Bytes;
-use quire_admin::listing::DeviceQuery;
-use quire_admin::period::Period;
+use quire_admin::billing::period::Period;
+use quire_admin::billing::usage::UsageLine;
+use quire_admin::console::listing::DeviceQuery;
 use quire_admin::sim::Enrolled;
-use quire_admin::usage::UsageLine;
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::Counters;

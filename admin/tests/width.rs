@@ -80,7 +80,7 @@ async fn long_texts_push_no_number_out_of_sight() {
     for path in ["/".to_owned(), all, one, format!("/sites/{site}")] {
         let answer = admin.get(&path).await;
         let (_, page) = answer.split_once("\r\n\r\n").unwrap();
-        let style = format!("<style>{}</style>", quire_look::STYLE);
+        let style = format!("<style>{}</style>", quire_web::STYLE);
         let page = page.replace(r#"<link rel="stylesheet" href="/assets/style.css">"#, &style);
         let page = page.replace('&', "&amp;").replace('"', "&quot;");
         for width in [390, 1300] {

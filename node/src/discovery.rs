@@ -3,8 +3,8 @@
 //! Never writes to a device, never asks an excluded address, never prints: whoever calls gets the
 //! findings one by one.
 
+mod dedup;
 mod hops;
-mod met;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -14,8 +14,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use ipnet::IpNet;
-use quire_coordinator::explore::RouterView;
-use quire_coordinator::extent::{self, Extent};
+use quire_coordinator::discovery::routers::RouterView;
+use quire_coordinator::planner::ip_set::{self, Extent};
 use quire_proto::address::{self, Target};
 use quire_proto::reading::Reading;
 use serde::Serialize;
@@ -31,7 +31,7 @@ use crate::device::web::{self, Asking};
 use crate::device::{self, Admission, Engines, Finished, ReadPlan, Round, Verdict};
 use crate::routes;
 use crate::snmp::{self, Answer, Credential, Patience, Snmp, Sweep, SweepEvent, VarBind};
-use met::Met;
+use dedup::Met;
 
 /// What to do.
 pub(crate) struct Options {
@@ -184,7 +184,7 @@ fn live(targets: &[Target]) -> Vec<Target> {
 
 /// How many sockets would be asked, and how many are excluded; not by walking through them.
 fn count(targets: &[Target], options: &Options) -> (u64, u64) {
-    let (named, excluded) = extent::count(targets, options.port, &options.exclude);
+    let (named, excluded) = ip_set::count(targets, options.port, &options.exclude);
     (named - excluded, excluded)
 }
 
@@ -409,7 +409,7 @@ impl Pass {
 
     /// True where nobody lives, but a router passed the question on to a subnet: who answered is asked himself.
     fn is_overheard(&self, peer: SocketAddr, from: SocketAddr) -> bool {
-        extent::may_mean_all(peer.ip(), from.ip()) && self.asked.contains(from.ip())
+        ip_set::may_mean_all(peer.ip(), from.ip()) && self.asked.contains(from.ip())
     }
 
     /// Each user once at an engine, whichever of its addresses comes first.
@@ -493,7 +493,7 @@ impl Pass {
     /// Ends the pass: who was met at several addresses is known only now.
     async fn tell_devices(&mut self) {
         self.summary.responders = self.responders.len() as u64;
-        for device in met::devices(std::mem::take(&mut self.met)) {
+        for device in dedup::devices(std::mem::take(&mut self.met)) {
             self.summary.devices += 1;
             if let Some(ip) = device.silent_at() {
                 let remark = format!("{ip}: stopped answering; its values are incomplete");

@@ -7,11 +7,11 @@
 use std::path::{Path, PathBuf};
 
 use prost::Message as _;
-use quire_coordinator::schedule::Schedule;
+use quire_coordinator::schedule::calendar::Schedule;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::state;
-use quire_coordinator::tables::{MemoryTables, Overlay, Table};
-use quire_coordinator::window::Window;
+use quire_coordinator::store::tables::{MemoryTables, Overlay, Table};
+use quire_coordinator::upstream::window::Window;
 use quire_proto::address::{Mac, Target as Address};
 use quire_proto::id::{Millis, UnitId};
 use quire_proto::oid::Oid;
@@ -22,8 +22,8 @@ use quire_proto::{convert, reading_wire};
 
 use crate::cluster::fuzz as cluster;
 use crate::device::fuzz as device;
-use crate::dice::{Dice, pieces};
 use crate::snmp::fuzz as snmp;
+use crate::snmp::fuzz_input::{Dice, pieces};
 
 /// One decoder, or a room full of them.
 pub struct Target {

@@ -4,18 +4,19 @@
 //! upstream link is held, only under a claim that was committed in this leadership and is renewed by
 //! commits; its deadline counts from when the renewal was sent.
 
-mod ways;
+mod stale_reach;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use quire_coordinator::attendance::Attendance;
-use quire_coordinator::claim::Claim as ClaimCore;
-use quire_coordinator::membership::{self, CAUGHT_UP, MemberView, MembersView, MembershipChange};
 use quire_coordinator::planner::{self, Change, NodeView, PlanView};
-use quire_coordinator::timing::Measured;
-use quire_coordinator::{rows, upgrade};
+use quire_coordinator::raft::claim::Claim as ClaimCore;
+use quire_coordinator::raft::liveness::Attendance;
+use quire_coordinator::raft::membership::{self, CAUGHT_UP, MemberView, MembersView, MembershipChange};
+use quire_coordinator::raft::timing::Measured;
+use quire_coordinator::raft::upgrade;
+use quire_coordinator::store::rows;
 use quire_proto::id::{Epoch, Millis, NodeId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
@@ -313,8 +314,12 @@ impl Leader {
                 "the largest segments are searched in part: they are too large"
             );
         }
-        let unwanted =
-            ways::unwanted(&rows::reaches(&tables)?, &settings, &rows::segments(&tables)?, &view.wanted);
+        let unwanted = stale_reach::unwanted(
+            &rows::reaches(&tables)?,
+            &settings,
+            &rows::segments(&tables)?,
+            &view.wanted,
+        );
         drop(tables);
         self.forget(claim, unwanted).await;
         // What was not committed is planned again at the next tick, not at the next change.

@@ -11,8 +11,6 @@ pub mod cluster;
 mod collector;
 mod config;
 mod console;
-pub mod device;
-mod dice;
 mod discovery;
 mod doctor;
 #[doc(hidden)]
@@ -21,10 +19,12 @@ mod leader;
 mod routes;
 #[doc(hidden)]
 pub mod sim;
-pub mod snmp;
 mod telemetry;
 pub mod tls;
 mod upstream;
+
+pub use quire_device as device;
+pub use quire_snmp as snmp;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -38,13 +38,14 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use cluster::{Cluster, OpenError, Standing, Start, is_held, refusal};
+use cluster::admission::refusal;
+use cluster::{Cluster, OpenError, Standing, Start, is_held};
 use collector::{Collector, LocalPrinters, Reachability, Reporter, ScriptKeeper};
 use config::NodeOptions;
 use console::Site;
 use console::bundle::Wanted;
-use device::browser::Browser;
 use device::script::Scripts;
+use device::web::browser::Browser;
 use doctor::Patient;
 use leader::Leader;
 use snmp::Snmp;

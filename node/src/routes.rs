@@ -13,7 +13,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
-use quire_coordinator::explore::{self, MAX_NEIGHBOURS, RouterView};
+use quire_coordinator::discovery::routers::{self, MAX_NEIGHBOURS, RouterView};
 
 pub(crate) use neighbours::neighbours;
 
@@ -69,7 +69,7 @@ pub(crate) fn own_view() -> RouterView {
 
 /// On this machine every bridge of this kind of name is one of containers; on a router `br-lan` is the LAN.
 fn is_inside(interface: &str) -> bool {
-    explore::is_inside(interface) || interface.starts_with("br-")
+    routers::is_inside(interface) || interface.starts_with("br-")
 }
 
 /// Address and prefix length.

@@ -121,14 +121,6 @@ impl io::Write for Line {
     }
 }
 
-/// Characters of what somebody else says: room for a sentence or two.
-const SAID: usize = 300;
-
-/// What somebody else says (the Web Admin, a script) as it may be logged, kept and shown: in one line, and not for ever.
-pub(crate) fn said(text: &str) -> String {
-    text.chars().take(SAID).map(|c| if c.is_control() { ' ' } else { c }).collect()
-}
-
 /// The innermost reason of an error, which says more than the layers around it.
 pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
@@ -158,12 +150,6 @@ mod tests {
         assert!(kept.lines[0].contains("n=4"), "{}", kept.lines[0]);
         assert!(kept.last_error.as_ref().is_some_and(|line| line.contains("trouble")));
         assert_eq!(kept.octets, kept.lines.iter().map(String::len).sum::<usize>());
-    }
-
-    #[test]
-    fn what_others_say_is_one_short_line() {
-        assert_eq!(said("gone:\n\u{1b}[31mrevoked"), "gone:  [31mrevoked");
-        assert_eq!(said(&"ä".repeat(4 << 20)).chars().count(), SAID);
     }
 
     #[test]

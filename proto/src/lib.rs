@@ -13,6 +13,7 @@ pub mod oid;
 pub mod origin;
 pub mod reading;
 pub mod shared;
+pub mod text;
 pub mod usm;
 
 /// The stored form of a reading (`schema/reading.proto`).

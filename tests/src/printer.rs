@@ -476,5 +476,4 @@ fn invent(pattern: &str, key: u32, rng: &mut StdRng) -> String {
 }
 
 #[cfg(test)]
-#[path = "printer_tests.rs"]
 mod tests;

@@ -583,5 +583,4 @@ fn filter(spec: &Spec) -> Vec<SockFilter> {
 }
 
 #[cfg(test)]
-#[path = "responder_tests.rs"]
 mod tests;

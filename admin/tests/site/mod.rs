@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
-use quire_admin::database::DatabaseUrl;
 use quire_admin::store::Store;
+use quire_admin::store::database::DatabaseUrl;
 use quire_admin::{Options, Server};
 use quire_proto::reading::{Counters, Facts, Reading, Status, Supply, SupplyKind, SupplyState, Via};
 use quire_proto::upstream::enrollment_client::EnrollmentClient;

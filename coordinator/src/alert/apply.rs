@@ -11,11 +11,12 @@ use quire_proto::store::{
 };
 
 use super::subject::of_device;
-use super::{CLEARED, OPEN, SAME_EPISODE_MS, key, row, since};
-use crate::news::{self, Clerk, is_hidden};
-use crate::state::refuse;
-use crate::tables::{Fault, Overlay, Read as _, ReadExt as _, Table, after};
-use crate::{outbox, rows};
+use super::{CLEARED, OPEN, SAME_EPISODE_MS, key, pending, row};
+use crate::state::events::{self, Clerk, is_hidden};
+use crate::store::outcome::refuse;
+use crate::store::rows;
+use crate::store::tables::{Fault, Overlay, Read as _, ReadExt as _, Table, after};
+use crate::upstream::outbox;
 
 /// Rows at most, of some 500 octets: 10 MB.
 pub(crate) const MOST: u64 = 20_000;
@@ -44,7 +45,7 @@ pub(crate) fn apply(
     let mut left_out = 0u64;
     for change in &alert.changes {
         if change.waits > 0 {
-            since::note(tables, &mut meta, change)?;
+            pending::note(tables, &mut meta, change)?;
             continue;
         }
         let Some(mut row) = next_row(tables, &meta, &clerk, change)? else { continue };
@@ -57,7 +58,7 @@ pub(crate) fn apply(
         tell_events(tables, &mut clerk, &row);
         put(tables, &mut meta, &row);
     }
-    news::forget(tables, &mut meta, &clerk)?;
+    events::forget(tables, &mut meta, &clerk)?;
     rows::put_meta(tables, &meta);
     Ok(match left_out {
         0 => Answer::Done(true),
@@ -229,7 +230,7 @@ fn put(tables: &mut Overlay<'_>, meta: &mut Meta, row: &AlertRow) {
 
 /// Removes the alert in whichever state.
 fn remove(tables: &mut Overlay<'_>, meta: &mut Meta, change: &AlertChange) -> Result<(), Fault> {
-    since::forget(tables, meta, change)?;
+    pending::forget(tables, meta, change)?;
     for open in [true, false] {
         let key = key(open, &change.subject, &change.rule);
         if tables.get(Table::Alerts, &key)?.is_some() {
@@ -255,7 +256,7 @@ fn prune(tables: &mut Overlay<'_>, meta: &mut Meta, at_ms: u64) -> Result<(), Fa
         let is_told = row.deliveries.iter().all(|last| last.serial >= row.serial);
         let keep_ms = if is_full || (is_short && is_told) { SAME_EPISODE_MS } else { KEEP_MS };
         if row.waits > 0 {
-            since::prune(tables, meta, &key, &row);
+            pending::prune(tables, meta, &key, &row);
         } else if !row.open && at_ms.saturating_sub(row.cleared_at_ms) > keep_ms {
             tables.delete(Table::Alerts, &key);
             meta.alerts = meta.alerts.saturating_sub(1);
@@ -300,7 +301,7 @@ fn note(deliveries: &mut Vec<AlertDelivery>, now: AlertDelivery) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tables::MemoryTables;
+    use crate::store::tables::MemoryTables;
 
     #[test]
     fn an_alert_whose_end_was_told_makes_room_before_one_whose_end_was_not() {

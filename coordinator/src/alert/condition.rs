@@ -5,9 +5,9 @@
 
 use quire_proto::id::fnv1a;
 
+use super::describe::spoken;
 use super::field::{DeviceField, Field, Kind, Scope, Value};
 use super::lexer::{Token, tokens};
-use super::spoken::spoken;
 
 pub use super::lexer::Mistake;
 
@@ -423,5 +423,4 @@ fn equal(same: Option<bool>, op: Op) -> Option<bool> {
 }
 
 #[cfg(test)]
-#[path = "condition_tests.rs"]
 mod tests;

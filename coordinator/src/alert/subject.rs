@@ -7,7 +7,7 @@ use quire_proto::reading::{Reading, Status, Supply, SupplyState};
 use quire_proto::store::{DeviceRow, Member, Meta, UnitRow};
 
 use super::field::{ClusterField, DeviceField, Field, NodeField, SupplyField, UnitField, Value};
-use crate::rows;
+use crate::store::rows;
 
 /// A device with what its latest reading says.
 #[derive(Clone, Debug)]

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use quire_proto::id::{ANY_ZONE, Millis, NodeId, UnitId};
 
 use super::{LAST, NodeView, PINNED, PlanView, UnitSpec, rank};
-use crate::topology::Distance;
+use crate::planner::topology::Distance;
 
 /// The answer to "who looks after this address, and why".
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::topology::Reach;
+use crate::planner::topology::Reach;
 use proptest::prelude::*;
 
 const NOW: Millis = Millis(10_000_000);

@@ -6,8 +6,8 @@ use ipnet::IpNet;
 use quire_proto::address::MIN_V6_PREFIX;
 use quire_proto::id::{ANY_ZONE, UnitId};
 
-use crate::extent::Extent;
-use crate::found::Wanted;
+use crate::discovery::segments::Wanted;
+use crate::planner::ip_set::Extent;
 use crate::settings::{Segment, Settings};
 
 /// What one unit covers.
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn units_leave_out_no_host_of_their_segments() {
-        use crate::extent::unit_hosts;
+        use crate::planner::ip_set::unit_hosts;
         use quire_proto::address::Target;
         let whole: BTreeSet<_> = Target::Prefix(net("10.1.0.0/22"), None).hosts().collect();
         assert!(whole.len() == 1_022 && whole.contains(&"10.1.1.255".parse().unwrap()));

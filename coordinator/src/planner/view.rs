@@ -4,10 +4,11 @@ use quire_proto::id::{Epoch, Millis, NodeId, UnitId};
 use quire_proto::store::{Grant, Member, Plan, SegmentRow, UnitRow};
 
 use super::{Change, CurrentUnit, NodeView, Placement, PlanView, units_with};
+use crate::discovery::segments;
+use crate::planner::topology::{Reach, ReachMap};
 use crate::settings::{self, Settings};
-use crate::tables::{Fault, Read};
-use crate::topology::{Reach, ReachMap};
-use crate::{found, rows};
+use crate::store::rows;
+use crate::store::tables::{Fault, Read};
 
 impl PlanView {
     /// The view at `now`, with what the caller knows of the nodes.
@@ -24,7 +25,7 @@ impl PlanView {
         let (reach, links) = rows::reach_map(tables)?;
         let reach = with_found(reach, &segments);
         let members = rows::members(tables)?;
-        let found = found::wanted(&segments, &settings.discovery, &reach, &found::zones(&members));
+        let found = segments::wanted(&segments, &settings.discovery, &reach, &segments::zones(&members));
         Ok(PlanView {
             current: rows::units(tables)?.into_iter().filter_map(current_unit).collect(),
             wanted: units_with(settings, &found),
@@ -131,7 +132,7 @@ pub(super) fn placements(settings: &Settings, members: &[Member]) -> Vec<Placeme
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tables::{MemoryTables, Table};
+    use crate::store::tables::{MemoryTables, Table};
     use quire_proto::store::{FoundSegment, SegmentWay};
 
     fn found(prefix: &str, node: u64, hops: u32) -> SegmentRow {

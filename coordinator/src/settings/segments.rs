@@ -9,9 +9,9 @@ use quire_proto::id::ANY_ZONE;
 
 use super::form::{Field, Problems};
 use super::{Discovery, zone};
-use crate::explore::LARGEST_V4_PREFIX;
-use crate::extent::Extent;
+use crate::discovery::routers::LARGEST_V4_PREFIX;
 use crate::planner;
+use crate::planner::ip_set::Extent;
 
 /// More IPv4 addresses than this must be meant.
 const MANY: u64 = 1u64 << (32 - LARGEST_V4_PREFIX);

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use quire_coordinator::alert::{Judge, Scope, Watch};
-use quire_coordinator::rows;
 use quire_coordinator::settings::AlertRule;
-use quire_coordinator::tables::{Read as _, Table, after};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Read as _, Table, after};
 use quire_proto::id::Epoch;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::post;
-use quire_coordinator::tables::ReadExt as _;
+use quire_coordinator::store::tables::ReadExt as _;
 use quire_proto::store::{AlertRow, Claim};
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use tokio::net::TcpListener;

@@ -498,6 +498,6 @@ mod tests {
 
     #[test]
     fn the_command_line_is_sound() {
-        quire_look::with_environment(Arguments::command()).debug_assert();
+        quire_web::with_environment(Arguments::command()).debug_assert();
     }
 }

@@ -1,6 +1,6 @@
 //! Who is who: the review list and what operators decide about it, values that they type, and what happened to devices.
 
-use quire_look::columns::DEVICES;
+use quire_web::columns::DEVICES;
 use serde_json::{Map, Value, json};
 
 use super::args::{DeviceCommand, Usage};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressStyle};
-use quire_look::columns::DEVICES;
 use quire_proto::address::{NOBODY, Target, has_hosts};
+use quire_web::columns::DEVICES;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;

@@ -8,8 +8,8 @@ mod discover;
 mod doctor;
 mod file;
 mod output;
+mod recovery;
 mod remote;
-mod rescue;
 mod rotate;
 mod script;
 mod secret;
@@ -25,7 +25,7 @@ use args::{Arguments, Command};
 
 /// Runs the program; the only function of `main`.
 pub fn main() -> ExitCode {
-    let matches = match quire_look::with_environment(Arguments::command()).try_get_matches() {
+    let matches = match quire_web::with_environment(Arguments::command()).try_get_matches() {
         Ok(matches) => matches,
         Err(error) => {
             let status = u8::try_from(error.exit_code()).unwrap_or(2);
@@ -77,7 +77,7 @@ async fn dispatch(arguments: Arguments) -> anyhow::Result<()> {
     let Arguments { data_dir, format, log_format, command } = arguments;
     match command {
         Command::Discover(discover) => discover::run(*discover, format).await,
-        Command::Node(node) => rescue::node(args::start(data_dir, *node)?, log_format).await,
+        Command::Node(node) => recovery::node(args::start(data_dir, *node)?, log_format).await,
         Command::Script { command } => script::run(data_dir.as_deref(), command, format).await,
         command => {
             let data_dir = args::named(data_dir)?;
@@ -86,11 +86,11 @@ async fn dispatch(arguments: Arguments) -> anyhow::Result<()> {
                 Command::Bundle { file, with_devices, force } => {
                     return doctor::bundle(&data_dir, &file, with_devices, force).await;
                 }
-                Command::Recover { .. } => return rescue::recover(&data_dir).await,
+                Command::Recover { .. } => return recovery::recover(&data_dir).await,
                 Command::Backup { file, passphrase, force } => {
-                    return rescue::backup(&data_dir, &file, passphrase, force).await;
+                    return recovery::backup(&data_dir, &file, passphrase, force).await;
                 }
-                Command::Restore(restore) => return rescue::restore(data_dir, *restore).await,
+                Command::Restore(restore) => return recovery::restore(data_dir, *restore).await,
                 remote => remote,
             };
             remote::run(&data_dir, remote, format).await

@@ -5,9 +5,9 @@ use std::io::{self, IsTerminal as _, Write as _};
 use clap::ValueEnum;
 use comfy_table::presets;
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width};
-pub(crate) use quire_look::columns::Column;
-use quire_look::columns::Columns;
-pub(crate) use quire_look::span;
+pub(crate) use quire_web::columns::Column;
+use quire_web::columns::Columns;
+pub(crate) use quire_web::span;
 use serde_json::Value;
 
 /// How listings are printed.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use indicatif::{ProgressBar, ProgressStyle};
 use quire_coordinator::settings::MAX_SETTINGS_OCTETS;
-use quire_look::columns::READINGS;
+use quire_web::columns::READINGS;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
 
@@ -15,7 +15,8 @@ use super::args::{ApiTokenCommand, Command, SegmentsCommand, SettingsCommand, To
 use super::file::{NewFile, changes_nothing, read_text};
 use super::output::{self, Column, Format, columns, count, span};
 use super::{devices, rotate, status};
-use crate::cluster::{is_held, refusal};
+use crate::cluster::admission::refusal;
+use crate::cluster::is_held;
 use crate::console::SOCKET;
 
 /// Runs a command against the node on `data_dir`.
@@ -530,8 +531,8 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use quire_look::columns::DEVICES;
     use quire_proto::reading::Counters;
+    use quire_web::columns::DEVICES;
 
     use super::*;
 

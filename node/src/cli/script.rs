@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use data_encoding::HEXLOWER;
-use quire_coordinator::script::LONGEST_SOURCE;
+use quire_coordinator::profile::LONGEST_SOURCE;
 use quire_proto::reading::Reading;
 use serde_json::{Map, Value, json};
 use tokio_util::sync::CancellationToken;

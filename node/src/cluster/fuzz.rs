@@ -3,21 +3,21 @@
 use std::sync::{LazyLock, Mutex, PoisonError};
 
 use prost::Message as _;
-use quire_coordinator::rows;
-use quire_coordinator::tables::{ReadExt as _, Table};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{ReadExt as _, Table};
 use quire_proto::cluster as proto;
 use quire_proto::id::NodeId;
 use quire_proto::store as row;
 use rocksdb::WriteBatch;
 
 use super::Keys;
-use super::authorities::Authorities;
-use super::snapshot::{Gate, Staging};
-use super::spool::Spool;
-use super::store::{META, SPOOL, STATE, Store, View, key};
-use super::token::Token;
-use super::wire;
-use crate::dice::Dice;
+use super::pki::join_token::Token;
+use super::pki::trust_roots::Authorities;
+use super::raft::snapshot::{Gate, Staging};
+use super::raft::wire;
+use super::storage::db::{META, SPOOL, STATE, Store, View, key};
+use super::storage::spool::Spool;
+use crate::snmp::fuzz_input::Dice;
 
 /// A database for all rounds of this process, in a directory for temporary files.
 static STORE: LazyLock<Option<Mutex<Store>>> = LazyLock::new(|| {
@@ -109,11 +109,11 @@ pub(crate) fn snapshot(data: &[u8]) {
 /// A snapshot of these rows, as a seed.
 pub(crate) fn parts(rows: Vec<(Table, Vec<u8>, Vec<u8>)>) -> Vec<u8> {
     let rows = rows.into_iter().map(|(table, key, value)| proto::StateRow {
-        key: super::store::state_key(table, &key).into(),
+        key: super::storage::db::state_key(table, &key).into(),
         value: value.into(),
     });
     let part = proto::snapshot_part::Part::Rows(proto::SnapshotRows { rows: rows.collect() });
-    crate::dice::pieces([proto::SnapshotPart { part: Some(part) }.encode_to_vec().as_slice()])
+    crate::snmp::fuzz_input::pieces([proto::SnapshotPart { part: Some(part) }.encode_to_vec().as_slice()])
 }
 
 /// Every row of every table: damaged ones are faults, never more.
@@ -149,7 +149,7 @@ pub(crate) fn spool(data: &[u8]) {
             0 => batch.delete_cf(meta, key::SPOOL_RESERVED),
             _ => batch.put_cf(meta, key::SPOOL_RESERVED, dice.take(8)),
         }
-        let committed = super::store::state_key(Table::Recorded, &1u64.to_be_bytes());
+        let committed = super::storage::db::state_key(Table::Recorded, &1u64.to_be_bytes());
         batch.put_cf(state, committed, dice.piece());
         for _ in 0..dice.below(16) {
             let key = match dice.octet() & 3 {

@@ -17,52 +17,16 @@
 //! `applied` are one batch; a message reaches Raft only from a member that its certificate names and
 //! for this incarnation; private keys never leave their node.
 
-mod admission;
-mod attend;
-mod authorities;
-mod backup;
-mod changes;
-mod directory;
+pub(crate) mod admission;
+mod alert_targets;
 pub(crate) mod fuzz;
-mod inspect;
-mod keeper;
-mod keys;
-mod launch;
-mod lend;
-mod machine;
-mod membership;
-mod network;
-mod open_error;
-mod pace;
-mod parts;
-mod past;
-mod patch;
-mod place;
-mod presence;
-mod propose;
+mod lifecycle;
+mod pki;
 mod raft;
-mod recover;
-pub(crate) mod refusal;
-mod register;
-mod roll;
-mod rotation;
-mod server;
+mod rpc;
 mod settings;
 pub(crate) mod sim;
-mod snapshot;
-mod space;
-mod spool;
-mod standing;
-mod start;
-mod store;
-mod succession;
-mod targets;
-mod timing;
-mod token;
-mod vault;
-mod volume;
-mod wire;
-mod writer;
+mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -75,33 +39,33 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, RaftError};
-use quire_coordinator::rows;
+use quire_coordinator::store::rows;
 use quire_proto::id::NodeId;
 use quire_proto::store::{CreateToken, Member, Meta, Outcome, command};
 use tokio::sync::{mpsc, watch};
 
-pub use changes::{Changes, Seen, Touched};
-pub(crate) use inspect::{Inspection, SECRET_FILES, is_held, last_heard};
-pub use keys::{KeyError, Keys};
-pub(crate) use lend::Wanted;
-pub(crate) use network::{Look, Looked};
-pub use open_error::OpenError;
-pub use propose::{PROPOSAL_OCTETS, ProposeError};
-pub(crate) use quire_coordinator::membership::is_fit;
+pub(crate) use alert_targets::Targets;
+pub use lifecycle::open_error::OpenError;
+pub use pki::cluster_key::{KeyError, Keys};
+pub use pki::join_token::BadToken;
+pub(crate) use quire_coordinator::raft::membership::is_fit;
+pub use raft::propose::{PROPOSAL_OCTETS, ProposeError};
+pub use raft::status::{Role, Standing};
+pub(crate) use rpc::client::{Look, Looked};
+pub(crate) use rpc::remote_render::Wanted;
 pub use settings::{PutError, SettingsError};
 pub(crate) use settings::{open_settings, secrets};
-pub use space::Space;
-pub(crate) use space::enough_room;
-pub use spool::{SPOOL_LIMIT, Spool, SpoolError};
-pub use standing::{Role, Standing};
-pub use store::View;
-pub(crate) use targets::Targets;
-pub use token::BadToken;
+pub use storage::change_feed::{Changes, Seen, Touched};
+pub use storage::db::View;
+pub use storage::disk_space::Space;
+pub(crate) use storage::disk_space::enough_room;
+pub(crate) use storage::inspect::{Inspection, SECRET_FILES, is_held, last_heard};
+pub use storage::spool::{SPOOL_LIMIT, Spool, SpoolError};
 
-use propose::Proposer;
+use pki::join_token::Token;
+use raft::propose::Proposer;
+use raft::timing::Timing;
 use raft::{Peer, Types};
-use timing::Timing;
-use token::Token;
 
 /// What the command line says about a start. On later starts what is given replaces what was stored.
 #[derive(Clone, Debug, Default)]
@@ -160,7 +124,7 @@ pub enum ChangeError {
 /// This node's part of the cluster; clones share it.
 #[derive(Clone)]
 pub struct Cluster {
-    inner: Arc<launch::Running>,
+    inner: Arc<lifecycle::launch::Running>,
     settings: Arc<settings::Latest>,
 }
 
@@ -176,7 +140,7 @@ impl Cluster {
     /// # Errors
     /// When the directory holds a node already, or something of this machine fails.
     pub async fn init(start: Start, cluster_name: &str) -> Result<Cluster, OpenError> {
-        start::init(start, cluster_name, raft::Tuning::default()).await.map(Cluster::of)
+        lifecycle::start::init(start, cluster_name, raft::Tuning::default()).await.map(Cluster::of)
     }
 
     /// Joins the cluster that `token` names through the member at `seed` (`host:port`). The leader adds
@@ -185,7 +149,7 @@ impl Cluster {
     /// # Errors
     /// When the directory holds a node already, the token is bad, or nobody lets it in.
     pub async fn join(start: Start, seed: &str, token: &str) -> Result<Cluster, OpenError> {
-        start::join(start, seed, token, raft::Tuning::default()).await.map(Cluster::of)
+        lifecycle::start::join(start, seed, token, raft::Tuning::default()).await.map(Cluster::of)
     }
 
     /// Starts the node that lives in the data directory.
@@ -193,7 +157,7 @@ impl Cluster {
     /// # Errors
     /// When there is none, it is in use, or its files are damaged.
     pub async fn open(start: Start) -> Result<Cluster, OpenError> {
-        start::open(start, raft::Tuning::default()).await.map(Cluster::of)
+        lifecycle::start::open(start, raft::Tuning::default()).await.map(Cluster::of)
     }
 
     /// Makes the node on `data_dir`, which must not run, the only member of its cluster, whose other nodes are lost for
@@ -202,7 +166,7 @@ impl Cluster {
     /// # Errors
     /// When a process runs on it, there is no node, its files are damaged, or the others are not lost.
     pub async fn recover(data_dir: &Path, sure: bool) -> Result<String, OpenError> {
-        recover::recover(data_dir, &raft::Tuning::default(), sure).await
+        lifecycle::recover::recover(data_dir, &raft::Tuning::default(), sure).await
     }
 
     /// Makes a node, the only member, of the cluster that was backed up to `file`; answers the cluster's name.
@@ -210,7 +174,7 @@ impl Cluster {
     /// # Errors
     /// When the directory holds a node already, or the backup is damaged or needs its passphrase.
     pub async fn restore(start: Start, file: &Path, passphrase: Option<&str>) -> Result<String, OpenError> {
-        backup::restore(start, file, passphrase, &raft::Tuning::default()).await
+        storage::backup::restore(start, file, passphrase, &raft::Tuning::default()).await
     }
 
     /// Writes a backup of the tables as they are now. Blocks on the disk, and on `out`.
@@ -218,10 +182,10 @@ impl Cluster {
     /// # Errors
     /// When the tables cannot be read or `out` not be written.
     pub fn backup(&self, passphrase: Option<&str>, out: impl io::Write) -> io::Result<()> {
-        backup::write(self.view(), self.keys(), passphrase, out)
+        storage::backup::write(self.view(), self.keys(), passphrase, out)
     }
 
-    fn of(running: launch::Running) -> Cluster {
+    fn of(running: lifecycle::launch::Running) -> Cluster {
         Cluster { inner: Arc::new(running), settings: Arc::default() }
     }
 
@@ -335,7 +299,7 @@ impl Cluster {
 
     /// How long ago each peer acknowledged, the former leader at least spoke; empty unless this node leads.
     pub fn heard(&self) -> BTreeMap<NodeId, Duration> {
-        standing::heard(&self.proposer().raft, &self.inner.last_word)
+        raft::status::heard(&self.proposer().raft, &self.inner.last_word)
     }
 
     /// How long ago each node's process was seen to be gone, of those that have not come back.
@@ -347,12 +311,12 @@ impl Cluster {
 
     /// The last committed entry that each node acknowledged, this one included; empty unless this node leads.
     pub fn acked(&self) -> BTreeMap<NodeId, u64> {
-        standing::acked(&self.proposer().raft)
+        raft::status::acked(&self.proposer().raft)
     }
 
     /// How many log entries each peer lacks; empty unless this node leads.
     pub fn lag(&self) -> BTreeMap<NodeId, u64> {
-        standing::lag(&self.proposer().raft)
+        raft::status::lag(&self.proposer().raft)
     }
 
     /// The pages that other nodes want shown here; `None` where somebody takes them already.
@@ -410,7 +374,7 @@ impl Cluster {
     /// # Errors
     /// When this node does not lead or the other is no voter.
     pub async fn transfer_leader(&self, node: NodeId) -> Result<(), ChangeError> {
-        succession::let_lead(&self.proposer().raft, self.me().id.0, node.0).await
+        raft::transfer_leader::let_lead(&self.proposer().raft, self.me().id.0, node.0).await
     }
 
     /// As [`Cluster::transfer_leader`], whichever node leads.
@@ -420,7 +384,7 @@ impl Cluster {
     pub(crate) async fn let_lead(&self, node: NodeId) -> Result<(), ChangeError> {
         match self.transfer_leader(node).await {
             Err(ChangeError::NotLeader(Some(leader))) => {
-                succession::ask(&self.proposer().net, leader.0, node.0).await
+                raft::transfer_leader::ask(&self.proposer().net, leader.0, node.0).await
             }
             done => done,
         }
@@ -441,7 +405,7 @@ impl Cluster {
         };
         let votes = |member: &&Member| standing.voters.contains(&NodeId(member.id));
         let able = members.iter().filter(votes).filter(|member| able(member));
-        quire_coordinator::membership::successor(able, lag)
+        quire_coordinator::raft::membership::successor(able, lag)
     }
 
     /// Lets another voter lead, if this node leads and there is one; waits for it, but not longer than
@@ -476,9 +440,9 @@ impl Cluster {
     /// Who they are, and what to do.
     pub(crate) async fn check_lost(&self) -> Result<(), OpenError> {
         const FIX: &str = "`quire doctor` says what keeps this node from them";
-        refusal::check(self.inner.vault.path())?;
+        admission::refusal::check(self.inner.vault.path())?;
         let members = rows::members(&self.view()).map_err(OpenError::during("read the members"))?;
-        recover::check_lost(&self.proposer().net, members, self.me().id.0, &[], FIX).await
+        lifecycle::recover::check_lost(&self.proposer().net, members, self.me().id.0, &[], FIX).await
     }
 
     /// Waits until other members will never admit this process, and answers why.

@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use data_encoding::BASE64_NOPAD;
 use ipnet::IpNet;
+use quire_coordinator::alert;
+use quire_coordinator::discovery::segments;
+use quire_coordinator::raft::rotation;
 use quire_coordinator::settings::{self, BadSettings, Settings};
-use quire_coordinator::tables::Fault;
-use quire_coordinator::{alert, found, rotation, rows};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::Fault;
 use quire_proto::store::{Meta, PutSettings, command};
 use zeroize::Zeroizing;
 
@@ -134,7 +137,7 @@ impl Cluster {
         let (hide, exclude) = (texts(&new.discovery.hide), texts(&new.discovery.exclude));
         let mut changes = before.changes(&new);
         changes.extend(before.notes(&new, &meta.upstream_mode));
-        let notes = found::notes(&rows::segments(&tables)?, &new.discovery);
+        let notes = segments::notes(&rows::segments(&tables)?, &new.discovery);
         changes.extend(notes.iter().map(|note| format!("note: {note}")));
         let expire_after_ms = new.metering.expire_after_ms;
         if lost {
@@ -286,7 +289,7 @@ mod tests {
             "[[snmp]]\nversion = \"2c\"\ncommunity = \"{ours}\" # kept\n[[snmp]]\nversion = \"2c\"\ncommunity = \"{foreign}\"\n"
         );
         assert!(reseal(&keys, 2, &toml).is_err(), "without the key nothing is lost");
-        keys.add(2, crate::cluster::keys::random().unwrap());
+        keys.add(2, crate::cluster::pki::cluster_key::random().unwrap());
         let resealed = reseal(&keys, 2, &toml).unwrap();
         assert!(resealed.contains(&foreign) && !resealed.contains(&ours) && resealed.contains("# kept"));
         let old = Keys::from_octets(&keys.octets()).unwrap();

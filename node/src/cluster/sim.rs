@@ -6,15 +6,15 @@ use std::path::Path;
 
 use bytes::Bytes;
 use openraft::EntryPayload;
-use quire_coordinator::tables::{MemoryTables, Table};
+use quire_coordinator::store::tables::{MemoryTables, Table};
 
+pub use super::admission::incarnations::{counts, judge, remembers};
 pub use super::admission::{Admission, Answers};
-pub use super::changes::Feed;
-pub use super::register::{counts, judge, remembers};
+pub use super::storage::change_feed::Feed;
 
-use super::directory::DB;
-use super::store::{LOG, Store, key};
-use super::wire;
+use super::raft::wire;
+use super::storage::data_dir::DB;
+use super::storage::db::{LOG, Store, key};
 
 /// What a node that does not run left in its database.
 #[derive(Clone, Debug, Default)]

@@ -3,19 +3,19 @@
 use std::path::Path;
 use std::sync::Once;
 
-use quire_coordinator::tables::{Read, ReadExt, Table};
+use quire_coordinator::store::tables::{Read, ReadExt, Table};
 use quire_proto::store::{Meta, ReportReach, SetUpstreamMode};
 use tempfile::TempDir;
 
 use super::raft::Tuning;
 use super::*;
 
-mod alone;
+mod isolation;
 mod members;
 mod resume;
 mod rotation;
 mod storage;
-mod strangers;
+mod unauthenticated;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -56,12 +56,13 @@ pub(crate) async fn init(dir: &TempDir, name: &str) -> Cluster {
 }
 
 async fn init_tuned(dir: &TempDir, name: &str, tuning: Tuning) -> Cluster {
-    Cluster::of(start::init(start(dir.path(), name), "site", tuning).await.unwrap())
+    Cluster::of(super::lifecycle::start::init(start(dir.path(), name), "site", tuning).await.unwrap())
 }
 
 async fn join_tuned(dir: &TempDir, name: &str, through: &Cluster, tuning: Tuning) -> Cluster {
     let token = through.create_token(Duration::from_secs(60), "test").await.unwrap();
-    let joined = start::join(start(dir.path(), name), &through.me().address, &token, tuning).await;
+    let joined =
+        super::lifecycle::start::join(start(dir.path(), name), &through.me().address, &token, tuning).await;
     Cluster::of(joined.unwrap())
 }
 
@@ -213,10 +214,10 @@ async fn a_damaged_block_is_met_once_and_then_named_at_every_start() {
     init(&dir, "n1").await.shutdown().await;
     let (node, db) = (dir.path().join("n1"), dir.path().join("n1/db"));
     {
-        let store = store::Store::open(&db).unwrap();
-        let family = store.family(store::STATE[store.active().unwrap()]).unwrap();
+        let store = super::storage::db::Store::open(&db).unwrap();
+        let family = store.family(super::storage::db::STATE[store.active().unwrap()]).unwrap();
         let put = |table: Table, row: &[u8]| {
-            store.db().put_cf(family, store::state_key(table, b"t"), row).unwrap();
+            store.db().put_cf(family, super::storage::db::state_key(table, b"t"), row).unwrap();
         };
         store.db().flush_cf(family).unwrap();
         // The first fills a block, where walks through the tables before it end; only a look at the second meets its own.

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use quire_coordinator::rows;
+use quire_coordinator::store::rows;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Capabilities, UpdateMember};
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Cluster;
-use crate::device::browser::Browser;
+use crate::device::web::browser::Browser;
 
 /// Chromium, for pages that need JavaScript.
 pub(super) const CHROMIUM: &str = "chromium";

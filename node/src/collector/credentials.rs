@@ -101,7 +101,7 @@ mod tests {
             );
             let credentials = of(&Settings::parse(&text).unwrap());
             let Credential::V3(user) = &*credentials[0] else { panic!("{credentials:?}") };
-            user.privacy().map(|(_, extension, _)| *extension)
+            user.key_extension()
         };
         assert_eq!(extension(""), Some(snmp::KeyExtension::Blumenthal));
         assert_eq!(extension("priv_extension = \"reeder\""), Some(snmp::KeyExtension::Reeder));

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use ipnet::IpNet;
-use quire_coordinator::explore::{self, Bounds, Known, Map, RouterView, Verdict};
-use quire_coordinator::found;
+use quire_coordinator::discovery::routers::{self, Bounds, Known, Map, RouterView, Verdict};
+use quire_coordinator::discovery::segments;
 use quire_coordinator::planner::NodeView;
-use quire_coordinator::roster::AHEAD_MS;
-use quire_coordinator::rows;
-use quire_coordinator::schedule::Schedule;
+use quire_coordinator::schedule::calendar::Schedule;
+use quire_coordinator::schedule::scheduler::AHEAD_MS;
 use quire_coordinator::settings::Settings;
+use quire_coordinator::store::rows;
 use quire_proto::id::{ANY_ZONE, Millis, NodeId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{
@@ -143,14 +143,14 @@ impl Explorer {
         let Some((scene, inputs)) = scene(&self.cluster, &own, self.idle.as_ref())? else { return Ok(()) };
         if scene.own_is_news(me, &own) {
             self.report(ReportExploration {
-                own: Some(found::from_view(&own)),
+                own: Some(segments::from_view(&own)),
                 ..ReportExploration::default()
             })
             .await;
             // The next look sees it in the tables.
             return Ok(());
         }
-        let survey = explore::survey(me, &scene.origins, &scene.known(), &scene.bounds());
+        let survey = routers::survey(me, &scene.origins, &scene.known(), &scene.bounds());
         if survey.done && survey.map.left_out > self.left_out {
             self.left_out = survey.map.left_out;
             tracing::warn!(left_out = self.left_out, "more routers or segments than are explored");
@@ -189,7 +189,7 @@ impl Explorer {
                     ..RouterReport::default()
                 };
                 match answer {
-                    RouterAnswer::View(view) => report.view = Some(found::from_view(&view)),
+                    RouterAnswer::View(view) => report.view = Some(segments::from_view(&view)),
                     RouterAnswer::Refused(user, reason) => report.refusal = format!("user {user}: {reason}"),
                     // What the node found that tried them, so that no sweep offers them there again.
                     RouterAnswer::Left(Leave::Tried) => report.refusal = before,
@@ -325,7 +325,7 @@ fn scene(
     let mut origins: BTreeMap<NodeId, RouterView> = routers
         .iter()
         .filter(|row| row.address.is_empty() && able(row.node))
-        .filter_map(|row| Some((NodeId(row.node), found::to_view(row.view.as_ref()?))))
+        .filter_map(|row| Some((NodeId(row.node), segments::to_view(row.view.as_ref()?))))
         .collect();
     origins.insert(me.id, own);
     let mut segments = rows::segments(&tables)?;
@@ -348,7 +348,7 @@ impl Scene {
     fn own_is_news(&self, me: NodeId, own: &RouterView) -> bool {
         let row = self.routers.iter().find(|row| row.address.is_empty() && row.node == me.0);
         let Some(row) = row else { return true };
-        let mut stored = row.view.as_ref().map(found::to_view).unwrap_or_default();
+        let mut stored = row.view.as_ref().map(segments::to_view).unwrap_or_default();
         stored.neighbours.clone_from(&own.neighbours);
         stored != *own || row.answered_at_ms < self.round.0
     }
@@ -361,7 +361,7 @@ impl Scene {
             let silent = row.answered_at_ms < row.asked_at_ms;
             let other_credentials = silent && row.settings_index != self.meta.settings_index;
             let due = !this_round.contains(&row.asked_at_ms) || other_credentials;
-            let view = row.view.as_ref().filter(|_| row.answered_at_ms >= oldest).map(found::to_view);
+            let view = row.view.as_ref().filter(|_| row.answered_at_ms >= oldest).map(segments::to_view);
             Some((row.address.parse().ok()?, Known { view, due, silent }))
         };
         self.routers.iter().filter_map(known).collect()
@@ -385,7 +385,7 @@ impl Scene {
         let here = |zone: &str| zone == ANY_ZONE || zone == self.zone;
         let named =
             discovery.segments.iter().filter(|segment| here(&segment.zone)).map(|segment| segment.prefix);
-        let accepted = self.segments.iter().filter(|row| row.decision == found::ACCEPTED);
+        let accepted = self.segments.iter().filter(|row| row.decision == segments::ACCEPTED);
         Bounds {
             hops: self.hops,
             exclude: discovery.exclude.clone(),
@@ -402,7 +402,7 @@ impl Scene {
         let rows: BTreeMap<&str, &SegmentRow> =
             self.segments.iter().map(|row| (row.prefix.as_str(), row)).collect();
         // What the tables have no room for would be told anew with every look, and change nothing.
-        let full = rows.len() >= explore::MAX_SEGMENTS;
+        let full = rows.len() >= routers::MAX_SEGMENTS;
         for segment in &map.segments {
             let at_least = segment.verdict == Verdict::DistanceUnknown;
             if at_least && !done {
@@ -463,10 +463,10 @@ pub(super) struct Guide {
 
 /// The guide to a prefix, for a node of this zone. Routers count for `expire_after_ms` after they were heard.
 pub(super) fn guide(tables: &View, zone: &str, prefix: IpNet, expire_after_ms: u64) -> Guide {
-    let known = found::live(tables, zone, prefix).unwrap_or_default();
+    let known = segments::live(tables, zone, prefix).unwrap_or_default();
     let own = routes::neighbours().into_iter().filter(|ip| prefix.contains(ip));
     let rows = rows::routers(tables).unwrap_or_default();
-    let leave = found::routers_of(&rows, zone, clock::now().0.saturating_sub(expire_after_ms)).collect();
+    let leave = segments::routers_of(&rows, zone, clock::now().0.saturating_sub(expire_after_ms)).collect();
     Guide { live: known.into_iter().chain(own).collect(), leave }
 }
 
@@ -504,7 +504,7 @@ mod tests {
             let prefix = |n: usize| format!("10.{}.{}.0/24", n / 256, n % 256);
             let row = |n| SegmentRow { prefix: prefix(n), ..SegmentRow::default() };
             let scene = scene(Vec::new(), (0..kept).map(row).collect());
-            let own_link = |n| explore::Proposed {
+            let own_link = |n| routers::Proposed {
                 prefix: prefix(n).parse().unwrap(),
                 hops: 0,
                 chain: Vec::new(),
@@ -515,7 +515,7 @@ mod tests {
             news.into_iter().map(|found| found.prefix).collect::<Vec<_>>()
         };
         assert_eq!(told(1), ["10.0.0.0/24", "10.0.1.0/24"]);
-        assert_eq!(told(explore::MAX_SEGMENTS), ["10.0.0.0/24"]);
+        assert_eq!(told(routers::MAX_SEGMENTS), ["10.0.0.0/24"]);
     }
 
     #[test]

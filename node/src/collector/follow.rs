@@ -9,10 +9,13 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use quire_coordinator::ground::{self, Ground};
-use quire_coordinator::roster::{DeviceDue, OwnUnit};
-use quire_coordinator::tables::{Fault, Read, ReadExt as _, Table};
-use quire_coordinator::{found, planner, rows, topology};
+use quire_coordinator::discovery::segments;
+use quire_coordinator::planner;
+use quire_coordinator::planner::topology;
+use quire_coordinator::planner::unit_index::{self, Ground};
+use quire_coordinator::schedule::scheduler::{DeviceDue, OwnUnit};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Fault, Read, ReadExt as _, Table};
 use quire_proto::address;
 use quire_proto::id::{ANY_ZONE, DeviceId, UnitId};
 use quire_proto::store::{DeviceRow, Meta, UnitRow};
@@ -21,7 +24,7 @@ use super::read::Ways;
 use super::{Collector, credentials, excluded, may_contact};
 use crate::clock;
 use crate::cluster::{Seen, SettingsError, View};
-use crate::device::browser::Browser;
+use crate::device::web::browser::Browser;
 
 impl Collector {
     /// Takes in what was applied since the last call.
@@ -243,7 +246,7 @@ impl Collector {
     pub(super) fn unit_of(&self, tables: &View, row: &DeviceRow) -> Result<Option<UnitId>, Fault> {
         let own = self.unit_around(tables, row)?;
         let refused = match (&own, address::socket(&row.address)) {
-            (Some(unit), Some(peer)) => found::is_refused(tables, unit.as_str(), peer.ip())?,
+            (Some(unit), Some(peer)) => segments::is_refused(tables, unit.as_str(), peer.ip())?,
             _ => false,
         };
         Ok(own.filter(|_| !refused))
@@ -262,7 +265,7 @@ impl Collector {
         if tables.get(Table::Units, row.unit.as_bytes())?.is_some() {
             return Ok(None);
         }
-        let ours = ground::is_read(tables, row, &self.cluster.me().zone, unit.zone())?;
+        let ours = unit_index::is_read(tables, row, &self.cluster.me().zone, unit.zone())?;
         Ok(ours.then(|| unit.clone()))
     }
 }

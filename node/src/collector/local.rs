@@ -9,10 +9,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use ipnet::IpNet;
-use quire_coordinator::evidence::Evidence;
-use quire_coordinator::rows;
+use quire_coordinator::identity::evidence::Evidence;
 use quire_coordinator::settings::Settings;
-use quire_coordinator::tables::{Fault, Read, ReadExt as _, Table};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Fault, Read, ReadExt as _, Table};
 use quire_proto::convert;
 use quire_proto::id::{Epoch, UnitId};
 use quire_proto::reading::Via;
@@ -162,7 +162,7 @@ mod tests {
 
     use bytes::Bytes;
     use prost::Message as _;
-    use quire_coordinator::tables::MemoryTables;
+    use quire_coordinator::store::tables::MemoryTables;
     use quire_proto::id::NodeId;
     use quire_proto::reading::{Facts, Reading};
     use quire_proto::store::command::Kind;

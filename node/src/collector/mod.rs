@@ -9,22 +9,22 @@
 mod addresses;
 mod capability;
 mod credentials;
+mod cross_sweep;
+mod displaced;
 mod explore;
+mod firewall_probe;
 mod follow;
-mod further;
 mod handover;
-mod lend;
-mod lines;
 mod local;
-mod lost;
+mod multi_device;
+mod path_stats;
 mod reach;
 mod read;
+mod remote_render;
 mod report;
 mod scripts;
-mod silent;
 mod sweep;
-mod trials;
-mod visit;
+mod usm_attempts;
 mod web;
 
 use std::collections::BTreeMap;
@@ -37,15 +37,16 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use futures::FutureExt as _;
 use ipnet::IpNet;
-use quire_coordinator::cost::{Costs, Pace};
-use quire_coordinator::coverage::Coverage;
-use quire_coordinator::evidence::Evidence;
-use quire_coordinator::ground::Ground;
-use quire_coordinator::meters;
-use quire_coordinator::roster::{Limits, Roster, Task};
+use quire_coordinator::identity::evidence::Evidence;
+use quire_coordinator::metering::meters;
+use quire_coordinator::planner;
+use quire_coordinator::planner::cost::{Costs, Pace};
+use quire_coordinator::planner::topology::Share;
+use quire_coordinator::planner::unit_index::Ground;
+use quire_coordinator::schedule::coverage::Coverage;
+use quire_coordinator::schedule::scheduler::{Limits, Roster, Task};
 use quire_coordinator::settings::Settings;
-use quire_coordinator::topology::Share;
-use quire_coordinator::{planner, rows};
+use quire_coordinator::store::rows;
 use quire_proto::address;
 use quire_proto::id::{DeviceId, Epoch, Millis, UnitId};
 use quire_proto::reading::{Facts, Reading};
@@ -57,21 +58,21 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clock;
 use crate::cluster::{Changes, Cluster, Space, Wanted};
-use crate::device::browser::Browser;
 use crate::device::script::{self, Scripts};
+use crate::device::web::browser::Browser;
 use crate::device::{self, Engines, Finished, ReadPlan};
 use crate::snmp::{Credential, Patience, Snmp};
 
 pub(crate) use capability::tell_capabilities;
+use cross_sweep::Visits;
+use displaced::Lost;
 pub(crate) use explore::Explorer;
 pub use handover::Handover;
 pub(crate) use local::LocalPrinters;
-use lost::Lost;
 pub(crate) use reach::Reachability;
 use read::Ways;
 pub(crate) use report::Reporter;
 pub(crate) use scripts::ScriptKeeper;
-use visit::Visits;
 
 const DAY_MS: f64 = 86_400_000.0;
 
@@ -155,7 +156,7 @@ impl Tools {
         let profiles = self.scripts.profiles();
         let mut finished = device::read(&self.snmp, peer, credential, plan, patience, profiles).await;
         let mut asking = self.web.asking(&self.settings, peer.ip(), pin);
-        asking.elsewhere = Some(Arc::new(lend::Others(self.cluster.clone())));
+        asking.elsewhere = Some(Arc::new(remote_render::Others(self.cluster.clone())));
         let learnt =
             script::improve(&self.scripts, &self.snmp, peer, credential, &asking, &mut finished).await;
         self.web.learn(peer.ip(), &learnt, pin);
@@ -250,7 +251,7 @@ impl Collector {
             reporter,
             ways: Ways::default(),
             web: Arc::new(web::Web::new(browser, &cluster.me().zone)),
-            engines: Engines::among(Arc::new(trials::Nodes(cluster.clone()))),
+            engines: Engines::among(Arc::new(usm_attempts::Nodes(cluster.clone()))),
             settings,
             settings_index: 0,
             credentials: Arc::default(),
@@ -316,10 +317,10 @@ impl Collector {
                 Some(ended) = self.visits.task.join_next(), if !self.visits.task.is_empty() => {
                     self.visits.end(ended.context("visit a unit")?);
                 }
-                Some(wanted) = next(&mut self.wanted), if self.showing.len() < lend::SHOWING => {
+                Some(wanted) = next(&mut self.wanted), if self.showing.len() < remote_render::SHOWING => {
                     // Dropped, it tells the other node to ask elsewhere.
                     if self.has_settings {
-                        self.showing.spawn(lend::show(self.tools.clone(), wanted));
+                        self.showing.spawn(remote_render::show(self.tools.clone(), wanted));
                     }
                 }
                 Some(shown) = self.showing.join_next(), if !self.showing.is_empty() => {
@@ -510,8 +511,7 @@ async fn contained<T>(about: impl Display, task: impl Future<Output = T>) -> Opt
 }
 
 #[cfg(test)]
-#[path = "tests.rs"]
-mod loopback;
+mod loopback_tests;
 
 #[cfg(test)]
 mod tests {

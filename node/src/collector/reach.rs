@@ -17,21 +17,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use ipnet::{IpNet, Ipv4Net};
-use quire_coordinator::explore::Verdict;
-use quire_coordinator::extent::Extent;
-use quire_coordinator::found::{self, State, Zones};
+use quire_coordinator::discovery::routers::Verdict;
+use quire_coordinator::discovery::segments::{self, State, Zones};
+use quire_coordinator::planner;
+use quire_coordinator::planner::ip_set::Extent;
+use quire_coordinator::planner::topology::{self, ASK_EVERY_MS, ReachMap};
 use quire_coordinator::settings::{Discovery, Segment, Settings};
-use quire_coordinator::tables::{ReadExt as _, Table};
-use quire_coordinator::topology::{self, ASK_EVERY_MS, ReachMap};
-use quire_coordinator::{planner, rows};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{ReadExt as _, Table};
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Reach, ReachRow, ReportReach};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::lines::{self, Known, Lines};
-use super::{credentials, silent};
+use super::path_stats::{self, Known, Lines};
+use super::{credentials, firewall_probe};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::routes::{self, distance};
@@ -147,11 +148,15 @@ impl Reachability {
         }
         let Ok(Some(settings)) = self.cluster.settings() else { return Ok(()) };
         let (tables, me) = (self.cluster.view(), self.cluster.me());
-        let whom =
-            silent::witnesses(&tables, (me.id.0, me.zone.as_str()), &settings.discovery, clock::now().0)?;
+        let whom = firewall_probe::witnesses(
+            &tables,
+            (me.id.0, me.zone.as_str()),
+            &settings.discovery,
+            clock::now().0,
+        )?;
         self.asked = now;
         self.questioned.extend(whom.values().flatten().map(|device| (*device, now)));
-        self.asking.spawn(silent::ask(self.snmp.clone(), self.credentials.of(&settings), whom));
+        self.asking.spawn(firewall_probe::ask(self.snmp.clone(), self.credentials.of(&settings), whom));
         Ok(())
     }
 
@@ -216,8 +221,8 @@ impl Reachability {
         };
         let ways = ways.into_iter().map(judged).collect();
         let now = clock::steady();
-        let due = self.timed.is_none_or(|at| now.duration_since(at) >= lines::EVERY);
-        let reaches = lines::news(ways, &known, due, async { Lines::of(self.snmp.lines().await) }).await;
+        let due = self.timed.is_none_or(|at| now.duration_since(at) >= path_stats::EVERY);
+        let reaches = path_stats::news(ways, &known, due, async { Lines::of(self.snmp.lines().await) }).await;
         if reaches.is_empty() {
             return Ok(());
         }
@@ -261,7 +266,7 @@ async fn measure(
     let asked = [(String::new(), asked)].into();
     let (measured, _) = tokio::join!(
         by_datagrams(addresses, snmp.clone(), changed),
-        silent::ask(snmp.clone(), credentials, asked)
+        firewall_probe::ask(snmp.clone(), credentials, asked)
     );
     let measured = measured.unwrap_or_else(|error| {
         tracing::debug!(%error, "distance not measured");
@@ -307,7 +312,7 @@ impl Ways {
         let six: Vec<IpNet> = told.keys().filter(|prefix| prefix.addr().is_ipv6()).copied().collect();
         let mut rows = rows::segments(&cluster.view())?;
         rows.retain(|row| row.zone == me.zone);
-        for (row, judged) in found::judge(&rows, &settings.discovery, &ReachMap::new(), &Zones::new()) {
+        for (row, judged) in segments::judge(&rows, &settings.discovery, &ReachMap::new(), &Zones::new()) {
             let own = row.ways.iter().filter(|way| way.node == me.id.0).find_map(|way| way.found.as_ref());
             let hops = own.filter(|found| !found.at_least).map(|found| found.hops);
             for inside in six.iter().filter(|prefix| judged.prefix.contains(*prefix)) {

@@ -17,8 +17,8 @@ use quire_proto::store::{DeviceRow, Observation, Refusal, Silence};
 use quire_proto::{address, convert};
 
 use super::addresses::Addresses;
-use super::trials::{self, Left};
-use super::{Ended, Tools, further, web};
+use super::usm_attempts::{self, Left};
+use super::{Ended, Tools, multi_device, web};
 use crate::clock;
 use crate::device::{self, Miss, ReadPlan};
 use crate::snmp::{Credential, Patience, Request, Snmp};
@@ -209,7 +209,7 @@ pub(super) fn facts(device: &DeviceRow) -> Shared<Facts> {
 /// Reads a known device. Of one that is `elsewhere`, silent to this node and not to others, silence is not reported.
 pub(super) async fn known(tools: &Tools, device: &DeviceRow, epoch: Epoch, elsewhere: bool) -> Ended {
     let Some(peer) = address::socket(&device.address) else { return Ended::Done };
-    if elsewhere && !trials::is_there(tools, device, peer).await {
+    if elsewhere && !usm_attempts::is_there(tools, device, peer).await {
         return Ended::Silent;
     }
     let ways = ways_to(tools, device, peer, elsewhere);
@@ -226,7 +226,7 @@ pub(super) async fn known(tools: &Tools, device: &DeviceRow, epoch: Epoch, elsew
     if elsewhere {
         return Ended::Silent;
     }
-    let left = if closed { trials::left(tools, &device.unit, epoch, peer).await } else { Left::Nobody };
+    let left = if closed { usm_attempts::left(tools, &device.unit, epoch, peer).await } else { Left::Nobody };
     if let Left::Right(credential) = &left {
         let way = Way { credential: credential.clone(), plan: tools.ways.plan(peer), proven: true };
         if let Ok(ended) = by(tools, device, (peer, epoch), way).await {
@@ -275,7 +275,7 @@ async fn by(
         return Err(tools.ways.miss(peer, &way.credential, why, clock::steady()));
     }
     if let Some((_, index @ 1..)) = address::seat(&device.address) {
-        let read = further::read(tools, (device, epoch), ((peer, index), &way.credential)).await;
+        let read = multi_device::read(tools, (device, epoch), ((peer, index), &way.credential)).await;
         return read.map_err(|why| tools.ways.miss(peer, &way.credential, why, clock::steady()));
     }
     let former = facts(device);
@@ -299,7 +299,7 @@ async fn by(
     let observation = tools.reporter.observation(&device.unit, epoch, peer, device.hops, what);
     let certificate = pin.news();
     tools.reporter.report(Observation { credential: number, certificate, ..observation });
-    further::meet(tools, (&device.unit, epoch, device.hops), (peer, &credential), &others).await;
+    multi_device::meet(tools, (&device.unit, epoch, device.hops), (peer, &credential), &others).await;
     Ok(Ended::Done)
 }
 
@@ -319,7 +319,7 @@ fn ways_to(tools: &Tools, device: &DeviceRow, peer: SocketAddr, elsewhere: bool)
         return vec![way];
     }
     // Where it may be, only its own engine was looked for.
-    let last = if elsewhere { None } else { further::read_last(tools, device, peer) };
+    let last = if elsewhere { None } else { multi_device::read_last(tools, device, peer) };
     let device = last.as_ref().unwrap_or(device);
     let via = convert::decode(&device.reading).map(|reading| reading.via).unwrap_or_default();
     let spoken = |credential: &Credential| via.contains(&device::via(credential));

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use quire_coordinator::{rows, script};
+use quire_coordinator::profile;
+use quire_coordinator::store::rows;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{ReportScripts, ScriptRuns};
 use tokio_util::sync::CancellationToken;
@@ -75,7 +76,7 @@ impl ScriptKeeper {
         let me = self.cluster.me().id;
         let mine: Vec<_> = rows::scripts(tables)?
             .into_iter()
-            .filter_map(|row| Some((script::for_node(&row, me)?, row.name)))
+            .filter_map(|row| Some((profile::for_node(&row, me)?, row.name)))
             .collect();
         let now: Vec<_> = mine.iter().map(|(version, name)| (name.clone(), version.sha256.clone())).collect();
         if now == self.following {

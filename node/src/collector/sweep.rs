@@ -12,12 +12,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ipnet::IpNet;
-use quire_coordinator::coverage::Coverage;
-use quire_coordinator::found::{self, State, Zones};
+use quire_coordinator::discovery::segments::{self, State, Zones};
+use quire_coordinator::planner;
+use quire_coordinator::planner::topology::ReachMap;
+use quire_coordinator::planner::{ip_set, unit_index};
+use quire_coordinator::schedule::coverage::Coverage;
 use quire_coordinator::settings::Discovery;
-use quire_coordinator::tables::{Fault, Read};
-use quire_coordinator::topology::ReachMap;
-use quire_coordinator::{extent, ground, planner, rows};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Fault, Read};
 use quire_proto::address::Target;
 use quire_proto::convert;
 use quire_proto::id::{ANY_ZONE, Epoch, Millis, UnitId};
@@ -30,10 +32,10 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::read::{self, Way};
-use super::trials::{Offer, Trials};
+use super::usm_attempts::{Offer, Trials};
 use super::web::{Lane, Pin};
 use super::{Ended, Tools, contained, excluded};
-use super::{explore, follow, further};
+use super::{explore, follow, multi_device};
 use crate::clock;
 use crate::device::{self, Finished, Miss, ReadPlan, Refused, Verdict};
 use crate::snmp::{Answer, Credential, Patience, Sweep, SweepEvent};
@@ -95,7 +97,7 @@ fn residents(
     for device in follow::devices_around(tables, here, unit.zone(), prefix)? {
         // Of several printers at an address a sweep meets the first: that of the others is no plain one.
         let Ok(at) = device.address.parse() else { continue };
-        if ground::is_here(tables, &device, here, unit.zone())? {
+        if unit_index::is_here(tables, &device, here, unit.zone())? {
             let fresh = device.metered_at_ms > fresh && device.unit == unit.as_str();
             let (pin, facts) = (Pin::of(&device.certificate), read::facts(&device));
             let DeviceRow { metered_at_ms, credential, meters, .. } = device;
@@ -112,8 +114,8 @@ fn inside(tables: &impl Read, discovery: &Discovery, unit: &UnitId) -> Vec<IpNet
     let named = discovery.segments.iter().filter(|named| here(&named.zone)).map(|named| named.prefix);
     let mut found = rows::segments(tables).unwrap_or_default();
     // Nodes of any zone may have a unit without one.
-    found.retain(|row| here(&row.zone) || unit.zone() == ANY_ZONE && row.decision == found::REFUSED);
-    let found = found::judge(&found, discovery, &ReachMap::new(), &Zones::new()).into_iter();
+    found.retain(|row| here(&row.zone) || unit.zone() == ANY_ZONE && row.decision == segments::REFUSED);
+    let found = segments::judge(&found, discovery, &ReachMap::new(), &Zones::new()).into_iter();
     let found = found.filter(|(_, judged)| judged.state != State::Proposed);
     let found = found.map(|(_, judged)| judged.prefix);
     named.chain(found).filter(|other| *other != prefix && prefix.contains(other)).collect()
@@ -257,9 +259,9 @@ impl UnitSweep {
                     IpNet::V4(net) if discovery.is_of_range(self.unit.zone(), &prefix) => {
                         Target::Range(net.network(), net.broadcast(), None).hosts()
                     }
-                    IpNet::V4(_) | IpNet::V6(_) => extent::unit_hosts(prefix, &self.row.segment),
+                    IpNet::V4(_) | IpNet::V6(_) => ip_set::unit_hosts(prefix, &self.row.segment),
                 };
-                extent::live_first(hosts.collect(), &guide.live)
+                ip_set::live_first(hosts.collect(), &guide.live)
             }
         };
         hosts
@@ -301,7 +303,7 @@ impl UnitSweep {
     /// True where nobody lives, but a router passed the question on to a subnet: who answered is asked himself.
     fn is_overheard(&self, peer: SocketAddr, from: SocketAddr) -> bool {
         let segment = self.row.segment.parse::<IpNet>().ok().or(self.unit.prefix());
-        extent::may_mean_all(peer.ip(), from.ip())
+        ip_set::may_mean_all(peer.ip(), from.ip())
             && segment.is_some_and(|segment| segment.contains(&from.ip()))
     }
 
@@ -354,7 +356,7 @@ impl UnitSweep {
                 let whole = tools.complete(*reading, usual, failed, peer.ip(), Lane::Sweep, &mut pin).await;
                 finished.reading = Some(Box::new(whole));
                 let (place, others) = ((unit.as_str(), epoch, hops), finished.plan.others());
-                further::meet(&tools, place, (peer, &credential), others).await;
+                multi_device::meet(&tools, place, (peer, &credential), others).await;
             }
             Step::Read(peer, credential, Box::new((finished, pin)), tries)
         };
@@ -479,9 +481,9 @@ impl UnitSweep {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quire_coordinator::rows;
     use quire_coordinator::settings::Settings;
-    use quire_coordinator::tables::{MemoryTables, Overlay, Table};
+    use quire_coordinator::store::rows;
+    use quire_coordinator::store::tables::{MemoryTables, Overlay, Table};
     use quire_proto::store::{Member, SegmentRow};
 
     #[test]
@@ -503,7 +505,8 @@ mod tests {
     fn what_was_refused_in_a_zone_is_left_out_of_a_unit_without_one() {
         let mut tables = MemoryTables::default();
         tables.change(|tables| {
-            for (prefix, decision) in [("fd00::100/120", found::REFUSED), ("fd00::200/120", found::ACCEPTED)]
+            for (prefix, decision) in
+                [("fd00::100/120", segments::REFUSED), ("fd00::200/120", segments::ACCEPTED)]
             {
                 let (zone, prefix, decision) = ("hq".to_owned(), prefix.to_owned(), decision.to_owned());
                 let row = SegmentRow { zone, prefix, decision, ..SegmentRow::default() };

@@ -17,8 +17,8 @@ use tokio::sync::Semaphore;
 
 use super::excluded;
 use crate::clock;
-use crate::device::browser::Browser;
-use crate::device::http::{Fingerprint, Login, is_secure};
+use crate::device::web::browser::Browser;
+use crate::device::web::http::{Fingerprint, Login, is_secure};
 use crate::device::web::{self, Asking, Learnt};
 use crate::device::{lacks, merge};
 

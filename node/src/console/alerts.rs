@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use quire_coordinator::alert::KEEP_MS;
-use quire_coordinator::tables::{Fault, Table};
+use quire_coordinator::store::tables::{Fault, Table};
 use quire_proto::id::Millis;
 use quire_proto::store::{AlertDelivery, AlertRow};
 use serde_json::{Value, json};
 
-use super::facts::{Names, decode, known, text};
+use super::json::{Names, decode, known, text};
 use crate::clock;
 use crate::cluster::Targets;
 

@@ -11,8 +11,8 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
 use bytes::Bytes;
-use quire_coordinator::rows;
-use quire_coordinator::tables::{Fault, Table};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Fault, Table};
 use quire_proto::id::Millis;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::control::{Done, Trouble, bad};
 use super::listing::Listing;
-use super::{Site, alerts, devices, facts, guard, segments};
+use super::{Site, alerts, devices, guard, json, segments};
 use crate::cluster::{Space, Targets};
 
 /// Listings by token; the local control socket mounts [`listings`] without one.
@@ -133,11 +133,11 @@ async fn metrics(State(site): State<Arc<Site>>) -> String {
 }
 
 async fn status(State(site): State<Arc<Site>>) -> Done {
-    Ok(Json(facts::status(&site.cluster)?))
+    Ok(Json(json::status(&site.cluster)?))
 }
 
 async fn members(State(site): State<Arc<Site>>, headers: HeaderMap) -> Result<Response, Trouble> {
-    let status = facts::status(&site.cluster)?;
+    let status = json::status(&site.cluster)?;
     Ok(answer(&headers, status["members"].as_array().cloned().unwrap_or_default()))
 }
 
@@ -147,13 +147,13 @@ fn list(
     headers: &HeaderMap,
     table: Table,
     from: Vec<u8>,
-    render: impl Fn(&[u8], &Bytes, &facts::Names) -> Result<Option<Value>, Fault> + Send + 'static,
+    render: impl Fn(&[u8], &Bytes, &json::Names) -> Result<Option<Value>, Fault> + Send + 'static,
 ) -> Response {
     Listing { cluster: site.cluster.clone(), table, from, render, lines: wants_lines(headers) }.respond()
 }
 
 async fn units(State(site): State<Arc<Site>>, headers: HeaderMap) -> Response {
-    list(&site, &headers, Table::Units, Vec::new(), facts::unit)
+    list(&site, &headers, Table::Units, Vec::new(), json::unit)
 }
 
 #[derive(Deserialize)]
@@ -169,7 +169,7 @@ async fn list_devices(
     Asked(which): Asked<Which>,
     headers: HeaderMap,
 ) -> Response {
-    let render = if which.all { facts::any_device } else { facts::device };
+    let render = if which.all { json::any_device } else { json::device };
     list(&site, &headers, Table::Devices, Vec::new(), render)
 }
 
@@ -189,16 +189,16 @@ async fn readings(
     let since = since.map_err(|_| bad("since: expected RFC 3339, for example 2026-11-22T00:00:00Z"))?;
     let since = since.unwrap_or_default();
     let Some(device) = query.device else {
-        return Ok(list(&site, &headers, Table::Readings, since.0.to_be_bytes().to_vec(), facts::reading));
+        return Ok(list(&site, &headers, Table::Readings, since.0.to_be_bytes().to_vec(), json::reading));
     };
     Ok(answer(&headers, devices::readings(&site.cluster.view(), &device, since)?))
 }
 
 async fn reachability(State(site): State<Arc<Site>>, headers: HeaderMap) -> Result<Response, Trouble> {
     let (cluster, meta) = (site.cluster.clone(), rows::meta(&site.cluster.view())?);
-    let render = move |_: &[u8], stored: &Bytes, names: &facts::Names| -> Result<Option<Value>, Fault> {
-        let row = facts::decode(Table::Reach, stored)?;
-        Ok(facts::way(row, names, |node| cluster.is_alive(&meta, node)))
+    let render = move |_: &[u8], stored: &Bytes, names: &json::Names| -> Result<Option<Value>, Fault> {
+        let row = json::decode(Table::Reach, stored)?;
+        Ok(json::way(row, names, |node| cluster.is_alive(&meta, node)))
     };
     Ok(list(&site, &headers, Table::Reach, Vec::new(), render))
 }
@@ -214,7 +214,7 @@ async fn list_alerts(State(site): State<Arc<Site>>, headers: HeaderMap) -> Respo
 }
 
 async fn audit(State(site): State<Arc<Site>>, headers: HeaderMap) -> Response {
-    list(&site, &headers, Table::Audit, Vec::new(), facts::audit)
+    list(&site, &headers, Table::Audit, Vec::new(), json::audit)
 }
 
 fn openapi() -> Value {

@@ -19,14 +19,14 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use quire_coordinator::rows;
+use quire_coordinator::store::rows;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::rescue::{PIECES, pour};
-use super::{Site, facts};
+use super::recovery::{PIECES, pour};
+use super::{Site, json};
 use crate::cluster::{Keys, View};
 use crate::doctor::Finding;
 use crate::telemetry;
@@ -89,7 +89,7 @@ pub(crate) fn stream(site: &Arc<Site>, wanted: Wanted) -> mpsc::Receiver<io::Res
             doctor,
             view: Some(site.cluster.view()),
             keys: Some(site.cluster.keys().clone()),
-            status: facts::status(&site.cluster).ok(),
+            status: json::status(&site.cluster).ok(),
             metrics: Some(site.metrics.render()),
             log: telemetry::last_lines(),
         };

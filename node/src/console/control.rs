@@ -15,9 +15,11 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures::future::BoxFuture;
+use quire_coordinator::identity::lookup;
 use quire_coordinator::planner::NodeView;
+use quire_coordinator::settings;
 use quire_coordinator::settings::Discovery;
-use quire_coordinator::{lookup, rows, settings};
+use quire_coordinator::store::rows;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
@@ -28,7 +30,7 @@ use serde_json::{Value, json};
 use tokio::net::UnixListener;
 
 use super::api::problem;
-use super::{Site, bundle, certificates, devices, explain, facts, rescue, scripts, segments, tokens};
+use super::{Site, bundle, certificates, devices, explain, json, recovery, scripts, segments, tokens};
 use crate::cluster::{ProposeError, PutError, Standing};
 
 /// The socket's name in the data directory.
@@ -91,8 +93,8 @@ pub(super) fn routes() -> Router<Arc<Site>> {
         .route("/control/segments", post(segments::decide))
         .route("/control/explore", post(segments::explore))
         .route("/control/explain/{address}", get(explain::explain))
-        .route("/control/recover", post(rescue::recover))
-        .route("/control/backup", post(rescue::backup))
+        .route("/control/recover", post(recovery::recover))
+        .route("/control/backup", post(recovery::backup))
         .route("/control/doctor", get(doctor))
         .route("/control/bundle", post(bundle::serve))
         .route("/control/scripts", get(scripts::list).post(scripts::put))
@@ -133,8 +135,8 @@ impl Trouble {
     }
 }
 
-impl From<quire_coordinator::tables::Fault> for Trouble {
-    fn from(fault: quire_coordinator::tables::Fault) -> Self {
+impl From<quire_coordinator::store::tables::Fault> for Trouble {
+    fn from(fault: quire_coordinator::store::tables::Fault) -> Self {
         Trouble(StatusCode::INTERNAL_SERVER_ERROR, fault.to_string())
     }
 }
@@ -353,10 +355,10 @@ async fn sweep_progress(State(site): State<Arc<Site>>, Query(options): Query<Swe
 
 /// Of these units those that were not swept since that was asked. Nobody sweeps a unit that no node has.
 fn progress(units: &[UnitRow], discovery: &Discovery, quorum: bool) -> Value {
-    let finished = |unit: &&UnitRow| quire_coordinator::progress::is_done(unit);
+    let finished = |unit: &&UnitRow| quire_coordinator::schedule::progress::is_done(unit);
     let (given, unassigned): (Vec<&UnitRow>, Vec<&UnitRow>) = units.iter().partition(|unit| unit.node > 0);
     let (swept, due): (Vec<&UnitRow>, Vec<&UnitRow>) = given.into_iter().partition(finished);
-    let mut progress = facts::sweeps(due, discovery, quorum);
+    let mut progress = json::sweeps(due, discovery, quorum);
     progress["swept"] = json!(swept.len());
     progress["unassigned"] = json!(unassigned.len());
     progress

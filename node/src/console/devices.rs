@@ -10,8 +10,10 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use data_encoding::HEXLOWER;
-use quire_coordinator::tables::{Fault, Read, ReadExt as _, Table};
-use quire_coordinator::{lookup, meters, rows};
+use quire_coordinator::identity::lookup;
+use quire_coordinator::metering::meters;
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Fault, Read, ReadExt as _, Table};
 use quire_proto::id::{DeviceId, Millis};
 use quire_proto::reading::Reading;
 use quire_proto::store::command::Kind;
@@ -25,9 +27,9 @@ use serde_json::{Map, Value, json};
 
 use super::api::{Asked, answer, wants_lines};
 use super::control::{BY, Done, Trouble, applied, bad, change, propose, said};
-use super::facts::{known, text};
+use super::json::{known, text};
 use super::listing::Listing;
-use super::{Site, facts};
+use super::{Site, json};
 use crate::cluster::Cluster;
 
 /// What `sources` says of a value that a human typed.
@@ -124,7 +126,7 @@ fn decisions(tables: &crate::cluster::View) -> Result<Vec<Value>, Fault> {
     Ok(rows.into_iter().map(line).collect())
 }
 
-pub(super) fn event(row: &EventRow, names: &facts::Names) -> Value {
+pub(super) fn event(row: &EventRow, names: &json::Names) -> Value {
     known(json!({
         "at": time(row.at_ms),
         "kind": row.kind,
@@ -154,7 +156,7 @@ pub(super) async fn list_events(
 fn events(cluster: &Cluster, of: Option<&str>, headers: &HeaderMap) -> Result<Response, Trouble> {
     let Some(device) = of else {
         let (cluster, table, lines) = (cluster.clone(), Table::Events, wants_lines(headers));
-        return Ok(Listing { cluster, table, from: Vec::new(), render: facts::event, lines }.respond());
+        return Ok(Listing { cluster, table, from: Vec::new(), render: json::event, lines }.respond());
     };
     let tables = cluster.view();
     let id = named(&tables, device).map_err(Trouble::not_found)?;
@@ -163,7 +165,7 @@ fn events(cluster: &Cluster, of: Option<&str>, headers: &HeaderMap) -> Result<Re
 
 /// What happened to a device, under its own id and under those that parts of it had before a merge.
 fn events_of(tables: &impl Read, id: &str) -> Result<Vec<Value>, Fault> {
-    let names = facts::names(tables)?;
+    let names = json::names(tables)?;
     let mut ids = BTreeSet::from([id.to_owned()]);
     let row: DeviceRow = tables.row(Table::Devices, id.as_bytes())?.unwrap_or_default();
     for face in row.faces {
@@ -185,7 +187,7 @@ pub(super) fn readings(
     since: Millis,
 ) -> Result<Vec<Value>, Trouble> {
     let id = named(tables, device).map_err(Trouble::not_found)?;
-    let mut readings = facts::readings_of(tables, &id, usize::MAX)?;
+    let mut readings = json::readings_of(tables, &id, usize::MAX)?;
     let at = |reading: &Value| reading.get("at").and_then(Value::as_str).and_then(|at| at.parse().ok());
     readings.retain(|reading| at(reading).is_none_or(|at: Millis| at >= since));
     readings.reverse();
@@ -207,8 +209,8 @@ async fn show(State(site): State<Arc<Site>>, Path(id): Path<String>) -> Done {
 /// The contract's device, with its evidence and where that came from, and what happened to it.
 fn one(tables: &impl Read, id: &str) -> Result<Option<Value>, Fault> {
     let Some(row) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? else { return Ok(None) };
-    let Some(mut device) = facts::one_device(tables, id)? else { return Ok(None) };
-    let names = facts::names(tables)?;
+    let Some(mut device) = json::one_device(tables, id)? else { return Ok(None) };
+    let names = json::names(tables)?;
     let evidence: Vec<Value> =
         lookup::faces_of(tables, &row)?.iter().map(|face| face_json(face, &names)).collect();
     if !row.certificate.is_empty() {
@@ -219,7 +221,7 @@ fn one(tables: &impl Read, id: &str) -> Result<Option<Value>, Fault> {
     Ok(Some(device))
 }
 
-fn face_json(face: &FaceRow, names: &facts::Names) -> Value {
+fn face_json(face: &FaceRow, names: &json::Names) -> Value {
     let strong = [&face.serial, &face.mac, &face.engine];
     let shown: Vec<&String> = strong.into_iter().flatten().collect();
     let from =
@@ -312,7 +314,7 @@ mod tests {
     use bytes::Bytes;
     use futures::StreamExt as _;
     use prost::Message as _;
-    use quire_coordinator::tables::Row;
+    use quire_coordinator::store::tables::Row;
     use quire_proto::convert;
     use quire_proto::reading::Facts;
     use quire_proto::store::observation::What as Seen;

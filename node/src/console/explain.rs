@@ -6,16 +6,17 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
+use quire_coordinator::planner::topology;
 use quire_coordinator::planner::{self, Candidate, Change, NodeView, PlanView, UnitExplanation};
 use quire_coordinator::settings::Settings;
-use quire_coordinator::tables::{Fault, Read, ReadExt as _, Table};
-use quire_coordinator::{rows, topology};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Fault, Read, ReadExt as _, Table};
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{Member, Reach, ReachRow};
 use serde_json::{Value, json};
 
 use super::control::{Done, bad};
-use super::{Site, facts};
+use super::{Site, json};
 use crate::clock;
 
 /// The unit that holds an address, who has it, and what the planner thinks of every node. Where several zones have the
@@ -43,7 +44,7 @@ pub(super) async fn explain(State(site): State<Arc<Site>>, Path(address): Path<I
 
 /// What there is to say of each unit that holds the address, by zone.
 fn units(tables: &impl Read, settings: &Settings, address: IpAddr) -> Result<Vec<Value>, Fault> {
-    let (meta, names) = (rows::meta(tables)?, facts::names(tables)?);
+    let (meta, names) = (rows::meta(tables)?, json::names(tables)?);
     let node = |member: &Member| NodeView::of(member, rows::heard(&meta, member.id).is_some(), Millis(0));
     let nodes = rows::members(tables)?.iter().map(node).collect();
     let view = PlanView::read(tables, settings, nodes, clock::now())?;
@@ -90,7 +91,7 @@ fn candidate(
     view: &PlanView,
     unit: &UnitExplanation,
     (said, way): (&Candidate, &Reach),
-    names: &facts::Names,
+    names: &json::Names,
 ) -> Value {
     let node = view.nodes.iter().find(|node| node.id == said.node);
     let reach = view.reach.get(&unit.spec.segment).and_then(|ways| ways.get(&said.node));
@@ -102,8 +103,8 @@ fn candidate(
         "draining": node.is_some_and(|node| node.draining),
         "reachable": reach.map(|reach| reach.reachable || reaches_any),
         "hops": view.distance(said.node, &unit.spec).hops(),
-        "rtt_ms": facts::rtt_ms(way),
-        "lost_percent": facts::lost_percent(way),
+        "rtt_ms": json::rtt_ms(way),
+        "lost_percent": json::lost_percent(way),
         "units": view.current.values().filter(|row| row.owner == said.node).count(),
     })
 }
@@ -111,7 +112,7 @@ fn candidate(
 #[cfg(test)]
 mod tests {
     use prost::Message as _;
-    use quire_coordinator::tables::MemoryTables;
+    use quire_coordinator::store::tables::MemoryTables;
     use quire_proto::store::UnitRow;
 
     use super::*;

@@ -1,7 +1,7 @@
 //! Who may see what: API tokens, and pages without a login on a loopback console alone.
 
 use axum::http::HeaderMap;
-use quire_coordinator::tables::{Read, ReadExt as _, Table};
+use quire_coordinator::store::tables::{Read, ReadExt as _, Table};
 use quire_proto::store::ApiTokenRow;
 use ring::digest::{SHA256, digest};
 
@@ -75,7 +75,7 @@ pub(super) fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
 
 /// True when the request names the console by a loopback address.
 pub(crate) fn local_host(headers: &HeaderMap) -> bool {
-    text(headers, "host").is_some_and(quire_look::is_this_machine)
+    text(headers, "host").is_some_and(quire_web::is_this_machine)
 }
 
 /// True when a form was sent by a page of this console. Browsers say so over TLS and on the machine itself, and else name
@@ -91,7 +91,7 @@ pub(crate) fn same_origin(headers: &HeaderMap) -> bool {
 #[cfg(test)]
 mod tests {
     use axum::http::{HeaderValue, header};
-    use quire_coordinator::tables::MemoryTables;
+    use quire_coordinator::store::tables::MemoryTables;
 
     use super::*;
 

@@ -7,10 +7,10 @@ use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use quire_coordinator::tables::{Fault, Read, Table, after};
+use quire_coordinator::store::tables::{Fault, Read, Table, after};
 use serde_json::Value;
 
-use super::facts::{self, Names};
+use super::json::{self, Names};
 use crate::cluster::Cluster;
 
 /// Rows of a page: at some 2 KB of JSON half a megabyte.
@@ -25,7 +25,7 @@ pub(super) fn page(
     most: usize,
     render: impl Fn(&[u8], &Bytes, &Names) -> Result<Option<Value>, Fault>,
 ) -> Result<(Vec<Value>, Option<Vec<u8>>), Fault> {
-    let names = facts::names(tables)?;
+    let names = json::names(tables)?;
     let mut rows = tables.range(table, from, most + 1)?;
     let next = rows.get(most).map(|(key, _)| key.to_vec());
     rows.truncate(most);
@@ -79,7 +79,7 @@ impl<R: Fn(&[u8], &Bytes, &Names) -> Result<Option<Value>, Fault>> Rest<R> {
     /// The next piece of text, and what comes behind it.
     fn page(mut self) -> Result<(String, Option<Self>), Fault> {
         let view = self.listing.cluster.view();
-        let names = facts::names(&view)?;
+        let names = json::names(&view)?;
         let rows = view.range(self.listing.table, &self.listing.from, PAGE)?;
         let last = rows.len() < PAGE;
         let lines = self.listing.lines;
@@ -116,7 +116,7 @@ mod tests {
     async fn read(cluster: &Cluster, lines: bool) -> String {
         let from = Vec::new();
         let listing =
-            Listing { cluster: cluster.clone(), table: Table::Audit, from, render: facts::audit, lines };
+            Listing { cluster: cluster.clone(), table: Table::Audit, from, render: json::audit, lines };
         let body = axum::body::to_bytes(listing.respond().into_body(), usize::MAX).await.unwrap();
         String::from_utf8(body.to_vec()).unwrap()
     }

@@ -15,11 +15,13 @@ use axum::routing::{get, post};
 use axum::{Extension, Router};
 use data_encoding::BASE64URL_NOPAD;
 use futures::Stream;
-use quire_coordinator::tables::Table;
-use quire_coordinator::{alert, lookup, rows};
-use quire_look::{Chart, Row};
+use quire_coordinator::alert;
+use quire_coordinator::identity::lookup;
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::Table;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::Member;
+use quire_web::{Chart, Row};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -27,7 +29,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::control::Trouble;
 use super::guard::{self, Role, Visitor};
 use super::reachability::Matrix;
-use super::{Site, alerts, facts, listing, segments};
+use super::{Site, alerts, json, listing, segments};
 use crate::clock;
 use crate::cluster::{Seen, Targets};
 
@@ -77,7 +79,7 @@ pub(super) fn routes(site: &Arc<Site>) -> Router<Arc<Site>> {
 /// What every answer carries: nothing of it is kept where the next user of a browser finds it.
 pub(super) async fn harden(mut response: Response) -> Response {
     let headers = response.headers_mut();
-    for (name, value) in quire_look::HEADERS {
+    for (name, value) in quire_web::HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
     }
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
@@ -88,7 +90,7 @@ pub(super) async fn harden(mut response: Response) -> Response {
 async fn admit(State(site): State<Arc<Site>>, mut request: Request, next: Next) -> Response {
     let headers = request.headers();
     let names = headers.keys().map(header::HeaderName::as_str);
-    let visitor = if !site.open || quire_look::is_passed_on(request.version() == Version::HTTP_10, names) {
+    let visitor = if !site.open || quire_web::is_passed_on(request.version() == Version::HTTP_10, names) {
         guard::visitor(&site.cluster.view(), headers)
     } else if guard::local_host(headers) {
         Some(Visitor::here())
@@ -105,15 +107,15 @@ async fn admit(State(site): State<Arc<Site>>, mut request: Request, next: Next) 
 const KEPT: &str = "max-age=300";
 
 async fn style() -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "text/css"), (header::CACHE_CONTROL, KEPT)], quire_look::STYLE)
+    ([(header::CONTENT_TYPE, "text/css"), (header::CACHE_CONTROL, KEPT)], quire_web::STYLE)
 }
 
 async fn script() -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "text/javascript"), (header::CACHE_CONTROL, KEPT)], quire_look::SCRIPT)
+    ([(header::CONTENT_TYPE, "text/javascript"), (header::CACHE_CONTROL, KEPT)], quire_web::SCRIPT)
 }
 
 async fn icon() -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "image/svg+xml"), (header::CACHE_CONTROL, KEPT)], quire_look::ICON)
+    ([(header::CONTENT_TYPE, "image/svg+xml"), (header::CACHE_CONTROL, KEPT)], quire_web::ICON)
 }
 
 #[derive(Template)]
@@ -136,7 +138,7 @@ async fn login(State(site): State<Arc<Site>>, headers: HeaderMap, Form(form): Fo
     if guard::role_of(&site.cluster.view(), token).is_none() {
         return (StatusCode::FORBIDDEN, page(&LoginPage { failed: true })).into_response();
     }
-    let cookie = quire_look::login_cookie(guard::COOKIE, token, guard::text(&headers, "x-forwarded-proto"));
+    let cookie = quire_web::login_cookie(guard::COOKIE, token, guard::text(&headers, "x-forwarded-proto"));
     ([(header::SET_COOKIE, cookie)], Redirect::to("/")).into_response()
 }
 
@@ -145,7 +147,7 @@ async fn logout(headers: HeaderMap) -> Response {
     if !guard::same_origin(&headers) {
         return (StatusCode::FORBIDDEN, "this needs a page of this console\n").into_response();
     }
-    let cookie = quire_look::login_cookie(guard::COOKIE, "", guard::text(&headers, "x-forwarded-proto"));
+    let cookie = quire_web::login_cookie(guard::COOKIE, "", guard::text(&headers, "x-forwarded-proto"));
     ([(header::SET_COOKIE, format!("{cookie}; Max-Age=0"))], Redirect::to("/")).into_response()
 }
 
@@ -189,7 +191,7 @@ struct ClusterPage {
 async fn cluster(State(site): State<Arc<Site>>, head: Head) -> Shown {
     /// Alerts shown beside the cluster.
     const SOME: usize = 5;
-    let status = Row(facts::status(&site.cluster)?);
+    let status = Row(json::status(&site.cluster)?);
     let (alerts, _) = listing::page(
         &site.cluster.view(),
         Table::Alerts,
@@ -214,7 +216,7 @@ struct UnitsPage {
 
 async fn units(State(site): State<Arc<Site>>, head: Head, Query(search): Query<Search>) -> Shown {
     let from = search.from();
-    let (units, next) = listing::page(&site.cluster.view(), Table::Units, &from, PAGE, facts::unit)?;
+    let (units, next) = listing::page(&site.cluster.view(), Table::Units, &from, PAGE, json::unit)?;
     Ok(page(&UnitsPage {
         head,
         now: clock::now(),
@@ -353,7 +355,7 @@ async fn devices(State(site): State<Arc<Site>>, head: Head, Query(search): Query
     let needle = search.q.trim().to_lowercase();
     let matches = |device: &Value| needle.is_empty() || device_text(device).contains(&needle);
     let (tables, from) = (site.cluster.view(), search.from());
-    let (devices, next) = facts::devices_found(&tables, &from, PAGE, (search.q.as_str(), matches))?;
+    let (devices, next) = json::devices_found(&tables, &from, PAGE, (search.q.as_str(), matches))?;
     let meta = rows::meta(&tables)?;
     Ok(page(&DevicesPage {
         head,
@@ -390,14 +392,14 @@ async fn device(State(site): State<Arc<Site>>, head: Head, Path(id): Path<String
     /// Readings shown below a device.
     const RECENT: usize = 20;
     let tables = site.cluster.view();
-    let Some(device) = facts::one_device(&tables, &id)? else {
+    let Some(device) = json::one_device(&tables, &id)? else {
         // Found as the API finds it: a merge may have taken the id away.
         return Ok(match lookup::device_named(&tables, &id, false)? {
             Ok(known) if known != id => Redirect::to(&format!("/devices/{known}")).into_response(),
             Ok(_) | Err(_) => (StatusCode::NOT_FOUND, "no such device\n").into_response(),
         });
     };
-    let readings: Vec<Row> = facts::readings_of(&tables, &id, RECENT)?.into_iter().map(Row).collect();
+    let readings: Vec<Row> = json::readings_of(&tables, &id, RECENT)?.into_iter().map(Row).collect();
     Ok(page(&DevicePage {
         head,
         now: clock::now(),

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use quire_coordinator::rows;
-use quire_coordinator::tables::{Fault, Read, Table, behind};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Fault, Read, Table, behind};
 use quire_proto::store::{Member, Reach, ReachRow};
 
-use super::facts::decode;
+use super::json::decode;
 
 /// A part of the matrix.
 pub(super) struct Matrix {
@@ -89,7 +89,7 @@ fn line(reach: &Reach) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quire_coordinator::tables::MemoryTables;
+    use quire_coordinator::store::tables::MemoryTables;
     use quire_proto::id::NodeId;
 
     use super::*;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use data_encoding::HEXLOWER;
-use quire_coordinator::rows;
-use quire_coordinator::script::{self, Listed};
+use quire_coordinator::profile::{self, Listed};
+use quire_coordinator::store::rows;
 use quire_proto::id::Millis;
 use quire_proto::store::RemoveScript;
 use quire_proto::store::command::Kind;
@@ -14,24 +14,24 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::control::{BY, Done, Trouble, bad, change};
-use super::facts::{Names, known};
-use super::{Site, facts};
+use super::json::{Names, known};
+use super::{Site, json};
 use crate::device::script::{self as script_runs, Profile, Scripts};
 
 /// One object a version: those that were put, with their source, and the built-in ones that are in force.
 pub(super) async fn list(State(site): State<Arc<Site>>) -> Result<Json<Vec<Value>>, Trouble> {
     let tables = site.cluster.view();
-    let names = facts::names(&tables)?;
+    let names = json::names(&tables)?;
     let mut listed = Vec::new();
     let rows = rows::scripts(&tables)?;
-    let replaced = |name: &str| rows.iter().any(|row| row.name == name && script::in_force(row).is_some());
+    let replaced = |name: &str| rows.iter().any(|row| row.name == name && profile::in_force(row).is_some());
     for profile in Scripts::shipped().iter().filter(|profile| !replaced(&profile.name)) {
         listed.push(json!({ "name": profile.name, "version": profile.version, "state": "active",
             "origin": "built-in", "priority": profile.priority, "failures": site.scripts.failures(profile),
             "sha256": HEXLOWER.encode(&profile.sha256), "source": &*profile.source }));
     }
     for row in &rows {
-        listed.extend(script::listing(row).iter().map(|version| put_object(&row.name, version, &names)));
+        listed.extend(profile::listing(row).iter().map(|version| put_object(&row.name, version, &names)));
     }
     listed.sort_by_key(|object| object["name"].to_string());
     Ok(Json(listed))
@@ -53,7 +53,7 @@ fn put_object(name: &str, listed: &Listed, nodes: &Names) -> Value {
         "sha256": HEXLOWER.encode(&version.sha256),
         "node": listed.node.map(|node| nodes.get(&node.0).cloned().unwrap_or_else(|| node.to_string())),
         "why": listed.why,
-        "error": facts::text(&listed.error),
+        "error": json::text(&listed.error),
         "by": has_source.then_some(&version.by),
         "source": has_source.then_some(&version.source),
         "priority": profile.map(|profile| profile.priority),

@@ -8,11 +8,11 @@ use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::{Extension, Form, http::StatusCode};
-use quire_coordinator::explore::Verdict;
-use quire_coordinator::found::{self, ACCEPTED, Judged, REFUSED, State as Found};
-use quire_coordinator::rows;
+use quire_coordinator::discovery::routers::Verdict;
+use quire_coordinator::discovery::segments::{self, ACCEPTED, Judged, REFUSED, State as Found};
 use quire_coordinator::settings::Settings;
-use quire_coordinator::tables::{Fault, Read};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Fault, Read};
 use quire_proto::id::Millis;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
@@ -22,8 +22,8 @@ use serde_json::{Value, json};
 
 use super::Site;
 use super::control::{BY, Done, Trouble, ask, bad, propose, said};
-use super::facts::{self, Names, known, time};
 use super::guard::{self, Role, Visitor};
+use super::json::{self, Names, known, time};
 
 /// `segments`: found ones, by zone.
 pub(super) fn list(tables: &impl Read, settings: Option<&Settings>) -> Result<Vec<Value>, Fault> {
@@ -39,11 +39,11 @@ pub(super) fn page(
 ) -> Result<(Vec<Value>, Option<Vec<u8>>), Fault> {
     let default = Settings::default();
     let discovery = &settings.unwrap_or(&default).discovery;
-    let names = facts::names(tables)?;
+    let names = json::names(tables)?;
     let (reach, _) = rows::reach_map(tables)?;
-    let zones = found::zones(&rows::members(tables)?);
+    let zones = segments::zones(&rows::members(tables)?);
     let rows = rows::segments(tables)?;
-    let judged = found::judge(&rows, discovery, &reach, &zones);
+    let judged = segments::judge(&rows, discovery, &reach, &zones);
     let key = |row: &SegmentRow| rows::segment_key(&row.zone, &row.prefix);
     let mut rest = judged.iter().skip_while(|(row, _)| key(row).as_slice() < from);
     let shown = rest.by_ref().take(most).map(|(row, judged)| segment(row, judged, &names)).collect();

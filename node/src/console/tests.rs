@@ -23,7 +23,7 @@ use tower::ServiceExt as _;
 
 use super::*;
 use crate::cluster::tests::init;
-use crate::device::browser::Browser;
+use crate::device::web::browser::Browser;
 use crate::snmp;
 
 /// A node with its console; `open` as on a loopback address.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::routing::{get, post};
 use axum::{Json, Router, extract::State};
-use quire_coordinator::tables::{ReadExt as _, Table};
+use quire_coordinator::store::tables::{ReadExt as _, Table};
 use quire_proto::id::Millis;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{ApiTokenRow, CreateApiToken, RevokeToken, TokenRow};
@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::control::{BY, Done, PATIENCE, Trouble, bad, change};
-use super::{Site, facts};
+use super::{Site, json};
 use crate::clock;
 
 pub(super) fn routes() -> Router<Arc<Site>> {
@@ -57,20 +57,20 @@ async fn create_api(State(site): State<Arc<Site>>, Json(options): Json<ApiTokenO
 
 async fn list(State(site): State<Arc<Site>>) -> Result<Json<Vec<Value>>, Trouble> {
     let tables = site.cluster.view();
-    let (names, now) = (facts::names(&tables)?, clock::now());
+    let (names, now) = (json::names(&tables)?, clock::now());
     let rows: Vec<TokenRow> = tables.all(Table::Tokens, &[])?;
     Ok(Json(rows.iter().map(|row| token(row, &names, now)).collect()))
 }
 
-fn token(row: &TokenRow, names: &facts::Names, now: Millis) -> Value {
+fn token(row: &TokenRow, names: &json::Names, now: Millis) -> Value {
     let state = match () {
         () if row.used_by > 0 => "used",
         () if row.expires_at_ms <= now.0 => "expired",
         () => "open",
     };
     let expires_at = Millis(row.expires_at_ms).rfc3339();
-    let used_by = facts::name(names, row.used_by);
-    facts::known(json!({ "id": row.id, "state": state, "expires_at": expires_at, "used_by": used_by }))
+    let used_by = json::name(names, row.used_by);
+    json::known(json!({ "id": row.id, "state": state, "expires_at": expires_at, "used_by": used_by }))
 }
 
 async fn list_api(State(site): State<Arc<Site>>) -> Result<Json<Vec<Value>>, Trouble> {
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn a_token_is_open_used_or_expired() {
-        let names = facts::Names::from([(3, "n3".to_owned())]);
+        let names = json::Names::from([(3, "n3".to_owned())]);
         let row = |used_by, expires_at_ms| TokenRow {
             id: "t".into(),
             used_by,

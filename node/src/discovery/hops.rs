@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use ipnet::IpNet;
-use quire_coordinator::explore::{
+use quire_coordinator::discovery::routers::{
     self, Bounds, Evidence, Exploration, MAX_ROUTERS, Map, RouterView, Verdict,
 };
 use quire_proto::address::Target;
@@ -195,7 +195,7 @@ async fn measure(snmp: &Snmp, map: &mut Map, options: &Options, hops: u32) -> an
     let room = Arc::new(Semaphore::new(at_once));
     let bounds = bounds(options, hops);
     let known = Evidence { own_link: false, distance_known: true };
-    let would_be_swept = |prefix| explore::verdict(prefix, known, &bounds) == Verdict::Accepted;
+    let would_be_swept = |prefix| routers::verdict(prefix, known, &bounds) == Verdict::Accepted;
     // A thread that measures would outlive a pass that was stopped, and the process would wait for it.
     let stop = CancellationToken::new();
     let _ends = stop.clone().drop_guard();

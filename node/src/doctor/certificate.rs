@@ -1,6 +1,7 @@
 //! Certificates: whose, and until when.
 
-use quire_coordinator::{rotation, rows};
+use quire_coordinator::raft::rotation;
+use quire_coordinator::store::rows;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{Member, RotationRow};
 

@@ -1,7 +1,7 @@
 //! Clocks that are wrong, in words: whose, and by how much.
 
-use quire_look::off;
 use quire_proto::store::{Member, Meta};
+use quire_web::off;
 
 use super::Finding;
 use super::cluster::name_of;

@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use quire_coordinator::clocks::APART_MS;
-use quire_coordinator::rows;
-use quire_coordinator::tables::Fault;
-use quire_coordinator::timing::{Measured, UNKNOWN_MS, VOTE_MS, Way, beat_ms as beat_of, silent_ms};
+use quire_coordinator::raft::clock_skew::APART_MS;
+use quire_coordinator::raft::timing::{Measured, UNKNOWN_MS, VOTE_MS, Way, beat_ms as beat_of, silent_ms};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::Fault;
 use quire_proto::store::{Heard, Link, Member, Meta};
 
 use super::{Finding, certificate, clocks, counted, segments};
@@ -69,7 +69,7 @@ fn judge_look((member, look): &Looked, me: bool) -> Vec<Finding> {
     let (ahead, doubt) = (look.ahead_ms, u64::try_from(look.took.as_millis()).unwrap_or(u64::MAX));
     if !me && ahead.unsigned_abs() > APART_MS.saturating_add(doubt) {
         let shut = if look.quorum.is_none() { ", and by one of both certificates have ended" } else { "" };
-        let what = format!("its clock is {} by the time of this node{shut}", quire_look::off(ahead));
+        let what = format!("its clock is {} by the time of this node{shut}", quire_web::off(ahead));
         let fix = "let NTP keep both clocks (systemd-timesyncd, chrony)";
         found.push(Finding::problem("clock", what, fix).about(&member.name));
     }
@@ -549,7 +549,8 @@ mod tests {
         for copied in ["epoch: lower than 9, …", "replaced: another stream …"] {
             assert!(judge("refused", "service", copied).fix.contains("quire recover"));
         }
-        let older = quire_coordinator::window::BadServer::Behind { through: 7, acked: 9 }.to_string();
+        let older =
+            quire_coordinator::upstream::window::BadServer::Behind { through: 7, acked: 9 }.to_string();
         for anew in [older.as_str(), "removed: the node was removed …"] {
             let fix = judge("refused", "service", anew).fix;
             let steps = ["site revoke", "site add", "quire enroll"].map(|step| fix.find(step));

@@ -14,8 +14,8 @@ use quire_proto::id::Millis;
 use socket2::SockRef;
 
 use super::{Finding, counted};
-use crate::device::browser::{Browser, BrowserMiss};
 use crate::device::local::Places;
+use crate::device::web::browser::{Browser, BrowserMiss};
 use crate::routes;
 use crate::{clock, telemetry};
 

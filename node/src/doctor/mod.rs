@@ -11,11 +11,11 @@ mod clocks;
 mod cluster;
 mod directory;
 mod machine;
+mod notifications;
 mod segments;
 mod settings;
-mod silence;
+mod silent_devices;
 mod stopped;
-mod told;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -24,7 +24,7 @@ use serde::Serialize;
 
 use crate::clock;
 use crate::cluster::{Cluster, Targets};
-use crate::device::browser::Browser;
+use crate::device::web::browser::Browser;
 
 pub(crate) use certificate::SOON_MS;
 pub(crate) use clocks::wrong_clocks;
@@ -122,8 +122,8 @@ impl Patient {
             // Without quorum nobody hears who is silent, and nobody is told.
             if cluster.watch().borrow().quorum {
                 let view = cluster.view();
-                found.extend(silence::look(&view));
-                found.extend(told::look(&view, &Targets::in_force(&cluster), clock::now()));
+                found.extend(silent_devices::look(&view));
+                found.extend(notifications::look(&view, &Targets::in_force(&cluster), clock::now()));
             }
             found
         });

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_coordinator::explore::Verdict;
-use quire_coordinator::found::{self, Zones};
-use quire_coordinator::rows;
+use quire_coordinator::discovery::routers::Verdict;
+use quire_coordinator::discovery::segments::{self, Zones};
+use quire_coordinator::planner::topology::ReachMap;
 use quire_coordinator::settings::Discovery;
-use quire_coordinator::tables::{Fault, Read};
-use quire_coordinator::topology::ReachMap;
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Fault, Read};
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::{Member, Reach, ReachRow, SegmentRow, UnitRow};
 
@@ -108,8 +108,8 @@ fn unreachable(segment: &str, zone: &str, discovery: &Discovery) -> Finding {
 
 /// With `accept = "ask"` nothing that was found is searched by itself.
 fn undecided(segments: &[SegmentRow], discovery: &Discovery) -> Option<Finding> {
-    let judged = found::judge(segments, discovery, &ReachMap::new(), &Zones::new());
-    let waits = |(row, judged): &&(&SegmentRow, found::Judged)| {
+    let judged = segments::judge(segments, discovery, &ReachMap::new(), &Zones::new());
+    let waits = |(row, judged): &&(&SegmentRow, segments::Judged)| {
         row.decision.is_empty() && judged.verdict == Verdict::Asks
     };
     let count = judged.iter().filter(waits).count() as u64;
@@ -182,7 +182,7 @@ mod tests {
             ways: vec![SegmentWay { node: 1, found: Some(FoundSegment::default()) }],
             ..SegmentRow::default()
         };
-        let rows = [row("10.1.0.0/24", ""), row("10.2.0.0/24", found::REFUSED)];
+        let rows = [row("10.1.0.0/24", ""), row("10.2.0.0/24", segments::REFUSED)];
         let told = undecided(&rows, &discovery("hops = 1\naccept = \"ask\"")).unwrap();
         assert!(
             told.state == State::Note && told.what.starts_with("1 segment that was found is"),

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use quire_coordinator::discovery::segments;
+use quire_coordinator::planner;
 use quire_coordinator::settings::{AuthProtocol, PrivProtocol, Segment, Settings, SnmpCredential};
-use quire_coordinator::{found, planner, rows};
+use quire_coordinator::store::rows;
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::Member;
 
@@ -33,7 +35,7 @@ pub(super) fn judge(
         Ok(Some(settings)) => {
             let view = cluster.view();
             let mut found = of(settings, &Site::of(&rows::members(&view).unwrap_or_default()));
-            let notes = found::notes(&rows::segments(&view).unwrap_or_default(), &settings.discovery);
+            let notes = segments::notes(&rows::segments(&view).unwrap_or_default(), &settings.discovery);
             found.extend(
                 notes.into_iter().map(|note| Finding::note(CHECK, note.what, note.fix).about(note.about)),
             );

@@ -3,13 +3,14 @@
 use std::net::TcpListener;
 use std::path::Path;
 
-use quire_coordinator::rows;
+use quire_coordinator::store::rows;
 use quire_proto::id::Millis;
 
 use super::{Finding, certificate, counted, directory, in_order, machine};
 use crate::clock;
-use crate::cluster::{Inspection, last_heard, refusal};
-use crate::device::browser::Browser;
+use crate::cluster::admission::refusal;
+use crate::cluster::{Inspection, last_heard};
+use crate::device::web::browser::Browser;
 
 /// Looks at the node on `dir`, which `inspection` was made of. `console` is where its console listened.
 pub(crate) async fn stopped(

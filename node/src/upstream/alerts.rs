@@ -4,7 +4,7 @@
 //! nothing of the alerts of the days it lost, and no entry would ever say that they ended.
 
 use quire_coordinator::alert;
-use quire_coordinator::tables::{Fault, Read};
+use quire_coordinator::store::tables::{Fault, Read};
 use quire_proto::upstream::OpenAlerts;
 use ring::digest::{SHA256, digest};
 
@@ -28,7 +28,7 @@ pub(super) fn compare(tables: &impl Read, held: &[u8]) -> Result<Option<OpenAler
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quire_coordinator::tables::MemoryTables;
+    use quire_coordinator::store::tables::MemoryTables;
 
     #[test]
     fn only_a_web_admin_that_asks_and_holds_others_is_told() {

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use quire_coordinator::rows;
+use quire_coordinator::store::rows;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Enroll, Meta, UpstreamIdentity};
+use quire_proto::text::sanitize;
 use quire_proto::upstream::enrollment_client::EnrollmentClient;
 use quire_proto::upstream::{CertificateRequest, RegisterRequest};
 use tonic::transport::Uri;
@@ -13,7 +14,6 @@ use tonic::{Code, Response, Status};
 
 use super::dial;
 use crate::cluster::Cluster;
-use crate::telemetry::said;
 use crate::tls::{Connector, pin};
 
 /// How long the commits behind an enrolment may take.
@@ -66,7 +66,7 @@ pub(crate) async fn enroll(
     if pin(&reply.ca_certificate_der) != expected {
         bail!("the Web Admin answered with another CA than the pinned one");
     }
-    let site = said(&reply.site);
+    let site = sanitize(&reply.site);
     let identities = reply
         .certificates
         .iter()
@@ -125,7 +125,7 @@ async fn answer_of<T>(
 
 fn refused(status: Status) -> anyhow::Error {
     let fix = if status.code() == Code::AlreadyExists { ": revoke that site there first" } else { "" };
-    anyhow::anyhow!("the Web Admin refuses: {}{fix}", said(status.message()))
+    anyhow::anyhow!("the Web Admin refuses: {}{fix}", sanitize(status.message()))
 }
 
 /// The code in what `quire-admin site add` printed, which people save as it is.

@@ -21,10 +21,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
-use quire_coordinator::backoff::Backoff;
-use quire_coordinator::rows;
+use quire_coordinator::schedule::backoff::Backoff;
+use quire_coordinator::store::rows;
 use quire_proto::id::Epoch;
 use quire_proto::store::{Enroll, Link};
+use quire_proto::text::sanitize;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -34,7 +35,7 @@ use tower::service_fn;
 
 use crate::cluster::Cluster;
 use crate::device::script::Scripts;
-use crate::telemetry::{root_cause, said};
+use crate::telemetry::root_cause;
 use crate::tls::{Connector, Identity, Trust};
 
 pub(crate) use enroll::enroll;
@@ -151,7 +152,7 @@ async fn hold(
         }
         Ok(Ended::Changed) => return Duration::ZERO,
         Ok(Ended::Refused(why, epoch)) => {
-            let why = said(&why);
+            let why = sanitize(&why);
             tracing::warn!(%why, "the Web Admin refuses the link");
             tell("refused", why);
             // The next renewal of the claim brings it to the tables, which know whether it can be ours.
@@ -162,7 +163,7 @@ async fn hold(
             backoff.reset();
         }
         Err(error) => {
-            let error = said(&format!("{error:#}"));
+            let error = sanitize(&format!("{error:#}"));
             tracing::debug!(%error, "no link");
             tell("connecting", error);
         }

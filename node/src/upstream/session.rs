@@ -6,10 +6,13 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use prost::Message as _;
+use quire_coordinator::identity::lookup;
+use quire_coordinator::planner;
 use quire_coordinator::settings::{Settings, UpstreamMode};
-use quire_coordinator::tables::Read;
-use quire_coordinator::window::{Fetch, MAX_BATCH_ENTRIES, MAX_BATCH_OCTETS, Window};
-use quire_coordinator::{lookup, outbox, planner, rows};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::Read;
+use quire_coordinator::upstream::outbox;
+use quire_coordinator::upstream::window::{Fetch, MAX_BATCH_ENTRIES, MAX_BATCH_OCTETS, Window};
 use quire_proto::WIRE_VERSION;
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::ask::What as AskWhat;
@@ -550,8 +553,8 @@ fn is_due(certificate: &[u8], now: Millis) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quire_coordinator::rows::number_key;
-    use quire_coordinator::tables::{MemoryTables, Table};
+    use quire_coordinator::store::rows::number_key;
+    use quire_coordinator::store::tables::{MemoryTables, Table};
 
     #[test]
     fn a_certificate_is_asked_for_again_before_it_ends() {

@@ -9,11 +9,11 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use quire_coordinator::tables::{MemoryTables, Read as _, Table};
+use quire_coordinator::store::tables::{MemoryTables, Read as _, Table};
 use quire_proto::cluster::Seen;
 use tokio::sync::Notify;
 
-use super::raft::{Entry, LogId, StoredMembership, Vote, digest};
+use super::node::raft::{Entry, LogId, StoredMembership, Vote, digest};
 use super::runtime::{lock, pick, sleep_ms};
 
 /// All that a node keeps.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_coordinator::membership::REPLACE_AFTER_MS;
+use quire_coordinator::raft::membership::REPLACE_AFTER_MS;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Ask, RemoveMember, UpdateMember};

@@ -10,26 +10,13 @@
 //! as not run.
 
 pub mod checks;
-pub mod collect;
 pub mod disk;
-pub mod duties;
 pub mod faults;
-pub mod fence;
-pub mod machine;
 pub mod net;
 pub mod node;
-pub mod paces;
 pub mod plan;
-pub mod presence;
-pub mod propose;
-pub mod raft;
 pub mod runtime;
 pub mod scenario;
-pub mod site;
-pub mod spool;
-pub mod timing;
-pub mod transport;
-pub mod volume;
 pub mod watch;
 pub mod world;
 
@@ -83,10 +70,10 @@ impl Report {
 
 /// Raft's pace on slow and on quick disks.
 #[must_use]
-pub fn paces(seed: u64) -> paces::Paces {
+pub fn paces(seed: u64) -> checks::heartbeat::Paces {
     let world = World::new(Checks::default(), Plan::new(seed, 0));
     runtime::block_on(seed, async move {
-        let seen = paces::run(world.clone()).await;
+        let seen = checks::heartbeat::run(world.clone()).await;
         world.close();
         seen
     })

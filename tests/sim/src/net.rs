@@ -14,8 +14,8 @@ use quire_proto::cluster::{AttendReply, AttendRequest};
 use quire_proto::store::Outcome;
 
 use super::checks::Checks;
-use super::machine::Copy;
-use super::raft::{SnapshotMeta, Types, Vote};
+use super::node::raft::{SnapshotMeta, Types, Vote};
+use super::node::state_machine::Copy;
 use super::runtime::{Process, chance, lock, pick, sleep_ms, spawn_in};
 use super::watch;
 

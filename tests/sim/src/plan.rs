@@ -1,6 +1,6 @@
 //! What a run is made of, drawn from its seed before anything happens.
 
-use quire_coordinator::retention::KEPT_OCTETS;
+use quire_coordinator::raft::log_retention::KEPT_OCTETS;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 

@@ -19,7 +19,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use openraft::Instant;
-use quire_coordinator::timing::{UNKNOWN_MS, heard_ms};
+use quire_coordinator::raft::timing::{UNKNOWN_MS, heard_ms};
 use quire_proto::id::Millis;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};

@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quire_coordinator::planner;
-use quire_coordinator::rows;
 use quire_coordinator::settings::Settings;
-use quire_coordinator::tables::{ReadExt as _, Table};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{ReadExt as _, Table};
 use quire_node::sim::Admission;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
@@ -20,10 +20,10 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::disk::{Disk, Image};
 use super::faults;
+use super::node::upstream::identity;
 use super::node::{Birth, Node, member, members};
 use super::plan::{self, ZONES};
 use super::runtime::{calendar_ms, elapsed, sleep_ms, spawn_in};
-use super::site::identity;
 use super::world::World;
 
 /// A cluster whose majority has been whole for so long owns all its units and has a leader with a claim.

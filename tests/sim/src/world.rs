@@ -10,11 +10,11 @@ use rand::RngExt as _;
 use super::checks::Checks;
 use super::disk::{Disk, Image};
 use super::net::Net;
+use super::node::liveness;
+use super::node::upstream::Admin;
 use super::node::{Birth, Node};
 use super::plan::Plan;
-use super::presence;
 use super::runtime::{Process, dice, elapsed, lock, pick, sleep_ms, spawn_in};
-use super::site::Admin;
 
 /// All of it; clones share it.
 #[derive(Clone)]
@@ -129,7 +129,7 @@ impl World {
                         here.birth.founds = false;
                         here.birth.newborn = false;
                     }
-                    let known = birth.founds || birth.newborn || presence::introduced(&node).await;
+                    let known = birth.founds || birth.newborn || liveness::introduced(&node).await;
                     if birth.founds {
                         let _ = node.propose(node.bootstrap(), Duration::from_secs(30)).await;
                     }

@@ -5,7 +5,7 @@ use super::history::{History, What};
 use anyhow::{Result, bail, ensure};
 use prost::Message as _;
 use quire_coordinator::state;
-use quire_coordinator::tables::{MemoryTables, Overlay, Read as _, Table};
+use quire_coordinator::store::tables::{MemoryTables, Overlay, Read as _, Table};
 use quire_node::sim::Left;
 use quire_proto::store::Command;
 use std::collections::{BTreeMap, BTreeSet};
@@ -314,5 +314,4 @@ pub fn devices_are_treated_politely(history: &History) -> Result<()> {
 }
 
 #[cfg(test)]
-#[path = "checks_tests.rs"]
 mod tests;

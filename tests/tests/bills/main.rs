@@ -25,10 +25,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::tz::TimeZone;
 use ledger::{COUNTERS, each, short};
-use quire_admin::period::Period;
+use quire_admin::billing::period::Period;
+use quire_admin::billing::usage::UsageLine;
 use quire_admin::sim::in_zone;
 use quire_admin::store::Store;
-use quire_admin::usage::UsageLine;
 use quire_proto::id::Millis;
 use world::{BILLS, World, midnight};
 

@@ -1,6 +1,6 @@
 //! Several nodes.
 
-use quire_coordinator::upgrade::BASE;
+use quire_coordinator::raft::upgrade::BASE;
 
 use super::rotation::{envelope, forged, stolen};
 use super::*;
@@ -153,10 +153,10 @@ pub(super) fn speak(
 
 fn channel(to: &Cluster, identity: Option<Arc<crate::tls::Identity>>) -> tonic::transport::Channel {
     let connector = crate::tls::Connector::new(identity, to.inner.vault.trust());
-    let (address, name) = (to.me().address.clone(), network::server_name(to.me().id.0));
-    network::endpoint().connect_with_connector_lazy(tower::service_fn(move |_| {
+    let (address, name) = (to.me().address.clone(), crate::cluster::rpc::client::server_name(to.me().id.0));
+    crate::cluster::rpc::client::endpoint().connect_with_connector_lazy(tower::service_fn(move |_| {
         let (address, name, connector) = (address.clone(), name.clone(), connector.clone());
-        async move { network::dial(&address, &connector, &name).await }
+        async move { crate::cluster::rpc::client::dial(&address, &connector, &name).await }
     }))
 }
 
@@ -302,7 +302,7 @@ async fn a_fresh_learner_gets_a_snapshot_when_the_log_is_gone() {
     caught_up(&two, index).await;
     assert_eq!(rows(&one), rows(&two));
     assert!(two.view().range(Table::Reach, &[], 1000).unwrap().len() >= 120);
-    let first = two.inner.proposer.store.meta(store::key::ACTIVE).unwrap();
+    let first = two.inner.proposer.store.meta(crate::cluster::storage::db::key::ACTIVE).unwrap();
     assert_eq!(first.as_deref(), Some([1].as_slice()), "the tables came as a snapshot");
 
     two.shutdown().await;
@@ -337,7 +337,8 @@ async fn a_leader_whose_process_is_gone_is_replaced_before_any_timer() {
     let index = three.propose(mode("service"), PATIENCE).await.unwrap().index;
     caught_up(&two, index).await;
 
-    let one = Cluster::of(start::open(again(dir.path(), "n1"), slow()).await.unwrap());
+    let one =
+        Cluster::of(crate::cluster::lifecycle::start::open(again(dir.path(), "n1"), slow()).await.unwrap());
     until(&two, "see it again", |now| now.gone.is_empty()).await;
     caught_up(&one, index).await;
     for node in [one, two, three] {
@@ -355,7 +356,8 @@ async fn whoever_alone_can_lead_asks_until_another_survivor_answers() {
     caught_up(&two, index).await;
     one.shutdown().await;
     until(&two, "miss both", |now| now.gone.len() == 2).await;
-    let three = Cluster::of(start::open(again(dir.path(), "n3"), slow()).await.unwrap());
+    let three =
+        Cluster::of(crate::cluster::lifecycle::start::open(again(dir.path(), "n3"), slow()).await.unwrap());
     until(&three, "know a new leader", |now| now.leader == Some(two.me().id)).await;
     caught_up(&three, index).await;
     for node in [two, three] {
@@ -401,19 +403,27 @@ async fn the_cluster_version_rises_when_all_know_it_and_then_shuts_out_older_pro
     assert!(refused.contains(&format!("node `n1` does not know cluster version {later}")), "{refused}");
     one.shutdown().await;
 
-    let one = Cluster::of(start::open(again(dir.path(), "n1"), knows(later)).await.unwrap());
+    let one = Cluster::of(
+        crate::cluster::lifecycle::start::open(again(dir.path(), "n1"), knows(later)).await.unwrap(),
+    );
     // Its row says so as soon as there is a quorum, and then the version may rise.
     let all_know = || members(&one).iter().all(|member| member.cluster_version == later);
     wait("n1 to say what it knows", all_know).await;
     one.propose(raise(later), PATIENCE).await.unwrap();
     assert_eq!(meta(&one).cluster_version, later);
     let token = one.create_token(Duration::from_secs(60), "test").await.unwrap();
-    let late = start::join(start(dir.path(), "n3"), &one.me().address, &token, knows(BASE)).await;
+    let late = crate::cluster::lifecycle::start::join(
+        start(dir.path(), "n3"),
+        &one.me().address,
+        &token,
+        knows(BASE),
+    )
+    .await;
     let late = late.err().expect("an older program joined").to_string();
     assert!(late.contains("install a later release"), "{late}");
     one.shutdown().await;
     two.shutdown().await;
-    let older = start::open(again(dir.path(), "n1"), knows(BASE)).await;
+    let older = crate::cluster::lifecycle::start::open(again(dir.path(), "n1"), knows(BASE)).await;
     let older = older.err().expect("an older program started").to_string();
     let too_old = format!("this program knows cluster versions up to {BASE}, and the cluster is at {later}");
     assert!(older.starts_with(&too_old), "{older}");
@@ -429,17 +439,22 @@ async fn a_program_stops_before_it_applies_a_version_that_it_does_not_know() {
     let ran = quire_proto::store::UpdateMember { id: 1, cluster_version: Some(later), ..Default::default() };
     one.propose(command::Kind::UpdateMember(ran), PATIENCE).await.unwrap();
     told(&[&one]).await;
-    let (applied, before) = (one.view().meta(store::key::APPLIED).unwrap(), rows(&one));
+    let (applied, before) = (one.view().meta(crate::cluster::storage::db::key::APPLIED).unwrap(), rows(&one));
     let raise = command::Kind::Upgrade(quire_proto::store::Upgrade { version: later });
     one.propose(raise, PATIENCE).await.unwrap_err();
     let standing = until(&one, "stop", |now| now.failed.is_some()).await;
     let why = standing.failed.unwrap_or_default();
     let too_old = format!("up to {BASE}, and the cluster is at {later}: install a later release");
     assert!(why.contains(&too_old), "{why}");
-    assert_eq!((one.view().meta(store::key::APPLIED).unwrap(), rows(&one)), (applied, before));
+    assert_eq!(
+        (one.view().meta(crate::cluster::storage::db::key::APPLIED).unwrap(), rows(&one)),
+        (applied, before)
+    );
     one.shutdown().await;
     // The later program goes on from there.
-    let one = Cluster::of(start::open(again(dir.path(), "n1"), knows(later)).await.unwrap());
+    let one = Cluster::of(
+        crate::cluster::lifecycle::start::open(again(dir.path(), "n1"), knows(later)).await.unwrap(),
+    );
     wait("the entry to be applied", || meta(&one).cluster_version == later).await;
     one.shutdown().await;
 }
@@ -473,14 +488,18 @@ async fn a_recovery_that_was_interrupted_is_finished_before_the_node_starts() {
     init(&dir, "n1").await.shutdown().await;
     let data_dir = dir.path().join("n1");
     {
-        let directory = directory::Directory::lock(&data_dir, false).unwrap();
-        let store = store::Store::open(&directory.db()).unwrap();
+        let directory = crate::cluster::storage::data_dir::Directory::lock(&data_dir, false).unwrap();
+        let store = crate::cluster::storage::db::Store::open(&directory.db()).unwrap();
         let mut batch = rocksdb::WriteBatch::default();
-        batch.put_cf(store.family(store::META).unwrap(), store::key::RECOVERING, b"");
+        batch.put_cf(
+            store.family(crate::cluster::storage::db::META).unwrap(),
+            crate::cluster::storage::db::key::RECOVERING,
+            b"",
+        );
         store.write_synced(batch).unwrap();
     }
     let half = Cluster::open(again(dir.path(), "n1")).await.err().unwrap().to_string();
     assert!(half.contains("--i-have-lost-quorum"), "{half}");
-    recover::recover(&data_dir, &Tuning::default(), false).await.unwrap();
+    crate::cluster::lifecycle::recover::recover(&data_dir, &Tuning::default(), false).await.unwrap();
     Cluster::open(again(dir.path(), "n1")).await.unwrap().shutdown().await;
 }

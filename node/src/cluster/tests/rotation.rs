@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use quire_coordinator::rotation;
+use quire_coordinator::raft::rotation;
 use quire_proto::id::Epoch;
 use quire_proto::store::rotate::What;
 use quire_proto::store::{Claim, PutSettings, RemoveMember, Rotate, RotationRow, outcome};
 
 use super::members::{caught_up, join, member, says, speak, three};
 use super::*;
-use crate::cluster::token::Token;
+use crate::cluster::pki::join_token::Token;
 use crate::tls::{Authority, Identity, Key, pin, said_of};
 
 const POLL: Duration = Duration::from_millis(50);
@@ -89,7 +89,7 @@ async fn another_key_is_in_force_everywhere_and_never_in_log_or_tables() {
     // The first one opens none of it any more.
     let first = Keys::from_octets(one.keys().key(1).unwrap().as_slice()).unwrap();
     assert_eq!(super::super::secrets(&first, &meta(&one).settings_toml).len(), 0);
-    let purpose = membership::ca_purpose(&meta(&one).cluster_id);
+    let purpose = crate::cluster::lifecycle::join::ca_purpose(&meta(&one).cluster_id);
     assert_eq!(first.open(&meta(&one).ca_private_key_sealed, &purpose), Err(KeyError::Missing(2)));
 
     // Settings that were sealed a moment before are refused, and sealed again.
@@ -111,17 +111,24 @@ async fn another_key_is_in_force_everywhere_and_never_in_log_or_tables() {
 /// The CA in force with its key, as a thief has it who has the cluster key and the tables.
 pub(super) fn stolen(from: &Cluster) -> Authority {
     let meta = meta(from);
-    let key =
-        from.keys().open(&meta.ca_private_key_sealed, &membership::ca_purpose(&meta.cluster_id)).unwrap();
+    let key = from
+        .keys()
+        .open(&meta.ca_private_key_sealed, &crate::cluster::lifecycle::join::ca_purpose(&meta.cluster_id))
+        .unwrap();
     Authority::restore(&meta.ca_certificate_der, &key).unwrap()
 }
 
 /// A certificate that names `node`, for a key of one's own.
 pub(super) fn forged(authority: &Authority, from: &Cluster, node: u64) -> Option<Arc<Identity>> {
     let key = Key::generate().unwrap();
-    let names = membership::names(&meta(from).cluster_id, node);
-    let leaf =
-        authority.sign(&key.request("x").unwrap(), &names, keeper::until(&meta(from), keeper::LIFE)).unwrap();
+    let names = crate::cluster::lifecycle::join::names(&meta(from).cluster_id, node);
+    let leaf = authority
+        .sign(
+            &key.request("x").unwrap(),
+            &names,
+            crate::cluster::pki::renewal::until(&meta(from), crate::cluster::pki::renewal::LIFE),
+        )
+        .unwrap();
     Some(Identity::new(&[&leaf, authority.certificate()], &key).unwrap())
 }
 
@@ -222,10 +229,10 @@ async fn who_has_just_joined_is_nobody_else() {
         ..quire_proto::cluster::JoinRequest::default()
     };
     let (address, parsed) = (one.me().address.clone(), Token::parse(&token).unwrap());
-    let reply = membership::ask(&address, &parsed, request(&key)).await.unwrap();
-    let again = membership::ask(&address, &parsed, request(&key)).await.unwrap();
+    let reply = crate::cluster::lifecycle::join::ask(&address, &parsed, request(&key)).await.unwrap();
+    let again = crate::cluster::lifecycle::join::ask(&address, &parsed, request(&key)).await.unwrap();
     assert_eq!(again.node, reply.node, "the same join, whose answer was lost");
-    let stolen_token = membership::ask(&address, &parsed, request(&other)).await;
+    let stolen_token = crate::cluster::lifecycle::join::ask(&address, &parsed, request(&other)).await;
     assert!(matches!(stolen_token, Err(OpenError::Refused(_))), "{stolen_token:?}");
     let thief = stolen(&one);
     let refused = wants_key(&one, forged(&thief, &one, reply.node), reply.node, 1).await.unwrap_err();
@@ -356,7 +363,8 @@ async fn certificates_are_renewed_before_they_end_and_by_who_was_off_meanwhile()
     let on_disk = || said_of(&std::fs::read(&path).unwrap()).unwrap().0;
     let ended = on_disk();
     wait("its end", || crate::clock::now() > ended.until).await;
-    let two = Cluster::of(start::open(again(dir.path(), "n2"), short()).await.unwrap());
+    let two =
+        Cluster::of(crate::cluster::lifecycle::start::open(again(dir.path(), "n2"), short()).await.unwrap());
     assert!(on_disk().until > ended.until);
     let index = two.propose(mode("normal"), PATIENCE).await.unwrap().index;
     caught_up(&two, index).await;

@@ -8,9 +8,9 @@ use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, RaftLogReader as _, RaftSnapshotBuilder as _, StorageError};
 use prost::Message as _;
+use quire_coordinator::raft::upgrade::BASE;
 use quire_coordinator::state;
-use quire_coordinator::tables::{Key, MemoryTables, Read as _, ReadExt as _, Table};
-use quire_coordinator::upgrade::BASE;
+use quire_coordinator::store::tables::{Key, MemoryTables, Read as _, ReadExt as _, Table};
 use quire_proto::convert;
 use quire_proto::reading::Reading;
 use quire_proto::store::decide_identity::What as Decide;
@@ -23,14 +23,14 @@ use rocksdb::WriteBatch;
 use tempfile::TempDir;
 
 use super::wait;
-use crate::cluster::changes::Feed;
-use crate::cluster::machine::Machine;
+use crate::cluster::raft::compaction::Volume;
+use crate::cluster::raft::log_writer::{Joiner, Writer};
+use crate::cluster::raft::snapshot::Shelf;
+use crate::cluster::raft::state_machine::Machine;
+use crate::cluster::raft::wire;
 use crate::cluster::raft::{Entry, Id, Log, LogId, Proposal, Types, index_key};
-use crate::cluster::snapshot::Shelf;
-use crate::cluster::store::{LOG, STATE, Store, Tables, state_key};
-use crate::cluster::volume::Volume;
-use crate::cluster::wire;
-use crate::cluster::writer::{Joiner, Writer};
+use crate::cluster::storage::change_feed::Feed;
+use crate::cluster::storage::db::{LOG, STATE, Store, Tables, state_key};
 
 /// Remembers every store's threads, so that none outlives the test.
 #[derive(Clone, Default)]
@@ -40,7 +40,8 @@ impl StoreBuilder<Types, Log, Machine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, Log, Machine), StorageError<Types>> {
         let dir = TempDir::new().unwrap();
         let store = Store::open(dir.path()).unwrap();
-        let writer = Writer::start(&store, crate::cluster::timing::Timing::open(&store).unwrap()).unwrap();
+        let writer =
+            Writer::start(&store, crate::cluster::raft::timing::Timing::open(&store).unwrap()).unwrap();
         self.0.lock().unwrap().push(writer.joiner());
         let machine = Machine::open(store.clone(), Feed::new(), Shelf::default(), 0).unwrap();
         Ok((dir, Log::new(store, writer, Volume::new(u64::MAX)), machine))
@@ -67,7 +68,7 @@ async fn what_waits_to_be_applied_is_read_piece_by_piece_and_a_hole_is_seen() {
         let stored = wire::entry(&Entry { log_id: id(index), payload }).encode_to_vec();
         store.db().put_cf(family, index_key(index), stored).unwrap();
     }
-    let writer = Writer::start(&store, crate::cluster::timing::Timing::open(&store).unwrap()).unwrap();
+    let writer = Writer::start(&store, crate::cluster::raft::timing::Timing::open(&store).unwrap()).unwrap();
     let joiner = writer.joiner();
     let mut reader = Log::new(store.clone(), writer, Volume::new(u64::MAX)).get_log_reader().await;
     let mut entries = Box::pin(reader.entries_stream(1..5).await);

@@ -4,9 +4,9 @@ use std::fs;
 use std::io::{self, Write};
 
 use bytes::Bytes;
-use quire_coordinator::rows;
-use quire_coordinator::script;
-use quire_coordinator::tables::{Fault, Read as _, ReadExt as _, Table, after};
+use quire_coordinator::profile;
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Fault, Read as _, ReadExt as _, Table, after};
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{DeviceRow, EventRow, Member, Meta, ReviewRow, UnitRow};
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use super::archive::Archive;
 use super::mask::{self, Scrubber};
 use super::{Known, Wanted};
 use crate::cluster::View;
-use crate::console::facts::{self, Names, decode};
+use crate::console::json::{self, Names, decode};
 use crate::console::{devices, segments};
 use crate::{clock, cluster};
 
@@ -122,14 +122,14 @@ impl<W: Write> Bundle<'_, W> {
     }
 
     fn tables(&mut self, view: &View, meta: &Meta) -> io::Result<()> {
-        let names = facts::names(view).map_err(io::Error::other)?;
+        let names = json::names(view).map_err(io::Error::other)?;
         let rows = Rows { view, names, scrubber: self.scrubber, wanted: self.known.wanted };
         let members = rows::members(view).map_err(io::Error::other)?;
         self.lines("members.jsonl", "the nodes", members.iter().map(member).collect())?;
         let units = ("units.jsonl", "the plan: units, whose they are, how far their sweeps are");
         self.table(&rows, units, Table::Units, Rows::unit)?;
         let heard = |node: NodeId| rows::heard(meta, node.0).is_some();
-        let reach = facts::reachability(view, heard).map_err(io::Error::other)?;
+        let reach = json::reachability(view, heard).map_err(io::Error::other)?;
         self.lines("reachability.jsonl", "which node reaches which segment", reach)?;
         let keys = self.known.keys.as_ref();
         let settings = keys.and_then(|keys| cluster::open_settings(keys, &meta.settings_toml));
@@ -149,7 +149,7 @@ impl<W: Write> Bundle<'_, W> {
     fn scripts(&mut self, view: &View) -> io::Result<()> {
         let rows = rows::scripts(view).map_err(io::Error::other)?;
         let lines = rows.iter().flat_map(|row| {
-            script::listing(row).into_iter().map(|listed| {
+            profile::listing(row).into_iter().map(|listed| {
                 json!({ "name": row.name, "version": listed.version.version, "state": listed.state,
                     "runs": listed.tally.runs, "failures": listed.tally.failures, "why": listed.why,
                     "sha256": data_encoding::HEXLOWER.encode(&listed.version.sha256) })
@@ -186,7 +186,7 @@ impl Rows<'_> {
     fn unit(&self, key: &[u8], stored: &Bytes) -> Shown {
         let row: UnitRow = decode(Table::Units, stored)?;
         let hidden = self.wanted.upstream && self.scrubber.hides_prefix(&row.prefix);
-        if hidden { Ok(None) } else { facts::unit(key, stored, &self.names) }
+        if hidden { Ok(None) } else { json::unit(key, stored, &self.names) }
     }
 
     /// Upstream those are that the Web Admin is told nothing of, or that the settings hide since.
@@ -199,7 +199,7 @@ impl Rows<'_> {
         if self.is_hidden(&row) {
             return Ok(None);
         }
-        let shown = facts::any_device(key, stored, &self.names)?;
+        let shown = json::any_device(key, stored, &self.names)?;
         Ok(if self.wanted.with_devices { shown } else { shown.map(mask::device) })
     }
 
@@ -230,7 +230,7 @@ impl Rows<'_> {
     }
 
     fn audit(&self, key: &[u8], stored: &Bytes) -> Shown {
-        let mut shown = facts::audit(key, stored, &self.names)?;
+        let mut shown = json::audit(key, stored, &self.names)?;
         if !self.wanted.with_devices
             && let Some(Value::String(what)) = shown.as_mut().and_then(|row| row.get_mut("what"))
         {

@@ -7,7 +7,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
-use quire_coordinator::{rows, settings};
+use quire_coordinator::settings;
+use quire_coordinator::store::rows;
 use quire_proto::address;
 use quire_proto::store::DeviceRow;
 use serde_json::{Map, Value};

@@ -1,0 +1,434 @@
+//! What devices had counted by each of their readings: a tally. Two of them tell what was used in between.
+//!
+//! Counters are followed by the rules of the sites (`quire_coordinator::meters`), so that both say the same: with each
+//! reading that is stored, its device's meters go on, and the reading keeps where they stood. Readings that come late
+//! change no meters; those that go to another device are counted again with its own.
+
+use prost::Message as _;
+use quire_coordinator::metering::meters;
+use quire_proto::convert;
+use quire_proto::reading::{Counters, Reading};
+use quire_proto::store::{Meter, Meters, Stand, Tally};
+use sqlx::{Any, Transaction};
+
+use crate::billing::month_ends;
+use crate::link::intake::Fact;
+use crate::store::{LinkError, int, uint};
+
+/// Selects a tally of device `$device` of cluster `$cluster`: of the first reading in `$order` of those whose time is `$at`.
+/// One look into the index for each registration of the cluster.
+macro_rules! tally_sql {
+    ($at:literal, $order:literal, $device:literal, $cluster:literal) => {
+        concat!(
+            "(SELECT r.tally FROM sites o JOIN readings r ON r.key =
+                  (SELECT key FROM readings WHERE site = o.key AND device = ",
+            $device,
+            " AND at_ms ",
+            $at,
+            " ORDER BY at_ms ",
+            $order,
+            ", key ",
+            $order,
+            " LIMIT 1) WHERE o.cluster_id = ",
+            $cluster,
+            " ORDER BY r.at_ms ",
+            $order,
+            ", r.key ",
+            $order,
+            " LIMIT 1)"
+        )
+    };
+}
+pub(crate) use tally_sql;
+
+/// The tallies of device `$1` of the cluster of site `$2` up to time `$3` and after it.
+const NEIGHBOURS: &str = concat!(
+    "SELECT ",
+    tally_sql!("<= $3", "DESC", "$1", "(SELECT cluster_id FROM sites WHERE key = $2)"),
+    ", ",
+    tally_sql!("> $3", "ASC", "$1", "(SELECT cluster_id FROM sites WHERE key = $2)")
+);
+
+/// Readings that are counted again together: some 500 KiB.
+const TOGETHER: i64 = 500;
+
+/// The next `$5` readings of device `$1` of the cluster of site `$2`, in the order of time, behind the one of time `$3` and key
+/// `$4`. Keys are sorted, not readings.
+const NEXT: &str = "SELECT key, at_ms, late, reading, tally FROM readings WHERE key IN
+        (SELECT key FROM readings WHERE device = $1
+             AND site IN (SELECT key FROM sites WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $2))
+             AND at_ms >= $3 AND (at_ms > $3 OR key > $4)
+         ORDER BY at_ms, key LIMIT $5)
+     ORDER BY at_ms, key";
+
+/// Moves the later readings of device `$1` of the cluster of site `$2` to time `$3`.
+const MOVE_BACK: &str = "UPDATE readings SET at_ms = $3 WHERE device = $1 AND at_ms > $3
+     AND site IN (SELECT key FROM sites WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $2))";
+
+/// The meters in a device's row. What is stored was encoded here.
+pub(crate) fn decode_meters(stored: &[u8]) -> Vec<Meter> {
+    Meters::decode(stored).unwrap_or_default().meters
+}
+
+/// What [`decode_meters`] reads.
+pub(crate) fn encode_meters(meters: Vec<Meter>) -> Vec<u8> {
+    Meters { meters }.encode_to_vec()
+}
+
+/// The tally in a reading's row.
+pub(crate) fn decode(stored: &[u8]) -> Tally {
+    Tally::decode(stored).unwrap_or_default()
+}
+
+/// Brings a device's meters to its next reading.
+pub(crate) fn follow(meters: &mut Vec<Meter>, reading: &Reading, at_ms: u64) -> Tally {
+    meters::follow(meters, reading, at_ms);
+    let fields = meters::fields(&Counters::default());
+    let stand = |meter: &Meter| {
+        let (counter, _) = (0..).zip(fields).find(|(_, (field, _))| *field == meter.field)?;
+        let shown = meters::settled(meter);
+        Some(Stand {
+            counter,
+            used: meters::used(meter),
+            value: shown.value,
+            epoch: shown.epoch,
+            wraps: shown.wraps,
+            unit: shown.unit.clone(),
+        })
+    };
+    Tally { at_ms, stands: meters.iter().filter_map(stand).collect() }
+}
+
+/// The tally of a reading that came late, between those before and after it: it counts on from the one or, where the counter
+/// started over since, back from the other.
+fn between(before: &Tally, reading: &Reading, at_ms: u64, after: &Tally) -> Tally {
+    let mut tally = follow(&mut Vec::new(), reading, at_ms);
+    for stand in &mut tally.stands {
+        let (before, after) = (stand_of(before, stand.counter), stand_of(after, stand.counter));
+        let Some((before, after)) = before.or(after).zip(after.or(before)) else { continue };
+        if stand.value == 0 {
+            // The device may have been starting.
+            stand.clone_from(before);
+            continue;
+        }
+        let (like, used) = match stand.value.checked_sub(before.value) {
+            Some(more) => (before, before.used.saturating_add(more)),
+            None => (after, after.used.saturating_sub(after.value.saturating_sub(stand.value))),
+        };
+        stand.used = used.min(after.used).max(before.used);
+        (stand.epoch, stand.wraps) = (like.epoch, like.wraps);
+    }
+    // What it does not tell stands as it was.
+    let untold = before.stands.iter().filter(|stand| stand_of(&tally, stand.counter).is_none());
+    let untold: Vec<Stand> = untold.cloned().collect();
+    tally.stands.extend(untold);
+    tally
+}
+
+fn stand_of(tally: &Tally, counter: u32) -> Option<&Stand> {
+    tally.stands.iter().find(|stand| stand.counter == counter)
+}
+
+/// The same counter as another stand's. A tally that lacks it gets it, with nothing used.
+fn stand_like<'t>(tally: &'t mut Tally, other: &Stand) -> &'t mut Stand {
+    let known = tally.stands.iter().position(|stand| stand.counter == other.counter);
+    let n = known.unwrap_or_else(|| {
+        tally.stands.push(Stand { used: 0, ..other.clone() });
+        tally.stands.len() - 1
+    });
+    &mut tally.stands[n]
+}
+
+/// Adds what another tally says that was used.
+pub(crate) fn add_used(sum: &mut Tally, more: &Tally) {
+    for more in &more.stands {
+        let stand = stand_like(sum, more);
+        stand.used = stand.used.saturating_add(more.used);
+    }
+}
+
+/// Takes from `left` what a tally says that was used, and makes it say no more than there was.
+pub(crate) fn take_part(tally: &mut Tally, left: &mut Tally) {
+    for stand in &mut tally.stands {
+        let left = stand_like(left, stand);
+        stand.used = stand.used.min(left.used);
+        left.used -= stand.used;
+    }
+}
+
+/// A tally that says no less use than an earlier one.
+pub(crate) fn at_least(tally: &Tally, earlier: &Tally) -> Tally {
+    let mut raised = tally.clone();
+    for earlier in &earlier.stands {
+        let stand = stand_like(&mut raised, earlier);
+        stand.used = stand.used.max(earlier.used);
+    }
+    raised
+}
+
+/// What was used from one tally of a device to a later one.
+pub(crate) fn used(from: &Tally, to: &Tally) -> Counters {
+    let before = |stand: &Stand| stand_of(from, stand.counter).map_or(0, |before| before.used);
+    counters(to, |stand| stand.used.saturating_sub(before(stand)))
+}
+
+/// The lifetime totals that the device showed.
+pub(crate) fn told(tally: &Tally) -> Counters {
+    counters(tally, |stand| stand.value)
+}
+
+/// The same of the first of two tallies. Where the device had told nothing but 0 by then, its use begins with the number after
+/// that.
+pub(crate) fn told_first(from: &Tally, to: &Tally) -> Counters {
+    counters(from, |stand| match stand_of(to, stand.counter) {
+        Some(later) if stand.value == 0 && later.epoch == stand.epoch => {
+            later.value.saturating_sub(later.used.saturating_sub(stand.used))
+        }
+        _ => stand.value,
+    })
+}
+
+/// How often counters started over from one tally to a later one. When a board is replaced, all do so at once.
+pub(crate) fn resets(from: &Tally, to: &Tally) -> u32 {
+    let times = |now: &Stand| {
+        let (epoch, wraps) =
+            stand_of(from, now.counter).map_or((1, 0), |before| (before.epoch, before.wraps));
+        match now.epoch.saturating_sub(epoch) {
+            0 => now.wraps.saturating_sub(wraps),
+            epochs => epochs.saturating_add(now.wraps),
+        }
+    };
+    to.stands.iter().map(times).max().unwrap_or(0)
+}
+
+/// Adds what another device used. A total that counts no impressions is left out.
+pub(crate) fn add(sum: &mut Counters, used: &Counters) {
+    for ((field, value), slot) in meters::fields(used).into_iter().zip(meters::slots(sum)) {
+        if let Some(value) = value.filter(|_| field != "total" || used.unit.is_none()) {
+            *slot = Some(slot.unwrap_or(0).saturating_add(value));
+        }
+    }
+}
+
+/// A number of each counter that a tally knows.
+fn counters(tally: &Tally, number: impl Fn(&Stand) -> u64) -> Counters {
+    let unit = stand_of(tally, 0).map(|total| total.unit.clone()).filter(|unit| !unit.is_empty());
+    let mut counters = Counters { unit, ..Counters::default() };
+    for (counter, slot) in (0..).zip(meters::slots(&mut counters)) {
+        *slot = stand_of(tally, counter).map(&number);
+    }
+    counters
+}
+
+/// The tally of a reading that comes late and is not stored yet.
+pub(crate) async fn of_late(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    (fact, at_ms): (&Fact, u64),
+) -> Result<Tally, LinkError> {
+    let (before, after) = around(tx, site, &fact.row.device, int(at_ms)?).await?;
+    Ok(between(&before.unwrap_or_default(), &fact.reading, at_ms, &after.unwrap_or_default()))
+}
+
+/// The last tally of a device up to a time, and the first one after it.
+pub(crate) async fn around(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    device: &str,
+    at_ms: i64,
+) -> Result<(Option<Tally>, Option<Tally>), LinkError> {
+    let around: (Option<Vec<u8>>, Option<Vec<u8>>) =
+        sqlx::query_as(NEIGHBOURS).bind(device).bind(site).bind(at_ms).fetch_one(&mut **tx).await?;
+    Ok((around.0.as_deref().map(decode), around.1.as_deref().map(decode)))
+}
+
+/// Makes a device's readings no later than the one of this time, which counts on from all of them: their times were wrong.
+pub(crate) async fn move_back(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    device: &str,
+    at_ms: u64,
+) -> Result<(), LinkError> {
+    let moved = sqlx::query(MOVE_BACK).bind(device).bind(site).bind(int(at_ms)?).execute(&mut **tx).await?;
+    if moved.rows_affected() > 0 {
+        month_ends::forget(tx, (site, device), (int(at_ms)?, i64::MAX)).await?;
+    }
+    Ok(())
+}
+
+/// A row of [`NEXT`].
+type Stored = (i64, i64, i64, Vec<u8>, Vec<u8>);
+
+/// Counts a device again from its readings, in the order of time, because some came from another device or went to one.
+/// Answers its meters, and the tally of its last one.
+pub(crate) async fn count_again(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    device: &str,
+) -> Result<(Vec<Meter>, Tally), LinkError> {
+    month_ends::forget(tx, (site, device), (0, i64::MAX)).await?;
+    let (mut meters, mut tally, mut last) = (Vec::new(), Tally::default(), (-1_i64, 0_i64));
+    loop {
+        let readings: Vec<Stored> = sqlx::query_as(NEXT)
+            .bind(device)
+            .bind(site)
+            .bind(last.0)
+            .bind(last.1)
+            .bind(TOGETHER)
+            .fetch_all(&mut **tx)
+            .await?;
+        let Some((key, at_ms, ..)) = readings.last() else { return Ok((meters, tally)) };
+        last = (*at_ms, *key);
+        for (key, at_ms, late, reading, before) in readings {
+            let reading = convert::decode(&reading).unwrap_or_default();
+            // The time of one that came late may be a guess. Were it a reset, the next one that is not late would show that, too.
+            tally = match late != 0 && meters::is_behind(&meters, &reading) {
+                true => Tally { at_ms: uint(at_ms), ..tally },
+                false => follow(&mut meters, &reading, uint(at_ms)),
+            };
+            let encoded = tally.encode_to_vec();
+            if encoded != before {
+                let changed = sqlx::query("UPDATE readings SET tally = $1 WHERE key = $2");
+                changed.bind(encoded).bind(key).execute(&mut **tx).await?;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::Store;
+
+    const HOUR: u64 = 3_600_000;
+
+    fn reading(total: u64, color: Option<u64>) -> Reading {
+        Reading {
+            counters: Counters { total: Some(total), color, ..Counters::default() },
+            ..Reading::default()
+        }
+    }
+
+    /// The tallies of totals, one an hour.
+    fn tallies(totals: &[u64]) -> Vec<Tally> {
+        let mut meters = Vec::new();
+        let hours = (1..).zip(totals);
+        hours.map(|(n, total)| follow(&mut meters, &reading(*total, None), n * HOUR)).collect()
+    }
+
+    /// Used, lifetime total and resets between the first and the last of these totals.
+    fn report(totals: &[u64]) -> (Option<u64>, Option<u64>, u32) {
+        let tallies = tallies(totals);
+        let (first, last) = (&tallies[0], &tallies[tallies.len() - 1]);
+        (used(first, last).total, told(last).total, resets(first, last))
+    }
+
+    #[test]
+    fn counters_that_start_over_are_no_less_used() {
+        assert_eq!(report(&[1_000, 1_100, 1_250]), (Some(250), Some(1_250), 0));
+        assert_eq!(report(&[(1 << 32) - 100, 50]), (Some(150), Some(50), 1), "past 2^32");
+        assert_eq!(report(&[5_000, 5_100, 40, 70]), (Some(130), Some(70), 1), "another board");
+        assert_eq!(report(&[5_000, 0, 0, 5_020]), (Some(20), Some(5_020), 0), "a device that was starting");
+        assert_eq!(report(&[5_000]), (Some(0), Some(5_000), 0));
+    }
+
+    #[test]
+    fn what_no_second_reading_confirmed_is_not_what_the_machine_showed() {
+        assert_eq!(report(&[5_000, 5_100, 0, 0]), (Some(100), Some(5_100), 0), "it may be starting");
+        assert_eq!(report(&[5_000, 5_100, 3_000_000]), (Some(100), Some(5_100), 0));
+        let met = tallies(&[0, 52_000, 52_030]);
+        assert_eq!(
+            [0, 1].map(|n| told_first(&met[n], &met[2]).total),
+            [Some(52_000); 2],
+            "met as it started"
+        );
+        let ends = tallies(&[5_000, 5_100]);
+        let late = between(&ends[0], &reading(0, None), HOUR, &ends[1]);
+        assert_eq!((told(&late).total, resets(&ends[0], &late)), (Some(5_000), 0));
+    }
+
+    #[test]
+    fn the_months_of_a_year_add_up_to_it() {
+        let totals = [5_000, 5_400, 0, 5_430, 60, 90, 3_000, (1 << 32) - 9, 7, 20, 8, 9, 10];
+        let tallies = tallies(&totals);
+        let months: u64 = tallies.windows(2).filter_map(|ends| used(&ends[0], &ends[1]).total).sum();
+        assert_eq!(Some(months), used(&tallies[0], &tallies[totals.len() - 1]).total);
+        assert!(tallies.is_sorted_by_key(|tally| tally.stands[0].used), "{tallies:?}");
+    }
+
+    #[test]
+    fn what_comes_late_lies_between_its_neighbours() {
+        let ends = tallies(&[5_000, 5_100]);
+        let late = |total, before: &Tally, after: &Tally| between(before, &reading(total, None), HOUR, after);
+        let third = late(5_070, &ends[0], &ends[1]);
+        let second = late(5_040, &ends[0], &third);
+        assert_eq!([&second, &third].map(|tally| tally.stands[0].used), [40, 70]);
+        let second = late(5_040, &ends[0], &ends[1]);
+        let third = late(5_070, &second, &ends[1]);
+        assert_eq!([&second, &third].map(|tally| tally.stands[0].used), [40, 70], "in whichever order");
+        let wrong = [late(9_999, &ends[0], &ends[1]), late(3, &ends[0], &ends[1])];
+        assert_eq!(wrong.map(|tally| tally.stands[0].used), [100, 0], "never beyond them");
+        assert_eq!(late(7, &Tally::default(), &ends[0]).stands[0].used, 0, "before the first one");
+    }
+
+    #[test]
+    fn what_comes_late_knows_on_which_side_of_a_reset_it_is() {
+        let ends = tallies(&[(1 << 32) - 100, 100]);
+        let late = [(1 << 32) - 50, 20].map(|total| between(&ends[0], &reading(total, None), HOUR, &ends[1]));
+        assert_eq!([&late[0], &late[1]].map(|tally| tally.stands[0].used), [50, 120]);
+        assert_eq!([&late[0], &late[1]].map(|tally| resets(&ends[0], tally)), [0, 1]);
+    }
+
+    #[test]
+    fn a_late_reading_that_tells_less_forgets_nothing() {
+        let mut meters = Vec::new();
+        let before = follow(&mut meters, &reading(100, Some(10)), HOUR);
+        let after = follow(&mut meters, &reading(200, Some(30)), 3 * HOUR);
+        let late = between(&before, &reading(150, None), 2 * HOUR, &after);
+        let sum = [used(&before, &late), used(&late, &after)].map(|used| used.color);
+        assert_eq!(sum, [Some(0), Some(20)]);
+    }
+
+    #[test]
+    fn what_was_billed_is_shared_out_and_nothing_of_it_is_lost() {
+        let tally = |used: [u64; 2]| {
+            let stand = |(counter, used)| Stand { counter, used, ..Stand::default() };
+            Tally { at_ms: HOUR, stands: (0..).zip(used).map(stand).collect() }
+        };
+        let uses = |tally: &Tally| -> Vec<u64> { tally.stands.iter().map(|stand| stand.used).collect() };
+        let (mut billed, mut one, mut other) = (tally([100, 9]), tally([70, 0]), tally([20, 21]));
+        take_part(&mut one, &mut billed);
+        take_part(&mut other, &mut billed);
+        assert_eq!([&one, &other, &billed].map(uses), [[70, 0], [20, 9], [10, 0]]);
+        add_used(&mut other, &billed);
+        assert_eq!(uses(&other), [30, 9]);
+        assert_eq!(uses(&at_least(&tally([25, 11]), &other)), [30, 11]);
+        let mut sum = Tally::default();
+        add_used(&mut sum, &other);
+        assert_eq!(uses(&sum), [30, 9], "counters that it lacked");
+    }
+
+    #[test]
+    fn metres_are_not_added_to_pages() {
+        let mut sum = Counters::default();
+        add(&mut sum, &Counters { total: Some(7), scans: Some(1), ..Counters::default() });
+        let feet =
+            Counters { total: Some(900), scans: Some(2), unit: Some("feet".into()), ..Counters::default() };
+        add(&mut sum, &feet);
+        assert_eq!(sum, Counters { total: Some(7), scans: Some(3), ..Counters::default() });
+    }
+
+    #[tokio::test]
+    async fn tallies_are_looked_up_by_device_and_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), None).await.unwrap();
+        for statement in [NEIGHBOURS, NEXT, MOVE_BACK] {
+            let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
+            let plan: Vec<(i64, i64, i64, String)> =
+                sqlx::query_as(sql).fetch_all(&store.write).await.unwrap();
+            assert!(plan.iter().any(|step| step.3.contains("(site=? AND device=? AND at_ms")), "{plan:?}");
+            assert!(!plan.iter().any(|step| step.3.contains("SCAN readings")), "{plan:?}");
+        }
+        store.close().await;
+    }
+}

@@ -1,0 +1,320 @@
+//! What devices used in a period: the pages that a customer is billed for.
+//!
+//! Use is what two tallies differ by: that of the last reading at the end of the period, and that of the last one at its
+//! beginning or, where the device was met in it, of its first. So the months of a year add up to it, whatever happened to
+//! counters. Of months that are final, the lines are those that were billed (`bills.rs`).
+
+use std::collections::BTreeMap;
+
+use futures::TryStreamExt as _;
+use quire_proto::id::Millis;
+use quire_proto::reading::Counters;
+use quire_proto::store::Tally;
+use serde::Serialize;
+use sqlx::Any;
+use sqlx::any::AnyArguments;
+use sqlx::query::QueryAs;
+
+use crate::billing::month_ends::kept_sql;
+use crate::billing::period::Period;
+use crate::billing::tally::{self, tally_sql};
+use crate::store::database::folded;
+use crate::store::{Store, StoreError, int};
+
+/// What a device used in a period.
+#[derive(Clone, Debug, Serialize)]
+#[allow(missing_docs, reason = "the names say it")]
+pub struct UsageLine {
+    pub site: String,
+    pub id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serial: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vendor: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub model: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub asset: Option<String>,
+    /// The period.
+    pub from: String,
+    pub to: String,
+    /// It is a month that is final: the line changes no more.
+    #[serde(rename = "final", skip_serializing_if = "std::ops::Not::not")]
+    pub is_final: bool,
+    pub used: Counters,
+    /// How often counters started over in between.
+    pub resets: u32,
+    /// It was not read in the period: what it printed then is counted with its next reading.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub silent: bool,
+    pub start: Shown,
+    pub end: Shown,
+    /// Of the site's registration: with the id, where the next page starts.
+    #[serde(skip)]
+    pub key: i64,
+}
+
+/// The lifetime totals that a device showed, and when: what a customer can look up at the machine.
+#[derive(Clone, Debug, Serialize)]
+pub struct Shown {
+    /// RFC 3339.
+    pub at: String,
+    /// As at the machine.
+    pub counters: Counters,
+}
+
+/// What the devices of a site used together.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Sum {
+    /// Its name; empty for all sites.
+    pub site: String,
+    /// How many there are.
+    pub devices: u64,
+    /// Of these not read in the period.
+    pub silent: u64,
+    /// Without the totals of those that count something else than impressions.
+    pub used: Counters,
+}
+
+impl Sum {
+    fn add(&mut self, line: &UsageLine) {
+        self.devices += 1;
+        self.silent += u64::from(line.silent);
+        tally::add(&mut self.used, &line.used);
+    }
+}
+
+/// Sums by site, and of all sites.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sums {
+    /// By name in lower case: one that several registrations had is one site.
+    pub(crate) sites: BTreeMap<String, Sum>,
+    pub(crate) all: Sum,
+}
+
+impl Sums {
+    pub(crate) fn add(&mut self, line: &UsageLine) {
+        self.all.add(line);
+        let new = || Sum { site: line.site.clone(), ..Sum::default() };
+        self.sites.entry(folded(&line.site)).or_insert_with(new).add(line);
+    }
+
+    /// Each site, and below several what they come to.
+    pub(crate) fn lines(self) -> Vec<Sum> {
+        let mut lines: Vec<Sum> = self.sites.into_values().collect();
+        if lines.len() > 1 {
+            lines.push(Sum { site: "all sites".to_owned(), ..self.all });
+        }
+        lines
+    }
+}
+
+#[derive(sqlx::FromRow)]
+struct Row {
+    key: i64,
+    site: String,
+    id: String,
+    serial: Option<String>,
+    vendor: Option<String>,
+    model: Option<String>,
+    name: Option<String>,
+    location: Option<String>,
+    asset: Option<String>,
+    start_tally: Option<Vec<u8>>,
+    end_tally: Option<Vec<u8>>,
+}
+
+/// Devices that are looked at with one question.
+const PAGE: u32 = 500;
+
+/// The next `$6` devices behind the one of registration `$5` and id `$4` with their tallies at `$1` and `$2`; of site `$3`, where
+/// one is named. Devices that had left the reports before are not among them, unless they came back, nor are those of sites
+/// that had been revoked. A cluster that was enrolled anew goes on under its new registration. Readings are asked only for what
+/// is not kept beside them. The second tally is NULL where the device was met later.
+///
+/// Where `$1` is the end of the last month that is final, use counts on from a device's last bill. One that had none was heard of
+/// too late: all that it used since the bills of its site began is still to be billed. Whoever has readings that are in no bill is
+/// there, however long ago it left the reports.
+pub(crate) const USAGE: &str = concat!(
+    "SELECT s.key, s.name AS site, d.id, d.serial, d.vendor, d.model, coalesce(t.name, d.name) AS name,
+            coalesce(t.location, d.location) AS location, coalesce(t.asset, d.asset) AS asset, coalesce(
+            CASE WHEN $1 = (SELECT ended_ms FROM history) THEN b.tally END, ",
+    kept_sql!("s.since_ms"),
+    ", ",
+    tally_sql!("<= s.since_ms", "DESC", "d.id", "s.cluster_id"),
+    ", ",
+    tally_sql!("> s.since_ms", "ASC", "d.id", "s.cluster_id"),
+    ") AS start_tally, coalesce(",
+    kept_sql!("$2"),
+    ", ",
+    tally_sql!("<= $2", "DESC", "d.id", "s.cluster_id"),
+    ") AS end_tally
+     FROM devices d
+     JOIN (SELECT sites.*, CASE WHEN $1 = (SELECT ended_ms FROM history) AND billed_from_ms < $1 THEN billed_from_ms
+                                ELSE $1 END AS since_ms FROM sites) s ON s.key = d.site
+     LEFT JOIN billed b ON b.site = d.site AND b.device = d.id
+     LEFT JOIN typed t ON t.site = d.site AND t.device = d.id
+     WHERE ($3 IS NULL OR s.folded = $3)
+         AND (d.metered_at_ms > coalesce(CASE WHEN $1 = (SELECT ended_ms FROM history) THEN b.through_ms END, s.since_ms)
+              OR ((d.expired_at_ms = 0 OR d.expired_at_ms > $1) AND (s.revoked_at_ms IS NULL OR s.revoked_at_ms > $1)))
+         AND NOT EXISTS (SELECT 1 FROM sites l WHERE l.cluster_id = s.cluster_id AND l.enrolled_at_ms > s.enrolled_at_ms)
+         AND ($4 IS NULL OR s.key > $5 OR (s.key = $5 AND d.id > $4))
+     ORDER BY s.key, d.id LIMIT $6"
+);
+
+/// The same of a month that is final.
+const BILLS: &str =
+    "SELECT b.site AS key, s.name AS site, b.device AS id, b.serial, b.vendor, b.model, b.name, b.location,
+            b.asset, b.start_tally, b.end_tally
+     FROM bills b JOIN sites s ON s.key = b.site
+     WHERE b.until_ms = $2 AND b.from_ms = $1 AND ($3 IS NULL OR s.folded = $3)
+         AND ($4 IS NULL OR b.site > $5 OR (b.site = $5 AND b.device > $4))
+     ORDER BY b.site, b.device LIMIT $6";
+
+/// The id and [`UsageLine::key`] of a device, behind which a list goes on.
+pub type Place = (String, i64);
+
+impl Store {
+    /// What devices used in a period, by site and id, those behind `after`.
+    ///
+    /// # Errors
+    /// [`StoreError`] when the store fails.
+    pub async fn usage(
+        &self,
+        site: Option<&str>,
+        period: Period,
+        mut after: Option<Place>,
+        limit: u32,
+    ) -> Result<Vec<UsageLine>, StoreError> {
+        let (mut lines, limit) = (Vec::new(), limit as usize);
+        let is_final = self.is_final(site, period).await?;
+        while lines.len() < limit {
+            let rows = ask(site, (period, is_final), after, PAGE.into())?.fetch_all(&self.read).await?;
+            let is_last = rows.len() < PAGE as usize;
+            after = rows.last().map(|row| (row.id.clone(), row.key));
+            lines.extend(rows.into_iter().filter_map(|row| line(row, period, is_final)));
+            if is_last {
+                break;
+            }
+        }
+        lines.truncate(limit);
+        Ok(lines)
+    }
+
+    /// Hands every line to `each`, from one snapshot, in which no device is there twice, and without holding them all.
+    pub(crate) async fn each_usage<E: From<StoreError>>(
+        &self,
+        site: Option<&str>,
+        period: Period,
+        mut each: impl FnMut(UsageLine) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let is_final = self.is_final(site, period).await?;
+        let mut rows = ask(site, (period, is_final), None, i64::MAX)?.fetch(&self.read);
+        while let Some(row) = rows.try_next().await.map_err(StoreError::from)? {
+            if let Some(line) = line(row, period, is_final) {
+                each(line)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Asks for some devices behind `after`.
+fn ask(
+    site: Option<&str>,
+    (period, is_final): (Period, bool),
+    after: Option<Place>,
+    limit: i64,
+) -> Result<QueryAs<'_, Any, Row, AnyArguments>, StoreError> {
+    let (id, key) = after.unzip();
+    Ok(sqlx::query_as(if is_final { BILLS } else { USAGE })
+        .bind(int(period.from.0)?)
+        .bind(int(period.to.0)?)
+        .bind(site.map(folded))
+        .bind(id)
+        .bind(key.unwrap_or_default())
+        .bind(limit))
+}
+
+/// Nothing where the device was met later.
+fn line(row: Row, period: Period, is_final: bool) -> Option<UsageLine> {
+    let end = tally::decode(&row.end_tally?);
+    let start = tally::decode(&row.start_tally?);
+    let shown = |tally: &Tally, counters| Shown { at: Millis(tally.at_ms).rfc3339(), counters };
+    Some(UsageLine {
+        site: row.site,
+        id: row.id,
+        serial: row.serial,
+        vendor: row.vendor,
+        model: row.model,
+        name: row.name,
+        location: row.location,
+        asset: row.asset,
+        from: period.from.rfc3339(),
+        to: period.to.rfc3339(),
+        is_final,
+        used: tally::used(&start, &end),
+        resets: tally::resets(&start, &end),
+        silent: end.at_ms <= period.from.0,
+        start: shown(&start, tally::told_first(&start, &end)),
+        end: shown(&end, tally::told(&end)),
+        key: row.key,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_report_looks_up_tallies_and_walks_no_readings() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), None).await.unwrap();
+        let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {USAGE}"));
+        let plan: Vec<(i64, i64, i64, String)> = sqlx::query_as(sql).fetch_all(&store.read).await.unwrap();
+        let steps: Vec<&str> = plan.iter().map(|step| step.3.as_str()).collect();
+        let looked_up = steps.iter().filter(|step| step.contains("(site=? AND device=? AND at_ms"));
+        assert_eq!(looked_up.count(), 3, "{steps:?}");
+        let kept =
+            steps.iter().filter(|step| step.contains("SEARCH m USING PRIMARY KEY (site=? AND device=? AND"));
+        assert_eq!(kept.count(), 2, "{steps:?}");
+        assert!(!steps.iter().any(|step| step.contains("SCAN readings")), "{steps:?}");
+        store.close().await;
+    }
+
+    /// What a device used is billed once, also where it is joined with another one meanwhile.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_report_is_of_one_moment() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), None).await.unwrap();
+        store.add_site("acme", Millis(1)).await.unwrap();
+        for statement in [
+            "UPDATE sites SET cluster_id = x'01', enrolled_at_ms = 1",
+            "INSERT INTO devices (site, id, zone, unit, address, node, search, first_seen_ms, metered_at_ms, reading, meters)
+             WITH RECURSIVE n (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 2000)
+             SELECT sites.key, n, '', '', '', 1, '', 1, 1, x'', x'' FROM n, sites",
+            "INSERT INTO readings (cluster_id, id, site, seq, device, unit, address, at_ms, node, epoch, late, reading,
+                                   received_at_ms, tally)
+             SELECT x'01', id, site, 1, id, '', '', 1, 1, 1, 0, x'', 1, x'0801' FROM devices",
+        ] {
+            store.execute(sqlx::query(statement)).await.unwrap();
+        }
+        let mut lines = 0;
+        let each = |_| {
+            if lines == 0 {
+                let leave = store.execute(sqlx::query("DELETE FROM devices"));
+                tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(leave)).unwrap();
+            }
+            lines += 1;
+            Ok::<(), StoreError>(())
+        };
+        let period = Period { from: Millis(0), to: Millis(2) };
+        store.each_usage(None, period, each).await.unwrap();
+        assert_eq!(lines, 2000);
+        store.close().await;
+    }
+}

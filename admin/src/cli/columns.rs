@@ -1,0 +1,145 @@
+//! What listings show: headings, and where the values stand in a line's JSON.
+
+use quire_web::columns::{Column, Columns};
+
+use crate::cli::print::Format;
+
+/// The columns of a listing that nodes have, too, behind the site.
+pub(crate) fn of_sites(columns: Columns, format: Format) -> Vec<Column> {
+    let site: &[Column] = &[("SITE", "site")];
+    [site, of(columns, format)].concat()
+}
+
+/// Those of a table or of a file.
+pub(crate) fn of(columns: Columns, format: Format) -> &'static [Column] {
+    if format == Format::Csv { columns.csv } else { columns.table }
+}
+
+pub(crate) const SITES: &[Column] = &[
+    ("SITE", "site"),
+    ("STATE", "state"),
+    ("CONNECTED", "connected"),
+    ("CLUSTER", "cluster"),
+    ("EPOCH", "epoch"),
+    ("THROUGH", "through"),
+    ("DEVICES", "devices"),
+    ("READINGS", "readings"),
+    ("LAST MESSAGE", "last_message"),
+    ("MODE", "mode"),
+    ("OVERDUE", "overdue"),
+];
+pub(crate) const TOKENS: &[Column] = &[("ID", "id"), ("ROLE", "role"), ("CREATED", "created_at")];
+pub(crate) const LINKS: &[Column] = &[
+    ("SITE", "site"),
+    ("NODE", "node"),
+    ("EPOCH", "epoch"),
+    ("MODE", "mode"),
+    ("SINCE", "since"),
+    ("LAST MESSAGE", "last_message"),
+];
+pub(crate) const JOBS: &[Column] = &[
+    ("SITE", "site"),
+    ("ID", "id"),
+    ("KIND", "kind"),
+    ("ARGUMENT", "argument"),
+    ("STATE", "state"),
+    ("CREATED", "created_at"),
+    ("CLOSED", "closed_at"),
+    ("DETAIL", "detail"),
+];
+pub(crate) const ALERTS: &[Column] = &[
+    ("SITE", "site"),
+    ("DEVICE", "device"),
+    ("NAME", "name"),
+    ("STATE", "state"),
+    ("RAISED", "raised_at"),
+    ("CLEARED", "cleared_at"),
+    ("WHAT", "what"),
+    ("ID", "id"),
+];
+pub(crate) const BUNDLES: &[Column] = &[
+    ("SITE", "site"),
+    ("ID", "id"),
+    ("OCTETS", "octets"),
+    ("SHA256", "sha256"),
+    ("RECEIVED", "received_at"),
+];
+
+/// What devices used in a period. Files also have all that they showed at both ends.
+pub(crate) const USAGE: Columns = Columns {
+    table: &[
+        ("SITE", "site"),
+        ("SERIAL", "serial"),
+        ("MODEL", "model"),
+        ("LOCATION", "location"),
+        ("TOTAL", "used.total"),
+        ("MONO", "used.mono"),
+        ("COLOR", "used.color"),
+        ("UNIT", "used.unit"),
+        ("RESETS", "resets"),
+        ("START TOTAL", "start.counters.total"),
+        ("END TOTAL", "end.counters.total"),
+        ("END", "end.at"),
+    ],
+    csv: &[
+        ("SITE", "site"),
+        ("SERIAL", "serial"),
+        ("VENDOR", "vendor"),
+        ("MODEL", "model"),
+        ("NAME", "name"),
+        ("LOCATION", "location"),
+        ("ASSET", "asset"),
+        ("TOTAL", "used.total"),
+        ("MONO", "used.mono"),
+        ("COLOR", "used.color"),
+        ("PRINTS", "used.prints"),
+        ("COPIES", "used.copies"),
+        ("FAXES", "used.faxes"),
+        ("SCANS", "used.scans"),
+        ("DUPLEX", "used.duplex"),
+        ("LARGE", "used.large"),
+        ("UNIT", "used.unit"),
+        ("RESETS", "resets"),
+        ("SILENT", "silent"),
+        ("FROM", "from"),
+        ("TO", "to"),
+        ("FINAL", "final"),
+        ("START", "start.at"),
+        ("START TOTAL", "start.counters.total"),
+        ("START MONO", "start.counters.mono"),
+        ("START COLOR", "start.counters.color"),
+        ("START PRINTS", "start.counters.prints"),
+        ("START COPIES", "start.counters.copies"),
+        ("START FAXES", "start.counters.faxes"),
+        ("START SCANS", "start.counters.scans"),
+        ("START DUPLEX", "start.counters.duplex"),
+        ("START LARGE", "start.counters.large"),
+        ("END", "end.at"),
+        ("END TOTAL", "end.counters.total"),
+        ("END MONO", "end.counters.mono"),
+        ("END COLOR", "end.counters.color"),
+        ("END PRINTS", "end.counters.prints"),
+        ("END COPIES", "end.counters.copies"),
+        ("END FAXES", "end.counters.faxes"),
+        ("END SCANS", "end.counters.scans"),
+        ("END DUPLEX", "end.counters.duplex"),
+        ("END LARGE", "end.counters.large"),
+        ("ID", "id"),
+    ],
+};
+
+/// What sites used together.
+pub(crate) const SUMS: &[Column] = &[
+    ("SITE", "site"),
+    ("DEVICES", "devices"),
+    ("SILENT", "silent"),
+    ("TOTAL", "used.total"),
+    ("MONO", "used.mono"),
+    ("COLOR", "used.color"),
+    ("PRINTS", "used.prints"),
+    ("COPIES", "used.copies"),
+    ("FAXES", "used.faxes"),
+    ("SCANS", "used.scans"),
+    ("DUPLEX", "used.duplex"),
+    ("LARGE", "used.large"),
+];

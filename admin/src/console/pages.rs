@@ -1,0 +1,413 @@
+//! The console's pages: sites, the devices of one, one device, alerts, usage. Made on the server from `templates/`.
+//!
+//! Everything that a device or a site says about itself reaches a page through a template, which escapes it.
+
+mod usage;
+
+use askama::Template;
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::response::{Html, IntoResponse as _, Redirect, Response};
+use axum::routing::get;
+use axum::{Extension, Router};
+use quire_proto::id::Millis;
+use quire_web::{Chart, Row};
+use serde::Deserialize;
+
+use crate::clock;
+use crate::console::listing::{DeviceOrder, DeviceQuery, LinkLine, SiteLine};
+use crate::console::{Console, PageError, Shown, local};
+use crate::store::alerts::AlertLine;
+
+/// Devices or alerts on one page.
+const DEVICES_PER_PAGE: u32 = 100;
+/// Readings in a device's history: a month of hours would not be read by anybody.
+const HISTORY: u32 = 100;
+/// The console's pages, as its head names them.
+const PAGES: &[(&str, &str)] = &[("/", "Sites"), ("/usage", "Usage"), ("/alerts", "Alerts")];
+
+type Page = Result<Html<String>, PageError>;
+
+pub(crate) fn routes() -> Router<Console> {
+    Router::new()
+        .route("/", get(overview))
+        .route("/alerts", get(alerts))
+        .route("/usage", get(usage::show))
+        .route("/usage.csv", get(usage::file))
+        .route("/sites/{site}", get(devices))
+        .route("/sites/{site}/devices/{device}", get(device))
+}
+
+#[derive(Template)]
+#[template(path = "overview.html")]
+struct Overview {
+    login: bool,
+    now: Millis,
+    sites: Vec<SiteOnPage>,
+    alive: usize,
+    enrolled: usize,
+    devices: u64,
+    readings: u64,
+    pending: u64,
+    alerts: u64,
+    conflicts: u64,
+}
+
+struct SiteOnPage {
+    line: SiteLine,
+    link: Option<LinkLine>,
+    /// Nobody can use its code any more.
+    is_late: bool,
+    href: String,
+}
+
+async fn overview(State(console): State<Console>, shown: Option<Extension<Shown>>) -> Page {
+    let (mut links, now) = (console.store.links(None).await?, clock::now());
+    let (revoked, all): (Vec<SiteLine>, Vec<SiteLine>) =
+        console.store.sites(now).await?.into_iter().partition(|site| site.state == "revoked");
+    let mut sites = Vec::new();
+    for mut line in all {
+        // What a site that was added anew had goes on.
+        for former in revoked.iter().filter(|former| former.folded == line.folded) {
+            line.readings += former.readings;
+            line.devices += former.devices;
+        }
+        let link = links.iter().position(|link| link.site == line.name).map(|at| links.swap_remove(at));
+        let until: Option<Millis> = line.code_expires_at.as_ref().and_then(|at| at.parse().ok());
+        let is_late = until.is_some_and(|until| until < now);
+        sites.push(SiteOnPage { href: site_href(&line.name), line, link, is_late });
+    }
+    let page = Overview {
+        login: shown.is_some(),
+        now,
+        alive: sites.iter().filter(|site| site.line.is_alive()).count(),
+        enrolled: sites.iter().filter(|site| site.line.state == "enrolled").count(),
+        devices: sites.iter().map(|site| site.line.devices).sum(),
+        readings: sites.iter().map(|site| site.line.readings).sum(),
+        pending: sites.iter().filter_map(|site| site.line.pending).sum(),
+        alerts: console.store.count_open_alerts().await?,
+        conflicts: console.store.count_conflicts().await?,
+        sites,
+    };
+    Ok(Html(page.render()?))
+}
+
+#[derive(Debug, Default, Deserialize)]
+struct AlertQuery {
+    site: Option<String>,
+    #[serde(default)]
+    page: u32,
+}
+
+#[derive(Template)]
+#[template(path = "alerts.html")]
+struct Alerts {
+    login: bool,
+    now: Millis,
+    site: Option<String>,
+    count: u64,
+    alerts: Vec<AlertOnPage>,
+    earlier: Option<String>,
+    later: Option<String>,
+}
+
+struct AlertOnPage {
+    line: AlertLine,
+    /// The site's name as a query holds it.
+    site_query: String,
+    /// Of the device's page.
+    href: Option<String>,
+}
+
+async fn alerts(
+    State(console): State<Console>,
+    shown: Option<Extension<Shown>>,
+    Query(query): Query<AlertQuery>,
+) -> Page {
+    if let Some(site) = &query.site
+        && !console.store.knows_site(site).await?
+    {
+        return Err(PageError::NotFound);
+    }
+    let page = query.page.min(100_000);
+    // One more than is shown says whether there is a next page.
+    let (limit, offset) = (i64::from(DEVICES_PER_PAGE) + 1, page * DEVICES_PER_PAGE);
+    let mut lines = console.store.alerts(query.site.as_deref(), limit, offset).await?;
+    let more = lines.len() > DEVICES_PER_PAGE as usize;
+    lines.truncate(DEVICES_PER_PAGE as usize);
+    let narrowed = query.site.as_deref().map(|site| format!("site={}&", segment(site))).unwrap_or_default();
+    let href = |page: u32| format!("?{narrowed}page={page}");
+    let on_page = |line: AlertLine| AlertOnPage {
+        site_query: segment(&line.site),
+        href: (!line.device.is_empty()).then(|| device_href(&line.site, &line.device)),
+        line,
+    };
+    let page = Alerts {
+        login: shown.is_some(),
+        now: clock::now(),
+        count: console.store.count_open_alerts().await?,
+        alerts: lines.into_iter().map(on_page).collect(),
+        earlier: page.checked_sub(1).map(href),
+        later: more.then(|| href(page + 1)),
+        site: query.site,
+    };
+    Ok(Html(page.render()?))
+}
+
+#[derive(Debug, Default, Deserialize)]
+struct ListQuery {
+    #[serde(default)]
+    q: String,
+    #[serde(default)]
+    sort: String,
+    #[serde(default)]
+    desc: bool,
+    #[serde(default)]
+    page: u32,
+}
+
+#[derive(Template)]
+#[template(path = "devices.html")]
+struct Devices {
+    login: bool,
+    now: Millis,
+    site: SiteLine,
+    link: Option<LinkLine>,
+    /// Address and name of the site as which the cluster of a revoked one goes on.
+    successor: Option<(String, String)>,
+    query: ListQuery,
+    heads: Vec<Head>,
+    devices: Vec<DeviceOnPage>,
+    total: u64,
+    from: u64,
+    to: u64,
+    earlier: Option<String>,
+    later: Option<String>,
+}
+
+/// The head of a column: where a click leads, and how the list is ordered now.
+struct Head {
+    text: &'static str,
+    href: String,
+    sorted: &'static str,
+    class: &'static str,
+}
+
+struct DeviceOnPage {
+    row: Row,
+    href: String,
+}
+
+/// Word in addresses, text and class: those of `device_row` in `look.html`.
+const HEADS: [(&str, &str, &str); 8] = [
+    ("model", "Device", ""),
+    ("address", "Address", "extra"),
+    ("serial", "Serial", "extra"),
+    ("location", "Location", "extra"),
+    ("status", "Status", ""),
+    ("supplies", "Supplies", ""),
+    ("total", "Total", "number extra"),
+    ("metered", "Read", "extra"),
+];
+
+async fn devices(
+    State(console): State<Console>,
+    shown: Option<Extension<Shown>>,
+    Path(site): Path<String>,
+    Query(query): Query<ListQuery>,
+) -> Page {
+    let site = find_site(&console, &site).await?;
+    let order = DeviceOrder::ALL.iter().find(|(word, _)| *word == query.sort);
+    let mut narrowed = DeviceQuery {
+        site: Some(site.name.clone()),
+        text: Some(query.q.trim().to_owned()).filter(|text| !text.is_empty()),
+        order: order.map_or(DeviceOrder::Model, |(_, order)| *order),
+        descending: query.desc,
+        limit: DEVICES_PER_PAGE,
+        ..DeviceQuery::default()
+    };
+    let total = console.store.count_devices(&narrowed).await?;
+    // Where devices left, the last page is an earlier one.
+    let page = query.page.min(last_page(total));
+    narrowed.offset = page.saturating_mul(DEVICES_PER_PAGE);
+    let lines = console.store.devices(&narrowed).await?;
+    let from = u64::from(narrowed.offset);
+    let to = from + lines.len() as u64;
+    let list = |sort: &str, desc: bool, page: u32| {
+        format!("?q={}&sort={sort}&desc={desc}&page={page}", segment(&query.q))
+    };
+    let sort = order.map_or("model", |(word, _)| *word);
+    let heads = HEADS.iter().map(|(word, text, class)| {
+        let is_sorted = *word == sort;
+        let sorted = if !is_sorted {
+            "none"
+        } else if query.desc {
+            "descending"
+        } else {
+            "ascending"
+        };
+        Head { text, href: list(word, is_sorted && !query.desc, 0), sorted, class }
+    });
+    let successor = console.store.successor(site.key).await?;
+    let page = Devices {
+        login: shown.is_some(),
+        now: clock::now(),
+        link: console.store.links(Some(&site.name)).await?.pop(),
+        successor: successor.map(|name| (site_href(&name), name)),
+        heads: heads.collect(),
+        earlier: page.checked_sub(1).map(|page| list(sort, query.desc, page)),
+        later: (to < total).then(|| list(sort, query.desc, page + 1)),
+        devices: lines
+            .iter()
+            .map(|line| DeviceOnPage { href: device_href(&line.site, &line.id), row: Row::of(line) })
+            .collect(),
+        total,
+        from: if to > from { from + 1 } else { from },
+        to,
+        site,
+        query,
+    };
+    Ok(Html(page.render()?))
+}
+
+/// The page that has the last of so many devices.
+fn last_page(devices: u64) -> u32 {
+    u32::try_from(devices.saturating_sub(1) / u64::from(DEVICES_PER_PAGE)).unwrap_or(u32::MAX)
+}
+
+#[derive(Template)]
+#[template(path = "device.html")]
+struct Device {
+    login: bool,
+    now: Millis,
+    /// Its site is: what it said last still holds.
+    alive: bool,
+    device: Row,
+    site_href: String,
+    readings: Vec<Row>,
+    chart: Option<Chart>,
+}
+
+async fn device(
+    State(console): State<Console>,
+    shown: Option<Extension<Shown>>,
+    Path((site, id)): Path<(String, String)>,
+) -> Result<Response, PageError> {
+    let site = find_site(&console, &site).await?;
+    if let Some(name) = console.store.successor(site.key).await? {
+        return Ok(Redirect::to(&device_href(&name, &id)).into_response());
+    }
+    let name = Some(site.name.clone());
+    let query = DeviceQuery { site: name, id: Some(id.clone()), limit: 1, ..DeviceQuery::default() };
+    let Some(device) = console.store.devices(&query).await?.pop() else {
+        let id = console.store.became(&site.name, &id).await?.ok_or(PageError::NotFound)?;
+        return Ok(Redirect::to(&device_href(&site.name, &id)).into_response());
+    };
+    let history = console.store.history(&site.name, &device.id, HISTORY).await?;
+    let readings: Vec<Row> = history.iter().map(Row::of).collect();
+    let page = Device {
+        login: shown.is_some(),
+        now: clock::now(),
+        alive: site.is_alive(),
+        site_href: site_href(&site.name),
+        device: Row::of(&device),
+        chart: Chart::of(&readings),
+        readings,
+    };
+    Ok(Html(page.render()?).into_response())
+}
+
+#[derive(Template)]
+#[template(path = "login.html")]
+struct LoginPage<'a> {
+    refused: bool,
+    /// Where it leads.
+    to: &'a str,
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Asked {
+    #[serde(default)]
+    to: String,
+}
+
+pub(crate) async fn login(Query(asked): Query<Asked>) -> Page {
+    Ok(Html(LoginPage { refused: false, to: local(&asked.to) }.render()?))
+}
+
+/// The login form again.
+pub(crate) fn refused_login(to: &str) -> Html<String> {
+    Html(LoginPage { refused: true, to }.render().unwrap_or_default())
+}
+
+#[derive(Template)]
+#[template(path = "failure.html")]
+struct Failure<'a> {
+    code: u16,
+    text: &'a str,
+}
+
+/// What is shown instead of a page.
+pub(crate) fn failure(status: StatusCode, text: &str) -> Html<String> {
+    Html(Failure { code: status.as_u16(), text }.render().unwrap_or_default())
+}
+
+async fn find_site(console: &Console, name: &str) -> Result<SiteLine, PageError> {
+    // A name is free only once its site is revoked: the last that got it is the living one, if there is one.
+    let named = console.store.sites_named(Some(name), clock::now()).await?;
+    named.into_iter().max_by_key(|site| site.key).ok_or(PageError::NotFound)
+}
+
+fn site_href(site: &str) -> String {
+    format!("/sites/{}", segment(site))
+}
+
+fn device_href(site: &str, device: &str) -> String {
+    format!("{}/devices/{}", site_href(site), segment(device))
+}
+
+/// One segment of a path or one value of a query, percent-encoded (RFC 3986).
+pub(crate) fn segment(text: &str) -> String {
+    let mut out = String::new();
+    for octet in text.bytes() {
+        if octet.is_ascii_alphanumeric() || b"-._~".contains(&octet) {
+            out.push(char::from(octet));
+        } else {
+            out.push_str(&format!("%{octet:02X}"));
+        }
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_device_is_shown_as_on_site() {
+        let now = Millis(1_700_000_000_000);
+        let read_at = Millis(now.0 - 180_000).rfc3339();
+        let device = Row(
+            serde_json::json!({"site": "<b>", "model": "C650", "status": "stopped", "metered_at": read_at,
+            "counters": {"total": 1234}, "supplies": [{"name": "Waste", "state": "some"}]}),
+        );
+        let site_href = "/sites/%3Cb%3E".to_owned();
+        let page =
+            Device { login: false, now, alive: true, device, site_href, readings: Vec::new(), chart: None };
+        let html = page.render().unwrap();
+        for text in ["3 min ago", "1\u{202f}234", r#"class="state bad">stopped"#, "some left", "&#60;b&#62;"]
+        {
+            assert!(html.contains(text), "{text} is not in {html}");
+        }
+    }
+
+    #[test]
+    fn no_page_is_behind_the_last_device() {
+        assert_eq!([0, 1, 100, 101].map(last_page), [0, 0, 0, 1]);
+    }
+
+    #[test]
+    fn paths_are_encoded() {
+        assert_eq!(segment("a b/ü"), "a%20b%2F%C3%BC");
+    }
+}

@@ -1,0 +1,137 @@
+//! The link's TCP listener: accepts, does the TLS handshake, hands the connection to tonic.
+//!
+//! Of what a caller says it only looks whether he shows a certificate; who it is, is decided where a call arrives.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::serve::Listener as _;
+use quire_web::{Entrance, Guest, Places};
+use rustls::ServerConfig;
+use tokio::sync::mpsc;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+
+/// Connections with a certificate: one a site, each costs about 50 KiB, so 100 MiB at the bound. There a newcomer takes the
+/// place of the oldest.
+const SITES: usize = 2048;
+/// Connections without, or not yet: of people who enrol, and of sites that shake hands. A hostile one costs two messages of
+/// an enrolment, so 256 MiB at the bound.
+pub(crate) const STRANGERS: usize = 512;
+/// Finished handshakes that tonic has not taken yet: it takes them at once, so this never fills.
+const READY_MAX: usize = 64;
+/// A handshake takes two round trips; whoever needs longer is not a node.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+type Connection = TlsStream<Guest>;
+
+/// Accepts until `stop`.
+pub(crate) fn incoming(
+    entrance: Entrance,
+    config: Arc<ServerConfig>,
+    stop: CancellationToken,
+) -> ReceiverStream<io::Result<Connection>> {
+    let (ready, stream) = mpsc::channel(READY_MAX);
+    tokio::spawn(async move {
+        let _ = stop.run_until_cancelled(accept(entrance, config, ready)).await;
+    });
+    ReceiverStream::new(stream)
+}
+
+async fn accept(
+    mut entrance: Entrance,
+    config: Arc<ServerConfig>,
+    ready: mpsc::Sender<io::Result<Connection>>,
+) {
+    let (acceptor, sites) = (TlsAcceptor::from(config), Places::new(SITES));
+    loop {
+        let caller = entrance.accept().await;
+        tokio::spawn(shake_hands(acceptor.clone(), caller, sites.clone(), ready.clone()));
+    }
+}
+
+async fn shake_hands(
+    acceptor: TlsAcceptor,
+    (guest, peer): (Guest, SocketAddr),
+    sites: Places,
+    ready: mpsc::Sender<io::Result<Connection>>,
+) {
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(guest)).await {
+        Ok(Ok(mut stream)) => {
+            if stream.get_ref().1.peer_certificates().is_some() {
+                stream.get_mut().0.move_to(&sites);
+            }
+            // Fails only when the server is stopping.
+            let _ = ready.send(Ok(stream)).await;
+        }
+        Ok(Err(error)) => tracing::debug!(%peer, %error, "TLS handshake failed"),
+        Err(_) => tracing::debug!(%peer, "TLS handshake timed out"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair};
+    use rustls::client::WantsClientCert;
+    use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
+    use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio_rustls::TlsConnector;
+    use tokio_stream::StreamExt as _;
+
+    use super::*;
+    use crate::clock;
+    use crate::link::tls::{Authority, SERVER_NAME};
+
+    fn client(authority: &Authority) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+        let mut roots = RootCertStore::empty();
+        roots.add(authority.certificate().clone()).unwrap();
+        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .unwrap()
+            .with_root_certificates(roots)
+    }
+
+    /// With the certificate of a node.
+    fn site(authority: &Authority) -> ClientConfig {
+        let key = KeyPair::generate().unwrap();
+        let request = CertificateParams::default().serialize_request(&key).unwrap();
+        let request = authority.check(1, request.der()).unwrap();
+        let certificate = CertificateDer::from(authority.sign(&request, "site", clock::now()).unwrap());
+        let key = PrivatePkcs8KeyDer::from(key.serialize_der());
+        client(authority).with_client_auth_cert(vec![certificate], key.into()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn strangers_cut_no_site_off() {
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::open(dir.path(), clock::now()).unwrap();
+        // However long ago the server was started.
+        let config = authority.server_config(dir.path(), quire_proto::id::Millis(0)).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut arrived = incoming(Entrance::new(listener, 2), config, CancellationToken::new());
+        let connect = async |config: ClientConfig| {
+            let tcp = TcpStream::connect(address).await.unwrap();
+            let name = ServerName::try_from(SERVER_NAME).unwrap();
+            TlsConnector::from(Arc::new(config)).connect(name, tcp).await.unwrap()
+        };
+        let mut site = connect(site(&authority)).await;
+        let mut link = arrived.next().await.unwrap().unwrap();
+        let _stranger = connect(client(&authority).with_no_client_auth()).await;
+        let mut enrolment = arrived.next().await.unwrap().unwrap();
+
+        let _silent =
+            [TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap()];
+        let read = tokio::time::timeout(Duration::from_secs(60), enrolment.read_u8()).await;
+        assert!(read.expect("it still has a place").is_err());
+        site.write_all(b"x").await.unwrap();
+        site.flush().await.unwrap();
+        assert_eq!(link.read_u8().await.unwrap(), b'x');
+    }
+}

@@ -1,0 +1,241 @@
+//! What sites say about their alerts: kept one row an alert, each as it was said last, and listed.
+//!
+//! Architecture Invariant: an entry holds the whole of its alert, so hearing it twice does no harm; sites tell nothing of
+//! what they hide. What is said last counts, whatever its numbers: a site that was put back to an earlier day gives them again.
+
+use std::collections::BTreeSet;
+
+use quire_proto::id::Millis;
+use quire_proto::store::AlertNews;
+use serde::Serialize;
+use sqlx::{Any, Transaction};
+
+use crate::console::listing::time;
+use crate::link::intake::{Holder, malformed};
+use crate::store::database::{folded, storable};
+use crate::store::secret;
+use crate::store::{LinkError, Store, StoreError, int, uint};
+
+/// Of names and ids.
+const NAME_MAX: usize = 512;
+/// Of texts for people: a label and the values of a condition of 1,000 characters.
+const TEXT_MAX: usize = 16 * 1024;
+/// Of ids in a list of open alerts: a site keeps 20,000 alerts.
+const OPEN_MAX: usize = 100_000;
+/// Why an alert ended whose end no site tells.
+const UNKNOWN: &str = "no longer known to the site";
+
+/// One alert.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct AlertLine {
+    /// The site's name.
+    pub site: String,
+    /// Unique for ever.
+    pub id: String,
+    /// The device's id, where it is about one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub device: String,
+    /// Of its rule.
+    pub name: String,
+    /// `open` or `cleared`.
+    pub state: &'static str,
+    /// What exactly it is about, as the site names it.
+    pub subject: String,
+    /// For people.
+    pub what: String,
+    /// RFC 3339.
+    pub raised_at: String,
+    /// How often it came back within the same episode.
+    pub raises: u64,
+    /// RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cleared_at: Option<String>,
+    /// What cleared it, for people.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub why: String,
+}
+
+#[derive(sqlx::FromRow)]
+struct Row {
+    site: String,
+    id: String,
+    name: String,
+    device: String,
+    subject: String,
+    what: String,
+    why: String,
+    open: i64,
+    raises: i64,
+    raised_at_ms: i64,
+    cleared_at_ms: i64,
+}
+
+/// Refuses what no honest site sends. Texts may hold what a device says of itself, as long as it likes: those are cut, for
+/// whoever refused them would get the same entry again for ever.
+pub(crate) fn check(seq: u64, alert: &AlertNews) -> Result<(), LinkError> {
+    if alert.id.is_empty() || alert.id.len() > NAME_MAX || alert.rule.is_empty() {
+        return Err(malformed(format!("entry {seq} holds an alert with a name that is empty or too long")));
+    }
+    if [alert.raised_at_ms, alert.cleared_at_ms].iter().any(|n| i64::try_from(*n).is_err()) {
+        return Err(malformed(format!("entry {seq} has a number out of range")));
+    }
+    Ok(())
+}
+
+fn cut(text: &str, most: usize) -> String {
+    storable(&text[..text.floor_char_boundary(most)])
+}
+
+/// Keeps an alert as it is now.
+pub(crate) async fn put(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    alert: &AlertNews,
+) -> Result<(), LinkError> {
+    sqlx::query(
+        "INSERT INTO alerts (site, id, name, device, subject, what, why, open, raises, raised_at_ms,
+                             cleared_at_ms)
+         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)
+         ON CONFLICT (site, id) DO UPDATE SET
+             what = excluded.what, why = excluded.why, open = excluded.open, raises = excluded.raises,
+             raised_at_ms = excluded.raised_at_ms, cleared_at_ms = excluded.cleared_at_ms",
+    )
+    .bind(site)
+    .bind(&alert.id)
+    .bind(cut(&alert.rule, NAME_MAX))
+    .bind(cut(&alert.device, NAME_MAX))
+    .bind(cut(&alert.subject, NAME_MAX))
+    .bind(cut(&alert.what, TEXT_MAX))
+    .bind(cut(&alert.why, TEXT_MAX))
+    .bind(i64::from(alert.open))
+    .bind(i64::from(alert.raises))
+    .bind(int(alert.raised_at_ms)?)
+    .bind(int(alert.cleared_at_ms)?)
+    .execute(&mut **tx)
+    .await?;
+    Ok(())
+}
+
+async fn open_ids(tx: &mut Transaction<'_, Any>, site: i64) -> Result<BTreeSet<String>, sqlx::Error> {
+    let ids: Vec<String> = sqlx::query_scalar("SELECT id FROM alerts WHERE site = $1 AND open = 1")
+        .bind(site)
+        .fetch_all(&mut **tx)
+        .await?;
+    Ok(ids.into_iter().collect())
+}
+
+/// By what a site sees whether the alerts that are open here are those that are open there (`Welcome.open_alerts`).
+pub(crate) async fn digest_of_open(tx: &mut Transaction<'_, Any>, site: i64) -> Result<Vec<u8>, sqlx::Error> {
+    let ids = open_ids(tx, site).await?;
+    let lines: String = ids.iter().flat_map(|id| [id.as_str(), "\n"]).collect();
+    Ok(secret::sha256(lines.as_bytes()))
+}
+
+impl Store {
+    /// Holds those alerts open that are open at the site, and no others: of the days that a site lost, because it was put
+    /// back to an earlier one, it knows neither which alerts were raised nor which ended.
+    pub(crate) async fn settle_alerts(
+        &self,
+        holder: Holder,
+        open: Vec<String>,
+        now: Millis,
+    ) -> Result<(), LinkError> {
+        let is_wrong = |id: &String| id.is_empty() || id.len() > NAME_MAX || id.contains('\0');
+        if open.len() > OPEN_MAX || open.iter().any(is_wrong) {
+            return Err(malformed("a list of open alerts that is too long or has a wrong id"));
+        }
+        let open: BTreeSet<String> = open.into_iter().collect();
+        let (mut tx, _) = self.turn(holder, now).await?;
+        let held = open_ids(&mut tx, holder.site).await?;
+        for id in held.symmetric_difference(&open) {
+            let is_open = open.contains(id);
+            let (cleared_at_ms, why) = if is_open { (0, "") } else { (int(now.0)?, UNKNOWN) };
+            sqlx::query(
+                "UPDATE alerts SET open = $1, cleared_at_ms = $2, why = $3 WHERE site = $4 AND id = $5",
+            )
+            .bind(i64::from(is_open))
+            .bind(cleared_at_ms)
+            .bind(why)
+            .bind(holder.site)
+            .bind(id)
+            .execute(&mut *tx)
+            .await?;
+        }
+        tx.commit().await?;
+        self.changed();
+        Ok(())
+    }
+
+    /// Alerts, open ones first, of each the latest first; `limit` at most.
+    ///
+    /// # Errors
+    /// [`StoreError`] when the store fails.
+    pub async fn alerts(
+        &self,
+        site: Option<&str>,
+        limit: i64,
+        offset: u32,
+    ) -> Result<Vec<AlertLine>, StoreError> {
+        let rows: Vec<Row> = sqlx::query_as(sqlx::AssertSqlSafe(list_sql(site.is_some())))
+            .bind(site.map(folded))
+            .bind(limit)
+            .bind(i64::from(offset))
+            .fetch_all(&self.read)
+            .await?;
+        Ok(rows.into_iter().map(line).collect())
+    }
+
+    /// How many alerts are open.
+    ///
+    /// # Errors
+    /// [`StoreError`] when the store fails.
+    pub async fn count_open_alerts(&self) -> Result<u64, StoreError> {
+        let count: i64 =
+            sqlx::query_scalar("SELECT count(*) FROM alerts WHERE open = 1").fetch_one(&self.read).await?;
+        Ok(uint(count))
+    }
+}
+
+/// `$1` the site, `$2` how many, `$3` how many to leave out first. Those of `one` site are said once more, so that they are looked
+/// up: alerts stay for ever.
+fn list_sql(one: bool) -> String {
+    let of = if one { " AND a.site IN (SELECT key FROM sites WHERE folded = $1)" } else { "" };
+    format!(
+        "SELECT s.name AS site, a.id, a.name, a.device, a.subject, a.what, a.why, a.open, a.raises,
+                a.raised_at_ms, a.cleared_at_ms
+         FROM alerts a JOIN sites s ON s.key = a.site WHERE ($1 IS NULL OR s.folded = $1){of}
+         ORDER BY a.open DESC, a.raised_at_ms DESC, a.site, a.id LIMIT $2 OFFSET $3"
+    )
+}
+
+fn line(row: Row) -> AlertLine {
+    let open = row.open == 1;
+    AlertLine {
+        site: row.site,
+        id: row.id,
+        device: row.device,
+        name: row.name,
+        state: if open { "open" } else { "cleared" },
+        subject: row.subject,
+        what: row.what,
+        raised_at: time(row.raised_at_ms),
+        raises: uint(row.raises),
+        cleared_at: (!open).then(|| time(row.cleared_at_ms)),
+        why: row.why,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_alerts_of_a_site_are_looked_up() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), None).await.unwrap();
+        let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {}", list_sql(true)));
+        let plan: Vec<(i64, i64, i64, String)> = sqlx::query_as(sql).fetch_all(&store.read).await.unwrap();
+        assert!(plan.iter().any(|step| step.3.starts_with("SEARCH a ")), "{plan:?}");
+        store.close().await;
+    }
+}

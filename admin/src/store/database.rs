@@ -1,0 +1,413 @@
+//! Where the tables are: SQLite in the data directory, or a PostgreSQL server that several Web Admins may share.
+//!
+//! Architecture Invariant: what the two databases do differently is here and in `migrations/`. Every other statement is
+//! written once and understood by both: `$1` for values, numbers for truth, `ON CONFLICT` with its columns.
+
+use std::fmt;
+use std::path::Path;
+use std::str::FromStr;
+use std::time::Duration;
+
+use sqlx::any::{AnyArguments, AnyConnectOptions, AnyPoolOptions, AnyQueryResult};
+use sqlx::migrate::Migrator;
+use sqlx::query::Query;
+use sqlx::sqlite::SqliteConnectOptions;
+use sqlx::{Any, AnyConnection, AnyPool, ConnectOptions as _, Connection as _, Executor as _, Transaction};
+
+use crate::store::secret;
+use crate::store::{Store, StoreError};
+
+static SQLITE_MIGRATIONS: Migrator = sqlx::migrate!("migrations/sqlite");
+static POSTGRES_MIGRATIONS: Migrator = sqlx::migrate!("migrations/postgres");
+
+/// Another process (the command line) may hold the write lock for the length of one transaction. An acknowledged outbox
+/// number is on disk (`synchronous`), and what was blanked is not left in free pages.
+const SQLITE_SESSION: &str =
+    "PRAGMA busy_timeout = 10000; PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
+    PRAGMA foreign_keys = ON; PRAGMA secure_delete = ON";
+/// Whoever waits for a row sees what was committed meanwhile (`read committed`), so that nothing has to be tried again. A
+/// server that vanished lets go of its rows within a minute. To compile a report's statement takes longer than to answer it.
+const POSTGRES_SESSION: &str =
+    "SET default_transaction_isolation = 'read committed'; SET lock_timeout = '30s'; SET jit = off;
+    SET idle_in_transaction_session_timeout = '60s';
+    SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3";
+
+/// Console pages and listings that read at the same time.
+const READERS_MAX: u32 = 4;
+/// Streams of sites that ask something at the same time. They do not wait behind people, whose reports can take long: a site gives
+/// up when it has no welcome after a minute.
+const STREAMS_MAX: u32 = 2;
+/// Batches of sites that PostgreSQL stores at the same time; SQLite has one writer.
+const WRITERS_MAX: u32 = 8;
+/// How long a question to the database may take that costs it nothing.
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a PostgreSQL URL may say behind its `?`.
+const PARAMETERS: [&str; 13] = [
+    "sslmode",
+    "sslrootcert",
+    "sslcert",
+    "sslkey",
+    "host",
+    "hostaddr",
+    "port",
+    "dbname",
+    "user",
+    "password",
+    "options",
+    "statement-cache-capacity",
+    "application_name",
+];
+
+/// The value of `--database`, `postgres://…` or `@FILE`. It can hold a password, and so shows itself to nobody.
+#[derive(Clone)]
+pub struct DatabaseUrl(String);
+
+impl fmt::Debug for DatabaseUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("…")
+    }
+}
+
+impl FromStr for DatabaseUrl {
+    type Err = String;
+
+    /// Fails only where a file cannot be read: whoever reports the error may repeat the value.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let Some(path) = text.strip_prefix('@') else { return Ok(DatabaseUrl(text.to_owned())) };
+        let content = std::fs::read_to_string(path).map_err(|error| format!("read {path}: {error}"))?;
+        Ok(DatabaseUrl(content.trim().to_owned()))
+    }
+}
+
+impl DatabaseUrl {
+    /// True where somebody who reads it learns a password.
+    pub(crate) fn has_password(&self) -> bool {
+        self.0.parse::<AnyConnectOptions>().is_ok_and(|options| {
+            let url = &options.database_url;
+            url.password().is_some() || url.query_pairs().any(|(name, _)| name == "password")
+        })
+    }
+
+    /// What is wrong is said without the URL.
+    fn options(&self) -> Result<AnyConnectOptions, StoreError> {
+        let wrong = |what: &str| StoreError::Address(what.to_owned());
+        let mut options: AnyConnectOptions = self.0.parse().map_err(|_| wrong("it is not a URL"))?;
+        let url = &options.database_url;
+        if !matches!(url.scheme(), "postgres" | "postgresql") {
+            return Err(wrong("it does not begin with postgres://"));
+        }
+        // The driver would log them with their values, and one may be a mistyped `password`.
+        if let Some((name, _)) = url.query_pairs().find(|(name, _)| !PARAMETERS.contains(&name.as_ref())) {
+            return Err(wrong(&format!("the parameter `{name}` is not known")));
+        }
+        let host = host(&options, |name| std::env::var(name).ok());
+        let checked =
+            parameter(&options, "sslmode").is_none() && !host.is_none_or(|host| is_this_machine(&host));
+        // Each server has a name of its own, by which `live_links` knows whether it runs.
+        let name = secret::random_word(16).map_err(StoreError::Random)?;
+        let mut parameters = options.database_url.query_pairs_mut();
+        parameters.append_pair("application_name", &format!("quire-admin-{name}"));
+        if checked {
+            parameters.append_pair("sslmode", "verify-full");
+        }
+        drop(parameters);
+        Ok(options)
+    }
+}
+
+fn parameter(options: &AnyConnectOptions, name: &str) -> Option<String> {
+    options.database_url.query_pairs().find(|pair| pair.0 == name).map(|pair| pair.1.into_owned())
+}
+
+/// Where the driver connects to; `None` is this machine.
+fn host(options: &AnyConnectOptions, variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    parameter(options, "hostaddr")
+        .or_else(|| parameter(options, "host"))
+        .or_else(|| options.database_url.host_str().filter(|host| !host.is_empty()).map(str::to_owned))
+        .or_else(|| variable("PGHOSTADDR"))
+        .or_else(|| variable("PGHOST"))
+}
+
+fn is_this_machine(host: &str) -> bool {
+    let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+    host == "localhost"
+        || host.starts_with('/')
+        || host.starts_with("%2F")
+        || address.is_ok_and(|address| address.is_loopback())
+}
+
+/// What somebody else wrote, without the one character that PostgreSQL keeps in no text.
+pub(crate) fn storable(text: &str) -> String {
+    text.replace('\0', "")
+}
+
+/// A text as it is compared where case does not matter: SQLite knows that of ASCII alone.
+pub(crate) fn folded(text: &str) -> String {
+    storable(&text.to_lowercase())
+}
+
+/// One of the two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Sqlite,
+    Postgres,
+}
+
+/// Connects to a server, or to the file, and brings the tables to this version. Gives who writes, who reads, and who does so for
+/// streams.
+pub(crate) async fn open(
+    file: &Path,
+    server: Option<&DatabaseUrl>,
+) -> Result<(Kind, [AnyPool; 3]), StoreError> {
+    sqlx::any::install_default_drivers();
+    let (kind, options) = match server {
+        Some(url) => (Kind::Postgres, url.options()?),
+        None => (Kind::Sqlite, file_options(file)?),
+    };
+    // Says at once what is wrong, where a pool tries until its time is over.
+    let mut first = options.connect().await.map_err(|error| unreachable(&options, error))?;
+    first.execute(kind.session()).await?;
+    kind.migrations().run(&mut first).await?;
+    first.close().await?;
+    let writers = if kind == Kind::Sqlite { 1 } else { WRITERS_MAX };
+    let write = pool(kind, writers, None).connect_with(options.clone()).await?;
+    let read = pool(kind, READERS_MAX, Some(kind.read_only())).connect_with(options.clone()).await?;
+    // Commands have no streams, and need no connection for them.
+    let streams = pool(kind, STREAMS_MAX, Some(kind.read_only())).connect_lazy_with(options);
+    Ok((kind, [write, read, streams]))
+}
+
+impl Store {
+    /// A write transaction.
+    pub(crate) async fn begin(&self) -> Result<Transaction<'static, Any>, sqlx::Error> {
+        match self.kind {
+            // Takes the lock at once, because a read lock that upgrades can fail.
+            Kind::Sqlite => self.write.begin_with("BEGIN IMMEDIATE").await,
+            Kind::Postgres => self.write.begin().await,
+        }
+    }
+
+    /// One statement that writes. A connection may come with a transaction that a caller began and left: what runs on it
+    /// without a commit of its own is lost.
+    pub(crate) async fn execute(
+        &self,
+        query: Query<'_, Any, AnyArguments>,
+    ) -> Result<AnyQueryResult, sqlx::Error> {
+        let mut tx = self.begin().await?;
+        let done = query.execute(&mut *tx).await?;
+        tx.commit().await?;
+        Ok(done)
+    }
+
+    /// Before a transaction adds readings: whoever asks for the last in order waits for its end.
+    pub(crate) async fn add_in_order(&self, tx: &mut Transaction<'_, Any>) -> Result<(), sqlx::Error> {
+        if self.kind == Kind::Postgres {
+            tx.execute("SELECT pg_advisory_xact_lock_shared(1)").await?;
+        }
+        Ok(())
+    }
+
+    /// The key of a reading before which none is still to come: with many writers, one can get its key before another and
+    /// be there after it. They wait for this answer, and not for whoever then reads up to it.
+    pub(crate) async fn last_in_order(&self) -> Result<i64, sqlx::Error> {
+        let mut tx = self.read.begin().await?;
+        if self.kind == Kind::Postgres {
+            tx.execute("SELECT pg_advisory_xact_lock(1)").await?;
+        }
+        let last: Option<i64> =
+            sqlx::query_scalar("SELECT max(key) FROM readings").fetch_one(&mut *tx).await?;
+        tx.commit().await?;
+        Ok(last.unwrap_or(0))
+    }
+
+    /// Another text after every commit, of whatever process. Asks a connection of its own, which the caller keeps: SQLite
+    /// answers each one differently.
+    pub(crate) async fn version(&self, asked: &mut Option<AnyConnection>) -> Result<String, StoreError> {
+        let mut connection = match asked.take() {
+            Some(connection) => connection,
+            None => self.read.connect_options().connect().await?,
+        };
+        let version = sqlx::query_scalar(self.kind.version()).fetch_one(&mut connection).await?;
+        *asked = Some(connection);
+        Ok(version)
+    }
+
+    /// True where `live_links` holds the streams of running servers alone.
+    pub(crate) fn sees_servers(&self) -> bool {
+        self.kind == Kind::Postgres
+    }
+
+    /// Forgets the streams of a server that did not end well. Those of other servers stay.
+    pub(crate) async fn clear_links(&self) -> Result<(), StoreError> {
+        if !self.sees_servers() {
+            self.execute(sqlx::query("DELETE FROM links")).await?;
+        }
+        Ok(())
+    }
+
+    /// Sites know their Web Admin by its authority: servers that share a database share it, too.
+    ///
+    /// # Errors
+    /// [`StoreError::Authority`] for another one than that of the first server.
+    pub(crate) async fn check_authority(&self, pin: &str) -> Result<(), StoreError> {
+        if self.kind == Kind::Sqlite {
+            return Ok(());
+        }
+        let claim =
+            sqlx::query("INSERT INTO authority (one, pin) VALUES (1, $1) ON CONFLICT (one) DO NOTHING");
+        self.execute(claim.bind(pin)).await?;
+        let first: String = sqlx::query_scalar("SELECT pin FROM authority").fetch_one(&self.write).await?;
+        if first == pin { Ok(()) } else { Err(StoreError::Authority(first)) }
+    }
+}
+
+impl Kind {
+    fn migrations(self) -> &'static Migrator {
+        match self {
+            Kind::Sqlite => &SQLITE_MIGRATIONS,
+            Kind::Postgres => &POSTGRES_MIGRATIONS,
+        }
+    }
+
+    fn session(self) -> &'static str {
+        match self {
+            Kind::Sqlite => SQLITE_SESSION,
+            Kind::Postgres => POSTGRES_SESSION,
+        }
+    }
+
+    fn read_only(self) -> &'static str {
+        match self {
+            Kind::Sqlite => "PRAGMA query_only = ON",
+            Kind::Postgres => "SET default_transaction_read_only = ON",
+        }
+    }
+
+    fn version(self) -> &'static str {
+        match self {
+            Kind::Sqlite => "SELECT CAST(data_version AS TEXT) FROM pragma_data_version",
+            Kind::Postgres => "SELECT CAST(pg_current_snapshot() AS TEXT)",
+        }
+    }
+}
+
+fn pool(kind: Kind, most: u32, then: Option<&'static str>) -> AnyPoolOptions {
+    AnyPoolOptions::new().max_connections(most).after_connect(move |connection, _| {
+        Box::pin(async move {
+            connection.execute(kind.session()).await?;
+            if let Some(then) = then {
+                connection.execute(then).await?;
+            }
+            Ok(())
+        })
+    })
+}
+
+fn file_options(file: &Path) -> Result<AnyConnectOptions, StoreError> {
+    // A URL has neither `..` nor relative paths, and the driver decodes a `%` that it did not encode.
+    let file = file.canonicalize().map_err(sqlx::Error::Io)?;
+    let file =
+        file.to_str().ok_or_else(|| StoreError::Address(format!("{} is not UTF-8", file.display())))?;
+    let options = SqliteConnectOptions::new().filename(file.replace('%', "%25"));
+    Ok(AnyConnectOptions::from_url(&options.to_url_lossy())?)
+}
+
+/// Names the server and what helps, never the user or the password.
+fn unreachable(options: &AnyConnectOptions, error: sqlx::Error) -> StoreError {
+    let url = &options.database_url;
+    let Some(host) = url.host_str().filter(|host| !host.is_empty()) else { return error.into() };
+    let about_tls = match &error {
+        sqlx::Error::Tls(_) => true,
+        sqlx::Error::Io(error) => error.kind() == std::io::ErrorKind::InvalidData,
+        _ => false,
+    };
+    let help = if about_tls {
+        " (in the URL, `sslrootcert=FILE` names the server's authority, `sslmode=disable` does without TLS)"
+    } else {
+        ""
+    };
+    StoreError::Unreachable(format!("{host}:{}", url.port().unwrap_or(5432)), error, help)
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_proto::id::Millis;
+
+    use super::*;
+
+    fn parameters(url: &str) -> String {
+        let options = url.parse::<DatabaseUrl>().unwrap().options().unwrap();
+        options.database_url.query().unwrap_or_default().to_owned()
+    }
+
+    #[test]
+    fn other_machines_are_spoken_to_over_tls_unless_the_url_says_otherwise() {
+        for local in [
+            "postgres://localhost/q",
+            "postgres://[::1]/q",
+            "postgres://u@%2Frun%2Fpg/q",
+            "postgres:///q?host=/run",
+        ] {
+            assert!(!parameters(local).contains("sslmode"), "{local}");
+        }
+        for remote in
+            ["postgres://db.example/q", "postgres://192.0.2.1/q", "postgres://localhost/q?host=db.example"]
+        {
+            assert!(parameters(remote).contains("sslmode=verify-full"), "{remote}");
+        }
+        assert!(!parameters("postgres://db.example/q?sslmode=disable").contains("verify-full"));
+    }
+
+    #[test]
+    fn a_url_without_a_host_means_that_of_the_environment() {
+        let with = |url: &str, set: &[(&str, &str)]| {
+            let variable = |name: &str| set.iter().find(|pair| pair.0 == name).map(|pair| pair.1.to_owned());
+            host(&url.parse().unwrap(), variable)
+        };
+        let both = [("PGHOST", "db.example"), ("PGHOSTADDR", "192.0.2.1")];
+        assert_eq!(with("postgres:///quire", &both).unwrap(), "192.0.2.1");
+        assert_eq!(with("postgres:///quire", &both[..1]).unwrap(), "db.example");
+        assert_eq!(with("postgres://localhost/quire", &both).unwrap(), "localhost");
+        assert_eq!(with("postgres:///quire", &[]), None);
+    }
+
+    #[tokio::test]
+    async fn no_site_waits_for_the_reports_of_people() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), None).await.unwrap();
+        let mut reports = Vec::new();
+        for _ in 0..READERS_MAX {
+            reports.push(store.read.acquire().await.unwrap());
+        }
+        assert!(store.welcome_site("nobody").await.unwrap().is_none());
+        assert!(store.take_jobs(1, Millis(1)).await.unwrap().is_empty());
+        assert!(store.quiet_links().await.unwrap().is_empty());
+        drop(reports);
+        store.close().await;
+    }
+
+    #[tokio::test]
+    async fn a_data_directory_may_have_any_name() {
+        let top = tempfile::tempdir().unwrap();
+        let dir = top.path().join("50%25 of? #ü");
+        std::fs::create_dir(&dir).unwrap();
+        Store::open(&dir, None).await.unwrap().close().await;
+        assert!(dir.join("admin.db").metadata().unwrap().len() > 0);
+    }
+
+    #[test]
+    fn what_is_wrong_with_a_url_is_said_without_its_password() {
+        let wrong = |url: &str| url.parse::<DatabaseUrl>().unwrap().options().unwrap_err().to_string();
+        for (url, why) in [
+            ("postgres://u:hunter2@db:port/q", "not a URL"),
+            ("mysql://u:hunter2@db/q", "postgres://"),
+            ("postgres://u@db/q?pasword=hunter2", "`pasword`"),
+        ] {
+            let error = wrong(url);
+            assert!(error.contains(why) && !error.contains("hunter2"), "{error}");
+        }
+        let url: DatabaseUrl = "postgres://u:hunter2@db/q".parse().unwrap();
+        assert!(url.has_password() && !format!("{url:?}").contains("hunter2"));
+    }
+}

@@ -1,0 +1,95 @@
+//! The row of a device: its latest reading, and the columns by which lists are searched and sorted.
+
+use std::net::IpAddr;
+
+use prost::Message as _;
+use quire_proto::store::Tally;
+use quire_proto::{address, reading};
+use sqlx::{Any, Transaction};
+
+use crate::link::intake::Fact;
+use crate::store::database::{folded, storable};
+use crate::store::{LinkError, int};
+
+/// Where a device lives, without the port at which it was asked, and by what that is sorted.
+pub(crate) fn home(address: &str) -> (String, Option<String>) {
+    let host = address::socket(address).map_or_else(|| address.to_owned(), |at| at.ip().to_string());
+    let octets = host.parse().ok().map(|ip: IpAddr| match ip.to_canonical() {
+        IpAddr::V4(ip) => format!("4{:08x}", ip.to_bits()),
+        IpAddr::V6(ip) => format!("6{:032x}", ip.to_bits()),
+    });
+    (host, octets)
+}
+
+/// What a search looks through, and what it looks for.
+pub(crate) fn searched<'t>(texts: impl IntoIterator<Item = Option<&'t str>>) -> String {
+    let known: Vec<&str> = texts.into_iter().flatten().collect();
+    folded(&known.join(" "))
+}
+
+/// Makes this reading the latest of its device, which has these encoded meters with it, and this tally where it is known.
+pub(crate) async fn put_device(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    fact: &Fact,
+    (meters, tally): (&[u8], Option<&Tally>),
+) -> Result<(), LinkError> {
+    let (row, reading, facts) = (&fact.row, &fact.reading, &fact.reading.facts);
+    let total = reading.counters.total.and_then(|total| i64::try_from(total).ok());
+    let (address, octets) = home(&row.address);
+    let mac = facts.mac.map(|mac| mac.to_string());
+    let texts =
+        [&facts.vendor, &facts.model, &facts.serial, &mac, &facts.name, &facts.location, &facts.asset];
+    let texts = texts.into_iter().map(Option::as_deref).chain([Some(row.device.as_str())]);
+    sqlx::query(
+        "INSERT INTO devices (site, id, zone, unit, address, octets, node, vendor, model, serial, name, location,
+                              asset, status, total, lowest, search, first_seen_ms, metered_at_ms, tally, reading, meters)
+         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19, $20, $21, $22)
+         ON CONFLICT (site, id) DO UPDATE SET
+             zone = excluded.zone, unit = excluded.unit, address = excluded.address, octets = excluded.octets,
+             node = excluded.node, vendor = excluded.vendor, model = excluded.model, serial = excluded.serial,
+             name = excluded.name, location = excluded.location, asset = excluded.asset, status = excluded.status,
+             total = excluded.total, lowest = excluded.lowest, search = excluded.search,
+             metered_at_ms = excluded.metered_at_ms, tally = excluded.tally, reading = excluded.reading,
+             meters = excluded.meters, expired_at_ms = 0",
+    )
+    .bind(site)
+    .bind(&row.device)
+    .bind(&fact.zone)
+    .bind(&row.unit)
+    .bind(address)
+    .bind(octets)
+    .bind(int(row.node)?)
+    .bind(facts.vendor.as_deref().map(storable))
+    .bind(facts.model.as_deref().map(storable))
+    .bind(facts.serial.as_deref().map(storable))
+    .bind(facts.name.as_deref().map(storable))
+    .bind(facts.location.as_deref().map(storable))
+    .bind(facts.asset.as_deref().map(storable))
+    .bind(reading.status.map(reading::Status::word))
+    .bind(total)
+    .bind(reading.supplies.iter().filter_map(|supply| supply.percent).min().map(i64::from))
+    .bind(searched(texts))
+    .bind(int(if fact.first_seen_ms == 0 { row.at_ms } else { fact.first_seen_ms })?)
+    .bind(int(row.at_ms)?)
+    .bind(tally.map(|tally| tally.encode_to_vec()))
+    .bind(row.reading.as_ref())
+    .bind(meters)
+    .execute(&mut **tx)
+    .await?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_sorted_by_their_octets() {
+        let homes = ["10.1.10.2:161", "10.1.10.100:161", "10.1.9.3", "[fd00::1]:161", ""].map(home);
+        let hosts = homes.each_ref().map(|home| home.0.as_str());
+        assert_eq!(hosts, ["10.1.10.2", "10.1.10.100", "10.1.9.3", "fd00::1", ""]);
+        assert!(homes[2].1 < homes[0].1 && homes[0].1 < homes[1].1 && homes[1].1 < homes[3].1);
+        assert_eq!(homes[4].1, None);
+    }
+}

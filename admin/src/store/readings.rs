@@ -1,0 +1,205 @@
+//! Lists of readings: pages for whoever fetches them all, one device's history, and the export.
+
+use anyhow::Context as _;
+use futures::TryStreamExt as _;
+
+use crate::console::listing::{ReadingLine, decode, time};
+use crate::store::database::folded;
+use crate::store::{Store, StoreError, uint};
+
+#[derive(sqlx::FromRow)]
+struct ReadingRow {
+    key: i64,
+    site: String,
+    id: String,
+    device: String,
+    unit: String,
+    at_ms: i64,
+    node: String,
+    epoch: i64,
+    seq: i64,
+    late: i64,
+    reading: Vec<u8>,
+}
+
+/// Readings, with what their site and node are called.
+const READINGS: &str =
+    "SELECT r.key, s.name AS site, r.id, r.device, r.unit, r.at_ms, coalesce(n.name, CAST(r.node AS TEXT)) AS node,
+            r.epoch, r.seq, r.late, r.reading
+     FROM readings r JOIN sites s ON s.key = r.site
+     LEFT JOIN nodes n ON n.site = r.site AND n.node = r.node";
+
+/// `$1` the key behind which to start, `$2` the last, `$3` how many; `$4` the registration where it is `one`. Neither database
+/// would use an index for `$4 IS NULL OR r.site = $4`.
+fn page_sql(one: bool) -> String {
+    let of = if one { "r.site = $4 AND " } else { "" };
+    format!("{READINGS} WHERE {of}r.key > $1 AND r.key <= $2 ORDER BY r.key LIMIT $3")
+}
+
+/// The latest `$3` readings of device `$2` of site `$1`, also those of former registrations of its cluster. Keys are sorted, not
+/// readings.
+const HISTORY: &str = "WHERE r.key IN
+        (SELECT key FROM readings WHERE device = $2
+             AND site IN (SELECT o.key FROM sites s JOIN sites o ON o.cluster_id = s.cluster_id WHERE s.folded = $1)
+         ORDER BY at_ms DESC, key DESC LIMIT $3)
+     ORDER BY r.at_ms DESC, r.key DESC";
+
+impl Store {
+    /// Readings in the order in which they were stored, those behind `after`.
+    ///
+    /// # Errors
+    /// [`StoreError`] when the store fails.
+    pub async fn readings(
+        &self,
+        site: Option<&str>,
+        after: i64,
+        limit: u32,
+    ) -> Result<Vec<ReadingLine>, StoreError> {
+        let mut last = self.last_in_order().await?;
+        let Some(name) = site else {
+            return Ok(self.page(None, after, last, limit).await?.into_iter().map(reading_line).collect());
+        };
+        let mut rows = Vec::new();
+        for registration in self.registrations(name).await? {
+            rows.extend(self.page(Some(registration), after, last, limit).await?);
+            rows.sort_unstable_by_key(|row| row.key);
+            rows.truncate(limit as usize);
+            // What is behind a full page is not on it.
+            last = rows.last().filter(|_| rows.len() == limit as usize).map_or(last, |row| row.key);
+        }
+        Ok(rows.into_iter().map(reading_line).collect())
+    }
+
+    /// All that ever had this name, in their order: a name is free only once its site delivers nothing more.
+    pub(crate) async fn registrations(&self, name: &str) -> Result<Vec<i64>, StoreError> {
+        let keys = sqlx::query_scalar("SELECT key FROM sites WHERE folded = $1 ORDER BY key");
+        Ok(keys.bind(folded(name)).fetch_all(&self.read).await?)
+    }
+
+    /// Whether a site has this name, or had it.
+    pub(crate) async fn knows_site(&self, name: &str) -> Result<bool, StoreError> {
+        Ok(!self.registrations(name).await?.is_empty())
+    }
+
+    /// Readings behind `after` and up to `last`, of one registration or of all.
+    async fn page(
+        &self,
+        registration: Option<i64>,
+        after: i64,
+        last: i64,
+        limit: u32,
+    ) -> Result<Vec<ReadingRow>, sqlx::Error> {
+        let sql = sqlx::AssertSqlSafe(page_sql(registration.is_some()));
+        let mut page = sqlx::query_as(sql).bind(after).bind(last).bind(i64::from(limit));
+        if let Some(registration) = registration {
+            page = page.bind(registration);
+        }
+        page.fetch_all(&self.read).await
+    }
+
+    /// The latest readings of one device, newest first.
+    ///
+    /// # Errors
+    /// [`StoreError`] when the store fails.
+    pub async fn history(
+        &self,
+        site: &str,
+        device: &str,
+        limit: u32,
+    ) -> Result<Vec<ReadingLine>, StoreError> {
+        let sql = sqlx::AssertSqlSafe(format!("{READINGS} {HISTORY}"));
+        let rows: Vec<ReadingRow> = sqlx::query_as(sql)
+            .bind(folded(site))
+            .bind(device)
+            .bind(i64::from(limit))
+            .fetch_all(&self.read)
+            .await?;
+        Ok(rows.into_iter().map(reading_line).collect())
+    }
+
+    /// How many readings are stored.
+    ///
+    /// # Errors
+    /// [`StoreError`] when the store fails.
+    pub async fn count_readings(&self, site: Option<&str>) -> Result<u64, StoreError> {
+        let count: i64 = sqlx::query_scalar(
+            "SELECT count(*) FROM readings r JOIN sites s ON s.key = r.site WHERE $1 IS NULL OR s.folded = $1",
+        )
+        .bind(site.map(folded))
+        .fetch_one(&self.read)
+        .await?;
+        Ok(uint(count))
+    }
+
+    /// Hands every reading to `each`, in the order of arrival and without holding them all.
+    pub(crate) async fn each_reading(
+        &self,
+        site: Option<&str>,
+        mut each: impl FnMut(&ReadingLine) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let registrations = match site {
+            Some(name) => self.registrations(name).await?.into_iter().map(Some).collect(),
+            None => vec![None],
+        };
+        for registration in registrations {
+            let sql = sqlx::AssertSqlSafe(page_sql(registration.is_some()));
+            let mut all = sqlx::query_as(sql).bind(0_i64).bind(i64::MAX).bind(i64::MAX);
+            if let Some(registration) = registration {
+                all = all.bind(registration);
+            }
+            let mut rows = all.fetch(&self.read);
+            while let Some(row) = rows.try_next().await.context("read readings")? {
+                each(&reading_line(row))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn reading_line(row: ReadingRow) -> ReadingLine {
+    let reading = decode(&row.reading);
+    ReadingLine {
+        id: row.id,
+        device: row.device,
+        unit: row.unit,
+        at: time(row.at_ms),
+        node: row.node,
+        epoch: uint(row.epoch),
+        seq: uint(row.seq),
+        counters: reading.counters,
+        supplies: reading.supplies,
+        status: reading.status,
+        late: row.late != 0,
+        site: row.site,
+        key: row.key,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How SQLite carries out a statement.
+    async fn steps(statement: &str) -> Vec<String> {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), None).await.unwrap();
+        let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
+        let plan: Vec<(i64, i64, i64, String)> = sqlx::query_as(sql).fetch_all(&store.read).await.unwrap();
+        store.close().await;
+        plan.into_iter().map(|step| step.3).collect()
+    }
+
+    #[tokio::test]
+    async fn a_page_of_one_site_is_looked_up_by_it() {
+        let steps = steps(&page_sql(true)).await;
+        assert!(steps.iter().any(|step| step.contains("(site=? AND rowid>? AND rowid<?)")), "{steps:?}");
+        assert!(!steps.iter().any(|step| step.contains("ORDER BY")), "{steps:?}");
+    }
+
+    #[tokio::test]
+    async fn a_devices_history_is_looked_up_by_it() {
+        let steps = steps(&format!("{READINGS} {HISTORY}")).await;
+        assert!(steps.iter().any(|step| step.contains("(site=? AND device=?)")), "{steps:?}");
+        assert!(!steps.iter().any(|step| step.starts_with("SCAN r")), "{steps:?}");
+    }
+}

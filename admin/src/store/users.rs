@@ -1,0 +1,115 @@
+//! API tokens and roles: who may see the console. Tokens are kept as hashes only.
+
+use std::fmt;
+
+use clap::ValueEnum;
+use quire_proto::id::Millis;
+use serde::Serialize;
+
+use crate::console::listing::time;
+use crate::store::database::storable;
+use crate::store::secret;
+use crate::store::{Store, StoreError, int};
+
+/// What a token allows. Console and API only read, so every role allows that, and no more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Role {
+    /// Reads everything that is not secret.
+    Viewer,
+    /// Reads, as a viewer does: sites are asked by the command line alone.
+    Operator,
+    /// Reads, as a viewer does.
+    Admin,
+}
+
+impl Role {
+    fn word(self) -> &'static str {
+        match self {
+            Role::Viewer => "viewer",
+            Role::Operator => "operator",
+            Role::Admin => "admin",
+        }
+    }
+
+    fn from_word(word: &str) -> Option<Self> {
+        [Role::Viewer, Role::Operator, Role::Admin].into_iter().find(|role| role.word() == word)
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.word())
+    }
+}
+
+/// A token without its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct TokenLine {
+    /// Its second part.
+    pub id: String,
+    /// What it allows.
+    pub role: String,
+    /// RFC 3339.
+    pub created_at: String,
+}
+
+/// Longer than any token: what is longer is not looked up.
+const TOKEN_MAX: usize = 128;
+
+impl Store {
+    /// Makes a token: `qa_<id>_<secret>`, of which only a hash stays.
+    ///
+    /// # Errors
+    /// [`StoreError`] when the store fails.
+    pub async fn create_api_token(&self, role: Role, now: Millis) -> Result<String, StoreError> {
+        let random = |length| secret::random_word(length).map_err(StoreError::Random);
+        let (id, word) = (random(8)?, random(32)?);
+        let token = sqlx::query(
+            "INSERT INTO api_tokens (id, secret_sha256, role, created_at_ms) VALUES ($1, $2, $3, $4)",
+        )
+        .bind(&id)
+        .bind(secret::sha256(word.as_bytes()))
+        .bind(role.word())
+        .bind(int(now.0)?);
+        self.execute(token).await?;
+        Ok(format!("qa_{id}_{word}"))
+    }
+
+    /// The tokens that count, the oldest first.
+    ///
+    /// # Errors
+    /// [`StoreError`] when the store fails.
+    pub async fn api_tokens(&self) -> Result<Vec<TokenLine>, StoreError> {
+        let rows: Vec<(String, String, i64)> =
+            sqlx::query_as("SELECT id, role, created_at_ms FROM api_tokens ORDER BY created_at_ms, id")
+                .fetch_all(&self.read)
+                .await?;
+        let line = |(id, role, created)| TokenLine { id, role, created_at: time(created) };
+        Ok(rows.into_iter().map(line).collect())
+    }
+
+    /// Takes a token back, and with it every login that was made by it; false when there is none of this id.
+    ///
+    /// # Errors
+    /// [`StoreError`] when the store fails.
+    pub async fn revoke_api_token(&self, id: &str) -> Result<bool, StoreError> {
+        let gone = self.execute(sqlx::query("DELETE FROM api_tokens WHERE id = $1").bind(id)).await?;
+        Ok(gone.rows_affected() > 0)
+    }
+
+    /// The role of a token; `None` for one that does not exist.
+    ///
+    /// # Errors
+    /// [`StoreError`] when the store fails.
+    pub async fn role(&self, token: &str) -> Result<Option<Role>, StoreError> {
+        let parts = token.strip_prefix("qa_").and_then(|rest| rest.split_once('_'));
+        let Some((id, word)) = parts.filter(|_| token.len() <= TOKEN_MAX) else { return Ok(None) };
+        let row: Option<(Vec<u8>, String)> =
+            sqlx::query_as("SELECT secret_sha256, role FROM api_tokens WHERE id = $1")
+                .bind(storable(id))
+                .fetch_optional(&self.read)
+                .await?;
+        let hash = secret::sha256(word.as_bytes());
+        Ok(row.filter(|(stored, _)| secret::same(stored, &hash)).and_then(|(_, role)| Role::from_word(&role)))
+    }
+}

@@ -1,0 +1,4 @@
+//! Modules.
+
+pub mod routers;
+pub mod segments;

@@ -1,0 +1,271 @@
+//! Found segments: what nodes learnt from links and routers, what the operator said of it, and which of it is searched.
+//!
+//! A row keeps facts (who sees the segment, over which routers, since when) and the operator's word. Whether a segment
+//! without a word is searched follows from the settings in force whenever somebody asks, so that a changed setting
+//! changes it at once. Refused stays refused; exclusions win over everything.
+
+mod apply;
+mod policy;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use quire_proto::id::{ANY_ZONE, NodeId, UnitId};
+use quire_proto::store::{FoundSegment, Member, RouteVia, RouterRow, SegmentRow, Surroundings};
+
+use crate::discovery::routers::{Bounds, Evidence, MAX_NEIGHBOURS, RouterView, Verdict, verdict};
+use crate::planner;
+use crate::planner::topology::{Reach, ReachMap};
+use crate::settings::{Discovery, Segment};
+use crate::store::rows;
+use crate::store::tables::{Fault, Read, ReadExt as _, Table};
+
+pub(crate) use apply::{decide, explore_again, forget_node, report, trial};
+use policy::Said;
+pub use policy::{Note, notes};
+
+/// The word of [`SegmentRow::decision`] that searches a segment whatever the settings say.
+pub const ACCEPTED: &str = "accepted";
+/// The word that never searches it.
+pub const REFUSED: &str = "refused";
+
+/// What becomes of a found segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// Waits for an operator.
+    Proposed,
+    /// An operator wants it searched.
+    Accepted,
+    /// An operator wants it left alone.
+    Refused,
+    /// Searched, because the settings accept such ones.
+    Automatic,
+}
+
+impl State {
+    /// As listings print it.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            State::Proposed => "proposed",
+            State::Accepted => ACCEPTED,
+            State::Refused => REFUSED,
+            State::Automatic => "automatic",
+        }
+    }
+}
+
+/// A found segment as the settings see it.
+#[derive(Clone, Debug)]
+pub struct Judged {
+    /// The prefix.
+    pub prefix: IpNet,
+    /// What becomes of it.
+    pub state: State,
+    /// Why; for refused and accepted ones what would be without the operator's word on them.
+    pub verdict: Verdict,
+    /// From the nearest node that found it.
+    pub hops: Option<u32>,
+    /// Where that is not known: so many at the least.
+    pub at_least: Option<u32>,
+}
+
+/// Zones by node.
+pub type Zones = BTreeMap<NodeId, String>;
+
+/// The zones of members.
+pub fn zones(members: &[Member]) -> Zones {
+    members.iter().map(|member| (NodeId(member.id), member.zone.clone())).collect()
+}
+
+/// What becomes of found segments. Rows that a newer version wrote are left out.
+pub fn judge<'r>(
+    rows: &'r [SegmentRow],
+    discovery: &Discovery,
+    reach: &ReachMap,
+    zones: &Zones,
+) -> Vec<(&'r SegmentRow, Judged)> {
+    let said = Said::of(rows, discovery);
+    let bounds = Bounds { accept: discovery.accept, ..Bounds::default() };
+    let judged = |row: &'r SegmentRow| {
+        let prefix: IpNet = row.prefix.parse().ok()?;
+        let (hops, at_least) = distance(row, reach.get(&prefix), zones);
+        let own_link = row.ways.iter().any(|way| way.found.as_ref().is_some_and(|found| found.hops == 0));
+        let evidence = Evidence { own_link, distance_known: hops.is_some() };
+        let by_itself = || match verdict(prefix, evidence, &bounds) {
+            // Without `hops` nobody wants segments found; with fewer than before, the far ones are wanted no more.
+            verdict if verdict.is_searched() && hops > discovery.hops => Verdict::TooFar,
+            verdict => verdict,
+        };
+        let verdict = said.verdict(&row.zone, prefix).unwrap_or_else(by_itself);
+        let state = match row.decision.as_str() {
+            ACCEPTED => State::Accepted,
+            REFUSED => State::Refused,
+            _ if verdict.is_searched() => State::Automatic,
+            _ => State::Proposed,
+        };
+        Some((row, Judged { prefix, state, verdict, hops, at_least }))
+    };
+    rows.iter().filter_map(judged).collect()
+}
+
+/// Routers before a segment, and where that is not known, how many there are at the least. Nodes of its own zone alone have
+/// measured it: the same prefix in another one is another network.
+fn distance(
+    row: &SegmentRow,
+    reach: Option<&BTreeMap<NodeId, Reach>>,
+    zones: &Zones,
+) -> (Option<u32>, Option<u32>) {
+    let told = |at_least| {
+        let ways = row.ways.iter().filter_map(|way| way.found.as_ref());
+        ways.filter(|found| found.at_least == at_least).map(|found| found.hops).min()
+    };
+    let near = reach.into_iter().flatten().filter(|(node, _)| zones.get(*node) == Some(&row.zone));
+    let measured = near.filter_map(|(_, way)| way.hops).min();
+    match (told(false), told(true)) {
+        (Some(hops), at_least) if at_least.is_none_or(|least| hops <= least) => (Some(hops), None),
+        (hops, at_least) => {
+            let hops = measured.or(hops);
+            (hops, at_least.filter(|_| hops.is_none()))
+        }
+    }
+}
+
+/// Which found segments are searched, and which must not be.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Wanted {
+    /// Accepted by an operator or by the settings.
+    pub search: Vec<Segment>,
+    /// Refused by an operator.
+    pub leave: Vec<Segment>,
+}
+
+/// Sorts all found segments.
+pub fn wanted(rows: &[SegmentRow], discovery: &Discovery, reach: &ReachMap, zones: &Zones) -> Wanted {
+    let mut wanted = Wanted::default();
+    for (row, judged) in judge(rows, discovery, reach, zones) {
+        let segment = Segment { prefix: judged.prefix, zone: row.zone.clone(), range: None };
+        match judged.state {
+            State::Accepted | State::Automatic => wanted.search.push(segment),
+            State::Refused => wanted.leave.push(segment),
+            State::Proposed => {}
+        }
+    }
+    wanted
+}
+
+/// Whether an address is in a segment that the operator refused inside this unit. Only IPv6 units too large to sweep have such:
+/// all others are cut around them (`planner::units_with`).
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn is_refused(tables: &(impl Read + ?Sized), unit: &str, ip: IpAddr) -> Result<bool, Fault> {
+    let unit = unit.parse::<UnitId>().ok();
+    let around = unit.and_then(|unit| Some((unit.prefix()?, unit.zone().to_owned())));
+    let Some((prefix, zone)) = around.filter(|(prefix, _)| planner::is_known_only(*prefix)) else {
+        return Ok(false);
+    };
+    // Nodes of any zone may have a unit without one.
+    let zones = if zone == ANY_ZONE { rows::zones_in(tables, Table::Segments)? } else { vec![zone] };
+    let inside = (prefix.prefix_len() + 1..=128).filter_map(|length| IpNet::new(ip, length).ok());
+    for prefix in inside.map(|prefix| prefix.trunc().to_string()) {
+        for zone in &zones {
+            let row: Option<SegmentRow> = tables.row(Table::Segments, &rows::segment_key(zone, &prefix))?;
+            if row.is_some_and(|row| row.decision == REFUSED) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// Live addresses of a prefix, as nodes and routers of the zone have seen them: what a sweep asks first, and all that
+/// is asked of an IPv6 prefix. `zone` is that of the node that asks.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn live(tables: &(impl Read + ?Sized), zone: &str, prefix: IpNet) -> Result<BTreeSet<IpAddr>, Fault> {
+    let mut live = BTreeSet::new();
+    for row in rows::routers(tables)?.into_iter().filter(|row| row.zone == zone) {
+        let neighbours = row.view.into_iter().flat_map(|view| view.neighbours);
+        live.extend(neighbours.filter_map(|octets| address(&octets)).filter(|ip| prefix.contains(ip)));
+    }
+    while live.len() > MAX_NEIGHBOURS {
+        live.pop_last();
+    }
+    Ok(live)
+}
+
+/// Addresses of the zone's routers that forward, or refused a credential: no printers, and not to be asked again by
+/// the same user in the same sweep. Who did so last before `oldest_ms` is gone, and a printer may have its addresses.
+pub fn routers_of<'r>(
+    rows: &'r [RouterRow],
+    zone: &'r str,
+    oldest_ms: u64,
+) -> impl Iterator<Item = IpAddr> + 'r {
+    rows.iter().filter(move |row| row.zone == zone && !row.address.is_empty()).flat_map(move |row| {
+        let forwards =
+            row.view.as_ref().filter(|view| view.forwarding == Some(true) && row.answered_at_ms >= oldest_ms);
+        let refused = !row.refusal.is_empty() && row.asked_at_ms >= oldest_ms;
+        let own = forwards.into_iter().flat_map(|view| &view.addresses);
+        let asked = Some(&row.address).filter(|_| forwards.is_some() || refused);
+        own.chain(asked).filter_map(|address| address.parse().ok())
+    })
+}
+
+fn address(octets: &[u8]) -> Option<IpAddr> {
+    match octets.len() {
+        4 => <[u8; 4]>::try_from(octets).ok().map(IpAddr::from),
+        16 => <[u8; 16]>::try_from(octets).ok().map(IpAddr::from),
+        _ => None,
+    }
+}
+
+/// A view as the tables keep it.
+pub fn from_view(view: &RouterView) -> Surroundings {
+    let texts = |addresses: &BTreeSet<IpAddr>| addresses.iter().map(ToString::to_string).collect();
+    let mut routes: Vec<RouteVia> = Vec::new();
+    for next in view.next_hops() {
+        let through = view.routes.iter().filter(|(_, via)| *via == next);
+        let prefixes = through.map(|(prefix, _)| prefix.to_string()).collect();
+        routes.push(RouteVia { next_hop: next.to_string(), prefixes });
+    }
+    let octets = |ip: &IpAddr| match ip {
+        IpAddr::V4(v4) => v4.octets().to_vec().into(),
+        IpAddr::V6(v6) => v6.octets().to_vec().into(),
+    };
+    Surroundings {
+        forwarding: view.forwarding,
+        addresses: texts(&view.addresses),
+        attached: view.attached.iter().map(ToString::to_string).collect(),
+        routes,
+        adjacent: texts(&view.adjacent),
+        neighbours: view.neighbours.iter().map(octets).collect(),
+    }
+}
+
+/// A view from the tables; what does not parse is left out.
+pub fn to_view(stored: &Surroundings) -> RouterView {
+    let ips = |texts: &[String]| texts.iter().filter_map(|text| text.parse().ok()).collect();
+    let routes = stored.routes.iter().flat_map(|route| {
+        let next: Option<IpAddr> = route.next_hop.parse().ok();
+        let prefixes = route.prefixes.iter().filter_map(|prefix| prefix.parse::<IpNet>().ok());
+        prefixes.filter_map(move |prefix| next.map(|next| (prefix, next)))
+    });
+    RouterView {
+        forwarding: stored.forwarding,
+        addresses: ips(&stored.addresses),
+        attached: stored.attached.iter().filter_map(|text| text.parse().ok()).collect(),
+        routes: routes.collect(),
+        adjacent: ips(&stored.adjacent),
+        neighbours: stored.neighbours.iter().filter_map(|octets| address(octets)).collect(),
+    }
+}
+
+/// The routers on the way to a found segment, nearest first.
+pub fn chain(found: &FoundSegment) -> Vec<IpAddr> {
+    found.chain.iter().filter_map(|router| router.parse().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,132 @@
+//! What the settings and the operator say of networks that nodes found, and what of that may not be as it was meant.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use ipnet::IpNet;
+use quire_proto::id::ANY_ZONE;
+use quire_proto::store::SegmentRow;
+
+use super::REFUSED;
+use crate::discovery::routers::Verdict;
+use crate::planner::ip_set::Extent;
+use crate::settings::{Discovery, Segment};
+
+/// Addresses by zone.
+type Zoned<'a> = BTreeMap<&'a str, Extent>;
+
+/// What is said of prefixes, whatever is known of them.
+pub(super) struct Said<'a> {
+    excluded: Extent,
+    refused: Zoned<'a>,
+    named: Zoned<'a>,
+    /// In which zones each prefix was found, and not refused.
+    zones: BTreeMap<IpNet, BTreeSet<&'a str>>,
+}
+
+impl<'a> Said<'a> {
+    pub(super) fn of(rows: &'a [SegmentRow], discovery: &'a Discovery) -> Said<'a> {
+        let mut said = Said {
+            excluded: Extent::of(&discovery.exclude),
+            refused: Zoned::new(),
+            named: Zoned::new(),
+            zones: BTreeMap::new(),
+        };
+        for segment in &discovery.segments {
+            said.named.entry(&segment.zone).or_default().insert_all(segment.prefix);
+        }
+        for row in rows {
+            let (zone, Ok(prefix)) = (row.zone.as_str(), row.prefix.parse()) else { continue };
+            if row.decision == REFUSED {
+                said.refused.entry(zone).or_default().insert_all(prefix);
+            } else {
+                said.zones.entry(prefix).or_default().insert(zone);
+            }
+        }
+        said
+    }
+
+    /// What becomes of a prefix in a zone; `None` where nothing is said of it.
+    pub(super) fn verdict(&self, zone: &str, prefix: IpNet) -> Option<Verdict> {
+        match () {
+            () if self.excluded.covers(prefix) => Some(Verdict::Excluded),
+            () if covers(&self.refused, zone, prefix) => Some(Verdict::Refused),
+            () if covers(&self.named, zone, prefix) => Some(Verdict::Named),
+            () if self.is_named_once(prefix) => Some(Verdict::NamedOnce),
+            () => covers(&self.named, ANY_ZONE, prefix).then_some(Verdict::Named),
+        }
+    }
+
+    /// Whether the settings name a prefix without a zone that is in several, of which they leave one out.
+    fn is_named_once(&self, prefix: IpNet) -> bool {
+        let zones = self.zones.get(&prefix).filter(|zones| zones.len() > 1);
+        let leaves_out = |zones: &BTreeSet<&str>| zones.iter().any(|zone| !covers(&self.named, zone, prefix));
+        covers(&self.named, ANY_ZONE, prefix) && zones.is_some_and(leaves_out)
+    }
+}
+
+fn covers(zoned: &Zoned<'_>, zone: &str, prefix: IpNet) -> bool {
+    zoned.get(zone).is_some_and(|extent| extent.covers(prefix))
+}
+
+/// Segments of the settings that are valid, and yet not searched as they were meant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Note {
+    /// Which.
+    pub about: String,
+    /// How it stands with them.
+    pub what: String,
+    /// What to do about it.
+    pub fix: String,
+}
+
+impl fmt::Display for Note {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}: {}", self.about, self.what, self.fix)
+    }
+}
+
+/// What there is to note of the settings' segments, by what nodes found. Where the same zones have many prefixes, these may
+/// be one network after all, and there is one note for all of them.
+pub fn notes(rows: &[SegmentRow], discovery: &Discovery) -> Vec<Note> {
+    let said = Said::of(rows, discovery);
+    let mut shared: BTreeMap<&BTreeSet<&str>, Vec<IpNet>> = BTreeMap::new();
+    for (prefix, zones) in &said.zones {
+        if said.is_named_once(*prefix) && !said.excluded.covers(*prefix) {
+            shared.entry(zones).or_default().push(*prefix);
+        }
+    }
+    let refused = discovery.named().filter_map(|parts| of_refused(rows, parts));
+    refused.chain(shared.into_iter().map(|(zones, prefixes)| in_several(zones, &prefixes))).collect()
+}
+
+/// Of a segment that is part of one that was refused.
+fn of_refused(rows: &[SegmentRow], parts: &[Segment]) -> Option<Note> {
+    let is_meant = |row: &SegmentRow, part: &Segment| {
+        let around = |net: IpNet| net.contains(&part.prefix);
+        let here = part.zone == ANY_ZONE || part.zone == row.zone;
+        row.decision == REFUSED && here && row.prefix.parse().is_ok_and(around)
+    };
+    let row = rows.iter().find(|row| parts.iter().all(|part| is_meant(row, part)))?;
+    Some(Note {
+        about: parts.first()?.name(),
+        what: format!("is not searched in zone {}, where {} was refused", row.zone, row.prefix),
+        fix: format!("`quire segments reset {}` lets the settings decide again", row.prefix),
+    })
+}
+
+fn in_several(zones: &BTreeSet<&str>, prefixes: &[IpNet]) -> Note {
+    let first = prefixes.first().map(ToString::to_string).unwrap_or_default();
+    let (about, are) = match prefixes.len() {
+        0 | 1 => (first, "is"),
+        many => (format!("{first} and {} more", many - 1), "are"),
+    };
+    let mut zones: Vec<&str> = zones.iter().copied().collect();
+    let last = zones.pop().unwrap_or_default();
+    let zones = format!("{} and {last}", zones.join(", "));
+    Note {
+        about,
+        what: format!("{are} in zones {zones}, and only one of them is searched"),
+        fix: "name the zone of each, unless it is the same network".to_owned(),
+    }
+}

@@ -1,0 +1,91 @@
+//! Devices that live nowhere: another one was met at their address, and they were not met since.
+//!
+//! After a power cut, DHCP servers hand out addresses anew, and most devices get one that another had. So whoever has a lost
+//! device's address tells where to look for it: where that one was before. If somebody else lives there by now, that one
+//! was somewhere, too; in the end there is an address at which nobody is known. Who answers there is the lost device, or
+//! leaves the next such address. Where addresses were handed out several times there are several such ends, and each counts.
+
+use std::collections::BTreeSet;
+
+use quire_proto::id::Millis;
+use quire_proto::store::{DeviceRow, UnitRow};
+
+use crate::identity::addresses::tenant;
+use crate::identity::evidence::address_key;
+use crate::store::rows::DAY_MS;
+use crate::store::tables::{Fault, Read, ReadExt as _, Table};
+
+/// Addresses that are followed from one device to the next: as many as a unit has.
+const MOST_MOVES: usize = 256;
+
+/// Places where one device is looked for.
+const MOST_PLACES: usize = 16;
+
+/// Devices that were looked for in vain before their unit is swept early.
+const MANY: usize = 3;
+
+/// A device as if it lived where it may be, if it lives nowhere: once for each such place, the likeliest first, and not at
+/// all where nothing tells. Others are as they were.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn placed(tables: &(impl Read + ?Sized), device: DeviceRow) -> Result<Vec<DeviceRow>, Fault> {
+    if !device.address.is_empty() {
+        return Ok(vec![device]);
+    }
+    // How far it was says nothing of how far it is.
+    let there = |address| DeviceRow { address, hops: None, ..device.clone() };
+    Ok(vacant(tables, &device)?.into_iter().map(there).collect())
+}
+
+/// The addresses at which nobody is known now, of those that the device had, and those that have its addresses now, and so on.
+fn vacant(tables: &(impl Read + ?Sized), lost: &DeviceRow) -> Result<Vec<String>, Fault> {
+    let (mut passed, mut found) = (BTreeSet::new(), Vec::new());
+    // The last one is next: of each device the address that it had last.
+    let mut ahead: Vec<String> = lost.addresses.iter().rev().cloned().collect();
+    while let Some(address) = ahead.pop() {
+        if passed.len() >= MOST_MOVES || found.len() >= MOST_PLACES {
+            break;
+        }
+        if !passed.insert(address.clone()) {
+            continue;
+        }
+        let Some(id) = tenant(tables, &address_key(&lost.zone, &address))? else {
+            found.push(address);
+            continue;
+        };
+        let row: Option<DeviceRow> = tables.row(Table::Devices, id.as_bytes())?;
+        ahead.extend(row.into_iter().flat_map(|row| row.addresses.into_iter().rev()));
+    }
+    Ok(found)
+}
+
+/// Whether a unit is swept before its next slot, because several devices are at addresses that nobody had before. `read_at`
+/// says when those were read last that were looked for there in vain. Each counts until the next sweep begins, and there is
+/// one such sweep a day at most: some devices lose their addresses again and again, as those behind a print server.
+pub fn is_sweep_due(unit: &UnitRow, read_at: &[Millis], now: Millis) -> bool {
+    let swept_ms = unit.sweep.as_ref().map_or(0, |sweep| sweep.started_at_ms);
+    let since = read_at.iter().filter(|at| at.0 > swept_ms).count();
+    since >= MANY && now.0 >= swept_ms.saturating_add(DAY_MS)
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_proto::store::SweepMark;
+
+    use super::*;
+
+    #[test]
+    fn a_unit_is_swept_early_for_several_that_were_lost_since_its_last_sweep_and_once_a_day() {
+        let swept = |day: u64| {
+            let sweep = SweepMark { started_at_ms: day * DAY_MS, finished: true, ..SweepMark::default() };
+            UnitRow { sweep: Some(sweep), ..UnitRow::default() }
+        };
+        let read_at = [2, 3, 4].map(|hour| Millis(3 * DAY_MS + hour));
+        let now = Millis(3 * DAY_MS + 9);
+        assert!(is_sweep_due(&swept(1), &read_at, now));
+        assert!(!is_sweep_due(&swept(1), &read_at[1..], now), "too few");
+        assert!(!is_sweep_due(&swept(3), &read_at, now), "there was one today");
+        assert!(!is_sweep_due(&swept(4), &read_at, Millis(9 * DAY_MS)), "it did not find them either");
+    }
+}

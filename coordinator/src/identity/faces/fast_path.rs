@@ -1,0 +1,95 @@
+//! Devices that are read again as they were read before, which is what happens nearly always: nothing about their identity is
+//! looked up, and the row of their face stays as it is.
+//!
+//! A device whose only face shares its evidence with nobody notes since when (`DeviceRow.face_ms`). From then on a reading
+//! that says the same of who was seen, at the same address, later, in the same month, and of no lower count, adds nothing to
+//! the face that the device's row does not have: the latest such sighting stands for all of them.
+//!
+//! Architecture Invariant: whoever reads a face's row for what it saw brings it up to date first ([`catch_up`]), and whoever
+//! gives such a device another reading, or another face any of its evidence, writes it down before.
+
+use bytes::Bytes;
+use prost::Message as _;
+use quire_proto::convert;
+use quire_proto::store::{DeviceRow, FaceRow};
+
+use super::sightings::{MONTH_MS, see};
+use crate::identity::addresses::Place;
+use crate::state::prefetch::Sighting;
+use crate::store::projection::{Counted, Faced, Settled};
+use crate::store::rows;
+use crate::store::tables::{Fault, Overlay, Read as _, ReadExt as _, Table};
+
+/// The stored row of the device that lives where a reading was made, if it is such a one and the reading is of it.
+pub(crate) fn resident(tables: &Overlay<'_>, sighting: &Sighting) -> Result<Option<Bytes>, Fault> {
+    let Some(told) = sighting.told.as_ref().filter(|_| !sighting.observation.facts_only) else {
+        return Ok(None);
+    };
+    let Some(id) = tables.get(Table::Evidence, sighting.home.as_bytes())? else { return Ok(None) };
+    let Some(stored) = tables.get(Table::Devices, &id)? else { return Ok(None) };
+    let damaged = |reason| Fault::Damaged { table: Table::Devices, reason };
+    let row = Settled::decode(stored.clone()).map_err(damaged)?;
+    if row.face_ms == 0 {
+        return Ok(None);
+    }
+    let before = Counted::decode(row.reading).unwrap_or_default();
+    Ok((before.facts == told.facts).then_some(stored))
+}
+
+/// The device of a reading that adds nothing to its face.
+pub(super) fn as_ever(
+    tables: &Overlay<'_>,
+    place: &Place<'_>,
+    sighting: &Sighting,
+) -> Result<Option<DeviceRow>, Fault> {
+    let Some(stored) = resident(tables, sighting)? else { return Ok(None) };
+    let device =
+        DeviceRow::decode(stored).map_err(|reason| Fault::Damaged { table: Table::Devices, reason })?;
+    let before = Counted::decode(device.reading.clone()).ok().and_then(|reading| reading.total());
+    let counts_on = match (before, sighting.told.as_ref().and_then(|told| told.total())) {
+        (Some(before), Some(now)) => 0 < before && before <= now,
+        (before, now) => before == now,
+    };
+    let is_there = device.zone == place.zone && device.address == place.address;
+    let is_next = device.metered_at_ms <= place.at_ms && device.face_ms / MONTH_MS == place.at_ms / MONTH_MS;
+    Ok((device.faces.len() == 1 && is_there && is_next && counts_on).then_some(device))
+}
+
+/// Brings a face's row to what it saw since it was written, where that is in its device's row.
+pub(crate) fn catch_up(face: &mut FaceRow, device: &DeviceRow) {
+    if device.face_ms == 0 || device.faces.first() != Some(&face.key) {
+        return;
+    }
+    if let Ok(reading) = convert::decode(&device.reading) {
+        let (zone, unit, address) = (&*device.zone, &*device.unit, rows::last_address(device));
+        let place = Place { zone, unit, address, at_ms: device.metered_at_ms, led_ms: u64::MAX };
+        see(face, (device.node, &place), &reading);
+    }
+}
+
+/// Writes down what the face of a device saw since. The device's own row is left to the caller.
+pub(crate) fn write_down(tables: &mut Overlay<'_>, device: &mut DeviceRow) -> Result<(), Fault> {
+    if device.face_ms == 0 {
+        return Ok(());
+    }
+    if let Some(key) = device.faces.first()
+        && let Some(mut face) = tables.row::<FaceRow>(Table::Faces, key.as_bytes())?
+    {
+        catch_up(&mut face, device);
+        tables.put(Table::Faces, key.as_bytes(), &face);
+    }
+    device.face_ms = 0;
+    Ok(())
+}
+
+/// Writes down what a face saw, as its device is read as ever no longer: it shows something else now, or another face shows some
+/// of the same.
+pub(super) fn wake(tables: &mut Overlay<'_>, face: &str) -> Result<(), Fault> {
+    let Some(face) = tables.row::<Faced>(Table::Faces, face.as_bytes())? else { return Ok(()) };
+    let device: Option<DeviceRow> = tables.row(Table::Devices, face.device.as_bytes())?;
+    if let Some(mut device) = device.filter(|device| device.face_ms > 0) {
+        write_down(tables, &mut device)?;
+        tables.put(Table::Devices, device.id.as_bytes(), &device);
+    }
+    Ok(())
+}

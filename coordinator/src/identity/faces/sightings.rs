@@ -1,0 +1,71 @@
+//! What a face remembers of its sightings, in whichever order they come.
+
+use quire_proto::reading::Reading;
+use quire_proto::store::{Counted, FaceRow, Provenance};
+
+use crate::identity::addresses::Place;
+use crate::identity::evidence::plain_model;
+use crate::store::rows;
+
+/// Former models that a face keeps: few are renamed more than once.
+const MOST_MODELS: usize = 8;
+
+/// A face keeps what it counted in so many months, 25 octets each. Two devices of one serial count alike while one comes by
+/// the other; who prints a fifth more than the other is past it before the last month in which they differed is forgotten.
+const MOST_MONTHS: usize = 12;
+pub(super) const MONTH_MS: u64 = 30 * rows::DAY_MS;
+
+/// Notes a sighting of a face.
+pub(super) fn see(face: &mut FaceRow, (node, place): (u64, &Place<'_>), reading: &Reading) {
+    let is_latest = place.at_ms >= face.last_ms;
+    let model = reading.facts.model.as_deref().map(plain_model).unwrap_or_default();
+    call(face, model, is_latest);
+    count(face, place.at_ms, reading.counters.total);
+    if is_latest {
+        face.name = reading.facts.name.clone().unwrap_or_default();
+        place.zone.clone_into(&mut face.zone);
+        place.address.clone_into(&mut face.address);
+        face.node = node;
+        let from = |field: &str| {
+            let from = reading.sources.get(field)?.clone();
+            Some(Provenance { field: field.to_owned(), from })
+        };
+        face.provenance = ["serial", "mac"].into_iter().filter_map(from).collect();
+    }
+    face.first_ms = face.first_ms.min(place.at_ms);
+    face.last_ms = face.last_ms.max(place.at_ms);
+    if let Some(total) = reading.counters.total {
+        face.low = Some(face.low.map_or(total, |low| low.min(total)));
+        face.high = Some(face.high.map_or(total, |high| high.max(total)));
+    }
+}
+
+/// Notes which model a face tells, if any, and keeps those that it told at other times.
+fn call(face: &mut FaceRow, model: String, is_latest: bool) {
+    if model.is_empty() || model == face.model {
+        return;
+    }
+    let other = if is_latest { std::mem::replace(&mut face.model, model) } else { model };
+    if !other.is_empty() && !face.models.contains(&other) {
+        face.models.push(other);
+        // So that no order of readings matters.
+        face.models.sort();
+        face.models.truncate(MOST_MODELS);
+    }
+}
+
+/// Notes what a face counted, by months. One that tells 0 says nothing, for the device may be starting.
+fn count(face: &mut FaceRow, at_ms: u64, total: Option<u64>) {
+    let Some(total) = total.filter(|total| *total > 0) else { return };
+    match face.months.iter_mut().find(|month| month.first_ms / MONTH_MS == at_ms / MONTH_MS) {
+        Some(month) => {
+            (month.first_ms, month.last_ms) = (month.first_ms.min(at_ms), month.last_ms.max(at_ms));
+            (month.low, month.high) = (month.low.min(total), month.high.max(total));
+        }
+        None => {
+            face.months.push(Counted { first_ms: at_ms, last_ms: at_ms, low: total, high: total });
+            face.months.sort_by_key(|month| std::cmp::Reverse(month.first_ms));
+            face.months.truncate(MOST_MONTHS);
+        }
+    }
+}

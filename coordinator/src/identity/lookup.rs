@@ -1,0 +1,417 @@
+//! Which devices people mean: by id, also one that a merge took away, by address, or by what a device shows of itself.
+//! And which units they mean to sweep.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use ipnet::IpNet;
+use quire_proto::address::{self, Mac, Target};
+use quire_proto::convert;
+use quire_proto::reading::Via;
+use quire_proto::store::{DecisionRow, DeviceRow, FaceRow, KeyRow, Meta, UnitRow};
+
+use crate::identity::evidence;
+use crate::identity::faces::fast_path;
+use crate::planner::ip_set;
+use crate::planner::ip_set::Extent;
+use crate::planner::unit_index::{self, Unread};
+use crate::settings::{self, Settings};
+use crate::state::events;
+use crate::store::projection::Seen;
+use crate::store::rows;
+use crate::store::tables::{Fault, Read, ReadExt as _, Table};
+
+/// Devices that are listed where one was to be named.
+const SEVERAL: usize = 10;
+
+/// The id of the one device that `text` means, or why it means none. Over the `upstream` link there are no hidden ones.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn device_named(
+    tables: &(impl Read + ?Sized),
+    text: &str,
+    upstream: bool,
+) -> Result<Result<String, String>, Fault> {
+    let meta = rows::meta(tables)?;
+    let mut found = Vec::new();
+    for id in devices_named(tables, text)? {
+        let row: DeviceRow = tables.row(Table::Devices, id.as_bytes())?.unwrap_or_default();
+        if !(upstream && events::is_hidden(&meta, &row)) {
+            found.push((id, row));
+        }
+    }
+    if let [(id, _)] = &found[..] {
+        return Ok(Ok(id.clone()));
+    }
+    if found.is_empty() {
+        return Ok(Err(format!(
+            "no device `{text}`: name it by its id, address or serial number; `quire devices --all` lists them"
+        )));
+    }
+    let more = if found.len() > SEVERAL { " and others" } else { "" };
+    let line = |(id, row): &(String, DeviceRow)| format!("{id} (at {} in zone {})", row.address, row.zone);
+    let several: Vec<String> = found.iter().take(SEVERAL).map(line).collect();
+    Ok(Err(format!("`{text}` means several devices: {}{more}; name one by its id", several.join(", "))))
+}
+
+/// As [`device_named`], for a read under these settings: why none comes of it is said at once.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn device_to_read(
+    tables: &(impl Read + ?Sized),
+    settings: &Settings,
+    text: &str,
+    upstream: bool,
+) -> Result<Result<String, String>, Fault> {
+    let id = match device_named(tables, text, upstream)? {
+        Ok(id) => id,
+        Err(why) => return Ok(Err(why)),
+    };
+    let Some(row) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? else { return Ok(Ok(id)) };
+    if row.address.is_empty() {
+        return Ok(Err(format!(
+            "device {id} has no address now: another one answers at its last one, and it was not found elsewhere yet; \
+             `quire sweep` looks for it everywhere"
+        )));
+    }
+    let meta = rows::meta(tables)?;
+    let why = match unit_index::unread(tables, &rows::excluded(&meta), &row)? {
+        None if lacks_user(&meta, settings, &row) => {
+            "no SNMPv3 user is known that it lets in, and only a sweep tries them: correct the user in the settings, or run \
+             `quire sweep`"
+        }
+        None => return Ok(Ok(id)),
+        Some(Unread::Excluded) => "the settings exclude its address",
+        Some(Unread::Unsearched) => {
+            "its address is in no segment that is searched; `quire segments` lists those that were refused"
+        }
+        Some(Unread::Unowned) => "no node can have its unit now; `quire doctor` says why",
+    };
+    Ok(Err(format!("nobody reads device {id} at {}: {why}", row.address)))
+}
+
+/// Whether a device speaks SNMPv3, and the user that it let in last was refused since or has left the settings: a read offers
+/// it no other one.
+fn lacks_user(meta: &Meta, settings: &Settings, device: &DeviceRow) -> bool {
+    // Without users, communities are tried.
+    settings.snmp.iter().any(|credential| credential.community().is_none())
+        && !settings::numbers(meta, settings).contains(&device.credential)
+        && convert::decode(&device.reading).is_ok_and(|told| told.via.contains(&Via::SnmpV3))
+}
+
+/// Whether a unit is meant by a segment, a unit's id or its prefix; all are by nothing.
+pub fn is_of(unit: &UnitRow, text: &str) -> bool {
+    let named = || [&unit.segment, &unit.unit, &unit.prefix].into_iter().any(|name| name == text);
+    text.is_empty() || named() || is_in_range(unit, text)
+}
+
+/// Whether the hosts of its segment lie in the range that the text is: ranges of the settings are many segments.
+fn is_in_range(unit: &UnitRow, text: &str) -> bool {
+    let Ok(Target::Range(first, last, None)) = text.parse::<Target>() else { return false };
+    let Ok(segment) = unit.segment.parse::<IpNet>() else { return false };
+    let (from, to) = ip_set::hosts(&Target::Prefix(segment, None));
+    IpAddr::from(first) <= from && to <= IpAddr::from(last)
+}
+
+/// The segments that the range `text` consists of; none where they leave out more of it than is excluded.
+fn segments_of_range(units: &[UnitRow], exclude: &[IpNet], text: &str) -> BTreeSet<String> {
+    let Ok(Target::Range(first, last, None)) = text.parse::<Target>() else { return BTreeSet::new() };
+    let inside = units.iter().filter(|unit| is_in_range(unit, text));
+    let segments: BTreeSet<String> = inside.map(|unit| unit.segment.clone()).collect();
+    let prefixes =
+        segments.iter().filter_map(|segment| segment.parse::<IpNet>().ok()).chain(exclude.iter().copied());
+    let known = Extent::of(&prefixes.collect::<Vec<IpNet>>());
+    let mut range = Extent::default();
+    range.insert(first.into(), last.into());
+    if range.common(&known) == range.count() { segments } else { BTreeSet::new() }
+}
+
+/// What to ask for where somebody wants `text` swept, and how much that is, in words. The cluster knows segments, and
+/// units by their ids; people write a unit's prefix alone, or a range. What fits nothing is asked for as it stands, and
+/// refused.
+pub fn sweeps_named(units: &[UnitRow], exclude: &[IpNet], text: &str) -> (Vec<String>, String) {
+    let by_prefix = units.iter().filter(|unit| unit.prefix == text && unit.segment != text);
+    let mut names: Vec<String> = by_prefix.map(|unit| unit.unit.clone()).collect();
+    names.extend(segments_of_range(units, exclude, text));
+    if names.is_empty() || units.iter().any(|unit| unit.segment == text) {
+        names.push(text.to_owned());
+    }
+    let count = units.iter().filter(|unit| is_of(unit, text)).count();
+    (names, format!("asked for a sweep of {count} {}", if count == 1 { "unit" } else { "units" }))
+}
+
+/// The ids of all devices that `text` may mean; one where it is an id.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn devices_named(tables: &(impl Read + ?Sized), text: &str) -> Result<BTreeSet<String>, Fault> {
+    let text = text.trim();
+    if tables.get(Table::Devices, text.as_bytes())?.is_some() {
+        return Ok(BTreeSet::from([text.to_owned()]));
+    }
+    // An IPv4 address may be written as an IPv6 one.
+    let seat = address::seat(text);
+    let seat = seat.map(|(at, index)| (SocketAddr::new(at.ip().to_canonical(), at.port()), index));
+    let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
+    let ip = bare.parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
+    if let Some(ip) = seat.map(|(at, _)| at.ip()).or(ip) {
+        return at(tables, ip, seat);
+    }
+    let mut found = BTreeSet::new();
+    for key in keys(text) {
+        let row: KeyRow = tables.row(Table::Keys, key.as_bytes())?.unwrap_or_default();
+        for face in row.faces {
+            found.extend(device_of(tables, &face)?);
+        }
+    }
+    if found.is_empty() {
+        for merge in tables.all::<DecisionRow>(Table::Decisions, &[])? {
+            let ids = merge.what.strip_prefix("merged devices ").unwrap_or_default();
+            if ids.split(" and ").any(|id| id == text && !id.is_empty()) {
+                found.extend(device_of(tables, &merge.one)?);
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Who lives at an address, in whichever zone; else who was met there, too: a device with several addresses lives at the one at
+/// which it was read last.
+fn at(
+    tables: &(impl Read + ?Sized),
+    ip: IpAddr,
+    seat: Option<(SocketAddr, u32)>,
+) -> Result<BTreeSet<String>, Fault> {
+    let is_meant = |address: &str| {
+        let found = address::seat(address);
+        found.is_some_and(|found| found.0.ip() == ip && seat.is_none_or(|seat| seat == found))
+    };
+    let mut found = BTreeSet::new();
+    for zone in rows::zones_in(tables, Table::Places)? {
+        rows::devices_in(tables, &zone, IpNet::from(ip), |row: DeviceRow| {
+            if is_meant(&row.address) {
+                found.insert(row.id);
+            }
+            true
+        })?;
+    }
+    if found.is_empty() {
+        tables.each(Table::Devices, &[], |_, row: Seen| {
+            if row.addresses.iter().any(|address| is_meant(address)) {
+                found.insert(row.id);
+            }
+            true
+        })?;
+    }
+    Ok(found)
+}
+
+/// The keys under which a serial number, hardware address or engine's id stands. What a serial is, is up to its maker.
+fn keys(text: &str) -> BTreeSet<String> {
+    let serials =
+        [None, Some("another maker")].into_iter().filter_map(|vendor| evidence::serial(text, vendor));
+    let serials = serials.map(|serial| format!("serial:{serial}"));
+    let mac = text.parse::<Mac>().ok().map(|mac| format!("mac:{mac}"));
+    serials.chain(mac).chain([text.to_owned(), format!("engine:{}", text.to_lowercase())]).collect()
+}
+
+/// The faces of a device, that of its latest reading first, with all that they saw.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn faces_of(tables: &(impl Read + ?Sized), device: &DeviceRow) -> Result<Vec<FaceRow>, Fault> {
+    let mut faces = Vec::new();
+    for key in &device.faces {
+        if let Some(mut face) = tables.row::<FaceRow>(Table::Faces, key.as_bytes())? {
+            fast_path::catch_up(&mut face, device);
+            faces.push(face);
+        }
+    }
+    Ok(faces)
+}
+
+fn device_of(tables: &(impl Read + ?Sized), face: &str) -> Result<Option<String>, Fault> {
+    Ok(tables.row::<FaceRow>(Table::Faces, face.as_bytes())?.map(|face| face.device))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::rows::{number_key, place_key};
+    use crate::store::tables::MemoryTables;
+    use bytes::Bytes;
+    use prost::Message;
+    use quire_proto::reading::Reading;
+
+    fn tables() -> MemoryTables {
+        let mut tables = MemoryTables::default();
+        let mut put = |table, key: &[u8], row: Vec<u8>| {
+            tables.commit([(table, Bytes::copy_from_slice(key), Some(Bytes::from(row)))].into_iter());
+        };
+        for (id, zone, address, serial) in [
+            ("a", "any", "10.0.0.5:161", "CNB1234567"),
+            ("b", "hq", "10.0.0.5:161", "X-77-Y"),
+            ("c", "hq", "10.0.0.6:161", "X-77-Y"),
+            ("d", "hq2", "10.0.0.7:1161", "S900"),
+            ("e", "hq", "10.0.0.20:161", "S901"),
+            ("f", "hq", "10.0.0.20:161#2", "S902"),
+        ] {
+            let addresses = vec![address.into(), format!("[fd00::{id}]:161")];
+            let row = DeviceRow { id: id.into(), address: address.into(), addresses, ..DeviceRow::default() };
+            put(Table::Devices, id.as_bytes(), row.encode_to_vec());
+            put(Table::Places, &place_key(zone, address, id), id.into());
+            let face = FaceRow { device: id.into(), ..FaceRow::default() };
+            put(Table::Faces, id.as_bytes(), face.encode_to_vec());
+            let faces = if serial == "X-77-Y" { vec!["b".into(), "c".into()] } else { vec![id.into()] };
+            let key = KeyRow { faces, ..KeyRow::default() };
+            put(Table::Keys, format!("serial:{serial}").as_bytes(), key.encode_to_vec());
+        }
+        let what = "merged devices a and gone".to_owned();
+        let merge = DecisionRow { what, one: "a".into(), other: "x".into(), ..DecisionRow::default() };
+        put(Table::Decisions, &number_key(7), merge.encode_to_vec());
+        tables
+    }
+
+    #[test]
+    fn devices_go_by_id_address_and_serial() {
+        let tables = tables();
+        for (text, wanted) in [
+            ("a", "a"),
+            ("10.0.0.7", "d"),
+            ("10.0.0.7:1161", "d"),
+            ("10.0.0.7:161", ""),
+            ("10.0.0.5", "a b"),
+            ("10.0.0.20", "e f"),
+            ("10.0.0.20:161", "e"),
+            ("10.0.0.20:161#2", "f"),
+            ("::ffff:10.0.0.7", "d"),
+            ("[::ffff:10.0.0.7]:1161", "d"),
+            ("fd00::d", "d"),
+            ("[fd00::d]", "d"),
+            ("[fd00::d]:161", "d"),
+            ("[fd00::d]:162", ""),
+            (" cnb1234567 ", "a"),
+            ("00CNB1234567", "a"),
+            ("serial:S900", "d"),
+            ("x-77-y", "b c"),
+            ("gone", "a"),
+            ("merged", ""),
+            ("nobody", ""),
+            ("", ""),
+        ] {
+            let found = devices_named(&tables, text).unwrap();
+            assert_eq!(Vec::from_iter(found).join(" "), wanted, "{text}");
+        }
+    }
+
+    #[test]
+    fn one_device_is_meant_or_it_is_said_why_not() {
+        let mut tables = tables();
+        let named = |tables: &MemoryTables, text, upstream| device_named(tables, text, upstream).unwrap();
+        assert_eq!(named(&tables, "10.0.0.7", true).as_deref(), Ok("d"));
+        let several = named(&tables, "10.0.0.5", true).unwrap_err();
+        assert!(several.contains("a (at 10.0.0.5:161") && several.contains("b (at "), "{several}");
+        assert!(named(&tables, "nobody", false).unwrap_err().starts_with("no device `nobody`"));
+
+        let meta = Meta { hide: vec!["10.0.0.7/32".into()], ..Meta::default() };
+        tables.commit([(Table::Meta, "meta".into(), Some(meta.encode_to_vec().into()))].into_iter());
+        assert_eq!(named(&tables, "10.0.0.7", false).as_deref(), Ok("d"));
+        assert!(named(&tables, "10.0.0.7", true).unwrap_err().starts_with("no device"), "it is hidden there");
+    }
+
+    #[test]
+    fn a_device_that_nobody_reads_is_not_asked_for() {
+        let mut tables = tables();
+        tables.change(|tables| {
+            let addresses = vec!["10.0.0.5:161".into()];
+            let lost = DeviceRow { id: "lost".into(), addresses, ..DeviceRow::default() };
+            tables.put(Table::Devices, b"lost", &lost);
+            for (unit, node) in [("any:10.0.0.7/32", 1), ("any:10.0.0.6/32", 0)] {
+                tables.put(Table::Units, unit.as_bytes(), &UnitRow { node, ..UnitRow::default() });
+            }
+            let meta = Meta { exclude: vec!["10.0.0.8/32".into()], ..Meta::default() };
+            rows::put_meta(tables, &meta);
+            for (id, host) in [("excluded", 8), ("refused", 9)] {
+                let row = DeviceRow { id: id.into(), address: format!("10.0.0.{host}:161"), ..lost.clone() };
+                tables.put(Table::Devices, id.as_bytes(), &row);
+            }
+        });
+        let named = |text| device_to_read(&tables, &Settings::default(), text, false).unwrap();
+        assert_eq!(named("10.0.0.7").as_deref(), Ok("d"));
+        for (text, why) in [
+            ("lost", "device lost has no address now"),
+            ("excluded", "nobody reads device excluded at 10.0.0.8:161: the settings exclude"),
+            ("refused", "nobody reads device refused at 10.0.0.9:161: its address is in no segment"),
+            ("c", "nobody reads device c at 10.0.0.6:161: no node can have"),
+            ("nobody", "no device `nobody`"),
+        ] {
+            let said = named(text).unwrap_err();
+            assert!(said.starts_with(why), "{said}");
+        }
+    }
+
+    #[test]
+    fn a_device_that_lets_no_user_in_is_for_a_sweep_to_ask() {
+        let user = "[[snmp]]\nversion = \"3\"\nuser = \"meter\"\nauth = \"sha256\"\nauth_pass = \"password a\"\n\
+                    permission = \"p\"\n";
+        let users = Settings::parse(user).unwrap();
+        let mut tables = tables();
+        for (via, credential, settings, is_read) in [
+            (Via::SnmpV3, 1, &users, true),
+            (Via::SnmpV3, 0, &users, false),
+            (Via::SnmpV3, 7, &users, false),
+            (Via::SnmpV2c, 0, &users, true),
+            (Via::SnmpV3, 0, &Settings::default(), true),
+        ] {
+            tables.change(|tables| {
+                let reading = convert::encode(&Reading { via: vec![via], ..Reading::default() });
+                let (id, address) = ("d".into(), "10.0.0.7:1161".into());
+                let row = DeviceRow { id, address, credential, reading, ..DeviceRow::default() };
+                tables.put(Table::Devices, b"d", &row);
+                let unit = UnitRow { node: 1, ..UnitRow::default() };
+                tables.put(Table::Units, b"any:10.0.0.7/32", &unit);
+            });
+            let said = device_to_read(&tables, settings, "d", false).unwrap();
+            assert_eq!(said.is_ok(), is_read, "{via:?} {credential}: {said:?}");
+            assert!(said.map_or_else(|why| why.contains("`quire sweep`"), |id| id == "d"));
+        }
+    }
+
+    #[test]
+    fn sweeps_go_by_segments_units_and_their_prefixes() {
+        let unit = |zone: &str, prefix: &str, segment: &str| UnitRow {
+            unit: format!("{zone}:{prefix}"),
+            prefix: prefix.into(),
+            segment: segment.into(),
+            ..UnitRow::default()
+        };
+        let units = [
+            unit("a", "10.1.1.0/24", "10.1.0.0/16"),
+            unit("a", "10.1.2.0/24", "10.1.0.0/16"),
+            unit("b", "10.1.2.0/24", "10.1.2.0/24"),
+            unit("b", "10.3.0.5/32", "10.3.0.5/32"),
+            unit("b", "10.3.0.6/31", "10.3.0.6/31"),
+        ];
+        for (text, wanted, count) in [
+            ("", "", "5 units"),
+            ("10.1.0.0/16", "10.1.0.0/16", "2 units"),
+            ("10.1.1.0/24", "a:10.1.1.0/24", "1 unit"),
+            ("a:10.1.1.0/24", "a:10.1.1.0/24", "1 unit"),
+            ("10.1.2.0/24", "a:10.1.2.0/24 10.1.2.0/24", "2 units"),
+            ("10.9.0.0/24", "10.9.0.0/24", "0 units"),
+            ("10.3.0.5-7", "10.3.0.5/32 10.3.0.6/31", "2 units"),
+            ("10.1.2.1-254", "10.1.2.0/24", "1 unit"),
+        ] {
+            let (names, said) = sweeps_named(&units, &[], text);
+            assert_eq!((names.join(" ").as_str(), said), (wanted, format!("asked for a sweep of {count}")));
+        }
+        // A part of a segment, and more than there is, are refused by these names.
+        for text in ["10.3.0.5-6", "10.3.0.5-8", "10.1.2.1-10.1.3.254"] {
+            assert_eq!(sweeps_named(&units, &[], text).0, [text]);
+        }
+        let exclude = ["10.3.0.8/32".parse().unwrap()];
+        assert_eq!(sweeps_named(&units, &exclude, "10.3.0.5-8").0, ["10.3.0.5/32", "10.3.0.6/31"]);
+    }
+}

@@ -1,0 +1,114 @@
+//! What a device counted, where faces come together in it or leave it.
+//!
+//! A device's meters follow all of its readings. While it has several faces, each of them keeps meters of its own beside
+//! (`FaceRow.latest`), which follow its readings alone: a face that leaves takes along what it counted, and nothing of what
+//! the others did.
+
+use std::collections::BTreeMap;
+
+use quire_proto::reading::Reading;
+use quire_proto::store::{DeviceRow, FaceRow, Meter};
+
+use crate::identity::faces;
+use crate::metering::meters::{self, reached, same_count, used};
+
+/// The row that the face of a device's latest reading keeps of it.
+pub(crate) fn kept(row: &DeviceRow, face: &FaceRow) -> DeviceRow {
+    let mut latest = faces::bare(row);
+    if let Some(own) = face.latest.as_ref().filter(|_| row.faces.len() > 1) {
+        latest.meters.clone_from(&own.meters);
+    }
+    latest
+}
+
+/// Brings the meters that a face keeps to its next reading, of which `latest` is.
+pub(crate) fn follow(latest: &mut DeviceRow, before: Option<DeviceRow>, reading: &Reading) {
+    latest.meters = before.map(|before| before.meters).unwrap_or_default();
+    // What happened is told of the device.
+    meters::follow(&mut latest.meters, reading, latest.metered_at_ms);
+    // A face may come up as the device starts, which then tells 0 for a moment.
+    latest.meters.retain(|meter| (meter.epoch, meter.value) != (1, 0));
+}
+
+/// The meters of the faces that are the device `id` now: of devices that came whole what they counted, of others what each
+/// face did. `before` are the devices as they were, `now` whose each face is.
+pub(crate) fn of_group(
+    group: &[FaceRow],
+    id: &str,
+    before: &BTreeMap<String, DeviceRow>,
+    now: &BTreeMap<String, String>,
+) -> Vec<Meter> {
+    let comes = |face: &String| now.get(face).is_some_and(|device| device == id);
+    let mut parts = Vec::new();
+    for face in group {
+        match before.get(&face.device).filter(|row| row.faces.iter().all(comes)) {
+            Some(row) if row.faces.first() == Some(&face.key) => {
+                parts.push((row.first_seen_ms, row.meters.clone()));
+            }
+            Some(_) => {}
+            None => parts.extend(face.latest.as_ref().map(|latest| (face.first_ms, latest.meters.clone()))),
+        }
+    }
+    add(parts)
+}
+
+/// The meters that a device had before it was joined or parted, brought to what its faces told since.
+pub(crate) fn restored(before: &[Meter], now: Vec<Meter>) -> Vec<Meter> {
+    let is_later =
+        |meter: &Meter| !before.iter().any(|old| old.field == meter.field && old.at_ms >= meter.at_ms);
+    let since = now.into_iter().filter(is_later).collect();
+    add(vec![(0, before.to_vec()), (0, since)])
+}
+
+/// One device's meters out of those of several, each with the time since when it was seen.
+fn add(mut parts: Vec<(u64, Vec<Meter>)>) -> Vec<Meter> {
+    parts.sort_by_key(|(first_ms, _)| *first_ms);
+    let mut all: Vec<Meter> = Vec::new();
+    for (first_ms, meters) in parts {
+        for meter in meters {
+            match all.iter_mut().find(|known| known.field == meter.field) {
+                Some(known) => *known = both(std::mem::take(known), meter, first_ms),
+                None => all.push(meter),
+            }
+        }
+    }
+    all
+}
+
+/// Two counts one after the other, as of a board that was replaced, add up. Two at the same time are one, seen by two ways:
+/// only what the later one tells beyond the other adds to it.
+fn both(known: Meter, other: Meter, first_ms: u64) -> Meter {
+    let follows = first_ms > known.at_ms;
+    let (mut older, mut newer) = if other.at_ms < known.at_ms { (other, known) } else { (known, other) };
+    // What no second reading has confirmed is nobody's use.
+    let counted = used(&older);
+    meters::take_back(&mut older);
+    older.used_before = older.used_before.saturating_add(counted.saturating_sub(used(&older)));
+    let same = same_count(&older, &newer);
+    // What never came to where the other began counts something else.
+    let apart = follows || (same && newer.epoch == 1 && reached(&newer) < older.start);
+    let beyond = match same {
+        true => reached(&newer).saturating_sub(newer.start.max(reached(&older))),
+        false => 0,
+    };
+    let (epochs, more) = match apart {
+        true => (older.epoch, used(&older)),
+        false => (
+            older.epoch.saturating_sub(newer.epoch),
+            used(&older).saturating_add(beyond).saturating_sub(used(&newer)),
+        ),
+    };
+    raise(&mut newer, epochs, more);
+    newer
+}
+
+/// Lets a meter begin with more, and with it all that it may go back to.
+fn raise(meter: &mut Meter, epochs: u32, more: u64) {
+    meter.epoch = meter.epoch.saturating_add(epochs);
+    meter.used_before = meter.used_before.saturating_add(more);
+    // The other one may have seen that being printed.
+    (meter.unsure, meter.unsure_ms) = (0, 0);
+    for past in [&mut meter.before, &mut meter.elsewhere].into_iter().flatten() {
+        raise(past, epochs, more);
+    }
+}

@@ -1,0 +1,110 @@
+//! Values that a human typed: name, location and asset of a device. No reading overwrites them.
+//!
+//! They are kept under the id for which they were typed, so that they come back when a merge is undone.
+
+use quire_proto::store::outcome::Result as Answer;
+use quire_proto::store::{DeviceRow, FaceRow, SetDevice, Typed};
+
+use crate::state::events;
+use crate::store::outcome::{audit, refuse};
+use crate::store::rows;
+use crate::store::tables::{Fault, Overlay, Read, ReadExt, Table};
+
+/// What may be typed.
+pub const FIELDS: [&str; 3] = ["name", "location", "asset"];
+
+/// What may be taken away beside, by an empty value: the pinned certificate, so that the next one that is met counts.
+const CERTIFICATE: &str = "certificate";
+
+/// Longest value, in octets, as of sysLocation (RFC 3418).
+const LONGEST: usize = 255;
+
+pub(crate) fn set(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    at_ms: u64,
+    set: &SetDevice,
+) -> Result<Answer, Fault> {
+    let Some(mut device) = tables.row::<DeviceRow>(Table::Devices, set.device.as_bytes())? else {
+        return Ok(refuse(format!("no device `{}`", set.device)));
+    };
+    if let Some(why) = objection(&set.values) {
+        return Ok(refuse(why));
+    }
+    let mut own: SetDevice = tables.row(Table::Typed, set.device.as_bytes())?.unwrap_or_default();
+    own.device.clone_from(&set.device);
+    let mut said = Vec::new();
+    let forgets = set.values.iter().any(|value| value.field == CERTIFICATE);
+    if forgets {
+        device.certificate.clear();
+        said.push("forgot the pinned certificate".to_owned());
+    }
+    for value in set.values.iter().filter(|value| value.field != CERTIFICATE) {
+        let text = value.value.trim();
+        // What is cleared stays as an empty value, so that it also covers what a merged device brought along.
+        own.values.retain(|known| known.field != value.field);
+        own.values.push(Typed { value: text.to_owned(), by: set.by.clone(), at_ms, ..value.clone() });
+        said.push(match text {
+            "" => format!("cleared {}", value.field),
+            text => format!("set {} to `{text}`", value.field),
+        });
+    }
+    tables.put(Table::Typed, set.device.as_bytes(), &own);
+    let mut group = Vec::new();
+    for face in &device.faces {
+        let Some(mut row) = tables.row::<FaceRow>(Table::Faces, face.as_bytes())? else { continue };
+        // A face remembers the device's row, with what was pinned then.
+        if let Some(latest) = row.latest.as_mut().filter(|_| forgets) {
+            latest.certificate.clear();
+            tables.put(Table::Faces, face.as_bytes(), &row);
+        }
+        group.push(row);
+    }
+    device.typed = of_group(tables, &device.id, &group)?;
+    tables.put(Table::Devices, device.id.as_bytes(), &device);
+    let mut meta = rows::meta(tables)?;
+    events::of_device(tables, &mut meta, &device.id)?;
+    rows::put_meta(tables, &meta);
+    let what = format!("device {}: {}", device.id, said.join(", "));
+    audit(tables, index, at_ms, &set.by, what.clone());
+    Ok(Answer::Changes(what))
+}
+
+/// Why these values cannot be set; `None` where they can.
+fn objection(values: &[Typed]) -> Option<String> {
+    if values.is_empty() {
+        return Some("nothing to set: write location=\"Room 7\"".to_owned());
+    }
+    values.iter().find_map(|Typed { field, value, .. }| match field.as_str() {
+        CERTIFICATE => (!value.is_empty()).then(|| {
+            "a certificate is pinned when it is met first: write certificate= to forget it".to_owned()
+        }),
+        other if !FIELDS.contains(&other) => {
+            Some(format!("`{field}` cannot be typed: use {}", FIELDS.join(", ")))
+        }
+        _ => (value.len() > LONGEST || value.chars().any(char::is_control))
+            .then(|| format!("{field} is longer than {LONGEST} octets or not plain text")),
+    })
+}
+
+/// What was typed for a device: its own first, then what was typed for devices that are merged into it.
+pub(crate) fn of_group(
+    tables: &(impl Read + ?Sized),
+    id: &str,
+    group: &[FaceRow],
+) -> Result<Vec<Typed>, Fault> {
+    let mut born: Vec<&FaceRow> = group.iter().filter(|face| !face.born.is_empty()).collect();
+    born.sort_by_key(|face| (face.born != id, face.born_index, face.born_ordinal));
+    let mut typed: Vec<Typed> = Vec::new();
+    for face in born {
+        let own: SetDevice = tables.row(Table::Typed, face.born.as_bytes())?.unwrap_or_default();
+        for value in own.values {
+            if !typed.iter().any(|known| known.field == value.field) {
+                typed.push(value);
+            }
+        }
+    }
+    typed.retain(|value| !value.value.is_empty());
+    typed.sort_by(|a, b| a.field.cmp(&b.field));
+    Ok(typed)
+}

@@ -1,0 +1,322 @@
+//! Visits: when a node looks into a unit that another has.
+//!
+//! A firewall may let only one node ask the printers of a segment. Where another has the units, that one finds nobody, and
+//! as long as no device is known there, nobody can tell whom it would answer. So the other nodes that could have such a
+//! unit sweep it, too, but rarely. Whom they find is known from then on, and the units go to whoever is answered
+//! (`is_kept_out`). For the same reason whoever gets a unit looks there itself, where its former owner found nobody.
+//!
+//! Whose turn it is follows from the unit's row and a hash: nothing is agreed upon, and nothing is stored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use ipnet::IpNet;
+use quire_proto::id::{ANY_ZONE, Millis, NodeId};
+use quire_proto::store::{DeviceRow, UnitRow};
+
+use super::view::placements;
+use super::{NodeView, PlanView, UnitSpec, rank};
+use crate::discovery::routers;
+use crate::planner::topology::ASK_EVERY_MS;
+use crate::schedule::calendar::FirstLook;
+use crate::settings::{Discovery, Settings};
+use crate::store::rows;
+use crate::store::tables::{Fault, Read, ReadExt as _, Table};
+
+/// In so many milliseconds a unit has two visits at the most. Where more than three nodes could have it they take turns,
+/// or what an empty network gets would grow with the number of nodes.
+pub const VISIT_EVERY_MS: u64 = 7 * rows::DAY_MS;
+
+/// The first visits come after the unit was granted, or a sweep of it was asked for, two a day, and no sooner than this, so
+/// that the owner sweeps it first.
+const FIRST_AFTER_MS: u64 = 3_600_000;
+
+/// How long a device that a visit found may have to wait for a node that it answers: the owner asks it within a round, is
+/// believed after two more, and the unit may go by a node that was a round behind. The last one is for the read.
+const SETTLED_AFTER_MS: u64 = 5 * ASK_EVERY_MS;
+
+/// A moment at which a node visits a unit. They are taken in this order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Turn {
+    /// When.
+    pub at: Millis,
+    /// Which unit.
+    pub unit: String,
+}
+
+/// The first turn of the node `me` that comes after `last` and not after `now`. Units have turns where their owner found
+/// nobody, in segments without known devices.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn next_visit(
+    tables: &impl Read,
+    settings: &Settings,
+    me: NodeId,
+    (last, now): (&Turn, Millis),
+) -> Result<Option<Turn>, Fault> {
+    let members = rows::members(tables)?;
+    let me = members.iter().find(|member| member.id == me.0);
+    let me = me.map(|member| NodeView::of(member, true, Millis(0))).filter(NodeView::is_eligible);
+    let Some(me) = me else { return Ok(None) };
+    // Other nodes matter only where devices are known that answer them.
+    let ((reach, links), placements) = (rows::reach_map(tables)?, placements(settings, &members));
+    let view = PlanView { reach, links, placements, now, ..PlanView::default() };
+    let nodes = members.iter().filter(|member| !member.witness);
+    let (all, mates) = (nodes.clone().count(), nodes.filter(|member| member.zone == me.zone).count());
+    let mut turns = BTreeMap::new();
+    tables.each(Table::Units, &[], |_, unit: UnitRow| {
+        let nodes = if unit.zone == ANY_ZONE { all } else { mates };
+        let turn = latest_turn(&unit, (me.id, nodes), now).filter(|turn| turn > last);
+        if let Some(turn) = turn.filter(|_| is_open(&view, &me, &unit)) {
+            turns.insert(turn, unit.segment);
+        }
+        true
+    })?;
+    let mut inhabited = BTreeSet::new();
+    for (turn, segment) in turns {
+        if inhabited.contains(&segment) {
+            continue;
+        }
+        if !is_inhabited(tables, &me.zone, &segment, &settings.discovery)? {
+            return Ok(Some(turn));
+        }
+        inhabited.insert(segment);
+    }
+    Ok(None)
+}
+
+/// The latest turn of a node at a unit that so many nodes could have; `None` before the first.
+fn latest_turn(unit: &UnitRow, (node, nodes): (NodeId, usize), now: Millis) -> Option<Turn> {
+    let pairs = (nodes as u64 / 2).max(1);
+    let every_ms = pairs * VISIT_EVERY_MS;
+    let first = first_turn(unit, node, pairs);
+    // Granted by a clock that was ahead: nobody waits for that time.
+    let first = if first > now.0.saturating_add(every_ms) { first % every_ms } else { first };
+    let since = now.0.checked_sub(first)?;
+    Some(Turn { at: Millis(now.0 - since % every_ms), unit: unit.unit.clone() })
+}
+
+/// The first turn after a unit was granted, or a sweep of it was asked for: within so many days.
+fn first_turn(unit: &UnitRow, node: NodeId, days: u64) -> u64 {
+    let place = routers::draw(unit.unit.as_bytes(), node) % (days * rows::DAY_MS - FIRST_AFTER_MS);
+    unit.granted_at_ms.max(unit.asked_at_ms).saturating_add(FIRST_AFTER_MS + place)
+}
+
+/// When the owner of a unit sweeps it, whatever the schedule says, if it has not begun a sweep there yet and the last one
+/// found nobody: spread over a day, as the units of a dead node all move at once.
+pub(crate) fn first_look(unit: &UnitRow) -> Option<FirstLook> {
+    found_nobody(unit).then(|| {
+        let at = Millis(first_turn(unit, NodeId(unit.node), 1));
+        FirstLook { granted_at: Millis(unit.granted_at_ms), at }
+    })
+}
+
+/// Whether a unit is another node's that found nobody, and could be this one's.
+fn is_open(view: &PlanView, me: &NodeView, unit: &UnitRow) -> bool {
+    let (Ok(prefix), Ok(segment)) = (unit.prefix.parse(), unit.segment.parse()) else { return false };
+    let spec = UnitSpec { zone: unit.zone.clone(), prefix, segment };
+    unit.node != me.id.0 && found_nobody(unit) && rank(view, me, &spec).is_some()
+}
+
+fn found_nobody(unit: &UnitRow) -> bool {
+    unit.swept_at_ms > 0 && unit.sweep.as_ref().is_some_and(|sweep| sweep.responders == 0)
+}
+
+fn is_inhabited(tables: &impl Read, zone: &str, segment: &str, discovery: &Discovery) -> Result<bool, Fault> {
+    let Ok(segment) = segment.parse() else { return Ok(false) };
+    let mut inhabited = false;
+    known_devices(tables, (zone, segment), discovery, |_, _| {
+        inhabited = true;
+        false
+    })?;
+    Ok(inhabited)
+}
+
+/// The devices of a segment that tell which nodes are answered there: those that a node in this zone may ask, and that
+/// neither left the reports nor lie where nothing is searched any more. `visit` returns false to stop.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn known_devices(
+    tables: &impl Read,
+    (zone, segment): (&str, IpNet),
+    discovery: &Discovery,
+    mut visit: impl FnMut(SocketAddr, DeviceRow) -> bool,
+) -> Result<(), Fault> {
+    let may_be_asked = |at: &SocketAddr| {
+        // Printers on a node's own cables are said to be at its address, on ports where nobody answers.
+        at.port() == discovery.port && !discovery.exclude.iter().any(|prefix| prefix.contains(&at.ip()))
+    };
+    // The same prefix in another zone is another network.
+    for zone in [zone, ANY_ZONE] {
+        rows::devices_in(tables, zone, segment, |row| {
+            // Of several printers behind one responder the first tells enough: that of the others is no plain address.
+            let at = row
+                .address
+                .parse::<SocketAddr>()
+                .ok()
+                .filter(may_be_asked)
+                .filter(|_| row.expired_at_ms == 0 && !row.unasked);
+            at.is_none_or(|at| visit(at, row))
+        })?;
+    }
+    Ok(())
+}
+
+/// Whether a visit found the device a short while ago, where the unit's owner finds nobody. The owner's word that the device
+/// is silent then says nothing of the device: the unit is about to go to a node that it answers.
+pub fn is_found_by_visit(unit: &UnitRow, device: &DeviceRow, now: Millis) -> bool {
+    let lately = !Millis(device.metered_at_ms).has_lasted(SETTLED_AFTER_MS, now);
+    lately && device.node != unit.node && found_nobody(unit)
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_proto::store::{Member, Reach, ReachRow, SweepMark};
+
+    use super::*;
+    use crate::schedule::calendar::Schedule;
+    use crate::schedule::progress;
+    use crate::schedule::scheduler::{Limits, OwnUnit, Roster};
+    use crate::store::tables::MemoryTables;
+
+    const HOUR: u64 = 3_600_000;
+    const DAY: u64 = rows::DAY_MS;
+    const GRANTED: u64 = 1_000 * DAY;
+
+    /// A unit of node 1, swept, with nobody there.
+    fn unit(second: u8) -> UnitRow {
+        let prefix = format!("10.{second}.0.0/24");
+        UnitRow {
+            unit: format!("any:{prefix}"),
+            zone: ANY_ZONE.to_owned(),
+            segment: prefix.clone(),
+            prefix,
+            node: 1,
+            granted_at_ms: GRANTED,
+            swept_at_ms: GRANTED + 1,
+            sweep: Some(SweepMark { finished: true, ..SweepMark::default() }),
+            ..UnitRow::default()
+        }
+    }
+
+    fn put_device(tables: &mut MemoryTables, address: &str, expired_at_ms: u64) {
+        let (id, address) = (address.to_owned(), address.to_owned());
+        let place = rows::place_key(ANY_ZONE, &address, &id);
+        let row = DeviceRow { id, address, node: 1, expired_at_ms, ..DeviceRow::default() };
+        tables.change(|tables| {
+            tables.put_bytes(Table::Places, &place, row.id.clone().into());
+            tables.put(Table::Devices, row.id.as_bytes(), &row);
+        });
+    }
+
+    fn visits(tables: &MemoryTables, settings: &Settings, me: u64, from: u64, to: u64) -> Vec<String> {
+        let (mut last, mut units) = (Turn { at: Millis(from), unit: String::new() }, Vec::new());
+        while let Some(turn) = next_visit(tables, settings, NodeId(me), (&last, Millis(to))).unwrap() {
+            assert!(turn > last);
+            units.push(turn.unit.clone());
+            last = turn;
+        }
+        units.sort();
+        units
+    }
+
+    #[test]
+    fn units_are_visited_where_nobody_is_known_by_nodes_that_could_have_them() {
+        let settings =
+            Settings::parse("[[placement]]\nsegment = \"10.4.0.0/16\"\nforbid = [\"n2\"]").unwrap();
+        let heard = SweepMark { finished: true, responders: 1, ..SweepMark::default() };
+        let units = [
+            unit(1),
+            UnitRow { node: 2, ..unit(2) },
+            UnitRow { sweep: Some(heard), ..unit(3) },
+            unit(4),
+            unit(5),
+            unit(6),
+            UnitRow { unit: "branch:10.7.0.0/24".into(), zone: "branch".into(), ..unit(7) },
+            UnitRow { swept_at_ms: 0, sweep: None, ..unit(8) },
+            unit(9),
+        ];
+        let mut tables = MemoryTables::default();
+        tables.change(|tables| {
+            for id in 1..=3 {
+                let (name, zone) = (format!("n{id}"), "hq".to_owned());
+                let member = Member { id, name, zone, witness: id == 3, ..Member::default() };
+                tables.put(Table::Members, &rows::number_key(id), &member);
+            }
+            for unit in &units {
+                tables.put(Table::Units, unit.unit.as_bytes(), unit);
+            }
+            let reach = Some(Reach { segment: "10.5.0.0/24".into(), ..Reach::default() });
+            let way = ReachRow { node: 2, reach };
+            tables.put(Table::Reach, &rows::reach_key(NodeId(2), "10.5.0.0/24"), &way);
+        });
+        put_device(&mut tables, "10.6.0.5:161", 0);
+        put_device(&mut tables, "10.9.0.5:161", 1);
+
+        let both = ["any:10.1.0.0/24", "any:10.9.0.0/24"];
+        let by = |me, from, to| visits(&tables, &settings, me, GRANTED + from, GRANTED + to);
+        assert!(by(2, 0, HOUR - 1).is_empty(), "its owner comes first");
+        assert_eq!(by(2, 0, DAY), both);
+        assert!(by(2, DAY, 7 * DAY).is_empty());
+        assert_eq!(by(2, 7 * DAY, 8 * DAY), both);
+        assert_eq!(by(2, 0, 100 * DAY), both, "whoever was away for long makes up for nothing");
+        assert_eq!(by(1, 0, DAY), ["any:10.2.0.0/24"]);
+        assert!(by(3, 0, DAY).is_empty(), "a witness asks nobody");
+
+        let asked = UnitRow { asked_at_ms: GRANTED + 2 * DAY, ..unit(1) };
+        tables.change(|tables| tables.put(Table::Units, asked.unit.as_bytes(), &asked));
+        assert_eq!(visits(&tables, &settings, 2, GRANTED + 2 * DAY, GRANTED + 3 * DAY), [asked.unit]);
+    }
+
+    #[test]
+    fn who_gets_a_unit_where_nobody_was_found_looks_itself_within_a_day() {
+        // The next slot is more than a week away.
+        let schedule = Schedule::parse("every 28d").unwrap();
+        let is_due = |unit: &UnitRow, after_ms: u64| {
+            let now = Millis(GRANTED + after_ms);
+            let mut roster = Roster::new(schedule.clone(), HOUR, Limits { sweeps: 1, reads: 1 });
+            roster.set_units(&[OwnUnit::of(&unit.unit.parse().unwrap(), unit)]);
+            let due = progress::is_due(unit, &schedule, now);
+            assert_eq!(roster.poll(now).is_some(), due, "what people are told is what is done");
+            due
+        };
+        let swept = |started_at_ms, responders| {
+            let sweep = SweepMark { started_at_ms, responders, finished: true, ..SweepMark::default() };
+            UnitRow { sweep: Some(sweep), ..unit(1) }
+        };
+        let taken_over = swept(GRANTED - HOUR, 0);
+        assert!(!is_due(&taken_over, HOUR - 1), "a failure moves many units");
+        assert!(is_due(&taken_over, DAY));
+        assert!(!is_due(&swept(GRANTED + 1, 0), DAY), "its owner has looked");
+        assert!(!is_due(&swept(GRANTED - HOUR, 1), DAY), "the former owner was answered");
+    }
+
+    #[test]
+    fn a_unit_has_two_visits_a_week_however_many_nodes_there_are() {
+        let made = |nodes: usize| {
+            let now = |day: u64| Millis(GRANTED + day * DAY);
+            let turns = |node: u64| -> BTreeSet<Turn> {
+                (0..700).filter_map(|day| latest_turn(&unit(1), (NodeId(node), nodes), now(day))).collect()
+            };
+            // The unit is node 1's.
+            (2..=nodes as u64).map(|node| turns(node).len()).sum::<usize>()
+        };
+        assert_eq!([2, 3, 20].map(made), [100, 200, 190]);
+        let ahead = UnitRow { granted_at_ms: GRANTED + 365 * DAY, ..unit(1) };
+        assert!(latest_turn(&ahead, (NodeId(2), 2), Millis(GRANTED)).is_some(), "by a clock that was ahead");
+    }
+
+    #[test]
+    fn an_owner_who_hears_nobody_has_no_word_on_what_a_visit_found_until_the_unit_had_time_to_move() {
+        let found = DeviceRow { node: 2, metered_at_ms: GRANTED, ..DeviceRow::default() };
+        let after = |hours: u64| Millis(GRANTED + hours * HOUR);
+        assert!(is_found_by_visit(&unit(1), &found, after(4)));
+        assert!(!is_found_by_visit(&unit(1), &found, after(5)), "nobody has come for it");
+        assert!(!is_found_by_visit(&unit(1), &DeviceRow { node: 1, ..found.clone() }, after(4)));
+        let heard = SweepMark { finished: true, responders: 1, ..SweepMark::default() };
+        let unit = UnitRow { sweep: Some(heard), ..unit(1) };
+        assert!(!is_found_by_visit(&unit, &found, after(4)), "it came from a former owner");
+    }
+}

@@ -1,0 +1,447 @@
+//! How far segments lie from nodes, and what a node may send: arithmetic on what the shell measured.
+//!
+//! Measures nothing itself and believes no router: routes and tables are the shell's evidence.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use quire_proto::id::{Millis, NodeId};
+use quire_proto::store::{self, Member, Meta};
+
+use crate::store::rows;
+
+/// Milliseconds between two times that a node asks known devices whether they answer it.
+pub const ASK_EVERY_MS: u64 = 3_600_000;
+
+/// One node's way to one segment, as it last measured it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Reach {
+    /// Routers in between; `None` where nobody could tell.
+    pub hops: Option<u32>,
+    /// False only where it is known that no route leads there.
+    pub reachable: bool,
+    /// Devices that are known there do not answer the node.
+    pub silent: bool,
+    /// Since when that is as it is.
+    pub turned: Millis,
+}
+
+impl Reach {
+    /// `silent`, unless that is news. Within two rounds all nodes ask: where they differ even then, it is not because
+    /// devices were switched off or on between their questions.
+    pub fn is_silent(&self, now: Millis) -> Option<bool> {
+        self.turned.has_lasted(2 * ASK_EVERY_MS, now).then_some(self.silent)
+    }
+}
+
+/// What every node reported, by the operator's segment. Nodes that reported nothing are not in it.
+pub type ReachMap = BTreeMap<IpNet, BTreeMap<NodeId, Reach>>;
+
+/// 0 when the whole segment lies on one of the node's own links; otherwise own links say nothing.
+pub fn hops_from_links(own: &[IpNet], segment: IpNet) -> Option<u32> {
+    own.iter().any(|link| link.contains(&segment)).then_some(0)
+}
+
+/// The nodes' own links that lie inside a wider segment, by that.
+pub type Links = BTreeMap<IpNet, BTreeMap<NodeId, Vec<IpNet>>>;
+
+/// Links that are told of one segment; a machine with more is a router.
+const MOST_LINKS: usize = 64;
+
+/// Those of a node's own links that are parts of a segment. A single address is no link.
+pub fn links_inside(own: &[IpNet], segment: IpNet) -> Vec<IpNet> {
+    if hops_from_links(own, segment).is_some() {
+        return Vec::new();
+    }
+    let is_part = |link: &&IpNet| segment.contains(*link) && link.prefix_len() < link.max_prefix_len();
+    own.iter().filter(is_part).copied().collect::<BTreeSet<_>>().into_iter().take(MOST_LINKS).collect()
+}
+
+/// Whether some addresses of a unit are on one of these links: they need no route.
+pub(crate) fn touches(own: &[IpNet], unit: IpNet) -> bool {
+    own.iter().any(|link| link.contains(&unit) || unit.contains(link))
+}
+
+/// What a node's way to a segment says of one `unit` there: its hops, and whether the node reaches any of it.
+pub fn way_to(way: &store::Reach, unit: &str) -> (Option<u32>, bool) {
+    let own: Vec<IpNet> = way.links.iter().filter_map(|link| link.parse().ok()).collect();
+    match unit.parse() {
+        Ok(unit) if touches(&own, unit) => (hops_from_links(&own, unit), true),
+        Ok(_) | Err(_) => (way.hops, way.reachable),
+    }
+}
+
+/// How far a unit is from a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Distance {
+    /// So many routers lie between.
+    Hops(u32),
+    /// The node stands in another part of the unit's segment.
+    Inside,
+    /// Nobody could tell.
+    Unknown,
+}
+
+impl Distance {
+    /// By a node's `own` links inside the unit's segment, and else by the `hops` that it measured to that.
+    pub fn of(own: &[IpNet], hops: Option<u32>, unit: IpNet) -> Distance {
+        match hops_from_links(own, unit).or(hops) {
+            Some(hops) => Distance::Hops(hops),
+            None if own.is_empty() => Distance::Unknown,
+            None => Distance::Inside,
+        }
+    }
+
+    /// Where they were counted.
+    pub fn hops(self) -> Option<u32> {
+        match self {
+            Distance::Hops(hops) => Some(hops),
+            Distance::Inside | Distance::Unknown => None,
+        }
+    }
+}
+
+impl fmt::Display for Distance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Distance::Hops(1) => f.write_str("1 hop"),
+            Distance::Hops(hops) => write!(f, "{hops} hops"),
+            Distance::Inside => f.write_str("inside the segment"),
+            Distance::Unknown => f.write_str("unknown hops"),
+        }
+    }
+}
+
+/// What is kept for a node that the leader does not hear, as a part of the zone's rate, divided by the node's place in the
+/// order in which they joined. It reads devices that it knows, and sweeps nothing: at 500 packets a second the third node
+/// of a zone still reads some 20,000 devices an hour.
+const RESERVE: f64 = 0.1;
+
+/// A renewal of the claim that names a node gives it its full part for so long, milliseconds: five renewals, so that an
+/// election on a healthy network costs nobody a part.
+const HOLDS_MS: u64 = 5_000;
+
+/// So long after an entry was committed each node has applied it, for which it has two seconds, or has not been named for
+/// [`HOLDS_MS`], milliseconds.
+const HEEDED_MS: u64 = HOLDS_MS + 2_000;
+
+/// What one node may send of its zone's packets a second, as a part of the whole.
+///
+/// Architecture Invariant: all parts of a zone together are never more than the whole, whoever is cut off from whom.
+/// - Nodes that the leader hears share the rate evenly, less a small reserve for each one that it does not hear, until that
+///   is removed.
+/// - A node that is not heard keeps to its reserve: it may be cut off from the others and not from the printers.
+/// - Who is heard is what the last renewal of the claim says, which all nodes have from the log. A part shrinks at once,
+///   and grows only after seven seconds: by then whoever had more has less.
+///
+/// Two do not wait that long. Nobody sends anything before there are settings, so the first ones find each node with its
+/// full part. And a process that is started anew within five seconds goes on with the part of the one before it.
+///
+/// What remains: a machine that stood still together with its clock keeps its part for five seconds more, and parts may
+/// overlap for as long where nodes are cut off or start, come back and are cut off again within these seconds. A node that
+/// is cut off knows neither a new rate nor that it was removed.
+#[derive(Clone, Debug, Default)]
+pub struct Share {
+    /// When the claim was renewed last, by the leader's calendar; `None` before the first tables.
+    renewed_ms: Option<u64>,
+    /// Until then this node is heard, by its steady clock.
+    heard_until: Millis,
+    /// The part of this node while it is heard, and while it is not.
+    heard: f64,
+    away: f64,
+    /// There are settings.
+    sends: bool,
+    /// What is in force; `None` while nobody sends.
+    part: Option<f64>,
+    /// The least that it might have grown to since then.
+    grows: Option<(f64, Millis)>,
+}
+
+impl Share {
+    /// Takes in the tables as node `me` of `zone` has them; members in the order of their ids. `now` is a steady clock's,
+    /// `today` the calendar's.
+    pub fn handle_tables(
+        &mut self,
+        members: &[Member],
+        meta: &Meta,
+        (me, zone): (u64, &str),
+        (now, today): (Millis, Millis),
+    ) {
+        let before = self.renewed_ms.replace(meta.claim_renewed_at_ms);
+        if before != self.renewed_ms && rows::heard(meta, me).is_some() {
+            // What a process finds when it starts may be as old as its disk.
+            let age = if before.is_none() { today.0.abs_diff(meta.claim_renewed_at_ms) } else { 0 };
+            self.heard_until = Millis((now.0 + HOLDS_MS).saturating_sub(age));
+        }
+        (self.heard, self.away) = parts(members, meta, me, zone);
+        self.sends = meta.settings_index > 0;
+    }
+
+    /// The part in force, above 0 and at most 1, once there were tables. To be asked again and again: it also changes
+    /// because nothing comes.
+    pub fn part(&mut self, now: Millis) -> f64 {
+        let mut due = if now < self.heard_until { self.heard } else { self.away };
+        if let Some(part) = self.part.filter(|part| due > *part) {
+            let (least, since) = self.grows.unwrap_or((due, now));
+            due = due.min(least);
+            if now.0.saturating_sub(since.0) < HEEDED_MS {
+                self.grows = Some((due, since));
+                return part;
+            }
+        }
+        (self.part, self.grows) = (self.sends.then_some(due), None);
+        due
+    }
+}
+
+/// The part of node `me` while the leader hears it, and while it does not.
+fn parts(members: &[Member], meta: &Meta, me: u64, zone: &str) -> (f64, f64) {
+    // The only member commits every join itself, so nobody is there that it does not know of.
+    if let [only] = members
+        && only.id == me
+    {
+        return (1.0, 1.0);
+    }
+    // Witnesses send nothing.
+    let mates = members.iter().filter(|member| member.zone == zone && !member.witness);
+    let (mut left, mut here, mut place, mut all) = (1.0, 0u32, 1u32, 0u32);
+    for mate in mates {
+        all += 1;
+        if mate.id <= me {
+            place = all;
+        }
+        if mate.id == me || rows::heard(meta, mate.id).is_some() {
+            here += 1;
+        } else {
+            left -= reserve(all);
+        }
+    }
+    (left / f64::from(here.max(1)), reserve(place).min(1.0 / f64::from(all.max(1))))
+}
+
+/// What is kept for the node at this place, from 1. Who joins later does not change it, so a node that is cut off and those
+/// who do not hear it reckon alike.
+fn reserve(place: u32) -> f64 {
+    RESERVE / f64::from(place)
+}
+
+/// The time between two packets of a node that has this part of a zone's packets a second; zero is unlimited, as is a rate
+/// of 0.
+pub fn interval(rate: u32, part: f64) -> Duration {
+    match rate {
+        0 => Duration::ZERO,
+        _ => Duration::try_from_secs_f64(1.0 / (f64::from(rate) * part)).unwrap_or(Duration::MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use quire_proto::store::Heard;
+
+    #[test]
+    fn links_inside_a_segment_speak_for_their_units_alone() {
+        let net = |text: &str| text.parse::<IpNet>().unwrap();
+        let own = ["10.1.4.0/23", "10.1.9.64/26", "10.1.4.0/23", "10.1.200.7/32", "10.2.0.0/24"].map(net);
+        let inside = links_inside(&own, net("10.1.0.0/16"));
+        assert_eq!(inside, own[..2]);
+        assert_eq!(links_inside(&own, net("10.2.0.0/24")), [], "that is a link as a whole");
+        let way = store::Reach { links: inside.iter().map(IpNet::to_string).collect(), ..Default::default() };
+        let told = ["10.1.5.0/24", "10.1.9.0/24", "10.1.6.0/24"].map(|unit| way_to(&way, unit));
+        assert_eq!(told, [(Some(0), true), (None, true), (None, false)]);
+    }
+
+    #[test]
+    fn own_links_are_zero_hops_away() {
+        let own = ["10.1.0.0/16".parse().unwrap(), "fd00::/64".parse().unwrap()];
+        assert_eq!(hops_from_links(&own, "10.1.4.0/24".parse().unwrap()), Some(0));
+        assert_eq!(hops_from_links(&own, "10.1.0.0/16".parse().unwrap()), Some(0));
+        assert_eq!(hops_from_links(&own, "fd00::7/128".parse().unwrap()), Some(0));
+        assert_eq!(hops_from_links(&own, "10.0.0.0/12".parse().unwrap()), None, "most of it lies elsewhere");
+        assert_eq!(hops_from_links(&own, "10.2.0.0/24".parse().unwrap()), None);
+    }
+
+    #[test]
+    fn a_way_that_turned_when_a_clock_was_ahead_is_no_news_for_a_year() {
+        let now = Millis(1_000_000_000_000);
+        let silent =
+            |turned_ms| Reach { silent: true, turned: Millis(turned_ms), ..Reach::default() }.is_silent(now);
+        assert_eq!(silent(now.0 - 2 * ASK_EVERY_MS), Some(true));
+        assert_eq!((silent(now.0 - ASK_EVERY_MS), silent(now.0 + ASK_EVERY_MS)), (None, None));
+        assert_eq!(silent(now.0 + 365 * rows::DAY_MS), Some(true));
+    }
+
+    fn member(id: u64) -> Member {
+        Member { id, zone: "hq".into(), ..Member::default() }
+    }
+
+    /// What a renewal at that time says.
+    fn renewed(at: u64, named: impl Iterator<Item = u64>) -> Meta {
+        let heard = named.map(|node| Heard { node, ..Heard::default() }).collect();
+        Meta { claim_renewed_at_ms: at, heard, settings_index: 1, ..Meta::default() }
+    }
+
+    #[test]
+    fn who_is_away_keeps_a_little_and_who_is_removed_nothing() {
+        let (mut members, meta) = ((1..=3).map(member).collect::<Vec<_>>(), renewed(1, 1..=2));
+        let (heard, _) = parts(&members, &meta, 1, "hq");
+        let (_, away) = parts(&members, &meta, 3, "hq");
+        assert!(heard > 0.48 && away > 0.03 && (2.0 * heard + away - 1.0).abs() < 1e-9, "{heard} {away}");
+        // Others than those of the zone that collect have no part in it.
+        members[2].witness = true;
+        assert_eq!(parts(&members, &meta, 1, "hq").0, 0.5);
+        members[2] = Member { zone: "branch".into(), ..member(3) };
+        assert_eq!(parts(&members, &meta, 1, "hq").0, 0.5);
+        members.pop();
+        assert_eq!(parts(&members, &meta, 1, "hq").0, 0.5);
+        members.pop();
+        assert_eq!(parts(&members, &Meta::default(), 1, "hq"), (1.0, 1.0), "alone, nobody needs to be heard");
+        assert!(parts(&members, &meta, 3, "hq").1 <= 0.1, "its own row has yet to come");
+    }
+
+    #[test]
+    fn a_part_below_one_packet_a_second_is_kept_to_as_well() {
+        assert_eq!(interval(500, 1.0), Duration::from_millis(2));
+        assert_eq!(interval(1, 0.25), Duration::from_secs(4));
+        assert_eq!((interval(0, 0.25), interval(1, 0.0)), (Duration::ZERO, Duration::MAX));
+    }
+
+    const DAY: u64 = rows::DAY_MS;
+
+    /// What node 1 of two may send at that time, after it saw this.
+    fn part(share: &mut Share, meta: &Meta, now: u64) -> f64 {
+        // Its steady clock began with the process.
+        share.handle_tables(&[member(1), member(2)], meta, (1, "hq"), (Millis(now % DAY), Millis(now)));
+        share.part(Millis(now % DAY))
+    }
+
+    #[test]
+    fn nobody_waits_where_others_cannot_have_more() {
+        let both = |at| renewed(at, 1..=2);
+        let mut first = Share::default();
+        assert_eq!(part(&mut first, &Meta { settings_index: 0, ..renewed(DAY, 2..=2) }, DAY), 0.1);
+        let founded = Meta { settings_index: 0, ..both(DAY + 1_000) };
+        assert_eq!(part(&mut first, &founded, DAY + 1_000), 0.5, "nobody sends yet");
+        assert_eq!(part(&mut first, &both(DAY + 1_000), DAY + 1_100), 0.5, "the first settings");
+
+        let mut share = Share::default();
+        assert_eq!(part(&mut share, &both(DAY - 4_000), DAY), 0.5, "the process before had as much");
+        assert_eq!(part(&mut share, &both(DAY - 4_000), DAY + 1_000), 0.1, "but no word came since");
+        assert_eq!(part(&mut share, &both(DAY + 2_000), DAY + 2_000), 0.1);
+        assert_eq!(part(&mut share, &both(DAY + 8_000), DAY + 8_999), 0.1);
+        assert_eq!(part(&mut share, &both(DAY + 9_000), DAY + 9_000), 0.5);
+        assert_eq!(part(&mut share, &renewed(DAY + 10_000, 2..=2), DAY + 10_000), 0.5, "a moment's silence");
+        assert_eq!(part(&mut Share::default(), &both(DAY), DAY + 60_000), 0.1, "that was long ago");
+    }
+
+    /// A zone's nodes and what the leader commits, by the quarter of a second.
+    struct Zone {
+        now: u64,
+        log: Vec<(u64, Vec<Member>, Meta)>,
+        nodes: Vec<Node>,
+    }
+
+    struct Node {
+        id: u64,
+        share: Share,
+        applied: usize,
+        cut_at: Option<u64>,
+        /// Who has just joined has nothing to do yet.
+        begins: u64,
+    }
+
+    impl Node {
+        fn new(id: u64, begins: u64) -> Node {
+            Node { id, share: Share::default(), applied: 0, cut_at: None, begins }
+        }
+
+        /// Applies what has come, some later than others, and answers its part.
+        fn part(&mut self, log: &[(u64, Vec<Member>, Meta)], now: u64) -> f64 {
+            if self.cut_at.is_none() {
+                let lag = self.id * 400 % 1_600;
+                self.applied = log.partition_point(|(at, ..)| at + lag <= now).max(self.applied + 1) - 1;
+            }
+            let (_, members, meta) = &log[self.applied];
+            self.share.handle_tables(members, meta, (self.id, "hq"), (Millis(now), Millis(now)));
+            self.share.part(Millis(now))
+        }
+    }
+
+    impl Zone {
+        fn new(nodes: u64) -> Zone {
+            let log = vec![(0, (1..=nodes).map(member).collect(), renewed(0, std::iter::empty()))];
+            Zone { now: 0, log, nodes: (1..=nodes).map(|id| Node::new(id, 0)).collect() }
+        }
+
+        fn members(&self) -> Vec<Member> {
+            self.log.last().unwrap().1.clone()
+        }
+
+        fn join(&mut self) {
+            let (mut members, meta) = (self.members(), self.log.last().unwrap().2.clone());
+            let id = members.len() as u64 + 1;
+            members.push(member(id));
+            self.log.push((self.now, members, meta));
+            self.nodes.push(Node::new(id, self.now + HEEDED_MS));
+        }
+
+        /// Cuts off those whose bit is set, and no others.
+        fn cut(&mut self, which: u8) {
+            for node in &mut self.nodes {
+                let is_cut = (which >> (node.id - 1)) & 1 == 1;
+                node.cut_at = is_cut.then(|| node.cut_at.unwrap_or(self.now));
+            }
+        }
+
+        /// Lets time pass, and answers what all parts come to.
+        fn step(&mut self, has_leader: bool) -> f64 {
+            self.now += 250;
+            let now = self.now;
+            if has_leader && now.is_multiple_of(1_000) {
+                // It takes the leader a while to miss somebody.
+                let is_named = |node: &&Node| node.cut_at.is_none_or(|at| now - at < 2_000);
+                let meta = renewed(now, self.nodes.iter().filter(is_named).map(|node| node.id));
+                self.log.push((now, self.members(), meta));
+            }
+            let log = &self.log;
+            self.nodes.iter_mut().filter(|node| node.begins <= now).map(|node| node.part(log, now)).sum()
+        }
+    }
+
+    proptest! {
+        /// Whatever part of a zone is cut off from whichever other part, while nodes join and start again and leaders
+        /// change: no moment has more than the rate; and once all hear each other, they have all of it.
+        #[test]
+        fn parts_never_exceed_the_rate(
+            nodes in 2u64..6,
+            times in prop::collection::vec(
+                (any::<u8>(), 0usize..12, prop::bool::weighted(0.3), 0u64..10, 15u64..25),
+                1..6,
+            ),
+        ) {
+            let mut zone = Zone::new(nodes);
+            for (cut, restarted, joins, leaderless, lasts) in times {
+                zone.cut(cut);
+                if let Some(node) = zone.nodes.get_mut(restarted) {
+                    node.share = Share::default();
+                }
+                if joins && zone.nodes.len() < 8 {
+                    zone.join();
+                }
+                for step in 0..4 * lasts {
+                    let all = zone.step(step >= 4 * leaderless);
+                    prop_assert!(all <= 1.0 + 1e-9, "{} at {}", all, zone.now);
+                }
+            }
+            zone.cut(0);
+            let mut all = 0.0;
+            for _ in 0..80 {
+                all = zone.step(true);
+            }
+            prop_assert!((all - 1.0).abs() < 1e-9, "{} in the end", all);
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! What units cover: in which of them an address lies, and whether anybody reads the device there.
+//!
+//! Units of the plan lie beside each other, but for IPv6 prefixes too large to sweep, which have others inside them: there
+//! the longest one counts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use quire_proto::id::{ANY_ZONE, NodeId, UnitId};
+use quire_proto::reading::Via;
+use quire_proto::store::{DeviceRow, UnitRow};
+use quire_proto::{address, convert};
+
+use crate::discovery::segments;
+use crate::identity::evidence::address_key;
+use crate::planner::V4_UNIT;
+use crate::store::rows;
+use crate::store::tables::{Fault, Read, ReadExt as _, Table};
+
+/// The units of one node, by what they cover. Some 100 octets a unit.
+#[derive(Clone, Debug, Default)]
+pub struct Ground {
+    units: BTreeMap<IpNet, UnitId>,
+    /// Which prefix lengths there are: nearly always one, so that an address is found in one look.
+    lengths: BTreeSet<u8>,
+}
+
+impl Ground {
+    /// What these units cover.
+    pub fn of<'u>(units: impl Iterator<Item = &'u UnitId>) -> Ground {
+        let units: BTreeMap<IpNet, UnitId> =
+            units.filter_map(|unit| Some((unit.prefix()?.trunc(), unit.clone()))).collect();
+        Ground { lengths: units.keys().map(IpNet::prefix_len).collect(), units }
+    }
+
+    /// The unit that an address lies in.
+    pub fn at(&self, ip: IpAddr) -> Option<&UnitId> {
+        let around = |length: &u8| IpNet::new(ip, *length).ok().map(|prefix| prefix.trunc());
+        self.lengths.iter().rev().filter_map(around).find_map(|prefix| self.units.get(&prefix))
+    }
+}
+
+/// Why nobody reads a device at its address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unread {
+    /// The settings exclude it.
+    Excluded,
+    /// It is in no unit: in no segment that is searched, or in one that was refused.
+    Unsearched,
+    /// Its unit waits for a node that can have it.
+    Unowned,
+}
+
+/// Why nobody reads a device, where the settings exclude these addresses; `None` where somebody does, or it has no address.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn unread(
+    tables: &(impl Read + ?Sized),
+    exclude: &[IpNet],
+    device: &DeviceRow,
+) -> Result<Option<Unread>, Fault> {
+    unread_among(tables, (exclude, &[]), device)
+}
+
+/// The same where units have these `lengths`, as [`note_length`] put them down; none: any.
+pub(crate) fn unread_among(
+    tables: &(impl Read + ?Sized),
+    (exclude, lengths): (&[IpNet], &[u32]),
+    device: &DeviceRow,
+) -> Result<Option<Unread>, Fault> {
+    let Some(at) = address::socket(&device.address) else { return Ok(None) };
+    let why = match exclude.iter().any(|prefix| prefix.contains(&at.ip())) {
+        true => Some(Unread::Excluded),
+        false => match unit_of(tables, (device, at.ip()), lengths)? {
+            None => Some(Unread::Unsearched),
+            Some(unit) if segments::is_refused(tables, &unit.unit, at.ip())? => Some(Unread::Unsearched),
+            Some(unit) => (unit.node == 0).then_some(Unread::Unowned),
+        },
+    };
+    // A printer on a node's own cable is said to be at the node's address, and nobody asks it there.
+    let on_cable = || convert::decode(&device.reading).is_ok_and(|told| told.via.contains(&Via::Usb));
+    Ok(why.filter(|_| !on_cable()))
+}
+
+/// The unit that a device is read in: the one that its row names, else, where no plan has that any more, the one around its
+/// address.
+fn unit_of(
+    tables: &(impl Read + ?Sized),
+    (device, ip): (&DeviceRow, IpAddr),
+    planned: &[u32],
+) -> Result<Option<UnitRow>, Fault> {
+    let named: Option<UnitRow> = tables.row(Table::Units, device.unit.as_bytes())?;
+    if named.is_some() {
+        return Ok(named);
+    }
+    let reader = reader(tables, device)?;
+    let zones: BTreeSet<&str> =
+        [device.zone.as_str(), ANY_ZONE].into_iter().chain(reader.as_deref()).collect();
+    // Found IPv6 prefixes are units of any length.
+    let lengths = if ip.is_ipv4() { V4_UNIT..=32 } else { 1..=128 };
+    let around = lengths.rev().filter_map(|length| IpNet::new(ip, length).ok());
+    for prefix in around.filter(|prefix| planned.is_empty() || planned.contains(&length_of(prefix))) {
+        for zone in &zones {
+            let Some(unit) = rows::unit(tables, &UnitId::new(zone, prefix.trunc()))? else { continue };
+            let owner = rows::member(tables, NodeId(unit.node))?;
+            if owner.map_or(Ok(true), |owner| is_read(tables, device, &owner.zone, zone))? {
+                return Ok(Some(unit));
+            }
+        }
+    }
+    Ok(None)
+}
+
+fn length_of(prefix: &IpNet) -> u32 {
+    let length = u32::from(prefix.prefix_len());
+    if prefix.addr().is_ipv4() { length } else { length + 128 }
+}
+
+/// Puts down which length a unit's prefix has: nearly always there is one, so that a device whose unit is gone costs a look
+/// and not one for each length that there could be.
+pub(crate) fn note_length(lengths: &mut Vec<u32>, prefix: &str) {
+    let length = prefix.parse::<IpNet>().map(|prefix| length_of(&prefix));
+    if let Some(length) = length.ok().filter(|length| !lengths.contains(length)) {
+        lengths.push(length);
+    }
+}
+
+/// Whether a node `here` reads a device in a unit of this zone that is around its address, where no plan has the unit any
+/// more that the device's row names.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn is_read(
+    tables: &(impl Read + ?Sized),
+    device: &DeviceRow,
+    here: &str,
+    zone: &str,
+) -> Result<bool, Fault> {
+    // Somebody else may live there since, who is read by the name that the zone has now.
+    let resident = tables.get(Table::Evidence, address_key(zone, &device.address).as_bytes())?;
+    if resident.is_some_and(|id| id != device.id.as_bytes()) {
+        return Ok(false);
+    }
+    is_here(tables, device, here, zone)
+}
+
+/// Whether a device is the one that a node `here` meets at its address in a unit of this zone: the same address in two
+/// zones is two devices; one in no zone is where its last reader was.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn is_here(
+    tables: &(impl Read + ?Sized),
+    device: &DeviceRow,
+    here: &str,
+    zone: &str,
+) -> Result<bool, Fault> {
+    Ok(device.zone == zone || reader(tables, device)?.as_deref() == Some(here))
+}
+
+/// The zone of whoever read a device last.
+fn reader(tables: &(impl Read + ?Sized), device: &DeviceRow) -> Result<Option<String>, Fault> {
+    Ok(match device.zone.as_str() {
+        ANY_ZONE => rows::member(tables, NodeId(device.node))?.map(|member| member.zone),
+        zone => Some(zone.to_owned()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_proto::reading::Reading;
+    use quire_proto::store::{Member, SegmentRow};
+
+    use super::*;
+    use crate::store::tables::MemoryTables;
+
+    /// A device that was read by node 1 at a host of 10.0.0.0/24, in a unit that is gone.
+    fn device(zone: &str, host: u8, via: Via) -> DeviceRow {
+        let reading = convert::encode(&Reading { via: vec![via], ..Reading::default() });
+        let (address, unit) = (format!("10.0.0.{host}:161"), format!("{zone}:10.0.0.0/23"));
+        DeviceRow {
+            id: "d".into(),
+            zone: zone.into(),
+            unit,
+            address,
+            node: 1,
+            reading,
+            ..DeviceRow::default()
+        }
+    }
+
+    #[test]
+    fn whoever_has_the_unit_around_its_address_reads_a_device_and_nobody_where_there_is_none() {
+        let mut tables = MemoryTables::default();
+        tables.change(|tables| {
+            for (id, zone) in [(1, "hq"), (2, "plant")] {
+                let member = Member { id, zone: zone.into(), ..Member::default() };
+                tables.put(Table::Members, &rows::number_key(id), &member);
+            }
+            for (unit, node) in [
+                ("any:10.0.0.0/26", 2),
+                ("hq:10.0.0.64/26", 1),
+                ("any:10.0.0.128/27", 0),
+                ("plant:10.0.0.160/27", 2),
+            ] {
+                let row = UnitRow { unit: unit.into(), node, ..UnitRow::default() };
+                tables.put(Table::Units, unit.as_bytes(), &row);
+            }
+        });
+        let exclude = ["10.0.0.9/32".parse().unwrap()];
+        let why = |zone, host| unread(&tables, &exclude, &device(zone, host, Via::SnmpV2c)).unwrap();
+        assert_eq!((why("any", 5), why("any", 70)), (None, None));
+        assert_eq!(why("any", 9), Some(Unread::Excluded));
+        assert_eq!(why("any", 130), Some(Unread::Unowned));
+        assert_eq!([why("any", 165), why("any", 200)], [Some(Unread::Unsearched); 2], "read at hq");
+        assert_eq!(why("hq", 5), Some(Unread::Unsearched), "a node of another zone has it");
+        assert_eq!(why("plant", 5), None);
+
+        let mut lengths = Vec::new();
+        for prefix in ["10.0.0.0/26", "10.0.0.128/27", "10.0.0.64/26", "fd00::/64", "no prefix"] {
+            note_length(&mut lengths, prefix);
+        }
+        assert_eq!(lengths, [26, 27, 192]);
+        for (zone, host) in
+            ["any", "hq", "plant"].into_iter().flat_map(|zone| [5, 70, 130, 165].map(|n| (zone, n)))
+        {
+            let device = device(zone, host, Via::SnmpV2c);
+            assert_eq!(unread_among(&tables, (&exclude, &lengths), &device).unwrap(), why(zone, host));
+        }
+
+        let named = DeviceRow { unit: "hq:10.0.0.64/26".into(), ..device("any", 200, Via::SnmpV2c) };
+        assert_eq!(unread(&tables, &exclude, &named).unwrap(), None, "its row may be behind");
+        let nowhere = DeviceRow { address: String::new(), ..named };
+        assert_eq!(unread(&tables, &exclude, &nowhere).unwrap(), None);
+    }
+
+    #[test]
+    fn nobody_reads_what_was_refused_inside_an_ipv6_unit_that_is_not_cut() {
+        let (mut tables, units) = (MemoryTables::default(), ["hq:fd00::/64", "any:fd00::/64"]);
+        tables.change(|tables| {
+            for unit in units {
+                let row = UnitRow { unit: unit.into(), node: 1, ..UnitRow::default() };
+                tables.put(Table::Units, unit.as_bytes(), &row);
+            }
+            for (prefix, decision) in [("fd00::100/120", segments::REFUSED), ("fd00::200/120", "")] {
+                let (zone, prefix, decision) = ("hq".to_owned(), prefix.to_owned(), decision.to_owned());
+                let row = SegmentRow { zone, prefix, decision, ..SegmentRow::default() };
+                tables.put(Table::Segments, &rows::segment_key(&row.zone, &row.prefix), &row);
+            }
+        });
+        for unit in units {
+            let why = ["[fd00::5]:161", "[fd00::105]:161", "[fd00::205]:161"].map(|address| {
+                let (address, unit) = (address.to_owned(), unit.to_owned());
+                let device = DeviceRow { address, unit, ..device("hq", 5, Via::SnmpV2c) };
+                unread(&tables, &[], &device).unwrap()
+            });
+            assert_eq!(why, [None, Some(Unread::Unsearched), None], "{unit}");
+        }
+    }
+
+    #[test]
+    fn a_printer_on_a_cable_is_read_whatever_is_said_of_its_nodes_address() {
+        let (tables, exclude) = (MemoryTables::default(), ["10.0.0.11/32".parse().unwrap()]);
+        let why = |exclude: &[IpNet], via| unread(&tables, exclude, &device("hq", 11, via)).unwrap();
+        assert_eq!((why(&exclude, Via::SnmpV2c), why(&exclude, Via::Usb)), (Some(Unread::Excluded), None));
+        assert_eq!((why(&[], Via::SnmpV2c), why(&[], Via::Usb)), (Some(Unread::Unsearched), None));
+    }
+
+    #[test]
+    fn an_address_lies_in_the_longest_prefix_around_it() {
+        let units: Vec<UnitId> =
+            ["any:10.0.0.0/24", "hq:10.0.1.64/26", "any:fd00::/64", "any:fd00::7/128", "any:10.0.2.9/32"]
+                .map(|unit| unit.parse().unwrap())
+                .to_vec();
+        let ground = Ground::of(units.iter());
+        for (address, unit) in [
+            ("10.0.0.255", Some(0)),
+            ("10.0.1.64", Some(1)),
+            ("10.0.1.128", None),
+            ("10.0.2.9", Some(4)),
+            ("fd00::8", Some(2)),
+            ("fd00::7", Some(3)),
+            ("fd00:0:0:1::7", None),
+        ] {
+            assert_eq!(ground.at(address.parse().unwrap()), unit.map(|at| &units[at]), "{address}");
+        }
+        assert_eq!(Ground::default().at("10.0.0.1".parse().unwrap()), None);
+    }
+}

@@ -1,0 +1,549 @@
+//! The replicated state machine: what each entry of the log does to the tables.
+//!
+//! Architecture Invariants: nothing but [`apply`] writes tables; it is a function of the tables, the
+//! index and the command alone (the time comes in the command); a refusal is an outcome, an error
+//! means that the store below is broken.
+
+pub(crate) mod events;
+pub(crate) mod job_dedup;
+pub(crate) mod prefetch;
+pub(crate) mod record;
+pub(crate) mod tokens;
+
+use bytes::Bytes;
+use quire_proto::id::{NodeId, UnitId};
+use quire_proto::store::ask::What as AskWhat;
+use quire_proto::store::command::Kind;
+use quire_proto::store::outcome::Result as Answer;
+use quire_proto::store::{
+    Ack, ApiTokenRow, Ask, Bootstrap, Claim, Command, CreateApiToken, CreateToken, DeviceRow, Enroll,
+    ForgetReaches, Grant, Join, Link, Member, Outcome, Plan, PutSettings, PutUpstreamIdentities, ReachRow,
+    Releases, RemoveMember, SetUpstreamMode, TokenRow, UnitRow, UpdateMember,
+};
+
+use crate::discovery::segments;
+use crate::identity::{overrides, review};
+use crate::metering::{expiry, history};
+use crate::planner::{cost, reach, unit_index};
+use crate::raft::{divergence, recover, rotation, upgrade};
+use crate::schedule::{coverage, usm_refusals};
+use crate::store::address_index;
+use crate::store::outcome::{audit, refuse};
+use crate::store::rows::{self, number_key};
+use crate::store::tables::{Fault, Overlay, ReadExt, Table};
+use crate::upstream::outbox;
+use crate::{alert, planner, profile};
+use events::Clerk;
+
+/// How far a claim is raised above the one that the Web Admin prefers. A copy's next claims, one higher at each of its
+/// starts, stay below: of two copies with the same claim neither would be refused.
+const RAISE_BY: u64 = 1 << 24;
+
+/// Only who was not outbid for so long raises its claim.
+const RAISE_AFTER_MS: u64 = rows::DAY_MS;
+
+/// Applies the log entry at `index`.
+///
+/// # Errors
+/// Only when the store below fails; the node must then stop.
+pub fn apply(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<Outcome, Fault> {
+    if let Some(before) = job_dedup::done(tables, &command.job)? {
+        return Ok(Outcome { index, result: Some(before) });
+    }
+    let answer = obey(tables, index, command)?;
+    if !rotation::is_for_now(&answer) {
+        job_dedup::note(tables, index, command.at_ms, &command.job, &answer)?;
+    }
+    address_index::follow(tables)?;
+    Ok(Outcome { index, result: Some(answer) })
+}
+
+/// As [`apply`], of a command as the log has it; what is none is refused.
+///
+/// # Errors
+/// As [`apply`].
+pub fn apply_encoded(tables: &mut Overlay<'_>, index: u64, encoded: Bytes) -> Result<Outcome, Fault> {
+    match <Command as prost::Message>::decode(encoded) {
+        Ok(command) => apply(tables, index, &command),
+        Err(reason) => Ok(Outcome { index, result: Some(refuse(format!("not a command: {reason}"))) }),
+    }
+}
+
+fn obey(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<Answer, Fault> {
+    let at_ms = command.at_ms;
+    // The proposer's calendar may be wrong: what others are bound by, or compare with when they read and swept last, is the
+    // leader's time.
+    let led_at_ms = if command.led_at_ms == 0 { at_ms } else { command.led_at_ms };
+    Ok(match &command.kind {
+        Some(Kind::Bootstrap(bootstrap)) => self::bootstrap(tables, bootstrap)?,
+        Some(Kind::Record(record)) => {
+            Answer::RecordedThrough(record::apply(tables, index, (at_ms, led_at_ms), record)?)
+        }
+        Some(Kind::Plan(plan)) => self::plan(tables, index, at_ms, plan)?,
+        Some(Kind::Claim(claim)) => self::claim(tables, index, at_ms, claim)?,
+        Some(Kind::PutSettings(settings)) => put_settings(tables, index, led_at_ms, settings)?,
+        Some(Kind::CreateToken(token)) => create_token(tables, index, (at_ms, led_at_ms), token),
+        Some(Kind::Join(join)) => self::join(tables, index, led_at_ms, join)?,
+        Some(Kind::UpdateMember(update)) => update_member(tables, index, at_ms, update)?,
+        Some(Kind::RemoveMember(remove)) => remove_member(tables, index, at_ms, remove)?,
+        Some(Kind::Ack(ack)) => self::ack(tables, ack)?,
+        Some(Kind::Enroll(enroll)) => self::enroll(tables, index, at_ms, enroll)?,
+        Some(Kind::PutUpstreamIdentities(identities)) => put_upstream_identities(tables, identities)?,
+        Some(Kind::ReportReach(report)) => reach::report(tables, report)?,
+        Some(Kind::Ask(ask)) => self::ask(tables, index, led_at_ms, ask)?,
+        Some(Kind::CreateApiToken(token)) => create_api_token(tables, index, at_ms, token),
+        Some(Kind::SetUpstreamMode(mode)) => set_upstream_mode(tables, index, at_ms, mode)?,
+        Some(Kind::PutScript(script)) => profile::put(tables, index, led_at_ms, script)?,
+        Some(Kind::RemoveScript(script)) => profile::remove(tables, index, at_ms, script)?,
+        Some(Kind::ReportScripts(report)) => profile::report(tables, index, led_at_ms, report)?,
+        Some(Kind::ReportExploration(report)) => segments::report(tables, index, led_at_ms, report)?,
+        Some(Kind::DecideSegment(decide)) => segments::decide(tables, index, (at_ms, led_at_ms), decide)?,
+        Some(Kind::ForgetReaches(forget)) => forget_reaches(tables, forget)?,
+        Some(Kind::Recover(recover)) => recover::apply(tables, index, at_ms, recover)?,
+        Some(Kind::DecideIdentity(decide)) => review::decide(tables, index, at_ms, decide)?,
+        Some(Kind::SetDevice(set)) => overrides::set(tables, index, at_ms, set)?,
+        Some(Kind::RevokeToken(revoke)) => tokens::revoke(tables, index, at_ms, revoke)?,
+        Some(Kind::Trial(trial)) => coverage::trial(tables, trial)?,
+        Some(Kind::Release(releases)) => release(tables, releases)?,
+        Some(Kind::Upgrade(upgrade)) => upgrade::apply(tables, index, at_ms, upgrade)?,
+        Some(Kind::Alert(alert)) => alert::apply(tables, index, at_ms, alert)?,
+        Some(Kind::AlertsTold(told)) => alert::told(tables, at_ms, told)?,
+        Some(Kind::ReportCosts(report)) => cost::apply(tables, report)?,
+        Some(Kind::RouterTrial(trial)) => segments::trial(tables, led_at_ms, trial)?,
+        Some(Kind::Rotate(rotate)) => rotation::ask(tables, index, at_ms, rotate)?,
+        Some(Kind::BeginKey(begin)) => rotation::begin_key(tables, at_ms, begin)?,
+        Some(Kind::Reseal(reseal)) => rotation::reseal(tables, index, at_ms, reseal)?,
+        Some(Kind::BeginCa(begin)) => rotation::begin_ca(tables, begin)?,
+        Some(Kind::FinishCa(finish)) => rotation::finish_ca(tables, index, at_ms, finish)?,
+        Some(Kind::MakeRoom(_)) => Answer::Done(history::make_room(tables, led_at_ms)?),
+        Some(Kind::EngineRefusal(refusal)) => usm_refusals::refused(tables, led_at_ms, refusal)?,
+        None => refuse("this version does not know the command"),
+    })
+}
+
+fn bootstrap(tables: &mut Overlay<'_>, bootstrap: &Bootstrap) -> Result<Answer, Fault> {
+    let mut meta = rows::meta(tables)?;
+    if !meta.cluster_id.is_empty() {
+        return Ok(refuse("the cluster exists already"));
+    }
+    meta.cluster_name.clone_from(&bootstrap.cluster_name);
+    meta.cluster_id.clone_from(&bootstrap.cluster_id);
+    meta.ca_certificate_der.clone_from(&bootstrap.ca_certificate_der);
+    meta.ca_private_key_sealed.clone_from(&bootstrap.ca_private_key_sealed);
+    if let Some(first) = &bootstrap.first {
+        meta.cluster_version = first.cluster_version;
+        tables.put(Table::Members, &number_key(first.id), first);
+    }
+    rows::put_meta(tables, &meta);
+    Ok(Answer::Done(true))
+}
+
+fn plan(tables: &mut Overlay<'_>, index: u64, at_ms: u64, plan: &Plan) -> Result<Answer, Fault> {
+    let mut meta = rows::meta(tables)?;
+    if plan.claim != meta.claim_epoch {
+        return Ok(refuse(format!("the plan's claim {} is not in force", plan.claim)));
+    }
+    let mut fresh: Vec<&str> = Vec::new();
+    for grant in &plan.grants {
+        let before: Option<UnitRow> = tables.row(Table::Units, grant.unit.as_bytes())?;
+        if before.is_none() && meta.devices > 0 {
+            fresh.push(&grant.unit);
+        }
+        if let Some(before) = &before {
+            tables.delete(Table::Granted, &reach::granted_key(before));
+        }
+        let from = former(before.as_ref(), grant);
+        let row = UnitRow {
+            from,
+            unit: grant.unit.clone(),
+            zone: grant.zone.clone(),
+            prefix: grant.prefix.clone(),
+            segment: grant.segment.clone(),
+            node: grant.node,
+            epoch: index,
+            cost: grant.cost,
+            hops: reach::hops(tables, grant)?,
+            granted_at_ms: at_ms,
+            ..before.unwrap_or_default()
+        };
+        tables.put(Table::Units, grant.unit.as_bytes(), &row);
+        tables.put_bytes(Table::Granted, &reach::granted_key(&row), Bytes::new());
+        unit_index::note_length(&mut meta.unit_lengths, &row.prefix);
+        expiry::follow_unit(tables, &meta, &row)?;
+    }
+    for unit in &plan.drop_units {
+        if let Some(before) = tables.row::<UnitRow>(Table::Units, unit.as_bytes())? {
+            tables.delete(Table::Granted, &reach::granted_key(&before));
+        }
+        tables.delete(Table::Units, unit.as_bytes());
+        expiry::drop_unit(tables, &meta, unit)?;
+        meta.units_gone_ms = at_ms;
+    }
+    count_devices(tables, &fresh)?;
+    meta.plan_epoch = index;
+    rows::put_meta(tables, &meta);
+    Ok(Answer::Epoch(index))
+}
+
+/// Whom the new owner waits for: whoever works on the unit, which is not the last owner where that one waits itself.
+fn former(before: Option<&UnitRow>, grant: &Grant) -> u64 {
+    let Some(before) = before.filter(|_| grant.hand_over) else { return 0 };
+    let works = if before.from == 0 { before.node } else { before.from };
+    if works == grant.node { 0 } else { works }
+}
+
+fn release(tables: &mut Overlay<'_>, releases: &Releases) -> Result<Answer, Fault> {
+    for release in &releases.releases {
+        let row = tables.row::<UnitRow>(Table::Units, release.unit.as_bytes())?;
+        if let Some(row) = row.filter(|row| row.epoch == release.epoch && row.from != 0) {
+            tables.put(Table::Units, release.unit.as_bytes(), &UnitRow { from: 0, ..row });
+        }
+    }
+    Ok(Answer::Done(true))
+}
+
+/// A segment that left the settings and came back finds its devices where they were.
+fn count_devices(tables: &mut Overlay<'_>, fresh: &[&str]) -> Result<(), Fault> {
+    for unit in fresh {
+        let Ok(id) = unit.parse::<UnitId>() else { continue };
+        let Some(prefix) = id.prefix() else { continue };
+        let mut devices = 0;
+        rows::devices_in(tables, id.zone(), prefix, |device| {
+            devices += u32::from(device.unit == **unit);
+            true
+        })?;
+        if let Some(row) = tables.row::<UnitRow>(Table::Units, unit.as_bytes())?.filter(|_| devices > 0) {
+            tables.put(Table::Units, unit.as_bytes(), &UnitRow { devices, ..row });
+        }
+    }
+    Ok(())
+}
+
+fn claim(tables: &mut Overlay<'_>, index: u64, at_ms: u64, claim: &Claim) -> Result<Answer, Fault> {
+    let mut meta = rows::meta(tables)?;
+    if claim.renews == 0 {
+        // Above one that was raised, too.
+        meta.claim_epoch = index.max(meta.claim_epoch.saturating_add(1));
+        meta.claim_node = claim.node;
+    } else if claim.renews != meta.claim_epoch || claim.node != meta.claim_node {
+        return Ok(refuse(format!("claim {} is no longer in force: {} is", claim.renews, meta.claim_epoch)));
+    }
+    divergence::note(tables, index, at_ms, (claim.renews != 0).then_some(meta.claim_renewed_at_ms))?;
+    let link = claim.link.clone().unwrap_or_default();
+    let mut lost_through = link.ahead;
+    if link.epoch >= meta.claim_epoch && recover::is_same_life(link.epoch, index) {
+        // This log never had that claim, so it was put back to an earlier day. After a recovery elsewhere the other cluster
+        // is the newer one. Who is outbid again has a copy that does the same, and gives way: else both would deliver.
+        let before = std::mem::replace(&mut meta.claim_outbid_at_ms, at_ms);
+        if before == 0 || at_ms.saturating_sub(before) > RAISE_AFTER_MS {
+            meta.claim_epoch = link.epoch.saturating_add(RAISE_BY);
+            // Above what was lost before, so that all devices are told of again.
+            lost_through = lost_through.max(meta.outbox_next).max(meta.lost_through.saturating_add(1));
+        }
+    }
+    let mut clerk = Clerk::new(index, at_ms);
+    expiry::renewed(tables, &mut meta, &mut clerk, &claim.heard)?;
+    events::forget(tables, &mut meta, &clerk)?;
+    if lost_through > meta.lost_through {
+        events::lost(tables, &mut meta, lost_through)?;
+    } else {
+        events::go_on(tables, &mut meta)?;
+    }
+    meta.claim_renewed_at_ms = at_ms;
+    // The rest was meant for above.
+    meta.link = claim.link.is_some().then_some(Link { epoch: 0, ahead: 0, ..link });
+    rows::put_meta(tables, &meta);
+    if meta.trials > 0 {
+        profile::settle_all(tables, index, at_ms)?;
+    }
+    Ok(Answer::Epoch(meta.claim_epoch))
+}
+
+fn put_settings(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    at_ms: u64,
+    settings: &PutSettings,
+) -> Result<Answer, Fault> {
+    if let Some(why) = rotation::sealed_otherwise(tables, settings)? {
+        return Ok(refuse(why));
+    }
+    let mut meta = rows::meta(tables)?;
+    let asks_alike = settings.asks_like > 0 && settings.asks_like == meta.settings_index;
+    meta.asked_under = if asks_alike { rows::asked_under(&meta) } else { 0 };
+    meta.settings_index = index;
+    meta.settings_toml.clone_from(&settings.toml);
+    meta.hide.clone_from(&settings.hide);
+    meta.expire_after_ms = settings.expire_after_ms;
+    meta.exclude.clone_from(&settings.exclude);
+    crate::settings::number(&mut meta, &settings.credentials);
+    alert::wait_only_for(tables, &mut meta, &settings.waits)?;
+    rows::put_meta(tables, &meta);
+    for mut unit in rows::units(tables)? {
+        // Where known addresses alone are asked, those that another segment names are left to that one.
+        let known_only = unit.prefix.parse().is_ok_and(planner::is_known_only);
+        if settings.sweep_again || known_only {
+            crate::schedule::calendar::ask(&mut unit, at_ms);
+            tables.put(Table::Units, unit.unit.as_bytes(), &unit);
+        }
+    }
+    audit(tables, index, at_ms, &settings.by, "applied settings".to_owned());
+    Ok(Answer::Done(true))
+}
+
+/// The token lives as long from `now_ms` on as its proposer meant it to from `at_ms` on.
+fn create_token(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    (at_ms, now_ms): (u64, u64),
+    token: &CreateToken,
+) -> Answer {
+    let (behind, ahead) = (now_ms.saturating_sub(at_ms), at_ms.saturating_sub(now_ms));
+    let row = TokenRow {
+        id: token.id.clone(),
+        secret_sha256: token.secret_sha256.clone(),
+        expires_at_ms: token.expires_at_ms.saturating_add(behind).saturating_sub(ahead),
+        used_by: 0,
+        ca_sha256: token.ca_sha256.clone(),
+    };
+    tables.put(Table::Tokens, token.id.as_bytes(), &row);
+    audit(tables, index, now_ms, &token.by, format!("created join token {}", token.id));
+    Answer::Done(true)
+}
+
+fn join(tables: &mut Overlay<'_>, index: u64, at_ms: u64, join: &Join) -> Result<Answer, Fault> {
+    let Some(mut token) = tables.row::<TokenRow>(Table::Tokens, join.token_id.as_bytes())? else {
+        return Ok(refuse("the token is not known here: make a new one with `quire token create`"));
+    };
+    let Some(member) = &join.member else { return Ok(refuse("the join names no member")) };
+    if token.secret_sha256 != join.token_secret_sha256 {
+        return Ok(refuse("the token is not known here: make a new one with `quire token create`"));
+    }
+    if token.used_by != 0 {
+        return Ok(refuse("the token was used before: make a new one with `quire token create`"));
+    }
+    if at_ms >= token.expires_at_ms {
+        return Ok(refuse("the token has expired: make a new one with `quire token create`"));
+    }
+    if let Err(why) = upgrade::check(&rows::meta(tables)?, member.cluster_version) {
+        return Ok(refuse(why));
+    }
+    for other in rows::members(tables)? {
+        if other.name == member.name {
+            return Ok(refuse(format!(
+                "a node named `{0}` is a member already: choose another --name, or, if that one is gone and its \
+                 directory with it, `quire remove {0}` first",
+                member.name
+            )));
+        }
+        if other.address == member.address {
+            return Ok(refuse(format!(
+                "node `{}` has the address {} already: choose another --advertise",
+                other.name, member.address
+            )));
+        }
+    }
+    token.used_by = index;
+    tables.put(Table::Tokens, token.id.as_bytes(), &token);
+    tables.put(Table::Members, &number_key(index), &Member { id: index, ..member.clone() });
+    audit(tables, index, at_ms, &member.name, rows::joined(&member.name));
+    Ok(Answer::Node(index))
+}
+
+/// Field by field, so that two who change a member at the same time do not undo each other.
+fn update_member(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    at_ms: u64,
+    update: &UpdateMember,
+) -> Result<Answer, Fault> {
+    let Some(mut member) = rows::member(tables, NodeId(update.id))? else {
+        return Ok(refuse(format!("node {} is not a member", update.id)));
+    };
+    let texts = [
+        (&mut member.name, &update.name),
+        (&mut member.zone, &update.zone),
+        (&mut member.address, &update.address),
+        (&mut member.version, &update.version),
+        (&mut member.trouble, &update.trouble),
+    ];
+    for (field, value) in texts {
+        if let Some(value) = value {
+            field.clone_from(value);
+        }
+    }
+    member.cluster_version = update.cluster_version.unwrap_or(member.cluster_version);
+    member.witness = update.witness.unwrap_or(member.witness);
+    member.draining = update.draining.unwrap_or(member.draining);
+    if let Some(capabilities) = &update.capabilities {
+        member.capabilities.clone_from(&capabilities.names);
+    }
+    rotation::update(&mut member, update);
+    tables.put(Table::Members, &number_key(update.id), &member);
+    if !update.by.is_empty() {
+        let what = if member.draining { "drained" } else { "resumed" };
+        audit(tables, index, at_ms, &update.by, format!("{what} node `{}`", member.name));
+    }
+    Ok(Answer::Done(true))
+}
+
+fn remove_member(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    at_ms: u64,
+    remove: &RemoveMember,
+) -> Result<Answer, Fault> {
+    let Some(member) = rows::member(tables, NodeId(remove.id))? else {
+        return Ok(refuse(format!("node {} is not a member", remove.id)));
+    };
+    tables.delete(Table::Members, &number_key(remove.id));
+    let ways: Vec<ReachRow> = tables.all(Table::Reach, &number_key(remove.id))?;
+    for way in ways.iter().filter_map(|row| row.reach.as_ref()) {
+        tables.delete(Table::Reach, &rows::reach_key(NodeId(remove.id), &way.segment));
+    }
+    segments::forget_node(tables, index, NodeId(remove.id))?;
+    rotation::removed(tables)?;
+    audit(tables, index, at_ms, &remove.by, format!("removed node `{}`", member.name));
+    Ok(Answer::Done(true))
+}
+
+fn ack(tables: &mut Overlay<'_>, ack: &Ack) -> Result<Answer, Fault> {
+    let mut meta = rows::meta(tables)?;
+    if ack.claim != meta.claim_epoch {
+        return Ok(refuse(format!("the acknowledgement's claim {} is not in force", ack.claim)));
+    }
+    let through = ack.through.min(meta.outbox_next.saturating_sub(1));
+    outbox::trim(tables, &mut meta, through)?;
+    rows::put_meta(tables, &meta);
+    Ok(Answer::Done(true))
+}
+
+fn enroll(tables: &mut Overlay<'_>, index: u64, at_ms: u64, enroll: &Enroll) -> Result<Answer, Fault> {
+    let mut meta = rows::meta(tables)?;
+    meta.upstream = Some(Enroll { identities: Vec::new(), ..enroll.clone() });
+    alert::tell_all(tables, &mut meta)?;
+    events::of_all(tables, &mut meta)?;
+    rows::put_meta(tables, &meta);
+    // Certificates of the site before are worth nothing at this one.
+    for mut member in rows::members(tables)? {
+        let issued = enroll.identities.iter().find(|identity| identity.node == member.id);
+        member.upstream_certificate_der =
+            issued.map_or(Bytes::new(), |issued| issued.certificate_der.clone());
+        tables.put(Table::Members, &number_key(member.id), &member);
+    }
+    audit(tables, index, at_ms, &enroll.by, format!("enrolled at {} as site {}", enroll.url, enroll.site));
+    Ok(Answer::Done(true))
+}
+
+fn put_upstream_identities(
+    tables: &mut Overlay<'_>,
+    identities: &PutUpstreamIdentities,
+) -> Result<Answer, Fault> {
+    for identity in &identities.identities {
+        if let Some(mut member) = rows::member(tables, NodeId(identity.node))? {
+            member.upstream_certificate_der.clone_from(&identity.certificate_der);
+            tables.put(Table::Members, &number_key(member.id), &member);
+        }
+    }
+    Ok(Answer::Done(true))
+}
+
+fn forget_reaches(tables: &mut Overlay<'_>, forget: &ForgetReaches) -> Result<Answer, Fault> {
+    let meta = rows::meta(tables)?;
+    if forget.claim != meta.claim_epoch {
+        return Ok(refuse(format!("the claim {} is not in force", forget.claim)));
+    }
+    for row in rows::reaches(tables)? {
+        let Some(reach) = row.reach.filter(|reach| forget.segments.contains(&reach.segment)) else {
+            continue;
+        };
+        tables.delete(Table::Reach, &rows::reach_key(NodeId(row.node), &reach.segment));
+    }
+    Ok(Answer::Done(true))
+}
+
+fn ask(tables: &mut Overlay<'_>, index: u64, at_ms: u64, ask: &Ask) -> Result<Answer, Fault> {
+    let what = match &ask.what {
+        Some(AskWhat::SweepSegment(segment)) => {
+            let mut asked = 0;
+            for mut unit in rows::units(tables)? {
+                if segment.is_empty() || unit.segment == *segment || unit.unit == *segment {
+                    crate::schedule::calendar::ask(&mut unit, at_ms);
+                    tables.put(Table::Units, unit.unit.as_bytes(), &unit);
+                    asked += 1;
+                }
+            }
+            if asked == 0 {
+                let why = match segment.is_empty() {
+                    true => "no segment is searched yet: name some in [discovery]".to_owned(),
+                    false => {
+                        format!("no segment `{segment}` is searched: `quire units` lists those that are")
+                    }
+                };
+                return Ok(refuse(why));
+            }
+            if segment.is_empty() {
+                segments::explore_again(tables, index, at_ms)?;
+            }
+            format!("asked for a sweep of {asked} units")
+        }
+        Some(AskWhat::ReadDevice(id)) => {
+            let Some(mut device) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? else {
+                return Ok(refuse(format!("no device `{id}`")));
+            };
+            device.asked_at_ms = at_ms;
+            tables.put(Table::Devices, id.as_bytes(), &device);
+            format!("asked for a read of device {id}")
+        }
+        Some(AskWhat::Explore(_)) => {
+            segments::explore_again(tables, index, at_ms)?;
+            "asked for an exploration of links and routers".to_owned()
+        }
+        Some(AskWhat::Bundle(_)) => "asked for a support bundle".to_owned(),
+        Some(AskWhat::Lead(id)) => {
+            let Some(member) = rows::member(tables, NodeId(*id))? else {
+                return Ok(refuse(format!("node {id} is not a member")));
+            };
+            format!("asked node `{}` to lead", member.name)
+        }
+        None => return Ok(refuse("this version does not know the request")),
+    };
+    audit(tables, index, at_ms, &ask.by, what.clone());
+    Ok(Answer::Changes(what))
+}
+
+fn create_api_token(tables: &mut Overlay<'_>, index: u64, at_ms: u64, token: &CreateApiToken) -> Answer {
+    let row = ApiTokenRow {
+        id: token.id.clone(),
+        secret_sha256: token.secret_sha256.clone(),
+        role: token.role.clone(),
+    };
+    tables.put(Table::ApiTokens, token.id.as_bytes(), &row);
+    audit(tables, index, at_ms, &token.by, format!("created API token {} ({})", token.id, token.role));
+    Answer::Done(true)
+}
+
+fn set_upstream_mode(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    at_ms: u64,
+    mode: &SetUpstreamMode,
+) -> Result<Answer, Fault> {
+    let mut meta = rows::meta(tables)?;
+    meta.upstream_mode.clone_from(&mode.mode);
+    rows::put_meta(tables, &meta);
+    audit(tables, index, at_ms, &mode.by, format!("set the upstream mode to `{}`", mode.mode));
+    Ok(Answer::Done(true))
+}
+
+#[cfg(test)]
+mod tests;
+
+#[cfg(test)]
+mod devices_tests;
+
+#[cfg(test)]
+mod alert_tests;
+
+#[cfg(test)]
+mod rotation_tests;

@@ -1,0 +1,376 @@
+//! Keys and typed rows of the tables: what everybody reads, and what `state` and `record` write.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use ipnet::IpNet;
+use quire_proto::address;
+use quire_proto::id::{DeviceId, Millis, NodeId, UnitId};
+use quire_proto::reading::Status;
+use quire_proto::store::{
+    AuditRow, DeviceRow, EventRow, Heard, Member, Meta, ReachRow, RouterRow, ScriptRow, SegmentRow, UnitRow,
+};
+
+use crate::planner::topology::{Links, Reach, ReachMap};
+use crate::store::tables::{Fault, Overlay, Read, ReadExt, Table, after, behind};
+
+/// The one key of [`Table::Meta`].
+const META: &[u8] = b"meta";
+
+/// Misses in a row before a device counts as offline; one miss never does.
+const OFFLINE_AFTER: u32 = 2;
+
+/// Milliseconds of a day.
+pub const DAY_MS: u64 = 24 * 3_600_000;
+
+/// A node's clock may be so far off the leader's, milliseconds; what it says beyond is not believed.
+pub(crate) const AHEAD_MS: u64 = 60_000;
+
+/// True for an address that the operator hides from the Web Admin.
+pub(crate) fn hidden(meta: &Meta, address: &str) -> bool {
+    if meta.hide.is_empty() {
+        return false;
+    }
+    let Some(at) = address::socket(address) else { return false };
+    meta.hide.iter().filter_map(|prefix| prefix.parse::<IpNet>().ok()).any(|prefix| prefix.contains(&at.ip()))
+}
+
+/// The day of a moment, counted from 1 January 1970, UTC.
+pub fn day(at_ms: u64) -> u64 {
+    at_ms / DAY_MS
+}
+
+/// The last millisecond of a day.
+pub(crate) fn day_end(day: u64) -> u64 {
+    day.saturating_mul(DAY_MS).saturating_add(DAY_MS - 1)
+}
+
+/// The key of a node in [`Table::Members`] and [`Table::Recorded`], and of a number in
+/// [`Table::Outbox`] and [`Table::Audit`].
+pub fn number_key(number: u64) -> [u8; 8] {
+    number.to_be_bytes()
+}
+
+/// The key of a reading: by time, then by name.
+pub fn reading_key(at_ms: u64, id: &str) -> Vec<u8> {
+    [&at_ms.to_be_bytes(), id.as_bytes()].concat()
+}
+
+/// Log index of the settings by which sweeps and trials of users go: later ones that ask devices alike change neither.
+pub fn asked_under(meta: &Meta) -> u64 {
+    if meta.asked_under > 0 { meta.asked_under } else { meta.settings_index }
+}
+
+/// The key of an event among those of its device.
+pub(crate) fn device_event_key(device: &str, event: &[u8]) -> Vec<u8> {
+    [device.as_bytes(), &[0], event].concat()
+}
+
+/// What happened to a device under this id, by the keys of [`Table::Events`]: reads these events alone.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn events_of(tables: &(impl Read + ?Sized), device: &str) -> Result<BTreeMap<Bytes, EventRow>, Fault> {
+    let prefix = device_event_key(device, &[]);
+    let mut events = BTreeMap::new();
+    for (key, _) in tables.between(Table::DeviceEvents, &prefix, &behind(&prefix), usize::MAX)? {
+        let key = key.slice(prefix.len()..);
+        if let Some(event) = tables.row(Table::Events, &key)? {
+            events.insert(key, event);
+        }
+    }
+    Ok(events)
+}
+
+/// The key of a device in [`Table::Places`]: devices of a zone stand in the order of their addresses, those that
+/// live nowhere behind them.
+pub fn place_key(zone: &str, address: &str, id: &str) -> Vec<u8> {
+    let mut key = zone_key(zone);
+    match address::socket(address) {
+        Some(at) => {
+            key.extend(ip_key(at.ip()));
+            key.extend(at.port().to_be_bytes());
+        }
+        None => key.push(NOWHERE),
+    }
+    key.extend(id.as_bytes());
+    key
+}
+
+/// Stands in the place of an address, behind all of them.
+const NOWHERE: u8 = u8::MAX;
+
+fn zone_key(zone: &str) -> Vec<u8> {
+    [zone.as_bytes(), &[0]].concat()
+}
+
+fn ip_key(ip: IpAddr) -> Vec<u8> {
+    match ip {
+        IpAddr::V4(ip) => [&[4], &ip.octets()[..]].concat(),
+        IpAddr::V6(ip) => [&[6], &ip.octets()[..]].concat(),
+    }
+}
+
+/// The devices that live in a prefix of a zone, by address: reads these alone. `visit` returns false to stop.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn devices_in(
+    tables: &(impl Read + ?Sized),
+    zone: &str,
+    prefix: IpNet,
+    visit: impl FnMut(DeviceRow) -> bool,
+) -> Result<(), Fault> {
+    let bound = |ip: IpAddr| [zone_key(zone), ip_key(ip)].concat();
+    let to = behind(&bound(prefix.broadcast()));
+    devices_between(tables, bound(prefix.network()), &to, visit)
+}
+
+/// The devices that were in a zone last and live nowhere now: reads these alone.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn devices_nowhere(
+    tables: &(impl Read + ?Sized),
+    zone: &str,
+    visit: impl FnMut(DeviceRow) -> bool,
+) -> Result<(), Fault> {
+    let from = [zone_key(zone), vec![NOWHERE]].concat();
+    let to = behind(&from);
+    devices_between(tables, from, &to, visit)
+}
+
+fn devices_between(
+    tables: &(impl Read + ?Sized),
+    mut from: Vec<u8>,
+    to: &[u8],
+    mut visit: impl FnMut(DeviceRow) -> bool,
+) -> Result<(), Fault> {
+    loop {
+        let page = tables.between(Table::Places, &from, to, PAGE)?;
+        let full = page.len() == PAGE;
+        for (key, id) in page {
+            if let Some(row) = tables.row(Table::Devices, &id)?
+                && !visit(row)
+            {
+                return Ok(());
+            }
+            from = after(&key);
+        }
+        if !full {
+            return Ok(());
+        }
+    }
+}
+
+/// The zones that a table has rows of, without looking at each: [`Table::Places`] or [`Table::Segments`].
+///
+/// # Errors
+/// When the store fails.
+pub fn zones_in(tables: &(impl Read + ?Sized), table: Table) -> Result<Vec<String>, Fault> {
+    let (mut zones, mut from) = (Vec::new(), Vec::new());
+    while let Some((key, _)) = tables.range(table, &from, 1)?.pop() {
+        let zone = key.split(|octet| *octet == 0).next().unwrap_or_default();
+        zones.push(String::from_utf8_lossy(zone).into_owned());
+        // Behind all keys of the zone, which go on with a zero.
+        from = [zone, &[1]].concat();
+    }
+    Ok(zones)
+}
+
+/// Keys fetched at a time.
+const PAGE: usize = 256;
+
+/// The key of one node's way to one segment.
+pub fn reach_key(node: NodeId, segment: &str) -> Vec<u8> {
+    [&node.0.to_be_bytes(), segment.as_bytes()].concat()
+}
+
+/// Singletons; all empty before the first entry.
+///
+/// # Errors
+/// When the store fails or the row is damaged.
+pub fn meta(tables: &(impl Read + ?Sized)) -> Result<Meta, Fault> {
+    Ok(tables.row(Table::Meta, META)?.unwrap_or_default())
+}
+
+/// What the leader told of a node with its last claim or renewal; `None` where it does not hear it.
+pub fn heard(meta: &Meta, node: u64) -> Option<&Heard> {
+    meta.heard.iter().find(|heard| heard.node == node)
+}
+
+/// Outbox entries that the Web Admin has not acknowledged.
+pub fn pending(meta: &Meta) -> u64 {
+    meta.outbox_next.saturating_sub(1).saturating_sub(meta.outbox_acked)
+}
+
+/// Devices in the reports: all but those that were not read for too long.
+pub fn reported(meta: &Meta) -> u64 {
+    meta.devices.saturating_sub(meta.expired)
+}
+
+/// What the settings exclude.
+pub(crate) fn excluded(meta: &Meta) -> Vec<IpNet> {
+    meta.exclude.iter().filter_map(|prefix| prefix.parse().ok()).collect()
+}
+
+pub(crate) fn put_meta(tables: &mut Overlay<'_>, meta: &Meta) {
+    tables.put(Table::Meta, META, meta);
+}
+
+/// All members, by id.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn members(tables: &(impl Read + ?Sized)) -> Result<Vec<Member>, Fault> {
+    tables.all(Table::Members, &[])
+}
+
+/// One member.
+///
+/// # Errors
+/// When the store fails or the row is damaged.
+pub fn member(tables: &(impl Read + ?Sized), id: NodeId) -> Result<Option<Member>, Fault> {
+    tables.row(Table::Members, &number_key(id.0))
+}
+
+/// What the audit says under the id of a node that joined.
+pub(crate) fn joined(name: &str) -> String {
+    format!("node `{name}` joined")
+}
+
+/// The name with which a node joined, also after it was removed; `None` for the first one, which never did.
+///
+/// # Errors
+/// When the store fails or the row is damaged.
+pub fn joined_as(tables: &(impl Read + ?Sized), node: NodeId) -> Result<Option<String>, Fault> {
+    let entry: Option<AuditRow> = tables.row(Table::Audit, &number_key(node.0))?;
+    Ok(entry.filter(|entry| entry.what == joined(&entry.by)).map(|entry| entry.by))
+}
+
+/// All units, by id.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn units(tables: &(impl Read + ?Sized)) -> Result<Vec<UnitRow>, Fault> {
+    tables.all(Table::Units, &[])
+}
+
+/// One unit.
+///
+/// # Errors
+/// When the store fails or the row is damaged.
+pub fn unit(tables: &(impl Read + ?Sized), id: &UnitId) -> Result<Option<UnitRow>, Fault> {
+    tables.row(Table::Units, id.as_str().as_bytes())
+}
+
+/// One device.
+///
+/// # Errors
+/// When the store fails or the row is damaged.
+pub fn device(tables: &(impl Read + ?Sized), id: &DeviceId) -> Result<Option<DeviceRow>, Fault> {
+    tables.row(Table::Devices, id.as_str().as_bytes())
+}
+
+/// Where a device lives or, where that is nowhere, where it was last: by that it is hidden from the Web Admin.
+pub fn last_address(device: &DeviceRow) -> &str {
+    let last = device.addresses.first().filter(|_| device.address.is_empty());
+    last.unwrap_or(&device.address)
+}
+
+/// What a device is doing, as far as anybody knows: `said` is what it told last.
+pub fn status(device: &DeviceRow, said: Option<Status>) -> Option<Status> {
+    unheard(device).or(said)
+}
+
+/// What is known of a device whose last word counts no longer: it does not answer, or nobody asks it, because it lives nowhere,
+/// is excluded, or is in no segment that is searched.
+pub(crate) fn unheard(device: &DeviceRow) -> Option<Status> {
+    match () {
+        () if device.unasked => Some(Status::Unknown),
+        () if device.misses >= OFFLINE_AFTER => Some(Status::Offline),
+        () if device.address.is_empty() => Some(Status::Unknown),
+        () => None,
+    }
+}
+
+/// Every node's measured ways.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn reaches(tables: &(impl Read + ?Sized)) -> Result<Vec<ReachRow>, Fault> {
+    tables.all(Table::Reach, &[])
+}
+
+/// Every node's measured ways, by segment; and its own links inside segments.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn reach_map(tables: &(impl Read + ?Sized)) -> Result<(ReachMap, Links), Fault> {
+    let (mut map, mut links) = (ReachMap::new(), Links::new());
+    for row in reaches(tables)? {
+        let Some(reach) = row.reach else { continue };
+        if let Ok(segment) = reach.segment.parse() {
+            for link in reach.links.iter().filter_map(|link| link.parse().ok()) {
+                links.entry(segment).or_default().entry(NodeId(row.node)).or_default().push(link);
+            }
+            let (silent, turned) = (reach.silent, Millis(reach.turned_ms));
+            let way = Reach { hops: reach.hops, reachable: reach.reachable, silent, turned };
+            map.entry(segment).or_default().insert(NodeId(row.node), way);
+        }
+    }
+    Ok((map, links))
+}
+
+/// The key of a node's own surroundings in [`Table::Routers`].
+pub fn surroundings_key(node: NodeId) -> Vec<u8> {
+    [b"n", &node.0.to_be_bytes()[..]].concat()
+}
+
+/// The key of a router in [`Table::Routers`].
+pub fn router_key(zone: &str, address: &str) -> Vec<u8> {
+    [b"r", zone.as_bytes(), &[0], address.as_bytes()].concat()
+}
+
+/// The key of a found segment in [`Table::Segments`].
+pub fn segment_key(zone: &str, prefix: &str) -> Vec<u8> {
+    [zone.as_bytes(), &[0], prefix.as_bytes()].concat()
+}
+
+/// Every node's surroundings and every router that was asked.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn routers(tables: &(impl Read + ?Sized)) -> Result<Vec<RouterRow>, Fault> {
+    tables.all(Table::Routers, &[])
+}
+
+/// Every segment that nodes found, by zone.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn segments(tables: &(impl Read + ?Sized)) -> Result<Vec<SegmentRow>, Fault> {
+    tables.all(Table::Segments, &[])
+}
+
+/// The profiles that were put, by name.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn scripts(tables: &(impl Read + ?Sized)) -> Result<Vec<ScriptRow>, Fault> {
+    tables.all(Table::Scripts, &[])
+}
+
+/// The highest observation number of a node that is kept; 0 before the first.
+///
+/// # Errors
+/// When the store fails.
+pub fn recorded_through(tables: &(impl Read + ?Sized), node: NodeId) -> Result<u64, Fault> {
+    let stored = tables.get(Table::Recorded, &number_key(node.0))?;
+    Ok(stored.and_then(|octets| octets.as_ref().try_into().ok()).map_or(0, u64::from_be_bytes))
+}
+
+pub(crate) fn put_recorded_through(tables: &mut Overlay<'_>, node: NodeId, seq: u64) {
+    tables.put_bytes(Table::Recorded, &number_key(node.0), Bytes::copy_from_slice(&seq.to_be_bytes()));
+}

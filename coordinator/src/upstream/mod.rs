@@ -1,0 +1,4 @@
+//! Modules.
+
+pub mod outbox;
+pub mod window;

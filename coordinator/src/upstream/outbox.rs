@@ -1,0 +1,440 @@
+//! The outbox table: what the Web Admin does not have yet, numbered without gaps, and what is left of it when the Web
+//! Admin stays away for long.
+//!
+//! The newest entries are all kept. Of older ones the last of each device and day is, before all the last that has a
+//! total (`glimpse::has_total`): meters are lifetime totals, so it says what the day came to. Where a counter begins anew,
+//! the readings around that stay, too: without them, nobody could bill what was printed since the day before. A number without
+//! an entry is superseded; the sender says so in its place, and the numbers go on without gaps.
+//!
+//! A reading stands in the history, and its entry reads it there; one that leaves the history leaves a copy here. What `hide`
+//! names by the time at which it would be sent is not sent.
+//!
+//! Architecture Invariant: once enrolled, the last entry of a device's day leaves the table only by an
+//! acknowledgement. Days are UTC and by the reading's own time.
+
+use bytes::Bytes;
+use prost::Message as _;
+use quire_proto::store::{AlertNews, DeviceNews, DeviceRow, Meta, OutboxDay, OutboxEntry, ReadingRow};
+
+use crate::state::events;
+use crate::store::projection::{Dated, Waiting, has_total};
+use crate::store::rows::hidden;
+use crate::store::rows::{self, number_key, reading_key};
+use crate::store::tables::{Fault, Overlay, Read, ReadExt as _, Table, after};
+
+/// Entries that wait for a Web Admin where nobody enrolled at one yet: the oldest go first,
+/// and a Web Admin takes a cluster that it never saw from whichever number it starts with.
+const WAITING_FOR_ENROLMENT: u64 = 50_000;
+
+/// Newest entries that are all kept: five hours of 10,000 devices read every hour. While the Web Admin is away for longer, each
+/// device adds one entry a day: of 10,000 devices and 30 days that holds 200 MB of readings, of 0.7 KB each, and not 5 GB.
+pub(crate) const WHOLE: u64 = 50_000;
+
+/// Entries of a device's day that stay beside its last one, at most. Another board needs three; a device whose counter jumps back
+/// and forth all day gets these, 8 KB of them, and what it printed between others may be in no bill.
+const BESIDE: u32 = 12;
+
+/// The key of a device's day in [`Table::OutboxDays`].
+fn day_key(device: &[u8], at_ms: u64) -> Vec<u8> {
+    // Days of 4 octets last until the year 11,000,000.
+    let day = u32::try_from(rows::day(at_ms)).unwrap_or(u32::MAX);
+    [device, &[0], &day.to_be_bytes()].concat()
+}
+
+/// The number of the next entry.
+pub(crate) fn next(meta: &Meta) -> u64 {
+    meta.outbox_next.max(1)
+}
+
+/// Appends a reading that the history has under [`next`]'s number.
+pub(crate) fn refer(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    reading: &ReadingRow,
+    (zone, first_seen_ms): (&str, u64),
+    (uncounted, turn): (bool, bool),
+) {
+    let (id, device, at_ms) = (reading.id.clone(), reading.device.clone(), reading.at_ms);
+    let row = Some(ReadingRow { id, device, at_ms, ..ReadingRow::default() });
+    let (seq, zone, in_history) = (reading.outbox_seq, zone.to_owned(), true);
+    let entry =
+        OutboxEntry { seq, row, zone, first_seen_ms, in_history, uncounted, turn, ..OutboxEntry::default() };
+    append(tables, meta, &entry);
+}
+
+/// Appends a copy of a reading.
+pub(crate) fn put(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    row: ReadingRow,
+    zone: &str,
+    first_seen_ms: u64,
+) {
+    let (seq, uncounted, zone) = (next(meta), !has_total(&row.reading), zone.to_owned());
+    let row = Some(bare(row));
+    append(tables, meta, &OutboxEntry { seq, row, zone, first_seen_ms, uncounted, ..OutboxEntry::default() });
+}
+
+/// A reading without what the history alone has of it.
+fn bare(row: ReadingRow) -> ReadingRow {
+    ReadingRow { replaces: Bytes::new(), outbox_seq: 0, ..row }
+}
+
+/// Whether an entry for a reading of the history waits.
+pub(crate) fn waits(tables: &Overlay<'_>, reading: &Dated) -> Result<bool, Fault> {
+    Ok(reading.outbox_seq > 0 && tables.get(Table::Outbox, &number_key(reading.outbox_seq))?.is_some())
+}
+
+/// A reading is about to leave the history, or to change there: an entry that reads it there gets a copy.
+pub(crate) fn keep(tables: &mut Overlay<'_>, reading: &ReadingRow) -> Result<(), Fault> {
+    if reading.outbox_seq == 0 {
+        return Ok(());
+    }
+    let key = number_key(reading.outbox_seq);
+    let entry: Option<OutboxEntry> = tables.row(Table::Outbox, &key)?;
+    let reads_it =
+        |entry: &OutboxEntry| entry.in_history && entry.row.as_ref().is_some_and(|row| row.id == reading.id);
+    if let Some(entry) = entry.filter(reads_it) {
+        let row = Some(bare(reading.clone()));
+        tables.put(Table::Outbox, &key, &OutboxEntry { row, in_history: false, ..entry });
+    }
+    Ok(())
+}
+
+/// An entry with all that it says; `None` where nobody knows that any more.
+fn whole(tables: &(impl Read + ?Sized), entry: OutboxEntry) -> Result<Option<OutboxEntry>, Fault> {
+    let Some(row) = entry.row.as_ref().filter(|_| entry.in_history) else { return Ok(Some(entry)) };
+    let row: Option<ReadingRow> = tables.row(Table::Readings, &reading_key(row.at_ms, &row.id))?;
+    Ok(row.map(|row| OutboxEntry { row: Some(bare(row)), in_history: false, ..entry }))
+}
+
+/// What is to be sent from a number on, at most so many entries: their numbers, and what crosses the wire. Those that are left
+/// out are superseded, or of what is hidden by now.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn waiting(tables: &(impl Read + ?Sized), from: u64, most: usize) -> Result<Vec<(u64, Bytes)>, Fault> {
+    let (meta, mut entries) = (rows::meta(tables)?, Vec::new());
+    for (_, stored) in tables.range(Table::Outbox, &number_key(from), most)? {
+        if let Some(entry) = whole(tables, decode(stored)?)?
+            && !is_hidden(tables, &meta, &entry)?
+        {
+            let entry = OutboxEntry { uncounted: false, turn: false, ..entry };
+            entries.push((entry.seq, entry.encode_to_vec().into()));
+        }
+    }
+    Ok(entries)
+}
+
+fn is_hidden(tables: &(impl Read + ?Sized), meta: &Meta, entry: &OutboxEntry) -> Result<bool, Fault> {
+    if let Some(alert) = &entry.alert {
+        let device: Option<DeviceRow> = tables.row(Table::Devices, alert.device.as_bytes())?;
+        return Ok(device.is_some_and(|device| events::is_hidden(meta, &device)));
+    }
+    let read = entry.row.as_ref().map(|row| &row.address);
+    let told = entry.news.as_ref().filter(|news| !news.gone).map(|news| &news.address);
+    Ok(read.or(told).is_some_and(|address| hidden(meta, address)))
+}
+
+/// Appends what the Web Admin is to learn of a device, in place of the entry `before` of the same one where that still
+/// waits (0: none); answers its number. No other entry stands for it.
+pub(crate) fn tell(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    news: DeviceNews,
+    before: u64,
+) -> Result<u64, Fault> {
+    take_back(tables, before, |entry| entry.news.is_some_and(|other| other.device == news.device))?;
+    let seq = next(meta);
+    append(tables, meta, &OutboxEntry { seq, news: Some(news), ..OutboxEntry::default() });
+    Ok(seq)
+}
+
+/// Appends what the Web Admin is to learn of an alert, in place of the entry `before` of the same one where that still
+/// waits; answers its number.
+pub(crate) fn tell_alert(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    alert: AlertNews,
+    before: u64,
+) -> Result<u64, Fault> {
+    take_back(tables, before, |entry| entry.alert.is_some_and(|other| other.id == alert.id))?;
+    let seq = next(meta);
+    append(tables, meta, &OutboxEntry { seq, alert: Some(alert), ..OutboxEntry::default() });
+    Ok(seq)
+}
+
+/// Removes an entry that still waits, if it is the one that is meant: after a recovery another one may have its number.
+fn take_back(
+    tables: &mut Overlay<'_>,
+    seq: u64,
+    is_meant: impl FnOnce(OutboxEntry) -> bool,
+) -> Result<(), Fault> {
+    if let Some(stored) = tables.get(Table::Outbox, &number_key(seq))?
+        && is_meant(decode(stored)?)
+    {
+        tables.delete(Table::Outbox, &number_key(seq));
+    }
+    Ok(())
+}
+
+fn append(tables: &mut Overlay<'_>, meta: &mut Meta, entry: &OutboxEntry) {
+    tables.put(Table::Outbox, &number_key(entry.seq), entry);
+    meta.outbox_next = entry.seq + 1;
+    let never_enrolled = meta.upstream.is_none() && !meta.was_enrolled;
+    if never_enrolled && entry.seq - meta.outbox_acked > WAITING_FOR_ENROLMENT {
+        // Too few wait for any to be thinned out: there are no days to be forgotten.
+        meta.outbox_acked += 1;
+        tables.delete(Table::Outbox, &number_key(meta.outbox_acked));
+    }
+}
+
+/// Forgets everything through a number.
+pub(crate) fn trim(tables: &mut Overlay<'_>, meta: &mut Meta, through: u64) -> Result<(), Fault> {
+    /// Entries looked at together.
+    const PAGE: usize = 512;
+    let thinned = through.min(meta.outbox_compacted);
+    let (mut from, to) = (number_key(meta.outbox_acked + 1).to_vec(), number_key(thinned + 1));
+    while from[..] < to[..] {
+        let page = tables.between(Table::Outbox, &from, &to, PAGE)?;
+        from = page.last().filter(|_| page.len() == PAGE).map_or_else(|| to.to_vec(), |(key, _)| after(key));
+        let going = page.into_iter().map(|(_, stored)| glimpse(stored)).collect::<Result<Vec<_>, Fault>>()?;
+        let days = going.iter().filter_map(|entry| entry.row.as_ref().map(day_of));
+        tables.fetch(days.map(|day| (Table::OutboxDays, Bytes::from(day))).collect())?;
+        for entry in &going {
+            remove(tables, entry)?;
+        }
+    }
+    // The newest ones are all there, and no day names them.
+    for seq in thinned.max(meta.outbox_acked) + 1..=through {
+        tables.delete(Table::Outbox, &number_key(seq));
+    }
+    meta.outbox_acked = meta.outbox_acked.max(through);
+    Ok(())
+}
+
+fn day_of(row: &Dated) -> Vec<u8> {
+    day_key(row.device.as_bytes(), row.at_ms)
+}
+
+/// Entries that one entry of the log numbers anew: with their readings some 7 MB. A month without the Web Admin leaves three
+/// million of 100,000 devices.
+pub(crate) const RENUMBERED: usize = 10_000;
+
+/// Numbers what waits from `base` on, in its order and without gaps; false where more is left for another call, before which
+/// nothing else may happen. Meanwhile `outbox_acked` is the last old number that went, and `outbox_compacted` the last new one.
+pub(crate) fn renumber(tables: &mut Overlay<'_>, meta: &mut Meta, base: u64) -> Result<bool, Fault> {
+    let from = if meta.outbox_compacted < base { 0 } else { meta.outbox_acked + 1 };
+    let mut next = base.max(meta.outbox_compacted + 1);
+    let page = tables.between(Table::Outbox, &number_key(from), &number_key(base), RENUMBERED)?;
+    let last = page.get(RENUMBERED - 1).map(|(key, _)| number(key));
+    for (key, stored) in page {
+        tables.delete(Table::Outbox, &key);
+        // They are thinned out anew.
+        if let Some(row) = glimpse(stored.clone())?.row {
+            tables.delete(Table::OutboxDays, &day_of(&row));
+        }
+        // The history knows the numbers that were.
+        let Some(entry) = whole(tables, decode(stored)?)? else { continue };
+        tables.put(Table::Outbox, &number_key(next), &OutboxEntry { seq: next, ..entry });
+        next += 1;
+    }
+    if let Some(last) = last {
+        (meta.outbox_acked, meta.outbox_compacted) = (last, next - 1);
+        return Ok(false);
+    }
+    for (day, _) in tables.range(Table::OutboxDays, &[], usize::MAX)? {
+        tables.delete(Table::OutboxDays, &day);
+    }
+    (meta.outbox_acked, meta.outbox_next) = (base - 1, next);
+    meta.outbox_compacted = base - 1;
+    Ok(true)
+}
+
+fn number(key: &[u8]) -> u64 {
+    key.try_into().map_or(0, u64::from_be_bytes)
+}
+
+fn decode(stored: Bytes) -> Result<OutboxEntry, Fault> {
+    OutboxEntry::decode(stored).map_err(|reason| Fault::Damaged { table: Table::Outbox, reason })
+}
+
+fn glimpse(stored: Bytes) -> Result<Waiting, Fault> {
+    Waiting::decode(stored).map_err(|reason| Fault::Damaged { table: Table::Outbox, reason })
+}
+
+/// Removes an entry, and what says that it is its day's last.
+fn remove(tables: &mut Overlay<'_>, entry: &Waiting) -> Result<(), Fault> {
+    tables.delete(Table::Outbox, &number_key(entry.seq));
+    let Some(day) = entry.row.as_ref().map(day_of) else { return Ok(()) };
+    let last: Option<OutboxDay> = tables.row(Table::OutboxDays, &day)?;
+    if last.is_some_and(|last| last.seq == entry.seq) {
+        tables.delete(Table::OutboxDays, &day);
+    }
+    Ok(())
+}
+
+/// Thins out what lies behind the newest `whole` entries: twice what came in and a few more, so that it keeps up and
+/// no entry of the log takes long.
+pub(crate) fn compact(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    came_in: usize,
+    whole: u64,
+) -> Result<(), Fault> {
+    let mut through = meta.outbox_compacted.max(meta.outbox_acked);
+    let newest = meta.outbox_next.saturating_sub(1);
+    if newest.saturating_sub(through) <= whole {
+        return Ok(());
+    }
+    for (key, stored) in tables.range(Table::Outbox, &number_key(through + 1), 2 * came_in + 8)? {
+        let seq = number(&key);
+        if newest - seq < whole {
+            break;
+        }
+        through = seq;
+        thin(tables, &glimpse(stored)?)?;
+    }
+    meta.outbox_compacted = through;
+    Ok(())
+}
+
+/// Leaves one entry of a device's day, this one or the one that was left before; or both, where a counter took a turn.
+fn thin(tables: &mut Overlay<'_>, entry: &Waiting) -> Result<(), Fault> {
+    let Some(row) = &entry.row else { return Ok(()) };
+    let (seq, uncounted, turn) = (entry.seq, entry.uncounted, entry.turn);
+    let (day, this) = (day_of(row), OutboxDay { seq, at_ms: row.at_ms, uncounted, turn, beside: 0 });
+    let Some(last) = tables.row::<OutboxDay>(Table::OutboxDays, &day)? else {
+        tables.put(Table::OutboxDays, &day, &this);
+        return Ok(());
+    };
+    let rank = |one: &OutboxDay| (!one.uncounted, one.at_ms);
+    let goes_on = rank(&last) <= rank(&this);
+    let both = (turn || (goes_on && last.turn)) && last.beside < BESIDE;
+    let beside = last.beside + u32::from(both);
+    let (other, left) = if goes_on { (last.seq, this) } else { (seq, last) };
+    if !both {
+        tables.delete(Table::Outbox, &number_key(other));
+    }
+    tables.put(Table::OutboxDays, &day, &OutboxDay { beside, ..left });
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::store::tables::MemoryTables;
+    use proptest::prelude::*;
+    use quire_proto::store::{Enroll, Member, Recover};
+
+    fn reading(n: u64, device: u8, at_ms: u64) -> ReadingRow {
+        ReadingRow { id: format!("r-{n}"), device: format!("device{device}"), at_ms, ..ReadingRow::default() }
+    }
+
+    fn entries(tables: &MemoryTables) -> Vec<OutboxEntry> {
+        tables.all(Table::Outbox, &[]).unwrap()
+    }
+
+    #[test]
+    fn a_month_away_costs_a_device_one_entry_a_day() {
+        let mut tables = MemoryTables::default();
+        let mut meta = Meta { upstream: Some(Enroll::default()), ..Meta::default() };
+        for hour in 0..30 * 24 {
+            tables.change(|tables| {
+                for device in 0..10 {
+                    let row = reading(hour * 10 + u64::from(device), device, hour * 3_600_000);
+                    put(tables, &mut meta, row, "hq", 1);
+                }
+                compact(tables, &mut meta, 10, 100).unwrap();
+            });
+        }
+        let left = entries(&tables);
+        assert!(left.len() <= 30 * 10 + 100 + 28, "{}", left.len());
+        assert_eq!(left.last().unwrap().seq, 30 * 24 * 10);
+        tables.change(|tables| trim(tables, &mut meta, 7_200).unwrap());
+        assert_eq!((entries(&tables).len(), meta.outbox_acked), (0, 7_200));
+        assert!(tables.range(Table::OutboxDays, &[], 10).unwrap().is_empty());
+    }
+
+    /// Who is left may have no certificate for the Web Admin, which still waits for what was read.
+    #[test]
+    fn a_recovery_gives_up_nothing_that_waits() {
+        let mut tables = MemoryTables::default();
+        let mut meta = Meta { upstream: Some(Enroll::default()), ..Meta::default() };
+        tables.change(|tables| {
+            put(tables, &mut meta, reading(1, 1, 1), "hq", 1);
+            rows::put_meta(tables, &meta);
+            let recover = Recover { base: 100, keep: Some(Member::default()), ..Recover::default() };
+            crate::raft::recover::apply(tables, 1, 1, &recover).unwrap();
+            meta = rows::meta(tables).unwrap();
+            assert!(meta.upstream.is_none());
+            // As many came in since, and later ones stood for them.
+            meta.outbox_next += WAITING_FOR_ENROLMENT;
+            put(tables, &mut meta, reading(2, 2, 2), "hq", 1);
+        });
+        let ids: Vec<_> = entries(&tables).into_iter().filter_map(|entry| Some(entry.row?.id)).collect();
+        assert_eq!(ids, ["r-1", "r-2"]);
+    }
+
+    #[test]
+    fn a_day_keeps_its_total_when_its_last_reading_has_none() {
+        let telling = |total| {
+            let mut reading = quire_proto::reading::Reading::default();
+            reading.counters.total = total;
+            quire_proto::convert::encode(&reading)
+        };
+        let mut tables = MemoryTables::default();
+        let mut meta = Meta { upstream: Some(Enroll::default()), ..Meta::default() };
+        tables.change(|tables| {
+            for (n, total) in (0..).zip([None, Some(7), Some(8), None, Some(0)]) {
+                let row = ReadingRow { reading: telling(total), ..reading(n, 1, n * 3_600_000) };
+                put(tables, &mut meta, row, "hq", 1);
+            }
+            renumber(tables, &mut meta, 100).unwrap();
+            compact(tables, &mut meta, 5, 0).unwrap();
+        });
+        let ids: Vec<_> = entries(&tables).into_iter().filter_map(|entry| Some(entry.row?.id)).collect();
+        assert_eq!(ids, ["r-2"]);
+    }
+
+    proptest! {
+        /// Whatever is acknowledged when, and however late readings come: the last reading of each device and day is
+        /// either with the Web Admin or waits for it.
+        #[test]
+        fn nothing_billable_is_lost(
+            steps in proptest::collection::vec((0u8..3, 0u64..120, 0u64..30, 0u8..20), 1..200),
+            whole in 1u64..20,
+        ) {
+            let mut tables = MemoryTables::default();
+            let mut meta = Meta { upstream: Some(Enroll::default()), ..Meta::default() };
+            let (mut now, mut last, mut there) = (0, BTreeMap::new(), Vec::new());
+            for (n, (device, age, pass, act)) in steps.into_iter().enumerate() {
+                now += pass * 3_600_000;
+                let row = reading(n as u64, device, now.saturating_sub(age * 3_600_000));
+                let best = last.entry((row.device.clone(), rows::day(row.at_ms))).or_insert((0, String::new()));
+                if row.at_ms >= best.0 {
+                    *best = (row.at_ms, row.id.clone());
+                }
+                tables.change(|tables| {
+                    put(tables, &mut meta, row, "hq", 1);
+                    compact(tables, &mut meta, 1, whole).unwrap();
+                });
+                if act < 3 {
+                    let through = meta.outbox_acked + u64::from(act) * 7;
+                    let through = through.min(meta.outbox_next - 1);
+                    there.extend(entries(&tables).into_iter().filter(|entry| entry.seq <= through));
+                    tables.change(|tables| trim(tables, &mut meta, through).unwrap());
+                    prop_assert!(entries(&tables).iter().all(|entry| entry.seq > through));
+                }
+                let waiting = entries(&tables);
+                prop_assert_eq!(waiting.last().map_or(meta.outbox_acked, |e| e.seq.max(meta.outbox_acked)), meta.outbox_next - 1);
+                for (at_ms, id) in last.values() {
+                    let has = |entry: &OutboxEntry| entry.row.as_ref().is_some_and(|row| row.id == *id);
+                    prop_assert!(waiting.iter().chain(&there).any(has), "{id} of {at_ms}");
+                }
+            }
+        }
+    }
+}

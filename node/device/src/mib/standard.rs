@@ -1,0 +1,464 @@
+//! Makes a [`Reading`] of what a device answered: RFC 3805, RFC 2790 and RFC 1213 first, then the vendor's table.
+//!
+//! Pure and total: any answers give a reading or none. A value that is not known stays absent, and every value that is
+//! given names the OID it came from.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quire_proto::address::Mac;
+use quire_proto::oid::Oid;
+use quire_proto::reading::{Condition, Counters, Facts, Other, Reading, Status, Via};
+use quire_snmp::Seen;
+
+use super::alert_table::Alerts;
+use super::brand;
+use super::classify::{Verdict, judge_answers};
+use super::family::Family;
+use super::supply::{self, unit_word};
+use super::vendor::{self, Private, Sourced};
+use super::{oids, text};
+use crate::read::answers::{Answers, number, object_id, octets, total};
+
+/// prtMarkerCounterUnit impressions: what a total counts unless something else is said.
+const IMPRESSIONS: i64 = 7;
+
+/// The reading, or `None` where nothing shows that this is a printer. Of several network cards the `known` one is told.
+pub(crate) fn reading(answers: &Answers, via: Via, known: Option<Mac>) -> Option<Reading> {
+    if judge_answers(answers) != Verdict::Printer {
+        return None;
+    }
+    let families = brand::families(answers);
+    let mut reading = Reading { via: vec![via], ..Reading::default() };
+    read_facts(answers, &families, known, &mut reading);
+    read_counters(answers, &families, &mut reading);
+    read_supplies(answers, &mut reading);
+    read_condition(answers, &mut reading);
+    Alerts::of(answers, &reading.supplies, None).join(&mut reading);
+    let display = read_display(answers, &families);
+    reading.display = keep(&mut reading.sources, "display", display);
+    Some(reading)
+}
+
+fn keep<T>(sources: &mut BTreeMap<String, String>, field: &str, found: Option<Sourced<T>>) -> Option<T> {
+    let (value, source) = found?;
+    sources.insert(field.to_owned(), source);
+    Some(value)
+}
+
+/// prtLocalizationCharacterSet of the first localisation.
+pub(crate) fn charset(answers: &Answers) -> Option<i64> {
+    answers.first(oids::PRT_CHARSET).and_then(|(_, value)| number(value))
+}
+
+fn label(answers: &Answers, oid: &Oid) -> Option<Sourced<String>> {
+    Some((text::label(octets(answers.get(oid)?)?, charset(answers))?, oid.to_string()))
+}
+
+fn read_facts(answers: &Answers, families: &[Arc<Family>], known: Option<Mac>, reading: &mut Reading) {
+    let sources = &mut reading.sources;
+    let serial = read_serial(answers, families);
+    let model = brand::model(answers, families, serial.as_ref().map(|(serial, _)| serial.as_str()));
+    let vendor = brand::brand(answers).map(|(brand, source)| (brand.name.clone(), source));
+    let name = label(answers, &oids::scalar(oids::SYS_NAME))
+        .or_else(|| field(answers, families, |family| &family.name));
+    let firmware = field(answers, families, |family| &family.firmware)
+        .or_else(|| brand::sys_descr(answers).and_then(firmware_in));
+    *reading.facts = Facts {
+        vendor: keep(sources, "vendor", vendor),
+        model: keep(sources, "model", model),
+        serial: keep(sources, "serial", serial),
+        mac: keep(sources, "mac", read_mac(answers, known)),
+        name: keep(sources, "name", name),
+        location: keep(sources, "location", label(answers, &oids::scalar(oids::SYS_LOCATION))),
+        firmware: keep(sources, "firmware", firmware),
+        asset: keep(sources, "asset", field(answers, families, |family| &family.asset)),
+        sys_object_id: brand::sys_object_id(answers),
+        sys_descr: brand::sys_descr(answers).map(|(text, _)| text),
+        engine_id: None,
+    };
+}
+
+fn field(
+    answers: &Answers,
+    families: &[Arc<Family>],
+    of: impl Fn(&Family) -> &[Private],
+) -> Option<Sourced<String>> {
+    families.iter().flat_map(|family| of(family)).find_map(|Private(oid)| label(answers, oid))
+}
+
+/// True when prtGeneralSerialNumber is one, so that no other need be looked for.
+pub(crate) fn has_standard_serial(answers: &Answers) -> bool {
+    let text = answers.first(oids::PRT_SERIAL).and_then(|(_, value)| text::clean(octets(value)?, None));
+    text.is_some_and(|text| text::serial(&text).is_some())
+}
+
+/// True when any serial number is known.
+pub(crate) fn has_serial(answers: &Answers, families: &[Arc<Family>]) -> bool {
+    read_serial(answers, families).is_some()
+}
+
+/// The rows of hrDeviceTable that say that they are printers.
+pub(crate) fn printer_rows(answers: &Answers) -> impl Iterator<Item = u32> {
+    let printer = oids::oid(oids::HR_DEVICE_PRINTER);
+    let rows = answers.rows(oids::HR_DEVICE_TYPE);
+    rows.filter(move |(_, value)| object_id(*value).as_ref() == Some(&printer)).filter_map(first_arc)
+}
+
+/// The first of them.
+pub(crate) fn printer_row(answers: &Answers) -> Option<u32> {
+    printer_rows(answers).next()
+}
+
+pub(crate) fn first_arc((row, _): (Oid, Seen<'_>)) -> Option<u32> {
+    row.arcs().first().copied()
+}
+
+/// True when the console has text.
+pub(crate) fn has_console_text(answers: &Answers) -> bool {
+    let mut lines = answers.rows(oids::CONSOLE_TEXT);
+    lines.any(|(_, value)| octets(value).is_some_and(|octets| text::clean(octets, None).is_some()))
+}
+
+/// True when prtLocalizationCharacterSet can change how a text is read.
+pub(crate) fn needs_charset(answers: &Answers) -> bool {
+    let any = |roots: &[&[u32]], needs: fn(&[u8]) -> bool| {
+        let values = roots.iter().flat_map(|root| answers.rows(root));
+        values.filter_map(|(_, value)| octets(value)).any(needs)
+    };
+    any(&[oids::SYS_NAME, oids::SYS_LOCATION], text::is_unclear_label)
+        || any(&[oids::SUPPLY_DESCR, oids::CONSOLE_TEXT], text::is_unclear)
+        || any(&[oids::ENTERPRISES], |octets| std::str::from_utf8(octets).is_err())
+}
+
+/// prtGeneralSerialNumber, else the vendor's, else the one in an IEEE 1284 id; junk in one is no reason to skip the next.
+fn read_serial(answers: &Answers, families: &[Arc<Family>]) -> Option<Sourced<String>> {
+    let clean = |(text, source): Sourced<String>| Some((text::serial(&text)?, source));
+    let standard = answers.first(oids::PRT_SERIAL).and_then(|(oid, value)| {
+        let text = text::clean(octets(value)?, None)?;
+        clean((text, oid.to_string()))
+    });
+    let private = || {
+        let entries = families.iter().flat_map(|family| &family.serial);
+        entries.filter_map(|e| vendor::field_text(answers, std::slice::from_ref(e), None)).find_map(clean)
+    };
+    let hex = families.iter().any(|family| family.hex_serial);
+    let by_id = || {
+        brand::device_ids(answers).find_map(|(id, source)| {
+            let serial = text::device_id(&id, &["SN", "SERN", "SERIALNUMBER"])?;
+            let plain = hex.then(|| text::unhex(serial)).flatten();
+            clean((plain.unwrap_or_else(|| serial.to_owned()), source))
+        })
+    };
+    standard.or_else(private).or_else(by_id)
+}
+
+/// The network card that is read: the one that is `known` where an interface still has its address, up or not, because a
+/// printer that changes from its cable to its radio is the same. Else that of the first interface that is up, else the first;
+/// loopbacks and tunnels have none. With its row, and whether it is up.
+fn card(answers: &Answers, known: Option<Mac>) -> Option<(Mac, Oid, bool)> {
+    /// IANAifType: softwareLoopback and tunnel.
+    const NO_HARDWARE: [i64; 2] = [24, 131];
+    let cards = answers.table([oids::IF_PHYS_ADDRESS, oids::IF_TYPE, oids::IF_OPER_STATUS]);
+    let cards = cards.into_iter().filter_map(|(row, [address, kind, state])| {
+        let is_real = kind.and_then(number).is_none_or(|kind| !NO_HARDWARE.contains(&kind));
+        let mac = mac(octets(address.filter(|_| is_real)?)?)?;
+        Some((mac, row, state.and_then(number) == Some(1)))
+    });
+    cards.min_by_key(|(mac, _, up)| (known != Some(*mac), !*up))
+}
+
+fn read_mac(answers: &Answers, known: Option<Mac>) -> Option<Sourced<Mac>> {
+    let (mac, row, _) = card(answers, known)?;
+    Some((mac, oids::oid(oids::IF_PHYS_ADDRESS).child(row.arcs()).to_string()))
+}
+
+/// Six octets, or their text.
+pub(crate) fn mac(octets: &[u8]) -> Option<Mac> {
+    Mac::new(octets).or_else(|| std::str::from_utf8(octets).ok()?.trim_matches('\0').trim().parse().ok())
+}
+
+/// True once an interface that is up has given an address, and the `known` one where there is one.
+pub(crate) fn mac_is_known(answers: &Answers, known: Option<Mac>) -> bool {
+    card(answers, known).is_some_and(|(mac, _, up)| up && known.is_none_or(|known| known == mac))
+}
+
+/// A firmware version that sysDescr spells out: between two marks that only stand around one.
+fn firmware_in((descr, source): Sourced<String>) -> Option<Sourced<String>> {
+    let between = |start: &str, end: &[char]| {
+        let rest = descr.split_once(start)?.1;
+        let word = rest.split(end).next()?.trim();
+        (word.contains('.') && word.len() <= 40 && word.chars().any(|c| c.is_ascii_digit()))
+            .then(|| word.to_owned())
+    };
+    let attached = || {
+        between("Attached to ", &[':']).and_then(|card| Some(card.split_once(" Rev.")?.1.trim().to_owned()))
+    };
+    let kernel = || descr.contains(" kernel ").then(|| between(" version ", &[' ']))?;
+    let version = attached()
+        .filter(|v| !v.is_empty())
+        .or_else(kernel)
+        .or_else(|| between("Firmware Ver.", &[' ', ',']))?;
+    Some((version, source))
+}
+
+fn read_counters(answers: &Answers, families: &[Arc<Family>], reading: &mut Reading) {
+    let standard = read_total(answers, families);
+    let mut counters = Counters::default();
+    for family in families {
+        let (found, from) = family.read(answers);
+        merge(&mut counters, found);
+        for (field, source) in from {
+            reading.sources.entry(field).or_insert(source);
+        }
+    }
+    if let Some((total, unit, source)) = standard {
+        if let (Some(other), Some(from)) = (counters.total, reading.sources.get("counters.total"))
+            && other != total
+        {
+            reading.others.push(Other {
+                field: "counters.total".to_owned(),
+                value: other,
+                source: from.clone(),
+                why: "prtMarkerLifeCount stands: it counts what the marker made, jobs or not (RFC 3805)"
+                    .to_owned(),
+            });
+        }
+        counters.total = Some(total);
+        counters.unit = unit;
+        reading.sources.insert("counters.total".to_owned(), source);
+    }
+    reading.counters = counters;
+}
+
+/// Keeps what the first family said.
+fn merge(into: &mut Counters, more: Counters) {
+    let Counters { total, mono, color, prints, copies, faxes, scans, duplex, large, unit } = more;
+    into.total = into.total.or(total);
+    into.mono = into.mono.or(mono);
+    into.color = into.color.or(color);
+    into.prints = into.prints.or(prints);
+    into.copies = into.copies.or(copies);
+    into.faxes = into.faxes.or(faxes);
+    into.scans = into.scans.or(scans);
+    into.duplex = into.duplex.or(duplex);
+    into.large = into.large.or(large);
+    into.unit = into.unit.take().or(unit);
+}
+
+/// prtMarkerLifeCount of the first marker with its unit; -2 is unknown, and 0 where the vendor's devices never count.
+fn read_total(answers: &Answers, families: &[Arc<Family>]) -> Option<(u64, Option<String>, String)> {
+    let (oid, value) = answers.first(oids::PRT_LIFE_COUNT)?;
+    let total = total(value)?;
+    if total == 0 && families.iter().any(|family| family.zero_is_no_total) {
+        return None;
+    }
+    let row = oid.arcs().get(oids::PRT_LIFE_COUNT.len()..)?;
+    let unit = answers.cell(oids::PRT_COUNTER_UNIT, row).and_then(number);
+    let unit = unit.filter(|unit| *unit != IMPRESSIONS).and_then(unit_word).map(str::to_owned);
+    Some((total, unit, oid.to_string()))
+}
+
+fn read_supplies(answers: &Answers, reading: &mut Reading) {
+    for (supply, source) in supply::read(answers, charset(answers)) {
+        reading.sources.insert(format!("supplies.{}.level", supply.index), source);
+        reading.supplies.push(supply);
+    }
+}
+
+/// hrPrinterStatus with hrDeviceStatus as RFC 3805 appendix E joins them, and hrPrinterDetectedErrorState.
+fn read_condition(answers: &Answers, reading: &mut Reading) {
+    let device = brand::device_index(answers)
+        .map(|index| oids::oid(oids::HR_DEVICE_STATUS).child(&[index]))
+        .and_then(|oid| Some((answers.get(&oid).and_then(number)?, oid)));
+    let printer = answers.first(oids::HR_PRINTER_STATUS).and_then(|(oid, value)| Some((number(value)?, oid)));
+    let joined = status(printer.as_ref().map(|(n, _)| *n), device.as_ref().map(|(n, _)| *n));
+    if let Some(status) = joined {
+        let sources: Vec<String> =
+            [printer, device].into_iter().flatten().map(|(_, oid)| oid.to_string()).collect();
+        reading.status = Some(status);
+        reading.sources.insert("status".to_owned(), sources.join("+"));
+    }
+    let errors = answers.first(oids::HR_PRINTER_ERRORS).and_then(|(oid, value)| Some((oid, octets(value)?)));
+    if let Some((oid, bits)) = errors {
+        reading.conditions = conditions(bits);
+        // Also where nothing ails it: that is not the same as a device that never says.
+        reading.sources.insert("conditions".to_owned(), oid.to_string());
+    }
+}
+
+/// hrPrinterStatus and hrDeviceStatus joined (RFC 3805 appendix E).
+pub(crate) fn status(printer: Option<i64>, device: Option<i64>) -> Option<Status> {
+    const RUNNING: i64 = 2;
+    const DOWN: i64 = 5;
+    match (printer, device) {
+        (Some(5), _) => Some(Status::Warmup),
+        (_, Some(DOWN)) => Some(Status::Stopped),
+        (Some(3), _) => Some(Status::Idle),
+        (Some(4), _) => Some(Status::Printing),
+        // Appendix E: other beside running is standby, which takes jobs as idle does.
+        (Some(1), Some(RUNNING)) => Some(Status::Idle),
+        (Some(_), _) => Some(Status::Unknown),
+        (None, _) => None,
+    }
+}
+
+/// The set bits, the highest bit of the first octet being bit 0 (RFC 2790).
+pub(crate) fn conditions(octets: &[u8]) -> Vec<Condition> {
+    /// Bits that have a meaning; the conditions behind them are prtAlertTable's alone.
+    const BITS: usize = 15;
+    let is_set = |bit: usize| octets.get(bit / 8).is_some_and(|octet| octet & (0x80 >> (bit % 8)) != 0);
+    Condition::ALL[..BITS]
+        .iter()
+        .enumerate()
+        .filter(|(bit, _)| is_set(*bit))
+        .map(|(_, condition)| *condition)
+        .collect()
+}
+
+/// prtConsoleDisplayBufferText, its lines joined; else the vendor's panel text.
+fn read_display(answers: &Answers, families: &[Arc<Family>]) -> Option<Sourced<String>> {
+    let charset = charset(answers);
+    let lines = answers.rows(oids::CONSOLE_TEXT).filter_map(|(row, value)| {
+        let text = text::clean(octets(value)?, charset)?;
+        Some((text, oids::oid(oids::CONSOLE_TEXT).child(row.arcs()).to_string()))
+    });
+    let (texts, sources): (Vec<String>, Vec<String>) = lines.unzip();
+    if texts.is_empty() {
+        return families.iter().find_map(|family| vendor::field_text(answers, &family.display, charset));
+    }
+    Some((texts.join(" "), sources.join("+")))
+}
+
+/// True when the row of the printer in hrDeviceTable is found, so that no further rows need be asked.
+pub(crate) fn device_row_is_known(answers: &Answers) -> bool {
+    let described = |index: u32| answers.cell(oids::HR_DEVICE_DESCR, &[index]).is_some();
+    match printer_row(answers) {
+        // A row whose type a probe has told has its other cells to come.
+        Some(index) => {
+            described(index) || answers.rows(oids::HR_DEVICE_DESCR).any(|(row, _)| row.arcs() > &[index][..])
+        }
+        None => brand::device_index(answers).is_some_and(described),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::responder::Responder;
+
+    #[test]
+    fn name_and_location_are_in_the_devices_charset() {
+        let read = |charset: &str| {
+            let text = format!(
+                "1.3.6.1.2.1.1.5.0|4x|8ef39574\n1.3.6.1.2.1.1.6.0|4x|938c8b9e\n\
+                 1.3.6.1.2.1.43.5.1.1.17.1|4|SER12345\n{charset}1.3.6.1.2.1.43.10.2.1.4.1.1|65|1000\n"
+            );
+            Responder::of(&text).read(Via::SnmpV2c, None).0.reading.unwrap().facts
+        };
+        let facts = read("1.3.6.1.2.1.43.7.1.1.4.1.1|2|17\n");
+        assert_eq!((facts.name.as_deref(), facts.location.as_deref()), (Some("受付"), Some("東京")));
+        assert_eq!(read("").location, None, "no charset is guessed");
+    }
+
+    #[test]
+    fn names_are_read_in_whichever_charset_is_declared() {
+        // EUC-JP, ISO-2022-JP, UTF-16BE, UTF-16LE.
+        for (charset, name) in
+            [(18, "bcf5c9d5"), (39, "1b24423c7549551b2842"), (1013, "53d74ed8"), (1014, "d753d84e")]
+        {
+            let text = format!(
+                "1.3.6.1.2.1.1.5.0|4x|{name}\n1.3.6.1.2.1.43.5.1.1.17.1|4|SER12345\n\
+                 1.3.6.1.2.1.43.7.1.1.4.1.1|2|{charset}\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|1000\n\
+                 1.3.6.1.2.1.43.11.1.1.6.1.1|4x|{name}\n"
+            );
+            let reading = Responder::of(&text).read(Via::SnmpV2c, None).0.reading.unwrap();
+            assert_eq!(reading.facts.name.as_deref(), Some("受付"), "{charset}");
+            assert_eq!(reading.supplies[0].name, "受付", "{charset}");
+        }
+    }
+
+    #[test]
+    fn a_name_in_latin_1_stays_so_and_costs_no_question() {
+        let read = |location: &str, console: &str| {
+            let text = format!(
+                "1.3.6.1.2.1.1.6.0|4x|{location}\n1.3.6.1.2.1.43.5.1.1.17.1|4|SER12345\n\
+                 1.3.6.1.2.1.43.7.1.1.4.1.1|2|5\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|1000\n{console}"
+            );
+            let (finished, cost) = Responder::of(&text).read(Via::SnmpV2c, None);
+            (finished.reading.unwrap(), cost.octets)
+        };
+        let (latin, ascii) = ("4269626c696f7468e8717565", "4269626c696f746865717565");
+        let (reading, _) = read(latin, "1.3.6.1.2.1.43.16.5.1.2.1.1|4x|55a65049454e4941\n");
+        assert_eq!(reading.facts.location.as_deref(), Some("Bibliothèque"));
+        assert_eq!(reading.display.as_deref(), Some("UŚPIENIA"), "the panel is in the declared charset");
+        assert_eq!(read(latin, "").1, read(ascii, "").1);
+    }
+
+    #[test]
+    fn a_printer_behind_many_devices_of_its_controller_is_known() {
+        let read = |own: u32| {
+            let processors = (1..own).map(|row| {
+                let column =
+                    |column: u32, cell: &str| format!("1.3.6.1.2.1.25.3.2.1.{column}.{row}|{cell}\n");
+                [column(2, "6|1.3.6.1.2.1.25.3.1.3"), column(3, "4|CPU"), column(5, "2|2")].concat()
+            });
+            let text = format!(
+                "1.3.6.1.2.1.1.1.0|4|Fiery IC-417\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.2136.2\n{}\
+                 1.3.6.1.2.1.25.3.2.1.2.{own}|6|1.3.6.1.2.1.25.3.1.5\n\
+                 1.3.6.1.2.1.25.3.2.1.3.{own}|4|KONICA MINOLTA AccurioPress C4080\n\
+                 1.3.6.1.2.1.25.3.2.1.5.{own}|2|5\n1.3.6.1.2.1.25.3.5.1.1.{own}|2|3\n\
+                 1.3.6.1.2.1.43.5.1.1.17.{own}|4|SER12345\n1.3.6.1.2.1.43.10.2.1.4.{own}.1|65|1000\n",
+                processors.collect::<String>()
+            );
+            let (finished, cost) = Responder::of(&text).read(Via::SnmpV2c, None);
+            (finished.reading.unwrap(), cost.packets)
+        };
+        let (near, far) = (read(2), read(12));
+        assert_eq!(far.0.facts.vendor.as_deref(), Some("Konica Minolta"));
+        assert_eq!(far.0.facts.model.as_deref(), Some("KONICA MINOLTA AccurioPress C4080"));
+        assert_eq!((far.0.status, far.1), (Some(Status::Stopped), near.1));
+    }
+
+    #[test]
+    fn error_bits_are_counted_from_the_highest() {
+        assert_eq!(conditions(&[0x80]), [Condition::LowPaper]);
+        assert_eq!(conditions(&[0x01, 0x80]), [Condition::ServiceRequested, Condition::InputTrayMissing]);
+        assert!(conditions(&[]).is_empty());
+        assert!(conditions(&[0, 1, 0xff, 0xff]).is_empty(), "bits without a meaning");
+    }
+
+    #[test]
+    fn status_joins_the_two_tables() {
+        assert_eq!(status(Some(3), Some(2)), Some(Status::Idle));
+        assert_eq!(status(Some(4), Some(3)), Some(Status::Printing));
+        assert_eq!(status(Some(1), Some(5)), Some(Status::Stopped));
+        assert_eq!(status(Some(1), Some(2)), Some(Status::Idle));
+        assert_eq!(status(Some(2), None), Some(Status::Unknown));
+        assert_eq!(status(None, Some(2)), None);
+    }
+
+    #[test]
+    fn macs_come_as_octets_or_text() {
+        let wanted = "00:1b:a9:0b:a7:52";
+        assert_eq!(mac(&[0, 0x1b, 0xa9, 0x0b, 0xa7, 0x52]).unwrap().to_string(), wanted);
+        assert_eq!(mac(b"00-1B-A9-0B-A7-52\0").unwrap().to_string(), wanted);
+        assert_eq!(mac(b"001BA90BA752").unwrap().to_string(), wanted);
+        assert_eq!(mac(&[0; 6]), None);
+        assert_eq!(mac(b""), None);
+    }
+
+    #[test]
+    fn firmware_stands_between_marks() {
+        let firmware =
+            |descr: &str| firmware_in((descr.to_owned(), String::new())).map(|(version, _)| version);
+        assert_eq!(firmware("Lexmark T640 version NS.NP.N219 kernel 2.6.6 All-N-1").unwrap(), "NS.NP.N219");
+        assert_eq!(firmware("Brother NC-6800h, Firmware Ver.1.01  (08.12.12),MID").unwrap(), "1.01");
+        assert_eq!(
+            firmware("OKI OkiLAN Rev.00.69 PrintServer: Attached to MC873 Rev.07.87 : C").unwrap(),
+            "07.87"
+        );
+        assert_eq!(firmware("Brother NC-8700w, Firmware Ver.Y  ,MID 84E-822"), None);
+        assert_eq!(firmware("Canon LBP"), None);
+    }
+}

@@ -1,0 +1,382 @@
+//! Supplies and receptacles from prtMarkerSuppliesTable (RFC 3805 section 6), typed at the door.
+//!
+//! The sentinels -1, -2 and -3 end here. A percentage exists only where level and capacity do, or where the unit is
+//! percent. Colours come from the name first and from prtMarkerColorantTable second: rows of that table are known to
+//! be in another order than the supplies.
+
+use std::collections::BTreeSet;
+
+use quire_proto::oid::Oid;
+use quire_proto::reading::{Supply, SupplyKind, SupplyState, percent};
+use quire_proto::shared::Text;
+use quire_snmp::Seen;
+
+use super::vendor::Sourced;
+use super::{oids, text};
+use crate::read::answers::{Answers, number, octets};
+
+/// At or below this percentage a supply is low: about a week of an office printer's toner, and what most makers' own
+/// panels use.
+const LOW_PERCENT: u8 = 10;
+
+/// prtMarkerSuppliesClass receptacleThatIsFilled.
+const RECEPTACLE: i64 = 4;
+/// prtMarkerSuppliesSupplyUnit percent.
+const PERCENT: i64 = 19;
+
+/// A row of the table with its index: description, level, capacity, type, unit, class and colorant.
+type Row<'a> = (Oid, [Option<Seen<'a>>; 7]);
+
+/// Every row of the table, in order, each with the source of its level, else of its name.
+pub(crate) fn read(answers: &Answers, charset: Option<i64>) -> Vec<Sourced<Supply>> {
+    rows(answers).iter().map(|row| read_row(answers, charset, row)).collect()
+}
+
+/// The columns of which a row has one at least.
+pub(crate) const KEYS: [&[u32]; 3] = [oids::SUPPLY_DESCR, oids::SUPPLY_LEVEL, oids::SUPPLY_MAX];
+
+fn rows(answers: &Answers) -> Vec<Row<'_>> {
+    let [name, level, max] = KEYS;
+    let (kind, unit) = (oids::SUPPLY_TYPE, oids::SUPPLY_UNIT);
+    let mut rows = answers.table([name, level, max, kind, unit, oids::SUPPLY_CLASS, oids::SUPPLY_COLORANT]);
+    rows.retain(|(_, cells)| cells[..KEYS.len()].iter().any(Option::is_some));
+    rows
+}
+
+/// The columns of the table that are read of every row; they follow each other.
+pub(crate) const COLUMNS: [&[u32]; 5] =
+    [oids::SUPPLY_TYPE, oids::SUPPLY_DESCR, oids::SUPPLY_UNIT, oids::SUPPLY_MAX, oids::SUPPLY_LEVEL];
+
+/// How many cells of these columns are to be asked for next: those that are left, once the first column is whole, else as many
+/// as its rows so far have, and `least`.
+pub(crate) fn cells_left(answers: &Answers, least: usize) -> usize {
+    let counts = COLUMNS.map(|root| answers.rows(root).len());
+    let Some(first) = counts.iter().position(|count| *count > 0) else { return least };
+    let left = (counts[first] * (COLUMNS.len() - first)).saturating_sub(counts.iter().sum());
+    let is_whole = counts[first + 1..].iter().any(|count| *count > 0);
+    if is_whole { left } else { left.max(least) }
+}
+
+/// The rows whose names leave their colour open, and whose kind may have one: only there prtMarkerColorantTable and
+/// prtMarkerSuppliesClass can tell more.
+pub(crate) fn unclear(answers: &Answers) -> Vec<Oid> {
+    /// Receptacles, fusers, belts, staples and the like.
+    const COLORLESS: [i64; 23] =
+        [4, 8, 11, 14, 15, 16, 17, 18, 19, 20, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34];
+    let open = |(_, [name, _, _, kind, ..]): &Row<'_>| {
+        let name = || text::clean(name.and_then(octets)?, None);
+        let colorless = kind.and_then(number).is_some_and(|kind| COLORLESS.contains(&kind));
+        !colorless && name().as_deref().and_then(color_word).is_none()
+    };
+    rows(answers).into_iter().filter(open).map(|(row, _)| row).collect()
+}
+
+/// The colorants that these rows name, and that are not known by name yet.
+pub(crate) fn colorants(answers: &Answers) -> Vec<Oid> {
+    let rows = answers.rows(oids::SUPPLY_COLORANT);
+    let named = rows.filter_map(|(row, value)| colorant_of(&row, number(value)?));
+    let oids: BTreeSet<Oid> = named.filter(|oid| answers.get(oid).is_none()).collect();
+    oids.into_iter().collect()
+}
+
+/// The prtMarkerColorantValue that a row names by its index, under the same hrDeviceIndex; 0 is none.
+fn colorant_of(row: &Oid, index: i64) -> Option<Oid> {
+    let index = u32::try_from(index).ok().filter(|index| *index > 0)?;
+    let (_, device) = row.arcs().split_last()?;
+    Some(oids::oid(oids::COLORANT_VALUE).child(device).child(&[index]))
+}
+
+/// Takes in another level of the same supply, as it came; gives the source of the level where that is another.
+pub(crate) fn refill(supply: &mut Supply, raw: i64, level_from: &Oid) -> Option<String> {
+    let (before, known) = (supply.level, u64::try_from(raw).ok());
+    supply.percent = percent_of(known, supply.max, supply.unit.as_deref() == unit_word(PERCENT));
+    supply.level = known;
+    supply.state = state(Some(raw), supply.percent);
+    if before.is_some() == known.is_some() {
+        return None;
+    }
+    let row = level_from.arcs().strip_prefix(oids::SUPPLY_LEVEL)?;
+    let name_from = || oids::oid(oids::SUPPLY_DESCR).child(row);
+    Some(if known.is_some() { level_from.to_string() } else { name_from().to_string() })
+}
+
+fn percent_of(level: Option<u64>, max: Option<u64>, of_hundred: bool) -> Option<u8> {
+    match (level, max) {
+        (Some(level), Some(max)) => percent(level, max),
+        (Some(level), None) if of_hundred => u8::try_from(level).ok().filter(|p| *p <= 100),
+        (Some(_), None) | (None, _) => None,
+    }
+}
+
+fn read_row(answers: &Answers, charset: Option<i64>, (row, cells): &Row<'_>) -> Sourced<Supply> {
+    let [name, numbers @ ..] = cells;
+    let [level, max, code, unit, class, colorant] = numbers.map(|cell| cell.and_then(number));
+    let name = name.and_then(octets).and_then(|octets| text::clean(octets, charset)).unwrap_or_default();
+    let max = max.and_then(|n| u64::try_from(n).ok()).filter(|max| *max > 0);
+    let known = level.and_then(|n| u64::try_from(n).ok());
+    let percent = percent_of(known, max, unit == Some(PERCENT));
+    let named = || colorant_name(answers, &colorant_of(row, colorant?)?);
+    let supply = Supply {
+        index: row.arcs().last().copied().unwrap_or(0),
+        kind: kind(code, class, unit, &name),
+        color: color_word(&name).map(Text::from).or_else(|| named().map(Text::from)),
+        level: known,
+        max,
+        unit: unit.and_then(unit_word).map(Text::from),
+        percent,
+        state: state(level, percent),
+        name: name.into(),
+    };
+    let source = if known.is_some() { oids::SUPPLY_LEVEL } else { oids::SUPPLY_DESCR };
+    (supply, oids::oid(source).child(row.arcs()).to_string())
+}
+
+/// The state that a level says (RFC 3805 prtMarkerSuppliesLevel).
+fn state(level: Option<i64>, percent: Option<u8>) -> SupplyState {
+    match level {
+        Some(-1) => SupplyState::Unlimited,
+        Some(-3) => SupplyState::Some,
+        // -100 is not in the standard: one maker's devices say so of an empty cartridge.
+        Some(0 | -100) => SupplyState::Empty,
+        // Of many pages the last ones are 0 %.
+        Some(1..) => percent.map_or(SupplyState::Ok, |percent| state_of_percent(percent.max(1))),
+        Some(_) | None => SupplyState::Unknown,
+    }
+}
+
+/// The state of a known percentage. Of a receptacle that is the room that is left in it.
+pub(crate) fn state_of_percent(percent: u8) -> SupplyState {
+    match percent {
+        0 => SupplyState::Empty,
+        1..=LOW_PERCENT => SupplyState::Low,
+        _ => SupplyState::Ok,
+    }
+}
+
+/// What prtMarkerColorantValue calls a colour.
+fn colorant_name(answers: &Answers, oid: &Oid) -> Option<String> {
+    let name = text::clean(octets(answers.get(oid)?)?, None)?.to_lowercase();
+    let nothing = ["none", "unknown", "other", "n/a", "no color", "not applicable"];
+    match color_word(&name) {
+        Some(word) => Some(word.to_owned()),
+        None => (!nothing.contains(&name.as_str())).then_some(name),
+    }
+}
+
+/// Colours whose names hold another one.
+const LIGHT_COLORS: [(&str, [&str; 4]); 2] = [
+    ("light cyan", ["light cyan", "photo cyan", "светло-голуб", "ライトシアン"]),
+    ("light magenta", ["light magenta", "photo magenta", "светло-пурпур", "ライトマゼンタ"]),
+];
+
+/// Colours by what may be a part of a word, in languages that have other letters and bend or join their words.
+const COLOR_PARTS: [(&str, &[&str]); 4] = [
+    ("black", &["чёрн", "черны", "черно", "ブラック", "黒"]),
+    ("cyan", &["błękitn", "голуб", "シアン"]),
+    ("magenta", &["пурпур", "マゼンタ"]),
+    ("yellow", &["żółt", "жёлт", "желт", "イエロー", "黄"]),
+];
+
+/// A colour by its word in a language that printers are set to.
+fn color_of(word: &str) -> Option<&'static str> {
+    Some(match word {
+        "black" | "schwarz" | "noir" | "noire" | "nero" | "negro" | "preto" | "zwart" => "black",
+        "svart" | "sort" | "musta" => "black",
+        "cyan" | "ciano" | "cian" | "cyaan" => "cyan",
+        "magenta" => "magenta",
+        "yellow" | "gelb" | "jaune" | "giallo" | "amarillo" | "amarelo" | "geel" | "gul" => "yellow",
+        "keltainen" => "yellow",
+        "gray" | "grey" | "grau" | "gris" => "gray",
+        "red" | "rouge" | "rosso" => "red",
+        "blue" | "blau" | "bleu" => "blue",
+        // Polish bends them.
+        _ if word.contains("czarn") => "black",
+        _ if word.contains("cyjan") => "cyan",
+        _ if word.contains("purpurow") => "magenta",
+        _ => return None,
+    })
+}
+
+/// The one colour that a name contains as a word; two colours (`Tri-color`, `Cyan/Magenta`) are none.
+pub(crate) fn color_word(name: &str) -> Option<&'static str> {
+    let lower = name.to_lowercase();
+    let words = || lower.split(|c: char| !c.is_alphanumeric());
+    let has = |part: &&str| lower.contains(*part);
+    // Most names are plain: their words tell the colour, and whether a light one need be looked for.
+    let is_plain = lower.is_ascii();
+    let may_be_light = !is_plain || words().any(|word| word.ends_with("light") || word.ends_with("photo"));
+    let light = LIGHT_COLORS.iter().find(|(_, phrases)| may_be_light && phrases.iter().any(has));
+    if let Some((color, _)) = light {
+        return Some(color);
+    }
+    let by_part = COLOR_PARTS.iter().filter(|(_, parts)| !is_plain && parts.iter().any(has));
+    let mut found = words().filter_map(color_of).chain(by_part.map(|(color, _)| *color));
+    let color = found.next()?;
+    found.all(|other| other == color).then_some(color)
+}
+
+/// prtMarkerSuppliesType folded to what operators order; where it says nothing, the name tells.
+fn kind(code: Option<i64>, class: Option<i64>, unit: Option<i64>, name: &str) -> SupplyKind {
+    match code {
+        Some(3 | 21) if class == Some(RECEPTACLE) => SupplyKind::WasteToner,
+        Some(3 | 21) => SupplyKind::Toner,
+        Some(4 | 8 | 14) => SupplyKind::WasteToner,
+        Some(5 | 6) if class == Some(RECEPTACLE) => SupplyKind::WasteToner,
+        Some(5 | 6 | 7 | 12 | 13) => SupplyKind::Ink,
+        Some(9) => SupplyKind::Drum,
+        Some(11 | 15 | 17 | 19 | 22) => SupplyKind::Fuser,
+        Some(20) => SupplyKind::Transfer,
+        Some(29 | 32) => SupplyKind::Staples,
+        Some(10 | 16 | 18 | 23..=28 | 30 | 31 | 33..) => SupplyKind::Other,
+        Some(_) | None => kind_of_name(class, unit, &name.to_lowercase()),
+    }
+}
+
+pub(crate) fn kind_of_name(class: Option<i64>, unit: Option<i64>, name: &str) -> SupplyKind {
+    // prtMarkerSuppliesSupplyUnit: impressions and grams are toner's, millilitres are ink's.
+    const IMPRESSIONS: Option<i64> = Some(7);
+    const TENTHS_OF_GRAMS: Option<i64> = Some(13);
+    const TENTHS_OF_MILLILITERS: Option<i64> = Some(15);
+    let has = |words: &[&str]| words.iter().any(|word| name.contains(word));
+    let has_word =
+        |words: &[&str]| name.split(|c: char| !c.is_alphabetic()).any(|word| words.contains(&word));
+    let is_coloured = || color_word(name).is_some();
+    if class == Some(RECEPTACLE) || has(&["waste", "maintenance box", "maintenance tank", "resttoner"]) {
+        SupplyKind::WasteToner
+    } else if has(&["maintenance kit", "wartungskit"]) {
+        SupplyKind::MaintenanceKit
+    } else if has(&["staple", "heftklammer"]) {
+        SupplyKind::Staples
+    } else if has(&["fuser", "fusing", "fixier", "fusore"]) {
+        SupplyKind::Fuser
+    } else if has(&["transfer", "belt unit", "image belt"]) {
+        SupplyKind::Transfer
+    } else if has(&["developer"]) {
+        SupplyKind::Other
+    } else if has(&["drum", "imaging", "image unit", "photoconduct", "trommel"]) {
+        SupplyKind::Drum
+    } else if has(&["toner"]) {
+        SupplyKind::Toner
+    } else if has_word(&["ink", "tinte", "encre"]) || unit == TENTHS_OF_MILLILITERS && is_coloured() {
+        SupplyKind::Ink
+    } else if (unit == IMPRESSIONS || unit == TENTHS_OF_GRAMS) && is_coloured() {
+        SupplyKind::Toner
+    } else {
+        SupplyKind::Other
+    }
+}
+
+/// prtMarkerSuppliesSupplyUnit and prtMarkerCounterUnit as words.
+pub(crate) fn unit_word(unit: i64) -> Option<&'static str> {
+    Some(match unit {
+        3 => "inches/10000",
+        4 => "micrometers",
+        5 => "characters",
+        6 => "lines",
+        7 => "impressions",
+        8 => "sheets",
+        9 => "dot-rows",
+        11 => "hours",
+        12 => "ounces/1000",
+        13 => "grams/10",
+        14 => "fluid-ounces/100",
+        15 => "milliliters/10",
+        16 => "feet",
+        17 => "meters",
+        18 => "items",
+        PERCENT => "percent",
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quire_snmp::{Value, VarBind};
+
+    fn row(level: i64, max: i64, unit: i64) -> Supply {
+        let mut answers = Answers::default();
+        for (root, n) in [(oids::SUPPLY_LEVEL, level), (oids::SUPPLY_MAX, max), (oids::SUPPLY_UNIT, unit)] {
+            answers.insert(&VarBind { oid: oids::oid(root).child(&[1, 1]), value: Value::Integer(n) });
+        }
+        read(&answers, None).remove(0).0
+    }
+
+    #[test]
+    fn sentinels_are_states_and_never_levels() {
+        for (level, state) in [
+            (-1, SupplyState::Unlimited),
+            (-2, SupplyState::Unknown),
+            (-3, SupplyState::Some),
+            (-100, SupplyState::Empty),
+            (-7, SupplyState::Unknown),
+        ] {
+            let supply = row(level, 100, 7);
+            assert_eq!((supply.level, supply.percent, supply.state), (None, None, state), "{level}");
+        }
+        assert_eq!(row(50, -2, 7).max, None);
+    }
+
+    #[test]
+    fn percent_needs_level_and_max_or_the_unit() {
+        assert_eq!(row(4800, 15000, 7).percent, Some(32));
+        assert_eq!(row(55, -2, 19).percent, Some(55));
+        assert_eq!(row(55, -2, 7).percent, None);
+        assert_eq!(row(55, 0, 7).percent, None);
+        assert_eq!(row(150, 100, 19).percent, Some(100));
+    }
+
+    #[test]
+    fn low_and_empty_have_their_bounds() {
+        assert_eq!(row(0, 100, 19).state, SupplyState::Empty);
+        assert_eq!(row(0, -2, 13).state, SupplyState::Empty);
+        assert_eq!(row(1, 100, 19).state, SupplyState::Low);
+        assert_eq!(row(10, 100, 19).state, SupplyState::Low);
+        assert_eq!(row(11, 100, 19).state, SupplyState::Ok);
+        assert_eq!(row(8000, -2, 13).state, SupplyState::Ok);
+        let last_pages = row(39, 8000, 7);
+        assert_eq!((last_pages.percent, last_pages.state), (Some(0), SupplyState::Low));
+    }
+
+    #[test]
+    fn sentinels_without_a_sign_are_sentinels() {
+        let mut answers = Answers::default();
+        let cells = [(oids::SUPPLY_LEVEL, u32::MAX - 2), (oids::SUPPLY_MAX, u32::MAX - 1)];
+        for (root, n) in cells {
+            answers.insert(&VarBind { oid: oids::oid(root).child(&[1, 1]), value: Value::Gauge32(n) });
+        }
+        let (supply, _) = read(&answers, None).remove(0);
+        assert_eq!((supply.level, supply.max, supply.state), (None, None, SupplyState::Some));
+    }
+
+    #[test]
+    fn colours_are_words_and_never_guesses() {
+        assert_eq!(color_word("Matte Black Ink Tank"), Some("black"));
+        assert_eq!(color_word("Cartuccia toner giallo, Phaser"), Some("yellow"));
+        assert_eq!(color_word("Light Cyan Ink"), Some("light cyan"));
+        assert_eq!(color_word("T54X6_Photo Magenta"), Some("light magenta"));
+        assert_eq!(["Photo Black", "Light-Cyan"].map(color_word), [Some("black"), Some("cyan")]);
+        assert_eq!(color_word("Blackbox"), None);
+        assert_eq!(color_word("Cyan/Magenta/Yellow"), None);
+        for (color, names) in [
+            ("black", ["Toner czarny", "Картридж с черным тонером HP CE278A", "ブラックトナー"]),
+            ("cyan", ["Toner błękitny", "Голубой тонер", "トナーカートリッジ シアン"]),
+            ("magenta", ["Toner purpurowy", "Пурпурный тонер", "マゼンタトナー"]),
+            ("yellow", ["Toner żółty", "Жёлтый тонер", "イエロートナー"]),
+        ] {
+            assert_eq!(names.map(color_word), [Some(color); 3], "{names:?}");
+        }
+        assert_eq!(color_word("Чернила"), None, "ink of any colour");
+        assert_eq!(color_word("ライトシアン"), Some("light cyan"));
+    }
+
+    #[test]
+    fn a_name_tells_where_the_type_does_not() {
+        assert_eq!(kind(None, None, None, "Waste Toner Box"), SupplyKind::WasteToner);
+        assert_eq!(kind(Some(1), None, None, "Belt Unit"), SupplyKind::Transfer);
+        assert_eq!(kind(Some(3), Some(3), None, "TK-8527C"), SupplyKind::Toner);
+        assert_eq!(kind(None, None, Some(7), "Cyan Cartridge"), SupplyKind::Toner);
+        assert_eq!(kind(None, None, None, "Cyan Cartridge"), SupplyKind::Other);
+        assert_eq!(kind(None, None, None, "Linkage"), SupplyKind::Other);
+    }
+}

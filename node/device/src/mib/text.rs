@@ -1,0 +1,355 @@
+//! Text as devices write it: character sets, padding, IEEE 1284 ids, and serial numbers that are none.
+//!
+//! Decoding never fails; what cannot be text is left out by the callers, never replaced by a guess.
+
+use encoding_rs::{EUC_KR, Encoding, GBK, SHIFT_JIS, UTF_16BE, UTF_16LE};
+use quire_coordinator::identity::evidence;
+
+/// Values of prtLocalizationCharacterSet (IANACharset of IANA-CHARSET-MIB, RFC 3808) that change how octets are read: those
+/// that `encoding_rs` lacks, then all others. GB2312 is a part of GBK, and csKSC56011987 what EUC-KR has; csWindows31J is what
+/// Windows makes of Shift_JIS; csUnicode and csUTF16 begin with the higher octet unless a byte order mark says otherwise
+/// (RFC 2781 section 4.3).
+const ROMAN_8: i64 = 2004;
+const IBM_850: i64 = 2009;
+const IBM_437: i64 = 2011;
+const OTHER_LETTERS: [(i64, &Encoding); 39] = [
+    (5, encoding_rs::ISO_8859_2),
+    (6, encoding_rs::ISO_8859_3),
+    (7, encoding_rs::ISO_8859_4),
+    (8, encoding_rs::ISO_8859_5),
+    (9, encoding_rs::ISO_8859_6),
+    (10, encoding_rs::ISO_8859_7),
+    (11, encoding_rs::ISO_8859_8),
+    (12, encoding_rs::WINDOWS_1254),
+    (13, encoding_rs::ISO_8859_10),
+    (17, SHIFT_JIS),
+    (18, encoding_rs::EUC_JP),
+    (36, EUC_KR),
+    (38, EUC_KR),
+    (39, encoding_rs::ISO_2022_JP),
+    (109, encoding_rs::ISO_8859_13),
+    (111, encoding_rs::ISO_8859_15),
+    (112, encoding_rs::ISO_8859_16),
+    (113, GBK),
+    (114, encoding_rs::GB18030),
+    (1000, UTF_16BE),
+    (1013, UTF_16BE),
+    (1014, UTF_16LE),
+    (1015, UTF_16BE),
+    (2024, SHIFT_JIS),
+    (2025, GBK),
+    (2026, encoding_rs::BIG5),
+    (2084, encoding_rs::KOI8_R),
+    (2086, encoding_rs::IBM866),
+    (2088, encoding_rs::KOI8_U),
+    (2109, encoding_rs::WINDOWS_874),
+    (2250, encoding_rs::WINDOWS_1250),
+    (2251, encoding_rs::WINDOWS_1251),
+    (2252, encoding_rs::WINDOWS_1252),
+    (2253, encoding_rs::WINDOWS_1253),
+    (2254, encoding_rs::WINDOWS_1254),
+    (2255, encoding_rs::WINDOWS_1255),
+    (2256, encoding_rs::WINDOWS_1256),
+    (2257, encoding_rs::WINDOWS_1257),
+    (2258, encoding_rs::WINDOWS_1258),
+];
+
+/// Octets that are read of one text: four times the longest DisplayString (RFC 2579). Whatever a device says goes into rows,
+/// names and alerts.
+const LONGEST: usize = 1020;
+
+/// Octets as text, cut at [`LONGEST`], trimmed of blanks, NULs and control characters; `None` when nothing is left.
+///
+/// UTF-8 wins when it is valid: devices declare other sets and send UTF-8 (Brother says ISO 8859-2 and sends UTF-8). But
+/// ISO-2022-JP and UTF-16 are valid UTF-8, too, where only ESC or NUL between the letters shows what they are.
+pub(crate) fn clean(octets: &[u8], charset: Option<i64>) -> Option<String> {
+    let whole = unpadded(octets);
+    let octets = &whole[..whole.len().min(LONGEST)];
+    let shifts = |encoding: &'static Encoding| !encoding.is_ascii_compatible() && has_marks(octets);
+    let text = match std::str::from_utf8(octets) {
+        // Nearly all are plain, and there is nothing in them to decode or to replace.
+        Ok(text) if octets.iter().all(|b| matches!(b, b' '..=b'~')) => {
+            let text = text.trim();
+            return (!text.is_empty()).then(|| text.to_owned());
+        }
+        Ok(_) if declared(charset).is_some_and(shifts) => decode(octets, charset),
+        Ok(text) => text.to_owned(),
+        // A character that the cut went through.
+        Err(error) if error.error_len().is_none() && octets.len() < whole.len() => {
+            String::from_utf8_lossy(&octets[..error.valid_up_to()]).into_owned()
+        }
+        Err(_) => decode(octets, charset),
+    };
+    let text: String = text.chars().map(|c| if c.is_control() { '\u{1}' } else { c }).collect();
+    // U+FFFD at an end is a character that a cut went through.
+    let text = text
+        .trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{1}' | '\u{feff}' | '\u{fffd}'))
+        .replace('\u{1}', " ");
+    (!text.is_empty()).then_some(text)
+}
+
+/// Without the NULs that fill it up.
+fn unpadded(octets: &[u8]) -> &[u8] {
+    &octets[..octets.iter().rposition(|b| *b != 0).map_or(0, |last| last + 1)]
+}
+
+/// True for octets with ESC or NUL, as ISO-2022-JP and UTF-16 have them.
+fn has_marks(octets: &[u8]) -> bool {
+    octets.iter().any(|b| matches!(b, 0 | 0x1b))
+}
+
+/// The encoding that this value of prtLocalizationCharacterSet stands for, where it is one of [`OTHER_LETTERS`].
+fn declared(charset: Option<i64>) -> Option<&'static Encoding> {
+    OTHER_LETTERS.iter().find(|(number, _)| charset == Some(*number)).map(|(_, encoding)| *encoding)
+}
+
+/// A name, a place and the like: many people write them in Latin-1, whatever charset the device declares for its panel. It is
+/// believed where the octets look more like words in it.
+pub(crate) fn label(octets: &[u8], charset: Option<i64>) -> Option<String> {
+    clean(octets, charset.filter(|_| fits(unpadded(octets), charset)))
+}
+
+/// True for a label that prtLocalizationCharacterSet may change.
+pub(crate) fn is_unclear_label(octets: &[u8]) -> bool {
+    let octets = unpadded(octets);
+    if std::str::from_utf8(octets).is_ok() { has_marks(octets) } else { oddness(&latin_1(octets)) > 0 }
+}
+
+/// True for any other text that it may change.
+pub(crate) fn is_unclear(octets: &[u8]) -> bool {
+    std::str::from_utf8(octets).is_err() || has_marks(unpadded(octets))
+}
+
+/// True for octets that are letters of the declared charset, and neither UTF-8 nor as good as words in Latin-1.
+fn fits(octets: &[u8], charset: Option<i64>) -> bool {
+    let encoding = declared(charset);
+    let is_whole = encoding.is_none_or(|encoding| read_as(encoding, octets).1);
+    if !is_whole || std::str::from_utf8(octets).is_ok() {
+        return is_whole;
+    }
+    // Where a letter has several octets, all of them being some is proof enough.
+    let several = encoding.is_some_and(|encoding| !encoding.is_single_byte());
+    oddness(&latin_1(octets)) > if several { 0 } else { oddness(&decode(octets, charset)) }
+}
+
+/// The text that it is in this encoding, and whether all of it is one.
+fn read_as(encoding: &'static Encoding, octets: &[u8]) -> (String, bool) {
+    let is_wide = encoding == UTF_16BE || encoding == UTF_16LE;
+    // Half of the last letter was a NUL, and went with the padding.
+    let half: &[u8] = if is_wide && !octets.len().is_multiple_of(2) { b"\0" } else { b"" };
+    let whole = [octets, half].concat();
+    let (text, _, is_broken) = encoding.decode(&whole);
+    (text.into_owned(), !is_broken)
+}
+
+fn decode(octets: &[u8], charset: Option<i64>) -> String {
+    match (charset, declared(charset)) {
+        (_, Some(encoding)) => read_as(encoding, octets).0,
+        (Some(ROMAN_8), None) => {
+            // Some devices declare roman8 and send Latin-1: take what looks like words.
+            let (roman, latin) = (by_table(octets, 0xa0, ROMAN_8_LETTERS), latin_1(octets));
+            if oddness(&roman) < oddness(&latin) { roman } else { latin }
+        }
+        (Some(IBM_850 | IBM_437), None) => by_table(octets, 0x80, IBM_LETTERS),
+        (_, None) => latin_1(octets),
+    }
+}
+
+fn latin_1(octets: &[u8]) -> String {
+    octets.iter().map(|b| char::from(*b)).collect()
+}
+
+/// How little a text looks like words: control characters, symbols, capitals inside words of small letters, accents on three
+/// letters in a row, and the letters of Iceland, which Turkish ones are taken for.
+fn oddness(text: &str) -> usize {
+    let controls = text.chars().filter(|c| ('\u{80}'..'\u{a0}').contains(c)).count();
+    let symbols = text.chars().filter(|c| !c.is_ascii() && !c.is_alphabetic()).count();
+    let capitals: usize = text
+        .split(|c: char| !c.is_alphabetic())
+        .filter(|word| word.chars().any(char::is_lowercase))
+        .map(|word| word.chars().skip(1).filter(|c| !c.is_ascii() && c.is_uppercase()).count())
+        .sum();
+    let is_accented = |c: char| ('\u{a0}'..'\u{250}').contains(&c) && c.is_alphabetic();
+    let rows = text.split(|c: char| !is_accented(c)).filter(|row| row.chars().count() > 2).count();
+    let icelandic = text.chars().filter(|c| "ÐÝÞðýþ".contains(*c)).count();
+    controls + symbols + capitals + rows + icelandic
+}
+
+/// HP roman-8, the letters of its upper half.
+const ROMAN_8_LETTERS: &str = "\
+    \u{a0}ÀÂÈÊËÎÏ´ˋˆ¨˜ÙÛ₤¯Ýý°ÇçÑñ¡¿¤£¥§ƒ¢âêôûáéóúàèòùäëöüÅîØÆåíøæÄìÖÜÉïßÔÁÃãÐðÍÌÓÒÕõŠšÚŸÿÞþ·µ¶¾\u{2014}¼½ªº«■»±";
+
+/// IBM850, its upper half. IBM437 has most letters in the same places, and others where words have none.
+const IBM_LETTERS: &str = "\
+    ÇüéâäàåçêëèïîìÄÅÉæÆôöòûùÿÖÜø£Ø×ƒáíóúñÑªº¿®¬½¼¡«»░▒▓│┤ÁÂÀ©╣║╗╝¢¥┐└┴┬├─┼ãÃ╚╔╩╦╠═╬¤ðÐÊËÈıÍÎÏ┘┌█▄¦Ì▀ÓßÔÒõÕµþÞÚÛÙýÝ¯´\u{ad}±‗¾¶§÷¸°¨·¹³²■\u{a0}";
+
+/// Octets from `first` on by their place among `letters`.
+fn by_table(octets: &[u8], first: u8, letters: &str) -> String {
+    let letter = |octet: &u8| match octet.checked_sub(first) {
+        Some(at) => letters.chars().nth(usize::from(at)).unwrap_or('\u{fffd}'),
+        None => char::from(*octet),
+    };
+    octets.iter().map(letter).collect()
+}
+
+/// A value of an IEEE 1284 device id (`MFG:HP;MDL:LaserJet 4;...`), by its short or long key.
+pub(crate) fn device_id<'a>(id: &'a str, keys: &[&str]) -> Option<&'a str> {
+    id.split(';').find_map(|pair| {
+        let (key, value) = pair.split_once(':')?;
+        let value = value.trim();
+        (keys.iter().any(|wanted| key.trim().eq_ignore_ascii_case(wanted)) && !value.is_empty())
+            .then_some(value)
+    })
+}
+
+/// The letters and digits that hexadecimal text spells; `None` where it spells anything else.
+pub(crate) fn unhex(text: &str) -> Option<String> {
+    let octets = data_encoding::HEXUPPER_PERMISSIVE.decode(text.as_bytes()).ok()?;
+    octets.iter().all(u8::is_ascii_alphanumeric).then(|| octets.iter().map(|b| char::from(*b)).collect())
+}
+
+/// A serial number that can tell two devices apart; placeholders are none.
+pub(crate) fn serial(text: &str) -> Option<String> {
+    let text = text.trim();
+    let is_short = text.chars().filter(|c| c.is_alphanumeric()).count() < 3;
+    let is_plain = text.len() <= 64 && text.chars().all(|c| c.is_ascii_graphic() || c == ' ');
+    (is_plain && !is_short && !evidence::is_filler(text)).then(|| text.to_owned())
+}
+
+/// True when `word` stands at the start of `text`, in any case, and ends there.
+pub(crate) fn begins_with_word(text: &str, word: &str) -> bool {
+    let begins = text.get(..word.len()).is_some_and(|head| head.eq_ignore_ascii_case(word));
+    let ends = || text[word.len()..].chars().next().is_none_or(|c| !c.is_alphanumeric());
+    begins && (ends() || !word.ends_with(char::is_alphanumeric))
+}
+
+/// The place of `part` in `text`, in any case of ASCII letters.
+pub(crate) fn find_ascii(text: &str, part: &str) -> Option<usize> {
+    text.to_ascii_lowercase().find(&part.to_ascii_lowercase())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn padding_and_control_characters_go() {
+        assert_eq!(clean(b"Black Cartridge HP CF360A\0\0", None).unwrap(), "Black Cartridge HP CF360A");
+        assert_eq!(clean(b"\x01\x15VNCRC48198", None).unwrap(), "VNCRC48198");
+        assert_eq!(clean(b"   \0", None), None);
+        assert_eq!(clean(b"", None), None);
+    }
+
+    #[test]
+    fn a_device_that_talks_without_end_is_cut_short() {
+        assert_eq!(clean("x".repeat(60_000).as_bytes(), None).unwrap().len(), LONGEST);
+        let cut = clean(format!("x{}", "ü".repeat(30_000)).as_bytes(), None).unwrap();
+        assert!(cut.len() < LONGEST && cut.chars().skip(1).all(|c| c == 'ü'), "{cut}");
+        assert_eq!(clean(&[0xe9; 60_000], None).unwrap().chars().count(), LONGEST);
+    }
+
+    #[test]
+    fn charsets_are_believed_where_the_words_agree() {
+        assert_eq!(clean("UŚPIENIA".as_bytes(), Some(5)).unwrap(), "UŚPIENIA");
+        assert_eq!(clean(b"U\xa6PIENIA", Some(5)).unwrap(), "UŚPIENIA");
+        assert_eq!(clean(b"kopie\xebn", Some(2004)).unwrap(), "kopieën");
+        assert_eq!(clean(b"T\xcfr \xcfffnen", Some(2004)).unwrap(), "Tür üffnen");
+        assert_eq!(clean(b"Unit\xe0", None).unwrap(), "Unità");
+        assert_eq!(clean(b"\xc4\xc5\xb0", Some(17)).unwrap(), "ﾄﾅｰ");
+        let black = b"\x83\x75\x83\x89\x83\x62\x83\x4e";
+        assert_eq!(clean(black, Some(17)).unwrap(), "ブラック");
+        assert_eq!(clean(&black[..7], Some(2024)).unwrap(), "ブラッ", "cut by the device");
+        let euc = b"\xa5\xd6\xa5\xe9\xa5\xc3\xa5\xaf";
+        assert_eq!(clean(euc, Some(18)).unwrap(), "ブラック");
+        assert_eq!(clean(b"\x1b$B%V%i%C%/\x1b(B", Some(39)).unwrap(), "ブラック");
+        assert_eq!(clean(b"\xb3\xde\xe2\xde\xd2", Some(8)).unwrap(), "Готов");
+        assert_eq!(clean(b"Yaz\xfdc\xfd", Some(12)).unwrap(), "Yazıcı");
+        for charset in [113, 2025] {
+            assert_eq!(clean(b"\xd7\xbc\xb1\xb8\xbe\xcd\xd0\xf7", Some(charset)).unwrap(), "准备就绪");
+        }
+        assert_eq!(clean(b"\xb7\xc7\xb3\xc6\xb4N\xba\xfc", Some(2026)).unwrap(), "準備就緒");
+        assert_eq!(clean(b"\xc1\xd8\xba\xf1", Some(38)).unwrap(), "준비");
+        assert_eq!(clean(b"\xc3\xee\xf2\xee\xe2", Some(2251)).unwrap(), "Готов");
+        assert_eq!(clean(b"\xe7\xcf\xd4\xcf\xd7", Some(2084)).unwrap(), "Готов");
+        assert_eq!(clean(b"P\xf8ipraveno", Some(2250)).unwrap(), "Připraveno");
+        for charset in [IBM_850, IBM_437] {
+            assert_eq!(clean(b"Ger\x84t \x99ffnen, gro\xe1", Some(charset)).unwrap(), "Gerät Öffnen, groß");
+        }
+        assert_eq!([ROMAN_8_LETTERS, IBM_LETTERS].map(|letters| letters.chars().count()), [95, 128]);
+    }
+
+    #[test]
+    fn utf_16_is_told_from_what_is_only_declared_as_such() {
+        for charset in [1000, 1013, 1015] {
+            assert_eq!(clean(b"\0R\0e\0a\0d\0y\0 gq\0\0", Some(charset)).unwrap(), "Ready 東");
+        }
+        assert_eq!(clean(b"R\0e\0a\0d\0y\0\0\0", Some(1014)).unwrap(), "Ready");
+        assert_eq!(clean(b"\xff\xfeR\0e\0a\0d\0y\0", Some(1015)).unwrap(), "Ready");
+        assert_eq!(clean(b"Ready\0\0\0", Some(1013)).unwrap(), "Ready");
+        assert_eq!(clean("Prêt".as_bytes(), Some(1013)).unwrap(), "Prêt");
+    }
+
+    #[test]
+    fn labels_are_in_latin_1_unless_they_look_better_in_the_declared_charset() {
+        let labels: [(&[u8], i64, &str); 18] = [
+            (b"Biblioth\xe8que", 18, "Bibliothèque"),
+            (b"Biblioth\xe8que", 1013, "Bibliothèque"),
+            (b"\xc5\xec\xb5\xfe", 18, "東京"),
+            (b"\x1b$BEl5~\x1b(B", 39, "東京"),
+            (b"gqN\xac", 1013, "東京"),
+            (b"qg\xacN\0\0", 1014, "東京"),
+            (b"Biblioth\xe8que", 5, "Bibliothèque"),
+            (b"Biblioth\xe8que", 17, "Bibliothèque"),
+            (b"B\xfcro 3", 2004, "Büro 3"),
+            (b"\x93\x8c\x8b\x9e", 2024, "東京"),
+            ("東京".as_bytes(), 17, "東京"),
+            (b"Ksi\xeagowo\xb6\xe6", 5, "Księgowość"),
+            (b"\xb1\xe3\xe5\xd3\xd0\xdb\xe2\xd5\xe0\xd8\xef", 8, "Бухгалтерия"),
+            (b"\xc1\xf3\xf5\xe3\xe0\xeb\xf2\xe5\xf0\xe8\xff", 2251, "Бухгалтерия"),
+            (b"\xb8\xf4\xef\xe9\xec\xef", 10, "Έτοιμο"),
+            (b"Yaz\xfdc\xfd odas\xfd", 12, "Yazıcı odası"),
+            (b"\xd7\xbc\xb1\xb8", 113, "准备"),
+            (b"Nov\xfd", 5, "Nový"),
+        ];
+        for (octets, charset, wanted) in labels {
+            assert_eq!(label(octets, Some(charset)).as_deref(), Some(wanted), "{charset}");
+            let is_foreign =
+                std::str::from_utf8(octets).is_err() && label(octets, None).as_deref() != Some(wanted);
+            assert!(!is_foreign || is_unclear_label(octets), "nobody would ask for the charset of {wanted}");
+        }
+        assert!(!fits(b"\x93\x8c\x8b", Some(17)), "half a character");
+        assert!(!is_unclear_label(b"Biblioth\xe8que") && !is_unclear_label(b"Office 3\0\0"));
+    }
+
+    #[test]
+    fn placeholders_are_no_serials() {
+        for junk in
+            ["N/A", "", "0000000000", "XXXXXXXXXX", "   ", "unknown", "--", "1234567890", "12", "(null)"]
+        {
+            assert_eq!(serial(junk), None, "{junk}");
+        }
+        assert_eq!(serial(" VNB3J12345 ").unwrap(), "VNB3J12345");
+        assert_eq!(serial("7XQ1R92-132-13").unwrap(), "7XQ1R92-132-13");
+    }
+
+    #[test]
+    fn device_ids_have_short_and_long_keys() {
+        let id = "MANUFACTURER:Zebra;COMMAND SET:ZPL;MODEL:ZTC TLP 2824 Plus;CLASS:PRINTER;";
+        assert_eq!(device_id(id, &["MDL", "MODEL"]), Some("ZTC TLP 2824 Plus"));
+        assert_eq!(device_id(id, &["SN"]), None);
+    }
+
+    #[test]
+    fn hexadecimal_serials_are_spelled_out() {
+        assert_eq!(unhex("565A52503332363264").unwrap(), "VZRP3262d");
+        assert_eq!(unhex("X3B8022793"), None);
+        assert_eq!(unhex("12345678"), None);
+    }
+
+    #[test]
+    fn words_end_where_they_end() {
+        assert!(begins_with_word("HP LaserJet", "hp"));
+        assert!(!begins_with_word("HPE Switch", "hp"));
+        assert!(!begins_with_word("ä", "hp"));
+    }
+}

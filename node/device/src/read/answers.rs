@@ -1,0 +1,422 @@
+//! Everything one device has answered so far, sorted as SNMP sorts it.
+//!
+//! Values are kept as they came; what they mean is decided by those who ask. Exceptions are never stored. Very many reads may
+//! wait with what they have heard, so a name and its value lie as octets, some 20 together, and are decoded for whoever asks.
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
+
+use quire_proto::oid::Oid;
+use quire_snmp::{Seen, Value, VarBind};
+
+use crate::script::{Profiles, Subject};
+
+/// The values that a device gave, by object instance, in their order, and the profiles that know what its family's
+/// mean.
+#[derive(Clone, Default)]
+pub(crate) struct Answers {
+    /// Nothing as long as nothing was heard: most repeated reads keep none here.
+    heard: Option<Box<Heard>>,
+    profiles: Profiles,
+}
+
+#[derive(Clone, Default)]
+struct Heard {
+    /// Of each answer two octets that say how long its name is, the name as [`encode`] has it, and the value as BER has it.
+    octets: Vec<u8>,
+    /// Where they begin, in the order of the names.
+    places: Vec<u32>,
+    /// Where the next one belongs among them, if the device goes on in order.
+    next: usize,
+    /// Who the device is as far as these tell, from when somebody asks.
+    subject: OnceLock<Arc<Subject>>,
+}
+
+static NOTHING: Heard = Heard { octets: Vec::new(), places: Vec::new(), next: 0, subject: OnceLock::new() };
+
+/// What a device said; who understands it is no part of it.
+impl PartialEq for Answers {
+    fn eq(&self, other: &Answers) -> bool {
+        self.rows(&[]).eq(other.rows(&[]))
+    }
+}
+
+impl fmt::Debug for Answers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.rows(&[])).finish()
+    }
+}
+
+/// Appends arcs so that octets are in the order of the names, and one begins with another where the names do: an arc is one
+/// octet, or how many follow and these.
+fn encode(out: &mut Vec<u8>, arcs: &[u32]) {
+    for arc in arcs {
+        let skip = arc.leading_zeros() / 8;
+        if *arc < ONE {
+            out.push(*arc as u8);
+        } else {
+            out.push((ONE + 3 - skip) as u8);
+            out.extend_from_slice(&arc.to_be_bytes()[skip as usize..]);
+        }
+    }
+}
+
+/// The first octet that stands for one more.
+const ONE: u32 = 252;
+
+/// The name of these arcs, joined.
+fn key(column: &[u32], row: &[u32]) -> Vec<u8> {
+    let mut key = Vec::with_capacity(32);
+    encode(&mut key, column);
+    encode(&mut key, row);
+    key
+}
+
+/// What [`encode`] has written.
+fn decode(mut name: &[u8]) -> Oid {
+    let arc = || {
+        let (first, rest) = name.split_first()?;
+        let more = (usize::from(*first) + 1).saturating_sub(ONE as usize);
+        let (octets, rest) = rest.split_at_checked(more)?;
+        name = rest;
+        let large = octets.iter().fold(0u32, |arc, octet| arc << 8 | u32::from(*octet));
+        Some(if more == 0 { u32::from(*first) } else { large })
+    };
+    std::iter::from_fn(arc).collect()
+}
+
+impl Heard {
+    /// The name of an answer, and its value with whatever follows.
+    fn at(&self, place: u32) -> (&[u8], &[u8]) {
+        match &self.octets[place as usize..] {
+            [high, low, rest @ ..] => rest.split_at(usize::from(u16::from_be_bytes([*high, *low]))),
+            _ => (&[], &[]),
+        }
+    }
+
+    /// Where the answer of this name stands in the order, or would.
+    fn find(&self, name: &[u8]) -> Result<usize, usize> {
+        self.places.binary_search_by(|place| self.at(*place).0.cmp(name))
+    }
+}
+
+impl Answers {
+    /// Nothing heard yet, to be understood with these profiles.
+    pub(crate) fn with(profiles: Profiles) -> Answers {
+        Answers { heard: None, profiles }
+    }
+
+    /// Those among these that hold a value.
+    pub(crate) fn of(varbinds: &[VarBind]) -> Answers {
+        let mut answers = Answers::default();
+        varbinds.iter().for_each(|varbind| answers.insert(varbind));
+        answers
+    }
+
+    /// The profiles in force.
+    pub(crate) fn profiles(&self) -> &Profiles {
+        &self.profiles
+    }
+
+    /// The same values, understood with others.
+    pub(crate) fn understood_with(mut self, profiles: Profiles) -> Answers {
+        self.forget_subject();
+        Answers { profiles, ..self }
+    }
+
+    fn heard(&self) -> &Heard {
+        self.heard.as_deref().unwrap_or(&NOTHING)
+    }
+
+    /// Who the device is, as far as is known.
+    pub(crate) fn subject(&self) -> &Arc<Subject> {
+        self.heard().subject.get_or_init(|| Arc::new(Subject::of(self)))
+    }
+
+    fn forget_subject(&mut self) {
+        self.heard.iter_mut().for_each(|heard| heard.subject = OnceLock::new());
+    }
+
+    /// Keeps a value; exceptions (RFC 3416 section 3) and NULL hold none.
+    pub(crate) fn insert(&mut self, varbind: &VarBind) {
+        if !has_value(&varbind.value) {
+            return;
+        }
+        self.forget_subject();
+        let heard = self.heard.get_or_insert_default();
+        let from = heard.octets.len();
+        heard.octets.extend_from_slice(&[0; 2]);
+        encode(&mut heard.octets, varbind.oid.arcs());
+        let length = heard.octets.len() - from - 2;
+        heard.octets[from..from + 2].copy_from_slice(&(length as u16).to_be_bytes());
+        varbind.value.write(&mut heard.octets);
+        let place = from as u32;
+        let name = heard.at(place).0;
+        // Devices go on in order, mostly, but not always behind all that is known.
+        let next = heard.next.min(heard.places.len());
+        let (before, behind) = heard.places.split_at(next);
+        let fits = before.last().is_none_or(|known| heard.at(*known).0 < name)
+            && behind.first().is_none_or(|known| name < heard.at(*known).0);
+        let found = if fits { Err(next) } else { heard.find(name) };
+        match found {
+            Ok(at) => heard.places[at] = place,
+            Err(at) => heard.places.insert(at, place),
+        }
+        heard.next = found.unwrap_or_else(|at| at) + 1;
+    }
+
+    /// Lets go of the room that is left: there may be very many devices whose answers wait for the next.
+    pub(crate) fn pack(&mut self) {
+        if let Some(heard) = &mut self.heard {
+            heard.octets.shrink_to_fit();
+            heard.places.shrink_to_fit();
+        }
+    }
+
+    /// Keeps what is wanted alone.
+    pub(crate) fn keep(&mut self, wanted: impl Fn(&Oid) -> bool) {
+        self.forget_subject();
+        if let Some(heard) = &mut self.heard {
+            let mut places = std::mem::take(&mut heard.places);
+            places.retain(|place| wanted(&decode(heard.at(*place).0)));
+            heard.places = places;
+        }
+    }
+
+    /// Where the answer of this name stands among all.
+    pub(crate) fn place(&self, oid: &Oid) -> Option<usize> {
+        self.heard().find(&key(oid.arcs(), &[])).ok()
+    }
+
+    /// The name of the answer that stands there.
+    pub(crate) fn name(&self, place: usize) -> Oid {
+        decode(self.heard().at(self.heard().places[place]).0)
+    }
+
+    /// Its value.
+    pub(crate) fn value(&self, place: usize) -> Seen<'_> {
+        Seen::read(self.heard().at(self.heard().places[place]).1)
+    }
+
+    /// The value of one instance.
+    pub(crate) fn get(&self, oid: &Oid) -> Option<Seen<'_>> {
+        self.cell(oid.arcs(), &[])
+    }
+
+    /// The value of a row in a column.
+    pub(crate) fn cell(&self, column: &[u32], row: &[u32]) -> Option<Seen<'_>> {
+        self.heard().find(&key(column, row)).ok().map(|place| self.value(place))
+    }
+
+    /// Instances below `root` by their index, in order.
+    pub(crate) fn rows<'a>(
+        &'a self,
+        root: &[u32],
+    ) -> impl DoubleEndedIterator<Item = (Oid, Seen<'a>)> + ExactSizeIterator + use<'a> {
+        let (heard, (places, root)) = (self.heard(), self.below(root));
+        heard.places[places].iter().map(move |place| {
+            let (name, value) = heard.at(*place);
+            (decode(&name[root..]), Seen::read(value))
+        })
+    }
+
+    /// Where the instances below `root` stand, and how many octets of their names are the root's.
+    fn below(&self, root: &[u32]) -> (Range<usize>, usize) {
+        let (heard, root) = (self.heard(), key(root, &[]));
+        let from = heard.find(&root).map_or_else(|at| at, |at| at + 1);
+        let count = heard.places[from..].partition_point(|place| heard.at(*place).0.starts_with(&root));
+        (from..from + count, root.len())
+    }
+
+    /// The rows of a table in their order, each with what it has in these columns.
+    pub(crate) fn table<const N: usize>(&self, columns: [&[u32]; N]) -> Vec<(Oid, [Option<Seen<'_>>; N])> {
+        let cell = |place: Option<usize>| place.map(|place| self.value(place));
+        self.places(columns).into_iter().map(|(row, places)| (decode(row), places.map(cell))).collect()
+    }
+
+    /// The same with the places of the answers, and the index of each row as [`encode`] has it.
+    pub(crate) fn places<const N: usize>(&self, columns: [&[u32]; N]) -> Vec<(&[u8], [Option<usize>; N])> {
+        let (heard, mut table) = (self.heard(), Vec::<(&[u8], [Option<usize>; N])>::new());
+        for (n, column) in columns.into_iter().enumerate() {
+            let ((places, root), mut at) = (self.below(column), 0);
+            for place in places {
+                let row = &heard.at(heard.places[place]).0[root..];
+                at += table[at..].iter().take_while(|(known, _)| *known < row).count();
+                if table.get(at).is_none_or(|(known, _)| *known != row) {
+                    table.insert(at, (row, [None; N]));
+                }
+                table[at].1[n] = Some(place);
+            }
+        }
+        table
+    }
+
+    /// The first instance below `root`.
+    pub(crate) fn first(&self, root: &[u32]) -> Option<(Oid, Seen<'_>)> {
+        let (heard, root) = (self.heard(), key(root, &[]));
+        let (name, value) = heard.at(*heard.places.get(heard.find(&root).unwrap_or_else(|at| at))?);
+        name.starts_with(&root).then(|| (decode(name), Seen::read(value)))
+    }
+}
+
+/// True when a variable binding carries something.
+pub(crate) fn has_value(value: &Value) -> bool {
+    !matches!(value, Value::Null | Value::NoSuchObject | Value::NoSuchInstance | Value::EndOfMibView)
+}
+
+/// An integer of any type; text is none. Some devices say in 32 bits without a sign what RFC 3805 has as -3 to -1.
+pub(crate) fn number<'a>(value: impl Into<Seen<'a>>) -> Option<i64> {
+    const FULL: i64 = 1 << 32;
+    let number = value.into().number()?;
+    Some(if (FULL - 3..FULL).contains(&number) { number - FULL } else { number })
+}
+
+/// A lifetime total: an integer of 0 or more, or text that begins with one (Zebra: `1920 INCHES, ...`).
+pub(crate) fn total<'a>(value: impl Into<Seen<'a>>) -> Option<u64> {
+    let value = value.into();
+    if let Seen::Octets(octets) = value {
+        let digits = octets.iter().take_while(|octet| octet.is_ascii_digit()).count();
+        return std::str::from_utf8(&octets[..digits]).ok()?.parse().ok();
+    }
+    number(value).and_then(|n| u64::try_from(n).ok())
+}
+
+/// The octets of a text value.
+pub(crate) fn octets<'a>(value: impl Into<Seen<'a>>) -> Option<&'a [u8]> {
+    value.into().octets()
+}
+
+/// An OID, also where a device sends its text.
+pub(crate) fn object_id<'a>(value: impl Into<Seen<'a>>) -> Option<Oid> {
+    let value = value.into();
+    value.object_id().or_else(|| std::str::from_utf8(value.octets()?).ok()?.trim().parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::collections::hash_map::DefaultHasher;
+    use std::hash::{Hash as _, Hasher as _};
+
+    use proptest::prelude::*;
+    use quire_proto::oid::MAX_ARCS;
+
+    use super::*;
+
+    fn text(s: &str) -> Value {
+        Value::OctetString(bytes::Bytes::copy_from_slice(s.as_bytes()))
+    }
+
+    #[test]
+    fn totals_are_never_negative() {
+        assert_eq!(total(&Value::Integer(-2)), None);
+        assert_eq!(total(&Value::Counter32(u32::MAX - 3)), Some(4_294_967_292));
+        assert_eq!(total(&Value::Counter32(u32::MAX - 1)), None, "-2 without a sign");
+        assert_eq!(total(&text("555719 INCHES, 1411527 CENTIMETERS")), Some(555_719));
+        assert_eq!(total(&text("n/a")), None);
+    }
+
+    #[test]
+    fn an_oid_may_come_as_text() {
+        assert_eq!(object_id(&text(".1.3.6.1")).unwrap().to_string(), "1.3.6.1");
+        assert_eq!(object_id(&text("none")), None);
+    }
+
+    fn answered(names: &[Oid]) -> Answers {
+        let mut answers = Answers::default();
+        for (n, oid) in (1..).zip(names) {
+            answers.insert(&VarBind { oid: oid.clone(), value: Value::Integer(n) });
+        }
+        answers
+    }
+
+    #[test]
+    fn rows_end_with_their_subtree() {
+        let names =
+            ["1.3.6.1", "1.3.6.1.5", "1.3.6.1.6.1", "1.3.6.2"].map(|name| name.parse::<Oid>().unwrap());
+        let answers = answered(&names);
+        let rows: Vec<Oid> = answers.rows(&[1, 3, 6, 1]).map(|(index, _)| index).collect();
+        assert_eq!(rows, [Oid::new(&[5]), Oid::new(&[6, 1])]);
+    }
+
+    #[test]
+    fn the_longest_names_are_kept_whole() {
+        let names = [MAX_ARCS - 1, MAX_ARCS].map(|arcs| Oid::new(&vec![u32::MAX; arcs]));
+        let answers = answered(&names);
+        assert_eq!([0, 1].map(|place| answers.name(place)), names);
+    }
+
+    #[test]
+    fn a_table_has_every_row_that_any_column_has() {
+        let names = ["1.2.1", "1.2.3", "1.4.1", "1.4.2", "1.5.3"].map(|name| name.parse::<Oid>().unwrap());
+        let answers = answered(&names);
+        let table = answers.table([&[1, 2], &[1, 4], &[1, 5]]);
+        let cells: Vec<(Oid, [Option<i64>; 3])> =
+            table.into_iter().map(|(row, cells)| (row, cells.map(|cell| cell.and_then(number)))).collect();
+        let wanted = [[Some(1), Some(3), None], [None, Some(4), None], [Some(2), None, Some(5)]];
+        assert_eq!(cells, [1, 2, 3].map(|row| Oid::new(&[row])).into_iter().zip(wanted).collect::<Vec<_>>());
+    }
+
+    /// 50,000 reads may wait at a time (docs/benchmarks.md).
+    #[test]
+    fn what_was_heard_takes_little_more_than_its_octets() {
+        let cell = |row| Oid::new(&[1, 3, 6, 1, 2, 1, 43, 11, 1, 1, 9, 1, row]);
+        let mut answers = answered(&(1..=100).map(cell).collect::<Vec<Oid>>());
+        answers.pack();
+        let heard = answers.heard();
+        let size = heard.octets.capacity() + size_of_val(&heard.places[..]);
+        assert!(size <= 100 * 22, "{size} octets for 100 answers");
+    }
+
+    fn arc() -> impl Strategy<Value = u32> {
+        prop_oneof![0u32..4, 250u32..260, 65_530u32..65_540, any::<u32>()]
+    }
+
+    fn value() -> impl Strategy<Value = Value> {
+        prop_oneof![
+            any::<i64>().prop_map(Value::Integer),
+            any::<u32>().prop_map(Value::Counter32),
+            any::<u64>().prop_map(Value::Counter64),
+            any::<u32>().prop_map(Value::TimeTicks),
+            any::<u32>().prop_map(|n| Value::IpAddress(n.into())),
+            prop::collection::vec(any::<u8>(), 0..300).prop_map(|octets| Value::OctetString(octets.into())),
+            prop::collection::vec(any::<u32>(), 0..5).prop_map(|arcs| {
+                let name = if arcs.is_empty() { Vec::new() } else { [vec![1, 3], arcs].concat() };
+                Value::ObjectId(Oid::new(&name))
+            }),
+        ]
+    }
+
+    proptest! {
+        /// Beside a map that has names and values as they are.
+        #[test]
+        fn what_was_heard_is_found_in_order_and_unchanged(
+            heard in prop::collection::vec((prop::collection::vec(arc(), 1..5), value()), 0..40),
+            root in prop::collection::vec(arc(), 0..3),
+        ) {
+            let (mut answers, mut plain) = (Answers::default(), BTreeMap::new());
+            for (arcs, value) in heard {
+                let oid = Oid::new(&arcs);
+                answers.insert(&VarBind { oid: oid.clone(), value: value.clone() });
+                plain.insert(oid, value);
+            }
+            answers.pack();
+            let hash = |value: Seen<'_>| {
+                let mut hasher = DefaultHasher::new();
+                value.hash(&mut hasher);
+                (hasher.finish(), value.number())
+            };
+            for (at, (oid, value)) in plain.iter().enumerate() {
+                prop_assert_eq!(answers.get(oid).map(hash), Some(hash(value.into())));
+                prop_assert_eq!((answers.place(oid), answers.name(at)), (Some(at), oid.clone()));
+            }
+            let below = plain.keys().filter_map(|oid| oid.arcs().strip_prefix(&root[..]));
+            let below: Vec<Oid> = below.filter(|row| !row.is_empty()).map(Oid::new).collect();
+            let rows: Vec<Oid> = answers.rows(&root).map(|(row, _)| row).collect();
+            prop_assert_eq!(rows, below);
+            let first = plain.keys().find(|oid| oid.arcs().starts_with(&root));
+            prop_assert_eq!(answers.first(&root).map(|(oid, _)| oid), first.cloned());
+        }
+    }
+}

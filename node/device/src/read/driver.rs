@@ -1,0 +1,426 @@
+//! Drives a [`Read`] or a [`RouterRead`] over the wire: the only async functions of this room.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::Either;
+use quire_coordinator::discovery::routers::RouterView;
+use quire_proto::reading::{Reading, Via};
+use quire_snmp::{Answer, Credential, Failure, Patience, Snmp, Sweep, SweepEvent};
+use tokio::sync::mpsc;
+
+use super::answers::Answers;
+use super::usm_lockout::is_lasting;
+use crate::mib::{brand, multi_device, oids};
+use crate::script::Profiles;
+use crate::web::merge;
+use crate::{Engines, Finished, MAX_REQUESTS, Miss, Read, ReadPlan, Round, RouterRead};
+
+/// Which protocol a credential speaks.
+pub fn via(credential: &Credential) -> Via {
+    match credential {
+        Credential::V1(_) => Via::SnmpV1,
+        Credential::V2c(_) => Via::SnmpV2c,
+        Credential::V3(_) => Via::SnmpV3,
+    }
+}
+
+/// Reads one device with the profiles in force, and with what an earlier read of it taught where there is one. A
+/// JetDirect card that shows no printer to an SNMPv3 user is asked in its own context, too, and from then on in both.
+///
+/// There may be very many reads at a time: what one takes while it waits is a [`Read`] and little more.
+pub fn read<'a>(
+    snmp: &'a Snmp,
+    peer: SocketAddr,
+    credential: &'a Arc<Credential>,
+    plan: Option<ReadPlan>,
+    patience: Patience,
+    profiles: Profiles,
+) -> impl Future<Output = Finished> + Send + use<'a> {
+    if via(credential) == Via::SnmpV3 {
+        return Either::Right(Box::pin(read_contexts(snmp, peer, credential, plan, patience, profiles)));
+    }
+    Either::Left(read_context(snmp, peer, credential, plan, patience, profiles))
+}
+
+/// Reads the context that the credential names: asks until the read has finished. One future does it all, because one within
+/// it would have the address and whatever else it is given a second time.
+fn read_context<'a>(
+    snmp: &'a Snmp,
+    peer: SocketAddr,
+    credential: &'a Arc<Credential>,
+    plan: Option<ReadPlan>,
+    patience: Patience,
+    profiles: Profiles,
+) -> impl Future<Output = Finished> + Send + use<'a> {
+    let mut read = Read::with(via(credential), plan, profiles);
+    async move {
+        let mut engine_id = None;
+        loop {
+            // `while let` would keep room for the question until its answer has come.
+            let Some(question) = read.poll_question() else { return finish(read, engine_id) };
+            let answer = snmp.ask(peer, credential, question, patience).await;
+            let shut = answer.as_ref().err().and_then(shut);
+            engine_id = hear(&mut read, answer).or(engine_id);
+            if shut.is_some() {
+                return Finished { shut, ..finish(read, engine_id) };
+            }
+        }
+    }
+}
+
+/// Hands an answer to the read; gives snmpEngineID where there is one.
+fn hear(read: &mut Read, answer: Result<Answer, Failure>) -> Option<Vec<u8>> {
+    match answer {
+        Err(failure) => {
+            read.handle(Err(miss(failure)));
+            None
+        }
+        Ok(answer) => {
+            match answer.expected {
+                Some(expected) => read.handle_expected(expected),
+                None => read.handle(Ok(answer.response)),
+            }
+            answer.engine_id.map(|id| id.to_vec())
+        }
+    }
+}
+
+/// Reads the default context, and the one of a JetDirect card where the printer is or may be behind it.
+async fn read_contexts(
+    snmp: &Snmp,
+    peer: SocketAddr,
+    credential: &Arc<Credential>,
+    plan: Option<ReadPlan>,
+    patience: Patience,
+    profiles: Profiles,
+) -> Finished {
+    let (plan, behind) = apart(plan);
+    let card = read_context(snmp, peer, credential, plan, patience, profiles.clone()).await;
+    let known = behind.is_some();
+    let wanted = if known { card.complete } else { hides_a_printer(&card) };
+    if !wanted {
+        return card;
+    }
+    let Some(there) = credential.in_jetdirect() else { return card };
+    let printer = read_context(snmp, peer, &there, behind, patience, profiles).await;
+    together(card, printer, known)
+}
+
+/// The plan for the default context, and that for the printer behind another, where one was found there.
+fn apart(mut plan: Option<ReadPlan>) -> (Option<ReadPlan>, Option<ReadPlan>) {
+    let card = plan.as_mut().and_then(|plan| plan.card.take());
+    if card.is_some() { (card, plan) } else { (plan, None) }
+}
+
+/// One of two contexts: the printer's word stands, and its card tells what it leaves out. The card's alone where no more
+/// is behind it; where more is `known` to be there, a printer that is lost now makes the read incomplete.
+fn together(card: Finished, mut printer: Finished, known: bool) -> Finished {
+    let wanted = if printer.complete { tells_more(&printer, &card) } else { known };
+    if !wanted {
+        return card;
+    }
+    if let (Some(reading), Some(of_card)) = (&mut printer.reading, &card.reading) {
+        if reading.facts.sys_object_id.is_none() {
+            printer.subject = card.subject;
+        }
+        merge::join(reading, of_card);
+    }
+    printer.plan.card = Some(card.plan);
+    printer
+}
+
+/// True when one told a total or supplies, and the other did not.
+fn tells_more(one: &Finished, other: &Finished) -> bool {
+    let supplied =
+        |finished: &Finished| finished.reading.as_ref().is_some_and(|reading| !reading.supplies.is_empty());
+    counts(one) && !counts(other) || supplied(one) && !supplied(other)
+}
+
+fn counts(finished: &Finished) -> bool {
+    finished.reading.as_ref().is_some_and(|reading| reading.counters.total.is_some())
+}
+
+/// The credential for the context in which the device of this plan was found.
+pub(crate) fn where_found(credential: &Arc<Credential>, plan: &ReadPlan) -> Arc<Credential> {
+    let behind = plan.card.as_ref().and_then(|_| credential.in_jetdirect());
+    behind.unwrap_or_else(|| Arc::clone(credential))
+}
+
+/// True of a JetDirect card that answered and told no counter.
+fn hides_a_printer(finished: &Finished) -> bool {
+    finished.complete && !counts(finished) && brand::is_jetdirect(&finished.fresh.answers())
+}
+
+fn finish(read: Read, engine_id: Option<Vec<u8>>) -> Finished {
+    let mut finished = read.finish();
+    // Touched, the facts would be this reading's own, and copied for it.
+    if let Some(reading) = finished.reading.as_mut().filter(|reading| reading.facts.engine_id != engine_id) {
+        reading.facts.engine_id = engine_id;
+    }
+    finished
+}
+
+/// Reads a further printer behind a responder, by its hrDeviceIndex ([`ReadPlan::others`]). `None` where it is there no more.
+///
+/// # Errors
+/// When the responder falls silent, or does not let the credential in.
+pub async fn read_further(
+    snmp: &Snmp,
+    (peer, index): (SocketAddr, u32),
+    credential: &Arc<Credential>,
+    patience: Patience,
+    profiles: Profiles,
+) -> Result<Option<Reading>, Miss> {
+    let via = via(credential);
+    let (mut walk, mut answers) = (multi_device::ask(index, via != Via::SnmpV1), Answers::with(profiles));
+    let mut engine_id = None;
+    for _ in 0..MAX_REQUESTS {
+        let Some(request) = walk.request() else {
+            return Ok(multi_device::reading(answers, index, via, engine_id));
+        };
+        match snmp.ask(peer, credential, request, patience).await {
+            Ok(answer) => {
+                walk.handle(&answer.response, &mut answers);
+                engine_id = answer.engine_id.map(|id| id.to_vec());
+            }
+            // Some devices are silent to GETBULK alone.
+            Err(failure) if walk.bulk() && shut(&failure).is_none() => walk.without_bulk(),
+            Err(failure) => return Err(miss(failure)),
+        }
+    }
+    Err(Miss::Silent)
+}
+
+/// What became of a router that was asked.
+#[derive(Clone, Debug)]
+pub enum RouterAnswer {
+    /// Its tables.
+    View(RouterView),
+    /// It refused this user for this reason, the one of all that tells most, and no credential was right.
+    Refused(String, String),
+    /// Nothing was heard.
+    Silent,
+    /// It is there, and wants an SNMPv3 user that was not tried for this reason.
+    Left(Leave),
+}
+
+/// Whether SNMPv3 users may be tried now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Leave {
+    /// Yes.
+    Try,
+    /// They were, by another node.
+    Tried,
+    /// Nobody can say at the moment.
+    Later,
+}
+
+/// What a router answers without an SNMPv3 user.
+#[derive(Default)]
+struct Open {
+    right: Option<Arc<Credential>>,
+    /// snmpEngineID, where it has an SNMPv3 engine.
+    engine_id: Option<Bytes>,
+}
+
+impl Open {
+    async fn of(mut events: mpsc::Receiver<SweepEvent>) -> Open {
+        let mut found = Open::default();
+        while let Some(event) = events.recv().await {
+            match event {
+                SweepEvent::Answered { credential, .. } => found.right = Some(credential),
+                SweepEvent::NeedsCredentials { engine_id, .. } => found.engine_id = Some(engine_id),
+                SweepEvent::Progress { .. } | SweepEvent::Done(_) => {}
+            }
+        }
+        found
+    }
+}
+
+/// Reads a router's tables with the first credential that it answers to. Each SNMPv3 user is tried once at its engine in
+/// a round, and only after `leave` has said yes: routers lock users, too.
+pub async fn read_router(
+    snmp: &Snmp,
+    peer: SocketAddr,
+    credentials: &[Arc<Credential>],
+    (engines, round): (&Engines, Round),
+    leave: impl Future<Output = Leave>,
+) -> RouterAnswer {
+    let open = Open::of(snmp.sweep(Sweep {
+        peers: Box::new(std::iter::once(peer)),
+        credentials: credentials.to_vec(),
+        oids: vec![oids::scalar(oids::SYS_OBJECT_ID)],
+    }));
+    let Open { mut right, engine_id } = open.await;
+    let users = credentials.iter().filter(|credential| matches!(***credential, Credential::V3(_)));
+    let users: Vec<_> = users.cloned().collect();
+    let mut refused = None;
+    if let Some(engine_id) = engine_id.filter(|_| right.is_none() && !users.is_empty()) {
+        match leave.await {
+            Leave::Try => {
+                let admission = engines.admit(snmp, round, peer, &engine_id, &users).await;
+                right = admission.right.map(|(credential, _)| credential);
+                refused = admission.refused.into_iter().max_by(|(_, one), (_, other)| one.cmp(other));
+            }
+            why @ (Leave::Tried | Leave::Later) => return RouterAnswer::Left(why),
+        }
+    }
+    let credential = match (right, refused) {
+        (Some(credential), _) => credential,
+        (None, Some((user, reason))) => return RouterAnswer::Refused(user, reason.to_string()),
+        (None, None) => return RouterAnswer::Silent,
+    };
+    let mut read = RouterRead::new(via(&credential) != Via::SnmpV1);
+    while let Some(request) = read.poll_request() {
+        let answer = snmp.ask(peer, &credential, request, Patience::Normal).await;
+        read.handle(answer.map(|answer| answer.response).map_err(miss));
+    }
+    if read.is_cut() {
+        tracing::info!(router = %peer.ip(), "the router has more addresses or routes than are read");
+    }
+    read.finish().map_or(RouterAnswer::Silent, RouterAnswer::View)
+}
+
+/// Why an SNMPv3 user is not let in by a device that showed that it is there, if that is what the failure says. The device is
+/// asked no further: it locks a user whose password is wrong.
+pub fn shut(failure: &Failure) -> Option<Miss> {
+    match failure {
+        Failure::Ignored => Some(Miss::Ignored),
+        Failure::UnknownUser => Some(Miss::Unknown),
+        failure => is_lasting(failure).then_some(Miss::Refused),
+    }
+}
+
+pub(crate) fn miss(failure: Failure) -> Miss {
+    match failure {
+        Failure::Ignored => Miss::Ignored,
+        Failure::UnknownUser => Miss::Unknown,
+        Failure::Timeout | Failure::Unreachable | Failure::Busy | Failure::Closed | Failure::Malformed => {
+            Miss::Silent
+        }
+        Failure::WrongDigest
+        | Failure::NotInTimeWindow
+        | Failure::Decryption
+        | Failure::Extension(_)
+        | Failure::UnsupportedLevel
+        | Failure::NeedsCredentials { .. } => Miss::Refused,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::responder::Responder;
+    use crate::tests::recordings;
+    use quire_snmp::{JETDIRECT, Options, V3};
+
+    const CARD: &str = "\
+1.3.6.1.2.1.1.1.0|4|HP ETHERNET MULTI-ENVIRONMENT,JETDIRECT,JD128
+1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.11.2.3.9.1
+1.3.6.1.2.1.1.5.0|4|frontdesk
+1.3.6.1.2.1.1.6.0|4|Hall 2
+1.3.6.1.2.1.2.2.1.3.1|2|6
+1.3.6.1.2.1.2.2.1.6.1|4x|001ba90ba752
+1.3.6.1.2.1.2.2.1.8.1|2|1
+";
+    const TOTAL: &str = "1.3.6.1.2.1.43.10.2.1.4.1.1|65|4711\n";
+    const SUPPLY: &str = "\
+1.3.6.1.2.1.43.11.1.1.5.1.1|2|3
+1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black Cartridge
+1.3.6.1.2.1.43.11.1.1.8.1.1|2|100
+1.3.6.1.2.1.43.11.1.1.9.1.1|2|61
+";
+
+    /// What [`read_contexts`] makes of a device that answers so in its two contexts.
+    fn read_both(card: &Responder, printer: &Responder, plan: Option<ReadPlan>) -> Finished {
+        let (plan, behind) = apart(plan);
+        let known = behind.is_some();
+        let (card, printer) = (card.read(Via::SnmpV3, plan).0, printer.read(Via::SnmpV3, behind).0);
+        assert!(known || hides_a_printer(&card));
+        together(card, printer, known)
+    }
+
+    #[test]
+    fn a_printer_behind_its_card_is_read_whole_every_time() {
+        let user = Arc::new(Credential::v3(V3 { user: "meter", ..V3::default() }).unwrap());
+        let card = Responder::of(CARD);
+        for (behind, total, supplies) in [(TOTAL, Some(4711), 0), (SUPPLY, None, 1)] {
+            let printer = Responder::of(behind);
+            let first = read_both(&card, &printer, None);
+            let reading = first.reading.clone().unwrap();
+            assert_eq!((reading.counters.total, reading.supplies.len()), (total, supplies));
+            let facts = &reading.facts;
+            assert_eq!(
+                (facts.name.as_deref(), facts.location.as_deref()),
+                (Some("frontdesk"), Some("Hall 2"))
+            );
+            assert!(facts.mac.is_some() && facts.sys_object_id.is_some() && first.subject.family() == "hp");
+            let there = where_found(&user, &first.plan);
+            assert!(matches!(&*there, Credential::V3(user) if user.context() == JETDIRECT));
+            let second = read_both(&card, &printer, Some(first.plan));
+            assert_eq!(second.reading, Some(reading));
+            assert!(second.plan.card.is_some());
+        }
+        let same = read_both(&card, &card, None);
+        assert!(same.plan.card.is_none() && Arc::ptr_eq(&where_found(&user, &same.plan), &user));
+    }
+
+    #[test]
+    fn a_printer_that_is_lost_behind_its_card_is_no_card_alone() {
+        let card = Responder::of(CARD).read(Via::SnmpV3, None).0;
+        let mut lost = Read::new(Via::SnmpV3, None);
+        while lost.poll_request().is_some() {
+            lost.handle(Err(Miss::Silent));
+        }
+        let lost = lost.finish();
+        assert!(!together(card.clone(), lost.clone(), true).complete);
+        assert!(together(card, lost, false).complete, "nothing was known to be there");
+    }
+
+    /// The file of another context is named after the device's own, an `@` and the context.
+    #[test]
+    fn recorded_printers_behind_their_cards_are_read_whole() {
+        let Some(folder) = recordings::devices() else { return };
+        let ending = format!("@{JETDIRECT}.snmprec");
+        for path in recordings::files(&folder.join("recordings")) {
+            let Some(device) = path.to_str().and_then(|path| path.strip_suffix(ending.as_str())) else {
+                continue;
+            };
+            let card = Responder::load(format!("{device}.snmprec").as_ref());
+            let printer = Responder::load(&path);
+            let whole = read_both(&card, &printer, None).reading.unwrap();
+            let (card, printer) = (card.read(Via::SnmpV3, None).0, printer.read(Via::SnmpV3, None).0);
+            let (card, printer) = (card.reading.unwrap(), printer.reading.unwrap());
+            assert!(!whole.supplies.is_empty() && whole.supplies == printer.supplies, "{device}");
+            assert_eq!(
+                (&whole.facts.name, &whole.facts.sys_descr),
+                (&card.facts.name, &card.facts.sys_descr)
+            );
+        }
+    }
+
+    /// 50,000 of them may wait at a time (docs/benchmarks.md). A task has 104 octets of tokio's beside, some 70 of its own, and takes
+    /// multiples of 128: 384 with this.
+    #[tokio::test]
+    async fn a_read_that_waits_is_small() {
+        let snmp = Snmp::bind(Options::default()).await.unwrap();
+        let community = Arc::new(Credential::v2c("public").unwrap());
+        let peer = SocketAddr::from(([127, 0, 0, 1], 161));
+        let read = read(&snmp, peer, &community, None, Patience::Normal, Profiles::default());
+        assert!(size_of_val(&read) <= 208, "{} octets", size_of_val(&read));
+        assert!(size_of::<Finished>() <= size_of_val(&read), "the task has room for its end, too");
+    }
+
+    #[test]
+    fn a_jetdirect_without_counters_hides_a_printer_and_others_do_not() {
+        const CARD: &str = "1.3.6.1.2.1.1.1.0|4|HP ETHERNET MULTI-ENVIRONMENT,JETDIRECT,JD128\n";
+        let card = format!("{CARD}1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.11.2.3.9.1\n");
+        let printer = format!("{card}1.3.6.1.2.1.43.10.2.1.4.1.1|65|1000\n");
+        let other = "1.3.6.1.2.1.1.1.0|4|Other printer\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.99999.1\n";
+        for (text, hides) in [(card.as_str(), true), (&printer, false), (other, false)] {
+            assert_eq!(hides_a_printer(&Responder::of(text).read(Via::SnmpV3, None).0), hides, "{text}");
+        }
+    }
+}

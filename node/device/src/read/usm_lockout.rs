@@ -1,0 +1,229 @@
+//! SNMPv3 users at engines. Devices lock users after a few wrong passwords, and a device with many addresses, as a router,
+//! is one engine at all of them: so its addresses take turns, and where the engine has refused a user for good, its other
+//! addresses are not asked.
+//!
+//! Nothing else counts for them: a datagram may be lost, and devices may have left the factory with one engine ID. Whom one
+//! of these lets in is offered to all.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use quire_proto::id::Millis;
+use quire_proto::store::EngineRefusal;
+use quire_snmp::{Answer, Credential, Failure, Patience, Request, Snmp};
+use tokio::sync::{self, OwnedMutexGuard};
+
+use crate::probe_oids;
+
+/// Engines that are remembered, some 400 octets each. Beyond, those are forgotten that nobody waits for: they are asked
+/// once more, where the cluster does not know better.
+const MOST: usize = 16_384;
+
+/// A round of sweeps under some settings: in a later one all users are tried anew.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Round {
+    /// Log index of the settings, whose users are numbered.
+    pub settings_index: u64,
+    /// When it began.
+    pub began: Millis,
+}
+
+/// The other nodes of a cluster, as far as they try the same users.
+pub trait Others: Send + Sync {
+    /// Why an engine refused a user, as far as this node has heard; `sought` names both and has no reason.
+    fn reason(&self, sought: EngineRefusal) -> Option<String>;
+
+    /// Tells them of a refusal, without waiting for them.
+    fn tell(&self, refusal: EngineRefusal);
+}
+
+/// What engines said to users, for all who try them.
+#[derive(Clone, Default)]
+pub struct Engines {
+    /// By the settings that number the users, and snmpEngineID.
+    known: Arc<Mutex<HashMap<(u64, Bytes), Engine>>>,
+    others: Option<Arc<dyn Others>>,
+}
+
+type Engine = Arc<sync::Mutex<Heard>>;
+
+#[derive(Default)]
+struct Heard {
+    round: Millis,
+    /// Users by their number: let in, or refused at this address for this reason.
+    users: BTreeMap<u32, Result<(), (SocketAddr, String)>>,
+}
+
+/// What became of some users at an address.
+#[derive(Debug)]
+pub struct Admission {
+    /// The one that was let in, and what was answered.
+    pub right: Option<(Arc<Credential>, Answer)>,
+    /// The names of those before it, and why not.
+    pub refused: Vec<(String, Refused)>,
+}
+
+/// Why a user was not let in, or is told nothing. Of several reasons the greatest tells most.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Refused {
+    /// Nobody said so.
+    Silence(String),
+    /// The device is there, and silent to the user.
+    Ignored(String),
+    /// The device does not know the user.
+    Unknown(String),
+    /// Its engine has refused the user at another address, which may be another device's: this one was not asked.
+    Elsewhere(String),
+    /// It knows the user, and does not take its passwords or its level of security.
+    Known(String),
+}
+
+impl Refused {
+    fn of(failure: &Failure) -> Refused {
+        let reason = failure.to_string();
+        if is_lasting(failure) {
+            Refused::Known(reason)
+        } else if *failure == Failure::UnknownUser {
+            Refused::Unknown(reason)
+        } else if *failure == Failure::Ignored {
+            Refused::Ignored(reason)
+        } else {
+            Refused::Silence(reason)
+        }
+    }
+}
+
+impl fmt::Display for Refused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Refused::Silence(why)
+            | Refused::Ignored(why)
+            | Refused::Unknown(why)
+            | Refused::Elsewhere(why)
+            | Refused::Known(why) => f.write_str(why),
+        }
+    }
+}
+
+/// Whether an engine knows the user and does not let it in, whichever of its addresses is asked. Silence says nothing, and
+/// nobody locks a user that he does not know. Only in a trial, which is not patient, silence to nothing but encrypted
+/// messages is taken for a wrong privacy password; the next round tries it again.
+pub(crate) fn is_lasting(failure: &Failure) -> bool {
+    matches!(
+        failure,
+        Failure::WrongDigest
+            | Failure::Decryption
+            | Failure::Extension(_)
+            | Failure::UnsupportedLevel
+            | Failure::NotInTimeWindow
+    )
+}
+
+impl Engines {
+    /// Where other nodes try the same users.
+    pub fn among(others: Arc<dyn Others>) -> Engines {
+        Engines { others: Some(others), ..Engines::default() }
+    }
+
+    /// Waits for an address's turn at its engine; whoever has it may be stopped, and then it goes on to the next.
+    async fn turn(&self, round: Round, engine_id: &Bytes) -> OwnedMutexGuard<Heard> {
+        let engine = {
+            let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+            if known.len() >= MOST {
+                known.retain(|_, engine| Arc::strong_count(engine) > 1);
+            }
+            known.entry((round.settings_index, engine_id.clone())).or_default().clone()
+        };
+        let mut heard = engine.lock_owned().await;
+        if heard.round < round.began {
+            *heard = Heard { round: round.began, ..Heard::default() };
+        }
+        heard
+    }
+
+    /// Tries a user, by its number, at an address, unless the engine has refused it already. One that is let in and told
+    /// nothing is as good as refused: the next one may be told more.
+    ///
+    /// # Errors
+    /// Why it was not let in, here or at another address of the engine, or is told nothing.
+    pub async fn try_user(
+        &self,
+        snmp: &Snmp,
+        round: Round,
+        (peer, engine_id): (SocketAddr, &Bytes),
+        (number, user): (u32, &Arc<Credential>),
+    ) -> Result<Answer, Refused> {
+        let ask = || snmp.ask(peer, user, Request::Get(probe_oids()), Patience::Normal);
+        let heeded = |answer: Answer| {
+            user.denied(&answer).map_or(Ok(answer), |reason| Err(Refused::Known(reason.to_owned())))
+        };
+        let mut heard = self.turn(round, engine_id).await;
+        let known = heard.users.get(&number).cloned();
+        if known == Some(Ok(())) {
+            // Others may have the same engine ID, and need not wait for this one.
+            drop(heard);
+            return ask().await.map_err(|failure| Refused::of(&failure)).and_then(heeded);
+        }
+        if let Some(Err((at, reason))) = known {
+            return Err(match at == peer {
+                true => Refused::Known(reason),
+                false => Refused::Elsewhere(format!(
+                    "not tried: {} shows the same engine ID and refuses the user: {reason}",
+                    at.ip()
+                )),
+            });
+        }
+        let refusal = EngineRefusal {
+            engine: engine_id.clone(),
+            user: number,
+            round_ms: heard.round.0,
+            settings_index: round.settings_index,
+            ..EngineRefusal::default()
+        };
+        if let Some(reason) = self.others.as_ref().and_then(|others| others.reason(refusal.clone())) {
+            return Err(Refused::Elsewhere(format!(
+                "not tried: this engine ID has refused the user already: {reason}"
+            )));
+        }
+        let failure = match ask().await {
+            Ok(answer) => {
+                heard.users.insert(number, Ok(()));
+                return heeded(answer);
+            }
+            Err(failure) => failure,
+        };
+        let refused = Refused::of(&failure);
+        if let Refused::Known(reason) = &refused {
+            heard.users.insert(number, Err((peer, reason.clone())));
+            if let Some(others) = &self.others {
+                others.tell(EngineRefusal { reason: reason.clone(), ..refusal });
+            }
+        }
+        Err(refused)
+    }
+
+    /// Tries users in their order at an address, until one is let in.
+    pub async fn admit(
+        &self,
+        snmp: &Snmp,
+        round: Round,
+        peer: SocketAddr,
+        engine_id: &Bytes,
+        users: &[Arc<Credential>],
+    ) -> Admission {
+        let mut refused = Vec::new();
+        for (number, user) in (0..).zip(users) {
+            match self.try_user(snmp, round, (peer, engine_id), (number, user)).await {
+                Ok(answer) => return Admission { right: Some((user.clone(), answer)), refused },
+                Err(reason) => refused.push((user.user().unwrap_or_default().to_owned(), reason)),
+            }
+        }
+        Admission { right: None, refused }
+    }
+}
+
+#[cfg(test)]
+mod tests;

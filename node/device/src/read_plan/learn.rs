@@ -1,0 +1,185 @@
+//! A plan in the making: which instances a reading was made of, and what each is good for.
+
+use std::collections::BTreeMap;
+
+use quire_proto::oid::Oid;
+use quire_proto::reading::{Reading, Status};
+
+use super::{Ask, Feed, Field};
+use crate::mib::{brand, oids, supply};
+use crate::read::answers::{Answers, number, total};
+
+/// A plan in the making. Answers are known by their places among all.
+pub(crate) struct Draft<'a> {
+    answers: &'a Answers,
+    reading: &'a Reading,
+    /// What is asked, what for, and whether every time.
+    asks: BTreeMap<usize, (Feed, bool)>,
+    fields: Vec<(Field, Vec<usize>)>,
+    /// What the outranked values are sums of; nothing where they are more than that.
+    others: Vec<Vec<usize>>,
+}
+
+impl<'a> Draft<'a> {
+    pub(crate) fn new(answers: &'a Answers, reading: &'a Reading) -> Draft<'a> {
+        Draft { answers, reading, asks: BTreeMap::new(), fields: Vec::new(), others: Vec::new() }
+    }
+
+    fn sources(&self, field: &str) -> Vec<Oid> {
+        self.reading.sources.get(field).map(|source| oids(source)).unwrap_or_default()
+    }
+
+    fn ask(&mut self, oid: &Oid, feed: Feed, often: bool) {
+        self.ask_at(self.answers.place(oid), feed, often);
+    }
+
+    fn ask_at(&mut self, place: Option<usize>, feed: Feed, often: bool) {
+        if let Some(place) = place {
+            self.asks.entry(place).or_insert((feed, often));
+        }
+    }
+
+    pub(crate) fn counters(&mut self) {
+        let mut counters = self.reading.counters.clone();
+        for (field, name) in Field::ALL {
+            let Some(value) = *field.of(&mut counters) else { continue };
+            let parts = self.sources(name);
+            let sum = self.ask_sum(&parts, value);
+            self.fields.extend(sum.map(|parts| (field, parts)));
+        }
+    }
+
+    /// A value that another one outranks is told beside it, every time.
+    pub(crate) fn others(&mut self) {
+        for other in &self.reading.others {
+            let sum = self.ask_sum(&oids(&other.source), other.value);
+            self.others.push(sum.unwrap_or_default());
+        }
+    }
+
+    /// Asks for the parts every time; gives them where `value` is their sum. What is more than that can only be had by
+    /// reading anew when it changes.
+    fn ask_sum(&mut self, parts: &[Oid], value: u64) -> Option<Vec<usize>> {
+        let places: Option<Vec<usize>> = parts.iter().map(|oid| self.answers.place(oid)).collect();
+        let sum =
+            |places: &[usize]| places.iter().map(|at| total(self.answers.value(*at))).sum::<Option<u64>>();
+        let plain = places.filter(|places| sum(places) == Some(value) && !places.is_empty());
+        let feed = if plain.is_some() { Feed::Number } else { Feed::Mark };
+        parts.iter().for_each(|oid| self.ask(oid, feed, true));
+        plain
+    }
+
+    pub(crate) fn levels(&mut self) {
+        for (at, (_, [name, level, max])) in self.answers.places(supply::KEYS).into_iter().enumerate() {
+            let Ok(at) = u16::try_from(at) else { return };
+            self.ask_at(level, Feed::Level(at), true);
+            self.ask_at(max, Feed::Mark, false);
+            self.ask_at(name, Feed::Mark, false);
+        }
+    }
+
+    pub(crate) fn state(&mut self) {
+        let first = |root| self.answers.first(root).map(|(oid, value)| (oid, number(value)));
+        let printer = first(oids::HR_PRINTER_STATUS);
+        let errors = first(oids::HR_PRINTER_ERRORS);
+        let device =
+            brand::device_index(self.answers).map(|index| oids::oid(oids::HR_DEVICE_STATUS).child(&[index]));
+        // RFC 3805 appendix E: a printer that idles, prints or warms up is running; only for the others hrDeviceStatus
+        // says more. It is asked for when hrPrinterStatus changes, too.
+        let plain = matches!(self.reading.status, Some(Status::Idle | Status::Printing | Status::Warmup))
+            && matches!(printer, Some((_, Some(3..=5))));
+        if let Some((oid, _)) = printer {
+            self.ask(&oid, Feed::PrinterStatus, true);
+        }
+        if let Some((oid, _)) = errors {
+            self.ask(&oid, Feed::Errors, true);
+        }
+        if let Some(oid) = device {
+            self.ask(&oid, Feed::DeviceStatus, !plain);
+        }
+    }
+
+    pub(crate) fn display(&mut self) {
+        let used = self.sources("display");
+        let panel = used.iter().any(|oid| oid.arcs().starts_with(oids::CONSOLE_TEXT));
+        let row = |(row, _): (Oid, _)| oids::oid(oids::CONSOLE_TEXT).child(row.arcs());
+        let lines: Vec<Oid> = match panel {
+            true => self.answers.rows(oids::CONSOLE_TEXT).map(row).collect(),
+            false => used,
+        };
+        lines.iter().for_each(|oid| self.ask(oid, Feed::Display, false));
+    }
+
+    /// All else that the reading was made of. One of them is asked every time: the serial number, else the address of the
+    /// network card, else what comes nearest to one.
+    pub(crate) fn marks(&mut self) {
+        // Conditions come from what state() asks and from rows that come and go.
+        const STATIC: [&str; 4] = ["vendor", "model", "mac", "conditions"];
+        let mut identity = self.sources("serial");
+        if identity.is_empty() {
+            identity = self.sources("mac");
+        }
+        if identity.is_empty() {
+            identity = vec![oids::scalar(oids::SYS_OBJECT_ID), oids::scalar(oids::SYS_NAME)];
+        }
+        identity.iter().for_each(|oid| self.ask(oid, Feed::Mark, true));
+        self.ask(&oids::scalar(oids::SYS_OBJECT_ID), Feed::Mark, false);
+        // Supplies have theirs from levels().
+        let is_open = |field: &str| !STATIC.contains(&field) && !field.starts_with("supplies.");
+        for (_, source) in self.reading.sources.iter().filter(|(field, _)| is_open(field)) {
+            oids(source).iter().for_each(|oid| self.ask(oid, Feed::Mark, false));
+        }
+    }
+
+    /// What is asked, in its order, with the places of the answers; how much of it every time, and how much of that is the run.
+    pub(crate) fn order(&self) -> (Vec<(usize, Ask)>, usize, usize) {
+        let answers = self.answers;
+        let of = |wanted: bool| {
+            let some = self.asks.iter().filter(move |(_, (_, often))| *often == wanted);
+            some.map(move |(place, (feed, _))| (*place, Ask { oid: answers.name(*place), feed: *feed }))
+        };
+        let mut asks: Vec<(usize, Ask)> = of(true).collect();
+        let often = asks.len();
+        let (start, run) = longest_run(&asks);
+        asks[start..].rotate_left(run);
+        asks.extend(of(false));
+        (asks, often, run)
+    }
+
+    /// The counters with the positions of their parts in this order.
+    pub(crate) fn sums(&self, order: &[(usize, Ask)]) -> Vec<(Field, Vec<u16>)> {
+        self.fields.iter().filter_map(|(field, parts)| Some((*field, positions(parts, order)?))).collect()
+    }
+
+    /// The same of the outranked values.
+    pub(crate) fn outranked(&self, order: &[(usize, Ask)]) -> Vec<Vec<u16>> {
+        self.others.iter().map(|parts| positions(parts, order).unwrap_or_default()).collect()
+    }
+}
+
+fn oids(source: &str) -> Vec<Oid> {
+    source.split('+').filter_map(|oid| oid.parse().ok()).collect()
+}
+
+fn positions(parts: &[usize], order: &[(usize, Ask)]) -> Option<Vec<u16>> {
+    let position = |part: &usize| u16::try_from(order.iter().position(|(place, _)| place == part)?).ok();
+    parts.iter().map(position).collect()
+}
+
+/// Where the longest run of rows of one column begins, that follow each other, and how many they are.
+fn longest_run(asks: &[(usize, Ask)]) -> (usize, usize) {
+    let follows = |a: &Ask, b: &Ask| match (a.oid.arcs().split_last(), b.oid.arcs().split_last()) {
+        (Some((a, column)), Some((b, other))) => column == other && a.checked_add(1) == Some(*b),
+        _ => false,
+    };
+    let (mut best, mut start) = ((0, asks.len().min(1)), 0);
+    for at in 1..asks.len() {
+        if !follows(&asks[at - 1].1, &asks[at].1) {
+            start = at;
+        }
+        if at + 1 - start > best.1 {
+            best = (start, at + 1 - start);
+        }
+    }
+    best
+}

@@ -1,0 +1,253 @@
+//! What a plan knows: of the device itself, and of all devices of its kind, which is most of it and kept once for all of them.
+//! And how a reading is made of that and of what was heard now.
+
+use std::collections::HashMap;
+use std::collections::hash_map::DefaultHasher;
+use std::hash::{Hash, Hasher};
+use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError, Weak};
+
+use quire_proto::convert;
+use quire_proto::oid::Oid;
+use quire_proto::reading::{Counters, Facts, Other, Reading, Supply, Via};
+use quire_proto::shared::{Shared, Sources};
+use quire_snmp::{Prepared, Request, Seen};
+
+use super::delta::News;
+use super::{Ask, Feed, Field};
+use crate::mib::{standard, supply, text};
+use crate::read::answers::total;
+use crate::script::{Profiles, Subject};
+
+/// Values that are kept before those that no plan has are looked for.
+const KEPT: usize = 256;
+
+/// Values by their digests, each as long as a plan has it: devices of one kind differ in little, and there are very many.
+type Pool<T> = LazyLock<Mutex<HashMap<u64, Weak<T>>>>;
+
+pub(crate) static SHAPES: Pool<Shape> = LazyLock::new(Mutex::default);
+pub(crate) static FRAMES: Pool<Frame> = LazyLock::new(Mutex::default);
+pub(crate) static SUBJECTS: Pool<Subject> = LazyLock::new(Mutex::default);
+/// The panel's text and where it came from.
+pub(crate) static PANELS: Pool<(String, String)> = LazyLock::new(Mutex::default);
+
+/// What is the device's own.
+#[derive(Debug)]
+pub(crate) struct Learnt {
+    pub(crate) shape: Arc<Shape>,
+    pub(crate) frame: Arc<Frame>,
+    /// As they are stored: a third of what they take to be worked with.
+    pub(crate) facts: Box<[u8]>,
+    pub(crate) subject: Arc<Subject>,
+    /// Those that the reading was understood with.
+    pub(crate) profiles: Profiles,
+    /// Digests of the marks that every read asks for, and of all.
+    pub(crate) often_marks: u64,
+    pub(crate) all_marks: u64,
+}
+
+/// What else of a reading does not change but by a new read in full. It may have a counter that is the device's own, and is
+/// apart from the shape for that.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Frame {
+    /// Without those that every read brings, but for a total of 0.
+    counters: Counters,
+    via: Vec<Via>,
+    /// 0 in place of values that every read brings.
+    others: Vec<Other>,
+    charset: Option<i64>,
+}
+
+impl Frame {
+    /// Of a reading whose plan has this shape.
+    pub(crate) fn of(reading: &Reading, shape: &Shape, charset: Option<i64>) -> Frame {
+        let (mut counters, mut others) = (reading.counters.clone(), reading.others.clone());
+        for (field, _) in &shape.sums {
+            let counter = field.of(&mut counters);
+            *counter = counter.filter(|value| *value == 0 && *field == Field::Total);
+        }
+        for (other, _) in others.iter_mut().zip(&shape.others).filter(|(_, parts)| !parts.is_empty()) {
+            other.value = 0;
+        }
+        Frame { counters, via: reading.via.clone(), others, charset }
+    }
+}
+
+/// What devices of one kind have in common.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Shape {
+    /// Asked every time, singles before the run; then what is asked now and then.
+    pub(crate) asks: Vec<Ask>,
+    pub(crate) often: usize,
+    /// Of those asked every time, the last so many are rows of one column, one after the other.
+    pub(crate) run: usize,
+    /// The counters with the positions whose sum they are.
+    pub(crate) sums: Vec<(Field, Vec<u16>)>,
+    /// The positions whose sums the outranked values are, in their order.
+    pub(crate) others: Vec<Vec<u16>>,
+    pub(crate) supplies: Vec<Supply>,
+    pub(crate) sources: Sources,
+    /// The question of every read, without and with a look at an empty table of alerts.
+    pub(crate) asking: [Later<Arc<Prepared>>; 2],
+    /// The GETs of what is asked now and then.
+    pub(crate) asking_rest: Later<Vec<Arc<Prepared>>>,
+}
+
+/// By what tells kinds apart.
+impl Hash for Shape {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.asks, &self.sums, &self.sources, &self.supplies).hash(state);
+    }
+}
+
+/// What follows from the rest, made when it is wanted first; so it makes no difference.
+#[derive(Debug)]
+pub(crate) struct Later<T>(pub(crate) OnceLock<T>);
+
+impl<T> Default for Later<T> {
+    fn default() -> Self {
+        Later(OnceLock::new())
+    }
+}
+
+impl<T> PartialEq for Later<T> {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl<T> Eq for Later<T> {}
+
+impl Learnt {
+    /// Who the device said it is.
+    pub(crate) fn facts(&self) -> Option<Shared<Facts>> {
+        convert::decode_facts(&self.facts).ok().map(Shared::from)
+    }
+
+    /// What was learnt with what was heard now; `None` where the plan does not fit any more.
+    pub(crate) fn reading(
+        &self,
+        facts: Shared<Facts>,
+        found: &[Seen<'_>],
+        next: &News<'_>,
+        display: Option<&(String, String)>,
+    ) -> Option<Reading> {
+        let (shape, frame) = (&*self.shape, &*self.frame);
+        // What it says of errors can be read now, or no longer.
+        if next.errors.is_some() != shape.sources.contains_key("conditions") {
+            return None;
+        }
+        let mut reading = Reading {
+            facts,
+            counters: frame.counters.clone(),
+            supplies: shape.supplies.clone(),
+            status: standard::status(next.printer, next.device),
+            conditions: next.errors.map(|(_, bits)| standard::conditions(bits)).unwrap_or_default(),
+            display: display.map(|(text, _)| text.clone()),
+            sources: shape.sources.clone(),
+            via: frame.via.clone(),
+            others: frame.others.clone(),
+        };
+        let sum = |parts: &[u16]| {
+            parts.iter().try_fold(0u64, |sum, at| sum.checked_add(total(found[usize::from(*at)])?))
+        };
+        for (field, parts) in &shape.sums {
+            let value = sum(parts)?;
+            // A total of nothing is what some devices say that never count. Where the read in full believed it, it is one.
+            if value == 0 && *field == Field::Total && frame.counters.total.is_none() {
+                return None;
+            }
+            *field.of(&mut reading.counters) = Some(value);
+        }
+        for (other, parts) in reading.others.iter_mut().zip(&shape.others).filter(|(_, p)| !p.is_empty()) {
+            other.value = sum(parts)?;
+        }
+        // What says the same now is no other value.
+        let counters = &mut reading.counters;
+        reading.others.retain(|other| {
+            let field = Field::ALL.iter().find(|(_, name)| *name == other.field);
+            field.is_none_or(|(field, _)| *field.of(counters) != Some(other.value))
+        });
+        let levels = shape.asks.iter().filter(|ask| matches!(ask.feed, Feed::Level(_)));
+        for (ask, raw) in levels.zip(&next.levels) {
+            let Feed::Level(at) = ask.feed else { continue };
+            let supply = reading.supplies.get_mut(usize::from(at))?;
+            if let Some(source) = supply::refill(supply, *raw, &ask.oid) {
+                reading.sources.insert(format!("supplies.{}.level", supply.index), source);
+            }
+        }
+        set_source(&mut reading.sources, "display", display.map(|(_, source)| source));
+        Some(reading)
+    }
+
+    /// True when the reading that taught it had a value that `reading` has not, or a counter or the serial number from
+    /// elsewhere: what stands in for an object that is missing may count otherwise, or name another device. A panel may be
+    /// blank at any time.
+    pub(crate) fn told_more(&self, reading: &Reading) -> bool {
+        self.shape.sources.iter().any(|(field, source)| match reading.sources.get(field) {
+            Some(now) => now != source && (field == "serial" || field.starts_with("counters.")),
+            None => field != "display",
+        })
+    }
+
+    /// The panel's lines and where they came from.
+    pub(crate) fn display(&self, next: &News<'_>) -> Option<(String, String)> {
+        let lines =
+            next.display.iter().filter_map(|(oid, text)| Some((text::clean(text, self.frame.charset)?, oid)));
+        let (texts, oids): (Vec<String>, Vec<String>) =
+            lines.map(|(text, oid)| (text, oid.to_string())).unzip();
+        (!texts.is_empty()).then(|| (texts.join(" "), oids.join("+")))
+    }
+}
+
+impl Shape {
+    /// The capacities of the supplies whose levels are asked for, in the order of the asks.
+    pub(crate) fn refilled(&self) -> impl Iterator<Item = Option<u64>> {
+        self.asks.iter().filter_map(|ask| match ask.feed {
+            Feed::Level(at) => Some(self.supplies.get(usize::from(at)).and_then(|supply| supply.max)),
+            Feed::Mark | Feed::Number | Feed::PrinterStatus | Feed::DeviceStatus => None,
+            Feed::Errors | Feed::Display => None,
+        })
+    }
+
+    /// The `n`-th GET of what is asked now and then, `width` names in each.
+    pub(crate) fn rest_question(&self, n: usize, width: usize) -> Option<Arc<Prepared>> {
+        let prepare = |asks: &[Ask]| {
+            let names: Vec<Oid> = asks.iter().map(|ask| ask.oid.clone()).collect();
+            Arc::new(Prepared::new(&Request::Get(names.clone()), names.into_iter().map(Some)))
+        };
+        let all =
+            self.asking_rest.0.get_or_init(|| self.asks[self.often..].chunks(width).map(prepare).collect());
+        all.get(n).cloned()
+    }
+
+    /// True when every read asks for it.
+    pub(crate) fn asks_often(&self, feed: Feed) -> bool {
+        self.asks[..self.often].iter().any(|ask| ask.feed == feed)
+    }
+}
+
+pub(crate) fn set_source(sources: &mut Sources, field: &str, source: Option<&String>) {
+    if sources.get(field) == source {
+        // Touched, they would be this reading's own, and copied for it.
+        return;
+    }
+    match source {
+        Some(source) => drop(sources.insert(field.to_owned(), source.clone())),
+        None => drop(sources.remove(field)),
+    }
+}
+
+/// The same value as one that is in use, or this one.
+pub(crate) fn shared<T: Eq + Hash>(pool: &Pool<T>, value: Arc<T>) -> Arc<T> {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    let mut known = pool.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(same) = known.get(&hasher.finish()).and_then(Weak::upgrade).filter(|same| *same == value) {
+        return same;
+    }
+    if known.len() >= KEPT && known.len().is_power_of_two() {
+        known.retain(|_, value| value.strong_count() > 0);
+    }
+    known.insert(hasher.finish(), Arc::downgrade(&value));
+    value
+}

@@ -1,0 +1,6 @@
+//! Modules.
+
+mod fast_path;
+pub(crate) mod faults;
+pub(crate) mod recordings;
+mod source_table;

@@ -1,0 +1,160 @@
+//! TLS towards devices: nearly all certificates there are self-signed or expired, so a certificate proves nothing by
+//! its issuer. It is recorded once the handshake has proven that the device owns its key, and pinned by the caller.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use sha2::{Digest as _, Sha256};
+
+/// SHA-256 of a certificate.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Fingerprint(pub [u8; 32]);
+
+impl Fingerprint {
+    fn of(certificate_der: &[u8]) -> Fingerprint {
+        Fingerprint(Sha256::digest(certificate_der).into())
+    }
+}
+
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "sha256:{}", data_encoding::HEXLOWER.encode(&self.0))
+    }
+}
+
+impl fmt::Debug for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// The first certificate that a visit met beside the pinned one.
+#[derive(Clone, Debug)]
+pub(super) struct Seen {
+    pin: Option<Fingerprint>,
+    new: Arc<Mutex<Option<Fingerprint>>>,
+}
+
+impl Seen {
+    pub(super) fn beside(pin: Option<Fingerprint>) -> Seen {
+        Seen { pin, new: Arc::default() }
+    }
+
+    pub(super) fn get(&self) -> Option<Fingerprint> {
+        *self.new.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn put(&self, fingerprint: Fingerprint) {
+        if self.pin != Some(fingerprint) {
+            self.new.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(fingerprint);
+        }
+    }
+}
+
+/// TLS 1.2 and 1.3 that note in `seen` which certificate the device has, and end every handshake with anybody but the
+/// owner of `only`, where that is given. Sessions that are resumed were begun under the same configuration.
+///
+/// # Errors
+/// Never with `ring`, which has both versions.
+pub(super) fn config(seen: &Seen, only: Option<Fingerprint>) -> Result<ClientConfig, Error> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let algorithms = provider.signature_verification_algorithms;
+    let recorder = Arc::new(Recorder { seen: seen.clone(), only, algorithms });
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?
+        .dangerous()
+        .with_custom_certificate_verifier(recorder)
+        .with_no_client_auth();
+    Ok(config)
+}
+
+#[derive(Debug)]
+struct Recorder {
+    seen: Seen,
+    only: Option<Fingerprint>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Recorder {
+    /// Judges a certificate by what became of the signature with its key. Old devices have certificates of X.509
+    /// version 1, which the verifier cannot read: those pass unproven, and count as none. A signature that is wrong
+    /// never passes.
+    fn judge(
+        &self,
+        cert: &CertificateDer<'_>,
+        verdict: Result<HandshakeSignatureValid, Error>,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        use CertificateError::{ApplicationVerificationFailure, BadEncoding, Other};
+        let valid = match verdict {
+            Err(Error::InvalidCertificate(BadEncoding | Other(_))) if self.only.is_none() => {
+                return Ok(HandshakeSignatureValid::assertion());
+            }
+            other => other?,
+        };
+        let met = Fingerprint::of(cert);
+        self.seen.put(met);
+        if self.only.is_some_and(|only| only != met) {
+            return Err(Error::InvalidCertificate(ApplicationVerificationFailure));
+        }
+        Ok(valid)
+    }
+}
+
+impl ServerCertVerifier for Recorder {
+    fn verify_server_cert(
+        &self,
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        // Anybody can show it: whose it is turns out with the signature.
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.judge(cert, verify_tls12_signature(message, cert, dss, &self.algorithms))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.judge(cert, verify_tls13_signature(message, cert, dss, &self.algorithms))
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Else whoever has seen such a certificate could pose as its owner.
+    #[test]
+    fn a_certificate_that_proves_nothing_counts_as_none() {
+        let cert = CertificateDer::from(vec![1, 2, 3]);
+        let judge = |only| {
+            let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+            let recorder = Recorder { seen: Seen::beside(None), only, algorithms };
+            let unread = Err(Error::InvalidCertificate(CertificateError::BadEncoding));
+            (recorder.judge(&cert, unread).is_ok(), recorder.seen.get())
+        };
+        assert_eq!(judge(None), (true, None));
+        assert_eq!(judge(Some(Fingerprint::of(&cert))), (false, None));
+    }
+}

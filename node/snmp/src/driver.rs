@@ -1,0 +1,460 @@
+//! The engine's shell: a task that carries datagrams, deadlines and results between the core, the sockets and those
+//! who asked. It decides nothing but as of when deadlines are judged, and is the only file of this room that asks for the
+//! time.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use futures::FutureExt as _;
+use ipnet::IpNet;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::engine::Core;
+use crate::exchange::Exchange;
+use crate::path_stats::Line;
+use crate::poll_mode::Rhythm;
+use crate::send_thread::Helper;
+use crate::socket::{Batch, Sockets, Unsent};
+use crate::stats::Counters;
+use crate::{Answer, Credential, Failure, Options, Patience, Question, Stats, Sweep, SweepEvent};
+
+/// Commands that may wait for the engine, which takes them all at every turn: as many as it would take up (`Options::window`),
+/// and this many at the least. Each is some 50 octets, and its exchange as many, so 7 MB. Beyond, a question is `Busy`, as it
+/// would be behind the door, and waiting for room would cost the asker twice as much.
+const COMMANDS: usize = 1024;
+/// Events of a sweep that may wait in its channel; then the core holds `sweep::BACKLOG` more and pulls no address.
+const EVENTS: usize = 1024;
+/// How long until a full sweep channel is looked at again.
+const RECHECK: Duration = Duration::from_millis(5);
+/// How long until what the kernel had no room for is offered again.
+const RETRY_SEND: Duration = Duration::from_millis(1);
+/// Looks in a row that left something behind, after which all is taken that lay there at the first of them: the buffer
+/// (`Options::receive_buffer`, which the kernel doubles) holds some 20,000 small packets, and a look takes 16 at the least.
+const FLOOD: u32 = 4096;
+
+/// The engine's door: cheap to clone; the engine ends when the last clone is dropped.
+#[derive(Clone, Debug)]
+pub struct Snmp(Arc<Door>);
+
+#[derive(Debug)]
+struct Door {
+    commands: mpsc::Sender<Command>,
+    counters: Arc<Counters>,
+    /// The time between two packets, nanoseconds.
+    interval: AtomicU64,
+}
+
+/// Where the result goes, as the core tells it ([`super::engine::Told`]).
+type Reply = oneshot::Sender<Box<Result<Answer, Failure>>>;
+
+enum Command {
+    Ask {
+        peer: SocketAddr,
+        /// `None` for what the credential's version of SNMP cannot say.
+        exchange: Option<Box<Exchange>>,
+        reply: Reply,
+    },
+    Sweep(Box<(Sweep, mpsc::Sender<SweepEvent>)>),
+    Interval(Duration),
+    Sent,
+    Lines(oneshot::Sender<Vec<(IpNet, Line)>>),
+    Exclude(Vec<IpNet>),
+}
+
+impl Snmp {
+    /// Opens the sockets, on ports of the kernel's choice, and starts the engine on the present tokio runtime.
+    pub async fn bind(mut options: Options) -> io::Result<Snmp> {
+        while options.seed == 0 {
+            options.seed = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
+        }
+        let sockets = Sockets::open(options.receive_buffer)?;
+        let (commands, receiver) = mpsc::channel(options.window.max(COMMANDS));
+        let counters = Arc::new(Counters::default());
+        let interval = AtomicU64::new(1_000_000_000_u64.checked_div(options.rate.into()).unwrap_or(0));
+        let now = Instant::now();
+        let core = Core::new(options, counters.clone(), now);
+        let shell = Shell {
+            core,
+            counters: counters.clone(),
+            sockets,
+            commands: receiver,
+            replies: Replies::default(),
+            sweeps: Vec::new(),
+            batch: Batch::default(),
+            rhythm: Rhythm::new(now),
+            emptied: Emptied::new(now),
+            helper: None,
+        };
+        tokio::spawn(shell.run());
+        Ok(Snmp(Arc::new(Door { commands, counters, interval })))
+    }
+
+    /// Asks one peer one thing; the question is handed over at once. What waits for the answer is small, because there may be
+    /// very many that wait.
+    pub fn ask<Q: Into<Question>>(
+        &self,
+        peer: SocketAddr,
+        credential: &Arc<Credential>,
+        question: Q,
+        patience: Patience,
+    ) -> impl Future<Output = Result<Answer, Failure>> + Send + use<Q> {
+        let (reply, result) = oneshot::channel();
+        let exchange = Exchange::new(credential.clone(), &question.into(), patience).map(Box::new);
+        let command = Command::Ask { peer, exchange, reply };
+        // A closed engine lets go of the question, and with it of the reply.
+        if let Err(mpsc::error::TrySendError::Full(Command::Ask { reply, .. })) =
+            self.0.commands.try_send(command)
+        {
+            let _ = reply.send(Box::new(Err(Failure::Busy)));
+        }
+        result.map(|told| told.map_or(Err(Failure::Closed), |told| *told))
+    }
+
+    /// Asks very many addresses the same. Dropping the receiver ends the sweep; not reading it holds it up.
+    pub fn sweep(&self, sweep: Sweep) -> mpsc::Receiver<SweepEvent> {
+        let (events, receiver) = mpsc::channel(EVENTS);
+        self.command(Command::Sweep(Box::new((sweep, events))));
+        receiver
+    }
+
+    /// Sends these prefixes nothing from now on. What is under way there ends as if nobody were there.
+    pub fn exclude(&self, prefixes: Vec<IpNet>) {
+        self.command(Command::Exclude(prefixes));
+    }
+
+    /// Changes the ceiling: so much time lies between two packets; zero is none.
+    pub fn set_interval(&self, interval: Duration) {
+        let nanos = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX);
+        self.0.interval.store(nanos, Ordering::Relaxed);
+        self.command(Command::Interval(interval));
+    }
+
+    /// Notes a packet that another part of this node sent to a peer itself: it takes its place under the ceiling. Gives the time
+    /// that has to lie between two of these.
+    pub fn note_sent(&self) -> Duration {
+        self.command(Command::Sent);
+        Duration::from_nanos(self.0.interval.load(Ordering::Relaxed))
+    }
+
+    /// Waits until the engine has ended, though this door to it is open: whoever is asked then seems silent.
+    pub async fn ended(&self) {
+        self.0.commands.closed().await;
+    }
+
+    /// What was counted so far.
+    pub fn stats(&self) -> Stats {
+        self.0.counters.read()
+    }
+
+    /// What answers told of the ways to peers, by /24 and /64, in no order. Those are left out from which nobody has
+    /// answered for six hours.
+    pub async fn lines(&self) -> Vec<(IpNet, Line)> {
+        let (reply, lines) = oneshot::channel();
+        self.command(Command::Lines(reply));
+        lines.await.unwrap_or_default()
+    }
+
+    /// Hands over a command without waiting; behind a full queue it waits in a task of its own.
+    fn command(&self, command: Command) {
+        if let Err(mpsc::error::TrySendError::Full(command)) = self.0.commands.try_send(command) {
+            let commands = self.0.commands.clone();
+            tokio::spawn(async move {
+                let _ = commands.send(command).await;
+            });
+        }
+    }
+}
+
+/// Who waits for which ticket; numbers are given again once their result was told.
+#[derive(Default)]
+struct Replies {
+    waiting: Vec<Option<Reply>>,
+    free: Vec<u32>,
+}
+
+impl Replies {
+    fn add(&mut self, reply: Reply) -> u64 {
+        if let Some(at) = self.free.pop() {
+            self.waiting[at as usize] = Some(reply);
+            return at.into();
+        }
+        self.waiting.push(Some(reply));
+        self.waiting.len() as u64 - 1
+    }
+
+    fn is_awaited(&self, ticket: u64) -> bool {
+        let reply = usize::try_from(ticket).ok().and_then(|at| self.waiting.get(at));
+        reply.and_then(Option::as_ref).is_some_and(|reply| !reply.is_closed())
+    }
+
+    fn take(&mut self, ticket: u64) -> Option<Reply> {
+        let reply = self.waiting.get_mut(usize::try_from(ticket).ok()?)?.take()?;
+        self.free.push(ticket as u32);
+        Some(reply)
+    }
+}
+
+struct Shell {
+    core: Core,
+    counters: Arc<Counters>,
+    sockets: Sockets,
+    commands: mpsc::Receiver<Command>,
+    /// As many as the core has slots for requests.
+    replies: Replies,
+    sweeps: Vec<(u32, mpsc::Sender<SweepEvent>)>,
+    /// Packets that the core has given and the kernel not taken yet.
+    batch: Batch,
+    rhythm: Rhythm,
+    emptied: Emptied,
+    /// Sends beside us, once a batch was full and if there is a thread to be had.
+    helper: Option<Option<Helper>>,
+}
+
+/// By when all that had come was taken. Deadlines are judged as of then: an answer that lies in a socket's buffer has come,
+/// however late it is taken, and after a pause of this machine very many lie there.
+struct Emptied {
+    at: Instant,
+    /// Looks since then that left something behind, and when the first of them was.
+    looks: u32,
+    since: Instant,
+}
+
+impl Emptied {
+    fn new(now: Instant) -> Emptied {
+        Emptied { at: now, looks: 0, since: now }
+    }
+
+    /// Takes in a look, and whether it took `all`. Where packets come faster than they are taken, deadlines pass late, but
+    /// they do. Looks are counted and not time, because nobody looks during a pause.
+    fn look(&mut self, all: bool, now: Instant) {
+        if all {
+            *self = Emptied::new(now);
+            return;
+        }
+        if self.looks == 0 {
+            self.since = now;
+        }
+        self.looks += 1;
+        if self.looks == FLOOD {
+            (self.at, self.looks) = (self.since, 0);
+        }
+    }
+}
+
+impl Shell {
+    async fn run(mut self) {
+        loop {
+            loop {
+                match self.commands.try_recv() {
+                    Ok(command) => self.take(command),
+                    Err(mpsc::error::TryRecvError::Empty) => break,
+                    Err(mpsc::error::TryRecvError::Disconnected) => return,
+                }
+            }
+            let mut busy = self.receive();
+            self.core.handle_timeout(self.emptied.at);
+            busy |= self.transmit();
+            let held_up = self.deliver();
+            if busy {
+                tokio::task::yield_now().await;
+                continue;
+            }
+            let mut wake = self.core.poll_timeout();
+            let mut no_later = |at: Instant| wake = Some(wake.map_or(at, |wake| wake.min(at)));
+            if held_up {
+                no_later(Instant::now() + RECHECK);
+            }
+            if !self.batch.is_done() {
+                no_later(Instant::now() + RETRY_SEND);
+            }
+            // Where packets don't wake, deadlines wait for the next look, which is soon.
+            let wake = self.rhythm.next_look().or(wake);
+            if let Some(command) = self.wait(wake).await {
+                match command {
+                    Some(command) => self.take(command),
+                    None => return,
+                }
+            }
+        }
+    }
+
+    /// Waits until there is something to do; gives a command if that is what came, `Some(None)` at the end.
+    async fn wait(&mut self, wake: Option<Instant>) -> Option<Option<Command>> {
+        let sleep = async {
+            match wake {
+                Some(at) => tokio::time::sleep_until(at.into()).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            command = self.commands.recv() => Some(command),
+            () = self.sockets.ready() => None,
+            () = sleep => None,
+        }
+    }
+
+    fn take(&mut self, command: Command) {
+        match command {
+            Command::Ask { peer, exchange, reply } => {
+                let ticket = self.replies.add(reply);
+                self.core.ask_encoded(ticket, peer, exchange);
+            }
+            Command::Sweep(sweep) => {
+                let (sweep, events) = *sweep;
+                self.sweeps.push((self.core.sweep(sweep), events));
+            }
+            Command::Exclude(prefixes) => self.core.exclude(prefixes),
+            Command::Interval(interval) => self.core.set_interval(interval, Instant::now()),
+            Command::Sent => self.core.note_sent(1, Instant::now()),
+            Command::Lines(reply) => drop(reply.send(self.core.lines(Instant::now()))),
+        }
+    }
+
+    /// Takes what has come, if it is time to look; true when there may be more.
+    fn receive(&mut self) -> bool {
+        let now = Instant::now();
+        if !self.rhythm.is_due(now) {
+            return false;
+        }
+        // What came while this thread was busy may have woken nobody yet.
+        let unasked = self.core.is_overdue(now);
+        let core = &mut self.core;
+        let errors = self.sockets.receive_errors(|peer, icmp| core.handle_icmp(peer, icmp, now));
+        let datagrams = self
+            .sockets
+            .receive(unasked, |from, ttl, datagram| core.handle_datagram(from, ttl, datagram, now));
+        let all = errors.all && datagrams.all;
+        self.emptied.look(all, now);
+        if !all {
+            // More lies there: nobody has to be woken for it, and the time to look has come.
+            return true;
+        }
+        let looked = self.rhythm.next_look().is_some();
+        self.rhythm.heard(errors.count + datagrams.count, self.core.in_flight(), now);
+        let looks = self.rhythm.next_look().is_some();
+        if looks != looked && self.sockets.watch(!looks) == looks {
+            // Nobody will wake us.
+            self.rhythm = Rhythm::looking(now);
+        }
+        false
+    }
+
+    /// Sends a batch; true when it was sent and there may be more.
+    fn transmit(&mut self) -> bool {
+        let now = Instant::now();
+        if self.batch.is_done() {
+            let awaits = |ticket| self.replies.is_awaited(ticket);
+            while self.batch.add(|packet| self.core.poll_transmit(now, awaits, packet)) {}
+        }
+        let in_haste = self.core.in_haste();
+        let (core, counters) = (&mut self.core, &self.counters);
+        let mut refused = |Unsent { peer, octets, full }| {
+            counters.send_errors.add(1);
+            counters.bytes_unsent.add(octets as u64);
+            // What has no route now may have one soon: that is a transmission which nobody answers, and no word of the peer.
+            if full {
+                core.handle_full(peer, now);
+            }
+        };
+        if let Some(Some(helper)) = &mut self.helper {
+            helper.collect(&mut refused);
+        }
+        if self.batch.is_done() {
+            return false;
+        }
+        if self.batch.is_full() && in_haste {
+            // Where no thread can be had, there is no second pair of hands.
+            let started = || Helper::start(&self.sockets).ok();
+            let helper = self.helper.get_or_insert_with(started);
+            if helper.as_mut().is_some_and(|helper| helper.take_over(&mut self.batch)) {
+                return true;
+            }
+        }
+        let full = self.batch.is_full();
+        self.batch.send(|peer| self.sockets.of(peer), refused) && full
+    }
+
+    /// Hands out results; true when a sweep's channel is full.
+    fn deliver(&mut self) -> bool {
+        while let Some((ticket, result)) = self.core.poll_event() {
+            if let Some(reply) = self.replies.take(ticket) {
+                // Whoever asked may have gone.
+                let _ = reply.send(result);
+            }
+        }
+        let core = &mut self.core;
+        let mut held_up = false;
+        self.sweeps.retain(|(id, events)| {
+            if events.is_closed() {
+                core.end_sweep(*id);
+                return false;
+            }
+            while core.has_sweep_event(*id) {
+                let Ok(permit) = events.try_reserve() else {
+                    held_up = true;
+                    return true;
+                };
+                if let Some(event) = core.poll_sweep_event(*id) {
+                    let last = matches!(event, SweepEvent::Done(_));
+                    permit.send(event);
+                    if last {
+                        return false;
+                    }
+                }
+            }
+            true
+        });
+        held_up
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOOK: Duration = Duration::from_micros(100);
+
+    /// All that is asked at once waits in the queue to the engine, and then in its slots.
+    #[test]
+    fn a_question_that_waits_is_small() {
+        let (command, exchange) = (size_of::<Command>(), size_of::<Exchange>());
+        assert!(command <= 56 && exchange <= 48, "{command} and {exchange} octets");
+    }
+
+    #[test]
+    fn who_has_gone_awaits_nothing() {
+        let mut replies = Replies::default();
+        let (reply, asker) = oneshot::channel();
+        let ticket = replies.add(reply);
+        assert!(replies.is_awaited(ticket) && !replies.is_awaited(ticket + 1));
+        drop(asker);
+        assert!(!replies.is_awaited(ticket));
+    }
+
+    #[test]
+    fn after_a_pause_no_deadline_passes_before_all_was_taken_that_came_meanwhile() {
+        let began = Instant::now();
+        let mut emptied = Emptied::new(began);
+        let resumed = began + Duration::from_secs(60);
+        // A full buffer, 16 at a time, and another pause in the middle.
+        for look in 0..1_400u32 {
+            let paused = if look < 700 { Duration::ZERO } else { Duration::from_secs(60) };
+            emptied.look(false, resumed + paused + look * LOOK);
+            assert_eq!(emptied.at, began, "look {look}");
+        }
+        let then = resumed + Duration::from_secs(61);
+        emptied.look(true, then);
+        assert_eq!(emptied.at, then);
+    }
+
+    #[test]
+    fn a_flood_does_not_hold_deadlines_up_for_ever() {
+        let began = Instant::now();
+        let mut emptied = Emptied::new(began);
+        (1..=3 * FLOOD).for_each(|look| emptied.look(false, began + look * LOOK));
+        assert_eq!(emptied.at, began + (2 * FLOOD + 1) * LOOK, "all that had come by then was taken");
+    }
+}

@@ -1,0 +1,259 @@
+//! SNMPv3 users at devices that sleep, refuse or lose packets, in simulated time.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::sim::{Authority, Device, Speaks, Weather, World};
+use crate::{
+    AuthProtocol, Credential, Failure, Options, Patience, PrivProtocol, Request, Sweep, SweepEvent, V3,
+};
+
+const USER: &str = "meter";
+const RIGHT: &str = "right password";
+
+fn peer() -> SocketAddr {
+    SocketAddr::from(([127, 2, 0, 1], 1161))
+}
+
+fn user(auth: &str, privacy: Option<&str>) -> Arc<Credential> {
+    let parts = V3 {
+        user: USER,
+        auth: Some((AuthProtocol::Sha256, auth)),
+        privacy: privacy.map(|password| (PrivProtocol::Aes128, password)),
+        ..V3::default()
+    };
+    Arc::new(Credential::v3(parts).unwrap())
+}
+
+fn world_with(authority: Authority) -> World {
+    let weather = Weather { delay: (20_000, 20_000), ..Weather::default() };
+    let mut world = World::new(Options { rate: 0, seed: 1, ..Options::default() }, weather);
+    world.devices.insert(peer(), Device::new(Speaks::V3(authority)));
+    world
+}
+
+/// Lets the device sleep until then.
+fn sleep(world: &mut World, until: Duration) {
+    world.devices.get_mut(&peer()).unwrap().awake_at = until;
+}
+
+/// Lets time pass in which a password may be changed.
+fn idle(world: &mut World) {
+    world.now += Duration::from_secs(600);
+}
+
+fn authority(world: &World) -> &Authority {
+    let Speaks::V3(authority) = &world.devices[&peer()].speaks else { unreachable!() };
+    authority
+}
+
+/// Whether the last packet did.
+fn names_user(world: &World) -> bool {
+    world.last_datagram.windows(USER.len()).any(|part| part == USER.as_bytes())
+}
+
+fn begin(world: &mut World, credential: &Arc<Credential>, patience: Patience) {
+    let question = Request::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
+    world.core.ask(1, peer(), credential.clone(), &question, patience);
+}
+
+/// Asks patiently; gives what came of it, and how many packets named the user.
+fn ask(world: &mut World, credential: &Arc<Credential>) -> (Result<(), Failure>, usize) {
+    begin(world, credential, Patience::Patient);
+    let mut named = 0;
+    loop {
+        if let Some((_, result)) = world.core.poll_event() {
+            return (result.map(drop), named);
+        }
+        let before = world.sent.len();
+        assert!(world.step(world.now + Duration::from_secs(600)));
+        named += usize::from(world.sent.len() > before && names_user(world));
+    }
+}
+
+#[test]
+fn a_device_that_sleeps_is_woken_before_it_hears_of_a_user() {
+    let known = user(RIGHT, Some("private password"));
+    let mut world = world_with(Authority::new(&known));
+    sleep(&mut world, Duration::from_millis(5_900));
+    // Whether the password is right, and the question.
+    assert_eq!(ask(&mut world, &known), (Ok(()), 2));
+    // The same user under new settings has proved nothing yet.
+    sleep(&mut world, Duration::MAX);
+    assert_eq!(ask(&mut world, &user(RIGHT, Some("private password"))), (Err(Failure::Timeout), 0));
+    sleep(&mut world, Duration::ZERO);
+    assert_eq!(ask(&mut world, &known), (Ok(()), 2));
+    // One that proved right is said at once, and not again to somebody who is silent.
+    sleep(&mut world, Duration::MAX);
+    idle(&mut world);
+    assert_eq!(ask(&mut world, &known), (Err(Failure::Timeout), 1));
+    assert_eq!(ask(&mut world, &known), (Err(Failure::Timeout), 0));
+}
+
+#[test]
+fn a_password_that_was_right_is_said_twice_to_a_device_that_ignores_it() {
+    let before = user(RIGHT, None);
+    let mut world = world_with(Authority::new(&before));
+    assert_eq!(ask(&mut world, &before), (Ok(()), 2));
+    let changed = Authority { mute: true, ..Authority::new(&user("another password", None)) };
+    world.devices.insert(peer(), Device::new(Speaks::V3(changed)));
+    idle(&mut world);
+    assert_eq!(ask(&mut world, &before), (Err(Failure::Ignored), 2));
+    assert_eq!(ask(&mut world, &before), (Err(Failure::Ignored), 1));
+}
+
+#[test]
+fn a_password_that_was_ignored_in_a_sweep_is_said_once_in_the_read_behind_it() {
+    let before = user(RIGHT, None);
+    let mut world = world_with(Authority::new(&before));
+    assert_eq!(ask(&mut world, &before), (Ok(()), 2));
+    let changed = Authority { mute: true, ..Authority::new(&user("another password", None)) };
+    world.devices.insert(peer(), Device::new(Speaks::V3(changed)));
+    idle(&mut world);
+    begin(&mut world, &before, Patience::Normal);
+    assert_eq!(world.result().1.map(drop), Err(Failure::Ignored));
+    assert_eq!(ask(&mut world, &before), (Err(Failure::Ignored), 1));
+    assert_eq!(authority(&world).refused, 2);
+}
+
+/// Which most devices cannot tell from noise, and so say nothing.
+#[test]
+fn a_password_for_privacy_that_was_right_is_said_twice_and_then_once() {
+    let before = user(RIGHT, Some("private password"));
+    let mut world = world_with(Authority::new(&before));
+    assert_eq!(ask(&mut world, &before).0, Ok(()));
+    let changed = Authority::new(&user(RIGHT, Some("another private password")));
+    world.devices.insert(peer(), Device::new(Speaks::V3(changed)));
+    idle(&mut world);
+    for garbled in [2, 3] {
+        assert_eq!(ask(&mut world, &before).0, Err(Failure::Ignored));
+        assert_eq!(authority(&world).garbled, garbled);
+    }
+}
+
+#[test]
+fn a_password_that_was_right_a_moment_ago_is_repeated_as_any_question() {
+    let known = user(RIGHT, Some("private password"));
+    let mut world = world_with(Authority::new(&known));
+    assert_eq!(ask(&mut world, &known), (Ok(()), 2));
+    let Speaks::V3(device) = &mut world.devices.get_mut(&peer()).unwrap().speaks else { unreachable!() };
+    device.misses = 2;
+    assert_eq!(ask(&mut world, &known), (Ok(()), 3));
+}
+
+#[test]
+fn a_password_that_did_not_leave_this_machine_is_not_taken_for_wrong() {
+    let known = user(RIGHT, None);
+    let mut world = world_with(Authority::new(&known));
+    begin(&mut world, &known, Patience::Normal);
+    // The question who it is arrives, and then its answer.
+    let soon = Duration::from_millis(100);
+    (0..2).for_each(|_| assert!(world.step(world.now + soon)));
+    let until = world.now + soon;
+    sleep(&mut world, until);
+    assert!(world.step(until) && names_user(&world));
+    world.core.handle_full(peer(), world.instant());
+    assert!(world.result().1.is_ok());
+}
+
+#[test]
+fn an_answer_that_comes_while_its_device_is_asked_who_it_is_counts() {
+    let known = user(RIGHT, Some("private password"));
+    let mut world = world_with(Authority::new(&known));
+    assert_eq!(ask(&mut world, &known), (Ok(()), 2));
+    idle(&mut world);
+    world.weather.delay = (1_050_000, 1_050_000);
+    let before = world.sent.len();
+    assert_eq!(ask(&mut world, &known), (Ok(()), 1));
+    assert!(world.sent.len() > before + 1, "it was asked who it is");
+}
+
+#[test]
+fn a_password_that_has_not_proved_right_is_sent_once_however_patient_the_request_is() {
+    let mut world = world_with(Authority { mute: true, ..Authority::new(&user(RIGHT, None)) });
+    for _ in 0..2 {
+        assert_eq!(ask(&mut world, &user("wrong password", None)), (Err(Failure::Ignored), 1));
+    }
+}
+
+#[test]
+fn a_known_device_refuses_by_its_word_and_ignores_by_silence() {
+    let private = user(RIGHT, Some("private password"));
+    let mut silent = world_with(Authority { misses: u32::MAX, ..Authority::new(&private) });
+    assert_eq!(ask(&mut silent, &private).0, Err(Failure::Ignored));
+    // One whose user has no privacy reports decryption errors.
+    let mut frank = world_with(Authority::new(&user(RIGHT, None)));
+    assert_eq!(ask(&mut frank, &private).0, Err(Failure::Decryption));
+}
+
+/// A first sweep over a hundred such devices, which loses so many of 1000 packets each way, and a trial of the user at all that
+/// it finds; gives how many let him in.
+fn first_sweep(seed: u64, lost: u64, device: &Authority, tried: &Arc<Credential>) -> (World, usize) {
+    let weather = Weather { lost, delay: (5_000, 30_000), ..Weather::default() };
+    let mut world = World::new(Options { seed, ..Options::default() }, weather);
+    let peers: Vec<_> = (1..=100).map(|host| SocketAddr::from(([127, 2, 0, host], 1161))).collect();
+    for peer in &peers {
+        let speaks = Speaks::V3(Authority { mute: device.mute, ..Authority::new(&device.user) });
+        world.devices.insert(*peer, Device::new(speaks));
+    }
+    let sweep =
+        Sweep { peers: Box::new(peers.into_iter()), credentials: vec![tried.clone()], oids: Vec::new() };
+    let sweep = world.core.sweep(sweep);
+    let question = Request::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
+    let mut asked = 0;
+    for event in world.sweep_events(sweep) {
+        if let SweepEvent::NeedsCredentials { peer, .. } = event {
+            world.core.ask(asked, peer, tried.clone(), &question, Patience::Normal);
+            asked += 1;
+        }
+    }
+    let let_in = (0..asked).filter(|_| world.result().1.is_ok()).count();
+    (world, let_in)
+}
+
+#[test]
+fn a_first_sweep_finds_devices_whose_packets_get_lost() {
+    let known = user(RIGHT, Some("private password"));
+    let device = Authority::new(&known);
+    let found: Vec<_> = (1..=10).map(|seed| (seed, first_sweep(seed, 50, &device, &known).1)).collect();
+    // Three of a hundred are silent twice; ten are once.
+    assert!(found.iter().map(|(_, found)| found).sum::<usize>() >= 940, "by seed: {found:?}");
+}
+
+#[test]
+fn a_wrong_password_is_heard_once_and_where_packets_get_lost_twice_at_most() {
+    let (right, wrong) = (user(RIGHT, None), user("wrong password", None));
+    // Whoever says that it is wrong hears it again only if that was lost: one of twenty, of 300.
+    for (mute, lost, seeds, most) in
+        [(false, 0, 1..=1, 0), (true, 0, 1..=1, 0), (false, 50, 2..=4, 30), (true, 50, 2..=4, 300)]
+    {
+        let (device, mut twice) = (Authority { mute, ..Authority::new(&right) }, 0);
+        for seed in seeds {
+            let (world, let_in) = first_sweep(seed, lost, &device, &wrong);
+            let heard = world.devices.values().map(|device| match &device.speaks {
+                Speaks::V3(authority) => authority.refused,
+                Speaks::V1 | Speaks::V2c => 0,
+            });
+            let heard: Vec<u32> = heard.collect();
+            let times = u32::from(lost == 0)..=2;
+            assert!(let_in == 0 && heard.iter().all(|heard| times.contains(heard)), "seed {seed}: {heard:?}");
+            twice += heard.iter().filter(|times| **times == 2).count();
+            let lines = world.core.lines(world.instant());
+            let is_blamed = lines.iter().any(|(_, line)| line.loss_per_mille > 0);
+            assert_eq!(is_blamed, lost > 0, "seed {seed}: silence is no loss");
+        }
+        assert!(twice <= most, "{twice} heard it twice, mute: {mute}, lost: {lost}");
+    }
+}
+
+#[test]
+fn who_takes_nothing_in_the_clear_is_asked_with_privacy_from_the_start() {
+    let right = user(RIGHT, Some(RIGHT));
+    let strict = || world_with(Authority { strict: true, ..Authority::new(&right) });
+    assert_eq!(ask(&mut strict(), &right).0, Ok(()));
+    assert_eq!(ask(&mut strict(), &user(RIGHT, None)).0, Err(Failure::UnsupportedLevel));
+    let mut world = strict();
+    assert_eq!(ask(&mut world, &user("wrong password", Some(RIGHT))).0, Err(Failure::WrongDigest));
+    assert_eq!(authority(&world).refused, 1);
+}

@@ -1,0 +1,410 @@
+//! The ways to networks, as answers tell of them: how long they take, how many packets come to nothing, and how many routers
+//! lie in between. Nothing is sent for it. Where several devices of one network lose packets at the same time its line is thin:
+//! requests into it keep to a pace, and wait here for their turn. Requests elsewhere are not held up, and a sweep has a pace
+//! of its own.
+//!
+//! A network is an IPv4 /24 or an IPv6 /64. Whoever is silent tells nothing: he may be gone, asleep, or of another community.
+//! Pure; times are microseconds since the engine began.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+
+use crate::aimd::{Complaint, Pace, Reads};
+use crate::bounded_map::Recent;
+use crate::pacing::Rtt;
+use crate::timer_wheel::Alarm;
+
+/// The most networks remembered: as many as fill two maps of 2.9 MB to their brim. At the bound the half is forgotten that
+/// neither answered nor was asked longest, and with it how thin their lines are.
+const MOST: usize = 2 * 14_336;
+/// How long a network is remembered from which nobody answers: devices are read every hour, as a rule.
+const AGE: u64 = 6 * 3_600 * 1_000_000;
+/// Transmissions that the loss is measured by; older ones count half, a quarter...
+const SAMPLE: u16 = 1_000;
+/// Nothing that is reached is further away, as in the settings' largest `hops`.
+const MOST_HOPS: u8 = 32;
+/// Voices that a distance may be ahead by: after so many the devices of a network are believed that their way has changed.
+const LEAD: u8 = 8;
+/// Within this time a device has one voice: a router whose tables are read answers hundreds of times.
+const SPEECH: u64 = 60_000_000;
+
+/// What answers told of the way to a network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Line {
+    /// Smoothed round trip of all who answer there, with the time that they take to answer.
+    pub rtt: Duration,
+    /// Of 1000 transmissions to those who answer, so many came to nothing, there or back.
+    pub loss_per_mille: u16,
+    /// Routers in between; `None` where the answers' time to live does not tell.
+    pub hops: Option<u8>,
+}
+
+/// One answer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Heard {
+    /// Its round trip, where it is known which transmission it answers.
+    pub(crate) rtt: Option<u64>,
+    /// Transmissions before that one that the way is to blame for; `None` where that cannot be told.
+    pub(crate) lost: Option<u8>,
+    /// When the first transmission went out that counts, where it answers a request and no sweep.
+    pub(crate) asked_at: Option<u64>,
+    /// What was left of its time to live, or hop limit.
+    pub(crate) ttl: Option<u8>,
+}
+
+/// The ways that are known, and the requests that wait for them.
+#[derive(Default)]
+pub(crate) struct Lines {
+    networks: Recent<IpNet, Network, MOST>,
+    /// Requests that wait for their turn on a line: of all that the engine has (`Options::window`) at most one a peer.
+    waiting: BTreeMap<IpNet, VecDeque<Alarm>>,
+    /// The networks in `waiting`, by when the next request may go.
+    due: BTreeSet<(u64, IpNet)>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Network {
+    /// When the last answer came.
+    heard_at: u64,
+    rtt: Rtt,
+    sent: u16,
+    lost: u16,
+    hops: Vote,
+    /// Of the requests into it.
+    pace: Pace<Reads>,
+}
+
+/// The distance that most devices show (Boyer and Moore's majority vote). Those that stand out are a router that answers for
+/// itself, and so is nearer than all behind it, and devices whose time to live begins with an unusual value.
+#[derive(Clone, Copy, Debug, Default)]
+struct Vote {
+    most: Option<u8>,
+    lead: u8,
+    /// The last octet of who spoke last.
+    speaker: u8,
+}
+
+/// The network of an address, as it is remembered.
+fn network(ip: IpAddr) -> IpNet {
+    match ip {
+        IpAddr::V4(ip) => Ipv4Net::new_assert(ip, 24).trunc().into(),
+        IpAddr::V6(ip) => Ipv6Net::new_assert(ip, 64).trunc().into(),
+    }
+}
+
+/// The last octet of an address.
+fn host(ip: IpAddr) -> u8 {
+    match ip {
+        IpAddr::V4(ip) => ip.octets()[3],
+        IpAddr::V6(ip) => ip.octets()[15],
+    }
+}
+
+impl Lines {
+    /// Takes leave to send a request now; where the line is full the request is kept, and given by `next_waiting`.
+    pub(crate) fn takes(&mut self, peer: IpAddr, request: Alarm, now: u64) -> bool {
+        let network = network(peer);
+        let pace = &mut self.networks.meet(network).pace;
+        pace.renew(now);
+        if pace.is_open(now) {
+            pace.sent(now);
+            return true;
+        }
+        let waiting = self.waiting.entry(network).or_default();
+        if waiting.is_empty() {
+            self.due.insert((pace.open_at(), network));
+        }
+        waiting.push_back(request);
+        false
+    }
+
+    /// The next request whose turn has come.
+    pub(crate) fn next_waiting(&mut self, now: u64) -> Option<Alarm> {
+        loop {
+            let (at, network) = *self.due.first().filter(|(at, _)| *at <= now)?;
+            self.due.remove(&(at, network));
+            let open_at = self.networks.meet(network).pace.open_at();
+            if open_at > now {
+                self.due.insert((open_at, network));
+                continue;
+            }
+            let waiting = self.waiting.entry(network).or_default();
+            let next = waiting.pop_front();
+            if waiting.is_empty() {
+                self.waiting.remove(&network);
+            } else {
+                self.due.insert((now, network));
+            }
+            return next;
+        }
+    }
+
+    /// When `next_waiting` may give one.
+    pub(crate) fn next_at(&self) -> Option<u64> {
+        self.due.first().map(|(at, _)| *at)
+    }
+
+    /// Takes in an answer of a peer.
+    pub(crate) fn heard(&mut self, peer: IpAddr, answer: Heard, now: u64) {
+        let network = self.networks.meet(network(peer));
+        if now > network.heard_at + AGE {
+            *network = Network { pace: network.pace, ..Network::default() };
+        }
+        network.take(host(peer), answer, now);
+    }
+
+    /// Takes in that something on the way to a device minds a request.
+    pub(crate) fn complain(&mut self, peer: IpAddr, complaint: Complaint, now: u64) {
+        self.networks.meet(network(peer)).pace.complain(complaint, now);
+    }
+
+    /// True when a request of that time went out faster than the line could take: it counts for nothing.
+    pub(crate) fn is_void(&mut self, peer: IpAddr, sent_at: u64) -> bool {
+        self.networks.get(network(peer)).is_some_and(|network| network.pace.is_void(sent_at))
+    }
+
+    /// What is known, in no order. Networks whose round trip was never measured are left out.
+    pub(crate) fn read(&self, now: u64) -> Vec<(IpNet, Line)> {
+        let known = self.networks.iter().filter(|(_, network)| now <= network.heard_at + AGE);
+        known.filter_map(|(prefix, network)| Some((*prefix, network.line()?))).collect()
+    }
+}
+
+impl Network {
+    fn take(&mut self, host: u8, answer: Heard, now: u64) {
+        if let Some(rtt) = answer.rtt {
+            self.rtt.sample(rtt);
+        }
+        if let Some(lost) = answer.lost {
+            self.sent += 1 + u16::from(lost);
+            self.lost += u16::from(lost);
+            if self.sent >= SAMPLE {
+                (self.sent, self.lost) = (self.sent / 2, self.lost / 2);
+            }
+            if let Some(asked_at) = answer.asked_at {
+                self.pace.heard(host, asked_at, lost, now);
+            }
+        }
+        if let Some(hops) = answer.ttl.and_then(hops) {
+            self.hops.take(host, hops, now > self.heard_at + SPEECH);
+        }
+        self.heard_at = now;
+    }
+
+    fn line(&self) -> Option<Line> {
+        let loss = u32::from(self.lost) * 1000 / u32::from(self.sent.max(1));
+        Some(Line { rtt: self.rtt.smoothed()?, loss_per_mille: loss as u16, hops: self.hops.most })
+    }
+}
+
+impl Vote {
+    /// Takes in the distance that a device shows; `anew` lets the one that spoke last speak again.
+    fn take(&mut self, speaker: u8, hops: u8, anew: bool) {
+        let speaks = anew || self.speaker != speaker || self.most.is_none();
+        self.speaker = speaker;
+        let voice = u8::from(speaks);
+        match self.most {
+            Some(most) if most == hops => self.lead = (self.lead + voice).min(LEAD),
+            // Nobody has a second voice for the other distance.
+            _ if self.lead + voice <= 1 => (self.most, self.lead) = (Some(hops), 1),
+            _ => self.lead -= voice,
+        }
+    }
+}
+
+/// Routers that an answer passed: each takes one off its time to live, which begins with one of a few values.
+fn hops(ttl: u8) -> Option<u8> {
+    // Only some old print servers begin with 32. Of what begins with 64, nothing gets here with so little.
+    let began = [32, 64, 128, 255].into_iter().find(|began| *began >= ttl)?;
+    Some(began - ttl).filter(|hops| *hops <= MOST_HOPS)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, SocketAddr};
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::aimd::QUIET;
+    use crate::sim::{Device, Speaks, Weather, World};
+    use crate::{Credential, Options, Patience, Question, Request};
+
+    const REQUEST: Alarm = Alarm { slot: 7, id: 7 };
+    const HOUR: u64 = 3_600_000_000;
+
+    fn ip(host: u8) -> IpAddr {
+        Ipv4Addr::new(10, 0, 0, host).into()
+    }
+
+    fn from(ttl: u8) -> Heard {
+        Heard { rtt: Some(20_000), lost: Some(0), asked_at: None, ttl: Some(ttl) }
+    }
+
+    /// What is known of the only network, so long after the engine began.
+    fn line(lines: &Lines, micros: u64) -> Option<Line> {
+        let known = lines.read(micros);
+        assert!(known.iter().all(|(network, _)| network.to_string() == "10.0.0.0/24"), "{known:?}");
+        known.first().map(|(_, line)| *line)
+    }
+
+    #[test]
+    fn routers_are_counted_by_what_is_left_of_the_time_to_live() {
+        for (ttl, routers) in
+            [(64, 0), (61, 3), (33, 31), (128, 0), (120, 8), (255, 0), (250, 5), (32, 0), (30, 2)]
+        {
+            assert_eq!(hops(ttl), Some(routers), "{ttl}");
+        }
+        assert_eq!([90, 200].map(hops), [None; 2], "nobody is as far away");
+    }
+
+    #[test]
+    fn most_devices_say_how_far_it_is_and_not_who_says_most() {
+        let mut lines = Lines::default();
+        (1..=5).for_each(|host| lines.heard(ip(host), from(61), 0));
+        // The router before them answers for itself.
+        (0..300).for_each(|now| lines.heard(ip(254), from(253), now));
+        assert_eq!(line(&lines, 0).unwrap().hops, Some(3));
+        (1..=5).for_each(|host| lines.heard(ip(host), from(60), 0));
+        assert_eq!(line(&lines, 0).unwrap().hops, Some(4), "the way has changed");
+        let mut alone = Lines::default();
+        for ttl in [61, 61, 60] {
+            alone.heard(ip(1), from(ttl), 0);
+        }
+        assert_eq!(line(&alone, 0).unwrap().hops, Some(4), "nobody says otherwise");
+    }
+
+    #[test]
+    fn what_is_old_is_forgotten() {
+        let mut lines = Lines::default();
+        lines.heard(ip(1), Heard { lost: Some(1), ..from(64) }, HOUR);
+        assert_eq!(line(&lines, 5 * HOUR).unwrap().loss_per_mille, 500);
+        assert_eq!(line(&lines, 8 * HOUR), None);
+        lines.heard(ip(1), from(64), 8 * HOUR);
+        assert_eq!(line(&lines, 8 * HOUR).unwrap().loss_per_mille, 0, "it begins anew");
+    }
+
+    #[test]
+    fn who_is_silent_tells_nothing_and_who_answers_tells_what_was_lost() {
+        let weather = Weather { lost: 100, delay: (20_000, 20_000), ..Weather::default() };
+        let mut world = World::new(Options { rate: 0, seed: 1, retries: 8, ..Options::default() }, weather);
+        let peer = |host| SocketAddr::new(ip(host), 161);
+        for host in 1..=100 {
+            world.devices.insert(peer(host), Device { ttl: 62, ..Device::new(Speaks::V2c) });
+        }
+        let public = Arc::new(Credential::v2c("public").unwrap());
+        let question = Request::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
+        for _ in 0..5 {
+            (1..=200)
+                .for_each(|host| world.core.ask(1, peer(host), public.clone(), &question, Patience::Normal));
+            (1..=200).for_each(|_| drop(world.result()));
+        }
+        let known = world.core.lines(world.instant());
+        let [(network, line)] = known[..] else { panic!("{known:?}") };
+        assert_eq!((network, line.hops), ("10.0.0.0/24".parse().unwrap(), Some(2)));
+        assert_eq!(line.rtt, Duration::from_millis(40));
+        // A tenth there and a tenth of the rest on the way back.
+        assert!((140..=240).contains(&line.loss_per_mille), "{line:?}");
+    }
+
+    #[test]
+    fn several_devices_that_lose_make_a_line_thin_and_one_does_not() {
+        let ip = |host| IpAddr::from([10, 1, 0, host]);
+        let mut lines = Lines::default();
+        let lose = |lines: &mut Lines, host, now| {
+            assert!(lines.takes(ip(host), REQUEST, now));
+            let answer = Heard { lost: Some(1), asked_at: Some(now), ..Heard::default() };
+            lines.heard(ip(host), answer, now);
+        };
+        (0..100).for_each(|n| lose(&mut lines, 1, n * 10_000));
+        (2..=5).for_each(|host| lose(&mut lines, host, 1_000_000));
+        assert!((0..9).all(|_| lines.takes(ip(1), REQUEST, 1_000_000)), "five are no crowd");
+        lose(&mut lines, 6, 1_000_000);
+        let now = 1_000_001;
+        assert_eq!((0..9).filter(|_| lines.takes(ip(1), REQUEST, now)).count(), 1, "the others wait");
+        assert!((0..9).all(|_| lines.takes([10, 1, 1, 1].into(), REQUEST, now)), "elsewhere nobody does");
+        assert_eq!(lines.next_waiting(now), None);
+        let at = lines.next_at().unwrap();
+        assert_eq!(lines.next_waiting(at), Some(REQUEST));
+        let later = at + QUIET;
+        assert!((0..9).all(|_| lines.takes(ip(1), REQUEST, later)), "nothing was lost for long");
+    }
+
+    /// So many devices of a network, answering.
+    fn devices(world: &mut World, [a, b, c]: [u8; 3], count: u8) -> Vec<SocketAddr> {
+        let peers: Vec<_> = (1..=count).map(|host| SocketAddr::from(([a, b, c, host], 161))).collect();
+        world.devices.extend(peers.iter().map(|peer| (*peer, Device::new(Speaks::V2c))));
+        peers
+    }
+
+    /// Reads devices, each by five questions one after another; gives how long each read took, `None` where it failed.
+    fn read(world: &mut World, peers: &[SocketAddr]) -> Vec<Option<Duration>> {
+        let public = Arc::new(Credential::v2c("public").unwrap());
+        let question: Question = Request::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
+        let ask = |world: &mut World, at: usize| {
+            world.core.ask(at as u64, peers[at], public.clone(), &question, Patience::Patient);
+        };
+        let began = world.now;
+        let (mut asked, mut took, mut open) = (vec![1; peers.len()], vec![None; peers.len()], peers.len());
+        (0..peers.len()).for_each(|at| ask(world, at));
+        while open > 0 {
+            let (ticket, result) = world.result();
+            let at = ticket as usize;
+            if result.is_ok() && asked[at] < 5 {
+                asked[at] += 1;
+                ask(world, at);
+            } else {
+                took[at] = result.ok().map(|_| world.now - began);
+                open -= 1;
+            }
+        }
+        took
+    }
+
+    fn world(seed: u64, bottleneck: u64) -> World {
+        let weather = Weather { bottleneck, delay: (10_000, 10_000), ..Weather::default() };
+        let mut world = World::new(Options { rate: 500, seed, ..Options::default() }, weather);
+        world.behind = Some("10.1.0.0/16".parse().unwrap());
+        world
+    }
+
+    #[test]
+    fn reads_over_a_thin_line_are_complete_with_few_repetitions_and_hold_up_nobody_elsewhere() {
+        for seed in 1..4 {
+            let mut together = world(seed, 50);
+            let mut peers = devices(&mut together, [10, 1, 0], 200);
+            peers.extend(devices(&mut together, [10, 2, 0], 20));
+            let took = read(&mut together, &peers);
+            assert!(took.iter().all(Option::is_some), "seed {seed}: {took:?}");
+            assert!(
+                took[200..].iter().all(|took| *took < Some(Duration::from_secs(2))),
+                "seed {seed}: {took:?}"
+            );
+            // Each in a network of its own, the same devices behind the same line have no pace.
+            let mut apart = world(seed, 50);
+            let peers: Vec<_> = (0..200).flat_map(|net| devices(&mut apart, [10, 1, net], 1)).collect();
+            let complete = read(&mut apart, &peers).iter().flatten().count();
+            assert!(complete < 150, "seed {seed}: {complete}");
+            let repeated = [&together, &apart].map(|world| world.stats().retransmissions);
+            assert!(repeated[0] * 5 < repeated[1] * 3, "seed {seed}: {repeated:?}");
+        }
+    }
+
+    #[test]
+    fn a_few_that_wake_up_slow_nobody_down() {
+        let mut world = world(1, 0);
+        let peers = devices(&mut world, [10, 1, 0], 30);
+        // One misses three transmissions, and some the first.
+        for (peer, millis) in peers.iter().zip([5_900, 800, 800, 800, 800]) {
+            world.devices.get_mut(peer).unwrap().awake_at = Duration::from_millis(millis);
+        }
+        for slowest in [7, 1] {
+            let took = read(&mut world, &peers);
+            let late = |took: &Option<Duration>| *took > Some(Duration::from_secs(slowest));
+            assert!(took.iter().all(|took| took.is_some() && !late(took)), "{took:?}");
+        }
+        assert_eq!(world.stats().retransmissions, 3 + 4);
+    }
+}

@@ -1,0 +1,82 @@
+//! A second pair of hands for a sweep in haste: a thread that sends one full batch while the engine fills and sends the
+//! next. Nearly all of a packet's cost is the kernel's, so two processors send nearly twice as much. The thread starts
+//! with the first full batch, and only a sweep without a ceiling fills batches; it ends with the engine.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError, sync_channel};
+use std::time::Duration;
+
+use crate::socket::{Batch, Sockets, Unsent};
+
+/// Batches on their way to the thread or back: one that it sends, one that waits for it, one that comes back.
+const BATCHES: usize = 3;
+
+/// How long the thread waits for room in a socket's buffer, which holds more than a thousand packets and empties at
+/// the speed of the link.
+const PAUSE: Duration = Duration::from_millis(1);
+
+/// What became of a batch: its buffers, and what did not go out.
+type Sent = (Batch, Vec<Unsent>);
+
+/// The thread, once there is one.
+pub(super) struct Helper {
+    full: SyncSender<Batch>,
+    sent: Receiver<Sent>,
+    spare: Vec<Batch>,
+}
+
+impl Helper {
+    /// Starts the thread with sockets of its own that are the engine's.
+    pub(super) fn start(sockets: &Sockets) -> io::Result<Helper> {
+        let (v4, v6) = sockets.duplicate()?;
+        let (full, batches) = sync_channel::<Batch>(1);
+        let (done, sent) = sync_channel(BATCHES);
+        let work = move || {
+            for mut batch in batches {
+                let refused = drain(&mut batch, &v4, v6.as_ref());
+                if done.send((batch, refused)).is_err() {
+                    return;
+                }
+            }
+        };
+        std::thread::Builder::new().name("snmp-sender".to_owned()).spawn(work)?;
+        Ok(Helper { full, sent, spare: (0..BATCHES).map(|_| Batch::default()).collect() })
+    }
+
+    /// Gives the thread a full batch and takes an empty one for it; `false` when it has enough to do.
+    pub(super) fn take_over(&mut self, batch: &mut Batch) -> bool {
+        let Some(spare) = self.spare.pop() else { return false };
+        match self.full.try_send(std::mem::replace(batch, spare)) {
+            Ok(()) => true,
+            Err(refused) => {
+                let (TrySendError::Full(back) | TrySendError::Disconnected(back)) = refused;
+                self.spare.push(std::mem::replace(batch, back));
+                false
+            }
+        }
+    }
+
+    /// Takes back what was sent, and hands over what did not go out.
+    pub(super) fn collect(&mut self, refused: &mut impl FnMut(Unsent)) {
+        loop {
+            match self.sent.try_recv() {
+                Ok((batch, unsent)) => {
+                    self.spare.push(batch);
+                    unsent.into_iter().for_each(&mut *refused);
+                }
+                Err(TryRecvError::Empty | TryRecvError::Disconnected) => return,
+            }
+        }
+    }
+}
+
+/// Sends all of a batch, waiting where the kernel has no room.
+fn drain(batch: &mut Batch, v4: &socket2::Socket, v6: Option<&socket2::Socket>) -> Vec<Unsent> {
+    let mut refused = Vec::new();
+    let of = |peer: SocketAddr| if peer.is_ipv4() { Some(v4) } else { v6 };
+    while !batch.send(of, |unsent| refused.push(unsent)) {
+        std::thread::sleep(PAUSE);
+    }
+    refused
+}

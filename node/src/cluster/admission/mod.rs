@@ -1,0 +1,283 @@
+//! Whether this process may take part: only when other members have seen that its directory is the newest.
+//!
+//! Until then it neither votes nor takes entries, and a refusal ends it: a rolled-back or cloned directory
+//! would break promises that this node made. Only a clone may start again, for the other one may have ended
+//! (`refusal.rs`). A majority of the voters, itself included, has to know it; without them it could
+//! not elect anybody either, so waiting costs nothing. Who votes says its own log, or a leader: they may be others by now.
+
+pub(super) mod divergence;
+pub(super) mod incarnations;
+pub(crate) mod refusal;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use quire_proto::cluster::attend_reply::Verdict;
+
+/// Those who don't answer are not waited for longer.
+const ANSWER: Duration = Duration::from_secs(1);
+/// A process that is said to be there twice may be its own predecessor, whose connections a dead host left
+/// open: those are closed after 6 s ([`super::network::endpoint`]).
+const PREDECESSOR: Duration = Duration::from_secs(8);
+/// Who refuses is asked again after so long. Only that much of the time between two refusals counts: a machine that stood still
+/// meanwhile has not closed anything.
+pub(super) const ASKED_AGAIN: Duration = Duration::from_millis(500);
+/// Its refusal counts no more after so many questions in vain and so long. Both, for questions may fail at once, and this process
+/// may have stood still.
+const UNANSWERED: (u32, Duration) = (6, Duration::from_secs(15));
+
+/// What a removed node is told.
+pub(super) const REMOVED: &str = "this node was removed from the cluster: what this directory holds is out of use. Let \
+    this machine join anew with an empty directory and a new token";
+pub(super) const TWICE: &str = "duplicate node id: the other members are in touch with another process of this node. This directory \
+    is a copy of one that is in use: stop one of the two, and let it join anew with an empty directory";
+pub(super) const OLDER: &str = "data directory is older than acknowledged: the other members know a later state of it than it holds. \
+    It was restored from a copy or a snapshot, and would break promises that this node made. Remove this node from the \
+    cluster, and join anew with an empty directory";
+/// See [`super::past`].
+pub(super) const PUT_BACK: &str = "most other nodes were put back to an earlier day and went on from there: they have \
+    other entries than this node, and cannot take over what it knows. Remove this node from the cluster, and join anew \
+    with an empty directory";
+
+/// What this process may do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Admission {
+    /// Nothing yet.
+    Waiting,
+    /// Take part.
+    Open,
+    /// Nothing ever again, and why.
+    Shut(String),
+}
+
+/// What others said of this process.
+#[derive(Default)]
+pub struct Answers {
+    welcome: BTreeSet<u64>,
+    unreachable: BTreeSet<u64>,
+    duplicate: BTreeMap<u64, Doubt>,
+    older: Option<u64>,
+    removed: bool,
+    /// Who votes, by the last word of a leader.
+    voters: Option<BTreeSet<u64>>,
+}
+
+/// A node sees this process twice, and has said nothing else since.
+struct Doubt {
+    /// When it said so last.
+    at: Instant,
+    /// For how long it has been saying so.
+    lasted: Duration,
+    /// How often it was asked in vain since.
+    unanswered: u32,
+}
+
+impl Answers {
+    /// A node's word.
+    pub fn handle(&mut self, node: u64, verdict: Verdict, now: Instant) {
+        self.unreachable.remove(&node);
+        match verdict {
+            Verdict::Welcome => {
+                self.duplicate.remove(&node);
+                self.welcome.insert(node);
+            }
+            Verdict::Older => {
+                self.duplicate.remove(&node);
+                self.older = Some(node);
+            }
+            Verdict::Duplicate => {
+                let more =
+                    |doubt: &Doubt| doubt.lasted + now.saturating_duration_since(doubt.at).min(ASKED_AGAIN);
+                let lasted = self.duplicate.get(&node).map_or(Duration::ZERO, more);
+                self.duplicate.insert(node, Doubt { at: now, lasted, unanswered: 0 });
+            }
+            Verdict::Removed => self.removed = true,
+            Verdict::Leaving => self.handle_unreachable(node),
+        }
+    }
+
+    /// Who votes, as a welcome says; nobody where no leader says it.
+    pub fn handle_voters(&mut self, voters: &[u64]) {
+        if !voters.is_empty() {
+            self.voters = Some(voters.iter().copied().collect());
+        }
+    }
+
+    /// A node that can't be asked now.
+    pub fn handle_unreachable(&mut self, node: u64) {
+        self.unreachable.insert(node);
+        // Whoever is gone has no other process of ours in sight either.
+        self.duplicate.remove(&node);
+    }
+
+    /// A node was asked in vain. One whose host has gone since it saw the predecessor would keep this process out for ever, so
+    /// in the end it is as any other that never answered.
+    pub fn handle_silence(&mut self, node: u64, now: Instant) {
+        let Some(doubt) = self.duplicate.get_mut(&node) else { return };
+        doubt.unanswered += 1;
+        if doubt.unanswered >= UNANSWERED.0 && now.saturating_duration_since(doubt.at) >= UNANSWERED.1 {
+            self.handle_unreachable(node);
+        }
+    }
+
+    /// Whether somebody sees this process twice.
+    pub fn doubted(&self) -> bool {
+        !self.duplicate.is_empty()
+    }
+
+    /// What follows, for a process that has waited since `since` for `others`; `voters` includes `me` if it
+    /// votes.
+    pub fn admission(
+        &self,
+        me: u64,
+        voters: &BTreeSet<u64>,
+        others: &BTreeSet<u64>,
+        since: Instant,
+        now: Instant,
+    ) -> Admission {
+        if self.removed {
+            return Admission::Shut(REMOVED.to_owned());
+        }
+        let asked = |node: &u64| {
+            let refused = self.older == Some(*node) || self.duplicate.contains_key(node);
+            refused || self.welcome.contains(node) || self.unreachable.contains(node)
+        };
+        let waited = now.saturating_duration_since(since) >= ANSWER;
+        let patient = !waited && (self.doubted() || !others.iter().all(asked));
+        let twin = self.duplicate.values().any(|doubt| {
+            // Old to one, and to another twice there for long: no predecessor is both.
+            (self.older.is_some() && waited) || doubt.lasted >= PREDECESSOR
+        });
+        let known = self.voters.iter().chain([voters]).any(|voters| self.suffice(me, voters));
+        match (self.older, twin) {
+            (_, true) => Admission::Shut(TWICE.to_owned()),
+            (Some(_), false) if !patient => Admission::Shut(OLDER.to_owned()),
+            (None, false) if !patient && !self.doubted() && known => Admission::Open,
+            _ => Admission::Waiting,
+        }
+    }
+
+    /// Whether those who know this process, itself included, are a majority of the voters.
+    fn suffice(&self, me: u64, voters: &BTreeSet<u64>) -> bool {
+        let known = voters.iter().filter(|node| **node == me || self.welcome.contains(node)).count();
+        match (voters.is_empty(), voters.contains(&me)) {
+            (true, _) => true,
+            (false, true) => known * 2 > voters.len(),
+            (false, false) => known > 0,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn three() -> BTreeSet<u64> {
+        BTreeSet::from([1, 2, 3])
+    }
+
+    #[test]
+    fn a_majority_that_knows_the_process_opens_the_gate() {
+        let (start, others) = (Instant::now(), BTreeSet::from([2, 3]));
+        let mut answers = Answers::default();
+        let gate = |answers: &Answers, ms| {
+            answers.admission(1, &three(), &others, start, start + Duration::from_millis(ms))
+        };
+        assert_eq!(gate(&answers, 0), Admission::Waiting);
+        answers.handle(2, Verdict::Welcome, start);
+        assert_eq!(gate(&answers, 10), Admission::Waiting, "node 3 may know better");
+        assert_eq!(gate(&answers, 1_000), Admission::Open, "but not for ever");
+        answers.handle_unreachable(3);
+        assert_eq!(gate(&answers, 10), Admission::Open);
+        answers.handle(3, Verdict::Older, start);
+        assert!(
+            matches!(gate(&answers, 10), Admission::Shut(why) if why.contains("older than acknowledged"))
+        );
+    }
+
+    #[test]
+    fn a_removed_node_is_shut_whatever_else_is_said() {
+        let start = Instant::now();
+        let mut answers = Answers::default();
+        answers.handle(2, Verdict::Welcome, start);
+        answers.handle(3, Verdict::Removed, start);
+        answers.handle(3, Verdict::Leaving, start);
+        let admission = answers.admission(1, &three(), &BTreeSet::from([2, 3]), start, start);
+        assert!(matches!(admission, Admission::Shut(why) if why.contains("was removed from the cluster")));
+    }
+
+    #[test]
+    fn alone_among_the_dead_it_waits_and_a_lone_voter_does_not() {
+        let start = Instant::now();
+        let mut answers = Answers::default();
+        answers.handle_unreachable(2);
+        answers.handle_unreachable(3);
+        let late = start + Duration::from_secs(60);
+        assert_eq!(answers.admission(1, &three(), &BTreeSet::from([2, 3]), start, late), Admission::Waiting);
+        let sole = BTreeSet::from([1]);
+        assert_eq!(answers.admission(1, &sole, &BTreeSet::from([2, 3]), start, start), Admission::Open);
+        assert_eq!(
+            answers.admission(4, &sole, &BTreeSet::from([1]), start, late),
+            Admission::Waiting,
+            "a learner"
+        );
+        assert_eq!(
+            answers.admission(4, &BTreeSet::new(), &BTreeSet::new(), start, start),
+            Admission::Open,
+            "a new one"
+        );
+    }
+
+    #[test]
+    fn a_predecessor_is_waited_out_and_a_twin_is_not() {
+        let (start, others) = (Instant::now(), BTreeSet::from([2, 3]));
+        let mut answers = Answers::default();
+        let gate = |answers: &Answers, s| {
+            answers.admission(1, &three(), &others, start, start + Duration::from_secs(s))
+        };
+        answers.handle(2, Verdict::Duplicate, start);
+        answers.handle(3, Verdict::Welcome, start);
+        assert_eq!(gate(&answers, 7), Admission::Waiting);
+        assert_eq!(gate(&answers, 60), Admission::Waiting, "this process may have stood still");
+        (1..16).for_each(|time| answers.handle(2, Verdict::Duplicate, start + ASKED_AGAIN * time));
+        assert_eq!(gate(&answers, 15), Admission::Waiting);
+        answers.handle(2, Verdict::Duplicate, start + ASKED_AGAIN * 16);
+        assert!(matches!(gate(&answers, 8), Admission::Shut(why) if why.contains("duplicate node id")));
+        answers.handle(2, Verdict::Welcome, start);
+        assert_eq!(gate(&answers, 8), Admission::Open);
+        answers.handle(2, Verdict::Duplicate, start);
+        answers.handle(3, Verdict::Older, start);
+        assert_eq!(gate(&answers, 0), Admission::Waiting, "its predecessor may be going");
+        assert!(matches!(gate(&answers, 1), Admission::Shut(why) if why.contains("duplicate node id")));
+    }
+
+    #[test]
+    fn a_member_whose_host_went_after_it_saw_the_predecessor_keeps_nobody_out() {
+        let (start, others) = (Instant::now(), BTreeSet::from([2, 3]));
+        let mut answers = Answers::default();
+        let gate = |answers: &Answers| answers.admission(1, &three(), &others, start, start + PREDECESSOR);
+        answers.handle(3, Verdict::Welcome, start);
+        let (times, late) = (UNANSWERED.0, start + UNANSWERED.1);
+        for (times, at) in [(10 * times, start), (times - 1, late)] {
+            answers.handle(2, Verdict::Duplicate, start);
+            (0..times).for_each(|_| answers.handle_silence(2, at));
+            assert_eq!(gate(&answers), Admission::Waiting);
+        }
+        answers.handle_silence(2, late);
+        assert_eq!(gate(&answers), Admission::Open);
+    }
+
+    #[test]
+    fn a_member_that_stood_still_has_not_seen_a_twin_meanwhile() {
+        let (start, others) = (Instant::now(), BTreeSet::from([2, 3]));
+        let mut answers = Answers::default();
+        answers.handle(3, Verdict::Welcome, start);
+        // For six seconds of its own it holds the predecessor's connection.
+        let back = start + Duration::from_secs(25);
+        let words = (0..3).map(|time| start + ASKED_AGAIN * time);
+        for at in words.chain((0..10).map(|time| back + ASKED_AGAIN * time)) {
+            answers.handle(2, Verdict::Duplicate, at);
+            assert_eq!(answers.admission(1, &three(), &others, start, at), Admission::Waiting);
+        }
+    }
+}

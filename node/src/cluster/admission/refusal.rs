@@ -1,0 +1,157 @@
+//! Why a node must not run, kept in its data directory: the last word of the other members to one that they do not admit, and
+//! which file of its database is damaged. It is there for whoever looks when no process is left to say it, and keeps the node
+//! from starting again, unless it was refused as a copy only.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use crate::cluster::OpenError;
+use crate::cluster::storage::data_dir::{DB, put};
+
+const FILE: &str = "refused";
+/// How the refusal of a copy begins, whatever release said it.
+const COPY: &str = "duplicate node id";
+/// Whoever mended the database deletes it.
+const DAMAGED: &str = "damaged";
+
+/// Keeps why this directory's node is refused.
+pub(crate) fn keep(data_dir: &Path, why: &str) {
+    if let Err(error) = put(data_dir, FILE, why.as_bytes()) {
+        tracing::warn!(%error, "keep why this node is refused");
+    }
+}
+
+/// The directory's node was admitted after all: its copy has ended.
+pub(crate) fn forget(data_dir: &Path) {
+    if let Err(error) = remove(data_dir, FILE) {
+        tracing::warn!(%error, "forget why this node was refused");
+    }
+}
+
+/// Removes what was said of a node that lived in the directory before.
+pub(crate) fn clear(data_dir: &Path) -> io::Result<()> {
+    remove(data_dir, FILE)?;
+    remove(data_dir, DAMAGED)
+}
+
+fn remove(data_dir: &Path, mark: &str) -> io::Result<()> {
+    match fs::remove_file(data_dir.join(mark)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+fn read(data_dir: &Path) -> Option<String> {
+    fs::read_to_string(data_dir.join(FILE)).ok()
+}
+
+/// Why the node of a directory may not even start, if it was refused for more than a copy that may have ended since: among
+/// others that were put back as it was, it would be admitted, and make other entries where the cluster has some.
+pub(crate) fn for_good(data_dir: &Path) -> Option<String> {
+    read(data_dir).filter(|why| !why.starts_with(COPY))
+}
+
+/// What to say behind "no node runs on DIR" where the others refused its node, and what to do.
+pub(crate) fn told(data_dir: &Path) -> Option<(String, String)> {
+    let why = read(data_dir)?;
+    let (what, fix) =
+        why.rsplit_once(". ").unwrap_or((&why, "Let this machine join anew with an empty directory"));
+    if why.starts_with(COPY) {
+        let what = format!("and the last one was refused: {what}");
+        return Some((what, format!("{fix}. If the other process has ended for good, start this one")));
+    }
+    Some((format!("and none may: {what}"), fix.to_owned()))
+}
+
+/// Refuses to recover a directory whose node the others refused, until an operator says that none of them is left.
+pub(crate) fn check(data_dir: &Path) -> Result<(), OpenError> {
+    let Some(why) = read(data_dir) else { return Ok(()) };
+    let mark = data_dir.join(FILE);
+    Err(OpenError::Needless(format!(
+        "{why}. Only if all other nodes are lost for good: delete {}, and recover this one",
+        mark.display()
+    )))
+}
+
+/// Keeps what RocksDB found damaged, if that is `why` the node ends. RocksDB sees damage only where it reads, so at every
+/// start the node would vote until it reads there again.
+pub(crate) fn keep_damage(data_dir: &Path, why: &str) {
+    let Some((_, found)) = why.split_once("Corruption: ") else { return };
+    if let Err(error) = put(data_dir, DAMAGED, found.as_bytes()) {
+        tracing::warn!(%error, "keep what is damaged");
+    }
+}
+
+/// Refuses a directory whose database was found damaged.
+pub(crate) fn check_damage(data_dir: &Path) -> Result<(), OpenError> {
+    let mark = data_dir.join(DAMAGED);
+    if !mark.exists() {
+        return Ok(());
+    }
+    let found = fs::read_to_string(&mark).unwrap_or_default();
+    let reason = format!("{found} (if you have mended that, delete {})", mark.display());
+    Err(OpenError::Damaged { file: data_dir.join(DB), reason })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{OLDER, PUT_BACK, REMOVED, TWICE};
+    use super::*;
+    use crate::cluster::storage::data_dir::Directory;
+
+    #[test]
+    fn only_what_rocksdb_found_damaged_keeps_a_node_from_starting() {
+        let dir = tempfile::TempDir::new().unwrap();
+        keep_damage(dir.path(), "this node has stopped: IO error: No space left on device");
+        check_damage(dir.path()).unwrap();
+        keep_damage(
+            dir.path(),
+            "the leader task failed: read table Units: Corruption: bad block in 000007.sst",
+        );
+        let refused = check_damage(dir.path()).unwrap_err().to_string();
+        assert!(refused.contains("db is damaged: bad block in 000007.sst (if you"), "{refused}");
+    }
+
+    #[test]
+    fn only_a_copy_may_start_again() {
+        let dir = tempfile::TempDir::new().unwrap();
+        assert_eq!(for_good(dir.path()), None);
+        keep(dir.path(), TWICE);
+        assert_eq!(for_good(dir.path()), None);
+        let (what, fix) = told(dir.path()).unwrap();
+        assert!(
+            what.starts_with("and the last one was refused: dup") && fix.ends_with("start this one"),
+            "{fix}"
+        );
+        for last_word in [OLDER, PUT_BACK, REMOVED] {
+            keep(dir.path(), last_word);
+            assert_eq!(for_good(dir.path()).as_deref(), Some(last_word));
+            let (what, fix) = told(dir.path()).unwrap();
+            assert!(what.starts_with("and none may: ") && fix.contains("join anew"), "{what}. {fix}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_is_told_until_the_node_is_admitted() {
+        let dir = tempfile::TempDir::new().unwrap();
+        assert_eq!(told(dir.path()), None);
+        keep(dir.path(), "it was removed: all is out of use. Join anew");
+        let refused = check(dir.path()).unwrap_err().to_string();
+        assert!(refused.contains("Join anew. Only if all other nodes are lost"), "{refused}");
+        forget(dir.path());
+        forget(dir.path());
+        assert_eq!(told(dir.path()), None);
+        check(dir.path()).unwrap();
+    }
+
+    #[test]
+    fn another_node_in_the_directory_is_neither_refused_nor_damaged() {
+        let dir = tempfile::TempDir::new().unwrap();
+        keep(dir.path(), OLDER);
+        keep_damage(dir.path(), "Corruption: 000007.sst");
+        Directory::lock(dir.path(), true).unwrap().claim().unwrap();
+        assert_eq!(for_good(dir.path()), None);
+        check_damage(dir.path()).unwrap();
+    }
+}

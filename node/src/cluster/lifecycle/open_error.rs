@@ -1,0 +1,84 @@
+//! Why a node does not start, in words for whoever starts it.
+
+use std::fmt;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use crate::cluster::pki::join_token::BadToken;
+
+/// Why a node does not start; each says where and what to do.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// The data directory cannot be used at all; in the system's words.
+    #[error("data directory {}: {}", .0.display(), .1)]
+    Directory(PathBuf, io::Error),
+    /// `--init` or `--join` where a node lives already.
+    #[error("data directory {} holds a node already: start it without --init or --join, or name an empty directory", .0.display())]
+    Occupied(PathBuf),
+    /// Which directory's disk has no room for a start, how many MB are free, and with how many the node works.
+    #[error("the disk of {} is full: {} MB are free. Make room there until {} MB are, and start again", .0.display(), .1, .2)]
+    Full(PathBuf, u64, u64),
+    /// A later start where no node lives.
+    #[error("data directory {} holds no node: give --init NAME for the first node, --join ADDR:PORT --token TOKEN for any other", .0.display())]
+    Empty(PathBuf),
+    /// Another process runs on it.
+    #[error("data directory {} is in use by another process: stop it first", .0.display())]
+    InUse(PathBuf),
+    /// A file that is not as it was written.
+    #[error("{} is damaged: {reason}. This node will not run on it: remove it from the cluster, and join anew with an empty directory; if it is the only node, restore a backup", file.display())]
+    Damaged {
+        /// Which.
+        file: PathBuf,
+        /// How one sees it.
+        reason: String,
+    },
+    /// Parts of two nodes or clusters in one directory: which file, and whose it is.
+    #[error("{} is not of the node that node.json names (it is of {}): put back the files that belong together", .0.display(), .1)]
+    Foreign(PathBuf, String),
+    /// It leads alone by its log, and the others are members still: their numbers could be used twice.
+    #[error("a recovery of this node was interrupted: run `quire recover --i-have-lost-quorum` again")]
+    HalfRecovered,
+    /// A recovery where the cluster is not lost; says who lives, and what to do.
+    #[error("{0}")]
+    Needless(String),
+    /// Other members know better who this node is; says how.
+    #[error("{0}")]
+    Fenced(String),
+    /// A backup that nothing can be restored from, and what is wrong with it.
+    #[error("{}: {}", .0.display(), .1)]
+    Backup(PathBuf, io::Error),
+    /// The tables are of a cluster version that this program does not understand; says what to do.
+    #[error("{0}")]
+    Version(String),
+    /// An address or name that cannot work.
+    #[error("{0}")]
+    Address(String),
+    /// The port cannot be listened on; in the system's words.
+    #[error("listen on {0}: {1}: `ss -ltnp` shows who has the port; --listen names another one")]
+    Listen(SocketAddr, io::Error),
+    /// The token's text.
+    #[error(transparent)]
+    Token(#[from] BadToken),
+    /// The cluster said no.
+    #[error("the cluster refused the join: {0}")]
+    Refused(String),
+    /// This address answers, but is not of the cluster that made the token.
+    #[error(
+        "{0} is not a node of the cluster that made this token, or its CA was changed since: check --join, and make a new token with `quire token create`"
+    )]
+    WrongAuthority(String),
+    /// Nobody answers at this address; what was tried last.
+    #[error("no member answers at {0}: {1}: check --join, and that firewalls let TCP through to that port")]
+    NoMember(String, String),
+    /// Something of this machine failed: which step, and in its own words.
+    #[error("{0}: {1}")]
+    Start(&'static str, String),
+}
+
+impl OpenError {
+    /// What failed while doing `what`.
+    pub(crate) fn during<E: fmt::Display>(what: &'static str) -> impl FnOnce(E) -> OpenError {
+        move |reason| OpenError::Start(what, reason.to_string())
+    }
+}

@@ -1,0 +1,242 @@
+//! The way back when Raft has none: quorum is lost for good, and one node goes on alone with what it holds.
+//!
+//! Its whole log counts as committed, the others are no members any more, and every number goes on far above what
+//! they may have used (`quire_coordinator::recover`). So the Web Admin takes this node for the newer one by its epoch,
+//! and the others, should they come back, are told that they were removed.
+//!
+//! Never: runs while another process has the directory, or where the others have a quorum, or would with this node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use openraft::EntryPayload;
+use prost::Message;
+use quire_coordinator::raft::recover;
+use quire_coordinator::store::rows;
+use quire_proto::cluster as wire_proto;
+use quire_proto::store::{Member, Recover, command};
+use rocksdb::WriteBatch;
+
+use super::launch::alone;
+use super::node_identity::Parts;
+use super::start::{database, renew};
+use crate::cluster::admission::refusal;
+use crate::cluster::raft::snapshot::Shelf;
+use crate::cluster::raft::timing::Timing;
+use crate::cluster::raft::wire;
+use crate::cluster::raft::{
+    Entry, Id, LogId, Membership, Peer, Tuning, Vote, away, index_key, last_entry, vote,
+};
+use crate::cluster::rpc::client::{Introduction, Look, Looked, Net, says_removed};
+use crate::cluster::storage::data_dir::Directory;
+use crate::cluster::storage::db::{LOG, META, Store, StoreError, View, key};
+use crate::cluster::{Me, OpenError};
+use crate::tls::Connector;
+
+const WHAT: &str = "recover the cluster";
+
+/// What to do with a node that does not run, where there is a quorum; and where a recovery of it was begun.
+const START: &str = "Start this node as always";
+const FORGET: &str = "`quire remove` this node there, and let it join anew with an empty directory";
+
+/// Makes the node on `data_dir`, which does not run, its cluster's only member; answers its name. The others are asked
+/// first, unless `sure`.
+pub(crate) async fn recover(data_dir: &Path, tuning: &Tuning, sure: bool) -> Result<String, OpenError> {
+    let directory = Directory::lock(data_dir, false)?;
+    let mut parts = Parts::load(&directory)?;
+    let listen = parts.card.listen.parse().map_err(OpenError::during("read the node's address"))?;
+    let me = parts.me(listen)?;
+    if !sure {
+        refusal::check(data_dir)?;
+    }
+    let store = database(&directory.db(), &parts.card, false).await?;
+    if !sure {
+        ask(&mut parts, &me, &store, tuning.certificate_life).await?;
+    }
+    let (crowned, who) = (store.clone(), me.clone());
+    away(move || crown(&crowned, &who)).await.map_err(OpenError::during(WHAT))?;
+    let numbered = numbered(&store).map_err(OpenError::during(WHAT))?;
+    let base = recover::base(numbered);
+    let keep = member(&store, &me).map_err(OpenError::during(WHAT))?;
+    let command = Recover { base, keep: Some(keep), by: "operator".into() };
+    alone(&me, &parts.authorities, &store, command::Kind::Recover(command), None, tuning).await?;
+    away(move || go_on_behind(&store, base)).await.map_err(OpenError::during(WHAT))?;
+    Ok(me.name)
+}
+
+/// Asks the others as this node would after a start.
+async fn ask(parts: &mut Parts, me: &Me, store: &Store, life: Duration) -> Result<(), OpenError> {
+    let view = store.view().map_err(OpenError::during(WHAT))?;
+    renew(parts, &view, life);
+    let (identity, trust) = parts.tls()?;
+    let connector = Connector::new(Some(identity), trust);
+    let timing = Timing::open(store).map_err(OpenError::during(WHAT))?;
+    let (cluster_id, of_store) = (me.cluster_id.clone(), (store.clone(), Shelf::default()));
+    let net = Net::new(me.id.0, cluster_id, connector, of_store, Introduction::default(), timing);
+    let members = rows::members(&view).map_err(OpenError::during(WHAT))?;
+    // Half recovered, it cannot help the others any more.
+    let begun = view.meta(key::RECOVERING).map_err(OpenError::during(WHAT))?.is_some();
+    let voters = if begun { Vec::new() } else { voters(&view).map_err(OpenError::during(WHAT))? };
+    drop(view);
+    check_lost(&net, members, me.id.0, &voters, if begun { FORGET } else { START }).await
+}
+
+/// Whose majorities decide, as far as the tables are.
+fn voters(view: &View) -> io::Result<Vec<BTreeSet<u64>>> {
+    let Some(stored) = view.meta(key::MEMBERSHIP)? else { return Ok(Vec::new()) };
+    let stored = wire::to_stored_membership(wire::decode("the membership", &stored)?)?;
+    Ok(stored.membership().get_joint_config().clone())
+}
+
+/// Refuses to let `me` go on alone where others of the `members` have a quorum, or would if it was started and `voters` are
+/// the sets of which a majority each decides; says with `fix` what to do. Who is silent counts as lost.
+pub(crate) async fn check_lost(
+    net: &Net,
+    mut members: Vec<Member>,
+    me: u64,
+    voters: &[BTreeSet<u64>],
+    fix: &str,
+) -> Result<(), OpenError> {
+    if members.is_empty() {
+        let why = "this node has nothing of its cluster yet, so nothing could go on with it: `quire remove` it on another \
+                   node, and let it join anew with an empty directory";
+        return Err(OpenError::Needless(why.to_owned()));
+    }
+    members.retain(|member| member.id != me);
+    let objection = objection(me, &net.look_for(members).await, voters, fix);
+    objection.map_or(Ok(()), |why| Err(OpenError::Needless(why)))
+}
+
+fn objection(me: u64, looked: &[Looked], voters: &[BTreeSet<u64>], fix: &str) -> Option<String> {
+    let those = |which: fn(&io::Result<Look>) -> bool| {
+        let some = looked.iter().filter(|(_, look)| which(look)).map(|(member, _)| member.name.as_str());
+        Some(some.collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
+    };
+    if let Some(names) = those(|look| matches!(look, Ok(Look { quorum: Some(true), .. }))) {
+        return Some(format!(
+            "there is a quorum without this node ({names}): nothing is lost, and to go on alone would end that cluster. {fix}"
+        ));
+    }
+    if let Some(names) = those(|look| look.as_ref().is_err_and(says_removed)) {
+        return Some(format!(
+            "this node was removed from the cluster ({names}): let this machine join anew with an empty directory"
+        ));
+    }
+    if let Some(names) = those(|look| matches!(look, Ok(Look { quorum: None, .. }))) {
+        return Some(format!(
+            "nobody can tell whether there is a quorum, because the clocks here and there ({names}) are so far apart that \
+             certificates have ended: set them, and try again"
+        ));
+    }
+    let names = those(Result::is_ok)?;
+    let there = looked.iter().filter(|(_, look)| look.is_ok()).map(|(member, _)| member.id);
+    let there: BTreeSet<u64> = there.chain([me]).collect();
+    let enough = voters.iter().all(|set| set.intersection(&there).count() * 2 > set.len());
+    (enough && !voters.is_empty()).then(|| {
+        format!(
+            "with this node most voters are there again, and others wait for it ({names}): start it. If there is no quorum \
+             then, recover it while it runs"
+        )
+    })
+}
+
+/// This node's row; a log that ends before its own admission gives a new one.
+fn member(store: &Store, me: &Me) -> io::Result<Member> {
+    let row = rows::member(&store.view()?, me.id).map_err(io::Error::other)?;
+    Ok(row.unwrap_or_else(|| Member {
+        id: me.id.0,
+        name: me.name.clone(),
+        zone: me.zone.clone(),
+        address: me.address.clone(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        cluster_version: quire_proto::CLUSTER_VERSION,
+        witness: me.witness,
+        incarnation: me.incarnation.clone(),
+        ..Member::default()
+    }))
+}
+
+/// The highest number that log and tables of `store` know: of an entry, and of the outbox.
+pub(crate) fn numbered(store: &Store) -> io::Result<u64> {
+    let meta = rows::meta(&store.view()?).map_err(io::Error::other)?;
+    let last = last_entry(store)?.map_or(0, |id| id.index);
+    Ok(last.max(meta.outbox_next).max(applied(store)?.map_or(0, |id| id.index)))
+}
+
+pub(crate) fn applied(store: &Store) -> io::Result<Option<LogId>> {
+    wire::mark("the applied mark", store.meta(key::APPLIED)?)
+}
+
+/// Only `me`, as a membership.
+pub(crate) fn only(me: &Me) -> io::Result<Membership> {
+    let peer = Peer { address: me.address.clone(), incarnation: me.incarnation.clone() };
+    Membership::new(vec![BTreeSet::from([me.id.0])], BTreeMap::from([(me.id.0, peer)]))
+        .map_err(io::Error::other)
+}
+
+/// Appends, behind all that the log holds, the membership of this node alone, as the leader of a new term would.
+fn crown(store: &Store, me: &Me) -> io::Result<()> {
+    let last = last_entry(store)?.max(applied(store)?);
+    let voted = vote(store)?.map_or(0, |vote| vote.leader_id.term);
+    let (term, index) = last.map_or((0, 0), |id| (id.leader_id.term, id.index));
+    let leader_id = Id { term: voted.max(term) + 1, node_id: me.id.0 };
+    let log_id = LogId { leader_id, index: index + 1 };
+    let entry = Entry { log_id, payload: EntryPayload::Membership(only(me)?) };
+    let vote = Vote { leader_id, committed: false };
+    let mut batch = WriteBatch::default();
+    batch.put_cf(store.family(LOG)?, index_key(log_id.index), wire::entry(&entry).encode_to_vec());
+    batch.put_cf(store.family(META)?, key::VOTE, wire::vote(&vote).encode_to_vec());
+    batch.put_cf(store.family(META)?, key::RECOVERING, b"");
+    Ok(store.write_synced(batch)?)
+}
+
+/// Lets the log go on behind `base`, as if a snapshot through it had been received.
+fn go_on_behind(store: &Store, base: u64) -> io::Result<()> {
+    let last = applied(store)?.ok_or_else(|| StoreError::new(WHAT, "nothing is applied"))?;
+    let mark: wire_proto::LogId = wire::log_id(&LogId { index: base, ..last });
+    let mut batch = WriteBatch::default();
+    let family = store.family(META)?;
+    batch.put_cf(family, key::APPLIED, mark.encode_to_vec());
+    batch.put_cf(family, key::PURGED, mark.encode_to_vec());
+    batch.delete_cf(family, key::RECOVERING);
+    batch.delete_range_cf(store.family(LOG)?, index_key(0), index_key(u64::MAX));
+    Ok(store.write_synced(batch)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nobody_goes_on_alone_beside_those_who_live_and_everybody_where_they_are_lost() {
+        let look = |quorum| Ok(Look { took: Duration::ZERO, ahead_ms: 0, version: String::new(), quorum });
+        let lost = |kind: io::ErrorKind| Err(io::Error::from(kind));
+        let three = [BTreeSet::from([1, 2, 3])];
+        let said = |one, two, voters: &[BTreeSet<u64>]| {
+            let member = |id: u64| Member { id, name: format!("n{id}"), ..Member::default() };
+            objection(3, &[(member(1), one), (member(2), two)], voters, START).unwrap_or_default()
+        };
+        let silent = || lost(io::ErrorKind::TimedOut);
+        let alive = said(look(Some(true)), look(Some(true)), &three);
+        assert!(alive.contains("(n1, n2)") && alive.ends_with(START), "{alive}");
+        assert!(said(silent(), lost(io::ErrorKind::PermissionDenied), &three).contains("was removed"));
+        let forbidden = Err(nix::errno::Errno::EACCES.into());
+        assert_eq!(said(silent(), forbidden, &three), "", "this machine's own firewall says so");
+        assert!(said(look(None), silent(), &three).contains("clocks"));
+        assert!(said(silent(), look(Some(false)), &three).contains("start it"), "two of three");
+        assert_eq!(
+            said(silent(), look(Some(false)), &[]),
+            "",
+            "it runs, and there is no quorum all the same"
+        );
+        assert_eq!(said(silent(), lost(io::ErrorKind::ConnectionRefused), &three), "");
+        let five = [BTreeSet::from([1, 2, 3, 4, 5])];
+        assert!(said(look(Some(false)), look(Some(false)), &five).contains("start it"));
+        assert_eq!(said(silent(), look(Some(false)), &five), "", "two of five");
+        let alone = [BTreeSet::from([3])];
+        assert!(said(look(Some(false)), silent(), &alone).contains("(n1): start it"), "a learner");
+        assert_eq!(said(silent(), silent(), &alone), "");
+    }
+}

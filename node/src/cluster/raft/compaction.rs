@@ -1,0 +1,53 @@
+//! Keeps the log small, as [`quire_coordinator::retention`] decides.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quire_coordinator::raft::log_retention::{KEPT_OCTETS, LOOK_MS, Retention};
+
+use super::Raft;
+use super::snapshot::Shelf;
+
+/// What the log holds; clones share it.
+#[derive(Clone)]
+pub(crate) struct Volume(Arc<Mutex<Retention>>);
+
+impl Volume {
+    /// Keeps so many `entries`, and fewer where they are large.
+    pub(crate) fn new(entries: u64) -> Volume {
+        Volume(Arc::new(Mutex::new(Retention::new(entries, KEPT_OCTETS))))
+    }
+
+    fn retention(&self) -> MutexGuard<'_, Retention> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Entries through `index` were appended.
+    pub(crate) fn appended(&self, index: u64, octets: u64) {
+        self.retention().appended(index, octets);
+    }
+
+    /// Until aborted, or Raft has stopped.
+    pub(crate) async fn keep(self, raft: Raft, shelf: Shelf) {
+        let mut look = tokio::time::interval(Duration::from_millis(LOOK_MS));
+        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut snapshots = raft.watch_snapshot_progress();
+        loop {
+            tokio::select! {
+                _ = look.tick() => {}
+                changed = snapshots.changed() => if changed.is_err() { return },
+            }
+            let covered = snapshots.get().map_or(0, |last| last.index);
+            let trim = shelf.with(|shelf| self.retention().look(shelf, covered));
+            // A snapshot is a view: it costs nothing.
+            if trim.snapshot && raft.trigger().snapshot().await.is_err() {
+                return;
+            }
+            if let Some(through) = trim.through
+                && raft.trigger().purge_log(through).await.is_err()
+            {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,340 @@
+//! Brings a command to the leader, wherever it is, and waits until it is applied.
+//!
+//! A proposal whose fate is unknown (the leader changed under it) is made again: every command is
+//! harmless twice, a join is recognised by its incarnation, and what operators are told of by its id.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::{ClientWriteError, RaftError};
+use prost::Message;
+use quire_coordinator::store::tables::{ReadExt, Table};
+use quire_proto::cluster::propose_reply;
+use quire_proto::store::{Command, Member, Observation, Outcome, command, outcome};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::{Proposal, Raft};
+use crate::clock;
+use crate::cluster::admission::Admission;
+use crate::cluster::rpc::client::{Net, known_peer};
+use crate::cluster::storage::db::Store;
+
+/// A command is at most this long: about 5,000 observations of 800 octets.
+pub const PROPOSAL_OCTETS: usize = 4 << 20;
+/// Between tries while nobody leads: a tenth of an election.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// How often in a row a proposal goes on at once to whoever is said to lead. While the lead is handed over two name each other,
+/// and a command may be [`PROPOSAL_OCTETS`] long.
+const HOPS: u32 = 2;
+
+/// Why a proposal has no outcome.
+#[derive(Debug, thiserror::Error)]
+pub enum ProposeError {
+    /// Nobody leads, or who leads cannot reach a majority. It was not accepted.
+    #[error(
+        "no quorum: a majority of the voters cannot be reached; check `quire status` and the links between nodes"
+    )]
+    NoQuorum,
+    /// Sent, but unknown whether it was or will be applied.
+    #[error("no answer from the leader in time; the change may still take effect")]
+    Timeout,
+    /// Refused by the rules; says why.
+    #[error("{0}")]
+    Rejected(String),
+    /// Longer than [`PROPOSAL_OCTETS`].
+    #[error("a command of {0} octets is too long: split it")]
+    TooLong(usize),
+    /// This node's store failed and it has stopped.
+    #[error("this node has stopped: {0}")]
+    Stopped(String),
+}
+
+/// Proposes on behalf of this node; clones share it.
+#[derive(Clone)]
+pub(crate) struct Proposer {
+    pub(crate) me: u64,
+    pub(crate) raft: Raft,
+    pub(crate) net: Net,
+    pub(crate) store: Store,
+    /// Whether this process may take part; `None` where nobody else is there to say so.
+    pub(crate) admission: Option<watch::Receiver<Admission>>,
+}
+
+impl fmt::Debug for Proposer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Proposer(node {})", self.me)
+    }
+}
+
+fn encode(kind: command::Kind, job: &str) -> Result<Bytes, ProposeError> {
+    let command = Command { at_ms: clock::now().0, led_at_ms: 0, job: job.to_owned(), kind: Some(kind) };
+    let command = Bytes::from(command.encode_to_vec());
+    match command.len() {
+        length if length > PROPOSAL_OCTETS => Err(ProposeError::TooLong(length)),
+        _ => Ok(command),
+    }
+}
+
+/// An id for what would be refused if it were done already: made again, it has the outcome that it had.
+fn own_id(kind: &command::Kind) -> String {
+    use command::Kind::{DecideIdentity, RemoveMember, RemoveScript, RevokeToken, Rotate};
+    let once =
+        matches!(kind, RemoveMember(_) | DecideIdentity(_) | RevokeToken(_) | RemoveScript(_) | Rotate(_));
+    if once { format!("{:032x}", rand::random::<u128>()) } else { String::new() }
+}
+
+/// The observation of a record that has no other.
+fn alone(kind: &command::Kind) -> Option<Bytes> {
+    let command::Kind::Record(record) = kind else { return None };
+    let [observation] = record.observations.as_slice() else { return None };
+    Some(observation.clone())
+}
+
+/// Gives up an observation that is too long for an entry of its own, and counts it as recorded: the spool would offer it
+/// for ever, and keep back all that came after it. `None` where it cannot be read.
+fn give_up(observation: Bytes, octets: usize) -> Option<Outcome> {
+    let Observation { seq, unit, address, .. } = Observation::decode(observation).ok()?;
+    tracing::error!(device = %address, %unit, octets, "an observation is lost: no entry of the log can hold it");
+    Some(Outcome { result: Some(outcome::Result::RecordedThrough(seq)), ..Outcome::default() })
+}
+
+/// The command with the leader's time: a field that comes twice counts as it comes last, so what another who believed
+/// to lead wrote is overwritten.
+pub(crate) fn led(command: &Bytes) -> Bytes {
+    let stamp = Command { led_at_ms: clock::now().0, ..Command::default() };
+    let mut stamped = Vec::with_capacity(command.len() + 16);
+    stamped.extend_from_slice(command);
+    stamped.extend(stamp.encode_to_vec());
+    stamped.into()
+}
+
+fn accepted(outcome: Outcome) -> Result<Outcome, ProposeError> {
+    match outcome.result {
+        Some(outcome::Result::Rejected(why)) => Err(ProposeError::Rejected(why)),
+        _ => Ok(outcome),
+    }
+}
+
+/// Whether to go on at once to the `leader` that the `target` has named, `hops` after the last pause.
+fn goes_on(leader: Option<u64>, target: Option<u64>, hops: u32) -> bool {
+    leader.is_some() && leader != target && hops < HOPS
+}
+
+enum Try {
+    Done(Outcome),
+    /// Another node leads, or nobody knows who.
+    Elsewhere(Option<u64>),
+    /// It may or may not have been taken.
+    Unknown,
+}
+
+impl Try {
+    /// Whether some log may have the command by now, where one may have had it `before`. What is refused enters none.
+    fn may_be_taken(&self, before: bool) -> bool {
+        before || !matches!(self, Try::Elsewhere(_))
+    }
+}
+
+impl Proposer {
+    pub(crate) async fn propose(
+        &self,
+        kind: command::Kind,
+        patience: Duration,
+    ) -> Result<Outcome, ProposeError> {
+        let (id, alone) = (own_id(&kind), alone(&kind));
+        let command = match encode(kind, &id) {
+            Err(ProposeError::TooLong(octets)) => {
+                let given_up = alone.and_then(|observation| give_up(observation, octets));
+                return given_up.ok_or(ProposeError::TooLong(octets));
+            }
+            encoded => encoded?,
+        };
+        let mut sent = false;
+        let tried =
+            tokio::time::timeout_at(Instant::now() + patience, self.until_done(&command, &mut sent)).await;
+        let outcome = match tried {
+            Ok(outcome) => outcome?,
+            Err(_) if sent => return Err(ProposeError::Timeout),
+            Err(_) => return Err(ProposeError::NoQuorum),
+        };
+        accepted(outcome)
+    }
+
+    /// As [`Proposer::propose`], but only if this node leads, and once: for what another leader must
+    /// not be talked into.
+    pub(crate) async fn propose_here(
+        &self,
+        kind: command::Kind,
+        patience: Duration,
+    ) -> Result<Outcome, ProposeError> {
+        self.propose_job("", kind, patience).await
+    }
+
+    /// As [`Proposer::propose_here`], for a job of the Web Admin.
+    pub(crate) async fn propose_job(
+        &self,
+        job: &str,
+        kind: command::Kind,
+        patience: Duration,
+    ) -> Result<Outcome, ProposeError> {
+        let command = encode(kind, job)?;
+        match tokio::time::timeout(patience, self.here(&command)).await {
+            Ok(Ok(Try::Done(outcome))) => accepted(outcome),
+            Ok(Ok(Try::Elsewhere(_))) => Err(ProposeError::NoQuorum),
+            Ok(Ok(Try::Unknown)) | Err(_) => Err(ProposeError::Timeout),
+            Ok(Err(error)) => Err(error),
+        }
+    }
+
+    async fn until_done(&self, command: &Bytes, sent: &mut bool) -> Result<Outcome, ProposeError> {
+        let (mut told, mut hops) = (None, 0);
+        for round in 0_usize.. {
+            if !self.takes_part() {
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
+            let target = told.take().or_else(|| self.leader()).or_else(|| self.anybody(round));
+            let before = *sent;
+            let tried = match target {
+                Some(node) if node == self.me => {
+                    *sent = true;
+                    self.here(command).await?
+                }
+                Some(node) => self.there(node, command, sent).await,
+                None => Try::Elsewhere(None),
+            };
+            *sent = tried.may_be_taken(before);
+            match tried {
+                Try::Done(outcome) => return Ok(outcome),
+                Try::Elsewhere(leader) => {
+                    told = leader;
+                    hops += 1;
+                    if !goes_on(leader, target, hops) {
+                        tokio::time::sleep(PAUSE).await;
+                        hops = 0;
+                    }
+                }
+                Try::Unknown => tokio::time::sleep(PAUSE).await,
+            }
+        }
+        Err(ProposeError::NoQuorum)
+    }
+
+    /// A process that is not admitted may be a copy of one that is: under that one's name, it would have the cluster take
+    /// its observations for the other's, whose own are then dropped as known.
+    fn takes_part(&self) -> bool {
+        self.admission.as_ref().is_none_or(|admission| *admission.borrow() == Admission::Open)
+    }
+
+    pub(crate) fn leader(&self) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.current_leader
+    }
+
+    /// Another member to ask who leads: whoever moved to a new address hears from nobody.
+    fn anybody(&self, round: usize) -> Option<u64> {
+        let members: Vec<Member> = self.store.view().ok()?.all(Table::Members, &[]).ok()?;
+        let others: Vec<u64> = members.iter().map(|member| member.id).filter(|id| *id != self.me).collect();
+        others.get(round.checked_rem(others.len())?).copied()
+    }
+
+    async fn here(&self, command: &Bytes) -> Result<Try, ProposeError> {
+        match self.raft.client_write(Proposal(led(command))).await {
+            Ok(written) => Ok(Try::Done(written.data.0)),
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
+                Ok(Try::Elsewhere(to.leader_id.filter(|leader| *leader != self.me)))
+            }
+            Err(RaftError::APIError(_)) => Ok(Try::Unknown),
+            Err(RaftError::Fatal(fatal)) => Err(ProposeError::Stopped(fatal.to_string())),
+        }
+    }
+
+    async fn there(&self, node: u64, command: &Bytes, sent: &mut bool) -> Try {
+        *sent = true;
+        match self.net.propose(node, known_peer(&self.raft, node), command.clone()).await {
+            Ok(propose_reply::Result::Outcome(octets)) => {
+                Outcome::decode(octets).map_or(Try::Unknown, Try::Done)
+            }
+            Ok(propose_reply::Result::Leader(0)) => Try::Elsewhere(None),
+            Ok(propose_reply::Result::Leader(leader)) => Try::Elsewhere(Some(leader)),
+            Err(status) => {
+                tracing::debug!(node, %status, "forward a proposal");
+                match status.code() {
+                    tonic::Code::Unavailable
+                    | tonic::Code::PermissionDenied
+                    | tonic::Code::FailedPrecondition => Try::Elsewhere(None),
+                    _ => Try::Unknown,
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_proto::store::observation::What;
+    use quire_proto::store::{CreateApiToken, Record, RevokeToken};
+
+    use super::*;
+    use crate::cluster::tests::init;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_observation_that_no_entry_can_hold_keeps_no_other_back() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let cluster = init(&dir, "n1").await;
+        let spool = cluster.spool();
+        let long = Some(What::Reading(vec![0; PROPOSAL_OCTETS].into()));
+        let observations = [None, long, None].map(|what| Observation { what, ..Observation::default() });
+        let last = spool.append_all(observations.into()).unwrap();
+        for waiting in [2, 1, 0] {
+            let observations = spool.page(1).unwrap();
+            let record = Record { node: cluster.me().id.0, observations };
+            let outcome =
+                cluster.propose(command::Kind::Record(record), Duration::from_secs(20)).await.unwrap();
+            let through = last - waiting;
+            assert_eq!(outcome.result, Some(outcome::Result::RecordedThrough(through)));
+            spool.trim(through).unwrap();
+            assert_eq!(spool.len(), waiting);
+        }
+        cluster.shutdown().await;
+    }
+
+    #[test]
+    fn a_refusal_takes_back_nothing_that_somebody_else_may_have_taken() {
+        let after = |tries: &[Try]| tries.iter().fold(false, |before, tried| tried.may_be_taken(before));
+        assert!(!after(&[Try::Elsewhere(None), Try::Elsewhere(Some(2))]));
+        assert!(after(&[Try::Elsewhere(None), Try::Unknown, Try::Elsewhere(Some(2))]));
+    }
+
+    #[test]
+    fn two_who_name_each_other_are_not_asked_without_a_pause() {
+        assert!(goes_on(Some(2), Some(3), 1) && !goes_on(Some(3), Some(3), 1) && !goes_on(None, Some(3), 1));
+        let (mut leader, mut other, mut asked) = (Some(2), Some(3), 1);
+        while goes_on(leader, other, asked) {
+            std::mem::swap(&mut leader, &mut other);
+            asked += 1;
+        }
+        assert_eq!(asked, HOPS);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn what_was_committed_before_the_leader_was_lost_is_not_refused_after_it() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let cluster = init(&dir, "n1").await;
+        let token = CreateApiToken { id: "t".into(), role: "viewer".into(), ..CreateApiToken::default() };
+        cluster.propose(command::Kind::CreateApiToken(token), Duration::from_secs(20)).await.unwrap();
+        let revoke = command::Kind::RevokeToken(RevokeToken { id: "t".into(), by: "test".into() });
+        let id = own_id(&revoke);
+        let command = encode(revoke, &id).unwrap();
+        for _ in 0..2 {
+            let Ok(Try::Done(outcome)) = cluster.proposer().here(&command).await else { panic!("not done") };
+            accepted(outcome).unwrap();
+        }
+        cluster.shutdown().await;
+    }
+}

@@ -1,0 +1,58 @@
+//! Another leader because an operator says so, on whichever node: who leads is asked to let it.
+
+use std::time::Duration;
+
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
+use quire_coordinator::raft::membership::CAUGHT_UP;
+use quire_proto::cluster as proto;
+use quire_proto::id::NodeId;
+use tonic::Status;
+
+use super::Raft;
+use super::status;
+use crate::cluster::ChangeError;
+use crate::cluster::rpc::client::{Lane, Net};
+
+/// How long the leader may take to take note.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Asks `to`, a voter, to lead instead of this node `me`. Returns before it does.
+pub(crate) async fn let_lead(raft: &Raft, me: u64, to: u64) -> Result<(), ChangeError> {
+    let metrics = raft.metrics().borrow_watched().clone();
+    if metrics.state != ServerState::Leader {
+        return Err(ChangeError::NotLeader(metrics.current_leader.map(NodeId)));
+    }
+    if to == me {
+        // Raft would wait for itself to take over, and refuse all writes meanwhile.
+        return Ok(());
+    }
+    if !metrics.membership_config.membership().voter_ids().any(|voter| voter == to) {
+        return Err(ChangeError::Refused(format!("node {to} does not vote, so it cannot lead")));
+    }
+    if let Some(lag) = status::lag(raft).get(&NodeId(to)).filter(|lag| **lag > CAUGHT_UP) {
+        return Err(ChangeError::Refused(format!(
+            "node {to} lacks {lag} entries: try again when it has caught up"
+        )));
+    }
+    let asked = raft.trigger().transfer_leader(to).await;
+    asked.map_err(|fatal| ChangeError::Stopped(fatal.to_string()))
+}
+
+/// As [`let_lead`], of `leader`, another node.
+pub(crate) async fn ask(net: &Net, leader: u64, to: u64) -> Result<(), ChangeError> {
+    let refused = |status: Status| ChangeError::Refused(status.message().to_owned());
+    let link = net.link_to(leader, None, Lane::Proposals).map_err(refused)?;
+    let mut client = link.client();
+    let asked = client.let_lead(proto::LetLeadRequest { envelope: link.envelope(), to });
+    match tokio::time::timeout(PATIENCE, asked).await {
+        Ok(answer) => answer.map(drop).map_err(refused),
+        Err(_) => Err(ChangeError::Refused("the leader does not answer".to_owned())),
+    }
+}
+
+/// What a leader says to [`ask`].
+pub(crate) async fn answer(raft: &Raft, me: u64, to: u64) -> Result<proto::LetLeadReply, Status> {
+    let done = let_lead(raft, me, to).await;
+    done.map(|()| proto::LetLeadReply {}).map_err(|error| Status::failed_precondition(error.to_string()))
+}

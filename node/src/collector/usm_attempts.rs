@@ -1,0 +1,329 @@
+//! SNMPv3 users at devices: each is tried at most once at a device in a sweep, in the whole cluster, because devices
+//! lock users.
+//!
+//! A sweep only finds out that an SNMPv3 engine is there. Who is about to be tried is committed first, under the grant
+//! in force; only then the user is tried, and `snmp::exchange` says each password once, or twice where packets get lost. If the
+//! owner dies in between, the next one goes on with the user after that: a trial may be lost, none is made twice.
+//!
+//! A read offers a known device the user that it let in last, and no other (`read`). Where that is refused or ignored, or the
+//! settings have another one now, it goes on with the users that the latest sweep has not tried there ([`left`]): the device
+//! may have been away then, or have another password since.
+//!
+//! Devices with many addresses, as routers, are known by their engine ID: a user that was refused for good at one address
+//! is not tried at the others (`device::Engines`), and the other nodes are told ([`Nodes`]).
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quire_coordinator::schedule::coverage::{self, Coverage};
+use quire_coordinator::schedule::usm_refusals;
+use quire_coordinator::store::tables::{ReadExt as _, Table};
+use quire_proto::id::{Epoch, Millis};
+use quire_proto::store::command::Kind;
+use quire_proto::store::{DeviceRow, EngineRefusal, Trial, Tried, UnitRow};
+
+use super::{Tools, explore, read};
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::device::{self, Others, Refused, Round};
+use crate::snmp::{Answer, Credential, Sweep, SweepEvent};
+
+/// A moment for others to come along, so that a unit's devices share a commit.
+const GATHER: Duration = Duration::from_millis(100);
+
+/// How long a commit may take. A trial whose commit is uncertain is not made.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// A user that is to be tried at an address.
+pub(super) struct Offer {
+    pub(super) peer: SocketAddr,
+    pub(super) engine_id: Bytes,
+    place: u32,
+    /// Its number among the users.
+    number: u32,
+    pub(super) user: Arc<Credential>,
+    /// Of the reasons why the users so far were not let in the one that tells most, and whose it is.
+    refused: Option<(Refused, String)>,
+}
+
+impl Offer {
+    /// Tries it, unless the engine has refused it at another address, or the device has refused or ignored it in reads since
+    /// the sweep began.
+    pub(super) async fn make(&self, tools: &Tools, round: Round) -> Result<Answer, Refused> {
+        if tools.ways.refuses(self.peer, &self.user) {
+            return Err(Refused::Known("refused in a read".to_owned()));
+        }
+        if tools.ways.rests(self.peer, &self.user, clock::steady()) {
+            return Err(Refused::Silence("ignored in several reads".to_owned()));
+        }
+        let (at, user) = ((self.peer, &self.engine_id), (self.number, &self.user));
+        tools.engines.try_user(&tools.snmp, round, at, user).await
+    }
+
+    /// The user was not let in.
+    pub(super) fn fail(&mut self, why: Refused) {
+        let user = self.user.user().unwrap_or_default().to_owned();
+        self.refused = self.refused.take().max(Some((why, user)));
+    }
+
+    /// Why nobody was let in so far, for people.
+    pub(super) fn reason(&self) -> String {
+        self.refused.as_ref().map(|(why, user)| format!("user {user}: {why}")).unwrap_or_default()
+    }
+}
+
+/// What the latest sweep of a unit has left to try at a device.
+pub(super) enum Left {
+    /// This user, who is let in.
+    Right(Arc<Credential>),
+    /// Nobody, or nobody who is let in.
+    Nobody,
+    /// All of them: another sweep is about to come by.
+    All,
+}
+
+/// Tries the users at a known device that the latest sweep of its unit has not tried there.
+pub(super) async fn left(tools: &Tools, unit: &str, epoch: Epoch, peer: SocketAddr) -> Left {
+    let row: UnitRow = match tools.cluster.view().row(Table::Units, unit.as_bytes()) {
+        Ok(Some(row)) => row,
+        Ok(None) => return Left::Nobody,
+        Err(fault) => {
+            tracing::error!(%unit, %fault, "a unit cannot be read from the tables");
+            return Left::Nobody;
+        }
+    };
+    let Some(sweep) = row.sweep.as_ref().filter(|sweep| sweep.finished) else { return Left::All };
+    if row.asked_at_ms > sweep.started_at_ms {
+        return Left::All;
+    }
+    // A calendar that was ahead named the trials by another time than the sweep has since it ended.
+    let started_at = Millis(sweep.started_at_ms.max(row.tried_at_ms));
+    let mut trials = Trials::new(tools, &row, started_at);
+    let coverage = Coverage::new(row.prefix.parse().unwrap_or_default());
+    // Under other settings nobody knows who was tried.
+    if sweep.settings_index != tools.settings_index || !trials.has_left(&coverage, peer) {
+        return Left::Nobody;
+    }
+    let Some(engine_id) = engine_at(tools, &trials.users, peer).await else { return Left::Nobody };
+    trials.offer(&coverage, peer, engine_id);
+    while trials.waits() {
+        for mut offer in trials.commit(tools, epoch).await.unwrap_or_default() {
+            match offer.make(tools, trials.round).await {
+                Ok(_) => return Left::Right(offer.user),
+                Err(why) => offer.fail(why),
+            }
+            trials.offer_next(&offer);
+        }
+    }
+    Left::Nobody
+}
+
+/// Whether a device that may live elsewhere is at an address, if it is read by an SNMPv3 user: another one that lives there
+/// would count a wrong password.
+pub(super) async fn is_there(tools: &Tools, device: &DeviceRow, peer: SocketAddr) -> bool {
+    let user = tools.credential(device.credential).filter(|user| matches!(***user, Credential::V3(_)));
+    let Some(user) = user else { return true };
+    let engine_id = engine_at(tools, std::slice::from_ref(user), peer).await;
+    engine_id.is_some_and(|id| read::facts(device).engine_id.as_deref() == Some(&*id))
+}
+
+/// The SNMPv3 engine at an address, if one answers.
+async fn engine_at(tools: &Tools, users: &[Arc<Credential>], peer: SocketAddr) -> Option<Bytes> {
+    let (peers, oids) = (Box::new(std::iter::once(peer)), device::probe_oids());
+    let mut events = tools.snmp.sweep(Sweep { peers, credentials: users.to_vec(), oids });
+    let mut found = None;
+    while let Some(event) = events.recv().await {
+        if let SweepEvent::NeedsCredentials { engine_id, .. } = event {
+            found = Some(engine_id);
+        }
+    }
+    found
+}
+
+/// The other nodes of this zone, as far as they try the same users.
+pub(super) struct Nodes(pub(super) Cluster);
+
+impl Nodes {
+    /// Elsewhere the same engine ID may be another device's.
+    fn here(&self, refusal: EngineRefusal) -> EngineRefusal {
+        EngineRefusal { zone: self.0.me().zone.clone(), ..refusal }
+    }
+}
+
+impl Others for Nodes {
+    fn reason(&self, sought: EngineRefusal) -> Option<String> {
+        usm_refusals::reason(&self.0.view(), &self.here(sought)).unwrap_or_else(|fault| {
+            tracing::error!(%fault, "what engines said to other nodes cannot be read");
+            None
+        })
+    }
+
+    fn tell(&self, refusal: EngineRefusal) {
+        let (cluster, refusal) = (self.0.clone(), self.here(refusal));
+        tokio::spawn(async move {
+            if let Err(error) = cluster.propose(Kind::EngineRefusal(refusal), PATIENCE).await {
+                tracing::debug!(%error, "other nodes may try a user that an engine has refused");
+            }
+        });
+    }
+}
+
+/// The trials of one sweep.
+pub(super) struct Trials {
+    users: Vec<Arc<Credential>>,
+    row: UnitRow,
+    started_at: Millis,
+    /// Of sweeps that were due or asked for together.
+    pub(super) round: Round,
+    settings_index: u64,
+    /// Whose place in the unit is whose.
+    places: BTreeMap<u32, SocketAddr>,
+    /// Those that are to be agreed upon next: as many as the unit has addresses at the most.
+    waiting: Vec<Offer>,
+    ready_at: tokio::time::Instant,
+}
+
+impl Trials {
+    /// Of a sweep; `row` says what was tried in it before.
+    pub(super) fn new(tools: &Tools, row: &UnitRow, started_at: Millis) -> Self {
+        let v3 = tools.credentials.iter().filter(|credential| matches!(***credential, Credential::V3(_)));
+        let began = explore::round(&tools.settings.discovery.schedule, row.asked_at_ms, started_at);
+        Trials {
+            users: v3.cloned().collect(),
+            row: row.clone(),
+            started_at,
+            round: Round { settings_index: tools.settings_index, began },
+            settings_index: tools.settings_index,
+            places: BTreeMap::new(),
+            waiting: Vec::new(),
+            ready_at: tokio::time::Instant::now(),
+        }
+    }
+
+    pub(super) fn has_users(&self) -> bool {
+        !self.users.is_empty()
+    }
+
+    /// Whether there is a user that was not tried at an address in this sweep.
+    fn has_left(&self, coverage: &Coverage, peer: SocketAddr) -> bool {
+        coverage.place(peer.ip()).is_some_and(|place| (self.tried(place) as usize) < self.users.len())
+    }
+
+    /// How many users were tried at a place when this began.
+    fn tried(&self, place: u32) -> u32 {
+        coverage::users_tried(&self.row, self.started_at.0, self.settings_index, place)
+    }
+
+    /// An SNMPv3 engine is here. False when there is no user, or none that was not tried in this sweep.
+    pub(super) fn offer(&mut self, coverage: &Coverage, peer: SocketAddr, engine_id: Bytes) -> bool {
+        let Some(place) = coverage.place(peer.ip()) else { return false };
+        // Two addresses of a large prefix may share a place: what is tried at one counts for the other.
+        if *self.places.entry(place).or_insert(peer) != peer {
+            return false;
+        }
+        self.enter(peer, engine_id, place, self.tried(place), None)
+    }
+
+    /// A user was refused: the next one's turn. False when there is none.
+    pub(super) fn offer_next(&mut self, refused: &Offer) -> bool {
+        let (engine_id, why) = (refused.engine_id.clone(), refused.refused.clone());
+        self.enter(refused.peer, engine_id, refused.place, refused.number + 1, why)
+    }
+
+    fn enter(
+        &mut self,
+        peer: SocketAddr,
+        engine_id: Bytes,
+        place: u32,
+        number: u32,
+        refused: Option<(Refused, String)>,
+    ) -> bool {
+        let Some(user) = self.users.get(number as usize).cloned() else { return false };
+        if self.waiting.is_empty() {
+            self.ready_at = tokio::time::Instant::now() + GATHER;
+        }
+        self.waiting.push(Offer { peer, engine_id, place, number, user, refused });
+        true
+    }
+
+    pub(super) fn waits(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Waits until those that wait should be agreed upon.
+    pub(super) fn gathered(&self) -> tokio::time::Sleep {
+        tokio::time::sleep_until(self.ready_at)
+    }
+
+    /// Commits that those who wait are tried now. `None`: the unit or the settings are others by now, or there is no
+    /// quorum; then nobody may be tried.
+    pub(super) fn commit(
+        &mut self,
+        tools: &Tools,
+        epoch: Epoch,
+    ) -> impl Future<Output = Option<Vec<Offer>>> + Send + use<> {
+        let granted = std::mem::take(&mut self.waiting);
+        let tried = granted.iter().map(|offer| Tried { address: offer.place, users: offer.number + 1 });
+        let command = Kind::Trial(Trial {
+            node: tools.cluster.me().id.0,
+            unit: self.row.unit.clone(),
+            epoch: epoch.0,
+            started_at_ms: self.started_at.0,
+            settings_index: self.settings_index,
+            tried: tried.collect(),
+        });
+        let cluster = tools.cluster.clone();
+        async move {
+            match cluster.propose(command, PATIENCE).await {
+                Ok(_) => Some(granted),
+                Err(error) => {
+                    tracing::info!(%error, "no user is tried");
+                    None
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::snmp::V3;
+
+    #[test]
+    fn of_several_reasons_the_one_that_tells_most_is_told() {
+        let user = |name| Arc::new(Credential::v3(V3 { user: name, ..V3::default() }).unwrap());
+        let (peer, engine_id) = (SocketAddr::from(([10, 0, 0, 5], 161)), Bytes::new());
+        let mut offer = Offer { peer, engine_id, place: 5, number: 0, user: user("meter"), refused: None };
+        offer.fail(Refused::Silence("no answer".to_owned()));
+        offer.fail(Refused::Known("wrong authentication password".to_owned()));
+        offer.user = user("reed");
+        offer.fail(Refused::Unknown("unknown user".to_owned()));
+        assert_eq!(offer.reason(), "user meter: wrong authentication password");
+    }
+
+    #[tokio::test]
+    async fn of_two_addresses_that_share_a_place_one_is_tried() {
+        let coverage = Coverage::new("fd00::/64".parse().unwrap());
+        let [one, other]: [SocketAddr; 2] =
+            ["[fd00::1:0:0]:161", "[fd00::100:193]:161"].map(|at| at.parse().unwrap());
+        assert_eq!(coverage.place(one.ip()), coverage.place(other.ip()));
+        let user = Credential::v3(V3 { user: "meter", ..V3::default() }).unwrap();
+        let mut trials = Trials {
+            users: vec![Arc::new(user)],
+            row: UnitRow::default(),
+            started_at: Millis(1),
+            round: Round::default(),
+            settings_index: 1,
+            places: BTreeMap::new(),
+            waiting: Vec::new(),
+            ready_at: tokio::time::Instant::now(),
+        };
+        assert!(trials.offer(&coverage, one, Bytes::from_static(b"one")));
+        // Two entries for a place would be refused together, again and again.
+        assert!(!trials.offer(&coverage, other, Bytes::from_static(b"other")));
+    }
+}

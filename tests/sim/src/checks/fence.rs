@@ -1,0 +1,62 @@
+//! No unit is under two live grants: what its former owner says of a sweep counts no more, however late that one hears of the move.
+
+use std::collections::BTreeMap;
+
+use openraft::EntryPayload;
+use prost::Message as _;
+use quire_coordinator::store::tables::{Overlay, ReadExt as _, Table};
+use quire_proto::store::command::Kind;
+use quire_proto::store::observation::What;
+use quire_proto::store::{Command, Observation, UnitRow};
+
+use super::Checks;
+use crate::node::raft::Entry;
+
+/// The rows, as they are before an entry, of the units of which it tells sweeps under former grants, and nothing under the present one.
+#[derive(Default)]
+pub struct Former(BTreeMap<String, UnitRow>);
+
+fn row(tables: &Overlay<'_>, unit: &str) -> Option<UnitRow> {
+    tables.row(Table::Units, unit.as_bytes()).ok().flatten()
+}
+
+impl Former {
+    /// Before an entry is applied. Only whoever does that first looks: all others must come to the same tables.
+    #[must_use]
+    pub fn of(tables: &Overlay<'_>, entry: &Entry, checks: &Checks) -> Former {
+        let command = match &entry.payload {
+            EntryPayload::Normal(proposal) if entry.log_id.index > checks.frontier() => {
+                Command::decode(proposal.0.clone()).ok()
+            }
+            EntryPayload::Normal(_) | EntryPayload::Blank | EntryPayload::Membership(_) => None,
+        };
+        let Some(Kind::Record(record)) = command.and_then(|command| command.kind) else {
+            return Former::default();
+        };
+        let (mut former, mut present) = (BTreeMap::new(), Vec::new());
+        for told in record.observations.into_iter().filter_map(|stored| Observation::decode(stored).ok()) {
+            let Some(row) = row(tables, &told.unit) else { continue };
+            if (row.node, row.epoch) == (record.node, told.epoch) {
+                present.push(told.unit);
+            } else if matches!(told.what, Some(What::Sweep(_))) {
+                former.insert(told.unit, row);
+            }
+        }
+        former.retain(|unit, _| !present.contains(unit));
+        Former(former)
+    }
+
+    /// After it.
+    pub fn changed_nothing(self, tables: &Overlay<'_>, checks: &Checks) {
+        for (unit, before) in self.0 {
+            checks.count("sweeps of former owners");
+            let after = row(tables, &unit).map(|row| (row.sweep, row.swept_at_ms));
+            if after != Some((before.sweep, before.swept_at_ms)) {
+                checks.violated(format!(
+                    "a sweep of unit {unit} counts, though it is node {}'s by now",
+                    before.node
+                ));
+            }
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! What the nodes' consoles and the Web Admin's have in common, so that they are one product: frame, pieces of pages and
+//! the page of a device (`templates/`), stylesheet and script (`assets/`), the words for ages and numbers, the columns of
+//! listings, the door, the places of connections, and the variables that stand in for options.
+//!
+//! Both consoles find the templates through their `askama.toml`. A page gets the contract's JSON, so that it shows what the
+//! API says. Nothing here knows where that came from.
+
+mod chart;
+pub mod columns;
+mod conn_limit;
+mod http_security;
+mod options;
+mod row;
+
+pub use chart::Chart;
+pub use conn_limit::{Entrance, Guest, Places, VISITORS};
+pub use http_security::{HEADERS, is_passed_on, is_this_machine, login_cookie};
+pub use options::with_environment;
+pub use row::{Meter, Row};
+
+use quire_proto::id::Millis;
+
+/// The stylesheet of every page.
+pub const STYLE: &str = include_str!("../assets/style.css");
+/// The picture by which browsers mark the pages' tabs.
+pub const ICON: &str = include_str!("../assets/icon.svg");
+/// The script of every page: it follows what is told live, and keeps ages true.
+pub const SCRIPT: &str = include_str!("../assets/app.js");
+
+/// How long ago, as people say it: `8 s ago`, `in 3 h`, `now`. Empty where `at` is no time.
+///
+/// `assets/app.js` says the same while a page stands open.
+pub fn ago(at: &str, now: &Millis) -> String {
+    let Ok(at) = at.parse::<Millis>() else { return String::new() };
+    let (seconds, past) = (now.0.abs_diff(at.0) / 1000, at <= *now);
+    let (count, unit) = match seconds {
+        0..2 => return "now".to_owned(),
+        2..60 => (seconds, "s"),
+        60..3600 => (seconds / 60, "min"),
+        3600..172_800 => (seconds / 3600, "h"),
+        172_800.. => (seconds / 86_400, "days"),
+    };
+    if past { format!("{count} {unit} ago") } else { format!("in {count} {unit}") }
+}
+
+/// To the second, in UTC, as people read it; of what is no time the text itself.
+pub fn exact(at: &str) -> String {
+    match (at.parse::<Millis>(), at.get(..10), at.get(11..19)) {
+        (Ok(_), Some(day), Some(time)) => format!("{day} {time} UTC"),
+        _ => at.to_owned(),
+    }
+}
+
+/// 1234567 as `1 234 567`, with spaces that do not break.
+pub fn grouped(number: &u64) -> String {
+    let digits = number.to_string();
+    let mut out = String::new();
+    for (at, digit) in digits.chars().enumerate() {
+        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+            out.push('\u{202f}');
+        }
+        out.push(digit);
+    }
+    out
+}
+
+/// `1 device`, `1 234 devices`.
+pub fn counted(number: &u64, thing: &str) -> String {
+    format!("{} {thing}{}", grouped(number), if *number == 1 { "" } else { "s" })
+}
+
+/// About how long, in the two largest units that say something.
+pub fn span(seconds: u64) -> String {
+    let units = [("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1)];
+    let first = units.iter().position(|(_, length)| seconds >= *length).unwrap_or(units.len() - 1);
+    let mut left = seconds;
+    let mut parts = Vec::new();
+    // Seconds beside minutes would change with every look.
+    for (name, length) in units.iter().skip(first).take(if first < 2 { 2 } else { 1 }) {
+        if left / length > 0 || parts.is_empty() {
+            parts.push(format!("{} {name}", left / length));
+        }
+        left %= length;
+    }
+    parts.join(" ")
+}
+
+/// How far a clock is off, which is ahead by so many milliseconds: `1 h behind`.
+pub fn off(ahead_ms: i64) -> String {
+    let word = if ahead_ms < 0 { "behind" } else { "ahead" };
+    format!("{} {word}", span(ahead_ms.unsigned_abs() / 1_000))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lengths_of_time_are_said_for_people() {
+        for (seconds, said) in [
+            (0, "0 s"),
+            (59, "59 s"),
+            (150, "2 min"),
+            (3_600, "1 h"),
+            (13_450, "3 h 44 min"),
+            (90_061, "1 d 1 h"),
+        ] {
+            assert_eq!(span(seconds), said);
+        }
+        assert_eq!([-7_200_000, 12_000].map(off), ["2 h behind", "12 s ahead"]);
+    }
+
+    #[test]
+    fn ages_are_said_in_the_largest_unit_that_tells_something() {
+        let now = Millis(1_700_000_000_000);
+        let said = |seconds: u64| ago(&Millis(now.0 - seconds * 1000).rfc3339(), &now);
+        let known = [
+            (0, "now"),
+            (1, "now"),
+            (8, "8 s ago"),
+            (59, "59 s ago"),
+            (60, "1 min ago"),
+            (3599, "59 min ago"),
+            (3600, "1 h ago"),
+            (172_799, "47 h ago"),
+            (172_800, "2 days ago"),
+            (400 * 86_400, "400 days ago"),
+        ];
+        for (seconds, words) in known {
+            assert_eq!(said(seconds), words, "{seconds} s");
+        }
+        assert_eq!(ago(&Millis(now.0 + 7_200_000).rfc3339(), &now), "in 2 h");
+        assert_eq!(ago("", &now), "");
+    }
+
+    #[test]
+    fn exact_times_name_their_zone() {
+        assert_eq!(exact("2023-11-14T22:13:20.123Z"), "2023-11-14 22:13:20 UTC");
+        assert_eq!(exact("never"), "never");
+    }
+
+    #[test]
+    fn numbers_are_grouped_by_thousands() {
+        for (number, text) in
+            [(7, "7"), (999, "999"), (1000, "1\u{202f}000"), (1_234_567, "1\u{202f}234\u{202f}567")]
+        {
+            assert_eq!(grouped(&number), text);
+        }
+        let all = [0, 1, 1000].map(|number| counted(&number, "device"));
+        assert_eq!(all, ["0 devices", "1 device", "1\u{202f}000 devices"]);
+    }
+}
