@@ -1,25 +1,9 @@
 //! The tests of the other files on PostgreSQL, and what only a database with many writers can get wrong.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-#![allow(clippy::duplicate_mod, reason = "each of the files brings its site along")]
 
-#[path = "alerts.rs"]
-mod alerts;
-#[path = "bills.rs"]
-mod bills;
-#[path = "bundles.rs"]
-mod bundles;
-#[path = "identity.rs"]
-mod identity;
-#[path = "jobs.rs"]
-mod jobs;
-#[path = "link.rs"]
-mod link;
-#[path = "names.rs"]
-mod names;
 mod site;
-#[path = "usage.rs"]
-mod usage;
+mod suite;
 
 use std::collections::HashSet;
 use std::future::{Future as _, poll_fn};

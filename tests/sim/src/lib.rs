@@ -17,6 +17,8 @@ pub mod node;
 pub mod plan;
 pub mod runtime;
 pub mod scenario;
+#[cfg(test)]
+mod tests;
 pub mod watch;
 pub mod world;
 

@@ -375,7 +375,7 @@ async fn a_killed_node_leaves_no_browser() {
     }
     let file = dir.path().join("node");
     let mut node = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "--nocapture", "device::browser::tests::a_killed_node_leaves_no_browser"])
+        .args(["--exact", "--nocapture", "web::browser::tests::a_killed_node_leaves_no_browser"])
         .env(NODE, &file)
         .spawn()
         .unwrap();

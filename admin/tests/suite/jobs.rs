@@ -1,19 +1,16 @@
 //! Jobs for sites: handed over on whatever stream there is, and closed by the site.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
-mod site;
-
 use quire_proto::upstream::{JobResult, from_site, job, to_site};
-use site::{enrolled, entries, received};
+
+use crate::site::{enrolled, entries, received};
 
 #[tokio::test]
 async fn jobs_reach_the_site_and_are_closed_by_it() {
     let (dir, admin, cluster) = enrolled().await;
-    let other = site::open(dir.path()).await;
+    let other = crate::site::open(dir.path()).await;
     let key = 1;
     let kind = quire_admin::link::jobs::JobKind::Sweep("10.1.0.0/16".to_owned());
-    let id = other.add_job(key, &kind, site::now()).await.unwrap();
+    let id = other.add_job(key, &kind, crate::site::now()).await.unwrap();
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let job = |answer| match answer {
         Some(to_site::What::Job(job)) => job,
@@ -24,11 +21,11 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
     assert_eq!(first.what, Some(job::What::SweepSegment("10.1.0.0/16".to_owned())));
     // Live, while the first one is still open; and only the new one.
     let kind = quire_admin::link::jobs::JobKind::ServiceMode(true);
-    let second_id = other.add_job(key, &kind, site::now()).await.unwrap();
+    let second_id = other.add_job(key, &kind, crate::site::now()).await.unwrap();
     assert_eq!(job(link.next().await).id, second_id);
     let source = "//! name: acme\n".to_owned();
     let kind = quire_admin::link::jobs::JobKind::Script(source.clone());
-    let script = other.add_job(key, &kind, site::now()).await.unwrap();
+    let script = other.add_job(key, &kind, crate::site::now()).await.unwrap();
     let sent = job(link.next().await);
     assert_eq!((sent.id, sent.what), (script.clone(), Some(job::What::ScriptSource(source))));
     let tried = "put script `acme` version 1, on trial on node `n1`".to_owned();
@@ -53,7 +50,7 @@ async fn jobs_beyond_the_first_hundred_are_not_forgotten() {
     let (_dir, admin, cluster) = enrolled().await;
     let kind = quire_admin::link::jobs::JobKind::ServiceMode(true);
     for _ in 0..130 {
-        admin.store.add_job(1, &kind, site::now()).await.unwrap();
+        admin.store.add_job(1, &kind, crate::site::now()).await.unwrap();
     }
     for epoch in [5, 6] {
         let (mut link, _) = cluster.welcomed(admin.listen, 1, epoch).await;
@@ -73,8 +70,8 @@ async fn what_a_revoked_site_never_fetched_is_not_kept() {
     let (dir, admin, _cluster) = enrolled().await;
     let secret = "correct-horse-battery-staple";
     let kind = quire_admin::link::jobs::JobKind::Settings(format!("# {secret}"));
-    admin.store.add_job(1, &kind, site::now()).await.unwrap();
-    assert!(admin.store.revoke_site("acme-berlin", site::now()).await.unwrap());
+    admin.store.add_job(1, &kind, crate::site::now()).await.unwrap();
+    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
     let job = admin.store.jobs(None).await.unwrap().remove(0);
     assert_eq!((job.state.as_str(), job.detail.as_deref()), ("failed", Some("the site was revoked")));
     admin.stop().await;

@@ -1,9 +1,5 @@
 //! How wide pages are, as a browser lays them out: long texts push no number out of sight, and a model is named in full.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
-mod site;
-
 use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
@@ -12,7 +8,8 @@ use prost::Message as _;
 use quire_proto::convert;
 use quire_proto::reading::{Facts, Reading};
 use quire_proto::store::OutboxEntry;
-use site::{Admin, Cluster, entry, received};
+
+use crate::site::{Admin, Cluster, entry, received};
 
 /// Says in its title what is wrong with the pages in its frames.
 const MEASURE: &str = "<!doctype html><meta charset=utf-8><title></title><script>
@@ -38,7 +35,7 @@ fn wordy(seq: u64) -> Vec<u8> {
     let (words, word) = (Some("beside the copier ".repeat(6)), Some("X1234567890".repeat(6)));
     let facts =
         Facts { model: words.clone(), location: words, name: word.clone(), serial: word, ..Facts::default() };
-    let reading = Reading { facts: facts.into(), ..site::reading(seq) };
+    let reading = Reading { facts: facts.into(), ..crate::site::reading(seq) };
     entry.row.as_mut().unwrap().reading = convert::encode(&reading);
     entry.encode_to_vec()
 }

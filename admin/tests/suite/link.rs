@@ -1,17 +1,14 @@
 //! The link and enrolment, over real TLS and gRPC on 127.0.0.1.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
-mod site;
-
 use prost::Message as _;
 use prost::bytes::Bytes;
 use quire_admin::console::listing::DeviceQuery;
 use quire_proto::store::OutboxEntry;
 use quire_proto::upstream::enrollment_client::EnrollmentClient;
 use quire_proto::upstream::{FromSite, Goodbye, SignRequest, from_site, to_site};
-use site::{Admin, Cluster, Link, anonymous, csr, enrolled, entries, entry, received};
 use tonic::Code;
+
+use crate::site::{Admin, Cluster, Link, anonymous, csr, enrolled, entries, entry, received};
 
 #[tokio::test]
 async fn a_code_makes_a_site_of_a_cluster() {
@@ -175,7 +172,7 @@ async fn what_is_sent_again_is_stored_once() {
     assert_eq!(received(link.batch(5, 1, entries(1, 10)).await), 10);
     assert_eq!(received(link.batch(5, 6, entries(6, 15)).await), 15);
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 15);
-    let site = &admin.store.sites(site::now()).await.unwrap()[0];
+    let site = &admin.store.sites(crate::site::now()).await.unwrap()[0];
     assert_eq!((site.devices, site.readings, site.through), (3, 15, Some(15)));
     admin.stop().await;
 }
@@ -228,7 +225,7 @@ async fn a_nul_in_what_a_device_says_of_itself_holds_nothing_up() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let mut odd = OutboxEntry::decode(&entry(1)[..]).unwrap();
-    let mut reading = site::reading(1);
+    let mut reading = crate::site::reading(1);
     reading.facts =
         quire_proto::reading::Facts { model: Some("M\x00605".to_owned()), ..Default::default() }.into();
     odd.row.as_mut().unwrap().reading = quire_proto::convert::encode(&reading);
@@ -295,8 +292,8 @@ async fn the_mark_and_the_epoch_outlive_the_server() {
 async fn a_revoked_site_is_cut_off_by_another_process_and_at_once() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    let other = site::open(dir.path()).await;
-    assert!(other.revoke_site("acme-berlin", site::now()).await.unwrap());
+    let other = crate::site::open(dir.path()).await;
+    assert!(other.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
     let (reason, _) = link.refused().await;
     assert!(reason.starts_with("revoked:"), "{reason}");
     let refused = Link::open(cluster.channel(admin.listen, 1).await).await.err().unwrap();
@@ -395,7 +392,7 @@ async fn octets_that_are_no_tls_or_no_http_leave_the_server_standing() {
 async fn a_data_directory_has_one_server() {
     let dir = tempfile::tempdir().unwrap();
     let admin = Admin::start(dir.path()).await;
-    let options = site::options(dir.path(), None);
+    let options = crate::site::options(dir.path(), None);
     let second = quire_admin::Server::start(&options, tokio_util::sync::CancellationToken::new()).await;
     assert!(second.unwrap_err().to_string().contains("serves"));
     admin.stop().await;
@@ -455,7 +452,7 @@ async fn a_revoked_site_enrols_again_with_a_new_code_and_goes_on() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 10)).await), 10);
-    assert!(admin.store.revoke_site("acme-berlin", site::now()).await.unwrap());
+    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
     // It goes on wherever the site does: what it sends again is known by its id.
@@ -463,7 +460,7 @@ async fn a_revoked_site_enrols_again_with_a_new_code_and_goes_on() {
     assert_eq!(through, 0);
     assert_eq!(received(link.batch(6, 9, entries(9, 12)).await), 12);
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 12);
-    let sites: Vec<_> = admin.store.sites(site::now()).await.unwrap();
+    let sites: Vec<_> = admin.store.sites(crate::site::now()).await.unwrap();
     let marks: Vec<_> = sites.iter().map(|site| (site.state, site.epoch, site.through)).collect();
     assert_eq!(marks[1], ("revoked", None, None), "the mark is its successor's: {marks:?}");
     assert_eq!((marks[0].1, marks[0].2), (Some(6), Some(12)));
@@ -494,7 +491,7 @@ async fn a_cluster_that_took_the_code_of_another_site_is_listed_where_it_went_th
     cluster.enroll(&admin, &wrong).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 3)).await), 3);
-    assert!(admin.store.revoke_site("wrong", site::now()).await.unwrap());
+    assert!(admin.store.revoke_site("wrong", crate::site::now()).await.unwrap());
     cluster.enroll(&admin, &right).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 6).await;
     assert_eq!(received(link.batch(6, 4, entries(4, 6)).await), 6);
@@ -519,7 +516,7 @@ async fn a_new_code_is_the_way_back_from_a_mark_that_the_site_does_not_believe()
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let run = OutboxEntry { seq: 1, superseded_through: i64::MAX as u64 - 1, ..OutboxEntry::default() };
     assert_eq!(received(link.batch(5, 1, vec![run.encode_to_vec()]).await), i64::MAX as u64 - 1);
-    assert!(admin.store.revoke_site("acme-berlin", site::now()).await.unwrap());
+    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
     let (mut link, through) = cluster.welcomed(admin.listen, 1, 6).await;
@@ -570,7 +567,7 @@ async fn a_removed_node_is_refused_for_ever_and_the_others_go_on() {
     assert_eq!(received(link.batch(6, 3, entries(3, 3)).await), 3);
     cluster.welcomed(admin.listen, 1, 7).await;
     // Unless its cluster, put back to when it was a member, brings a new code.
-    assert!(admin.store.revoke_site("acme-berlin", site::now()).await.unwrap());
+    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
     cluster.welcomed(admin.listen, 2, 1).await;
@@ -585,7 +582,7 @@ async fn a_new_code_is_the_way_back_from_an_epoch_that_nobody_can_beat() {
     let mut honest = cluster.link(admin.listen, 1).await;
     honest.send(6, cluster.hello(1)).await;
     assert!(honest.refused().await.0.starts_with("epoch:"));
-    assert!(admin.store.revoke_site("acme-berlin", site::now()).await.unwrap());
+    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     let before = cluster.channel(admin.listen, 2).await;
     cluster.enroll(&admin, &code).await;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use quire_coordinator::raft::timing::{CEILING_MS, FLOOR_MS};
-use quire_sim::paces;
-use quire_sim::{Report, run, run_all, total};
+
+use crate::{Report, paces, run, run_all, total};
 
 /// Seeds of `make test`, and minutes of faults in each; two to five more pass before and after them. Of a busy core's
 /// second a cluster has about 170: openraft's ticks, heartbeats and its own validation take it, so sixty seconds of two

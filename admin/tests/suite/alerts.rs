@@ -1,15 +1,12 @@
 //! Alerts of a site: each there once, as it was said last, whoever says it how often.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
-mod site;
-
 use prost::Message as _;
 use quire_proto::store::{AlertNews, OutboxEntry};
 use quire_proto::upstream::to_site::What;
 use quire_proto::upstream::{OpenAlerts, from_site};
 use ring::digest::{SHA256, digest};
-use site::{Admin, Cluster, Link, enrolled, entry, received};
+
+use crate::site::{Admin, Cluster, Link, enrolled, entry, received};
 
 fn alert(id: &str, open: bool) -> AlertNews {
     AlertNews {
@@ -120,7 +117,7 @@ async fn alerts_end_with_the_right_of_their_site_to_report() {
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, vec![told(1, alert("a", true))]).await), 1);
     assert_eq!(admin.store.count_open_alerts().await.unwrap(), 1);
-    assert!(admin.store.revoke_site("acme-berlin", site::now()).await.unwrap());
+    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
     assert_eq!(admin.store.count_open_alerts().await.unwrap(), 0);
     let ended = admin.store.alerts(None, 10, 0).await.unwrap().remove(0);
     assert_eq!((ended.state, ended.why.as_str()), ("cleared", "the site was revoked"));

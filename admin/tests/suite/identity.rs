@@ -1,15 +1,12 @@
 //! Merges, splits and typed values of a site: devices follow, and every reading is there exactly once.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
-mod site;
-
 use prost::Message as _;
 use quire_admin::console::listing::{DeviceLine, DeviceOrder, DeviceQuery};
 use quire_proto::convert;
 use quire_proto::reading::{Facts, Reading, Status};
 use quire_proto::store::{AlertNews, DeviceNews, OutboxEntry, Typed};
-use site::{Admin, enrolled, entry, received};
+
+use crate::site::{Admin, enrolled, entry, received};
 
 /// The reading of number `seq`, which is of the device and face `seq % 3`.
 fn faced(seq: u64) -> Vec<u8> {
@@ -40,7 +37,7 @@ async fn devices(admin: &Admin) -> Vec<DeviceLine> {
 async fn picture(admin: &Admin) -> Vec<(String, Option<u64>, usize)> {
     let mut picture = Vec::new();
     let devices = devices(admin).await;
-    let counted = admin.store.sites(site::now()).await.unwrap()[0].devices;
+    let counted = admin.store.sites(crate::site::now()).await.unwrap()[0].devices;
     assert_eq!(counted, devices.len() as u64, "the site counts those that are listed");
     for device in devices {
         let history = admin.store.history("acme-berlin", &device.id, 100).await.unwrap();
@@ -127,7 +124,7 @@ async fn readings_follow_merges_and_splits_and_are_there_once() {
     assert_eq!(received(link.batch(6, 9, vec![told(9, news(9, "d2", &["f2"]))]).await), 9);
     assert_eq!(picture(&admin).await, before);
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 6);
-    let site = admin.store.sites(site::now()).await.unwrap().remove(0);
+    let site = admin.store.sites(crate::site::now()).await.unwrap().remove(0);
     assert_eq!((site.devices, site.readings), (3, 6));
     admin.stop().await;
 }
@@ -140,7 +137,7 @@ async fn a_merge_takes_along_what_came_before_the_site_was_enrolled_anew() {
     let typed = DeviceNews { typed: vec![typed], ..news(7, "d0", &["f0"]) };
     let batch = (1..=6).map(faced).chain([told(7, typed)]).collect();
     assert_eq!(received(link.batch(5, 1, batch).await), 7);
-    assert!(admin.store.revoke_site("acme-berlin", site::now()).await.unwrap());
+    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
     // Devices that are switched off are still there, with what was typed.
@@ -151,7 +148,7 @@ async fn a_merge_takes_along_what_came_before_the_site_was_enrolled_anew() {
     let merge = vec![faced(8), told(9, news(9, "d1", &["f1", "f2"])), told(10, news(10, "d2", &[]))];
     assert_eq!(received(link.batch(6, 8, merge).await), 10);
     assert_eq!(picture(&admin).await, [line("d0", 1006, 2), line("d1", 1008, 5)]);
-    assert_eq!(admin.store.sites(site::now()).await.unwrap()[0].devices, 2);
+    assert_eq!(admin.store.sites(crate::site::now()).await.unwrap()[0].devices, 2);
     admin.stop().await;
 }
 
@@ -203,7 +200,7 @@ fn named(seq: u64, address: &str, facts: Facts) -> Vec<u8> {
     let mut entry = OutboxEntry::decode(&entry(seq)[..]).unwrap();
     let row = entry.row.as_mut().unwrap();
     address.clone_into(&mut row.address);
-    row.reading = convert::encode(&Reading { facts: facts.into(), ..site::reading(seq) });
+    row.reading = convert::encode(&Reading { facts: facts.into(), ..crate::site::reading(seq) });
     entry.encode_to_vec()
 }
 
@@ -314,7 +311,7 @@ async fn a_site_whose_calendar_was_ahead_does_not_stand_still() {
         entry.row.as_mut().unwrap().at_ms = at_ms;
         entry.encode_to_vec()
     };
-    let now = site::now().0;
+    let now = crate::site::now().0;
     let batch = vec![at(3, now + 2 * 86_400_000), at(6, now), at(9, now - 60_000)];
     let batch = batch
         .into_iter()

@@ -1,13 +1,10 @@
 //! Support bundles over the link: one whole file a job, whatever a site sends.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
-mod site;
-
 use quire_admin::link::jobs::JobKind;
 use quire_proto::upstream::{BundlePart, JobResult, from_site, job, to_site};
 use ring::digest::{SHA256, digest};
-use site::{Admin, Cluster, Link, entries, received};
+
+use crate::site::{Admin, Cluster, Link, entries, received};
 
 const EPOCH: u64 = 5;
 
@@ -22,7 +19,7 @@ async fn linked() -> (tempfile::TempDir, Admin, Cluster, Link) {
 }
 
 async fn wanted(admin: &Admin, link: &mut Link) -> String {
-    let id = admin.store.add_job(1, &JobKind::Bundle, site::now()).await.unwrap();
+    let id = admin.store.add_job(1, &JobKind::Bundle, crate::site::now()).await.unwrap();
     next_job(link, &id).await;
     id
 }
@@ -109,7 +106,7 @@ async fn what_is_no_bundle_fails_its_job_and_leaves_no_file() {
     let result = JobResult { id: mere_word.clone(), ok: true, detail: "it is on its way".to_owned() };
     link.send(EPOCH, from_site::What::JobResult(result)).await;
     // Nobody asked for these.
-    let sweep = admin.store.add_job(1, &JobKind::Sweep(String::new()), site::now()).await.unwrap();
+    let sweep = admin.store.add_job(1, &JobKind::Sweep(String::new()), crate::site::now()).await.unwrap();
     assert!(matches!(link.next().await, Some(to_site::What::Job(_))));
     for foreign in [sweep.as_str(), "../../serve", "no-such-job"] {
         link.send(EPOCH, part(foreign, 0, b"x", digest(&SHA256, b"x").as_ref())).await;

@@ -1,9 +1,5 @@
 //! What devices used in a period, as their readings come: in order, late, of devices that are joined and parted.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
-mod site;
-
 use std::collections::BTreeMap;
 
 use prost::Message as _;
@@ -16,7 +12,8 @@ use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::Counters;
 use quire_proto::store::{DeviceNews, OutboxEntry};
-use site::{Admin, Link, database, enrolled, entry, received};
+
+use crate::site::{Admin, Link, database, enrolled, entry, received};
 
 /// A reading of a device that shows a face of its own: its total at a time.
 fn reading(seq: u64, device: &str, at: &str, total: u64) -> Vec<u8> {
@@ -25,7 +22,7 @@ fn reading(seq: u64, device: &str, at: &str, total: u64) -> Vec<u8> {
     (row.device, row.face) = (device.to_owned(), format!("face of {device}"));
     row.at_ms = at.parse::<Millis>().unwrap().0;
     let counters = Counters { total: Some(total), ..Counters::default() };
-    row.reading = convert::encode(&quire_proto::reading::Reading { counters, ..site::reading(1) });
+    row.reading = convert::encode(&quire_proto::reading::Reading { counters, ..crate::site::reading(1) });
     entry.encode_to_vec()
 }
 
@@ -182,7 +179,7 @@ async fn used_in(admin: &Admin, (start, from, to): (u64, u64, u64)) -> BTreeMap<
 async fn the_months_add_up_whatever_a_clock_said() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    let (start, mut next) = (site::now().0 - 20 * DAY, 1);
+    let (start, mut next) = (crate::site::now().0 - 20 * DAY, 1);
     // Four readings of each device, a day apart, in every succession of clocks: right, 25 days ahead, 3 behind, 5 ahead.
     let clocks = [16, 41, 13, 21];
     for n in 0..4 {
@@ -212,7 +209,7 @@ async fn the_months_add_up_whatever_a_clock_said() {
 #[tokio::test]
 async fn a_month_stays_as_it_was_when_the_web_admins_own_clock_goes_back() {
     let dir = tempfile::tempdir().unwrap();
-    let store = site::open(dir.path()).await;
+    let store = crate::site::open(dir.path()).await;
     let at = |text: &str| text.parse::<Millis>().unwrap();
     let enrolled = Enrolled::new(&store, "acme", &[7; 16], at("2023-11-01T00:00:00Z")).await.unwrap();
     let (stream, _) = enrolled.open((1, 5), 0, at("2023-11-01T00:00:01Z")).await.unwrap();
@@ -326,7 +323,7 @@ async fn a_site_that_was_enrolled_anew_is_billed_on() {
     let mut next = 1;
     send(&mut link, &mut next, &[("d1", "2023-11-20T12:00:00Z", 100), ("d1", "2023-12-03T12:00:00Z", 130)])
         .await;
-    assert!(admin.store.revoke_site("acme-berlin", site::now()).await.unwrap());
+    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -347,7 +344,7 @@ async fn a_site_that_goes_on_under_another_name_is_billed_once_and_under_that() 
     let mut next = 1;
     let before = [("d1", "2023-11-20T12:00:00Z", 100), ("d1", "2023-12-03T12:00:00Z", 130)];
     send(&mut link, &mut next, &before).await;
-    assert!(admin.store.revoke_site("acme-berlin", site::now()).await.unwrap());
+    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-hamburg").await;
     cluster.enroll(&admin, &code).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -404,7 +401,7 @@ async fn a_month_is_billed_without_a_look_at_its_readings() {
 async fn a_reading_that_comes_again_is_not_the_latest() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    let now = site::now().0;
+    let now = crate::site::now().0;
     let [first, ahead, spooled] = [now - 2 * DAY, now + 10 * DAY, now - DAY].map(|at| Millis(at).rfc3339());
     send(&mut link, &mut 1, &[("d", first.as_str(), 1_000), ("d", ahead.as_str(), 1_100)]).await;
     // The site is put back to an earlier day, and its clock is right.
@@ -441,7 +438,7 @@ async fn told_later(is_old: bool) -> Vec<Vec<String>> {
     let days = ["11-20", "11-27", "11-30", "12-01", "12-03", "12-06", "12-07", "12-31"];
     let days: [Millis; 8] = days.map(|day| format!("2023-{day}T00:00:00Z").parse().unwrap());
     if is_old {
-        while admin.store.compact(Millis(site::now().0 + 100 * DAY)).await.unwrap() {}
+        while admin.store.compact(Millis(crate::site::now().0 + 100 * DAY)).await.unwrap() {}
     }
     let mut all = vec![reports(&admin, &days).await];
     send(&mut link, &mut 1, &readings).await;
@@ -494,7 +491,7 @@ async fn days_that_cannot_be_thinned_out_keep_no_later_one_whole() {
     let next = readings.len() as u64 + 1;
     let joined = vec![told(next, news("cable", &["cable", "radio"]))];
     assert_eq!(received(link.batch(5, next, joined).await), next);
-    while admin.store.compact(Millis(site::now().0 + 100 * DAY)).await.unwrap() {}
+    while admin.store.compact(Millis(crate::site::now().0 + 100 * DAY)).await.unwrap() {}
     // Of the fifth day the first and the last, of the sixth the last.
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 4 * 96 + 3);
     admin.stop().await;
@@ -518,10 +515,10 @@ fn any_entry(dice: &mut Dice, seq: u64, day_ms: u64) -> Vec<u8> {
     let at_ms = match dice.below(24) {
         0 => return told(seq, news(&other, &[&device, &other])),
         1 => return told(seq, news(&device, &[&device])),
-        2 => site::now().0 + dice.below(10 * DAY),
+        2 => crate::site::now().0 + dice.below(10 * DAY),
         3..=6 => day_ms - dice.below(60 * DAY),
         // By less than what counts as wrong.
-        _ if device == "d7" => site::now().0 + dice.below(50_000),
+        _ if device == "d7" => crate::site::now().0 + dice.below(50_000),
         _ => day_ms + dice.below(DAY),
     };
     reading(seq, &device, &Millis(at_ms).rfc3339(), 1_000 + dice.below(100) * seq)
@@ -530,7 +527,7 @@ fn any_entry(dice: &mut Dice, seq: u64, day_ms: u64) -> Vec<u8> {
 #[tokio::test]
 async fn a_report_says_what_the_readings_say_whatever_is_kept_beside_them() {
     let mut moments = months();
-    moments.extend(["2023-12-17T07:00:00Z".parse().unwrap(), Millis(site::now().0 + 20 * DAY)]);
+    moments.extend(["2023-12-17T07:00:00Z".parse().unwrap(), Millis(crate::site::now().0 + 20 * DAY)]);
     moments.sort_unstable();
     for seed in 1..=5 {
         let (mut dice, mut next) = (Dice(seed * 0x9e37_79b9), 1);
@@ -538,7 +535,7 @@ async fn a_report_says_what_the_readings_say_whatever_is_kept_beside_them() {
         let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
         for day in 0..120 {
             if day == 70 {
-                assert!(admin.store.revoke_site("acme-berlin", site::now()).await.unwrap());
+                assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
                 let code = admin.add_site("acme-berlin").await;
                 cluster.enroll(&admin, &code).await;
                 link = cluster.welcomed(admin.listen, 1, 5).await.0;

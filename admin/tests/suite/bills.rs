@@ -1,9 +1,5 @@
 //! Bills of months that are final: none ever changes, and together they come to what was printed, whoever was late.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
-mod site;
-
 use prost::Message as _;
 use prost::bytes::Bytes;
 use quire_admin::billing::period::Period;
@@ -14,7 +10,8 @@ use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::Counters;
 use quire_proto::store::{DeviceNews, OutboxEntry};
-use site::Admin;
+
+use crate::site::Admin;
 
 const DECEMBER: [&str; 2] = ["2023-12-01", "2024-01-01"];
 const JANUARY: [&str; 2] = ["2024-01-01", "2024-02-01"];
@@ -38,7 +35,7 @@ struct World {
 impl World {
     async fn new() -> World {
         let dir = tempfile::tempdir().unwrap();
-        let store = site::open(dir.path()).await;
+        let store = crate::site::open(dir.path()).await;
         let start = at("2023-12-05T08:00");
         assert!(!store.end_month(start).await.unwrap(), "nobody is there to be billed");
         let stream = enroll(&store, start).await;
@@ -59,12 +56,13 @@ impl World {
     /// The same; `late`: by a node that no longer owns their unit.
     async fn hand_in(&mut self, now: &str, readings: &[(&str, &str, u64)], late: bool) {
         for (device, read, total) in readings {
-            let mut entry = OutboxEntry::decode(&site::entry(self.next)[..]).unwrap();
+            let mut entry = OutboxEntry::decode(&crate::site::entry(self.next)[..]).unwrap();
             let row = entry.row.as_mut().unwrap();
             (row.device, row.face) = ((*device).to_owned(), format!("face of {device}"));
             (row.at_ms, row.late) = (at(read).0, late);
             let counters = Counters { total: Some(*total), ..Counters::default() };
-            row.reading = convert::encode(&quire_proto::reading::Reading { counters, ..site::reading(1) });
+            row.reading =
+                convert::encode(&quire_proto::reading::Reading { counters, ..crate::site::reading(1) });
             self.take(now, entry).await;
         }
     }

@@ -1,0 +1,10 @@
+//! Tests that run on both databases: `sqlite.rs` and `postgres.rs` each include them.
+
+mod alerts;
+mod bills;
+mod bundles;
+mod identity;
+mod jobs;
+mod link;
+mod names;
+mod usage;
