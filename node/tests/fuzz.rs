@@ -4,7 +4,6 @@
 #![allow(clippy::print_stderr, clippy::unwrap_used)]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -129,17 +128,6 @@ fn mutate(random: &mut Random, seeds: &[Vec<u8>]) -> Vec<u8> {
     input
 }
 
-/// The recorded devices, where this machine has them.
-fn devices() -> Option<PathBuf> {
-    let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/devices");
-    let place = std::env::var_os("QUIRE_DEVICES").map_or(beside, PathBuf::from);
-    if !place.is_dir() {
-        eprintln!("no recorded devices at {}: the seeds are those of the source", place.display());
-        return None;
-    }
-    Some(place)
-}
-
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
 }
@@ -170,7 +158,7 @@ fn fuzz(name: &'static str) {
     let target: &Target = TARGETS.iter().find(|target| target.name == name).unwrap();
     let seed = number("QUIRE_SEED").unwrap_or(SEED);
     let rounds = number("QUIRE_ROUNDS").unwrap_or(u64::from(target.rounds));
-    let seeds = (target.seeds)(devices().as_deref());
+    let seeds = (target.seeds)(quire_test_support::recordings().as_deref());
     eprintln!("{name}: {rounds} rounds over {} seeds, QUIRE_SEED={seed}", seeds.len());
     let round = Arc::new(AtomicU64::new(0));
     let watched = watch(name, Arc::clone(&round));

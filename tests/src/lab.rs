@@ -258,7 +258,9 @@ mod tests {
     #[test]
     fn a_lab_leaves_no_namespace_behind() {
         let lab = Lab::start().unwrap();
-        let Some((near, _)) = lab.names.clone() else { return };
+        let Some((near, _)) = lab.names.clone() else {
+            return quire_test_support::skip(quire_test_support::Need::Root, "no network namespaces");
+        };
         assert!(Path::new("/run/netns").join(&near).exists());
         assert!(lab.gateway().unwrap().contains(':'));
         drop(lab);

@@ -21,6 +21,7 @@ use crate::lab::{ip, ip_program};
 use crate::process::{Output, Process, complain, run, wait};
 use crate::world::{Recordings, Snmpd};
 use anyhow::{Context, Result, ensure};
+use quire_test_support::{Need, skip};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -69,15 +70,14 @@ impl Drop for Lab {
 }
 
 impl Lab {
-    /// `None`, with one line, where namespaces cannot be had.
+    /// Skips the test where namespaces cannot be had.
     pub fn start(label: &str) -> Result<Option<Lab>> {
-        let left_out = |why: &str| complain(&format!("left out: hops in network namespaces ({why})"));
         if !nix::unistd::geteuid().is_root() {
-            left_out("not root");
+            skip(Need::Root, "not root");
             return Ok(None);
         }
         if Snmpd::program().is_none() {
-            left_out("snmpd is not installed");
+            skip(Need::Tool, "snmpd is not installed");
             return Ok(None);
         }
         let prefix = format!("quire-{}-{label}-", std::process::id());
@@ -87,7 +87,7 @@ impl Lab {
             match ip(&format!("netns add {}{name}", lab.prefix)) {
                 Ok(_) => lab.made.push(name),
                 Err(error) if lab.made.is_empty() => {
-                    left_out(&format!("{error:#}"));
+                    skip(Need::Root, &format!("{error:#}"));
                     return Ok(None);
                 }
                 Err(error) => return Err(error),

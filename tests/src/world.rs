@@ -6,6 +6,7 @@
 use crate::ber::{self, pdu};
 use crate::process::{Process, free_udp_port, wait};
 use anyhow::{Context, Result, ensure};
+use quire_test_support::{Need, skip};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -184,22 +185,28 @@ impl Simulation {
 }
 
 impl Recordings {
-    /// By `QUIRE_DEVICES`, else `../shared/devices` beside the workspace; `None` where there are none.
+    /// The recordings of real devices. Skips the test where there are none.
+    ///
+    /// # Panics
+    /// When their `expected.json` cannot be read.
     #[must_use]
     pub fn find() -> Option<Recordings> {
-        let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/devices");
-        let dir = std::env::var_os("QUIRE_DEVICES").map_or(beside, PathBuf::from);
-        let expected = std::fs::read(dir.join("expected.json")).ok()?;
-        Some(Recordings { expected: serde_json::from_slice(&expected).ok()?, dir })
+        let dir = quire_test_support::recordings()?;
+        let expected = std::fs::read(dir.join("expected.json")).expect("read expected.json");
+        Some(Recordings { expected: serde_json::from_slice(&expected).expect("parse expected.json"), dir })
     }
 
-    /// The responder in its Python environment, made by `tests/snmpsim-setup.sh`.
+    /// The responder in its Python environment, made by `tests/snmpsim-setup.sh`. Skips the test where there is none.
     #[must_use]
     pub fn responder() -> Option<PathBuf> {
         let program = "bin/snmpsim-command-responder";
         let venv = std::env::var_os("QUIRE_SNMPSIM").map(PathBuf::from);
         let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/snmpsim-venv");
-        venv.into_iter().chain([target]).map(|dir| dir.join(program)).find(|path| path.is_file())
+        let found = venv.into_iter().chain([target]).map(|dir| dir.join(program)).find(|path| path.is_file());
+        if found.is_none() {
+            skip(Need::Tool, "snmpsim is not installed");
+        }
+        found
     }
 
     /// The files that answer in other SNMP contexts of a device, with their contexts: `DEVICE@CONTEXT.snmprec`.
@@ -283,7 +290,7 @@ mod tests {
     #[test]
     fn snmpd_answers_and_ends_with_its_handle() {
         if Snmpd::program().is_none() {
-            return;
+            return skip(Need::Tool, "snmpd is not installed");
         }
         let snmpd = Snmpd::start(Ipv4Addr::new(127, 26, 0, 1)).unwrap();
         let id = snmpd.process.id();

@@ -1,6 +1,5 @@
 //! How wide pages are, as a browser lays them out: long texts push no number out of sight, and a model is named in full.
 
-use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -8,6 +7,7 @@ use prost::Message as _;
 use quire_proto::convert;
 use quire_proto::reading::{Facts, Reading};
 use quire_proto::store::OutboxEntry;
+use quire_test_support::{Need, skip};
 
 use crate::site::{Admin, Cluster, entry, received};
 
@@ -61,8 +61,7 @@ fn title(browser: &str, page: &str) -> String {
 async fn long_texts_push_no_number_out_of_sight() {
     let places = ["/usr/lib/chromium/chromium", "/usr/bin/chromium", "/usr/bin/google-chrome-stable"];
     let Some(browser) = places.into_iter().find(|place| Path::new(place).is_file()) else {
-        let _ = writeln!(std::io::stderr(), "left out: how wide pages are (Chromium is not installed)");
-        return;
+        return skip(Need::Tool, "Chromium is not installed");
     };
     let dir = tempfile::tempdir().unwrap();
     let admin = Admin::start(dir.path()).await;

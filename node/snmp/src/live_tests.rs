@@ -5,6 +5,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
+use quire_test_support::{Need, skip};
+
 use crate::*;
 
 /// A running snmpd; killed when dropped.
@@ -45,13 +47,12 @@ rouser nobody noauth
 ";
 
 impl Snmpd {
-    /// Starts one, or says visibly that there is none.
-    #[allow(clippy::print_stderr)]
+    /// Starts one, or skips the test where there is none.
     async fn start() -> Option<Snmpd> {
         let program =
             ["/usr/sbin/snmpd", "/usr/local/sbin/snmpd"].into_iter().find(|path| Path::new(path).exists());
         let Some(program) = program else {
-            eprintln!("LEFT OUT: there is no snmpd here; install it to test against a foreign responder");
+            skip(Need::Tool, "snmpd is not installed");
             return None;
         };
         let home = tempfile::tempdir().unwrap();

@@ -69,7 +69,7 @@ impl Report {
     }
 }
 
-/// Breaks a cluster until the time is over, and checks what was seen. `None`, with one line, where network namespaces
+/// Breaks a cluster until the time is over, and checks what was seen. Skips the test where network namespaces
 /// cannot be had.
 ///
 /// # Errors

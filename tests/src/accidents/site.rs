@@ -8,11 +8,12 @@ use super::wires::{ADMIN, DEVICES, PORTS, Way, Wires};
 use crate::cluster::{Cluster, Place, TRANSITION, ask, ask_within, own_host, settings};
 use crate::disk::Disk;
 use crate::lab::Far;
-use crate::process::{complain, wait};
+use crate::process::wait;
 use crate::responder::Spec;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use quire_node::sim::{Left, left};
+use quire_test_support::{Need, skip};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
@@ -78,8 +79,8 @@ fn faketime() -> Option<PathBuf> {
 }
 
 impl Site {
-    /// Starts everything and waits until all devices are known and some addresses are excluded. `None`, with one
-    /// line, where namespaces cannot be had.
+    /// Starts everything and waits until all devices are known and some addresses are excluded. Skips the
+    /// test where namespaces cannot be had.
     ///
     /// # Errors
     /// When something does not start.
@@ -90,7 +91,7 @@ impl Site {
         let mut cluster = Cluster::empty(own_host(), PORTS)?;
         let library = faketime();
         if library.is_none() {
-            complain("left out: clocks that jump (libfaketime is not installed)");
+            skip(Need::Tool, "libfaketime is not installed");
         }
         for name in &names {
             let mut environment = Vec::new();
@@ -113,7 +114,7 @@ impl Site {
         let last = names.last().context("a cluster needs a node")?;
         let disk = Disk::mount(&cluster.scratch(last), DISK_MB)?;
         if disk.is_none() {
-            complain("left out: a disk that fills up (no file system can be mounted here)");
+            skip(Need::Root, "no file system can be mounted here");
         }
         let clocks = library.is_some();
         let (left, down) = (VecDeque::new(), BTreeSet::new());

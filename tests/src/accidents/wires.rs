@@ -15,6 +15,7 @@ use crate::cluster::{Place, Ports};
 use crate::lab::ip;
 use crate::process::complain;
 use anyhow::{Context, Result};
+use quire_test_support::{Need, skip};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -46,25 +47,25 @@ pub struct Wires {
 }
 
 impl Wires {
-    /// One end for each of `nodes`, one for the Web Admin and one for the devices. `None`, with one line, where
+    /// One end for each of `nodes`, one for the Web Admin and one for the devices. Skips the test where
     /// namespaces cannot be had.
     ///
     /// # Errors
     /// When a later step fails.
     pub fn start(nodes: &[&str], seed: u64) -> Result<Option<Wires>> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        let left_out = |why: &str| {
-            complain(&format!("left out: accidents in network namespaces ({why})"));
+        let skipped = |why: &str| {
+            skip(Need::Root, why);
             Ok(None)
         };
         if !nix::unistd::geteuid().is_root() {
-            return left_out("not root");
+            return skipped("not root");
         }
         let prefix = format!("quire-{}-{}x-", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let ends = nodes.iter().copied().chain([ADMIN, DEVICES]).map(str::to_owned).collect();
         let mut wires = Wires { prefix, made: Vec::new(), ends, switch: None };
         if let Err(error) = wires.make("switch") {
-            return left_out(&format!("{error:#}"));
+            return skipped(&format!("{error:#}"));
         }
         wires.wire(seed)?;
         Ok(Some(wires))

@@ -6,6 +6,7 @@
 //! network that leads out.
 
 use anyhow::{Context, Result, bail, ensure};
+use quire_test_support::{Need, skip};
 use quire_tests::cluster::Programs;
 use quire_tests::process::{complain, wait};
 use serde_json::Value;
@@ -46,7 +47,7 @@ const FAILED_OVER: Duration = Duration::from_secs(60);
 #[test]
 fn a_cluster_in_containers_survives_its_leaders_container() -> Result<()> {
     let Some(compose) = compose() else {
-        complain("left out: the cluster in containers (no Docker engine with compose answers)");
+        skip(Need::Docker, "no Docker engine with compose answers");
         return Ok(());
     };
     let stack = Stack::up(compose)?;

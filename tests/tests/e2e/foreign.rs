@@ -2,8 +2,9 @@
 //! answers is a responder, never a device.
 
 use anyhow::{Context, Result};
+use quire_test_support::{Need, skip};
 use quire_tests::cluster::Programs;
-use quire_tests::process::{Output, complain};
+use quire_tests::process::Output;
 use quire_tests::world::{Recordings, Simulation, Snmpd};
 use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -37,7 +38,7 @@ fn v3<'a>(user: &'a str, auth: &'a str, privacy: &'a str) -> [&'a str; 10] {
 
 fn start(host: Ipv4Addr) -> Result<Option<Snmpd>> {
     if Snmpd::program().is_none() {
-        complain("left out: net-snmp as a foreign peer (snmpd is not installed)");
+        skip(Need::Tool, "snmpd is not installed");
         return Ok(None);
     }
     Snmpd::start(host).map(Some)
@@ -92,7 +93,6 @@ fn a_user_who_is_told_nothing_learns_why() {
 #[test]
 fn users_with_extended_keys_are_let_in() {
     if Recordings::responder().is_none() {
-        complain("left out: snmpsim as a foreign peer (it is not installed)");
         return;
     }
     let host = Ipv4Addr::new(127, 22, 0, 3);
@@ -115,7 +115,6 @@ fn users_with_extended_keys_are_let_in() {
 #[test]
 fn a_printer_is_read_in_the_context_that_is_named() {
     if Recordings::responder().is_none() {
-        complain("left out: snmpsim as a foreign peer (it is not installed)");
         return;
     }
     let host = Ipv4Addr::new(127, 22, 0, 33);

@@ -1,6 +1,7 @@
 //! Hop discovery in a lab of network namespaces with real kernels and net-snmp on the routers. No way leads out of it.
 
 use anyhow::{Context, Result, ensure};
+use quire_test_support::{Need, skip};
 use quire_tests::cluster::{Cluster, Programs};
 use quire_tests::process::{complain, wait};
 use quire_tests::routed::{Lab, PATIENCE, PRINTERS, Router, printers};
@@ -70,11 +71,11 @@ fn translated(lab: &Lab) -> Result<()> {
         let words: Vec<&str> = command.split(' ').collect();
         let program = "/usr/sbin/nft";
         if !std::path::Path::new(program).exists() {
-            complain("left out: translated answers (nft is not installed)");
+            skip(Need::Tool, "nft is not installed");
             return Ok(());
         }
         if let Err(error) = lab.exec("r2", &[&[program][..], &words].concat())?.ok() {
-            complain(&format!("left out: translated answers ({error:#})"));
+            skip(Need::Nat, &format!("{error:#}"));
             return Ok(());
         }
     }
@@ -110,7 +111,6 @@ const BY_CDP: &str = "\
 #[test]
 fn routers_that_lldp_and_cdp_name_are_asked() -> Result<()> {
     if Recordings::responder().is_none() {
-        complain("left out: routers by LLDP and CDP (snmpsim is not installed)");
         return Ok(());
     }
     let Some(mut lab) = Lab::start("l")? else { return Ok(()) };
@@ -137,7 +137,6 @@ const PRINTER: &str = "\
 #[test]
 fn addresses_of_ipv6_are_asked_where_a_router_has_spoken_with_them() -> Result<()> {
     if Recordings::responder().is_none() {
-        complain("left out: IPv6 behind a router (snmpsim is not installed)");
         return Ok(());
     }
     let Some(mut lab) = Lab::start("6")? else { return Ok(()) };

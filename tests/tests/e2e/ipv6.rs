@@ -1,6 +1,7 @@
 //! IPv6 without a network of it: a simulated printer behind `::1`, named as people name it.
 
 use anyhow::{Context, Result, ensure};
+use quire_test_support::{Need, skip};
 use quire_tests::cluster::{Cluster, Programs, TRANSITION};
 use quire_tests::fleet::{Fleet, Spec};
 use quire_tests::process::{complain, free_udp_port, wait};
@@ -22,7 +23,7 @@ impl Relay {
     /// `None` where the machine has no IPv6.
     fn start(device: SocketAddr) -> Result<Option<Relay>> {
         let Ok(socket) = UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)) else {
-            complain("left out: IPv6 on ::1 (this machine has none)");
+            skip(Need::Ipv6, "::1 cannot be bound");
             return Ok(None);
         };
         let behind = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).context("bind a socket")?;

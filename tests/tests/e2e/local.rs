@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quire_test_support::{Need, skip};
 use quire_tests::cluster::Programs;
-use quire_tests::process::{Process, complain, free_tcp_port, run, wait};
+use quire_tests::process::{Process, free_tcp_port, run, wait};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -103,11 +104,14 @@ fn plugged_in(folder: &Path) -> Result<PathBuf> {
 /// A printer on a cable becomes a device of its node, with what its queue says; queues of printers elsewhere do not.
 #[test]
 fn a_nodes_own_printers_are_its_devices() {
-    if !is_root() || program("unshare").is_none() {
-        return complain("left out: printers that hang on a node (not root, or no unshare)");
+    if !is_root() {
+        return skip(Need::Root, "not root");
+    }
+    if program("unshare").is_none() {
+        return skip(Need::Tool, "unshare is not installed");
     }
     let Some(cups) = Cupsd::start().unwrap() else {
-        return complain("left out: printers that hang on a node (CUPS is not installed)");
+        return skip(Need::Tool, "CUPS is not installed");
     };
     of_a_node(&cups).unwrap();
 }
@@ -231,8 +235,11 @@ done
 fn ippeveprinter_is_read_over_ipp() {
     let needs = ["unshare", "ip", "dbus-daemon", "avahi-daemon", "ippeveprinter", "ipptool"];
     let missing: Vec<&str> = needs.into_iter().filter(|name| program(name).is_none()).collect();
-    if !missing.is_empty() || !is_root() {
-        return complain(&format!("left out: ippeveprinter (not root, or missing: {missing:?})"));
+    if !is_root() {
+        return skip(Need::Root, "not root");
+    }
+    if !missing.is_empty() {
+        return skip(Need::Tool, &format!("not installed: {}", missing.join(", ")));
     }
     over_ipp().unwrap();
 }

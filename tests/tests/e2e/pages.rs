@@ -2,9 +2,10 @@
 //! and the reading stays its owner's.
 
 use anyhow::{Context, Result, ensure};
+use quire_test_support::{Need, skip};
 use quire_tests::cluster::{Cluster, Ports, TRANSITION, own_host, settings};
 use quire_tests::fleet::{Fleet, Spec};
-use quire_tests::process::{complain, free_udp_port, wait};
+use quire_tests::process::{free_udp_port, wait};
 use quire_tests::website::Website;
 use serde_json::Value;
 use std::net::Ipv4Addr;
@@ -37,9 +38,7 @@ fn a_page_is_shown_by_the_node_that_has_a_browser() {
     let there =
         places.iter().any(|path| Path::new(path).is_file()) && Path::new("/usr/bin/setpriv").is_file();
     if !there {
-        return complain(
-            "left out: a page handed over to another node (Chromium or setpriv is not installed)",
-        );
+        return skip(Need::Tool, "Chromium or setpriv is not installed");
     }
     scenario().unwrap();
 }

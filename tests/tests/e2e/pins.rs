@@ -2,9 +2,10 @@
 //! forgotten on the operator's word alone. The server is OpenSSL's.
 
 use anyhow::{Context, Result, ensure};
+use quire_test_support::{Need, skip};
 use quire_tests::cluster::{COMMAND, Cluster, settings};
 use quire_tests::fleet::{Fleet, Spec};
-use quire_tests::process::{Process, complain, free_tcp_port, free_udp_port, run, wait};
+use quire_tests::process::{Process, free_tcp_port, free_udp_port, run, wait};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -25,7 +26,7 @@ log("" + status);
 #[test]
 fn a_pinned_certificate_outlives_its_node() {
     if !Path::new(OPENSSL).is_file() {
-        return complain("left out: pinned certificates (openssl is not installed)");
+        return skip(Need::Tool, "openssl is not installed");
     }
     scenario().unwrap();
 }

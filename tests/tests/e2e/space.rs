@@ -1,9 +1,10 @@
 //! A disk that fills up: the node on it steps back, the others do its work, and with room it is back by itself.
 
 use anyhow::{Context as _, Result, ensure};
+use quire_test_support::{Need, skip};
 use quire_tests::cluster::{Cluster, Ports, TRANSITION, own_host, settings};
 use quire_tests::disk::Disk;
-use quire_tests::process::{complain, free_udp_port, http_get, wait};
+use quire_tests::process::{free_udp_port, http_get, wait};
 use serde_json::Value;
 
 fn row(cluster: &Cluster, name: &str) -> Result<Value> {
@@ -16,7 +17,7 @@ fn a_node_whose_disk_fills_up_steps_back_and_comes_back() -> Result<()> {
     let mut cluster = Cluster::empty(own_host(), Ports::Free)?;
     cluster.init("n1")?;
     let Some(disk) = Disk::mount(&cluster.scratch("n2"), 200)? else {
-        complain("left out: a disk that fills up (no file system can be mounted here)");
+        skip(Need::Root, "no file system can be mounted here");
         return cluster.finish();
     };
     cluster.join("n2")?;
@@ -97,7 +98,7 @@ fn full_from_the_start(cluster: &mut Cluster, disk: &Disk) -> Result<()> {
 fn a_lone_node_on_a_full_disk_is_back_once_there_is_room() -> Result<()> {
     let mut cluster = Cluster::empty(own_host(), Ports::Free)?;
     let Some(disk) = Disk::mount(&cluster.scratch("n1"), 200)? else {
-        complain("left out: a disk that is full (no file system can be mounted here)");
+        skip(Need::Root, "no file system can be mounted here");
         return cluster.finish();
     };
     cluster.init("n1")?;

@@ -2,8 +2,9 @@
 //! counts the wrong passwords.
 
 use anyhow::{Context, Result, ensure};
+use quire_test_support::{Need, skip};
 use quire_tests::cluster::Cluster;
-use quire_tests::process::{complain, wait};
+use quire_tests::process::wait;
 use quire_tests::world::Snmpd;
 use serde_json::Value;
 use std::net::Ipv4Addr;
@@ -18,7 +19,7 @@ const ROUNDS: u64 = 2;
 #[test]
 fn a_wrong_password_is_tried_once_a_sweep_whoever_dies() {
     if Snmpd::program().is_none() {
-        complain("left out: SNMPv3 users at net-snmp (snmpd is not installed)");
+        skip(Need::Tool, "snmpd is not installed");
         return;
     }
     scenario().unwrap();
@@ -33,7 +34,7 @@ fn settings(snmpd: &Snmpd, users: &str) -> String {
 #[test]
 fn a_user_with_too_little_security_is_an_event() -> Result<()> {
     if Snmpd::program().is_none() {
-        complain("left out: a user without privacy at net-snmp (snmpd is not installed)");
+        skip(Need::Tool, "snmpd is not installed");
         return Ok(());
     }
     let snmpd = Snmpd::start(Ipv4Addr::new(127, 23, 1, 1))?;

@@ -5,6 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use quire_proto::reading::{Facts, Status};
+use quire_test_support::{Need, skip};
 
 use super::*;
 
@@ -290,7 +291,7 @@ impl Drop for Cupsd {
 #[expect(clippy::print_stderr, reason = "a visible line where there is no CUPS")]
 async fn a_real_cups_tells_its_local_queues_only() {
     drop(rustls::crypto::ring::default_provider().install_default());
-    let Some(cups) = Cupsd::start() else { return eprintln!("no cupsd here: left out") };
+    let Some(cups) = Cupsd::start() else { return skip(Need::Tool, "cupsd is not installed") };
     cups.add("front", "usb://HP/LaserJet%20P2015%20Series?serial=00CNCJP12345");
     cups.add("back", "hp:/usb/DeskJet_3700_series?serial=TH87A4N0ZZ");
     cups.add("gone", "usb://Brother/QL-700?serial=000A1Z234567");

@@ -382,7 +382,7 @@ mod tests {
     /// The file of another context is named after the device's own, an `@` and the context.
     #[test]
     fn recorded_printers_behind_their_cards_are_read_whole() {
-        let Some(folder) = recordings::devices() else { return };
+        let Some(folder) = quire_test_support::recordings() else { return };
         let ending = format!("@{JETDIRECT}.snmprec");
         for path in recordings::files(&folder.join("recordings")) {
             let Some(device) = path.to_str().and_then(|path| path.strip_suffix(ending.as_str())) else {

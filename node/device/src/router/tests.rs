@@ -203,7 +203,7 @@ fn by_lines(text: &str) -> (BTreeSet<IpNet>, BTreeSet<IpAddr>) {
 
 #[test]
 fn recorded_routers_are_read_whole() {
-    let Some(devices) = recordings::devices() else { return };
+    let Some(devices) = quire_test_support::recordings() else { return };
     let files = recordings::files(&devices.join("routers"));
     assert!(!files.is_empty());
     let mut next_hops = 0;

@@ -18,16 +18,6 @@ use crate::{Verdict, probe_oids};
 /// Share of expected fields that must come out right, in tenths of a percent.
 const FLOOR_PER_MILLE: usize = 995;
 
-pub(crate) fn devices() -> Option<PathBuf> {
-    let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/devices");
-    let folder = std::env::var_os("QUIRE_DEVICES").map_or(beside, PathBuf::from);
-    if folder.join("expected.json").is_file() {
-        return Some(folder);
-    }
-    eprintln!("no recorded devices at {}: left out", folder.display());
-    None
-}
-
 pub(crate) fn files(folder: &Path) -> Vec<PathBuf> {
     let mut files: Vec<PathBuf> =
         std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -211,7 +201,7 @@ fn compare_supply(wanted: &Json, found: &Supply, tally: &mut Tally) {
 
 #[test]
 fn every_recorded_printer_is_read_right() {
-    let Some(folder) = devices() else { return };
+    let Some(folder) = quire_test_support::recordings() else { return };
     let expected: Json =
         serde_json::from_slice(&std::fs::read(folder.join("expected.json")).unwrap()).unwrap();
     let mut all = Tally::default();
@@ -248,7 +238,7 @@ fn every_recorded_printer_is_read_right() {
 
 #[test]
 fn nothing_else_is_taken_for_a_printer() {
-    let Some(folder) = devices() else { return };
+    let Some(folder) = quire_test_support::recordings() else { return };
     for path in files(&folder.join("not-printers")).into_iter().chain(files(&folder.join("routers"))) {
         let responder = Responder::load(&path);
         let probe: Vec<VarBind> = probe_oids().iter().map(|oid| responder.get(oid)).collect();
@@ -263,7 +253,7 @@ fn nothing_else_is_taken_for_a_printer() {
 
 #[test]
 fn a_repeated_read_is_short_and_says_the_same() {
-    let Some(folder) = devices() else { return };
+    let Some(folder) = quire_test_support::recordings() else { return };
     for path in files(&folder.join("recordings")) {
         let responder = Responder::load(&path);
         let (first, _) = responder.read(Via::SnmpV2c, None);
@@ -279,7 +269,7 @@ fn a_repeated_read_is_short_and_says_the_same() {
 
 #[test]
 fn a_poor_responder_gives_the_same_reading() {
-    let Some(folder) = devices() else { return };
+    let Some(folder) = quire_test_support::recordings() else { return };
     for path in files(&folder.join("recordings")) {
         let mut responder = Responder::load(&path);
         let (good, _) = responder.read(Via::SnmpV2c, None);
@@ -299,7 +289,7 @@ fn a_poor_responder_gives_the_same_reading() {
 
 #[test]
 fn system_descriptions_are_judged() {
-    let Some(folder) = devices() else { return };
+    let Some(folder) = quire_test_support::recordings() else { return };
     let mut rows = csv::Reader::from_path(folder.join("fingerprints.csv")).unwrap();
     let (mut right, mut all, mut taken) = (0, 0, 0);
     for row in rows.records().map(|row| row.unwrap()).filter(|row| &row[0] == "sysDescr") {
@@ -337,7 +327,7 @@ const PARTS: [&str; 12] = [
 
 #[test]
 fn a_device_that_lacks_a_part_is_never_read_wrong() {
-    let Some(folder) = devices() else { return };
+    let Some(folder) = quire_test_support::recordings() else { return };
     let expected: Json =
         serde_json::from_slice(&std::fs::read(folder.join("expected.json")).unwrap()).unwrap();
     for path in files(&folder.join("recordings")) {

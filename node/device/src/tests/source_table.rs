@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value as Json;
 
-use super::recordings::devices;
 use crate::mib::family::COUNTERS;
 use crate::mib::vendor::TABLE;
 use crate::script::{Profile, Scripts};
@@ -196,7 +195,7 @@ fn the_documentation_says_what_the_code_does() {
     let mut wanted = HEAD.to_owned();
     matrix(&mut wanted);
     objects(&mut wanted);
-    let recorded = devices().map(|folder| tested(&folder));
+    let recorded = quire_test_support::recordings().map(|folder| tested(&folder));
     if std::env::var_os("QUIRE_WRITE_DOCS").is_some() {
         let all = wanted.clone() + recorded.as_deref().unwrap_or_default();
         std::fs::write(&path, all).unwrap();

@@ -13,17 +13,6 @@ use serde_json::Value;
 use super::http::tests::serve;
 use super::*;
 
-/// The captured devices, where this machine has them.
-fn devices() -> Option<PathBuf> {
-    let default = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/devices");
-    let path = std::env::var_os("QUIRE_DEVICES").map_or(default, PathBuf::from);
-    if !path.join("web").is_dir() {
-        eprintln!("no captured devices at {}: nothing to compare", path.display());
-        return None;
-    }
-    Some(path)
-}
-
 fn asking(port: u16) -> Asking {
     Asking { ports: vec![port], unknown: true, ..Asking::default() }
 }
@@ -137,7 +126,7 @@ fn compare_supplies(name: &str, expected: &Value, reading: &Reading, tally: &mut
 /// Every captured device, once as SNMP knows its brand and once as nobody does.
 #[tokio::test]
 async fn captured_pages_are_read_as_they_were_meant() {
-    let Some(devices) = devices() else { return };
+    let Some(devices) = quire_test_support::recordings() else { return };
     let mut tally = Tally::default();
     let mut folders: Vec<PathBuf> =
         std::fs::read_dir(devices.join("web")).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -218,7 +207,7 @@ fn compare_printer(name: &str, expected: &Value, reading: Option<&Reading>, tall
 
 #[tokio::test]
 async fn captured_ipp_answers_are_read_and_broken_ones_survived() {
-    let Some(devices) = devices() else { return };
+    let Some(devices) = quire_test_support::recordings() else { return };
     let expected: Value =
         serde_json::from_slice(&std::fs::read(devices.join("ipp/expected.json")).unwrap()).unwrap();
     let mut tally = Tally::default();

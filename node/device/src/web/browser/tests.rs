@@ -11,6 +11,7 @@ use axum::http::{Method, header};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use quire_proto::reading::Via;
 use quire_snmp::{Credential, Options, Snmp};
+use quire_test_support::{Need, skip};
 use tokio::net::TcpListener;
 
 use super::super::Asking;
@@ -27,7 +28,7 @@ const MOST: usize = 256 << 10;
 /// A browser with smaller bounds and its directory; `None` where this machine has no Chromium.
 fn browser(memory: u64, page: Duration) -> Option<(Browser, tempfile::TempDir)> {
     if !Browser::found() {
-        eprintln!("left out: Chromium is not installed here");
+        skip(Need::Tool, "Chromium is not installed");
         return None;
     }
     let dir = tempfile::tempdir().unwrap();
