@@ -162,6 +162,14 @@ impl Lab {
         within(self.names.as_ref().map(|names| names.0.as_str()), program, args)
     }
 
+    /// Status and body of an HTTP GET from the near end.
+    ///
+    /// # Errors
+    /// When the server does not answer.
+    pub fn http_get(&self, server: std::net::SocketAddr, path: &str) -> Result<(u16, String)> {
+        inside(self.names.as_ref().map(|names| names.0.as_str()), || crate::process::http_get(server, path))?
+    }
+
     /// The hardware address that leads to the far end, for programs that write their own frames.
     ///
     /// # Errors

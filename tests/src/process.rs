@@ -5,6 +5,7 @@ use anyhow::{Context, Result, bail};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use quire_test_support::{Need, skip};
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
@@ -290,6 +291,18 @@ pub fn run_watched<S: AsRef<OsStr>>(
         stdout: text(stdout)?,
         stderr: text(stderr)?,
     })
+}
+
+/// The library that gives a process another date through `LD_PRELOAD`. Skips the test where it is not installed.
+#[must_use]
+pub fn faketime() -> Option<PathBuf> {
+    let dirs = ["/usr/lib/x86_64-linux-gnu", "/usr/lib/aarch64-linux-gnu", "/usr/lib"];
+    let found =
+        dirs.iter().map(|dir| Path::new(dir).join("faketime/libfaketimeMT.so.1")).find(|path| path.is_file());
+    if found.is_none() {
+        skip(Need::Tool, "libfaketime is not installed");
+    }
+    found
 }
 
 /// Copies a directory with all that belongs to it, as `cp -a` does.

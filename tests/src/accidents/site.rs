@@ -8,7 +8,7 @@ use super::wires::{ADMIN, DEVICES, PORTS, Way, Wires};
 use crate::cluster::{Cluster, Place, TRANSITION, ask, ask_within, own_host, settings};
 use crate::disk::Disk;
 use crate::lab::Far;
-use crate::process::wait;
+use crate::process::{faketime, wait};
 use crate::responder::Spec;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
@@ -40,8 +40,6 @@ const SPEC: Spec = Spec {
 pub const RATE: u32 = 1_000;
 /// The small disk: a twentieth of it is less than the least room that counts as enough.
 const DISK_MB: u64 = 600;
-/// Of Debian's package libfaketime: the one for programs with threads.
-const FAKETIME: &str = "faketime/libfaketimeMT.so.1";
 /// For everybody to know what happened, once all is well: on a busy machine, in a debug build.
 const CONVERGED: Duration = Duration::from_secs(120);
 /// Databases that are kept for comparison: some MB each, and the log reaches no further back anyway.
@@ -73,11 +71,6 @@ pub struct Lasting {
     victims: Vec<String>,
 }
 
-fn faketime() -> Option<PathBuf> {
-    let places = ["/usr/lib/x86_64-linux-gnu", "/usr/lib/aarch64-linux-gnu", "/usr/lib"];
-    places.iter().map(|place| Path::new(place).join(FAKETIME)).find(|path| path.is_file())
-}
-
 impl Site {
     /// Starts everything and waits until all devices are known and some addresses are excluded. Skips the
     /// test where namespaces cannot be had.
@@ -90,9 +83,6 @@ impl Site {
         let Some(wires) = Wires::start(&plain, seed)? else { return Ok(None) };
         let mut cluster = Cluster::empty(own_host(), PORTS)?;
         let library = faketime();
-        if library.is_none() {
-            skip(Need::Tool, "libfaketime is not installed");
-        }
         for name in &names {
             let mut environment = Vec::new();
             if let Some(library) = &library {

@@ -27,6 +27,7 @@ mod politeness;
 mod recordings;
 mod recovery;
 mod recut;
+mod release_v8;
 mod rotation;
 mod scripts;
 mod space;

@@ -1,0 +1,235 @@
+//! Data that release 0.1.0 stored (`tests/fixtures/v8`), opened by this build: data directories, backups, SQLite and PostgreSQL.
+//!
+//! The programs run in a network namespace, because the data names fixed ports. They see the date on which the fixture was made,
+//! so that retention removes nothing. A listing may gain keys, but must keep every row and value.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use quire_test_support::{Need, Postgres, skip};
+use quire_tests::cluster::{COMMAND, Programs, TRANSITION};
+use quire_tests::lab::{Lab, Line};
+use quire_tests::process::{Output, Process, faketime, run, wait};
+use serde_json::{Value, json};
+
+/// Shortly after the last entry of the fixture.
+const FIXTURE_TIME: &str = "2026-12-26T08:00:00Z";
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
+
+/// A listing that shows stored rows.
+struct Listing {
+    command: &'static [&'static str],
+    /// The keys that identify a row.
+    id: &'static [&'static str],
+    /// Keys that describe the running cluster, not what was stored.
+    live: &'static [&'static str],
+}
+
+const NODE_LISTINGS: &[Listing] = &[
+    Listing { command: &["devices"], id: &["id"], live: &["node", "status", "hops"] },
+    Listing { command: &["readings"], id: &["id"], live: &[] },
+    Listing { command: &["alerts"], id: &["id"], live: &[] },
+    Listing { command: &["events"], id: &["at", "device", "kind", "what"], live: &[] },
+    Listing { command: &["audit"], id: &["index"], live: &[] },
+];
+
+const ADMIN_LISTINGS: &[Listing] = &[
+    Listing { command: &["devices"], id: &["id"], live: &["node", "status"] },
+    Listing { command: &["readings"], id: &["id"], live: &[] },
+    Listing { command: &["alerts"], id: &["id"], live: &[] },
+    Listing { command: &["jobs"], id: &["id"], live: &[] },
+    Listing { command: &["usage", "--from", "2026-12-25", "--to", "2026-12-27"], id: &["id"], live: &[] },
+];
+
+#[test]
+fn the_data_directories_of_three_nodes_open_whole() -> Result<()> {
+    let Some(site) = FixtureSite::unpack()? else { return Ok(()) };
+    let _nodes = NODES.iter().map(|name| site.start("quire", name, &["node"])).collect::<Result<Vec<_>>>()?;
+    for name in NODES {
+        site.await_quorum(name)?;
+        site.compare_node(name, &[])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn backups_restore_whole() -> Result<()> {
+    let Some(site) = FixtureSite::unpack()? else { return Ok(()) };
+    let passphrase = format!("@{}", fixture("passphrase"));
+    for (name, options) in [("backup", &[][..]), ("backup-sealed", &["--passphrase", &passphrase])] {
+        let restore = ["restore", &fixture(name), "--name", "r1", "--listen", "127.0.0.1:7449"];
+        site.run("quire", name, &[&restore, options].concat())?.ok()?;
+        let _node = site.start("quire", name, &["node", "--console", "127.0.0.1:7489"])?;
+        site.await_quorum(name)?;
+        // `restore` does not keep the name of the node that wrote the backup.
+        site.compare_node(name, &["node"])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn the_web_admins_sqlite_database_opens_whole() -> Result<()> {
+    let Some(site) = FixtureSite::unpack()? else { return Ok(()) };
+    site.compare_admin("admin", "listings")
+}
+
+#[test]
+fn the_web_admins_postgres_database_opens_whole() -> Result<()> {
+    let Some(mut site) = FixtureSite::unpack()? else { return Ok(()) };
+    let Some(server) = Postgres::start()? else { return Ok(()) };
+    let (url, dump) = (server.url("postgres"), fixture("postgres/dump.sql"));
+    run(&server.psql(), &["--no-psqlrc", "--set", "ON_ERROR_STOP=1", "--file", &dump, &url], COMMAND)?
+        .ok()?;
+    let data = site.lab.scratch("on-postgres");
+    fs::create_dir(&data)?;
+    fs::copy(fixture("postgres/ca.pem"), data.join("ca.pem"))?;
+    site.environment.push(format!("QUIRE_DATABASE={url}"));
+    site.compare_admin("on-postgres", "postgres/listings")
+}
+
+#[test]
+fn a_listing_may_gain_keys_but_keeps_its_values() {
+    let old = json!({"counters": {"total": 5}, "supplies": [{"level": 1}]});
+    assert!(contains(&json!({"counters": {"total": 5, "mono": 5}, "supplies": [{"level": 1}]}), &old));
+    assert!(!contains(&json!({"counters": {"total": 6}, "supplies": [{"level": 1}]}), &old));
+    assert!(!contains(&json!({"counters": {}, "supplies": [{"level": 1}]}), &old));
+    assert!(!contains(&json!({"counters": {"total": 5}, "supplies": []}), &old));
+}
+
+fn fixture(name: &str) -> String {
+    format!("{}/fixtures/v8/{name}", env!("CARGO_MANIFEST_DIR"))
+}
+
+/// Whether `new` has every value of `old`.
+fn contains(new: &Value, old: &Value) -> bool {
+    match (new, old) {
+        (Value::Object(_), Value::Object(old)) => old.iter().all(|(key, value)| contains(&new[key], value)),
+        (Value::Array(new), Value::Array(old)) => {
+            new.len() == old.len() && new.iter().zip(old).all(|(new, old)| contains(new, old))
+        }
+        _ => new == old,
+    }
+}
+
+/// Checks that each row in the release's `file` is in `rows` exactly once, with its values.
+fn compare_rows(listing: &Listing, file: &str, rows: &[Value], ignored: &[&str]) -> Result<()> {
+    let id = |row: &Value| listing.id.iter().map(|key| row[key].to_string()).collect::<Vec<_>>();
+    let mut by_id: BTreeMap<_, Vec<&Value>> = BTreeMap::new();
+    for row in rows {
+        by_id.entry(id(row)).or_default().push(row);
+    }
+    let text = fs::read_to_string(fixture(file))?;
+    ensure!(!text.is_empty(), "{file} is empty");
+    for line in text.lines() {
+        let mut old: Value = serde_json::from_str(line)?;
+        let keys = old.as_object_mut().context("a row is an object")?;
+        keys.retain(|key, _| !listing.live.contains(&key.as_str()) && !ignored.contains(&key.as_str()));
+        let found = by_id.remove(&id(&old)).unwrap_or_default();
+        ensure!(matches!(found[..], [new] if contains(new, &old)), "{file}:\nwas {old}\nis {}", json!(found));
+    }
+    // Starting and restoring add audit rows; no other table may gain any.
+    ensure!(by_id.is_empty() || listing.command == ["audit"], "{file} lacks {:?}", by_id.keys());
+    Ok(())
+}
+
+/// A copy of the fixture's data directories, and the environment in which programs open them.
+struct FixtureSite {
+    lab: Lab,
+    programs: Programs,
+    environment: Vec<String>,
+}
+
+impl FixtureSite {
+    fn unpack() -> Result<Option<FixtureSite>> {
+        let Some(library) = faketime() else { return Ok(None) };
+        let lab = Lab::start()?;
+        if !lab.is_apart() {
+            skip(Need::Root, "no network namespaces");
+            return Ok(None);
+        }
+        let (archive, to) = (fixture("data.tar.gz"), lab.scratch("").display().to_string());
+        run(Path::new("tar"), &["-xzf", &archive, "-C", &to], COMMAND)?.ok()?;
+        let offset =
+            FIXTURE_TIME.parse::<jiff::Timestamp>()?.as_second() - jiff::Timestamp::now().as_second();
+        let environment = vec![
+            format!("LD_PRELOAD={}", library.display()),
+            format!("FAKETIME={offset:+}"),
+            "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
+            "FAKETIME_DISABLE_SHM=1".to_owned(),
+        ];
+        Ok(Some(FixtureSite { lab, programs: Programs::find()?, environment }))
+    }
+
+    fn command_line(&self, program: &str, data: &str, args: &[&str]) -> Line {
+        let text = |path: PathBuf| path.display().to_string();
+        let mut words = self.environment.clone();
+        words.extend([
+            text(self.programs.path(program)),
+            "--data-dir".to_owned(),
+            text(self.lab.scratch(data)),
+        ]);
+        words.extend(args.iter().map(|&arg| arg.to_owned()));
+        self.lab.near(Path::new("/usr/bin/env"), &words)
+    }
+
+    fn run(&self, program: &str, data: &str, args: &[&str]) -> Result<Output> {
+        let line = self.command_line(program, data, args);
+        run(&line.program, &line.args, COMMAND)
+    }
+
+    fn rows(&self, program: &str, data: &str, args: &[&str]) -> Result<Vec<Value>> {
+        self.run(program, data, &[args, &["--format", "json"]].concat())?.json()
+    }
+
+    fn start(&self, program: &str, data: &str, args: &[&str]) -> Result<Process> {
+        let line = self.command_line(program, data, args);
+        Process::start(data, &line.program, &line.args, &self.lab.scratch(&format!("{data}.log")))
+    }
+
+    /// The last lines that the program on a data directory logged.
+    fn log(&self, data: &str) -> String {
+        let log = fs::read_to_string(self.lab.scratch(&format!("{data}.log"))).unwrap_or_default();
+        log.lines().skip(log.lines().count().saturating_sub(10)).collect::<Vec<_>>().join("\n")
+    }
+
+    fn await_quorum(&self, node: &str) -> Result<()> {
+        wait(&format!("{node} to have a quorum"), TRANSITION, || {
+            let status = self.rows("quire", node, &["status"]).with_context(|| self.log(node))?;
+            ensure!(status[0]["quorum"] == true && status[0]["unassigned"] == 0, "{}", status[0]);
+            Ok(())
+        })
+    }
+
+    fn compare_node(&self, node: &str, ignored: &[&str]) -> Result<()> {
+        for listing in NODE_LISTINGS {
+            let file = format!("listings/quire_{}.json", listing.command[0]);
+            compare_rows(listing, &file, &self.rows("quire", node, listing.command)?, ignored)
+                .with_context(|| format!("on {node}"))?;
+        }
+        let old: Value = toml::from_str(&fs::read_to_string(fixture("listings/quire_settings_show.toml"))?)?;
+        let new: Value = toml::from_str(&self.run("quire", node, &["settings", "show"])?.ok()?)?;
+        ensure!(contains(&new, &old), "the settings on {node}:\nwere {old}\nare {new}");
+        // `show` masks the secrets; `validate` compares them with those of the file.
+        let verdict = self.run("quire", node, &["settings", "validate", &fixture("settings.toml")])?.ok()?;
+        ensure!(verdict.contains("would change nothing"), "the secrets on {node}: {verdict}");
+        Ok(())
+    }
+
+    fn compare_admin(&self, data: &str, listings: &str) -> Result<()> {
+        let serve = ["serve", "--listen", "127.0.0.1:8443", "--console", "127.0.0.1:8480"];
+        let mut server = self.start("quire-admin", data, &serve)?;
+        wait("the Web Admin to be ready", TRANSITION, || {
+            server.must_run()?;
+            let (status, _) = self.lab.http_get("127.0.0.1:8480".parse()?, "/readyz")?;
+            ensure!(status == 200, "/readyz answers {status}");
+            Ok(())
+        })?;
+        for listing in ADMIN_LISTINGS {
+            let file = format!("{listings}/quire-admin_{}.json", listing.command[0]);
+            compare_rows(listing, &file, &self.rows("quire-admin", data, listing.command)?, &[])?;
+        }
+        Ok(())
+    }
+}
