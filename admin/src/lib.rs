@@ -27,29 +27,29 @@ use anyhow::Context as _;
 use jiff::tz::TimeZone;
 use quire_proto::upstream::enrollment_server::EnrollmentServer;
 use quire_proto::upstream::link_server::LinkServer;
-use quire_web::Entrance;
+use quire_web::LimitedListener;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::codec::CompressionEncoding;
 
 use crate::link::enroll::EnrollmentService;
-use crate::link::tls::Authority;
-use crate::link::{LinkService, Links, MESSAGE_OCTETS_MAX};
-use crate::store::database::{ANSWER_TIMEOUT, DatabaseUrl};
-use crate::store::{Store, StoreError};
+use crate::link::tls::AdminCa;
+use crate::link::{LinkRegistry, LinkService, MAX_LINK_MESSAGE_BYTES};
+use crate::store::database::{DatabaseUrl, QUICK_QUERY_TIMEOUT};
+use crate::store::{AdminStore, AdminStoreError};
 
 /// A link whose other end vanished (a suspended VM) is gone after 25 seconds: on a thin line, a site's answer waits behind its batches.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How soon a revocation or a job of the command line reaches a live stream. Looking costs one short question.
-const WATCH_EVERY: Duration = Duration::from_millis(250);
+const DATABASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Old readings are thinned out in pieces, and others write in between. A million devices need three a second.
 const THIN_OUT_PAUSE: Duration = Duration::from_millis(100);
 /// How often it is asked whether more have become old.
-const THIN_OUT_EVERY: Duration = Duration::from_secs(60);
+const THIN_OUT_INTERVAL: Duration = Duration::from_secs(60);
 /// So long sites may bring what waited while nobody served, before a month becomes final without it.
-const CATCH_UP: Duration = Duration::from_secs(60 * 60);
+const CATCH_UP_PERIOD: Duration = Duration::from_secs(60 * 60);
 /// A connection has one link or one call of enrolment, and room for the next.
 const STREAMS_PER_CONNECTION: u32 = 2;
 /// How long streams may take to end after a signal.
@@ -61,7 +61,7 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
 /// How to serve.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct ServerOptions {
     /// Where the keys and the bundles are, and the database unless it is elsewhere.
     pub data_dir: PathBuf,
     /// A PostgreSQL server.
@@ -83,7 +83,7 @@ pub struct Server {
     console: SocketAddr,
     pin: String,
     tasks: JoinSet<(&'static str, anyhow::Result<()>)>,
-    store: Store,
+    store: AdminStore,
     stop: CancellationToken,
     _lock: File,
 }
@@ -93,15 +93,16 @@ impl Server {
     ///
     /// # Errors
     /// When the data directory is in use or damaged, or an address cannot be bound.
-    pub async fn start(options: &Options, stop: CancellationToken) -> anyhow::Result<Self> {
+    pub async fn start(options: &ServerOptions, stop: CancellationToken) -> anyhow::Result<Self> {
         let dir = &options.data_dir;
-        let authority = Arc::new(Authority::open(dir, clock::now())?);
+        let authority = Arc::new(AdminCa::open(dir, clock::now())?);
         let lock = lock(dir).await?;
-        check_place(dir, options.database.as_ref())?;
+        check_database_location(dir, options.database.as_ref())?;
         if options.database.is_some() {
-            std::fs::write(dir.join(ELSEWHERE), "").context("note that the database is elsewhere")?;
+            std::fs::write(dir.join(EXTERNAL_DATABASE_MARKER), "")
+                .context("note that the database is elsewhere")?;
         }
-        let opened = Store::open(dir, options.database.as_ref()).await;
+        let opened = AdminStore::open(dir, options.database.as_ref()).await;
         let mut store = opened.with_context(|| format!("open the database of {}", dir.display()))?;
         store.zone = options.time_zone.clone();
         store.check_authority(&authority.pin()).await?;
@@ -109,7 +110,7 @@ impl Server {
         store.clear_bundle_parts();
         let config = authority.server_config(dir, clock::now())?;
         let listener = bind(options.listen).await?;
-        let links = Arc::new(Links::new(Arc::clone(&authority), store.clone(), stop.clone()));
+        let links = Arc::new(LinkRegistry::new(Arc::clone(&authority), store.clone(), stop.clone()));
         let console_listener = bind(options.console).await?;
         let (listen, console) = (listener.local_addr()?, console_listener.local_addr()?);
         // Before the first counter counts.
@@ -117,7 +118,7 @@ impl Server {
             tracing::warn!("another recorder of metrics is installed: /metrics stays empty");
         }
         let mut tasks = JoinSet::new();
-        let entrance = Entrance::new(listener, link::listener::STRANGERS);
+        let entrance = LimitedListener::new(listener, link::listener::MAX_UNAUTHENTICATED_CONNECTIONS);
         let incoming = link::listener::incoming(entrance, config, stop.clone());
         let enrollment = EnrollmentService::new(Arc::clone(&authority), store.clone());
         let serving = tonic::transport::Server::builder()
@@ -125,19 +126,20 @@ impl Server {
             .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
             .max_concurrent_streams(STREAMS_PER_CONNECTION)
             .add_service(
-                EnrollmentServer::new(enrollment).max_decoding_message_size(link::enroll::MESSAGE_OCTETS_MAX),
+                EnrollmentServer::new(enrollment)
+                    .max_decoding_message_size(link::enroll::MAX_ENROLL_MESSAGE_BYTES),
             )
             .add_service(
                 LinkServer::new(LinkService(Arc::clone(&links)))
                     .accept_compressed(CompressionEncoding::Zstd)
-                    .max_decoding_message_size(MESSAGE_OCTETS_MAX),
+                    .max_decoding_message_size(MAX_LINK_MESSAGE_BYTES),
             )
             .serve_with_incoming_shutdown(incoming, stop.clone().cancelled_owned());
         tasks.spawn(async move { ("link", serving.await.context("serve the link")) });
         let pages = console::serve(console_listener, store.clone(), options.login, stop.clone());
         tasks.spawn(async move { ("console", pages.await) });
-        tasks.spawn(watch(store.clone(), links, stop.clone()));
-        tasks.spawn(thin_out(store.clone(), stop.clone()));
+        tasks.spawn(poll_database(store.clone(), links, stop.clone()));
+        tasks.spawn(run_maintenance(store.clone(), stop.clone()));
         Ok(Server { listen, console, pin: authority.pin(), tasks, store, stop, _lock: lock })
     }
 
@@ -157,7 +159,7 @@ impl Server {
     }
 
     /// The database, for tests that look into it.
-    pub fn store(&self) -> &Store {
+    pub fn store(&self) -> &AdminStore {
         &self.store
     }
 
@@ -190,7 +192,7 @@ impl Server {
 ///
 /// # Errors
 /// As [`Server::start`] and [`Server::wait`].
-pub async fn run(options: &Options, stop: CancellationToken) -> anyhow::Result<()> {
+pub async fn run(options: &ServerOptions, stop: CancellationToken) -> anyhow::Result<()> {
     let server = Server::start(options, stop).await?;
     tracing::info!(listen = %server.listen(), console = %server.console(), pin = server.pin(), "serving");
     server.wait().await
@@ -226,12 +228,12 @@ fn lock_file(dir: &Path) -> anyhow::Result<File> {
 }
 
 /// Stands in the data directory of a Web Admin whose database is a server.
-const ELSEWHERE: &str = "database-is-elsewhere";
+const EXTERNAL_DATABASE_MARKER: &str = "database-is-elsewhere";
 
 /// Without `--database`, a command would make an empty database beside the keys of a Web Admin that has one elsewhere, and
 /// print codes that nobody takes.
-fn check_place(dir: &Path, server: Option<&DatabaseUrl>) -> anyhow::Result<()> {
-    let marker = dir.join(ELSEWHERE);
+fn check_database_location(dir: &Path, server: Option<&DatabaseUrl>) -> anyhow::Result<()> {
+    let marker = dir.join(EXTERNAL_DATABASE_MARKER);
     if server.is_none() && marker.exists() && !dir.join("admin.db").exists() {
         let place = dir.display();
         anyhow::bail!(
@@ -250,25 +252,25 @@ pub(crate) fn is_served(dir: &Path) -> bool {
 
 /// Notices what other processes (the command line, another server) write, and lets streams and pages look again. A
 /// database that goes away may come back: until then every stream that needs it ends, and its site tries again.
-async fn watch(
-    store: Store,
-    links: Arc<Links>,
+async fn poll_database(
+    store: AdminStore,
+    links: Arc<LinkRegistry>,
     stop: CancellationToken,
 ) -> (&'static str, anyhow::Result<()>) {
     let watching = async {
         let (mut connection, mut seen, mut away) = (None, String::new(), false);
         loop {
             let looked = async {
-                let version = store.version(&mut connection).await?;
+                let version = store.change_marker(&mut connection).await?;
                 if version != seen {
                     links.wake().await?;
-                    store.changed();
+                    store.notify_changed();
                     seen = version;
                 }
-                Ok::<_, StoreError>(())
+                Ok::<_, AdminStoreError>(())
             };
             // A server that vanished without a word never answers.
-            let looked = tokio::time::timeout(ANSWER_TIMEOUT, looked).await;
+            let looked = tokio::time::timeout(QUICK_QUERY_TIMEOUT, looked).await;
             let looked = looked.unwrap_or_else(|late| Err(sqlx::Error::Io(late.into()).into()));
             match &looked {
                 Ok(()) if away => tracing::info!("the database is back"),
@@ -278,7 +280,7 @@ async fn watch(
                 Ok(()) | Err(_) => {}
             }
             away = looked.is_err();
-            tokio::time::sleep(WATCH_EVERY).await;
+            tokio::time::sleep(DATABASE_POLL_INTERVAL).await;
         }
     };
     stop.run_until_cancelled(watching).await;
@@ -287,12 +289,12 @@ async fn watch(
 
 /// Stores the bills of months that become final, and thins out old readings, so that the disk does not fill up. It may end
 /// anywhere: each piece is a transaction.
-async fn thin_out(store: Store, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
+async fn run_maintenance(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
     let started = tokio::time::Instant::now();
     let thinning = async {
         loop {
-            let all_told = started.elapsed() >= CATCH_UP;
-            let ended = if all_told { store.end_month(clock::now()).await } else { Ok(false) };
+            let all_told = started.elapsed() >= CATCH_UP_PERIOD;
+            let ended = if all_told { store.finalize_month(clock::now()).await } else { Ok(false) };
             let more = match ended {
                 Ok(false) => store.compact(clock::now()).await,
                 ended => ended,
@@ -301,7 +303,7 @@ async fn thin_out(store: Store, stop: CancellationToken) -> (&'static str, anyho
                 tracing::warn!(%error, "a month or old readings cannot be put away: trying again in a minute");
                 false
             });
-            tokio::time::sleep(if more { THIN_OUT_PAUSE } else { THIN_OUT_EVERY }).await;
+            tokio::time::sleep(if more { THIN_OUT_PAUSE } else { THIN_OUT_INTERVAL }).await;
         }
     };
     stop.run_until_cancelled(thinning).await;

@@ -7,32 +7,37 @@ use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use quire_proto::upstream::Hello;
 
-use crate::link::intake::Holder;
-pub use crate::link::{CAME_AGAIN, KEPT_ASIDE};
+use crate::link::intake::AdmittedLink;
+pub use crate::link::{LOG_CONFLICTS, LOG_DUPLICATES};
 use crate::store::secret;
-use crate::store::{LinkError, Registration, Site, Store};
+use crate::store::{AdminStore, AuthorizedSite, LinkError, SiteRegistration};
 
 /// The same store, whose months begin at another zone's midnight.
-pub fn in_zone(mut store: Store, zone: TimeZone) -> Store {
+pub fn with_time_zone(mut store: AdminStore, zone: TimeZone) -> AdminStore {
     store.zone = zone;
     store
 }
 
 /// A cluster that is enrolled as a site.
 #[derive(Clone, Debug)]
-pub struct Enrolled {
-    store: Store,
-    site: Site,
+pub struct EnrolledSite {
+    store: AdminStore,
+    site: AuthorizedSite,
 }
 
-impl Enrolled {
+impl EnrolledSite {
     /// Adds a site of this name and binds it to a cluster, as the site's one-time code does.
     ///
     /// # Errors
     /// When the name is in use, the cluster is enrolled already, or the store fails.
-    pub async fn new(store: &Store, name: &str, cluster_id: &[u8], now: Millis) -> anyhow::Result<Enrolled> {
+    pub async fn new(
+        store: &AdminStore,
+        name: &str,
+        cluster_id: &[u8],
+        now: Millis,
+    ) -> anyhow::Result<EnrolledSite> {
         let code = store.add_site(name, now).await?;
-        let registration = Registration {
+        let registration = SiteRegistration {
             code: &code,
             cluster_id,
             cluster_name: name,
@@ -40,8 +45,8 @@ impl Enrolled {
             nodes: &[],
         };
         let (id, _) = store.register(&registration, now).await?;
-        let site = store.welcome_site(&id).await?.context("find the site that was just enrolled")?;
-        Ok(Enrolled { store: store.clone(), site })
+        let site = store.authorized_site(&id).await?.context("find the site that was just enrolled")?;
+        Ok(EnrolledSite { store: store.clone(), site })
     }
 
     /// Opens the stream of whoever holds a claim, and ends the one before. Entries are numbered from `outbox_base` on since the
@@ -54,27 +59,32 @@ impl Enrolled {
         (node, epoch): (u64, u64),
         outbox_base: u64,
         now: Millis,
-    ) -> Result<(Stream, u64), LinkError> {
+    ) -> Result<(SiteStream, u64), LinkError> {
         let node_name = format!("n{node}");
         let hello = Hello { node, node_name, outbox_base, mode: "service".to_owned(), ..Hello::default() };
         let (holder, welcome) = self.store.admit(&self.site, &hello, epoch, now).await?;
-        Ok((Stream { store: self.store.clone(), holder }, welcome.through))
+        Ok((SiteStream { store: self.store.clone(), holder }, welcome.through))
     }
 }
 
 /// One stream.
 #[derive(Clone, Debug)]
-pub struct Stream {
-    store: Store,
-    holder: Holder,
+pub struct SiteStream {
+    store: AdminStore,
+    holder: AdmittedLink,
 }
 
-impl Stream {
+impl SiteStream {
     /// Stores a batch that came at this time; answers through which entry it is there.
     ///
     /// # Errors
     /// When another stream took this one's place, the batch is not understood, or the store fails.
-    pub async fn take(&self, first_seq: u64, entries: &[Bytes], now: Millis) -> Result<u64, LinkError> {
-        Ok(self.store.take(self.holder, first_seq, entries, now).await?.through)
+    pub async fn store_batch(
+        &self,
+        first_seq: u64,
+        entries: &[Bytes],
+        now: Millis,
+    ) -> Result<u64, LinkError> {
+        Ok(self.store.store_batch(self.holder, first_seq, entries, now).await?.through)
     }
 }

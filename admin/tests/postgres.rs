@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use quire_admin::link::jobs::JobKind;
 use quire_proto::upstream::{Batch, from_site, to_site};
-use site::{Admin, Cluster, database, enrolled, entries, received};
+use site::{AdminFixture, MockSiteCluster, database, enrolled, entries, received};
 use sqlx::Executor as _;
 
 /// A second server on the database of the first.
-async fn beside(first: &tempfile::TempDir) -> (tempfile::TempDir, Admin) {
+async fn second_server(first: &tempfile::TempDir) -> (tempfile::TempDir, AdminFixture) {
     let dir = tempfile::tempdir().unwrap();
     std::fs::copy(first.path().join("ca.pem"), dir.path().join("ca.pem")).unwrap();
-    let admin = Admin::start_on(dir.path(), database::of(first.path()).await).await;
+    let admin = AdminFixture::start_on(dir.path(), database::url_for(first.path()).await).await;
     (dir, admin)
 }
 
@@ -28,7 +28,7 @@ async fn beside(first: &tempfile::TempDir) -> (tempfile::TempDir, Admin) {
 #[tokio::test]
 async fn two_servers_store_each_reading_once() {
     let (dir, first, cluster) = enrolled().await;
-    let (_second_dir, second) = beside(&dir).await;
+    let (_second_dir, second) = second_server(&dir).await;
     let (mut link, mut through) = cluster.welcomed(first.listen, 1, 5).await;
     for epoch in 5..15 {
         let entries = entries(through + 1, through + 100).into_iter().map(Into::into).collect();
@@ -62,11 +62,11 @@ async fn pages_of_readings_leave_none_out() {
     const SITES: u8 = 4;
     const EACH: u64 = 400;
     let dir = tempfile::tempdir().unwrap();
-    let admin = Admin::start(dir.path()).await;
+    let admin = AdminFixture::start(dir.path()).await;
     let mut sending = tokio::task::JoinSet::new();
     for id in 1..=SITES {
         let code = admin.add_site(&format!("site {id}")).await;
-        let mut cluster = Cluster::new(id, 1);
+        let mut cluster = MockSiteCluster::new(id, 1);
         cluster.enroll(&admin, &code).await;
         let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
         sending.spawn(async move {
@@ -95,11 +95,11 @@ async fn pages_of_readings_leave_none_out() {
 }
 
 /// Until a statement that begins so waits for what somebody else has locked.
-async fn blocked(dir: &tempfile::TempDir, statement: &str) {
-    so_many_blocked(dir, statement, 1).await;
+async fn wait_until_blocked(dir: &tempfile::TempDir, statement: &str) {
+    wait_until_n_blocked(dir, statement, 1).await;
 }
 
-async fn so_many_blocked(dir: &tempfile::TempDir, statement: &str, many: i64) {
+async fn wait_until_n_blocked(dir: &tempfile::TempDir, statement: &str, many: i64) {
     let mut watcher = database::connect(dir.path()).await;
     let waits = "SELECT count(*) FROM pg_stat_activity
         WHERE datname = current_database() AND wait_event_type = 'Lock' AND query LIKE $1 || '%'";
@@ -120,7 +120,7 @@ async fn a_page_that_takes_long_stops_no_site() {
     other.execute("BEGIN; LOCK TABLE nodes").await.unwrap();
     let store = admin.store.clone();
     let page = tokio::spawn(async move { store.readings(None, 0, 100).await.unwrap() });
-    blocked(&dir, "SELECT r.key").await;
+    wait_until_blocked(&dir, "SELECT r.key").await;
     assert_eq!(received(link.batch(5, 11, entries(11, 20)).await), 20);
     other.execute("ROLLBACK").await.unwrap();
     assert_eq!(page.await.unwrap().len(), 10);
@@ -131,13 +131,13 @@ async fn a_page_that_takes_long_stops_no_site() {
 async fn a_site_that_is_locked_keeps_no_other_out() {
     let (dir, admin, cluster) = enrolled().await;
     let code = admin.add_site("other").await;
-    let mut free = Cluster::new(8, 1);
+    let mut free = MockSiteCluster::new(8, 1);
     free.enroll(&admin, &code).await;
     let (leaving, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let mut other = database::connect(dir.path()).await;
     other.execute("BEGIN; SELECT 1 FROM links FOR UPDATE").await.unwrap();
     drop(leaving);
-    blocked(&dir, "DELETE FROM links").await;
+    wait_until_blocked(&dir, "DELETE FROM links").await;
     let (_first, _) = free.welcomed(admin.listen, 1, 5).await;
     other
         .execute("ROLLBACK; BEGIN; SELECT 1 FROM sites WHERE name = 'acme-berlin' FOR UPDATE")
@@ -145,7 +145,7 @@ async fn a_site_that_is_locked_keeps_no_other_out() {
         .unwrap();
     let mut coming = cluster.link(admin.listen, 2).await;
     coming.send(6, cluster.hello(2)).await;
-    blocked(&dir, "UPDATE sites SET version").await;
+    wait_until_blocked(&dir, "UPDATE sites SET version").await;
     let (_second, _) = free.welcomed(admin.listen, 1, 6).await;
     other.execute("ROLLBACK").await.unwrap();
     assert!(matches!(coming.next().await, Some(to_site::What::Welcome(_))));
@@ -157,7 +157,7 @@ async fn batches_of_more_sites_than_there_are_writers_keep_no_hello_out() {
     let (dir, admin, cluster) = enrolled().await;
     let mut busy = Vec::new();
     for n in 10..20 {
-        let mut other = Cluster::new(n, 1);
+        let mut other = MockSiteCluster::new(n, 1);
         other.enroll(&admin, &admin.add_site(&format!("site-{n}")).await).await;
         busy.push(other.welcomed(admin.listen, 1, 5).await.0);
     }
@@ -167,7 +167,7 @@ async fn batches_of_more_sites_than_there_are_writers_keep_no_hello_out() {
         let entries = entries(1, 2).into_iter().map(Into::into).collect();
         link.send(5, from_site::What::Batch(Batch { first_seq: 1, entries })).await;
     }
-    so_many_blocked(&dir, "", 7).await;
+    wait_until_n_blocked(&dir, "", 7).await;
     let (_link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     other.execute("ROLLBACK").await.unwrap();
     for link in &mut busy {
@@ -179,16 +179,16 @@ async fn batches_of_more_sites_than_there_are_writers_keep_no_hello_out() {
 #[tokio::test]
 async fn a_registration_that_outlasts_the_patience_of_its_site_is_done() {
     let (dir, admin, bystander) = enrolled().await;
-    let (code, mut cluster) = (admin.add_site("large").await, Cluster::new(8, 1));
+    let (code, mut cluster) = (admin.add_site("large").await, MockSiteCluster::new(8, 1));
     let mut other = database::connect(dir.path()).await;
     other.execute("BEGIN; LOCK TABLE typed").await.unwrap();
     tokio::select! {
         answer = cluster.try_enroll(&admin, &code) => panic!("{answer:?}"),
-        () = blocked(&dir, "INSERT INTO typed") => {}
+        () = wait_until_blocked(&dir, "INSERT INTO typed") => {}
     }
     // Strangers who go at once leave no work behind that would take all writers.
     for _ in 0..20 {
-        let mut stranger = Cluster::new(8, 1);
+        let mut stranger = MockSiteCluster::new(8, 1);
         let _ = tokio::time::timeout(Duration::from_millis(100), stranger.try_enroll(&admin, "guess")).await;
     }
     drop(bystander.welcomed(admin.listen, 1, 5).await);
@@ -230,7 +230,7 @@ async fn what_is_written_after_somebody_went_is_there() {
 #[tokio::test]
 async fn a_nul_that_somebody_types_is_no_failure_of_the_database() {
     let (_dir, admin, _) = enrolled().await;
-    assert!(admin.store.role("qa_\0_x").await.unwrap().is_none());
+    assert!(admin.store.token_role("qa_\0_x").await.unwrap().is_none());
     for (path, status) in [
         ("/sites/acme-berlin/devices/%00", "404"),
         ("/api/v1/devices?after=%00.1", "200"),
@@ -246,7 +246,7 @@ async fn a_nul_that_somebody_types_is_no_failure_of_the_database() {
 async fn a_server_with_another_authority_is_refused() {
     let (dir, admin, _) = enrolled().await;
     let other = tempfile::tempdir().unwrap();
-    let options = site::options(other.path(), database::of(dir.path()).await);
+    let options = site::options(other.path(), database::url_for(dir.path()).await);
     let refused = quire_admin::Server::start(&options, tokio_util::sync::CancellationToken::new()).await;
     let error = format!("{:#}", refused.unwrap_err());
     assert!(error.contains(&admin.pin) && error.contains("ca.pem"), "{error}");

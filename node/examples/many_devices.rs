@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use prost::Message as _;
-use quire_node::cluster::{Cluster, Start};
+use quire_node::cluster::{Cluster, StartOptions};
 use quire_proto::convert;
 use quire_proto::reading::{Counters, Facts, Reading, Supply, SupplyKind, SupplyState, Via};
 use quire_proto::store::command::Kind;
@@ -19,9 +19,9 @@ use quire_proto::store::observation::What;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Claim, Grant, Observation, Plan, Record, SweepMark};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Devices in a unit.
-const EACH: u32 = 200;
+const DEVICES_PER_UNIT: u32 = 200;
 
 fn reading(n: u32) -> Reading {
     let supply = |index: u32, color: &str| Supply {
@@ -65,9 +65,11 @@ async fn main() -> anyhow::Result<()> {
     let [dir, count] = &args[..] else { bail!("give a directory and a number of devices") };
     let count: u32 = count.parse().context("a number of devices")?;
     let listen = Some("127.0.0.1:0".parse()?);
-    let cluster = Cluster::init(Start { data_dir: dir.into(), listen, ..Start::default() }, "many").await?;
-    let propose = |kind| cluster.propose(kind, PATIENCE);
-    let units = count.div_ceil(EACH);
+    let cluster =
+        Cluster::init(StartOptions { data_dir: dir.into(), listen, ..StartOptions::default() }, "many")
+            .await?;
+    let propose = |kind| cluster.propose(kind, PROPOSE_TIMEOUT);
+    let units = count.div_ceil(DEVICES_PER_UNIT);
     let net = |unit: u32| format!("127.{}.{}.0/24", 100 + unit / 256, unit % 256);
     let segments: Vec<String> = (0..units).map(|unit| format!("\"{}\"", net(unit))).collect();
     let settings = format!(
@@ -100,9 +102,9 @@ async fn main() -> anyhow::Result<()> {
     for unit in 0..units {
         let mut observations = Vec::new();
         let name = format!("any:{}", net(unit));
-        for host in 0..EACH.min(count - unit * EACH) {
+        for host in 0..DEVICES_PER_UNIT.min(count - unit * DEVICES_PER_UNIT) {
             let address = format!("127.{}.{}.{}:161", 100 + unit / 256, unit % 256, host + 1);
-            let what = Some(What::Reading(convert::encode(&reading(unit * EACH + host))));
+            let what = Some(What::Reading(convert::encode(&reading(unit * DEVICES_PER_UNIT + host))));
             observations.push(Observation { address, what, ..Observation::default() });
         }
         let mark = SweepMark { started_at_ms: now, finished: true, settings_index, ..SweepMark::default() };

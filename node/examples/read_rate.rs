@@ -12,9 +12,9 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quire_node::device::script::Profiles;
+use quire_node::device::script::ProfileSet;
 use quire_node::device::{self, ReadPlan};
-use quire_node::snmp::{Credential, Options, Patience, Snmp};
+use quire_node::snmp::{Credential, RetryPolicy, Snmp, SnmpOptions};
 use tokio::task::JoinSet;
 
 fn main() {
@@ -25,7 +25,7 @@ fn main() {
     let port = respond(argument(4, 21) as u32, delay, loss);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let options = Options { rate: 0, timeout: Duration::from_secs(2) + 2 * delay, ..Options::default() };
+        let options = SnmpOptions { rate: 0, timeout: Duration::from_secs(2) + 2 * delay, ..SnmpOptions::default() };
         let snmp = Snmp::bind(options).await.unwrap();
         let peers: Vec<SocketAddr> = (0..devices).map(|n| SocketAddr::from((address(n), port))).collect();
         let before = memory("VmRSS");
@@ -61,7 +61,7 @@ async fn round(snmp: &Snmp, peers: &[SocketAddr], plans: &mut [Option<ReadPlan>]
     for (n, peer) in peers.iter().enumerate() {
         let (snmp, community, plan, peer) = (snmp.clone(), community.clone(), plans[n].take(), *peer);
         reads.spawn(async move {
-            (n, device::read(&snmp, peer, &community, plan, Patience::Normal, Profiles::default()).await)
+            (n, device::read(&snmp, peer, &community, plan, RetryPolicy::Normal, ProfileSet::default()).await)
         });
     }
     let (mut failed, most) = (0, reads.len() as u64);
@@ -212,20 +212,20 @@ fn element(tag: u8, contents: &[u8]) -> Vec<u8> {
 }
 
 /// The first element: its tag, its contents, and what follows.
-fn take(octets: &[u8]) -> (u8, &[u8], &[u8]) {
-    let more = usize::from(octets[1].saturating_sub(0x80));
+fn take(bytes: &[u8]) -> (u8, &[u8], &[u8]) {
+    let more = usize::from(bytes[1].saturating_sub(0x80));
     let len = match more {
-        0 => usize::from(octets[1]),
-        _ => octets[2..2 + more].iter().fold(0, |len, octet| len << 8 | usize::from(*octet)),
+        0 => usize::from(bytes[1]),
+        _ => bytes[2..2 + more].iter().fold(0, |len, octet| len << 8 | usize::from(*octet)),
     };
     let start = 2 + more;
-    (octets[0], &octets[start..start + len], &octets[start + len..])
+    (bytes[0], &bytes[start..start + len], &bytes[start + len..])
 }
 
-fn arcs(octets: &[u8]) -> Vec<u32> {
-    let mut arcs = vec![u32::from(octets[0] / 40), u32::from(octets[0] % 40)];
+fn arcs(bytes: &[u8]) -> Vec<u32> {
+    let mut arcs = vec![u32::from(bytes[0] / 40), u32::from(bytes[0] % 40)];
     let mut value = 0;
-    for octet in &octets[1..] {
+    for octet in &bytes[1..] {
         value = value << 7 | u32::from(octet & 0x7f);
         if octet & 0x80 == 0 {
             arcs.push(value);
@@ -236,14 +236,14 @@ fn arcs(octets: &[u8]) -> Vec<u32> {
 }
 
 fn oid(arcs: &[u32]) -> Vec<u8> {
-    let mut octets = vec![(arcs[0] * 40 + arcs[1]) as u8];
+    let mut bytes = vec![(arcs[0] * 40 + arcs[1]) as u8];
     for arc in &arcs[2..] {
         let groups = (32 - arc.leading_zeros()).div_ceil(7).max(1);
         for group in (0..groups).rev() {
-            octets.push((arc >> (7 * group)) as u8 & 0x7f | if group > 0 { 0x80 } else { 0 });
+            bytes.push((arc >> (7 * group)) as u8 & 0x7f | if group > 0 { 0x80 } else { 0 });
         }
     }
-    element(6, &octets)
+    element(6, &bytes)
 }
 
 /// What every device serves: a printer of no known maker, so that all its objects are the standard's.

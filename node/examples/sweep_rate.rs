@@ -10,7 +10,7 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quire_node::snmp::{Credential, Options, Snmp, Sweep, SweepEvent};
+use quire_node::snmp::{Credential, Snmp, SnmpOptions, Sweep, SweepEvent};
 
 fn main() {
     let mut arguments = std::env::args().skip(1).map(|argument| argument.parse::<u32>().unwrap());
@@ -23,7 +23,7 @@ fn main() {
     let port = respond(addresses, addresses / responders, delay, loss);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let snmp = Snmp::bind(Options { rate: 0, find_engines: false, retries, ..Options::default() }).await.unwrap();
+        let snmp = Snmp::bind(SnmpOptions { rate: 0, find_engines: false, retries, ..SnmpOptions::default() }).await.unwrap();
         let peers = Box::new((0..addresses).map(move |n| SocketAddr::from((address(n), port))));
         let oids = ["1.3.6.1.2.1.1.1.0", "1.3.6.1.2.1.1.2.0"].map(|oid| oid.parse().unwrap()).to_vec();
         let credentials = vec![Arc::new(Credential::v2c("public").unwrap())];

@@ -12,13 +12,13 @@ pub(crate) fn now() -> Millis {
 }
 
 /// The steady time, for deadlines and intervals; it stands still while the machine is suspended.
-pub(crate) fn steady() -> Instant {
+pub(crate) fn monotonic() -> Instant {
     Instant::now()
 }
 
 /// The steady time as milliseconds since the first call: for cores that count deadlines in [`Millis`] and
 /// must not be fooled when somebody sets the calendar.
-pub(crate) fn ticks() -> Millis {
+pub(crate) fn monotonic_millis() -> Millis {
     static START: OnceLock<Instant> = OnceLock::new();
     let since = START.get_or_init(Instant::now).elapsed();
     Millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))

@@ -51,7 +51,7 @@ pub(crate) struct ConfigFile {
 pub(crate) const DEFAULT_CONSOLE: &str = "127.0.0.1:7480";
 
 /// What later starts find in the data directory.
-const REMEMBERED: &str = "console.toml";
+const CONSOLE_FILE: &str = "console.toml";
 
 impl ConfigFile {
     /// Reads and checks a file.
@@ -62,25 +62,25 @@ impl ConfigFile {
 }
 
 /// The console's address of the last start, as the data directory remembers it.
-pub(crate) fn remembered_console(data_dir: &Path) -> anyhow::Result<Option<SocketAddr>> {
-    let path = data_dir.join(REMEMBERED);
+pub(crate) fn stored_console_address(data_dir: &Path) -> anyhow::Result<Option<SocketAddr>> {
+    let path = data_dir.join(CONSOLE_FILE);
     if path.exists() { Ok(ConfigFile::read(&path)?.console) } else { Ok(None) }
 }
 
 /// The console's address: as told, else as last time, else the default.
-pub(crate) fn console(data_dir: &Path, told: Option<SocketAddr>) -> anyhow::Result<SocketAddr> {
-    match told.or(remembered_console(data_dir)?) {
+pub(crate) fn console_address(data_dir: &Path, told: Option<SocketAddr>) -> anyhow::Result<SocketAddr> {
+    match told.or(stored_console_address(data_dir)?) {
         Some(address) => Ok(address),
         None => DEFAULT_CONSOLE.parse().context("understand the default console"),
     }
 }
 
 /// Remembers the console's address for the next start.
-pub(crate) fn remember_console(data_dir: &Path, address: SocketAddr) -> anyhow::Result<()> {
-    if remembered_console(data_dir)? == Some(address) {
+pub(crate) fn store_console_address(data_dir: &Path, address: SocketAddr) -> anyhow::Result<()> {
+    if stored_console_address(data_dir)? == Some(address) {
         return Ok(());
     }
-    let path = data_dir.join(REMEMBERED);
+    let path = data_dir.join(CONSOLE_FILE);
     let file = ConfigFile { console: Some(address), ..ConfigFile::default() };
     let text = toml::to_string(&file).context("write the console's address")?;
     std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))

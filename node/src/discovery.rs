@@ -15,8 +15,8 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use ipnet::IpNet;
 use quire_coordinator::discovery::routers::RouterView;
-use quire_coordinator::planner::ip_set::{self, Extent};
-use quire_proto::address::{self, Target};
+use quire_coordinator::planner::ip_set::{self, IpSet};
+use quire_proto::address::{self, ScanTarget};
 use quire_proto::reading::Reading;
 use serde::Serialize;
 use serde_json::Value;
@@ -25,17 +25,17 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
-use crate::device::local::{self, Places};
-use crate::device::script::{self, Scripts};
-use crate::device::web::{self, Asking};
-use crate::device::{self, Admission, Engines, Finished, ReadPlan, Round, Verdict};
+use crate::device::local::{self, LocalSources};
+use crate::device::script::{self, ProfileRegistry};
+use crate::device::web::{self, WebReadOptions};
+use crate::device::{self, DeviceClass, LockoutGuard, ReadOutcome, ReadPlan, UsmLoginOutcome, UsmRound};
 use crate::routes;
-use crate::snmp::{self, Answer, Credential, Patience, Snmp, Sweep, SweepEvent, VarBind};
-use dedup::Met;
+use crate::snmp::{self, Credential, RetryPolicy, Snmp, SnmpAnswer, Sweep, SweepEvent, VarBind};
+use dedup::AddressSighting;
 
 /// What to do.
-pub(crate) struct Options {
-    pub(crate) targets: Vec<Target>,
+pub(crate) struct DiscoverOptions {
+    pub(crate) targets: Vec<ScanTarget>,
     pub(crate) port: u16,
     pub(crate) credentials: Vec<Arc<Credential>>,
     pub(crate) exclude: Vec<IpNet>,
@@ -56,42 +56,47 @@ pub(crate) struct Options {
     pub(crate) local: bool,
 }
 
-impl Options {
-    fn asking(&self) -> Asking {
-        Asking { ports: self.http.clone(), ipp: self.ipp, unknown: self.http_named, ..Asking::default() }
+impl DiscoverOptions {
+    fn web_options(&self) -> WebReadOptions {
+        WebReadOptions {
+            ports: self.http.clone(),
+            ipp: self.ipp,
+            try_all_families: self.http_named,
+            ..WebReadOptions::default()
+        }
     }
 
-    fn engine(&self) -> snmp::Options {
-        snmp::Options {
+    fn snmp_options(&self) -> snmp::SnmpOptions {
+        snmp::SnmpOptions {
             rate: self.rate,
             timeout: self.timeout,
             retries: self.retries,
             find_engines: self.find_engines,
-            ..snmp::Options::default()
+            ..snmp::SnmpOptions::default()
         }
     }
 }
 
 /// Addresses that are asked on several ports: there is a device on each, and whose the one web server is nobody knows.
 #[derive(Default)]
-struct Shared(Vec<Extent>);
+struct MultiPortHosts(Vec<IpSet>);
 
-impl Shared {
-    fn of(targets: &[Target], port: u16) -> Shared {
-        let mut ports: BTreeMap<u16, Extent> = BTreeMap::new();
+impl MultiPortHosts {
+    fn of(targets: &[ScanTarget], port: u16) -> MultiPortHosts {
+        let mut ports: BTreeMap<u16, IpSet> = BTreeMap::new();
         targets
             .iter()
             .for_each(|target| ports.entry(target.port().unwrap_or(port)).or_default().insert_hosts(target));
-        Shared(if ports.len() > 1 { ports.into_values().collect() } else { Vec::new() })
+        MultiPortHosts(if ports.len() > 1 { ports.into_values().collect() } else { Vec::new() })
     }
 
-    fn has(&self, ip: IpAddr) -> bool {
+    fn contains(&self, ip: IpAddr) -> bool {
         self.0.iter().filter(|hosts| hosts.contains(ip)).take(2).count() > 1
     }
 }
 
 /// What comes out, one by one.
-pub(crate) enum Finding {
+pub(crate) enum DiscoverEvent {
     /// A device in the contract's JSON. Devices come last, each once, in the order of their addresses.
     Device(Value),
     /// Something a human should know, once.
@@ -106,7 +111,7 @@ pub(crate) enum Finding {
 
 /// What was sent and received.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Summary {
+pub(crate) struct DiscoverSummary {
     pub(crate) addresses: u64,
     pub(crate) responders: u64,
     pub(crate) devices: u64,
@@ -125,7 +130,7 @@ pub(crate) struct Summary {
 
 /// What a pass would send, without sending it.
 #[derive(Debug, Serialize)]
-pub(crate) struct Explanation {
+pub(crate) struct DiscoverEstimate {
     /// Addresses that would be asked.
     pub(crate) addresses: u64,
     /// Packets if nobody answers and no network asks for a slower pace.
@@ -143,16 +148,16 @@ pub(crate) struct Explanation {
     /// What would be explored before, with `--hops`. The numbers above have this machine's own links; what routers name comes
     /// on top.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) explore: Option<hops::Plan>,
+    pub(crate) explore: Option<hops::HopEstimate>,
 }
 
 /// Addresses to ask, each once: in order, but those first that this machine has spoken with lately.
-fn peers(options: &Options) -> impl Iterator<Item = SocketAddr> + Send + use<> {
-    let exclude = Extent::of(&options.exclude);
+fn peers(options: &DiscoverOptions) -> impl Iterator<Item = SocketAddr> + Send + use<> {
+    let exclude = IpSet::of(&options.exclude);
     let port = options.port;
     // Ports apart, what earlier targets named. Ranges, so that a /8 costs no more than an address.
-    let mut asked: BTreeMap<u16, Extent> = BTreeMap::new();
-    let mut targets = live(&options.targets);
+    let mut asked: BTreeMap<u16, IpSet> = BTreeMap::new();
+    let mut targets = known_neighbours(&options.targets);
     targets.extend(options.targets.iter().cloned());
     targets
         .into_iter()
@@ -167,50 +172,50 @@ fn peers(options: &Options) -> impl Iterator<Item = SocketAddr> + Send + use<> {
 }
 
 /// The addresses of prefixes and ranges that answered this machine's ARP or ND lately.
-fn live(targets: &[Target]) -> Vec<Target> {
+fn known_neighbours(targets: &[ScanTarget]) -> Vec<ScanTarget> {
     let neighbours = routes::neighbours();
-    let within = |target: &Target| {
-        let mut hosts = Extent::default();
+    let within = |target: &ScanTarget| {
+        let mut hosts = IpSet::default();
         hosts.insert_hosts(target);
         let port = target.port();
         neighbours
             .iter()
             .filter(move |ip| hosts.contains(**ip))
-            .map(move |ip| Target::Host(*ip, port))
+            .map(move |ip| ScanTarget::Host(*ip, port))
             .collect::<Vec<_>>()
     };
     targets.iter().filter(|target| target.count() > 1).flat_map(within).collect()
 }
 
 /// How many sockets would be asked, and how many are excluded; not by walking through them.
-fn count(targets: &[Target], options: &Options) -> (u64, u64) {
-    let (named, excluded) = ip_set::count(targets, options.port, &options.exclude);
+fn count(targets: &[ScanTarget], options: &DiscoverOptions) -> (u64, u64) {
+    let (named, excluded) = ip_set::count_targets(targets, options.port, &options.exclude);
     (named - excluded, excluded)
 }
 
 /// What [`run`] would send.
-pub(crate) fn explain(options: &Options) -> Explanation {
+pub(crate) fn explain(options: &DiscoverOptions) -> DiscoverEstimate {
     explain_from(options, routes::own_view)
 }
 
 /// The same on a machine with these links and routes.
-fn explain_from(options: &Options, own: impl FnOnce() -> RouterView) -> Explanation {
+fn explain_from(options: &DiscoverOptions, own: impl FnOnce() -> RouterView) -> DiscoverEstimate {
     let explore = options.hops.map(|most| hops::plan(options, most, &own()));
     let targets = explore.as_ref().map_or(&options.targets, |plan| &plan.targets);
     let (addresses, excluded) = count(targets, options);
-    let engine = options.engine();
+    let engine = options.snmp_options();
     let transmissions = Sweep::packets_when_silent(&options.credentials, &engine);
     let packets_at_most = addresses.saturating_mul(u64::from(transmissions));
     // The last address is waited for after its last packet; without a rate each windowful of addresses is.
-    let patience = Sweep::patience_when_silent(&options.credentials, &engine).as_secs_f64();
+    let timeout = Sweep::duration_when_silent(&options.credentials, &engine).as_secs_f64();
     let windows = addresses.div_ceil(engine.window as u64) as f64;
     let sending = if options.rate > 0 { packets_at_most as f64 / f64::from(options.rate) } else { 0.0 };
-    Explanation {
+    DiscoverEstimate {
         addresses,
         packets_at_most,
         packets_at_least: addresses,
-        seconds_at_most: sending.max((windows - 1.0).max(0.0) * patience)
-            + if addresses > 0 { patience } else { 0.0 },
+        seconds_at_most: sending.max((windows - 1.0).max(0.0) * timeout)
+            + if addresses > 0 { timeout } else { 0.0 },
         excluded,
         http_ports: options.http.clone(),
         ipp: options.ipp,
@@ -220,38 +225,38 @@ fn explain_from(options: &Options, own: impl FnOnce() -> RouterView) -> Explanat
 
 /// Devices being read at the same time: each has one request in flight, so this bounds memory and
 /// sockets at some megabytes while a slow device holds up nobody.
-const READS: usize = 1_000;
+const MAX_CONCURRENT_READS: usize = 1_000;
 
 /// Devices whose pages are read at the same time, one connection each: as many sockets, and page texts of a few
 /// megabytes in the worst case.
-const VISITS: usize = 64;
+const MAX_CONCURRENT_VISITS: usize = 64;
 
 /// Runs the pass; findings go to `tell`. It ends early once `stop` is cancelled, with what was found until then.
 ///
 /// # Errors
 /// When no socket can be had.
 pub(crate) async fn run(
-    options: Options,
-    tell: mpsc::Sender<Finding>,
+    options: DiscoverOptions,
+    tell: mpsc::Sender<DiscoverEvent>,
     stop: CancellationToken,
-) -> anyhow::Result<Summary> {
-    let started = clock::steady();
-    let snmp = Snmp::bind(options.engine()).await.context("open the SNMP sockets")?;
-    let mut pass = Pass::new(&options, tell);
+) -> anyhow::Result<DiscoverSummary> {
+    let started = clock::monotonic();
+    let snmp = Snmp::bind(options.snmp_options()).await.context("open the SNMP sockets")?;
+    let mut pass = Scan::new(&options, tell);
     let ended = tokio::select! {
         biased;
         () = stop.cancelled() => Ok(()),
-        ended = pass.all(&snmp, options) => ended,
+        ended = pass.execute(&snmp, options) => ended,
     };
-    pass.tell_devices().await;
+    pass.emit_devices().await;
     ended?;
     let stats = snmp.stats();
-    Ok(Summary {
+    Ok(DiscoverSummary {
         packets_sent: stats.packets_sent.saturating_sub(stats.send_errors),
         packets_received: stats.packets_received,
         bytes_sent: stats.bytes_sent.saturating_sub(stats.bytes_unsent),
         bytes_received: stats.bytes_received,
-        seconds: clock::steady().duration_since(started).as_secs_f64(),
+        seconds: clock::monotonic().duration_since(started).as_secs_f64(),
         packets_unsent: stats.send_errors,
         packets_odd: stats.malformed + stats.mismatched,
         ..pass.summary
@@ -259,13 +264,18 @@ pub(crate) async fn run(
 }
 
 /// What pages and IPP add to a reading, when it is this device's turn.
-async fn visit(visits: &Semaphore, asking: &Asking, ip: IpAddr, reading: Reading) -> Reading {
-    if !device::lacks(&reading) {
+async fn complete_from_web(
+    visits: &Semaphore,
+    asking: &WebReadOptions,
+    ip: IpAddr,
+    reading: Reading,
+) -> Reading {
+    if !device::has_gaps(&reading) {
         return reading;
     }
     // The semaphore is never closed; were it, the device would be read all the same.
     let _turn = visits.acquire().await;
-    web::complete(reading, ip, asking).await.0
+    web::fill_gaps(reading, ip, asking).await.0
 }
 
 /// Reads a printer that was just met, and once more where it fell silent in the middle.
@@ -274,10 +284,10 @@ async fn read(
     peer: SocketAddr,
     credential: &Arc<Credential>,
     probe: &[VarBind],
-    scripts: &Scripts,
-) -> Finished {
-    let read = |plan| device::read(snmp, peer, credential, plan, Patience::Normal, scripts.profiles());
-    let first = read(Some(ReadPlan::glimpsed(probe))).await;
+    scripts: &ProfileRegistry,
+) -> ReadOutcome {
+    let read = |plan| device::read(snmp, peer, credential, plan, RetryPolicy::Normal, scripts.profiles());
+    let first = read(Some(ReadPlan::from_probe(probe))).await;
     if first.complete {
         return first;
     }
@@ -286,69 +296,69 @@ async fn read(
 }
 
 /// One pass in the making.
-struct Pass {
-    tell: mpsc::Sender<Finding>,
-    summary: Summary,
+struct Scan {
+    events: mpsc::Sender<DiscoverEvent>,
+    summary: DiscoverSummary,
     read: bool,
-    asking: Arc<Asking>,
-    shared: Shared,
+    asking: Arc<WebReadOptions>,
+    multi_port: MultiPortHosts,
     visits: Arc<Semaphore>,
     /// Who answered, whatever it was.
     responders: BTreeSet<SocketAddr>,
     /// Who told something by SNMP, printer or not.
     answered: BTreeSet<IpAddr>,
-    met: Vec<Met>,
+    sightings: Vec<AddressSighting>,
     /// All that is asked.
-    asked: Extent,
-    found: hops::Found,
-    scripts: Scripts,
+    asked: IpSet,
+    found: hops::HopResult,
+    scripts: ProfileRegistry,
     /// Of SNMPv3.
     users: Vec<Arc<Credential>>,
-    engines: Engines,
+    engines: LockoutGuard,
 }
 
-type Reads = JoinSet<Step>;
+type ReadTasks = JoinSet<TaskOutcome>;
 
 /// What came of an address that answered.
-enum Step {
+enum TaskOutcome {
     /// The printers behind it, as [`address::seat`] counts them: none, one, or those of a print server.
     Read(SocketAddr, Vec<(u32, Reading)>),
     /// It fell silent, twice.
-    Half(SocketAddr, Box<Reading>),
-    Admitted(SocketAddr, Admission),
+    Partial(SocketAddr, Box<Reading>),
+    Admitted(SocketAddr, UsmLoginOutcome),
 }
 
-impl Pass {
-    fn new(options: &Options, tell: mpsc::Sender<Finding>) -> Pass {
+impl Scan {
+    fn new(options: &DiscoverOptions, tell: mpsc::Sender<DiscoverEvent>) -> Scan {
         let users = options.credentials.iter().filter(|credential| credential.user().is_some());
-        Pass {
-            tell,
-            summary: Summary::default(),
+        Scan {
+            events: tell,
+            summary: DiscoverSummary::default(),
             read: options.read,
-            asking: Arc::new(options.asking()),
-            shared: Shared::default(),
-            visits: Arc::new(Semaphore::new(VISITS)),
+            asking: Arc::new(options.web_options()),
+            multi_port: MultiPortHosts::default(),
+            visits: Arc::new(Semaphore::new(MAX_CONCURRENT_VISITS)),
             responders: BTreeSet::new(),
             answered: BTreeSet::new(),
-            met: Vec::new(),
-            asked: Extent::default(),
-            found: hops::Found::default(),
-            scripts: Scripts::built_in(),
+            sightings: Vec::new(),
+            asked: IpSet::default(),
+            found: hops::HopResult::default(),
+            scripts: ProfileRegistry::built_in(),
             users: users.cloned().collect(),
-            engines: Engines::default(),
+            engines: LockoutGuard::default(),
         }
     }
 
     /// Routers, then the addresses, then the pages of those that are silent to SNMP.
-    async fn all(&mut self, snmp: &Snmp, mut options: Options) -> anyhow::Result<()> {
+    async fn execute(&mut self, snmp: &Snmp, mut options: DiscoverOptions) -> anyhow::Result<()> {
         if let Some(most) = options.hops {
-            self.found = hops::explore(snmp, &self.engines, &options, most, &self.tell).await?;
+            self.found = hops::explore(snmp, &self.engines, &options, most, &self.events).await?;
             options.targets = self.found.targets(std::mem::take(&mut options.targets));
             // A router that answered is no printer, and one that refused a user must not be asked by it again.
             options.exclude.extend(self.found.routers.iter().copied().map(IpNet::from));
-            self.tell(Finding::Addresses(count(&options.targets, &options).0)).await;
+            self.emit(DiscoverEvent::Addresses(count(&options.targets, &options).0)).await;
         }
-        self.shared = Shared::of(&options.targets, options.port);
+        self.multi_port = MultiPortHosts::of(&options.targets, options.port);
         options.targets.iter().for_each(|target| self.asked.insert_hosts(target));
         let mut events = snmp.sweep(Sweep {
             peers: Box::new(peers(&options)),
@@ -356,23 +366,23 @@ impl Pass {
             oids: device::probe_oids(),
         });
         if options.local {
-            self.look_around().await;
+            self.find_local_printers().await;
         }
         let mut reads = JoinSet::new();
         let mut sweeping = true;
         loop {
             tokio::select! {
-                event = events.recv(), if sweeping && reads.len() < READS => match event {
+                event = events.recv(), if sweeping && reads.len() < MAX_CONCURRENT_READS => match event {
                     Some(event) => self.handle(snmp, event, &mut reads).await,
                     None => sweeping = false,
                 },
                 Some(done) = reads.join_next(), if !reads.is_empty() => {
                     match done.context("read a device")? {
-                        Step::Read(peer, printers) => {
-                            printers.into_iter().for_each(|(n, reading)| self.found((peer, n), reading, false));
+                        TaskOutcome::Read(peer, printers) => {
+                            printers.into_iter().for_each(|(n, reading)| self.add_sighting((peer, n), reading, false));
                         }
-                        Step::Half(peer, reading) => self.found((peer, 0), *reading, true),
-                        Step::Admitted(peer, came) => self.admitted(snmp, peer, came, &mut reads).await,
+                        TaskOutcome::Partial(peer, reading) => self.add_sighting((peer, 0), *reading, true),
+                        TaskOutcome::Admitted(peer, came) => self.on_users_tried(snmp, peer, came, &mut reads).await,
                     }
                 }
                 else => break,
@@ -384,20 +394,20 @@ impl Pass {
         Ok(())
     }
 
-    async fn handle(&mut self, snmp: &Snmp, event: SweepEvent, reads: &mut Reads) {
+    async fn handle(&mut self, snmp: &Snmp, event: SweepEvent, reads: &mut ReadTasks) {
         match event {
-            SweepEvent::Answered { peer, answer, .. } if self.is_overheard(peer, answer.from) => {}
-            SweepEvent::NeedsCredentials { peer, from, .. } if self.is_overheard(peer, from) => {}
+            SweepEvent::Answered { peer, answer, .. } if self.is_broadcast_reply(peer, answer.from) => {}
+            SweepEvent::NeedsCredentials { peer, from, .. } if self.is_broadcast_reply(peer, from) => {}
             SweepEvent::Answered { peer, credential, answer } => {
-                self.meet(snmp, peer, credential, answer, reads);
+                self.on_responder(snmp, peer, credential, answer, reads);
             }
             SweepEvent::Progress { done, .. } => {
                 self.summary.addresses = done;
-                self.tell(Finding::Progress(done)).await;
+                self.emit(DiscoverEvent::Progress(done)).await;
             }
             SweepEvent::NeedsCredentials { peer, .. } if self.users.is_empty() => {
                 self.responders.insert(peer);
-                self.tell(Finding::Remark(format!("{}: needs credentials (SNMPv3)", peer.ip()))).await;
+                self.emit(DiscoverEvent::Remark(format!("{}: needs credentials (SNMPv3)", peer.ip()))).await;
             }
             SweepEvent::NeedsCredentials { peer, engine_id, .. } => {
                 self.responders.insert(peer);
@@ -408,49 +418,59 @@ impl Pass {
     }
 
     /// True where nobody lives, but a router passed the question on to a subnet: who answered is asked himself.
-    fn is_overheard(&self, peer: SocketAddr, from: SocketAddr) -> bool {
-        ip_set::may_mean_all(peer.ip(), from.ip()) && self.asked.contains(from.ip())
+    fn is_broadcast_reply(&self, peer: SocketAddr, from: SocketAddr) -> bool {
+        ip_set::may_be_broadcast_for(peer.ip(), from.ip()) && self.asked.contains(from.ip())
     }
 
     /// Each user once at an engine, whichever of its addresses comes first.
-    fn try_users(&self, snmp: &Snmp, peer: SocketAddr, engine_id: Bytes, reads: &mut Reads) {
+    fn try_users(&self, snmp: &Snmp, peer: SocketAddr, engine_id: Bytes, reads: &mut ReadTasks) {
         let (snmp, engines, users) = (snmp.clone(), self.engines.clone(), self.users.clone());
         reads.spawn(async move {
-            Step::Admitted(peer, engines.admit(&snmp, Round::default(), peer, &engine_id, &users).await)
+            TaskOutcome::Admitted(
+                peer,
+                engines.try_users(&snmp, UsmRound::default(), peer, &engine_id, &users).await,
+            )
         });
     }
 
-    async fn admitted(&mut self, snmp: &Snmp, peer: SocketAddr, admission: Admission, reads: &mut Reads) {
-        if let Some((credential, answer)) = admission.right {
-            self.meet(snmp, peer, credential, answer, reads);
+    async fn on_users_tried(
+        &mut self,
+        snmp: &Snmp,
+        peer: SocketAddr,
+        admission: UsmLoginOutcome,
+        reads: &mut ReadTasks,
+    ) {
+        if let Some((credential, answer)) = admission.accepted {
+            self.on_responder(snmp, peer, credential, answer, reads);
         }
         for (user, reason) in admission.refused {
-            self.tell(Finding::Remark(format!("{}: user {user}: {reason}", peer.ip()))).await;
+            self.emit(DiscoverEvent::Remark(format!("{}: user {user}: {reason}", peer.ip()))).await;
         }
     }
 
     /// Somebody answered: a printer is read. Without reads that is done alone to find out whether it is one, where its first
     /// answer does not tell.
-    fn meet(
+    fn on_responder(
         &mut self,
         snmp: &Snmp,
         peer: SocketAddr,
         credential: Arc<Credential>,
-        answer: Answer,
-        reads: &mut Reads,
+        answer: SnmpAnswer,
+        reads: &mut ReadTasks,
     ) {
         self.responders.insert(peer);
         self.answered.insert(peer.ip());
-        if device::judge(&answer.response.varbinds) == Verdict::NotPrinter {
+        if device::classify_probe(&answer.response.varbinds) == DeviceClass::NotPrinter {
             return;
         }
         if !self.read
-            && let Some(reading) = device::glance(device::via(&credential), &answer.response.varbinds)
+            && let Some(reading) =
+                device::reading_from_probe(device::protocol_of(&credential), &answer.response.varbinds)
         {
-            return self.found((peer, 0), reading, false);
+            return self.add_sighting((peer, 0), reading, false);
         }
         let (snmp, visits) = (snmp.clone(), self.visits.clone());
-        let asking = match self.shared.has(peer.ip()) {
+        let asking = match self.multi_port.contains(peer.ip()) {
             true => Arc::default(),
             false => self.asking.clone(),
         };
@@ -458,48 +478,66 @@ impl Pass {
         reads.spawn(async move {
             let mut finished = read(&snmp, peer, &credential, &answer.response.varbinds, &scripts).await;
             // One pass and no pages' login: there is nothing to remember.
-            let _learnt = script::improve(&scripts, &snmp, peer, &credential, &asking, &mut finished).await;
-            let Some(reading) = finished.reading else { return Step::Read(peer, Vec::new()) };
-            let told = if finished.complete { *reading } else { device::identity(*reading) };
-            let whole = visit(&visits, &asking, peer.ip(), told).await;
+            let _learnt =
+                script::apply_profiles(&scripts, &snmp, peer, &credential, &asking, &mut finished).await;
+            let Some(reading) = finished.reading else { return TaskOutcome::Read(peer, Vec::new()) };
+            let told = if finished.complete { *reading } else { device::identity_only(*reading) };
+            let whole = complete_from_web(&visits, &asking, peer.ip(), told).await;
             if !finished.complete {
-                return Step::Half(peer, Box::new(whole));
+                return TaskOutcome::Partial(peer, Box::new(whole));
             }
             let mut printers = vec![(0, whole)];
-            for index in finished.plan.others() {
+            for index in finished.plan.additional_indices() {
                 let (at, profiles) = ((peer, *index), scripts.profiles());
-                let read = device::read_further(&snmp, at, &credential, Patience::Normal, profiles).await;
+                let read =
+                    device::read_additional(&snmp, at, &credential, RetryPolicy::Normal, profiles).await;
                 printers.extend(read.ok().flatten().map(|reading| (*index, reading)));
             }
-            Step::Read(peer, printers)
+            TaskOutcome::Read(peer, printers)
         });
     }
 
     /// Printers on this machine's own cables: they are where it is.
-    async fn look_around(&mut self) {
+    async fn find_local_printers(&mut self) {
         let (ip, at) = (IpAddr::V4(Ipv4Addr::LOCALHOST), clock::now());
-        for found in local::find(&Places::default()).await {
-            let local::Found { key, reading } = found;
-            self.met.push(Met { ip, hops: Some(0), place: key, is_local: true, is_half: false, at, reading });
+        for found in local::find(&LocalSources::default()).await {
+            let local::LocalPrinter { key, reading } = found;
+            self.sightings.push(AddressSighting {
+                ip,
+                hops: Some(0),
+                endpoint: key,
+                is_local: true,
+                is_partial: false,
+                at,
+                reading,
+            });
         }
     }
 
-    fn found(&mut self, (peer, index): (SocketAddr, u32), reading: Reading, is_half: bool) {
+    fn add_sighting(&mut self, (peer, index): (SocketAddr, u32), reading: Reading, is_half: bool) {
         let (ip, hops) = (peer.ip(), self.found.hops_to(peer.ip()));
-        let (place, at) = (address::seated(peer, index), clock::now());
-        self.met.push(Met { ip, hops, place, is_local: false, is_half, at, reading });
+        let (place, at) = (address::format_endpoint(peer, index), clock::now());
+        self.sightings.push(AddressSighting {
+            ip,
+            hops,
+            endpoint: place,
+            is_local: false,
+            is_partial: is_half,
+            at,
+            reading,
+        });
     }
 
     /// Ends the pass: who was met at several addresses is known only now.
-    async fn tell_devices(&mut self) {
+    async fn emit_devices(&mut self) {
         self.summary.responders = self.responders.len() as u64;
-        for device in dedup::devices(std::mem::take(&mut self.met)) {
+        for device in dedup::devices(std::mem::take(&mut self.sightings)) {
             self.summary.devices += 1;
             if let Some(ip) = device.silent_at() {
                 let remark = format!("{ip}: stopped answering; its values are incomplete");
-                self.tell(Finding::Remark(remark)).await;
+                self.emit(DiscoverEvent::Remark(remark)).await;
             }
-            self.tell(Finding::Device(device.json(self.read))).await;
+            self.emit(DiscoverEvent::Device(device.json(self.read))).await;
         }
     }
 
@@ -513,13 +551,14 @@ impl Pass {
         let mut peers = peers;
         let gap = Duration::from_secs(1).checked_div(rate).unwrap_or_default();
         loop {
-            if reads.len() < VISITS
+            if reads.len() < MAX_CONCURRENT_VISITS
                 && let Some(peer) = peers.next()
             {
                 if self.answered.insert(peer.ip()) {
                     let (asking, visits) = (self.asking.clone(), self.visits.clone());
                     reads.spawn(async move {
-                        let reading = visit(&visits, &asking, peer.ip(), Reading::default()).await;
+                        let reading =
+                            complete_from_web(&visits, &asking, peer.ip(), Reading::default()).await;
                         (peer, (!reading.via.is_empty()).then_some(reading))
                     });
                     tokio::time::sleep(gap).await;
@@ -530,14 +569,14 @@ impl Pass {
             let (peer, reading) = done.context("read a device's pages")?;
             if let Some(reading) = reading {
                 self.responders.insert(peer);
-                self.found((peer, 0), reading, false);
+                self.add_sighting((peer, 0), reading, false);
             }
         }
     }
 
-    async fn tell(&self, finding: Finding) {
+    async fn emit(&self, finding: DiscoverEvent) {
         // The caller has gone: the pass goes on to its end, which is near.
-        drop(self.tell.send(finding).await);
+        drop(self.events.send(finding).await);
     }
 }
 

@@ -11,8 +11,8 @@ use quire_coordinator::schedule::calendar::Schedule;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::state;
 use quire_coordinator::store::tables::{MemoryTables, Overlay, Table};
-use quire_coordinator::upstream::window::Window;
-use quire_proto::address::{Mac, Target as Address};
+use quire_coordinator::upstream::window::SendWindow;
+use quire_proto::address::{Mac, ScanTarget as Address};
 use quire_proto::id::{Millis, UnitId};
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Counters, Reading, Via};
@@ -23,10 +23,10 @@ use quire_proto::{convert, reading_wire};
 use crate::cluster::fuzz as cluster;
 use crate::device::fuzz as device;
 use crate::snmp::fuzz as snmp;
-use crate::snmp::fuzz_input::{Dice, pieces};
+use crate::snmp::fuzz_input::{FuzzInput, encode_chunks};
 
 /// One decoder, or a room full of them.
-pub struct Target {
+pub struct FuzzTarget {
     /// What the command line calls it.
     pub name: &'static str,
     /// One round.
@@ -38,27 +38,27 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: &[Target] = &[
-    Target { name: "message", run: snmp::message, seeds: message_seeds, rounds: 20_000 },
-    Target { name: "engine", run: snmp::engine, seeds: engine_seeds, rounds: 6_000 },
-    Target { name: "recording", run: device::recording, seeds: recording_seeds, rounds: 400 },
-    Target { name: "answers", run: device::answers, seeds: noise, rounds: 3_000 },
-    Target { name: "pages", run: device::pages, seeds: page_seeds, rounds: 200 },
-    Target { name: "attributes", run: device::attributes, seeds: attribute_seeds, rounds: 5_000 },
-    Target { name: "headers", run: device::headers, seeds: header_seeds, rounds: 10_000 },
-    Target { name: "gate", run: device::gate, seeds: gate_seeds, rounds: 20_000 },
-    Target { name: "path", run: device::path, seeds: gate_seeds, rounds: 20_000 },
-    Target { name: "documents", run: device::documents, seeds: document_seeds, rounds: 600 },
-    Target { name: "script", run: device::script, seeds: script_seeds, rounds: 500 },
-    Target { name: "rows", run: rows, seeds: row_seeds, rounds: 40_000 },
-    Target { name: "commands", run: commands, seeds: command_seeds, rounds: 10_000 },
-    Target { name: "settings", run: settings, seeds: settings_seeds, rounds: 15_000 },
-    Target { name: "names", run: names, seeds: name_seeds, rounds: 20_000 },
-    Target { name: "token", run: cluster::token, seeds: token_seeds, rounds: 20_000 },
-    Target { name: "upstream", run: upstream, seeds: upstream_seeds, rounds: 40_000 },
-    Target { name: "cluster", run: cluster::messages, seeds: cluster_seeds, rounds: 40_000 },
-    Target { name: "snapshot", run: cluster::snapshot, seeds: snapshot_seeds, rounds: 1_000 },
-    Target { name: "spool", run: cluster::spool, seeds: spool_seeds, rounds: 300 },
+pub const TARGETS: &[FuzzTarget] = &[
+    FuzzTarget { name: "message", run: snmp::message, seeds: message_seeds, rounds: 20_000 },
+    FuzzTarget { name: "engine", run: snmp::engine, seeds: engine_seeds, rounds: 6_000 },
+    FuzzTarget { name: "recording", run: device::recording, seeds: recording_seeds, rounds: 400 },
+    FuzzTarget { name: "answers", run: device::answers, seeds: noise, rounds: 3_000 },
+    FuzzTarget { name: "pages", run: device::pages, seeds: page_seeds, rounds: 200 },
+    FuzzTarget { name: "attributes", run: device::attributes, seeds: attribute_seeds, rounds: 5_000 },
+    FuzzTarget { name: "headers", run: device::headers, seeds: header_seeds, rounds: 10_000 },
+    FuzzTarget { name: "gate", run: device::gate, seeds: gate_seeds, rounds: 20_000 },
+    FuzzTarget { name: "path", run: device::path, seeds: gate_seeds, rounds: 20_000 },
+    FuzzTarget { name: "documents", run: device::documents, seeds: document_seeds, rounds: 600 },
+    FuzzTarget { name: "script", run: device::script, seeds: script_seeds, rounds: 500 },
+    FuzzTarget { name: "rows", run: rows, seeds: row_seeds, rounds: 40_000 },
+    FuzzTarget { name: "commands", run: commands, seeds: command_seeds, rounds: 10_000 },
+    FuzzTarget { name: "settings", run: settings, seeds: settings_seeds, rounds: 15_000 },
+    FuzzTarget { name: "names", run: names, seeds: name_seeds, rounds: 20_000 },
+    FuzzTarget { name: "token", run: cluster::token, seeds: token_seeds, rounds: 20_000 },
+    FuzzTarget { name: "upstream", run: upstream, seeds: upstream_seeds, rounds: 40_000 },
+    FuzzTarget { name: "cluster", run: cluster::messages, seeds: cluster_seeds, rounds: 40_000 },
+    FuzzTarget { name: "snapshot", run: cluster::snapshot, seeds: snapshot_seeds, rounds: 1_000 },
+    FuzzTarget { name: "spool", run: cluster::spool, seeds: spool_seeds, rounds: 300 },
 ];
 
 /// Files below a directory of the recordings, those with one of these endings; sorted, so that a seed replays.
@@ -103,11 +103,11 @@ fn message_seeds(devices: Option<&Path>) -> Vec<Vec<u8>> {
             let mut parts = line.splitn(3, '|');
             let oid: Oid = parts.next()?.parse().ok()?;
             let (tag, text) = (parts.next()?, parts.next()?);
-            let octets = match tag.ends_with('x') {
+            let bytes = match tag.ends_with('x') {
                 true => data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?,
                 false => text.as_bytes().to_vec(),
             };
-            Some((oid, tag.trim_end_matches('x').parse().ok()?, octets))
+            Some((oid, tag.trim_end_matches('x').parse().ok()?, bytes))
         };
         let varbinds: Vec<(Oid, u8, Vec<u8>)> = text.lines().filter_map(line).take(24).collect();
         seeds.push(snmp::datagram(&varbinds));
@@ -122,7 +122,9 @@ fn engine_seeds(devices: Option<&Path>) -> Vec<Vec<u8>> {
     let mut seeds = noise(None);
     for message in message_seeds(devices).iter().take(8) {
         let ask = [0u8, 2, 0, 0, 0, 1, 1, 0, 1, 0, 0, 0, 0, 1, 2, 0];
-        seeds.push([&ask[..], &pieces([message.as_slice()]), &[6, 0, 255, 1, 0, 2, 0, 3, 1, 2, 3]].concat());
+        seeds.push(
+            [&ask[..], &encode_chunks([message.as_slice()]), &[6, 0, 255, 1, 0, 2, 0, 3, 1, 2, 3]].concat(),
+        );
     }
     seeds
 }
@@ -163,10 +165,10 @@ fn header_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
         b"Basic realm=\"x\", Digest realm=\"\\\"\", nonce=n, stale=TRUE, algorithm=MD5-sess".as_slice();
     let cookie = b"id=7; Path=/; HttpOnly".as_slice();
     let page = b"<?xml version='1.0' encoding='ISO-8859-2'?>\xb1".as_slice();
-    let all = pieces([digest, both, cookie, b"text/html; charset=Shift_JIS".as_slice()]);
+    let all = encode_chunks([digest, both, cookie, b"text/html; charset=Shift_JIS".as_slice()]);
     vec![
         [&[3][..], all.as_slice(), page].concat(),
-        [&[1][..], pieces([both, b"".as_slice()]).as_slice(), page].concat(),
+        [&[1][..], encode_chunks([both, b"".as_slice()]).as_slice(), page].concat(),
     ]
 }
 
@@ -191,13 +193,13 @@ fn document_seeds(devices: Option<&Path>) -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for (n, page) in page_seeds(devices).iter().enumerate() {
         let selector = ["td.n", "table tr:nth-child(2) > td", "a/b", "[id=\"x\"] + *", "*:not(p)"][n % 5];
-        seeds.push([pieces([selector.as_bytes()]).as_slice(), page].concat());
+        seeds.push([encode_chunks([selector.as_bytes()]).as_slice(), page].concat());
     }
     seeds
 }
 
 fn script_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
-    let shipped = crate::device::script::Scripts::shipped();
+    let shipped = crate::device::script::ProfileRegistry::shipped();
     let mut seeds: Vec<Vec<u8>> = shipped.iter().map(|profile| profile.source.as_bytes().to_vec()).collect();
     seeds.extend(texts(&[
         "let x = get(`1.3.6.1.4.1.1.2`); meter(`total`, x, `1.3.6.1.4.1.1.2`);",
@@ -290,13 +292,13 @@ fn command_messages() -> Vec<Vec<u8>> {
 
 /// Entries of the log, one after another: none of them may break the tables, and none may panic.
 fn commands(data: &[u8]) {
-    let mut dice = Dice::new(data);
+    let mut dice = FuzzInput::new(data);
     let mut tables = MemoryTables::default();
     for index in 1..64 {
         if dice.is_empty() {
             break;
         }
-        let Ok(command) = row::Command::decode(dice.piece()) else { continue };
+        let Ok(command) = row::Command::decode(dice.chunk()) else { continue };
         let mut overlay = Overlay::new(&tables);
         if let Err(fault) = state::apply(&mut overlay, index, &command) {
             panic!("entry {index} breaks the tables: {fault}");
@@ -308,7 +310,10 @@ fn commands(data: &[u8]) {
 
 fn command_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
     let all = command_messages();
-    vec![pieces(all.iter().map(Vec::as_slice)), pieces(all.iter().chain(&all).rev().map(Vec::as_slice))]
+    vec![
+        encode_chunks(all.iter().map(Vec::as_slice)),
+        encode_chunks(all.iter().chain(&all).rev().map(Vec::as_slice)),
+    ]
 }
 
 /// Settings and what is in them; what is accepted is accepted again, and nothing changes between the two.
@@ -373,22 +378,22 @@ fn name_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
 }
 
 fn token_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
-    vec![cluster::any_token(), b"quire1.AAAA".to_vec()]
+    vec![cluster::token_seed(), b"quire1.AAAA".to_vec()]
 }
 
 /// A mark of this many committed observations, and observations under these numbers.
 fn spool_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
     let spool = |committed: u64, numbers: &[u64]| {
         let count = u8::try_from(numbers.len()).unwrap_or(15);
-        let mut octets = vec![0];
-        octets.extend(pieces([committed.to_be_bytes().as_slice()]));
-        octets.push(count);
+        let mut bytes = vec![0];
+        bytes.extend(encode_chunks([committed.to_be_bytes().as_slice()]));
+        bytes.push(count);
         for number in numbers {
-            octets.push(0);
-            octets.extend(pieces([number.to_be_bytes().as_slice(), b"\x08\x01"]));
+            bytes.push(0);
+            bytes.extend(encode_chunks([number.to_be_bytes().as_slice(), b"\x08\x01"]));
         }
-        octets.extend([12, 0, 3, 1, 7, 2, 9, 0, 3, 0, 3, 0, 3, 1, 1, 2, 200, 0, 0]);
-        octets
+        bytes.extend([12, 0, 3, 1, 7, 2, 9, 0, 3, 0, 3, 0, 3, 1, 1, 2, 200, 0, 0]);
+        bytes
     };
     vec![
         spool(0, &[]),
@@ -401,11 +406,11 @@ fn spool_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
 
 /// Both directions of the link, and the window that a server's numbers move.
 fn upstream(data: &[u8]) {
-    let mut dice = Dice::new(data);
-    let mut window = Window::new(u64::from(dice.octet()));
-    window.handle_appended(u64::from(dice.octet()) * 8);
+    let mut dice = FuzzInput::new(data);
+    let mut window = SendWindow::new(u64::from(dice.byte()));
+    window.handle_appended(u64::from(dice.byte()) * 8);
     while !dice.is_empty() {
-        let piece = dice.piece();
+        let piece = dice.chunk();
         drop(RegisterReply::decode(piece));
         if let Ok(FromSite { what: Some(from_site::What::Batch(batch)), .. }) = FromSite::decode(piece) {
             for entry in &batch.entries {
@@ -424,7 +429,7 @@ fn upstream(data: &[u8]) {
             }
             to_site::What::Signed(_) | to_site::What::Job(_) | to_site::What::Refused(_) => {}
         }
-        if let Some(want) = window.wants() {
+        if let Some(want) = window.next_batch() {
             assert!(want.from <= want.through);
             window.handle_sent(want.from, Millis(1));
         }
@@ -441,7 +446,7 @@ fn upstream_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
     let batch = quire_proto::upstream::Batch { first_seq: 4, entries: vec![entry.into()] };
     let up = FromSite { epoch: 1, what: Some(from_site::What::Batch(batch)) }.encode_to_vec();
     let all = [welcome, received(4), received(5), up];
-    vec![[&[4, 9][..], pieces(all.iter().map(Vec::as_slice)).as_slice()].concat()]
+    vec![[&[4, 9][..], encode_chunks(all.iter().map(Vec::as_slice)).as_slice()].concat()]
 }
 
 fn cluster_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
@@ -472,7 +477,7 @@ fn cluster_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
 fn snapshot_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
     let meta = row::Meta { cluster_name: "c".to_owned(), ..row::Meta::default() }.encode_to_vec();
     let unit = row::UnitRow { unit: "hq/10.1.0.0/24".to_owned(), ..row::UnitRow::default() }.encode_to_vec();
-    vec![cluster::parts(vec![
+    vec![cluster::snapshot_seed(vec![
         (Table::Meta, b"meta".to_vec(), meta),
         (Table::Units, b"hq/10.1.0.0/24".to_vec(), unit),
         (Table::Recorded, 1u64.to_be_bytes().to_vec(), 9u64.to_be_bytes().to_vec()),

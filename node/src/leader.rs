@@ -10,11 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use quire_coordinator::planner::{self, Change, NodeView, PlanView};
-use quire_coordinator::raft::claim::Claim as ClaimCore;
-use quire_coordinator::raft::liveness::Attendance;
-use quire_coordinator::raft::membership::{self, CAUGHT_UP, MemberView, MembersView, MembershipChange};
-use quire_coordinator::raft::timing::Measured;
+use quire_coordinator::planner::{self, NodeView, PlanChange, PlanView};
+use quire_coordinator::raft::claim::ClaimLease as ClaimCore;
+use quire_coordinator::raft::liveness::Liveness;
+use quire_coordinator::raft::membership::{
+    self, MAX_CAUGHT_UP_LAG, MemberView, MembershipChange, MembershipView,
+};
+use quire_coordinator::raft::timing::NodeLatency;
 use quire_coordinator::raft::upgrade;
 use quire_coordinator::store::rows;
 use quire_proto::id::{Epoch, Millis, NodeId};
@@ -25,23 +27,23 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
-use crate::cluster::{Cluster, ProposeError, Role, is_fit};
+use crate::cluster::{Cluster, ProposeError, RaftRole, is_fit_to_lead};
 
 /// How often the leader looks at its duties; a dead node is noticed at most this much later.
 const TICK: Duration = Duration::from_millis(200);
 
 /// Rows in one plan entry: about 100 KB, so that one entry holds up no heartbeat.
-const PLAN_ROWS: usize = 500;
+const MAX_PLAN_ROWS: usize = 500;
 
 /// Lazy balancing looks so often, though nothing changed.
-const LOOK_AGAIN_MS: u64 = 5_000;
+const REPLAN_INTERVAL_MS: u64 = 5_000;
 
 /// How long one of the leader's own commits may take.
-const PATIENCE: Duration = Duration::from_secs(2);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long to wait for a change of membership: with a renewal every second, short enough for the lease
 /// of three.
-const MEMBERSHIP_PATIENCE: Duration = Duration::from_secs(1);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The leader's duties on one node; idle while another leads.
 pub(crate) struct Leader {
@@ -53,7 +55,7 @@ pub(crate) struct Leader {
     planned: Option<PlanInputs>,
     /// Since when this node leads, and in which term.
     leading: Option<(u64, Instant)>,
-    seen: Attendance,
+    liveness: Liveness,
 }
 
 /// What a plan depends on; while it stays the same there is nothing to plan.
@@ -79,13 +81,13 @@ impl Leader {
         held: watch::Sender<Option<Epoch>>,
         link: watch::Receiver<Link>,
     ) -> Self {
-        let (claim, seen) = (ClaimCore::new(), Attendance::default());
-        Leader { cluster, claim, held, link, planned: None, leading: None, seen }
+        let (claim, seen) = (ClaimCore::new(), Liveness::default());
+        Leader { cluster, claim, held, link, planned: None, leading: None, liveness: seen }
     }
 
     /// Works until told to stop.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
-        let mut standing = self.cluster.watch();
+        let mut standing = self.cluster.watch_status();
         let mut seen = standing.borrow().clone();
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -93,19 +95,19 @@ impl Leader {
             tokio::select! {
                 () = stop.cancelled() => break,
                 _ = tick.tick() => {}
-                turned = seen.turned(&mut standing) => turned.context("follow the cluster's standing")?,
+                turned = seen.wait_for_change(&mut standing) => turned.context("follow the cluster's standing")?,
             }
             seen.clone_from(&standing.borrow_and_update());
-            let leads = (seen.role == Role::Leader && seen.quorum).then_some(seen.term);
-            self.claim.handle_leadership(leads, clock::ticks());
+            let leads = (seen.role == RaftRole::Leader && seen.quorum).then_some(seen.term);
+            self.claim.handle_leadership(leads, clock::monotonic_millis());
             if self.leading.map(|(term, _)| term) != leads {
-                self.leading = leads.map(|term| (term, clock::steady()));
+                self.leading = leads.map(|term| (term, clock::monotonic()));
             }
             // A claim that has run out is given up before anything here waits for a commit.
-            self.tell_held();
-            self.keep_claim().await?;
-            match self.tell_held() {
-                Some(epoch) => self.duties(epoch).await?,
+            self.publish_claim();
+            self.renew_claim().await?;
+            match self.publish_claim() {
+                Some(epoch) => self.run_duties(epoch).await?,
                 None => self.planned = None,
             }
         }
@@ -114,23 +116,23 @@ impl Leader {
     }
 
     /// Tells the upstream link whether it may live, and under which epoch.
-    fn tell_held(&self) -> Option<Epoch> {
-        let held = self.claim.held(clock::ticks());
+    fn publish_claim(&self) -> Option<Epoch> {
+        let held = self.claim.held(clock::monotonic_millis());
         self.held.send_if_modified(|before| std::mem::replace(before, held) != held);
         held
     }
 
-    async fn keep_claim(&mut self) -> anyhow::Result<()> {
-        let Some(proposal) = self.claim.poll(clock::ticks()) else { return Ok(()) };
+    async fn renew_claim(&mut self) -> anyhow::Result<()> {
+        let Some(proposal) = self.claim.poll(clock::monotonic_millis()) else { return Ok(()) };
         let members = rows::members(&self.cluster.view())?;
         let (wrong_clocks, clock_off_ms) = self.cluster.timing().wrong_clocks(self.cluster.me().id);
         let command = Claim {
             node: self.cluster.me().id.0,
             renews: proposal.renews,
-            heard: self.heard(&members, &wrong_clocks),
+            heard: self.heard_members(&members, &wrong_clocks),
             link: Some(Link { clock_off_ms, ..self.link.borrow().clone() }),
         };
-        match self.cluster.propose_here(Kind::Claim(command), PATIENCE).await {
+        match self.cluster.propose_as_leader(Kind::Claim(command), COMMIT_TIMEOUT).await {
             Ok(outcome) => {
                 if let Some(Answer::Epoch(epoch)) = outcome.result {
                     self.claim.handle_committed(proposal, Epoch(epoch));
@@ -138,32 +140,34 @@ impl Leader {
             }
             Err(ProposeError::Rejected(why)) => {
                 tracing::info!(%why, "claim refused");
-                self.claim.handle_refused(proposal, clock::ticks());
+                self.claim.handle_refused(proposal, clock::monotonic_millis());
             }
             Err(error) => {
                 tracing::debug!(%error, "claim not committed");
-                self.claim.handle_failed(proposal, clock::ticks());
+                self.claim.handle_failed(proposal, clock::monotonic_millis());
             }
         }
         Ok(())
     }
 
-    async fn duties(&mut self, epoch: Epoch) -> anyhow::Result<()> {
+    async fn run_duties(&mut self, epoch: Epoch) -> anyhow::Result<()> {
         let members = rows::members(&self.cluster.view())?;
-        self.look_at(&members);
+        self.update_liveness(&members);
         // The plan first: a lost node's units are looked after before its vote is.
         self.plan(epoch, &members).await?;
-        self.settle_members(&members).await;
+        self.reconcile_membership(&members).await;
         self.upgrade(&members).await?;
-        self.cluster.rotate(epoch, &self.alive(&members)).await?;
-        self.make_way(&members).await;
+        self.cluster.advance_rotation(epoch, &self.alive(&members)).await?;
+        self.step_down_if_unfit(&members).await;
         Ok(())
     }
 
     /// Every member knows a later cluster version: the cluster goes there.
     async fn upgrade(&self, members: &[Member]) -> anyhow::Result<()> {
-        let Some(version) = upgrade::due(&rows::meta(&self.cluster.view())?, members) else { return Ok(()) };
-        match self.cluster.propose_here(Kind::Upgrade(Upgrade { version }), PATIENCE).await {
+        let Some(version) = upgrade::next_version(&rows::meta(&self.cluster.view())?, members) else {
+            return Ok(());
+        };
+        match self.cluster.propose_as_leader(Kind::Upgrade(Upgrade { version }), COMMIT_TIMEOUT).await {
             Ok(_) => tracing::info!(version, "every node knows this cluster version: it is in force"),
             Err(error) => {
                 tracing::info!(%error, version, "cluster version not raised; the next look tries again")
@@ -174,15 +178,15 @@ impl Leader {
 
     /// A node that is being drained or short of disk, that cannot hold the upstream link, or whose clock is wrong, leads no
     /// longer than until another can.
-    async fn make_way(&self, members: &[Member]) {
+    async fn step_down_if_unfit(&self, members: &[Member]) {
         let me = self.cluster.me().id;
-        let unfit = members.iter().any(|member| member.id == me.0 && !is_fit(member));
+        let unfit = members.iter().any(|member| member.id == me.0 && !is_fit_to_lead(member));
         if unfit && self.cluster.successor(|_| true).is_some() {
-            self.cluster.hand_over(PATIENCE).await;
+            self.cluster.hand_over(COMMIT_TIMEOUT).await;
             return;
         }
         let Ok(meta) = rows::meta(&self.cluster.view()) else { return };
-        let Some((why, better)) = membership::better(me.0, members, &meta) else { return };
+        let Some((why, better)) = membership::preferred_leaders(me.0, members, &meta) else { return };
         if let Some(other) = self.cluster.successor(|member| better.contains(&member.id)) {
             tracing::info!(to = %other, why, "another leads");
             if let Err(error) = self.cluster.transfer_leader(other).await {
@@ -192,67 +196,68 @@ impl Leader {
     }
 
     /// Notes who is alive, and since when.
-    fn look_at(&mut self, members: &[Member]) {
+    fn update_liveness(&mut self, members: &[Member]) {
         let (alive, term) = (self.alive(members), self.leading.map_or(0, |(term, _)| term));
         let lives = members.iter().map(|member| NodeId(member.id)).map(|id| (id, alive.contains(&id)));
-        self.seen.look(lives, (term, clock::ticks()), clock::now());
+        self.liveness.observe(lives, (term, clock::monotonic_millis()), clock::now());
     }
 
     /// Who is not known to be gone and acknowledged lately, this node included. A new leader gives those
     /// it has not heard yet the time in which they would have been, if the one before it heard them.
     fn alive(&self, members: &[Member]) -> BTreeSet<NodeId> {
-        let (heard, gone) = (self.cluster.heard(), self.cluster.gone());
-        let led = self.leading.map_or(Duration::ZERO, |(_, since)| clock::steady() - since);
+        let (heard, gone) = (self.cluster.contact_ages(), self.cluster.down_nodes());
+        let led = self.leading.map_or(Duration::ZERO, |(_, since)| clock::monotonic() - since);
         let meta = rows::meta(&self.cluster.view()).unwrap_or_default();
         let lives = |id: &NodeId| {
             let silent = heard.get(id).copied();
             let back = |gone: &Duration| silent.is_some_and(|silent| silent < *gone);
-            silent.unwrap_or(membership::silent_at_first(&meta, *id, led))
-                < self.cluster.timing().absence(*id)
+            silent.unwrap_or(membership::initial_silence(&meta, *id, led))
+                < self.cluster.timing().dead_after(*id)
                 && gone.get(id).is_none_or(back)
         };
         let me = self.cluster.me().id;
         members.iter().map(|member| NodeId(member.id)).filter(|id| *id == me || lives(id)).collect()
     }
 
-    fn heard(&self, members: &[Member], wrong_clocks: &BTreeMap<NodeId, i64>) -> Vec<Heard> {
+    fn heard_members(&self, members: &[Member], wrong_clocks: &BTreeMap<NodeId, i64>) -> Vec<Heard> {
         let (lags, acked) = (self.cluster.lag(), self.cluster.acked());
         let of = |numbers: &BTreeMap<NodeId, u64>, id| numbers.get(&id).copied().unwrap_or(0);
         let alive = self.alive(members).into_iter();
         let heard = alive.map(|id| {
-            let Measured { fsync_us, rtt_us } = self.cluster.timing().of(id, self.cluster.me().id);
+            let NodeLatency { fsync_us, rtt_us } =
+                self.cluster.timing().measurements_of(id, self.cluster.me().id);
             let clock_off_ms = wrong_clocks.get(&id).copied().unwrap_or(0);
             Heard { node: id.0, lag: of(&lags, id), acked: of(&acked, id), fsync_us, rtt_us, clock_off_ms }
         });
         heard.collect()
     }
 
-    fn seen(&self, member: &Member) -> (bool, Millis) {
-        self.seen.of(NodeId(member.id))
+    fn liveness_of(&self, member: &Member) -> (bool, Millis) {
+        self.liveness.status(NodeId(member.id))
     }
 
     /// Who lacks little of the log, this node included.
     fn caught_up(&self) -> BTreeSet<NodeId> {
-        let near = self.cluster.lag().into_iter().filter(|(_, lag)| *lag <= CAUGHT_UP);
+        let near = self.cluster.lag().into_iter().filter(|(_, lag)| *lag <= MAX_CAUGHT_UP_LAG);
         near.map(|(id, _)| id).chain([self.cluster.me().id]).collect()
     }
 
-    async fn settle_members(&self, members: &[Member]) {
-        let standing = self.cluster.watch().borrow().clone();
+    async fn reconcile_membership(&self, members: &[Member]) {
+        let standing = self.cluster.watch_status().borrow().clone();
         let caught_up = self.caught_up();
         let row = |member: &Member| {
-            MemberView::of(member, self.seen(member), caught_up.contains(&NodeId(member.id)))
+            MemberView::of(member, self.liveness_of(member), caught_up.contains(&NodeId(member.id)))
         };
-        let view = MembersView {
+        let view = MembershipView {
             leader: self.cluster.me().id,
             members: members.iter().map(row).collect(),
             voters: standing.voters,
             learners: standing.learners,
             changing: standing.changing,
-            halfway: standing.halfway,
+            joint_target: standing.joint_target,
             now: clock::now(),
         };
-        let Some(change) = membership::decide(&view) else { return };
+        let Some(change) = membership::next_change(&view) else { return };
         tracing::info!(?change, "membership");
         let changing = async {
             match change {
@@ -265,7 +270,7 @@ impl Leader {
             }
         };
         // Raft goes on with a change that nobody waits for; waiting longer would cost the claim.
-        match tokio::time::timeout(MEMBERSHIP_PATIENCE, changing).await {
+        match tokio::time::timeout(MEMBERSHIP_TIMEOUT, changing).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::info!(%error, "membership not changed; the next look tries again"),
             Err(_) => tracing::info!("membership is still changing"),
@@ -274,7 +279,7 @@ impl Leader {
 
     async fn plan(&mut self, claim: Epoch, members: &[Member]) -> anyhow::Result<()> {
         // Before the view, so that what comes between is looked at next time.
-        let (now, ways) = (clock::now(), self.cluster.ways());
+        let (now, ways) = (clock::now(), self.cluster.reach_version());
         let tables = self.cluster.view();
         let meta = rows::meta(&tables)?;
         let inputs = PlanInputs {
@@ -283,12 +288,18 @@ impl Leader {
             members: members
                 .iter()
                 .map(|m| {
-                    (m.id, m.zone.clone(), m.draining || !m.trouble.is_empty(), m.witness, self.seen(m).0)
+                    (
+                        m.id,
+                        m.zone.clone(),
+                        m.draining || !m.trouble.is_empty(),
+                        m.witness,
+                        self.liveness_of(m).0,
+                    )
                 })
                 .collect(),
             ways,
             explored_index: meta.explored_index,
-            turn: now.0 / LOOK_AGAIN_MS,
+            turn: now.0 / REPLAN_INTERVAL_MS,
         };
         if self.planned.as_ref() == Some(&inputs) {
             return Ok(());
@@ -296,7 +307,7 @@ impl Leader {
         let settings = match self.cluster.settings() {
             Ok(Some(settings)) => settings,
             Ok(None) => return Ok(()),
-            Err(error) if error.passes() => return Ok(()),
+            Err(error) if error.is_transient() => return Ok(()),
             Err(error) => {
                 // A later version applied them: the plan stays as it is, and this node goes on.
                 let before = self.planned.replace(inputs).map(|before| before.settings_index);
@@ -308,20 +319,20 @@ impl Leader {
         };
         let view = PlanView::read(&tables, &settings, self.node_views(members), now)?;
         let changes = planner::plan(&view);
-        if view.wanted.len() >= planner::MOST_UNITS && !changes.is_empty() {
+        if view.wanted.len() >= planner::MAX_UNITS && !changes.is_empty() {
             tracing::warn!(
                 units = view.wanted.len(),
                 "the largest segments are searched in part: they are too large"
             );
         }
-        let unwanted = stale_reach::unwanted(
+        let unwanted = stale_reach::stale_segments(
             &rows::reaches(&tables)?,
             &settings,
             &rows::segments(&tables)?,
             &view.wanted,
         );
         drop(tables);
-        self.forget(claim, unwanted).await;
+        self.forget_reaches(claim, unwanted).await;
         // What was not committed is planned again at the next tick, not at the next change.
         self.planned = match self.commit(claim, changes).await? {
             true => {
@@ -336,32 +347,32 @@ impl Leader {
     fn node_views(&self, members: &[Member]) -> Vec<NodeView> {
         let caught_up = self.caught_up();
         let view = |member: &Member| {
-            let (alive, since) = self.seen(member);
+            let (alive, since) = self.liveness_of(member);
             NodeView { behind: !caught_up.contains(&NodeId(member.id)), ..NodeView::of(member, alive, since) }
         };
         members.iter().map(view).collect()
     }
 
     /// Ways to segments that nobody wants any more are no news; the next look tries again where this fails.
-    async fn forget(&self, claim: Epoch, mut segments: Vec<String>) {
-        segments.truncate(PLAN_ROWS);
+    async fn forget_reaches(&self, claim: Epoch, mut segments: Vec<String>) {
+        segments.truncate(MAX_PLAN_ROWS);
         if segments.is_empty() {
             return;
         }
         let forget = Kind::ForgetReaches(ForgetReaches { claim: claim.0, segments });
-        if let Err(error) = self.cluster.propose_here(forget, PATIENCE).await {
+        if let Err(error) = self.cluster.propose_as_leader(forget, COMMIT_TIMEOUT).await {
             tracing::debug!(%error, "old ways not forgotten yet");
         }
     }
 
     /// True when all of it was committed.
-    async fn commit(&mut self, claim: Epoch, changes: Vec<Change>) -> anyhow::Result<bool> {
-        for some in changes.chunks(PLAN_ROWS) {
+    async fn commit(&mut self, claim: Epoch, changes: Vec<PlanChange>) -> anyhow::Result<bool> {
+        for some in changes.chunks(MAX_PLAN_ROWS) {
             // A large plan takes many entries, and the claim must outlive them.
-            self.keep_claim().await?;
-            let plan = planner::command(claim, some);
+            self.renew_claim().await?;
+            let plan = planner::to_command(claim, some);
             tracing::info!(grants = plan.grants.len(), drops = plan.drop_units.len(), "plan");
-            if let Err(error) = self.cluster.propose_here(Kind::Plan(plan), PATIENCE).await {
+            if let Err(error) = self.cluster.propose_as_leader(Kind::Plan(plan), COMMIT_TIMEOUT).await {
                 tracing::info!(%error, "plan not committed; the next look makes a new one");
                 return Ok(false);
             }

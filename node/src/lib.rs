@@ -39,14 +39,14 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use cluster::admission::refusal;
-use cluster::{Cluster, OpenError, Standing, Start, is_held};
-use collector::{Collector, LocalPrinters, Reachability, Reporter, ScriptKeeper};
+use cluster::{Cluster, OpenError, RaftStatus, StartOptions, is_data_dir_locked};
+use collector::{Collector, LocalPrinters, ProfileSync, ReachMonitor, Reporter};
 use config::NodeOptions;
-use console::Site;
-use console::bundle::Wanted;
-use device::script::Scripts;
+use console::ConsoleState;
+use console::bundle::BundleOptions;
+use device::script::ProfileRegistry;
 use device::web::browser::Browser;
-use doctor::Patient;
+use doctor::CheckContext;
 use leader::Leader;
 use snmp::Snmp;
 
@@ -58,9 +58,9 @@ static HEAP: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// What is to happen once a node has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum After {
+pub(crate) enum AfterStop {
     /// Nothing: it was told to end.
-    End,
+    Exit,
     /// It starts again, as the only member of its cluster.
     Recover,
 }
@@ -69,51 +69,54 @@ pub(crate) enum After {
 ///
 /// # Errors
 /// When it cannot start, or a task ends that should not.
-pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<After> {
+pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     let data_dir = options.data_dir.clone();
-    console::check_path(&data_dir)?;
-    let console_address = console_of(&options).await?;
+    console::check_socket_path(&data_dir)?;
+    let console_address = checked_console_address(&options).await?;
     let cluster = open(options).await?;
     // As its directory remembers it: later starts need no flags.
     let witness = cluster.me().witness;
-    config::remember_console(&data_dir, console_address)?;
+    config::store_console_address(&data_dir, console_address)?;
     let me = cluster.me();
     tracing::info!(node = %me.name, id = %me.id, cluster = %me.cluster_name, "started");
-    let snmp = Snmp::bind(snmp::Options::default()).await.context("open the SNMP sockets")?;
+    let snmp = Snmp::bind(snmp::SnmpOptions::default()).await.context("open the SNMP sockets")?;
     let stop = CancellationToken::new();
     let (collect, recover) = (stop.child_token(), CancellationToken::new());
     let (held, claim) = watch::channel(None);
     let (tell_link, link) = watch::channel(Link::default());
     let (reporter, proposer) = Reporter::new(cluster.clone());
-    let scripts = Scripts::with_recordings(data_dir.join("recordings"));
+    let scripts = ProfileRegistry::with_recordings(data_dir.join("recordings"));
     let browser = Browser::new(&data_dir);
-    let site = Arc::new(Site {
+    let site = Arc::new(ConsoleState {
         cluster: cluster.clone(),
         scripts: scripts.clone(),
         snmp: snmp.clone(),
         metrics: PrometheusBuilder::new().install_recorder().context("start the metrics")?,
         enroll: enroll_with(cluster.clone()),
-        patient: Patient {
+        doctor: CheckContext {
             cluster: cluster.clone(),
             browser: browser.clone(),
             data_dir: data_dir.clone(),
             console: console_address,
         },
-        open: console_address.ip().is_loopback(),
+        loopback_only: console_address.ip().is_loopback(),
         stop: stop.clone(),
         recover: recover.clone(),
     });
     console::describe_metrics();
     let leader = Leader::new(cluster.clone(), held, link);
-    let tools =
-        upstream::Tools { cluster: cluster.clone(), scripts: scripts.clone(), bundler: bundle_of(&site) };
+    let tools = upstream::UpstreamContext {
+        cluster: cluster.clone(),
+        scripts: scripts.clone(),
+        bundler: bundle_of(&site),
+    };
 
     let mut tasks = Tasks::default();
     tasks.spawn("leader", leader.run(stop.clone()));
-    tasks.spawn(IDENTITY, fence(cluster.clone(), data_dir.clone(), stop.clone()));
+    tasks.spawn(IDENTITY_TASK, exit_if_fenced(cluster.clone(), data_dir.clone(), stop.clone()));
     tasks.spawn("upstream", upstream::run(tools, claim.clone(), tell_link, stop.clone()));
-    tasks.spawn("alerts", alerts::judge(cluster.clone(), claim.clone(), stop.clone()));
-    tasks.spawn("notifications", alerts::notify(cluster.clone(), claim, stop.clone()));
+    tasks.spawn("alerts", alerts::run_evaluator(cluster.clone(), claim.clone(), stop.clone()));
+    tasks.spawn("notifications", alerts::run_notifier(cluster.clone(), claim, stop.clone()));
     tasks.spawn("proposer", proposer.run(stop.clone()));
     tasks.spawn("console", console::serve(Arc::clone(&site), console_address));
     tasks.spawn("control", console::serve_control(site, data_dir.clone()));
@@ -121,65 +124,68 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<After> {
         let collector =
             Collector::new(cluster.clone(), snmp.clone(), reporter.clone(), scripts.clone(), browser.clone());
         let explorer = collector.explorer().run(stop.clone());
-        tasks.spawn("explorer", informed(cluster.clone(), stop.clone(), explorer));
-        tasks.spawn("collector", informed(cluster.clone(), collect.clone(), collector.run(collect.clone())));
-        let capabilities = collector::tell_capabilities(cluster.clone(), stop.clone());
-        tasks.spawn("capabilities", informed(cluster.clone(), stop.clone(), capabilities));
+        tasks.spawn("explorer", after_catch_up(cluster.clone(), stop.clone(), explorer));
+        tasks.spawn(
+            "collector",
+            after_catch_up(cluster.clone(), collect.clone(), collector.run(collect.clone())),
+        );
+        let capabilities = collector::publish_capabilities(cluster.clone(), stop.clone());
+        tasks.spawn("capabilities", after_catch_up(cluster.clone(), stop.clone(), capabilities));
         tasks.spawn("local", LocalPrinters::new(cluster.clone(), reporter).run(stop.clone()));
-        tasks.spawn("scripts", ScriptKeeper::new(cluster.clone(), scripts).run(stop.clone()));
-        let reachability = Reachability::new(cluster.clone(), snmp).run(stop.clone());
-        tasks.spawn("reachability", informed(cluster.clone(), stop.clone(), reachability));
+        tasks.spawn("scripts", ProfileSync::new(cluster.clone(), scripts).run(stop.clone()));
+        let reachability = ReachMonitor::new(cluster.clone(), snmp).run(stop.clone());
+        tasks.spawn("reachability", after_catch_up(cluster.clone(), stop.clone(), reachability));
     }
     let first = tokio::select! {
-        told = tasks.until_told() => told?,
+        told = tasks.wait_for_stop() => told?,
         () = recover.cancelled() => None,
     };
     if first.is_none() && !recover.is_cancelled() {
         collect.cancel();
-        take_leave(&cluster).await;
+        graceful_shutdown(&cluster).await;
     }
-    let ended = tasks.stop(first, &stop, &cluster.watch()).await;
+    let ended = tasks.stop(first, &stop, &cluster.watch_status()).await;
     if let Err(error) = &ended {
-        refusal::keep_damage(&data_dir, &format!("{error:#}"));
+        refusal::record_damage(&data_dir, &format!("{error:#}"));
     }
     browser.close().await;
     cluster.shutdown().await;
-    ended.map(|()| if recover.is_cancelled() { After::Recover } else { After::End })
+    ended.map(|()| if recover.is_cancelled() { AfterStop::Recover } else { AfterStop::Exit })
 }
 
 /// A task that asks devices: it begins once this node knows whom it may ask.
-async fn informed(
+async fn after_catch_up(
     cluster: Cluster,
     stop: CancellationToken,
     task: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
     // Told to stop, the task sees that for itself.
-    stop.run_until_cancelled(cluster.caught_up()).await;
+    stop.run_until_cancelled(cluster.wait_caught_up()).await;
     task.await
 }
 
 /// The task whose errors are the cluster's word to this node, and no failure of a task.
-const IDENTITY: &str = "identity";
+const IDENTITY_TASK: &str = "identity";
 
 /// Ends the process whose directory other members know to be an old one or a copy, and the one that cannot go on:
 /// what supervises it starts another, which goes on as soon as the disk lets it.
-async fn fence(cluster: Cluster, data_dir: PathBuf, stop: CancellationToken) -> anyhow::Result<()> {
+async fn exit_if_fenced(cluster: Cluster, data_dir: PathBuf, stop: CancellationToken) -> anyhow::Result<()> {
     tokio::select! {
-        why = cluster.fenced() => {
-            refusal::keep(&data_dir, &why);
+        why = cluster.wait_fenced() => {
+            refusal::record(&data_dir, &why);
             Err(anyhow!(why))
         }
-        why = failed(cluster.watch()) => Err(stopped(&why)),
+        why = wait_for_failure(cluster.watch_status()) => Err(stopped_error(&why)),
         () = stop.cancelled() => Ok(()),
     }
 }
 
-fn stopped(why: &str) -> anyhow::Error {
+fn stopped_error(why: &str) -> anyhow::Error {
     anyhow!("this node has stopped: {why}")
 }
 
 /// Waits until this node cannot go on, and answers why.
-async fn failed(mut standing: watch::Receiver<Standing>) -> String {
+async fn wait_for_failure(mut standing: watch::Receiver<RaftStatus>) -> String {
     loop {
         if let Some(why) = &standing.borrow_and_update().failed {
             return why.clone();
@@ -191,24 +197,24 @@ async fn failed(mut standing: watch::Receiver<Standing>) -> String {
 }
 
 /// What the console does when told to enrol.
-fn enroll_with(cluster: Cluster) -> console::Enroll {
+fn enroll_with(cluster: Cluster) -> console::EnrollFn {
     Box::new(move |url, code, pin, replace| {
         Box::pin(upstream::enroll(cluster.clone(), url, code, pin, replace))
     })
 }
 
 /// How upstream gets a bundle: without what identifies devices, and without what is hidden.
-fn bundle_of(site: &Arc<Site>) -> upstream::Bundler {
+fn bundle_of(site: &Arc<ConsoleState>) -> upstream::BundleBuilder {
     let site = Arc::clone(site);
-    Arc::new(move || console::bundle::stream(&site, Wanted { with_devices: false, upstream: true }))
+    Arc::new(move || console::bundle::stream(&site, BundleOptions { with_devices: false, upstream: true }))
 }
 
 /// Where the console will listen. Before a first start the port is tried: one that is taken must not cost the join token.
-async fn console_of(options: &NodeOptions) -> anyhow::Result<SocketAddr> {
-    let address = config::console(&options.data_dir, options.console)?;
+async fn checked_console_address(options: &NodeOptions) -> anyhow::Result<SocketAddr> {
+    let address = config::console_address(&options.data_dir, options.console)?;
     let is_first = options.init.is_some() || options.join.is_some();
     // What a node that runs has of its own ports is no news: `open` says that it runs.
-    if is_first && is_held(&options.data_dir) != Some(true) {
+    if is_first && is_data_dir_locked(&options.data_dir) != Some(true) {
         drop(console::listen(address).await?);
     }
     Ok(address)
@@ -216,7 +222,7 @@ async fn console_of(options: &NodeOptions) -> anyhow::Result<SocketAddr> {
 
 async fn open(options: NodeOptions) -> anyhow::Result<Cluster> {
     let data_dir = options.data_dir.clone();
-    let start = Start {
+    let start = StartOptions {
         data_dir: options.data_dir,
         name: options.name,
         zone: options.zone,
@@ -227,14 +233,14 @@ async fn open(options: NodeOptions) -> anyhow::Result<Cluster> {
     let opened = match (options.init, options.join) {
         (Some(name), _) => Cluster::init(start, &name).await,
         (None, Some((seed, token))) => Cluster::join(start, &seed, &token).await,
-        (None, None) => match refusal::for_good(&data_dir) {
+        (None, None) => match refusal::permanent_reason(&data_dir) {
             Some(why) => return Err(OpenError::Fenced(why).into()),
             None => Cluster::open(start).await,
         },
     };
     match &opened {
-        Err(OpenError::Fenced(why)) => refusal::keep(&data_dir, why),
-        Err(error @ OpenError::Start(..)) => refusal::keep_damage(&data_dir, &error.to_string()),
+        Err(OpenError::Fenced(why)) => refusal::record(&data_dir, why),
+        Err(error @ OpenError::Start(..)) => refusal::record_damage(&data_dir, &error.to_string()),
         Ok(_) | Err(_) => {}
     }
     Ok(opened?)
@@ -250,7 +256,7 @@ impl Tasks {
     }
 
     /// Waits for a signal or the first task that ends.
-    async fn until_told(&mut self) -> anyhow::Result<Option<Ended>> {
+    async fn wait_for_stop(&mut self) -> anyhow::Result<Option<TaskExit>> {
         let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
         Ok(tokio::select! {
@@ -263,46 +269,48 @@ impl Tasks {
     /// Stops all others, and says what `first` means.
     async fn stop(
         mut self,
-        first: Option<Ended>,
+        first: Option<TaskExit>,
         stop: &CancellationToken,
-        standing: &watch::Receiver<Standing>,
+        standing: &watch::Receiver<RaftStatus>,
     ) -> anyhow::Result<()> {
         stop.cancel();
-        let drained = tokio::time::timeout(STOPPING, async { while self.0.join_next().await.is_some() {} });
+        let drained =
+            tokio::time::timeout(TASK_STOP_TIMEOUT, async { while self.0.join_next().await.is_some() {} });
         if drained.await.is_err() {
             tracing::warn!("some tasks did not stop in time");
         }
         let failed = match first {
             None => return Ok(()),
-            Some(Ok((IDENTITY, Err(error)))) => return Err(error),
+            Some(Ok((IDENTITY_TASK, Err(error)))) => return Err(error),
             Some(Ok((name, Ok(())))) => anyhow!("the {name} task ended"),
             Some(Ok((name, Err(error)))) => error.context(format!("the {name} task failed")),
             Some(Err(error)) => anyhow!(error).context("a task panicked"),
         };
         // Whoever follows a Raft that has stopped may be quicker than `fence`, and knows only that nobody speaks any more.
-        Err(standing.borrow().failed.as_ref().map_or(failed, |why| stopped(why)))
+        Err(standing.borrow().failed.as_ref().map_or(failed, |why| stopped_error(why)))
     }
 }
 
 /// What a task came to.
-type Ended = Result<(&'static str, anyhow::Result<()>), tokio::task::JoinError>;
+type TaskExit = Result<(&'static str, anyhow::Result<()>), tokio::task::JoinError>;
 
 /// Before a polite end: another node leads, and what this one learnt is committed. Nobody waits long for
 /// it: without quorum neither can be.
-async fn take_leave(cluster: &Cluster) {
-    let patience = tokio::time::Instant::now() + LEAVING;
-    cluster.hand_over(LEAVING).await;
+async fn graceful_shutdown(cluster: &Cluster) {
+    let timeout = tokio::time::Instant::now() + HANDOVER_TIMEOUT;
+    cluster.hand_over(HANDOVER_TIMEOUT).await;
     let spool = cluster.spool();
-    while !spool.is_empty() && cluster.watch().borrow().quorum && tokio::time::Instant::now() < patience {
+    while !spool.is_empty() && cluster.watch_status().borrow().quorum && tokio::time::Instant::now() < timeout
+    {
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
 }
 
 /// How long a leave may take.
-const LEAVING: std::time::Duration = std::time::Duration::from_secs(2);
+const HANDOVER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// How long tasks may take to stop.
-const STOPPING: std::time::Duration = std::time::Duration::from_secs(5);
+const TASK_STOP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {
@@ -310,26 +318,26 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_whose_raft_has_stopped_does_not_live_on() {
-        let (tell, standing) = watch::channel(Standing::default());
-        let ending = failed(standing);
+        let (tell, standing) = watch::channel(RaftStatus::default());
+        let ending = wait_for_failure(standing);
         tokio::pin!(ending);
         assert!(futures::poll!(ending.as_mut()).is_pending());
         tell.send_modify(|now| now.failed = Some("no space left on device".to_owned()));
         assert_eq!(ending.await, "no space left on device");
 
-        let (tell, standing) = watch::channel(Standing::default());
+        let (tell, standing) = watch::channel(RaftStatus::default());
         drop(tell);
-        assert!(failed(standing).await.contains("any more"));
+        assert!(wait_for_failure(standing).await.contains("any more"));
     }
 
     #[tokio::test]
     async fn a_node_ends_with_the_cause_and_not_with_what_came_of_it() {
-        async fn said(standing: &watch::Receiver<Standing>) -> String {
+        async fn said(standing: &watch::Receiver<RaftStatus>) -> String {
             let first = Ok(("leader", Err(anyhow!("channel closed"))));
             let ended = Tasks::default().stop(Some(first), &CancellationToken::new(), standing).await;
             format!("{:#}", ended.unwrap_err())
         }
-        let (tell, standing) = watch::channel(Standing::default());
+        let (tell, standing) = watch::channel(RaftStatus::default());
         assert_eq!(said(&standing).await, "the leader task failed: channel closed");
         tell.send_modify(|now| now.failed = Some("Corruption: 000007.sst".to_owned()));
         drop(tell);

@@ -18,11 +18,11 @@ use quire_coordinator::discovery::routers::{self, MAX_NEIGHBOURS, RouterView};
 pub(crate) use neighbours::neighbours;
 
 /// Routes that are read of the kernel; a machine with more is a router of the internet.
-const MOST_ROUTES: usize = 4_096;
+const MAX_ROUTES: usize = 4_096;
 
 /// The prefixes on this machine's own links that run, loopback included.
 pub(crate) fn links() -> Vec<IpNet> {
-    let running = getifaddrs().into_iter().flatten().filter(runs);
+    let running = getifaddrs().into_iter().flatten().filter(is_running);
     running.filter_map(|interface| network(&interface)).map(|net| net.trunc()).collect()
 }
 
@@ -30,20 +30,22 @@ pub(crate) fn links() -> Vec<IpNet> {
 pub(crate) fn lans() -> Vec<IpNet> {
     let apart = InterfaceFlags::IFF_LOOPBACK | InterfaceFlags::IFF_POINTOPOINT;
     let lans = getifaddrs().into_iter().flatten().filter(|interface| {
-        runs(interface) && !interface.flags.intersects(apart) && !is_inside(&interface.interface_name)
+        is_running(interface)
+            && !interface.flags.intersects(apart)
+            && !is_host_internal(&interface.interface_name)
     });
     lans.filter_map(|interface| network(&interface)).map(|net| net.trunc()).collect()
 }
 
 /// This machine's addresses on links that don't run. The kernel keeps the route of a link whose cable was pulled, and
 /// goes on sending from there.
-pub(crate) fn dead_ends() -> Vec<IpAddr> {
-    let dead = getifaddrs().into_iter().flatten().filter(|interface| !runs(interface));
+pub(crate) fn down_link_addresses() -> Vec<IpAddr> {
+    let dead = getifaddrs().into_iter().flatten().filter(|interface| !is_running(interface));
     dead.filter_map(|interface| network(&interface)).map(|net| net.addr()).collect()
 }
 
 /// Switched on, and somebody is at the other end.
-fn runs(interface: &InterfaceAddress) -> bool {
+fn is_running(interface: &InterfaceAddress) -> bool {
     interface.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING)
 }
 
@@ -51,7 +53,7 @@ fn runs(interface: &InterfaceAddress) -> bool {
 pub(crate) fn own_view() -> RouterView {
     let interfaces = getifaddrs().into_iter().flatten().filter(|interface| {
         let outside = !interface.flags.contains(InterfaceFlags::IFF_LOOPBACK);
-        runs(interface) && outside && !is_inside(&interface.interface_name)
+        is_running(interface) && outside && !is_host_internal(&interface.interface_name)
     });
     let own: Vec<IpNet> = interfaces.filter_map(|interface| network(&interface)).collect();
     let text = |path| std::fs::read_to_string(path).unwrap_or_default();
@@ -61,15 +63,15 @@ pub(crate) fn own_view() -> RouterView {
         forwarding: None,
         addresses: own.iter().map(IpNet::addr).collect(),
         attached: own.iter().map(IpNet::trunc).collect(),
-        routes: routes.take(MOST_ROUTES).collect(),
+        routes: routes.take(MAX_ROUTES).collect(),
         adjacent: BTreeSet::new(),
         neighbours: neighbours().into_iter().take(MAX_NEIGHBOURS).collect(),
     }
 }
 
 /// On this machine every bridge of this kind of name is one of containers; on a router `br-lan` is the LAN.
-fn is_inside(interface: &str) -> bool {
-    routers::is_inside(interface) || interface.starts_with("br-")
+fn is_host_internal(interface: &str) -> bool {
+    routers::is_virtual_interface(interface) || interface.starts_with("br-")
 }
 
 /// Address and prefix length.
@@ -95,7 +97,7 @@ const RTF_UP: u32 = 1;
 const RTF_GATEWAY: u32 = 2;
 const RTF_REJECT: u32 = 0x200;
 
-fn leads_on(flags: &str) -> bool {
+fn is_gateway_route(flags: &str) -> bool {
     u32::from_str_radix(flags, 16)
         .is_ok_and(|flags| flags & (RTF_UP | RTF_GATEWAY | RTF_REJECT) == RTF_UP | RTF_GATEWAY)
 }
@@ -106,7 +108,7 @@ fn v4_routes(text: &str) -> impl Iterator<Item = (IpNet, IpAddr)> {
     text.lines().filter_map(move |line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [interface, to, next, flags, _, _, _, mask, ..] = fields[..] else { return None };
-        if !leads_on(flags) || is_inside(interface) {
+        if !is_gateway_route(flags) || is_host_internal(interface) {
             return None;
         }
         let to = Ipv4Net::with_netmask(address(to)?, address(mask)?).ok()?;
@@ -120,7 +122,7 @@ fn v6_routes(text: &str) -> impl Iterator<Item = (IpNet, IpAddr)> {
     text.lines().filter_map(move |line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [to, length, _, _, next, _, _, _, flags, interface] = fields[..] else { return None };
-        if !leads_on(flags) || is_inside(interface) {
+        if !is_gateway_route(flags) || is_host_internal(interface) {
             return None;
         }
         let to = Ipv6Net::new(address(to)?, u8::from_str_radix(length, 16).ok()?).ok()?;

@@ -24,14 +24,14 @@ pub(crate) enum LogFormat {
 }
 
 /// Lines that are remembered, and their octets together: half an hour of a busy node.
-const LINES: usize = 2_000;
-const OCTETS: usize = 1 << 20;
+const MAX_LOG_LINES: usize = 2_000;
+const MAX_LOG_BYTES: usize = 1 << 20;
 /// Of one line; what is longer is cut.
-const LINE: usize = 4 << 10;
+const MAX_LINE_CHARS: usize = 4 << 10;
 
-const NOTHING: Kept = Kept { lines: VecDeque::new(), octets: 0, errors: 0, last_error: None };
+const EMPTY_LOG: LogBuffer = LogBuffer { lines: VecDeque::new(), bytes: 0, errors: 0, last_error: None };
 
-static LAST: Ring = Ring(Mutex::new(NOTHING));
+static RECENT_LOG: LogRing = LogRing(Mutex::new(EMPTY_LOG));
 
 /// Starts logging; `RUST_LOG` overrides `default`.
 pub(crate) fn init(format: LogFormat, default: &str) {
@@ -41,79 +41,79 @@ pub(crate) fn init(format: LogFormat, default: &str) {
         LogFormat::Text => shown.with_ansi(false).boxed(),
         LogFormat::Json => shown.json().boxed(),
     };
-    let kept = Lines::new().with_ansi(false).with_writer(Keeper(&LAST));
+    let kept = Lines::new().with_ansi(false).with_writer(MakeRingWriter(&RECENT_LOG));
     // A second start in one process (tests) keeps the first.
     drop(tracing_subscriber::registry().with(filter).with(shown).with(kept).try_init());
 }
 
 /// The last lines of this process' log, oldest first.
 pub(crate) fn last_lines() -> Vec<String> {
-    LAST.kept().lines.iter().cloned().collect()
+    RECENT_LOG.lock().lines.iter().cloned().collect()
 }
 
 /// How many ERROR lines this process has logged, and the last of them.
 pub(crate) fn errors() -> (u64, Option<String>) {
-    let kept = LAST.kept();
+    let kept = RECENT_LOG.lock();
     (kept.errors, kept.last_error.clone())
 }
 
 /// The last lines; the oldest go when there are too many.
-struct Ring(Mutex<Kept>);
+struct LogRing(Mutex<LogBuffer>);
 
-struct Kept {
+struct LogBuffer {
     lines: VecDeque<String>,
-    octets: usize,
+    bytes: usize,
     errors: u64,
     last_error: Option<String>,
 }
 
-impl Ring {
-    fn kept(&self) -> std::sync::MutexGuard<'_, Kept> {
+impl LogRing {
+    fn lock(&self) -> std::sync::MutexGuard<'_, LogBuffer> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Kept {
+impl LogBuffer {
     fn add(&mut self, line: &str, error: bool) {
-        let line: String = line.trim_end().chars().take(LINE).collect();
+        let line: String = line.trim_end().chars().take(MAX_LINE_CHARS).collect();
         if error {
             self.errors += 1;
             self.last_error = Some(line.clone());
         }
-        self.octets += line.len();
+        self.bytes += line.len();
         self.lines.push_back(line);
-        while self.lines.len() > LINES || self.octets > OCTETS {
-            self.octets -= self.lines.pop_front().map_or(0, |line| line.len());
+        while self.lines.len() > MAX_LOG_LINES || self.bytes > MAX_LOG_BYTES {
+            self.bytes -= self.lines.pop_front().map_or(0, |line| line.len());
         }
     }
 }
 
 /// The ring as a place that log lines go to.
-struct Keeper(&'static Ring);
+struct MakeRingWriter(&'static LogRing);
 
 /// One line on its way into the ring.
-struct Line {
-    ring: &'static Ring,
+struct RingWriter {
+    ring: &'static LogRing,
     error: bool,
 }
 
-impl MakeWriter<'_> for Keeper {
-    type Writer = Line;
+impl MakeWriter<'_> for MakeRingWriter {
+    type Writer = RingWriter;
 
-    fn make_writer(&self) -> Line {
-        Line { ring: self.0, error: false }
+    fn make_writer(&self) -> RingWriter {
+        RingWriter { ring: self.0, error: false }
     }
 
-    fn make_writer_for(&self, meta: &Metadata<'_>) -> Line {
-        Line { ring: self.0, error: *meta.level() == Level::ERROR }
+    fn make_writer_for(&self, meta: &Metadata<'_>) -> RingWriter {
+        RingWriter { ring: self.0, error: *meta.level() == Level::ERROR }
     }
 }
 
-impl io::Write for Line {
+impl io::Write for RingWriter {
     /// A whole line: that is how the layer writes.
-    fn write(&mut self, octets: &[u8]) -> io::Result<usize> {
-        self.ring.kept().add(&String::from_utf8_lossy(octets), self.error);
-        Ok(octets.len())
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.ring.lock().add(&String::from_utf8_lossy(bytes), self.error);
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -136,28 +136,28 @@ mod tests {
 
     #[test]
     fn the_last_lines_are_kept_and_no_more() {
-        let ring: &'static Ring = Box::leak(Box::new(Ring(Mutex::new(NOTHING))));
-        let subscriber =
-            tracing_subscriber::registry().with(Lines::new().with_ansi(false).with_writer(Keeper(ring)));
+        let ring: &'static LogRing = Box::leak(Box::new(LogRing(Mutex::new(EMPTY_LOG))));
+        let subscriber = tracing_subscriber::registry()
+            .with(Lines::new().with_ansi(false).with_writer(MakeRingWriter(ring)));
         tracing::subscriber::with_default(subscriber, || {
-            for n in 0..LINES + 3 {
+            for n in 0..MAX_LOG_LINES + 3 {
                 tracing::info!(n, "a line");
             }
             tracing::error!("trouble\nof two lines");
         });
-        let kept = ring.kept();
-        assert_eq!((kept.lines.len(), kept.errors), (LINES, 1));
+        let kept = ring.lock();
+        assert_eq!((kept.lines.len(), kept.errors), (MAX_LOG_LINES, 1));
         assert!(kept.lines[0].contains("n=4"), "{}", kept.lines[0]);
         assert!(kept.last_error.as_ref().is_some_and(|line| line.contains("trouble")));
-        assert_eq!(kept.octets, kept.lines.iter().map(String::len).sum::<usize>());
+        assert_eq!(kept.bytes, kept.lines.iter().map(String::len).sum::<usize>());
     }
 
     #[test]
     fn long_lines_are_cut_and_push_out_old_ones() {
-        let mut kept = NOTHING;
+        let mut kept = EMPTY_LOG;
         for _ in 0..1_000 {
-            kept.add(&"x".repeat(3 * LINE), false);
+            kept.add(&"x".repeat(3 * MAX_LINE_CHARS), false);
         }
-        assert!(kept.octets <= OCTETS && kept.lines.len() == OCTETS / LINE);
+        assert!(kept.bytes <= MAX_LOG_BYTES && kept.lines.len() == MAX_LOG_BYTES / MAX_LINE_CHARS);
     }
 }

@@ -30,7 +30,7 @@ use rustls_pki_types::{
 use tokio::io::{AsyncRead, AsyncWrite};
 use zeroize::Zeroizing;
 
-pub use trust::Trust;
+pub use trust::TrustStore;
 
 /// The only protocol inside: gRPC (RFC 9113).
 const ALPN_H2: &[u8] = b"h2";
@@ -51,11 +51,11 @@ pub enum TlsError {
     Handshake(#[from] std::io::Error),
 }
 
-fn material(what: &'static str) -> impl FnOnce(rcgen::Error) -> TlsError {
+fn material_error(what: &'static str) -> impl FnOnce(rcgen::Error) -> TlsError {
     move |reason| TlsError::Material { what, reason: reason.to_string() }
 }
 
-fn refused(what: &'static str, reason: impl fmt::Display) -> TlsError {
+fn invalid_material(what: &'static str, reason: impl fmt::Display) -> TlsError {
     TlsError::Material { what, reason: reason.to_string() }
 }
 
@@ -72,21 +72,21 @@ pub fn pin(certificate_der: &[u8]) -> [u8; 32] {
 }
 
 /// A P-256 key pair. Its `Debug` shows nothing.
-pub struct Key(KeyPair);
+pub struct TlsKeyPair(KeyPair);
 
-impl fmt::Debug for Key {
+impl fmt::Debug for TlsKeyPair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Key(..)")
     }
 }
 
-impl Key {
+impl TlsKeyPair {
     /// A new key from the system's randomness.
     ///
     /// # Errors
     /// When the system has none.
     pub fn generate() -> Result<Self, TlsError> {
-        KeyPair::generate().map(Key).map_err(material("generate a key"))
+        KeyPair::generate().map(TlsKeyPair).map_err(material_error("generate a key"))
     }
 
     /// Reads PKCS#8.
@@ -94,7 +94,7 @@ impl Key {
     /// # Errors
     /// When the octets are no P-256 key.
     pub fn from_pkcs8(der: &[u8]) -> Result<Self, TlsError> {
-        KeyPair::try_from(der).map(Key).map_err(material("read a private key"))
+        KeyPair::try_from(der).map(TlsKeyPair).map_err(material_error("read a private key"))
     }
 
     /// PKCS#8, for the key's own file.
@@ -106,15 +106,16 @@ impl Key {
     ///
     /// # Errors
     /// When signing fails.
-    pub fn request(&self, common_name: &str) -> Result<Vec<u8>, TlsError> {
+    pub fn signing_request(&self, common_name: &str) -> Result<Vec<u8>, TlsError> {
         let mut params = CertificateParams::default();
-        params.distinguished_name = named(common_name);
-        let request = params.serialize_request(&self.0).map_err(material("write a certificate request"))?;
+        params.distinguished_name = distinguished_name(common_name);
+        let request =
+            params.serialize_request(&self.0).map_err(material_error("write a certificate request"))?;
         Ok(request.der().to_vec())
     }
 }
 
-fn named(common_name: &str) -> DistinguishedName {
+fn distinguished_name(common_name: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, common_name);
     name
@@ -122,7 +123,7 @@ fn named(common_name: &str) -> DistinguishedName {
 
 /// The names that a certificate will carry; nothing of the request's own wishes survives.
 #[derive(Clone, Debug)]
-pub struct Names {
+pub struct CertNames {
     /// Subject common name.
     pub common_name: String,
     /// Subject alternative DNS name: what a client checks.
@@ -132,27 +133,27 @@ pub struct Names {
 }
 
 /// A certificate authority with its key.
-pub struct Authority {
+pub struct ClusterCa {
     certificate: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl fmt::Debug for Authority {
+impl fmt::Debug for ClusterCa {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Authority({})", data_encoding::HEXLOWER.encode(&pin(&self.certificate)[..8]))
     }
 }
 
-impl Authority {
+impl ClusterCa {
     /// A new self-signed P-256 authority that may sign leaves only.
     ///
     /// # Errors
     /// When the system has no randomness.
     pub fn generate(common_name: &str) -> Result<Self, TlsError> {
-        let key = Key::generate()?.0;
-        let params = of_authority(named(common_name));
-        let certificate = params.self_signed(&key).map_err(material("sign the CA certificate"))?;
-        Ok(Authority { certificate: certificate.into(), issuer: Issuer::new(params, key) })
+        let key = TlsKeyPair::generate()?.0;
+        let params = ca_params(distinguished_name(common_name));
+        let certificate = params.self_signed(&key).map_err(material_error("sign the CA certificate"))?;
+        Ok(ClusterCa { certificate: certificate.into(), issuer: Issuer::new(params, key) })
     }
 
     /// Restores an authority from its certificate and PKCS#8 key.
@@ -161,10 +162,10 @@ impl Authority {
     /// When either does not parse.
     pub fn restore(certificate_der: &[u8], pkcs8: &[u8]) -> Result<Self, TlsError> {
         let certificate = CertificateDer::from(certificate_der.to_vec());
-        let key = Key::from_pkcs8(pkcs8)?.0;
+        let key = TlsKeyPair::from_pkcs8(pkcs8)?.0;
         let issuer =
-            Issuer::from_ca_cert_der(&certificate, key).map_err(material("read the CA certificate"))?;
-        Ok(Authority { certificate, issuer })
+            Issuer::from_ca_cert_der(&certificate, key).map_err(material_error("read the CA certificate"))?;
+        Ok(ClusterCa { certificate, issuer })
     }
 
     /// The CA certificate, DER.
@@ -181,37 +182,38 @@ impl Authority {
     ///
     /// # Errors
     /// When signing fails.
-    pub fn vouch_for(&self, other: &Authority, common_name: &str) -> Result<Vec<u8>, TlsError> {
-        let params = of_authority(named(common_name));
+    pub fn cross_sign(&self, other: &ClusterCa, common_name: &str) -> Result<Vec<u8>, TlsError> {
+        let params = ca_params(distinguished_name(common_name));
         let certificate = params.signed_by(other.issuer.key(), &self.issuer);
-        Ok(certificate.map_err(material("sign the new CA's key"))?.der().to_vec())
+        Ok(certificate.map_err(material_error("sign the new CA's key"))?.der().to_vec())
     }
 
     /// Certifies the public key of a PKCS#10 request under `names`, for both ends of TLS, until a moment.
     ///
     /// # Errors
     /// When the request is malformed or not signed by its own key.
-    pub fn sign(&self, request_der: &[u8], names: &Names, until: Millis) -> Result<Vec<u8>, TlsError> {
+    pub fn sign(&self, request_der: &[u8], names: &CertNames, until: Millis) -> Result<Vec<u8>, TlsError> {
         let request = CertificateSigningRequestDer::from(request_der);
         let request = CertificateSigningRequestParams::from_der(&request)
-            .map_err(material("read a certificate request"))?;
-        let mut params = lasting();
+            .map_err(material_error("read a certificate request"))?;
+        let mut params = long_lived_params();
         params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(until.0 / 1_000);
-        params.distinguished_name = named(&names.common_name);
-        let text = |name: &str| name.try_into().map_err(material("write a certificate name"));
+        params.distinguished_name = distinguished_name(&names.common_name);
+        let text = |name: &str| name.try_into().map_err(material_error("write a certificate name"));
         params.subject_alt_names = vec![SanType::DnsName(text(&names.dns)?), SanType::URI(text(&names.uri)?)];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
-        let certificate =
-            params.signed_by(&request.public_key, &self.issuer).map_err(material("sign a certificate"))?;
+        let certificate = params
+            .signed_by(&request.public_key, &self.issuer)
+            .map_err(material_error("sign a certificate"))?;
         Ok(certificate.der().to_vec())
     }
 }
 
-fn of_authority(name: DistinguishedName) -> CertificateParams {
-    let mut params = lasting();
+fn ca_params(name: DistinguishedName) -> CertificateParams {
+    let mut params = long_lived_params();
     params.distinguished_name = name;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -220,7 +222,7 @@ fn of_authority(name: DistinguishedName) -> CertificateParams {
 
 /// Of a CA, which is replaced by command: an expiry date would only stop sites that nobody visits. It begins long ago,
 /// also for leaves: a clock that was set back by an empty battery must not lock a node out.
-fn lasting() -> CertificateParams {
+fn long_lived_params() -> CertificateParams {
     let mut params = CertificateParams::default();
     params.not_before = rcgen::date_time_ymd(1970, 1, 1);
     params.not_after = rcgen::date_time_ymd(2120, 1, 1);
@@ -228,45 +230,45 @@ fn lasting() -> CertificateParams {
 }
 
 /// A certificate with its key, replaceable while in use: new connections present the new one.
-pub struct Identity {
+pub struct TlsIdentity {
     current: RwLock<Arc<CertifiedKey>>,
 }
 
-impl Identity {
+impl TlsIdentity {
     /// Leaf first, then the CA, so that a peer that only has a pin can find it.
     ///
     /// # Errors
     /// When the key does not parse or does not belong to the leaf.
-    pub fn new(chain: &[&[u8]], key: &Key) -> Result<Arc<Self>, TlsError> {
-        Ok(Arc::new(Identity { current: RwLock::new(certified(chain, key)?) }))
+    pub fn new(chain: &[&[u8]], key: &TlsKeyPair) -> Result<Arc<Self>, TlsError> {
+        Ok(Arc::new(TlsIdentity { current: RwLock::new(certified(chain, key)?) }))
     }
 
     /// Presents another certificate from the next connection on.
     ///
     /// # Errors
     /// As [`Identity::new`]; the old identity then stays.
-    pub fn replace(&self, chain: &[&[u8]], key: &Key) -> Result<(), TlsError> {
+    pub fn replace(&self, chain: &[&[u8]], key: &TlsKeyPair) -> Result<(), TlsError> {
         let next = certified(chain, key)?;
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = next;
         Ok(())
     }
 
-    fn now(&self) -> Arc<CertifiedKey> {
+    fn current(&self) -> Arc<CertifiedKey> {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-fn certified(chain: &[&[u8]], key: &Key) -> Result<Arc<CertifiedKey>, TlsError> {
+fn certified(chain: &[&[u8]], key: &TlsKeyPair) -> Result<Arc<CertifiedKey>, TlsError> {
     let chain = chain.iter().map(|der| CertificateDer::from(der.to_vec())).collect();
     let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.to_pkcs8().to_vec()));
     let key = rustls::crypto::ring::sign::any_supported_type(&key)
-        .map_err(|reason| refused("use a private key", reason))?;
+        .map_err(|reason| invalid_material("use a private key", reason))?;
     let certified = CertifiedKey::new(chain, key);
     match certified.keys_match() {
         Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => {
             Ok(Arc::new(certified))
         }
-        Err(reason) => Err(refused("use a certificate with its key", reason)),
+        Err(reason) => Err(invalid_material("use a certificate with its key", reason)),
     }
 }
 
@@ -274,13 +276,13 @@ fn certified(chain: &[&[u8]], key: &Key) -> Result<Arc<CertifiedKey>, TlsError> 
 /// application decides, because joining has none yet.
 #[derive(Clone)]
 pub struct Acceptor {
-    identity: Arc<Identity>,
-    trust: Arc<Trust>,
+    identity: Arc<TlsIdentity>,
+    trust: Arc<TrustStore>,
 }
 
 impl Acceptor {
     /// Accepts with `identity` clients that `trust` vouches for, both as they are when a client comes.
-    pub fn new(identity: Arc<Identity>, trust: Arc<Trust>) -> Self {
+    pub fn new(identity: Arc<TlsIdentity>, trust: Arc<TrustStore>) -> Self {
         Acceptor { identity, trust }
     }
 
@@ -294,9 +296,9 @@ impl Acceptor {
     ) -> Result<tokio_rustls::server::TlsStream<S>, TlsError> {
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(|reason| refused("configure TLS", reason))?
-            .with_client_cert_verifier(self.trust.now().clients.clone())
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(self.identity.now())));
+            .map_err(|reason| invalid_material("configure TLS", reason))?
+            .with_client_cert_verifier(self.trust.current().clients.clone())
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(self.identity.current())));
         config.alpn_protocols = vec![ALPN_H2.to_vec()];
         // Every connection presents the identity of its moment.
         config.send_tls13_tickets = 0;
@@ -308,16 +310,16 @@ impl Acceptor {
 /// The connecting end.
 #[derive(Clone)]
 pub struct Connector {
-    identity: Option<Arc<Identity>>,
-    servers: Servers,
-    timeless: bool,
+    identity: Option<Arc<TlsIdentity>>,
+    servers: ServerTrust,
+    ignore_expiry: bool,
 }
 
 /// A clock by which no certificate has ended: all of ours begin then ([`lasting`]).
 #[derive(Debug)]
-struct Beginning;
+struct UnixEpochClock;
 
-impl TimeProvider for Beginning {
+impl TimeProvider for UnixEpochClock {
     fn current_time(&self) -> Option<UnixTime> {
         Some(UnixTime::since_unix_epoch(Duration::ZERO))
     }
@@ -325,26 +327,26 @@ impl TimeProvider for Beginning {
 
 /// By what a server is known.
 #[derive(Clone)]
-enum Servers {
-    Trusted(Arc<Trust>),
+enum ServerTrust {
+    Trusted(Arc<TrustStore>),
     Pinned([u8; 32]),
 }
 
 impl Connector {
     /// Presents `identity` (if any) to servers that `trust` vouches for, both as they are when it connects.
-    pub fn new(identity: Option<Arc<Identity>>, trust: Arc<Trust>) -> Self {
-        Connector { identity, servers: Servers::Trusted(trust), timeless: false }
+    pub fn new(identity: Option<Arc<TlsIdentity>>, trust: Arc<TrustStore>) -> Self {
+        Connector { identity, servers: ServerTrust::Trusted(trust), ignore_expiry: false }
     }
 
     /// Trusts the same servers, whatever the time is, and shows them no certificate: to ask what their clocks say.
-    pub fn timeless(&self) -> Self {
-        Connector { identity: None, servers: self.servers.clone(), timeless: true }
+    pub fn ignoring_expiry(&self) -> Self {
+        Connector { identity: None, servers: self.servers.clone(), ignore_expiry: true }
     }
 
     /// Trusts a server whose chain ends in the CA with this [`pin`]; the name is not looked at,
     /// because who holds nothing but a pin cannot know it. Presents no certificate.
     pub fn pinned(ca_pin: [u8; 32]) -> Self {
-        Connector { identity: None, servers: Servers::Pinned(ca_pin), timeless: false }
+        Connector { identity: None, servers: ServerTrust::Pinned(ca_pin), ignore_expiry: false }
     }
 
     /// Shakes hands, expecting the certificate to carry `server_name`.
@@ -357,26 +359,26 @@ impl Connector {
         stream: S,
     ) -> Result<tokio_rustls::client::TlsStream<S>, TlsError> {
         let name = ServerName::try_from(server_name.to_owned())
-            .map_err(|reason| refused("check the server's name", reason))?;
+            .map_err(|reason| invalid_material("check the server's name", reason))?;
         let verifier: Arc<dyn ServerCertVerifier> = match &self.servers {
-            Servers::Trusted(trust) => trust.now().servers.clone(),
-            Servers::Pinned(ca_pin) => Arc::new(PinnedCa { pin: *ca_pin, provider: provider() }),
+            ServerTrust::Trusted(trust) => trust.current().servers.clone(),
+            ServerTrust::Pinned(ca_pin) => Arc::new(PinnedCa { pin: *ca_pin, provider: provider() }),
         };
         let builder = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(|reason| refused("configure TLS", reason))?
+            .map_err(|reason| invalid_material("configure TLS", reason))?
             .dangerous()
             .with_custom_certificate_verifier(verifier);
         let mut config = match &self.identity {
             Some(identity) => {
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.now())))
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.current())))
             }
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols = vec![ALPN_H2.to_vec()];
         config.resumption = Resumption::disabled();
-        if self.timeless {
-            config.time_provider = Arc::new(Beginning);
+        if self.ignore_expiry {
+            config.time_provider = Arc::new(UnixEpochClock);
         }
         Ok(tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await?)
     }
@@ -438,7 +440,7 @@ impl ServerCertVerifier for PinnedCa {
 
 /// What a certificate says that others judge it by.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Said {
+pub struct CertInfo {
     /// Its first moment.
     pub from: Millis,
     /// Its last moment.
@@ -452,11 +454,11 @@ pub struct Said {
 }
 
 /// Reads the first certificate of `der`, and what is behind it; `None` where there is none.
-pub fn said_of(der: &[u8]) -> Option<(Said, &[u8])> {
+pub fn parse_cert(der: &[u8]) -> Option<(CertInfo, &[u8])> {
     use x509_parser::prelude::{FromDer, X509Certificate};
     let (rest, certificate) = X509Certificate::from_der(der).ok()?;
     let millis = |seconds: i64| Millis(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000));
-    let said = Said {
+    let said = CertInfo {
         from: millis(certificate.validity().not_before.timestamp()),
         until: millis(certificate.validity().not_after.timestamp()),
         issuer: certificate.issuer().as_raw().to_vec(),

@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use quire_node::fuzz::{TARGETS, Target};
+use quire_node::fuzz::{FuzzTarget, TARGETS};
 
 /// Longest input that mutation makes, as libFuzzer's default of the longest seed, but bounded.
-const LONGEST: usize = 256 * 1024;
+const MAX_INPUT_BYTES: usize = 256 * 1024;
 /// A round that takes so long hangs: the slowest known one takes a second unoptimised, on a busy machine.
-const HANGS: Duration = Duration::from_secs(180);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// SplitMix64 (Steele, Lea, Flood 2014): every seed is as good as another.
 struct Random(u64);
@@ -41,7 +41,7 @@ impl Random {
 }
 
 /// Octets that decoders stumble over: limits of lengths, tags, digits, brackets.
-const EDGES: &[&[u8]] = &[
+const EDGE_CASES: &[&[u8]] = &[
     &[0],
     &[0x7f],
     &[0x80],
@@ -98,7 +98,7 @@ fn mutate(random: &mut Random, seeds: &[Vec<u8>]) -> Vec<u8> {
                 input.splice(over, part);
             }
             6 => {
-                let edge = EDGES[random.below(EDGES.len())];
+                let edge = EDGE_CASES[random.below(EDGE_CASES.len())];
                 let at = random.below(length + 1);
                 let end = if random.below(2) == 0 { at } else { (at + edge.len()).min(length) };
                 input.splice(at..end, edge.iter().copied());
@@ -124,7 +124,7 @@ fn mutate(random: &mut Random, seeds: &[Vec<u8>]) -> Vec<u8> {
             }
         }
     }
-    input.truncate(LONGEST);
+    input.truncate(MAX_INPUT_BYTES);
     input
 }
 
@@ -134,11 +134,11 @@ fn number(name: &str) -> Option<u64> {
 
 /// Ends the process when a round does not end: nothing else can end a loop in the same thread. Whoever drops the sender
 /// ends the watch.
-fn watch(name: &'static str, round: Arc<AtomicU64>) -> mpsc::Sender<()> {
+fn start_watchdog(name: &'static str, round: Arc<AtomicU64>) -> mpsc::Sender<()> {
     let (alive, ended) = mpsc::channel();
     std::thread::spawn(move || {
         let mut seen = u64::MAX;
-        while ended.recv_timeout(HANGS) == Err(mpsc::RecvTimeoutError::Timeout) {
+        while ended.recv_timeout(ROUND_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
             let now = round.load(Ordering::Relaxed);
             if now == seen {
                 eprintln!("{name}: round {now} hangs");
@@ -155,13 +155,13 @@ fn watch(name: &'static str, round: Arc<AtomicU64>) -> mpsc::Sender<()> {
 const SEED: u64 = 1_795_259_148_439_360_200;
 
 fn fuzz(name: &'static str) {
-    let target: &Target = TARGETS.iter().find(|target| target.name == name).unwrap();
+    let target: &FuzzTarget = TARGETS.iter().find(|target| target.name == name).unwrap();
     let seed = number("QUIRE_SEED").unwrap_or(SEED);
     let rounds = number("QUIRE_ROUNDS").unwrap_or(u64::from(target.rounds));
     let seeds = (target.seeds)(quire_test_support::recordings().as_deref());
     eprintln!("{name}: {rounds} rounds over {} seeds, QUIRE_SEED={seed}", seeds.len());
     let round = Arc::new(AtomicU64::new(0));
-    let watched = watch(name, Arc::clone(&round));
+    let watched = start_watchdog(name, Arc::clone(&round));
     for input in &seeds {
         attempt(target, input, "a seed itself");
         round.fetch_add(1, Ordering::Relaxed);
@@ -175,7 +175,7 @@ fn fuzz(name: &'static str) {
     drop(watched);
 }
 
-fn attempt(target: &Target, input: &[u8], what: &str) {
+fn attempt(target: &FuzzTarget, input: &[u8], what: &str) {
     if catch_unwind(AssertUnwindSafe(|| (target.run)(input))).is_err() {
         let head = &input[..input.len().min(4096)];
         panic!(

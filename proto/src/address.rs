@@ -14,10 +14,10 @@ pub struct Mac([u8; 6]);
 impl Mac {
     /// Six octets as ifPhysAddress gives them; `None` for all zeros, all ones and group addresses,
     /// which identify nothing.
-    pub fn new(octets: &[u8]) -> Option<Mac> {
-        let octets: [u8; 6] = octets.try_into().ok()?;
-        let group = octets[0] & 1 == 1;
-        (!group && octets != [0; 6]).then_some(Mac(octets))
+    pub fn new(bytes: &[u8]) -> Option<Mac> {
+        let bytes: [u8; 6] = bytes.try_into().ok()?;
+        let group = bytes[0] & 1 == 1;
+        (!group && bytes != [0; 6]).then_some(Mac(bytes))
     }
 
     /// The six octets.
@@ -56,16 +56,16 @@ impl FromStr for Mac {
     /// Colons, dashes, dots, blanks or nothing between the digits.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let digits: String = text.chars().filter(|c| !matches!(c, ':' | '-' | '.' | ' ')).collect();
-        let octets: Option<Vec<u8>> = (digits.len() == 12 && digits.is_ascii())
+        let bytes: Option<Vec<u8>> = (digits.len() == 12 && digits.is_ascii())
             .then(|| (0..12).step_by(2).map(|i| u8::from_str_radix(&digits[i..i + 2], 16).ok()).collect())
             .flatten();
-        octets.and_then(|octets| Mac::new(&octets)).ok_or_else(|| BadMac(text.to_owned()))
+        bytes.and_then(|bytes| Mac::new(&bytes)).ok_or_else(|| BadMac(text.to_owned()))
     }
 }
 
 /// What a person names as a place to look: a prefix, a range or one address, with an optional port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum ScanTarget {
     /// `10.1.0.0/16`, as it was typed, so maybe with an address's own bits; network and broadcast addresses of IPv4 prefixes up to /30 are not hosts.
     Prefix(IpNet, Option<u16>),
     /// `10.1.0.5-10.1.0.90` or `10.1.0.5-90`, both ends included.
@@ -86,14 +86,14 @@ impl FromStr for Exclusion {
         if let Ok(net) = text.parse::<IpNet>() {
             return Ok(Exclusion(vec![canonical(net).trunc()]));
         }
-        let target: Target = text.parse()?;
+        let target: ScanTarget = text.parse()?;
         if target.port().is_some() {
             return Err(BadTarget::Port(text.to_owned()));
         }
         Ok(Exclusion(match target {
-            Target::Prefix(net, _) => vec![net.trunc()],
-            Target::Range(first, last, _) => Ipv4Subnets::new(first, last, 0).map(IpNet::V4).collect(),
-            Target::Host(host, _) => vec![host.into()],
+            ScanTarget::Prefix(net, _) => vec![net.trunc()],
+            ScanTarget::Range(first, last, _) => Ipv4Subnets::new(first, last, 0).map(IpNet::V4).collect(),
+            ScanTarget::Host(host, _) => vec![host.into()],
         }))
     }
 }
@@ -135,7 +135,7 @@ pub fn canonical(net: IpNet) -> IpNet {
 }
 
 /// Addresses that no host has, and what they are (RFC 1122 section 3.2.1.3, RFC 4291 section 2.4).
-pub const NOBODY: [(IpNet, &str); 5] = [
+pub const NON_HOST_PREFIXES: [(IpNet, &str); 5] = [
     (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 32)), "the address of nobody"),
     (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::BROADCAST, 32)), "the broadcast address"),
     (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 4)), "for groups (multicast)"),
@@ -148,7 +148,7 @@ pub const NOBODY: [(IpNet, &str); 5] = [
 /// # Errors
 /// Why none has one.
 pub fn has_hosts(net: IpNet) -> Result<(), String> {
-    match NOBODY.iter().find(|(nobody, _)| nobody.contains(&net)) {
+    match NON_HOST_PREFIXES.iter().find(|(nobody, _)| nobody.contains(&net)) {
         Some((_, what)) => Err(format!("{net} is {what}: no host has it")),
         None => Ok(()),
     }
@@ -157,40 +157,40 @@ pub fn has_hosts(net: IpNet) -> Result<(), String> {
 /// The largest IPv6 prefix that is swept address by address: 4,096 of them.
 pub const MIN_V6_PREFIX: u8 = 116;
 
-impl Target {
+impl ScanTarget {
     /// Addresses that are hosts, in order.
     pub fn hosts(&self) -> Box<dyn Iterator<Item = IpAddr> + Send> {
         match *self {
-            Target::Prefix(net, _) => Box::new(net.hosts()),
-            Target::Range(first, last, _) => {
+            ScanTarget::Prefix(net, _) => Box::new(net.hosts()),
+            ScanTarget::Range(first, last, _) => {
                 Box::new((u32::from(first)..=u32::from(last)).map(|n| IpAddr::V4(Ipv4Addr::from(n))))
             }
-            Target::Host(host, _) => Box::new(std::iter::once(host)),
+            ScanTarget::Host(host, _) => Box::new(std::iter::once(host)),
         }
     }
 
     /// How many addresses [`Target::hosts`] yields.
     pub fn count(&self) -> u64 {
         match *self {
-            Target::Prefix(IpNet::V4(net), _) => {
+            ScanTarget::Prefix(IpNet::V4(net), _) => {
                 let all = 1u64 << (32 - net.prefix_len());
                 if net.prefix_len() >= 31 { all } else { all - 2 }
             }
-            Target::Prefix(IpNet::V6(net), _) => 1u64 << (128 - net.prefix_len()).min(63),
-            Target::Range(first, last, _) => u64::from(u32::from(last) - u32::from(first)) + 1,
-            Target::Host(..) => 1,
+            ScanTarget::Prefix(IpNet::V6(net), _) => 1u64 << (128 - net.prefix_len()).min(63),
+            ScanTarget::Range(first, last, _) => u64::from(u32::from(last) - u32::from(first)) + 1,
+            ScanTarget::Host(..) => 1,
         }
     }
 
     /// The port named with it.
     pub fn port(&self) -> Option<u16> {
         match *self {
-            Target::Prefix(_, port) | Target::Range(_, _, port) | Target::Host(_, port) => port,
+            ScanTarget::Prefix(_, port) | ScanTarget::Range(_, _, port) | ScanTarget::Host(_, port) => port,
         }
     }
 }
 
-impl FromStr for Target {
+impl FromStr for ScanTarget {
     type Err = BadTarget;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -203,10 +203,10 @@ impl FromStr for Target {
             if matches!(at, SocketAddr::V6(at) if at.scope_id() > 0) {
                 return Err(bad());
             }
-            return Ok(Target::Host(at.ip().to_canonical(), Some(real(at.port())?)));
+            return Ok(ScanTarget::Host(at.ip().to_canonical(), Some(real(at.port())?)));
         }
         if let Ok(host) = text.parse::<IpAddr>() {
-            return Ok(Target::Host(host.to_canonical(), None));
+            return Ok(ScanTarget::Host(host.to_canonical(), None));
         }
         if let Ok(net) = text.parse::<IpNet>() {
             return prefix(net, None, text);
@@ -230,25 +230,25 @@ impl FromStr for Target {
         if last < first {
             return Err(BadTarget::EmptyRange(text.to_owned()));
         }
-        Ok(Target::Range(first, last, port))
+        Ok(ScanTarget::Range(first, last, port))
     }
 }
 
 /// Where a device is asked, as rows and observations have it: a socket address. Where one responder speaks for several
 /// printers, as a print server does, the hrDeviceIndex (RFC 2790) of each but the first stands behind it: `10.0.0.5:161#2`.
 /// 0 is the first, and so whoever is alone.
-pub fn seat(address: &str) -> Option<(SocketAddr, u32)> {
+pub fn parse_endpoint(address: &str) -> Option<(SocketAddr, u32)> {
     let (at, index) = address.split_once('#').unwrap_or((address, "0"));
     at.parse().ok().zip(index.parse().ok())
 }
 
 /// The socket address alone.
 pub fn socket(address: &str) -> Option<SocketAddr> {
-    seat(address).map(|(at, _)| at)
+    parse_endpoint(address).map(|(at, _)| at)
 }
 
 /// The text that [`seat`] reads.
-pub fn seated(at: SocketAddr, index: u32) -> String {
+pub fn format_endpoint(at: SocketAddr, index: u32) -> String {
     if index == 0 { at.to_string() } else { format!("{at}#{index}") }
 }
 
@@ -257,10 +257,10 @@ pub fn looks_like_v6(text: &str) -> bool {
     text.matches(':').count() > 1
 }
 
-fn prefix(net: IpNet, port: Option<u16>, text: &str) -> Result<Target, BadTarget> {
+fn prefix(net: IpNet, port: Option<u16>, text: &str) -> Result<ScanTarget, BadTarget> {
     match canonical(net) {
         IpNet::V6(v6) if v6.prefix_len() < MIN_V6_PREFIX => Err(BadTarget::TooLarge(text.to_owned())),
-        net => Ok(Target::Prefix(net, port)),
+        net => Ok(ScanTarget::Prefix(net, port)),
     }
 }
 
@@ -272,43 +272,47 @@ mod tests {
     #[test]
     fn an_address_says_which_printer_behind_it_is_meant() {
         for (text, index) in [("10.0.0.5:161", 0), ("10.0.0.5:161#2", 2), ("[fd00::7]:161#1281", 1281)] {
-            let (at, found) = seat(text).unwrap();
-            assert_eq!((found, socket(text), seated(at, found).as_str()), (index, Some(at), text));
+            let (at, found) = parse_endpoint(text).unwrap();
+            assert_eq!((found, socket(text), format_endpoint(at, found).as_str()), (index, Some(at), text));
         }
-        assert!(["", "10.0.0.5", "10.0.0.5:161#", "10.0.0.5:161#x"].iter().all(|text| seat(text).is_none()));
+        assert!(
+            ["", "10.0.0.5", "10.0.0.5:161#", "10.0.0.5:161#x"]
+                .iter()
+                .all(|text| parse_endpoint(text).is_none())
+        );
     }
 
     #[test]
     fn targets_in_every_form() {
-        let count = |text: &str| text.parse::<Target>().unwrap().count();
+        let count = |text: &str| text.parse::<ScanTarget>().unwrap().count();
         assert_eq!(count("127.2.0.0/24"), 254);
         assert_eq!(count("127.2.0.0/24:1161"), 254);
         assert_eq!(count("127.2.0.0/31"), 2);
         assert_eq!(count("127.2.0.7"), 1);
         assert_eq!(count("127.2.0.7-9"), 3);
         assert_eq!(count("127.2.0.250-127.2.1.5:161"), 12);
-        assert_eq!("127.2.0.7:1161".parse::<Target>().unwrap().port(), Some(1161));
-        assert_eq!("[fd00::7]:1161".parse::<Target>().unwrap().port(), Some(1161));
+        assert_eq!("127.2.0.7:1161".parse::<ScanTarget>().unwrap().port(), Some(1161));
+        assert_eq!("[fd00::7]:1161".parse::<ScanTarget>().unwrap().port(), Some(1161));
         for bad in ["", "x", "10.0.0.0/33", "10.0.0.9-3", "10.0.0.1:99999", "fd00::/64", "10.0.0.1-x"] {
-            assert!(bad.parse::<Target>().is_err(), "{bad}");
+            assert!(bad.parse::<ScanTarget>().is_err(), "{bad}");
         }
         for bad in ["fe80::5%eth0", "[fe80::5%2]:161", "[fd00::1]", "fd00::1-fd00::9", "fd00::1-9"] {
-            assert_eq!(bad.parse::<Target>(), Err(BadTarget::FormV6(bad.to_owned())));
+            assert_eq!(bad.parse::<ScanTarget>(), Err(BadTarget::FormV6(bad.to_owned())));
         }
         for none in ["10.0.0.1:0", "[fd00::7]:0", "10.0.0.0/24:0", "10.0.0.5-9:0"] {
-            assert_eq!(none.parse::<Target>(), Err(BadTarget::NoPort(none.to_owned())));
+            assert_eq!(none.parse::<ScanTarget>(), Err(BadTarget::NoPort(none.to_owned())));
         }
     }
 
     #[test]
     fn an_ipv4_address_in_the_clothes_of_ipv6_is_the_ipv4_address() {
         let same = |mapped: &str, plain: &str| {
-            assert_eq!(mapped.parse::<Target>(), plain.parse::<Target>());
+            assert_eq!(mapped.parse::<ScanTarget>(), plain.parse::<ScanTarget>());
             assert_eq!(mapped.parse::<Exclusion>(), plain.parse::<Exclusion>());
         };
         same("::ffff:127.2.0.7", "127.2.0.7");
         same("::ffff:127.2.0.0/120", "127.2.0.0/24");
-        assert_eq!("[::ffff:127.2.0.7]:161".parse::<Target>(), "127.2.0.7:161".parse::<Target>());
+        assert_eq!("[::ffff:127.2.0.7]:161".parse::<ScanTarget>(), "127.2.0.7:161".parse::<ScanTarget>());
         for other in ["::/0", "::ffff:0.0.0.0/95", "fd00::7/128", "127.2.0.0/24"] {
             assert_eq!(canonical(other.parse().unwrap()).to_string(), other);
         }
@@ -357,14 +361,14 @@ mod tests {
     proptest! {
         #[test]
         fn parsing_never_panics(text in "\\PC{0,40}") {
-            let _ = text.parse::<Target>();
+            let _ = text.parse::<ScanTarget>();
             let _ = text.parse::<Mac>();
         }
 
         #[test]
         fn count_agrees_with_hosts(a in any::<u32>(), len in 20u8..=32) {
             let net = ipnet::Ipv4Net::new(Ipv4Addr::from(a), len).unwrap();
-            let target = Target::Prefix(IpNet::V4(net.trunc()), None);
+            let target = ScanTarget::Prefix(IpNet::V4(net.trunc()), None);
             prop_assert_eq!(target.count(), target.hosts().count() as u64);
         }
     }

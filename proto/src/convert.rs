@@ -6,10 +6,10 @@ use prost::Message;
 use crate::address::Mac;
 use crate::origin;
 use crate::reading::{
-    Condition, Counters, Facts, Other, Reading, Status, Supply, SupplyKind, SupplyState, Via,
+    AlternativeValue, Condition, Counters, Facts, Reading, Status, Supply, SupplyKind, SupplyState, Via,
 };
 use crate::reading_wire as wire;
-use crate::shared::{Shared, Text};
+use crate::shared::{Shared, SharedStr};
 
 /// The stored octets of a reading; the same reading always gives the same octets.
 pub fn encode(reading: &Reading) -> Bytes {
@@ -30,10 +30,10 @@ pub fn encode(reading: &Reading) -> Bytes {
         }),
         supplies: reading.supplies.iter().map(encode_supply).collect(),
         status: reading.status.map_or(0, |status| number(Status::ALL, status) + 1),
-        conditions: bits(Condition::ALL, &reading.conditions),
+        conditions: to_bitmask(Condition::ALL, &reading.conditions),
         display: reading.display.clone(),
-        sources: reading.sources.iter().map(|(field, from)| origin::store(field, from)).collect(),
-        via: u32::try_from(bits(Via::ALL, &reading.via)).unwrap_or(0),
+        sources: reading.sources.iter().map(|(field, from)| origin::encode(field, from)).collect(),
+        via: u32::try_from(to_bitmask(Via::ALL, &reading.via)).unwrap_or(0),
         others: reading.others.iter().map(encode_other).collect(),
     }
     .encode_to_vec()
@@ -51,10 +51,10 @@ pub fn decode(stored: &[u8]) -> Result<Reading, prost::DecodeError> {
         counters: reading.counters.unwrap_or_default().into(),
         supplies: reading.supplies.into_iter().map(decode_supply).collect(),
         status: reading.status.checked_sub(1).and_then(|n| value(Status::ALL, n)),
-        conditions: unbits(Condition::ALL, reading.conditions),
+        conditions: from_bitmask(Condition::ALL, reading.conditions),
         display: reading.display,
         sources: reading.sources.iter().map(decode_source).collect(),
-        via: unbits(Via::ALL, u64::from(reading.via)),
+        via: from_bitmask(Via::ALL, u64::from(reading.via)),
         others: reading.others.into_iter().map(decode_other).collect(),
     })
 }
@@ -78,7 +78,7 @@ impl From<wire::Counters> for Counters {
 
 /// Of a stored reading the facts alone.
 #[derive(Clone, PartialEq, Message)]
-struct Described {
+struct FactsOnly {
     #[prost(message, optional, tag = "1")]
     facts: Option<wire::Facts>,
 }
@@ -88,7 +88,7 @@ struct Described {
 /// # Errors
 /// When the octets are no reading at all.
 pub fn facts_of(stored: &[u8]) -> Result<Facts, prost::DecodeError> {
-    Ok(from_wire(Described::decode(stored)?.facts.unwrap_or_default()))
+    Ok(from_wire(FactsOnly::decode(stored)?.facts.unwrap_or_default()))
 }
 
 /// The stored octets of facts alone.
@@ -125,24 +125,24 @@ fn from_wire(facts: wire::Facts) -> Facts {
         vendor: facts.vendor,
         model: facts.model,
         serial: facts.serial,
-        mac: facts.mac.and_then(|octets| Mac::new(&octets)),
+        mac: facts.mac.and_then(|bytes| Mac::new(&bytes)),
         name: facts.name,
         location: facts.location,
         firmware: facts.firmware,
         asset: facts.asset,
         sys_object_id: facts.sys_object_id.and_then(|oid| oid.parse().ok()),
         sys_descr: facts.sys_descr,
-        engine_id: facts.engine_id.map(|octets| octets.to_vec()),
+        engine_id: facts.engine_id.map(|bytes| bytes.to_vec()),
     }
 }
 
-fn encode_other(other: &Other) -> wire::Other {
-    let Other { field, value, source, why } = other.clone();
+fn encode_other(other: &AlternativeValue) -> wire::Other {
+    let AlternativeValue { field, value, source, why } = other.clone();
     wire::Other { field, value, from: source, why }
 }
 
-fn decode_other(other: wire::Other) -> Other {
-    Other { field: other.field, value: other.value, source: other.from, why: other.why }
+fn decode_other(other: wire::Other) -> AlternativeValue {
+    AlternativeValue { field: other.field, value: other.value, source: other.from, why: other.why }
 }
 
 fn decode_source(source: &wire::Source) -> (String, String) {
@@ -168,10 +168,10 @@ fn decode_supply(supply: wire::Supply) -> Supply {
         index: supply.index,
         name: supply.name.into(),
         kind: value(SupplyKind::ALL, supply.kind).unwrap_or(SupplyKind::Other),
-        color: supply.color.map(Text::from),
+        color: supply.color.map(SharedStr::from),
         level: supply.level,
         max: supply.max,
-        unit: supply.unit.map(Text::from),
+        unit: supply.unit.map(SharedStr::from),
         percent: supply.percent.and_then(|percent| u8::try_from(percent).ok()),
         state: value(SupplyState::ALL, supply.state).unwrap_or(SupplyState::Unknown),
     }
@@ -185,11 +185,11 @@ fn value<T: Copy>(all: &[T], number: u32) -> Option<T> {
     usize::try_from(number).ok().and_then(|n| all.get(n).copied())
 }
 
-fn bits<T: Copy + PartialEq>(all: &[T], values: &[T]) -> u64 {
+fn to_bitmask<T: Copy + PartialEq>(all: &[T], values: &[T]) -> u64 {
     values.iter().fold(0, |bits, value| bits | 1 << number(all, *value))
 }
 
-fn unbits<T: Copy>(all: &[T], bits: u64) -> Vec<T> {
+fn from_bitmask<T: Copy>(all: &[T], bits: u64) -> Vec<T> {
     all.iter().enumerate().filter(|(n, _)| bits >> n & 1 == 1).map(|(_, value)| *value).collect()
 }
 
@@ -234,11 +234,11 @@ mod tests {
                 counters: Counters { total, ..Counters::default() },
                 supplies,
                 status: status.and_then(|n| value(Status::ALL, n)),
-                conditions: unbits(Condition::ALL, conditions),
+                conditions: from_bitmask(Condition::ALL, conditions),
                 display: None,
                 sources: [("serial".to_owned(), "1.3".to_owned())].into_iter().collect(),
                 via: vec![Via::SnmpV2c, Via::Http],
-                others: vec![Other {
+                others: vec![AlternativeValue {
                     field: "counters.total".into(),
                     value: 7,
                     source: "1.3".into(),
@@ -257,8 +257,8 @@ mod tests {
         }
 
         #[test]
-        fn hostile_octets_never_panic(octets in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let _ = decode(&octets);
+        fn hostile_octets_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+            let _ = decode(&bytes);
         }
     }
 }

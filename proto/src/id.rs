@@ -8,7 +8,7 @@ use std::str::FromStr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::shared::Text;
+use crate::shared::SharedStr;
 
 /// A cluster member: the log index of the entry that admitted it, therefore never reused. 0 is nobody.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -17,7 +17,7 @@ pub struct NodeId(pub u64);
 
 impl NodeId {
     /// Nobody: the owner of an unassigned unit.
-    pub const NOBODY: NodeId = NodeId(0);
+    pub const UNASSIGNED: NodeId = NodeId(0);
 }
 
 impl fmt::Display for NodeId {
@@ -124,17 +124,17 @@ impl FromStr for UnitId {
 /// Kept without an allocation, because a node has one in hand for every device that it knows, twice.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
-pub struct DeviceId(Letters);
+pub struct DeviceId(IdRepr);
 
 #[derive(Clone)]
-enum Letters {
-    Minted([u8; LETTERS]),
+enum IdRepr {
+    Minted([u8; ID_LEN]),
     /// What is no id of ours, as a person may type it; behind a pointer, or it would make all of them larger.
-    Other(Box<Text>),
+    Other(Box<SharedStr>),
 }
 
 /// Characters of an id.
-const LETTERS: usize = 13;
+const ID_LEN: usize = 13;
 
 impl DeviceId {
     /// The `ordinal`-th device minted by the log entry at `index`, of the time `at_ms`, in the cluster that `salt` names: a
@@ -144,29 +144,29 @@ impl DeviceId {
     /// of 2^64 cases.
     pub fn mint(salt: u64, index: u64, ordinal: u16, at_ms: u64) -> Self {
         let x = (index << 16 | u64::from(ordinal)) ^ salt ^ mix(at_ms);
-        DeviceId(Letters::Minted(base32(mix(x))))
+        DeviceId(IdRepr::Minted(base32(mix(x))))
     }
 
     /// For a device outside any cluster (`quire discover`): the same evidence gives the same id.
     pub fn from_evidence(evidence: &str) -> Self {
-        DeviceId(Letters::Minted(base32(fnv1a(evidence.bytes()))))
+        DeviceId(IdRepr::Minted(base32(fnv1a(evidence.bytes()))))
     }
 
     /// The 13 characters.
     pub fn as_str(&self) -> &str {
         match &self.0 {
             // They are ASCII: nothing else is put there.
-            Letters::Minted(letters) => std::str::from_utf8(letters).unwrap_or_default(),
-            Letters::Other(text) => text,
+            IdRepr::Minted(letters) => std::str::from_utf8(letters).unwrap_or_default(),
+            IdRepr::Other(text) => text,
         }
     }
 }
 
 impl From<String> for DeviceId {
     fn from(text: String) -> Self {
-        match <[u8; LETTERS]>::try_from(text.as_bytes()) {
-            Ok(letters) if letters.is_ascii() => DeviceId(Letters::Minted(letters)),
-            Ok(_) | Err(_) => DeviceId(Letters::Other(Box::new(text.into()))),
+        match <[u8; ID_LEN]>::try_from(text.as_bytes()) {
+            Ok(letters) if letters.is_ascii() => DeviceId(IdRepr::Minted(letters)),
+            Ok(_) | Err(_) => DeviceId(IdRepr::Other(Box::new(text.into()))),
         }
     }
 }
@@ -216,8 +216,8 @@ impl fmt::Display for DeviceId {
 }
 
 /// FNV-1a, 64 bits: the same on every node and in every release, and no secret.
-pub fn fnv1a(octets: impl IntoIterator<Item = u8>) -> u64 {
-    octets.into_iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, octet| {
+pub fn fnv1a(bytes: impl IntoIterator<Item = u8>) -> u64 {
+    bytes.into_iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, octet| {
         (hash ^ u64::from(octet)).wrapping_mul(0x0100_0000_01b3)
     })
 }
@@ -230,9 +230,9 @@ fn mix(mut x: u64) -> u64 {
 }
 
 /// Crockford's alphabet without the letters that people misread.
-fn base32(mut x: u64) -> [u8; LETTERS] {
+fn base32(mut x: u64) -> [u8; ID_LEN] {
     const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
-    let mut out = [0u8; LETTERS];
+    let mut out = [0u8; ID_LEN];
     for slot in out.iter_mut().rev() {
         *slot = ALPHABET[(x & 31) as usize];
         x >>= 5;
@@ -243,7 +243,7 @@ fn base32(mut x: u64) -> [u8; LETTERS] {
 /// A reading's name for ever: the node that made it, that node's own number, and when: a machine that is put back to an
 /// earlier day uses its numbers again.
 pub fn reading_id(cluster: &[u8], node: NodeId, seq: u64, at_ms: u64) -> String {
-    let cluster = cluster.first_chunk::<4>().map_or(0, |octets| u32::from_be_bytes(*octets));
+    let cluster = cluster.first_chunk::<4>().map_or(0, |bytes| u32::from_be_bytes(*bytes));
     format!("{cluster:08x}-{node}-{seq}-{at_ms:x}")
 }
 

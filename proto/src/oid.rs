@@ -13,11 +13,11 @@ pub struct Oid(Arcs);
 
 /// Every object of the standard printer and host MIBs fits beside its length and tag in 64 octets, which is what a
 /// vector of one would take on the heap; an answer of 25 objects then costs no allocation for its names.
-const INLINE: usize = 15;
+const MAX_INLINE_ARCS: usize = 15;
 
 #[derive(Clone)]
 enum Arcs {
-    Inline(u8, [u32; INLINE]),
+    Inline(u8, [u32; MAX_INLINE_ARCS]),
     Long(Box<[u32]>),
 }
 
@@ -31,7 +31,7 @@ impl Oid {
     }
 
     fn joined(head: &[u32], tail: &[u32]) -> Oid {
-        let (mut inline, len) = ([0; INLINE], head.len() + tail.len());
+        let (mut inline, len) = ([0; MAX_INLINE_ARCS], head.len() + tail.len());
         match inline.get_mut(..len) {
             Some(room) => {
                 room[..head.len()].copy_from_slice(head);
@@ -148,7 +148,7 @@ impl FromStr for Oid {
 impl FromIterator<u32> for Oid {
     /// What is longer than [`MAX_ARCS`] is cut off behind one more, by which it is known.
     fn from_iter<I: IntoIterator<Item = u32>>(arcs: I) -> Self {
-        let (mut inline, mut len, mut arcs) = ([0; INLINE], 0, arcs.into_iter().fuse());
+        let (mut inline, mut len, mut arcs) = ([0; MAX_INLINE_ARCS], 0, arcs.into_iter().fuse());
         for (room, arc) in inline.iter_mut().zip(&mut arcs) {
             *room = arc;
             len += 1;
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn long_and_short_are_alike() {
-        for len in [0, 1, INLINE - 1, INLINE, INLINE + 1, MAX_ARCS] {
+        for len in [0, 1, MAX_INLINE_ARCS - 1, MAX_INLINE_ARCS, MAX_INLINE_ARCS + 1, MAX_ARCS] {
             let arcs: Vec<u32> = (0..len as u32).collect();
             let oid = Oid::new(&arcs);
             assert_eq!(oid.arcs(), arcs);

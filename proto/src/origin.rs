@@ -34,14 +34,14 @@ const FIELDS: [&str; 20] = [
 ];
 
 /// How most OIDs begin: mib-2 and enterprises (RFC 2578 section 2), as codes behind those of digits, `.` and `+`.
-const STARTS: [(&str, u8); 2] = [("1.3.6.1.2.1.", 12), ("1.3.6.1.4.1.", 13)];
+const OID_PREFIXES: [(&str, u8); 2] = [("1.3.6.1.2.1.", 12), ("1.3.6.1.4.1.", 13)];
 const DOT: u8 = 10;
 const PLUS: u8 = 11;
 /// Fills the last octet.
-const NOTHING: u8 = 15;
+const PADDING: u8 = 15;
 
 /// A field and its origin as they are stored.
-pub(crate) fn store(field: &str, from: &str) -> Source {
+pub(crate) fn encode(field: &str, from: &str) -> Source {
     let mut source = Source::default();
     match FIELDS.iter().position(|known| *known == field).and_then(|n| u32::try_from(n + 1).ok()) {
         Some(known) => source.known = known,
@@ -89,7 +89,7 @@ fn pack(text: &str) -> Option<Bytes> {
         if n > 0 {
             codes.push(PLUS);
         }
-        let start = STARTS.iter().find_map(|(start, code)| Some((*code, oid.strip_prefix(*start)?)));
+        let start = OID_PREFIXES.iter().find_map(|(start, code)| Some((*code, oid.strip_prefix(*start)?)));
         codes.extend(start.map(|(code, _)| code));
         for octet in start.map_or(oid, |(_, behind)| behind).bytes() {
             codes.push(match octet {
@@ -100,7 +100,7 @@ fn pack(text: &str) -> Option<Bytes> {
         }
     }
     if codes.len() % 2 == 1 {
-        codes.push(NOTHING);
+        codes.push(PADDING);
     }
     Some(codes.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect())
 }
@@ -112,7 +112,9 @@ fn unpack(oids: &[u8]) -> String {
             0..=9 => text.push(char::from(b'0' + code)),
             DOT => text.push('.'),
             PLUS => text.push('+'),
-            _ => text.extend(STARTS.iter().filter(|(_, known)| *known == code).map(|(start, _)| *start)),
+            _ => {
+                text.extend(OID_PREFIXES.iter().filter(|(_, known)| *known == code).map(|(start, _)| *start))
+            }
         }
     }
     text
@@ -124,28 +126,28 @@ mod tests {
     use proptest::prelude::*;
 
     fn told(field_name: &str, from: &str) -> (String, String) {
-        let source = store(field_name, from);
+        let source = encode(field_name, from);
         (field(&source).into_owned(), text(&source).into_owned())
     }
 
     #[test]
     fn what_most_readings_say_is_short() {
         use prost::Message as _;
-        for (field, from, octets) in [
+        for (field, from, bytes) in [
             ("counters.total", "1.3.6.1.2.1.43.10.2.1.4.1.1", 12),
             ("supplies.12.level", "1.3.6.1.2.1.43.11.1.1.9.1.12", 13),
             ("status", "1.3.6.1.2.1.25.3.5.1.1.1+1.3.6.1.2.1.25.3.2.1.5.1", 18),
             ("serial", "http://device/status", 24),
         ] {
             assert_eq!(told(field, from), (field.to_owned(), from.to_owned()));
-            assert_eq!(store(field, from).encoded_len(), octets, "{field}");
+            assert_eq!(encode(field, from).encoded_len(), bytes, "{field}");
         }
     }
 
     #[test]
     fn fields_keep_their_numbers() {
         let numbers =
-            ["vendor", "conditions", "counters.total", "counters.large"].map(|it| store(it, "").known);
+            ["vendor", "conditions", "counters.total", "counters.large"].map(|it| encode(it, "").known);
         assert_eq!(numbers, [1, 11, 12, 20]);
     }
 
@@ -159,8 +161,8 @@ mod tests {
         }
 
         #[test]
-        fn hostile_octets_never_panic(known in any::<u32>(), octets in proptest::collection::vec(any::<u8>(), 0..20)) {
-            let source = Source { known, oids: octets.into(), ..Source::default() };
+        fn hostile_octets_never_panic(known in any::<u32>(), bytes in proptest::collection::vec(any::<u8>(), 0..20)) {
+            let source = Source { known, oids: bytes.into(), ..Source::default() };
             let _ = (field(&source), text(&source));
         }
     }

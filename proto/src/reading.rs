@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::address::Mac;
 use crate::oid::Oid;
-use crate::shared::{Shared, Sources, Text};
+use crate::shared::{Shared, SharedStr, Sources};
 
 /// What one read of one device found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,12 +28,12 @@ pub struct Reading {
     /// The protocols that contributed, in the order of [`Via`].
     pub via: Vec<Via>,
     /// Values that disagree with one that stands above.
-    pub others: Vec<Other>,
+    pub others: Vec<AlternativeValue>,
 }
 
 /// A value that was told and not chosen: nothing that a device says of its counters is lost.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
-pub struct Other {
+pub struct AlternativeValue {
     /// As in [`Reading::sources`].
     pub field: String,
     /// What it said.
@@ -120,12 +120,12 @@ pub struct Supply {
     /// prtMarkerSuppliesIndex, or the position where there is none.
     pub index: u32,
     /// prtMarkerSuppliesDescription.
-    pub name: Text,
+    pub name: SharedStr,
     /// What it is.
     pub kind: SupplyKind,
     /// `black`, `cyan`, `magenta`, `yellow`...
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub color: Option<Text>,
+    pub color: Option<SharedStr>,
     /// What is left, in `unit`; of a receptacle the room that is left (RFC 3805).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub level: Option<u64>,
@@ -134,7 +134,7 @@ pub struct Supply {
     pub max: Option<u64>,
     /// `percent`, `impressions`, `grams/10`...
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub unit: Option<Text>,
+    pub unit: Option<SharedStr>,
     /// From level and max, or as the device itself reports it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub percent: Option<u8>,

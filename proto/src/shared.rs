@@ -64,15 +64,15 @@ impl FromIterator<(String, String)> for Sources {
 /// A text that is never changed, and shared by those who copy it: the name of a cartridge stands in every reading of
 /// every device that takes it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Text(Arc<str>);
+pub struct SharedStr(Arc<str>);
 
-impl Default for Text {
+impl Default for SharedStr {
     fn default() -> Self {
-        Text::from("")
+        SharedStr::from("")
     }
 }
 
-impl Deref for Text {
+impl Deref for SharedStr {
     type Target = str;
 
     fn deref(&self) -> &str {
@@ -80,61 +80,61 @@ impl Deref for Text {
     }
 }
 
-impl AsRef<str> for Text {
+impl AsRef<str> for SharedStr {
     fn as_ref(&self) -> &str {
         &self.0
     }
 }
 
-impl Borrow<str> for Text {
+impl Borrow<str> for SharedStr {
     fn borrow(&self) -> &str {
         &self.0
     }
 }
 
-impl From<&str> for Text {
+impl From<&str> for SharedStr {
     fn from(text: &str) -> Self {
-        Text(text.into())
+        SharedStr(text.into())
     }
 }
 
-impl From<String> for Text {
+impl From<String> for SharedStr {
     fn from(text: String) -> Self {
-        Text(text.into())
+        SharedStr(text.into())
     }
 }
 
-impl From<Text> for String {
-    fn from(text: Text) -> Self {
+impl From<SharedStr> for String {
+    fn from(text: SharedStr) -> Self {
         text.0.as_ref().to_owned()
     }
 }
 
-impl PartialEq<str> for Text {
+impl PartialEq<str> for SharedStr {
     fn eq(&self, other: &str) -> bool {
         &*self.0 == other
     }
 }
 
-impl PartialEq<&str> for Text {
+impl PartialEq<&str> for SharedStr {
     fn eq(&self, other: &&str) -> bool {
         &*self.0 == *other
     }
 }
 
-impl fmt::Debug for Text {
+impl fmt::Debug for SharedStr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&*self.0, f)
     }
 }
 
-impl fmt::Display for Text {
+impl fmt::Display for SharedStr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&self.0)
     }
 }
 
-impl Serialize for Text {
+impl Serialize for SharedStr {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&self.0)
     }
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_text_is_one_in_listings() {
-        let text = Text::from("Black Toner");
+        let text = SharedStr::from("Black Toner");
         assert_eq!(serde_json::to_string(&Some(text.clone())).unwrap(), r#""Black Toner""#);
         assert_eq!(
             (format!("{text:>12}|"), format!("{text:?}")),

@@ -27,7 +27,7 @@ pub mod tag {
     /// INTEGER, Integer32.
     pub const INTEGER: u8 = 0x02;
     /// OCTET STRING.
-    pub const OCTETS: u8 = 0x04;
+    pub const OCTET_STRING: u8 = 0x04;
     /// NULL.
     pub const NULL: u8 = 0x05;
     /// OBJECT IDENTIFIER.
@@ -51,7 +51,7 @@ pub mod tag {
 
 /// A decoded request. One is reused for every packet, so that answering allocates nothing.
 #[derive(Debug, Default)]
-pub struct Request {
+pub struct BerRequest {
     /// [`V1`] or [`V2C`].
     pub version: u8,
     /// The community as sent.
@@ -70,7 +70,7 @@ pub struct Request {
     ends: Vec<usize>,
 }
 
-impl Request {
+impl BerRequest {
     /// How many varbinds were asked.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -96,7 +96,7 @@ impl Request {
         let mut message = Reader { rest: packet }.enter(tag::SEQUENCE)?;
         self.version = u8::try_from(message.integer()?).ok().filter(|v| *v <= V2C)?;
         self.community.clear();
-        self.community.extend_from_slice(message.take(tag::OCTETS)?);
+        self.community.extend_from_slice(message.take(tag::OCTET_STRING)?);
         let (kind, body) = message.any()?;
         self.kind = kind;
         let mut body = Reader { rest: body };
@@ -231,7 +231,7 @@ const fn header(length: usize) -> usize {
 
 /// A value on its way out, borrowed from the table or computed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Value<'a> {
+pub enum BerValue<'a> {
     /// INTEGER.
     Int(i64),
     /// OCTET STRING.
@@ -255,18 +255,18 @@ fn push_integer(out: &mut Vec<u8>, tag: u8, value: i128) {
 }
 
 /// Appends one varbind: `name` is the content octets of the OID.
-pub fn push_varbind(out: &mut Vec<u8>, name: &[u8], value: Value<'_>) {
+pub fn push_varbind(out: &mut Vec<u8>, name: &[u8], value: BerValue<'_>) {
     let mut small = Vec::new();
     let (tag, body): (u8, &[u8]) = match value {
-        Value::Octets(octets) => (tag::OCTETS, octets),
-        Value::Oid(octets) => (tag::OID, octets),
-        Value::Empty(tag) => (tag, &[]),
-        Value::Int(_) | Value::Unsigned(..) => (0, &[]),
+        BerValue::Octets(octets) => (tag::OCTET_STRING, octets),
+        BerValue::Oid(octets) => (tag::OID, octets),
+        BerValue::Empty(tag) => (tag, &[]),
+        BerValue::Int(_) | BerValue::Unsigned(..) => (0, &[]),
     };
     match value {
-        Value::Int(n) => push_integer(&mut small, tag::INTEGER, i128::from(n)),
-        Value::Unsigned(tag, n) => push_integer(&mut small, tag, i128::from(n)),
-        Value::Octets(_) | Value::Oid(_) | Value::Empty(_) => {}
+        BerValue::Int(n) => push_integer(&mut small, tag::INTEGER, i128::from(n)),
+        BerValue::Unsigned(tag, n) => push_integer(&mut small, tag, i128::from(n)),
+        BerValue::Octets(_) | BerValue::Oid(_) | BerValue::Empty(_) => {}
     }
     let value_length = if small.is_empty() { header(body.len()) + body.len() } else { small.len() };
     out.push(tag::SEQUENCE);
@@ -284,12 +284,12 @@ pub fn push_varbind(out: &mut Vec<u8>, name: &[u8], value: Value<'_>) {
 }
 
 /// Writes a whole Response into `out`, replacing what was there. `varbinds` is the list's content.
-pub fn write_response(out: &mut Vec<u8>, request: &Request, error: (i64, i64), varbinds: &[u8]) {
+pub fn write_response(out: &mut Vec<u8>, request: &BerRequest, error: (i64, i64), varbinds: &[u8]) {
     write_message(out, request, pdu::RESPONSE, error, varbinds);
 }
 
 /// `more`: error-status and error-index, or GETBULK's non-repeaters and max-repetitions.
-fn write_message(out: &mut Vec<u8>, request: &Request, kind: u8, more: (i64, i64), varbinds: &[u8]) {
+fn write_message(out: &mut Vec<u8>, request: &BerRequest, kind: u8, more: (i64, i64), varbinds: &[u8]) {
     let mut head = Vec::with_capacity(24);
     push_integer(&mut head, tag::INTEGER, i128::from(request.id));
     push_integer(&mut head, tag::INTEGER, i128::from(more.0));
@@ -298,7 +298,7 @@ fn write_message(out: &mut Vec<u8>, request: &Request, kind: u8, more: (i64, i64
     out.clear();
     out.push(tag::SEQUENCE);
     push_length(out, 3 + header(request.community.len()) + request.community.len() + header(body) + body);
-    out.extend_from_slice(&[tag::INTEGER, 1, request.version, tag::OCTETS]);
+    out.extend_from_slice(&[tag::INTEGER, 1, request.version, tag::OCTET_STRING]);
     push_length(out, request.community.len());
     out.extend_from_slice(&request.community);
     out.push(kind);
@@ -321,23 +321,24 @@ pub fn write_request(
 ) -> Vec<u8> {
     let mut varbinds = Vec::new();
     for name in names {
-        push_varbind(&mut varbinds, &encode_oid(name), Value::Empty(tag::NULL));
+        push_varbind(&mut varbinds, &encode_oid(name), BerValue::Empty(tag::NULL));
     }
-    let request = Request { version, community: community.as_bytes().to_vec(), id, ..Request::default() };
+    let request =
+        BerRequest { version, community: community.as_bytes().to_vec(), id, ..BerRequest::default() };
     let mut out = Vec::new();
     write_message(&mut out, &request, kind, more, &varbinds);
     out
 }
 
 /// The parts of a response: (error-status, error-index, varbinds as (name, tag, content)).
-pub type Response = (i64, i64, Vec<(Vec<u32>, u8, Vec<u8>)>);
+pub type BerResponse = (i64, i64, Vec<(Vec<u32>, u8, Vec<u8>)>);
 
 /// Decodes a response; the other half of [`write_request`].
 #[must_use]
-pub fn read_response(packet: &[u8]) -> Option<Response> {
+pub fn read_response(packet: &[u8]) -> Option<BerResponse> {
     let mut message = Reader { rest: packet }.enter(tag::SEQUENCE)?;
     message.integer()?;
-    message.take(tag::OCTETS)?;
+    message.take(tag::OCTET_STRING)?;
     let mut body = message.enter(pdu::RESPONSE)?;
     body.integer()?;
     let error = (body.integer()?, body.integer()?);
@@ -366,7 +367,7 @@ mod tests {
             0x04, 0x1F, 0x2E, 0x3D, 0x4C, 0x02, 0x01, 0x00, 0x02, 0x01, 0x00, 0x30, 0x0E, 0x30, 0x0C, 0x06,
             0x08, 0x2B, 0x06, 0x01, 0x02, 0x01, 0x01, 0x01, 0x00, 0x05, 0x00,
         ];
-        let mut request = Request::default();
+        let mut request = BerRequest::default();
         request.read(&packet).unwrap();
         assert_eq!((request.version, request.kind, request.id), (V2C, pdu::GET, 0x1F2E_3D4C));
         assert_eq!(request.community, b"public");
@@ -390,7 +391,7 @@ mod tests {
         fn what_is_written_is_read(id in any::<i32>(), arcs in prop::collection::vec(any::<u32>(), 0..60), community in "[a-z]{0,200}") {
             let name: Vec<u32> = [1, 3].into_iter().chain(arcs).collect();
             let packet = write_request(V2C, &community, pdu::GETBULK, id.into(), (0, 10), &[&name, &[1, 3]]);
-            let mut request = Request::default();
+            let mut request = BerRequest::default();
             request.read(&packet).unwrap();
             prop_assert_eq!(request.id, i64::from(id));
             prop_assert_eq!(request.kind, pdu::GETBULK);
@@ -401,7 +402,7 @@ mod tests {
 
         #[test]
         fn any_octets_are_survived(packet in prop::collection::vec(any::<u8>(), 0..300)) {
-            let mut request = Request::default();
+            let mut request = BerRequest::default();
             let _ = request.read(&packet);
             let _ = read_response(&packet);
         }

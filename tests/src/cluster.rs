@@ -6,9 +6,11 @@
 //! themselves; nothing sleeps for luck. Each cluster has a loopback address of its own, so that tests that
 //! run beside each other share no port. Dropping it leaves no process behind.
 
-use crate::lab::{inside, within};
-use crate::process::{Output, Process, complain, free_tcp_port, http_get, interrupted, run, wait};
-pub use crate::status::{Member, Status, Upstream, ask, ask_within};
+use crate::lab::{in_netns, netns_command};
+use crate::process::{
+    ChildProcess, CommandOutput, free_tcp_port, http_get, interrupted, print_stderr, run, wait,
+};
+pub use crate::status::{ParsedMember, ParsedStatus, ParsedUpstream, query_node, query_node_with_timeout};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -20,11 +22,11 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 /// For one command.
-pub const COMMAND: Duration = Duration::from_secs(30);
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// For a node to start, join or take over on a busy machine.
-pub const TRANSITION: Duration = Duration::from_secs(60);
+pub const TRANSITION_TIMEOUT: Duration = Duration::from_secs(60);
 /// For a node to end after SIGTERM.
-const GOODBYE: Duration = Duration::from_secs(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where the programs under test are.
 #[derive(Debug, Clone)]
@@ -52,14 +54,14 @@ impl Programs {
     }
 
     /// Runs `quire` with these arguments.
-    pub fn quire(&self, args: &[&str]) -> Result<Output> {
-        run(&self.path("quire"), args, COMMAND)
+    pub fn quire(&self, args: &[&str]) -> Result<CommandOutput> {
+        run(&self.path("quire"), args, COMMAND_TIMEOUT)
     }
 }
 
 /// One node: its place and, while it runs, its process.
 #[derive(Debug)]
-pub struct Node {
+pub struct TestNode {
     /// Name.
     pub name: String,
     /// Data directory.
@@ -68,41 +70,41 @@ pub struct Node {
     pub listen: SocketAddr,
     /// Where people reach it.
     pub console: SocketAddr,
-    process: Option<Process>,
+    process: Option<ChildProcess>,
 }
 
 /// The Web Admin.
 #[derive(Debug)]
-pub struct Admin {
+pub struct TestAdmin {
     /// Data directory.
     pub data: PathBuf,
     /// Where sites connect.
     pub listen: SocketAddr,
     /// Where people reach it.
     pub console: SocketAddr,
-    process: Process,
+    process: ChildProcess,
 }
 
 /// Real processes that form one cluster.
 #[derive(Debug)]
-pub struct Cluster {
+pub struct TestCluster {
     dir: tempfile::TempDir,
     host: IpAddr,
     programs: Programs,
-    nodes: Vec<Node>,
-    admin: Option<Admin>,
+    nodes: Vec<TestNode>,
+    admin: Option<TestAdmin>,
     announced: Vec<String>,
     errors: Vec<String>,
     finished: bool,
     ports: Ports,
     /// Nodes that find no other program of this machine.
     deprived: Vec<String>,
-    places: BTreeMap<String, Place>,
+    places: BTreeMap<String, ProgramPlacement>,
 }
 
 /// Where a program runs that does not run on the cluster's own address.
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct ProgramPlacement {
     /// Its address.
     pub host: IpAddr,
     /// Its network namespace; none: that of the test.
@@ -132,11 +134,11 @@ impl Ports {
     }
 }
 
-impl Cluster {
+impl TestCluster {
     /// Starts the first of `names` with `--init demo`, joins the others and waits until every node sees all
     /// of them alive and a leader.
-    pub fn start(names: &[&str]) -> Result<Cluster> {
-        let mut cluster = Cluster::empty(own_host(), Ports::Free)?;
+    pub fn start(names: &[&str]) -> Result<TestCluster> {
+        let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
         cluster.form(names)?;
         Ok(cluster)
     }
@@ -148,14 +150,14 @@ impl Cluster {
         for name in others {
             self.join(name)?;
         }
-        self.await_whole()
+        self.await_all_alive()
     }
 
     /// A place for a cluster on `host`, with no process yet.
-    pub fn empty(host: IpAddr, ports: Ports) -> Result<Cluster> {
+    pub fn empty(host: IpAddr, ports: Ports) -> Result<TestCluster> {
         let dir = tempfile::Builder::new().prefix("quire-").tempdir().context("make a directory")?;
         let programs = Programs::find()?;
-        Ok(Cluster {
+        Ok(TestCluster {
             dir,
             host,
             programs,
@@ -171,12 +173,12 @@ impl Cluster {
     }
 
     /// From its next start on this node finds no other program: no `setpriv`, and so no Chromium.
-    pub fn deprive(&mut self, name: &str) {
+    pub fn clear_path(&mut self, name: &str) {
         self.deprived.push(name.to_owned());
     }
 
     /// From its next start on this node, or `admin`, runs there.
-    pub fn place(&mut self, name: &str, place: Place) {
+    pub fn set_placement(&mut self, name: &str, place: ProgramPlacement) {
         self.places.insert(name.to_owned(), place);
     }
 
@@ -192,8 +194,8 @@ impl Cluster {
     pub fn init(&mut self, name: &str) -> Result<()> {
         self.add(name)?;
         self.spawn(name, &["--init", "demo"])?;
-        wait("the first node to lead", TRANSITION, || {
-            self.must_run(name)?;
+        wait("the first node to lead", TRANSITION_TIMEOUT, || {
+            self.ensure_running(name)?;
             let status = self.status_of(name)?;
             ensure!(status.quorum && status.leader.as_deref() == Some(name), "it says {status:?}");
             Ok(())
@@ -230,8 +232,8 @@ impl Cluster {
     }
 
     fn await_quorum(&mut self, name: &str) -> Result<()> {
-        wait(&format!("{name} to have quorum"), TRANSITION, || {
-            self.must_run(name)?;
+        wait(&format!("{name} to have quorum"), TRANSITION_TIMEOUT, || {
+            self.ensure_running(name)?;
             ensure!(self.status_of(name)?.quorum, "{name} has none");
             Ok(())
         })
@@ -239,13 +241,13 @@ impl Cluster {
 
     /// A fresh join token.
     pub fn token(&self) -> Result<String> {
-        let said = self.any(&["token", "create"])?.ok()?;
+        let said = self.quire_any(&["token", "create"])?.ok()?;
         Ok(said.lines().last().context("`token create` printed nothing")?.trim().to_owned())
     }
 
     /// Waits until every running node sees every node alive, and the same leader.
-    pub fn await_whole(&self) -> Result<()> {
-        wait("every node to see all others", TRANSITION, || {
+    pub fn await_all_alive(&self) -> Result<()> {
+        wait("every node to see all others", TRANSITION_TIMEOUT, || {
             for node in self.nodes.iter().filter(|node| node.process.is_some()) {
                 let status = self.status_of(&node.name)?;
                 let alive = status.members.iter().filter(|member| member.alive).count();
@@ -262,7 +264,7 @@ impl Cluster {
 
     /// Waits until so many nodes vote: a new one learns first.
     pub fn await_voters(&self, count: usize) -> Result<()> {
-        wait(&format!("{count} voters"), TRANSITION, || {
+        wait(&format!("{count} voters"), TRANSITION_TIMEOUT, || {
             let members = self.status()?.members;
             ensure!(members.iter().filter(|member| member.role == "voter").count() == count, "{members:?}");
             Ok(())
@@ -272,7 +274,7 @@ impl Cluster {
     fn add(&mut self, name: &str) -> Result<()> {
         let data = self.dir.path().join(name);
         let (listen, console) = self.ports.of(self.host_of(name), self.nodes.len() as u16 + 1)?;
-        self.nodes.push(Node { name: name.to_owned(), data, listen, console, process: None });
+        self.nodes.push(TestNode { name: name.to_owned(), data, listen, console, process: None });
         Ok(())
     }
 
@@ -296,8 +298,8 @@ impl Cluster {
         environment.extend(own.iter().map(|(name, value)| (name.as_str(), value.as_path())));
         let data = self.node(name)?.data.display().to_string();
         let args = [&["node", "--data-dir", &data], options].concat();
-        let line = within(self.namespace_of(name), &program, &args);
-        let process = Process::start_with(name, &line.program, &line.args, &log, &environment)?;
+        let line = netns_command(self.namespace_of(name), &program, &args);
+        let process = ChildProcess::start_with(name, &line.program, &line.args, &log, &environment)?;
         let node = self.nodes.iter_mut().find(|node| node.name == name).context("no such node")?;
         node.process = Some(process);
         Ok(())
@@ -323,53 +325,53 @@ impl Cluster {
 
     /// All nodes, running or not.
     #[must_use]
-    pub fn nodes(&self) -> &[Node] {
+    pub fn nodes(&self) -> &[TestNode] {
         &self.nodes
     }
 
     /// A node by name.
-    pub fn node(&self, name: &str) -> Result<&Node> {
+    pub fn node(&self, name: &str) -> Result<&TestNode> {
         self.nodes.iter().find(|node| node.name == name).with_context(|| format!("no node {name}"))
     }
 
     /// The Web Admin, once started.
     #[must_use]
-    pub fn admin(&self) -> Option<&Admin> {
+    pub fn admin(&self) -> Option<&TestAdmin> {
         self.admin.as_ref()
     }
 
     /// Runs `quire --data-dir D ARGS` against one node.
-    pub fn quire(&self, name: &str, args: &[&str]) -> Result<Output> {
+    pub fn quire(&self, name: &str, args: &[&str]) -> Result<CommandOutput> {
         let data = self.node(name)?.data.display().to_string();
         self.programs.quire(&[&["--data-dir", &data], args].concat())
     }
 
     /// The same against the first running node.
-    pub fn any(&self, args: &[&str]) -> Result<Output> {
+    pub fn quire_any(&self, args: &[&str]) -> Result<CommandOutput> {
         let node = self.nodes.iter().find(|node| node.process.is_some()).context("no node runs")?;
         self.quire(&node.name, args)
     }
 
     /// A listing as JSON from the first running node: `["devices"]`, `["units"]`, `["readings"]`.
     pub fn list(&self, what: &[&str]) -> Result<Vec<Value>> {
-        self.any(&[what, &["--format", "json"]].concat())?.json()
+        self.quire_any(&[what, &["--format", "json"]].concat())?.json()
     }
 
     /// One node's status.
-    pub fn status_of(&self, name: &str) -> Result<Status> {
+    pub fn status_of(&self, name: &str) -> Result<ParsedStatus> {
         let rows = self.quire(name, &["status", "--format", "json"])?.json()?;
         let row = rows.into_iter().next().context("`status` printed nothing")?;
         serde_json::from_value(row).context("read `status`")
     }
 
     /// The status by the first running node.
-    pub fn status(&self) -> Result<Status> {
+    pub fn status(&self) -> Result<ParsedStatus> {
         let node = self.nodes.iter().find(|node| node.process.is_some()).context("no node runs")?;
         self.status_of(&node.name)
     }
 
     /// The status by the first node that answers, for when a process may have been killed from outside.
-    pub fn first_status(&self) -> Result<Status> {
+    pub fn first_status(&self) -> Result<ParsedStatus> {
         let running = self.nodes.iter().filter(|node| node.process.is_some());
         running.map(|node| self.status_of(&node.name)).find(Result::is_ok).context("no node answers")?
     }
@@ -378,7 +380,7 @@ impl Cluster {
     pub fn apply(&self, settings: &str) -> Result<String> {
         let file = self.scratch("settings.toml");
         std::fs::write(&file, settings).context("write the settings")?;
-        self.any(&["settings", "apply", &file.display().to_string()])?.ok()
+        self.quire_any(&["settings", "apply", &file.display().to_string()])?.ok()
     }
 
     /// Starts the Web Admin, anew where it ran before, and waits for its console.
@@ -390,15 +392,15 @@ impl Cluster {
         };
         let (path, on, people) = (data.display().to_string(), listen.to_string(), console.to_string());
         let args = ["serve", "--data-dir", &path, "--listen", &on, "--console", &people];
-        let line = within(self.namespace_of("admin"), &self.programs.path("quire-admin"), &args);
-        let mut process = Process::start("admin", &line.program, &line.args, &self.log_of("admin"))?;
-        wait("the Web Admin to answer", TRANSITION, || {
-            process.must_run()?;
-            let (status, _) = inside(self.namespace_of("admin"), || http_get(console, "/readyz"))??;
+        let line = netns_command(self.namespace_of("admin"), &self.programs.path("quire-admin"), &args);
+        let mut process = ChildProcess::start("admin", &line.program, &line.args, &self.log_of("admin"))?;
+        wait("the Web Admin to answer", TRANSITION_TIMEOUT, || {
+            process.ensure_running()?;
+            let (status, _) = in_netns(self.namespace_of("admin"), || http_get(console, "/readyz"))??;
             ensure!(status == 200, "/readyz says {status}");
             Ok(())
         })?;
-        self.admin = Some(Admin { data, listen, console, process });
+        self.admin = Some(TestAdmin { data, listen, console, process });
         Ok(())
     }
 
@@ -409,10 +411,10 @@ impl Cluster {
     }
 
     /// Runs `quire-admin --data-dir D ARGS`.
-    pub fn quire_admin(&self, args: &[&str]) -> Result<Output> {
+    pub fn quire_admin(&self, args: &[&str]) -> Result<CommandOutput> {
         let admin = self.admin.as_ref().context("no Web Admin runs")?;
         let data = admin.data.display().to_string();
-        run(&self.programs.path("quire-admin"), &[&["--data-dir", &data], args].concat(), COMMAND)
+        run(&self.programs.path("quire-admin"), &[&["--data-dir", &data], args].concat(), COMMAND_TIMEOUT)
     }
 
     /// A listing of the Web Admin as JSON: `devices`, `readings`, `links`.
@@ -423,7 +425,7 @@ impl Cluster {
     /// Has a site do something by a job of the Web Admin; gives the job once the site has said how it ended.
     pub fn job(&self, site: &str, what: &[&str]) -> Result<Value> {
         let id = self.quire_admin(&[&["job", site], what].concat())?.ok()?.trim().to_owned();
-        wait("the job to be closed", TRANSITION, || {
+        wait("the job to be closed", TRANSITION_TIMEOUT, || {
             let mut jobs = self.admin_list("jobs")?.into_iter();
             let job = jobs.find(|job| job["id"] == id.as_str()).context("it is not listed")?;
             ensure!(job["closed_at"].is_string(), "{job}");
@@ -442,13 +444,13 @@ impl Cluster {
         let code = self.scratch("enrolment.code");
         std::fs::write(&code, field("code:")?).context("write the code")?;
         let (url, code) = (format!("https://{}", admin.listen), format!("@{}", code.display()));
-        self.any(&["enroll", "--upstream", &url, "--code", &code, "--pin", field("pin:")?])?.ok()?;
+        self.quire_any(&["enroll", "--upstream", &url, "--code", &code, "--pin", field("pin:")?])?.ok()?;
         self.await_upstream().map(drop)
     }
 
     /// Waits until some node holds the upstream link; gives the status that says so.
-    pub fn await_upstream(&self) -> Result<Status> {
-        wait("the upstream link", TRANSITION, || {
+    pub fn await_upstream(&self) -> Result<ParsedStatus> {
+        wait("the upstream link", TRANSITION_TIMEOUT, || {
             let status = self.status()?;
             ensure!(status.upstream.state == "connected", "it is {:?}", status.upstream);
             Ok(status)
@@ -457,7 +459,7 @@ impl Cluster {
 
     /// Whoever leads by the first running node's word.
     pub fn leader(&self) -> Result<String> {
-        wait("a leader", TRANSITION, || {
+        wait("a leader", TRANSITION_TIMEOUT, || {
             let status = self.status()?;
             let leader = status.leader.filter(|_| status.quorum).context("nobody leads")?;
             let runs = self.nodes.iter().any(|node| node.name == leader && node.process.is_some());
@@ -466,13 +468,13 @@ impl Cluster {
         })
     }
 
-    fn running(&mut self, name: &str) -> Result<&mut Process> {
+    fn running(&mut self, name: &str) -> Result<&mut ChildProcess> {
         let node = self.nodes.iter_mut().find(|node| node.name == name).context("no such node")?;
         node.process.as_mut().with_context(|| format!("{name} does not run"))
     }
 
     /// Ends the process of a node; what its log says of errors is kept.
-    fn end<T>(&mut self, name: &str, how: impl FnOnce(&mut Process) -> T) -> Result<T> {
+    fn end<T>(&mut self, name: &str, how: impl FnOnce(&mut ChildProcess) -> T) -> Result<T> {
         let node = self.nodes.iter_mut().find(|node| node.name == name).context("no such node")?;
         let mut process = node.process.take().with_context(|| format!("{name} does not run"))?;
         let ended = how(&mut process);
@@ -482,7 +484,7 @@ impl Cluster {
 
     /// `kill -9`.
     pub fn kill(&mut self, name: &str) -> Result<()> {
-        self.end(name, Process::kill)
+        self.end(name, ChildProcess::kill)
     }
 
     /// Sends a signal to a running node.
@@ -494,13 +496,15 @@ impl Cluster {
 
     /// Ends a node politely.
     pub fn stop(&mut self, name: &str) -> Result<()> {
-        self.end(name, |process| process.terminate(GOODBYE))?.map(drop)
+        self.end(name, |process| process.terminate(SHUTDOWN_TIMEOUT))?.map(drop)
     }
 
     /// Waits until a node has ended by itself; gives its exit status and its log.
-    pub fn await_end(&mut self, name: &str) -> Result<(Option<i32>, String)> {
+    pub fn await_exit(&mut self, name: &str) -> Result<(Option<i32>, String)> {
         let process = self.running(name)?;
-        let ended = wait(&format!("{name} to end"), TRANSITION, || process.ended().context("it still runs"))?;
+        let ended = wait(&format!("{name} to end"), TRANSITION_TIMEOUT, || {
+            process.exit_status().context("it still runs")
+        })?;
         Ok((ended.code(), self.end(name, |process| process.log())?))
     }
 
@@ -510,19 +514,19 @@ impl Cluster {
     }
 
     /// An error once a node has ended that was started.
-    pub fn must_run(&mut self, name: &str) -> Result<()> {
-        self.running(name)?.must_run()
+    pub fn ensure_running(&mut self, name: &str) -> Result<()> {
+        self.running(name)?.ensure_running()
     }
 
     /// Process ids of everything that runs.
     #[must_use]
     pub fn process_ids(&self) -> Vec<u32> {
         let nodes = self.nodes.iter().filter_map(|node| node.process.as_ref());
-        nodes.chain(self.admin.as_ref().map(|admin| &admin.process)).map(Process::id).collect()
+        nodes.chain(self.admin.as_ref().map(|admin| &admin.process)).map(ChildProcess::id).collect()
     }
 
     /// Lines of level ERROR that contain `text` are expected from now on.
-    pub fn announce(&mut self, text: &str) {
+    pub fn expect_error(&mut self, text: &str) {
         self.announced.push(text.to_owned());
     }
 
@@ -542,14 +546,14 @@ impl Cluster {
 
     /// Ends everything politely, whatever state it is in; gives the last lines of each process and how it ended.
     pub fn stop_all(&mut self) -> Result<Vec<(String, ExitStatus)>> {
-        let nodes: Vec<Process> = self.nodes.iter_mut().filter_map(|node| node.process.take()).collect();
+        let nodes: Vec<ChildProcess> = self.nodes.iter_mut().filter_map(|node| node.process.take()).collect();
         let admin = self.admin.take().map(|admin| admin.process);
         // All at once: the last one would otherwise wait for a quorum that is gone. The Web Admin after
         // them, so that no node loses its link before it is asked to end.
         nodes.iter().for_each(|process| process.signal(Signal::SIGTERM));
         let mut ends = Vec::new();
         for mut process in nodes.into_iter().chain(admin) {
-            let ended = process.terminate(GOODBYE);
+            let ended = process.terminate(SHUTDOWN_TIMEOUT);
             self.errors.extend(process.errors());
             ends.push((process.tail(), ended?));
         }
@@ -559,15 +563,15 @@ impl Cluster {
 }
 
 /// Without [`Cluster::finish`] something failed: say all that is known.
-impl Drop for Cluster {
+impl Drop for TestCluster {
     fn drop(&mut self) {
         if self.finished || interrupted() {
             return;
         }
-        complain(&format!("status at the end: {:?}", self.status()));
+        print_stderr(&format!("status at the end: {:?}", self.status()));
         let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
         for process in processes.chain(self.admin.as_ref().map(|admin| &admin.process)) {
-            complain(&format!("{}{}", process.tail(), process.errors().join("\n")));
+            print_stderr(&format!("{}{}", process.tail(), process.errors().join("\n")));
         }
     }
 }
@@ -575,7 +579,7 @@ impl Drop for Cluster {
 /// An address of 127.0.0.0/8 for one cluster: by process, and counted within it. 127.128.0.0/9 is left to
 /// clusters; simulated devices are below.
 #[must_use]
-pub fn own_host() -> IpAddr {
+pub fn unique_loopback() -> IpAddr {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     let [.., high, low] = std::process::id().to_be_bytes();
     let n = NEXT.fetch_add(1, Ordering::Relaxed);

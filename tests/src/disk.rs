@@ -8,21 +8,21 @@ use std::process::Command;
 
 /// A small file system of its own; it goes with this.
 #[derive(Debug)]
-pub struct Disk(PathBuf);
+pub struct SmallDisk(PathBuf);
 
-impl Disk {
+impl SmallDisk {
     /// `None` where none can be mounted.
     ///
     /// # Errors
     /// When there is no room for a directory.
-    pub fn mount(at: &Path, megabytes: u64) -> Result<Option<Disk>> {
+    pub fn mount(at: &Path, megabytes: u64) -> Result<Option<SmallDisk>> {
         std::fs::create_dir(at).context("make a place for a disk")?;
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={megabytes}m,mode=0700"), "quire-test"])
             .arg(at)
             .output()
             .context("run mount")?;
-        Ok(mounted.status.success().then(|| Disk(at.to_owned())))
+        Ok(mounted.status.success().then(|| SmallDisk(at.to_owned())))
     }
 
     /// Leaves so many MB; 0: nothing at all. Takes more where there is more again.
@@ -53,7 +53,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for SmallDisk {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(&self.0).output();
     }

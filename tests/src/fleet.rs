@@ -4,10 +4,12 @@
 //! supply, [`Fleet::truth`] is what a discovery should find and [`Fleet::counts`] is what the devices saw of it.
 //! Linux answers for all of 127.0.0.0/8 without any setup.
 
-use crate::ber::Request;
-use crate::mib::Table;
+use crate::ber::BerRequest;
+use crate::mib::MibTable;
 use crate::models::{OTHERS, PRINTERS};
-use crate::printer::{Behaviour, Device, Heard, Levels, Manner, Reply, Truth};
+use crate::printer::{
+    Behaviour, CommonDeviceConfig, DeviceReply, FleetDevice, GroundTruth, PacketClass, SupplyLevels,
+};
 use crate::process::raise_file_limit;
 use anyhow::{Context, Result, bail};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
@@ -22,50 +24,50 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Longest time in which nobody looks whether to stop.
-const STOP_CHECK: Duration = Duration::from_millis(50);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Delayed responses: of 1,024 devices 10 each. More are dropped, as by a device whose queue is full.
-const DELAYED_MAX: usize = 10_240;
+const MAX_DELAYED_RESPONSES: usize = 10_240;
 /// Packets taken from one socket before the others get their turn.
 const BURST: usize = 8;
 /// Peers remembered by name for one device; a polite cluster needs one or two.
-const PEERS_MAX: usize = 16;
+const MAX_RECORDED_PEERS: usize = 16;
 
 /// What a fleet is made of.
 #[derive(Debug, Clone, clap::Args)]
-pub struct Spec {
+pub struct FleetSpec {
     /// Address of the first device.
-    #[arg(long, default_value_t = Spec::default().base)]
+    #[arg(long, default_value_t = FleetSpec::default().base)]
     pub base: Ipv4Addr,
     /// UDP port of all.
-    #[arg(long, default_value_t = Spec::default().port)]
+    #[arg(long, default_value_t = FleetSpec::default().port)]
     pub port: u16,
     /// How many printers.
-    #[arg(long, default_value_t = Spec::default().printers)]
+    #[arg(long, default_value_t = FleetSpec::default().printers)]
     pub printers: usize,
     /// How many switches, servers, UPS and cameras.
-    #[arg(long, default_value_t = Spec::default().others)]
+    #[arg(long, default_value_t = FleetSpec::default().others)]
     pub others: usize,
     /// Devices in a /24 before the next is begun; fewer where the first address leaves less room behind it.
-    #[arg(long, default_value_t = Spec::default().per_net)]
+    #[arg(long, default_value_t = FleetSpec::default().per_net)]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=254))]
     pub per_net: u8,
     /// Read community.
-    #[arg(long, default_value_t = Spec::default().community)]
+    #[arg(long, default_value_t = FleetSpec::default().community)]
     pub community: String,
     /// Decides models, serials, addresses, counters and levels.
-    #[arg(long, default_value_t = Spec::default().seed)]
+    #[arg(long, default_value_t = FleetSpec::default().seed)]
     pub seed: u64,
     /// Allow addresses outside 127.0.0.0/8; they must be this machine's or container's own.
     #[arg(long)]
     pub any_address: bool,
     /// Printers with faults.
     #[command(flatten)]
-    pub faults: Faults,
+    pub faults: FleetFaults,
 }
 
 /// How many printers have which fault; the first ones drawn get them, one each.
 #[derive(Debug, Clone, Default, clap::Args)]
-pub struct Faults {
+pub struct FleetFaults {
     /// Printers that sleep after 60 s and take 3 s to wake.
     #[arg(long, default_value_t)]
     pub sleepy: usize,
@@ -86,9 +88,9 @@ pub struct Faults {
     pub slow: usize,
 }
 
-impl Default for Spec {
+impl Default for FleetSpec {
     fn default() -> Self {
-        Spec {
+        FleetSpec {
             base: Ipv4Addr::new(127, 2, 0, 1),
             port: 1161,
             printers: 200,
@@ -97,12 +99,12 @@ impl Default for Spec {
             community: "public".to_owned(),
             seed: 1,
             any_address: false,
-            faults: Faults::default(),
+            faults: FleetFaults::default(),
         }
     }
 }
 
-impl Faults {
+impl FleetFaults {
     /// The behaviour of the n-th printer drawn.
     fn behaviour(&self, n: usize) -> Behaviour {
         let plain = Behaviour::default();
@@ -125,15 +127,17 @@ impl Faults {
     }
 }
 
-impl Spec {
+impl FleetSpec {
     /// Makes the devices, in order of address, without binding anything.
-    pub fn devices(&self) -> Result<Vec<Device>> {
+    pub fn devices(&self) -> Result<Vec<FleetDevice>> {
         let tables: Vec<_> = PRINTERS
             .iter()
-            .map(|model| (Arc::new(Table::printer(model, false)), Arc::new(Table::printer(model, true))))
+            .map(|model| {
+                (Arc::new(MibTable::printer(model, false)), Arc::new(MibTable::printer(model, true)))
+            })
             .collect();
-        let other_tables: Vec<_> = OTHERS.iter().map(|model| Arc::new(Table::other(model))).collect();
-        let manner = Manner { community: &self.community, seed: self.seed };
+        let other_tables: Vec<_> = OTHERS.iter().map(|model| Arc::new(MibTable::other(model))).collect();
+        let manner = CommonDeviceConfig { community: &self.community, seed: self.seed };
         let mut draw: Vec<(bool, usize)> = (0..self.printers).map(|n| (true, n)).collect();
         draw.extend((0..self.others).map(|n| (false, n)));
         draw.shuffle(&mut StdRng::seed_from_u64(self.seed));
@@ -145,10 +149,16 @@ impl Spec {
                 if printer {
                     let kind = n % PRINTERS.len();
                     let behaviour = self.faults.behaviour(n);
-                    Device::printer(address, &PRINTERS[kind], &tables[kind], behaviour, &manner)
+                    FleetDevice::printer(address, &PRINTERS[kind], &tables[kind], behaviour, &manner)
                 } else {
                     let kind = n % OTHERS.len();
-                    Device::other(address, &OTHERS[kind], &other_tables[kind], Behaviour::default(), &manner)
+                    FleetDevice::other(
+                        address,
+                        &OTHERS[kind],
+                        &other_tables[kind],
+                        Behaviour::default(),
+                        &manner,
+                    )
                 }
             })
             .collect())
@@ -179,7 +189,7 @@ impl Spec {
 
 /// What one device saw of those who asked it.
 #[derive(Debug, Clone, Default)]
-pub struct Count {
+pub struct DeviceTraffic {
     /// Packets that came in.
     pub received: u64,
     /// Of them, SET requests: must stay 0.
@@ -190,12 +200,12 @@ pub struct Count {
     pub last_ms: u64,
 }
 
-impl Count {
-    fn take(&mut self, heard: Heard, peer: SocketAddr, now: Duration) {
+impl DeviceTraffic {
+    fn record(&mut self, heard: PacketClass, peer: SocketAddr, now: Duration) {
         self.received += 1;
-        self.sets += u64::from(heard == Heard::Set);
+        self.sets += u64::from(heard == PacketClass::Set);
         self.last_ms = now.as_millis() as u64;
-        if self.peers.len() < PEERS_MAX && !self.peers.contains(&peer) {
+        if self.peers.len() < MAX_RECORDED_PEERS && !self.peers.contains(&peer) {
             self.peers.push(peer);
         }
     }
@@ -206,26 +216,26 @@ impl Count {
 pub struct Fleet {
     stop: Arc<AtomicBool>,
     worker: Option<JoinHandle<()>>,
-    counts: Arc<Mutex<Vec<Count>>>,
-    truth: Vec<Truth>,
-    levels: BTreeMap<Ipv4Addr, Levels>,
+    counts: Arc<Mutex<Vec<DeviceTraffic>>>,
+    truth: Vec<GroundTruth>,
+    levels: BTreeMap<Ipv4Addr, SupplyLevels>,
 }
 
 impl Fleet {
     /// Binds every address and begins to answer. Fails without a trace when one is taken.
-    pub fn start(spec: &Spec) -> Result<Fleet> {
+    pub fn start(spec: &FleetSpec) -> Result<Fleet> {
         let devices = spec.devices()?;
         raise_file_limit(devices.len() as u64 + 1024);
-        let truth: Vec<Truth> = devices.iter().map(|device| device.truth().clone()).collect();
+        let truth: Vec<GroundTruth> = devices.iter().map(|device| device.truth().clone()).collect();
         let levels = devices.iter().map(|device| (device.truth().address, device.levels())).collect();
-        let bound = |device: Device| {
+        let bound = |device: FleetDevice| {
             let address = SocketAddrV4::new(device.truth().address, spec.port);
             let socket = UdpSocket::bind(address).with_context(|| format!("listen on {address}"))?;
             socket.set_nonblocking(true).context("make a socket non-blocking")?;
             Ok(Endpoint { socket, device })
         };
         let endpoints = devices.into_iter().map(bound).collect::<Result<Vec<_>>>()?;
-        let counts = Arc::new(Mutex::new(vec![Count::default(); endpoints.len()]));
+        let counts = Arc::new(Mutex::new(vec![DeviceTraffic::default(); endpoints.len()]));
         let stop = Arc::new(AtomicBool::new(false));
         let mut worker = Worker::new(endpoints, Arc::clone(&counts))?;
         let told = Arc::clone(&stop);
@@ -236,12 +246,12 @@ impl Fleet {
 
     /// What it simulates, in order of address.
     #[must_use]
-    pub fn truth(&self) -> &[Truth] {
+    pub fn truth(&self) -> &[GroundTruth] {
         &self.truth
     }
 
     /// The printers that answer.
-    pub fn printers(&self) -> impl Iterator<Item = &Truth> {
+    pub fn printers(&self) -> impl Iterator<Item = &GroundTruth> {
         self.truth.iter().filter(|truth| truth.printer && !truth.silent)
     }
 
@@ -254,7 +264,7 @@ impl Fleet {
 
     /// What each device has seen so far, in the order of [`Fleet::truth`].
     #[must_use]
-    pub fn counts(&self) -> Vec<Count> {
+    pub fn counts(&self) -> Vec<DeviceTraffic> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
@@ -271,7 +281,7 @@ impl Drop for Fleet {
 #[derive(Debug)]
 struct Endpoint {
     socket: UdpSocket,
-    device: Device,
+    device: FleetDevice,
 }
 
 /// A response that waits for its device's latency; ordered so that the heap gives the earliest.
@@ -285,14 +295,14 @@ struct Delayed {
 
 struct Worker {
     endpoints: Vec<Endpoint>,
-    counts: Arc<Mutex<Vec<Count>>>,
+    counts: Arc<Mutex<Vec<DeviceTraffic>>>,
     epoll: Epoll,
     started: Instant,
     delayed: BinaryHeap<Delayed>,
 }
 
 impl Worker {
-    fn new(endpoints: Vec<Endpoint>, counts: Arc<Mutex<Vec<Count>>>) -> Result<Worker> {
+    fn new(endpoints: Vec<Endpoint>, counts: Arc<Mutex<Vec<DeviceTraffic>>>) -> Result<Worker> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).context("make an epoll")?;
         for (n, endpoint) in endpoints.iter().enumerate() {
             epoll
@@ -307,8 +317,11 @@ impl Worker {
         let mut scratch = Scratch::default();
         while !stop.load(Ordering::Relaxed) {
             let now = self.started.elapsed();
-            let wait =
-                self.delayed.peek().map_or(STOP_CHECK, |next| next.due.0.saturating_sub(now)).min(STOP_CHECK);
+            let wait = self
+                .delayed
+                .peek()
+                .map_or(STOP_POLL_INTERVAL, |next| next.due.0.saturating_sub(now))
+                .min(STOP_POLL_INTERVAL);
             // Round up, else the last millisecond before a due response is spent spinning.
             let wait = u16::try_from(wait.as_micros().div_ceil(1000)).unwrap_or(u16::MAX);
             let ready = match self.epoll.wait(&mut events, EpollTimeout::from(wait)) {
@@ -323,30 +336,37 @@ impl Worker {
             let burst = if ready > 32 { 1 } else { BURST };
             for event in &events[..ready] {
                 let n = event.data() as usize;
-                self.hear(n, burst, now, &mut scratch, &mut counts[n]);
+                self.receive(n, burst, now, &mut scratch, &mut counts[n]);
             }
             self.send_due(now);
         }
     }
 
-    fn hear(&mut self, n: usize, burst: usize, now: Duration, scratch: &mut Scratch, count: &mut Count) {
+    fn receive(
+        &mut self,
+        n: usize,
+        burst: usize,
+        now: Duration,
+        scratch: &mut Scratch,
+        count: &mut DeviceTraffic,
+    ) {
         let endpoint = &mut self.endpoints[n];
         for _ in 0..burst {
             let Ok((length, peer)) = endpoint.socket.recv_from(&mut scratch.input) else { return };
             let packet = &scratch.input[..length];
             let (heard, reply) =
                 endpoint.device.answer(packet, now, &mut scratch.request, &mut scratch.output);
-            count.take(heard, peer, now);
+            count.record(heard, peer, now);
             match reply {
-                Reply::Silence => {}
-                Reply::After(Duration::ZERO) => {
+                DeviceReply::Silence => {}
+                DeviceReply::After(Duration::ZERO) => {
                     let _ = endpoint.socket.send_to(&scratch.output, peer);
                 }
-                Reply::After(latency) if self.delayed.len() < DELAYED_MAX => {
+                DeviceReply::After(latency) if self.delayed.len() < MAX_DELAYED_RESPONSES => {
                     let due = std::cmp::Reverse(now + latency);
                     self.delayed.push(Delayed { due, endpoint: n, peer, packet: scratch.output.clone() });
                 }
-                Reply::After(_) => {}
+                DeviceReply::After(_) => {}
             }
         }
     }
@@ -362,12 +382,12 @@ impl Worker {
 struct Scratch {
     input: Vec<u8>,
     output: Vec<u8>,
-    request: Request,
+    request: BerRequest,
 }
 
 impl Default for Scratch {
     fn default() -> Self {
-        Scratch { input: vec![0; 65_536], output: Vec::with_capacity(1_500), request: Request::default() }
+        Scratch { input: vec![0; 65_536], output: Vec::with_capacity(1_500), request: BerRequest::default() }
     }
 }
 
@@ -379,9 +399,9 @@ mod tests {
 
     #[test]
     fn addresses_avoid_the_ends_of_a_net_and_serials_and_macs_are_unique() {
-        let spec = Spec { printers: 900, others: 100, per_net: 100, ..Spec::default() };
+        let spec = FleetSpec { printers: 900, others: 100, per_net: 100, ..FleetSpec::default() };
         let devices = spec.devices().unwrap();
-        let truth: Vec<&Truth> = devices.iter().map(Device::truth).collect();
+        let truth: Vec<&GroundTruth> = devices.iter().map(FleetDevice::truth).collect();
         assert!(truth.iter().all(|t| !matches!(t.address.octets()[3], 0 | 255)));
         let unique = |keys: Vec<String>| keys.iter().collect::<HashSet<_>>().len() == keys.len();
         assert!(unique(truth.iter().map(|t| t.mac.clone()).collect()));
@@ -391,20 +411,20 @@ mod tests {
 
     #[test]
     fn an_address_off_this_machine_is_refused() {
-        let spec = Spec { base: Ipv4Addr::new(10, 0, 0, 1), ..Spec::default() };
+        let spec = FleetSpec { base: Ipv4Addr::new(10, 0, 0, 1), ..FleetSpec::default() };
         assert!(spec.devices().unwrap_err().to_string().contains("127.0.0.0/8"));
-        assert!(Spec { any_address: true, ..spec }.devices().is_ok());
+        assert!(FleetSpec { any_address: true, ..spec }.devices().is_ok());
     }
 
     #[test]
     fn devices_answer_over_udp_and_count_who_asked() {
-        let spec = Spec {
+        let spec = FleetSpec {
             base: Ipv4Addr::new(127, 91, 0, 1),
             port: 21_161,
             printers: 3,
             others: 1,
-            faults: Faults { slow: 1, ..Faults::default() },
-            ..Spec::default()
+            faults: FleetFaults { slow: 1, ..FleetFaults::default() },
+            ..FleetSpec::default()
         };
         let fleet = Fleet::start(&spec).unwrap();
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();

@@ -8,8 +8,8 @@
 //! API: [`Lab::start`], [`Lab::near`], [`Lab::respond`], [`Lab::first`]; [`ip`], [`within`], [`inside`] for others' namespaces.
 
 use crate::cluster::Programs;
-use crate::process::{Process, complain, free_udp_port, run, wait};
-use crate::responder::{Seen, Spec};
+use crate::process::{ChildProcess, free_udp_port, print_stderr, run, wait};
+use crate::responder::{ResponderSpec, ResponderStats};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use std::net::Ipv4Addr;
@@ -17,11 +17,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const LAB_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Namespaces, or loopback.
 #[derive(Debug)]
-pub struct Lab {
+pub struct DirectLab {
     /// Names of both namespaces.
     names: Option<(String, String)>,
     dir: tempfile::TempDir,
@@ -30,7 +30,7 @@ pub struct Lab {
 
 /// A program and its arguments.
 #[derive(Debug, Clone)]
-pub struct Line {
+pub struct CommandLine {
     /// What to start.
     pub program: PathBuf,
     /// Its arguments.
@@ -48,18 +48,18 @@ pub(crate) fn ip_program() -> PathBuf {
 /// When it fails.
 pub fn ip(args: &str) -> Result<String> {
     let args: Vec<&str> = args.split(' ').collect();
-    run(&ip_program(), &args, PATIENCE)?.ok()
+    run(&ip_program(), &args, LAB_TIMEOUT)?.ok()
 }
 
 /// The line that runs a program in a network namespace, or where we are.
 #[must_use]
-pub fn within<S: AsRef<str>>(namespace: Option<&str>, program: &Path, args: &[S]) -> Line {
+pub fn netns_command<S: AsRef<str>>(namespace: Option<&str>, program: &Path, args: &[S]) -> CommandLine {
     let args = args.iter().map(|arg| arg.as_ref().to_owned());
     match namespace {
-        None => Line { program: program.to_owned(), args: args.collect() },
+        None => CommandLine { program: program.to_owned(), args: args.collect() },
         Some(name) => {
             let own = ["netns", "exec", name, &program.display().to_string()].map(str::to_owned);
-            Line { program: ip_program(), args: own.into_iter().chain(args).collect() }
+            CommandLine { program: ip_program(), args: own.into_iter().chain(args).collect() }
         }
     }
 }
@@ -68,7 +68,7 @@ pub fn within<S: AsRef<str>>(namespace: Option<&str>, program: &Path, args: &[S]
 ///
 /// # Errors
 /// When there is no such namespace, or the kernel refuses.
-pub fn enter(namespace: &str) -> Result<()> {
+pub fn enter_netns(namespace: &str) -> Result<()> {
     let file = Path::new("/run/netns").join(namespace);
     let file = std::fs::File::open(&file).with_context(|| format!("open {}", file.display()))?;
     nix::sched::setns(file, nix::sched::CloneFlags::CLONE_NEWNET).context("enter a network namespace")
@@ -78,25 +78,25 @@ pub fn enter(namespace: &str) -> Result<()> {
 ///
 /// # Errors
 /// When there is no such namespace.
-pub fn inside<T: Send>(namespace: Option<&str>, work: impl FnOnce() -> T + Send) -> Result<T> {
+pub fn in_netns<T: Send>(namespace: Option<&str>, work: impl FnOnce() -> T + Send) -> Result<T> {
     let Some(namespace) = namespace else { return Ok(work()) };
     std::thread::scope(|scope| {
-        let worker = scope.spawn(|| enter(namespace).map(|()| work()));
+        let worker = scope.spawn(|| enter_netns(namespace).map(|()| work()));
         worker.join().map_err(|_| anyhow::anyhow!("a thread in {namespace} panicked"))?
     })
 }
 
-impl Lab {
+impl DirectLab {
     /// Makes the namespaces; on loopback, with one line that says why, where that cannot be.
     ///
     /// # Errors
     /// When the second step fails where the first did not.
-    pub fn start() -> Result<Lab> {
+    pub fn start() -> Result<DirectLab> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let dir = tempfile::Builder::new().prefix("quire-lab-").tempdir().context("make a directory")?;
         let loopback = |why: &str, dir| {
-            complain(&format!("on loopback instead of network namespaces: {why}"));
-            Ok(Lab { names: None, dir, responders: AtomicU32::new(0) })
+            print_stderr(&format!("on loopback instead of network namespaces: {why}"));
+            Ok(DirectLab { names: None, dir, responders: AtomicU32::new(0) })
         };
         if !nix::unistd::geteuid().is_root() {
             return loopback("not root", dir);
@@ -110,7 +110,7 @@ impl Lab {
             return loopback(&format!("{error:#}"), dir);
         }
         // From here on dropping it removes what was made.
-        let lab = Lab { names: Some(names), dir, responders: AtomicU32::new(0) };
+        let lab = DirectLab { names: Some(names), dir, responders: AtomicU32::new(0) };
         lab.wire()?;
         Ok(lab)
     }
@@ -119,9 +119,9 @@ impl Lab {
     ///
     /// # Errors
     /// When there is no room for a directory.
-    pub fn loopback() -> Result<Lab> {
+    pub fn loopback() -> Result<DirectLab> {
         let dir = tempfile::Builder::new().prefix("quire-lab-").tempdir().context("make a directory")?;
-        Ok(Lab { names: None, dir, responders: AtomicU32::new(0) })
+        Ok(DirectLab { names: None, dir, responders: AtomicU32::new(0) })
     }
 
     fn wire(&self) -> Result<()> {
@@ -140,14 +140,14 @@ impl Lab {
 
     /// Whether these are namespaces.
     #[must_use]
-    pub fn is_apart(&self) -> bool {
+    pub fn uses_namespaces(&self) -> bool {
         self.names.is_some()
     }
 
     /// The first of the 131,072 addresses that a responder may answer for.
     #[must_use]
-    pub fn first(&self) -> Ipv4Addr {
-        if self.is_apart() { Ipv4Addr::new(10, 76, 0, 0) } else { Ipv4Addr::new(127, 64, 0, 0) }
+    pub fn first_address(&self) -> Ipv4Addr {
+        if self.uses_namespaces() { Ipv4Addr::new(10, 76, 0, 0) } else { Ipv4Addr::new(127, 64, 0, 0) }
     }
 
     /// A file in the lab's own directory.
@@ -158,8 +158,8 @@ impl Lab {
 
     /// The line that runs a program at the near end.
     #[must_use]
-    pub fn near<S: AsRef<str>>(&self, program: &Path, args: &[S]) -> Line {
-        within(self.names.as_ref().map(|names| names.0.as_str()), program, args)
+    pub fn near_command<S: AsRef<str>>(&self, program: &Path, args: &[S]) -> CommandLine {
+        netns_command(self.names.as_ref().map(|names| names.0.as_str()), program, args)
     }
 
     /// Status and body of an HTTP GET from the near end.
@@ -167,7 +167,9 @@ impl Lab {
     /// # Errors
     /// When the server does not answer.
     pub fn http_get(&self, server: std::net::SocketAddr, path: &str) -> Result<(u16, String)> {
-        inside(self.names.as_ref().map(|names| names.0.as_str()), || crate::process::http_get(server, path))?
+        in_netns(self.names.as_ref().map(|names| names.0.as_str()), || {
+            crate::process::http_get(server, path)
+        })?
     }
 
     /// The hardware address that leads to the far end, for programs that write their own frames.
@@ -185,7 +187,7 @@ impl Lab {
     ///
     /// # Errors
     /// When `ip` does not say.
-    pub fn sent(&self) -> Result<Option<u64>> {
+    pub fn packets_sent(&self) -> Result<Option<u64>> {
         let Some((near, _)) = &self.names else { return Ok(None) };
         let said = ip(&format!("-n {near} -j -s link show lan0"))?;
         let said: serde_json::Value = serde_json::from_str(&said).context("read what `ip` counts")?;
@@ -197,20 +199,25 @@ impl Lab {
     ///
     /// # Errors
     /// When it cannot be started.
-    pub fn respond(&self, spec: Spec) -> Result<Far> {
-        let port = if self.is_apart() { 161 } else { free_udp_port(Ipv4Addr::UNSPECIFIED.into())? };
-        let spec = Spec { port, first: self.first(), ..spec };
+    pub fn start_responder(&self, spec: ResponderSpec) -> Result<ResponderProcess> {
+        let port = if self.uses_namespaces() { 161 } else { free_udp_port(Ipv4Addr::UNSPECIFIED.into())? };
+        let spec = ResponderSpec { port, first: self.first_address(), ..spec };
         let name = format!("responder-{}", self.responders.fetch_add(1, Ordering::Relaxed));
-        Far::start(self.names.as_ref().map(|names| names.1.as_str()), spec, self.dir.path(), &name)
+        ResponderProcess::start(
+            self.names.as_ref().map(|names| names.1.as_str()),
+            spec,
+            self.dir.path(),
+            &name,
+        )
     }
 }
 
-impl Drop for Lab {
+impl Drop for DirectLab {
     fn drop(&mut self) {
         let Some((near, far)) = &self.names else { return };
         for name in [near, far] {
             if let Err(error) = ip(&format!("netns del {name}")) {
-                complain(&format!("{error:#}"));
+                print_stderr(&format!("{error:#}"));
             }
         }
     }
@@ -218,41 +225,46 @@ impl Drop for Lab {
 
 /// A running responder; dropping it ends it.
 #[derive(Debug)]
-pub struct Far {
+pub struct ResponderProcess {
     /// What it is made of.
-    pub spec: Spec,
-    process: Process,
+    pub spec: ResponderSpec,
+    process: ChildProcess,
     seen: PathBuf,
 }
 
-impl Far {
+impl ResponderProcess {
     /// Starts one in a network namespace, or where we are; `name` is that of its files in `dir`.
     ///
     /// # Errors
     /// When it does not start.
-    pub fn start(namespace: Option<&str>, spec: Spec, dir: &Path, name: &str) -> Result<Far> {
+    pub fn start(
+        namespace: Option<&str>,
+        spec: ResponderSpec,
+        dir: &Path,
+        name: &str,
+    ) -> Result<ResponderProcess> {
         let seen = dir.join(format!("{name}.json"));
         let told = serde_json::to_string(&spec).context("describe the devices")?;
         let program = Programs::find()?.path("quire-responder");
-        let line = within(namespace, &program, &[told, seen.display().to_string()]);
+        let line = netns_command(namespace, &program, &[told, seen.display().to_string()]);
         let log = dir.join(format!("{name}.log"));
-        let mut process = Process::start(name, &line.program, &line.args, &log)?;
-        wait("the devices to be ready", PATIENCE, || {
-            process.must_run()?;
+        let mut process = ChildProcess::start(name, &line.program, &line.args, &log)?;
+        wait("the devices to be ready", LAB_TIMEOUT, || {
+            process.ensure_running()?;
             ensure!(process.log().contains("ready"), "they said {:?}", process.log());
             Ok(())
         })?;
-        Ok(Far { spec, process, seen })
+        Ok(ResponderProcess { spec, process, seen })
     }
 
     /// What it has seen so far.
     ///
     /// # Errors
     /// When it does not say.
-    pub fn seen(&self) -> Result<Seen> {
+    pub fn stats(&self) -> Result<ResponderStats> {
         let _ = std::fs::remove_file(&self.seen);
         self.process.signal(Signal::SIGUSR1);
-        wait("the responder's counts", PATIENCE, || {
+        wait("the responder's counts", LAB_TIMEOUT, || {
             let text = std::fs::read(&self.seen).context("it has written nothing")?;
             serde_json::from_slice(&text).context("read the responder's counts")
         })
@@ -265,7 +277,7 @@ mod tests {
 
     #[test]
     fn a_lab_leaves_no_namespace_behind() {
-        let lab = Lab::start().unwrap();
+        let lab = DirectLab::start().unwrap();
         let Some((near, _)) = lab.names.clone() else {
             return quire_test_support::skip(quire_test_support::Need::Root, "no network namespaces");
         };

@@ -6,7 +6,7 @@
 
 /// How a supply tells its level (RFC 3805, prtMarkerSuppliesLevel).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Gauge {
+pub enum LevelKind {
     /// A number between 0 and max.
     Measured,
     /// -3: some remains.
@@ -19,7 +19,7 @@ pub enum Gauge {
 
 /// A row of prtMarkerSuppliesTable.
 #[derive(Debug, Clone, Copy)]
-pub struct Supply {
+pub struct SupplyModel {
     /// prtMarkerSuppliesDescription.
     pub name: &'static str,
     /// prtMarkerSuppliesType: 3 toner, 4 wasteToner, 5 ink, 9 opc, 15 fuser, 20 transferUnit, 21 tonerCartridge.
@@ -29,14 +29,14 @@ pub struct Supply {
     /// prtMarkerSuppliesMaxCapacity.
     pub max: i64,
     /// How the level is told.
-    pub gauge: Gauge,
+    pub gauge: LevelKind,
     /// prtMarkerColorantValue; empty where the row has no colorant.
     pub color: &'static str,
 }
 
 /// A value of a vendor's own object.
 #[derive(Debug, Clone, Copy)]
-pub enum Own {
+pub enum VendorValue {
     /// Text, in which `{serial}`, `{model}` and `{mac}` are replaced.
     Text(&'static str),
     /// An INTEGER.
@@ -53,7 +53,7 @@ pub enum Own {
 
 /// A kind of printer.
 #[derive(Debug)]
-pub struct Printer {
+pub struct PrinterModel {
     /// Maker, as a person says it.
     pub vendor: &'static str,
     /// Model without the maker's name.
@@ -75,14 +75,14 @@ pub struct Printer {
     /// prtConsoleDisplayBufferText when idle.
     pub display: &'static str,
     /// prtMarkerSuppliesTable.
-    pub supplies: &'static [Supply],
+    pub supplies: &'static [SupplyModel],
     /// Enterprise objects.
-    pub own: &'static [(&'static str, Own)],
+    pub own: &'static [(&'static str, VendorValue)],
 }
 
 /// Something on the network that is no printer.
 #[derive(Debug)]
-pub struct Other {
+pub struct NonPrinterModel {
     /// Maker.
     pub vendor: &'static str,
     /// What it is.
@@ -99,21 +99,21 @@ pub struct Other {
     pub host: bool,
 }
 
-const fn supply(name: &'static str, kind: u8, unit: u8, max: i64, color: &'static str) -> Supply {
-    Supply { name, kind, unit, max, gauge: Gauge::Measured, color }
+const fn supply(name: &'static str, kind: u8, unit: u8, max: i64, color: &'static str) -> SupplyModel {
+    SupplyModel { name, kind, unit, max, gauge: LevelKind::Measured, color }
 }
 
-const fn some(name: &'static str, kind: u8, color: &'static str) -> Supply {
-    Supply { name, kind, unit: 19, max: -2, gauge: Gauge::Some, color }
+const fn some(name: &'static str, kind: u8, color: &'static str) -> SupplyModel {
+    SupplyModel { name, kind, unit: 19, max: -2, gauge: LevelKind::Some, color }
 }
 
-const fn vague(name: &'static str, kind: u8, gauge: Gauge) -> Supply {
-    Supply { name, kind, unit: 19, max: -2, gauge, color: "" }
+const fn vague(name: &'static str, kind: u8, gauge: LevelKind) -> SupplyModel {
+    SupplyModel { name, kind, unit: 19, max: -2, gauge, color: "" }
 }
 
 /// The printers; a fleet takes them in turn.
-pub const PRINTERS: &[Printer] = &[
-    Printer {
+pub const PRINTERS: &[PrinterModel] = &[
+    PrinterModel {
         vendor: "HP",
         model: "LaserJet M605",
         object_id: "1.3.6.1.4.1.11.2.3.9.1",
@@ -131,17 +131,17 @@ pub const PRINTERS: &[Printer] = &[
         own: &[
             (
                 "1.3.6.1.4.1.11.2.3.9.1.1.7.0",
-                Own::Text(
+                VendorValue::Text(
                     "MFG:Hewlett-Packard;CMD:PJL,PML,PCLXL,POSTSCRIPT;MDL:HP LaserJet M605;CLS:PRINTER;DES:Hewlett-Packard LaserJet M605;SN:{serial};",
                 ),
             ),
-            ("1.3.6.1.4.1.11.2.3.9.4.2.1.1.3.2.0", Own::Text("HP LaserJet M605")),
-            ("1.3.6.1.4.1.11.2.3.9.4.2.1.1.3.3.0", Own::Text("{serial}")),
-            ("1.3.6.1.4.1.11.2.3.9.4.2.1.1.3.6.0", Own::Text("2309035_582100")),
-            ("1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.5.0", Own::Total),
+            ("1.3.6.1.4.1.11.2.3.9.4.2.1.1.3.2.0", VendorValue::Text("HP LaserJet M605")),
+            ("1.3.6.1.4.1.11.2.3.9.4.2.1.1.3.3.0", VendorValue::Text("{serial}")),
+            ("1.3.6.1.4.1.11.2.3.9.4.2.1.1.3.6.0", VendorValue::Text("2309035_582100")),
+            ("1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.5.0", VendorValue::Total),
         ],
     },
-    Printer {
+    PrinterModel {
         vendor: "HP",
         model: "Color LaserJet MFP M577",
         object_id: "1.3.6.1.4.1.11.2.3.9.1",
@@ -157,16 +157,16 @@ pub const PRINTERS: &[Printer] = &[
             supply("Cyan Cartridge HP CF361X", 3, 7, 9_500, "cyan"),
             supply("Magenta Cartridge HP CF363X", 3, 7, 9_500, "magenta"),
             supply("Yellow Cartridge HP CF362X", 3, 7, 9_500, "yellow"),
-            vague("Toner Collection Unit HP B5L37A", 4, Gauge::Some),
+            vague("Toner Collection Unit HP B5L37A", 4, LevelKind::Some),
         ],
         own: &[
-            ("1.3.6.1.4.1.11.2.3.9.4.2.1.1.3.3.0", Own::Text("{serial}")),
-            ("1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.5.0", Own::Total),
-            ("1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.6.0", Own::Mono),
-            ("1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.7.0", Own::Color),
+            ("1.3.6.1.4.1.11.2.3.9.4.2.1.1.3.3.0", VendorValue::Text("{serial}")),
+            ("1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.5.0", VendorValue::Total),
+            ("1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.6.0", VendorValue::Mono),
+            ("1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.7.0", VendorValue::Color),
         ],
     },
-    Printer {
+    PrinterModel {
         vendor: "Brother",
         model: "HL-L5200DW series",
         object_id: "1.3.6.1.4.1.2435.2.3.9.1",
@@ -181,15 +181,15 @@ pub const PRINTERS: &[Printer] = &[
         own: &[
             (
                 "1.3.6.1.4.1.2435.2.3.9.1.1.7.0",
-                Own::Text(
+                VendorValue::Text(
                     "MFG:Brother;CMD:PJL,PCL,PCLXL;MDL:HL-L5200DW series;CLS:PRINTER;CID:Brother Laser Type1;",
                 ),
             ),
-            ("1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.1.0", Own::Text("{serial}")),
-            ("1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.17.0", Own::Text("1.27")),
+            ("1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.1.0", VendorValue::Text("{serial}")),
+            ("1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.17.0", VendorValue::Text("1.27")),
         ],
     },
-    Printer {
+    PrinterModel {
         vendor: "Canon",
         model: "iR-ADV C5535",
         object_id: "1.3.6.1.4.1.1602.4.7",
@@ -205,15 +205,15 @@ pub const PRINTERS: &[Printer] = &[
             supply("Canon GPR-55 Cyan Toner", 3, 19, 100, "cyan"),
             supply("Canon GPR-55 Magenta Toner", 3, 19, 100, "magenta"),
             supply("Canon GPR-55 Yellow Toner", 3, 19, 100, "yellow"),
-            vague("Waste Toner", 4, Gauge::Some),
+            vague("Waste Toner", 4, LevelKind::Some),
         ],
         own: &[
-            ("1.3.6.1.4.1.1602.1.1.1.1.0", Own::Text("iR-ADV C5535")),
-            ("1.3.6.1.4.1.1602.1.1.1.4.0", Own::Text("63.21")),
-            ("1.3.6.1.4.1.1602.1.2.1.8.1.3.1.1", Own::Text("{serial}")),
+            ("1.3.6.1.4.1.1602.1.1.1.1.0", VendorValue::Text("iR-ADV C5535")),
+            ("1.3.6.1.4.1.1602.1.1.1.4.0", VendorValue::Text("63.21")),
+            ("1.3.6.1.4.1.1602.1.2.1.8.1.3.1.1", VendorValue::Text("{serial}")),
         ],
     },
-    Printer {
+    PrinterModel {
         vendor: "Ricoh",
         model: "MP C3004",
         object_id: "1.3.6.1.4.1.367.1.1",
@@ -229,24 +229,24 @@ pub const PRINTERS: &[Printer] = &[
             some("Cyan Toner", 3, "cyan"),
             some("Magenta Toner", 3, "magenta"),
             some("Yellow Toner", 3, "yellow"),
-            vague("Waste Toner", 4, Gauge::Unlimited),
+            vague("Waste Toner", 4, LevelKind::Unlimited),
         ],
         own: &[
-            ("1.3.6.1.4.1.367.3.2.1.1.1.1.0", Own::Text("MP C3004")),
-            ("1.3.6.1.4.1.367.3.2.1.1.1.2.0", Own::Text("1.19")),
-            ("1.3.6.1.4.1.367.3.2.1.2.1.4.0", Own::Text("{serial}")),
-            ("1.3.6.1.4.1.367.3.2.1.2.19.1.0", Own::Total),
-            ("1.3.6.1.4.1.367.3.2.1.2.24.1.1.2.1", Own::Text("black")),
-            ("1.3.6.1.4.1.367.3.2.1.2.24.1.1.2.2", Own::Text("cyan")),
-            ("1.3.6.1.4.1.367.3.2.1.2.24.1.1.2.3", Own::Text("magenta")),
-            ("1.3.6.1.4.1.367.3.2.1.2.24.1.1.2.4", Own::Text("yellow")),
-            ("1.3.6.1.4.1.367.3.2.1.2.24.1.1.5.1", Own::Percent(0)),
-            ("1.3.6.1.4.1.367.3.2.1.2.24.1.1.5.2", Own::Percent(1)),
-            ("1.3.6.1.4.1.367.3.2.1.2.24.1.1.5.3", Own::Percent(2)),
-            ("1.3.6.1.4.1.367.3.2.1.2.24.1.1.5.4", Own::Percent(3)),
+            ("1.3.6.1.4.1.367.3.2.1.1.1.1.0", VendorValue::Text("MP C3004")),
+            ("1.3.6.1.4.1.367.3.2.1.1.1.2.0", VendorValue::Text("1.19")),
+            ("1.3.6.1.4.1.367.3.2.1.2.1.4.0", VendorValue::Text("{serial}")),
+            ("1.3.6.1.4.1.367.3.2.1.2.19.1.0", VendorValue::Total),
+            ("1.3.6.1.4.1.367.3.2.1.2.24.1.1.2.1", VendorValue::Text("black")),
+            ("1.3.6.1.4.1.367.3.2.1.2.24.1.1.2.2", VendorValue::Text("cyan")),
+            ("1.3.6.1.4.1.367.3.2.1.2.24.1.1.2.3", VendorValue::Text("magenta")),
+            ("1.3.6.1.4.1.367.3.2.1.2.24.1.1.2.4", VendorValue::Text("yellow")),
+            ("1.3.6.1.4.1.367.3.2.1.2.24.1.1.5.1", VendorValue::Percent(0)),
+            ("1.3.6.1.4.1.367.3.2.1.2.24.1.1.5.2", VendorValue::Percent(1)),
+            ("1.3.6.1.4.1.367.3.2.1.2.24.1.1.5.3", VendorValue::Percent(2)),
+            ("1.3.6.1.4.1.367.3.2.1.2.24.1.1.5.4", VendorValue::Percent(3)),
         ],
     },
-    Printer {
+    PrinterModel {
         vendor: "Kyocera",
         model: "TASKalfa 3253ci",
         object_id: "1.3.6.1.4.1.1347.41",
@@ -262,15 +262,15 @@ pub const PRINTERS: &[Printer] = &[
             supply("TK-8335M", 21, 7, 15_000, "magenta"),
             supply("TK-8335Y", 21, 7, 15_000, "yellow"),
             supply("TK-8335K", 21, 7, 25_000, "black"),
-            vague("Waste Toner Box", 4, Gauge::Some),
+            vague("Waste Toner Box", 4, LevelKind::Some),
         ],
         own: &[
-            ("1.3.6.1.4.1.1347.43.5.1.1.1.1", Own::Text("TASKalfa 3253ci")),
-            ("1.3.6.1.4.1.1347.43.5.1.1.28.1", Own::Text("{serial}")),
-            ("1.3.6.1.4.1.1347.43.10.1.1.12.1.1", Own::Total),
+            ("1.3.6.1.4.1.1347.43.5.1.1.1.1", VendorValue::Text("TASKalfa 3253ci")),
+            ("1.3.6.1.4.1.1347.43.5.1.1.28.1", VendorValue::Text("{serial}")),
+            ("1.3.6.1.4.1.1347.43.10.1.1.12.1.1", VendorValue::Total),
         ],
     },
-    Printer {
+    PrinterModel {
         vendor: "Kyocera",
         model: "ECOSYS P3145dn",
         object_id: "1.3.6.1.4.1.1347.41",
@@ -281,14 +281,17 @@ pub const PRINTERS: &[Printer] = &[
         oui: [0x00, 0x17, 0xC8],
         color: false,
         display: "Sleeping...",
-        supplies: &[supply("TK-3160", 21, 7, 12_500, "black"), vague("Waste Toner Box", 4, Gauge::Unknown)],
+        supplies: &[
+            supply("TK-3160", 21, 7, 12_500, "black"),
+            vague("Waste Toner Box", 4, LevelKind::Unknown),
+        ],
         own: &[
-            ("1.3.6.1.4.1.1347.43.5.1.1.1.1", Own::Text("ECOSYS P3145dn")),
-            ("1.3.6.1.4.1.1347.43.5.1.1.28.1", Own::Text("{serial}")),
-            ("1.3.6.1.4.1.1347.43.10.1.1.12.1.1", Own::Total),
+            ("1.3.6.1.4.1.1347.43.5.1.1.1.1", VendorValue::Text("ECOSYS P3145dn")),
+            ("1.3.6.1.4.1.1347.43.5.1.1.28.1", VendorValue::Text("{serial}")),
+            ("1.3.6.1.4.1.1347.43.10.1.1.12.1.1", VendorValue::Total),
         ],
     },
-    Printer {
+    PrinterModel {
         vendor: "Konica Minolta",
         model: "bizhub C308",
         object_id: "1.3.6.1.4.1.18334.1.1.1.2.1.117.2.2",
@@ -305,16 +308,16 @@ pub const PRINTERS: &[Printer] = &[
             supply("Toner (Cyan)", 3, 19, 100, "cyan"),
             supply("Toner (Black)", 3, 19, 100, "black"),
             supply("Drum Cartridge (Black)", 9, 19, 100, ""),
-            vague("Waste Toner Box", 4, Gauge::Some),
+            vague("Waste Toner Box", 4, LevelKind::Some),
             supply("Fusing Unit", 15, 19, 100, ""),
             supply("Image Transfer Belt Unit", 20, 19, 100, ""),
         ],
         own: &[
-            ("1.3.6.1.4.1.18334.1.1.1.1.6.2.1.0", Own::Text("bizhub C308")),
-            ("1.3.6.1.4.1.18334.1.1.1.5.7.2.1.1.0", Own::Total),
+            ("1.3.6.1.4.1.18334.1.1.1.1.6.2.1.0", VendorValue::Text("bizhub C308")),
+            ("1.3.6.1.4.1.18334.1.1.1.5.7.2.1.1.0", VendorValue::Total),
         ],
     },
-    Printer {
+    PrinterModel {
         vendor: "Sharp",
         model: "MX-3070N",
         object_id: "1.3.6.1.4.1.2385.3.1.112.1.2",
@@ -330,14 +333,14 @@ pub const PRINTERS: &[Printer] = &[
             supply("Cyan Toner", 3, 19, 100, "cyan"),
             supply("Magenta Toner", 3, 19, 100, "magenta"),
             supply("Yellow Toner", 3, 19, 100, "yellow"),
-            vague("Toner Collection Container", 4, Gauge::Some),
+            vague("Toner Collection Container", 4, LevelKind::Some),
         ],
         own: &[
-            ("1.3.6.1.4.1.2385.1.1.19.2.1.3.5.4.61", Own::Mono),
-            ("1.3.6.1.4.1.2385.1.1.19.2.1.3.5.4.63", Own::Color),
+            ("1.3.6.1.4.1.2385.1.1.19.2.1.3.5.4.61", VendorValue::Mono),
+            ("1.3.6.1.4.1.2385.1.1.19.2.1.3.5.4.63", VendorValue::Color),
         ],
     },
-    Printer {
+    PrinterModel {
         vendor: "Xerox",
         model: "VersaLink C405",
         object_id: "1.3.6.1.4.1.253.8.62.1.35.2.3.1.1",
@@ -353,22 +356,24 @@ pub const PRINTERS: &[Printer] = &[
             supply("Cyan Toner Cartridge, PN 106R03514", 21, 7, 4_800, "cyan"),
             supply("Magenta Toner Cartridge, PN 106R03515", 21, 7, 4_800, "magenta"),
             supply("Yellow Toner Cartridge, PN 106R03513", 21, 7, 4_800, "yellow"),
-            vague("Waste Cartridge, PN 108R01416", 4, Gauge::Some),
+            vague("Waste Cartridge, PN 108R01416", 4, LevelKind::Some),
         ],
         own: &[
             (
                 "1.3.6.1.4.1.253.8.51.1.2.1.20.1",
-                Own::Text("MFG:Xerox;CMD:PCL 6,PostScript 3;MDL:VersaLink C405;CLS:PRINTER;SN:{serial};"),
+                VendorValue::Text(
+                    "MFG:Xerox;CMD:PCL 6,PostScript 3;MDL:VersaLink C405;CLS:PRINTER;SN:{serial};",
+                ),
             ),
-            ("1.3.6.1.4.1.253.8.53.13.2.1.6.1.20.1", Own::Total),
-            ("1.3.6.1.4.1.253.8.53.13.2.1.6.1.20.33", Own::Color),
-            ("1.3.6.1.4.1.253.8.53.13.2.1.6.1.20.34", Own::Mono),
-            ("1.3.6.1.4.1.253.8.53.13.2.1.8.1.20.1", Own::Text("Total Impressions")),
-            ("1.3.6.1.4.1.253.8.53.13.2.1.8.1.20.33", Own::Text("Color Impressions")),
-            ("1.3.6.1.4.1.253.8.53.13.2.1.8.1.20.34", Own::Text("Black Impressions")),
+            ("1.3.6.1.4.1.253.8.53.13.2.1.6.1.20.1", VendorValue::Total),
+            ("1.3.6.1.4.1.253.8.53.13.2.1.6.1.20.33", VendorValue::Color),
+            ("1.3.6.1.4.1.253.8.53.13.2.1.6.1.20.34", VendorValue::Mono),
+            ("1.3.6.1.4.1.253.8.53.13.2.1.8.1.20.1", VendorValue::Text("Total Impressions")),
+            ("1.3.6.1.4.1.253.8.53.13.2.1.8.1.20.33", VendorValue::Text("Color Impressions")),
+            ("1.3.6.1.4.1.253.8.53.13.2.1.8.1.20.34", VendorValue::Text("Black Impressions")),
         ],
     },
-    Printer {
+    PrinterModel {
         vendor: "Lexmark",
         model: "MX522adhe",
         object_id: "1.3.6.1.4.1.641.2.71107178",
@@ -384,9 +389,9 @@ pub const PRINTERS: &[Printer] = &[
             supply("Imaging Unit", 9, 7, 60_000, ""),
             supply("Maintenance Kit", 15, 7, 200_000, ""),
         ],
-        own: &[("1.3.6.1.4.1.641.2.1.2.1.2.1", Own::Text("MX522adhe"))],
+        own: &[("1.3.6.1.4.1.641.2.1.2.1.2.1", VendorValue::Text("MX522adhe"))],
     },
-    Printer {
+    PrinterModel {
         vendor: "Epson",
         model: "WF-C5790 Series",
         object_id: "1.3.6.1.4.1.1248.1.1.2.1.3.5.69.69.80.83.50",
@@ -405,13 +410,13 @@ pub const PRINTERS: &[Printer] = &[
             supply("Maintenance Box", 8, 19, 100, ""),
         ],
         own: &[
-            ("1.3.6.1.4.1.1248.1.2.2.1.1.1.2.1", Own::Text("WF-C5790 Series")),
-            ("1.3.6.1.4.1.1248.1.2.2.1.1.1.5.1", Own::Text("{serial}")),
-            ("1.3.6.1.4.1.1248.1.2.2.27.1.1.3.1.1", Own::Mono),
-            ("1.3.6.1.4.1.1248.1.2.2.27.1.1.4.1.1", Own::Color),
+            ("1.3.6.1.4.1.1248.1.2.2.1.1.1.2.1", VendorValue::Text("WF-C5790 Series")),
+            ("1.3.6.1.4.1.1248.1.2.2.1.1.1.5.1", VendorValue::Text("{serial}")),
+            ("1.3.6.1.4.1.1248.1.2.2.27.1.1.3.1.1", VendorValue::Mono),
+            ("1.3.6.1.4.1.1248.1.2.2.27.1.1.4.1.1", VendorValue::Color),
         ],
     },
-    Printer {
+    PrinterModel {
         vendor: "OKI",
         model: "C650",
         object_id: "1.3.6.1.4.1.2001.1.1.1.1",
@@ -431,11 +436,11 @@ pub const PRINTERS: &[Printer] = &[
             supply("Belt Unit", 20, 19, 100, ""),
         ],
         own: &[
-            ("1.3.6.1.4.1.2001.1.1.1.1.11.1.10.25.0", Own::Text("C650")),
-            ("1.3.6.1.4.1.2001.1.1.1.1.11.1.10.45.0", Own::Text("{serial}")),
+            ("1.3.6.1.4.1.2001.1.1.1.1.11.1.10.25.0", VendorValue::Text("C650")),
+            ("1.3.6.1.4.1.2001.1.1.1.1.11.1.10.45.0", VendorValue::Text("{serial}")),
         ],
     },
-    Printer {
+    PrinterModel {
         vendor: "Samsung",
         model: "M4020 Series",
         object_id: "1.3.6.1.4.1.236.11.5.1",
@@ -448,12 +453,12 @@ pub const PRINTERS: &[Printer] = &[
         display: "Sleeping...",
         supplies: &[supply("Black Toner S/N:CRUM-15042812345", 3, 7, 15_000, "black")],
         own: &[
-            ("1.3.6.1.4.1.236.11.5.1.1.1.1.0", Own::Text("Samsung M4020 Series")),
-            ("1.3.6.1.4.1.236.11.5.1.1.1.2.0", Own::Text("V4.00.02.28")),
-            ("1.3.6.1.4.1.236.11.5.1.1.1.4.0", Own::Text("{serial}")),
+            ("1.3.6.1.4.1.236.11.5.1.1.1.1.0", VendorValue::Text("Samsung M4020 Series")),
+            ("1.3.6.1.4.1.236.11.5.1.1.1.2.0", VendorValue::Text("V4.00.02.28")),
+            ("1.3.6.1.4.1.236.11.5.1.1.1.4.0", VendorValue::Text("{serial}")),
         ],
     },
-    Printer {
+    PrinterModel {
         vendor: "HP",
         model: "LaserJet 4250",
         object_id: "1.3.6.1.4.1.11.2.3.9.1",
@@ -466,17 +471,17 @@ pub const PRINTERS: &[Printer] = &[
         display: "Ready",
         supplies: &[
             supply("Black Print Cartridge HP Q5942X", 3, 7, 20_000, "black"),
-            vague("Fuser Kit", 15, Gauge::Unknown),
+            vague("Fuser Kit", 15, LevelKind::Unknown),
         ],
         own: &[
             (
                 "1.3.6.1.4.1.11.2.3.9.1.1.7.0",
-                Own::Text(
+                VendorValue::Text(
                     "MFG:Hewlett-Packard;CMD:PJL,MLC,PCLXL,PCL,POSTSCRIPT;MDL:hp LaserJet 4250;CLS:PRINTER;DES:Hewlett-Packard LaserJet 4250;",
                 ),
             ),
-            ("1.3.6.1.4.1.11.2.3.9.4.2.1.1.3.3.0", Own::Text("{serial}")),
-            ("1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.5.0", Own::Total),
+            ("1.3.6.1.4.1.11.2.3.9.4.2.1.1.3.3.0", VendorValue::Text("{serial}")),
+            ("1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.5.0", VendorValue::Total),
         ],
     },
 ];
@@ -486,14 +491,14 @@ const fn other(
     model: &'static str,
     object_id: &'static str,
     descr: &'static str,
-) -> Other {
-    Other { vendor, model, object_id, descr, oui: [0x00, 0x1B, 0x21], ports: 1, host: false }
+) -> NonPrinterModel {
+    NonPrinterModel { vendor, model, object_id, descr, oui: [0x00, 0x1B, 0x21], ports: 1, host: false }
 }
 
 /// Everything that must not be taken for a printer; HP's switch and Epson's projector share an
 /// enterprise number with printers.
-pub const OTHERS: &[Other] = &[
-    Other {
+pub const OTHERS: &[NonPrinterModel] = &[
+    NonPrinterModel {
         oui: [0x00, 0x1A, 0xA1],
         ports: 24,
         ..other(
@@ -503,7 +508,7 @@ pub const OTHERS: &[Other] = &[
             "Cisco IOS Software, C2960 Software (C2960-LANBASEK9-M), Version 12.2(55)SE7, RELEASE SOFTWARE (fc1)",
         )
     },
-    Other {
+    NonPrinterModel {
         oui: [0x00, 0x24, 0xA8],
         ports: 24,
         ..other(
@@ -513,7 +518,7 @@ pub const OTHERS: &[Other] = &[
             "HP J9145A E2910al-24G Switch, revision W.15.14.0014, ROM W.14.06",
         )
     },
-    Other {
+    NonPrinterModel {
         host: true,
         ..other(
             "Linux",
@@ -522,7 +527,7 @@ pub const OTHERS: &[Other] = &[
             "Linux app7 6.1.0-28-amd64 #1 SMP PREEMPT_DYNAMIC Debian 6.1.119-1 x86_64",
         )
     },
-    Other {
+    NonPrinterModel {
         host: true,
         ..other(
             "Microsoft",
@@ -537,12 +542,12 @@ pub const OTHERS: &[Other] = &[
         "1.3.6.1.4.1.318.1.3.27",
         "APC Web/SNMP Management Card (MB:v4.1.0 PF:v7.0.8 MN:AP9631 HR:08 MD:04/30/2018)",
     ),
-    Other {
+    NonPrinterModel {
         oui: [0x00, 0x11, 0x32],
         host: true,
         ..other("Synology", "DS920+", "1.3.6.1.4.1.8072.3.2.10", "Linux nas3 4.4.302+ #72806 SMP x86_64")
     },
-    Other {
+    NonPrinterModel {
         oui: [0xAC, 0xCC, 0x8E],
         ..other(
             "Axis",
@@ -551,16 +556,16 @@ pub const OTHERS: &[Other] = &[
             "; AXIS P1455-LE; Network Camera; 11.10.61; Apr 18 2024 18:48; 951.2; 1",
         )
     },
-    Other {
+    NonPrinterModel {
         oui: [0x00, 0x26, 0xAB],
         ..other("Epson", "projector", "1.3.6.1.4.1.1248.4.1", "EPSON Network Projector")
     },
-    Other {
+    NonPrinterModel {
         oui: [0x24, 0x5A, 0x4C],
         ports: 2,
         ..other("Ubiquiti", "U6-Pro", "1.3.6.1.4.1.41112", "UAP-U6-Pro 6.6.55.15189")
     },
-    Other {
+    NonPrinterModel {
         host: true,
         ..other(
             "VMware",

@@ -5,9 +5,9 @@
 //!
 //! API: [`Device::printer`], [`Device::other`], [`Device::answer`], [`Device::truth`], [`Device::levels`], [`Behaviour`].
 
-use crate::ber::{self, Request, V1, Value, pdu, tag};
-use crate::mib::{Cell, Row, Table};
-use crate::models::{Other, Printer};
+use crate::ber::{self, BerRequest, BerValue, V1, pdu, tag};
+use crate::mib::{MibCell, MibRow, MibTable};
+use crate::models::{NonPrinterModel, PrinterModel};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::net::Ipv4Addr;
@@ -67,7 +67,7 @@ impl Default for Behaviour {
 
 /// What a test may compare a discovery with.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Truth {
+pub struct GroundTruth {
     /// Where it answers.
     pub address: Ipv4Addr,
     /// Whether it is a printer.
@@ -92,7 +92,7 @@ pub struct Truth {
 
 /// What becomes of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reply {
+pub enum DeviceReply {
     /// Nothing is sent.
     Silence,
     /// `out` is to be sent after this long.
@@ -101,7 +101,7 @@ pub enum Reply {
 
 /// Why a packet was not answered, or how it was; for the counts of a fleet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Heard {
+pub enum PacketClass {
     /// A well-formed request with the right community.
     Request,
     /// Undecodable, of another version, or with another community.
@@ -111,13 +111,13 @@ pub enum Heard {
 }
 
 /// What is left of each supply, in percent; whoever holds a clone may change it while the device answers.
-pub type Levels = Arc<[AtomicU8; 8]>;
+pub type SupplyLevels = Arc<[AtomicU8; 8]>;
 
 /// A simulated device.
 #[derive(Debug)]
-pub struct Device {
-    truth: Truth,
-    table: Arc<Table>,
+pub struct FleetDevice {
+    truth: GroundTruth,
+    table: Arc<MibTable>,
     community: Vec<u8>,
     behaviour: Behaviour,
     name: String,
@@ -125,7 +125,7 @@ pub struct Device {
     mac: [u8; 6],
     pages: u64,
     color_percent: u64,
-    levels: Levels,
+    levels: SupplyLevels,
     rng: StdRng,
     awake_since: Option<Duration>,
     heard_at: Duration,
@@ -133,24 +133,24 @@ pub struct Device {
 
 /// What all devices of a fleet have in common.
 #[derive(Debug, Clone)]
-pub struct Manner<'a> {
+pub struct CommonDeviceConfig<'a> {
     /// Read community.
     pub community: &'a str,
     /// Decides serials, addresses, counters and levels.
     pub seed: u64,
 }
 
-impl Device {
+impl FleetDevice {
     /// A printer at `address`. `tables` are the model's, calm and low.
     #[must_use]
     pub fn printer(
         address: Ipv4Addr,
-        model: &Printer,
-        tables: &(Arc<Table>, Arc<Table>),
+        model: &PrinterModel,
+        tables: &(Arc<MibTable>, Arc<MibTable>),
         behaviour: Behaviour,
-        manner: &Manner<'_>,
-    ) -> Device {
-        let mut device = Device::bare(address, model.oui, &tables.0, behaviour, manner);
+        manner: &CommonDeviceConfig<'_>,
+    ) -> FleetDevice {
+        let mut device = FleetDevice::bare(address, model.oui, &tables.0, behaviour, manner);
         let low = device.rng.random_range(0..8) == 0;
         if low {
             device.levels[0].store(4, Ordering::Relaxed);
@@ -161,7 +161,7 @@ impl Device {
         device.truth.printer = true;
         device.truth.vendor = model.vendor.to_owned();
         device.truth.model = model.model.to_owned();
-        device.truth.serial = Some(invent(model.serial, u32::from(address), &mut device.rng));
+        device.truth.serial = Some(generate_serial(model.serial, u32::from(address), &mut device.rng));
         device.truth.total = Some(device.pages);
         device.truth.supplies = model.supplies.len();
         device.truth.low = low;
@@ -172,12 +172,12 @@ impl Device {
     #[must_use]
     pub fn other(
         address: Ipv4Addr,
-        model: &Other,
-        table: &Arc<Table>,
+        model: &NonPrinterModel,
+        table: &Arc<MibTable>,
         behaviour: Behaviour,
-        manner: &Manner<'_>,
-    ) -> Device {
-        let mut device = Device::bare(address, model.oui, table, behaviour, manner);
+        manner: &CommonDeviceConfig<'_>,
+    ) -> FleetDevice {
+        let mut device = FleetDevice::bare(address, model.oui, table, behaviour, manner);
         device.truth.vendor = model.vendor.to_owned();
         device.truth.model = model.model.to_owned();
         device
@@ -186,18 +186,18 @@ impl Device {
     fn bare(
         address: Ipv4Addr,
         oui: [u8; 3],
-        table: &Arc<Table>,
+        table: &Arc<MibTable>,
         behaviour: Behaviour,
-        manner: &Manner<'_>,
-    ) -> Device {
+        manner: &CommonDeviceConfig<'_>,
+    ) -> FleetDevice {
         let key = u64::from(u32::from(address));
         let mut rng = StdRng::seed_from_u64(manner.seed ^ key.wrapping_mul(0x9E37_79B9_7F4A_7C15));
         // Distinct by address: 24 bits of it stand behind the maker's three octets.
         let [_, a, b, c] = address.octets();
         let mac = [oui[0], oui[1], oui[2], a ^ manner.seed as u8, b, c];
         let levels = Arc::new(std::array::from_fn(|_| AtomicU8::new(rng.random_range(12..=100))));
-        Device {
-            truth: Truth {
+        FleetDevice {
+            truth: GroundTruth {
                 address,
                 printer: false,
                 vendor: String::new(),
@@ -226,13 +226,13 @@ impl Device {
 
     /// What it is.
     #[must_use]
-    pub fn truth(&self) -> &Truth {
+    pub fn truth(&self) -> &GroundTruth {
         &self.truth
     }
 
     /// The levels of its supplies, to be changed by a test.
     #[must_use]
-    pub fn levels(&self) -> Levels {
+    pub fn levels(&self) -> SupplyLevels {
         Arc::clone(&self.levels)
     }
 
@@ -242,15 +242,15 @@ impl Device {
         &mut self,
         packet: &[u8],
         now: Duration,
-        request: &mut Request,
+        request: &mut BerRequest,
         out: &mut Vec<u8>,
-    ) -> (Heard, Reply) {
+    ) -> (PacketClass, DeviceReply) {
         if request.read(packet).is_none() || request.community != self.community {
-            return (Heard::Foreign, Reply::Silence);
+            return (PacketClass::Foreign, DeviceReply::Silence);
         }
-        let heard = if request.kind == pdu::SET { Heard::Set } else { Heard::Request };
-        if self.is_mute(request, now) {
-            return (heard, Reply::Silence);
+        let heard = if request.kind == pdu::SET { PacketClass::Set } else { PacketClass::Request };
+        if self.drops_request(request, now) {
+            return (heard, DeviceReply::Silence);
         }
         let answered = match request.kind {
             pdu::GET => self.get(request, now, out),
@@ -259,10 +259,10 @@ impl Device {
             pdu::SET => self.refuse_set(request, out),
             _ => false,
         };
-        (heard, if answered { Reply::After(self.behaviour.latency) } else { Reply::Silence })
+        (heard, if answered { DeviceReply::After(self.behaviour.latency) } else { DeviceReply::Silence })
     }
 
-    fn is_mute(&mut self, request: &Request, now: Duration) -> bool {
+    fn drops_request(&mut self, request: &BerRequest, now: Duration) -> bool {
         let asleep = self.is_asleep(now);
         let behaviour = &self.behaviour;
         asleep
@@ -284,7 +284,7 @@ impl Device {
     }
 
     /// RFC 1157 §4.1.2, RFC 3416 §4.2.1.
-    fn get(&self, request: &Request, now: Duration, out: &mut Vec<u8>) -> bool {
+    fn get(&self, request: &BerRequest, now: Duration, out: &mut Vec<u8>) -> bool {
         let mut varbinds = Vec::with_capacity(512);
         for n in 0..request.len() {
             let name = request.name(n);
@@ -294,7 +294,7 @@ impl Device {
                 None => {
                     let known = self.table.has_object(name);
                     let exception = if known { tag::NO_SUCH_INSTANCE } else { tag::NO_SUCH_OBJECT };
-                    ber::push_varbind(&mut varbinds, &ber::encode_oid(name), Value::Empty(exception));
+                    ber::push_varbind(&mut varbinds, &ber::encode_oid(name), BerValue::Empty(exception));
                 }
             }
         }
@@ -302,7 +302,7 @@ impl Device {
     }
 
     /// RFC 1157 §4.1.3, RFC 3416 §4.2.2.
-    fn get_next(&self, request: &Request, now: Duration, out: &mut Vec<u8>) -> bool {
+    fn get_next(&self, request: &BerRequest, now: Duration, out: &mut Vec<u8>) -> bool {
         let mut varbinds = Vec::with_capacity(512);
         for n in 0..request.len() {
             let name = request.name(n);
@@ -313,7 +313,7 @@ impl Device {
                     ber::push_varbind(
                         &mut varbinds,
                         &ber::encode_oid(name),
-                        Value::Empty(tag::END_OF_MIB_VIEW),
+                        BerValue::Empty(tag::END_OF_MIB_VIEW),
                     );
                 }
             }
@@ -322,8 +322,8 @@ impl Device {
     }
 
     /// RFC 3416 §4.2.3: as many varbinds as fit, which is never an error.
-    fn get_bulk(&self, request: &Request, now: Duration, out: &mut Vec<u8>) -> bool {
-        let room = self.room(request);
+    fn get_bulk(&self, request: &BerRequest, now: Duration, out: &mut Vec<u8>) -> bool {
+        let room = self.varbind_capacity(request);
         let mut varbinds = Vec::with_capacity(room);
         let once = usize::try_from(request.non_repeaters).unwrap_or(0).min(request.len());
         let repetitions = request.max_repetitions.clamp(0, MAX_REPETITIONS);
@@ -349,7 +349,7 @@ impl Device {
                             Some(row) if round > 0 => row.name.to_vec(),
                             _ => ber::encode_oid(request.name(n)),
                         };
-                        ber::push_varbind(&mut varbinds, &name, Value::Empty(tag::END_OF_MIB_VIEW));
+                        ber::push_varbind(&mut varbinds, &name, BerValue::Empty(tag::END_OF_MIB_VIEW));
                     }
                 }
                 if varbinds.len() > room {
@@ -364,24 +364,24 @@ impl Device {
         self.finish(request, &varbinds, out)
     }
 
-    fn refuse_set(&self, request: &Request, out: &mut Vec<u8>) -> bool {
+    fn refuse_set(&self, request: &BerRequest, out: &mut Vec<u8>) -> bool {
         fail(out, request, if request.version == V1 { status::NO_SUCH_NAME } else { status::NOT_WRITABLE }, 1)
     }
 
     /// The first row at or behind `at` that the version can carry: SNMPv1 has no Counter64 (RFC 3584 §4.2.2.1).
-    fn next(&self, at: usize, version: u8) -> Option<(usize, &Row)> {
+    fn next(&self, at: usize, version: u8) -> Option<(usize, &MibRow)> {
         (at..)
             .map_while(|at| self.table.row(at).map(|row| (at, row)))
             .find(|(_, row)| fits_version(row, version))
     }
 
     /// Octets for varbinds: the header takes 40 and the community.
-    fn room(&self, request: &Request) -> usize {
+    fn varbind_capacity(&self, request: &BerRequest) -> usize {
         self.behaviour.longest.saturating_sub(40 + request.community.len())
     }
 
-    fn finish(&self, request: &Request, varbinds: &[u8], out: &mut Vec<u8>) -> bool {
-        if varbinds.len() > self.room(request) {
+    fn finish(&self, request: &BerRequest, varbinds: &[u8], out: &mut Vec<u8>) -> bool {
+        if varbinds.len() > self.varbind_capacity(request) {
             return fail(out, request, status::TOO_BIG, 0);
         }
         ber::write_response(out, request, (0, 0), varbinds);
@@ -392,37 +392,37 @@ impl Device {
         self.pages + now.as_secs() * PAGES_PER_MINUTE / 60
     }
 
-    fn push(&self, out: &mut Vec<u8>, row: &Row, now: Duration) {
+    fn push(&self, out: &mut Vec<u8>, row: &MibRow, now: Duration) {
         let filled;
         let mac;
         let total = self.total(now);
         let color = total * self.color_percent / 100;
-        let octets = 1_000_000_007 + now.as_secs() * 12_345;
+        let bytes = 1_000_000_007 + now.as_secs() * 12_345;
         let level = |n: usize| i64::from(self.levels[n % self.levels.len()].load(Ordering::Relaxed));
         let value = match &row.cell {
-            Cell::Int(n) => Value::Int(*n),
-            Cell::Octets(octets) => Value::Octets(octets),
-            Cell::Template(text) => {
+            MibCell::Int(n) => BerValue::Int(*n),
+            MibCell::Octets(bytes) => BerValue::Octets(bytes),
+            MibCell::Template(text) => {
                 filled = self.fill(text);
-                Value::Octets(filled.as_bytes())
+                BerValue::Octets(filled.as_bytes())
             }
-            Cell::Oid(octets) => Value::Oid(octets),
-            Cell::Gauge(n) => Value::Unsigned(tag::GAUGE32, (*n).into()),
-            Cell::UpTime => Value::Unsigned(tag::TICKS, 8_640_000 + now.as_millis() as u64 / 10),
-            Cell::Total => Value::Unsigned(tag::COUNTER32, total),
-            Cell::Color => Value::Unsigned(tag::COUNTER32, color),
-            Cell::Mono => Value::Unsigned(tag::COUNTER32, total - color),
-            Cell::Traffic32 => Value::Unsigned(tag::COUNTER32, octets),
-            Cell::Traffic64 => Value::Unsigned(tag::COUNTER64, octets),
-            Cell::Level(n, max) => Value::Int(level(*n) * max / 100),
-            Cell::Percent(n) => Value::Int(level(*n)),
-            Cell::Mac(port) => {
+            MibCell::Oid(bytes) => BerValue::Oid(bytes),
+            MibCell::Gauge(n) => BerValue::Unsigned(tag::GAUGE32, (*n).into()),
+            MibCell::UpTime => BerValue::Unsigned(tag::TICKS, 8_640_000 + now.as_millis() as u64 / 10),
+            MibCell::Total => BerValue::Unsigned(tag::COUNTER32, total),
+            MibCell::Color => BerValue::Unsigned(tag::COUNTER32, color),
+            MibCell::Mono => BerValue::Unsigned(tag::COUNTER32, total - color),
+            MibCell::Traffic32 => BerValue::Unsigned(tag::COUNTER32, bytes),
+            MibCell::Traffic64 => BerValue::Unsigned(tag::COUNTER64, bytes),
+            MibCell::Level(n, max) => BerValue::Int(level(*n) * max / 100),
+            MibCell::Percent(n) => BerValue::Int(level(*n)),
+            MibCell::Mac(port) => {
                 mac = self.port(*port);
-                Value::Octets(&mac)
+                BerValue::Octets(&mac)
             }
-            Cell::Name => Value::Octets(self.name.as_bytes()),
-            Cell::Location => Value::Octets(self.location.as_bytes()),
-            Cell::Serial => Value::Octets(self.truth.serial.as_deref().unwrap_or_default().as_bytes()),
+            MibCell::Name => BerValue::Octets(self.name.as_bytes()),
+            MibCell::Location => BerValue::Octets(self.location.as_bytes()),
+            MibCell::Serial => BerValue::Octets(self.truth.serial.as_deref().unwrap_or_default().as_bytes()),
         };
         ber::push_varbind(out, &row.name, value);
     }
@@ -443,12 +443,12 @@ impl Device {
     }
 }
 
-fn fits_version(row: &Row, version: u8) -> bool {
-    version != V1 || row.cell != Cell::Traffic64
+fn fits_version(row: &MibRow, version: u8) -> bool {
+    version != V1 || row.cell != MibCell::Traffic64
 }
 
 /// An error response: SNMPv1 and most errors echo the request's varbinds, tooBig of v2c has none (RFC 3416 §4.2.1).
-fn fail(out: &mut Vec<u8>, request: &Request, error: i64, index: usize) -> bool {
+fn fail(out: &mut Vec<u8>, request: &BerRequest, error: i64, index: usize) -> bool {
     let echo = error != status::TOO_BIG || request.version == V1;
     ber::write_response(out, request, (error, index as i64), if echo { &request.raw_varbinds } else { &[] });
     true
@@ -456,7 +456,7 @@ fn fail(out: &mut Vec<u8>, request: &Request, error: i64, index: usize) -> bool 
 
 /// Fills a pattern of serials. The last three digits and letters come from the address, so that no two
 /// devices of a fleet of 1,000 share one; the rest is drawn.
-fn invent(pattern: &str, key: u32, rng: &mut StdRng) -> String {
+fn generate_serial(pattern: &str, key: u32, rng: &mut StdRng) -> String {
     let mut key = u64::from(key);
     let mut out: Vec<char> = pattern
         .chars()

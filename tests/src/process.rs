@@ -17,9 +17,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Between two looks at what is waited for.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Last lines of a log that a failure shows.
-const TAIL: usize = 40;
+const LOG_TAIL_LINES: usize = 40;
 
 /// Set when a person wants everything to end: [`wait`] and [`run`] give up at once.
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
@@ -37,29 +37,34 @@ pub fn interrupted() -> bool {
 
 /// A program ended that was to keep running: [`wait`] waits no longer.
 #[derive(Debug)]
-pub struct Ended(String);
+pub struct UnexpectedExit(String);
 
-impl std::fmt::Display for Ended {
+impl std::fmt::Display for UnexpectedExit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Ended {}
+impl std::error::Error for UnexpectedExit {}
 
 /// A running program and its log.
 #[derive(Debug)]
-pub struct Process {
+pub struct ChildProcess {
     name: String,
     child: Child,
     log: PathBuf,
     ended: Option<ExitStatus>,
 }
 
-impl Process {
+impl ChildProcess {
     /// Starts `program` with stdout and stderr appended to `log`, in a process group of its own.
-    pub fn start<S: AsRef<OsStr>>(name: &str, program: &Path, args: &[S], log: &Path) -> Result<Process> {
-        Process::start_with(name, program, args, log, &[])
+    pub fn start<S: AsRef<OsStr>>(
+        name: &str,
+        program: &Path,
+        args: &[S],
+        log: &Path,
+    ) -> Result<ChildProcess> {
+        ChildProcess::start_with(name, program, args, log, &[])
     }
 
     /// The same with environment variables.
@@ -69,15 +74,15 @@ impl Process {
         args: &[S],
         log: &Path,
         environment: &[(&str, &Path)],
-    ) -> Result<Process> {
+    ) -> Result<ChildProcess> {
         let output = OpenOptions::new().create(true).append(true).open(log);
         let output = output.with_context(|| format!("open the log {}", log.display()))?;
-        let mut command = dying_with_parent(program);
+        let mut command = child_command(program);
         command.args(args).envs(environment.iter().copied());
         command.stdin(Stdio::null()).stdout(output.try_clone().context("share the log")?).stderr(output);
         let child = command.process_group(0).spawn();
         let child = child.with_context(|| format!("start {} ({})", name, program.display()))?;
-        Ok(Process { name: name.to_owned(), child, log: log.to_owned(), ended: None })
+        Ok(ChildProcess { name: name.to_owned(), child, log: log.to_owned(), ended: None })
     }
 
     /// Its process id.
@@ -87,7 +92,7 @@ impl Process {
     }
 
     /// Its exit status, once it has ended.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         if self.ended.is_none() {
             self.ended = self.child.try_wait().ok().flatten();
         }
@@ -95,16 +100,18 @@ impl Process {
     }
 
     /// An error that ends every [`wait`] once it has ended.
-    pub fn must_run(&mut self) -> Result<()> {
-        match self.ended() {
+    pub fn ensure_running(&mut self) -> Result<()> {
+        match self.exit_status() {
             None => Ok(()),
-            Some(status) => Err(Ended(format!("{} ended with {status}\n{}", self.name, self.tail())).into()),
+            Some(status) => {
+                Err(UnexpectedExit(format!("{} ended with {status}\n{}", self.name, self.tail())).into())
+            }
         }
     }
 
     /// Ends it at once, as a power cut would (SIGKILL), and waits until it is gone.
     pub fn kill(&mut self) {
-        if self.ended().is_none() {
+        if self.exit_status().is_none() {
             // The whole group: a program may have started others.
             self.signal(Signal::SIGKILL);
             self.ended = self.child.wait().ok();
@@ -112,20 +119,20 @@ impl Process {
     }
 
     /// Asks it to end (SIGTERM); an error when it has not within `patience`, after which it is killed.
-    pub fn terminate(&mut self, patience: Duration) -> Result<ExitStatus> {
-        if self.ended().is_none() {
+    pub fn terminate(&mut self, timeout: Duration) -> Result<ExitStatus> {
+        if self.exit_status().is_none() {
             self.signal(Signal::SIGTERM);
         }
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         loop {
-            if let Some(status) = self.ended() {
+            if let Some(status) = self.exit_status() {
                 return Ok(status);
             }
             if Instant::now() > deadline {
                 self.kill();
-                bail!("{} did not end within {patience:?} of SIGTERM\n{}", self.name, self.tail());
+                bail!("{} did not end within {timeout:?} of SIGTERM\n{}", self.name, self.tail());
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -147,7 +154,7 @@ impl Process {
     pub fn tail(&self) -> String {
         let log = self.log();
         let lines: Vec<&str> = log.lines().collect();
-        let tail = &lines[lines.len().saturating_sub(TAIL)..];
+        let tail = &lines[lines.len().saturating_sub(LOG_TAIL_LINES)..];
         format!("--- {} ({} lines, the last {})\n{}\n", self.name, lines.len(), tail.len(), tail.join("\n"))
     }
 
@@ -162,12 +169,12 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         self.kill();
         if std::thread::panicking() {
-            complain(&self.tail());
-            complain(&self.errors().join("\n"));
+            print_stderr(&self.tail());
+            print_stderr(&self.errors().join("\n"));
         }
     }
 }
@@ -180,25 +187,25 @@ fn is_error(line: &str) -> bool {
 
 /// How a program of ours ends: an error is one line on stderr.
 #[must_use]
-pub fn conclude(program: &str, result: Result<()>) -> ExitCode {
+pub fn exit_code_of(program: &str, result: Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&format!("{program}: {error:#}"));
+            print_stderr(&format!("{program}: {error:#}"));
             ExitCode::FAILURE
         }
     }
 }
 
 /// Writes to stderr, which the test runner shows for a failed test.
-pub fn complain(text: &str) {
+pub fn print_stderr(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
 /// `setpriv --pdeathsig` makes the kernel kill the child when the thread that started it ends, however it
 /// ends; without it only [`Drop`] does. `QUIRE_…` of the caller must not reach a program under test: every
 /// option can be given by such a variable.
-pub fn dying_with_parent(program: &Path) -> Command {
+pub fn child_command(program: &Path) -> Command {
     let setpriv = Path::new("/usr/bin/setpriv");
     let mut command = if setpriv.exists() {
         let mut command = Command::new(setpriv);
@@ -216,7 +223,7 @@ pub fn dying_with_parent(program: &Path) -> Command {
 
 /// What a finished command said.
 #[derive(Debug, Clone)]
-pub struct Output {
+pub struct CommandOutput {
     /// The command line, for messages.
     pub command: String,
     /// Exit status; -1 when a signal ended it.
@@ -227,7 +234,7 @@ pub struct Output {
     pub stderr: String,
 }
 
-impl Output {
+impl CommandOutput {
     /// Its stdout; an error that shows everything unless it exited with 0.
     pub fn ok(self) -> Result<String> {
         if self.code != 0 {
@@ -247,31 +254,31 @@ impl Output {
 
 /// Runs a program to its end, which must come within `patience`. Its output goes through files, so that
 /// much of it cannot block the program.
-pub fn run<S: AsRef<OsStr>>(program: &Path, args: &[S], patience: Duration) -> Result<Output> {
-    run_watched(program, args, patience, POLL, |_| {})
+pub fn run<S: AsRef<OsStr>>(program: &Path, args: &[S], timeout: Duration) -> Result<CommandOutput> {
+    run_watched(program, args, timeout, POLL_INTERVAL, |_| {})
 }
 
 /// The same with a look at the process, by its id, at least `every` so often.
 pub fn run_watched<S: AsRef<OsStr>>(
     program: &Path,
     args: &[S],
-    patience: Duration,
+    timeout: Duration,
     every: Duration,
     mut look: impl FnMut(u32),
-) -> Result<Output> {
+) -> Result<CommandOutput> {
     let words: Vec<_> = args.iter().map(|arg| arg.as_ref().to_string_lossy().into_owned()).collect();
     let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let line = format!("{name} {}", words.join(" "));
     let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
-    let mut command = dying_with_parent(program);
+    let mut command = child_command(program);
     command.args(args).stdin(Stdio::null()).process_group(0);
     command.stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
     let child = command.spawn().with_context(|| format!("start {line}"))?;
-    let mut process = Process { name: line.clone(), child, log: PathBuf::new(), ended: None };
-    let deadline = Instant::now() + patience;
+    let mut process = ChildProcess { name: line.clone(), child, log: PathBuf::new(), ended: None };
+    let deadline = Instant::now() + timeout;
     let mut pause = Duration::from_millis(2);
     let status = loop {
-        if let Some(status) = process.ended() {
+        if let Some(status) = process.exit_status() {
             break status;
         }
         if interrupted() {
@@ -279,13 +286,13 @@ pub fn run_watched<S: AsRef<OsStr>>(
         }
         if Instant::now() > deadline {
             process.kill();
-            bail!("{line} did not end within {patience:?}\n{}{}", text(stdout)?, text(stderr)?);
+            bail!("{line} did not end within {timeout:?}\n{}{}", text(stdout)?, text(stderr)?);
         }
         look(process.id());
         std::thread::sleep(pause);
         pause = (pause * 2).min(every);
     };
-    Ok(Output {
+    Ok(CommandOutput {
         command: line,
         code: status.code().unwrap_or(-1),
         stdout: text(stdout)?,
@@ -320,17 +327,19 @@ fn text(mut file: File) -> Result<String> {
 }
 
 /// Polls `look` until it gives something, or [`Ended`]; the last reason why it did not stands in the error.
-pub fn wait<T>(what: &str, patience: Duration, mut look: impl FnMut() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + patience;
+pub fn wait<T>(what: &str, timeout: Duration, mut look: impl FnMut() -> Result<T>) -> Result<T> {
+    let deadline = Instant::now() + timeout;
     loop {
         match look() {
             Ok(found) => return Ok(found),
             Err(_) if interrupted() => bail!("interrupted"),
-            Err(reason) if reason.is::<Ended>() => return Err(reason.context(format!("waited for {what}"))),
-            Err(reason) if Instant::now() > deadline => {
-                return Err(reason.context(format!("waited {patience:?} for {what}")));
+            Err(reason) if reason.is::<UnexpectedExit>() => {
+                return Err(reason.context(format!("waited for {what}")));
             }
-            Err(_) => std::thread::sleep(POLL),
+            Err(reason) if Instant::now() > deadline => {
+                return Err(reason.context(format!("waited {timeout:?} for {what}")));
+            }
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }
@@ -374,7 +383,7 @@ pub fn raise_file_limit(wanted: u64) {
 
 /// Whether a process exists.
 #[must_use]
-pub fn lives(id: u32) -> bool {
+pub fn process_exists(id: u32) -> bool {
     Path::new(&format!("/proc/{id}")).exists()
 }
 
@@ -394,11 +403,11 @@ mod tests {
     fn a_dropped_process_is_gone() {
         let dir = tempfile::tempdir().unwrap();
         let process =
-            Process::start("sleep", Path::new("/bin/sleep"), &["60"], &dir.path().join("log")).unwrap();
+            ChildProcess::start("sleep", Path::new("/bin/sleep"), &["60"], &dir.path().join("log")).unwrap();
         let id = process.id();
-        assert!(lives(id));
+        assert!(process_exists(id));
         drop(process);
-        assert!(!lives(id));
+        assert!(!process_exists(id));
     }
 
     #[test]

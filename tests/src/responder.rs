@@ -9,10 +9,10 @@
 //!
 //! API: [`Spec`], [`Responder::bind`], [`Responder::serve`], [`Seen`].
 
-use crate::ber::{self, Request, pdu};
-use crate::mib::Table;
-use crate::models::{Gauge, Own, PRINTERS, Printer, Supply};
-use crate::printer::{Behaviour, Device, Heard, Manner, Reply};
+use crate::ber::{self, BerRequest, pdu};
+use crate::mib::MibTable;
+use crate::models::{LevelKind, PRINTERS, PrinterModel, SupplyModel, VendorValue};
+use crate::printer::{Behaviour, CommonDeviceConfig, DeviceReply, FleetDevice, PacketClass};
 use anyhow::{Context, Result, ensure};
 use nix::libc;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
@@ -39,11 +39,11 @@ use std::time::{Duration, Instant};
 /// Datagrams a system call.
 const BATCH: usize = 128;
 /// Longest request that is understood.
-const LONGEST: usize = 2_048;
+const MAX_REQUEST_BYTES: usize = 2_048;
 /// Answers that may wait: 100,000 devices with one each. More are dropped, as by a network that is full.
-const WAITING_MAX: usize = 200_000;
+const MAX_QUEUED_RESPONSES: usize = 200_000;
 /// Longest time in which nobody looks whether to stop.
-const STOP_CHECK: Duration = Duration::from_millis(50);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// What is asked of the kernel for receiving: a sweep of a /16 in one burst.
 const RECEIVE_BUFFER: usize = 64 << 20;
 /// Where the first device stands behind the first address, when not every address has one.
@@ -51,7 +51,7 @@ const FIRST_DEVICE: u32 = 17;
 
 /// What a responder is made of.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Spec {
+pub struct ResponderSpec {
     /// UDP port of all.
     pub port: u16,
     /// First address of the network.
@@ -76,7 +76,7 @@ pub struct Spec {
     pub seed: u64,
 }
 
-impl Spec {
+impl ResponderSpec {
     /// How far behind the first address the first device stands.
     fn start(&self) -> u32 {
         if self.every == 1 { 1 } else { FIRST_DEVICE % self.every }
@@ -103,7 +103,7 @@ impl Spec {
 
 /// What came and went.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seen {
+pub struct ResponderStats {
     /// Datagrams that came; without [`Spec::record`] only those to devices.
     pub packets_in: u64,
     /// Their octets, UDP payload.
@@ -134,12 +134,12 @@ pub struct Seen {
     /// From the first to the last datagram, milliseconds (with [`Spec::record`]).
     pub millis: u64,
     /// The question that came most often, and what it brought.
-    pub usual: Usual,
+    pub usual: FrequentRequest,
 }
 
 /// A question that came often.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Usual {
+pub struct FrequentRequest {
     /// How often it came.
     pub times: u64,
     /// Whether it was a GETBULK; else a GET or GETNEXT.
@@ -157,11 +157,11 @@ const SUPPLIES_MAX: usize = 21;
 
 /// One kind with four toners and four drums, and beyond these what a large machine wears out, in the objects of a maker
 /// that builds such.
-fn of_one_kind(supplies: usize) -> Printer {
-    const fn of(name: &'static str, kind: u8, color: &'static str) -> Supply {
-        Supply { name, kind, unit: 19, max: 100, gauge: Gauge::Measured, color }
+fn of_one_kind(supplies: usize) -> PrinterModel {
+    const fn of(name: &'static str, kind: u8, color: &'static str) -> SupplyModel {
+        SupplyModel { name, kind, unit: 19, max: 100, gauge: LevelKind::Measured, color }
     }
-    static ALL: [Supply; SUPPLIES_MAX] = [
+    static ALL: [SupplyModel; SUPPLIES_MAX] = [
         of("Black Toner Cartridge", 21, "black"),
         of("Cyan Toner Cartridge", 21, "cyan"),
         of("Magenta Toner Cartridge", 21, "magenta"),
@@ -184,7 +184,7 @@ fn of_one_kind(supplies: usize) -> Printer {
         of("Document Feeder Roller", 1, ""),
         of("Staple Cartridge", 32, ""),
     ];
-    Printer {
+    PrinterModel {
         vendor: "OKI",
         model: "C844",
         object_id: "1.3.6.1.4.1.2001.1.1.1.1",
@@ -196,21 +196,21 @@ fn of_one_kind(supplies: usize) -> Printer {
         color: true,
         display: "Online",
         supplies: &ALL[..supplies.min(ALL.len())],
-        own: &[("1.3.6.1.4.1.2001.1.1.1.1.11.1.10.45.0", Own::Text("{serial}"))],
+        own: &[("1.3.6.1.4.1.2001.1.1.1.1.11.1.10.45.0", VendorValue::Text("{serial}"))],
     }
 }
 
 /// The models' tables, and the devices that were asked so far.
 struct Devices {
-    spec: Spec,
+    spec: ResponderSpec,
     /// The one kind that all are of; else those of [`PRINTERS`] in turn.
-    one: Option<Printer>,
-    tables: Vec<(Arc<Table>, Arc<Table>)>,
+    one: Option<PrinterModel>,
+    tables: Vec<(Arc<MibTable>, Arc<MibTable>)>,
     slots: HashMap<u32, Slot>,
 }
 
 struct Slot {
-    device: Device,
+    device: FleetDevice,
     /// The questions that wait for their answers, digested, as often as they came.
     waiting: Vec<u64>,
     /// When it may answer again.
@@ -218,9 +218,10 @@ struct Slot {
 }
 
 impl Devices {
-    fn new(spec: &Spec) -> Devices {
-        let tables =
-            |model: &Printer| (Arc::new(Table::printer(model, false)), Arc::new(Table::printer(model, true)));
+    fn new(spec: &ResponderSpec) -> Devices {
+        let tables = |model: &PrinterModel| {
+            (Arc::new(MibTable::printer(model, false)), Arc::new(MibTable::printer(model, true)))
+        };
         let one = (spec.supplies > 0).then(|| of_one_kind(spec.supplies));
         let tables = match &one {
             Some(kind) => vec![tables(kind)],
@@ -234,8 +235,8 @@ impl Devices {
         slots.entry(n).or_insert_with(|| {
             let at = n as usize % tables.len();
             let (kind, tables) = (one.as_ref().unwrap_or(&PRINTERS[at]), &tables[at]);
-            let manner = Manner { community: "public", seed: spec.seed };
-            let device = Device::printer(spec.address(n), kind, tables, Behaviour::default(), &manner);
+            let manner = CommonDeviceConfig { community: "public", seed: spec.seed };
+            let device = FleetDevice::printer(spec.address(n), kind, tables, Behaviour::default(), &manner);
             Slot { device, waiting: Vec::new(), free_at: Duration::ZERO }
         })
     }
@@ -243,7 +244,7 @@ impl Devices {
 
 /// An answer that waits.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Answer {
+struct QueuedResponse {
     due: Duration,
     number: u64,
     device: u32,
@@ -255,13 +256,13 @@ struct Answer {
 
 /// Packets of the last second, by the kernel's time of arrival.
 #[derive(Default)]
-struct Seconds {
+struct SlidingSecond {
     first: Option<Duration>,
     recent: VecDeque<Duration>,
 }
 
-impl Seconds {
-    fn take(&mut self, at: Duration, seen: &mut Seen) {
+impl SlidingSecond {
+    fn take(&mut self, at: Duration, seen: &mut ResponderStats) {
         let first = *self.first.get_or_insert(at);
         while self.recent.front().is_some_and(|old| at.saturating_sub(*old) >= Duration::from_secs(1)) {
             self.recent.pop_front();
@@ -273,26 +274,26 @@ impl Seconds {
 }
 
 /// A bound responder.
-pub struct Responder {
+pub struct NetworkResponder {
     socket: Socket,
-    spec: Spec,
+    spec: ResponderSpec,
     devices: Devices,
-    seen: Arc<Mutex<Seen>>,
-    seconds: Seconds,
-    waiting: BinaryHeap<Reverse<Answer>>,
+    seen: Arc<Mutex<ResponderStats>>,
+    seconds: SlidingSecond,
+    waiting: BinaryHeap<Reverse<QueuedResponse>>,
     chance: StdRng,
     numbers: u64,
-    request: Request,
-    tally: Tally,
+    request: BerRequest,
+    tally: RequestCounts,
     started: Instant,
 }
 
-impl Responder {
+impl NetworkResponder {
     /// Takes the port on all addresses.
     ///
     /// # Errors
     /// When the port is taken, or the numbers make no sense.
-    pub fn bind(spec: &Spec) -> Result<Responder> {
+    pub fn bind(spec: &ResponderSpec) -> Result<NetworkResponder> {
         ensure!(spec.every.is_power_of_two(), "one device in {} addresses: not a power of two", spec.every);
         ensure!(spec.supplies <= SUPPLIES_MAX, "{} supplies: at most {SUPPLIES_MAX}", spec.supplies);
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP)).context("make a socket")?;
@@ -309,24 +310,24 @@ impl Responder {
         socket.set_nonblocking(true).context("make the socket non-blocking")?;
         let address = std::net::SocketAddr::from((Ipv4Addr::UNSPECIFIED, spec.port));
         socket.bind(&address.into()).with_context(|| format!("listen on port {}", spec.port))?;
-        Ok(Responder {
+        Ok(NetworkResponder {
             socket,
             spec: spec.clone(),
             devices: Devices::new(spec),
             seen: Arc::default(),
-            seconds: Seconds::default(),
+            seconds: SlidingSecond::default(),
             waiting: BinaryHeap::new(),
             chance: StdRng::seed_from_u64(spec.seed),
             numbers: 0,
-            request: Request::default(),
-            tally: Tally::default(),
+            request: BerRequest::default(),
+            tally: RequestCounts::default(),
             started: Instant::now(),
         })
     }
 
     /// What it sees, also while it serves.
     #[must_use]
-    pub fn seen(&self) -> Arc<Mutex<Seen>> {
+    pub fn stats(&self) -> Arc<Mutex<ResponderStats>> {
         Arc::clone(&self.seen)
     }
 
@@ -341,7 +342,7 @@ impl Responder {
             .context("watch the socket")?;
         let space = nix::cmsg_space!(libc::in_pktinfo, TimeSpec);
         let mut headers = MultiHeaders::<SockaddrIn>::preallocate(BATCH, Some(space));
-        let mut buffers = vec![[0u8; LONGEST]; BATCH];
+        let mut buffers = vec![[0u8; MAX_REQUEST_BYTES]; BATCH];
         let mut events = [EpollEvent::empty()];
         while !stop.load(Ordering::Relaxed) {
             let more = self.receive(&mut headers, &mut buffers)?;
@@ -350,8 +351,9 @@ impl Responder {
                 continue;
             }
             let now = self.started.elapsed();
-            let next = self.waiting.peek().map_or(STOP_CHECK, |next| next.0.due.saturating_sub(now));
-            let wait = u16::try_from(next.min(STOP_CHECK).as_micros().div_ceil(1000)).unwrap_or(u16::MAX);
+            let next = self.waiting.peek().map_or(STOP_POLL_INTERVAL, |next| next.0.due.saturating_sub(now));
+            let wait =
+                u16::try_from(next.min(STOP_POLL_INTERVAL).as_micros().div_ceil(1000)).unwrap_or(u16::MAX);
             match epoll.wait(&mut events, EpollTimeout::from(wait)) {
                 Ok(_) | Err(nix::errno::Errno::EINTR) => {}
                 Err(error) => return Err(error).context("wait for packets"),
@@ -364,7 +366,7 @@ impl Responder {
     fn receive(
         &mut self,
         headers: &mut MultiHeaders<SockaddrIn>,
-        buffers: &mut [[u8; LONGEST]],
+        buffers: &mut [[u8; MAX_REQUEST_BYTES]],
     ) -> Result<bool> {
         let mut slices: Vec<[IoSliceMut<'_>; 1]> =
             buffers.iter_mut().map(|buffer| [IoSliceMut::new(buffer)]).collect();
@@ -395,20 +397,20 @@ impl Responder {
             let Some((asked, from)) = asked.zip(message.address) else { continue };
             let packet = message.iovs().next().unwrap_or_default();
             if self.spec.contains(asked) {
-                self.hear(packet, asked, (from.ip(), from.port()), now, at, &mut seen);
+                self.handle_packet(packet, asked, (from.ip(), from.port()), now, at, &mut seen);
             }
         }
         Ok(count == BATCH)
     }
 
-    fn hear(
+    fn handle_packet(
         &mut self,
         packet: &[u8],
         asked: Ipv4Addr,
         from: (Ipv4Addr, u16),
         now: Duration,
         at: Option<Duration>,
-        seen: &mut Seen,
+        seen: &mut ResponderStats,
     ) {
         seen.packets_in += 1;
         seen.bytes_in += packet.len() as u64;
@@ -431,11 +433,11 @@ impl Responder {
         let mut answer = Vec::new();
         let (heard, reply) = slot.device.answer(packet, now, &mut self.request, &mut answer);
         match heard {
-            Heard::Request => {}
-            Heard::Foreign => seen.foreign += 1,
-            Heard::Set => seen.sets += 1,
+            PacketClass::Request => {}
+            PacketClass::Foreign => seen.foreign += 1,
+            PacketClass::Set => seen.sets += 1,
         }
-        if reply == Reply::Silence {
+        if reply == DeviceReply::Silence {
             return;
         }
         let question = digest(&self.request);
@@ -447,10 +449,10 @@ impl Responder {
         if due > now {
             count_waiting(slot, question, seen);
         }
-        if self.waiting.len() < WAITING_MAX {
+        if self.waiting.len() < MAX_QUEUED_RESPONSES {
             self.numbers += 1;
             let number = self.numbers;
-            let answer = Answer { due, number, device: n, question, to: from, packet: answer, lost };
+            let answer = QueuedResponse { due, number, device: n, question, to: from, packet: answer, lost };
             self.waiting.push(Reverse(answer));
         }
     }
@@ -479,7 +481,7 @@ impl Responder {
     }
 
     /// Sends from the address that was asked.
-    fn send(&self, answer: &Answer) -> bool {
+    fn send(&self, answer: &QueuedResponse) -> bool {
         let from = u32::from(self.spec.address(answer.device)).to_be();
         let info = libc::in_pktinfo {
             ipi_ifindex: 0,
@@ -502,7 +504,7 @@ impl Responder {
     }
 }
 
-fn count_waiting(slot: &mut Slot, question: u64, seen: &mut Seen) {
+fn count_waiting(slot: &mut Slot, question: u64, seen: &mut ResponderStats) {
     if slot.waiting.contains(&question) {
         seen.repeated += 1;
     } else {
@@ -514,27 +516,27 @@ fn count_waiting(slot: &mut Slot, question: u64, seen: &mut Seen) {
 }
 
 /// What a request asks, whatever its request-id, digested.
-fn digest(request: &Request) -> u64 {
+fn digest(request: &BerRequest) -> u64 {
     let mut hasher = DefaultHasher::new();
-    let Request { kind, non_repeaters, max_repetitions, raw_varbinds, .. } = request;
+    let BerRequest { kind, non_repeaters, max_repetitions, raw_varbinds, .. } = request;
     (kind, non_repeaters, max_repetitions, raw_varbinds).hash(&mut hasher);
     hasher.finish()
 }
 
 /// How often which question came; of the first [`TALLIED`] different ones, because what is usual comes early.
 #[derive(Default)]
-struct Tally {
+struct RequestCounts {
     times: HashMap<u64, u64>,
     /// The question of [`Seen::usual`].
     usual: u64,
 }
 
 /// Different questions that are counted.
-const TALLIED: usize = 4_096;
+const MAX_COUNTED_REQUESTS: usize = 4_096;
 
-impl Tally {
-    fn take(&mut self, question: u64, request: &Request, answer: &[u8], seen: &mut Seen) {
-        if self.times.len() >= TALLIED && !self.times.contains_key(&question) {
+impl RequestCounts {
+    fn take(&mut self, question: u64, request: &BerRequest, answer: &[u8], seen: &mut ResponderStats) {
+        if self.times.len() >= MAX_COUNTED_REQUESTS && !self.times.contains_key(&question) {
             return;
         }
         let times = self.times.entry(question).or_default();
@@ -544,7 +546,7 @@ impl Tally {
         } else if *times > seen.usual.times {
             self.usual = question;
             let brought = ber::read_response(answer).map(|(_, _, varbinds)| varbinds).unwrap_or_default();
-            seen.usual = Usual {
+            seen.usual = FrequentRequest {
                 times: *times,
                 bulk: request.kind == pdu::GETBULK,
                 repeats: (request.non_repeaters, request.max_repetitions),
@@ -560,7 +562,7 @@ fn dotted(arcs: &[u32]) -> String {
 }
 
 /// Lets through what goes to a device: classic BPF over the destination address of the IP header.
-fn filter(spec: &Spec) -> Vec<SockFilter> {
+fn filter(spec: &ResponderSpec) -> Vec<SockFilter> {
     // linux/filter.h: SKF_NET_OFF is where the network header begins; 16 octets on stands the destination.
     const DESTINATION: u32 = (-0x10_0000_i32 + 16) as u32;
     const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;

@@ -16,9 +16,9 @@
 //! API: [`Lab::start`], [`Lab::serve`], [`Lab::simulate`], [`Lab::discover`], [`Lab::cluster`], and
 //! [`Lab::ip`], [`Lab::exec`], [`Lab::link`] for what a test adds.
 
-use crate::cluster::{Cluster, Place, Ports, Programs, own_host};
+use crate::cluster::{Ports, ProgramPlacement, Programs, TestCluster, unique_loopback};
 use crate::lab::{ip, ip_program};
-use crate::process::{Output, Process, complain, run, wait};
+use crate::process::{ChildProcess, CommandOutput, print_stderr, run, wait};
 use crate::world::{Recordings, Snmpd};
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};
@@ -31,14 +31,14 @@ use std::time::Duration;
 /// Printers in each segment.
 pub const PRINTERS: usize = 3;
 /// For whatever a lab does on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const LAB_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The community that reads what a guarded router counted, and nothing else.
 const COUNTS: &str = "counts";
 
 /// What a router tells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Router<'r> {
+pub enum RouterAgent<'r> {
     /// Its kernel's tables, by net-snmp.
     Snmpd,
     /// The same, for [`Snmpd::USER`] alone; community [`COUNTS`] reads what it counted.
@@ -51,27 +51,27 @@ pub enum Router<'r> {
 
 /// Namespaces named after this process, gone when dropped; the kernel takes their links with them.
 #[derive(Debug)]
-pub struct Lab {
+pub struct RoutedLab {
     prefix: String,
     made: Vec<&'static str>,
-    processes: Vec<Process>,
+    processes: Vec<ChildProcess>,
     dir: tempfile::TempDir,
 }
 
-impl Drop for Lab {
+impl Drop for RoutedLab {
     fn drop(&mut self) {
         self.processes.clear();
         for name in &self.made {
             if let Err(error) = ip(&format!("netns del {}{name}", self.prefix)) {
-                complain(&format!("{error:#}"));
+                print_stderr(&format!("{error:#}"));
             }
         }
     }
 }
 
-impl Lab {
+impl RoutedLab {
     /// Skips the test where namespaces cannot be had.
-    pub fn start(label: &str) -> Result<Option<Lab>> {
+    pub fn start(label: &str) -> Result<Option<RoutedLab>> {
         if !nix::unistd::geteuid().is_root() {
             skip(Need::Root, "not root");
             return Ok(None);
@@ -82,7 +82,7 @@ impl Lab {
         }
         let prefix = format!("quire-{}-{label}-", std::process::id());
         let dir = tempfile::Builder::new().prefix("quire-hops-").tempdir()?;
-        let mut lab = Lab { prefix, made: Vec::new(), processes: Vec::new(), dir };
+        let mut lab = RoutedLab { prefix, made: Vec::new(), processes: Vec::new(), dir };
         for name in ["n", "r1", "r2", "r3", "h0", "h1", "h2", "h3"] {
             match ip(&format!("netns add {}{name}", lab.prefix)) {
                 Ok(_) => lab.made.push(name),
@@ -146,10 +146,10 @@ impl Lab {
     }
 
     /// Runs a command in a namespace to its end.
-    pub fn exec(&self, namespace: &str, command: &[&str]) -> Result<Output> {
+    pub fn exec(&self, namespace: &str, command: &[&str]) -> Result<CommandOutput> {
         let name = self.name_of(namespace);
         let args = [&["netns", "exec", &name][..], command].concat();
-        run(&ip_program(), &args, PATIENCE)
+        run(&ip_program(), &args, LAB_TIMEOUT)
     }
 
     /// Starts a program that runs as long as the lab; `tag` names its log.
@@ -160,7 +160,7 @@ impl Lab {
         let state = self.dir.path().join(format!("{tag}.state"));
         std::fs::create_dir(&state).context("make a directory")?;
         let own_files = [("SNMP_PERSISTENT_DIR", state.as_path())];
-        let process = Process::start_with(tag, &ip_program(), &args, &log, &own_files)?;
+        let process = ChildProcess::start_with(tag, &ip_program(), &args, &log, &own_files)?;
         self.processes.push(process);
         Ok(())
     }
@@ -183,7 +183,7 @@ impl Lab {
     }
 
     /// Printers in every segment and r1, r2 and r3 as told; waits until all answer.
-    pub fn serve(&mut self, routers: [Router<'_>; 3]) -> Result<()> {
+    pub fn serve(&mut self, routers: [RouterAgent<'_>; 3]) -> Result<()> {
         for n in 0..=3 {
             self.printers(&format!("h{n}"), &format!("10.77.{n}"), 100 + n)?;
         }
@@ -203,29 +203,30 @@ impl Lab {
         for (n, (router, address)) in routers.into_iter().zip(addresses).enumerate() {
             let name = format!("r{}", n + 1);
             match router {
-                Router::Snmpd | Router::Guarded => {
-                    let config = if router == Router::Guarded { &guarded } else { &config };
+                RouterAgent::Snmpd | RouterAgent::Guarded => {
+                    let config = if router == RouterAgent::Guarded { &guarded } else { &config };
                     let pid = self.path(&format!("{name}.pid")).display().to_string();
                     let args = [snmpd.as_str(), "-f", "-C", "-c", config, "-p", &pid, "-Lo", "-r"];
                     self.spawn(&name, &name, &args)?;
                 }
-                Router::Recorded(lines) => self.simulate(&name, address, lines)?,
-                Router::Silent => continue,
+                RouterAgent::Recorded(lines) => self.simulate(&name, address, lines)?,
+                RouterAgent::Silent => continue,
             }
-            wait(&format!("{name} to answer"), PATIENCE, || match router {
-                Router::Guarded => self.wrong_digests(address).map(drop),
-                Router::Snmpd | Router::Recorded(_) | Router::Silent => self.answers(address),
+            wait(&format!("{name} to answer"), LAB_TIMEOUT, || match router {
+                RouterAgent::Guarded => self.wrong_digests(address).map(drop),
+                RouterAgent::Snmpd | RouterAgent::Recorded(_) | RouterAgent::Silent => self.answers(address),
             })?;
         }
         for n in 0..=3 {
-            wait("the printers to answer", PATIENCE, || self.answers(&format!("10.77.{n}.10")))?;
+            wait("the printers to answer", LAB_TIMEOUT, || self.answers(&format!("10.77.{n}.10")))?;
         }
         Ok(())
     }
 
     /// snmpsim in a namespace with one recording at one address, community `public`.
     pub fn simulate(&mut self, namespace: &str, address: &str, lines: &str) -> Result<()> {
-        let responder = Recordings::responder().context("snmpsim is not installed")?.display().to_string();
+        let responder =
+            Recordings::snmpsim_program().context("snmpsim is not installed")?.display().to_string();
         let tag = format!("{namespace}-sim-{}", address.replace(':', "-"));
         let data = self.path(&format!("{tag}.data"));
         std::fs::create_dir(&data).context("make a directory")?;
@@ -285,19 +286,22 @@ impl Lab {
     }
 
     /// A cluster of the nodes n1, n2 and so on, each in a namespace with its address there.
-    pub fn cluster(&self, seats: &[(&str, &str)]) -> Result<Cluster> {
+    pub fn cluster(&self, seats: &[(&str, &str)]) -> Result<TestCluster> {
         self.cluster_in(&[], seats)
     }
 
     /// The same, of which the first nodes stand in these zones.
-    pub fn cluster_in(&self, zones: &[&str], seats: &[(&str, &str)]) -> Result<Cluster> {
+    pub fn cluster_in(&self, zones: &[&str], seats: &[(&str, &str)]) -> Result<TestCluster> {
         let mut zones = zones.iter().map(|zone| ("QUIRE_ZONE".to_owned(), PathBuf::from(zone)));
-        let mut cluster = Cluster::empty(own_host(), Ports::From(7_480))?;
+        let mut cluster = TestCluster::empty(unique_loopback(), Ports::From(7_480))?;
         let names: Vec<String> = (1..=seats.len()).map(|n| format!("n{n}")).collect();
         for (name, (namespace, host)) in names.iter().zip(seats) {
             let host: IpAddr = host.parse().context("read an address")?;
             let namespace = Some(self.name_of(namespace));
-            cluster.place(name, Place { host, namespace, environment: zones.next().into_iter().collect() });
+            cluster.set_placement(
+                name,
+                ProgramPlacement { host, namespace, environment: zones.next().into_iter().collect() },
+            );
         }
         cluster.form(&names.iter().map(String::as_str).collect::<Vec<_>>())?;
         Ok(cluster)

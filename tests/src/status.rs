@@ -11,12 +11,12 @@ use std::path::Path;
 use std::time::Duration;
 
 /// How long a look waits for a node that says nothing.
-const PATIENCE: Duration = Duration::from_millis(500);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// `status --format json`, as far as tests need it.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub struct Status {
+pub struct ParsedStatus {
     /// The cluster's name.
     pub cluster: String,
     /// Who answers.
@@ -32,7 +32,7 @@ pub struct Status {
     /// Whether the answering node has quorum.
     pub quorum: bool,
     /// Every node.
-    pub members: Vec<Member>,
+    pub members: Vec<ParsedMember>,
     /// Units of the plan.
     pub units: u64,
     /// Units that nobody owns.
@@ -40,13 +40,13 @@ pub struct Status {
     /// Devices known.
     pub devices: u64,
     /// The link to the Web Admin.
-    pub upstream: Upstream,
+    pub upstream: ParsedUpstream,
 }
 
 /// One row of `members`.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub struct Member {
+pub struct ParsedMember {
     /// Its name.
     pub name: String,
     /// Its number in the cluster.
@@ -64,7 +64,7 @@ pub struct Member {
 /// `upstream` of the status.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub struct Upstream {
+pub struct ParsedUpstream {
     /// connected, connecting, disabled or refused.
     pub state: String,
     /// The node that holds the link.
@@ -79,7 +79,7 @@ pub struct Upstream {
 
 /// A model that is reported, without its maker, case and the word series: what is left can be compared.
 #[must_use]
-pub fn bare(model: &str, vendor: &str) -> String {
+pub fn normalize_model(model: &str, vendor: &str) -> String {
     let model = model.to_lowercase().replace("series", "").replace(&vendor.to_lowercase(), "");
     model.split_whitespace().collect::<Vec<_>>().join(" ")
 }
@@ -89,19 +89,19 @@ pub fn bare(model: &str, vendor: &str) -> String {
 ///
 /// # Errors
 /// When nobody answers in half a second, or not with JSON.
-pub fn ask(data: &Path, what: &str) -> Result<Vec<Value>> {
-    ask_within(data, what, PATIENCE)
+pub fn query_node(data: &Path, what: &str) -> Result<Vec<Value>> {
+    query_node_with_timeout(data, what, QUERY_TIMEOUT)
 }
 
 /// The same of a listing that takes its time: a thousand readings do, of a node that was built without optimisation.
 ///
 /// # Errors
 /// When nobody answers in time, or not with JSON.
-pub fn ask_within(data: &Path, what: &str, patience: Duration) -> Result<Vec<Value>> {
+pub fn query_node_with_timeout(data: &Path, what: &str, timeout: Duration) -> Result<Vec<Value>> {
     let mut stream =
         UnixStream::connect(data.join("control.sock")).context("connect to the control socket")?;
-    stream.set_read_timeout(Some(patience))?;
-    stream.set_write_timeout(Some(patience))?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
     // HTTP/1.0: the end of the stream is the end of the answer, without chunks.
     write!(
         stream,

@@ -13,7 +13,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// How long a connection may stay open without a word.
-const PATIENCE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server that runs.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl Website {
                 }
                 let shared = Arc::clone(&serving);
                 // Ends with its connection, or after a while of silence.
-                drop(std::thread::spawn(move || drop(shared.talk(stream))));
+                drop(std::thread::spawn(move || drop(shared.serve_connection(stream))));
             }
         });
         Ok(Website { address: (host, port).into(), shared, accepting: Some(accepting) })
@@ -67,20 +67,20 @@ impl Website {
 
     /// Questions for its pages so far; others are none.
     #[must_use]
-    pub fn asked(&self) -> usize {
+    pub fn page_requests(&self) -> usize {
         self.shared.asked.load(Ordering::SeqCst)
     }
 
     /// The most questions at the same time.
     #[must_use]
-    pub fn most_at_once(&self) -> usize {
+    pub fn max_concurrent(&self) -> usize {
         self.shared.most.load(Ordering::SeqCst)
     }
 }
 
 impl Shared {
-    fn talk(&self, stream: TcpStream) -> std::io::Result<()> {
-        stream.set_read_timeout(Some(PATIENCE))?;
+    fn serve_connection(&self, stream: TcpStream) -> std::io::Result<()> {
+        stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
         let mut writer = stream.try_clone()?;
         let mut reader = BufReader::new(stream);
         loop {

@@ -4,7 +4,7 @@
 //! API: [`Snmpd::start`], [`Recordings::find`], [`Recordings::serve`] and [`Simulation::with_users`].
 
 use crate::ber::{self, pdu};
-use crate::process::{Process, free_udp_port, wait};
+use crate::process::{ChildProcess, free_udp_port, wait};
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};
 use serde_json::Value;
@@ -14,12 +14,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// snmpsim indexes about five recordings a second when the machine is busy.
-const START: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A running `snmpd`: v1 and v2c by community, v3 by user.
 #[derive(Debug)]
 pub struct Snmpd {
-    process: Process,
+    process: ChildProcess,
     /// Where it answers.
     pub address: SocketAddr,
     _dir: tempfile::TempDir,
@@ -70,10 +70,11 @@ impl Snmpd {
         let (config, pid) = (config.display().to_string(), dir.path().join("pid").display().to_string());
         let args = ["-f", "-C", "-c", &config, "-p", &pid, "-Lo", "-r", "-I", "-smux,-sctpTable"];
         let persistent = [("SNMP_PERSISTENT_DIR", dir.path())];
-        let process = Process::start_with("snmpd", &program, &args, &dir.path().join("log"), &persistent)?;
+        let process =
+            ChildProcess::start_with("snmpd", &program, &args, &dir.path().join("log"), &persistent)?;
         let mut snmpd = Snmpd { process, address, _dir: dir };
-        wait("snmpd to answer", START, || {
-            snmpd.process.must_run()?;
+        wait("snmpd to answer", START_TIMEOUT, || {
+            snmpd.process.ensure_running()?;
             answers(address)
         })?;
         Ok(snmpd)
@@ -117,7 +118,7 @@ pub struct Recordings {
 
 /// A recording on its address.
 #[derive(Debug, Clone)]
-pub struct Served {
+pub struct ServedRecording {
     /// File name.
     pub file: String,
     /// Where it answers.
@@ -128,12 +129,12 @@ pub struct Served {
 
 /// snmpsim with one recording an address.
 #[derive(Debug)]
-pub struct Simulation {
+pub struct Snmpsim {
     /// UDP port of all.
     pub port: u16,
     /// What is served where.
-    pub served: Vec<Served>,
-    _process: Process,
+    pub served: Vec<ServedRecording>,
+    _process: ChildProcess,
     _dir: tempfile::TempDir,
 }
 
@@ -148,11 +149,11 @@ fn general_options(dir: &Path) -> Vec<String> {
     args
 }
 
-impl Simulation {
+impl Snmpsim {
     /// One server that is no printer, for users who must use SHA-1 and AES-256, with the passwords of [`Snmpd::USER`].
     /// They are named after the way in which their keys are extended. In the context `MFP` there is a printer, `CTX10001`.
-    pub fn with_users(host: Ipv4Addr) -> Result<Simulation> {
-        let responder = Recordings::responder().context("snmpsim is not installed")?;
+    pub fn with_users(host: Ipv4Addr) -> Result<Snmpsim> {
+        let responder = Recordings::snmpsim_program().context("snmpsim is not installed")?;
         let dir = tempfile::Builder::new().prefix("quire-snmpsim-").tempdir()?;
         let data = dir.path().join("data");
         std::fs::create_dir(&data).context("make a directory")?;
@@ -175,12 +176,12 @@ impl Simulation {
         }
         args.push(format!("--data-dir={}", data.display()));
         args.push(format!("--agent-udpv4-endpoint={address}"));
-        let mut process = Process::start("snmpsim", &responder, &args, &dir.path().join("log"))?;
-        wait("snmpsim to answer", START, || {
-            process.must_run()?;
+        let mut process = ChildProcess::start("snmpsim", &responder, &args, &dir.path().join("log"))?;
+        wait("snmpsim to answer", START_TIMEOUT, || {
+            process.ensure_running()?;
             answers(address)
         })?;
-        Ok(Simulation { port: address.port(), served: Vec::new(), _process: process, _dir: dir })
+        Ok(Snmpsim { port: address.port(), served: Vec::new(), _process: process, _dir: dir })
     }
 }
 
@@ -198,7 +199,7 @@ impl Recordings {
 
     /// The responder in its Python environment, made by `tests/snmpsim-setup.sh`. Skips the test where there is none.
     #[must_use]
-    pub fn responder() -> Option<PathBuf> {
+    pub fn snmpsim_program() -> Option<PathBuf> {
         let program = "bin/snmpsim-command-responder";
         let venv = std::env::var_os("QUIRE_SNMPSIM").map(PathBuf::from);
         let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/snmpsim-venv");
@@ -220,12 +221,12 @@ impl Recordings {
 
     /// Serves every printer's recording and every other one, each on its own address from `base` on, with
     /// community `public`, and waits until the last answers. Those with several contexts know the user of [`Snmpd`], too.
-    pub fn serve(&self, base: Ipv4Addr) -> Result<Simulation> {
-        let responder = Recordings::responder().context("snmpsim is not installed")?;
+    pub fn serve(&self, base: Ipv4Addr) -> Result<Snmpsim> {
+        let responder = Recordings::snmpsim_program().context("snmpsim is not installed")?;
         let dir = tempfile::Builder::new().prefix("quire-snmpsim-").tempdir()?;
         let port = free_udp_port(IpAddr::V4(base))?;
         let mut args = general_options(dir.path());
-        let served = self.place(base)?;
+        let served = self.assign_addresses(base)?;
         for (n, device) in served.iter().enumerate() {
             let data = dir.path().join(n.to_string());
             self.copy(device, &data)?;
@@ -240,17 +241,17 @@ impl Recordings {
             args.push(format!("--data-dir={}", data.display()));
             args.push(format!("--agent-udpv4-endpoint={}:{port}", device.address));
         }
-        let mut process = Process::start("snmpsim", &responder, &args, &dir.path().join("log"))?;
+        let mut process = ChildProcess::start("snmpsim", &responder, &args, &dir.path().join("log"))?;
         let last = served.last().context("there are no recordings")?.address;
-        wait("snmpsim to answer", START, || {
-            process.must_run()?;
+        wait("snmpsim to answer", START_TIMEOUT, || {
+            process.ensure_running()?;
             answers(SocketAddr::new(last.into(), port))
         })?;
-        Ok(Simulation { port, served, _process: process, _dir: dir })
+        Ok(Snmpsim { port, served, _process: process, _dir: dir })
     }
 
     /// Printers by `expected.json`, then what is no printer. Context halves (`…@…`) have no address of their own.
-    fn place(&self, base: Ipv4Addr) -> Result<Vec<Served>> {
+    fn assign_addresses(&self, base: Ipv4Addr) -> Result<Vec<ServedRecording>> {
         let mut files: Vec<(String, bool)> = self.expected.keys().map(|file| (file.clone(), true)).collect();
         let others = std::fs::read_dir(self.dir.join("not-printers")).context("list not-printers")?;
         for entry in others {
@@ -264,13 +265,13 @@ impl Recordings {
         Ok(files
             .into_iter()
             .enumerate()
-            .map(|(n, (file, printer))| Served { file, address: at(n), printer })
+            .map(|(n, (file, printer))| ServedRecording { file, address: at(n), printer })
             .collect())
     }
 
     /// `public.snmprec` answers the community, `self.snmprec` SNMPv3 without a context name, and others in the context
     /// that they are named after.
-    fn copy(&self, device: &Served, data: &Path) -> Result<()> {
+    fn copy(&self, device: &ServedRecording, data: &Path) -> Result<()> {
         let folder = self.dir.join(if device.printer { "recordings" } else { "not-printers" });
         std::fs::create_dir(data).context("make a directory")?;
         let own = [("public", &device.file), ("self", &device.file)];
@@ -294,14 +295,14 @@ mod tests {
         }
         let snmpd = Snmpd::start(Ipv4Addr::new(127, 26, 0, 1)).unwrap();
         let id = snmpd.process.id();
-        assert!(crate::process::lives(id));
+        assert!(crate::process::process_exists(id));
         drop(snmpd);
-        assert!(!crate::process::lives(id));
+        assert!(!crate::process::process_exists(id));
     }
 
     #[test]
     fn every_recording_is_served() {
-        let (Some(recordings), Some(_)) = (Recordings::find(), Recordings::responder()) else { return };
+        let (Some(recordings), Some(_)) = (Recordings::find(), Recordings::snmpsim_program()) else { return };
         let simulation = recordings.serve(Ipv4Addr::new(127, 27, 0, 1)).unwrap();
         for served in &simulation.served {
             answers(SocketAddr::new(served.address.into(), simulation.port)).unwrap();

@@ -2,10 +2,10 @@
 
 use quire_proto::id::Millis;
 
-use crate::{Row, grouped};
+use crate::{JsonRow, grouped};
 
 /// The drawing, in units of its own.
-const SIZE: (f64, f64) = (600.0, 120.0);
+const VIEW_BOX: (f64, f64) = (600.0, 120.0);
 
 /// The total over time.
 #[derive(Debug, PartialEq, Eq)]
@@ -20,8 +20,8 @@ pub struct Chart {
 
 impl Chart {
     /// From readings, latest first; `None` where no two totals at different times are known.
-    pub fn of(readings: &[Row]) -> Option<Chart> {
-        let point = |reading: &Row| {
+    pub fn from_readings(readings: &[JsonRow]) -> Option<Chart> {
+        let point = |reading: &JsonRow| {
             let at: Millis = reading.text("at").parse().ok()?;
             Some((at, reading.text("counters.total").parse().ok()?))
         };
@@ -33,7 +33,7 @@ impl Chart {
         if span <= 0.0 {
             return None;
         }
-        let (width, height) = SIZE;
+        let (width, height) = VIEW_BOX;
         let place = |(at, total): &(Millis, u64)| {
             let x = at.0.saturating_sub(first.0.0) as f64 / span * width;
             let y = if rise > 0.0 { height - (total - lowest) as f64 / rise * height } else { height / 2.0 };
@@ -55,9 +55,9 @@ mod tests {
     #[test]
     fn a_line_goes_from_the_oldest_reading_to_the_latest() {
         let reading = |minute: u8, total: Option<u64>| {
-            Row(json!({"at": format!("2026-01-01T00:{minute:02}:00.000Z"), "counters": {"total": total}}))
+            JsonRow(json!({"at": format!("2026-01-01T00:{minute:02}:00.000Z"), "counters": {"total": total}}))
         };
-        let chart = Chart::of(&[
+        let chart = Chart::from_readings(&[
             reading(20, Some(1200)),
             reading(15, None),
             reading(10, Some(1100)),
@@ -67,9 +67,9 @@ mod tests {
         assert_eq!(chart.points, "0.0,120.0 300.0,60.0 600.0,0.0");
         assert_eq!(chart.first, ("1\u{202f}000".to_owned(), "2026-01-01T00:00:00.000Z".to_owned()));
         assert_eq!(chart.last, ("1\u{202f}200".to_owned(), "2026-01-01T00:20:00.000Z".to_owned()));
-        let flat = Chart::of(&[reading(2, Some(5)), reading(1, Some(5))]).unwrap();
+        let flat = Chart::from_readings(&[reading(2, Some(5)), reading(1, Some(5))]).unwrap();
         assert_eq!(flat.points, "0.0,60.0 600.0,60.0");
-        assert_eq!(Chart::of(&[reading(1, Some(5))]), None);
-        assert_eq!(Chart::of(&[]), None);
+        assert_eq!(Chart::from_readings(&[reading(1, Some(5))]), None);
+        assert_eq!(Chart::from_readings(&[]), None);
     }
 }

@@ -20,28 +20,28 @@ use tonic::transport::server::{Connected, TcpConnectInfo};
 
 /// Of a console: the 128 pages that may watch, and as many connections of people and programs. Most cost 20 KiB; the worst
 /// 4 MiB, 200 requests of HTTP/2 whose heads have 16 KiB each.
-pub const VISITORS: usize = 256;
+pub const MAX_CONSOLE_CONNECTIONS: usize = 256;
 /// After a failed accept (no file descriptors left): long enough not to spin, short enough not to matter.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// So many connections at a time; clones have the same ones.
 #[derive(Clone, Debug)]
-pub struct Places {
+pub struct ConnLimit {
     most: usize,
     /// Oldest first. A connection has the other end, and is over when this one is dropped.
     taken: Arc<Mutex<VecDeque<Sender<Infallible>>>>,
 }
 
 /// A place, and all of them: the end of the listener takes nobody's, so that a server that stops can still answer.
-type Place = (Receiver<Infallible>, Places);
+type ConnSlot = (Receiver<Infallible>, ConnLimit);
 
-impl Places {
+impl ConnLimit {
     /// This many, and none is taken.
     pub fn new(most: usize) -> Self {
-        Places { most, taken: Arc::default() }
+        ConnLimit { most, taken: Arc::default() }
     }
 
-    fn take(&self) -> Place {
+    fn acquire(&self) -> ConnSlot {
         let (place, held) = oneshot::channel();
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
         taken.retain(|place| !place.is_closed());
@@ -55,19 +55,19 @@ impl Places {
 
 /// A connection that ends when it loses its place.
 #[derive(Debug)]
-pub struct Guest {
+pub struct LimitedStream {
     stream: TcpStream,
-    place: Place,
+    place: ConnSlot,
 }
 
-impl Guest {
+impl LimitedStream {
     /// Gives its place back for one of these: it has shown who it is.
-    pub fn move_to(&mut self, places: &Places) {
-        self.place = places.take();
+    pub fn move_to(&mut self, places: &ConnLimit) {
+        self.place = places.acquire();
     }
 
     /// Fails once the place is lost, and until then wakes the task when that happens.
-    fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+    fn check_evicted(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let held = &mut self.place.0;
         match held.is_terminated() || Pin::new(held).poll(cx).is_ready() {
             true => Err(io::ErrorKind::ConnectionAborted.into()),
@@ -76,21 +76,21 @@ impl Guest {
     }
 }
 
-impl AsyncRead for Guest {
+impl AsyncRead for LimitedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.check(cx)?;
+        self.check_evicted(cx)?;
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
 
-impl AsyncWrite for Guest {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, octets: &[u8]) -> Poll<io::Result<usize>> {
-        self.check(cx)?;
-        Pin::new(&mut self.stream).poll_write(cx, octets)
+impl AsyncWrite for LimitedStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.check_evicted(cx)?;
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -98,7 +98,7 @@ impl AsyncWrite for Guest {
         cx: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.check(cx)?;
+        self.check_evicted(cx)?;
         Pin::new(&mut self.stream).poll_write_vectored(cx, pieces)
     }
 
@@ -107,7 +107,7 @@ impl AsyncWrite for Guest {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.check(cx)?;
+        self.check_evicted(cx)?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
@@ -116,7 +116,7 @@ impl AsyncWrite for Guest {
     }
 }
 
-impl Connected for Guest {
+impl Connected for LimitedStream {
     type ConnectInfo = TcpConnectInfo;
 
     fn connect_info(&self) -> TcpConnectInfo {
@@ -126,32 +126,32 @@ impl Connected for Guest {
 
 /// A listener at which everybody is let in, and has a place.
 #[derive(Debug)]
-pub struct Entrance {
+pub struct LimitedListener {
     listener: TcpListener,
-    places: Places,
+    places: ConnLimit,
 }
 
-impl Entrance {
+impl LimitedListener {
     /// With this many places.
     pub fn new(listener: TcpListener, most: usize) -> Self {
-        Entrance { listener, places: Places::new(most) }
+        LimitedListener { listener, places: ConnLimit::new(most) }
     }
 }
 
-impl Listener for Entrance {
-    type Io = Guest;
+impl Listener for LimitedListener {
+    type Io = LimitedStream;
     type Addr = SocketAddr;
 
-    async fn accept(&mut self) -> (Guest, SocketAddr) {
+    async fn accept(&mut self) -> (LimitedStream, SocketAddr) {
         loop {
             match self.listener.accept().await {
                 Ok((stream, peer)) => {
                     let _ = stream.set_nodelay(true);
-                    return (Guest { stream, place: self.places.take() }, peer);
+                    return (LimitedStream { stream, place: self.places.acquire() }, peer);
                 }
                 Err(error) => {
                     tracing::warn!(%error, "accept a connection");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -170,10 +170,10 @@ mod tests {
 
     use super::*;
 
-    async fn entrance(most: usize) -> (Entrance, SocketAddr) {
+    async fn entrance(most: usize) -> (LimitedListener, SocketAddr) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        (Entrance::new(listener, most), address)
+        (LimitedListener::new(listener, most), address)
     }
 
     /// Sends the first line of a request.

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 /// What every answer carries, by name: everything that a page may load is in the program itself, nothing inline runs, and no
 /// other site has it in a frame or learns its address.
-pub const HEADERS: [(&str, &str); 4] = [
+pub const SECURITY_HEADERS: [(&str, &str); 4] = [
     (
         "content-security-policy",
         "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; \
@@ -19,7 +19,7 @@ pub const HEADERS: [(&str, &str); 4] = [
 /// True for a request that a reverse proxy passes on: it can name this machine as its host, as people on the machine do, and
 /// a console that asks these for no token must ask whoever is behind the proxy. Some proxies add no header unless told to;
 /// of these, nginx speaks HTTP/1.0, as no browser does.
-pub fn is_passed_on<'h>(http_1_0: bool, headers: impl IntoIterator<Item = &'h str>) -> bool {
+pub fn is_proxied<'h>(http_1_0: bool, headers: impl IntoIterator<Item = &'h str>) -> bool {
     let added =
         |name: &str| matches!(name, "forwarded" | "via" | "x-real-ip") || name.starts_with("x-forwarded-");
     http_1_0 || headers.into_iter().any(added)
@@ -27,7 +27,7 @@ pub fn is_passed_on<'h>(http_1_0: bool, headers: impl IntoIterator<Item = &'h st
 
 /// True where a request's `Host` names the machine itself. A foreign name that resolves to it is a page of somebody else's
 /// that tries to read ours (DNS rebinding).
-pub fn is_this_machine(host: &str) -> bool {
+pub fn is_loopback_host(host: &str) -> bool {
     let name = match host.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
         None => host.rsplit_once(':').map_or(host, |(name, _)| name),
@@ -48,22 +48,22 @@ mod tests {
 
     #[test]
     fn what_proxies_pass_on_is_told_from_what_comes_from_here() {
-        assert!(!is_passed_on(false, ["host", "accept", "cookie"]));
-        assert!(is_passed_on(true, ["host"]));
+        assert!(!is_proxied(false, ["host", "accept", "cookie"]));
+        assert!(is_proxied(true, ["host"]));
         for added in ["forwarded", "via", "x-real-ip", "x-forwarded-for", "x-forwarded-host"] {
-            assert!(is_passed_on(false, ["host", added]), "{added}");
+            assert!(is_proxied(false, ["host", added]), "{added}");
         }
     }
 
     #[test]
     fn only_names_of_the_machine_itself_pass() {
         for host in ["localhost:80", "127.0.0.1:8480", "127.9.9.9", "[::1]:8480", "[::1]", "LOCALHOST"] {
-            assert!(is_this_machine(host), "{host}");
+            assert!(is_loopback_host(host), "{host}");
         }
         for host in
             ["", "evil.example", "127.0.0.1.evil.example:80", "10.0.0.1", "[::2]:1", "localhost.evil:1"]
         {
-            assert!(!is_this_machine(host), "{host}");
+            assert!(!is_loopback_host(host), "{host}");
         }
     }
 

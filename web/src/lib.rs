@@ -13,10 +13,10 @@ mod options;
 mod row;
 
 pub use chart::Chart;
-pub use conn_limit::{Entrance, Guest, Places, VISITORS};
-pub use http_security::{HEADERS, is_passed_on, is_this_machine, login_cookie};
+pub use conn_limit::{ConnLimit, LimitedListener, LimitedStream, MAX_CONSOLE_CONNECTIONS};
+pub use http_security::{SECURITY_HEADERS, is_loopback_host, is_proxied, login_cookie};
 pub use options::with_environment;
-pub use row::{Meter, Row};
+pub use row::{JsonRow, MeterView};
 
 use quire_proto::id::Millis;
 
@@ -70,7 +70,7 @@ pub fn counted(number: &u64, thing: &str) -> String {
 }
 
 /// About how long, in the two largest units that say something.
-pub fn span(seconds: u64) -> String {
+pub fn format_duration(seconds: u64) -> String {
     let units = [("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1)];
     let first = units.iter().position(|(_, length)| seconds >= *length).unwrap_or(units.len() - 1);
     let mut left = seconds;
@@ -86,9 +86,9 @@ pub fn span(seconds: u64) -> String {
 }
 
 /// How far a clock is off, which is ahead by so many milliseconds: `1 h behind`.
-pub fn off(ahead_ms: i64) -> String {
+pub fn format_clock_offset(ahead_ms: i64) -> String {
     let word = if ahead_ms < 0 { "behind" } else { "ahead" };
-    format!("{} {word}", span(ahead_ms.unsigned_abs() / 1_000))
+    format!("{} {word}", format_duration(ahead_ms.unsigned_abs() / 1_000))
 }
 
 #[cfg(test)]
@@ -105,9 +105,9 @@ mod tests {
             (13_450, "3 h 44 min"),
             (90_061, "1 d 1 h"),
         ] {
-            assert_eq!(span(seconds), said);
+            assert_eq!(format_duration(seconds), said);
         }
-        assert_eq!([-7_200_000, 12_000].map(off), ["2 h behind", "12 s ahead"]);
+        assert_eq!([-7_200_000, 12_000].map(format_clock_offset), ["2 h behind", "12 s ahead"]);
     }
 
     #[test]

@@ -6,13 +6,13 @@ use clap::{Arg, ArgAction, Command, Id};
 /// variable says nothing.
 pub fn with_environment(command: Command) -> Command {
     let typed: Vec<String> = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect();
-    let excluded = excluded(&command, &typed);
+    let excluded = conflicting_options(&command, &typed);
     let command = command.mut_args(|arg| match arg.get_long() {
         Some(long) if !matches!(long, "help" | "version") && !excluded.contains(arg.get_id()) => {
             let variable = format!("QUIRE_{}", long.replace('-', "_").to_uppercase());
             match std::env::var_os(&variable).filter(|said| !said.is_empty()) {
                 Some(said) if matches!(arg.get_action(), ArgAction::SetTrue) => {
-                    flag(arg, variable, &said.to_string_lossy())
+                    flag_from_env(arg, variable, &said.to_string_lossy())
                 }
                 Some(_) => arg.env(variable).hide_env(true),
                 None => arg,
@@ -24,7 +24,7 @@ pub fn with_environment(command: Command) -> Command {
 }
 
 /// The options that cannot be used with one of those that were typed.
-fn excluded(command: &Command, typed: &[String]) -> Vec<Id> {
+fn conflicting_options(command: &Command, typed: &[String]) -> Vec<Id> {
     let is_typed = |arg: &Arg| {
         let mut names = typed.iter().filter_map(|word| word.strip_prefix("--")?.split('=').next());
         arg.get_long().is_some_and(|long| names.any(|name| name == long))
@@ -42,7 +42,7 @@ fn excluded(command: &Command, typed: &[String]) -> Vec<Id> {
 
 /// A flag that its variable gives by saying yes. One whose variable says no was not given: it excludes no other option,
 /// and takes the place of none.
-fn flag(arg: Arg, variable: String, said: &str) -> Arg {
+fn flag_from_env(arg: Arg, variable: String, said: &str) -> Arg {
     if yes_or_no(said) == Some(false) {
         return arg;
     }

@@ -8,11 +8,11 @@ use crate::{counted, exact, grouped};
 
 /// A JSON object that templates ask by path (`counters.total`); what is not known is an empty string.
 #[derive(Clone, Debug, Default)]
-pub struct Row(pub Value);
+pub struct JsonRow(pub Value);
 
 /// A counter of a device.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Meter {
+pub struct MeterView {
     /// For people.
     pub name: &'static str,
     /// Grouped.
@@ -24,7 +24,7 @@ pub struct Meter {
 }
 
 /// Counters in the contract's order, as people call them.
-const METERS: [(&str, &str); 9] = [
+const COUNTER_LABELS: [(&str, &str); 9] = [
     ("total", "Total"),
     ("mono", "Monochrome"),
     ("color", "Colour"),
@@ -37,7 +37,7 @@ const METERS: [(&str, &str); 9] = [
 ];
 
 /// What else is known of a device and is no time.
-const FACTS: [(&str, &str); 11] = [
+const FACT_LABELS: [(&str, &str); 11] = [
     ("addresses", "Address"),
     ("serial", "Serial"),
     ("mac", "MAC"),
@@ -51,10 +51,10 @@ const FACTS: [(&str, &str); 11] = [
     ("id", "Id"),
 ];
 
-impl Row {
+impl JsonRow {
     /// What the API would say of it.
     pub fn of(line: &impl Serialize) -> Self {
-        Row(serde_json::to_value(line).unwrap_or_default())
+        JsonRow(serde_json::to_value(line).unwrap_or_default())
     }
 
     fn value(&self, path: &str) -> Option<&Value> {
@@ -118,8 +118,8 @@ impl Row {
     }
 
     /// A list of objects.
-    pub fn list(&self, path: &str) -> Vec<Row> {
-        self.value(path).and_then(Value::as_array).into_iter().flatten().cloned().map(Row).collect()
+    pub fn list(&self, path: &str) -> Vec<JsonRow> {
+        self.value(path).and_then(Value::as_array).into_iter().flatten().cloned().map(JsonRow).collect()
     }
 
     /// Of a device: brand and model, where many models carry the brand already; else its address or id.
@@ -134,10 +134,10 @@ impl Row {
     }
 
     /// Of a device: its counters that are known.
-    pub fn meters(&self) -> Vec<Meter> {
-        let known = METERS.iter().map(|(key, name)| (format!("counters.{key}"), *name));
+    pub fn meters(&self) -> Vec<MeterView> {
+        let known = COUNTER_LABELS.iter().map(|(key, name)| (format!("counters.{key}"), *name));
         let known = known.filter(|(path, _)| self.known(path));
-        let meter = |(path, name): (String, &'static str)| Meter {
+        let meter = |(path, name): (String, &'static str)| MeterView {
             name,
             value: self.number(&path),
             used: self.used(&path.replace("counters.", "meters.")),
@@ -158,7 +158,7 @@ impl Row {
 
     /// Of a device: what else is known of it.
     pub fn facts(&self) -> Vec<(&'static str, String)> {
-        let known = FACTS.iter().map(|(key, name)| (*name, self.text(key)));
+        let known = FACT_LABELS.iter().map(|(key, name)| (*name, self.text(key)));
         known.filter(|(_, value)| !value.is_empty() && value != ANY_ZONE).collect()
     }
 
@@ -225,10 +225,10 @@ mod tests {
 
     #[test]
     fn what_is_not_known_is_left_out() {
-        let device = Row(json!({"counters": {"total": 12345, "unit": "sheets"}, "mac": null,
+        let device = JsonRow(json!({"counters": {"total": 12345, "unit": "sheets"}, "mac": null,
             "sources": {"counters.total": "1.3.6"}, "via": ["snmpv2c", "http"]}));
         let (value, source) = ("12\u{202f}345".to_owned(), "from 1.3.6".to_owned());
-        assert_eq!(device.meters(), [Meter { name: "Total", value, used: String::new(), source }]);
+        assert_eq!(device.meters(), [MeterView { name: "Total", value, used: String::new(), source }]);
         assert_eq!(device.facts(), [("Read with", "snmpv2c, http".to_owned())]);
         assert!(!device.known("mac") && !device.is("late") && device.list("supplies").is_empty());
         assert_eq!(device.number("counters.mono"), "");
@@ -237,7 +237,7 @@ mod tests {
     #[test]
     fn a_counter_says_what_it_counted_through_resets() {
         let used = |meter: Value| {
-            let device = Row(json!({"counters": {"total": 70}, "meters": {"total": meter}}));
+            let device = JsonRow(json!({"counters": {"total": 70}, "meters": {"total": meter}}));
             device.meters().remove(0).used
         };
         assert_eq!(used(json!({"epoch": 1, "wraps": 0, "used": 1234})), "1\u{202f}234 since it is known");
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn a_device_always_has_a_title() {
-        let title = |device: Value| Row(device).title();
+        let title = |device: Value| JsonRow(device).title();
         assert_eq!(title(json!({"vendor": "HP", "model": "HP LaserJet"})), "HP LaserJet");
         assert_eq!(title(json!({"vendor": "OKI", "model": "C650"})), "OKI C650");
         assert_eq!(title(json!({"vendor": "OKI"})), "OKI");
@@ -258,19 +258,19 @@ mod tests {
     #[test]
     fn a_bar_warns_when_the_device_does() {
         let supply = |percent: u8, state: &str| {
-            Row(json!({"color": "cyan", "percent": percent, "state": state})).paint()
+            JsonRow(json!({"color": "cyan", "percent": percent, "state": state})).paint()
         };
         assert_eq!(supply(14, "ok"), "cyan good");
         assert_eq!(supply(14, "low"), "cyan warn");
         assert_eq!(supply(0, "empty"), "cyan bad");
-        assert_eq!(Row(json!({"color": "photo gray"})).paint(), "plain off");
+        assert_eq!(JsonRow(json!({"color": "photo gray"})).paint(), "plain off");
     }
 
     #[test]
     fn an_amount_is_told_where_it_is_more_than_the_percentage() {
-        let supply = |unit: &str| Row(json!({"level": 12300, "max": 15000, "unit": unit})).amount();
+        let supply = |unit: &str| JsonRow(json!({"level": 12300, "max": 15000, "unit": unit})).amount();
         assert_eq!(supply("impressions"), "12\u{202f}300 of 15\u{202f}000 impressions");
         assert_eq!(supply("percent"), "");
-        assert_eq!(Row(json!({"level": 3, "unit": "impressions"})).amount(), "");
+        assert_eq!(JsonRow(json!({"level": 3, "unit": "impressions"})).amount(), "");
     }
 }

@@ -14,25 +14,25 @@ use sqlx::{Any, Transaction};
 
 use crate::billing::period::{Month, Period};
 use crate::billing::tally;
-use crate::billing::usage::USAGE;
-use crate::store::database::folded;
-use crate::store::{LinkError, Store, StoreError, int, uint};
+use crate::billing::usage::USAGE_SQL;
+use crate::store::database::fold_case;
+use crate::store::{AdminStore, AdminStoreError, LinkError, int, uint};
 
 /// So that the next bills count on from there.
-const COUNT_ON: &str = "INSERT INTO billed (site, device, tally, through_ms)
+const ADVANCE_BILLED_SQL: &str = "INSERT INTO billed (site, device, tally, through_ms)
      SELECT b.site, b.device, b.end_tally, CASE WHEN d.metered_at_ms < $1 THEN d.metered_at_ms ELSE $1 END
      FROM bills b JOIN devices d ON d.site = b.site AND d.id = b.device WHERE b.until_ms = $1
      ON CONFLICT (site, device) DO UPDATE SET tally = excluded.tally, through_ms = excluded.through_ms";
 
-impl Store {
+impl AdminStore {
     /// Stores the bills of the next month that is final by now; false where there is none. Several are due where nobody served for
     /// months.
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn end_month(&self, now: Millis) -> Result<bool, StoreError> {
+    pub async fn finalize_month(&self, now: Millis) -> Result<bool, AdminStoreError> {
         let ended: i64 = sqlx::query_scalar("SELECT ended_ms FROM history").fetch_one(&self.read).await?;
-        let month = Month::behind(Millis(uint(ended)), &self.zone);
+        let month = Month::starting_at(Millis(uint(ended)), &self.zone);
         if now < month.final_at(&self.zone) {
             return Ok(false);
         }
@@ -43,12 +43,12 @@ impl Store {
             // Nobody was read since it began: if this clock is months ahead, no more than one is final too early.
             return Ok(false);
         }
-        self.bill(ended, period).await?;
+        self.store_bills(ended, period).await?;
         Ok(true)
     }
 
     /// Stores what was used since the last month that is final `ended`, as the bills of this one.
-    async fn bill(&self, ended: i64, month: Period) -> Result<(), StoreError> {
+    async fn store_bills(&self, ended: i64, month: Period) -> Result<(), AdminStoreError> {
         let until_ms = int(month.to.0)?;
         let mut tx = self.begin().await?;
         let turn = sqlx::query("UPDATE history SET ended_ms = ended_ms WHERE ended_ms = $1").bind(ended);
@@ -63,7 +63,7 @@ impl Store {
                                 start_tally, end_tally)
              SELECT $2, $7, l.key, l.id, l.serial, l.vendor, l.model, l.name, l.location, l.asset,
                     l.start_tally, l.end_tally
-             FROM ({USAGE}) l WHERE l.start_tally IS NOT NULL AND l.end_tally IS NOT NULL"
+             FROM ({USAGE_SQL}) l WHERE l.start_tally IS NOT NULL AND l.end_tally IS NOT NULL"
         );
         sqlx::query(sqlx::AssertSqlSafe(lines))
             .bind(ended)
@@ -75,21 +75,21 @@ impl Store {
             .bind(int(month.from.0)?)
             .execute(&mut *tx)
             .await?;
-        keep_credits(&mut tx, until_ms).await?;
-        sqlx::query(COUNT_ON).bind(until_ms).execute(&mut *tx).await?;
+        carry_credits_forward(&mut tx, until_ms).await?;
+        sqlx::query(ADVANCE_BILLED_SQL).bind(until_ms).execute(&mut *tx).await?;
         sqlx::query("UPDATE history SET ended_ms = $1").bind(until_ms).execute(&mut *tx).await?;
         Ok(tx.commit().await?)
     }
 
     /// Whether a period is a month that is final, and has bills. For a site that was enrolled since, it is not.
-    pub(crate) async fn is_final(&self, site: Option<&str>, period: Period) -> Result<bool, StoreError> {
+    pub(crate) async fn is_final(&self, site: Option<&str>, period: Period) -> Result<bool, AdminStoreError> {
         let line: Option<i64> = sqlx::query_scalar(
             "SELECT site FROM bills WHERE until_ms = $1 AND from_ms = $2 AND ($3 IS NULL OR EXISTS
                  (SELECT 1 FROM sites WHERE folded = $3 AND billed_from_ms < $1)) LIMIT 1",
         )
         .bind(int(period.to.0)?)
         .bind(int(period.from.0)?)
-        .bind(site.map(folded))
+        .bind(site.map(fold_case))
         .fetch_optional(&self.read)
         .await?;
         Ok(line.is_some())
@@ -98,7 +98,7 @@ impl Store {
 
 /// What was billed twice, because one printer passed for two devices, is set off against what it prints since. Where that is not
 /// enough in this month, the rest waits for the next one.
-async fn keep_credits(tx: &mut Transaction<'_, Any>, until_ms: i64) -> Result<(), StoreError> {
+async fn carry_credits_forward(tx: &mut Transaction<'_, Any>, until_ms: i64) -> Result<(), AdminStoreError> {
     let lines: Vec<(i64, String, Vec<u8>, Vec<u8>)> = sqlx::query_as(
         "SELECT b.site, b.device, b.start_tally, b.end_tally FROM billed s
          JOIN bills b ON b.until_ms = $1 AND b.site = s.site AND b.device = s.device WHERE s.shared = 1",
@@ -120,12 +120,16 @@ async fn keep_credits(tx: &mut Transaction<'_, Any>, until_ms: i64) -> Result<()
 }
 
 /// What a device had counted when the bills of its site began. That is in each of its tallies, and in no bill.
-async fn before_bills(tx: &mut Transaction<'_, Any>, site: i64, device: &str) -> Result<Tally, LinkError> {
+async fn tally_before_billing(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    device: &str,
+) -> Result<Tally, LinkError> {
     let began: i64 = sqlx::query_scalar("SELECT coalesce(billed_from_ms, 0) FROM sites WHERE key = $1")
         .bind(site)
         .fetch_one(&mut **tx)
         .await?;
-    Ok(tally::around(tx, site, device, began).await?.0.unwrap_or_default())
+    Ok(tally::neighbours(tx, site, device, began).await?.0.unwrap_or_default())
 }
 
 /// Takes away what was billed of some devices before readings go from one to another, for [`share`]: all of it together, nothing
@@ -144,7 +148,7 @@ pub(crate) async fn take_billed(
                 .fetch_optional(&mut **tx)
                 .await?;
         if let Some(mut billed) = billed.as_deref().map(tally::decode) {
-            tally::take_part(&mut before_bills(tx, site, device).await?, &mut billed);
+            tally::deduct_from(&mut tally_before_billing(tx, site, device).await?, &mut billed);
             tally::add_used(sum.get_or_insert_default(), &billed);
         }
     }
@@ -153,7 +157,7 @@ pub(crate) async fn take_billed(
 
 /// Shares it out among the same devices after readings went from one to another: to each what it had counted by the end of the
 /// last month that is final, and the rest to the last of them. So none of it is billed again, and nothing else is left out.
-pub(crate) async fn share(
+pub(crate) async fn redistribute_billed(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     devices: &[&str],
@@ -162,11 +166,11 @@ pub(crate) async fn share(
     let Some(mut left) = billed else { return Ok(()) };
     let ended: i64 = sqlx::query_scalar("SELECT ended_ms FROM history").fetch_one(&mut **tx).await?;
     for (n, device) in devices.iter().enumerate() {
-        let (before, after) = tally::around(tx, site, device, ended).await?;
+        let (before, after) = tally::neighbours(tx, site, device, ended).await?;
         // One without readings is none any more.
         let Some(mut counted) = before.or(after) else { continue };
-        tally::add_used(&mut left, &before_bills(tx, site, device).await?);
-        tally::take_part(&mut counted, &mut left);
+        tally::add_used(&mut left, &tally_before_billing(tx, site, device).await?);
+        tally::deduct_from(&mut counted, &mut left);
         if n + 1 == devices.len() {
             tally::add_used(&mut counted, &left);
         }
@@ -188,7 +192,7 @@ mod tests {
     #[tokio::test]
     async fn a_month_ends_without_writing_the_rows_of_devices() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), None).await.unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
         store.add_site("acme", Millis(1)).await.unwrap();
         for statement in [
             "UPDATE sites SET cluster_id = x'01', enrolled_at_ms = 1",
@@ -200,7 +204,7 @@ mod tests {
         ] {
             store.execute(sqlx::query(statement)).await.unwrap();
         }
-        assert!(store.end_month("1970-02-05T00:00:00Z".parse().unwrap()).await.unwrap());
+        assert!(store.finalize_month("1970-02-05T00:00:00Z".parse().unwrap()).await.unwrap());
         let billed: Vec<u8> =
             sqlx::query_scalar("SELECT tally FROM billed").fetch_one(&store.read).await.unwrap();
         assert_eq!(billed, [0x08, 0x05]);

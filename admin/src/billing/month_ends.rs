@@ -33,13 +33,13 @@ pub(crate) use kept_sql;
 
 /// Keeps what a device had counted as a month ended, if its `next` reading is the first since then; `last` is the tally of the
 /// one before.
-pub(crate) async fn keep(
+pub(crate) async fn record(
     tx: &mut Transaction<'_, Any>,
     (site, device): (i64, &str),
     (last, next): (&Tally, &Tally),
     zone: &TimeZone,
 ) -> Result<(), LinkError> {
-    if last.at_ms > period::month_of(Millis(next.at_ms), zone).0 {
+    if last.at_ms > period::month_start(Millis(next.at_ms), zone).0 {
         return Ok(());
     }
     sqlx::query(
@@ -57,14 +57,14 @@ pub(crate) async fn keep(
 }
 
 /// Forgets what a device had counted at a time, because a reading of that time came late. `last` is the tally of its latest one.
-pub(crate) async fn forget_at(
+pub(crate) async fn invalidate_at(
     tx: &mut Transaction<'_, Any>,
     (site, device): (i64, &str),
     at_ms: u64,
     last: Option<&Tally>,
 ) -> Result<(), LinkError> {
     let at = int(at_ms)?;
-    forget(tx, (site, device), (at, at)).await?;
+    invalidate(tx, (site, device), (at, at)).await?;
     if last.is_some_and(|last| last.at_ms <= at_ms) {
         // Late by its site's clock, and yet the last one by ours.
         let unknown = sqlx::query("UPDATE devices SET tally = NULL WHERE site = $1 AND id = $2");
@@ -74,7 +74,7 @@ pub(crate) async fn forget_at(
 }
 
 /// The same for all times from one to another.
-pub(crate) async fn forget(
+pub(crate) async fn invalidate(
     tx: &mut Transaction<'_, Any>,
     (site, device): (i64, &str),
     (from, to): (i64, i64),

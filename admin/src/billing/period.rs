@@ -18,36 +18,36 @@ pub struct Period {
 
 /// A moment as people type it: a time, or the midnight with which a day begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
+pub(crate) enum PeriodBound {
     At(Millis),
     Day(Date),
 }
 
-impl FromStr for Moment {
+impl FromStr for PeriodBound {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         if let Ok(at) = text.parse() {
-            return Ok(Moment::At(at));
+            return Ok(PeriodBound::At(at));
         }
         // A time without a zone would pass as its day.
         let day = text.parse::<Date>().ok().filter(|_| text.len() == "2026-12-01".len());
-        day.map(Moment::Day)
+        day.map(PeriodBound::Day)
             .ok_or_else(|| format!("`{text}` is no time: expected 2026-12-01 or 2026-12-01T08:00:00Z"))
     }
 }
 
-impl Moment {
+impl PeriodBound {
     fn at(self, zone: &TimeZone) -> Millis {
         match self {
-            Moment::At(at) => at,
-            Moment::Day(day) => midnight(day, zone),
+            PeriodBound::At(at) => at,
+            PeriodBound::Day(day) => midnight(day, zone),
         }
     }
 }
 
 /// The time zone of that name: `Europe/Berlin`.
-pub(crate) fn zone(name: &str) -> Result<TimeZone, String> {
+pub(crate) fn parse_time_zone(name: &str) -> Result<TimeZone, String> {
     // Also on a machine that knows no other.
     if name.eq_ignore_ascii_case("UTC") {
         return Ok(TimeZone::UTC);
@@ -69,7 +69,7 @@ fn local(at: Millis, zone: &TimeZone) -> Zoned {
 }
 
 /// When the month began in which something happened. What happens as one begins belongs to the one before, as in a [`Period`].
-pub(crate) fn month_of(at: Millis, zone: &TimeZone) -> Millis {
+pub(crate) fn month_start(at: Millis, zone: &TimeZone) -> Millis {
     let just_before = Millis(at.0.saturating_sub(1));
     midnight(local(just_before, zone).date().first_of_month(), zone)
 }
@@ -84,8 +84,8 @@ impl Period {
     /// Between two moments. Where one is not given, it lies a month from the other; without both it is the last whole month. One
     /// that has not begun is refused: in its report every device would pass for one that could not be read.
     pub(crate) fn between(
-        from: Option<Moment>,
-        to: Option<Moment>,
+        from: Option<PeriodBound>,
+        to: Option<PeriodBound>,
         zone: &TimeZone,
         now: Millis,
     ) -> Result<Period, String> {
@@ -94,7 +94,7 @@ impl Period {
             local(at, zone).checked_add(months.months()).map_or(at, |later| millis(&later))
         };
         let period = match (from, to) {
-            (None, None) => Month::before(zone, now).period(zone),
+            (None, None) => Month::last_complete(zone, now).period(zone),
             (Some(from), None) => Period { from, to: later(from, 1) },
             (None, Some(to)) => Period { from: later(to, -1), to },
             (Some(from), Some(to)) => Period { from, to },
@@ -127,37 +127,37 @@ impl FromStr for Month {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match format!("{text}-01").parse() {
-            Ok(Moment::Day(first)) => Ok(Month(first)),
-            Ok(Moment::At(_)) | Err(_) => Err(format!("`{text}` is no month: expected 2026-12")),
+            Ok(PeriodBound::Day(first)) => Ok(Month(first)),
+            Ok(PeriodBound::At(_)) | Err(_) => Err(format!("`{text}` is no month: expected 2026-12")),
         }
     }
 }
 
 impl Month {
     /// The last one that is over.
-    pub(crate) fn before(zone: &TimeZone, now: Millis) -> Month {
-        Month(local(now, zone).date().first_of_month()).step(-1)
+    pub(crate) fn last_complete(zone: &TimeZone, now: Millis) -> Month {
+        Month(local(now, zone).date().first_of_month()).add_months(-1)
     }
 
     /// The first one that is not final.
-    pub(crate) fn open(zone: &TimeZone, now: Millis) -> Month {
-        let last = Month::before(zone, now);
-        if now < last.final_at(zone) { last } else { last.step(1) }
+    pub(crate) fn first_not_final(zone: &TimeZone, now: Millis) -> Month {
+        let last = Month::last_complete(zone, now);
+        if now < last.final_at(zone) { last } else { last.add_months(1) }
     }
 
     /// So many months later.
-    pub(crate) fn step(self, months: i32) -> Month {
+    pub(crate) fn add_months(self, months: i32) -> Month {
         Month(self.0.saturating_add(months.months()))
     }
 
     /// The one that begins where another one ended, be it at the midnight of another zone.
-    pub(crate) fn behind(end: Millis, zone: &TimeZone) -> Month {
+    pub(crate) fn starting_at(end: Millis, zone: &TimeZone) -> Month {
         Month(local(end, zone).date().saturating_add(2.days()).first_of_month())
     }
 
     /// The day of the next one with which it becomes final. Behind a weekend and a holiday, sites have told nearly all by then.
     fn final_day(self) -> Date {
-        self.step(1).0.saturating_add(4.days())
+        self.add_months(1).0.saturating_add(4.days())
     }
 
     /// When that day begins.
@@ -171,7 +171,7 @@ impl Month {
     }
 
     pub(crate) fn period(self, zone: &TimeZone) -> Period {
-        Period { from: midnight(self.0, zone), to: midnight(self.step(1).0, zone) }
+        Period { from: midnight(self.0, zone), to: midnight(self.add_months(1).0, zone) }
     }
 
     /// `1 to 31 December 2026`.
@@ -201,7 +201,7 @@ mod tests {
 
     fn period(from: Option<&str>, to: Option<&str>) -> Result<(String, String), String> {
         let parsed =
-            |text: Option<&str>| -> Result<Option<Moment>, String> { text.map(str::parse).transpose() };
+            |text: Option<&str>| -> Result<Option<PeriodBound>, String> { text.map(str::parse).transpose() };
         let now = "2026-12-18T08:30:00Z".parse().unwrap();
         let period = Period::between(parsed(from)?, parsed(to)?, &berlin(), now)?;
         Ok((period.from.rfc3339(), period.to.rfc3339()))
@@ -231,10 +231,10 @@ mod tests {
 
     #[test]
     fn what_happens_at_midnight_belongs_to_the_month_before() {
-        let began = |at: &str| month_of(at.parse().unwrap(), &berlin()).rfc3339();
+        let began = |at: &str| month_start(at.parse().unwrap(), &berlin()).rfc3339();
         assert_eq!(began("2026-10-31T23:00:00Z"), "2026-09-30T22:00:00.000Z");
         assert_eq!(began("2026-10-31T23:00:00.001Z"), "2026-10-31T23:00:00.000Z");
-        assert_eq!(month_of(Millis(0), &TimeZone::UTC), Millis(0), "nothing is older");
+        assert_eq!(month_start(Millis(0), &TimeZone::UTC), Millis(0), "nothing is older");
         let day = |at: &str| {
             let day = day_of(at.parse().unwrap(), &berlin());
             [day.from, day.to].map(Millis::rfc3339)
@@ -249,24 +249,27 @@ mod tests {
         let month: Month = "2026-12".parse().unwrap();
         assert_eq!(month.final_at(&berlin()).rfc3339(), "2027-01-04T23:00:00.000Z");
         assert_eq!(month.final_on(), "5 January 2027");
-        let open = |now: &str| Month::open(&berlin(), now.parse().unwrap()).short();
+        let open = |now: &str| Month::first_not_final(&berlin(), now.parse().unwrap()).short();
         assert_eq!([open("2027-01-04T22:59:59Z"), open("2027-01-04T23:00:00Z")], ["2026-12", "2027-01"]);
         let end = month.period(&berlin()).to;
         // A server whose zone was changed bills the same months on.
         for zone in [berlin(), TimeZone::UTC, TimeZone::posix("<-11>11").unwrap()] {
-            assert_eq!(Month::behind(end, &zone).short(), "2027-01");
+            assert_eq!(Month::starting_at(end, &zone).short(), "2027-01");
         }
-        assert_eq!(Month::behind(Millis(0), &berlin()).short(), "1970-01");
+        assert_eq!(Month::starting_at(Millis(0), &berlin()).short(), "1970-01");
     }
 
     #[test]
     fn months_have_names_and_neighbours() {
         let month: Month = "2026-12".parse().unwrap();
         assert_eq!((month.short().as_str(), month.long().as_str()), ("2026-12", "December 2026"));
-        assert_eq!([month.days(), month.step(2).days()], ["1 to 31 December 2026", "1 to 28 February 2027"]);
-        assert_eq!([month.step(1).short(), month.step(-12).short()], ["2027-01", "2025-12"]);
+        assert_eq!(
+            [month.days(), month.add_months(2).days()],
+            ["1 to 31 December 2026", "1 to 28 February 2027"]
+        );
+        assert_eq!([month.add_months(1).short(), month.add_months(-12).short()], ["2027-01", "2025-12"]);
         assert_eq!(month.period(&berlin()).from.rfc3339(), "2026-11-30T23:00:00.000Z");
         assert!(["2026", "2026-13", "12-2026", ""].iter().all(|text| text.parse::<Month>().is_err()));
-        assert!(zone("utc").is_ok() && zone("Nowhere/At_All").is_err());
+        assert!(parse_time_zone("utc").is_ok() && parse_time_zone("Nowhere/At_All").is_err());
     }
 }

@@ -12,7 +12,7 @@ use quire_proto::store::{Meter, Meters, Stand, Tally};
 use sqlx::{Any, Transaction};
 
 use crate::billing::month_ends;
-use crate::link::intake::Fact;
+use crate::link::intake::SiteReading;
 use crate::store::{LinkError, int, uint};
 
 /// Selects a tally of device `$device` of cluster `$cluster`: of the first reading in `$order` of those whose time is `$at`.
@@ -42,7 +42,7 @@ macro_rules! tally_sql {
 pub(crate) use tally_sql;
 
 /// The tallies of device `$1` of the cluster of site `$2` up to time `$3` and after it.
-const NEIGHBOURS: &str = concat!(
+const NEIGHBOURS_SQL: &str = concat!(
     "SELECT ",
     tally_sql!("<= $3", "DESC", "$1", "(SELECT cluster_id FROM sites WHERE key = $2)"),
     ", ",
@@ -50,11 +50,11 @@ const NEIGHBOURS: &str = concat!(
 );
 
 /// Readings that are counted again together: some 500 KiB.
-const TOGETHER: i64 = 500;
+const RECOUNT_BATCH: i64 = 500;
 
 /// The next `$5` readings of device `$1` of the cluster of site `$2`, in the order of time, behind the one of time `$3` and key
 /// `$4`. Keys are sorted, not readings.
-const NEXT: &str = "SELECT key, at_ms, late, reading, tally FROM readings WHERE key IN
+const RECOUNT_BATCH_SQL: &str = "SELECT key, at_ms, late, reading, tally FROM readings WHERE key IN
         (SELECT key FROM readings WHERE device = $1
              AND site IN (SELECT key FROM sites WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $2))
              AND at_ms >= $3 AND (at_ms > $3 OR key > $4)
@@ -62,7 +62,7 @@ const NEXT: &str = "SELECT key, at_ms, late, reading, tally FROM readings WHERE 
      ORDER BY at_ms, key";
 
 /// Moves the later readings of device `$1` of the cluster of site `$2` to time `$3`.
-const MOVE_BACK: &str = "UPDATE readings SET at_ms = $3 WHERE device = $1 AND at_ms > $3
+const BACKDATE_SQL: &str = "UPDATE readings SET at_ms = $3 WHERE device = $1 AND at_ms > $3
      AND site IN (SELECT key FROM sites WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $2))";
 
 /// The meters in a device's row. What is stored was encoded here.
@@ -81,15 +81,15 @@ pub(crate) fn decode(stored: &[u8]) -> Tally {
 }
 
 /// Brings a device's meters to its next reading.
-pub(crate) fn follow(meters: &mut Vec<Meter>, reading: &Reading, at_ms: u64) -> Tally {
-    meters::follow(meters, reading, at_ms);
+pub(crate) fn advance(meters: &mut Vec<Meter>, reading: &Reading, at_ms: u64) -> Tally {
+    meters::advance(meters, reading, at_ms);
     let fields = meters::fields(&Counters::default());
     let stand = |meter: &Meter| {
         let (counter, _) = (0..).zip(fields).find(|(_, (field, _))| *field == meter.field)?;
-        let shown = meters::settled(meter);
+        let shown = meters::confirmed_state(meter);
         Some(Stand {
             counter,
-            used: meters::used(meter),
+            used: meters::usage(meter),
             value: shown.value,
             epoch: shown.epoch,
             wraps: shown.wraps,
@@ -101,8 +101,8 @@ pub(crate) fn follow(meters: &mut Vec<Meter>, reading: &Reading, at_ms: u64) -> 
 
 /// The tally of a reading that came late, between those before and after it: it counts on from the one or, where the counter
 /// started over since, back from the other.
-fn between(before: &Tally, reading: &Reading, at_ms: u64, after: &Tally) -> Tally {
-    let mut tally = follow(&mut Vec::new(), reading, at_ms);
+fn interpolate(before: &Tally, reading: &Reading, at_ms: u64, after: &Tally) -> Tally {
+    let mut tally = advance(&mut Vec::new(), reading, at_ms);
     for stand in &mut tally.stands {
         let (before, after) = (stand_of(before, stand.counter), stand_of(after, stand.counter));
         let Some((before, after)) = before.or(after).zip(after.or(before)) else { continue };
@@ -130,7 +130,7 @@ fn stand_of(tally: &Tally, counter: u32) -> Option<&Stand> {
 }
 
 /// The same counter as another stand's. A tally that lacks it gets it, with nothing used.
-fn stand_like<'t>(tally: &'t mut Tally, other: &Stand) -> &'t mut Stand {
+fn stand_or_insert<'t>(tally: &'t mut Tally, other: &Stand) -> &'t mut Stand {
     let known = tally.stands.iter().position(|stand| stand.counter == other.counter);
     let n = known.unwrap_or_else(|| {
         tally.stands.push(Stand { used: 0, ..other.clone() });
@@ -142,15 +142,15 @@ fn stand_like<'t>(tally: &'t mut Tally, other: &Stand) -> &'t mut Stand {
 /// Adds what another tally says that was used.
 pub(crate) fn add_used(sum: &mut Tally, more: &Tally) {
     for more in &more.stands {
-        let stand = stand_like(sum, more);
+        let stand = stand_or_insert(sum, more);
         stand.used = stand.used.saturating_add(more.used);
     }
 }
 
 /// Takes from `left` what a tally says that was used, and makes it say no more than there was.
-pub(crate) fn take_part(tally: &mut Tally, left: &mut Tally) {
+pub(crate) fn deduct_from(tally: &mut Tally, left: &mut Tally) {
     for stand in &mut tally.stands {
-        let left = stand_like(left, stand);
+        let left = stand_or_insert(left, stand);
         stand.used = stand.used.min(left.used);
         left.used -= stand.used;
     }
@@ -160,7 +160,7 @@ pub(crate) fn take_part(tally: &mut Tally, left: &mut Tally) {
 pub(crate) fn at_least(tally: &Tally, earlier: &Tally) -> Tally {
     let mut raised = tally.clone();
     for earlier in &earlier.stands {
-        let stand = stand_like(&mut raised, earlier);
+        let stand = stand_or_insert(&mut raised, earlier);
         stand.used = stand.used.max(earlier.used);
     }
     raised
@@ -173,13 +173,13 @@ pub(crate) fn used(from: &Tally, to: &Tally) -> Counters {
 }
 
 /// The lifetime totals that the device showed.
-pub(crate) fn told(tally: &Tally) -> Counters {
+pub(crate) fn lifetime_totals(tally: &Tally) -> Counters {
     counters(tally, |stand| stand.value)
 }
 
 /// The same of the first of two tallies. Where the device had told nothing but 0 by then, its use begins with the number after
 /// that.
-pub(crate) fn told_first(from: &Tally, to: &Tally) -> Counters {
+pub(crate) fn start_totals(from: &Tally, to: &Tally) -> Counters {
     counters(from, |stand| match stand_of(to, stand.counter) {
         Some(later) if stand.value == 0 && later.epoch == stand.epoch => {
             later.value.saturating_sub(later.used.saturating_sub(stand.used))
@@ -203,7 +203,7 @@ pub(crate) fn resets(from: &Tally, to: &Tally) -> u32 {
 
 /// Adds what another device used. A total that counts no impressions is left out.
 pub(crate) fn add(sum: &mut Counters, used: &Counters) {
-    for ((field, value), slot) in meters::fields(used).into_iter().zip(meters::slots(sum)) {
+    for ((field, value), slot) in meters::fields(used).into_iter().zip(meters::fields_mut(sum)) {
         if let Some(value) = value.filter(|_| field != "total" || used.unit.is_none()) {
             *slot = Some(slot.unwrap_or(0).saturating_add(value));
         }
@@ -214,67 +214,68 @@ pub(crate) fn add(sum: &mut Counters, used: &Counters) {
 fn counters(tally: &Tally, number: impl Fn(&Stand) -> u64) -> Counters {
     let unit = stand_of(tally, 0).map(|total| total.unit.clone()).filter(|unit| !unit.is_empty());
     let mut counters = Counters { unit, ..Counters::default() };
-    for (counter, slot) in (0..).zip(meters::slots(&mut counters)) {
+    for (counter, slot) in (0..).zip(meters::fields_mut(&mut counters)) {
         *slot = stand_of(tally, counter).map(&number);
     }
     counters
 }
 
 /// The tally of a reading that comes late and is not stored yet.
-pub(crate) async fn of_late(
+pub(crate) async fn for_late_reading(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    (fact, at_ms): (&Fact, u64),
+    (fact, at_ms): (&SiteReading, u64),
 ) -> Result<Tally, LinkError> {
-    let (before, after) = around(tx, site, &fact.row.device, int(at_ms)?).await?;
-    Ok(between(&before.unwrap_or_default(), &fact.reading, at_ms, &after.unwrap_or_default()))
+    let (before, after) = neighbours(tx, site, &fact.row.device, int(at_ms)?).await?;
+    Ok(interpolate(&before.unwrap_or_default(), &fact.reading, at_ms, &after.unwrap_or_default()))
 }
 
 /// The last tally of a device up to a time, and the first one after it.
-pub(crate) async fn around(
+pub(crate) async fn neighbours(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     device: &str,
     at_ms: i64,
 ) -> Result<(Option<Tally>, Option<Tally>), LinkError> {
     let around: (Option<Vec<u8>>, Option<Vec<u8>>) =
-        sqlx::query_as(NEIGHBOURS).bind(device).bind(site).bind(at_ms).fetch_one(&mut **tx).await?;
+        sqlx::query_as(NEIGHBOURS_SQL).bind(device).bind(site).bind(at_ms).fetch_one(&mut **tx).await?;
     Ok((around.0.as_deref().map(decode), around.1.as_deref().map(decode)))
 }
 
 /// Makes a device's readings no later than the one of this time, which counts on from all of them: their times were wrong.
-pub(crate) async fn move_back(
+pub(crate) async fn backdate(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     device: &str,
     at_ms: u64,
 ) -> Result<(), LinkError> {
-    let moved = sqlx::query(MOVE_BACK).bind(device).bind(site).bind(int(at_ms)?).execute(&mut **tx).await?;
+    let moved =
+        sqlx::query(BACKDATE_SQL).bind(device).bind(site).bind(int(at_ms)?).execute(&mut **tx).await?;
     if moved.rows_affected() > 0 {
-        month_ends::forget(tx, (site, device), (int(at_ms)?, i64::MAX)).await?;
+        month_ends::invalidate(tx, (site, device), (int(at_ms)?, i64::MAX)).await?;
     }
     Ok(())
 }
 
 /// A row of [`NEXT`].
-type Stored = (i64, i64, i64, Vec<u8>, Vec<u8>);
+type RecountRow = (i64, i64, i64, Vec<u8>, Vec<u8>);
 
 /// Counts a device again from its readings, in the order of time, because some came from another device or went to one.
 /// Answers its meters, and the tally of its last one.
-pub(crate) async fn count_again(
+pub(crate) async fn recount(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     device: &str,
 ) -> Result<(Vec<Meter>, Tally), LinkError> {
-    month_ends::forget(tx, (site, device), (0, i64::MAX)).await?;
+    month_ends::invalidate(tx, (site, device), (0, i64::MAX)).await?;
     let (mut meters, mut tally, mut last) = (Vec::new(), Tally::default(), (-1_i64, 0_i64));
     loop {
-        let readings: Vec<Stored> = sqlx::query_as(NEXT)
+        let readings: Vec<RecountRow> = sqlx::query_as(RECOUNT_BATCH_SQL)
             .bind(device)
             .bind(site)
             .bind(last.0)
             .bind(last.1)
-            .bind(TOGETHER)
+            .bind(RECOUNT_BATCH)
             .fetch_all(&mut **tx)
             .await?;
         let Some((key, at_ms, ..)) = readings.last() else { return Ok((meters, tally)) };
@@ -282,9 +283,9 @@ pub(crate) async fn count_again(
         for (key, at_ms, late, reading, before) in readings {
             let reading = convert::decode(&reading).unwrap_or_default();
             // The time of one that came late may be a guess. Were it a reset, the next one that is not late would show that, too.
-            tally = match late != 0 && meters::is_behind(&meters, &reading) {
+            tally = match late != 0 && meters::total_decreased(&meters, &reading) {
                 true => Tally { at_ms: uint(at_ms), ..tally },
-                false => follow(&mut meters, &reading, uint(at_ms)),
+                false => advance(&mut meters, &reading, uint(at_ms)),
             };
             let encoded = tally.encode_to_vec();
             if encoded != before {
@@ -298,7 +299,7 @@ pub(crate) async fn count_again(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Store;
+    use crate::store::AdminStore;
 
     const HOUR: u64 = 3_600_000;
 
@@ -313,14 +314,14 @@ mod tests {
     fn tallies(totals: &[u64]) -> Vec<Tally> {
         let mut meters = Vec::new();
         let hours = (1..).zip(totals);
-        hours.map(|(n, total)| follow(&mut meters, &reading(*total, None), n * HOUR)).collect()
+        hours.map(|(n, total)| advance(&mut meters, &reading(*total, None), n * HOUR)).collect()
     }
 
     /// Used, lifetime total and resets between the first and the last of these totals.
     fn report(totals: &[u64]) -> (Option<u64>, Option<u64>, u32) {
         let tallies = tallies(totals);
         let (first, last) = (&tallies[0], &tallies[tallies.len() - 1]);
-        (used(first, last).total, told(last).total, resets(first, last))
+        (used(first, last).total, lifetime_totals(last).total, resets(first, last))
     }
 
     #[test]
@@ -338,13 +339,13 @@ mod tests {
         assert_eq!(report(&[5_000, 5_100, 3_000_000]), (Some(100), Some(5_100), 0));
         let met = tallies(&[0, 52_000, 52_030]);
         assert_eq!(
-            [0, 1].map(|n| told_first(&met[n], &met[2]).total),
+            [0, 1].map(|n| start_totals(&met[n], &met[2]).total),
             [Some(52_000); 2],
             "met as it started"
         );
         let ends = tallies(&[5_000, 5_100]);
-        let late = between(&ends[0], &reading(0, None), HOUR, &ends[1]);
-        assert_eq!((told(&late).total, resets(&ends[0], &late)), (Some(5_000), 0));
+        let late = interpolate(&ends[0], &reading(0, None), HOUR, &ends[1]);
+        assert_eq!((lifetime_totals(&late).total, resets(&ends[0], &late)), (Some(5_000), 0));
     }
 
     #[test]
@@ -359,7 +360,8 @@ mod tests {
     #[test]
     fn what_comes_late_lies_between_its_neighbours() {
         let ends = tallies(&[5_000, 5_100]);
-        let late = |total, before: &Tally, after: &Tally| between(before, &reading(total, None), HOUR, after);
+        let late =
+            |total, before: &Tally, after: &Tally| interpolate(before, &reading(total, None), HOUR, after);
         let third = late(5_070, &ends[0], &ends[1]);
         let second = late(5_040, &ends[0], &third);
         assert_eq!([&second, &third].map(|tally| tally.stands[0].used), [40, 70]);
@@ -374,7 +376,8 @@ mod tests {
     #[test]
     fn what_comes_late_knows_on_which_side_of_a_reset_it_is() {
         let ends = tallies(&[(1 << 32) - 100, 100]);
-        let late = [(1 << 32) - 50, 20].map(|total| between(&ends[0], &reading(total, None), HOUR, &ends[1]));
+        let late =
+            [(1 << 32) - 50, 20].map(|total| interpolate(&ends[0], &reading(total, None), HOUR, &ends[1]));
         assert_eq!([&late[0], &late[1]].map(|tally| tally.stands[0].used), [50, 120]);
         assert_eq!([&late[0], &late[1]].map(|tally| resets(&ends[0], tally)), [0, 1]);
     }
@@ -382,9 +385,9 @@ mod tests {
     #[test]
     fn a_late_reading_that_tells_less_forgets_nothing() {
         let mut meters = Vec::new();
-        let before = follow(&mut meters, &reading(100, Some(10)), HOUR);
-        let after = follow(&mut meters, &reading(200, Some(30)), 3 * HOUR);
-        let late = between(&before, &reading(150, None), 2 * HOUR, &after);
+        let before = advance(&mut meters, &reading(100, Some(10)), HOUR);
+        let after = advance(&mut meters, &reading(200, Some(30)), 3 * HOUR);
+        let late = interpolate(&before, &reading(150, None), 2 * HOUR, &after);
         let sum = [used(&before, &late), used(&late, &after)].map(|used| used.color);
         assert_eq!(sum, [Some(0), Some(20)]);
     }
@@ -397,8 +400,8 @@ mod tests {
         };
         let uses = |tally: &Tally| -> Vec<u64> { tally.stands.iter().map(|stand| stand.used).collect() };
         let (mut billed, mut one, mut other) = (tally([100, 9]), tally([70, 0]), tally([20, 21]));
-        take_part(&mut one, &mut billed);
-        take_part(&mut other, &mut billed);
+        deduct_from(&mut one, &mut billed);
+        deduct_from(&mut other, &mut billed);
         assert_eq!([&one, &other, &billed].map(uses), [[70, 0], [20, 9], [10, 0]]);
         add_used(&mut other, &billed);
         assert_eq!(uses(&other), [30, 9]);
@@ -421,8 +424,8 @@ mod tests {
     #[tokio::test]
     async fn tallies_are_looked_up_by_device_and_time() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), None).await.unwrap();
-        for statement in [NEIGHBOURS, NEXT, MOVE_BACK] {
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
+        for statement in [NEIGHBOURS_SQL, RECOUNT_BATCH_SQL, BACKDATE_SQL] {
             let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
             let plan: Vec<(i64, i64, i64, String)> =
                 sqlx::query_as(sql).fetch_all(&store.write).await.unwrap();

@@ -18,8 +18,8 @@ use sqlx::query::QueryAs;
 use crate::billing::month_ends::kept_sql;
 use crate::billing::period::Period;
 use crate::billing::tally::{self, tally_sql};
-use crate::store::database::folded;
-use crate::store::{Store, StoreError, int};
+use crate::store::database::fold_case;
+use crate::store::{AdminStore, AdminStoreError, int};
 
 /// What a device used in a period.
 #[derive(Clone, Debug, Serialize)]
@@ -51,8 +51,8 @@ pub struct UsageLine {
     /// It was not read in the period: what it printed then is counted with its next reading.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub silent: bool,
-    pub start: Shown,
-    pub end: Shown,
+    pub start: CounterSnapshot,
+    pub end: CounterSnapshot,
     /// Of the site's registration: with the id, where the next page starts.
     #[serde(skip)]
     pub key: i64,
@@ -60,7 +60,7 @@ pub struct UsageLine {
 
 /// The lifetime totals that a device showed, and when: what a customer can look up at the machine.
 #[derive(Clone, Debug, Serialize)]
-pub struct Shown {
+pub struct CounterSnapshot {
     /// RFC 3339.
     pub at: String,
     /// As at the machine.
@@ -69,7 +69,7 @@ pub struct Shown {
 
 /// What the devices of a site used together.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Sum {
+pub struct SiteUsage {
     /// Its name; empty for all sites.
     pub site: String,
     /// How many there are.
@@ -80,7 +80,7 @@ pub struct Sum {
     pub used: Counters,
 }
 
-impl Sum {
+impl SiteUsage {
     fn add(&mut self, line: &UsageLine) {
         self.devices += 1;
         self.silent += u64::from(line.silent);
@@ -90,31 +90,31 @@ impl Sum {
 
 /// Sums by site, and of all sites.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Sums {
+pub(crate) struct UsageTotals {
     /// By name in lower case: one that several registrations had is one site.
-    pub(crate) sites: BTreeMap<String, Sum>,
-    pub(crate) all: Sum,
+    pub(crate) sites: BTreeMap<String, SiteUsage>,
+    pub(crate) all: SiteUsage,
 }
 
-impl Sums {
+impl UsageTotals {
     pub(crate) fn add(&mut self, line: &UsageLine) {
         self.all.add(line);
-        let new = || Sum { site: line.site.clone(), ..Sum::default() };
-        self.sites.entry(folded(&line.site)).or_insert_with(new).add(line);
+        let new = || SiteUsage { site: line.site.clone(), ..SiteUsage::default() };
+        self.sites.entry(fold_case(&line.site)).or_insert_with(new).add(line);
     }
 
     /// Each site, and below several what they come to.
-    pub(crate) fn lines(self) -> Vec<Sum> {
-        let mut lines: Vec<Sum> = self.sites.into_values().collect();
+    pub(crate) fn lines(self) -> Vec<SiteUsage> {
+        let mut lines: Vec<SiteUsage> = self.sites.into_values().collect();
         if lines.len() > 1 {
-            lines.push(Sum { site: "all sites".to_owned(), ..self.all });
+            lines.push(SiteUsage { site: "all sites".to_owned(), ..self.all });
         }
         lines
     }
 }
 
 #[derive(sqlx::FromRow)]
-struct Row {
+struct UsageDbRow {
     key: i64,
     site: String,
     id: String,
@@ -129,7 +129,7 @@ struct Row {
 }
 
 /// Devices that are looked at with one question.
-const PAGE: u32 = 500;
+const DEVICES_PER_QUERY: u32 = 500;
 
 /// The next `$6` devices behind the one of registration `$5` and id `$4` with their tallies at `$1` and `$2`; of site `$3`, where
 /// one is named. Devices that had left the reports before are not among them, unless they came back, nor are those of sites
@@ -139,7 +139,7 @@ const PAGE: u32 = 500;
 /// Where `$1` is the end of the last month that is final, use counts on from a device's last bill. One that had none was heard of
 /// too late: all that it used since the bills of its site began is still to be billed. Whoever has readings that are in no bill is
 /// there, however long ago it left the reports.
-pub(crate) const USAGE: &str = concat!(
+pub(crate) const USAGE_SQL: &str = concat!(
     "SELECT s.key, s.name AS site, d.id, d.serial, d.vendor, d.model, coalesce(t.name, d.name) AS name,
             coalesce(t.location, d.location) AS location, coalesce(t.asset, d.asset) AS asset, coalesce(
             CASE WHEN $1 = (SELECT ended_ms FROM history) THEN b.tally END, ",
@@ -167,7 +167,7 @@ pub(crate) const USAGE: &str = concat!(
 );
 
 /// The same of a month that is final.
-const BILLS: &str =
+const BILLS_SQL: &str =
     "SELECT b.site AS key, s.name AS site, b.device AS id, b.serial, b.vendor, b.model, b.name, b.location,
             b.asset, b.start_tally, b.end_tally
      FROM bills b JOIN sites s ON s.key = b.site
@@ -176,9 +176,9 @@ const BILLS: &str =
      ORDER BY b.site, b.device LIMIT $6";
 
 /// The id and [`UsageLine::key`] of a device, behind which a list goes on.
-pub type Place = (String, i64);
+pub type UsageCursor = (String, i64);
 
-impl Store {
+impl AdminStore {
     /// What devices used in a period, by site and id, those behind `after`.
     ///
     /// # Errors
@@ -187,16 +187,18 @@ impl Store {
         &self,
         site: Option<&str>,
         period: Period,
-        mut after: Option<Place>,
+        mut after: Option<UsageCursor>,
         limit: u32,
-    ) -> Result<Vec<UsageLine>, StoreError> {
+    ) -> Result<Vec<UsageLine>, AdminStoreError> {
         let (mut lines, limit) = (Vec::new(), limit as usize);
         let is_final = self.is_final(site, period).await?;
         while lines.len() < limit {
-            let rows = ask(site, (period, is_final), after, PAGE.into())?.fetch_all(&self.read).await?;
-            let is_last = rows.len() < PAGE as usize;
+            let rows = usage_query(site, (period, is_final), after, DEVICES_PER_QUERY.into())?
+                .fetch_all(&self.read)
+                .await?;
+            let is_last = rows.len() < DEVICES_PER_QUERY as usize;
             after = rows.last().map(|row| (row.id.clone(), row.key));
-            lines.extend(rows.into_iter().filter_map(|row| line(row, period, is_final)));
+            lines.extend(rows.into_iter().filter_map(|row| usage_line(row, period, is_final)));
             if is_last {
                 break;
             }
@@ -206,16 +208,16 @@ impl Store {
     }
 
     /// Hands every line to `each`, from one snapshot, in which no device is there twice, and without holding them all.
-    pub(crate) async fn each_usage<E: From<StoreError>>(
+    pub(crate) async fn each_usage<E: From<AdminStoreError>>(
         &self,
         site: Option<&str>,
         period: Period,
         mut each: impl FnMut(UsageLine) -> Result<(), E>,
     ) -> Result<(), E> {
         let is_final = self.is_final(site, period).await?;
-        let mut rows = ask(site, (period, is_final), None, i64::MAX)?.fetch(&self.read);
-        while let Some(row) = rows.try_next().await.map_err(StoreError::from)? {
-            if let Some(line) = line(row, period, is_final) {
+        let mut rows = usage_query(site, (period, is_final), None, i64::MAX)?.fetch(&self.read);
+        while let Some(row) = rows.try_next().await.map_err(AdminStoreError::from)? {
+            if let Some(line) = usage_line(row, period, is_final) {
                 each(line)?;
             }
         }
@@ -224,27 +226,27 @@ impl Store {
 }
 
 /// Asks for some devices behind `after`.
-fn ask(
+fn usage_query(
     site: Option<&str>,
     (period, is_final): (Period, bool),
-    after: Option<Place>,
+    after: Option<UsageCursor>,
     limit: i64,
-) -> Result<QueryAs<'_, Any, Row, AnyArguments>, StoreError> {
+) -> Result<QueryAs<'_, Any, UsageDbRow, AnyArguments>, AdminStoreError> {
     let (id, key) = after.unzip();
-    Ok(sqlx::query_as(if is_final { BILLS } else { USAGE })
+    Ok(sqlx::query_as(if is_final { BILLS_SQL } else { USAGE_SQL })
         .bind(int(period.from.0)?)
         .bind(int(period.to.0)?)
-        .bind(site.map(folded))
+        .bind(site.map(fold_case))
         .bind(id)
         .bind(key.unwrap_or_default())
         .bind(limit))
 }
 
 /// Nothing where the device was met later.
-fn line(row: Row, period: Period, is_final: bool) -> Option<UsageLine> {
+fn usage_line(row: UsageDbRow, period: Period, is_final: bool) -> Option<UsageLine> {
     let end = tally::decode(&row.end_tally?);
     let start = tally::decode(&row.start_tally?);
-    let shown = |tally: &Tally, counters| Shown { at: Millis(tally.at_ms).rfc3339(), counters };
+    let shown = |tally: &Tally, counters| CounterSnapshot { at: Millis(tally.at_ms).rfc3339(), counters };
     Some(UsageLine {
         site: row.site,
         id: row.id,
@@ -260,8 +262,8 @@ fn line(row: Row, period: Period, is_final: bool) -> Option<UsageLine> {
         used: tally::used(&start, &end),
         resets: tally::resets(&start, &end),
         silent: end.at_ms <= period.from.0,
-        start: shown(&start, tally::told_first(&start, &end)),
-        end: shown(&end, tally::told(&end)),
+        start: shown(&start, tally::start_totals(&start, &end)),
+        end: shown(&end, tally::lifetime_totals(&end)),
         key: row.key,
     })
 }
@@ -273,8 +275,8 @@ mod tests {
     #[tokio::test]
     async fn a_report_looks_up_tallies_and_walks_no_readings() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), None).await.unwrap();
-        let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {USAGE}"));
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
+        let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {USAGE_SQL}"));
         let plan: Vec<(i64, i64, i64, String)> = sqlx::query_as(sql).fetch_all(&store.read).await.unwrap();
         let steps: Vec<&str> = plan.iter().map(|step| step.3.as_str()).collect();
         let looked_up = steps.iter().filter(|step| step.contains("(site=? AND device=? AND at_ms"));
@@ -290,7 +292,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_report_is_of_one_moment() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), None).await.unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
         store.add_site("acme", Millis(1)).await.unwrap();
         for statement in [
             "UPDATE sites SET cluster_id = x'01', enrolled_at_ms = 1",
@@ -310,7 +312,7 @@ mod tests {
                 tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(leave)).unwrap();
             }
             lines += 1;
-            Ok::<(), StoreError>(())
+            Ok::<(), AdminStoreError>(())
         };
         let period = Period { from: Millis(0), to: Millis(2) };
         store.each_usage(None, period, each).await.unwrap();

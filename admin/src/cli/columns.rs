@@ -2,17 +2,17 @@
 
 use quire_web::columns::{Column, Columns};
 
-use crate::cli::print::Format;
+use crate::cli::print::ListingFormat;
 
 /// The columns of a listing that nodes have, too, behind the site.
-pub(crate) fn of_sites(columns: Columns, format: Format) -> Vec<Column> {
+pub(crate) fn with_site(columns: Columns, format: ListingFormat) -> Vec<Column> {
     let site: &[Column] = &[("SITE", "site")];
-    [site, of(columns, format)].concat()
+    [site, for_format(columns, format)].concat()
 }
 
 /// Those of a table or of a file.
-pub(crate) fn of(columns: Columns, format: Format) -> &'static [Column] {
-    if format == Format::Csv { columns.csv } else { columns.table }
+pub(crate) fn for_format(columns: Columns, format: ListingFormat) -> &'static [Column] {
+    if format == ListingFormat::Csv { columns.csv } else { columns.table }
 }
 
 pub(crate) const SITES: &[Column] = &[

@@ -16,29 +16,29 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 use jiff::tz::TimeZone;
-use quire_coordinator::settings::text_of;
+use quire_coordinator::settings::decode_utf8;
 use quire_web::columns::{Column, DEVICES, READINGS};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
 use crate::billing::period;
-use crate::billing::period::{Moment, Period};
-use crate::billing::usage::Sums;
+use crate::billing::period::{Period, PeriodBound};
+use crate::billing::usage::UsageTotals;
 use crate::cli::columns::{ALERTS, BUNDLES, JOBS, LINKS, SITES, SUMS, TOKENS, USAGE};
-use crate::cli::print::{Format, Printer, is_broken_pipe};
+use crate::cli::print::{ListingFormat, ListingWriter, is_broken_pipe};
 use crate::link::jobs::JobKind;
-use crate::link::tls::Authority;
-use crate::store::Store;
+use crate::link::tls::AdminCa;
+use crate::store::AdminStore;
 use crate::store::database::DatabaseUrl;
-use crate::store::users::Role;
-use crate::{Options, clock};
+use crate::store::users::AdminTokenRole;
+use crate::{ServerOptions, clock};
 
 /// Settings of the largest customer are a few KiB.
-const SETTINGS_OCTETS_MAX: usize = 1 << 20;
+const MAX_SETTINGS_BYTES: usize = 1 << 20;
 /// What a site takes.
-const SCRIPT_OCTETS_MAX: usize = 64 * 1024;
+const MAX_SCRIPT_BYTES: usize = 64 * 1024;
 /// Of a site's name.
-const NAME_MAX: usize = 64;
+const MAX_SITE_NAME_BYTES: usize = 64;
 
 #[derive(Debug, Parser)]
 #[command(name = "quire-admin", version, about = "The Web Admin: where the clusters of all sites report to")]
@@ -130,7 +130,7 @@ struct Serve {
 #[derive(Args, Debug)]
 struct Zone {
     /// By whose midnight days and months begin: Europe/Berlin
-    #[arg(long, value_name = "ZONE", default_value = "UTC", value_parser = period::zone)]
+    #[arg(long, value_name = "ZONE", default_value = "UTC", value_parser = period::parse_time_zone)]
     time_zone: TimeZone,
 }
 
@@ -138,10 +138,10 @@ struct Zone {
 struct Usage {
     /// When the period begins: 2026-12-01 or 2026-12-01T08:00:00Z [default: a month before it ends]
     #[arg(long, value_name = "TIME")]
-    from: Option<Moment>,
+    from: Option<PeriodBound>,
     /// When it ends [default: a month after it begins; without both, the last whole month is meant]
     #[arg(long, value_name = "TIME")]
-    to: Option<Moment>,
+    to: Option<PeriodBound>,
     #[command(flatten)]
     zone: Zone,
     #[command(flatten)]
@@ -159,7 +159,7 @@ enum SiteCommand {
     List {
         /// How to print
         #[arg(long, value_enum, default_value_t)]
-        format: Format,
+        format: ListingFormat,
     },
     /// End a site's right to report; its stream is cut at once
     Revoke {
@@ -175,7 +175,7 @@ struct List {
     site: Option<String>,
     /// How to print
     #[arg(long, value_enum, default_value_t)]
-    format: Format,
+    format: ListingFormat,
 }
 
 #[derive(Debug, Subcommand)]
@@ -235,13 +235,13 @@ enum TokenCommand {
     Create {
         /// What it allows
         #[arg(long, value_enum)]
-        role: Role,
+        role: AdminTokenRole,
     },
     /// Those that count, without their secrets
     List {
         /// How to print
         #[arg(long, value_enum, default_value_t)]
-        format: Format,
+        format: ListingFormat,
     },
     /// Take a token back: it counts no longer, nor does a login with it
     Revoke {
@@ -261,10 +261,14 @@ pub fn main() -> ExitCode {
         let missing = "the option --data-dir D (or QUIRE_DATA_DIR) is required";
         Cli::command().error(ErrorKind::MissingRequiredArgument, missing).exit();
     };
-    let place = Place { dir, server: cli.database.as_ref() };
-    if place.server.is_some_and(DatabaseUrl::has_password) && is_typed_in_clear(&matches, "database") {
+    let place = StoreLocation { dir, server: cli.database.as_ref() };
+    if place.server.is_some_and(DatabaseUrl::has_password) && is_literal_on_command_line(&matches, "database")
+    {
         let advice = "use --database @FILE or the environment";
-        say(io::stderr(), &format!("quire-admin: the password is visible in the process list: {advice}"));
+        print_line(
+            io::stderr(),
+            &format!("quire-admin: the password is visible in the process list: {advice}"),
+        );
     }
     let done = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -275,23 +279,23 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            say(io::stderr(), &format!("quire-admin: {error:#}"));
+            print_line(io::stderr(), &format!("quire-admin: {error:#}"));
             ExitCode::FAILURE
         }
     }
 }
 
-fn is_typed_in_clear(matches: &ArgMatches, option: &str) -> bool {
+fn is_literal_on_command_line(matches: &ArgMatches, option: &str) -> bool {
     let clear = |raw: &OsStr| !raw.as_encoded_bytes().starts_with(b"@");
     matches.value_source(option) == Some(ValueSource::CommandLine)
         && matches.get_raw(option).into_iter().flatten().any(clear)
 }
 
 /// What is logged unless `RUST_LOG` says otherwise. How long a statement took is nobody's matter who asked for a list.
-const LOGGED: &str = "info,sqlx=error";
+const DEFAULT_LOG_FILTER: &str = "info,sqlx=error";
 
 fn start_log(format: LogFormat) {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(LOGGED));
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(DEFAULT_LOG_FILTER));
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr);
     match format {
         LogFormat::Text => builder.with_ansi(io::IsTerminal::is_terminal(&io::stderr())).init(),
@@ -300,35 +304,35 @@ fn start_log(format: LogFormat) {
 }
 
 /// To a stream whose reader may be gone.
-fn say(mut stream: impl io::Write, text: &str) {
+fn print_line(mut stream: impl io::Write, text: &str) {
     let _ = writeln!(stream, "{text}");
 }
 
 /// What a command works on.
 #[derive(Clone, Copy)]
-struct Place<'a> {
+struct StoreLocation<'a> {
     dir: &'a Path,
     server: Option<&'a DatabaseUrl>,
 }
 
-impl Place<'_> {
+impl StoreLocation<'_> {
     /// Only where there is one: a mistyped directory must not become a new Web Admin.
-    async fn open(self) -> anyhow::Result<Store> {
+    async fn open(self) -> anyhow::Result<AdminStore> {
         if self.server.is_none() && !self.dir.join("admin.db").exists() {
             let dir = self.dir.display();
             bail!("{dir} is not a Web Admin's data directory: `serve` or `site add` makes one");
         }
-        self.make().await
+        self.open_or_create().await
     }
 
-    async fn make(self) -> anyhow::Result<Store> {
-        crate::check_place(self.dir, self.server)?;
-        let opened = Store::open(self.dir, self.server).await;
+    async fn open_or_create(self) -> anyhow::Result<AdminStore> {
+        crate::check_database_location(self.dir, self.server)?;
+        let opened = AdminStore::open(self.dir, self.server).await;
         opened.with_context(|| format!("open the database of {}", self.dir.display()))
     }
 }
 
-async fn run(command: &Command, place: Place<'_>) -> anyhow::Result<()> {
+async fn run(command: &Command, place: StoreLocation<'_>) -> anyhow::Result<()> {
     match command {
         Command::Serve(options) => serve(place, options).await,
         Command::Site { command: SiteCommand::Add { name } } => add_site(place, name).await,
@@ -357,8 +361,8 @@ async fn run(command: &Command, place: Place<'_>) -> anyhow::Result<()> {
             print(list.format, BUNDLES, &store.bundles(list.site.as_deref()).await?)
         }
         Command::Bundles { command: Some(BundleCommand::Get { id, file, force }), .. } => {
-            let octets = place.open().await?.get_bundle(id, file, *force).await?;
-            say(io::stdout(), &format!("{}: {octets} octets", file.display()));
+            let bytes = place.open().await?.get_bundle(id, file, *force).await?;
+            print_line(io::stdout(), &format!("{}: {bytes} octets", file.display()));
             Ok(())
         }
         Command::Job { site, command } => add_job(place, site, command).await,
@@ -366,23 +370,23 @@ async fn run(command: &Command, place: Place<'_>) -> anyhow::Result<()> {
     }
 }
 
-async fn token(store: &Store, command: &TokenCommand) -> anyhow::Result<()> {
+async fn token(store: &AdminStore, command: &TokenCommand) -> anyhow::Result<()> {
     match command {
         TokenCommand::Create { role } => {
-            say(io::stdout(), &store.create_api_token(*role, clock::now()).await?);
+            print_line(io::stdout(), &store.create_api_token(*role, clock::now()).await?);
         }
         TokenCommand::List { format } => print(*format, TOKENS, &store.api_tokens().await?)?,
         TokenCommand::Revoke { id } => {
             if !store.revoke_api_token(id).await? {
                 bail!("no token `{id}`: `api-token list` names them");
             }
-            say(io::stderr(), &format!("revoked {id}"));
+            print_line(io::stderr(), &format!("revoked {id}"));
         }
     }
     Ok(())
 }
 
-async fn serve(place: Place<'_>, options: &Serve) -> anyhow::Result<()> {
+async fn serve(place: StoreLocation<'_>, options: &Serve) -> anyhow::Result<()> {
     let stop = CancellationToken::new();
     let signalled = stop.clone();
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())
@@ -395,7 +399,7 @@ async fn serve(place: Place<'_>, options: &Serve) -> anyhow::Result<()> {
         tracing::info!("stopping");
         signalled.cancel();
     });
-    let options = Options {
+    let options = ServerOptions {
         data_dir: place.dir.to_owned(),
         database: place.server.cloned(),
         listen: options.listen,
@@ -406,66 +410,72 @@ async fn serve(place: Place<'_>, options: &Serve) -> anyhow::Result<()> {
     crate::run(&options, stop).await
 }
 
-async fn add_site(place: Place<'_>, name: &str) -> anyhow::Result<()> {
+async fn add_site(place: StoreLocation<'_>, name: &str) -> anyhow::Result<()> {
     let plain = |c: char| !c.is_control() && !matches!(c, '/' | '?' | '#' | '\\');
-    if name.trim() != name || name.is_empty() || name.len() > NAME_MAX || !name.chars().all(plain) {
-        bail!("a site's name has 1 to {NAME_MAX} octets, without / ? # \\ and without space at its ends");
+    if name.trim() != name || name.is_empty() || name.len() > MAX_SITE_NAME_BYTES || !name.chars().all(plain)
+    {
+        bail!(
+            "a site's name has 1 to {MAX_SITE_NAME_BYTES} octets, without / ? # \\ and without space at its ends"
+        );
     }
-    let authority = Authority::open(place.dir, clock::now())?;
-    let store = place.make().await?;
+    let authority = AdminCa::open(place.dir, clock::now())?;
+    let store = place.open_or_create().await?;
     store.check_authority(&authority.pin()).await?;
     let code = store.add_site(name, clock::now()).await?;
     if store.registrations(name).await?.len() > 1 {
         let before = "what a revoked site of this name delivered is listed with it: is it the same customer?";
-        say(io::stderr(), &format!("quire-admin: {before}"));
+        print_line(io::stderr(), &format!("quire-admin: {before}"));
     }
-    say(io::stdout(), &format!("code: {code}\npin: {}", authority.pin()));
+    print_line(io::stdout(), &format!("code: {code}\npin: {}", authority.pin()));
     Ok(())
 }
 
-async fn revoke_site(store: &Store, name: &str) -> anyhow::Result<()> {
+async fn revoke_site(store: &AdminStore, name: &str) -> anyhow::Result<()> {
     if !store.revoke_site(name, clock::now()).await? {
         bail!("no site named `{name}` that is not revoked");
     }
-    say(io::stderr(), &format!("revoked {name}"));
+    print_line(io::stderr(), &format!("revoked {name}"));
     Ok(())
 }
 
-async fn check_site(store: &Store, list: &List) -> anyhow::Result<()> {
+async fn check_site(store: &AdminStore, list: &List) -> anyhow::Result<()> {
     let Some(name) = &list.site else { return Ok(()) };
     if store.knows_site(name).await? { Ok(()) } else { bail!("no site named `{name}`") }
 }
 
-async fn list_sites(place: Place<'_>, format: Format) -> anyhow::Result<()> {
+async fn list_sites(place: StoreLocation<'_>, format: ListingFormat) -> anyhow::Result<()> {
     let store = place.open().await?;
     let mut sites = store.sites(clock::now()).await?;
-    let served = store.sees_servers() || crate::is_served(place.dir);
+    let served = store.tracks_live_servers() || crate::is_served(place.dir);
     for site in &mut sites {
         site.connected &= served;
     }
     print(format, SITES, &sites)
 }
 
-async fn list_links(place: Place<'_>, list: &List) -> anyhow::Result<()> {
+async fn list_links(place: StoreLocation<'_>, list: &List) -> anyhow::Result<()> {
     let store = place.open().await?;
     check_site(&store, list).await?;
     let mut links = store.links(list.site.as_deref()).await?;
     // Rows that a killed server left behind are not live.
-    let served = store.sees_servers() || crate::is_served(place.dir);
+    let served = store.tracks_live_servers() || crate::is_served(place.dir);
     links.retain(|_| served);
     print(list.format, LINKS, &links)
 }
 
-async fn list_usage(store: &Store, options: &Usage) -> anyhow::Result<()> {
+async fn list_usage(store: &AdminStore, options: &Usage) -> anyhow::Result<()> {
     let list = &options.list;
     check_site(store, list).await?;
     let period = Period::between(options.from, options.to, &options.zone.time_zone, clock::now());
     let period = period.unwrap_or_else(|why| Cli::command().error(ErrorKind::ValueValidation, why).exit());
     let is_final = store.is_final(list.site.as_deref(), period).await?;
     let standing = if is_final { "final" } else { "not final: this can still change" };
-    say(io::stderr(), &format!("from {} to {}, {standing}", period.from.rfc3339(), period.to.rfc3339()));
-    let mut printer = Printer::new(list.format, columns::of(USAGE, list.format), buffered())?;
-    let mut sums = Sums::default();
+    print_line(
+        io::stderr(),
+        &format!("from {} to {}, {standing}", period.from.rfc3339(), period.to.rfc3339()),
+    );
+    let mut printer = ListingWriter::new(list.format, columns::for_format(USAGE, list.format), buffered())?;
+    let mut sums = UsageTotals::default();
     let each = |line| {
         sums.add(&line);
         printer.line(&line)
@@ -474,59 +484,63 @@ async fn list_usage(store: &Store, options: &Usage) -> anyhow::Result<()> {
     printer.finish()?;
     let sums = sums.lines();
     if sums.is_empty() {
-        say(io::stderr(), "no device had been read by then: pages count from a device's first reading on");
-    } else if list.format == Format::Table {
-        say(io::stdout(), "");
+        print_line(
+            io::stderr(),
+            "no device had been read by then: pages count from a device's first reading on",
+        );
+    } else if list.format == ListingFormat::Table {
+        print_line(io::stdout(), "");
         print(list.format, SUMS, &sums)?;
     }
     Ok(())
 }
 
-async fn list_devices(store: &Store, list: &List, all: bool) -> anyhow::Result<()> {
+async fn list_devices(store: &AdminStore, list: &List, all: bool) -> anyhow::Result<()> {
     check_site(store, list).await?;
-    let mut printer = Printer::new(list.format, &columns::of_sites(DEVICES, list.format), buffered())?;
+    let mut printer = ListingWriter::new(list.format, &columns::with_site(DEVICES, list.format), buffered())?;
     store.each_device(list.site.as_deref(), all, |device| printer.line(device)).await?;
     printer.finish()
 }
 
-async fn list_readings(store: &Store, list: &List) -> anyhow::Result<()> {
+async fn list_readings(store: &AdminStore, list: &List) -> anyhow::Result<()> {
     check_site(store, list).await?;
-    let mut printer = Printer::new(list.format, &columns::of_sites(READINGS, list.format), buffered())?;
+    let mut printer =
+        ListingWriter::new(list.format, &columns::with_site(READINGS, list.format), buffered())?;
     store.each_reading(list.site.as_deref(), |reading| printer.line(reading)).await?;
     printer.finish()
 }
 
-async fn add_job(place: Place<'_>, site: &str, command: &JobCommand) -> anyhow::Result<()> {
+async fn add_job(place: StoreLocation<'_>, site: &str, command: &JobCommand) -> anyhow::Result<()> {
     let kind = match command {
         JobCommand::Sweep { segment } => JobKind::Sweep(segment.clone().unwrap_or_default()),
         JobCommand::Read { device } => JobKind::Read(device.clone()),
-        JobCommand::Settings { file } => JobKind::Settings(read_text(file, SETTINGS_OCTETS_MAX)?),
+        JobCommand::Settings { file } => JobKind::Settings(read_text(file, MAX_SETTINGS_BYTES)?),
         JobCommand::ServiceMode { mode } => JobKind::ServiceMode(matches!(mode, Switch::On)),
-        JobCommand::Script { file } => JobKind::Script(read_text(file, SCRIPT_OCTETS_MAX)?),
+        JobCommand::Script { file } => JobKind::Script(read_text(file, MAX_SCRIPT_BYTES)?),
         JobCommand::Bundle => JobKind::Bundle,
     };
     let store = place.open().await?;
     let Some(key) = store.site_key(site).await? else { bail!("no site named `{site}`") };
-    say(io::stdout(), &store.add_job(key, &kind, clock::now()).await?);
+    print_line(io::stdout(), &store.add_job(key, &kind, clock::now()).await?);
     Ok(())
 }
 
 fn read_text(file: &Path, most: usize) -> anyhow::Result<String> {
-    let (mut octets, end) = (Vec::new(), most as u64 + 1);
-    let done = File::open(file).and_then(|file| file.take(end).read_to_end(&mut octets));
+    let (mut bytes, end) = (Vec::new(), most as u64 + 1);
+    let done = File::open(file).and_then(|file| file.take(end).read_to_end(&mut bytes));
     done.with_context(|| format!("read {}", file.display()))?;
-    if octets.len() > most {
+    if bytes.len() > most {
         bail!("{} is longer than the {most} octets that it may have", file.display());
     }
-    text_of(octets).with_context(|| file.display().to_string())
+    decode_utf8(bytes).with_context(|| file.display().to_string())
 }
 
 fn buffered() -> io::BufWriter<io::Stdout> {
     io::BufWriter::new(io::stdout())
 }
 
-fn print<T: serde::Serialize>(format: Format, columns: &[Column], lines: &[T]) -> anyhow::Result<()> {
-    let mut printer = Printer::new(format, columns, buffered())?;
+fn print<T: serde::Serialize>(format: ListingFormat, columns: &[Column], lines: &[T]) -> anyhow::Result<()> {
+    let mut printer = ListingWriter::new(format, columns, buffered())?;
     for line in lines {
         printer.line(line)?;
     }
@@ -545,7 +559,8 @@ mod tests {
     #[test]
     fn a_slow_statement_is_not_told_on_the_terminal() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let log = tracing_subscriber::fmt().with_env_filter(EnvFilter::new(LOGGED)).with_ansi(false);
+        let log =
+            tracing_subscriber::fmt().with_env_filter(EnvFilter::new(DEFAULT_LOG_FILTER)).with_ansi(false);
         tracing::subscriber::with_default(log.with_writer(file.reopen().unwrap()).finish(), || {
             tracing::warn!(target: "sqlx::query", "slow statement");
             tracing::info!("serving");

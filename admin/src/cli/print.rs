@@ -11,7 +11,7 @@ use serde_json::Value;
 
 /// How a list is printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
+pub(crate) enum ListingFormat {
     /// For people.
     #[default]
     Table,
@@ -22,77 +22,77 @@ pub(crate) enum Format {
 }
 
 /// A list that is being printed; tables wait for the end, the others go out as they come.
-pub(crate) struct Printer<W: Write> {
+pub(crate) struct ListingWriter<W: Write> {
     /// Where the value of each column stands in a line (RFC 6901).
     pointers: Vec<String>,
     /// Whether a spreadsheet opens it at a click, which carries out what looks like a formula.
     is_for_people: bool,
-    out: Out<W>,
+    out: Sink<W>,
 }
 
-enum Out<W: Write> {
+enum Sink<W: Write> {
     Table(Table, W),
     Json(W),
     Csv(csv::Writer<W>),
 }
 
-impl<W: Write> Printer<W> {
-    pub(crate) fn new(format: Format, columns: &[Column], mut out: W) -> anyhow::Result<Self> {
+impl<W: Write> ListingWriter<W> {
+    pub(crate) fn new(format: ListingFormat, columns: &[Column], mut out: W) -> anyhow::Result<Self> {
         let heads = columns.iter().map(|(head, _)| *head);
         let out = match format {
-            Format::Table => {
+            ListingFormat::Table => {
                 let mut table = Table::new();
                 table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
                 table.set_header(heads);
-                Out::Table(table, out)
+                Sink::Table(table, out)
             }
-            Format::Json => {
+            ListingFormat::Json => {
                 out.flush()?;
-                Out::Json(out)
+                Sink::Json(out)
             }
-            Format::Csv => {
+            ListingFormat::Csv => {
                 let mut writer = csv::Writer::from_writer(out);
                 writer.write_record(heads.map(str::to_lowercase))?;
-                Out::Csv(writer)
+                Sink::Csv(writer)
             }
         };
         let pointers = columns.iter().map(|(_, path)| format!("/{}", path.replace('.', "/"))).collect();
-        Ok(Printer { pointers, is_for_people: false, out })
+        Ok(ListingWriter { pointers, is_for_people: false, out })
     }
 
     /// The same, where no cell of a CSV is a formula: a device may call itself one.
-    pub(crate) fn for_people(self, is_for_people: bool) -> Self {
-        Printer { is_for_people, ..self }
+    pub(crate) fn escape_formulas(self, is_for_people: bool) -> Self {
+        ListingWriter { is_for_people, ..self }
     }
 
     pub(crate) fn line(&mut self, line: &impl Serialize) -> anyhow::Result<()> {
-        if let Out::Json(out) = &mut self.out {
+        if let Sink::Json(out) = &mut self.out {
             serde_json::to_writer(&mut *out, line)?;
             return Ok(out.write_all(b"\n")?);
         }
         let value = serde_json::to_value(line).context("write a line")?;
         let cells = self.pointers.iter().map(|at| value.pointer(at).map_or_else(String::new, cell));
         match &mut self.out {
-            Out::Table(table, _) => {
-                table.add_row(cells.map(|text| shown(&text)));
+            Sink::Table(table, _) => {
+                table.add_row(cells.map(|text| sanitize_cell(&text)));
             }
-            Out::Csv(writer) if self.is_for_people => writer.write_record(cells.map(as_text))?,
-            Out::Csv(writer) => writer.write_record(cells)?,
-            Out::Json(_) => {}
+            Sink::Csv(writer) if self.is_for_people => writer.write_record(cells.map(escape_formula))?,
+            Sink::Csv(writer) => writer.write_record(cells)?,
+            Sink::Json(_) => {}
         }
         Ok(())
     }
 
     pub(crate) fn finish(self) -> anyhow::Result<()> {
         match self.out {
-            Out::Table(table, mut out) => {
+            Sink::Table(table, mut out) => {
                 for line in table.lines() {
                     writeln!(out, "{}", line.trim_end())?;
                 }
                 out.flush()?;
             }
-            Out::Json(mut out) => out.flush()?,
-            Out::Csv(mut writer) => writer.flush()?,
+            Sink::Json(mut out) => out.flush()?,
+            Sink::Csv(mut writer) => writer.flush()?,
         }
         Ok(())
     }
@@ -110,12 +110,12 @@ fn cell(value: &Value) -> String {
 }
 
 /// As spreadsheets take it for a text, whatever it begins with.
-fn as_text(cell: String) -> String {
+fn escape_formula(cell: String) -> String {
     if cell.starts_with(['=', '+', '-', '@']) { format!("'{cell}") } else { cell }
 }
 
 /// What a device says about itself must not steer a terminal. The lines of an error stand behind each other.
-fn shown(text: &str) -> String {
+fn sanitize_cell(text: &str) -> String {
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     lines.join("; ").chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
@@ -138,9 +138,9 @@ mod tests {
 
     const COLUMNS: &[Column] = &[("NAME", "name"), ("TOTAL", "counters.total"), ("SUPPLIES", "supplies")];
 
-    fn printed(format: Format) -> String {
+    fn printed(format: ListingFormat) -> String {
         let mut out = Vec::new();
-        let mut printer = Printer::new(format, COLUMNS, &mut out).unwrap();
+        let mut printer = ListingWriter::new(format, COLUMNS, &mut out).unwrap();
         let line =
             serde_json::json!({"name": "a,\u{1b}[31m", "counters": {"total": 7}, "supplies": [{"x": 1}]});
         printer.line(&line).unwrap();
@@ -150,18 +150,18 @@ mod tests {
 
     #[test]
     fn every_format_shows_the_line() {
-        assert!(printed(Format::Json).contains(r#""total":7"#));
-        let csv = printed(Format::Csv);
+        assert!(printed(ListingFormat::Json).contains(r#""total":7"#));
+        let csv = printed(ListingFormat::Csv);
         let lines: Vec<&str> = csv.lines().collect();
         assert_eq!(lines, ["name,total,supplies", "\"a,\u{1b}[31m\",7,\"[{\"\"x\"\":1}]\""]);
-        assert!(printed(Format::Table).contains('7'));
+        assert!(printed(ListingFormat::Table).contains('7'));
     }
 
     #[test]
     fn tables_hold_no_escape_sequences() {
-        assert!(!printed(Format::Table).contains('\u{1b}'));
+        assert!(!printed(ListingFormat::Table).contains('\u{1b}'));
         assert_eq!(
-            shown("line 3: no such key\nline 7: not a prefix\n"),
+            sanitize_cell("line 3: no such key\nline 7: not a prefix\n"),
             "line 3: no such key; line 7: not a prefix"
         );
     }

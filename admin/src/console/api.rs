@@ -12,42 +12,42 @@ use axum::routing::get;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::billing::period::{Moment, Period};
+use crate::billing::period::{Period, PeriodBound};
 use crate::clock;
-use crate::console::Console;
+use crate::console::AdminConsoleState;
 use crate::console::listing::{DeviceOrder, DeviceQuery};
-use crate::console::pages::segment;
-use crate::store::StoreError;
-use crate::store::database::storable;
+use crate::console::pages::percent_encode;
+use crate::store::AdminStoreError;
+use crate::store::database::strip_nul;
 
 /// Lines of an answer when nobody says otherwise, and at most: about 2 KiB each.
-const LIMIT: u32 = 1000;
-const LIMIT_MAX: u32 = 10_000;
+const DEFAULT_PAGE_SIZE: u32 = 1000;
+const MAX_PAGE_SIZE: u32 = 10_000;
 
 /// Why there is no answer: the status and the reason.
-pub(crate) struct Trouble(pub(crate) StatusCode, pub(crate) String);
+pub(crate) struct AdminApiError(pub(crate) StatusCode, pub(crate) String);
 
-impl IntoResponse for Trouble {
+impl IntoResponse for AdminApiError {
     fn into_response(self) -> Response {
         (self.0, Json(json!({ "error": self.1 }))).into_response()
     }
 }
 
-impl From<StoreError> for Trouble {
-    fn from(error: StoreError) -> Self {
+impl From<AdminStoreError> for AdminApiError {
+    fn from(error: AdminStoreError) -> Self {
         tracing::error!(%error, "answer the API");
-        Trouble(StatusCode::SERVICE_UNAVAILABLE, "the database failed".to_owned())
+        AdminApiError(StatusCode::SERVICE_UNAVAILABLE, "the database failed".to_owned())
     }
 }
 
-fn bad(why: impl Into<String>) -> Trouble {
-    Trouble(StatusCode::BAD_REQUEST, why.into())
+fn bad_request(why: impl Into<String>) -> AdminApiError {
+    AdminApiError(StatusCode::BAD_REQUEST, why.into())
 }
 
 /// What is asked for. What is not known is refused: an answer that leaves out a condition says something else.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Page {
+struct ListParams {
     site: Option<String>,
     limit: Option<u32>,
     /// Where to start, from the `Link` header of the page before.
@@ -59,30 +59,30 @@ struct Page {
     to: Option<String>,
 }
 
-impl Page {
+impl ListParams {
     fn limit(&self) -> u32 {
-        self.limit.unwrap_or(LIMIT).clamp(1, LIMIT_MAX)
+        self.limit.unwrap_or(DEFAULT_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE)
     }
 
     /// Where to start, as `parse` understands it; `None` is the beginning.
-    fn after<T>(&self, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, Trouble> {
-        let wrong = || bad("`after` is not from the Link header of a page of this listing");
+    fn after<T>(&self, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, AdminApiError> {
+        let wrong = || bad_request("`after` is not from the Link header of a page of this listing");
         self.after.as_deref().map(|after| parse(after).ok_or_else(wrong)).transpose()
     }
 
     /// The query of the next page, where `listed` fill this one. It says everything anew: a link that begins with `?` takes
     /// the place of the whole query (RFC 3986, section 5.2.2), and without its site it would go on with those of others.
-    fn next(&self, listed: usize, after: impl Display) -> Option<String> {
+    fn next_query(&self, listed: usize, after: impl Display) -> Option<String> {
         let all = self.all.map(|all| all.to_string());
         let asked = [("site", &self.site), ("all", &all), ("from", &self.from), ("to", &self.to)];
         let asked = asked.into_iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
-        let asked: String = asked.map(|(name, value)| format!("{name}={}&", segment(value))).collect();
+        let asked: String = asked.map(|(name, value)| format!("{name}={}&", percent_encode(value))).collect();
         let limit = self.limit();
         (listed >= limit as usize).then(|| format!("{asked}limit={limit}&after={after}"))
     }
 
     /// The first parameter that this listing does not have, of those that only one has.
-    fn stranger(&self, path: &str) -> Option<&'static str> {
+    fn unsupported_param(&self, path: &str) -> Option<&'static str> {
         let given = [
             ("all", "devices", self.all.is_some()),
             ("from", "usage", self.from.is_some()),
@@ -92,30 +92,34 @@ impl Page {
     }
 
     /// This page of a listing that is short by nature, and is there as a whole.
-    fn of<T: Serialize>(&self, all: Vec<T>) -> Result<Response, Trouble> {
+    fn paginate<T: Serialize>(&self, all: Vec<T>) -> Result<Response, AdminApiError> {
         let start: usize = self.after(|after| after.parse().ok())?.unwrap_or(0);
         let lines: Vec<T> = all.into_iter().skip(start).take(self.limit() as usize).collect();
-        Ok(list(&lines, self.next(lines.len(), start.saturating_add(lines.len()))))
+        Ok(list_response(&lines, self.next_query(lines.len(), start.saturating_add(lines.len()))))
     }
 }
 
-impl FromRequestParts<Console> for Page {
-    type Rejection = Trouble;
+impl FromRequestParts<AdminConsoleState> for ListParams {
+    type Rejection = AdminApiError;
 
-    async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Self::Rejection> {
-        let Query(page) = Query::<Page>::try_from_uri(&parts.uri).map_err(|error| bad(error.body_text()))?;
-        if let Some(name) = page.stranger(parts.uri.path()) {
-            return Err(bad(format!("{} does not know `{name}`", parts.uri.path())));
+    async fn from_request_parts(
+        parts: &mut Parts,
+        console: &AdminConsoleState,
+    ) -> Result<Self, Self::Rejection> {
+        let Query(page) =
+            Query::<ListParams>::try_from_uri(&parts.uri).map_err(|error| bad_request(error.body_text()))?;
+        if let Some(name) = page.unsupported_param(parts.uri.path()) {
+            return Err(bad_request(format!("{} does not know `{name}`", parts.uri.path())));
         }
         let Some(site) = &page.site else { return Ok(page) };
         if console.store.knows_site(site).await? {
             return Ok(page);
         }
-        Err(Trouble(StatusCode::NOT_FOUND, format!("no site named `{site}`")))
+        Err(AdminApiError(StatusCode::NOT_FOUND, format!("no site named `{site}`")))
     }
 }
 
-pub(crate) fn routes() -> Router<Console> {
+pub(crate) fn routes() -> Router<AdminConsoleState> {
     Router::new()
         .route("/api/v1/sites", get(sites))
         .route("/api/v1/links", get(links))
@@ -127,72 +131,74 @@ pub(crate) fn routes() -> Router<Console> {
         .route("/api/v1/bundles", get(bundles))
 }
 
-type Listed = Result<Response, Trouble>;
+type ListResult = Result<Response, AdminApiError>;
 
-async fn sites(State(console): State<Console>, page: Page) -> Listed {
-    page.of(console.store.sites_named(page.site.as_deref(), clock::now()).await?)
+async fn sites(State(console): State<AdminConsoleState>, page: ListParams) -> ListResult {
+    page.paginate(console.store.sites_named(page.site.as_deref(), clock::now()).await?)
 }
 
-async fn links(State(console): State<Console>, page: Page) -> Listed {
-    page.of(console.store.links(page.site.as_deref()).await?)
+async fn links(State(console): State<AdminConsoleState>, page: ListParams) -> ListResult {
+    page.paginate(console.store.links(page.site.as_deref()).await?)
 }
 
-async fn jobs(State(console): State<Console>, page: Page) -> Listed {
-    page.of(console.store.jobs(page.site.as_deref()).await?)
+async fn jobs(State(console): State<AdminConsoleState>, page: ListParams) -> ListResult {
+    page.paginate(console.store.jobs(page.site.as_deref()).await?)
 }
 
-async fn bundles(State(console): State<Console>, page: Page) -> Listed {
-    page.of(console.store.bundles(page.site.as_deref()).await?)
+async fn bundles(State(console): State<AdminConsoleState>, page: ListParams) -> ListResult {
+    page.paginate(console.store.bundles(page.site.as_deref()).await?)
 }
 
-async fn alerts(State(console): State<Console>, page: Page) -> Listed {
+async fn alerts(State(console): State<AdminConsoleState>, page: ListParams) -> ListResult {
     let (limit, before) = (page.limit(), page.after(|after| after.parse().ok())?.unwrap_or(0));
     let alerts = console.store.alerts(page.site.as_deref(), limit.into(), before).await?;
-    Ok(list(&alerts, page.next(alerts.len(), before.saturating_add(limit))))
+    Ok(list_response(&alerts, page.next_query(alerts.len(), before.saturating_add(limit))))
 }
 
 /// Where a page of devices starts: behind the one of this id and registration. Not by how many came before: what leaves the
 /// list between two pages would take the next one with it.
-fn place(after: &str) -> Option<(String, i64)> {
+fn parse_cursor(after: &str) -> Option<(String, i64)> {
     let (id, key) = after.rsplit_once('.')?;
-    Some((storable(id), key.parse().ok()?))
+    Some((strip_nul(id), key.parse().ok()?))
 }
 
-async fn devices(State(console): State<Console>, page: Page) -> Listed {
+async fn devices(State(console): State<AdminConsoleState>, page: ListParams) -> ListResult {
     let query = DeviceQuery {
         site: page.site.clone(),
         all: page.all.unwrap_or(false),
         order: DeviceOrder::Id,
         limit: page.limit(),
-        after: page.after(place)?,
+        after: page.after(parse_cursor)?,
         ..DeviceQuery::default()
     };
     let devices = console.store.devices(&query).await?;
-    let last = devices.last().map(|last| format!("{}.{}", segment(&last.id), last.key));
-    Ok(list(&devices, page.next(devices.len(), last.unwrap_or_default())))
+    let last = devices.last().map(|last| format!("{}.{}", percent_encode(&last.id), last.key));
+    Ok(list_response(&devices, page.next_query(devices.len(), last.unwrap_or_default())))
 }
 
-async fn usage(State(console): State<Console>, mut page: Page) -> Listed {
-    let after = page.after(place)?;
-    let moment = |text: &Option<String>| text.as_deref().map(str::parse::<Moment>).transpose().map_err(bad);
+async fn usage(State(console): State<AdminConsoleState>, mut page: ListParams) -> ListResult {
+    let after = page.after(parse_cursor)?;
+    let moment = |text: &Option<String>| {
+        text.as_deref().map(str::parse::<PeriodBound>).transpose().map_err(bad_request)
+    };
     let (from, to) = (moment(&page.from)?, moment(&page.to)?);
-    let period = Period::between(from, to, &console.store.zone, clock::now()).map_err(bad)?;
+    let period = Period::between(from, to, &console.store.zone, clock::now()).map_err(bad_request)?;
     // The next page is of the same one, should a month have ended meanwhile.
     (page.from, page.to) = (Some(period.from.rfc3339()), Some(period.to.rfc3339()));
     let lines = console.store.usage(page.site.as_deref(), period, after, page.limit()).await?;
-    let last = lines.last().map(|last| format!("{}.{}", segment(&last.id), last.key));
-    Ok(list(&lines, page.next(lines.len(), last.unwrap_or_default())))
+    let last = lines.last().map(|last| format!("{}.{}", percent_encode(&last.id), last.key));
+    Ok(list_response(&lines, page.next_query(lines.len(), last.unwrap_or_default())))
 }
 
-async fn readings(State(console): State<Console>, page: Page) -> Listed {
+async fn readings(State(console): State<AdminConsoleState>, page: ListParams) -> ListResult {
     let after = page.after(|after| after.parse().ok())?.unwrap_or(0);
     let readings = console.store.readings(page.site.as_deref(), after, page.limit()).await?;
     let last = readings.last().map_or(after, |last| last.key);
-    Ok(list(&readings, page.next(readings.len(), last)))
+    Ok(list_response(&readings, page.next_query(readings.len(), last)))
 }
 
 /// An array. Where there is more, `Link: <?…>; rel="next"` (RFC 8288) is the query of the next page.
-fn list<T: Serialize>(items: &[T], next: Option<String>) -> Response {
+fn list_response<T: Serialize>(items: &[T], next: Option<String>) -> Response {
     let mut response = Json(items).into_response();
     if let Some(value) = next.and_then(|next| format!("<?{next}>; rel=\"next\"").parse().ok()) {
         response.headers_mut().insert(header::LINK, value);
@@ -206,21 +212,24 @@ mod tests {
 
     #[test]
     fn the_next_page_is_of_the_same_site() {
-        let page =
-            |site: Option<&str>, limit| Page { site: site.map(str::to_owned), limit, ..Page::default() };
-        let next = page(Some("Acme & Söhne"), Some(2)).next(2, 7);
+        let page = |site: Option<&str>, limit| ListParams {
+            site: site.map(str::to_owned),
+            limit,
+            ..ListParams::default()
+        };
+        let next = page(Some("Acme & Söhne"), Some(2)).next_query(2, 7);
         assert_eq!(next.unwrap(), "site=Acme%20%26%20S%C3%B6hne&limit=2&after=7");
-        assert_eq!(page(None, None).next(1_000, 7).unwrap(), "limit=1000&after=7");
-        assert_eq!(page(None, None).next(999, 7), None, "the last one");
+        assert_eq!(page(None, None).next_query(1_000, 7).unwrap(), "limit=1000&after=7");
+        assert_eq!(page(None, None).next_query(999, 7), None, "the last one");
         let (all, from) = (Some(true), Some("2026-12-01T00:00:00Z".to_owned()));
-        let next = Page { all, from, limit: Some(1), ..Page::default() }.next(1, 7);
+        let next = ListParams { all, from, limit: Some(1), ..ListParams::default() }.next_query(1, 7);
         assert_eq!(next.unwrap(), "all=true&from=2026-12-01T00%3A00%3A00Z&limit=1&after=7");
     }
 
     #[test]
     fn a_listing_does_not_pass_over_what_another_one_knows() {
-        let page = Page { to: Some("2026-12-01".to_owned()), ..Page::default() };
-        assert_eq!(page.stranger("/api/v1/usage"), None);
-        assert_eq!(page.stranger("/api/v1/devices"), Some("to"));
+        let page = ListParams { to: Some("2026-12-01".to_owned()), ..ListParams::default() };
+        assert_eq!(page.unsupported_param("/api/v1/usage"), None);
+        assert_eq!(page.unsupported_param("/api/v1/devices"), Some("to"));
     }
 }

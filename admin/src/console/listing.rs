@@ -9,22 +9,24 @@ use futures::TryStreamExt as _;
 use quire_coordinator::metering::meters;
 use quire_proto::convert;
 use quire_proto::id::Millis;
-use quire_proto::reading::{Condition, Counters, Other, Reading, Status, Supply, Via};
+use quire_proto::reading::{AlternativeValue, Condition, Counters, Reading, Status, Supply, Via};
 use quire_proto::store::Meter;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use crate::billing::tally;
-use crate::store::database::{folded, storable};
-use crate::store::selection::{CURRENT, DEVICES, DEVICES_FROM, card, pattern, reported};
-use crate::store::{Store, StoreError, uint};
+use crate::store::database::{fold_case, strip_nul};
+use crate::store::selection::{
+    CURRENT_SITES_SQL, DEVICES_FROM, DEVICES_SELECT, expiry_filter, like_pattern, mac_pattern,
+};
+use crate::store::{AdminStore, AdminStoreError, uint};
 
 pub use crate::store::selection::{DeviceOrder, DeviceQuery};
 
 /// So long after a site should have come it counts as lost: its leader may fail over, its line or this server start anew.
-const LATE_MS: u64 = 120_000;
+const OVERDUE_GRACE_MS: u64 = 120_000;
 /// So far off is a clock that is wrong: a check-in may wait behind a batch.
-const CLOCK_MS: u64 = 60_000;
+const MAX_CLOCK_OFFSET_MS: u64 = 60_000;
 
 /// A site.
 #[derive(Clone, Debug, Serialize)]
@@ -161,7 +163,7 @@ pub struct DeviceLine {
     pub meters: Map<String, Value>,
     pub sources: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub others: Vec<Other>,
+    pub others: Vec<AlternativeValue>,
     pub first_seen: String,
     pub last_seen: String,
     pub metered_at: String,
@@ -225,7 +227,7 @@ struct SiteRow {
 }
 
 #[derive(sqlx::FromRow)]
-struct DeviceRow {
+struct DeviceDbRow {
     key: i64,
     site: String,
     id: String,
@@ -245,16 +247,16 @@ struct DeviceRow {
     typed_asset: Option<String>,
 }
 
-pub(crate) fn time(at_ms: i64) -> String {
+pub(crate) fn format_time(at_ms: i64) -> String {
     Millis(uint(at_ms)).rfc3339()
 }
 
-impl Store {
+impl AdminStore {
     /// Every site, revoked ones last.
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn sites(&self, now: Millis) -> Result<Vec<SiteLine>, StoreError> {
+    pub async fn sites(&self, now: Millis) -> Result<Vec<SiteLine>, AdminStoreError> {
         self.sites_named(None, now).await
     }
 
@@ -263,18 +265,18 @@ impl Store {
         &self,
         name: Option<&str>,
         now: Millis,
-    ) -> Result<Vec<SiteLine>, StoreError> {
+    ) -> Result<Vec<SiteLine>, AdminStoreError> {
         let sql = format!(
             "SELECT s.key, s.id, s.name, s.folded, s.created_at_ms, s.code_expires_ms, s.cluster_name, s.enrolled_at_ms,
                     s.revoked_at_ms, s.last_message_ms, s.check_in_ms, s.version, s.members, s.alive, s.pending,
                     s.clock_off_ms, c.epoch, c.through, l.site AS link,
-                    CASE WHEN {CURRENT} THEN s.device_count ELSE 0 END AS device_count, s.reading_count
+                    CASE WHEN {CURRENT_SITES_SQL} THEN s.device_count ELSE 0 END AS device_count, s.reading_count
              FROM sites s LEFT JOIN clusters c ON c.cluster_id = s.cluster_id AND s.revoked_at_ms IS NULL
              LEFT JOIN live_links l ON l.site = s.key
              WHERE $1 IS NULL OR s.folded = $1
              ORDER BY s.revoked_at_ms IS NOT NULL, s.folded, s.key",
         );
-        let rows = sqlx::query_as(sqlx::AssertSqlSafe(sql)).bind(name.map(folded));
+        let rows = sqlx::query_as(sqlx::AssertSqlSafe(sql)).bind(name.map(fold_case));
         let rows: Vec<SiteRow> = rows.fetch_all(&self.read).await?;
         Ok(rows.into_iter().map(|row| site_line(row, now)).collect())
     }
@@ -283,14 +285,14 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn links(&self, site: Option<&str>) -> Result<Vec<LinkLine>, StoreError> {
+    pub async fn links(&self, site: Option<&str>) -> Result<Vec<LinkLine>, AdminStoreError> {
         let rows: Vec<(String, String, i64, String, i64, i64)> = sqlx::query_as(
             "SELECT s.name, coalesce(n.name, CAST(l.node AS TEXT)), l.epoch, l.mode, l.since_ms, l.last_message_ms
              FROM live_links l JOIN sites s ON s.key = l.site
              LEFT JOIN nodes n ON n.site = l.site AND n.node = l.node
              WHERE $1 IS NULL OR s.folded = $1 ORDER BY s.folded",
         )
-        .bind(site.map(folded))
+        .bind(site.map(fold_case))
         .fetch_all(&self.read)
         .await?;
         let line = |(site, node, epoch, mode, since, last)| LinkLine {
@@ -298,8 +300,8 @@ impl Store {
             node,
             epoch: uint(epoch),
             mode,
-            since: time(since),
-            last_message: time(last),
+            since: format_time(since),
+            last_message: format_time(last),
         };
         Ok(rows.into_iter().map(line).collect())
     }
@@ -308,13 +310,13 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn devices(&self, query: &DeviceQuery) -> Result<Vec<DeviceLine>, StoreError> {
+    pub async fn devices(&self, query: &DeviceQuery) -> Result<Vec<DeviceLine>, AdminStoreError> {
         let (id, key) = query.after.as_ref().map(|(id, key)| (id, *key)).unzip();
-        let rows: Vec<DeviceRow> = sqlx::query_as(sqlx::AssertSqlSafe(query.list_sql()))
-            .bind(query.site.as_deref().map(folded))
-            .bind(query.id.as_deref().map(storable))
-            .bind(query.text.as_deref().map(pattern))
-            .bind(query.text.as_deref().and_then(card))
+        let rows: Vec<DeviceDbRow> = sqlx::query_as(sqlx::AssertSqlSafe(query.list_sql()))
+            .bind(query.site.as_deref().map(fold_case))
+            .bind(query.id.as_deref().map(strip_nul))
+            .bind(query.text.as_deref().map(like_pattern))
+            .bind(query.text.as_deref().and_then(mac_pattern))
             .bind(i64::from(query.limit))
             .bind(i64::from(query.offset))
             .bind(id)
@@ -328,17 +330,17 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn count_devices(&self, query: &DeviceQuery) -> Result<u64, StoreError> {
+    pub async fn count_devices(&self, query: &DeviceQuery) -> Result<u64, AdminStoreError> {
         if query.is_unfiltered() {
             // What time it is matters to who is overdue alone.
             let sites = self.sites_named(query.site.as_deref(), Millis(0)).await?;
             return Ok(sites.iter().map(|site| site.devices).sum());
         }
         let count: i64 = sqlx::query_scalar(sqlx::AssertSqlSafe(query.count_sql()))
-            .bind(query.site.as_deref().map(folded))
-            .bind(query.id.as_deref().map(storable))
-            .bind(query.text.as_deref().map(pattern))
-            .bind(query.text.as_deref().and_then(card))
+            .bind(query.site.as_deref().map(fold_case))
+            .bind(query.id.as_deref().map(strip_nul))
+            .bind(query.text.as_deref().map(like_pattern))
+            .bind(query.text.as_deref().and_then(mac_pattern))
             .fetch_one(&self.read)
             .await?;
         Ok(uint(count))
@@ -348,7 +350,7 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn count_conflicts(&self) -> Result<u64, StoreError> {
+    pub async fn count_conflicts(&self) -> Result<u64, AdminStoreError> {
         let count: i64 = sqlx::query_scalar("SELECT count(*) FROM conflicts").fetch_one(&self.read).await?;
         Ok(uint(count))
     }
@@ -362,11 +364,11 @@ impl Store {
         mut each: impl FnMut(&DeviceLine) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let sql = format!(
-            "{DEVICES} {DEVICES_FROM}
-             WHERE {CURRENT} AND ($1 IS NULL OR s.folded = $1) AND {} ORDER BY d.site, d.id",
-            reported(all)
+            "{DEVICES_SELECT} {DEVICES_FROM}
+             WHERE {CURRENT_SITES_SQL} AND ($1 IS NULL OR s.folded = $1) AND {} ORDER BY d.site, d.id",
+            expiry_filter(all)
         );
-        let mut rows = sqlx::query_as(sqlx::AssertSqlSafe(sql)).bind(site.map(folded)).fetch(&self.read);
+        let mut rows = sqlx::query_as(sqlx::AssertSqlSafe(sql)).bind(site.map(fold_case)).fetch(&self.read);
         while let Some(row) = rows.try_next().await.context("read devices")? {
             each(&device_line(row))?;
         }
@@ -382,7 +384,8 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
     };
     let connected = row.link.is_some();
     let (last_ms, check_in_ms) = (row.last_message_ms.or(row.enrolled_at_ms), row.check_in_ms.map(uint));
-    let due_ms = uint(last_ms.unwrap_or(0)).saturating_add(check_in_ms.unwrap_or(0)).saturating_add(LATE_MS);
+    let due_ms =
+        uint(last_ms.unwrap_or(0)).saturating_add(check_in_ms.unwrap_or(0)).saturating_add(OVERDUE_GRACE_MS);
     SiteLine {
         key: row.key,
         id: row.id,
@@ -393,40 +396,43 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
         connected,
         mode: check_in_ms.map(|every_ms| if every_ms == 0 { "service" } else { "normal" }),
         overdue: state == "enrolled" && !connected && due_ms < now.0,
-        created_at: time(row.created_at_ms),
-        code_expires_at: (state == "waiting").then(|| time(row.code_expires_ms)),
-        enrolled_at: row.enrolled_at_ms.map(time),
-        last_message: row.last_message_ms.map(time),
+        created_at: format_time(row.created_at_ms),
+        code_expires_at: (state == "waiting").then(|| format_time(row.code_expires_ms)),
+        enrolled_at: row.enrolled_at_ms.map(format_time),
+        last_message: row.last_message_ms.map(format_time),
         version: row.version,
         epoch: row.epoch.map(uint).filter(|epoch| *epoch > 0),
         through: row.through.map(uint),
         members: row.members.map(uint),
         alive: row.alive.map(uint),
         pending: row.pending.map(uint),
-        clock: row.clock_off_ms.filter(|off_ms| off_ms.unsigned_abs() > CLOCK_MS).map(quire_web::off),
+        clock: row
+            .clock_off_ms
+            .filter(|off_ms| off_ms.unsigned_abs() > MAX_CLOCK_OFFSET_MS)
+            .map(quire_web::format_clock_offset),
         devices: uint(row.device_count),
         readings: uint(row.reading_count),
     }
 }
 
 /// Stored readings were decoded before they were stored; should the disk have changed one, it shows as empty.
-pub(crate) fn decode(octets: &[u8]) -> Reading {
-    convert::decode(octets).unwrap_or_default()
+pub(crate) fn decode_reading(bytes: &[u8]) -> Reading {
+    convert::decode(bytes).unwrap_or_default()
 }
 
 /// Counters through resets, as the nodes print them.
 fn meters_json<'m>(meters: impl Iterator<Item = &'m Meter>) -> Map<String, Value> {
     let one = |meter: &Meter| {
-        let (since, used) = (Millis(meter.since_ms).rfc3339(), meters::used(meter));
+        let (since, used) = (Millis(meter.since_ms).rfc3339(), meters::usage(meter));
         json!({ "epoch": meter.epoch, "since": since, "wraps": meter.wraps, "used": used })
     };
     meters.map(|meter| (meter.field.clone(), one(meter))).collect()
 }
 
-fn device_line(row: DeviceRow) -> DeviceLine {
+fn device_line(row: DeviceDbRow) -> DeviceLine {
     let meters = tally::decode_meters(&row.meters);
     let started_over = meters.iter().filter(|meter| meter.epoch > 1 || meter.wraps > 0);
-    let mut reading = decode(&row.reading);
+    let mut reading = decode_reading(&row.reading);
     let facts = &mut *reading.facts;
     let typed = [
         ("name", row.typed_name, &mut facts.name),
@@ -464,10 +470,10 @@ fn device_line(row: DeviceRow) -> DeviceLine {
         meters: meters_json(meters.iter()),
         sources: reading.sources.into_inner(),
         others: reading.others,
-        first_seen: time(row.first_seen_ms),
-        last_seen: time(row.metered_at_ms),
-        metered_at: time(row.metered_at_ms),
-        expired_at: (row.expired_at_ms > 0).then(|| time(row.expired_at_ms)),
+        first_seen: format_time(row.first_seen_ms),
+        last_seen: format_time(row.metered_at_ms),
+        metered_at: format_time(row.metered_at_ms),
+        expired_at: (row.expired_at_ms > 0).then(|| format_time(row.expired_at_ms)),
         site: row.site,
         key: row.key,
     }

@@ -22,38 +22,38 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::get;
 use futures::Stream;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use quire_web::{Entrance, VISITORS};
+use quire_web::{LimitedListener, MAX_CONSOLE_CONNECTIONS};
 use serde::Deserialize;
 use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
-use crate::store::users::Role;
-use crate::store::{Store, StoreError};
-use api::Trouble;
+use crate::store::users::AdminTokenRole;
+use crate::store::{AdminStore, AdminStoreError};
+use api::AdminApiError;
 
 /// Pages that watch at the same time; each costs a connection. Above it, pages stand still until reloaded.
-const WATCHERS_MAX: usize = 128;
+const MAX_LIVE_PAGES: usize = 128;
 /// How often a page hears of changes at most: a page costs some milliseconds to make.
-const CHANGES_EVERY: Duration = Duration::from_secs(1);
+const MIN_EVENT_INTERVAL: Duration = Duration::from_secs(1);
 /// A login form.
-const BODY_OCTETS_MAX: usize = 4096;
+const MAX_BODY_BYTES: usize = 4096;
 const COOKIE: &str = "quire_admin";
 
 /// What every handler of the console shares.
 #[derive(Clone)]
-pub(crate) struct Console {
-    pub(crate) store: Store,
+pub(crate) struct AdminConsoleState {
+    pub(crate) store: AdminStore,
     /// True on a loopback address, unless told otherwise.
     open: bool,
     watchers: Arc<Semaphore>,
     stop: CancellationToken,
 }
 
-impl Console {
-    fn new(store: Store, open: bool, stop: CancellationToken) -> Self {
-        Console { store, open, watchers: Arc::new(Semaphore::new(WATCHERS_MAX)), stop }
+impl AdminConsoleState {
+    fn new(store: AdminStore, open: bool, stop: CancellationToken) -> Self {
+        AdminConsoleState { store, open, watchers: Arc::new(Semaphore::new(MAX_LIVE_PAGES)), stop }
     }
 }
 
@@ -65,7 +65,7 @@ pub(crate) enum PageError {
     #[error("{0}")]
     BadRequest(&'static str),
     #[error("the database failed")]
-    Store(#[from] StoreError),
+    Store(#[from] AdminStoreError),
     #[error("the page could not be made")]
     Template(#[from] askama::Error),
     #[error("the file could not be made")]
@@ -90,32 +90,32 @@ impl axum::response::IntoResponse for PageError {
                 StatusCode::INTERNAL_SERVER_ERROR
             }
         };
-        (status, pages::failure(status, &self.to_string())).into_response()
+        (status, pages::error_page(status, &self.to_string())).into_response()
     }
 }
 
 /// Serves until `stop`.
 pub(crate) async fn serve(
     listener: TcpListener,
-    store: Store,
+    store: AdminStore,
     login: bool,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let open = !login && listener.local_addr().context("read the console's address")?.ip().is_loopback();
-    let console = Console::new(store, open, stop.clone());
-    axum::serve(Entrance::new(listener, VISITORS), router(console))
+    let console = AdminConsoleState::new(store, open, stop.clone());
+    axum::serve(LimitedListener::new(listener, MAX_CONSOLE_CONNECTIONS), router(console))
         .with_graceful_shutdown(stop.cancelled_owned())
         .await
         .context("serve the console")
 }
 
-fn router(console: Console) -> Router {
+fn router(console: AdminConsoleState) -> Router {
     let guarded = Router::new()
         .merge(pages::routes())
         .merge(api::routes())
         .route("/events", get(events))
         .route("/metrics", get(metrics_text))
-        .route_layer(from_fn_with_state(console.clone(), guard));
+        .route_layer(from_fn_with_state(console.clone(), authenticate));
     Router::new()
         .merge(guarded)
         .route("/livez", get(|| async { "ok\n" }))
@@ -125,8 +125,8 @@ fn router(console: Console) -> Router {
         .route("/assets/app.js", get(|| asset("text/javascript", quire_web::SCRIPT)))
         .route("/assets/style.css", get(|| asset("text/css", quire_web::STYLE)))
         .route("/assets/icon.svg", get(|| asset("image/svg+xml", quire_web::ICON)))
-        .fallback(unknown)
-        .layer(DefaultBodyLimit::max(BODY_OCTETS_MAX))
+        .fallback(not_found)
+        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(from_fn_with_state(console.clone(), check_host))
         .with_state(console)
 }
@@ -135,25 +135,26 @@ fn is_api(uri: &Uri) -> bool {
     uri.path().starts_with("/api/")
 }
 
-async fn unknown(uri: Uri) -> Response {
+async fn not_found(uri: Uri) -> Response {
     if !is_api(&uri) {
         return PageError::NotFound.into_response();
     }
-    Trouble(StatusCode::NOT_FOUND, format!("{} is not served", uri.path())).into_response()
+    AdminApiError(StatusCode::NOT_FOUND, format!("{} is not served", uri.path())).into_response()
 }
 
 /// On a loopback address the name in the URL must be the machine itself.
-async fn check_host(State(console): State<Console>, request: Request, next: Next) -> Response {
+async fn check_host(State(console): State<AdminConsoleState>, request: Request, next: Next) -> Response {
     let uri_host = request.uri().host().map(str::to_owned);
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).map(str::to_owned);
-    let direct = console.open && !is_passed_on(&request);
-    let mut response = if direct && !uri_host.or(host).is_some_and(|host| quire_web::is_this_machine(&host)) {
+    let direct = console.open && !is_proxied(&request);
+    let mut response = if direct && !uri_host.or(host).is_some_and(|host| quire_web::is_loopback_host(&host))
+    {
         (StatusCode::MISDIRECTED_REQUEST, "this address is for the machine itself\n").into_response()
     } else {
         next.run(request).await
     };
     let headers = response.headers_mut();
-    for (name, value) in quire_web::HEADERS {
+    for (name, value) in quire_web::SECURITY_HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
     }
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
@@ -161,43 +162,47 @@ async fn check_host(State(console): State<Console>, request: Request, next: Next
 }
 
 /// True for what a proxy passes on, which can name this machine as its host as people on the machine do.
-fn is_passed_on(request: &Request) -> bool {
+fn is_proxied(request: &Request) -> bool {
     let headers = request.headers().keys().map(header::HeaderName::as_str);
-    quire_web::is_passed_on(request.version() == Version::HTTP_10, headers)
+    quire_web::is_proxied(request.version() == Version::HTTP_10, headers)
 }
 
 /// The token by which a request was let in: who holds one can log out.
 #[derive(Clone)]
-pub(crate) struct Shown(String);
+pub(crate) struct PresentedToken(String);
 
-impl Shown {
-    async fn role(&self, store: &Store) -> Result<Option<Role>, StoreError> {
-        store.role(&self.0).await
+impl PresentedToken {
+    async fn role(&self, store: &AdminStore) -> Result<Option<AdminTokenRole>, AdminStoreError> {
+        store.token_role(&self.0).await
     }
 }
 
 /// Lets in who holds a token, or whoever is on the machine itself.
-async fn guard(State(console): State<Console>, mut request: Request, next: Next) -> Response {
-    if console.open && !is_passed_on(&request) {
+async fn authenticate(
+    State(console): State<AdminConsoleState>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    if console.open && !is_proxied(&request) {
         return next.run(request).await;
     }
-    let shown = Shown(token(request.headers()).unwrap_or_default().to_owned());
+    let shown = PresentedToken(token(request.headers()).unwrap_or_default().to_owned());
     match shown.role(&console.store).await {
         // Every role may read, and reading is all there is.
-        Ok(Some(Role::Viewer | Role::Operator | Role::Admin)) => {
+        Ok(Some(AdminTokenRole::Viewer | AdminTokenRole::Operator | AdminTokenRole::Admin)) => {
             request.extensions_mut().insert(shown);
             next.run(request).await
         }
         Ok(None) if wants_page(&request) => {
             let asked = request.uri().path_and_query().map_or("/", PathAndQuery::as_str);
-            Redirect::to(&format!("/login?to={}", pages::segment(asked))).into_response()
+            Redirect::to(&format!("/login?to={}", pages::percent_encode(asked))).into_response()
         }
         Ok(None) => {
             let why = "a token is needed: `quire-admin api-token create --role viewer`, then `Authorization: Bearer TOKEN`";
-            let refused = Trouble(StatusCode::UNAUTHORIZED, why.to_owned());
+            let refused = AdminApiError(StatusCode::UNAUTHORIZED, why.to_owned());
             ([(header::WWW_AUTHENTICATE, "Bearer")], refused).into_response()
         }
-        Err(error) if is_api(request.uri()) => Trouble::from(error).into_response(),
+        Err(error) if is_api(request.uri()) => AdminApiError::from(error).into_response(),
         Err(error) => PageError::Store(error).into_response(),
     }
 }
@@ -236,24 +241,28 @@ struct Login {
 }
 
 /// Of an address in the login form, in which it can become three times as long.
-const ADDRESS_MAX: usize = 1000;
+const MAX_REDIRECT_BYTES: usize = 1000;
 
 /// Where a login leads: to the page that was asked for, if it is one of this console. For browsers `//` and `/\` begin the name
 /// of another server, also with a tab or the end of a line in between.
-pub(crate) fn local(to: &str) -> &str {
+pub(crate) fn safe_redirect_target(to: &str) -> &str {
     let is_local = to.starts_with('/')
         && !to.starts_with("//")
-        && to.len() <= ADDRESS_MAX
+        && to.len() <= MAX_REDIRECT_BYTES
         && to.bytes().all(|octet| octet.is_ascii_graphic() && octet != b'\\');
     if is_local { to } else { "/" }
 }
 
-async fn log_in(State(console): State<Console>, headers: HeaderMap, Form(login): Form<Login>) -> Response {
-    let (token, to) = (login.token.trim(), local(&login.to));
-    if is_foreign(&headers) {
+async fn log_in(
+    State(console): State<AdminConsoleState>,
+    headers: HeaderMap,
+    Form(login): Form<Login>,
+) -> Response {
+    let (token, to) = (login.token.trim(), safe_redirect_target(&login.to));
+    if is_cross_site(&headers) {
         return PageError::BadRequest("a form of another site").into_response();
     }
-    match console.store.role(token).await {
+    match console.store.token_role(token).await {
         // What passed as a token has only letters, digits and underscores.
         Ok(Some(_)) => with_cookie(&headers, token, 604_800, to),
         Ok(None) => (StatusCode::FORBIDDEN, pages::refused_login(to)).into_response(),
@@ -262,13 +271,13 @@ async fn log_in(State(console): State<Console>, headers: HeaderMap, Form(login):
 }
 
 async fn log_out(headers: HeaderMap) -> Response {
-    if is_foreign(&headers) {
+    if is_cross_site(&headers) {
         return PageError::BadRequest("a form of another site").into_response();
     }
     with_cookie(&headers, "", 0, "/")
 }
 
-fn is_foreign(headers: &HeaderMap) -> bool {
+fn is_cross_site(headers: &HeaderMap) -> bool {
     headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none")
 }
 
@@ -283,7 +292,7 @@ async fn asset(kind: &'static str, text: &'static str) -> Response {
     (headers, text).into_response()
 }
 
-async fn readyz(State(console): State<Console>) -> Response {
+async fn readyz(State(console): State<AdminConsoleState>) -> Response {
     if console.store.is_ready().await {
         "ok\n".into_response()
     } else {
@@ -321,7 +330,7 @@ pub(crate) fn recorder() -> Option<&'static PrometheusHandle> {
     RECORDER.get_or_init(install).as_ref()
 }
 
-async fn metrics_text(State(console): State<Console>) -> Result<Response, PageError> {
+async fn metrics_text(State(console): State<AdminConsoleState>) -> Result<Response, PageError> {
     metrics::gauge!("quire_admin_conflicts").set(console.store.count_conflicts().await? as f64);
     metrics::gauge!("quire_admin_alerts_open").set(console.store.count_open_alerts().await? as f64);
     let now = clock::now();
@@ -333,36 +342,40 @@ async fn metrics_text(State(console): State<Console>) -> Result<Response, PageEr
 }
 
 /// Says `change` when lists may look different, until the server stops or the watcher's token is taken back.
-async fn events(State(console): State<Console>, shown: Option<Extension<Shown>>) -> Response {
+async fn events(
+    State(console): State<AdminConsoleState>,
+    shown: Option<Extension<PresentedToken>>,
+) -> Response {
     let Ok(place) = Arc::clone(&console.watchers).try_acquire_owned() else {
         return (StatusCode::SERVICE_UNAVAILABLE, "too many pages watch\n").into_response();
     };
-    let watcher = Watcher { changes: console.store.changes(), store: console.store, shown, _place: place };
+    let watcher =
+        LivePage { changes: console.store.subscribe_changes(), store: console.store, shown, _place: place };
     Sse::new(stream(watcher, console.stop)).keep_alive(KeepAlive::default()).into_response()
 }
 
 /// A page that stands open.
-struct Watcher {
+struct LivePage {
     changes: watch::Receiver<u64>,
-    store: Store,
-    shown: Option<Extension<Shown>>,
+    store: AdminStore,
+    shown: Option<Extension<PresentedToken>>,
     _place: OwnedSemaphorePermit,
 }
 
-impl Watcher {
+impl LivePage {
     /// The next change; none for who may see it no longer.
     async fn next(&mut self) -> Option<Event> {
         self.changes.changed().await.ok()?;
         if let Some(Extension(shown)) = &self.shown {
             shown.role(&self.store).await.ok()??;
         }
-        tokio::time::sleep(CHANGES_EVERY).await;
+        tokio::time::sleep(MIN_EVENT_INTERVAL).await;
         self.changes.mark_unchanged();
         Some(Event::default().event("change").data("1"))
     }
 }
 
-fn stream(watcher: Watcher, stop: CancellationToken) -> impl Stream<Item = Result<Event, Infallible>> {
+fn stream(watcher: LivePage, stop: CancellationToken) -> impl Stream<Item = Result<Event, Infallible>> {
     futures::stream::unfold((watcher, stop), |(mut watcher, stop)| async move {
         let event = stop.run_until_cancelled(watcher.next()).await.flatten()?;
         Some((Ok(event), (watcher, stop)))

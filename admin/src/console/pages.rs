@@ -11,36 +11,36 @@ use axum::response::{Html, IntoResponse as _, Redirect, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
 use quire_proto::id::Millis;
-use quire_web::{Chart, Row};
+use quire_web::{Chart, JsonRow};
 use serde::Deserialize;
 
 use crate::clock;
 use crate::console::listing::{DeviceOrder, DeviceQuery, LinkLine, SiteLine};
-use crate::console::{Console, PageError, Shown, local};
+use crate::console::{AdminConsoleState, PageError, PresentedToken, safe_redirect_target};
 use crate::store::alerts::AlertLine;
 
 /// Devices or alerts on one page.
-const DEVICES_PER_PAGE: u32 = 100;
+const ROWS_PER_PAGE: u32 = 100;
 /// Readings in a device's history: a month of hours would not be read by anybody.
-const HISTORY: u32 = 100;
+const MAX_HISTORY_ROWS: u32 = 100;
 /// The console's pages, as its head names them.
 const PAGES: &[(&str, &str)] = &[("/", "Sites"), ("/usage", "Usage"), ("/alerts", "Alerts")];
 
-type Page = Result<Html<String>, PageError>;
+type PageResult = Result<Html<String>, PageError>;
 
-pub(crate) fn routes() -> Router<Console> {
+pub(crate) fn routes() -> Router<AdminConsoleState> {
     Router::new()
         .route("/", get(overview))
         .route("/alerts", get(alerts))
         .route("/usage", get(usage::show))
-        .route("/usage.csv", get(usage::file))
+        .route("/usage.csv", get(usage::download_csv))
         .route("/sites/{site}", get(devices))
         .route("/sites/{site}/devices/{device}", get(device))
 }
 
 #[derive(Template)]
 #[template(path = "overview.html")]
-struct Overview {
+struct OverviewPage {
     login: bool,
     now: Millis,
     sites: Vec<SiteOnPage>,
@@ -61,7 +61,10 @@ struct SiteOnPage {
     href: String,
 }
 
-async fn overview(State(console): State<Console>, shown: Option<Extension<Shown>>) -> Page {
+async fn overview(
+    State(console): State<AdminConsoleState>,
+    shown: Option<Extension<PresentedToken>>,
+) -> PageResult {
     let (mut links, now) = (console.store.links(None).await?, clock::now());
     let (revoked, all): (Vec<SiteLine>, Vec<SiteLine>) =
         console.store.sites(now).await?.into_iter().partition(|site| site.state == "revoked");
@@ -77,7 +80,7 @@ async fn overview(State(console): State<Console>, shown: Option<Extension<Shown>
         let is_late = until.is_some_and(|until| until < now);
         sites.push(SiteOnPage { href: site_href(&line.name), line, link, is_late });
     }
-    let page = Overview {
+    let page = OverviewPage {
         login: shown.is_some(),
         now,
         alive: sites.iter().filter(|site| site.line.is_alive()).count(),
@@ -101,7 +104,7 @@ struct AlertQuery {
 
 #[derive(Template)]
 #[template(path = "alerts.html")]
-struct Alerts {
+struct AlertsPage {
     login: bool,
     now: Millis,
     site: Option<String>,
@@ -120,10 +123,10 @@ struct AlertOnPage {
 }
 
 async fn alerts(
-    State(console): State<Console>,
-    shown: Option<Extension<Shown>>,
+    State(console): State<AdminConsoleState>,
+    shown: Option<Extension<PresentedToken>>,
     Query(query): Query<AlertQuery>,
-) -> Page {
+) -> PageResult {
     if let Some(site) = &query.site
         && !console.store.knows_site(site).await?
     {
@@ -131,18 +134,19 @@ async fn alerts(
     }
     let page = query.page.min(100_000);
     // One more than is shown says whether there is a next page.
-    let (limit, offset) = (i64::from(DEVICES_PER_PAGE) + 1, page * DEVICES_PER_PAGE);
+    let (limit, offset) = (i64::from(ROWS_PER_PAGE) + 1, page * ROWS_PER_PAGE);
     let mut lines = console.store.alerts(query.site.as_deref(), limit, offset).await?;
-    let more = lines.len() > DEVICES_PER_PAGE as usize;
-    lines.truncate(DEVICES_PER_PAGE as usize);
-    let narrowed = query.site.as_deref().map(|site| format!("site={}&", segment(site))).unwrap_or_default();
+    let more = lines.len() > ROWS_PER_PAGE as usize;
+    lines.truncate(ROWS_PER_PAGE as usize);
+    let narrowed =
+        query.site.as_deref().map(|site| format!("site={}&", percent_encode(site))).unwrap_or_default();
     let href = |page: u32| format!("?{narrowed}page={page}");
     let on_page = |line: AlertLine| AlertOnPage {
-        site_query: segment(&line.site),
+        site_query: percent_encode(&line.site),
         href: (!line.device.is_empty()).then(|| device_href(&line.site, &line.device)),
         line,
     };
-    let page = Alerts {
+    let page = AlertsPage {
         login: shown.is_some(),
         now: clock::now(),
         count: console.store.count_open_alerts().await?,
@@ -168,7 +172,7 @@ struct ListQuery {
 
 #[derive(Template)]
 #[template(path = "devices.html")]
-struct Devices {
+struct DevicesPage {
     login: bool,
     now: Millis,
     site: SiteLine,
@@ -176,7 +180,7 @@ struct Devices {
     /// Address and name of the site as which the cluster of a revoked one goes on.
     successor: Option<(String, String)>,
     query: ListQuery,
-    heads: Vec<Head>,
+    heads: Vec<ColumnHeader>,
     devices: Vec<DeviceOnPage>,
     total: u64,
     from: u64,
@@ -186,7 +190,7 @@ struct Devices {
 }
 
 /// The head of a column: where a click leads, and how the list is ordered now.
-struct Head {
+struct ColumnHeader {
     text: &'static str,
     href: String,
     sorted: &'static str,
@@ -194,12 +198,12 @@ struct Head {
 }
 
 struct DeviceOnPage {
-    row: Row,
+    row: JsonRow,
     href: String,
 }
 
 /// Word in addresses, text and class: those of `device_row` in `look.html`.
-const HEADS: [(&str, &str, &str); 8] = [
+const DEVICE_COLUMNS: [(&str, &str, &str); 8] = [
     ("model", "Device", ""),
     ("address", "Address", "extra"),
     ("serial", "Serial", "extra"),
@@ -211,11 +215,11 @@ const HEADS: [(&str, &str, &str); 8] = [
 ];
 
 async fn devices(
-    State(console): State<Console>,
-    shown: Option<Extension<Shown>>,
+    State(console): State<AdminConsoleState>,
+    shown: Option<Extension<PresentedToken>>,
     Path(site): Path<String>,
     Query(query): Query<ListQuery>,
-) -> Page {
+) -> PageResult {
     let site = find_site(&console, &site).await?;
     let order = DeviceOrder::ALL.iter().find(|(word, _)| *word == query.sort);
     let mut narrowed = DeviceQuery {
@@ -223,21 +227,21 @@ async fn devices(
         text: Some(query.q.trim().to_owned()).filter(|text| !text.is_empty()),
         order: order.map_or(DeviceOrder::Model, |(_, order)| *order),
         descending: query.desc,
-        limit: DEVICES_PER_PAGE,
+        limit: ROWS_PER_PAGE,
         ..DeviceQuery::default()
     };
     let total = console.store.count_devices(&narrowed).await?;
     // Where devices left, the last page is an earlier one.
     let page = query.page.min(last_page(total));
-    narrowed.offset = page.saturating_mul(DEVICES_PER_PAGE);
+    narrowed.offset = page.saturating_mul(ROWS_PER_PAGE);
     let lines = console.store.devices(&narrowed).await?;
     let from = u64::from(narrowed.offset);
     let to = from + lines.len() as u64;
     let list = |sort: &str, desc: bool, page: u32| {
-        format!("?q={}&sort={sort}&desc={desc}&page={page}", segment(&query.q))
+        format!("?q={}&sort={sort}&desc={desc}&page={page}", percent_encode(&query.q))
     };
     let sort = order.map_or("model", |(word, _)| *word);
-    let heads = HEADS.iter().map(|(word, text, class)| {
+    let heads = DEVICE_COLUMNS.iter().map(|(word, text, class)| {
         let is_sorted = *word == sort;
         let sorted = if !is_sorted {
             "none"
@@ -246,10 +250,10 @@ async fn devices(
         } else {
             "ascending"
         };
-        Head { text, href: list(word, is_sorted && !query.desc, 0), sorted, class }
+        ColumnHeader { text, href: list(word, is_sorted && !query.desc, 0), sorted, class }
     });
     let successor = console.store.successor(site.key).await?;
-    let page = Devices {
+    let page = DevicesPage {
         login: shown.is_some(),
         now: clock::now(),
         link: console.store.links(Some(&site.name)).await?.pop(),
@@ -259,7 +263,7 @@ async fn devices(
         later: (to < total).then(|| list(sort, query.desc, page + 1)),
         devices: lines
             .iter()
-            .map(|line| DeviceOnPage { href: device_href(&line.site, &line.id), row: Row::of(line) })
+            .map(|line| DeviceOnPage { href: device_href(&line.site, &line.id), row: JsonRow::of(line) })
             .collect(),
         total,
         from: if to > from { from + 1 } else { from },
@@ -272,25 +276,25 @@ async fn devices(
 
 /// The page that has the last of so many devices.
 fn last_page(devices: u64) -> u32 {
-    u32::try_from(devices.saturating_sub(1) / u64::from(DEVICES_PER_PAGE)).unwrap_or(u32::MAX)
+    u32::try_from(devices.saturating_sub(1) / u64::from(ROWS_PER_PAGE)).unwrap_or(u32::MAX)
 }
 
 #[derive(Template)]
 #[template(path = "device.html")]
-struct Device {
+struct DevicePage {
     login: bool,
     now: Millis,
     /// Its site is: what it said last still holds.
     alive: bool,
-    device: Row,
+    device: JsonRow,
     site_href: String,
-    readings: Vec<Row>,
+    readings: Vec<JsonRow>,
     chart: Option<Chart>,
 }
 
 async fn device(
-    State(console): State<Console>,
-    shown: Option<Extension<Shown>>,
+    State(console): State<AdminConsoleState>,
+    shown: Option<Extension<PresentedToken>>,
     Path((site, id)): Path<(String, String)>,
 ) -> Result<Response, PageError> {
     let site = find_site(&console, &site).await?;
@@ -300,18 +304,18 @@ async fn device(
     let name = Some(site.name.clone());
     let query = DeviceQuery { site: name, id: Some(id.clone()), limit: 1, ..DeviceQuery::default() };
     let Some(device) = console.store.devices(&query).await?.pop() else {
-        let id = console.store.became(&site.name, &id).await?.ok_or(PageError::NotFound)?;
+        let id = console.store.merged_into(&site.name, &id).await?.ok_or(PageError::NotFound)?;
         return Ok(Redirect::to(&device_href(&site.name, &id)).into_response());
     };
-    let history = console.store.history(&site.name, &device.id, HISTORY).await?;
-    let readings: Vec<Row> = history.iter().map(Row::of).collect();
-    let page = Device {
+    let history = console.store.history(&site.name, &device.id, MAX_HISTORY_ROWS).await?;
+    let readings: Vec<JsonRow> = history.iter().map(JsonRow::of).collect();
+    let page = DevicePage {
         login: shown.is_some(),
         now: clock::now(),
         alive: site.is_alive(),
         site_href: site_href(&site.name),
-        device: Row::of(&device),
-        chart: Chart::of(&readings),
+        device: JsonRow::of(&device),
+        chart: Chart::from_readings(&readings),
         readings,
     };
     Ok(Html(page.render()?).into_response())
@@ -326,13 +330,13 @@ struct LoginPage<'a> {
 }
 
 #[derive(Debug, Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct LoginPageQuery {
     #[serde(default)]
     to: String,
 }
 
-pub(crate) async fn login(Query(asked): Query<Asked>) -> Page {
-    Ok(Html(LoginPage { refused: false, to: local(&asked.to) }.render()?))
+pub(crate) async fn login(Query(asked): Query<LoginPageQuery>) -> PageResult {
+    Ok(Html(LoginPage { refused: false, to: safe_redirect_target(&asked.to) }.render()?))
 }
 
 /// The login form again.
@@ -342,32 +346,32 @@ pub(crate) fn refused_login(to: &str) -> Html<String> {
 
 #[derive(Template)]
 #[template(path = "failure.html")]
-struct Failure<'a> {
+struct ErrorPage<'a> {
     code: u16,
     text: &'a str,
 }
 
 /// What is shown instead of a page.
-pub(crate) fn failure(status: StatusCode, text: &str) -> Html<String> {
-    Html(Failure { code: status.as_u16(), text }.render().unwrap_or_default())
+pub(crate) fn error_page(status: StatusCode, text: &str) -> Html<String> {
+    Html(ErrorPage { code: status.as_u16(), text }.render().unwrap_or_default())
 }
 
-async fn find_site(console: &Console, name: &str) -> Result<SiteLine, PageError> {
+async fn find_site(console: &AdminConsoleState, name: &str) -> Result<SiteLine, PageError> {
     // A name is free only once its site is revoked: the last that got it is the living one, if there is one.
     let named = console.store.sites_named(Some(name), clock::now()).await?;
     named.into_iter().max_by_key(|site| site.key).ok_or(PageError::NotFound)
 }
 
 fn site_href(site: &str) -> String {
-    format!("/sites/{}", segment(site))
+    format!("/sites/{}", percent_encode(site))
 }
 
 fn device_href(site: &str, device: &str) -> String {
-    format!("{}/devices/{}", site_href(site), segment(device))
+    format!("{}/devices/{}", site_href(site), percent_encode(device))
 }
 
 /// One segment of a path or one value of a query, percent-encoded (RFC 3986).
-pub(crate) fn segment(text: &str) -> String {
+pub(crate) fn percent_encode(text: &str) -> String {
     let mut out = String::new();
     for octet in text.bytes() {
         if octet.is_ascii_alphanumeric() || b"-._~".contains(&octet) {
@@ -387,13 +391,20 @@ mod tests {
     fn a_device_is_shown_as_on_site() {
         let now = Millis(1_700_000_000_000);
         let read_at = Millis(now.0 - 180_000).rfc3339();
-        let device = Row(
+        let device = JsonRow(
             serde_json::json!({"site": "<b>", "model": "C650", "status": "stopped", "metered_at": read_at,
             "counters": {"total": 1234}, "supplies": [{"name": "Waste", "state": "some"}]}),
         );
         let site_href = "/sites/%3Cb%3E".to_owned();
-        let page =
-            Device { login: false, now, alive: true, device, site_href, readings: Vec::new(), chart: None };
+        let page = DevicePage {
+            login: false,
+            now,
+            alive: true,
+            device,
+            site_href,
+            readings: Vec::new(),
+            chart: None,
+        };
         let html = page.render().unwrap();
         for text in ["3 min ago", "1\u{202f}234", r#"class="state bad">stopped"#, "some left", "&#60;b&#62;"]
         {
@@ -408,6 +419,6 @@ mod tests {
 
     #[test]
     fn paths_are_encoded() {
-        assert_eq!(segment("a b/ü"), "a%20b%2F%C3%BC");
+        assert_eq!(percent_encode("a b/ü"), "a%20b%2F%C3%BC");
     }
 }

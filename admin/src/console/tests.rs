@@ -6,10 +6,10 @@ use quire_proto::id::Millis;
 
 use super::*;
 
-async fn console(open: bool) -> (tempfile::TempDir, Store, Router) {
+async fn console(open: bool) -> (tempfile::TempDir, AdminStore, Router) {
     let dir = tempfile::tempdir().unwrap();
-    let store = Store::open(dir.path(), None).await.unwrap();
-    let console = Console::new(store.clone(), open, CancellationToken::new());
+    let store = AdminStore::open(dir.path(), None).await.unwrap();
+    let console = AdminConsoleState::new(store.clone(), open, CancellationToken::new());
     (dir, store, router(console))
 }
 
@@ -26,7 +26,7 @@ async fn ask(router: &Router, path: &str, headers: &[(&str, &str)]) -> (StatusCo
 }
 
 /// Gives every site a device that was read once, in January 1970.
-async fn put_devices(store: &Store) {
+async fn put_devices(store: &AdminStore) {
     for statement in [
         "UPDATE sites SET cluster_id = CAST(id AS BLOB), enrolled_at_ms = 1, device_count = 1",
         "INSERT INTO devices (site, id, zone, unit, address, node, search, first_seen_ms, metered_at_ms, reading, meters)
@@ -54,7 +54,7 @@ async fn a_loopback_console_is_open_but_not_to_foreign_names() {
     // Behind a proxy everybody would name this machine.
     let passed_on = [here[0], ("x-forwarded-for", "192.0.2.7")];
     assert_eq!(ask(&router, "/", &passed_on).await.0, StatusCode::UNAUTHORIZED);
-    let token = store.create_api_token(Role::Viewer, Millis(1)).await.unwrap();
+    let token = store.create_api_token(AdminTokenRole::Viewer, Millis(1)).await.unwrap();
     let cookie = format!("{COOKIE}={token}");
     for path in ["/", "/usage"] {
         let logged_in = [passed_on[0], passed_on[1], ("cookie", cookie.as_str())];
@@ -179,7 +179,7 @@ async fn metrics_are_described() {
 #[tokio::test]
 async fn elsewhere_a_token_is_needed() {
     let (_dir, store, router) = console(false).await;
-    let token = store.create_api_token(Role::Viewer, Millis(1)).await.unwrap();
+    let token = store.create_api_token(AdminTokenRole::Viewer, Millis(1)).await.unwrap();
     for path in ["/", "/sites/x", "/events", "/metrics", "/api/v1/sites", "/api/v1/readings"] {
         assert_eq!(ask(&router, path, &[]).await.0, StatusCode::UNAUTHORIZED, "{path}");
         let other = if token.ends_with('x') { 'y' } else { 'x' };
@@ -211,7 +211,7 @@ async fn elsewhere_a_token_is_needed() {
 #[tokio::test]
 async fn the_login_form_gives_a_cookie_to_a_token_alone() {
     let (_dir, store, router) = console(false).await;
-    let token = store.create_api_token(Role::Viewer, Millis(1)).await.unwrap();
+    let token = store.create_api_token(AdminTokenRole::Viewer, Millis(1)).await.unwrap();
     let log_in = async |token: &str, site: &str| {
         let request = axum::http::Request::post("/login")
             .header("content-type", "application/x-www-form-urlencoded")
@@ -234,9 +234,9 @@ async fn the_login_form_gives_a_cookie_to_a_token_alone() {
 #[test]
 fn a_login_leads_to_no_other_server() {
     for path in ["/", "/usage?month=2026-12&site=a%20b", "/sites/x//y"] {
-        assert_eq!(local(path), path);
+        assert_eq!(safe_redirect_target(path), path);
     }
-    let long = format!("/{}", "x".repeat(ADDRESS_MAX));
+    let long = format!("/{}", "x".repeat(MAX_REDIRECT_BYTES));
     for other in [
         "",
         "evil.example",
@@ -246,7 +246,7 @@ fn a_login_leads_to_no_other_server() {
         "/\t/evil.example",
         &long,
     ] {
-        assert_eq!(local(other), "/", "{other:?}");
+        assert_eq!(safe_redirect_target(other), "/", "{other:?}");
     }
 }
 
@@ -314,14 +314,14 @@ async fn a_site_whose_clock_is_off_is_named() {
 #[tokio::test]
 async fn whose_token_is_taken_back_watches_no_longer() {
     let (_dir, store, router) = console(false).await;
-    let token = store.create_api_token(Role::Viewer, Millis(1)).await.unwrap();
+    let token = store.create_api_token(AdminTokenRole::Viewer, Millis(1)).await.unwrap();
     let request = axum::http::Request::get("/events").header("authorization", format!("Bearer {token}"));
     let request = request.body(axum::body::Body::empty()).unwrap();
     let watching = tower::ServiceExt::oneshot(router, request).await.unwrap();
     assert_eq!(watching.status(), StatusCode::OK);
     let known = store.api_tokens().await.unwrap().remove(0);
     assert!(store.revoke_api_token(&known.id).await.unwrap());
-    store.changed();
+    store.notify_changed();
     let said = axum::body::to_bytes(watching.into_body(), 1 << 20).await.unwrap();
     assert!(said.is_empty(), "it ends: {said:?}");
 }
@@ -339,7 +339,8 @@ async fn a_month_is_listed_by_site_once_it_has_begun() {
     assert!(past.contains("1 to 31 January 1970, UTC<"), "{past}");
     let places = ["alpha", "beta", "Charlie"].map(|name| past.find(&format!(">{name}<")));
     assert!(places[0].is_some() && places.is_sorted(), "{places:?}: {past}");
-    let current = crate::billing::period::Month::before(&TimeZone::UTC, clock::now()).step(1).short();
+    let current =
+        crate::billing::period::Month::last_complete(&TimeZone::UTC, clock::now()).add_months(1).short();
     let current = usage(&current).await;
     assert!(current.contains("UTC, still running<") && current.contains("not read"), "{current}");
     let future = usage("2999-12").await;

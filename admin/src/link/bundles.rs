@@ -15,14 +15,14 @@ use quire_proto::upstream::BundlePart;
 use ring::digest::{Context, SHA256};
 use serde::Serialize;
 
-use crate::link::intake::{Holder, malformed};
-use crate::store::database::folded;
-use crate::store::{LinkError, Store, StoreError, int, uint};
+use crate::link::intake::{AdmittedLink, malformed};
+use crate::store::database::fold_case;
+use crate::store::{AdminStore, AdminStoreError, LinkError, int, uint};
 
 /// Of one bundle: some ten times what a site of 20,000 devices sends.
-const OCTETS_MAX: u64 = 256 << 20;
+const MAX_BUNDLE_BYTES: u64 = 256 << 20;
 /// Of one part; sites send 256 KiB.
-const PART_MAX: usize = 1 << 20;
+const MAX_PART_BYTES: usize = 1 << 20;
 
 /// A bundle as listings show it.
 #[derive(Clone, Debug, Serialize)]
@@ -42,24 +42,24 @@ pub struct BundleLine {
 }
 
 /// What a part came to, where the job does not simply go on.
-enum Step {
-    More,
-    Whole { octets: u64, sha256: Vec<u8> },
-    Useless(String),
+enum PartOutcome {
+    Incomplete,
+    Complete { bytes: u64, sha256: Vec<u8> },
+    Invalid(String),
 }
 
-impl Store {
+impl AdminStore {
     /// Takes a part of a bundle. Parts of jobs that are closed, or were never asked for, are dropped.
-    pub(crate) async fn take_bundle_part(
+    pub(crate) async fn receive_bundle_part(
         &self,
-        holder: Holder,
+        holder: AdmittedLink,
         part: BundlePart,
         now: Millis,
     ) -> Result<(), LinkError> {
-        if part.data.len() > PART_MAX {
+        if part.data.len() > MAX_PART_BYTES {
             return Err(malformed(format!("a part of a bundle of {} octets", part.data.len())));
         }
-        self.check(holder).await?;
+        self.check_link(holder).await?;
         let known: Option<String> = sqlx::query_scalar(
             "SELECT id FROM jobs WHERE id = $1 AND site = $2 AND kind = 'bundle' AND closed_at_ms IS NULL",
         )
@@ -70,30 +70,32 @@ impl Store {
         let Some(id) = known else { return Ok(()) };
         let dir = self.bundles.clone();
         let name = id.clone();
-        let written = tokio::task::spawn_blocking(move || write(&dir, &name, &part)).await;
+        let written = tokio::task::spawn_blocking(move || append_part(&dir, &name, &part)).await;
         let written = written.map_err(io::Error::other).and_then(|written| written);
         match written {
-            Ok(Step::More) => Ok(()),
-            Ok(Step::Whole { octets, sha256 }) => self.keep_bundle(holder, &id, octets, sha256, now).await,
-            Ok(Step::Useless(why)) => self.give_up_bundle(holder, &id, &why, now).await,
+            Ok(PartOutcome::Incomplete) => Ok(()),
+            Ok(PartOutcome::Complete { bytes, sha256 }) => {
+                self.complete_bundle(holder, &id, bytes, sha256, now).await
+            }
+            Ok(PartOutcome::Invalid(why)) => self.fail_bundle(holder, &id, &why, now).await,
             Err(error) => {
                 tracing::error!(%error, job = id, "store a part of a bundle");
                 let why = format!("the Web Admin could not store the bundle: {error}");
-                self.give_up_bundle(holder, &id, &why, now).await
+                self.fail_bundle(holder, &id, &why, now).await
             }
         }
     }
 
-    async fn keep_bundle(
+    async fn complete_bundle(
         &self,
-        holder: Holder,
+        holder: AdmittedLink,
         id: &str,
-        octets: u64,
+        bytes: u64,
         sha256: Vec<u8>,
         now: Millis,
     ) -> Result<(), LinkError> {
-        let detail = format!("{octets} octets, sha256:{}", HEXLOWER.encode(&sha256));
-        let (mut tx, _) = self.turn(holder, now).await?;
+        let detail = format!("{bytes} octets, sha256:{}", HEXLOWER.encode(&sha256));
+        let (mut tx, _) = self.begin_fenced(holder, now).await?;
         sqlx::query(
             "INSERT INTO bundles (id, site, octets, sha256, received_at_ms) VALUES ($1, $2, $3, $4, $5)
              ON CONFLICT (id) DO UPDATE SET
@@ -101,7 +103,7 @@ impl Store {
         )
         .bind(id)
         .bind(holder.site)
-        .bind(int(octets)?)
+        .bind(int(bytes)?)
         .bind(sha256)
         .bind(int(now.0)?)
         .execute(&mut *tx)
@@ -116,19 +118,19 @@ impl Store {
         .execute(&mut *tx)
         .await?;
         tx.commit().await?;
-        self.changed();
+        self.notify_changed();
         Ok(())
     }
 
-    async fn give_up_bundle(
+    async fn fail_bundle(
         &self,
-        holder: Holder,
+        holder: AdmittedLink,
         id: &str,
         why: &str,
         now: Millis,
     ) -> Result<(), LinkError> {
         // Not there where nothing came.
-        drop(fs::remove_file(unfinished(&self.bundles, id)));
+        drop(fs::remove_file(partial_path(&self.bundles, id)));
         self.close_job(holder, id, false, why, now).await.map(drop)
     }
 
@@ -136,23 +138,22 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn bundles(&self, site: Option<&str>) -> Result<Vec<BundleLine>, StoreError> {
+    pub async fn bundles(&self, site: Option<&str>) -> Result<Vec<BundleLine>, AdminStoreError> {
         let rows: Vec<(String, String, i64, Vec<u8>, i64)> = sqlx::query_as(
             "SELECT s.name, b.id, b.octets, b.sha256, b.received_at_ms FROM bundles b
              JOIN sites s ON s.key = b.site WHERE $1 IS NULL OR s.folded = $1 ORDER BY b.key",
         )
-        .bind(site.map(folded))
+        .bind(site.map(fold_case))
         .fetch_all(&self.read)
         .await?;
-        let line =
-            |(site, id, octets, sha256, received_at): (String, String, i64, Vec<u8>, i64)| BundleLine {
-                site,
-                name: file_name(&id),
-                id,
-                octets: uint(octets),
-                sha256: HEXLOWER.encode(&sha256),
-                received_at: Millis(uint(received_at)).rfc3339(),
-            };
+        let line = |(site, id, bytes, sha256, received_at): (String, String, i64, Vec<u8>, i64)| BundleLine {
+            site,
+            name: file_name(&id),
+            id,
+            octets: uint(bytes),
+            sha256: HEXLOWER.encode(&sha256),
+            received_at: Millis(uint(received_at)).rfc3339(),
+        };
         Ok(rows.into_iter().map(line).collect())
     }
 
@@ -194,14 +195,14 @@ fn file_name(id: &str) -> String {
     format!("{id}.tar.zst")
 }
 
-fn unfinished(dir: &Path, id: &str) -> PathBuf {
+fn partial_path(dir: &Path, id: &str) -> PathBuf {
     dir.join(format!("{id}.part"))
 }
 
 /// Adds a part to its file. A part that does not follow what is there makes the bundle useless, as does a wrong hash.
-fn write(dir: &Path, id: &str, part: &BundlePart) -> io::Result<Step> {
+fn append_part(dir: &Path, id: &str, part: &BundlePart) -> io::Result<PartOutcome> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let path = unfinished(dir, id);
+    let path = partial_path(dir, id);
     let first = part.offset == 0 && !part.data.is_empty();
     let mut file =
         OpenOptions::new().create(first).truncate(first).write(true).mode(0o600).open(&path).or_else(
@@ -212,24 +213,24 @@ fn write(dir: &Path, id: &str, part: &BundlePart) -> io::Result<Step> {
         )?;
     let there = file.metadata()?.len();
     if part.offset != there {
-        return Ok(Step::Useless(format!("a part at {} came behind {there} octets", part.offset)));
+        return Ok(PartOutcome::Invalid(format!("a part at {} came behind {there} octets", part.offset)));
     }
-    if there + part.data.len() as u64 > OCTETS_MAX {
-        return Ok(Step::Useless(format!("the bundle is larger than {OCTETS_MAX} octets")));
+    if there + part.data.len() as u64 > MAX_BUNDLE_BYTES {
+        return Ok(PartOutcome::Invalid(format!("the bundle is larger than {MAX_BUNDLE_BYTES} octets")));
     }
     io::Seek::seek(&mut file, io::SeekFrom::End(0))?;
     file.write_all(&part.data)?;
     if part.sha256.is_empty() {
-        return Ok(Step::More);
+        return Ok(PartOutcome::Incomplete);
     }
     file.sync_all()?;
     let sha256 = digest(&path, io::sink())?;
     if sha256 != part.sha256 {
-        return Ok(Step::Useless("the bundle is not what the site hashed".to_owned()));
+        return Ok(PartOutcome::Invalid("the bundle is not what the site hashed".to_owned()));
     }
     fs::rename(&path, dir.join(file_name(id)))?;
     File::open(dir)?.sync_all()?;
-    Ok(Step::Whole { octets: there + part.data.len() as u64, sha256 })
+    Ok(PartOutcome::Complete { bytes: there + part.data.len() as u64, sha256 })
 }
 
 /// SHA-256 of a file that is copied meanwhile.

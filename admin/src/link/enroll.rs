@@ -14,31 +14,31 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use crate::clock;
-use crate::link::tls::{Authority, BadRequest};
+use crate::link::tls::{AdminCa, CsrError};
 use crate::store::secret;
-use crate::store::{RegisterError, Registration, Store};
+use crate::store::{AdminStore, RegisterError, SiteRegistration};
 
 /// A cluster has at most a few hundred nodes; those that may lead and are not in it ask over the link later.
-pub(crate) const REQUESTS_MAX: usize = 512;
+pub(crate) const MAX_CERT_REQUESTS: usize = 512;
 /// [`REQUESTS_MAX`] requests of some 350 octets, names included. As much is kept of each message that is not whole yet, and
 /// whoever reaches the port may begin one.
-pub(crate) const MESSAGE_OCTETS_MAX: usize = 256 << 10;
+pub(crate) const MAX_ENROLL_MESSAGE_BYTES: usize = 256 << 10;
 /// Of node and cluster names.
-const NAME_MAX: usize = 256;
+const MAX_NAME_BYTES: usize = 256;
 /// What a person who mistypes needs, and what leaves a guesser nothing of 120 bits.
-const WRONG_PER_MINUTE: u32 = 5;
+const MAX_WRONG_CODES_PER_MINUTE: u32 = 5;
 /// Peers remembered, 64 octets each; beyond it all are forgotten, which helps only a guesser with as many
 /// addresses, and he guesses at 120 bits.
-const PEERS_MAX: usize = 4096;
+const MAX_TRACKED_PEERS: usize = 4096;
 /// At a time: one that takes long, its repetition, and another site's.
-const REGISTRATIONS_MAX: usize = 3;
+const MAX_CONCURRENT_REGISTRATIONS: usize = 3;
 
 /// The service that answers `Register`.
 #[derive(Debug)]
 pub(crate) struct EnrollmentService {
-    authority: Arc<Authority>,
-    store: Store,
-    wrong: WrongCodes,
+    authority: Arc<AdminCa>,
+    store: AdminStore,
+    wrong: WrongCodeLimiter,
     /// Registrations under way: they go on without their callers, who may be strangers.
     turns: Arc<Semaphore>,
 }
@@ -48,12 +48,12 @@ impl Enrollment for EnrollmentService {
     async fn register(&self, request: Request<RegisterRequest>) -> Result<Response<RegisterReply>, Status> {
         let peer = request.remote_addr().map(|address| address.ip());
         let now = clock::now();
-        if self.wrong.blocked(peer, now) {
+        if self.wrong.is_blocked(peer, now) {
             return Err(Status::resource_exhausted("too many wrong codes: wait a minute"));
         }
-        let reply = self.answer(&request.into_inner(), now).await;
+        let reply = self.enroll(&request.into_inner(), now).await;
         if reply.as_ref().is_err_and(|status| status.code() == tonic::Code::PermissionDenied) {
-            self.wrong.note(peer, now);
+            self.wrong.record_failure(peer, now);
             tracing::warn!(?peer, "enrolment with a code that is not valid");
         }
         reply.map(Response::new)
@@ -61,40 +61,42 @@ impl Enrollment for EnrollmentService {
 }
 
 impl EnrollmentService {
-    pub(crate) fn new(authority: Arc<Authority>, store: Store) -> Self {
-        let (wrong, turns) = (WrongCodes::default(), Arc::new(Semaphore::new(REGISTRATIONS_MAX)));
+    pub(crate) fn new(authority: Arc<AdminCa>, store: AdminStore) -> Self {
+        let (wrong, turns) =
+            (WrongCodeLimiter::default(), Arc::new(Semaphore::new(MAX_CONCURRENT_REGISTRATIONS)));
         EnrollmentService { authority, store, wrong, turns }
     }
 
-    async fn answer(&self, request: &RegisterRequest, now: Millis) -> Result<RegisterReply, Status> {
+    async fn enroll(&self, request: &RegisterRequest, now: Millis) -> Result<RegisterReply, Status> {
         if request.cluster_id.len() != 16 {
             return Err(Status::invalid_argument("a cluster id is 16 octets"));
         }
-        if request.cluster_name.len() > NAME_MAX || request.code.len() > NAME_MAX {
+        if request.cluster_name.len() > MAX_NAME_BYTES || request.code.len() > MAX_NAME_BYTES {
             return Err(Status::invalid_argument("the cluster name or the code is too long"));
         }
         if request.requests.is_empty() {
             return Err(Status::invalid_argument("no certificate request"));
         }
         // Checked before the code is spent.
-        let checked = check_all(&self.authority, &request.requests).map_err(Status::invalid_argument)?;
+        let checked =
+            verify_requests(&self.authority, &request.requests).map_err(Status::invalid_argument)?;
         let hashed = RegisterRequest { code: String::new(), ..request.clone() }.encode_to_vec();
         let turn = Arc::clone(&self.turns).acquire_owned().await;
         let (store, asked) = (self.store.clone(), request.clone());
         // It goes on when the site gives up: what a large one takes along may take longer, and it finds that done when it asks again.
         let registered = tokio::spawn(async move {
             let _turn = turn;
-            let registration = Registration {
+            let registration = SiteRegistration {
                 code: &asked.code,
                 cluster_id: &asked.cluster_id,
                 cluster_name: &asked.cluster_name,
                 request_sha256: &secret::sha256(&hashed),
-                nodes: &names(&asked.requests),
+                nodes: &node_names(&asked.requests),
             };
             store.register(&registration, now).await
         });
         let registered = registered.await.map_err(|_| Status::internal("registering failed"))?;
-        let (site_id, site) = registered.map_err(refuse)?;
+        let (site_id, site) = registered.map_err(refusal_status)?;
         let mut certificates = Vec::with_capacity(checked.len());
         for request in &checked {
             let certificate_der = self.authority.sign(request, &site_id, now).map_err(|error| {
@@ -111,26 +113,29 @@ impl EnrollmentService {
 }
 
 /// Checks the requests of a call; says in words what is wrong with the first that is.
-fn check_all(
-    authority: &Authority,
+fn verify_requests(
+    authority: &AdminCa,
     requests: &[CertificateRequest],
-) -> Result<Vec<crate::link::tls::Request>, String> {
-    if requests.len() > REQUESTS_MAX {
-        return Err(format!("more than {REQUESTS_MAX} certificate requests"));
+) -> Result<Vec<crate::link::tls::VerifiedCsr>, String> {
+    if requests.len() > MAX_CERT_REQUESTS {
+        return Err(format!("more than {MAX_CERT_REQUESTS} certificate requests"));
     }
-    if requests.iter().any(|request| request.name.len() > NAME_MAX || i64::try_from(request.node).is_err()) {
+    if requests
+        .iter()
+        .any(|request| request.name.len() > MAX_NAME_BYTES || i64::try_from(request.node).is_err())
+    {
         return Err("a node's name is too long or its number out of range".to_owned());
     }
-    let check = |request: &CertificateRequest| authority.check(request.node, &request.csr_der);
-    requests.iter().map(check).collect::<Result<_, BadRequest>>().map_err(|error| error.to_string())
+    let check = |request: &CertificateRequest| authority.verify_csr(request.node, &request.csr_der);
+    requests.iter().map(check).collect::<Result<_, CsrError>>().map_err(|error| error.to_string())
 }
 
 /// The numbers and names of the nodes that ask for certificates.
-pub(crate) fn names(requests: &[CertificateRequest]) -> Vec<(u64, String)> {
+pub(crate) fn node_names(requests: &[CertificateRequest]) -> Vec<(u64, String)> {
     requests.iter().map(|request| (request.node, request.name.clone())).collect()
 }
 
-fn refuse(error: RegisterError) -> Status {
+fn refusal_status(error: RegisterError) -> Status {
     match error {
         RegisterError::Wrong | RegisterError::Expired | RegisterError::Used => {
             Status::permission_denied(error.to_string())
@@ -145,25 +150,25 @@ fn refuse(error: RegisterError) -> Status {
 
 /// Who gave how many wrong codes in the running minute.
 #[derive(Debug, Default)]
-pub(crate) struct WrongCodes {
+pub(crate) struct WrongCodeLimiter {
     peers: Mutex<HashMap<IpAddr, (u32, u64)>>,
 }
 
-impl WrongCodes {
-    fn blocked(&self, peer: Option<IpAddr>, now: Millis) -> bool {
+impl WrongCodeLimiter {
+    fn is_blocked(&self, peer: Option<IpAddr>, now: Millis) -> bool {
         let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         peer.and_then(|peer| peers.get(&network(peer)))
-            .is_some_and(|(count, minute)| *count >= WRONG_PER_MINUTE && *minute == now.0 / 60_000)
+            .is_some_and(|(count, minute)| *count >= MAX_WRONG_CODES_PER_MINUTE && *minute == now.0 / 60_000)
     }
 
-    fn note(&self, peer: Option<IpAddr>, now: Millis) {
+    fn record_failure(&self, peer: Option<IpAddr>, now: Millis) {
         let Some(peer) = peer else { return };
         let minute = now.0 / 60_000;
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
-        if peers.len() >= PEERS_MAX {
+        if peers.len() >= MAX_TRACKED_PEERS {
             peers.retain(|_, (_, seen)| *seen == minute);
         }
-        if peers.len() >= PEERS_MAX {
+        if peers.len() >= MAX_TRACKED_PEERS {
             peers.clear();
         }
         let entry = peers.entry(network(peer)).or_insert((0, minute));
@@ -185,25 +190,25 @@ mod tests {
 
     #[test]
     fn five_wrong_codes_close_the_door_for_the_rest_of_the_minute() {
-        let (codes, peer) = (WrongCodes::default(), Some(IpAddr::from([192, 0, 2, 7])));
+        let (codes, peer) = (WrongCodeLimiter::default(), Some(IpAddr::from([192, 0, 2, 7])));
         let now = Millis(600_000);
         for _ in 0..5 {
-            assert!(!codes.blocked(peer, now));
-            codes.note(peer, now);
+            assert!(!codes.is_blocked(peer, now));
+            codes.record_failure(peer, now);
         }
-        assert!(codes.blocked(peer, now));
-        assert!(!codes.blocked(Some(IpAddr::from([192, 0, 2, 8])), now));
-        assert!(!codes.blocked(peer, Millis(660_000)));
-        codes.note(peer, Millis(660_000));
-        assert!(!codes.blocked(peer, Millis(660_000)));
+        assert!(codes.is_blocked(peer, now));
+        assert!(!codes.is_blocked(Some(IpAddr::from([192, 0, 2, 8])), now));
+        assert!(!codes.is_blocked(peer, Millis(660_000)));
+        codes.record_failure(peer, Millis(660_000));
+        assert!(!codes.is_blocked(peer, Millis(660_000)));
     }
 
     #[test]
     fn the_memory_of_peers_is_bounded() {
-        let codes = WrongCodes::default();
-        for n in 0..3 * PEERS_MAX {
-            codes.note(Some(IpAddr::from((n as u32).to_be_bytes())), Millis(0));
+        let codes = WrongCodeLimiter::default();
+        for n in 0..3 * MAX_TRACKED_PEERS {
+            codes.record_failure(Some(IpAddr::from((n as u32).to_be_bytes())), Millis(0));
         }
-        assert!(codes.peers.lock().unwrap().len() <= PEERS_MAX);
+        assert!(codes.peers.lock().unwrap().len() <= MAX_TRACKED_PEERS);
     }
 }

@@ -17,20 +17,20 @@ use quire_proto::{convert, reading};
 use sqlx::{Any, Transaction};
 
 use crate::billing::{month_ends, tally};
-use crate::link::enroll::REQUESTS_MAX;
+use crate::link::enroll::MAX_CERT_REQUESTS;
 use crate::link::jobs;
 use crate::store::device::put_device;
-use crate::store::{LinkError, Refusal, Site, Store, StoreError, int, uint};
+use crate::store::{AdminStore, AdminStoreError, AuthorizedSite, LinkError, LinkRefusal, int, uint};
 use crate::store::{alerts, history, identity};
 
 /// 5,000 entries of about 1 KiB are 5 MiB, within the message bound of the link.
-pub(crate) const BATCH_MAX: usize = 5000;
+pub(crate) const MAX_BATCH_ENTRIES: usize = 5000;
 /// Of any name, id or address that a site sends.
-const TEXT_MAX: usize = 256;
+const MAX_TEXT_BYTES: usize = 256;
 
 /// A stream that was admitted.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Holder {
+pub(crate) struct AdmittedLink {
     pub(crate) site: i64,
     pub(crate) connection: i64,
     pub(crate) epoch: u64,
@@ -38,7 +38,7 @@ pub(crate) struct Holder {
 
 /// What a batch did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Taken {
+pub(crate) struct BatchReceipt {
     pub(crate) through: u64,
     pub(crate) stored: u64,
     /// At or below the mark, and stored before: sent again after a lost acknowledgement.
@@ -50,7 +50,7 @@ pub(crate) struct Taken {
 }
 
 #[derive(sqlx::FromRow)]
-pub(crate) struct Fence {
+pub(crate) struct LinkFence {
     revoked_at_ms: Option<i64>,
     connection: Option<i64>,
     epoch: i64,
@@ -58,15 +58,15 @@ pub(crate) struct Fence {
     through: Option<i64>,
 }
 
-impl Store {
+impl AdminStore {
     /// Admits a stream when no higher epoch was ever accepted, and makes it the site's only one.
     pub(crate) async fn admit(
         &self,
-        site: &Site,
+        site: &AuthorizedSite,
         hello: &Hello,
         epoch: u64,
         now: Millis,
-    ) -> Result<(Holder, Welcome), LinkError> {
+    ) -> Result<(AdmittedLink, Welcome), LinkError> {
         let mut tx = self.begin().await?;
         sqlx::query("UPDATE sites SET version = $1, last_message_ms = $2, check_in_ms = $3 WHERE key = $4")
             .bind(&hello.version)
@@ -75,7 +75,7 @@ impl Store {
             .bind(site.key)
             .execute(&mut *tx)
             .await?;
-        let fence = fence(&mut tx, site.key).await?;
+        let fence = load_fence(&mut tx, site.key).await?;
         let removed: Option<Option<i64>> =
             sqlx::query_scalar("SELECT removed_at_ms FROM nodes WHERE site = $1 AND node = $2")
                 .bind(site.key)
@@ -83,11 +83,11 @@ impl Store {
                 .fetch_optional(&mut *tx)
                 .await?;
         if removed.flatten().is_some() {
-            return Err(Refusal::Removed.into());
+            return Err(LinkRefusal::Removed.into());
         }
         let (highest, by) = (uint(fence.epoch), uint(fence.epoch_node));
         if epoch < highest || (epoch == highest && by != hello.node) || epoch == 0 {
-            return Err(Refusal::Epoch { highest }.into());
+            return Err(LinkRefusal::Epoch { highest }.into());
         }
         // After a recovery the cluster numbers from there; what it sends again is known by its reading's id.
         let through = fence.through.map(|through| uint(through).max(hello.outbox_base.saturating_sub(1)));
@@ -116,50 +116,52 @@ impl Store {
         let open_alerts = alerts::digest_of_open(&mut tx, site.key).await?.into();
         tx.commit().await?;
         self.put_nodes(site.key, &[(hello.node, hello.node_name.clone())]).await?;
-        self.changed();
+        self.notify_changed();
         let welcome = Welcome { through: through.unwrap_or(0), site: site.name.clone(), open_alerts };
-        Ok((Holder { site: site.key, connection, epoch }, welcome))
+        Ok((AdmittedLink { site: site.key, connection, epoch }, welcome))
     }
 
     /// Stores what of a batch is new, and moves the mark, in one transaction.
-    pub(crate) async fn take(
+    pub(crate) async fn store_batch(
         &self,
-        holder: Holder,
+        holder: AdmittedLink,
         first_seq: u64,
         entries: &[bytes::Bytes],
         now: Millis,
-    ) -> Result<Taken, LinkError> {
-        if entries.len() > BATCH_MAX {
+    ) -> Result<BatchReceipt, LinkError> {
+        if entries.len() > MAX_BATCH_ENTRIES {
             return Err(malformed(format!("a batch of {} entries", entries.len())));
         }
         let entries = decode_batch(first_seq, entries)?;
-        let (mut tx, fence) = self.turn(holder, now).await?;
-        self.add_in_order(&mut tx).await?;
+        let (mut tx, fence) = self.begin_fenced(holder, now).await?;
+        self.lock_for_reading_insert(&mut tx).await?;
         let mark = uint(fence.through.unwrap_or(0));
-        let mut taken = Taken { through: mark, ..Taken::default() };
+        let mut taken = BatchReceipt { through: mark, ..BatchReceipt::default() };
         // A cluster that this server never heard of starts where its outbox starts.
         let expected = fence.through.map_or(first_seq, |through| uint(through).saturating_add(1));
         if first_seq > expected {
-            return Err(Refusal::Gap { expected, got: first_seq }.into());
+            return Err(LinkRefusal::Gap { expected, got: first_seq }.into());
         }
         let mut devices = 0;
         for entry in &entries {
             match &entry.what {
-                What::Reading(fact) => {
+                Payload::Reading(fact) => {
                     let (put, one_more) =
                         put_reading(&mut tx, holder.site, (entry, fact), now, &self.zone).await?;
                     devices += i64::from(one_more);
                     match put {
-                        Put::New => taken.stored += 1,
-                        Put::Duplicate if entry.through < expected => taken.skipped += 1,
-                        Put::Duplicate => taken.duplicates += 1,
-                        Put::Conflict => taken.conflicts += 1,
+                        Inserted::New => taken.stored += 1,
+                        Inserted::Duplicate if entry.through < expected => taken.skipped += 1,
+                        Inserted::Duplicate => taken.duplicates += 1,
+                        Inserted::Conflict => taken.conflicts += 1,
                     }
                 }
                 // They have no ids. Where they come again, so does all that came after them, and the last word stays.
-                What::News(news) => devices += identity::put_news(&mut tx, holder.site, news, now).await?,
-                What::Alert(alert) => alerts::put(&mut tx, holder.site, alert).await?,
-                What::Superseded(_) => {}
+                Payload::News(news) => {
+                    devices += identity::apply_news(&mut tx, holder.site, news, now).await?
+                }
+                Payload::Alert(alert) => alerts::put(&mut tx, holder.site, alert).await?,
+                Payload::Superseded(_) => {}
             }
             taken.through = entry.through;
         }
@@ -182,18 +184,18 @@ impl Store {
         .execute(&mut *tx)
         .await?;
         tx.commit().await?;
-        self.changed();
+        self.notify_changed();
         Ok(taken)
     }
 
     /// Notes that the site is alive and what it counts.
     pub(crate) async fn check_in(
         &self,
-        holder: Holder,
+        holder: AdmittedLink,
         check_in: &CheckIn,
         now: Millis,
     ) -> Result<(), LinkError> {
-        let (mut tx, _) = self.turn(holder, now).await?;
+        let (mut tx, _) = self.begin_fenced(holder, now).await?;
         sqlx::query(
             "UPDATE sites SET members = $1, alive = $2, devices = $3, units = $4, pending = $5, clock_off_ms = $6
              WHERE key = $7",
@@ -207,19 +209,19 @@ impl Store {
         .bind(holder.site)
         .execute(&mut *tx)
         .await?;
-        forget_others(&mut tx, holder.site, &check_in.nodes, now).await?;
+        mark_removed_nodes(&mut tx, holder.site, &check_in.nodes, now).await?;
         tx.commit().await?;
-        self.changed();
+        self.notify_changed();
         Ok(())
     }
 
     /// A transaction for a message of a stream, which is still the one. Notes first that the site is alive: from then on
     /// nobody else writes for it.
-    pub(crate) async fn turn(
+    pub(crate) async fn begin_fenced(
         &self,
-        holder: Holder,
+        holder: AdmittedLink,
         now: Millis,
-    ) -> Result<(Transaction<'static, Any>, Fence), LinkError> {
+    ) -> Result<(Transaction<'static, Any>, LinkFence), LinkError> {
         let mut tx = self.begin().await?;
         for sql in [
             "UPDATE sites SET last_message_ms = $1 WHERE key = $2",
@@ -227,26 +229,26 @@ impl Store {
         ] {
             sqlx::query(sql).bind(int(now.0)?).bind(holder.site).execute(&mut *tx).await?;
         }
-        let fence = still_held(&mut tx, holder).await?;
+        let fence = check_fence(&mut tx, holder).await?;
         Ok((tx, fence))
     }
 
     /// Asks whether a stream may go on, without a message of it.
-    pub(crate) async fn check(&self, holder: Holder) -> Result<(), LinkError> {
+    pub(crate) async fn check_link(&self, holder: AdmittedLink) -> Result<(), LinkError> {
         let mut tx = self.streams.begin().await?;
-        still_held(&mut tx, holder).await.map(|_| ())
+        check_fence(&mut tx, holder).await.map(|_| ())
     }
 
     /// Closes a job; false when the site has no such open job.
     pub(crate) async fn close_job(
         &self,
-        holder: Holder,
+        holder: AdmittedLink,
         id: &str,
         ok: bool,
         detail: &str,
         now: Millis,
     ) -> Result<bool, LinkError> {
-        let (mut tx, _) = self.turn(holder, now).await?;
+        let (mut tx, _) = self.begin_fenced(holder, now).await?;
         // Settings can carry passwords: not kept longer than the site needs them.
         // A bundle is done when its file is there, whatever the site says.
         let done = sqlx::query(
@@ -255,28 +257,28 @@ impl Store {
              WHERE id = $4 AND site = $5 AND state IN ('pending', 'sent')",
         )
         .bind(if ok { "done" } else { "failed" })
-        .bind(jobs::detail(detail))
+        .bind(jobs::truncate_detail(detail))
         .bind(int(now.0)?)
         .bind(id)
         .bind(holder.site)
         .execute(&mut *tx)
         .await?;
         tx.commit().await?;
-        self.changed();
+        self.notify_changed();
         Ok(done.rows_affected() > 0)
     }
 
     /// Forgets a stream that ended, unless a newer one took its place.
-    pub(crate) async fn leave(&self, holder: Holder) -> Result<(), StoreError> {
+    pub(crate) async fn remove_link(&self, holder: AdmittedLink) -> Result<(), AdminStoreError> {
         let ended = sqlx::query("DELETE FROM links WHERE site = $1 AND connection = $2");
         self.execute(ended.bind(holder.site).bind(holder.connection)).await?;
-        self.changed();
+        self.notify_changed();
         Ok(())
     }
 
     /// The streams, by site and connection, that have no reason to look around: they are their site's one, it is welcome,
     /// and no job waits.
-    pub(crate) async fn quiet_links(&self) -> Result<HashSet<(i64, i64)>, StoreError> {
+    pub(crate) async fn idle_links(&self) -> Result<HashSet<(i64, i64)>, AdminStoreError> {
         let links = sqlx::query_as(
             "SELECT l.site, l.connection FROM links l JOIN sites s ON s.key = l.site
              WHERE s.revoked_at_ms IS NULL
@@ -287,7 +289,7 @@ impl Store {
 }
 
 /// Nodes that are known here and are not among a cluster's members were removed from it.
-async fn forget_others(
+async fn mark_removed_nodes(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     members: &[u64],
@@ -297,7 +299,7 @@ async fn forget_others(
     if members.is_empty() {
         return Ok(());
     }
-    if members.len() > REQUESTS_MAX {
+    if members.len() > MAX_CERT_REQUESTS {
         return Err(malformed(format!("a cluster of {} members", members.len())));
     }
     let known: Vec<i64> =
@@ -317,11 +319,11 @@ async fn forget_others(
 }
 
 pub(crate) fn malformed(what: impl Into<String>) -> LinkError {
-    Refusal::Malformed(what.into()).into()
+    LinkRefusal::Malformed(what.into()).into()
 }
 
-async fn fence(tx: &mut Transaction<'_, Any>, site: i64) -> Result<Fence, LinkError> {
-    let fence: Option<Fence> = sqlx::query_as(
+async fn load_fence(tx: &mut Transaction<'_, Any>, site: i64) -> Result<LinkFence, LinkError> {
+    let fence: Option<LinkFence> = sqlx::query_as(
         "SELECT s.revoked_at_ms, l.connection, c.epoch, c.epoch_node, c.through
          FROM sites s JOIN clusters c ON c.cluster_id = s.cluster_id LEFT JOIN links l ON l.site = s.key
          WHERE s.key = $1",
@@ -331,31 +333,31 @@ async fn fence(tx: &mut Transaction<'_, Any>, site: i64) -> Result<Fence, LinkEr
     .await?;
     match fence {
         Some(fence) if fence.revoked_at_ms.is_none() => Ok(fence),
-        _ => Err(Refusal::Revoked.into()),
+        _ => Err(LinkRefusal::Revoked.into()),
     }
 }
 
-async fn still_held(tx: &mut Transaction<'_, Any>, holder: Holder) -> Result<Fence, LinkError> {
-    let fence = fence(tx, holder.site).await?;
+async fn check_fence(tx: &mut Transaction<'_, Any>, holder: AdmittedLink) -> Result<LinkFence, LinkError> {
+    let fence = load_fence(tx, holder.site).await?;
     let highest = uint(fence.epoch);
     if highest != holder.epoch || fence.connection != Some(holder.connection) {
-        return Err(Refusal::Replaced { highest }.into());
+        return Err(LinkRefusal::Replaced { highest }.into());
     }
     Ok(fence)
 }
 
 /// An entry that was understood.
-struct Entry {
+struct BatchEntry {
     seq: u64,
     /// The last number that it stands for: its own, or that of a run of which later readings are left alone.
     through: u64,
-    what: What,
-    octets: bytes::Bytes,
+    what: Payload,
+    encoded: bytes::Bytes,
 }
 
 /// What an entry brings. One with a row is a reading, whatever else stands in it.
-enum What {
-    Reading(Box<Fact>),
+enum Payload {
+    Reading(Box<SiteReading>),
     News(DeviceNews),
     Alert(AlertNews),
     /// Later readings stand for the numbers through this one.
@@ -363,7 +365,7 @@ enum What {
 }
 
 /// A reading, and what is told of its device beside it.
-pub(crate) struct Fact {
+pub(crate) struct SiteReading {
     pub(crate) row: ReadingRow,
     pub(crate) zone: String,
     /// 0 where the reading is the first.
@@ -372,46 +374,46 @@ pub(crate) struct Fact {
 }
 
 /// Everything is understood before anything is stored.
-fn decode_batch(first_seq: u64, entries: &[bytes::Bytes]) -> Result<Vec<Entry>, LinkError> {
+fn decode_batch(first_seq: u64, entries: &[bytes::Bytes]) -> Result<Vec<BatchEntry>, LinkError> {
     let mut all = Vec::with_capacity(entries.len());
     let mut next = Some(first_seq);
-    for octets in entries {
+    for bytes in entries {
         let seq = next.ok_or_else(|| malformed("the numbers of a batch end before its entries"))?;
-        let wire = OutboxEntry::decode(octets.clone())
+        let wire = OutboxEntry::decode(bytes.clone())
             .map_err(|error| malformed(format!("entry {seq} cannot be decoded: {error}")))?;
         if wire.seq != seq {
             return Err(malformed(format!("entry {} stands at {seq}", wire.seq)));
         }
-        let what = understand(wire)?;
-        let through = if let What::Superseded(through) = what { through } else { seq };
+        let what = parse_entry(wire)?;
+        let through = if let Payload::Superseded(through) = what { through } else { seq };
         if i64::try_from(through).is_err() {
             return Err(malformed(format!("entry {seq} has a number out of range")));
         }
         next = through.checked_add(1);
-        all.push(Entry { seq, through, what, octets: octets.clone() });
+        all.push(BatchEntry { seq, through, what, encoded: bytes.clone() });
     }
     Ok(all)
 }
 
-fn understand(wire: OutboxEntry) -> Result<What, LinkError> {
+fn parse_entry(wire: OutboxEntry) -> Result<Payload, LinkError> {
     let seq = wire.seq;
     let row = match (wire.row, wire.news, wire.alert) {
         (Some(row), _, _) => row,
         (None, Some(news), _) => {
-            identity::check(seq, &news)?;
-            return Ok(What::News(news));
+            identity::validate(seq, &news)?;
+            return Ok(Payload::News(news));
         }
         (None, None, Some(alert)) => {
-            alerts::check(seq, &alert)?;
-            return Ok(What::Alert(alert));
+            alerts::validate(seq, &alert)?;
+            return Ok(Payload::Alert(alert));
         }
         (None, None, None) if wire.superseded_through >= seq => {
-            return Ok(What::Superseded(wire.superseded_through));
+            return Ok(Payload::Superseded(wire.superseded_through));
         }
         (None, None, None) => return Err(malformed(format!("entry {seq} holds no reading"))),
     };
     let texts = [&row.id, &row.device, &row.unit, &row.address, &wire.zone];
-    if texts.iter().any(|text| text.len() > TEXT_MAX) || row.id.is_empty() || row.device.is_empty() {
+    if texts.iter().any(|text| text.len() > MAX_TEXT_BYTES) || row.id.is_empty() || row.device.is_empty() {
         return Err(malformed(format!("entry {seq} has a name that is empty or too long")));
     }
     if texts.iter().any(|text| text.contains('\0')) || row.face.contains('\0') {
@@ -424,10 +426,10 @@ fn understand(wire: OutboxEntry) -> Result<What, LinkError> {
     let reading = convert::decode(&row.reading)
         .map_err(|error| malformed(format!("the reading of entry {seq} cannot be decoded: {error}")))?;
     let (zone, first_seen_ms) = (wire.zone, wire.first_seen_ms);
-    Ok(What::Reading(Box::new(Fact { row, zone, first_seen_ms, reading })))
+    Ok(Payload::Reading(Box::new(SiteReading { row, zone, first_seen_ms, reading })))
 }
 
-enum Put {
+enum Inserted {
     New,
     Duplicate,
     Conflict,
@@ -437,13 +439,13 @@ enum Put {
 async fn put_reading(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    (entry, fact): (&Entry, &Fact),
+    (entry, fact): (&BatchEntry, &SiteReading),
     now: Millis,
     zone: &TimeZone,
-) -> Result<(Put, bool), LinkError> {
+) -> Result<(Inserted, bool), LinkError> {
     let row = &fact.row;
     if history::is_thinned_out(tx, site, fact, (now, zone)).await? {
-        return Ok((Put::Duplicate, false));
+        return Ok((Inserted::Duplicate, false));
     }
     let known = find_device(tx, site, &row.device).await?;
     let last = known.as_ref().and_then(|known| known.tally.as_deref()).map(tally::decode);
@@ -456,11 +458,11 @@ async fn put_reading(
     let before = known.map(|known| known.meters).unwrap_or_default();
     let mut meters = tally::decode_meters(&before);
     let tally = match is_late {
-        true => tally::of_late(tx, site, (fact, at_ms)).await?,
-        false => tally::follow(&mut meters, &fact.reading, at_ms),
+        true => tally::for_late_reading(tx, site, (fact, at_ms)).await?,
+        false => tally::advance(&mut meters, &fact.reading, at_ms),
     };
     if !add_reading(tx, site, entry.seq, row, &tally, now).await? {
-        let (put, same_device) = put_again(tx, site, (entry, row), now).await?;
+        let (put, same_device) = resolve_id_clash(tx, site, (entry, row), now).await?;
         let is_latest = same_device && latest_ms <= row.at_ms;
         if is_latest {
             // News that came again before it may have taken the device out of the reports. It is not counted twice.
@@ -470,27 +472,27 @@ async fn put_reading(
     }
     let device = (site, row.device.as_str());
     if is_late {
-        month_ends::forget_at(tx, device, at_ms, last.as_ref()).await?;
-        return Ok((Put::New, one_more));
+        month_ends::invalidate_at(tx, device, at_ms, last.as_ref()).await?;
+        return Ok((Inserted::New, one_more));
     }
     if latest_ms > at_ms {
         // Those before it said a time that had not come.
-        tally::move_back(tx, site, &row.device, at_ms).await?;
+        tally::backdate(tx, site, &row.device, at_ms).await?;
     }
     if let Some(last) = &last {
-        month_ends::keep(tx, device, (last, &tally), zone).await?;
+        month_ends::record(tx, device, (last, &tally), zone).await?;
     }
     put_device(tx, site, fact, (&tally::encode_meters(meters), Some(&tally))).await?;
-    Ok((Put::New, one_more))
+    Ok((Inserted::New, one_more))
 }
 
 /// Looks at a reading whose id is taken; answers also whether what has it is the same reading of the same device.
-async fn put_again(
+async fn resolve_id_clash(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    (entry, row): (&Entry, &ReadingRow),
+    (entry, row): (&BatchEntry, &ReadingRow),
     now: Millis,
-) -> Result<(Put, bool), LinkError> {
+) -> Result<(Inserted, bool), LinkError> {
     let (device, face, at_ms, reading): (String, String, i64, Vec<u8>) = sqlx::query_as(
         "SELECT device, face, at_ms, reading FROM readings
          WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $1) AND id = $2",
@@ -504,17 +506,17 @@ async fn put_again(
     let same_reading = at_ms <= int(row.at_ms)? && face == row.face && reading == row.reading;
     // The device of a face may be another one since.
     if (same_device || !row.face.is_empty()) && same_reading {
-        return Ok((Put::Duplicate, same_device));
+        return Ok((Inserted::Duplicate, same_device));
     }
     sqlx::query("INSERT INTO conflicts (site, seq, id, entry, received_at_ms) VALUES ($1, $2, $3, $4, $5)")
         .bind(site)
         .bind(int(entry.seq)?)
         .bind(&row.id)
-        .bind(entry.octets.as_ref())
+        .bind(entry.encoded.as_ref())
         .bind(int(now.0)?)
         .execute(&mut **tx)
         .await?;
-    Ok((Put::Conflict, false))
+    Ok((Inserted::Conflict, false))
 }
 
 /// Adds a reading at the time of its tally; false where the id is taken.
@@ -552,32 +554,32 @@ async fn add_reading(
 }
 
 /// A site's calendar may be so far ahead of ours, milliseconds; beyond, its time was wrong.
-const AHEAD_MS: u64 = 60_000;
+const MAX_SKEW_MS: u64 = 60_000;
 
 /// When a reading came. Where by our clock neither its time has come nor that of the `last` one, which was there already, it is
 /// our clock that went back: with it all readings since would be moved back, and the months that were billed with them.
 fn arrival(at_ms: u64, last: Option<&Tally>, now: Millis) -> Millis {
     let last_ms = last.map_or(0, |last| last.at_ms);
-    let went_back = at_ms.min(last_ms) > now.0.saturating_add(AHEAD_MS);
+    let went_back = at_ms.min(last_ms) > now.0.saturating_add(MAX_SKEW_MS);
     if went_back { Millis(at_ms.max(last_ms)) } else { now }
 }
 
 /// What is known of a device before a reading.
 #[derive(sqlx::FromRow)]
-struct Known {
+struct StoredDevice {
     metered_at_ms: i64,
     expired_at_ms: i64,
     meters: Vec<u8>,
     tally: Option<Vec<u8>>,
 }
 
-impl Known {
+impl StoredDevice {
     /// The latest reading wins; one that arrives late is history alone. Of a time that has not come none is the latest: a site
     /// whose calendar was ahead must not stand still here until then. What the site itself calls late shows no such thing: it may
     /// be days old, and would pass for a reset.
     fn is_later(&self, row: &ReadingRow, now: Millis) -> bool {
         let metered_at_ms = uint(self.metered_at_ms);
-        metered_at_ms > row.at_ms && (row.late || metered_at_ms <= now.0.saturating_add(AHEAD_MS))
+        metered_at_ms > row.at_ms && (row.late || metered_at_ms <= now.0.saturating_add(MAX_SKEW_MS))
     }
 }
 
@@ -585,7 +587,7 @@ async fn find_device(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     device: &str,
-) -> Result<Option<Known>, sqlx::Error> {
+) -> Result<Option<StoredDevice>, sqlx::Error> {
     let known = sqlx::query_as(
         "SELECT metered_at_ms, expired_at_ms, meters, tally FROM devices WHERE site = $1 AND id = $2",
     );

@@ -7,24 +7,24 @@ use quire_proto::id::Millis;
 use quire_proto::upstream::{Job, job};
 use serde::Serialize;
 
-use crate::console::listing::time;
-use crate::store::database::{folded, storable};
+use crate::console::listing::format_time;
+use crate::store::database::{fold_case, strip_nul};
 use crate::store::secret;
-use crate::store::{Store, StoreError, int};
+use crate::store::{AdminStore, AdminStoreError, int};
 
 /// Sent in one go after a Welcome; what is above waits for the next look.
-const OPEN_MAX: i64 = 100;
+const MAX_JOBS_PER_SEND: i64 = 100;
 
 /// Octets of what a site says of a job: some hundred mistakes in a file of settings.
-const DETAIL_MAX: usize = 16 << 10;
+const MAX_DETAIL_BYTES: usize = 16 << 10;
 
 /// What a site says of a job, as it is kept. Where it is too long, it ends behind a whole word.
-pub(crate) fn detail(said: &str) -> String {
-    let said = storable(said);
-    if said.len() <= DETAIL_MAX {
+pub(crate) fn truncate_detail(said: &str) -> String {
+    let said = strip_nul(said);
+    if said.len() <= MAX_DETAIL_BYTES {
         return said;
     }
-    let fits = &said[..said.floor_char_boundary(DETAIL_MAX)];
+    let fits = &said[..said.floor_char_boundary(MAX_DETAIL_BYTES)];
     let words = fits.rfind(char::is_whitespace).map_or(fits, |end| &fits[..end]);
     format!("{} …", words.trim_end())
 }
@@ -123,13 +123,13 @@ pub struct JobLine {
 
 type JobRow = (String, String, String, String, String, i64, Option<i64>, Option<i64>, Option<String>);
 
-impl Store {
+impl AdminStore {
     /// Adds a job for a site (by key) and gives its id.
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn add_job(&self, site: i64, kind: &JobKind, now: Millis) -> Result<String, StoreError> {
-        let id = secret::random_word(16).map_err(StoreError::Random)?;
+    pub async fn add_job(&self, site: i64, kind: &JobKind, now: Millis) -> Result<String, AdminStoreError> {
+        let id = secret::random_word(16).map_err(AdminStoreError::Random)?;
         let job = sqlx::query(
             "INSERT INTO jobs (id, site, kind, argument, state, created_at_ms) VALUES ($1, $2, $3, $4, 'pending', $5)",
         )
@@ -139,25 +139,25 @@ impl Store {
         .bind(kind.argument())
         .bind(int(now.0)?);
         self.execute(job).await?;
-        self.changed();
+        self.notify_changed();
         Ok(id)
     }
 
     /// After a Welcome every open job is to be sent: what a stream before took may have been lost with it.
-    pub(crate) async fn reopen_jobs(&self, site: i64) -> Result<(), StoreError> {
+    pub(crate) async fn reopen_jobs(&self, site: i64) -> Result<(), AdminStoreError> {
         let sent = sqlx::query("UPDATE jobs SET state = 'pending' WHERE site = $1 AND state = 'sent'");
         self.execute(sent.bind(site)).await?;
         Ok(())
     }
 
     /// Takes the jobs of a site that were not sent yet and marks them sent.
-    pub(crate) async fn take_jobs(&self, site: i64, now: Millis) -> Result<Vec<Job>, StoreError> {
+    pub(crate) async fn take_jobs(&self, site: i64, now: Millis) -> Result<Vec<Job>, AdminStoreError> {
         let rows: Vec<(i64, String, String, String)> = sqlx::query_as(
             "SELECT key, id, kind, argument FROM jobs
              WHERE site = $1 AND state = 'pending' ORDER BY key LIMIT $2",
         )
         .bind(site)
-        .bind(OPEN_MAX)
+        .bind(MAX_JOBS_PER_SEND)
         .fetch_all(&self.streams)
         .await?;
         if rows.is_empty() {
@@ -176,7 +176,7 @@ impl Store {
             jobs.extend(JobKind::from_row(&kind, argument).map(|kind| kind.into_wire(id)));
         }
         tx.commit().await?;
-        self.changed();
+        self.notify_changed();
         Ok(jobs)
     }
 
@@ -184,13 +184,13 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn jobs(&self, site: Option<&str>) -> Result<Vec<JobLine>, StoreError> {
+    pub async fn jobs(&self, site: Option<&str>) -> Result<Vec<JobLine>, AdminStoreError> {
         let rows: Vec<JobRow> = sqlx::query_as(
             "SELECT j.id, s.name, j.kind, CASE WHEN j.kind IN ('settings', 'script') THEN '' ELSE j.argument END, j.state,
                     j.created_at_ms, j.sent_at_ms, j.closed_at_ms, j.detail
              FROM jobs j JOIN sites s ON s.key = j.site WHERE $1 IS NULL OR s.folded = $1 ORDER BY j.key",
         )
-        .bind(site.map(folded))
+        .bind(site.map(fold_case))
         .fetch_all(&self.read)
         .await?;
         Ok(rows
@@ -201,9 +201,9 @@ impl Store {
                 kind,
                 argument,
                 state,
-                created_at: time(created),
-                sent_at: sent.map(time),
-                closed_at: closed.map(time),
+                created_at: format_time(created),
+                sent_at: sent.map(format_time),
+                closed_at: closed.map(format_time),
                 detail,
             })
             .collect())
@@ -217,11 +217,15 @@ mod tests {
     #[test]
     fn what_a_site_says_of_a_job_is_kept_in_whole_words() {
         let mistakes = vec!["line 7: [[alert]] when: höchstens so viel"; 100].join("\n");
-        assert_eq!(detail(&mistakes), mistakes);
-        let cut = detail(&mistakes.repeat(9));
-        assert!(cut.len() <= DETAIL_MAX + " …".len() && cut.len() > DETAIL_MAX - 50, "{}", cut.len());
+        assert_eq!(truncate_detail(&mistakes), mistakes);
+        let cut = truncate_detail(&mistakes.repeat(9));
+        assert!(
+            cut.len() <= MAX_DETAIL_BYTES + " …".len() && cut.len() > MAX_DETAIL_BYTES - 50,
+            "{}",
+            cut.len()
+        );
         let last = cut.strip_suffix(" …").and_then(|kept| kept.split_whitespace().last()).unwrap();
         assert!(mistakes.split_whitespace().any(|word| word == last), "{last}");
-        assert!(detail(&"x".repeat(2 * DETAIL_MAX)).ends_with("x …"));
+        assert!(truncate_detail(&"x".repeat(2 * MAX_DETAIL_BYTES)).ends_with("x …"));
     }
 }

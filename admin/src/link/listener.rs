@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::serve::Listener as _;
-use quire_web::{Entrance, Guest, Places};
+use quire_web::{ConnLimit, LimitedListener, LimitedStream};
 use rustls::ServerConfig;
 use tokio::sync::mpsc;
 use tokio_rustls::TlsAcceptor;
@@ -18,24 +18,24 @@ use tokio_util::sync::CancellationToken;
 
 /// Connections with a certificate: one a site, each costs about 50 KiB, so 100 MiB at the bound. There a newcomer takes the
 /// place of the oldest.
-const SITES: usize = 2048;
+const MAX_SITE_CONNECTIONS: usize = 2048;
 /// Connections without, or not yet: of people who enrol, and of sites that shake hands. A hostile one costs two messages of
 /// an enrolment, so 256 MiB at the bound.
-pub(crate) const STRANGERS: usize = 512;
+pub(crate) const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 512;
 /// Finished handshakes that tonic has not taken yet: it takes them at once, so this never fills.
-const READY_MAX: usize = 64;
+const MAX_READY_CONNECTIONS: usize = 64;
 /// A handshake takes two round trips; whoever needs longer is not a node.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Connection = TlsStream<Guest>;
+type Connection = TlsStream<LimitedStream>;
 
 /// Accepts until `stop`.
 pub(crate) fn incoming(
-    entrance: Entrance,
+    entrance: LimitedListener,
     config: Arc<ServerConfig>,
     stop: CancellationToken,
 ) -> ReceiverStream<io::Result<Connection>> {
-    let (ready, stream) = mpsc::channel(READY_MAX);
+    let (ready, stream) = mpsc::channel(MAX_READY_CONNECTIONS);
     tokio::spawn(async move {
         let _ = stop.run_until_cancelled(accept(entrance, config, ready)).await;
     });
@@ -43,21 +43,21 @@ pub(crate) fn incoming(
 }
 
 async fn accept(
-    mut entrance: Entrance,
+    mut entrance: LimitedListener,
     config: Arc<ServerConfig>,
     ready: mpsc::Sender<io::Result<Connection>>,
 ) {
-    let (acceptor, sites) = (TlsAcceptor::from(config), Places::new(SITES));
+    let (acceptor, sites) = (TlsAcceptor::from(config), ConnLimit::new(MAX_SITE_CONNECTIONS));
     loop {
         let caller = entrance.accept().await;
-        tokio::spawn(shake_hands(acceptor.clone(), caller, sites.clone(), ready.clone()));
+        tokio::spawn(handshake(acceptor.clone(), caller, sites.clone(), ready.clone()));
     }
 }
 
-async fn shake_hands(
+async fn handshake(
     acceptor: TlsAcceptor,
-    (guest, peer): (Guest, SocketAddr),
-    sites: Places,
+    (guest, peer): (LimitedStream, SocketAddr),
+    sites: ConnLimit,
     ready: mpsc::Sender<io::Result<Connection>>,
 ) {
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(guest)).await {
@@ -86,9 +86,9 @@ mod tests {
 
     use super::*;
     use crate::clock;
-    use crate::link::tls::{Authority, SERVER_NAME};
+    use crate::link::tls::{AdminCa, SERVER_NAME};
 
-    fn client(authority: &Authority) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    fn client(authority: &AdminCa) -> ConfigBuilder<ClientConfig, WantsClientCert> {
         let mut roots = RootCertStore::empty();
         roots.add(authority.certificate().clone()).unwrap();
         ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
@@ -98,10 +98,10 @@ mod tests {
     }
 
     /// With the certificate of a node.
-    fn site(authority: &Authority) -> ClientConfig {
+    fn site(authority: &AdminCa) -> ClientConfig {
         let key = KeyPair::generate().unwrap();
         let request = CertificateParams::default().serialize_request(&key).unwrap();
-        let request = authority.check(1, request.der()).unwrap();
+        let request = authority.verify_csr(1, request.der()).unwrap();
         let certificate = CertificateDer::from(authority.sign(&request, "site", clock::now()).unwrap());
         let key = PrivatePkcs8KeyDer::from(key.serialize_der());
         client(authority).with_client_auth_cert(vec![certificate], key.into()).unwrap()
@@ -110,12 +110,12 @@ mod tests {
     #[tokio::test]
     async fn strangers_cut_no_site_off() {
         let dir = tempfile::tempdir().unwrap();
-        let authority = Authority::open(dir.path(), clock::now()).unwrap();
+        let authority = AdminCa::open(dir.path(), clock::now()).unwrap();
         // However long ago the server was started.
         let config = authority.server_config(dir.path(), quire_proto::id::Millis(0)).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let mut arrived = incoming(Entrance::new(listener, 2), config, CancellationToken::new());
+        let mut arrived = incoming(LimitedListener::new(listener, 2), config, CancellationToken::new());
         let connect = async |config: ClientConfig| {
             let tcp = TcpStream::connect(address).await.unwrap();
             let name = ServerName::try_from(SERVER_NAME).unwrap();

@@ -27,54 +27,54 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::clock;
-use crate::link::enroll::{REQUESTS_MAX, names};
-use crate::link::intake::{Holder, Taken};
-use crate::store::{LinkError, Refusal, Site, Store, StoreError};
-use tls::{Authority, Identity};
+use crate::link::enroll::{MAX_CERT_REQUESTS, node_names};
+use crate::link::intake::{AdmittedLink, BatchReceipt};
+use crate::store::{AdminStore, AdminStoreError, AuthorizedSite, LinkError, LinkRefusal};
+use tls::{AdminCa, SiteIdentity};
 
 /// One message of a link: a batch of 5,000 readings of about 1 KiB, with room.
-pub(crate) const MESSAGE_OCTETS_MAX: usize = 16 << 20;
+pub(crate) const MAX_LINK_MESSAGE_BYTES: usize = 16 << 20;
 /// Answers that the site has not read yet, a few octets each but for jobs; when it is full the stream reads
 /// no further message, which is what slows a site down.
-const ANSWERS_MAX: usize = 32;
+const MAX_QUEUED_REPLIES: usize = 32;
 /// A leader says Hello with its first packet.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// What a message asks of the database; a full batch takes seconds, some minutes where each question has a long way. A
 /// server that vanished without a word would be waited for for ever, and others for the connection.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Of names and words in a Hello.
-const WORD_MAX: usize = 256;
+const MAX_NAME_BYTES: usize = 256;
 
 /// What all streams share.
 #[derive(Debug)]
-pub(crate) struct Links {
-    authority: Arc<Authority>,
-    store: Store,
+pub(crate) struct LinkRegistry {
+    authority: Arc<AdminCa>,
+    store: AdminStore,
     stop: CancellationToken,
     /// By site key. The store's numbers say which stream is the newer one: nobody holds this while the database works, so
     /// that one site's locked row keeps no other out.
-    live: Mutex<HashMap<i64, Live>>,
+    live: Mutex<HashMap<i64, LiveLink>>,
     /// Batches wait here and not for a connection, so that a Hello or a person waits for one of them at most.
     batches: Semaphore,
 }
 
 #[derive(Debug)]
-struct Live {
+struct LiveLink {
     connection: i64,
     end: CancellationToken,
     wake: Arc<Notify>,
 }
 
-impl Links {
-    pub(crate) fn new(authority: Arc<Authority>, store: Store, stop: CancellationToken) -> Self {
+impl LinkRegistry {
+    pub(crate) fn new(authority: Arc<AdminCa>, store: AdminStore, stop: CancellationToken) -> Self {
         let writers = store.write.options().get_max_connections();
         let batches = Semaphore::new(writers.saturating_sub(1).max(1) as usize);
-        Links { authority, store, stop, live: Mutex::default(), batches }
+        LinkRegistry { authority, store, stop, live: Mutex::default(), batches }
     }
 
     /// Lets streams look for jobs, revocation and newer streams, which other processes may have written to the database.
-    pub(crate) async fn wake(&self) -> Result<(), StoreError> {
-        let quiet = self.store.quiet_links().await?;
+    pub(crate) async fn wake(&self) -> Result<(), AdminStoreError> {
+        let quiet = self.store.idle_links().await?;
         for (site, live) in self.live().iter() {
             if !quiet.contains(&(*site, live.connection)) {
                 live.wake.notify_one();
@@ -83,12 +83,12 @@ impl Links {
         Ok(())
     }
 
-    fn live(&self) -> MutexGuard<'_, HashMap<i64, Live>> {
+    fn live(&self) -> MutexGuard<'_, HashMap<i64, LiveLink>> {
         self.live.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Ends the stream whose place this one takes; false when a newer one was quicker.
-    fn enter(&self, site: i64, this: Live) -> bool {
+    fn register(&self, site: i64, this: LiveLink) -> bool {
         let mut live = self.live();
         if live.get(&site).is_some_and(|other| other.connection > this.connection) {
             return false;
@@ -100,7 +100,7 @@ impl Links {
         true
     }
 
-    fn remove(&self, holder: Holder) {
+    fn remove(&self, holder: AdmittedLink) {
         let mut live = self.live();
         if live.get(&holder.site).is_some_and(|live| live.connection == holder.connection) {
             live.remove(&holder.site);
@@ -108,10 +108,10 @@ impl Links {
         }
     }
 
-    async fn leave(&self, holder: Holder) {
+    async fn unregister(&self, holder: AdmittedLink) {
         self.remove(holder);
-        let left = async { Ok(self.store.leave(holder).await?) };
-        if let Err(End::Failed(error)) = in_time(left).await {
+        let left = async { Ok(self.store.remove_link(holder).await?) };
+        if let Err(StreamEnd::Failed(error)) = with_timeout(left).await {
             tracing::error!(%error, "note the end of a link");
         }
     }
@@ -119,7 +119,7 @@ impl Links {
 
 /// The service that answers `Stream`.
 #[derive(Debug)]
-pub(crate) struct LinkService(pub(crate) Arc<Links>);
+pub(crate) struct LinkService(pub(crate) Arc<LinkRegistry>);
 
 #[tonic::async_trait]
 impl link_server::Link for LinkService {
@@ -135,96 +135,98 @@ impl link_server::Link for LinkService {
             .and_then(|certificates| certificates.first())
             .and_then(tls::identity)
             .ok_or_else(|| Status::unauthenticated("the link needs a site's certificate: enrol first"))?;
-        let site = match self.0.store.welcome_site(&identity.site).await {
+        let site = match self.0.store.authorized_site(&identity.site).await {
             Ok(Some(site)) => site,
-            Ok(None) => return Err(Status::permission_denied(Refusal::Revoked.to_string())),
+            Ok(None) => return Err(Status::permission_denied(LinkRefusal::Revoked.to_string())),
             Err(error) => {
                 tracing::error!(%error, "look up a site");
                 return Err(Status::unavailable("the database failed"));
             }
         };
-        let (answers, stream) = mpsc::channel(ANSWERS_MAX);
+        let (answers, stream) = mpsc::channel(MAX_QUEUED_REPLIES);
         let session =
-            Session { links: Arc::clone(&self.0), site, identity, input: request.into_inner(), answers };
+            LinkSession { links: Arc::clone(&self.0), site, identity, input: request.into_inner(), answers };
         tokio::spawn(session.run());
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }
 
 /// How a stream ends.
-enum End {
+enum StreamEnd {
     /// The site left or its connection broke.
     Gone(String),
     /// The server stops.
     Stopping,
-    Refused(Refusal),
-    Failed(StoreError),
+    Refused(LinkRefusal),
+    Failed(AdminStoreError),
 }
 
-impl From<LinkError> for End {
+impl From<LinkError> for StreamEnd {
     fn from(error: LinkError) -> Self {
         match error {
-            LinkError::Store(StoreError::Range(number)) => {
-                End::Refused(Refusal::Malformed(format!("{number} is out of range")))
+            LinkError::Store(AdminStoreError::Range(number)) => {
+                StreamEnd::Refused(LinkRefusal::Malformed(format!("{number} is out of range")))
             }
-            LinkError::Store(error) => End::Failed(error),
-            LinkError::Refused(refusal) => End::Refused(refusal),
+            LinkError::Store(error) => StreamEnd::Failed(error),
+            LinkError::Refused(refusal) => StreamEnd::Refused(refusal),
         }
     }
 }
 
-impl From<StoreError> for End {
-    fn from(error: StoreError) -> Self {
-        End::Failed(error)
+impl From<AdminStoreError> for StreamEnd {
+    fn from(error: AdminStoreError) -> Self {
+        StreamEnd::Failed(error)
     }
 }
 
 /// One stream, from its first message to its end.
-struct Session {
-    links: Arc<Links>,
-    site: Site,
-    identity: Identity,
+struct LinkSession {
+    links: Arc<LinkRegistry>,
+    site: AuthorizedSite,
+    identity: SiteIdentity,
     input: Streaming<FromSite>,
     answers: mpsc::Sender<Result<ToSite, Status>>,
 }
 
-impl Session {
+impl LinkSession {
     async fn run(mut self) {
         let end = match self.admit().await {
             Ok((holder, end, wake)) => {
                 let ended = self.serve(holder, &end, &wake).await;
-                self.links.leave(holder).await;
+                self.links.unregister(holder).await;
                 ended
             }
             Err(end) => end,
         };
-        self.part(end).await;
+        self.close(end).await;
     }
 
     /// Waits for the Hello and takes the site's place.
-    async fn admit(&mut self) -> Result<(Holder, CancellationToken, Arc<Notify>), End> {
+    async fn admit(&mut self) -> Result<(AdmittedLink, CancellationToken, Arc<Notify>), StreamEnd> {
         let stop = self.links.stop.clone();
         let first = tokio::select! {
-            () = stop.cancelled() => return Err(End::Stopping),
+            () = stop.cancelled() => return Err(StreamEnd::Stopping),
             first = tokio::time::timeout(HELLO_TIMEOUT, self.input.message()) => first,
         };
         let first = match first {
             Ok(Ok(Some(first))) => first,
-            Ok(Ok(None)) => return Err(End::Gone("left without a Hello".to_owned())),
-            Ok(Err(status)) => return Err(End::Gone(status.message().to_owned())),
-            Err(_) => return Err(End::Refused(Refusal::Malformed("no Hello".to_owned()))),
+            Ok(Ok(None)) => return Err(StreamEnd::Gone("left without a Hello".to_owned())),
+            Ok(Err(status)) => return Err(StreamEnd::Gone(status.message().to_owned())),
+            Err(_) => return Err(StreamEnd::Refused(LinkRefusal::Malformed("no Hello".to_owned()))),
         };
         let Some(from_site::What::Hello(hello)) = first.what else {
-            return Err(End::Refused(Refusal::Malformed("the first message is no Hello".to_owned())));
+            return Err(StreamEnd::Refused(LinkRefusal::Malformed(
+                "the first message is no Hello".to_owned(),
+            )));
         };
-        self.check_hello(&hello).map_err(End::Refused)?;
+        self.check_hello(&hello).map_err(StreamEnd::Refused)?;
         let (end, wake) = (CancellationToken::new(), Arc::new(Notify::new()));
         let admitted = self.links.store.admit(&self.site, &hello, first.epoch, clock::now());
-        let (holder, welcome) = in_time(async { Ok(admitted.await?) }).await?;
-        let this = Live { connection: holder.connection, end: end.clone(), wake: Arc::clone(&wake) };
-        if !self.links.enter(holder.site, this) {
-            self.links.leave(holder).await;
-            return Err(End::Refused(Refusal::Replaced { highest: holder.epoch }));
+        let (holder, welcome) = with_timeout(async { Ok(admitted.await?) }).await?;
+        let this = LiveLink { connection: holder.connection, end: end.clone(), wake: Arc::clone(&wake) };
+        if !self.links.register(holder.site, this) {
+            self.links.unregister(holder).await;
+            return Err(StreamEnd::Refused(LinkRefusal::Replaced { highest: holder.epoch }));
         }
         let (site, epoch, through) = (&self.site.name, holder.epoch, welcome.through);
         tracing::info!(site, node = hello.node, epoch, through, mode = hello.mode, "link opened");
@@ -233,39 +235,39 @@ impl Session {
         Ok((holder, end, wake))
     }
 
-    fn check_hello(&self, hello: &Hello) -> Result<(), Refusal> {
+    fn check_hello(&self, hello: &Hello) -> Result<(), LinkRefusal> {
         if hello.wire_version > WIRE_VERSION {
-            return Err(Refusal::Version);
+            return Err(LinkRefusal::Version);
         }
         if hello.cluster_id != self.site.cluster_id {
-            return Err(Refusal::Cluster);
+            return Err(LinkRefusal::Cluster);
         }
         if hello.node != self.identity.node {
-            return Err(Refusal::Node);
+            return Err(LinkRefusal::Node);
         }
-        if [&hello.node_name, &hello.mode, &hello.version].iter().any(|word| word.len() > WORD_MAX) {
-            return Err(Refusal::Malformed("a name in the Hello is too long".to_owned()));
+        if [&hello.node_name, &hello.mode, &hello.version].iter().any(|word| word.len() > MAX_NAME_BYTES) {
+            return Err(LinkRefusal::Malformed("a name in the Hello is too long".to_owned()));
         }
         Ok(())
     }
 
-    async fn serve(&mut self, holder: Holder, end: &CancellationToken, wake: &Notify) -> End {
+    async fn serve(&mut self, holder: AdmittedLink, end: &CancellationToken, wake: &Notify) -> StreamEnd {
         let stop = self.links.stop.clone();
         let work = async {
             let open = async {
                 self.links.store.reopen_jobs(holder.site).await?;
                 self.send_jobs(holder).await
             };
-            if let Err(end) = in_time(open).await {
+            if let Err(end) = with_timeout(open).await {
                 return end;
             }
             loop {
                 let step = tokio::select! {
-                    () = wake.notified() => in_time(self.look_around(holder)).await,
+                    () = wake.notified() => with_timeout(self.handle_wake_up(holder)).await,
                     message = self.input.message() => match message {
-                        Ok(Some(message)) => in_time(self.handle(holder, message)).await,
-                        Ok(None) => Err(End::Gone("the site closed the stream".to_owned())),
-                        Err(status) => Err(End::Gone(status.message().to_owned())),
+                        Ok(Some(message)) => with_timeout(self.handle(holder, message)).await,
+                        Ok(None) => Err(StreamEnd::Gone("the site closed the stream".to_owned())),
+                        Err(status) => Err(StreamEnd::Gone(status.message().to_owned())),
                     },
                 };
                 if let Err(end) = step {
@@ -275,58 +277,59 @@ impl Session {
         };
         tokio::select! {
             biased;
-            () = stop.cancelled() => End::Stopping,
-            () = end.cancelled() => End::Refused(Refusal::Replaced { highest: holder.epoch }),
+            () = stop.cancelled() => StreamEnd::Stopping,
+            () = end.cancelled() => StreamEnd::Refused(LinkRefusal::Replaced { highest: holder.epoch }),
             end = work => end,
         }
     }
 
-    async fn handle(&mut self, holder: Holder, message: FromSite) -> Result<(), End> {
+    async fn handle(&mut self, holder: AdmittedLink, message: FromSite) -> Result<(), StreamEnd> {
         if message.epoch != holder.epoch {
-            return Err(End::Refused(Refusal::Epoch { highest: holder.epoch }));
+            return Err(StreamEnd::Refused(LinkRefusal::Epoch { highest: holder.epoch }));
         }
         let what = message.what.ok_or_else(|| malformed("a message without content"))?;
         match what {
             from_site::What::Hello(_) => Err(malformed("a second Hello")),
-            from_site::What::Batch(batch) => self.take(holder, &batch).await,
+            from_site::What::Batch(batch) => self.receive_batch(holder, &batch).await,
             from_site::What::CheckIn(check_in) => {
                 Ok(self.links.store.check_in(holder, &check_in, clock::now()).await?)
             }
             from_site::What::Sign(request) => self.sign(holder, &request).await,
             from_site::What::Bundle(part) => {
-                Ok(self.links.store.take_bundle_part(holder, part, clock::now()).await?)
+                Ok(self.links.store.receive_bundle_part(holder, part, clock::now()).await?)
             }
             from_site::What::OpenAlerts(open) => {
-                Ok(self.links.store.settle_alerts(holder, open.ids, clock::now()).await?)
+                Ok(self.links.store.reconcile_alerts(holder, open.ids, clock::now()).await?)
             }
             from_site::What::JobResult(result) => self.close_job(holder, &result).await,
-            from_site::What::Goodbye(_) => Err(End::Gone("goodbye".to_owned())),
+            from_site::What::Goodbye(_) => Err(StreamEnd::Gone("goodbye".to_owned())),
         }
     }
 
-    async fn take(&mut self, holder: Holder, batch: &Batch) -> Result<(), End> {
+    async fn receive_batch(&mut self, holder: AdmittedLink, batch: &Batch) -> Result<(), StreamEnd> {
         let turn = self.links.batches.acquire().await;
-        let taken = self.links.store.take(holder, batch.first_seq, &batch.entries, clock::now()).await?;
+        let taken =
+            self.links.store.store_batch(holder, batch.first_seq, &batch.entries, clock::now()).await?;
         drop(turn);
         metrics::counter!("quire_admin_readings_stored_total").increment(taken.stored);
         metrics::counter!("quire_admin_readings_skipped_total").increment(taken.skipped);
         metrics::counter!("quire_admin_readings_duplicate_total").increment(taken.duplicates);
         metrics::counter!("quire_admin_readings_conflict_total").increment(taken.conflicts);
-        tell(&self.site.name, &taken);
+        log_batch(&self.site.name, &taken);
         self.answer(to_site::What::Received(Received { through: taken.through })).await
     }
 
     /// Signs for nodes of the site itself; one bad request does not cost the others their certificates.
-    async fn sign(&mut self, holder: Holder, request: &SignRequest) -> Result<(), End> {
-        self.links.store.check(holder).await?;
-        if request.requests.len() > REQUESTS_MAX {
+    async fn sign(&mut self, holder: AdmittedLink, request: &SignRequest) -> Result<(), StreamEnd> {
+        self.links.store.check_link(holder).await?;
+        if request.requests.len() > MAX_CERT_REQUESTS {
             return Err(malformed("too many certificate requests"));
         }
         let mut certificates = Vec::new();
         let mut signed = Vec::new();
         for csr in &request.requests {
-            let certificate = match self.links.authority.check(csr.node, &csr.csr_der) {
-                Ok(_) if csr.name.len() > WORD_MAX || i64::try_from(csr.node).is_err() => {
+            let certificate = match self.links.authority.verify_csr(csr.node, &csr.csr_der) {
+                Ok(_) if csr.name.len() > MAX_NAME_BYTES || i64::try_from(csr.node).is_err() => {
                     Err("name too long or number out of range".to_owned())
                 }
                 Ok(checked) => self
@@ -352,11 +355,11 @@ impl Session {
                 }
             }
         }
-        self.links.store.put_nodes(holder.site, &names(&signed)).await?;
+        self.links.store.put_nodes(holder.site, &node_names(&signed)).await?;
         self.answer(to_site::What::Signed(Signed { certificates })).await
     }
 
-    async fn close_job(&mut self, holder: Holder, result: &JobResult) -> Result<(), End> {
+    async fn close_job(&mut self, holder: AdmittedLink, result: &JobResult) -> Result<(), StreamEnd> {
         let JobResult { id, ok, detail } = result;
         let known = self.links.store.close_job(holder, id, *ok, detail, clock::now()).await?;
         if !known {
@@ -365,12 +368,12 @@ impl Session {
         Ok(())
     }
 
-    async fn look_around(&mut self, holder: Holder) -> Result<(), End> {
-        self.links.store.check(holder).await?;
+    async fn handle_wake_up(&mut self, holder: AdmittedLink) -> Result<(), StreamEnd> {
+        self.links.store.check_link(holder).await?;
         self.send_jobs(holder).await
     }
 
-    async fn send_jobs(&mut self, holder: Holder) -> Result<(), End> {
+    async fn send_jobs(&mut self, holder: AdmittedLink) -> Result<(), StreamEnd> {
         for job in self.links.store.take_jobs(holder.site, clock::now()).await? {
             tracing::info!(site = self.site.name, job = job.id, "job sent");
             self.answer(to_site::What::Job(job)).await?;
@@ -378,27 +381,27 @@ impl Session {
         Ok(())
     }
 
-    async fn answer(&self, what: to_site::What) -> Result<(), End> {
+    async fn answer(&self, what: to_site::What) -> Result<(), StreamEnd> {
         let sent = self.answers.send(Ok(answer(what))).await;
-        sent.map_err(|_| End::Gone("the connection is closed".to_owned()))
+        sent.map_err(|_| StreamEnd::Gone("the connection is closed".to_owned()))
     }
 
     /// The last word, without waiting for a site that no longer reads.
-    async fn part(self, end: End) {
+    async fn close(self, end: StreamEnd) {
         let site = &self.site.name;
         let last = match end {
-            End::Gone(why) => {
+            StreamEnd::Gone(why) => {
                 tracing::info!(site, why, "link closed");
                 return;
             }
-            End::Stopping => Err(Status::unavailable("the server stops")),
-            End::Refused(refusal) => {
+            StreamEnd::Stopping => Err(Status::unavailable("the server stops")),
+            StreamEnd::Refused(refusal) => {
                 tracing::warn!(site, node = self.identity.node, %refusal, "link refused");
                 metrics::counter!("quire_admin_refused_total", "reason" => refusal.word()).increment(1);
                 let (reason, epoch) = (refusal.to_string(), refusal.highest());
                 Ok(answer(to_site::What::Refused(Refused { reason, epoch })))
             }
-            End::Failed(error) => {
+            StreamEnd::Failed(error) => {
                 tracing::error!(site, %error, "link failed");
                 Err(Status::unavailable("the database failed"))
             }
@@ -407,13 +410,13 @@ impl Session {
     }
 }
 
-async fn in_time<T>(step: impl Future<Output = Result<T, End>>) -> Result<T, End> {
-    let late = |late: tokio::time::error::Elapsed| StoreError::from(sqlx::Error::Io(late.into()));
+async fn with_timeout<T>(step: impl Future<Output = Result<T, StreamEnd>>) -> Result<T, StreamEnd> {
+    let late = |late: tokio::time::error::Elapsed| AdminStoreError::from(sqlx::Error::Io(late.into()));
     tokio::time::timeout(STEP_TIMEOUT, step).await.unwrap_or_else(|elapsed| Err(late(elapsed).into()))
 }
 
-fn malformed(what: &str) -> End {
-    End::Refused(Refusal::Malformed(what.to_owned()))
+fn malformed(what: &str) -> StreamEnd {
+    StreamEnd::Refused(LinkRefusal::Malformed(what.to_owned()))
 }
 
 fn answer(what: to_site::What) -> ToSite {
@@ -421,19 +424,19 @@ fn answer(what: to_site::What) -> ToSite {
 }
 
 /// What the log says of readings that came under two numbers; tests of whole clusters look for it.
-pub const KEPT_ASIDE: &str = "readings with the ids of others are kept aside";
+pub const LOG_CONFLICTS: &str = "readings with the ids of others are kept aside";
 /// The same where both are alike.
-pub const CAME_AGAIN: &str = "readings came again that are here already";
+pub const LOG_DUPLICATES: &str = "readings came again that are here already";
 
 /// Logs what somebody may want to know of a batch.
-fn tell(site: &str, taken: &Taken) {
+fn log_batch(site: &str, taken: &BatchReceipt) {
     let (duplicates, conflicts) = (taken.duplicates, taken.conflicts);
     if conflicts > 0 {
-        tracing::warn!(site, conflicts, "{KEPT_ASIDE}");
+        tracing::warn!(site, conflicts, "{LOG_CONFLICTS}");
     }
     if duplicates > 0 {
         // So it is after each new registration: the site begins with all that waits there.
-        tracing::info!(site, duplicates, "{CAME_AGAIN}");
+        tracing::info!(site, duplicates, "{LOG_DUPLICATES}");
     }
 }
 
@@ -443,18 +446,18 @@ mod tests {
 
     #[test]
     fn what_a_new_registration_brings_again_is_no_warning() {
-        let said = |taken: Taken| {
+        let said = |taken: BatchReceipt| {
             let file = tempfile::NamedTempFile::new().unwrap();
             let log = tracing_subscriber::fmt().with_ansi(false).with_writer(file.reopen().unwrap()).finish();
-            tracing::subscriber::with_default(log, || tell("acme", &taken));
+            tracing::subscriber::with_default(log, || log_batch("acme", &taken));
             std::fs::read_to_string(file.path()).unwrap()
         };
-        let again = said(Taken { duplicates: 7, ..Taken::default() });
+        let again = said(BatchReceipt { duplicates: 7, ..BatchReceipt::default() });
         assert!(
             again.contains("INFO") && again.contains("duplicates=7") && !again.contains("WARN"),
             "{again}"
         );
-        assert!(said(Taken { conflicts: 1, ..Taken::default() }).contains("WARN"));
-        assert_eq!(said(Taken { stored: 9, ..Taken::default() }), "");
+        assert!(said(BatchReceipt { conflicts: 1, ..BatchReceipt::default() }).contains("WARN"));
+        assert_eq!(said(BatchReceipt { stored: 9, ..BatchReceipt::default() }), "");
     }
 }

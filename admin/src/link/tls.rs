@@ -26,11 +26,11 @@ use crate::store::secret;
 pub const SERVER_NAME: &str = "quire-admin";
 
 /// A request of a P-256 key is about 300 octets, of a 4096-bit RSA key about 1,200.
-const CSR_OCTETS_MAX: usize = 4096;
+const MAX_CSR_BYTES: usize = 4096;
 
 /// Who a client certificate says that the caller is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct SiteIdentity {
     /// The site's id, not its name.
     pub site: String,
     /// The node within the site's cluster.
@@ -39,31 +39,31 @@ pub struct Identity {
 
 /// Why a certificate request was not answered with a certificate.
 #[derive(Debug, thiserror::Error)]
-pub enum BadRequest {
+pub enum CsrError {
     /// Longer than any request of a sane key.
-    #[error("the certificate request of node {0} is longer than {CSR_OCTETS_MAX} octets")]
+    #[error("the certificate request of node {0} is longer than {MAX_CSR_BYTES} octets")]
     TooLong(u64),
     /// Not PKCS#10, an unknown key type, or not signed by its own key.
     #[error("the certificate request of node {0} is not valid: {1}")]
     Invalid(u64, rcgen::Error),
     /// 0 is nobody.
     #[error("a certificate request names no node")]
-    Nobody,
+    NoNode,
 }
 
 /// The certificate authority of this Web Admin and its own server certificate.
-pub struct Authority {
+pub struct AdminCa {
     certificate: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl std::fmt::Debug for Authority {
+impl std::fmt::Debug for AdminCa {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Authority").field("pin", &self.pin()).finish_non_exhaustive()
     }
 }
 
-impl Authority {
+impl AdminCa {
     /// Reads `ca.pem` of a data directory, making both on first use.
     ///
     /// # Errors
@@ -90,7 +90,7 @@ impl Authority {
         let key = PrivateKeyDer::from_pem_slice(pem).context("read the private key")?;
         let key = KeyPair::try_from(&key).context("use the private key")?;
         let issuer = Issuer::from_ca_cert_der(&certificate, key).context("use the certificate")?;
-        Ok(Authority { certificate, issuer })
+        Ok(AdminCa { certificate, issuer })
     }
 
     /// SHA-256 of the CA certificate in DER, as `sha256:<hex>`: what a site pins before its first call.
@@ -108,24 +108,24 @@ impl Authority {
     ///
     /// # Errors
     /// [`BadRequest`] names the node.
-    pub fn check(&self, node: u64, csr: &[u8]) -> Result<Request, BadRequest> {
+    pub fn verify_csr(&self, node: u64, csr: &[u8]) -> Result<VerifiedCsr, CsrError> {
         if node == 0 {
-            return Err(BadRequest::Nobody);
+            return Err(CsrError::NoNode);
         }
-        if csr.len() > CSR_OCTETS_MAX {
-            return Err(BadRequest::TooLong(node));
+        if csr.len() > MAX_CSR_BYTES {
+            return Err(CsrError::TooLong(node));
         }
         let csr = CertificateSigningRequestDer::from(csr.to_vec());
         let parsed = CertificateSigningRequestParams::from_der(&csr)
-            .map_err(|error| BadRequest::Invalid(node, error))?;
-        Ok(Request { node, key: parsed.public_key })
+            .map_err(|error| CsrError::Invalid(node, error))?;
+        Ok(VerifiedCsr { node, key: parsed.public_key })
     }
 
     /// A client certificate for one node of a site.
     ///
     /// # Errors
     /// When signing fails, which means that this authority is broken.
-    pub fn sign(&self, request: &Request, site: &str, now: Millis) -> anyhow::Result<Vec<u8>> {
+    pub fn sign(&self, request: &VerifiedCsr, site: &str, now: Millis) -> anyhow::Result<Vec<u8>> {
         let node = request.node;
         let mut params = leaf(now, &format!("site={site} node={node}"), ExtendedKeyUsagePurpose::ClientAuth);
         let uri = format!("quire://site/{site}/node/{node}");
@@ -186,20 +186,20 @@ impl Authority {
 
 /// A certificate request whose signature held.
 #[derive(Debug)]
-pub struct Request {
+pub struct VerifiedCsr {
     /// For which node.
     pub node: u64,
     key: rcgen::PublicKey,
 }
 
 /// The site and node in the certificate that a caller proved to hold; rustls has checked its chain and dates.
-pub fn identity(certificate: &CertificateDer<'_>) -> Option<Identity> {
+pub fn identity(certificate: &CertificateDer<'_>) -> Option<SiteIdentity> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let names = certificate.subject_alternative_name().ok()??;
     names.value.general_names.iter().find_map(|name| match name {
         x509_parser::extensions::GeneralName::URI(uri) => {
             let (site, node) = uri.strip_prefix("quire://site/")?.split_once("/node/")?;
-            Some(Identity { site: site.to_owned(), node: node.parse().ok()? })
+            Some(SiteIdentity { site: site.to_owned(), node: node.parse().ok()? })
         }
         _ => None,
     })

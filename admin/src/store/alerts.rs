@@ -10,20 +10,20 @@ use quire_proto::store::AlertNews;
 use serde::Serialize;
 use sqlx::{Any, Transaction};
 
-use crate::console::listing::time;
-use crate::link::intake::{Holder, malformed};
-use crate::store::database::{folded, storable};
+use crate::console::listing::format_time;
+use crate::link::intake::{AdmittedLink, malformed};
+use crate::store::database::{fold_case, strip_nul};
 use crate::store::secret;
-use crate::store::{LinkError, Store, StoreError, int, uint};
+use crate::store::{AdminStore, AdminStoreError, LinkError, int, uint};
 
 /// Of names and ids.
-const NAME_MAX: usize = 512;
+const MAX_NAME_BYTES: usize = 512;
 /// Of texts for people: a label and the values of a condition of 1,000 characters.
-const TEXT_MAX: usize = 16 * 1024;
+const MAX_TEXT_BYTES: usize = 16 * 1024;
 /// Of ids in a list of open alerts: a site keeps 20,000 alerts.
-const OPEN_MAX: usize = 100_000;
+const MAX_OPEN_ALERTS: usize = 100_000;
 /// Why an alert ended whose end no site tells.
-const UNKNOWN: &str = "no longer known to the site";
+const REASON_UNKNOWN_TO_SITE: &str = "no longer known to the site";
 
 /// One alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -56,7 +56,7 @@ pub struct AlertLine {
 }
 
 #[derive(sqlx::FromRow)]
-struct Row {
+struct AlertDbRow {
     site: String,
     id: String,
     name: String,
@@ -72,8 +72,8 @@ struct Row {
 
 /// Refuses what no honest site sends. Texts may hold what a device says of itself, as long as it likes: those are cut, for
 /// whoever refused them would get the same entry again for ever.
-pub(crate) fn check(seq: u64, alert: &AlertNews) -> Result<(), LinkError> {
-    if alert.id.is_empty() || alert.id.len() > NAME_MAX || alert.rule.is_empty() {
+pub(crate) fn validate(seq: u64, alert: &AlertNews) -> Result<(), LinkError> {
+    if alert.id.is_empty() || alert.id.len() > MAX_NAME_BYTES || alert.rule.is_empty() {
         return Err(malformed(format!("entry {seq} holds an alert with a name that is empty or too long")));
     }
     if [alert.raised_at_ms, alert.cleared_at_ms].iter().any(|n| i64::try_from(*n).is_err()) {
@@ -82,8 +82,8 @@ pub(crate) fn check(seq: u64, alert: &AlertNews) -> Result<(), LinkError> {
     Ok(())
 }
 
-fn cut(text: &str, most: usize) -> String {
-    storable(&text[..text.floor_char_boundary(most)])
+fn truncate(text: &str, most: usize) -> String {
+    strip_nul(&text[..text.floor_char_boundary(most)])
 }
 
 /// Keeps an alert as it is now.
@@ -102,11 +102,11 @@ pub(crate) async fn put(
     )
     .bind(site)
     .bind(&alert.id)
-    .bind(cut(&alert.rule, NAME_MAX))
-    .bind(cut(&alert.device, NAME_MAX))
-    .bind(cut(&alert.subject, NAME_MAX))
-    .bind(cut(&alert.what, TEXT_MAX))
-    .bind(cut(&alert.why, TEXT_MAX))
+    .bind(truncate(&alert.rule, MAX_NAME_BYTES))
+    .bind(truncate(&alert.device, MAX_NAME_BYTES))
+    .bind(truncate(&alert.subject, MAX_NAME_BYTES))
+    .bind(truncate(&alert.what, MAX_TEXT_BYTES))
+    .bind(truncate(&alert.why, MAX_TEXT_BYTES))
     .bind(i64::from(alert.open))
     .bind(i64::from(alert.raises))
     .bind(int(alert.raised_at_ms)?)
@@ -131,25 +131,25 @@ pub(crate) async fn digest_of_open(tx: &mut Transaction<'_, Any>, site: i64) -> 
     Ok(secret::sha256(lines.as_bytes()))
 }
 
-impl Store {
+impl AdminStore {
     /// Holds those alerts open that are open at the site, and no others: of the days that a site lost, because it was put
     /// back to an earlier one, it knows neither which alerts were raised nor which ended.
-    pub(crate) async fn settle_alerts(
+    pub(crate) async fn reconcile_alerts(
         &self,
-        holder: Holder,
+        holder: AdmittedLink,
         open: Vec<String>,
         now: Millis,
     ) -> Result<(), LinkError> {
-        let is_wrong = |id: &String| id.is_empty() || id.len() > NAME_MAX || id.contains('\0');
-        if open.len() > OPEN_MAX || open.iter().any(is_wrong) {
+        let is_wrong = |id: &String| id.is_empty() || id.len() > MAX_NAME_BYTES || id.contains('\0');
+        if open.len() > MAX_OPEN_ALERTS || open.iter().any(is_wrong) {
             return Err(malformed("a list of open alerts that is too long or has a wrong id"));
         }
         let open: BTreeSet<String> = open.into_iter().collect();
-        let (mut tx, _) = self.turn(holder, now).await?;
+        let (mut tx, _) = self.begin_fenced(holder, now).await?;
         let held = open_ids(&mut tx, holder.site).await?;
         for id in held.symmetric_difference(&open) {
             let is_open = open.contains(id);
-            let (cleared_at_ms, why) = if is_open { (0, "") } else { (int(now.0)?, UNKNOWN) };
+            let (cleared_at_ms, why) = if is_open { (0, "") } else { (int(now.0)?, REASON_UNKNOWN_TO_SITE) };
             sqlx::query(
                 "UPDATE alerts SET open = $1, cleared_at_ms = $2, why = $3 WHERE site = $4 AND id = $5",
             )
@@ -162,7 +162,7 @@ impl Store {
             .await?;
         }
         tx.commit().await?;
-        self.changed();
+        self.notify_changed();
         Ok(())
     }
 
@@ -175,21 +175,21 @@ impl Store {
         site: Option<&str>,
         limit: i64,
         offset: u32,
-    ) -> Result<Vec<AlertLine>, StoreError> {
-        let rows: Vec<Row> = sqlx::query_as(sqlx::AssertSqlSafe(list_sql(site.is_some())))
-            .bind(site.map(folded))
+    ) -> Result<Vec<AlertLine>, AdminStoreError> {
+        let rows: Vec<AlertDbRow> = sqlx::query_as(sqlx::AssertSqlSafe(list_sql(site.is_some())))
+            .bind(site.map(fold_case))
             .bind(limit)
             .bind(i64::from(offset))
             .fetch_all(&self.read)
             .await?;
-        Ok(rows.into_iter().map(line).collect())
+        Ok(rows.into_iter().map(alert_line).collect())
     }
 
     /// How many alerts are open.
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn count_open_alerts(&self) -> Result<u64, StoreError> {
+    pub async fn count_open_alerts(&self) -> Result<u64, AdminStoreError> {
         let count: i64 =
             sqlx::query_scalar("SELECT count(*) FROM alerts WHERE open = 1").fetch_one(&self.read).await?;
         Ok(uint(count))
@@ -208,7 +208,7 @@ fn list_sql(one: bool) -> String {
     )
 }
 
-fn line(row: Row) -> AlertLine {
+fn alert_line(row: AlertDbRow) -> AlertLine {
     let open = row.open == 1;
     AlertLine {
         site: row.site,
@@ -218,9 +218,9 @@ fn line(row: Row) -> AlertLine {
         state: if open { "open" } else { "cleared" },
         subject: row.subject,
         what: row.what,
-        raised_at: time(row.raised_at_ms),
+        raised_at: format_time(row.raised_at_ms),
         raises: uint(row.raises),
-        cleared_at: (!open).then(|| time(row.cleared_at_ms)),
+        cleared_at: (!open).then(|| format_time(row.cleared_at_ms)),
         why: row.why,
     }
 }
@@ -232,7 +232,7 @@ mod tests {
     #[tokio::test]
     async fn the_alerts_of_a_site_are_looked_up() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), None).await.unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
         let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {}", list_sql(true)));
         let plan: Vec<(i64, i64, i64, String)> = sqlx::query_as(sql).fetch_all(&store.read).await.unwrap();
         assert!(plan.iter().any(|step| step.3.starts_with("SEARCH a ")), "{plan:?}");

@@ -15,7 +15,7 @@ use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{Any, AnyConnection, AnyPool, ConnectOptions as _, Connection as _, Executor as _, Transaction};
 
 use crate::store::secret;
-use crate::store::{Store, StoreError};
+use crate::store::{AdminStore, AdminStoreError};
 
 static SQLITE_MIGRATIONS: Migrator = sqlx::migrate!("migrations/sqlite");
 static POSTGRES_MIGRATIONS: Migrator = sqlx::migrate!("migrations/postgres");
@@ -33,17 +33,17 @@ const POSTGRES_SESSION: &str =
     SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3";
 
 /// Console pages and listings that read at the same time.
-const READERS_MAX: u32 = 4;
+const MAX_READ_CONNECTIONS: u32 = 4;
 /// Streams of sites that ask something at the same time. They do not wait behind people, whose reports can take long: a site gives
 /// up when it has no welcome after a minute.
-const STREAMS_MAX: u32 = 2;
+const MAX_STREAM_CONNECTIONS: u32 = 2;
 /// Batches of sites that PostgreSQL stores at the same time; SQLite has one writer.
-const WRITERS_MAX: u32 = 8;
+const MAX_WRITE_CONNECTIONS: u32 = 8;
 /// How long a question to the database may take that costs it nothing.
-pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const QUICK_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a PostgreSQL URL may say behind its `?`.
-const PARAMETERS: [&str; 13] = [
+const ALLOWED_URL_PARAMETERS: [&str; 13] = [
     "sslmode",
     "sslrootcert",
     "sslcert",
@@ -90,22 +90,24 @@ impl DatabaseUrl {
     }
 
     /// What is wrong is said without the URL.
-    fn options(&self) -> Result<AnyConnectOptions, StoreError> {
-        let wrong = |what: &str| StoreError::Address(what.to_owned());
+    fn options(&self) -> Result<AnyConnectOptions, AdminStoreError> {
+        let wrong = |what: &str| AdminStoreError::Address(what.to_owned());
         let mut options: AnyConnectOptions = self.0.parse().map_err(|_| wrong("it is not a URL"))?;
         let url = &options.database_url;
         if !matches!(url.scheme(), "postgres" | "postgresql") {
             return Err(wrong("it does not begin with postgres://"));
         }
         // The driver would log them with their values, and one may be a mistyped `password`.
-        if let Some((name, _)) = url.query_pairs().find(|(name, _)| !PARAMETERS.contains(&name.as_ref())) {
+        if let Some((name, _)) =
+            url.query_pairs().find(|(name, _)| !ALLOWED_URL_PARAMETERS.contains(&name.as_ref()))
+        {
             return Err(wrong(&format!("the parameter `{name}` is not known")));
         }
         let host = host(&options, |name| std::env::var(name).ok());
         let checked =
-            parameter(&options, "sslmode").is_none() && !host.is_none_or(|host| is_this_machine(&host));
+            parameter(&options, "sslmode").is_none() && !host.is_none_or(|host| is_local_host(&host));
         // Each server has a name of its own, by which `live_links` knows whether it runs.
-        let name = secret::random_word(16).map_err(StoreError::Random)?;
+        let name = secret::random_word(16).map_err(AdminStoreError::Random)?;
         let mut parameters = options.database_url.query_pairs_mut();
         parameters.append_pair("application_name", &format!("quire-admin-{name}"));
         if checked {
@@ -129,7 +131,7 @@ fn host(options: &AnyConnectOptions, variable: impl Fn(&str) -> Option<String>) 
         .or_else(|| variable("PGHOST"))
 }
 
-fn is_this_machine(host: &str) -> bool {
+fn is_local_host(host: &str) -> bool {
     let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
     host == "localhost"
         || host.starts_with('/')
@@ -138,18 +140,18 @@ fn is_this_machine(host: &str) -> bool {
 }
 
 /// What somebody else wrote, without the one character that PostgreSQL keeps in no text.
-pub(crate) fn storable(text: &str) -> String {
+pub(crate) fn strip_nul(text: &str) -> String {
     text.replace('\0', "")
 }
 
 /// A text as it is compared where case does not matter: SQLite knows that of ASCII alone.
-pub(crate) fn folded(text: &str) -> String {
-    storable(&text.to_lowercase())
+pub(crate) fn fold_case(text: &str) -> String {
+    strip_nul(&text.to_lowercase())
 }
 
 /// One of the two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum DatabaseKind {
     Sqlite,
     Postgres,
 }
@@ -159,32 +161,33 @@ pub(crate) enum Kind {
 pub(crate) async fn open(
     file: &Path,
     server: Option<&DatabaseUrl>,
-) -> Result<(Kind, [AnyPool; 3]), StoreError> {
+) -> Result<(DatabaseKind, [AnyPool; 3]), AdminStoreError> {
     sqlx::any::install_default_drivers();
     let (kind, options) = match server {
-        Some(url) => (Kind::Postgres, url.options()?),
-        None => (Kind::Sqlite, file_options(file)?),
+        Some(url) => (DatabaseKind::Postgres, url.options()?),
+        None => (DatabaseKind::Sqlite, file_options(file)?),
     };
     // Says at once what is wrong, where a pool tries until its time is over.
-    let mut first = options.connect().await.map_err(|error| unreachable(&options, error))?;
-    first.execute(kind.session()).await?;
+    let mut first = options.connect().await.map_err(|error| connect_error(&options, error))?;
+    first.execute(kind.session_sql()).await?;
     kind.migrations().run(&mut first).await?;
     first.close().await?;
-    let writers = if kind == Kind::Sqlite { 1 } else { WRITERS_MAX };
+    let writers = if kind == DatabaseKind::Sqlite { 1 } else { MAX_WRITE_CONNECTIONS };
     let write = pool(kind, writers, None).connect_with(options.clone()).await?;
-    let read = pool(kind, READERS_MAX, Some(kind.read_only())).connect_with(options.clone()).await?;
+    let read =
+        pool(kind, MAX_READ_CONNECTIONS, Some(kind.read_only_sql())).connect_with(options.clone()).await?;
     // Commands have no streams, and need no connection for them.
-    let streams = pool(kind, STREAMS_MAX, Some(kind.read_only())).connect_lazy_with(options);
+    let streams = pool(kind, MAX_STREAM_CONNECTIONS, Some(kind.read_only_sql())).connect_lazy_with(options);
     Ok((kind, [write, read, streams]))
 }
 
-impl Store {
+impl AdminStore {
     /// A write transaction.
     pub(crate) async fn begin(&self) -> Result<Transaction<'static, Any>, sqlx::Error> {
         match self.kind {
             // Takes the lock at once, because a read lock that upgrades can fail.
-            Kind::Sqlite => self.write.begin_with("BEGIN IMMEDIATE").await,
-            Kind::Postgres => self.write.begin().await,
+            DatabaseKind::Sqlite => self.write.begin_with("BEGIN IMMEDIATE").await,
+            DatabaseKind::Postgres => self.write.begin().await,
         }
     }
 
@@ -201,8 +204,11 @@ impl Store {
     }
 
     /// Before a transaction adds readings: whoever asks for the last in order waits for its end.
-    pub(crate) async fn add_in_order(&self, tx: &mut Transaction<'_, Any>) -> Result<(), sqlx::Error> {
-        if self.kind == Kind::Postgres {
+    pub(crate) async fn lock_for_reading_insert(
+        &self,
+        tx: &mut Transaction<'_, Any>,
+    ) -> Result<(), sqlx::Error> {
+        if self.kind == DatabaseKind::Postgres {
             tx.execute("SELECT pg_advisory_xact_lock_shared(1)").await?;
         }
         Ok(())
@@ -210,9 +216,9 @@ impl Store {
 
     /// The key of a reading before which none is still to come: with many writers, one can get its key before another and
     /// be there after it. They wait for this answer, and not for whoever then reads up to it.
-    pub(crate) async fn last_in_order(&self) -> Result<i64, sqlx::Error> {
+    pub(crate) async fn last_stable_key(&self) -> Result<i64, sqlx::Error> {
         let mut tx = self.read.begin().await?;
-        if self.kind == Kind::Postgres {
+        if self.kind == DatabaseKind::Postgres {
             tx.execute("SELECT pg_advisory_xact_lock(1)").await?;
         }
         let last: Option<i64> =
@@ -223,24 +229,27 @@ impl Store {
 
     /// Another text after every commit, of whatever process. Asks a connection of its own, which the caller keeps: SQLite
     /// answers each one differently.
-    pub(crate) async fn version(&self, asked: &mut Option<AnyConnection>) -> Result<String, StoreError> {
+    pub(crate) async fn change_marker(
+        &self,
+        asked: &mut Option<AnyConnection>,
+    ) -> Result<String, AdminStoreError> {
         let mut connection = match asked.take() {
             Some(connection) => connection,
             None => self.read.connect_options().connect().await?,
         };
-        let version = sqlx::query_scalar(self.kind.version()).fetch_one(&mut connection).await?;
+        let version = sqlx::query_scalar(self.kind.change_marker_sql()).fetch_one(&mut connection).await?;
         *asked = Some(connection);
         Ok(version)
     }
 
     /// True where `live_links` holds the streams of running servers alone.
-    pub(crate) fn sees_servers(&self) -> bool {
-        self.kind == Kind::Postgres
+    pub(crate) fn tracks_live_servers(&self) -> bool {
+        self.kind == DatabaseKind::Postgres
     }
 
     /// Forgets the streams of a server that did not end well. Those of other servers stay.
-    pub(crate) async fn clear_links(&self) -> Result<(), StoreError> {
-        if !self.sees_servers() {
+    pub(crate) async fn clear_links(&self) -> Result<(), AdminStoreError> {
+        if !self.tracks_live_servers() {
             self.execute(sqlx::query("DELETE FROM links")).await?;
         }
         Ok(())
@@ -250,52 +259,52 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Authority`] for another one than that of the first server.
-    pub(crate) async fn check_authority(&self, pin: &str) -> Result<(), StoreError> {
-        if self.kind == Kind::Sqlite {
+    pub(crate) async fn check_authority(&self, pin: &str) -> Result<(), AdminStoreError> {
+        if self.kind == DatabaseKind::Sqlite {
             return Ok(());
         }
         let claim =
             sqlx::query("INSERT INTO authority (one, pin) VALUES (1, $1) ON CONFLICT (one) DO NOTHING");
         self.execute(claim.bind(pin)).await?;
         let first: String = sqlx::query_scalar("SELECT pin FROM authority").fetch_one(&self.write).await?;
-        if first == pin { Ok(()) } else { Err(StoreError::Authority(first)) }
+        if first == pin { Ok(()) } else { Err(AdminStoreError::Authority(first)) }
     }
 }
 
-impl Kind {
+impl DatabaseKind {
     fn migrations(self) -> &'static Migrator {
         match self {
-            Kind::Sqlite => &SQLITE_MIGRATIONS,
-            Kind::Postgres => &POSTGRES_MIGRATIONS,
+            DatabaseKind::Sqlite => &SQLITE_MIGRATIONS,
+            DatabaseKind::Postgres => &POSTGRES_MIGRATIONS,
         }
     }
 
-    fn session(self) -> &'static str {
+    fn session_sql(self) -> &'static str {
         match self {
-            Kind::Sqlite => SQLITE_SESSION,
-            Kind::Postgres => POSTGRES_SESSION,
+            DatabaseKind::Sqlite => SQLITE_SESSION,
+            DatabaseKind::Postgres => POSTGRES_SESSION,
         }
     }
 
-    fn read_only(self) -> &'static str {
+    fn read_only_sql(self) -> &'static str {
         match self {
-            Kind::Sqlite => "PRAGMA query_only = ON",
-            Kind::Postgres => "SET default_transaction_read_only = ON",
+            DatabaseKind::Sqlite => "PRAGMA query_only = ON",
+            DatabaseKind::Postgres => "SET default_transaction_read_only = ON",
         }
     }
 
-    fn version(self) -> &'static str {
+    fn change_marker_sql(self) -> &'static str {
         match self {
-            Kind::Sqlite => "SELECT CAST(data_version AS TEXT) FROM pragma_data_version",
-            Kind::Postgres => "SELECT CAST(pg_current_snapshot() AS TEXT)",
+            DatabaseKind::Sqlite => "SELECT CAST(data_version AS TEXT) FROM pragma_data_version",
+            DatabaseKind::Postgres => "SELECT CAST(pg_current_snapshot() AS TEXT)",
         }
     }
 }
 
-fn pool(kind: Kind, most: u32, then: Option<&'static str>) -> AnyPoolOptions {
+fn pool(kind: DatabaseKind, most: u32, then: Option<&'static str>) -> AnyPoolOptions {
     AnyPoolOptions::new().max_connections(most).after_connect(move |connection, _| {
         Box::pin(async move {
-            connection.execute(kind.session()).await?;
+            connection.execute(kind.session_sql()).await?;
             if let Some(then) = then {
                 connection.execute(then).await?;
             }
@@ -304,17 +313,17 @@ fn pool(kind: Kind, most: u32, then: Option<&'static str>) -> AnyPoolOptions {
     })
 }
 
-fn file_options(file: &Path) -> Result<AnyConnectOptions, StoreError> {
+fn file_options(file: &Path) -> Result<AnyConnectOptions, AdminStoreError> {
     // A URL has neither `..` nor relative paths, and the driver decodes a `%` that it did not encode.
     let file = file.canonicalize().map_err(sqlx::Error::Io)?;
     let file =
-        file.to_str().ok_or_else(|| StoreError::Address(format!("{} is not UTF-8", file.display())))?;
+        file.to_str().ok_or_else(|| AdminStoreError::Address(format!("{} is not UTF-8", file.display())))?;
     let options = SqliteConnectOptions::new().filename(file.replace('%', "%25"));
     Ok(AnyConnectOptions::from_url(&options.to_url_lossy())?)
 }
 
 /// Names the server and what helps, never the user or the password.
-fn unreachable(options: &AnyConnectOptions, error: sqlx::Error) -> StoreError {
+fn connect_error(options: &AnyConnectOptions, error: sqlx::Error) -> AdminStoreError {
     let url = &options.database_url;
     let Some(host) = url.host_str().filter(|host| !host.is_empty()) else { return error.into() };
     let about_tls = match &error {
@@ -327,7 +336,7 @@ fn unreachable(options: &AnyConnectOptions, error: sqlx::Error) -> StoreError {
     } else {
         ""
     };
-    StoreError::Unreachable(format!("{host}:{}", url.port().unwrap_or(5432)), error, help)
+    AdminStoreError::Unreachable(format!("{host}:{}", url.port().unwrap_or(5432)), error, help)
 }
 
 #[cfg(test)]
@@ -375,14 +384,14 @@ mod tests {
     #[tokio::test]
     async fn no_site_waits_for_the_reports_of_people() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), None).await.unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
         let mut reports = Vec::new();
-        for _ in 0..READERS_MAX {
+        for _ in 0..MAX_READ_CONNECTIONS {
             reports.push(store.read.acquire().await.unwrap());
         }
-        assert!(store.welcome_site("nobody").await.unwrap().is_none());
+        assert!(store.authorized_site("nobody").await.unwrap().is_none());
         assert!(store.take_jobs(1, Millis(1)).await.unwrap().is_empty());
-        assert!(store.quiet_links().await.unwrap().is_empty());
+        assert!(store.idle_links().await.unwrap().is_empty());
         drop(reports);
         store.close().await;
     }
@@ -392,7 +401,7 @@ mod tests {
         let top = tempfile::tempdir().unwrap();
         let dir = top.path().join("50%25 of? #ü");
         std::fs::create_dir(&dir).unwrap();
-        Store::open(&dir, None).await.unwrap().close().await;
+        AdminStore::open(&dir, None).await.unwrap().close().await;
         assert!(dir.join("admin.db").metadata().unwrap().len() > 0);
     }
 

@@ -7,36 +7,36 @@ use quire_proto::store::Tally;
 use quire_proto::{address, reading};
 use sqlx::{Any, Transaction};
 
-use crate::link::intake::Fact;
-use crate::store::database::{folded, storable};
+use crate::link::intake::SiteReading;
+use crate::store::database::{fold_case, strip_nul};
 use crate::store::{LinkError, int};
 
 /// Where a device lives, without the port at which it was asked, and by what that is sorted.
-pub(crate) fn home(address: &str) -> (String, Option<String>) {
+pub(crate) fn host_and_sort_key(address: &str) -> (String, Option<String>) {
     let host = address::socket(address).map_or_else(|| address.to_owned(), |at| at.ip().to_string());
-    let octets = host.parse().ok().map(|ip: IpAddr| match ip.to_canonical() {
+    let bytes = host.parse().ok().map(|ip: IpAddr| match ip.to_canonical() {
         IpAddr::V4(ip) => format!("4{:08x}", ip.to_bits()),
         IpAddr::V6(ip) => format!("6{:032x}", ip.to_bits()),
     });
-    (host, octets)
+    (host, bytes)
 }
 
 /// What a search looks through, and what it looks for.
-pub(crate) fn searched<'t>(texts: impl IntoIterator<Item = Option<&'t str>>) -> String {
+pub(crate) fn search_text<'t>(texts: impl IntoIterator<Item = Option<&'t str>>) -> String {
     let known: Vec<&str> = texts.into_iter().flatten().collect();
-    folded(&known.join(" "))
+    fold_case(&known.join(" "))
 }
 
 /// Makes this reading the latest of its device, which has these encoded meters with it, and this tally where it is known.
 pub(crate) async fn put_device(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    fact: &Fact,
+    fact: &SiteReading,
     (meters, tally): (&[u8], Option<&Tally>),
 ) -> Result<(), LinkError> {
     let (row, reading, facts) = (&fact.row, &fact.reading, &fact.reading.facts);
     let total = reading.counters.total.and_then(|total| i64::try_from(total).ok());
-    let (address, octets) = home(&row.address);
+    let (address, bytes) = host_and_sort_key(&row.address);
     let mac = facts.mac.map(|mac| mac.to_string());
     let texts =
         [&facts.vendor, &facts.model, &facts.serial, &mac, &facts.name, &facts.location, &facts.asset];
@@ -58,18 +58,18 @@ pub(crate) async fn put_device(
     .bind(&fact.zone)
     .bind(&row.unit)
     .bind(address)
-    .bind(octets)
+    .bind(bytes)
     .bind(int(row.node)?)
-    .bind(facts.vendor.as_deref().map(storable))
-    .bind(facts.model.as_deref().map(storable))
-    .bind(facts.serial.as_deref().map(storable))
-    .bind(facts.name.as_deref().map(storable))
-    .bind(facts.location.as_deref().map(storable))
-    .bind(facts.asset.as_deref().map(storable))
+    .bind(facts.vendor.as_deref().map(strip_nul))
+    .bind(facts.model.as_deref().map(strip_nul))
+    .bind(facts.serial.as_deref().map(strip_nul))
+    .bind(facts.name.as_deref().map(strip_nul))
+    .bind(facts.location.as_deref().map(strip_nul))
+    .bind(facts.asset.as_deref().map(strip_nul))
     .bind(reading.status.map(reading::Status::word))
     .bind(total)
     .bind(reading.supplies.iter().filter_map(|supply| supply.percent).min().map(i64::from))
-    .bind(searched(texts))
+    .bind(search_text(texts))
     .bind(int(if fact.first_seen_ms == 0 { row.at_ms } else { fact.first_seen_ms })?)
     .bind(int(row.at_ms)?)
     .bind(tally.map(|tally| tally.encode_to_vec()))
@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn addresses_are_sorted_by_their_octets() {
-        let homes = ["10.1.10.2:161", "10.1.10.100:161", "10.1.9.3", "[fd00::1]:161", ""].map(home);
+        let homes =
+            ["10.1.10.2:161", "10.1.10.100:161", "10.1.9.3", "[fd00::1]:161", ""].map(host_and_sort_key);
         let hosts = homes.each_ref().map(|home| home.0.as_str());
         assert_eq!(hosts, ["10.1.10.2", "10.1.10.100", "10.1.9.3", "fd00::1", ""]);
         assert!(homes[2].1 < homes[0].1 && homes[0].1 < homes[1].1 && homes[1].1 < homes[3].1);

@@ -15,25 +15,25 @@ use quire_proto::reading::Reading;
 use sqlx::{Any, Transaction};
 
 use crate::billing::period::{self, Period};
-use crate::link::intake::Fact;
+use crate::link::intake::SiteReading;
 use crate::store::identity;
-use crate::store::{LinkError, Store, StoreError, int, uint};
+use crate::store::{AdminStore, AdminStoreError, LinkError, int, uint};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// For so long every reading is kept. At 1.1 KB each, 10,000 devices that are read every hour have 25 GB of them, and add 4 GB
 /// of days a year; whole years would be 100 GB each.
-const DETAIL_MS: u64 = 90 * DAY_MS;
+const FULL_HISTORY_MS: u64 = 90 * DAY_MS;
 /// Readings behind the mark that are looked at together, each with its device's day: where devices are read every hour, some
 /// 240 go. Behind a batch of another site, one waits for longer.
-const TOGETHER: i64 = 10;
+const THINNING_BATCH: i64 = 10;
 /// So far back are the two readings before a day, also behind a weekend.
-const BEFORE_MS: u64 = 4 * DAY_MS;
+const LOOKBACK_MS: u64 = 4 * DAY_MS;
 /// Readings of a device that are thinned out together. Of a longer day the rest follows: the last one of these stays, and is
 /// looked at again in its turn.
-const OF_A_DAY: i64 = 300;
+const MAX_READINGS_PER_DAY: i64 = 300;
 
 /// The next `$1` readings behind the mark.
-const NEXT: &str = "SELECT key, site, device, at_ms, received_at_ms FROM readings
+const NEXT_BATCH_SQL: &str = "SELECT key, site, device, at_ms, received_at_ms FROM readings
      WHERE key > (SELECT compacted_through FROM history) ORDER BY key LIMIT $1";
 
 /// The keys of the readings of device `$1` of the cluster of site `$2`.
@@ -48,7 +48,7 @@ macro_rules! of_device {
 }
 
 /// Of these the last two from time `$3` to `$4`, and the first `$6` from there to `$5`. Keys are sorted, not readings.
-const BETWEEN: &str = concat!(
+const DAY_READINGS_SQL: &str = concat!(
     "SELECT key, at_ms, face, reading FROM readings WHERE key IN (SELECT key FROM (",
     of_device!(),
     " AND at_ms > $3 AND at_ms <= $4 ORDER BY at_ms DESC, key DESC LIMIT 2) earlier UNION ALL SELECT key FROM (",
@@ -57,10 +57,11 @@ const BETWEEN: &str = concat!(
 );
 
 /// Not the last one of all: SQLite would give its key again, and whoever lists page after page would miss who gets it.
-const DROP: &str = "DELETE FROM readings WHERE key = $1 AND key < (SELECT max(key) FROM readings)";
+const DELETE_READING_SQL: &str =
+    "DELETE FROM readings WHERE key = $1 AND key < (SELECT max(key) FROM readings)";
 
 #[derive(sqlx::FromRow)]
-struct Next {
+struct ThinningCandidate {
     key: i64,
     site: i64,
     device: String,
@@ -68,31 +69,33 @@ struct Next {
     received_at_ms: i64,
 }
 
-impl Next {
+impl ThinningCandidate {
     /// With the rest of its day.
     fn is_old(&self, now: Millis) -> bool {
-        Millis(uint(self.received_at_ms)).has_lasted(DETAIL_MS + DAY_MS, now)
+        Millis(uint(self.received_at_ms)).has_lasted(FULL_HISTORY_MS + DAY_MS, now)
     }
 }
 
 /// A reading that is stored.
-struct Stored {
+struct StoredReading {
     key: i64,
     at_ms: u64,
     face: String,
     reading: Reading,
 }
 
-impl Store {
+impl AdminStore {
     /// Thins out a few days of devices of one site; false where none is old enough. Readings are looked at in the order of
     /// their arrival, each once.
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn compact(&self, now: Millis) -> Result<bool, StoreError> {
-        let next: Vec<Next> = sqlx::query_as(NEXT).bind(TOGETHER).fetch_all(&self.read).await?;
+    pub async fn compact(&self, now: Millis) -> Result<bool, AdminStoreError> {
+        let next: Vec<ThinningCandidate> =
+            sqlx::query_as(NEXT_BATCH_SQL).bind(THINNING_BATCH).fetch_all(&self.read).await?;
         let Some(site) = next.first().map(|first| first.site) else { return Ok(false) };
-        let old: Vec<Next> = next.into_iter().take_while(|row| row.site == site && row.is_old(now)).collect();
+        let old: Vec<ThinningCandidate> =
+            next.into_iter().take_while(|row| row.site == site && row.is_old(now)).collect();
         let Some(last) = old.last() else { return Ok(false) };
         let mut tx = self.begin().await?;
         let mark = sqlx::query("UPDATE history SET compacted_through = $1 WHERE compacted_through < $1")
@@ -111,9 +114,9 @@ impl Store {
         .await?;
         for row in &old {
             let day = period::day_of(Millis(uint(row.at_ms)), &self.zone);
-            let stored = around(&mut tx, (site, &row.device), day).await?;
-            for key in spare(&stored, day) {
-                sqlx::query(DROP).bind(key).execute(&mut *tx).await?;
+            let stored = load_day(&mut tx, (site, &row.device), day).await?;
+            for key in redundant_keys(&stored, day) {
+                sqlx::query(DELETE_READING_SQL).bind(key).execute(&mut *tx).await?;
             }
         }
         tx.commit().await?;
@@ -122,21 +125,21 @@ impl Store {
 }
 
 /// A device's readings of a day, behind the two before it.
-async fn around(
+async fn load_day(
     tx: &mut Transaction<'_, Any>,
     (site, device): (i64, &str),
     day: Period,
-) -> Result<Vec<Stored>, StoreError> {
-    let rows: Vec<(i64, i64, String, Vec<u8>)> = sqlx::query_as(BETWEEN)
+) -> Result<Vec<StoredReading>, AdminStoreError> {
+    let rows: Vec<(i64, i64, String, Vec<u8>)> = sqlx::query_as(DAY_READINGS_SQL)
         .bind(device)
         .bind(site)
-        .bind(int(day.from.0.saturating_sub(BEFORE_MS))?)
+        .bind(int(day.from.0.saturating_sub(LOOKBACK_MS))?)
         .bind(int(day.from.0)?)
         .bind(int(day.to.0)?)
-        .bind(OF_A_DAY)
+        .bind(MAX_READINGS_PER_DAY)
         .fetch_all(&mut **tx)
         .await?;
-    let stored = |(key, at_ms, face, reading): (i64, i64, String, Vec<u8>)| Stored {
+    let stored = |(key, at_ms, face, reading): (i64, i64, String, Vec<u8>)| StoredReading {
         key,
         at_ms: uint(at_ms),
         face,
@@ -146,8 +149,8 @@ async fn around(
 }
 
 /// The keys of those of a day that can go. The last one stays.
-fn spare(stored: &[Stored], day: Period) -> Vec<i64> {
-    let (mut kept, mut gone): (Vec<&Stored>, Vec<i64>) = (Vec::new(), Vec::new());
+fn redundant_keys(stored: &[StoredReading], day: Period) -> Vec<i64> {
+    let (mut kept, mut gone): (Vec<&StoredReading>, Vec<i64>) = (Vec::new(), Vec::new());
     for (n, row) in stored.iter().enumerate() {
         let can_go = match (&kept[..], stored.get(n + 1)) {
             (&[.., first, before], Some(after)) => {
@@ -161,28 +164,28 @@ fn spare(stored: &[Stored], day: Period) -> Vec<i64> {
 }
 
 /// Whether a reading that a face made can go from between two before it and one after it.
-fn adds_nothing(face: &str, reading: &Reading, others: [&Stored; 3]) -> bool {
+fn adds_nothing(face: &str, reading: &Reading, others: [&StoredReading; 3]) -> bool {
     let [first, before, after] = others.map(|other| &other.reading);
-    others.iter().all(|other| other.face == face) && meters::is_spare([first, before, reading, after])
+    others.iter().all(|other| other.face == face) && meters::is_redundant([first, before, reading, after])
 }
 
 /// Whether a reading that comes now is one that was thinned out, or would be.
 pub(crate) async fn is_thinned_out(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    fact: &Fact,
+    fact: &SiteReading,
     (now, zone): (Millis, &TimeZone),
 ) -> Result<bool, LinkError> {
     let (row, at) = (&fact.row, Millis(fact.row.at_ms));
-    if !at.has_lasted(DETAIL_MS, now) {
+    if !at.has_lasted(FULL_HISTORY_MS, now) {
         return Ok(false);
     }
     let mark: i64 = sqlx::query_scalar("SELECT compacted_through FROM history").fetch_one(&mut **tx).await?;
     if mark == 0 {
         return Ok(false);
     }
-    let device = identity::owner(tx, site, row).await?;
-    let stored = around(tx, (site, &device), period::day_of(at, zone)).await?;
+    let device = identity::face_owner(tx, site, row).await?;
+    let stored = load_day(tx, (site, &device), period::day_of(at, zone)).await?;
     let (earlier, later) = stored.split_at(stored.partition_point(|other| other.at_ms <= at.0));
     let ([.., first, before], [after, ..]) = (earlier, later) else { return Ok(false) };
     Ok(adds_nothing(&row.face, &fact.reading, [first, before, after]))
@@ -197,19 +200,19 @@ mod tests {
     use crate::billing::tally;
 
     /// Readings of a device, one an hour.
-    fn hourly(totals: &[u64]) -> Vec<Stored> {
+    fn hourly(totals: &[u64]) -> Vec<StoredReading> {
         let stored = |(hour, total): (i64, &u64)| {
             let counters = Counters { total: Some(*total), ..Counters::default() };
             let reading = Reading { counters, ..Reading::default() };
-            Stored { key: hour, at_ms: uint(hour) * 3_600_000, face: String::new(), reading }
+            StoredReading { key: hour, at_ms: uint(hour) * 3_600_000, face: String::new(), reading }
         };
         (1..).zip(totals).map(stored).collect()
     }
 
     /// What the device had counted by each of these.
-    fn tallies<'s>(stored: impl IntoIterator<Item = &'s Stored>) -> Vec<Tally> {
+    fn tallies<'s>(stored: impl IntoIterator<Item = &'s StoredReading>) -> Vec<Tally> {
         let mut meters = Vec::new();
-        stored.into_iter().map(|one| tally::follow(&mut meters, &one.reading, one.at_ms)).collect()
+        stored.into_iter().map(|one| tally::advance(&mut meters, &one.reading, one.at_ms)).collect()
     }
 
     #[test]
@@ -226,8 +229,8 @@ mod tests {
             (vec![1_000, 2_000, 8_000, 14_000, 20_000, 21_000], vec![1_000, 2_000, 8_000, 14_000, 21_000]),
         ] {
             let all = hourly(&totals);
-            let gone = spare(&all, Period { from: Millis(0), to: Millis(DAY_MS) });
-            let kept: Vec<&Stored> = all.iter().filter(|one| !gone.contains(&one.key)).collect();
+            let gone = redundant_keys(&all, Period { from: Millis(0), to: Millis(DAY_MS) });
+            let kept: Vec<&StoredReading> = all.iter().filter(|one| !gone.contains(&one.key)).collect();
             let shown: Vec<u64> = kept.iter().filter_map(|one| one.reading.counters.total).collect();
             assert_eq!(shown, left);
             let mut whole = tallies(&all);
@@ -239,8 +242,10 @@ mod tests {
     #[tokio::test]
     async fn nobody_walks_the_readings_to_thin_them_out() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), None).await.unwrap();
-        for (statement, index) in [(NEXT, "(rowid>?)"), (BETWEEN, "(site=? AND device=? AND at_ms>?")] {
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
+        for (statement, index) in
+            [(NEXT_BATCH_SQL, "(rowid>?)"), (DAY_READINGS_SQL, "(site=? AND device=? AND at_ms>?")]
+        {
             let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
             let plan: Vec<(i64, i64, i64, String)> =
                 sqlx::query_as(sql).fetch_all(&store.write).await.unwrap();

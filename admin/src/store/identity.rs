@@ -12,15 +12,15 @@ use quire_proto::store::{DeviceNews, ReadingRow};
 use sqlx::{Any, Transaction};
 
 use crate::billing::{bills, tally};
-use crate::link::intake::{Fact, malformed};
-use crate::store::database::{folded, storable};
-use crate::store::device::{home, put_device, searched};
-use crate::store::{LinkError, Store, StoreError, int, uint};
+use crate::link::intake::{SiteReading, malformed};
+use crate::store::database::{fold_case, strip_nul};
+use crate::store::device::{host_and_sort_key, put_device, search_text};
+use crate::store::{AdminStore, AdminStoreError, LinkError, int, uint};
 
 /// Faces of one device: a site follows at most 512 together.
-const FACES_MAX: usize = 512;
+const MAX_FACES: usize = 512;
 /// Of a device's id or address.
-const ID_MAX: usize = 255;
+const MAX_ID_BYTES: usize = 255;
 
 /// All registrations of the cluster of site `$2`: one that was enrolled anew goes on with its devices.
 macro_rules! registrations {
@@ -42,19 +42,20 @@ macro_rules! of_face {
 }
 /// Whose they are, but for device `$1`: nearly always nobody's. Two ranges of an index say so; with `<>` each news would walk
 /// all readings of its faces.
-const OTHERS: &str = concat!(
+const OTHER_OWNERS_SQL: &str = concat!(
     "SELECT device FROM readings WHERE device < $1 AND ",
     of_face!(),
     " UNION SELECT device FROM readings WHERE device > $1 AND ",
     of_face!()
 );
 /// Makes them device `$1`'s.
-const TAKE: &str = concat!("UPDATE readings SET device = $1 WHERE device <> $1 AND ", of_face!());
+const REASSIGN_FACE_SQL: &str =
+    concat!("UPDATE readings SET device = $1 WHERE device <> $1 AND ", of_face!());
 /// Whose they are; `$1` where there are none.
-const OWNER: &str =
+const FACE_OWNER_SQL: &str =
     concat!("SELECT coalesce((SELECT device FROM readings WHERE ", of_face!(), " LIMIT 1), $1)");
 /// The latest reading of device `$1` of the cluster of site `$2`. Keys are sorted, not readings.
-const LATEST: &str = concat!(
+const LATEST_READING_SQL: &str = concat!(
     "SELECT id, unit, address, at_ms, node, epoch, reading,
             (SELECT min(at_ms) FROM readings WHERE device = $1 AND site IN (",
     registrations!(),
@@ -65,11 +66,11 @@ const LATEST: &str = concat!(
 );
 
 /// Refuses news that no honest site sends. A face is as long as what the device says of itself.
-pub(crate) fn check(seq: u64, news: &DeviceNews) -> Result<(), LinkError> {
-    let is_wrong = |text: &String| text.len() > ID_MAX || text.contains('\0');
+pub(crate) fn validate(seq: u64, news: &DeviceNews) -> Result<(), LinkError> {
+    let is_wrong = |text: &String| text.len() > MAX_ID_BYTES || text.contains('\0');
     if news.device.is_empty()
         || [&news.device, &news.address].into_iter().any(is_wrong)
-        || news.faces.len() > FACES_MAX
+        || news.faces.len() > MAX_FACES
     {
         return Err(malformed(format!(
             "entry {seq} holds news with a name that is empty, too long or no text"
@@ -81,50 +82,54 @@ pub(crate) fn check(seq: u64, news: &DeviceNews) -> Result<(), LinkError> {
     Ok(())
 }
 
-impl Store {
+impl AdminStore {
     /// The device of a site that has the readings of the one that was known by this id.
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub(crate) async fn became(&self, site: &str, id: &str) -> Result<Option<String>, StoreError> {
+    pub(crate) async fn merged_into(&self, site: &str, id: &str) -> Result<Option<String>, AdminStoreError> {
         let device = sqlx::query_scalar(
             "SELECT b.device FROM became b JOIN sites s ON s.key = b.site
              WHERE s.folded = $1 AND b.id = $2 ORDER BY b.site DESC LIMIT 1",
         );
-        Ok(device.bind(folded(site)).bind(storable(id)).fetch_optional(&self.read).await?)
+        Ok(device.bind(fold_case(site)).bind(strip_nul(id)).fetch_optional(&self.read).await?)
     }
 }
 
 /// The device that has the readings of a reading's face: it may be another one since that was made.
-pub(crate) async fn owner(
+pub(crate) async fn face_owner(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     row: &ReadingRow,
 ) -> Result<String, LinkError> {
-    let owner = sqlx::query_scalar(OWNER).bind(&row.device).bind(site).bind(&row.face);
+    let owner = sqlx::query_scalar(FACE_OWNER_SQL).bind(&row.device).bind(site).bind(&row.face);
     Ok(owner.fetch_one(&mut **tx).await?)
 }
 
 /// Moves readings to the device of their face and brings the devices to what is theirs; answers by how many
 /// devices there are more in the reports.
-pub(crate) async fn put_news(
+pub(crate) async fn apply_news(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     news: &DeviceNews,
     now: Millis,
 ) -> Result<i64, LinkError> {
-    let before = count(tx, site, &news.device).await?;
+    let before = listed_count(tx, site, &news.device).await?;
     if news.gone {
-        leave(tx, site, &news.device, now).await?;
-        return Ok(count(tx, site, &news.device).await? - before);
+        retire_device(tx, site, &news.device, now).await?;
+        return Ok(listed_count(tx, site, &news.device).await? - before);
     }
     let mut others: BTreeSet<String> = BTreeSet::new();
     for face in &news.faces {
-        let found: Vec<String> =
-            sqlx::query_scalar(OTHERS).bind(&news.device).bind(site).bind(face).fetch_all(&mut **tx).await?;
+        let found: Vec<String> = sqlx::query_scalar(OTHER_OWNERS_SQL)
+            .bind(&news.device)
+            .bind(site)
+            .bind(face)
+            .fetch_all(&mut **tx)
+            .await?;
         others.extend(found);
     }
-    let more = if others.is_empty() { 0 } else { take_over(tx, site, news, &others).await? };
+    let more = if others.is_empty() { 0 } else { reassign_faces(tx, site, news, &others).await? };
     let typed = |field: &str| news.typed.iter().find(|typed| typed.field == field).map(|typed| &typed.value);
     sqlx::query(
         "INSERT INTO typed (site, device, name, location, asset, search) VALUES ($1, $2, $3, $4, $5, $6)
@@ -136,32 +141,32 @@ pub(crate) async fn put_news(
     .bind(typed("name"))
     .bind(typed("location"))
     .bind(typed("asset"))
-    .bind(searched(news.typed.iter().map(|typed| Some(typed.value.as_str()))))
+    .bind(search_text(news.typed.iter().map(|typed| Some(typed.value.as_str()))))
     .execute(&mut **tx)
     .await?;
     // A site that says nothing of it takes back what it said before.
     let status = match Status::from_word(&news.status) {
         Some(status) => Some(status),
-        None => last_said(tx, site, &news.device).await?,
+        None => last_read_status(tx, site, &news.device).await?,
     };
-    let (address, octets) = home(&news.address);
+    let (address, bytes) = host_and_sort_key(&news.address);
     sqlx::query(
         "UPDATE devices SET expired_at_ms = $1, status = $2, address = $3, octets = $4 WHERE site = $5 AND id = $6",
     )
     .bind(int(news.expired_at_ms)?)
     .bind(status.map(Status::word))
     .bind(address)
-    .bind(octets)
+    .bind(bytes)
     .bind(site)
     .bind(&news.device)
     .execute(&mut **tx)
     .await?;
-    Ok(more + count(tx, site, &news.device).await? - before)
+    Ok(more + listed_count(tx, site, &news.device).await? - before)
 }
 
 /// Gives a device the readings of its faces that others have, and makes the rows of all of them anew; answers by how many of the
 /// others there are more in the reports.
-async fn take_over(
+async fn reassign_faces(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     news: &DeviceNews,
@@ -172,13 +177,13 @@ async fn take_over(
     let billed = bills::take_billed(tx, site, &all).await?;
     // All faces first, because what is left to a device is counted again.
     for face in &news.faces {
-        sqlx::query(TAKE).bind(device).bind(site).bind(face).execute(&mut **tx).await?;
+        sqlx::query(REASSIGN_FACE_SQL).bind(device).bind(site).bind(face).execute(&mut **tx).await?;
     }
     let mut more = 0;
     for other in others {
-        let known = count(tx, site, other).await?;
-        refresh(tx, site, other).await?;
-        more += count(tx, site, other).await? - known;
+        let known = listed_count(tx, site, other).await?;
+        rebuild_device(tx, site, other).await?;
+        more += listed_count(tx, site, other).await? - known;
         sqlx::query(
             "INSERT INTO became (site, id, device) VALUES ($1, $2, $3)
              ON CONFLICT (site, id) DO UPDATE SET device = excluded.device",
@@ -189,8 +194,8 @@ async fn take_over(
         .execute(&mut **tx)
         .await?;
     }
-    refresh(tx, site, device).await?;
-    bills::share(tx, site, &all, billed).await?;
+    rebuild_device(tx, site, device).await?;
+    bills::redistribute_billed(tx, site, &all, billed).await?;
     // It has readings of its own again: two devices that lead to each other would send a browser around for ever.
     sqlx::query("DELETE FROM became WHERE site = $1 AND id = $2")
         .bind(site)
@@ -202,7 +207,12 @@ async fn take_over(
 
 /// A site tells nothing more of a device. Where it has readings left, because it is hidden since, it leaves the reports with
 /// them; none of its alerts stays open, because nobody would tell their end.
-async fn leave(tx: &mut Transaction<'_, Any>, site: i64, device: &str, now: Millis) -> Result<(), LinkError> {
+async fn retire_device(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    device: &str,
+    now: Millis,
+) -> Result<(), LinkError> {
     for statement in [
         "UPDATE devices SET expired_at_ms = $1 WHERE site = $2 AND id = $3 AND expired_at_ms = 0",
         "UPDATE alerts SET open = 0, cleared_at_ms = $1, why = 'the site reports nothing more of its device'
@@ -223,14 +233,14 @@ async fn leave(tx: &mut Transaction<'_, Any>, site: i64, device: &str, now: Mill
 }
 
 /// 1 where the device is in the reports, else 0.
-async fn count(tx: &mut Transaction<'_, Any>, site: i64, device: &str) -> Result<i64, LinkError> {
+async fn listed_count(tx: &mut Transaction<'_, Any>, site: i64, device: &str) -> Result<i64, LinkError> {
     let count =
         sqlx::query_scalar("SELECT count(*) FROM devices WHERE site = $1 AND id = $2 AND expired_at_ms = 0");
     Ok(count.bind(site).bind(device).fetch_one(&mut **tx).await?)
 }
 
 /// What a device was doing when it was read last.
-async fn last_said(
+async fn last_read_status(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     device: &str,
@@ -245,7 +255,7 @@ async fn last_said(
 }
 
 #[derive(sqlx::FromRow)]
-struct Latest {
+struct LatestReadingRow {
     id: String,
     unit: String,
     address: String,
@@ -257,9 +267,9 @@ struct Latest {
 }
 
 /// Makes a device's row anew from its readings, of which some came or went; one without readings is none.
-async fn refresh(tx: &mut Transaction<'_, Any>, site: i64, device: &str) -> Result<(), LinkError> {
-    let latest: Option<Latest> =
-        sqlx::query_as(LATEST).bind(device).bind(site).fetch_optional(&mut **tx).await?;
+async fn rebuild_device(tx: &mut Transaction<'_, Any>, site: i64, device: &str) -> Result<(), LinkError> {
+    let latest: Option<LatestReadingRow> =
+        sqlx::query_as(LATEST_READING_SQL).bind(device).bind(site).fetch_optional(&mut **tx).await?;
     let expired: Option<i64> =
         sqlx::query_scalar("SELECT expired_at_ms FROM devices WHERE site = $1 AND id = $2")
             .bind(site)
@@ -271,7 +281,7 @@ async fn refresh(tx: &mut Transaction<'_, Any>, site: i64, device: &str) -> Resu
         .bind(device)
         .execute(&mut **tx)
         .await?;
-    let (meters, tally) = tally::count_again(tx, site, device).await?;
+    let (meters, tally) = tally::recount(tx, site, device).await?;
     let Some(latest) = latest else { return Ok(()) };
     let zone = latest.unit.split_once(':').map_or("", |(zone, _)| zone).to_owned();
     let row = ReadingRow {
@@ -288,7 +298,7 @@ async fn refresh(tx: &mut Transaction<'_, Any>, site: i64, device: &str) -> Resu
     // What was stored was understood before it was stored.
     let reading = convert::decode(&row.reading).unwrap_or_default();
     let first_seen_ms = uint(latest.first_ms);
-    let fact = Fact { row, zone, first_seen_ms, reading };
+    let fact = SiteReading { row, zone, first_seen_ms, reading };
     put_device(tx, site, &fact, (&tally::encode_meters(meters), Some(&tally))).await?;
     sqlx::query("UPDATE devices SET expired_at_ms = $1 WHERE site = $2 AND id = $3")
         .bind(expired.unwrap_or(0))
@@ -306,17 +316,17 @@ mod tests {
     #[tokio::test]
     async fn a_device_lives_where_the_site_says_or_nowhere() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), None).await.unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
         store.add_site("acme", quire_proto::id::Millis(1)).await.unwrap();
         let site = store.site_key("acme").await.unwrap().unwrap();
         let row = ReadingRow { id: "r".into(), device: "d".into(), at_ms: 1, ..ReadingRow::default() };
         let reading = convert::decode(&row.reading).unwrap_or_default();
         let mut tx = store.begin().await.unwrap();
-        let fact = Fact { row, zone: "hq".into(), first_seen_ms: 1, reading };
+        let fact = SiteReading { row, zone: "hq".into(), first_seen_ms: 1, reading };
         put_device(&mut tx, site, &fact, (&[], None)).await.unwrap();
         for (told, address) in [("10.0.0.5:161", "10.0.0.5"), ("", "")] {
             let news = DeviceNews { device: "d".into(), address: told.into(), ..DeviceNews::default() };
-            put_news(&mut tx, site, &news, Millis(2)).await.unwrap();
+            apply_news(&mut tx, site, &news, Millis(2)).await.unwrap();
             let shown: String =
                 sqlx::query_scalar("SELECT address FROM devices WHERE site = $1 AND id = 'd'")
                     .bind(site)
@@ -332,7 +342,7 @@ mod tests {
     #[tokio::test]
     async fn devices_that_are_parted_again_do_not_lead_to_each_other() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), None).await.unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
         store.add_site("acme", Millis(1)).await.unwrap();
         for statement in [
             "UPDATE sites SET cluster_id = x'01', enrolled_at_ms = 1",
@@ -348,9 +358,9 @@ mod tests {
             let faces = faces.into_iter().map(str::to_owned).collect();
             let news = DeviceNews { device: device.into(), faces, ..DeviceNews::default() };
             let mut tx = store.begin().await.unwrap();
-            put_news(&mut tx, site, &news, Millis(2)).await.unwrap();
+            apply_news(&mut tx, site, &news, Millis(2)).await.unwrap();
             tx.commit().await.unwrap();
-            assert_eq!(store.became("acme", "b").await.unwrap().as_deref(), leads);
+            assert_eq!(store.merged_into("acme", "b").await.unwrap().as_deref(), leads);
         }
         store.close().await;
     }
@@ -358,13 +368,13 @@ mod tests {
     #[tokio::test]
     async fn the_readings_of_a_face_are_looked_up_by_it() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), None).await.unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
         for (statement, index) in [
-            (OTHERS, "(site=? AND face=? AND device<?)"),
-            (OTHERS, "(site=? AND face=? AND device>?)"),
-            (TAKE, "(site=? AND face=?)"),
-            (OWNER, "(site=? AND face=?)"),
-            (LATEST, "(site=? AND device=?)"),
+            (OTHER_OWNERS_SQL, "(site=? AND face=? AND device<?)"),
+            (OTHER_OWNERS_SQL, "(site=? AND face=? AND device>?)"),
+            (REASSIGN_FACE_SQL, "(site=? AND face=?)"),
+            (FACE_OWNER_SQL, "(site=? AND face=?)"),
+            (LATEST_READING_SQL, "(site=? AND device=?)"),
         ] {
             let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
             let plan: Vec<(i64, i64, i64, String)> =

@@ -25,7 +25,7 @@ use sqlx::{Any, AnyPool, Transaction};
 use tokio::sync::watch;
 
 use crate::billing::period::Month;
-use database::{DatabaseUrl, Kind, folded};
+use database::{DatabaseKind, DatabaseUrl, fold_case};
 
 /// How long a one-time code of `site add` may be used.
 pub(crate) const CODE_TTL_MS: u64 = 24 * 60 * 60 * 1000;
@@ -34,7 +34,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What goes wrong with the store itself; nothing that a caller can do about it but try later.
 #[derive(Debug, thiserror::Error)]
-pub enum StoreError {
+pub enum AdminStoreError {
     /// The connection, the disk or a damaged file.
     #[error("the database failed: {0}")]
     Database(#[from] sqlx::Error),
@@ -50,7 +50,7 @@ pub enum StoreError {
     )]
     Authority(String),
     /// A newer version wrote it, or a migration failed.
-    #[error("the database cannot be brought to this version{}", made_elsewhere(.0))]
+    #[error("the database cannot be brought to this version{}", migration_hint(.0))]
     Migration(#[from] MigrateError),
     /// A number of the wire that the database cannot hold.
     #[error("a number is out of range: {0}")]
@@ -61,7 +61,7 @@ pub enum StoreError {
 }
 
 /// What helps where another release has made the database.
-fn made_elsewhere(error: &MigrateError) -> &'static str {
+fn migration_hint(error: &MigrateError) -> &'static str {
     match error {
         MigrateError::VersionMissing(_) | MigrateError::VersionMismatch(_) => {
             ": another release made it. Run that one, or begin with an empty database and enrol the sites anew"
@@ -72,13 +72,13 @@ fn made_elsewhere(error: &MigrateError) -> &'static str {
 
 /// Why a site cannot be added.
 #[derive(Debug, thiserror::Error)]
-pub enum AddError {
+pub enum AddSiteError {
     /// Names are unique among sites that are not revoked.
     #[error("a site named `{0}` exists already: `site revoke \"{0}\"` frees the name")]
     Taken(String),
     /// The store failed.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] AdminStoreError),
 }
 
 /// Why a registration is refused.
@@ -98,12 +98,12 @@ pub enum RegisterError {
     Enrolled(String),
     /// The store failed.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] AdminStoreError),
 }
 
 /// Why a link or one of its messages is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum LinkRefusal {
     /// A higher epoch was accepted before.
     #[error("epoch: lower than {highest}, which was accepted before")]
     Epoch {
@@ -144,24 +144,28 @@ pub enum Refusal {
     Malformed(String),
 }
 
-impl Refusal {
+impl LinkRefusal {
     /// The epoch that stands against the caller's; 0 where epochs are not the matter.
     pub(crate) fn highest(&self) -> u64 {
-        if let Refusal::Epoch { highest } | Refusal::Replaced { highest } = self { *highest } else { 0 }
+        if let LinkRefusal::Epoch { highest } | LinkRefusal::Replaced { highest } = self {
+            *highest
+        } else {
+            0
+        }
     }
 
     /// The word before the colon, for metrics.
     pub(crate) fn word(&self) -> &'static str {
         match self {
-            Refusal::Epoch { .. } => "epoch",
-            Refusal::Replaced { .. } => "replaced",
-            Refusal::Gap { .. } => "gap",
-            Refusal::Cluster => "cluster",
-            Refusal::Node => "node",
-            Refusal::Removed => "removed",
-            Refusal::Revoked => "revoked",
-            Refusal::Version => "version",
-            Refusal::Malformed(_) => "malformed",
+            LinkRefusal::Epoch { .. } => "epoch",
+            LinkRefusal::Replaced { .. } => "replaced",
+            LinkRefusal::Gap { .. } => "gap",
+            LinkRefusal::Cluster => "cluster",
+            LinkRefusal::Node => "node",
+            LinkRefusal::Removed => "removed",
+            LinkRefusal::Revoked => "revoked",
+            LinkRefusal::Version => "version",
+            LinkRefusal::Malformed(_) => "malformed",
         }
     }
 }
@@ -171,10 +175,10 @@ impl Refusal {
 pub enum LinkError {
     /// Not the caller's fault: it may come again.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] AdminStoreError),
     /// The caller's fault.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] LinkRefusal),
 }
 
 impl From<sqlx::Error> for LinkError {
@@ -191,7 +195,7 @@ impl From<sqlx::Error> for RegisterError {
 
 /// A site that a certificate may speak for.
 #[derive(Clone, Debug)]
-pub(crate) struct Site {
+pub(crate) struct AuthorizedSite {
     pub(crate) key: i64,
     pub(crate) name: String,
     pub(crate) cluster_id: Vec<u8>,
@@ -199,7 +203,7 @@ pub(crate) struct Site {
 
 /// A registration as the wire brings it, already measured.
 #[derive(Debug)]
-pub(crate) struct Registration<'a> {
+pub(crate) struct SiteRegistration<'a> {
     pub(crate) code: &'a str,
     pub(crate) cluster_id: &'a [u8],
     pub(crate) cluster_name: &'a str,
@@ -210,8 +214,8 @@ pub(crate) struct Registration<'a> {
 
 /// Of one data directory; cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Store {
-    pub(crate) kind: Kind,
+pub struct AdminStore {
+    pub(crate) kind: DatabaseKind,
     pub(crate) write: AnyPool,
     pub(crate) read: AnyPool,
     /// Reads, too, for the streams of sites alone.
@@ -234,8 +238,8 @@ macro_rules! former {
 }
 
 /// What the database can hold.
-pub(crate) fn int(number: u64) -> Result<i64, StoreError> {
-    i64::try_from(number).map_err(|_| StoreError::Range(number))
+pub(crate) fn int(number: u64) -> Result<i64, AdminStoreError> {
+    i64::try_from(number).map_err(|_| AdminStoreError::Range(number))
 }
 
 /// What [`int`] stored.
@@ -243,13 +247,13 @@ pub(crate) fn uint(number: i64) -> u64 {
     u64::try_from(number).unwrap_or(0)
 }
 
-impl Store {
+impl AdminStore {
     /// Opens `admin.db` in a data directory, or the tables of a server; makes what is missing, and brings it to this version.
     /// Its months are those of UTC.
     ///
     /// # Errors
     /// [`StoreError`] when it cannot be reached, is damaged or was written by a newer version.
-    pub async fn open(dir: &Path, server: Option<&DatabaseUrl>) -> Result<Self, StoreError> {
+    pub async fn open(dir: &Path, server: Option<&DatabaseUrl>) -> Result<Self, AdminStoreError> {
         let file = dir.join("admin.db");
         if server.is_none() {
             // SQLite makes its side files with the mode of the database itself.
@@ -258,7 +262,7 @@ impl Store {
         }
         let (kind, [write, read, streams]) = database::open(&file, server).await?;
         let (dir, bundles, zone) = (dir.to_owned(), dir.join("bundles"), TimeZone::UTC);
-        Ok(Store { kind, write, read, streams, dir, bundles, zone, changes: watch::Sender::new(0) })
+        Ok(AdminStore { kind, write, read, streams, dir, bundles, zone, changes: watch::Sender::new(0) })
     }
 
     /// Closes the connections after what runs has ended.
@@ -269,12 +273,12 @@ impl Store {
     }
 
     /// Rises whenever a list may look different.
-    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+    pub(crate) fn subscribe_changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
     /// Tells everybody who waits on [`Store::changes`].
-    pub(crate) fn changed(&self) {
+    pub(crate) fn notify_changed(&self) {
         self.changes.send_modify(|count| *count = count.wrapping_add(1));
     }
 
@@ -288,8 +292,8 @@ impl Store {
     ///
     /// # Errors
     /// [`AddError::Taken`] for a name in use.
-    pub async fn add_site(&self, name: &str, now: Millis) -> Result<String, AddError> {
-        let random = |length| secret::random_word(length).map_err(StoreError::Random);
+    pub async fn add_site(&self, name: &str, now: Millis) -> Result<String, AddSiteError> {
+        let random = |length| secret::random_word(length).map_err(AdminStoreError::Random);
         // 120 bits: not to be guessed within a day, whatever the rate.
         let (id, code) = (random(16)?, random(24)?);
         let site = sqlx::query(
@@ -298,16 +302,16 @@ impl Store {
         )
         .bind(id)
         .bind(name)
-        .bind(folded(name))
+        .bind(fold_case(name))
         .bind(int(now.0)?)
         .bind(secret::sha256(code.as_bytes()))
         .bind(int(now.0.saturating_add(CODE_TTL_MS))?);
         match self.execute(site).await {
             Ok(_) => Ok(secret::grouped(&code)),
             Err(sqlx::Error::Database(error)) if error.is_unique_violation() => {
-                Err(AddError::Taken(name.to_owned()))
+                Err(AddSiteError::Taken(name.to_owned()))
             }
-            Err(error) => Err(StoreError::from(error).into()),
+            Err(error) => Err(AdminStoreError::from(error).into()),
         }
     }
 
@@ -315,13 +319,13 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn revoke_site(&self, name: &str, now: Millis) -> Result<bool, StoreError> {
+    pub async fn revoke_site(&self, name: &str, now: Millis) -> Result<bool, AdminStoreError> {
         let mut tx = self.begin().await?;
         let key: Option<i64> = sqlx::query_scalar(
             "UPDATE sites SET revoked_at_ms = $1 WHERE folded = $2 AND revoked_at_ms IS NULL RETURNING key",
         )
         .bind(int(now.0)?)
-        .bind(folded(name))
+        .bind(fold_case(name))
         .fetch_optional(&mut *tx)
         .await?;
         // What was never handed over is not kept: settings can carry passwords.
@@ -342,18 +346,18 @@ impl Store {
         .execute(&mut *tx)
         .await?;
         tx.commit().await?;
-        self.changed();
+        self.notify_changed();
         Ok(key.is_some())
     }
 
     /// The key of a site that is not revoked.
-    pub(crate) async fn site_key(&self, name: &str) -> Result<Option<i64>, StoreError> {
+    pub(crate) async fn site_key(&self, name: &str) -> Result<Option<i64>, AdminStoreError> {
         let key = sqlx::query_scalar("SELECT key FROM sites WHERE folded = $1 AND revoked_at_ms IS NULL");
-        Ok(key.bind(folded(name)).fetch_optional(&self.read).await?)
+        Ok(key.bind(fold_case(name)).fetch_optional(&self.read).await?)
     }
 
     /// The name under which the cluster of a revoked registration was enrolled since.
-    pub(crate) async fn successor(&self, site: i64) -> Result<Option<String>, StoreError> {
+    pub(crate) async fn successor(&self, site: i64) -> Result<Option<String>, AdminStoreError> {
         let name = sqlx::query_scalar(
             "SELECT later.name FROM sites old JOIN sites later ON later.cluster_id = old.cluster_id
              WHERE old.key = $1 AND later.enrolled_at_ms > old.enrolled_at_ms
@@ -365,7 +369,7 @@ impl Store {
     /// Binds the site of a code to a cluster. Gives the site's id and name.
     pub(crate) async fn register(
         &self,
-        registration: &Registration<'_>,
+        registration: &SiteRegistration<'_>,
         now: Millis,
     ) -> Result<(String, String), RegisterError> {
         let mut tx = self.begin().await?;
@@ -383,7 +387,9 @@ impl Store {
         let site = find_code(&mut tx, registration.code).await?.ok_or(RegisterError::Wrong)?;
         match &site.request_sha256 {
             // The reply got lost and the same keys ask again.
-            Some(used) if secret::same(used, registration.request_sha256) => return Ok((site.id, site.name)),
+            Some(used) if secret::constant_time_eq(used, registration.request_sha256) => {
+                return Ok((site.id, site.name));
+            }
             Some(_) => return Err(RegisterError::Used),
             None if uint(site.code_expires_ms) < now.0 => return Err(RegisterError::Expired),
             None => {}
@@ -394,7 +400,7 @@ impl Store {
             return Err(RegisterError::Enrolled(name));
         }
         // The bills of the first site begin with this month, and those of later ones where the last bills ended.
-        let begins = Month::open(&self.zone, now).period(&self.zone).from;
+        let begins = Month::first_not_final(&self.zone, now).period(&self.zone).from;
         let begin = sqlx::query("UPDATE history SET ended_ms = $1 WHERE ended_ms = 0").bind(int(begins.0)?);
         begin.execute(&mut *tx).await?;
         let bound = sqlx::query(
@@ -416,16 +422,16 @@ impl Store {
         for (node, name) in registration.nodes {
             put_node(&mut tx, site.key, *node, name).await?;
         }
-        for statement in COME_ALONG {
+        for statement in CARRY_OVER_SQL {
             sqlx::query(statement).bind(site.key).execute(&mut *tx).await?;
         }
         tx.commit().await?;
-        self.changed();
+        self.notify_changed();
         Ok((site.id, site.name))
     }
 
     /// The enrolled, unrevoked site that a certificate names.
-    pub(crate) async fn welcome_site(&self, id: &str) -> Result<Option<Site>, StoreError> {
+    pub(crate) async fn authorized_site(&self, id: &str) -> Result<Option<AuthorizedSite>, AdminStoreError> {
         let row: Option<(i64, String, Vec<u8>)> = sqlx::query_as(
             "SELECT key, name, cluster_id FROM sites
              WHERE id = $1 AND revoked_at_ms IS NULL AND cluster_id IS NOT NULL",
@@ -433,11 +439,11 @@ impl Store {
         .bind(id)
         .fetch_optional(&self.streams)
         .await?;
-        Ok(row.map(|(key, name, cluster_id)| Site { key, name, cluster_id }))
+        Ok(row.map(|(key, name, cluster_id)| AuthorizedSite { key, name, cluster_id }))
     }
 
     /// Remembers what nodes are called.
-    pub(crate) async fn put_nodes(&self, site: i64, nodes: &[(u64, String)]) -> Result<(), StoreError> {
+    pub(crate) async fn put_nodes(&self, site: i64, nodes: &[(u64, String)]) -> Result<(), AdminStoreError> {
         let mut tx = self.begin().await?;
         for (node, name) in nodes {
             put_node(&mut tx, site, *node, name).await?;
@@ -448,7 +454,7 @@ impl Store {
 
 /// What is known of a cluster's devices goes on under its new registration `$1`, or those that are switched off would be
 /// missing. Not who was removed: that a node may have said that had no right to.
-const COME_ALONG: [&str; 8] = [
+const CARRY_OVER_SQL: [&str; 8] = [
     concat!(
         "INSERT INTO devices (site, id, zone, unit, address, octets, node, vendor, model, serial, name, location, asset,
                               status, total, lowest, search, first_seen_ms, metered_at_ms, expired_at_ms, tally, reading,
@@ -502,12 +508,17 @@ async fn find_code(tx: &mut Transaction<'_, Any>, code: &str) -> Result<Option<C
     )
     .fetch_all(&mut **tx)
     .await?;
-    Ok(rows
-        .into_iter()
-        .fold(None, |found, row| if secret::same(&row.code_sha256, &hash) { Some(row) } else { found }))
+    Ok(rows.into_iter().fold(None, |found, row| {
+        if secret::constant_time_eq(&row.code_sha256, &hash) { Some(row) } else { found }
+    }))
 }
 
-async fn put_node(tx: &mut Transaction<'_, Any>, site: i64, node: u64, name: &str) -> Result<(), StoreError> {
+async fn put_node(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    node: u64,
+    name: &str,
+) -> Result<(), AdminStoreError> {
     sqlx::query(
         "INSERT INTO nodes (site, node, name) VALUES ($1, $2, $3)
          ON CONFLICT (site, node) DO UPDATE SET name = excluded.name",
@@ -526,7 +537,7 @@ mod tests {
 
     #[test]
     fn a_database_of_another_release_is_refused_with_what_helps() {
-        let text = StoreError::from(MigrateError::VersionMissing(10)).to_string();
+        let text = AdminStoreError::from(MigrateError::VersionMissing(10)).to_string();
         assert!(text.ends_with("begin with an empty database and enrol the sites anew"), "{text}");
     }
 }

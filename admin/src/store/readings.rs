@@ -3,12 +3,12 @@
 use anyhow::Context as _;
 use futures::TryStreamExt as _;
 
-use crate::console::listing::{ReadingLine, decode, time};
-use crate::store::database::folded;
-use crate::store::{Store, StoreError, uint};
+use crate::console::listing::{ReadingLine, decode_reading, format_time};
+use crate::store::database::fold_case;
+use crate::store::{AdminStore, AdminStoreError, uint};
 
 #[derive(sqlx::FromRow)]
-struct ReadingRow {
+struct ReadingDbRow {
     key: i64,
     site: String,
     id: String,
@@ -23,7 +23,7 @@ struct ReadingRow {
 }
 
 /// Readings, with what their site and node are called.
-const READINGS: &str =
+const READINGS_SQL: &str =
     "SELECT r.key, s.name AS site, r.id, r.device, r.unit, r.at_ms, coalesce(n.name, CAST(r.node AS TEXT)) AS node,
             r.epoch, r.seq, r.late, r.reading
      FROM readings r JOIN sites s ON s.key = r.site
@@ -33,18 +33,18 @@ const READINGS: &str =
 /// would use an index for `$4 IS NULL OR r.site = $4`.
 fn page_sql(one: bool) -> String {
     let of = if one { "r.site = $4 AND " } else { "" };
-    format!("{READINGS} WHERE {of}r.key > $1 AND r.key <= $2 ORDER BY r.key LIMIT $3")
+    format!("{READINGS_SQL} WHERE {of}r.key > $1 AND r.key <= $2 ORDER BY r.key LIMIT $3")
 }
 
 /// The latest `$3` readings of device `$2` of site `$1`, also those of former registrations of its cluster. Keys are sorted, not
 /// readings.
-const HISTORY: &str = "WHERE r.key IN
+const HISTORY_FILTER_SQL: &str = "WHERE r.key IN
         (SELECT key FROM readings WHERE device = $2
              AND site IN (SELECT o.key FROM sites s JOIN sites o ON o.cluster_id = s.cluster_id WHERE s.folded = $1)
          ORDER BY at_ms DESC, key DESC LIMIT $3)
      ORDER BY r.at_ms DESC, r.key DESC";
 
-impl Store {
+impl AdminStore {
     /// Readings in the order in which they were stored, those behind `after`.
     ///
     /// # Errors
@@ -54,14 +54,19 @@ impl Store {
         site: Option<&str>,
         after: i64,
         limit: u32,
-    ) -> Result<Vec<ReadingLine>, StoreError> {
-        let mut last = self.last_in_order().await?;
+    ) -> Result<Vec<ReadingLine>, AdminStoreError> {
+        let mut last = self.last_stable_key().await?;
         let Some(name) = site else {
-            return Ok(self.page(None, after, last, limit).await?.into_iter().map(reading_line).collect());
+            return Ok(self
+                .readings_page(None, after, last, limit)
+                .await?
+                .into_iter()
+                .map(reading_line)
+                .collect());
         };
         let mut rows = Vec::new();
         for registration in self.registrations(name).await? {
-            rows.extend(self.page(Some(registration), after, last, limit).await?);
+            rows.extend(self.readings_page(Some(registration), after, last, limit).await?);
             rows.sort_unstable_by_key(|row| row.key);
             rows.truncate(limit as usize);
             // What is behind a full page is not on it.
@@ -71,24 +76,24 @@ impl Store {
     }
 
     /// All that ever had this name, in their order: a name is free only once its site delivers nothing more.
-    pub(crate) async fn registrations(&self, name: &str) -> Result<Vec<i64>, StoreError> {
+    pub(crate) async fn registrations(&self, name: &str) -> Result<Vec<i64>, AdminStoreError> {
         let keys = sqlx::query_scalar("SELECT key FROM sites WHERE folded = $1 ORDER BY key");
-        Ok(keys.bind(folded(name)).fetch_all(&self.read).await?)
+        Ok(keys.bind(fold_case(name)).fetch_all(&self.read).await?)
     }
 
     /// Whether a site has this name, or had it.
-    pub(crate) async fn knows_site(&self, name: &str) -> Result<bool, StoreError> {
+    pub(crate) async fn knows_site(&self, name: &str) -> Result<bool, AdminStoreError> {
         Ok(!self.registrations(name).await?.is_empty())
     }
 
     /// Readings behind `after` and up to `last`, of one registration or of all.
-    async fn page(
+    async fn readings_page(
         &self,
         registration: Option<i64>,
         after: i64,
         last: i64,
         limit: u32,
-    ) -> Result<Vec<ReadingRow>, sqlx::Error> {
+    ) -> Result<Vec<ReadingDbRow>, sqlx::Error> {
         let sql = sqlx::AssertSqlSafe(page_sql(registration.is_some()));
         let mut page = sqlx::query_as(sql).bind(after).bind(last).bind(i64::from(limit));
         if let Some(registration) = registration {
@@ -106,10 +111,10 @@ impl Store {
         site: &str,
         device: &str,
         limit: u32,
-    ) -> Result<Vec<ReadingLine>, StoreError> {
-        let sql = sqlx::AssertSqlSafe(format!("{READINGS} {HISTORY}"));
-        let rows: Vec<ReadingRow> = sqlx::query_as(sql)
-            .bind(folded(site))
+    ) -> Result<Vec<ReadingLine>, AdminStoreError> {
+        let sql = sqlx::AssertSqlSafe(format!("{READINGS_SQL} {HISTORY_FILTER_SQL}"));
+        let rows: Vec<ReadingDbRow> = sqlx::query_as(sql)
+            .bind(fold_case(site))
             .bind(device)
             .bind(i64::from(limit))
             .fetch_all(&self.read)
@@ -121,11 +126,11 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn count_readings(&self, site: Option<&str>) -> Result<u64, StoreError> {
+    pub async fn count_readings(&self, site: Option<&str>) -> Result<u64, AdminStoreError> {
         let count: i64 = sqlx::query_scalar(
             "SELECT count(*) FROM readings r JOIN sites s ON s.key = r.site WHERE $1 IS NULL OR s.folded = $1",
         )
-        .bind(site.map(folded))
+        .bind(site.map(fold_case))
         .fetch_one(&self.read)
         .await?;
         Ok(uint(count))
@@ -156,13 +161,13 @@ impl Store {
     }
 }
 
-fn reading_line(row: ReadingRow) -> ReadingLine {
-    let reading = decode(&row.reading);
+fn reading_line(row: ReadingDbRow) -> ReadingLine {
+    let reading = decode_reading(&row.reading);
     ReadingLine {
         id: row.id,
         device: row.device,
         unit: row.unit,
-        at: time(row.at_ms),
+        at: format_time(row.at_ms),
         node: row.node,
         epoch: uint(row.epoch),
         seq: uint(row.seq),
@@ -182,7 +187,7 @@ mod tests {
     /// How SQLite carries out a statement.
     async fn steps(statement: &str) -> Vec<String> {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), None).await.unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
         let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
         let plan: Vec<(i64, i64, i64, String)> = sqlx::query_as(sql).fetch_all(&store.read).await.unwrap();
         store.close().await;
@@ -198,7 +203,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_devices_history_is_looked_up_by_it() {
-        let steps = steps(&format!("{READINGS} {HISTORY}")).await;
+        let steps = steps(&format!("{READINGS_SQL} {HISTORY_FILTER_SQL}")).await;
         assert!(steps.iter().any(|step| step.contains("(site=? AND device=?)")), "{steps:?}");
         assert!(!steps.iter().any(|step| step.starts_with("SCAN r")), "{steps:?}");
     }

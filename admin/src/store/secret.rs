@@ -3,8 +3,8 @@
 use ring::digest::{SHA256, digest};
 
 /// SHA-256, the only form in which a secret is kept.
-pub(crate) fn sha256(octets: &[u8]) -> Vec<u8> {
-    digest(&SHA256, octets).as_ref().to_vec()
+pub(crate) fn sha256(bytes: &[u8]) -> Vec<u8> {
+    digest(&SHA256, bytes).as_ref().to_vec()
 }
 
 /// So many letters and digits, without `0`, `1`, `i` and `o`: five bits of the operating system's randomness each.
@@ -13,9 +13,9 @@ pub(crate) fn sha256(octets: &[u8]) -> Vec<u8> {
 /// When the operating system has no randomness to give.
 pub(crate) fn random_word(length: usize) -> Result<String, getrandom::Error> {
     const ALPHABET: &[u8; 32] = b"abcdefghjklmnpqrstuvwxyz23456789";
-    let mut octets = vec![0; length];
-    getrandom::fill(&mut octets)?;
-    Ok(octets.iter().map(|octet| char::from(ALPHABET[usize::from(octet % 32)])).collect())
+    let mut bytes = vec![0; length];
+    getrandom::fill(&mut bytes)?;
+    Ok(bytes.iter().map(|octet| char::from(ALPHABET[usize::from(octet % 32)])).collect())
 }
 
 /// `abcde-fghjk-…`, for people who have to type it.
@@ -30,7 +30,7 @@ pub(crate) fn ungrouped(code: &str) -> String {
 }
 
 /// Takes the same time whatever the difference is.
-pub(crate) fn same(a: &[u8], b: &[u8]) -> bool {
+pub(crate) fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     let difference = a.iter().zip(b).fold(0, |all, (x, y)| std::hint::black_box(all | (x ^ y)));
     a.len() == b.len() && difference == 0
 }
@@ -49,9 +49,9 @@ mod tests {
 
     #[test]
     fn comparison_sees_every_difference() {
-        assert!(same(b"abc", b"abc"));
-        assert!(!same(b"abc", b"abd"));
-        assert!(!same(b"abc", b"ab"));
-        assert!(!same(b"", b"a"));
+        assert!(constant_time_eq(b"abc", b"abc"));
+        assert!(!constant_time_eq(b"abc", b"abd"));
+        assert!(!constant_time_eq(b"abc", b"ab"));
+        assert!(!constant_time_eq(b"", b"a"));
     }
 }

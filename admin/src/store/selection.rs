@@ -6,7 +6,7 @@
 
 use quire_proto::address::Mac;
 
-use crate::store::device::searched;
+use crate::store::device::search_text;
 
 /// What a list of devices is narrowed to and how it is ordered.
 #[derive(Clone, Debug, Default)]
@@ -79,7 +79,7 @@ impl DeviceOrder {
 
 /// Of registrations `s` that were revoked, and then followed by one of the same name or cluster, what stands is not said
 /// twice: the later one says it anew. Two joins, because one with an `OR` compares every two sites.
-pub(crate) const CURRENT: &str = "s.key NOT IN (
+pub(crate) const CURRENT_SITES_SQL: &str = "s.key NOT IN (
     SELECT old.key FROM sites old JOIN sites later ON later.cluster_id = old.cluster_id
     WHERE old.revoked_at_ms IS NOT NULL AND later.enrolled_at_ms > old.enrolled_at_ms
     UNION ALL
@@ -87,7 +87,7 @@ pub(crate) const CURRENT: &str = "s.key NOT IN (
     WHERE old.revoked_at_ms IS NOT NULL AND later.enrolled_at_ms > old.enrolled_at_ms)";
 
 /// What is known of devices, and where a human on site typed something else.
-pub(crate) const DEVICES: &str =
+pub(crate) const DEVICES_SELECT: &str =
     "SELECT s.key, s.name AS site, d.id, d.zone, d.address, coalesce(n.name, CAST(d.node AS TEXT)) AS node, d.first_seen_ms,
     d.metered_at_ms, d.expired_at_ms, d.status, d.reading, d.meters,
     t.name AS typed_name, t.location AS typed_location, t.asset AS typed_asset";
@@ -104,7 +104,7 @@ const DEVICE_FILTER: &str = "($1 IS NULL OR s.folded = $1) AND ($2 IS NULL OR d.
           LIKE $3 ESCAPE '\\')";
 
 /// Which devices a list has by whether they are in the reports.
-pub(crate) fn reported(all: bool) -> &'static str {
+pub(crate) fn expiry_filter(all: bool) -> &'static str {
     if all { "1 = 1" } else { "d.expired_at_ms = 0" }
 }
 
@@ -119,7 +119,7 @@ impl DeviceQuery {
         };
         let behind = if self.after.is_some() { " AND (d.site, d.id) > ($8, $7)" } else { "" };
         format!(
-            "{DEVICES} {} AND ($7 IS NULL OR (d.site, d.id) > ($8, $7)){behind} ORDER BY {order} LIMIT $5 OFFSET $6",
+            "{DEVICES_SELECT} {} AND ($7 IS NULL OR (d.site, d.id) > ($8, $7)){behind} ORDER BY {order} LIMIT $5 OFFSET $6",
             self.filtered()
         )
     }
@@ -136,7 +136,7 @@ impl DeviceQuery {
 
     /// Made of literals alone: what people type is bound.
     fn filtered(&self) -> String {
-        let reported = reported(self.all || self.id.is_some());
+        let reported = expiry_filter(self.all || self.id.is_some());
         // The one registration of the name whose devices are listed. With `=` an index has them in order. A search looks at all
         // of them, which is three times as fast in the table's order.
         let registration = "(SELECT max(key) FROM sites WHERE folded = $1 AND enrolled_at_ms IS NOT NULL)";
@@ -147,14 +147,14 @@ impl DeviceQuery {
             (None, ..) | (_, Some(_), _) => String::new(),
         };
         let of_id = if self.id.is_some() { " AND d.id = $2" } else { "" };
-        format!("{DEVICES_FROM} WHERE {CURRENT} AND {reported} AND {DEVICE_FILTER}{of_site}{of_id}")
+        format!("{DEVICES_FROM} WHERE {CURRENT_SITES_SQL} AND {reported} AND {DEVICE_FILTER}{of_site}{of_id}")
     }
 }
 
 /// What people type, anywhere in the text.
-pub(crate) fn pattern(text: &str) -> String {
+pub(crate) fn like_pattern(text: &str) -> String {
     let mut pattern = String::from("%");
-    for character in searched([Some(text)]).chars() {
+    for character in search_text([Some(text)]).chars() {
         if matches!(character, '%' | '_' | '\\') {
             pattern.push('\\');
         }
@@ -165,17 +165,17 @@ pub(crate) fn pattern(text: &str) -> String {
 }
 
 /// The same of a hardware address, however it is written: rows have it with colons.
-pub(crate) fn card(text: &str) -> Option<String> {
-    text.parse().ok().map(|mac: Mac| pattern(&mac.to_string()))
+pub(crate) fn mac_pattern(text: &str) -> Option<String> {
+    text.parse().ok().map(|mac: Mac| like_pattern(&mac.to_string()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Store;
+    use crate::store::AdminStore;
 
     /// How SQLite carries out a statement.
-    async fn steps(store: &Store, statement: &str) -> Vec<String> {
+    async fn steps(store: &AdminStore, statement: &str) -> Vec<String> {
         let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
         let plan: Vec<(i64, i64, i64, String)> = sqlx::query_as(sql).fetch_all(&store.read).await.unwrap();
         plan.into_iter().map(|step| step.3).collect()
@@ -184,7 +184,7 @@ mod tests {
     #[tokio::test]
     async fn no_page_walks_through_the_devices_of_all_sites() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), None).await.unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
         let site = DeviceQuery { site: Some("acme".to_owned()), ..DeviceQuery::default() };
         let model = DeviceQuery { order: DeviceOrder::Model, ..site.clone() };
         let one = DeviceQuery { id: Some("d".to_owned()), ..site.clone() };
@@ -201,7 +201,7 @@ mod tests {
     #[tokio::test]
     async fn the_page_of_a_site_sorts_none_of_its_devices() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), None).await.unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
         for descending in [false, true] {
             let (site, order) = (Some("acme".to_owned()), DeviceOrder::Model);
             let page = DeviceQuery { site, order, descending, ..DeviceQuery::default() };

@@ -6,14 +6,14 @@ use clap::ValueEnum;
 use quire_proto::id::Millis;
 use serde::Serialize;
 
-use crate::console::listing::time;
-use crate::store::database::storable;
+use crate::console::listing::format_time;
+use crate::store::database::strip_nul;
 use crate::store::secret;
-use crate::store::{Store, StoreError, int};
+use crate::store::{AdminStore, AdminStoreError, int};
 
 /// What a token allows. Console and API only read, so every role allows that, and no more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Role {
+pub enum AdminTokenRole {
     /// Reads everything that is not secret.
     Viewer,
     /// Reads, as a viewer does: sites are asked by the command line alone.
@@ -22,21 +22,23 @@ pub enum Role {
     Admin,
 }
 
-impl Role {
+impl AdminTokenRole {
     fn word(self) -> &'static str {
         match self {
-            Role::Viewer => "viewer",
-            Role::Operator => "operator",
-            Role::Admin => "admin",
+            AdminTokenRole::Viewer => "viewer",
+            AdminTokenRole::Operator => "operator",
+            AdminTokenRole::Admin => "admin",
         }
     }
 
     fn from_word(word: &str) -> Option<Self> {
-        [Role::Viewer, Role::Operator, Role::Admin].into_iter().find(|role| role.word() == word)
+        [AdminTokenRole::Viewer, AdminTokenRole::Operator, AdminTokenRole::Admin]
+            .into_iter()
+            .find(|role| role.word() == word)
     }
 }
 
-impl fmt::Display for Role {
+impl fmt::Display for AdminTokenRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.word())
     }
@@ -54,15 +56,19 @@ pub struct TokenLine {
 }
 
 /// Longer than any token: what is longer is not looked up.
-const TOKEN_MAX: usize = 128;
+const MAX_TOKEN_BYTES: usize = 128;
 
-impl Store {
+impl AdminStore {
     /// Makes a token: `qa_<id>_<secret>`, of which only a hash stays.
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn create_api_token(&self, role: Role, now: Millis) -> Result<String, StoreError> {
-        let random = |length| secret::random_word(length).map_err(StoreError::Random);
+    pub async fn create_api_token(
+        &self,
+        role: AdminTokenRole,
+        now: Millis,
+    ) -> Result<String, AdminStoreError> {
+        let random = |length| secret::random_word(length).map_err(AdminStoreError::Random);
         let (id, word) = (random(8)?, random(32)?);
         let token = sqlx::query(
             "INSERT INTO api_tokens (id, secret_sha256, role, created_at_ms) VALUES ($1, $2, $3, $4)",
@@ -79,12 +85,12 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn api_tokens(&self) -> Result<Vec<TokenLine>, StoreError> {
+    pub async fn api_tokens(&self) -> Result<Vec<TokenLine>, AdminStoreError> {
         let rows: Vec<(String, String, i64)> =
             sqlx::query_as("SELECT id, role, created_at_ms FROM api_tokens ORDER BY created_at_ms, id")
                 .fetch_all(&self.read)
                 .await?;
-        let line = |(id, role, created)| TokenLine { id, role, created_at: time(created) };
+        let line = |(id, role, created)| TokenLine { id, role, created_at: format_time(created) };
         Ok(rows.into_iter().map(line).collect())
     }
 
@@ -92,7 +98,7 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn revoke_api_token(&self, id: &str) -> Result<bool, StoreError> {
+    pub async fn revoke_api_token(&self, id: &str) -> Result<bool, AdminStoreError> {
         let gone = self.execute(sqlx::query("DELETE FROM api_tokens WHERE id = $1").bind(id)).await?;
         Ok(gone.rows_affected() > 0)
     }
@@ -101,15 +107,17 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`] when the store fails.
-    pub async fn role(&self, token: &str) -> Result<Option<Role>, StoreError> {
+    pub async fn token_role(&self, token: &str) -> Result<Option<AdminTokenRole>, AdminStoreError> {
         let parts = token.strip_prefix("qa_").and_then(|rest| rest.split_once('_'));
-        let Some((id, word)) = parts.filter(|_| token.len() <= TOKEN_MAX) else { return Ok(None) };
+        let Some((id, word)) = parts.filter(|_| token.len() <= MAX_TOKEN_BYTES) else { return Ok(None) };
         let row: Option<(Vec<u8>, String)> =
             sqlx::query_as("SELECT secret_sha256, role FROM api_tokens WHERE id = $1")
-                .bind(storable(id))
+                .bind(strip_nul(id))
                 .fetch_optional(&self.read)
                 .await?;
         let hash = secret::sha256(word.as_bytes());
-        Ok(row.filter(|(stored, _)| secret::same(stored, &hash)).and_then(|(_, role)| Role::from_word(&role)))
+        Ok(row
+            .filter(|(stored, _)| secret::constant_time_eq(stored, &hash))
+            .and_then(|(_, role)| AdminTokenRole::from_word(&role)))
     }
 }

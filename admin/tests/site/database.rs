@@ -9,7 +9,7 @@ use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{Connection as _, Executor as _, PgConnection, SqliteConnection};
 
 /// The database that belongs to a data directory; `None` is SQLite.
-pub async fn of(data_dir: &Path) -> Option<DatabaseUrl> {
+pub async fn url_for(data_dir: &Path) -> Option<DatabaseUrl> {
     let on_postgres = env!("CARGO_CRATE_NAME") == "postgres";
     if on_postgres { Some(url(data_dir).await.parse().unwrap()) } else { None }
 }
@@ -21,7 +21,7 @@ pub async fn connect(data_dir: &Path) -> PgConnection {
 
 /// Carries out statements on the database of a data directory, beside its server.
 pub async fn execute(data_dir: &Path, statements: &'static str) {
-    if of(data_dir).await.is_some() {
+    if url_for(data_dir).await.is_some() {
         connect(data_dir).await.execute(statements).await.unwrap();
         return;
     }

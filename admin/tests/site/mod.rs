@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
-use quire_admin::store::Store;
+use quire_admin::store::AdminStore;
 use quire_admin::store::database::DatabaseUrl;
-use quire_admin::{Options, Server};
+use quire_admin::{Server, ServerOptions};
 use quire_proto::reading::{Counters, Facts, Reading, Status, Supply, SupplyKind, SupplyState, Via};
 use quire_proto::upstream::enrollment_client::EnrollmentClient;
 use quire_proto::upstream::link_client::LinkClient;
@@ -38,26 +38,26 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
 
 /// A server of this test.
-pub struct Admin {
+pub struct AdminFixture {
     pub listen: SocketAddr,
     pub console: SocketAddr,
     pub pin: String,
-    pub store: Store,
+    pub store: AdminStore,
     stop: CancellationToken,
     task: tokio::task::JoinHandle<anyhow::Result<()>>,
 }
 
-impl Admin {
-    pub async fn start(dir: &Path) -> Admin {
-        Admin::start_on(dir, database::of(dir).await).await
+impl AdminFixture {
+    pub async fn start(dir: &Path) -> AdminFixture {
+        AdminFixture::start_on(dir, database::url_for(dir).await).await
     }
 
-    pub async fn start_on(dir: &Path, database: Option<DatabaseUrl>) -> Admin {
+    pub async fn start_on(dir: &Path, database: Option<DatabaseUrl>) -> AdminFixture {
         let stop = CancellationToken::new();
         let server = Server::start(&options(dir, database), stop.clone()).await.unwrap();
         let (listen, console, pin) = (server.listen(), server.console(), server.pin().to_owned());
         let store = server.store().clone();
-        Admin { listen, console, pin, store, stop, task: tokio::spawn(server.wait()) }
+        AdminFixture { listen, console, pin, store, stop, task: tokio::spawn(server.wait()) }
     }
 
     pub async fn stop(self) {
@@ -80,15 +80,15 @@ impl Admin {
     }
 }
 
-pub fn options(dir: &Path, database: Option<DatabaseUrl>) -> Options {
+pub fn options(dir: &Path, database: Option<DatabaseUrl>) -> ServerOptions {
     let free = SocketAddr::from(([127, 0, 0, 1], 0));
     let time_zone = jiff::tz::TimeZone::UTC;
-    Options { data_dir: dir.to_owned(), database, listen: free, console: free, login: false, time_zone }
+    ServerOptions { data_dir: dir.to_owned(), database, listen: free, console: free, login: false, time_zone }
 }
 
 /// A store of its own on the same database, as the command line has it.
-pub async fn open(dir: &Path) -> Store {
-    Store::open(dir, database::of(dir).await.as_ref()).await.unwrap()
+pub async fn open(dir: &Path) -> AdminStore {
+    AdminStore::open(dir, database::url_for(dir).await.as_ref()).await.unwrap()
 }
 
 pub fn now() -> quire_proto::id::Millis {
@@ -98,9 +98,9 @@ pub fn now() -> quire_proto::id::Millis {
 
 /// Believes the server when the last certificate of its chain has the pinned hash; then checks the chain.
 #[derive(Debug)]
-struct Pinned(String);
+struct PinnedVerifier(String);
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -153,7 +153,7 @@ fn client(pin: &str) -> rustls::ConfigBuilder<ClientConfig, rustls::client::Want
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Pinned(pin.to_owned())))
+        .with_custom_certificate_verifier(Arc::new(PinnedVerifier(pin.to_owned())))
 }
 
 pub async fn connect(
@@ -179,7 +179,7 @@ pub async fn anonymous(address: SocketAddr, pin: &str) -> Result<Channel, tonic:
 }
 
 /// A cluster with the keys of its nodes, which are numbered from 1.
-pub struct Cluster {
+pub struct MockSiteCluster {
     pub id: Vec<u8>,
     keys: Vec<KeyPair>,
     certificates: Vec<Vec<u8>>,
@@ -187,10 +187,16 @@ pub struct Cluster {
     pub site: String,
 }
 
-impl Cluster {
-    pub fn new(id: u8, nodes: usize) -> Cluster {
+impl MockSiteCluster {
+    pub fn new(id: u8, nodes: usize) -> MockSiteCluster {
         let keys = (0..nodes).map(|_| KeyPair::generate().unwrap()).collect();
-        Cluster { id: vec![id; 16], keys, certificates: Vec::new(), pin: String::new(), site: String::new() }
+        MockSiteCluster {
+            id: vec![id; 16],
+            keys,
+            certificates: Vec::new(),
+            pin: String::new(),
+            site: String::new(),
+        }
     }
 
     pub fn request(&self, code: &str) -> RegisterRequest {
@@ -203,7 +209,11 @@ impl Cluster {
         }
     }
 
-    pub async fn try_enroll(&mut self, admin: &Admin, code: &str) -> Result<RegisterReply, tonic::Status> {
+    pub async fn try_enroll(
+        &mut self,
+        admin: &AdminFixture,
+        code: &str,
+    ) -> Result<RegisterReply, tonic::Status> {
         self.enroll_at(admin.listen, &admin.pin, code).await
     }
 
@@ -221,7 +231,7 @@ impl Cluster {
         Ok(reply)
     }
 
-    pub async fn enroll(&mut self, admin: &Admin, code: &str) {
+    pub async fn enroll(&mut self, admin: &AdminFixture, code: &str) {
         self.try_enroll(admin, code).await.unwrap();
     }
 
@@ -233,8 +243,8 @@ impl Cluster {
         connect(address, config).await.unwrap()
     }
 
-    pub async fn link(&self, address: SocketAddr, node: usize) -> Link {
-        Link::open(self.channel(address, node).await).await.unwrap()
+    pub async fn link(&self, address: SocketAddr, node: usize) -> MockSiteLink {
+        MockSiteLink::open(self.channel(address, node).await).await.unwrap()
     }
 
     pub fn hello(&self, node: u64) -> from_site::What {
@@ -259,7 +269,7 @@ impl Cluster {
     }
 
     /// A link that was welcomed, and the mark.
-    pub async fn welcomed(&self, address: SocketAddr, node: usize, epoch: u64) -> (Link, u64) {
+    pub async fn welcomed(&self, address: SocketAddr, node: usize, epoch: u64) -> (MockSiteLink, u64) {
         let mut link = self.link(address, node).await;
         link.send(epoch, self.hello(node as u64)).await;
         match link.next().await {
@@ -278,16 +288,16 @@ pub fn csr(node: u64, key: &KeyPair) -> CertificateRequest {
 }
 
 /// One stream.
-pub struct Link {
+pub struct MockSiteLink {
     to: mpsc::Sender<FromSite>,
     from: Streaming<ToSite>,
 }
 
-impl Link {
-    pub async fn open(channel: Channel) -> Result<Link, tonic::Status> {
+impl MockSiteLink {
+    pub async fn open(channel: Channel) -> Result<MockSiteLink, tonic::Status> {
         let (to, outbound) = mpsc::channel(16);
         let from = LinkClient::new(channel).stream(ReceiverStream::new(outbound)).await?.into_inner();
-        Ok(Link { to, from })
+        Ok(MockSiteLink { to, from })
     }
 
     pub async fn send(&self, epoch: u64, what: from_site::What) {
@@ -347,11 +357,11 @@ pub fn received(answer: Option<to_site::What>) -> u64 {
 }
 
 /// A Web Admin at which a cluster of three nodes is enrolled as `acme-berlin`.
-pub async fn enrolled() -> (tempfile::TempDir, Admin, Cluster) {
+pub async fn enrolled() -> (tempfile::TempDir, AdminFixture, MockSiteCluster) {
     let dir = tempfile::tempdir().unwrap();
-    let admin = Admin::start(dir.path()).await;
+    let admin = AdminFixture::start(dir.path()).await;
     let code = admin.add_site("acme-berlin").await;
-    let mut cluster = Cluster::new(7, 3);
+    let mut cluster = MockSiteCluster::new(7, 3);
     cluster.enroll(&admin, &code).await;
     (dir, admin, cluster)
 }

@@ -6,7 +6,7 @@ use quire_proto::upstream::to_site::What;
 use quire_proto::upstream::{OpenAlerts, from_site};
 use ring::digest::{SHA256, digest};
 
-use crate::site::{Admin, Cluster, Link, enrolled, entry, received};
+use crate::site::{AdminFixture, MockSiteCluster, MockSiteLink, enrolled, entry, received};
 
 fn alert(id: &str, open: bool) -> AlertNews {
     AlertNews {
@@ -23,11 +23,11 @@ fn alert(id: &str, open: bool) -> AlertNews {
     }
 }
 
-fn told(seq: u64, alert: AlertNews) -> Vec<u8> {
+fn alert_entry(seq: u64, alert: AlertNews) -> Vec<u8> {
     OutboxEntry { seq, alert: Some(alert), ..OutboxEntry::default() }.encode_to_vec()
 }
 
-async fn states(admin: &Admin) -> Vec<(String, &'static str)> {
+async fn states(admin: &AdminFixture) -> Vec<(String, &'static str)> {
     let alerts = admin.store.alerts(Some("acme-berlin"), i64::MAX, 0).await.unwrap();
     alerts.into_iter().map(|alert| (alert.id, alert.state)).collect()
 }
@@ -36,19 +36,19 @@ async fn states(admin: &Admin) -> Vec<(String, &'static str)> {
 async fn an_alert_is_there_once_as_it_was_said_last() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    let batch = vec![entry(1), told(2, alert("a", true)), told(3, alert("b", true)), entry(4)];
+    let batch = vec![entry(1), alert_entry(2, alert("a", true)), alert_entry(3, alert("b", true)), entry(4)];
     assert_eq!(received(link.batch(5, 1, batch.clone()).await), 4);
     // The answer got lost, and a new leader says all of it again, and what happened since.
     let (mut link, through) = cluster.welcomed(admin.listen, 2, 6).await;
     assert_eq!(through, 4);
     assert_eq!(received(link.batch(6, 1, batch).await), 4);
-    assert_eq!(received(link.batch(6, 5, vec![told(5, alert("a", false))]).await), 5);
+    assert_eq!(received(link.batch(6, 5, vec![alert_entry(5, alert("a", false))]).await), 5);
     assert_eq!(states(&admin).await, [("b".to_owned(), "open"), ("a".to_owned(), "cleared")]);
     assert_eq!(admin.store.count_open_alerts().await.unwrap(), 1);
     // What is said last counts, also of a site that was put back to an earlier day and gives numbers again.
-    assert_eq!(received(link.batch(6, 6, vec![told(6, alert("a", true))]).await), 6);
+    assert_eq!(received(link.batch(6, 6, vec![alert_entry(6, alert("a", true))]).await), 6);
     assert_eq!(admin.store.count_open_alerts().await.unwrap(), 2);
-    assert_eq!(received(link.batch(6, 7, vec![told(7, alert("a", false))]).await), 7);
+    assert_eq!(received(link.batch(6, 7, vec![alert_entry(7, alert("a", false))]).await), 7);
     assert_eq!(states(&admin).await.len(), 2);
     assert_eq!(admin.store.count_open_alerts().await.unwrap(), 1);
     let cleared = admin.store.alerts(None, 10, 1).await.unwrap().remove(0);
@@ -65,7 +65,7 @@ fn sha256(text: &str) -> Vec<u8> {
 }
 
 /// A stream, and what the Web Admin says of the alerts that it holds open.
-async fn welcomed(admin: &Admin, cluster: &Cluster, epoch: u64) -> (Link, Vec<u8>) {
+async fn welcomed(admin: &AdminFixture, cluster: &MockSiteCluster, epoch: u64) -> (MockSiteLink, Vec<u8>) {
     let mut link = cluster.link(admin.listen, 1).await;
     link.send(epoch, cluster.hello(1)).await;
     match link.next().await {
@@ -79,15 +79,15 @@ async fn welcomed(admin: &Admin, cluster: &Cluster, epoch: u64) -> (Link, Vec<u8
 async fn alerts_are_open_as_the_site_knows_them_after_it_lost_days() {
     let (_dir, admin, cluster) = enrolled().await;
     let code = admin.add_site("another").await;
-    let mut other = Cluster::new(8, 1);
+    let mut other = MockSiteCluster::new(8, 1);
     other.enroll(&admin, &code).await;
     let (mut link, _) = other.welcomed(admin.listen, 1, 5).await;
-    assert_eq!(received(link.batch(5, 1, vec![told(1, alert("lost", true))]).await), 1);
+    assert_eq!(received(link.batch(5, 1, vec![alert_entry(1, alert("lost", true))]).await), 1);
 
     let (mut link, open) = welcomed(&admin, &cluster, 5).await;
     assert_eq!(open, sha256(""));
     let all = [("kept", true), ("lost", true), ("back", false)];
-    let all = (1..).zip(all).map(|(seq, (id, open))| told(seq, alert(id, open)));
+    let all = (1..).zip(all).map(|(seq, (id, open))| alert_entry(seq, alert(id, open)));
     assert_eq!(received(link.batch(5, 1, all.collect()).await), 3);
 
     let (mut link, open) = welcomed(&admin, &cluster, 6).await;
@@ -115,7 +115,7 @@ async fn alerts_are_open_as_the_site_knows_them_after_it_lost_days() {
 async fn alerts_end_with_the_right_of_their_site_to_report() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    assert_eq!(received(link.batch(5, 1, vec![told(1, alert("a", true))]).await), 1);
+    assert_eq!(received(link.batch(5, 1, vec![alert_entry(1, alert("a", true))]).await), 1);
     assert_eq!(admin.store.count_open_alerts().await.unwrap(), 1);
     assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
     assert_eq!(admin.store.count_open_alerts().await.unwrap(), 0);
@@ -126,7 +126,7 @@ async fn alerts_end_with_the_right_of_their_site_to_report() {
     cluster.enroll(&admin, &code).await;
     assert_eq!(states(&admin).await, [("a".to_owned(), "cleared")]);
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 6).await;
-    assert_eq!(received(link.batch(6, 2, vec![told(2, alert("a", true))]).await), 2);
+    assert_eq!(received(link.batch(6, 2, vec![alert_entry(2, alert("a", true))]).await), 2);
     assert_eq!(states(&admin).await, [("a".to_owned(), "open")]);
     admin.stop().await;
 }
@@ -137,7 +137,7 @@ async fn texts_that_are_too_long_are_cut_and_hold_nothing_up() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let long = AlertNews { what: "ü".repeat(20_001), subject: "s".repeat(5_000), ..alert("a", true) };
-    assert_eq!(received(link.batch(5, 1, vec![told(1, long), entry(2)]).await), 2);
+    assert_eq!(received(link.batch(5, 1, vec![alert_entry(1, long), entry(2)]).await), 2);
     let kept = admin.store.alerts(None, 10, 0).await.unwrap().remove(0);
     assert!(kept.what.len() <= 16 * 1024 && kept.what.ends_with('ü'), "{}", kept.what.len());
     admin.stop().await;
@@ -152,7 +152,7 @@ async fn an_alert_that_no_site_sends_is_refused_and_stores_nothing() {
         AlertNews { raised_at_ms: u64::MAX, ..alert("a", true) },
     ] {
         let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-        let answer = link.batch(5, 1, vec![told(1, bad)]).await;
+        let answer = link.batch(5, 1, vec![alert_entry(1, bad)]).await;
         assert!(matches!(answer, Some(What::Refused(_))), "{answer:?}");
         assert!(states(&admin).await.is_empty());
     }

@@ -4,14 +4,14 @@ use prost::Message as _;
 use prost::bytes::Bytes;
 use quire_admin::billing::period::Period;
 use quire_admin::billing::usage::UsageLine;
-use quire_admin::sim::{Enrolled, Stream};
-use quire_admin::store::Store;
+use quire_admin::sim::{EnrolledSite, SiteStream};
+use quire_admin::store::AdminStore;
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::Counters;
 use quire_proto::store::{DeviceNews, OutboxEntry};
 
-use crate::site::Admin;
+use crate::site::AdminFixture;
 
 const DECEMBER: [&str; 2] = ["2023-12-01", "2024-01-01"];
 const JANUARY: [&str; 2] = ["2024-01-01", "2024-02-01"];
@@ -25,36 +25,36 @@ fn at(text: &str) -> Millis {
 }
 
 /// A Web Admin with one site, whose clock is the test's.
-struct World {
+struct BillingFixture {
     dir: tempfile::TempDir,
-    store: Store,
-    stream: Stream,
+    store: AdminStore,
+    stream: SiteStream,
     next: u64,
 }
 
-impl World {
-    async fn new() -> World {
+impl BillingFixture {
+    async fn new() -> BillingFixture {
         let dir = tempfile::tempdir().unwrap();
         let store = crate::site::open(dir.path()).await;
         let start = at("2023-12-05T08:00");
-        assert!(!store.end_month(start).await.unwrap(), "nobody is there to be billed");
+        assert!(!store.finalize_month(start).await.unwrap(), "nobody is there to be billed");
         let stream = enroll(&store, start).await;
-        World { dir, store, stream, next: 1 }
+        BillingFixture { dir, store, stream, next: 1 }
     }
 
     async fn take(&mut self, now: &str, entry: OutboxEntry) {
         let entry = Bytes::from(OutboxEntry { seq: self.next, ..entry }.encode_to_vec());
-        assert_eq!(self.stream.take(self.next, &[entry], at(now)).await.unwrap(), self.next);
+        assert_eq!(self.stream.store_batch(self.next, &[entry], at(now)).await.unwrap(), self.next);
         self.next += 1;
     }
 
     /// Readings come at this time: of which device, when it was read, and its total.
     async fn read(&mut self, now: &str, readings: &[(&str, &str, u64)]) {
-        self.hand_in(now, readings, false).await;
+        self.deliver(now, readings, false).await;
     }
 
     /// The same; `late`: by a node that no longer owns their unit.
-    async fn hand_in(&mut self, now: &str, readings: &[(&str, &str, u64)], late: bool) {
+    async fn deliver(&mut self, now: &str, readings: &[(&str, &str, u64)], late: bool) {
         for (device, read, total) in readings {
             let mut entry = OutboxEntry::decode(&crate::site::entry(self.next)[..]).unwrap();
             let row = entry.row.as_mut().unwrap();
@@ -68,7 +68,7 @@ impl World {
     }
 
     /// The site says that the faces of these devices are this one's.
-    async fn say(&mut self, now: &str, device: &str, of: &[&str]) {
+    async fn send_news(&mut self, now: &str, device: &str, of: &[&str]) {
         let faces = of.iter().map(|device| format!("face of {device}")).collect();
         let news = DeviceNews { device: device.to_owned(), faces, ..DeviceNews::default() };
         self.take(now, OutboxEntry { news: Some(news), ..OutboxEntry::default() }).await;
@@ -82,7 +82,7 @@ impl World {
     }
 
     async fn end_month(&self, now: &str) -> bool {
-        self.store.end_month(at(now)).await.unwrap()
+        self.store.finalize_month(at(now)).await.unwrap()
     }
 
     async fn report(&self, month: [&str; 2]) -> Vec<UsageLine> {
@@ -95,7 +95,7 @@ impl World {
     }
 }
 
-async fn report(store: &Store, site: Option<&str>, [from, to]: [&str; 2]) -> Vec<UsageLine> {
+async fn report(store: &AdminStore, site: Option<&str>, [from, to]: [&str; 2]) -> Vec<UsageLine> {
     store.usage(site, Period { from: at(from), to: at(to) }, None, 100).await.unwrap()
 }
 
@@ -103,8 +103,8 @@ fn short(lines: Vec<UsageLine>) -> Vec<(String, u64, bool)> {
     lines.into_iter().map(|line| (line.id, line.used.total.unwrap(), line.is_final)).collect()
 }
 
-async fn enroll(store: &Store, now: Millis) -> Stream {
-    let enrolled = Enrolled::new(store, "acme", &[7; 16], now).await.unwrap();
+async fn enroll(store: &AdminStore, now: Millis) -> SiteStream {
+    let enrolled = EnrolledSite::new(store, "acme", &[7; 16], now).await.unwrap();
     enrolled.open((1, 5), 0, now).await.unwrap().0
 }
 
@@ -114,7 +114,7 @@ fn line(id: &str, used: u64, is_final: bool) -> (String, u64, bool) {
 
 #[tokio::test]
 async fn a_final_month_never_changes_and_what_comes_late_is_billed_with_the_next() {
-    let mut world = World::new().await;
+    let mut world = BillingFixture::new().await;
     world.read("2023-12-20T13:00", &[("d", "2023-12-02", 1_000), ("d", "2023-12-20", 1_500)]).await;
     assert!(!world.end_month("2024-01-04T23:59").await);
     assert_eq!(world.short(DECEMBER).await, [line("d", 500, false)]);
@@ -143,11 +143,11 @@ async fn a_final_month_never_changes_and_what_comes_late_is_billed_with_the_next
 
 #[tokio::test]
 async fn what_a_node_spooled_is_no_reset_where_the_clock_of_its_site_is_ahead() {
-    let mut world = World::new().await;
+    let mut world = BillingFixture::new().await;
     world.read("2023-12-10T10:00", &[("d", "2023-12-10T10:05", 10_000)]).await;
     world.read("2023-12-20T10:00", &[("d", "2023-12-20T10:05", 10_600)]).await;
     world
-        .hand_in("2023-12-20T10:01", &[("d", "2023-12-11", 10_000), ("d", "2023-12-12", 10_100)], true)
+        .deliver("2023-12-20T10:01", &[("d", "2023-12-11", 10_000), ("d", "2023-12-12", 10_100)], true)
         .await;
     world.read("2023-12-20T11:00", &[("d", "2023-12-20T11:05", 10_650)]).await;
     let billed = world.report(DECEMBER).await.remove(0);
@@ -157,19 +157,19 @@ async fn what_a_node_spooled_is_no_reset_where_the_clock_of_its_site_is_ahead() 
 
 #[tokio::test]
 async fn nor_where_its_time_is_a_guess_and_its_device_is_counted_again() {
-    let mut world = World::new().await;
+    let mut world = BillingFixture::new().await;
     let read = [("radio", "2023-12-09", 10_000), ("d", "2023-12-10", 10_000), ("d", "2023-12-19", 12_950)];
     world.read("2023-12-20T01:00", &[&read[..], &[("d", "2023-12-20", 13_000)]].concat()).await;
     let spooled = [("d", "2023-12-19T23:59", 10_100), ("d", "2023-12-19T23:59", 10_200)];
-    world.hand_in("2023-12-20T02:00", &spooled, true).await;
-    world.say("2023-12-21", "d", &["d", "radio"]).await;
+    world.deliver("2023-12-20T02:00", &spooled, true).await;
+    world.send_news("2023-12-21", "d", &["d", "radio"]).await;
     assert_eq!(world.short(DECEMBER).await, [line("d", 3_000, false)]);
     world.store.close().await;
 }
 
 #[tokio::test]
 async fn what_comes_late_of_a_device_that_has_left_since_is_billed_once() {
-    let mut world = World::new().await;
+    let mut world = BillingFixture::new().await;
     let before = [("d", "2023-12-02", 1_000), ("d", "2023-12-10", 1_500), ("gone", "2023-12-03", 7)];
     world.read("2023-12-10T13:00", &before).await;
     assert!(world.end_month("2024-01-05").await);
@@ -190,7 +190,7 @@ async fn what_comes_late_of_a_device_that_has_left_since_is_billed_once() {
 
 #[tokio::test]
 async fn months_become_final_one_after_the_other_where_nobody_served_for_long() {
-    let mut world = World::new().await;
+    let mut world = BillingFixture::new().await;
     world.read("2023-12-20T13:00", &[("d", "2023-12-02", 1_000), ("d", "2023-12-20", 1_500)]).await;
     assert!(world.end_month("2024-03-10").await);
     assert!(!world.end_month("2024-03-10").await, "nobody was read since: the clock may be wrong");
@@ -207,7 +207,7 @@ async fn months_become_final_one_after_the_other_where_nobody_served_for_long() 
 
 #[tokio::test]
 async fn what_was_billed_twice_is_set_off_against_what_is_printed_next() {
-    let mut world = World::new().await;
+    let mut world = BillingFixture::new().await;
     let readings = [
         ("cable", "2023-12-02T01:00", 1_000),
         ("radio", "2023-12-02T02:00", 1_000),
@@ -218,7 +218,7 @@ async fn what_was_billed_twice_is_set_off_against_what_is_printed_next() {
     assert!(world.end_month("2024-01-05").await);
     let december = [line("cable", 100, true), line("radio", 100, true)];
     assert_eq!(world.short(DECEMBER).await, december);
-    world.say("2024-01-10", "cable", &["cable", "radio"]).await;
+    world.send_news("2024-01-10", "cable", &["cable", "radio"]).await;
     world.read("2024-01-20T13:00", &[("cable", "2024-01-20", 1_150)]).await;
     assert!(world.end_month("2024-02-05").await);
     world.read("2024-02-10T13:00", &[("cable", "2024-02-10", 1_230)]).await;
@@ -230,7 +230,7 @@ async fn what_was_billed_twice_is_set_off_against_what_is_printed_next() {
 
 #[tokio::test]
 async fn what_was_in_no_bill_is_not_set_off() {
-    let mut world = World::new().await;
+    let mut world = BillingFixture::new().await;
     // The bills of the site begin with December.
     for (day, total) in [("2023-11-10", 1_000), ("2023-11-29", 3_000), ("2023-12-04", 3_500)] {
         let [one, other] = ["01:00", "02:00"].map(|time| format!("{day}T{time}"));
@@ -238,7 +238,7 @@ async fn what_was_in_no_bill_is_not_set_off() {
     }
     assert!(world.end_month("2024-01-05").await);
     assert_eq!(world.short(DECEMBER).await, [line("cable", 500, true), line("radio", 500, true)]);
-    world.say("2024-01-10", "cable", &["cable", "radio"]).await;
+    world.send_news("2024-01-10", "cable", &["cable", "radio"]).await;
     world.read("2024-01-20T13:00", &[("cable", "2024-01-20", 4_700)]).await;
     assert_eq!(world.short(JANUARY).await, [line("cable", 700, false)], "1,700 since December began");
     world.store.close().await;
@@ -246,7 +246,7 @@ async fn what_was_in_no_bill_is_not_set_off() {
 
 #[tokio::test]
 async fn devices_that_are_parted_after_their_bill_are_each_billed_on() {
-    let mut world = World::new().await;
+    let mut world = BillingFixture::new().await;
     let readings = [
         ("d1", "2023-12-02T12:00", 5_000),
         ("d1", "2023-12-03T12:00", 5_100),
@@ -254,10 +254,10 @@ async fn devices_that_are_parted_after_their_bill_are_each_billed_on() {
         ("d2", "2023-12-05T12:00", 60),
     ];
     world.read("2023-12-05T13:00", &readings).await;
-    world.say("2023-12-28", "d1", &["d1", "d2"]).await;
+    world.send_news("2023-12-28", "d1", &["d1", "d2"]).await;
     assert!(world.end_month("2024-01-05").await);
     assert_eq!(world.short(DECEMBER).await, [line("d1", 150, true)]);
-    world.say("2024-01-10", "d2", &["d2"]).await;
+    world.send_news("2024-01-10", "d2", &["d2"]).await;
     world.read("2024-01-12T13:00", &[("d1", "2024-01-12", 5_130), ("d2", "2024-01-12", 85)]).await;
     assert_eq!(world.short(JANUARY).await, [line("d1", 30, false), line("d2", 25, false)]);
     assert_eq!(world.short(DECEMBER).await, [line("d1", 150, true)]);
@@ -267,11 +267,11 @@ async fn devices_that_are_parted_after_their_bill_are_each_billed_on() {
 /// It may have collected for weeks before anybody enrolled it.
 #[tokio::test]
 async fn a_site_that_is_enrolled_later_says_what_it_used_before() {
-    let mut world = World::new().await;
+    let mut world = BillingFixture::new().await;
     world.read("2023-12-20T13:00", &[("d", "2023-12-06", 1_000), ("d", "2023-12-20", 1_500)]).await;
     assert!(world.end_month("2024-01-05").await);
     let now = at("2024-01-10");
-    let later = Enrolled::new(&world.store, "later", &[8; 16], now).await.unwrap();
+    let later = EnrolledSite::new(&world.store, "later", &[8; 16], now).await.unwrap();
     (world.stream, world.next) = (later.open((1, 5), 0, now).await.unwrap().0, 1);
     let waited = [("e", "2023-12-27", 10), ("e", "2023-12-30", 40), ("e", "2024-01-09", 100)];
     world.read("2024-01-10T01:00", &waited).await;
@@ -291,10 +291,10 @@ async fn a_site_that_is_enrolled_later_says_what_it_used_before() {
 
 #[tokio::test]
 async fn sites_are_heard_before_a_month_is_final_that_ended_while_nobody_served() {
-    let mut world = World::new().await;
+    let mut world = BillingFixture::new().await;
     world.read("2023-12-20T13:00", &[("d", "2023-12-06", 1_000), ("d", "2023-12-20", 1_500)]).await;
     world.store.close().await;
-    let admin = Admin::start(world.dir.path()).await;
+    let admin = AdminFixture::start(world.dir.path()).await;
     assert_eq!(short(report(&admin.store, None, DECEMBER).await), [line("d", 500, false)]);
     admin.stop().await;
 }

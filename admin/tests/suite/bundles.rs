@@ -4,27 +4,27 @@ use quire_admin::link::jobs::JobKind;
 use quire_proto::upstream::{BundlePart, JobResult, from_site, job, to_site};
 use ring::digest::{SHA256, digest};
 
-use crate::site::{Admin, Cluster, Link, entries, received};
+use crate::site::{AdminFixture, MockSiteCluster, MockSiteLink, entries, received};
 
 const EPOCH: u64 = 5;
 
-async fn linked() -> (tempfile::TempDir, Admin, Cluster, Link) {
+async fn linked() -> (tempfile::TempDir, AdminFixture, MockSiteCluster, MockSiteLink) {
     let dir = tempfile::tempdir().unwrap();
-    let admin = Admin::start(dir.path()).await;
+    let admin = AdminFixture::start(dir.path()).await;
     let code = admin.add_site("acme").await;
-    let mut cluster = Cluster::new(7, 2);
+    let mut cluster = MockSiteCluster::new(7, 2);
     cluster.enroll(&admin, &code).await;
     let (link, _) = cluster.welcomed(admin.listen, 1, EPOCH).await;
     (dir, admin, cluster, link)
 }
 
-async fn wanted(admin: &Admin, link: &mut Link) -> String {
+async fn request_bundle(admin: &AdminFixture, link: &mut MockSiteLink) -> String {
     let id = admin.store.add_job(1, &JobKind::Bundle, crate::site::now()).await.unwrap();
     next_job(link, &id).await;
     id
 }
 
-async fn next_job(link: &mut Link, id: &str) {
+async fn next_job(link: &mut MockSiteLink, id: &str) {
     match link.next().await {
         Some(to_site::What::Job(job)) => {
             assert_eq!((job.id.as_str(), job.what), (id, Some(job::What::Bundle(true))))
@@ -34,7 +34,7 @@ async fn next_job(link: &mut Link, id: &str) {
 }
 
 /// One that was stored before counts no part behind it, so that all parts before it were handled.
-async fn handled(link: &mut Link, seq: u64, epoch: u64) {
+async fn wait_until_handled(link: &mut MockSiteLink, seq: u64, epoch: u64) {
     assert_eq!(received(link.batch(epoch, seq, entries(seq, seq)).await), seq);
 }
 
@@ -51,7 +51,7 @@ fn files(dir: &tempfile::TempDir) -> Vec<String> {
     names
 }
 
-async fn state(admin: &Admin, id: &str) -> (String, String) {
+async fn state(admin: &AdminFixture, id: &str) -> (String, String) {
     let job = admin.store.jobs(None).await.unwrap().into_iter().find(|job| job.id == id).unwrap();
     (job.state, job.detail.unwrap_or_default())
 }
@@ -59,9 +59,9 @@ async fn state(admin: &Admin, id: &str) -> (String, String) {
 #[tokio::test]
 async fn a_bundle_arrives_once_whatever_breaks() {
     let (dir, admin, cluster, mut link) = linked().await;
-    let id = wanted(&admin, &mut link).await;
+    let id = request_bundle(&admin, &mut link).await;
     link.send(EPOCH, part(&id, 0, b"of a leader that dies", b"")).await;
-    handled(&mut link, 1, EPOCH).await;
+    wait_until_handled(&mut link, 1, EPOCH).await;
     // Another leader is asked again, and makes it anew.
     let (mut link, _) = cluster.welcomed(admin.listen, 2, EPOCH + 1).await;
     next_job(&mut link, &id).await;
@@ -74,7 +74,7 @@ async fn a_bundle_arrives_once_whatever_breaks() {
     // Again, and from the start again: the job is closed.
     link.send(EPOCH + 1, end).await;
     link.send(EPOCH + 1, part(&id, 0, b"late", b"")).await;
-    handled(&mut link, 2, EPOCH + 1).await;
+    wait_until_handled(&mut link, 2, EPOCH + 1).await;
     assert_eq!(files(&dir), [format!("{id}.tar.zst")]);
     let listed = admin.store.bundles(Some("acme")).await.unwrap();
     assert_eq!((listed.len(), listed[0].octets), (1, whole.len() as u64));
@@ -97,12 +97,12 @@ async fn a_bundle_arrives_once_whatever_breaks() {
 #[tokio::test]
 async fn what_is_no_bundle_fails_its_job_and_leaves_no_file() {
     let (dir, admin, _cluster, mut link) = linked().await;
-    let wrong_hash = wanted(&admin, &mut link).await;
+    let wrong_hash = request_bundle(&admin, &mut link).await;
     link.send(EPOCH, part(&wrong_hash, 0, b"x", digest(&SHA256, b"y").as_ref())).await;
-    let gap = wanted(&admin, &mut link).await;
+    let gap = request_bundle(&admin, &mut link).await;
     link.send(EPOCH, part(&gap, 0, b"abc", b"")).await;
     link.send(EPOCH, part(&gap, 9, b"x", b"")).await;
-    let mere_word = wanted(&admin, &mut link).await;
+    let mere_word = request_bundle(&admin, &mut link).await;
     let result = JobResult { id: mere_word.clone(), ok: true, detail: "it is on its way".to_owned() };
     link.send(EPOCH, from_site::What::JobResult(result)).await;
     // Nobody asked for these.
@@ -111,7 +111,7 @@ async fn what_is_no_bundle_fails_its_job_and_leaves_no_file() {
     for foreign in [sweep.as_str(), "../../serve", "no-such-job"] {
         link.send(EPOCH, part(foreign, 0, b"x", digest(&SHA256, b"x").as_ref())).await;
     }
-    handled(&mut link, 1, EPOCH).await;
+    wait_until_handled(&mut link, 1, EPOCH).await;
     for id in [&wrong_hash, &gap, &mere_word] {
         assert_eq!(state(&admin, id).await.0, "failed");
     }
@@ -122,7 +122,7 @@ async fn what_is_no_bundle_fails_its_job_and_leaves_no_file() {
         files(&dir)
     );
     // Larger than a part may be: no honest site sends it.
-    let id = wanted(&admin, &mut link).await;
+    let id = request_bundle(&admin, &mut link).await;
     link.send(EPOCH, part(&id, 0, &vec![0; (1 << 20) + 1], b"")).await;
     assert!(link.refused().await.0.starts_with("malformed: a part of a bundle"));
     admin.stop().await;

@@ -6,10 +6,10 @@ use quire_proto::convert;
 use quire_proto::reading::{Facts, Reading, Status};
 use quire_proto::store::{AlertNews, DeviceNews, OutboxEntry, Typed};
 
-use crate::site::{Admin, enrolled, entry, received};
+use crate::site::{AdminFixture, enrolled, entry, received};
 
 /// The reading of number `seq`, which is of the device and face `seq % 3`.
-fn faced(seq: u64) -> Vec<u8> {
+fn reading_entry(seq: u64) -> Vec<u8> {
     with_face(seq, &format!("f{}", seq % 3))
 }
 
@@ -26,15 +26,15 @@ fn news(seq: u64, device: &str, faces: &[&str]) -> DeviceNews {
     DeviceNews { device: device.to_owned(), faces, gone, ..DeviceNews::default() }
 }
 
-fn told(seq: u64, news: DeviceNews) -> Vec<u8> {
+fn news_entry(seq: u64, news: DeviceNews) -> Vec<u8> {
     OutboxEntry { seq, news: Some(news), ..OutboxEntry::default() }.encode_to_vec()
 }
 
-async fn devices(admin: &Admin) -> Vec<DeviceLine> {
+async fn devices(admin: &AdminFixture) -> Vec<DeviceLine> {
     admin.store.devices(&DeviceQuery { limit: 10, ..DeviceQuery::default() }).await.unwrap()
 }
 
-async fn picture(admin: &Admin) -> Vec<(String, Option<u64>, usize)> {
+async fn device_summary(admin: &AdminFixture) -> Vec<(String, Option<u64>, usize)> {
     let mut picture = Vec::new();
     let devices = devices(admin).await;
     let counted = admin.store.sites(crate::site::now()).await.unwrap()[0].devices;
@@ -57,17 +57,18 @@ async fn the_last_word_stays_when_news_come_again_in_other_batches() {
     let expired = |seq, room: &str| {
         let typed = Typed { field: "location".to_owned(), value: room.to_owned(), ..Typed::default() };
         let news = news(seq, "d1", &["f1"]);
-        told(seq, DeviceNews { expired_at_ms: 1_800_000_000_000, typed: vec![typed], ..news })
+        news_entry(seq, DeviceNews { expired_at_ms: 1_800_000_000_000, typed: vec![typed], ..news })
     };
     // It comes back with its next reading.
-    let all = [faced(1), expired(2, "Room 7"), expired(3, "Room 8"), faced(4), faced(5)];
+    let all =
+        [reading_entry(1), expired(2, "Room 7"), expired(3, "Room 8"), reading_entry(4), reading_entry(5)];
     for size in [5, 5, 1, 2, 3] {
         for (n, part) in all.chunks(size).enumerate() {
             let before = (n * size) as u64;
             let through = before + part.len() as u64;
             assert_eq!(received(link.batch(5, before + 1, part.to_vec()).await), through);
         }
-        assert_eq!(picture(&admin).await, [line("d1", 1004, 2), line("d2", 1005, 1)], "by {size}");
+        assert_eq!(device_summary(&admin).await, [line("d1", 1004, 2), line("d2", 1005, 1)], "by {size}");
         assert_eq!(devices(&admin).await[0].location.as_deref(), Some("Room 8"), "by {size}");
     }
     admin.stop().await;
@@ -77,13 +78,14 @@ async fn the_last_word_stays_when_news_come_again_in_other_batches() {
 async fn a_device_is_offline_from_the_sites_word_on_until_its_next_reading() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    let says =
-        |seq, status: &str| told(seq, DeviceNews { status: status.to_owned(), ..news(seq, "d1", &["f1"]) });
+    let says = |seq, status: &str| {
+        news_entry(seq, DeviceNews { status: status.to_owned(), ..news(seq, "d1", &["f1"]) })
+    };
     let batches = [
-        (faced(1), Status::Idle),
+        (reading_entry(1), Status::Idle),
         (says(2, "offline"), Status::Offline),
-        (faced(3), Status::Offline),
-        (faced(4), Status::Idle),
+        (reading_entry(3), Status::Offline),
+        (reading_entry(4), Status::Idle),
         (says(5, "unknown"), Status::Unknown),
         (says(6, ""), Status::Idle),
         (says(7, "a word of a later release"), Status::Idle),
@@ -103,26 +105,26 @@ async fn a_device_is_offline_from_the_sites_word_on_until_its_next_reading() {
 async fn readings_follow_merges_and_splits_and_are_there_once() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    assert_eq!(received(link.batch(5, 1, (1..=6).map(faced).collect()).await), 6);
+    assert_eq!(received(link.batch(5, 1, (1..=6).map(reading_entry).collect()).await), 6);
     let before = [line("d0", 1006, 2), line("d1", 1004, 2), line("d2", 1005, 2)];
-    assert_eq!(picture(&admin).await, before);
+    assert_eq!(device_summary(&admin).await, before);
     // d2 is d1, as the site's operator said.
-    let merge = vec![told(7, news(7, "d1", &["f1", "f2"])), told(8, news(8, "d2", &[]))];
+    let merge = vec![news_entry(7, news(7, "d1", &["f1", "f2"])), news_entry(8, news(8, "d2", &[]))];
     assert_eq!(received(link.batch(5, 7, merge.clone()).await), 8);
     let merged = [line("d0", 1006, 2), line("d1", 1005, 4)];
-    assert_eq!(picture(&admin).await, merged);
+    assert_eq!(device_summary(&admin).await, merged);
     // Alerts and bookmarks name it as it was.
     let page = admin.get("/sites/acme-berlin/devices/d2").await;
     assert!(page.contains("\r\nlocation: /sites/acme-berlin/devices/d1\r\n"), "{page}");
     // The acknowledgement got lost, and a new leader sends all of it again.
     let (mut link, through) = cluster.welcomed(admin.listen, 1, 6).await;
     assert_eq!(through, 8);
-    let again: Vec<Vec<u8>> = (1..=6).map(faced).chain(merge).collect();
+    let again: Vec<Vec<u8>> = (1..=6).map(reading_entry).chain(merge).collect();
     assert_eq!(received(link.batch(6, 1, again).await), 8);
-    assert_eq!(picture(&admin).await, merged);
+    assert_eq!(device_summary(&admin).await, merged);
     // Taken back.
-    assert_eq!(received(link.batch(6, 9, vec![told(9, news(9, "d2", &["f2"]))]).await), 9);
-    assert_eq!(picture(&admin).await, before);
+    assert_eq!(received(link.batch(6, 9, vec![news_entry(9, news(9, "d2", &["f2"]))]).await), 9);
+    assert_eq!(device_summary(&admin).await, before);
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 6);
     let site = admin.store.sites(crate::site::now()).await.unwrap().remove(0);
     assert_eq!((site.devices, site.readings), (3, 6));
@@ -135,19 +137,23 @@ async fn a_merge_takes_along_what_came_before_the_site_was_enrolled_anew() {
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let typed = Typed { field: "location".to_owned(), value: "Room 7".to_owned(), ..Typed::default() };
     let typed = DeviceNews { typed: vec![typed], ..news(7, "d0", &["f0"]) };
-    let batch = (1..=6).map(faced).chain([told(7, typed)]).collect();
+    let batch = (1..=6).map(reading_entry).chain([news_entry(7, typed)]).collect();
     assert_eq!(received(link.batch(5, 1, batch).await), 7);
     assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
     // Devices that are switched off are still there, with what was typed.
     let before = [line("d0", 1006, 2), line("d1", 1004, 2), line("d2", 1005, 2)];
-    assert_eq!(picture(&admin).await, before);
+    assert_eq!(device_summary(&admin).await, before);
     assert_eq!(devices(&admin).await[0].location.as_deref(), Some("Room 7"));
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 6).await;
-    let merge = vec![faced(8), told(9, news(9, "d1", &["f1", "f2"])), told(10, news(10, "d2", &[]))];
+    let merge = vec![
+        reading_entry(8),
+        news_entry(9, news(9, "d1", &["f1", "f2"])),
+        news_entry(10, news(10, "d2", &[])),
+    ];
     assert_eq!(received(link.batch(6, 8, merge).await), 10);
-    assert_eq!(picture(&admin).await, [line("d0", 1006, 2), line("d1", 1008, 5)]);
+    assert_eq!(device_summary(&admin).await, [line("d0", 1006, 2), line("d1", 1008, 5)]);
     assert_eq!(admin.store.sites(crate::site::now()).await.unwrap()[0].devices, 2);
     admin.stop().await;
 }
@@ -156,7 +162,7 @@ async fn a_merge_takes_along_what_came_before_the_site_was_enrolled_anew() {
 async fn a_device_that_leaves_between_two_pages_takes_no_other_with_it() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    assert_eq!(received(link.batch(5, 1, (1..=3).map(faced).collect()).await), 3);
+    assert_eq!(received(link.batch(5, 1, (1..=3).map(reading_entry).collect()).await), 3);
     let page = async |after| {
         let query = DeviceQuery { limit: 1, after, ..DeviceQuery::default() };
         admin.store.devices(&query).await.unwrap().remove(0)
@@ -164,7 +170,7 @@ async fn a_device_that_leaves_between_two_pages_takes_no_other_with_it() {
     let first = page(None).await;
     assert_eq!(first.id, "d0");
     let expired = DeviceNews { expired_at_ms: 1_800_000_000_000, ..news(4, "d0", &["f0"]) };
-    assert_eq!(received(link.batch(5, 4, vec![told(4, expired)]).await), 4);
+    assert_eq!(received(link.batch(5, 4, vec![news_entry(4, expired)]).await), 4);
     assert_eq!(page(Some((first.id, first.key))).await.id, "d1");
     admin.stop().await;
 }
@@ -182,16 +188,16 @@ async fn a_device_that_is_hidden_since_leaves_with_its_alerts_and_may_come_back(
     };
     let alert = OutboxEntry { seq: 4, alert: Some(alert), ..OutboxEntry::default() }.encode_to_vec();
     let typed = Typed { field: "location".to_owned(), value: "Room 7".to_owned(), ..Typed::default() };
-    let typed = told(5, DeviceNews { typed: vec![typed], ..news(5, "d1", &["f1"]) });
-    let batch = (1..=3).map(faced).chain([alert, typed, told(6, news(6, "d1", &[]))]).collect();
+    let typed = news_entry(5, DeviceNews { typed: vec![typed], ..news(5, "d1", &["f1"]) });
+    let batch = (1..=3).map(reading_entry).chain([alert, typed, news_entry(6, news(6, "d1", &[]))]).collect();
     assert_eq!(received(link.batch(5, 1, batch).await), 6);
-    assert_eq!(picture(&admin).await, [line("d0", 1003, 1), line("d2", 1002, 1)]);
+    assert_eq!(device_summary(&admin).await, [line("d0", 1003, 1), line("d2", 1002, 1)]);
     assert_eq!(admin.store.count_open_alerts().await.unwrap(), 0);
     let left = DeviceQuery { id: Some("d1".to_owned()), limit: 1, ..DeviceQuery::default() };
     let left = admin.store.devices(&left).await.unwrap().remove(0);
     assert!(left.expired_at.is_some() && left.location.as_deref() == Some("Room 7"), "{left:?}");
-    assert_eq!(received(link.batch(5, 7, vec![faced(7)]).await), 7);
-    assert_eq!(picture(&admin).await.len(), 3);
+    assert_eq!(received(link.batch(5, 7, vec![reading_entry(7)]).await), 7);
+    assert_eq!(device_summary(&admin).await.len(), 3);
     admin.stop().await;
 }
 
@@ -214,7 +220,7 @@ async fn devices_are_found_by_what_people_see_and_sorted_by_their_addresses() {
         named(1, "10.1.10.100:161", name),
         named(2, "10.1.10.2:161", card),
         named(3, "[fd00::1]:161", Facts::default()),
-        told(4, DeviceNews { address: "10.1.9.200:161".to_owned(), ..news(4, "d0", &["f0"]) }),
+        news_entry(4, DeviceNews { address: "10.1.9.200:161".to_owned(), ..news(4, "d0", &["f0"]) }),
     ];
     assert_eq!(received(link.batch(5, 1, batch).await), 4);
     let listed = async |text: Option<&str>| {
@@ -237,7 +243,7 @@ async fn devices_are_found_by_what_people_see_and_sorted_by_their_addresses() {
     ] {
         assert_eq!(listed(Some(text)).await, ids, "{text}");
     }
-    let nowhere = told(5, news(5, "d0", &["f0"]));
+    let nowhere = news_entry(5, news(5, "d0", &["f0"]));
     assert_eq!(received(link.batch(5, 5, vec![nowhere]).await), 5);
     assert_eq!(listed(None).await, "d2 d1 d0");
     let device = devices(&admin).await.remove(0);
@@ -256,9 +262,10 @@ async fn long_faces_that_begin_alike_are_not_one() {
     let faces: Vec<String> = (0..3).map(|end| format!("{long}{end}")).collect();
     let batch = (1..=3).map(|seq| with_face(seq, &faces[seq as usize % 3])).collect();
     assert_eq!(received(link.batch(5, 1, batch).await), 3);
-    let merge = vec![told(4, news(4, "d1", &[&faces[1], &faces[2]])), told(5, news(5, "d2", &[]))];
+    let merge =
+        vec![news_entry(4, news(4, "d1", &[&faces[1], &faces[2]])), news_entry(5, news(5, "d2", &[]))];
     assert_eq!(received(link.batch(5, 4, merge).await), 5);
-    assert_eq!(picture(&admin).await, [line("d0", 1003, 1), line("d1", 1002, 2)]);
+    assert_eq!(device_summary(&admin).await, [line("d0", 1003, 1), line("d1", 1002, 2)]);
     admin.stop().await;
 }
 
@@ -266,11 +273,14 @@ async fn long_faces_that_begin_alike_are_not_one() {
 async fn typed_values_stand_and_devices_leave_and_come_back() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    assert_eq!(received(link.batch(5, 1, (1..=3).map(faced).collect()).await), 3);
+    assert_eq!(received(link.batch(5, 1, (1..=3).map(reading_entry).collect()).await), 3);
     let typed = Typed { field: "location".to_owned(), value: "Room 7".to_owned(), ..Typed::default() };
     let typed = DeviceNews { typed: vec![typed], ..news(4, "d1", &["f1"]) };
-    assert_eq!(received(link.batch(5, 4, vec![told(4, typed.clone())]).await), 4);
-    assert_eq!(received(link.batch(5, 5, vec![faced(5), faced(6), faced(7)]).await), 7);
+    assert_eq!(received(link.batch(5, 4, vec![news_entry(4, typed.clone())]).await), 4);
+    assert_eq!(
+        received(link.batch(5, 5, vec![reading_entry(5), reading_entry(6), reading_entry(7)]).await),
+        7
+    );
     let found = DeviceQuery { text: Some("room 7".to_owned()), limit: 10, ..DeviceQuery::default() };
     let found = admin.store.devices(&found).await.unwrap();
     assert_eq!(found.len(), 1, "a later reading takes nothing from it");
@@ -279,13 +289,13 @@ async fn typed_values_stand_and_devices_leave_and_come_back() {
         (Some("Room 7"), "operator")
     );
     let expired = DeviceNews { expired_at_ms: 1_800_000_000_000, ..typed };
-    assert_eq!(received(link.batch(5, 8, vec![told(8, expired)]).await), 8);
-    assert_eq!(picture(&admin).await.len(), 2);
+    assert_eq!(received(link.batch(5, 8, vec![news_entry(8, expired)]).await), 8);
+    assert_eq!(device_summary(&admin).await.len(), 2);
     let left = DeviceQuery { id: Some("d1".to_owned()), limit: 1, ..DeviceQuery::default() };
     let left = admin.store.devices(&left).await.unwrap().remove(0);
     assert_eq!(left.expired_at.as_deref(), Some("2027-01-15T08:00:00.000Z"), "its own page says so");
-    assert_eq!(received(link.batch(5, 9, vec![faced(9), faced(10)]).await), 10);
-    assert_eq!(picture(&admin).await.len(), 3);
+    assert_eq!(received(link.batch(5, 9, vec![reading_entry(9), reading_entry(10)]).await), 10);
+    assert_eq!(device_summary(&admin).await.len(), 3);
     let back = devices(&admin).await;
     assert_eq!((back.len(), back[1].location.as_deref()), (3, Some("Room 7")));
     admin.stop().await;
@@ -297,7 +307,7 @@ async fn what_is_typed_of_a_device_stands_before_its_first_reading() {
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let typed = Typed { field: "location".to_owned(), value: "Room 7".to_owned(), ..Typed::default() };
     let typed = DeviceNews { typed: vec![typed], ..news(1, "d2", &["f2"]) };
-    assert_eq!(received(link.batch(5, 1, vec![told(1, typed), faced(2)]).await), 2);
+    assert_eq!(received(link.batch(5, 1, vec![news_entry(1, typed), reading_entry(2)]).await), 2);
     assert_eq!(devices(&admin).await.remove(0).location.as_deref(), Some("Room 7"));
     admin.stop().await;
 }
@@ -318,7 +328,7 @@ async fn a_site_whose_calendar_was_ahead_does_not_stand_still() {
         .zip(1..)
         .map(|(entry, seq)| OutboxEntry { seq, ..OutboxEntry::decode(&entry[..]).unwrap() }.encode_to_vec());
     assert_eq!(received(link.batch(5, 1, batch.collect()).await), 3);
-    assert_eq!(picture(&admin).await, [line("d0", 1006, 3)], "and what came late is history");
+    assert_eq!(device_summary(&admin).await, [line("d0", 1006, 3)], "and what came late is history");
     admin.stop().await;
 }
 
@@ -327,7 +337,7 @@ async fn news_that_no_site_sends_are_refused_and_store_nothing() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let long = DeviceNews { device: "x".repeat(5_000), ..news(1, "d1", &["f1"]) };
-    let answer = link.batch(5, 1, vec![told(1, long)]).await;
+    let answer = link.batch(5, 1, vec![news_entry(1, long)]).await;
     assert!(matches!(answer, Some(quire_proto::upstream::to_site::What::Refused(_))), "{answer:?}");
     assert_eq!(devices(&admin).await.len(), 0);
     admin.stop().await;

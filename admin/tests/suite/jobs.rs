@@ -77,8 +77,8 @@ async fn what_a_revoked_site_never_fetched_is_not_kept() {
     admin.stop().await;
     for file in std::fs::read_dir(dir.path()).unwrap() {
         let path = file.unwrap().path();
-        let Ok(octets) = std::fs::read(&path) else { continue };
-        let found = octets.windows(secret.len()).any(|window| window == secret.as_bytes());
+        let Ok(bytes) = std::fs::read(&path) else { continue };
+        let found = bytes.windows(secret.len()).any(|window| window == secret.as_bytes());
         assert!(!found, "{}", path.display());
     }
 }

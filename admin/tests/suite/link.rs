@@ -8,7 +8,9 @@ use quire_proto::upstream::enrollment_client::EnrollmentClient;
 use quire_proto::upstream::{FromSite, Goodbye, SignRequest, from_site, to_site};
 use tonic::Code;
 
-use crate::site::{Admin, Cluster, Link, anonymous, csr, enrolled, entries, entry, received};
+use crate::site::{
+    AdminFixture, MockSiteCluster, MockSiteLink, anonymous, csr, enrolled, entries, entry, received,
+};
 
 #[tokio::test]
 async fn a_code_makes_a_site_of_a_cluster() {
@@ -23,9 +25,9 @@ async fn a_code_makes_a_site_of_a_cluster() {
 #[tokio::test]
 async fn wrong_codes_are_refused_and_slowed_down() {
     let dir = tempfile::tempdir().unwrap();
-    let admin = Admin::start(dir.path()).await;
+    let admin = AdminFixture::start(dir.path()).await;
     let code = admin.add_site("acme").await;
-    let mut cluster = Cluster::new(7, 1);
+    let mut cluster = MockSiteCluster::new(7, 1);
     let mut codes = Vec::new();
     // Two windows of five, should the minute change meanwhile.
     for _ in 0..11 {
@@ -40,16 +42,16 @@ async fn wrong_codes_are_refused_and_slowed_down() {
 #[tokio::test]
 async fn a_code_works_once_but_a_lost_reply_may_be_asked_again() {
     let dir = tempfile::tempdir().unwrap();
-    let admin = Admin::start(dir.path()).await;
+    let admin = AdminFixture::start(dir.path()).await;
     let code = admin.add_site("acme").await;
-    let mut cluster = Cluster::new(7, 1);
+    let mut cluster = MockSiteCluster::new(7, 1);
     let channel = anonymous(admin.listen, &admin.pin).await.unwrap();
     let request = cluster.request(&code);
     let mut client = EnrollmentClient::new(channel);
     client.register(request.clone()).await.unwrap();
     client.register(request).await.unwrap();
     // Another cluster, and the same one with other keys.
-    let other = Cluster::new(8, 1).try_enroll(&admin, &code).await.unwrap_err();
+    let other = MockSiteCluster::new(8, 1).try_enroll(&admin, &code).await.unwrap_err();
     assert_eq!((other.code(), other.message()), (Code::PermissionDenied, "the code has been used already"));
     assert_eq!(cluster.try_enroll(&admin, &code).await.unwrap_err().code(), Code::PermissionDenied);
     admin.stop().await;
@@ -59,7 +61,7 @@ async fn a_code_works_once_but_a_lost_reply_may_be_asked_again() {
 async fn a_cluster_belongs_to_one_site() {
     let (_dir, admin, _) = enrolled().await;
     let code = admin.add_site("acme-hamburg").await;
-    let status = Cluster::new(7, 1).try_enroll(&admin, &code).await.unwrap_err();
+    let status = MockSiteCluster::new(7, 1).try_enroll(&admin, &code).await.unwrap_err();
     assert_eq!(status.code(), Code::AlreadyExists);
     assert!(status.message().contains("acme-berlin"), "{status}");
     admin.stop().await;
@@ -68,9 +70,9 @@ async fn a_cluster_belongs_to_one_site() {
 #[tokio::test]
 async fn certificate_requests_are_checked_before_the_code_is_spent() {
     let dir = tempfile::tempdir().unwrap();
-    let admin = Admin::start(dir.path()).await;
+    let admin = AdminFixture::start(dir.path()).await;
     let code = admin.add_site("acme").await;
-    let mut cluster = Cluster::new(7, 1);
+    let mut cluster = MockSiteCluster::new(7, 1);
     let mut client = EnrollmentClient::new(anonymous(admin.listen, &admin.pin).await.unwrap());
     let good = cluster.request(&code);
     let mut forged = good.requests[0].csr_der.to_vec();
@@ -88,7 +90,7 @@ async fn certificate_requests_are_checked_before_the_code_is_spent() {
 #[tokio::test]
 async fn a_server_with_another_pin_is_not_spoken_to() {
     let dir = tempfile::tempdir().unwrap();
-    let admin = Admin::start(dir.path()).await;
+    let admin = AdminFixture::start(dir.path()).await;
     let wrong = format!("sha256:{}", "0".repeat(64));
     assert!(anonymous(admin.listen, &wrong).await.is_err());
     assert!(anonymous(admin.listen, &admin.pin).await.is_ok());
@@ -99,7 +101,7 @@ async fn a_server_with_another_pin_is_not_spoken_to() {
 async fn a_stream_needs_a_certificate() {
     let (_dir, admin, _) = enrolled().await;
     let channel = anonymous(admin.listen, &admin.pin).await.unwrap();
-    assert_eq!(Link::open(channel).await.err().unwrap().code(), Code::Unauthenticated);
+    assert_eq!(MockSiteLink::open(channel).await.err().unwrap().code(), Code::Unauthenticated);
     admin.stop().await;
 }
 
@@ -111,7 +113,7 @@ async fn a_stream_must_be_who_its_certificate_says() {
     assert!(link.refused().await.0.starts_with("node:"));
 
     let mut link = cluster.link(admin.listen, 1).await;
-    link.send(5, Cluster::new(8, 1).hello(1)).await;
+    link.send(5, MockSiteCluster::new(8, 1).hello(1)).await;
     assert!(link.refused().await.0.starts_with("cluster:"));
 
     let mut link = cluster.link(admin.listen, 1).await;
@@ -276,7 +278,7 @@ async fn the_mark_and_the_epoch_outlive_the_server() {
     admin.stop().await;
     assert_eq!(link.answer().await, Err(Code::Unavailable));
 
-    let admin = Admin::start(dir.path()).await;
+    let admin = AdminFixture::start(dir.path()).await;
     assert_eq!(admin.pin, pin);
     let mut older = cluster.link(admin.listen, 2).await;
     older.send(4, cluster.hello(2)).await;
@@ -296,11 +298,11 @@ async fn a_revoked_site_is_cut_off_by_another_process_and_at_once() {
     assert!(other.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
     let (reason, _) = link.refused().await;
     assert!(reason.starts_with("revoked:"), "{reason}");
-    let refused = Link::open(cluster.channel(admin.listen, 1).await).await.err().unwrap();
+    let refused = MockSiteLink::open(cluster.channel(admin.listen, 1).await).await.err().unwrap();
     assert_eq!(refused.code(), Code::PermissionDenied);
     // The name is free again, and the cluster may come back under it without sending anything twice.
     let code = admin.add_site("acme-berlin").await;
-    let mut again = Cluster::new(7, 1);
+    let mut again = MockSiteCluster::new(7, 1);
     again.enroll(&admin, &code).await;
     again.welcomed(admin.listen, 1, 6).await;
     admin.stop().await;
@@ -326,7 +328,7 @@ async fn hostile_messages_end_their_stream_and_nothing_else() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut honest, _) = {
         let code = admin.add_site("other").await;
-        let mut other = Cluster::new(9, 1);
+        let mut other = MockSiteCluster::new(9, 1);
         other.enroll(&admin, &code).await;
         other.welcomed(admin.listen, 1, 5).await
     };
@@ -377,9 +379,9 @@ fn entries_of(cluster: u8) -> Vec<Vec<u8>> {
 async fn octets_that_are_no_tls_or_no_http_leave_the_server_standing() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let (_dir, admin, cluster) = enrolled().await;
-    for octets in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0x16, 3, 1, 0xff, 0xff, 1][..], &[0; 4096][..]] {
+    for bytes in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0x16, 3, 1, 0xff, 0xff, 1][..], &[0; 4096][..]] {
         let mut tcp = tokio::net::TcpStream::connect(admin.listen).await.unwrap();
-        tcp.write_all(octets).await.unwrap();
+        tcp.write_all(bytes).await.unwrap();
         let _ = tcp.shutdown().await;
         let mut rest = Vec::new();
         let _ = tcp.read_to_end(&mut rest).await;
@@ -391,12 +393,12 @@ async fn octets_that_are_no_tls_or_no_http_leave_the_server_standing() {
 #[tokio::test]
 async fn a_data_directory_has_one_server() {
     let dir = tempfile::tempdir().unwrap();
-    let admin = Admin::start(dir.path()).await;
+    let admin = AdminFixture::start(dir.path()).await;
     let options = crate::site::options(dir.path(), None);
     let second = quire_admin::Server::start(&options, tokio_util::sync::CancellationToken::new()).await;
     assert!(second.unwrap_err().to_string().contains("serves"));
     admin.stop().await;
-    Admin::start(dir.path()).await.stop().await;
+    AdminFixture::start(dir.path()).await.stop().await;
 }
 
 #[tokio::test]
@@ -485,9 +487,9 @@ async fn a_revoked_site_enrols_again_with_a_new_code_and_goes_on() {
 #[tokio::test]
 async fn a_cluster_that_took_the_code_of_another_site_is_listed_where_it_went_then() {
     let dir = tempfile::tempdir().unwrap();
-    let admin = Admin::start(dir.path()).await;
+    let admin = AdminFixture::start(dir.path()).await;
     let (right, wrong) = (admin.add_site("right").await, admin.add_site("wrong").await);
-    let mut cluster = Cluster::new(7, 1);
+    let mut cluster = MockSiteCluster::new(7, 1);
     cluster.enroll(&admin, &wrong).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 3)).await), 3);
@@ -529,7 +531,7 @@ async fn a_new_code_is_the_way_back_from_a_mark_that_the_site_does_not_believe()
 async fn a_reading_id_is_its_clusters_own() {
     let (_dir, admin, cluster) = enrolled().await;
     let code = admin.add_site("other").await;
-    let mut other = Cluster::new(8, 3);
+    let mut other = MockSiteCluster::new(8, 3);
     other.enroll(&admin, &code).await;
     let (mut link, _) = other.welcomed(admin.listen, 1, 5).await;
     let first = |at_ms| {
@@ -590,6 +592,6 @@ async fn a_new_code_is_the_way_back_from_an_epoch_that_nobody_can_beat() {
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 6).await;
     assert_eq!(received(link.batch(6, 1, entries(1, 1)).await), 1);
     // Its certificate is of the site that was revoked.
-    assert_eq!(Link::open(before).await.err().unwrap().code(), Code::PermissionDenied);
+    assert_eq!(MockSiteLink::open(before).await.err().unwrap().code(), Code::PermissionDenied);
     admin.stop().await;
 }

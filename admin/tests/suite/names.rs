@@ -1,16 +1,16 @@
 //! Names of sites: found in any case, and what is found under that of a site that was revoked.
 
-use quire_admin::store::AddError;
+use quire_admin::store::AddSiteError;
 
-use crate::site::{Admin, enrolled, entries, received};
+use crate::site::{AdminFixture, enrolled, entries, received};
 
 #[tokio::test]
 async fn a_name_is_the_same_in_any_case() {
     let dir = tempfile::tempdir().unwrap();
-    let admin = Admin::start(dir.path()).await;
+    let admin = AdminFixture::start(dir.path()).await;
     admin.add_site("Müller & Söhne").await;
     let again = admin.store.add_site("müller & SÖHNE", crate::site::now()).await;
-    assert!(matches!(again, Err(AddError::Taken(_))), "{again:?}");
+    assert!(matches!(again, Err(AddSiteError::Taken(_))), "{again:?}");
     for page in ["/sites/m%C3%BCller%20%26%20S%C3%96HNE", "/usage?site=M%C3%9CLLER%20%26%20s%C3%B6hne"] {
         let page = admin.get(page).await;
         assert!(page.starts_with("HTTP/1.1 200 "), "{page}");

@@ -7,13 +7,13 @@ use prost::bytes::Bytes;
 use quire_admin::billing::period::Period;
 use quire_admin::billing::usage::UsageLine;
 use quire_admin::console::listing::DeviceQuery;
-use quire_admin::sim::Enrolled;
+use quire_admin::sim::EnrolledSite;
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::Counters;
 use quire_proto::store::{DeviceNews, OutboxEntry};
 
-use crate::site::{Admin, Link, database, enrolled, entry, received};
+use crate::site::{AdminFixture, MockSiteLink, database, enrolled, entry, received};
 
 /// A reading of a device that shows a face of its own: its total at a time.
 fn reading(seq: u64, device: &str, at: &str, total: u64) -> Vec<u8> {
@@ -32,12 +32,12 @@ fn news(device: &str, of: &[&str]) -> DeviceNews {
     DeviceNews { device: device.to_owned(), gone: faces.is_empty(), faces, ..DeviceNews::default() }
 }
 
-fn told(seq: u64, news: DeviceNews) -> Vec<u8> {
+fn news_entry(seq: u64, news: DeviceNews) -> Vec<u8> {
     OutboxEntry { seq, news: Some(news), ..OutboxEntry::default() }.encode_to_vec()
 }
 
 /// Sends readings one after the other, each numbered by the next.
-async fn send(link: &mut Link, next: &mut u64, readings: &[(&str, &str, u64)]) {
+async fn send(link: &mut MockSiteLink, next: &mut u64, readings: &[(&str, &str, u64)]) {
     let first = *next;
     let batch = (first..).zip(readings);
     let batch: Vec<Vec<u8>> =
@@ -47,7 +47,7 @@ async fn send(link: &mut Link, next: &mut u64, readings: &[(&str, &str, u64)]) {
 }
 
 /// A Web Admin that has these readings of a site, which are numbered from 1 on, and the site's stream.
-async fn with_readings(readings: &[(&str, &str, u64)]) -> (tempfile::TempDir, Admin, Link) {
+async fn with_readings(readings: &[(&str, &str, u64)]) -> (tempfile::TempDir, AdminFixture, MockSiteLink) {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     send(&mut link, &mut 1, readings).await;
@@ -62,12 +62,12 @@ fn december() -> Period {
     period("2023-12-01T00:00:00Z", "2024-01-01T00:00:00Z")
 }
 
-async fn usage(admin: &Admin, period: Period) -> Vec<UsageLine> {
+async fn usage(admin: &AdminFixture, period: Period) -> Vec<UsageLine> {
     admin.store.usage(None, period, None, 100).await.unwrap()
 }
 
 /// Who used how much, and how often its counters started over.
-async fn short(admin: &Admin, period: Period) -> Vec<(String, u64, u32)> {
+async fn short(admin: &AdminFixture, period: Period) -> Vec<(String, u64, u32)> {
     let lines = usage(admin, period).await;
     lines.into_iter().map(|line| (line.id, line.used.total.unwrap(), line.resets)).collect()
 }
@@ -169,7 +169,7 @@ async fn a_printer_that_starts_at_the_end_of_a_month_spoils_no_bill() {
 const DAY: u64 = 86_400_000;
 
 /// What each device used from one day to another, counted from a time.
-async fn used_in(admin: &Admin, (start, from, to): (u64, u64, u64)) -> BTreeMap<String, u64> {
+async fn used_in(admin: &AdminFixture, (start, from, to): (u64, u64, u64)) -> BTreeMap<String, u64> {
     let period = Period { from: Millis(start + from * DAY), to: Millis(start + to * DAY) };
     let lines = admin.store.usage(None, period, None, 1_000).await.unwrap();
     lines.into_iter().map(|line| (line.id, line.used.total.unwrap())).collect()
@@ -211,7 +211,7 @@ async fn a_month_stays_as_it_was_when_the_web_admins_own_clock_goes_back() {
     let dir = tempfile::tempdir().unwrap();
     let store = crate::site::open(dir.path()).await;
     let at = |text: &str| text.parse::<Millis>().unwrap();
-    let enrolled = Enrolled::new(&store, "acme", &[7; 16], at("2023-11-01T00:00:00Z")).await.unwrap();
+    let enrolled = EnrolledSite::new(&store, "acme", &[7; 16], at("2023-11-01T00:00:00Z")).await.unwrap();
     let (stream, _) = enrolled.open((1, 5), 0, at("2023-11-01T00:00:01Z")).await.unwrap();
     let readings = [
         ("2023-11-30T22:00:00Z", 1_000, "2023-11-30T22:00:01Z"),
@@ -222,7 +222,7 @@ async fn a_month_stays_as_it_was_when_the_web_admins_own_clock_goes_back() {
     ];
     for (seq, (read, total, came)) in (1..).zip(readings) {
         let entry = Bytes::from(reading(seq, "d", read, total));
-        assert_eq!(stream.take(seq, &[entry], at(came)).await.unwrap(), seq);
+        assert_eq!(stream.store_batch(seq, &[entry], at(came)).await.unwrap(), seq);
     }
     let months = [december(), period("2024-01-01T00:00:00Z", "2024-02-01T00:00:00Z")];
     for (month, used) in months.into_iter().zip([600, 150]) {
@@ -284,14 +284,14 @@ async fn devices_that_are_joined_and_parted_are_counted_again() {
     let (_dir, admin, mut link) = with_readings(&readings).await;
     let apart = [line("d1", 100, 0), line("d2", 50, 0)];
     assert_eq!(short(&admin, december()).await, apart);
-    let merge = vec![told(5, news("d1", &["d1", "d2"])), told(6, news("d2", &[]))];
+    let merge = vec![news_entry(5, news("d1", &["d1", "d2"])), news_entry(6, news("d2", &[]))];
     assert_eq!(received(link.batch(5, 5, merge).await), 6);
     assert_eq!(short(&admin, december()).await, [line("d1", 150, 1)]);
     let mut next = 7;
     send(&mut link, &mut next, &[("d1", "2023-12-06T12:00:00Z", 65)]).await;
     assert_eq!(short(&admin, december()).await, [line("d1", 155, 1)], "and it counts on");
     // Taken back, but for what was read since.
-    assert_eq!(received(link.batch(5, 8, vec![told(8, news("d2", &["d2"]))]).await), 8);
+    assert_eq!(received(link.batch(5, 8, vec![news_entry(8, news("d2", &["d2"]))]).await), 8);
     assert_eq!(short(&admin, december()).await[1], apart[1]);
     admin.stop().await;
 }
@@ -302,7 +302,7 @@ async fn who_left_the_reports_in_the_period_is_billed_for_it() {
     let (_dir, admin, mut link) = with_readings(&readings).await;
     let expired_at_ms = "2024-01-14T12:00:00Z".parse::<Millis>().unwrap().0;
     let expired = DeviceNews { expired_at_ms, ..news("d1", &["d1"]) };
-    assert_eq!(received(link.batch(5, 3, vec![told(3, expired)]).await), 3);
+    assert_eq!(received(link.batch(5, 3, vec![news_entry(3, expired)]).await), 3);
     let month = |from: &str, to: &str| period(&format!("{from}T00:00:00Z"), &format!("{to}T00:00:00Z"));
     assert_eq!(short(&admin, december()).await, [line("d1", 30, 0)]);
     assert_eq!(short(&admin, month("2024-01-01", "2024-02-01")).await, [line("d1", 0, 0)]);
@@ -358,7 +358,7 @@ async fn a_site_that_goes_on_under_another_name_is_billed_once_and_under_that() 
 }
 
 /// What is said of every period between two of these moments.
-async fn reports(admin: &Admin, moments: &[Millis]) -> Vec<String> {
+async fn reports(admin: &AdminFixture, moments: &[Millis]) -> Vec<String> {
     let mut reports = Vec::new();
     for (n, from) in moments.iter().enumerate() {
         for to in &moments[n + 1..] {
@@ -431,7 +431,7 @@ fn thirty_days() -> Vec<(&'static str, String, u64)> {
 
 /// What is said of them as time goes by: at first, when all come again, when some come late, when devices are joined, when all
 /// come again, and when devices are parted.
-async fn told_later(is_old: bool) -> Vec<Vec<String>> {
+async fn reports_over_time(is_old: bool) -> Vec<Vec<String>> {
     let readings = thirty_days();
     let readings: Vec<_> = readings.iter().map(|(device, at, total)| (*device, &**at, *total)).collect();
     let (_dir, admin, mut link) = with_readings(&readings).await;
@@ -460,12 +460,12 @@ async fn told_later(is_old: bool) -> Vec<Vec<String>> {
         news("reset", &["reset", "seen once"]),
         news("seen once", &[]),
     ];
-    let joined: Vec<Vec<u8>> = (next..).zip(joined).map(|(seq, news)| told(seq, news)).collect();
+    let joined: Vec<Vec<u8>> = (next..).zip(joined).map(|(seq, news)| news_entry(seq, news)).collect();
     assert_eq!(received(link.batch(5, next, joined).await), next + 3);
     all.push(reports(&admin, &days).await);
     send(&mut link, &mut 1, &readings).await;
     all.push(reports(&admin, &days).await);
-    let parted = vec![told(next + 4, news("since", &["since"]))];
+    let parted = vec![news_entry(next + 4, news("since", &["since"]))];
     assert_eq!(received(link.batch(5, next + 4, parted).await), next + 4);
     all.push(reports(&admin, &days).await);
     admin.stop().await;
@@ -474,7 +474,7 @@ async fn told_later(is_old: bool) -> Vec<Vec<String>> {
 
 #[tokio::test]
 async fn bills_stay_as_they_were_when_old_readings_are_thinned_out() {
-    let (whole, thinned) = (told_later(false).await, told_later(true).await);
+    let (whole, thinned) = (reports_over_time(false).await, reports_over_time(true).await);
     for (n, (whole, thinned)) in whole.iter().flatten().zip(thinned.iter().flatten()).enumerate() {
         assert_eq!(thinned, whole, "report {n}");
     }
@@ -489,7 +489,7 @@ async fn days_that_cannot_be_thinned_out_keep_no_later_one_whole() {
     let readings: Vec<_> = (0..).zip(&times).map(|(n, at)| (face(n), &**at, 1_000 + n)).collect();
     let (_dir, admin, mut link) = with_readings(&readings).await;
     let next = readings.len() as u64 + 1;
-    let joined = vec![told(next, news("cable", &["cable", "radio"]))];
+    let joined = vec![news_entry(next, news("cable", &["cable", "radio"]))];
     assert_eq!(received(link.batch(5, next, joined).await), next);
     while admin.store.compact(Millis(crate::site::now().0 + 100 * DAY)).await.unwrap() {}
     // Of the fifth day the first and the last, of the sixth the last.
@@ -498,9 +498,9 @@ async fn days_that_cannot_be_thinned_out_keep_no_later_one_whole() {
 }
 
 /// Numbers that are the same for the same seed (xorshift).
-struct Dice(u64);
+struct XorShift(u64);
 
-impl Dice {
+impl XorShift {
     fn below(&mut self, sides: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -510,11 +510,11 @@ impl Dice {
 }
 
 /// A reading of this day, a late one, one of a clock that is ahead, or news that joins or parts devices.
-fn any_entry(dice: &mut Dice, seq: u64, day_ms: u64) -> Vec<u8> {
+fn any_entry(dice: &mut XorShift, seq: u64, day_ms: u64) -> Vec<u8> {
     let [device, other] = [dice.below(8), dice.below(7)].map(|n| format!("d{n}"));
     let at_ms = match dice.below(24) {
-        0 => return told(seq, news(&other, &[&device, &other])),
-        1 => return told(seq, news(&device, &[&device])),
+        0 => return news_entry(seq, news(&other, &[&device, &other])),
+        1 => return news_entry(seq, news(&device, &[&device])),
         2 => crate::site::now().0 + dice.below(10 * DAY),
         3..=6 => day_ms - dice.below(60 * DAY),
         // By less than what counts as wrong.
@@ -530,7 +530,7 @@ async fn a_report_says_what_the_readings_say_whatever_is_kept_beside_them() {
     moments.extend(["2023-12-17T07:00:00Z".parse().unwrap(), Millis(crate::site::now().0 + 20 * DAY)]);
     moments.sort_unstable();
     for seed in 1..=5 {
-        let (mut dice, mut next) = (Dice(seed * 0x9e37_79b9), 1);
+        let (mut dice, mut next) = (XorShift(seed * 0x9e37_79b9), 1);
         let (dir, admin, mut cluster) = enrolled().await;
         let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
         for day in 0..120 {

@@ -9,7 +9,7 @@ use quire_proto::reading::{Facts, Reading};
 use quire_proto::store::OutboxEntry;
 use quire_test_support::{Need, skip};
 
-use crate::site::{Admin, Cluster, entry, received};
+use crate::site::{AdminFixture, MockSiteCluster, entry, received};
 
 /// Says in its title what is wrong with the pages in its frames.
 const MEASURE: &str = "<!doctype html><meta charset=utf-8><title></title><script>
@@ -64,9 +64,9 @@ async fn long_texts_push_no_number_out_of_sight() {
         return skip(Need::Tool, "Chromium is not installed");
     };
     let dir = tempfile::tempdir().unwrap();
-    let admin = Admin::start(dir.path()).await;
+    let admin = AdminFixture::start(dir.path()).await;
     let code = admin.add_site("Donaudampfschifffahrtsgesellschaft, southern branch").await;
-    let mut cluster = Cluster::new(7, 1);
+    let mut cluster = MockSiteCluster::new(7, 1);
     cluster.enroll(&admin, &code).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, vec![entry(1), wordy(2)]).await), 2);

@@ -10,29 +10,29 @@ use quire_proto::store::{
     Alert, AlertChange, AlertDelivery, AlertNews, AlertRow, AlertsTold, DeviceRow, EventRow, Meta, UnitRow,
 };
 
-use super::subject::of_device;
-use super::{CLEARED, OPEN, SAME_EPISODE_MS, key, pending, row};
-use crate::state::events::{self, Clerk, is_hidden};
+use super::subject::device_subject_name;
+use super::{CLEARED, EPISODE_GAP_MS, OPEN, key, pending, row};
+use crate::state::events::{self, IdAllocator, is_hidden};
 use crate::store::outcome::refuse;
 use crate::store::rows;
-use crate::store::tables::{Fault, Overlay, Read as _, ReadExt as _, Table, after};
+use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt as _, key_after};
 use crate::upstream::outbox;
 
 /// Rows at most, of some 500 octets: 10 MB.
-pub(crate) const MOST: u64 = 20_000;
+pub(crate) const MAX_ALERTS: u64 = 20_000;
 /// Cleared ones are shown for a week, and dropped when another alert comes or goes.
-pub const KEEP_MS: u64 = 7 * rows::DAY_MS;
+pub const CLEARED_RETENTION_MS: u64 = 7 * rows::DAY_MS;
 /// Cleared ones looked at with each command.
-const LOOK_AT: usize = 64;
+const PRUNE_BATCH: usize = 64;
 /// Targets of one alert: more than any rule names.
-const TARGETS: usize = 16;
+const MAX_TARGETS: usize = 16;
 
 pub(crate) fn apply(
     tables: &mut Overlay<'_>,
     index: u64,
     at_ms: u64,
     alert: &Alert,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
     if alert.claim != meta.claim_epoch {
         return Ok(refuse(format!("the claim {} is not in force", alert.claim)));
@@ -40,29 +40,29 @@ pub(crate) fn apply(
     if alert.settings_index != meta.settings_index {
         return Ok(refuse("other settings are in force"));
     }
-    let mut clerk = Clerk::new(index, at_ms);
+    let mut clerk = IdAllocator::new(index, at_ms);
     prune(tables, &mut meta, at_ms)?;
     let mut left_out = 0u64;
     for change in &alert.changes {
         if change.waits > 0 {
-            pending::note(tables, &mut meta, change)?;
+            pending::record(tables, &mut meta, change)?;
             continue;
         }
         let Some(mut row) = next_row(tables, &meta, &clerk, change)? else { continue };
-        if row.open && meta.alerts >= MOST && row.raises == 1 {
+        if row.open && meta.alerts >= MAX_ALERTS && row.raises == 1 {
             left_out += 1;
             continue;
         }
         remove(tables, &mut meta, change)?;
-        tell_upstream(tables, &mut meta, &mut row)?;
-        tell_events(tables, &mut clerk, &row);
+        queue_upstream(tables, &mut meta, &mut row)?;
+        put_device_event(tables, &mut clerk, &row);
         put(tables, &mut meta, &row);
     }
-    events::forget(tables, &mut meta, &clerk)?;
+    events::count_and_prune(tables, &mut meta, &clerk)?;
     rows::put_meta(tables, &meta);
     Ok(match left_out {
         0 => Answer::Done(true),
-        n => Answer::Changes(format!("no room for {n} more alerts than {MOST}")),
+        n => Answer::Changes(format!("no room for {n} more alerts than {MAX_ALERTS}")),
     })
 }
 
@@ -70,9 +70,9 @@ pub(crate) fn apply(
 fn next_row(
     tables: &Overlay<'_>,
     meta: &Meta,
-    clerk: &Clerk,
+    clerk: &IdAllocator,
     change: &AlertChange,
-) -> Result<Option<AlertRow>, Fault> {
+) -> Result<Option<AlertRow>, TableError> {
     let before = row(tables, &change.subject, &change.rule)?;
     if before.as_ref().is_some_and(|row| row.open) == change.raised {
         return Ok(None);
@@ -87,10 +87,10 @@ fn next_row(
         }
     }
     let (index, now) = (clerk.index, clerk.at_ms);
-    let goes_on = |row: &AlertRow| row.open || now.saturating_sub(row.cleared_at_ms) < SAME_EPISODE_MS;
+    let goes_on = |row: &AlertRow| row.open || now.saturating_sub(row.cleared_at_ms) < EPISODE_GAP_MS;
     let mut row = match before.filter(goes_on) {
         Some(before) => {
-            let soon = now.saturating_sub(before.changed_at_ms) < SAME_EPISODE_MS;
+            let soon = now.saturating_sub(before.changed_at_ms) < EPISODE_GAP_MS;
             let changes = if soon { before.changes.saturating_add(1) } else { 1 };
             AlertRow { changes, upstream: before.upstream || change.upstream, ..before }
         }
@@ -110,13 +110,13 @@ fn next_row(
         row.raises = row.raises.saturating_add(1);
         (row.cleared_at_ms, row.why) = (0, String::new());
         row.what.clone_from(&change.what);
-        owe(&mut row, &change.targets);
+        add_targets(&mut row, &change.targets);
     } else {
         (row.cleared_at_ms, row.why) = (now, change.what.clone());
     }
     // Who heard of a unit's alert hears of its end. Of a device that is hidden since, nothing is open there.
     if change.raised || !row.device.is_empty() {
-        row.hidden = hidden(tables, meta, &row)?;
+        row.hidden = is_in_hidden_segment(tables, meta, &row)?;
     }
     Ok(Some(row))
 }
@@ -130,11 +130,11 @@ fn id(meta: &Meta, index: u64, change: &AlertChange) -> String {
 }
 
 /// Targets that are not told yet; what others were told stays, while there is room for it.
-fn owe(row: &mut AlertRow, targets: &[String]) {
-    let targets = &targets[..targets.len().min(TARGETS)];
+fn add_targets(row: &mut AlertRow, targets: &[String]) {
+    let targets = &targets[..targets.len().min(MAX_TARGETS)];
     let known = |row: &AlertRow, target: &String| row.deliveries.iter().any(|known| known.target == *target);
     let new = targets.iter().filter(|target| !known(row, target)).count();
-    if row.deliveries.len() + new > TARGETS {
+    if row.deliveries.len() + new > MAX_TARGETS {
         row.deliveries.retain(|delivery| targets.contains(&delivery.target));
     }
     for target in targets {
@@ -145,7 +145,7 @@ fn owe(row: &mut AlertRow, targets: &[String]) {
 }
 
 /// True for what is of a hidden segment.
-fn hidden(tables: &Overlay<'_>, meta: &Meta, alert: &AlertRow) -> Result<bool, Fault> {
+fn is_in_hidden_segment(tables: &Overlay<'_>, meta: &Meta, alert: &AlertRow) -> Result<bool, TableError> {
     if !alert.device.is_empty() {
         let device: Option<DeviceRow> = tables.row(Table::Devices, alert.device.as_bytes())?;
         // Who is gone stays as hidden as it was.
@@ -161,7 +161,7 @@ fn hidden(tables: &Overlay<'_>, meta: &Meta, alert: &AlertRow) -> Result<bool, F
     Ok(if prefix.is_some() { meta.hide.iter().any(within) } else { alert.hidden })
 }
 
-fn tell_upstream(tables: &mut Overlay<'_>, meta: &mut Meta, row: &mut AlertRow) -> Result<(), Fault> {
+fn queue_upstream(tables: &mut Overlay<'_>, meta: &mut Meta, row: &mut AlertRow) -> Result<(), TableError> {
     if !row.upstream || row.hidden {
         return Ok(());
     }
@@ -178,32 +178,36 @@ fn tell_upstream(tables: &mut Overlay<'_>, meta: &mut Meta, row: &mut AlertRow) 
         why: row.why.clone(),
     };
     // The news hold all of the alert, so that of one that comes and goes a single entry waits.
-    row.outbox_seq = outbox::tell_alert(tables, meta, news, row.outbox_seq)?;
+    row.outbox_seq = outbox::append_alert_update(tables, meta, news, row.outbox_seq)?;
     Ok(())
 }
 
 /// A Web Admin that is new is told of what is open.
-pub(crate) fn tell_all(tables: &mut Overlay<'_>, meta: &mut Meta) -> Result<(), Fault> {
-    tell_open(tables, meta, OPEN)
+pub(crate) fn announce_all_open(tables: &mut Overlay<'_>, meta: &mut Meta) -> Result<(), TableError> {
+    announce_by_prefix(tables, meta, OPEN)
 }
 
 /// The Web Admin hears of a device from now on, or no longer: so it does of the alerts that are open.
-pub(crate) fn tell_of(tables: &mut Overlay<'_>, meta: &mut Meta, device: &str) -> Result<(), Fault> {
-    tell_open(tables, meta, &[OPEN, of_device(device).as_bytes()].concat())
+pub(crate) fn announce_for_device(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    device: &str,
+) -> Result<(), TableError> {
+    announce_by_prefix(tables, meta, &[OPEN, device_subject_name(device).as_bytes()].concat())
 }
 
 /// Tells of the open alerts whose keys begin so, unless they are hidden.
-fn tell_open(tables: &mut Overlay<'_>, meta: &mut Meta, prefix: &[u8]) -> Result<(), Fault> {
+fn announce_by_prefix(tables: &mut Overlay<'_>, meta: &mut Meta, prefix: &[u8]) -> Result<(), TableError> {
     let open: Vec<AlertRow> = tables.all(Table::Alerts, prefix)?;
     for mut row in open {
-        row.hidden = hidden(tables, meta, &row)?;
-        tell_upstream(tables, meta, &mut row)?;
+        row.hidden = is_in_hidden_segment(tables, meta, &row)?;
+        queue_upstream(tables, meta, &mut row)?;
         tables.put(Table::Alerts, &key(true, &row.subject, &row.rule), &row);
     }
     Ok(())
 }
 
-fn tell_events(tables: &mut Overlay<'_>, clerk: &mut Clerk, row: &AlertRow) {
+fn put_device_event(tables: &mut Overlay<'_>, clerk: &mut IdAllocator, row: &AlertRow) {
     if row.device.is_empty() {
         return;
     }
@@ -219,7 +223,7 @@ fn tell_events(tables: &mut Overlay<'_>, clerk: &mut Clerk, row: &AlertRow) {
         what: what.clone(),
         ..EventRow::default()
     };
-    clerk.event(tables, &event);
+    clerk.put_event(tables, &event);
 }
 
 fn put(tables: &mut Overlay<'_>, meta: &mut Meta, row: &AlertRow) {
@@ -229,8 +233,8 @@ fn put(tables: &mut Overlay<'_>, meta: &mut Meta, row: &AlertRow) {
 }
 
 /// Removes the alert in whichever state.
-fn remove(tables: &mut Overlay<'_>, meta: &mut Meta, change: &AlertChange) -> Result<(), Fault> {
-    pending::forget(tables, meta, change)?;
+fn remove(tables: &mut Overlay<'_>, meta: &mut Meta, change: &AlertChange) -> Result<(), TableError> {
+    pending::remove(tables, meta, change)?;
     for open in [true, false] {
         let key = key(open, &change.subject, &change.rule);
         if tables.get(Table::Alerts, &key)?.is_some() {
@@ -244,17 +248,18 @@ fn remove(tables: &mut Overlay<'_>, meta: &mut Meta, change: &AlertChange) -> Re
 
 /// Drops cleared alerts that are old or, where room is short, that will not go on as the same episode. Who is still owed the end
 /// of one may be down, and hears of it later while there is any room.
-fn prune(tables: &mut Overlay<'_>, meta: &mut Meta, at_ms: u64) -> Result<(), Fault> {
-    let (is_short, is_full) = (meta.alerts > MOST / 10 * 9, meta.alerts > MOST / 20 * 19);
+fn prune(tables: &mut Overlay<'_>, meta: &mut Meta, at_ms: u64) -> Result<(), TableError> {
+    let (is_short, is_full) = (meta.alerts > MAX_ALERTS / 10 * 9, meta.alerts > MAX_ALERTS / 20 * 19);
     let from = if meta.alerts_cursor.is_empty() { CLEARED.to_vec() } else { meta.alerts_cursor.to_vec() };
-    let page = tables.range(Table::Alerts, &from, LOOK_AT)?;
-    let whole = page.len() == LOOK_AT;
-    meta.alerts_cursor = page.last().filter(|_| whole).map(|(key, _)| after(key).into()).unwrap_or_default();
+    let page = tables.range(Table::Alerts, &from, PRUNE_BATCH)?;
+    let whole = page.len() == PRUNE_BATCH;
+    meta.alerts_cursor =
+        page.last().filter(|_| whole).map(|(key, _)| key_after(key).into()).unwrap_or_default();
     for (key, stored) in page {
         let row = <AlertRow as prost::Message>::decode(stored)
-            .map_err(|reason| Fault::Damaged { table: Table::Alerts, reason })?;
+            .map_err(|reason| TableError::Damaged { table: Table::Alerts, reason })?;
         let is_told = row.deliveries.iter().all(|last| last.serial >= row.serial);
-        let keep_ms = if is_full || (is_short && is_told) { SAME_EPISODE_MS } else { KEEP_MS };
+        let keep_ms = if is_full || (is_short && is_told) { EPISODE_GAP_MS } else { CLEARED_RETENTION_MS };
         if row.waits > 0 {
             pending::prune(tables, meta, &key, &row);
         } else if !row.open && at_ms.saturating_sub(row.cleared_at_ms) > keep_ms {
@@ -266,7 +271,11 @@ fn prune(tables: &mut Overlay<'_>, meta: &mut Meta, at_ms: u64) -> Result<(), Fa
 }
 
 /// Notes whom the leader has told, or given up to tell.
-pub(crate) fn told(tables: &mut Overlay<'_>, at_ms: u64, told: &AlertsTold) -> Result<Answer, Fault> {
+pub(crate) fn record_deliveries(
+    tables: &mut Overlay<'_>,
+    at_ms: u64,
+    told: &AlertsTold,
+) -> Result<Answer, TableError> {
     let meta = rows::meta(tables)?;
     if told.claim != meta.claim_epoch {
         return Ok(refuse(format!("the claim {} is not in force", told.claim)));
@@ -282,7 +291,7 @@ pub(crate) fn told(tables: &mut Overlay<'_>, at_ms: u64, told: &AlertsTold) -> R
         // Who was told nothing yet is so since the first try.
         let tried = known.filter(|known| delivery.serial == 0 && known.at_ms > 0);
         let now = AlertDelivery { at_ms: tried.map_or(at_ms, |known| known.at_ms), ..delivery.clone() };
-        note(&mut alert.deliveries, now);
+        push_delivery(&mut alert.deliveries, now);
         tables.put(Table::Alerts, &key(alert.open, &alert.subject, &alert.rule), &alert);
     }
     Ok(Answer::Done(true))
@@ -290,10 +299,10 @@ pub(crate) fn told(tables: &mut Overlay<'_>, at_ms: u64, told: &AlertsTold) -> R
 
 /// Keeps who was told in the order in which they were told, whatever calendars say, so that the first makes room:
 /// settings that come and go must not make a row grow for ever, and who is told now must not be forgotten for the next.
-fn note(deliveries: &mut Vec<AlertDelivery>, now: AlertDelivery) {
+fn push_delivery(deliveries: &mut Vec<AlertDelivery>, now: AlertDelivery) {
     deliveries.retain(|known| known.target != now.target);
-    if deliveries.len() >= TARGETS {
-        deliveries.drain(..=deliveries.len() - TARGETS);
+    if deliveries.len() >= MAX_TARGETS {
+        deliveries.drain(..=deliveries.len() - MAX_TARGETS);
     }
     deliveries.push(now);
 }
@@ -318,8 +327,8 @@ mod tests {
             put(tables, &mut meta, &cleared("told", 7));
         });
         for (percent, left) in [(90, vec!["owed", "told"]), (91, vec!["owed"]), (96, vec![])] {
-            meta.alerts = MOST * percent / 100;
-            tables.change(|tables| prune(tables, &mut meta, 2 * SAME_EPISODE_MS)).unwrap();
+            meta.alerts = MAX_ALERTS * percent / 100;
+            tables.change(|tables| prune(tables, &mut meta, 2 * EPISODE_GAP_MS)).unwrap();
             let rows: Vec<AlertRow> = tables.all(Table::Alerts, &[]).unwrap();
             assert_eq!(rows.iter().map(|row| row.subject.as_str()).collect::<Vec<_>>(), left, "{percent} %");
         }

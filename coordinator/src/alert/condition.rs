@@ -5,22 +5,22 @@
 
 use quire_proto::id::fnv1a;
 
-use super::describe::spoken;
-use super::field::{DeviceField, Field, Kind, Scope, Value};
-use super::lexer::{Token, tokens};
+use super::describe::describe_field;
+use super::field::{DeviceField, Field, FieldType, FieldValue, RuleScope};
+use super::lexer::{ConditionToken, tokenize};
 
-pub use super::lexer::Mistake;
+pub use super::lexer::ConditionError;
 
 /// Longest condition, in characters; those that people write have about 60.
-const LONGEST: usize = 1_000;
+const MAX_CONDITION_CHARS: usize = 1_000;
 /// Parentheses and `!` within each other.
-const DEEPEST: usize = 32;
+const MAX_DEPTH: usize = 32;
 
 /// What must hold for an alert.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Condition {
+pub struct AlertCondition {
     expr: Expr,
-    scope: Scope,
+    scope: RuleScope,
     /// Each once, in the order of the text.
     fields: Vec<Field>,
     hash: u64,
@@ -71,45 +71,45 @@ enum Operand {
 }
 
 impl Operand {
-    fn kind(&self) -> Kind {
+    fn kind(&self) -> FieldType {
         match self {
             Operand::Field(field) => field.kind(),
-            Operand::Truth(_) => Kind::Truth,
-            Operand::Number(_) => Kind::Number,
-            Operand::Span(_) => Kind::Span,
-            Operand::Text(_) => Kind::Text,
+            Operand::Truth(_) => FieldType::Truth,
+            Operand::Number(_) => FieldType::Number,
+            Operand::Span(_) => FieldType::Span,
+            Operand::Text(_) => FieldType::Text,
         }
     }
 }
 
-impl Condition {
+impl AlertCondition {
     /// Reads a condition such as `supply.kind == "toner" && supply.percent < 15`.
     ///
     /// # Errors
     /// Names the place, what is wrong there, and what to write.
-    pub fn parse(text: &str) -> Result<Condition, Mistake> {
-        if text.chars().count() > LONGEST {
-            return Err(Mistake {
-                at: LONGEST,
-                what: format!("a condition has {LONGEST} characters at most"),
+    pub fn parse(text: &str) -> Result<AlertCondition, ConditionError> {
+        if text.chars().count() > MAX_CONDITION_CHARS {
+            return Err(ConditionError {
+                at: MAX_CONDITION_CHARS,
+                what: format!("a condition has {MAX_CONDITION_CHARS} characters at most"),
             });
         }
-        let mut parser = Parser { tokens: tokens(text)?, next: 0, end: text.chars().count() + 1, depth: 0 };
+        let mut parser = Parser { tokens: tokenize(text)?, next: 0, end: text.chars().count() + 1, depth: 0 };
         let mut found = Vec::new();
-        let expr = parser.any(&mut found)?;
+        let expr = parser.parse_or(&mut found)?;
         if let Some((at, token)) = parser.tokens.get(parser.next) {
-            return Err(Mistake {
+            return Err(ConditionError {
                 at: *at,
                 what: format!("{token} is not expected here: join conditions by && or ||"),
             });
         }
-        let (mut scope, mut fields): (Option<(Scope, Field)>, Vec<Field>) = (None, Vec::new());
+        let (mut scope, mut fields): (Option<(RuleScope, Field)>, Vec<Field>) = (None, Vec::new());
         for (at, field) in found {
             scope = match scope {
                 None => Some((field.scope(), field)),
                 Some((before, first)) => match before.join(field.scope()) {
                     Some(joined) => Some((joined, first)),
-                    None => return Err(two_scopes(at, first, field)),
+                    None => return Err(mixed_scopes_error(at, first, field)),
                 },
             };
             if !fields.contains(&field) {
@@ -117,10 +117,13 @@ impl Condition {
             }
         }
         let Some((scope, _)) = scope else {
-            return Err(Mistake { at: 1, what: format!("names no field: there are {}", names(None)) });
+            return Err(ConditionError {
+                at: 1,
+                what: format!("names no field: there are {}", suggested_fields(None)),
+            });
         };
         let hash = fnv1a(format!("{expr:?}").into_bytes()).max(1);
-        Ok(Condition { expr, scope, fields, hash })
+        Ok(AlertCondition { expr, scope, fields, hash })
     }
 
     /// The same for conditions that say the same, and never 0. Another release may have others.
@@ -129,40 +132,40 @@ impl Condition {
     }
 
     /// What it looks at, one by one.
-    pub fn scope(&self) -> Scope {
+    pub fn scope(&self) -> RuleScope {
         self.scope
     }
 
     /// True where the passing of time alone may change it.
-    pub fn ages(&self) -> bool {
+    pub fn depends_on_time(&self) -> bool {
         self.fields.contains(&Field::Device(DeviceField::SilentFor))
     }
 
     /// Whether it holds; `None` where that is not known.
-    pub fn holds<'v>(&self, value: &dyn Fn(Field) -> Value<'v>) -> Option<bool> {
-        judge(&self.expr, value)
+    pub fn holds<'v>(&self, value: &dyn Fn(Field) -> FieldValue<'v>) -> Option<bool> {
+        evaluate(&self.expr, value)
     }
 
     /// The values that decide, for people: `toner, 4 % left`.
-    pub fn values<'v>(&self, value: &dyn Fn(Field) -> Value<'v>) -> String {
-        let told = self.fields.iter().map(|field| spoken(*field, &value(*field)));
+    pub fn describe_values<'v>(&self, value: &dyn Fn(Field) -> FieldValue<'v>) -> String {
+        let told = self.fields.iter().map(|field| describe_field(*field, &value(*field)));
         told.collect::<Vec<_>>().join(", ")
     }
 }
 
-fn two_scopes(at: usize, first: Field, other: Field) -> Mistake {
+fn mixed_scopes_error(at: usize, first: Field, other: Field) -> ConditionError {
     let what = format!(
         "`{}` is told of {}, `{}` of {}: write two rules",
         first.name(),
-        first.scope().word(),
+        first.scope().label(),
         other.name(),
-        other.scope().word()
+        other.scope().label()
     );
-    Mistake { at, what }
+    ConditionError { at, what }
 }
 
 /// Those with the same first word as `near`, else all.
-fn names(near: Option<&str>) -> String {
+fn suggested_fields(near: Option<&str>) -> String {
     let group = |name: &str| name.split('.').next().unwrap_or_default().to_owned();
     let all = || Field::ALL.iter().map(|field| field.name());
     let alike: Vec<&str> = all().filter(|name| near.is_some_and(|near| group(near) == group(name))).collect();
@@ -170,7 +173,7 @@ fn names(near: Option<&str>) -> String {
 }
 
 struct Parser {
-    tokens: Vec<(usize, Token)>,
+    tokens: Vec<(usize, ConditionToken)>,
     next: usize,
     /// Where the text ends.
     end: usize,
@@ -178,112 +181,117 @@ struct Parser {
 }
 
 /// Fields with their places, as they come.
-type Found = Vec<(usize, Field)>;
+type FieldUses = Vec<(usize, Field)>;
 
 impl Parser {
-    fn sign(&mut self, sign: &str) -> bool {
-        let is = matches!(self.tokens.get(self.next), Some((_, Token::Sign(found))) if *found == sign);
+    fn eat_sign(&mut self, sign: &str) -> bool {
+        let is =
+            matches!(self.tokens.get(self.next), Some((_, ConditionToken::Sign(found))) if *found == sign);
         self.next += usize::from(is);
         is
     }
 
-    fn at(&self) -> usize {
+    fn position(&self) -> usize {
         self.tokens.get(self.next).map_or(self.end, |(at, _)| *at)
     }
 
-    fn any(&mut self, found: &mut Found) -> Result<Expr, Mistake> {
-        let mut parts = vec![self.all(found)?];
-        while self.sign("||") {
-            parts.push(self.all(found)?);
+    fn parse_or(&mut self, found: &mut FieldUses) -> Result<Expr, ConditionError> {
+        let mut parts = vec![self.parse_and(found)?];
+        while self.eat_sign("||") {
+            parts.push(self.parse_and(found)?);
         }
         Ok(if parts.len() == 1 { parts.remove(0) } else { Expr::Any(parts) })
     }
 
-    fn all(&mut self, found: &mut Found) -> Result<Expr, Mistake> {
-        let mut parts = vec![self.one(found)?];
-        while self.sign("&&") {
-            parts.push(self.one(found)?);
+    fn parse_and(&mut self, found: &mut FieldUses) -> Result<Expr, ConditionError> {
+        let mut parts = vec![self.parse_unary(found)?];
+        while self.eat_sign("&&") {
+            parts.push(self.parse_unary(found)?);
         }
         Ok(if parts.len() == 1 { parts.remove(0) } else { Expr::All(parts) })
     }
 
-    fn one(&mut self, found: &mut Found) -> Result<Expr, Mistake> {
-        let at = self.at();
-        if self.depth >= DEEPEST {
-            return Err(Mistake {
+    fn parse_unary(&mut self, found: &mut FieldUses) -> Result<Expr, ConditionError> {
+        let at = self.position();
+        if self.depth >= MAX_DEPTH {
+            return Err(ConditionError {
                 at,
-                what: format!("more than {DEEPEST} parentheses and `!` within each other"),
+                what: format!("more than {MAX_DEPTH} parentheses and `!` within each other"),
             });
         }
         self.depth += 1;
-        let expr = if self.sign("!") {
-            Expr::Not(Box::new(self.one(found)?))
-        } else if self.sign("(") {
-            let inner = self.any(found)?;
-            if !self.sign(")") {
-                return Err(Mistake {
-                    at: self.at(),
+        let expr = if self.eat_sign("!") {
+            Expr::Not(Box::new(self.parse_unary(found)?))
+        } else if self.eat_sign("(") {
+            let inner = self.parse_or(found)?;
+            if !self.eat_sign(")") {
+                return Err(ConditionError {
+                    at: self.position(),
                     what: "the parenthesis is not closed: write )".to_owned(),
                 });
             }
             inner
         } else {
-            self.comparison(found)?
+            self.parse_comparison(found)?
         };
         self.depth -= 1;
         Ok(expr)
     }
 
-    fn comparison(&mut self, found: &mut Found) -> Result<Expr, Mistake> {
-        let (left_at, left) = self.operand(found)?;
-        let at = self.at();
+    fn parse_comparison(&mut self, found: &mut FieldUses) -> Result<Expr, ConditionError> {
+        let (left_at, left) = self.parse_operand(found)?;
+        let at = self.position();
         let op = match self.tokens.get(self.next) {
-            Some((_, Token::Sign(sign))) => match *sign {
+            Some((_, ConditionToken::Sign(sign))) => match *sign {
                 "==" => Op::Equal,
                 "!=" => Op::Unequal,
                 "<" => Op::Less,
                 "<=" => Op::AtMost,
                 ">" => Op::More,
                 ">=" => Op::AtLeast,
-                _ => return alone(left_at, left),
+                _ => return bare_operand(left_at, left),
             },
-            Some((_, Token::Name(name))) if name == "contains" || name == "in" => Op::Contains,
-            Some(_) | None => return alone(left_at, left),
+            Some((_, ConditionToken::Name(name))) if name == "contains" || name == "in" => Op::Contains,
+            Some(_) | None => return bare_operand(left_at, left),
         };
-        let turned = matches!(self.tokens.get(self.next), Some((_, Token::Name(name))) if name == "in");
+        let turned =
+            matches!(self.tokens.get(self.next), Some((_, ConditionToken::Name(name))) if name == "in");
         self.next += 1;
-        let (right_at, right) = self.operand(found)?;
+        let (right_at, right) = self.parse_operand(found)?;
         match turned {
-            true => checked(at, (right_at, right), op, (left_at, left)),
-            false => checked(at, (left_at, left), op, (right_at, right)),
+            true => check_comparison(at, (right_at, right), op, (left_at, left)),
+            false => check_comparison(at, (left_at, left), op, (right_at, right)),
         }
     }
 
-    fn operand(&mut self, found: &mut Found) -> Result<(usize, Operand), Mistake> {
+    fn parse_operand(&mut self, found: &mut FieldUses) -> Result<(usize, Operand), ConditionError> {
         let wanted = "expected a field such as supply.percent, or a value";
         let Some((at, token)) = self.tokens.get(self.next).cloned() else {
-            return Err(Mistake { at: self.end, what: format!("ends too early: {wanted}") });
+            return Err(ConditionError { at: self.end, what: format!("ends too early: {wanted}") });
         };
         self.next += 1;
         let operand = match token {
-            Token::Text(text) => Operand::Text(text),
-            Token::Number(number) => Operand::Number(number),
-            Token::Span(ms) => Operand::Span(ms),
-            Token::Sign(sign) => return Err(Mistake { at, what: format!("found `{sign}`: {wanted}") }),
-            Token::Name(name) => match name.as_str() {
+            ConditionToken::Text(text) => Operand::Text(text),
+            ConditionToken::Number(number) => Operand::Number(number),
+            ConditionToken::Span(ms) => Operand::Span(ms),
+            ConditionToken::Sign(sign) => {
+                return Err(ConditionError { at, what: format!("found `{sign}`: {wanted}") });
+            }
+            ConditionToken::Name(name) => match name.as_str() {
                 "true" => Operand::Truth(true),
                 "false" => Operand::Truth(false),
-                "and" => return Err(Mistake { at, what: "write && for and".to_owned() }),
-                "or" => return Err(Mistake { at, what: "write || for or".to_owned() }),
-                "not" => return Err(Mistake { at, what: "write ! for not".to_owned() }),
+                "and" => return Err(ConditionError { at, what: "write && for and".to_owned() }),
+                "or" => return Err(ConditionError { at, what: "write || for or".to_owned() }),
+                "not" => return Err(ConditionError { at, what: "write ! for not".to_owned() }),
                 name => match Field::by_name(name) {
                     Some(field) => {
                         found.push((at, field));
                         Operand::Field(field)
                     }
                     None => {
-                        let what = format!("there is no field `{name}`: there are {}", names(Some(name)));
-                        return Err(Mistake { at, what });
+                        let what =
+                            format!("there is no field `{name}`: there are {}", suggested_fields(Some(name)));
+                        return Err(ConditionError { at, what });
                     }
                 },
             },
@@ -293,49 +301,53 @@ impl Parser {
 }
 
 /// A field that stands alone must be true or false.
-fn alone(at: usize, operand: Operand) -> Result<Expr, Mistake> {
+fn bare_operand(at: usize, operand: Operand) -> Result<Expr, ConditionError> {
     match operand {
-        Operand::Field(field) if field.kind() == Kind::Truth => Ok(Expr::Is(field)),
+        Operand::Field(field) if field.kind() == FieldType::Truth => Ok(Expr::Is(field)),
         Operand::Field(field) => {
             let what =
-                format!("`{}` is compared with nothing: it is {}", field.name(), field.kind().described());
-            Err(Mistake { at, what })
+                format!("`{}` is compared with nothing: it is {}", field.name(), field.kind().description());
+            Err(ConditionError { at, what })
         }
         Operand::Truth(_) | Operand::Number(_) | Operand::Span(_) | Operand::Text(_) => {
-            Err(Mistake { at, what: "a value says nothing alone: compare a field with it".to_owned() })
+            Err(ConditionError { at, what: "a value says nothing alone: compare a field with it".to_owned() })
         }
     }
 }
 
 /// Puts the field to the left and checks that both sides and the operator fit.
-fn checked(
+fn check_comparison(
     at: usize,
     (left_at, left): (usize, Operand),
     op: Op,
     (right_at, right): (usize, Operand),
-) -> Result<Expr, Mistake> {
+) -> Result<Expr, ConditionError> {
     let (field, op, (with_at, with)) = match (left, right) {
         (Operand::Field(field), with) => (field, op, (right_at, with)),
         (with, Operand::Field(field)) if op != Op::Contains => (field, op.flipped(), (left_at, with)),
         _ => {
             let what = "two values are always the same: compare a field with a value".to_owned();
-            return Err(Mistake { at: left_at, what });
+            return Err(ConditionError { at: left_at, what });
         }
     };
     let (name, kind, other) = (field.name(), field.kind(), with.kind());
-    let textual = |kind| matches!(kind, Kind::Text | Kind::Word);
+    let textual = |kind| matches!(kind, FieldType::Text | FieldType::Word);
     let wrong = match op {
-        Op::Contains if matches!(kind, Kind::Text | Kind::Words) => None,
-        Op::Contains => Some(format!("contains nothing: compare it by ==, it is {}", kind.described())),
-        Op::Equal | Op::Unequal if kind == Kind::Words => Some(format!("is {}", kind.described())),
+        Op::Contains if matches!(kind, FieldType::Text | FieldType::Words) => None,
+        Op::Contains => Some(format!("contains nothing: compare it by ==, it is {}", kind.description())),
+        Op::Equal | Op::Unequal if kind == FieldType::Words => Some(format!("is {}", kind.description())),
         Op::Equal | Op::Unequal => None,
-        Op::Less | Op::AtMost | Op::More | Op::AtLeast if matches!(kind, Kind::Number | Kind::Span) => None,
+        Op::Less | Op::AtMost | Op::More | Op::AtLeast
+            if matches!(kind, FieldType::Number | FieldType::Span) =>
+        {
+            None
+        }
         Op::Less | Op::AtMost | Op::More | Op::AtLeast => {
             Some("has no order: compare it by == or !=".to_owned())
         }
     };
     if let Some(why) = wrong {
-        return Err(Mistake { at, what: format!("`{name}` {why}") });
+        return Err(ConditionError { at, what: format!("`{name}` {why}") });
     }
     let fits = match op {
         Op::Contains => textual(other),
@@ -344,24 +356,24 @@ fn checked(
         }
     };
     if !fits {
-        return Err(Mistake { at: with_at, what: format!("`{name}` is {}", kind.described()) });
+        return Err(ConditionError { at: with_at, what: format!("`{name}` is {}", kind.description()) });
     }
-    if let (Operand::Text(word), Some(words)) = (&with, field.words())
+    if let (Operand::Text(word), Some(words)) = (&with, field.allowed_words())
         && !words.contains(&word.as_str())
     {
         let what = format!("`{name}` is never \"{word}\": it is one of {}", words.join(", "));
-        return Err(Mistake { at: with_at, what });
+        return Err(ConditionError { at: with_at, what });
     }
     Ok(Expr::Compare(field, op, with))
 }
 
-fn judge<'v>(expr: &Expr, value: &dyn Fn(Field) -> Value<'v>) -> Option<bool> {
+fn evaluate<'v>(expr: &Expr, value: &dyn Fn(Field) -> FieldValue<'v>) -> Option<bool> {
     match expr {
-        Expr::All(parts) => decided(parts, value, false),
-        Expr::Any(parts) => decided(parts, value, true),
-        Expr::Not(inner) => judge(inner, value).map(|truth| !truth),
+        Expr::All(parts) => short_circuit(parts, value, false),
+        Expr::Any(parts) => short_circuit(parts, value, true),
+        Expr::Not(inner) => evaluate(inner, value).map(|truth| !truth),
         Expr::Is(field) => {
-            if let Value::Truth(truth) = value(*field) {
+            if let FieldValue::Truth(truth) = value(*field) {
                 Some(truth)
             } else {
                 None
@@ -370,9 +382,9 @@ fn judge<'v>(expr: &Expr, value: &dyn Fn(Field) -> Value<'v>) -> Option<bool> {
         Expr::Compare(field, op, with) => {
             let with = match with {
                 Operand::Field(other) => value(*other),
-                Operand::Truth(truth) => Value::Truth(*truth),
-                Operand::Number(number) | Operand::Span(number) => Value::Number(*number),
-                Operand::Text(text) => Value::Text(text.as_str().into()),
+                Operand::Truth(truth) => FieldValue::Truth(*truth),
+                Operand::Number(number) | Operand::Span(number) => FieldValue::Number(*number),
+                Operand::Text(text) => FieldValue::Text(text.as_str().into()),
             };
             compare(&value(*field), *op, &with)
         }
@@ -380,10 +392,10 @@ fn judge<'v>(expr: &Expr, value: &dyn Fn(Field) -> Value<'v>) -> Option<bool> {
 }
 
 /// One part that is `by` decides; else one that is unknown leaves it open.
-fn decided<'v>(parts: &[Expr], value: &dyn Fn(Field) -> Value<'v>, by: bool) -> Option<bool> {
+fn short_circuit<'v>(parts: &[Expr], value: &dyn Fn(Field) -> FieldValue<'v>, by: bool) -> Option<bool> {
     let mut sure = true;
     for part in parts {
-        match judge(part, value) {
+        match evaluate(part, value) {
             Some(truth) if truth == by => return Some(by),
             Some(_) => {}
             None => sure = false,
@@ -392,9 +404,9 @@ fn decided<'v>(parts: &[Expr], value: &dyn Fn(Field) -> Value<'v>, by: bool) -> 
     sure.then_some(!by)
 }
 
-fn compare(value: &Value<'_>, op: Op, with: &Value<'_>) -> Option<bool> {
+fn compare(value: &FieldValue<'_>, op: Op, with: &FieldValue<'_>) -> Option<bool> {
     match (value, with) {
-        (Value::Number(a), Value::Number(b)) => Some(match op {
+        (FieldValue::Number(a), FieldValue::Number(b)) => Some(match op {
             Op::Equal => a == b,
             Op::Unequal => a != b,
             Op::Less => a < b,
@@ -403,17 +415,18 @@ fn compare(value: &Value<'_>, op: Op, with: &Value<'_>) -> Option<bool> {
             Op::AtLeast => a >= b,
             Op::Contains => return None,
         }),
-        (Value::Truth(a), Value::Truth(b)) => equal(Some(a == b), op),
-        (Value::Words(all), Value::Text(one)) => Some(all.contains(&one.as_ref())),
-        (Value::Text(a), Value::Text(b)) if op == Op::Contains => {
+        (FieldValue::Truth(a), FieldValue::Truth(b)) => equal(Some(a == b), op),
+        (FieldValue::Words(all), FieldValue::Text(one)) => Some(all.contains(&one.as_ref())),
+        (FieldValue::Text(a), FieldValue::Text(b)) if op == Op::Contains => {
             Some(a.to_lowercase().contains(&b.to_lowercase()))
         }
-        (Value::Text(a), Value::Text(b)) => equal(Some(a == b), op),
-        (Value::Word(word, telling), Value::Text(text)) | (Value::Text(text), Value::Word(word, telling)) => {
+        (FieldValue::Text(a), FieldValue::Text(b)) => equal(Some(a == b), op),
+        (FieldValue::Word(word, telling), FieldValue::Text(text))
+        | (FieldValue::Text(text), FieldValue::Word(word, telling)) => {
             // A word that tells nothing rules out no other.
             equal(if *word == text.as_ref() { Some(true) } else { telling.then_some(false) }, op)
         }
-        (Value::Word(a, _), Value::Word(b, _)) => equal(Some(a == b), op),
+        (FieldValue::Word(a, _), FieldValue::Word(b, _)) => equal(Some(a == b), op),
         _ => None,
     }
 }

@@ -7,31 +7,31 @@ use quire_proto::id::Millis;
 use quire_proto::reading::Reading;
 use quire_proto::store::{AlertChange, AlertRow, AuditRow, DeviceRow, Member, Meta, UnitRow};
 
-use super::field::Scope;
-use super::subject::{CLUSTER, Device, Subject, of_device, supply_index};
+use super::field::RuleScope;
+use super::subject::{AlertSubject, CLUSTER, DeviceSubject, device_subject_name, supply_index};
 use super::{CLEARED, OPEN, key, pending};
 use crate::metering::expiry;
-use crate::settings::{AlertRule, Notify};
+use crate::settings::{AlertRule, NotifyTarget};
 use crate::store::rows;
-use crate::store::tables::{Fault, Read, ReadExt as _, Table, after};
+use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _, key_after};
 
 /// Alerts that wait for their `for`, at most: some 2 MB. Others wait for their next judgement.
-const WAITING: usize = 10_000;
+const MAX_TIMERS: usize = 10_000;
 
 /// A node that joined is heard within seconds; only after so long its silence means something.
-const JOINING_MS: u64 = 60_000;
+const JOIN_GRACE_MS: u64 = 60_000;
 
 /// One that has spoken for itself was there, but the claim that names it may come after its word: claims are renewed
 /// every second.
-const SPOKEN_MS: u64 = 5_000;
+const FIRST_CLAIM_GRACE_MS: u64 = 5_000;
 
 /// For so long a new leader takes nodes for alive that it has not heard yet (7.5 s at the slowest beat), and its claims have no
 /// word of the Web Admin.
-const NEW_MS: u64 = 10_000;
+const NEW_LEADER_GRACE_MS: u64 = 10_000;
 
 /// What a rule says of a subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct RuleResult {
     /// What to propose, once it is to be raised or cleared.
     change: AlertChange,
     holds: Option<bool>,
@@ -43,7 +43,7 @@ pub struct Verdict {
 }
 
 /// Judges by the tables of one moment.
-pub struct Judge<'a, T: Read + ?Sized> {
+pub struct RuleEvaluator<'a, T: TableRead + ?Sized> {
     rules: &'a [AlertRule],
     tables: &'a T,
     meta: Meta,
@@ -51,114 +51,127 @@ pub struct Judge<'a, T: Read + ?Sized> {
     names: BTreeMap<u64, String>,
 }
 
-impl<'a, T: Read + ?Sized> Judge<'a, T> {
+impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
     /// Of these rules, by these tables.
     ///
     /// # Errors
     /// When the store fails or a row is damaged.
-    pub fn new(rules: &'a [AlertRule], tables: &'a T) -> Result<Self, Fault> {
+    pub fn new(rules: &'a [AlertRule], tables: &'a T) -> Result<Self, TableError> {
         let names = rows::members(tables)?.into_iter().map(|member| (member.id, member.name)).collect();
-        Ok(Judge { rules, tables, meta: rows::meta(tables)?, names })
+        Ok(RuleEvaluator { rules, tables, meta: rows::meta(tables)?, names })
     }
 
     /// All that the rules say of a device and its supplies. One that is gone, or left the reports, has no alerts.
-    fn device(&self, id: &str) -> Result<Vec<Verdict>, Fault> {
+    fn evaluate_device(&self, id: &str) -> Result<Vec<RuleResult>, TableError> {
         let row: Option<DeviceRow> = self.tables.row(Table::Devices, id.as_bytes())?;
         let row = row.filter(|row| row.expired_at_ms == 0);
-        let mut open = self.open(&of_device(id))?;
+        let mut open = self.open_with_prefix(&device_subject_name(id))?;
         open.retain(|alert| alert.device == id);
         let Some(row) = row else {
-            return Ok(open.iter().map(|alert| gone(alert, "the device left the reports")).collect());
+            return Ok(open.iter().map(|alert| forced_clear(alert, "the device left the reports")).collect());
         };
         let reading = convert::decode(&row.reading).unwrap_or_default();
         let silent_ms = expiry::idle_ms(self.tables, &self.meta, &row)?;
         let node = self.names.get(&row.node).map(String::as_str);
-        let device = Device { row: &row, reading: &reading, node, silent_ms };
+        let device = DeviceSubject { row: &row, reading: &reading, node, silent_ms };
         let mut verdicts = Vec::new();
         for rule in self.rules {
             match rule.condition.scope() {
-                Scope::Device => verdicts.push(self.verdict(rule, Subject::Device(&device), &open)),
-                Scope::Supply => {
-                    let supplies = reading.supplies.iter();
-                    verdicts.extend(
-                        supplies.map(|supply| self.verdict(rule, Subject::Supply(&device, supply), &open)),
-                    );
+                RuleScope::Device => {
+                    verdicts.push(self.evaluate_rule(rule, AlertSubject::Device(&device), &open))
                 }
-                Scope::Unit | Scope::Node | Scope::Cluster => {}
+                RuleScope::Supply => {
+                    let supplies = reading.supplies.iter();
+                    verdicts.extend(supplies.map(|supply| {
+                        self.evaluate_rule(rule, AlertSubject::Supply(&device, supply), &open)
+                    }));
+                }
+                RuleScope::Unit | RuleScope::Node | RuleScope::Cluster => {}
             }
         }
         for verdict in &mut verdicts {
             verdict.change.device = id.to_owned();
             (verdict.change.metered_at_ms, verdict.change.misses) = (row.metered_at_ms, row.misses);
         }
-        self.leftovers(&mut verdicts, &open, |alert| still_there(alert, &reading));
+        self.clear_orphans(&mut verdicts, &open, |alert| is_supply_unreported(alert, &reading));
         Ok(verdicts)
     }
 
     /// All that the rules say of a unit.
-    fn unit(&self, id: &str) -> Result<Vec<Verdict>, Fault> {
+    fn evaluate_unit(&self, id: &str) -> Result<Vec<RuleResult>, TableError> {
         let row: Option<UnitRow> = self.tables.row(Table::Units, id.as_bytes())?;
         let open = self.open_of(&format!("unit/{id}"))?;
         let mut verdicts = Vec::new();
         if let Some(row) = &row {
-            let rules = self.rules.iter().filter(|rule| rule.condition.scope() == Scope::Unit);
-            verdicts.extend(rules.map(|rule| self.verdict(rule, Subject::Unit(row), &open)));
+            let rules = self.rules.iter().filter(|rule| rule.condition.scope() == RuleScope::Unit);
+            verdicts.extend(rules.map(|rule| self.evaluate_rule(rule, AlertSubject::Unit(row), &open)));
         }
-        self.leftovers(&mut verdicts, &open, |_| false);
+        self.clear_orphans(&mut verdicts, &open, |_| false);
         Ok(verdicts)
     }
 
     /// All that the rules say of nodes and the cluster.
-    fn cluster(&self) -> Result<Vec<Verdict>, Fault> {
-        let mut open = self.open("node/")?;
+    fn evaluate_cluster(&self) -> Result<Vec<RuleResult>, TableError> {
+        let mut open = self.open_with_prefix("node/")?;
         open.extend(self.open_of(CLUSTER)?);
         let mut verdicts = Vec::new();
         let mut members = Vec::new();
-        if self.rules.iter().any(|rule| rule.condition.scope() == Scope::Node) {
+        if self.rules.iter().any(|rule| rule.condition.scope() == RuleScope::Node) {
             for member in rows::members(self.tables)? {
                 members.push((self.is_new(&member)?, member));
             }
         }
         for rule in self.rules {
             match rule.condition.scope() {
-                Scope::Node => {
+                RuleScope::Node => {
                     verdicts.extend(
-                        members.iter().map(|(is_new, member)| self.node(rule, (member, *is_new), &open)),
+                        members
+                            .iter()
+                            .map(|(is_new, member)| self.evaluate_node(rule, (member, *is_new), &open)),
                     );
                 }
-                Scope::Cluster => verdicts.push(self.verdict(rule, Subject::Cluster(&self.meta), &open)),
-                Scope::Device | Scope::Supply | Scope::Unit => {}
+                RuleScope::Cluster => {
+                    verdicts.push(self.evaluate_rule(rule, AlertSubject::Cluster(&self.meta), &open))
+                }
+                RuleScope::Device | RuleScope::Supply | RuleScope::Unit => {}
             }
         }
-        self.leftovers(&mut verdicts, &open, |_| false);
+        self.clear_orphans(&mut verdicts, &open, |_| false);
         Ok(verdicts)
     }
 
-    fn node(&self, rule: &AlertRule, (member, is_new): (&Member, bool), open: &[AlertRow]) -> Verdict {
+    fn evaluate_node(
+        &self,
+        rule: &AlertRule,
+        (member, is_new): (&Member, bool),
+        open: &[AlertRow],
+    ) -> RuleResult {
         // The first that a node says, at once, is which CA it is known by: the join does not have that.
         let has_spoken = !member.ca_sha256.is_empty();
-        let subject = Subject::Node(member, &self.meta, is_new && !has_spoken);
-        let verdict = self.verdict(rule, subject, open);
-        let least_ms = if is_new && has_spoken { SPOKEN_MS } else { 0 };
-        Verdict { for_ms: verdict.for_ms.max(least_ms), ..verdict }
+        let subject = AlertSubject::Node(member, &self.meta, is_new && !has_spoken);
+        let verdict = self.evaluate_rule(rule, subject, open);
+        let least_ms = if is_new && has_spoken { FIRST_CLAIM_GRACE_MS } else { 0 };
+        RuleResult { for_ms: verdict.for_ms.max(least_ms), ..verdict }
     }
 
-    fn is_new(&self, member: &Member) -> Result<bool, Fault> {
+    fn is_new(&self, member: &Member) -> Result<bool, TableError> {
         // The entry that let it in has its number.
         let joined: Option<AuditRow> = self.tables.row(Table::Audit, &rows::number_key(member.id))?;
         let now = Millis(self.meta.claim_renewed_at_ms);
-        Ok(joined.is_some_and(|row| !Millis(row.at_ms).has_lasted(JOINING_MS, now)))
+        Ok(joined.is_some_and(|row| !Millis(row.at_ms).has_lasted(JOIN_GRACE_MS, now)))
     }
 
     /// All that the rules say of the subject of this name, and of what belongs to it.
     ///
     /// # Errors
     /// When the store fails or a row is damaged.
-    pub fn subject(&self, name: &str) -> Result<Vec<Verdict>, Fault> {
+    pub fn evaluate(&self, name: &str) -> Result<Vec<RuleResult>, TableError> {
         let mut verdicts = match name.split_once('/') {
-            Some(("device", rest)) => self.device(rest.split_once("/supply/").map_or(rest, |(id, _)| id)),
-            Some(("unit", id)) => self.unit(id),
-            Some(_) | None => self.cluster(),
+            Some(("device", rest)) => {
+                self.evaluate_device(rest.split_once("/supply/").map_or(rest, |(id, _)| id))
+            }
+            Some(("unit", id)) => self.evaluate_unit(id),
+            Some(_) | None => self.evaluate_cluster(),
         }?;
         for verdict in verdicts.iter_mut().filter(|verdict| verdict.change.waits > 0) {
             verdict.held_ms = pending::held_ms(self.tables, &self.meta, &verdict.change)?;
@@ -170,10 +183,14 @@ impl<'a, T: Read + ?Sized> Judge<'a, T> {
     ///
     /// # Errors
     /// When the store fails or a row is damaged.
-    pub fn open_subjects(&self, from: &[u8], most: usize) -> Result<(Vec<String>, Option<Vec<u8>>), Fault> {
+    pub fn open_subjects(
+        &self,
+        from: &[u8],
+        most: usize,
+    ) -> Result<(Vec<String>, Option<Vec<u8>>), TableError> {
         let from = if from.is_empty() { OPEN } else { from };
         let page = self.tables.between(Table::Alerts, from, CLEARED, most)?;
-        let next = page.last().filter(|_| page.len() == most).map(|(key, _)| after(key));
+        let next = page.last().filter(|_| page.len() == most).map(|(key, _)| key_after(key));
         let subject = |key: &[u8]| {
             let rest = key.strip_prefix(OPEN)?;
             let end = rest.iter().position(|octet| *octet == 0)?;
@@ -185,20 +202,20 @@ impl<'a, T: Read + ?Sized> Judge<'a, T> {
     }
 
     /// Open alerts of subjects whose names begin so.
-    fn open(&self, start: &str) -> Result<Vec<AlertRow>, Fault> {
+    fn open_with_prefix(&self, start: &str) -> Result<Vec<AlertRow>, TableError> {
         if self.meta.alerts_open == 0 {
             return Ok(Vec::new());
         }
         self.tables.all(Table::Alerts, &[OPEN, start.as_bytes()].concat())
     }
 
-    fn open_of(&self, subject: &str) -> Result<Vec<AlertRow>, Fault> {
-        let mut open = self.open(subject)?;
+    fn open_of(&self, subject: &str) -> Result<Vec<AlertRow>, TableError> {
+        let mut open = self.open_with_prefix(subject)?;
         open.retain(|alert| alert.subject == subject);
         Ok(open)
     }
 
-    fn verdict(&self, rule: &AlertRule, subject: Subject<'_>, open: &[AlertRow]) -> Verdict {
+    fn evaluate_rule(&self, rule: &AlertRule, subject: AlertSubject<'_>, open: &[AlertRow]) -> RuleResult {
         let value = |field| subject.value(field);
         let name = subject.name();
         let is = |alert: &&AlertRow| alert.rule == rule.name && alert.subject == name;
@@ -206,76 +223,85 @@ impl<'a, T: Read + ?Sized> Judge<'a, T> {
         let holds = rule.condition.holds(&value);
         // Nobody reads the text of what stays as it is.
         let what = match holds {
-            Some(holds) if holds != open => format!("{}: {}", subject.label(), rule.condition.values(&value)),
+            Some(holds) if holds != open => {
+                format!("{}: {}", subject.label(), rule.condition.describe_values(&value))
+            }
             _ => String::new(),
         };
-        let waits = pending::waits(rule).filter(|_| !open).unwrap_or(0);
+        let waits = pending::long_rule_hash(rule).filter(|_| !open).unwrap_or(0);
         let change = AlertChange {
             rule: rule.name.clone(),
             subject: name,
             what,
-            upstream: rule.notify.contains(&Notify::Upstream),
+            upstream: rule.notify.contains(&NotifyTarget::Upstream),
             waits,
             ..AlertChange::default()
         };
-        Verdict { change, holds, open, for_ms: rule.for_ms, held_ms: None }
+        RuleResult { change, holds, open, for_ms: rule.for_ms, held_ms: None }
     }
 
     /// Clears what is open and was not judged: its rule is gone, or its subject unless `stays` says otherwise.
-    fn leftovers(&self, verdicts: &mut Vec<Verdict>, open: &[AlertRow], stays: impl Fn(&AlertRow) -> bool) {
+    fn clear_orphans(
+        &self,
+        verdicts: &mut Vec<RuleResult>,
+        open: &[AlertRow],
+        stays: impl Fn(&AlertRow) -> bool,
+    ) {
         for alert in open {
-            let judged = |verdict: &Verdict| {
+            let judged = |verdict: &RuleResult| {
                 verdict.change.rule == alert.rule && verdict.change.subject == alert.subject
             };
             if verdicts.iter().any(judged) {
                 continue;
             }
             if !self.rules.iter().any(|rule| rule.name == alert.rule) {
-                verdicts.push(gone(alert, "the rule is gone"));
+                verdicts.push(forced_clear(alert, "the rule is gone"));
             } else if !stays(alert) {
-                verdicts
-                    .push(gone(alert, "what it was about is gone, or the rule is about something else now"));
+                verdicts.push(forced_clear(
+                    alert,
+                    "what it was about is gone, or the rule is about something else now",
+                ));
             }
         }
     }
 }
 
 /// A reading without any supplies says nothing of them.
-fn still_there(alert: &AlertRow, reading: &Reading) -> bool {
+fn is_supply_unreported(alert: &AlertRow, reading: &Reading) -> bool {
     supply_index(&alert.subject).is_some() && reading.supplies.is_empty()
 }
 
-fn gone(alert: &AlertRow, why: &str) -> Verdict {
+fn forced_clear(alert: &AlertRow, why: &str) -> RuleResult {
     let change = AlertChange {
         rule: alert.rule.clone(),
         subject: alert.subject.clone(),
         what: why.to_owned(),
         ..AlertChange::default()
     };
-    Verdict { change, holds: Some(false), open: true, for_ms: 0, held_ms: None }
+    RuleResult { change, holds: Some(false), open: true, for_ms: 0, held_ms: None }
 }
 
 /// Turns verdicts into changes; remembers what must hold for longer. In memory: another leader counts anew, but for what must
 /// hold for long (`since`).
 #[derive(Clone, Debug, Default)]
-pub struct Watch {
+pub struct AlertDebouncer {
     /// When what holds will have held for long enough, by key.
     waiting: BTreeMap<Vec<u8>, (Millis, String)>,
     /// When the claim began, while it is new.
     began: Option<Millis>,
 }
 
-impl Watch {
+impl AlertDebouncer {
     /// Of a claim that begins now. Until its holder has looked around, nothing ends that holds of nodes or the cluster.
-    pub fn new(now: Millis) -> Watch {
-        Watch { began: Some(now), ..Watch::default() }
+    pub fn new(now: Millis) -> AlertDebouncer {
+        AlertDebouncer { began: Some(now), ..AlertDebouncer::default() }
     }
 
     /// What to propose after a verdict at `now`, if anything.
-    pub fn settle(&mut self, verdict: Verdict, now: Millis) -> Option<AlertChange> {
-        let Verdict { change, holds, open, for_ms, held_ms } = verdict;
+    pub fn handle_result(&mut self, verdict: RuleResult, now: Millis) -> Option<AlertChange> {
+        let RuleResult { change, holds, open, for_ms, held_ms } = verdict;
         let key = key(true, &change.subject, &change.rule);
-        self.began.take_if(|began| began.has_lasted(NEW_MS, now));
+        self.began.take_if(|began| began.has_lasted(NEW_LEADER_GRACE_MS, now));
         let is_early =
             self.began.is_some() && (change.subject == CLUSTER || change.subject.starts_with("node/"));
         match (holds, open) {
@@ -287,7 +313,7 @@ impl Watch {
                     self.waiting.remove(&key);
                     return Some(AlertChange { raised: true, waits: 0, ..change });
                 }
-                if known.is_some() || self.waiting.len() >= WAITING {
+                if known.is_some() || self.waiting.len() >= MAX_TIMERS {
                     return None;
                 }
                 self.waiting.insert(key, (until, change.subject.clone()));
@@ -304,7 +330,7 @@ impl Watch {
     }
 
     /// Call where other settings are in force: of rules that say the same as before, what has held goes on.
-    pub fn follow(&mut self, before: &[AlertRule], now: &[AlertRule]) {
+    pub fn handle_rules_changed(&mut self, before: &[AlertRule], now: &[AlertRule]) {
         let is_same = |one: &AlertRule, other: &AlertRule| {
             (&one.name, &one.condition, one.for_ms) == (&other.name, &other.condition, other.for_ms)
         };
@@ -318,7 +344,7 @@ impl Watch {
 
     /// Call where changes were not committed: what was to be raised has held for long enough all the same, and what was to be
     /// written down is said again.
-    pub fn take_back(&mut self, changes: &[AlertChange], now: Millis) {
+    pub fn handle_commit_failed(&mut self, changes: &[AlertChange], now: Millis) {
         for change in changes.iter().filter(|change| change.raised) {
             let key = key(true, &change.subject, &change.rule);
             match change.waits {
@@ -329,12 +355,12 @@ impl Watch {
     }
 
     /// Call after the ripe ones were judged: what is still ripe then is about something that is gone.
-    pub fn forget_ripe(&mut self, now: Millis) {
+    pub fn drop_due(&mut self, now: Millis) {
         self.waiting.retain(|_, (until, _)| *until > now);
     }
 
     /// Subjects to judge again, because something of them may have held for long enough.
-    pub fn ripe(&self, now: Millis) -> Vec<String> {
+    pub fn due_subjects(&self, now: Millis) -> Vec<String> {
         let ripe = self.waiting.values().filter(|(until, _)| *until <= now);
         let mut subjects: Vec<String> = ripe.map(|(_, subject)| subject.clone()).collect();
         subjects.dedup();
@@ -357,14 +383,14 @@ mod tests {
         let holds = || {
             let (rule, subject) = ("low".to_owned(), "device/d/supply/1".to_owned());
             let change = AlertChange { rule, subject, ..AlertChange::default() };
-            Verdict { change, holds: Some(true), open: false, for_ms: HOUR, held_ms: None }
+            RuleResult { change, holds: Some(true), open: false, for_ms: HOUR, held_ms: None }
         };
-        let mut watch = Watch::default();
-        assert_eq!(watch.settle(holds(), Millis(0)), None);
-        watch.follow(&rules(15), &rules(15));
-        assert!(watch.clone().settle(holds(), Millis(HOUR)).is_some_and(|change| change.raised));
-        watch.follow(&rules(15), &rules(20));
-        assert_eq!(watch.settle(holds(), Millis(HOUR)), None, "it means something else");
+        let mut watch = AlertDebouncer::default();
+        assert_eq!(watch.handle_result(holds(), Millis(0)), None);
+        watch.handle_rules_changed(&rules(15), &rules(15));
+        assert!(watch.clone().handle_result(holds(), Millis(HOUR)).is_some_and(|change| change.raised));
+        watch.handle_rules_changed(&rules(15), &rules(20));
+        assert_eq!(watch.handle_result(holds(), Millis(HOUR)), None, "it means something else");
     }
 
     #[test]
@@ -373,17 +399,17 @@ mod tests {
         let holds = || {
             let (rule, subject) = ("low".to_owned(), "device/d".to_owned());
             let change = AlertChange { rule, subject, waits: 7, ..AlertChange::default() };
-            Verdict { change, holds: Some(true), open: false, for_ms: HOUR, held_ms: None }
+            RuleResult { change, holds: Some(true), open: false, for_ms: HOUR, held_ms: None }
         };
-        let mut watch = Watch::default();
-        let said = watch.settle(holds(), Millis(0)).unwrap();
-        watch.take_back(&[said], Millis(0));
-        let again = watch.settle(holds(), Millis(5)).map(|change| change.waits);
+        let mut watch = AlertDebouncer::default();
+        let said = watch.handle_result(holds(), Millis(0)).unwrap();
+        watch.handle_commit_failed(&[said], Millis(0));
+        let again = watch.handle_result(holds(), Millis(5)).map(|change| change.waits);
         assert_eq!(again, Some(7), "since when it holds");
         for now in [HOUR + 5, HOUR + 6] {
-            let raised = watch.settle(holds(), Millis(now)).unwrap();
+            let raised = watch.handle_result(holds(), Millis(now)).unwrap();
             assert_eq!((raised.raised, raised.waits), (true, 0), "{now}");
-            watch.take_back(&[raised], Millis(now));
+            watch.handle_commit_failed(&[raised], Millis(now));
         }
     }
 }

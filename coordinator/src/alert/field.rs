@@ -9,7 +9,7 @@ use quire_proto::reading::{Condition, Status, SupplyKind, SupplyState};
 
 /// What a rule looks at, one by one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
+pub enum RuleScope {
     /// Every device.
     Device,
     /// Every supply of every device.
@@ -22,22 +22,24 @@ pub enum Scope {
     Cluster,
 }
 
-impl Scope {
+impl RuleScope {
     /// As people say it.
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn label(self) -> &'static str {
         match self {
-            Scope::Device => "devices",
-            Scope::Supply => "supplies",
-            Scope::Unit => "units",
-            Scope::Node => "nodes",
-            Scope::Cluster => "the cluster",
+            RuleScope::Device => "devices",
+            RuleScope::Supply => "supplies",
+            RuleScope::Unit => "units",
+            RuleScope::Node => "nodes",
+            RuleScope::Cluster => "the cluster",
         }
     }
 
     /// The one scope in which fields of both can be told; a supply is a part of its device.
-    pub(super) fn join(self, other: Scope) -> Option<Scope> {
+    pub(super) fn join(self, other: RuleScope) -> Option<RuleScope> {
         match (self, other) {
-            (Scope::Device, Scope::Supply) | (Scope::Supply, Scope::Device) => Some(Scope::Supply),
+            (RuleScope::Device, RuleScope::Supply) | (RuleScope::Supply, RuleScope::Device) => {
+                Some(RuleScope::Supply)
+            }
             (one, two) => (one == two).then_some(one),
         }
     }
@@ -45,7 +47,7 @@ impl Scope {
 
 /// What the values of a field are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum FieldType {
     Truth,
     Number,
     /// Milliseconds, written as `2h`.
@@ -57,16 +59,16 @@ pub(super) enum Kind {
     Words,
 }
 
-impl Kind {
+impl FieldType {
     /// As people say it, and how such a value is written.
-    pub(super) fn described(self) -> &'static str {
+    pub(super) fn description(self) -> &'static str {
         match self {
-            Kind::Truth => "true or false",
-            Kind::Number => "a number: write one without quotes, such as 15",
-            Kind::Span => "a time: write one such as 30m, 2h or 3d",
-            Kind::Text => "a text: write it in quotes",
-            Kind::Word => "a word: write it in quotes",
-            Kind::Words => "a list of words: write one in quotes behind `contains`",
+            FieldType::Truth => "true or false",
+            FieldType::Number => "a number: write one without quotes, such as 15",
+            FieldType::Span => "a time: write one such as 30m, 2h or 3d",
+            FieldType::Text => "a text: write it in quotes",
+            FieldType::Word => "a word: write it in quotes",
+            FieldType::Words => "a list of words: write one in quotes behind `contains`",
         }
     }
 }
@@ -94,12 +96,12 @@ macro_rules! fields {
             }
 
             /// What it is told of.
-            pub fn scope(self) -> Scope {
-                match self { $(Field::$scope(_) => Scope::$scope,)* }
+            pub fn scope(self) -> RuleScope {
+                match self { $(Field::$scope(_) => RuleScope::$scope,)* }
             }
 
-            pub(super) fn kind(self) -> Kind {
-                match self { $($(Field::$scope($of::$field) => Kind::$kind,)*)* }
+            pub(super) fn kind(self) -> FieldType {
+                match self { $($(Field::$scope($of::$field) => FieldType::$kind,)*)* }
             }
         }
     };
@@ -218,7 +220,7 @@ fields! {
 }
 
 /// What the link to the Web Admin may be.
-const LINK: [&str; 4] = ["connected", "connecting", "disabled", "refused"];
+const UPSTREAM_STATES: [&str; 4] = ["connected", "connecting", "disabled", "refused"];
 
 impl Field {
     pub(super) fn by_name(name: &str) -> Option<Field> {
@@ -226,13 +228,13 @@ impl Field {
     }
 
     /// The only words that its values may be; `None` where any text may come.
-    pub(super) fn words(self) -> Option<Vec<&'static str>> {
+    pub(super) fn allowed_words(self) -> Option<Vec<&'static str>> {
         let known: [(Field, Vec<&'static str>); 5] = [
             (Field::Device(DeviceField::Status), Status::ALL.iter().map(|word| word.word()).collect()),
             (Field::Device(DeviceField::Conditions), Condition::ALL.iter().map(|word| word.word()).collect()),
             (Field::Supply(SupplyField::Kind), SupplyKind::ALL.iter().map(|word| word.word()).collect()),
             (Field::Supply(SupplyField::State), SupplyState::ALL.iter().map(|word| word.word()).collect()),
-            (Field::Cluster(ClusterField::Upstream), LINK.to_vec()),
+            (Field::Cluster(ClusterField::Upstream), UPSTREAM_STATES.to_vec()),
         ];
         known.into_iter().find(|(field, _)| *field == self).map(|(_, words)| words)
     }
@@ -240,7 +242,7 @@ impl Field {
 
 /// What a field is of one subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Value<'a> {
+pub enum FieldValue<'a> {
     /// Nobody knows.
     Unknown,
     /// Yes or no.
@@ -255,25 +257,25 @@ pub enum Value<'a> {
     Words(Vec<&'static str>),
 }
 
-impl<'a> Value<'a> {
-    pub(super) fn text(text: Option<&'a str>) -> Value<'a> {
-        text.map_or(Value::Unknown, |text| Value::Text(Cow::Borrowed(text)))
+impl<'a> FieldValue<'a> {
+    pub(super) fn text(text: Option<&'a str>) -> FieldValue<'a> {
+        text.map_or(FieldValue::Unknown, |text| FieldValue::Text(Cow::Borrowed(text)))
     }
 
-    pub(super) fn number(number: Option<impl Into<u64>>) -> Value<'a> {
-        number.map_or(Value::Unknown, |number| Value::Number(number.into()))
+    pub(super) fn number(number: Option<impl Into<u64>>) -> FieldValue<'a> {
+        number.map_or(FieldValue::Unknown, |number| FieldValue::Number(number.into()))
     }
 }
 
-impl fmt::Display for Value<'_> {
+impl fmt::Display for FieldValue<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Value::Unknown => f.write_str("not known"),
-            Value::Truth(truth) => write!(f, "{truth}"),
-            Value::Number(number) => write!(f, "{number}"),
-            Value::Text(text) => f.write_str(text),
-            Value::Word(word, _) => f.write_str(word),
-            Value::Words(words) => f.write_str(&words.join(" ")),
+            FieldValue::Unknown => f.write_str("not known"),
+            FieldValue::Truth(truth) => write!(f, "{truth}"),
+            FieldValue::Number(number) => write!(f, "{number}"),
+            FieldValue::Text(text) => f.write_str(text),
+            FieldValue::Word(word, _) => f.write_str(word),
+            FieldValue::Words(words) => f.write_str(&words.join(" ")),
         }
     }
 }

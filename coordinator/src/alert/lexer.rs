@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use crate::settings::duration_ms;
+use crate::settings::parse_duration_ms;
 
 /// What is wrong with a condition, and where.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("character {at}: {what}")]
-pub struct Mistake {
+pub struct ConditionError {
     /// Counted from 1, in characters.
     pub at: usize,
     /// With what to write instead.
@@ -15,7 +15,7 @@ pub struct Mistake {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Token {
+pub(super) enum ConditionToken {
     Name(String),
     Text(String),
     Number(u64),
@@ -24,14 +24,14 @@ pub(super) enum Token {
     Sign(&'static str),
 }
 
-impl fmt::Display for Token {
+impl fmt::Display for ConditionToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Token::Name(name) => write!(f, "`{name}`"),
-            Token::Text(text) => write!(f, "\"{text}\""),
-            Token::Number(number) => write!(f, "`{number}`"),
-            Token::Span(_) => f.write_str("a time"),
-            Token::Sign(sign) => write!(f, "`{sign}`"),
+            ConditionToken::Name(name) => write!(f, "`{name}`"),
+            ConditionToken::Text(text) => write!(f, "\"{text}\""),
+            ConditionToken::Number(number) => write!(f, "`{number}`"),
+            ConditionToken::Span(_) => f.write_str("a time"),
+            ConditionToken::Sign(sign) => write!(f, "`{sign}`"),
         }
     }
 }
@@ -40,7 +40,7 @@ impl fmt::Display for Token {
 const SIGNS: [&str; 11] = ["&&", "||", "==", "!=", "<=", ">=", "<", ">", "!", "(", ")"];
 
 /// Takes a text apart.
-pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, Mistake> {
+pub(super) fn tokenize(text: &str) -> Result<Vec<(usize, ConditionToken)>, ConditionError> {
     let chars: Vec<char> = text.chars().collect();
     let mut tokens = Vec::new();
     let mut next = 0;
@@ -53,9 +53,9 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, Mistake> {
             '"' | '\'' => quoted(&chars, next)?,
             '0'..='9' => number(&chars, next)?,
             first if first.is_ascii_alphabetic() || first == '_' => {
-                let name = run(&chars, next, |c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.'));
+                let name = take_chars(&chars, next, |c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.'));
                 let length = name.len();
-                (Token::Name(name), length)
+                (ConditionToken::Name(name), length)
             }
             other => sign(&chars, next, other)?,
         };
@@ -66,16 +66,16 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, Mistake> {
 }
 
 /// The characters from `from` on that are all `fit`.
-fn run(chars: &[char], from: usize, fit: impl Fn(&char) -> bool) -> String {
+fn take_chars(chars: &[char], from: usize, fit: impl Fn(&char) -> bool) -> String {
     chars[from..].iter().take_while(|c| fit(c)).collect()
 }
 
-fn quoted(chars: &[char], from: usize) -> Result<(Token, usize), Mistake> {
-    let text = run(chars, from + 1, |c| *c != chars[from]);
+fn quoted(chars: &[char], from: usize) -> Result<(ConditionToken, usize), ConditionError> {
+    let text = take_chars(chars, from + 1, |c| *c != chars[from]);
     let length = text.chars().count();
     match chars.get(from + 1 + length) {
-        Some(_) => Ok((Token::Text(text), length + 2)),
-        None => Err(Mistake {
+        Some(_) => Ok((ConditionToken::Text(text), length + 2)),
+        None => Err(ConditionError {
             at: from + 1,
             what: format!("the text is not closed: write {} behind it", chars[from]),
         }),
@@ -83,10 +83,10 @@ fn quoted(chars: &[char], from: usize) -> Result<(Token, usize), Mistake> {
 }
 
 /// `15`, or a time: `90s`, `1h30m`.
-fn number(chars: &[char], from: usize) -> Result<(Token, usize), Mistake> {
-    let text = run(chars, from, char::is_ascii_alphanumeric);
+fn number(chars: &[char], from: usize) -> Result<(ConditionToken, usize), ConditionError> {
+    let text = take_chars(chars, from, char::is_ascii_alphanumeric);
     let (at, length) = (from + 1, text.len());
-    let bad = |what: String| Err(Mistake { at, what });
+    let bad = |what: String| Err(ConditionError { at, what });
     match chars.get(from + length) {
         Some('.') => return bad("fractions are not known here: write a whole number".to_owned()),
         Some('%') => return bad(format!("write {text} for {text} percent")),
@@ -94,20 +94,20 @@ fn number(chars: &[char], from: usize) -> Result<(Token, usize), Mistake> {
     }
     if text.chars().all(|c| c.is_ascii_digit()) {
         return match text.parse() {
-            Ok(number) => Ok((Token::Number(number), length)),
+            Ok(number) => Ok((ConditionToken::Number(number), length)),
             Err(_) => bad(format!("`{text}` is too large a number")),
         };
     }
-    match duration_ms(&text) {
-        Ok(ms) => Ok((Token::Span(ms), length)),
+    match parse_duration_ms(&text) {
+        Ok(ms) => Ok((ConditionToken::Span(ms), length)),
         Err(why) => bad(why),
     }
 }
 
-fn sign(chars: &[char], from: usize, first: char) -> Result<(Token, usize), Mistake> {
+fn sign(chars: &[char], from: usize, first: char) -> Result<(ConditionToken, usize), ConditionError> {
     let starts = |sign: &&&str| sign.chars().enumerate().all(|(n, c)| chars.get(from + n) == Some(&c));
     if let Some(sign) = SIGNS.iter().find(starts) {
-        return Ok((Token::Sign(sign), sign.len()));
+        return Ok((ConditionToken::Sign(sign), sign.len()));
     }
     let what = match first {
         '=' => "write == to compare".to_owned(),
@@ -116,5 +116,5 @@ fn sign(chars: &[char], from: usize, first: char) -> Result<(Token, usize), Mist
         '-' => "numbers below zero are not known here".to_owned(),
         other => format!("`{other}` has no meaning here"),
     };
-    Err(Mistake { at: from + 1, what })
+    Err(ConditionError { at: from + 1, what })
 }

@@ -19,27 +19,27 @@ mod subject;
 use quire_proto::id::Millis;
 use quire_proto::store::AlertRow;
 
-pub use apply::KEEP_MS;
+pub use apply::CLEARED_RETENTION_MS;
 #[cfg(test)]
-pub(crate) use apply::MOST;
-pub(crate) use apply::{apply, tell_all, tell_of, told};
-pub use condition::{Condition, Mistake};
-pub use evaluate::{Judge, Verdict, Watch};
-pub use field::{Field, Scope, Value};
-pub(crate) use pending::wait_only_for;
-pub use pending::waits;
+pub(crate) use apply::MAX_ALERTS;
+pub(crate) use apply::{announce_all_open, announce_for_device, apply, record_deliveries};
+pub use condition::{AlertCondition, ConditionError};
+pub use evaluate::{AlertDebouncer, RuleEvaluator, RuleResult};
+pub use field::{Field, FieldValue, RuleScope};
+pub use pending::long_rule_hash;
+pub(crate) use pending::retain_pending;
 
-use crate::store::tables::{Fault, Read, ReadExt as _, Table};
+use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 
 /// Raised again so soon after it was cleared, an alert goes on under its id.
-const SAME_EPISODE_MS: u64 = 3_600_000;
+const EPISODE_GAP_MS: u64 = 3_600_000;
 
 /// So many times it may be raised and cleared, each within [`SAME_EPISODE_MS`] of the one before, and everybody is told
 /// at once: raised, cleared, and raised again.
-const FREE_CHANGES: u32 = 3;
+const CHANGES_BEFORE_BACKOFF: u32 = 3;
 /// Behind that, between two notifications: doubled with every change.
-const FIRST_PAUSE_MS: u64 = 60_000;
-const LONGEST_PAUSE_MS: u64 = 3_600_000;
+const INITIAL_BACKOFF_MS: u64 = 60_000;
+const MAX_BACKOFF_MS: u64 = 3_600_000;
 
 /// Key of an alert in [`Table::Alerts`].
 fn key(open: bool, subject: &str, rule: &str) -> Vec<u8> {
@@ -50,18 +50,22 @@ fn key(open: bool, subject: &str, rule: &str) -> Vec<u8> {
 const OPEN: &[u8] = b"0";
 const CLEARED: &[u8] = b"1";
 /// The same of what has not held for long enough yet ([`since`]).
-const WAITING: &[u8] = b"2";
+const PENDING: &[u8] = b"2";
 
 /// Whether an alert stands under this key of [`Table::Alerts`]: behind them stands what is none yet.
 pub fn is_alert(key: &[u8]) -> bool {
-    key < WAITING
+    key < PENDING
 }
 
 /// An alert, open or not.
 ///
 /// # Errors
 /// When the store fails or the row is damaged.
-pub fn row(tables: &(impl Read + ?Sized), subject: &str, rule: &str) -> Result<Option<AlertRow>, Fault> {
+pub fn row(
+    tables: &(impl TableRead + ?Sized),
+    subject: &str,
+    rule: &str,
+) -> Result<Option<AlertRow>, TableError> {
     match tables.row(Table::Alerts, &key(true, subject, rule))? {
         Some(row) => Ok(Some(row)),
         None => tables.row(Table::Alerts, &key(false, subject, rule)),
@@ -72,7 +76,7 @@ pub fn row(tables: &(impl Read + ?Sized), subject: &str, rule: &str) -> Result<O
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn open_upstream(tables: &(impl Read + ?Sized)) -> Result<Vec<String>, Fault> {
+pub fn open_upstream_ids(tables: &(impl TableRead + ?Sized)) -> Result<Vec<String>, TableError> {
     let mut ids = Vec::new();
     tables.each(Table::Alerts, OPEN, |_, row: AlertRow| {
         if row.upstream && !row.hidden {
@@ -87,20 +91,20 @@ pub fn open_upstream(tables: &(impl Read + ?Sized)) -> Result<Vec<String>, Fault
 ///
 /// Told is who was told of the last change, whatever the state before was: of an earlier one nobody knows whether it
 /// arrived. A target that the rule did not name when the alert was raised is told of open ones only, until it was tried.
-pub fn owed(row: &AlertRow, target: &str) -> Option<Millis> {
+pub fn notification_due_at(row: &AlertRow, target: &str) -> Option<Millis> {
     let Some(told) = row.deliveries.iter().find(|delivery| delivery.target == target) else {
         return row.open.then_some(Millis(row.changed_at_ms));
     };
     if told.serial == 0 {
         return Some(Millis(row.changed_at_ms));
     }
-    (told.serial < row.serial).then(|| Millis(told.at_ms.saturating_add(pause_ms(row.changes))))
+    (told.serial < row.serial).then(|| Millis(told.at_ms.saturating_add(backoff_ms(row.changes))))
 }
 
-fn pause_ms(changes: u32) -> u64 {
-    match changes.checked_sub(FREE_CHANGES + 1) {
+fn backoff_ms(changes: u32) -> u64 {
+    match changes.checked_sub(CHANGES_BEFORE_BACKOFF + 1) {
         None => 0,
-        Some(more) => FIRST_PAUSE_MS.saturating_mul(1 << more.min(16)).min(LONGEST_PAUSE_MS),
+        Some(more) => INITIAL_BACKOFF_MS.saturating_mul(1 << more.min(16)).min(MAX_BACKOFF_MS),
     }
 }
 

@@ -6,12 +6,12 @@ use quire_proto::address;
 use quire_proto::reading::{Reading, Status, Supply, SupplyState};
 use quire_proto::store::{DeviceRow, Member, Meta, UnitRow};
 
-use super::field::{ClusterField, DeviceField, Field, NodeField, SupplyField, UnitField, Value};
+use super::field::{ClusterField, DeviceField, Field, FieldValue, NodeField, SupplyField, UnitField};
 use crate::store::rows;
 
 /// A device with what its latest reading says.
 #[derive(Clone, Debug)]
-pub(super) struct Device<'a> {
+pub(super) struct DeviceSubject<'a> {
     pub(super) row: &'a DeviceRow,
     pub(super) reading: &'a Reading,
     /// The name of the node that read it.
@@ -22,11 +22,11 @@ pub(super) struct Device<'a> {
 
 /// One thing that a rule looks at.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Subject<'a> {
+pub(super) enum AlertSubject<'a> {
     /// A device.
-    Device(&'a Device<'a>),
+    Device(&'a DeviceSubject<'a>),
     /// One of its supplies.
-    Supply(&'a Device<'a>, &'a Supply),
+    Supply(&'a DeviceSubject<'a>, &'a Supply),
     /// A unit of the plan.
     Unit(&'a UnitRow),
     /// A node, what the last claim heard, and whether it joined so lately that nobody need have heard it.
@@ -38,11 +38,11 @@ pub(super) enum Subject<'a> {
 /// The subject of every rule about the cluster.
 pub(super) const CLUSTER: &str = "cluster";
 
-pub(super) fn of_device(id: &str) -> String {
+pub(super) fn device_subject_name(id: &str) -> String {
     format!("device/{id}")
 }
 
-pub(super) fn of_supply(id: &str, index: u32) -> String {
+pub(super) fn supply_subject_name(id: &str, index: u32) -> String {
     format!("device/{id}/supply/{index}")
 }
 
@@ -51,48 +51,48 @@ pub(super) fn supply_index(subject: &str) -> Option<u32> {
     subject.rsplit_once("/supply/").and_then(|(_, index)| index.parse().ok())
 }
 
-impl<'a> Subject<'a> {
+impl<'a> AlertSubject<'a> {
     /// By which alerts about it are known; never changes while it is there.
     pub(super) fn name(&self) -> String {
         match self {
-            Subject::Device(device) => of_device(&device.row.id),
-            Subject::Supply(device, supply) => of_supply(&device.row.id, supply.index),
-            Subject::Unit(unit) => format!("unit/{}", unit.unit),
-            Subject::Node(member, ..) => format!("node/{}", member.id),
-            Subject::Cluster(_) => CLUSTER.to_owned(),
+            AlertSubject::Device(device) => device_subject_name(&device.row.id),
+            AlertSubject::Supply(device, supply) => supply_subject_name(&device.row.id, supply.index),
+            AlertSubject::Unit(unit) => format!("unit/{}", unit.unit),
+            AlertSubject::Node(member, ..) => format!("node/{}", member.id),
+            AlertSubject::Cluster(_) => CLUSTER.to_owned(),
         }
     }
 
     /// What people call it.
     pub(super) fn label(&self) -> String {
         match self {
-            Subject::Device(device) => device.label(),
-            Subject::Supply(device, supply) => format!("{} of {}", supply.name, device.label()),
-            Subject::Unit(unit) => format!("unit {}", unit.unit),
-            Subject::Node(member, ..) => format!("node {}", member.name),
-            Subject::Cluster(meta) => format!("cluster {}", meta.cluster_name),
+            AlertSubject::Device(device) => device.label(),
+            AlertSubject::Supply(device, supply) => format!("{} of {}", supply.name, device.label()),
+            AlertSubject::Unit(unit) => format!("unit {}", unit.unit),
+            AlertSubject::Node(member, ..) => format!("node {}", member.name),
+            AlertSubject::Cluster(meta) => format!("cluster {}", meta.cluster_name),
         }
     }
 
     /// The value of a field; unknown where the subject is of another kind.
-    pub(super) fn value(&self, field: Field) -> Value<'a> {
+    pub(super) fn value(&self, field: Field) -> FieldValue<'a> {
         match (self, field) {
-            (Subject::Device(device) | Subject::Supply(device, _), Field::Device(field)) => {
+            (AlertSubject::Device(device) | AlertSubject::Supply(device, _), Field::Device(field)) => {
                 device.value(field)
             }
-            (Subject::Supply(_, supply), Field::Supply(field)) => of_its_supply(supply, field),
-            (Subject::Unit(unit), Field::Unit(field)) => of_unit(unit, field),
-            (Subject::Node(member, meta, is_new), Field::Node(field)) => {
-                of_node((*member, *is_new), meta, field)
+            (AlertSubject::Supply(_, supply), Field::Supply(field)) => supply_value(supply, field),
+            (AlertSubject::Unit(unit), Field::Unit(field)) => unit_value(unit, field),
+            (AlertSubject::Node(member, meta, is_new), Field::Node(field)) => {
+                node_value((*member, *is_new), meta, field)
             }
-            (Subject::Cluster(meta), Field::Cluster(field)) => of_cluster(meta, field),
+            (AlertSubject::Cluster(meta), Field::Cluster(field)) => cluster_value(meta, field),
             // Conditions name fields of one scope, so nobody asks.
-            _ => Value::Unknown,
+            _ => FieldValue::Unknown,
         }
     }
 }
 
-impl<'a> Device<'a> {
+impl<'a> DeviceSubject<'a> {
     fn label(&self) -> String {
         let facts = &self.reading.facts;
         let address = self.address();
@@ -109,110 +109,112 @@ impl<'a> Device<'a> {
     }
 
     /// What a human typed, else what the device says; an empty text was cleared.
-    fn typed(&self, field: &str, read: &'a Option<String>) -> Value<'a> {
+    fn override_or_reported(&self, field: &str, read: &'a Option<String>) -> FieldValue<'a> {
         let typed = self.row.typed.iter().find(|typed| typed.field == field);
-        Value::text(
+        FieldValue::text(
             typed.map(|typed| typed.value.as_str()).or(read.as_deref()).filter(|text| !text.is_empty()),
         )
     }
 
-    fn value(&self, field: DeviceField) -> Value<'a> {
+    fn value(&self, field: DeviceField) -> FieldValue<'a> {
         let (row, reading) = (self.row, self.reading);
         let (facts, counters) = (&reading.facts, &reading.counters);
         match field {
-            DeviceField::Id => Value::text(Some(&row.id)),
+            DeviceField::Id => FieldValue::text(Some(&row.id)),
             DeviceField::Address => match self.address() {
-                address if address.is_empty() => Value::Unknown,
-                address => Value::Text(Cow::Owned(address)),
+                address if address.is_empty() => FieldValue::Unknown,
+                address => FieldValue::Text(Cow::Owned(address)),
             },
-            DeviceField::Zone => Value::text(Some(row.zone.as_str()).filter(|zone| !zone.is_empty())),
-            DeviceField::Node => Value::text(self.node),
-            DeviceField::Hops => Value::number(row.hops),
-            DeviceField::Vendor => Value::text(facts.vendor.as_deref()),
-            DeviceField::Model => Value::text(facts.model.as_deref()),
-            DeviceField::Serial => Value::text(facts.serial.as_deref()),
-            DeviceField::Name => self.typed("name", &facts.name),
-            DeviceField::Location => self.typed("location", &facts.location),
-            DeviceField::Firmware => Value::text(facts.firmware.as_deref()),
-            DeviceField::Asset => self.typed("asset", &facts.asset),
-            DeviceField::SilentFor => Value::Number(self.silent_ms),
+            DeviceField::Zone => FieldValue::text(Some(row.zone.as_str()).filter(|zone| !zone.is_empty())),
+            DeviceField::Node => FieldValue::text(self.node),
+            DeviceField::Hops => FieldValue::number(row.hops),
+            DeviceField::Vendor => FieldValue::text(facts.vendor.as_deref()),
+            DeviceField::Model => FieldValue::text(facts.model.as_deref()),
+            DeviceField::Serial => FieldValue::text(facts.serial.as_deref()),
+            DeviceField::Name => self.override_or_reported("name", &facts.name),
+            DeviceField::Location => self.override_or_reported("location", &facts.location),
+            DeviceField::Firmware => FieldValue::text(facts.firmware.as_deref()),
+            DeviceField::Asset => self.override_or_reported("asset", &facts.asset),
+            DeviceField::SilentFor => FieldValue::Number(self.silent_ms),
             DeviceField::Status => self.status(),
             // Some devices never say what ails them; that is not the same as nothing.
             DeviceField::Conditions
                 if reading.conditions.is_empty() && !reading.sources.contains_key("conditions") =>
             {
-                Value::Unknown
+                FieldValue::Unknown
             }
             DeviceField::Conditions => {
-                Value::Words(reading.conditions.iter().map(|word| word.word()).collect())
+                FieldValue::Words(reading.conditions.iter().map(|word| word.word()).collect())
             }
-            DeviceField::Display => Value::text(reading.display.as_deref()),
-            DeviceField::Total => Value::number(counters.total),
-            DeviceField::Mono => Value::number(counters.mono),
-            DeviceField::Color => Value::number(counters.color),
-            DeviceField::Prints => Value::number(counters.prints),
-            DeviceField::Copies => Value::number(counters.copies),
-            DeviceField::Faxes => Value::number(counters.faxes),
-            DeviceField::Scans => Value::number(counters.scans),
-            DeviceField::Duplex => Value::number(counters.duplex),
-            DeviceField::Large => Value::number(counters.large),
+            DeviceField::Display => FieldValue::text(reading.display.as_deref()),
+            DeviceField::Total => FieldValue::number(counters.total),
+            DeviceField::Mono => FieldValue::number(counters.mono),
+            DeviceField::Color => FieldValue::number(counters.color),
+            DeviceField::Prints => FieldValue::number(counters.prints),
+            DeviceField::Copies => FieldValue::number(counters.copies),
+            DeviceField::Faxes => FieldValue::number(counters.faxes),
+            DeviceField::Scans => FieldValue::number(counters.scans),
+            DeviceField::Duplex => FieldValue::number(counters.duplex),
+            DeviceField::Large => FieldValue::number(counters.large),
         }
     }
 
     /// A device that is silent may be doing anything: `offline` rules out no other word.
-    fn status(&self) -> Value<'a> {
+    fn status(&self) -> FieldValue<'a> {
         match rows::status(self.row, self.reading.status) {
-            Some(status) => Value::Word(status.word(), !matches!(status, Status::Offline | Status::Unknown)),
-            None => Value::Unknown,
+            Some(status) => {
+                FieldValue::Word(status.word(), !matches!(status, Status::Offline | Status::Unknown))
+            }
+            None => FieldValue::Unknown,
         }
     }
 }
 
-fn of_its_supply<'a>(supply: &'a Supply, field: SupplyField) -> Value<'a> {
+fn supply_value<'a>(supply: &'a Supply, field: SupplyField) -> FieldValue<'a> {
     match field {
-        SupplyField::Index => Value::Number(supply.index.into()),
-        SupplyField::Name => Value::text(Some(&supply.name)),
-        SupplyField::Kind => Value::Word(supply.kind.word(), true),
-        SupplyField::Color => Value::text(supply.color.as_deref()),
-        SupplyField::Level => Value::number(supply.level),
-        SupplyField::Max => Value::number(supply.max),
-        SupplyField::Percent => Value::number(supply.percent),
-        SupplyField::Unit => Value::text(supply.unit.as_deref()),
-        SupplyField::State => Value::Word(supply.state.word(), supply.state != SupplyState::Unknown),
+        SupplyField::Index => FieldValue::Number(supply.index.into()),
+        SupplyField::Name => FieldValue::text(Some(&supply.name)),
+        SupplyField::Kind => FieldValue::Word(supply.kind.word(), true),
+        SupplyField::Color => FieldValue::text(supply.color.as_deref()),
+        SupplyField::Level => FieldValue::number(supply.level),
+        SupplyField::Max => FieldValue::number(supply.max),
+        SupplyField::Percent => FieldValue::number(supply.percent),
+        SupplyField::Unit => FieldValue::text(supply.unit.as_deref()),
+        SupplyField::State => FieldValue::Word(supply.state.word(), supply.state != SupplyState::Unknown),
     }
 }
 
-fn of_unit(unit: &UnitRow, field: UnitField) -> Value<'_> {
+fn unit_value(unit: &UnitRow, field: UnitField) -> FieldValue<'_> {
     match field {
-        UnitField::Id => Value::text(Some(&unit.unit)),
-        UnitField::Zone => Value::text(Some(&unit.zone)),
-        UnitField::Segment => Value::text(Some(&unit.prefix)),
-        UnitField::Owned => Value::Truth(unit.node != 0),
+        UnitField::Id => FieldValue::text(Some(&unit.unit)),
+        UnitField::Zone => FieldValue::text(Some(&unit.zone)),
+        UnitField::Segment => FieldValue::text(Some(&unit.prefix)),
+        UnitField::Owned => FieldValue::Truth(unit.node != 0),
     }
 }
 
-fn of_node<'a>((member, is_new): (&'a Member, bool), meta: &'a Meta, field: NodeField) -> Value<'a> {
-    let heard = rows::heard(meta, member.id);
+fn node_value<'a>((member, is_new): (&'a Member, bool), meta: &'a Meta, field: NodeField) -> FieldValue<'a> {
+    let heard = rows::node_liveness(meta, member.id);
     match field {
-        NodeField::Name => Value::text(Some(&member.name)),
-        NodeField::Zone => Value::text(Some(&member.zone)),
+        NodeField::Name => FieldValue::text(Some(&member.name)),
+        NodeField::Zone => FieldValue::text(Some(&member.zone)),
         // Before the first claim that says whom it hears, nobody knows.
-        NodeField::Alive if meta.heard.is_empty() || (is_new && heard.is_none()) => Value::Unknown,
-        NodeField::Alive => Value::Truth(heard.is_some()),
-        NodeField::Lag => Value::number(heard.map(|heard| heard.lag)),
-        NodeField::Draining => Value::Truth(member.draining),
-        NodeField::Version => Value::text(Some(&member.version)),
+        NodeField::Alive if meta.heard.is_empty() || (is_new && heard.is_none()) => FieldValue::Unknown,
+        NodeField::Alive => FieldValue::Truth(heard.is_some()),
+        NodeField::Lag => FieldValue::number(heard.map(|heard| heard.lag)),
+        NodeField::Draining => FieldValue::Truth(member.draining),
+        NodeField::Version => FieldValue::text(Some(&member.version)),
     }
 }
 
-fn of_cluster(meta: &Meta, field: ClusterField) -> Value<'_> {
+fn cluster_value(meta: &Meta, field: ClusterField) -> FieldValue<'_> {
     match field {
-        ClusterField::Devices => Value::Number(rows::reported(meta)),
-        ClusterField::Pending => Value::Number(rows::pending(meta)),
+        ClusterField::Devices => FieldValue::Number(rows::active_device_count(meta)),
+        ClusterField::Pending => FieldValue::Number(rows::outbox_pending(meta)),
         ClusterField::Upstream => match (&meta.upstream, &meta.link) {
-            (None, _) => Value::Word("disabled", true),
-            (Some(_), Some(link)) if !link.state.is_empty() => Value::Word(&link.state, true),
-            (Some(_), _) => Value::Unknown,
+            (None, _) => FieldValue::Word("disabled", true),
+            (Some(_), Some(link)) if !link.state.is_empty() => FieldValue::Word(&link.state, true),
+            (Some(_), _) => FieldValue::Unknown,
         },
     }
 }

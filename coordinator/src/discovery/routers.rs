@@ -16,10 +16,12 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-pub use rule::{Accept, Evidence, LARGEST_V4_PREFIX, Verdict, is_inside, verdict};
+pub use rule::{
+    AcceptPolicy, MIN_V4_PREFIX_LEN, SegmentEvidence, SegmentVerdict, classify_segment, is_virtual_interface,
+};
 use rule::{is_host, is_private, is_public, is_segment};
-pub(crate) use split::draw;
-pub use split::{Known, Survey, survey};
+pub(crate) use split::rendezvous_hash;
+pub use split::{KnownRouter, RouterSurvey, survey};
 
 /// Routers that one exploration asks: 256 of them at 300 requests are at most 76,800 requests, two and a half
 /// minutes at the default 500 packets a second. Further ones are counted in [`Map::left_out`].
@@ -56,7 +58,7 @@ impl RouterView {
 
 /// How far an exploration may go.
 #[derive(Clone, Debug, Default)]
-pub struct Bounds {
+pub struct ExplorationLimits {
     /// Routers between the node and the furthest segment.
     pub hops: u32,
     /// Never asked, never swept.
@@ -64,14 +66,14 @@ pub struct Bounds {
     /// Named by the operator: allowed although not private, or large.
     pub given: Vec<IpNet>,
     /// What may be swept without being named.
-    pub accept: Accept,
+    pub accept: AcceptPolicy,
     /// Segments whose distance was measured, and found to be within the bound.
     pub measured: BTreeSet<IpNet>,
 }
 
 /// A segment that exploration made known.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proposed {
+pub struct ProposedSegment {
     /// Without host bits.
     pub prefix: IpNet,
     /// Routers between the node and the segment; a lower bound with [`Verdict::DistanceUnknown`].
@@ -79,14 +81,14 @@ pub struct Proposed {
     /// The routers on the way, nearest first: the reason for the proposal.
     pub chain: Vec<IpAddr>,
     /// What becomes of it.
-    pub verdict: Verdict,
+    pub verdict: SegmentVerdict,
 }
 
 /// What an exploration found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Map {
+pub struct NetworkMap {
     /// By distance, then prefix.
-    pub segments: Vec<Proposed>,
+    pub segments: Vec<ProposedSegment>,
     /// Live addresses inside accepted segments, and IPv6 neighbours that may be asked, with their distance.
     pub neighbours: BTreeMap<IpAddr, u32>,
     /// Routers and segments beyond the bounds.
@@ -96,7 +98,7 @@ pub struct Map {
 }
 
 #[derive(Clone, Debug)]
-struct Seen {
+struct RouterPath {
     hops: u32,
     chain: Vec<IpAddr>,
 }
@@ -104,16 +106,16 @@ struct Seen {
 /// An exploration in progress.
 #[derive(Debug)]
 pub struct Exploration {
-    bounds: Bounds,
+    bounds: ExplorationLimits,
     /// Routers to ask, by distance: the first in is the nearest.
     waiting: VecDeque<IpAddr>,
     /// Every address ever taken for a router's, with its shortest way; the chain ends with the address itself.
-    routers: BTreeMap<IpAddr, Seen>,
+    routers: BTreeMap<IpAddr, RouterPath>,
     /// Being asked now.
     asked: BTreeSet<IpAddr>,
     /// Addresses that asked routers call their own.
     owned: BTreeSet<IpAddr>,
-    segments: BTreeMap<IpNet, Seen>,
+    segments: BTreeMap<IpNet, RouterPath>,
     own_links: Vec<IpNet>,
     /// Prefixes behind a next hop, as long as that router says nothing itself.
     behind: BTreeMap<IpAddr, BTreeSet<IpNet>>,
@@ -125,7 +127,7 @@ pub struct Exploration {
 
 impl Exploration {
     /// From the node's own links and routes.
-    pub fn new(bounds: Bounds, own: &RouterView) -> Self {
+    pub fn new(bounds: ExplorationLimits, own: &RouterView) -> Self {
         let mut exploration = Exploration {
             bounds,
             waiting: VecDeque::new(),
@@ -140,7 +142,7 @@ impl Exploration {
             started: 0,
             left_out: 0,
         };
-        exploration.learn(&Seen { hops: 0, chain: Vec::new() }, own);
+        exploration.learn(&RouterPath { hops: 0, chain: Vec::new() }, own);
         exploration
     }
 
@@ -196,12 +198,12 @@ impl Exploration {
     }
 
     /// What is known now.
-    pub fn finish(mut self) -> Map {
-        self.add_what_lies_behind_silence();
-        let mut segments: Vec<Proposed> = self
+    pub fn finish(mut self) -> NetworkMap {
+        self.add_segments_behind_silent_routers();
+        let mut segments: Vec<ProposedSegment> = self
             .segments
             .iter()
-            .map(|(prefix, seen)| Proposed {
+            .map(|(prefix, seen)| ProposedSegment {
                 prefix: *prefix,
                 hops: seen.hops,
                 chain: seen.chain.clone(),
@@ -211,29 +213,29 @@ impl Exploration {
         segments.sort_by_key(|segment| (segment.hops, segment.prefix));
         let accepted: Vec<IpNet> = segments
             .iter()
-            .filter(|segment| segment.verdict == Verdict::Accepted)
+            .filter(|segment| segment.verdict == SegmentVerdict::Accepted)
             .map(|segment| segment.prefix)
             .collect();
         let mut neighbours = std::mem::take(&mut self.neighbours);
         neighbours.retain(|ip, _| {
             self.may_ask(*ip) && (ip.is_ipv6() || accepted.iter().any(|prefix| prefix.contains(ip)))
         });
-        Map { segments, neighbours, left_out: self.left_out, silent: self.silent }
+        NetworkMap { segments, neighbours, left_out: self.left_out, silent: self.silent }
     }
 
     /// A silent router's links are unknown, but others say what they send through it.
-    fn add_what_lies_behind_silence(&mut self) {
+    fn add_segments_behind_silent_routers(&mut self) {
         for (router, prefixes) in std::mem::take(&mut self.behind) {
             let Some(seen) = self.routers.get(&router).cloned() else { continue };
             for prefix in prefixes.iter().filter(|prefix| is_segment(prefix)) {
                 if !self.segments.contains_key(prefix) {
-                    self.keep(*prefix, &seen);
+                    self.insert_segment(*prefix, &seen);
                 }
             }
         }
     }
 
-    fn keep(&mut self, prefix: IpNet, seen: &Seen) {
+    fn insert_segment(&mut self, prefix: IpNet, seen: &RouterPath) {
         if self.segments.len() < MAX_SEGMENTS || self.segments.contains_key(&prefix) {
             self.segments.insert(prefix, seen.clone());
         } else {
@@ -245,11 +247,11 @@ impl Exploration {
         self.routers.get(&router).map_or(u32::MAX, |seen| seen.hops)
     }
 
-    fn learn(&mut self, at: &Seen, view: &RouterView) {
+    fn learn(&mut self, at: &RouterPath, view: &RouterView) {
         for prefix in view.attached.iter().filter(|prefix| is_segment(prefix)) {
             // A link on both sides of a router is as near as its nearer side.
             if self.segments.get(prefix).is_none_or(|seen| seen.hops > at.hops) {
-                self.keep(*prefix, at);
+                self.insert_segment(*prefix, at);
             }
         }
         self.owned.extend(&view.addresses);
@@ -263,19 +265,19 @@ impl Exploration {
         }
     }
 
-    fn follow(&mut self, at: &Seen, view: &RouterView) {
+    fn follow(&mut self, at: &RouterPath, view: &RouterView) {
         for (prefix, next) in &view.routes {
-            if self.expect(at, *next) {
+            if self.enqueue_router(at, *next) {
                 self.behind.entry(*next).or_default().insert(*prefix);
             }
         }
         for next in &view.adjacent {
-            self.expect(at, *next);
+            self.enqueue_router(at, *next);
         }
     }
 
     /// Puts a router beside the one at `at` in line; false when it must not be asked, or was found to be that one.
-    fn expect(&mut self, at: &Seen, next: IpAddr) -> bool {
+    fn enqueue_router(&mut self, at: &RouterPath, next: IpAddr) -> bool {
         if self.owned.contains(&next) {
             return false;
         }
@@ -283,8 +285,8 @@ impl Exploration {
             return true;
         }
         // On a public link of one's own, the gateway is a provider's.
-        let is_named =
-            self.bounds.accept == Accept::All || self.bounds.given.iter().any(|net| net.contains(&next));
+        let is_named = self.bounds.accept == AcceptPolicy::All
+            || self.bounds.given.iter().any(|net| net.contains(&next));
         if !self.may_ask(next) || (is_public(next.into()) && !is_named) {
             return false;
         }
@@ -293,7 +295,7 @@ impl Exploration {
             return false;
         }
         let chain = at.chain.iter().copied().chain([next]).collect();
-        self.routers.insert(next, Seen { hops: at.hops + 1, chain });
+        self.routers.insert(next, RouterPath { hops: at.hops + 1, chain });
         self.waiting.push_back(next);
         true
     }
@@ -306,13 +308,13 @@ impl Exploration {
             && (is_private(ip) || within(&self.own_links) || within(&self.bounds.given))
     }
 
-    fn verdict(&self, prefix: &IpNet, seen: &Seen) -> Verdict {
+    fn verdict(&self, prefix: &IpNet, seen: &RouterPath) -> SegmentVerdict {
         let told = seen.chain.last().is_none_or(|last| self.owned.contains(last));
-        let evidence = Evidence {
+        let evidence = SegmentEvidence {
             own_link: seen.chain.is_empty(),
             distance_known: told || self.bounds.measured.contains(prefix),
         };
-        verdict(*prefix, evidence, &self.bounds)
+        classify_segment(*prefix, evidence, &self.bounds)
     }
 }
 

@@ -14,16 +14,18 @@ use ipnet::IpNet;
 use quire_proto::id::{ANY_ZONE, NodeId, UnitId};
 use quire_proto::store::{FoundSegment, Member, RouteVia, RouterRow, SegmentRow, Surroundings};
 
-use crate::discovery::routers::{Bounds, Evidence, MAX_NEIGHBOURS, RouterView, Verdict, verdict};
+use crate::discovery::routers::{
+    ExplorationLimits, MAX_NEIGHBOURS, RouterView, SegmentEvidence, SegmentVerdict, classify_segment,
+};
 use crate::planner;
-use crate::planner::topology::{Reach, ReachMap};
-use crate::settings::{Discovery, Segment};
+use crate::planner::topology::{ReachMap, SegmentReach};
+use crate::settings::{DiscoverySettings, Segment};
 use crate::store::rows;
-use crate::store::tables::{Fault, Read, ReadExt as _, Table};
+use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 
-pub(crate) use apply::{decide, explore_again, forget_node, report, trial};
-use policy::Said;
-pub use policy::{Note, notes};
+pub(crate) use apply::{apply_decision, apply_report, apply_router_trial, explore_again, forget_node};
+use policy::SegmentPolicy;
+pub use policy::{SegmentWarning, warnings};
 
 /// The word of [`SegmentRow::decision`] that searches a segment whatever the settings say.
 pub const ACCEPTED: &str = "accepted";
@@ -32,7 +34,7 @@ pub const REFUSED: &str = "refused";
 
 /// What becomes of a found segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
+pub enum SegmentState {
     /// Waits for an operator.
     Proposed,
     /// An operator wants it searched.
@@ -43,27 +45,27 @@ pub enum State {
     Automatic,
 }
 
-impl State {
+impl SegmentState {
     /// As listings print it.
     pub fn as_str(self) -> &'static str {
         match self {
-            State::Proposed => "proposed",
-            State::Accepted => ACCEPTED,
-            State::Refused => REFUSED,
-            State::Automatic => "automatic",
+            SegmentState::Proposed => "proposed",
+            SegmentState::Accepted => ACCEPTED,
+            SegmentState::Refused => REFUSED,
+            SegmentState::Automatic => "automatic",
         }
     }
 }
 
 /// A found segment as the settings see it.
 #[derive(Clone, Debug)]
-pub struct Judged {
+pub struct EvaluatedSegment {
     /// The prefix.
     pub prefix: IpNet,
     /// What becomes of it.
-    pub state: State,
+    pub state: SegmentState,
     /// Why; for refused and accepted ones what would be without the operator's word on them.
-    pub verdict: Verdict,
+    pub verdict: SegmentVerdict,
     /// From the nearest node that found it.
     pub hops: Option<u32>,
     /// Where that is not known: so many at the least.
@@ -71,40 +73,40 @@ pub struct Judged {
 }
 
 /// Zones by node.
-pub type Zones = BTreeMap<NodeId, String>;
+pub type NodeZones = BTreeMap<NodeId, String>;
 
 /// The zones of members.
-pub fn zones(members: &[Member]) -> Zones {
+pub fn zones(members: &[Member]) -> NodeZones {
     members.iter().map(|member| (NodeId(member.id), member.zone.clone())).collect()
 }
 
 /// What becomes of found segments. Rows that a newer version wrote are left out.
-pub fn judge<'r>(
+pub fn evaluate<'r>(
     rows: &'r [SegmentRow],
-    discovery: &Discovery,
+    discovery: &DiscoverySettings,
     reach: &ReachMap,
-    zones: &Zones,
-) -> Vec<(&'r SegmentRow, Judged)> {
-    let said = Said::of(rows, discovery);
-    let bounds = Bounds { accept: discovery.accept, ..Bounds::default() };
+    zones: &NodeZones,
+) -> Vec<(&'r SegmentRow, EvaluatedSegment)> {
+    let said = SegmentPolicy::of(rows, discovery);
+    let bounds = ExplorationLimits { accept: discovery.accept, ..ExplorationLimits::default() };
     let judged = |row: &'r SegmentRow| {
         let prefix: IpNet = row.prefix.parse().ok()?;
         let (hops, at_least) = distance(row, reach.get(&prefix), zones);
         let own_link = row.ways.iter().any(|way| way.found.as_ref().is_some_and(|found| found.hops == 0));
-        let evidence = Evidence { own_link, distance_known: hops.is_some() };
-        let by_itself = || match verdict(prefix, evidence, &bounds) {
+        let evidence = SegmentEvidence { own_link, distance_known: hops.is_some() };
+        let by_itself = || match classify_segment(prefix, evidence, &bounds) {
             // Without `hops` nobody wants segments found; with fewer than before, the far ones are wanted no more.
-            verdict if verdict.is_searched() && hops > discovery.hops => Verdict::TooFar,
+            verdict if verdict.is_searched() && hops > discovery.hops => SegmentVerdict::TooFar,
             verdict => verdict,
         };
         let verdict = said.verdict(&row.zone, prefix).unwrap_or_else(by_itself);
         let state = match row.decision.as_str() {
-            ACCEPTED => State::Accepted,
-            REFUSED => State::Refused,
-            _ if verdict.is_searched() => State::Automatic,
-            _ => State::Proposed,
+            ACCEPTED => SegmentState::Accepted,
+            REFUSED => SegmentState::Refused,
+            _ if verdict.is_searched() => SegmentState::Automatic,
+            _ => SegmentState::Proposed,
         };
-        Some((row, Judged { prefix, state, verdict, hops, at_least }))
+        Some((row, EvaluatedSegment { prefix, state, verdict, hops, at_least }))
     };
     rows.iter().filter_map(judged).collect()
 }
@@ -113,8 +115,8 @@ pub fn judge<'r>(
 /// measured it: the same prefix in another one is another network.
 fn distance(
     row: &SegmentRow,
-    reach: Option<&BTreeMap<NodeId, Reach>>,
-    zones: &Zones,
+    reach: Option<&BTreeMap<NodeId, SegmentReach>>,
+    zones: &NodeZones,
 ) -> (Option<u32>, Option<u32>) {
     let told = |at_least| {
         let ways = row.ways.iter().filter_map(|way| way.found.as_ref());
@@ -133,22 +135,27 @@ fn distance(
 
 /// Which found segments are searched, and which must not be.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wanted {
+pub struct SegmentSelection {
     /// Accepted by an operator or by the settings.
     pub search: Vec<Segment>,
     /// Refused by an operator.
-    pub leave: Vec<Segment>,
+    pub refused: Vec<Segment>,
 }
 
 /// Sorts all found segments.
-pub fn wanted(rows: &[SegmentRow], discovery: &Discovery, reach: &ReachMap, zones: &Zones) -> Wanted {
-    let mut wanted = Wanted::default();
-    for (row, judged) in judge(rows, discovery, reach, zones) {
+pub fn select(
+    rows: &[SegmentRow],
+    discovery: &DiscoverySettings,
+    reach: &ReachMap,
+    zones: &NodeZones,
+) -> SegmentSelection {
+    let mut wanted = SegmentSelection::default();
+    for (row, judged) in evaluate(rows, discovery, reach, zones) {
         let segment = Segment { prefix: judged.prefix, zone: row.zone.clone(), range: None };
         match judged.state {
-            State::Accepted | State::Automatic => wanted.search.push(segment),
-            State::Refused => wanted.leave.push(segment),
-            State::Proposed => {}
+            SegmentState::Accepted | SegmentState::Automatic => wanted.search.push(segment),
+            SegmentState::Refused => wanted.refused.push(segment),
+            SegmentState::Proposed => {}
         }
     }
     wanted
@@ -159,10 +166,10 @@ pub fn wanted(rows: &[SegmentRow], discovery: &Discovery, reach: &ReachMap, zone
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn is_refused(tables: &(impl Read + ?Sized), unit: &str, ip: IpAddr) -> Result<bool, Fault> {
+pub fn is_refused(tables: &(impl TableRead + ?Sized), unit: &str, ip: IpAddr) -> Result<bool, TableError> {
     let unit = unit.parse::<UnitId>().ok();
     let around = unit.and_then(|unit| Some((unit.prefix()?, unit.zone().to_owned())));
-    let Some((prefix, zone)) = around.filter(|(prefix, _)| planner::is_known_only(*prefix)) else {
+    let Some((prefix, zone)) = around.filter(|(prefix, _)| planner::is_neighbours_only(*prefix)) else {
         return Ok(false);
     };
     // Nodes of any zone may have a unit without one.
@@ -184,11 +191,15 @@ pub fn is_refused(tables: &(impl Read + ?Sized), unit: &str, ip: IpAddr) -> Resu
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn live(tables: &(impl Read + ?Sized), zone: &str, prefix: IpNet) -> Result<BTreeSet<IpAddr>, Fault> {
+pub fn live_addresses(
+    tables: &(impl TableRead + ?Sized),
+    zone: &str,
+    prefix: IpNet,
+) -> Result<BTreeSet<IpAddr>, TableError> {
     let mut live = BTreeSet::new();
     for row in rows::routers(tables)?.into_iter().filter(|row| row.zone == zone) {
         let neighbours = row.view.into_iter().flat_map(|view| view.neighbours);
-        live.extend(neighbours.filter_map(|octets| address(&octets)).filter(|ip| prefix.contains(ip)));
+        live.extend(neighbours.filter_map(|bytes| address(&bytes)).filter(|ip| prefix.contains(ip)));
     }
     while live.len() > MAX_NEIGHBOURS {
         live.pop_last();
@@ -198,7 +209,7 @@ pub fn live(tables: &(impl Read + ?Sized), zone: &str, prefix: IpNet) -> Result<
 
 /// Addresses of the zone's routers that forward, or refused a credential: no printers, and not to be asked again by
 /// the same user in the same sweep. Who did so last before `oldest_ms` is gone, and a printer may have its addresses.
-pub fn routers_of<'r>(
+pub fn router_addresses<'r>(
     rows: &'r [RouterRow],
     zone: &'r str,
     oldest_ms: u64,
@@ -213,10 +224,10 @@ pub fn routers_of<'r>(
     })
 }
 
-fn address(octets: &[u8]) -> Option<IpAddr> {
-    match octets.len() {
-        4 => <[u8; 4]>::try_from(octets).ok().map(IpAddr::from),
-        16 => <[u8; 16]>::try_from(octets).ok().map(IpAddr::from),
+fn address(bytes: &[u8]) -> Option<IpAddr> {
+    match bytes.len() {
+        4 => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
+        16 => <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from),
         _ => None,
     }
 }
@@ -258,7 +269,7 @@ pub fn to_view(stored: &Surroundings) -> RouterView {
         attached: stored.attached.iter().filter_map(|text| text.parse().ok()).collect(),
         routes: routes.collect(),
         adjacent: ips(&stored.adjacent),
-        neighbours: stored.neighbours.iter().filter_map(|octets| address(octets)).collect(),
+        neighbours: stored.neighbours.iter().filter_map(|bytes| address(bytes)).collect(),
     }
 }
 

@@ -10,14 +10,14 @@ use quire_proto::store::{DeviceRow, KeyRow, Meta, UnitRow};
 use crate::identity::evidence::address_key;
 use crate::metering::expiry;
 use crate::state::events;
-use crate::store::rows::AHEAD_MS;
-use crate::store::tables::{Fault, Overlay, Read, ReadExt, Table};
+use crate::store::rows::CLOCK_TOLERANCE_MS;
+use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt};
 
 /// Addresses that a device row remembers, newest first.
 const MAX_ADDRESSES: usize = 8;
 
 /// Where a reading was made.
-pub(crate) struct Place<'p> {
+pub(crate) struct ReadingLocation<'p> {
     pub(crate) zone: &'p str,
     pub(crate) unit: &'p str,
     pub(crate) address: &'p str,
@@ -28,39 +28,43 @@ pub(crate) struct Place<'p> {
 
 /// A row's time as far as it can be so: what lies in the leader's future was written while a calendar was ahead. It counts
 /// as of shortly ago, so that whatever is read now comes after it.
-pub(crate) fn bounded(ms: u64, led_ms: u64) -> u64 {
-    if ms > led_ms.saturating_add(AHEAD_MS) { led_ms.saturating_sub(AHEAD_MS) } else { ms }
+pub(crate) fn clamp_to_leader_time(ms: u64, led_ms: u64) -> u64 {
+    if ms > led_ms.saturating_add(CLOCK_TOLERANCE_MS) {
+        led_ms.saturating_sub(CLOCK_TOLERANCE_MS)
+    } else {
+        ms
+    }
 }
 
 /// The id of whoever lives under a key.
-pub(crate) fn tenant(tables: &(impl Read + ?Sized), key: &str) -> Result<Option<String>, Fault> {
+pub(crate) fn device_at(tables: &(impl TableRead + ?Sized), key: &str) -> Result<Option<String>, TableError> {
     let stored = tables.get(Table::Evidence, key.as_bytes())?;
     Ok(stored.map(|id| String::from_utf8_lossy(&id).into_owned()))
 }
 
 /// Moves a device to where its latest reading was made. Call before the row's time is set to it.
-pub(crate) fn settle(
+pub(crate) fn move_device(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     device: &mut DeviceRow,
-    place: &Place<'_>,
-) -> Result<(), Fault> {
+    place: &ReadingLocation<'_>,
+) -> Result<(), TableError> {
     let key = address_key(place.zone, place.address);
-    if is_home(device, place)
+    if is_current_location(device, place)
         && tables.get(Table::Evidence, key.as_bytes())?.is_some_and(|id| id == device.id)
     {
         return Ok(());
     }
-    leave(tables, device, &key)?;
+    release_other_addresses(tables, device, &key)?;
     place.zone.clone_into(&mut device.zone);
     device.addresses.retain(|address| address != place.address);
     device.addresses.insert(0, place.address.to_owned());
     device.addresses.truncate(MAX_ADDRESSES);
-    let lives = moves_in(tables, meta, device, (&key, place))?;
+    let lives = take_address(tables, meta, device, (&key, place))?;
     let unit = if lives { place.unit } else { "" };
     if device.unit != unit {
-        count_in_unit(tables, &device.unit, -1)?;
-        count_in_unit(tables, unit, 1)?;
+        adjust_unit_device_count(tables, &device.unit, -1)?;
+        adjust_unit_device_count(tables, unit, 1)?;
         unit.clone_into(&mut device.unit);
     }
     if lives {
@@ -77,31 +81,31 @@ pub(crate) fn settle(
 }
 
 /// Whether a device's row has this place as the device's home, which it nearly always has.
-fn is_home(device: &DeviceRow, place: &Place<'_>) -> bool {
+fn is_current_location(device: &DeviceRow, place: &ReadingLocation<'_>) -> bool {
     let is_latest = device.addresses.first().is_some_and(|latest| latest == place.address);
     is_latest && device.address == place.address && device.zone == place.zone && device.unit == place.unit
 }
 
 /// A reading that is not the device's latest: it does not live there, and neither does whoever was seen there before it. Nodes
 /// that meet a device at several addresses report in any order, so a new address is listed right behind the latest.
-pub(crate) fn visited(
+pub(crate) fn record_past_address(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     device: &mut DeviceRow,
-    place: &Place<'_>,
-) -> Result<(), Fault> {
+    place: &ReadingLocation<'_>,
+) -> Result<(), TableError> {
     if !device.addresses.iter().any(|address| address == place.address) {
         let behind = device.addresses.len().min(1);
         device.addresses.insert(behind, place.address.to_owned());
         device.addresses.truncate(MAX_ADDRESSES);
     }
     let key = address_key(place.zone, place.address);
-    match tenant(tables, &key)? {
+    match device_at(tables, &key)? {
         Some(other) if other != device.id => {
             if let Some(row) = tables.row::<DeviceRow>(Table::Devices, other.as_bytes())?
-                && bounded(row.metered_at_ms, place.led_ms) < place.at_ms
+                && clamp_to_leader_time(row.metered_at_ms, place.led_ms) < place.at_ms
             {
-                dislodge(tables, meta, row, &key)?;
+                displace(tables, meta, row, &key)?;
                 vacate(tables, &key, place.at_ms)?;
             }
             Ok(())
@@ -112,25 +116,25 @@ pub(crate) fn visited(
 }
 
 /// True when the device now lives under `key`; whoever did before is moved out.
-fn moves_in(
+fn take_address(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     device: &DeviceRow,
-    (key, place): (&str, &Place<'_>),
-) -> Result<bool, Fault> {
-    match tenant(tables, key)? {
+    (key, place): (&str, &ReadingLocation<'_>),
+) -> Result<bool, TableError> {
+    match device_at(tables, key)? {
         Some(id) if id == device.id => return Ok(true),
         Some(other) => {
             let row: Option<DeviceRow> = tables.row(Table::Devices, other.as_bytes())?;
             if let Some(row) = row {
-                if bounded(row.metered_at_ms, place.led_ms) > place.at_ms {
+                if clamp_to_leader_time(row.metered_at_ms, place.led_ms) > place.at_ms {
                     return Ok(false);
                 }
-                dislodge(tables, meta, row, key)?;
+                displace(tables, meta, row, key)?;
             }
         }
         None => {
-            if bounded(left_at(tables, key)?, place.led_ms) > place.at_ms {
+            if clamp_to_leader_time(vacated_at(tables, key)?, place.led_ms) > place.at_ms {
                 return Ok(false);
             }
             tables.delete(Table::Keys, key.as_bytes());
@@ -141,18 +145,22 @@ fn moves_in(
 }
 
 /// When a device was last seen under a key where nobody lives now; 0 for never.
-pub(crate) fn left_at(tables: &Overlay<'_>, key: &str) -> Result<u64, Fault> {
+pub(crate) fn vacated_at(tables: &Overlay<'_>, key: &str) -> Result<u64, TableError> {
     Ok(tables.row::<KeyRow>(Table::Keys, key.as_bytes())?.map_or(0, |row| row.left_ms))
 }
 
 /// Leaves every address but the one under `stays`.
-fn leave(tables: &mut Overlay<'_>, device: &mut DeviceRow, stays: &str) -> Result<(), Fault> {
+fn release_other_addresses(
+    tables: &mut Overlay<'_>,
+    device: &mut DeviceRow,
+    stays: &str,
+) -> Result<(), TableError> {
     let (left, kept): (Vec<String>, Vec<String>) = std::mem::take(&mut device.evidence)
         .into_iter()
         .partition(|key| key.starts_with("address:") && key != stays);
     device.evidence = kept;
     for key in left {
-        if tenant(tables, &key)?.as_deref() == Some(device.id.as_str()) {
+        if device_at(tables, &key)?.as_deref() == Some(device.id.as_str()) {
             vacate(tables, &key, device.metered_at_ms)?;
         }
     }
@@ -160,31 +168,35 @@ fn leave(tables: &mut Overlay<'_>, device: &mut DeviceRow, stays: &str) -> Resul
 }
 
 /// Nobody lives there now, and nobody who was seen there before this time does.
-pub(crate) fn vacate(tables: &mut Overlay<'_>, key: &str, at_ms: u64) -> Result<(), Fault> {
+pub(crate) fn vacate(tables: &mut Overlay<'_>, key: &str, at_ms: u64) -> Result<(), TableError> {
     tables.delete(Table::Evidence, key.as_bytes());
-    if at_ms > left_at(tables, key)? {
+    if at_ms > vacated_at(tables, key)? {
         tables.put(Table::Keys, key.as_bytes(), &KeyRow { left_ms: at_ms, ..KeyRow::default() });
     }
     Ok(())
 }
 
 /// Another device was seen at its address: it keeps its id and history and is found again elsewhere.
-fn dislodge(
+fn displace(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     mut device: DeviceRow,
     key: &str,
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     device.evidence.retain(|known| known != key);
     device.address.clear();
-    expiry::loses_unit(tables, meta, &mut device)?;
-    count_in_unit(tables, &device.unit, -1)?;
+    expiry::leave_unit(tables, meta, &mut device)?;
+    adjust_unit_device_count(tables, &device.unit, -1)?;
     device.unit.clear();
     tables.put(Table::Devices, device.id.as_bytes(), &device);
-    events::of_status(tables, meta, &mut device)
+    events::announce_status(tables, meta, &mut device)
 }
 
-pub(crate) fn count_in_unit(tables: &mut Overlay<'_>, unit: &str, by: i32) -> Result<(), Fault> {
+pub(crate) fn adjust_unit_device_count(
+    tables: &mut Overlay<'_>,
+    unit: &str,
+    by: i32,
+) -> Result<(), TableError> {
     if unit.is_empty() {
         return Ok(());
     }

@@ -10,47 +10,50 @@ use std::collections::BTreeSet;
 use quire_proto::id::Millis;
 use quire_proto::store::{DeviceRow, UnitRow};
 
-use crate::identity::addresses::tenant;
+use crate::identity::addresses::device_at;
 use crate::identity::evidence::address_key;
 use crate::store::rows::DAY_MS;
-use crate::store::tables::{Fault, Read, ReadExt as _, Table};
+use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 
 /// Addresses that are followed from one device to the next: as many as a unit has.
-const MOST_MOVES: usize = 256;
+const MAX_VISITED_ADDRESSES: usize = 256;
 
 /// Places where one device is looked for.
-const MOST_PLACES: usize = 16;
+const MAX_CANDIDATES: usize = 16;
 
 /// Devices that were looked for in vain before their unit is swept early.
-const MANY: usize = 3;
+const MIN_MISSING_FOR_SWEEP: usize = 3;
 
 /// A device as if it lived where it may be, if it lives nowhere: once for each such place, the likeliest first, and not at
 /// all where nothing tells. Others are as they were.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn placed(tables: &(impl Read + ?Sized), device: DeviceRow) -> Result<Vec<DeviceRow>, Fault> {
+pub fn candidates(
+    tables: &(impl TableRead + ?Sized),
+    device: DeviceRow,
+) -> Result<Vec<DeviceRow>, TableError> {
     if !device.address.is_empty() {
         return Ok(vec![device]);
     }
     // How far it was says nothing of how far it is.
     let there = |address| DeviceRow { address, hops: None, ..device.clone() };
-    Ok(vacant(tables, &device)?.into_iter().map(there).collect())
+    Ok(vacant_addresses(tables, &device)?.into_iter().map(there).collect())
 }
 
 /// The addresses at which nobody is known now, of those that the device had, and those that have its addresses now, and so on.
-fn vacant(tables: &(impl Read + ?Sized), lost: &DeviceRow) -> Result<Vec<String>, Fault> {
+fn vacant_addresses(tables: &(impl TableRead + ?Sized), lost: &DeviceRow) -> Result<Vec<String>, TableError> {
     let (mut passed, mut found) = (BTreeSet::new(), Vec::new());
     // The last one is next: of each device the address that it had last.
     let mut ahead: Vec<String> = lost.addresses.iter().rev().cloned().collect();
     while let Some(address) = ahead.pop() {
-        if passed.len() >= MOST_MOVES || found.len() >= MOST_PLACES {
+        if passed.len() >= MAX_VISITED_ADDRESSES || found.len() >= MAX_CANDIDATES {
             break;
         }
         if !passed.insert(address.clone()) {
             continue;
         }
-        let Some(id) = tenant(tables, &address_key(&lost.zone, &address))? else {
+        let Some(id) = device_at(tables, &address_key(&lost.zone, &address))? else {
             found.push(address);
             continue;
         };
@@ -66,7 +69,7 @@ fn vacant(tables: &(impl Read + ?Sized), lost: &DeviceRow) -> Result<Vec<String>
 pub fn is_sweep_due(unit: &UnitRow, read_at: &[Millis], now: Millis) -> bool {
     let swept_ms = unit.sweep.as_ref().map_or(0, |sweep| sweep.started_at_ms);
     let since = read_at.iter().filter(|at| at.0 > swept_ms).count();
-    since >= MANY && now.0 >= swept_ms.saturating_add(DAY_MS)
+    since >= MIN_MISSING_FOR_SWEEP && now.0 >= swept_ms.saturating_add(DAY_MS)
 }
 
 #[cfg(test)]

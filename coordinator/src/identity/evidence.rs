@@ -12,7 +12,7 @@ use quire_proto::reading::Facts;
 
 /// What an observation says about who was seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Evidence {
+pub struct DeviceEvidence {
     /// `serial:TEXT`, in capitals and without blanks.
     pub serial: Option<String>,
     /// Who the maker is, in small letters; a serial number is one among its maker's.
@@ -27,31 +27,35 @@ pub struct Evidence {
     pub address: String,
 }
 
-impl Evidence {
+impl DeviceEvidence {
     /// From what a device says about itself and where it was seen.
     pub fn new(facts: &Facts, zone: &str, address: &str) -> Self {
         let vendor = facts.vendor.as_deref().and_then(|vendor| vendor.split_whitespace().next());
         let vendor = vendor.map(str::to_ascii_lowercase);
-        let serial = facts.serial.as_deref().and_then(|text| serial(text, vendor.as_deref()));
+        let serial = facts.serial.as_deref().and_then(|text| normalize_serial(text, vendor.as_deref()));
         // Each printer behind a print server shows the server's card and engine.
         let of = address.split_once('#').map_or_else(String::new, |(_, index)| format!("#{index}"));
-        Evidence {
+        DeviceEvidence {
             serial: serial.map(|serial| format!("serial:{serial}")),
-            mac: facts.mac.filter(|mac| is_one_card(*mac)).map(|mac| mac_key(mac, zone) + &of),
-            engine: facts.engine_id.as_deref().and_then(engine).map(|hex| format!("engine:{hex}{of}")),
+            mac: facts.mac.filter(|mac| is_unique_mac(*mac)).map(|mac| mac_key(mac, zone) + &of),
+            engine: facts
+                .engine_id
+                .as_deref()
+                .and_then(unique_engine_id)
+                .map(|hex| format!("engine:{hex}{of}")),
             vendor,
-            model: facts.model.as_deref().map(plain_model).unwrap_or_default(),
+            model: facts.model.as_deref().map(normalize_model).unwrap_or_default(),
             address: address_key(zone, address),
         }
     }
 
     /// Strong keys, strongest first.
-    pub fn strong(&self) -> impl Iterator<Item = &str> {
+    pub fn strong_keys(&self) -> impl Iterator<Item = &str> {
         self.serial.iter().chain(&self.mac).chain(&self.engine).map(String::as_str)
     }
 
     /// Whether both may be one device's: by the strongest evidence that both have, else by their models.
-    pub fn may_be(&self, other: &Evidence) -> bool {
+    pub fn may_be_same_device(&self, other: &DeviceEvidence) -> bool {
         let kinds = [(&self.serial, &other.serial), (&self.mac, &other.mac)];
         let told = kinds.into_iter().find(|(one, another)| one.is_some() && another.is_some());
         told.map_or_else(|| models_agree(&self.model, &other.model), |(one, another)| one == another)
@@ -59,7 +63,7 @@ impl Evidence {
 
     /// The name of this combination; `None` where there is no strong evidence.
     pub fn face(&self) -> Option<String> {
-        let mut strong = self.strong().peekable();
+        let mut strong = self.strong_keys().peekable();
         strong.peek()?;
         let mut face = strong.collect::<Vec<_>>().join("|");
         if let (Some(_), Some(vendor)) = (&self.serial, &self.vendor) {
@@ -75,7 +79,7 @@ impl Evidence {
 }
 
 /// What a face shows beside its engine.
-pub(crate) fn but_for_engine(face: &str) -> Vec<&str> {
+pub(crate) fn parts_without_engine(face: &str) -> Vec<&str> {
     face.split('|').filter(|part| !part.starts_with("engine:")).collect()
 }
 
@@ -86,11 +90,11 @@ pub fn address_key(zone: &str, address: &str) -> String {
 
 /// A serial number that can tell devices apart: without blanks, in capitals; `None` for the fillers that
 /// devices send instead. HP devices write theirs with and without two zeros in front.
-pub fn serial(text: &str, vendor: Option<&str>) -> Option<String> {
+pub fn normalize_serial(text: &str, vendor: Option<&str>) -> Option<String> {
     let serial: String = text.chars().filter(|c| !c.is_whitespace() && !c.is_control()).collect();
     let mut serial = serial.to_uppercase();
     let is_short = serial.chars().filter(|c| c.is_alphanumeric()).count() < 4;
-    if is_short || is_filler(&serial) {
+    if is_short || is_placeholder(&serial) {
         return None;
     }
     let hp = vendor.is_none_or(|vendor| vendor == "hp" || vendor.starts_with("hewlett"));
@@ -106,7 +110,7 @@ pub fn serial(text: &str, vendor: Option<&str>) -> Option<String> {
 
 /// True for what devices say where they have no serial number: a word for that, one letter again and again, zeros before one
 /// last letter, letters or digits in their order, or an IPv4 address. Case, blanks and punctuation do not matter.
-pub fn is_filler(serial: &str) -> bool {
+pub fn is_placeholder(serial: &str) -> bool {
     const WORDS: [&str; 27] = [
         "na",
         "none",
@@ -136,7 +140,7 @@ pub fn is_filler(serial: &str) -> bool {
         "tobedefined",
         "tobefilledbyoem",
     ];
-    let plain = plain_model(serial);
+    let plain = normalize_model(serial);
     let mut letters = plain.chars();
     let first = letters.next();
     letters.all(|letter| Some(letter) == first)
@@ -162,7 +166,7 @@ fn is_run(serial: &str) -> bool {
 }
 
 /// False for addresses that move from machine to machine or stand for several.
-fn is_one_card(mac: Mac) -> bool {
+fn is_unique_mac(mac: Mac) -> bool {
     let octets = mac.octets();
     let shared: [&[u8]; 7] = [
         // RFC 9568 section 7.3: VRRP for IPv4 and IPv6.
@@ -187,7 +191,7 @@ fn mac_key(mac: Mac, zone: &str) -> String {
 
 /// An engine's id in hex, where it can be one of a kind: those made of an IP address move with it, and
 /// fillers are the same in every device of a firmware.
-fn engine(id: &[u8]) -> Option<String> {
+fn unique_engine_id(id: &[u8]) -> Option<String> {
     // RFC 3411 section 5, SnmpEngineID: 5 to 32 octets; format octet 1 is IPv4, 2 IPv6, 3 a MAC.
     let (enterprise, rest) = id.split_at_checked(4)?;
     if !(5..=32).contains(&id.len()) || rest.iter().all(|octet| *octet == rest[0]) {
@@ -197,7 +201,7 @@ fn engine(id: &[u8]) -> Option<String> {
         let (format, body) = rest.split_first()?;
         let good = match format {
             1 | 2 => false,
-            3 => Mac::new(body).is_some_and(is_one_card),
+            3 => Mac::new(body).is_some_and(is_unique_mac),
             _ => body.len() >= 4 && body.iter().any(|octet| *octet != body[0]),
         };
         if !good {
@@ -208,7 +212,7 @@ fn engine(id: &[u8]) -> Option<String> {
 }
 
 /// How a model is compared, and a filler: letters and digits alone, in small letters.
-pub fn plain_model(model: &str) -> String {
+pub fn normalize_model(model: &str) -> String {
     model.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
@@ -219,8 +223,8 @@ pub fn models_agree(one: &str, other: &str) -> bool {
 
 /// An id for a device outside any cluster: the same evidence gives the same id.
 pub fn standalone_id(facts: &Facts, address: &str) -> DeviceId {
-    let evidence = Evidence::new(facts, "", address);
-    let strongest = evidence.strong().next().unwrap_or(&evidence.address).to_owned();
+    let evidence = DeviceEvidence::new(facts, "", address);
+    let strongest = evidence.strong_keys().next().unwrap_or(&evidence.address).to_owned();
     DeviceId::from_evidence(&strongest)
 }
 
@@ -265,11 +269,11 @@ mod tests {
             "255.255.255.255",
         ];
         for junk in junk {
-            assert_eq!(serial(junk, Some("hp")), None, "{junk}");
+            assert_eq!(normalize_serial(junk, Some("hp")), None, "{junk}");
         }
-        assert_eq!(serial(" phb1q00123\0", None).as_deref(), Some("PHB1Q00123"));
+        assert_eq!(normalize_serial(" phb1q00123\0", None).as_deref(), Some("PHB1Q00123"));
         for real in ["00000012", "45678", "4567891", "ABCDEF1", "10.0.0.5.7"] {
-            assert_eq!(serial(real, None).as_deref(), Some(real));
+            assert_eq!(normalize_serial(real, None).as_deref(), Some(real));
         }
     }
 
@@ -278,36 +282,46 @@ mod tests {
         let face = |serial: &str, engine: u8| {
             let engine_id = Some(vec![0x80, 0, 0, 9, 4, b'p', b'r', b'n', b't', engine]);
             let facts = Facts { engine_id, ..facts("HP", serial, "00:20:6b:00:01:07") };
-            Evidence::new(&facts, "hq", "10.0.0.1:161").face().unwrap()
+            DeviceEvidence::new(&facts, "hq", "10.0.0.1:161").face().unwrap()
         };
         assert_ne!(face("CNB1001", 1), face("CNB1001", 2));
-        assert_eq!(but_for_engine(&face("CNB1001", 1)), but_for_engine(&face("CNB1001", 2)));
-        assert_ne!(but_for_engine(&face("CNB1001", 1)), but_for_engine(&face("CNB1002", 1)));
+        assert_eq!(parts_without_engine(&face("CNB1001", 1)), parts_without_engine(&face("CNB1001", 2)));
+        assert_ne!(parts_without_engine(&face("CNB1001", 1)), parts_without_engine(&face("CNB1002", 1)));
     }
 
     #[test]
     fn the_strongest_evidence_of_two_readings_tells_whether_they_may_be_of_one_device() {
         let seen = |serial: &str, mac: &str, model: &str| {
             let facts = Facts { model: Some(model.to_owned()), ..facts("HP", serial, mac) };
-            Evidence::new(&facts, "hq", "10.0.0.1:161")
+            DeviceEvidence::new(&facts, "hq", "10.0.0.1:161")
         };
         let (card, other) = ("00:20:6b:00:01:07", "00:20:6b:00:01:08");
         let known = seen("CNB1001", card, "M605");
-        assert!(known.may_be(&seen("CNB1001", other, "M606")), "a swapped board");
-        assert!(!known.may_be(&seen("CNB1002", card, "M605")));
-        assert!(known.may_be(&seen("", card, "M606")) && !known.may_be(&seen("", other, "M605")));
-        assert!(known.may_be(&seen("", "", "LaserJet M605")) && !known.may_be(&seen("", "", "M606")));
-        assert!(known.may_be(&Evidence::default()));
+        assert!(known.may_be_same_device(&seen("CNB1001", other, "M606")), "a swapped board");
+        assert!(!known.may_be_same_device(&seen("CNB1002", card, "M605")));
+        assert!(
+            known.may_be_same_device(&seen("", card, "M606"))
+                && !known.may_be_same_device(&seen("", other, "M605"))
+        );
+        assert!(
+            known.may_be_same_device(&seen("", "", "LaserJet M605"))
+                && !known.may_be_same_device(&seen("", "", "M606"))
+        );
+        assert!(known.may_be_same_device(&DeviceEvidence::default()));
     }
 
     #[test]
     fn hp_writes_a_serial_in_several_ways() {
         for text in ["CNB1234567", "00CNB1234567", " cnb 1234567 ", "00 cnb1234567"] {
-            assert_eq!(serial(text, Some("hp")).as_deref(), Some("CNB1234567"), "{text}");
+            assert_eq!(normalize_serial(text, Some("hp")).as_deref(), Some("CNB1234567"), "{text}");
         }
-        assert_eq!(serial("00CNB1234567", Some("kyocera")).as_deref(), Some("00CNB1234567"), "another maker");
         assert_eq!(
-            serial("0012345698", Some("hp")).as_deref(),
+            normalize_serial("00CNB1234567", Some("kyocera")).as_deref(),
+            Some("00CNB1234567"),
+            "another maker"
+        );
+        assert_eq!(
+            normalize_serial("0012345698", Some("hp")).as_deref(),
             Some("0012345698"),
             "zeros before digits stay"
         );
@@ -315,7 +329,7 @@ mod tests {
 
     #[test]
     fn shared_hardware_addresses_are_no_evidence() {
-        let mac = |mac: &str, zone: &str| Evidence::new(&facts("", "", mac), zone, "10.0.0.1:161").mac;
+        let mac = |mac: &str, zone: &str| DeviceEvidence::new(&facts("", "", mac), zone, "10.0.0.1:161").mac;
         for shared in ["00:00:5e:00:01:07", "00:00:0c:07:ac:01", "00:40:8c:12:34:56", "ff:ff:ff:ff:ff:ff"] {
             assert_eq!(mac(shared, "hq"), None, "{shared}");
         }
@@ -330,25 +344,25 @@ mod tests {
     #[test]
     fn the_card_of_a_print_server_tells_its_printers_apart() {
         let facts = facts("HP", "", "00:20:6b:00:01:07");
-        let [first, second, third] =
-            ["", "#2", "#3"].map(|index| Evidence::new(&facts, "hq", &format!("10.0.0.1:161{index}")).face());
+        let [first, second, third] = ["", "#2", "#3"]
+            .map(|index| DeviceEvidence::new(&facts, "hq", &format!("10.0.0.1:161{index}")).face());
         assert!(first.is_some() && second.is_some() && third.is_some());
         assert!(first != second && second != third && first != third);
     }
 
     #[test]
     fn engine_ids_made_of_addresses_or_fillers_are_no_evidence() {
-        assert_eq!(engine(&[0x80, 0, 0, 9, 1, 10, 0, 0, 5]), None, "IPv4");
-        assert_eq!(engine(&[0x80, 0, 0, 9, 5, 0, 0, 0, 0]), None, "zeros");
-        assert_eq!(engine(&[0x80, 0, 0, 9, 3, 0, 0, 0x5e, 0, 1, 7]), None, "a card that moves");
-        assert_eq!(engine(&[0; 12]), None);
-        assert_eq!(engine(&[1, 2, 3]), None);
-        assert!(engine(&[0x80, 0, 0, 9, 3, 0, 0x20, 0x6b, 0, 1, 7]).is_some());
+        assert_eq!(unique_engine_id(&[0x80, 0, 0, 9, 1, 10, 0, 0, 5]), None, "IPv4");
+        assert_eq!(unique_engine_id(&[0x80, 0, 0, 9, 5, 0, 0, 0, 0]), None, "zeros");
+        assert_eq!(unique_engine_id(&[0x80, 0, 0, 9, 3, 0, 0, 0x5e, 0, 1, 7]), None, "a card that moves");
+        assert_eq!(unique_engine_id(&[0; 12]), None);
+        assert_eq!(unique_engine_id(&[1, 2, 3]), None);
+        assert!(unique_engine_id(&[0x80, 0, 0, 9, 3, 0, 0x20, 0x6b, 0, 1, 7]).is_some());
     }
 
     #[test]
     fn models_are_compared_by_what_matters() {
-        let agree = |one: &str, other: &str| models_agree(&plain_model(one), &plain_model(other));
+        let agree = |one: &str, other: &str| models_agree(&normalize_model(one), &normalize_model(other));
         assert!(agree("HP LaserJet M605", "LaserJet-M605") && agree("", "X"));
         assert!(!agree("LaserJet M605", "LaserJet M606"));
     }

@@ -14,90 +14,92 @@ use quire_proto::id::DeviceId;
 use quire_proto::reading::Reading;
 use quire_proto::store::{Counted, DeviceRow, FaceRow, KeyRow, Meta, ReviewRow};
 
-use crate::identity::addresses::{Place, count_in_unit, left_at, tenant, vacate};
-use crate::identity::evidence::{Evidence, address_key, but_for_engine, models_agree, plain_model};
+use crate::identity::addresses::{ReadingLocation, adjust_unit_device_count, device_at, vacate, vacated_at};
+use crate::identity::evidence::{
+    DeviceEvidence, address_key, models_agree, normalize_model, parts_without_engine,
+};
 use crate::identity::merged_meters;
-use crate::identity::{self, Count, Decision, Doubt, Face};
+use crate::identity::{self, CounterRange, Face, IdentityDecision, ReviewCase};
 use crate::metering::expiry;
 use crate::metering::history;
 use crate::metering::meters;
-use crate::state::events::{self, Clerk};
-use crate::state::prefetch::{Seen, Sighting};
-use crate::store::projection::{Decided, Faced};
-use crate::store::tables::{Fault, Overlay, Read as _, ReadExt, Table};
-use sightings::see;
+use crate::state::events::{self, IdAllocator};
+use crate::state::prefetch::{ObservedIdentity, ParsedObservation};
+use crate::store::projection::{DecisionView, FaceDeviceView};
+use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
+use sightings::record_sighting;
 
 /// Faces under one key before it tells nothing. A device shows a handful: its card may be left out of one
 /// answer and its engine of another, and boards are swapped.
 /// Those that differ by their engines alone count once.
-const MOST_FACES: usize = 16;
+const MAX_FACES_PER_KEY: usize = 16;
 
 /// Engines under which a serial and a card are kept as faces of their own. A board brings its own engine, and firmware may
 /// come to make it otherwise; what shows more makes it up at each boot, and what it shows then tells nothing.
-const MOST_ENGINES: usize = 4;
+const MAX_ENGINE_IDS: usize = 4;
 
 /// Faces that are looked at together. Beyond it a chain of shared keys is no longer followed: at 16 faces a
 /// key only a fleet that shares serials, cards and engines crosswise gets there.
-const MOST_TOGETHER: usize = 512;
+const MAX_LINKED_FACES: usize = 512;
 
 /// Whose a reading is.
-pub(crate) struct Placed {
+pub(crate) struct DeviceMatch {
     pub(crate) device: DeviceRow,
     pub(crate) face: String,
     /// The face's row has this sighting as its latest, and nobody else shows its evidence.
-    pub(crate) settles: bool,
+    pub(crate) enables_fast_path: bool,
 }
 
 /// Finds the face of a reading and the device that it belongs to, which may be new. `None` for what cannot be read.
-pub(crate) fn place(
+pub(crate) fn match_device(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    clerk: &mut Clerk,
-    (node, place): (u64, &Place<'_>),
-    sighting: &Sighting,
-) -> Result<Option<Placed>, Fault> {
-    if let Some(device) = fast_path::as_ever(tables, place, sighting)? {
+    clerk: &mut IdAllocator,
+    (node, place): (u64, &ReadingLocation<'_>),
+    sighting: &ParsedObservation,
+) -> Result<Option<DeviceMatch>, TableError> {
+    if let Some(device) = fast_path::match_unchanged(tables, place, sighting)? {
         let face = device.faces.first().cloned().unwrap_or_default();
-        return Ok(Some(Placed { device, face, settles: true }));
+        return Ok(Some(DeviceMatch { device, face, enables_fast_path: true }));
     }
-    let Some(Seen { reading, evidence, face }) = sighting.seen() else { return Ok(None) };
+    let Some(ObservedIdentity { reading, evidence, face }) = sighting.identity() else { return Ok(None) };
     let (face, settles) = match face {
-        Some(key) => strong(tables, meta, clerk, (node, place), (evidence, key), reading)?,
+        Some(key) => record_strong_face(tables, meta, clerk, (node, place), (evidence, key), reading)?,
         None => {
-            let known = match neighbour(tables, &evidence.address, reading)? {
+            let known = match face_at_address(tables, &evidence.address, reading)? {
                 Some(face) => Some(face),
-                None => former(tables, evidence)?,
+                None => last_anonymous_face(tables, evidence)?,
             };
             let face = match known {
                 Some(face) => face,
-                None => weak(tables, meta, clerk, (node, place), (evidence, reading))?,
+                None => create_anonymous_face(tables, meta, clerk, (node, place), (evidence, reading))?,
             };
-            fast_path::wake(tables, &face)?;
+            fast_path::flush_by_face(tables, &face)?;
             (face, false)
         }
     };
-    let row: Faced = tables.row(Table::Faces, face.as_bytes())?.unwrap_or_default();
+    let row: FaceDeviceView = tables.row(Table::Faces, face.as_bytes())?.unwrap_or_default();
     let device = tables.row(Table::Devices, row.device.as_bytes())?.unwrap_or_default();
-    Ok(Some(Placed { device, face, settles }))
+    Ok(Some(DeviceMatch { device, face, enables_fast_path: settles }))
 }
 
 /// Notes a sighting of a face with strong evidence; what depends on it is worked out again. Answers the face, and whether it
 /// settles.
-fn strong(
+fn record_strong_face(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    clerk: &mut Clerk,
-    (node, place): (u64, &Place<'_>),
-    (evidence, key): (&Evidence, &str),
+    clerk: &mut IdAllocator,
+    (node, place): (u64, &ReadingLocation<'_>),
+    (evidence, key): (&DeviceEvidence, &str),
     reading: &Reading,
-) -> Result<(String, bool), Fault> {
+) -> Result<(String, bool), TableError> {
     let (mut evidence, mut key) = (Cow::Borrowed(evidence), Cow::Borrowed(key));
     if tables.get(Table::Faces, key.as_bytes())?.is_none() && has_many_engines(tables, &evidence, &key)? {
         evidence.to_mut().engine = None;
         key = evidence.face().map_or(key, Cow::Owned);
     }
     // What it saw before comes first: of two sightings at one time the later one counts.
-    fast_path::wake(tables, &key)?;
+    fast_path::flush_by_face(tables, &key)?;
     let known: Option<FaceRow> = tables.row(Table::Faces, key.as_bytes())?;
     let is_new = known.is_none();
     let mut face = known.unwrap_or_else(|| FaceRow {
@@ -109,15 +111,15 @@ fn strong(
         first_ms: place.at_ms,
         ..FaceRow::default()
     });
-    see(&mut face, (node, place), reading);
+    record_sighting(&mut face, (node, place), reading);
     tables.put(Table::Faces, key.as_bytes(), &face);
     let mut around = vec![key.to_string()];
     let mut alone = true;
-    for evidence in evidence.strong() {
+    for evidence in evidence.strong_keys() {
         let mut row: KeyRow = tables.row(Table::Keys, evidence.as_bytes())?.unwrap_or_default();
         if !row.common && !row.faces.iter().any(|face| *face == key) {
             for other in &row.faces {
-                fast_path::wake(tables, other)?;
+                fast_path::flush_by_face(tables, other)?;
             }
             row.faces.push(key.to_string());
             row.common = is_common(&row);
@@ -132,28 +134,29 @@ fn strong(
     if !is_new && alone {
         return Ok((key.into_owned(), settles));
     }
-    work_out(tables, meta, clerk, &around)?;
-    if is_new && adopt(tables, (&key, &evidence.address), reading)? {
-        work_out(tables, meta, clerk, &around)?;
+    resolve_around(tables, meta, clerk, &around)?;
+    if is_new && attach_anonymous_face(tables, (&key, &evidence.address), reading)? {
+        resolve_around(tables, meta, clerk, &around)?;
     }
     Ok((key.into_owned(), settles))
 }
 
 fn is_common(key: &KeyRow) -> bool {
     // Nearly always there are few.
-    key.faces.len() > MOST_FACES
-        && key.faces.iter().map(|face| but_for_engine(face)).collect::<BTreeSet<_>>().len() > MOST_FACES
+    key.faces.len() > MAX_FACES_PER_KEY
+        && key.faces.iter().map(|face| parts_without_engine(face)).collect::<BTreeSet<_>>().len()
+            > MAX_FACES_PER_KEY
 }
 
 /// Whether what this face shows beside its engine was seen with so many engines that one more tells nothing.
-fn has_many_engines(tables: &Overlay<'_>, evidence: &Evidence, key: &str) -> Result<bool, Fault> {
+fn has_many_engines(tables: &Overlay<'_>, evidence: &DeviceEvidence, key: &str) -> Result<bool, TableError> {
     if evidence.engine.is_none() {
         return Ok(false);
     }
-    let own = but_for_engine(key);
+    let own = parts_without_engine(key);
     for shown in evidence.serial.iter().chain(&evidence.mac) {
         let row: KeyRow = tables.row(Table::Keys, shown.as_bytes())?.unwrap_or_default();
-        if row.faces.iter().filter(|face| but_for_engine(face) == own).count() >= MOST_ENGINES {
+        if row.faces.iter().filter(|face| parts_without_engine(face) == own).count() >= MAX_ENGINE_IDS {
             return Ok(true);
         }
     }
@@ -162,47 +165,58 @@ fn has_many_engines(tables: &Overlay<'_>, evidence: &Evidence, key: &str) -> Res
 
 /// Who lived at the address without ever telling who it is now tells it, where that is nobody who is known
 /// already, and no other one that has taken its place. True when it does.
-fn adopt(tables: &mut Overlay<'_>, (key, address): (&str, &str), reading: &Reading) -> Result<bool, Fault> {
+fn attach_anonymous_face(
+    tables: &mut Overlay<'_>,
+    (key, address): (&str, &str),
+    reading: &Reading,
+) -> Result<bool, TableError> {
     let face: FaceRow = tables.row(Table::Faces, key.as_bytes())?.unwrap_or_default();
     let own: Option<DeviceRow> = tables.row(Table::Devices, face.device.as_bytes())?;
-    let Some(id) = tenant(tables, address)?.filter(|_| own.is_some_and(|own| own.faces.len() == 1)) else {
+    let Some(id) = device_at(tables, address)?.filter(|_| own.is_some_and(|own| own.faces.len() == 1)) else {
         return Ok(false);
     };
     let Some(device) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? else { return Ok(false) };
     let [only] = &device.faces[..] else { return Ok(false) };
     let Some(mut weak) = tables.row::<FaceRow>(Table::Faces, only.as_bytes())? else { return Ok(false) };
     let told = weak.serial.is_some() || weak.mac.is_some() || weak.engine.is_some();
-    if told || meters::is_behind(&device.meters, reading) || !models_agree(&weak.model, &face.model) {
+    if told || meters::total_decreased(&device.meters, reading) || !models_agree(&weak.model, &face.model) {
         return Ok(false);
     }
     weak.attached = Some(key.to_owned());
     tables.put(Table::Faces, only.as_bytes(), &weak);
-    let became = became(key);
+    let became = attached_faces_key(key);
     let mut row: KeyRow = tables.row(Table::Keys, became.as_bytes())?.unwrap_or_default();
     row.faces.push(only.clone());
     tables.put(Table::Keys, became.as_bytes(), &row);
     Ok(true)
 }
 
-pub(crate) fn became(face: &str) -> String {
+pub(crate) fn attached_faces_key(face: &str) -> String {
     format!("became:{face}")
 }
 
 /// Whoever lives at the address, where the model does not speak against it; its reading counts as one of
 /// the face that was seen there last.
-fn neighbour(tables: &Overlay<'_>, address: &str, reading: &Reading) -> Result<Option<String>, Fault> {
-    let Some(id) = tenant(tables, address)? else { return Ok(None) };
+fn face_at_address(
+    tables: &Overlay<'_>,
+    address: &str,
+    reading: &Reading,
+) -> Result<Option<String>, TableError> {
+    let Some(id) = device_at(tables, address)? else { return Ok(None) };
     let Some(device) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? else { return Ok(None) };
     let Some(home) = device.faces.first().cloned() else { return Ok(None) };
     let face: FaceRow = tables.row(Table::Faces, home.as_bytes())?.unwrap_or_default();
-    let model = reading.facts.model.as_deref().map(plain_model).unwrap_or_default();
+    let model = reading.facts.model.as_deref().map(normalize_model).unwrap_or_default();
     Ok(models_agree(&face.model, &model).then_some(home))
 }
 
 /// Whoever of this model was seen at the address last without telling who it is, and does not live there now: its readings
 /// come late, or it answers there in turn with others.
-fn former(tables: &Overlay<'_>, evidence: &Evidence) -> Result<Option<String>, Fault> {
-    let known: KeyRow = tables.row(Table::Keys, nameless(evidence).as_bytes())?.unwrap_or_default();
+fn last_anonymous_face(
+    tables: &Overlay<'_>,
+    evidence: &DeviceEvidence,
+) -> Result<Option<String>, TableError> {
+    let known: KeyRow = tables.row(Table::Keys, anonymous_key(evidence).as_bytes())?.unwrap_or_default();
     let Some(key) = known.faces.into_iter().next() else { return Ok(None) };
     let face: FaceRow = tables.row(Table::Faces, key.as_bytes())?.unwrap_or_default();
     let device: Option<DeviceRow> = tables.row(Table::Devices, face.device.as_bytes())?;
@@ -211,79 +225,85 @@ fn former(tables: &Overlay<'_>, evidence: &Evidence) -> Result<Option<String>, F
     Ok(device.is_some_and(is_nameless).then_some(key))
 }
 
-fn nameless(evidence: &Evidence) -> String {
+fn anonymous_key(evidence: &DeviceEvidence) -> String {
     format!("nameless:{}|{}", evidence.address, evidence.model)
 }
 
 /// A device of which nothing is known but where it lives and what it looks like.
-fn weak(
+fn create_anonymous_face(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    clerk: &mut Clerk,
-    (node, place): (u64, &Place<'_>),
-    (evidence, reading): (&Evidence, &Reading),
-) -> Result<String, Fault> {
-    let (index, ordinal) = clerk.next();
+    clerk: &mut IdAllocator,
+    (node, place): (u64, &ReadingLocation<'_>),
+    (evidence, reading): (&DeviceEvidence, &Reading),
+) -> Result<String, TableError> {
+    let (index, ordinal) = clerk.next_id();
     let mut face = FaceRow {
         key: format!("{}#{index}.{ordinal}", address_key(place.zone, place.address)),
         first_ms: place.at_ms,
         ..FaceRow::default()
     };
-    see(&mut face, (node, place), reading);
+    record_sighting(&mut face, (node, place), reading);
     let key = face.key.clone();
     tables.put(Table::Faces, key.as_bytes(), &face);
     let last = KeyRow { faces: vec![key.clone()], ..KeyRow::default() };
-    tables.put(Table::Keys, nameless(evidence).as_bytes(), &last);
-    work_out(tables, meta, clerk, std::slice::from_ref(&key))?;
+    tables.put(Table::Keys, anonymous_key(evidence).as_bytes(), &last);
+    resolve_around(tables, meta, clerk, std::slice::from_ref(&key))?;
     Ok(key)
 }
 
 /// Works out the devices around some faces and moves rows, counts and the review list to the result.
-pub(crate) fn work_out(
+pub(crate) fn resolve_around(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    clerk: &mut Clerk,
+    clerk: &mut IdAllocator,
     around: &[String],
-) -> Result<(), Fault> {
-    let decisions: Vec<Decided> = tables.all(Table::Decisions, &[])?;
-    let closure = Closure::around(tables, around, &decisions)?;
+) -> Result<(), TableError> {
+    let decisions: Vec<DecisionView> = tables.all(Table::Decisions, &[])?;
+    let closure = LinkedFaces::around(tables, around, &decisions)?;
     let faces: Vec<Face> = closure.faces.values().map(|row| closure.face(row)).collect();
-    let decisions: Vec<Decision> = decisions.iter().map(decision).collect();
+    let decisions: Vec<IdentityDecision> = decisions.iter().map(decision).collect();
     let resolution = identity::resolve(&faces, &decisions);
     let rows: Vec<FaceRow> = closure.faces.into_values().collect();
     let groups: Vec<Vec<FaceRow>> =
         resolution.devices.iter().map(|members| members.iter().map(|n| rows[*n].clone()).collect()).collect();
-    let moved = carry_out(tables, meta, clerk, groups)?;
-    review(tables, clerk, &closure.keys, &resolution.doubts, &rows, &moved)
+    let moved = apply_resolution(tables, meta, clerk, groups)?;
+    update_review_list(tables, clerk, &closure.keys, &resolution.doubts, &rows, &moved)
 }
 
-fn decision(row: &Decided) -> Decision {
+fn decision(row: &DecisionView) -> IdentityDecision {
     match row {
-        Decided { settled, .. } if !settled.is_empty() => Decision::Settled(settled.clone()),
-        Decided { apart, one, .. } if !apart.is_empty() => Decision::Apart(one.clone(), apart.clone()),
-        Decided { one, other, .. } => Decision::Same(one.clone(), other.clone()),
+        DecisionView { settled, .. } if !settled.is_empty() => IdentityDecision::Settled(settled.clone()),
+        DecisionView { apart, one, .. } if !apart.is_empty() => {
+            IdentityDecision::Apart(one.clone(), apart.clone())
+        }
+        DecisionView { one, other, .. } => IdentityDecision::Same(one.clone(), other.clone()),
     }
 }
 
 /// Every face that may matter for some of them.
 #[derive(Default)]
-struct Closure {
+struct LinkedFaces {
     faces: BTreeMap<String, FaceRow>,
     common: BTreeSet<String>,
     keys: BTreeSet<String>,
 }
 
-impl Closure {
-    fn around(tables: &Overlay<'_>, around: &[String], decisions: &[Decided]) -> Result<Self, Fault> {
-        let mut closure = Closure::default();
+impl LinkedFaces {
+    fn around(
+        tables: &Overlay<'_>,
+        around: &[String],
+        decisions: &[DecisionView],
+    ) -> Result<Self, TableError> {
+        let mut closure = LinkedFaces::default();
         let mut queue: Vec<String> = around.to_vec();
         while let Some(key) = queue.pop() {
-            if closure.faces.contains_key(&key) || closure.faces.len() >= MOST_TOGETHER {
+            if closure.faces.contains_key(&key) || closure.faces.len() >= MAX_LINKED_FACES {
                 continue;
             }
             let Some(mut face) = tables.row::<FaceRow>(Table::Faces, key.as_bytes())? else { continue };
             let own = [&face.serial, &face.mac, &face.engine].into_iter().flatten().cloned();
-            for evidence in own.chain([became(&key)]) {
+            for evidence in own.chain([attached_faces_key(&key)]) {
                 if !closure.keys.insert(evidence.clone()) {
                     continue;
                 }
@@ -313,15 +333,17 @@ impl Closure {
     fn face(&self, row: &FaceRow) -> Face {
         let common = [&row.serial, &row.mac, &row.engine];
         let models = row.models.iter().chain([&row.model]).filter(|model| !model.is_empty());
-        let month =
-            |month: &Counted| Count { seen: (month.first_ms, month.last_ms), total: (month.low, month.high) };
+        let month = |month: &Counted| CounterRange {
+            seen: (month.first_ms, month.last_ms),
+            total: (month.low, month.high),
+        };
         Face {
             key: row.key.clone(),
             serial: row.serial.clone(),
             vendor: row.vendor.clone(),
             mac: row.mac.clone(),
             engine: row.engine.clone(),
-            place: address_key(&row.zone, &row.address),
+            address_key: address_key(&row.zone, &row.address),
             model: row.model.clone(),
             models: models.cloned().collect(),
             seen: (row.first_ms, row.last_ms),
@@ -334,15 +356,15 @@ impl Closure {
 }
 
 /// Gives each group its id and its row; answers the device of every face that moved or was new.
-fn carry_out(
+fn apply_resolution(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    clerk: &mut Clerk,
+    clerk: &mut IdAllocator,
     mut groups: Vec<Vec<FaceRow>>,
-) -> Result<BTreeMap<String, String>, Fault> {
+) -> Result<BTreeMap<String, String>, TableError> {
     let mut ids: Vec<String> = Vec::new();
     for group in &mut groups {
-        ids.push(id_of(meta, clerk, group));
+        ids.push(device_id_for(meta, clerk, group));
     }
     let mut devices = BTreeMap::new();
     for (group, id) in groups.iter().zip(&ids) {
@@ -367,7 +389,7 @@ fn carry_out(
     let mut after = Vec::new();
     let (mut gained, mut lost) = (Vec::new(), Vec::new());
     for (group, id) in groups.iter_mut().zip(&ids).filter(|(_, id)| touched.contains(id.as_str())) {
-        let (row, has_gained) = gather(tables, (group, id), &before, &devices)?;
+        let (row, has_gained) = assign_faces(tables, (group, id), &before, &devices)?;
         let parted = |row: &DeviceRow| row.faces.iter().any(|face| devices.get(face) != Some(id));
         if has_gained {
             gained.push(id);
@@ -378,41 +400,41 @@ fn carry_out(
         }
         after.push(row);
     }
-    exchange(tables, meta, &before, after)?;
+    replace_device_rows(tables, meta, &before, after)?;
     // Where the Web Admin moves readings, it forgets what it was told that the device does which loses them: once more.
     for id in gained.into_iter().chain(lost) {
-        events::of_device(tables, meta, id)?;
+        events::announce_device(tables, meta, id)?;
     }
     for (_, gone) in before.iter().filter(|(id, _)| !ids.contains(id)) {
-        events::of_gone(tables, meta, gone)?;
+        events::announce_gone(tables, meta, gone)?;
     }
     Ok(devices)
 }
 
 /// Gives the faces of a group to the device `id`, with their readings; answers its row, and whether it has gained any that
 /// another device had. `before` are the devices as they were, `now` whose each face is.
-fn gather(
+fn assign_faces(
     tables: &mut Overlay<'_>,
     (group, id): (&mut [FaceRow], &str),
     before: &BTreeMap<String, DeviceRow>,
     now: &BTreeMap<String, String>,
-) -> Result<(DeviceRow, bool), Fault> {
-    let meters = merged_meters::of_group(group, id, before, now);
+) -> Result<(DeviceRow, bool), TableError> {
+    let meters = merged_meters::for_group(group, id, before, now);
     let mut has_gained = false;
     for face in group.iter_mut() {
         // The row of a device is that of its latest reading: that face takes it along.
         let home = before.get(&face.device).filter(|row| row.faces.first() == Some(&face.key));
         if let Some(row) = home {
-            face.latest = Some(merged_meters::kept(row, face));
+            face.latest = Some(merged_meters::face_snapshot(row, face));
         }
         if !face.device.is_empty() && face.device != id {
             has_gained = true;
-            history::rehome(tables, &face.device, id, &face.key)?;
+            history::reassign_readings(tables, &face.device, id, &face.key)?;
         }
         id.clone_into(&mut face.device);
         tables.put(Table::Faces, face.key.as_bytes(), face);
     }
-    let mut row = DeviceRow { meters, ..derive(tables, id, group)? };
+    let mut row = DeviceRow { meters, ..build_device_row(tables, id, group)? };
     if let Some(before) = before.get(id) {
         (row.told, row.hidden) = (before.told.clone(), before.hidden);
     }
@@ -420,13 +442,13 @@ fn gather(
 }
 
 /// The oldest id that was minted for a face of it, else a new one.
-fn id_of(meta: &Meta, clerk: &mut Clerk, group: &mut [FaceRow]) -> String {
+fn device_id_for(meta: &Meta, clerk: &mut IdAllocator, group: &mut [FaceRow]) -> String {
     let oldest = group.iter().filter(|face| !face.born.is_empty());
     if let Some(face) = oldest.min_by_key(|face| (face.born_index, face.born_ordinal)) {
         return face.born.clone();
     }
-    let salt = meta.cluster_id.first_chunk::<8>().map_or(0, |octets| u64::from_be_bytes(*octets));
-    let (index, ordinal) = clerk.next();
+    let salt = meta.cluster_id.first_chunk::<8>().map_or(0, |bytes| u64::from_be_bytes(*bytes));
+    let (index, ordinal) = clerk.next_id();
     let id = DeviceId::mint(salt, index, ordinal, clerk.at_ms).to_string();
     if let Some(founder) = group.iter_mut().min_by_key(|face| face.first_ms) {
         (founder.born, founder.born_index, founder.born_ordinal) = (id.clone(), index, u32::from(ordinal));
@@ -435,28 +457,28 @@ fn id_of(meta: &Meta, clerk: &mut Clerk, group: &mut [FaceRow]) -> String {
 }
 
 /// A row without what the faces of its device give it, and what is noted of that device alone.
-pub(crate) fn bare(row: &DeviceRow) -> DeviceRow {
+pub(crate) fn strip_identity(row: &DeviceRow) -> DeviceRow {
     let (id, faces, evidence, typed) = (String::new(), Vec::new(), Vec::new(), Vec::new());
     DeviceRow { id, faces, evidence, typed, told: None, face_ms: 0, standing: None, ..row.clone() }
 }
 
 /// Keeps the device's row as of this face's latest reading; one that is not the device's latest counts only
 /// where it is the face's.
-pub(crate) fn remember(
+pub(crate) fn update_latest(
     tables: &mut Overlay<'_>,
     (face, reading): (&str, &Reading),
     (mut latest, newest): (DeviceRow, bool),
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     let Some(mut row) = tables.row::<FaceRow>(Table::Faces, face.as_bytes())? else { return Ok(()) };
     if newest || row.latest.as_ref().is_none_or(|before| before.metered_at_ms <= latest.metered_at_ms) {
-        merged_meters::follow(&mut latest, row.latest.take(), reading);
+        merged_meters::advance_face_meters(&mut latest, row.latest.take(), reading);
         row.latest = Some(latest);
         tables.put(Table::Faces, face.as_bytes(), &row);
     }
     Ok(())
 }
 
-fn derive(tables: &Overlay<'_>, id: &str, group: &[FaceRow]) -> Result<DeviceRow, Fault> {
+fn build_device_row(tables: &Overlay<'_>, id: &str, group: &[FaceRow]) -> Result<DeviceRow, TableError> {
     let metered = |face: &FaceRow| face.latest.as_ref().map_or(0, |row| row.metered_at_ms);
     let mut order: Vec<&FaceRow> = group.iter().collect();
     order.sort_by(|a, b| (metered(b), &a.key).cmp(&(metered(a), &b.key)));
@@ -465,7 +487,7 @@ fn derive(tables: &Overlay<'_>, id: &str, group: &[FaceRow]) -> Result<DeviceRow
     row.faces = order.iter().map(|face| face.key.clone()).collect();
     row.first_seen_ms = group.iter().map(|face| face.first_ms).min().unwrap_or(0);
     row.last_seen_ms = group.iter().map(|face| face.last_ms).max().unwrap_or(0).max(row.last_seen_ms);
-    row.typed = crate::identity::overrides::of_group(tables, id, group)?;
+    row.typed = crate::identity::overrides::for_group(tables, id, group)?;
     for key in group.iter().flat_map(|face| [&face.serial, &face.mac, &face.engine]).flatten() {
         if !row.evidence.contains(key) {
             row.evidence.push(key.clone());
@@ -476,19 +498,19 @@ fn derive(tables: &Overlay<'_>, id: &str, group: &[FaceRow]) -> Result<DeviceRow
 }
 
 /// Puts the new rows in the place of the old ones, with their homes and the counts that follow.
-fn exchange(
+fn replace_device_rows(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     before: &BTreeMap<String, DeviceRow>,
     mut after: Vec<DeviceRow>,
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     for (id, row) in before {
         for key in row.evidence.iter().filter(|key| key.starts_with("address:")) {
-            if tenant(tables, key)?.as_deref() == Some(id.as_str()) {
+            if device_at(tables, key)?.as_deref() == Some(id.as_str()) {
                 vacate(tables, key, row.metered_at_ms)?;
             }
         }
-        count_in_unit(tables, &row.unit, -1)?;
+        adjust_unit_device_count(tables, &row.unit, -1)?;
         tables.delete(Table::Devices, id.as_bytes());
         meta.expired -= u64::from(row.expired_at_ms > 0 && meta.expired > 0);
     }
@@ -498,7 +520,7 @@ fn exchange(
     for mut row in after {
         let key = address_key(&row.zone, &row.address);
         if !row.address.is_empty() {
-            if tenant(tables, &key)?.is_none() && left_at(tables, &key)? <= row.metered_at_ms {
+            if device_at(tables, &key)?.is_none() && vacated_at(tables, &key)? <= row.metered_at_ms {
                 let id = Bytes::copy_from_slice(row.id.as_bytes());
                 tables.put_bytes(Table::Evidence, key.as_bytes(), id);
                 tables.delete(Table::Keys, key.as_bytes());
@@ -506,11 +528,11 @@ fn exchange(
                 row.evidence.sort();
             } else {
                 row.address.clear();
-                expiry::loses_unit(tables, meta, &mut row)?;
+                expiry::leave_unit(tables, meta, &mut row)?;
                 row.unit.clear();
             }
         }
-        count_in_unit(tables, &row.unit, 1)?;
+        adjust_unit_device_count(tables, &row.unit, 1)?;
         meta.expired += u64::from(row.expired_at_ms > 0);
         tables.put(Table::Devices, row.id.as_bytes(), &row);
     }
@@ -518,15 +540,15 @@ fn exchange(
 }
 
 /// Brings the review list to what is doubtful now about these keys.
-fn review(
+fn update_review_list(
     tables: &mut Overlay<'_>,
-    clerk: &Clerk,
+    clerk: &IdAllocator,
     keys: &BTreeSet<String>,
-    doubts: &[Doubt],
+    doubts: &[ReviewCase],
     faces: &[FaceRow],
     devices: &BTreeMap<String, String>,
-) -> Result<(), Fault> {
-    for id in keys.iter().flat_map(|key| identity::doubt_ids(key)) {
+) -> Result<(), TableError> {
+    for id in keys.iter().flat_map(|key| identity::review_case_ids(key)) {
         let before: Option<ReviewRow> = tables.row(Table::Review, id.as_bytes())?;
         let Some(doubt) = doubts.iter().find(|doubt| doubt.id == id) else {
             if before.is_some() {

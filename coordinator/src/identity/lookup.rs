@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
-use quire_proto::address::{self, Mac, Target};
+use quire_proto::address::{self, Mac, ScanTarget};
 use quire_proto::convert;
 use quire_proto::reading::Via;
 use quire_proto::store::{DecisionRow, DeviceRow, FaceRow, KeyRow, Meta, UnitRow};
@@ -13,29 +13,29 @@ use quire_proto::store::{DecisionRow, DeviceRow, FaceRow, KeyRow, Meta, UnitRow}
 use crate::identity::evidence;
 use crate::identity::faces::fast_path;
 use crate::planner::ip_set;
-use crate::planner::ip_set::Extent;
-use crate::planner::unit_index::{self, Unread};
+use crate::planner::ip_set::IpSet;
+use crate::planner::unit_index::{self, UnreadReason};
 use crate::settings::{self, Settings};
 use crate::state::events;
-use crate::store::projection::Seen;
+use crate::store::projection::DeviceAddressListView;
 use crate::store::rows;
-use crate::store::tables::{Fault, Read, ReadExt as _, Table};
+use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 
 /// Devices that are listed where one was to be named.
-const SEVERAL: usize = 10;
+const MAX_LISTED_MATCHES: usize = 10;
 
 /// The id of the one device that `text` means, or why it means none. Over the `upstream` link there are no hidden ones.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn device_named(
-    tables: &(impl Read + ?Sized),
+pub fn find_device(
+    tables: &(impl TableRead + ?Sized),
     text: &str,
     upstream: bool,
-) -> Result<Result<String, String>, Fault> {
+) -> Result<Result<String, String>, TableError> {
     let meta = rows::meta(tables)?;
     let mut found = Vec::new();
-    for id in devices_named(tables, text)? {
+    for id in matching_devices(tables, text)? {
         let row: DeviceRow = tables.row(Table::Devices, id.as_bytes())?.unwrap_or_default();
         if !(upstream && events::is_hidden(&meta, &row)) {
             found.push((id, row));
@@ -49,9 +49,9 @@ pub fn device_named(
             "no device `{text}`: name it by its id, address or serial number; `quire devices --all` lists them"
         )));
     }
-    let more = if found.len() > SEVERAL { " and others" } else { "" };
+    let more = if found.len() > MAX_LISTED_MATCHES { " and others" } else { "" };
     let line = |(id, row): &(String, DeviceRow)| format!("{id} (at {} in zone {})", row.address, row.zone);
-    let several: Vec<String> = found.iter().take(SEVERAL).map(line).collect();
+    let several: Vec<String> = found.iter().take(MAX_LISTED_MATCHES).map(line).collect();
     Ok(Err(format!("`{text}` means several devices: {}{more}; name one by its id", several.join(", "))))
 }
 
@@ -59,13 +59,13 @@ pub fn device_named(
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn device_to_read(
-    tables: &(impl Read + ?Sized),
+pub fn find_readable_device(
+    tables: &(impl TableRead + ?Sized),
     settings: &Settings,
     text: &str,
     upstream: bool,
-) -> Result<Result<String, String>, Fault> {
-    let id = match device_named(tables, text, upstream)? {
+) -> Result<Result<String, String>, TableError> {
+    let id = match find_device(tables, text, upstream)? {
         Ok(id) => id,
         Err(why) => return Ok(Err(why)),
     };
@@ -77,68 +77,68 @@ pub fn device_to_read(
         )));
     }
     let meta = rows::meta(tables)?;
-    let why = match unit_index::unread(tables, &rows::excluded(&meta), &row)? {
-        None if lacks_user(&meta, settings, &row) => {
+    let why = match unit_index::unread_reason(tables, &rows::excluded_prefixes(&meta), &row)? {
+        None if has_no_working_user(&meta, settings, &row) => {
             "no SNMPv3 user is known that it lets in, and only a sweep tries them: correct the user in the settings, or run \
              `quire sweep`"
         }
         None => return Ok(Ok(id)),
-        Some(Unread::Excluded) => "the settings exclude its address",
-        Some(Unread::Unsearched) => {
+        Some(UnreadReason::Excluded) => "the settings exclude its address",
+        Some(UnreadReason::Unsearched) => {
             "its address is in no segment that is searched; `quire segments` lists those that were refused"
         }
-        Some(Unread::Unowned) => "no node can have its unit now; `quire doctor` says why",
+        Some(UnreadReason::Unowned) => "no node can have its unit now; `quire doctor` says why",
     };
     Ok(Err(format!("nobody reads device {id} at {}: {why}", row.address)))
 }
 
 /// Whether a device speaks SNMPv3, and the user that it let in last was refused since or has left the settings: a read offers
 /// it no other one.
-fn lacks_user(meta: &Meta, settings: &Settings, device: &DeviceRow) -> bool {
+fn has_no_working_user(meta: &Meta, settings: &Settings, device: &DeviceRow) -> bool {
     // Without users, communities are tried.
     settings.snmp.iter().any(|credential| credential.community().is_none())
-        && !settings::numbers(meta, settings).contains(&device.credential)
+        && !settings::credential_numbers(meta, settings).contains(&device.credential)
         && convert::decode(&device.reading).is_ok_and(|told| told.via.contains(&Via::SnmpV3))
 }
 
 /// Whether a unit is meant by a segment, a unit's id or its prefix; all are by nothing.
-pub fn is_of(unit: &UnitRow, text: &str) -> bool {
+pub fn unit_matches(unit: &UnitRow, text: &str) -> bool {
     let named = || [&unit.segment, &unit.unit, &unit.prefix].into_iter().any(|name| name == text);
     text.is_empty() || named() || is_in_range(unit, text)
 }
 
 /// Whether the hosts of its segment lie in the range that the text is: ranges of the settings are many segments.
 fn is_in_range(unit: &UnitRow, text: &str) -> bool {
-    let Ok(Target::Range(first, last, None)) = text.parse::<Target>() else { return false };
+    let Ok(ScanTarget::Range(first, last, None)) = text.parse::<ScanTarget>() else { return false };
     let Ok(segment) = unit.segment.parse::<IpNet>() else { return false };
-    let (from, to) = ip_set::hosts(&Target::Prefix(segment, None));
+    let (from, to) = ip_set::host_range(&ScanTarget::Prefix(segment, None));
     IpAddr::from(first) <= from && to <= IpAddr::from(last)
 }
 
 /// The segments that the range `text` consists of; none where they leave out more of it than is excluded.
 fn segments_of_range(units: &[UnitRow], exclude: &[IpNet], text: &str) -> BTreeSet<String> {
-    let Ok(Target::Range(first, last, None)) = text.parse::<Target>() else { return BTreeSet::new() };
+    let Ok(ScanTarget::Range(first, last, None)) = text.parse::<ScanTarget>() else { return BTreeSet::new() };
     let inside = units.iter().filter(|unit| is_in_range(unit, text));
     let segments: BTreeSet<String> = inside.map(|unit| unit.segment.clone()).collect();
     let prefixes =
         segments.iter().filter_map(|segment| segment.parse::<IpNet>().ok()).chain(exclude.iter().copied());
-    let known = Extent::of(&prefixes.collect::<Vec<IpNet>>());
-    let mut range = Extent::default();
+    let known = IpSet::of(&prefixes.collect::<Vec<IpNet>>());
+    let mut range = IpSet::default();
     range.insert(first.into(), last.into());
-    if range.common(&known) == range.count() { segments } else { BTreeSet::new() }
+    if range.intersection_count(&known) == range.count() { segments } else { BTreeSet::new() }
 }
 
 /// What to ask for where somebody wants `text` swept, and how much that is, in words. The cluster knows segments, and
 /// units by their ids; people write a unit's prefix alone, or a range. What fits nothing is asked for as it stands, and
 /// refused.
-pub fn sweeps_named(units: &[UnitRow], exclude: &[IpNet], text: &str) -> (Vec<String>, String) {
+pub fn sweep_targets(units: &[UnitRow], exclude: &[IpNet], text: &str) -> (Vec<String>, String) {
     let by_prefix = units.iter().filter(|unit| unit.prefix == text && unit.segment != text);
     let mut names: Vec<String> = by_prefix.map(|unit| unit.unit.clone()).collect();
     names.extend(segments_of_range(units, exclude, text));
     if names.is_empty() || units.iter().any(|unit| unit.segment == text) {
         names.push(text.to_owned());
     }
-    let count = units.iter().filter(|unit| is_of(unit, text)).count();
+    let count = units.iter().filter(|unit| unit_matches(unit, text)).count();
     (names, format!("asked for a sweep of {count} {}", if count == 1 { "unit" } else { "units" }))
 }
 
@@ -146,21 +146,24 @@ pub fn sweeps_named(units: &[UnitRow], exclude: &[IpNet], text: &str) -> (Vec<St
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn devices_named(tables: &(impl Read + ?Sized), text: &str) -> Result<BTreeSet<String>, Fault> {
+pub fn matching_devices(
+    tables: &(impl TableRead + ?Sized),
+    text: &str,
+) -> Result<BTreeSet<String>, TableError> {
     let text = text.trim();
     if tables.get(Table::Devices, text.as_bytes())?.is_some() {
         return Ok(BTreeSet::from([text.to_owned()]));
     }
     // An IPv4 address may be written as an IPv6 one.
-    let seat = address::seat(text);
+    let seat = address::parse_endpoint(text);
     let seat = seat.map(|(at, index)| (SocketAddr::new(at.ip().to_canonical(), at.port()), index));
     let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
     let ip = bare.parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
     if let Some(ip) = seat.map(|(at, _)| at.ip()).or(ip) {
-        return at(tables, ip, seat);
+        return devices_at_ip(tables, ip, seat);
     }
     let mut found = BTreeSet::new();
-    for key in keys(text) {
+    for key in evidence_keys(text) {
         let row: KeyRow = tables.row(Table::Keys, key.as_bytes())?.unwrap_or_default();
         for face in row.faces {
             found.extend(device_of(tables, &face)?);
@@ -179,13 +182,13 @@ pub fn devices_named(tables: &(impl Read + ?Sized), text: &str) -> Result<BTreeS
 
 /// Who lives at an address, in whichever zone; else who was met there, too: a device with several addresses lives at the one at
 /// which it was read last.
-fn at(
-    tables: &(impl Read + ?Sized),
+fn devices_at_ip(
+    tables: &(impl TableRead + ?Sized),
     ip: IpAddr,
     seat: Option<(SocketAddr, u32)>,
-) -> Result<BTreeSet<String>, Fault> {
+) -> Result<BTreeSet<String>, TableError> {
     let is_meant = |address: &str| {
-        let found = address::seat(address);
+        let found = address::parse_endpoint(address);
         found.is_some_and(|found| found.0.ip() == ip && seat.is_none_or(|seat| seat == found))
     };
     let mut found = BTreeSet::new();
@@ -198,7 +201,7 @@ fn at(
         })?;
     }
     if found.is_empty() {
-        tables.each(Table::Devices, &[], |_, row: Seen| {
+        tables.each(Table::Devices, &[], |_, row: DeviceAddressListView| {
             if row.addresses.iter().any(|address| is_meant(address)) {
                 found.insert(row.id);
             }
@@ -209,9 +212,10 @@ fn at(
 }
 
 /// The keys under which a serial number, hardware address or engine's id stands. What a serial is, is up to its maker.
-fn keys(text: &str) -> BTreeSet<String> {
-    let serials =
-        [None, Some("another maker")].into_iter().filter_map(|vendor| evidence::serial(text, vendor));
+fn evidence_keys(text: &str) -> BTreeSet<String> {
+    let serials = [None, Some("another maker")]
+        .into_iter()
+        .filter_map(|vendor| evidence::normalize_serial(text, vendor));
     let serials = serials.map(|serial| format!("serial:{serial}"));
     let mac = text.parse::<Mac>().ok().map(|mac| format!("mac:{mac}"));
     serials.chain(mac).chain([text.to_owned(), format!("engine:{}", text.to_lowercase())]).collect()
@@ -221,7 +225,7 @@ fn keys(text: &str) -> BTreeSet<String> {
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn faces_of(tables: &(impl Read + ?Sized), device: &DeviceRow) -> Result<Vec<FaceRow>, Fault> {
+pub fn faces_of(tables: &(impl TableRead + ?Sized), device: &DeviceRow) -> Result<Vec<FaceRow>, TableError> {
     let mut faces = Vec::new();
     for key in &device.faces {
         if let Some(mut face) = tables.row::<FaceRow>(Table::Faces, key.as_bytes())? {
@@ -232,14 +236,14 @@ pub fn faces_of(tables: &(impl Read + ?Sized), device: &DeviceRow) -> Result<Vec
     Ok(faces)
 }
 
-fn device_of(tables: &(impl Read + ?Sized), face: &str) -> Result<Option<String>, Fault> {
+fn device_of(tables: &(impl TableRead + ?Sized), face: &str) -> Result<Option<String>, TableError> {
     Ok(tables.row::<FaceRow>(Table::Faces, face.as_bytes())?.map(|face| face.device))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::rows::{number_key, place_key};
+    use crate::store::rows::{address_index_key, number_key};
     use crate::store::tables::MemoryTables;
     use bytes::Bytes;
     use prost::Message;
@@ -261,7 +265,7 @@ mod tests {
             let addresses = vec![address.into(), format!("[fd00::{id}]:161")];
             let row = DeviceRow { id: id.into(), address: address.into(), addresses, ..DeviceRow::default() };
             put(Table::Devices, id.as_bytes(), row.encode_to_vec());
-            put(Table::Places, &place_key(zone, address, id), id.into());
+            put(Table::Places, &address_index_key(zone, address, id), id.into());
             let face = FaceRow { device: id.into(), ..FaceRow::default() };
             put(Table::Faces, id.as_bytes(), face.encode_to_vec());
             let faces = if serial == "X-77-Y" { vec!["b".into(), "c".into()] } else { vec![id.into()] };
@@ -301,7 +305,7 @@ mod tests {
             ("nobody", ""),
             ("", ""),
         ] {
-            let found = devices_named(&tables, text).unwrap();
+            let found = matching_devices(&tables, text).unwrap();
             assert_eq!(Vec::from_iter(found).join(" "), wanted, "{text}");
         }
     }
@@ -309,7 +313,7 @@ mod tests {
     #[test]
     fn one_device_is_meant_or_it_is_said_why_not() {
         let mut tables = tables();
-        let named = |tables: &MemoryTables, text, upstream| device_named(tables, text, upstream).unwrap();
+        let named = |tables: &MemoryTables, text, upstream| find_device(tables, text, upstream).unwrap();
         assert_eq!(named(&tables, "10.0.0.7", true).as_deref(), Ok("d"));
         let several = named(&tables, "10.0.0.5", true).unwrap_err();
         assert!(several.contains("a (at 10.0.0.5:161") && several.contains("b (at "), "{several}");
@@ -338,7 +342,7 @@ mod tests {
                 tables.put(Table::Devices, id.as_bytes(), &row);
             }
         });
-        let named = |text| device_to_read(&tables, &Settings::default(), text, false).unwrap();
+        let named = |text| find_readable_device(&tables, &Settings::default(), text, false).unwrap();
         assert_eq!(named("10.0.0.7").as_deref(), Ok("d"));
         for (text, why) in [
             ("lost", "device lost has no address now"),
@@ -373,7 +377,7 @@ mod tests {
                 let unit = UnitRow { node: 1, ..UnitRow::default() };
                 tables.put(Table::Units, b"any:10.0.0.7/32", &unit);
             });
-            let said = device_to_read(&tables, settings, "d", false).unwrap();
+            let said = find_readable_device(&tables, settings, "d", false).unwrap();
             assert_eq!(said.is_ok(), is_read, "{via:?} {credential}: {said:?}");
             assert!(said.map_or_else(|why| why.contains("`quire sweep`"), |id| id == "d"));
         }
@@ -404,14 +408,14 @@ mod tests {
             ("10.3.0.5-7", "10.3.0.5/32 10.3.0.6/31", "2 units"),
             ("10.1.2.1-254", "10.1.2.0/24", "1 unit"),
         ] {
-            let (names, said) = sweeps_named(&units, &[], text);
+            let (names, said) = sweep_targets(&units, &[], text);
             assert_eq!((names.join(" ").as_str(), said), (wanted, format!("asked for a sweep of {count}")));
         }
         // A part of a segment, and more than there is, are refused by these names.
         for text in ["10.3.0.5-6", "10.3.0.5-8", "10.1.2.1-10.1.3.254"] {
-            assert_eq!(sweeps_named(&units, &[], text).0, [text]);
+            assert_eq!(sweep_targets(&units, &[], text).0, [text]);
         }
         let exclude = ["10.3.0.8/32".parse().unwrap()];
-        assert_eq!(sweeps_named(&units, &exclude, "10.3.0.5-8").0, ["10.3.0.5/32", "10.3.0.6/31"]);
+        assert_eq!(sweep_targets(&units, &exclude, "10.3.0.5-8").0, ["10.3.0.5/32", "10.3.0.6/31"]);
     }
 }

@@ -10,11 +10,11 @@ use quire_proto::reading::Reading;
 use quire_proto::store::{DeviceRow, FaceRow, Meter};
 
 use crate::identity::faces;
-use crate::metering::meters::{self, reached, same_count, used};
+use crate::metering::meters::{self, same_source_and_unit, unwrapped_value, usage};
 
 /// The row that the face of a device's latest reading keeps of it.
-pub(crate) fn kept(row: &DeviceRow, face: &FaceRow) -> DeviceRow {
-    let mut latest = faces::bare(row);
+pub(crate) fn face_snapshot(row: &DeviceRow, face: &FaceRow) -> DeviceRow {
+    let mut latest = faces::strip_identity(row);
     if let Some(own) = face.latest.as_ref().filter(|_| row.faces.len() > 1) {
         latest.meters.clone_from(&own.meters);
     }
@@ -22,17 +22,17 @@ pub(crate) fn kept(row: &DeviceRow, face: &FaceRow) -> DeviceRow {
 }
 
 /// Brings the meters that a face keeps to its next reading, of which `latest` is.
-pub(crate) fn follow(latest: &mut DeviceRow, before: Option<DeviceRow>, reading: &Reading) {
+pub(crate) fn advance_face_meters(latest: &mut DeviceRow, before: Option<DeviceRow>, reading: &Reading) {
     latest.meters = before.map(|before| before.meters).unwrap_or_default();
     // What happened is told of the device.
-    meters::follow(&mut latest.meters, reading, latest.metered_at_ms);
+    meters::advance(&mut latest.meters, reading, latest.metered_at_ms);
     // A face may come up as the device starts, which then tells 0 for a moment.
     latest.meters.retain(|meter| (meter.epoch, meter.value) != (1, 0));
 }
 
 /// The meters of the faces that are the device `id` now: of devices that came whole what they counted, of others what each
 /// face did. `before` are the devices as they were, `now` whose each face is.
-pub(crate) fn of_group(
+pub(crate) fn for_group(
     group: &[FaceRow],
     id: &str,
     before: &BTreeMap<String, DeviceRow>,
@@ -49,25 +49,25 @@ pub(crate) fn of_group(
             None => parts.extend(face.latest.as_ref().map(|latest| (face.first_ms, latest.meters.clone()))),
         }
     }
-    add(parts)
+    combine_all(parts)
 }
 
 /// The meters that a device had before it was joined or parted, brought to what its faces told since.
-pub(crate) fn restored(before: &[Meter], now: Vec<Meter>) -> Vec<Meter> {
+pub(crate) fn restore_after_undo(before: &[Meter], now: Vec<Meter>) -> Vec<Meter> {
     let is_later =
         |meter: &Meter| !before.iter().any(|old| old.field == meter.field && old.at_ms >= meter.at_ms);
     let since = now.into_iter().filter(is_later).collect();
-    add(vec![(0, before.to_vec()), (0, since)])
+    combine_all(vec![(0, before.to_vec()), (0, since)])
 }
 
 /// One device's meters out of those of several, each with the time since when it was seen.
-fn add(mut parts: Vec<(u64, Vec<Meter>)>) -> Vec<Meter> {
+fn combine_all(mut parts: Vec<(u64, Vec<Meter>)>) -> Vec<Meter> {
     parts.sort_by_key(|(first_ms, _)| *first_ms);
     let mut all: Vec<Meter> = Vec::new();
     for (first_ms, meters) in parts {
         for meter in meters {
             match all.iter_mut().find(|known| known.field == meter.field) {
-                Some(known) => *known = both(std::mem::take(known), meter, first_ms),
+                Some(known) => *known = combine_pair(std::mem::take(known), meter, first_ms),
                 None => all.push(meter),
             }
         }
@@ -77,38 +77,38 @@ fn add(mut parts: Vec<(u64, Vec<Meter>)>) -> Vec<Meter> {
 
 /// Two counts one after the other, as of a board that was replaced, add up. Two at the same time are one, seen by two ways:
 /// only what the later one tells beyond the other adds to it.
-fn both(known: Meter, other: Meter, first_ms: u64) -> Meter {
+fn combine_pair(known: Meter, other: Meter, first_ms: u64) -> Meter {
     let follows = first_ms > known.at_ms;
     let (mut older, mut newer) = if other.at_ms < known.at_ms { (other, known) } else { (known, other) };
     // What no second reading has confirmed is nobody's use.
-    let counted = used(&older);
-    meters::take_back(&mut older);
-    older.used_before = older.used_before.saturating_add(counted.saturating_sub(used(&older)));
-    let same = same_count(&older, &newer);
+    let counted = usage(&older);
+    meters::revert_tentative_epoch(&mut older);
+    older.used_before = older.used_before.saturating_add(counted.saturating_sub(usage(&older)));
+    let same = same_source_and_unit(&older, &newer);
     // What never came to where the other began counts something else.
-    let apart = follows || (same && newer.epoch == 1 && reached(&newer) < older.start);
+    let apart = follows || (same && newer.epoch == 1 && unwrapped_value(&newer) < older.start);
     let beyond = match same {
-        true => reached(&newer).saturating_sub(newer.start.max(reached(&older))),
+        true => unwrapped_value(&newer).saturating_sub(newer.start.max(unwrapped_value(&older))),
         false => 0,
     };
     let (epochs, more) = match apart {
-        true => (older.epoch, used(&older)),
+        true => (older.epoch, usage(&older)),
         false => (
             older.epoch.saturating_sub(newer.epoch),
-            used(&older).saturating_add(beyond).saturating_sub(used(&newer)),
+            usage(&older).saturating_add(beyond).saturating_sub(usage(&newer)),
         ),
     };
-    raise(&mut newer, epochs, more);
+    add_offset(&mut newer, epochs, more);
     newer
 }
 
 /// Lets a meter begin with more, and with it all that it may go back to.
-fn raise(meter: &mut Meter, epochs: u32, more: u64) {
+fn add_offset(meter: &mut Meter, epochs: u32, more: u64) {
     meter.epoch = meter.epoch.saturating_add(epochs);
     meter.used_before = meter.used_before.saturating_add(more);
     // The other one may have seen that being printed.
     (meter.unsure, meter.unsure_ms) = (0, 0);
     for past in [&mut meter.before, &mut meter.elsewhere].into_iter().flatten() {
-        raise(past, epochs, more);
+        add_offset(past, epochs, more);
     }
 }

@@ -32,21 +32,21 @@ pub use crate::identity::evidence::standalone_id;
 
 /// Two cards that were seen within this time were there at the same time: nobody swaps a board and reads
 /// the device again so fast, and a sweep meets both faces of a device within it.
-const AT_ONCE_MS: u64 = 15 * 60_000;
+const CONCURRENT_WINDOW_MS: u64 = 15 * 60_000;
 
 /// Counters of one device read over two cards at about the same time differ by what it printed meanwhile
 /// (100 pages a minute make 1,500 in [`AT_ONCE_MS`]); those of two devices differ by their lives.
-const MEANWHILE: u64 = 1_500;
+const MAX_GAP_SEQUENTIAL: u64 = 1_500;
 
 /// The same where the cards were read in turn: then the ranges of one device overlap, and a card that
 /// remembers an answer for a minute puts them this far apart.
-const IN_TURN: u64 = 100;
+const MAX_GAP_INTERLEAVED: u64 = 100;
 
 /// Cards of one device that can be up at once: a wire and a radio.
-const CARDS_AT_ONCE: usize = 2;
+const MAX_CONCURRENT_CARDS: usize = 2;
 
 /// Characters of a serial number that may be the end of a longer one: most makers' have 8 to 15.
-const SHORTEST_END: usize = 6;
+const MIN_SERIAL_SUFFIX_LEN: usize = 6;
 
 /// What is known of a face, as far as identity depends on it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,7 +62,7 @@ pub struct Face {
     /// `engine:…`.
     pub engine: Option<String>,
     /// `address:…`, where it was seen last.
-    pub place: String,
+    pub address_key: String,
     /// See [`crate::evidence::plain_model`]; may be empty.
     pub model: String,
     /// All models that it ever told, as far as they are known.
@@ -72,7 +72,7 @@ pub struct Face {
     /// Lowest and highest total.
     pub total: Option<(u64, u64)>,
     /// The same of single months: two devices of one serial may come by each other's counts, but not in each month.
-    pub months: Vec<Count>,
+    pub months: Vec<CounterRange>,
     /// Keys that so many faces show that they tell nothing.
     pub common: Vec<String>,
     /// The face that it became.
@@ -81,24 +81,26 @@ pub struct Face {
 
 /// The totals that a card told in a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Count {
+pub struct CounterRange {
     /// First and last seen, in milliseconds.
     pub seen: (u64, u64),
     /// Lowest and highest total.
     pub total: (u64, u64),
 }
 
-impl Count {
+impl CounterRange {
     /// Whether two cards that were there at the same time cannot have told one counter.
-    fn is_apart(&self, other: &Count) -> bool {
-        let meanwhile = if are_together(self.seen, other.seen, 0) { IN_TURN } else { MEANWHILE };
-        are_together(self.seen, other.seen, AT_ONCE_MS) && gap(self.total, other.total) > meanwhile
+    fn diverges_from(&self, other: &CounterRange) -> bool {
+        let meanwhile =
+            if periods_overlap(self.seen, other.seen, 0) { MAX_GAP_INTERLEAVED } else { MAX_GAP_SEQUENTIAL };
+        periods_overlap(self.seen, other.seen, CONCURRENT_WINDOW_MS)
+            && gap(self.total, other.total) > meanwhile
     }
 }
 
 /// What an operator decided.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Decision {
+pub enum IdentityDecision {
     /// The devices of these two faces are one.
     Same(String, String),
     /// Of the device of this face, the faces with any of this evidence are another device than those without.
@@ -109,7 +111,7 @@ pub enum Decision {
 
 /// What a human should look at.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Doubt {
+pub struct ReviewCase {
     /// Kind and key.
     pub id: String,
     /// In a sentence.
@@ -122,34 +124,35 @@ pub struct Doubt {
 
 /// Who is who.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Resolution {
+pub struct IdentityResolution {
     /// Each device as indices of its faces, in rising order.
     pub devices: Vec<Vec<usize>>,
     /// What is doubtful.
-    pub doubts: Vec<Doubt>,
+    pub doubts: Vec<ReviewCase>,
 }
 
 /// The names under which a case about a key may stand on the review list.
-pub fn doubt_ids(key: &str) -> [String; 3] {
+pub fn review_case_ids(key: &str) -> [String; 3] {
     [format!("shared/{key}"), format!("cards/{key}"), format!("moved/{key}")]
 }
 
 /// Works out the devices. `faces` must be closed: whoever shares a key that is not common with a face of it, or is named
 /// together with one by a decision, is in it.
-pub fn resolve(faces: &[Face], decisions: &[Decision]) -> Resolution {
-    let mut work = Work { faces, groups: Groups::new(faces.len()), doubts: Vec::new() };
-    let serials = work.by_serial();
-    work.by_card(&serials);
-    work.by_engine(&serials);
+pub fn resolve(faces: &[Face], decisions: &[IdentityDecision]) -> IdentityResolution {
+    let mut work = Resolver { faces, groups: UnionFind::new(faces.len()), doubts: Vec::new() };
+    let serials = work.link_by_serial();
+    work.link_by_mac(&serials);
+    work.link_by_engine(&serials);
     for (n, face) in faces.iter().enumerate() {
         let to = face.attached.as_ref().and_then(|key| faces.iter().position(|other| other.key == *key));
         if let Some(to) = to {
             work.groups.join(n, to);
         }
     }
-    decide(faces, &mut work.groups, decisions);
-    let Work { mut groups, doubts, .. } = work;
-    let settled = |id: &str| decisions.iter().any(|d| matches!(d, Decision::Settled(case) if case == id));
+    apply_decisions(faces, &mut work.groups, decisions);
+    let Resolver { mut groups, doubts, .. } = work;
+    let settled =
+        |id: &str| decisions.iter().any(|d| matches!(d, IdentityDecision::Settled(case) if case == id));
     let mut open = Vec::new();
     for (doubt, together) in doubts {
         let roots: BTreeSet<usize> = doubt.faces.iter().map(|n| groups.root(*n)).collect();
@@ -157,15 +160,15 @@ pub fn resolve(faces: &[Face], decisions: &[Decision]) -> Resolution {
             open.push(doubt);
         }
     }
-    Resolution { devices: groups.into_sorted(), doubts: open }
+    IdentityResolution { devices: groups.into_sorted(), doubts: open }
 }
 
 /// Disjoint sets of indices.
-struct Groups(Vec<usize>);
+struct UnionFind(Vec<usize>);
 
-impl Groups {
+impl UnionFind {
     fn new(len: usize) -> Self {
-        Groups((0..len).collect())
+        UnionFind((0..len).collect())
     }
 
     fn root(&mut self, mut n: usize) -> usize {
@@ -195,15 +198,15 @@ impl Groups {
     }
 }
 
-struct Work<'f> {
+struct Resolver<'f> {
     faces: &'f [Face],
-    groups: Groups,
+    groups: UnionFind,
     /// With whether it stands while its faces are one device, or while they are several.
-    doubts: Vec<(Doubt, bool)>,
+    doubts: Vec<(ReviewCase, bool)>,
 }
 
-impl Work<'_> {
-    fn shown<'k>(&self, n: usize, key: &'k Option<String>) -> Option<&'k str> {
+impl Resolver<'_> {
+    fn usable_key<'k>(&self, n: usize, key: &'k Option<String>) -> Option<&'k str> {
         key.as_deref().filter(|key| !self.faces[n].common.iter().any(|common| common == key))
     }
 
@@ -211,7 +214,7 @@ impl Work<'_> {
     fn index(&self, of: impl Fn(&Face) -> &Option<String>) -> BTreeMap<String, Vec<usize>> {
         let mut index: BTreeMap<String, Vec<usize>> = BTreeMap::new();
         for (n, face) in self.faces.iter().enumerate() {
-            if let Some(key) = self.shown(n, of(face)) {
+            if let Some(key) = self.usable_key(n, of(face)) {
                 index.entry(key.to_owned()).or_default().push(n);
             }
         }
@@ -219,7 +222,7 @@ impl Work<'_> {
     }
 
     /// Joins faces of one serial; answers which faces have one that counts.
-    fn by_serial(&mut self) -> Vec<bool> {
+    fn link_by_serial(&mut self) -> Vec<bool> {
         let mut counts = vec![false; self.faces.len()];
         for (key, members) in self.index(|face| &face.serial) {
             let makers: BTreeSet<&str> =
@@ -231,15 +234,17 @@ impl Work<'_> {
                 each.entry(self.faces[*n].vendor.as_deref().or(only)).or_default().push(*n);
             }
             for of_maker in each.into_values() {
-                match self.one_machine(&of_maker) {
-                    Machines::One { doubtful } => {
+                match self.count_machines(&of_maker) {
+                    MachineCount::One { doubtful } => {
                         of_maker.iter().for_each(|n| counts[*n] = true);
                         self.groups.join_all(&of_maker);
                         if doubtful {
-                            self.doubts.push((two_cards(&key, of_maker), true));
+                            self.doubts.push((two_cards_case(&key, of_maker), true));
                         }
                     }
-                    Machines::Several(why) => self.doubts.push((shared(&key, why, of_maker), false)),
+                    MachineCount::Several(why) => {
+                        self.doubts.push((shared_serial_case(&key, why, of_maker), false))
+                    }
                 }
             }
         }
@@ -247,7 +252,7 @@ impl Work<'_> {
     }
 
     /// Gives faces without a serial that counts to the device of their card.
-    fn by_card(&mut self, serials: &[bool]) {
+    fn link_by_mac(&mut self, serials: &[bool]) {
         for (key, members) in self.index(|face| &face.mac) {
             let (known, rest): (Vec<usize>, Vec<usize>) = members.iter().partition(|n| serials[**n]);
             self.groups.join_all(&rest);
@@ -263,7 +268,7 @@ impl Work<'_> {
             match (owners.len(), rest.first()) {
                 (0, _) | (1, None) => {}
                 (1, Some(first)) => known.iter().for_each(|n| self.groups.join(*n, *first)),
-                _ => self.doubts.push((moved_card(&key, members), false)),
+                _ => self.doubts.push((moved_card_case(&key, members), false)),
             }
         }
     }
@@ -276,15 +281,16 @@ impl Work<'_> {
         };
         let [one, other] = [one, other].map(|key| value(key));
         let (short, long) = if one.len() < other.len() { (one, other) } else { (other, one) };
-        let ends = short.len() >= SHORTEST_END;
+        let ends = short.len() >= MIN_SERIAL_SUFFIX_LEN;
         short == long || (ends && long.ends_with(short))
     }
 
     /// Gives faces that neither serial nor card tells to the device of their engine.
-    fn by_engine(&mut self, serials: &[bool]) {
+    fn link_by_engine(&mut self, serials: &[bool]) {
         let mut engines = self.index(|face| &face.engine);
         engines.retain(|_, members| {
-            !self.are_beside(members) && matches!(self.one_machine(members), Machines::One { .. })
+            !self.seen_at_several_addresses(members)
+                && matches!(self.count_machines(members), MachineCount::One { .. })
         });
         // What holds a serial already is not joined by an engine.
         let held: Vec<usize> = (0..self.faces.len()).filter(|n| serials[*n]).collect();
@@ -310,67 +316,70 @@ impl Work<'_> {
 
     /// Whether some of the faces that show one engine show nothing else, and were at different places at the same time. Their
     /// counters do not matter: two new devices of a model have counted alike.
-    fn are_beside(&self, members: &[usize]) -> bool {
+    fn seen_at_several_addresses(&self, members: &[usize]) -> bool {
         let faces = members.iter().map(|n| &self.faces[*n]);
         let alone: Vec<&Face> = faces.filter(|face| face.serial.is_none() && face.mac.is_none()).collect();
         let beside = |one: &Face, other: &Face| {
-            one.place != other.place && are_together(one.seen, other.seen, AT_ONCE_MS)
+            one.address_key != other.address_key
+                && periods_overlap(one.seen, other.seen, CONCURRENT_WINDOW_MS)
         };
         alone.iter().enumerate().any(|(n, one)| alone[n + 1..].iter().any(|other| beside(one, other)))
     }
 
     /// Whether the faces that show one key can be one machine's.
-    fn one_machine(&self, members: &[usize]) -> Machines {
-        let mut cards: BTreeMap<&str, Card> = BTreeMap::new();
+    fn count_machines(&self, members: &[usize]) -> MachineCount {
+        let mut cards: BTreeMap<&str, CardHistory> = BTreeMap::new();
         for n in members {
             let face = &self.faces[*n];
             // An engine without a card stands for a card of its own.
             let alone = face.serial.is_none().then_some(&face.key);
             if let Some(card) = face.mac.as_ref().or(alone) {
-                cards.entry(card).and_modify(|card| card.add(face)).or_insert_with(|| Card::of(face));
+                cards.entry(card).and_modify(|card| card.add(face)).or_insert_with(|| CardHistory::of(face));
             }
         }
-        let cards: Vec<Card> = cards.into_values().collect();
+        let cards: Vec<CardHistory> = cards.into_values().collect();
         let mut doubtful = false;
         for (n, one) in cards.iter().enumerate() {
             for other in &cards[n + 1..] {
                 if !one.may_be_of_model(other) {
-                    return Machines::Several("different models show it");
+                    return MachineCount::Several("different models show it");
                 }
-                if one.counts_apart(other) {
-                    return Machines::Several("cards with different counters show it at the same time");
+                if one.counters_diverge(other) {
+                    return MachineCount::Several("cards with different counters show it at the same time");
                 }
                 let is_told = one.total.is_some() && other.total.is_some();
-                doubtful |= !is_told && are_together(one.seen, other.seen, AT_ONCE_MS);
+                doubtful |= !is_told && periods_overlap(one.seen, other.seen, CONCURRENT_WINDOW_MS);
             }
         }
-        let most =
-            cards.iter().map(|card| cards.iter().filter(|other| other.holds(card.seen.0)).count()).max();
-        if most.unwrap_or(0) > CARDS_AT_ONCE {
-            return Machines::Several("more cards than a device has show it at the same time");
+        let most = cards
+            .iter()
+            .map(|card| cards.iter().filter(|other| other.was_present_at(card.seen.0)).count())
+            .max();
+        if most.unwrap_or(0) > MAX_CONCURRENT_CARDS {
+            return MachineCount::Several("more cards than a device has show it at the same time");
         }
-        Machines::One { doubtful }
+        MachineCount::One { doubtful }
     }
 }
 
-enum Machines {
+enum MachineCount {
     One { doubtful: bool },
     Several(&'static str),
 }
 
 /// What one card was seen as, under one key.
-struct Card {
+struct CardHistory {
     model: String,
     models: Vec<String>,
     seen: (u64, u64),
     total: Option<(u64, u64)>,
-    months: Vec<Count>,
+    months: Vec<CounterRange>,
 }
 
-impl Card {
+impl CardHistory {
     fn of(face: &Face) -> Self {
         let (model, models, months) = (face.model.clone(), face.models.clone(), face.months.clone());
-        Card { model, models, seen: face.seen, total: face.total, months }
+        CardHistory { model, models, seen: face.seen, total: face.total, months }
     }
 
     fn add(&mut self, face: &Face) {
@@ -388,10 +397,10 @@ impl Card {
     }
 
     /// Whether both counted otherwise while both were there: in their whole lives, or in a month.
-    fn counts_apart(&self, other: &Card) -> bool {
-        let life = |card: &Card| card.total.map(|total| Count { seen: card.seen, total });
-        let lives_are = life(self).zip(life(other)).is_some_and(|(one, other)| one.is_apart(&other));
-        lives_are || self.months.iter().any(|one| other.months.iter().any(|other| one.is_apart(other)))
+    fn counters_diverge(&self, other: &CardHistory) -> bool {
+        let life = |card: &CardHistory| card.total.map(|total| CounterRange { seen: card.seen, total });
+        let lives_are = life(self).zip(life(other)).is_some_and(|(one, other)| one.diverges_from(&other));
+        lives_are || self.months.iter().any(|one| other.months.iter().any(|other| one.diverges_from(other)))
     }
 
     fn names(&self) -> impl Iterator<Item = &String> {
@@ -399,17 +408,18 @@ impl Card {
     }
 
     /// Whether both were ever called alike: firmware renames a device, and a card that was replaced keeps the old name.
-    fn may_be_of_model(&self, other: &Card) -> bool {
+    fn may_be_of_model(&self, other: &CardHistory) -> bool {
         self.names().any(|name| other.names().any(|its| models_agree(name, its)))
     }
 
-    fn holds(&self, at_ms: u64) -> bool {
-        self.seen.0.saturating_sub(AT_ONCE_MS) <= at_ms && at_ms <= self.seen.1.saturating_add(AT_ONCE_MS)
+    fn was_present_at(&self, at_ms: u64) -> bool {
+        self.seen.0.saturating_sub(CONCURRENT_WINDOW_MS) <= at_ms
+            && at_ms <= self.seen.1.saturating_add(CONCURRENT_WINDOW_MS)
     }
 }
 
 /// Whether two times touch, or lie no further apart than that.
-fn are_together(one: (u64, u64), other: (u64, u64), slack_ms: u64) -> bool {
+fn periods_overlap(one: (u64, u64), other: (u64, u64), slack_ms: u64) -> bool {
     one.0 <= other.1.saturating_add(slack_ms) && other.0 <= one.1.saturating_add(slack_ms)
 }
 
@@ -418,19 +428,19 @@ fn gap(one: (u64, u64), other: (u64, u64)) -> u64 {
     one.0.saturating_sub(other.1).max(other.0.saturating_sub(one.1))
 }
 
-fn decide(faces: &[Face], groups: &mut Groups, decisions: &[Decision]) {
+fn apply_decisions(faces: &[Face], groups: &mut UnionFind, decisions: &[IdentityDecision]) {
     for decision in decisions {
         match decision {
-            Decision::Same(one, other) => {
+            IdentityDecision::Same(one, other) => {
                 let place = |key: &String| faces.iter().position(|face| face.key == *key);
                 if let (Some(one), Some(other)) = (place(one), place(other)) {
                     groups.join(one, other);
                 }
             }
-            Decision::Apart(of, keys) => {
+            IdentityDecision::Apart(of, keys) => {
                 let shows = |face: &Face| keys.iter().any(|key| face.shows(key));
-                let mut parted = Groups::new(faces.len());
-                for members in std::mem::replace(groups, Groups::new(0)).into_sorted() {
+                let mut parted = UnionFind::new(faces.len());
+                for members in std::mem::replace(groups, UnionFind::new(0)).into_sorted() {
                     let meant = members.iter().any(|n| faces[*n].key == *of);
                     let (with, without): (Vec<usize>, Vec<usize>) =
                         members.into_iter().partition(|n| meant && shows(&faces[*n]));
@@ -439,7 +449,7 @@ fn decide(faces: &[Face], groups: &mut Groups, decisions: &[Decision]) {
                 }
                 *groups = parted;
             }
-            Decision::Settled(_) => {}
+            IdentityDecision::Settled(_) => {}
         }
     }
 }
@@ -456,23 +466,23 @@ fn value(key: &str) -> &str {
     key.split_once(':').map_or(key, |(_, value)| value)
 }
 
-fn shared(key: &str, why: &str, faces: Vec<usize>) -> Doubt {
+fn shared_serial_case(key: &str, why: &str, faces: Vec<usize>) -> ReviewCase {
     let what = format!("serial {} is shown by several machines, so it tells none of them", value(key));
-    Doubt { id: format!("shared/{key}"), what, why: why.to_owned(), faces }
+    ReviewCase { id: format!("shared/{key}"), what, why: why.to_owned(), faces }
 }
 
-fn two_cards(key: &str, faces: Vec<usize>) -> Doubt {
+fn two_cards_case(key: &str, faces: Vec<usize>) -> ReviewCase {
     let what = format!("serial {} is shown by two cards at the same time", value(key));
     let why = "taken for a wired and a wireless face of one device, but no counters of both are there to tell; \
                `quire split` makes two of it";
-    Doubt { id: format!("cards/{key}"), what, why: why.to_owned(), faces }
+    ReviewCase { id: format!("cards/{key}"), what, why: why.to_owned(), faces }
 }
 
-fn moved_card(key: &str, faces: Vec<usize>) -> Doubt {
+fn moved_card_case(key: &str, faces: Vec<usize>) -> ReviewCase {
     let what = format!("card {} was seen with several serials", value(key));
     let why = "a card that moved, a print server with several devices, or a device that got another serial; \
                `quire merge` makes one of them";
-    Doubt { id: format!("moved/{key}"), what, why: why.to_owned(), faces }
+    ReviewCase { id: format!("moved/{key}"), what, why: why.to_owned(), faces }
 }
 
 #[cfg(test)]

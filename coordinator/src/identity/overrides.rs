@@ -8,7 +8,7 @@ use quire_proto::store::{DeviceRow, FaceRow, SetDevice, Typed};
 use crate::state::events;
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows;
-use crate::store::tables::{Fault, Overlay, Read, ReadExt, Table};
+use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt};
 
 /// What may be typed.
 pub const FIELDS: [&str; 3] = ["name", "location", "asset"];
@@ -17,18 +17,18 @@ pub const FIELDS: [&str; 3] = ["name", "location", "asset"];
 const CERTIFICATE: &str = "certificate";
 
 /// Longest value, in octets, as of sysLocation (RFC 3418).
-const LONGEST: usize = 255;
+const MAX_VALUE_BYTES: usize = 255;
 
 pub(crate) fn set(
     tables: &mut Overlay<'_>,
     index: u64,
     at_ms: u64,
     set: &SetDevice,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, TableError> {
     let Some(mut device) = tables.row::<DeviceRow>(Table::Devices, set.device.as_bytes())? else {
         return Ok(refuse(format!("no device `{}`", set.device)));
     };
-    if let Some(why) = objection(&set.values) {
+    if let Some(why) = validation_error(&set.values) {
         return Ok(refuse(why));
     }
     let mut own: SetDevice = tables.row(Table::Typed, set.device.as_bytes())?.unwrap_or_default();
@@ -60,10 +60,10 @@ pub(crate) fn set(
         }
         group.push(row);
     }
-    device.typed = of_group(tables, &device.id, &group)?;
+    device.typed = for_group(tables, &device.id, &group)?;
     tables.put(Table::Devices, device.id.as_bytes(), &device);
     let mut meta = rows::meta(tables)?;
-    events::of_device(tables, &mut meta, &device.id)?;
+    events::announce_device(tables, &mut meta, &device.id)?;
     rows::put_meta(tables, &meta);
     let what = format!("device {}: {}", device.id, said.join(", "));
     audit(tables, index, at_ms, &set.by, what.clone());
@@ -71,7 +71,7 @@ pub(crate) fn set(
 }
 
 /// Why these values cannot be set; `None` where they can.
-fn objection(values: &[Typed]) -> Option<String> {
+fn validation_error(values: &[Typed]) -> Option<String> {
     if values.is_empty() {
         return Some("nothing to set: write location=\"Room 7\"".to_owned());
     }
@@ -82,17 +82,17 @@ fn objection(values: &[Typed]) -> Option<String> {
         other if !FIELDS.contains(&other) => {
             Some(format!("`{field}` cannot be typed: use {}", FIELDS.join(", ")))
         }
-        _ => (value.len() > LONGEST || value.chars().any(char::is_control))
-            .then(|| format!("{field} is longer than {LONGEST} octets or not plain text")),
+        _ => (value.len() > MAX_VALUE_BYTES || value.chars().any(char::is_control))
+            .then(|| format!("{field} is longer than {MAX_VALUE_BYTES} octets or not plain text")),
     })
 }
 
 /// What was typed for a device: its own first, then what was typed for devices that are merged into it.
-pub(crate) fn of_group(
-    tables: &(impl Read + ?Sized),
+pub(crate) fn for_group(
+    tables: &(impl TableRead + ?Sized),
     id: &str,
     group: &[FaceRow],
-) -> Result<Vec<Typed>, Fault> {
+) -> Result<Vec<Typed>, TableError> {
     let mut born: Vec<&FaceRow> = group.iter().filter(|face| !face.born.is_empty()).collect();
     born.sort_by_key(|face| (face.born != id, face.born_index, face.born_ordinal));
     let mut typed: Vec<Typed> = Vec::new();

@@ -7,24 +7,24 @@ use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{DecideIdentity, DecisionRow, DeviceRow, FaceRow, Merge, ReviewRow, Split};
 
 use crate::identity::{faces, merged_meters};
-use crate::state::events::Clerk;
+use crate::state::events::IdAllocator;
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows::{self, number_key};
-use crate::store::tables::{Fault, Overlay, ReadExt, Table};
+use crate::store::tables::{Overlay, Table, TableError, TableReadExt};
 
 /// Decisions that a cluster keeps. They are looked through whenever a new face shows up, and a site where
 /// people had to decide a thousand times has another trouble.
-const MOST: usize = 1_000;
+const MAX_DECISIONS: usize = 1_000;
 
 /// What a decision is, and the faces around which devices change.
-type Plan = (DecisionRow, Vec<String>);
+type PreparedDecision = (DecisionRow, Vec<String>);
 
-pub(crate) fn decide(
+pub(crate) fn apply_decision(
     tables: &mut Overlay<'_>,
     index: u64,
     at_ms: u64,
     decide: &DecideIdentity,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, TableError> {
     let planned = match &decide.what {
         Some(What::Undo(number)) => return undo(tables, index, at_ms, *number, &decide.by),
         Some(What::Merge(it)) => merge(tables, it)?,
@@ -36,31 +36,36 @@ pub(crate) fn decide(
         Ok(planned) => planned,
         Err(why) => return Ok(refuse(why)),
     };
-    if tables.all::<DecisionRow>(Table::Decisions, &[])?.len() >= MOST {
-        return Ok(refuse(format!("{MOST} decisions are in force already: undo some first")));
+    if tables.all::<DecisionRow>(Table::Decisions, &[])?.len() >= MAX_DECISIONS {
+        return Ok(refuse(format!("{MAX_DECISIONS} decisions are in force already: undo some first")));
     }
     (row.index, row.at_ms) = (index, at_ms);
     row.by.clone_from(&decide.by);
     let what = format!("{} (`quire undo {index}` takes it back)", row.what);
     tables.put(Table::Decisions, &number_key(index), &row);
-    work_out(tables, index, at_ms, &around)?;
+    resolve_around(tables, index, at_ms, &around)?;
     audit(tables, index, at_ms, &decide.by, row.what);
     Ok(Answer::Changes(what))
 }
 
-fn work_out(tables: &mut Overlay<'_>, index: u64, at_ms: u64, around: &[String]) -> Result<(), Fault> {
+fn resolve_around(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    at_ms: u64,
+    around: &[String],
+) -> Result<(), TableError> {
     let mut meta = rows::meta(tables)?;
-    faces::work_out(tables, &mut meta, &mut Clerk::new(index, at_ms), around)?;
+    faces::resolve_around(tables, &mut meta, &mut IdAllocator::new(index, at_ms), around)?;
     rows::put_meta(tables, &meta);
     Ok(())
 }
 
-fn device(tables: &Overlay<'_>, id: &str) -> Result<Result<DeviceRow, String>, Fault> {
+fn device(tables: &Overlay<'_>, id: &str) -> Result<Result<DeviceRow, String>, TableError> {
     let row: Option<DeviceRow> = tables.row(Table::Devices, id.as_bytes())?;
     Ok(row.ok_or_else(|| format!("no device `{id}`: `quire devices --all` lists them")))
 }
 
-fn merge(tables: &Overlay<'_>, merge: &Merge) -> Result<Result<Plan, String>, Fault> {
+fn merge(tables: &Overlay<'_>, merge: &Merge) -> Result<Result<PreparedDecision, String>, TableError> {
     let (into, from) = match (device(tables, &merge.into)?, device(tables, &merge.from)?) {
         (Ok(into), Ok(from)) => (into, from),
         (Err(why), _) | (_, Err(why)) => return Ok(Err(why)),
@@ -75,13 +80,13 @@ fn merge(tables: &Overlay<'_>, merge: &Merge) -> Result<Result<Plan, String>, Fa
         what: format!("merged devices {} and {}", into.id, from.id),
         one: one.clone(),
         other: other.clone(),
-        counted: [&into, &from].into_iter().filter_map(counted).collect(),
+        counted: [&into, &from].into_iter().filter_map(meter_snapshot).collect(),
         ..DecisionRow::default()
     };
     Ok(Ok((row, vec![one.clone(), other.clone()])))
 }
 
-fn split(tables: &Overlay<'_>, split: &Split) -> Result<Result<Plan, String>, Fault> {
+fn split(tables: &Overlay<'_>, split: &Split) -> Result<Result<PreparedDecision, String>, TableError> {
     let row = match device(tables, &split.device)? {
         Ok(row) => row,
         Err(why) => return Ok(Err(why)),
@@ -92,7 +97,7 @@ fn split(tables: &Overlay<'_>, split: &Split) -> Result<Result<Plan, String>, Fa
     }
     let mut apart = Vec::new();
     for named in &split.evidence {
-        match keys_of(&group).into_iter().find(|key| means(key, named)) {
+        match keys_of(&group).into_iter().find(|key| evidence_matches(key, named)) {
             Some(key) => apart.push(key),
             None => {
                 let known = keys_of(&group).join(", ");
@@ -111,18 +116,18 @@ fn split(tables: &Overlay<'_>, split: &Split) -> Result<Result<Plan, String>, Fa
     // Support bundles leave out what is quoted.
     let what = format!("split `{}` from device {}", apart.join(", ").replace('`', "'"), row.id);
     let one = row.faces.first().cloned().unwrap_or_default();
-    let counted = counted(&row).into_iter().collect();
+    let counted = meter_snapshot(&row).into_iter().collect();
     Ok(Ok((DecisionRow { what, one, apart, counted, ..DecisionRow::default() }, row.faces)))
 }
 
 /// What a device of several faces counted with all of them. A single face keeps that itself.
-fn counted(row: &DeviceRow) -> Option<DeviceRow> {
+fn meter_snapshot(row: &DeviceRow) -> Option<DeviceRow> {
     let keep = || DeviceRow { faces: row.faces.clone(), meters: row.meters.clone(), ..DeviceRow::default() };
     (row.faces.len() > 1).then(keep)
 }
 
 /// Gives a device that has all its faces again, and no others, the meters that it had.
-fn restore(tables: &mut Overlay<'_>, counted: &DeviceRow) -> Result<(), Fault> {
+fn restore(tables: &mut Overlay<'_>, counted: &DeviceRow) -> Result<(), TableError> {
     let Some(face) = counted.faces.first() else { return Ok(()) };
     let face: FaceRow = tables.row(Table::Faces, face.as_bytes())?.unwrap_or_default();
     let device: Option<DeviceRow> = tables.row(Table::Devices, face.device.as_bytes())?;
@@ -130,7 +135,7 @@ fn restore(tables: &mut Overlay<'_>, counted: &DeviceRow) -> Result<(), Fault> {
         row.faces.len() == counted.faces.len() && row.faces.iter().all(|face| counted.faces.contains(face))
     };
     if let Some(mut device) = device.filter(is_whole) {
-        device.meters = merged_meters::restored(&counted.meters, device.meters);
+        device.meters = merged_meters::restore_after_undo(&counted.meters, device.meters);
         tables.put(Table::Devices, device.id.as_bytes(), &device);
     }
     Ok(())
@@ -154,12 +159,12 @@ fn keys_of(group: &[FaceRow]) -> Vec<String> {
 }
 
 /// People may leave out what kind of evidence it is.
-fn means(key: &str, named: &str) -> bool {
+fn evidence_matches(key: &str, named: &str) -> bool {
     let value = key.split_once(':').map_or(key, |(_, value)| value);
     key == named || value.eq_ignore_ascii_case(named)
 }
 
-fn settle(tables: &Overlay<'_>, case: &str) -> Result<Result<Plan, String>, Fault> {
+fn settle(tables: &Overlay<'_>, case: &str) -> Result<Result<PreparedDecision, String>, TableError> {
     let Some(row) = tables.row::<ReviewRow>(Table::Review, case.as_bytes())? else {
         return Ok(Err(format!("no case `{case}` on the review list")));
     };
@@ -171,7 +176,13 @@ fn settle(tables: &Overlay<'_>, case: &str) -> Result<Result<Plan, String>, Faul
     Ok(Ok((DecisionRow { what, settled: case.to_owned(), ..DecisionRow::default() }, around)))
 }
 
-fn undo(tables: &mut Overlay<'_>, index: u64, at_ms: u64, number: u64, by: &str) -> Result<Answer, Fault> {
+fn undo(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    at_ms: u64,
+    number: u64,
+    by: &str,
+) -> Result<Answer, TableError> {
     let Some(row) = tables.row::<DecisionRow>(Table::Decisions, &number_key(number))? else {
         return Ok(refuse(format!("no decision {number} is in force: `quire decisions` lists them")));
     };
@@ -184,7 +195,7 @@ fn undo(tables: &mut Overlay<'_>, index: u64, at_ms: u64, number: u64, by: &str)
         around.push(key.to_owned());
     }
     around.retain(|face| !face.is_empty());
-    work_out(tables, index, at_ms, &around)?;
+    resolve_around(tables, index, at_ms, &around)?;
     for counted in &row.counted {
         restore(tables, counted)?;
     }

@@ -30,7 +30,7 @@ fn a_swapped_board_is_the_same_device() {
         face("S", "A", "", (0, 5 * HOUR), Some((100, 200))),
         face("S", "B", "", (7 * HOUR, 9 * HOUR), Some((3, 9))),
     ];
-    assert_eq!(resolve(&faces, &[]), Resolution { devices: vec![vec![0, 1]], doubts: vec![] });
+    assert_eq!(resolve(&faces, &[]), IdentityResolution { devices: vec![vec![0, 1]], doubts: vec![] });
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn wired_and_wireless_are_one_device() {
         face("S", "A", "", (0, 9 * HOUR), Some((100, 200))),
         face("S", "B", "", (HOUR, 8 * HOUR), Some((110, 190))),
     ];
-    assert_eq!(resolve(&faces, &[]), Resolution { devices: vec![vec![0, 1]], doubts: vec![] });
+    assert_eq!(resolve(&faces, &[]), IdentityResolution { devices: vec![vec![0, 1]], doubts: vec![] });
 }
 
 #[test]
@@ -70,8 +70,10 @@ fn two_machines_of_one_serial_stay_two_when_one_comes_by_the_others_count() {
         face("S", "B", "", (0, 9 * MONTH), Some((5_000, 5_980))),
     ];
     assert_eq!(who(&faces).len(), 1, "nothing is known but their whole lives");
-    let month =
-        |n: u64, low: u64, high: u64| Count { seen: (n * MONTH, (n + 1) * MONTH - 1), total: (low, high) };
+    let month = |n: u64, low: u64, high: u64| CounterRange {
+        seen: (n * MONTH, (n + 1) * MONTH - 1),
+        total: (low, high),
+    };
     faces[0].months = vec![month(4, 5_000, 5_900), month(0, 1_000, 1_900)];
     faces[1].months = vec![month(4, 5_400, 5_480)];
     assert_eq!(who(&faces).len(), 1, "a wire and a radio that came later");
@@ -84,9 +86,9 @@ fn two_cards_without_counters_are_one_device_that_somebody_should_look_at() {
     let faces = [face("S", "A", "", (0, HOUR), None), face("S", "B", "", (0, HOUR), None)];
     let resolution = resolve(&faces, &[]);
     assert_eq!((resolution.devices.len(), resolution.doubts[0].id.as_str()), (1, "cards/serial:S"));
-    let settled = resolve(&faces, &[Decision::Settled("cards/serial:S".to_owned())]);
+    let settled = resolve(&faces, &[IdentityDecision::Settled("cards/serial:S".to_owned())]);
     assert_eq!((settled.devices.len(), settled.doubts.len()), (1, 0));
-    let parted = resolve(&faces, &[Decision::Apart(faces[0].key.clone(), vec!["mac:B".to_owned()])]);
+    let parted = resolve(&faces, &[IdentityDecision::Apart(faces[0].key.clone(), vec!["mac:B".to_owned()])]);
     assert_eq!((parted.devices.len(), parted.doubts.len()), (2, 0));
 }
 
@@ -103,7 +105,7 @@ fn the_same_serial_of_two_makers_is_two_devices() {
 fn one_serial_on_one_card_is_one_device_whatever_its_maker_is_called() {
     let mut faces = [face("S", "A", "", (0, 1), None), face("S", "A", "", (0, 1), None)];
     (faces[0].vendor, faces[1].vendor) = (Some("kyocera".to_owned()), Some("utax".to_owned()));
-    assert_eq!(resolve(&faces, &[]), Resolution { devices: vec![vec![0, 1]], doubts: vec![] });
+    assert_eq!(resolve(&faces, &[]), IdentityResolution { devices: vec![vec![0, 1]], doubts: vec![] });
 }
 
 #[test]
@@ -133,7 +135,7 @@ fn a_card_leads_to_the_one_serial_that_it_was_seen_with() {
     let resolution = resolve(&faces, &[]);
     assert_eq!(resolution.devices, [vec![0], vec![1], vec![2]], "a print server, or a card that moved");
     assert_eq!(resolution.doubts[0].id, "moved/mac:A");
-    let merged = resolve(&faces, &[Decision::Same(faces[0].key.clone(), faces[2].key.clone())]);
+    let merged = resolve(&faces, &[IdentityDecision::Same(faces[0].key.clone(), faces[2].key.clone())]);
     assert_eq!(merged.devices, [vec![0, 2], vec![1]]);
 }
 
@@ -151,7 +153,7 @@ fn an_engine_links_what_tells_nothing_better() {
 fn what_shows_an_engine_alone_has_moved_or_is_several_devices() {
     let at = |host: u8, seen| {
         let place = format!("address:hq/10.0.0.{host}:161");
-        Face { key: place.clone(), place, ..face("", "", "E", seen, Some((12, 12))) }
+        Face { key: place.clone(), address_key: place, ..face("", "", "E", seen, Some((12, 12))) }
     };
     assert_eq!(who(&[at(1, (0, HOUR)), at(2, (2 * HOUR, 3 * HOUR))]), [vec![0, 1]]);
     let beside = [at(1, (0, HOUR)), at(2, (HOUR, HOUR))];
@@ -178,8 +180,8 @@ fn common_keys_link_nothing() {
 #[test]
 fn later_decisions_see_what_earlier_ones_did() {
     let faces = [face("S", "A", "", (0, 1), None), face("T", "B", "", (0, 1), None)];
-    let merge = Decision::Same(faces[0].key.clone(), faces[1].key.clone());
-    let split = Decision::Apart(faces[0].key.clone(), vec!["mac:B".to_owned()]);
+    let merge = IdentityDecision::Same(faces[0].key.clone(), faces[1].key.clone());
+    let split = IdentityDecision::Apart(faces[0].key.clone(), vec!["mac:B".to_owned()]);
     assert_eq!(resolve(&faces, std::slice::from_ref(&merge)).devices.len(), 1);
     assert_eq!(resolve(&faces, &[merge.clone(), split.clone()]).devices.len(), 2);
     assert_eq!(resolve(&faces, &[split, merge]).devices.len(), 1);

@@ -17,17 +17,19 @@ use prost::Message;
 use quire_proto::store::{DeviceRow, Meta, ReadingRow, Standing};
 
 use crate::store::projection;
-use crate::store::projection::Dated;
+use crate::store::projection::ReadingRowView;
 use crate::store::rows::{self, reading_key};
-use crate::store::tables::{Fault, Overlay, Read, ReadExt as _, Row, Table, after, behind};
+use crate::store::tables::{
+    Overlay, RawRow, Table, TableError, TableRead, TableReadExt as _, key_after, prefix_end,
+};
 use crate::upstream::outbox;
 
 /// What stands in [`Table::DeviceReadings`] for a reading without a total, or with one of 0; nothing for others.
-const UNCOUNTED: &[u8] = &[1];
+const NO_TOTAL_MARKER: &[u8] = &[1];
 
 /// What the history may grow to.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Bounds {
+pub(crate) struct HistoryLimits {
     /// Milliseconds for which every reading is kept.
     pub(crate) detail_ms: u64,
     /// The same as rows: beyond, the oldest are thinned out sooner.
@@ -40,7 +42,7 @@ pub(crate) struct Bounds {
 
 /// At 1 KB a reading: two days of 10,000 devices read every hour are 480 MB, and no fleet more than 1 GB; 400 days of
 /// 2,500 devices are 1 GB, and a fleet of 10,000 keeps 100 days in as much.
-pub(crate) const BOUNDS: Bounds = Bounds {
+pub(crate) const LIMITS: HistoryLimits = HistoryLimits {
     detail_ms: 2 * rows::DAY_MS,
     detail_rows: 1_000_000,
     daily_ms: 400 * rows::DAY_MS,
@@ -49,9 +51,9 @@ pub(crate) const BOUNDS: Bounds = Bounds {
 
 /// However little room there is, so many of the latest readings stay, and so many of the latest days: at 1 KB a reading they
 /// are 50 MB each, which would bring no node back.
-const SPARED: u64 = 50_000;
+const MIN_KEPT_ROWS: u64 = 50_000;
 /// Rows that one entry looks at to make room: it holds up the next one for a tenth of a second.
-const LOOKED_AT: usize = 2_000;
+const FREE_SPACE_BATCH: usize = 2_000;
 
 /// The key of a reading among those of its device, latest first.
 pub fn device_reading_key(device: &str, at_ms: u64, id: &str) -> Vec<u8> {
@@ -62,30 +64,30 @@ pub fn device_reading_key(device: &str, at_ms: u64, id: &str) -> Vec<u8> {
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn of_device(
-    tables: &(impl Read + ?Sized),
+pub fn device_readings(
+    tables: &(impl TableRead + ?Sized),
     device: &str,
     limit: usize,
-) -> Result<Vec<ReadingRow>, Fault> {
+) -> Result<Vec<ReadingRow>, TableError> {
     let prefix = [device.as_bytes(), &[0]].concat();
-    let keys = tables.between(Table::DeviceReadings, &prefix, &behind(&prefix), limit)?;
+    let keys = tables.between(Table::DeviceReadings, &prefix, &prefix_end(&prefix), limit)?;
     let mut readings = Vec::new();
     for (key, _) in &keys {
-        let Some((at_ms, id)) = parts(&key[prefix.len()..]) else { continue };
+        let Some((at_ms, id)) = parse_key_suffix(&key[prefix.len()..]) else { continue };
         readings.extend(tables.row::<ReadingRow>(Table::Readings, &reading_key(at_ms, id))?);
     }
     Ok(readings)
 }
 
 /// Time and id out of the part of a key behind the device.
-fn parts(key: &[u8]) -> Option<(u64, &str)> {
+fn parse_key_suffix(key: &[u8]) -> Option<(u64, &str)> {
     let (time, id) = key.split_first_chunk::<8>()?;
     Some((u64::MAX - u64::from_be_bytes(*time), std::str::from_utf8(id).ok()?))
 }
 
 /// Notes in a reading which earlier one of its day it stands for, as far as its device's row says. Only where that has one face:
 /// the readings of several may part. Of two in one millisecond both may stay.
-pub(crate) fn succeed(device: &mut DeviceRow, row: &mut ReadingRow, uncounted: bool) {
+pub(crate) fn link_superseded(device: &mut DeviceRow, row: &mut ReadingRow, uncounted: bool) {
     if device.faces.len() != 1 {
         device.standing = None;
         return;
@@ -108,28 +110,33 @@ pub(crate) fn succeed(device: &mut DeviceRow, row: &mut ReadingRow, uncounted: b
 }
 
 /// Keeps a reading.
-pub(crate) fn put(tables: &mut Overlay<'_>, meta: &mut Meta, row: &ReadingRow) -> Result<(), Fault> {
+pub(crate) fn put(tables: &mut Overlay<'_>, meta: &mut Meta, row: &ReadingRow) -> Result<(), TableError> {
     let key = reading_key(row.at_ms, &row.id);
     tables.put(Table::Readings, &key, row);
     let by_device = device_reading_key(&row.device, row.at_ms, &row.id);
-    let mark = Bytes::from_static(if projection::has_total(&row.reading) { &[] } else { UNCOUNTED });
+    let mark = Bytes::from_static(if projection::has_total(&row.reading) { &[] } else { NO_TOTAL_MARKER });
     tables.put_bytes(Table::DeviceReadings, &by_device, mark);
     if key[..] > meta.compacted_through[..] {
         meta.detailed_readings += 1;
         return Ok(());
     }
     meta.daily_readings += 1;
-    thin_day(tables, meta, &row.device, rows::day(row.at_ms))
+    compact_day(tables, meta, &row.device, rows::day(row.at_ms))
 }
 
 /// Readings of one device that are given to another together, the latest ones. Of more only the last of each day goes
 /// along: at one an hour there are some 450 in the table, at one every ten seconds 17,000.
-const REHOMED: usize = 5_000;
+const MAX_REASSIGNED_READINGS: usize = 5_000;
 
 /// Gives the readings that a face made as one device to another.
-pub(crate) fn rehome(tables: &mut Overlay<'_>, from: &str, to: &str, face: &str) -> Result<(), Fault> {
-    let mut readings = of_device(tables, from, REHOMED)?;
-    if let Some(oldest) = readings.last().filter(|_| readings.len() == REHOMED) {
+pub(crate) fn reassign_readings(
+    tables: &mut Overlay<'_>,
+    from: &str,
+    to: &str,
+    face: &str,
+) -> Result<(), TableError> {
+    let mut readings = device_readings(tables, from, MAX_REASSIGNED_READINGS)?;
+    if let Some(oldest) = readings.last().filter(|_| readings.len() == MAX_REASSIGNED_READINGS) {
         let days = days_before(tables, from, rows::day(oldest.at_ms))?;
         readings.extend(days);
     }
@@ -137,7 +144,7 @@ pub(crate) fn rehome(tables: &mut Overlay<'_>, from: &str, to: &str, face: &str)
         if row.face != face {
             continue;
         }
-        outbox::keep(tables, &row)?;
+        outbox::inline_reading(tables, &row)?;
         let old = device_reading_key(from, row.at_ms, &row.id);
         let mark = tables.get(Table::DeviceReadings, &old)?.unwrap_or_default();
         tables.delete(Table::DeviceReadings, &old);
@@ -151,14 +158,14 @@ pub(crate) fn rehome(tables: &mut Overlay<'_>, from: &str, to: &str, face: &str)
 }
 
 /// The last reading of each day before `day`, latest first.
-fn days_before(tables: &Overlay<'_>, device: &str, mut day: u64) -> Result<Vec<ReadingRow>, Fault> {
+fn days_before(tables: &Overlay<'_>, device: &str, mut day: u64) -> Result<Vec<ReadingRow>, TableError> {
     /// More days than are kept.
-    const MOST: usize = 500;
+    const MAX_DAYS: usize = 500;
     let mut readings = Vec::new();
-    while readings.len() < MOST {
+    while readings.len() < MAX_DAYS {
         let (from, to) = (end_of_day(device, day), end_of_day(device, 0));
         let Some((key, _)) = tables.between(Table::DeviceReadings, &from, &to, 1)?.pop() else { break };
-        let Some((at_ms, id)) = parts(&key[device.len() + 1..]) else { break };
+        let Some((at_ms, id)) = parse_key_suffix(&key[device.len() + 1..]) else { break };
         readings.extend(tables.row::<ReadingRow>(Table::Readings, &reading_key(at_ms, id))?);
         day = rows::day(at_ms);
     }
@@ -166,10 +173,10 @@ fn days_before(tables: &Overlay<'_>, device: &str, mut day: u64) -> Result<Vec<R
 }
 
 /// Of a day of which a reading came under the mark: all but its last one go, as far as they are there.
-fn thin_day(tables: &mut Overlay<'_>, meta: &mut Meta, device: &str, day: u64) -> Result<(), Fault> {
+fn compact_day(tables: &mut Overlay<'_>, meta: &mut Meta, device: &str, day: u64) -> Result<(), TableError> {
     let Some(last) = last_of_day(tables, device, day, &meta.compacted_through)? else { return Ok(()) };
-    for (key, _) in behind_mark(tables, device, day, &meta.compacted_through)? {
-        let Some((at_ms, id)) = parts(&key[device.len() + 1..]) else { continue };
+    for (key, _) in compacted_in_day(tables, device, day, &meta.compacted_through)? {
+        let Some((at_ms, id)) = parse_key_suffix(&key[device.len() + 1..]) else { continue };
         let reading = reading_key(at_ms, id);
         if key != last && reading[..] <= meta.compacted_through[..] {
             remove(tables, meta, device, &reading)?;
@@ -179,55 +186,66 @@ fn thin_day(tables: &mut Overlay<'_>, meta: &mut Meta, device: &str, day: u64) -
 }
 
 /// Drops a reading under the mark, if it is there.
-fn remove(tables: &mut Overlay<'_>, meta: &mut Meta, device: &str, key: &[u8]) -> Result<(), Fault> {
+fn remove(tables: &mut Overlay<'_>, meta: &mut Meta, device: &str, key: &[u8]) -> Result<(), TableError> {
     let Some(stored) = tables.get(Table::Readings, key)? else { return Ok(()) };
-    if decode::<Dated>(stored.clone())?.outbox_seq > meta.outbox_acked {
-        outbox::keep(tables, &decode(stored)?)?;
+    if decode::<ReadingRowView>(stored.clone())?.outbox_seq > meta.outbox_acked {
+        outbox::inline_reading(tables, &decode(stored)?)?;
     }
     tables.delete(Table::Readings, key);
-    tables.delete(Table::DeviceReadings, &own_key(device, key));
+    tables.delete(Table::DeviceReadings, &to_device_key(device, key));
     meta.daily_readings = meta.daily_readings.saturating_sub(1);
     Ok(())
 }
 
 /// The key of a reading among those of its device, by its key among all.
-fn own_key(device: &str, key: &[u8]) -> Vec<u8> {
+fn to_device_key(device: &str, key: &[u8]) -> Vec<u8> {
     let (time, id) = key.split_at(key.len().min(8));
     let latest_first: Vec<u8> = time.iter().map(|octet| !octet).collect();
     [device.as_bytes(), &[0], &latest_first[..], id].concat()
 }
 
 /// Where the readings of a device that are not later than `at_ms` begin, in the device's own order.
-fn no_later(device: &str, at_ms: u64) -> Vec<u8> {
+fn seek_key(device: &str, at_ms: u64) -> Vec<u8> {
     [device.as_bytes(), &[0], &(u64::MAX - at_ms).to_be_bytes()].concat()
 }
 
 /// Where the readings of a device's day end, in the device's own order.
 fn end_of_day(device: &str, day: u64) -> Vec<u8> {
     match day.checked_sub(1) {
-        Some(before) => no_later(device, rows::day_end(before)),
-        None => behind(&[device.as_bytes(), &[0]].concat()),
+        Some(before) => seek_key(device, rows::day_end(before)),
+        None => prefix_end(&[device.as_bytes(), &[0]].concat()),
     }
 }
 
 /// The readings of a device's day up to a key of [`Table::Readings`], latest first.
-fn behind_mark(tables: &Overlay<'_>, device: &str, day: u64, mark: &[u8]) -> Result<Vec<Row>, Fault> {
+fn compacted_in_day(
+    tables: &Overlay<'_>,
+    device: &str,
+    day: u64,
+    mark: &[u8],
+) -> Result<Vec<RawRow>, TableError> {
     /// Behind the mark there are two at the most: the one that was kept and the one that came.
-    const FEW: usize = 8;
+    const SCAN_LIMIT: usize = 8;
     let mark = mark.first_chunk::<8>().map_or(0, |at| u64::from_be_bytes(*at));
-    let from = no_later(device, mark.min(rows::day_end(day)));
-    tables.between(Table::DeviceReadings, &from, &end_of_day(device, day), FEW)
+    let from = seek_key(device, mark.min(rows::day_end(day)));
+    tables.between(Table::DeviceReadings, &from, &end_of_day(device, day), SCAN_LIMIT)
 }
 
 /// The key, in the device's own order, of the reading that a day keeps while readings up to `mark` are thinned out: its last
 /// one; where that has no total, the last one up to there that has, until another one with a total comes under the mark.
-fn last_of_day(tables: &Overlay<'_>, device: &str, day: u64, mark: &[u8]) -> Result<Option<Bytes>, Fault> {
-    let from = no_later(device, rows::day_end(day));
+fn last_of_day(
+    tables: &Overlay<'_>,
+    device: &str,
+    day: u64,
+    mark: &[u8],
+) -> Result<Option<Bytes>, TableError> {
+    let from = seek_key(device, rows::day_end(day));
     let latest = tables.between(Table::DeviceReadings, &from, &end_of_day(device, day), 1)?.pop();
-    let Some((last, _)) = latest.as_ref().filter(|(_, total)| total == UNCOUNTED) else {
+    let Some((last, _)) = latest.as_ref().filter(|(_, total)| total == NO_TOTAL_MARKER) else {
         return Ok(latest.map(|(key, _)| key));
     };
-    let counted = behind_mark(tables, device, day, mark)?.into_iter().find(|(_, total)| total != UNCOUNTED);
+    let counted =
+        compacted_in_day(tables, device, day, mark)?.into_iter().find(|(_, total)| total != NO_TOTAL_MARKER);
     Ok(Some(counted.map_or_else(|| last.clone(), |(key, _)| key)))
 }
 
@@ -238,20 +256,20 @@ pub(crate) fn compact(
     meta: &mut Meta,
     now_ms: u64,
     came_in: usize,
-    bounds: &Bounds,
-) -> Result<(), Fault> {
+    bounds: &HistoryLimits,
+) -> Result<(), TableError> {
     let horizon = now_ms.saturating_sub(bounds.detail_ms);
     let from = match meta.compacted_through.is_empty() {
         true => Vec::new(),
-        false => after(&meta.compacted_through),
+        false => key_after(&meta.compacted_through),
     };
     let most = 2 * came_in + 8;
-    let to = if meta.detailed_readings > bounds.detail_rows { Vec::new() } else { before(horizon) };
+    let to = if meta.detailed_readings > bounds.detail_rows { Vec::new() } else { first_key_at(horizon) };
     let page = tables.between(Table::Readings, &from, &to, most)?.into_iter();
-    let page: Vec<(Bytes, Dated)> =
-        page.map(|(key, stored)| Ok((key, decode(stored)?))).collect::<Result<_, Fault>>()?;
+    let page: Vec<(Bytes, ReadingRowView)> =
+        page.map(|(key, stored)| Ok((key, decode(stored)?))).collect::<Result<_, TableError>>()?;
     let replaced = page.iter().filter(|(_, row)| !row.replaces.is_empty());
-    tables.fetch(replaced.map(|(_, row)| (Table::Readings, row.replaces.clone())).collect())?;
+    tables.prefetch(replaced.map(|(_, row)| (Table::Readings, row.replaces.clone())).collect())?;
     for (key, row) in page {
         if row.at_ms >= horizon && meta.detailed_readings <= bounds.detail_rows {
             break;
@@ -260,7 +278,7 @@ pub(crate) fn compact(
         meta.daily_readings += 1;
         meta.compacted_through = key;
         match row.replaces.is_empty() {
-            true => thin_day(tables, meta, &row.device, rows::day(row.at_ms))?,
+            true => compact_day(tables, meta, &row.device, rows::day(row.at_ms))?,
             // Whoever stands for this one will drop it.
             false => remove(tables, meta, &row.device, &row.replaces)?,
         }
@@ -269,7 +287,7 @@ pub(crate) fn compact(
 }
 
 /// Where the readings of a time begin, and so those before it end.
-fn before(at_ms: u64) -> Vec<u8> {
+fn first_key_at(at_ms: u64) -> Vec<u8> {
     reading_key(at_ms, "")
 }
 
@@ -279,11 +297,12 @@ fn drop_oldest(
     horizon: u64,
     most: usize,
     rows: u64,
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     // What was thinned out lies before those that stay, removed: nobody walks over it to find nothing.
-    let to = if meta.daily_readings > rows { after(&meta.compacted_through) } else { before(horizon) };
+    let to =
+        if meta.daily_readings > rows { key_after(&meta.compacted_through) } else { first_key_at(horizon) };
     for (key, stored) in tables.between(Table::Readings, &[], &to, most)? {
-        let row: Dated = decode(stored)?;
+        let row: ReadingRowView = decode(stored)?;
         let old = row.at_ms < horizon || meta.daily_readings > rows;
         if !old || key > meta.compacted_through {
             break;
@@ -294,52 +313,52 @@ fn drop_oldest(
 }
 
 /// How many readings can go to make room; rather too few than too many.
-pub fn expendable(meta: &Meta) -> u64 {
-    beyond(meta, SPARED)
+pub fn droppable_count(meta: &Meta) -> u64 {
+    count_beyond(meta, MIN_KEPT_ROWS)
 }
 
 /// All but the latest `spared` of either kind, each device's latest, and what may wait for the Web Admin.
-fn beyond(meta: &Meta, spared: u64) -> u64 {
-    let stay = meta.detailed_readings.min(spared) + spared + meta.devices + rows::pending(meta);
+fn count_beyond(meta: &Meta, spared: u64) -> u64 {
+    let stay = meta.detailed_readings.min(spared) + spared + meta.devices + rows::outbox_pending(meta);
     (meta.detailed_readings + meta.daily_readings).saturating_sub(stay)
 }
 
 /// Gives up some of what a cluster can do without while no node has room to collect; false when nothing more can go.
-pub(crate) fn make_room(tables: &mut Overlay<'_>, now_ms: u64) -> Result<bool, Fault> {
+pub(crate) fn free_disk_space(tables: &mut Overlay<'_>, now_ms: u64) -> Result<bool, TableError> {
     let mut meta = rows::meta(tables)?;
-    let more = give_up(tables, &mut meta, now_ms, (LOOKED_AT, SPARED))?;
+    let more = drop_batch(tables, &mut meta, now_ms, (FREE_SPACE_BATCH, MIN_KEPT_ROWS))?;
     rows::put_meta(tables, &meta);
     Ok(more)
 }
 
 /// First all but the last readings of the days go, then the days, the oldest first. Looks at some `most` rows, and leaves
 /// the latest `spared` of either kind.
-fn give_up(
+fn drop_batch(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     now_ms: u64,
     (most, spared): (usize, u64),
-) -> Result<bool, Fault> {
+) -> Result<bool, TableError> {
     if meta.detailed_readings > spared {
         let before = meta.detailed_readings + meta.daily_readings;
-        compact(tables, meta, now_ms, most / 2, &Bounds { detail_rows: spared, ..BOUNDS })?;
+        compact(tables, meta, now_ms, most / 2, &HistoryLimits { detail_rows: spared, ..LIMITS })?;
         meta.given_up += before.saturating_sub(meta.detailed_readings + meta.daily_readings);
         return Ok(true);
     }
     // Behind those that were looked at before: many may have to stay.
-    let to = after(&meta.compacted_through);
+    let to = key_after(&meta.compacted_through);
     let page = tables.between(Table::Readings, &meta.history_cursor, &to, most)?;
     let full = page.len() == most;
     for (key, stored) in page {
         if meta.daily_readings <= spared {
             return Ok(false);
         }
-        let row: Dated = decode(stored)?;
+        let row: ReadingRowView = decode(stored)?;
         if !is_needed(tables, &key, &row)? {
             remove(tables, meta, &row.device, &key)?;
             meta.given_up += 1;
         }
-        meta.history_cursor = after(&key).into();
+        meta.history_cursor = key_after(&key).into();
     }
     if !full {
         meta.history_cursor = Bytes::new();
@@ -348,14 +367,14 @@ fn give_up(
 }
 
 /// Whether it is its device's latest reading, or waits for the Web Admin.
-fn is_needed(tables: &Overlay<'_>, key: &[u8], row: &Dated) -> Result<bool, Fault> {
-    let own = own_key(&row.device, key);
-    let later = tables.between(Table::DeviceReadings, &no_later(&row.device, u64::MAX), &own, 1)?;
-    Ok(later.is_empty() || outbox::waits(tables, row)?)
+fn is_needed(tables: &Overlay<'_>, key: &[u8], row: &ReadingRowView) -> Result<bool, TableError> {
+    let own = to_device_key(&row.device, key);
+    let later = tables.between(Table::DeviceReadings, &seek_key(&row.device, u64::MAX), &own, 1)?;
+    Ok(later.is_empty() || outbox::is_pending(tables, row)?)
 }
 
-fn decode<M: Message + Default>(stored: Bytes) -> Result<M, Fault> {
-    M::decode(stored).map_err(|reason| Fault::Damaged { table: Table::Readings, reason })
+fn decode<M: Message + Default>(stored: Bytes) -> Result<M, TableError> {
+    M::decode(stored).map_err(|reason| TableError::Damaged { table: Table::Readings, reason })
 }
 
 #[cfg(test)]

@@ -8,29 +8,29 @@
 use quire_proto::reading::{SupplyState, percent};
 use quire_proto::store::{EventRow, Part};
 
-use crate::store::projection::Supply;
+use crate::store::projection::SupplyView;
 
 /// Points of a hundred between two readings that are a jump; toner gauges of the recordings go up and down
 /// by at most 10 as they are shaken.
-const JUMP: u32 = 20;
+const MIN_JUMP_PERCENT: u32 = 20;
 
 /// Supplies that are followed: the fullest device in the recordings has 30.
-const MOST: usize = 64;
+const MAX_SUPPLIES: usize = 64;
 
 /// A supply as one reading tells it; as in [`Part`].
-struct Seen<'r> {
+struct SupplySample<'r> {
     index: u32,
     name: &'r str,
     level: Option<u32>,
     state: u32,
 }
 
-impl<'r> Seen<'r> {
-    fn of(supply: &'r Supply) -> Self {
+impl<'r> SupplySample<'r> {
+    fn new(supply: &'r SupplyView) -> Self {
         let own = supply.percent.and_then(|percent| u8::try_from(percent).ok());
         let level = own.or_else(|| percent(supply.level?, supply.max?)).map(u32::from);
         let name = std::str::from_utf8(&supply.name).unwrap_or_default();
-        Seen { index: supply.index, name, level, state: supply.state }
+        SupplySample { index: supply.index, name, level, state: supply.state }
     }
 
     fn part(&self) -> Part {
@@ -40,10 +40,10 @@ impl<'r> Seen<'r> {
 }
 
 /// Brings the parts of a device to a later reading of it; answers what happened, without device and node.
-pub(crate) fn follow(parts: &mut Vec<Part>, supplies: &[Supply], at_ms: u64) -> Vec<EventRow> {
+pub(crate) fn advance(parts: &mut Vec<Part>, supplies: &[SupplyView], at_ms: u64) -> Vec<EventRow> {
     let mut events = Vec::new();
-    for seen in supplies.iter().map(Seen::of) {
-        let room = parts.len() < MOST;
+    for seen in supplies.iter().map(SupplySample::new) {
+        let room = parts.len() < MAX_SUPPLIES;
         match parts.iter_mut().find(|part| part.index == seen.index) {
             Some(part) => events.extend(step(part, &seen, at_ms)),
             None if room => parts.push(seen.part()),
@@ -53,19 +53,19 @@ pub(crate) fn follow(parts: &mut Vec<Part>, supplies: &[Supply], at_ms: u64) -> 
     events
 }
 
-fn step(part: &mut Part, seen: &Seen<'_>, at_ms: u64) -> Option<EventRow> {
+fn step(part: &mut Part, seen: &SupplySample<'_>, at_ms: u64) -> Option<EventRow> {
     let is_renamed = part.name != seen.name;
     let new_serial =
         is_renamed && serial_in(&part.name).zip(serial_in(seen.name)).is_some_and(|(old, new)| old != new);
     let before = part.level;
     let jumped = match (part.level, seen.level) {
-        (Some(known), Some(now)) => known.abs_diff(now) >= JUMP,
-        (None, None) => emptied(part.state) != emptied(seen.state),
+        (Some(known), Some(now)) => known.abs_diff(now) >= MIN_JUMP_PERCENT,
+        (None, None) => is_low_or_empty(part.state) != is_low_or_empty(seen.state),
         _ => false,
     };
     if new_serial {
-        take(part, seen);
-        return replaced(part, before, at_ms);
+        accept_sample(part, seen);
+        return record_replacement(part, before, at_ms);
     }
     if is_renamed {
         seen.name.clone_into(&mut part.name);
@@ -80,13 +80,13 @@ fn step(part: &mut Part, seen: &Seen<'_>, at_ms: u64) -> Option<EventRow> {
     }
     let up = match (part.level, seen.level) {
         (Some(known), Some(now)) => now > known,
-        _ => emptied(part.state),
+        _ => is_low_or_empty(part.state),
     };
     let confirmed = part.seen_at_ms > 0
         && match (part.seen_level, seen.level) {
             (Some(first), Some(now)) => {
-                let fell = |level: u32| part.level.is_some_and(|known| level + JUMP <= known);
-                first.abs_diff(now) < JUMP || (fell(first) && fell(now) && now < first)
+                let fell = |level: u32| part.level.is_some_and(|known| level + MIN_JUMP_PERCENT <= known);
+                first.abs_diff(now) < MIN_JUMP_PERCENT || (fell(first) && fell(now) && now < first)
             }
             (None, None) => true,
             _ => false,
@@ -96,20 +96,20 @@ fn step(part: &mut Part, seen: &Seen<'_>, at_ms: u64) -> Option<EventRow> {
         return None;
     }
     let since = part.seen_at_ms;
-    take(part, seen);
-    if up { replaced(part, before, since) } else { None }
+    accept_sample(part, seen);
+    if up { record_replacement(part, before, since) } else { None }
 }
 
-fn emptied(state: u32) -> bool {
+fn is_low_or_empty(state: u32) -> bool {
     let state = SupplyState::ALL.get(state as usize);
     matches!(state, Some(SupplyState::Empty | SupplyState::Low))
 }
 
-fn take(part: &mut Part, seen: &Seen<'_>) {
+fn accept_sample(part: &mut Part, seen: &SupplySample<'_>) {
     *part = Part { replaced_at_ms: part.replaced_at_ms, ..seen.part() };
 }
 
-fn replaced(part: &mut Part, before: Option<u32>, at_ms: u64) -> Option<EventRow> {
+fn record_replacement(part: &mut Part, before: Option<u32>, at_ms: u64) -> Option<EventRow> {
     part.replaced_at_ms = at_ms;
     Some(EventRow {
         at_ms,
@@ -133,10 +133,10 @@ fn serial_in(name: &str) -> Option<&str> {
 mod tests {
     use super::*;
 
-    fn toner(name: &str, percent: Option<u8>, state: SupplyState) -> Supply {
+    fn toner(name: &str, percent: Option<u8>, state: SupplyState) -> SupplyView {
         let state = SupplyState::ALL.iter().position(|other| *other == state).unwrap();
         let (name, state) = (name.to_owned().into(), u32::try_from(state).unwrap());
-        Supply { index: 1, name, percent: percent.map(u32::from), state, ..Supply::default() }
+        SupplyView { index: 1, name, percent: percent.map(u32::from), state, ..SupplyView::default() }
     }
 
     /// Follows percentages, one an hour; answers when the supply was replaced, in hours.
@@ -147,7 +147,7 @@ mod tests {
         for level in levels {
             at += 1;
             let supply = toner("Black", Some(*level), SupplyState::Ok);
-            let events = follow(&mut parts, &[supply], at);
+            let events = advance(&mut parts, &[supply], at);
             replaced.extend(events.into_iter().map(|event| event.at_ms));
         }
         replaced
@@ -180,8 +180,8 @@ mod tests {
     #[test]
     fn another_serial_is_a_replacement_at_once() {
         let mut parts = Vec::new();
-        follow(&mut parts, &[toner("Toner S/N:CRUM-1203", Some(60), SupplyState::Ok)], 1);
-        let events = follow(&mut parts, &[toner("Toner S/N:CRUM-9999", Some(65), SupplyState::Ok)], 2);
+        advance(&mut parts, &[toner("Toner S/N:CRUM-1203", Some(60), SupplyState::Ok)], 1);
+        let events = advance(&mut parts, &[toner("Toner S/N:CRUM-9999", Some(65), SupplyState::Ok)], 2);
         assert_eq!((events.len(), parts[0].replaced_at_ms), (1, 2));
     }
 
@@ -192,7 +192,7 @@ mod tests {
         let states =
             [SupplyState::Ok, SupplyState::Empty, SupplyState::Empty, SupplyState::Ok, SupplyState::Ok];
         for (at, state) in (1..).zip(states) {
-            let events = follow(&mut parts, &[toner("Black", None, state)], at);
+            let events = advance(&mut parts, &[toner("Black", None, state)], at);
             kinds.extend(events.into_iter().map(|event| event.at_ms));
         }
         assert_eq!(kinds, [4]);

@@ -16,28 +16,28 @@ use quire_proto::store::{ReportCosts, UnitCost, UnitRow};
 use crate::planner;
 use crate::store::outcome::refuse;
 use crate::store::rows;
-use crate::store::tables::{Fault, Overlay, Table};
+use crate::store::tables::{Overlay, Table, TableError};
 
 const DAY_MS: f64 = 86_400_000.0;
 /// Weight of the latest read in the mean, once there were so many: a host that is busy for a minute is no reason to move
 /// units.
-const WEIGHT: f64 = 1.0 / 64.0;
+const EWMA_WEIGHT: f64 = 1.0 / 64.0;
 /// Reads before a mean is told.
-const ENOUGH: u32 = 16;
+const MIN_READS: u32 = 16;
 /// A difference of more than this part of the larger one is told: a balance that asks for a factor of two does not
 /// need to know better, and a row of the log is not for noise.
-const DIFFERENCE: f64 = 0.25;
+const REPORT_THRESHOLD: f64 = 0.25;
 /// Units in one report: 30 KB in one entry of the log. The rest follows with the next one.
-const MOST: usize = 500;
+const MAX_UNITS_PER_REPORT: usize = 500;
 
 /// What one node measured of its own units. Some 100 octets a unit.
 #[derive(Clone, Debug, Default)]
-pub struct Costs {
-    units: BTreeMap<UnitId, Measured>,
+pub struct CostTracker {
+    units: BTreeMap<UnitId, UnitTimings>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Measured {
+struct UnitTimings {
     /// Mean of the reads, milliseconds, and how many they were.
     read_ms: f64,
     reads: u32,
@@ -47,54 +47,54 @@ struct Measured {
 
 /// How often the settings ask for what.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Pace {
+pub struct WorkFrequency {
     /// Reads of a device a day.
     pub reads_a_day: f64,
     /// Sweeps of a unit a day.
     pub sweeps_a_day: f64,
 }
 
-impl Costs {
+impl CostTracker {
     /// A read of one of the unit's devices took so long; 0 where all of that was waiting.
-    pub fn read_took(&mut self, unit: &UnitId, ms: u64) {
+    pub fn record_read(&mut self, unit: &UnitId, ms: u64) {
         let measured = self.units.entry(unit.clone()).or_default();
         measured.reads = measured.reads.saturating_add(1);
-        let weight = WEIGHT.max(1.0 / f64::from(measured.reads));
+        let weight = EWMA_WEIGHT.max(1.0 / f64::from(measured.reads));
         measured.read_ms += (ms as f64 - measured.read_ms) * weight;
     }
 
     /// A sweep of all of the unit took so long.
-    pub fn sweep_took(&mut self, unit: &UnitId, ms: u64) {
+    pub fn record_sweep(&mut self, unit: &UnitId, ms: u64) {
         self.units.entry(unit.clone()).or_default().sweep_ms = Some(ms as f64);
     }
 
     /// The rows whose cost is another one than was measured; `owned` are all of this node's, with the number of devices
     /// that it reads in each.
-    pub fn news<'r>(
+    pub fn changed_costs<'r>(
         &mut self,
         owned: impl Fn(&UnitId) -> Option<(&'r UnitRow, usize)>,
-        pace: Pace,
+        pace: WorkFrequency,
     ) -> Vec<UnitCost> {
         self.units.retain(|unit, _| owned(unit).is_some());
         let news = self.units.iter().filter_map(|(unit, measured)| {
             let (row, devices) = owned(unit)?;
-            let cost = measured.a_day(unit.prefix()?, devices, pace)?;
+            let cost = measured.daily_cost(unit.prefix()?, devices, pace)?;
             let (less, more) = (cost.min(row.cost), cost.max(row.cost));
-            let differs = (more - less) as f64 > more as f64 * DIFFERENCE;
+            let differs = (more - less) as f64 > more as f64 * REPORT_THRESHOLD;
             differs.then(|| UnitCost { unit: unit.to_string(), epoch: row.epoch, cost })
         });
-        news.take(MOST).collect()
+        news.take(MAX_UNITS_PER_REPORT).collect()
     }
 }
 
-impl Measured {
+impl UnitTimings {
     /// Milliseconds; `None` while there are devices of which too few reads are known.
-    fn a_day(&self, prefix: IpNet, devices: usize, pace: Pace) -> Option<u64> {
-        if devices > 0 && self.reads < ENOUGH {
+    fn daily_cost(&self, prefix: IpNet, devices: usize, pace: WorkFrequency) -> Option<u64> {
+        if devices > 0 && self.reads < MIN_READS {
             return None;
         }
         let reads = self.read_ms * devices as f64 * pace.reads_a_day;
-        let estimate = planner::cost(prefix) as f64;
+        let estimate = planner::estimate_cost(prefix) as f64;
         let sweeps = self.sweep_ms.map_or(estimate, |ms| ms * pace.sweeps_a_day);
         // At least 1: a row that costs nothing would be piled upon others for ever.
         Some((reads + sweeps).round().clamp(1.0, DAY_MS * 1e6) as u64)
@@ -102,7 +102,7 @@ impl Measured {
 }
 
 /// Takes what an owner measured of its units; what belongs to another one since is left out.
-pub(crate) fn apply(tables: &mut Overlay<'_>, report: &ReportCosts) -> Result<Answer, Fault> {
+pub(crate) fn apply(tables: &mut Overlay<'_>, report: &ReportCosts) -> Result<Answer, TableError> {
     if rows::member(tables, NodeId(report.node))?.is_none() {
         return Ok(refuse(format!("node {} is not a member", report.node)));
     }
@@ -120,42 +120,42 @@ pub(crate) fn apply(tables: &mut Overlay<'_>, report: &ReportCosts) -> Result<An
 mod tests {
     use super::*;
 
-    const PACE: Pace = Pace { reads_a_day: 24.0, sweeps_a_day: 0.5 };
+    const PACE: WorkFrequency = WorkFrequency { reads_a_day: 24.0, sweeps_a_day: 0.5 };
 
     fn row(cost: u64) -> UnitRow {
         UnitRow { unit: "any:10.1.0.0/24".into(), node: 1, epoch: 7, cost, ..UnitRow::default() }
     }
 
-    fn told(costs: &mut Costs, row: &UnitRow, devices: usize) -> Option<u64> {
-        costs.news(|_| Some((row, devices)), PACE).first().map(|news| news.cost)
+    fn told(costs: &mut CostTracker, row: &UnitRow, devices: usize) -> Option<u64> {
+        costs.changed_costs(|_| Some((row, devices)), PACE).first().map(|news| news.cost)
     }
 
     #[test]
     fn a_day_is_what_reads_and_sweeps_took() {
         let unit: UnitId = "any:10.1.0.0/24".parse().unwrap();
-        let mut costs = Costs::default();
-        costs.sweep_took(&unit, 10_000);
+        let mut costs = CostTracker::default();
+        costs.record_sweep(&unit, 10_000);
         assert_eq!(told(&mut costs, &row(1), 0), Some(5_000));
         assert_eq!(told(&mut costs, &row(1), 3), None, "nobody has read these yet");
-        (1..ENOUGH).for_each(|_| costs.read_took(&unit, 500));
+        (1..MIN_READS).for_each(|_| costs.record_read(&unit, 500));
         assert_eq!(told(&mut costs, &row(1), 3), None, "too few to tell");
-        costs.read_took(&unit, 500);
+        costs.record_read(&unit, 500);
         assert_eq!(told(&mut costs, &row(1), 3), Some(5_000 + 3 * 24 * 500));
         for _ in 0..1_000 {
-            costs.read_took(&unit, 100);
+            costs.record_read(&unit, 100);
         }
         assert_eq!(told(&mut costs, &row(1), 3), Some(5_000 + 3 * 24 * 100), "the latest reads count");
         assert_eq!(told(&mut costs, &row(11_000), 3), None, "that is near enough");
-        assert!(costs.news(|_| None, PACE).is_empty());
+        assert!(costs.changed_costs(|_| None, PACE).is_empty());
         assert!(costs.units.is_empty(), "what is another node's is forgotten");
     }
 
     #[test]
     fn the_measure_of_an_unswept_unit_is_its_estimate() {
         let unit: UnitId = "any:10.1.0.0/24".parse().unwrap();
-        let mut costs = Costs::default();
-        (0..ENOUGH).for_each(|_| costs.read_took(&unit, 100));
-        let estimate = planner::cost(unit.prefix().unwrap());
+        let mut costs = CostTracker::default();
+        (0..MIN_READS).for_each(|_| costs.record_read(&unit, 100));
+        let estimate = planner::estimate_cost(unit.prefix().unwrap());
         assert_eq!(told(&mut costs, &row(1), 2), Some(estimate + 2 * 24 * 100));
     }
 }

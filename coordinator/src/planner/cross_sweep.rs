@@ -17,15 +17,15 @@ use quire_proto::store::{DeviceRow, UnitRow};
 use super::view::placements;
 use super::{NodeView, PlanView, UnitSpec, rank};
 use crate::discovery::routers;
-use crate::planner::topology::ASK_EVERY_MS;
-use crate::schedule::calendar::FirstLook;
-use crate::settings::{Discovery, Settings};
+use crate::planner::topology::FIREWALL_PROBE_INTERVAL_MS;
+use crate::schedule::calendar::FirstSweep;
+use crate::settings::{DiscoverySettings, Settings};
 use crate::store::rows;
-use crate::store::tables::{Fault, Read, ReadExt as _, Table};
+use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 
 /// In so many milliseconds a unit has two visits at the most. Where more than three nodes could have it they take turns,
 /// or what an empty network gets would grow with the number of nodes.
-pub const VISIT_EVERY_MS: u64 = 7 * rows::DAY_MS;
+pub const CROSS_SWEEP_PERIOD_MS: u64 = 7 * rows::DAY_MS;
 
 /// The first visits come after the unit was granted, or a sweep of it was asked for, two a day, and no sooner than this, so
 /// that the owner sweeps it first.
@@ -33,11 +33,11 @@ const FIRST_AFTER_MS: u64 = 3_600_000;
 
 /// How long a device that a visit found may have to wait for a node that it answers: the owner asks it within a round, is
 /// believed after two more, and the unit may go by a node that was a round behind. The last one is for the read.
-const SETTLED_AFTER_MS: u64 = 5 * ASK_EVERY_MS;
+const MOVE_GRACE_MS: u64 = 5 * FIREWALL_PROBE_INTERVAL_MS;
 
 /// A moment at which a node visits a unit. They are taken in this order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Turn {
+pub struct CrossSweepTurn {
     /// When.
     pub at: Millis,
     /// Which unit.
@@ -49,12 +49,12 @@ pub struct Turn {
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn next_visit(
-    tables: &impl Read,
+pub fn next_cross_sweep(
+    tables: &impl TableRead,
     settings: &Settings,
     me: NodeId,
-    (last, now): (&Turn, Millis),
-) -> Result<Option<Turn>, Fault> {
+    (last, now): (&CrossSweepTurn, Millis),
+) -> Result<Option<CrossSweepTurn>, TableError> {
     let members = rows::members(tables)?;
     let me = members.iter().find(|member| member.id == me.0);
     let me = me.map(|member| NodeView::of(member, true, Millis(0))).filter(NodeView::is_eligible);
@@ -68,7 +68,7 @@ pub fn next_visit(
     tables.each(Table::Units, &[], |_, unit: UnitRow| {
         let nodes = if unit.zone == ANY_ZONE { all } else { mates };
         let turn = latest_turn(&unit, (me.id, nodes), now).filter(|turn| turn > last);
-        if let Some(turn) = turn.filter(|_| is_open(&view, &me, &unit)) {
+        if let Some(turn) = turn.filter(|_| may_cross_sweep(&view, &me, &unit)) {
             turns.insert(turn, unit.segment);
         }
         true
@@ -78,7 +78,7 @@ pub fn next_visit(
         if inhabited.contains(&segment) {
             continue;
         }
-        if !is_inhabited(tables, &me.zone, &segment, &settings.discovery)? {
+        if !has_known_devices(tables, &me.zone, &segment, &settings.discovery)? {
             return Ok(Some(turn));
         }
         inhabited.insert(segment);
@@ -87,43 +87,48 @@ pub fn next_visit(
 }
 
 /// The latest turn of a node at a unit that so many nodes could have; `None` before the first.
-fn latest_turn(unit: &UnitRow, (node, nodes): (NodeId, usize), now: Millis) -> Option<Turn> {
+fn latest_turn(unit: &UnitRow, (node, nodes): (NodeId, usize), now: Millis) -> Option<CrossSweepTurn> {
     let pairs = (nodes as u64 / 2).max(1);
-    let every_ms = pairs * VISIT_EVERY_MS;
+    let every_ms = pairs * CROSS_SWEEP_PERIOD_MS;
     let first = first_turn(unit, node, pairs);
     // Granted by a clock that was ahead: nobody waits for that time.
     let first = if first > now.0.saturating_add(every_ms) { first % every_ms } else { first };
     let since = now.0.checked_sub(first)?;
-    Some(Turn { at: Millis(now.0 - since % every_ms), unit: unit.unit.clone() })
+    Some(CrossSweepTurn { at: Millis(now.0 - since % every_ms), unit: unit.unit.clone() })
 }
 
 /// The first turn after a unit was granted, or a sweep of it was asked for: within so many days.
 fn first_turn(unit: &UnitRow, node: NodeId, days: u64) -> u64 {
-    let place = routers::draw(unit.unit.as_bytes(), node) % (days * rows::DAY_MS - FIRST_AFTER_MS);
+    let place = routers::rendezvous_hash(unit.unit.as_bytes(), node) % (days * rows::DAY_MS - FIRST_AFTER_MS);
     unit.granted_at_ms.max(unit.asked_at_ms).saturating_add(FIRST_AFTER_MS + place)
 }
 
 /// When the owner of a unit sweeps it, whatever the schedule says, if it has not begun a sweep there yet and the last one
 /// found nobody: spread over a day, as the units of a dead node all move at once.
-pub(crate) fn first_look(unit: &UnitRow) -> Option<FirstLook> {
-    found_nobody(unit).then(|| {
+pub(crate) fn first_sweep(unit: &UnitRow) -> Option<FirstSweep> {
+    found_nothing(unit).then(|| {
         let at = Millis(first_turn(unit, NodeId(unit.node), 1));
-        FirstLook { granted_at: Millis(unit.granted_at_ms), at }
+        FirstSweep { granted_at: Millis(unit.granted_at_ms), at }
     })
 }
 
 /// Whether a unit is another node's that found nobody, and could be this one's.
-fn is_open(view: &PlanView, me: &NodeView, unit: &UnitRow) -> bool {
+fn may_cross_sweep(view: &PlanView, me: &NodeView, unit: &UnitRow) -> bool {
     let (Ok(prefix), Ok(segment)) = (unit.prefix.parse(), unit.segment.parse()) else { return false };
     let spec = UnitSpec { zone: unit.zone.clone(), prefix, segment };
-    unit.node != me.id.0 && found_nobody(unit) && rank(view, me, &spec).is_some()
+    unit.node != me.id.0 && found_nothing(unit) && rank(view, me, &spec).is_some()
 }
 
-fn found_nobody(unit: &UnitRow) -> bool {
+fn found_nothing(unit: &UnitRow) -> bool {
     unit.swept_at_ms > 0 && unit.sweep.as_ref().is_some_and(|sweep| sweep.responders == 0)
 }
 
-fn is_inhabited(tables: &impl Read, zone: &str, segment: &str, discovery: &Discovery) -> Result<bool, Fault> {
+fn has_known_devices(
+    tables: &impl TableRead,
+    zone: &str,
+    segment: &str,
+    discovery: &DiscoverySettings,
+) -> Result<bool, TableError> {
     let Ok(segment) = segment.parse() else { return Ok(false) };
     let mut inhabited = false;
     known_devices(tables, (zone, segment), discovery, |_, _| {
@@ -139,11 +144,11 @@ fn is_inhabited(tables: &impl Read, zone: &str, segment: &str, discovery: &Disco
 /// # Errors
 /// When the store fails or a row is damaged.
 pub fn known_devices(
-    tables: &impl Read,
+    tables: &impl TableRead,
     (zone, segment): (&str, IpNet),
-    discovery: &Discovery,
+    discovery: &DiscoverySettings,
     mut visit: impl FnMut(SocketAddr, DeviceRow) -> bool,
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     let may_be_asked = |at: &SocketAddr| {
         // Printers on a node's own cables are said to be at its address, on ports where nobody answers.
         at.port() == discovery.port && !discovery.exclude.iter().any(|prefix| prefix.contains(&at.ip()))
@@ -166,9 +171,9 @@ pub fn known_devices(
 
 /// Whether a visit found the device a short while ago, where the unit's owner finds nobody. The owner's word that the device
 /// is silent then says nothing of the device: the unit is about to go to a node that it answers.
-pub fn is_found_by_visit(unit: &UnitRow, device: &DeviceRow, now: Millis) -> bool {
-    let lately = !Millis(device.metered_at_ms).has_lasted(SETTLED_AFTER_MS, now);
-    lately && device.node != unit.node && found_nobody(unit)
+pub fn is_found_by_cross_sweep(unit: &UnitRow, device: &DeviceRow, now: Millis) -> bool {
+    let lately = !Millis(device.metered_at_ms).has_lasted(MOVE_GRACE_MS, now);
+    lately && device.node != unit.node && found_nothing(unit)
 }
 
 #[cfg(test)]
@@ -178,7 +183,7 @@ mod tests {
     use super::*;
     use crate::schedule::calendar::Schedule;
     use crate::schedule::progress;
-    use crate::schedule::scheduler::{Limits, OwnUnit, Roster};
+    use crate::schedule::scheduler::{OwnedUnit, Scheduler, TaskLimits};
     use crate::store::tables::MemoryTables;
 
     const HOUR: u64 = 3_600_000;
@@ -203,7 +208,7 @@ mod tests {
 
     fn put_device(tables: &mut MemoryTables, address: &str, expired_at_ms: u64) {
         let (id, address) = (address.to_owned(), address.to_owned());
-        let place = rows::place_key(ANY_ZONE, &address, &id);
+        let place = rows::address_index_key(ANY_ZONE, &address, &id);
         let row = DeviceRow { id, address, node: 1, expired_at_ms, ..DeviceRow::default() };
         tables.change(|tables| {
             tables.put_bytes(Table::Places, &place, row.id.clone().into());
@@ -212,8 +217,8 @@ mod tests {
     }
 
     fn visits(tables: &MemoryTables, settings: &Settings, me: u64, from: u64, to: u64) -> Vec<String> {
-        let (mut last, mut units) = (Turn { at: Millis(from), unit: String::new() }, Vec::new());
-        while let Some(turn) = next_visit(tables, settings, NodeId(me), (&last, Millis(to))).unwrap() {
+        let (mut last, mut units) = (CrossSweepTurn { at: Millis(from), unit: String::new() }, Vec::new());
+        while let Some(turn) = next_cross_sweep(tables, settings, NodeId(me), (&last, Millis(to))).unwrap() {
             assert!(turn > last);
             units.push(turn.unit.clone());
             last = turn;
@@ -276,8 +281,8 @@ mod tests {
         let schedule = Schedule::parse("every 28d").unwrap();
         let is_due = |unit: &UnitRow, after_ms: u64| {
             let now = Millis(GRANTED + after_ms);
-            let mut roster = Roster::new(schedule.clone(), HOUR, Limits { sweeps: 1, reads: 1 });
-            roster.set_units(&[OwnUnit::of(&unit.unit.parse().unwrap(), unit)]);
+            let mut roster = Scheduler::new(schedule.clone(), HOUR, TaskLimits { sweeps: 1, reads: 1 });
+            roster.set_units(&[OwnedUnit::of(&unit.unit.parse().unwrap(), unit)]);
             let due = progress::is_due(unit, &schedule, now);
             assert_eq!(roster.poll(now).is_some(), due, "what people are told is what is done");
             due
@@ -297,7 +302,7 @@ mod tests {
     fn a_unit_has_two_visits_a_week_however_many_nodes_there_are() {
         let made = |nodes: usize| {
             let now = |day: u64| Millis(GRANTED + day * DAY);
-            let turns = |node: u64| -> BTreeSet<Turn> {
+            let turns = |node: u64| -> BTreeSet<CrossSweepTurn> {
                 (0..700).filter_map(|day| latest_turn(&unit(1), (NodeId(node), nodes), now(day))).collect()
             };
             // The unit is node 1's.
@@ -312,11 +317,11 @@ mod tests {
     fn an_owner_who_hears_nobody_has_no_word_on_what_a_visit_found_until_the_unit_had_time_to_move() {
         let found = DeviceRow { node: 2, metered_at_ms: GRANTED, ..DeviceRow::default() };
         let after = |hours: u64| Millis(GRANTED + hours * HOUR);
-        assert!(is_found_by_visit(&unit(1), &found, after(4)));
-        assert!(!is_found_by_visit(&unit(1), &found, after(5)), "nobody has come for it");
-        assert!(!is_found_by_visit(&unit(1), &DeviceRow { node: 1, ..found.clone() }, after(4)));
+        assert!(is_found_by_cross_sweep(&unit(1), &found, after(4)));
+        assert!(!is_found_by_cross_sweep(&unit(1), &found, after(5)), "nobody has come for it");
+        assert!(!is_found_by_cross_sweep(&unit(1), &DeviceRow { node: 1, ..found.clone() }, after(4)));
         let heard = SweepMark { finished: true, responders: 1, ..SweepMark::default() };
         let unit = UnitRow { sweep: Some(heard), ..unit(1) };
-        assert!(!is_found_by_visit(&unit, &found, after(4)), "it came from a former owner");
+        assert!(!is_found_by_cross_sweep(&unit, &found, after(4)), "it came from a former owner");
     }
 }

@@ -6,12 +6,12 @@ use std::net::IpAddr;
 
 use quire_proto::id::{ANY_ZONE, Millis, NodeId, UnitId};
 
-use super::{LAST, NodeView, PINNED, PlanView, UnitSpec, rank};
+use super::{NodeView, PlanView, RANK_LAST_RESORT, RANK_PINNED, UnitSpec, rank};
 use crate::planner::topology::Distance;
 
 /// The answer to "who looks after this address, and why".
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Explanation {
+pub struct PlanExplanation {
     /// What was asked.
     pub address: IpAddr,
     /// One for every zone that has the address; empty where no unit covers it.
@@ -30,23 +30,23 @@ pub struct UnitExplanation {
     /// When it last moved; `None` where it has no row yet.
     pub granted_at: Option<Millis>,
     /// Every node, by id.
-    pub candidates: Vec<Candidate>,
+    pub candidates: Vec<OwnerCandidate>,
 }
 
 /// How one node stands to a unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Candidate {
+pub struct OwnerCandidate {
     /// Which node.
     pub node: NodeId,
     /// Units that it owns now, in cost.
     pub load: u64,
     /// Could it, and would it be as good?
-    pub verdict: Verdict,
+    pub verdict: CandidateVerdict,
 }
 
 /// Why a node may or may not own a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum CandidateVerdict {
     /// The operator wants it here.
     Pinned,
     /// The operator does not want it here.
@@ -71,26 +71,28 @@ pub enum Verdict {
     Unreachable,
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for CandidateVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Verdict::Pinned => f.write_str("pinned by the settings"),
-            Verdict::Forbidden => f.write_str("forbidden by the settings"),
-            Verdict::Nearest(way) => write!(f, "nearest, {way}"),
-            Verdict::Farther(way) => write!(f, "possible, but others come first, {way}"),
-            Verdict::LastResort => f.write_str("last resort: may have no route beyond its own links"),
-            Verdict::Dead => f.write_str("does not answer"),
-            Verdict::Draining => f.write_str("is draining"),
-            Verdict::Witness => f.write_str("is a witness and collects nothing"),
-            Verdict::Unable => f.write_str("cannot collect now"),
-            Verdict::OtherZone => f.write_str("is in another zone"),
-            Verdict::Unreachable => f.write_str("gets no answer from the segment"),
+            CandidateVerdict::Pinned => f.write_str("pinned by the settings"),
+            CandidateVerdict::Forbidden => f.write_str("forbidden by the settings"),
+            CandidateVerdict::Nearest(way) => write!(f, "nearest, {way}"),
+            CandidateVerdict::Farther(way) => write!(f, "possible, but others come first, {way}"),
+            CandidateVerdict::LastResort => {
+                f.write_str("last resort: may have no route beyond its own links")
+            }
+            CandidateVerdict::Dead => f.write_str("does not answer"),
+            CandidateVerdict::Draining => f.write_str("is draining"),
+            CandidateVerdict::Witness => f.write_str("is a witness and collects nothing"),
+            CandidateVerdict::Unable => f.write_str("cannot collect now"),
+            CandidateVerdict::OtherZone => f.write_str("is in another zone"),
+            CandidateVerdict::Unreachable => f.write_str("gets no answer from the segment"),
         }
     }
 }
 
 /// Who owns the units that hold an address, who else could, and why the others could not.
-pub fn explain(view: &PlanView, address: IpAddr) -> Explanation {
+pub fn explain(view: &PlanView, address: IpAddr) -> PlanExplanation {
     // An IPv6 unit that is too large to sweep has others inside it: the longest prefix of a zone has the address.
     let mut longest: BTreeMap<&str, (&UnitId, &UnitSpec)> = BTreeMap::new();
     for (unit, spec) in view.wanted.iter().filter(|(_, spec)| spec.prefix.contains(&address)) {
@@ -100,7 +102,7 @@ pub fn explain(view: &PlanView, address: IpAddr) -> Explanation {
         }
     }
     let units = longest.into_values().map(|(unit, spec)| explain_unit(view, unit, spec)).collect();
-    Explanation { address, units }
+    PlanExplanation { address, units }
 }
 
 fn explain_unit(view: &PlanView, unit: &UnitId, spec: &UnitSpec) -> UnitExplanation {
@@ -111,44 +113,48 @@ fn explain_unit(view: &PlanView, unit: &UnitId, spec: &UnitSpec) -> UnitExplanat
         let owned = view.current.values().filter(|row| row.owner == node.id);
         owned.fold(0u64, |sum, row| sum.saturating_add(row.cost))
     };
-    let mut candidates: Vec<Candidate> = view
+    let mut candidates: Vec<OwnerCandidate> = view
         .nodes
         .iter()
-        .map(|node| Candidate { node: node.id, load: load(node), verdict: verdict(view, node, spec, best) })
+        .map(|node| OwnerCandidate {
+            node: node.id,
+            load: load(node),
+            verdict: verdict(view, node, spec, best),
+        })
         .collect();
     candidates.sort_by_key(|candidate| candidate.node);
     UnitExplanation {
         unit: unit.clone(),
         spec: spec.clone(),
-        owner: row.map_or(NodeId::NOBODY, |row| row.owner),
+        owner: row.map_or(NodeId::UNASSIGNED, |row| row.owner),
         granted_at: row.map(|row| row.granted_at),
         candidates,
     }
 }
 
-fn verdict(view: &PlanView, node: &NodeView, spec: &UnitSpec, best: Option<u32>) -> Verdict {
+fn verdict(view: &PlanView, node: &NodeView, spec: &UnitSpec, best: Option<u32>) -> CandidateVerdict {
     if node.witness {
-        return Verdict::Witness;
+        return CandidateVerdict::Witness;
     }
     if spec.zone != ANY_ZONE && spec.zone != node.zone {
-        return Verdict::OtherZone;
+        return CandidateVerdict::OtherZone;
     }
     if !node.alive {
-        return Verdict::Dead;
+        return CandidateVerdict::Dead;
     }
     if node.draining {
-        return Verdict::Draining;
+        return CandidateVerdict::Draining;
     }
     if !node.can_collect {
-        return Verdict::Unable;
+        return CandidateVerdict::Unable;
     }
     let forbidden = view.placement(spec).is_some_and(|at| view.placements[at].forbid.contains(&node.id));
     match rank(view, node, spec) {
-        None if forbidden => Verdict::Forbidden,
-        None => Verdict::Unreachable,
-        Some(PINNED) => Verdict::Pinned,
-        Some(LAST) => Verdict::LastResort,
-        Some(rank) if Some(rank) == best => Verdict::Nearest(view.distance(node.id, spec)),
-        Some(_) => Verdict::Farther(view.distance(node.id, spec)),
+        None if forbidden => CandidateVerdict::Forbidden,
+        None => CandidateVerdict::Unreachable,
+        Some(RANK_PINNED) => CandidateVerdict::Pinned,
+        Some(RANK_LAST_RESORT) => CandidateVerdict::LastResort,
+        Some(rank) if Some(rank) == best => CandidateVerdict::Nearest(view.distance(node.id, spec)),
+        Some(_) => CandidateVerdict::Farther(view.distance(node.id, spec)),
     }
 }

@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use quire_proto::address::Target;
+use quire_proto::address::ScanTarget;
 
 /// A set of addresses. IPv4 and IPv6 are apart.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Extent {
+pub struct IpSet {
     /// First and last address by family, ranges that neither overlap nor touch.
     ranges: [BTreeMap<u128, u128>; 2],
 }
 
-fn place(ip: IpAddr) -> (usize, u128) {
+fn family_and_bits(ip: IpAddr) -> (usize, u128) {
     match ip {
         IpAddr::V4(v4) => (0, u128::from(u32::from(v4))),
         IpAddr::V6(v6) => (1, u128::from(v6)),
@@ -24,34 +24,34 @@ fn place(ip: IpAddr) -> (usize, u128) {
 }
 
 /// The hosts of a target, first and last.
-pub(crate) fn hosts(target: &Target) -> (IpAddr, IpAddr) {
+pub(crate) fn host_range(target: &ScanTarget) -> (IpAddr, IpAddr) {
     match *target {
         // As `Ipv4Net::hosts`: network and broadcast addresses are none, but with two addresses both are hosts.
-        Target::Prefix(IpNet::V4(net), _) if net.prefix_len() < 31 => {
+        ScanTarget::Prefix(IpNet::V4(net), _) if net.prefix_len() < 31 => {
             let inner = |n: u32| IpAddr::V4(Ipv4Addr::from(n));
             (inner(u32::from(net.network()) + 1), inner(u32::from(net.broadcast()) - 1))
         }
-        Target::Prefix(net, _) => (net.network(), net.broadcast()),
-        Target::Range(first, last, _) => (first.into(), last.into()),
-        Target::Host(host, _) => (host, host),
+        ScanTarget::Prefix(net, _) => (net.network(), net.broadcast()),
+        ScanTarget::Range(first, last, _) => (first.into(), last.into()),
+        ScanTarget::Host(host, _) => (host, host),
     }
 }
 
 /// The hosts of a unit, first and last. Network and broadcast address are those of the segment that it was cut from:
 /// the first and last address of a piece in its middle are hosts like any other. `None` where none is left.
-fn unit(prefix: IpNet, segment: &str) -> Option<(IpAddr, IpAddr)> {
+fn unit_host_range(prefix: IpNet, segment: &str) -> Option<(IpAddr, IpAddr)> {
     let segment = segment.parse().ok().filter(|segment: &IpNet| segment.contains(&prefix)).unwrap_or(prefix);
-    let (first, last) = hosts(&Target::Prefix(segment, None));
+    let (first, last) = host_range(&ScanTarget::Prefix(segment, None));
     let (first, last) = (first.max(prefix.network()), last.min(prefix.broadcast()));
     (first <= last).then_some((first, last))
 }
 
 /// The hosts of a unit that was cut from a segment, in order.
 pub fn unit_hosts(prefix: IpNet, segment: &str) -> Box<dyn Iterator<Item = IpAddr> + Send> {
-    match unit(prefix, segment) {
+    match unit_host_range(prefix, segment) {
         None => Box::new(std::iter::empty()),
         Some((first, last)) => {
-            let ((family, first), (_, last)) = (place(first), place(last));
+            let ((family, first), (_, last)) = (family_and_bits(first), family_and_bits(last));
             Box::new((first..=last).map(move |at| match family {
                 0 => IpAddr::V4(Ipv4Addr::from(u32::try_from(at).unwrap_or(u32::MAX))),
                 _ => IpAddr::V6(Ipv6Addr::from(at)),
@@ -61,13 +61,14 @@ pub fn unit_hosts(prefix: IpNet, segment: &str) -> Box<dyn Iterator<Item = IpAdd
 }
 
 /// How many [`unit_hosts`] are.
-pub fn unit_count(prefix: IpNet, segment: &str) -> u64 {
-    unit(prefix, segment).map_or(0, |(first, last)| add(0, place(first).1, place(last).1))
+pub fn unit_host_count(prefix: IpNet, segment: &str) -> u64 {
+    unit_host_range(prefix, segment)
+        .map_or(0, |(first, last)| add(0, family_and_bits(first).1, family_and_bits(last).1))
 }
 
 /// Whether `asked` may be the network or broadcast address of a subnet that `host` is in. Subnets in the middle of a segment
 /// are not known, and some routers pass what is sent there on to the whole subnet, whose hosts answer in their own names.
-pub fn may_mean_all(asked: IpAddr, host: IpAddr) -> bool {
+pub fn may_be_broadcast_for(asked: IpAddr, host: IpAddr) -> bool {
     let (IpAddr::V4(asked), IpAddr::V4(host)) = (asked, host) else { return false };
     let (asked, host) = (u32::from(asked), u32::from(host));
     // The largest host part that is all ones or all zeros; with one bit both addresses are hosts (RFC 3021).
@@ -75,28 +76,28 @@ pub fn may_mean_all(asked: IpAddr, host: IpAddr) -> bool {
     bits > 1 && asked != host && (asked ^ host).checked_shr(bits).unwrap_or(0) == 0
 }
 
-impl Extent {
+impl IpSet {
     /// All addresses of some prefixes.
-    pub fn of(prefixes: &[IpNet]) -> Extent {
-        let mut extent = Extent::default();
-        prefixes.iter().for_each(|prefix| extent.insert_all(*prefix));
+    pub fn of(prefixes: &[IpNet]) -> IpSet {
+        let mut extent = IpSet::default();
+        prefixes.iter().for_each(|prefix| extent.insert_prefix(*prefix));
         extent
     }
 
     /// Adds the hosts of a target.
-    pub fn insert_hosts(&mut self, target: &Target) {
-        let (first, last) = hosts(target);
+    pub fn insert_hosts(&mut self, target: &ScanTarget) {
+        let (first, last) = host_range(target);
         self.insert(first, last);
     }
 
     /// Adds all addresses of a prefix.
-    pub(crate) fn insert_all(&mut self, prefix: IpNet) {
+    pub(crate) fn insert_prefix(&mut self, prefix: IpNet) {
         self.insert(prefix.network(), prefix.broadcast());
     }
 
     /// Adds all addresses from `first` to `last`; nothing where they are of two families or in the wrong order.
     pub fn insert(&mut self, first: IpAddr, last: IpAddr) {
-        let ((family, mut from), (other, mut to)) = (place(first), place(last));
+        let ((family, mut from), (other, mut to)) = (family_and_bits(first), family_and_bits(last));
         if family != other || to < from {
             return;
         }
@@ -114,25 +115,27 @@ impl Extent {
 
     /// True when the address is in it.
     pub fn contains(&self, ip: IpAddr) -> bool {
-        let (family, at) = place(ip);
+        let (family, at) = family_and_bits(ip);
         self.ranges[family].range(..=at).next_back().is_some_and(|(_, end)| *end >= at)
     }
 
     /// True when all addresses of the prefix are in it.
     pub(crate) fn covers(&self, prefix: IpNet) -> bool {
-        let ((family, first), (_, last)) = (place(prefix.network()), place(prefix.broadcast()));
+        let ((family, first), (_, last)) =
+            (family_and_bits(prefix.network()), family_and_bits(prefix.broadcast()));
         self.ranges[family].range(..=first).next_back().is_some_and(|(_, end)| *end >= last)
     }
 
     /// Adds to `left` what of the prefix is not in it, in the fewest prefixes.
-    pub fn carve(&self, prefix: IpNet, left: &mut Vec<IpNet>) {
-        let ((family, first), (_, last)) = (place(prefix.network()), place(prefix.broadcast()));
+    pub fn subtract_from(&self, prefix: IpNet, left: &mut Vec<IpNet>) {
+        let ((family, first), (_, last)) =
+            (family_and_bits(prefix.network()), family_and_bits(prefix.broadcast()));
         let latest = self.ranges[family].range(..=last).next_back();
         if latest.is_none_or(|(_, end)| *end < first) {
             left.push(prefix);
         } else if !self.covers(prefix) {
             for half in prefix.subnets(prefix.prefix_len() + 1).into_iter().flatten() {
-                self.carve(half, left);
+                self.subtract_from(half, left);
             }
         }
     }
@@ -143,7 +146,7 @@ impl Extent {
     }
 
     /// How many of its addresses lie in `other`, too.
-    pub fn common(&self, other: &Extent) -> u64 {
+    pub fn intersection_count(&self, other: &IpSet) -> u64 {
         let mut all = 0;
         for (mine, theirs) in self.ranges.iter().zip(&other.ranges) {
             for (first, last) in mine {
@@ -162,14 +165,17 @@ fn add(all: u64, first: u128, last: u128) -> u64 {
 }
 
 /// How many sockets targets name (an address at two ports counts twice), and how many of them are excluded.
-pub fn count(targets: &[Target], port: u16, exclude: &[IpNet]) -> (u64, u64) {
-    let mut by_port: BTreeMap<u16, Extent> = BTreeMap::new();
+pub fn count_targets(targets: &[ScanTarget], port: u16, exclude: &[IpNet]) -> (u64, u64) {
+    let mut by_port: BTreeMap<u16, IpSet> = BTreeMap::new();
     for target in targets {
         by_port.entry(target.port().unwrap_or(port)).or_default().insert_hosts(target);
     }
-    let exclude = Extent::of(exclude);
+    let exclude = IpSet::of(exclude);
     by_port.values().fold((0, 0), |(named, excluded), extent| {
-        (u64::saturating_add(named, extent.count()), u64::saturating_add(excluded, extent.common(&exclude)))
+        (
+            u64::saturating_add(named, extent.count()),
+            u64::saturating_add(excluded, extent.intersection_count(&exclude)),
+        )
     })
 }
 
@@ -190,10 +196,10 @@ mod tests {
     #[test]
     fn what_is_left_of_a_prefix_are_the_fewest() {
         let net = |text: &str| text.parse::<IpNet>().unwrap();
-        let taken = Extent::of(&[net("10.1.0.0/26"), net("10.1.0.64/26"), net("10.1.0.255/32")]);
+        let taken = IpSet::of(&[net("10.1.0.0/26"), net("10.1.0.64/26"), net("10.1.0.255/32")]);
         let left = |prefix: &str| {
             let mut left = Vec::new();
-            taken.carve(net(prefix), &mut left);
+            taken.subtract_from(net(prefix), &mut left);
             left.iter().map(ToString::to_string).collect::<Vec<_>>()
         };
         assert!(taken.covers(net("10.1.0.0/25")) && left("10.1.0.32/27").is_empty());
@@ -207,11 +213,11 @@ mod tests {
     fn the_whole_internet_is_counted_at_once() {
         let targets = ["0.0.0.0/0".parse().unwrap(), "10.0.0.5".parse().unwrap()];
         let exclude = ["10.0.0.0/8".parse().unwrap(), "fd00::/8".parse().unwrap()];
-        assert_eq!(count(&targets, 161, &exclude), ((1 << 32) - 2, 1 << 24));
+        assert_eq!(count_targets(&targets, 161, &exclude), ((1 << 32) - 2, 1 << 24));
         let ports = ["10.0.0.5".parse().unwrap(), "10.0.0.5:1161".parse().unwrap()];
-        assert_eq!(count(&ports, 161, &[]), (2, 0));
+        assert_eq!(count_targets(&ports, 161, &[]), (2, 0));
         let six = ["fd00::/116".parse().unwrap(), "[::1]:1161".parse().unwrap()];
-        assert_eq!(count(&six, 161, &["fd00::/120".parse().unwrap()]), (4_097, 256));
+        assert_eq!(count_targets(&six, 161, &["fd00::/120".parse().unwrap()]), (4_097, 256));
     }
 
     #[test]
@@ -226,7 +232,7 @@ mod tests {
         let hosts = |unit: &str, segment: &str| {
             let unit: IpNet = unit.parse().unwrap();
             let all: Vec<IpAddr> = unit_hosts(unit, segment).collect();
-            assert_eq!(all.len() as u64, unit_count(unit, segment), "{unit} of {segment}");
+            assert_eq!(all.len() as u64, unit_host_count(unit, segment), "{unit} of {segment}");
             all.first().zip(all.last()).map(|(first, last)| format!("{first}-{last}"))
         };
         let some = |text: &str| Some(text.to_owned());
@@ -244,12 +250,13 @@ mod tests {
         // A row that names no segment, or another one, as no planner writes it.
         assert_eq!(hosts("10.1.0.0/24", ""), some("10.1.0.1-10.1.0.254"));
         assert_eq!(hosts("10.1.0.0/24", "10.2.0.0/24"), some("10.1.0.1-10.1.0.254"));
-        assert_eq!(unit_count("fd00::/64".parse().unwrap(), "fd00::/64"), u64::MAX);
+        assert_eq!(unit_host_count("fd00::/64".parse().unwrap(), "fd00::/64"), u64::MAX);
     }
 
     #[test]
     fn who_answers_for_a_subnet_is_told_from_a_device_with_two_addresses() {
-        let may = |asked: &str, host: &str| may_mean_all(asked.parse().unwrap(), host.parse().unwrap());
+        let may =
+            |asked: &str, host: &str| may_be_broadcast_for(asked.parse().unwrap(), host.parse().unwrap());
         for host in ["10.1.3.1", "10.1.3.17", "10.1.3.254"] {
             assert!(may("10.1.3.255", host) && may("10.1.3.0", host), "{host}");
         }
@@ -265,14 +272,14 @@ mod tests {
         assert!(!may("fd00::ff", "fd00::5") && !may("10.0.0.0", "10.0.0.0") && may("0.0.0.0", "10.0.0.1"));
     }
 
-    fn target() -> impl Strategy<Value = Target> {
+    fn target() -> impl Strategy<Value = ScanTarget> {
         let net = |(low, len)| {
             let net = ipnet::Ipv4Net::new(Ipv4Addr::from(0x0a00_0000 | low), len).unwrap();
-            Target::Prefix(IpNet::V4(net.trunc()), None)
+            ScanTarget::Prefix(IpNet::V4(net.trunc()), None)
         };
         let range = |(a, b): (u32, u32)| {
             let at = |n: u32| Ipv4Addr::from(0x0a00_0000 | n);
-            Target::Range(at(a.min(b)), at(a.max(b)), None)
+            ScanTarget::Range(at(a.min(b)), at(a.max(b)), None)
         };
         prop_oneof![(0u32..1024, 22u8..=32).prop_map(net), (0u32..1024, 0u32..1024).prop_map(range)]
     }
@@ -287,10 +294,10 @@ mod tests {
                 .into_iter()
                 .map(|(low, len)| IpNet::new(Ipv4Addr::from(0x0a00_0000 | low).into(), len).unwrap().trunc())
                 .collect();
-            let named: BTreeSet<IpAddr> = targets.iter().flat_map(Target::hosts).collect();
+            let named: BTreeSet<IpAddr> = targets.iter().flat_map(ScanTarget::hosts).collect();
             let excluded = named.iter().filter(|ip| exclude.iter().any(|net| net.contains(*ip))).count();
-            prop_assert_eq!(count(&targets, 161, &exclude), (named.len() as u64, excluded as u64));
-            let mut extent = Extent::default();
+            prop_assert_eq!(count_targets(&targets, 161, &exclude), (named.len() as u64, excluded as u64));
+            let mut extent = IpSet::default();
             targets.iter().for_each(|target| extent.insert_hosts(target));
             for low in 0..1100u32 {
                 let ip = IpAddr::from(Ipv4Addr::from(0x0a00_0000 | low));

@@ -31,15 +31,17 @@ use std::collections::BTreeMap;
 use ipnet::IpNet;
 use quire_proto::id::{ANY_ZONE, Millis, NodeId, UnitId};
 
-use balance::Loads;
-pub(crate) use cross_sweep::first_look;
-pub use cross_sweep::{Turn, VISIT_EVERY_MS, is_found_by_visit, known_devices, next_visit};
-pub use explain::{Candidate, Explanation, UnitExplanation, Verdict, explain};
-use topology::{Distance, Links, Reach, ReachMap};
-pub(crate) use units::V4_UNIT;
-pub(crate) use units::units_in;
-pub use units::{MOST_UNITS, UnitSpec, is_known_only, units, units_of, units_with};
-pub use view::{command, count_units};
+use balance::NodeLoads;
+pub(crate) use cross_sweep::first_sweep;
+pub use cross_sweep::{
+    CROSS_SWEEP_PERIOD_MS, CrossSweepTurn, is_found_by_cross_sweep, known_devices, next_cross_sweep,
+};
+pub use explain::{CandidateVerdict, OwnerCandidate, PlanExplanation, UnitExplanation, explain};
+use topology::{Distance, ReachMap, SegmentLinks, SegmentReach};
+pub(crate) use units::V4_UNIT_PREFIX_LEN;
+pub(crate) use units::unit_count;
+pub use units::{MAX_UNITS, UnitSpec, is_neighbours_only, units, units_of, units_with_found};
+pub use view::{count_units, to_command};
 
 /// Milliseconds for which a unit stays where it was granted, and for which a node must have been alive
 /// without a break, before anything moves for the sake of balance or fewer hops.
@@ -59,12 +61,12 @@ pub const IMBALANCE_MS: u64 = 3_600_000;
 /// them a silent /24 takes 3 s and some waiting, twice a week.
 const ADDRESS_COST: u64 = 9;
 /// Addresses of an IPv6 prefix of which only known ones are asked: a guess, as many as a small office has.
-const KNOWN_ONLY: u64 = 64;
+const NEIGHBOURS_ONLY_ADDRESSES: u64 = 64;
 
 /// The first estimate of a unit's cost, milliseconds of work a day; see [`crate::cost`] for what is measured.
-pub fn cost(prefix: IpNet) -> u64 {
-    if is_known_only(prefix) {
-        return KNOWN_ONLY * ADDRESS_COST;
+pub fn estimate_cost(prefix: IpNet) -> u64 {
+    if is_neighbours_only(prefix) {
+        return NEIGHBOURS_ONLY_ADDRESSES * ADDRESS_COST;
     }
     let host_bits = prefix.max_prefix_len() - prefix.prefix_len();
     (1u64 << host_bits.min(32)) * ADDRESS_COST
@@ -111,7 +113,7 @@ impl NodeView {
         self.alive && !self.draining && !self.witness && self.can_collect
     }
 
-    fn settled(&self, now: Millis) -> bool {
+    fn is_stable(&self, now: Millis) -> bool {
         self.since.has_lasted(REBALANCE_AFTER_MS, now)
     }
 }
@@ -128,16 +130,16 @@ pub struct PlanView {
     /// Ways from nodes to segments.
     pub reach: ReachMap,
     /// Where nodes stand inside segments.
-    pub links: Links,
+    pub links: SegmentLinks,
     /// The operator's word, in the order in which it counts.
-    pub placements: Vec<Placement>,
+    pub placements: Vec<ResolvedPlacement>,
     /// The leader's time.
     pub now: Millis,
 }
 
 /// What an operator wants for the units within a segment; nodes that are no members are left out.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Placement {
+pub struct ResolvedPlacement {
     /// Where.
     pub segment: IpNet,
     /// In which zone; [`ANY_ZONE`]: in all.
@@ -170,7 +172,7 @@ impl PlanView {
 
 /// One row to change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum PlanChange {
     /// The unit belongs to `node` from now on; [`NodeId::NOBODY`] where nobody can have it.
     Grant {
         /// Which unit.
@@ -194,55 +196,60 @@ pub enum Change {
 }
 
 /// The changes that bring the rows where they should be: drops first, then grants, by unit.
-pub fn plan(view: &PlanView) -> Vec<Change> {
-    let nodes = Nodes::of(view);
+pub fn plan(view: &PlanView) -> Vec<PlanChange> {
+    let nodes = EligibleNodes::of(view);
     let mut tiers = Tiers::default();
     let (mut items, gone) = items(view, &nodes);
     // After a death only the dead node's units move: evening out waits until it is old news. Units that
     // can't move don't need to know who is nearest, which makes a take-over cheap.
-    let quiet = view.nodes.iter().all(|node| node.is_eligible() || node.settled(view.now));
+    let quiet = view.nodes.iter().all(|node| node.is_eligible() || node.is_stable(view.now));
     for item in items.iter_mut().filter(|item| item.owner.is_none() || (quiet && item.movable)) {
         item.tier = tiers.of(view, &nodes, item.spec);
     }
-    let mut loads = Loads::of(nodes.0.len(), &items);
+    let mut loads = NodeLoads::of(nodes.0.len(), &items);
     balance::place_orphans(&mut items, &tiers, &mut loads);
     if quiet {
-        let settled: Vec<bool> = nodes.0.iter().map(|node| node.settled(view.now) && !node.behind).collect();
+        let settled: Vec<bool> =
+            nodes.0.iter().map(|node| node.is_stable(view.now) && !node.behind).collect();
         balance::move_nearer(&mut items, &tiers, &settled, &mut loads);
         balance::rebalance(&mut items, &tiers, &settled, &mut loads);
     }
 
-    let mut changes: Vec<Change> = gone.into_iter().map(|unit| Change::Drop { unit: unit.clone() }).collect();
+    let mut changes: Vec<PlanChange> =
+        gone.into_iter().map(|unit| PlanChange::Drop { unit: unit.clone() }).collect();
     changes.extend(items.iter().filter_map(|item| item.change(view, &nodes)));
     changes
 }
 
 /// The nodes that may own anything, by id; a place in this list stands for the node below.
-struct Nodes<'v>(Vec<&'v NodeView>);
+struct EligibleNodes<'v>(Vec<&'v NodeView>);
 
 /// A place in [`Nodes`]: small, because tiers hold many.
-type Place = u16;
+type NodeIndex = u16;
 
-impl<'v> Nodes<'v> {
+impl<'v> EligibleNodes<'v> {
     fn of(view: &'v PlanView) -> Self {
         let mut nodes: Vec<&NodeView> = view.nodes.iter().filter(|node| node.is_eligible()).collect();
         nodes.sort_by_key(|node| node.id);
         nodes.dedup_by_key(|node| node.id);
-        nodes.truncate(usize::from(Place::MAX));
-        Nodes(nodes)
+        nodes.truncate(usize::from(NodeIndex::MAX));
+        EligibleNodes(nodes)
     }
 
-    fn of_zone(&self, zone: &str) -> Vec<Place> {
+    fn of_zone(&self, zone: &str) -> Vec<NodeIndex> {
         let there = (0..).zip(&self.0).filter(|(_, node)| zone == ANY_ZONE || node.zone == zone);
         there.map(|(place, _)| place).collect()
     }
 
-    fn place(&self, id: NodeId) -> Option<Place> {
-        self.0.binary_search_by_key(&id, |node| node.id).ok().and_then(|place| Place::try_from(place).ok())
+    fn index_of(&self, id: NodeId) -> Option<NodeIndex> {
+        self.0
+            .binary_search_by_key(&id, |node| node.id)
+            .ok()
+            .and_then(|place| NodeIndex::try_from(place).ok())
     }
 }
 
-type NodeWays = BTreeMap<NodeId, Reach>;
+type ReachByNode = BTreeMap<NodeId, SegmentReach>;
 
 /// How a node stands to a unit: `None` never, otherwise the lower the better.
 fn rank(view: &PlanView, node: &NodeView, spec: &UnitSpec) -> Option<u32> {
@@ -250,7 +257,7 @@ fn rank(view: &PlanView, node: &NodeView, spec: &UnitSpec) -> Option<u32> {
 }
 
 /// The same, where the ways to the unit's segment are at hand.
-fn rank_by(view: &PlanView, ways: Option<&NodeWays>, node: &NodeView, spec: &UnitSpec) -> Option<u32> {
+fn rank_by(view: &PlanView, ways: Option<&ReachByNode>, node: &NodeView, spec: &UnitSpec) -> Option<u32> {
     if spec.zone != ANY_ZONE && spec.zone != node.zone {
         return None;
     }
@@ -264,56 +271,57 @@ fn rank_by(view: &PlanView, ways: Option<&NodeWays>, node: &NodeView, spec: &Uni
     if let Some((ways, way)) = ways.zip(way).filter(|_| topology::hops_from_links(own, spec.prefix).is_none())
     {
         if !way.reachable {
-            return (!own.is_empty()).then_some(if pinned { PINNED } else { LAST });
+            return (!own.is_empty()).then_some(if pinned { RANK_PINNED } else { RANK_LAST_RESORT });
         }
-        if is_kept_out(view, (ways, way), spec) {
+        if is_firewalled(view, (ways, way), spec) {
             return None;
         }
     }
     if pinned {
-        return Some(PINNED);
+        return Some(RANK_PINNED);
     }
     Some(match Distance::of(own, way.and_then(|way| way.hops), spec.prefix) {
-        Distance::Hops(hops) => hops.saturating_add(1).min(UNKNOWN),
-        Distance::Inside => INSIDE,
-        Distance::Unknown => UNKNOWN,
+        Distance::Hops(hops) => hops.saturating_add(1).min(RANK_UNKNOWN),
+        Distance::Inside => RANK_INSIDE,
+        Distance::Unknown => RANK_UNKNOWN,
     })
 }
 
 /// Whether devices of the segment answer another node that could have the unit, and not the one whose way this is: a
 /// firewall may let only some through. Where they answer nobody, that tells nothing, and all nodes are equal.
-fn is_kept_out(view: &PlanView, (ways, way): (&NodeWays, &Reach), spec: &UnitSpec) -> bool {
+fn is_firewalled(view: &PlanView, (ways, way): (&ReachByNode, &SegmentReach), spec: &UnitSpec) -> bool {
     let hears = |node: &NodeView| {
-        let reaches =
-            |way: &Reach| way.reachable || topology::touches(view.links_of(node.id, spec), spec.prefix);
+        let reaches = |way: &SegmentReach| {
+            way.reachable || topology::touches(view.links_of(node.id, spec), spec.prefix)
+        };
         ways.get(&node.id).is_some_and(|way| reaches(way) && way.is_silent(view.now) == Some(false))
             && rank_by(view, Some(ways), node, spec).is_some()
     };
     way.is_silent(view.now) == Some(true)
-        && view.nodes.iter().any(|node| node.is_eligible() && node.settled(view.now) && hears(node))
+        && view.nodes.iter().any(|node| node.is_eligible() && node.is_stable(view.now) && hears(node))
 }
 
 /// The rank of who is pinned, and of unknown hops; known ones rank between, one higher than they are.
-const PINNED: u32 = 0;
-const UNKNOWN: u32 = u32::MAX - 1;
+const RANK_PINNED: u32 = 0;
+const RANK_UNKNOWN: u32 = u32::MAX - 1;
 /// Of who stands inside a segment and has no route to the first address beyond its links: it may have routes to other parts.
-const LAST: u32 = u32::MAX;
+const RANK_LAST_RESORT: u32 = u32::MAX;
 /// As one hop, the least that it can be. One measurement would stand for all the segment's networks, and give all of them to
 /// whoever is next to its middle.
-const INSIDE: u32 = 2;
+const RANK_INSIDE: u32 = 2;
 
 /// The nodes that are nearest to a unit; equal lists are kept once, because most units share theirs.
 struct Tiers<'v> {
     /// The first is empty.
-    lists: Vec<Vec<Place>>,
-    by_list: BTreeMap<Vec<Place>, usize>,
-    by_segment: BTreeMap<Alike<'v>, usize>,
+    lists: Vec<Vec<NodeIndex>>,
+    by_list: BTreeMap<Vec<NodeIndex>, usize>,
+    by_segment: BTreeMap<TierKey<'v>, usize>,
     /// Who may have units of a zone at all.
-    by_zone: BTreeMap<&'v str, Vec<Place>>,
+    by_zone: BTreeMap<&'v str, Vec<NodeIndex>>,
 }
 
 /// Units that nothing tells apart: of one zone, segment and placement. Those on nodes' own links go by their prefix, too.
-type Alike<'v> = (&'v str, IpNet, Option<usize>, Option<IpNet>);
+type TierKey<'v> = (&'v str, IpNet, Option<usize>, Option<IpNet>);
 
 /// The list of a unit that does not move.
 const NO_TIER: usize = 0;
@@ -331,7 +339,7 @@ impl Default for Tiers<'_> {
 }
 
 impl<'v> Tiers<'v> {
-    fn of(&mut self, view: &PlanView, nodes: &Nodes<'_>, spec: &'v UnitSpec) -> usize {
+    fn of(&mut self, view: &PlanView, nodes: &EligibleNodes<'_>, spec: &'v UnitSpec) -> usize {
         let mut links = view.links.get(&spec.segment).into_iter().flat_map(BTreeMap::values);
         let on_a_link = links.any(|own| topology::hops_from_links(own, spec.prefix).is_some());
         let key = (spec.zone.as_str(), spec.segment, view.placement(spec), on_a_link.then_some(spec.prefix));
@@ -360,12 +368,12 @@ impl<'v> Tiers<'v> {
 }
 
 /// A wanted unit on its way through the planner.
-struct Item<'v> {
+struct PlanItem<'v> {
     unit: &'v UnitId,
     spec: &'v UnitSpec,
     row: Option<&'v CurrentUnit>,
     cost: u64,
-    owner: Option<Place>,
+    owner: Option<NodeIndex>,
     /// Who is nearest, for units that may move.
     tier: usize,
     /// Has been with its owner for long enough, and was not touched in this plan.
@@ -374,9 +382,9 @@ struct Item<'v> {
 
 /// Every wanted unit with its row, and the units that nobody wants any more; both maps are in the same order, so one
 /// walk finds them.
-fn items<'v>(view: &'v PlanView, nodes: &Nodes<'_>) -> (Vec<Item<'v>>, Vec<&'v UnitId>) {
+fn items<'v>(view: &'v PlanView, nodes: &EligibleNodes<'_>) -> (Vec<PlanItem<'v>>, Vec<&'v UnitId>) {
     let (mut rows, mut gone) = (view.current.iter().peekable(), Vec::new());
-    let barring = barring(&view.reach);
+    let barring = restricted_segments(&view.reach);
     let mut items = Vec::with_capacity(view.wanted.len());
     for (unit, spec) in &view.wanted {
         let row = loop {
@@ -386,7 +394,7 @@ fn items<'v>(view: &'v PlanView, nodes: &Nodes<'_>) -> (Vec<Item<'v>>, Vec<&'v U
                 Some(Ordering::Greater) | None => break None,
             }
         };
-        items.push(Item::new(view, nodes, &barring, (unit, spec), row));
+        items.push(PlanItem::new(view, nodes, &barring, (unit, spec), row));
     }
     gone.extend(rows.map(|(unit, _)| unit));
     (items, gone)
@@ -394,40 +402,40 @@ fn items<'v>(view: &'v PlanView, nodes: &Nodes<'_>) -> (Vec<Item<'v>>, Vec<&'v U
 
 /// The ways to those segments that bar anybody. Most bar nobody, and to look each one up would be most of a take-over's time with
 /// 100,000 segments.
-fn barring(reach: &ReachMap) -> BTreeMap<IpNet, &NodeWays> {
-    let bars = |ways: &NodeWays| ways.values().any(|way| !way.reachable || way.silent);
+fn restricted_segments(reach: &ReachMap) -> BTreeMap<IpNet, &ReachByNode> {
+    let bars = |ways: &ReachByNode| ways.values().any(|way| !way.reachable || way.silent);
     reach.iter().filter(|(_, ways)| bars(ways)).map(|(segment, ways)| (*segment, ways)).collect()
 }
 
-impl<'v> Item<'v> {
+impl<'v> PlanItem<'v> {
     fn new(
         view: &PlanView,
-        nodes: &Nodes<'_>,
-        barring: &BTreeMap<IpNet, &NodeWays>,
+        nodes: &EligibleNodes<'_>,
+        barring: &BTreeMap<IpNet, &ReachByNode>,
         (unit, spec): (&'v UnitId, &'v UnitSpec),
         row: Option<&'v CurrentUnit>,
     ) -> Self {
         // A row costs something even where the caller measured nothing, else thousands would pile up.
-        let cost = row.map_or_else(|| cost(spec.prefix), |row| row.cost).max(1);
-        let owner = row.and_then(|row| nodes.place(row.owner)).filter(|place| {
+        let cost = row.map_or_else(|| estimate_cost(spec.prefix), |row| row.cost).max(1);
+        let owner = row.and_then(|row| nodes.index_of(row.owner)).filter(|place| {
             let node = nodes.0[usize::from(*place)];
             rank_by(view, barring.get(&spec.segment).copied(), node, spec).is_some()
         });
         let movable = row.is_some_and(|row| {
             row.segment == spec.segment && row.granted_at.has_lasted(REBALANCE_AFTER_MS, view.now)
         });
-        Item { unit, spec, row, cost, owner, tier: NO_TIER, movable }
+        PlanItem { unit, spec, row, cost, owner, tier: NO_TIER, movable }
     }
 
-    fn change(&self, view: &PlanView, nodes: &Nodes<'_>) -> Option<Change> {
-        let node = self.owner.map_or(NodeId::NOBODY, |place| nodes.0[usize::from(place)].id);
+    fn change(&self, view: &PlanView, nodes: &EligibleNodes<'_>) -> Option<PlanChange> {
+        let node = self.owner.map_or(NodeId::UNASSIGNED, |place| nodes.0[usize::from(place)].id);
         if self.row.is_some_and(|row| row.owner == node && row.segment == self.spec.segment) {
             return None;
         }
         let before = self.row.map(|row| row.owner).filter(|owner| *owner != node);
         let hand_over =
             before.is_some_and(|owner| view.nodes.iter().any(|node| node.id == owner && node.alive));
-        Some(Change::Grant {
+        Some(PlanChange::Grant {
             unit: self.unit.clone(),
             node,
             spec: self.spec.clone(),

@@ -11,19 +11,19 @@ use crate::metering::expiry;
 use crate::planner::topology;
 use crate::store::outcome::refuse;
 use crate::store::rows;
-use crate::store::tables::{Fault, Overlay, ReadExt as _, Table};
+use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 
 /// Where the units stand in [`Table::Granted`] that a node has in a segment.
-fn granted_in(node: u64, segment: &str) -> Vec<u8> {
+fn granted_prefix(node: u64, segment: &str) -> Vec<u8> {
     [&rows::reach_key(NodeId(node), segment)[..], &[0]].concat()
 }
 
 /// The key of a unit there.
 pub(crate) fn granted_key(unit: &UnitRow) -> Vec<u8> {
-    [&granted_in(unit.node, &unit.segment)[..], unit.unit.as_bytes()].concat()
+    [&granted_prefix(unit.node, &unit.segment)[..], unit.unit.as_bytes()].concat()
 }
 
-pub(crate) fn report(tables: &mut Overlay<'_>, report: &ReportReach) -> Result<Answer, Fault> {
+pub(crate) fn apply_report(tables: &mut Overlay<'_>, report: &ReportReach) -> Result<Answer, TableError> {
     if rows::member(tables, NodeId(report.node))?.is_none() {
         return Ok(refuse(format!("node {} is not a member", report.node)));
     }
@@ -35,15 +35,15 @@ pub(crate) fn report(tables: &mut Overlay<'_>, report: &ReportReach) -> Result<A
         // Nothing follows from times and losses, which change most.
         let way = |reach: &Reach| (reach.hops, reach.reachable, reach.links.clone());
         if before.and_then(|row| row.reach).as_ref().map(way) != Some(way(reach)) {
-            follow(tables, &meta, report.node, reach)?;
+            update_units(tables, &meta, report.node, reach)?;
         }
     }
     Ok(Answer::Done(true))
 }
 
 /// A unit's row says how far its owner is, as measured last, not as it was when the unit was granted.
-fn follow(tables: &mut Overlay<'_>, meta: &Meta, node: u64, reach: &Reach) -> Result<(), Fault> {
-    let place = granted_in(node, &reach.segment);
+fn update_units(tables: &mut Overlay<'_>, meta: &Meta, node: u64, reach: &Reach) -> Result<(), TableError> {
+    let place = granted_prefix(node, &reach.segment);
     let mut units: Vec<Vec<u8>> = Vec::new();
     tables.each::<()>(Table::Granted, &place, |key, ()| {
         units.push(key[place.len()..].to_vec());
@@ -51,29 +51,31 @@ fn follow(tables: &mut Overlay<'_>, meta: &Meta, node: u64, reach: &Reach) -> Re
     })?;
     for id in units {
         let Some(mut unit) = tables.row::<UnitRow>(Table::Units, &id)? else { continue };
-        let (hops, _) = topology::way_to(reach, &unit.prefix);
+        let (hops, _) = topology::reach_of_unit(reach, &unit.prefix);
         if unit.hops != hops {
             let unknown = unit.hops.is_none();
             unit.hops = hops;
             tables.put(Table::Units, &id, &unit);
             if unknown {
-                tell_devices(tables, &unit)?;
+                backfill_device_hops(tables, &unit)?;
             }
         }
-        expiry::follow_unit(tables, meta, &unit)?;
+        expiry::update_unit_clock(tables, meta, &unit)?;
     }
     Ok(())
 }
 
 /// How far a unit is from its new owner: as that measured last, which may be later than the plan was made.
-pub(crate) fn hops(tables: &Overlay<'_>, grant: &Grant) -> Result<Option<u32>, Fault> {
+pub(crate) fn hops_for_grant(tables: &Overlay<'_>, grant: &Grant) -> Result<Option<u32>, TableError> {
     let key = rows::reach_key(NodeId(grant.node), &grant.segment);
     let row: Option<ReachRow> = tables.row(Table::Reach, &key)?;
-    Ok(row.and_then(|row| row.reach).map_or(grant.hops, |reach| topology::way_to(&reach, &grant.prefix).0))
+    Ok(row
+        .and_then(|row| row.reach)
+        .map_or(grant.hops, |reach| topology::reach_of_unit(&reach, &grant.prefix).0))
 }
 
 /// Devices that were read before the way to their unit was measured are as far as the unit is.
-fn tell_devices(tables: &mut Overlay<'_>, unit: &UnitRow) -> Result<(), Fault> {
+fn backfill_device_hops(tables: &mut Overlay<'_>, unit: &UnitRow) -> Result<(), TableError> {
     let Ok(prefix) = unit.prefix.parse() else { return Ok(()) };
     let mut devices = Vec::new();
     rows::devices_in(tables, &unit.zone, prefix, |row| {

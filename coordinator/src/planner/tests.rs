@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::planner::topology::Reach;
+use crate::planner::topology::SegmentReach;
 use proptest::prelude::*;
 
 const NOW: Millis = Millis(10_000_000);
@@ -48,13 +48,13 @@ fn view(units: u8, nodes: u64) -> PlanView {
 }
 
 /// What the state machine makes of changes.
-fn apply(view: &mut PlanView, changes: &[Change]) {
+fn apply(view: &mut PlanView, changes: &[PlanChange]) {
     for change in changes {
         match change {
-            Change::Drop { unit } => {
+            PlanChange::Drop { unit } => {
                 view.current.remove(unit);
             }
-            Change::Grant { unit, node, spec, cost, .. } => {
+            PlanChange::Grant { unit, node, spec, cost, .. } => {
                 let row =
                     CurrentUnit { owner: *node, cost: *cost, granted_at: view.now, segment: spec.segment };
                 view.current.insert(unit.clone(), row);
@@ -83,7 +83,7 @@ fn owned(view: &PlanView) -> Vec<usize> {
 #[test]
 fn nodes_inside_a_wide_segment_have_their_own_links_and_share_the_rest() {
     let (mut view, wide) = (view(12, 3), net("10.0.0.0/8"));
-    let way = |hops, reachable| Reach { hops, reachable, ..Reach::default() };
+    let way = |hops, reachable| SegmentReach { hops, reachable, ..SegmentReach::default() };
     view.reach.insert(wide, [(N1, way(None, true)), (N2, way(None, true)), (N3, way(Some(5), true))].into());
     let links = [(N1, vec![net("10.0.10.0/23"), net("10.0.5.248/29")]), (N2, vec![net("10.0.0.0/24")])];
     view.links.insert(wide, links.into());
@@ -111,8 +111,8 @@ fn nodes_inside_a_wide_segment_have_their_own_links_and_share_the_rest() {
 #[test]
 fn a_node_without_a_route_gets_the_unit_around_its_link_if_it_is_pinned_or_nobody_else_is_answered() {
     let (mut view, wide) = (view(1, 2), net("10.0.0.0/8"));
-    let outside = Reach { hops: Some(2), reachable: true, ..Reach::default() };
-    view.reach.insert(wide, [(N1, Reach::default()), (N2, outside)].into());
+    let outside = SegmentReach { hops: Some(2), reachable: true, ..SegmentReach::default() };
+    view.reach.insert(wide, [(N1, SegmentReach::default()), (N2, outside)].into());
     view.links.insert(wide, [(N1, vec![net("10.0.0.0/25")])].into());
     let owners = |mut view: PlanView| {
         settle(&mut view);
@@ -121,11 +121,11 @@ fn a_node_without_a_route_gets_the_unit_around_its_link_if_it_is_pinned_or_nobod
     assert_eq!(owners(view.clone()), [0, 1]);
     assert_eq!(
         explain(&view, "10.0.0.7".parse().unwrap()).units[0].candidates[0].verdict,
-        Verdict::LastResort
+        CandidateVerdict::LastResort
     );
-    let pin = Placement { segment: wide, zone: ANY_ZONE.into(), pin: Some(N1), forbid: Vec::new() };
+    let pin = ResolvedPlacement { segment: wide, zone: ANY_ZONE.into(), pin: Some(N1), forbid: Vec::new() };
     assert_eq!(owners(PlanView { placements: vec![pin], ..view.clone() }), [1, 0]);
-    view.reach.get_mut(&wide).unwrap().insert(N2, Reach { silent: true, ..outside });
+    view.reach.get_mut(&wide).unwrap().insert(N2, SegmentReach { silent: true, ..outside });
     assert_eq!(owners(view), [1, 0]);
 }
 
@@ -202,7 +202,7 @@ fn small_differences_are_left_alone_but_idle_nodes_are_not() {
     assert_eq!(plan(&view), [], "14 against 6 is more than twice, but not ten more");
     view.current.values_mut().for_each(|row| row.owner = N1);
     view.wanted = wanted(ANY_ZONE, 4);
-    assert_eq!(plan(&view).iter().filter(|c| matches!(c, Change::Grant { .. })).count(), 2);
+    assert_eq!(plan(&view).iter().filter(|c| matches!(c, PlanChange::Grant { .. })).count(), 2);
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn cost_counts_not_numbers() {
     let heavy = view.wanted.keys().next().unwrap().clone();
     let row = CurrentUnit {
         owner: N3,
-        cost: 9 * cost(net("10.0.0.0/24")),
+        cost: 9 * estimate_cost(net("10.0.0.0/24")),
         granted_at: Millis(0),
         segment: net("10.0.0.0/8"),
     };
@@ -243,7 +243,7 @@ fn drained_dead_unable_and_witness_nodes_own_nothing() {
     assert_eq!(owned(&view), [0, 0, 0, 0, 8]);
     view.nodes.clear();
     assert_eq!(settle(&mut view), 8, "what nobody can have is shown as unassigned");
-    assert!(view.current.values().all(|row| row.owner == NodeId::NOBODY));
+    assert!(view.current.values().all(|row| row.owner == NodeId::UNASSIGNED));
     assert_eq!(plan(&view), []);
 }
 
@@ -266,7 +266,7 @@ fn zones_hold() {
 #[test]
 fn fewest_hops_first_and_never_where_nothing_comes_back() {
     let mut view = view(6, 3);
-    let way = |hops, reachable| Reach { hops, reachable, ..Reach::default() };
+    let way = |hops, reachable| SegmentReach { hops, reachable, ..SegmentReach::default() };
     view.reach.insert(net("10.0.0.0/8"), [(N1, way(Some(2), true)), (N2, way(Some(1), true))].into());
     settle(&mut view);
     assert_eq!(owned(&view), [0, 6, 0], "unknown hops are the last choice");
@@ -289,7 +289,12 @@ fn who_hears_nobody_where_another_node_does_has_no_units_there() {
     let mut view = view(8, 2);
     settle(&mut view);
     let ways = |view: &mut PlanView, ways: [(bool, Millis); 2]| {
-        let way = |(silent, turned)| Reach { reachable: true, silent, turned, ..Reach::default() };
+        let way = |(silent, turned)| SegmentReach {
+            reachable: true,
+            silent,
+            silent_changed_at: turned,
+            ..SegmentReach::default()
+        };
         view.reach.insert(net("10.0.0.0/8"), [N1, N2].into_iter().zip(ways.map(way)).collect());
     };
     let long_ago = Millis(0);
@@ -303,7 +308,7 @@ fn who_hears_nobody_where_another_node_does_has_no_units_there() {
     settle(&mut view);
     assert_eq!(owned(&view), [0, 8]);
     let said = explain(&view, "10.0.1.77".parse().unwrap());
-    assert_eq!(said.units[0].candidates[0].verdict, Verdict::Unreachable);
+    assert_eq!(said.units[0].candidates[0].verdict, CandidateVerdict::Unreachable);
 
     (view.nodes[1].alive, view.nodes[1].since) = (false, view.now);
     settle(&mut view);
@@ -323,7 +328,7 @@ fn units_come_and_go_with_the_settings() {
     view.wanted = wanted(ANY_ZONE, 2);
     let changes = plan(&view);
     assert_eq!(changes.len(), 2);
-    assert!(changes.iter().all(|change| matches!(change, Change::Drop { .. })));
+    assert!(changes.iter().all(|change| matches!(change, PlanChange::Drop { .. })));
 }
 
 #[test]
@@ -331,7 +336,7 @@ fn an_explanation_names_everybody() {
     let mut view = view(2, 3);
     view.reach.insert(
         net("10.0.0.0/8"),
-        [(N1, Reach { hops: Some(1), reachable: true, ..Reach::default() })].into(),
+        [(N1, SegmentReach { hops: Some(1), reachable: true, ..SegmentReach::default() })].into(),
     );
     view.nodes[2].witness = true;
     settle(&mut view);
@@ -339,10 +344,14 @@ fn an_explanation_names_everybody() {
     assert_eq!(said.units.len(), 1);
     let unit = &said.units[0];
     assert_eq!((unit.owner, unit.granted_at, unit.unit.as_str()), (N1, Some(NOW), "any:10.0.1.0/24"));
-    let verdicts: Vec<Verdict> = unit.candidates.iter().map(|candidate| candidate.verdict).collect();
+    let verdicts: Vec<CandidateVerdict> = unit.candidates.iter().map(|candidate| candidate.verdict).collect();
     assert_eq!(
         verdicts,
-        [Verdict::Nearest(Distance::Hops(1)), Verdict::Farther(Distance::Unknown), Verdict::Witness]
+        [
+            CandidateVerdict::Nearest(Distance::Hops(1)),
+            CandidateVerdict::Farther(Distance::Unknown),
+            CandidateVerdict::Witness
+        ]
     );
     assert_eq!(verdicts[0].to_string(), "nearest, 1 hop");
     assert!(explain(&view, "192.0.2.1".parse().unwrap()).units.is_empty());
@@ -367,7 +376,7 @@ fn an_explanation_has_the_longest_prefix_of_every_zone() {
 #[test]
 fn the_operators_word_stands_above_hops_and_balance() {
     let mut view = view(4, 3);
-    let wish = |segment: &str, pin, forbid: &[u64]| Placement {
+    let wish = |segment: &str, pin, forbid: &[u64]| ResolvedPlacement {
         segment: net(segment),
         zone: ANY_ZONE.into(),
         pin,
@@ -380,10 +389,20 @@ fn the_operators_word_stands_above_hops_and_balance() {
         |view: &PlanView, n: u8| view.current[&UnitId::new(ANY_ZONE, net(&format!("10.0.{n}.0/24")))].owner;
     assert_eq!([0, 1, 2, 3].map(|n| owner(&view, n)), [3, 3, 2, 3].map(NodeId), "the first that fits counts");
     let address = "10.0.2.7".parse().unwrap();
-    let verdicts: Vec<Verdict> =
+    let verdicts: Vec<CandidateVerdict> =
         explain(&view, address).units[0].candidates.iter().map(|candidate| candidate.verdict).collect();
-    assert_eq!(verdicts, [Verdict::Forbidden, Verdict::Nearest(Distance::Unknown), Verdict::Forbidden]);
-    assert_eq!(explain(&view, "10.0.1.7".parse().unwrap()).units[0].candidates[2].verdict, Verdict::Pinned);
+    assert_eq!(
+        verdicts,
+        [
+            CandidateVerdict::Forbidden,
+            CandidateVerdict::Nearest(Distance::Unknown),
+            CandidateVerdict::Forbidden
+        ]
+    );
+    assert_eq!(
+        explain(&view, "10.0.1.7".parse().unwrap()).units[0].candidates[2].verdict,
+        CandidateVerdict::Pinned
+    );
 
     // Who is pinned and gone is stood in for; who is forbidden is not taken even then.
     for id in [2, 3] {
@@ -392,7 +411,7 @@ fn the_operators_word_stands_above_hops_and_balance() {
     }
     let changes = plan(&view);
     apply(&mut view, &changes);
-    assert_eq!([0, 2].map(|n| owner(&view, n)), [NodeId(1), NodeId::NOBODY]);
+    assert_eq!([0, 2].map(|n| owner(&view, n)), [NodeId(1), NodeId::UNASSIGNED]);
 }
 
 prop_compose! {
@@ -424,12 +443,12 @@ prop_compose! {
             view.current.insert(UnitId::new(zones[zone], prefix(n)), row);
         }
         for (n, id, hops, reachable) in ways {
-            view.reach.entry(segment(n)).or_default().insert(NodeId(id), Reach { hops, reachable, ..Reach::default() });
+            view.reach.entry(segment(n)).or_default().insert(NodeId(id), SegmentReach { hops, reachable, ..SegmentReach::default() });
         }
         for (n, len, zone, pin, forbid) in wishes {
             let segment = net(&format!("10.0.{n}.0/{len}")).trunc();
             let (zone, forbid) = (zones[zone].to_owned(), vec![NodeId(forbid)]);
-            view.placements.push(Placement { segment, zone, pin: pin.map(NodeId), forbid });
+            view.placements.push(ResolvedPlacement { segment, zone, pin: pin.map(NodeId), forbid });
         }
         let mut ids = BTreeSet::new();
         view.nodes = nodes.into_iter().filter(|node| ids.insert(node.id)).collect();
@@ -459,7 +478,7 @@ proptest! {
         for (unit, spec) in &view.wanted {
             let owner = view.current[unit].owner;
             match view.nodes.iter().find(|node| node.id == owner) {
-                None => prop_assert!(owner == NodeId::NOBODY && !possible(spec), "{} is left to {}", unit, owner),
+                None => prop_assert!(owner == NodeId::UNASSIGNED && !possible(spec), "{} is left to {}", unit, owner),
                 Some(node) => prop_assert!(node.is_eligible() && rank(&view, node, spec).is_some()),
             }
         }
@@ -475,7 +494,7 @@ proptest! {
             let (id, was_alive) = (node.id, node.is_eligible());
             (node.alive, node.since) = (false, view.now);
             for change in plan(&view) {
-                let Change::Grant { unit, .. } = change else { panic!("nothing to drop") };
+                let PlanChange::Grant { unit, .. } = change else { panic!("nothing to drop") };
                 prop_assert!(was_alive && view.current[&unit].owner == id, "{} moved", unit);
             }
         }
@@ -504,8 +523,9 @@ fn large_plans_are_even_and_small_changes_small() {
             UnitSpec { zone: ANY_ZONE.into(), prefix, segment: prefix },
         );
         // Every node measured every segment: the worst case for the planner.
-        let ways =
-            (1..=nodes).map(|id| (NodeId(id), Reach { hops: Some(1), reachable: true, ..Reach::default() }));
+        let ways = (1..=nodes).map(|id| {
+            (NodeId(id), SegmentReach { hops: Some(1), reachable: true, ..SegmentReach::default() })
+        });
         view.reach.insert(prefix, ways.collect());
     }
     let start = std::time::Instant::now();

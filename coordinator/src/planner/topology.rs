@@ -13,11 +13,11 @@ use quire_proto::store::{self, Member, Meta};
 use crate::store::rows;
 
 /// Milliseconds between two times that a node asks known devices whether they answer it.
-pub const ASK_EVERY_MS: u64 = 3_600_000;
+pub const FIREWALL_PROBE_INTERVAL_MS: u64 = 3_600_000;
 
 /// One node's way to one segment, as it last measured it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Reach {
+pub struct SegmentReach {
     /// Routers in between; `None` where nobody could tell.
     pub hops: Option<u32>,
     /// False only where it is known that no route leads there.
@@ -25,19 +25,19 @@ pub struct Reach {
     /// Devices that are known there do not answer the node.
     pub silent: bool,
     /// Since when that is as it is.
-    pub turned: Millis,
+    pub silent_changed_at: Millis,
 }
 
-impl Reach {
+impl SegmentReach {
     /// `silent`, unless that is news. Within two rounds all nodes ask: where they differ even then, it is not because
     /// devices were switched off or on between their questions.
     pub fn is_silent(&self, now: Millis) -> Option<bool> {
-        self.turned.has_lasted(2 * ASK_EVERY_MS, now).then_some(self.silent)
+        self.silent_changed_at.has_lasted(2 * FIREWALL_PROBE_INTERVAL_MS, now).then_some(self.silent)
     }
 }
 
 /// What every node reported, by the operator's segment. Nodes that reported nothing are not in it.
-pub type ReachMap = BTreeMap<IpNet, BTreeMap<NodeId, Reach>>;
+pub type ReachMap = BTreeMap<IpNet, BTreeMap<NodeId, SegmentReach>>;
 
 /// 0 when the whole segment lies on one of the node's own links; otherwise own links say nothing.
 pub fn hops_from_links(own: &[IpNet], segment: IpNet) -> Option<u32> {
@@ -45,10 +45,10 @@ pub fn hops_from_links(own: &[IpNet], segment: IpNet) -> Option<u32> {
 }
 
 /// The nodes' own links that lie inside a wider segment, by that.
-pub type Links = BTreeMap<IpNet, BTreeMap<NodeId, Vec<IpNet>>>;
+pub type SegmentLinks = BTreeMap<IpNet, BTreeMap<NodeId, Vec<IpNet>>>;
 
 /// Links that are told of one segment; a machine with more is a router.
-const MOST_LINKS: usize = 64;
+const MAX_LINKS: usize = 64;
 
 /// Those of a node's own links that are parts of a segment. A single address is no link.
 pub fn links_inside(own: &[IpNet], segment: IpNet) -> Vec<IpNet> {
@@ -56,7 +56,7 @@ pub fn links_inside(own: &[IpNet], segment: IpNet) -> Vec<IpNet> {
         return Vec::new();
     }
     let is_part = |link: &&IpNet| segment.contains(*link) && link.prefix_len() < link.max_prefix_len();
-    own.iter().filter(is_part).copied().collect::<BTreeSet<_>>().into_iter().take(MOST_LINKS).collect()
+    own.iter().filter(is_part).copied().collect::<BTreeSet<_>>().into_iter().take(MAX_LINKS).collect()
 }
 
 /// Whether some addresses of a unit are on one of these links: they need no route.
@@ -65,7 +65,7 @@ pub(crate) fn touches(own: &[IpNet], unit: IpNet) -> bool {
 }
 
 /// What a node's way to a segment says of one `unit` there: its hops, and whether the node reaches any of it.
-pub fn way_to(way: &store::Reach, unit: &str) -> (Option<u32>, bool) {
+pub fn reach_of_unit(way: &store::Reach, unit: &str) -> (Option<u32>, bool) {
     let own: Vec<IpNet> = way.links.iter().filter_map(|link| link.parse().ok()).collect();
     match unit.parse() {
         Ok(unit) if touches(&own, unit) => (hops_from_links(&own, unit), true),
@@ -121,11 +121,11 @@ const RESERVE: f64 = 0.1;
 
 /// A renewal of the claim that names a node gives it its full part for so long, milliseconds: five renewals, so that an
 /// election on a healthy network costs nobody a part.
-const HOLDS_MS: u64 = 5_000;
+const SHARE_LEASE_MS: u64 = 5_000;
 
 /// So long after an entry was committed each node has applied it, for which it has two seconds, or has not been named for
 /// [`HOLDS_MS`], milliseconds.
-const HEEDED_MS: u64 = HOLDS_MS + 2_000;
+const GROW_DELAY_MS: u64 = SHARE_LEASE_MS + 2_000;
 
 /// What one node may send of its zone's packets a second, as a part of the whole.
 ///
@@ -143,7 +143,7 @@ const HEEDED_MS: u64 = HOLDS_MS + 2_000;
 /// overlap for as long where nodes are cut off or start, come back and are cut off again within these seconds. A node that
 /// is cut off knows neither a new rate nor that it was removed.
 #[derive(Clone, Debug, Default)]
-pub struct Share {
+pub struct RateShare {
     /// When the claim was renewed last, by the leader's calendar; `None` before the first tables.
     renewed_ms: Option<u64>,
     /// Until then this node is heard, by its steady clock.
@@ -159,7 +159,7 @@ pub struct Share {
     grows: Option<(f64, Millis)>,
 }
 
-impl Share {
+impl RateShare {
     /// Takes in the tables as node `me` of `zone` has them; members in the order of their ids. `now` is a steady clock's,
     /// `today` the calendar's.
     pub fn handle_tables(
@@ -170,23 +170,23 @@ impl Share {
         (now, today): (Millis, Millis),
     ) {
         let before = self.renewed_ms.replace(meta.claim_renewed_at_ms);
-        if before != self.renewed_ms && rows::heard(meta, me).is_some() {
+        if before != self.renewed_ms && rows::node_liveness(meta, me).is_some() {
             // What a process finds when it starts may be as old as its disk.
             let age = if before.is_none() { today.0.abs_diff(meta.claim_renewed_at_ms) } else { 0 };
-            self.heard_until = Millis((now.0 + HOLDS_MS).saturating_sub(age));
+            self.heard_until = Millis((now.0 + SHARE_LEASE_MS).saturating_sub(age));
         }
-        (self.heard, self.away) = parts(members, meta, me, zone);
+        (self.heard, self.away) = fractions(members, meta, me, zone);
         self.sends = meta.settings_index > 0;
     }
 
     /// The part in force, above 0 and at most 1, once there were tables. To be asked again and again: it also changes
     /// because nothing comes.
-    pub fn part(&mut self, now: Millis) -> f64 {
+    pub fn fraction(&mut self, now: Millis) -> f64 {
         let mut due = if now < self.heard_until { self.heard } else { self.away };
         if let Some(part) = self.part.filter(|part| due > *part) {
             let (least, since) = self.grows.unwrap_or((due, now));
             due = due.min(least);
-            if now.0.saturating_sub(since.0) < HEEDED_MS {
+            if now.0.saturating_sub(since.0) < GROW_DELAY_MS {
                 self.grows = Some((due, since));
                 return part;
             }
@@ -197,7 +197,7 @@ impl Share {
 }
 
 /// The part of node `me` while the leader hears it, and while it does not.
-fn parts(members: &[Member], meta: &Meta, me: u64, zone: &str) -> (f64, f64) {
+fn fractions(members: &[Member], meta: &Meta, me: u64, zone: &str) -> (f64, f64) {
     // The only member commits every join itself, so nobody is there that it does not know of.
     if let [only] = members
         && only.id == me
@@ -212,7 +212,7 @@ fn parts(members: &[Member], meta: &Meta, me: u64, zone: &str) -> (f64, f64) {
         if mate.id <= me {
             place = all;
         }
-        if mate.id == me || rows::heard(meta, mate.id).is_some() {
+        if mate.id == me || rows::node_liveness(meta, mate.id).is_some() {
             here += 1;
         } else {
             left -= reserve(all);
@@ -229,7 +229,7 @@ fn reserve(place: u32) -> f64 {
 
 /// The time between two packets of a node that has this part of a zone's packets a second; zero is unlimited, as is a rate
 /// of 0.
-pub fn interval(rate: u32, part: f64) -> Duration {
+pub fn packet_interval(rate: u32, part: f64) -> Duration {
     match rate {
         0 => Duration::ZERO,
         _ => Duration::try_from_secs_f64(1.0 / (f64::from(rate) * part)).unwrap_or(Duration::MAX),
@@ -250,7 +250,7 @@ mod tests {
         assert_eq!(inside, own[..2]);
         assert_eq!(links_inside(&own, net("10.2.0.0/24")), [], "that is a link as a whole");
         let way = store::Reach { links: inside.iter().map(IpNet::to_string).collect(), ..Default::default() };
-        let told = ["10.1.5.0/24", "10.1.9.0/24", "10.1.6.0/24"].map(|unit| way_to(&way, unit));
+        let told = ["10.1.5.0/24", "10.1.9.0/24", "10.1.6.0/24"].map(|unit| reach_of_unit(&way, unit));
         assert_eq!(told, [(Some(0), true), (None, true), (None, false)]);
     }
 
@@ -267,10 +267,15 @@ mod tests {
     #[test]
     fn a_way_that_turned_when_a_clock_was_ahead_is_no_news_for_a_year() {
         let now = Millis(1_000_000_000_000);
-        let silent =
-            |turned_ms| Reach { silent: true, turned: Millis(turned_ms), ..Reach::default() }.is_silent(now);
-        assert_eq!(silent(now.0 - 2 * ASK_EVERY_MS), Some(true));
-        assert_eq!((silent(now.0 - ASK_EVERY_MS), silent(now.0 + ASK_EVERY_MS)), (None, None));
+        let silent = |turned_ms| {
+            SegmentReach { silent: true, silent_changed_at: Millis(turned_ms), ..SegmentReach::default() }
+                .is_silent(now)
+        };
+        assert_eq!(silent(now.0 - 2 * FIREWALL_PROBE_INTERVAL_MS), Some(true));
+        assert_eq!(
+            (silent(now.0 - FIREWALL_PROBE_INTERVAL_MS), silent(now.0 + FIREWALL_PROBE_INTERVAL_MS)),
+            (None, None)
+        );
         assert_eq!(silent(now.0 + 365 * rows::DAY_MS), Some(true));
     }
 
@@ -287,54 +292,58 @@ mod tests {
     #[test]
     fn who_is_away_keeps_a_little_and_who_is_removed_nothing() {
         let (mut members, meta) = ((1..=3).map(member).collect::<Vec<_>>(), renewed(1, 1..=2));
-        let (heard, _) = parts(&members, &meta, 1, "hq");
-        let (_, away) = parts(&members, &meta, 3, "hq");
+        let (heard, _) = fractions(&members, &meta, 1, "hq");
+        let (_, away) = fractions(&members, &meta, 3, "hq");
         assert!(heard > 0.48 && away > 0.03 && (2.0 * heard + away - 1.0).abs() < 1e-9, "{heard} {away}");
         // Others than those of the zone that collect have no part in it.
         members[2].witness = true;
-        assert_eq!(parts(&members, &meta, 1, "hq").0, 0.5);
+        assert_eq!(fractions(&members, &meta, 1, "hq").0, 0.5);
         members[2] = Member { zone: "branch".into(), ..member(3) };
-        assert_eq!(parts(&members, &meta, 1, "hq").0, 0.5);
+        assert_eq!(fractions(&members, &meta, 1, "hq").0, 0.5);
         members.pop();
-        assert_eq!(parts(&members, &meta, 1, "hq").0, 0.5);
+        assert_eq!(fractions(&members, &meta, 1, "hq").0, 0.5);
         members.pop();
-        assert_eq!(parts(&members, &Meta::default(), 1, "hq"), (1.0, 1.0), "alone, nobody needs to be heard");
-        assert!(parts(&members, &meta, 3, "hq").1 <= 0.1, "its own row has yet to come");
+        assert_eq!(
+            fractions(&members, &Meta::default(), 1, "hq"),
+            (1.0, 1.0),
+            "alone, nobody needs to be heard"
+        );
+        assert!(fractions(&members, &meta, 3, "hq").1 <= 0.1, "its own row has yet to come");
     }
 
     #[test]
     fn a_part_below_one_packet_a_second_is_kept_to_as_well() {
-        assert_eq!(interval(500, 1.0), Duration::from_millis(2));
-        assert_eq!(interval(1, 0.25), Duration::from_secs(4));
-        assert_eq!((interval(0, 0.25), interval(1, 0.0)), (Duration::ZERO, Duration::MAX));
+        assert_eq!(packet_interval(500, 1.0), Duration::from_millis(2));
+        assert_eq!(packet_interval(1, 0.25), Duration::from_secs(4));
+        assert_eq!((packet_interval(0, 0.25), packet_interval(1, 0.0)), (Duration::ZERO, Duration::MAX));
     }
 
     const DAY: u64 = rows::DAY_MS;
 
     /// What node 1 of two may send at that time, after it saw this.
-    fn part(share: &mut Share, meta: &Meta, now: u64) -> f64 {
+    fn part(share: &mut RateShare, meta: &Meta, now: u64) -> f64 {
         // Its steady clock began with the process.
         share.handle_tables(&[member(1), member(2)], meta, (1, "hq"), (Millis(now % DAY), Millis(now)));
-        share.part(Millis(now % DAY))
+        share.fraction(Millis(now % DAY))
     }
 
     #[test]
     fn nobody_waits_where_others_cannot_have_more() {
         let both = |at| renewed(at, 1..=2);
-        let mut first = Share::default();
+        let mut first = RateShare::default();
         assert_eq!(part(&mut first, &Meta { settings_index: 0, ..renewed(DAY, 2..=2) }, DAY), 0.1);
         let founded = Meta { settings_index: 0, ..both(DAY + 1_000) };
         assert_eq!(part(&mut first, &founded, DAY + 1_000), 0.5, "nobody sends yet");
         assert_eq!(part(&mut first, &both(DAY + 1_000), DAY + 1_100), 0.5, "the first settings");
 
-        let mut share = Share::default();
+        let mut share = RateShare::default();
         assert_eq!(part(&mut share, &both(DAY - 4_000), DAY), 0.5, "the process before had as much");
         assert_eq!(part(&mut share, &both(DAY - 4_000), DAY + 1_000), 0.1, "but no word came since");
         assert_eq!(part(&mut share, &both(DAY + 2_000), DAY + 2_000), 0.1);
         assert_eq!(part(&mut share, &both(DAY + 8_000), DAY + 8_999), 0.1);
         assert_eq!(part(&mut share, &both(DAY + 9_000), DAY + 9_000), 0.5);
         assert_eq!(part(&mut share, &renewed(DAY + 10_000, 2..=2), DAY + 10_000), 0.5, "a moment's silence");
-        assert_eq!(part(&mut Share::default(), &both(DAY), DAY + 60_000), 0.1, "that was long ago");
+        assert_eq!(part(&mut RateShare::default(), &both(DAY), DAY + 60_000), 0.1, "that was long ago");
     }
 
     /// A zone's nodes and what the leader commits, by the quarter of a second.
@@ -346,7 +355,7 @@ mod tests {
 
     struct Node {
         id: u64,
-        share: Share,
+        share: RateShare,
         applied: usize,
         cut_at: Option<u64>,
         /// Who has just joined has nothing to do yet.
@@ -355,7 +364,7 @@ mod tests {
 
     impl Node {
         fn new(id: u64, begins: u64) -> Node {
-            Node { id, share: Share::default(), applied: 0, cut_at: None, begins }
+            Node { id, share: RateShare::default(), applied: 0, cut_at: None, begins }
         }
 
         /// Applies what has come, some later than others, and answers its part.
@@ -366,7 +375,7 @@ mod tests {
             }
             let (_, members, meta) = &log[self.applied];
             self.share.handle_tables(members, meta, (self.id, "hq"), (Millis(now), Millis(now)));
-            self.share.part(Millis(now))
+            self.share.fraction(Millis(now))
         }
     }
 
@@ -385,7 +394,7 @@ mod tests {
             let id = members.len() as u64 + 1;
             members.push(member(id));
             self.log.push((self.now, members, meta));
-            self.nodes.push(Node::new(id, self.now + HEEDED_MS));
+            self.nodes.push(Node::new(id, self.now + GROW_DELAY_MS));
         }
 
         /// Cuts off those whose bit is set, and no others.
@@ -426,7 +435,7 @@ mod tests {
             for (cut, restarted, joins, leaderless, lasts) in times {
                 zone.cut(cut);
                 if let Some(node) = zone.nodes.get_mut(restarted) {
-                    node.share = Share::default();
+                    node.share = RateShare::default();
                 }
                 if joins && zone.nodes.len() < 8 {
                     zone.join();

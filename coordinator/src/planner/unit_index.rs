@@ -14,28 +14,28 @@ use quire_proto::{address, convert};
 
 use crate::discovery::segments;
 use crate::identity::evidence::address_key;
-use crate::planner::V4_UNIT;
+use crate::planner::V4_UNIT_PREFIX_LEN;
 use crate::store::rows;
-use crate::store::tables::{Fault, Read, ReadExt as _, Table};
+use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 
 /// The units of one node, by what they cover. Some 100 octets a unit.
 #[derive(Clone, Debug, Default)]
-pub struct Ground {
+pub struct UnitIndex {
     units: BTreeMap<IpNet, UnitId>,
     /// Which prefix lengths there are: nearly always one, so that an address is found in one look.
     lengths: BTreeSet<u8>,
 }
 
-impl Ground {
+impl UnitIndex {
     /// What these units cover.
-    pub fn of<'u>(units: impl Iterator<Item = &'u UnitId>) -> Ground {
+    pub fn of<'u>(units: impl Iterator<Item = &'u UnitId>) -> UnitIndex {
         let units: BTreeMap<IpNet, UnitId> =
             units.filter_map(|unit| Some((unit.prefix()?.trunc(), unit.clone()))).collect();
-        Ground { lengths: units.keys().map(IpNet::prefix_len).collect(), units }
+        UnitIndex { lengths: units.keys().map(IpNet::prefix_len).collect(), units }
     }
 
     /// The unit that an address lies in.
-    pub fn at(&self, ip: IpAddr) -> Option<&UnitId> {
+    pub fn unit_at(&self, ip: IpAddr) -> Option<&UnitId> {
         let around = |length: &u8| IpNet::new(ip, *length).ok().map(|prefix| prefix.trunc());
         self.lengths.iter().rev().filter_map(around).find_map(|prefix| self.units.get(&prefix))
     }
@@ -43,7 +43,7 @@ impl Ground {
 
 /// Why nobody reads a device at its address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unread {
+pub enum UnreadReason {
     /// The settings exclude it.
     Excluded,
     /// It is in no unit: in no segment that is searched, or in one that was refused.
@@ -56,27 +56,29 @@ pub enum Unread {
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn unread(
-    tables: &(impl Read + ?Sized),
+pub fn unread_reason(
+    tables: &(impl TableRead + ?Sized),
     exclude: &[IpNet],
     device: &DeviceRow,
-) -> Result<Option<Unread>, Fault> {
-    unread_among(tables, (exclude, &[]), device)
+) -> Result<Option<UnreadReason>, TableError> {
+    unread_reason_with_lengths(tables, (exclude, &[]), device)
 }
 
 /// The same where units have these `lengths`, as [`note_length`] put them down; none: any.
-pub(crate) fn unread_among(
-    tables: &(impl Read + ?Sized),
+pub(crate) fn unread_reason_with_lengths(
+    tables: &(impl TableRead + ?Sized),
     (exclude, lengths): (&[IpNet], &[u32]),
     device: &DeviceRow,
-) -> Result<Option<Unread>, Fault> {
+) -> Result<Option<UnreadReason>, TableError> {
     let Some(at) = address::socket(&device.address) else { return Ok(None) };
     let why = match exclude.iter().any(|prefix| prefix.contains(&at.ip())) {
-        true => Some(Unread::Excluded),
+        true => Some(UnreadReason::Excluded),
         false => match unit_of(tables, (device, at.ip()), lengths)? {
-            None => Some(Unread::Unsearched),
-            Some(unit) if segments::is_refused(tables, &unit.unit, at.ip())? => Some(Unread::Unsearched),
-            Some(unit) => (unit.node == 0).then_some(Unread::Unowned),
+            None => Some(UnreadReason::Unsearched),
+            Some(unit) if segments::is_refused(tables, &unit.unit, at.ip())? => {
+                Some(UnreadReason::Unsearched)
+            }
+            Some(unit) => (unit.node == 0).then_some(UnreadReason::Unowned),
         },
     };
     // A printer on a node's own cable is said to be at the node's address, and nobody asks it there.
@@ -87,25 +89,25 @@ pub(crate) fn unread_among(
 /// The unit that a device is read in: the one that its row names, else, where no plan has that any more, the one around its
 /// address.
 fn unit_of(
-    tables: &(impl Read + ?Sized),
+    tables: &(impl TableRead + ?Sized),
     (device, ip): (&DeviceRow, IpAddr),
     planned: &[u32],
-) -> Result<Option<UnitRow>, Fault> {
+) -> Result<Option<UnitRow>, TableError> {
     let named: Option<UnitRow> = tables.row(Table::Units, device.unit.as_bytes())?;
     if named.is_some() {
         return Ok(named);
     }
-    let reader = reader(tables, device)?;
+    let reader = reader_zone(tables, device)?;
     let zones: BTreeSet<&str> =
         [device.zone.as_str(), ANY_ZONE].into_iter().chain(reader.as_deref()).collect();
     // Found IPv6 prefixes are units of any length.
-    let lengths = if ip.is_ipv4() { V4_UNIT..=32 } else { 1..=128 };
+    let lengths = if ip.is_ipv4() { V4_UNIT_PREFIX_LEN..=32 } else { 1..=128 };
     let around = lengths.rev().filter_map(|length| IpNet::new(ip, length).ok());
     for prefix in around.filter(|prefix| planned.is_empty() || planned.contains(&length_of(prefix))) {
         for zone in &zones {
             let Some(unit) = rows::unit(tables, &UnitId::new(zone, prefix.trunc()))? else { continue };
             let owner = rows::member(tables, NodeId(unit.node))?;
-            if owner.map_or(Ok(true), |owner| is_read(tables, device, &owner.zone, zone))? {
+            if owner.map_or(Ok(true), |owner| is_read_in_zone(tables, device, &owner.zone, zone))? {
                 return Ok(Some(unit));
             }
         }
@@ -120,7 +122,7 @@ fn length_of(prefix: &IpNet) -> u32 {
 
 /// Puts down which length a unit's prefix has: nearly always there is one, so that a device whose unit is gone costs a look
 /// and not one for each length that there could be.
-pub(crate) fn note_length(lengths: &mut Vec<u32>, prefix: &str) {
+pub(crate) fn record_prefix_len(lengths: &mut Vec<u32>, prefix: &str) {
     let length = prefix.parse::<IpNet>().map(|prefix| length_of(&prefix));
     if let Some(length) = length.ok().filter(|length| !lengths.contains(length)) {
         lengths.push(length);
@@ -132,18 +134,18 @@ pub(crate) fn note_length(lengths: &mut Vec<u32>, prefix: &str) {
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn is_read(
-    tables: &(impl Read + ?Sized),
+pub fn is_read_in_zone(
+    tables: &(impl TableRead + ?Sized),
     device: &DeviceRow,
     here: &str,
     zone: &str,
-) -> Result<bool, Fault> {
+) -> Result<bool, TableError> {
     // Somebody else may live there since, who is read by the name that the zone has now.
     let resident = tables.get(Table::Evidence, address_key(zone, &device.address).as_bytes())?;
     if resident.is_some_and(|id| id != device.id.as_bytes()) {
         return Ok(false);
     }
-    is_here(tables, device, here, zone)
+    is_in_zone(tables, device, here, zone)
 }
 
 /// Whether a device is the one that a node `here` meets at its address in a unit of this zone: the same address in two
@@ -151,17 +153,17 @@ pub fn is_read(
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn is_here(
-    tables: &(impl Read + ?Sized),
+pub fn is_in_zone(
+    tables: &(impl TableRead + ?Sized),
     device: &DeviceRow,
     here: &str,
     zone: &str,
-) -> Result<bool, Fault> {
-    Ok(device.zone == zone || reader(tables, device)?.as_deref() == Some(here))
+) -> Result<bool, TableError> {
+    Ok(device.zone == zone || reader_zone(tables, device)?.as_deref() == Some(here))
 }
 
 /// The zone of whoever read a device last.
-fn reader(tables: &(impl Read + ?Sized), device: &DeviceRow) -> Result<Option<String>, Fault> {
+fn reader_zone(tables: &(impl TableRead + ?Sized), device: &DeviceRow) -> Result<Option<String>, TableError> {
     Ok(match device.zone.as_str() {
         ANY_ZONE => rows::member(tables, NodeId(device.node))?.map(|member| member.zone),
         zone => Some(zone.to_owned()),
@@ -210,30 +212,33 @@ mod tests {
             }
         });
         let exclude = ["10.0.0.9/32".parse().unwrap()];
-        let why = |zone, host| unread(&tables, &exclude, &device(zone, host, Via::SnmpV2c)).unwrap();
+        let why = |zone, host| unread_reason(&tables, &exclude, &device(zone, host, Via::SnmpV2c)).unwrap();
         assert_eq!((why("any", 5), why("any", 70)), (None, None));
-        assert_eq!(why("any", 9), Some(Unread::Excluded));
-        assert_eq!(why("any", 130), Some(Unread::Unowned));
-        assert_eq!([why("any", 165), why("any", 200)], [Some(Unread::Unsearched); 2], "read at hq");
-        assert_eq!(why("hq", 5), Some(Unread::Unsearched), "a node of another zone has it");
+        assert_eq!(why("any", 9), Some(UnreadReason::Excluded));
+        assert_eq!(why("any", 130), Some(UnreadReason::Unowned));
+        assert_eq!([why("any", 165), why("any", 200)], [Some(UnreadReason::Unsearched); 2], "read at hq");
+        assert_eq!(why("hq", 5), Some(UnreadReason::Unsearched), "a node of another zone has it");
         assert_eq!(why("plant", 5), None);
 
         let mut lengths = Vec::new();
         for prefix in ["10.0.0.0/26", "10.0.0.128/27", "10.0.0.64/26", "fd00::/64", "no prefix"] {
-            note_length(&mut lengths, prefix);
+            record_prefix_len(&mut lengths, prefix);
         }
         assert_eq!(lengths, [26, 27, 192]);
         for (zone, host) in
             ["any", "hq", "plant"].into_iter().flat_map(|zone| [5, 70, 130, 165].map(|n| (zone, n)))
         {
             let device = device(zone, host, Via::SnmpV2c);
-            assert_eq!(unread_among(&tables, (&exclude, &lengths), &device).unwrap(), why(zone, host));
+            assert_eq!(
+                unread_reason_with_lengths(&tables, (&exclude, &lengths), &device).unwrap(),
+                why(zone, host)
+            );
         }
 
         let named = DeviceRow { unit: "hq:10.0.0.64/26".into(), ..device("any", 200, Via::SnmpV2c) };
-        assert_eq!(unread(&tables, &exclude, &named).unwrap(), None, "its row may be behind");
+        assert_eq!(unread_reason(&tables, &exclude, &named).unwrap(), None, "its row may be behind");
         let nowhere = DeviceRow { address: String::new(), ..named };
-        assert_eq!(unread(&tables, &exclude, &nowhere).unwrap(), None);
+        assert_eq!(unread_reason(&tables, &exclude, &nowhere).unwrap(), None);
     }
 
     #[test]
@@ -254,18 +259,21 @@ mod tests {
             let why = ["[fd00::5]:161", "[fd00::105]:161", "[fd00::205]:161"].map(|address| {
                 let (address, unit) = (address.to_owned(), unit.to_owned());
                 let device = DeviceRow { address, unit, ..device("hq", 5, Via::SnmpV2c) };
-                unread(&tables, &[], &device).unwrap()
+                unread_reason(&tables, &[], &device).unwrap()
             });
-            assert_eq!(why, [None, Some(Unread::Unsearched), None], "{unit}");
+            assert_eq!(why, [None, Some(UnreadReason::Unsearched), None], "{unit}");
         }
     }
 
     #[test]
     fn a_printer_on_a_cable_is_read_whatever_is_said_of_its_nodes_address() {
         let (tables, exclude) = (MemoryTables::default(), ["10.0.0.11/32".parse().unwrap()]);
-        let why = |exclude: &[IpNet], via| unread(&tables, exclude, &device("hq", 11, via)).unwrap();
-        assert_eq!((why(&exclude, Via::SnmpV2c), why(&exclude, Via::Usb)), (Some(Unread::Excluded), None));
-        assert_eq!((why(&[], Via::SnmpV2c), why(&[], Via::Usb)), (Some(Unread::Unsearched), None));
+        let why = |exclude: &[IpNet], via| unread_reason(&tables, exclude, &device("hq", 11, via)).unwrap();
+        assert_eq!(
+            (why(&exclude, Via::SnmpV2c), why(&exclude, Via::Usb)),
+            (Some(UnreadReason::Excluded), None)
+        );
+        assert_eq!((why(&[], Via::SnmpV2c), why(&[], Via::Usb)), (Some(UnreadReason::Unsearched), None));
     }
 
     #[test]
@@ -274,7 +282,7 @@ mod tests {
             ["any:10.0.0.0/24", "hq:10.0.1.64/26", "any:fd00::/64", "any:fd00::7/128", "any:10.0.2.9/32"]
                 .map(|unit| unit.parse().unwrap())
                 .to_vec();
-        let ground = Ground::of(units.iter());
+        let ground = UnitIndex::of(units.iter());
         for (address, unit) in [
             ("10.0.0.255", Some(0)),
             ("10.0.1.64", Some(1)),
@@ -284,8 +292,8 @@ mod tests {
             ("fd00::7", Some(3)),
             ("fd00:0:0:1::7", None),
         ] {
-            assert_eq!(ground.at(address.parse().unwrap()), unit.map(|at| &units[at]), "{address}");
+            assert_eq!(ground.unit_at(address.parse().unwrap()), unit.map(|at| &units[at]), "{address}");
         }
-        assert_eq!(Ground::default().at("10.0.0.1".parse().unwrap()), None);
+        assert_eq!(UnitIndex::default().unit_at("10.0.0.1".parse().unwrap()), None);
     }
 }

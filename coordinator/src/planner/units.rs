@@ -6,8 +6,8 @@ use ipnet::IpNet;
 use quire_proto::address::MIN_V6_PREFIX;
 use quire_proto::id::{ANY_ZONE, UnitId};
 
-use crate::discovery::segments::Wanted;
-use crate::planner::ip_set::Extent;
+use crate::discovery::segments::SegmentSelection;
+use crate::planner::ip_set::IpSet;
 use crate::settings::{Segment, Settings};
 
 /// What one unit covers.
@@ -22,13 +22,13 @@ pub struct UnitSpec {
 }
 
 /// The longest pieces: 256 addresses, a /24 or a /120.
-pub(crate) const V4_UNIT: u8 = 24;
-const V6_UNIT: u8 = 120;
+pub(crate) const V4_UNIT_PREFIX_LEN: u8 = 24;
+const V6_UNIT_PREFIX_LEN: u8 = 120;
 
 /// Units of a plan at most, four times those of 10.0.0.0/8: each takes some 500 octets while the leader plans. Of 0.0.0.0/0 there
 /// would be 16 million, and one leader after the other would die of it. Settings that name more are refused; found
 /// segments get what is left.
-pub const MOST_UNITS: usize = 4 << 16;
+pub const MAX_UNITS: usize = 4 << 16;
 
 /// The units that the settings ask for.
 pub fn units(settings: &Settings) -> BTreeMap<UnitId, UnitSpec> {
@@ -37,25 +37,25 @@ pub fn units(settings: &Settings) -> BTreeMap<UnitId, UnitSpec> {
 
 /// The units of the settings, and those of found segments in what these leave. What the operator refused is in none, also
 /// where the settings name it, or something around it.
-pub fn units_with(settings: &Settings, found: &Wanted) -> BTreeMap<UnitId, UnitSpec> {
+pub fn units_with_found(settings: &Settings, found: &SegmentSelection) -> BTreeMap<UnitId, UnitSpec> {
     let named = &settings.discovery.segments;
-    let mut cutter = Cutter::new(&settings.discovery.exclude);
-    for refused in &found.leave {
+    let mut cutter = UnitCutter::new(&settings.discovery.exclude);
+    for refused in &found.refused {
         // Any node may get the units of a segment without a zone, those of this one, too.
         for zone in [refused.zone.as_str(), ANY_ZONE] {
-            cutter.taken.entry(zone).or_default().insert_all(refused.prefix);
+            cutter.taken.entry(zone).or_default().insert_prefix(refused.prefix);
         }
     }
     cutter.cut(named);
     // A segment without a zone is everybody's, but for what was refused in some zone: that may be another network elsewhere.
-    let refused = Extent::of(&found.leave.iter().map(|refused| refused.prefix).collect::<Vec<_>>());
+    let refused = IpSet::of(&found.refused.iter().map(|refused| refused.prefix).collect::<Vec<_>>());
     let mut everybodys = Vec::new();
     for named in named.iter().filter(|named| named.zone == ANY_ZONE) {
-        refused.carve(named.prefix, &mut everybodys);
+        refused.subtract_from(named.prefix, &mut everybodys);
     }
     for zone in found.search.iter().map(|segment| segment.zone.as_str()).collect::<BTreeSet<_>>() {
         let before = cutter.taken.entry(zone).or_default();
-        everybodys.iter().for_each(|prefix| before.insert_all(*prefix));
+        everybodys.iter().for_each(|prefix| before.insert_prefix(*prefix));
     }
     cutter.cut(&found.search);
     cutter.units
@@ -67,21 +67,21 @@ pub fn units_with(settings: &Settings, found: &Wanted) -> BTreeMap<UnitId, UnitS
 /// without a zone leaves out what segments with one cover. What is excluded as a whole drops out; of
 /// what is excluded in part, the owner of the unit leaves the excluded addresses alone.
 pub fn units_of(segments: &[Segment], exclude: &[IpNet]) -> BTreeMap<UnitId, UnitSpec> {
-    let mut cutter = Cutter::new(exclude);
+    let mut cutter = UnitCutter::new(exclude);
     cutter.cut(segments);
     cutter.units
 }
 
 /// Segments being cut.
-struct Cutter<'s> {
-    excluded: Extent,
-    taken: BTreeMap<&'s str, Extent>,
+struct UnitCutter<'s> {
+    excluded: IpSet,
+    taken: BTreeMap<&'s str, IpSet>,
     units: BTreeMap<UnitId, UnitSpec>,
 }
 
-impl<'s> Cutter<'s> {
+impl<'s> UnitCutter<'s> {
     fn new(exclude: &[IpNet]) -> Self {
-        Cutter { excluded: Extent::of(exclude), taken: BTreeMap::new(), units: BTreeMap::new() }
+        UnitCutter { excluded: IpSet::of(exclude), taken: BTreeMap::new(), units: BTreeMap::new() }
     }
 
     /// Cuts what was not taken before.
@@ -94,22 +94,22 @@ impl<'s> Cutter<'s> {
             let before = self.taken.entry(zone).or_default();
             for chunk in chunks(segment.prefix.trunc()) {
                 let mut pieces = Vec::new();
-                match is_known_only(chunk) {
+                match is_neighbours_only(chunk) {
                     // Only known addresses are asked of it; whoever asks leaves those to the units inside it.
                     true if before.covers(chunk) => {}
                     true => pieces.push(chunk),
-                    false => before.carve(chunk, &mut pieces),
+                    false => before.subtract_from(chunk, &mut pieces),
                 }
                 for prefix in pieces.into_iter().filter(|piece| !self.excluded.covers(*piece)) {
-                    if self.units.len() >= MOST_UNITS {
+                    if self.units.len() >= MAX_UNITS {
                         return;
                     }
                     let spec = UnitSpec { zone: zone.to_owned(), prefix, segment: segment.prefix };
                     self.units.insert(UnitId::new(zone, prefix), spec);
                 }
             }
-            before.insert_all(segment.prefix);
-            self.taken.entry(ANY_ZONE).or_default().insert_all(segment.prefix);
+            before.insert_prefix(segment.prefix);
+            self.taken.entry(ANY_ZONE).or_default().insert_prefix(segment.prefix);
         }
     }
 }
@@ -117,23 +117,23 @@ impl<'s> Cutter<'s> {
 /// An IPv6 prefix that nobody can sweep is one unit: of it only the addresses are asked that routers and kernels know.
 fn chunks(prefix: IpNet) -> Box<dyn Iterator<Item = IpNet>> {
     match prefix.subnets(unit_length(prefix)) {
-        Ok(pieces) if !is_known_only(prefix) => Box::new(pieces),
+        Ok(pieces) if !is_neighbours_only(prefix) => Box::new(pieces),
         // Already longer than a unit.
         Ok(_) | Err(_) => Box::new(std::iter::once(prefix)),
     }
 }
 
 /// How many [`chunks`] a prefix has.
-pub(crate) fn units_in(prefix: IpNet) -> u64 {
-    if is_known_only(prefix) { 1 } else { 1 << unit_length(prefix).saturating_sub(prefix.prefix_len()) }
+pub(crate) fn unit_count(prefix: IpNet) -> u64 {
+    if is_neighbours_only(prefix) { 1 } else { 1 << unit_length(prefix).saturating_sub(prefix.prefix_len()) }
 }
 
 fn unit_length(prefix: IpNet) -> u8 {
-    if prefix.max_prefix_len() == 32 { V4_UNIT } else { V6_UNIT }
+    if prefix.max_prefix_len() == 32 { V4_UNIT_PREFIX_LEN } else { V6_UNIT_PREFIX_LEN }
 }
 
 /// True for prefixes of which only known addresses are asked: IPv6 shorter than a /116.
-pub fn is_known_only(prefix: IpNet) -> bool {
+pub fn is_neighbours_only(prefix: IpNet) -> bool {
     prefix.max_prefix_len() == 128 && prefix.prefix_len() < MIN_V6_PREFIX
 }
 
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn no_segment_is_too_large_for_a_leader() {
         let all = units_of(&[segment("any", "0.0.0.0/0"), segment("any", "192.168.0.0/24")], &[]);
-        assert_eq!(all.len(), MOST_UNITS);
+        assert_eq!(all.len(), MAX_UNITS);
         assert!(all.contains_key(&UnitId::new("any", net("192.168.0.0/24"))), "the small one comes first");
     }
 
@@ -185,8 +185,8 @@ mod tests {
     #[test]
     fn units_leave_out_no_host_of_their_segments() {
         use crate::planner::ip_set::unit_hosts;
-        use quire_proto::address::Target;
-        let whole: BTreeSet<_> = Target::Prefix(net("10.1.0.0/22"), None).hosts().collect();
+        use quire_proto::address::ScanTarget;
+        let whole: BTreeSet<_> = ScanTarget::Prefix(net("10.1.0.0/22"), None).hosts().collect();
         assert!(whole.len() == 1_022 && whole.contains(&"10.1.1.255".parse().unwrap()));
         let carved = ["10.1.0.7/32", "10.1.1.0/32", "10.1.2.255/32", "10.1.3.128/31"];
         for inner in carved
@@ -216,7 +216,7 @@ mod tests {
         let text = "[discovery]\nsegments = [\"10.1.0.0/24\", { prefix = \"10.2.0.0/24\", zone = \"b\" }]\n\
                     exclude = [\"10.6.0.0/24\"]";
         let settings = Settings::parse(text).unwrap();
-        let found = Wanted {
+        let found = SegmentSelection {
             search: vec![
                 segment("a", "10.1.0.0/23"),
                 segment("a", "10.2.0.0/24"),
@@ -226,9 +226,9 @@ mod tests {
                 segment("a", "fd00:1::7/128"),
                 segment("b", "10.1.0.128/25"),
             ],
-            leave: vec![segment("a", "10.1.1.128/25"), segment("b", "10.9.0.0/24")],
+            refused: vec![segment("a", "10.1.1.128/25"), segment("b", "10.9.0.0/24")],
         };
-        let cut: Vec<String> = units_with(&settings, &found).keys().map(ToString::to_string).collect();
+        let cut: Vec<String> = units_with_found(&settings, &found).keys().map(ToString::to_string).collect();
         assert_eq!(
             cut,
             [
@@ -240,7 +240,7 @@ mod tests {
                 "b:10.2.0.0/24"
             ]
         );
-        assert_eq!(units_with(&settings, &Wanted::default()), units(&settings));
+        assert_eq!(units_with_found(&settings, &SegmentSelection::default()), units(&settings));
     }
 
     #[test]
@@ -248,15 +248,15 @@ mod tests {
         let zoned = |prefix, zone| format!("{{ prefix = \"{prefix}\", zone = \"{zone}\" }}");
         let (refused, elsewhere) = (zoned("10.2.0.0/24", "hq"), zoned("10.3.0.0/24", "hq"));
         let text = format!("[discovery]\nsegments = [\"10.1.0.0/22\", {refused}, {elsewhere}]");
-        let found = Wanted {
+        let found = SegmentSelection {
             search: vec![segment("plant", "10.1.1.0/24"), segment("plant", "10.1.2.0/24")],
-            leave: vec![
+            refused: vec![
                 segment("hq", "10.1.1.0/24"),
                 segment("hq", "10.2.0.0/16"),
                 segment("plant", "10.3.0.0/24"),
             ],
         };
-        let cut = units_with(&Settings::parse(&text).unwrap(), &found);
+        let cut = units_with_found(&Settings::parse(&text).unwrap(), &found);
         let cut: Vec<String> = cut.keys().map(ToString::to_string).collect();
         let any = ["any:10.1.0.0/24", "any:10.1.2.0/24", "any:10.1.3.0/24"];
         assert_eq!(cut, [&any[..], &["hq:10.3.0.0/24", "plant:10.1.1.0/24"]].concat());

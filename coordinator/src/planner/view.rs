@@ -3,12 +3,12 @@
 use quire_proto::id::{Epoch, Millis, NodeId, UnitId};
 use quire_proto::store::{Grant, Member, Plan, SegmentRow, UnitRow};
 
-use super::{Change, CurrentUnit, NodeView, Placement, PlanView, units_with};
+use super::{CurrentUnit, NodeView, PlanChange, PlanView, ResolvedPlacement, units_with_found};
 use crate::discovery::segments;
-use crate::planner::topology::{Reach, ReachMap};
+use crate::planner::topology::{ReachMap, SegmentReach};
 use crate::settings::{self, Settings};
 use crate::store::rows;
-use crate::store::tables::{Fault, Read};
+use crate::store::tables::{TableError, TableRead};
 
 impl PlanView {
     /// The view at `now`, with what the caller knows of the nodes.
@@ -16,19 +16,19 @@ impl PlanView {
     /// # Errors
     /// When the store fails or a row is damaged.
     pub fn read(
-        tables: &impl Read,
+        tables: &impl TableRead,
         settings: &Settings,
         nodes: Vec<NodeView>,
         now: Millis,
-    ) -> Result<PlanView, Fault> {
+    ) -> Result<PlanView, TableError> {
         let segments = rows::segments(tables)?;
         let (reach, links) = rows::reach_map(tables)?;
         let reach = with_found(reach, &segments);
         let members = rows::members(tables)?;
-        let found = segments::wanted(&segments, &settings.discovery, &reach, &segments::zones(&members));
+        let found = segments::select(&segments, &settings.discovery, &reach, &segments::zones(&members));
         Ok(PlanView {
             current: rows::units(tables)?.into_iter().filter_map(current_unit).collect(),
-            wanted: units_with(settings, &found),
+            wanted: units_with_found(settings, &found),
             nodes,
             placements: placements(settings, &members),
             reach,
@@ -55,11 +55,11 @@ impl NodeView {
 }
 
 /// The command that makes changes, under a claim.
-pub fn command(claim: Epoch, changes: &[Change]) -> Plan {
+pub fn to_command(claim: Epoch, changes: &[PlanChange]) -> Plan {
     let mut plan = Plan { claim: claim.0, ..Plan::default() };
     for change in changes {
         match change {
-            Change::Grant { unit, node, spec, cost, hops, hand_over } => plan.grants.push(Grant {
+            PlanChange::Grant { unit, node, spec, cost, hops, hand_over } => plan.grants.push(Grant {
                 unit: unit.to_string(),
                 node: node.0,
                 zone: spec.zone.clone(),
@@ -69,7 +69,7 @@ pub fn command(claim: Epoch, changes: &[Change]) -> Plan {
                 hops: *hops,
                 hand_over: *hand_over,
             }),
-            Change::Drop { unit } => plan.drop_units.push(unit.to_string()),
+            PlanChange::Drop { unit } => plan.drop_units.push(unit.to_string()),
         }
     }
     plan
@@ -81,10 +81,10 @@ pub fn command(claim: Epoch, changes: &[Change]) -> Plan {
 /// # Errors
 /// When the store fails or a row is damaged.
 pub fn count_units(
-    tables: &(impl Read + ?Sized),
+    tables: &(impl TableRead + ?Sized),
     plan: Epoch,
     known: &mut (Epoch, u64),
-) -> Result<u64, Fault> {
+) -> Result<u64, TableError> {
     if known.0 != plan {
         *known = (plan, rows::units(tables)?.len() as u64);
     }
@@ -110,7 +110,7 @@ fn with_found(mut map: ReachMap, found: &[SegmentRow]) -> ReachMap {
         let Ok(segment) = row.prefix.parse() else { continue };
         for way in &row.ways {
             let Some(found) = way.found.as_ref().filter(|found| !found.at_least) else { continue };
-            let told = Reach { hops: Some(found.hops), reachable: true, ..Reach::default() };
+            let told = SegmentReach { hops: Some(found.hops), reachable: true, ..SegmentReach::default() };
             map.entry(segment).or_default().entry(NodeId(way.node)).or_insert(told);
         }
     }
@@ -118,9 +118,9 @@ fn with_found(mut map: ReachMap, found: &[SegmentRow]) -> ReachMap {
 }
 
 /// The operator's placements with ids for names; nodes that are no members are left out.
-pub(super) fn placements(settings: &Settings, members: &[Member]) -> Vec<Placement> {
+pub(super) fn placements(settings: &Settings, members: &[Member]) -> Vec<ResolvedPlacement> {
     let id = |name: &String| members.iter().find(|member| member.name == *name).map(|m| NodeId(m.id));
-    let placement = |wish: &settings::Placement| Placement {
+    let placement = |wish: &settings::Placement| ResolvedPlacement {
         segment: wish.segment,
         zone: wish.zone.clone(),
         pin: wish.pin.as_ref().and_then(id),
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn what_was_measured_stands_above_what_was_told() {
         let found = [found("10.2.0.0/24", 1, 2), found("10.3.0.0/24", 2, 3)];
-        let way = Reach { hops: Some(4), reachable: true, ..Reach::default() };
+        let way = SegmentReach { hops: Some(4), reachable: true, ..SegmentReach::default() };
         let measured = ReachMap::from([("10.2.0.0/24".parse().unwrap(), [(NodeId(1), way)].into())]);
         let map = with_found(measured, &found);
         assert_eq!(map[&"10.2.0.0/24".parse().unwrap()][&NodeId(1)].hops, Some(4));

@@ -16,22 +16,22 @@ use quire_proto::store::{
 
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows;
-use crate::store::tables::{Fault, Overlay, ReadExt as _, Table};
-use rollout::{Tally, Verdict};
+use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
+use rollout::{RolloutVerdict, RunCounts};
 
 /// Profiles that a cluster keeps: with 64 KB in each of three versions at most 48 MB, in practice some hundred KB.
-pub const MOST: usize = 256;
+pub const MAX_PROFILES: usize = 256;
 /// Longest source, octets; a profile of a family has 2 to 5 KB.
-pub const LONGEST_SOURCE: usize = 64 * 1024;
+pub const MAX_SOURCE_BYTES: usize = 64 * 1024;
 
 /// The version that a node is to run: the one on trial where it is the node of the trial, else the one in force.
-pub fn for_node(row: &ScriptRow, node: NodeId) -> Option<ScriptVersion> {
+pub fn version_for_node(row: &ScriptRow, node: NodeId) -> Option<ScriptVersion> {
     let on_trial = row.trial.as_ref().filter(|trial| trial.node == node.0);
-    on_trial.and_then(|trial| trial.version.clone()).or_else(|| in_force(row))
+    on_trial.and_then(|trial| trial.version.clone()).or_else(|| active_version(row))
 }
 
 /// The version in force; `None` while the first is on trial, or was taken back.
-pub fn in_force(row: &ScriptRow) -> Option<ScriptVersion> {
+pub fn active_version(row: &ScriptRow) -> Option<ScriptVersion> {
     (!row.sha256.is_empty()).then(|| ScriptVersion {
         version: row.version.clone(),
         source: row.source.clone(),
@@ -43,16 +43,16 @@ pub fn in_force(row: &ScriptRow) -> Option<ScriptVersion> {
     })
 }
 
-fn put_in_force(row: &mut ScriptRow, version: Option<ScriptVersion>) {
+fn set_active_version(row: &mut ScriptRow, version: Option<ScriptVersion>) {
     let ScriptVersion { version, source, sha256, put_at_ms, by, index, counts } = version.unwrap_or_default();
     (row.version, row.source, row.sha256) = (version, source, sha256);
     (row.put_at_ms, row.by, row.index, row.counts) = (put_at_ms, by, index, counts);
 }
 
 /// All nodes' runs of a version.
-pub fn tally(counts: &[ScriptCount]) -> Tally {
-    let one = |count: &ScriptCount| Tally { runs: count.runs, failures: count.failures };
-    counts.iter().map(one).fold(Tally::default(), Tally::plus)
+pub fn total_runs(counts: &[ScriptCount]) -> RunCounts {
+    let one = |count: &ScriptCount| RunCounts { runs: count.runs, failures: count.failures };
+    counts.iter().map(one).fold(RunCounts::default(), RunCounts::plus)
 }
 
 /// Why a run of a version failed, of the node that reported last; empty where none did.
@@ -66,16 +66,16 @@ pub(crate) fn put(
     index: u64,
     at_ms: u64,
     put: &PutScript,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, TableError> {
     if put.name.is_empty() || put.sha256.len() != 32 {
         return Ok(refuse("a script needs a name and the SHA-256 of its source"));
     }
-    if put.source.len() > LONGEST_SOURCE {
-        return Ok(refuse(format!("a script has at most {LONGEST_SOURCE} octets")));
+    if put.source.len() > MAX_SOURCE_BYTES {
+        return Ok(refuse(format!("a script has at most {MAX_SOURCE_BYTES} octets")));
     }
     let before: Option<ScriptRow> = tables.row(Table::Scripts, put.name.as_bytes())?;
-    if before.is_none() && rows::scripts(tables)?.len() >= MOST {
-        return Ok(refuse(format!("there are {MOST} scripts already: remove one first")));
+    if before.is_none() && rows::scripts(tables)?.len() >= MAX_PROFILES {
+        return Ok(refuse(format!("there are {MAX_PROFILES} scripts already: remove one first")));
     }
     let mut row = before.unwrap_or_else(|| ScriptRow { name: put.name.clone(), ..ScriptRow::default() });
     let same = |version: Option<&ScriptVersion>| version.is_some_and(|v| v.sha256 == put.sha256);
@@ -97,14 +97,14 @@ pub(crate) fn put(
         counts: Vec::new(),
     };
     row.refused = None;
-    let replaced = in_force(&row).map(|old| format!(" over {}", old.version)).unwrap_or_default();
+    let replaced = active_version(&row).map(|old| format!(" over {}", old.version)).unwrap_or_default();
     let mut what = format!("put script `{}` version {}{replaced}", put.name, put.version);
     match choose_node(tables, None)?.filter(|_| !put.now) {
         Some((node, name)) => {
             row.trial = Some(ScriptTrial { version: Some(version), node, since_ms: at_ms });
             what.push_str(&format!(", on trial on node `{name}`"));
         }
-        None => succeed(&mut row, version),
+        None => promote(&mut row, version),
     }
     save(tables, &row)?;
     audit(tables, index, at_ms, &put.by, what.clone());
@@ -116,7 +116,7 @@ pub(crate) fn remove(
     index: u64,
     at_ms: u64,
     remove: &RemoveScript,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, TableError> {
     if tables.row::<ScriptRow>(Table::Scripts, remove.name.as_bytes())?.is_none() {
         return Ok(refuse(format!("no script `{}` was put", remove.name)));
     }
@@ -133,22 +133,22 @@ pub(crate) fn report(
     index: u64,
     at_ms: u64,
     report: &ReportScripts,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, TableError> {
     if rows::member(tables, NodeId(report.node))?.is_none() {
         return Ok(refuse(format!("node {} is not a member", report.node)));
     }
     let mut told = Vec::new();
     for runs in &report.runs {
         let Some(mut row) = tables.row::<ScriptRow>(Table::Scripts, runs.name.as_bytes())? else { continue };
-        add(&mut row, report, runs);
-        told.extend(settle(tables, &mut row, at_ms)?);
+        add_runs(&mut row, report, runs);
+        told.extend(evaluate_rollout(tables, &mut row, at_ms)?);
         save(tables, &row)?;
     }
-    tell(tables, index, at_ms, &told);
+    audit_changes(tables, index, at_ms, &told);
     Ok(Answer::Done(true))
 }
 
-fn add(row: &mut ScriptRow, report: &ReportScripts, runs: &ScriptRuns) {
+fn add_runs(row: &mut ScriptRow, report: &ReportScripts, runs: &ScriptRuns) {
     let on_trial = row.trial.as_mut().and_then(|trial| trial.version.as_mut());
     let counts = match on_trial.filter(|version| version.sha256 == runs.sha256) {
         Some(version) => &mut version.counts,
@@ -172,40 +172,46 @@ fn add(row: &mut ScriptRow, report: &ReportScripts, runs: &ScriptRuns) {
 }
 
 /// Looks at every trial: time passes and nodes go without anybody reporting.
-pub(crate) fn settle_all(tables: &mut Overlay<'_>, index: u64, at_ms: u64) -> Result<(), Fault> {
+pub(crate) fn evaluate_trials(tables: &mut Overlay<'_>, index: u64, at_ms: u64) -> Result<(), TableError> {
     let mut told = Vec::new();
     for mut row in rows::scripts(tables)?.into_iter().filter(|row| row.trial.is_some()) {
         let before = row.clone();
-        told.extend(settle(tables, &mut row, at_ms)?);
+        told.extend(evaluate_rollout(tables, &mut row, at_ms)?);
         if row != before {
             save(tables, &row)?;
         }
     }
-    tell(tables, index, at_ms, &told);
+    audit_changes(tables, index, at_ms, &told);
     Ok(())
 }
 
 /// Ends or moves a trial, or takes back what is in force, where that is due. Says what it did.
-fn settle(tables: &Overlay<'_>, row: &mut ScriptRow, at_ms: u64) -> Result<Option<String>, Fault> {
-    let Some(trial) = row.trial.clone() else { return Ok(watch(row, at_ms)) };
+fn evaluate_rollout(
+    tables: &Overlay<'_>,
+    row: &mut ScriptRow,
+    at_ms: u64,
+) -> Result<Option<String>, TableError> {
+    let Some(trial) = row.trial.clone() else { return Ok(roll_back_if_failing(row, at_ms)) };
     let version = trial.version.unwrap_or_default();
-    let (new, old) = (tally(&version.counts), tally(&row.counts));
+    let (new, old) = (total_runs(&version.counts), total_runs(&row.counts));
     let (name, number) = (row.name.clone(), version.version.clone());
-    match rollout::of_trial(new, old, at_ms.saturating_sub(trial.since_ms)) {
-        Verdict::Keep => {
+    match rollout::evaluate_trial(new, old, at_ms.saturating_sub(trial.since_ms)) {
+        RolloutVerdict::Keep => {
             row.trial = None;
-            succeed(row, version);
-            let Tally { runs, failures } = new;
+            promote(row, version);
+            let RunCounts { runs, failures } = new;
             Ok(Some(format!("script `{name}` version {number} is in force: {runs} runs, {failures} failed")))
         }
-        Verdict::TakeBack => {
+        RolloutVerdict::RollBack => {
             row.trial = None;
-            Ok(Some(refuse_version(row, &version, old, at_ms)))
+            Ok(Some(record_rollback(row, &version, old, at_ms)))
         }
-        Verdict::Wait => {
-            let able = can_try(tables, trial.node)?;
+        RolloutVerdict::Wait => {
+            let able = can_host_trial(tables, trial.node)?;
             // A node that reads nothing learns nothing, as long as another does.
-            if able && (new.runs > 0 || devices(tables)?.get(&trial.node).is_some_and(|has| *has > 0)) {
+            if able
+                && (new.runs > 0 || devices_per_node(tables)?.get(&trial.node).is_some_and(|has| *has > 0))
+            {
                 return Ok(None);
             }
             let Some((node, on)) = choose_node(tables, (!able).then_some(trial.node))? else {
@@ -221,26 +227,26 @@ fn settle(tables: &Overlay<'_>, row: &mut ScriptRow, at_ms: u64) -> Result<Optio
 }
 
 /// Takes the version in force back where it fails more than the one before it.
-fn watch(row: &mut ScriptRow, at_ms: u64) -> Option<String> {
-    let version = in_force(row)?;
-    let old = row.before.as_ref().map(|before| tally(&before.counts)).unwrap_or_default();
-    match rollout::in_force(tally(&version.counts), old) {
-        Verdict::TakeBack => {
+fn roll_back_if_failing(row: &mut ScriptRow, at_ms: u64) -> Option<String> {
+    let version = active_version(row)?;
+    let old = row.before.as_ref().map(|before| total_runs(&before.counts)).unwrap_or_default();
+    match rollout::evaluate_active(total_runs(&version.counts), old) {
+        RolloutVerdict::RollBack => {
             let before = row.before.take();
-            put_in_force(row, before);
-            Some(refuse_version(row, &version, old, at_ms))
+            set_active_version(row, before);
+            Some(record_rollback(row, &version, old, at_ms))
         }
-        Verdict::Wait | Verdict::Keep => None,
+        RolloutVerdict::Wait | RolloutVerdict::Keep => None,
     }
 }
 
-fn succeed(row: &mut ScriptRow, version: ScriptVersion) {
-    row.before = in_force(row);
-    put_in_force(row, Some(version));
+fn promote(row: &mut ScriptRow, version: ScriptVersion) {
+    row.before = active_version(row);
+    set_active_version(row, Some(version));
 }
 
-fn refuse_version(row: &mut ScriptRow, version: &ScriptVersion, old: Tally, at_ms: u64) -> String {
-    let Tally { runs, failures } = tally(&version.counts);
+fn record_rollback(row: &mut ScriptRow, version: &ScriptVersion, old: RunCounts, at_ms: u64) -> String {
+    let RunCounts { runs, failures } = total_runs(&version.counts);
     let why = format!("{failures} of {runs} runs failed, of the one before {} of {}", old.failures, old.runs);
     let what = format!("took back script `{}` version {}: {why}", row.name, version.version);
     row.refused = Some(ScriptVerdict {
@@ -256,7 +262,7 @@ fn refuse_version(row: &mut ScriptRow, version: &ScriptVersion, old: Tally, at_m
 }
 
 /// True while a node reads devices and is heard.
-fn can_try(tables: &Overlay<'_>, node: u64) -> Result<bool, Fault> {
+fn can_host_trial(tables: &Overlay<'_>, node: u64) -> Result<bool, TableError> {
     let meta = rows::meta(tables)?;
     let member = rows::member(tables, NodeId(node))?;
     Ok(member.is_some_and(|member| !member.witness && !member.draining && is_heard(&meta, node)))
@@ -264,11 +270,11 @@ fn can_try(tables: &Overlay<'_>, node: u64) -> Result<bool, Fault> {
 
 /// The claims tell who is heard; before the first that did, everybody counts.
 fn is_heard(meta: &Meta, node: u64) -> bool {
-    meta.heard.is_empty() || rows::heard(meta, node).is_some()
+    meta.heard.is_empty() || rows::node_liveness(meta, node).is_some()
 }
 
 /// How many devices each node reads.
-fn devices(tables: &Overlay<'_>) -> Result<BTreeMap<u64, u64>, Fault> {
+fn devices_per_node(tables: &Overlay<'_>) -> Result<BTreeMap<u64, u64>, TableError> {
     let mut devices = BTreeMap::new();
     for unit in rows::units(tables)? {
         *devices.entry(unit.node).or_default() += u64::from(unit.devices);
@@ -277,8 +283,8 @@ fn devices(tables: &Overlay<'_>) -> Result<BTreeMap<u64, u64>, Fault> {
 }
 
 /// The node that has the most devices, of equals the oldest: that one learns most. Its id and name.
-fn choose_node(tables: &Overlay<'_>, not: Option<u64>) -> Result<Option<(u64, String)>, Fault> {
-    let devices = devices(tables)?;
+fn choose_node(tables: &Overlay<'_>, not: Option<u64>) -> Result<Option<(u64, String)>, TableError> {
+    let devices = devices_per_node(tables)?;
     let meta = rows::meta(tables)?;
     let members = rows::members(tables)?;
     let fit = members.into_iter().filter(|member| {
@@ -291,13 +297,13 @@ fn choose_node(tables: &Overlay<'_>, not: Option<u64>) -> Result<Option<(u64, St
     Ok(best.map(|member| (member.id, member.name)))
 }
 
-fn save(tables: &mut Overlay<'_>, row: &ScriptRow) -> Result<(), Fault> {
+fn save(tables: &mut Overlay<'_>, row: &ScriptRow) -> Result<(), TableError> {
     tables.put(Table::Scripts, row.name.as_bytes(), row);
     count_trials(tables)
 }
 
 /// So that a claim's renewal need not look for trials while there are none.
-fn count_trials(tables: &mut Overlay<'_>) -> Result<(), Fault> {
+fn count_trials(tables: &mut Overlay<'_>) -> Result<(), TableError> {
     let trials = rows::scripts(tables)?.iter().filter(|row| row.trial.is_some()).count();
     let (trials, mut meta) = (u32::try_from(trials).unwrap_or(u32::MAX), rows::meta(tables)?);
     if meta.trials != trials {
@@ -308,39 +314,39 @@ fn count_trials(tables: &mut Overlay<'_>) -> Result<(), Fault> {
 }
 
 /// One line of the audit is one entry of the log.
-fn tell(tables: &mut Overlay<'_>, index: u64, at_ms: u64, told: &[String]) {
+fn audit_changes(tables: &mut Overlay<'_>, index: u64, at_ms: u64, told: &[String]) {
     if !told.is_empty() {
         audit(tables, index, at_ms, "cluster", told.join("; "));
     }
 }
 
 /// What a listing says of a script: every version that there is of it, the one in force first.
-pub fn listing(row: &ScriptRow) -> Vec<Listed> {
+pub fn list_versions(row: &ScriptRow) -> Vec<ListedVersion> {
     let mut listed = Vec::new();
-    let one = |state: &'static str, node, version: ScriptVersion| Listed {
+    let one = |state: &'static str, node, version: ScriptVersion| ListedVersion {
         state,
         node,
-        tally: tally(&version.counts),
+        tally: total_runs(&version.counts),
         why: None,
         error: last_error(&version.counts),
         version,
     };
-    listed.extend(in_force(row).map(|version| one("active", None, version)));
+    listed.extend(active_version(row).map(|version| one("active", None, version)));
     if let Some(trial) = &row.trial {
         listed.extend(trial.version.clone().map(|version| one("trial", Some(NodeId(trial.node)), version)));
     }
     if let Some(refused) = &row.refused {
         let ScriptVerdict { version, sha256, why, at_ms, runs, failures, error } = refused.clone();
         let version = ScriptVersion { version, sha256, put_at_ms: at_ms, ..ScriptVersion::default() };
-        let tally = Tally { runs, failures };
-        listed.push(Listed { state: "taken-back", node: None, version, tally, why: Some(why), error });
+        let tally = RunCounts { runs, failures };
+        listed.push(ListedVersion { state: "taken-back", node: None, version, tally, why: Some(why), error });
     }
     listed
 }
 
 /// One version of a script.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Listed {
+pub struct ListedVersion {
     /// `active`, `trial` or `taken-back`.
     pub state: &'static str,
     /// Where it is tried.
@@ -348,7 +354,7 @@ pub struct Listed {
     /// Without a source where it was taken back.
     pub version: ScriptVersion,
     /// On all nodes.
-    pub tally: Tally,
+    pub tally: RunCounts,
     /// Why it was taken back.
     pub why: Option<String>,
     /// Why the last of its runs that failed did so; empty where none did.

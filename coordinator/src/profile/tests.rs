@@ -5,20 +5,20 @@ use quire_proto::store::command::Kind;
 use quire_proto::store::{Bootstrap, Claim, Command, Heard, Member, UnitRow, UpdateMember};
 
 use super::*;
-use crate::profile::rollout::{LEAST_MS, LONGEST_MS};
+use crate::profile::rollout::{MAX_TRIAL_MS, MIN_TRIAL_MS};
 use crate::state;
 use crate::store::tables::MemoryTables;
 
 /// A cluster of nodes 1 to 3, and the clock and index of its log.
-struct World {
+struct ProfileFixture {
     tables: MemoryTables,
     index: u64,
     at_ms: u64,
 }
 
-impl World {
-    fn new() -> World {
-        let mut world = World { tables: MemoryTables::default(), index: 0, at_ms: 1_000_000 };
+impl ProfileFixture {
+    fn new() -> ProfileFixture {
+        let mut world = ProfileFixture { tables: MemoryTables::default(), index: 0, at_ms: 1_000_000 };
         world.apply(Kind::Bootstrap(Bootstrap {
             cluster_id: vec![7; 16].into(),
             first: Some(member(1)),
@@ -66,7 +66,7 @@ impl World {
 
     /// What each of the three nodes runs.
     fn running(&self) -> [String; 3] {
-        [1, 2, 3].map(|id| for_node(&self.row(), NodeId(id)).map(|v| v.version).unwrap_or_default())
+        [1, 2, 3].map(|id| version_for_node(&self.row(), NodeId(id)).map(|v| v.version).unwrap_or_default())
     }
 }
 
@@ -87,12 +87,12 @@ fn script(name: &str, version: &str) -> PutScript {
 
 #[test]
 fn a_version_is_tried_on_one_node_and_then_in_force_on_all() {
-    let mut world = World::new();
+    let mut world = ProfileFixture::new();
     assert_eq!(world.put("1", true), "put script `a` version 1");
     assert_eq!(world.put("2", false), "put script `a` version 2 over 1, on trial on node `n1`");
     assert_eq!(world.put("2", false), "script `a` is on trial already");
     assert_eq!(world.running(), ["2", "1", "1"]);
-    world.at_ms += LEAST_MS;
+    world.at_ms += MIN_TRIAL_MS;
     world.report(1, 1, "2", 9, 0);
     assert_eq!(world.running(), ["2", "1", "1"]);
     // The same report again counts once.
@@ -106,7 +106,7 @@ fn a_version_is_tried_on_one_node_and_then_in_force_on_all() {
 
 #[test]
 fn a_version_that_fails_is_taken_back_from_its_trial() {
-    let mut world = World::new();
+    let mut world = ProfileFixture::new();
     world.put("1", true);
     world.report(2, 1, "1", 100, 1);
     world.put("2", false);
@@ -117,36 +117,36 @@ fn a_version_that_fails_is_taken_back_from_its_trial() {
     assert_eq!(refused.why, "3 of 4 runs failed, of the one before 1 of 100");
     // Its author reads why, though a good run came behind it.
     world.report(2, 2, "1", 1, 0);
-    let listed = listing(&world.row());
+    let listed = list_versions(&world.row());
     let said: Vec<_> = listed.iter().map(|listed| (listed.state, listed.error.as_str())).collect();
     assert_eq!(said, [("active", "no, said 2"), ("taken-back", "no, said 1")]);
 }
 
 #[test]
 fn a_version_that_fails_elsewhere_is_taken_back_from_everywhere() {
-    let mut world = World::new();
+    let mut world = ProfileFixture::new();
     world.put("1", true);
     world.report(1, 1, "1", 50, 0);
     world.put("2", true);
     world.report(3, 1, "2", 10, 5);
     assert_eq!(world.running(), ["1", "1", "1"]);
     // Its counts are those from before: it does not start as a beginner.
-    assert_eq!(tally(&world.row().counts), Tally { runs: 50, failures: 0 });
+    assert_eq!(total_runs(&world.row().counts), RunCounts { runs: 50, failures: 0 });
 }
 
 #[test]
 fn the_first_version_goes_back_to_none() {
-    let mut world = World::new();
+    let mut world = ProfileFixture::new();
     world.put("1", false);
     assert_eq!(world.running(), ["1", "", ""]);
     world.report(1, 1, "1", 3, 3);
     assert_eq!(world.running(), ["", "", ""]);
-    assert_eq!(listing(&world.row()).len(), 1);
+    assert_eq!(list_versions(&world.row()).len(), 1);
 }
 
 #[test]
 fn a_trial_moves_from_a_node_that_is_gone_and_ends_without_devices() {
-    let mut world = World::new();
+    let mut world = ProfileFixture::new();
     world.claim(&[1, 2, 3]);
     world.put("1", false);
     world.claim(&[2, 3]);
@@ -154,14 +154,14 @@ fn a_trial_moves_from_a_node_that_is_gone_and_ends_without_devices() {
     world.apply(Kind::UpdateMember(UpdateMember { id: 2, draining: Some(true), ..UpdateMember::default() }));
     world.claim(&[2, 3]);
     assert_eq!(world.running(), ["", "", "1"]);
-    world.at_ms += LONGEST_MS;
+    world.at_ms += MAX_TRIAL_MS;
     world.claim(&[2, 3]);
     assert_eq!(world.running(), ["1", "1", "1"]);
 }
 
 #[test]
 fn a_trial_goes_where_the_devices_are() {
-    let mut world = World::new();
+    let mut world = ProfileFixture::new();
     world.claim(&[1, 2, 3]);
     world.put("1", false);
     assert_eq!(world.running(), ["1", "", ""], "nobody has devices: the oldest");
@@ -175,7 +175,7 @@ fn a_trial_goes_where_the_devices_are() {
 
 #[test]
 fn a_script_is_removed_with_its_trial() {
-    let mut world = World::new();
+    let mut world = ProfileFixture::new();
     world.put("1", false);
     let gone = || Kind::RemoveScript(RemoveScript { name: "a".to_owned(), by: "operator".to_owned() });
     assert!(matches!(world.apply(gone()), Answer::Changes(_)));
@@ -185,13 +185,13 @@ fn a_script_is_removed_with_its_trial() {
 
 #[test]
 fn bounds_are_kept() {
-    let mut world = World::new();
-    let long = PutScript { source: "x".repeat(LONGEST_SOURCE + 1), ..script("a", "1") };
+    let mut world = ProfileFixture::new();
+    let long = PutScript { source: "x".repeat(MAX_SOURCE_BYTES + 1), ..script("a", "1") };
     let no_hash = PutScript { sha256: Vec::new().into(), ..script("a", "1") };
     for bad in [long, no_hash, script("", "1")] {
         assert!(matches!(world.apply(Kind::PutScript(bad)), Answer::Rejected(_)));
     }
-    for n in 0..MOST {
+    for n in 0..MAX_PROFILES {
         world.apply(Kind::PutScript(script(&n.to_string(), "1")));
     }
     assert!(matches!(world.apply(Kind::PutScript(script("more", "1"))), Answer::Rejected(_)));
@@ -210,7 +210,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         (1u8..6, any::<bool>()).prop_map(|(version, now)| Step::Put(version, now)),
         (1u64..4, 1u8..6, 0u64..15, 0u64..15).prop_map(|(n, v, r, f)| Step::Report(n, v, r, f)),
-        (0u64..2 * LONGEST_MS).prop_map(Step::Wait),
+        (0u64..2 * MAX_TRIAL_MS).prop_map(Step::Wait),
         prop::collection::vec(1u64..4, 0..4).prop_map(Step::Claim),
     ]
 }
@@ -220,7 +220,7 @@ proptest! {
     /// until it is put again, and the number of trials is right.
     #[test]
     fn any_story_keeps_the_rules(steps in prop::collection::vec(step(), 1..60)) {
-        let mut world = World::new();
+        let mut world = ProfileFixture::new();
         let mut serial = 0;
         for step in steps {
             match step {
@@ -235,7 +235,7 @@ proptest! {
                 Step::Claim(heard) => world.claim(&heard),
             }
             let Some(row) = world.tables.row::<ScriptRow>(Table::Scripts, b"a").unwrap() else { continue };
-            let active = in_force(&row).map(|version| version.version).unwrap_or_default();
+            let active = active_version(&row).map(|version| version.version).unwrap_or_default();
             let others = world.running().iter().filter(|version| **version != active).count();
             prop_assert!(others <= 1);
             prop_assert_eq!(rows::meta(&world.tables).unwrap().trials > 0, row.trial.is_some());

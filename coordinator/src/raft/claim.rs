@@ -20,7 +20,7 @@ pub const RENEW_EVERY_MS: u64 = 1_000;
 /// Milliseconds after a refusal or failure before the next attempt.
 pub const RETRY_AFTER_MS: u64 = 100;
 /// Milliseconds after which an unanswered proposal is given up; a late answer still counts.
-pub const ANSWER_WITHIN_MS: u64 = 1_000;
+pub const PROPOSAL_TIMEOUT_MS: u64 = 1_000;
 
 /// What to propose. Handed back with its outcome, so that late ones find their place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub struct ProposeClaim {
 
 /// The claim core of one node.
 #[derive(Clone, Debug, Default)]
-pub struct Claim {
+pub struct ClaimLease {
     leadership: Option<Leadership>,
 }
 
@@ -48,10 +48,10 @@ struct Leadership {
     next_at: Millis,
 }
 
-impl Claim {
+impl ClaimLease {
     /// Not the leader, nothing held.
     pub fn new() -> Self {
-        Claim::default()
+        ClaimLease::default()
     }
 
     /// Raft says whether this node leads, and in which term. A new term starts from nothing.
@@ -69,7 +69,7 @@ impl Claim {
     pub fn poll(&mut self, now: Millis) -> Option<ProposeClaim> {
         let leadership = self.leadership.as_mut()?;
         if let Some(sent) = leadership.in_flight
-            && now.0 < sent.sent_at.0.saturating_add(ANSWER_WITHIN_MS)
+            && now.0 < sent.sent_at.0.saturating_add(PROPOSAL_TIMEOUT_MS)
         {
             return None;
         }
@@ -133,8 +133,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn leader() -> Claim {
-        let mut claim = Claim::new();
+    fn leader() -> ClaimLease {
+        let mut claim = ClaimLease::new();
         claim.handle_leadership(Some(5), Millis(1_000));
         claim
     }
@@ -237,7 +237,7 @@ mod tests {
         /// sent less than a lease ago.
         #[test]
         fn a_held_claim_has_a_fresh_committed_renewal(steps in steps()) {
-            let (mut claim, mut now, mut term) = (Claim::new(), Millis(0), None);
+            let (mut claim, mut now, mut term) = (ClaimLease::new(), Millis(0), None);
             let (mut waiting, mut committed, mut log) = (Vec::new(), Vec::new(), 100);
             for step in steps {
                 match step {

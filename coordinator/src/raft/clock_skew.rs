@@ -13,50 +13,51 @@ use std::time::Duration;
 use quire_proto::id::{Millis, NodeId};
 
 /// Clocks that are no further apart agree, milliseconds: an answer that took seconds tells no more closely.
-pub const APART_MS: u64 = 10_000;
+pub const SKEW_TOLERANCE_MS: u64 = 10_000;
 /// So long counts what a member said, milliseconds. It is heard several times a second.
-const FRESH_MS: u64 = 5_000;
+const MAX_REPORT_AGE_MS: u64 = 5_000;
 
 /// What others said of their clocks. Each is kept as its time when this machine's steady clock began, milliseconds: so it stays
 /// right when this machine's own is set.
 #[derive(Clone, Debug, Default)]
-pub struct Clocks {
+pub struct PeerClocks {
     /// With the steady time of the answer.
     members: BTreeMap<NodeId, (i64, Millis)>,
     web_admin: Option<i64>,
 }
 
 /// Dates in milliseconds fit for 292 million years; what does not is no time.
-fn less(one: u64, other: u64) -> i64 {
+fn signed_diff(one: u64, other: u64) -> i64 {
     i64::try_from(one).unwrap_or(0).saturating_sub(i64::try_from(other).unwrap_or(0))
 }
 
 /// A difference that says something, else 0.
-fn told(off_ms: i64) -> i64 {
-    if off_ms.unsigned_abs() > APART_MS { off_ms } else { 0 }
+fn significant_skew(off_ms: i64) -> i64 {
+    if off_ms.unsigned_abs() > SKEW_TOLERANCE_MS { off_ms } else { 0 }
 }
 
-impl Clocks {
+impl PeerClocks {
     /// A member told its time, `at_ms`, in an answer that came at `now` by the steady clock and took so long; 0 is not told.
     pub fn handle_member(&mut self, node: NodeId, at_ms: u64, took: Duration, now: Millis) {
         let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         // A pause of either side makes an answer long, and tells nothing of clocks.
-        if at_ms > 0 && took_ms < APART_MS {
+        if at_ms > 0 && took_ms < SKEW_TOLERANCE_MS {
             // Half of the way there, half back.
-            self.members.insert(node, (less(at_ms.saturating_add(took_ms / 2), now.0), now));
+            self.members.insert(node, (signed_diff(at_ms.saturating_add(took_ms / 2), now.0), now));
         }
     }
 
     /// The Web Admin told its time in a message that came at `now` by the steady clock; 0 is not told.
     pub fn handle_web_admin(&mut self, at_ms: u64, now: Millis) {
-        self.web_admin = (at_ms > 0).then(|| less(at_ms, now.0)).or(self.web_admin);
+        self.web_admin = (at_ms > 0).then(|| signed_diff(at_ms, now.0)).or(self.web_admin);
     }
 
     /// The nodes whose clocks are wrong, and how far they are ahead, milliseconds. `me` asks, and its own says `at_ms` at `now` by the
     /// steady clock.
-    pub fn wrong(&self, me: NodeId, at_ms: Millis, now: Millis) -> BTreeMap<NodeId, i64> {
-        let fresh = self.members.iter().filter(|(_, (_, then))| now.0.saturating_sub(then.0) < FRESH_MS);
-        let own = less(at_ms.0, now.0);
+    pub fn skewed_nodes(&self, me: NodeId, at_ms: Millis, now: Millis) -> BTreeMap<NodeId, i64> {
+        let fresh =
+            self.members.iter().filter(|(_, (_, then))| now.0.saturating_sub(then.0) < MAX_REPORT_AGE_MS);
+        let own = signed_diff(at_ms.0, now.0);
         let mut clocks: BTreeMap<NodeId, i64> = fresh.map(|(node, (clock, _))| (*node, *clock)).collect();
         clocks.insert(me, own);
         let mut sorted: Vec<i64> = clocks.values().copied().collect();
@@ -65,7 +66,7 @@ impl Clocks {
         let middle = sorted[(sorted.len() - 1) / 2..=sorted.len() / 2].iter();
         let right = middle.min_by_key(|clock| clock.abs_diff(own)).copied().unwrap_or(own);
         clocks.retain(|_, clock| {
-            *clock = told(clock.saturating_sub(right));
+            *clock = significant_skew(clock.saturating_sub(right));
             *clock != 0
         });
         clocks
@@ -74,7 +75,7 @@ impl Clocks {
     /// How far the Web Admin's clock is ahead of this machine's, milliseconds, which says `at_ms` at `now` by the steady clock; 0 where
     /// that is too little to tell.
     pub fn web_admin_off_ms(&self, at_ms: Millis, now: Millis) -> i64 {
-        self.web_admin.map_or(0, |clock| told(clock.saturating_sub(less(at_ms.0, now.0))))
+        self.web_admin.map_or(0, |clock| significant_skew(clock.saturating_sub(signed_diff(at_ms.0, now.0))))
     }
 }
 
@@ -92,11 +93,11 @@ mod tests {
 
     /// Of node 1, which leads, and of those from 2 on that told their clocks.
     fn wrong(ahead_ms: &[i64]) -> Vec<(u64, i64)> {
-        let mut clocks = Clocks::default();
+        let mut clocks = PeerClocks::default();
         for (node, ahead_ms) in (2..).zip(ahead_ms) {
             clocks.handle_member(NodeId(node), told(*ahead_ms), Duration::ZERO, NOW);
         }
-        clocks.wrong(NodeId(1), NOON, NOW).into_iter().map(|(node, off_ms)| (node.0, off_ms)).collect()
+        clocks.skewed_nodes(NodeId(1), NOON, NOW).into_iter().map(|(node, off_ms)| (node.0, off_ms)).collect()
     }
 
     #[test]
@@ -110,20 +111,20 @@ mod tests {
 
     #[test]
     fn who_is_silent_or_slow_or_tells_no_time_does_not_count() {
-        let mut clocks = Clocks::default();
-        let slow = Duration::from_millis(APART_MS);
+        let mut clocks = PeerClocks::default();
+        let slow = Duration::from_millis(SKEW_TOLERANCE_MS);
         clocks.handle_member(NodeId(2), told(HOUR), slow, NOW);
         clocks.handle_member(NodeId(3), 0, Duration::ZERO, NOW);
-        assert!(clocks.wrong(NodeId(1), NOON, NOW).is_empty());
+        assert!(clocks.skewed_nodes(NodeId(1), NOON, NOW).is_empty());
         clocks.handle_member(NodeId(2), told(HOUR), Duration::ZERO, NOW);
-        assert_eq!(clocks.wrong(NodeId(1), NOON, NOW).len(), 1);
-        let later = |time: Millis| Millis(time.0 + FRESH_MS);
-        assert!(clocks.wrong(NodeId(1), later(NOON), later(NOW)).is_empty());
+        assert_eq!(clocks.skewed_nodes(NodeId(1), NOON, NOW).len(), 1);
+        let later = |time: Millis| Millis(time.0 + MAX_REPORT_AGE_MS);
+        assert!(clocks.skewed_nodes(NodeId(1), later(NOON), later(NOW)).is_empty());
     }
 
     #[test]
     fn what_others_said_stays_right_when_this_clock_is_set() {
-        let mut clocks = Clocks::default();
+        let mut clocks = PeerClocks::default();
         assert_eq!(clocks.web_admin_off_ms(NOON, NOW), 0);
         clocks.handle_web_admin(told(HOUR), NOW);
         clocks.handle_web_admin(0, NOW);

@@ -7,24 +7,24 @@
 use bytes::Bytes;
 
 use crate::store::rows::{day, number_key};
-use crate::store::tables::{Fault, Overlay, Read, Table};
+use crate::store::tables::{Overlay, Table, TableError, TableRead};
 
 /// Claims kept, the newest: with one a day, nearly three years of them.
-const KEPT: usize = 1_000;
+const MAX_CLAIMS: usize = 1_000;
 
 /// Notes the claim at `index`. One that renews an earlier one, which was renewed at `renewed_ms`, is noted only on a new day:
 /// a leader that is put back together with its memory may go on under the claim that it had.
-pub(crate) fn note(
+pub(crate) fn record_claim(
     tables: &mut Overlay<'_>,
     index: u64,
     at_ms: u64,
     renewed_ms: Option<u64>,
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     if renewed_ms.is_some_and(|renewed_ms| day(renewed_ms) == day(at_ms)) {
         return Ok(());
     }
-    let noted = tables.range(Table::Past, &[], KEPT)?;
-    if let Some((oldest, _)) = noted.first().filter(|_| noted.len() == KEPT) {
+    let noted = tables.range(Table::Past, &[], MAX_CLAIMS)?;
+    if let Some((oldest, _)) = noted.first().filter(|_| noted.len() == MAX_CLAIMS) {
         tables.delete(Table::Past, oldest);
     }
     tables.put_bytes(Table::Past, &number_key(index), Bytes::copy_from_slice(&at_ms.to_be_bytes()));
@@ -35,12 +35,16 @@ pub(crate) fn note(
 ///
 /// # Errors
 /// When a store fails.
-pub fn are_apart(earlier: &impl Read, applied: u64, later: &impl Read) -> Result<bool, Fault> {
+pub fn have_diverged(
+    earlier: &impl TableRead,
+    applied: u64,
+    later: &impl TableRead,
+) -> Result<bool, TableError> {
     let behind = number_key(applied.saturating_add(1));
-    let theirs = later.between(Table::Past, &[], &behind, KEPT)?;
+    let theirs = later.between(Table::Past, &[], &behind, MAX_CLAIMS)?;
     // The oldest are forgotten first: from the first one on that the later tables still have, both have all.
     let Some((oldest, _)) = theirs.first() else { return Ok(false) };
-    Ok(earlier.between(Table::Past, oldest, &behind, KEPT)? != theirs)
+    Ok(earlier.between(Table::Past, oldest, &behind, MAX_CLAIMS)? != theirs)
 }
 
 #[cfg(test)]
@@ -67,27 +71,27 @@ mod tests {
         let old = claimed(&MemoryTables::default(), 2, 1_000, 0);
         let ours = claimed(&claimed(&old, 5, 2_000, 0), 7, 3_000, 5);
         let ahead = claimed(&ours, 20, 9_000, 0);
-        assert!(!are_apart(&ours, 7, &ahead).unwrap() && !are_apart(&old, 4, &ahead).unwrap());
-        assert!(!are_apart(&MemoryTables::default(), 0, &ahead).unwrap(), "a new node");
-        let apart = |theirs: &MemoryTables| are_apart(&ours, 7, &claimed(theirs, 30, 9_000, 0)).unwrap();
+        assert!(!have_diverged(&ours, 7, &ahead).unwrap() && !have_diverged(&old, 4, &ahead).unwrap());
+        assert!(!have_diverged(&MemoryTables::default(), 0, &ahead).unwrap(), "a new node");
+        let apart = |theirs: &MemoryTables| have_diverged(&ours, 7, &claimed(theirs, 30, 9_000, 0)).unwrap();
         assert!(apart(&claimed(&old, 6, 8_000, 0)), "another leader");
         assert!(apart(&claimed(&old, 5, 8_000, 0)), "the same one, in the same place");
         assert!(apart(&old), "none has led there since, but here");
         let went_on = claimed(&old, 3, 1_000 + DAY_MS, 2);
         let ours = claimed(&old, 7, 3_000, 2);
-        assert!(are_apart(&ours, 7, &went_on).unwrap(), "put back with its memory");
+        assert!(have_diverged(&ours, 7, &went_on).unwrap(), "put back with its memory");
     }
 
     #[test]
     fn who_was_away_while_old_claims_were_forgotten_is_of_the_same_history() {
         let (mut tables, mut away) = (MemoryTables::default(), Vec::new());
-        for index in 1..=KEPT as u64 + 50 {
+        for index in 1..=MAX_CLAIMS as u64 + 50 {
             tables = claimed(&tables, index, 1_000 * index, 0);
             if [1, 49, 50, 51, 700, 1_000, 1_001].contains(&index) {
                 away.push((index, tables.clone()));
             }
         }
-        assert_eq!(tables.range(Table::Past, &[], usize::MAX).unwrap().len(), KEPT);
-        assert!(away.iter().all(|(applied, earlier)| !are_apart(earlier, *applied, &tables).unwrap()));
+        assert_eq!(tables.range(Table::Past, &[], usize::MAX).unwrap().len(), MAX_CLAIMS);
+        assert!(away.iter().all(|(applied, earlier)| !have_diverged(earlier, *applied, &tables).unwrap()));
     }
 }

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often the pause between two tries of a candidate doubles.
-const DOUBLED: u32 = 4;
+const MAX_DOUBLINGS: u32 = 4;
 
 /// One node's campaign against one leadership. `T` is a moment of the shell's steady clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,17 +18,17 @@ pub struct Campaign<T> {
     since: T,
     /// This node's place among the survivors, and how many they are.
     rank: u64,
-    of: u64,
+    survivors: u64,
     tries: u32,
 }
 
 /// What a candidate does when its turn has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum CampaignAction {
     /// Asks for votes.
-    Ask,
+    RequestVotes,
     /// Drops the lease again, and lets the turn pass.
-    Spare,
+    Skip,
     /// Gives up: the campaign is over.
     End,
 }
@@ -46,7 +46,7 @@ impl<T: Copy + Ord> Campaign<T> {
         let since = *gone.get(&leader)?;
         let living: Vec<I> = voters.iter().copied().filter(|id| !gone.contains_key(id)).collect();
         let rank = living.iter().position(|id| *id == me).unwrap_or(0) as u64;
-        Some((leader, Campaign { since, rank, of: living.len().max(1) as u64, tries: 0 }))
+        Some((leader, Campaign { since, rank, survivors: living.len().max(1) as u64, tries: 0 }))
     }
 
     /// How many turns to let pass before the next try. Survivors take turns, so that votes don't split, and then wait longer
@@ -55,20 +55,20 @@ impl<T: Copy + Ord> Campaign<T> {
     pub fn next_turns(&mut self) -> u64 {
         let tries = self.tries;
         self.tries = tries.saturating_add(1);
-        tries.checked_sub(1).map_or(self.rank, |again| self.of << again.min(DOUBLED))
+        tries.checked_sub(1).map_or(self.rank, |again| self.survivors << again.min(MAX_DOUBLINGS))
     }
 
     /// The turn has come. `lost`: the leader's process is still gone, and nobody else leads; `spoke`: when a leader's last
     /// word came. If that was since, of one that took its leave or that was on its way when the stream broke, there are no
     /// votes against it in this turn.
-    pub fn handle_turn(&mut self, lost: bool, spoke: Option<T>) -> Turn {
+    pub fn handle_turn(&mut self, lost: bool, spoke: Option<T>) -> CampaignAction {
         match spoke.filter(|at| *at > self.since) {
-            _ if !lost => Turn::End,
+            _ if !lost => CampaignAction::End,
             Some(at) => {
                 self.since = at;
-                Turn::Spare
+                CampaignAction::Skip
             }
-            None => Turn::Ask,
+            None => CampaignAction::RequestVotes,
         }
     }
 }
@@ -104,9 +104,9 @@ mod tests {
     #[test]
     fn a_leader_that_spoke_is_spared_one_turn() {
         let mut campaign = due(2, &[1, 2, 3]).unwrap();
-        assert_eq!(campaign.handle_turn(true, Some(100)), Turn::Ask, "nothing since");
-        assert_eq!(campaign.handle_turn(true, Some(101)), Turn::Spare);
-        assert_eq!(campaign.handle_turn(true, Some(101)), Turn::Ask);
-        assert_eq!(campaign.handle_turn(false, Some(102)), Turn::End);
+        assert_eq!(campaign.handle_turn(true, Some(100)), CampaignAction::RequestVotes, "nothing since");
+        assert_eq!(campaign.handle_turn(true, Some(101)), CampaignAction::Skip);
+        assert_eq!(campaign.handle_turn(true, Some(101)), CampaignAction::RequestVotes);
+        assert_eq!(campaign.handle_turn(false, Some(102)), CampaignAction::End);
     }
 }

@@ -6,26 +6,27 @@ use quire_proto::id::{Millis, NodeId};
 
 /// A leader that has not looked for longer, milliseconds, does not know what happened meanwhile. A slow commit makes a claim
 /// lapse for less: were all forgotten at each, a dead voter would stay for as long as a living one's disk is slow.
-const GAP_MS: u64 = 10_000;
+const MAX_GAP_MS: u64 = 10_000;
 
 /// What the looks of one leadership came to.
 #[derive(Clone, Debug, Default)]
-pub struct Attendance {
+pub struct Liveness {
     members: BTreeMap<NodeId, (bool, Millis)>,
     /// Raft's term and the steady time of the last look.
-    looked: Option<(u64, Millis)>,
+    last_observed: Option<(u64, Millis)>,
 }
 
-impl Attendance {
+impl Liveness {
     /// Notes whether each member lives, in Raft's `term`, at the steady time `ticks` and the calendar's `now`.
-    pub fn look(
+    pub fn observe(
         &mut self,
         members: impl IntoIterator<Item = (NodeId, bool)>,
         (term, ticks): (u64, Millis),
         now: Millis,
     ) {
-        let last = self.looked.replace((term, ticks));
-        let goes_on = last.is_some_and(|(then, at)| then == term && ticks.0.saturating_sub(at.0) <= GAP_MS);
+        let last = self.last_observed.replace((term, ticks));
+        let goes_on =
+            last.is_some_and(|(then, at)| then == term && ticks.0.saturating_sub(at.0) <= MAX_GAP_MS);
         let since = |id, lives| match self.members.get(&id) {
             // Never since a time that is yet to come: the calendar may have been ahead.
             Some((lived, since)) if goes_on && *lived == lives => now.min(*since),
@@ -35,7 +36,7 @@ impl Attendance {
     }
 
     /// Whether a member lived at the last look, and since when it does or does not.
-    pub fn of(&self, member: NodeId) -> (bool, Millis) {
+    pub fn status(&self, member: NodeId) -> (bool, Millis) {
         self.members.get(&member).copied().unwrap_or_default()
     }
 }
@@ -46,11 +47,11 @@ mod tests {
 
     /// Since when a member is silent, after looks in these terms at these steady times, by a calendar that says the same.
     fn silent_since(looks: &[(u64, u64)]) -> u64 {
-        let mut attendance = Attendance::default();
+        let mut attendance = Liveness::default();
         for (term, at) in looks {
-            attendance.look([(NodeId(2), false)], (*term, Millis(*at)), Millis(*at));
+            attendance.observe([(NodeId(2), false)], (*term, Millis(*at)), Millis(*at));
         }
-        attendance.of(NodeId(2)).1.0
+        attendance.status(NodeId(2)).1.0
     }
 
     #[test]
@@ -62,10 +63,10 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_ahead_keeps_nobody_waiting() {
-        let mut attendance = Attendance::default();
+        let mut attendance = Liveness::default();
         for (lives, now) in [(true, 0), (false, 86_400_000), (false, 500), (false, 501)] {
-            attendance.look([(NodeId(2), lives)], (1, Millis(0)), Millis(now));
+            attendance.observe([(NodeId(2), lives)], (1, Millis(0)), Millis(now));
         }
-        assert_eq!(attendance.of(NodeId(2)), (false, Millis(500)), "from when the clock was set right");
+        assert_eq!(attendance.status(NodeId(2)), (false, Millis(500)), "from when the clock was set right");
     }
 }

@@ -12,25 +12,25 @@ use quire_proto::id::Millis;
 
 /// Milliseconds for which a view is kept that nobody reads, and so is what came of one: openraft tries again within a second, a
 /// host restarts in a minute.
-pub const IDLE_MS: u64 = 120_000;
+pub const SNAPSHOT_IDLE_TIMEOUT_MS: u64 = 120_000;
 /// And no longer than this altogether, for it holds back the space of what changes: 3 GB at 1 MB a second.
-const LONGEST_MS: u64 = 3_600_000;
+const MAX_VIEW_AGE_MS: u64 = 3_600_000;
 /// Milliseconds between two looks: at 50 MB a second, the log is 100 MB larger by then.
-pub const LOOK_MS: u64 = 2_000;
+pub const RETENTION_POLL_MS: u64 = 2_000;
 /// The newest octets of a node's log that are kept. Four minutes of a million devices read every hour (280 readings of 1 KB a
 /// second), and as much again until it is looked at.
-pub const KEPT_OCTETS: u64 = 64 << 20;
+pub const RETAINED_BYTES: u64 = 64 << 20;
 /// So many times as much is kept for a follower that is being sent a snapshot, which it would need once more if what follows were
 /// gone: ten minutes at 1 MB a second.
-const FOR_A_SNAPSHOT: u64 = 10;
+const SNAPSHOT_RETENTION_FACTOR: u64 = 10;
 /// Marks in what is kept.
 const MARKS: u64 = 64;
 
 /// What one process has appended, and what of it may go. What was there at its start is left to the bound in entries.
 #[derive(Debug)]
-pub struct Retention {
+pub struct LogRetention {
     entries: u64,
-    octets: u64,
+    bytes: u64,
     appended: u64,
     /// Index of an entry, and what was appended through it.
     marks: VecDeque<(u64, u64)>,
@@ -41,57 +41,57 @@ pub struct Retention {
 
 /// What the shell is to do with the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Trim {
+pub struct RetentionAction {
     /// Take a snapshot: without one nothing is purged.
     pub snapshot: bool,
     /// Purge through this entry.
     pub through: Option<u64>,
 }
 
-impl Retention {
+impl LogRetention {
     /// Keeps so many `entries`, and fewer where they are more than `octets`: a follower that was away for longer gets a snapshot.
-    pub fn new(entries: u64, octets: u64) -> Retention {
-        Retention { entries, octets, appended: 0, marks: VecDeque::new(), large: 0, purged: 0 }
+    pub fn new(entries: u64, bytes: u64) -> LogRetention {
+        LogRetention { entries, bytes, appended: 0, marks: VecDeque::new(), large: 0, purged: 0 }
     }
 
     /// Entries through `index` were appended.
-    pub fn appended(&mut self, index: u64, octets: u64) {
-        self.appended += octets;
+    pub fn appended(&mut self, index: u64, bytes: u64) {
+        self.appended += bytes;
         // Entries that were taken back are written again under lower numbers.
         while self.marks.back().is_some_and(|(last, _)| *last >= index) {
             self.marks.pop_back();
         }
-        if self.marks.back().is_none_or(|(_, before)| self.appended - before >= self.octets / MARKS) {
+        if self.marks.back().is_none_or(|(_, before)| self.appended - before >= self.bytes / MARKS) {
             self.marks.push_back((index, self.appended));
         }
     }
 
     /// What is due, where the latest snapshot reaches through entry `covered`. Snapshots on the `shelf` that are of no use
     /// afterwards are given up.
-    pub fn look<V>(&mut self, shelf: &mut Shelf<V>, covered: u64) -> Trim {
-        let needed = shelf.needed_behind();
+    pub fn poll<V>(&mut self, shelf: &mut SnapshotTransfers<V>, covered: u64) -> RetentionAction {
+        let needed = shelf.needed_after();
         let excess = self.excess(needed);
         if let Some(through) = excess {
             self.large = through;
-            shelf.give_up_before(through);
+            shelf.abandon_before(through);
         }
         let old = covered.saturating_sub(self.entries).min(needed.unwrap_or(u64::MAX));
         let through = Some(old.max(self.large.min(covered))).filter(|through| *through > self.purged);
         self.purged = through.unwrap_or(self.purged);
-        Trim { snapshot: excess.is_some(), through }
+        RetentionAction { snapshot: excess.is_some(), through }
     }
 
     /// Through which entry the log may go, once it holds twice what is kept. Behind `needed`, where somebody goes on
     /// after a snapshot, more is kept.
     fn excess(&mut self, needed: Option<u64>) -> Option<u64> {
-        let (appended, kept) = (self.appended, self.octets);
+        let (appended, kept) = (self.appended, self.bytes);
         let (_, oldest) = *self.marks.front()?;
         if appended - oldest < 2 * kept {
             return None;
         }
         let goes = |(index, then): &(u64, u64)| {
             let wanted = needed.is_some_and(|needed| *index > needed);
-            appended - then >= if wanted { FOR_A_SNAPSHOT * kept } else { kept }
+            appended - then >= if wanted { SNAPSHOT_RETENTION_FACTOR * kept } else { kept }
         };
         let mut through = None;
         while self.marks.front().is_some_and(goes) {
@@ -103,14 +103,14 @@ impl Retention {
 
 /// The one view `V` of the tables that is being sent, and who still needs the log behind it. Times are a steady clock's.
 #[derive(Debug)]
-pub struct Shelf<V> {
-    held: Option<Held<V>>,
+pub struct SnapshotTransfers<V> {
+    held: Option<HeldView<V>>,
     /// Who has got a snapshot and not yet what was committed meanwhile: its last entry, and since when it has that.
     behind: BTreeMap<u64, (u64, Millis)>,
 }
 
 #[derive(Debug)]
-struct Held<V> {
+struct HeldView<V> {
     view: V,
     /// The last entry in it.
     last: u64,
@@ -120,18 +120,19 @@ struct Held<V> {
     read: Millis,
 }
 
-impl<V> Default for Shelf<V> {
+impl<V> Default for SnapshotTransfers<V> {
     fn default() -> Self {
-        Shelf { held: None, behind: BTreeMap::new() }
+        SnapshotTransfers { held: None, behind: BTreeMap::new() }
     }
 }
 
-impl<V> Shelf<V> {
+impl<V> SnapshotTransfers<V> {
     /// Lets go of what nobody came back for. Before anything else is asked.
     pub fn handle_timeout(&mut self, now: Millis) {
         let over = |since: Millis, most| now.0.saturating_sub(since.0) > most;
-        self.held.take_if(|held| over(held.read, IDLE_MS) || over(held.taken, LONGEST_MS));
-        self.behind.retain(|_, (_, since)| !over(*since, IDLE_MS));
+        self.held
+            .take_if(|held| over(held.read, SNAPSHOT_IDLE_TIMEOUT_MS) || over(held.taken, MAX_VIEW_AGE_MS));
+        self.behind.retain(|_, (_, since)| !over(*since, SNAPSHOT_IDLE_TIMEOUT_MS));
     }
 
     /// The view whose sending is not done.
@@ -141,31 +142,31 @@ impl<V> Shelf<V> {
 
     /// A view through entry `last` is about to be sent.
     pub fn hold(&mut self, view: V, last: u64, now: Millis) {
-        self.held = Some(Held { view, last, readers: BTreeSet::new(), taken: now, read: now });
+        self.held = Some(HeldView { view, last, readers: BTreeSet::new(), taken: now, read: now });
     }
 
     /// The view, if it `is` the one that `node` begins to get.
-    pub fn read(&mut self, node: u64, is: impl FnOnce(&V) -> bool) -> Option<&V> {
+    pub fn add_reader(&mut self, node: u64, is: impl FnOnce(&V) -> bool) -> Option<&V> {
         let held = self.held.as_mut().filter(|held| is(&held.view))?;
         held.readers.insert(node);
         Some(&held.view)
     }
 
     /// The view, if it `is` the one of which more was sent `now`.
-    pub fn went_on(&mut self, is: impl FnOnce(&V) -> bool, now: Millis) -> Option<&mut V> {
+    pub fn handle_progress(&mut self, is: impl FnOnce(&V) -> bool, now: Millis) -> Option<&mut V> {
         let held = self.held.as_mut().filter(|held| is(&held.view))?;
         held.read = now;
         Some(&mut held.view)
     }
 
     /// A view through entry `last` arrived at `node`. If it `is` the one that is held, that goes with its last reader.
-    pub fn arrived(&mut self, node: u64, is: impl FnOnce(&V) -> bool, last: u64, now: Millis) {
+    pub fn handle_delivered(&mut self, node: u64, is: impl FnOnce(&V) -> bool, last: u64, now: Millis) {
         self.behind.insert(node, (last, now));
         self.held.take_if(|held| is(&held.view) && held.readers.remove(&node) && held.readers.is_empty());
     }
 
     /// `node` has the log through entry `last`, of which so much was `committed` when that was sent.
-    pub fn acknowledged(&mut self, node: u64, last: u64, committed: u64, now: Millis) {
+    pub fn handle_ack(&mut self, node: u64, last: u64, committed: u64, now: Millis) {
         if last >= committed {
             self.behind.remove(&node);
         } else if let Some(known) = self.behind.get_mut(&node).filter(|(known, _)| *known < last) {
@@ -179,13 +180,13 @@ impl<V> Shelf<V> {
     }
 
     /// Behind which entry the log has to stay, or somebody who gets a snapshot, or has just got one, needs another.
-    pub fn needed_behind(&self) -> Option<u64> {
+    pub fn needed_after(&self) -> Option<u64> {
         let sent = self.held.iter().map(|held| held.last);
         sent.chain(self.behind.values().map(|(last, _)| *last)).min()
     }
 
     /// The log goes through `index`, whoever needs it: what ends before is of no use any more.
-    pub fn give_up_before(&mut self, index: u64) {
+    pub fn abandon_before(&mut self, index: u64) {
         self.held.take_if(|held| held.last < index);
         self.behind.retain(|_, (last, _)| *last >= index);
     }
@@ -195,20 +196,20 @@ impl<V> Shelf<V> {
 mod tests {
     use super::*;
 
-    const ENTRY: u64 = KEPT_OCTETS / 100 + 100;
+    const ENTRY: u64 = RETAINED_BYTES / 100 + 100;
     const NOW: Millis = Millis(7);
 
     #[test]
     fn the_oldest_half_goes_when_it_holds_twice_what_is_kept() {
-        let mut log = Retention::new(u64::MAX, KEPT_OCTETS);
+        let mut log = LogRetention::new(u64::MAX, RETAINED_BYTES);
         (1..=200).for_each(|index| log.appended(index, ENTRY));
         assert_eq!(log.excess(None), None, "the first mark lies behind the first entry");
         log.appended(201, ENTRY);
-        let shelf = &mut Shelf::<()>::default();
-        assert_eq!(log.look(shelf, 0), Trim { snapshot: true, through: None });
-        let through = log.look(shelf, 201).through.unwrap();
+        let shelf = &mut SnapshotTransfers::<()>::default();
+        assert_eq!(log.poll(shelf, 0), RetentionAction { snapshot: true, through: None });
+        let through = log.poll(shelf, 201).through.unwrap();
         assert!((99..=102).contains(&through), "{through}");
-        assert_eq!(log.look(shelf, 201), Trim::default());
+        assert_eq!(log.poll(shelf, 201), RetentionAction::default());
         // A new leader takes entries back.
         log.appended(150, ENTRY);
         (151..=220).for_each(|index| log.appended(index, ENTRY));
@@ -217,7 +218,7 @@ mod tests {
 
     #[test]
     fn what_follows_a_snapshot_under_way_stays_for_a_while() {
-        let mut log = Retention::new(u64::MAX, KEPT_OCTETS);
+        let mut log = LogRetention::new(u64::MAX, RETAINED_BYTES);
         (1..=500).for_each(|index| log.appended(index, ENTRY));
         assert!(log.excess(Some(50)).unwrap() <= 50);
         (501..=900).for_each(|index| log.appended(index, ENTRY));
@@ -230,14 +231,14 @@ mod tests {
 
     #[test]
     fn the_log_waits_for_who_has_got_a_snapshot_but_not_for_who_stays_away() {
-        let (mut log, mut shelf) = (Retention::new(10, KEPT_OCTETS), Shelf::default());
+        let (mut log, mut shelf) = (LogRetention::new(10, RETAINED_BYTES), SnapshotTransfers::default());
         shelf.hold("view", 30, NOW);
-        assert!(shelf.read(2, |view| *view == "view").is_some());
-        assert_eq!(log.look(&mut shelf, 100).through, Some(30));
-        shelf.arrived(2, |_| true, 30, NOW);
-        shelf.acknowledged(2, 50, 100, NOW);
-        assert_eq!((shelf.held().copied(), log.look(&mut shelf, 100).through), (None, Some(50)));
-        shelf.handle_timeout(Millis(NOW.0 + IDLE_MS + 1));
-        assert_eq!(log.look(&mut shelf, 100).through, Some(90));
+        assert!(shelf.add_reader(2, |view| *view == "view").is_some());
+        assert_eq!(log.poll(&mut shelf, 100).through, Some(30));
+        shelf.handle_delivered(2, |_| true, 30, NOW);
+        shelf.handle_ack(2, 50, 100, NOW);
+        assert_eq!((shelf.held().copied(), log.poll(&mut shelf, 100).through), (None, Some(50)));
+        shelf.handle_timeout(Millis(NOW.0 + SNAPSHOT_IDLE_TIMEOUT_MS + 1));
+        assert_eq!(log.poll(&mut shelf, 100).through, Some(90));
     }
 }

@@ -20,7 +20,7 @@ use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{Member, Meta};
 
 use crate::store::rows;
-use crate::store::rows::AHEAD_MS;
+use crate::store::rows::CLOCK_TOLERANCE_MS;
 
 /// Milliseconds after which a dead voter is replaced. Longer than a reboot of a small VM: replacing it
 /// costs a snapshot, waiting costs nothing while the others have quorum.
@@ -28,7 +28,7 @@ pub const REPLACE_AFTER_MS: u64 = 60_000;
 /// Milliseconds for which a node must have been alive without a break before it may become a voter.
 pub const PROMOTE_AFTER_MS: u64 = 1_000;
 /// A peer that lacks fewer entries than a busy second brings has caught up.
-pub const CAUGHT_UP: u64 = 100;
+pub const MAX_CAUGHT_UP_LAG: u64 = 100;
 
 /// A row of the members table with what the leader knows of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub struct MemberView {
     /// An operator wants it free of duties.
     pub draining: bool,
     /// Its disk is nearly full: it votes only where no other can in its place.
-    pub short: bool,
+    pub low_on_disk: bool,
     /// Votes, collects nothing.
     pub witness: bool,
     /// It lacks fewer entries of the leader's log than a busy second brings.
@@ -56,13 +56,13 @@ impl MemberView {
     pub fn of(member: &Member, (alive, since): (bool, Millis), caught_up: bool) -> MemberView {
         let (id, zone) = (NodeId(member.id), member.zone.clone());
         let (draining, short, witness) = (member.draining, !member.trouble.is_empty(), member.witness);
-        MemberView { id, zone, alive, since, draining, short, witness, caught_up }
+        MemberView { id, zone, alive, since, draining, low_on_disk: short, witness, caught_up }
     }
 }
 
 /// Everything that a decision depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MembersView {
+pub struct MembershipView {
     /// The node that asks: the leader.
     pub leader: NodeId,
     /// The members table.
@@ -74,7 +74,7 @@ pub struct MembersView {
     /// A change is not committed yet, or the configuration is joint.
     pub changing: bool,
     /// The voters that a committed joint configuration leads to: whoever changed it was interrupted.
-    pub halfway: Option<BTreeSet<NodeId>>,
+    pub joint_target: Option<BTreeSet<NodeId>>,
     /// The leader's time.
     pub now: Millis,
 }
@@ -92,14 +92,14 @@ pub enum MembershipChange {
 
 /// For how long a member is silent that has not answered a leader who has `led` for so long: since then, if it was heard until
 /// then. Else it is as absent as it was, and gets neither units nor a place in anybody's count of a majority.
-pub fn silent_at_first(meta: &Meta, member: NodeId, led: Duration) -> Duration {
-    if meta.heard.is_empty() || rows::heard(meta, member.0).is_some() { led } else { Duration::MAX }
+pub fn initial_silence(meta: &Meta, member: NodeId, led: Duration) -> Duration {
+    if meta.heard.is_empty() || rows::node_liveness(meta, member.0).is_some() { led } else { Duration::MAX }
 }
 
 /// The next change, if one is due.
-pub fn decide(view: &MembersView) -> Option<MembershipChange> {
+pub fn next_change(view: &MembershipView) -> Option<MembershipChange> {
     // Until it is gone through with, the old voters and the new ones have to agree to everything.
-    if let Some(voters) = &view.halfway {
+    if let Some(voters) = &view.joint_target {
         return Some(MembershipChange::SetVoters(voters.clone()));
     }
     if view.changing || view.voters.is_empty() {
@@ -115,22 +115,22 @@ pub fn decide(view: &MembersView) -> Option<MembershipChange> {
     if let Some(id) = new {
         return Some(MembershipChange::AddLearner(*id));
     }
-    let wanted = voters(view, &members);
+    let wanted = desired_voters(view, &members);
     let fine = wanted != view.voters
         && matches!(wanted.len(), 1 | 3 | 5)
-        && majority_lives(&wanted, &members)
-        && majority_lives(&view.voters, &members);
+        && is_majority_alive(&wanted, &members)
+        && is_majority_alive(&view.voters, &members);
     fine.then_some(MembershipChange::SetVoters(wanted))
 }
 
 /// Whether a member may be given the lead: who is draining, or short of disk, would only give it on.
-pub fn is_fit(member: &Member) -> bool {
+pub fn is_fit_to_lead(member: &Member) -> bool {
     !member.draining && member.trouble.is_empty()
 }
 
 /// Of whom one should lead rather than `me`, a leader that is fit, and why; `None` where it may go on. A clock counts as wrong
 /// where that of another node would not be believed.
-pub fn better(me: u64, members: &[Member], meta: &Meta) -> Option<(&'static str, BTreeSet<u64>)> {
+pub fn preferred_leaders(me: u64, members: &[Member], meta: &Meta) -> Option<(&'static str, BTreeSet<u64>)> {
     let clock_off_ms =
         |id: u64| meta.heard.iter().find(|heard| heard.node == id).map(|heard| heard.clock_off_ms);
     // A leader that the Web Admin has given no certificate can neither link nor ask for one.
@@ -138,7 +138,7 @@ pub fn better(me: u64, members: &[Member], meta: &Meta) -> Option<(&'static str,
     let mut better: Vec<&Member> = members.iter().filter(links).collect();
     let why = if meta.upstream.is_some() && !better.iter().any(|member| member.id == me) {
         "this node has no certificate for the Web Admin"
-    } else if clock_off_ms(me).is_some_and(|off_ms| off_ms.unsigned_abs() > AHEAD_MS) {
+    } else if clock_off_ms(me).is_some_and(|off_ms| off_ms.unsigned_abs() > CLOCK_TOLERANCE_MS) {
         better.retain(|member| clock_off_ms(member.id) == Some(0));
         "this node's clock is wrong"
     } else {
@@ -154,11 +154,11 @@ pub fn successor<'m>(
     voters: impl IntoIterator<Item = &'m Member>,
     lag: impl Fn(NodeId) -> Option<u64>,
 ) -> Option<NodeId> {
-    let fit = voters.into_iter().filter(|member| is_fit(member)).map(|member| NodeId(member.id));
-    fit.filter_map(|id| Some((lag(id).filter(|lag| *lag <= CAUGHT_UP)?, id))).min().map(|(_, id)| id)
+    let fit = voters.into_iter().filter(|member| is_fit_to_lead(member)).map(|member| NodeId(member.id));
+    fit.filter_map(|id| Some((lag(id).filter(|lag| *lag <= MAX_CAUGHT_UP_LAG)?, id))).min().map(|(_, id)| id)
 }
 
-fn majority_lives(voters: &BTreeSet<NodeId>, members: &BTreeMap<NodeId, &MemberView>) -> bool {
+fn is_majority_alive(voters: &BTreeSet<NodeId>, members: &BTreeMap<NodeId, &MemberView>) -> bool {
     let alive = voters.iter().filter(|id| members.get(id).is_some_and(|member| member.alive)).count();
     alive * 2 > voters.len()
 }
@@ -169,7 +169,7 @@ enum Fitness {
     /// Lives and has the log, or is a voter that was lost a moment ago and may be back soon.
     Good,
     /// The same, and short of disk.
-    Short,
+    LowOnDisk,
     /// A living voter that would rather not be one.
     Draining,
     /// A voter that is dead for long: still better than two voters.
@@ -177,10 +177,10 @@ enum Fitness {
 }
 
 /// `None` for who can't be a voter now.
-fn fitness(view: &MembersView, member: &MemberView) -> Option<Fitness> {
+fn fitness(view: &MembershipView, member: &MemberView) -> Option<Fitness> {
     let for_ms = view.now.0.saturating_sub(member.since.0);
     let votes = view.voters.contains(&member.id);
-    let able = if member.short { Fitness::Short } else { Fitness::Good };
+    let able = if member.low_on_disk { Fitness::LowOnDisk } else { Fitness::Good };
     match (votes, member.alive, member.draining) {
         (true, true, true) => Some(Fitness::Draining),
         (true, true, false) => Some(able),
@@ -192,11 +192,11 @@ fn fitness(view: &MembersView, member: &MemberView) -> Option<Fitness> {
 }
 
 /// The voters that should be, which may be those that are.
-fn voters(view: &MembersView, members: &BTreeMap<NodeId, &MemberView>) -> BTreeSet<NodeId> {
+fn desired_voters(view: &MembershipView, members: &BTreeMap<NodeId, &MemberView>) -> BTreeSet<NodeId> {
     let mut able: Vec<(Fitness, &MemberView)> =
         members.values().filter_map(|member| Some((fitness(view, member)?, *member))).collect();
     able.sort_by_key(|(fitness, member)| (*fitness, member.id));
-    let good = able.iter().filter(|(fitness, _)| *fitness <= Fitness::Short).count();
+    let good = able.iter().filter(|(fitness, _)| *fitness <= Fitness::LowOnDisk).count();
     let size = match (good, able.len(), view.voters.len()) {
         (5.., ..) => 5,
         (3.., ..) => 3,
@@ -209,7 +209,7 @@ fn voters(view: &MembersView, members: &BTreeMap<NodeId, &MemberView>) -> BTreeS
     }
     let mut chosen = BTreeSet::new();
     let mut by_zone: BTreeMap<&str, usize> = BTreeMap::new();
-    for wanted in [Fitness::Good, Fitness::Short, Fitness::Draining, Fitness::Dead] {
+    for wanted in [Fitness::Good, Fitness::LowOnDisk, Fitness::Draining, Fitness::Dead] {
         let mut left: Vec<&MemberView> = able.iter().filter(|(f, _)| *f == wanted).map(|(_, m)| *m).collect();
         while chosen.len() < size && !left.is_empty() {
             let next = next_voter(view, &left, &by_zone, size < view.voters.len());
@@ -223,14 +223,14 @@ fn voters(view: &MembersView, members: &BTreeMap<NodeId, &MemberView>) -> BTreeS
 
 /// One voter stays who it is; when three shrink to one, it is the leader. If that one is draining or short of disk, it gives
 /// its vote to a fitter one that has the log, in one change to which both agree: two never vote together for longer.
-fn sole_voter(view: &MembersView, able: &[(Fitness, &MemberView)]) -> BTreeSet<NodeId> {
+fn sole_voter(view: &MembershipView, able: &[(Fitness, &MemberView)]) -> BTreeSet<NodeId> {
     let alive: Vec<&MemberView> =
         able.iter().map(|(_, member)| *member).filter(|member| member.alive).collect();
     let leader = alive.iter().find(|member| member.id == view.leader);
     let sole = leader.or_else(|| alive.iter().find(|member| view.voters.contains(&member.id)));
     let Some(sole) = sole else { return view.voters.clone() };
     let mut heirs = alive.clone();
-    let is_fitter = |member: &MemberView| sole.draining || (sole.short && !member.short);
+    let is_fitter = |member: &MemberView| sole.draining || (sole.low_on_disk && !member.low_on_disk);
     heirs.retain(|member| is_fitter(member) && !member.draining && member.caught_up);
     let next = heirs.get(next_voter(view, &heirs, &BTreeMap::new(), false)).unwrap_or(sole);
     [next.id].into()
@@ -240,7 +240,7 @@ fn sole_voter(view: &MembersView, able: &[(Fitness, &MemberView)]) -> BTreeSet<N
 /// votes already (stability), lives, collects too, has the lowest id. Where `fewer` are to vote than now, who
 /// lives comes before all zones: three with one that was just lost survive less than the five did.
 fn next_voter(
-    view: &MembersView,
+    view: &MembershipView,
     left: &[&MemberView],
     by_zone: &BTreeMap<&str, usize>,
     fewer: bool,
@@ -275,7 +275,7 @@ mod tests {
             alive: true,
             since: Millis(0),
             draining: false,
-            short: false,
+            low_on_disk: false,
             witness: false,
             caught_up: true,
         }
@@ -286,62 +286,62 @@ mod tests {
     }
 
     /// Members 1 to `count`, led by 1, with these voters and the rest learners.
-    fn view(count: u64, voters: &[u64]) -> MembersView {
+    fn view(count: u64, voters: &[u64]) -> MembershipView {
         let members: Vec<MemberView> = (1..=count).map(member).collect();
         let learners = members.iter().map(|m| m.id).filter(|id| !voters.contains(&id.0)).collect();
         let (leader, voters) = (NodeId(1), ids(voters));
-        MembersView { leader, members, voters, learners, changing: false, halfway: None, now: NOW }
+        MembershipView { leader, members, voters, learners, changing: false, joint_target: None, now: NOW }
     }
 
     fn set(voters: &[u64]) -> Option<MembershipChange> {
         Some(MembershipChange::SetVoters(ids(voters)))
     }
 
-    fn dead(view: &mut MembersView, id: usize, for_ms: u64) {
+    fn dead(view: &mut MembershipView, id: usize, for_ms: u64) {
         view.members[id - 1].alive = false;
         view.members[id - 1].since = Millis(NOW.0 - for_ms);
     }
 
     #[test]
     fn a_cluster_grows_from_one_to_three_to_five() {
-        assert_eq!(decide(&view(1, &[1])), None);
-        assert_eq!(decide(&view(2, &[1])), None, "the second stays a learner");
+        assert_eq!(next_change(&view(1, &[1])), None);
+        assert_eq!(next_change(&view(2, &[1])), None, "the second stays a learner");
         let mut joining = view(2, &[1]);
         joining.learners.clear();
-        assert_eq!(decide(&joining), Some(MembershipChange::AddLearner(NodeId(2))));
-        assert_eq!(decide(&view(3, &[1])), set(&[1, 2, 3]));
-        assert_eq!(decide(&view(4, &[1, 2, 3])), None);
-        assert_eq!(decide(&view(5, &[1, 2, 3])), set(&[1, 2, 3, 4, 5]));
-        assert_eq!(decide(&view(9, &[1, 2, 3, 4, 5])), None);
+        assert_eq!(next_change(&joining), Some(MembershipChange::AddLearner(NodeId(2))));
+        assert_eq!(next_change(&view(3, &[1])), set(&[1, 2, 3]));
+        assert_eq!(next_change(&view(4, &[1, 2, 3])), None);
+        assert_eq!(next_change(&view(5, &[1, 2, 3])), set(&[1, 2, 3, 4, 5]));
+        assert_eq!(next_change(&view(9, &[1, 2, 3, 4, 5])), None);
     }
 
     #[test]
     fn promotion_waits_until_the_log_is_there() {
         let mut late = view(3, &[1]);
         late.members[2].caught_up = false;
-        assert_eq!(decide(&late), None);
+        assert_eq!(next_change(&late), None);
         late.members[2].caught_up = true;
         late.members[2].since = NOW;
-        assert_eq!(decide(&late), None);
+        assert_eq!(next_change(&late), None);
         late.changing = true;
         late.now.0 += PROMOTE_AFTER_MS;
-        assert_eq!(decide(&late), None, "one change at a time");
+        assert_eq!(next_change(&late), None, "one change at a time");
         late.changing = false;
-        assert_eq!(decide(&late), set(&[1, 2, 3]));
+        assert_eq!(next_change(&late), set(&[1, 2, 3]));
     }
 
     #[test]
     fn a_dead_voter_is_replaced_once_it_is_dead_for_long() {
         let mut view = view(4, &[1, 2, 3]);
         dead(&mut view, 2, REPLACE_AFTER_MS - 1);
-        assert_eq!(decide(&view), None);
+        assert_eq!(next_change(&view), None);
         view.now.0 += 1;
-        assert_eq!(decide(&view), set(&[1, 3, 4]));
+        assert_eq!(next_change(&view), set(&[1, 3, 4]));
         view.members.truncate(3);
         view.learners.clear();
-        assert_eq!(decide(&view), None, "two voters would be worse than three of which one is dead");
+        assert_eq!(next_change(&view), None, "two voters would be worse than three of which one is dead");
         dead(&mut view, 3, REPLACE_AFTER_MS);
-        assert_eq!(decide(&view), None, "without quorum nothing can be agreed on");
+        assert_eq!(next_change(&view), None, "without quorum nothing can be agreed on");
     }
 
     #[test]
@@ -349,7 +349,7 @@ mod tests {
         let mut view = view(5, &[1, 2, 3, 4, 5]);
         dead(&mut view, 2, REPLACE_AFTER_MS);
         dead(&mut view, 4, REPLACE_AFTER_MS);
-        assert_eq!(decide(&view), set(&[1, 3, 5]));
+        assert_eq!(next_change(&view), set(&[1, 3, 5]));
     }
 
     #[test]
@@ -358,50 +358,54 @@ mod tests {
         view.members[1].draining = true;
         view.members[4].zone = "branch".into();
         dead(&mut view, 5, 400);
-        assert_eq!(decide(&view), set(&[1, 3, 4]));
+        assert_eq!(next_change(&view), set(&[1, 3, 4]));
     }
 
     #[test]
     fn who_was_removed_leaves_raft() {
         let mut view = view(4, &[1, 2, 3]);
         view.members.remove(1);
-        assert_eq!(decide(&view), set(&[1, 3, 4]));
+        assert_eq!(next_change(&view), set(&[1, 3, 4]));
         view.voters = ids(&[1, 3, 4]);
         view.learners = ids(&[2]);
-        assert_eq!(decide(&view), Some(MembershipChange::RemoveLearner(NodeId(2))));
+        assert_eq!(next_change(&view), Some(MembershipChange::RemoveLearner(NodeId(2))));
         view.learners.clear();
         view.members.remove(1);
-        assert_eq!(decide(&view), set(&[1]), "never two");
+        assert_eq!(next_change(&view), set(&[1]), "never two");
     }
 
     #[test]
     fn draining_voters_are_relieved_where_possible() {
         let mut view = view(4, &[1, 2, 3]);
         view.members[1].draining = true;
-        assert_eq!(decide(&view), set(&[1, 3, 4]));
+        assert_eq!(next_change(&view), set(&[1, 3, 4]));
         view.members.pop();
         view.learners.clear();
-        assert_eq!(decide(&view), None, "nobody could stand in");
+        assert_eq!(next_change(&view), None, "nobody could stand in");
     }
 
     #[test]
     fn a_draining_sole_voter_gives_its_vote_to_another() {
         let mut view = view(2, &[1]);
         view.members[0].draining = true;
-        assert_eq!(decide(&view), set(&[2]), "in one change");
+        assert_eq!(next_change(&view), set(&[2]), "in one change");
         let hinders: [fn(&mut MemberView); 3] =
             [|heir| heir.caught_up = false, |heir| heir.draining = true, |heir| heir.alive = false];
         for hinder in hinders {
             let mut other = view.clone();
             hinder(&mut other.members[1]);
-            assert_eq!(decide(&other), None, "{other:?}");
+            assert_eq!(next_change(&other), None, "{other:?}");
         }
         (view.voters, view.learners) = (ids(&[2]), ids(&[1]));
-        assert_eq!(decide(&view), None, "though it leads until it has handed that over, too");
+        assert_eq!(next_change(&view), None, "though it leads until it has handed that over, too");
         view.leader = NodeId(2);
-        assert_eq!(decide(&view), None);
+        assert_eq!(next_change(&view), None);
         view.members.remove(0);
-        assert_eq!(decide(&view), Some(MembershipChange::RemoveLearner(NodeId(1))), "the old machine may go");
+        assert_eq!(
+            next_change(&view),
+            Some(MembershipChange::RemoveLearner(NodeId(1))),
+            "the old machine may go"
+        );
     }
 
     #[test]
@@ -409,17 +413,17 @@ mod tests {
         let full = Member { id: 1, trouble: "the disk is nearly full".into(), ..Member::default() };
         let mut view = view(2, &[1]);
         view.members[0] = MemberView::of(&full, (true, Millis(0)), true);
-        assert_eq!(decide(&view), set(&[2]));
-        view.members[1].short = true;
-        assert_eq!(decide(&view), None, "nothing is won");
+        assert_eq!(next_change(&view), set(&[2]));
+        view.members[1].low_on_disk = true;
+        assert_eq!(next_change(&view), None, "nothing is won");
     }
 
     #[test]
     fn who_is_short_of_disk_votes_unless_another_can() {
         for (members, change) in [(5, None), (6, set(&[1, 3, 4, 5, 6]))] {
             let mut view = view(members, &[1, 2, 3, 4, 5]);
-            view.members[1].short = true;
-            assert_eq!(decide(&view), change);
+            view.members[1].low_on_disk = true;
+            assert_eq!(next_change(&view), change);
         }
     }
 
@@ -427,9 +431,9 @@ mod tests {
     fn a_change_that_was_interrupted_is_gone_through_with() {
         let mut view = view(2, &[1, 2]);
         view.changing = true;
-        assert_eq!(decide(&view), None, "it may be under way");
-        view.halfway = Some(ids(&[2]));
-        assert_eq!(decide(&view), set(&[2]));
+        assert_eq!(next_change(&view), None, "it may be under way");
+        view.joint_target = Some(ids(&[2]));
+        assert_eq!(next_change(&view), set(&[2]));
     }
 
     #[test]
@@ -443,7 +447,7 @@ mod tests {
         voters[3].trouble = "the disk is full".into();
         assert_eq!(successor(&voters, lag), Some(NodeId(2)));
         assert_eq!(successor(&voters[..1], lag), None, "not heard");
-        assert_eq!(successor(&voters, |_| Some(CAUGHT_UP + 1)), None, "far behind");
+        assert_eq!(successor(&voters, |_| Some(MAX_CAUGHT_UP_LAG + 1)), None, "far behind");
     }
 
     #[test]
@@ -457,7 +461,8 @@ mod tests {
         let heard = [(1, 0), (2, -3_600_000), (3, 0), (4, 11_000)].map(heard);
         let mut meta = Meta { heard: heard.into(), ..Meta::default() };
         let lead = |members: &[Member], meta: &Meta| {
-            [1, 2, 3, 4].map(|me| better(me, members, meta).map(|(_, better)| Vec::from_iter(better)))
+            [1, 2, 3, 4]
+                .map(|me| preferred_leaders(me, members, meta).map(|(_, better)| Vec::from_iter(better)))
         };
         assert_eq!(lead(&members, &meta), [None, Some(vec![1, 3]), None, None]);
         meta.upstream = Some(Enroll::default());
@@ -471,10 +476,10 @@ mod tests {
     fn a_witness_makes_the_third_voter() {
         let mut view = view(3, &[1]);
         view.members[2].witness = true;
-        assert_eq!(decide(&view), set(&[1, 2, 3]));
+        assert_eq!(next_change(&view), set(&[1, 2, 3]));
         view.members.push(member(4));
         view.learners.insert(NodeId(4));
-        assert_eq!(decide(&view), set(&[1, 2, 4]), "who collects too is preferred");
+        assert_eq!(next_change(&view), set(&[1, 2, 4]), "who collects too is preferred");
     }
 
     #[test]
@@ -482,7 +487,7 @@ mod tests {
         let mut view = view(5, &[1, 2, 3]);
         view.members.iter_mut().take(3).for_each(|member| member.zone = "cellar".into());
         view.members[4].alive = false;
-        assert_eq!(decide(&view), set(&[1, 2, 4]));
+        assert_eq!(next_change(&view), set(&[1, 2, 4]));
     }
 
     prop_compose! {
@@ -491,14 +496,14 @@ mod tests {
                      caught_up in prop::bool::weighted(0.8), zone in 0..3usize,
                      short in prop::bool::weighted(0.1)) -> MemberView {
             let zone = ["a", "b", "c"][zone].to_owned();
-            MemberView { id: NodeId(0), zone, alive, since: Millis(since), draining, short, witness, caught_up }
+            MemberView { id: NodeId(0), zone, alive, since: Millis(since), draining, low_on_disk: short, witness, caught_up }
         }
     }
 
     prop_compose! {
         /// Any members, of which the first one to five vote; some voters may have been removed.
         fn views()(members in prop::collection::vec(members(), 1..9), voters in prop::sample::select(vec![1usize, 3, 5]),
-                   removed in prop::option::weighted(0.2, 1u64..9)) -> MembersView {
+                   removed in prop::option::weighted(0.2, 1u64..9)) -> MembershipView {
             let mut members = members;
             for (id, member) in (1..).zip(&mut members) {
                 member.id = NodeId(id);
@@ -509,11 +514,11 @@ mod tests {
             let (voters, learners) = (voting.iter().map(|m| m.id).collect(), learning.iter().map(|m| m.id).collect());
             members.retain(|member| Some(member.id.0) != removed || member.id.0 == 1);
             let leader = NodeId(1);
-            MembersView { leader, members, voters, learners, changing: false, halfway: None, now: NOW }
+            MembershipView { leader, members, voters, learners, changing: false, joint_target: None, now: NOW }
         }
     }
 
-    fn apply(view: &mut MembersView, change: MembershipChange) {
+    fn apply(view: &mut MembershipView, change: MembershipChange) {
         match change {
             MembershipChange::AddLearner(id) => drop(view.learners.insert(id)),
             MembershipChange::RemoveLearner(id) => drop(view.learners.remove(&id)),
@@ -531,7 +536,7 @@ mod tests {
             let members: BTreeMap<NodeId, MemberView> = view.members.iter().map(|m| (m.id, m.clone())).collect();
             for step in 0.. {
                 prop_assert!(step < 12, "no end: {:?}", view);
-                let Some(change) = decide(&view) else { break };
+                let Some(change) = next_change(&view) else { break };
                 if let MembershipChange::SetVoters(voters) = &change {
                     prop_assert!(matches!(voters.len(), 1 | 3 | 5), "{:?}", voters);
                     let alive = |set: &BTreeSet<NodeId>| set.iter().filter(|id| members.get(id).is_some_and(|m| m.alive)).count();

@@ -14,7 +14,7 @@ use crate::raft::rotation;
 use crate::state::{events, tokens};
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows::{self, number_key};
-use crate::store::tables::{Fault, Overlay, Table};
+use crate::store::tables::{Overlay, Table, TableError};
 use crate::upstream::outbox;
 
 /// Numbers left out at each recovery: at 280 entries a second, a century of what was lost. There is room for 2^23
@@ -22,12 +22,12 @@ use crate::upstream::outbox;
 const GAP_BITS: u32 = 40;
 
 /// Where numbers go on after a recovery of tables that know of numbers through `numbered`.
-pub fn base(numbered: u64) -> u64 {
+pub fn next_base(numbered: u64) -> u64 {
     ((numbered >> GAP_BITS) + 1) << GAP_BITS
 }
 
 /// Whether no recovery lies between two numbers: a log without one never gets from one to the other.
-pub(crate) fn is_same_life(one: u64, other: u64) -> bool {
+pub(crate) fn no_recovery_between(one: u64, other: u64) -> bool {
     one >> GAP_BITS == other >> GAP_BITS
 }
 
@@ -36,7 +36,7 @@ pub(crate) fn apply(
     index: u64,
     at_ms: u64,
     recover: &Recover,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
     let Some(keep) = &recover.keep else { return Ok(refuse("a recovery names no node")) };
     if recover.base > 0 && recover.base == meta.outbox_base {
@@ -55,26 +55,26 @@ pub(crate) fn apply(
     }
     tables.put(Table::Members, &number_key(keep.id), keep);
     // Those who are left out may have the cluster key that was on its way.
-    rotation::removed(tables)?;
+    rotation::handle_member_removed(tables)?;
     forget_reach(tables, keep)?;
-    tokens::close_joins(tables)?;
+    tokens::revoke_unused_join_tokens(tables)?;
     meta.outbox_base = recover.base;
     // The epoch stays: the next claim's is higher.
     meta.claim_node = 0;
-    expiry::hear(tables, &mut meta, &[])?;
+    expiry::set_live_nodes(tables, &mut meta, &[])?;
     meta.link = Some(Link::default());
     if keep.upstream_certificate_der.is_empty() {
         // Nobody is left whom the Web Admin would know.
         meta.was_enrolled |= meta.upstream.take().is_some();
     }
-    events::lost(tables, &mut meta, recover.base - 1)?;
+    events::handle_rollback(tables, &mut meta, recover.base - 1)?;
     rows::put_meta(tables, &meta);
     let what = format!("recovered the cluster with {} as its only node", keep.name);
     audit(tables, index, at_ms, &recover.by, what);
     Ok(Answer::Done(true))
 }
 
-fn forget_reach(tables: &mut Overlay<'_>, keep: &Member) -> Result<(), Fault> {
+fn forget_reach(tables: &mut Overlay<'_>, keep: &Member) -> Result<(), TableError> {
     for row in rows::reaches(tables)?.iter().filter(|row| row.node != keep.id) {
         let segment = row.reach.as_ref().map_or("", |reach| reach.segment.as_str());
         tables.delete(Table::Reach, &rows::reach_key(NodeId(row.node), segment));
@@ -89,11 +89,11 @@ mod tests {
 
     use super::*;
     use crate::state;
-    use crate::store::tables::{MemoryTables, ReadExt as _};
+    use crate::store::tables::{MemoryTables, TableReadExt as _};
 
     #[test]
     fn a_long_outbox_is_numbered_anew_in_pieces_and_in_its_order() {
-        let (mut tables, many) = (MemoryTables::default(), 2 * outbox::RENUMBERED as u64 + 7);
+        let (mut tables, many) = (MemoryTables::default(), 2 * outbox::RENUMBER_BATCH as u64 + 7);
         let entry = |n: u64, seq| OutboxEntry { seq, zone: n.to_string(), ..OutboxEntry::default() };
         tables.change(|tables| {
             (1..=many).for_each(|n| tables.put(Table::Outbox, &number_key(3 * n), &entry(n, 3 * n)));
@@ -102,15 +102,15 @@ mod tests {
         });
         let answers = [1, 2, 3].map(|index| {
             // As after a crash: it is worked out anew.
-            let base = base(rows::meta(&tables).unwrap().outbox_next);
+            let base = next_base(rows::meta(&tables).unwrap().outbox_next);
             let recover = Recover { base, keep: Some(Member::default()), by: "op".into() };
             let command = Command { kind: Some(Kind::Recover(recover)), ..Command::default() };
             tables.change(|tables| state::apply(tables, index, &command)).unwrap().result.unwrap()
         });
         assert_eq!(answers, [false, false, true].map(Answer::Done));
-        let wanted: Vec<_> = (1..=many).map(|n| entry(n, base(0) + n - 1)).collect();
+        let wanted: Vec<_> = (1..=many).map(|n| entry(n, next_base(0) + n - 1)).collect();
         assert!(tables.all::<OutboxEntry>(Table::Outbox, &[]).unwrap() == wanted);
         let meta = rows::meta(&tables).unwrap();
-        assert_eq!((meta.outbox_acked, meta.outbox_next), (base(0) - 1, base(0) + many));
+        assert_eq!((meta.outbox_acked, meta.outbox_next), (next_base(0) - 1, next_base(0) + many));
     }
 }

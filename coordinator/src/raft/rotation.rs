@@ -23,31 +23,31 @@ use quire_proto::store::{
 
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows;
-use crate::store::tables::{Fault, Overlay, Read, ReadExt, Table};
+use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt};
 
 const ROW: &[u8] = b"rotation";
 
 /// So long a leader without the key looks for a member that has it before it makes another one, milliseconds: the
 /// look itself takes a round trip.
-pub const GIVE_UP_MS: u64 = 10_000;
+pub const KEY_FETCH_TIMEOUT_MS: u64 = 10_000;
 
 /// What is in force and what is changing.
 ///
 /// # Errors
 /// When the store fails or the row is damaged.
-pub fn row(tables: &(impl Read + ?Sized)) -> Result<RotationRow, Fault> {
+pub fn row(tables: &(impl TableRead + ?Sized)) -> Result<RotationRow, TableError> {
     Ok(tables.row(Table::Rotation, ROW)?.unwrap_or_default())
 }
 
 /// The generation of the cluster key that secrets are sealed with, counted from 1.
-pub fn in_force(row: &RotationRow) -> u64 {
+pub fn current_generation(row: &RotationRow) -> u64 {
     row.key_generation.max(1)
 }
 
 /// The generations that a member should have: that in force, and the next one once it is made; with their hashes.
-pub fn wanted(row: &RotationRow) -> Vec<(u64, &Bytes)> {
+pub fn required_keys(row: &RotationRow) -> Vec<(u64, &Bytes)> {
     let next = row.key.as_ref().filter(|key| key.generation > 0);
-    let mut wanted = vec![(in_force(row), &row.key_sha256)];
+    let mut wanted = vec![(current_generation(row), &row.key_sha256)];
     wanted.extend(next.map(|key| (key.generation, &key.sha256)));
     wanted
 }
@@ -59,7 +59,7 @@ pub fn next_ca(row: &RotationRow) -> Option<&CaChange> {
 
 /// What the leader sees.
 #[derive(Clone, Debug)]
-pub struct Scene<'a> {
+pub struct RotationView<'a> {
     /// The tables'.
     pub row: &'a RotationRow,
     /// All of them.
@@ -78,7 +78,7 @@ pub struct Scene<'a> {
 
 /// What the leader does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum RotationStep {
     /// Makes the key of this generation, keeps it, and commits `BeginKey`.
     MakeKey(u64),
     /// Seals everything with this generation and commits `Reseal`.
@@ -90,23 +90,25 @@ pub enum Step {
 }
 
 /// The next step, or `None` while members are waited for or nothing is asked for.
-pub fn next(scene: &Scene<'_>) -> Option<Step> {
+pub fn next_step(scene: &RotationView<'_>) -> Option<RotationStep> {
     match (&scene.row.key, &scene.row.ca) {
-        (Some(key), _) => next_of_key(scene, key),
+        (Some(key), _) => next_key_step(scene, key),
         (None, Some(ca)) if ca.certificate_der.is_empty() => {
-            scene.held.contains(&in_force(scene.row)).then_some(Step::MakeCa)
+            scene.held.contains(&current_generation(scene.row)).then_some(RotationStep::MakeCa)
         }
-        (None, Some(_)) => lacking_ca(scene.row, scene.members).is_empty().then_some(Step::FinishCa),
+        (None, Some(_)) => {
+            members_without_ca(scene.row, scene.members).is_empty().then_some(RotationStep::FinishCa)
+        }
         (None, None) => None,
     }
 }
 
-fn next_of_key(scene: &Scene<'_>, key: &KeyChange) -> Option<Step> {
+fn next_key_step(scene: &RotationView<'_>, key: &KeyChange) -> Option<RotationStep> {
     // What is sealed must be opened before it is sealed anew.
-    let opens = scene.held.contains(&in_force(scene.row));
-    let fresh = in_force(scene.row).max(scene.row.key_begun) + 1;
+    let opens = scene.held.contains(&current_generation(scene.row));
+    let fresh = current_generation(scene.row).max(scene.row.key_begun) + 1;
     if key.generation == 0 {
-        return opens.then_some(Step::MakeKey(fresh));
+        return opens.then_some(RotationStep::MakeKey(fresh));
     }
     let has = |member: &&Member| match member.id == scene.me.0 {
         true => scene.held.contains(&key.generation),
@@ -115,30 +117,30 @@ fn next_of_key(scene: &Scene<'_>, key: &KeyChange) -> Option<Step> {
     let holders: BTreeSet<NodeId> = scene.members.iter().filter(has).map(|m| NodeId(m.id)).collect();
     if !scene.held.contains(&key.generation) {
         // Whoever made it may be gone for good. Where a living member has it, it is about to be fetched.
-        let late = scene.now.0 >= key.begun_at_ms.saturating_add(GIVE_UP_MS);
-        return (opens && late && holders.is_disjoint(scene.alive)).then_some(Step::MakeKey(fresh));
+        let late = scene.now.0 >= key.begun_at_ms.saturating_add(KEY_FETCH_TIMEOUT_MS);
+        return (opens && late && holders.is_disjoint(scene.alive)).then_some(RotationStep::MakeKey(fresh));
     }
     let known = |id: &&NodeId| scene.members.iter().any(|member| member.id == id.0);
     let living = scene.alive.iter().filter(known).all(|id| holders.contains(id));
     let voters = scene.voters.intersection(&holders).count();
-    (opens && living && voters * 2 > scene.voters.len()).then_some(Step::Reseal(key.generation))
+    (opens && living && voters * 2 > scene.voters.len()).then_some(RotationStep::Reseal(key.generation))
 }
 
 /// The members without a certificate of the new CA; none where there is no new CA.
-pub fn lacking_ca<'m>(row: &RotationRow, members: &'m [Member]) -> Vec<&'m Member> {
+pub fn members_without_ca<'m>(row: &RotationRow, members: &'m [Member]) -> Vec<&'m Member> {
     let Some(ca) = next_ca(row) else { return Vec::new() };
     members.iter().filter(|member| member.ca_sha256 != ca.certificate_sha256).collect()
 }
 
 /// The members without the next cluster key; none where there is none.
-pub fn lacking_key<'m>(row: &RotationRow, members: &'m [Member]) -> Vec<&'m Member> {
+pub fn members_without_key<'m>(row: &RotationRow, members: &'m [Member]) -> Vec<&'m Member> {
     let generation = row.key.as_ref().map_or(0, |key| key.generation);
     members.iter().filter(|member| member.key_generation < generation).collect()
 }
 
 /// Whether a certificate of a member is one by which the others know it: by its public key, as `same` compares them.
 /// One whose row has none yet, because its cluster was just restored, is not judged.
-pub fn is_known(member: &Member, mut same: impl FnMut(&[u8]) -> bool) -> bool {
+pub fn matches_certificate(member: &Member, mut same: impl FnMut(&[u8]) -> bool) -> bool {
     let known = [&member.certificate_der, &member.certificate_before_der];
     member.certificate_der.is_empty() || known.into_iter().any(|der| !der.is_empty() && same(der))
 }
@@ -148,32 +150,35 @@ fn put(tables: &mut Overlay<'_>, row: &RotationRow) {
 }
 
 /// Why settings cannot be put: sealed with another key than the one in force.
-pub(crate) fn sealed_otherwise(tables: &Overlay<'_>, put: &PutSettings) -> Result<Option<String>, Fault> {
-    let in_force = in_force(&row(tables)?);
+pub(crate) fn stale_key_refusal(
+    tables: &Overlay<'_>,
+    put: &PutSettings,
+) -> Result<Option<String>, TableError> {
+    let in_force = current_generation(&row(tables)?);
     let same = put.key_generation.max(1) == in_force;
-    Ok((!same).then(|| SEALED_OTHERWISE.to_owned()))
+    Ok((!same).then(|| STALE_KEY_MESSAGE.to_owned()))
 }
 
 /// What those are told whose settings were sealed with a key that is not in force any more.
-pub const SEALED_OTHERWISE: &str =
+pub const STALE_KEY_MESSAGE: &str =
     "the cluster key was changed in this very moment: apply the settings again";
 
 /// Whether a refusal is of the moment alone: a job that met it is tried again.
-pub(crate) fn is_for_now(answer: &Answer) -> bool {
-    matches!(answer, Answer::Rejected(why) if why == SEALED_OTHERWISE)
+pub(crate) fn is_transient(answer: &Answer) -> bool {
+    matches!(answer, Answer::Rejected(why) if why == STALE_KEY_MESSAGE)
 }
 
-fn claims(tables: &Overlay<'_>, claim: u64) -> Result<Option<Answer>, Fault> {
+fn stale_claim_refusal(tables: &Overlay<'_>, claim: u64) -> Result<Option<Answer>, TableError> {
     let in_force = rows::meta(tables)?.claim_epoch;
     Ok((claim != in_force).then(|| refuse(format!("the claim {claim} is not in force"))))
 }
 
-pub(crate) fn ask(
+pub(crate) fn request(
     tables: &mut Overlay<'_>,
     index: u64,
     at_ms: u64,
     rotate: &Rotate,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, TableError> {
     let mut row = row(tables)?;
     let (by, asked_at_ms) = (rotate.by.clone(), at_ms);
     let what = match rotate.what() {
@@ -197,12 +202,16 @@ fn under_way(what: &str) -> String {
     format!("the {what} is being changed already: `quire certificates` shows whom that waits for")
 }
 
-pub(crate) fn begin_key(tables: &mut Overlay<'_>, at_ms: u64, begin: &BeginKey) -> Result<Answer, Fault> {
-    if let Some(refused) = claims(tables, begin.claim)? {
+pub(crate) fn begin_key(
+    tables: &mut Overlay<'_>,
+    at_ms: u64,
+    begin: &BeginKey,
+) -> Result<Answer, TableError> {
+    if let Some(refused) = stale_claim_refusal(tables, begin.claim)? {
         return Ok(refused);
     }
     let mut row = row(tables)?;
-    let fresh = begin.generation > in_force(&row).max(row.key_begun);
+    let fresh = begin.generation > current_generation(&row).max(row.key_begun);
     let Some(key) = row.key.as_mut().filter(|_| fresh) else {
         return Ok(refuse("no such generation of the cluster key is wanted"));
     };
@@ -219,8 +228,8 @@ pub(crate) fn reseal(
     index: u64,
     at_ms: u64,
     reseal: &Reseal,
-) -> Result<Answer, Fault> {
-    if let Some(refused) = claims(tables, reseal.claim)? {
+) -> Result<Answer, TableError> {
+    if let Some(refused) = stale_claim_refusal(tables, reseal.claim)? {
         return Ok(refused);
     }
     let (mut meta, mut row) = (rows::meta(tables)?, row(tables)?);
@@ -246,12 +255,12 @@ pub(crate) fn reseal(
     Ok(Answer::Done(true))
 }
 
-pub(crate) fn begin_ca(tables: &mut Overlay<'_>, begin: &BeginCa) -> Result<Answer, Fault> {
-    if let Some(refused) = claims(tables, begin.claim)? {
+pub(crate) fn begin_ca(tables: &mut Overlay<'_>, begin: &BeginCa) -> Result<Answer, TableError> {
+    if let Some(refused) = stale_claim_refusal(tables, begin.claim)? {
         return Ok(refused);
     }
     let mut row = row(tables)?;
-    if begin.key_generation != in_force(&row) {
+    if begin.key_generation != current_generation(&row) {
         return Ok(refuse("the cluster key was changed meanwhile: the CA's key is sealed again"));
     }
     let Some(ca) = row.ca.as_mut().filter(|ca| ca.certificate_der.is_empty()) else {
@@ -270,13 +279,13 @@ pub(crate) fn finish_ca(
     index: u64,
     at_ms: u64,
     finish: &FinishCa,
-) -> Result<Answer, Fault> {
-    if let Some(refused) = claims(tables, finish.claim)? {
+) -> Result<Answer, TableError> {
+    if let Some(refused) = stale_claim_refusal(tables, finish.claim)? {
         return Ok(refused);
     }
     let mut row = row(tables)?;
     let members = rows::members(tables)?;
-    if let Some(member) = lacking_ca(&row, &members).first() {
+    if let Some(member) = members_without_ca(&row, &members).first() {
         return Ok(refuse(format!("node `{}` has no certificate of the new CA yet", member.name)));
     }
     let made = |ca: &CaChange| !ca.certificate_der.is_empty();
@@ -307,7 +316,7 @@ pub(crate) fn finish_ca(
 }
 
 /// What a member says of its certificate and keys.
-pub(crate) fn update(member: &mut Member, update: &UpdateMember) {
+pub(crate) fn update_member(member: &mut Member, update: &UpdateMember) {
     let fields = [
         (&mut member.certificate_der, &update.certificate_der),
         (&mut member.certificate_before_der, &update.certificate_before_der),
@@ -322,7 +331,7 @@ pub(crate) fn update(member: &mut Member, update: &UpdateMember) {
 }
 
 /// A member was removed while a key was on its way: it may have that one, so another is made.
-pub(crate) fn removed(tables: &mut Overlay<'_>) -> Result<(), Fault> {
+pub(crate) fn handle_member_removed(tables: &mut Overlay<'_>) -> Result<(), TableError> {
     let mut row = row(tables)?;
     if let Some(key) = row.key.as_mut().filter(|key| key.generation > 0) {
         *key = KeyChange { by: key.by.clone(), asked_at_ms: key.asked_at_ms, ..KeyChange::default() };

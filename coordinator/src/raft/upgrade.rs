@@ -9,16 +9,16 @@ use quire_proto::store::{Member, Meta, Upgrade};
 
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows;
-use crate::store::tables::{Fault, Overlay};
+use crate::store::tables::{Overlay, TableError};
 
 /// The oldest version that a cluster may have, that of the first release. What comes with a later one gets a constant here,
 /// and those who write or apply it compare the committed version with that. So do those who check settings, for each key
 /// that is new: a node that cannot read the settings goes on by the former ones, and contacts what only the new ones
 /// exclude. And `Upgrade` fills what rows have only from then on, for nobody applies the settings anew because of it.
-pub const BASE: u32 = 8;
+pub const MIN_CLUSTER_VERSION: u32 = 8;
 
 /// The version that the cluster may go to, when that is a later one than it has.
-pub fn due(meta: &Meta, members: &[Member]) -> Option<u32> {
+pub fn next_version(meta: &Meta, members: &[Member]) -> Option<u32> {
     let known = members.iter().map(|member| member.cluster_version).min()?;
     (known > meta.cluster_version).then_some(known)
 }
@@ -30,7 +30,7 @@ pub fn due(meta: &Meta, members: &[Member]) -> Option<u32> {
 pub fn check(meta: &Meta, knows: u32) -> Result<(), String> {
     let cluster = meta.cluster_version;
     // A node that has just joined has nothing of the cluster yet, not even its version.
-    if cluster < BASE && !meta.cluster_id.is_empty() {
+    if cluster < MIN_CLUSTER_VERSION && !meta.cluster_id.is_empty() {
         return Err(format!(
             "the cluster is at version {cluster}, from before the first release, and no release reads it: \
              found a new one in an empty directory with `quire node --init NAME`"
@@ -51,7 +51,7 @@ pub(crate) fn apply(
     index: u64,
     at_ms: u64,
     upgrade: &Upgrade,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
     let members = rows::members(tables)?;
     if let Some(member) = members.iter().find(|member| member.cluster_version < upgrade.version) {
@@ -83,16 +83,37 @@ mod tests {
 
     #[test]
     fn the_oldest_member_decides() {
-        assert_eq!(due(&at(BASE), &[member("a", BASE + 2), member("b", BASE + 1)]), Some(BASE + 1));
-        assert_eq!(due(&at(BASE), &[member("a", BASE + 2), member("b", BASE)]), None);
-        assert_eq!(due(&at(BASE), &[]), None);
+        assert_eq!(
+            next_version(
+                &at(MIN_CLUSTER_VERSION),
+                &[member("a", MIN_CLUSTER_VERSION + 2), member("b", MIN_CLUSTER_VERSION + 1)]
+            ),
+            Some(MIN_CLUSTER_VERSION + 1)
+        );
+        assert_eq!(
+            next_version(
+                &at(MIN_CLUSTER_VERSION),
+                &[member("a", MIN_CLUSTER_VERSION + 2), member("b", MIN_CLUSTER_VERSION)]
+            ),
+            None
+        );
+        assert_eq!(next_version(&at(MIN_CLUSTER_VERSION), &[]), None);
     }
 
     #[test]
     fn who_does_not_understand_the_cluster_is_told_what_to_do() {
-        assert!(check(&at(BASE + 1), BASE + 1).is_ok() && check(&at(BASE + 1), BASE + 2).is_ok());
-        assert!(check(&at(BASE + 1), BASE).unwrap_err().contains("install a later release"));
-        assert!(check(&at(BASE - 1), BASE).unwrap_err().contains("found a new one"));
-        assert!(check(&Meta::default(), BASE).is_ok(), "nothing is known of the cluster yet");
+        assert!(
+            check(&at(MIN_CLUSTER_VERSION + 1), MIN_CLUSTER_VERSION + 1).is_ok()
+                && check(&at(MIN_CLUSTER_VERSION + 1), MIN_CLUSTER_VERSION + 2).is_ok()
+        );
+        assert!(
+            check(&at(MIN_CLUSTER_VERSION + 1), MIN_CLUSTER_VERSION)
+                .unwrap_err()
+                .contains("install a later release")
+        );
+        assert!(
+            check(&at(MIN_CLUSTER_VERSION - 1), MIN_CLUSTER_VERSION).unwrap_err().contains("found a new one")
+        );
+        assert!(check(&Meta::default(), MIN_CLUSTER_VERSION).is_ok(), "nothing is known of the cluster yet");
     }
 }

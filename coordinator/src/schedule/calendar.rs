@@ -11,8 +11,8 @@ use quire_proto::id::Millis;
 use quire_proto::store::{SweepMark, UnitRow};
 
 use crate::planner;
-use crate::settings::{duration_ms, in_words};
-use crate::store::rows::AHEAD_MS;
+use crate::settings::{format_duration_ms, parse_duration_ms};
+use crate::store::rows::CLOCK_TOLERANCE_MS;
 
 const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
@@ -51,7 +51,7 @@ impl Schedule {
         let (days, at) = text.trim().split_once(char::is_whitespace).ok_or_else(bad)?;
         let at = at.trim();
         if days.eq_ignore_ascii_case("every") {
-            let period_ms = duration_ms(at).ok().filter(|ms| (MIN_EVERY_MS..=28 * DAY_MS).contains(ms));
+            let period_ms = parse_duration_ms(at).ok().filter(|ms| (MIN_EVERY_MS..=28 * DAY_MS).contains(ms));
             return period_ms.map(|period_ms| Schedule(Kind::Every { period_ms })).ok_or_else(bad);
         }
         let days = weekdays(days).ok_or_else(bad)?;
@@ -60,7 +60,7 @@ impl Schedule {
     }
 
     /// How many slots a day has in the mean.
-    pub fn a_day(&self) -> f64 {
+    pub fn slots_per_day(&self) -> f64 {
         match &self.0 {
             Kind::Weekly { days, .. } => days.iter().filter(|day| **day).count() as f64 / 7.0,
             Kind::Every { period_ms } => DAY_MS as f64 / *period_ms as f64,
@@ -120,7 +120,7 @@ impl FromStr for Schedule {
 impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Kind::Every { period_ms } => write!(f, "every {}", in_words(*period_ms)),
+            Kind::Every { period_ms } => write!(f, "every {}", format_duration_ms(*period_ms)),
             Kind::Weekly { days, minute } => {
                 let named: Vec<&str> =
                     DAYS.iter().zip(days).filter(|(_, on)| **on).map(|(name, _)| *name).collect();
@@ -149,7 +149,7 @@ impl LatestSweep {
 
 /// When the owner of a unit looks there itself (`planner::first_look`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FirstLook {
+pub struct FirstSweep {
     /// Since when it has the unit: a sweep that began earlier was another's.
     pub granted_at: Millis,
     /// By when, if it has begun none until then.
@@ -158,7 +158,7 @@ pub struct FirstLook {
 
 /// What is known of a unit's sweeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Sweeps {
+pub(crate) struct SweepState {
     /// When the last whole one began; 0 for never.
     pub(crate) last: Millis,
     /// One was begun and not finished, and nobody asked to begin it anew.
@@ -168,10 +168,10 @@ pub(crate) struct Sweeps {
     /// The request that was answered last, by the same clock.
     pub(crate) answered: Millis,
     /// Where the last whole one found nobody.
-    pub(crate) first_look: Option<FirstLook>,
+    pub(crate) first_sweep: Option<FirstSweep>,
 }
 
-impl Sweeps {
+impl SweepState {
     /// The order of sweeps that don't wait for a slot: what people asked for, what was begun, what is new.
     const ASKED: Millis = Millis(0);
     const BEGUN: Millis = Millis(1);
@@ -182,26 +182,26 @@ impl Sweeps {
         swept_at: Millis,
         latest: Option<LatestSweep>,
         asked: Millis,
-        first_look: Option<FirstLook>,
-    ) -> Sweeps {
+        first_look: Option<FirstSweep>,
+    ) -> SweepState {
         let whole = latest.filter(|sweep| sweep.finished);
-        Sweeps {
+        SweepState {
             last: whole.map_or(swept_at, |sweep| sweep.started_at),
             begun: latest.is_some_and(|sweep| !sweep.finished && asked <= sweep.started_at),
             asked,
             answered: Millis(0),
-            first_look,
+            first_sweep: first_look,
         }
     }
 
     /// As the tables have them.
-    pub(crate) fn of(row: &UnitRow) -> Sweeps {
+    pub(crate) fn of(row: &UnitRow) -> SweepState {
         let latest = row.sweep.as_ref().map(LatestSweep::of);
-        Sweeps::new(Millis(row.swept_at_ms), latest, Millis(row.asked_at_ms), planner::first_look(row))
+        SweepState::new(Millis(row.swept_at_ms), latest, Millis(row.asked_at_ms), planner::first_sweep(row))
     }
 
     /// When the next one is due.
-    pub(crate) fn next(&self, schedule: &Schedule) -> Millis {
+    pub(crate) fn next_due(&self, schedule: &Schedule) -> Millis {
         match () {
             () if self.asked > self.last && self.asked != self.answered => Self::ASKED,
             () if self.begun => Self::BEGUN,
@@ -209,7 +209,7 @@ impl Sweeps {
             // Done for a clock that is further ahead: once more when that time has come, for then the rows show it.
             () if self.asked > self.last => self.asked.min(schedule.next_slot(self.last)),
             () => {
-                let look = self.first_look.filter(|look| self.last < look.granted_at);
+                let look = self.first_sweep.filter(|look| self.last < look.granted_at);
                 look.map_or(Millis(u64::MAX), |look| look.at).min(schedule.next_slot(self.last))
             }
         }
@@ -218,10 +218,12 @@ impl Sweeps {
 
 /// Notes that a sweep is wanted, at the leader's time `at_ms`. One that ended in the future, by a calendar that has been set right
 /// since, would pass for the answer.
-pub(crate) fn ask(unit: &mut UnitRow, at_ms: u64) {
+pub(crate) fn request_sweep(unit: &mut UnitRow, at_ms: u64) {
     unit.asked_at_ms = at_ms;
     let begun = unit.sweep.iter_mut().filter(|sweep| sweep.finished).map(|sweep| &mut sweep.started_at_ms);
-    for time in begun.chain([&mut unit.swept_at_ms]).filter(|time| **time > at_ms.saturating_add(AHEAD_MS)) {
+    for time in
+        begun.chain([&mut unit.swept_at_ms]).filter(|time| **time > at_ms.saturating_add(CLOCK_TOLERANCE_MS))
+    {
         *time = at_ms.saturating_sub(1);
     }
 }
@@ -269,8 +271,8 @@ mod tests {
         assert_eq!(twice, Schedule::default());
         // 22 November 2026 is a Sunday.
         let now = at("2026-11-22T11:00:00Z");
-        assert_eq!((twice.a_day() * 7.0).round(), 2.0);
-        assert_eq!(Schedule::parse("every 6h").unwrap().a_day(), 4.0);
+        assert_eq!((twice.slots_per_day() * 7.0).round(), 2.0);
+        assert_eq!(Schedule::parse("every 6h").unwrap().slots_per_day(), 4.0);
         assert_eq!(twice.last_slot(now), Some(at("2026-11-19T02:00:00Z")));
         assert_eq!(twice.next_slot(now), at("2026-11-23T02:00:00Z"));
         assert_eq!(twice.last_slot(at("2026-11-23T02:00:00Z")), Some(at("2026-11-23T02:00:00Z")));

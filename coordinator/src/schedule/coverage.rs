@@ -14,16 +14,16 @@ use quire_proto::store::{EventRow, Observation, Refusal, SweepMark, Trial, Tried
 
 use crate::identity::addresses;
 use crate::identity::evidence::address_key;
-use crate::state::events::{Clerk, KEEP_MS};
+use crate::state::events::{EVENT_RETENTION_MS, IdAllocator};
 use crate::store::outcome::refuse;
-use crate::store::tables::{Fault, Overlay, ReadExt as _, Table};
+use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 
 /// A mark is due after so many addresses, so a /24 costs the log some six entries, and a take-over asks at most so
 /// many addresses again that were done, besides those that were being asked.
-pub const STEP: u32 = 64;
+pub const ADDRESSES_PER_MARK: u32 = 64;
 
 /// A unit holds at most 256 addresses; what holds more than this is not remembered and starts over.
-const MOST_BITS: u8 = 12;
+const MAX_HOST_BITS: u8 = 12;
 
 /// Which addresses of a unit are done with.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,15 +31,15 @@ pub struct Coverage {
     prefix: IpNet,
     covered: Vec<u8>,
     /// Set since the last mark.
-    unsaid: u32,
+    unreported: u32,
 }
 
 impl Coverage {
     /// Nothing done yet.
     pub fn new(prefix: IpNet) -> Self {
         let bits = prefix.max_prefix_len() - prefix.prefix_len();
-        let octets = if bits > MOST_BITS { 0 } else { (1usize << bits).div_ceil(8) };
-        Coverage { prefix, covered: vec![0; octets], unsaid: 0 }
+        let bytes = if bits > MAX_HOST_BITS { 0 } else { (1usize << bits).div_ceil(8) };
+        Coverage { prefix, covered: vec![0; bytes], unreported: 0 }
     }
 
     /// What a mark says of the same sweep under the same settings; nothing where it is another's.
@@ -54,7 +54,7 @@ impl Coverage {
 
     /// The address's place in the unit; `None` outside. In a prefix too large for places a mixture of its octets: of
     /// two that mix alike one may be taken for the other, and then only a trial of a user is left out.
-    pub fn place(&self, ip: IpAddr) -> Option<u32> {
+    pub fn offset_of(&self, ip: IpAddr) -> Option<u32> {
         let number = |ip: IpAddr| match ip {
             IpAddr::V4(ip) => u128::from(u32::from(ip)),
             IpAddr::V6(ip) => u128::from(ip),
@@ -71,36 +71,36 @@ impl Coverage {
     }
 
     /// True when nothing of this address is left to do.
-    pub fn has(&self, ip: IpAddr) -> bool {
-        let Some(place) = self.place(ip) else { return false };
+    pub fn is_covered(&self, ip: IpAddr) -> bool {
+        let Some(place) = self.offset_of(ip) else { return false };
         self.covered.get(place as usize / 8).is_some_and(|octet| octet >> (place % 8) & 1 == 1)
     }
 
     /// Nothing of this address is left to do: its reading, if it has one, is reported.
     pub fn cover(&mut self, ip: IpAddr) {
-        if self.has(ip) {
+        if self.is_covered(ip) {
             return;
         }
-        let Some(place) = self.place(ip) else { return };
+        let Some(place) = self.offset_of(ip) else { return };
         if let Some(octet) = self.covered.get_mut(place as usize / 8) {
             *octet |= 1 << (place % 8);
-            self.unsaid += 1;
+            self.unreported += 1;
         }
     }
 
     /// True when a mark should be reported.
     pub fn is_mark_due(&self) -> bool {
-        self.unsaid >= STEP
+        self.unreported >= ADDRESSES_PER_MARK
     }
 
     /// What a mark carries; it is taken for reported.
-    pub fn say(&mut self) -> Vec<u8> {
-        self.unsaid = 0;
+    pub fn take_mark(&mut self) -> Vec<u8> {
+        self.unreported = 0;
         self.covered.clone()
     }
 
     /// Takes over what another says of the same sweep.
-    pub fn join(&mut self, other: &Coverage) {
+    pub fn merge(&mut self, other: &Coverage) {
         if self.prefix == other.prefix {
             self.covered.iter_mut().zip(&other.covered).for_each(|(own, other)| *own |= other);
         }
@@ -118,14 +118,14 @@ pub fn users_tried(row: &UnitRow, started_at_ms: u64, settings_index: u64, place
 
 /// Notes SNMPv3 trials before they are made: only whoever has this committed may make them, so a user is tried at most
 /// once at a device in a sweep, however often the unit moves. Refused where the unit is another's by now.
-pub(crate) fn trial(tables: &mut Overlay<'_>, trial: &Trial) -> Result<Answer, Fault> {
+pub(crate) fn apply_trial(tables: &mut Overlay<'_>, trial: &Trial) -> Result<Answer, TableError> {
     let Some(mut unit) = tables.row::<UnitRow>(Table::Units, trial.unit.as_bytes())? else {
         return Ok(refuse(format!("no unit `{}`", trial.unit)));
     };
     if unit.node != trial.node || unit.epoch != trial.epoch {
         return Ok(refuse(format!("unit {} is not node {}'s any more", trial.unit, trial.node)));
     }
-    if crate::store::rows::asked_under(&crate::store::rows::meta(tables)?) != trial.settings_index {
+    if crate::store::rows::query_settings_index(&crate::store::rows::meta(tables)?) != trial.settings_index {
         return Ok(refuse("the settings are others by now"));
     }
     let sweep = (trial.started_at_ms, trial.settings_index);
@@ -148,31 +148,31 @@ pub(crate) fn trial(tables: &mut Overlay<'_>, trial: &Trial) -> Result<Answer, F
 }
 
 /// Addresses of a unit that are told of as long as events are kept: all of a /24, the first ones of an IPv6 prefix.
-const TOLD: usize = 256;
+const MAX_REPORTED_REFUSALS: usize = 256;
 
 /// Tells who is there and lets nobody in: once for each address while events are kept, however many sweeps meet it, and
 /// anew when a sweep was asked for, as new credentials do.
-pub(crate) fn refused(
+pub(crate) fn record_refusal(
     tables: &mut Overlay<'_>,
-    (node, clerk): (NodeId, &mut Clerk),
+    (node, clerk): (NodeId, &mut IdAllocator),
     observation: &Observation,
     refusal: &Refusal,
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     let stored: Option<UnitRow> = tables.row(Table::Units, observation.unit.as_bytes())?;
     let Some(mut unit) = stored else { return Ok(()) };
     let (at, prefix) = (address::socket(&observation.address), unit.prefix.parse::<IpNet>());
     let (Some(at), Ok(prefix)) = (at, prefix) else { return Ok(()) };
-    let Some(place) = Coverage::new(prefix).place(at.ip()) else { return Ok(()) };
-    let is_old = clerk.at_ms.saturating_sub(unit.refused_at_ms) > KEEP_MS;
+    let Some(place) = Coverage::new(prefix).offset_of(at.ip()) else { return Ok(()) };
+    let is_old = clerk.at_ms.saturating_sub(unit.refused_at_ms) > EVENT_RETENTION_MS;
     if is_old || unit.refused_at_ms < unit.asked_at_ms {
         unit.refused_at_ms = clerk.at_ms.max(unit.asked_at_ms);
         unit.refused.clear();
     }
-    if unit.refused.len() >= TOLD || unit.refused.contains(&place) {
+    if unit.refused.len() >= MAX_REPORTED_REFUSALS || unit.refused.contains(&place) {
         return Ok(());
     }
     unit.refused.push(place);
-    let device = addresses::tenant(tables, &address_key(&unit.zone, &observation.address))?;
+    let device = addresses::device_at(tables, &address_key(&unit.zone, &observation.address))?;
     let engine: String = refusal.engine_id.iter().map(|octet| format!("{octet:02x}")).collect();
     let engine = if engine.is_empty() { engine } else { format!(" (engine {engine})") };
     let event = EventRow {
@@ -183,14 +183,14 @@ pub(crate) fn refused(
         node: node.0,
         ..EventRow::default()
     };
-    clerk.event(tables, &event);
+    clerk.put_event(tables, &event);
     tables.put(Table::Units, observation.unit.as_bytes(), &unit);
     Ok(())
 }
 
 /// The addresses of a unit that events told of because they let nobody in; none of a prefix too large for places.
-pub fn closed(unit: &UnitRow) -> Vec<IpAddr> {
-    let small = |prefix: &IpNet| prefix.max_prefix_len() - prefix.prefix_len() <= MOST_BITS;
+pub fn refusing_addresses(unit: &UnitRow) -> Vec<IpAddr> {
+    let small = |prefix: &IpNet| prefix.max_prefix_len() - prefix.prefix_len() <= MAX_HOST_BITS;
     let Some(prefix) = unit.prefix.parse::<IpNet>().ok().filter(small) else { return Vec::new() };
     let at = |place: &u32| -> Option<IpAddr> {
         Some(match prefix.network() {
@@ -211,7 +211,7 @@ mod tests {
     use crate::store::tables::MemoryTables;
     use proptest::prelude::*;
     use prost::Message as _;
-    use quire_proto::address::Target;
+    use quire_proto::address::ScanTarget;
     use quire_proto::store::command::Kind;
     use quire_proto::store::observation::What;
     use quire_proto::store::{Command, PutSettings, Record};
@@ -220,7 +220,7 @@ mod tests {
         SweepMark {
             started_at_ms: 7,
             settings_index: 3,
-            covered: coverage.say().into(),
+            covered: coverage.take_mark().into(),
             ..SweepMark::default()
         }
     }
@@ -233,24 +233,24 @@ mod tests {
         coverage.cover(ip);
         let said = mark(&mut coverage);
         assert_eq!(said.covered.len(), 32);
-        assert!(Coverage::resume(prefix, &said, 7, 3).has(ip));
-        assert!(!Coverage::resume(prefix, &said, 8, 3).has(ip), "another sweep");
-        assert!(!Coverage::resume(prefix, &said, 7, 4).has(ip), "other settings");
+        assert!(Coverage::resume(prefix, &said, 7, 3).is_covered(ip));
+        assert!(!Coverage::resume(prefix, &said, 8, 3).is_covered(ip), "another sweep");
+        assert!(!Coverage::resume(prefix, &said, 7, 4).is_covered(ip), "other settings");
         let finished = SweepMark { finished: true, ..said.clone() };
-        assert!(!Coverage::resume(prefix, &finished, 7, 3).has(ip));
+        assert!(!Coverage::resume(prefix, &finished, 7, 3).is_covered(ip));
         let cut = SweepMark { covered: said.covered.slice(..5), ..said };
-        assert!(!Coverage::resume(prefix, &cut, 7, 3).has(ip), "damaged");
-        assert_eq!(coverage.place("10.0.1.0".parse().unwrap()), None);
+        assert!(!Coverage::resume(prefix, &cut, 7, 3).is_covered(ip), "damaged");
+        assert_eq!(coverage.offset_of("10.0.1.0".parse().unwrap()), None);
         let v6 = Coverage::new("2001:db8::/120".parse().unwrap());
-        assert_eq!(v6.place("2001:db8::ff".parse().unwrap()), Some(255));
+        assert_eq!(v6.offset_of("2001:db8::ff".parse().unwrap()), Some(255));
         let mut wide = Coverage::new("2001:db8::/64".parse().unwrap());
         let places: BTreeSet<_> = (0..1_000u128)
-            .map(|n| wide.place(std::net::Ipv6Addr::from(0x2001_0db8u128 << 96 | n << 30).into()))
+            .map(|n| wide.offset_of(std::net::Ipv6Addr::from(0x2001_0db8u128 << 96 | n << 30).into()))
             .collect();
         assert!(places.len() > 990 && !places.contains(&None), "{}", places.len());
         wide.cover("2001:db8::1".parse().unwrap());
         assert!(
-            !wide.has("2001:db8::1".parse().unwrap()) && !wide.is_mark_due(),
+            !wide.is_covered("2001:db8::1".parse().unwrap()) && !wide.is_mark_due(),
             "nothing is remembered of it"
         );
     }
@@ -262,7 +262,7 @@ mod tests {
             let settings = Kind::PutSettings(PutSettings { asks_like, ..PutSettings::default() });
             let command = Command { kind: Some(settings), ..Command::default() };
             tables.change(|overlay| state::apply(overlay, index, &command)).unwrap();
-            rows::asked_under(&rows::meta(&tables).unwrap())
+            rows::query_settings_index(&rows::meta(&tables).unwrap())
         };
         let under = [(3, 0), (5, 3), (8, 5), (9, 3), (12, 9)].map(|(index, like)| put(index, like));
         assert_eq!(under, [3, 3, 3, 9, 9], "others were put before the fourth");
@@ -300,9 +300,12 @@ mod tests {
             assert_eq!(events_after(&mut tables, day * DAY), [1_000 * DAY; 2]);
         }
         let row: UnitRow = tables.row(Table::Units, UNIT.as_bytes()).unwrap().unwrap();
-        assert_eq!(closed(&row), ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse::<IpAddr>().unwrap()));
+        assert_eq!(
+            refusing_addresses(&row),
+            ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse::<IpAddr>().unwrap())
+        );
         assert!(
-            closed(&UnitRow { prefix: "fd00::/64".into(), ..row.clone() }).is_empty(),
+            refusing_addresses(&UnitRow { prefix: "fd00::/64".into(), ..row.clone() }).is_empty(),
             "places mean nothing"
         );
         let asked = UnitRow { asked_at_ms: 1_050 * DAY, ..row };
@@ -335,7 +338,7 @@ mod tests {
     }
 
     #[derive(Clone)]
-    enum Said {
+    enum SpoolItem {
         Reading(IpAddr),
         Mark(SweepMark),
     }
@@ -346,7 +349,7 @@ mod tests {
         #[test]
         fn every_address_is_visited_and_few_twice(steps in steps(), printers in proptest::collection::btree_set(1u8..255, 0..40)) {
             let prefix: IpNet = "10.0.0.0/24".parse().unwrap();
-            let hosts: Vec<IpAddr> = Target::Prefix(prefix, None).hosts().collect();
+            let hosts: Vec<IpAddr> = ScanTarget::Prefix(prefix, None).hosts().collect();
             let printer = |ip: IpAddr| matches!(ip, IpAddr::V4(ip) if printers.contains(&ip.octets()[3]));
             let (mut committed, mut readings) = (SweepMark::default(), BTreeSet::new());
             let mut finished: BTreeMap<IpAddr, u32> = BTreeMap::new();
@@ -354,8 +357,8 @@ mod tests {
             let mut steps = steps.into_iter();
             loop {
                 let mut coverage = Coverage::resume(prefix, &committed, 7, 3);
-                let mut asking: Vec<IpAddr> = hosts.iter().copied().filter(|ip| !coverage.has(*ip)).collect();
-                let (mut reading, mut spool): (Vec<IpAddr>, Vec<Said>) = (Vec::new(), Vec::new());
+                let mut asking: Vec<IpAddr> = hosts.iter().copied().filter(|ip| !coverage.is_covered(*ip)).collect();
+                let (mut reading, mut spool): (Vec<IpAddr>, Vec<SpoolItem>) = (Vec::new(), Vec::new());
                 let mut lost = 0;
                 let died = loop {
                     let over = asking.is_empty() && reading.is_empty() && spool.is_empty();
@@ -375,20 +378,20 @@ mod tests {
                         }
                         Step::Report(n) if !reading.is_empty() => {
                             let ip = reading.swap_remove(n % reading.len());
-                            spool.push(Said::Reading(ip));
+                            spool.push(SpoolItem::Reading(ip));
                             done = Some(ip);
                         }
                         Step::Commit(n) => for said in spool.drain(..n.min(spool.len())) {
                             match said {
-                                Said::Reading(ip) => { readings.insert(ip); }
-                                Said::Mark(mark) => committed = mark,
+                                SpoolItem::Reading(ip) => { readings.insert(ip); }
+                                SpoolItem::Mark(mark) => committed = mark,
                             }
                         },
                         Step::Die => {
                             let kept = Coverage::resume(prefix, &committed, 7, 3);
-                            lost = hosts.iter().filter(|ip| coverage.has(**ip) && !kept.has(**ip)).count();
-                            let said = spool.iter().filter(|said| matches!(said, Said::Mark(_))).count();
-                            prop_assert!(lost < (said + 1) * STEP as usize + 1, "{lost} with {said} marks in the spool");
+                            lost = hosts.iter().filter(|ip| coverage.is_covered(**ip) && !kept.is_covered(**ip)).count();
+                            let said = spool.iter().filter(|said| matches!(said, SpoolItem::Mark(_))).count();
+                            prop_assert!(lost < (said + 1) * ADDRESSES_PER_MARK as usize + 1, "{lost} with {said} marks in the spool");
                             break true;
                         }
                         Step::Finish(_) | Step::Report(_) => {}
@@ -397,7 +400,7 @@ mod tests {
                         coverage.cover(ip);
                         let whole = asking.is_empty() && reading.is_empty();
                         if coverage.is_mark_due() || whole {
-                            spool.push(Said::Mark(mark(&mut coverage)));
+                            spool.push(SpoolItem::Mark(mark(&mut coverage)));
                         }
                     }
                     if over && steps.len() == 0 {
@@ -407,7 +410,7 @@ mod tests {
                 deaths += u32::from(died);
                 // Committed means done: a covered printer's reading is there.
                 let kept = Coverage::resume(prefix, &committed, 7, 3);
-                prop_assert!(hosts.iter().filter(|ip| kept.has(**ip) && printer(**ip)).all(|ip| readings.contains(ip)));
+                prop_assert!(hosts.iter().filter(|ip| kept.is_covered(**ip) && printer(**ip)).all(|ip| readings.contains(ip)));
                 let _ = lost;
                 if !died {
                     break;

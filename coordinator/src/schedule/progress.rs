@@ -6,13 +6,13 @@ use quire_proto::store::{SweepMark, UnitRow};
 
 use crate::planner;
 use crate::planner::ip_set;
-use crate::planner::ip_set::Extent;
-use crate::schedule::calendar::{Schedule, Sweeps};
-use crate::settings::{Discovery, Segment};
+use crate::planner::ip_set::IpSet;
+use crate::schedule::calendar::{Schedule, SweepState};
+use crate::settings::{DiscoverySettings, Segment};
 
 /// Sweeps that are due or under way, together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct SweepProgress {
     /// Units to sweep.
     pub units: u64,
     /// Addresses of these.
@@ -25,12 +25,15 @@ pub struct Progress {
 
 /// True when a unit is being swept or should be.
 pub fn is_due(row: &UnitRow, schedule: &Schedule, now: Millis) -> bool {
-    Sweeps::of(row).next(schedule) <= now
+    SweepState::of(row).next_due(schedule) <= now
 }
 
 /// How far the sweeps of these units are, all of which are due.
-pub fn of<'a>(due: impl IntoIterator<Item = &'a UnitRow>, discovery: &Discovery) -> Progress {
-    let mut progress = Progress::default();
+pub fn summarize<'a>(
+    due: impl IntoIterator<Item = &'a UnitRow>,
+    discovery: &DiscoverySettings,
+) -> SweepProgress {
+    let mut progress = SweepProgress::default();
     // Few settings have any, and there may be very many units and segments.
     let ranges: Vec<&Segment> = discovery.segments.iter().filter(|part| part.range.is_some()).collect();
     // Addresses a second, in thousandths, of all that are under way.
@@ -78,13 +81,14 @@ fn speed(row: &UnitRow, sweep: &SweepMark) -> u64 {
 }
 
 fn addresses(row: &UnitRow, ranges: &[&Segment]) -> u64 {
-    let is_of_range = |zone: &str, unit: &IpNet| ranges.iter().any(|part| part.is_range_of(zone, unit));
+    let is_of_range =
+        |zone: &str, unit: &IpNet| ranges.iter().any(|part| part.is_range_containing(zone, unit));
     let unit = row.unit.parse().ok().and_then(|unit: UnitId| Some((unit.prefix()?, unit)));
     match unit {
         // How many are known of a prefix that nobody can sweep, its owner says with the first mark.
-        Some((prefix, _)) if planner::is_known_only(prefix) => 0,
-        Some((prefix, unit)) if is_of_range(unit.zone(), &prefix) => Extent::of(&[prefix]).count(),
-        Some((prefix, _)) => ip_set::unit_count(prefix, &row.segment),
+        Some((prefix, _)) if planner::is_neighbours_only(prefix) => 0,
+        Some((prefix, unit)) if is_of_range(unit.zone(), &prefix) => IpSet::of(&[prefix]).count(),
+        Some((prefix, _)) => ip_set::unit_host_count(prefix, &row.segment),
         None => 0,
     }
 }
@@ -92,7 +96,7 @@ fn addresses(row: &UnitRow, ranges: &[&Segment]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schedule::scheduler::{Limits, OwnUnit, Roster};
+    use crate::schedule::scheduler::{OwnedUnit, Scheduler, TaskLimits};
     use crate::settings::Settings;
 
     const NOW: Millis = Millis(10_000_000);
@@ -126,8 +130,8 @@ mod tests {
         let moved = UnitRow { sweep: None, ..swept.clone() };
         let tomorrow = daily.next_slot(Millis(8_900_000));
         let does = |row: &UnitRow, now| {
-            let mut roster = Roster::new(daily.clone(), 3_600_000, Limits { sweeps: 1, reads: 1 });
-            roster.set_units(&[OwnUnit::of(&row.unit.parse().unwrap(), row)]);
+            let mut roster = Scheduler::new(daily.clone(), 3_600_000, TaskLimits { sweeps: 1, reads: 1 });
+            roster.set_units(&[OwnedUnit::of(&row.unit.parse().unwrap(), row)]);
             roster.poll(now).is_some()
         };
         for (row, due) in
@@ -141,7 +145,7 @@ mod tests {
     #[test]
     fn the_time_left_goes_by_the_pace_of_those_under_way() {
         let range = Settings::parse("[discovery]\nsegments = [\"10.0.9.0-90\"]").unwrap().discovery;
-        let of = |due: &[&UnitRow]| of(due.iter().copied(), &range);
+        let of = |due: &[&UnitRow]| summarize(due.iter().copied(), &range);
         // 127 addresses in 99 seconds.
         let half = unit(2, Some((NOW.0 - 100_000, 127, false)));
         let progress = of(&[&half, &unit(1, None)]);
@@ -153,7 +157,7 @@ mod tests {
         // A sweep that was begun before the request says nothing of the one that was asked for.
         let asked = UnitRow { asked_at_ms: NOW.0, ..half };
         assert_eq!((of(&[&asked]).done, seconds_left(&asked, NOW)), (0, None));
-        assert_eq!(of(&[]), Progress::default());
+        assert_eq!(of(&[]), SweepProgress::default());
         let inner = UnitRow { segment: "10.0.0.0/22".into(), ..unit(1, None) };
         let known_only = UnitRow { unit: "hq:fd00::/64".into(), ..UnitRow::default() };
         assert_eq!(of(&[&inner, &known_only, &known_only]).addresses, 256);

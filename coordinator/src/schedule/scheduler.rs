@@ -19,24 +19,24 @@ use quire_proto::id::{DeviceId, Epoch, Millis, UnitId, fnv1a};
 use quire_proto::store::{DeviceRow, UnitRow};
 
 use crate::planner;
-use crate::schedule::calendar::{FirstLook, LatestSweep, Schedule, Sweeps};
+use crate::schedule::calendar::{FirstSweep, LatestSweep, Schedule, SweepState};
 
 /// Milliseconds until a device that missed once is tried again; doubles with every further miss.
 pub const RETRY_AFTER_MS: u64 = 60_000;
 /// Milliseconds until a sweep that failed is tried again.
 pub const SWEEP_RETRY_AFTER_MS: u64 = 60_000;
 /// Milliseconds until a sweep that an outage was in the way of is made again, and how often it is.
-pub const SWEEP_AGAIN_AFTER_MS: u64 = 3_600_000;
-const REPEATS: u8 = 2;
+pub const SWEEP_REPEAT_AFTER_MS: u64 = 3_600_000;
+const MAX_SWEEP_REPEATS: u8 = 2;
 /// How far other nodes' clocks may be ahead of this one's (see `record`): no reason to doubt a time.
-pub const AHEAD_MS: u64 = 60_000;
+pub const CLOCK_TOLERANCE_MS: u64 = 60_000;
 /// What is read before all whose turn has come: what people asked for, then what is new.
-const ASKED: Millis = Millis(0);
-const NEW: Millis = Millis(1);
+const DUE_REQUESTED: Millis = Millis(0);
+const DUE_NEW: Millis = Millis(1);
 
 /// A unit of this node as the tables have it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OwnUnit {
+pub struct OwnedUnit {
     /// Which.
     pub unit: UnitId,
     /// Of the grant.
@@ -48,26 +48,26 @@ pub struct OwnUnit {
     /// When somebody asked for a sweep; 0 for never.
     pub asked_at: Millis,
     /// Where the last sweep found nobody.
-    pub first_look: Option<FirstLook>,
+    pub first_sweep: Option<FirstSweep>,
 }
 
-impl OwnUnit {
+impl OwnedUnit {
     /// As its row has it.
-    pub fn of(unit: &UnitId, row: &UnitRow) -> OwnUnit {
-        OwnUnit {
+    pub fn of(unit: &UnitId, row: &UnitRow) -> OwnedUnit {
+        OwnedUnit {
             unit: unit.clone(),
             epoch: Epoch(row.epoch),
             swept_at: Millis(row.swept_at_ms),
             sweep: row.sweep.as_ref().map(LatestSweep::of),
             asked_at: Millis(row.asked_at_ms),
-            first_look: planner::first_look(row),
+            first_sweep: planner::first_sweep(row),
         }
     }
 }
 
 /// A device of one of this node's units as the tables have it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DeviceDue {
+pub struct OwnedDevice {
     /// Which.
     pub id: DeviceId,
     /// Where it was last seen.
@@ -80,11 +80,11 @@ pub struct DeviceDue {
     pub asked_at: Millis,
 }
 
-impl DeviceDue {
+impl OwnedDevice {
     /// As its row has it, in whichever unit it is now.
-    pub fn of(row: &DeviceRow, unit: UnitId) -> DeviceDue {
+    pub fn of(row: &DeviceRow, unit: UnitId) -> OwnedDevice {
         let (metered_at, asked_at) = (Millis(row.metered_at_ms), Millis(row.asked_at_ms));
-        DeviceDue { id: DeviceId::from(row.id.clone()), unit, metered_at, misses: row.misses, asked_at }
+        OwnedDevice { id: DeviceId::from(row.id.clone()), unit, metered_at, misses: row.misses, asked_at }
     }
 }
 
@@ -110,7 +110,7 @@ pub enum Task {
 
 /// How much at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct TaskLimits {
     /// Units swept.
     pub sweeps: usize,
     /// Devices read.
@@ -119,20 +119,20 @@ pub struct Limits {
 
 /// The scheduler of one node.
 #[derive(Clone, Debug)]
-pub struct Roster {
+pub struct Scheduler {
     schedule: Schedule,
     every_ms: u64,
-    limits: Limits,
+    limits: TaskLimits,
     sweeping: bool,
-    units: BTreeMap<UnitId, Unit>,
+    units: BTreeMap<UnitId, UnitEntry>,
     sweeps: BTreeSet<(Millis, UnitId)>,
     running_sweeps: BTreeSet<UnitId>,
     /// Short numbers for unit ids, because every device names one.
     unit_numbers: BTreeMap<UnitId, u32>,
     owned: BTreeSet<u32>,
-    devices: Vec<Option<Device>>,
+    devices: Vec<Option<DeviceEntry>>,
     free: Vec<u32>,
-    places: BTreeMap<DeviceId, u32>,
+    device_slots: BTreeMap<DeviceId, u32>,
     reads: BTreeSet<(Millis, u32)>,
     running_reads: BTreeSet<DeviceId>,
     /// When it was polled last.
@@ -140,8 +140,8 @@ pub struct Roster {
 }
 
 #[derive(Clone, Debug)]
-struct Unit {
-    row: OwnUnit,
+struct UnitEntry {
+    row: OwnedUnit,
     /// What this node finished itself, which the rows may not show yet.
     finished: Option<Millis>,
     /// When that sweep began, by whichever calendar: its name. And that of the one that the row showed then, which is over, too.
@@ -158,7 +158,7 @@ struct Unit {
 }
 
 #[derive(Clone, Debug)]
-struct Device {
+struct DeviceEntry {
     id: DeviceId,
     unit: u32,
     misses: u32,
@@ -172,10 +172,10 @@ struct Device {
     due: Millis,
 }
 
-impl Roster {
+impl Scheduler {
     /// Nothing to do yet. Every device is read once in `every_ms`.
-    pub fn new(schedule: Schedule, every_ms: u64, limits: Limits) -> Self {
-        Roster {
+    pub fn new(schedule: Schedule, every_ms: u64, limits: TaskLimits) -> Self {
+        Scheduler {
             schedule,
             every_ms: every_ms.max(1),
             limits,
@@ -187,7 +187,7 @@ impl Roster {
             owned: BTreeSet::new(),
             devices: Vec::new(),
             free: Vec::new(),
-            places: BTreeMap::new(),
+            device_slots: BTreeMap::new(),
             reads: BTreeSet::new(),
             running_reads: BTreeSet::new(),
             polled: Millis(0),
@@ -213,7 +213,7 @@ impl Roster {
     }
 
     /// One unit of this node changed, and which units it has did not.
-    pub fn set_unit(&mut self, row: &OwnUnit) {
+    pub fn set_unit(&mut self, row: &OwnedUnit) {
         if let Some(known) = self.units.get_mut(&row.unit)
             && known.row != *row
         {
@@ -235,18 +235,18 @@ impl Roster {
 
     /// All units of this node, as the tables have them now. A running sweep of a unit that is not among
     /// them goes on until the shell stops it.
-    pub fn set_units(&mut self, rows: &[OwnUnit]) {
+    pub fn set_units(&mut self, rows: &[OwnedUnit]) {
         let mut before = std::mem::take(&mut self.units);
         self.sweeps.clear();
         for row in rows {
             let unit = match before.remove(&row.unit) {
-                Some(known) => Unit { row: row.clone(), ..known },
-                None => Unit::new(row.clone()),
+                Some(known) => UnitEntry { row: row.clone(), ..known },
+                None => UnitEntry::new(row.clone()),
             };
             self.units.insert(row.unit.clone(), unit);
             self.queue_sweep(&row.unit);
         }
-        let owned: BTreeSet<u32> = rows.iter().map(|row| self.number(&row.unit)).collect();
+        let owned: BTreeSet<u32> = rows.iter().map(|row| self.intern_unit(&row.unit)).collect();
         if owned != self.owned {
             self.owned = owned;
             self.queue_all_reads();
@@ -254,9 +254,9 @@ impl Roster {
     }
 
     /// A device as the tables have it now: new, moved, read or missed.
-    pub fn set_device(&mut self, row: &DeviceDue, now: Millis) {
-        let unit = self.number(&row.unit);
-        let place = match self.places.get(&row.id) {
+    pub fn set_device(&mut self, row: &OwnedDevice, now: Millis) {
+        let unit = self.intern_unit(&row.unit);
+        let place = match self.device_slots.get(&row.id) {
             Some(place) => *place,
             None => self.add_device(row, now),
         };
@@ -269,7 +269,7 @@ impl Roster {
 
     /// A device is gone, or belongs to another node's unit.
     pub fn remove_device(&mut self, id: &DeviceId) {
-        let Some(place) = self.places.remove(id) else { return };
+        let Some(place) = self.device_slots.remove(id) else { return };
         if let Some(device) = self.devices[place as usize].take() {
             self.reads.remove(&(device.due, place));
         }
@@ -278,7 +278,7 @@ impl Roster {
 
     /// Forgets the devices of every unit that is not this node's.
     pub fn forget_foreign(&mut self) {
-        let foreign = |device: &&Device| !self.owned.contains(&device.unit);
+        let foreign = |device: &&DeviceEntry| !self.owned.contains(&device.unit);
         let gone: Vec<DeviceId> =
             self.devices.iter().flatten().filter(foreign).map(|device| device.id.clone()).collect();
         gone.iter().for_each(|id| self.remove_device(id));
@@ -286,13 +286,13 @@ impl Roster {
 
     /// Forgets all devices but those that `keep` names.
     pub fn retain_devices(&mut self, keep: impl Fn(&DeviceId) -> bool) {
-        let gone: Vec<DeviceId> = self.places.keys().filter(|id| !keep(id)).cloned().collect();
+        let gone: Vec<DeviceId> = self.device_slots.keys().filter(|id| !keep(id)).cloned().collect();
         gone.iter().for_each(|id| self.remove_device(id));
     }
 
     /// Devices known.
     pub fn devices(&self) -> usize {
-        self.places.len()
+        self.device_slots.len()
     }
 
     /// Devices known in each unit that has any.
@@ -304,18 +304,18 @@ impl Roster {
 
     /// The next task that is due. Call until it answers `None`.
     pub fn poll(&mut self, now: Millis) -> Option<Task> {
-        self.bring_back(now);
+        self.clamp_future_times(now);
         self.poll_sweep(now).or_else(|| self.poll_read(now))
     }
 
     /// Nothing waits longer than until its next turn. What would was stamped by a calendar that was ahead, this
     /// node's or that of whoever led then, and is taken as of now: else nothing would be read until that time has come.
-    fn bring_back(&mut self, now: Millis) {
+    fn clamp_future_times(&mut self, now: Millis) {
         if now < self.polled {
-            self.set_back(now);
+            self.handle_clock_set_back(now);
         }
         self.polled = now;
-        let ahead = now.0.saturating_add(AHEAD_MS);
+        let ahead = now.0.saturating_add(CLOCK_TOLERANCE_MS);
         let turn = Millis(ahead.saturating_add(self.every_ms).saturating_add(self.every_ms / 10));
         while let Some((due, place)) = self.reads.last().copied().filter(|(due, _)| *due > turn) {
             self.reads.remove(&(due, place));
@@ -337,7 +337,7 @@ impl Roster {
 
     /// This node's calendar was ahead, and was set right: what it did meanwhile it did by now, so that what is asked
     /// for from now on is newer.
-    fn set_back(&mut self, now: Millis) {
+    fn handle_clock_set_back(&mut self, now: Millis) {
         for known in self.units.values_mut() {
             known.finished = known.finished.map(|at| at.min(now));
             known.not_before = known.not_before.min(Millis(now.0.saturating_add(SWEEP_RETRY_AFTER_MS)));
@@ -362,7 +362,8 @@ impl Roster {
         let known = self.units.get_mut(&unit)?;
         let begun = known.sweeps().begun;
         // A sweep that was asked for begins no earlier than that, or the rows would show the request as still open.
-        let asked = Some(known.row.asked_at).filter(|asked| asked.0 <= now.0.saturating_add(AHEAD_MS));
+        let asked =
+            Some(known.row.asked_at).filter(|asked| asked.0 <= now.0.saturating_add(CLOCK_TOLERANCE_MS));
         let anew = now.max(asked.unwrap_or_default());
         let started_at = known.row.sweep.filter(|_| begun).map_or(anew, |sweep| sweep.started_at);
         known.answered = known.row.asked_at;
@@ -429,7 +430,7 @@ impl Roster {
         match task {
             Task::Read { device } => {
                 self.running_reads.remove(device);
-                let Some(place) = self.places.get(device).copied() else { return };
+                let Some(place) = self.device_slots.get(device).copied() else { return };
                 if let Some(device) = &mut self.devices[place as usize] {
                     device.answered = Millis(0);
                 }
@@ -455,7 +456,7 @@ impl Roster {
 
     fn end_read(&mut self, id: &DeviceId, now: Millis) {
         self.running_reads.remove(id);
-        let Some(place) = self.places.get(id).copied() else { return };
+        let Some(place) = self.device_slots.get(id).copied() else { return };
         if let Some(device) = &mut self.devices[place as usize] {
             device.attempted_at = now;
         }
@@ -465,8 +466,8 @@ impl Roster {
     fn end_sweep(&mut self, unit: &UnitId, (epoch, began): (Epoch, Millis), heard: bool, now: Millis) {
         self.running_sweeps.remove(unit);
         let Some(known) = self.units.get_mut(unit) else { return };
-        known.repeats = if heard || known.repeats == REPEATS { 0 } else { known.repeats + 1 };
-        known.again = (known.repeats > 0).then(|| Millis(now.0.saturating_add(SWEEP_AGAIN_AFTER_MS)));
+        known.repeats = if heard || known.repeats == MAX_SWEEP_REPEATS { 0 } else { known.repeats + 1 };
+        known.again = (known.repeats > 0).then(|| Millis(now.0.saturating_add(SWEEP_REPEAT_AFTER_MS)));
         if known.row.epoch == epoch {
             known.finished = known.finished.max(Some(now.min(began)));
             known.ended = [Some(began), known.row.sweep.map(|shown| shown.started_at)];
@@ -478,7 +479,7 @@ impl Roster {
 
     fn queue_sweep(&mut self, unit: &UnitId) {
         let Some(known) = self.units.get_mut(unit) else { return };
-        let next = known.sweeps().next(&self.schedule);
+        let next = known.sweeps().next_due(&self.schedule);
         let due = known.again.unwrap_or(next).min(next).max(known.not_before);
         self.sweeps.remove(&(known.due, unit.clone()));
         known.due = due;
@@ -487,7 +488,7 @@ impl Roster {
         }
     }
 
-    fn number(&mut self, unit: &UnitId) -> u32 {
+    fn intern_unit(&mut self, unit: &UnitId) -> u32 {
         if let Some(number) = self.unit_numbers.get(unit) {
             return *number;
         }
@@ -496,8 +497,8 @@ impl Roster {
         number
     }
 
-    fn add_device(&mut self, row: &DeviceDue, now: Millis) -> u32 {
-        let device = Device {
+    fn add_device(&mut self, row: &OwnedDevice, now: Millis) -> u32 {
+        let device = DeviceEntry {
             id: row.id.clone(),
             unit: 0,
             misses: 0,
@@ -516,7 +517,7 @@ impl Roster {
             }
         };
         self.devices[place as usize] = Some(device);
-        self.places.insert(row.id.clone(), place);
+        self.device_slots.insert(row.id.clone(), place);
         place
     }
 
@@ -536,20 +537,29 @@ impl Roster {
     }
 }
 
-impl Unit {
-    fn new(row: OwnUnit) -> Unit {
+impl UnitEntry {
+    fn new(row: OwnedUnit) -> UnitEntry {
         let (answered, not_before, due) = (Millis(0), Millis(0), Millis(0));
-        Unit { row, finished: None, ended: [None; 2], answered, not_before, again: None, repeats: 0, due }
+        UnitEntry {
+            row,
+            finished: None,
+            ended: [None; 2],
+            answered,
+            not_before,
+            again: None,
+            repeats: 0,
+            due,
+        }
     }
 
     /// As the row has them, and what this node did since.
-    fn sweeps(&self) -> Sweeps {
-        let Unit { row, finished, ended, answered, .. } = self;
-        let known = Sweeps::new(row.swept_at, row.sweep, row.asked_at, row.first_look);
+    fn sweeps(&self) -> SweepState {
+        let UnitEntry { row, finished, ended, answered, .. } = self;
+        let known = SweepState::new(row.swept_at, row.sweep, row.asked_at, row.first_sweep);
         let open = |sweep: LatestSweep| {
             !ended.contains(&Some(sweep.started_at)) && finished.is_none_or(|at| at < sweep.started_at)
         };
-        Sweeps {
+        SweepState {
             last: known.last.max(finished.unwrap_or_default()),
             begun: known.begun && row.sweep.is_some_and(open),
             answered: *answered,
@@ -558,14 +568,14 @@ impl Unit {
     }
 }
 
-impl Device {
+impl DeviceEntry {
     fn next_read(&self, every_ms: u64) -> Millis {
         let last = self.metered_at.max(self.attempted_at);
         if self.asked_at > last && self.asked_at != self.answered {
-            return ASKED;
+            return DUE_REQUESTED;
         }
         if last == Millis(0) {
-            return NEW;
+            return DUE_NEW;
         }
         if self.misses > 0 && self.attempted_at > Millis(0) {
             let doubled = RETRY_AFTER_MS.saturating_mul(1 << (self.misses - 1).min(32));

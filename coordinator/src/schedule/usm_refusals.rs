@@ -11,13 +11,13 @@ use quire_proto::store::outcome::Result as Answer;
 
 use crate::store::outcome::refuse;
 use crate::store::rows;
-use crate::store::tables::{Fault, Overlay, Read, ReadExt as _, Table, after};
+use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _, key_after};
 
 /// Rows of rounds that began so long before the present one are forgotten. A sweep may take longer than a round.
 const KEEP_MS: u64 = rows::DAY_MS;
 
 /// How many rows behind the one that is written are looked at: more than one, so that old ones get fewer.
-const LOOK_AT: usize = 2;
+const PRUNE_SCAN_ROWS: usize = 2;
 
 fn key(refusal: &EngineRefusal) -> Vec<u8> {
     [refusal.zone.as_bytes(), &[0], &refusal.engine, &refusal.user.to_be_bytes()].concat()
@@ -28,7 +28,10 @@ fn key(refusal: &EngineRefusal) -> Vec<u8> {
 ///
 /// # Errors
 /// When the store fails or the row is damaged.
-pub fn reason(tables: &(impl Read + ?Sized), sought: &EngineRefusal) -> Result<Option<String>, Fault> {
+pub fn refusal_reason(
+    tables: &(impl TableRead + ?Sized),
+    sought: &EngineRefusal,
+) -> Result<Option<String>, TableError> {
     let known: Option<EngineRefusal> = tables.row(Table::Engines, &key(sought))?;
     let stands = |known: &EngineRefusal| {
         known.settings_index == sought.settings_index && known.round_ms >= sought.round_ms
@@ -37,17 +40,17 @@ pub fn reason(tables: &(impl Read + ?Sized), sought: &EngineRefusal) -> Result<O
 }
 
 /// Keeps a refusal. To be told twice, or by two nodes, changes nothing.
-pub(crate) fn refused(
+pub(crate) fn record_refusal(
     tables: &mut Overlay<'_>,
     led_at_ms: u64,
     refusal: &EngineRefusal,
-) -> Result<Answer, Fault> {
-    if rows::asked_under(&rows::meta(tables)?) != refusal.settings_index {
+) -> Result<Answer, TableError> {
+    if rows::query_settings_index(&rows::meta(tables)?) != refusal.settings_index {
         return Ok(refuse("the settings are others by now"));
     }
     // A round of a calendar that is ahead must not stand for all until then.
     let refusal = EngineRefusal { round_ms: refusal.round_ms.min(led_at_ms), ..refusal.clone() };
-    if reason(tables, &refusal)?.is_none() {
+    if refusal_reason(tables, &refusal)?.is_none() {
         let key = key(&refusal);
         tables.put(Table::Engines, &key, &refusal);
         forget_old(tables, &key, refusal.round_ms)?;
@@ -55,10 +58,10 @@ pub(crate) fn refused(
     Ok(Answer::Done(true))
 }
 
-fn forget_old(tables: &mut Overlay<'_>, key: &[u8], round_ms: u64) -> Result<(), Fault> {
-    for (key, stored) in tables.range(Table::Engines, &after(key), LOOK_AT)? {
+fn forget_old(tables: &mut Overlay<'_>, key: &[u8], round_ms: u64) -> Result<(), TableError> {
+    for (key, stored) in tables.range(Table::Engines, &key_after(key), PRUNE_SCAN_ROWS)? {
         let row = EngineRefusal::decode(stored);
-        let row = row.map_err(|reason| Fault::Damaged { table: Table::Engines, reason })?;
+        let row = row.map_err(|reason| TableError::Damaged { table: Table::Engines, reason })?;
         if row.round_ms.saturating_add(KEEP_MS) < round_ms {
             tables.delete(Table::Engines, &key);
         }
@@ -89,14 +92,14 @@ mod tests {
     }
 
     fn tell(tables: &mut MemoryTables, refusal: &EngineRefusal) -> Answer {
-        tables.change(|overlay| refused(overlay, NOW, refusal)).unwrap()
+        tables.change(|overlay| record_refusal(overlay, NOW, refusal)).unwrap()
     }
 
     #[test]
     fn a_refusal_stands_for_its_zone_engine_user_and_round() {
         let mut tables = MemoryTables::default();
         let stands =
-            |tables: &MemoryTables, sought: EngineRefusal| reason(tables, &sought).unwrap().is_some();
+            |tables: &MemoryTables, sought: EngineRefusal| refusal_reason(tables, &sought).unwrap().is_some();
         assert!(!stands(&tables, refusal()));
         // The second time by a node that asked at the same moment, or because the first answer was lost.
         for _ in 0..2 {
@@ -104,7 +107,7 @@ mod tests {
             assert_eq!(tables.range(Table::Engines, &[], 10).unwrap().len(), 1);
         }
         let sought = EngineRefusal { reason: String::new(), ..refusal() };
-        assert_eq!(reason(&tables, &sought).unwrap().unwrap(), refusal().reason);
+        assert_eq!(refusal_reason(&tables, &sought).unwrap().unwrap(), refusal().reason);
         assert!(
             stands(&tables, EngineRefusal { round_ms: ROUND - 1, ..refusal() }),
             "a sweep that began before"
@@ -124,13 +127,15 @@ mod tests {
     fn neither_old_settings_nor_a_calendar_that_is_ahead_hold_anybody_up() {
         let mut tables = MemoryTables::default();
         tell(&mut tables, &EngineRefusal { round_ms: u64::MAX, ..refusal() });
-        assert!(reason(&tables, &refusal()).unwrap().is_some());
-        assert!(reason(&tables, &EngineRefusal { round_ms: NOW + 1, ..refusal() }).unwrap().is_none());
+        assert!(refusal_reason(&tables, &refusal()).unwrap().is_some());
+        assert!(
+            refusal_reason(&tables, &EngineRefusal { round_ms: NOW + 1, ..refusal() }).unwrap().is_none()
+        );
         tables.change(|overlay| rows::put_meta(overlay, &Meta { settings_index: 7, ..Meta::default() }));
         let now = EngineRefusal { settings_index: 7, ..refusal() };
         assert_eq!(tell(&mut tables, &now), Answer::Done(true));
         assert!(matches!(tell(&mut tables, &refusal()), Answer::Rejected(_)), "told late");
-        assert!(reason(&tables, &now).unwrap().is_some());
+        assert!(refusal_reason(&tables, &now).unwrap().is_some());
     }
 
     #[test]

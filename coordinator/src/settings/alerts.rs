@@ -2,10 +2,10 @@
 //!
 //! Addresses of webhooks carry secrets behind the host: those are sealed, blanked, and never quoted.
 
-use super::form::{Field, Form};
-use super::secrets::{BLANK, Secret};
-use super::within;
-use crate::alert::Condition;
+use super::duration_within;
+use super::form::{TomlField, TomlTable};
+use super::secrets::{REDACTED, Secret};
+use crate::alert::AlertCondition;
 
 /// One `[[alert]]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,16 +13,16 @@ pub struct AlertRule {
     /// Unique among the rules.
     pub name: String,
     /// When to raise it.
-    pub condition: Condition,
+    pub condition: AlertCondition,
     /// How long the condition must hold first, in milliseconds.
     pub for_ms: u64,
     /// Whom to tell.
-    pub notify: Vec<Notify>,
+    pub notify: Vec<NotifyTarget>,
 }
 
 /// Whom an alert is told.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Notify {
+pub enum NotifyTarget {
     /// The Web Admin.
     Upstream,
     /// Whoever listens there.
@@ -38,7 +38,7 @@ pub enum Notify {
 
 /// Section `[mail]`: how mail leaves the site.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mail {
+pub struct MailSettings {
     /// The server that takes it.
     pub host: String,
     /// Its port.
@@ -57,44 +57,44 @@ pub enum MailTls {
     /// From the first octet (RFC 8314).
     Implicit,
     /// After STARTTLS, without which nothing is sent (RFC 3207).
-    Start,
+    StartTls,
     /// Not at all: the relay is on this very machine.
     Plain,
 }
 
 /// Rules at most: each is judged for every reading.
-const RULES: usize = 100;
+const MAX_RULES: usize = 100;
 /// Targets of one rule at most.
-const TARGETS: usize = 16;
+const MAX_TARGETS: usize = 16;
 /// Of a rule's name: it stands in keys, listings and subjects of mails.
-const NAME: usize = 100;
+const MAX_RULE_NAME_BYTES: usize = 100;
 /// `for` at the longest.
-const WEEK_MS: u64 = 7 * 86_400_000;
+const MAX_FOR_MS: u64 = 7 * 86_400_000;
 
-pub(super) fn rules(entries: &Field<'_>) -> Vec<AlertRule> {
+pub(super) fn rules(entries: &TomlField<'_>) -> Vec<AlertRule> {
     let mut rules: Vec<AlertRule> = Vec::new();
     for item in entries.list("a list of tables: write [[alert]] with two brackets") {
-        let Some(mut form) = item.form() else { continue };
-        let field = form.need("name", "write name = \"low toner\"");
+        let Some(mut form) = item.table() else { continue };
+        let field = form.require("name", "write name = \"low toner\"");
         let name = field.as_ref().and_then(|field| field.parsed("\"low toner\"", name));
         let called = name.clone().unwrap_or_default();
-        let condition = |text: &str| match Condition::parse(text) {
+        let condition = |text: &str| match AlertCondition::parse(text) {
             Ok(condition) => Ok(condition),
             Err(mistake) => Err(format!("rule `{called}`, {mistake}")),
         };
-        let when = form.need("when", "write the condition, such as 'supply.percent < 15'");
+        let when = form.require("when", "write the condition, such as 'supply.percent < 15'");
         let when = when.and_then(|field| field.parsed("'supply.percent < 15'", condition));
-        let held = form.take("for").map(|field| field.parsed("\"10m\"", within(0, WEEK_MS)));
-        let notify = form.need("notify", "write notify = [\"upstream\"]").map(|field| targets(&field));
+        let held = form.take("for").map(|field| field.parsed("\"10m\"", duration_within(0, MAX_FOR_MS)));
+        let notify = form.require("notify", "write notify = [\"upstream\"]").map(|field| targets(&field));
         form.finish(&["name", "when", "for", "notify"]);
         let (Some(field), Some(name), Some(condition), Some(notify)) = (field, name, when, notify) else {
             continue;
         };
         if rules.iter().any(|rule| rule.name == name) {
-            field.bad("is the name of an earlier alert: choose another");
+            field.reject("is the name of an earlier alert: choose another");
         }
-        if rules.len() == RULES {
-            field.bad(format_args!("is one rule too many: there may be {RULES}"));
+        if rules.len() == MAX_RULES {
+            field.reject(format_args!("is one rule too many: there may be {MAX_RULES}"));
         }
         let for_ms = held.flatten().unwrap_or(0);
         rules.push(AlertRule { name, condition, for_ms, notify });
@@ -105,19 +105,19 @@ pub(super) fn rules(entries: &Field<'_>) -> Vec<AlertRule> {
 fn name(text: &str) -> Result<String, String> {
     match text.trim() {
         "" => Err("is empty: write a text".to_owned()),
-        text if text.len() > NAME || text.chars().any(char::is_control) => {
-            Err(format!("is longer than {NAME} octets, or not plain text"))
+        text if text.len() > MAX_RULE_NAME_BYTES || text.chars().any(char::is_control) => {
+            Err(format!("is longer than {MAX_RULE_NAME_BYTES} octets, or not plain text"))
         }
         text => Ok(text.to_owned()),
     }
 }
 
-fn targets(field: &Field<'_>) -> Vec<Notify> {
+fn targets(field: &TomlField<'_>) -> Vec<NotifyTarget> {
     let items = field.list("a list such as [\"upstream\"]");
-    if items.len() > TARGETS {
-        field.bad(format_args!("names more than {TARGETS} targets"));
+    if items.len() > MAX_TARGETS {
+        field.reject(format_args!("names more than {MAX_TARGETS} targets"));
     }
-    let mut named: Vec<Notify> = Vec::new();
+    let mut named: Vec<NotifyTarget> = Vec::new();
     for target in items.iter().filter_map(|target| target.parsed("\"upstream\"", notify)) {
         // Who is named twice is told once.
         if !named.contains(&target) {
@@ -128,13 +128,13 @@ fn targets(field: &Field<'_>) -> Vec<Notify> {
 }
 
 /// Errors quote nothing: addresses of webhooks carry secrets.
-fn notify(text: &str) -> Result<Notify, &'static str> {
+fn notify(text: &str) -> Result<NotifyTarget, &'static str> {
     if text == "upstream" {
-        return Ok(Notify::Upstream);
+        return Ok(NotifyTarget::Upstream);
     }
     if let Some(address) = text.strip_prefix("mailto:") {
         return mailbox(address)
-            .map(Notify::Mail)
+            .map(NotifyTarget::Mail)
             .map_err(|_| "is no mail address: write \"mailto:NAME@HOST\"");
     }
     let Some(url) = text.strip_prefix("webhook:") else {
@@ -155,13 +155,13 @@ fn notify(text: &str) -> Result<Notify, &'static str> {
     if host.contains('@') {
         return Err("holds a user before the host: write secrets behind the host, where they are sealed");
     }
-    if rest.ends_with(BLANK) {
+    if rest.ends_with(REDACTED) {
         return Err("was blanked by `settings show`: write the whole address");
     }
     if plain && !is_loopback(host) {
         return Err("is not protected: write webhook:https:// (http only to this machine, 127.0.0.1)");
     }
-    Ok(Notify::Webhook { host: host.to_owned(), url: Secret::new(url) })
+    Ok(NotifyTarget::Webhook { host: host.to_owned(), url: Secret::new(url) })
 }
 
 /// Whether a host, perhaps with a port, is this machine by its number.
@@ -181,15 +181,15 @@ fn mailbox(text: &str) -> Result<String, String> {
     }
 }
 
-pub(super) fn mail(mut form: Form<'_>) -> Option<Mail> {
-    let relay = form.need("relay", "write relay = \"smtps://mail.example.org\"");
+pub(super) fn mail(mut form: TomlTable<'_>) -> Option<MailSettings> {
+    let relay = form.require("relay", "write relay = \"smtps://mail.example.org\"");
     let relay = relay.and_then(|field| field.parsed("\"smtps://mail.example.org\"", relay_of));
-    let from = form.need("from", "write from = \"quire@example.org\"");
+    let from = form.require("from", "write from = \"quire@example.org\"");
     let from = from.and_then(|field| field.parsed("\"quire@example.org\"", mailbox));
     let (user, password) = (form.take("user"), form.take("password"));
     let text = |text: &str| match text {
         "" => Err("is empty: write a text, or leave it out"),
-        BLANK => Err("was blanked by `settings show`: write the secret itself"),
+        REDACTED => Err("was blanked by `settings show`: write the secret itself"),
         text => Ok(text.to_owned()),
     };
     let login = match (user, password) {
@@ -199,13 +199,13 @@ pub(super) fn mail(mut form: Form<'_>) -> Option<Mail> {
             user.zip(password.map(Secret::new)).map(Some)
         }
         (Some(only), None) | (None, Some(only)) => {
-            only.bad("stands alone: write both user and password, or neither");
+            only.reject("stands alone: write both user and password, or neither");
             None
         }
     };
     form.finish(&["relay", "from", "user", "password"]);
     let ((tls, host, port), from) = relay.zip(from)?;
-    Some(Mail { host, port, tls, from, login: login? })
+    Some(MailSettings { host, port, tls, from, login: login? })
 }
 
 /// `smtps://HOST[:465]`, or `smtp://HOST[:587]` with STARTTLS; on this very machine `smtp://` is without.
@@ -217,7 +217,7 @@ fn relay_of(text: &str) -> Result<(MailTls, String, u16), String> {
     };
     let (mut tls, rest, usual) = match (text.strip_prefix("smtps://"), text.strip_prefix("smtp://")) {
         (Some(rest), _) => (MailTls::Implicit, rest, 465),
-        (None, Some(rest)) => (MailTls::Start, rest, 587),
+        (None, Some(rest)) => (MailTls::StartTls, rest, 587),
         (None, None) => return Err(bad()),
     };
     let (host, port) = match rest.rsplit_once(':') {
@@ -230,7 +230,7 @@ fn relay_of(text: &str) -> Result<(MailTls, String, u16), String> {
     if host.is_empty() || port == 0 || !host.chars().all(fine) {
         return Err(bad());
     }
-    if tls == MailTls::Start && is_loopback(host) {
+    if tls == MailTls::StartTls && is_loopback(host) {
         tls = MailTls::Plain;
     }
     Ok((tls, host.to_owned(), port))
@@ -254,13 +254,15 @@ mod tests {
         let settings = Settings::parse(TEXT).unwrap();
         let rule = &settings.alerts[0];
         assert_eq!((rule.name.as_str(), rule.for_ms, rule.notify.len()), ("low", 600_000, 3));
-        assert!(matches!(&rule.notify[1], Notify::Webhook { host, .. } if host == "hooks.example:8443"));
+        assert!(
+            matches!(&rule.notify[1], NotifyTarget::Webhook { host, .. } if host == "hooks.example:8443")
+        );
         let mail = settings.mail.as_ref().unwrap();
         assert_eq!((mail.host.as_str(), mail.port, mail.tls), ("mail.example.org", 465, MailTls::Implicit));
         assert!(!format!("{settings:?}").contains("hush") && !format!("{settings:?}").contains("secret?"));
         for (text, wanted) in [
-            ("smtp://mail.example.org", (MailTls::Start, "mail.example.org", 587)),
-            ("smtp://mail.example.org:25", (MailTls::Start, "mail.example.org", 25)),
+            ("smtp://mail.example.org", (MailTls::StartTls, "mail.example.org", 587)),
+            ("smtp://mail.example.org:25", (MailTls::StartTls, "mail.example.org", 25)),
             ("smtp://127.0.0.1:2525", (MailTls::Plain, "127.0.0.1", 2525)),
             ("smtps://[::1]:465", (MailTls::Implicit, "[::1]", 465)),
         ] {
@@ -326,7 +328,7 @@ mod tests {
             assert!(said.starts_with(wanted), "{text}\n  wanted {wanted}\n  got    {said}");
         }
         let twice = Settings::parse(&told("mailto:a@b\", \"upstream\", \"mailto:a@b")).unwrap();
-        assert_eq!(twice.alerts[0].notify, [Notify::Mail("a@b".into()), Notify::Upstream]);
+        assert_eq!(twice.alerts[0].notify, [NotifyTarget::Mail("a@b".into()), NotifyTarget::Upstream]);
         assert!(Settings::parse(&told("webhook:http://127.0.0.9:8080/y")).is_ok());
         assert!(Settings::parse(&told("webhook:http://[::1]:8080/y")).is_ok());
     }

@@ -6,11 +6,14 @@ use std::fmt::Display;
 use ipnet::IpNet;
 use quire_proto::id::ANY_ZONE;
 
-use super::{Accept, KeyExtension, Mail, Notify, Placement, Segment, Settings, SnmpCredential, in_words};
+use super::{
+    AcceptPolicy, KeyExtension, MailSettings, NotifyTarget, Placement, Segment, Settings, SnmpCredential,
+    format_duration_ms,
+};
 
 impl Settings {
     /// True when a sweep under `new` may find, in the same segments, what one under these could not.
-    pub fn finds_more(&self, new: &Settings) -> bool {
+    pub fn needs_resweep(&self, new: &Settings) -> bool {
         let (old_d, new_d) = (&self.discovery, &new.discovery);
         let still = |old: &IpNet| new_d.exclude.iter().any(|exclusion| exclusion.contains(old));
         // Network and broadcast address of a prefix that is a range now.
@@ -19,7 +22,7 @@ impl Settings {
             part.range.is_some()
                 && part.prefix.prefix_len() < 31
                 && old_d.segments.iter().any(was_there)
-                && !old_d.is_of_range(&part.zone, &part.prefix)
+                && !old_d.is_in_range(&part.zone, &part.prefix)
         };
         // A read offers a device only the user that it let in last: whose user is gone waits for a sweep to find another.
         let is_user = |credential: &&SnmpCredential| credential.community().is_none();
@@ -32,7 +35,7 @@ impl Settings {
     }
 
     /// True when devices are asked under `new` as under these: sweeps go on then, and no user is tried again.
-    pub fn asks_like(&self, new: &Settings) -> bool {
+    pub fn queries_like(&self, new: &Settings) -> bool {
         let (old_d, new_d) = (&self.discovery, &new.discovery);
         (&self.snmp, &old_d.segments, &old_d.exclude) == (&new.snmp, &new_d.segments, &new_d.exclude)
             && (old_d.port, old_d.hops) == (new_d.port, new_d.hops)
@@ -42,15 +45,15 @@ impl Settings {
     /// job about it set, empty for none.
     pub fn notes(&self, new: &Settings, asked: &str) -> Vec<String> {
         let mut said = Vec::new();
-        let mail = |notify: &Notify| matches!(notify, Notify::Mail(_));
+        let mail = |notify: &NotifyTarget| matches!(notify, NotifyTarget::Mail(_));
         if new.mail.is_none() && new.alerts.iter().any(|rule| rule.notify.iter().any(mail)) {
             said.push("note: nobody gets mail until [mail] names a relay and a sender".to_owned());
         }
         if let (None, Some(hops)) = (self.discovery.hops, new.discovery.hops) {
             let and_routers = if hops == 0 { "" } else { ", and those that routers name" };
             let becomes = match new.discovery.accept {
-                Accept::Ask => "are listed by `quire segments` for you to accept",
-                Accept::Private | Accept::All => "are swept, too: `quire segments` lists them",
+                AcceptPolicy::Ask => "are listed by `quire segments` for you to accept",
+                AcceptPolicy::Private | AcceptPolicy::All => "are swept, too: `quire segments` lists them",
             };
             said.push(format!("note: the segments on the nodes' own links{and_routers} {becomes}"));
         }
@@ -69,39 +72,49 @@ impl Settings {
     pub fn changes(&self, new: &Settings) -> Vec<String> {
         let mut said = Vec::new();
         let (old_d, new_d) = (&self.discovery, &new.discovery);
-        sets("segment", &labels(&old_d.segments), &labels(&new_d.segments), &mut said);
+        diff_sets("segment", &labels(&old_d.segments), &labels(&new_d.segments), &mut said);
         let hops = |hops: Option<u32>| hops.map_or_else(|| "unset".to_owned(), |hops| hops.to_string());
-        value("discovery.hops", hops(old_d.hops), hops(new_d.hops), &mut said);
-        value("discovery.accept", old_d.accept.as_str(), new_d.accept.as_str(), &mut said);
-        sets("exclusion", &texts(&old_d.exclude), &texts(&new_d.exclude), &mut said);
-        sets("hidden prefix", &texts(&old_d.hide), &texts(&new_d.hide), &mut said);
-        value("discovery.schedule", &old_d.schedule, &new_d.schedule, &mut said);
-        value("discovery.rate", old_d.rate, new_d.rate, &mut said);
-        value("discovery.local", old_d.local, new_d.local, &mut said);
-        value("discovery.port", old_d.port, new_d.port, &mut said);
+        diff_value("discovery.hops", hops(old_d.hops), hops(new_d.hops), &mut said);
+        diff_value("discovery.accept", old_d.accept.as_str(), new_d.accept.as_str(), &mut said);
+        diff_sets("exclusion", &texts(&old_d.exclude), &texts(&new_d.exclude), &mut said);
+        diff_sets("hidden prefix", &texts(&old_d.hide), &texts(&new_d.hide), &mut said);
+        diff_value("discovery.schedule", &old_d.schedule, &new_d.schedule, &mut said);
+        diff_value("discovery.rate", old_d.rate, new_d.rate, &mut said);
+        diff_value("discovery.local", old_d.local, new_d.local, &mut said);
+        diff_value("discovery.port", old_d.port, new_d.port, &mut said);
         let (old_m, new_m) = (&self.metering, &new.metering);
-        value("metering.every", in_words(old_m.every_ms), in_words(new_m.every_ms), &mut said);
-        value(
+        diff_value(
+            "metering.every",
+            format_duration_ms(old_m.every_ms),
+            format_duration_ms(new_m.every_ms),
+            &mut said,
+        );
+        diff_value(
             "metering.expire_after",
-            in_words(old_m.expire_after_ms),
-            in_words(new_m.expire_after_ms),
+            format_duration_ms(old_m.expire_after_ms),
+            format_duration_ms(new_m.expire_after_ms),
             &mut said,
         );
         credentials(&self.snmp, &new.snmp, &mut said);
-        value("http.ports", format!("{:?}", self.http.ports), format!("{:?}", new.http.ports), &mut said);
-        value("http.chromium", self.http.chromium, new.http.chromium, &mut said);
+        diff_value(
+            "http.ports",
+            format!("{:?}", self.http.ports),
+            format!("{:?}", new.http.ports),
+            &mut said,
+        );
+        diff_value("http.chromium", self.http.chromium, new.http.chromium, &mut said);
         logins(self, new, &mut said);
         alerts(self, new, &mut said);
         placements(self, new, &mut said);
         mail(self.mail.as_ref(), new.mail.as_ref(), &mut said);
-        value("upstream.mode", self.upstream.mode.as_str(), new.upstream.mode.as_str(), &mut said);
+        diff_value("upstream.mode", self.upstream.mode.as_str(), new.upstream.mode.as_str(), &mut said);
         let (old_u, new_u) = (self.upstream.check_in_ms, new.upstream.check_in_ms);
-        value("upstream.check_in", in_words(old_u), in_words(new_u), &mut said);
+        diff_value("upstream.check_in", format_duration_ms(old_u), format_duration_ms(new_u), &mut said);
         said
     }
 }
 
-fn value(key: &str, old: impl Display, new: impl Display, said: &mut Vec<String>) {
+fn diff_value(key: &str, old: impl Display, new: impl Display, said: &mut Vec<String>) {
     let (old, new) = (old.to_string(), new.to_string());
     if old != new {
         said.push(format!("{key}: {old} -> {new}"));
@@ -120,7 +133,7 @@ fn labels(segments: &[Segment]) -> BTreeSet<String> {
     segments.iter().map(label).collect()
 }
 
-fn sets(what: &str, old: &BTreeSet<String>, new: &BTreeSet<String>, said: &mut Vec<String>) {
+fn diff_sets(what: &str, old: &BTreeSet<String>, new: &BTreeSet<String>, said: &mut Vec<String>) {
     said.extend(new.difference(old).map(|item| format!("{what} added: {item}")));
     said.extend(old.difference(new).map(|item| format!("{what} removed: {item}")));
 }
@@ -145,7 +158,7 @@ fn label(credential: &SnmpCredential) -> String {
 
 fn credentials(old: &[SnmpCredential], new: &[SnmpCredential], said: &mut Vec<String>) {
     // What is tried where the settings name none, nobody has set.
-    let by_default = super::credentials::by_default();
+    let by_default = super::credentials::defaults();
     let old: &[SnmpCredential] = if old == by_default { &[] } else { old };
     let new: &[SnmpCredential] = if new == by_default { &[] } else { new };
     for n in 0..old.len().max(new.len()) {
@@ -169,7 +182,7 @@ fn logins(old: &Settings, new: &Settings, said: &mut Vec<String>) {
         settings.http_logins.iter().map(super::HttpLogin::label).collect()
     };
     let (before, after) = (names(old), names(new));
-    sets("login", &before, &after, said);
+    diff_sets("login", &before, &after, said);
     if before == after && old.http_logins != new.http_logins {
         said.push("http_login: a password or the order changed".to_owned());
     }
@@ -178,7 +191,7 @@ fn logins(old: &Settings, new: &Settings, said: &mut Vec<String>) {
 fn placements(old: &Settings, new: &Settings, said: &mut Vec<String>) {
     let labels = |settings: &Settings| settings.placements.iter().map(Placement::label).collect();
     let (before, after) = (labels(old), labels(new));
-    sets("placement", &before, &after, said);
+    diff_sets("placement", &before, &after, said);
     if before == after && old.placements != new.placements {
         said.push("placement: the order changed".to_owned());
     }
@@ -189,7 +202,7 @@ fn alerts(old: &Settings, new: &Settings, said: &mut Vec<String>) {
         settings.alerts.iter().map(|rule| rule.name.clone()).collect()
     };
     let before = said.len();
-    sets("alert", &names(old), &names(new), said);
+    diff_sets("alert", &names(old), &names(new), said);
     for rule in &new.alerts {
         let changed = old.alerts.iter().any(|before| before.name == rule.name && before != rule);
         said.extend(changed.then(|| format!("alert changed: {}", rule.name)));
@@ -199,12 +212,12 @@ fn alerts(old: &Settings, new: &Settings, said: &mut Vec<String>) {
     }
 }
 
-fn mail(old: Option<&Mail>, new: Option<&Mail>, said: &mut Vec<String>) {
-    let relay = |mail: Option<&Mail>| {
+fn mail(old: Option<&MailSettings>, new: Option<&MailSettings>, said: &mut Vec<String>) {
+    let relay = |mail: Option<&MailSettings>| {
         mail.map_or_else(|| "none".to_owned(), |mail| format!("{}:{}", mail.host, mail.port))
     };
     let before = said.len();
-    value("mail.relay", relay(old), relay(new), said);
+    diff_value("mail.relay", relay(old), relay(new), said);
     if said.len() == before && old != new {
         said.push("mail: sender, protection or login changed".to_owned());
     }

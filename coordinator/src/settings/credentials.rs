@@ -8,8 +8,8 @@ use quire_proto::store::Meta;
 use quire_proto::usm::{AuthProtocol, KeyExtension, PrivProtocol};
 
 use super::Settings;
-use super::form::{Field, Form};
-use super::secrets::{BLANK, SEALED, Secret};
+use super::form::{TomlField, TomlTable};
+use super::secrets::{REDACTED, SEALED_PREFIX, Secret};
 use super::segments::prefix;
 
 /// One `[[snmp]]`.
@@ -86,13 +86,13 @@ impl HttpLogin {
 }
 
 /// What is tried where the settings say nothing.
-pub(super) fn by_default() -> Vec<SnmpCredential> {
+pub(super) fn defaults() -> Vec<SnmpCredential> {
     let public = || Secret::new("public");
     vec![SnmpCredential::V2c(public()), SnmpCredential::V1(public())]
 }
 
 /// The numbers of the credentials in force, by which rows name them, in their order.
-pub fn numbers(meta: &Meta, settings: &Settings) -> Vec<u32> {
+pub fn credential_numbers(meta: &Meta, settings: &Settings) -> Vec<u32> {
     match meta.credentials.is_empty() {
         true => (1..).take(settings.snmp.len()).collect(),
         false => meta.credentials.clone(),
@@ -100,7 +100,7 @@ pub fn numbers(meta: &Meta, settings: &Settings) -> Vec<u32> {
 }
 
 /// As `PutSettings.credentials` has them: which of the credentials before, with these numbers, are in new settings, too.
-pub fn kept(numbers: &[u32], before: &Settings, new: &Settings) -> Vec<u32> {
+pub fn kept_credential_numbers(numbers: &[u32], before: &Settings, new: &Settings) -> Vec<u32> {
     let known = |credential: &SnmpCredential| {
         let place = before.snmp.iter().position(|before| before == credential)?;
         numbers.get(place).copied()
@@ -109,7 +109,7 @@ pub fn kept(numbers: &[u32], before: &Settings, new: &Settings) -> Vec<u32> {
 }
 
 /// Gives each credential that is new a number that none had before.
-pub(crate) fn number(meta: &mut Meta, kept: &[u32]) {
+pub(crate) fn assign_credential_numbers(meta: &mut Meta, kept: &[u32]) {
     let mut last = kept.iter().copied().fold(meta.credentials_last, u32::max);
     let mut next = || {
         last = last.saturating_add(1);
@@ -122,46 +122,46 @@ pub(crate) fn number(meta: &mut Meta, kept: &[u32]) {
 /// RFC 3414 section 11.2: pass phrases have at least eight characters.
 const MIN_PASS_PHRASE: usize = 8;
 /// usmUserName (RFC 3414 section 5) and vacmContextName (RFC 3415 section 4).
-const MAX_NAME_OCTETS: usize = 32;
+const MAX_NAME_BYTES: usize = 32;
 /// What the SNMP engine takes (`snmp/credential.rs`).
-const MAX_COMMUNITY_OCTETS: usize = 255;
+const MAX_COMMUNITY_BYTES: usize = 255;
 
 /// A secret of at least `min` characters; problems never quote it.
-fn secret(field: &Field<'_>, min: usize) -> Option<Secret> {
+fn secret(field: &TomlField<'_>, min: usize) -> Option<Secret> {
     let text = field.text("\"…\"")?;
-    if text == BLANK {
-        field.bad("is what `settings show` prints instead of a secret: write the secret itself");
+    if text == REDACTED {
+        field.reject("is what `settings show` prints instead of a secret: write the secret itself");
         return None;
     }
-    if !text.starts_with(SEALED) && text.chars().count() < min {
-        field.bad(format_args!("is shorter than {min} character{}", if min == 1 { "" } else { "s" }));
+    if !text.starts_with(SEALED_PREFIX) && text.chars().count() < min {
+        field.reject(format_args!("is shorter than {min} character{}", if min == 1 { "" } else { "s" }));
         return None;
     }
     Some(Secret::new(text))
 }
 
-fn community(field: &Field<'_>) -> Option<Secret> {
+fn community(field: &TomlField<'_>) -> Option<Secret> {
     let text = field.text("\"public\"")?;
-    if field.is_new() && text.len() > MAX_COMMUNITY_OCTETS && !text.starts_with(SEALED) {
-        field.bad(format_args!("has {} octets: {MAX_COMMUNITY_OCTETS} at the most", text.len()));
+    if field.is_new() && text.len() > MAX_COMMUNITY_BYTES && !text.starts_with(SEALED_PREFIX) {
+        field.reject(format_args!("has {} octets: {MAX_COMMUNITY_BYTES} at the most", text.len()));
         return None;
     }
     secret(field, 1)
 }
 
-pub(super) fn snmp(item: &Field<'_>) -> Option<SnmpCredential> {
-    let mut form = item.form()?;
-    let version = form.need("version", "write version = \"2c\"")?;
+pub(super) fn snmp(item: &TomlField<'_>) -> Option<SnmpCredential> {
+    let mut form = item.table()?;
+    let version = form.require("version", "write version = \"2c\"")?;
     match version.text("\"2c\"") {
         Some(text @ ("1" | "2c")) => {
-            let community = form.need("community", "write community = \"public\"");
+            let community = form.require("community", "write community = \"public\"");
             form.finish(&["version", "community"]);
             let community = self::community(&community?)?;
             Some(if text == "1" { SnmpCredential::V1(community) } else { SnmpCredential::V2c(community) })
         }
         Some("3") => v3(form).map(SnmpCredential::V3),
         Some(other) => {
-            version.bad(format_args!("`{other}` is not a version: write \"1\", \"2c\" or \"3\""));
+            version.reject(format_args!("`{other}` is not a version: write \"1\", \"2c\" or \"3\""));
             None
         }
         None => None,
@@ -171,14 +171,15 @@ pub(super) fn snmp(item: &Field<'_>) -> Option<SnmpCredential> {
 /// Of a user or a context.
 fn name(text: &str) -> Result<String, String> {
     match text.len() {
-        1..=MAX_NAME_OCTETS => Ok(text.to_owned()),
-        _ => Err(format!("has {} octets: 1 to {MAX_NAME_OCTETS} are possible", text.len())),
+        1..=MAX_NAME_BYTES => Ok(text.to_owned()),
+        _ => Err(format!("has {} octets: 1 to {MAX_NAME_BYTES} are possible", text.len())),
     }
 }
 
-fn v3(mut form: Form<'_>) -> Option<V3User> {
-    let user = form.need("user", "write user = \"NAME\"").and_then(|field| field.parsed("\"meter\"", name));
-    let permission = form.need("permission", "say who allowed it, because v3 users lock when they fail");
+fn v3(mut form: TomlTable<'_>) -> Option<V3User> {
+    let user =
+        form.require("user", "write user = \"NAME\"").and_then(|field| field.parsed("\"meter\"", name));
+    let permission = form.require("permission", "say who allowed it, because v3 users lock when they fail");
     let permission = permission.and_then(|field| {
         field.parsed("\"granted by NAME\"", |text| match text.trim() {
             "" => Err("is empty: say who allowed it"),
@@ -186,10 +187,12 @@ fn v3(mut form: Form<'_>) -> Option<V3User> {
         })
     });
     let auth = pair(&mut form, "auth", "auth_pass", "\"sha256\"");
-    let auth_missing = matches!(auth, Pair::Absent);
+    let auth_missing = matches!(auth, ProtocolAndPass::Absent);
     let privacy_field = pair(&mut form, "priv", "priv_pass", "\"aes\"");
-    if let (Pair::Given(kind, _) | Pair::Half(kind), true) = (&privacy_field, auth_missing) {
-        kind.bad("privacy needs authentication: add auth and auth_pass (RFC 3414)");
+    if let (ProtocolAndPass::Given(kind, _) | ProtocolAndPass::Half(kind), true) =
+        (&privacy_field, auth_missing)
+    {
+        kind.reject("privacy needs authentication: add auth and auth_pass (RFC 3414)");
     }
     let extension = form.take("priv_extension");
     let context = form.take("context").map_or(Some(String::new()), |field| field.parsed("\"MFP\"", name));
@@ -223,12 +226,12 @@ fn v3(mut form: Form<'_>) -> Option<V3User> {
 
 /// `privacy` is what was read of the protocol: `None` where something is wrong with that, which was then said.
 fn key_extension(
-    field: &Field<'_>,
+    field: &TomlField<'_>,
     privacy: Option<&Option<(PrivProtocol, Secret)>>,
 ) -> Option<KeyExtension> {
     match privacy {
         Some(None | Some((PrivProtocol::Des | PrivProtocol::Aes128, _))) => {
-            field.bad("only keys for priv = \"aes192\" and \"aes256\" are extended: remove it");
+            field.reject("only keys for priv = \"aes192\" and \"aes256\" are extended: remove it");
             None
         }
         Some(Some((PrivProtocol::Aes192 | PrivProtocol::Aes256, _))) | None => {
@@ -238,13 +241,13 @@ fn key_extension(
 }
 
 /// A protocol with its pass phrase: both or none.
-enum Pair<'a> {
+enum ProtocolAndPass<'a> {
     Absent,
-    Given(Field<'a>, Field<'a>),
-    Half(Field<'a>),
+    Given(TomlField<'a>, TomlField<'a>),
+    Half(TomlField<'a>),
 }
 
-impl Pair<'_> {
+impl ProtocolAndPass<'_> {
     /// `None` where something is wrong, which was then said.
     fn read<T: Copy>(
         &self,
@@ -253,9 +256,9 @@ impl Pair<'_> {
         word: fn(T) -> &'static str,
     ) -> Option<Option<(T, Secret)>> {
         match self {
-            Pair::Absent => Some(None),
-            Pair::Half(_) => None,
-            Pair::Given(kind, pass) => {
+            ProtocolAndPass::Absent => Some(None),
+            ProtocolAndPass::Half(_) => None,
+            ProtocolAndPass::Given(kind, pass) => {
                 let kind = kind.parsed(example, |text| one_of(all, word, text));
                 let pass = secret(pass, MIN_PASS_PHRASE);
                 Some(Some((kind?, pass?)))
@@ -264,27 +267,27 @@ impl Pair<'_> {
     }
 }
 
-fn pair<'a>(form: &mut Form<'a>, kind: &str, pass: &str, example: &str) -> Pair<'a> {
+fn pair<'a>(form: &mut TomlTable<'a>, kind: &str, pass: &str, example: &str) -> ProtocolAndPass<'a> {
     match (form.take(kind), form.take(pass)) {
-        (None, None) => Pair::Absent,
-        (Some(kind), Some(pass)) => Pair::Given(kind, pass),
+        (None, None) => ProtocolAndPass::Absent,
+        (Some(kind), Some(pass)) => ProtocolAndPass::Given(kind, pass),
         (Some(given), None) => {
-            given.bad(format_args!("has no pass phrase: add {pass}"));
-            Pair::Half(given)
+            given.reject(format_args!("has no pass phrase: add {pass}"));
+            ProtocolAndPass::Half(given)
         }
         (None, Some(given)) => {
-            given.bad(format_args!("has no protocol: add {kind} = {example}"));
-            Pair::Half(given)
+            given.reject(format_args!("has no protocol: add {kind} = {example}"));
+            ProtocolAndPass::Half(given)
         }
     }
 }
 
-pub(super) fn http_login(item: &Field<'_>) -> Option<HttpLogin> {
-    let mut form = item.form()?;
-    let segment = form.need("segment", "write segment = \"10.1.0.0/16\"");
+pub(super) fn http_login(item: &TomlField<'_>) -> Option<HttpLogin> {
+    let mut form = item.table()?;
+    let segment = form.require("segment", "write segment = \"10.1.0.0/16\"");
     let segment = segment.and_then(|field| field.parsed("\"10.1.0.0/16\"", prefix));
-    let user = form.need("user", "write user = \"NAME\"").and_then(|field| field.text("\"viewer\""));
-    let password = form.need("password", "write password = \"…\"").and_then(|field| secret(&field, 1));
+    let user = form.require("user", "write user = \"NAME\"").and_then(|field| field.text("\"viewer\""));
+    let password = form.require("password", "write password = \"…\"").and_then(|field| secret(&field, 1));
     let zone =
         form.take("zone").map_or(Some(ANY_ZONE.to_owned()), |field| field.parsed("\"hq\"", super::zone));
     form.finish(&["segment", "zone", "user", "password"]);
@@ -314,11 +317,11 @@ mod tests {
             (vec!["password a", "password b"], vec![4, 2]),
         ] {
             let new = settings(&passwords);
-            let kept = kept(&numbers(&meta, &before), &before, &new);
-            number(&mut meta, &kept);
-            assert_eq!(numbers(&meta, &new), wanted, "{passwords:?}");
+            let kept = kept_credential_numbers(&credential_numbers(&meta, &before), &before, &new);
+            assign_credential_numbers(&mut meta, &kept);
+            assert_eq!(credential_numbers(&meta, &new), wanted, "{passwords:?}");
             before = new;
         }
-        assert_eq!(numbers(&Meta::default(), &before), [1, 2], "as they were counted before");
+        assert_eq!(credential_numbers(&Meta::default(), &before), [1, 2], "as they were counted before");
     }
 }

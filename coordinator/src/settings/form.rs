@@ -10,7 +10,7 @@ use toml::de::{DeTable, DeValue};
 
 /// One thing that is wrong, and how to put it right.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
+pub struct SettingsProblem {
     /// Counted from 1.
     pub line: usize,
     /// Dotted path, for example `snmp[2].auth_pass`; empty where the TOML itself is broken.
@@ -19,7 +19,7 @@ pub struct Problem {
     pub reason: String,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for SettingsProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.key.as_str() {
             "" => write!(f, "line {}: {}", self.line, self.reason),
@@ -29,27 +29,31 @@ impl fmt::Display for Problem {
 }
 
 /// Collects the problems of one text.
-pub(super) struct Problems {
+pub(super) struct ProblemCollector {
     /// Where the lines of the text end: there may be as many problems as lines.
     ends: Vec<usize>,
     /// It is about to be applied: what earlier releases let pass is a problem, too.
     pub(super) is_new: bool,
-    found: RefCell<Vec<Problem>>,
+    found: RefCell<Vec<SettingsProblem>>,
 }
 
-impl Problems {
+impl ProblemCollector {
     pub(super) fn of(text: &str, is_new: bool) -> Self {
         let ends = text.match_indices('\n').map(|(at, _)| at).collect();
-        Problems { ends, is_new, found: RefCell::default() }
+        ProblemCollector { ends, is_new, found: RefCell::default() }
     }
 
     pub(super) fn add(&self, at: usize, key: &str, reason: impl fmt::Display) {
         let line = self.line_of(at);
-        self.found.borrow_mut().push(Problem { line, key: key.to_owned(), reason: reason.to_string() });
+        self.found.borrow_mut().push(SettingsProblem {
+            line,
+            key: key.to_owned(),
+            reason: reason.to_string(),
+        });
     }
 
     /// In the order of the text.
-    pub(super) fn into_sorted(self) -> Vec<Problem> {
+    pub(super) fn into_sorted(self) -> Vec<SettingsProblem> {
         let mut found = self.found.into_inner();
         found.sort_by(|a, b| (a.line, &a.key).cmp(&(b.line, &b.key)));
         found
@@ -62,21 +66,21 @@ impl Problems {
 }
 
 /// A table whose keys are taken out one by one.
-pub(super) struct Form<'a> {
+pub(super) struct TomlTable<'a> {
     pub(super) path: String,
     pub(super) at: usize,
-    fields: BTreeMap<&'a str, Field<'a>>,
-    problems: &'a Problems,
+    fields: BTreeMap<&'a str, TomlField<'a>>,
+    problems: &'a ProblemCollector,
 }
 
-impl<'a> Form<'a> {
-    pub(super) fn new(path: &str, at: usize, table: &'a DeTable<'a>, problems: &'a Problems) -> Self {
+impl<'a> TomlTable<'a> {
+    pub(super) fn new(path: &str, at: usize, table: &'a DeTable<'a>, problems: &'a ProblemCollector) -> Self {
         let fields = table.iter().map(|(key, value)| {
             let name = key.get_ref().as_ref();
             let path = if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
             (
                 name,
-                Field {
+                TomlField {
                     path,
                     key_at: key.span().start,
                     at: value.span().start,
@@ -85,16 +89,16 @@ impl<'a> Form<'a> {
                 },
             )
         });
-        Form { path: path.to_owned(), at, fields: fields.collect(), problems }
+        TomlTable { path: path.to_owned(), at, fields: fields.collect(), problems }
     }
 
     /// Takes a key out, if it is there.
-    pub(super) fn take(&mut self, key: &str) -> Option<Field<'a>> {
+    pub(super) fn take(&mut self, key: &str) -> Option<TomlField<'a>> {
         self.fields.remove(key)
     }
 
     /// Takes a key that must be there.
-    pub(super) fn need(&mut self, key: &str, fix: &str) -> Option<Field<'a>> {
+    pub(super) fn require(&mut self, key: &str, fix: &str) -> Option<TomlField<'a>> {
         let field = self.take(key);
         if field.is_none() {
             self.problems.add(self.at, &format!("{}.{key}", self.path), format_args!("is missing: {fix}"));
@@ -103,8 +107,8 @@ impl<'a> Form<'a> {
     }
 
     /// Takes a table that may be absent.
-    pub(super) fn section(&mut self, key: &str) -> Option<Form<'a>> {
-        self.take(key).and_then(|field| field.form())
+    pub(super) fn section(&mut self, key: &str) -> Option<TomlTable<'a>> {
+        self.take(key).and_then(|field| field.table())
     }
 
     /// Complains of everything that was not taken.
@@ -121,16 +125,16 @@ impl<'a> Form<'a> {
 
 /// One value.
 #[derive(Clone)]
-pub(super) struct Field<'a> {
+pub(super) struct TomlField<'a> {
     pub(super) path: String,
     key_at: usize,
     pub(super) at: usize,
     value: &'a DeValue<'a>,
-    problems: &'a Problems,
+    problems: &'a ProblemCollector,
 }
 
-impl<'a> Field<'a> {
-    pub(super) fn bad(&self, reason: impl fmt::Display) {
+impl<'a> TomlField<'a> {
+    pub(super) fn reject(&self, reason: impl fmt::Display) {
         self.problems.add(self.at, &self.path, reason);
     }
 
@@ -144,7 +148,7 @@ impl<'a> Field<'a> {
             DeValue::Array(_) => "a list",
             DeValue::Table(_) => "a table",
         };
-        self.bad(format_args!("expected {wanted}, found {found}"));
+        self.reject(format_args!("expected {wanted}, found {found}"));
     }
 
     /// See [`Problems`].
@@ -172,7 +176,7 @@ impl<'a> Field<'a> {
         example: &str,
         parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
-        parse(self.text(example)?).map_err(|reason| self.bad(reason)).ok()
+        parse(self.text(example)?).map_err(|reason| self.reject(reason)).ok()
     }
 
     pub(super) fn number(&self, range: RangeInclusive<u32>) -> Option<u32> {
@@ -183,7 +187,7 @@ impl<'a> Field<'a> {
         };
         let parsed = u32::from_str_radix(number.as_str(), number.radix()).ok().filter(|n| range.contains(n));
         if parsed.is_none() {
-            self.bad(format_args!("expected {wanted}, found {number}"));
+            self.reject(format_args!("expected {wanted}, found {number}"));
         }
         parsed
     }
@@ -199,12 +203,12 @@ impl<'a> Field<'a> {
     }
 
     /// The items of a list, named `path[1]`, `path[2]` and so on.
-    pub(super) fn list(&self, wanted: &str) -> Vec<Field<'a>> {
+    pub(super) fn list(&self, wanted: &str) -> Vec<TomlField<'a>> {
         let DeValue::Array(items) = self.value else {
             self.expected(wanted);
             return Vec::new();
         };
-        let item = |(n, value): (usize, &'a toml::Spanned<DeValue<'a>>)| Field {
+        let item = |(n, value): (usize, &'a toml::Spanned<DeValue<'a>>)| TomlField {
             path: format!("{}[{}]", self.path, n + 1),
             key_at: value.span().start,
             at: value.span().start,
@@ -214,10 +218,10 @@ impl<'a> Field<'a> {
         items.iter().enumerate().map(item).collect()
     }
 
-    pub(super) fn form(&self) -> Option<Form<'a>> {
+    pub(super) fn table(&self) -> Option<TomlTable<'a>> {
         match self.value {
             DeValue::Table(table) => {
-                Some(Form::new(&self.path, self.key_at.min(self.at), table, self.problems))
+                Some(TomlTable::new(&self.path, self.key_at.min(self.at), table, self.problems))
             }
             _ => {
                 self.expected("a table");

@@ -29,13 +29,13 @@ mod placement;
 mod secrets;
 mod segments;
 
-use crate::discovery::routers::Accept;
+use crate::discovery::routers::AcceptPolicy;
 use crate::schedule::calendar::Schedule;
-pub use alerts::{AlertRule, Mail, MailTls, Notify};
-pub(crate) use credentials::number;
-pub use credentials::{HttpLogin, SnmpCredential, V3User, kept, numbers};
-pub use form::Problem;
-use form::{Field, Form, Problems};
+pub use alerts::{AlertRule, MailSettings, MailTls, NotifyTarget};
+pub(crate) use credentials::assign_credential_numbers;
+pub use credentials::{HttpLogin, SnmpCredential, V3User, credential_numbers, kept_credential_numbers};
+pub use form::SettingsProblem;
+use form::{ProblemCollector, TomlField, TomlTable};
 pub use placement::Placement;
 pub use quire_proto::usm::{AuthProtocol, KeyExtension, PrivProtocol};
 pub use secrets::{Secret, open_secrets, redact, seal_secrets};
@@ -46,13 +46,13 @@ use segments::prefixes;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// Where, when and how fast to look.
-    pub discovery: Discovery,
+    pub discovery: DiscoverySettings,
     /// How often to read.
-    pub metering: Metering,
+    pub metering: MeteringSettings,
     /// Credentials, in the order in which they are tried.
     pub snmp: Vec<SnmpCredential>,
     /// Web pages and IPP.
-    pub http: Http,
+    pub http: HttpSettings,
     /// Who to be on devices' pages.
     pub http_logins: Vec<HttpLogin>,
     /// What to tell people about.
@@ -60,20 +60,20 @@ pub struct Settings {
     /// Who shall work where; the first that fits a unit counts.
     pub placements: Vec<Placement>,
     /// How mail leaves the site; without it nobody gets any.
-    pub mail: Option<Mail>,
+    pub mail: Option<MailSettings>,
     /// How the leader talks to the Web Admin.
-    pub upstream: Upstream,
+    pub upstream: UpstreamSettings,
 }
 
 /// Section `[discovery]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Discovery {
+pub struct DiscoverySettings {
     /// Prefixes to sweep, no two alike.
     pub segments: Vec<Segment>,
     /// How many routers away from each node's own links to look; `None`: segments only.
     pub hops: Option<u32>,
     /// Which found segments are searched without an operator's word.
-    pub accept: Accept,
+    pub accept: AcceptPolicy,
     /// Addresses that are never contacted.
     pub exclude: Vec<IpNet>,
     /// Addresses that are collected but never reported upstream.
@@ -90,7 +90,7 @@ pub struct Discovery {
 
 /// Section `[metering]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Metering {
+pub struct MeteringSettings {
     /// Between two reads of a device, in milliseconds; 10 s at the least.
     pub every_ms: u64,
     /// Silence after which a device is given up, in milliseconds.
@@ -99,7 +99,7 @@ pub struct Metering {
 
 /// Section `[http]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Http {
+pub struct HttpSettings {
     /// TCP ports that may be asked, in this order; none of [`PRINTING_PORTS`].
     pub ports: Vec<u16>,
     /// Whether pages that need JavaScript are opened in Chromium.
@@ -108,7 +108,7 @@ pub struct Http {
 
 /// Section `[upstream]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Upstream {
+pub struct UpstreamSettings {
     /// Always connected, or now and then.
     pub mode: UpstreamMode,
     /// Between two check-ins in normal mode, in milliseconds.
@@ -139,7 +139,7 @@ impl UpstreamMode {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct BadSettings {
     /// Never empty.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<SettingsProblem>,
 }
 
 impl fmt::Display for BadSettings {
@@ -152,7 +152,7 @@ impl fmt::Display for BadSettings {
 }
 
 /// A settings text larger than this is a mistake; the whole of it goes through the log.
-pub const MAX_SETTINGS_OCTETS: usize = 1 << 20;
+pub const MAX_SETTINGS_BYTES: usize = 1 << 20;
 /// Further away than this nobody looks for printers (and no TTL of a LAN device returns).
 pub const MAX_HOPS: u32 = 32;
 /// Faster than this is not politeness any more but a typing error.
@@ -183,13 +183,15 @@ impl Settings {
     }
 
     fn read(text: &str, is_new: bool) -> Result<Settings, BadSettings> {
-        if text.len() > MAX_SETTINGS_OCTETS {
-            let reason = format!("settings of {} octets: {MAX_SETTINGS_OCTETS} at the most", text.len());
-            return Err(BadSettings { problems: vec![Problem { line: 1, key: String::new(), reason }] });
+        if text.len() > MAX_SETTINGS_BYTES {
+            let reason = format!("settings of {} octets: {MAX_SETTINGS_BYTES} at the most", text.len());
+            return Err(BadSettings {
+                problems: vec![SettingsProblem { line: 1, key: String::new(), reason }],
+            });
         }
-        let root = DeTable::parse(text).map_err(|error| broken_toml(text, &error))?;
-        let problems = Problems::of(text, is_new);
-        let settings = settings(Form::new("", 0, root.get_ref(), &problems), &problems);
+        let root = DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
+        let problems = ProblemCollector::of(text, is_new);
+        let settings = settings(TomlTable::new("", 0, root.get_ref(), &problems), &problems);
         let problems = problems.into_sorted();
         if problems.is_empty() { Ok(settings) } else { Err(BadSettings { problems }) }
     }
@@ -200,10 +202,10 @@ impl Default for Settings {
     fn default() -> Self {
         let every_ms = 3_600 * SECOND_MS;
         Settings {
-            discovery: Discovery {
+            discovery: DiscoverySettings {
                 segments: Vec::new(),
                 hops: None,
-                accept: Accept::default(),
+                accept: AcceptPolicy::default(),
                 exclude: Vec::new(),
                 hide: Vec::new(),
                 schedule: Schedule::default(),
@@ -211,14 +213,14 @@ impl Default for Settings {
                 local: true,
                 port: 161,
             },
-            metering: Metering { every_ms, expire_after_ms: 42 * DAY_MS },
-            snmp: credentials::by_default(),
-            http: Http { ports: vec![80, 443, 8080], chromium: true },
+            metering: MeteringSettings { every_ms, expire_after_ms: 42 * DAY_MS },
+            snmp: credentials::defaults(),
+            http: HttpSettings { ports: vec![80, 443, 8080], chromium: true },
             http_logins: Vec::new(),
             alerts: Vec::new(),
             placements: Vec::new(),
             mail: None,
-            upstream: Upstream { mode: UpstreamMode::default(), check_in_ms: 300 * SECOND_MS },
+            upstream: UpstreamSettings { mode: UpstreamMode::default(), check_in_ms: 300 * SECOND_MS },
         }
     }
 }
@@ -227,24 +229,24 @@ impl Default for Settings {
 ///
 /// # Errors
 /// Names the first line that is not UTF-8.
-pub fn text_of(octets: Vec<u8>) -> Result<String, BadSettings> {
-    String::from_utf8(octets).map_err(|error| {
+pub fn decode_utf8(bytes: Vec<u8>) -> Result<String, BadSettings> {
+    String::from_utf8(bytes).map_err(|error| {
         let before = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
         let line = before.filter(|octet| **octet == b'\n').count() + 1;
         let reason = "this is not UTF-8: save the file in that encoding".to_owned();
-        BadSettings { problems: vec![Problem { line, key: String::new(), reason }] }
+        BadSettings { problems: vec![SettingsProblem { line, key: String::new(), reason }] }
     })
 }
 
-fn broken_toml(text: &str, error: &toml::de::Error) -> BadSettings {
-    let problems = Problems::of(text, false);
+fn syntax_error(text: &str, error: &toml::de::Error) -> BadSettings {
+    let problems = ProblemCollector::of(text, false);
     // Only the message: the error's Display quotes the line, which may hold a secret.
     let reason = format!("this is not TOML: {}", error.message());
     problems.add(error.span().map_or(0, |span| span.start), "", reason);
     BadSettings { problems: problems.into_sorted() }
 }
 
-fn settings<'a>(mut root: Form<'a>, problems: &Problems) -> Settings {
+fn settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Settings {
     let mut settings = Settings::default();
     if let Some(form) = root.section("discovery") {
         discovery(form, &mut settings.discovery, problems);
@@ -290,37 +292,37 @@ fn settings<'a>(mut root: Form<'a>, problems: &Problems) -> Settings {
 }
 
 /// Puts a value in its place when the key is there and right; a wrong one is already noted.
-fn put<T>(place: &mut T, value: Option<T>) {
+fn set_if_some<T>(place: &mut T, value: Option<T>) {
     if let Some(value) = value {
         *place = value;
     }
 }
 
-fn discovery(mut form: Form<'_>, into: &mut Discovery, problems: &Problems) {
+fn discovery(mut form: TomlTable<'_>, into: &mut DiscoverySettings, problems: &ProblemCollector) {
     if let Some(list) = form.take("segments") {
         into.segments = segments::read(&list, problems);
     }
     into.hops = form.take("hops").and_then(|field| field.number(0..=MAX_HOPS));
-    put(&mut into.accept, form.take("accept").and_then(|field| field.parsed("\"private\"", accept)));
-    let addresses = |field: Field<'_>| -> Vec<IpNet> {
+    set_if_some(&mut into.accept, form.take("accept").and_then(|field| field.parsed("\"private\"", accept)));
+    let addresses = |field: TomlField<'_>| -> Vec<IpNet> {
         let items = field.list("a list of prefixes, ranges and addresses");
         items.iter().filter_map(|item| item.parsed("\"10.1.0.5\"", prefixes)).flatten().collect()
     };
-    put(&mut into.exclude, form.take("exclude").map(addresses));
-    put(&mut into.hide, form.take("hide").map(addresses));
-    put(
+    set_if_some(&mut into.exclude, form.take("exclude").map(addresses));
+    set_if_some(&mut into.hide, form.take("hide").map(addresses));
+    set_if_some(
         &mut into.schedule,
         form.take("schedule").and_then(|f| f.parsed("\"Mon,Thu 02:00\"", Schedule::parse)),
     );
-    put(&mut into.rate, form.take("rate").and_then(|field| field.number(0..=MAX_RATE)));
-    put(&mut into.local, form.take("local").and_then(|field| field.boolean()));
+    set_if_some(&mut into.rate, form.take("rate").and_then(|field| field.number(0..=MAX_RATE)));
+    set_if_some(&mut into.local, form.take("local").and_then(|field| field.boolean()));
     let port = form.take("port").and_then(|field| field.number(1..=65535));
-    put(&mut into.port, port.and_then(|port| u16::try_from(port).ok()));
+    set_if_some(&mut into.port, port.and_then(|port| u16::try_from(port).ok()));
     form.finish(&["segments", "hops", "accept", "exclude", "hide", "schedule", "rate", "local", "port"]);
 }
 
-fn accept(text: &str) -> Result<Accept, String> {
-    let all = [Accept::Ask, Accept::Private, Accept::All];
+fn accept(text: &str) -> Result<AcceptPolicy, String> {
+    let all = [AcceptPolicy::Ask, AcceptPolicy::Private, AcceptPolicy::All];
     let wrong = || format!("`{text}` is not a choice: write \"private\", \"ask\" or \"all\"");
     all.into_iter().find(|accept| accept.as_str() == text).ok_or_else(wrong)
 }
@@ -335,22 +337,25 @@ fn zone(text: &str) -> Result<String, String> {
 }
 
 /// A duration within bounds.
-fn within(min_ms: u64, max_ms: u64) -> impl FnOnce(&str) -> Result<u64, String> {
-    move |text| match duration_ms(text)? {
-        ms if ms < min_ms => Err(format!("`{text}` is too short: {} at the least", in_words(min_ms))),
-        ms if ms > max_ms => Err(format!("`{text}` is too long: {} at the most", in_words(max_ms))),
+fn duration_within(min_ms: u64, max_ms: u64) -> impl FnOnce(&str) -> Result<u64, String> {
+    move |text| match parse_duration_ms(text)? {
+        ms if ms < min_ms => {
+            Err(format!("`{text}` is too short: {} at the least", format_duration_ms(min_ms)))
+        }
+        ms if ms > max_ms => Err(format!("`{text}` is too long: {} at the most", format_duration_ms(max_ms))),
         ms => Ok(ms),
     }
 }
 
-fn metering(mut form: Form<'_>, into: &mut Metering, problems: &Problems) {
-    let every =
-        form.take("every").and_then(|field| field.parsed("\"1h\"", within(MIN_EVERY_MS, 28 * DAY_MS)));
-    put(&mut into.every_ms, every);
+fn metering(mut form: TomlTable<'_>, into: &mut MeteringSettings, problems: &ProblemCollector) {
+    let every = form
+        .take("every")
+        .and_then(|field| field.parsed("\"1h\"", duration_within(MIN_EVERY_MS, 28 * DAY_MS)));
+    set_if_some(&mut into.every_ms, every);
     let expire = form.take("expire_after");
     let at = expire.as_ref().map_or(form.at, |field| field.at);
-    let bounds = within(60 * SECOND_MS, 3_650 * DAY_MS);
-    put(&mut into.expire_after_ms, expire.and_then(|field| field.parsed("\"42d\"", bounds)));
+    let bounds = duration_within(60 * SECOND_MS, 3_650 * DAY_MS);
+    set_if_some(&mut into.expire_after_ms, expire.and_then(|field| field.parsed("\"42d\"", bounds)));
     if into.expire_after_ms < into.every_ms {
         problems.add(
             at,
@@ -361,37 +366,38 @@ fn metering(mut form: Form<'_>, into: &mut Metering, problems: &Problems) {
     form.finish(&["every", "expire_after"]);
 }
 
-fn http(mut form: Form<'_>, into: &mut Http) {
+fn http(mut form: TomlTable<'_>, into: &mut HttpSettings) {
     if let Some(list) = form.take("ports") {
         into.ports.clear();
         for item in list.list("a list of ports such as [80, 443]") {
             let port = item.number(1..=65535).and_then(|port| u16::try_from(port).ok());
             let Some(port) = port.filter(|port| !into.ports.contains(port)) else { continue };
             if PRINTING_PORTS.contains(&port) {
-                item.bad(format_args!("port {port} prints whatever it is sent: remove it"));
+                item.reject(format_args!("port {port} prints whatever it is sent: remove it"));
             } else {
                 into.ports.push(port);
             }
         }
     }
-    put(&mut into.chromium, form.take("chromium").and_then(|field| field.boolean()));
+    set_if_some(&mut into.chromium, form.take("chromium").and_then(|field| field.boolean()));
     form.finish(&["ports", "chromium"]);
 }
 
-fn upstream(mut form: Form<'_>, into: &mut Upstream) {
+fn upstream(mut form: TomlTable<'_>, into: &mut UpstreamSettings) {
     let mode = |text: &str| match text {
         "service" => Ok(UpstreamMode::Service),
         "normal" => Ok(UpstreamMode::Normal),
         _ => Err(format!("`{text}` is not a mode: write \"normal\" or \"service\"")),
     };
-    put(&mut into.mode, form.take("mode").and_then(|field| field.parsed("\"normal\"", mode)));
-    let check_in = form.take("check_in").and_then(|f| f.parsed("\"5m\"", within(MIN_EVERY_MS, 7 * DAY_MS)));
-    put(&mut into.check_in_ms, check_in);
+    set_if_some(&mut into.mode, form.take("mode").and_then(|field| field.parsed("\"normal\"", mode)));
+    let check_in =
+        form.take("check_in").and_then(|f| f.parsed("\"5m\"", duration_within(MIN_EVERY_MS, 7 * DAY_MS)));
+    set_if_some(&mut into.check_in_ms, check_in);
     form.finish(&["mode", "check_in"]);
 }
 
 /// Units of durations, in milliseconds, longest first.
-const UNITS: [(&str, u64); 5] = [
+const DURATION_UNITS: [(&str, u64); 5] = [
     ("d", DAY_MS),
     ("h", 3_600 * SECOND_MS),
     ("m", 60 * SECOND_MS),
@@ -404,7 +410,7 @@ const UNITS: [(&str, u64); 5] = [
 ///
 /// # Errors
 /// In words, with an example.
-pub fn duration_ms(text: &str) -> Result<u64, String> {
+pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
     let bad = || format!("`{text}` is not a duration: write one such as 10s, 5m, 1h or 42d");
     let mut rest = text.trim();
     let mut total = 0u64;
@@ -416,7 +422,7 @@ pub fn duration_ms(text: &str) -> Result<u64, String> {
         let (number, behind) = rest.split_at(digits);
         let letters = behind.find(|c: char| c.is_ascii_digit()).unwrap_or(behind.len());
         let (unit, next) = behind.split_at(letters);
-        let (_, unit_ms) = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(bad)?;
+        let (_, unit_ms) = DURATION_UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(bad)?;
         let number: u64 = number.parse().map_err(|_| bad())?;
         total = number.checked_mul(*unit_ms).and_then(|ms| total.checked_add(ms)).ok_or_else(bad)?;
         rest = next;
@@ -425,9 +431,9 @@ pub fn duration_ms(text: &str) -> Result<u64, String> {
 }
 
 /// The shortest way to write a duration: `1h30m`.
-pub fn in_words(mut ms: u64) -> String {
+pub fn format_duration_ms(mut ms: u64) -> String {
     let mut out = String::new();
-    for (name, unit_ms) in UNITS {
+    for (name, unit_ms) in DURATION_UNITS {
         if ms >= unit_ms {
             out.push_str(&format!("{}{name}", ms / unit_ms));
             ms %= unit_ms;

@@ -3,7 +3,7 @@
 use ipnet::IpNet;
 use quire_proto::id::ANY_ZONE;
 
-use super::form::Field;
+use super::form::TomlField;
 use super::segments::prefix;
 use super::zone;
 
@@ -22,7 +22,7 @@ pub struct Placement {
 
 impl Placement {
     /// Whether it is one for the unit of a zone.
-    pub fn holds(&self, zone: &str, unit: IpNet) -> bool {
+    pub fn applies_to(&self, zone: &str, unit: IpNet) -> bool {
         (self.zone == ANY_ZONE || self.zone == zone) && self.segment.contains(&unit)
     }
 
@@ -37,16 +37,16 @@ impl Placement {
 }
 
 /// All of the list; what is wrong is noted.
-pub(super) fn placements(entries: &Field<'_>) -> Vec<Placement> {
+pub(super) fn placements(entries: &TomlField<'_>) -> Vec<Placement> {
     let items = entries.list("a list of tables: write [[placement]] with two brackets");
     items.iter().filter_map(placement).collect()
 }
 
-fn placement(item: &Field<'_>) -> Option<Placement> {
-    let mut form = item.form()?;
+fn placement(item: &TomlField<'_>) -> Option<Placement> {
+    let mut form = item.table()?;
     let example = "\"10.1.0.0/16\"";
     let segment = form
-        .need("segment", "write segment = \"10.1.0.0/16\"")
+        .require("segment", "write segment = \"10.1.0.0/16\"")
         .and_then(|field| field.parsed(example, prefix));
     let zone = form.take("zone").map(|field| field.parsed("\"hq\"", zone));
     let pin = form.take("pin").map(|field| field.parsed("\"n1\"", node));
@@ -58,11 +58,11 @@ fn placement(item: &Field<'_>) -> Option<Placement> {
     let (pin, forbid) = (pin.unwrap_or(Some(String::new()))?, forbid.unwrap_or_default());
     let pin = Some(pin).filter(|name| !name.is_empty());
     if pin.is_none() && forbid.is_empty() {
-        item.bad("says nothing: write pin = \"n1\", forbid = [\"n2\"], or both");
+        item.reject("says nothing: write pin = \"n1\", forbid = [\"n2\"], or both");
         return None;
     }
     if pin.as_ref().is_some_and(|name| forbid.contains(name)) {
-        item.bad("pins and forbids the same node: remove one of them");
+        item.reject("pins and forbids the same node: remove one of them");
         return None;
     }
     Some(Placement {

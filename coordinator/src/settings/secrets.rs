@@ -9,13 +9,13 @@ use std::fmt;
 use toml::de::{DeTable, DeValue};
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
-use super::form::Problems;
-use super::{BadSettings, broken_toml};
+use super::form::ProblemCollector;
+use super::{BadSettings, syntax_error};
 
 /// What `settings show` prints instead of a secret, and what no secret may be.
-pub(super) const BLANK: &str = "…";
+pub(super) const REDACTED: &str = "…";
 /// What sealed secrets start with.
-pub(super) const SEALED: &str = "sealed:";
+pub(super) const SEALED_PREFIX: &str = "sealed:";
 
 /// A text that must not be seen: wiped on drop, blank in Debug output.
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
@@ -35,12 +35,12 @@ impl Secret {
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(BLANK)
+        f.write_str(REDACTED)
     }
 }
 
 /// The keys whose values are secrets, by section.
-const SECRETS: [(&str, &[&str]); 4] = [
+const SECRET_KEYS: [(&str, &[&str]); 4] = [
     ("snmp", &["community", "auth_pass", "priv_pass"]),
     ("http_login", &["password"]),
     ("mail", &["password"]),
@@ -48,7 +48,7 @@ const SECRETS: [(&str, &[&str]); 4] = [
 ];
 
 /// What a webhook's address begins with; what follows its host is the secret.
-const WEBHOOK: &str = "webhook:";
+const WEBHOOK_PREFIX: &str = "webhook:";
 
 /// Replaces every secret that is not sealed yet by what `seal` makes of it, which must start with `sealed:`.
 ///
@@ -57,7 +57,7 @@ const WEBHOOK: &str = "webhook:";
 /// # Errors
 /// When the text is not TOML.
 pub fn seal_secrets(text: &str, seal: &mut dyn FnMut(&str, &str) -> String) -> Result<String, BadSettings> {
-    replace(text, &mut |path, value| match value.starts_with(SEALED) {
+    replace(text, &mut |path, value| match value.starts_with(SEALED_PREFIX) {
         true => Ok(None),
         false => Ok(Some(seal(path, value))),
     })
@@ -71,12 +71,12 @@ pub fn open_secrets(
     text: &str,
     open: &mut dyn FnMut(&str, &str) -> Option<String>,
 ) -> Result<String, BadSettings> {
-    replace(text, &mut |path, value| match value.starts_with(SEALED) {
+    replace(text, &mut |path, value| match value.starts_with(SEALED_PREFIX) {
         false => Ok(None),
         true => match open(path, value) {
             Some(clear) => Ok(Some(clear)),
             None => Err(format!(
-                "begins with `{SEALED}`, as what a cluster has sealed, and this one has not: write the secret itself"
+                "begins with `{SEALED_PREFIX}`, as what a cluster has sealed, and this one has not: write the secret itself"
             )),
         },
     })
@@ -84,18 +84,18 @@ pub fn open_secrets(
 
 /// For people: every secret, sealed or not, becomes `…`. A text that is not TOML becomes one comment.
 pub fn redact(text: &str) -> String {
-    replace(text, &mut |_, _| Ok(Some(BLANK.to_owned())))
+    replace(text, &mut |_, _| Ok(Some(REDACTED.to_owned())))
         .unwrap_or_else(|_| "# these settings are not readable as TOML\n".to_owned())
 }
 
 /// Decides about one secret by path and value: the new value, or `None` to leave it alone.
-type Change<'c> = dyn FnMut(&str, &str) -> Result<Option<String>, String> + 'c;
+type SecretRewrite<'c> = dyn FnMut(&str, &str) -> Result<Option<String>, String> + 'c;
 
-fn replace(text: &str, change: &mut Change<'_>) -> Result<String, BadSettings> {
-    let root = DeTable::parse(text).map_err(|error| broken_toml(text, &error))?;
+fn replace(text: &str, change: &mut SecretRewrite<'_>) -> Result<String, BadSettings> {
+    let root = DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
     let mut edits = Vec::new();
-    let problems = Problems::of(text, false);
-    for Found { path, span, open, value } in secrets(root.get_ref()) {
+    let problems = ProblemCollector::of(text, false);
+    for SecretSpan { path, span, open, value } in secrets(root.get_ref()) {
         match change(&path, value) {
             Ok(Some(new)) => edits.push((span, quoted(&format!("{open}{new}")))),
             Ok(None) => {}
@@ -119,7 +119,7 @@ fn replace(text: &str, change: &mut Change<'_>) -> Result<String, BadSettings> {
 }
 
 /// One secret of a text.
-struct Found<'a> {
+struct SecretSpan<'a> {
     path: String,
     /// Of the whole value.
     span: std::ops::Range<usize>,
@@ -128,9 +128,9 @@ struct Found<'a> {
     value: &'a str,
 }
 
-fn secrets<'a>(root: &'a DeTable<'a>) -> Vec<Found<'a>> {
+fn secrets<'a>(root: &'a DeTable<'a>) -> Vec<SecretSpan<'a>> {
     let mut found = Vec::new();
-    for (section, keys) in SECRETS {
+    for (section, keys) in SECRET_KEYS {
         let entries: Vec<&DeValue<'_>> = match root.get(section).map(|value| value.get_ref()) {
             Some(DeValue::Array(entries)) => entries.iter().map(|entry| entry.get_ref()).collect(),
             // Not what the settings want ([[snmp]] is a list), but still nothing to show.
@@ -143,7 +143,7 @@ fn secrets<'a>(root: &'a DeTable<'a>) -> Vec<Found<'a>> {
                 let path = format!("{section}[{}].{key}", n + 1);
                 match value.get_ref() {
                     DeValue::String(clear) => {
-                        found.push(Found { path, span: value.span(), open: "", value: clear.as_ref() });
+                        found.push(SecretSpan { path, span: value.span(), open: "", value: clear.as_ref() });
                     }
                     DeValue::Array(targets) => {
                         found.extend(
@@ -159,16 +159,16 @@ fn secrets<'a>(root: &'a DeTable<'a>) -> Vec<Found<'a>> {
 }
 
 /// The part of a webhook's address that is a secret, if the target is one.
-fn webhook<'a>(path: &str, n: usize, target: &'a toml::Spanned<DeValue<'a>>) -> Option<Found<'a>> {
+fn webhook<'a>(path: &str, n: usize, target: &'a toml::Spanned<DeValue<'a>>) -> Option<SecretSpan<'a>> {
     let DeValue::String(text) = target.get_ref() else { return None };
-    let address = text.strip_prefix(WEBHOOK)?;
+    let address = text.strip_prefix(WEBHOOK_PREFIX)?;
     let scheme = address.find("://").map_or(0, |at| at + 3);
     let host = address[scheme..].find(['/', '?', '#']).map(|at| scheme + at)?;
     // The slash stays with the host.
-    let at = WEBHOOK.len() + host + usize::from(address[host..].starts_with('/'));
+    let at = WEBHOOK_PREFIX.len() + host + usize::from(address[host..].starts_with('/'));
     let (open, value) = text.split_at(at);
     let path = format!("{path}[{}]", n + 1);
-    (!value.is_empty()).then(|| Found { path, span: target.span(), open, value })
+    (!value.is_empty()).then(|| SecretSpan { path, span: target.span(), open, value })
 }
 
 /// A TOML basic string.
@@ -215,7 +215,13 @@ mod tests {
         assert_eq!(seal_secrets(&sealed, &mut seal).unwrap(), sealed, "sealing twice changes nothing");
         let opened = open_secrets(&sealed, &mut open).unwrap();
         assert_eq!(Settings::parse(&opened).unwrap(), Settings::parse(TEXT).unwrap());
-        assert!(Settings::parse(&sealed).unwrap().snmp[0].community().unwrap().expose().starts_with(SEALED));
+        assert!(
+            Settings::parse(&sealed).unwrap().snmp[0]
+                .community()
+                .unwrap()
+                .expose()
+                .starts_with(SEALED_PREFIX)
+        );
     }
 
     #[test]

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Subnets};
-use quire_proto::address::{BadTarget, MIN_V6_PREFIX, Target, canonical, has_hosts, looks_like_v6};
+use quire_proto::address::{BadTarget, MIN_V6_PREFIX, ScanTarget, canonical, has_hosts, looks_like_v6};
 use quire_proto::id::ANY_ZONE;
 
-use super::form::{Field, Problems};
-use super::{Discovery, zone};
-use crate::discovery::routers::LARGEST_V4_PREFIX;
+use super::form::{ProblemCollector, TomlField};
+use super::{DiscoverySettings, zone};
+use crate::discovery::routers::MIN_V4_PREFIX_LEN;
 use crate::planner;
-use crate::planner::ip_set::Extent;
+use crate::planner::ip_set::IpSet;
 
 /// More IPv4 addresses than this must be meant.
-const MANY: u64 = 1u64 << (32 - LARGEST_V4_PREFIX);
+const MAX_UNCONFIRMED_ADDRESSES: u64 = 1u64 << (32 - MIN_V4_PREFIX_LEN);
 /// The usual IPv4 subnet.
 const V4_SUBNET: u8 = 24;
 
@@ -39,42 +39,42 @@ impl Segment {
     }
 
     /// True for a unit of a range, which has no network and no broadcast address: all in it are hosts.
-    pub(crate) fn is_range_of(&self, zone: &str, unit: &IpNet) -> bool {
+    pub(crate) fn is_range_containing(&self, zone: &str, unit: &IpNet) -> bool {
         self.range.is_some() && self.zone == zone && self.prefix.contains(unit)
     }
 }
 
-impl Discovery {
+impl DiscoverySettings {
     /// Whether one of the ranges has the unit: see [`Segment::is_range_of`].
-    pub fn is_of_range(&self, zone: &str, unit: &IpNet) -> bool {
-        self.segments.iter().any(|part| part.is_range_of(zone, unit))
+    pub fn is_in_range(&self, zone: &str, unit: &IpNet) -> bool {
+        self.segments.iter().any(|part| part.is_range_containing(zone, unit))
     }
 
     /// The segments as the text names them: the parts of a range together.
-    pub fn named(&self) -> impl Iterator<Item = &[Segment]> {
+    pub fn entries(&self) -> impl Iterator<Item = &[Segment]> {
         let same = |a: &Segment, b: &Segment| a.range.is_some() && (a.range, &a.zone) == (b.range, &b.zone);
         self.segments.chunk_by(same)
     }
 
     /// Of [`Discovery::named`] those without a zone of which segments with one leave nothing.
-    pub fn taken(&self) -> Vec<&[Segment]> {
+    pub fn shadowed_entries(&self) -> Vec<&[Segment]> {
         let zoned = zoned(&self.segments);
-        self.named().filter(|parts| is_taken(parts, &zoned)).collect()
+        self.entries().filter(|parts| is_shadowed(parts, &zoned)).collect()
     }
 }
 
 /// What segments with a zone cover: those without one leave it out (`planner::units_of`).
-fn zoned<'s>(segments: impl IntoIterator<Item = &'s Segment>) -> Extent {
+fn zoned<'s>(segments: impl IntoIterator<Item = &'s Segment>) -> IpSet {
     let zoned = segments.into_iter().filter(|part| part.zone != ANY_ZONE);
-    Extent::of(&zoned.map(|part| part.prefix).collect::<Vec<_>>())
+    IpSet::of(&zoned.map(|part| part.prefix).collect::<Vec<_>>())
 }
 
-fn is_taken(parts: &[Segment], zoned: &Extent) -> bool {
+fn is_shadowed(parts: &[Segment], zoned: &IpSet) -> bool {
     parts.iter().all(|part| part.zone == ANY_ZONE && zoned.covers(part.prefix))
 }
 
 /// All of the list; what is wrong is noted.
-pub(super) fn read(list: &Field<'_>, problems: &Problems) -> Vec<Segment> {
+pub(super) fn read(list: &TomlField<'_>, problems: &ProblemCollector) -> Vec<Segment> {
     let mut first_seen = BTreeMap::new();
     let mut named = Vec::new();
     for item in list.list("a list of prefixes") {
@@ -82,7 +82,7 @@ pub(super) fn read(list: &Field<'_>, problems: &Problems) -> Vec<Segment> {
         if problems.is_new
             && let Some(why) = parts.iter().find_map(|part| has_hosts(part.prefix).err())
         {
-            item.bad(why);
+            item.reject(why);
             continue;
         }
         // Ranges that are alike have parts that are alike.
@@ -90,7 +90,7 @@ pub(super) fn read(list: &Field<'_>, problems: &Problems) -> Vec<Segment> {
         match first_seen.get(first) {
             Some(at) => {
                 let line = problems.line_of(*at);
-                item.bad(format_args!(
+                item.reject(format_args!(
                     "{} was already named in line {line}: remove one of them",
                     first.name()
                 ));
@@ -102,24 +102,27 @@ pub(super) fn read(list: &Field<'_>, problems: &Problems) -> Vec<Segment> {
         }
     }
     if problems.is_new {
-        refuse_taken(&named, problems);
+        refuse_shadowed(&named, problems);
     }
     let segments: Vec<Segment> = named.into_iter().flat_map(|(_, parts)| parts).collect();
-    let units: u64 = segments.iter().map(|part| planner::units_in(part.prefix)).sum();
-    if problems.is_new && units > planner::MOST_UNITS as u64 {
-        list.bad(format_args!(
+    let units: u64 = segments.iter().map(|part| planner::unit_count(part.prefix)).sum();
+    if problems.is_new && units > planner::MAX_UNITS as u64 {
+        list.reject(format_args!(
             "these are {units} units of up to 256 addresses, and a cluster has {} at most: name fewer or smaller ones",
-            planner::MOST_UNITS
+            planner::MAX_UNITS
         ));
     }
     segments
 }
 
 /// The prefixes with a zone: which items of the list name them, in which zones.
-type Takers<'n> = BTreeMap<IpNet, Vec<(usize, &'n str)>>;
+type ZonedPrefixes<'n> = BTreeMap<IpNet, Vec<(usize, &'n str)>>;
 
 /// Who takes something of a prefix: those within it, and those around it.
-fn overlapping<'m, 'n>(takers: &'m Takers<'n>, prefix: IpNet) -> impl Iterator<Item = &'m (usize, &'n str)> {
+fn overlapping<'m, 'n>(
+    takers: &'m ZonedPrefixes<'n>,
+    prefix: IpNet,
+) -> impl Iterator<Item = &'m (usize, &'n str)> {
     // A prefix stands right before all that lie in it.
     let within = takers.range(prefix..).take_while(move |(other, _)| prefix.contains(*other));
     let around = std::iter::successors(prefix.supernet(), IpNet::supernet);
@@ -127,15 +130,15 @@ fn overlapping<'m, 'n>(takers: &'m Takers<'n>, prefix: IpNet) -> impl Iterator<I
 }
 
 /// The same network may be meant, or another one that nobody would read any more.
-fn refuse_taken(named: &[(Field<'_>, Vec<Segment>)], problems: &Problems) {
+fn refuse_shadowed(named: &[(TomlField<'_>, Vec<Segment>)], problems: &ProblemCollector) {
     let zoned = zoned(named.iter().flat_map(|(_, parts)| parts));
-    let mut takers = Takers::new();
+    let mut takers = ZonedPrefixes::new();
     for (n, (_, parts)) in named.iter().enumerate() {
         for part in parts.iter().filter(|part| part.zone != ANY_ZONE) {
             takers.entry(part.prefix).or_default().push((n, part.zone.as_str()));
         }
     }
-    for (item, parts) in named.iter().filter(|(_, parts)| is_taken(parts, &zoned)) {
+    for (item, parts) in named.iter().filter(|(_, parts)| is_shadowed(parts, &zoned)) {
         let mut by_zone: BTreeMap<&str, usize> = BTreeMap::new();
         for (n, zone) in parts.iter().flat_map(|part| overlapping(&takers, part.prefix)) {
             by_zone.entry(*zone).and_modify(|first| *first = (*first).min(*n)).or_insert(*n);
@@ -147,7 +150,7 @@ fn refuse_taken(named: &[(Field<'_>, Vec<Segment>)], problems: &Problems) {
             format!("{} in line {} names it in zone {zone}", taker.path, problems.line_of(taker.at))
         };
         let why = by_zone.iter().map(names).collect::<Vec<_>>().join(", and ");
-        item.bad(format_args!(
+        item.reject(format_args!(
             "{} has no zone, and only nodes of zone {zones} would read it, because {why}: remove this one, or, if it \
              is another network, write its zone, too",
             first.name()
@@ -156,13 +159,13 @@ fn refuse_taken(named: &[(Field<'_>, Vec<Segment>)], problems: &Problems) {
 }
 
 /// One item: a prefix, or the parts of a range.
-fn segment(item: &Field<'_>) -> Option<Vec<Segment>> {
+fn segment(item: &TomlField<'_>) -> Option<Vec<Segment>> {
     let example = "\"10.1.0.0/16\"";
     if !item.is_table() {
         return item.parsed(example, parts).filter(|parts| size_is_fine(item, parts, false));
     }
-    let mut form = item.form()?;
-    let prefix = form.need("prefix", "write prefix = \"10.1.0.0/16\"");
+    let mut form = item.table()?;
+    let prefix = form.require("prefix", "write prefix = \"10.1.0.0/16\"");
     let prefix = prefix.and_then(|field| field.parsed(example, parts));
     let zone = form.take("zone").map(|field| field.parsed("\"hq\"", zone));
     let confirmed = form.take("confirm_large").and_then(|field| field.boolean()).unwrap_or(false);
@@ -172,13 +175,13 @@ fn segment(item: &Field<'_>) -> Option<Vec<Segment>> {
     Some(parts.into_iter().map(|part| Segment { zone: zone.clone(), ..part }).collect())
 }
 
-fn size_is_fine(item: &Field<'_>, parts: &[Segment], confirmed: bool) -> bool {
+fn size_is_fine(item: &TomlField<'_>, parts: &[Segment], confirmed: bool) -> bool {
     let mut addresses = 0;
     for part in parts {
         match part.prefix {
             IpNet::V4(net) => addresses += 1u64 << (32 - net.prefix_len()),
             IpNet::V6(net) if net.prefix_len() < MIN_V6_PREFIX => {
-                item.bad(format_args!(
+                item.reject(format_args!(
                     "{net} holds too many addresses to sweep: name prefixes of /{MIN_V6_PREFIX} or longer"
                 ));
                 return false;
@@ -186,9 +189,9 @@ fn size_is_fine(item: &Field<'_>, parts: &[Segment], confirmed: bool) -> bool {
             IpNet::V6(_) => {}
         }
     }
-    if addresses > MANY && !confirmed {
+    if addresses > MAX_UNCONFIRMED_ADDRESSES && !confirmed {
         let name = parts.first().map(Segment::name).unwrap_or_default();
-        item.bad(format_args!(
+        item.reject(format_args!(
             "{name} holds {addresses} addresses: write {{ prefix = \"{name}\", confirm_large = true }} if you mean it"
         ));
         return false;
@@ -203,7 +206,7 @@ fn parts(text: &str) -> Result<Vec<Segment>, String> {
     if let Some(prefix) = range.and_then(prefix_with_hosts) {
         return Ok(vec![part(prefix, None)]);
     }
-    Ok(fewest(text, range)?.into_iter().map(|prefix| part(prefix, range)).collect())
+    Ok(to_prefixes(text, range)?.into_iter().map(|prefix| part(prefix, range)).collect())
 }
 
 /// The prefix whose hosts a range names: `10.1.0.1-254` is 10.1.0.0/24, and one unit instead of fourteen.
@@ -216,8 +219,8 @@ fn prefix_with_hosts((first, last): (Ipv4Addr, Ipv4Addr)) -> Option<IpNet> {
 
 /// The first and last address of a range; `None` for what is written otherwise.
 fn range(text: &str) -> Result<Option<(Ipv4Addr, Ipv4Addr)>, String> {
-    match text.parse::<Target>() {
-        Ok(Target::Range(first, last, None)) => Ok(Some((first, last))),
+    match text.parse::<ScanTarget>() {
+        Ok(ScanTarget::Range(first, last, None)) => Ok(Some((first, last))),
         Err(error @ BadTarget::EmptyRange(_)) => Err(error.to_string()),
         Ok(_) | Err(_) => Ok(None),
     }
@@ -228,11 +231,11 @@ fn range(text: &str) -> Result<Option<(Ipv4Addr, Ipv4Addr)>, String> {
 pub(super) fn prefixes(text: &str) -> Result<Vec<IpNet>, String> {
     let range = range(text)?;
     let whole = range.and_then(prefix_with_hosts).filter(|prefix| prefix.prefix_len() <= V4_SUBNET);
-    whole.map_or_else(|| fewest(text, range), |prefix| Ok(vec![prefix]))
+    whole.map_or_else(|| to_prefixes(text, range), |prefix| Ok(vec![prefix]))
 }
 
 /// A prefix, one address, or a range in the fewest prefixes.
-fn fewest(text: &str, range: Option<(Ipv4Addr, Ipv4Addr)>) -> Result<Vec<IpNet>, String> {
+fn to_prefixes(text: &str, range: Option<(Ipv4Addr, Ipv4Addr)>) -> Result<Vec<IpNet>, String> {
     match range {
         Some((first, last)) => Ok(Ipv4Subnets::new(first, last, 0).map(IpNet::V4).collect()),
         None => Ok(vec![prefix(text)?]),

@@ -3,7 +3,7 @@
 use super::*;
 use proptest::prelude::*;
 
-const CONTRACT: &str = r#"[discovery]
+const EXAMPLE: &str = r#"[discovery]
 segments = ["10.1.0.0/16", { prefix = "10.1.0.0/16", zone = "hq" }]
 hops = 2
 exclude = ["10.1.0.5"]
@@ -46,20 +46,20 @@ fn refusal(text: &str) -> String {
 
 #[test]
 fn the_contract_is_understood() {
-    let settings = Settings::parse(CONTRACT).unwrap();
+    let settings = Settings::parse(EXAMPLE).unwrap();
     let discovery = &settings.discovery;
     let hq = Segment { prefix: "10.1.0.0/16".parse().unwrap(), zone: "hq".into(), range: None };
     assert_eq!(discovery.segments[1], hq);
     assert_eq!((discovery.hops, discovery.rate, discovery.port), (Some(2), 500, 161));
     assert_eq!(discovery.exclude, ["10.1.0.5/32".parse().unwrap()]);
-    assert_eq!(settings.metering, Metering { every_ms: 3_600_000, expire_after_ms: 42 * DAY_MS });
+    assert_eq!(settings.metering, MeteringSettings { every_ms: 3_600_000, expire_after_ms: 42 * DAY_MS });
     let [SnmpCredential::V2c(public), SnmpCredential::V3(meter)] = &settings.snmp[..] else { panic!() };
     assert_eq!(public.expose(), "public");
     assert_eq!(meter.auth, Some((AuthProtocol::Sha256, Secret::new("correct horse"))));
     assert_eq!(meter.privacy, Some((PrivProtocol::Aes128, Secret::new("battery staple"))));
     assert_eq!(settings.http_logins[0].password.expose(), "secret");
     assert_eq!(settings.alerts[0].notify.len(), 3);
-    assert_eq!(settings.upstream, Upstream { mode: UpstreamMode::Service, check_in_ms: 300_000 });
+    assert_eq!(settings.upstream, UpstreamSettings { mode: UpstreamMode::Service, check_in_ms: 300_000 });
 }
 
 #[test]
@@ -206,7 +206,11 @@ fn a_segment_of_which_zones_leave_nothing_is_refused_when_it_is_applied() {
         let said = Settings::parse_new(&text).expect_err(&text).to_string();
         assert!(said.starts_with("line 3: discovery.segments[1]: 10.1.0."), "{said}");
         assert!(said.contains("zone hq") && said.contains("segments[2] in line 4"), "{said}");
-        assert_eq!(Settings::parse(&text).unwrap().discovery.taken().len(), 1, "it may be in force");
+        assert_eq!(
+            Settings::parse(&text).unwrap().discovery.shadowed_entries().len(),
+            1,
+            "it may be in force"
+        );
     }
     let half = |prefix: &str, zone: &str| format!("{{ prefix = \"{prefix}\", zone = \"{zone}\" }}");
     let halves = [half("10.1.0.0/25", "a"), half("10.1.0.128/25", "b")].join(",\n");
@@ -220,7 +224,7 @@ fn a_segment_of_which_zones_leave_nothing_is_refused_when_it_is_applied() {
         format!("{}, {{ prefix = \"10.1.0.0/24\", zone = \"branch\" }}", hq("10.1.0.0/24")),
     ] {
         let settings = Settings::parse_new(&text(&fine)).unwrap();
-        assert!(settings.discovery.taken().is_empty(), "{fine}");
+        assert!(settings.discovery.shadowed_entries().is_empty(), "{fine}");
     }
 }
 
@@ -243,8 +247,8 @@ fn what_no_device_can_have_is_refused_when_it_is_applied() {
 
 #[test]
 fn the_line_that_is_not_utf8_is_named() {
-    assert_eq!(text_of("ä\n".into()).unwrap(), "ä\n");
-    let said = text_of(b"[discovery]\n# B\xfcro\n".to_vec()).unwrap_err().to_string();
+    assert_eq!(decode_utf8("ä\n".into()).unwrap(), "ä\n");
+    let said = decode_utf8(b"[discovery]\n# B\xfcro\n".to_vec()).unwrap_err().to_string();
     assert!(said.starts_with("line 2: this is not UTF-8"), "{said}");
 }
 
@@ -340,9 +344,9 @@ fn ranges_become_the_fewest_prefixes_and_keep_their_name() {
         texts(&prefixes),
         ["10.1.0.5/32", "10.1.0.6/31", "10.1.0.8/31", "10.1.0.10/32", "10.2.0.0/24"]
     );
-    let names: Vec<(usize, String)> = range.named().map(|parts| (parts.len(), parts[0].name())).collect();
+    let names: Vec<(usize, String)> = range.entries().map(|parts| (parts.len(), parts[0].name())).collect();
     assert_eq!(names, [(4, "10.1.0.5-10.1.0.10".to_owned()), (1, "10.2.0.0/24".to_owned())]);
-    let of_range = |zone, unit: &str| range.is_of_range(zone, &unit.parse().unwrap());
+    let of_range = |zone, unit: &str| range.is_in_range(zone, &unit.parse().unwrap());
     assert!(
         of_range("hq", "10.1.0.8/31") && !of_range("any", "10.1.0.8/31") && !of_range("any", "10.2.0.0/24")
     );
@@ -367,9 +371,9 @@ fn ranges_become_the_fewest_prefixes_and_keep_their_name() {
 
 #[test]
 fn changes_are_said_in_words() {
-    let old = Settings::parse(CONTRACT).unwrap();
+    let old = Settings::parse(EXAMPLE).unwrap();
     assert!(old.changes(&old).is_empty());
-    let text = CONTRACT
+    let text = EXAMPLE
         .replace("every = \"1h\"", "every = \"90m\"")
         .replace("[\"10.1.0.0/16\", ", "[\"10.2.0.0/16\", ")
         .replace("battery staple", "another phrase")
@@ -413,14 +417,14 @@ fn what_follows_from_settings_without_being_named_is_said() {
 proptest! {
     #[test]
     fn durations_come_back(ms in 0u64..10_000_000_000) {
-        prop_assert_eq!(duration_ms(&in_words(ms)), Ok(ms));
+        prop_assert_eq!(parse_duration_ms(&format_duration_ms(ms)), Ok(ms));
     }
 
     /// Any one line of the example may be lost, doubled or spoilt: an answer comes, never a panic, and a
     /// refusal always names a line of the text.
     #[test]
     fn spoilt_settings_are_answered(line in 0usize..34, how in 0..4, junk in "\\PC{0,12}") {
-        let mut lines: Vec<String> = CONTRACT.lines().map(str::to_owned).collect();
+        let mut lines: Vec<String> = EXAMPLE.lines().map(str::to_owned).collect();
         match how {
             0 => { lines.remove(line); }
             1 => lines.insert(line, lines[line].clone()),
@@ -440,14 +444,14 @@ proptest! {
 fn what_is_accepted_of_found_segments_is_a_choice_of_three() {
     let accept =
         |text: &str| Settings::parse(&format!("[discovery]\nhops = 1\n{text}")).unwrap().discovery.accept;
-    assert_eq!(accept(""), Accept::Private);
-    assert_eq!(accept("accept = \"ask\""), Accept::Ask);
-    assert_eq!(accept("accept = \"all\""), Accept::All);
+    assert_eq!(accept(""), AcceptPolicy::Private);
+    assert_eq!(accept("accept = \"ask\""), AcceptPolicy::Ask);
+    assert_eq!(accept("accept = \"all\""), AcceptPolicy::All);
     assert!(
         refusal("[discovery]\naccept = \"yes\"").contains("line 2: discovery.accept: `yes` is not a choice")
     );
     let mut asks = Settings::default();
-    asks.discovery.accept = Accept::Ask;
+    asks.discovery.accept = AcceptPolicy::Ask;
     assert_eq!(Settings::default().changes(&asks), ["discovery.accept: private -> ask"]);
 }
 
@@ -459,28 +463,29 @@ fn what_a_sweep_could_not_find_before_is_looked_for_again() {
         Settings::parse(&text).unwrap()
     };
     let old = settings("exclude = [\"10.1.0.0/24\"]", "a");
-    assert!(!old.finds_more(&old));
-    assert!(old.asks_like(&settings("exclude = [\"10.1.0.0/24\"]\nrate = 7", "a")));
+    assert!(!old.needs_resweep(&old));
+    assert!(old.queries_like(&settings("exclude = [\"10.1.0.0/24\"]\nrate = 7", "a")));
     assert!(
-        !old.asks_like(&settings("", "a")) && !old.asks_like(&settings("exclude = [\"10.1.0.0/24\"]", "b"))
+        !old.queries_like(&settings("", "a"))
+            && !old.queries_like(&settings("exclude = [\"10.1.0.0/24\"]", "b"))
     );
-    assert!(!old.finds_more(&settings("exclude = [\"10.1.0.0/16\"]\nrate = 7", "a")), "less is not more");
-    assert!(old.finds_more(&settings("", "a")));
-    assert!(old.finds_more(&settings("exclude = [\"10.1.0.0/25\"]", "a")));
-    assert!(old.finds_more(&settings("exclude = [\"10.1.0.0/24\"]\nport = 1161", "a")));
-    assert!(old.finds_more(&settings("exclude = [\"10.1.0.0/24\"]", "b")));
+    assert!(!old.needs_resweep(&settings("exclude = [\"10.1.0.0/16\"]\nrate = 7", "a")), "less is not more");
+    assert!(old.needs_resweep(&settings("", "a")));
+    assert!(old.needs_resweep(&settings("exclude = [\"10.1.0.0/25\"]", "a")));
+    assert!(old.needs_resweep(&settings("exclude = [\"10.1.0.0/24\"]\nport = 1161", "a")));
+    assert!(old.needs_resweep(&settings("exclude = [\"10.1.0.0/24\"]", "b")));
     let segment = |name: &str| settings(&format!("segments = [\"{name}\"]"), "a");
     let (prefix, range) = (segment("10.1.0.0/24"), segment("10.1.0.0-255"));
-    assert!(prefix.finds_more(&range), "two more addresses in the same unit");
-    assert!(!range.finds_more(&prefix) && !range.finds_more(&range));
-    assert!(!segment("10.1.0.5").finds_more(&segment("10.1.0.5-90")), "the others are new units");
+    assert!(prefix.needs_resweep(&range), "two more addresses in the same unit");
+    assert!(!range.needs_resweep(&prefix) && !range.needs_resweep(&range));
+    assert!(!segment("10.1.0.5").needs_resweep(&segment("10.1.0.5-90")), "the others are new units");
     let users = |names: &[&str]| {
         let user =
             |name: &&str| format!("[[snmp]]\nversion = \"3\"\nuser = \"{name}\"\npermission = \"p\"\n");
         Settings::parse(&names.iter().map(user).collect::<String>()).unwrap()
     };
-    assert!(users(&["a", "b"]).finds_more(&users(&["b"])), "a device of `a` may let `b` in");
-    assert!(!users(&["b"]).finds_more(&users(&["b"])));
+    assert!(users(&["a", "b"]).needs_resweep(&users(&["b"])), "a device of `a` may let `b` in");
+    assert!(!users(&["b"]).needs_resweep(&users(&["b"])));
 }
 
 #[test]

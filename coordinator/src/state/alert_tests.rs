@@ -12,10 +12,10 @@ use quire_proto::store::{
     OutboxEntry, Silence,
 };
 
-use super::tests::{UNIT, World};
+use super::tests::{StateFixture, UNIT};
 use super::*;
-use crate::alert::{self, Judge, Watch};
-use crate::settings::{AlertRule, Notify, Settings};
+use crate::alert::{self, AlertDebouncer, RuleEvaluator};
+use crate::settings::{AlertRule, NotifyTarget, Settings};
 use crate::store::tables::MemoryTables;
 
 mod pending;
@@ -68,8 +68,13 @@ fn read(seq: u64, host: u8, levels: &[Option<u8>]) -> Observation {
 }
 
 /// What a leader would propose from these tables.
-fn look(tables: &MemoryTables, rules: &[AlertRule], watch: &mut Watch, now: u64) -> Vec<AlertChange> {
-    let judge = Judge::new(rules, tables).unwrap();
+fn look(
+    tables: &MemoryTables,
+    rules: &[AlertRule],
+    watch: &mut AlertDebouncer,
+    now: u64,
+) -> Vec<AlertChange> {
+    let judge = RuleEvaluator::new(rules, tables).unwrap();
     let devices: Vec<DeviceRow> = tables.all(Table::Devices, &[]).unwrap();
     let mut subjects: BTreeSet<String> = devices.iter().map(|row| format!("device/{}", row.id)).collect();
     subjects.insert(format!("unit/{UNIT}"));
@@ -77,15 +82,15 @@ fn look(tables: &MemoryTables, rules: &[AlertRule], watch: &mut Watch, now: u64)
     subjects.extend(judge.open_subjects(&[], 1_000).unwrap().0);
     let mut changes: Vec<AlertChange> = Vec::new();
     for subject in subjects {
-        for verdict in judge.subject(&subject).unwrap() {
-            changes.extend(watch.settle(verdict, Millis(now)));
+        for verdict in judge.evaluate(&subject).unwrap() {
+            changes.extend(watch.handle_result(verdict, Millis(now)));
         }
     }
     changes.dedup();
     changes.into_iter().map(|change| AlertChange { targets: vec![HOOK.to_owned()], ..change }).collect()
 }
 
-impl World {
+impl StateFixture {
     fn alerts(&self) -> Vec<AlertRow> {
         self.tables.all(Table::Alerts, &[]).unwrap()
     }
@@ -97,7 +102,7 @@ impl World {
 
     /// Looks and applies what that came to.
     fn judge(&mut self, at_ms: u64, rules: &[AlertRule]) {
-        let changes = look(&self.tables, rules, &mut Watch::default(), at_ms);
+        let changes = look(&self.tables, rules, &mut AlertDebouncer::default(), at_ms);
         self.propose(at_ms, changes);
     }
 
@@ -128,14 +133,14 @@ impl World {
 
 #[test]
 fn an_alert_is_raised_once_and_cleared_by_a_reading() {
-    let (mut world, rules) = (World::new(), low_toner());
+    let (mut world, rules) = (StateFixture::new(), low_toner());
     world.record(1, &[read(1, 5, &[Some(14), Some(80)])]);
     world.judge(20_000, &rules);
     world.judge(20_001, &rules);
     let [row] = &world.alerts()[..] else { panic!("{:?}", world.alerts()) };
     assert!(row.open && row.subject.ends_with("/supply/1") && row.raises == 1, "{row:?}");
     assert_eq!(row.what, "Black of M605 at 10.0.0.5: toner, 14 % left");
-    assert_eq!(alert::owed(row, HOOK), Some(Millis(20_000)));
+    assert_eq!(alert::notification_due_at(row, HOOK), Some(Millis(20_000)));
     assert_eq!(rows::meta(&world.tables).unwrap().alerts_open, 1);
     assert_eq!(world.news(), [(2, true)]);
 
@@ -155,7 +160,7 @@ fn an_alert_is_raised_once_and_cleared_by_a_reading() {
 
 #[test]
 fn silence_and_the_unknown_neither_raise_nor_clear() {
-    let (mut world, rules) = (World::new(), low_toner());
+    let (mut world, rules) = (StateFixture::new(), low_toner());
     world.record(1, &[read(1, 5, &[None])]);
     world.judge(20_000, &rules);
     assert!(world.alerts().is_empty());
@@ -181,7 +186,7 @@ fn silence_and_the_unknown_neither_raise_nor_clear() {
 
 #[test]
 fn an_offline_device_is_offline_and_rules_out_no_other_state() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let rules = rules(
         "[[alert]]\nname = \"away\"\nwhen = 'status == \"offline\"'\nnotify = []\n\
          [[alert]]\nname = \"busy\"\nwhen = 'status != \"idle\"'\nnotify = []",
@@ -203,46 +208,49 @@ fn an_offline_device_is_offline_and_rules_out_no_other_state() {
 
 #[test]
 fn what_is_hidden_is_alerted_on_site_alone() {
-    let (mut world, rules) = (World::new(), low_toner());
-    world.done(Kind::PutSettings(PutSettings { hide: vec!["10.0.0.0/25".into()], ..PutSettings::default() }));
+    let (mut world, rules) = (StateFixture::new(), low_toner());
+    world.apply_ok(Kind::PutSettings(PutSettings {
+        hide: vec!["10.0.0.0/25".into()],
+        ..PutSettings::default()
+    }));
     world.record(1, &[read(1, 5, &[Some(3)]), read(2, 200, &[Some(3)])]);
     world.judge(20_000, &rules);
     let hidden: Vec<bool> = world.alerts().iter().map(|row| row.hidden).collect();
     assert_eq!(hidden.iter().filter(|hidden| **hidden).count(), 1);
     assert_eq!(world.news().len(), 1);
-    assert_eq!(alert::open_upstream(&world.tables).unwrap().len(), 1);
+    assert_eq!(alert::open_upstream_ids(&world.tables).unwrap().len(), 1);
     assert!(
-        world.alerts().iter().all(|row| alert::owed(row, HOOK).is_some()),
+        world.alerts().iter().all(|row| alert::notification_due_at(row, HOOK).is_some()),
         "people on site are told of both"
     );
-    world.done(Kind::Enroll(Enroll::default()));
+    world.apply_ok(Kind::Enroll(Enroll::default()));
     assert_eq!(world.news().len(), 1, "who enrols anew is told of what is open and not hidden, once");
 }
 
 #[test]
 fn changes_judged_by_what_has_passed_count_for_nothing() {
-    let (mut world, rules) = (World::new(), low_toner());
+    let (mut world, rules) = (StateFixture::new(), low_toner());
     world.record(1, &[read(1, 5, &[Some(3)])]);
-    let stale = look(&world.tables, &rules, &mut Watch::default(), 0);
+    let stale = look(&world.tables, &rules, &mut AlertDebouncer::default(), 0);
     world.record(1, &[read(2, 5, &[Some(90)])]);
     world.propose(20_000, stale.clone());
     assert!(world.alerts().is_empty(), "the toner was replaced meanwhile");
     world.record(1, &[read(3, 5, &[Some(3)])]);
-    let fresh = look(&world.tables, &rules, &mut Watch::default(), 0);
+    let fresh = look(&world.tables, &rules, &mut AlertDebouncer::default(), 0);
     let before = world.claim;
     world.claim += 1;
     assert!(matches!(world.propose(20_001, fresh.clone()), Answer::Rejected(_)), "another leads");
     world.claim = before;
-    world.done(Kind::PutSettings(PutSettings::default()));
+    world.apply_ok(Kind::PutSettings(PutSettings::default()));
     let old = Kind::Alert(Alert { claim: world.claim, settings_index: 0, changes: fresh.clone() });
-    assert!(world.refused(old).contains("other settings"));
+    assert!(world.apply_rejected(old).contains("other settings"));
     world.propose(20_002, fresh);
     assert_eq!(world.alerts().len(), 1);
 }
 
 #[test]
 fn alerts_end_with_their_rule_their_device_and_their_supply() {
-    let (mut world, rules) = (World::new(), low_toner());
+    let (mut world, rules) = (StateFixture::new(), low_toner());
     let low = |seq| [read(seq, 5, &[Some(3), Some(4)]), read(seq + 1, 6, &[Some(3), Some(90)])];
     world.record(1, &low(1));
     world.judge(20_000, &rules);
@@ -264,39 +272,40 @@ fn alerts_end_with_their_rule_their_device_and_their_supply() {
 
 #[test]
 fn nodes_units_and_the_cluster_have_alerts_too() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let rules = rules(
         "[[alert]]\nname = \"node down\"\nwhen = '!node.alive'\nnotify = []\n\
          [[alert]]\nname = \"unowned\"\nwhen = '!unit.owned'\nfor = \"5m\"\nnotify = []\n\
          [[alert]]\nname = \"backlog\"\nwhen = 'cluster.upstream == \"disabled\"'\nnotify = []",
     );
     let heard = |node| Heard { node, ..Heard::default() };
-    let claim = |world: &World, heard| Claim { node: 1, renews: world.claim, heard, ..Claim::default() };
+    let claim =
+        |world: &StateFixture, heard| Claim { node: 1, renews: world.claim, heard, ..Claim::default() };
     let said = claim(&world, vec![heard(2)]);
-    world.done(Kind::Claim(said));
+    world.apply_ok(Kind::Claim(said));
     world.grant(0);
-    let mut watch = Watch::default();
+    let mut watch = AlertDebouncer::default();
     let named =
         |changes: &[AlertChange]| changes.iter().map(|c| (c.rule.clone(), c.raised)).collect::<Vec<_>>();
     let changes = look(&world.tables, &rules, &mut watch, 20_000);
     assert_eq!(named(&changes), [("node down".to_owned(), true), ("backlog".to_owned(), true)]);
     world.propose(20_000, changes);
-    assert!(watch.ripe(Millis(319_999)).is_empty());
-    assert_eq!(watch.ripe(Millis(320_000)), [format!("unit/{UNIT}")]);
+    assert!(watch.due_subjects(Millis(319_999)).is_empty());
+    assert_eq!(watch.due_subjects(Millis(320_000)), [format!("unit/{UNIT}")]);
     let changes = look(&world.tables, &rules, &mut watch, 320_000);
     assert_eq!(named(&changes), [("unowned".to_owned(), true)]);
-    assert!(watch.ripe(Millis(u64::MAX)).is_empty(), "what was raised waits no longer");
+    assert!(watch.due_subjects(Millis(u64::MAX)).is_empty(), "what was raised waits no longer");
     world.propose(320_000, changes);
     let said = claim(&world, vec![heard(1)]);
-    world.done(Kind::Claim(said));
+    world.apply_ok(Kind::Claim(said));
     world.grant(1);
     let changes = look(&world.tables, &rules, &mut watch, 330_000);
     assert_eq!(named(&changes), [("node down".to_owned(), false), ("unowned".to_owned(), false)]);
 }
 
 /// Lets a node in, and answers its id.
-fn let_in(world: &mut World, at_ms: u64) -> u64 {
-    world.done(Kind::CreateToken(CreateToken {
+fn let_in(world: &mut StateFixture, at_ms: u64) -> u64 {
+    world.apply_ok(Kind::CreateToken(CreateToken {
         id: "t".into(),
         expires_at_ms: 2 * at_ms,
         ..CreateToken::default()
@@ -310,13 +319,13 @@ fn let_in(world: &mut World, at_ms: u64) -> u64 {
 
 #[test]
 fn a_node_that_dies_soon_after_it_joined_is_down() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let rules = rules("[[alert]]\nname = \"node down\"\nwhen = '!node.alive'\nnotify = []");
     let joined_ms = 1_000_000;
     let n2 = let_in(&mut world, joined_ms);
     let ca_sha256 = Some(vec![7; 32].into());
-    world.done(Kind::UpdateMember(UpdateMember { id: n2, ca_sha256, ..UpdateMember::default() }));
-    let mut watch = Watch::default();
+    world.apply_ok(Kind::UpdateMember(UpdateMember { id: n2, ca_sha256, ..UpdateMember::default() }));
+    let mut watch = AlertDebouncer::default();
     let mut raised_after = |ms: u64, heard: &[u64]| {
         let heard = heard.iter().map(|node| Heard { node: *node, ..Heard::default() }).collect();
         let claim = Claim { node: 1, renews: world.claim, heard, ..Claim::default() };
@@ -332,7 +341,7 @@ fn a_node_that_dies_soon_after_it_joined_is_down() {
 
 #[test]
 fn a_node_that_joins_is_not_down_before_it_can_be_heard() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let rules = rules("[[alert]]\nname = \"node down\"\nwhen = '!node.alive'\nnotify = []");
     let joined_ms = 1_000_000;
     let n2 = let_in(&mut world, joined_ms);
@@ -352,7 +361,7 @@ fn a_node_that_joins_is_not_down_before_it_can_be_heard() {
 
 #[test]
 fn what_comes_and_goes_is_one_episode_told_ever_more_rarely() {
-    let (mut world, rules) = (World::new(), low_toner());
+    let (mut world, rules) = (StateFixture::new(), low_toner());
     let mut told = Vec::new();
     // A reading every ten seconds, each the other way round than the one before, for an hour.
     for n in 0..360 {
@@ -360,7 +369,7 @@ fn what_comes_and_goes_is_one_episode_told_ever_more_rarely() {
         world.record(1, &[read(n + 1, 5, &[Some(if n % 2 == 0 { 3 } else { 90 })])]);
         world.judge(now, &rules);
         let row = world.alerts().remove(0);
-        if alert::owed(&row, HOOK).is_some_and(|from| from.0 <= now) {
+        if alert::notification_due_at(&row, HOOK).is_some_and(|from| from.0 <= now) {
             told.push((now - 1_000_000, row.open));
             world.tell(now, &row, "");
         }
@@ -379,41 +388,41 @@ fn what_comes_and_goes_is_one_episode_told_ever_more_rarely() {
     let again = world.alerts().remove(0);
     assert_ne!(again.id, row.id);
     assert_eq!(
-        (again.raises, again.changes, alert::owed(&again, HOOK)),
+        (again.raises, again.changes, alert::notification_due_at(&again, HOOK)),
         (1, 1, Some(Millis(again.changed_at_ms)))
     );
 }
 
 #[test]
 fn targets_are_owed_what_they_were_not_told() {
-    let (mut world, rules) = (World::new(), low_toner());
+    let (mut world, rules) = (StateFixture::new(), low_toner());
     world.record(1, &[read(1, 5, &[Some(3)])]);
     world.judge(20_000, &rules);
     let raised = world.alerts().remove(0);
     assert_eq!(
-        alert::owed(&raised, "mailto:new@example.org"),
+        alert::notification_due_at(&raised, "mailto:new@example.org"),
         Some(Millis(20_000)),
         "who is named later, of open ones"
     );
     world.tell(20_010, &raised, "");
-    assert_eq!(alert::owed(&world.alerts()[0], HOOK), None);
+    assert_eq!(alert::notification_due_at(&world.alerts()[0], HOOK), None);
     world.record(1, &[read(2, 5, &[Some(90)])]);
     world.judge(30_000, &rules);
     let cleared = world.alerts().remove(0);
-    assert!(alert::owed(&cleared, HOOK).is_some());
-    assert_eq!(alert::owed(&cleared, "mailto:new@example.org"), None);
+    assert!(alert::notification_due_at(&cleared, HOOK).is_some());
+    assert_eq!(alert::notification_due_at(&cleared, "mailto:new@example.org"), None);
     assert_ne!(alert::notification_id(&cleared), alert::notification_id(&raised));
     // What an old leader says late takes nothing back.
     world.tell(30_010, &cleared, "");
     world.tell(30_020, &raised, "");
-    assert_eq!(alert::owed(&world.alerts()[0], HOOK), None);
+    assert_eq!(alert::notification_due_at(&world.alerts()[0], HOOK), None);
     world.tell(30_030, &cleared, "404 Not Found");
     assert_eq!(world.alerts()[0].deliveries[0].failed, "404 Not Found");
 }
 
 #[test]
 fn who_takes_nothing_is_known_to_do_so_since_the_first_try() {
-    let (mut world, rules) = (World::new(), low_toner());
+    let (mut world, rules) = (StateFixture::new(), low_toner());
     world.record(1, &[read(1, 5, &[Some(3)])]);
     world.judge(20_000, &rules);
     let nothing_yet = AlertRow { serial: 0, ..world.alerts().remove(0) };
@@ -421,13 +430,13 @@ fn who_takes_nothing_is_known_to_do_so_since_the_first_try() {
         world.tell(at_ms, &nothing_yet, why);
         let row = world.alerts().remove(0);
         assert_eq!((row.deliveries[0].at_ms, row.deliveries[0].failed.as_str()), (30_000, why));
-        assert_eq!(alert::owed(&row, HOOK), Some(Millis(20_000)));
+        assert_eq!(alert::notification_due_at(&row, HOOK), Some(Millis(20_000)));
     }
 }
 
 #[test]
 fn targets_that_come_and_go_are_bounded_and_told_once() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let raise = |raised, targets: &[String]| AlertChange {
         rule: "r".into(),
         subject: "node/1".into(),
@@ -438,7 +447,7 @@ fn targets_that_come_and_go_are_bounded_and_told_once() {
     let some = |from: usize| (from..from + 8).map(|n| format!("mailto:{n}@example.org")).collect::<Vec<_>>();
     world.propose(20_000, vec![raise(true, &some(0))]);
     // The settings change while it is open: whoever is named then is told, too.
-    let row = |world: &World| world.alerts().remove(0);
+    let row = |world: &StateFixture| world.alerts().remove(0);
     for (n, target) in (0..16).map(|n| format!("mailto:{n}@example.org")).enumerate() {
         let open = row(&world);
         world.tell_to(&target, 20_000 + n as u64, &open, "");
@@ -447,11 +456,11 @@ fn targets_that_come_and_go_are_bounded_and_told_once() {
     let open = row(&world);
     // By a calendar that was corrected meanwhile.
     for (target, at_ms) in [("mailto:x@example.org", 10_000), ("mailto:y@example.org", 10_001)] {
-        assert!(alert::owed(&open, target).is_some());
+        assert!(alert::notification_due_at(&open, target).is_some());
         world.tell_to(target, at_ms, &open, "");
     }
     for target in ["mailto:x@example.org", "mailto:y@example.org", "mailto:15@example.org"] {
-        assert_eq!(alert::owed(&row(&world), target), None, "{target}");
+        assert_eq!(alert::notification_due_at(&row(&world), target), None, "{target}");
     }
     assert_eq!(row(&world).deliveries.len(), 16);
     // Raised again and again, each time for others.
@@ -461,31 +470,39 @@ fn targets_that_come_and_go_are_bounded_and_told_once() {
         world.propose(at_ms + 5, vec![raise(true, &some(n * 100))]);
         let row = row(&world);
         assert!(row.deliveries.len() <= 16, "{row:?}");
-        assert!(some(n * 100).iter().all(|target| alert::owed(&row, target) == Some(Millis(at_ms + 5))));
+        assert!(
+            some(n * 100)
+                .iter()
+                .all(|target| alert::notification_due_at(&row, target) == Some(Millis(at_ms + 5)))
+        );
     }
 }
 
 #[test]
 fn the_table_has_a_bound_and_goes_on() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let raise = |n: u64| AlertChange {
         rule: "r".into(),
         subject: format!("node/{n}"),
         raised: true,
         ..AlertChange::default()
     };
-    for some in (0..alert::MOST).collect::<Vec<_>>().chunks(1_000) {
+    for some in (0..alert::MAX_ALERTS).collect::<Vec<_>>().chunks(1_000) {
         assert_eq!(world.propose(20_000, some.iter().map(|n| raise(*n)).collect()), Answer::Done(true));
     }
-    let full = world.propose(20_001, vec![raise(alert::MOST)]);
+    let full = world.propose(20_001, vec![raise(alert::MAX_ALERTS)]);
     assert!(matches!(&full, Answer::Changes(why) if why.contains("no room for 1")), "{full:?}");
     let clear = |n: u64| AlertChange { raised: false, ..raise(n) };
     world.propose(20_002, (0..10).map(clear).collect());
-    assert_eq!(rows::meta(&world.tables).unwrap().alerts_open, alert::MOST - 10);
+    assert_eq!(rows::meta(&world.tables).unwrap().alerts_open, alert::MAX_ALERTS - 10);
     let later = 20_002 + 2 * 3_600_000;
-    assert_eq!(world.propose(later, vec![raise(alert::MOST)]), Answer::Done(true), "cleared ones make room");
+    assert_eq!(
+        world.propose(later, vec![raise(alert::MAX_ALERTS)]),
+        Answer::Done(true),
+        "cleared ones make room"
+    );
     let meta = rows::meta(&world.tables).unwrap();
-    assert_eq!((meta.alerts, meta.alerts_open), (alert::MOST - 9, alert::MOST - 9));
+    assert_eq!((meta.alerts, meta.alerts_open), (alert::MAX_ALERTS - 9, alert::MAX_ALERTS - 9));
     assert_eq!(world.alerts().len() as u64, meta.alerts);
 }
 
@@ -515,14 +532,14 @@ proptest! {
     fn open_alerts_follow_from_the_last_readings_and_nobody_is_told_twice(
         steps in proptest::collection::vec(step(), 1..60),
     ) {
-        let (mut world, rules) = (World::new(), low_toner());
+        let (mut world, rules) = (StateFixture::new(), low_toner());
         let (mut now, mut seq, mut last) = (1_000_000u64, 0, BTreeMap::new());
         let mut late: Vec<Kind> = Vec::new();
         // What the receiver did, by the id of the notification: a second one of the same id does nothing.
         let mut received: BTreeMap<String, (String, u64, bool)> = BTreeMap::new();
-        let mut send = |world: &mut World, now: u64, heard: bool| {
+        let mut send = |world: &mut StateFixture, now: u64, heard: bool| {
             for row in world.alerts() {
-                if alert::owed(&row, HOOK).is_some_and(|from| from.0 <= now) {
+                if alert::notification_due_at(&row, HOOK).is_some_and(|from| from.0 <= now) {
                     let known = received.insert(alert::notification_id(&row), (row.id.clone(), row.serial, row.open));
                     assert!(known.is_none_or(|known| known == (row.id.clone(), row.serial, row.open)));
                     if heard {
@@ -541,7 +558,7 @@ proptest! {
                     world.record(1, &[read(seq, device + 5, &[Some(percent)])]);
                 }
                 Step::Look(fate) => {
-                    let changes = look(&world.tables, &rules, &mut Watch::default(), now);
+                    let changes = look(&world.tables, &rules, &mut AlertDebouncer::default(), now);
                     let command = Kind::Alert(Alert { claim: world.claim, settings_index: 0, changes });
                     match fate {
                         0 => drop(world.apply_at(now, command)),
@@ -574,7 +591,7 @@ proptest! {
         prop_assert_eq!(rows::meta(&world.tables).unwrap().alerts_open, wanted as u64);
         let received = send(&mut world, now, true);
         for row in world.alerts() {
-            prop_assert_eq!(alert::owed(&row, HOOK), None);
+            prop_assert_eq!(alert::notification_due_at(&row, HOOK), None);
             let latest = received.values().filter(|(id, ..)| *id == row.id).max_by_key(|(_, serial, _)| *serial);
             prop_assert_eq!(latest.map(|(_, _, open)| *open), Some(row.open), "the receiver knows how it is");
         }
@@ -582,13 +599,13 @@ proptest! {
         let said = world.outbox().into_iter().filter_map(|entry| entry.alert);
         let said: BTreeMap<String, bool> = said.map(|alert| (alert.id, alert.open)).collect();
         let there: BTreeSet<String> = said.into_iter().filter_map(|(id, open)| open.then_some(id)).collect();
-        let here: BTreeSet<String> = alert::open_upstream(&world.tables).unwrap().into_iter().collect();
+        let here: BTreeSet<String> = alert::open_upstream_ids(&world.tables).unwrap().into_iter().collect();
         prop_assert_eq!(here, there);
         // Everything is settled: another leader finds nothing to do and nobody to tell.
         let before = world.tables.clone();
-        prop_assert!(look(&world.tables, &rules, &mut Watch::default(), now).is_empty());
+        prop_assert!(look(&world.tables, &rules, &mut AlertDebouncer::default(), now).is_empty());
         prop_assert_eq!(send(&mut world, now, true), received);
         prop_assert_eq!(world.tables, before);
-        prop_assert!(rules[0].notify.contains(&Notify::Upstream));
+        prop_assert!(rules[0].notify.contains(&NotifyTarget::Upstream));
     }
 }

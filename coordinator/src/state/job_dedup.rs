@@ -4,13 +4,13 @@
 use quire_proto::store::JobRow;
 use quire_proto::store::outcome::Result as Answer;
 
-use crate::store::tables::{Fault, Overlay, ReadExt as _, Table};
+use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 
 /// Jobs remembered. The Web Admin sends a job again only until it has heard how it ended, at most 100 at a time.
-const REMEMBERED: usize = 1_000;
+const MAX_JOBS: usize = 1_000;
 
 /// What became of a job; `None` for what is none, or was not done yet.
-pub(crate) fn done(tables: &Overlay<'_>, id: &str) -> Result<Option<Answer>, Fault> {
+pub(crate) fn stored_outcome(tables: &Overlay<'_>, id: &str) -> Result<Option<Answer>, TableError> {
     if id.is_empty() {
         return Ok(None);
     }
@@ -22,13 +22,13 @@ pub(crate) fn done(tables: &Overlay<'_>, id: &str) -> Result<Option<Answer>, Fau
 }
 
 /// Remembers how a job ended, and forgets the oldest.
-pub(crate) fn note(
+pub(crate) fn store_outcome(
     tables: &mut Overlay<'_>,
     index: u64,
     at_ms: u64,
     id: &str,
     answer: &Answer,
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     if id.is_empty() {
         return Ok(());
     }
@@ -36,7 +36,7 @@ pub(crate) fn note(
     let row = JobRow { id: id.to_owned(), index, at_ms, rejected };
     tables.put(Table::Jobs, id.as_bytes(), &row);
     let all: Vec<JobRow> = tables.all(Table::Jobs, &[])?;
-    if all.len() > REMEMBERED
+    if all.len() > MAX_JOBS
         && let Some(oldest) = all.iter().min_by_key(|row| row.index)
     {
         tables.delete(Table::Jobs, oldest.id.as_bytes());

@@ -30,31 +30,31 @@ use crate::schedule::{coverage, usm_refusals};
 use crate::store::address_index;
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows::{self, number_key};
-use crate::store::tables::{Fault, Overlay, ReadExt, Table};
+use crate::store::tables::{Overlay, Table, TableError, TableReadExt};
 use crate::upstream::outbox;
 use crate::{alert, planner, profile};
-use events::Clerk;
+use events::IdAllocator;
 
 /// How far a claim is raised above the one that the Web Admin prefers. A copy's next claims, one higher at each of its
 /// starts, stay below: of two copies with the same claim neither would be refused.
-const RAISE_BY: u64 = 1 << 24;
+const CLAIM_RAISE_STEP: u64 = 1 << 24;
 
 /// Only who was not outbid for so long raises its claim.
-const RAISE_AFTER_MS: u64 = rows::DAY_MS;
+const CLAIM_RAISE_COOLDOWN_MS: u64 = rows::DAY_MS;
 
 /// Applies the log entry at `index`.
 ///
 /// # Errors
 /// Only when the store below fails; the node must then stop.
-pub fn apply(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<Outcome, Fault> {
-    if let Some(before) = job_dedup::done(tables, &command.job)? {
+pub fn apply(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<Outcome, TableError> {
+    if let Some(before) = job_dedup::stored_outcome(tables, &command.job)? {
         return Ok(Outcome { index, result: Some(before) });
     }
-    let answer = obey(tables, index, command)?;
-    if !rotation::is_for_now(&answer) {
-        job_dedup::note(tables, index, command.at_ms, &command.job, &answer)?;
+    let answer = dispatch(tables, index, command)?;
+    if !rotation::is_transient(&answer) {
+        job_dedup::store_outcome(tables, index, command.at_ms, &command.job, &answer)?;
     }
-    address_index::follow(tables)?;
+    address_index::update(tables)?;
     Ok(Outcome { index, result: Some(answer) })
 }
 
@@ -62,14 +62,14 @@ pub fn apply(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<
 ///
 /// # Errors
 /// As [`apply`].
-pub fn apply_encoded(tables: &mut Overlay<'_>, index: u64, encoded: Bytes) -> Result<Outcome, Fault> {
+pub fn apply_encoded(tables: &mut Overlay<'_>, index: u64, encoded: Bytes) -> Result<Outcome, TableError> {
     match <Command as prost::Message>::decode(encoded) {
         Ok(command) => apply(tables, index, &command),
         Err(reason) => Ok(Outcome { index, result: Some(refuse(format!("not a command: {reason}"))) }),
     }
 }
 
-fn obey(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<Answer, Fault> {
+fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<Answer, TableError> {
     let at_ms = command.at_ms;
     // The proposer's calendar may be wrong: what others are bound by, or compare with when they read and swept last, is the
     // leader's time.
@@ -89,39 +89,41 @@ fn obey(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<Answe
         Some(Kind::Ack(ack)) => self::ack(tables, ack)?,
         Some(Kind::Enroll(enroll)) => self::enroll(tables, index, at_ms, enroll)?,
         Some(Kind::PutUpstreamIdentities(identities)) => put_upstream_identities(tables, identities)?,
-        Some(Kind::ReportReach(report)) => reach::report(tables, report)?,
+        Some(Kind::ReportReach(report)) => reach::apply_report(tables, report)?,
         Some(Kind::Ask(ask)) => self::ask(tables, index, led_at_ms, ask)?,
         Some(Kind::CreateApiToken(token)) => create_api_token(tables, index, at_ms, token),
         Some(Kind::SetUpstreamMode(mode)) => set_upstream_mode(tables, index, at_ms, mode)?,
         Some(Kind::PutScript(script)) => profile::put(tables, index, led_at_ms, script)?,
         Some(Kind::RemoveScript(script)) => profile::remove(tables, index, at_ms, script)?,
         Some(Kind::ReportScripts(report)) => profile::report(tables, index, led_at_ms, report)?,
-        Some(Kind::ReportExploration(report)) => segments::report(tables, index, led_at_ms, report)?,
-        Some(Kind::DecideSegment(decide)) => segments::decide(tables, index, (at_ms, led_at_ms), decide)?,
+        Some(Kind::ReportExploration(report)) => segments::apply_report(tables, index, led_at_ms, report)?,
+        Some(Kind::DecideSegment(decide)) => {
+            segments::apply_decision(tables, index, (at_ms, led_at_ms), decide)?
+        }
         Some(Kind::ForgetReaches(forget)) => forget_reaches(tables, forget)?,
         Some(Kind::Recover(recover)) => recover::apply(tables, index, at_ms, recover)?,
-        Some(Kind::DecideIdentity(decide)) => review::decide(tables, index, at_ms, decide)?,
+        Some(Kind::DecideIdentity(decide)) => review::apply_decision(tables, index, at_ms, decide)?,
         Some(Kind::SetDevice(set)) => overrides::set(tables, index, at_ms, set)?,
         Some(Kind::RevokeToken(revoke)) => tokens::revoke(tables, index, at_ms, revoke)?,
-        Some(Kind::Trial(trial)) => coverage::trial(tables, trial)?,
+        Some(Kind::Trial(trial)) => coverage::apply_trial(tables, trial)?,
         Some(Kind::Release(releases)) => release(tables, releases)?,
         Some(Kind::Upgrade(upgrade)) => upgrade::apply(tables, index, at_ms, upgrade)?,
         Some(Kind::Alert(alert)) => alert::apply(tables, index, at_ms, alert)?,
-        Some(Kind::AlertsTold(told)) => alert::told(tables, at_ms, told)?,
+        Some(Kind::AlertsTold(told)) => alert::record_deliveries(tables, at_ms, told)?,
         Some(Kind::ReportCosts(report)) => cost::apply(tables, report)?,
-        Some(Kind::RouterTrial(trial)) => segments::trial(tables, led_at_ms, trial)?,
-        Some(Kind::Rotate(rotate)) => rotation::ask(tables, index, at_ms, rotate)?,
+        Some(Kind::RouterTrial(trial)) => segments::apply_router_trial(tables, led_at_ms, trial)?,
+        Some(Kind::Rotate(rotate)) => rotation::request(tables, index, at_ms, rotate)?,
         Some(Kind::BeginKey(begin)) => rotation::begin_key(tables, at_ms, begin)?,
         Some(Kind::Reseal(reseal)) => rotation::reseal(tables, index, at_ms, reseal)?,
         Some(Kind::BeginCa(begin)) => rotation::begin_ca(tables, begin)?,
         Some(Kind::FinishCa(finish)) => rotation::finish_ca(tables, index, at_ms, finish)?,
-        Some(Kind::MakeRoom(_)) => Answer::Done(history::make_room(tables, led_at_ms)?),
-        Some(Kind::EngineRefusal(refusal)) => usm_refusals::refused(tables, led_at_ms, refusal)?,
+        Some(Kind::MakeRoom(_)) => Answer::Done(history::free_disk_space(tables, led_at_ms)?),
+        Some(Kind::EngineRefusal(refusal)) => usm_refusals::record_refusal(tables, led_at_ms, refusal)?,
         None => refuse("this version does not know the command"),
     })
 }
 
-fn bootstrap(tables: &mut Overlay<'_>, bootstrap: &Bootstrap) -> Result<Answer, Fault> {
+fn bootstrap(tables: &mut Overlay<'_>, bootstrap: &Bootstrap) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
     if !meta.cluster_id.is_empty() {
         return Ok(refuse("the cluster exists already"));
@@ -138,7 +140,7 @@ fn bootstrap(tables: &mut Overlay<'_>, bootstrap: &Bootstrap) -> Result<Answer, 
     Ok(Answer::Done(true))
 }
 
-fn plan(tables: &mut Overlay<'_>, index: u64, at_ms: u64, plan: &Plan) -> Result<Answer, Fault> {
+fn plan(tables: &mut Overlay<'_>, index: u64, at_ms: u64, plan: &Plan) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
     if plan.claim != meta.claim_epoch {
         return Ok(refuse(format!("the plan's claim {} is not in force", plan.claim)));
@@ -152,7 +154,7 @@ fn plan(tables: &mut Overlay<'_>, index: u64, at_ms: u64, plan: &Plan) -> Result
         if let Some(before) = &before {
             tables.delete(Table::Granted, &reach::granted_key(before));
         }
-        let from = former(before.as_ref(), grant);
+        let from = former_owner(before.as_ref(), grant);
         let row = UnitRow {
             from,
             unit: grant.unit.clone(),
@@ -162,14 +164,14 @@ fn plan(tables: &mut Overlay<'_>, index: u64, at_ms: u64, plan: &Plan) -> Result
             node: grant.node,
             epoch: index,
             cost: grant.cost,
-            hops: reach::hops(tables, grant)?,
+            hops: reach::hops_for_grant(tables, grant)?,
             granted_at_ms: at_ms,
             ..before.unwrap_or_default()
         };
         tables.put(Table::Units, grant.unit.as_bytes(), &row);
         tables.put_bytes(Table::Granted, &reach::granted_key(&row), Bytes::new());
-        unit_index::note_length(&mut meta.unit_lengths, &row.prefix);
-        expiry::follow_unit(tables, &meta, &row)?;
+        unit_index::record_prefix_len(&mut meta.unit_lengths, &row.prefix);
+        expiry::update_unit_clock(tables, &meta, &row)?;
     }
     for unit in &plan.drop_units {
         if let Some(before) = tables.row::<UnitRow>(Table::Units, unit.as_bytes())? {
@@ -186,13 +188,13 @@ fn plan(tables: &mut Overlay<'_>, index: u64, at_ms: u64, plan: &Plan) -> Result
 }
 
 /// Whom the new owner waits for: whoever works on the unit, which is not the last owner where that one waits itself.
-fn former(before: Option<&UnitRow>, grant: &Grant) -> u64 {
+fn former_owner(before: Option<&UnitRow>, grant: &Grant) -> u64 {
     let Some(before) = before.filter(|_| grant.hand_over) else { return 0 };
     let works = if before.from == 0 { before.node } else { before.from };
     if works == grant.node { 0 } else { works }
 }
 
-fn release(tables: &mut Overlay<'_>, releases: &Releases) -> Result<Answer, Fault> {
+fn release(tables: &mut Overlay<'_>, releases: &Releases) -> Result<Answer, TableError> {
     for release in &releases.releases {
         let row = tables.row::<UnitRow>(Table::Units, release.unit.as_bytes())?;
         if let Some(row) = row.filter(|row| row.epoch == release.epoch && row.from != 0) {
@@ -203,7 +205,7 @@ fn release(tables: &mut Overlay<'_>, releases: &Releases) -> Result<Answer, Faul
 }
 
 /// A segment that left the settings and came back finds its devices where they were.
-fn count_devices(tables: &mut Overlay<'_>, fresh: &[&str]) -> Result<(), Fault> {
+fn count_devices(tables: &mut Overlay<'_>, fresh: &[&str]) -> Result<(), TableError> {
     for unit in fresh {
         let Ok(id) = unit.parse::<UnitId>() else { continue };
         let Some(prefix) = id.prefix() else { continue };
@@ -219,7 +221,7 @@ fn count_devices(tables: &mut Overlay<'_>, fresh: &[&str]) -> Result<(), Fault> 
     Ok(())
 }
 
-fn claim(tables: &mut Overlay<'_>, index: u64, at_ms: u64, claim: &Claim) -> Result<Answer, Fault> {
+fn claim(tables: &mut Overlay<'_>, index: u64, at_ms: u64, claim: &Claim) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
     if claim.renews == 0 {
         // Above one that was raised, too.
@@ -228,33 +230,33 @@ fn claim(tables: &mut Overlay<'_>, index: u64, at_ms: u64, claim: &Claim) -> Res
     } else if claim.renews != meta.claim_epoch || claim.node != meta.claim_node {
         return Ok(refuse(format!("claim {} is no longer in force: {} is", claim.renews, meta.claim_epoch)));
     }
-    divergence::note(tables, index, at_ms, (claim.renews != 0).then_some(meta.claim_renewed_at_ms))?;
+    divergence::record_claim(tables, index, at_ms, (claim.renews != 0).then_some(meta.claim_renewed_at_ms))?;
     let link = claim.link.clone().unwrap_or_default();
     let mut lost_through = link.ahead;
-    if link.epoch >= meta.claim_epoch && recover::is_same_life(link.epoch, index) {
+    if link.epoch >= meta.claim_epoch && recover::no_recovery_between(link.epoch, index) {
         // This log never had that claim, so it was put back to an earlier day. After a recovery elsewhere the other cluster
         // is the newer one. Who is outbid again has a copy that does the same, and gives way: else both would deliver.
         let before = std::mem::replace(&mut meta.claim_outbid_at_ms, at_ms);
-        if before == 0 || at_ms.saturating_sub(before) > RAISE_AFTER_MS {
-            meta.claim_epoch = link.epoch.saturating_add(RAISE_BY);
+        if before == 0 || at_ms.saturating_sub(before) > CLAIM_RAISE_COOLDOWN_MS {
+            meta.claim_epoch = link.epoch.saturating_add(CLAIM_RAISE_STEP);
             // Above what was lost before, so that all devices are told of again.
             lost_through = lost_through.max(meta.outbox_next).max(meta.lost_through.saturating_add(1));
         }
     }
-    let mut clerk = Clerk::new(index, at_ms);
-    expiry::renewed(tables, &mut meta, &mut clerk, &claim.heard)?;
-    events::forget(tables, &mut meta, &clerk)?;
+    let mut clerk = IdAllocator::new(index, at_ms);
+    expiry::handle_claim(tables, &mut meta, &mut clerk, &claim.heard)?;
+    events::count_and_prune(tables, &mut meta, &clerk)?;
     if lost_through > meta.lost_through {
-        events::lost(tables, &mut meta, lost_through)?;
+        events::handle_rollback(tables, &mut meta, lost_through)?;
     } else {
-        events::go_on(tables, &mut meta)?;
+        events::continue_resync(tables, &mut meta)?;
     }
     meta.claim_renewed_at_ms = at_ms;
     // The rest was meant for above.
     meta.link = claim.link.is_some().then_some(Link { epoch: 0, ahead: 0, ..link });
     rows::put_meta(tables, &meta);
     if meta.trials > 0 {
-        profile::settle_all(tables, index, at_ms)?;
+        profile::evaluate_trials(tables, index, at_ms)?;
     }
     Ok(Answer::Epoch(meta.claim_epoch))
 }
@@ -264,26 +266,26 @@ fn put_settings(
     index: u64,
     at_ms: u64,
     settings: &PutSettings,
-) -> Result<Answer, Fault> {
-    if let Some(why) = rotation::sealed_otherwise(tables, settings)? {
+) -> Result<Answer, TableError> {
+    if let Some(why) = rotation::stale_key_refusal(tables, settings)? {
         return Ok(refuse(why));
     }
     let mut meta = rows::meta(tables)?;
     let asks_alike = settings.asks_like > 0 && settings.asks_like == meta.settings_index;
-    meta.asked_under = if asks_alike { rows::asked_under(&meta) } else { 0 };
+    meta.asked_under = if asks_alike { rows::query_settings_index(&meta) } else { 0 };
     meta.settings_index = index;
     meta.settings_toml.clone_from(&settings.toml);
     meta.hide.clone_from(&settings.hide);
     meta.expire_after_ms = settings.expire_after_ms;
     meta.exclude.clone_from(&settings.exclude);
-    crate::settings::number(&mut meta, &settings.credentials);
-    alert::wait_only_for(tables, &mut meta, &settings.waits)?;
+    crate::settings::assign_credential_numbers(&mut meta, &settings.credentials);
+    alert::retain_pending(tables, &mut meta, &settings.waits)?;
     rows::put_meta(tables, &meta);
     for mut unit in rows::units(tables)? {
         // Where known addresses alone are asked, those that another segment names are left to that one.
-        let known_only = unit.prefix.parse().is_ok_and(planner::is_known_only);
+        let known_only = unit.prefix.parse().is_ok_and(planner::is_neighbours_only);
         if settings.sweep_again || known_only {
-            crate::schedule::calendar::ask(&mut unit, at_ms);
+            crate::schedule::calendar::request_sweep(&mut unit, at_ms);
             tables.put(Table::Units, unit.unit.as_bytes(), &unit);
         }
     }
@@ -311,7 +313,7 @@ fn create_token(
     Answer::Done(true)
 }
 
-fn join(tables: &mut Overlay<'_>, index: u64, at_ms: u64, join: &Join) -> Result<Answer, Fault> {
+fn join(tables: &mut Overlay<'_>, index: u64, at_ms: u64, join: &Join) -> Result<Answer, TableError> {
     let Some(mut token) = tables.row::<TokenRow>(Table::Tokens, join.token_id.as_bytes())? else {
         return Ok(refuse("the token is not known here: make a new one with `quire token create`"));
     };
@@ -346,7 +348,7 @@ fn join(tables: &mut Overlay<'_>, index: u64, at_ms: u64, join: &Join) -> Result
     token.used_by = index;
     tables.put(Table::Tokens, token.id.as_bytes(), &token);
     tables.put(Table::Members, &number_key(index), &Member { id: index, ..member.clone() });
-    audit(tables, index, at_ms, &member.name, rows::joined(&member.name));
+    audit(tables, index, at_ms, &member.name, rows::join_audit_text(&member.name));
     Ok(Answer::Node(index))
 }
 
@@ -356,7 +358,7 @@ fn update_member(
     index: u64,
     at_ms: u64,
     update: &UpdateMember,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, TableError> {
     let Some(mut member) = rows::member(tables, NodeId(update.id))? else {
         return Ok(refuse(format!("node {} is not a member", update.id)));
     };
@@ -378,7 +380,7 @@ fn update_member(
     if let Some(capabilities) = &update.capabilities {
         member.capabilities.clone_from(&capabilities.names);
     }
-    rotation::update(&mut member, update);
+    rotation::update_member(&mut member, update);
     tables.put(Table::Members, &number_key(update.id), &member);
     if !update.by.is_empty() {
         let what = if member.draining { "drained" } else { "resumed" };
@@ -392,7 +394,7 @@ fn remove_member(
     index: u64,
     at_ms: u64,
     remove: &RemoveMember,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, TableError> {
     let Some(member) = rows::member(tables, NodeId(remove.id))? else {
         return Ok(refuse(format!("node {} is not a member", remove.id)));
     };
@@ -402,12 +404,12 @@ fn remove_member(
         tables.delete(Table::Reach, &rows::reach_key(NodeId(remove.id), &way.segment));
     }
     segments::forget_node(tables, index, NodeId(remove.id))?;
-    rotation::removed(tables)?;
+    rotation::handle_member_removed(tables)?;
     audit(tables, index, at_ms, &remove.by, format!("removed node `{}`", member.name));
     Ok(Answer::Done(true))
 }
 
-fn ack(tables: &mut Overlay<'_>, ack: &Ack) -> Result<Answer, Fault> {
+fn ack(tables: &mut Overlay<'_>, ack: &Ack) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
     if ack.claim != meta.claim_epoch {
         return Ok(refuse(format!("the acknowledgement's claim {} is not in force", ack.claim)));
@@ -418,11 +420,11 @@ fn ack(tables: &mut Overlay<'_>, ack: &Ack) -> Result<Answer, Fault> {
     Ok(Answer::Done(true))
 }
 
-fn enroll(tables: &mut Overlay<'_>, index: u64, at_ms: u64, enroll: &Enroll) -> Result<Answer, Fault> {
+fn enroll(tables: &mut Overlay<'_>, index: u64, at_ms: u64, enroll: &Enroll) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
     meta.upstream = Some(Enroll { identities: Vec::new(), ..enroll.clone() });
-    alert::tell_all(tables, &mut meta)?;
-    events::of_all(tables, &mut meta)?;
+    alert::announce_all_open(tables, &mut meta)?;
+    events::start_resync(tables, &mut meta)?;
     rows::put_meta(tables, &meta);
     // Certificates of the site before are worth nothing at this one.
     for mut member in rows::members(tables)? {
@@ -438,7 +440,7 @@ fn enroll(tables: &mut Overlay<'_>, index: u64, at_ms: u64, enroll: &Enroll) -> 
 fn put_upstream_identities(
     tables: &mut Overlay<'_>,
     identities: &PutUpstreamIdentities,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, TableError> {
     for identity in &identities.identities {
         if let Some(mut member) = rows::member(tables, NodeId(identity.node))? {
             member.upstream_certificate_der.clone_from(&identity.certificate_der);
@@ -448,7 +450,7 @@ fn put_upstream_identities(
     Ok(Answer::Done(true))
 }
 
-fn forget_reaches(tables: &mut Overlay<'_>, forget: &ForgetReaches) -> Result<Answer, Fault> {
+fn forget_reaches(tables: &mut Overlay<'_>, forget: &ForgetReaches) -> Result<Answer, TableError> {
     let meta = rows::meta(tables)?;
     if forget.claim != meta.claim_epoch {
         return Ok(refuse(format!("the claim {} is not in force", forget.claim)));
@@ -462,13 +464,13 @@ fn forget_reaches(tables: &mut Overlay<'_>, forget: &ForgetReaches) -> Result<An
     Ok(Answer::Done(true))
 }
 
-fn ask(tables: &mut Overlay<'_>, index: u64, at_ms: u64, ask: &Ask) -> Result<Answer, Fault> {
+fn ask(tables: &mut Overlay<'_>, index: u64, at_ms: u64, ask: &Ask) -> Result<Answer, TableError> {
     let what = match &ask.what {
         Some(AskWhat::SweepSegment(segment)) => {
             let mut asked = 0;
             for mut unit in rows::units(tables)? {
                 if segment.is_empty() || unit.segment == *segment || unit.unit == *segment {
-                    crate::schedule::calendar::ask(&mut unit, at_ms);
+                    crate::schedule::calendar::request_sweep(&mut unit, at_ms);
                     tables.put(Table::Units, unit.unit.as_bytes(), &unit);
                     asked += 1;
                 }
@@ -528,7 +530,7 @@ fn set_upstream_mode(
     index: u64,
     at_ms: u64,
     mode: &SetUpstreamMode,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
     meta.upstream_mode.clone_from(&mode.mode);
     rows::put_meta(tables, &meta);

@@ -14,110 +14,110 @@ use quire_proto::reading::Reading;
 use quire_proto::store::Observation;
 use quire_proto::store::observation::What;
 
-use crate::identity::evidence::{Evidence, address_key};
-use crate::identity::faces::{became, fast_path};
-use crate::store::projection::{Faced, Told};
-use crate::store::tables::{Fault, Key, Overlay, Read as _, Table};
+use crate::identity::evidence::{DeviceEvidence, address_key};
+use crate::identity::faces::{attached_faces_key, fast_path};
+use crate::store::projection::{FaceDeviceView, ReadingView};
+use crate::store::tables::{Overlay, RowKey, Table, TableError, TableRead as _};
 
 /// Observations whose rows are fetched together: some 1,500 rows and 1 MB of them, however long the entry.
-pub(crate) const TOGETHER: usize = 512;
+pub(crate) const BATCH_SIZE: usize = 512;
 
 /// An observation as far as it can be understood without the tables.
-pub(crate) struct Sighting {
+pub(crate) struct ParsedObservation {
     pub(crate) observation: Observation,
     pub(crate) unit: Option<UnitId>,
     /// The key of its address.
-    pub(crate) home: String,
+    pub(crate) address_key: String,
     /// Of a reading that can be read.
-    pub(crate) told: Option<Told>,
-    seen: OnceCell<Option<Seen>>,
+    pub(crate) reading_view: Option<ReadingView>,
+    seen: OnceCell<Option<ObservedIdentity>>,
 }
 
 /// What a reading says of who was seen.
-pub(crate) struct Seen {
+pub(crate) struct ObservedIdentity {
     pub(crate) reading: Reading,
-    pub(crate) evidence: Evidence,
+    pub(crate) evidence: DeviceEvidence,
     pub(crate) face: Option<String>,
 }
 
-impl Sighting {
-    pub(crate) fn of(observation: Observation) -> Self {
+impl ParsedObservation {
+    pub(crate) fn new(observation: Observation) -> Self {
         let unit = observation.unit.parse::<UnitId>().ok();
         let told = match &observation.what {
-            Some(What::Reading(stored)) => Told::decode(stored.clone()).ok(),
+            Some(What::Reading(stored)) => ReadingView::decode(stored.clone()).ok(),
             Some(What::Silence(_) | What::Sweep(_) | What::Refusal(_)) | None => None,
         };
         let home = address_key(unit.as_ref().map_or("", UnitId::zone), &observation.address);
-        Sighting { observation, unit, home, told, seen: OnceCell::new() }
+        ParsedObservation { observation, unit, address_key: home, reading_view: told, seen: OnceCell::new() }
     }
 
     /// Who was seen: worked out for those alone of whom their device's row does not tell that they are the same as ever.
-    pub(crate) fn seen(&self) -> Option<&Seen> {
+    pub(crate) fn identity(&self) -> Option<&ObservedIdentity> {
         let work_out = || {
             let Some(What::Reading(stored)) = &self.observation.what else { return None };
             let (reading, zone) =
                 (convert::decode(stored).ok()?, self.unit.as_ref().map_or("", UnitId::zone));
-            let evidence = Evidence::new(&reading.facts, zone, &self.observation.address);
+            let evidence = DeviceEvidence::new(&reading.facts, zone, &self.observation.address);
             let face = evidence.face();
-            Some(Seen { reading, evidence, face })
+            Some(ObservedIdentity { reading, evidence, face })
         };
         self.seen.get_or_init(work_out).as_ref()
     }
 }
 
-fn key(table: Table, key: &str) -> Key {
+fn key(table: Table, key: &str) -> RowKey {
     (table, Bytes::copy_from_slice(key.as_bytes()))
 }
 
 /// Fetches what `sightings` will ask for.
-pub(crate) fn fetch(tables: &Overlay<'_>, sightings: &[Sighting]) -> Result<(), Fault> {
-    let mut first: Vec<Key> = Vec::new();
+pub(crate) fn load_rows(tables: &Overlay<'_>, sightings: &[ParsedObservation]) -> Result<(), TableError> {
+    let mut first: Vec<RowKey> = Vec::new();
     for sighting in sightings {
         first.extend(sighting.unit.as_ref().map(|unit| key(Table::Units, unit.as_str())));
         match &sighting.observation.what {
-            Some(What::Reading(_)) => first.push(key(Table::Evidence, &sighting.home)),
+            Some(What::Reading(_)) => first.push(key(Table::Evidence, &sighting.address_key)),
             Some(What::Silence(silence)) => first.push(key(Table::Devices, &silence.device)),
             Some(What::Sweep(_) | What::Refusal(_)) | None => {}
         }
     }
-    tables.fetch(first)?;
-    let mut residents: Vec<Key> = Vec::new();
-    for sighting in sightings.iter().filter(|sighting| sighting.told.is_some()) {
-        let resident = tables.get(Table::Evidence, sighting.home.as_bytes())?;
+    tables.prefetch(first)?;
+    let mut residents: Vec<RowKey> = Vec::new();
+    for sighting in sightings.iter().filter(|sighting| sighting.reading_view.is_some()) {
+        let resident = tables.get(Table::Evidence, sighting.address_key.as_bytes())?;
         residents.extend(resident.map(|id| (Table::Devices, id)));
     }
-    tables.fetch(residents)?;
-    let mut others: Vec<&Seen> = Vec::new();
+    tables.prefetch(residents)?;
+    let mut others: Vec<&ObservedIdentity> = Vec::new();
     for sighting in sightings {
-        if sighting.told.is_some() && fast_path::resident(tables, sighting)?.is_none() {
-            others.extend(sighting.seen());
+        if sighting.reading_view.is_some() && fast_path::candidate_row(tables, sighting)?.is_none() {
+            others.extend(sighting.identity());
         }
     }
-    fetch_others(tables, &others)
+    load_identity_rows(tables, &others)
 }
 
 /// Fetches what is asked of those who are not simply at home.
-fn fetch_others(tables: &Overlay<'_>, others: &[&Seen]) -> Result<(), Fault> {
-    let mut first: Vec<Key> = Vec::new();
+fn load_identity_rows(tables: &Overlay<'_>, others: &[&ObservedIdentity]) -> Result<(), TableError> {
+    let mut first: Vec<RowKey> = Vec::new();
     for seen in others {
         first.extend(seen.face.as_ref().map(|face| key(Table::Faces, face)));
-        first.extend(seen.evidence.strong().map(|evidence| key(Table::Keys, evidence)));
+        first.extend(seen.evidence.strong_keys().map(|evidence| key(Table::Keys, evidence)));
     }
-    tables.fetch(first)?;
-    let mut then: Vec<Key> = Vec::new();
+    tables.prefetch(first)?;
+    let mut then: Vec<RowKey> = Vec::new();
     for seen in others {
         let Some(face) = &seen.face else { continue };
         match tables.get(Table::Faces, face.as_bytes())? {
             Some(stored) => {
-                let device = Faced::decode(stored).map(|face| face.device).unwrap_or_default();
+                let device = FaceDeviceView::decode(stored).map(|face| face.device).unwrap_or_default();
                 then.push(key(Table::Devices, &device));
             }
             None => {
                 // Nobody knows it: what a new device asks besides.
-                then.push(key(Table::Keys, &became(face)));
+                then.push(key(Table::Keys, &attached_faces_key(face)));
                 then.push(key(Table::Keys, &seen.evidence.address));
             }
         }
     }
-    tables.fetch(then)
+    tables.prefetch(then)
 }

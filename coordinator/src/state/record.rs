@@ -11,16 +11,16 @@ use quire_proto::id::{NodeId, UnitId, reading_id};
 use quire_proto::store::observation::What;
 use quire_proto::store::{DeviceRow, EventRow, Meta, Observation, ReadingRow, Record, SweepMark, UnitRow};
 
-use crate::identity::addresses::{self, Place};
+use crate::identity::addresses::{self, ReadingLocation};
 use crate::identity::faces;
-use crate::identity::faces::{Placed, fast_path};
+use crate::identity::faces::{DeviceMatch, fast_path};
 use crate::metering::{expiry, history, meters, supplies};
-use crate::state::events::{self, Clerk};
-use crate::state::prefetch::{self, Sighting};
+use crate::state::events::{self, IdAllocator};
+use crate::state::prefetch::{self, ParsedObservation};
 use crate::store::address_index;
-use crate::store::projection::{Granted, Told};
-use crate::store::rows::{self, AHEAD_MS, hidden};
-use crate::store::tables::{Fault, Overlay, Read as _, ReadExt, Table};
+use crate::store::projection::{ReadingView, UnitGrantView};
+use crate::store::rows::{self, CLOCK_TOLERANCE_MS, is_hidden_address};
+use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
 use crate::upstream::outbox;
 
 /// Applies a record that came at the leader's time `now_ms`, at `sent_ms` by the node's clock; returns the node's highest
@@ -30,12 +30,12 @@ pub(crate) fn apply(
     index: u64,
     (sent_ms, now_ms): (u64, u64),
     record: &Record,
-) -> Result<u64, Fault> {
+) -> Result<u64, TableError> {
     let node = NodeId(record.node);
     let mut through = rows::recorded_through(tables, node)?;
     let mut meta = rows::meta(tables)?;
-    let mut clerk = Clerk::new(index, now_ms);
-    for some in record.observations.chunks(prefetch::TOGETHER) {
+    let mut clerk = IdAllocator::new(index, now_ms);
+    for some in record.observations.chunks(prefetch::BATCH_SIZE) {
         let mut sightings = Vec::new();
         for stored in some {
             // A damaged observation was refused when it was spooled; one of a newer version is skipped.
@@ -44,17 +44,17 @@ pub(crate) fn apply(
                 continue;
             }
             through = observation.seq;
-            sightings.push(Sighting::of(believed(observation, (sent_ms, now_ms))));
+            sightings.push(ParsedObservation::new(correct_clock_skew(observation, (sent_ms, now_ms))));
         }
-        prefetch::fetch(tables, &sightings)?;
+        prefetch::load_rows(tables, &sightings)?;
         for sighting in &sightings {
-            one(tables, &mut meta, (node, &mut clerk), sighting)?;
+            apply_observation(tables, &mut meta, (node, &mut clerk), sighting)?;
         }
     }
     rows::put_recorded_through(tables, node, through);
-    history::compact(tables, &mut meta, now_ms, record.observations.len(), &history::BOUNDS)?;
-    outbox::compact(tables, &mut meta, record.observations.len(), outbox::WHOLE)?;
-    events::forget(tables, &mut meta, &clerk)?;
+    history::compact(tables, &mut meta, now_ms, record.observations.len(), &history::LIMITS)?;
+    outbox::compact(tables, &mut meta, record.observations.len(), outbox::UNCOMPACTED_ENTRIES)?;
+    events::count_and_prune(tables, &mut meta, &clerk)?;
     rows::put_meta(tables, &meta);
     Ok(through)
 }
@@ -62,27 +62,27 @@ pub(crate) fn apply(
 /// What a node's clock says moves by as much as that clock was off the leader's when the node handed it in, so that what it
 /// spooled keeps its order and distances. Nobody reads a device in the future: what still lies ahead gets the leader's time. What
 /// was said is kept beside it.
-fn believed(observation: Observation, (sent_ms, now_ms): (u64, u64)) -> Observation {
+fn correct_clock_skew(observation: Observation, (sent_ms, now_ms): (u64, u64)) -> Observation {
     let said_at_ms = observation.at_ms;
-    let at_ms = match sent_ms.abs_diff(now_ms) > AHEAD_MS {
+    let at_ms = match sent_ms.abs_diff(now_ms) > CLOCK_TOLERANCE_MS {
         true => said_at_ms.saturating_add(now_ms).saturating_sub(sent_ms),
         false => said_at_ms,
     };
-    let at_ms = if at_ms > now_ms.saturating_add(AHEAD_MS) { now_ms } else { at_ms };
+    let at_ms = if at_ms > now_ms.saturating_add(CLOCK_TOLERANCE_MS) { now_ms } else { at_ms };
     match at_ms == said_at_ms {
         true => observation,
         false => Observation { at_ms, said_at_ms, ..observation },
     }
 }
 
-fn one(
+fn apply_observation(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    (node, clerk): (NodeId, &mut Clerk),
-    sighting: &Sighting,
-) -> Result<(), Fault> {
+    (node, clerk): (NodeId, &mut IdAllocator),
+    sighting: &ParsedObservation,
+) -> Result<(), TableError> {
     let (observation, id) = (&sighting.observation, sighting.unit.as_ref());
-    let unit: Option<Granted> = match id {
+    let unit: Option<UnitGrantView> = match id {
         Some(id) => tables.row(Table::Units, id.as_str().as_bytes())?,
         None => None,
     };
@@ -91,54 +91,54 @@ fn one(
     match &observation.what {
         Some(What::Reading(reading)) => {
             // What cannot be read was refused when it was spooled.
-            let Some(told) = &sighting.told else { return Ok(()) };
+            let Some(told) = &sighting.reading_view else { return Ok(()) };
             let hops = unit.and_then(|unit| unit.hops);
-            keep_reading(tables, meta, (node, clerk), (sighting, hops), (told, reading), !in_force)
+            record_reading(tables, meta, (node, clerk), (sighting, hops), (told, reading), !in_force)
         }
         Some(What::Silence(silence)) if in_force => {
-            note_silence(tables, meta, (observation, id), &silence.device)
+            record_silence(tables, meta, (observation, id), &silence.device)
         }
         Some(What::Sweep(mark)) => {
             if let Some(id) = id.filter(|_| in_force)
                 && let Some(unit) = rows::unit(tables, id)?
             {
-                note_sweep(tables, unit, mark, observation.at_ms);
+                record_sweep_progress(tables, unit, mark, observation.at_ms);
             }
             Ok(())
         }
         Some(What::Refusal(refusal)) => {
-            shut_out(tables, clerk.at_ms, sighting)?;
-            crate::schedule::coverage::refused(tables, (node, clerk), observation, refusal)
+            clear_refused_credential(tables, clerk.at_ms, sighting)?;
+            crate::schedule::coverage::record_refusal(tables, (node, clerk), observation, refusal)
         }
         Some(What::Silence(_)) | None => Ok(()),
     }
 }
 
-fn keep_reading(
+fn record_reading(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    (node, clerk): (NodeId, &mut Clerk),
-    (sighting, unit_hops): (&Sighting, Option<u32>),
-    (told, stored): (&Told, &Bytes),
+    (node, clerk): (NodeId, &mut IdAllocator),
+    (sighting, unit_hops): (&ParsedObservation, Option<u32>),
+    (told, stored): (&ReadingView, &Bytes),
     late: bool,
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     let observation = &sighting.observation;
-    let place = Place {
+    let place = ReadingLocation {
         zone: sighting.unit.as_ref().map_or("", UnitId::zone),
         unit: &observation.unit,
         address: &observation.address,
         at_ms: observation.at_ms,
         led_ms: clerk.at_ms,
     };
-    let placed = faces::place(tables, meta, clerk, (node.0, &place), sighting)?;
-    let Some(Placed { mut device, face, settles }) = placed else { return Ok(()) };
+    let placed = faces::match_device(tables, meta, clerk, (node.0, &place), sighting)?;
+    let Some(DeviceMatch { mut device, face, enables_fast_path: settles }) = placed else { return Ok(()) };
     let is_new = device.metered_at_ms == 0;
     if observation.facts_only {
-        return keep_facts(tables, meta, (node, clerk), (sighting, &place), stored, device);
+        return record_facts_only(tables, meta, (node, clerk), (sighting, &place), stored, device);
     }
     // Whoever owns the unit hands in its readings in their order, whatever its clock says; for others the time decides.
     let in_order = !late && device.unit == observation.unit;
-    let read_ms = addresses::bounded(device.metered_at_ms, place.led_ms);
+    let read_ms = addresses::clamp_to_leader_time(device.metered_at_ms, place.led_ms);
     // A clock that is wrong now may have been right while this waited in a spool. After what another node has read, it would
     // pass for a reset, and its pages would be billed again.
     let is_doubtful = late && observation.said_at_ms > 0 && !is_new && device.node != node.0;
@@ -147,14 +147,14 @@ fn keep_reading(
     let newest = in_order || at_ms >= read_ms;
     let mut turn = false;
     if newest {
-        move_in(tables, meta, clerk, (node, &place), &mut device, sighting)?;
-        turn = follow(tables, clerk, (node, observation.at_ms), &mut device, told);
-        expiry::was_read(tables, meta, clerk, &mut device)?;
+        update_address(tables, meta, clerk, (node, &place), &mut device, sighting)?;
+        turn = update_meters_and_supplies(tables, clerk, (node, observation.at_ms), &mut device, told);
+        expiry::mark_read(tables, meta, clerk, &mut device)?;
         // Read before the way was measured, or by a node that did not know it yet: as far as the unit.
         device.hops = observation.hops.or(unit_hops);
-        note_latest(&mut device, (node, observation, stored), (&face, settles));
+        set_latest_reading(&mut device, (node, observation, stored), (&face, settles));
     } else if !is_doubtful {
-        addresses::visited(tables, meta, &mut device, &place)?;
+        addresses::record_past_address(tables, meta, &mut device, &place)?;
     }
     device.first_seen_ms = device.first_seen_ms.min(at_ms);
     device.last_seen_ms = device.last_seen_ms.max(at_ms);
@@ -162,32 +162,36 @@ fn keep_reading(
     // Where the Web Admin knows it, that is told with the next look at its status.
     device.hidden = if is_new { is_hidden } else { device.hidden };
     if device.faces.len() > 1
-        && let Some(seen) = sighting.seen()
+        && let Some(seen) = sighting.identity()
     {
-        let place = Place { at_ms, ..place };
-        let latest = if newest { faces::bare(&device) } else { as_of(&place, node, observation, stored) };
-        faces::remember(tables, (&face, &seen.reading), (latest, newest))?;
+        let place = ReadingLocation { at_ms, ..place };
+        let latest = if newest {
+            faces::strip_identity(&device)
+        } else {
+            device_row_from_reading(&place, node, observation, stored)
+        };
+        faces::update_latest(tables, (&face, &seen.reading), (latest, newest))?;
     }
-    let row = ReadingRow { late, face, at_ms, ..row_of(meta, node, observation, stored) };
+    let row = ReadingRow { late, face, at_ms, ..reading_row(meta, node, observation, stored) };
     // A late reading may come from where the device no longer is.
-    let secret = is_hidden || hidden(meta, &observation.address);
-    publish(tables, meta, &mut device, row, (secret, !told.is_counted(), turn))?;
+    let secret = is_hidden || is_hidden_address(meta, &observation.address);
+    store_reading(tables, meta, &mut device, row, (secret, !told.has_nonzero_total(), turn))?;
     if is_new && meta.lost_through > 0 {
         // The Web Admin may have it from the days that were lost, by another id.
-        events::of_device(tables, meta, &device.id)?;
+        events::announce_device(tables, meta, &device.id)?;
     }
     Ok(())
 }
 
 /// What a device's row has of its latest reading, which is of this face.
-fn note_latest(
+fn set_latest_reading(
     device: &mut DeviceRow,
     (node, observation, stored): (NodeId, &Observation, &Bytes),
     (face, settles): (&String, bool),
 ) {
     device.node = node.0;
     device.credential = observation.credential;
-    pin(device, &observation.certificate);
+    pin_certificate(device, &observation.certificate);
     device.reading = stored.clone();
     device.metered_at_ms = observation.at_ms;
     device.misses = 0;
@@ -208,19 +212,19 @@ fn note_latest(
 
 /// A read that broke off says who is there and nothing of meters: a device that is not known yet is known from now
 /// on, to be read soon; one that is known is not touched, for its last whole reading is worth more.
-fn keep_facts(
+fn record_facts_only(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    (node, clerk): (NodeId, &mut Clerk),
-    (sighting, place): (&Sighting, &Place<'_>),
+    (node, clerk): (NodeId, &mut IdAllocator),
+    (sighting, place): (&ParsedObservation, &ReadingLocation<'_>),
     stored: &Bytes,
     mut device: DeviceRow,
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     if !device.reading.is_empty() {
         return Ok(());
     }
-    move_in(tables, meta, clerk, (node, place), &mut device, sighting)?;
-    expiry::was_read(tables, meta, clerk, &mut device)?;
+    update_address(tables, meta, clerk, (node, place), &mut device, sighting)?;
+    expiry::mark_read(tables, meta, clerk, &mut device)?;
     device.node = node.0;
     device.hops = sighting.observation.hops;
     device.credential = sighting.observation.credential;
@@ -233,17 +237,17 @@ fn keep_facts(
 
 /// Moves a device to where it was read just now. One that nobody has met before has replaced whoever lived there, and that is
 /// an event of the other one; known ones that come by have been given another address.
-fn move_in(
+fn update_address(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    clerk: &mut Clerk,
-    (node, place): (NodeId, &Place<'_>),
+    clerk: &mut IdAllocator,
+    (node, place): (NodeId, &ReadingLocation<'_>),
     device: &mut DeviceRow,
-    sighting: &Sighting,
-) -> Result<(), Fault> {
+    sighting: &ParsedObservation,
+) -> Result<(), TableError> {
     let is_new = device.metered_at_ms == 0;
-    let former = if is_new { addresses::tenant(tables, &sighting.home)? } else { None };
-    addresses::settle(tables, meta, device, place)?;
+    let former = if is_new { addresses::device_at(tables, &sighting.address_key)? } else { None };
+    addresses::move_device(tables, meta, device, place)?;
     if let Some(former) = former.filter(|id| *id != device.id && !device.address.is_empty()) {
         let event = EventRow {
             at_ms: place.at_ms,
@@ -253,7 +257,7 @@ fn move_in(
             node: node.0,
             ..EventRow::default()
         };
-        clerk.event(tables, &event);
+        clerk.put_event(tables, &event);
     }
     Ok(())
 }
@@ -264,8 +268,8 @@ fn host(address: &str) -> String {
 }
 
 /// Serial number, model and id, as far as they are known.
-fn name_of(device: &DeviceRow, sighting: &Sighting) -> String {
-    let facts = sighting.seen().map(|seen| [&seen.reading.facts.serial, &seen.reading.facts.model]);
+fn name_of(device: &DeviceRow, sighting: &ParsedObservation) -> String {
+    let facts = sighting.identity().map(|seen| [&seen.reading.facts.serial, &seen.reading.facts.model]);
     let known: Vec<&str> = facts.into_iter().flatten().flatten().map(String::as_str).collect();
     let id = format!("({})", device.id);
     if known.is_empty() { format!("another device {id}") } else { format!("{} {id}", known.join("/")) }
@@ -273,7 +277,11 @@ fn name_of(device: &DeviceRow, sighting: &Sighting) -> String {
 
 /// The responder at an address refuses the credential that it let in before: nobody offers it that until a sweep has, whichever
 /// of its printers is read.
-fn shut_out(tables: &mut Overlay<'_>, led_ms: u64, sighting: &Sighting) -> Result<(), Fault> {
+fn clear_refused_credential(
+    tables: &mut Overlay<'_>,
+    led_ms: u64,
+    sighting: &ParsedObservation,
+) -> Result<(), TableError> {
     let observation = &sighting.observation;
     let (Some(unit), Some(at)) = (&sighting.unit, address::socket(&observation.address)) else {
         return Ok(());
@@ -282,11 +290,11 @@ fn shut_out(tables: &mut Overlay<'_>, led_ms: u64, sighting: &Sighting) -> Resul
         return Ok(());
     }
     // Some may have been read by this very entry.
-    address_index::follow(tables)?;
+    address_index::update(tables)?;
     let mut meant = Vec::new();
     rows::devices_in(tables, unit.zone(), IpNet::from(at.ip()), |device| {
         let is_there = address::socket(&device.address) == Some(at);
-        let was_read = addresses::bounded(device.metered_at_ms, led_ms) <= observation.at_ms;
+        let was_read = addresses::clamp_to_leader_time(device.metered_at_ms, led_ms) <= observation.at_ms;
         if is_there && was_read && device.credential == observation.credential {
             meant.push(DeviceRow { credential: 0, ..device });
         }
@@ -297,7 +305,7 @@ fn shut_out(tables: &mut Overlay<'_>, led_ms: u64, sighting: &Sighting) -> Resul
 }
 
 /// The first certificate stays until the operator takes it away (`typed`); what is no SHA-256 is none.
-fn pin(device: &mut DeviceRow, certificate: &Bytes) {
+fn pin_certificate(device: &mut DeviceRow, certificate: &Bytes) {
     const SHA256: usize = 32;
     if device.certificate.is_empty() && certificate.len() == SHA256 {
         device.certificate.clone_from(certificate);
@@ -305,26 +313,31 @@ fn pin(device: &mut DeviceRow, certificate: &Bytes) {
 }
 
 /// Brings what lasts longer than a reading to a later one, and keeps what happened. Answers whether a counter took a turn.
-fn follow(
+fn update_meters_and_supplies(
     tables: &mut Overlay<'_>,
-    clerk: &mut Clerk,
+    clerk: &mut IdAllocator,
     (node, at_ms): (NodeId, u64),
     device: &mut DeviceRow,
-    told: &Told,
+    told: &ReadingView,
 ) -> bool {
     let (counters, sources) = (told.counters(), told.sources());
     let source = |field: &str| sources.iter().find(|(known, _)| *known == *field).map(|(_, from)| &**from);
-    let counted = meters::told(&counters, source);
-    let (mut events, turn) = meters::follow_turns(&mut device.meters, &counted, at_ms);
-    events.extend(supplies::follow(&mut device.parts, &told.supplies, at_ms));
+    let counted = meters::samples_from(&counters, source);
+    let (mut events, turn) = meters::advance_and_detect_turn(&mut device.meters, &counted, at_ms);
+    events.extend(supplies::advance(&mut device.parts, &told.supplies, at_ms));
     for event in events {
-        clerk.event(tables, &EventRow { device: device.id.clone(), node: node.0, ..event });
+        clerk.put_event(tables, &EventRow { device: device.id.clone(), node: node.0, ..event });
     }
     turn
 }
 
 /// The row of a device of which only this reading is known.
-fn as_of(place: &Place<'_>, node: NodeId, observation: &Observation, stored: &Bytes) -> DeviceRow {
+fn device_row_from_reading(
+    place: &ReadingLocation<'_>,
+    node: NodeId,
+    observation: &Observation,
+    stored: &Bytes,
+) -> DeviceRow {
     DeviceRow {
         unit: place.unit.to_owned(),
         zone: place.zone.to_owned(),
@@ -339,7 +352,7 @@ fn as_of(place: &Place<'_>, node: NodeId, observation: &Observation, stored: &By
 }
 
 /// A reading's own row, but for what its device and its face give it.
-fn row_of(meta: &Meta, node: NodeId, observation: &Observation, stored: &Bytes) -> ReadingRow {
+fn reading_row(meta: &Meta, node: NodeId, observation: &Observation, stored: &Bytes) -> ReadingRow {
     let named_ms = match observation.said_at_ms {
         0 => observation.at_ms,
         said_at_ms => said_at_ms,
@@ -358,30 +371,30 @@ fn row_of(meta: &Meta, node: NodeId, observation: &Observation, stored: &Bytes) 
 }
 
 /// Writes the rows of a device and its reading, and an outbox entry unless the operator hides it (`secret`).
-fn publish(
+fn store_reading(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     device: &mut DeviceRow,
     mut row: ReadingRow,
     (secret, uncounted, turn): (bool, bool, bool),
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     row.device.clone_from(&device.id);
-    history::succeed(device, &mut row, uncounted);
+    history::link_superseded(device, &mut row, uncounted);
     tables.put(Table::Devices, device.id.as_bytes(), device);
     if !secret {
         // Before the history has it, which may let go of it at once.
-        row.outbox_seq = outbox::next(meta);
-        outbox::refer(tables, meta, &row, (&device.zone, device.first_seen_ms), (uncounted, turn));
+        row.outbox_seq = outbox::next_seq(meta);
+        outbox::append_reference(tables, meta, &row, (&device.zone, device.first_seen_ms), (uncounted, turn));
     }
     history::put(tables, meta, &row)
 }
 
-fn note_silence(
+fn record_silence(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     (observation, unit): (&Observation, Option<&UnitId>),
     device: &str,
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     if let Some(mut row) = tables.row::<DeviceRow>(Table::Devices, device.as_bytes())?
         && row.address == observation.address
         && (row.unit == observation.unit || observation.at_ms > row.metered_at_ms)
@@ -392,19 +405,19 @@ fn note_silence(
         {
             // Time in the unit that is gone stands still, and it would never leave the reports.
             let (zone, at_ms, address) = (unit.zone(), row.metered_at_ms, observation.address.as_str());
-            let place = Place { zone, unit: unit.as_str(), address, at_ms, led_ms: u64::MAX };
-            fast_path::write_down(tables, &mut row)?;
-            expiry::loses_unit(tables, meta, &mut row)?;
-            addresses::settle(tables, meta, &mut row, &place)?;
-            expiry::gets_unit(tables, meta, &mut row)?;
+            let place = ReadingLocation { zone, unit: unit.as_str(), address, at_ms, led_ms: u64::MAX };
+            fast_path::flush(tables, &mut row)?;
+            expiry::leave_unit(tables, meta, &mut row)?;
+            addresses::move_device(tables, meta, &mut row, &place)?;
+            expiry::enter_unit(tables, meta, &mut row)?;
         }
         tables.put(Table::Devices, device.as_bytes(), &row);
-        events::of_status(tables, meta, &mut row)?;
+        events::announce_status(tables, meta, &mut row)?;
     }
     Ok(())
 }
 
-fn note_sweep(tables: &mut Overlay<'_>, mut unit: UnitRow, mark: &SweepMark, at_ms: u64) {
+fn record_sweep_progress(tables: &mut Overlay<'_>, mut unit: UnitRow, mark: &SweepMark, at_ms: u64) {
     let mut mark = mark.clone();
     if mark.finished {
         unit.swept_at_ms = at_ms;

@@ -7,15 +7,15 @@ use quire_proto::id::Millis;
 use quire_proto::store::rotate::What;
 use quire_proto::store::{BeginCa, BeginKey, FinishCa, Reseal, Rotate};
 
-use super::tests::World;
+use super::tests::StateFixture;
 use super::*;
 use crate::raft::rotation::*;
 
 const NEW: &[u8] = b"new ca";
 
 /// Three members, the first of which leads.
-fn world() -> World {
-    let mut world = World::new();
+fn world() -> StateFixture {
+    let mut world = StateFixture::new();
     let mut meta = rows::meta(&world.tables).unwrap();
     meta.settings_toml = "sealed with 1".into();
     world.tables.change(|tables| {
@@ -32,13 +32,13 @@ fn rotate(what: What) -> Kind {
     Kind::Rotate(Rotate { what: what.into(), by: "operator".into() })
 }
 
-fn begin_key(world: &World, generation: u64) -> Kind {
+fn begin_key(world: &StateFixture, generation: u64) -> Kind {
     let sha256 = vec![u8::try_from(generation).unwrap(); 32].into();
     Kind::BeginKey(BeginKey { claim: world.claim, generation, sha256 })
 }
 
 /// Everything sealed anew, as far as `world` has it now.
-fn resealed(world: &World, generation: u64) -> Reseal {
+fn resealed(world: &StateFixture, generation: u64) -> Reseal {
     let (meta, row) = (rows::meta(&world.tables).unwrap(), row(&world.tables).unwrap());
     let next = next_ca(&row);
     Reseal {
@@ -53,7 +53,7 @@ fn resealed(world: &World, generation: u64) -> Reseal {
     }
 }
 
-fn begin_ca(world: &World, key_generation: u64) -> Kind {
+fn begin_ca(world: &StateFixture, key_generation: u64) -> Kind {
     Kind::BeginCa(BeginCa {
         claim: world.claim,
         certificate_der: Bytes::from_static(b"certificate"),
@@ -64,11 +64,11 @@ fn begin_ca(world: &World, key_generation: u64) -> Kind {
     })
 }
 
-fn finish_ca(world: &World) -> Kind {
+fn finish_ca(world: &StateFixture) -> Kind {
     Kind::FinishCa(FinishCa { claim: world.claim, certificate_sha256: Bytes::from_static(NEW) })
 }
 
-fn says(id: u64, key_generation: Option<u64>, ca: Option<&'static [u8]>) -> Kind {
+fn member_report(id: u64, key_generation: Option<u64>, ca: Option<&'static [u8]>) -> Kind {
     let ca_sha256 = ca.map(Bytes::from_static);
     Kind::UpdateMember(UpdateMember { id, key_generation, ca_sha256, ..UpdateMember::default() })
 }
@@ -78,9 +78,9 @@ fn ids(ids: &[u64]) -> BTreeSet<NodeId> {
 }
 
 /// What the first node does next, with these generations, while these live.
-fn next_step(world: &World, held: &[u64], alive: &[u64], now: u64) -> Option<Step> {
+fn next_step(world: &StateFixture, held: &[u64], alive: &[u64], now: u64) -> Option<RotationStep> {
     let (row, members) = (row(&world.tables).unwrap(), rows::members(&world.tables).unwrap());
-    next(&Scene {
+    crate::raft::rotation::next_step(&RotationView {
         row: &row,
         members: &members,
         voters: &ids(&[1, 2, 3]),
@@ -95,24 +95,27 @@ fn next_step(world: &World, held: &[u64], alive: &[u64], now: u64) -> Option<Ste
 fn a_key_is_in_force_when_every_living_member_has_it() {
     let mut world = world();
     assert_eq!(next_step(&world, &[1], &[1, 2, 3], 0), None);
-    world.done(rotate(What::ClusterKey));
-    assert!(world.refused(rotate(What::ClusterKey)).contains("quire certificates"));
+    world.apply_ok(rotate(What::ClusterKey));
+    assert!(world.apply_rejected(rotate(What::ClusterKey)).contains("quire certificates"));
     assert_eq!(next_step(&world, &[], &[1, 2, 3], 0), None, "who opens nothing seals nothing anew");
-    assert_eq!(next_step(&world, &[1], &[1, 2, 3], 0), Some(Step::MakeKey(2)));
-    world.done(begin_key(&world, 2));
-    assert!(world.refused(begin_key(&world, 2)).contains("no such generation"), "none is used twice");
+    assert_eq!(next_step(&world, &[1], &[1, 2, 3], 0), Some(RotationStep::MakeKey(2)));
+    world.apply_ok(begin_key(&world, 2));
+    assert!(world.apply_rejected(begin_key(&world, 2)).contains("no such generation"), "none is used twice");
     let begun = row(&world.tables).unwrap().key.unwrap().begun_at_ms;
     assert_eq!(next_step(&world, &[1, 2], &[1, 2, 3], begun), None, "nobody else has it");
-    world.done(says(2, Some(2), None));
+    world.apply_ok(member_report(2, Some(2), None));
     assert_eq!(next_step(&world, &[1, 2], &[1, 2, 3], begun), None, "n3 lives and has it not");
-    assert_eq!(next_step(&world, &[1, 2], &[1, 2], begun), Some(Step::Reseal(2)), "n3 is away");
-    assert_eq!(lacking_key(&row(&world.tables).unwrap(), &rows::members(&world.tables).unwrap()).len(), 2);
-    world.done(Kind::Reseal(resealed(&world, 2)));
+    assert_eq!(next_step(&world, &[1, 2], &[1, 2], begun), Some(RotationStep::Reseal(2)), "n3 is away");
+    assert_eq!(
+        members_without_key(&row(&world.tables).unwrap(), &rows::members(&world.tables).unwrap()).len(),
+        2
+    );
+    world.apply_ok(Kind::Reseal(resealed(&world, 2)));
     let (meta, row) = (rows::meta(&world.tables).unwrap(), row(&world.tables).unwrap());
-    assert_eq!((in_force(&row), row.key.is_none()), (2, true));
+    assert_eq!((current_generation(&row), row.key.is_none()), (2, true));
     assert_eq!(meta.settings_toml, "sealed with 2");
     assert_eq!(&meta.ca_private_key_sealed[..], b"ca sealed with 2");
-    assert_eq!(wanted(&row), [(2, &Bytes::from(vec![2; 32]))], "who was away fetches it");
+    assert_eq!(required_keys(&row), [(2, &Bytes::from(vec![2; 32]))], "who was away fetches it");
     let audit: Vec<quire_proto::store::AuditRow> = world.tables.all(Table::Audit, &[]).unwrap();
     assert!(audit.iter().any(|line| line.what == "cluster key 2 is in force" && line.by == "operator"));
 }
@@ -120,35 +123,38 @@ fn a_key_is_in_force_when_every_living_member_has_it() {
 #[test]
 fn a_key_is_not_in_force_without_most_voters() {
     let mut world = world();
-    world.done(rotate(What::ClusterKey));
-    world.done(begin_key(&world, 2));
+    world.apply_ok(rotate(What::ClusterKey));
+    world.apply_ok(begin_key(&world, 2));
     assert_eq!(next_step(&world, &[1, 2], &[1], 0), None, "lost with this node");
 }
 
 #[test]
 fn a_key_whose_makers_are_gone_is_made_anew_under_another_number() {
     let mut world = world();
-    world.done(rotate(What::ClusterKey));
-    world.done(begin_key(&world, 2));
+    world.apply_ok(rotate(What::ClusterKey));
+    world.apply_ok(begin_key(&world, 2));
     let begun = row(&world.tables).unwrap().key.unwrap().begun_at_ms;
-    assert_eq!(next_step(&world, &[1], &[1, 2], begun + GIVE_UP_MS - 1), None);
-    assert_eq!(next_step(&world, &[1], &[1, 2], begun + GIVE_UP_MS), Some(Step::MakeKey(3)));
-    world.done(says(2, Some(2), None));
-    assert_eq!(next_step(&world, &[1], &[1, 2], begun + GIVE_UP_MS), None, "it is fetched from n2");
-    world.done(begin_key(&world, 3));
-    assert!(world.refused(Kind::Reseal(resealed(&world, 2))).contains("no such generation"));
-    assert_eq!(in_force(&row(&world.tables).unwrap()), 1);
+    assert_eq!(next_step(&world, &[1], &[1, 2], begun + KEY_FETCH_TIMEOUT_MS - 1), None);
+    assert_eq!(
+        next_step(&world, &[1], &[1, 2], begun + KEY_FETCH_TIMEOUT_MS),
+        Some(RotationStep::MakeKey(3))
+    );
+    world.apply_ok(member_report(2, Some(2), None));
+    assert_eq!(next_step(&world, &[1], &[1, 2], begun + KEY_FETCH_TIMEOUT_MS), None, "it is fetched from n2");
+    world.apply_ok(begin_key(&world, 3));
+    assert!(world.apply_rejected(Kind::Reseal(resealed(&world, 2))).contains("no such generation"));
+    assert_eq!(current_generation(&row(&world.tables).unwrap()), 1);
 }
 
 #[test]
 fn who_is_removed_while_a_key_is_on_its_way_does_not_know_the_one_that_counts() {
     let mut world = world();
-    world.done(rotate(What::ClusterKey));
-    world.done(begin_key(&world, 2));
-    world.done(says(3, Some(2), None));
-    world.done(Kind::RemoveMember(RemoveMember { id: 3, by: "operator".into() }));
-    assert!(world.refused(Kind::Reseal(resealed(&world, 2))).contains("no such generation"));
-    assert_eq!(next_step(&world, &[1, 2], &[1, 2], 0), Some(Step::MakeKey(3)));
+    world.apply_ok(rotate(What::ClusterKey));
+    world.apply_ok(begin_key(&world, 2));
+    world.apply_ok(member_report(3, Some(2), None));
+    world.apply_ok(Kind::RemoveMember(RemoveMember { id: 3, by: "operator".into() }));
+    assert!(world.apply_rejected(Kind::Reseal(resealed(&world, 2))).contains("no such generation"));
+    assert_eq!(next_step(&world, &[1, 2], &[1, 2], 0), Some(RotationStep::MakeKey(3)));
 }
 
 #[test]
@@ -158,18 +164,21 @@ fn settings_of_another_key_are_not_put_and_none_are_lost() {
         let toml = format!("sealed with {key_generation}, later");
         Kind::PutSettings(PutSettings { toml, key_generation, ..PutSettings::default() })
     };
-    world.done(put(0));
-    world.done(rotate(What::ClusterKey));
-    world.done(begin_key(&world, 2));
+    world.apply_ok(put(0));
+    world.apply_ok(rotate(What::ClusterKey));
+    world.apply_ok(begin_key(&world, 2));
     for id in [1, 2, 3] {
-        world.done(says(id, Some(2), None));
+        world.apply_ok(member_report(id, Some(2), None));
     }
     let read_before = resealed(&world, 2);
-    world.done(put(1));
-    assert!(world.refused(Kind::Reseal(read_before)).contains("read again"), "n1's settings would be lost");
-    world.done(Kind::Reseal(resealed(&world, 2)));
-    assert_eq!(world.refused(put(1)), SEALED_OTHERWISE);
-    world.done(put(2));
+    world.apply_ok(put(1));
+    assert!(
+        world.apply_rejected(Kind::Reseal(read_before)).contains("read again"),
+        "n1's settings would be lost"
+    );
+    world.apply_ok(Kind::Reseal(resealed(&world, 2)));
+    assert_eq!(world.apply_rejected(put(1)), STALE_KEY_MESSAGE);
+    world.apply_ok(put(2));
     assert_eq!(rows::meta(&world.tables).unwrap().settings_toml, "sealed with 2, later");
     // A job is told so, and may try again under its number.
     let index = world.index + 1;
@@ -179,7 +188,11 @@ fn settings_of_another_key_are_not_put_and_none_are_lost() {
             kind: Some(put(generation)),
             ..Default::default()
         };
-        assert_eq!(matches!(world.obey(&command), Answer::Rejected(_)), refused, "{generation} at {index}");
+        assert_eq!(
+            matches!(world.apply_command(&command), Answer::Rejected(_)),
+            refused,
+            "{generation} at {index}"
+        );
     }
 }
 
@@ -195,7 +208,7 @@ fn the_old_ca_goes_when_all_have_moved_or_were_removed() {
         })
     };
     for (id, ca) in [("before", b"old ca".as_slice()), ("older", b""), ("used", b"old ca"), ("after", NEW)] {
-        world.done(token(id, ca));
+        world.apply_ok(token(id, ca));
     }
     let join = Join {
         token_id: "used".into(),
@@ -208,20 +221,20 @@ fn the_old_ca_goes_when_all_have_moved_or_were_removed() {
         ..Join::default()
     };
     let Answer::Node(fourth) = world.apply(Kind::Join(join)) else { panic!("no join") };
-    world.done(rotate(What::Authority));
+    world.apply_ok(rotate(What::Authority));
     assert_eq!(next_step(&world, &[], &[1, 2, 3], 0), None);
-    assert_eq!(next_step(&world, &[1], &[1, 2, 3], 0), Some(Step::MakeCa));
-    assert!(world.refused(begin_ca(&world, 2)).contains("changed meanwhile"));
-    world.done(begin_ca(&world, 1));
-    assert!(world.refused(begin_ca(&world, 1)).contains("no new CA"));
+    assert_eq!(next_step(&world, &[1], &[1, 2, 3], 0), Some(RotationStep::MakeCa));
+    assert!(world.apply_rejected(begin_ca(&world, 2)).contains("changed meanwhile"));
+    world.apply_ok(begin_ca(&world, 1));
+    assert!(world.apply_rejected(begin_ca(&world, 1)).contains("no new CA"));
     for id in [1, 2, fourth] {
-        world.done(says(id, None, Some(NEW)));
+        world.apply_ok(member_report(id, None, Some(NEW)));
         assert_eq!(next_step(&world, &[1], &[1, 2], 0), None, "n3 is away, and would be locked out");
     }
-    assert!(world.refused(finish_ca(&world)).contains("`n3`"));
-    world.done(Kind::RemoveMember(RemoveMember { id: 3, by: "operator".into() }));
-    assert_eq!(next_step(&world, &[1], &[1, 2], 0), Some(Step::FinishCa));
-    world.done(finish_ca(&world));
+    assert!(world.apply_rejected(finish_ca(&world)).contains("`n3`"));
+    world.apply_ok(Kind::RemoveMember(RemoveMember { id: 3, by: "operator".into() }));
+    assert_eq!(next_step(&world, &[1], &[1, 2], 0), Some(RotationStep::FinishCa));
+    world.apply_ok(finish_ca(&world));
     let meta = rows::meta(&world.tables).unwrap();
     assert_eq!(
         (&meta.ca_certificate_der[..], &meta.ca_private_key_sealed[..]),
@@ -235,18 +248,18 @@ fn the_old_ca_goes_when_all_have_moved_or_were_removed() {
 #[test]
 fn a_key_that_is_asked_for_comes_before_the_ca_and_reseals_both() {
     let mut world = world();
-    world.done(rotate(What::Authority));
-    world.done(begin_ca(&world, 1));
-    world.done(rotate(What::ClusterKey));
-    assert_eq!(next_step(&world, &[1], &[1, 2, 3], 0), Some(Step::MakeKey(2)));
-    world.done(begin_key(&world, 2));
+    world.apply_ok(rotate(What::Authority));
+    world.apply_ok(begin_ca(&world, 1));
+    world.apply_ok(rotate(What::ClusterKey));
+    assert_eq!(next_step(&world, &[1], &[1, 2, 3], 0), Some(RotationStep::MakeKey(2)));
+    world.apply_ok(begin_key(&world, 2));
     for id in [1, 2, 3] {
-        world.done(says(id, Some(2), Some(NEW)));
+        world.apply_ok(member_report(id, Some(2), Some(NEW)));
     }
-    assert_eq!(next_step(&world, &[1, 2], &[1, 2, 3], 0), Some(Step::Reseal(2)));
-    world.done(Kind::Reseal(resealed(&world, 2)));
+    assert_eq!(next_step(&world, &[1, 2], &[1, 2, 3], 0), Some(RotationStep::Reseal(2)));
+    world.apply_ok(Kind::Reseal(resealed(&world, 2)));
     assert_eq!(&next_ca(&row(&world.tables).unwrap()).unwrap().private_key_sealed[..], b"next with 2");
-    assert_eq!(next_step(&world, &[1, 2], &[1, 2, 3], 0), Some(Step::FinishCa));
+    assert_eq!(next_step(&world, &[1, 2], &[1, 2, 3], 0), Some(RotationStep::FinishCa));
 }
 
 #[test]
@@ -256,7 +269,7 @@ fn only_the_claim_in_force_goes_on() {
     let all =
         [begin_key(&world, 2), Kind::Reseal(resealed(&world, 2)), begin_ca(&world, 1), finish_ca(&world)];
     for kind in all {
-        assert!(world.refused(kind).contains("is not in force"));
+        assert!(world.apply_rejected(kind).contains("is not in force"));
     }
 }
 
@@ -267,11 +280,14 @@ fn a_member_is_known_by_its_key_or_the_one_before() {
         certificate_before_der: Bytes::from_static(b"before"),
         ..Member::default()
     };
-    assert!(is_known(&member, |der| der == b"now") && is_known(&member, |der| der == b"before"));
-    assert!(!is_known(&member, |_| false));
+    assert!(
+        matches_certificate(&member, |der| der == b"now")
+            && matches_certificate(&member, |der| der == b"before")
+    );
+    assert!(!matches_certificate(&member, |_| false));
     let told_once = Member { certificate_before_der: Bytes::new(), ..member };
-    assert!(!is_known(&told_once, |der| der.is_empty()));
-    assert!(is_known(&Member::default(), |_| false), "its cluster was just restored");
+    assert!(!matches_certificate(&told_once, |der| der.is_empty()));
+    assert!(matches_certificate(&Member::default(), |_| false), "its cluster was just restored");
 }
 
 proptest! {
@@ -287,27 +303,27 @@ proptest! {
             let _ = match event {
                 0 => world.apply(rotate(What::ClusterKey)),
                 1 => world.apply(rotate(What::Authority)),
-                2 => world.apply(says(id, Some(generation), None)),
-                3 => world.apply(says(id, None, Some(NEW))),
+                2 => world.apply(member_report(id, Some(generation), None)),
+                3 => world.apply(member_report(id, None, Some(NEW))),
                 4 => {
                     let Some(key) = row(&world.tables).unwrap().key else { continue };
-                    world.apply(says(id, Some(key.generation), None))
+                    world.apply(member_report(id, Some(key.generation), None))
                 }
                 _ => {
-                    let held: Vec<u64> = wanted(&row(&world.tables).unwrap()).iter().map(|(n, _)| *n).collect();
+                    let held: Vec<u64> = required_keys(&row(&world.tables).unwrap()).iter().map(|(n, _)| *n).collect();
                     let Some(step) = next_step(&world, &held, &[1, 2, 3], 0) else { continue };
                     let kind = match step {
-                        Step::MakeKey(n) => {
+                        RotationStep::MakeKey(n) => {
                             prop_assert!(begun.insert(n), "{n} was begun before");
                             begin_key(&world, n)
                         }
-                        Step::Reseal(n) => {
+                        RotationStep::Reseal(n) => {
                             let members = rows::members(&world.tables).unwrap();
                             prop_assert!(members.iter().all(|m| m.id == 1 || m.key_generation >= n));
                             Kind::Reseal(resealed(&world, n))
                         }
-                        Step::MakeCa => begin_ca(&world, in_force(&row(&world.tables).unwrap())),
-                        Step::FinishCa => {
+                        RotationStep::MakeCa => begin_ca(&world, current_generation(&row(&world.tables).unwrap())),
+                        RotationStep::FinishCa => {
                             let members = rows::members(&world.tables).unwrap();
                             prop_assert!(members.iter().all(|m| m.ca_sha256 == NEW));
                             finish_ca(&world)
@@ -318,7 +334,7 @@ proptest! {
                     answer
                 }
             };
-            let now = in_force(&row(&world.tables).unwrap());
+            let now = current_generation(&row(&world.tables).unwrap());
             prop_assert!(now >= last);
             let sealed = rows::meta(&world.tables).unwrap().settings_toml;
             prop_assert_eq!(sealed, ["sealed with ", &now.to_string()].concat());

@@ -12,45 +12,45 @@ use quire_proto::store::{
 };
 
 use super::*;
-use crate::store::tables::{MemoryTables, Read};
+use crate::store::tables::{MemoryTables, TableRead};
 
 #[test]
 fn only_the_owner_says_what_its_unit_costs_and_only_under_its_grant() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let epoch = world.tables.row::<UnitRow>(Table::Units, UNIT.as_bytes()).unwrap().unwrap().epoch;
     let report = |node, unit: &str, epoch, cost| {
         let costs = vec![UnitCost { unit: unit.into(), epoch, cost }];
         Kind::ReportCosts(ReportCosts { node, costs })
     };
-    let cost = |world: &World| {
+    let cost = |world: &StateFixture| {
         world.tables.row::<UnitRow>(Table::Units, UNIT.as_bytes()).unwrap().map(|unit| unit.cost)
     };
-    world.done(report(1, UNIT, epoch, 7_000));
+    world.apply_ok(report(1, UNIT, epoch, 7_000));
     assert_eq!(cost(&world), Some(7_000));
-    world.done(report(1, UNIT, epoch - 1, 8_000));
-    world.done(report(1, "hq:10.9.0.0/24", epoch, 8_000));
-    world.done(report(1, "no unit", epoch, 8_000));
-    world.done(report(1, UNIT, epoch, 0));
+    world.apply_ok(report(1, UNIT, epoch - 1, 8_000));
+    world.apply_ok(report(1, "hq:10.9.0.0/24", epoch, 8_000));
+    world.apply_ok(report(1, "no unit", epoch, 8_000));
+    world.apply_ok(report(1, UNIT, epoch, 0));
     assert_eq!(cost(&world), Some(7_000), "under an old grant, of no unit, of nothing");
-    assert!(world.refused(report(9, UNIT, epoch, 8_000)).contains("not a member"));
+    assert!(world.apply_rejected(report(9, UNIT, epoch, 8_000)).contains("not a member"));
 }
 
 mod hide;
 mod upkeep;
 
 /// A cluster of one node with one granted unit, and a way to go on.
-pub(super) struct World {
+pub(super) struct StateFixture {
     pub(super) tables: MemoryTables,
     pub(super) index: u64,
     pub(super) claim: u64,
 }
 
-impl World {
+impl StateFixture {
     pub(super) fn new() -> Self {
-        let mut world = World { tables: MemoryTables::default(), index: 0, claim: 0 };
+        let mut world = StateFixture { tables: MemoryTables::default(), index: 0, claim: 0 };
         let cluster_version = quire_proto::CLUSTER_VERSION;
         let first = Member { id: 1, name: "n1".into(), cluster_version, ..Member::default() };
-        world.done(Kind::Bootstrap(Bootstrap {
+        world.apply_ok(Kind::Bootstrap(Bootstrap {
             cluster_id: Bytes::from_static(&[7; 16]),
             first: Some(first),
             ..Bootstrap::default()
@@ -64,10 +64,10 @@ impl World {
     }
 
     pub(super) fn apply_at(&mut self, at_ms: u64, kind: Kind) -> Answer {
-        self.obey(&Command { at_ms, kind: Some(kind), ..Command::default() })
+        self.apply_command(&Command { at_ms, kind: Some(kind), ..Command::default() })
     }
 
-    pub(super) fn obey(&mut self, command: &Command) -> Answer {
+    pub(super) fn apply_command(&mut self, command: &Command) -> Answer {
         self.index += 1;
         let outcome = self.tables.change(|tables| apply(tables, self.index, command));
         outcome.unwrap().result.unwrap()
@@ -77,12 +77,12 @@ impl World {
         self.apply_at(1_000 + self.index, kind)
     }
 
-    pub(super) fn done(&mut self, kind: Kind) {
+    pub(super) fn apply_ok(&mut self, kind: Kind) {
         let answer = self.apply(kind);
         assert!(!matches!(answer, Answer::Rejected(_)), "{answer:?}");
     }
 
-    pub(super) fn refused(&mut self, kind: Kind) -> String {
+    pub(super) fn apply_rejected(&mut self, kind: Kind) -> String {
         match self.apply(kind) {
             Answer::Rejected(why) => why,
             other => panic!("not refused: {other:?}"),
@@ -117,7 +117,7 @@ impl World {
 
     fn release(&mut self, epoch: u64) {
         let release = Release { unit: UNIT.into(), epoch };
-        self.done(Kind::Release(Releases { releases: vec![release] }));
+        self.apply_ok(Kind::Release(Releases { releases: vec![release] }));
     }
 
     /// Who has the unit, and who has yet to let go of it.
@@ -144,7 +144,7 @@ impl World {
 
     /// What would be sent to the Web Admin.
     pub(super) fn outbox(&self) -> Vec<OutboxEntry> {
-        let waiting = outbox::waiting(&self.tables, 0, usize::MAX).unwrap();
+        let waiting = outbox::pending_entries(&self.tables, 0, usize::MAX).unwrap();
         waiting.into_iter().map(|(_, entry)| OutboxEntry::decode(entry).unwrap()).collect()
     }
 
@@ -186,11 +186,11 @@ const MAC_B: &str = "00:20:6b:00:00:0b";
 /// A printer on a node's own cable needs no grant: it is never late.
 #[test]
 fn settings_under_which_more_may_be_found_ask_for_sweeps() {
-    let mut world = World::new();
-    let asked = |world: &World| {
+    let mut world = StateFixture::new();
+    let asked = |world: &StateFixture| {
         world.tables.row::<UnitRow>(Table::Units, UNIT.as_bytes()).unwrap().unwrap().asked_at_ms
     };
-    world.done(Kind::PutSettings(PutSettings::default()));
+    world.apply_ok(Kind::PutSettings(PutSettings::default()));
     assert_eq!(asked(&world), 0);
     world.apply_at(5_000, Kind::PutSettings(PutSettings { sweep_again: true, ..PutSettings::default() }));
     assert_eq!(asked(&world), 5_000);
@@ -198,7 +198,7 @@ fn settings_under_which_more_may_be_found_ask_for_sweeps() {
 
 #[test]
 fn a_planned_move_waits_until_the_former_owner_lets_go() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let first = world.hand_over(2);
     assert_eq!(world.owners(), (2, 1));
     let second = world.hand_over(3);
@@ -217,7 +217,7 @@ fn a_planned_move_waits_until_the_former_owner_lets_go() {
 
 #[test]
 fn what_hangs_on_a_node_is_in_force_without_a_grant() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let unit = "hq:10.0.0.11/32".to_owned();
     let local = Observation { local: true, epoch: 0, unit, ..seen(1, "10.0.0.11", "S1", MAC_A, 5) };
     let far = Observation { local: false, seq: 2, ..local.clone() };
@@ -228,7 +228,7 @@ fn what_hangs_on_a_node_is_in_force_without_a_grant() {
 
 #[test]
 fn a_reading_becomes_device_history_and_outbox_entry_at_once() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     assert_eq!(world.record(1, &[seen(1, "10.0.0.5", "CNB1", MAC_A, 7)]), 1);
     let [device] = &world.devices()[..] else { panic!() };
     assert_eq!((device.address.as_str(), device.unit.as_str(), device.node), ("10.0.0.5:161", UNIT, 1));
@@ -241,7 +241,7 @@ fn a_reading_becomes_device_history_and_outbox_entry_at_once() {
 
 #[test]
 fn a_record_sent_twice_counts_once() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let both = [seen(1, "10.0.0.5", "CNB1", MAC_A, 7), seen(2, "10.0.0.6", "CNB2", MAC_B, 9)];
     world.record(1, &both);
     assert_eq!(world.record(1, &both), 2);
@@ -250,7 +250,7 @@ fn a_record_sent_twice_counts_once() {
 
 #[test]
 fn a_device_keeps_its_id_through_a_new_address_and_a_new_card() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     world.record(1, &[seen(1, "10.0.0.5", "CNB1", MAC_A, 7)]);
     let id = world.devices()[0].id.clone();
     world.record(1, &[seen(2, "10.0.0.9", "CNB1", MAC_A, 8), seen(3, "10.0.0.9", "CNB1", MAC_B, 9)]);
@@ -262,7 +262,7 @@ fn a_device_keeps_its_id_through_a_new_address_and_a_new_card() {
 
 #[test]
 fn devices_that_swap_addresses_stay_themselves() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     world.record(1, &[seen(1, "10.0.0.5", "CNB1", MAC_A, 7), seen(2, "10.0.0.6", "CNB2", MAC_B, 9)]);
     world.record(1, &[seen(3, "10.0.0.6", "CNB1", MAC_A, 8), seen(4, "10.0.0.5", "CNB2", MAC_B, 10)]);
     let mut devices = world.devices();
@@ -274,7 +274,7 @@ fn devices_that_swap_addresses_stay_themselves() {
 
 #[test]
 fn another_device_at_an_old_address_is_another_device() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     world.record(1, &[seen(1, "10.0.0.5", "CNB1", MAC_A, 7)]);
     world.record(1, &[seen(2, "10.0.0.5", "CNB2", MAC_B, 100)]);
     let devices = world.devices();
@@ -285,7 +285,7 @@ fn another_device_at_an_old_address_is_another_device() {
 
 #[test]
 fn who_moves_in_where_a_device_was_is_not_that_device() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     world.record(1, &[seen(1, "10.0.0.5", "CNB1", MAC_A, 7), seen(2, "10.0.0.9", "CNB1", MAC_A, 8)]);
     // The same model, and it tells nothing else about itself.
     world.record(1, &[seen(3, "10.0.0.5", "", "", 100)]);
@@ -298,24 +298,24 @@ fn who_moves_in_where_a_device_was_is_not_that_device() {
 
 #[test]
 fn units_that_come_back_find_their_devices() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     world.record(1, &[seen(1, "10.0.0.5", "CNB1", MAC_A, 7), seen(2, "10.0.0.6", "CNB2", MAC_B, 9)]);
     let drop_units = vec![UNIT.to_owned()];
-    world.done(Kind::Plan(Plan { claim: world.claim, grants: vec![], drop_units }));
+    world.apply_ok(Kind::Plan(Plan { claim: world.claim, grants: vec![], drop_units }));
     world.grant(1);
     assert_eq!(world.unit().devices, 2);
 }
 
 #[test]
 fn junk_serials_do_not_merge_devices() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     world.record(1, &[seen(1, "10.0.0.5", "0000000", "", 7), seen(2, "10.0.0.6", "0000000", "", 9)]);
     assert_eq!(world.devices().len(), 2);
 }
 
 #[test]
 fn facts_outlive_their_grant_and_duties_do_not() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let epoch = world.grant(2);
     let mark = SweepMark { finished: true, done: 254, total: 254, ..SweepMark::default() };
     let sweep =
@@ -330,7 +330,7 @@ fn facts_outlive_their_grant_and_duties_do_not() {
 
 #[test]
 fn an_older_reading_does_not_turn_back_the_device() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     world.record(1, &[Observation { at_ms: 50_000, ..seen(1, "10.0.0.5", "CNB1", MAC_A, 70) }]);
     world.record(2, &[Observation { at_ms: 40_000, ..seen(1, "10.0.0.7", "CNB1", MAC_A, 60) }]);
     let device = &world.devices()[0];
@@ -342,7 +342,7 @@ fn an_older_reading_does_not_turn_back_the_device() {
 
 #[test]
 fn silence_counts_only_for_the_address_that_was_asked() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     world.record(1, &[seen(1, "10.0.0.5", "CNB1", MAC_A, 7)]);
     let id = world.devices()[0].id.clone();
     let silence = |seq, address| Observation {
@@ -357,8 +357,11 @@ fn silence_counts_only_for_the_address_that_was_asked() {
 
 #[test]
 fn hidden_devices_never_go_upstream() {
-    let mut world = World::new();
-    world.done(Kind::PutSettings(PutSettings { hide: vec!["10.0.0.0/29".into()], ..PutSettings::default() }));
+    let mut world = StateFixture::new();
+    world.apply_ok(Kind::PutSettings(PutSettings {
+        hide: vec!["10.0.0.0/29".into()],
+        ..PutSettings::default()
+    }));
     world.record(1, &[seen(1, "10.0.0.5", "CNB1", MAC_A, 7), seen(2, "10.0.0.60", "CNB2", MAC_B, 7)]);
     assert_eq!(world.outbox().len(), 1);
     assert_eq!(world.readings().len(), 2);
@@ -370,27 +373,27 @@ fn hidden_devices_never_go_upstream() {
 
 #[test]
 fn plans_and_acknowledgements_need_the_claim_in_force() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let old = world.claim;
     world.record(1, &[seen(1, "10.0.0.5", "CNB1", MAC_A, 7), seen(2, "10.0.0.6", "CNB2", MAC_B, 7)]);
-    world.done(Kind::Claim(Claim { node: 2, renews: 0, ..Claim::default() }));
+    world.apply_ok(Kind::Claim(Claim { node: 2, renews: 0, ..Claim::default() }));
     assert!(
         world
-            .refused(Kind::Claim(Claim { node: 1, renews: old, ..Claim::default() }))
+            .apply_rejected(Kind::Claim(Claim { node: 1, renews: old, ..Claim::default() }))
             .contains("no longer in force")
     );
-    world.refused(Kind::Plan(Plan { claim: old, ..Plan::default() }));
-    world.refused(Kind::Ack(Ack { claim: old, through: 2 }));
+    world.apply_rejected(Kind::Plan(Plan { claim: old, ..Plan::default() }));
+    world.apply_rejected(Kind::Ack(Ack { claim: old, through: 2 }));
     let new = rows::meta(&world.tables).unwrap().claim_epoch;
-    world.done(Kind::Ack(Ack { claim: new, through: 1 }));
+    world.apply_ok(Kind::Ack(Ack { claim: new, through: 1 }));
     assert_eq!(world.outbox().iter().map(|entry| entry.seq).collect::<Vec<_>>(), [2]);
-    world.done(Kind::Ack(Ack { claim: new, through: 99 }));
+    world.apply_ok(Kind::Ack(Ack { claim: new, through: 99 }));
     assert_eq!(rows::meta(&world.tables).unwrap().outbox_acked, 2, "only what was ever sent");
 }
 
 #[test]
 fn what_waits_for_an_enrolment_is_bounded_and_contiguous() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let mut seq = 0;
     for _ in 0..51 {
         let batch: Vec<_> = (0..1_000)
@@ -406,7 +409,7 @@ fn what_waits_for_an_enrolment_is_bounded_and_contiguous() {
     assert_eq!(numbers.len(), 50_000);
     assert_eq!(numbers.first(), Some(&(meta.outbox_acked + 1)));
     assert_eq!(numbers.last(), Some(&(meta.outbox_next - 1)));
-    world.done(Kind::Enroll(Enroll::default()));
+    world.apply_ok(Kind::Enroll(Enroll::default()));
     world.record(1, &[seen(seq + 1, "10.0.0.5", "CNB1", MAC_A, 7)]);
     let first = world.outbox()[0].seq;
     assert_eq!(
@@ -419,33 +422,34 @@ fn what_waits_for_an_enrolment_is_bounded_and_contiguous() {
 
 #[test]
 fn a_units_hops_are_those_that_its_owner_measured_last() {
-    let mut world = World::new();
-    let row =
-        |world: &World| rows::units(&world.tables).unwrap().into_iter().find(|u| u.unit == UNIT).unwrap();
+    let mut world = StateFixture::new();
+    let row = |world: &StateFixture| {
+        rows::units(&world.tables).unwrap().into_iter().find(|u| u.unit == UNIT).unwrap()
+    };
     let report = |node, hops| {
         let segment = "10.0.0.0/24".to_owned();
         let reach = Reach { segment, hops, reachable: true, measured_at_ms: 1, ..Reach::default() };
         Kind::ReportReach(ReportReach { node, reaches: vec![reach] })
     };
     let epoch = row(&world).epoch;
-    world.done(report(1, Some(2)));
+    world.apply_ok(report(1, Some(2)));
     assert_eq!((row(&world).hops, row(&world).epoch), (Some(2), epoch));
-    world.done(report(1, None));
+    world.apply_ok(report(1, None));
     assert_eq!(row(&world).hops, None);
     world.grant(9);
-    world.done(report(1, Some(7)));
+    world.apply_ok(report(1, Some(7)));
     assert_eq!(row(&world).hops, None, "another node's distance is not the owner's");
 }
 
 #[test]
 fn a_device_that_was_read_before_its_way_was_measured_learns_it() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let unmeasured = |seq, address| Observation { hops: None, ..seen(seq, address, address, "", 7) };
     world.record(1, &[unmeasured(1, "10.0.0.5")]);
     assert_eq!(world.devices()[0].hops, None);
     let segment = "10.0.0.0/24".to_owned();
     let reach = Reach { segment, hops: Some(2), reachable: true, measured_at_ms: 1, ..Reach::default() };
-    world.done(Kind::ReportReach(ReportReach { node: 1, reaches: vec![reach] }));
+    world.apply_ok(Kind::ReportReach(ReportReach { node: 1, reaches: vec![reach] }));
     world.record(1, &[unmeasured(2, "10.0.0.6")]);
     let hops: Vec<_> = world.devices().iter().map(|device| device.hops).collect();
     assert_eq!(hops, [Some(2), Some(2)], "those of before, and those whose node did not know it yet");
@@ -453,7 +457,7 @@ fn a_device_that_was_read_before_its_way_was_measured_learns_it() {
 
 #[test]
 fn tokens_admit_once_in_time_and_by_name() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let token = |id: &str| CreateToken {
         id: id.into(),
         secret_sha256: Bytes::from_static(b"secret"),
@@ -471,33 +475,33 @@ fn tokens_admit_once_in_time_and_by_name() {
             ..Member::default()
         }),
     };
-    world.done(Kind::CreateToken(token("a")));
-    world.done(Kind::CreateToken(token("b")));
-    assert!(world.refused(Kind::Join(join("x", b"secret", "n2"))).contains("not known"));
-    assert!(world.refused(Kind::Join(join("a", b"guess", "n2"))).contains("not known"));
-    let taken = world.refused(Kind::Join(join("a", b"secret", "n1")));
+    world.apply_ok(Kind::CreateToken(token("a")));
+    world.apply_ok(Kind::CreateToken(token("b")));
+    assert!(world.apply_rejected(Kind::Join(join("x", b"secret", "n2"))).contains("not known"));
+    assert!(world.apply_rejected(Kind::Join(join("a", b"guess", "n2"))).contains("not known"));
+    let taken = world.apply_rejected(Kind::Join(join("a", b"secret", "n1")));
     assert!(taken.contains("named `n1`") && taken.contains("is gone") && taken.contains("`quire remove n1`"));
-    world.done(Kind::Join(join("a", b"secret", "n2")));
+    world.apply_ok(Kind::Join(join("a", b"secret", "n2")));
     let index = world.index;
     assert!(rows::member(&world.tables, NodeId(index)).unwrap().is_some(), "the id is the log index");
-    assert!(world.refused(Kind::Join(join("a", b"secret", "n3"))).contains("used before"));
+    assert!(world.apply_rejected(Kind::Join(join("a", b"secret", "n3"))).contains("used before"));
     let late = world.apply_at(1_000_000, Kind::Join(join("b", b"secret", "n3")));
     assert!(matches!(late, Answer::Rejected(why) if why.contains("expired")));
 }
 
 #[test]
 fn a_recovered_cluster_has_one_member_and_numbers_that_nobody_used() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     world.record(1, &[seen(1, "10.0.0.5", "CNB1", MAC_A, 7), seen(2, "10.0.0.6", "CNB2", MAC_B, 9)]);
-    world.done(Kind::Ack(Ack { claim: world.claim, through: 1 }));
+    world.apply_ok(Kind::Ack(Ack { claim: world.claim, through: 1 }));
     let waiting: Vec<_> = world.outbox().into_iter().map(|entry| entry.row).collect();
-    let base = crate::raft::recover::base(world.index);
+    let base = crate::raft::recover::next_base(world.index);
     let keep = Member { id: 9, name: "n9".into(), ..Member::default() };
     let recover = |base| Kind::Recover(Recover { base, keep: Some(keep.clone()), by: "op".into() });
-    assert!(world.refused(recover(1)).contains("taken"));
+    assert!(world.apply_rejected(recover(1)).contains("taken"));
     let open = TokenRow { id: "open".into(), ..TokenRow::default() };
     world.tables.change(|tables| tables.put(Table::Tokens, b"open", &open));
-    world.done(recover(base));
+    world.apply_ok(recover(base));
     assert_eq!(world.tables.row::<TokenRow>(Table::Tokens, b"open").unwrap(), None, "it may be used up");
     assert_eq!(rows::members(&world.tables).unwrap(), std::slice::from_ref(&keep));
     let numbered: Vec<_> = world.outbox().into_iter().map(|entry| (entry.seq, entry.row)).collect();
@@ -505,29 +509,31 @@ fn a_recovered_cluster_has_one_member_and_numbers_that_nobody_used() {
     let meta = rows::meta(&world.tables).unwrap();
     assert_eq!((meta.outbox_base, meta.outbox_acked, meta.outbox_next), (base, base - 1, base + 1));
     assert_eq!(world.devices().len(), 2, "what is known stays");
-    world.done(recover(base));
+    world.apply_ok(recover(base));
     assert_eq!(rows::meta(&world.tables).unwrap(), meta, "twice is once");
-    assert!(crate::raft::recover::base(base) > base && crate::raft::recover::base(base - 1) == base);
+    assert!(
+        crate::raft::recover::next_base(base) > base && crate::raft::recover::next_base(base - 1) == base
+    );
 }
 
 #[test]
 fn requests_name_what_they_mean() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let ask = |what| Kind::Ask(Ask { by: "op".into(), what: Some(what) });
-    assert!(world.refused(ask(AskWhat::SweepSegment("10.9.0.0/16".into()))).contains("10.9.0.0/16"));
-    assert!(world.refused(ask(AskWhat::ReadDevice("nobody".into()))).contains("nobody"));
-    world.done(ask(AskWhat::SweepSegment("10.0.0.0/24".into())));
+    assert!(world.apply_rejected(ask(AskWhat::SweepSegment("10.9.0.0/16".into()))).contains("10.9.0.0/16"));
+    assert!(world.apply_rejected(ask(AskWhat::ReadDevice("nobody".into()))).contains("nobody"));
+    world.apply_ok(ask(AskWhat::SweepSegment("10.0.0.0/24".into())));
     assert!(world.unit().asked_at_ms > 0);
 }
 
 #[test]
 fn a_sweep_that_ended_in_the_future_answers_no_request() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let ahead = u64::MAX / 2;
     let sweep = Some(SweepMark { started_at_ms: ahead, finished: true, ..SweepMark::default() });
     let unit = UnitRow { sweep, swept_at_ms: ahead, ..world.unit() };
     world.tables.change(|tables| tables.put(Table::Units, UNIT.as_bytes(), &unit));
-    world.done(Kind::Ask(Ask { by: "op".into(), what: Some(AskWhat::SweepSegment(String::new())) }));
+    world.apply_ok(Kind::Ask(Ask { by: "op".into(), what: Some(AskWhat::SweepSegment(String::new())) }));
     let (unit, schedule) = (world.unit(), crate::schedule::calendar::Schedule::default());
     assert!(crate::schedule::progress::is_due(&unit, &schedule, quire_proto::id::Millis(unit.asked_at_ms)));
     assert!(!crate::schedule::progress::is_done(&unit));
@@ -543,7 +549,7 @@ proptest! {
     /// lists it, and no two devices live at one address.
     #[test]
     fn the_tables_stay_consistent(steps in proptest::collection::vec(step(), 0..40)) {
-        let mut world = World::new();
+        let mut world = StateFixture::new();
         let mut seqs = [0u64; 3];
         for (node, serial, host, with_mac) in steps {
             let seq = &mut seqs[usize::try_from(node).unwrap()];
@@ -567,7 +573,7 @@ proptest! {
             let key = String::from_utf8(key.to_vec()).unwrap();
             prop_assert!(device.evidence.contains(&key), "{key} points to a device that does not list it");
         }
-        let place = |d: &DeviceRow| (rows::place_key(&d.zone, &d.address, &d.id), d.id.clone());
+        let place = |d: &DeviceRow| (rows::address_index_key(&d.zone, &d.address, &d.id), d.id.clone());
         let mut places: Vec<_> = devices.iter().map(place).collect();
         places.sort();
         let indexed = world.tables.range(Table::Places, &[], 1_000).unwrap().into_iter();
@@ -579,13 +585,13 @@ proptest! {
 
 #[test]
 fn ways_to_segments_that_nobody_wants_are_forgotten_under_the_claim() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let reach = |segment: &str| Reach { segment: segment.into(), reachable: true, ..Reach::default() };
     let reaches = vec![reach("10.1.0.0/24"), reach("10.2.0.0/24")];
-    world.done(Kind::ReportReach(ReportReach { node: 1, reaches }));
+    world.apply_ok(Kind::ReportReach(ReportReach { node: 1, reaches }));
     let forget = |claim| Kind::ForgetReaches(ForgetReaches { claim, segments: vec!["10.1.0.0/24".into()] });
-    assert!(world.refused(forget(world.claim + 1)).contains("not in force"));
-    world.done(forget(world.claim));
+    assert!(world.apply_rejected(forget(world.claim + 1)).contains("not in force"));
+    world.apply_ok(forget(world.claim));
     let left: Vec<ReachRow> = world.tables.all(Table::Reach, &[]).unwrap();
     let left: Vec<String> = left.into_iter().filter_map(|row| row.reach).map(|reach| reach.segment).collect();
     assert_eq!(left, ["10.2.0.0/24"]);

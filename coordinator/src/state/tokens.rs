@@ -6,14 +6,14 @@ use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{RevokeToken, TokenRow};
 
 use crate::store::outcome::{audit, refuse};
-use crate::store::tables::{Fault, Overlay, Read, ReadExt, Table};
+use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt};
 
 pub(crate) fn revoke(
     tables: &mut Overlay<'_>,
     index: u64,
     at_ms: u64,
     revoke: &RevokeToken,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, TableError> {
     let (id, key) = (&revoke.id, revoke.id.as_bytes());
     let what = if tables.get(Table::ApiTokens, key)?.is_some() {
         tables.delete(Table::ApiTokens, key);
@@ -35,7 +35,7 @@ pub(crate) fn revoke(
 }
 
 /// Takes back all join tokens that are open: where entries of the log were lost, any of them may have been used, or taken back.
-pub(crate) fn close_joins(tables: &mut Overlay<'_>) -> Result<(), Fault> {
+pub(crate) fn revoke_unused_join_tokens(tables: &mut Overlay<'_>) -> Result<(), TableError> {
     let tokens: Vec<TokenRow> = tables.all(Table::Tokens, &[])?;
     for token in tokens.iter().filter(|token| token.used_by == 0) {
         tables.delete(Table::Tokens, token.id.as_bytes());

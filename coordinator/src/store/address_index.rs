@@ -5,34 +5,34 @@
 use bytes::Bytes;
 use prost::Message as _;
 
-use crate::store::projection::Home;
-use crate::store::rows::place_key;
-use crate::store::tables::{Fault, Overlay, Read as _, Table};
+use crate::store::projection::DeviceAddressView;
+use crate::store::rows::address_index_key;
+use crate::store::tables::{Overlay, Table, TableError, TableRead as _};
 
 /// Brings [`Table::Places`] up to date with the devices written since the last call.
-pub(crate) fn follow(tables: &mut Overlay<'_>) -> Result<(), Fault> {
-    for (id, before) in tables.take_devices()? {
+pub(crate) fn update(tables: &mut Overlay<'_>) -> Result<(), TableError> {
+    for (id, before) in tables.take_changed_devices()? {
         let after = tables.get(Table::Devices, &id)?;
-        let (before, after) = (home(before)?, home(after)?);
+        let (before, after) = (decode_address(before)?, decode_address(after)?);
         if before == after {
             continue;
         }
         if let Some(home) = before {
-            tables.delete(Table::Places, &place(&home, &id));
+            tables.delete(Table::Places, &index_key(&home, &id));
         }
         if let Some(home) = after {
-            tables.put_bytes(Table::Places, &place(&home, &id), id);
+            tables.put_bytes(Table::Places, &index_key(&home, &id), id);
         }
     }
     Ok(())
 }
 
-fn home(stored: Option<Bytes>) -> Result<Option<Home>, Fault> {
-    let damaged = |reason| Fault::Damaged { table: Table::Devices, reason };
-    stored.map(|stored| Home::decode(stored).map_err(damaged)).transpose()
+fn decode_address(stored: Option<Bytes>) -> Result<Option<DeviceAddressView>, TableError> {
+    let damaged = |reason| TableError::Damaged { table: Table::Devices, reason };
+    stored.map(|stored| DeviceAddressView::decode(stored).map_err(damaged)).transpose()
 }
 
-fn place(home: &Home, id: &[u8]) -> Vec<u8> {
+fn index_key(home: &DeviceAddressView, id: &[u8]) -> Vec<u8> {
     let [zone, address, id] = [&home.zone[..], &home.address[..], id].map(String::from_utf8_lossy);
-    place_key(&zone, &address, &id)
+    address_index_key(&zone, &address, &id)
 }

@@ -10,7 +10,7 @@ use quire_proto::{origin, reading_wire as wire};
 
 /// Of a `store::DeviceRow`: where it lives. Its texts stay octets, which copies nothing.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Home {
+pub(crate) struct DeviceAddressView {
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) zone: Bytes,
     #[prost(bytes = "bytes", tag = "4")]
@@ -19,7 +19,7 @@ pub(crate) struct Home {
 
 /// Of a `store::DeviceRow`: what tells whether a reading of it is one more like the last.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Settled {
+pub(crate) struct DeviceFastPathView {
     #[prost(bytes = "bytes", tag = "12")]
     pub(crate) reading: Bytes,
     #[prost(uint64, tag = "400")]
@@ -28,7 +28,7 @@ pub(crate) struct Settled {
 
 /// Of a `store::DeviceRow`, too.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Seen {
+pub(crate) struct DeviceAddressListView {
     #[prost(string, tag = "1")]
     pub(crate) id: String,
     #[prost(string, repeated, tag = "5")]
@@ -37,7 +37,7 @@ pub(crate) struct Seen {
 
 /// Of a `store::UnitRow`.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(crate) struct Granted {
+pub(crate) struct UnitGrantView {
     #[prost(uint64, tag = "5")]
     pub(crate) node: u64,
     #[prost(uint64, tag = "6")]
@@ -48,14 +48,14 @@ pub(crate) struct Granted {
 
 /// Of a `store::FaceRow`.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Faced {
+pub(crate) struct FaceDeviceView {
     #[prost(string, tag = "9")]
     pub(crate) device: String,
 }
 
 /// Of a `store::DecisionRow`.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Decided {
+pub(crate) struct DecisionView {
     #[prost(string, tag = "5")]
     pub(crate) one: String,
     #[prost(string, tag = "6")]
@@ -68,11 +68,11 @@ pub(crate) struct Decided {
 
 /// Of a `store::OutboxEntry`.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Waiting {
+pub(crate) struct OutboxEntryView {
     #[prost(uint64, tag = "1")]
     pub(crate) seq: u64,
     #[prost(message, optional, tag = "2")]
-    pub(crate) row: Option<Dated>,
+    pub(crate) row: Option<ReadingRowView>,
     #[prost(bool, tag = "401")]
     pub(crate) uncounted: bool,
     #[prost(bool, tag = "420")]
@@ -81,7 +81,7 @@ pub(crate) struct Waiting {
 
 /// Of a `store::ReadingRow`.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Dated {
+pub(crate) struct ReadingRowView {
     #[prost(string, tag = "2")]
     pub(crate) device: String,
     #[prost(uint64, tag = "4")]
@@ -94,25 +94,25 @@ pub(crate) struct Dated {
 
 /// Of a `reading::Reading`: what is followed through all readings of a device.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Told {
+pub(crate) struct ReadingView {
     /// As they are encoded: while they are the same, so is who was seen.
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) facts: Bytes,
     #[prost(message, optional, tag = "2")]
     counters: Option<wire::Counters>,
     #[prost(message, repeated, tag = "3")]
-    pub(crate) supplies: Vec<Supply>,
+    pub(crate) supplies: Vec<SupplyView>,
     #[prost(message, repeated, tag = "7")]
     sources: Vec<wire::Source>,
 }
 
-impl Told {
+impl ReadingView {
     pub(crate) fn total(&self) -> Option<u64> {
         self.counters.as_ref()?.total
     }
 
     /// As [`has_total`].
-    pub(crate) fn is_counted(&self) -> bool {
+    pub(crate) fn has_nonzero_total(&self) -> bool {
         self.total().is_some_and(|total| total > 0)
     }
 
@@ -131,7 +131,7 @@ impl Told {
 
 /// Of its `reading::Supply`.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Supply {
+pub(crate) struct SupplyView {
     #[prost(uint32, tag = "1")]
     pub(crate) index: u32,
     #[prost(bytes = "bytes", tag = "2")]
@@ -148,22 +148,22 @@ pub(crate) struct Supply {
 
 /// Of a `reading::Reading`.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Counted {
+pub(crate) struct ReadingTotalView {
     /// As in [`Told`].
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) facts: Bytes,
     #[prost(message, optional, tag = "2")]
-    counters: Option<Total>,
+    counters: Option<CountersTotalView>,
 }
 
 /// Of its `reading::Counters`.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-struct Total {
+struct CountersTotalView {
     #[prost(uint64, optional, tag = "1")]
     total: Option<u64>,
 }
 
-impl Counted {
+impl ReadingTotalView {
     pub(crate) fn total(&self) -> Option<u64> {
         self.counters?.total
     }
@@ -171,7 +171,7 @@ impl Counted {
 
 /// Whether a stored reading says what the device counted in all. One of 0 does not: the device may have been starting.
 pub(crate) fn has_total(reading: &[u8]) -> bool {
-    let total = Counted::decode(reading).ok().and_then(|reading| reading.total());
+    let total = ReadingTotalView::decode(reading).ok().and_then(|reading| reading.total());
     total.is_some_and(|total| total > 0)
 }
 
@@ -192,12 +192,12 @@ mod tests {
             addresses: vec!["10.0.0.2:161".into()],
             ..DeviceRow::default()
         };
-        let home = Home::decode(&device.encode_to_vec()[..]).unwrap();
+        let home = DeviceAddressView::decode(&device.encode_to_vec()[..]).unwrap();
         assert_eq!((&home.zone[..], &home.address[..]), (&b"hq"[..], &b"10.0.0.1:161"[..]));
-        let seen = Seen::decode(&device.encode_to_vec()[..]).unwrap();
+        let seen = DeviceAddressListView::decode(&device.encode_to_vec()[..]).unwrap();
         assert_eq!((&seen.id, &seen.addresses), (&device.id, &device.addresses));
         let face = FaceRow { key: "f".into(), device: "d".into(), born: "b".into(), ..FaceRow::default() };
-        assert_eq!(Faced::decode(&face.encode_to_vec()[..]).unwrap().device, face.device);
+        assert_eq!(FaceDeviceView::decode(&face.encode_to_vec()[..]).unwrap().device, face.device);
         let decided = DecisionRow {
             one: "a".into(),
             other: "b".into(),
@@ -206,12 +206,12 @@ mod tests {
             counted: vec![device.clone()],
             ..DecisionRow::default()
         };
-        let glimpse = Decided::decode(&decided.encode_to_vec()[..]).unwrap();
+        let glimpse = DecisionView::decode(&decided.encode_to_vec()[..]).unwrap();
         assert_eq!((glimpse.one, glimpse.other), (decided.one, decided.other));
         assert_eq!((glimpse.apart, glimpse.settled), (decided.apart, decided.settled));
         let unit = UnitRow { node: 7, epoch: 8, hops: Some(0), cost: 9, ..UnitRow::default() };
-        let granted = Granted { node: 7, epoch: 8, hops: Some(0) };
-        assert_eq!(Granted::decode(&unit.encode_to_vec()[..]).unwrap(), granted);
+        let granted = UnitGrantView { node: 7, epoch: 8, hops: Some(0) };
+        assert_eq!(UnitGrantView::decode(&unit.encode_to_vec()[..]).unwrap(), granted);
         let row = ReadingRow {
             id: "r".into(),
             device: "d".into(),
@@ -223,11 +223,11 @@ mod tests {
         };
         let row_of = |row| OutboxEntry { seq: 3, row, uncounted: true, turn: true, ..OutboxEntry::default() };
         let entry = row_of(Some(row.clone()));
-        let dated = Dated { device: "d".into(), at_ms: 5, replaces: "q".into(), outbox_seq: 3 };
-        assert_eq!(Dated::decode(&row.encode_to_vec()[..]).unwrap(), dated);
-        let waiting = Waiting { seq: 3, row: Some(dated), uncounted: true, turn: true };
-        assert_eq!(Waiting::decode(&entry.encode_to_vec()[..]).unwrap(), waiting);
-        let without = Waiting::decode(&row_of(None).encode_to_vec()[..]).unwrap();
+        let dated = ReadingRowView { device: "d".into(), at_ms: 5, replaces: "q".into(), outbox_seq: 3 };
+        assert_eq!(ReadingRowView::decode(&row.encode_to_vec()[..]).unwrap(), dated);
+        let waiting = OutboxEntryView { seq: 3, row: Some(dated), uncounted: true, turn: true };
+        assert_eq!(OutboxEntryView::decode(&entry.encode_to_vec()[..]).unwrap(), waiting);
+        let without = OutboxEntryView::decode(&row_of(None).encode_to_vec()[..]).unwrap();
         assert_eq!(without.row, None);
     }
 
@@ -256,7 +256,7 @@ mod tests {
             ..reading::Reading::default()
         };
         let stored = convert::encode(&whole);
-        let told = Told::decode(stored.clone()).unwrap();
+        let told = ReadingView::decode(stored.clone()).unwrap();
         assert_eq!(told.counters(), whole.counters);
         let [(field, from)] = &told.sources()[..] else { panic!("{told:?}") };
         assert_eq!((&**field, &**from), ("counters.total", "1.3"));
@@ -264,7 +264,7 @@ mod tests {
         let [supply] = &told.supplies[..] else { panic!("{told:?}") };
         assert_eq!((supply.index, &supply.name[..], supply.state), (7, &b"Black"[..], 1));
         assert_eq!((supply.level, supply.max, supply.percent), (Some(90), Some(100), Some(89)));
-        let counted = Counted::decode(stored).unwrap();
+        let counted = ReadingTotalView::decode(stored).unwrap();
         assert_eq!((counted.total(), &counted.facts), (Some(5), &told.facts));
     }
 

@@ -12,23 +12,23 @@ use quire_proto::store::{
     AuditRow, DeviceRow, EventRow, Heard, Member, Meta, ReachRow, RouterRow, ScriptRow, SegmentRow, UnitRow,
 };
 
-use crate::planner::topology::{Links, Reach, ReachMap};
-use crate::store::tables::{Fault, Overlay, Read, ReadExt, Table, after, behind};
+use crate::planner::topology::{ReachMap, SegmentLinks, SegmentReach};
+use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt, key_after, prefix_end};
 
 /// The one key of [`Table::Meta`].
 const META: &[u8] = b"meta";
 
 /// Misses in a row before a device counts as offline; one miss never does.
-const OFFLINE_AFTER: u32 = 2;
+const OFFLINE_AFTER_MISSES: u32 = 2;
 
 /// Milliseconds of a day.
 pub const DAY_MS: u64 = 24 * 3_600_000;
 
 /// A node's clock may be so far off the leader's, milliseconds; what it says beyond is not believed.
-pub(crate) const AHEAD_MS: u64 = 60_000;
+pub(crate) const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
 /// True for an address that the operator hides from the Web Admin.
-pub(crate) fn hidden(meta: &Meta, address: &str) -> bool {
+pub(crate) fn is_hidden_address(meta: &Meta, address: &str) -> bool {
     if meta.hide.is_empty() {
         return false;
     }
@@ -58,7 +58,7 @@ pub fn reading_key(at_ms: u64, id: &str) -> Vec<u8> {
 }
 
 /// Log index of the settings by which sweeps and trials of users go: later ones that ask devices alike change neither.
-pub fn asked_under(meta: &Meta) -> u64 {
+pub fn query_settings_index(meta: &Meta) -> u64 {
     if meta.asked_under > 0 { meta.asked_under } else { meta.settings_index }
 }
 
@@ -71,10 +71,13 @@ pub(crate) fn device_event_key(device: &str, event: &[u8]) -> Vec<u8> {
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn events_of(tables: &(impl Read + ?Sized), device: &str) -> Result<BTreeMap<Bytes, EventRow>, Fault> {
+pub fn events_of(
+    tables: &(impl TableRead + ?Sized),
+    device: &str,
+) -> Result<BTreeMap<Bytes, EventRow>, TableError> {
     let prefix = device_event_key(device, &[]);
     let mut events = BTreeMap::new();
-    for (key, _) in tables.between(Table::DeviceEvents, &prefix, &behind(&prefix), usize::MAX)? {
+    for (key, _) in tables.between(Table::DeviceEvents, &prefix, &prefix_end(&prefix), usize::MAX)? {
         let key = key.slice(prefix.len()..);
         if let Some(event) = tables.row(Table::Events, &key)? {
             events.insert(key, event);
@@ -85,21 +88,21 @@ pub fn events_of(tables: &(impl Read + ?Sized), device: &str) -> Result<BTreeMap
 
 /// The key of a device in [`Table::Places`]: devices of a zone stand in the order of their addresses, those that
 /// live nowhere behind them.
-pub fn place_key(zone: &str, address: &str, id: &str) -> Vec<u8> {
+pub fn address_index_key(zone: &str, address: &str, id: &str) -> Vec<u8> {
     let mut key = zone_key(zone);
     match address::socket(address) {
         Some(at) => {
             key.extend(ip_key(at.ip()));
             key.extend(at.port().to_be_bytes());
         }
-        None => key.push(NOWHERE),
+        None => key.push(NO_ADDRESS),
     }
     key.extend(id.as_bytes());
     key
 }
 
 /// Stands in the place of an address, behind all of them.
-const NOWHERE: u8 = u8::MAX;
+const NO_ADDRESS: u8 = u8::MAX;
 
 fn zone_key(zone: &str) -> Vec<u8> {
     [zone.as_bytes(), &[0]].concat()
@@ -117,13 +120,13 @@ fn ip_key(ip: IpAddr) -> Vec<u8> {
 /// # Errors
 /// When the store fails or a row is damaged.
 pub fn devices_in(
-    tables: &(impl Read + ?Sized),
+    tables: &(impl TableRead + ?Sized),
     zone: &str,
     prefix: IpNet,
     visit: impl FnMut(DeviceRow) -> bool,
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     let bound = |ip: IpAddr| [zone_key(zone), ip_key(ip)].concat();
-    let to = behind(&bound(prefix.broadcast()));
+    let to = prefix_end(&bound(prefix.broadcast()));
     devices_between(tables, bound(prefix.network()), &to, visit)
 }
 
@@ -131,22 +134,22 @@ pub fn devices_in(
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn devices_nowhere(
-    tables: &(impl Read + ?Sized),
+pub fn displaced_devices(
+    tables: &(impl TableRead + ?Sized),
     zone: &str,
     visit: impl FnMut(DeviceRow) -> bool,
-) -> Result<(), Fault> {
-    let from = [zone_key(zone), vec![NOWHERE]].concat();
-    let to = behind(&from);
+) -> Result<(), TableError> {
+    let from = [zone_key(zone), vec![NO_ADDRESS]].concat();
+    let to = prefix_end(&from);
     devices_between(tables, from, &to, visit)
 }
 
 fn devices_between(
-    tables: &(impl Read + ?Sized),
+    tables: &(impl TableRead + ?Sized),
     mut from: Vec<u8>,
     to: &[u8],
     mut visit: impl FnMut(DeviceRow) -> bool,
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     loop {
         let page = tables.between(Table::Places, &from, to, PAGE)?;
         let full = page.len() == PAGE;
@@ -156,7 +159,7 @@ fn devices_between(
             {
                 return Ok(());
             }
-            from = after(&key);
+            from = key_after(&key);
         }
         if !full {
             return Ok(());
@@ -168,7 +171,7 @@ fn devices_between(
 ///
 /// # Errors
 /// When the store fails.
-pub fn zones_in(tables: &(impl Read + ?Sized), table: Table) -> Result<Vec<String>, Fault> {
+pub fn zones_in(tables: &(impl TableRead + ?Sized), table: Table) -> Result<Vec<String>, TableError> {
     let (mut zones, mut from) = (Vec::new(), Vec::new());
     while let Some((key, _)) = tables.range(table, &from, 1)?.pop() {
         let zone = key.split(|octet| *octet == 0).next().unwrap_or_default();
@@ -191,27 +194,27 @@ pub fn reach_key(node: NodeId, segment: &str) -> Vec<u8> {
 ///
 /// # Errors
 /// When the store fails or the row is damaged.
-pub fn meta(tables: &(impl Read + ?Sized)) -> Result<Meta, Fault> {
+pub fn meta(tables: &(impl TableRead + ?Sized)) -> Result<Meta, TableError> {
     Ok(tables.row(Table::Meta, META)?.unwrap_or_default())
 }
 
 /// What the leader told of a node with its last claim or renewal; `None` where it does not hear it.
-pub fn heard(meta: &Meta, node: u64) -> Option<&Heard> {
+pub fn node_liveness(meta: &Meta, node: u64) -> Option<&Heard> {
     meta.heard.iter().find(|heard| heard.node == node)
 }
 
 /// Outbox entries that the Web Admin has not acknowledged.
-pub fn pending(meta: &Meta) -> u64 {
+pub fn outbox_pending(meta: &Meta) -> u64 {
     meta.outbox_next.saturating_sub(1).saturating_sub(meta.outbox_acked)
 }
 
 /// Devices in the reports: all but those that were not read for too long.
-pub fn reported(meta: &Meta) -> u64 {
+pub fn active_device_count(meta: &Meta) -> u64 {
     meta.devices.saturating_sub(meta.expired)
 }
 
 /// What the settings exclude.
-pub(crate) fn excluded(meta: &Meta) -> Vec<IpNet> {
+pub(crate) fn excluded_prefixes(meta: &Meta) -> Vec<IpNet> {
     meta.exclude.iter().filter_map(|prefix| prefix.parse().ok()).collect()
 }
 
@@ -223,7 +226,7 @@ pub(crate) fn put_meta(tables: &mut Overlay<'_>, meta: &Meta) {
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn members(tables: &(impl Read + ?Sized)) -> Result<Vec<Member>, Fault> {
+pub fn members(tables: &(impl TableRead + ?Sized)) -> Result<Vec<Member>, TableError> {
     tables.all(Table::Members, &[])
 }
 
@@ -231,12 +234,12 @@ pub fn members(tables: &(impl Read + ?Sized)) -> Result<Vec<Member>, Fault> {
 ///
 /// # Errors
 /// When the store fails or the row is damaged.
-pub fn member(tables: &(impl Read + ?Sized), id: NodeId) -> Result<Option<Member>, Fault> {
+pub fn member(tables: &(impl TableRead + ?Sized), id: NodeId) -> Result<Option<Member>, TableError> {
     tables.row(Table::Members, &number_key(id.0))
 }
 
 /// What the audit says under the id of a node that joined.
-pub(crate) fn joined(name: &str) -> String {
+pub(crate) fn join_audit_text(name: &str) -> String {
     format!("node `{name}` joined")
 }
 
@@ -244,16 +247,16 @@ pub(crate) fn joined(name: &str) -> String {
 ///
 /// # Errors
 /// When the store fails or the row is damaged.
-pub fn joined_as(tables: &(impl Read + ?Sized), node: NodeId) -> Result<Option<String>, Fault> {
+pub fn joined_as(tables: &(impl TableRead + ?Sized), node: NodeId) -> Result<Option<String>, TableError> {
     let entry: Option<AuditRow> = tables.row(Table::Audit, &number_key(node.0))?;
-    Ok(entry.filter(|entry| entry.what == joined(&entry.by)).map(|entry| entry.by))
+    Ok(entry.filter(|entry| entry.what == join_audit_text(&entry.by)).map(|entry| entry.by))
 }
 
 /// All units, by id.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn units(tables: &(impl Read + ?Sized)) -> Result<Vec<UnitRow>, Fault> {
+pub fn units(tables: &(impl TableRead + ?Sized)) -> Result<Vec<UnitRow>, TableError> {
     tables.all(Table::Units, &[])
 }
 
@@ -261,7 +264,7 @@ pub fn units(tables: &(impl Read + ?Sized)) -> Result<Vec<UnitRow>, Fault> {
 ///
 /// # Errors
 /// When the store fails or the row is damaged.
-pub fn unit(tables: &(impl Read + ?Sized), id: &UnitId) -> Result<Option<UnitRow>, Fault> {
+pub fn unit(tables: &(impl TableRead + ?Sized), id: &UnitId) -> Result<Option<UnitRow>, TableError> {
     tables.row(Table::Units, id.as_str().as_bytes())
 }
 
@@ -269,7 +272,7 @@ pub fn unit(tables: &(impl Read + ?Sized), id: &UnitId) -> Result<Option<UnitRow
 ///
 /// # Errors
 /// When the store fails or the row is damaged.
-pub fn device(tables: &(impl Read + ?Sized), id: &DeviceId) -> Result<Option<DeviceRow>, Fault> {
+pub fn device(tables: &(impl TableRead + ?Sized), id: &DeviceId) -> Result<Option<DeviceRow>, TableError> {
     tables.row(Table::Devices, id.as_str().as_bytes())
 }
 
@@ -281,15 +284,15 @@ pub fn last_address(device: &DeviceRow) -> &str {
 
 /// What a device is doing, as far as anybody knows: `said` is what it told last.
 pub fn status(device: &DeviceRow, said: Option<Status>) -> Option<Status> {
-    unheard(device).or(said)
+    status_override(device).or(said)
 }
 
 /// What is known of a device whose last word counts no longer: it does not answer, or nobody asks it, because it lives nowhere,
 /// is excluded, or is in no segment that is searched.
-pub(crate) fn unheard(device: &DeviceRow) -> Option<Status> {
+pub(crate) fn status_override(device: &DeviceRow) -> Option<Status> {
     match () {
         () if device.unasked => Some(Status::Unknown),
-        () if device.misses >= OFFLINE_AFTER => Some(Status::Offline),
+        () if device.misses >= OFFLINE_AFTER_MISSES => Some(Status::Offline),
         () if device.address.is_empty() => Some(Status::Unknown),
         () => None,
     }
@@ -299,7 +302,7 @@ pub(crate) fn unheard(device: &DeviceRow) -> Option<Status> {
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn reaches(tables: &(impl Read + ?Sized)) -> Result<Vec<ReachRow>, Fault> {
+pub fn reaches(tables: &(impl TableRead + ?Sized)) -> Result<Vec<ReachRow>, TableError> {
     tables.all(Table::Reach, &[])
 }
 
@@ -307,8 +310,8 @@ pub fn reaches(tables: &(impl Read + ?Sized)) -> Result<Vec<ReachRow>, Fault> {
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn reach_map(tables: &(impl Read + ?Sized)) -> Result<(ReachMap, Links), Fault> {
-    let (mut map, mut links) = (ReachMap::new(), Links::new());
+pub fn reach_map(tables: &(impl TableRead + ?Sized)) -> Result<(ReachMap, SegmentLinks), TableError> {
+    let (mut map, mut links) = (ReachMap::new(), SegmentLinks::new());
     for row in reaches(tables)? {
         let Some(reach) = row.reach else { continue };
         if let Ok(segment) = reach.segment.parse() {
@@ -316,7 +319,12 @@ pub fn reach_map(tables: &(impl Read + ?Sized)) -> Result<(ReachMap, Links), Fau
                 links.entry(segment).or_default().entry(NodeId(row.node)).or_default().push(link);
             }
             let (silent, turned) = (reach.silent, Millis(reach.turned_ms));
-            let way = Reach { hops: reach.hops, reachable: reach.reachable, silent, turned };
+            let way = SegmentReach {
+                hops: reach.hops,
+                reachable: reach.reachable,
+                silent,
+                silent_changed_at: turned,
+            };
             map.entry(segment).or_default().insert(NodeId(row.node), way);
         }
     }
@@ -342,7 +350,7 @@ pub fn segment_key(zone: &str, prefix: &str) -> Vec<u8> {
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn routers(tables: &(impl Read + ?Sized)) -> Result<Vec<RouterRow>, Fault> {
+pub fn routers(tables: &(impl TableRead + ?Sized)) -> Result<Vec<RouterRow>, TableError> {
     tables.all(Table::Routers, &[])
 }
 
@@ -350,7 +358,7 @@ pub fn routers(tables: &(impl Read + ?Sized)) -> Result<Vec<RouterRow>, Fault> {
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn segments(tables: &(impl Read + ?Sized)) -> Result<Vec<SegmentRow>, Fault> {
+pub fn segments(tables: &(impl TableRead + ?Sized)) -> Result<Vec<SegmentRow>, TableError> {
     tables.all(Table::Segments, &[])
 }
 
@@ -358,7 +366,7 @@ pub fn segments(tables: &(impl Read + ?Sized)) -> Result<Vec<SegmentRow>, Fault>
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn scripts(tables: &(impl Read + ?Sized)) -> Result<Vec<ScriptRow>, Fault> {
+pub fn scripts(tables: &(impl TableRead + ?Sized)) -> Result<Vec<ScriptRow>, TableError> {
     tables.all(Table::Scripts, &[])
 }
 
@@ -366,9 +374,9 @@ pub fn scripts(tables: &(impl Read + ?Sized)) -> Result<Vec<ScriptRow>, Fault> {
 ///
 /// # Errors
 /// When the store fails.
-pub fn recorded_through(tables: &(impl Read + ?Sized), node: NodeId) -> Result<u64, Fault> {
+pub fn recorded_through(tables: &(impl TableRead + ?Sized), node: NodeId) -> Result<u64, TableError> {
     let stored = tables.get(Table::Recorded, &number_key(node.0))?;
-    Ok(stored.and_then(|octets| octets.as_ref().try_into().ok()).map_or(0, u64::from_be_bytes))
+    Ok(stored.and_then(|bytes| bytes.as_ref().try_into().ok()).map_or(0, u64::from_be_bytes))
 }
 
 pub(crate) fn put_recorded_through(tables: &mut Overlay<'_>, node: NodeId, seq: u64) {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::store::write_layer::{Layer, Written, merged};
+use crate::store::write_layer::{TableWrites, WriteLayer, merge_range};
 
 /// One table each; the number is the stored name and never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -122,7 +122,7 @@ impl Table {
 
 /// The store below failed or holds what nobody wrote: the node must stop, not guess.
 #[derive(Debug, thiserror::Error)]
-pub enum Fault {
+pub enum TableError {
     /// The disk or the store answered with an error.
     #[error("read table {table:?}: {reason}")]
     Store {
@@ -142,31 +142,31 @@ pub enum Fault {
 }
 
 /// A key with its value.
-pub type Row = (Bytes, Bytes);
+pub type RawRow = (Bytes, Bytes);
 
 /// A row's place.
-pub type Key = (Table, Bytes);
+pub type RowKey = (Table, Bytes);
 
 /// Reads tables. Implementations show one consistent moment.
-pub trait Read {
+pub trait TableRead {
     /// The value under a key.
     ///
     /// # Errors
     /// When the store below fails.
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault>;
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError>;
 
     /// Rows from `from` (included) to `to` (not included; empty: the table's end) in key order, at most `limit`; the caller
     /// goes on behind the last key. A store skips removed rows one by one: who names the end does not pay for those behind it.
     ///
     /// # Errors
     /// When the store below fails.
-    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, Fault>;
+    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError>;
 
     /// As [`Read::between`], to the table's end.
     ///
     /// # Errors
     /// When the store below fails.
-    fn range(&self, table: Table, from: &[u8], limit: usize) -> Result<Vec<Row>, Fault> {
+    fn range(&self, table: Table, from: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
         self.between(table, from, &[], limit)
     }
 
@@ -174,20 +174,20 @@ pub trait Read {
     ///
     /// # Errors
     /// When the store below fails.
-    fn get_many(&self, keys: &[Key]) -> Result<Vec<Option<Bytes>>, Fault> {
+    fn get_many(&self, keys: &[RowKey]) -> Result<Vec<Option<Bytes>>, TableError> {
         keys.iter().map(|(table, key)| self.get(*table, key)).collect()
     }
 }
 
 /// Typed reading on top of [`Read`].
-pub trait ReadExt: Read {
+pub trait TableReadExt: TableRead {
     /// Decodes the row under a key.
     ///
     /// # Errors
     /// When the store fails or the row is damaged.
-    fn row<M: Message + Default>(&self, table: Table, key: &[u8]) -> Result<Option<M>, Fault> {
+    fn row<M: Message + Default>(&self, table: Table, key: &[u8]) -> Result<Option<M>, TableError> {
         self.get(table, key)?
-            .map(|stored| M::decode(stored).map_err(|reason| Fault::Damaged { table, reason }))
+            .map(|stored| M::decode(stored).map_err(|reason| TableError::Damaged { table, reason }))
             .transpose()
     }
 
@@ -200,19 +200,19 @@ pub trait ReadExt: Read {
         table: Table,
         prefix: &[u8],
         mut visit: impl FnMut(&[u8], M) -> bool,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), TableError> {
         /// Rows fetched at a time: bounds memory at about a megabyte of device rows.
         const PAGE: usize = 512;
-        let (mut from, to) = (prefix.to_vec(), behind(prefix));
+        let (mut from, to) = (prefix.to_vec(), prefix_end(prefix));
         loop {
             let page = self.between(table, &from, &to, PAGE)?;
             let full = page.len() == PAGE;
             for (key, stored) in page {
-                let row = M::decode(stored).map_err(|reason| Fault::Damaged { table, reason })?;
+                let row = M::decode(stored).map_err(|reason| TableError::Damaged { table, reason })?;
                 if !visit(&key, row) {
                     return Ok(());
                 }
-                from = after(&key);
+                from = key_after(&key);
             }
             if !full {
                 return Ok(());
@@ -224,7 +224,7 @@ pub trait ReadExt: Read {
     ///
     /// # Errors
     /// When the store fails or a row is damaged.
-    fn all<M: Message + Default>(&self, table: Table, prefix: &[u8]) -> Result<Vec<M>, Fault> {
+    fn all<M: Message + Default>(&self, table: Table, prefix: &[u8]) -> Result<Vec<M>, TableError> {
         let mut rows = Vec::new();
         self.each(table, prefix, |_, row| {
             rows.push(row);
@@ -234,17 +234,17 @@ pub trait ReadExt: Read {
     }
 }
 
-impl<T: Read + ?Sized> ReadExt for T {}
+impl<T: TableRead + ?Sized> TableReadExt for T {}
 
 /// The smallest key behind `key`.
-pub fn after(key: &[u8]) -> Vec<u8> {
+pub fn key_after(key: &[u8]) -> Vec<u8> {
     let mut next = key.to_vec();
     next.push(0);
     next
 }
 
 /// The smallest key behind all that start with `prefix`; empty, which is the table's end, where there is none.
-pub fn behind(prefix: &[u8]) -> Vec<u8> {
+pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if let Some(next) = last.checked_add(1) {
@@ -262,52 +262,52 @@ pub(crate) fn is_before(key: &[u8], to: &[u8]) -> bool {
 
 /// Octets of rows that the base answered and an overlay remembers, keys included: an entry of 500 observations asks for
 /// some 3 MB. Beyond, the base is asked again.
-const REMEMBERED: usize = 16 << 20;
+const MAX_CACHE_BYTES: usize = 16 << 20;
 
 /// Tables that nearly always have next to no rows, and that every new device asks several times: known whole while they
 /// have fewer than [`SMALL`].
-const SMALL_ONES: [Table; 3] = [Table::Decisions, Table::Review, Table::Typed];
-const SMALL: usize = 64;
+const SMALL_TABLES: [Table; 3] = [Table::Decisions, Table::Review, Table::Typed];
+const SMALL_TABLE_ROWS: usize = 64;
 
 /// Uncommitted writes over a base: reads see them, the shell commits them as one batch.
 pub struct Overlay<'a> {
-    base: &'a dyn Read,
-    writes: BTreeMap<Table, Written>,
-    known: RefCell<Known>,
+    base: &'a dyn TableRead,
+    writes: BTreeMap<Table, TableWrites>,
+    cache: RefCell<ReadCache>,
     /// Devices written since [`Overlay::take_devices`], with what was written before; `None`: the base has it.
     devices: BTreeMap<Bytes, Option<Option<Bytes>>>,
 }
 
 /// What the base answered: it does not change under an overlay. Asked by key alone, so the order in the maps is nobody's.
 #[derive(Default)]
-struct Known {
+struct ReadCache {
     rows: BTreeMap<Table, HashMap<Bytes, Option<Bytes>>>,
     /// Tables of [`SMALL_ONES`] that were looked at, all rows; `None` where there are more.
-    whole: BTreeMap<Table, Option<Vec<Row>>>,
-    octets: usize,
+    whole: BTreeMap<Table, Option<Vec<RawRow>>>,
+    bytes: usize,
 }
 
-impl Known {
+impl ReadCache {
     fn row(&self, table: Table, key: &[u8]) -> Option<&Option<Bytes>> {
         self.rows.get(&table)?.get(key)
     }
 
-    fn remember(&mut self, table: Table, key: Bytes, row: Option<Bytes>) {
-        let octets = key.len() + row.as_ref().map_or(0, Bytes::len);
-        if self.octets + octets <= REMEMBERED {
-            self.octets += octets;
+    fn insert(&mut self, table: Table, key: Bytes, row: Option<Bytes>) {
+        let bytes = key.len() + row.as_ref().map_or(0, Bytes::len);
+        if self.bytes + bytes <= MAX_CACHE_BYTES {
+            self.bytes += bytes;
             self.rows.entry(table).or_default().insert(key, row);
         }
     }
 }
 
 /// A row's key with what was under it before.
-pub(crate) type Before = (Bytes, Option<Bytes>);
+pub(crate) type PreviousRow = (Bytes, Option<Bytes>);
 
 impl<'a> Overlay<'a> {
     /// Nothing written yet.
-    pub fn new(base: &'a dyn Read) -> Self {
-        Overlay { base, writes: BTreeMap::new(), known: RefCell::default(), devices: BTreeMap::new() }
+    pub fn new(base: &'a dyn TableRead) -> Self {
+        Overlay { base, writes: BTreeMap::new(), cache: RefCell::default(), devices: BTreeMap::new() }
     }
 
     /// Puts a row.
@@ -334,9 +334,9 @@ impl<'a> Overlay<'a> {
     }
 
     /// Asks the base for rows that will be read, all together. Nothing but time depends on it.
-    pub(crate) fn fetch(&self, mut keys: Vec<Key>) -> Result<(), Fault> {
+    pub(crate) fn prefetch(&self, mut keys: Vec<RowKey>) -> Result<(), TableError> {
         {
-            let known = self.known.borrow();
+            let known = self.cache.borrow();
             keys.retain(|(table, key)| {
                 self.written(*table, key).is_none() && known.row(*table, key).is_none()
             });
@@ -344,15 +344,15 @@ impl<'a> Overlay<'a> {
         keys.sort_unstable();
         keys.dedup();
         let rows = self.base.get_many(&keys)?;
-        let mut known = self.known.borrow_mut();
+        let mut known = self.cache.borrow_mut();
         for ((table, key), row) in keys.into_iter().zip(rows) {
-            known.remember(table, key, row);
+            known.insert(table, key, row);
         }
         Ok(())
     }
 
     /// The devices written since the last call, with their rows before that.
-    pub(crate) fn take_devices(&mut self) -> Result<Vec<Before>, Fault> {
+    pub(crate) fn take_changed_devices(&mut self) -> Result<Vec<PreviousRow>, TableError> {
         let written = std::mem::take(&mut self.devices).into_iter();
         written
             .map(|(key, before)| match before {
@@ -364,36 +364,43 @@ impl<'a> Overlay<'a> {
 
     /// What was written, in table and key order; `None` deletes.
     pub fn into_writes(self) -> impl Iterator<Item = (Table, Bytes, Option<Bytes>)> {
-        let of =
-            |(table, rows): (Table, Written)| rows.into_iter().map(move |(key, value)| (table, key, value));
+        let of = |(table, rows): (Table, TableWrites)| {
+            rows.into_iter().map(move |(key, value)| (table, key, value))
+        };
         self.writes.into_iter().flat_map(of)
     }
 
     /// The same, to be read while the store takes it.
-    pub fn into_layer(self) -> Layer {
-        let devices = self.known.into_inner().rows.remove(&Table::Devices).unwrap_or_default();
-        Layer { writes: self.writes, devices }
+    pub fn into_layer(self) -> WriteLayer {
+        let devices = self.cache.into_inner().rows.remove(&Table::Devices).unwrap_or_default();
+        WriteLayer { writes: self.writes, devices }
     }
 
     fn written(&self, table: Table, key: &[u8]) -> Option<&Option<Bytes>> {
         self.writes.get(&table)?.get(key)
     }
 
-    fn base_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
-        if let Some(known) = self.known.borrow().row(table, key) {
+    fn base_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
+        if let Some(known) = self.cache.borrow().row(table, key) {
             return Ok(known.clone());
         }
-        if let Some(rows) = self.small(table)? {
+        if let Some(rows) = self.small_table_rows(table)? {
             let place = rows.binary_search_by(|(other, _)| (**other).cmp(key));
             return Ok(place.ok().map(|n| rows[n].1.clone()));
         }
         let row = self.base.get(table, key)?;
-        self.known.borrow_mut().remember(table, Bytes::copy_from_slice(key), row.clone());
+        self.cache.borrow_mut().insert(table, Bytes::copy_from_slice(key), row.clone());
         Ok(row)
     }
 
-    fn base_rows(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, Fault> {
-        if let Some(rows) = self.small(table)? {
+    fn base_rows(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+    ) -> Result<Vec<RawRow>, TableError> {
+        if let Some(rows) = self.small_table_rows(table)? {
             let first = rows.partition_point(|(key, _)| **key < *from);
             let rows = rows.iter().skip(first).take_while(|(key, _)| is_before(key, to));
             return Ok(rows.take(limit).cloned().collect());
@@ -402,16 +409,16 @@ impl<'a> Overlay<'a> {
     }
 
     /// All rows of a small table.
-    fn small(&self, table: Table) -> Result<Option<Ref<'_, Vec<Row>>>, Fault> {
-        if !SMALL_ONES.contains(&table) {
+    fn small_table_rows(&self, table: Table) -> Result<Option<Ref<'_, Vec<RawRow>>>, TableError> {
+        if !SMALL_TABLES.contains(&table) {
             return Ok(None);
         }
-        if !self.known.borrow().whole.contains_key(&table) {
-            let rows = self.base.range(table, &[], SMALL)?;
-            let whole = (rows.len() < SMALL).then_some(rows);
-            self.known.borrow_mut().whole.insert(table, whole);
+        if !self.cache.borrow().whole.contains_key(&table) {
+            let rows = self.base.range(table, &[], SMALL_TABLE_ROWS)?;
+            let whole = (rows.len() < SMALL_TABLE_ROWS).then_some(rows);
+            self.cache.borrow_mut().whole.insert(table, whole);
         }
-        Ok(Ref::filter_map(self.known.borrow(), |known| known.whole.get(&table)?.as_ref()).ok())
+        Ok(Ref::filter_map(self.cache.borrow(), |known| known.whole.get(&table)?.as_ref()).ok())
     }
 
     /// How many rows it touches.
@@ -425,19 +432,19 @@ impl<'a> Overlay<'a> {
     }
 }
 
-impl Read for Overlay<'_> {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+impl TableRead for Overlay<'_> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
         match self.written(table, key) {
             Some(written) => Ok(written.clone()),
             None => self.base_row(table, key),
         }
     }
 
-    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, Fault> {
+    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
         let Some(written) = self.writes.get(&table) else {
             return self.base_rows(table, from, to, limit);
         };
-        merged(written, from, to, limit, |from| self.base_rows(table, from, to, limit))
+        merge_range(written, from, to, limit, |from| self.base_rows(table, from, to, limit))
     }
 }
 
@@ -466,12 +473,12 @@ impl MemoryTables {
     }
 }
 
-impl Read for MemoryTables {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+impl TableRead for MemoryTables {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
         Ok(self.0.get(&(table, Bytes::copy_from_slice(key))).cloned())
     }
 
-    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, Fault> {
+    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
         let start = (table, Bytes::copy_from_slice(from));
         let rows =
             self.0.range(start..).take_while(|((other, key), _)| *other == table && is_before(key, to));
@@ -487,7 +494,7 @@ mod tests {
     #[test]
     fn a_prefix_ends_before_the_next_one() {
         for (prefix, end) in [(&b"ab"[..], &b"ac"[..]), (b"a\xff\xff", b"b"), (b"\xff", b""), (b"", b"")] {
-            assert_eq!(behind(prefix), end, "{prefix:?}");
+            assert_eq!(prefix_end(prefix), end, "{prefix:?}");
         }
     }
 

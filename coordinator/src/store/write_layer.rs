@@ -7,20 +7,20 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::store::tables::{Fault, Key, Read, Row, Table, after, is_before};
+use crate::store::tables::{RawRow, RowKey, Table, TableError, TableRead, is_before, key_after};
 
 /// Rows of one table that were written, by key; `None`: removed.
-pub(crate) type Written = BTreeMap<Bytes, Option<Bytes>>;
+pub(crate) type TableWrites = BTreeMap<Bytes, Option<Bytes>>;
 
 /// What one overlay wrote.
 #[derive(Debug, Default)]
-pub struct Layer {
-    pub(crate) writes: BTreeMap<Table, Written>,
+pub struct WriteLayer {
+    pub(crate) writes: BTreeMap<Table, TableWrites>,
     /// Devices as they are below, as far as anybody asked.
     pub(crate) devices: HashMap<Bytes, Option<Bytes>>,
 }
 
-impl Layer {
+impl WriteLayer {
     /// What was written, in table and key order; `None` deletes.
     pub fn rows(&self) -> impl Iterator<Item = (Table, &Bytes, Option<&Bytes>)> {
         self.writes
@@ -29,13 +29,13 @@ impl Layer {
     }
 
     /// A row as it is below, where that is in hand: of devices alone, whose rows are long and change a little.
-    pub fn before(&self, table: Table, key: &[u8]) -> Option<&Bytes> {
+    pub fn previous_row(&self, table: Table, key: &[u8]) -> Option<&Bytes> {
         if table == Table::Devices { self.devices.get(key)?.as_ref() } else { None }
     }
 
     /// These writes over a base that may or may not have them.
-    pub fn over<'a>(&'a self, base: &'a dyn Read) -> Layered<'a> {
-        Layered { layer: self, base }
+    pub fn over<'a>(&'a self, base: &'a dyn TableRead) -> LayeredTables<'a> {
+        LayeredTables { layer: self, base }
     }
 
     fn row(&self, table: Table, key: &[u8]) -> Option<&Option<Bytes>> {
@@ -44,44 +44,44 @@ impl Layer {
 }
 
 /// A [`Layer`] over a base.
-pub struct Layered<'a> {
-    layer: &'a Layer,
-    base: &'a dyn Read,
+pub struct LayeredTables<'a> {
+    layer: &'a WriteLayer,
+    base: &'a dyn TableRead,
 }
 
-impl Read for Layered<'_> {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+impl TableRead for LayeredTables<'_> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
         match self.layer.row(table, key) {
             Some(written) => Ok(written.clone()),
             None => self.base.get(table, key),
         }
     }
 
-    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, Fault> {
+    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
         let base = |from: &[u8]| self.base.between(table, from, to, limit);
         match self.layer.writes.get(&table) {
-            Some(written) => merged(written, from, to, limit, base),
+            Some(written) => merge_range(written, from, to, limit, base),
             None => base(from),
         }
     }
 
-    fn get_many(&self, keys: &[Key]) -> Result<Vec<Option<Bytes>>, Fault> {
+    fn get_many(&self, keys: &[RowKey]) -> Result<Vec<Option<Bytes>>, TableError> {
         let written: Vec<_> = keys.iter().map(|(table, key)| self.layer.row(*table, key)).collect();
         let asked = keys.iter().zip(&written).filter(|(_, written)| written.is_none());
-        let asked: Vec<Key> = asked.map(|(key, _)| key.clone()).collect();
+        let asked: Vec<RowKey> = asked.map(|(key, _)| key.clone()).collect();
         let mut found = self.base.get_many(&asked)?.into_iter();
         Ok(written.into_iter().map(|written| written.cloned().or_else(|| found.next()).flatten()).collect())
     }
 }
 
 /// Rows from `from` to `to`, at most `limit`, as `written` over what `base` answers for at most `limit` rows from a key on.
-pub(crate) fn merged(
-    written: &Written,
+pub(crate) fn merge_range(
+    written: &TableWrites,
     from: &[u8],
     to: &[u8],
     limit: usize,
-    base: impl Fn(&[u8]) -> Result<Vec<Row>, Fault>,
-) -> Result<Vec<Row>, Fault> {
+    base: impl Fn(&[u8]) -> Result<Vec<RawRow>, TableError>,
+) -> Result<Vec<RawRow>, TableError> {
     let written = written.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
     let mut written = written.take_while(|(key, _)| is_before(key, to)).peekable();
     let mut rows = Vec::new();
@@ -90,7 +90,7 @@ pub(crate) fn merged(
         let page = base(&from)?;
         let exhausted = page.len() < limit;
         for (key, value) in page {
-            from = after(&key);
+            from = key_after(&key);
             while let Some((earlier, value)) = written.next_if(|(k, _)| **k < key) {
                 rows.extend(value.clone().map(|value| (earlier.clone(), value)));
             }
@@ -161,7 +161,7 @@ mod tests {
             write(&mut overlay, &under);
             let layer = overlay.into_layer();
             let layered = layer.over(if taken { &after } else { &base });
-            let keys: Vec<Key> = [Table::Units, Table::Review]
+            let keys: Vec<RowKey> = [Table::Units, Table::Review]
                 .into_iter()
                 .flat_map(|table| (0u8..40).map(move |key| (table, Bytes::from(vec![key]))))
                 .collect();
@@ -170,11 +170,11 @@ mod tests {
             for told in [false, true] {
                 let mut overlay = Overlay::new(&layered);
                 if told {
-                    overlay.fetch(keys.clone()).unwrap();
+                    overlay.prefetch(keys.clone()).unwrap();
                 }
                 write(&mut overlay, &over);
                 for small in [false, true] {
-                    let rows = |tables: &dyn Read| tables.range(table(small), &[from], limit).unwrap();
+                    let rows = |tables: &dyn TableRead| tables.range(table(small), &[from], limit).unwrap();
                     prop_assert_eq!(rows(&overlay), rows(&expected));
                 }
                 prop_assert_eq!(overlay.get_many(&keys).unwrap(), expected.get_many(&keys).unwrap());

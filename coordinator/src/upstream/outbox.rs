@@ -17,22 +17,22 @@ use prost::Message as _;
 use quire_proto::store::{AlertNews, DeviceNews, DeviceRow, Meta, OutboxDay, OutboxEntry, ReadingRow};
 
 use crate::state::events;
-use crate::store::projection::{Dated, Waiting, has_total};
-use crate::store::rows::hidden;
+use crate::store::projection::{OutboxEntryView, ReadingRowView, has_total};
+use crate::store::rows::is_hidden_address;
 use crate::store::rows::{self, number_key, reading_key};
-use crate::store::tables::{Fault, Overlay, Read, ReadExt as _, Table, after};
+use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _, key_after};
 
 /// Entries that wait for a Web Admin where nobody enrolled at one yet: the oldest go first,
 /// and a Web Admin takes a cluster that it never saw from whichever number it starts with.
-const WAITING_FOR_ENROLMENT: u64 = 50_000;
+const MAX_ENTRIES_BEFORE_ENROLMENT: u64 = 50_000;
 
 /// Newest entries that are all kept: five hours of 10,000 devices read every hour. While the Web Admin is away for longer, each
 /// device adds one entry a day: of 10,000 devices and 30 days that holds 200 MB of readings, of 0.7 KB each, and not 5 GB.
-pub(crate) const WHOLE: u64 = 50_000;
+pub(crate) const UNCOMPACTED_ENTRIES: u64 = 50_000;
 
 /// Entries of a device's day that stay beside its last one, at most. Another board needs three; a device whose counter jumps back
 /// and forth all day gets these, 8 KB of them, and what it printed between others may be in no bill.
-const BESIDE: u32 = 12;
+const MAX_EXTRA_PER_DAY: u32 = 12;
 
 /// The key of a device's day in [`Table::OutboxDays`].
 fn day_key(device: &[u8], at_ms: u64) -> Vec<u8> {
@@ -42,12 +42,12 @@ fn day_key(device: &[u8], at_ms: u64) -> Vec<u8> {
 }
 
 /// The number of the next entry.
-pub(crate) fn next(meta: &Meta) -> u64 {
+pub(crate) fn next_seq(meta: &Meta) -> u64 {
     meta.outbox_next.max(1)
 }
 
 /// Appends a reading that the history has under [`next`]'s number.
-pub(crate) fn refer(
+pub(crate) fn append_reference(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     reading: &ReadingRow,
@@ -63,30 +63,30 @@ pub(crate) fn refer(
 }
 
 /// Appends a copy of a reading.
-pub(crate) fn put(
+pub(crate) fn append_copy(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     row: ReadingRow,
     zone: &str,
     first_seen_ms: u64,
 ) {
-    let (seq, uncounted, zone) = (next(meta), !has_total(&row.reading), zone.to_owned());
-    let row = Some(bare(row));
+    let (seq, uncounted, zone) = (next_seq(meta), !has_total(&row.reading), zone.to_owned());
+    let row = Some(strip_history_fields(row));
     append(tables, meta, &OutboxEntry { seq, row, zone, first_seen_ms, uncounted, ..OutboxEntry::default() });
 }
 
 /// A reading without what the history alone has of it.
-fn bare(row: ReadingRow) -> ReadingRow {
+fn strip_history_fields(row: ReadingRow) -> ReadingRow {
     ReadingRow { replaces: Bytes::new(), outbox_seq: 0, ..row }
 }
 
 /// Whether an entry for a reading of the history waits.
-pub(crate) fn waits(tables: &Overlay<'_>, reading: &Dated) -> Result<bool, Fault> {
+pub(crate) fn is_pending(tables: &Overlay<'_>, reading: &ReadingRowView) -> Result<bool, TableError> {
     Ok(reading.outbox_seq > 0 && tables.get(Table::Outbox, &number_key(reading.outbox_seq))?.is_some())
 }
 
 /// A reading is about to leave the history, or to change there: an entry that reads it there gets a copy.
-pub(crate) fn keep(tables: &mut Overlay<'_>, reading: &ReadingRow) -> Result<(), Fault> {
+pub(crate) fn inline_reading(tables: &mut Overlay<'_>, reading: &ReadingRow) -> Result<(), TableError> {
     if reading.outbox_seq == 0 {
         return Ok(());
     }
@@ -95,17 +95,20 @@ pub(crate) fn keep(tables: &mut Overlay<'_>, reading: &ReadingRow) -> Result<(),
     let reads_it =
         |entry: &OutboxEntry| entry.in_history && entry.row.as_ref().is_some_and(|row| row.id == reading.id);
     if let Some(entry) = entry.filter(reads_it) {
-        let row = Some(bare(reading.clone()));
+        let row = Some(strip_history_fields(reading.clone()));
         tables.put(Table::Outbox, &key, &OutboxEntry { row, in_history: false, ..entry });
     }
     Ok(())
 }
 
 /// An entry with all that it says; `None` where nobody knows that any more.
-fn whole(tables: &(impl Read + ?Sized), entry: OutboxEntry) -> Result<Option<OutboxEntry>, Fault> {
+fn resolve_reference(
+    tables: &(impl TableRead + ?Sized),
+    entry: OutboxEntry,
+) -> Result<Option<OutboxEntry>, TableError> {
     let Some(row) = entry.row.as_ref().filter(|_| entry.in_history) else { return Ok(Some(entry)) };
     let row: Option<ReadingRow> = tables.row(Table::Readings, &reading_key(row.at_ms, &row.id))?;
-    Ok(row.map(|row| OutboxEntry { row: Some(bare(row)), in_history: false, ..entry }))
+    Ok(row.map(|row| OutboxEntry { row: Some(strip_history_fields(row)), in_history: false, ..entry }))
 }
 
 /// What is to be sent from a number on, at most so many entries: their numbers, and what crosses the wire. Those that are left
@@ -113,10 +116,14 @@ fn whole(tables: &(impl Read + ?Sized), entry: OutboxEntry) -> Result<Option<Out
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn waiting(tables: &(impl Read + ?Sized), from: u64, most: usize) -> Result<Vec<(u64, Bytes)>, Fault> {
+pub fn pending_entries(
+    tables: &(impl TableRead + ?Sized),
+    from: u64,
+    most: usize,
+) -> Result<Vec<(u64, Bytes)>, TableError> {
     let (meta, mut entries) = (rows::meta(tables)?, Vec::new());
     for (_, stored) in tables.range(Table::Outbox, &number_key(from), most)? {
-        if let Some(entry) = whole(tables, decode(stored)?)?
+        if let Some(entry) = resolve_reference(tables, decode(stored)?)?
             && !is_hidden(tables, &meta, &entry)?
         {
             let entry = OutboxEntry { uncounted: false, turn: false, ..entry };
@@ -126,50 +133,54 @@ pub fn waiting(tables: &(impl Read + ?Sized), from: u64, most: usize) -> Result<
     Ok(entries)
 }
 
-fn is_hidden(tables: &(impl Read + ?Sized), meta: &Meta, entry: &OutboxEntry) -> Result<bool, Fault> {
+fn is_hidden(
+    tables: &(impl TableRead + ?Sized),
+    meta: &Meta,
+    entry: &OutboxEntry,
+) -> Result<bool, TableError> {
     if let Some(alert) = &entry.alert {
         let device: Option<DeviceRow> = tables.row(Table::Devices, alert.device.as_bytes())?;
         return Ok(device.is_some_and(|device| events::is_hidden(meta, &device)));
     }
     let read = entry.row.as_ref().map(|row| &row.address);
     let told = entry.news.as_ref().filter(|news| !news.gone).map(|news| &news.address);
-    Ok(read.or(told).is_some_and(|address| hidden(meta, address)))
+    Ok(read.or(told).is_some_and(|address| is_hidden_address(meta, address)))
 }
 
 /// Appends what the Web Admin is to learn of a device, in place of the entry `before` of the same one where that still
 /// waits (0: none); answers its number. No other entry stands for it.
-pub(crate) fn tell(
+pub(crate) fn append_device_update(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     news: DeviceNews,
     before: u64,
-) -> Result<u64, Fault> {
-    take_back(tables, before, |entry| entry.news.is_some_and(|other| other.device == news.device))?;
-    let seq = next(meta);
+) -> Result<u64, TableError> {
+    remove_superseded(tables, before, |entry| entry.news.is_some_and(|other| other.device == news.device))?;
+    let seq = next_seq(meta);
     append(tables, meta, &OutboxEntry { seq, news: Some(news), ..OutboxEntry::default() });
     Ok(seq)
 }
 
 /// Appends what the Web Admin is to learn of an alert, in place of the entry `before` of the same one where that still
 /// waits; answers its number.
-pub(crate) fn tell_alert(
+pub(crate) fn append_alert_update(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     alert: AlertNews,
     before: u64,
-) -> Result<u64, Fault> {
-    take_back(tables, before, |entry| entry.alert.is_some_and(|other| other.id == alert.id))?;
-    let seq = next(meta);
+) -> Result<u64, TableError> {
+    remove_superseded(tables, before, |entry| entry.alert.is_some_and(|other| other.id == alert.id))?;
+    let seq = next_seq(meta);
     append(tables, meta, &OutboxEntry { seq, alert: Some(alert), ..OutboxEntry::default() });
     Ok(seq)
 }
 
 /// Removes an entry that still waits, if it is the one that is meant: after a recovery another one may have its number.
-fn take_back(
+fn remove_superseded(
     tables: &mut Overlay<'_>,
     seq: u64,
     is_meant: impl FnOnce(OutboxEntry) -> bool,
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     if let Some(stored) = tables.get(Table::Outbox, &number_key(seq))?
         && is_meant(decode(stored)?)
     {
@@ -182,7 +193,7 @@ fn append(tables: &mut Overlay<'_>, meta: &mut Meta, entry: &OutboxEntry) {
     tables.put(Table::Outbox, &number_key(entry.seq), entry);
     meta.outbox_next = entry.seq + 1;
     let never_enrolled = meta.upstream.is_none() && !meta.was_enrolled;
-    if never_enrolled && entry.seq - meta.outbox_acked > WAITING_FOR_ENROLMENT {
+    if never_enrolled && entry.seq - meta.outbox_acked > MAX_ENTRIES_BEFORE_ENROLMENT {
         // Too few wait for any to be thinned out: there are no days to be forgotten.
         meta.outbox_acked += 1;
         tables.delete(Table::Outbox, &number_key(meta.outbox_acked));
@@ -190,17 +201,21 @@ fn append(tables: &mut Overlay<'_>, meta: &mut Meta, entry: &OutboxEntry) {
 }
 
 /// Forgets everything through a number.
-pub(crate) fn trim(tables: &mut Overlay<'_>, meta: &mut Meta, through: u64) -> Result<(), Fault> {
+pub(crate) fn trim(tables: &mut Overlay<'_>, meta: &mut Meta, through: u64) -> Result<(), TableError> {
     /// Entries looked at together.
     const PAGE: usize = 512;
     let thinned = through.min(meta.outbox_compacted);
     let (mut from, to) = (number_key(meta.outbox_acked + 1).to_vec(), number_key(thinned + 1));
     while from[..] < to[..] {
         let page = tables.between(Table::Outbox, &from, &to, PAGE)?;
-        from = page.last().filter(|_| page.len() == PAGE).map_or_else(|| to.to_vec(), |(key, _)| after(key));
-        let going = page.into_iter().map(|(_, stored)| glimpse(stored)).collect::<Result<Vec<_>, Fault>>()?;
+        from =
+            page.last().filter(|_| page.len() == PAGE).map_or_else(|| to.to_vec(), |(key, _)| key_after(key));
+        let going = page
+            .into_iter()
+            .map(|(_, stored)| decode_view(stored))
+            .collect::<Result<Vec<_>, TableError>>()?;
         let days = going.iter().filter_map(|entry| entry.row.as_ref().map(day_of));
-        tables.fetch(days.map(|day| (Table::OutboxDays, Bytes::from(day))).collect())?;
+        tables.prefetch(days.map(|day| (Table::OutboxDays, Bytes::from(day))).collect())?;
         for entry in &going {
             remove(tables, entry)?;
         }
@@ -213,29 +228,29 @@ pub(crate) fn trim(tables: &mut Overlay<'_>, meta: &mut Meta, through: u64) -> R
     Ok(())
 }
 
-fn day_of(row: &Dated) -> Vec<u8> {
+fn day_of(row: &ReadingRowView) -> Vec<u8> {
     day_key(row.device.as_bytes(), row.at_ms)
 }
 
 /// Entries that one entry of the log numbers anew: with their readings some 7 MB. A month without the Web Admin leaves three
 /// million of 100,000 devices.
-pub(crate) const RENUMBERED: usize = 10_000;
+pub(crate) const RENUMBER_BATCH: usize = 10_000;
 
 /// Numbers what waits from `base` on, in its order and without gaps; false where more is left for another call, before which
 /// nothing else may happen. Meanwhile `outbox_acked` is the last old number that went, and `outbox_compacted` the last new one.
-pub(crate) fn renumber(tables: &mut Overlay<'_>, meta: &mut Meta, base: u64) -> Result<bool, Fault> {
+pub(crate) fn renumber(tables: &mut Overlay<'_>, meta: &mut Meta, base: u64) -> Result<bool, TableError> {
     let from = if meta.outbox_compacted < base { 0 } else { meta.outbox_acked + 1 };
     let mut next = base.max(meta.outbox_compacted + 1);
-    let page = tables.between(Table::Outbox, &number_key(from), &number_key(base), RENUMBERED)?;
-    let last = page.get(RENUMBERED - 1).map(|(key, _)| number(key));
+    let page = tables.between(Table::Outbox, &number_key(from), &number_key(base), RENUMBER_BATCH)?;
+    let last = page.get(RENUMBER_BATCH - 1).map(|(key, _)| seq_from_key(key));
     for (key, stored) in page {
         tables.delete(Table::Outbox, &key);
         // They are thinned out anew.
-        if let Some(row) = glimpse(stored.clone())?.row {
+        if let Some(row) = decode_view(stored.clone())?.row {
             tables.delete(Table::OutboxDays, &day_of(&row));
         }
         // The history knows the numbers that were.
-        let Some(entry) = whole(tables, decode(stored)?)? else { continue };
+        let Some(entry) = resolve_reference(tables, decode(stored)?)? else { continue };
         tables.put(Table::Outbox, &number_key(next), &OutboxEntry { seq: next, ..entry });
         next += 1;
     }
@@ -251,20 +266,20 @@ pub(crate) fn renumber(tables: &mut Overlay<'_>, meta: &mut Meta, base: u64) -> 
     Ok(true)
 }
 
-fn number(key: &[u8]) -> u64 {
+fn seq_from_key(key: &[u8]) -> u64 {
     key.try_into().map_or(0, u64::from_be_bytes)
 }
 
-fn decode(stored: Bytes) -> Result<OutboxEntry, Fault> {
-    OutboxEntry::decode(stored).map_err(|reason| Fault::Damaged { table: Table::Outbox, reason })
+fn decode(stored: Bytes) -> Result<OutboxEntry, TableError> {
+    OutboxEntry::decode(stored).map_err(|reason| TableError::Damaged { table: Table::Outbox, reason })
 }
 
-fn glimpse(stored: Bytes) -> Result<Waiting, Fault> {
-    Waiting::decode(stored).map_err(|reason| Fault::Damaged { table: Table::Outbox, reason })
+fn decode_view(stored: Bytes) -> Result<OutboxEntryView, TableError> {
+    OutboxEntryView::decode(stored).map_err(|reason| TableError::Damaged { table: Table::Outbox, reason })
 }
 
 /// Removes an entry, and what says that it is its day's last.
-fn remove(tables: &mut Overlay<'_>, entry: &Waiting) -> Result<(), Fault> {
+fn remove(tables: &mut Overlay<'_>, entry: &OutboxEntryView) -> Result<(), TableError> {
     tables.delete(Table::Outbox, &number_key(entry.seq));
     let Some(day) = entry.row.as_ref().map(day_of) else { return Ok(()) };
     let last: Option<OutboxDay> = tables.row(Table::OutboxDays, &day)?;
@@ -281,26 +296,26 @@ pub(crate) fn compact(
     meta: &mut Meta,
     came_in: usize,
     whole: u64,
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     let mut through = meta.outbox_compacted.max(meta.outbox_acked);
     let newest = meta.outbox_next.saturating_sub(1);
     if newest.saturating_sub(through) <= whole {
         return Ok(());
     }
     for (key, stored) in tables.range(Table::Outbox, &number_key(through + 1), 2 * came_in + 8)? {
-        let seq = number(&key);
+        let seq = seq_from_key(&key);
         if newest - seq < whole {
             break;
         }
         through = seq;
-        thin(tables, &glimpse(stored)?)?;
+        compact_entry(tables, &decode_view(stored)?)?;
     }
     meta.outbox_compacted = through;
     Ok(())
 }
 
 /// Leaves one entry of a device's day, this one or the one that was left before; or both, where a counter took a turn.
-fn thin(tables: &mut Overlay<'_>, entry: &Waiting) -> Result<(), Fault> {
+fn compact_entry(tables: &mut Overlay<'_>, entry: &OutboxEntryView) -> Result<(), TableError> {
     let Some(row) = &entry.row else { return Ok(()) };
     let (seq, uncounted, turn) = (entry.seq, entry.uncounted, entry.turn);
     let (day, this) = (day_of(row), OutboxDay { seq, at_ms: row.at_ms, uncounted, turn, beside: 0 });
@@ -310,7 +325,7 @@ fn thin(tables: &mut Overlay<'_>, entry: &Waiting) -> Result<(), Fault> {
     };
     let rank = |one: &OutboxDay| (!one.uncounted, one.at_ms);
     let goes_on = rank(&last) <= rank(&this);
-    let both = (turn || (goes_on && last.turn)) && last.beside < BESIDE;
+    let both = (turn || (goes_on && last.turn)) && last.beside < MAX_EXTRA_PER_DAY;
     let beside = last.beside + u32::from(both);
     let (other, left) = if goes_on { (last.seq, this) } else { (seq, last) };
     if !both {
@@ -345,7 +360,7 @@ mod tests {
             tables.change(|tables| {
                 for device in 0..10 {
                     let row = reading(hour * 10 + u64::from(device), device, hour * 3_600_000);
-                    put(tables, &mut meta, row, "hq", 1);
+                    append_copy(tables, &mut meta, row, "hq", 1);
                 }
                 compact(tables, &mut meta, 10, 100).unwrap();
             });
@@ -364,15 +379,15 @@ mod tests {
         let mut tables = MemoryTables::default();
         let mut meta = Meta { upstream: Some(Enroll::default()), ..Meta::default() };
         tables.change(|tables| {
-            put(tables, &mut meta, reading(1, 1, 1), "hq", 1);
+            append_copy(tables, &mut meta, reading(1, 1, 1), "hq", 1);
             rows::put_meta(tables, &meta);
             let recover = Recover { base: 100, keep: Some(Member::default()), ..Recover::default() };
             crate::raft::recover::apply(tables, 1, 1, &recover).unwrap();
             meta = rows::meta(tables).unwrap();
             assert!(meta.upstream.is_none());
             // As many came in since, and later ones stood for them.
-            meta.outbox_next += WAITING_FOR_ENROLMENT;
-            put(tables, &mut meta, reading(2, 2, 2), "hq", 1);
+            meta.outbox_next += MAX_ENTRIES_BEFORE_ENROLMENT;
+            append_copy(tables, &mut meta, reading(2, 2, 2), "hq", 1);
         });
         let ids: Vec<_> = entries(&tables).into_iter().filter_map(|entry| Some(entry.row?.id)).collect();
         assert_eq!(ids, ["r-1", "r-2"]);
@@ -390,7 +405,7 @@ mod tests {
         tables.change(|tables| {
             for (n, total) in (0..).zip([None, Some(7), Some(8), None, Some(0)]) {
                 let row = ReadingRow { reading: telling(total), ..reading(n, 1, n * 3_600_000) };
-                put(tables, &mut meta, row, "hq", 1);
+                append_copy(tables, &mut meta, row, "hq", 1);
             }
             renumber(tables, &mut meta, 100).unwrap();
             compact(tables, &mut meta, 5, 0).unwrap();
@@ -418,7 +433,7 @@ mod tests {
                     *best = (row.at_ms, row.id.clone());
                 }
                 tables.change(|tables| {
-                    put(tables, &mut meta, row, "hq", 1);
+                    append_copy(tables, &mut meta, row, "hq", 1);
                     compact(tables, &mut meta, 1, whole).unwrap();
                 });
                 if act < 3 {

@@ -19,18 +19,18 @@ use quire_proto::id::Millis;
 /// Entries in one batch. With a row of about 1 KB that is [`MAX_BATCH_OCTETS`].
 pub const MAX_BATCH_ENTRIES: u64 = 500;
 /// Octets in one batch: an eighth of gRPC's usual limit of 4 MiB for a message.
-pub const MAX_BATCH_OCTETS: usize = 512 * 1024;
+pub const MAX_BATCH_BYTES: usize = 512 * 1024;
 /// Batches without a receipt: 4 x 512 KiB = 2 MiB in memory at the most, and at 100 ms round trip
 /// 4 x 500 / 0.1 s = 20,000 entries a second. At the bound nothing is fetched until a receipt comes.
 pub const MAX_IN_FLIGHT: usize = 4;
 /// Milliseconds without a receipt after which the link counts as dead: longer than the server gives its database, and than a batch
 /// waits behind the parts of a bundle on a thin line. What is given up is sent again whole, and would take as long again. A
 /// host that is gone is found by the connection's keep-alive.
-pub const RECEIPT_WITHIN_MS: u64 = 330_000;
+pub const RECEIPT_TIMEOUT_MS: u64 = 330_000;
 
 /// What the server said cannot be: the link must close and a human must look.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadServer {
+pub enum WindowError {
     /// It lost entries whose storing it had confirmed (restored from a backup?); they are trimmed here.
     #[error("the server has entries through {through} only, but confirmed them through {acked} earlier")]
     Behind {
@@ -54,7 +54,7 @@ pub enum BadServer {
 
 /// A range of the outbox to fetch and send as one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fetch {
+pub struct BatchRange {
     /// The first entry.
     pub from: u64,
     /// The last entry; fewer where [`MAX_BATCH_OCTETS`] is reached, but always one.
@@ -63,7 +63,7 @@ pub struct Fetch {
 
 /// The state of one stream.
 #[derive(Clone, Debug)]
-pub struct Window {
+pub struct SendWindow {
     /// The last entry that exists.
     appended: u64,
     /// The last entry whose ack is committed or was handed out by `take_ack`.
@@ -77,11 +77,11 @@ pub struct Window {
     in_flight: VecDeque<(u64, Millis)>,
 }
 
-impl Window {
+impl SendWindow {
     /// A stream whose first entry without a committed ack is `next_after_acked` (the first one is 1).
     pub fn new(next_after_acked: u64) -> Self {
         let acked = next_after_acked.saturating_sub(1);
-        Window {
+        SendWindow {
             appended: acked,
             acked,
             received: acked,
@@ -100,18 +100,21 @@ impl Window {
     ///
     /// # Errors
     /// When it lost some.
-    pub fn handle_welcome(&mut self, through: u64) -> Result<(), BadServer> {
+    pub fn handle_welcome(&mut self, through: u64) -> Result<(), WindowError> {
         if through < self.acked {
-            return Err(BadServer::Behind { through, acked: self.acked });
+            return Err(WindowError::Behind { through, acked: self.acked });
         }
         self.welcomed = true;
         Ok(())
     }
 
     /// What to fetch and send now, if anything; the same answer until `handle_sent`.
-    pub fn wants(&self) -> Option<Fetch> {
+    pub fn next_batch(&self) -> Option<BatchRange> {
         let room = self.welcomed && self.in_flight.len() < MAX_IN_FLIGHT && self.next <= self.appended;
-        room.then(|| Fetch { from: self.next, through: self.appended.min(self.next + MAX_BATCH_ENTRIES - 1) })
+        room.then(|| BatchRange {
+            from: self.next,
+            through: self.appended.min(self.next + MAX_BATCH_ENTRIES - 1),
+        })
     }
 
     /// True when the server was sent every entry that exists.
@@ -131,15 +134,15 @@ impl Window {
     ///
     /// # Errors
     /// When it went back, or names what was not sent.
-    pub fn handle_received(&mut self, through: u64) -> Result<(), BadServer> {
+    pub fn handle_received(&mut self, through: u64) -> Result<(), WindowError> {
         if !self.welcomed {
-            return Err(BadServer::NoWelcome);
+            return Err(WindowError::NoWelcome);
         }
         if through < self.received {
-            return Err(BadServer::Behind { through, acked: self.received });
+            return Err(WindowError::Behind { through, acked: self.received });
         }
         if through >= self.next {
-            return Err(BadServer::Ahead { through, sent: self.next - 1 });
+            return Err(WindowError::Ahead { through, sent: self.next - 1 });
         }
         self.received = through;
         while self.in_flight.front().is_some_and(|(last, _)| *last <= through) {
@@ -169,7 +172,7 @@ impl Window {
 
     /// When the link counts as dead if no receipt comes; `None` while nothing is in flight.
     pub fn poll_timeout(&self) -> Option<Millis> {
-        self.in_flight.front().map(|(_, sent_at)| Millis(sent_at.0.saturating_add(RECEIPT_WITHIN_MS)))
+        self.in_flight.front().map(|(_, sent_at)| Millis(sent_at.0.saturating_add(RECEIPT_TIMEOUT_MS)))
     }
 
     /// True when a receipt is overdue: close the link and dial again.
@@ -186,8 +189,8 @@ mod tests {
 
     const NOW: Millis = Millis(1_000);
 
-    fn window(next: u64, appended: u64, has: u64) -> Window {
-        let mut window = Window::new(next);
+    fn window(next: u64, appended: u64, has: u64) -> SendWindow {
+        let mut window = SendWindow::new(next);
         window.handle_appended(appended);
         window.handle_welcome(has).unwrap();
         window
@@ -196,7 +199,10 @@ mod tests {
     #[test]
     fn a_new_leader_sends_again_what_the_last_one_did_not_live_to_commit() {
         let mut window = window(11, 30, 25);
-        assert_eq!((window.wants(), window.take_ack()), (Some(Fetch { from: 11, through: 30 }), None));
+        assert_eq!(
+            (window.next_batch(), window.take_ack()),
+            (Some(BatchRange { from: 11, through: 30 }), None)
+        );
         window.handle_sent(29, NOW);
         assert!(!window.has_sent_all());
         window.handle_sent(30, NOW);
@@ -209,12 +215,15 @@ mod tests {
     #[test]
     fn after_a_rollback_nothing_counts_as_sent_that_was_not() {
         let mut early = window(501, 500, 1_000);
-        assert_eq!((early.wants(), early.take_ack()), (None, None));
+        assert_eq!((early.next_batch(), early.take_ack()), (None, None));
         early.handle_appended(501);
-        assert_eq!(early.wants(), Some(Fetch { from: 501, through: 501 }));
+        assert_eq!(early.next_batch(), Some(BatchRange { from: 501, through: 501 }));
         // One that found its way only when it had made more than that again.
         let mut late = window(501, 1_200, 1_000);
-        assert_eq!((late.wants(), late.take_ack()), (Some(Fetch { from: 501, through: 1_000 }), None));
+        assert_eq!(
+            (late.next_batch(), late.take_ack()),
+            (Some(BatchRange { from: 501, through: 1_000 }), None)
+        );
         late.handle_sent(1_000, NOW);
         assert_eq!(late.take_ack(), None);
         late.handle_received(700).unwrap();
@@ -225,12 +234,12 @@ mod tests {
     fn at_most_four_batches_wait_for_receipts() {
         let mut window = window(1, 10_000, 0);
         for _ in 0..MAX_IN_FLIGHT {
-            let fetch = window.wants().unwrap();
+            let fetch = window.next_batch().unwrap();
             window.handle_sent(fetch.through, NOW);
         }
-        assert_eq!(window.wants(), None);
+        assert_eq!(window.next_batch(), None);
         window.handle_received(500).unwrap();
-        assert_eq!(window.wants(), Some(Fetch { from: 2_001, through: 2_500 }));
+        assert_eq!(window.next_batch(), Some(BatchRange { from: 2_001, through: 2_500 }));
         window.handle_received(1_750).unwrap();
         assert_eq!(window.take_ack(), Some(1_750), "receipts are coalesced");
         window.handle_ack_failed(0);
@@ -239,17 +248,17 @@ mod tests {
 
     #[test]
     fn a_server_that_cannot_be_right_is_refused() {
-        let mut fresh = Window::new(11);
+        let mut fresh = SendWindow::new(11);
         fresh.handle_appended(20);
-        assert_eq!(fresh.handle_received(10), Err(BadServer::NoWelcome));
-        assert_eq!(fresh.wants(), None, "nothing goes out before the welcome");
-        assert_eq!(fresh.handle_welcome(9), Err(BadServer::Behind { through: 9, acked: 10 }));
+        assert_eq!(fresh.handle_received(10), Err(WindowError::NoWelcome));
+        assert_eq!(fresh.next_batch(), None, "nothing goes out before the welcome");
+        assert_eq!(fresh.handle_welcome(9), Err(WindowError::Behind { through: 9, acked: 10 }));
         let mut window = window(11, 20, 15);
-        assert_eq!(window.handle_received(11), Err(BadServer::Ahead { through: 11, sent: 10 }));
+        assert_eq!(window.handle_received(11), Err(WindowError::Ahead { through: 11, sent: 10 }));
         window.handle_sent(15, NOW);
         window.handle_received(15).unwrap();
-        assert_eq!(window.handle_received(16), Err(BadServer::Ahead { through: 16, sent: 15 }));
-        assert_eq!(window.handle_received(14), Err(BadServer::Behind { through: 14, acked: 15 }));
+        assert_eq!(window.handle_received(16), Err(WindowError::Ahead { through: 16, sent: 15 }));
+        assert_eq!(window.handle_received(14), Err(WindowError::Behind { through: 14, acked: 15 }));
     }
 
     #[test]
@@ -258,7 +267,7 @@ mod tests {
         assert_eq!(window.poll_timeout(), None);
         window.handle_sent(10, NOW);
         assert!(!window.is_stalled(NOW));
-        assert!(window.is_stalled(Millis(NOW.0 + RECEIPT_WITHIN_MS)));
+        assert!(window.is_stalled(Millis(NOW.0 + RECEIPT_TIMEOUT_MS)));
         window.handle_received(10).unwrap();
         assert_eq!(window.poll_timeout(), None);
     }
@@ -269,20 +278,20 @@ mod tests {
         #[test]
         fn every_entry_arrives_once(steps in prop::collection::vec((0..6, 1u64..700), 0..120)) {
             let (mut appended, mut acked, mut stored) = (0u64, 0u64, BTreeSet::new());
-            let mut stream = Window::new(1);
-            let mut wire: VecDeque<Fetch> = VecDeque::new();
+            let mut stream = SendWindow::new(1);
+            let mut wire: VecDeque<BatchRange> = VecDeque::new();
             let mut welcome = true;
             for (step, amount) in steps {
                 if std::mem::take(&mut welcome) {
-                    stream = Window::new(acked + 1);
+                    stream = SendWindow::new(acked + 1);
                     stream.handle_appended(appended);
                     wire.clear();
                     prop_assert_eq!(stream.handle_welcome(stored.len() as u64), Ok(()));
                 }
                 match step {
                     0 => { appended += amount; stream.handle_appended(appended); }
-                    1 | 2 => if let Some(fetch) = stream.wants() {
-                        let sent = Fetch { through: fetch.through.min(fetch.from + amount), ..fetch };
+                    1 | 2 => if let Some(fetch) = stream.next_batch() {
+                        let sent = BatchRange { through: fetch.through.min(fetch.from + amount), ..fetch };
                         wire.push_back(sent);
                         stream.handle_sent(sent.through, NOW);
                     },

@@ -5,17 +5,20 @@ use std::net::IpAddr;
 use quire_proto::convert;
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Reading, Via};
-use quire_snmp::fuzz_input::Dice;
-use quire_snmp::{Request, Response, Value, VarBind};
+use quire_snmp::fuzz_input::FuzzInput;
+use quire_snmp::{SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
-use crate::judge;
+use crate::classify_probe;
 use crate::merge;
-use crate::read::answers::Answers;
+use crate::read::answers::SnmpAnswers;
 use crate::read::walk::Walk;
 use crate::script::Recording;
-use crate::web::ews::{Draft, READERS, Sheet};
+use crate::web::ews::{EwsPage, PARSERS, ReadingBuilder};
 use crate::web::ipp;
-use crate::{MAX_REQUESTS, MAX_ROUTER_REQUESTS, Miss, Place, Read, RouterRead, device_json, probe_oids};
+use crate::{
+    DeviceListingInfo, DeviceRead, MAX_REQUESTS, MAX_ROUTER_REQUESTS, RequestMiss, RouterRead, device_json,
+    probe_oids,
+};
 
 pub use crate::script::fuzz::{documents, path, script};
 pub use crate::web::http::fuzz::{gate, headers};
@@ -30,7 +33,7 @@ fn check(reading: &Reading) {
     for source in reading.sources.values() {
         assert!(!source.is_empty(), "a value without a source");
     }
-    let json = device_json(&Place::default(), reading);
+    let json = device_json(&DeviceListingInfo::default(), reading);
     assert!(json.is_object());
     merge(reading.clone(), reading.clone(), Reading::default());
 }
@@ -40,10 +43,10 @@ fn via(octet: u8) -> Via {
 }
 
 /// Reads a device twice, the second time with what the first taught, and as if it were a router.
-fn read(via: Via, mut answer: impl FnMut(&Request) -> Result<Response, Miss>) {
+fn read(via: Via, mut answer: impl FnMut(&SnmpRequest) -> Result<SnmpResponse, RequestMiss>) {
     let mut plan = None;
     for _ in 0..2 {
-        let mut read = Read::new(via, plan.take());
+        let mut read = DeviceRead::new(via, plan.take());
         let mut asked = 0;
         while let Some(request) = read.poll_request() {
             asked += 1;
@@ -66,17 +69,17 @@ fn read(via: Via, mut answer: impl FnMut(&Request) -> Result<Response, Miss>) {
 
 /// The lines of a recording, after one octet of manners: read as a printer and as a router.
 pub fn recording(data: &[u8]) {
-    let mut dice = Dice::new(data);
-    let manner = dice.octet();
+    let mut dice = FuzzInput::new(data);
+    let manner = dice.byte();
     let recording = Recording::parse(&String::from_utf8_lossy(dice.rest()));
-    judge(&probe_oids().iter().map(|oid| recording.get(oid)).collect::<Vec<_>>());
+    classify_probe(&probe_oids().iter().map(|oid| recording.get(oid)).collect::<Vec<_>>());
     read(via(manner), |request| {
         let mut response = recording.answer(request);
         match (manner >> 4, request) {
-            (1, Request::GetBulk { .. }) => response.varbinds.clear(),
+            (1, SnmpRequest::GetBulk { .. }) => response.varbinds.clear(),
             (2, _) => response.varbinds.truncate(3),
             (3, _) if response.varbinds.len() > 8 => {
-                response = Response { varbinds: Vec::new(), error_status: 1, error_index: 0 };
+                response = SnmpResponse { varbinds: Vec::new(), error_status: 1, error_index: 0 };
             }
             _ => {}
         }
@@ -86,12 +89,12 @@ pub fn recording(data: &[u8]) {
 
 /// Answers that have no device behind them: names in no order, of no table, with any values.
 pub fn answers(data: &[u8]) {
-    let mut dice = Dice::new(data);
-    let via = via(dice.octet());
+    let mut dice = FuzzInput::new(data);
+    let via = via(dice.byte());
     read(via, |request| answer(&mut dice, request));
     let (once, many) = ([oid(&mut dice, None)], [oid(&mut dice, None), oid(&mut dice, None)]);
-    let mut walk = Walk::new(&once, &many, 64, dice.octet(), via != Via::SnmpV1);
-    let mut heard = Answers::default();
+    let mut walk = Walk::new(&once, &many, 64, dice.byte(), via != Via::SnmpV1);
+    let mut heard = SnmpAnswers::default();
     let mut asked = 0;
     while let Some(request) = walk.request() {
         asked += 1;
@@ -105,11 +108,12 @@ pub fn answers(data: &[u8]) {
     }
 }
 
-fn answer(dice: &mut Dice<'_>, request: &Request) -> Result<Response, Miss> {
-    let (Request::Get(asked) | Request::GetNext(asked) | Request::GetBulk { oids: asked, .. }) = request;
-    match dice.octet() {
-        0 => return Err(Miss::Silent),
-        1 => return Err(Miss::Refused),
+fn answer(dice: &mut FuzzInput<'_>, request: &SnmpRequest) -> Result<SnmpResponse, RequestMiss> {
+    let (SnmpRequest::Get(asked) | SnmpRequest::GetNext(asked) | SnmpRequest::GetBulk { oids: asked, .. }) =
+        request;
+    match dice.byte() {
+        0 => return Err(RequestMiss::Silent),
+        1 => return Err(RequestMiss::Refused),
         _ => {}
     }
     let count = dice.below(40);
@@ -118,39 +122,39 @@ fn answer(dice: &mut Dice<'_>, request: &Request) -> Result<Response, Miss> {
         VarBind { oid: oid(dice, near), value: value(dice) }
     });
     let varbinds = varbinds.collect();
-    let error_status = if dice.octet() < 230 { 0 } else { dice.word() & 0x1f };
-    Ok(Response { varbinds, error_status, error_index: u32::from(dice.octet()) })
+    let error_status = if dice.byte() < 230 { 0 } else { dice.next_u32() & 0x1f };
+    Ok(SnmpResponse { varbinds, error_status, error_index: u32::from(dice.byte()) })
 }
 
-fn oid(dice: &mut Dice<'_>, near: Option<&Oid>) -> Oid {
-    let arcs = |dice: &mut Dice<'_>| -> Vec<u32> {
+fn oid(dice: &mut FuzzInput<'_>, near: Option<&Oid>) -> Oid {
+    let arcs = |dice: &mut FuzzInput<'_>| -> Vec<u32> {
         let count = dice.below(6);
         (0..count)
-            .map(|_| if dice.octet() & 1 == 0 { u32::from(dice.octet()) } else { dice.word() })
+            .map(|_| if dice.byte() & 1 == 0 { u32::from(dice.byte()) } else { dice.next_u32() })
             .collect()
     };
-    match (near, dice.octet() % 4) {
+    match (near, dice.byte() % 4) {
         (Some(near), 0 | 1) => near.child(&arcs(dice)),
         (Some(near), 2) => near.clone(),
         _ => Oid::new(&[&[1, 3, 6, 1], arcs(dice).as_slice()].concat()),
     }
 }
 
-fn value(dice: &mut Dice<'_>) -> Value {
-    match dice.octet() % 12 {
-        0 => Value::Integer(i64::from(dice.word().cast_signed())),
-        1 => Value::Integer(-i64::from(dice.octet() % 4)),
-        2 => Value::Counter32(dice.word()),
-        3 => Value::Gauge32(dice.word()),
-        4 => Value::Counter64(u64::from(dice.word()) << 32 | u64::from(dice.word())),
-        5 => Value::ObjectId(oid(dice, None)),
-        6 => Value::IpAddress(dice.word().into()),
-        7 => Value::TimeTicks(dice.word()),
-        8 => Value::EndOfMibView,
-        9 => Value::NoSuchInstance,
+fn value(dice: &mut FuzzInput<'_>) -> SnmpValue {
+    match dice.byte() % 12 {
+        0 => SnmpValue::Integer(i64::from(dice.next_u32().cast_signed())),
+        1 => SnmpValue::Integer(-i64::from(dice.byte() % 4)),
+        2 => SnmpValue::Counter32(dice.next_u32()),
+        3 => SnmpValue::Gauge32(dice.next_u32()),
+        4 => SnmpValue::Counter64(u64::from(dice.next_u32()) << 32 | u64::from(dice.next_u32())),
+        5 => SnmpValue::ObjectId(oid(dice, None)),
+        6 => SnmpValue::IpAddress(dice.next_u32().into()),
+        7 => SnmpValue::TimeTicks(dice.next_u32()),
+        8 => SnmpValue::EndOfMibView,
+        9 => SnmpValue::NoSuchInstance,
         _ => {
             let length = dice.below(64);
-            Value::OctetString(dice.take(length).to_vec().into())
+            SnmpValue::OctetString(dice.take(length).to_vec().into())
         }
     }
 }
@@ -158,14 +162,14 @@ fn value(dice: &mut Dice<'_>) -> Value {
 /// One text as every page of every family.
 pub fn pages(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
-    for reader in READERS {
+    for reader in PARSERS {
         let sheet = |ask: usize| {
-            let path = reader.asks[ask].paths.first().copied().unwrap_or("/");
-            Sheet { ask, path: path.to_owned(), text: text.to_string() }
+            let path = reader.pages[ask].paths.first().copied().unwrap_or("/");
+            EwsPage { spec_index: ask, path: path.to_owned(), text: text.to_string() }
         };
-        let sheets: Vec<Sheet> = (0..reader.asks.len()).map(sheet).collect();
-        let mut draft = Draft::default();
-        (reader.read)(&sheets, &mut draft);
+        let sheets: Vec<EwsPage> = (0..reader.pages.len()).map(sheet).collect();
+        let mut draft = ReadingBuilder::default();
+        (reader.parse)(&sheets, &mut draft);
         check(&draft.reading);
     }
 }
@@ -178,4 +182,4 @@ pub fn attributes(data: &[u8]) {
 }
 
 /// Where devices of the targets are.
-pub(super) const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 7));
+pub(super) const DEVICE_IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 7));

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 /// What a listing knows about a device beside its reading. Times are RFC 3339.
 #[derive(Clone, Debug, Default)]
-pub struct Place<'a> {
+pub struct DeviceListingInfo<'a> {
     /// The opaque id; one-shot discovery has none.
     pub id: Option<&'a str>,
     /// The address that answered last.
@@ -31,7 +31,7 @@ pub struct Place<'a> {
 }
 
 /// The contract's device object.
-pub fn device_json(place: &Place<'_>, reading: &Reading) -> Value {
+pub fn device_json(place: &DeviceListingInfo<'_>, reading: &Reading) -> Value {
     let mut object = Map::new();
     let mut put = |key: &str, value: Option<Value>| {
         if let Some(value) = value {
@@ -82,18 +82,22 @@ mod tests {
             via: vec![Via::SnmpV2c],
             ..Reading::default()
         };
-        let place = Place { address: Some("127.2.0.7".parse().unwrap()), hops: Some(0), ..Place::default() };
+        let place = DeviceListingInfo {
+            address: Some("127.2.0.7".parse().unwrap()),
+            hops: Some(0),
+            ..DeviceListingInfo::default()
+        };
         let wanted = json!({"address": "127.2.0.7", "hops": 0, "via": ["snmpv2c"], "serial": "S1", "counters": {"total": 7}});
         assert_eq!(device_json(&place, &reading), wanted);
     }
 
     #[test]
     fn keys_stand_in_the_order_of_the_contract() {
-        let place = Place {
+        let place = DeviceListingInfo {
             id: Some("d1"),
             zone: Some("hq"),
             last_seen: Some("2026-01-01T00:00:00Z"),
-            ..Place::default()
+            ..DeviceListingInfo::default()
         };
         let text = serde_json::to_string(&device_json(&place, &Reading::default())).unwrap();
         assert_eq!(text, r#"{"id":"d1","zone":"hq","last_seen":"2026-01-01T00:00:00Z"}"#);

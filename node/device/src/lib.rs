@@ -28,10 +28,12 @@ pub mod responder;
 #[cfg(test)]
 mod tests;
 
-pub use json::{Place, device_json};
-pub use mib::classify::{Verdict, glance, judge, probe_oids};
-pub use read::driver::{Leave, RouterAnswer, read, read_further, read_router, shut, via};
-pub use read::usm_lockout::{Admission, Engines, Others, Refused, Round};
-pub use read::{Finished, MAX_REQUESTS, Miss, Read, ReadPlan};
+pub use json::{DeviceListingInfo, device_json};
+pub use mib::classify::{DeviceClass, classify_probe, probe_oids, reading_from_probe};
+pub use read::driver::{
+    RouterOutcome, UsmPermission, protocol_of, read, read_additional, read_router, usm_rejection,
+};
+pub use read::usm_lockout::{LockoutGuard, RefusalExchange, UsmLoginOutcome, UsmRejection, UsmRound};
+pub use read::{DeviceRead, MAX_REQUESTS, ReadOutcome, ReadPlan, RequestMiss};
 pub use router::{MAX_ROUTER_REQUESTS, RouterRead};
-pub use web::merge::{identity, lacks, merge};
+pub use web::merge::{has_gaps, identity_only, merge};

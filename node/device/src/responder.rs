@@ -5,15 +5,17 @@ use std::path::Path;
 
 use quire_proto::oid::Oid;
 use quire_proto::reading::Via;
-use quire_snmp::{Request, Response, Value, VarBind};
+use quire_snmp::{SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
 use crate::read::answers::has_value;
-use crate::script::{self, Device, Known, Page, Recording, Scripts, WebMiss, WebPath};
-use crate::{Finished, Miss, Read, ReadPlan};
+use crate::script::{
+    self, PriorAnswers, ProfileRegistry, Recording, ScriptDevice, ScriptPage, ScriptPageError, WebPath,
+};
+use crate::{DeviceRead, ReadOutcome, ReadPlan, RequestMiss};
 
 /// How a responder behaves.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Manner {
+pub enum ResponderQuirk {
     Good,
     /// Speaks SNMPv1: errors instead of exceptions.
     V1,
@@ -26,34 +28,34 @@ pub enum Manner {
 }
 
 #[derive(Clone)]
-pub struct Responder {
+pub struct MemoryResponder {
     recording: Recording,
-    pub manner: Manner,
+    pub quirk: ResponderQuirk,
 }
 
 #[derive(Default)]
-pub struct Cost {
+pub struct ResponderTraffic {
     pub packets: usize,
-    pub octets: usize,
+    pub bytes: usize,
 }
 
-impl Responder {
-    pub fn load(path: &Path) -> Responder {
-        Responder::of(&String::from_utf8_lossy(&std::fs::read(path).unwrap()))
+impl MemoryResponder {
+    pub fn load(path: &Path) -> MemoryResponder {
+        MemoryResponder::parse(&String::from_utf8_lossy(&std::fs::read(path).unwrap()))
     }
 
     /// Of the lines of an `.snmprec` file.
-    pub fn of(text: &str) -> Responder {
-        Responder { recording: Recording::parse(text), manner: Manner::Good }
+    pub fn parse(text: &str) -> MemoryResponder {
+        MemoryResponder { recording: Recording::parse(text), quirk: ResponderQuirk::Good }
     }
 
     /// A print server with two printers, CNB1001 and CNB1002; the second one has counted so much.
-    pub fn print_server(total: u32) -> Responder {
-        Responder::printers(&[(1, "CNB1001", 900), (2, "CNB1002", total)])
+    pub fn print_server(total: u32) -> MemoryResponder {
+        MemoryResponder::printers(&[(1, "CNB1001", 900), (2, "CNB1002", total)])
     }
 
     /// Printers behind one responder: the hrDeviceIndex, serial number and total of each.
-    pub fn printers(printers: &[(u32, &str, u32)]) -> Responder {
+    pub fn printers(printers: &[(u32, &str, u32)]) -> MemoryResponder {
         let printer = |(n, serial, total): &(u32, &str, u32)| {
             format!(
                 "1.3.6.1.2.1.25.3.2.1.2.{n}|6|1.3.6.1.2.1.25.3.1.5\n1.3.6.1.2.1.25.3.2.1.3.{n}|4|HP LaserJet {n}000\n\
@@ -61,59 +63,63 @@ impl Responder {
                  1.3.6.1.2.1.43.10.2.1.4.{n}.1|65|{total}\n"
             )
         };
-        Responder::of(&printers.iter().map(printer).collect::<String>())
+        MemoryResponder::parse(&printers.iter().map(printer).collect::<String>())
     }
 
     pub fn get(&self, oid: &Oid) -> VarBind {
         self.recording.get(oid)
     }
 
-    pub fn answer(&self, request: &Request) -> Response {
+    pub fn answer(&self, request: &SnmpRequest) -> SnmpResponse {
         let varbinds = match request {
-            Request::GetBulk { .. } if self.manner == Manner::NoBulk => Vec::new(),
-            Request::GetBulk { .. } => {
-                assert!(self.manner != Manner::V1, "GETBULK does not exist in SNMPv1");
+            SnmpRequest::GetBulk { .. } if self.quirk == ResponderQuirk::NoBulk => Vec::new(),
+            SnmpRequest::GetBulk { .. } => {
+                assert!(self.quirk != ResponderQuirk::V1, "GETBULK does not exist in SNMPv1");
                 self.recording.answer(request).varbinds
             }
-            Request::Get(_) | Request::GetNext(_) => self.recording.answer(request).varbinds,
+            SnmpRequest::Get(_) | SnmpRequest::GetNext(_) => self.recording.answer(request).varbinds,
         };
-        let failed = |error_status, error_index| Response { varbinds: Vec::new(), error_status, error_index };
-        let (Request::Get(asked) | Request::GetNext(asked) | Request::GetBulk { oids: asked, .. }) = request;
-        match self.manner {
-            Manner::Refusing(most, error)
-                if asked.len() > most || matches!(request, Request::GetBulk { .. }) =>
+        let failed =
+            |error_status, error_index| SnmpResponse { varbinds: Vec::new(), error_status, error_index };
+        let (SnmpRequest::Get(asked)
+        | SnmpRequest::GetNext(asked)
+        | SnmpRequest::GetBulk { oids: asked, .. }) = request;
+        match self.quirk {
+            ResponderQuirk::Refusing(most, error)
+                if asked.len() > most || matches!(request, SnmpRequest::GetBulk { .. }) =>
             {
                 failed(error, 1)
             }
-            Manner::Small(most) if varbinds.len() > most => failed(1, 0),
-            Manner::V1 => match varbinds.iter().position(|v| !has_value(&v.value)) {
+            ResponderQuirk::Small(most) if varbinds.len() > most => failed(1, 0),
+            ResponderQuirk::V1 => match varbinds.iter().position(|v| !has_value(&v.value)) {
                 Some(at) => failed(2, u32::try_from(at + 1).unwrap()),
-                None => Response { varbinds, error_status: 0, error_index: 0 },
+                None => SnmpResponse { varbinds, error_status: 0, error_index: 0 },
             },
-            Manner::Good | Manner::NoBulk | Manner::Small(_) | Manner::Refusing(..) => {
-                Response { varbinds, error_status: 0, error_index: 0 }
-            }
+            ResponderQuirk::Good
+            | ResponderQuirk::NoBulk
+            | ResponderQuirk::Small(_)
+            | ResponderQuirk::Refusing(..) => SnmpResponse { varbinds, error_status: 0, error_index: 0 },
         }
     }
 
     /// A read as a node does it: the standard, then the profiles that ship with the program.
-    pub fn read(&self, via: Via, plan: Option<ReadPlan>) -> (Finished, Cost) {
-        let mut read = Read::new(via, plan);
-        let mut cost = Cost::default();
+    pub fn read(&self, via: Via, plan: Option<ReadPlan>) -> (ReadOutcome, ResponderTraffic) {
+        let mut read = DeviceRead::new(via, plan);
+        let mut cost = ResponderTraffic::default();
         while let Some(request) = read.poll_request() {
             let response = self.answer(&request);
             cost.packets += 1;
-            cost.octets += octets_of(&request) + message(response.varbinds.iter().map(size).sum());
+            cost.bytes += request_bytes(&request) + message(response.varbinds.iter().map(size).sum());
             read.handle(Ok(response));
         }
         let mut finished = read.finish();
         let Some(mut reading) = finished.reading.take() else { return (finished, cost) };
-        for profile in Scripts::built_in().matching(&finished.subject) {
-            let device = Spoken { responder: self.clone(), via };
-            let run = script::run(&profile, &reading, Known::of(&finished), Box::new(device));
-            finished.plan.also_ask(run.asked);
+        for profile in ProfileRegistry::built_in().matching(&finished.subject) {
+            let device = ScriptedResponder { responder: self.clone(), via };
+            let run = script::run(&profile, &reading, PriorAnswers::of(&finished), Box::new(device));
+            finished.plan.add_script_oids(run.asked);
             cost.packets += run.cost.requests as usize;
-            cost.octets += run.cost.bytes;
+            cost.bytes += run.cost.bytes;
             *reading = run.result.unwrap_or_else(|error| panic!("{}: {error}", profile.name));
         }
         finished.reading = Some(reading);
@@ -122,18 +128,18 @@ impl Responder {
 }
 
 /// A responder asked in one version.
-struct Spoken {
-    responder: Responder,
+struct ScriptedResponder {
+    responder: MemoryResponder,
     via: Via,
 }
 
-impl Device for Spoken {
-    fn ask(&mut self, request: &Request) -> Result<Response, Miss> {
+impl ScriptDevice for ScriptedResponder {
+    fn ask(&mut self, request: &SnmpRequest) -> Result<SnmpResponse, RequestMiss> {
         Ok(self.responder.answer(request))
     }
 
-    fn fetch(&mut self, _: &WebPath, _: usize) -> Result<Page, WebMiss> {
-        Err(WebMiss::Silent)
+    fn fetch(&mut self, _: &WebPath, _: usize) -> Result<ScriptPage, ScriptPageError> {
+        Err(ScriptPageError::NoAnswer)
     }
 
     fn via(&self) -> Via {
@@ -163,20 +169,22 @@ fn message(varbinds: usize) -> usize {
 
 /// What BER makes of a variable binding.
 fn size(varbind: &VarBind) -> usize {
-    let integer = |n: i64| (1..8).find(|octets| n >> (8 * octets - 1) == n >> 63).unwrap_or(8);
+    let integer = |n: i64| (1..8).find(|raw_bytes| n >> (8 * raw_bytes - 1) == n >> 63).unwrap_or(8);
     let value = match &varbind.value {
-        Value::OctetString(bytes) | Value::Opaque(bytes) => element(bytes.len()),
-        Value::ObjectId(oid) => name(oid.arcs()),
-        Value::Integer(n) => 2 + integer(*n),
-        Value::Counter32(n) | Value::Gauge32(n) | Value::TimeTicks(n) => 2 + integer(i64::from(*n)),
-        Value::Counter64(n) => 2 + integer(i64::try_from(*n).unwrap_or(i64::MAX)),
-        Value::IpAddress(_) => 6,
-        Value::Null | Value::NoSuchObject | Value::NoSuchInstance | Value::EndOfMibView => 2,
+        SnmpValue::OctetString(bytes) | SnmpValue::Opaque(bytes) => element(bytes.len()),
+        SnmpValue::ObjectId(oid) => name(oid.arcs()),
+        SnmpValue::Integer(n) => 2 + integer(*n),
+        SnmpValue::Counter32(n) | SnmpValue::Gauge32(n) | SnmpValue::TimeTicks(n) => {
+            2 + integer(i64::from(*n))
+        }
+        SnmpValue::Counter64(n) => 2 + integer(i64::try_from(*n).unwrap_or(i64::MAX)),
+        SnmpValue::IpAddress(_) => 6,
+        SnmpValue::Null | SnmpValue::NoSuchObject | SnmpValue::NoSuchInstance | SnmpValue::EndOfMibView => 2,
     };
     element(name(varbind.oid.arcs()) + value)
 }
 
-fn octets_of(request: &Request) -> usize {
-    let (Request::Get(oids) | Request::GetNext(oids) | Request::GetBulk { oids, .. }) = request;
+fn request_bytes(request: &SnmpRequest) -> usize {
+    let (SnmpRequest::Get(oids) | SnmpRequest::GetNext(oids) | SnmpRequest::GetBulk { oids, .. }) = request;
     message(oids.iter().map(|oid| element(name(oid.arcs()) + 2)).sum())
 }

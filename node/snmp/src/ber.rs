@@ -8,7 +8,7 @@
 
 use quire_proto::oid::{MAX_ARCS, Oid};
 
-use crate::value::Request;
+use crate::value::SnmpRequest;
 
 pub(crate) const INTEGER: u8 = 0x02;
 pub(crate) const OCTET_STRING: u8 = 0x04;
@@ -25,7 +25,7 @@ const GET_BULK: u8 = 0xa5;
 
 /// The smallest number that needs four octets: every request-id and msgID is at least this, so that it can be
 /// patched into a finished message without moving anything.
-pub(crate) const SMALLEST_ID: u32 = 0x0080_0000;
+pub(crate) const MIN_REQUEST_ID: u32 = 0x0080_0000;
 
 /// Appends one element; `contents` writes what is in it.
 pub(crate) fn element(out: &mut Vec<u8>, tag: u8, contents: impl FnOnce(&mut Vec<u8>)) {
@@ -110,7 +110,7 @@ fn subidentifier(out: &mut Vec<u8>, value: u64) {
 }
 
 /// The OID of these contents octets; `None` when an arc is cut off or wider than 32 bits, or there are too many.
-pub(crate) fn oid(contents: &[u8]) -> Option<Oid> {
+pub(crate) fn decode_oid(contents: &[u8]) -> Option<Oid> {
     let mut arcs = [0u32; MAX_ARCS];
     let mut count = 0;
     let mut value = 0u64;
@@ -141,30 +141,30 @@ pub(crate) fn oid(contents: &[u8]) -> Option<Oid> {
 
 /// A finished PDU whose request-id may be patched.
 #[derive(Clone, Debug)]
-pub(crate) struct Pdu(Box<[u8]>);
+pub(crate) struct EncodedPdu(Box<[u8]>);
 
-impl Pdu {
+impl EncodedPdu {
     /// The PDU of `request`; `v1` turns GetBulk, which SNMPv1 does not know, into GetNext.
-    pub(crate) fn new(request: &Request, v1: bool) -> Pdu {
+    pub(crate) fn new(request: &SnmpRequest, v1: bool) -> EncodedPdu {
         match request {
-            Request::Get(oids) => Pdu::build(GET, 0, 0, oids),
-            Request::GetNext(oids) => Pdu::build(GET_NEXT, 0, 0, oids),
-            Request::GetBulk { oids, .. } if v1 => Pdu::build(GET_NEXT, 0, 0, oids),
-            Request::GetBulk { non_repeaters, max_repetitions, oids } => {
-                Pdu::build(GET_BULK, *non_repeaters, *max_repetitions, oids)
+            SnmpRequest::Get(oids) => EncodedPdu::build(GET, 0, 0, oids),
+            SnmpRequest::GetNext(oids) => EncodedPdu::build(GET_NEXT, 0, 0, oids),
+            SnmpRequest::GetBulk { oids, .. } if v1 => EncodedPdu::build(GET_NEXT, 0, 0, oids),
+            SnmpRequest::GetBulk { non_repeaters, max_repetitions, oids } => {
+                EncodedPdu::build(GET_BULK, *non_repeaters, *max_repetitions, oids)
             }
         }
     }
 
     /// A GetRequest that asks for nothing: engine discovery and time synchronisation (RFC 3414 section 4).
-    pub(crate) fn empty() -> Pdu {
-        Pdu::build(GET, 0, 0, &[])
+    pub(crate) fn empty() -> EncodedPdu {
+        EncodedPdu::build(GET, 0, 0, &[])
     }
 
-    fn build(tag: u8, second: u8, third: u8, oids: &[Oid]) -> Pdu {
+    fn build(tag: u8, second: u8, third: u8, oids: &[Oid]) -> EncodedPdu {
         let mut octets = Vec::with_capacity(32 + oids.len() * 24);
         element(&mut octets, tag, |out| {
-            unsigned(out, SMALLEST_ID);
+            unsigned(out, MIN_REQUEST_ID);
             unsigned(out, u32::from(second));
             unsigned(out, u32::from(third));
             element(out, SEQUENCE, |out| {
@@ -176,7 +176,7 @@ impl Pdu {
                 }
             });
         });
-        Pdu(octets.into_boxed_slice())
+        EncodedPdu(octets.into_boxed_slice())
     }
 
     /// Where the four octets of the request-id begin: behind tag and length of the PDU, and its own.
@@ -187,7 +187,7 @@ impl Pdu {
 
     /// Appends the PDU with this request-id.
     pub(crate) fn write(&self, out: &mut Vec<u8>, id: u32) {
-        debug_assert!(id >= SMALLEST_ID && id <= i32::MAX as u32);
+        debug_assert!(id >= MIN_REQUEST_ID && id <= i32::MAX as u32);
         let id_at = out.len() + self.id_at();
         out.extend_from_slice(&self.0);
         out[id_at..id_at + 4].copy_from_slice(&id.to_be_bytes());
@@ -224,15 +224,15 @@ mod tests {
     #[test]
     fn every_pdu_is_one_that_reads() {
         let oids = vec![Oid::new(&[1, 3, 6, 1]); 3];
-        let bulk = Request::GetBulk { non_repeaters: 1, max_repetitions: 200, oids: oids.clone() };
+        let bulk = SnmpRequest::GetBulk { non_repeaters: 1, max_repetitions: 200, oids: oids.clone() };
         for (request, v1, tag) in [
-            (Request::Get(oids.clone()), false, 0xa0),
-            (Request::GetNext(oids), true, 0xa1),
+            (SnmpRequest::Get(oids.clone()), false, 0xa0),
+            (SnmpRequest::GetNext(oids), true, 0xa1),
             (bulk.clone(), false, 0xa5),
             (bulk, true, 0xa1),
         ] {
             let mut out = Vec::new();
-            Pdu::new(&request, v1).write(&mut out, 0x1234_5678);
+            EncodedPdu::new(&request, v1).write(&mut out, 0x1234_5678);
             assert_eq!(out[0], tag);
             let mut pdu = AsnReader::from_bytes(AsnReader::from_bytes(&out).read_raw(tag).unwrap());
             assert_eq!(pdu.read_asn_integer().unwrap(), 0x1234_5678);
@@ -241,12 +241,12 @@ mod tests {
 
     #[test]
     fn odd_oids_decode() {
-        assert_eq!(oid(&[0x2b, 6, 1]).unwrap().arcs(), [1, 3, 6, 1]);
-        assert_eq!(oid(&[]).unwrap().arcs(), [0u32; 0]);
-        assert_eq!(oid(&[0x88, 0x37]).unwrap().arcs(), [2, 999]);
-        assert!(oid(&[0x2b, 0x86]).is_none(), "cut off");
-        assert!(oid(&[0x2b, 0x90, 0x80, 0x80, 0x80, 0]).is_none(), "33 bits");
-        assert!(oid(&[1; 200]).is_none(), "too many");
+        assert_eq!(decode_oid(&[0x2b, 6, 1]).unwrap().arcs(), [1, 3, 6, 1]);
+        assert_eq!(decode_oid(&[]).unwrap().arcs(), [0u32; 0]);
+        assert_eq!(decode_oid(&[0x88, 0x37]).unwrap().arcs(), [2, 999]);
+        assert!(decode_oid(&[0x2b, 0x86]).is_none(), "cut off");
+        assert!(decode_oid(&[0x2b, 0x90, 0x80, 0x80, 0x80, 0]).is_none(), "33 bits");
+        assert!(decode_oid(&[1; 200]).is_none(), "too many");
     }
 
     proptest! {
@@ -257,7 +257,7 @@ mod tests {
             let mut out = Vec::new();
             object_identifier(&mut out, &Oid::new(&arcs));
             let read = AsnReader::from_bytes(&out).read_asn_objectidentifier().unwrap();
-            let decoded = oid(read.as_bytes()).unwrap();
+            let decoded = decode_oid(read.as_bytes()).unwrap();
             prop_assert_eq!(decoded.arcs(), &arcs[..]);
         }
 
@@ -270,8 +270,8 @@ mod tests {
         }
 
         #[test]
-        fn ids_are_patched_in_place(id in SMALLEST_ID..=i32::MAX as u32, count in 0usize..40) {
-            let pdu = Pdu::new(&Request::Get(vec![Oid::new(&[1, 3, 6, 1, 2, 1, 1, 1, 0]); count]), false);
+        fn ids_are_patched_in_place(id in MIN_REQUEST_ID..=i32::MAX as u32, count in 0usize..40) {
+            let pdu = EncodedPdu::new(&SnmpRequest::Get(vec![Oid::new(&[1, 3, 6, 1, 2, 1, 1, 1, 0]); count]), false);
             let mut out = vec![1, 2, 3];
             pdu.write(&mut out, id);
             let at = out.len() - pdu.id_from_end();

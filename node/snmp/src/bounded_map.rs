@@ -4,26 +4,26 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::hash::Hash;
 
-use crate::in_flight::Keyed;
+use crate::in_flight::KeyedHashBuilder;
 
 /// Two generations: what is used moves to the young one; when that has grown to half of the bound it becomes the old one,
 /// and the old one is forgotten.
 #[derive(Debug)]
-pub(crate) struct Recent<K, V, const MOST: usize> {
-    young: HashMap<K, V, Keyed>,
-    old: HashMap<K, V, Keyed>,
+pub(crate) struct BoundedMap<K, V, const CAPACITY: usize> {
+    young: HashMap<K, V, KeyedHashBuilder>,
+    old: HashMap<K, V, KeyedHashBuilder>,
 }
 
-impl<K, V, const MOST: usize> Default for Recent<K, V, MOST> {
+impl<K, V, const CAPACITY: usize> Default for BoundedMap<K, V, CAPACITY> {
     fn default() -> Self {
-        Recent { young: HashMap::default(), old: HashMap::default() }
+        BoundedMap { young: HashMap::default(), old: HashMap::default() }
     }
 }
 
-impl<K: Copy + Eq + Hash, V: Default, const MOST: usize> Recent<K, V, MOST> {
+impl<K: Copy + Eq + Hash, V: Default, const CAPACITY: usize> BoundedMap<K, V, CAPACITY> {
     /// What is known of `key`.
     pub(crate) fn get(&mut self, key: K) -> Option<&mut V> {
-        self.make_room();
+        self.rotate_if_full();
         match self.young.entry(key) {
             Entry::Occupied(known) => Some(known.into_mut()),
             Entry::Vacant(room) => Some(room.insert(self.old.remove(&key)?)),
@@ -31,14 +31,14 @@ impl<K: Copy + Eq + Hash, V: Default, const MOST: usize> Recent<K, V, MOST> {
     }
 
     /// What is known of `key`, beginning now if nothing is.
-    pub(crate) fn meet(&mut self, key: K) -> &mut V {
-        self.make_room();
+    pub(crate) fn get_or_default(&mut self, key: K) -> &mut V {
+        self.rotate_if_full();
         let old = &mut self.old;
         self.young.entry(key).or_insert_with(|| old.remove(&key).unwrap_or_default())
     }
 
-    fn make_room(&mut self) {
-        if self.young.len() >= MOST / 2 {
+    fn rotate_if_full(&mut self) {
+        if self.young.len() >= CAPACITY / 2 {
             self.old = std::mem::take(&mut self.young);
         }
     }
@@ -55,16 +55,16 @@ mod tests {
 
     #[test]
     fn memory_is_bounded_and_what_is_used_stays() {
-        let mut recent = Recent::<u32, u32, 1000>::default();
-        *recent.meet(0) = 5;
+        let mut recent = BoundedMap::<u32, u32, 1000>::default();
+        *recent.get_or_default(0) = 5;
         for n in 1..30_000 {
-            *recent.meet(n) += 1;
+            *recent.get_or_default(n) += 1;
             if n % 100 == 0 {
                 assert_eq!(recent.get(0), Some(&mut 5));
                 assert!(recent.iter().count() <= 1000);
             }
         }
         assert_eq!(recent.get(1), None);
-        assert_eq!(*recent.meet(1), 0, "it begins anew");
+        assert_eq!(*recent.get_or_default(1), 0, "it begins anew");
     }
 }

@@ -8,8 +8,8 @@ use std::sync::{Arc, OnceLock};
 pub use quire_proto::usm::{AuthProtocol, KeyExtension, PrivProtocol};
 use zeroize::Zeroizing;
 
-use crate::Answer;
-use crate::usm::{self, Master};
+use crate::SnmpAnswer;
+use crate::usm::{self, MasterKey};
 
 /// What one request is authorised by. Make one per configured entry and share it as an `Arc`: the slow half of
 /// the key derivation (RFC 3414 section 2.6) is done when it is made, and the engine remembers the localized keys of
@@ -21,25 +21,25 @@ pub enum Credential {
     /// SNMPv2c with a community.
     V2c(Community),
     /// SNMPv3 with a user of the user-based security model.
-    V3(Box<User>),
+    V3(Box<UsmUser>),
 }
 
 /// A community name. It is a password in all but name.
 pub struct Community(Zeroizing<Vec<u8>>);
 
 /// A USM user (RFC 3414), its passwords already hashed to master keys.
-pub struct User {
+pub struct UsmUser {
     name: Box<str>,
     context: Box<str>,
-    passwords: Arc<Passwords>,
+    master_keys: Arc<MasterKeys>,
     /// The same user in context [`JETDIRECT`], once anybody asked for it.
     jetdirect: OnceLock<Arc<Credential>>,
 }
 
 /// What a user's keys are made of. Its contexts share this, and so their keys at an engine.
-pub(crate) struct Passwords {
-    auth: Option<(AuthProtocol, Master)>,
-    privacy: Option<(PrivProtocol, KeyExtension, Master)>,
+pub(crate) struct MasterKeys {
+    auth: Option<(AuthProtocol, MasterKey)>,
+    privacy: Option<(PrivProtocol, KeyExtension, MasterKey)>,
 }
 
 /// The contextName that some HP JetDirect cards keep the printer behind; the default context is the card's own.
@@ -47,7 +47,7 @@ pub const JETDIRECT: &str = "Jetdirect";
 
 /// The parts of a USM user as configured.
 #[derive(Clone, Copy, Default)]
-pub struct V3<'a> {
+pub struct UsmConfig<'a> {
     /// msgUserName, 1 to 32 octets.
     pub user: &'a str,
     /// Authentication protocol and password; `None` is noAuthNoPriv.
@@ -84,7 +84,7 @@ pub enum BadCredential {
 }
 
 /// The shortest password (RFC 3414 section 11.2).
-const SHORTEST_PASSWORD: usize = 8;
+const MIN_PASSWORD_BYTES: usize = 8;
 
 impl Credential {
     /// An SNMPv1 credential.
@@ -98,7 +98,7 @@ impl Credential {
     }
 
     /// An SNMPv3 credential. Hashes a megabyte per password: 2 to 30 milliseconds, so not on a hot path.
-    pub fn v3(parts: V3<'_>) -> Result<Credential, BadCredential> {
+    pub fn v3(parts: UsmConfig<'_>) -> Result<Credential, BadCredential> {
         if parts.user.is_empty() || parts.user.len() > 32 {
             return Err(BadCredential::UserName);
         }
@@ -108,36 +108,36 @@ impl Credential {
         let auth = match parts.auth {
             None if parts.privacy.is_some() => return Err(BadCredential::PrivWithoutAuth),
             None => None,
-            Some((_, password)) if password.len() < SHORTEST_PASSWORD => {
+            Some((_, password)) if password.len() < MIN_PASSWORD_BYTES => {
                 return Err(BadCredential::AuthPassword);
             }
-            Some((protocol, password)) => Some((protocol, usm::master(protocol, password.as_bytes()))),
+            Some((protocol, password)) => Some((protocol, usm::master_key(protocol, password.as_bytes()))),
         };
         let privacy = match (parts.privacy, &auth) {
-            (Some((_, password)), _) if password.len() < SHORTEST_PASSWORD => {
+            (Some((_, password)), _) if password.len() < MIN_PASSWORD_BYTES => {
                 return Err(BadCredential::PrivPassword);
             }
             (Some((cipher, password)), Some((protocol, _))) => {
-                Some((cipher, parts.extension, usm::master(*protocol, password.as_bytes())))
+                Some((cipher, parts.extension, usm::master_key(*protocol, password.as_bytes())))
             }
             _ => None,
         };
-        Ok(Credential::V3(Box::new(User {
+        Ok(Credential::V3(Box::new(UsmUser {
             name: parts.user.into(),
             context: parts.context.into(),
-            passwords: Arc::new(Passwords { auth, privacy }),
+            master_keys: Arc::new(MasterKeys { auth, privacy }),
             jetdirect: OnceLock::new(),
         })))
     }
 
     /// The same user in context [`JETDIRECT`]; `None` for communities and for users with a context of their own.
-    pub fn in_jetdirect(&self) -> Option<Arc<Credential>> {
+    pub fn with_jetdirect_context(&self) -> Option<Arc<Credential>> {
         let Credential::V3(user) = self else { return None };
         let there = || {
-            Arc::new(Credential::V3(Box::new(User {
+            Arc::new(Credential::V3(Box::new(UsmUser {
                 name: user.name.clone(),
                 context: JETDIRECT.into(),
-                passwords: user.passwords.clone(),
+                master_keys: user.master_keys.clone(),
                 jetdirect: OnceLock::new(),
             })))
         };
@@ -163,7 +163,7 @@ impl Credential {
 
     /// What is wrong where a device lets the user in and tells it nothing (authorizationError, RFC 3413 section 3.2 (5)): its
     /// access control wants more security of the user, or has nothing for it.
-    pub fn denied(&self, answer: &Answer) -> Option<&'static str> {
+    pub fn access_denied_hint(&self, answer: &SnmpAnswer) -> Option<&'static str> {
         const AUTHORIZATION_ERROR: u32 = 16;
         let Credential::V3(user) = self else { return None };
         let hint = match (user.auth(), user.privacy()) {
@@ -184,12 +184,12 @@ impl Community {
     }
 
     /// The community in clear: never log it.
-    pub fn octets(&self) -> &[u8] {
+    pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 }
 
-impl User {
+impl UsmUser {
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
@@ -199,12 +199,12 @@ impl User {
         &self.context
     }
 
-    pub(crate) fn passwords(&self) -> &Arc<Passwords> {
-        &self.passwords
+    pub(crate) fn master_keys(&self) -> &Arc<MasterKeys> {
+        &self.master_keys
     }
 
-    pub(crate) fn auth(&self) -> Option<&(AuthProtocol, Master)> {
-        self.passwords.auth.as_ref()
+    pub(crate) fn auth(&self) -> Option<&(AuthProtocol, MasterKey)> {
+        self.master_keys.auth.as_ref()
     }
 
     /// How the privacy key is extended, for a user with privacy.
@@ -212,8 +212,8 @@ impl User {
         self.privacy().map(|(_, extension, _)| *extension)
     }
 
-    pub(crate) fn privacy(&self) -> Option<&(PrivProtocol, KeyExtension, Master)> {
-        self.passwords.privacy.as_ref()
+    pub(crate) fn privacy(&self) -> Option<&(PrivProtocol, KeyExtension, MasterKey)> {
+        self.master_keys.privacy.as_ref()
     }
 }
 
@@ -223,7 +223,7 @@ impl fmt::Debug for Community {
     }
 }
 
-impl fmt::Debug for User {
+impl fmt::Debug for UsmUser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("User")
             .field("name", &self.name)
@@ -234,7 +234,7 @@ impl fmt::Debug for User {
     }
 }
 
-impl fmt::Debug for V3<'_> {
+impl fmt::Debug for UsmConfig<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("V3")
             .field("user", &self.user)
@@ -249,9 +249,9 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::Response;
+    use crate::SnmpResponse;
 
-    const GOOD: V3<'static> = V3 {
+    const GOOD: UsmConfig<'static> = UsmConfig {
         user: "meter",
         auth: Some((AuthProtocol::Sha256, "auth-secret")),
         privacy: Some((PrivProtocol::Aes128, "priv-secret")),
@@ -261,20 +261,21 @@ mod tests {
 
     #[test]
     fn the_context_of_a_jetdirect_is_another_of_the_same_user_and_made_once() {
-        let parts = V3 { user: "meter", auth: Some((AuthProtocol::Md5, "password")), ..V3::default() };
+        let parts =
+            UsmConfig { user: "meter", auth: Some((AuthProtocol::Md5, "password")), ..UsmConfig::default() };
         let user = Credential::v3(parts).unwrap();
-        let there = user.in_jetdirect().unwrap();
+        let there = user.with_jetdirect_context().unwrap();
         let Credential::V3(same) = &*there else { unreachable!() };
         assert_eq!((same.name(), same.context()), ("meter", JETDIRECT));
-        assert!(Arc::ptr_eq(&there, &user.in_jetdirect().unwrap()));
-        assert!(there.in_jetdirect().is_none());
-        assert!(Credential::v2c("public").unwrap().in_jetdirect().is_none());
+        assert!(Arc::ptr_eq(&there, &user.with_jetdirect_context().unwrap()));
+        assert!(there.with_jetdirect_context().is_none());
+        assert!(Credential::v2c("public").unwrap().with_jetdirect_context().is_none());
     }
 
     #[test]
     fn short_passwords_are_refused() {
         let with = |auth, privacy| {
-            Credential::v3(V3 {
+            Credential::v3(UsmConfig {
                 auth: Some((AuthProtocol::Md5, auth)),
                 privacy: Some((PrivProtocol::Des, privacy)),
                 ..GOOD
@@ -289,24 +290,27 @@ mod tests {
 
     #[test]
     fn impossible_users_are_refused() {
-        assert_eq!(Credential::v3(V3 { user: "", ..GOOD }).unwrap_err(), BadCredential::UserName);
-        assert_eq!(Credential::v3(V3 { auth: None, ..GOOD }).unwrap_err(), BadCredential::PrivWithoutAuth);
+        assert_eq!(Credential::v3(UsmConfig { user: "", ..GOOD }).unwrap_err(), BadCredential::UserName);
+        assert_eq!(
+            Credential::v3(UsmConfig { auth: None, ..GOOD }).unwrap_err(),
+            BadCredential::PrivWithoutAuth
+        );
         assert_eq!(Credential::v2c("").unwrap_err(), BadCredential::Community);
         assert_eq!(Credential::v1([b'x'; 256]).unwrap_err(), BadCredential::Community);
     }
 
     #[test]
     fn a_user_who_is_told_nothing_learns_what_to_try() {
-        let denied = |parts: V3<'_>, error_status| {
-            let response = Response { error_status, ..Response::default() };
+        let denied = |parts: UsmConfig<'_>, error_status| {
+            let response = SnmpResponse { error_status, ..SnmpResponse::default() };
             let (rtt, from) = (Duration::ZERO, ([127, 0, 0, 1], 161).into());
-            let answer = Answer { response, expected: None, rtt, from, engine_id: None };
-            Credential::v3(parts).unwrap().denied(&answer)
+            let answer = SnmpAnswer { response, expected: None, rtt, from, engine_id: None };
+            Credential::v3(parts).unwrap().access_denied_hint(&answer)
         };
         assert_eq!(denied(GOOD, 16), Some("access denied"));
-        assert_eq!(denied(V3 { privacy: None, ..GOOD }, 16), Some("access denied, ask with privacy"));
+        assert_eq!(denied(UsmConfig { privacy: None, ..GOOD }, 16), Some("access denied, ask with privacy"));
         assert_eq!(
-            denied(V3 { user: "u", ..V3::default() }, 16),
+            denied(UsmConfig { user: "u", ..UsmConfig::default() }, 16),
             Some("access denied, ask with authentication")
         );
         assert_eq!(denied(GOOD, 0), None);

@@ -12,46 +12,48 @@ use futures::FutureExt as _;
 use ipnet::IpNet;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::engine::Core;
+use crate::engine::EngineCore;
 use crate::exchange::Exchange;
-use crate::path_stats::Line;
-use crate::poll_mode::Rhythm;
-use crate::send_thread::Helper;
-use crate::socket::{Batch, Sockets, Unsent};
-use crate::stats::Counters;
-use crate::{Answer, Credential, Failure, Options, Patience, Question, Stats, Sweep, SweepEvent};
+use crate::path_stats::PathStats;
+use crate::poll_mode::PollMode;
+use crate::send_thread::SendThread;
+use crate::socket::{SendBatch, Sockets, UnsentPacket};
+use crate::stats::SharedStats;
+use crate::{
+    AnyRequest, Credential, RetryPolicy, SnmpAnswer, SnmpError, SnmpOptions, Stats, Sweep, SweepEvent,
+};
 
 /// Commands that may wait for the engine, which takes them all at every turn: as many as it would take up (`Options::window`),
 /// and this many at the least. Each is some 50 octets, and its exchange as many, so 7 MB. Beyond, a question is `Busy`, as it
 /// would be behind the door, and waiting for room would cost the asker twice as much.
-const COMMANDS: usize = 1024;
+const MIN_COMMAND_QUEUE: usize = 1024;
 /// Events of a sweep that may wait in its channel; then the core holds `sweep::BACKLOG` more and pulls no address.
-const EVENTS: usize = 1024;
+const SWEEP_CHANNEL_CAPACITY: usize = 1024;
 /// How long until a full sweep channel is looked at again.
-const RECHECK: Duration = Duration::from_millis(5);
+const FULL_CHANNEL_RETRY: Duration = Duration::from_millis(5);
 /// How long until what the kernel had no room for is offered again.
 const RETRY_SEND: Duration = Duration::from_millis(1);
 /// Looks in a row that left something behind, after which all is taken that lay there at the first of them: the buffer
 /// (`Options::receive_buffer`, which the kernel doubles) holds some 20,000 small packets, and a look takes 16 at the least.
-const FLOOD: u32 = 4096;
+const MAX_PARTIAL_READS: u32 = 4096;
 
 /// The engine's door: cheap to clone; the engine ends when the last clone is dropped.
 #[derive(Clone, Debug)]
-pub struct Snmp(Arc<Door>);
+pub struct Snmp(Arc<HandleInner>);
 
 #[derive(Debug)]
-struct Door {
+struct HandleInner {
     commands: mpsc::Sender<Command>,
-    counters: Arc<Counters>,
+    counters: Arc<SharedStats>,
     /// The time between two packets, nanoseconds.
     interval: AtomicU64,
 }
 
 /// Where the result goes, as the core tells it ([`super::engine::Told`]).
-type Reply = oneshot::Sender<Box<Result<Answer, Failure>>>;
+type Reply = oneshot::Sender<Box<Result<SnmpAnswer, SnmpError>>>;
 
 enum Command {
-    Ask {
+    Request {
         peer: SocketAddr,
         /// `None` for what the credential's version of SNMP cannot say.
         exchange: Option<Box<Exchange>>,
@@ -59,63 +61,63 @@ enum Command {
     },
     Sweep(Box<(Sweep, mpsc::Sender<SweepEvent>)>),
     Interval(Duration),
-    Sent,
-    Lines(oneshot::Sender<Vec<(IpNet, Line)>>),
+    ExternalPacket,
+    PathStats(oneshot::Sender<Vec<(IpNet, PathStats)>>),
     Exclude(Vec<IpNet>),
 }
 
 impl Snmp {
     /// Opens the sockets, on ports of the kernel's choice, and starts the engine on the present tokio runtime.
-    pub async fn bind(mut options: Options) -> io::Result<Snmp> {
+    pub async fn bind(mut options: SnmpOptions) -> io::Result<Snmp> {
         while options.seed == 0 {
             options.seed = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
         }
         let sockets = Sockets::open(options.receive_buffer)?;
-        let (commands, receiver) = mpsc::channel(options.window.max(COMMANDS));
-        let counters = Arc::new(Counters::default());
+        let (commands, receiver) = mpsc::channel(options.window.max(MIN_COMMAND_QUEUE));
+        let counters = Arc::new(SharedStats::default());
         let interval = AtomicU64::new(1_000_000_000_u64.checked_div(options.rate.into()).unwrap_or(0));
         let now = Instant::now();
-        let core = Core::new(options, counters.clone(), now);
-        let shell = Shell {
+        let core = EngineCore::new(options, counters.clone(), now);
+        let shell = Driver {
             core,
             counters: counters.clone(),
             sockets,
             commands: receiver,
             replies: Replies::default(),
             sweeps: Vec::new(),
-            batch: Batch::default(),
-            rhythm: Rhythm::new(now),
-            emptied: Emptied::new(now),
-            helper: None,
+            batch: SendBatch::default(),
+            poll_mode: PollMode::new(now),
+            drained: DrainMark::new(now),
+            send_thread: None,
         };
         tokio::spawn(shell.run());
-        Ok(Snmp(Arc::new(Door { commands, counters, interval })))
+        Ok(Snmp(Arc::new(HandleInner { commands, counters, interval })))
     }
 
     /// Asks one peer one thing; the question is handed over at once. What waits for the answer is small, because there may be
     /// very many that wait.
-    pub fn ask<Q: Into<Question>>(
+    pub fn request<Q: Into<AnyRequest>>(
         &self,
         peer: SocketAddr,
         credential: &Arc<Credential>,
         question: Q,
-        patience: Patience,
-    ) -> impl Future<Output = Result<Answer, Failure>> + Send + use<Q> {
+        retry_policy: RetryPolicy,
+    ) -> impl Future<Output = Result<SnmpAnswer, SnmpError>> + Send + use<Q> {
         let (reply, result) = oneshot::channel();
-        let exchange = Exchange::new(credential.clone(), &question.into(), patience).map(Box::new);
-        let command = Command::Ask { peer, exchange, reply };
+        let exchange = Exchange::new(credential.clone(), &question.into(), retry_policy).map(Box::new);
+        let command = Command::Request { peer, exchange, reply };
         // A closed engine lets go of the question, and with it of the reply.
-        if let Err(mpsc::error::TrySendError::Full(Command::Ask { reply, .. })) =
+        if let Err(mpsc::error::TrySendError::Full(Command::Request { reply, .. })) =
             self.0.commands.try_send(command)
         {
-            let _ = reply.send(Box::new(Err(Failure::Busy)));
+            let _ = reply.send(Box::new(Err(SnmpError::Busy)));
         }
-        result.map(|told| told.map_or(Err(Failure::Closed), |told| *told))
+        result.map(|told| told.map_or(Err(SnmpError::Closed), |told| *told))
     }
 
     /// Asks very many addresses the same. Dropping the receiver ends the sweep; not reading it holds it up.
     pub fn sweep(&self, sweep: Sweep) -> mpsc::Receiver<SweepEvent> {
-        let (events, receiver) = mpsc::channel(EVENTS);
+        let (events, receiver) = mpsc::channel(SWEEP_CHANNEL_CAPACITY);
         self.command(Command::Sweep(Box::new((sweep, events))));
         receiver
     }
@@ -134,13 +136,13 @@ impl Snmp {
 
     /// Notes a packet that another part of this node sent to a peer itself: it takes its place under the ceiling. Gives the time
     /// that has to lie between two of these.
-    pub fn note_sent(&self) -> Duration {
-        self.command(Command::Sent);
+    pub fn count_external_packet(&self) -> Duration {
+        self.command(Command::ExternalPacket);
         Duration::from_nanos(self.0.interval.load(Ordering::Relaxed))
     }
 
     /// Waits until the engine has ended, though this door to it is open: whoever is asked then seems silent.
-    pub async fn ended(&self) {
+    pub async fn stopped(&self) {
         self.0.commands.closed().await;
     }
 
@@ -151,9 +153,9 @@ impl Snmp {
 
     /// What answers told of the ways to peers, by /24 and /64, in no order. Those are left out from which nobody has
     /// answered for six hours.
-    pub async fn lines(&self) -> Vec<(IpNet, Line)> {
+    pub async fn path_stats(&self) -> Vec<(IpNet, PathStats)> {
         let (reply, lines) = oneshot::channel();
-        self.command(Command::Lines(reply));
+        self.command(Command::PathStats(reply));
         lines.await.unwrap_or_default()
     }
 
@@ -197,65 +199,65 @@ impl Replies {
     }
 }
 
-struct Shell {
-    core: Core,
-    counters: Arc<Counters>,
+struct Driver {
+    core: EngineCore,
+    counters: Arc<SharedStats>,
     sockets: Sockets,
     commands: mpsc::Receiver<Command>,
     /// As many as the core has slots for requests.
     replies: Replies,
     sweeps: Vec<(u32, mpsc::Sender<SweepEvent>)>,
     /// Packets that the core has given and the kernel not taken yet.
-    batch: Batch,
-    rhythm: Rhythm,
-    emptied: Emptied,
+    batch: SendBatch,
+    poll_mode: PollMode,
+    drained: DrainMark,
     /// Sends beside us, once a batch was full and if there is a thread to be had.
-    helper: Option<Option<Helper>>,
+    send_thread: Option<Option<SendThread>>,
 }
 
 /// By when all that had come was taken. Deadlines are judged as of then: an answer that lies in a socket's buffer has come,
 /// however late it is taken, and after a pause of this machine very many lie there.
-struct Emptied {
+struct DrainMark {
     at: Instant,
     /// Looks since then that left something behind, and when the first of them was.
-    looks: u32,
+    partial_reads: u32,
     since: Instant,
 }
 
-impl Emptied {
-    fn new(now: Instant) -> Emptied {
-        Emptied { at: now, looks: 0, since: now }
+impl DrainMark {
+    fn new(now: Instant) -> DrainMark {
+        DrainMark { at: now, partial_reads: 0, since: now }
     }
 
     /// Takes in a look, and whether it took `all`. Where packets come faster than they are taken, deadlines pass late, but
     /// they do. Looks are counted and not time, because nobody looks during a pause.
-    fn look(&mut self, all: bool, now: Instant) {
+    fn record_read(&mut self, all: bool, now: Instant) {
         if all {
-            *self = Emptied::new(now);
+            *self = DrainMark::new(now);
             return;
         }
-        if self.looks == 0 {
+        if self.partial_reads == 0 {
             self.since = now;
         }
-        self.looks += 1;
-        if self.looks == FLOOD {
-            (self.at, self.looks) = (self.since, 0);
+        self.partial_reads += 1;
+        if self.partial_reads == MAX_PARTIAL_READS {
+            (self.at, self.partial_reads) = (self.since, 0);
         }
     }
 }
 
-impl Shell {
+impl Driver {
     async fn run(mut self) {
         loop {
             loop {
                 match self.commands.try_recv() {
-                    Ok(command) => self.take(command),
+                    Ok(command) => self.handle_command(command),
                     Err(mpsc::error::TryRecvError::Empty) => break,
                     Err(mpsc::error::TryRecvError::Disconnected) => return,
                 }
             }
             let mut busy = self.receive();
-            self.core.handle_timeout(self.emptied.at);
+            self.core.handle_timeout(self.drained.at);
             busy |= self.transmit();
             let held_up = self.deliver();
             if busy {
@@ -265,16 +267,16 @@ impl Shell {
             let mut wake = self.core.poll_timeout();
             let mut no_later = |at: Instant| wake = Some(wake.map_or(at, |wake| wake.min(at)));
             if held_up {
-                no_later(Instant::now() + RECHECK);
+                no_later(Instant::now() + FULL_CHANNEL_RETRY);
             }
             if !self.batch.is_done() {
                 no_later(Instant::now() + RETRY_SEND);
             }
             // Where packets don't wake, deadlines wait for the next look, which is soon.
-            let wake = self.rhythm.next_look().or(wake);
+            let wake = self.poll_mode.next_poll().or(wake);
             if let Some(command) = self.wait(wake).await {
                 match command {
-                    Some(command) => self.take(command),
+                    Some(command) => self.handle_command(command),
                     None => return,
                 }
             }
@@ -296,11 +298,11 @@ impl Shell {
         }
     }
 
-    fn take(&mut self, command: Command) {
+    fn handle_command(&mut self, command: Command) {
         match command {
-            Command::Ask { peer, exchange, reply } => {
+            Command::Request { peer, exchange, reply } => {
                 let ticket = self.replies.add(reply);
-                self.core.ask_encoded(ticket, peer, exchange);
+                self.core.request_encoded(ticket, peer, exchange);
             }
             Command::Sweep(sweep) => {
                 let (sweep, events) = *sweep;
@@ -308,15 +310,15 @@ impl Shell {
             }
             Command::Exclude(prefixes) => self.core.exclude(prefixes),
             Command::Interval(interval) => self.core.set_interval(interval, Instant::now()),
-            Command::Sent => self.core.note_sent(1, Instant::now()),
-            Command::Lines(reply) => drop(reply.send(self.core.lines(Instant::now()))),
+            Command::ExternalPacket => self.core.count_external_packets(1, Instant::now()),
+            Command::PathStats(reply) => drop(reply.send(self.core.path_stats(Instant::now()))),
         }
     }
 
     /// Takes what has come, if it is time to look; true when there may be more.
     fn receive(&mut self) -> bool {
         let now = Instant::now();
-        if !self.rhythm.is_due(now) {
+        if !self.poll_mode.is_due(now) {
             return false;
         }
         // What came while this thread was busy may have woken nobody yet.
@@ -326,18 +328,18 @@ impl Shell {
         let datagrams = self
             .sockets
             .receive(unasked, |from, ttl, datagram| core.handle_datagram(from, ttl, datagram, now));
-        let all = errors.all && datagrams.all;
-        self.emptied.look(all, now);
+        let all = errors.drained && datagrams.drained;
+        self.drained.record_read(all, now);
         if !all {
             // More lies there: nobody has to be woken for it, and the time to look has come.
             return true;
         }
-        let looked = self.rhythm.next_look().is_some();
-        self.rhythm.heard(errors.count + datagrams.count, self.core.in_flight(), now);
-        let looks = self.rhythm.next_look().is_some();
-        if looks != looked && self.sockets.watch(!looks) == looks {
+        let looked = self.poll_mode.next_poll().is_some();
+        self.poll_mode.update(errors.count + datagrams.count, self.core.in_flight(), now);
+        let looks = self.poll_mode.next_poll().is_some();
+        if looks != looked && self.sockets.set_watched(!looks) == looks {
             // Nobody will wake us.
-            self.rhythm = Rhythm::looking(now);
+            self.poll_mode = PollMode::polling(now);
         }
         false
     }
@@ -349,32 +351,32 @@ impl Shell {
             let awaits = |ticket| self.replies.is_awaited(ticket);
             while self.batch.add(|packet| self.core.poll_transmit(now, awaits, packet)) {}
         }
-        let in_haste = self.core.in_haste();
+        let in_haste = self.core.has_unlimited_sweep();
         let (core, counters) = (&mut self.core, &self.counters);
-        let mut refused = |Unsent { peer, octets, full }| {
+        let mut refused = |UnsentPacket { peer, bytes: octets, full }| {
             counters.send_errors.add(1);
             counters.bytes_unsent.add(octets as u64);
             // What has no route now may have one soon: that is a transmission which nobody answers, and no word of the peer.
             if full {
-                core.handle_full(peer, now);
+                core.handle_queue_full(peer, now);
             }
         };
-        if let Some(Some(helper)) = &mut self.helper {
-            helper.collect(&mut refused);
+        if let Some(Some(helper)) = &mut self.send_thread {
+            helper.reclaim(&mut refused);
         }
         if self.batch.is_done() {
             return false;
         }
         if self.batch.is_full() && in_haste {
             // Where no thread can be had, there is no second pair of hands.
-            let started = || Helper::start(&self.sockets).ok();
-            let helper = self.helper.get_or_insert_with(started);
-            if helper.as_mut().is_some_and(|helper| helper.take_over(&mut self.batch)) {
+            let started = || SendThread::start(&self.sockets).ok();
+            let helper = self.send_thread.get_or_insert_with(started);
+            if helper.as_mut().is_some_and(|helper| helper.try_submit(&mut self.batch)) {
                 return true;
             }
         }
         let full = self.batch.is_full();
-        self.batch.send(|peer| self.sockets.of(peer), refused) && full
+        self.batch.send(|peer| self.sockets.for_peer(peer), refused) && full
     }
 
     /// Hands out results; true when a sweep's channel is full.
@@ -437,24 +439,28 @@ mod tests {
     #[test]
     fn after_a_pause_no_deadline_passes_before_all_was_taken_that_came_meanwhile() {
         let began = Instant::now();
-        let mut emptied = Emptied::new(began);
+        let mut emptied = DrainMark::new(began);
         let resumed = began + Duration::from_secs(60);
         // A full buffer, 16 at a time, and another pause in the middle.
         for look in 0..1_400u32 {
             let paused = if look < 700 { Duration::ZERO } else { Duration::from_secs(60) };
-            emptied.look(false, resumed + paused + look * LOOK);
+            emptied.record_read(false, resumed + paused + look * LOOK);
             assert_eq!(emptied.at, began, "look {look}");
         }
         let then = resumed + Duration::from_secs(61);
-        emptied.look(true, then);
+        emptied.record_read(true, then);
         assert_eq!(emptied.at, then);
     }
 
     #[test]
     fn a_flood_does_not_hold_deadlines_up_for_ever() {
         let began = Instant::now();
-        let mut emptied = Emptied::new(began);
-        (1..=3 * FLOOD).for_each(|look| emptied.look(false, began + look * LOOK));
-        assert_eq!(emptied.at, began + (2 * FLOOD + 1) * LOOK, "all that had come by then was taken");
+        let mut emptied = DrainMark::new(began);
+        (1..=3 * MAX_PARTIAL_READS).for_each(|look| emptied.record_read(false, began + look * LOOK));
+        assert_eq!(
+            emptied.at,
+            began + (2 * MAX_PARTIAL_READS + 1) * LOOK,
+            "all that had come by then was taken"
+        );
     }
 }

@@ -10,23 +10,23 @@ use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 
-use crate::aimd::Complaint;
+use crate::aimd::CongestionSignal;
 use crate::exchange::Exchange;
-use crate::in_flight::{Keyed, MOST_RETRIES, Table, Work};
-use crate::message::{self, Answered, Opened};
-use crate::pacing::{Ceiling, Random};
-use crate::path_stats::{Heard, Line, Lines};
-use crate::peers::{Engines, RoundTrips};
-use crate::stats::Counters;
-use crate::sweep::{Ask, Run};
-use crate::timer_wheel::{Alarm, Wheel};
-use crate::{Answer, Credential, Failure, Options, Patience, Question, Sweep, SweepEvent};
+use crate::in_flight::{InFlightTable, KeyedHashBuilder, MAX_RETRIES, SlotWork};
+use crate::message::{self, ParsedMessage, ResponsePdu};
+use crate::pacing::{PacketLimiter, SplitMix64};
+use crate::path_stats::{PathSample, PathStats, PathTable};
+use crate::peers::{EngineCache, RttCache};
+use crate::stats::SharedStats;
+use crate::sweep::{ActiveSweep, ProbeKind};
+use crate::timer_wheel::{SlotRef, TimerWheel};
+use crate::{AnyRequest, Credential, RetryPolicy, SnmpAnswer, SnmpError, SnmpOptions, Sweep, SweepEvent};
 
 /// Requests that may wait for one peer: a device answers tens a second, so that is about a second's worth.
-const QUEUE: usize = 32;
+const MAX_QUEUED_PER_PEER: usize = 32;
 /// What ICMP says of a peer that did not get our packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Icmp {
+pub(crate) enum IcmpError {
     /// The host is there and nobody listens.
     ClosedPort,
     /// There is no such host or network, as far as a router or this machine knows.
@@ -37,60 +37,60 @@ pub(crate) enum Icmp {
 
 /// The result of one request, for whoever has its ticket. It is large and most questions wait for theirs, so it has room only
 /// once it is there.
-pub(crate) type Told = (u64, Box<Result<Answer, Failure>>);
+pub(crate) type Completion = (u64, Box<Result<SnmpAnswer, SnmpError>>);
 
-pub(crate) struct Core {
+pub(crate) struct EngineCore {
     began: Instant,
-    pub(super) options: Options,
-    pub(super) counters: Arc<Counters>,
-    pub(super) random: Random,
-    pub(super) ceiling: Ceiling,
-    pub(super) wheel: Wheel,
-    pub(super) table: Table,
-    pub(super) engines: Engines,
-    pub(super) round_trips: RoundTrips,
-    pub(super) lines: Lines,
+    pub(super) options: SnmpOptions,
+    pub(super) counters: Arc<SharedStats>,
+    pub(super) random: SplitMix64,
+    pub(super) limiter: PacketLimiter,
+    pub(super) wheel: TimerWheel,
+    pub(super) table: InFlightTable,
+    pub(super) engines: EngineCache,
+    pub(super) round_trips: RttCache,
+    pub(super) paths: PathTable,
     /// What was left of the time to live of the datagram that is being taken in.
     ttl: Option<u8>,
     /// The slot whose turn it is at a peer; the others of that peer wait.
-    pub(super) turns: HashMap<SocketAddr, u32, Keyed>,
-    pub(super) waiting: HashMap<SocketAddr, VecDeque<u32>, Keyed>,
+    pub(super) active: HashMap<SocketAddr, u32, KeyedHashBuilder>,
+    pub(super) waiting: HashMap<SocketAddr, VecDeque<u32>, KeyedHashBuilder>,
     /// Slots of requests to be sent now, with the id that they had; those of sweeps wait in their `Run`, and those for a thin
     /// line in `lines`.
-    pub(super) requests: VecDeque<Alarm>,
-    pub(super) sweeps: BTreeMap<u32, Run>,
+    pub(super) requests: VecDeque<SlotRef>,
+    pub(super) sweeps: BTreeMap<u32, ActiveSweep>,
     next_sweep: u32,
     /// The sweep that was last served; they take turns.
     pub(super) last_served: u32,
     /// Slots that belong to requests, not sweeps.
-    pub(super) asked: usize,
-    events: VecDeque<Told>,
+    pub(super) request_slots: usize,
+    events: VecDeque<Completion>,
     excluded: Vec<IpNet>,
     pub(super) salt: u64,
 }
 
-impl Core {
+impl EngineCore {
     /// An engine that begins at `now`; `options.seed` fixes all that is left to chance but the numbers of requests.
-    pub(crate) fn new(mut options: Options, counters: Arc<Counters>, now: Instant) -> Core {
-        let mut random = Random::new(options.seed);
-        options.retries = options.retries.min(MOST_RETRIES);
-        Core {
+    pub(crate) fn new(mut options: SnmpOptions, counters: Arc<SharedStats>, now: Instant) -> EngineCore {
+        let mut random = SplitMix64::new(options.seed);
+        options.retries = options.retries.min(MAX_RETRIES);
+        EngineCore {
             began: now,
-            ceiling: Ceiling::new(options.rate),
+            limiter: PacketLimiter::new(options.rate),
             counters,
-            wheel: Wheel::new(),
-            table: Table::default(),
-            engines: Engines::default(),
-            round_trips: RoundTrips::default(),
-            lines: Lines::default(),
+            wheel: TimerWheel::new(),
+            table: InFlightTable::default(),
+            engines: EngineCache::default(),
+            round_trips: RttCache::default(),
+            paths: PathTable::default(),
             ttl: None,
-            turns: HashMap::default(),
+            active: HashMap::default(),
             waiting: HashMap::default(),
             requests: VecDeque::new(),
             sweeps: BTreeMap::new(),
             next_sweep: 0,
             last_served: 0,
-            asked: 0,
+            request_slots: 0,
             events: VecDeque::new(),
             excluded: Vec::new(),
             salt: random.next(),
@@ -104,39 +104,39 @@ impl Core {
     }
 
     /// What answers tell of the ways to networks.
-    pub(crate) fn lines(&self, now: Instant) -> Vec<(IpNet, Line)> {
-        self.lines.read(self.micros(now))
+    pub(crate) fn path_stats(&self, now: Instant) -> Vec<(IpNet, PathStats)> {
+        self.paths.snapshot(self.micros(now))
     }
 
     /// Puts a question to a peer; its result comes as an event with `ticket`.
-    pub(crate) fn ask(
+    pub(crate) fn request(
         &mut self,
         ticket: u64,
         peer: SocketAddr,
         credential: Arc<Credential>,
-        question: &Question,
-        patience: Patience,
+        question: &AnyRequest,
+        retry_policy: RetryPolicy,
     ) {
-        let exchange = Exchange::new(credential, question, patience).map(Box::new);
-        self.ask_encoded(ticket, peer, exchange);
+        let exchange = Exchange::new(credential, question, retry_policy).map(Box::new);
+        self.request_encoded(ticket, peer, exchange);
     }
 
     /// The same of a question that is encoded; without one it was not to be said.
-    pub(super) fn ask_encoded(&mut self, ticket: u64, peer: SocketAddr, exchange: Option<Box<Exchange>>) {
+    pub(super) fn request_encoded(&mut self, ticket: u64, peer: SocketAddr, exchange: Option<Box<Exchange>>) {
         let queued = self.waiting.get(&peer).map_or(0, VecDeque::len);
-        if self.asked >= self.options.window || queued >= QUEUE {
-            return self.answered(ticket, Err(Failure::Busy));
+        if self.request_slots >= self.options.window || queued >= MAX_QUEUED_PER_PEER {
+            return self.push_result(ticket, Err(SnmpError::Busy));
         }
-        let Some(mut exchange) = exchange else { return self.answered(ticket, Err(Failure::Malformed)) };
+        let Some(mut exchange) = exchange else { return self.push_result(ticket, Err(SnmpError::Malformed)) };
         exchange.ticket = ticket;
-        self.asked += 1;
-        self.enter(peer, Work::Exchange(exchange));
+        self.request_slots += 1;
+        self.open_slot(peer, SlotWork::Exchange(exchange));
     }
 
     /// Begins a sweep; its events are taken with `poll_sweep_event`.
     pub(crate) fn sweep(&mut self, sweep: Sweep) -> u32 {
         self.next_sweep += 1;
-        self.sweeps.insert(self.next_sweep, Run::new(sweep, &self.options));
+        self.sweeps.insert(self.next_sweep, ActiveSweep::new(sweep, &self.options));
         self.next_sweep
     }
 
@@ -146,15 +146,15 @@ impl Core {
     }
 
     /// Ends a slot whose peer may not be sent anything.
-    fn give_up(&mut self, index: u32, now: u64) -> bool {
+    fn drop_if_excluded(&mut self, index: u32, now: u64) -> bool {
         let peer = self.table.slot(index).peer.ip();
         if !self.excluded.iter().any(|prefix| prefix.contains(&peer)) {
             return false;
         }
         match &self.table.slot(index).work {
-            Work::Vacant => {}
-            Work::Exchange(_) => self.abandon(index, Failure::Unreachable, now),
-            Work::Probe { .. } => self.finish_probe(index, now),
+            SlotWork::Vacant => {}
+            SlotWork::Exchange(_) => self.abandon(index, SnmpError::Unreachable, now),
+            SlotWork::Probe { .. } => self.abandon_probe(index, now),
         }
         true
     }
@@ -162,9 +162,9 @@ impl Core {
     /// Forgets a sweep. Its probes in flight are dropped as their deadlines come.
     pub(crate) fn end_sweep(&mut self, sweep: u32) {
         let Some(run) = self.sweeps.remove(&sweep) else { return };
-        for alarm in run.fresh.into_iter().chain(run.again) {
+        for alarm in run.fresh.into_iter().chain(run.retries) {
             if self.table.is_current(alarm.slot, alarm.id) {
-                self.leave(alarm.slot);
+                self.close_slot(alarm.slot);
             }
         }
     }
@@ -176,23 +176,23 @@ impl Core {
 
     /// True when a deadline has passed that `handle_timeout` was not told of.
     pub(crate) fn is_overdue(&self, now: Instant) -> bool {
-        self.wheel.next().is_some_and(|at| at <= self.micros(now))
+        self.wheel.next_deadline().is_some_and(|at| at <= self.micros(now))
     }
 
     /// True while a sweep goes as fast as this machine can.
-    pub(crate) fn in_haste(&self) -> bool {
-        self.ceiling.is_none() && !self.sweeps.is_empty()
+    pub(crate) fn has_unlimited_sweep(&self) -> bool {
+        self.limiter.is_unlimited() && !self.sweeps.is_empty()
     }
 
     pub(crate) fn set_interval(&mut self, interval: Duration, now: Instant) {
         let now = self.micros(now);
-        self.ceiling.set(interval, now);
+        self.limiter.set_interval(interval, now);
     }
 
     /// Takes in that packets went out which are not the engine's: they take their places under its ceiling.
-    pub(crate) fn note_sent(&mut self, packets: u32, now: Instant) {
+    pub(crate) fn count_external_packets(&mut self, packets: u32, now: Instant) {
         let now = self.micros(now);
-        self.ceiling.note(packets, now);
+        self.limiter.charge(packets, now);
     }
 
     /// Takes in a datagram, with what was left of its time to live. Never fails: what is not an answer to something in flight
@@ -208,48 +208,48 @@ impl Core {
         self.ttl = ttl;
         self.counters.packets_received.add(1);
         self.counters.bytes_received.add(datagram.len() as u64);
-        match message::open(datagram) {
+        match message::parse(datagram) {
             Err(message::Malformed) => self.counters.malformed.add(1),
-            Ok(Opened::V3(sealed)) => self.hear_v3(from, &sealed, now),
-            Ok(Opened::Community { v1, community, pdu }) => {
-                self.hear_community(from, v1, community, &pdu, now)
+            Ok(ParsedMessage::V3(sealed)) => self.handle_v3(from, &sealed, now),
+            Ok(ParsedMessage::Community { v1, community, pdu }) => {
+                self.handle_community_response(from, v1, community, &pdu, now)
             }
         }
     }
 
     /// Takes in what ICMP says from or about a peer. What is unreachable is asked on, and what refuses is not.
-    pub(crate) fn handle_icmp(&mut self, peer: SocketAddr, icmp: Icmp, now: Instant) {
+    pub(crate) fn handle_icmp(&mut self, peer: SocketAddr, icmp: IcmpError, now: Instant) {
         let now = self.micros(now);
         self.counters.unreachable.add(1);
-        let Some(index) = self.turns.get(&peer).copied() else { return };
+        let Some(index) = self.active.get(&peer).copied() else { return };
         if self.table.slot(index).sends == 0 {
             return;
         }
         match icmp {
-            Icmp::ClosedPort => {}
+            IcmpError::ClosedPort => {}
             // That says no more than silence: a host that wakes up does not answer its router yet, and routes come back.
-            Icmp::NoHost => return self.complain(index, Complaint::NoHost, now),
-            Icmp::Prohibited => self.complain(index, Complaint::Prohibited, now),
+            IcmpError::NoHost => return self.on_congestion(index, CongestionSignal::NoHost, now),
+            IcmpError::Prohibited => self.on_congestion(index, CongestionSignal::Prohibited, now),
         }
         match &self.table.slot(index).work {
-            Work::Vacant => {}
-            Work::Exchange(exchange) if exchange.patience == Patience::Patient => {}
-            Work::Exchange(_) => self.abandon(index, Failure::Unreachable, now),
-            Work::Probe { sweep, .. } => {
+            SlotWork::Vacant => {}
+            SlotWork::Exchange(exchange) if exchange.retry_policy == RetryPolicy::WakeSleeping => {}
+            SlotWork::Exchange(_) => self.abandon(index, SnmpError::Unreachable, now),
+            SlotWork::Probe { sweep, .. } => {
                 if let Some(run) = self.sweeps.get_mut(sweep) {
                     run.counts.unreachable += 1;
                 }
-                self.finish_probe(index, now);
+                self.abandon_probe(index, now);
             }
         }
     }
 
     /// Takes in that this machine had no room for the packet to a peer: it counts as not sent, and its sweep slows
     /// down. The repetition comes in its time.
-    pub(crate) fn handle_full(&mut self, peer: SocketAddr, now: Instant) {
+    pub(crate) fn handle_queue_full(&mut self, peer: SocketAddr, now: Instant) {
         let now = self.micros(now);
-        let Some(index) = self.turns.get(&peer).copied() else { return };
-        self.complain(index, Complaint::Full, now);
+        let Some(index) = self.active.get(&peer).copied() else { return };
+        self.on_congestion(index, CongestionSignal::QueueFull, now);
         let slot = self.table.slot(index);
         slot.void = slot.sends;
     }
@@ -258,7 +258,7 @@ impl Core {
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
         let now = self.micros(now);
         let mut alarms = Vec::new();
-        while self.wheel.due(now, &mut alarms) {
+        while self.wheel.pop_due(now, &mut alarms) {
             for alarm in alarms.drain(..) {
                 if !self.table.is_current(alarm.slot, alarm.id) {
                     continue;
@@ -285,26 +285,26 @@ impl Core {
         out: &mut Vec<u8>,
     ) -> Option<SocketAddr> {
         let now = self.micros(now);
-        if self.ceiling.open_at() > now {
+        if self.limiter.ready_at() > now {
             return None;
         }
         loop {
             let next = self.next_to_send(now)?;
-            if !self.table.is_current(next.slot, next.id) || self.give_up(next.slot, now) {
+            if !self.table.is_current(next.slot, next.id) || self.drop_if_excluded(next.slot, now) {
                 continue;
             }
             if self.ticket(next.slot).is_some_and(|ticket| !awaits(ticket)) {
-                self.fail(next.slot, Failure::Closed, now);
+                self.fail(next.slot, SnmpError::Closed, now);
                 continue;
             }
-            if self.is_early(next, now) || self.is_held_back(next, now) {
+            if self.defer_if_peer_busy(next, now) || self.defer_if_congested(next, now) {
                 continue;
             }
-            if self.is_enough(next.slot, now) || !self.write(next.slot, now, out) {
+            if self.expire_if_exhausted(next.slot, now) || !self.write_packet(next.slot, now, out) {
                 continue;
             }
-            self.ceiling.take(now);
-            self.sent(next.slot, now);
+            self.limiter.try_acquire(now);
+            self.on_sent(next.slot, now);
             self.counters.packets_sent.add(1);
             self.counters.bytes_sent.add(out.len() as u64);
             return Some(self.table.slot(next.slot).peer);
@@ -314,25 +314,25 @@ impl Core {
     /// Who waits for the slot's answer, unless it is a sweep.
     fn ticket(&mut self, index: u32) -> Option<u64> {
         match &self.table.slot(index).work {
-            Work::Exchange(exchange) => Some(exchange.ticket),
-            Work::Probe { .. } | Work::Vacant => None,
+            SlotWork::Exchange(exchange) => Some(exchange.ticket),
+            SlotWork::Probe { .. } | SlotWork::Vacant => None,
         }
     }
 
     /// When to call `handle_timeout` and `poll_transmit` again.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        let deadline = self.wheel.next();
+        let deadline = self.wheel.next_deadline();
         let window = self.window_open();
         let sweeps = self.sweeps.values().filter(|run| run.wants_to_send(window));
-        let paced = sweeps.map(|run| run.pace.open_at());
-        let to_send = paced.chain((!self.requests.is_empty()).then_some(0)).chain(self.lines.next_at()).min();
-        let send = to_send.map(|at| at.max(self.ceiling.open_at()));
+        let paced = sweeps.map(|run| run.pace.ready_at());
+        let to_send = paced.chain((!self.requests.is_empty()).then_some(0)).chain(self.paths.next_at()).min();
+        let send = to_send.map(|at| at.max(self.limiter.ready_at()));
         let at = deadline.into_iter().chain(send).min()?;
         Some(self.began + Duration::from_micros(at))
     }
 
     /// The next result of a request.
-    pub(crate) fn poll_event(&mut self) -> Option<Told> {
+    pub(crate) fn poll_event(&mut self) -> Option<Completion> {
         self.events.pop_front()
     }
 
@@ -348,35 +348,35 @@ impl Core {
 
     /// True when `poll_sweep_event` would give one.
     pub(crate) fn has_sweep_event(&self, sweep: u32) -> bool {
-        self.sweeps.get(&sweep).is_some_and(Run::has_events)
+        self.sweeps.get(&sweep).is_some_and(ActiveSweep::has_events)
     }
 
-    pub(super) fn answered(&mut self, ticket: u64, result: Result<Answer, Failure>) {
+    pub(super) fn push_result(&mut self, ticket: u64, result: Result<SnmpAnswer, SnmpError>) {
         self.events.push_back((ticket, Box::new(result)));
     }
 
     /// Writes the slot's next transmission; `false` when its sweep is gone, and the slot with it.
-    fn write(&mut self, index: u32, now: u64, out: &mut Vec<u8>) -> bool {
+    fn write_packet(&mut self, index: u32, now: u64, out: &mut Vec<u8>) -> bool {
         let slot = self.table.slot(index);
         let id = slot.next_id();
         match &slot.work {
-            Work::Vacant => false,
-            Work::Exchange(_) => {
+            SlotWork::Vacant => false,
+            SlotWork::Exchange(_) => {
                 self.write_exchange(index, id, now, out);
                 true
             }
-            Work::Probe { sweep, stage } => {
+            SlotWork::Probe { sweep, stage } => {
                 let Some(stage) = self.sweeps.get(sweep).map(|run| &run.stages[usize::from(*stage)]) else {
-                    self.leave(index);
+                    self.close_slot(index);
                     return false;
                 };
-                match &stage.ask {
-                    Ask::Community { message, id_at, .. } => {
+                match &stage.probe {
+                    ProbeKind::Community { message, id_at, .. } => {
                         out.clear();
                         out.extend_from_slice(message);
                         out[*id_at..*id_at + 4].copy_from_slice(&id.to_be_bytes());
                     }
-                    Ask::Discover => message::write_discovery(out, id),
+                    ProbeKind::Discover => message::write_discovery(out, id),
                 }
                 true
             }
@@ -384,8 +384,8 @@ impl Core {
     }
 
     /// Notes a transmission and sets its deadline.
-    fn sent(&mut self, index: u32, now: u64) {
-        let wait = self.wait(index, now);
+    fn on_sent(&mut self, index: u32, now: u64) {
+        let wait = self.next_timeout(index, now);
         let slot = self.table.slot(index);
         if slot.sends == 0 {
             slot.first_sent = now;
@@ -395,58 +395,66 @@ impl Core {
         slot.sends += 1;
         slot.last_sent = now;
         slot.deadline = now + wait;
-        if let Work::Probe { sweep, .. } = &slot.work
+        if let SlotWork::Probe { sweep, .. } = &slot.work
             && let Some(run) = self.sweeps.get_mut(sweep)
         {
-            run.pace.sent(now);
+            run.pace.on_sent(now);
         }
-        let alarm = Alarm { slot: index, id: slot.last_id() };
+        let alarm = SlotRef { slot: index, id: slot.last_id() };
         self.wheel.set(now + wait, alarm);
     }
 
-    fn hear_community(&mut self, from: SocketAddr, v1: bool, community: &[u8], pdu: &Answered<'_>, now: u64) {
-        let Some((index, transmission)) = self.awaited(pdu.id) else { return };
+    fn handle_community_response(
+        &mut self,
+        from: SocketAddr,
+        v1: bool,
+        community: &[u8],
+        pdu: &ResponsePdu<'_>,
+        now: u64,
+    ) {
+        let Some((index, transmission)) = self.match_response(pdu.id) else { return };
         let slot = self.table.slot(index);
         let credential = match &slot.work {
-            Work::Exchange(exchange) => Some(exchange.credential.clone()),
-            Work::Probe { sweep, stage } => {
-                self.sweeps.get(sweep).and_then(|run| match &run.stages[usize::from(*stage)].ask {
-                    Ask::Community { credential, .. } => Some(credential.clone()),
-                    Ask::Discover => None,
+            SlotWork::Exchange(exchange) => Some(exchange.credential.clone()),
+            SlotWork::Probe { sweep, stage } => {
+                self.sweeps.get(sweep).and_then(|run| match &run.stages[usize::from(*stage)].probe {
+                    ProbeKind::Community { credential, .. } => Some(credential.clone()),
+                    ProbeKind::Discover => None,
                 })
             }
-            Work::Vacant => None,
+            SlotWork::Vacant => None,
         };
-        let Some(credential) = credential.filter(|credential| message::answers(credential, v1, community))
+        let Some(credential) =
+            credential.filter(|credential| message::matches_credential(credential, v1, community))
         else {
             return self.counters.mismatched.add(1);
         };
         if pdu.report {
             return self.counters.malformed.add(1);
         }
-        self.conclude(index, transmission, from, &credential, pdu, now);
+        self.complete(index, transmission, from, &credential, pdu, now);
     }
 
     /// An answer that is beyond doubt: decodes it and closes the slot.
-    pub(super) fn conclude(
+    pub(super) fn complete(
         &mut self,
         index: u32,
         transmission: u8,
         from: SocketAddr,
         credential: &Arc<Credential>,
-        pdu: &Answered<'_>,
+        pdu: &ResponsePdu<'_>,
         now: u64,
     ) {
-        let rtt = self.measure(index, transmission, now);
+        let rtt = self.record_rtt(index, transmission, now);
         let expected = match &self.table.slot(index).work {
-            Work::Exchange(exchange) => exchange.expected(pdu),
-            Work::Probe { .. } | Work::Vacant => None,
+            SlotWork::Exchange(exchange) => exchange.match_prepared(pdu),
+            SlotWork::Probe { .. } | SlotWork::Vacant => None,
         };
-        let decoded = if expected.is_some() { Ok(Default::default()) } else { pdu.response() };
+        let decoded = if expected.is_some() { Ok(Default::default()) } else { pdu.decode() };
         let Ok((response, undecodable)) = decoded else {
             self.counters.malformed.add(1);
-            if let Work::Exchange(_) = self.table.slot(index).work {
-                self.fail(index, Failure::Malformed, now);
+            if let SlotWork::Exchange(_) = self.table.slot(index).work {
+                self.fail(index, SnmpError::Malformed, now);
             }
             return;
         };
@@ -458,43 +466,43 @@ impl Core {
             }
             Credential::V1(_) | Credential::V2c(_) => None,
         };
-        let answer = Answer { response, expected, rtt: Duration::from_micros(rtt), from, engine_id };
-        let sweep = match self.rest(index, now) {
-            Work::Vacant => return,
-            Work::Probe { sweep, .. } => sweep,
-            Work::Exchange(exchange) => return self.answered(exchange.ticket, Ok(answer)),
+        let answer = SnmpAnswer { response, expected, rtt: Duration::from_micros(rtt), from, engine_id };
+        let sweep = match self.finish_slot(index, now) {
+            SlotWork::Vacant => return,
+            SlotWork::Probe { sweep, .. } => sweep,
+            SlotWork::Exchange(exchange) => return self.push_result(exchange.ticket, Ok(answer)),
         };
         if let Some(run) = self.sweeps.get_mut(&sweep) {
             run.counts.answered += 1;
-            run.tell(SweepEvent::Answered { peer, credential: credential.clone(), answer });
+            run.push_event(SweepEvent::Answered { peer, credential: credential.clone(), answer });
             run.finish_one(peer, now);
         }
     }
 
     /// Takes the round trip into the estimates. A repetition that is still under way will take about as long, and so long
     /// the device has enough to answer.
-    pub(super) fn measure(&mut self, index: u32, transmission: u8, now: u64) -> u64 {
-        let lost = self.note_loss(index, transmission, now);
+    pub(super) fn record_rtt(&mut self, index: u32, transmission: u8, now: u64) -> u64 {
+        let lost = self.record_loss(index, transmission, now);
         let slot = self.table.slot(index);
         let (peer, measured) = (slot.peer, slot.round_trip(transmission, now));
         let took = measured.unwrap_or(now.saturating_sub(slot.first_sent));
         slot.deadline = if transmission + 1 < slot.sends { slot.last_sent + took } else { now };
         // Losses become known later than luck, so a request belongs to the time in which it was begun.
         let begun_at = if slot.void > 0 { slot.last_sent } else { slot.first_sent };
-        let asked_at = matches!(slot.work, Work::Exchange(_)).then_some(begun_at);
-        self.lines.heard(peer.ip(), Heard { rtt: measured, lost, asked_at, ttl: self.ttl }, now);
+        let asked_at = matches!(slot.work, SlotWork::Exchange(_)).then_some(begun_at);
+        self.paths.on_response(peer.ip(), PathSample { rtt: measured, lost, asked_at, ttl: self.ttl }, now);
         let Some(rtt) = measured else { return took };
-        if let Work::Probe { sweep, .. } = &slot.work
+        if let SlotWork::Probe { sweep, .. } = &slot.work
             && let Some(run) = self.sweeps.get_mut(sweep)
         {
-            run.measure(rtt);
+            run.record_rtt(rtt);
         }
-        self.round_trips.meet(peer).sample(rtt);
+        self.round_trips.get_or_default(peer).sample(rtt);
         rtt
     }
 
     /// Closes a probe that found nothing, and for which nothing is waited for any more.
-    pub(super) fn finish_probe(&mut self, index: u32, now: u64) {
+    pub(super) fn abandon_probe(&mut self, index: u32, now: u64) {
         self.table.slot(index).deadline = now;
         self.end_probe(index, now);
     }
@@ -502,7 +510,7 @@ impl Core {
     /// The same where the peer may have a repetition to answer.
     pub(super) fn end_probe(&mut self, index: u32, now: u64) {
         let peer = self.table.slot(index).peer;
-        if let Work::Probe { sweep, .. } = self.rest(index, now)
+        if let SlotWork::Probe { sweep, .. } = self.finish_slot(index, now)
             && let Some(run) = self.sweeps.get_mut(&sweep)
         {
             run.finish_one(peer, now);

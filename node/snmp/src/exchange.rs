@@ -21,76 +21,76 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::ber::Pdu;
-use crate::credential::User;
-use crate::engine::Core;
-use crate::in_flight::Work;
-use crate::message::{self, Answered, Sealed, Security};
-use crate::peers::Engine;
-use crate::prepared::{Expected, Prepared};
-use crate::sweep::Ask;
-use crate::usm::{self, Keys};
-use crate::value::Question;
-use crate::{Credential, Failure, Patience, SweepEvent};
+use crate::ber::EncodedPdu;
+use crate::credential::UsmUser;
+use crate::engine::EngineCore;
+use crate::in_flight::SlotWork;
+use crate::message::{self, ResponsePdu, SecurityParams, V3Message};
+use crate::peers::AuthoritativeEngine;
+use crate::prepared::{MatchedVarBinds, PreparedRequest};
+use crate::sweep::ProbeKind;
+use crate::usm::{self, LocalizedKeys};
+use crate::value::AnyRequest;
+use crate::{Credential, RetryPolicy, SnmpError, SweepEvent};
 
 /// Times that a device may correct our notion of its time or engineID within one request.
-const CORRECTIONS: u8 = 2;
+const MAX_CORRECTIONS: u8 = 2;
 
 /// Questions in a row that are answered at the first time where a line loses nothing. Of lines that lose every tenth, there or
 /// back, one in thirty looks like that.
-const STEADY: u8 = 32;
+const LOSSLESS_STREAK: u8 = 32;
 
 /// A request.
 pub(crate) struct Exchange {
     /// By which its result is known; the engine gives it.
     pub(crate) ticket: u64,
     pub(crate) credential: Arc<Credential>,
-    question: Asked,
-    pub(crate) patience: Patience,
+    question: EncodedRequest,
+    pub(crate) retry_policy: RetryPolicy,
     phase: Phase,
     corrections: u8,
     /// Boots and time that nobody vouched for: said once in synchronisation, never remembered.
     hint: (u32, u32),
     /// The device has said within this exchange who it is, so it is awake.
-    met: bool,
-    proven: Proven,
+    discovered: bool,
+    verified: VerifiedPasswords,
     /// What would have proved right had it answered: it is there, and was silent to these passwords.
-    ignored: Proven,
+    ignored: VerifiedPasswords,
     /// Questions without a user that it has answered at the first time since then; 0 where the line is not in question.
-    steady: u8,
+    streak: u8,
     /// The device takes nothing in the clear from a user with privacy, so synchronisation is encrypted, too.
-    insists: bool,
+    encrypt_sync: bool,
 }
 
 /// Which of a user's passwords have proved right, a moment ago or within this exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Proven {
+enum VerifiedPasswords {
     Nothing,
     Authentication,
     All,
 }
 
 /// What is asked, encoded: a tenth of what the names take that it was made of, and very many may wait.
-enum Asked {
-    Once(Pdu),
-    Prepared(Arc<Prepared>),
+enum EncodedRequest {
+    Once(EncodedPdu),
+    Prepared(Arc<PreparedRequest>),
 }
 
-impl Asked {
+impl EncodedRequest {
     /// As it is to be sent under this credential; `None` for what its version of SNMP cannot say.
-    fn of(question: &Question, credential: &Credential) -> Option<Asked> {
+    fn of(question: &AnyRequest, credential: &Credential) -> Option<EncodedRequest> {
         let v1 = matches!(credential, Credential::V1(_));
         match question {
-            Question::Plain(request) => Some(Asked::Once(Pdu::new(request, v1))),
-            Question::Prepared(_) if v1 => None,
-            Question::Prepared(prepared) => Some(Asked::Prepared(prepared.clone())),
+            AnyRequest::Plain(request) => Some(EncodedRequest::Once(EncodedPdu::new(request, v1))),
+            AnyRequest::Prepared(_) if v1 => None,
+            AnyRequest::Prepared(prepared) => Some(EncodedRequest::Prepared(prepared.clone())),
         }
     }
 
-    fn pdu(&self) -> &Pdu {
+    fn pdu(&self) -> &EncodedPdu {
         match self {
-            Asked::Once(pdu) => pdu,
-            Asked::Prepared(prepared) => &prepared.pdu,
+            EncodedRequest::Once(pdu) => pdu,
+            EncodedRequest::Prepared(prepared) => &prepared.pdu,
         }
     }
 }
@@ -99,7 +99,7 @@ impl Asked {
 enum Phase {
     Discover,
     Synchronise,
-    Question,
+    Request,
 }
 
 /// The usmStats counters (RFC 3414 section 5) that a Report may name.
@@ -115,7 +115,7 @@ enum Report {
 }
 
 impl Report {
-    fn of(pdu: &Answered<'_>) -> Report {
+    fn of(pdu: &ResponsePdu<'_>) -> Report {
         const USM_STATS: [u32; 9] = [1, 3, 6, 1, 6, 3, 15, 1, 1];
         let oid = pdu.first_oid();
         let Some(rest) = oid.as_ref().and_then(|oid| oid.arcs().strip_prefix(&USM_STATS)) else {
@@ -135,108 +135,112 @@ impl Report {
 
 impl Exchange {
     /// The answer, where it is just what a prepared question expects.
-    pub(super) fn expected(&self, pdu: &Answered<'_>) -> Option<Expected> {
+    pub(super) fn match_prepared(&self, pdu: &ResponsePdu<'_>) -> Option<MatchedVarBinds> {
         match &self.question {
-            Asked::Once(_) => None,
-            Asked::Prepared(prepared) => pdu.expected(prepared),
+            EncodedRequest::Once(_) => None,
+            EncodedRequest::Prepared(prepared) => pdu.match_prepared(prepared),
         }
     }
 
     /// A question under this credential; `None` for what its version of SNMP cannot say.
     pub(super) fn new(
         credential: Arc<Credential>,
-        question: &Question,
-        patience: Patience,
+        question: &AnyRequest,
+        retry_policy: RetryPolicy,
     ) -> Option<Exchange> {
-        let question = Asked::of(question, &credential)?;
+        let question = EncodedRequest::of(question, &credential)?;
         Some(Exchange {
             ticket: 0,
             credential,
             question,
-            patience,
-            phase: Phase::Question,
+            retry_policy,
+            phase: Phase::Request,
             corrections: 0,
             hint: (0, 0),
-            met: false,
-            proven: Proven::Nothing,
-            ignored: Proven::Nothing,
-            steady: 0,
-            insists: false,
+            discovered: false,
+            verified: VerifiedPasswords::Nothing,
+            ignored: VerifiedPasswords::Nothing,
+            streak: 0,
+            encrypt_sync: false,
         })
     }
 
     /// Whether the present question has a password that may be wrong.
-    pub(crate) fn is_in_doubt(&self) -> bool {
+    pub(crate) fn has_unverified_password(&self) -> bool {
         let Some(user) = self.user().filter(|user| user.auth().is_some()) else { return false };
         match self.phase {
             Phase::Discover => false,
-            Phase::Question if user.privacy().is_some() => self.proven < Proven::All,
-            Phase::Synchronise | Phase::Question => self.proven < Proven::Authentication,
+            Phase::Request if user.privacy().is_some() => self.verified < VerifiedPasswords::All,
+            Phase::Synchronise | Phase::Request => self.verified < VerifiedPasswords::Authentication,
         }
     }
 
     /// Whether the device was silent before to the passwords that are in doubt now.
     fn was_ignored(&self) -> bool {
-        self.proven < self.ignored
+        self.verified < self.ignored
     }
 
     /// Transmissions of the present question.
     pub(crate) fn tries(&self, retries: u8) -> u8 {
-        let doubts = self.is_in_doubt();
-        match self.patience {
+        let doubts = self.has_unverified_password();
+        match self.retry_policy {
             _ if doubts && self.was_ignored() => 1,
             // It is asked at least once whether the device is there.
-            Patience::Normal => 1 + retries.max(u8::from(doubts)),
-            Patience::Patient => 2 + retries,
+            RetryPolicy::Normal => 1 + retries.max(u8::from(doubts)),
+            RetryPolicy::WakeSleeping => 2 + retries,
         }
     }
 
     /// What this transmission of the present question says: a password in doubt is only in the first one.
-    fn says(&self, transmission: u8) -> Phase {
-        if transmission > 0 && self.is_in_doubt() { Phase::Discover } else { self.phase }
+    fn phase_of(&self, transmission: u8) -> Phase {
+        if transmission > 0 && self.has_unverified_password() { Phase::Discover } else { self.phase }
     }
 
     /// Takes in that the device has said who it is, in answer to this transmission; `void` were sent too fast or not at all.
     ///
     /// # Errors
     /// It was silent to a password, and nothing gets lost on the way.
-    fn meet(&mut self, transmission: u8, void: u8) -> Result<(), Failure> {
-        let may_have_slept = self.patience == Patience::Patient && !self.met;
-        self.met = true;
+    fn on_discovery_response(&mut self, transmission: u8, void: u8) -> Result<(), SnmpError> {
+        let may_have_slept = self.retry_policy == RetryPolicy::WakeSleeping && !self.discovered;
+        self.discovered = true;
         let (said, lost) = match self.phase {
-            Phase::Discover if self.steady == 0 => return Ok(()),
-            Phase::Discover => (Proven::Nothing, transmission),
+            Phase::Discover if self.streak == 0 => return Ok(()),
+            Phase::Discover => (VerifiedPasswords::Nothing, transmission),
             // The first transmission had the password.
-            Phase::Synchronise => (Proven::Authentication, transmission.saturating_sub(1)),
-            Phase::Question => (Proven::All, transmission.saturating_sub(1)),
+            Phase::Synchronise => (VerifiedPasswords::Authentication, transmission.saturating_sub(1)),
+            Phase::Request => (VerifiedPasswords::All, transmission.saturating_sub(1)),
         };
         self.ignored = self.ignored.max(said);
         // All nodes of the zone heed a refusal: one lost packet is not enough for that.
-        let may_be_refused = self.refusal() == Failure::Decryption;
+        let may_be_refused = self.error_when_ignored() == SnmpError::Decryption;
         if may_have_slept || may_be_refused || lost > 0 || void > 0 {
-            self.steady = 0;
+            self.streak = 0;
             return Ok(());
         }
-        self.steady += 1;
-        if self.steady < STEADY { Ok(()) } else { Err(self.refusal()) }
+        self.streak += 1;
+        if self.streak < LOSSLESS_STREAK { Ok(()) } else { Err(self.error_when_ignored()) }
     }
 
     /// What it means that a device is silent to a password though it is there.
-    fn refusal(&self) -> Failure {
-        match (self.patience, self.proven) {
-            (Patience::Normal, Proven::Authentication) => Failure::Decryption,
+    fn error_when_ignored(&self) -> SnmpError {
+        match (self.retry_policy, self.verified) {
+            (RetryPolicy::Normal, VerifiedPasswords::Authentication) => SnmpError::Decryption,
             // Of a device that is known that is no refusal yet: both answers may have been lost.
-            (Patience::Normal | Patience::Patient, _) => Failure::Ignored,
+            (RetryPolicy::Normal | RetryPolicy::WakeSleeping, _) => SnmpError::Ignored,
         }
     }
 
     /// What silence means.
-    pub(crate) fn when_silent(&self) -> Failure {
+    pub(crate) fn error_on_timeout(&self) -> SnmpError {
         // Only who has just answered hears a password again.
-        if self.is_in_doubt() && self.was_ignored() { self.refusal() } else { Failure::Timeout }
+        if self.has_unverified_password() && self.was_ignored() {
+            self.error_when_ignored()
+        } else {
+            SnmpError::Timeout
+        }
     }
 
-    fn user(&self) -> Option<&User> {
+    fn user(&self) -> Option<&UsmUser> {
         match &*self.credential {
             Credential::V3(user) => Some(user),
             Credential::V1(_) | Credential::V2c(_) => None,
@@ -245,33 +249,33 @@ impl Exchange {
 }
 
 /// What to do about a message.
-enum Verdict<'a> {
+enum V3Action<'a> {
     /// Nothing; it was counted.
     Ignore,
     /// Ask again from this phase.
-    Again(Phase),
+    Restart(Phase),
     /// It answers the question, with this scopedPDU in the clear.
-    Conclude(Cow<'a, [u8]>),
-    Fail(Failure),
+    Complete(Cow<'a, [u8]>),
+    Fail(SnmpError),
 }
 
-impl Core {
+impl EngineCore {
     /// Decides where the slot's conversation begins, by what is known of the peer.
     pub(super) fn choose_phase(&mut self, index: u32) {
         let slot = self.table.slot(index);
         let peer = slot.peer;
-        let Work::Exchange(exchange) = &mut slot.work else { return };
+        let SlotWork::Exchange(exchange) = &mut slot.work else { return };
         let Some(user) = exchange.user() else { return };
         let engine = self.engines.get(peer).and_then(|engine| engine.as_deref());
-        let asleep = exchange.patience == Patience::Patient && !exchange.met;
+        let asleep = exchange.retry_policy == RetryPolicy::WakeSleeping && !exchange.discovered;
         exchange.phase = match (engine, user.auth()) {
             (None, _) => Phase::Discover,
-            (Some(_), None) => Phase::Question,
+            (Some(_), None) => Phase::Request,
             // It is asked on, to see whether packets get lost.
-            (Some(_), Some(_)) if exchange.steady > 0 => Phase::Discover,
+            (Some(_), Some(_)) if exchange.streak > 0 => Phase::Discover,
             // Who was asked who he is because he was silent has yet to prove that the password is still his.
-            (Some(engine), Some(_)) => match engine.vouches_for(user) && !exchange.met {
-                true => Phase::Question,
+            (Some(engine), Some(_)) => match engine.has_authenticated(user) && !exchange.discovered {
+                true => Phase::Request,
                 false if asleep => Phase::Discover,
                 false => Phase::Synchronise,
             },
@@ -282,11 +286,11 @@ impl Core {
     pub(super) fn write_exchange(&mut self, index: u32, id: u32, now: u64, out: &mut Vec<u8>) {
         let slot = self.table.slot(index);
         let (peer, transmission) = (slot.peer, slot.sends);
-        let Work::Exchange(exchange) = &mut slot.work else { return };
+        let SlotWork::Exchange(exchange) = &mut slot.work else { return };
         let user = match &*exchange.credential {
             Credential::V1(community) | Credential::V2c(community) => {
                 let v1 = matches!(*exchange.credential, Credential::V1(_));
-                message::write_community(out, v1, community.octets(), exchange.question.pdu(), id);
+                message::write_community(out, v1, community.as_bytes(), exchange.question.pdu(), id);
                 return;
             }
             Credential::V3(user) => user,
@@ -296,278 +300,286 @@ impl Core {
             exchange.phase = Phase::Discover;
             return message::write_discovery(out, id);
         };
-        if transmission == 0 && engine.has_let_in(user, now) {
-            exchange.proven = Proven::All;
+        if transmission == 0 && engine.recently_accepted(user, now) {
+            exchange.verified = VerifiedPasswords::All;
         }
-        if exchange.says(transmission) == Phase::Discover {
+        if exchange.phase_of(transmission) == Phase::Discover {
             return message::write_discovery(out, id);
         }
         // What a Report without a digest said of the device's clock is only good for asking it with one.
         let hinted = exchange.phase == Phase::Synchronise && exchange.hint != (0, 0);
-        let (boots, time) = if engine.synchronised() && !hinted { engine.now(now) } else { exchange.hint };
+        let (boots, time) =
+            if engine.synchronised() && !hinted { engine.boots_and_time(now) } else { exchange.hint };
         let keys = user.auth().map(|_| engine.keys(user));
         self.salt = self.salt.wrapping_add(1);
-        let question = exchange.phase == Phase::Question;
-        let security = Security {
+        let question = exchange.phase == Phase::Request;
+        let security = SecurityParams {
             user: user.name(),
             context: user.context(),
             engine_id: &engine.id,
             boots,
             time,
             keys: keys.as_deref(),
-            encrypt: question || exchange.insists,
+            encrypt: question || exchange.encrypt_sync,
             salt: self.salt,
         };
         if question {
             message::write_v3(out, &security, exchange.question.pdu(), id);
         } else {
-            message::write_v3(out, &security, &Pdu::empty(), id);
+            message::write_v3(out, &security, &EncodedPdu::empty(), id);
         }
     }
 
     /// Takes in an SNMPv3 message.
-    pub(super) fn hear_v3(&mut self, from: SocketAddr, sealed: &Sealed<'_>, now: u64) {
-        let Some((index, transmission)) = self.awaited(sealed.id) else { return };
+    pub(super) fn handle_v3(&mut self, from: SocketAddr, sealed: &V3Message<'_>, now: u64) {
+        let Some((index, transmission)) = self.match_response(sealed.id) else { return };
         let slot = self.table.slot(index);
         let discovering = match &slot.work {
-            Work::Exchange(exchange) => match exchange.user() {
-                Some(_) => exchange.says(transmission) == Phase::Discover,
+            SlotWork::Exchange(exchange) => match exchange.user() {
+                Some(_) => exchange.phase_of(transmission) == Phase::Discover,
                 None => return self.counters.mismatched.add(1),
             },
-            Work::Probe { sweep, stage } => {
-                let stage = self.sweeps.get(sweep).map(|run| &run.stages[usize::from(*stage)].ask);
-                if !matches!(stage, Some(Ask::Discover)) {
+            SlotWork::Probe { sweep, stage } => {
+                let stage = self.sweeps.get(sweep).map(|run| &run.stages[usize::from(*stage)].probe);
+                if !matches!(stage, Some(ProbeKind::Discover)) {
                     return self.counters.mismatched.add(1);
                 }
                 true
             }
-            Work::Vacant => return,
+            SlotWork::Vacant => return,
         };
         if discovering {
-            return self.hear_discovery(index, transmission, from, sealed, now);
+            return self.handle_discovery(index, transmission, from, sealed, now);
         }
-        match self.judge(index, sealed, now) {
-            Verdict::Ignore => {}
-            Verdict::Fail(failure) => {
-                self.measure(index, transmission, now);
+        match self.validate_v3(index, sealed, now) {
+            V3Action::Ignore => {}
+            V3Action::Fail(failure) => {
+                self.record_rtt(index, transmission, now);
                 self.fail(index, failure, now);
             }
-            Verdict::Again(phase) => {
-                self.measure(index, transmission, now);
-                if let Work::Exchange(exchange) = &mut self.table.slot(index).work {
+            V3Action::Restart(phase) => {
+                self.record_rtt(index, transmission, now);
+                if let SlotWork::Exchange(exchange) = &mut self.table.slot(index).work {
                     exchange.phase = phase;
                 }
-                self.turn_page(index);
+                self.restart_slot(index);
             }
-            Verdict::Conclude(plain) => self.take_answer(index, transmission, from, sealed, &plain, now),
+            V3Action::Complete(plain) => self.complete_v3(index, transmission, from, sealed, &plain, now),
         }
     }
 
     /// An answer to engine discovery: all that counts is the engineID. What it says of boots and time is a hint.
-    fn hear_discovery(
+    fn handle_discovery(
         &mut self,
         index: u32,
         transmission: u8,
         from: SocketAddr,
-        sealed: &Sealed<'_>,
+        sealed: &V3Message<'_>,
         now: u64,
     ) {
         if sealed.engine_id.is_empty() || sealed.encrypted {
             return self.counters.mismatched.add(1);
         }
-        self.measure(index, transmission, now);
+        self.record_rtt(index, transmission, now);
         let slot = self.table.slot(index);
         let (peer, void) = (slot.peer, slot.void);
-        let known = self.engines.meet(peer);
+        let known = self.engines.get_or_default(peer);
         if known.as_ref().is_none_or(|engine| engine.id != sealed.engine_id) {
-            *known = Some(Box::new(Engine::new(sealed.engine_id)));
+            *known = Some(Box::new(AuthoritativeEngine::new(sealed.engine_id)));
         }
-        if let Work::Probe { sweep, .. } = self.table.slot(index).work {
+        if let SlotWork::Probe { sweep, .. } = self.table.slot(index).work {
             if let Some(run) = self.sweeps.get_mut(&sweep) {
                 let engine_id = Bytes::copy_from_slice(sealed.engine_id);
-                run.tell(SweepEvent::NeedsCredentials { peer, from, engine_id });
+                run.push_event(SweepEvent::NeedsCredentials { peer, from, engine_id });
             }
             return self.end_probe(index, now);
         }
-        let Work::Exchange(exchange) = &mut self.table.slot(index).work else { return };
+        let SlotWork::Exchange(exchange) = &mut self.table.slot(index).work else { return };
         exchange.hint = (sealed.boots, sealed.time);
-        if let Err(failure) = exchange.meet(transmission, void) {
+        if let Err(failure) = exchange.on_discovery_response(transmission, void) {
             return self.fail(index, failure, now);
         }
         self.choose_phase(index);
-        self.turn_page(index);
+        self.restart_slot(index);
     }
 
     /// Ends the slot's question, for which nothing is waited for any more.
-    pub(super) fn abandon(&mut self, index: u32, failure: Failure, now: u64) {
+    pub(super) fn abandon(&mut self, index: u32, failure: SnmpError, now: u64) {
         self.table.slot(index).deadline = now;
         self.fail(index, failure, now);
     }
 
     /// Ends the slot's question without an answer; its peer is left alone while it has a repetition to answer.
-    pub(super) fn fail(&mut self, index: u32, failure: Failure, now: u64) {
+    pub(super) fn fail(&mut self, index: u32, failure: SnmpError, now: u64) {
         let slot = self.table.slot(index);
         let peer = slot.peer;
-        let Work::Exchange(exchange) = &slot.work else { return };
-        let failure = match (failure, exchange.user().and_then(usm::extension)) {
-            (Failure::Decryption, Some(extension)) => Failure::Extension(extension),
+        let SlotWork::Exchange(exchange) = &slot.work else { return };
+        let failure = match (failure, exchange.user().and_then(usm::key_extension)) {
+            (SnmpError::Decryption, Some(extension)) => SnmpError::Extension(extension),
             (failure, _) => failure,
         };
         let ticket = exchange.ticket;
-        let may_sleep = exchange.patience == Patience::Patient && failure == Failure::Timeout;
-        if (may_sleep || failure == Failure::Ignored)
+        let may_sleep = exchange.retry_policy == RetryPolicy::WakeSleeping && failure == SnmpError::Timeout;
+        if (may_sleep || failure == SnmpError::Ignored)
             && let Some(known) = self.engines.get(peer)
         {
             // Asleep, replaced, or its passwords are others now: the next question begins with who it is.
             *known = None;
         }
-        self.rest(index, now);
-        self.answered(ticket, Err(failure));
+        self.finish_slot(index, now);
+        self.push_result(ticket, Err(failure));
     }
 
     /// Checks a message against the exchange that it answers.
-    fn judge<'a>(&mut self, index: u32, sealed: &Sealed<'a>, now: u64) -> Verdict<'a> {
+    fn validate_v3<'a>(&mut self, index: u32, sealed: &V3Message<'a>, now: u64) -> V3Action<'a> {
         let slot = self.table.slot(index);
         let peer = slot.peer;
-        let Work::Exchange(exchange) = &mut slot.work else { return Verdict::Ignore };
+        let SlotWork::Exchange(exchange) = &mut slot.work else { return V3Action::Ignore };
         let credential = exchange.credential.clone();
-        let Credential::V3(user) = &*credential else { return Verdict::Ignore };
+        let Credential::V3(user) = &*credential else { return V3Action::Ignore };
         let Some(engine) = self.engines.get(peer).and_then(|engine| engine.as_deref_mut()) else {
-            return Verdict::Again(Phase::Discover);
+            return V3Action::Restart(Phase::Discover);
         };
         if !sealed.authenticated {
-            return self.judge_unauthenticated(index, user, sealed);
+            return self.validate_unauthenticated(index, user, sealed);
         }
         if sealed.engine_id != engine.id || sealed.user != user.name().as_bytes() || user.auth().is_none() {
             self.counters.mismatched.add(1);
-            return Verdict::Ignore;
+            return V3Action::Ignore;
         }
         let keys = engine.keys(user);
         if !keys.verify(sealed.message, sealed.digest_at, sealed.digest) {
             self.counters.wrong_digest.add(1);
-            return Verdict::Ignore;
+            return V3Action::Ignore;
         }
         // From here on the message is the device's own, and, for its msgID, an answer to our own.
-        engine.vouch();
-        exchange.proven = exchange.proven.max(Proven::Authentication);
-        let Some(plain) = in_the_clear(sealed, &keys) else { return Verdict::Fail(Failure::Decryption) };
-        let report = match scoped(sealed, &plain) {
+        engine.mark_authenticated();
+        exchange.verified = exchange.verified.max(VerifiedPasswords::Authentication);
+        let Some(plain) = plaintext(sealed, &keys) else { return V3Action::Fail(SnmpError::Decryption) };
+        let report = match parse_plaintext(sealed, &plain) {
             Ok(pdu) => pdu.report.then(|| Report::of(&pdu)),
-            Err(failure) => return Verdict::Fail(failure),
+            Err(failure) => return V3Action::Fail(failure),
         };
         if report == Some(Report::NotInTimeWindow) {
             engine.resynchronise(sealed.boots, sealed.time, now);
-            return exchange.corrected(Failure::NotInTimeWindow, Phase::Question);
+            return exchange.restart_or_fail(SnmpError::NotInTimeWindow, Phase::Request);
         }
         if exchange.phase == Phase::Synchronise {
             engine.resynchronise(sealed.boots, sealed.time, now);
         }
-        if !engine.hear(sealed.boots, sealed.time, now) {
+        if !engine.update_clock(sealed.boots, sealed.time, now) {
             self.counters.outside_window.add(1);
-            return Verdict::Ignore;
+            return V3Action::Ignore;
         }
         if exchange.phase == Phase::Synchronise {
-            return Verdict::Again(Phase::Question);
+            return V3Action::Restart(Phase::Request);
         }
         if let Some(report) = report {
-            return Verdict::Fail(report.failure(user, sealed));
+            return V3Action::Fail(report.failure(user, sealed));
         }
         if user.privacy().is_some() && !sealed.encrypted {
             self.counters.lower_level.add(1);
-            return Verdict::Ignore;
+            return V3Action::Ignore;
         }
-        engine.let_in(now);
-        Verdict::Conclude(plain)
+        engine.mark_accepted(now);
+        V3Action::Complete(plain)
     }
 
     /// A message that nobody vouches for: a Report about our security, or an answer where none was wanted. It can
     /// end this request, whose random msgID it knows, but nothing of it is remembered.
-    fn judge_unauthenticated<'a>(&mut self, index: u32, user: &User, sealed: &Sealed<'a>) -> Verdict<'a> {
-        let Work::Exchange(exchange) = &mut self.table.slot(index).work else { return Verdict::Ignore };
-        let Ok(pdu) = message::scoped(sealed.data) else {
+    fn validate_unauthenticated<'a>(
+        &mut self,
+        index: u32,
+        user: &UsmUser,
+        sealed: &V3Message<'a>,
+    ) -> V3Action<'a> {
+        let SlotWork::Exchange(exchange) = &mut self.table.slot(index).work else { return V3Action::Ignore };
+        let Ok(pdu) = message::parse_scoped(sealed.data) else {
             self.counters.malformed.add(1);
-            return Verdict::Ignore;
+            return V3Action::Ignore;
         };
         if !pdu.report {
             if user.auth().is_none() && sealed.user == user.name().as_bytes() {
-                return Verdict::Conclude(Cow::Borrowed(sealed.data));
+                return V3Action::Complete(Cow::Borrowed(sealed.data));
             }
             self.counters.lower_level.add(1);
-            return Verdict::Ignore;
+            return V3Action::Ignore;
         }
         match Report::of(&pdu) {
-            Report::UnknownEngine => exchange.corrected(Failure::Timeout, Phase::Discover),
+            Report::UnknownEngine => exchange.restart_or_fail(SnmpError::Timeout, Phase::Discover),
             Report::NotInTimeWindow => {
                 exchange.hint = (sealed.boots, sealed.time);
-                exchange.corrected(Failure::NotInTimeWindow, Phase::Synchronise)
+                exchange.restart_or_fail(SnmpError::NotInTimeWindow, Phase::Synchronise)
             }
             // RFC 3414 section 3.2 (5): no digest was checked, so no password has counted as wrong.
             Report::UnsupportedLevel
-                if exchange.phase == Phase::Synchronise && user.privacy().is_some() && !exchange.insists =>
+                if exchange.phase == Phase::Synchronise
+                    && user.privacy().is_some()
+                    && !exchange.encrypt_sync =>
             {
-                exchange.insists = true;
-                Verdict::Again(Phase::Synchronise)
+                exchange.encrypt_sync = true;
+                V3Action::Restart(Phase::Synchronise)
             }
             Report::Other => {
                 self.counters.mismatched.add(1);
-                Verdict::Ignore
+                V3Action::Ignore
             }
-            report => Verdict::Fail(report.failure(user, sealed)),
+            report => V3Action::Fail(report.failure(user, sealed)),
         }
     }
 
     /// Closes the slot with the answer to the question, which was judged and is in the clear.
-    fn take_answer(
+    fn complete_v3(
         &mut self,
         index: u32,
         transmission: u8,
         from: SocketAddr,
-        sealed: &Sealed<'_>,
+        sealed: &V3Message<'_>,
         plain: &[u8],
         now: u64,
     ) {
-        let Work::Exchange(exchange) = &self.table.slot(index).work else { return };
+        let SlotWork::Exchange(exchange) = &self.table.slot(index).work else { return };
         let credential = exchange.credential.clone();
-        match scoped(sealed, plain) {
+        match parse_plaintext(sealed, plain) {
             Err(failure) => {
-                self.measure(index, transmission, now);
+                self.record_rtt(index, transmission, now);
                 self.fail(index, failure, now);
             }
             Ok(pdu) if pdu.id != sealed.id => self.counters.mismatched.add(1),
-            Ok(pdu) => self.conclude(index, transmission, from, &credential, &pdu, now),
+            Ok(pdu) => self.complete(index, transmission, from, &credential, &pdu, now),
         }
     }
 }
 
 impl Exchange {
     /// Asks again from `phase`, unless the device has changed its mind too often.
-    fn corrected(&mut self, failure: Failure, phase: Phase) -> Verdict<'static> {
+    fn restart_or_fail(&mut self, failure: SnmpError, phase: Phase) -> V3Action<'static> {
         self.corrections += 1;
-        if self.corrections > CORRECTIONS {
-            return Verdict::Fail(failure);
+        if self.corrections > MAX_CORRECTIONS {
+            return V3Action::Fail(failure);
         }
-        Verdict::Again(phase)
+        V3Action::Restart(phase)
     }
 }
 
 impl Report {
-    fn failure(self, user: &User, sealed: &Sealed<'_>) -> Failure {
+    fn failure(self, user: &UsmUser, sealed: &V3Message<'_>) -> SnmpError {
         match self {
-            Report::UnknownUser => Failure::UnknownUser,
-            Report::WrongDigest => Failure::WrongDigest,
-            Report::Decryption => Failure::Decryption,
-            Report::NotInTimeWindow => Failure::NotInTimeWindow,
+            Report::UnknownUser => SnmpError::UnknownUser,
+            Report::WrongDigest => SnmpError::WrongDigest,
+            Report::Decryption => SnmpError::Decryption,
+            Report::NotInTimeWindow => SnmpError::NotInTimeWindow,
             Report::UnsupportedLevel if user.auth().is_none() => {
-                Failure::NeedsCredentials { engine_id: Bytes::copy_from_slice(sealed.engine_id) }
+                SnmpError::NeedsCredentials { engine_id: Bytes::copy_from_slice(sealed.engine_id) }
             }
-            Report::UnsupportedLevel => Failure::UnsupportedLevel,
-            Report::UnknownEngine | Report::Other => Failure::Malformed,
+            Report::UnsupportedLevel => SnmpError::UnsupportedLevel,
+            Report::UnknownEngine | Report::Other => SnmpError::Malformed,
         }
     }
 }
 
 /// The scopedPDU of an authentic message, decrypted where it is encrypted; `None` where that is impossible.
-fn in_the_clear<'a>(sealed: &Sealed<'a>, keys: &Keys) -> Option<Cow<'a, [u8]>> {
+fn plaintext<'a>(sealed: &V3Message<'a>, keys: &LocalizedKeys) -> Option<Cow<'a, [u8]>> {
     if !sealed.encrypted {
         return Some(Cow::Borrowed(sealed.data));
     }
@@ -576,11 +588,11 @@ fn in_the_clear<'a>(sealed: &Sealed<'a>, keys: &Keys) -> Option<Cow<'a, [u8]>> {
 }
 
 /// The PDU in what [`in_the_clear`] gave.
-fn scoped<'a>(sealed: &Sealed<'_>, plain: &'a [u8]) -> Result<Answered<'a>, Failure> {
+fn parse_plaintext<'a>(sealed: &V3Message<'_>, plain: &'a [u8]) -> Result<ResponsePdu<'a>, SnmpError> {
     match sealed.encrypted {
         // Authentic, but not a PDU: it was encrypted with another key.
-        true => message::scoped_decrypted(plain).map_err(|_| Failure::Decryption),
-        false => message::scoped(plain).map_err(|_| Failure::Malformed),
+        true => message::parse_decrypted(plain).map_err(|_| SnmpError::Decryption),
+        false => message::parse_scoped(plain).map_err(|_| SnmpError::Malformed),
     }
 }
 

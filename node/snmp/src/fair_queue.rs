@@ -7,14 +7,14 @@ use std::collections::hash_map::Entry;
 use std::net::SocketAddr;
 use std::ops::Bound;
 
-use crate::engine::Core;
-use crate::in_flight::Work;
-use crate::timer_wheel::Alarm;
+use crate::engine::EngineCore;
+use crate::in_flight::SlotWork;
+use crate::timer_wheel::SlotRef;
 
-impl Core {
+impl EngineCore {
     /// The next slot to be sent: requests before probes, one sweep after another.
-    pub(super) fn next_to_send(&mut self, now: u64) -> Option<Alarm> {
-        let request = self.lines.next_waiting(now).or_else(|| self.requests.pop_front());
+    pub(super) fn next_to_send(&mut self, now: u64) -> Option<SlotRef> {
+        let request = self.paths.next_waiting(now).or_else(|| self.requests.pop_front());
         if request.is_some() {
             return request;
         }
@@ -22,7 +22,7 @@ impl Core {
         for _ in 0..self.sweeps.len() {
             let after = (Bound::Excluded(id), Bound::Unbounded);
             id = *self.sweeps.range(after).next().or_else(|| self.sweeps.first_key_value())?.0;
-            if let Some(alarm) = self.next_of(id, now) {
+            if let Some(alarm) = self.next_of_sweep(id, now) {
                 self.last_served = id;
                 return Some(alarm);
             }
@@ -31,11 +31,11 @@ impl Core {
     }
 
     /// The next slot of one sweep, opened for its next address where that is best.
-    fn next_of(&mut self, id: u32, now: u64) -> Option<Alarm> {
+    fn next_of_sweep(&mut self, id: u32, now: u64) -> Option<SlotRef> {
         loop {
-            let (haste, window_open) = (self.ceiling.is_none(), self.window_open());
+            let (haste, window_open) = (self.limiter.is_unlimited(), self.window_open());
             let run = self.sweeps.get_mut(&id)?;
-            if !run.pace.is_open(now) {
+            if !run.pace.is_ready(now) {
                 return None;
             }
             if let Some(alarm) = run.next_queued(haste, window_open) {
@@ -44,29 +44,29 @@ impl Core {
             if !window_open {
                 return None;
             }
-            let peer = run.pull()?;
+            let peer = run.next_address()?;
             // Where the peer is busy the slot waits, and another address is pulled: at most `Options::window` times.
-            self.enter(peer, Work::Probe { sweep: id, stage: 0 });
+            self.open_slot(peer, SlotWork::Probe { sweep: id, stage: 0 });
         }
     }
 
     pub(super) fn window_open(&self) -> bool {
-        self.table.len() - self.asked < self.options.window
+        self.table.len() - self.request_slots < self.options.window
     }
 
     /// Opens a slot and gives it its turn, or lets it wait for it.
-    pub(super) fn enter(&mut self, peer: SocketAddr, work: Work) {
+    pub(super) fn open_slot(&mut self, peer: SocketAddr, work: SlotWork) {
         let index = self.table.open(peer, work, &mut self.random);
-        match self.turns.entry(peer) {
+        match self.active.entry(peer) {
             Entry::Occupied(_) => self.waiting.entry(peer).or_default().push_back(index),
             Entry::Vacant(turn) => {
                 turn.insert(index);
-                self.begin(index);
+                self.start_slot(index);
             }
         }
     }
 
-    fn begin(&mut self, index: u32) {
+    fn start_slot(&mut self, index: u32) {
         self.choose_phase(index);
         self.schedule(index);
     }
@@ -74,32 +74,32 @@ impl Core {
     /// Sends the slot's question as soon as may be.
     pub(super) fn schedule(&mut self, index: u32) {
         let slot = self.table.slot(index);
-        let alarm = Alarm { slot: index, id: slot.next_id() };
+        let alarm = SlotRef { slot: index, id: slot.next_id() };
         let (first, begun) = (slot.sends == 0, slot.sends > slot.void);
         let (sweep, stage) = match &slot.work {
-            Work::Vacant => return,
-            Work::Probe { sweep, stage } => (*sweep, *stage),
-            Work::Exchange(_) => return self.requests.push_back(alarm),
+            SlotWork::Vacant => return,
+            SlotWork::Probe { sweep, stage } => (*sweep, *stage),
+            SlotWork::Exchange(_) => return self.requests.push_back(alarm),
         };
         let Some(run) = self.sweeps.get_mut(&sweep) else {
-            self.leave(index);
+            self.close_slot(index);
             return;
         };
-        if stage == 0 && (first || is_timely(index) || begun && run.pace.has_fallen()) {
+        if stage == 0 && (first || retries_on_time(index) || begun && run.pace.is_throttled()) {
             run.fresh.push_back(alarm);
         } else {
-            run.again.push_back(alarm);
+            run.retries.push_back(alarm);
         }
     }
 
     /// Sends a new question from the slot: no answer to an earlier one fits any more.
-    pub(super) fn turn_page(&mut self, index: u32) {
+    pub(super) fn restart_slot(&mut self, index: u32) {
         self.table.renumber(index, &mut self.random);
         self.schedule(index);
     }
 
     /// True for a question whose peer is still at a repetition of the one before; it comes back when that is over.
-    pub(super) fn is_early(&mut self, next: Alarm, now: u64) -> bool {
+    pub(super) fn defer_if_peer_busy(&mut self, next: SlotRef, now: u64) -> bool {
         let slot = self.table.slot(next.slot);
         let early = slot.sends == 0 && slot.deadline > now;
         if early {
@@ -109,60 +109,60 @@ impl Core {
     }
 
     /// True for a request into a network whose line is full at the moment; it comes back when its turn has come there.
-    pub(super) fn is_held_back(&mut self, next: Alarm, now: u64) -> bool {
+    pub(super) fn defer_if_congested(&mut self, next: SlotRef, now: u64) -> bool {
         let slot = self.table.slot(next.slot);
-        matches!(slot.work, Work::Exchange(_)) && !self.lines.takes(slot.peer.ip(), next, now)
+        matches!(slot.work, SlotWork::Exchange(_)) && !self.paths.admit_or_queue(slot.peer.ip(), next, now)
     }
 
     /// The slot that waits for the answer to `id`, and which transmission that was.
-    pub(super) fn awaited(&mut self, id: i64) -> Option<(u32, u8)> {
+    pub(super) fn match_response(&mut self, id: i64) -> Option<(u32, u8)> {
         let Some((index, transmission)) = self.table.find(id) else {
             self.counters.unmatched.add(1);
             return None;
         };
         let slot = self.table.slot(index);
-        if !matches!(slot.work, Work::Vacant) {
+        if !matches!(slot.work, SlotWork::Vacant) {
             return Some((index, transmission));
         }
         self.counters.unmatched.add(1);
         if transmission + 1 == slot.sends {
-            self.leave(index);
+            self.close_slot(index);
         }
         None
     }
 
     /// Ends the slot's work, which was answered; the slot itself not before its peer is done with what it was sent.
-    pub(super) fn rest(&mut self, index: u32, now: u64) -> Work {
+    pub(super) fn finish_slot(&mut self, index: u32, now: u64) -> SlotWork {
         let slot = self.table.slot(index);
         if slot.deadline <= now {
-            return self.leave(index);
+            return self.close_slot(index);
         }
-        let work = std::mem::replace(&mut slot.work, Work::Vacant);
-        self.wheel.set(slot.deadline, Alarm { slot: index, id: slot.last_id() });
-        self.uncount(&work);
+        let work = std::mem::replace(&mut slot.work, SlotWork::Vacant);
+        self.wheel.set(slot.deadline, SlotRef { slot: index, id: slot.last_id() });
+        self.release_request_count(&work);
         work
     }
 
-    fn uncount(&mut self, work: &Work) {
-        if let Work::Exchange(_) = work {
-            self.asked -= 1;
+    fn release_request_count(&mut self, work: &SlotWork) {
+        if let SlotWork::Exchange(_) = work {
+            self.request_slots -= 1;
         }
     }
 
     /// Closes the slot; the next one that waits for the peer has its turn.
-    pub(super) fn leave(&mut self, index: u32) -> Work {
+    pub(super) fn close_slot(&mut self, index: u32) -> SlotWork {
         let peer = self.table.slot(index).peer;
         let work = self.table.close(index);
-        self.uncount(&work);
-        self.turns.remove(&peer);
+        self.release_request_count(&work);
+        self.active.remove(&peer);
         if let Some(queue) = self.waiting.get_mut(&peer) {
             let next = queue.pop_front();
             if queue.is_empty() {
                 self.waiting.remove(&peer);
             }
             if let Some(next) = next {
-                self.turns.insert(peer, next);
-                self.begin(next);
+                self.active.insert(peer, next);
+                self.start_slot(next);
             }
         }
         work
@@ -171,6 +171,6 @@ impl Core {
 
 /// Slots whose probes are repeated as soon as their time has come, even in haste: an eighth, evenly spread, so that
 /// loss shows long before the last address was asked.
-pub(super) fn is_timely(slot: u32) -> bool {
+pub(super) fn retries_on_time(slot: u32) -> bool {
     slot.is_multiple_of(8)
 }

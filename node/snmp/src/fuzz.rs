@@ -9,25 +9,25 @@ use quire_proto::oid::Oid;
 use snmp2::AsnReader;
 
 use crate::ber;
-use crate::credential::{AuthProtocol, Credential, KeyExtension, PrivProtocol, V3};
-use crate::engine::{Core, Icmp};
-use crate::fuzz_input::Dice;
-use crate::message::{self, Answered, Opened, REPORT, RESPONSE, Security};
-use crate::prepared::Prepared;
-use crate::stats::Counters;
-use crate::usm::Keys;
-use crate::value::{Question, Request, Value};
-use crate::{Options, Patience, Sweep, SweepEvent};
+use crate::credential::{AuthProtocol, Credential, KeyExtension, PrivProtocol, UsmConfig};
+use crate::engine::{EngineCore, IcmpError};
+use crate::fuzz_input::FuzzInput;
+use crate::message::{self, ParsedMessage, REPORT, RESPONSE, ResponsePdu, SecurityParams};
+use crate::prepared::PreparedRequest;
+use crate::stats::SharedStats;
+use crate::usm::LocalizedKeys;
+use crate::value::{AnyRequest, SnmpRequest, SnmpValue};
+use crate::{RetryPolicy, SnmpOptions, Sweep, SweepEvent};
 
 const ENGINE_ID: &[u8] = b"\x80\0\x1f\x88fuzz";
 /// Steps of one conversation: more are more of the same.
-const STEPS: usize = 200;
+const MAX_STEPS: usize = 200;
 /// When the engine must have come to an end after the last step, simulated seconds: a sweep of 8 addresses through all
 /// stages with all retries takes some 100.
-const PATIENCE: u64 = 3600;
+const DRAIN_TIMEOUT_SECS: u64 = 3600;
 
 fn user(name: &str, auth: AuthProtocol, cipher: Option<PrivProtocol>) -> Option<Arc<Credential>> {
-    let parts = V3 {
+    let parts = UsmConfig {
         user: name,
         auth: Some((auth, "maplesyrup")),
         privacy: cipher.map(|cipher| (cipher, "pancakes and more")),
@@ -52,9 +52,9 @@ static CREDENTIALS: LazyLock<Vec<Arc<Credential>>> = LazyLock::new(|| {
     plain.into_iter().flatten().map(Arc::new).chain(USERS.iter().cloned()).collect()
 });
 
-static KEYS: LazyLock<Vec<Keys>> = LazyLock::new(|| {
+static KEYS: LazyLock<Vec<LocalizedKeys>> = LazyLock::new(|| {
     let of = |credential: &Arc<Credential>| match &**credential {
-        Credential::V3(user) => Some(Keys::localized(user, ENGINE_ID)),
+        Credential::V3(user) => Some(LocalizedKeys::localized(user, ENGINE_ID)),
         Credential::V1(_) | Credential::V2c(_) => None,
     };
     USERS.iter().filter_map(of).collect()
@@ -62,44 +62,44 @@ static KEYS: LazyLock<Vec<Keys>> = LazyLock::new(|| {
 
 /// Any octets as a datagram: its BER, its SNMPv3 header, its digest, its ciphertext, its variable bindings.
 pub fn message(data: &[u8]) {
-    match message::open(data) {
+    match message::parse(data) {
         Err(message::Malformed) => {}
-        Ok(Opened::Community { pdu, .. }) => look(&pdu),
-        Ok(Opened::V3(sealed)) => {
+        Ok(ParsedMessage::Community { pdu, .. }) => check_pdu(&pdu),
+        Ok(ParsedMessage::V3(sealed)) => {
             for keys in KEYS.iter() {
                 keys.verify(sealed.message, sealed.digest_at, sealed.digest);
                 let mut clear = sealed.data.to_vec();
                 if keys.decrypt(sealed.boots, sealed.time, sealed.params, &mut clear)
-                    && let Ok(pdu) = message::scoped_decrypted(&clear)
+                    && let Ok(pdu) = message::parse_decrypted(&clear)
                 {
-                    look(&pdu);
+                    check_pdu(&pdu);
                 }
             }
-            if let Ok(pdu) = message::scoped(sealed.data) {
-                look(&pdu);
+            if let Ok(pdu) = message::parse_scoped(sealed.data) {
+                check_pdu(&pdu);
             }
         }
     }
-    if let Some(oid) = ber::oid(data) {
-        round(&oid);
+    if let Some(oid) = ber::decode_oid(data) {
+        check_oid_round_trip(&oid);
     }
-    secure(data);
+    check_v3_round_trip(data);
 }
 
-fn look(pdu: &Answered<'_>) {
+fn check_pdu(pdu: &ResponsePdu<'_>) {
     pdu.first_oid();
-    let Ok((response, undecodable)) = pdu.response() else { return };
+    let Ok((response, undecodable)) = pdu.decode() else { return };
     assert!(undecodable as usize <= response.varbinds.len());
     for varbind in &response.varbinds {
-        round(&varbind.oid);
-        if let Value::ObjectId(oid) = &varbind.value {
-            round(oid);
+        check_oid_round_trip(&varbind.oid);
+        if let SnmpValue::ObjectId(oid) = &varbind.value {
+            check_oid_round_trip(oid);
         }
     }
 }
 
 /// What was decoded is what its text and its BER say.
-fn round(oid: &Oid) {
+fn check_oid_round_trip(oid: &Oid) {
     if oid.arcs().len() < 2 {
         return;
     }
@@ -107,16 +107,16 @@ fn round(oid: &Oid) {
     let mut out = Vec::new();
     ber::object_identifier(&mut out, oid);
     let contents = AsnReader::from_bytes(&out).read_raw(0x06).unwrap_or_default();
-    assert_eq!(ber::oid(contents).as_ref(), Some(oid), "its BER is {contents:?}");
+    assert_eq!(ber::decode_oid(contents).as_ref(), Some(oid), "its BER is {contents:?}");
 }
 
 /// What we seal opens again and is what it was.
-fn secure(data: &[u8]) {
-    let mut dice = Dice::new(data);
-    let (boots, time, salt) = (dice.word() >> 1, dice.word() >> 1, u64::from(dice.word()));
+fn check_v3_round_trip(data: &[u8]) {
+    let mut dice = FuzzInput::new(data);
+    let (boots, time, salt) = (dice.next_u32() >> 1, dice.next_u32() >> 1, u64::from(dice.next_u32()));
     let keys = &KEYS[dice.below(KEYS.len())];
     let encrypt = keys.has_privacy();
-    let security = Security {
+    let security = SecurityParams {
         user: "u",
         context: "",
         engine_id: ENGINE_ID,
@@ -127,15 +127,15 @@ fn secure(data: &[u8]) {
         salt,
     };
     let mut out = Vec::new();
-    message::seal_response(&mut out, &security, ber::SMALLEST_ID, 65_507, dice.rest());
-    let Ok(Opened::V3(sealed)) = message::open(&out) else { panic!("our own message does not open") };
+    message::write_v3_response(&mut out, &security, ber::MIN_REQUEST_ID, 65_507, dice.rest());
+    let Ok(ParsedMessage::V3(sealed)) = message::parse(&out) else { panic!("our own message does not open") };
     assert!(keys.verify(sealed.message, sealed.digest_at, sealed.digest));
     assert_eq!((sealed.boots, sealed.time), (boots, time));
 }
 
 /// A datagram that answers with these variable bindings, as a device would send it.
 pub fn datagram(varbinds: &[(Oid, u8, Vec<u8>)]) -> Vec<u8> {
-    community_message(false, b"public", &pdu(RESPONSE, ber::SMALLEST_ID, 0, &bindings(varbinds)))
+    community_message(false, b"public", &pdu(RESPONSE, ber::MIN_REQUEST_ID, 0, &bindings(varbinds)))
 }
 
 /// A whole SNMPv1 or v2c message around a PDU.
@@ -172,8 +172,8 @@ pub(super) fn pdu(tag: u8, id: u32, error: u32, varbinds: &[u8]) -> Vec<u8> {
 }
 
 /// An engine at which somebody throws what he likes, when he likes.
-struct Table {
-    core: Core,
+struct Harness {
+    core: EngineCore,
     now: Instant,
     began: Instant,
     /// What went out last and was not answered: to whom, and what.
@@ -187,26 +187,26 @@ fn peer(n: usize) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(127, 2, 0, u8::try_from(n).unwrap_or(0)), 161))
 }
 
-fn oids(dice: &mut Dice<'_>) -> Vec<Oid> {
+fn oids(dice: &mut FuzzInput<'_>) -> Vec<Oid> {
     let count = 1 + dice.below(4);
-    (0..count).map(|_| Oid::new(&[1, 3, 6, 1, u32::from(dice.octet())])).collect()
+    (0..count).map(|_| Oid::new(&[1, 3, 6, 1, u32::from(dice.byte())])).collect()
 }
 
 /// A conversation: requests, sweeps, answers that are right, late, doubled, forged or noise, ICMP, and time. Whatever
 /// comes, every request ends once and every sweep ends.
 pub fn engine(data: &[u8]) {
-    let mut dice = Dice::new(data);
-    let options = Options {
+    let mut dice = FuzzInput::new(data);
+    let options = SnmpOptions {
         rate: [0, 0, 50][dice.below(3)],
-        retries: dice.octet(),
+        retries: dice.byte(),
         window: 8,
-        seed: u64::from(dice.word()) + 1,
-        find_engines: dice.octet() & 1 == 1,
-        ..Options::default()
+        seed: u64::from(dice.next_u32()) + 1,
+        find_engines: dice.byte() & 1 == 1,
+        ..SnmpOptions::default()
     };
     let began = Instant::now();
-    let core = Core::new(options, Arc::new(Counters::default()), began);
-    let mut table = Table {
+    let core = EngineCore::new(options, Arc::new(SharedStats::default()), began);
+    let mut table = Harness {
         core,
         now: began,
         began,
@@ -215,31 +215,31 @@ pub fn engine(data: &[u8]) {
         tickets: 0,
         sweeps: Vec::new(),
     };
-    for _ in 0..STEPS {
+    for _ in 0..MAX_STEPS {
         if dice.is_empty() {
             break;
         }
         table.step(&mut dice);
         table.collect();
     }
-    table.end();
+    table.drain();
 }
 
-impl Table {
-    fn step(&mut self, dice: &mut Dice<'_>) {
-        match dice.octet() % 8 {
+impl Harness {
+    fn step(&mut self, dice: &mut FuzzInput<'_>) {
+        match dice.byte() % 8 {
             0 => self.ask(dice),
             1 if self.sweeps.len() < 3 => self.sweep(dice),
             1 | 2 => {
-                let (from, octets) = (peer(dice.below(8)), dice.piece());
+                let (from, octets) = (peer(dice.below(8)), dice.chunk());
                 self.core.handle_datagram(from, None, octets, self.now);
             }
             3 => {
-                self.now += Duration::from_millis(u64::from(dice.octet()) * 20);
+                self.now += Duration::from_millis(u64::from(dice.byte()) * 20);
                 self.core.handle_timeout(self.now);
             }
             4 => {
-                let icmp = [Icmp::ClosedPort, Icmp::NoHost, Icmp::Prohibited][dice.below(3)];
+                let icmp = [IcmpError::ClosedPort, IcmpError::NoHost, IcmpError::Prohibited][dice.below(3)];
                 self.core.handle_icmp(peer(dice.below(8)), icmp, self.now);
             }
             5 => self.echo(dice),
@@ -248,24 +248,30 @@ impl Table {
         self.transmit();
     }
 
-    fn ask(&mut self, dice: &mut Dice<'_>) {
+    fn ask(&mut self, dice: &mut FuzzInput<'_>) {
         let credential = CREDENTIALS[dice.below(CREDENTIALS.len())].clone();
-        let patience = [Patience::Normal, Patience::Patient][dice.below(2)];
-        let request = match dice.octet() % 3 {
-            0 => Request::Get(oids(dice)),
-            1 => Request::GetNext(oids(dice)),
-            _ => Request::GetBulk {
-                non_repeaters: dice.octet(),
-                max_repetitions: dice.octet(),
+        let retry_policy = [RetryPolicy::Normal, RetryPolicy::WakeSleeping][dice.below(2)];
+        let request = match dice.byte() % 3 {
+            0 => SnmpRequest::Get(oids(dice)),
+            1 => SnmpRequest::GetNext(oids(dice)),
+            _ => SnmpRequest::GetBulk {
+                non_repeaters: dice.byte(),
+                max_repetitions: dice.byte(),
                 oids: oids(dice),
             },
         };
         self.tickets += 1;
         self.open.insert(self.tickets);
-        self.core.ask(self.tickets, peer(dice.below(8)), credential, &question(request, dice), patience);
+        self.core.request(
+            self.tickets,
+            peer(dice.below(8)),
+            credential,
+            &question(request, dice),
+            retry_policy,
+        );
     }
 
-    fn sweep(&mut self, dice: &mut Dice<'_>) {
+    fn sweep(&mut self, dice: &mut FuzzInput<'_>) {
         let count = dice.below(9);
         let credentials = (0..dice.below(4)).map(|_| CREDENTIALS[dice.below(CREDENTIALS.len())].clone());
         let credentials = credentials.collect();
@@ -284,10 +290,10 @@ impl Table {
     }
 
     /// What was sent comes back, changed here and there.
-    fn echo(&mut self, dice: &mut Dice<'_>) {
+    fn echo(&mut self, dice: &mut FuzzInput<'_>) {
         let Some((to, mut packet)) = self.pick(dice) else { return };
         for _ in 0..dice.below(4) {
-            let (at, with) = (dice.below(256), dice.octet());
+            let (at, with) = (dice.below(256), dice.byte());
             let at = at % packet.len().max(1);
             if let Some(octet) = packet.get_mut(at) {
                 *octet ^= with;
@@ -296,43 +302,43 @@ impl Table {
         self.core.handle_datagram(to, None, &packet, self.now);
     }
 
-    fn pick(&mut self, dice: &mut Dice<'_>) -> Option<(SocketAddr, Vec<u8>)> {
+    fn pick(&mut self, dice: &mut FuzzInput<'_>) -> Option<(SocketAddr, Vec<u8>)> {
         let at = dice.below(self.sent.len().max(1));
         self.sent.get(at).cloned()
     }
 
     /// An answer with the right numbers, from a device that does what it likes.
-    fn answer(&mut self, dice: &mut Dice<'_>) {
+    fn answer(&mut self, dice: &mut FuzzInput<'_>) {
         let Some((to, packet)) = self.pick(dice) else { return };
-        let Some((version, id)) = numbers(&packet) else { return };
-        let from = if dice.octet() < 16 { peer(dice.below(8)) } else { to };
-        let tag = if dice.octet() & 3 == 0 { REPORT } else { RESPONSE };
-        let error = u32::from(dice.octet() & 7);
-        let varbinds = match dice.octet() & 3 {
-            0 => dice.piece().to_vec(),
+        let Some((version, id)) = version_and_id(&packet) else { return };
+        let from = if dice.byte() < 16 { peer(dice.below(8)) } else { to };
+        let tag = if dice.byte() & 3 == 0 { REPORT } else { RESPONSE };
+        let error = u32::from(dice.byte() & 7);
+        let varbinds = match dice.byte() & 3 {
+            0 => dice.chunk().to_vec(),
             // usmStats: what a Report is about.
             1 => {
                 let stats = Oid::new(&[1, 3, 6, 1, 6, 3, 15, 1, 1, 1 + dice.below(7) as u32, 0]);
                 bindings(&[(stats, 0x41, vec![1])])
             }
-            _ => bindings(&[(Oid::new(&[1, 3, 6, 1, 2, 1, 1, 1, 0]), 4, dice.piece().to_vec())]),
+            _ => bindings(&[(Oid::new(&[1, 3, 6, 1, 2, 1, 1, 1, 0]), 4, dice.chunk().to_vec())]),
         };
         let pdu = pdu(tag, id, error, &varbinds);
         let mut out = Vec::new();
         if version == 3 {
             let keys = &KEYS[dice.below(KEYS.len())];
-            let secured = dice.octet() & 1 == 1;
-            let security = Security {
+            let secured = dice.byte() & 1 == 1;
+            let security = SecurityParams {
                 user: ["", "clear", "des", "aes", "long"][dice.below(5)],
                 context: "",
-                engine_id: if dice.octet() < 240 { ENGINE_ID } else { dice.take(40) },
-                boots: dice.word() >> 1,
-                time: dice.word() >> 1,
+                engine_id: if dice.byte() < 240 { ENGINE_ID } else { dice.take(40) },
+                boots: dice.next_u32() >> 1,
+                time: dice.next_u32() >> 1,
                 keys: secured.then_some(keys),
-                encrypt: secured && keys.has_privacy() && dice.octet() & 1 == 1,
+                encrypt: secured && keys.has_privacy() && dice.byte() & 1 == 1,
                 salt: 7,
             };
-            message::seal_response(&mut out, &security, id, 65_507, &pdu);
+            message::write_v3_response(&mut out, &security, id, 65_507, &pdu);
         } else {
             out = community_message(version == 0, b"public", &pdu);
         }
@@ -355,8 +361,9 @@ impl Table {
     }
 
     /// Nobody says anything any more: all must come to its end.
-    fn end(&mut self) {
-        let limit = self.began + Duration::from_secs(PATIENCE) + self.now.duration_since(self.began);
+    fn drain(&mut self) {
+        let limit =
+            self.began + Duration::from_secs(DRAIN_TIMEOUT_SECS) + self.now.duration_since(self.began);
         loop {
             self.transmit();
             self.collect();
@@ -373,7 +380,7 @@ impl Table {
 }
 
 /// Version and request-id or msgID of something that we sent.
-fn numbers(packet: &[u8]) -> Option<(u32, u32)> {
+fn version_and_id(packet: &[u8]) -> Option<(u32, u32)> {
     let mut message = AsnReader::from_bytes(AsnReader::from_bytes(packet).read_raw(ber::SEQUENCE).ok()?);
     let version = u32::try_from(message.read_asn_integer().ok()?).ok()?;
     let id = if version == 3 {
@@ -387,17 +394,17 @@ fn numbers(packet: &[u8]) -> Option<(u32, u32)> {
 }
 
 /// The request as it is, or prepared for its own names or any.
-fn question(request: Request, dice: &mut Dice<'_>) -> Question {
-    let (Request::Get(oids) | Request::GetNext(oids) | Request::GetBulk { oids, .. }) = &request;
-    match dice.octet() % 3 {
-        0 => Question::Plain(request),
+fn question(request: SnmpRequest, dice: &mut FuzzInput<'_>) -> AnyRequest {
+    let (SnmpRequest::Get(oids) | SnmpRequest::GetNext(oids) | SnmpRequest::GetBulk { oids, .. }) = &request;
+    match dice.byte() % 3 {
+        0 => AnyRequest::Plain(request),
         1 => {
             let names: Vec<_> = oids.iter().cloned().map(Some).collect();
-            Question::Prepared(Arc::new(Prepared::new(&request, names.into_iter())))
+            AnyRequest::Prepared(Arc::new(PreparedRequest::new(&request, names.into_iter())))
         }
         _ => {
             let names: Vec<_> = oids.iter().map(|_| None).collect();
-            Question::Prepared(Arc::new(Prepared::new(&request, names.into_iter())))
+            AnyRequest::Prepared(Arc::new(PreparedRequest::new(&request, names.into_iter())))
         }
     }
 }

@@ -1,22 +1,22 @@
 //! Reads a fuzzer's octets as decisions. What is missing at the end is zero, so every input means something.
 
 /// The octets that are left.
-pub struct Dice<'a>(&'a [u8]);
+pub struct FuzzInput<'a>(&'a [u8]);
 
-impl<'a> Dice<'a> {
+impl<'a> FuzzInput<'a> {
     pub fn new(octets: &'a [u8]) -> Self {
-        Dice(octets)
+        FuzzInput(octets)
     }
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn octet(&mut self) -> u8 {
+    pub fn byte(&mut self) -> u8 {
         self.take(1).first().copied().unwrap_or(0)
     }
 
-    pub fn word(&mut self) -> u32 {
+    pub fn next_u32(&mut self) -> u32 {
         let mut word = [0; 4];
         for (to, from) in word.iter_mut().zip(self.take(4)) {
             *to = *from;
@@ -26,7 +26,7 @@ impl<'a> Dice<'a> {
 
     /// A number below `bound`, which is not 0.
     pub fn below(&mut self, bound: usize) -> usize {
-        usize::from(self.octet()) % bound
+        usize::from(self.byte()) % bound
     }
 
     /// At most so many octets.
@@ -37,8 +37,8 @@ impl<'a> Dice<'a> {
     }
 
     /// Octets behind a length of two.
-    pub fn piece(&mut self) -> &'a [u8] {
-        let length = usize::from(self.octet()) << 8 | usize::from(self.octet());
+    pub fn chunk(&mut self) -> &'a [u8] {
+        let length = usize::from(self.byte()) << 8 | usize::from(self.byte());
         self.take(length)
     }
 
@@ -49,7 +49,7 @@ impl<'a> Dice<'a> {
 }
 
 /// An input that `piece` takes apart again.
-pub fn pieces<'a>(all: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
+pub fn encode_chunks<'a>(all: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut octets = Vec::new();
     for piece in all {
         let length = u16::try_from(piece.len()).unwrap_or(u16::MAX);

@@ -9,20 +9,20 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
 use std::net::SocketAddr;
 
-use crate::ber::SMALLEST_ID;
+use crate::ber::MIN_REQUEST_ID;
 use crate::exchange::Exchange;
-use crate::pacing::Random;
+use crate::pacing::SplitMix64;
 
 /// Transmissions that one base can count.
-pub(crate) const MOST_SENDS: u8 = 16;
+pub(crate) const MAX_TRANSMISSIONS: u8 = 16;
 
 /// Retries at most: the first transmission and a patient request's last need their numbers, too.
-pub(crate) const MOST_RETRIES: u8 = MOST_SENDS - 2;
+pub(crate) const MAX_RETRIES: u8 = MAX_TRANSMISSIONS - 2;
 
 /// One request, being sent or waiting for its turn.
-pub(crate) struct Slot {
+pub(crate) struct RequestSlot {
     pub(crate) peer: SocketAddr,
-    pub(crate) work: Work,
+    pub(crate) work: SlotWork,
     /// When the first and the last transmission went out, microseconds.
     pub(crate) first_sent: u64,
     pub(crate) last_sent: u64,
@@ -36,7 +36,7 @@ pub(crate) struct Slot {
 }
 
 /// What a slot is for.
-pub(crate) enum Work {
+pub(crate) enum SlotWork {
     /// Nothing: the slot is free, or will be when its peer is done with a repetition (`turns`).
     Vacant,
     /// A sweep's prebuilt question.
@@ -52,9 +52,9 @@ pub(crate) enum Work {
 
 /// Bases are random already, and chosen by us, so they need no hashing.
 #[derive(Default)]
-pub(crate) struct AsIs(u64);
+pub(crate) struct IdHasher(u64);
 
-impl Hasher for AsIs {
+impl Hasher for IdHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -78,30 +78,30 @@ impl Hasher for AsIs {
 /// Hashes addresses by folded multiplication under keys of this process: a tenth of what SipHash takes. Whoever chooses
 /// addresses does not know the keys, so he cannot choose where they fall.
 #[derive(Clone, Debug)]
-pub(crate) struct Keyed(u64, u64);
+pub(crate) struct KeyedHashBuilder(u64, u64);
 
-impl Default for Keyed {
+impl Default for KeyedHashBuilder {
     fn default() -> Self {
         let key = || RandomState::new().build_hasher().finish();
-        Keyed(key(), key() | 1)
+        KeyedHashBuilder(key(), key() | 1)
     }
 }
 
-impl BuildHasher for Keyed {
-    type Hasher = Folded;
+impl BuildHasher for KeyedHashBuilder {
+    type Hasher = FoldedHasher;
 
-    fn build_hasher(&self) -> Folded {
-        Folded { state: self.0, key: self.1 }
+    fn build_hasher(&self) -> FoldedHasher {
+        FoldedHasher { state: self.0, key: self.1 }
     }
 }
 
 /// One address being hashed.
-pub(crate) struct Folded {
+pub(crate) struct FoldedHasher {
     state: u64,
     key: u64,
 }
 
-impl Hasher for Folded {
+impl Hasher for FoldedHasher {
     fn finish(&self) -> u64 {
         self.state
     }
@@ -134,19 +134,20 @@ impl Hasher for Folded {
 
 /// Bound: the engine opens no more slots than `Options::window` for sweeps and as many for requests.
 #[derive(Default)]
-pub(crate) struct Table {
-    slots: Vec<Slot>,
+pub(crate) struct InFlightTable {
+    slots: Vec<RequestSlot>,
     free: Vec<u32>,
-    by_base: HashMap<u32, u32, BuildHasherDefault<AsIs>>,
+    by_base: HashMap<u32, u32, BuildHasherDefault<IdHasher>>,
     /// Hides the chance that numbers are drawn by. From a few of its own a device could reckon all that come, and answer for
     /// others: [`Random`] is no secret, and a privacy salt shows its state.
     secret: RandomState,
 }
 
-impl Table {
+impl InFlightTable {
     /// Opens a slot.
-    pub(crate) fn open(&mut self, peer: SocketAddr, work: Work, random: &mut Random) -> u32 {
-        let slot = Slot { peer, work, first_sent: 0, last_sent: 0, deadline: 0, base: 0, sends: 0, void: 0 };
+    pub(crate) fn open(&mut self, peer: SocketAddr, work: SlotWork, random: &mut SplitMix64) -> u32 {
+        let slot =
+            RequestSlot { peer, work, first_sent: 0, last_sent: 0, deadline: 0, base: 0, sends: 0, void: 0 };
         let index = match self.free.pop() {
             Some(index) => {
                 self.slots[index as usize] = slot;
@@ -162,13 +163,13 @@ impl Table {
     }
 
     /// Gives the slot a fresh base: a new question, to which no earlier answer may fit.
-    pub(crate) fn renumber(&mut self, index: u32, random: &mut Random) {
+    pub(crate) fn renumber(&mut self, index: u32, random: &mut SplitMix64) {
         let slot = &mut self.slots[index as usize];
         self.by_base.remove(&slot.base);
-        let span = u64::from((i32::MAX as u32 >> 4) - (SMALLEST_ID >> 4));
-        let mut hidden = Random::new(self.secret.hash_one(random.next()));
+        let span = u64::from((i32::MAX as u32 >> 4) - (MIN_REQUEST_ID >> 4));
+        let mut hidden = SplitMix64::new(self.secret.hash_one(random.next()));
         slot.base = loop {
-            let base = (SMALLEST_ID >> 4) + hidden.below(span) as u32;
+            let base = (MIN_REQUEST_ID >> 4) + hidden.below(span) as u32;
             if !self.by_base.contains_key(&base) {
                 break base;
             }
@@ -178,12 +179,12 @@ impl Table {
     }
 
     /// Frees the slot and gives what it was for.
-    pub(crate) fn close(&mut self, index: u32) -> Work {
+    pub(crate) fn close(&mut self, index: u32) -> SlotWork {
         let slot = &mut self.slots[index as usize];
         self.by_base.remove(&slot.base);
         slot.base = 0;
         self.free.push(index);
-        std::mem::replace(&mut slot.work, Work::Vacant)
+        std::mem::replace(&mut slot.work, SlotWork::Vacant)
     }
 
     /// The slot that `id` belongs to, and which transmission it was.
@@ -194,7 +195,7 @@ impl Table {
         (transmission < self.slots[index as usize].sends).then_some((index, transmission))
     }
 
-    pub(crate) fn slot(&mut self, index: u32) -> &mut Slot {
+    pub(crate) fn slot(&mut self, index: u32) -> &mut RequestSlot {
         &mut self.slots[index as usize]
     }
 
@@ -209,15 +210,15 @@ impl Table {
     }
 }
 
-impl Slot {
+impl RequestSlot {
     /// The id of the next transmission.
     pub(crate) fn next_id(&self) -> u32 {
-        self.base << 4 | u32::from(self.sends.min(MOST_SENDS - 1))
+        self.base << 4 | u32::from(self.sends.min(MAX_TRANSMISSIONS - 1))
     }
 
     /// The id of the last transmission.
     pub(crate) fn last_id(&self) -> u32 {
-        self.base << 4 | u32::from(self.sends.clamp(1, MOST_SENDS) - 1)
+        self.base << 4 | u32::from(self.sends.clamp(1, MAX_TRANSMISSIONS) - 1)
     }
 
     /// How long the answer to this transmission took, where that is known.
@@ -237,9 +238,9 @@ mod tests {
     #[test]
     fn who_knows_all_chance_does_not_know_the_numbers() {
         let drawn = || {
-            let (mut table, mut random) = (Table::default(), Random::new(1));
+            let (mut table, mut random) = (InFlightTable::default(), SplitMix64::new(1));
             let mut open = || {
-                let index = table.open(([127, 0, 0, 1], 161).into(), Work::Vacant, &mut random);
+                let index = table.open(([127, 0, 0, 1], 161).into(), SlotWork::Vacant, &mut random);
                 table.slot(index).next_id()
             };
             [open(), open(), open()]

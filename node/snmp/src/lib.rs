@@ -60,17 +60,18 @@ use bytes::Bytes;
 use quire_proto::oid::Oid;
 
 pub use credential::{
-    AuthProtocol, BadCredential, Community, Credential, JETDIRECT, KeyExtension, PrivProtocol, User, V3,
+    AuthProtocol, BadCredential, Community, Credential, JETDIRECT, KeyExtension, PrivProtocol, UsmConfig,
+    UsmUser,
 };
 pub use driver::Snmp;
-pub use path_stats::Line;
-pub use prepared::{Expected, Plain, Prepared, Seen};
+pub use path_stats::PathStats;
+pub use prepared::{MatchedVarBinds, OtherValue, PreparedRequest, ValueRef};
 pub use stats::Stats;
-pub use value::{Question, Request, Response, Value, VarBind};
+pub use value::{AnyRequest, SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
 /// How an engine behaves.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct SnmpOptions {
     /// Ceiling of packets a second, all peers and sweeps together; 0 is none.
     pub rate: u32,
     /// How long the last transmission of a request waits for its answer; earlier ones wait as long as the peer's
@@ -92,9 +93,9 @@ pub struct Options {
     pub receive_buffer: usize,
 }
 
-impl Default for Options {
+impl Default for SnmpOptions {
     fn default() -> Self {
-        Options {
+        SnmpOptions {
             rate: 500,
             timeout: Duration::from_secs(2),
             retries: 2,
@@ -108,21 +109,21 @@ impl Default for Options {
 
 /// How long to keep trying. An SNMPv3 password that has yet to prove right is said once, and once more where packets get lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Patience {
+pub enum RetryPolicy {
     /// The engine's retries.
     Normal,
     /// For a device known to be there that may sleep: waking takes 2 to 5 seconds and eats packets, so there is
     /// one more transmission, six seconds after the first, and a closed port is not believed.
-    Patient,
+    WakeSleeping,
 }
 
 /// An answer.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct SnmpAnswer {
     /// What it says. An `error_status` other than 0 (tooBig, noSuchName...) is an answer, too. Empty where `expected` is not.
-    pub response: Response,
+    pub response: SnmpResponse,
     /// What it says, undecoded, where the question was prepared and this is just what it expects.
-    pub expected: Option<Expected>,
+    pub expected: Option<MatchedVarBinds>,
     /// From the transmission that it answers to its arrival.
     pub rtt: Duration,
     /// Where it came from; a device with several addresses may answer from another than it was asked at.
@@ -133,7 +134,7 @@ pub struct Answer {
 
 /// Why there is no answer. The text has no secret in it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum SnmpError {
     /// Nothing came in time. With a wrong community that is all that a device says.
     #[error("no answer")]
     Timeout,
@@ -200,7 +201,7 @@ pub enum SweepEvent {
         /// What it answered to.
         credential: Arc<Credential>,
         /// What it said.
-        answer: Answer,
+        answer: SnmpAnswer,
     },
     /// So many addresses are done.
     Progress {

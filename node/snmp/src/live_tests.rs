@@ -74,11 +74,16 @@ impl Snmpd {
             .spawn()
             .unwrap();
         let snmpd = Snmpd { child, at, _home: home };
-        let snmp =
-            Snmp::bind(Options { retries: 14, timeout: Duration::from_secs(1), ..quick() }).await.unwrap();
+        let snmp = Snmp::bind(SnmpOptions { retries: 14, timeout: Duration::from_secs(1), ..quick() })
+            .await
+            .unwrap();
         let public = Arc::new(Credential::v2c("public").unwrap());
         for _ in 0..100 {
-            if snmp.ask(at, &public, Request::Get(vec![sys_descr()]), Patience::Patient).await.is_ok() {
+            if snmp
+                .request(at, &public, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::WakeSleeping)
+                .await
+                .is_ok()
+            {
                 return Some(snmpd);
             }
         }
@@ -86,8 +91,14 @@ impl Snmpd {
     }
 }
 
-fn quick() -> Options {
-    Options { rate: 0, timeout: Duration::from_millis(500), retries: 2, seed: 7, ..Options::default() }
+fn quick() -> SnmpOptions {
+    SnmpOptions {
+        rate: 0,
+        timeout: Duration::from_millis(500),
+        retries: 2,
+        seed: 7,
+        ..SnmpOptions::default()
+    }
 }
 
 fn oid(text: &str) -> Oid {
@@ -103,12 +114,12 @@ fn user<'a>(
     auth: Option<(AuthProtocol, &'a str)>,
     privacy: Option<(PrivProtocol, &'a str)>,
 ) -> Arc<Credential> {
-    Arc::new(Credential::v3(V3 { user, auth, privacy, ..V3::default() }).unwrap())
+    Arc::new(Credential::v3(UsmConfig { user, auth, privacy, ..UsmConfig::default() }).unwrap())
 }
 
-fn text(answer: &Answer) -> String {
+fn text(answer: &SnmpAnswer) -> String {
     match &answer.response.varbinds[0].value {
-        Value::OctetString(octets) => String::from_utf8_lossy(octets).into_owned(),
+        SnmpValue::OctetString(octets) => String::from_utf8_lossy(octets).into_owned(),
         other => panic!("{other:?}"),
     }
 }
@@ -120,26 +131,38 @@ async fn communities_ask_in_every_way() {
     let v1 = Arc::new(Credential::v1("public").unwrap());
     let v2c = Arc::new(Credential::v2c("public").unwrap());
     for credential in [&v1, &v2c] {
-        let answer =
-            snmp.ask(snmpd.at, credential, Request::Get(vec![sys_descr()]), Patience::Normal).await.unwrap();
+        let answer = snmp
+            .request(snmpd.at, credential, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal)
+            .await
+            .unwrap();
         assert_eq!(text(&answer), "engine under test");
         assert_eq!(answer.from, snmpd.at);
         assert_eq!(answer.engine_id, None);
     }
-    let next = Request::GetNext(vec![oid("1.3.6.1.2.1.1")]);
-    assert_eq!(text(&snmp.ask(snmpd.at, &v2c, next, Patience::Normal).await.unwrap()), "engine under test");
+    let next = SnmpRequest::GetNext(vec![oid("1.3.6.1.2.1.1")]);
+    assert_eq!(
+        text(&snmp.request(snmpd.at, &v2c, next, RetryPolicy::Normal).await.unwrap()),
+        "engine under test"
+    );
     let bulk =
-        || Request::GetBulk { non_repeaters: 0, max_repetitions: 10, oids: vec![oid("1.3.6.1.2.1.1")] };
-    assert_eq!(snmp.ask(snmpd.at, &v2c, bulk(), Patience::Normal).await.unwrap().response.varbinds.len(), 10);
-    assert_eq!(snmp.ask(snmpd.at, &v1, bulk(), Patience::Normal).await.unwrap().response.varbinds.len(), 1);
-    let nothing = || Request::Get(vec![sys_descr(), oid("1.3.6.1.2.1.43.1.1")]);
-    let answer = snmp.ask(snmpd.at, &v2c, nothing(), Patience::Normal).await.unwrap();
-    assert_eq!(answer.response.varbinds[1].value, Value::NoSuchObject);
-    let answer = snmp.ask(snmpd.at, &v1, nothing(), Patience::Normal).await.unwrap();
+        || SnmpRequest::GetBulk { non_repeaters: 0, max_repetitions: 10, oids: vec![oid("1.3.6.1.2.1.1")] };
+    assert_eq!(
+        snmp.request(snmpd.at, &v2c, bulk(), RetryPolicy::Normal).await.unwrap().response.varbinds.len(),
+        10
+    );
+    assert_eq!(
+        snmp.request(snmpd.at, &v1, bulk(), RetryPolicy::Normal).await.unwrap().response.varbinds.len(),
+        1
+    );
+    let nothing = || SnmpRequest::Get(vec![sys_descr(), oid("1.3.6.1.2.1.43.1.1")]);
+    let answer = snmp.request(snmpd.at, &v2c, nothing(), RetryPolicy::Normal).await.unwrap();
+    assert_eq!(answer.response.varbinds[1].value, SnmpValue::NoSuchObject);
+    let answer = snmp.request(snmpd.at, &v1, nothing(), RetryPolicy::Normal).await.unwrap();
     assert_eq!((answer.response.error_status, answer.response.error_index), (2, 2));
     let wrong = Arc::new(Credential::v2c("private").unwrap());
-    let silent = snmp.ask(snmpd.at, &wrong, Request::Get(vec![sys_descr()]), Patience::Normal).await;
-    assert_eq!(silent.unwrap_err(), Failure::Timeout);
+    let silent =
+        snmp.request(snmpd.at, &wrong, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal).await;
+    assert_eq!(silent.unwrap_err(), SnmpError::Timeout);
 }
 
 #[tokio::test]
@@ -160,13 +183,15 @@ async fn users_of_every_protocol_are_let_in() {
     ] {
         let user = user(name, auth, privacy);
         for _ in 0..2 {
-            let asked = snmp.ask(snmpd.at, &user, Request::Get(vec![sys_descr()]), Patience::Normal).await;
+            let asked =
+                snmp.request(snmpd.at, &user, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal).await;
             let answer = asked.unwrap_or_else(|failure| panic!("{name}: {failure}"));
             assert_eq!(text(&answer), "engine under test", "{name}");
             assert!(answer.engine_id.is_some());
         }
-        let bulk = Request::GetBulk { non_repeaters: 0, max_repetitions: 50, oids: vec![oid("1.3.6.1.2.1")] };
-        let answer = snmp.ask(snmpd.at, &user, bulk, Patience::Normal).await.unwrap();
+        let bulk =
+            SnmpRequest::GetBulk { non_repeaters: 0, max_repetitions: 50, oids: vec![oid("1.3.6.1.2.1")] };
+        let answer = snmp.request(snmpd.at, &user, bulk, RetryPolicy::Normal).await.unwrap();
         assert_eq!(answer.response.varbinds.len(), 50, "{name}");
     }
 }
@@ -177,14 +202,16 @@ async fn refusals_are_told_apart() {
     let Some(snmpd) = Snmpd::start().await else { return };
     let right = Some((A::Sha256, "sha-password"));
     for (credential, failure) in [
-        (user("stranger", right, None), Failure::UnknownUser),
-        (user("sha256", Some((A::Sha256, "wrong-password")), None), Failure::WrongDigest),
-        (user("sha256", Some((A::Md5, "sha-password")), None), Failure::WrongDigest),
-        (user("sha256", right, Some((P::Aes128, "wrong-password"))), Failure::Decryption),
-        (user("signed", right, Some((P::Aes128, "aes-password"))), Failure::UnsupportedLevel),
+        (user("stranger", right, None), SnmpError::UnknownUser),
+        (user("sha256", Some((A::Sha256, "wrong-password")), None), SnmpError::WrongDigest),
+        (user("sha256", Some((A::Md5, "sha-password")), None), SnmpError::WrongDigest),
+        (user("sha256", right, Some((P::Aes128, "wrong-password"))), SnmpError::Decryption),
+        (user("signed", right, Some((P::Aes128, "aes-password"))), SnmpError::UnsupportedLevel),
     ] {
         let snmp = Snmp::bind(quick()).await.unwrap();
-        let asked = snmp.ask(snmpd.at, &credential, Request::Get(vec![sys_descr()]), Patience::Normal).await;
+        let asked = snmp
+            .request(snmpd.at, &credential, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal)
+            .await;
         assert_eq!(asked.unwrap_err(), failure, "{credential:?}");
     }
 }
@@ -234,15 +261,16 @@ fn closed_port() -> u16 {
 #[tokio::test]
 async fn a_closed_port_is_told_from_silence() {
     let port = closed_port();
-    let snmp = Snmp::bind(Options { timeout: Duration::from_secs(20), ..quick() }).await.unwrap();
+    let snmp = Snmp::bind(SnmpOptions { timeout: Duration::from_secs(20), ..quick() }).await.unwrap();
     let public = Arc::new(Credential::v2c("public").unwrap());
     for host in ["127.0.0.1", "::1"] {
         if host == "::1" && UdpSocket::bind("[::1]:0").is_err() {
             continue;
         }
         let peer = SocketAddr::new(host.parse().unwrap(), port);
-        let asked = snmp.ask(peer, &public, Request::Get(vec![sys_descr()]), Patience::Normal).await;
-        assert_eq!(asked.unwrap_err(), Failure::Unreachable, "{host}");
+        let asked =
+            snmp.request(peer, &public, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal).await;
+        assert_eq!(asked.unwrap_err(), SnmpError::Unreachable, "{host}");
     }
     let peers = (0..1000u16).map(move |n| SocketAddr::from(([127, 5, (n >> 8) as u8, n as u8], port)));
     let sweep = Sweep { peers: Box::new(peers), credentials: vec![public], oids: vec![sys_descr()] };
@@ -261,12 +289,13 @@ async fn a_closed_port_is_told_from_silence() {
 
 #[tokio::test]
 async fn what_cannot_be_sent_is_silence_and_no_closed_port() {
-    let snmp = Snmp::bind(Options { retries: 0, ..quick() }).await.unwrap();
+    let snmp = Snmp::bind(SnmpOptions { retries: 0, ..quick() }).await.unwrap();
     let public = Arc::new(Credential::v2c("public").unwrap());
     // The kernel sends nothing to port 0.
     let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
-    let asked = snmp.ask(nowhere, &public, Request::Get(vec![sys_descr()]), Patience::Normal).await;
-    assert_eq!(asked.unwrap_err(), Failure::Timeout);
+    let asked =
+        snmp.request(nowhere, &public, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal).await;
+    assert_eq!(asked.unwrap_err(), SnmpError::Timeout);
     assert_eq!(snmp.stats().send_errors, 1);
 }
 
@@ -281,7 +310,7 @@ async fn what_the_helper_cannot_send_is_known_without_another_full_batch() {
     let unknown = |stats: Stats| stats.packets_sent - stats.send_errors;
     while unknown(snmp.stats()) > 0 {
         // The engine turns round once more.
-        snmp.lines().await;
+        snmp.path_stats().await;
     }
 }
 
@@ -326,7 +355,7 @@ fn responder() -> (u16, std::thread::JoinHandle<()>) {
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     let port = socket.local_addr().unwrap().port();
     let answer = move || {
-        let mut device = crate::sim::Device::new(crate::sim::Speaks::V2c);
+        let mut device = crate::sim::SimAgent::new(crate::sim::AgentVersion::V2c);
         let mut buffer = [0; 2048];
         while let Ok((len, from)) = socket.recv_from(&mut buffer) {
             if len == 0 {
@@ -343,11 +372,11 @@ fn responder() -> (u16, std::thread::JoinHandle<()>) {
 #[tokio::test]
 async fn a_crowd_is_answered_and_whoever_asks_behind_it_is_too() {
     let (port, thread) = responder();
-    let patient = Options { retries: 14, timeout: Duration::from_secs(1), ..quick() };
+    let patient = SnmpOptions { retries: 14, timeout: Duration::from_secs(1), ..quick() };
     let snmp = Snmp::bind(patient).await.unwrap();
     let public = Arc::new(Credential::v2c("public").unwrap());
     let peer = |n: u32| SocketAddr::from((std::net::Ipv4Addr::from(0x7f01_0000 + n), port));
-    let ask = |n| snmp.ask(peer(n), &public, Request::Get(vec![sys_descr()]), Patience::Normal);
+    let ask = |n| snmp.request(peer(n), &public, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal);
     for _ in 0..3 {
         let crowd = futures::future::join_all((1..2_000).map(ask)).await;
         assert!(crowd.iter().all(|answer| answer.as_ref().is_ok_and(|answer| text(answer) == "sim")));
@@ -363,13 +392,13 @@ async fn a_crowd_is_answered_and_whoever_asks_behind_it_is_too() {
 #[tokio::test]
 async fn more_questions_than_there_is_room_for_are_busy() {
     let (port, thread) = responder();
-    let narrow = Options { window: 100, retries: 14, timeout: Duration::from_secs(1), ..quick() };
+    let narrow = SnmpOptions { window: 100, retries: 14, timeout: Duration::from_secs(1), ..quick() };
     let snmp = Snmp::bind(narrow).await.unwrap();
     let public = Arc::new(Credential::v2c("public").unwrap());
     let peer = |n: u32| SocketAddr::from((std::net::Ipv4Addr::from(0x7f01_0000 + n), port));
-    let ask = |n| snmp.ask(peer(n), &public, Request::Get(vec![sys_descr()]), Patience::Normal);
+    let ask = |n| snmp.request(peer(n), &public, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal);
     let all = futures::future::join_all((1..=3_000).map(ask)).await;
-    let busy = all.iter().filter(|answer| matches!(answer, Err(Failure::Busy))).count();
+    let busy = all.iter().filter(|answer| matches!(answer, Err(SnmpError::Busy))).count();
     assert_eq!((busy, all.iter().filter(|answer| answer.is_ok()).count()), (2_900, 100));
     UdpSocket::bind("127.0.0.1:0").unwrap().send_to(&[], ("127.0.0.1", port)).unwrap();
     thread.join().unwrap();

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use quire_proto::oid::Oid;
 use snmp2::AsnReader;
 
-use crate::ber::{self, Pdu};
+use crate::ber::{self, EncodedPdu};
 use crate::credential::Credential;
-use crate::prepared::{Expected, Prepared};
-use crate::usm::{Keys, LONGEST_ENGINE_ID};
-use crate::value::{Response, Value, VarBind};
+use crate::prepared::{MatchedVarBinds, PreparedRequest};
+use crate::usm::{LocalizedKeys, MAX_ENGINE_ID_BYTES};
+use crate::value::{SnmpResponse, SnmpValue, VarBind};
 
 /// The datagram is not an answer: broken BER, or not what an engine sends back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl From<snmp2::Error> for Malformed {
 }
 
 /// The largest answer that this engine takes, said in every SNMPv3 message (msgMaxSize).
-const MAX_SIZE: u32 = 65_507;
+const MAX_MESSAGE_BYTES: u32 = 65_507;
 
 const FLAG_AUTH: u8 = 1;
 const FLAG_PRIV: u8 = 2;
@@ -39,7 +39,13 @@ pub(super) const RESPONSE: u8 = 0xa2;
 pub(super) const REPORT: u8 = 0xa8;
 
 /// Writes a whole SNMPv1 or v2c message; gives where its request-id is, for prebuilt probes.
-pub(crate) fn write_community(out: &mut Vec<u8>, v1: bool, community: &[u8], pdu: &Pdu, id: u32) -> usize {
+pub(crate) fn write_community(
+    out: &mut Vec<u8>,
+    v1: bool,
+    community: &[u8],
+    pdu: &EncodedPdu,
+    id: u32,
+) -> usize {
     out.clear();
     ber::element(out, ber::SEQUENCE, |out| {
         ber::unsigned(out, u32::from(!v1));
@@ -50,14 +56,14 @@ pub(crate) fn write_community(out: &mut Vec<u8>, v1: bool, community: &[u8], pdu
 }
 
 /// How one SNMPv3 request is to be secured.
-pub(crate) struct Security<'a> {
+pub(crate) struct SecurityParams<'a> {
     pub(crate) user: &'a str,
     pub(crate) context: &'a str,
     pub(crate) engine_id: &'a [u8],
     pub(crate) boots: u32,
     pub(crate) time: u32,
     /// `None` for noAuthNoPriv.
-    pub(crate) keys: Option<&'a Keys>,
+    pub(crate) keys: Option<&'a LocalizedKeys>,
     /// False for an authenticated but clear message.
     pub(crate) encrypt: bool,
     /// Never the same twice for one key.
@@ -66,7 +72,7 @@ pub(crate) struct Security<'a> {
 
 /// Writes engine discovery (RFC 3414 section 4): who are you?
 pub(crate) fn write_discovery(out: &mut Vec<u8>, id: u32) {
-    let nobody = Security {
+    let nobody = SecurityParams {
         user: "",
         context: "",
         engine_id: &[],
@@ -76,24 +82,24 @@ pub(crate) fn write_discovery(out: &mut Vec<u8>, id: u32) {
         encrypt: false,
         salt: 0,
     };
-    write_v3(out, &nobody, &Pdu::empty(), id);
+    write_v3(out, &nobody, &EncodedPdu::empty(), id);
 }
 
 /// Writes a whole SNMPv3 message (RFC 3412 section 6, RFC 3414 section 2.4).
-pub(crate) fn write_v3(out: &mut Vec<u8>, security: &Security<'_>, pdu: &Pdu, id: u32) {
-    seal(out, security, id, MAX_SIZE, |out| pdu.write(out, id));
+pub(crate) fn write_v3(out: &mut Vec<u8>, security: &SecurityParams<'_>, pdu: &EncodedPdu, id: u32) {
+    write_v3_with(out, security, id, MAX_MESSAGE_BYTES, |out| pdu.write(out, id));
 }
 
 /// Writes a message around whatever PDU `write_pdu` makes.
-fn seal(
+fn write_v3_with(
     out: &mut Vec<u8>,
-    security: &Security<'_>,
+    security: &SecurityParams<'_>,
     id: u32,
     max_size: u32,
     write_pdu: impl FnOnce(&mut Vec<u8>),
 ) {
     let keys = security.keys.filter(|keys| keys.digest_len() > 0);
-    let encrypt = security.encrypt && keys.is_some_and(Keys::has_privacy);
+    let encrypt = security.encrypt && keys.is_some_and(LocalizedKeys::has_privacy);
     let mut data = Vec::with_capacity(256);
     ber::element(&mut data, ber::SEQUENCE, |out| {
         ber::octet_string(out, security.engine_id);
@@ -108,7 +114,7 @@ fn seal(
         let cipher = std::mem::take(&mut data);
         ber::octet_string(&mut data, &cipher);
     }
-    let digest_len = keys.map_or(0, Keys::digest_len);
+    let digest_len = keys.map_or(0, LocalizedKeys::digest_len);
     // Behind the digest come only the privacy parameters and the data.
     let digest_from_end = digest_len + 2 + params.len() + data.len();
     out.clear();
@@ -143,16 +149,16 @@ fn seal(
 
 /// A received message, opened as far as it can be without keys.
 #[derive(Debug)]
-pub(crate) enum Opened<'a> {
+pub(crate) enum ParsedMessage<'a> {
     /// SNMPv1 or v2c.
-    Community { v1: bool, community: &'a [u8], pdu: Answered<'a> },
+    Community { v1: bool, community: &'a [u8], pdu: ResponsePdu<'a> },
     /// SNMPv3.
-    V3(Sealed<'a>),
+    V3(V3Message<'a>),
 }
 
 /// An SNMPv3 message whose digest has not been checked and whose data may be encrypted.
 #[derive(Debug)]
-pub(crate) struct Sealed<'a> {
+pub(crate) struct V3Message<'a> {
     /// The message alone, without what may follow it in the datagram.
     pub(crate) message: &'a [u8],
     pub(crate) id: i64,
@@ -172,7 +178,7 @@ pub(crate) struct Sealed<'a> {
 
 /// An answering PDU, its variable bindings not decoded yet.
 #[derive(Debug)]
-pub(crate) struct Answered<'a> {
+pub(crate) struct ResponsePdu<'a> {
     /// A Report-PDU, else a Response-PDU.
     pub(crate) report: bool,
     pub(crate) id: i64,
@@ -182,21 +188,21 @@ pub(crate) struct Answered<'a> {
 }
 
 /// Opens a datagram.
-pub(crate) fn open(datagram: &[u8]) -> Result<Opened<'_>, Malformed> {
+pub(crate) fn parse(datagram: &[u8]) -> Result<ParsedMessage<'_>, Malformed> {
     let mut outer = AsnReader::from_bytes(datagram);
     let mut message = AsnReader::from_bytes(outer.read_raw(ber::SEQUENCE)?);
     let whole = &datagram[..datagram.len() - outer.bytes_left()];
     match message.read_asn_integer()? {
         version @ (0 | 1) => {
             let community = message.read_asn_octetstring()?;
-            Ok(Opened::Community { v1: version == 0, community, pdu: answered(&mut message)? })
+            Ok(ParsedMessage::Community { v1: version == 0, community, pdu: parse_pdu(&mut message)? })
         }
-        3 => open_v3(whole, message).map(Opened::V3),
+        3 => parse_v3(whole, message).map(ParsedMessage::V3),
         _ => Err(Malformed),
     }
 }
 
-fn open_v3<'a>(whole: &'a [u8], mut message: AsnReader<'a>) -> Result<Sealed<'a>, Malformed> {
+fn parse_v3<'a>(whole: &'a [u8], mut message: AsnReader<'a>) -> Result<V3Message<'a>, Malformed> {
     let mut header = AsnReader::from_bytes(message.read_raw(ber::SEQUENCE)?);
     let id = header.read_asn_integer()?;
     // RFC 3412 §6: 484 to 2^31-1; what the other side can take does not concern the one who asks.
@@ -208,7 +214,7 @@ fn open_v3<'a>(whole: &'a [u8], mut message: AsnReader<'a>) -> Result<Sealed<'a>
     let mut outer = AsnReader::from_bytes(message.read_asn_octetstring()?);
     let mut params = AsnReader::from_bytes(outer.read_raw(ber::SEQUENCE)?);
     let engine_id = params.read_asn_octetstring()?;
-    if engine_id.len() > LONGEST_ENGINE_ID {
+    if engine_id.len() > MAX_ENGINE_ID_BYTES {
         return Err(Malformed);
     }
     let boots = engine_counter(params.read_asn_integer()?)?;
@@ -216,7 +222,7 @@ fn open_v3<'a>(whole: &'a [u8], mut message: AsnReader<'a>) -> Result<Sealed<'a>
     let user = params.read_asn_octetstring()?;
     let digest = params.read_asn_octetstring()?;
     let encrypted = flags & FLAG_PRIV != 0;
-    let sealed = Sealed {
+    let sealed = V3Message {
         message: whole,
         id,
         authenticated: flags & FLAG_AUTH != 0,
@@ -239,20 +245,20 @@ fn engine_counter(value: i64) -> Result<u32, Malformed> {
 }
 
 /// The PDU in the contents of a scopedPDU.
-pub(crate) fn scoped(contents: &[u8]) -> Result<Answered<'_>, Malformed> {
+pub(crate) fn parse_scoped(contents: &[u8]) -> Result<ResponsePdu<'_>, Malformed> {
     let mut reader = AsnReader::from_bytes(contents);
     // contextEngineID and contextName: devices echo them carelessly, and the digest has vouched for the sender.
     reader.read_asn_octetstring()?;
     reader.read_asn_octetstring()?;
-    answered(&mut reader)
+    parse_pdu(&mut reader)
 }
 
 /// The PDU in a decrypted scopedPDU; what follows it is padding (RFC 3414 section 8.1.1.3).
-pub(crate) fn scoped_decrypted(data: &[u8]) -> Result<Answered<'_>, Malformed> {
-    scoped(AsnReader::from_bytes(data).read_raw(ber::SEQUENCE)?)
+pub(crate) fn parse_decrypted(data: &[u8]) -> Result<ResponsePdu<'_>, Malformed> {
+    parse_scoped(AsnReader::from_bytes(data).read_raw(ber::SEQUENCE)?)
 }
 
-fn answered<'a>(message: &mut AsnReader<'a>) -> Result<Answered<'a>, Malformed> {
+fn parse_pdu<'a>(message: &mut AsnReader<'a>) -> Result<ResponsePdu<'a>, Malformed> {
     let tag = message.peek_byte()?;
     if tag != RESPONSE && tag != REPORT {
         return Err(Malformed);
@@ -262,7 +268,7 @@ fn answered<'a>(message: &mut AsnReader<'a>) -> Result<Answered<'a>, Malformed> 
     let error_status = u32::try_from(pdu.read_asn_integer()?).map_err(|_| Malformed)?;
     // Some devices send -1 here; nothing rests on it.
     let error_index = u32::try_from(pdu.read_asn_integer()?).unwrap_or(0);
-    Ok(Answered {
+    Ok(ResponsePdu {
         report: tag == REPORT,
         id,
         error_status,
@@ -273,18 +279,18 @@ fn answered<'a>(message: &mut AsnReader<'a>) -> Result<Answered<'a>, Malformed> 
 
 /// Decodes variable bindings, all or none; their strings share one copy. A value of a type that SNMP does not have, or that
 /// is broken inside sound framing, becomes NULL and is counted in the second result; the others are still good.
-pub(super) fn varbinds(contents: &[u8]) -> Result<(Vec<VarBind>, u32), Malformed> {
+pub(super) fn decode_varbinds(contents: &[u8]) -> Result<(Vec<VarBind>, u32), Malformed> {
     let owner = &Bytes::copy_from_slice(contents);
     let mut reader = AsnReader::from_bytes(owner);
     let mut varbinds = Vec::with_capacity(count(reader.clone())?);
     let mut undecodable = 0;
     while reader.bytes_left() > 0 {
         let mut pair = AsnReader::from_bytes(reader.read_raw(ber::SEQUENCE)?);
-        let oid = ber::oid(pair.read_asn_objectidentifier()?.as_bytes()).ok_or(Malformed)?;
-        framed(pair.clone())?;
+        let oid = ber::decode_oid(pair.read_asn_objectidentifier()?.as_bytes()).ok_or(Malformed)?;
+        check_framing(pair.clone())?;
         let value = pair.next().and_then(|value| convert(value, owner)).unwrap_or_else(|| {
             undecodable += 1;
-            Value::Null
+            SnmpValue::Null
         });
         varbinds.push(VarBind { oid, value });
     }
@@ -301,52 +307,53 @@ fn count(mut reader: AsnReader<'_>) -> Result<usize, Malformed> {
     Ok(count)
 }
 
-impl Answered<'_> {
+impl ResponsePdu<'_> {
     /// Decodes the answer; the second result is that of [`varbinds`].
-    pub(crate) fn response(&self) -> Result<(Response, u32), Malformed> {
-        let (varbinds, undecodable) = varbinds(self.varbinds)?;
-        let response = Response { varbinds, error_status: self.error_status, error_index: self.error_index };
+    pub(crate) fn decode(&self) -> Result<(SnmpResponse, u32), Malformed> {
+        let (varbinds, undecodable) = decode_varbinds(self.varbinds)?;
+        let response =
+            SnmpResponse { varbinds, error_status: self.error_status, error_index: self.error_index };
         Ok((response, undecodable))
     }
 
     /// The answer, where it is exactly what a prepared question expects.
-    pub(super) fn expected(&self, question: &Prepared) -> Option<Expected> {
-        let as_expected = self.error_status == 0 && question.is_answered_by(self.varbinds);
-        as_expected.then(|| Expected::of(self.varbinds))
+    pub(super) fn match_prepared(&self, question: &PreparedRequest) -> Option<MatchedVarBinds> {
+        let as_expected = self.error_status == 0 && question.matches(self.varbinds);
+        as_expected.then(|| MatchedVarBinds::from_checked(self.varbinds))
     }
 
     /// The first OID of a Report: which usmStats counter was raised.
     pub(crate) fn first_oid(&self) -> Option<Oid> {
         let mut reader = AsnReader::from_bytes(self.varbinds);
         let mut pair = AsnReader::from_bytes(reader.read_raw(ber::SEQUENCE).ok()?);
-        ber::oid(pair.read_asn_objectidentifier().ok()?.as_bytes())
+        ber::decode_oid(pair.read_asn_objectidentifier().ok()?.as_bytes())
     }
 }
 
 /// Checks that a value's length fits, whatever its type.
-fn framed(mut pair: AsnReader<'_>) -> Result<(), Malformed> {
+fn check_framing(mut pair: AsnReader<'_>) -> Result<(), Malformed> {
     let tag = pair.peek_byte()?;
     pair.read_raw(tag)?;
     Ok(())
 }
 
 /// Our value for snmp2's; `None` for what no variable binding may hold.
-fn convert(value: snmp2::Value<'_>, owner: &Bytes) -> Option<Value> {
+fn convert(value: snmp2::Value<'_>, owner: &Bytes) -> Option<SnmpValue> {
     use snmp2::Value as V;
     Some(match value {
-        V::Integer(value) => Value::Integer(value),
-        V::OctetString(octets) => Value::OctetString(owner.slice_ref(octets)),
-        V::Null => Value::Null,
-        V::ObjectIdentifier(oid) => Value::ObjectId(ber::oid(oid.as_bytes())?),
-        V::IpAddress(octets) => Value::IpAddress(Ipv4Addr::from(octets)),
-        V::Counter32(value) => Value::Counter32(value),
-        V::Unsigned32(value) => Value::Gauge32(value),
-        V::Timeticks(value) => Value::TimeTicks(value),
-        V::Opaque(octets) => Value::Opaque(owner.slice_ref(octets)),
-        V::Counter64(value) => Value::Counter64(value),
-        V::NoSuchObject => Value::NoSuchObject,
-        V::NoSuchInstance => Value::NoSuchInstance,
-        V::EndOfMibView => Value::EndOfMibView,
+        V::Integer(value) => SnmpValue::Integer(value),
+        V::OctetString(octets) => SnmpValue::OctetString(owner.slice_ref(octets)),
+        V::Null => SnmpValue::Null,
+        V::ObjectIdentifier(oid) => SnmpValue::ObjectId(ber::decode_oid(oid.as_bytes())?),
+        V::IpAddress(octets) => SnmpValue::IpAddress(Ipv4Addr::from(octets)),
+        V::Counter32(value) => SnmpValue::Counter32(value),
+        V::Unsigned32(value) => SnmpValue::Gauge32(value),
+        V::Timeticks(value) => SnmpValue::TimeTicks(value),
+        V::Opaque(octets) => SnmpValue::Opaque(owner.slice_ref(octets)),
+        V::Counter64(value) => SnmpValue::Counter64(value),
+        V::NoSuchObject => SnmpValue::NoSuchObject,
+        V::NoSuchInstance => SnmpValue::NoSuchInstance,
+        V::EndOfMibView => SnmpValue::EndOfMibView,
         V::Boolean(_) | V::Sequence(_) | V::Set(_) | V::Constructed(..) => return None,
         V::GetRequest(_) | V::GetNextRequest(_) | V::GetBulkRequest(_) | V::Response(_) => return None,
         V::SetRequest(_) | V::InformRequest(_) | V::Trap(_) | V::Report(_) => return None,
@@ -354,17 +361,23 @@ fn convert(value: snmp2::Value<'_>, owner: &Bytes) -> Option<Value> {
 }
 
 /// True when an answer of this version and community is one to a request under `credential`.
-pub(crate) fn answers(credential: &Credential, v1: bool, community: &[u8]) -> bool {
+pub(crate) fn matches_credential(credential: &Credential, v1: bool, community: &[u8]) -> bool {
     match credential {
-        Credential::V1(own) => v1 && own.octets() == community,
-        Credential::V2c(own) => !v1 && own.octets() == community,
+        Credential::V1(own) => v1 && own.as_bytes() == community,
+        Credential::V2c(own) => !v1 && own.as_bytes() == community,
         Credential::V3(_) => false,
     }
 }
 
 /// For simulated responders, of tests and of the fuzz targets.
-pub(super) fn seal_response(out: &mut Vec<u8>, security: &Security<'_>, id: u32, max_size: u32, pdu: &[u8]) {
-    seal(out, security, id, max_size, |out| out.extend_from_slice(pdu));
+pub(super) fn write_v3_response(
+    out: &mut Vec<u8>,
+    security: &SecurityParams<'_>,
+    id: u32,
+    max_size: u32,
+    pdu: &[u8],
+) {
+    write_v3_with(out, security, id, max_size, |out| out.extend_from_slice(pdu));
 }
 
 #[cfg(test)]

@@ -6,16 +6,16 @@ use std::time::Duration;
 /// What RFC 6298 section 2.3 has as the clock's granularity, microseconds: a device that gives 25 answers a second holds one
 /// back for 40 ms behind another, and this machine may be busy for as long. Without it the timeout of a steady line is its
 /// round trip, and nearly every answer that is a little late is asked for twice.
-const LEAST_MARGIN: u64 = 100_000;
+const MIN_RTO_MARGIN: u64 = 100_000;
 
 /// Round-trip estimate of one peer or one sweep (RFC 6298), in microseconds.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Rtt {
+pub(crate) struct RttEstimator {
     smoothed: u32,
     variation: u32,
 }
 
-impl Rtt {
+impl RttEstimator {
     /// Takes in a measurement that surely belongs to one transmission.
     pub(crate) fn sample(&mut self, micros: u64) {
         let sample = u32::try_from(micros.max(1)).unwrap_or(u32::MAX / 8).min(u32::MAX / 8);
@@ -31,8 +31,8 @@ impl Rtt {
 
     /// How long a request waits that has the device to itself: beyond the smoothed round trip never less than
     /// [`LEAST_MARGIN`].
-    pub(crate) fn patience(&self) -> Option<u64> {
-        let margin = (4 * u64::from(self.variation)).max(LEAST_MARGIN);
+    pub(crate) fn request_timeout(&self) -> Option<u64> {
+        let margin = (4 * u64::from(self.variation)).max(MIN_RTO_MARGIN);
         (self.smoothed > 0).then(|| u64::from(self.smoothed) + margin)
     }
 
@@ -49,7 +49,7 @@ impl Rtt {
 
 /// A ceiling of packets a second, hard but for a burst of [`BURST`].
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Ceiling {
+pub(crate) struct PacketLimiter {
     /// Nanoseconds between packets; 0 is no ceiling.
     interval: u64,
     /// When the next packet would be due at an even pace, nanoseconds.
@@ -60,56 +60,56 @@ pub(crate) struct Ceiling {
 /// a timer that wakes late (1 ms is tokio's grain) would cost rate.
 const BURST: u64 = 4_000_000;
 
-impl Ceiling {
-    pub(crate) fn new(rate: u32) -> Ceiling {
-        Ceiling::default().at(rate)
+impl PacketLimiter {
+    pub(crate) fn new(rate: u32) -> PacketLimiter {
+        PacketLimiter::default().with_rate(rate)
     }
 
     /// The same at another rate, from the next packet on.
-    pub(crate) fn at(self, rate: u32) -> Ceiling {
-        Ceiling { interval: 1_000_000_000_u64.checked_div(rate.into()).unwrap_or(0), ..self }
+    pub(crate) fn with_rate(self, rate: u32) -> PacketLimiter {
+        PacketLimiter { interval: 1_000_000_000_u64.checked_div(rate.into()).unwrap_or(0), ..self }
     }
 
     /// Another time between packets, from the last one on: nobody waits at a pace that is no longer in force, nor for places
     /// that were noted at it.
-    pub(crate) fn set(&mut self, interval: Duration, now: u64) {
+    pub(crate) fn set_interval(&mut self, interval: Duration, now: u64) {
         let interval = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX);
         self.due = self.due.saturating_sub(self.interval).min(now * 1000).saturating_add(interval);
         self.interval = interval;
     }
 
-    pub(crate) fn is_none(&self) -> bool {
+    pub(crate) fn is_unlimited(&self) -> bool {
         self.interval == 0
     }
 
     /// Takes leave to send one packet.
-    pub(crate) fn take(&mut self, now: u64) -> bool {
-        let is_open = self.open_at() <= now;
+    pub(crate) fn try_acquire(&mut self, now: u64) -> bool {
+        let is_open = self.ready_at() <= now;
         if is_open {
-            self.note(1, now);
+            self.charge(1, now);
         }
         is_open
     }
 
     /// Notes packets that went out without leave: those that follow make room for them.
-    pub(crate) fn note(&mut self, packets: u32, now: u64) {
+    pub(crate) fn charge(&mut self, packets: u32, now: u64) {
         let taken = self.interval.saturating_mul(packets.into());
         self.due = self.due.max(now * 1000).saturating_add(taken);
     }
 
     /// When leave will be given, microseconds.
-    pub(crate) fn open_at(&self) -> u64 {
+    pub(crate) fn ready_at(&self) -> u64 {
         if self.interval == 0 { 0 } else { self.due.saturating_sub(BURST).div_ceil(1000) }
     }
 }
 
 /// SplitMix64: the same seed, the same run. Not for keys.
 #[derive(Debug)]
-pub(crate) struct Random(u64);
+pub(crate) struct SplitMix64(u64);
 
-impl Random {
-    pub(crate) fn new(seed: u64) -> Random {
-        Random(seed)
+impl SplitMix64 {
+    pub(crate) fn new(seed: u64) -> SplitMix64 {
+        SplitMix64(seed)
     }
 
     pub(crate) fn next(&mut self) -> u64 {
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn estimate_follows_rfc_6298() {
-        let mut rtt = Rtt::default();
+        let mut rtt = RttEstimator::default();
         assert_eq!(rtt.timeout(), None);
         rtt.sample(100_000);
         assert_eq!(rtt.timeout(), Some(300_000));
@@ -144,20 +144,20 @@ mod tests {
 
     #[test]
     fn an_answer_that_is_held_back_behind_another_is_not_asked_for_twice() {
-        let mut rtt = Rtt::default();
-        assert_eq!(rtt.patience(), None);
+        let mut rtt = RttEstimator::default();
+        assert_eq!(rtt.request_timeout(), None);
         (0..100).for_each(|_| rtt.sample(200_000));
-        let (timeout, patience) = (rtt.timeout().unwrap(), rtt.patience().unwrap());
+        let (timeout, time_limit) = (rtt.timeout().unwrap(), rtt.request_timeout().unwrap());
         assert!(timeout < 210_000, "a steady line: {timeout}");
-        assert!((300_000..310_000).contains(&patience), "{patience}");
+        assert!((300_000..310_000).contains(&time_limit), "{time_limit}");
         rtt.sample(2_000_000);
-        assert!(rtt.patience() > Some(1_000_000), "one that is not");
+        assert!(rtt.request_timeout() > Some(1_000_000), "one that is not");
     }
 
     #[test]
     fn no_second_has_more_than_the_ceiling_and_its_burst() {
-        let mut ceiling = Ceiling::new(500);
-        let sent: Vec<u64> = (0..3_000_000).step_by(100).filter(|now| ceiling.take(*now)).collect();
+        let mut ceiling = PacketLimiter::new(500);
+        let sent: Vec<u64> = (0..3_000_000).step_by(100).filter(|now| ceiling.try_acquire(*now)).collect();
         for window in sent.windows(504) {
             assert!(
                 window[503] - window[0] >= 1_000_000,
@@ -166,38 +166,42 @@ mod tests {
             );
         }
         assert!(sent.len() >= 1500);
-        assert!(Ceiling::new(0).take(0));
+        assert!(PacketLimiter::new(0).try_acquire(0));
     }
 
     #[test]
     fn a_ceiling_may_lie_below_one_packet_a_second_and_rise_again() {
-        let mut ceiling = Ceiling::new(500);
-        assert!(ceiling.take(0));
-        ceiling.set(Duration::from_secs(10), 0);
-        assert!(!ceiling.take(9_000_000) && ceiling.take(10_000_000) && !ceiling.take(19_000_000));
-        ceiling.set(Duration::from_millis(2), 19_000_000);
-        assert!(ceiling.take(19_000_000));
-        ceiling.set(Duration::MAX, 19_000_000);
-        assert!(!ceiling.take(1_000_000_000_000));
-        ceiling.note(2, 1_000_000_000_000);
-        assert!(!ceiling.take(1_000_000_000_000));
+        let mut ceiling = PacketLimiter::new(500);
+        assert!(ceiling.try_acquire(0));
+        ceiling.set_interval(Duration::from_secs(10), 0);
+        assert!(
+            !ceiling.try_acquire(9_000_000)
+                && ceiling.try_acquire(10_000_000)
+                && !ceiling.try_acquire(19_000_000)
+        );
+        ceiling.set_interval(Duration::from_millis(2), 19_000_000);
+        assert!(ceiling.try_acquire(19_000_000));
+        ceiling.set_interval(Duration::MAX, 19_000_000);
+        assert!(!ceiling.try_acquire(1_000_000_000_000));
+        ceiling.charge(2, 1_000_000_000_000);
+        assert!(!ceiling.try_acquire(1_000_000_000_000));
     }
 
     #[test]
     fn what_others_send_takes_its_place() {
-        let mut ceiling = Ceiling::new(500);
-        ceiling.note(10, 1_000_000);
-        assert_eq!(ceiling.open_at(), 1_000_000 + 10 * 2_000 - 4_000);
-        ceiling.set(Duration::ZERO, 1_000_000);
-        assert!(ceiling.take(1_000_000), "without a ceiling there is room for all");
+        let mut ceiling = PacketLimiter::new(500);
+        ceiling.charge(10, 1_000_000);
+        assert_eq!(ceiling.ready_at(), 1_000_000 + 10 * 2_000 - 4_000);
+        ceiling.set_interval(Duration::ZERO, 1_000_000);
+        assert!(ceiling.try_acquire(1_000_000), "without a ceiling there is room for all");
     }
 
     #[test]
     fn what_others_sent_at_a_slow_pace_holds_nobody_up_at_a_fast_one() {
-        let mut ceiling = Ceiling::new(1);
-        ceiling.note(60, 1_000_000);
-        assert!(!ceiling.take(2_000_000));
-        ceiling.set(Duration::from_millis(2), 2_000_000);
-        assert!(ceiling.take(2_000_000));
+        let mut ceiling = PacketLimiter::new(1);
+        ceiling.charge(60, 1_000_000);
+        assert!(!ceiling.try_acquire(2_000_000));
+        ceiling.set_interval(Duration::from_millis(2), 2_000_000);
+        assert!(ceiling.try_acquire(2_000_000));
     }
 }

@@ -12,28 +12,28 @@ use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use crate::aimd::{Complaint, Pace, Reads};
-use crate::bounded_map::Recent;
-use crate::pacing::Rtt;
-use crate::timer_wheel::Alarm;
+use crate::aimd::{Aimd, CongestionSignal, ReadThroughput};
+use crate::bounded_map::BoundedMap;
+use crate::pacing::RttEstimator;
+use crate::timer_wheel::SlotRef;
 
 /// The most networks remembered: as many as fill two maps of 2.9 MB to their brim. At the bound the half is forgotten that
 /// neither answered nor was asked longest, and with it how thin their lines are.
-const MOST: usize = 2 * 14_336;
+const MAX_NETWORKS: usize = 2 * 14_336;
 /// How long a network is remembered from which nobody answers: devices are read every hour, as a rule.
-const AGE: u64 = 6 * 3_600 * 1_000_000;
+const MAX_STATS_AGE: u64 = 6 * 3_600 * 1_000_000;
 /// Transmissions that the loss is measured by; older ones count half, a quarter...
-const SAMPLE: u16 = 1_000;
+const LOSS_WINDOW: u16 = 1_000;
 /// Nothing that is reached is further away, as in the settings' largest `hops`.
-const MOST_HOPS: u8 = 32;
+const MAX_HOPS: u8 = 32;
 /// Voices that a distance may be ahead by: after so many the devices of a network are believed that their way has changed.
-const LEAD: u8 = 8;
+const MAX_VOTE_LEAD: u8 = 8;
 /// Within this time a device has one voice: a router whose tables are read answers hundreds of times.
-const SPEECH: u64 = 60_000_000;
+const VOTE_INTERVAL: u64 = 60_000_000;
 
 /// What answers told of the way to a network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Line {
+pub struct PathStats {
     /// Smoothed round trip of all who answer there, with the time that they take to answer.
     pub rtt: Duration,
     /// Of 1000 transmissions to those who answer, so many came to nothing, there or back.
@@ -44,7 +44,7 @@ pub struct Line {
 
 /// One answer.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Heard {
+pub(crate) struct PathSample {
     /// Its round trip, where it is known which transmission it answers.
     pub(crate) rtt: Option<u64>,
     /// Transmissions before that one that the way is to blame for; `None` where that cannot be told.
@@ -57,34 +57,34 @@ pub(crate) struct Heard {
 
 /// The ways that are known, and the requests that wait for them.
 #[derive(Default)]
-pub(crate) struct Lines {
-    networks: Recent<IpNet, Network, MOST>,
+pub(crate) struct PathTable {
+    networks: BoundedMap<IpNet, PathState, MAX_NETWORKS>,
     /// Requests that wait for their turn on a line: of all that the engine has (`Options::window`) at most one a peer.
-    waiting: BTreeMap<IpNet, VecDeque<Alarm>>,
+    waiting: BTreeMap<IpNet, VecDeque<SlotRef>>,
     /// The networks in `waiting`, by when the next request may go.
     due: BTreeSet<(u64, IpNet)>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Network {
+struct PathState {
     /// When the last answer came.
-    heard_at: u64,
-    rtt: Rtt,
+    last_response_at: u64,
+    rtt: RttEstimator,
     sent: u16,
     lost: u16,
-    hops: Vote,
+    hops: HopVote,
     /// Of the requests into it.
-    pace: Pace<Reads>,
+    pace: Aimd<ReadThroughput>,
 }
 
 /// The distance that most devices show (Boyer and Moore's majority vote). Those that stand out are a router that answers for
 /// itself, and so is nearer than all behind it, and devices whose time to live begins with an unusual value.
 #[derive(Clone, Copy, Debug, Default)]
-struct Vote {
-    most: Option<u8>,
+struct HopVote {
+    candidate: Option<u8>,
     lead: u8,
     /// The last octet of who spoke last.
-    speaker: u8,
+    last_voter: u8,
 }
 
 /// The network of an address, as it is remembered.
@@ -103,30 +103,30 @@ fn host(ip: IpAddr) -> u8 {
     }
 }
 
-impl Lines {
+impl PathTable {
     /// Takes leave to send a request now; where the line is full the request is kept, and given by `next_waiting`.
-    pub(crate) fn takes(&mut self, peer: IpAddr, request: Alarm, now: u64) -> bool {
+    pub(crate) fn admit_or_queue(&mut self, peer: IpAddr, request: SlotRef, now: u64) -> bool {
         let network = network(peer);
-        let pace = &mut self.networks.meet(network).pace;
-        pace.renew(now);
-        if pace.is_open(now) {
-            pace.sent(now);
+        let pace = &mut self.networks.get_or_default(network).pace;
+        pace.expire_samples(now);
+        if pace.is_ready(now) {
+            pace.on_sent(now);
             return true;
         }
         let waiting = self.waiting.entry(network).or_default();
         if waiting.is_empty() {
-            self.due.insert((pace.open_at(), network));
+            self.due.insert((pace.ready_at(), network));
         }
         waiting.push_back(request);
         false
     }
 
     /// The next request whose turn has come.
-    pub(crate) fn next_waiting(&mut self, now: u64) -> Option<Alarm> {
+    pub(crate) fn next_waiting(&mut self, now: u64) -> Option<SlotRef> {
         loop {
             let (at, network) = *self.due.first().filter(|(at, _)| *at <= now)?;
             self.due.remove(&(at, network));
-            let open_at = self.networks.meet(network).pace.open_at();
+            let open_at = self.networks.get_or_default(network).pace.ready_at();
             if open_at > now {
                 self.due.insert((open_at, network));
                 continue;
@@ -148,68 +148,69 @@ impl Lines {
     }
 
     /// Takes in an answer of a peer.
-    pub(crate) fn heard(&mut self, peer: IpAddr, answer: Heard, now: u64) {
-        let network = self.networks.meet(network(peer));
-        if now > network.heard_at + AGE {
-            *network = Network { pace: network.pace, ..Network::default() };
+    pub(crate) fn on_response(&mut self, peer: IpAddr, answer: PathSample, now: u64) {
+        let network = self.networks.get_or_default(network(peer));
+        if now > network.last_response_at + MAX_STATS_AGE {
+            *network = PathState { pace: network.pace, ..PathState::default() };
         }
-        network.take(host(peer), answer, now);
+        network.record(host(peer), answer, now);
     }
 
     /// Takes in that something on the way to a device minds a request.
-    pub(crate) fn complain(&mut self, peer: IpAddr, complaint: Complaint, now: u64) {
-        self.networks.meet(network(peer)).pace.complain(complaint, now);
+    pub(crate) fn on_congestion(&mut self, peer: IpAddr, complaint: CongestionSignal, now: u64) {
+        self.networks.get_or_default(network(peer)).pace.on_congestion(complaint, now);
     }
 
     /// True when a request of that time went out faster than the line could take: it counts for nothing.
-    pub(crate) fn is_void(&mut self, peer: IpAddr, sent_at: u64) -> bool {
-        self.networks.get(network(peer)).is_some_and(|network| network.pace.is_void(sent_at))
+    pub(crate) fn was_too_fast(&mut self, peer: IpAddr, sent_at: u64) -> bool {
+        self.networks.get(network(peer)).is_some_and(|network| network.pace.was_too_fast(sent_at))
     }
 
     /// What is known, in no order. Networks whose round trip was never measured are left out.
-    pub(crate) fn read(&self, now: u64) -> Vec<(IpNet, Line)> {
-        let known = self.networks.iter().filter(|(_, network)| now <= network.heard_at + AGE);
-        known.filter_map(|(prefix, network)| Some((*prefix, network.line()?))).collect()
+    pub(crate) fn snapshot(&self, now: u64) -> Vec<(IpNet, PathStats)> {
+        let known =
+            self.networks.iter().filter(|(_, network)| now <= network.last_response_at + MAX_STATS_AGE);
+        known.filter_map(|(prefix, network)| Some((*prefix, network.stats()?))).collect()
     }
 }
 
-impl Network {
-    fn take(&mut self, host: u8, answer: Heard, now: u64) {
+impl PathState {
+    fn record(&mut self, host: u8, answer: PathSample, now: u64) {
         if let Some(rtt) = answer.rtt {
             self.rtt.sample(rtt);
         }
         if let Some(lost) = answer.lost {
             self.sent += 1 + u16::from(lost);
             self.lost += u16::from(lost);
-            if self.sent >= SAMPLE {
+            if self.sent >= LOSS_WINDOW {
                 (self.sent, self.lost) = (self.sent / 2, self.lost / 2);
             }
             if let Some(asked_at) = answer.asked_at {
-                self.pace.heard(host, asked_at, lost, now);
+                self.pace.on_response(host, asked_at, lost, now);
             }
         }
         if let Some(hops) = answer.ttl.and_then(hops) {
-            self.hops.take(host, hops, now > self.heard_at + SPEECH);
+            self.hops.vote(host, hops, now > self.last_response_at + VOTE_INTERVAL);
         }
-        self.heard_at = now;
+        self.last_response_at = now;
     }
 
-    fn line(&self) -> Option<Line> {
+    fn stats(&self) -> Option<PathStats> {
         let loss = u32::from(self.lost) * 1000 / u32::from(self.sent.max(1));
-        Some(Line { rtt: self.rtt.smoothed()?, loss_per_mille: loss as u16, hops: self.hops.most })
+        Some(PathStats { rtt: self.rtt.smoothed()?, loss_per_mille: loss as u16, hops: self.hops.candidate })
     }
 }
 
-impl Vote {
+impl HopVote {
     /// Takes in the distance that a device shows; `anew` lets the one that spoke last speak again.
-    fn take(&mut self, speaker: u8, hops: u8, anew: bool) {
-        let speaks = anew || self.speaker != speaker || self.most.is_none();
-        self.speaker = speaker;
+    fn vote(&mut self, speaker: u8, hops: u8, anew: bool) {
+        let speaks = anew || self.last_voter != speaker || self.candidate.is_none();
+        self.last_voter = speaker;
         let voice = u8::from(speaks);
-        match self.most {
-            Some(most) if most == hops => self.lead = (self.lead + voice).min(LEAD),
+        match self.candidate {
+            Some(most) if most == hops => self.lead = (self.lead + voice).min(MAX_VOTE_LEAD),
             // Nobody has a second voice for the other distance.
-            _ if self.lead + voice <= 1 => (self.most, self.lead) = (Some(hops), 1),
+            _ if self.lead + voice <= 1 => (self.candidate, self.lead) = (Some(hops), 1),
             _ => self.lead -= voice,
         }
     }
@@ -219,7 +220,7 @@ impl Vote {
 fn hops(ttl: u8) -> Option<u8> {
     // Only some old print servers begin with 32. Of what begins with 64, nothing gets here with so little.
     let began = [32, 64, 128, 255].into_iter().find(|began| *began >= ttl)?;
-    Some(began - ttl).filter(|hops| *hops <= MOST_HOPS)
+    Some(began - ttl).filter(|hops| *hops <= MAX_HOPS)
 }
 
 #[cfg(test)]
@@ -228,24 +229,24 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::aimd::QUIET;
-    use crate::sim::{Device, Speaks, Weather, World};
-    use crate::{Credential, Options, Patience, Question, Request};
+    use crate::aimd::RATE_RESET_AFTER;
+    use crate::sim::{AgentVersion, SimAgent, SimConditions, SnmpSim};
+    use crate::{AnyRequest, Credential, RetryPolicy, SnmpOptions, SnmpRequest};
 
-    const REQUEST: Alarm = Alarm { slot: 7, id: 7 };
+    const REQUEST: SlotRef = SlotRef { slot: 7, id: 7 };
     const HOUR: u64 = 3_600_000_000;
 
     fn ip(host: u8) -> IpAddr {
         Ipv4Addr::new(10, 0, 0, host).into()
     }
 
-    fn from(ttl: u8) -> Heard {
-        Heard { rtt: Some(20_000), lost: Some(0), asked_at: None, ttl: Some(ttl) }
+    fn from(ttl: u8) -> PathSample {
+        PathSample { rtt: Some(20_000), lost: Some(0), asked_at: None, ttl: Some(ttl) }
     }
 
     /// What is known of the only network, so long after the engine began.
-    fn line(lines: &Lines, micros: u64) -> Option<Line> {
-        let known = lines.read(micros);
+    fn line(lines: &PathTable, micros: u64) -> Option<PathStats> {
+        let known = lines.snapshot(micros);
         assert!(known.iter().all(|(network, _)| network.to_string() == "10.0.0.0/24"), "{known:?}");
         known.first().map(|(_, line)| *line)
     }
@@ -262,46 +263,48 @@ mod tests {
 
     #[test]
     fn most_devices_say_how_far_it_is_and_not_who_says_most() {
-        let mut lines = Lines::default();
-        (1..=5).for_each(|host| lines.heard(ip(host), from(61), 0));
+        let mut lines = PathTable::default();
+        (1..=5).for_each(|host| lines.on_response(ip(host), from(61), 0));
         // The router before them answers for itself.
-        (0..300).for_each(|now| lines.heard(ip(254), from(253), now));
+        (0..300).for_each(|now| lines.on_response(ip(254), from(253), now));
         assert_eq!(line(&lines, 0).unwrap().hops, Some(3));
-        (1..=5).for_each(|host| lines.heard(ip(host), from(60), 0));
+        (1..=5).for_each(|host| lines.on_response(ip(host), from(60), 0));
         assert_eq!(line(&lines, 0).unwrap().hops, Some(4), "the way has changed");
-        let mut alone = Lines::default();
+        let mut alone = PathTable::default();
         for ttl in [61, 61, 60] {
-            alone.heard(ip(1), from(ttl), 0);
+            alone.on_response(ip(1), from(ttl), 0);
         }
         assert_eq!(line(&alone, 0).unwrap().hops, Some(4), "nobody says otherwise");
     }
 
     #[test]
     fn what_is_old_is_forgotten() {
-        let mut lines = Lines::default();
-        lines.heard(ip(1), Heard { lost: Some(1), ..from(64) }, HOUR);
+        let mut lines = PathTable::default();
+        lines.on_response(ip(1), PathSample { lost: Some(1), ..from(64) }, HOUR);
         assert_eq!(line(&lines, 5 * HOUR).unwrap().loss_per_mille, 500);
         assert_eq!(line(&lines, 8 * HOUR), None);
-        lines.heard(ip(1), from(64), 8 * HOUR);
+        lines.on_response(ip(1), from(64), 8 * HOUR);
         assert_eq!(line(&lines, 8 * HOUR).unwrap().loss_per_mille, 0, "it begins anew");
     }
 
     #[test]
     fn who_is_silent_tells_nothing_and_who_answers_tells_what_was_lost() {
-        let weather = Weather { lost: 100, delay: (20_000, 20_000), ..Weather::default() };
-        let mut world = World::new(Options { rate: 0, seed: 1, retries: 8, ..Options::default() }, weather);
+        let weather = SimConditions { lost: 100, delay: (20_000, 20_000), ..SimConditions::default() };
+        let mut world =
+            SnmpSim::new(SnmpOptions { rate: 0, seed: 1, retries: 8, ..SnmpOptions::default() }, weather);
         let peer = |host| SocketAddr::new(ip(host), 161);
         for host in 1..=100 {
-            world.devices.insert(peer(host), Device { ttl: 62, ..Device::new(Speaks::V2c) });
+            world.devices.insert(peer(host), SimAgent { ttl: 62, ..SimAgent::new(AgentVersion::V2c) });
         }
         let public = Arc::new(Credential::v2c("public").unwrap());
-        let question = Request::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
+        let question = SnmpRequest::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
         for _ in 0..5 {
-            (1..=200)
-                .for_each(|host| world.core.ask(1, peer(host), public.clone(), &question, Patience::Normal));
+            (1..=200).for_each(|host| {
+                world.core.request(1, peer(host), public.clone(), &question, RetryPolicy::Normal)
+            });
             (1..=200).for_each(|_| drop(world.result()));
         }
-        let known = world.core.lines(world.instant());
+        let known = world.core.path_stats(world.instant());
         let [(network, line)] = known[..] else { panic!("{known:?}") };
         assert_eq!((network, line.hops), ("10.0.0.0/24".parse().unwrap(), Some(2)));
         assert_eq!(line.rtt, Duration::from_millis(40));
@@ -312,39 +315,46 @@ mod tests {
     #[test]
     fn several_devices_that_lose_make_a_line_thin_and_one_does_not() {
         let ip = |host| IpAddr::from([10, 1, 0, host]);
-        let mut lines = Lines::default();
-        let lose = |lines: &mut Lines, host, now| {
-            assert!(lines.takes(ip(host), REQUEST, now));
-            let answer = Heard { lost: Some(1), asked_at: Some(now), ..Heard::default() };
-            lines.heard(ip(host), answer, now);
+        let mut lines = PathTable::default();
+        let lose = |lines: &mut PathTable, host, now| {
+            assert!(lines.admit_or_queue(ip(host), REQUEST, now));
+            let answer = PathSample { lost: Some(1), asked_at: Some(now), ..PathSample::default() };
+            lines.on_response(ip(host), answer, now);
         };
         (0..100).for_each(|n| lose(&mut lines, 1, n * 10_000));
         (2..=5).for_each(|host| lose(&mut lines, host, 1_000_000));
-        assert!((0..9).all(|_| lines.takes(ip(1), REQUEST, 1_000_000)), "five are no crowd");
+        assert!((0..9).all(|_| lines.admit_or_queue(ip(1), REQUEST, 1_000_000)), "five are no crowd");
         lose(&mut lines, 6, 1_000_000);
         let now = 1_000_001;
-        assert_eq!((0..9).filter(|_| lines.takes(ip(1), REQUEST, now)).count(), 1, "the others wait");
-        assert!((0..9).all(|_| lines.takes([10, 1, 1, 1].into(), REQUEST, now)), "elsewhere nobody does");
+        assert_eq!(
+            (0..9).filter(|_| lines.admit_or_queue(ip(1), REQUEST, now)).count(),
+            1,
+            "the others wait"
+        );
+        assert!(
+            (0..9).all(|_| lines.admit_or_queue([10, 1, 1, 1].into(), REQUEST, now)),
+            "elsewhere nobody does"
+        );
         assert_eq!(lines.next_waiting(now), None);
         let at = lines.next_at().unwrap();
         assert_eq!(lines.next_waiting(at), Some(REQUEST));
-        let later = at + QUIET;
-        assert!((0..9).all(|_| lines.takes(ip(1), REQUEST, later)), "nothing was lost for long");
+        let later = at + RATE_RESET_AFTER;
+        assert!((0..9).all(|_| lines.admit_or_queue(ip(1), REQUEST, later)), "nothing was lost for long");
     }
 
     /// So many devices of a network, answering.
-    fn devices(world: &mut World, [a, b, c]: [u8; 3], count: u8) -> Vec<SocketAddr> {
+    fn devices(world: &mut SnmpSim, [a, b, c]: [u8; 3], count: u8) -> Vec<SocketAddr> {
         let peers: Vec<_> = (1..=count).map(|host| SocketAddr::from(([a, b, c, host], 161))).collect();
-        world.devices.extend(peers.iter().map(|peer| (*peer, Device::new(Speaks::V2c))));
+        world.devices.extend(peers.iter().map(|peer| (*peer, SimAgent::new(AgentVersion::V2c))));
         peers
     }
 
     /// Reads devices, each by five questions one after another; gives how long each read took, `None` where it failed.
-    fn read(world: &mut World, peers: &[SocketAddr]) -> Vec<Option<Duration>> {
+    fn read(world: &mut SnmpSim, peers: &[SocketAddr]) -> Vec<Option<Duration>> {
         let public = Arc::new(Credential::v2c("public").unwrap());
-        let question: Question = Request::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
-        let ask = |world: &mut World, at: usize| {
-            world.core.ask(at as u64, peers[at], public.clone(), &question, Patience::Patient);
+        let question: AnyRequest = SnmpRequest::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
+        let ask = |world: &mut SnmpSim, at: usize| {
+            world.core.request(at as u64, peers[at], public.clone(), &question, RetryPolicy::WakeSleeping);
         };
         let began = world.now;
         let (mut asked, mut took, mut open) = (vec![1; peers.len()], vec![None; peers.len()], peers.len());
@@ -363,9 +373,9 @@ mod tests {
         took
     }
 
-    fn world(seed: u64, bottleneck: u64) -> World {
-        let weather = Weather { bottleneck, delay: (10_000, 10_000), ..Weather::default() };
-        let mut world = World::new(Options { rate: 500, seed, ..Options::default() }, weather);
+    fn world(seed: u64, bottleneck: u64) -> SnmpSim {
+        let weather = SimConditions { bottleneck, delay: (10_000, 10_000), ..SimConditions::default() };
+        let mut world = SnmpSim::new(SnmpOptions { rate: 500, seed, ..SnmpOptions::default() }, weather);
         world.behind = Some("10.1.0.0/16".parse().unwrap());
         world
     }

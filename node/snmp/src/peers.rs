@@ -5,30 +5,30 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
-use crate::bounded_map::Recent;
-use crate::credential::{Passwords, User};
-use crate::pacing::Rtt;
-use crate::usm::{Keys, TIME_WINDOW};
+use crate::bounded_map::BoundedMap;
+use crate::credential::{MasterKeys, UsmUser};
+use crate::pacing::RttEstimator;
+use crate::usm::{LocalizedKeys, TIME_WINDOW};
 
 /// The most SNMPv3 engines remembered: at some 450 octets each with their keys, 60 MB when full. At the bound the half that was
 /// not used longest is forgotten, which costs a peer two packets.
-const ENGINES: usize = 131_072;
+const MAX_ENGINES: usize = 131_072;
 /// The most round trips remembered: as many as fill two maps of 1.3 MB to their brim, and nearly as many as there may be
 /// requests at a time (`Options::window`). A peer whose round trip was forgotten is asked again after a second, if need be.
-const ROUND_TRIPS: usize = 2 * 28_672;
+const MAX_RTT_ENTRIES: usize = 2 * 28_672;
 
 /// How long a password that proved right is not in doubt, microseconds: a read asks one question after another.
-const LATELY: u64 = 60_000_000;
+const VERIFIED_FOR: u64 = 60_000_000;
 
 /// An authoritative engine (RFC 3414 section 2.3).
-pub(crate) struct Engine {
+pub(crate) struct AuthoritativeEngine {
     pub(crate) id: Bytes,
     clock: Option<EngineClock>,
-    keys: Option<(Weak<Passwords>, Arc<Keys>)>,
+    keys: Option<(Weak<MasterKeys>, Arc<LocalizedKeys>)>,
     /// The user of `keys` has sent us a message with the right digest.
-    vouched: bool,
+    authenticated: bool,
     /// When he was answered last, microseconds: all of his passwords were right.
-    let_in_at: Option<u64>,
+    accepted_at: Option<u64>,
 }
 
 /// Boots and time as an authenticated message gave them.
@@ -41,11 +41,17 @@ struct EngineClock {
 }
 
 /// snmpEngineTime and snmpEngineBoots end here (RFC 3414 section 2.2.2).
-const LATCHED: u32 = i32::MAX as u32;
+const MAX_ENGINE_COUNTER: u32 = i32::MAX as u32;
 
-impl Engine {
-    pub(crate) fn new(id: &[u8]) -> Engine {
-        Engine { id: Bytes::copy_from_slice(id), clock: None, keys: None, vouched: false, let_in_at: None }
+impl AuthoritativeEngine {
+    pub(crate) fn new(id: &[u8]) -> AuthoritativeEngine {
+        AuthoritativeEngine {
+            id: Bytes::copy_from_slice(id),
+            clock: None,
+            keys: None,
+            authenticated: false,
+            accepted_at: None,
+        }
     }
 
     /// True when boots and time are known from an authenticated message.
@@ -54,25 +60,27 @@ impl Engine {
     }
 
     /// Boots and time as they should be there now; zeroes while unknown.
-    pub(crate) fn now(&self, now: u64) -> (u32, u32) {
+    pub(crate) fn boots_and_time(&self, now: u64) -> (u32, u32) {
         let Some(clock) = self.clock else { return (0, 0) };
         let time = u64::from(clock.time) + now.saturating_sub(clock.at) / 1_000_000;
-        if time < u64::from(LATCHED) {
+        if time < u64::from(MAX_ENGINE_COUNTER) {
             return (clock.boots, time as u32);
         }
         // RFC 3414 §2.2.2: time rolls over and counts a boot.
-        ((clock.boots + 1).min(LATCHED), (time % u64::from(LATCHED)) as u32)
+        ((clock.boots + 1).min(MAX_ENGINE_COUNTER), (time % u64::from(MAX_ENGINE_COUNTER)) as u32)
     }
 
     /// Takes in boots and time of a message whose digest was right (RFC 3414 section 3.2 step 7b); `false` when
     /// the message is outside the time window.
-    pub(crate) fn hear(&mut self, boots: u32, time: u32, now: u64) -> bool {
+    pub(crate) fn update_clock(&mut self, boots: u32, time: u32, now: u64) -> bool {
         // What came last counts (latestReceivedEngineTime), and not how far our own clock has gone since: its own may be slow.
         if self.clock.is_none_or(|latest| (boots, time) > (latest.boots, latest.time)) {
             self.clock = Some(EngineClock { boots, time, at: now });
         }
-        let (own_boots, own_time) = self.now(now);
-        boots != LATCHED && boots >= own_boots && (boots > own_boots || time + TIME_WINDOW >= own_time)
+        let (own_boots, own_time) = self.boots_and_time(now);
+        boots != MAX_ENGINE_COUNTER
+            && boots >= own_boots
+            && (boots > own_boots || time + TIME_WINDOW >= own_time)
     }
 
     /// Takes boots and time from an authenticated answer to a question for them, or notInTimeWindow Report, to our own, fresh
@@ -82,51 +90,52 @@ impl Engine {
     }
 
     /// The keys of a user here, derived at the first call.
-    pub(crate) fn keys(&mut self, user: &User) -> Arc<Keys> {
+    pub(crate) fn keys(&mut self, user: &UsmUser) -> Arc<LocalizedKeys> {
         // The Weak keeps the address from being used again, so equal addresses mean the same passwords.
         if let Some((owner, keys)) = &self.keys
-            && owner.as_ptr() == Arc::as_ptr(user.passwords())
+            && owner.as_ptr() == Arc::as_ptr(user.master_keys())
         {
             return keys.clone();
         }
-        let keys = Arc::new(Keys::localized(user, &self.id));
-        self.keys = Some((Arc::downgrade(user.passwords()), keys.clone()));
-        (self.vouched, self.let_in_at) = (false, None);
+        let keys = Arc::new(LocalizedKeys::localized(user, &self.id));
+        self.keys = Some((Arc::downgrade(user.master_keys()), keys.clone()));
+        (self.authenticated, self.accepted_at) = (false, None);
         keys
     }
 
     /// Notes that the present keys proved right.
-    pub(crate) fn vouch(&mut self) {
-        self.vouched = true;
+    pub(crate) fn mark_authenticated(&mut self) {
+        self.authenticated = true;
     }
 
     /// Notes that a question under the present keys was answered.
-    pub(crate) fn let_in(&mut self, now: u64) {
-        self.let_in_at = Some(now);
+    pub(crate) fn mark_accepted(&mut self, now: u64) {
+        self.accepted_at = Some(now);
     }
 
     /// True when a question of this user was answered a moment ago.
-    pub(crate) fn has_let_in(&self, user: &User, now: u64) -> bool {
-        self.vouches_for(user) && self.let_in_at.is_some_and(|at| now.saturating_sub(at) < LATELY)
+    pub(crate) fn recently_accepted(&self, user: &UsmUser, now: u64) -> bool {
+        self.has_authenticated(user)
+            && self.accepted_at.is_some_and(|at| now.saturating_sub(at) < VERIFIED_FOR)
     }
 
     /// True when boots and time are known and this user's password has proven right here.
-    pub(crate) fn vouches_for(&self, user: &User) -> bool {
-        let own = |(owner, _): &(Weak<Passwords>, _)| owner.as_ptr() == Arc::as_ptr(user.passwords());
-        self.synchronised() && self.vouched && self.keys.as_ref().is_some_and(own)
+    pub(crate) fn has_authenticated(&self, user: &UsmUser) -> bool {
+        let own = |(owner, _): &(Weak<MasterKeys>, _)| owner.as_ptr() == Arc::as_ptr(user.master_keys());
+        self.synchronised() && self.authenticated && self.keys.as_ref().is_some_and(own)
     }
 }
 
 /// The engines of those who answered lately.
-pub(crate) type Engines = Recent<SocketAddr, Option<Box<Engine>>, ENGINES>;
+pub(crate) type EngineCache = BoundedMap<SocketAddr, Option<Box<AuthoritativeEngine>>, MAX_ENGINES>;
 
 /// The round trips of those who answered lately.
-pub(crate) type RoundTrips = Recent<SocketAddr, Rtt, ROUND_TRIPS>;
+pub(crate) type RttCache = BoundedMap<SocketAddr, RttEstimator, MAX_RTT_ENTRIES>;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{AuthProtocol, Credential, V3};
+    use crate::{AuthProtocol, Credential, UsmConfig};
 
     const SECOND: u64 = 1_000_000;
 
@@ -135,79 +144,86 @@ mod tests {
     fn the_contexts_of_a_user_do_not_take_each_others_keys() {
         let user = |password| {
             let auth = Some((AuthProtocol::Md5, password));
-            Credential::v3(V3 { user: "meter", auth, ..V3::default() }).unwrap()
+            Credential::v3(UsmConfig { user: "meter", auth, ..UsmConfig::default() }).unwrap()
         };
         let (card, other) = (user("password"), user("password of another one"));
-        let printer = card.in_jetdirect().unwrap();
+        let printer = card.with_jetdirect_context().unwrap();
         let [Credential::V3(card), Credential::V3(printer), Credential::V3(other)] =
             [&card, &*printer, &other]
         else {
             unreachable!()
         };
-        let mut engine = Engine::new(b"engine");
-        assert!(engine.hear(3, 1000, 0));
+        let mut engine = AuthoritativeEngine::new(b"engine");
+        assert!(engine.update_clock(3, 1000, 0));
         engine.keys(card);
-        engine.vouch();
+        engine.mark_authenticated();
         engine.keys(printer);
-        assert!(engine.vouches_for(card) && engine.vouches_for(printer) && !engine.vouches_for(other));
+        assert!(
+            engine.has_authenticated(card)
+                && engine.has_authenticated(printer)
+                && !engine.has_authenticated(other)
+        );
         engine.keys(other);
-        assert!(!engine.vouches_for(card) && !engine.vouches_for(other), "it has yet to prove right");
+        assert!(
+            !engine.has_authenticated(card) && !engine.has_authenticated(other),
+            "it has yet to prove right"
+        );
     }
 
     #[test]
     fn engine_time_goes_on_while_nobody_asks() {
-        let mut engine = Engine::new(b"engine");
-        assert_eq!(engine.now(5 * SECOND), (0, 0));
-        assert!(engine.hear(3, 1000, 10 * SECOND));
+        let mut engine = AuthoritativeEngine::new(b"engine");
+        assert_eq!(engine.boots_and_time(5 * SECOND), (0, 0));
+        assert!(engine.update_clock(3, 1000, 10 * SECOND));
         // snmp2 would still say 1000 here, and be outside the window.
-        assert_eq!(engine.now(170 * SECOND), (3, 1160));
+        assert_eq!(engine.boots_and_time(170 * SECOND), (3, 1160));
     }
 
     #[test]
     fn messages_outside_the_window_are_refused() {
-        let mut engine = Engine::new(b"engine");
-        assert!(engine.hear(3, 1000, 0));
-        assert!(engine.hear(3, 900, 0), "100 seconds late is late, not outside");
-        assert!(!engine.hear(3, 849, 0));
-        assert!(!engine.hear(2, 5000, 0), "a boot ago");
-        assert!(engine.hear(4, 0, 0), "rebooted");
-        assert_eq!(engine.now(0), (4, 0));
-        assert!(!engine.hear(LATCHED, 1, 0), "latched");
+        let mut engine = AuthoritativeEngine::new(b"engine");
+        assert!(engine.update_clock(3, 1000, 0));
+        assert!(engine.update_clock(3, 900, 0), "100 seconds late is late, not outside");
+        assert!(!engine.update_clock(3, 849, 0));
+        assert!(!engine.update_clock(2, 5000, 0), "a boot ago");
+        assert!(engine.update_clock(4, 0, 0), "rebooted");
+        assert_eq!(engine.boots_and_time(0), (4, 0));
+        assert!(!engine.update_clock(MAX_ENGINE_COUNTER, 1, 0), "latched");
     }
 
     #[test]
     fn a_device_whose_clock_is_slow_is_followed() {
-        let mut engine = Engine::new(b"engine");
-        assert!(engine.hear(3, 1000, 0));
+        let mut engine = AuthoritativeEngine::new(b"engine");
+        assert!(engine.update_clock(3, 1000, 0));
         for hour in 1..=10u32 {
             // It misses one second of a hundred.
             let (time, now) = (1000 + 3564 * hour, u64::from(hour) * 3600 * SECOND);
-            assert!(engine.hear(3, time, now), "after {hour} hours");
-            assert_eq!(engine.now(now), (3, time));
+            assert!(engine.update_clock(3, time, now), "after {hour} hours");
+            assert_eq!(engine.boots_and_time(now), (3, time));
         }
     }
 
     #[test]
     fn a_device_that_counts_boots_anew_is_followed() {
-        let mut engine = Engine::new(b"engine");
-        assert!(engine.hear(300, 1000, 0));
+        let mut engine = AuthoritativeEngine::new(b"engine");
+        assert!(engine.update_clock(300, 1000, 0));
         engine.resynchronise(1, 20, 0);
-        assert_eq!(engine.now(SECOND), (1, 21));
+        assert_eq!(engine.boots_and_time(SECOND), (1, 21));
     }
 
     #[test]
     fn boots_of_zero_are_a_value_like_others() {
-        let mut engine = Engine::new(b"engine");
-        assert!(engine.hear(0, 7, 0));
+        let mut engine = AuthoritativeEngine::new(b"engine");
+        assert!(engine.update_clock(0, 7, 0));
         assert!(engine.synchronised());
-        assert_eq!(engine.now(SECOND), (0, 8));
+        assert_eq!(engine.boots_and_time(SECOND), (0, 8));
     }
 
     #[test]
     fn engine_time_rolls_over_into_boots() {
-        let mut engine = Engine::new(b"engine");
-        assert!(engine.hear(3, LATCHED - 1, 0));
-        assert_eq!(engine.now(SECOND).0, 4);
-        assert!(engine.now(SECOND).1 <= 1);
+        let mut engine = AuthoritativeEngine::new(b"engine");
+        assert!(engine.update_clock(3, MAX_ENGINE_COUNTER - 1, 0));
+        assert_eq!(engine.boots_and_time(SECOND).0, 4);
+        assert!(engine.boots_and_time(SECOND).1 <= 1);
     }
 }

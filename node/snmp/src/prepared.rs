@@ -11,21 +11,21 @@ use bytes::Bytes;
 use quire_proto::oid::Oid;
 use snmp2::AsnReader;
 
-use crate::ber::{self, Pdu};
+use crate::ber::{self, EncodedPdu};
 use crate::message;
-use crate::value::{Request, Response, Value, VarBind};
+use crate::value::{SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
 /// A question with the names of its answer. Made once and shared as an `Arc`.
 #[derive(Debug)]
-pub struct Prepared {
-    pub(super) pdu: Pdu,
+pub struct PreparedRequest {
+    pub(super) pdu: EncodedPdu,
     /// The object identifiers of the answer in their order, as elements of BER; an empty one stands for any name.
     names: Box<[u8]>,
 }
 
-impl Prepared {
+impl PreparedRequest {
     /// `names`: of the variable bindings that the answer should have, in their order; `None` for any.
-    pub fn new(request: &Request, names: impl Iterator<Item = Option<Oid>>) -> Prepared {
+    pub fn new(request: &SnmpRequest, names: impl Iterator<Item = Option<Oid>>) -> PreparedRequest {
         let mut octets = Vec::new();
         for name in names {
             match name {
@@ -33,30 +33,30 @@ impl Prepared {
                 None => octets.extend_from_slice(&[ber::OBJECT_IDENTIFIER, 0]),
             }
         }
-        Prepared { pdu: Pdu::new(request, false), names: octets.into_boxed_slice() }
+        PreparedRequest { pdu: EncodedPdu::new(request, false), names: octets.into_boxed_slice() }
     }
 
     /// True when it asks for this and nothing else.
     #[cfg(any(test, feature = "test-support"))]
-    pub fn asks(&self, request: &Request) -> bool {
-        let written = |pdu: &Pdu| {
+    pub fn encodes(&self, request: &SnmpRequest) -> bool {
+        let written = |pdu: &EncodedPdu| {
             let mut out = Vec::new();
-            pdu.write(&mut out, ber::SMALLEST_ID);
+            pdu.write(&mut out, ber::MIN_REQUEST_ID);
             out
         };
-        written(&self.pdu) == written(&Pdu::new(request, false))
+        written(&self.pdu) == written(&EncodedPdu::new(request, false))
     }
 
     /// True when these are the expected names in their order, none more, each with a value that decodes; where any name
     /// may come, an exception may, too.
-    pub(super) fn is_answered_by(&self, varbinds: &[u8]) -> bool {
+    pub(super) fn matches(&self, varbinds: &[u8]) -> bool {
         let (mut names, mut rest) = (&*self.names, varbinds);
         while let Some((_, name, more)) = element(names) {
             let Some((ber::SEQUENCE, pair, behind)) = element(rest) else { return false };
             let Some((ber::OBJECT_IDENTIFIER, came, value)) = element(pair) else { return false };
             let fits = match name.is_empty() {
-                true => ber::oid(came).is_some() && is_sound(value, true),
-                false => came == name && is_sound(value, false),
+                true => ber::decode_oid(came).is_some() && is_valid_value(value, true),
+                false => came == name && is_valid_value(value, false),
             };
             if !fits {
                 return false;
@@ -69,39 +69,40 @@ impl Prepared {
 
 /// An answer that is as expected, undecoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Expected(Bytes);
+pub struct MatchedVarBinds(Bytes);
 
-impl Expected {
+impl MatchedVarBinds {
     /// Of the contents of a VarBindList that [`Prepared::is_answered_by`] has found right.
-    pub(super) fn of(varbinds: &[u8]) -> Expected {
-        Expected(Bytes::copy_from_slice(varbinds))
+    pub(super) fn from_checked(varbinds: &[u8]) -> MatchedVarBinds {
+        MatchedVarBinds(Bytes::copy_from_slice(varbinds))
     }
 
     /// For simulated devices: what this answer is to that question, where it is as expected.
     #[cfg(any(test, feature = "test-support"))]
-    pub fn to(question: &Prepared, response: &Response) -> Option<Expected> {
+    pub fn from_response(question: &PreparedRequest, response: &SnmpResponse) -> Option<MatchedVarBinds> {
         let varbinds = encode(&response.varbinds);
-        (response.error_status == 0 && question.is_answered_by(&varbinds)).then(|| Expected::of(&varbinds))
+        (response.error_status == 0 && question.matches(&varbinds))
+            .then(|| MatchedVarBinds::from_checked(&varbinds))
     }
 
     /// The values in their order.
-    pub fn values(&self) -> impl Iterator<Item = Seen<'_>> {
+    pub fn values(&self) -> impl Iterator<Item = ValueRef<'_>> {
         let mut rest = &*self.0;
         std::iter::from_fn(move || {
             let (_, pair, behind) = element(rest)?;
             let (_, _, value) = element(pair)?;
             rest = behind;
-            Some(Seen::read(value))
+            Some(ValueRef::read(value))
         })
     }
 
     /// The same as any answer is decoded.
-    pub fn decode(&self) -> Response {
-        Response { varbinds: decode(&self.0), error_status: 0, error_index: 0 }
+    pub fn decode(&self) -> SnmpResponse {
+        SnmpResponse { varbinds: decode(&self.0), error_status: 0, error_index: 0 }
     }
 
     /// Of these, some alone.
-    pub fn decode_some(&self, places: Range<usize>) -> Vec<VarBind> {
+    pub fn decode_range(&self, places: Range<usize>) -> Vec<VarBind> {
         let mut rest = &*self.0;
         let mut skip = |count: usize| {
             for _ in 0..count {
@@ -117,31 +118,31 @@ impl Expected {
 
 /// The names and values were found sound, so nothing is left out.
 fn decode(contents: &[u8]) -> Vec<VarBind> {
-    message::varbinds(contents).map(|(varbinds, _)| varbinds).unwrap_or_default()
+    message::decode_varbinds(contents).map(|(varbinds, _)| varbinds).unwrap_or_default()
 }
 
 /// A value where it lies: of what a repeated read asks for, numbers and short texts, nothing is copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Seen<'a> {
+pub enum ValueRef<'a> {
     /// INTEGER, Counter32, Gauge32 and Counter64 up to 2^63-1: what counts as a number.
     Number(i64),
     /// A Counter64 beyond.
-    Huge(u64),
+    LargeCounter(u64),
     /// OCTET STRING.
     Octets(&'a [u8]),
     /// Opaque.
     Opaque(&'a [u8]),
     /// Contents octets of an OBJECT IDENTIFIER.
-    Name(&'a [u8]),
+    EncodedOid(&'a [u8]),
     /// Its arcs.
-    Arcs(&'a [u32]),
+    OidArcs(&'a [u32]),
     /// What is neither: an address, a time, an exception.
-    Other(Plain),
+    Other(OtherValue),
 }
 
 /// A value that is neither number nor text nor name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Plain {
+pub enum OtherValue {
     /// IpAddress.
     Address([u8; 4]),
     /// TimeTicks.
@@ -150,86 +151,91 @@ pub enum Plain {
     Nothing,
 }
 
-impl<'a> Seen<'a> {
+impl<'a> ValueRef<'a> {
     /// Of a value element that is sound, whatever follows it.
-    pub fn read(element: &'a [u8]) -> Seen<'a> {
+    pub fn read(element: &'a [u8]) -> ValueRef<'a> {
         use snmp2::Value as V;
         match AsnReader::from_bytes(element).next() {
-            Some(V::Integer(n)) => Seen::Number(n),
-            Some(V::Counter32(n) | V::Unsigned32(n)) => Seen::Number(i64::from(n)),
-            Some(V::Counter64(n)) => Seen::of_counter(n),
-            Some(V::OctetString(octets)) => Seen::Octets(octets),
-            Some(V::Opaque(octets)) => Seen::Opaque(octets),
+            Some(V::Integer(n)) => ValueRef::Number(n),
+            Some(V::Counter32(n) | V::Unsigned32(n)) => ValueRef::Number(i64::from(n)),
+            Some(V::Counter64(n)) => ValueRef::of_counter(n),
+            Some(V::OctetString(octets)) => ValueRef::Octets(octets),
+            Some(V::Opaque(octets)) => ValueRef::Opaque(octets),
             // Its contents stand behind tag and length, as `element` reads them.
             Some(V::ObjectIdentifier(_)) => {
-                Seen::Name(self::element(element).map_or(&[], |(_, name, _)| name))
+                ValueRef::EncodedOid(self::element(element).map_or(&[], |(_, name, _)| name))
             }
-            Some(V::IpAddress(octets)) => Seen::Other(Plain::Address(octets)),
-            Some(V::Timeticks(n)) => Seen::Other(Plain::Ticks(n)),
-            Some(_) | None => Seen::Other(Plain::Nothing),
+            Some(V::IpAddress(octets)) => ValueRef::Other(OtherValue::Address(octets)),
+            Some(V::Timeticks(n)) => ValueRef::Other(OtherValue::Ticks(n)),
+            Some(_) | None => ValueRef::Other(OtherValue::Nothing),
         }
     }
 
     /// An integer of any type; text is none.
     pub fn number(self) -> Option<i64> {
         match self {
-            Seen::Number(n) => Some(n),
-            Seen::Huge(_) | Seen::Octets(_) | Seen::Opaque(_) => None,
-            Seen::Name(_) | Seen::Arcs(_) | Seen::Other(_) => None,
+            ValueRef::Number(n) => Some(n),
+            ValueRef::LargeCounter(_) | ValueRef::Octets(_) | ValueRef::Opaque(_) => None,
+            ValueRef::EncodedOid(_) | ValueRef::OidArcs(_) | ValueRef::Other(_) => None,
         }
     }
 
     /// The octets of a text.
     pub fn octets(self) -> Option<&'a [u8]> {
         match self {
-            Seen::Octets(octets) | Seen::Opaque(octets) => Some(octets),
-            Seen::Number(_) | Seen::Huge(_) => None,
-            Seen::Name(_) | Seen::Arcs(_) | Seen::Other(_) => None,
+            ValueRef::Octets(octets) | ValueRef::Opaque(octets) => Some(octets),
+            ValueRef::Number(_) | ValueRef::LargeCounter(_) => None,
+            ValueRef::EncodedOid(_) | ValueRef::OidArcs(_) | ValueRef::Other(_) => None,
         }
     }
 
     /// What an object identifier says.
     pub fn object_id(self) -> Option<Oid> {
         match self {
-            Seen::Name(contents) => ber::oid(contents),
-            Seen::Arcs(arcs) => Some(Oid::new(arcs)),
-            Seen::Number(_) | Seen::Huge(_) | Seen::Octets(_) | Seen::Opaque(_) | Seen::Other(_) => None,
+            ValueRef::EncodedOid(contents) => ber::decode_oid(contents),
+            ValueRef::OidArcs(arcs) => Some(Oid::new(arcs)),
+            ValueRef::Number(_)
+            | ValueRef::LargeCounter(_)
+            | ValueRef::Octets(_)
+            | ValueRef::Opaque(_)
+            | ValueRef::Other(_) => None,
         }
     }
 
-    fn of_counter(n: u64) -> Seen<'a> {
-        i64::try_from(n).map_or(Seen::Huge(n), Seen::Number)
+    fn of_counter(n: u64) -> ValueRef<'a> {
+        i64::try_from(n).map_or(ValueRef::LargeCounter(n), ValueRef::Number)
     }
 }
 
 /// The same for the same value, however it lies.
-impl Hash for Seen<'_> {
+impl Hash for ValueRef<'_> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         match self {
-            Seen::Number(n) => n.hash(state),
-            Seen::Huge(n) => n.hash(state),
-            Seen::Octets(octets) | Seen::Opaque(octets) => octets.hash(state),
-            Seen::Name(contents) => ber::oid(contents).unwrap_or_default().hash(state),
-            Seen::Arcs(arcs) => arcs.hash(state),
-            Seen::Other(other) => other.hash(state),
+            ValueRef::Number(n) => n.hash(state),
+            ValueRef::LargeCounter(n) => n.hash(state),
+            ValueRef::Octets(octets) | ValueRef::Opaque(octets) => octets.hash(state),
+            ValueRef::EncodedOid(contents) => ber::decode_oid(contents).unwrap_or_default().hash(state),
+            ValueRef::OidArcs(arcs) => arcs.hash(state),
+            ValueRef::Other(other) => other.hash(state),
         }
     }
 }
 
-impl<'a> From<&'a Value> for Seen<'a> {
-    fn from(value: &'a Value) -> Self {
+impl<'a> From<&'a SnmpValue> for ValueRef<'a> {
+    fn from(value: &'a SnmpValue) -> Self {
         match value {
-            Value::Integer(n) => Seen::Number(*n),
-            Value::Counter32(n) | Value::Gauge32(n) => Seen::Number(i64::from(*n)),
-            Value::Counter64(n) => Seen::of_counter(*n),
-            Value::OctetString(octets) => Seen::Octets(octets),
-            Value::Opaque(octets) => Seen::Opaque(octets),
-            Value::ObjectId(oid) => Seen::Arcs(oid.arcs()),
-            Value::IpAddress(address) => Seen::Other(Plain::Address(address.octets())),
-            Value::TimeTicks(n) => Seen::Other(Plain::Ticks(*n)),
-            Value::Null | Value::NoSuchObject | Value::NoSuchInstance | Value::EndOfMibView => {
-                Seen::Other(Plain::Nothing)
-            }
+            SnmpValue::Integer(n) => ValueRef::Number(*n),
+            SnmpValue::Counter32(n) | SnmpValue::Gauge32(n) => ValueRef::Number(i64::from(*n)),
+            SnmpValue::Counter64(n) => ValueRef::of_counter(*n),
+            SnmpValue::OctetString(octets) => ValueRef::Octets(octets),
+            SnmpValue::Opaque(octets) => ValueRef::Opaque(octets),
+            SnmpValue::ObjectId(oid) => ValueRef::OidArcs(oid.arcs()),
+            SnmpValue::IpAddress(address) => ValueRef::Other(OtherValue::Address(address.octets())),
+            SnmpValue::TimeTicks(n) => ValueRef::Other(OtherValue::Ticks(*n)),
+            SnmpValue::Null
+            | SnmpValue::NoSuchObject
+            | SnmpValue::NoSuchInstance
+            | SnmpValue::EndOfMibView => ValueRef::Other(OtherValue::Nothing),
         }
     }
 }
@@ -247,13 +253,13 @@ fn element(octets: &[u8]) -> Option<(u8, &[u8], &[u8])> {
 }
 
 /// True of one whole element of a type that decodes to a value, or, if `exceptions` may be, to none.
-fn is_sound(value: &[u8], exceptions: bool) -> bool {
+fn is_valid_value(value: &[u8], exceptions: bool) -> bool {
     let Some((tag, contents, [])) = element(value) else { return false };
     match tag {
         // INTEGER, Counter32, Gauge32, TimeTicks, Counter64.
         ber::INTEGER | 0x41 | 0x42 | 0x43 | 0x46 => (1..=8).contains(&contents.len()),
         ber::OCTET_STRING | 0x44 => true,
-        ber::OBJECT_IDENTIFIER => ber::oid(contents).is_some(),
+        ber::OBJECT_IDENTIFIER => ber::decode_oid(contents).is_some(),
         0x40 => contents.len() == 4,
         // noSuchObject, noSuchInstance, endOfMibView.
         0x80..=0x82 => exceptions && contents.is_empty(),
@@ -261,25 +267,27 @@ fn is_sound(value: &[u8], exceptions: bool) -> bool {
     }
 }
 
-impl Value {
+impl SnmpValue {
     /// Appends it as an element of BER, as [`Seen::read`] takes it.
     pub fn write(&self, out: &mut Vec<u8>) {
         match self {
-            Value::Integer(n) => ber::integer(out, ber::INTEGER, *n),
-            Value::OctetString(octets) => ber::octet_string(out, octets),
-            Value::Null => ber::primitive(out, 5, &[]),
+            SnmpValue::Integer(n) => ber::integer(out, ber::INTEGER, *n),
+            SnmpValue::OctetString(octets) => ber::octet_string(out, octets),
+            SnmpValue::Null => ber::primitive(out, 5, &[]),
             // Some devices send such a one, and it is not 0.0.
-            Value::ObjectId(oid) if oid.arcs().is_empty() => ber::primitive(out, ber::OBJECT_IDENTIFIER, &[]),
-            Value::ObjectId(oid) => ber::object_identifier(out, oid),
-            Value::IpAddress(address) => ber::primitive(out, 0x40, &address.octets()),
-            Value::Counter32(n) => ber::integer(out, 0x41, i64::from(*n)),
-            Value::Gauge32(n) => ber::integer(out, 0x42, i64::from(*n)),
-            Value::TimeTicks(n) => ber::integer(out, 0x43, i64::from(*n)),
-            Value::Opaque(octets) => ber::primitive(out, 0x44, octets),
-            Value::Counter64(n) => ber::primitive(out, 0x46, &n.to_be_bytes()),
-            Value::NoSuchObject => ber::primitive(out, 0x80, &[]),
-            Value::NoSuchInstance => ber::primitive(out, 0x81, &[]),
-            Value::EndOfMibView => ber::primitive(out, 0x82, &[]),
+            SnmpValue::ObjectId(oid) if oid.arcs().is_empty() => {
+                ber::primitive(out, ber::OBJECT_IDENTIFIER, &[])
+            }
+            SnmpValue::ObjectId(oid) => ber::object_identifier(out, oid),
+            SnmpValue::IpAddress(address) => ber::primitive(out, 0x40, &address.octets()),
+            SnmpValue::Counter32(n) => ber::integer(out, 0x41, i64::from(*n)),
+            SnmpValue::Gauge32(n) => ber::integer(out, 0x42, i64::from(*n)),
+            SnmpValue::TimeTicks(n) => ber::integer(out, 0x43, i64::from(*n)),
+            SnmpValue::Opaque(octets) => ber::primitive(out, 0x44, octets),
+            SnmpValue::Counter64(n) => ber::primitive(out, 0x46, &n.to_be_bytes()),
+            SnmpValue::NoSuchObject => ber::primitive(out, 0x80, &[]),
+            SnmpValue::NoSuchInstance => ber::primitive(out, 0x81, &[]),
+            SnmpValue::EndOfMibView => ber::primitive(out, 0x82, &[]),
         }
     }
 }
@@ -306,37 +314,37 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn question() -> Prepared {
+    fn question() -> PreparedRequest {
         let oids = vec![oid("1.3.6.1.2.1.1"), oid("1.3.6.1.2.1.2")];
         let names = [Some(oid("1.3.6.1.2.1.1.5.0")), None];
-        Prepared::new(&Request::GetNext(oids), names.into_iter())
+        PreparedRequest::new(&SnmpRequest::GetNext(oids), names.into_iter())
     }
 
-    fn answer(first: (&str, Value), second: (&str, Value)) -> Response {
+    fn answer(first: (&str, SnmpValue), second: (&str, SnmpValue)) -> SnmpResponse {
         let varbinds = [first, second].map(|(name, value)| VarBind { oid: oid(name), value }).into();
-        Response { varbinds, error_status: 0, error_index: 0 }
+        SnmpResponse { varbinds, error_status: 0, error_index: 0 }
     }
 
     #[test]
     fn only_what_is_expected_is_taken_undecoded() {
         let name = "1.3.6.1.2.1.1.5.0";
-        let one = || Value::Integer(1);
+        let one = || SnmpValue::Integer(1);
         for (response, expected) in [
-            (answer((name, one()), ("1.3.6.1.4.1.9", Value::EndOfMibView)), true),
-            (answer((name, one()), (name, Value::OctetString(vec![7; 300].into()))), true),
+            (answer((name, one()), ("1.3.6.1.4.1.9", SnmpValue::EndOfMibView)), true),
+            (answer((name, one()), (name, SnmpValue::OctetString(vec![7; 300].into()))), true),
             (answer(("1.3.6.1.2.1.1.6.0", one()), (name, one())), false),
-            (answer((name, Value::NoSuchInstance), (name, one())), false),
-            (answer((name, Value::Null), (name, one())), false),
+            (answer((name, SnmpValue::NoSuchInstance), (name, one())), false),
+            (answer((name, SnmpValue::Null), (name, one())), false),
         ] {
-            let heard = Expected::to(&question(), &response);
+            let heard = MatchedVarBinds::from_response(&question(), &response);
             assert_eq!(heard.is_some(), expected, "{response:?}");
             assert!(heard.is_none_or(|heard| heard.decode() == response));
         }
         let mut longer = answer((name, one()), (name, one()));
         longer.varbinds.push(longer.varbinds[0].clone());
-        assert_eq!(Expected::to(&question(), &longer), None, "more than was asked for");
+        assert_eq!(MatchedVarBinds::from_response(&question(), &longer), None, "more than was asked for");
         longer.varbinds.truncate(1);
-        assert_eq!(Expected::to(&question(), &longer), None, "less");
+        assert_eq!(MatchedVarBinds::from_response(&question(), &longer), None, "less");
     }
 
     proptest! {
@@ -348,20 +356,20 @@ mod tests {
             cut in 0usize..3,
         ) {
             let names = [oid("1.3.6.1.2.1.1.5.0"), oid("1.3.6.1.2.1.1.6.0")];
-            let question = Prepared::new(&Request::Get(names.to_vec()), names.iter().cloned().map(Some));
+            let question = PreparedRequest::new(&SnmpRequest::Get(names.to_vec()), names.iter().cloned().map(Some));
             let pairs = [(names[0].clone(), tag, octets.clone()), (names[1].clone(), ber::INTEGER, vec![1])];
             let mut varbinds = crate::fuzz::bindings(&pairs);
             varbinds.truncate(varbinds.len() - cut);
-            let general = message::varbinds(&varbinds);
-            if question.is_answered_by(&varbinds) {
+            let general = message::decode_varbinds(&varbinds);
+            if question.matches(&varbinds) {
                 let (general, undecodable) = general.unwrap();
                 prop_assert_eq!(undecodable, 0);
-                let seen: Vec<Seen<'_>> = general.iter().map(|varbind| Seen::from(&varbind.value)).collect();
-                let heard = Expected::of(&varbinds);
+                let seen: Vec<ValueRef<'_>> = general.iter().map(|varbind| ValueRef::from(&varbind.value)).collect();
+                let heard = MatchedVarBinds::from_checked(&varbinds);
                 for (quick, slow) in heard.values().zip(seen) {
                     match (quick, slow) {
-                        (Seen::Name(name), Seen::Arcs(arcs)) => {
-                            prop_assert_eq!(ber::oid(name).unwrap().arcs().to_vec(), arcs.to_vec());
+                        (ValueRef::EncodedOid(name), ValueRef::OidArcs(arcs)) => {
+                            prop_assert_eq!(ber::decode_oid(name).unwrap().arcs().to_vec(), arcs.to_vec());
                         }
                         (quick, slow) => prop_assert_eq!(quick, slow),
                     }

@@ -2,86 +2,86 @@
 
 use std::time::Duration;
 
-use crate::Patience;
-use crate::aimd::Complaint;
-use crate::engine::Core;
-use crate::fair_queue::is_timely;
-use crate::in_flight::{MOST_SENDS, Work};
-use crate::sweep::Run;
-use crate::timer_wheel::Alarm;
+use crate::RetryPolicy;
+use crate::aimd::CongestionSignal;
+use crate::engine::EngineCore;
+use crate::fair_queue::retries_on_time;
+use crate::in_flight::{MAX_TRANSMISSIONS, SlotWork};
+use crate::sweep::ActiveSweep;
+use crate::timer_wheel::SlotRef;
 
 /// RFC 6298 section 2.1: the timeout before anything was measured, microseconds.
 const FIRST_TIMEOUT: u64 = 1_000_000;
 /// The least that is waited: a printer's SNMP may take so long over a long request after a short one.
-const LEAST_TIMEOUT: u64 = 200_000;
+const MIN_TIMEOUT: u64 = 200_000;
 /// The same in a sweep in haste, microseconds: its question is short, and each address has several.
-const LEAST_SWEEP: u64 = 100_000;
+const MIN_FAST_PROBE_TIMEOUT: u64 = 100_000;
 /// How long a sweep in haste waits before it has measured anything, unless it is the last transmission.
-const FIRST_SWEEP: u64 = 300_000;
+const FIRST_FAST_PROBE_TIMEOUT: u64 = 300_000;
 /// The least that a sweep under a ceiling waits before it repeats itself, microseconds.
-const GENTLE_SWEEP: u64 = 500_000;
+const MIN_PACED_PROBE_TIMEOUT: u64 = 500_000;
 /// When a patient request is sent for the last time, after the first, and so the first question of a sweep under a ceiling:
 /// waking takes a LaserJet 2 to 5 s.
-pub(super) const AWAKE: Duration = Duration::from_secs(6);
+pub(super) const WAKE_DELAY: Duration = Duration::from_secs(6);
 /// The same in microseconds.
-const PATIENT: u64 = AWAKE.as_micros() as u64;
+const WAKE_DELAY_MICROS: u64 = WAKE_DELAY.as_micros() as u64;
 
-impl Core {
+impl EngineCore {
     /// How many times the slot's present question is sent at most. In haste loss that is known to be small spares
     /// transmissions; after a slowing down loss that is still there adds some, and what went out before does not count.
-    pub(super) fn tries(&mut self, index: u32) -> u8 {
+    pub(super) fn max_transmissions(&mut self, index: u32) -> u8 {
         let retries = self.options.retries;
         let slot = self.table.slot(index);
         match &slot.work {
-            Work::Vacant => 0,
-            Work::Exchange(exchange) => match exchange.tries(retries) {
+            SlotWork::Vacant => 0,
+            SlotWork::Exchange(exchange) => match exchange.tries(retries) {
                 // Where a password may be wrong, what went out has counted, whatever became of it.
                 1 => 1,
-                tries => (slot.void + tries).min(MOST_SENDS),
+                tries => (slot.void + tries).min(MAX_TRANSMISSIONS),
             },
-            Work::Probe { sweep, stage } => {
+            SlotWork::Probe { sweep, stage } => {
                 let Some(run) = self.sweeps.get(sweep) else { return 0 };
                 let planned = run.stages[usize::from(*stage)].tries;
-                let needed = match run.pace.needed() {
-                    Some(needed) if run.pace.has_fallen() => needed.max(planned),
-                    Some(needed) if self.ceiling.is_none() => needed.min(planned),
+                let needed = match run.pace.transmissions_needed() {
+                    Some(needed) if run.pace.is_throttled() => needed.max(planned),
+                    Some(needed) if self.limiter.is_unlimited() => needed.min(planned),
                     Some(_) | None => planned,
                 };
-                (slot.void + needed).min(MOST_SENDS - 1)
+                (slot.void + needed).min(MAX_TRANSMISSIONS - 1)
             }
         }
     }
 
     /// How long the transmission that goes out now waits for its answer, microseconds.
-    pub(super) fn wait(&mut self, index: u32, now: u64) -> u64 {
+    pub(super) fn next_timeout(&mut self, index: u32, now: u64) -> u64 {
         let timeout = self.options.timeout.as_micros() as u64;
-        let tries = self.tries(index);
+        let tries = self.max_transmissions(index);
         let slot = self.table.slot(index);
         let (peer, sends, first_sent) = (slot.peer, slot.sends, slot.first_sent);
         let last = sends + 1 >= tries;
-        let awake_at = PATIENT + if sends == 0 { now } else { first_sent };
+        let awake_at = WAKE_DELAY_MICROS + if sends == 0 { now } else { first_sent };
         let (measured, patient) = match &slot.work {
-            Work::Probe { sweep, stage } => {
-                let haste = self.ceiling.is_none();
-                let measured = self.sweeps.get(sweep).and_then(Run::patience);
-                let wait = sweep_wait(measured, last, haste, self.options.timeout);
+            SlotWork::Probe { sweep, stage } => {
+                let haste = self.limiter.is_unlimited();
+                let measured = self.sweeps.get(sweep).and_then(ActiveSweep::rtt_timeout);
+                let wait = probe_timeout(measured, last, haste, self.options.timeout);
                 // Sleepers are awake before they are asked anything else: most printers answer to SNMPv1 and SNMPv3, too.
                 // A question that is repeated only once is repeated soon, or no loss would ever show.
                 let held_back = *stage == 0 && !haste && sends > 0 && sends + 2 == tries;
                 return if held_back { wait.max(awake_at.saturating_sub(now)) } else { wait };
             }
-            Work::Exchange(exchange) => {
-                let patient = exchange.patience == Patience::Patient;
+            SlotWork::Exchange(exchange) => {
+                let patient = exchange.retry_policy == RetryPolicy::WakeSleeping;
                 // Whoever takes his time to check a password is not taken for silent.
-                let checks = (sends == 0 && exchange.is_in_doubt()).then_some(timeout);
-                (checks.or_else(|| self.round_trips.get(peer)?.patience()), patient)
+                let checks = (sends == 0 && exchange.has_unverified_password()).then_some(timeout);
+                (checks.or_else(|| self.round_trips.get(peer)?.request_timeout()), patient)
             }
-            Work::Vacant => return 0,
+            SlotWork::Vacant => return 0,
         };
         if last {
             return timeout;
         }
-        let base = measured.unwrap_or(FIRST_TIMEOUT).max(LEAST_TIMEOUT) << sends.min(6);
+        let base = measured.unwrap_or(FIRST_TIMEOUT).max(MIN_TIMEOUT) << sends.min(6);
         let jitter = self.random.below(base / 4);
         let wait = (base + jitter).min(timeout);
         if patient && sends + 2 == tries {
@@ -91,14 +91,16 @@ impl Core {
     }
 
     /// Takes note where what was sent so far went out at a rate that proved too high.
-    fn note_void(&mut self, index: u32) {
+    fn void_if_too_fast(&mut self, index: u32) {
         let slot = self.table.slot(index);
         let void = match &slot.work {
-            Work::Probe { sweep, .. } => {
-                self.sweeps.get(sweep).is_some_and(|run| run.pace.is_void(slot.last_sent))
+            SlotWork::Probe { sweep, .. } => {
+                self.sweeps.get(sweep).is_some_and(|run| run.pace.was_too_fast(slot.last_sent))
             }
-            Work::Exchange(_) => slot.sends > 0 && self.lines.is_void(slot.peer.ip(), slot.last_sent),
-            Work::Vacant => false,
+            SlotWork::Exchange(_) => {
+                slot.sends > 0 && self.paths.was_too_fast(slot.peer.ip(), slot.last_sent)
+            }
+            SlotWork::Vacant => false,
         };
         if void {
             slot.void = slot.sends;
@@ -106,53 +108,54 @@ impl Core {
     }
 
     pub(super) fn expire(&mut self, index: u32, now: u64) {
-        if matches!(self.table.slot(index).work, Work::Vacant) {
-            self.leave(index);
+        if matches!(self.table.slot(index).work, SlotWork::Vacant) {
+            self.close_slot(index);
             return;
         }
-        self.note_void(index);
+        self.void_if_too_fast(index);
         let slot = self.table.slot(index);
-        if let Work::Probe { sweep, .. } = &slot.work
+        if let SlotWork::Probe { sweep, .. } = &slot.work
             && let Some(run) = self.sweeps.get(sweep)
         {
-            let full = sweep_wait(run.patience(), true, self.ceiling.is_none(), self.options.timeout);
+            let full =
+                probe_timeout(run.rtt_timeout(), true, self.limiter.is_unlimited(), self.options.timeout);
             let until = slot.last_sent + full;
-            if slot.sends >= self.tries(index) && until > now {
+            if slot.sends >= self.max_transmissions(index) && until > now {
                 // It was to be repeated, and the loss turned out to be small: the last wait is the long one.
                 let slot = self.table.slot(index);
                 slot.deadline = until;
-                let alarm = Alarm { slot: index, id: slot.last_id() };
+                let alarm = SlotRef { slot: index, id: slot.last_id() };
                 return self.wheel.set(until, alarm);
             }
         }
-        if self.table.slot(index).sends < self.tries(index) {
+        if self.table.slot(index).sends < self.max_transmissions(index) {
             return self.schedule(index);
         }
         self.counters.timeouts.add(1);
         match &self.table.slot(index).work {
-            Work::Vacant => {}
-            Work::Exchange(exchange) => {
-                let failure = exchange.when_silent();
+            SlotWork::Vacant => {}
+            SlotWork::Exchange(exchange) => {
+                let failure = exchange.error_on_timeout();
                 self.abandon(index, failure, now);
             }
-            Work::Probe { sweep, stage } => {
+            SlotWork::Probe { sweep, stage } => {
                 let (sweep, stage) = (*sweep, *stage + 1);
                 if self.sweeps.get(&sweep).is_some_and(|run| usize::from(stage) < run.stages.len()) {
-                    self.table.slot(index).work = Work::Probe { sweep, stage };
-                    self.turn_page(index);
+                    self.table.slot(index).work = SlotWork::Probe { sweep, stage };
+                    self.restart_slot(index);
                 } else {
-                    self.finish_probe(index, now);
+                    self.abandon_probe(index, now);
                 }
             }
         }
     }
 
     /// True for a probe whose turn to be repeated comes when it has been sent often enough by now; it is done then.
-    pub(super) fn is_enough(&mut self, index: u32, now: u64) -> bool {
-        self.note_void(index);
+    pub(super) fn expire_if_exhausted(&mut self, index: u32, now: u64) -> bool {
+        self.void_if_too_fast(index);
         let sends = self.table.slot(index).sends;
-        let probe = matches!(self.table.slot(index).work, Work::Probe { .. });
-        let enough = probe && sends > 0 && sends >= self.tries(index);
+        let probe = matches!(self.table.slot(index).work, SlotWork::Probe { .. });
+        let enough = probe && sends > 0 && sends >= self.max_transmissions(index);
         if enough {
             self.expire(index, now);
         }
@@ -161,49 +164,49 @@ impl Core {
 
     /// How many transmissions before the one that was answered came to nothing; `None` where that says nothing of the way,
     /// because they went out too fast or met a sleeper. Tells the pace of a sweep.
-    pub(super) fn note_loss(&mut self, index: u32, transmission: u8, now: u64) -> Option<u8> {
-        let (haste, tries) = (self.ceiling.is_none(), self.tries(index));
+    pub(super) fn record_loss(&mut self, index: u32, transmission: u8, now: u64) -> Option<u8> {
+        let (haste, tries) = (self.limiter.is_unlimited(), self.max_transmissions(index));
         let slot = self.table.slot(index);
         // A password may have met silence because it is wrong.
-        let doubts = matches!(&slot.work, Work::Exchange(exchange) if exchange.is_in_doubt());
+        let doubts = matches!(&slot.work, SlotWork::Exchange(exchange) if exchange.has_unverified_password());
         let lost = transmission.checked_sub(slot.void)?.saturating_sub(u8::from(doubts));
         let last_sent = slot.last_sent;
-        let held_back = transmission + 1 == tries && last_sent >= slot.first_sent + PATIENT;
+        let held_back = transmission + 1 == tries && last_sent >= slot.first_sent + WAKE_DELAY_MICROS;
         let slept = slot.void == 0 && held_back;
-        if let Work::Probe { sweep, .. } = &slot.work
+        if let SlotWork::Probe { sweep, .. } = &slot.work
             && let Some(run) = self.sweeps.get_mut(sweep)
         {
-            let timely = !haste || is_timely(index) || !run.has_more() || run.pace.has_fallen();
-            let lost = run.blame(lost, slept && !haste);
-            run.pace.heard(last_sent, lost, timely, now);
+            let timely = !haste || retries_on_time(index) || !run.has_more() || run.pace.is_throttled();
+            let lost = run.network_losses(lost, slept && !haste);
+            run.pace.on_response(last_sent, lost, timely, now);
         }
         (!slept).then_some(lost)
     }
 
-    pub(super) fn complain(&mut self, index: u32, complaint: Complaint, now: u64) {
+    pub(super) fn on_congestion(&mut self, index: u32, complaint: CongestionSignal, now: u64) {
         let slot = self.table.slot(index);
         match &slot.work {
-            Work::Probe { sweep, .. } => {
+            SlotWork::Probe { sweep, .. } => {
                 if let Some(run) = self.sweeps.get_mut(sweep) {
-                    run.pace.complain(complaint, now);
+                    run.pace.on_congestion(complaint, now);
                 }
             }
-            Work::Exchange(_) => self.lines.complain(slot.peer.ip(), complaint, now),
-            Work::Vacant => {}
+            SlotWork::Exchange(_) => self.paths.on_congestion(slot.peer.ip(), complaint, now),
+            SlotWork::Vacant => {}
         }
     }
 }
 
 /// How long a probe waits for its answer. Without a ceiling haste is wanted, and the round trips of those who answered
 /// say how long; under one, the last transmission of a question always waits in full: others are asked meanwhile.
-fn sweep_wait(measured: Option<u64>, last: bool, haste: bool, timeout: Duration) -> u64 {
+fn probe_timeout(measured: Option<u64>, last: bool, haste: bool, timeout: Duration) -> u64 {
     let timeout = timeout.as_micros() as u64;
     let wait = match (haste, measured) {
-        (true, Some(measured)) if last => (4 * measured).max(2 * LEAST_SWEEP),
+        (true, Some(measured)) if last => (4 * measured).max(2 * MIN_FAST_PROBE_TIMEOUT),
         (_, _) if last => timeout,
-        (true, Some(measured)) => (2 * measured).max(LEAST_SWEEP),
-        (true, None) => FIRST_SWEEP,
-        (false, Some(measured)) => (4 * measured).max(GENTLE_SWEEP),
+        (true, Some(measured)) => (2 * measured).max(MIN_FAST_PROBE_TIMEOUT),
+        (true, None) => FIRST_FAST_PROBE_TIMEOUT,
+        (false, Some(measured)) => (4 * measured).max(MIN_PACED_PROBE_TIMEOUT),
         (false, None) => FIRST_TIMEOUT,
     };
     wait.min(timeout)

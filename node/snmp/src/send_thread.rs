@@ -7,31 +7,31 @@ use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError, sync_channel};
 use std::time::Duration;
 
-use crate::socket::{Batch, Sockets, Unsent};
+use crate::socket::{SendBatch, Sockets, UnsentPacket};
 
 /// Batches on their way to the thread or back: one that it sends, one that waits for it, one that comes back.
-const BATCHES: usize = 3;
+const MAX_BATCHES: usize = 3;
 
 /// How long the thread waits for room in a socket's buffer, which holds more than a thousand packets and empties at
 /// the speed of the link.
-const PAUSE: Duration = Duration::from_millis(1);
+const FULL_BUFFER_PAUSE: Duration = Duration::from_millis(1);
 
 /// What became of a batch: its buffers, and what did not go out.
-type Sent = (Batch, Vec<Unsent>);
+type SentBatch = (SendBatch, Vec<UnsentPacket>);
 
 /// The thread, once there is one.
-pub(super) struct Helper {
-    full: SyncSender<Batch>,
-    sent: Receiver<Sent>,
-    spare: Vec<Batch>,
+pub(super) struct SendThread {
+    full: SyncSender<SendBatch>,
+    sent: Receiver<SentBatch>,
+    spare: Vec<SendBatch>,
 }
 
-impl Helper {
+impl SendThread {
     /// Starts the thread with sockets of its own that are the engine's.
-    pub(super) fn start(sockets: &Sockets) -> io::Result<Helper> {
+    pub(super) fn start(sockets: &Sockets) -> io::Result<SendThread> {
         let (v4, v6) = sockets.duplicate()?;
-        let (full, batches) = sync_channel::<Batch>(1);
-        let (done, sent) = sync_channel(BATCHES);
+        let (full, batches) = sync_channel::<SendBatch>(1);
+        let (done, sent) = sync_channel(MAX_BATCHES);
         let work = move || {
             for mut batch in batches {
                 let refused = drain(&mut batch, &v4, v6.as_ref());
@@ -41,11 +41,11 @@ impl Helper {
             }
         };
         std::thread::Builder::new().name("snmp-sender".to_owned()).spawn(work)?;
-        Ok(Helper { full, sent, spare: (0..BATCHES).map(|_| Batch::default()).collect() })
+        Ok(SendThread { full, sent, spare: (0..MAX_BATCHES).map(|_| SendBatch::default()).collect() })
     }
 
     /// Gives the thread a full batch and takes an empty one for it; `false` when it has enough to do.
-    pub(super) fn take_over(&mut self, batch: &mut Batch) -> bool {
+    pub(super) fn try_submit(&mut self, batch: &mut SendBatch) -> bool {
         let Some(spare) = self.spare.pop() else { return false };
         match self.full.try_send(std::mem::replace(batch, spare)) {
             Ok(()) => true,
@@ -58,7 +58,7 @@ impl Helper {
     }
 
     /// Takes back what was sent, and hands over what did not go out.
-    pub(super) fn collect(&mut self, refused: &mut impl FnMut(Unsent)) {
+    pub(super) fn reclaim(&mut self, refused: &mut impl FnMut(UnsentPacket)) {
         loop {
             match self.sent.try_recv() {
                 Ok((batch, unsent)) => {
@@ -72,11 +72,11 @@ impl Helper {
 }
 
 /// Sends all of a batch, waiting where the kernel has no room.
-fn drain(batch: &mut Batch, v4: &socket2::Socket, v6: Option<&socket2::Socket>) -> Vec<Unsent> {
+fn drain(batch: &mut SendBatch, v4: &socket2::Socket, v6: Option<&socket2::Socket>) -> Vec<UnsentPacket> {
     let mut refused = Vec::new();
     let of = |peer: SocketAddr| if peer.is_ipv4() { Some(v4) } else { v6 };
     while !batch.send(of, |unsent| refused.push(unsent)) {
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(FULL_BUFFER_PAUSE);
     }
     refused
 }

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 use snmp2::AsnReader;
 
-use crate::engine::{Core, Icmp, Told};
+use crate::engine::{Completion, EngineCore, IcmpError};
 pub(super) use crate::fuzz::community_message;
-use crate::message::{self, Opened, Sealed, Security};
-use crate::pacing::Random;
+use crate::message::{self, ParsedMessage, SecurityParams, V3Message};
+use crate::pacing::SplitMix64;
 use crate::prepared::encode;
-use crate::stats::Counters;
-use crate::usm::Keys;
-use crate::{Credential, Options, Request, Response, Stats, SweepEvent, ber, fuzz};
+use crate::stats::SharedStats;
+use crate::usm::LocalizedKeys;
+use crate::{Credential, SnmpOptions, SnmpRequest, SnmpResponse, Stats, SweepEvent, ber, fuzz};
 
 /// A Response or Report PDU; `varbinds` are whole, encoded bindings.
 pub(super) fn pdu(report: bool, id: i64, error_status: u32, varbinds: &[u8]) -> Vec<u8> {
@@ -29,14 +29,14 @@ pub(super) fn varbind(oid: &str, tag: u8, contents: &[u8]) -> Vec<u8> {
 }
 
 /// What a responder speaks.
-pub(super) enum Speaks {
+pub(super) enum AgentVersion {
     V1,
     V2c,
-    V3(Authority),
+    V3(SimUsmEngine),
 }
 
 /// An authoritative engine with one user.
-pub(super) struct Authority {
+pub(super) struct SimUsmEngine {
     pub(super) user: Arc<Credential>,
     pub(super) engine_id: Vec<u8>,
     pub(super) boots: u32,
@@ -49,21 +49,21 @@ pub(super) struct Authority {
     /// Authentic messages that it could not decipher, and so dropped.
     pub(super) garbled: u32,
     /// Drops messages with a wrong digest, as many devices do, instead of saying so.
-    pub(super) mute: bool,
+    pub(super) drops_wrong_digest: bool,
     /// Says without a digest that a message is outside of its time window, against RFC 3414 section 3.2 (7a).
-    pub(super) careless: bool,
+    pub(super) unsigned_time_report: bool,
     /// Encrypted messages that it misses, from the next one on.
     pub(super) misses: u32,
     /// Lets users in without privacy, and tells them nothing.
-    pub(super) discreet: bool,
+    pub(super) denies_without_privacy: bool,
     /// Takes nothing in the clear from its user.
-    pub(super) strict: bool,
+    pub(super) rejects_plaintext: bool,
 }
 
-impl Authority {
-    pub(super) fn new(user: &Arc<Credential>) -> Authority {
+impl SimUsmEngine {
+    pub(super) fn new(user: &Arc<Credential>) -> SimUsmEngine {
         let engine_id = b"\x80\0\x1f\x88sim".to_vec();
-        Authority {
+        SimUsmEngine {
             user: user.clone(),
             engine_id,
             boots: 5,
@@ -72,22 +72,22 @@ impl Authority {
             attempts: 0,
             refused: 0,
             garbled: 0,
-            mute: false,
-            careless: false,
+            drops_wrong_digest: false,
+            unsigned_time_report: false,
             misses: 0,
-            discreet: false,
-            strict: false,
+            denies_without_privacy: false,
+            rejects_plaintext: false,
         }
     }
 
-    fn keys(&self) -> Keys {
+    fn keys(&self) -> LocalizedKeys {
         let Credential::V3(user) = &*self.user else { unreachable!() };
-        Keys::localized(user, &self.engine_id)
+        LocalizedKeys::localized(user, &self.engine_id)
     }
 
-    fn reply(&self, sealed: &Sealed<'_>, now: Duration, auth: bool, encrypt: bool, pdu: &[u8]) -> Vec<u8> {
+    fn reply(&self, sealed: &V3Message<'_>, now: Duration, auth: bool, encrypt: bool, pdu: &[u8]) -> Vec<u8> {
         let keys = self.keys();
-        let security = Security {
+        let security = SecurityParams {
             user: std::str::from_utf8(sealed.user).unwrap(),
             context: "",
             engine_id: &self.engine_id,
@@ -98,17 +98,23 @@ impl Authority {
             salt: now.as_micros() as u64,
         };
         let mut out = Vec::new();
-        message::seal_response(&mut out, &security, u32::try_from(sealed.id).unwrap(), self.max_size, pdu);
+        message::write_v3_response(
+            &mut out,
+            &security,
+            u32::try_from(sealed.id).unwrap(),
+            self.max_size,
+            pdu,
+        );
         out
     }
 
-    fn report(&self, sealed: &Sealed<'_>, now: Duration, auth: bool, counter: u32) -> Option<Vec<u8>> {
+    fn report(&self, sealed: &V3Message<'_>, now: Duration, auth: bool, counter: u32) -> Option<Vec<u8>> {
         let stats = varbind(&format!("1.3.6.1.6.3.15.1.1.{counter}.0"), 0x41, &[1]);
         Some(self.reply(sealed, now, auth, false, &pdu(true, sealed.id, 0, &stats)))
     }
 
     /// RFC 3414 section 3.2.
-    fn receive(&mut self, sealed: &Sealed<'_>, now: Duration) -> Option<Vec<u8>> {
+    fn receive(&mut self, sealed: &V3Message<'_>, now: Duration) -> Option<Vec<u8>> {
         let Credential::V3(user) = &*self.user else { unreachable!() };
         if sealed.encrypted && self.misses > 0 {
             self.misses -= 1;
@@ -120,7 +126,7 @@ impl Authority {
         if sealed.user != user.name().as_bytes() {
             return self.report(sealed, now, false, 3);
         }
-        if self.strict && !sealed.encrypted {
+        if self.rejects_plaintext && !sealed.encrypted {
             return self.report(sealed, now, false, 1);
         }
         let keys = self.keys();
@@ -128,14 +134,14 @@ impl Authority {
             self.attempts += 1;
             if !keys.verify(sealed.message, sealed.digest_at, sealed.digest) {
                 self.refused += 1;
-                if self.mute {
+                if self.drops_wrong_digest {
                     return None;
                 }
                 return self.report(sealed, now, false, 5);
             }
             let time = self.time + now.as_secs() as u32;
             if sealed.boots != self.boots || sealed.time.abs_diff(time) > 150 {
-                return self.report(sealed, now, !self.careless, 2);
+                return self.report(sealed, now, !self.unsigned_time_report, 2);
             }
         }
         let mut data = sealed.data.to_vec();
@@ -148,7 +154,7 @@ impl Authority {
     }
 
     /// The answer to a scopedPDU, which may be followed by padding; `None` to what is none.
-    fn answer(&self, sealed: &Sealed<'_>, now: Duration, data: &[u8]) -> Option<Vec<u8>> {
+    fn answer(&self, sealed: &V3Message<'_>, now: Duration, data: &[u8]) -> Option<Vec<u8>> {
         let data = match sealed.encrypted {
             true => AsnReader::from_bytes(data).read_raw(ber::SEQUENCE).ok()?,
             false => data,
@@ -159,15 +165,15 @@ impl Authority {
         let tag = scoped.peek_byte().ok()?;
         let id = AsnReader::from_bytes(scoped.read_raw(tag).ok()?).read_asn_integer().ok()?;
         // authorizationError.
-        let error_status = if self.discreet && !sealed.encrypted { 16 } else { 0 };
+        let error_status = if self.denies_without_privacy && !sealed.encrypted { 16 } else { 0 };
         let answer = pdu(false, id, error_status, &varbind("1.3.6.1.2.1.1.1.0", 4, b"sim"));
         Some(self.reply(sealed, now, sealed.authenticated, sealed.encrypted, &answer))
     }
 }
 
 /// A responder.
-pub(super) struct Device {
-    pub(super) speaks: Speaks,
+pub(super) struct SimAgent {
+    pub(super) version: AgentVersion,
     /// Hears nothing before this.
     pub(super) awake_at: Duration,
     /// Answers come from there instead.
@@ -177,9 +183,9 @@ pub(super) struct Device {
     pub(super) ttl: u8,
 }
 
-impl Device {
-    pub(super) fn new(speaks: Speaks) -> Device {
-        Device { speaks, awake_at: Duration::ZERO, answers_from: None, error_status: 0, ttl: 64 }
+impl SimAgent {
+    pub(super) fn new(speaks: AgentVersion) -> SimAgent {
+        SimAgent { version: speaks, awake_at: Duration::ZERO, answers_from: None, error_status: 0, ttl: 64 }
     }
 
     pub(super) fn receive(&mut self, datagram: &[u8], now: Duration) -> Option<Vec<u8>> {
@@ -189,14 +195,14 @@ impl Device {
         let mut message =
             AsnReader::from_bytes(AsnReader::from_bytes(datagram).read_raw(ber::SEQUENCE).unwrap());
         let version = message.read_asn_integer().unwrap();
-        let v1 = match &mut self.speaks {
-            Speaks::V3(authority) => {
-                let Ok(Opened::V3(sealed)) = message::open(datagram) else { return None };
+        let v1 = match &mut self.version {
+            AgentVersion::V3(authority) => {
+                let Ok(ParsedMessage::V3(sealed)) = message::parse(datagram) else { return None };
                 return authority.receive(&sealed, now);
             }
-            Speaks::V1 if version == 0 => true,
-            Speaks::V2c if version == 1 => false,
-            Speaks::V1 | Speaks::V2c => return None,
+            AgentVersion::V1 if version == 0 => true,
+            AgentVersion::V2c if version == 1 => false,
+            AgentVersion::V1 | AgentVersion::V2c => return None,
         };
         let community = message.read_asn_octetstring().unwrap();
         if community != b"public" {
@@ -210,22 +216,28 @@ impl Device {
 }
 
 /// A responder with one user for tests of other rooms, silent to digests that are wrong.
-pub struct Mute(Device);
+pub struct V3TestAgent(SimAgent);
 
-impl Mute {
+impl V3TestAgent {
     /// An agent that silently drops messages with a wrong digest.
-    pub fn new(user: &Arc<Credential>) -> Mute {
-        Mute(Device::new(Speaks::V3(Authority { mute: true, ..Authority::new(user) })))
+    pub fn new(user: &Arc<Credential>) -> V3TestAgent {
+        V3TestAgent(SimAgent::new(AgentVersion::V3(SimUsmEngine {
+            drops_wrong_digest: true,
+            ..SimUsmEngine::new(user)
+        })))
     }
 
     /// One that says what is wrong.
-    pub fn frank(user: &Arc<Credential>) -> Mute {
-        Mute(Device::new(Speaks::V3(Authority::new(user))))
+    pub fn reporting(user: &Arc<Credential>) -> V3TestAgent {
+        V3TestAgent(SimAgent::new(AgentVersion::V3(SimUsmEngine::new(user))))
     }
 
     /// One that lets the user in without privacy, too, and tells it nothing then.
-    pub fn discreet(user: &Arc<Credential>) -> Mute {
-        Mute(Device::new(Speaks::V3(Authority { discreet: true, ..Authority::new(user) })))
+    pub fn denying_without_privacy(user: &Arc<Credential>) -> V3TestAgent {
+        V3TestAgent(SimAgent::new(AgentVersion::V3(SimUsmEngine {
+            denies_without_privacy: true,
+            ..SimUsmEngine::new(user)
+        })))
     }
 
     /// The reply to a datagram, if there is one.
@@ -235,31 +247,31 @@ impl Mute {
 
     /// Authenticated messages that came.
     pub fn attempts(&self) -> u32 {
-        let Speaks::V3(authority) = &self.0.speaks else { unreachable!() };
+        let AgentVersion::V3(authority) = &self.0.version else { unreachable!() };
         authority.attempts
     }
 
     /// Those of them whose digest was wrong.
     pub fn refused(&self) -> u32 {
-        let Speaks::V3(authority) = &self.0.speaks else { unreachable!() };
+        let AgentVersion::V3(authority) = &self.0.version else { unreachable!() };
         authority.refused
     }
 }
 
 /// What a device with these answers says to a datagram of SNMPv2c, for tests of other rooms.
-pub fn serve(datagram: &[u8], answer: impl FnOnce(&Request) -> Option<Response>) -> Option<Vec<u8>> {
+pub fn serve(datagram: &[u8], answer: impl FnOnce(&SnmpRequest) -> Option<SnmpResponse>) -> Option<Vec<u8>> {
     const COMMUNITY: &[u8] = b"public";
     // But for its tag a request is built as a response is.
     let mut said = datagram.to_vec();
     let tag = said.windows(COMMUNITY.len()).position(|octets| octets == COMMUNITY)? + COMMUNITY.len();
     let kind = std::mem::replace(&mut said[tag], 0xa2);
-    let Ok(Opened::Community { pdu: asked, .. }) = message::open(&said) else { return None };
-    let (named, _) = asked.response().ok()?;
+    let Ok(ParsedMessage::Community { pdu: asked, .. }) = message::parse(&said) else { return None };
+    let (named, _) = asked.decode().ok()?;
     let oids = named.varbinds.into_iter().map(|varbind| varbind.oid).collect();
     let request = match kind {
-        0xa0 => Request::Get(oids),
-        0xa1 => Request::GetNext(oids),
-        _ => Request::GetBulk {
+        0xa0 => SnmpRequest::Get(oids),
+        0xa1 => SnmpRequest::GetNext(oids),
+        _ => SnmpRequest::GetBulk {
             non_repeaters: u8::try_from(named.error_status).ok()?,
             max_repetitions: u8::try_from(named.error_index).ok()?,
             oids,
@@ -272,10 +284,10 @@ pub fn serve(datagram: &[u8], answer: impl FnOnce(&Request) -> Option<Response>)
 
 /// What the wire does.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Weather {
+pub(super) struct SimConditions {
     /// Of 1000 packets each way.
     pub(super) lost: u64,
-    pub(super) doubled: u64,
+    pub(super) duplicated: u64,
     /// One-way delay, evenly between these, microseconds.
     pub(super) delay: (u64, u64),
     /// Packets a second that the way to the devices takes, behind a queue of 50 ms; 0: any number.
@@ -288,11 +300,11 @@ pub(super) struct Weather {
 type Datagram = (SocketAddr, Option<SocketAddr>, Vec<u8>);
 
 /// The world: a core, its wire, the devices, and a clock that jumps from event to event.
-pub(super) struct World {
-    pub(super) core: Core,
-    pub(super) counters: Arc<Counters>,
-    pub(super) devices: HashMap<SocketAddr, Device>,
-    pub(super) weather: Weather,
+pub(super) struct SnmpSim {
+    pub(super) core: EngineCore,
+    pub(super) counters: Arc<SharedStats>,
+    pub(super) devices: HashMap<SocketAddr, SimAgent>,
+    pub(super) conditions: SimConditions,
     /// Who is behind the bottleneck; `None`: all.
     pub(super) behind: Option<IpNet>,
     pub(super) now: Duration,
@@ -300,7 +312,7 @@ pub(super) struct World {
     pub(super) sent: Vec<(Duration, SocketAddr)>,
     pub(super) last_datagram: Vec<u8>,
     began: Instant,
-    random: Random,
+    random: SplitMix64,
     /// When the bottleneck will have passed on what waits before it.
     clear_at: Duration,
     /// By when it arrives.
@@ -308,16 +320,16 @@ pub(super) struct World {
     sequence: u64,
 }
 
-impl World {
-    pub(super) fn new(options: Options, weather: Weather) -> World {
+impl SnmpSim {
+    pub(super) fn new(options: SnmpOptions, weather: SimConditions) -> SnmpSim {
         let began = Instant::now();
-        let counters = Arc::new(Counters::default());
-        World {
-            random: Random::new(options.seed ^ 0xdead_beef),
-            core: Core::new(options, counters.clone(), began),
+        let counters = Arc::new(SharedStats::default());
+        SnmpSim {
+            random: SplitMix64::new(options.seed ^ 0xdead_beef),
+            core: EngineCore::new(options, counters.clone(), began),
             counters,
             devices: HashMap::new(),
-            weather,
+            conditions: weather,
             behind: None,
             now: Duration::ZERO,
             sent: Vec::new(),
@@ -337,14 +349,14 @@ impl World {
         self.counters.read()
     }
 
-    fn launch(&mut self, from: SocketAddr, to: Option<SocketAddr>, datagram: &[u8]) {
-        let copies = if self.random.below(1000) < self.weather.doubled { 2 } else { 1 };
+    fn transmit(&mut self, from: SocketAddr, to: Option<SocketAddr>, datagram: &[u8]) {
+        let copies = if self.random.below(1000) < self.conditions.duplicated { 2 } else { 1 };
         for _ in 0..copies {
             let Some(queued) = self.queue(to) else { continue };
-            if self.random.below(1000) < self.weather.lost {
+            if self.random.below(1000) < self.conditions.lost {
                 continue;
             }
-            let (least, most) = self.weather.delay;
+            let (least, most) = self.conditions.delay;
             let delay = queued + Duration::from_micros(least + self.random.below(most - least + 1));
             self.sequence += 1;
             self.wire.insert((self.now + delay, self.sequence), (from, to, datagram.to_vec()));
@@ -353,16 +365,17 @@ impl World {
 
     /// How long a packet waits before the bottleneck; `None` when its queue is full.
     fn queue(&mut self, to: Option<SocketAddr>) -> Option<Duration> {
-        const LONGEST: Duration = Duration::from_millis(50);
+        const MAX_QUEUE_DELAY: Duration = Duration::from_millis(50);
         let passes = |to: SocketAddr| self.behind.is_none_or(|behind| behind.contains(&to.ip()));
-        if self.weather.bottleneck == 0 || !to.is_some_and(passes) {
+        if self.conditions.bottleneck == 0 || !to.is_some_and(passes) {
             return Some(Duration::ZERO);
         }
         let waits = self.clear_at.saturating_sub(self.now);
-        if waits > LONGEST {
+        if waits > MAX_QUEUE_DELAY {
             return None;
         }
-        self.clear_at = self.clear_at.max(self.now) + Duration::from_secs(1) / self.weather.bottleneck as u32;
+        self.clear_at =
+            self.clear_at.max(self.now) + Duration::from_secs(1) / self.conditions.bottleneck as u32;
         Some(waits)
     }
 
@@ -372,7 +385,7 @@ impl World {
         while let Some(peer) = self.core.poll_transmit(self.instant(), |_| true, &mut packet) {
             self.sent.push((self.now, peer));
             self.last_datagram.clone_from(&packet);
-            self.launch(peer, Some(peer), &packet);
+            self.transmit(peer, Some(peer), &packet);
         }
     }
 
@@ -396,14 +409,14 @@ impl World {
                 Some(to) => {
                     let now = self.now;
                     let Some(device) = self.devices.get_mut(&to) else {
-                        if self.weather.routed {
-                            self.core.handle_icmp(to, Icmp::NoHost, self.instant());
+                        if self.conditions.routed {
+                            self.core.handle_icmp(to, IcmpError::NoHost, self.instant());
                         }
                         continue;
                     };
                     let from = device.answers_from.unwrap_or(to);
                     if let Some(answer) = device.receive(&datagram, now) {
-                        self.launch(from, None, &answer);
+                        self.transmit(from, None, &answer);
                     }
                 }
             }
@@ -413,7 +426,7 @@ impl World {
     }
 
     /// Runs until one request has its result.
-    pub(super) fn result(&mut self) -> Told {
+    pub(super) fn result(&mut self) -> Completion {
         let until = self.now + Duration::from_secs(600);
         loop {
             if let Some(told) = self.core.poll_event() {

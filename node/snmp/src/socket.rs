@@ -26,18 +26,18 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-use crate::engine::Icmp;
+use crate::engine::IcmpError;
 
 /// Packets a system call, and datagrams that one socket may deliver before the others have their turn.
 pub(super) const BATCH: usize = 64;
 /// Datagrams a system call where packets wake.
-const WOKEN: usize = 16;
+const WAKEUP_BATCH: usize = 16;
 /// Times that one packet is tried while the kernel answers with ICMP errors that earlier ones caused.
 const SEND_TRIES: usize = 8;
 /// What to ask of the kernel for sending, octets: a small packet counts for about 1 KB until its interface has it.
 const SEND_BUFFER: usize = 4 << 20;
 /// The largest UDP payload.
-const LARGEST: usize = 65_535;
+const MAX_DATAGRAM_BYTES: usize = 65_535;
 
 thread_local! {
     /// Where `recvmmsg` puts addresses and lengths, made once and not for every look. It is full of pointers, so it cannot
@@ -53,14 +53,14 @@ fn headers<S: SockaddrLike + Copy>() -> MultiHeaders<S> {
 }
 
 pub(super) struct Sockets {
-    v4: Port,
-    v6: Option<Port>,
+    v4: WatchedSocket,
+    v6: Option<WatchedSocket>,
     /// Room for [`BATCH`] datagrams of [`LARGEST`]; what was never written to takes no memory.
-    room: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 /// One socket, and the runtime's eye on it.
-struct Port {
+struct WatchedSocket {
     socket: Socket,
     /// The same socket under another descriptor, so that it can be closed alone.
     watch: Option<UdpSocket>,
@@ -68,31 +68,31 @@ struct Port {
 
 /// What was received.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Heard {
+pub(super) struct ReceiveCount {
     /// Datagrams and errors.
     pub(super) count: usize,
     /// There was nothing more at that moment.
-    pub(super) all: bool,
+    pub(super) drained: bool,
 }
 
 /// A packet that the kernel did not send.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Unsent {
+pub(super) struct UnsentPacket {
     pub(super) peer: SocketAddr,
-    pub(super) octets: usize,
+    pub(super) bytes: usize,
     /// Only because some queue is full.
     pub(super) full: bool,
 }
 
 /// Packets on their way into the kernel; at most [`BATCH`], their buffers used again and again.
 #[derive(Default)]
-pub(super) struct Batch {
+pub(super) struct SendBatch {
     packets: Vec<(SocketAddr, Vec<u8>)>,
     filled: usize,
     sent: usize,
 }
 
-impl Batch {
+impl SendBatch {
     /// Lets `write` fill the next packet; false when it had none or the batch is full.
     pub(super) fn add(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Option<SocketAddr>) -> bool {
         if self.filled >= BATCH {
@@ -123,7 +123,7 @@ impl Batch {
     pub(super) fn send<'a>(
         &mut self,
         of: impl Fn(SocketAddr) -> Option<&'a Socket>,
-        mut refused: impl FnMut(Unsent),
+        mut refused: impl FnMut(UnsentPacket),
     ) -> bool {
         let mut tries = 0;
         while !self.is_done() {
@@ -144,7 +144,11 @@ impl Batch {
                 Err(error) => {
                     self.sent += 1;
                     tries = 0;
-                    refused(Unsent { peer, octets, full: error.raw_os_error() == Some(libc::ENOBUFS) });
+                    refused(UnsentPacket {
+                        peer,
+                        bytes: octets,
+                        full: error.raw_os_error() == Some(libc::ENOBUFS),
+                    });
                 }
             }
         }
@@ -153,9 +157,9 @@ impl Batch {
     }
 }
 
-impl Port {
-    fn open(address: SocketAddr, receive_buffer: usize) -> io::Result<Port> {
-        let mut port = Port { socket: open(address, receive_buffer)?, watch: None };
+impl WatchedSocket {
+    fn open(address: SocketAddr, receive_buffer: usize) -> io::Result<WatchedSocket> {
+        let mut port = WatchedSocket { socket: open(address, receive_buffer)?, watch: None };
         port.watch()?;
         Ok(port)
     }
@@ -168,7 +172,7 @@ impl Port {
     }
 
     /// Does what does not wait; while the runtime watches, only where it has seen a reason to.
-    fn attempt<T>(&self, reason: Interest, work: impl FnOnce(&Socket) -> io::Result<T>) -> io::Result<T> {
+    fn try_io<T>(&self, reason: Interest, work: impl FnOnce(&Socket) -> io::Result<T>) -> io::Result<T> {
         match &self.watch {
             Some(watch) => watch.try_io(reason, || work(&self.socket)),
             None => work(&self.socket),
@@ -182,12 +186,12 @@ impl Port {
         room: &mut [u8],
         headers: &mut MultiHeaders<S>,
         mut take: impl FnMut(S, Option<u8>, &[u8]),
-    ) -> Heard {
-        let mut heard = Heard { count: 0, all: true };
+    ) -> ReceiveCount {
+        let mut heard = ReceiveCount { count: 0, drained: true };
         let mut work = |socket: &Socket| {
             // Whoever is woken by each packet finds few at a time.
-            let most = if self.watch.is_some() { WOKEN } else { BATCH };
-            let parts = room.chunks_mut(LARGEST).take(most).map(|part| [IoSliceMut::new(part)]);
+            let most = if self.watch.is_some() { WAKEUP_BATCH } else { BATCH };
+            let parts = room.chunks_mut(MAX_DATAGRAM_BYTES).take(most).map(|part| [IoSliceMut::new(part)]);
             let mut parts = parts.collect::<Vec<_>>();
             let came = recvmmsg(socket.as_raw_fd(), headers, parts.iter_mut(), MsgFlags::MSG_DONTWAIT, None);
             match came {
@@ -198,25 +202,25 @@ impl Port {
                             take(from, ttl(&message), datagram);
                         }
                     }
-                    heard.all = heard.count < most;
+                    heard.drained = heard.count < most;
                 }
                 Err(Errno::EAGAIN) => {}
                 // An ICMP error, that the error queue tells in full.
-                Err(_) => (heard.count, heard.all) = (1, false),
+                Err(_) => (heard.count, heard.drained) = (1, false),
             }
             // Fewer than there was room for: the next call would find nothing, and the runtime should know.
-            if heard.all { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
+            if heard.drained { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
         };
         let _: io::Result<()> =
-            if unasked { work(&self.socket) } else { self.attempt(Interest::READABLE, work) };
+            if unasked { work(&self.socket) } else { self.try_io(Interest::READABLE, work) };
         heard
     }
 
     /// Hands over whom ICMP errors were about.
-    fn receive_errors<S: SockaddrLike + Copy>(&self, mut take: impl FnMut(S, Icmp)) -> Heard {
-        let mut heard = Heard::default();
+    fn receive_errors<S: SockaddrLike + Copy>(&self, mut take: impl FnMut(S, IcmpError)) -> ReceiveCount {
+        let mut heard = ReceiveCount::default();
         while heard.count < BATCH {
-            match self.attempt(Interest::ERROR, |socket| take_error::<S>(socket.as_raw_fd())) {
+            match self.try_io(Interest::ERROR, |socket| take_error::<S>(socket.as_raw_fd())) {
                 Ok(about) => {
                     heard.count += 1;
                     if let Some((peer, icmp)) = about {
@@ -224,7 +228,7 @@ impl Port {
                     }
                 }
                 Err(_) => {
-                    heard.all = true;
+                    heard.drained = true;
                     break;
                 }
             }
@@ -240,9 +244,9 @@ impl Port {
     }
 }
 
-impl Heard {
-    fn and(self, other: Heard) -> Heard {
-        Heard { count: self.count + other.count, all: self.all && other.all }
+impl ReceiveCount {
+    fn merge(self, other: ReceiveCount) -> ReceiveCount {
+        ReceiveCount { count: self.count + other.count, drained: self.drained && other.drained }
     }
 }
 
@@ -250,14 +254,14 @@ impl Sockets {
     /// Opens both on ports of the kernel's choice; a host without IPv6 has only the one.
     pub(super) fn open(receive_buffer: usize) -> io::Result<Sockets> {
         Ok(Sockets {
-            v4: Port::open(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), receive_buffer)?,
-            v6: Port::open(SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)), receive_buffer).ok(),
-            room: vec![0; BATCH * LARGEST],
+            v4: WatchedSocket::open(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), receive_buffer)?,
+            v6: WatchedSocket::open(SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)), receive_buffer).ok(),
+            buffer: vec![0; BATCH * MAX_DATAGRAM_BYTES],
         })
     }
 
     /// Whether the runtime is to be woken by what comes; else whoever wants to know looks. Gives what is so now.
-    pub(super) fn watch(&mut self, wanted: bool) -> bool {
+    pub(super) fn set_watched(&mut self, wanted: bool) -> bool {
         let mut ports = std::iter::once(&mut self.v4).chain(&mut self.v6);
         if !wanted {
             ports.for_each(|port| port.watch = None);
@@ -268,7 +272,7 @@ impl Sockets {
     }
 
     /// The socket that sends to a peer.
-    pub(super) fn of(&self, peer: SocketAddr) -> Option<&Socket> {
+    pub(super) fn for_peer(&self, peer: SocketAddr) -> Option<&Socket> {
         let port = if peer.is_ipv4() { Some(&self.v4) } else { self.v6.as_ref() };
         port.map(|port| &port.socket)
     }
@@ -279,15 +283,15 @@ impl Sockets {
         &mut self,
         unasked: bool,
         mut take: impl FnMut(SocketAddr, Option<u8>, &[u8]),
-    ) -> Heard {
-        let room = &mut self.room;
+    ) -> ReceiveCount {
+        let room = &mut self.buffer;
         let v4 = FROM_V4.with_borrow_mut(|headers| {
             let take =
                 |from: SockaddrIn, ttl, datagram: &[u8]| take(SocketAddr::V4(from.into()), ttl, datagram);
             self.v4.receive(unasked, room, headers, take)
         });
         let Some(v6) = &self.v6 else { return v4 };
-        v4.and(FROM_V6.with_borrow_mut(|headers| {
+        v4.merge(FROM_V6.with_borrow_mut(|headers| {
             let take =
                 |from: SockaddrIn6, ttl, datagram: &[u8]| take(SocketAddr::V6(from.into()), ttl, datagram);
             v6.receive(unasked, room, headers, take)
@@ -295,10 +299,10 @@ impl Sockets {
     }
 
     /// Hands over whom ICMP errors were about.
-    pub(super) fn receive_errors(&self, mut take: impl FnMut(SocketAddr, Icmp)) -> Heard {
+    pub(super) fn receive_errors(&self, mut take: impl FnMut(SocketAddr, IcmpError)) -> ReceiveCount {
         let v4 = self.v4.receive_errors(|at: SockaddrIn, icmp| take(SocketAddr::V4(at.into()), icmp));
         let Some(v6) = &self.v6 else { return v4 };
-        v4.and(v6.receive_errors(|at: SockaddrIn6, icmp| take(SocketAddr::V6(at.into()), icmp)))
+        v4.merge(v6.receive_errors(|at: SockaddrIn6, icmp| take(SocketAddr::V6(at.into()), icmp)))
     }
 
     /// The same sockets once more, for a thread of its own.
@@ -377,7 +381,7 @@ fn ttl<S>(message: &RecvMsg<'_, '_, S>) -> Option<u8> {
 }
 
 /// Takes one ICMP error from the socket's error queue: whom it is about, where it says that nothing gets there.
-fn take_error<S: SockaddrLike + Copy>(fd: RawFd) -> io::Result<Option<(S, Icmp)>> {
+fn take_error<S: SockaddrLike + Copy>(fd: RawFd) -> io::Result<Option<(S, IcmpError)>> {
     let mut quoted = [0; 64];
     let mut buffers = [IoSliceMut::new(&mut quoted)];
     // The error, whom it is from, and the time to live.
@@ -393,15 +397,15 @@ fn take_error<S: SockaddrLike + Copy>(fd: RawFd) -> io::Result<Option<(S, Icmp)>
 }
 
 /// What an ICMP error says; `None` where the packet may have arrived.
-fn icmp(error: &libc::sock_extended_err) -> Option<Icmp> {
+fn icmp(error: &libc::sock_extended_err) -> Option<IcmpError> {
     const DESTINATION_UNREACHABLE: u8 = 3;
     const V6_DESTINATION_UNREACHABLE: u8 = 1;
     let errno = i32::try_from(error.ee_errno).ok();
     match (error.ee_origin, error.ee_type, error.ee_code) {
         // RFC 1812 section 5.2.7.1; RFC 4443 section 3.1: prohibited, and failed by a policy.
-        (libc::SO_EE_ORIGIN_ICMP, DESTINATION_UNREACHABLE, 9 | 10 | 13) => Some(Icmp::Prohibited),
-        (libc::SO_EE_ORIGIN_ICMP6, V6_DESTINATION_UNREACHABLE, 1 | 5) => Some(Icmp::Prohibited),
-        _ if errno == Some(libc::ECONNREFUSED) => Some(Icmp::ClosedPort),
-        _ => is_unreachable(errno).then_some(Icmp::NoHost),
+        (libc::SO_EE_ORIGIN_ICMP, DESTINATION_UNREACHABLE, 9 | 10 | 13) => Some(IcmpError::Prohibited),
+        (libc::SO_EE_ORIGIN_ICMP6, V6_DESTINATION_UNREACHABLE, 1 | 5) => Some(IcmpError::Prohibited),
+        _ if errno == Some(libc::ECONNREFUSED) => Some(IcmpError::ClosedPort),
+        _ => is_unreachable(errno).then_some(IcmpError::NoHost),
     }
 }

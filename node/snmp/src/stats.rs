@@ -12,11 +12,11 @@ macro_rules! counters {
 
         /// The same, while being counted. Relaxed: each is right, together they may be a moment apart.
         #[derive(Debug, Default)]
-        pub(crate) struct Counters {
-            $(pub(crate) $name: Counter,)*
+        pub(crate) struct SharedStats {
+            $(pub(crate) $name: StatCounter,)*
         }
 
-        impl Counters {
+        impl SharedStats {
             pub(crate) fn read(&self) -> Stats {
                 Stats { $($name: self.$name.0.load(Relaxed),)* }
             }
@@ -61,9 +61,9 @@ counters! {
 
 /// One of them.
 #[derive(Debug, Default)]
-pub(crate) struct Counter(AtomicU64);
+pub(crate) struct StatCounter(AtomicU64);
 
-impl Counter {
+impl StatCounter {
     pub(crate) fn add(&self, count: u64) {
         self.0.fetch_add(count, Relaxed);
     }

@@ -7,41 +7,41 @@ use std::time::Duration;
 
 use zeroize::Zeroizing;
 
-use crate::aimd::{Pace, Probes};
-use crate::ber::{Pdu, SMALLEST_ID};
+use crate::aimd::{Aimd, ProbeLoss};
+use crate::ber::{EncodedPdu, MIN_REQUEST_ID};
 use crate::credential::Credential;
-use crate::in_flight::MOST_RETRIES;
+use crate::in_flight::MAX_RETRIES;
 use crate::message;
-use crate::pacing::Rtt;
+use crate::pacing::RttEstimator;
 use crate::retransmit;
-use crate::timer_wheel::Alarm;
-use crate::value::Request;
-use crate::{Options, Sweep, SweepCounts, SweepEvent};
+use crate::timer_wheel::SlotRef;
+use crate::value::SnmpRequest;
+use crate::{SnmpOptions, Sweep, SweepCounts, SweepEvent};
 
 /// Events that may wait to be taken before no new address is asked. Those in flight may add theirs, so at most
 /// this plus `Options::window` wait.
-const BACKLOG: usize = 1024;
+const MAX_PENDING_EVENTS: usize = 1024;
 
 /// Microseconds between progress events.
-const PROGRESS: u64 = 100_000;
+const PROGRESS_INTERVAL: u64 = 100_000;
 
 /// Round trips that must be known before they say anything of the addresses not heard yet.
-const SAMPLES: u32 = 16;
+const MIN_RTT_SAMPLES: u32 = 16;
 
 /// A running sweep.
-pub(crate) struct Run {
+pub(crate) struct ActiveSweep {
     peers: Box<dyn Iterator<Item = SocketAddr> + Send>,
     /// The iterator ended.
     exhausted: bool,
     /// At least one.
-    pub(crate) stages: Vec<Stage>,
+    pub(crate) stages: Vec<SweepStage>,
     /// Slots to be sent now, with the id that they had: first probes of an address, and what should not wait behind
     /// those; then everything else. At most `Options::window` of both.
-    pub(crate) fresh: VecDeque<Alarm>,
-    pub(crate) again: VecDeque<Alarm>,
-    pub(crate) pace: Pace<Probes>,
+    pub(crate) fresh: VecDeque<SlotRef>,
+    pub(crate) retries: VecDeque<SlotRef>,
+    pub(crate) pace: Aimd<ProbeLoss>,
     /// Round trips of everyone who answered, and how many those were.
-    rtt: Rtt,
+    rtt: RttEstimator,
     samples: u32,
     /// Answers to repetitions, but for those that were held back for sleepers; and how many to the latter were put down to
     /// loss.
@@ -58,14 +58,14 @@ pub(crate) struct Run {
 }
 
 /// One way of asking; the next one is for those whom this one did not move.
-pub(crate) struct Stage {
-    pub(crate) ask: Ask,
+pub(crate) struct SweepStage {
+    pub(crate) probe: ProbeKind,
     /// Transmissions.
     pub(crate) tries: u8,
 }
 
 /// What a stage sends.
-pub(crate) enum Ask {
+pub(crate) enum ProbeKind {
     /// A whole message, but for its request-id at `id_at`.
     Community {
         /// Whose community.
@@ -79,10 +79,10 @@ pub(crate) enum Ask {
     Discover,
 }
 
-impl Run {
-    pub(crate) fn new(sweep: Sweep, options: &Options) -> Run {
-        let request = Request::Get(sweep.oids);
-        let first = options.retries.min(MOST_RETRIES) + 1;
+impl ActiveSweep {
+    pub(crate) fn new(sweep: Sweep, options: &SnmpOptions) -> ActiveSweep {
+        let request = SnmpRequest::Get(sweep.oids);
+        let first = options.retries.min(MAX_RETRIES) + 1;
         let later = 1 + options.retries.min(1);
         let mut stages = Vec::new();
         for wanted_v1 in [false, true] {
@@ -92,13 +92,13 @@ impl Run {
                     _ => continue,
                 };
                 let mut out = Vec::new();
-                let pdu = Pdu::new(&request, wanted_v1);
+                let pdu = EncodedPdu::new(&request, wanted_v1);
                 let id_at =
-                    message::write_community(&mut out, wanted_v1, community.octets(), &pdu, SMALLEST_ID);
+                    message::write_community(&mut out, wanted_v1, community.as_bytes(), &pdu, MIN_REQUEST_ID);
                 let message = Zeroizing::new(out.into_boxed_slice());
                 let tries = if stages.is_empty() { first } else { later };
-                stages.push(Stage {
-                    ask: Ask::Community { credential: credential.clone(), message, id_at },
+                stages.push(SweepStage {
+                    probe: ProbeKind::Community { credential: credential.clone(), message, id_at },
                     tries,
                 });
             }
@@ -110,16 +110,16 @@ impl Run {
             (false, false) => u8::from(options.find_engines),
         };
         if tries > 0 {
-            stages.push(Stage { ask: Ask::Discover, tries });
+            stages.push(SweepStage { probe: ProbeKind::Discover, tries });
         }
-        Run {
+        ActiveSweep {
             peers: sweep.peers,
             exhausted: false,
             stages,
             fresh: VecDeque::new(),
-            again: VecDeque::new(),
-            pace: Pace::default(),
-            rtt: Rtt::default(),
+            retries: VecDeque::new(),
+            pace: Aimd::default(),
+            rtt: RttEstimator::default(),
             samples: 0,
             repeated: 0,
             blamed: 0,
@@ -133,13 +133,13 @@ impl Run {
     }
 
     /// The next address to ask, unless too many events wait to be taken.
-    pub(crate) fn pull(&mut self) -> Option<SocketAddr> {
-        if self.exhausted || self.events.len() >= BACKLOG {
+    pub(crate) fn next_address(&mut self) -> Option<SocketAddr> {
+        if self.exhausted || self.events.len() >= MAX_PENDING_EVENTS {
             return None;
         }
         let Some(peer) = self.peers.next() else {
             self.exhausted = true;
-            self.end();
+            self.finish_if_done();
             return None;
         };
         self.counts.addresses += 1;
@@ -149,33 +149,33 @@ impl Run {
 
     /// True when a call of `pull` may give an address.
     pub(crate) fn has_more(&self) -> bool {
-        !self.exhausted && self.events.len() < BACKLOG
+        !self.exhausted && self.events.len() < MAX_PENDING_EVENTS
     }
 
     /// The next slot to be sent. In haste (without a ceiling) new addresses go before repetitions: the sooner the last
     /// one was asked, the sooner all waits are over; `None` asks for a new one then. Under a ceiling a repetition goes
     /// first, or it would come after all the addresses that the window takes. Once slowed down, what was begun at the
     /// present rate goes first, so that its loss shows soon, then what went out too fast, and new addresses at last.
-    pub(crate) fn next_queued(&mut self, haste: bool, window_open: bool) -> Option<Alarm> {
-        if self.pace.has_fallen() {
-            return self.fresh.pop_front().or_else(|| self.again.pop_front());
+    pub(crate) fn next_queued(&mut self, haste: bool, window_open: bool) -> Option<SlotRef> {
+        if self.pace.is_throttled() {
+            return self.fresh.pop_front().or_else(|| self.retries.pop_front());
         }
         match haste {
             true => self.fresh.pop_front().or_else(|| {
                 let new_first = window_open && self.has_more();
-                if new_first { None } else { self.again.pop_front() }
+                if new_first { None } else { self.retries.pop_front() }
             }),
-            false => self.again.pop_front().or_else(|| self.fresh.pop_front()),
+            false => self.retries.pop_front().or_else(|| self.fresh.pop_front()),
         }
     }
 
     /// True when there is something to send, were it not for the rate.
     pub(crate) fn wants_to_send(&self, window_open: bool) -> bool {
-        !self.fresh.is_empty() || !self.again.is_empty() || window_open && self.has_more()
+        !self.fresh.is_empty() || !self.retries.is_empty() || window_open && self.has_more()
     }
 
     /// Takes in a round trip.
-    pub(crate) fn measure(&mut self, micros: u64) {
+    pub(crate) fn record_rtt(&mut self, micros: u64) {
         self.rtt.sample(micros);
         self.samples = self.samples.saturating_add(1);
     }
@@ -183,7 +183,7 @@ impl Run {
     /// How many of the `lost` transmissions before an answer the network is to blame for. Whoever answered only to the one
     /// that was held back may have slept (`slept`). Loss takes all before that one no more often than it takes just the
     /// first, so beyond as many answers they did.
-    pub(crate) fn blame(&mut self, lost: u8, slept: bool) -> u8 {
+    pub(crate) fn network_losses(&mut self, lost: u8, slept: bool) -> u8 {
         match slept {
             true if self.blamed >= self.repeated => return 0,
             true => self.blamed += 1,
@@ -193,11 +193,11 @@ impl Run {
     }
 
     /// How long an answer takes at most here, microseconds, once enough have come to tell.
-    pub(crate) fn patience(&self) -> Option<u64> {
-        self.rtt.timeout().filter(|_| self.samples >= SAMPLES)
+    pub(crate) fn rtt_timeout(&self) -> Option<u64> {
+        self.rtt.timeout().filter(|_| self.samples >= MIN_RTT_SAMPLES)
     }
 
-    pub(crate) fn tell(&mut self, event: SweepEvent) {
+    pub(crate) fn push_event(&mut self, event: SweepEvent) {
         self.events.push_back(event);
     }
 
@@ -206,26 +206,26 @@ impl Run {
         self.outstanding -= 1;
         self.finished.push(peer);
         if now >= self.progress_at {
-            self.progress_at = now + PROGRESS;
-            self.tell_progress();
+            self.progress_at = now + PROGRESS_INTERVAL;
+            self.push_progress();
         }
-        self.end();
+        self.finish_if_done();
     }
 
-    fn tell_progress(&mut self) {
+    fn push_progress(&mut self) {
         let finished = std::mem::take(&mut self.finished);
-        self.tell(SweepEvent::Progress { done: self.done(), finished });
+        self.push_event(SweepEvent::Progress { done: self.done(), finished });
     }
 
     fn done(&self) -> u64 {
         self.counts.addresses - self.outstanding as u64
     }
 
-    fn end(&mut self) {
+    fn finish_if_done(&mut self) {
         if self.exhausted && self.outstanding == 0 && !self.over {
             self.over = true;
-            self.tell_progress();
-            self.tell(SweepEvent::Done(self.counts));
+            self.push_progress();
+            self.push_event(SweepEvent::Done(self.counts));
         }
     }
 
@@ -245,20 +245,24 @@ impl Run {
 
 impl Sweep {
     /// How many packets an address costs that never answers: what `--explain` multiplies.
-    pub fn packets_when_silent(credentials: &[Arc<Credential>], options: &Options) -> u32 {
+    pub fn packets_when_silent(credentials: &[Arc<Credential>], options: &SnmpOptions) -> u32 {
         let sweep = Sweep {
             peers: Box::new(std::iter::empty()),
             credentials: credentials.to_vec(),
             oids: Vec::new(),
         };
-        Run::new(sweep, options).stages.iter().map(|stage| u32::from(stage.tries)).sum()
+        ActiveSweep::new(sweep, options).stages.iter().map(|stage| u32::from(stage.tries)).sum()
     }
 
     /// How long an address is waited for at most that never answers.
-    pub fn patience_when_silent(credentials: &[Arc<Credential>], options: &Options) -> Duration {
+    pub fn duration_when_silent(credentials: &[Arc<Credential>], options: &SnmpOptions) -> Duration {
         let packets = Self::packets_when_silent(credentials, options);
         let all = options.timeout * packets;
         let waits_for_sleepers = options.rate > 0 && options.retries >= 2;
-        if waits_for_sleepers { all + retransmit::AWAKE.saturating_sub(options.timeout * 2) } else { all }
+        if waits_for_sleepers {
+            all + retransmit::WAKE_DELAY.saturating_sub(options.timeout * 2)
+        } else {
+            all
+        }
     }
 }

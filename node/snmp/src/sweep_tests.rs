@@ -5,11 +5,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::credential::{AuthProtocol, V3};
-use crate::sim::{Authority, Device, Speaks, Weather, World};
-use crate::{Credential, Failure, Options, Patience, Request, Sweep, SweepEvent};
+use crate::credential::{AuthProtocol, UsmConfig};
+use crate::sim::{AgentVersion, SimAgent, SimConditions, SimUsmEngine, SnmpSim};
+use crate::{Credential, RetryPolicy, SnmpError, SnmpOptions, SnmpRequest, Sweep, SweepEvent};
 
-const CALM: Weather = Weather { lost: 0, doubled: 0, delay: (20_000, 20_000), bottleneck: 0, routed: false };
+const LOSSLESS: SimConditions =
+    SimConditions { lost: 0, duplicated: 0, delay: (20_000, 20_000), bottleneck: 0, routed: false };
 
 fn peer(n: u32) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::from(0x7f02_0000 + n), 1161))
@@ -21,7 +22,7 @@ fn public() -> Arc<Credential> {
 
 fn user() -> Arc<Credential> {
     let auth = Some((AuthProtocol::Sha256, "password"));
-    Arc::new(Credential::v3(V3 { user: "meter", auth, ..V3::default() }).unwrap())
+    Arc::new(Credential::v3(UsmConfig { user: "meter", auth, ..UsmConfig::default() }).unwrap())
 }
 
 fn sweep_of(hosts: u32, credentials: Vec<Arc<Credential>>) -> Sweep {
@@ -30,12 +31,12 @@ fn sweep_of(hosts: u32, credentials: Vec<Arc<Credential>>) -> Sweep {
 }
 
 /// A world where some answer to v2c and some are SNMPv3 engines; it loses much.
-fn world(seed: u64) -> World {
-    let weather = Weather { lost: 100, ..CALM };
-    let mut world = World::new(Options { rate: 0, seed, ..Options::default() }, weather);
+fn world(seed: u64) -> SnmpSim {
+    let weather = SimConditions { lost: 100, ..LOSSLESS };
+    let mut world = SnmpSim::new(SnmpOptions { rate: 0, seed, ..SnmpOptions::default() }, weather);
     for n in (0..100).step_by(5) {
-        world.devices.insert(peer(n), Device::new(Speaks::V2c));
-        world.devices.insert(peer(n + 1), Device::new(Speaks::V3(Authority::new(&user()))));
+        world.devices.insert(peer(n), SimAgent::new(AgentVersion::V2c));
+        world.devices.insert(peer(n + 1), SimAgent::new(AgentVersion::V3(SimUsmEngine::new(&user()))));
     }
     world
 }
@@ -70,19 +71,19 @@ fn every_address_is_told_once_and_behind_what_was_found_of_it() {
 #[test]
 fn a_sweep_finds_engines_and_tries_nobody() {
     let mut world = world(7);
-    world.weather = CALM;
+    world.conditions = LOSSLESS;
     let sweep = world.core.sweep(sweep_of(100, vec![public(), user()]));
     let events = world.sweep_events(sweep);
     let engines = events.iter().filter(|event| matches!(event, SweepEvent::NeedsCredentials { .. })).count();
     assert_eq!(engines, 20);
     for device in world.devices.values() {
-        if let Speaks::V3(authority) = &device.speaks {
+        if let AgentVersion::V3(authority) = &device.version {
             assert_eq!(authority.attempts, 0);
         }
     }
     // One who was agreed upon tries, once, and is let in.
-    let question = Request::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
-    world.core.ask(1, peer(1), user(), &question, Patience::Normal);
+    let question = SnmpRequest::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
+    world.core.request(1, peer(1), user(), &question, RetryPolicy::Normal);
     assert!(world.result().1.is_ok());
 }
 
@@ -90,7 +91,7 @@ fn a_sweep_finds_engines_and_tries_nobody() {
 #[test]
 fn who_answers_in_another_name_is_told_with_the_answer() {
     let mut world = world(7);
-    world.weather = CALM;
+    world.conditions = LOSSLESS;
     for n in 0..2 {
         world.devices.get_mut(&peer(n)).unwrap().answers_from = Some(peer(77));
     }
@@ -107,15 +108,15 @@ fn who_answers_in_another_name_is_told_with_the_answer() {
 fn nothing_is_sent_to_the_excluded_whatever_was_begun() {
     let mut world = world(3);
     let sweep = world.core.sweep(sweep_of(100, vec![public(), user()]));
-    let question = Request::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
+    let question = SnmpRequest::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
     // Nobody lives there: it would be asked again and again.
-    world.core.ask(1, peer(150), public(), &question, Patience::Patient);
+    world.core.request(1, peer(150), public(), &question, RetryPolicy::WakeSleeping);
     world.step(Duration::from_millis(10));
     let before = world.sent.len();
     assert!(before > 50);
     world.core.exclude(vec!["127.2.0.0/26".parse().unwrap(), "127.2.0.150/32".parse().unwrap()]);
     let (ticket, result) = world.result();
-    assert_eq!((ticket, result.unwrap_err()), (1, Failure::Unreachable));
+    assert_eq!((ticket, result.unwrap_err()), (1, SnmpError::Unreachable));
     let events = world.sweep_events(sweep);
     assert!(matches!(events.last(), Some(SweepEvent::Done(counts)) if counts.addresses == 100));
     let excluded = |at: &SocketAddr| (0..64).chain([150]).any(|n| peer(n) == *at);

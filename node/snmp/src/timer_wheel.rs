@@ -2,21 +2,21 @@
 //! Nothing is ever removed; whoever is woken checks whether the deadline still stands.
 
 /// Microseconds to the tick, as a shift: 2 ms, finer than tokio's timers can wake us twice.
-const TICK: u32 = 11;
+const TICK_SHIFT: u32 = 11;
 /// Ticks around the wheel: 8.4 s, more than the longest wait but that of a patient request, which goes round twice.
 const TICKS: usize = 4096;
 
 /// Who is to be woken: a slot, and the request-id that it sent when the deadline was set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Alarm {
+pub(crate) struct SlotRef {
     pub(crate) slot: u32,
     pub(crate) id: u32,
 }
 
 /// An alarm and the next one of its tick.
 #[derive(Clone, Copy)]
-struct Link {
-    alarm: Alarm,
+struct TimerEntry {
+    alarm: SlotRef,
     next: u32,
 }
 
@@ -26,9 +26,9 @@ const END: u32 = u32::MAX;
 /// Bound: one alarm a transmission, one more behind a question that was repeated in vain, and no transmission without a
 /// slot; all gone within one round. A tick is a chain through what all ticks share, so that a burst leaves no room behind in
 /// the tick that it fell into.
-pub(crate) struct Wheel {
+pub(crate) struct TimerWheel {
     heads: Box<[u32]>,
-    links: Vec<Link>,
+    links: Vec<TimerEntry>,
     /// The first of the links that are free.
     free: u32,
     /// One bit for each tick that has alarms.
@@ -37,17 +37,17 @@ pub(crate) struct Wheel {
     next: u64,
 }
 
-impl Wheel {
-    pub(crate) fn new() -> Wheel {
+impl TimerWheel {
+    pub(crate) fn new() -> TimerWheel {
         let heads = vec![END; TICKS].into_boxed_slice();
-        Wheel { heads, links: Vec::new(), free: END, occupied: [0; TICKS / 64], next: 0 }
+        TimerWheel { heads, links: Vec::new(), free: END, occupied: [0; TICKS / 64], next: 0 }
     }
 
     /// Wakes `alarm` at `at` microseconds or up to a tick later; a deadline beyond the horizon is woken early.
-    pub(crate) fn set(&mut self, at: u64, alarm: Alarm) {
-        let tick = at.div_ceil(1 << TICK).clamp(self.next, self.next + TICKS as u64 - 1);
+    pub(crate) fn set(&mut self, at: u64, alarm: SlotRef) {
+        let tick = at.div_ceil(1 << TICK_SHIFT).clamp(self.next, self.next + TICKS as u64 - 1);
         let place = tick as usize % TICKS;
-        let link = Link { alarm, next: self.heads[place] };
+        let link = TimerEntry { alarm, next: self.heads[place] };
         self.heads[place] = match self.free {
             END => {
                 self.links.push(link);
@@ -64,8 +64,8 @@ impl Wheel {
 
     /// Moves the alarms of the next tick that has some and is not later than `now` to `alarms`, in the order in which they
     /// were set; false where there is none.
-    pub(crate) fn due(&mut self, now: u64, alarms: &mut Vec<Alarm>) -> bool {
-        let last = now >> TICK;
+    pub(crate) fn pop_due(&mut self, now: u64, alarms: &mut Vec<SlotRef>) -> bool {
+        let last = now >> TICK_SHIFT;
         match self.first() {
             Some(tick) if tick <= last => {
                 let place = tick as usize % TICKS;
@@ -89,8 +89,8 @@ impl Wheel {
     }
 
     /// When the next alarm is due, microseconds.
-    pub(crate) fn next(&self) -> Option<u64> {
-        self.first().map(|tick| tick << TICK)
+    pub(crate) fn next_deadline(&self) -> Option<u64> {
+        self.first().map(|tick| tick << TICK_SHIFT)
     }
 
     fn first(&self) -> Option<u64> {
@@ -120,28 +120,28 @@ mod tests {
 
     #[test]
     fn beyond_the_horizon_wakes_early_and_can_be_set_again() {
-        let mut wheel = Wheel::new();
-        let alarm = Alarm { slot: 1, id: 2 };
+        let mut wheel = TimerWheel::new();
+        let alarm = SlotRef { slot: 1, id: 2 };
         wheel.set(60_000_000, alarm);
-        let at = wheel.next().unwrap();
+        let at = wheel.next_deadline().unwrap();
         assert!(at < 60_000_000);
         let mut due = Vec::new();
-        assert!(wheel.due(at, &mut due));
+        assert!(wheel.pop_due(at, &mut due));
         assert_eq!(due, [alarm]);
         due.clear();
-        assert!(!wheel.due(at, &mut due));
+        assert!(!wheel.pop_due(at, &mut due));
         wheel.set(60_000_000, alarm);
-        assert!(wheel.next().unwrap() > at);
+        assert!(wheel.next_deadline().unwrap() > at);
     }
 
     #[test]
     fn bursts_in_different_ticks_share_their_room() {
-        let mut wheel = Wheel::new();
+        let mut wheel = TimerWheel::new();
         let mut due = Vec::new();
         for round in 0..20 {
             let now = round * 50_000;
-            (0..100).for_each(|slot| wheel.set(now + 10_000, Alarm { slot, id: round as u32 }));
-            while wheel.due(now + 20_000, &mut due) {}
+            (0..100).for_each(|slot| wheel.set(now + 10_000, SlotRef { slot, id: round as u32 }));
+            while wheel.pop_due(now + 20_000, &mut due) {}
             assert!(due.drain(..).map(|alarm| alarm.slot).eq(0..100), "in the order in which they were set");
         }
         assert!(wheel.links.len() <= 100, "{}", wheel.links.len());
@@ -151,16 +151,16 @@ mod tests {
         /// Every alarm comes once, none before its deadline, none later than a tick and the step of time.
         #[test]
         fn alarms_come_in_time(deadlines in prop::collection::vec(0u64..8_000_000, 1..200), step in 1u64..100_000) {
-            let mut wheel = Wheel::new();
+            let mut wheel = TimerWheel::new();
             for (slot, at) in deadlines.iter().enumerate() {
-                wheel.set(*at, Alarm { slot: slot as u32, id: 0 });
+                wheel.set(*at, SlotRef { slot: slot as u32, id: 0 });
             }
             let mut woken = vec![None; deadlines.len()];
             let mut now = 0;
-            while let Some(at) = wheel.next() {
+            while let Some(at) = wheel.next_deadline() {
                 prop_assert!(now <= 8_200_000);
                 let mut alarms = Vec::new();
-                while wheel.due(now, &mut alarms) {
+                while wheel.pop_due(now, &mut alarms) {
                     for alarm in alarms.drain(..) {
                         prop_assert_eq!(woken[alarm.slot as usize].replace(now), None);
                     }
@@ -169,7 +169,7 @@ mod tests {
             }
             for (at, woken) in deadlines.iter().zip(woken) {
                 let woken = woken.unwrap();
-                prop_assert!(woken >= *at && woken <= at + (2 << TICK) + step, "{} {}", at, woken);
+                prop_assert!(woken >= *at && woken <= at + (2 << TICK_SHIFT) + step, "{} {}", at, woken);
             }
         }
     }

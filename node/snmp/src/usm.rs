@@ -18,17 +18,17 @@ use sha1::Sha1;
 use sha2::{Sha224, Sha256, Sha384, Sha512};
 use zeroize::Zeroizing;
 
-use crate::credential::{AuthProtocol, KeyExtension, PrivProtocol, User};
+use crate::credential::{AuthProtocol, KeyExtension, PrivProtocol, UsmUser};
 
 /// A user's master key Ku (RFC 3414 section 2.6): a password hashed, not yet bound to an engine.
 #[derive(Clone)]
-pub(crate) struct Master(Zeroizing<Vec<u8>>);
+pub(crate) struct MasterKey(Zeroizing<Vec<u8>>);
 
 /// How much of a repeated password is hashed (RFC 3414 appendix A.2).
-const HASHED: usize = 1 << 20;
+const PASSWORD_HASH_BYTES: usize = 1 << 20;
 
 /// msgAuthoritativeEngineID is 5 to 32 octets (RFC 3411 section 5), but some devices send others.
-pub(crate) const LONGEST_ENGINE_ID: usize = 64;
+pub(crate) const MAX_ENGINE_ID_BYTES: usize = 64;
 
 /// Seconds that a message may be older than the engine's time (RFC 3414 section 2.2.3).
 pub(crate) const TIME_WINDOW: u32 = 150;
@@ -86,12 +86,12 @@ fn key_len(cipher: PrivProtocol) -> usize {
 }
 
 /// Ku of a password (RFC 3414 appendix A.2.1). An empty one, which `Credential` refuses, hashes nothing.
-pub(crate) fn master(protocol: AuthProtocol, password: &[u8]) -> Master {
+pub(crate) fn master_key(protocol: AuthProtocol, password: &[u8]) -> MasterKey {
     // A buffer that holds whole repetitions, so that the digest is fed in large pieces.
     let repeated = Zeroizing::new(password.repeat(4096_usize.div_ceil(password.len().max(1))));
-    Master(Zeroizing::new(with_hash!(protocol, H => {
+    MasterKey(Zeroizing::new(with_hash!(protocol, H => {
         let mut hash = H::new();
-        let mut left = if repeated.is_empty() { 0 } else { HASHED };
+        let mut left = if repeated.is_empty() { 0 } else { PASSWORD_HASH_BYTES };
         while left > 0 {
             let piece = left.min(repeated.len());
             hash.update(&repeated[..piece]);
@@ -122,7 +122,7 @@ fn extend(
             KeyExtension::Blumenthal => {
                 Zeroizing::new(with_hash!(protocol, H => H::digest(key.as_slice()).to_vec()))
             }
-            KeyExtension::Reeder => localize(protocol, &master(protocol, &last).0, engine_id),
+            KeyExtension::Reeder => localize(protocol, &master_key(protocol, &last).0, engine_id),
         };
         key.extend_from_slice(&last);
     }
@@ -130,21 +130,21 @@ fn extend(
 }
 
 /// How the user's privacy key is lengthened; `None` where it is long enough.
-pub(crate) fn extension(user: &User) -> Option<KeyExtension> {
+pub(crate) fn key_extension(user: &UsmUser) -> Option<KeyExtension> {
     let (cipher, extension, master) = user.privacy()?;
     // Localizing changes no length: both keys are digests.
     (master.0.len() < key_len(*cipher)).then_some(*extension)
 }
 
 /// A user's keys for one engine.
-pub(crate) struct Keys {
+pub(crate) struct LocalizedKeys {
     auth: Option<(AuthProtocol, Zeroizing<Vec<u8>>)>,
     privacy: Option<(PrivProtocol, Zeroizing<Vec<u8>>)>,
 }
 
-impl Keys {
+impl LocalizedKeys {
     /// Binds the user's master keys to an engine: microseconds, but for the Reeder extension milliseconds.
-    pub(crate) fn localized(user: &User, engine_id: &[u8]) -> Keys {
+    pub(crate) fn localized(user: &UsmUser, engine_id: &[u8]) -> LocalizedKeys {
         let auth =
             user.auth().map(|(protocol, master)| (*protocol, localize(*protocol, &master.0, engine_id)));
         let privacy = match (user.privacy(), user.auth()) {
@@ -155,7 +155,7 @@ impl Keys {
             }
             _ => None,
         };
-        Keys { auth, privacy }
+        LocalizedKeys { auth, privacy }
     }
 
     /// Octets that msgAuthenticationParameters will have; 0 without authentication.
@@ -297,7 +297,7 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::credential::{Credential, V3};
+    use crate::credential::{Credential, UsmConfig};
 
     fn hex(text: &str) -> Vec<u8> {
         data_encoding::HEXLOWER_PERMISSIVE.decode(text.replace(' ', "").as_bytes()).unwrap()
@@ -316,7 +316,7 @@ mod tests {
                 "6695febc9288e36282235fc7151f128497b38f3f",
             ),
         ] {
-            let master = master(protocol, b"maplesyrup");
+            let master = master_key(protocol, b"maplesyrup");
             assert_eq!(*master.0, hex(ku));
             assert_eq!(*localize(protocol, &master.0, &ENGINE), hex(kul));
         }
@@ -329,7 +329,7 @@ mod tests {
             (AuthProtocol::Md5, "526f5eed9fcce26f8964c2930787d82b 79eff44a90650ee0a3a40abfac5acc12"),
             (AuthProtocol::Sha1, "6695febc9288e36282235fc7151f128497b38f3f 9b8b6d78936ba6e7d19dfd9c"),
         ] {
-            let mut key = localize(protocol, &master(protocol, b"maplesyrup").0, &ENGINE);
+            let mut key = localize(protocol, &master_key(protocol, b"maplesyrup").0, &ENGINE);
             extend(&mut key, 32, protocol, KeyExtension::Reeder, &ENGINE);
             assert_eq!(*key, hex(extended));
         }
@@ -376,8 +376,8 @@ mod tests {
         check(key, "dc7e84bfda79164b7ecd8486985d3860", aes_encrypt::<Aes256>);
     }
 
-    fn keys(auth: AuthProtocol, cipher: PrivProtocol, extension: KeyExtension) -> Keys {
-        let parts = V3 {
+    fn keys(auth: AuthProtocol, cipher: PrivProtocol, extension: KeyExtension) -> LocalizedKeys {
+        let parts = UsmConfig {
             user: "u",
             auth: Some((auth, "maplesyrup")),
             privacy: Some((cipher, "pancakes and more")),
@@ -385,7 +385,7 @@ mod tests {
             context: "",
         };
         let Credential::V3(user) = Credential::v3(parts).unwrap() else { unreachable!() };
-        Keys::localized(&user, &ENGINE)
+        LocalizedKeys::localized(&user, &ENGINE)
     }
 
     #[test]

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quire_proto::oid::Oid;
 
-use crate::prepared::Prepared;
+use crate::prepared::PreparedRequest;
 
 /// A value (RFC 3416 section 3), the three exceptions of v2c included.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Value {
+pub enum SnmpValue {
     /// INTEGER / Integer32; wider than 32 bits where a broken device sends so.
     Integer(i64),
     /// OCTET STRING.
@@ -47,12 +47,12 @@ pub struct VarBind {
     /// Which object instance.
     pub oid: Oid,
     /// What it holds.
-    pub value: Value,
+    pub value: SnmpValue,
 }
 
 /// A question. Nothing here writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Request {
+pub enum SnmpRequest {
     /// GetRequest-PDU.
     Get(Vec<Oid>),
     /// GetNextRequest-PDU.
@@ -70,22 +70,22 @@ pub enum Request {
 
 /// A question in either of its forms.
 #[derive(Clone, Debug)]
-pub enum Question {
+pub enum AnyRequest {
     /// To be encoded.
-    Plain(Request),
+    Plain(SnmpRequest),
     /// Encoded already; never for SNMPv1, where it ends as [`Failure::Malformed`](super::Failure), because that has no GETBULK.
-    Prepared(Arc<Prepared>),
+    Prepared(Arc<PreparedRequest>),
 }
 
-impl From<Request> for Question {
-    fn from(request: Request) -> Self {
-        Question::Plain(request)
+impl From<SnmpRequest> for AnyRequest {
+    fn from(request: SnmpRequest) -> Self {
+        AnyRequest::Plain(request)
     }
 }
 
 /// The answer to a [`Request`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Response {
+pub struct SnmpResponse {
     /// In the order of the request; may be fewer than asked.
     pub varbinds: Vec<VarBind>,
     /// error-status (RFC 3416 section 3): 0 noError, 1 tooBig, 2 noSuchName, 5 genErr...

@@ -7,15 +7,15 @@ use lettre::message::{Mailbox, SinglePart};
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Tls, TlsParameters};
 use lettre::{AsyncSmtpTransport, AsyncTransport as _, Message, Tokio1Executor};
-use quire_coordinator::settings::{Mail, MailTls};
+use quire_coordinator::settings::{MailSettings, MailTls};
 
 /// How long one of the relay's addresses may take to let us in.
-const CONNECTING: Duration = Duration::from_secs(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a mail may take in all: for an answer, `lettre` waits without an end.
-const SENDING: Duration = Duration::from_secs(60);
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One mail in plain text.
-pub(super) struct Letter {
+pub(super) struct OutgoingMail {
     pub(super) to: String,
     /// The same whenever the same is said again: receivers tell by it.
     pub(super) id: String,
@@ -27,33 +27,33 @@ pub(super) struct Letter {
 ///
 /// # Errors
 /// Says why in words without user and password.
-pub(super) async fn send(mail: &Mail, letter: Letter) -> Result<(), String> {
-    send_within(SENDING, mail, letter).await
+pub(super) async fn send(mail: &MailSettings, letter: OutgoingMail) -> Result<(), String> {
+    send_within(SEND_TIMEOUT, mail, letter).await
 }
 
-async fn send_within(patience: Duration, mail: &Mail, letter: Letter) -> Result<(), String> {
+async fn send_within(timeout: Duration, mail: &MailSettings, letter: OutgoingMail) -> Result<(), String> {
     let message = message(mail, letter)?;
     let host = mail.host.trim_start_matches('[').trim_end_matches(']').to_owned();
     let parameters = || TlsParameters::new(host.clone()).map_err(|error| format!("prepare TLS: {error}"));
     let tls = match mail.tls {
         MailTls::Implicit => Tls::Wrapper(parameters()?),
-        MailTls::Start => Tls::Required(parameters()?),
+        MailTls::StartTls => Tls::Required(parameters()?),
         MailTls::Plain => Tls::None,
     };
     let mut relay = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(host)
         .port(mail.port)
         .tls(tls)
-        .timeout(Some(CONNECTING));
+        .timeout(Some(CONNECT_TIMEOUT));
     if let Some((user, password)) = &mail.login {
         relay = relay.credentials(Credentials::new(user.clone(), password.expose().to_owned()));
     }
-    match tokio::time::timeout(patience, relay.build().send(message)).await {
+    match tokio::time::timeout(timeout, relay.build().send(message)).await {
         Ok(sent) => sent.map(drop).map_err(|error| error.to_string()),
-        Err(_) => Err(format!("the relay did not take it within {} s", patience.as_secs())),
+        Err(_) => Err(format!("the relay did not take it within {} s", timeout.as_secs())),
     }
 }
 
-fn message(mail: &Mail, letter: Letter) -> Result<Message, String> {
+fn message(mail: &MailSettings, letter: OutgoingMail) -> Result<Message, String> {
     let mailbox =
         |text: &str| text.parse::<Mailbox>().map_err(|error| format!("the address {text}: {error}"));
     // What devices say of themselves may hold anything.
@@ -77,13 +77,13 @@ mod tests {
     use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
     use tokio::net::TcpListener;
 
-    fn relay(port: u16, tls: MailTls) -> Mail {
+    fn relay(port: u16, tls: MailTls) -> MailSettings {
         let login = Some(("quire".to_owned(), Secret::new("hush")));
-        Mail { host: "127.0.0.1".into(), port, tls, from: "quire@example.org".into(), login }
+        MailSettings { host: "127.0.0.1".into(), port, tls, from: "quire@example.org".into(), login }
     }
 
-    fn letter() -> Letter {
-        Letter {
+    fn letter() -> OutgoingMail {
+        OutgoingMail {
             to: "it@example.org".into(),
             id: "07070707-9-1-20".into(),
             subject: "low toner\r\nBcc: all@example.org".into(),
@@ -152,7 +152,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let heard = tokio::spawn(one_mail(listener, "250-relay\r\n250 AUTH PLAIN"));
-        let why = send(&relay(port, MailTls::Start), letter()).await.unwrap_err();
+        let why = send(&relay(port, MailTls::StartTls), letter()).await.unwrap_err();
         assert!(!why.contains("hush"), "{why}");
         let heard = heard.await.unwrap();
         assert!(!heard.iter().any(|line| line.starts_with("AUTH") || line.starts_with("MAIL")), "{heard:?}");
@@ -160,7 +160,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_relay_that_cannot_prove_who_it_is_gets_nothing() {
-        let (at, heard) = crate::alerts::tests::impostor().await;
+        let (at, heard) = crate::alerts::tests::untrusted_tls_server().await;
         let why = send(&relay(at.port(), MailTls::Implicit), letter()).await.unwrap_err();
         assert!(why.to_lowercase().contains("certificate") && !why.contains("hush"), "{why}");
         assert!(!heard.await.unwrap());

@@ -15,10 +15,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use quire_coordinator::alert::{Judge, Scope, Watch};
+use quire_coordinator::alert::{AlertDebouncer, RuleEvaluator, RuleScope};
 use quire_coordinator::settings::AlertRule;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Read as _, Table, after};
+use quire_coordinator::store::tables::{Table, TableRead as _, key_after};
 use quire_proto::id::Epoch;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
@@ -27,43 +27,43 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
-use crate::cluster::{Cluster, Seen, SettingsError, Targets, View};
+use crate::cluster::{AlertTargets, ChangeSet, Cluster, DbView, SettingsError};
 
-use notifier::Teller;
+use notifier::Notifier;
 
 /// How often it looks although nothing was applied: for what must hold for a while, and for what ages.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Between two looks, so that a busy log is judged in batches.
-const PAUSE: Duration = Duration::from_millis(100);
+const BATCH_PAUSE: Duration = Duration::from_millis(100);
 /// Devices looked at together, some 10 ms of work: a million after a change of leader or settings take minutes, while
 /// those that are read meanwhile are judged at once.
-const PAGE: usize = 256;
+const SCAN_PAGE_SIZE: usize = 256;
 /// Changes in one command: at 500 octets each, 100 KB.
-const CHANGES: usize = 200;
+const MAX_CHANGES_PER_COMMAND: usize = 200;
 /// How long one commit may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Judges while `held` names a claim, until told to stop.
-pub(crate) async fn judge(
+pub(crate) async fn run_evaluator(
     cluster: Cluster,
     held: watch::Receiver<Option<Epoch>>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    while_held(held, &stop, |epoch| Looker::new(cluster.clone(), epoch).run()).await
+    while_claim_held(held, &stop, |epoch| EvaluationTask::new(cluster.clone(), epoch).run()).await
 }
 
 /// Tells those who are owed a notification while `held` names a claim, until told to stop.
-pub(crate) async fn notify(
+pub(crate) async fn run_notifier(
     cluster: Cluster,
     held: watch::Receiver<Option<Epoch>>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    while_held(held, &stop, |epoch| Teller::new(cluster.clone(), epoch).run()).await
+    while_claim_held(held, &stop, |epoch| Notifier::new(cluster.clone(), epoch).run()).await
 }
 
 /// Does `work` under each claim that this node holds, until told to stop. A lost claim drops what was being done: the
 /// next leader does it anew.
-async fn while_held<F: Future<Output = anyhow::Result<()>>>(
+async fn while_claim_held<F: Future<Output = anyhow::Result<()>>>(
     mut held: watch::Receiver<Option<Epoch>>,
     stop: &CancellationToken,
     work: impl Fn(Epoch) -> F,
@@ -85,55 +85,55 @@ async fn while_held<F: Future<Output = anyhow::Result<()>>>(
 }
 
 /// How far a look at everything is.
-enum Pass {
+enum FullScan {
     Devices(Vec<u8>),
     /// For those whose subject or rule is gone.
     Open(Vec<u8>),
 }
 
 /// What judging needs under one claim. All of it is in memory: another leader looks at everything anew.
-struct Looker {
+struct EvaluationTask {
     cluster: Cluster,
     claim: Epoch,
     settings_index: u64,
     /// `None`: this version cannot read them, so nothing is judged.
     rules: Option<Vec<AlertRule>>,
-    targets: Targets,
-    watch: Watch,
-    pass: Option<Pass>,
+    targets: AlertTargets,
+    watch: AlertDebouncer,
+    scan: Option<FullScan>,
     /// The device behind which the search for aged ones goes on, and when it went on last.
-    aged: (Vec<u8>, std::time::Instant),
-    full: bool,
+    age_scan: (Vec<u8>, std::time::Instant),
+    warned_of_limit: bool,
 }
 
-impl Looker {
+impl EvaluationTask {
     fn new(cluster: Cluster, claim: Epoch) -> Self {
-        Looker {
+        EvaluationTask {
             cluster,
             claim,
             settings_index: 0,
             rules: Some(Vec::new()),
-            targets: Targets::default(),
-            watch: Watch::new(clock::now()),
-            pass: None,
-            aged: (Vec::new(), clock::steady()),
-            full: false,
+            targets: AlertTargets::default(),
+            watch: AlertDebouncer::new(clock::now()),
+            scan: None,
+            age_scan: (Vec::new(), clock::monotonic()),
+            warned_of_limit: false,
         }
     }
 
     async fn run(mut self) -> anyhow::Result<()> {
         let mut changes = self.cluster.changes();
-        let mut tick = tokio::time::interval(LOOK);
+        let mut tick = tokio::time::interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let seen = changes.take();
-            let found = self.look(&seen)?;
+            let found = self.evaluate(&seen)?;
             if !self.propose(&found).await {
-                self.watch.take_back(&found, clock::now());
-                self.start_over();
+                self.watch.handle_commit_failed(&found, clock::now());
+                self.restart_scan();
             }
-            tokio::time::sleep(PAUSE).await;
-            if self.pass.is_none() {
+            tokio::time::sleep(BATCH_PAUSE).await;
+            if self.scan.is_none() {
                 tokio::select! {
                     () = changes.changed() => {}
                     _ = tick.tick() => {}
@@ -142,29 +142,29 @@ impl Looker {
         }
     }
 
-    fn start_over(&mut self) {
-        self.pass = Some(Pass::Devices(Vec::new()));
+    fn restart_scan(&mut self) {
+        self.scan = Some(FullScan::Devices(Vec::new()));
     }
 
     /// What was touched, what is due, and a page of everything where that is wanted.
-    fn look(&mut self, seen: &Seen) -> anyhow::Result<Vec<AlertChange>> {
+    fn evaluate(&mut self, seen: &ChangeSet) -> anyhow::Result<Vec<AlertChange>> {
         let tables = self.cluster.view();
         let meta = rows::meta(&tables)?;
         if meta.settings_index != self.settings_index {
-            self.follow_settings(meta.settings_index);
+            self.reload_rules(meta.settings_index);
         }
         let rules = match self.rules.clone() {
             Some(rules) if !rules.is_empty() || meta.alerts_open > 0 => rules,
             Some(_) | None => {
-                self.pass = None;
+                self.scan = None;
                 return Ok(Vec::new());
             }
         };
         if seen.everything {
-            self.start_over();
+            self.restart_scan();
         }
         let now = clock::now();
-        let judge = Judge::new(&rules, &tables)?;
+        let judge = RuleEvaluator::new(&rules, &tables)?;
         let mut subjects: BTreeSet<String> = BTreeSet::from(["cluster".to_owned()]);
         for (table, key) in &seen.rows {
             let name = String::from_utf8_lossy(key);
@@ -174,91 +174,91 @@ impl Looker {
                 _ => false,
             };
         }
-        subjects.extend(self.watch.ripe(now));
-        self.pass = match self.pass.take() {
+        subjects.extend(self.watch.due_subjects(now));
+        self.scan = match self.scan.take() {
             None => None,
-            Some(Pass::Devices(from)) => {
-                if from.is_empty() && self.looks_at(Scope::Unit) {
+            Some(FullScan::Devices(from)) => {
+                if from.is_empty() && self.has_rules_for(RuleScope::Unit) {
                     subjects
                         .extend(rows::units(&tables)?.into_iter().map(|unit| format!("unit/{}", unit.unit)));
                 }
-                match self.devices(&tables, &from, &mut subjects)? {
-                    Some(next) => Some(Pass::Devices(next)),
-                    None => Some(Pass::Open(Vec::new())),
+                match self.next_device_page(&tables, &from, &mut subjects)? {
+                    Some(next) => Some(FullScan::Devices(next)),
+                    None => Some(FullScan::Open(Vec::new())),
                 }
             }
-            Some(Pass::Open(from)) => {
-                let (open, next) = judge.open_subjects(&from, PAGE)?;
+            Some(FullScan::Open(from)) => {
+                let (open, next) = judge.open_subjects(&from, SCAN_PAGE_SIZE)?;
                 subjects.extend(open);
-                next.map(Pass::Open)
+                next.map(FullScan::Open)
             }
         };
-        if rules.iter().any(|rule| rule.condition.ages())
-            && clock::steady().duration_since(self.aged.1) >= LOOK
+        if rules.iter().any(|rule| rule.condition.depends_on_time())
+            && clock::monotonic().duration_since(self.age_scan.1) >= POLL_INTERVAL
         {
-            let next = self.devices(&tables, &self.aged.0, &mut subjects)?;
-            self.aged = (next.unwrap_or_default(), clock::steady());
+            let next = self.next_device_page(&tables, &self.age_scan.0, &mut subjects)?;
+            self.age_scan = (next.unwrap_or_default(), clock::monotonic());
         }
         let mut changes = Vec::new();
-        for subject in whole(subjects) {
-            for verdict in judge.subject(&subject)? {
-                changes.extend(self.watch.settle(verdict, now));
+        for subject in parent_subjects(subjects) {
+            for verdict in judge.evaluate(&subject)? {
+                changes.extend(self.watch.handle_result(verdict, now));
             }
         }
-        self.watch.forget_ripe(now);
+        self.watch.drop_due(now);
         for change in &mut changes {
             change.targets = self.targets.of_rule(&change.rule).to_vec();
         }
         Ok(changes)
     }
 
-    fn looks_at(&self, scope: Scope) -> bool {
+    fn has_rules_for(&self, scope: RuleScope) -> bool {
         self.rules.iter().flat_map(|rules| rules.iter()).any(|rule| rule.condition.scope() == scope)
     }
 
     /// The next devices, where rules look at any; answers where to go on.
-    fn devices(
+    fn next_device_page(
         &self,
-        tables: &View,
+        tables: &DbView,
         from: &[u8],
         into: &mut BTreeSet<String>,
     ) -> anyhow::Result<Option<Vec<u8>>> {
-        if !self.looks_at(Scope::Device) && !self.looks_at(Scope::Supply) {
+        if !self.has_rules_for(RuleScope::Device) && !self.has_rules_for(RuleScope::Supply) {
             return Ok(None);
         }
-        let page = tables.range(Table::Devices, from, PAGE)?;
-        let next = page.last().filter(|_| page.len() == PAGE).map(|(key, _)| after(key));
+        let page = tables.range(Table::Devices, from, SCAN_PAGE_SIZE)?;
+        let next = page.last().filter(|_| page.len() == SCAN_PAGE_SIZE).map(|(key, _)| key_after(key));
         into.extend(page.iter().map(|(key, _)| format!("device/{}", String::from_utf8_lossy(key))));
         Ok(next)
     }
 
     /// Takes the rules in force over, and looks at everything by them.
-    fn follow_settings(&mut self, index: u64) {
+    fn reload_rules(&mut self, index: u64) {
         let settings = self.cluster.settings();
-        if settings.as_ref().is_err_and(SettingsError::passes) {
+        if settings.as_ref().is_err_and(SettingsError::is_transient) {
             return;
         }
         self.settings_index = index;
         let before = self.rules.take().unwrap_or_default();
         (self.rules, self.targets) = match settings.map(Option::unwrap_or_default) {
-            Ok(settings) => (Some(settings.alerts.clone()), Targets::of(&settings)),
+            Ok(settings) => (Some(settings.alerts.clone()), AlertTargets::from_settings(&settings)),
             Err(error) => {
                 tracing::error!(%error, "the settings cannot be read: no alert is raised or cleared");
-                (None, Targets::default())
+                (None, AlertTargets::default())
             }
         };
-        self.watch.follow(&before, self.rules.as_deref().unwrap_or_default());
-        self.start_over();
+        self.watch.handle_rules_changed(&before, self.rules.as_deref().unwrap_or_default());
+        self.restart_scan();
     }
 
     /// True when all of it was committed; what was not is judged again.
     async fn propose(&mut self, changes: &[AlertChange]) -> bool {
-        for some in changes.chunks(CHANGES) {
+        for some in changes.chunks(MAX_CHANGES_PER_COMMAND) {
             let alert =
                 Alert { claim: self.claim.0, settings_index: self.settings_index, changes: some.to_vec() };
-            match self.cluster.propose_here(Kind::Alert(alert), PATIENCE).await {
+            match self.cluster.propose_as_leader(Kind::Alert(alert), COMMIT_TIMEOUT).await {
                 Ok(outcome) => match outcome.result {
-                    Some(Answer::Changes(why)) if !std::mem::replace(&mut self.full, true) => {
+                    Some(Answer::Changes(why)) if !std::mem::replace(&mut self.warned_of_limit, true) => {
                         tracing::warn!(%why, "alerts are left out: narrow the conditions of [[alert]]");
                     }
                     _ => {}
@@ -274,7 +274,7 @@ impl Looker {
 }
 
 /// Each device once, whichever of its supplies were named.
-fn whole(subjects: BTreeSet<String>) -> BTreeSet<String> {
+fn parent_subjects(subjects: BTreeSet<String>) -> BTreeSet<String> {
     let device = |name: String| match name.split_once("/supply/") {
         Some((device, _)) if device.starts_with("device/") => device.to_owned(),
         _ => name,

@@ -14,149 +14,149 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use quire_coordinator::alert::notification_id;
 use quire_coordinator::schedule::backoff::Backoff;
-use quire_coordinator::settings::{Mail, Notify, Secret, Settings};
-use quire_coordinator::store::tables::{ReadExt as _, Table};
+use quire_coordinator::settings::{MailSettings, NotifyTarget, Secret, Settings};
+use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{AlertDelivery, AlertRow, AlertTold, AlertsTold};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
-use super::PATIENCE;
-use super::mail::{self, Letter};
-use super::webhook::{Failed, Webhooks};
+use super::COMMIT_TIMEOUT;
+use super::mail::{self, OutgoingMail};
+use super::webhook::{WebhookClient, WebhookError};
 use crate::clock;
-use crate::cluster::{Cluster, Seen, Targets};
+use crate::cluster::{AlertTargets, ChangeSet, Cluster};
 
 /// Notifications to one target before what it took is committed: what a crash may repeat.
-const BATCH: usize = 10;
+const WEBHOOK_BATCH: usize = 10;
 /// Alerts in one mail; more go into the next.
-const LINES: usize = 100;
+const MAX_ALERTS_PER_MAIL: usize = 100;
 /// Webhooks that are told at the same time, and mailboxes.
-const TOGETHER: usize = 8;
+const MAX_CONCURRENT_TARGETS: usize = 8;
 /// How often it looks: while a target is silent, thousands of alerts may wait for it, and each look reads them all.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After a failure, first and at the longest.
-const RETRY_MS: (u64, u64) = (1_000, 600_000);
+const RETRY_BACKOFF_MS: (u64, u64) = (1_000, 600_000);
 /// A mailbox gets one mail a minute at the most.
 const MAIL_PAUSE_MS: u64 = 60_000;
 /// What a target did not take for so long is given up.
 const GIVE_UP_MS: u64 = 24 * 3_600_000;
 
 /// After what could not be committed, which would be told again at once; by then another node leads, mostly.
-const UNCOMMITTED_MS: u64 = 2_000;
+const UNCOMMITTED_RETRY_MS: u64 = 2_000;
 
 /// Refusals remembered, some 100 octets each; at the bound all are forgotten, and tried in their order again.
-const REFUSED: usize = 1_000;
+const MAX_REMEMBERED_REFUSALS: usize = 1_000;
 
 /// How a target is doing.
-struct Standing {
+struct TargetRetryState {
     backoff: Backoff,
     /// Not before.
     next: Millis,
 }
 
 /// What telling needs under one claim.
-pub(super) struct Teller {
+pub(super) struct Notifier {
     cluster: Cluster,
     claim: Epoch,
     settings: Option<Arc<Settings>>,
-    targets: Targets,
-    hooks: Arc<Result<Webhooks, String>>,
+    targets: AlertTargets,
+    hooks: Arc<Result<WebhookClient, String>>,
     /// [`TOGETHER`] for webhooks, and the same for mailboxes.
-    places: [Arc<Semaphore>; 2],
+    permits: [Arc<Semaphore>; 2],
     /// Targets that are being told.
     busy: BTreeSet<String>,
-    standing: BTreeMap<String, Standing>,
+    retry_state: BTreeMap<String, TargetRetryState>,
     /// Target and id of notifications that were refused.
     refused: BTreeSet<(String, String)>,
     /// Keys of alerts of which somebody may be owed something.
-    open_debts: BTreeSet<Vec<u8>>,
+    pending_alerts: BTreeSet<Vec<u8>>,
 }
 
 /// What one target is owed, oldest first.
-type Debts = BTreeMap<String, Vec<AlertRow>>;
+type PendingNotifications = BTreeMap<String, Vec<AlertRow>>;
 
-impl Teller {
+impl Notifier {
     pub(super) fn new(cluster: Cluster, claim: Epoch) -> Self {
-        Teller {
+        Notifier {
             cluster,
             claim,
             settings: None,
-            targets: Targets::default(),
-            hooks: Arc::new(Webhooks::new()),
-            places: [TOGETHER; 2].map(|most| Arc::new(Semaphore::new(most))),
+            targets: AlertTargets::default(),
+            hooks: Arc::new(WebhookClient::new()),
+            permits: [MAX_CONCURRENT_TARGETS; 2].map(|most| Arc::new(Semaphore::new(most))),
             busy: BTreeSet::new(),
-            standing: BTreeMap::new(),
+            retry_state: BTreeMap::new(),
             refused: BTreeSet::new(),
-            open_debts: BTreeSet::new(),
+            pending_alerts: BTreeSet::new(),
         }
     }
 
     pub(super) async fn run(mut self) -> anyhow::Result<()> {
         let mut changes = self.cluster.changes();
-        let mut tick = tokio::time::interval(LOOK);
+        let mut tick = tokio::time::interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut telling = FuturesUnordered::new();
         loop {
-            for (name, rows) in self.look(&changes.take())? {
-                telling.extend(self.tell(name, rows));
+            for (name, rows) in self.collect_due(&changes.take())? {
+                telling.extend(self.deliver(name, rows));
             }
             tokio::select! {
-                Some((name, told)) = telling.next() => self.hear(name, &told).await,
+                Some((name, told)) = telling.next() => self.finish_delivery(name, &told).await,
                 _ = tick.tick() => {}
             }
         }
     }
 
     /// Whom to tell what now.
-    fn look(&mut self, seen: &Seen) -> anyhow::Result<Debts> {
-        let all = self.follow_settings() || seen.everything;
+    fn collect_due(&mut self, seen: &ChangeSet) -> anyhow::Result<PendingNotifications> {
+        let all = self.reload_settings() || seen.everything;
         let tables = self.cluster.view();
         if all {
-            self.open_debts.clear();
+            self.pending_alerts.clear();
             tables.each::<AlertRow>(Table::Alerts, &[], |key, row| {
-                if self.owed(&row).next().is_some() {
-                    self.open_debts.insert(key.to_vec());
+                if self.pending_targets(&row).next().is_some() {
+                    self.pending_alerts.insert(key.to_vec());
                 }
                 true
             })?;
         }
         let touched = seen.rows.iter().filter(|(table, _)| *table == Table::Alerts);
-        self.open_debts.extend(touched.map(|(_, key)| key.to_vec()));
-        let (now, mut due) = (clock::now(), Debts::new());
+        self.pending_alerts.extend(touched.map(|(_, key)| key.to_vec()));
+        let (now, mut due) = (clock::now(), PendingNotifications::new());
         let mut settled = BTreeSet::new();
-        for key in &self.open_debts {
+        for key in &self.pending_alerts {
             let row: Option<AlertRow> = tables.row(Table::Alerts, key)?;
-            let debts: Vec<(&str, Millis)> = row.iter().flat_map(|row| self.owed(row)).collect();
+            let debts: Vec<(&str, Millis)> = row.iter().flat_map(|row| self.pending_targets(row)).collect();
             if debts.is_empty() {
                 settled.insert(key.clone());
             }
             for (target, from) in debts {
-                let waits = self.standing.get(target).is_some_and(|standing| standing.next > now);
+                let waits = self.retry_state.get(target).is_some_and(|standing| standing.next > now);
                 if from > now || waits || self.busy.contains(target) {
                     continue;
                 }
                 due.entry(target.to_owned()).or_default().extend(row.clone());
             }
         }
-        self.open_debts.retain(|key| !settled.contains(key));
+        self.pending_alerts.retain(|key| !settled.contains(key));
         for (target, rows) in &mut due {
             let refused = |row: &AlertRow| self.refused.contains(&(target.clone(), notification_id(row)));
             rows.sort_by_key(|row| (refused(row), row.serial));
             // As many as one round can tell; the others have theirs.
-            rows.truncate(LINES);
+            rows.truncate(MAX_ALERTS_PER_MAIL);
         }
         Ok(due)
     }
 
     /// Who has still to be told how an alert is now, and can be, and from when on.
-    fn owed<'a>(&'a self, row: &'a AlertRow) -> impl Iterator<Item = (&'a str, Millis)> {
-        self.targets.owed(row).filter(move |(name, _)| self.targets.obstacle(name).is_none())
+    fn pending_targets<'a>(&'a self, row: &'a AlertRow) -> impl Iterator<Item = (&'a str, Millis)> {
+        self.targets.pending(row).filter(move |(name, _)| self.targets.undeliverable_reason(name).is_none())
     }
 
     /// True where other settings are in force now.
-    fn follow_settings(&mut self) -> bool {
+    fn reload_settings(&mut self) -> bool {
         // What cannot be read was said by those who judge.
         let Ok(now) = self.cluster.settings() else { return false };
         let same = match (&self.settings, &now) {
@@ -167,53 +167,56 @@ impl Teller {
         if same {
             return false;
         }
-        self.targets = now.as_deref().map(Targets::of).unwrap_or_default();
+        self.targets = now.as_deref().map(AlertTargets::from_settings).unwrap_or_default();
         // Who failed is tried at once: that may be what was corrected.
-        self.standing
+        self.retry_state
             .retain(|name, standing| self.targets.get(name).is_some() && standing.backoff.failures() == 0);
         self.settings = now;
         true
     }
 
     /// Tells a target what it is owed, in its own order, once there is a place; `None` where the settings name it no longer.
-    fn tell(
+    fn deliver(
         &mut self,
         name: String,
         rows: Vec<AlertRow>,
-    ) -> Option<impl Future<Output = (String, Told)> + use<>> {
+    ) -> Option<impl Future<Output = (String, DeliveryResult)> + use<>> {
         let notify = self.targets.get(&name)?.clone();
         let mail = self.settings.as_ref().and_then(|settings| settings.mail.clone());
-        let is_mail = matches!(notify, Notify::Mail(_));
-        let (hooks, places) = (Arc::clone(&self.hooks), Arc::clone(&self.places[usize::from(is_mail)]));
+        let is_mail = matches!(notify, NotifyTarget::Mail(_));
+        let (hooks, places) = (Arc::clone(&self.hooks), Arc::clone(&self.permits[usize::from(is_mail)]));
         let cluster = self.cluster.me().cluster_name.clone();
         self.busy.insert(name.clone());
         Some(async move {
             // Nobody closes it.
             let _place = places.acquire().await;
             let told = match &notify {
-                Notify::Webhook { url, .. } => post(&hooks, &cluster, url, rows).await,
-                Notify::Mail(to) => write(mail.as_ref(), &cluster, to, rows).await,
-                Notify::Upstream => Told::default(),
+                NotifyTarget::Webhook { url, .. } => post_to_webhook(&hooks, &cluster, url, rows).await,
+                NotifyTarget::Mail(to) => send_mail(mail.as_ref(), &cluster, to, rows).await,
+                NotifyTarget::Upstream => DeliveryResult::default(),
             };
             (name, told)
         })
     }
 
     /// Commits what a target took, as soon as it did.
-    async fn hear(&mut self, name: String, told: &Told) {
+    async fn finish_delivery(&mut self, name: String, told: &DeliveryResult) {
         let committed = commit(&self.cluster, self.claim, &name, told).await;
         self.busy.remove(&name);
-        self.note(name, told, committed);
+        self.update_retry_state(name, told, committed);
     }
 
-    fn note(&mut self, name: String, told: &Told, committed: bool) {
+    fn update_retry_state(&mut self, name: String, told: &DeliveryResult, committed: bool) {
         let (now, mail) = (clock::now().0, name.starts_with("mailto:"));
-        let fresh = || Standing { backoff: Backoff::new(RETRY_MS.0, RETRY_MS.1), next: Millis::default() };
-        let standing = self.standing.entry(name.clone()).or_insert_with(fresh);
-        if !told.taken.is_empty() {
+        let fresh = || TargetRetryState {
+            backoff: Backoff::new(RETRY_BACKOFF_MS.0, RETRY_BACKOFF_MS.1),
+            next: Millis::default(),
+        };
+        let standing = self.retry_state.entry(name.clone()).or_insert_with(fresh);
+        if !told.accepted.is_empty() {
             standing.backoff.reset();
         }
-        if self.refused.len() + told.failed.len() > REFUSED {
+        if self.refused.len() + told.failed.len() > MAX_REMEMBERED_REFUSALS {
             self.refused.clear();
         }
         self.refused.extend(told.failed.iter().map(|(row, _)| (name.clone(), notification_id(row))));
@@ -227,30 +230,35 @@ impl Teller {
             None => standing.next = Millis(if mail { now + MAIL_PAUSE_MS } else { 0 }),
         }
         if !committed {
-            standing.next = standing.next.max(Millis(now + UNCOMMITTED_MS));
+            standing.next = standing.next.max(Millis(now + UNCOMMITTED_RETRY_MS));
         }
     }
 }
 
 /// What became of a batch to one target.
 #[derive(Default)]
-struct Told {
-    taken: Vec<AlertRow>,
+struct DeliveryResult {
+    accepted: Vec<AlertRow>,
     /// Those that were not, and why.
     failed: Vec<(AlertRow, String)>,
 }
 
-async fn post(hooks: &Result<Webhooks, String>, cluster: &str, url: &Secret, rows: Vec<AlertRow>) -> Told {
-    let mut told = Told::default();
-    for row in rows.into_iter().take(BATCH) {
+async fn post_to_webhook(
+    hooks: &Result<WebhookClient, String>,
+    cluster: &str,
+    url: &Secret,
+    rows: Vec<AlertRow>,
+) -> DeliveryResult {
+    let mut told = DeliveryResult::default();
+    for row in rows.into_iter().take(WEBHOOK_BATCH) {
         let posted = match hooks {
-            Ok(hooks) => hooks.post(url, &notification_id(&row), &body(cluster, &row)).await,
-            Err(why) => Err(Failed::Silent(why.clone())),
+            Ok(hooks) => hooks.post(url, &notification_id(&row), &webhook_body(cluster, &row)).await,
+            Err(why) => Err(WebhookError::Unreachable(why.clone())),
         };
         match posted {
-            Ok(()) => told.taken.push(row),
-            Err(Failed::Refused(why)) => told.failed.push((row, why)),
-            Err(Failed::Silent(why)) => {
+            Ok(()) => told.accepted.push(row),
+            Err(WebhookError::Refused(why)) => told.failed.push((row, why)),
+            Err(WebhookError::Unreachable(why)) => {
                 told.failed.push((row, why));
                 break;
             }
@@ -259,25 +267,32 @@ async fn post(hooks: &Result<Webhooks, String>, cluster: &str, url: &Secret, row
     told
 }
 
-async fn write(mail: Option<&Mail>, cluster: &str, to: &str, mut rows: Vec<AlertRow>) -> Told {
-    rows.truncate(LINES);
-    let (Some(mail), Some(first)) = (mail, rows.first()) else { return Told::default() };
+async fn send_mail(
+    mail: Option<&MailSettings>,
+    cluster: &str,
+    to: &str,
+    mut rows: Vec<AlertRow>,
+) -> DeliveryResult {
+    rows.truncate(MAX_ALERTS_PER_MAIL);
+    let (Some(mail), Some(first)) = (mail, rows.first()) else { return DeliveryResult::default() };
     let subject = match rows.len() {
         1 => format!("[Quire {cluster}] {}: {}", state(first), first.rule),
         more => format!("[Quire {cluster}] {more} alerts"),
     };
-    let text: Vec<String> = rows.iter().map(paragraph).collect();
-    let letter = Letter { to: to.to_owned(), id: letter_id(to, &rows), subject, text: text.join("\n") };
+    let text: Vec<String> = rows.iter().map(mail_paragraph).collect();
+    let letter =
+        OutgoingMail { to: to.to_owned(), id: mail_message_id(to, &rows), subject, text: text.join("\n") };
     match mail::send(mail, letter).await {
-        Ok(()) => Told { taken: rows, failed: Vec::new() },
-        Err(why) => {
-            Told { taken: Vec::new(), failed: rows.into_iter().map(|row| (row, why.clone())).collect() }
-        }
+        Ok(()) => DeliveryResult { accepted: rows, failed: Vec::new() },
+        Err(why) => DeliveryResult {
+            accepted: Vec::new(),
+            failed: rows.into_iter().map(|row| (row, why.clone())).collect(),
+        },
     }
 }
 
 /// The same whenever the same is said again to the same mailbox, and of no other mail: receivers drop what they know.
-fn letter_id(to: &str, rows: &[AlertRow]) -> String {
+fn mail_message_id(to: &str, rows: &[AlertRow]) -> String {
     let said: Vec<String> = rows.iter().map(notification_id).collect();
     let digest = crate::tls::pin(format!("{to}\n{}", said.join("\n")).as_bytes());
     data_encoding::HEXLOWER.encode(&digest[..16])
@@ -288,7 +303,7 @@ fn state(row: &AlertRow) -> &'static str {
 }
 
 /// What a webhook gets. Holds what the listing of alerts holds, and nothing of other targets.
-fn body(cluster: &str, row: &AlertRow) -> Value {
+fn webhook_body(cluster: &str, row: &AlertRow) -> Value {
     let mut body = json!({
         "id": notification_id(row),
         "alert": row.id,
@@ -311,7 +326,7 @@ fn body(cluster: &str, row: &AlertRow) -> Value {
 }
 
 /// What a mail says of an alert.
-fn paragraph(row: &AlertRow) -> String {
+fn mail_paragraph(row: &AlertRow) -> String {
     let mut text = format!(
         "{}: {}\n  {}\n  raised {}\n",
         state(row),
@@ -327,7 +342,7 @@ fn paragraph(row: &AlertRow) -> String {
 }
 
 /// Why a target was told nothing yet, for people on all nodes; `None` where they know. It is still owed, as before.
-fn hindered(row: &AlertRow, target: &str, why: &str) -> Option<AlertTold> {
+fn failure_update(row: &AlertRow, target: &str, why: &str) -> Option<AlertTold> {
     let known = row.deliveries.iter().find(|delivery| delivery.target == target).cloned();
     // The rule may not have named it when the alert was raised.
     let known =
@@ -349,7 +364,7 @@ fn failing_since(row: &AlertRow, target: &str, now: u64) -> u64 {
 }
 
 /// True when nothing of it is left to commit.
-async fn commit(cluster: &Cluster, claim: Epoch, target: &str, told: &Told) -> bool {
+async fn commit(cluster: &Cluster, claim: Epoch, target: &str, told: &DeliveryResult) -> bool {
     let now = clock::now().0;
     let kind = if target.starts_with("mailto:") { "mail" } else { "webhook" };
     let one = |row: &AlertRow, failed: &str| {
@@ -366,8 +381,8 @@ async fn commit(cluster: &Cluster, claim: Epoch, target: &str, told: &Told) -> b
         metrics::counter!("quire_alert_notifications_total", "target" => kind, "outcome" => outcome)
             .increment(n as u64);
     };
-    count("told", told.taken.len());
-    let mut all: Vec<AlertTold> = told.taken.iter().map(|row| one(row, "")).collect();
+    count("told", told.accepted.len());
+    let mut all: Vec<AlertTold> = told.accepted.iter().map(|row| one(row, "")).collect();
     for (row, why) in &told.failed {
         count("failed", 1);
         if now.saturating_sub(failing_since(row, target, now)) > GIVE_UP_MS {
@@ -375,14 +390,14 @@ async fn commit(cluster: &Cluster, claim: Epoch, target: &str, told: &Told) -> b
             count("given_up", 1);
             all.push(one(row, why));
         } else {
-            all.extend(hindered(row, target, why));
+            all.extend(failure_update(row, target, why));
         }
     }
     if all.is_empty() {
         return true;
     }
     let command = Kind::AlertsTold(AlertsTold { claim: claim.0, told: all });
-    let committed = cluster.propose_here(command, PATIENCE).await;
+    let committed = cluster.propose_as_leader(command, COMMIT_TIMEOUT).await;
     if let Err(error) = &committed {
         // Told again, under the same id.
         tracing::debug!(%error, "what was told is not committed");
@@ -392,7 +407,7 @@ async fn commit(cluster: &Cluster, claim: Epoch, target: &str, told: &Told) -> b
 
 #[cfg(test)]
 mod tests {
-    use quire_coordinator::alert::owed;
+    use quire_coordinator::alert::notification_due_at;
 
     use super::*;
 
@@ -401,15 +416,15 @@ mod tests {
         let new = AlertDelivery { target: "mailto:it@x".into(), ..AlertDelivery::default() };
         let deliveries = vec![new];
         let mut row = AlertRow { serial: 7, changed_at_ms: 5, open: true, deliveries, ..AlertRow::default() };
-        let said = hindered(&row, "mailto:it@x", "refused").and_then(|told| told.delivery).unwrap();
+        let said = failure_update(&row, "mailto:it@x", "refused").and_then(|told| told.delivery).unwrap();
         assert_eq!((said.serial, said.failed.as_str()), (0, "refused"));
         row.deliveries = vec![said];
-        assert_eq!(owed(&row, "mailto:it@x"), Some(Millis(5)));
-        assert_eq!(hindered(&row, "mailto:it@x", "refused"), None);
-        assert!(hindered(&row, "mailto:it@x", "no answer").is_some());
+        assert_eq!(notification_due_at(&row, "mailto:it@x"), Some(Millis(5)));
+        assert_eq!(failure_update(&row, "mailto:it@x", "refused"), None);
+        assert!(failure_update(&row, "mailto:it@x", "no answer").is_some());
         row.deliveries[0].serial = 3;
-        assert_eq!(hindered(&row, "mailto:it@x", "no answer"), None, "when it was told last counts");
-        let later = hindered(&row, "mailto:new@x", "refused").and_then(|told| told.delivery).unwrap();
+        assert_eq!(failure_update(&row, "mailto:it@x", "no answer"), None, "when it was told last counts");
+        let later = failure_update(&row, "mailto:new@x", "refused").and_then(|told| told.delivery).unwrap();
         assert_eq!((later.target.as_str(), later.serial), ("mailto:new@x", 0));
     }
 
@@ -433,17 +448,21 @@ mod tests {
         drop(rustls::crypto::ring::default_provider().install_default());
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = crate::cluster::tests::init(&dir, "n1").await;
-        let mut teller = Teller::new(cluster.clone(), Epoch(1));
+        let mut teller = Notifier::new(cluster.clone(), Epoch(1));
         for port in [25, 2525] {
             let text = format!(
                 "[[alert]]\nname = \"a\"\nwhen = '!node.alive'\nnotify = [\"mailto:it@example.org\"]\n\
                  [mail]\nrelay = \"smtp://127.0.0.1:{port}\"\nfrom = \"quire@example.org\"\n"
             );
             cluster.put_settings(&text, "test", "", Duration::from_secs(20)).await.unwrap();
-            assert!(teller.follow_settings() && teller.standing.is_empty(), "{port}");
+            assert!(teller.reload_settings() && teller.retry_state.is_empty(), "{port}");
             let failed = vec![(AlertRow::default(), "refused".to_owned())];
-            teller.note("mailto:it@example.org".to_owned(), &Told { taken: Vec::new(), failed }, true);
-            assert_eq!(teller.standing.len(), 1);
+            teller.update_retry_state(
+                "mailto:it@example.org".to_owned(),
+                &DeliveryResult { accepted: Vec::new(), failed },
+                true,
+            );
+            assert_eq!(teller.retry_state.len(), 1);
         }
         cluster.shutdown().await;
     }
@@ -451,7 +470,8 @@ mod tests {
     #[test]
     fn a_mail_has_the_id_of_what_it_says_and_to_whom() {
         let row = |id: &str| AlertRow { id: id.to_owned(), serial: 5, ..AlertRow::default() };
-        let id = |to: &str, ids: &[&str]| letter_id(to, &ids.iter().map(|id| row(id)).collect::<Vec<_>>());
+        let id =
+            |to: &str, ids: &[&str]| mail_message_id(to, &ids.iter().map(|id| row(id)).collect::<Vec<_>>());
         assert_eq!(id("it@x", &["a"]), id("it@x", &["a"]));
         assert_ne!(id("it@x", &["a"]), id("it@x", &["a", "b"]));
         assert_ne!(id("it@x", &["a"]), id("oncall@x", &["a"]));

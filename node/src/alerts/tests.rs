@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::post;
-use quire_coordinator::store::tables::ReadExt as _;
+use quire_coordinator::store::tables::TableReadExt as _;
 use quire_proto::store::{AlertRow, Claim};
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use tokio::net::TcpListener;
@@ -16,11 +16,11 @@ use super::*;
 use crate::cluster::tests::init;
 
 /// Idempotency keys, as they came.
-type Keys = Arc<Mutex<Vec<String>>>;
+type IdempotencyKeys = Arc<Mutex<Vec<String>>>;
 
 /// A webhook that refuses the first `refusals` requests.
-async fn hook(refusals: usize) -> (SocketAddr, Keys) {
-    let keys = Keys::default();
+async fn hook(refusals: usize) -> (SocketAddr, IdempotencyKeys) {
+    let keys = IdempotencyKeys::default();
     let keep = Arc::clone(&keys);
     let take = move |headers: HeaderMap| async move {
         let mut keys = keep.lock().unwrap();
@@ -51,7 +51,7 @@ async fn claim(cluster: &Cluster) -> Epoch {
 }
 
 /// Waits until the one alert of a rule is in this state, and its webhook was told so.
-async fn told(cluster: &Cluster, rule: &str, open: bool) -> AlertRow {
+async fn wait_delivered(cluster: &Cluster, rule: &str, open: bool) -> AlertRow {
     let look = async {
         loop {
             let mut rows: Vec<AlertRow> = cluster.view().all(Table::Alerts, &[]).unwrap();
@@ -77,10 +77,10 @@ async fn what_is_refused_is_said_again_under_one_id_and_what_is_taken_is_not() {
     apply(&cluster, at, "link", "cluster.upstream == \"disabled\"").await;
     let (held, claims) = watch::channel(Some(claim(&cluster).await));
     let stop = CancellationToken::new();
-    let alerter = tokio::spawn(judge(cluster.clone(), claims.clone(), stop.clone()));
-    let notifier = tokio::spawn(notify(cluster.clone(), claims, stop.clone()));
+    let alerter = tokio::spawn(run_evaluator(cluster.clone(), claims.clone(), stop.clone()));
+    let notifier = tokio::spawn(run_notifier(cluster.clone(), claims, stop.clone()));
 
-    let raised = told(&cluster, "link", true).await;
+    let raised = wait_delivered(&cluster, "link", true).await;
     assert_eq!(
         *keys.lock().unwrap(),
         [format!("{}-{}", raised.id, raised.serial), format!("{}-{}", raised.id, raised.serial)]
@@ -89,15 +89,15 @@ async fn what_is_refused_is_said_again_under_one_id_and_what_is_taken_is_not() {
     // Another leader has nothing to add, until the rule stops holding.
     held.send_replace(Some(claim(&cluster).await));
     apply(&cluster, at, "link", "cluster.upstream == \"connected\"").await;
-    let cleared = told(&cluster, "link", false).await;
+    let cleared = wait_delivered(&cluster, "link", false).await;
     assert_eq!(cleared.id, raised.id);
     let keys = keys.lock().unwrap().clone();
     assert_eq!(keys[2..], [format!("{}-{}", cleared.id, cleared.serial)]);
     // Under another name it is another rule: who heard of the alert hears of its end all the same.
     apply(&cluster, at, "before", "cluster.upstream == \"disabled\"").await;
-    let raised = told(&cluster, "before", true).await;
+    let raised = wait_delivered(&cluster, "before", true).await;
     apply(&cluster, at, "after", "cluster.upstream == \"disabled\"").await;
-    assert_eq!(told(&cluster, "before", false).await.id, raised.id);
+    assert_eq!(wait_delivered(&cluster, "before", false).await.id, raised.id);
     stop.cancel();
     alerter.await.unwrap().unwrap();
     notifier.await.unwrap().unwrap();
@@ -125,12 +125,12 @@ async fn a_relay_that_says_nothing_holds_up_no_webhook() {
     put([mailed.as_str(), &mail].concat()).await.unwrap();
     let (_held, claims) = watch::channel(Some(claim(&cluster).await));
     let stop = CancellationToken::new();
-    let alerter = tokio::spawn(judge(cluster.clone(), claims.clone(), stop.clone()));
-    let notifier = tokio::spawn(notify(cluster.clone(), claims, stop.clone()));
+    let alerter = tokio::spawn(run_evaluator(cluster.clone(), claims.clone(), stop.clone()));
+    let notifier = tokio::spawn(run_notifier(cluster.clone(), claims, stop.clone()));
 
     let _connection = relay.accept().await.unwrap();
     put([mailed, rule("hooked", &format!("webhook:http://{hook}/secret")), mail].concat()).await.unwrap();
-    told(&cluster, "hooked", true).await;
+    wait_delivered(&cluster, "hooked", true).await;
     stop.cancel();
     alerter.await.unwrap().unwrap();
     notifier.await.unwrap().unwrap();
@@ -138,7 +138,7 @@ async fn a_relay_that_says_nothing_holds_up_no_webhook() {
 }
 
 /// A server with a certificate that nobody vouches for; answers whether anybody finished a handshake with it.
-pub(super) async fn impostor() -> (SocketAddr, tokio::task::JoinHandle<bool>) {
+pub(super) async fn untrusted_tls_server() -> (SocketAddr, tokio::task::JoinHandle<bool>) {
     drop(rustls::crypto::ring::default_provider().install_default());
     let certified = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
     let key = PrivatePkcs8KeyDer::from(certified.signing_key.serialize_der());

@@ -10,58 +10,62 @@ use serde_json::Value;
 use crate::telemetry::root_cause;
 
 /// How long a receiver may take to connect and to answer.
-const CONNECTING: Duration = Duration::from_secs(5);
-const ANSWERING: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The clients of webhooks: to this machine without, to others through the proxy that the environment names.
-pub(super) struct Webhooks {
-    here: Client,
-    elsewhere: Client,
+pub(super) struct WebhookClient {
+    direct: Client,
+    proxied: Client,
 }
 
-impl Webhooks {
+impl WebhookClient {
     /// # Errors
     /// When this machine has no certificates to check others by.
-    pub(super) fn new() -> Result<Webhooks, String> {
+    pub(super) fn new() -> Result<WebhookClient, String> {
         let client = || {
             Client::builder()
                 .redirect(Policy::none())
-                .connect_timeout(CONNECTING)
-                .timeout(ANSWERING)
+                .connect_timeout(CONNECT_TIMEOUT)
+                .timeout(REQUEST_TIMEOUT)
                 .user_agent(concat!("quire/", env!("CARGO_PKG_VERSION")))
         };
         let build = |client: reqwest::ClientBuilder| client.build().map_err(|error| root_cause(&error));
-        Ok(Webhooks { here: build(client().no_proxy())?, elsewhere: build(client())? })
+        Ok(WebhookClient { direct: build(client().no_proxy())?, proxied: build(client())? })
     }
 
     /// Posts, and answers once the receiver has said yes. `id` is the same whenever the same is said again.
     ///
     /// # Errors
     /// Says why in words without the address.
-    pub(super) async fn post(&self, url: &Secret, id: &str, body: &Value) -> Result<(), Failed> {
-        let url: Url =
-            url.expose().parse().map_err(|_| Failed::Silent("the address is no URL".to_owned()))?;
-        let client = if url.scheme() == "http" { &self.here } else { &self.elsewhere };
+    pub(super) async fn post(&self, url: &Secret, id: &str, body: &Value) -> Result<(), WebhookError> {
+        let url: Url = url
+            .expose()
+            .parse()
+            .map_err(|_| WebhookError::Unreachable("the address is no URL".to_owned()))?;
+        let client = if url.scheme() == "http" { &self.direct } else { &self.proxied };
         let request = client.post(url).header("idempotency-key", id).json(body);
-        let answer =
-            request.send().await.map_err(|error| Failed::Silent(root_cause(&error.without_url())))?;
+        let answer = request
+            .send()
+            .await
+            .map_err(|error| WebhookError::Unreachable(root_cause(&error.without_url())))?;
         match answer.status() {
             status if status.is_success() => Ok(()),
             status if status.is_redirection() => {
-                Err(Failed::Refused(format!("{status}: redirects are not followed")))
+                Err(WebhookError::Refused(format!("{status}: redirects are not followed")))
             }
-            status => Err(Failed::Refused(status.to_string())),
+            status => Err(WebhookError::Refused(status.to_string())),
         }
     }
 }
 
 /// Why a receiver did not take a notification, in words without its address.
 #[derive(Clone, Debug)]
-pub(super) enum Failed {
+pub(super) enum WebhookError {
     /// It said no to this one; it may take others.
     Refused(String),
     /// Nobody answers: others need not be tried now.
-    Silent(String),
+    Unreachable(String),
 }
 
 #[cfg(test)]
@@ -91,28 +95,28 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at = listener.local_addr().unwrap();
         let server = tokio::spawn(async move { axum::serve(listener, router).await });
-        let hooks = Webhooks::new().unwrap();
+        let hooks = WebhookClient::new().unwrap();
         let url = |path: &str| Secret::new(format!("http://{at}{path}"));
         hooks.post(&url("/secret"), "a-7", &json!({"name": "low toner"})).await.unwrap();
         let heard = heard.lock().unwrap().clone();
         assert_eq!(heard, [("a-7".to_owned(), "{\"name\":\"low toner\"}".to_owned())]);
         for (path, wanted) in [("/moved", "302 Found: redirects"), ("/full", "503"), ("/gone", "404")] {
             let why = hooks.post(&url(path), "a-7", &json!({})).await.unwrap_err();
-            assert!(matches!(&why, Failed::Refused(why) if why.starts_with(wanted)), "{why:?}");
+            assert!(matches!(&why, WebhookError::Refused(why) if why.starts_with(wanted)), "{why:?}");
         }
         server.abort();
         let _ = server.await;
         let why = hooks.post(&url("/secret"), "a-7", &json!({})).await.unwrap_err();
-        let Failed::Silent(why) = why else { panic!("{why:?}") };
+        let WebhookError::Unreachable(why) = why else { panic!("{why:?}") };
         assert!(!why.contains("secret") && !why.contains("http"), "{why}");
     }
 
     #[tokio::test]
     async fn nobody_is_told_who_cannot_prove_who_it_is() {
-        let (at, heard) = crate::alerts::tests::impostor().await;
+        let (at, heard) = crate::alerts::tests::untrusted_tls_server().await;
         let url = Secret::new(format!("https://{at}/secret"));
-        let why = Webhooks::new().unwrap().post(&url, "a-7", &json!({})).await.unwrap_err();
-        let (Failed::Refused(why) | Failed::Silent(why)) = why;
+        let why = WebhookClient::new().unwrap().post(&url, "a-7", &json!({})).await.unwrap_err();
+        let (WebhookError::Refused(why) | WebhookError::Unreachable(why)) = why;
         assert!(why.to_lowercase().contains("certificate") && !why.contains("secret"), "{why}");
         assert!(!heard.await.unwrap());
     }

@@ -10,11 +10,11 @@ use clap::{Args, Parser, Subcommand};
 use ipnet::IpNet;
 use quire_proto::id::Millis;
 
-pub(crate) use discover::Discover;
+pub(crate) use discover::DiscoverArgs;
 
-use super::output::Format;
+use super::output::OutputFormat;
 use super::secret::SecretText;
-use super::time::{moment, some_time};
+use super::time::{parse_duration, parse_past_time};
 use crate::clock;
 use crate::config::NodeOptions;
 use crate::telemetry::LogFormat;
@@ -22,7 +22,7 @@ use crate::telemetry::LogFormat;
 /// Wrong usage that the parser cannot see: exit status 2.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Usage(pub(crate) String);
+pub(crate) struct UsageError(pub(crate) String);
 
 /// A signal ended the work before it was done.
 #[derive(Debug, thiserror::Error)]
@@ -43,21 +43,21 @@ pub(crate) struct Arguments {
     pub(crate) data_dir: Option<PathBuf>,
     /// How listings are printed; json is one object a line
     #[arg(long, global = true, value_enum, default_value_t)]
-    pub(crate) format: Format,
+    pub(crate) format: OutputFormat,
     /// How log lines look; what is logged is up to RUST_LOG
     #[arg(long, global = true, value_enum, default_value_t)]
     pub(crate) log_format: LogFormat,
     #[command(subcommand)]
-    pub(crate) command: Command,
+    pub(crate) command: CliCommand,
 }
 
 /// What can be done.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum CliCommand {
     /// Look for devices once, with no cluster, and print what they say
-    Discover(Box<Discover>),
+    Discover(Box<DiscoverArgs>),
     /// Run a node of a cluster
-    Node(Box<Node>),
+    Node(Box<NodeArgs>),
     /// Make tokens with which nodes join
     Token {
         #[command(subcommand)]
@@ -135,7 +135,7 @@ pub(crate) enum Command {
     /// The readings, oldest first
     Readings {
         /// Only those since then: 2026-12-18T08:00:00Z, 2026-12-18 (UTC), or 2h or 3d ago
-        #[arg(long, value_name = "TIME", value_parser = |text: &str| moment(text, clock::now()))]
+        #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_past_time(text, clock::now()))]
         since: Option<Millis>,
     },
     /// The alerts: what of the rules in [[alert]] holds now, then what did within the last week
@@ -180,7 +180,7 @@ pub(crate) enum Command {
         node: String,
     },
     /// Register the cluster at a Web Admin
-    Enroll(Enroll),
+    Enroll(EnrollArgs),
     /// Sweep a segment now, or all
     Sweep {
         /// As written in the settings, or a unit's prefix
@@ -238,12 +238,12 @@ pub(crate) enum Command {
     ///
     /// The cluster goes on under its name, with its devices, history and settings. Other nodes join it anew, and it is
     /// enrolled anew at the Web Admin, which drops what it has already.
-    Restore(Box<Restore>),
+    Restore(Box<RestoreArgs>),
 }
 
 /// `quire restore`.
 #[derive(Debug, Args)]
-pub(crate) struct Restore {
+pub(crate) struct RestoreArgs {
     /// What `quire backup` wrote
     pub(crate) file: PathBuf,
     /// The one that the backup was written with, or @FILE
@@ -269,7 +269,7 @@ pub(crate) enum TokenCommand {
     /// Print a token that admits one node
     Create {
         /// How long it is good for
-        #[arg(long, default_value = "24h", value_parser = some_time, value_name = "TIME")]
+        #[arg(long, default_value = "24h", value_parser = parse_duration, value_name = "TIME")]
         ttl: Duration,
     },
     /// Those that were made, without their secrets
@@ -413,7 +413,7 @@ pub(crate) enum ScriptCommand {
 
 /// `quire enroll`.
 #[derive(Debug, Args)]
-pub(crate) struct Enroll {
+pub(crate) struct EnrollArgs {
     /// The Web Admin
     #[arg(long, value_name = "https://HOST:PORT")]
     pub(crate) upstream: String,
@@ -430,7 +430,7 @@ pub(crate) struct Enroll {
 
 /// `quire node`.
 #[derive(Debug, Args)]
-pub(crate) struct Node {
+pub(crate) struct NodeArgs {
     /// The node's name, one of its kind in the cluster [default: the host's name]
     #[arg(long)]
     name: Option<String>,
@@ -467,15 +467,15 @@ pub(crate) struct Node {
 }
 
 /// The data directory, which most commands need.
-pub(super) fn named<D>(data_dir: Option<D>) -> Result<D, Usage> {
+pub(super) fn require_data_dir<D>(data_dir: Option<D>) -> Result<D, UsageError> {
     let missing = "--data-dir is missing: it names the node's directory, /var/lib/quire for the service; \
                    QUIRE_DATA_DIR does, too";
-    data_dir.ok_or_else(|| Usage(missing.to_owned()))
+    data_dir.ok_or_else(|| UsageError(missing.to_owned()))
 }
 
 /// The options of `quire node`, the file of `--config` below the flags.
-pub(crate) fn start(data_dir: Option<PathBuf>, node: Node) -> anyhow::Result<NodeOptions> {
-    let data_dir = named(data_dir)?;
+pub(crate) fn node_options(data_dir: Option<PathBuf>, node: NodeArgs) -> anyhow::Result<NodeOptions> {
+    let data_dir = require_data_dir(data_dir)?;
     let file = node.config.as_deref().map(crate::config::ConfigFile::read).transpose()?.unwrap_or_default();
     Ok(NodeOptions {
         data_dir,

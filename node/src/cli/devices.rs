@@ -3,9 +3,9 @@
 use quire_web::columns::DEVICES;
 use serde_json::{Map, Value, json};
 
-use super::args::{DeviceCommand, Usage};
-use super::output::{self, Column, Format, cell};
-use super::remote::{Node, items};
+use super::args::{DeviceCommand, UsageError};
+use super::output::{self, Column, OutputFormat, cell};
+use super::remote::{NodeClient, items};
 
 pub(super) const REVIEW: &[Column] =
     &[("ID", "id"), ("WHAT", "what"), ("DEVICES", "devices"), ("SINCE", "since"), ("WHY", "why")];
@@ -20,30 +20,35 @@ pub(super) const EVENTS: &[Column] = &[
 ];
 
 /// Lists the devices. To people an empty list says where to look: every new cluster has one, and every wrong community.
-pub(super) async fn list(node: &Node, all: bool, format: Format) -> anyhow::Result<()> {
+pub(super) async fn list(node: &NodeClient, all: bool, format: OutputFormat) -> anyhow::Result<()> {
     let what = if all { "devices?all=true" } else { "devices" };
     node.list(what, output::columns(DEVICES, format), format).await?;
-    if !all && format == Format::Table && node.get("api/v1/status").await?["devices"] == 0 {
-        output::say(
+    if !all && format == OutputFormat::Table && node.get("api/v1/status").await?["devices"] == 0 {
+        output::print_note(
             "no device yet: `quire status` shows how far the search is, `quire doctor` what to check",
         );
     }
     Ok(())
 }
 
-pub(super) async fn device(node: &Node, command: DeviceCommand, format: Format) -> anyhow::Result<()> {
+pub(super) async fn device(
+    node: &NodeClient,
+    command: DeviceCommand,
+    format: OutputFormat,
+) -> anyhow::Result<()> {
     match command {
         DeviceCommand::Set { device, values } => {
-            let values = values.iter().map(|value| pair(value)).collect::<anyhow::Result<Map<_, _>>>()?;
-            node.change(&format!("control/device/{}", escaped(&device)), Value::Object(values)).await
+            let values =
+                values.iter().map(|value| parse_assignment(value)).collect::<anyhow::Result<Map<_, _>>>()?;
+            node.change(&format!("control/device/{}", percent_encode(&device)), Value::Object(values)).await
         }
         DeviceCommand::Show { device } => {
-            let shown = node.get(&format!("api/v1/device/{}", escaped(&device))).await?;
-            output::object(format, &shown, &values(&shown))?;
-            if format != Format::Table {
+            let shown = node.get(&format!("api/v1/device/{}", percent_encode(&device))).await?;
+            output::object(format, &shown, &format_fields(&shown))?;
+            if format != OutputFormat::Table {
                 return Ok(());
             }
-            for (heading, key, columns) in LISTS {
+            for (heading, key, columns) in DETAIL_TABLES {
                 let rows = items(&shown[key]);
                 if !rows.is_empty() {
                     output::line(&format!("\n{heading}"))?;
@@ -56,7 +61,7 @@ pub(super) async fn device(node: &Node, command: DeviceCommand, format: Format) 
 }
 
 /// What a device has several of.
-const LISTS: [(&str, &str, &[Column]); 3] =
+const DETAIL_TABLES: [(&str, &str, &[Column]); 3] =
     [("supplies", "supplies", SUPPLIES), ("evidence", "evidence", EVIDENCE), ("events", "events", EVENTS)];
 const SUPPLIES: &[Column] = &[
     ("NAME", "name"),
@@ -79,8 +84,8 @@ const EVIDENCE: &[Column] = &[
 ];
 
 /// What a device has one of, a line each: first who and where it is, then its counters, each with its source.
-fn values(device: &Value) -> String {
-    const FIRST: [&str; 20] = [
+fn format_fields(device: &Value) -> String {
+    const LEADING_FIELDS: [&str; 20] = [
         "id",
         "address",
         "addresses",
@@ -106,25 +111,25 @@ fn values(device: &Value) -> String {
     let counters = device.get("counters").and_then(Value::as_object).into_iter().flat_map(Map::keys);
     let counters = counters.map(|name| {
         let source = device["sources"][format!("counters.{name}")].as_str().unwrap_or_default();
-        let (value, used) = (cell(&device["counters"], name), since_known(&device["meters"][name]));
+        let (value, used) = (cell(&device["counters"], name), format_meter_usage(&device["meters"][name]));
         (name.clone(), format!("{value:<10} {used:<28} {source}"))
     });
-    let lines = FIRST.into_iter().filter_map(known).chain(counters);
+    let lines = LEADING_FIELDS.into_iter().filter_map(known).chain(counters);
     lines.map(|(key, value)| format!("{key:<13}{}", value.trim_end())).collect::<Vec<_>>().join("\n")
 }
 
 /// What a counter counted since the device is known, and how often it started over.
-fn since_known(meter: &Value) -> String {
+fn format_meter_usage(meter: &Value) -> String {
     let number = |key: &str| meter[key].as_u64();
     let Some(used) = number("used") else { return String::new() };
     match number("epoch").unwrap_or(1).saturating_sub(1) + number("wraps").unwrap_or(0) {
         0 => format!("{used} since it is known"),
-        resets => format!("{used} since it is known, {}", output::count(resets, "reset")),
+        resets => format!("{used} since it is known, {}", output::pluralize(resets, "reset")),
     }
 }
 
 /// A text as one step of a path, or as a value behind it: serial numbers may hold anything.
-pub(super) fn escaped(text: &str) -> String {
+pub(super) fn percent_encode(text: &str) -> String {
     let plain = |octet: &u8| octet.is_ascii_alphanumeric() || b"-._:".contains(octet);
     text.bytes()
         .map(|octet| if plain(&octet) { char::from(octet).into() } else { format!("%{octet:02X}") })
@@ -132,10 +137,10 @@ pub(super) fn escaped(text: &str) -> String {
 }
 
 /// `location=Room 7`; an empty value clears.
-fn pair(text: &str) -> anyhow::Result<(String, Value)> {
+fn parse_assignment(text: &str) -> anyhow::Result<(String, Value)> {
     match text.split_once('=') {
         Some((field, value)) => Ok((field.trim().to_owned(), json!(value.trim()))),
-        None => Err(Usage(format!("`{text}` is no value: write location=\"Room 7\"")).into()),
+        None => Err(UsageError(format!("`{text}` is no value: write location=\"Room 7\"")).into()),
     }
 }
 
@@ -147,20 +152,23 @@ mod tests {
     fn a_device_is_shown_line_by_line() {
         let device = json!({"id": "a", "serial": "X 1", "counters": {"total": 7}, "sources": {"counters.total": "1.3.6"},
             "supplies": [{"name": "Black"}]});
-        let shown = values(&device);
+        let shown = format_fields(&device);
         let lines: Vec<Vec<&str>> = shown.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(lines, [vec!["id", "a"], vec!["serial", "X", "1"], vec!["total", "7", "1.3.6"]]);
         let device =
             json!({"counters": {"total": 7}, "meters": {"total": {"epoch": 2, "wraps": 0, "used": 130}}});
-        assert_eq!(values(&device), "total        7          130 since it is known, 1 reset");
-        assert_eq!(values(&json!({"counters": {"unit": "lines"}})), "unit         lines");
-        assert_eq!(escaped("X 1/é"), "X%201%2F%C3%A9");
+        assert_eq!(format_fields(&device), "total        7          130 since it is known, 1 reset");
+        assert_eq!(format_fields(&json!({"counters": {"unit": "lines"}})), "unit         lines");
+        assert_eq!(percent_encode("X 1/é"), "X%201%2F%C3%A9");
     }
 
     #[test]
     fn values_are_pairs_and_may_be_empty() {
-        assert_eq!(pair("location=Room 7 = left").unwrap(), ("location".to_owned(), json!("Room 7 = left")));
-        assert_eq!(pair("asset=").unwrap().1, json!(""));
-        assert!(pair("location").unwrap_err().is::<Usage>());
+        assert_eq!(
+            parse_assignment("location=Room 7 = left").unwrap(),
+            ("location".to_owned(), json!("Room 7 = left"))
+        );
+        assert_eq!(parse_assignment("asset=").unwrap().1, json!(""));
+        assert!(parse_assignment("location").unwrap_err().is::<UsageError>());
     }
 }

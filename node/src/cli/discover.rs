@@ -8,26 +8,26 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressStyle};
-use quire_proto::address::{NOBODY, Target, has_hosts};
+use quire_proto::address::{NON_HOST_PREFIXES, ScanTarget, has_hosts};
 use quire_web::columns::DEVICES;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::args::{Discover, Interrupted, Usage};
-use super::output::{self, Format, Listing};
+use super::args::{DiscoverArgs, Interrupted, UsageError};
+use super::output::{self, ListingPrinter, OutputFormat};
 use super::secret::SecretText;
-use crate::discovery::{self, Explanation, Finding, Options, Summary};
-use crate::snmp::{AuthProtocol, Credential, KeyExtension, PrivProtocol, V3};
+use crate::discovery::{self, DiscoverEstimate, DiscoverEvent, DiscoverOptions, DiscoverSummary};
+use crate::snmp::{AuthProtocol, Credential, KeyExtension, PrivProtocol, UsmConfig};
 
 /// Findings on their way to the terminal: enough for a burst, small enough to hold the pass back when
 /// the terminal is slower.
-const FINDINGS: usize = 256;
+const FINDINGS_CAPACITY: usize = 256;
 
 /// The ports of devices' own pages that are asked where none is named.
-const HTTP_PORTS: [u16; 3] = [80, 443, 8080];
+const DEFAULT_HTTP_PORTS: [u16; 3] = [80, 443, 8080];
 
-pub(super) async fn run(discover: Discover, format: Format) -> anyhow::Result<()> {
+pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow::Result<()> {
     let (explain, summary_path) = (discover.explain, discover.summary.clone());
     let options = options(discover)?;
     if explain {
@@ -36,21 +36,21 @@ pub(super) async fn run(discover: Discover, format: Format) -> anyhow::Result<()
     // Made before the first packet: whether it can be is not to be found out after hours.
     let create = |path: &Path| File::create(path).with_context(|| format!("write {}", path.display()));
     let summary_file = summary_path.as_deref().map(create).transpose()?;
-    let bar = progress(discovery::explain(&options).addresses);
-    let (tell, findings) = mpsc::channel(FINDINGS);
+    let bar = progress_bar(discovery::explain(&options).addresses);
+    let (tell, findings) = mpsc::channel(FINDINGS_CAPACITY);
     let stop = CancellationToken::new();
-    let interruption = tokio::spawn(interruption(stop.clone()));
+    let interruption = tokio::spawn(stop_on_signal(stop.clone()));
     let pass = tokio::spawn(discovery::run(options, tell, stop.clone()));
-    let mut listing = Listing::new(format, output::columns(DEVICES, format))?;
+    let mut listing = ListingPrinter::new(format, output::columns(DEVICES, format))?;
     let printed = print(findings, &bar, &mut listing).await;
     let summary = pass.await.context("run the pass")?;
     if let Ok(summary) = &summary
         && summary.devices == 0
         && !stop.is_cancelled()
     {
-        output::say(&nothing_found(summary));
+        output::print_note(&nothing_found(summary));
     }
-    let (printed, summary) = (printed.and_then(|()| listing.end()), summary?);
+    let (printed, summary) = (printed.and_then(|()| listing.finish()), summary?);
     // Whoever read the listing may have gone, or its disk be full: the summary is another file.
     if let Some(mut file) = summary_file {
         let text = serde_json::to_string(&summary).context("write the summary")?;
@@ -66,18 +66,18 @@ pub(super) async fn run(discover: Discover, format: Format) -> anyhow::Result<()
 
 /// Prints what a pass finds until it is over. The pass goes on to its end where devices cannot be printed.
 async fn print(
-    mut findings: mpsc::Receiver<Finding>,
+    mut findings: mpsc::Receiver<DiscoverEvent>,
     bar: &ProgressBar,
-    listing: &mut Listing,
+    listing: &mut ListingPrinter,
 ) -> io::Result<()> {
     let mut printed = Ok(());
     while let Some(finding) = findings.recv().await {
         match finding {
-            Finding::Progress(done) => bar.set_position(done),
-            Finding::Addresses(all) => bar.set_length(all),
-            Finding::Remark(text) => bar.suspend(|| output::warn(&text)),
-            Finding::Segment(text) => bar.suspend(|| output::say(&text)),
-            Finding::Device(device) => {
+            DiscoverEvent::Progress(done) => bar.set_position(done),
+            DiscoverEvent::Addresses(all) => bar.set_length(all),
+            DiscoverEvent::Remark(text) => bar.suspend(|| output::warn(&text)),
+            DiscoverEvent::Segment(text) => bar.suspend(|| output::print_note(&text)),
+            DiscoverEvent::Device(device) => {
                 // They come at the end.
                 if !bar.is_finished() {
                     bar.finish_and_clear();
@@ -91,7 +91,7 @@ async fn print(
 }
 
 /// Stops the pass when the process is told to end; answers the exit status for that.
-async fn interruption(stop: CancellationToken) -> anyhow::Result<u8> {
+async fn stop_on_signal(stop: CancellationToken) -> anyhow::Result<u8> {
     let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
     let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
     let status = tokio::select! {
@@ -103,10 +103,10 @@ async fn interruption(stop: CancellationToken) -> anyhow::Result<u8> {
 }
 
 /// What to do about silence.
-const CHECK: &str = "Check the community (--community) or the SNMPv3 user, that SNMP is on in the devices, its port (--port), \
+const NO_ANSWER_HINT: &str = "Check the community (--community) or the SNMPv3 user, that SNMP is on in the devices, its port (--port), \
                      and that UDP passes the firewalls between here and there";
 
-fn nothing_found(summary: &Summary) -> String {
+fn nothing_found(summary: &DiscoverSummary) -> String {
     let asked = match summary.addresses {
         1 => "1 address was".to_owned(),
         many => format!("{many} addresses were"),
@@ -119,7 +119,7 @@ fn nothing_found(summary: &Summary) -> String {
         ),
         0 if summary.packets_odd > 0 => {
             let others = if summary.addresses > 1 {
-                format!(". If others are silent: {CHECK}")
+                format!(". If others are silent: {NO_ANSWER_HINT}")
             } else {
                 String::new()
             };
@@ -128,7 +128,7 @@ fn nothing_found(summary: &Summary) -> String {
                  (--port){others}"
             )
         }
-        0 => format!("no answer: {asked} asked. {CHECK}"),
+        0 => format!("no answer: {asked} asked. {NO_ANSWER_HINT}"),
         some => format!("no printer among {some} that answered: {asked} asked"),
     }
 }
@@ -137,17 +137,17 @@ fn nothing_found(summary: &Summary) -> String {
 ///
 /// # Errors
 /// When no host is there.
-fn plain(target: Target) -> Result<Target, Usage> {
+fn normalize_target(target: ScanTarget) -> Result<ScanTarget, UsageError> {
     let (first, last) = match target {
-        Target::Prefix(net, _) => (net, net),
-        Target::Range(first, last, _) => (IpAddr::V4(first).into(), IpAddr::V4(last).into()),
-        Target::Host(host, _) => (host.into(), host.into()),
+        ScanTarget::Prefix(net, _) => (net, net),
+        ScanTarget::Range(first, last, _) => (IpAddr::V4(first).into(), IpAddr::V4(last).into()),
+        ScanTarget::Host(host, _) => (host.into(), host.into()),
     };
     if let (Err(why), Err(_)) = (has_hosts(first), has_hosts(last)) {
-        return Err(Usage(why));
+        return Err(UsageError(why));
     }
     Ok(match target {
-        Target::Prefix(net, port) => {
+        ScanTarget::Prefix(net, port) => {
             if net != net.trunc() {
                 output::warn(&format!(
                     "{net} is searched as {}: an address alone goes without /{}",
@@ -155,13 +155,13 @@ fn plain(target: Target) -> Result<Target, Usage> {
                     net.prefix_len()
                 ));
             }
-            Target::Prefix(net.trunc(), port)
+            ScanTarget::Prefix(net.trunc(), port)
         }
-        Target::Range(..) | Target::Host(..) => target,
+        ScanTarget::Range(..) | ScanTarget::Host(..) => target,
     })
 }
 
-fn progress(addresses: u64) -> ProgressBar {
+fn progress_bar(addresses: u64) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
@@ -170,7 +170,11 @@ fn progress(addresses: u64) -> ProgressBar {
     ProgressBar::new(addresses).with_style(style)
 }
 
-fn print_explanation(explanation: &Explanation, options: &Options, format: Format) -> anyhow::Result<()> {
+fn print_explanation(
+    explanation: &DiscoverEstimate,
+    options: &DiscoverOptions,
+    format: OutputFormat,
+) -> anyhow::Result<()> {
     let value = serde_json::to_value(explanation).context("write the explanation")?;
     let seconds = explanation.seconds_at_most.ceil();
     let time = match options.rate {
@@ -207,11 +211,11 @@ fn print_explanation(explanation: &Explanation, options: &Options, format: Forma
     Ok(output::object(format, &value, &text)?)
 }
 
-fn options(discover: Discover) -> anyhow::Result<Options> {
+fn options(discover: DiscoverArgs) -> anyhow::Result<DiscoverOptions> {
     let credentials = credentials(&discover)?;
-    let nobody = NOBODY.map(|(net, _)| net);
-    Ok(Options {
-        targets: discover.targets.into_iter().map(plain).collect::<Result<_, _>>()?,
+    let nobody = NON_HOST_PREFIXES.map(|(net, _)| net);
+    Ok(DiscoverOptions {
+        targets: discover.targets.into_iter().map(normalize_target).collect::<Result<_, _>>()?,
         port: discover.port,
         credentials,
         exclude: discover.exclude.into_iter().flat_map(|exclusion| exclusion.0).chain(nobody).collect(),
@@ -223,7 +227,7 @@ fn options(discover: Discover) -> anyhow::Result<Options> {
         read: !discover.no_read,
         http: match (discover.no_http || discover.no_read, discover.http_port.is_empty()) {
             (true, _) => Vec::new(),
-            (false, true) => HTTP_PORTS.to_vec(),
+            (false, true) => DEFAULT_HTTP_PORTS.to_vec(),
             (false, false) => discover.http_port.clone(),
         },
         http_named: !discover.http_port.is_empty() && !discover.no_read,
@@ -235,8 +239,8 @@ fn options(discover: Discover) -> anyhow::Result<Options> {
 
 /// In the order in which they are tried: v2c, then v1 for those that stay silent, then v3. A user alone stands for SNMPv3
 /// alone; a community or a version that is named beside it is asked by, too.
-fn credentials(discover: &Discover) -> anyhow::Result<Vec<Arc<Credential>>> {
-    let wrong = |error: crate::snmp::BadCredential| Usage(error.to_string());
+fn credentials(discover: &DiscoverArgs) -> anyhow::Result<Vec<Arc<Credential>>> {
+    let wrong = |error: crate::snmp::BadCredential| UsageError(error.to_string());
     let mut credentials = Vec::new();
     let communities: Vec<&str> = match discover.community.as_slice() {
         [] if discover.v3_user.is_some() && !discover.v1 && !discover.v2c => Vec::new(),
@@ -255,39 +259,39 @@ fn credentials(discover: &Discover) -> anyhow::Result<Vec<Arc<Credential>>> {
     }
     if let Some(user) = &discover.v3_user {
         let auth = match (&discover.v3_auth, &discover.v3_auth_pass) {
-            (Some(protocol), Some(pass)) => Some((auth(protocol)?, pass.expose())),
+            (Some(protocol), Some(pass)) => Some((parse_auth_protocol(protocol)?, pass.expose())),
             _ => None,
         };
         let privacy = match (&discover.v3_priv, &discover.v3_priv_pass) {
-            (Some(protocol), Some(pass)) => Some((privacy(protocol)?, pass.expose())),
+            (Some(protocol), Some(pass)) => Some((parse_priv_protocol(protocol)?, pass.expose())),
             _ => None,
         };
         let extension = match &discover.v3_priv_extension {
-            Some(word) => extension(word, privacy.map(|(protocol, _)| protocol))?,
+            Some(word) => parse_key_extension(word, privacy.map(|(protocol, _)| protocol))?,
             None => KeyExtension::default(),
         };
         let context = discover.v3_context.as_deref().unwrap_or_default();
-        let v3 = V3 { user, auth, privacy, extension, context };
+        let v3 = UsmConfig { user, auth, privacy, extension, context };
         credentials.push(Arc::new(Credential::v3(v3).map_err(wrong)?));
     }
     Ok(credentials)
 }
 
-fn auth(word: &str) -> Result<AuthProtocol, Usage> {
-    AuthProtocol::from_word(word).ok_or_else(|| Usage(format!("`{word}` is no authentication protocol")))
+fn parse_auth_protocol(word: &str) -> Result<AuthProtocol, UsageError> {
+    AuthProtocol::from_word(word).ok_or_else(|| UsageError(format!("`{word}` is no authentication protocol")))
 }
 
-fn privacy(word: &str) -> Result<PrivProtocol, Usage> {
-    PrivProtocol::from_word(word).ok_or_else(|| Usage(format!("`{word}` is no privacy protocol")))
+fn parse_priv_protocol(word: &str) -> Result<PrivProtocol, UsageError> {
+    PrivProtocol::from_word(word).ok_or_else(|| UsageError(format!("`{word}` is no privacy protocol")))
 }
 
-fn extension(word: &str, privacy: Option<PrivProtocol>) -> Result<KeyExtension, Usage> {
+fn parse_key_extension(word: &str, privacy: Option<PrivProtocol>) -> Result<KeyExtension, UsageError> {
     match privacy {
         Some(PrivProtocol::Aes192 | PrivProtocol::Aes256) => {
-            KeyExtension::from_word(word).ok_or_else(|| Usage(format!("`{word}` is no key extension")))
+            KeyExtension::from_word(word).ok_or_else(|| UsageError(format!("`{word}` is no key extension")))
         }
         Some(PrivProtocol::Des | PrivProtocol::Aes128) | None => {
-            Err(Usage("--v3-priv-extension is for --v3-priv aes192 and aes256 alone".to_owned()))
+            Err(UsageError("--v3-priv-extension is for --v3-priv aes192 and aes256 alone".to_owned()))
         }
     }
 }
@@ -295,12 +299,13 @@ fn extension(word: &str, privacy: Option<PrivProtocol>) -> Result<KeyExtension, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::args::{Arguments, Command};
+    use crate::cli::args::{Arguments, CliCommand};
     use clap::Parser as _;
 
-    fn typed(more: &str) -> Discover {
+    fn typed(more: &str) -> DiscoverArgs {
         let line = format!("quire discover 10.0.0.5 {more}");
-        let Command::Discover(discover) = Arguments::try_parse_from(line.split_whitespace()).unwrap().command
+        let CliCommand::Discover(discover) =
+            Arguments::try_parse_from(line.split_whitespace()).unwrap().command
         else {
             panic!("`{line}` is another command")
         };
@@ -326,14 +331,14 @@ mod tests {
 
     #[test]
     fn why_nothing_was_found_is_told_from_silence() {
-        let silent = Summary { addresses: 1, packets_sent: 3, ..Summary::default() };
+        let silent = DiscoverSummary { addresses: 1, packets_sent: 3, ..DiscoverSummary::default() };
         assert!(nothing_found(&silent).contains("--community"));
-        let unsent = Summary { packets_sent: 0, packets_unsent: 3, ..silent };
+        let unsent = DiscoverSummary { packets_sent: 0, packets_unsent: 3, ..silent };
         assert!(nothing_found(&unsent).contains("no route"));
-        let odd = Summary { packets_sent: 3, packets_unsent: 0, packets_odd: 2, ..unsent };
+        let odd = DiscoverSummary { packets_sent: 3, packets_unsent: 0, packets_odd: 2, ..unsent };
         let said = nothing_found(&odd);
         assert!(said.contains("not valid SNMP") && !said.contains("--community"), "{said}");
-        assert!(nothing_found(&Summary { addresses: 2, ..odd }).contains("--community"));
+        assert!(nothing_found(&DiscoverSummary { addresses: 2, ..odd }).contains("--community"));
     }
 
     #[test]

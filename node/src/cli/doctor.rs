@@ -10,23 +10,23 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 
-use super::file::NewFile;
-use super::output::{self, Column, Format};
-use super::remote::Node;
-use crate::cluster::Inspection;
+use super::file::AtomicFile;
+use super::output::{self, Column, OutputFormat};
+use super::remote::NodeClient;
+use crate::cluster::DataDirInspection;
 use crate::config;
-use crate::console::bundle::{self, Entry, Known, Wanted};
-use crate::doctor::{Finding, stopped};
+use crate::console::bundle::{self, BundleInput, BundleOptions, ManifestEntry};
+use crate::doctor::{DoctorFinding, check_stopped_node};
 use crate::telemetry;
 
 const FINDINGS: &[Column] =
     &[("STATE", "state"), ("CHECK", "check"), ("ABOUT", "about"), ("WHAT", "what"), ("FIX", "fix")];
 
 /// Prints what is found; an error where a human is needed.
-pub(super) async fn run(data_dir: &Path, format: Format) -> anyhow::Result<()> {
-    let found = match of_running(data_dir).await {
+pub(super) async fn run(data_dir: &Path, format: OutputFormat) -> anyhow::Result<()> {
+    let found = match check_running(data_dir).await {
         Some(found) => found,
-        None => of_stopped(data_dir).await.1.iter().map(|finding| json!(finding)).collect(),
+        None => check_stopped(data_dir).await.1.iter().map(|finding| json!(finding)).collect(),
     };
     output::list(format, FINDINGS, &found)?;
     match found.iter().filter(|finding| finding["state"] == "problem").count() {
@@ -37,20 +37,20 @@ pub(super) async fn run(data_dir: &Path, format: Format) -> anyhow::Result<()> {
 }
 
 /// What the node that runs says of itself; `None` where none answers.
-async fn of_running(data_dir: &Path) -> Option<Vec<Value>> {
-    Node::reach(data_dir).ok()?.work_out("control/doctor").await.ok()?.as_array().cloned()
+async fn check_running(data_dir: &Path) -> Option<Vec<Value>> {
+    NodeClient::new(data_dir).ok()?.get_slow("control/doctor").await.ok()?.as_array().cloned()
 }
 
-async fn of_stopped(data_dir: &Path) -> (Inspection, Vec<Finding>) {
+async fn check_stopped(data_dir: &Path) -> (DataDirInspection, Vec<DoctorFinding>) {
     let path = data_dir.to_owned();
-    let looked = tokio::task::spawn_blocking(move || Inspection::of(&path)).await;
-    let inspection = looked.unwrap_or_else(|_| Inspection::of(data_dir));
-    let found = stopped(data_dir, &inspection, console_of(data_dir)).await;
+    let looked = tokio::task::spawn_blocking(move || DataDirInspection::open(&path)).await;
+    let inspection = looked.unwrap_or_else(|_| DataDirInspection::open(data_dir));
+    let found = check_stopped_node(data_dir, &inspection, console_address(data_dir)).await;
     (inspection, found)
 }
 
-fn console_of(data_dir: &Path) -> Option<SocketAddr> {
-    config::remembered_console(data_dir).ok().flatten()
+fn console_address(data_dir: &Path) -> Option<SocketAddr> {
+    config::stored_console_address(data_dir).ok().flatten()
 }
 
 /// Writes a bundle to `file`, and lists on stderr what went in.
@@ -60,35 +60,39 @@ pub(super) async fn bundle(
     with_devices: bool,
     force: bool,
 ) -> anyhow::Result<()> {
-    let new = NewFile::at(file, force)?;
-    let listed = make(data_dir, &new, Wanted { with_devices, upstream: false }).await?;
-    let octets = new.keep()?;
+    let new = AtomicFile::new(file, force)?;
+    let listed = write_and_verify(data_dir, &new, BundleOptions { with_devices, upstream: false }).await?;
+    let bytes = new.persist()?;
     for entry in &listed {
-        output::say(&format!("{:>9} octets  {:<20}  {}", entry.octets, entry.name, entry.what));
+        output::print_note(&format!("{:>9} octets  {:<20}  {}", entry.octets, entry.name, entry.what));
     }
-    Ok(output::line(&format!("{}: {octets} octets", file.display()))?)
+    Ok(output::line(&format!("{}: {bytes} octets", file.display()))?)
 }
 
 /// Writes and checks.
-async fn make(data_dir: &Path, new: &NewFile<'_>, wanted: Wanted) -> anyhow::Result<Vec<Entry>> {
-    let path = new.unfinished();
-    match Node::running(data_dir).await {
+async fn write_and_verify(
+    data_dir: &Path,
+    new: &AtomicFile<'_>,
+    wanted: BundleOptions,
+) -> anyhow::Result<Vec<ManifestEntry>> {
+    let path = new.temp_path();
+    match NodeClient::running(data_dir).await {
         Some((node, _)) => {
             let body = json!({ "with_devices": wanted.with_devices });
-            node.fetch("control/bundle", &body, new).await?;
+            node.download("control/bundle", &body, new).await?;
         }
         None => {
             output::warn("no node answers: the bundle holds what its data directory tells");
-            let written = of_directory(data_dir, wanted, new.create()?).await;
+            let written = bundle_from_data_dir(data_dir, wanted, new.create()?).await;
             written.with_context(|| format!("write {}", path.display()))?;
         }
     }
-    bundle::check(path).with_context(|| format!("check {}", path.display()))
+    bundle::verify(path).with_context(|| format!("check {}", path.display()))
 }
 
-async fn of_directory(data_dir: &Path, wanted: Wanted, out: File) -> io::Result<()> {
-    let (inspection, doctor) = of_stopped(data_dir).await;
-    let known = Known {
+async fn bundle_from_data_dir(data_dir: &Path, wanted: BundleOptions, out: File) -> io::Result<()> {
+    let (inspection, doctor) = check_stopped(data_dir).await;
+    let known = BundleInput {
         wanted,
         node: inspection.name().map_or("", |(name, _)| name).to_owned(),
         doctor,

@@ -16,13 +16,13 @@ use quire_coordinator::settings;
 /// # Errors
 /// When it cannot be read, or has more than `most` octets: then it is another file than was meant, and maybe endless.
 pub(super) fn read(path: &Path, most: usize) -> anyhow::Result<Vec<u8>> {
-    let (mut octets, end) = (Vec::new(), most as u64 + 1);
-    let done = File::open(path).and_then(|file| file.take(end).read_to_end(&mut octets));
+    let (mut bytes, end) = (Vec::new(), most as u64 + 1);
+    let done = File::open(path).and_then(|file| file.take(end).read_to_end(&mut bytes));
     done.with_context(|| format!("read {}", path.display()))?;
-    if octets.len() > most {
+    if bytes.len() > most {
         bail!("{} is longer than the {most} octets that it may have", path.display());
     }
-    Ok(octets)
+    Ok(bytes)
 }
 
 /// The same of a text.
@@ -30,87 +30,87 @@ pub(super) fn read(path: &Path, most: usize) -> anyhow::Result<Vec<u8>> {
 /// # Errors
 /// Also names the first line that is not UTF-8.
 pub(super) fn read_text(path: &Path, most: usize) -> anyhow::Result<String> {
-    settings::text_of(read(path, most)?).with_context(|| path.display().to_string())
+    settings::decode_utf8(read(path, most)?).with_context(|| path.display().to_string())
 }
 
 /// Why a file was refused, which thereby changed nothing; several mistakes stand below each other.
-pub(super) fn changes_nothing(path: &Path, why: &anyhow::Error) -> anyhow::Error {
+pub(super) fn rejected_file_error(path: &Path, why: &anyhow::Error) -> anyhow::Error {
     let why = format!("{why:#}");
     let apart = if why.contains('\n') { '\n' } else { ' ' };
     anyhow!("{} changes nothing:{apart}{why}", path.display())
 }
 
 /// A file on its way to its name; dropped before, it leaves nothing.
-pub(super) struct NewFile<'p> {
+pub(super) struct AtomicFile<'p> {
     path: &'p Path,
-    unfinished: PathBuf,
+    temp_path: PathBuf,
     force: bool,
 }
 
-impl<'p> NewFile<'p> {
+impl<'p> AtomicFile<'p> {
     /// # Errors
     /// When a file of that name is there and `force` is not given.
-    pub(super) fn at(path: &'p Path, force: bool) -> anyhow::Result<NewFile<'p>> {
+    pub(super) fn new(path: &'p Path, force: bool) -> anyhow::Result<AtomicFile<'p>> {
         if !force && fs::symlink_metadata(path).is_ok() {
-            bail!("{}", taken(path));
+            bail!("{}", exists_message(path));
         }
         let mut unfinished = path.as_os_str().to_owned();
         unfinished.push(".unfinished");
-        Ok(NewFile { path, unfinished: unfinished.into(), force })
+        Ok(AtomicFile { path, temp_path: unfinished.into(), force })
     }
 
     /// Where it is until it has its name.
-    pub(super) fn unfinished(&self) -> &Path {
-        &self.unfinished
+    pub(super) fn temp_path(&self) -> &Path {
+        &self.temp_path
     }
 
     pub(super) fn create(&self) -> anyhow::Result<File> {
         // Its mode counts for a new file alone.
-        drop(fs::remove_file(&self.unfinished));
+        drop(fs::remove_file(&self.temp_path));
         let mut options = OpenOptions::new();
-        let made = options.write(true).create_new(true).mode(0o600).open(&self.unfinished);
-        made.with_context(|| format!("write {}", self.unfinished.display()))
+        let made = options.write(true).create_new(true).mode(0o600).open(&self.temp_path);
+        made.with_context(|| format!("write {}", self.temp_path.display()))
     }
 
     /// Gives the finished file its name, and answers its size.
-    pub(super) fn keep(self) -> anyhow::Result<u64> {
-        let octets = fs::metadata(&self.unfinished).context("look at the finished file")?.len();
+    pub(super) fn persist(self) -> anyhow::Result<u64> {
+        let bytes = fs::metadata(&self.temp_path).context("look at the finished file")?.len();
         let renamed = match self.force {
-            true => fs::rename(&self.unfinished, self.path),
+            true => fs::rename(&self.temp_path, self.path),
             // Somebody may have made the file meanwhile.
             false => {
                 let flags = RenameFlags::RENAME_NOREPLACE;
-                self.renamed(renameat2(AT_FDCWD, &self.unfinished, AT_FDCWD, self.path, flags))
+                self.rename_fallback(renameat2(AT_FDCWD, &self.temp_path, AT_FDCWD, self.path, flags))
             }
         };
         renamed.map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => anyhow!(taken(self.path)),
+            io::ErrorKind::AlreadyExists => anyhow!(exists_message(self.path)),
             _ => anyhow!(error).context(format!("write {}", self.path.display())),
         })?;
-        Ok(octets)
+        Ok(bytes)
     }
 
     /// What came of the name, where no other file may lose it.
-    fn renamed(&self, done: nix::Result<()>) -> io::Result<()> {
+    fn rename_fallback(&self, done: nix::Result<()>) -> io::Result<()> {
         match done {
             // NFS and others look and rename in two steps alone (renameat2(2)).
             Err(Errno::EINVAL) if fs::symlink_metadata(self.path).is_ok() => {
                 Err(io::ErrorKind::AlreadyExists.into())
             }
-            Err(Errno::EINVAL) => fs::rename(&self.unfinished, self.path),
+            Err(Errno::EINVAL) => fs::rename(&self.temp_path, self.path),
             done => done.map_err(io::Error::from),
         }
     }
 }
 
-impl Drop for NewFile<'_> {
+impl Drop for AtomicFile<'_> {
     fn drop(&mut self) {
         // Not there once it has its name.
-        drop(fs::remove_file(&self.unfinished));
+        drop(fs::remove_file(&self.temp_path));
     }
 }
 
-fn taken(path: &Path) -> String {
+fn exists_message(path: &Path) -> String {
     format!("{} is there already: name another file, or say --force", path.display())
 }
 
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn mistakes_stand_below_each_other() {
-        let said = |why: &str| changes_nothing(Path::new("a"), &anyhow!("{why}")).to_string();
+        let said = |why: &str| rejected_file_error(Path::new("a"), &anyhow!("{why}")).to_string();
         assert_eq!(said("line 2: no"), "a changes nothing: line 2: no");
         assert_eq!(said("line 2: no\nline 4: no"), "a changes nothing:\nline 2: no\nline 4: no");
     }
@@ -146,12 +146,15 @@ mod tests {
         let place = dir.path().join(OsStr::from_bytes(b"caf\xe9"));
         fs::create_dir(&place).unwrap();
         let path = place.join("a");
-        let file = NewFile::at(&path, false).unwrap();
+        let file = AtomicFile::new(&path, false).unwrap();
         file.create().unwrap().write_all(b"one").unwrap();
-        file.renamed(Err(Errno::EINVAL)).unwrap();
+        file.rename_fallback(Err(Errno::EINVAL)).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "one");
         drop(file.create().unwrap());
-        assert_eq!(file.renamed(Err(Errno::EINVAL)).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(
+            file.rename_fallback(Err(Errno::EINVAL)).unwrap_err().kind(),
+            io::ErrorKind::AlreadyExists
+        );
         assert_eq!(fs::read_to_string(&path).unwrap(), "one");
     }
 
@@ -160,9 +163,9 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("a");
         let write = |force, text: &str| -> anyhow::Result<u64> {
-            let file = NewFile::at(&path, force)?;
+            let file = AtomicFile::new(&path, force)?;
             file.create()?.write_all(text.as_bytes())?;
-            file.keep()
+            file.persist()
         };
         assert_eq!(write(false, "one").unwrap(), 3);
         assert!(write(false, "two").unwrap_err().to_string().contains("--force"));
@@ -170,10 +173,10 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), "three");
         // Made by somebody while it was written.
         let other = dir.path().join("b");
-        let late = NewFile::at(&other, false).unwrap();
+        let late = AtomicFile::new(&other, false).unwrap();
         drop(late.create().unwrap());
         fs::write(&other, "theirs").unwrap();
-        assert!(late.keep().is_err());
+        assert!(late.persist().is_err());
         let mut left: Vec<_> =
             fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         left.sort();

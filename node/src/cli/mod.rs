@@ -21,7 +21,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::{CommandFactory as _, FromArgMatches as _};
 
-use args::{Arguments, Command};
+use args::{Arguments, CliCommand};
 
 /// Runs the program; the only function of `main`.
 pub fn main() -> ExitCode {
@@ -42,18 +42,18 @@ pub fn main() -> ExitCode {
     match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         // `quire devices | head`: who reads has enough, and that is no failure of ours.
-        Err(error) if output::reader_left(&error) => ExitCode::SUCCESS,
+        Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            output::complain(&error);
-            ExitCode::from(status(&error))
+            output::print_error(&error);
+            ExitCode::from(exit_status(&error))
         }
     }
 }
 
-fn status(error: &anyhow::Error) -> u8 {
+fn exit_status(error: &anyhow::Error) -> u8 {
     match error.downcast_ref::<args::Interrupted>() {
         Some(interrupted) => interrupted.status,
-        None if error.is::<args::Usage>() => 2,
+        None if error.is::<args::UsageError>() => 2,
         None => 1,
     }
 }
@@ -64,7 +64,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     let default = match arguments.command {
         // What openraft warns of, such as a heartbeat that took long, the cluster deals with by itself; and a heartbeat
         // that outlives its leadership by a moment calls that an error.
-        Command::Node(_) => "info,openraft=error,openraft::core::heartbeat=off",
+        CliCommand::Node(_) => "info,openraft=error,openraft::core::heartbeat=off",
         _ => "warn",
     };
     crate::telemetry::init(arguments.log_format, default);
@@ -76,21 +76,21 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
 async fn dispatch(arguments: Arguments) -> anyhow::Result<()> {
     let Arguments { data_dir, format, log_format, command } = arguments;
     match command {
-        Command::Discover(discover) => discover::run(*discover, format).await,
-        Command::Node(node) => recovery::node(args::start(data_dir, *node)?, log_format).await,
-        Command::Script { command } => script::run(data_dir.as_deref(), command, format).await,
+        CliCommand::Discover(discover) => discover::run(*discover, format).await,
+        CliCommand::Node(node) => recovery::run_node(args::node_options(data_dir, *node)?, log_format).await,
+        CliCommand::Script { command } => script::run(data_dir.as_deref(), command, format).await,
         command => {
-            let data_dir = args::named(data_dir)?;
+            let data_dir = args::require_data_dir(data_dir)?;
             let remote = match command {
-                Command::Doctor => return doctor::run(&data_dir, format).await,
-                Command::Bundle { file, with_devices, force } => {
+                CliCommand::Doctor => return doctor::run(&data_dir, format).await,
+                CliCommand::Bundle { file, with_devices, force } => {
                     return doctor::bundle(&data_dir, &file, with_devices, force).await;
                 }
-                Command::Recover { .. } => return recovery::recover(&data_dir).await,
-                Command::Backup { file, passphrase, force } => {
+                CliCommand::Recover { .. } => return recovery::recover(&data_dir).await,
+                CliCommand::Backup { file, passphrase, force } => {
                     return recovery::backup(&data_dir, &file, passphrase, force).await;
                 }
-                Command::Restore(restore) => return recovery::restore(data_dir, *restore).await,
+                CliCommand::Restore(restore) => return recovery::restore(data_dir, *restore).await,
                 remote => remote,
             };
             remote::run(&data_dir, remote, format).await

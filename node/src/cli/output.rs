@@ -7,12 +7,12 @@ use comfy_table::presets;
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width};
 pub(crate) use quire_web::columns::Column;
 use quire_web::columns::Columns;
-pub(crate) use quire_web::span;
+pub(crate) use quire_web::format_duration;
 use serde_json::Value;
 
 /// How listings are printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
+pub(crate) enum OutputFormat {
     /// Aligned columns for people.
     #[default]
     Table,
@@ -23,52 +23,53 @@ pub(crate) enum Format {
 }
 
 /// The columns of a listing that the Web Admin has, too.
-pub(crate) fn columns(of: Columns, format: Format) -> &'static [Column] {
-    if format == Format::Csv { of.csv } else { of.table }
+pub(crate) fn columns(of: Columns, format: OutputFormat) -> &'static [Column] {
+    if format == OutputFormat::Csv { of.csv } else { of.table }
 }
 
 /// Prints a listing.
 ///
 /// # Errors
 /// When stdout is closed.
-pub(crate) fn list(format: Format, columns: &'static [Column], rows: &[Value]) -> io::Result<()> {
-    let mut listing = Listing::new(format, columns)?;
+pub(crate) fn list(format: OutputFormat, columns: &'static [Column], rows: &[Value]) -> io::Result<()> {
+    let mut listing = ListingPrinter::new(format, columns)?;
     rows.iter().try_for_each(|row| listing.row(row))?;
-    listing.end()
+    listing.finish()
 }
 
 /// A listing that is printed while it comes in, however long it is.
-pub(crate) struct Listing(Shape);
+pub(crate) struct ListingPrinter(Sink);
 
-enum Shape {
+enum Sink {
     Lines(io::BufWriter<io::Stdout>),
     Csv(Box<csv::Writer<io::Stdout>>, &'static [Column]),
-    Table(Blocks),
+    Table(BlockTable),
 }
 
 /// A table in blocks: columns are as wide as in the blocks before, or wider.
-struct Blocks {
+struct BlockTable {
     columns: &'static [Column],
     rows: Vec<Vec<String>>,
     widths: Vec<u16>,
-    headed: bool,
+    header_printed: bool,
 }
 
 /// Rows of a table that are laid out together: some 300 KB.
-const BLOCK: usize = 1_000;
+const BLOCK_ROWS: usize = 1_000;
 
-impl Listing {
-    pub(crate) fn new(format: Format, columns: &'static [Column]) -> io::Result<Listing> {
-        Ok(Listing(match format {
-            Format::Json => Shape::Lines(io::BufWriter::new(io::stdout())),
-            Format::Csv => {
+impl ListingPrinter {
+    pub(crate) fn new(format: OutputFormat, columns: &'static [Column]) -> io::Result<ListingPrinter> {
+        Ok(ListingPrinter(match format {
+            OutputFormat::Json => Sink::Lines(io::BufWriter::new(io::stdout())),
+            OutputFormat::Csv => {
                 let mut out = csv::Writer::from_writer(io::stdout());
-                out.write_record(columns.iter().map(|(heading, _)| heading.to_lowercase())).map_err(plain)?;
-                Shape::Csv(Box::new(out), columns)
+                out.write_record(columns.iter().map(|(heading, _)| heading.to_lowercase()))
+                    .map_err(into_io_error)?;
+                Sink::Csv(Box::new(out), columns)
             }
-            Format::Table => {
+            OutputFormat::Table => {
                 let (rows, widths) = (Vec::new(), Vec::new());
-                Shape::Table(Blocks { columns, rows, widths, headed: false })
+                Sink::Table(BlockTable { columns, rows, widths, header_printed: false })
             }
         }))
     }
@@ -79,11 +80,11 @@ impl Listing {
     /// When it is none, or stdout is closed.
     pub(crate) fn line(&mut self, line: &[u8]) -> io::Result<()> {
         match &mut self.0 {
-            Shape::Lines(out) => {
+            Sink::Lines(out) => {
                 out.write_all(line)?;
                 out.write_all(b"\n")
             }
-            Shape::Csv(..) | Shape::Table(_) => self.row(&serde_json::from_slice(line)?),
+            Sink::Csv(..) | Sink::Table(_) => self.row(&serde_json::from_slice(line)?),
         }
     }
 
@@ -93,14 +94,14 @@ impl Listing {
     /// When stdout is closed.
     pub(crate) fn row(&mut self, row: &Value) -> io::Result<()> {
         match &mut self.0 {
-            Shape::Lines(out) => {
+            Sink::Lines(out) => {
                 serde_json::to_writer(&mut *out, row)?;
                 out.write_all(b"\n")
             }
-            Shape::Csv(out, columns) => {
-                out.write_record(columns.iter().map(|(_, path)| cell(row, path))).map_err(plain)
+            Sink::Csv(out, columns) => {
+                out.write_record(columns.iter().map(|(_, path)| cell(row, path))).map_err(into_io_error)
             }
-            Shape::Table(blocks) => blocks.row(row),
+            Sink::Table(blocks) => blocks.row(row),
         }
     }
 
@@ -108,20 +109,20 @@ impl Listing {
     ///
     /// # Errors
     /// When stdout is closed.
-    pub(crate) fn end(self) -> io::Result<()> {
+    pub(crate) fn finish(self) -> io::Result<()> {
         match self.0 {
-            Shape::Lines(mut out) => out.flush(),
-            Shape::Csv(mut out, _) => out.flush(),
-            Shape::Table(blocks) if blocks.rows.is_empty() && blocks.headed => Ok(()),
-            Shape::Table(mut blocks) => blocks.print(),
+            Sink::Lines(mut out) => out.flush(),
+            Sink::Csv(mut out, _) => out.flush(),
+            Sink::Table(blocks) if blocks.rows.is_empty() && blocks.header_printed => Ok(()),
+            Sink::Table(mut blocks) => blocks.print(),
         }
     }
 }
 
-impl Blocks {
+impl BlockTable {
     fn row(&mut self, row: &Value) -> io::Result<()> {
         self.rows.push(self.columns.iter().map(|(_, path)| cell(row, path)).collect());
-        if self.rows.len() < BLOCK { Ok(()) } else { self.print() }
+        if self.rows.len() < BLOCK_ROWS { Ok(()) } else { self.print() }
     }
 
     fn print(&mut self) -> io::Result<()> {
@@ -131,7 +132,7 @@ impl Blocks {
     fn layout(&mut self) -> String {
         let mut table = Table::new();
         table.load_style(presets::NOTHING);
-        if !std::mem::replace(&mut self.headed, true) {
+        if !std::mem::replace(&mut self.header_printed, true) {
             table.set_header(self.columns.iter().map(|(heading, _)| *heading));
         }
         if io::stdout().is_terminal() {
@@ -163,10 +164,10 @@ pub(crate) fn cell(row: &Value, path: &str) -> String {
     }
     match row.get(path) {
         None | Some(Value::Null) => String::new(),
-        Some(Value::String(text)) => printable(text),
+        Some(Value::String(text)) => strip_control_chars(text),
         Some(Value::Array(items)) => items
             .iter()
-            .map(|item| item.as_str().map_or_else(|| item.to_string(), printable))
+            .map(|item| item.as_str().map_or_else(|| item.to_string(), strip_control_chars))
             .collect::<Vec<_>>()
             .join(" "),
         Some(other) => other.to_string(),
@@ -174,7 +175,7 @@ pub(crate) fn cell(row: &Value, path: &str) -> String {
 }
 
 /// What a device says may hold terminal escapes; they are not for the operator's terminal.
-pub(super) fn printable(text: &str) -> String {
+pub(super) fn strip_control_chars(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
@@ -182,18 +183,18 @@ pub(super) fn printable(text: &str) -> String {
 ///
 /// # Errors
 /// When stdout is closed.
-pub(crate) fn object(format: Format, value: &Value, text: &str) -> io::Result<()> {
+pub(crate) fn object(format: OutputFormat, value: &Value, text: &str) -> io::Result<()> {
     match format {
-        Format::Json => list(format, &[], std::slice::from_ref(value)),
-        Format::Csv => {
+        OutputFormat::Json => list(format, &[], std::slice::from_ref(value)),
+        OutputFormat::Csv => {
             let mut out = csv::Writer::from_writer(io::stdout());
-            out.write_record(["name", "value"]).map_err(plain)?;
+            out.write_record(["name", "value"]).map_err(into_io_error)?;
             let mut fields = Vec::new();
             flatten("", value, &mut fields);
-            fields.iter().try_for_each(|field| out.write_record(field)).map_err(plain)?;
+            fields.iter().try_for_each(|field| out.write_record(field)).map_err(into_io_error)?;
             out.flush()
         }
-        Format::Table => line(text),
+        OutputFormat::Table => line(text),
     }
 }
 
@@ -205,14 +206,14 @@ pub(crate) fn flatten(path: &str, value: &Value, into: &mut Vec<[String; 2]>) {
         Value::Array(items) => {
             (0..).zip(items).for_each(|(at, value): (u32, _)| flatten(&step(&at.to_string()), value, into));
         }
-        Value::String(text) => into.push([path.to_owned(), printable(text)]),
+        Value::String(text) => into.push([path.to_owned(), strip_control_chars(text)]),
         Value::Null => {}
         Value::Bool(_) | Value::Number(_) => into.push([path.to_owned(), value.to_string()]),
     }
 }
 
 /// The system's own error, by whose kind a reader that left is known: the writer of CSV wraps it into another.
-fn plain(error: csv::Error) -> io::Error {
+fn into_io_error(error: csv::Error) -> io::Error {
     match error.into_kind() {
         csv::ErrorKind::Io(error) => error,
         other => io::Error::other(format!("{other:?}")),
@@ -220,7 +221,7 @@ fn plain(error: csv::Error) -> io::Error {
 }
 
 /// So many of something, in words.
-pub(crate) fn count(number: u64, one: &str) -> String {
+pub(crate) fn pluralize(number: u64, one: &str) -> String {
     format!("{number} {one}{}", if number == 1 { "" } else { "s" })
 }
 
@@ -233,19 +234,19 @@ pub(crate) fn line(text: &str) -> io::Result<()> {
 }
 
 /// True when the only trouble is that whoever read stdout has gone.
-pub(crate) fn reader_left(error: &anyhow::Error) -> bool {
+pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
     let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
     kind == Some(io::ErrorKind::BrokenPipe)
 }
 
 /// Says on stderr what went wrong, the causes behind it included.
-pub(crate) fn complain(error: &anyhow::Error) {
+pub(crate) fn print_error(error: &anyhow::Error) {
     // Nothing is left to tell when the terminal is gone.
     drop(writeln!(io::stderr().lock(), "quire: {error:#}"));
 }
 
 /// Prints a line beside the result, on stderr.
-pub(crate) fn say(text: &str) {
+pub(crate) fn print_note(text: &str) {
     drop(writeln!(io::stderr().lock(), "{text}"));
 }
 
@@ -261,26 +262,27 @@ mod tests {
     #[test]
     fn a_pipe_that_was_closed_is_no_failure_and_a_full_disk_is() {
         let trouble = |kind: io::ErrorKind| anyhow::Error::from(io::Error::from(kind));
-        assert!(reader_left(&trouble(io::ErrorKind::BrokenPipe)));
-        assert!(!reader_left(&trouble(io::ErrorKind::StorageFull)));
-        assert!(!reader_left(&anyhow::anyhow!("something else")));
+        assert!(is_broken_pipe(&trouble(io::ErrorKind::BrokenPipe)));
+        assert!(!is_broken_pipe(&trouble(io::ErrorKind::StorageFull)));
+        assert!(!is_broken_pipe(&anyhow::anyhow!("something else")));
     }
 
     #[test]
     fn a_reader_of_csv_may_leave_too() {
         let error = csv::Error::from(io::Error::from(io::ErrorKind::BrokenPipe));
-        assert!(reader_left(&plain(error).into()));
+        assert!(is_broken_pipe(&into_io_error(error).into()));
     }
 
     #[test]
     fn one_thing_is_said_otherwise_than_several() {
-        assert_eq!((count(1, "unit"), count(2, "unit")), ("1 unit".to_owned(), "2 units".to_owned()));
+        assert_eq!((pluralize(1, "unit"), pluralize(2, "unit")), ("1 unit".to_owned(), "2 units".to_owned()));
     }
 
     #[test]
     fn the_blocks_of_a_table_stand_below_each_other() {
         const COLUMNS: &[Column] = &[("NAME", "name"), ("TOTAL", "total")];
-        let mut blocks = Blocks { columns: COLUMNS, rows: Vec::new(), widths: Vec::new(), headed: false };
+        let mut blocks =
+            BlockTable { columns: COLUMNS, rows: Vec::new(), widths: Vec::new(), header_printed: false };
         let row = |name: &str, total: u64| serde_json::json!({"name": name, "total": total});
         blocks.row(&row("a long name of a device", 1)).unwrap();
         let first = blocks.layout();

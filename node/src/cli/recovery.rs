@@ -8,25 +8,25 @@ use anyhow::{Context as _, bail};
 use clap::ValueEnum as _;
 use serde_json::json;
 
-use super::args::Restore;
-use super::file::NewFile;
+use super::args::RestoreArgs;
+use super::file::AtomicFile;
 use super::output;
-use super::remote::{Node, items};
+use super::remote::{NodeClient, items};
 use super::secret::SecretText;
-use crate::After;
-use crate::cluster::{Cluster, Start};
+use crate::AfterStop;
+use crate::cluster::{Cluster, StartOptions};
 use crate::config::NodeOptions;
-use crate::console::check_path;
+use crate::console::check_socket_path;
 use crate::telemetry::LogFormat;
 
 /// A lone voter elects itself at once; its log may have to be applied first.
-const RECOVERING: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two looks.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a node; when it was told to recover, starts it again in this process, so that whoever supervises it sees none
 /// of it.
-pub(super) async fn node(options: NodeOptions, log_format: LogFormat) -> anyhow::Result<()> {
+pub(super) async fn run_node(options: NodeOptions, log_format: LogFormat) -> anyhow::Result<()> {
     let data_dir = options.data_dir.clone();
     if options.recover {
         // Who told it to had the others asked.
@@ -34,8 +34,8 @@ pub(super) async fn node(options: NodeOptions, log_format: LogFormat) -> anyhow:
         tracing::warn!(node = %name, "recovered: the only member of its cluster now");
     }
     match crate::run(options).await? {
-        After::End => Ok(()),
-        After::Recover => {
+        AfterStop::Exit => Ok(()),
+        AfterStop::Recover => {
             let program = std::env::current_exe().context("find this program")?;
             let format = log_format.to_possible_value();
             let format = format.as_ref().map_or("text", |value| value.get_name());
@@ -52,26 +52,26 @@ pub(super) async fn node(options: NodeOptions, log_format: LogFormat) -> anyhow:
 
 /// Makes the node on `data_dir` its cluster's only member, whether it runs or not.
 pub(super) async fn recover(data_dir: &Path) -> anyhow::Result<()> {
-    let Some((node, _)) = Node::running(data_dir).await else {
-        return recovered(&Cluster::recover(data_dir, false).await?);
+    let Some((node, _)) = NodeClient::running(data_dir).await else {
+        return print_recovered(&Cluster::recover(data_dir, false).await?);
     };
     node.post("control/recover", &json!({})).await?;
-    let patience = tokio::time::Instant::now() + RECOVERING;
+    let timeout = tokio::time::Instant::now() + RECOVERY_TIMEOUT;
     loop {
-        tokio::time::sleep(LOOK).await;
-        if let Some((_, status)) = Node::running(data_dir).await
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if let Some((_, status)) = NodeClient::running(data_dir).await
             && status["quorum"] == true
             && items(&status["members"]).len() == 1
         {
-            return recovered(status["node"].as_str().unwrap_or_default());
+            return print_recovered(status["node"].as_str().unwrap_or_default());
         }
-        if tokio::time::Instant::now() > patience {
+        if tokio::time::Instant::now() > timeout {
             bail!("the node was told to recover and has no quorum yet: look at its log");
         }
     }
 }
 
-fn recovered(name: &str) -> anyhow::Result<()> {
+fn print_recovered(name: &str) -> anyhow::Result<()> {
     Ok(output::line(&format!(
         "{name} is now the only member of its cluster. Let others join it with new tokens and empty directories; the \
          nodes of before are refused."
@@ -94,17 +94,17 @@ pub(super) async fn backup(
             "without --passphrase the file holds the cluster's key: keep it as you keep a node's data directory",
         ),
     }
-    let new = NewFile::at(file, force)?;
+    let new = AtomicFile::new(file, force)?;
     let body = json!({ "passphrase": passphrase.as_ref().map(SecretText::expose) });
-    Node::reach(data_dir)?.fetch("control/backup", &body, &new).await?;
-    let octets = new.keep()?;
-    Ok(output::line(&format!("{}: {octets} octets", file.display()))?)
+    NodeClient::new(data_dir)?.download("control/backup", &body, &new).await?;
+    let bytes = new.persist()?;
+    Ok(output::line(&format!("{}: {bytes} octets", file.display()))?)
 }
 
 /// Makes a first node from a backup.
-pub(super) async fn restore(data_dir: PathBuf, restore: Restore) -> anyhow::Result<()> {
-    check_path(&data_dir)?;
-    let start = Start {
+pub(super) async fn restore(data_dir: PathBuf, restore: RestoreArgs) -> anyhow::Result<()> {
+    check_socket_path(&data_dir)?;
+    let start = StartOptions {
         data_dir: data_dir.clone(),
         name: restore.name,
         zone: restore.zone,

@@ -6,99 +6,102 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use indicatif::{ProgressBar, ProgressStyle};
-use quire_coordinator::settings::MAX_SETTINGS_OCTETS;
+use quire_coordinator::settings::MAX_SETTINGS_BYTES;
 use quire_web::columns::READINGS;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
 
-use super::args::{ApiTokenCommand, Command, SegmentsCommand, SettingsCommand, TokenCommand};
-use super::file::{NewFile, changes_nothing, read_text};
-use super::output::{self, Column, Format, columns, count, span};
+use super::args::{ApiTokenCommand, CliCommand, SegmentsCommand, SettingsCommand, TokenCommand};
+use super::file::{AtomicFile, read_text, rejected_file_error};
+use super::output::{self, Column, OutputFormat, columns, format_duration, pluralize};
 use super::{devices, rotate, status};
 use crate::cluster::admission::refusal;
-use crate::cluster::is_held;
-use crate::console::SOCKET;
+use crate::cluster::is_data_dir_locked;
+use crate::console::CONTROL_SOCKET;
 
 /// Runs a command against the node on `data_dir`.
-pub(super) async fn run(data_dir: &Path, command: Command, format: Format) -> anyhow::Result<()> {
-    let node = Node::reach(data_dir)?;
+pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputFormat) -> anyhow::Result<()> {
+    let node = NodeClient::new(data_dir)?;
     match command {
-        Command::Status => status::run(&node, format).await,
-        Command::Members => node.list("members", MEMBERS, format).await,
-        Command::Plan { explain: Some(address) } => explain(&node, address, format).await,
-        Command::Plan { explain: None } => node.list("plan", PLAN, format).await,
-        Command::Units => node.list("units", UNITS, format).await,
-        Command::Reachability => node.list("reachability", REACHABILITY, format).await,
-        Command::Segments { command: None } => node.list("segments", SEGMENTS, format).await,
-        Command::Segments { command: Some(command) } => decide(&node, command).await,
-        Command::Devices { all } => devices::list(&node, all, format).await,
-        Command::Device { command } => devices::device(&node, command, format).await,
-        Command::Events { device: None } => node.list("events", devices::EVENTS, format).await,
-        Command::Events { device: Some(id) } => {
-            node.list(&format!("events?device={}", devices::escaped(&id)), devices::EVENTS, format).await
+        CliCommand::Status => status::run(&node, format).await,
+        CliCommand::Members => node.list("members", MEMBERS, format).await,
+        CliCommand::Plan { explain: Some(address) } => explain(&node, address, format).await,
+        CliCommand::Plan { explain: None } => node.list("plan", PLAN, format).await,
+        CliCommand::Units => node.list("units", UNITS, format).await,
+        CliCommand::Reachability => node.list("reachability", REACHABILITY, format).await,
+        CliCommand::Segments { command: None } => node.list("segments", SEGMENTS, format).await,
+        CliCommand::Segments { command: Some(command) } => decide_segment(&node, command).await,
+        CliCommand::Devices { all } => devices::list(&node, all, format).await,
+        CliCommand::Device { command } => devices::device(&node, command, format).await,
+        CliCommand::Events { device: None } => node.list("events", devices::EVENTS, format).await,
+        CliCommand::Events { device: Some(id) } => {
+            node.list(&format!("events?device={}", devices::percent_encode(&id)), devices::EVENTS, format)
+                .await
         }
-        Command::Review { settle: None } => node.list("review", devices::REVIEW, format).await,
-        Command::Review { settle: Some(case) } => {
+        CliCommand::Review { settle: None } => node.list("review", devices::REVIEW, format).await,
+        CliCommand::Review { settle: Some(case) } => {
             node.change("control/identity/settle", json!({ "case": case })).await
         }
-        Command::Decisions => node.list("decisions", devices::DECISIONS, format).await,
-        Command::Merge { device, other } => {
+        CliCommand::Decisions => node.list("decisions", devices::DECISIONS, format).await,
+        CliCommand::Merge { device, other } => {
             node.change("control/identity/merge", json!({ "into": device, "from": other })).await
         }
-        Command::Split { device, evidence } => {
+        CliCommand::Split { device, evidence } => {
             node.change("control/identity/split", json!({ "device": device, "evidence": evidence })).await
         }
-        Command::Undo { decision } => {
+        CliCommand::Undo { decision } => {
             node.change("control/identity/undo", json!({ "decision": decision })).await
         }
-        Command::Readings { since: None } => node.list("readings", columns(READINGS, format), format).await,
-        Command::Readings { since: Some(since) } => {
+        CliCommand::Readings { since: None } => {
+            node.list("readings", columns(READINGS, format), format).await
+        }
+        CliCommand::Readings { since: Some(since) } => {
             let since = format!("readings?since={}", since.rfc3339());
             node.list(&since, columns(READINGS, format), format).await
         }
-        Command::Alerts => node.list("alerts", ALERTS, format).await,
-        Command::Audit => node.list("audit", AUDIT, format).await,
-        Command::Token { command: TokenCommand::Create { ttl } } => {
+        CliCommand::Alerts => node.list("alerts", ALERTS, format).await,
+        CliCommand::Audit => node.list("audit", AUDIT, format).await,
+        CliCommand::Token { command: TokenCommand::Create { ttl } } => {
             let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-            node.secret("control/token", &json!({ "ttl_ms": ttl_ms })).await
+            node.create_token("control/token", &json!({ "ttl_ms": ttl_ms })).await
         }
-        Command::Token { command: TokenCommand::List } => {
+        CliCommand::Token { command: TokenCommand::List } => {
             node.list_control("control/token", TOKENS, format).await
         }
-        Command::ApiToken { command: ApiTokenCommand::List } => {
+        CliCommand::ApiToken { command: ApiTokenCommand::List } => {
             node.list_control("control/api-token", API_TOKENS, format).await
         }
-        Command::Token { command: TokenCommand::Revoke { id } }
-        | Command::ApiToken { command: ApiTokenCommand::Revoke { id } } => {
+        CliCommand::Token { command: TokenCommand::Revoke { id } }
+        | CliCommand::ApiToken { command: ApiTokenCommand::Revoke { id } } => {
             node.change("control/token/revoke", json!({ "id": id })).await
         }
-        Command::ApiToken { command: ApiTokenCommand::Create { role } } => {
-            node.secret("control/api-token", &json!({ "role": role })).await
+        CliCommand::ApiToken { command: ApiTokenCommand::Create { role } } => {
+            node.create_token("control/api-token", &json!({ "role": role })).await
         }
-        Command::Settings { command } => settings(&node, command).await,
-        Command::Drain { node: name } => node.change_member(&name, "drain").await,
-        Command::Resume { node: name } => node.change_member(&name, "resume").await,
-        Command::Remove { node: name } => node.change_member(&name, "remove").await,
-        Command::Certificates => rotate::list(&node, format).await,
-        Command::Rotate { command } => rotate::rotate(&node, command).await,
-        Command::TransferLeader { node: name } => node.change_member(&name, "lead").await,
-        Command::Enroll(enroll) => {
+        CliCommand::Settings { command } => settings(&node, command).await,
+        CliCommand::Drain { node: name } => node.change_member(&name, "drain").await,
+        CliCommand::Resume { node: name } => node.change_member(&name, "resume").await,
+        CliCommand::Remove { node: name } => node.change_member(&name, "remove").await,
+        CliCommand::Certificates => rotate::list(&node, format).await,
+        CliCommand::Rotate { command } => rotate::rotate(&node, command).await,
+        CliCommand::TransferLeader { node: name } => node.change_member(&name, "lead").await,
+        CliCommand::Enroll(enroll) => {
             let body = json!({"upstream": enroll.upstream, "code": enroll.code.expose(), "pin": enroll.pin,
                 "replace": enroll.replace});
             let answer = node.post("control/enroll", &body).await?;
             Ok(output::line(&format!("enrolled as site {}", answer["site"].as_str().unwrap_or_default()))?)
         }
-        Command::Sweep { segment } => node.sweep(segment).await,
-        Command::Read { device } => node.change("control/read", json!({ "device": device })).await,
+        CliCommand::Sweep { segment } => node.sweep(segment).await,
+        CliCommand::Read { device } => node.change("control/read", json!({ "device": device })).await,
         // `dispatch` keeps these for itself.
-        Command::Discover(_)
-        | Command::Node(_)
-        | Command::Script { .. }
-        | Command::Doctor
-        | Command::Bundle { .. }
-        | Command::Recover { .. }
-        | Command::Backup { .. }
-        | Command::Restore(_) => Ok(()),
+        CliCommand::Discover(_)
+        | CliCommand::Node(_)
+        | CliCommand::Script { .. }
+        | CliCommand::Doctor
+        | CliCommand::Bundle { .. }
+        | CliCommand::Recover { .. }
+        | CliCommand::Backup { .. }
+        | CliCommand::Restore(_) => Ok(()),
     }
 }
 
@@ -178,9 +181,9 @@ const ALERTS: &[Column] = &[
 ];
 const AUDIT: &[Column] = &[("AT", "at"), ("BY", "by"), ("WHAT", "what")];
 
-async fn explain(node: &Node, address: std::net::IpAddr, format: Format) -> anyhow::Result<()> {
+async fn explain(node: &NodeClient, address: std::net::IpAddr, format: OutputFormat) -> anyhow::Result<()> {
     let why = node.get(&format!("control/explain/{address}")).await?;
-    if format != Format::Table {
+    if format != OutputFormat::Table {
         return Ok(output::object(format, &why, "")?);
     }
     if let Some(prefix) = why.get("excluded").and_then(Value::as_str) {
@@ -188,14 +191,14 @@ async fn explain(node: &Node, address: std::net::IpAddr, format: Format) -> anyh
     }
     for (n, unit) in std::iter::once(&why).chain(items(&why["others"])).enumerate() {
         let apart = if n > 0 { "\n" } else { "" };
-        output::line(&format!("{apart}{}\n", owned(unit)))?;
+        output::line(&format!("{apart}{}\n", describe_owner(unit)))?;
         output::list(format, CANDIDATES, items(&unit["candidates"]))?;
     }
     Ok(())
 }
 
 /// Who has the unit that an address lies in, and since when.
-fn owned(unit: &Value) -> String {
+fn describe_owner(unit: &Value) -> String {
     let text = |key: &str| output::cell(unit, key);
     let owner = match text("node") {
         none if none.is_empty() => "no node has had".to_owned(),
@@ -208,7 +211,7 @@ fn owned(unit: &Value) -> String {
     format!("{} lies in unit {}, which {owner} {since}", text("address"), text("unit"))
 }
 
-async fn decide(node: &Node, command: SegmentsCommand) -> anyhow::Result<()> {
+async fn decide_segment(node: &NodeClient, command: SegmentsCommand) -> anyhow::Result<()> {
     let (decision, prefix, zone, confirm_large) = match command {
         SegmentsCommand::Accept { prefix, zone, confirm_large } => ("accept", prefix, zone, confirm_large),
         SegmentsCommand::Refuse { prefix, zone } => ("refuse", prefix, zone, false),
@@ -221,12 +224,12 @@ async fn decide(node: &Node, command: SegmentsCommand) -> anyhow::Result<()> {
     node.change("control/segments", body).await
 }
 
-async fn settings(node: &Node, command: SettingsCommand) -> anyhow::Result<()> {
+async fn settings(node: &NodeClient, command: SettingsCommand) -> anyhow::Result<()> {
     let (path, file, first, none) = match &command {
         SettingsCommand::Show => {
-            let text = node.text("control/settings").await?;
+            let text = node.get_text("control/settings").await?;
             if text.trim().is_empty() {
-                output::say(
+                output::print_note(
                     "no settings were applied yet, so nothing is searched: `quire settings apply FILE`",
                 );
                 return Ok(());
@@ -239,8 +242,8 @@ async fn settings(node: &Node, command: SettingsCommand) -> anyhow::Result<()> {
             ("control/settings/validate", file, Some(first), "valid; `settings apply` would change nothing")
         }
     };
-    let text = read_text(file, MAX_SETTINGS_OCTETS)?;
-    let answer = node.post_text(path, text).await.map_err(|why| changes_nothing(file, &why))?;
+    let text = read_text(file, MAX_SETTINGS_BYTES)?;
+    let answer = node.post_text(path, text).await.map_err(|why| rejected_file_error(file, &why))?;
     let changes = items(&answer["changes"]);
     if changes.is_empty() {
         return Ok(output::line(none)?);
@@ -258,29 +261,29 @@ pub(super) fn items(list: &Value) -> &[Value] {
 }
 
 /// Prints what changed.
-pub(super) fn tell(answer: &Value) -> anyhow::Result<()> {
+pub(super) fn print_changes(answer: &Value) -> anyhow::Result<()> {
     Ok(output::line(answer["changes"].as_str().unwrap_or("done"))?)
 }
 
 /// What a node only looks up begins to come within this, on a busy machine, too.
-const LOOKS: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What it works on may take so long: a first start of Chromium alone 30 s.
-const WORKS: Duration = Duration::from_secs(90);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How often a sweep is looked at that somebody waits for.
-const SWEEP_LOOK: Duration = Duration::from_millis(500);
+const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Nobody listens in the directory: how to start a node, or why none may be.
-fn stopped(data_dir: &Path) -> anyhow::Error {
+fn not_running_error(data_dir: &Path) -> anyhow::Error {
     let shown = data_dir.display();
-    if is_held(data_dir) == Some(true) {
+    if is_data_dir_locked(data_dir) == Some(true) {
         return anyhow!(
             "the node on {shown} does not answer yet: it is starting, and looks for the other members first, or it is about \
              to end. Try again in a moment"
         );
     }
-    if let Some((what, fix)) = refusal::told(data_dir) {
+    if let Some((what, fix)) = refusal::explain(data_dir) {
         return anyhow!("no node runs on {shown}, {what}. {fix}");
     }
     if let Err(damaged) = refusal::check_damage(data_dir) {
@@ -292,12 +295,12 @@ fn stopped(data_dir: &Path) -> anyhow::Error {
 }
 
 /// The directory is closed to others.
-fn another_users(data_dir: &Path) -> anyhow::Error {
+fn permission_error(data_dir: &Path) -> anyhow::Error {
     anyhow!("{} is another user's: run this as the node's user", data_dir.display())
 }
 
 /// Somebody has the directory, and says nothing.
-fn stands_still(data_dir: &Path) -> anyhow::Error {
+fn unresponsive_error(data_dir: &Path) -> anyhow::Error {
     let shown = data_dir.display();
     anyhow!(
         "the node on {shown} does not answer: it is overloaded, or its process or disk hangs. Run \
@@ -306,11 +309,11 @@ fn stands_still(data_dir: &Path) -> anyhow::Error {
 }
 
 /// What it means where the socket was looked for.
-fn seen(data_dir: &Path, socket: io::Result<bool>) -> anyhow::Result<()> {
+fn check_socket(data_dir: &Path, socket: io::Result<bool>) -> anyhow::Result<()> {
     match socket {
         Ok(true) => Ok(()),
-        Ok(false) => Err(stopped(data_dir)),
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(another_users(data_dir)),
+        Ok(false) => Err(not_running_error(data_dir)),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(permission_error(data_dir)),
         Err(error) => Err(error).with_context(|| format!("look into {}", data_dir.display())),
     }
 }
@@ -324,51 +327,51 @@ async fn json_of(answer: Response) -> anyhow::Result<Value> {
 }
 
 /// The node behind a data directory.
-pub(super) struct Node {
+pub(super) struct NodeClient {
     client: Client,
     data_dir: PathBuf,
     /// [`LOOKS`], but in tests.
-    looks: Duration,
+    query_timeout: Duration,
 }
 
-impl Node {
-    pub(super) fn reach(data_dir: &Path) -> anyhow::Result<Node> {
-        let socket = data_dir.join(SOCKET);
-        seen(data_dir, socket.try_exists())?;
-        let client = Client::builder().unix_socket(socket).read_timeout(WORKS).build();
+impl NodeClient {
+    pub(super) fn new(data_dir: &Path) -> anyhow::Result<NodeClient> {
+        let socket = data_dir.join(CONTROL_SOCKET);
+        check_socket(data_dir, socket.try_exists())?;
+        let client = Client::builder().unix_socket(socket).read_timeout(OPERATION_TIMEOUT).build();
         let client = client.context("prepare to reach the node")?;
-        Ok(Node { client, data_dir: data_dir.to_owned(), looks: LOOKS })
+        Ok(NodeClient { client, data_dir: data_dir.to_owned(), query_timeout: QUERY_TIMEOUT })
     }
 
     /// The node that runs on `data_dir`, and its status, where one answers.
-    pub(super) async fn running(data_dir: &Path) -> Option<(Node, Value)> {
-        let node = Node::reach(data_dir).ok()?;
+    pub(super) async fn running(data_dir: &Path) -> Option<(NodeClient, Value)> {
+        let node = NodeClient::new(data_dir).ok()?;
         let status = node.get("api/v1/status").await.ok()?;
         Some((node, status))
     }
 
     /// Why there is no answer. A process that was killed leaves its socket behind.
-    fn silent(&self, error: &reqwest::Error) -> anyhow::Error {
+    fn transport_error(&self, error: &reqwest::Error) -> anyhow::Error {
         let mut cause: Option<&dyn std::error::Error> = Some(error);
         while let Some(inner) = cause {
             match inner.downcast_ref::<io::Error>().map(io::Error::kind) {
                 Some(io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound) => {
-                    return stopped(&self.data_dir);
+                    return not_running_error(&self.data_dir);
                 }
-                Some(io::ErrorKind::PermissionDenied) => return another_users(&self.data_dir),
+                Some(io::ErrorKind::PermissionDenied) => return permission_error(&self.data_dir),
                 _ => cause = inner.source(),
             }
         }
         if error.is_timeout() {
-            stands_still(&self.data_dir)
+            unresponsive_error(&self.data_dir)
         } else {
             anyhow!("the node does not answer: see its log")
         }
     }
 
     /// The node's own words, or those of the cluster that shut it out. That it is a copy may be long ago.
-    fn refused(&self, status: StatusCode, text: &str) -> anyhow::Error {
-        if let Some(why) = refusal::for_good(&self.data_dir) {
+    fn response_error(&self, status: StatusCode, text: &str) -> anyhow::Error {
+        if let Some(why) = refusal::permanent_reason(&self.data_dir) {
             return anyhow!(why);
         }
         let answer: Value = serde_json::from_str(text).unwrap_or_default();
@@ -382,59 +385,64 @@ impl Node {
     }
 
     /// What a node begins to say, whether yes or no.
-    async fn hear(&self, request: RequestBuilder) -> anyhow::Result<Response> {
-        let answer = tokio::time::timeout(self.looks, request.send()).await;
-        answer.map_err(|_| stands_still(&self.data_dir))?.map_err(|error| self.silent(&error))
+    async fn send_with_timeout(&self, request: RequestBuilder) -> anyhow::Result<Response> {
+        let answer = tokio::time::timeout(self.query_timeout, request.send()).await;
+        answer.map_err(|_| unresponsive_error(&self.data_dir))?.map_err(|error| self.transport_error(&error))
     }
 
     /// The answer of a node that says yes to a look, before it was read.
-    async fn ask(&self, request: RequestBuilder) -> anyhow::Result<Response> {
-        self.said_yes(self.hear(request).await?).await
+    async fn send_query(&self, request: RequestBuilder) -> anyhow::Result<Response> {
+        self.check_status(self.send_with_timeout(request).await?).await
     }
 
     /// As [`Node::ask`], for what may take long: not begun with a process that answers nothing at all.
-    async fn order(&self, request: RequestBuilder) -> anyhow::Result<Response> {
-        drop(self.hear(self.client.get(url("livez"))).await?);
-        self.said_yes(request.send().await.map_err(|error| self.silent(&error))?).await
+    async fn send_operation(&self, request: RequestBuilder) -> anyhow::Result<Response> {
+        drop(self.send_with_timeout(self.client.get(url("livez"))).await?);
+        self.check_status(request.send().await.map_err(|error| self.transport_error(&error))?).await
     }
 
-    async fn said_yes(&self, answer: Response) -> anyhow::Result<Response> {
+    async fn check_status(&self, answer: Response) -> anyhow::Result<Response> {
         if answer.status().is_success() {
             return Ok(answer);
         }
         let status = answer.status();
-        Err(self.refused(status, &answer.text().await.context("read the node's answer")?))
+        Err(self.response_error(status, &answer.text().await.context("read the node's answer")?))
     }
 
     /// Reads text.
-    async fn text(&self, path: &str) -> anyhow::Result<String> {
-        let answer = self.ask(self.client.get(url(path))).await?;
+    async fn get_text(&self, path: &str) -> anyhow::Result<String> {
+        let answer = self.send_query(self.client.get(url(path))).await?;
         answer.text().await.context("read the node's answer")
     }
 
     /// Reads JSON.
     pub(super) async fn get(&self, path: &str) -> anyhow::Result<Value> {
-        json_of(self.ask(self.client.get(url(path))).await?).await
+        json_of(self.send_query(self.client.get(url(path))).await?).await
     }
 
     /// Reads JSON that the node has to work for.
-    pub(super) async fn work_out(&self, path: &str) -> anyhow::Result<Value> {
-        json_of(self.order(self.client.get(url(path))).await?).await
+    pub(super) async fn get_slow(&self, path: &str) -> anyhow::Result<Value> {
+        json_of(self.send_operation(self.client.get(url(path))).await?).await
     }
 
     pub(super) async fn post(&self, path: &str, body: &Value) -> anyhow::Result<Value> {
-        json_of(self.order(self.client.post(url(path)).json(body)).await?).await
+        json_of(self.send_operation(self.client.post(url(path)).json(body)).await?).await
     }
 
     /// Posts the text of a file.
     pub(super) async fn post_text(&self, path: &str, text: String) -> anyhow::Result<Value> {
-        json_of(self.order(self.client.post(url(path)).body(text)).await?).await
+        json_of(self.send_operation(self.client.post(url(path)).body(text)).await?).await
     }
 
     /// Posts `body` and writes the answer to a file as it comes.
-    pub(super) async fn fetch(&self, path: &str, body: &Value, new: &NewFile<'_>) -> anyhow::Result<()> {
-        let mut answer = self.order(self.client.post(url(path)).json(body)).await?;
-        let write = || format!("write {}", new.unfinished().display());
+    pub(super) async fn download(
+        &self,
+        path: &str,
+        body: &Value,
+        new: &AtomicFile<'_>,
+    ) -> anyhow::Result<()> {
+        let mut answer = self.send_operation(self.client.post(url(path)).json(body)).await?;
+        let write = || format!("write {}", new.temp_path().display());
         let mut out = new.create()?;
         while let Some(piece) = answer.chunk().await.context("the node broke off: see its log")? {
             out.write_all(&piece).with_context(write)?;
@@ -447,12 +455,12 @@ impl Node {
         &self,
         what: &str,
         columns: &'static [Column],
-        format: Format,
+        format: OutputFormat,
     ) -> anyhow::Result<()> {
         let request =
             self.client.get(url(&format!("api/v1/{what}"))).header("accept", "application/x-ndjson");
-        let mut answer = self.ask(request).await?;
-        let mut listing = output::Listing::new(format, columns)?;
+        let mut answer = self.send_query(request).await?;
+        let mut listing = output::ListingPrinter::new(format, columns)?;
         let mut pending = Vec::new();
         while let Some(piece) = answer.chunk().await.context("read the node's answer: it broke off")? {
             pending.extend_from_slice(&piece);
@@ -464,7 +472,7 @@ impl Node {
                 }
             }
         }
-        Ok(listing.end()?)
+        Ok(listing.finish()?)
     }
 
     /// Prints a listing that is small by nature, and the operator's alone.
@@ -472,7 +480,7 @@ impl Node {
         &self,
         path: &str,
         columns: &'static [Column],
-        format: Format,
+        format: OutputFormat,
     ) -> anyhow::Result<()> {
         Ok(output::list(format, columns, items(&self.get(path).await?))?)
     }
@@ -486,7 +494,7 @@ impl Node {
         let style = ProgressStyle::with_template("{bar:40} {pos}/{len} addresses, {msg}");
         let bar = ProgressBar::no_length().with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
         let path = match &segment {
-            Some(segment) => format!("control/sweep?segment={}", devices::escaped(segment)),
+            Some(segment) => format!("control/sweep?segment={}", devices::percent_encode(segment)),
             None => "control/sweep".to_owned(),
         };
         loop {
@@ -498,21 +506,21 @@ impl Node {
                     0 => String::new(),
                     left => format!("; no node has the other {left}: `quire doctor` says why"),
                 };
-                let swept = count(number("swept").unwrap_or(0), "unit");
+                let swept = pluralize(number("swept").unwrap_or(0), "unit");
                 return Ok(output::line(&format!("swept {swept}{missing}"))?);
             }
             bar.set_length(number("addresses").unwrap_or(0));
             bar.set_position(number("done").unwrap_or(0));
-            let left =
-                number("seconds_left").map_or(String::new(), |left| format!(", about {} left", span(left)));
-            bar.set_message(format!("{}{left}", count(number("units").unwrap_or(0), "unit")));
-            tokio::time::sleep(SWEEP_LOOK).await;
+            let left = number("seconds_left")
+                .map_or(String::new(), |left| format!(", about {} left", format_duration(left)));
+            bar.set_message(format!("{}{left}", pluralize(number("units").unwrap_or(0), "unit")));
+            tokio::time::sleep(SWEEP_POLL_INTERVAL).await;
         }
     }
 
     /// Posts and prints what changed.
     pub(super) async fn change(&self, path: &str, body: Value) -> anyhow::Result<()> {
-        tell(&self.post(path, &body).await?)
+        print_changes(&self.post(path, &body).await?)
     }
 
     async fn change_member(&self, name: &str, verb: &str) -> anyhow::Result<()> {
@@ -520,7 +528,7 @@ impl Node {
     }
 
     /// Prints a token alone on the last line, so that scripts can take it.
-    async fn secret(&self, path: &str, body: &Value) -> anyhow::Result<()> {
+    async fn create_token(&self, path: &str, body: &Value) -> anyhow::Result<()> {
         let answer = self.post(path, body).await?;
         if std::io::stdout().is_terminal() {
             output::line("Keep this to yourself; it is not shown again:")?;
@@ -539,16 +547,17 @@ mod tests {
     #[test]
     fn a_directory_that_is_closed_to_this_user_is_not_called_one_without_a_node() {
         let dir = tempfile::tempdir().unwrap();
-        let closed = seen(dir.path(), Err(io::ErrorKind::PermissionDenied.into())).unwrap_err().to_string();
+        let closed =
+            check_socket(dir.path(), Err(io::ErrorKind::PermissionDenied.into())).unwrap_err().to_string();
         assert!(closed.contains("another user's"), "{closed}");
-        let stopped = seen(dir.path(), Ok(false)).unwrap_err().to_string();
+        let stopped = check_socket(dir.path(), Ok(false)).unwrap_err().to_string();
         assert!(stopped.starts_with("no node runs") && stopped.contains("start it"), "{stopped}");
-        refusal::keep_damage(dir.path(), "Corruption: 000007.sst");
-        let damaged = seen(dir.path(), Ok(false)).unwrap_err().to_string();
+        refusal::record_damage(dir.path(), "Corruption: 000007.sst");
+        let damaged = check_socket(dir.path(), Ok(false)).unwrap_err().to_string();
         assert!(damaged.contains("000007.sst") && !damaged.contains("start it"), "{damaged}");
         let lock = std::fs::File::create(dir.path().join("lock")).unwrap();
         lock.lock().unwrap();
-        let starting = seen(dir.path(), Ok(false)).unwrap_err().to_string();
+        let starting = check_socket(dir.path(), Ok(false)).unwrap_err().to_string();
         assert!(starting.contains("it is starting") && !starting.contains("no node runs"), "{starting}");
     }
 
@@ -556,17 +565,18 @@ mod tests {
     async fn a_node_that_stands_still_is_not_waited_for() {
         drop(rustls::crypto::ring::default_provider().install_default());
         let dir = tempfile::tempdir().unwrap();
-        let listener = std::os::unix::net::UnixListener::bind(dir.path().join(SOCKET)).unwrap();
-        let node = Node { looks: Duration::from_millis(10), ..Node::reach(dir.path()).unwrap() };
-        let listed = node.list("devices", DEVICES.table, Format::Json).await.map(|()| Value::Null);
+        let listener = std::os::unix::net::UnixListener::bind(dir.path().join(CONTROL_SOCKET)).unwrap();
+        let node =
+            NodeClient { query_timeout: Duration::from_millis(10), ..NodeClient::new(dir.path()).unwrap() };
+        let listed = node.list("devices", DEVICES.table, OutputFormat::Json).await.map(|()| Value::Null);
         for asked in [listed, node.get("api/v1/status").await, node.post("control/sweep", &json!({})).await] {
             let why = asked.unwrap_err().to_string();
             assert!(why.contains("hangs") && why.contains("doctor"), "{why}");
         }
-        let unknown = node.refused(StatusCode::NOT_FOUND, "").to_string();
+        let unknown = node.response_error(StatusCode::NOT_FOUND, "").to_string();
         assert!(unknown.contains("404") && unknown.contains("restart it"), "{unknown}");
         drop(listener);
-        let why = node.work_out("control/doctor").await.unwrap_err().to_string();
+        let why = node.get_slow("control/doctor").await.unwrap_err().to_string();
         assert!(why.starts_with("no node runs"), "{why}");
     }
 
@@ -584,10 +594,13 @@ mod tests {
     #[test]
     fn a_unit_that_nobody_got_yet_has_no_date() {
         let mut unit = json!({"address": "10.1.0.7", "unit": "a:10.1.0.0/24", "node": null, "epoch": null});
-        assert_eq!(owned(&unit), "10.1.0.7 lies in unit a:10.1.0.0/24, which no node has had yet");
+        assert_eq!(describe_owner(&unit), "10.1.0.7 lies in unit a:10.1.0.0/24, which no node has had yet");
         unit["node"] = json!("n1");
         unit["epoch"] = json!(31);
         unit["granted_at"] = json!("2026-12-18T03:31:11.614Z");
-        assert!(owned(&unit).ends_with("which node n1 has had since 2026-12-18T03:31:11.614Z (epoch 31)"));
+        assert!(
+            describe_owner(&unit)
+                .ends_with("which node n1 has had since 2026-12-18T03:31:11.614Z (epoch 31)")
+        );
     }
 }

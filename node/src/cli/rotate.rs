@@ -5,13 +5,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::args::RotateCommand;
-use super::output::{self, Column, Format};
-use super::remote::{Node, items};
+use super::output::{self, Column, OutputFormat};
+use super::remote::{NodeClient, items};
 
 /// What there is, until when, and what is being changed of it.
-const CERTIFICATES: &str = "control/certificates";
+const CERTIFICATES_PATH: &str = "control/certificates";
 
-const NODES: &[Column] = &[
+const NODE_COLUMNS: &[Column] = &[
     ("NAME", "name"),
     ("UNTIL", "until"),
     ("DAYS LEFT", "days_left"),
@@ -22,21 +22,22 @@ const NODES: &[Column] = &[
 ];
 
 /// A change whose members all live takes some seconds; one that waits for a node may take as long as that is away.
-const PATIENCE: Duration = Duration::from_secs(15);
-const LOOK: Duration = Duration::from_millis(250);
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(super) async fn list(node: &Node, format: Format) -> anyhow::Result<()> {
-    let now = node.get(CERTIFICATES).await?;
-    let summary = format!("{}\n{}", line(&now["cluster_key"], "cluster key"), line(&now["ca"], "CA"));
+pub(super) async fn list(node: &NodeClient, format: OutputFormat) -> anyhow::Result<()> {
+    let now = node.get(CERTIFICATES_PATH).await?;
+    let summary =
+        format!("{}\n{}", summary_line(&now["cluster_key"], "cluster key"), summary_line(&now["ca"], "CA"));
     output::object(format, &now, &summary)?;
-    if format == Format::Table {
+    if format == OutputFormat::Table {
         output::line("")?;
-        output::list(format, NODES, items(&now["nodes"]))?;
+        output::list(format, NODE_COLUMNS, items(&now["nodes"]))?;
     }
     Ok(())
 }
 
-fn line(of: &Value, what: &str) -> String {
+fn summary_line(of: &Value, what: &str) -> String {
     let name = match of["sha256"].as_str() {
         Some(pin) => pin.to_owned(),
         None => of["generation"].to_string(),
@@ -49,13 +50,13 @@ fn line(of: &Value, what: &str) -> String {
         Some(change) => format!(
             "; another was asked for at {}: {}",
             change["asked_at"].as_str().unwrap_or_default(),
-            waits(change)
+            describe_pending(change)
         ),
     };
     format!("{what:<13}{name}, {since}{change}")
 }
 
-fn waits(change: &Value) -> String {
+fn describe_pending(change: &Value) -> String {
     let names: Vec<&str> = items(&change["waits_for"]).iter().filter_map(Value::as_str).collect();
     match names.as_slice() {
         [] => "on its way".to_owned(),
@@ -63,25 +64,25 @@ fn waits(change: &Value) -> String {
     }
 }
 
-pub(super) async fn rotate(node: &Node, command: RotateCommand) -> anyhow::Result<()> {
+pub(super) async fn rotate(node: &NodeClient, command: RotateCommand) -> anyhow::Result<()> {
     let (what, part) = match command {
         RotateCommand::Key => ("key", "cluster_key"),
         RotateCommand::Ca => ("ca", "ca"),
     };
-    let before = node.get(CERTIFICATES).await?;
+    let before = node.get(CERTIFICATES_PATH).await?;
     node.post("control/rotate", &json!({ "what": what })).await?;
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + ROTATION_TIMEOUT;
     loop {
-        let now = node.get(CERTIFICATES).await?;
+        let now = node.get(CERTIFICATES_PATH).await?;
         if is_done(&before[part], &now[part]) {
-            return Ok(output::line(&done(&now[part]))?);
+            return Ok(output::line(&success_message(&now[part]))?);
         }
         if tokio::time::Instant::now() > deadline {
             let change = &now[part]["changing"];
             let hint = "It goes on by itself. A node that is lost for good: `quire remove NAME`. `quire certificates` shows how far it is.";
-            return Ok(output::line(&format!("asked for, and {}. {hint}", waits(change)))?);
+            return Ok(output::line(&format!("asked for, and {}. {hint}", describe_pending(change)))?);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -90,7 +91,7 @@ fn is_done(before: &Value, now: &Value) -> bool {
     now.get("changing").is_none() && now["since"] != before["since"]
 }
 
-fn done(part: &Value) -> String {
+fn success_message(part: &Value) -> String {
     match part["sha256"].as_str() {
         Some(pin) => format!(
             "the CA is {pin}, and the one before counts no longer; join tokens that were not used are gone with it"
@@ -109,14 +110,14 @@ mod tests {
     #[test]
     fn a_line_says_what_is_in_force_and_what_is_waited_for() {
         let key = json!({ "generation": 2, "since": "2026-11-22T10:00:00Z" });
-        assert_eq!(line(&key, "cluster key"), "cluster key  2, since 2026-11-22T10:00:00Z");
+        assert_eq!(summary_line(&key, "cluster key"), "cluster key  2, since 2026-11-22T10:00:00Z");
         let change = json!({ "asked_at": "2026-11-22T11:00:00Z", "waits_for": ["n2", "n3"] });
         let ca = json!({ "sha256": "sha256:ab", "since": null, "changing": change });
         assert_eq!(
-            line(&ca, "CA"),
+            summary_line(&ca, "CA"),
             "CA           sha256:ab, since the cluster was made; another was asked for at 2026-11-22T11:00:00Z: waits for n2, n3"
         );
-        assert_eq!(waits(&json!({ "waits_for": [] })), "on its way");
+        assert_eq!(describe_pending(&json!({ "waits_for": [] })), "on its way");
         let asked = json!({ "generation": 2, "since": key["since"], "changing": {} });
         let other = json!({ "generation": 3, "since": "2026-11-22T11:00:05Z" });
         assert!(!is_done(&key, &key), "nothing was heard of it yet");

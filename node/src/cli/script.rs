@@ -7,18 +7,20 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use data_encoding::HEXLOWER;
-use quire_coordinator::profile::LONGEST_SOURCE;
+use quire_coordinator::profile::MAX_SOURCE_BYTES;
 use quire_proto::reading::Reading;
 use serde_json::{Map, Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::args::ScriptCommand;
 use super::file::{read, read_text};
-use super::output::{self, Column, Format};
-use super::remote::{self, Node};
+use super::output::{self, Column, OutputFormat};
+use super::remote::{self, NodeClient};
 use crate::clock;
-use crate::device::script::{LONGEST_RECORDING, Limits, Profile, Recording, Rehearsal, Scripts, rehearse};
-use crate::device::{Place, device_json};
+use crate::device::script::{
+    DryRunReport, MAX_RECORDING_BYTES, Profile, ProfileRegistry, Recording, ScriptLimits, dry_run,
+};
+use crate::device::{DeviceListingInfo, device_json};
 
 const COLUMNS: &[Column] = &[
     ("NAME", "name"),
@@ -36,44 +38,44 @@ const COLUMNS: &[Column] = &[
 ];
 
 /// Pages of a recorded device that are looked at, and the octets of each: a bound for a wrong directory.
-const PAGES: usize = 1000;
-const PAGE: u64 = 1 << 20;
+const MAX_PAGES: usize = 1000;
+const MAX_PAGE_BYTES: u64 = 1 << 20;
 
 pub(super) async fn run(
     data_dir: Option<&Path>,
     command: ScriptCommand,
-    format: Format,
+    format: OutputFormat,
 ) -> anyhow::Result<()> {
-    let node = data_dir.map(Node::reach).transpose();
-    let running = || -> anyhow::Result<Node> { Ok(super::args::named(node?)?) };
+    let node = data_dir.map(NodeClient::new).transpose();
+    let running = || -> anyhow::Result<NodeClient> { Ok(super::args::require_data_dir(node?)?) };
     match command {
         ScriptCommand::List => {
-            let mut rows = listed(&running()?).await?;
-            if format != Format::Json {
-                rows.iter_mut().for_each(shorten);
+            let mut rows = fetch_scripts(&running()?).await?;
+            if format != OutputFormat::Json {
+                rows.iter_mut().for_each(shorten_hash);
             }
             Ok(output::list(format, COLUMNS, &rows)?)
         }
         ScriptCommand::Put { file, now } => {
-            let source = read_text(&file, LONGEST_SOURCE)?;
+            let source = read_text(&file, MAX_SOURCE_BYTES)?;
             Profile::parse(&source).with_context(|| format!("{} changes nothing", file.display()))?;
             let query = if now { "?now=true" } else { "" };
-            remote::tell(&running()?.post_text(&format!("control/scripts{query}"), source).await?)
+            remote::print_changes(&running()?.post_text(&format!("control/scripts{query}"), source).await?)
         }
         ScriptCommand::Remove { name } => {
             running()?.change(&format!("control/scripts/{name}/remove"), json!({})).await
         }
         ScriptCommand::Test { file, recording, web } => {
             let active = match data_dir {
-                Some(_) => active_on(&running()?).await?,
-                None => Scripts::shipped().to_vec(),
+                Some(_) => active_profiles(&running()?).await?,
+                None => ProfileRegistry::shipped().to_vec(),
             };
             test(&file, &recording, web.as_deref(), active, format).await
         }
     }
 }
 
-fn shorten(row: &mut Value) {
+fn shorten_hash(row: &mut Value) {
     if let Some(hash) =
         row.get("sha256").and_then(Value::as_str).map(|hash| hash.chars().take(12).collect::<String>())
     {
@@ -81,15 +83,15 @@ fn shorten(row: &mut Value) {
     }
 }
 
-async fn listed(node: &Node) -> anyhow::Result<Vec<Value>> {
+async fn fetch_scripts(node: &NodeClient) -> anyhow::Result<Vec<Value>> {
     let rows = node.get("control/scripts").await?;
     rows.as_array().cloned().ok_or_else(|| anyhow!("the node's list of scripts is none"))
 }
 
 /// The profiles in force on a node, compiled here.
-async fn active_on(node: &Node) -> anyhow::Result<Vec<Arc<Profile>>> {
+async fn active_profiles(node: &NodeClient) -> anyhow::Result<Vec<Arc<Profile>>> {
     let mut profiles = Vec::new();
-    for row in listed(node).await?.into_iter().filter(|row| row["state"] == "active") {
+    for row in fetch_scripts(node).await?.into_iter().filter(|row| row["state"] == "active") {
         let source = row.get("source").and_then(Value::as_str).unwrap_or_default();
         profiles.push(Arc::new(Profile::parse(source).context("compile a script of the node")?));
     }
@@ -101,13 +103,13 @@ async fn test(
     recording: &Path,
     web: Option<&Path>,
     active: Vec<Arc<Profile>>,
-    format: Format,
+    format: OutputFormat,
 ) -> anyhow::Result<()> {
-    let source = read_text(file, LONGEST_SOURCE)?;
+    let source = read_text(file, MAX_SOURCE_BYTES)?;
     let profile = Profile::parse(&source).with_context(|| file.display().to_string())?;
-    let octets = read(recording, LONGEST_RECORDING)?;
-    let lines = String::from_utf8_lossy(&octets);
-    if let Some(line) = Recording::odd_line(&lines) {
+    let bytes = read(recording, MAX_RECORDING_BYTES)?;
+    let lines = String::from_utf8_lossy(&bytes);
+    if let Some(line) = Recording::first_bad_line(&lines) {
         let name = recording.display();
         bail!(
             "line {line} of {name} is not OID|TAG|VALUE, nor what `snmpwalk -m '' -Onx --hexOutputLength=0` prints"
@@ -115,56 +117,62 @@ async fn test(
     }
     let mut recorded = Recording::parse(&lines);
     if let Some(folder) = web {
-        recorded = recorded.with_pages(pages(folder)?);
+        recorded = recorded.with_pages(load_pages(folder)?);
     }
     let profile = Arc::new(profile);
-    let with = in_order(active.iter().filter(|other| other.name != profile.name), &profile);
-    let before = timed(&recorded, active).await?.0;
-    let (after, milliseconds) = timed(&recorded, with).await?;
+    let with = sorted_by_priority(active.iter().filter(|other| other.name != profile.name), &profile);
+    let before = run_timed(&recorded, active).await?.0;
+    let (after, milliseconds) = run_timed(&recorded, with).await?;
     let reading = after.reading.clone().ok_or_else(|| anyhow!("{} is no printer", recording.display()))?;
     let Some((_, ended, cost, log)) = after.runs.iter().find(|(name, ..)| *name == profile.name) else {
         bail!("`{}` does not match this device: its match lines name others", profile.name);
     };
-    let changes = changes(before.reading.as_ref(), &reading);
+    let changes = diff_readings(before.reading.as_ref(), &reading);
     let mut cost = json!(cost);
     cost["milliseconds"] = json!(milliseconds);
     let report = json!({
         "script": profile.name, "version": profile.version, "sha256": HEXLOWER.encode(&profile.sha256),
         "ok": ended.is_ok(), "error": ended.as_ref().err().map(ToString::to_string),
-        "reading": device_json(&Place::default(), &reading), "changes": changes, "cost": cost, "log": log,
+        "reading": device_json(&DeviceListingInfo::default(), &reading), "changes": changes, "cost": cost, "log": log,
     });
-    output::object(format, &report, &text(&report))?;
+    output::object(format, &report, &format_report(&report))?;
     match ended {
         Ok(()) => Ok(()),
         Err(why) => Err(anyhow!("the script failed: {why}; the reading stays without it")),
     }
 }
 
-fn in_order<'a>(others: impl Iterator<Item = &'a Arc<Profile>>, new: &'a Arc<Profile>) -> Vec<Arc<Profile>> {
+fn sorted_by_priority<'a>(
+    others: impl Iterator<Item = &'a Arc<Profile>>,
+    new: &'a Arc<Profile>,
+) -> Vec<Arc<Profile>> {
     let mut all: Vec<Arc<Profile>> = others.chain([new]).cloned().collect();
     all.sort_by(|a, b| (a.priority, &a.name).cmp(&(b.priority, &b.name)));
     all
 }
 
 /// As a node would: on a thread of its own, with its seconds counted. Milliseconds include the standard read.
-async fn timed(recording: &Recording, profiles: Vec<Arc<Profile>>) -> anyhow::Result<(Rehearsal, u64)> {
-    let (limits, stop, recording) = (Limits::default(), CancellationToken::new(), recording.clone());
+async fn run_timed(
+    recording: &Recording,
+    profiles: Vec<Arc<Profile>>,
+) -> anyhow::Result<(DryRunReport, u64)> {
+    let (limits, stop, recording) = (ScriptLimits::default(), CancellationToken::new(), recording.clone());
     let token = stop.clone();
-    let started = clock::ticks();
-    let mut work = tokio::task::spawn_blocking(move || rehearse(&recording, &profiles, limits, &token));
-    let patience = Duration::from_secs(u64::from(limits.seconds));
-    let done = match tokio::time::timeout(patience, &mut work).await {
+    let started = clock::monotonic_millis();
+    let mut work = tokio::task::spawn_blocking(move || dry_run(&recording, &profiles, limits, &token));
+    let timeout = Duration::from_secs(u64::from(limits.seconds));
+    let done = match tokio::time::timeout(timeout, &mut work).await {
         Ok(done) => done,
         Err(_) => {
             stop.cancel();
             work.await
         }
     };
-    Ok((done.context("run the script")?, clock::ticks().0 - started.0))
+    Ok((done.context("run the script")?, clock::monotonic_millis().0 - started.0))
 }
 
 /// The files of a directory by the path that a device would serve them at.
-fn pages(folder: &Path) -> anyhow::Result<BTreeMap<String, String>> {
+fn load_pages(folder: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     let mut pages = BTreeMap::new();
     let mut folders = vec![folder.to_owned()];
     while let Some(next) = folders.pop() {
@@ -172,17 +180,17 @@ fn pages(folder: &Path) -> anyhow::Result<BTreeMap<String, String>> {
         for entry in entries {
             let entry = entry.with_context(|| format!("list {}", next.display()))?;
             let kind = entry.file_type().with_context(|| format!("look at {}", entry.path().display()))?;
-            if pages.len() + folders.len() > PAGES {
-                bail!("{} holds more than {PAGES} files", folder.display());
+            if pages.len() + folders.len() > MAX_PAGES {
+                bail!("{} holds more than {MAX_PAGES} files", folder.display());
             }
             if kind.is_dir() {
                 folders.push(entry.path());
-            } else if kind.is_file() && entry.metadata().is_ok_and(|meta| meta.len() <= PAGE) {
-                let octets = std::fs::read(entry.path())
+            } else if kind.is_file() && entry.metadata().is_ok_and(|meta| meta.len() <= MAX_PAGE_BYTES) {
+                let bytes = std::fs::read(entry.path())
                     .with_context(|| format!("read {}", entry.path().display()))?;
                 let path = entry.path();
                 let inside = path.strip_prefix(folder).unwrap_or(&path).to_string_lossy().into_owned();
-                pages.insert(format!("/{inside}"), String::from_utf8_lossy(&octets).into_owned());
+                pages.insert(format!("/{inside}"), String::from_utf8_lossy(&bytes).into_owned());
             }
         }
     }
@@ -190,10 +198,10 @@ fn pages(folder: &Path) -> anyhow::Result<BTreeMap<String, String>> {
 }
 
 /// Leaves of the device object that differ, by their path.
-fn changes(before: Option<&Reading>, after: &Reading) -> Vec<Value> {
+fn diff_readings(before: Option<&Reading>, after: &Reading) -> Vec<Value> {
     let leaves = |reading: &Reading| {
         let mut leaves = BTreeMap::new();
-        flatten("", &device_json(&Place::default(), reading), &mut leaves);
+        flatten("", &device_json(&DeviceListingInfo::default(), reading), &mut leaves);
         leaves
     };
     let (before, after) = (before.map(leaves).unwrap_or_default(), leaves(after));
@@ -228,10 +236,10 @@ fn flatten(path: &str, value: &Value, into: &mut BTreeMap<String, Value>) {
     }
 }
 
-fn text(report: &Value) -> String {
+fn format_report(report: &Value) -> String {
     let word = |value: Option<&Value>| match value {
         None | Some(Value::Null) => "-".to_owned(),
-        Some(Value::String(text)) => output::printable(text),
+        Some(Value::String(text)) => output::strip_control_chars(text),
         Some(other) => other.to_string(),
     };
     let list = |key: &str| report.get(key).and_then(Value::as_array).cloned().unwrap_or_default();

@@ -46,18 +46,18 @@ impl fmt::Debug for SecretText {
 }
 
 impl ValueParserFactory for SecretText {
-    type Parser = Reader;
+    type Parser = SecretParser;
 
-    fn value_parser() -> Reader {
-        Reader
+    fn value_parser() -> SecretParser {
+        SecretParser
     }
 }
 
 /// Reads secrets. clap's own parsers print a value that is wrong.
 #[derive(Clone)]
-pub(crate) struct Reader;
+pub(crate) struct SecretParser;
 
-impl TypedValueParser for Reader {
+impl TypedValueParser for SecretParser {
     type Value = SecretText;
 
     fn parse_ref(
@@ -74,12 +74,13 @@ impl TypedValueParser for Reader {
 }
 
 /// Options whose value other users of the machine can see in the process list.
-const SECRETS: [&str; 6] = ["community", "v3_auth_pass", "v3_priv_pass", "token", "code", "passphrase"];
+const SECRET_OPTIONS: [&str; 6] =
+    ["community", "v3_auth_pass", "v3_priv_pass", "token", "code", "passphrase"];
 
 /// Warns of each secret that was typed in clear; `public` is no secret.
 pub(crate) fn warn_of_clear_text(matches: &ArgMatches) {
     let Some((_, matches)) = matches.subcommand() else { return };
-    for id in SECRETS {
+    for id in SECRET_OPTIONS {
         let typed = matches.try_contains_id(id).unwrap_or(false)
             && matches.value_source(id) == Some(ValueSource::CommandLine);
         let clear = matches
@@ -102,12 +103,12 @@ pub(crate) fn warn_of_clear_text(matches: &ArgMatches) {
 mod tests {
     use clap::Parser as _;
 
-    use crate::cli::args::{Arguments, Command};
+    use crate::cli::args::{Arguments, CliCommand};
 
     fn community(value: &str) -> Result<String, String> {
         let line = ["quire", "discover", "10.0.0.5", "--community", value, "--v2c"];
         let command = Arguments::try_parse_from(line).map_err(|error| error.to_string())?.command;
-        let Command::Discover(discover) = command else { panic!("another command") };
+        let CliCommand::Discover(discover) = command else { panic!("another command") };
         Ok(discover.community[0].expose().to_owned())
     }
 

@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 
-use super::output::{self, Format, count, span};
-use super::remote::{MEMBERS, Node, items};
+use super::output::{self, OutputFormat, format_duration, pluralize};
+use super::remote::{MEMBERS, NodeClient, items};
 
-pub(super) async fn run(node: &Node, format: Format) -> anyhow::Result<()> {
+pub(super) async fn run(node: &NodeClient, format: OutputFormat) -> anyhow::Result<()> {
     let status = node.get("api/v1/status").await?;
     output::object(format, &status, &summary(&status))?;
-    if format == Format::Table {
+    if format == OutputFormat::Table {
         output::line("")?;
         output::list(format, MEMBERS, items(&status["members"]))?;
     }
@@ -34,7 +34,7 @@ fn summary(status: &Value) -> String {
     let number = |key: &str| status[key].as_u64().unwrap_or_default();
     let sweeps = match number("units") {
         0 => "nothing is searched yet: `quire doctor` says why".to_owned(),
-        _ => sweeps(&status["sweeps"], status["quorum"] == true),
+        _ => format_sweeps(&status["sweeps"], status["quorum"] == true),
     };
     let clocks = status["wrong_clocks"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let clocks: String = clocks.map(|wrong| format!("\nclocks    {wrong}")).collect();
@@ -42,41 +42,41 @@ fn summary(status: &Value) -> String {
         "cluster   {} ({}, {}, {} unassigned)\nnode      {} ({})\nleader    {} in term {}\nquorum    {}\ntiming    \
          {timing}{clocks}\nsweeps    {sweeps}\nupstream  {}",
         text("cluster"),
-        devices(status),
-        count(number("units"), "unit"),
+        format_devices(status),
+        pluralize(number("units"), "unit"),
         text("unassigned"),
         text("node"),
         text("role"),
         text("leader"),
         text("term"),
         text("quorum"),
-        upstream(&status["upstream"]),
+        format_upstream(&status["upstream"]),
     )
 }
 
 /// Those in the reports; nodes ask the others, too, and so count them.
-fn devices(status: &Value) -> String {
+fn format_devices(status: &Value) -> String {
     let number = |key: &str| status[key].as_u64().unwrap_or_default();
-    let reported = count(number("devices"), "device");
+    let reported = pluralize(number("devices"), "device");
     match number("expired") {
         0 => reported,
         expired => format!("{reported} and {expired} expired"),
     }
 }
 
-fn sweeps(sweeps: &Value, quorum: bool) -> String {
+fn format_sweeps(sweeps: &Value, quorum: bool) -> String {
     let number = |key: &str| sweeps[key].as_u64();
     let Some(units) = number("units").filter(|units| *units > 0) else { return "none due".to_owned() };
     let left = match number("seconds_left") {
-        Some(left) => format!("about {} left", span(left)),
+        Some(left) => format!("about {} left", format_duration(left)),
         None if !quorum => "paused: no quorum".to_owned(),
         None => "time left not known yet".to_owned(),
     };
     let (done, all) = (number("done").unwrap_or(0), number("addresses").unwrap_or(0));
-    format!("{}, {done} of {all} addresses done, {left}", count(units, "unit"))
+    format!("{}, {done} of {all} addresses done, {left}", pluralize(units, "unit"))
 }
 
-fn upstream(upstream: &Value) -> String {
+fn format_upstream(upstream: &Value) -> String {
     let text = |key: &str| text(upstream, key);
     if upstream["state"] == "disabled" {
         return "disabled: not enrolled at a Web Admin".to_owned();
@@ -106,10 +106,10 @@ mod tests {
         let refused = json!({"state": "refused", "detail": "revoked", "mode": "normal", "mode_by": "web admin",
             "holder": "n2", "acked": 1_099_511_627_886_u64, "pending": 1});
         assert_eq!(
-            upstream(&refused),
+            format_upstream(&refused),
             "refused: revoked (normal mode, as a job of the Web Admin set it), held by n2, 1 entry pending"
         );
-        assert!(upstream(&json!({"state": "disabled", "mode": "service"})).starts_with("disabled"));
+        assert!(format_upstream(&json!({"state": "disabled", "mode": "service"})).starts_with("disabled"));
     }
 
     #[test]
@@ -127,17 +127,17 @@ mod tests {
 
     #[test]
     fn devices_that_left_the_reports_are_counted_apart() {
-        assert_eq!(devices(&json!({"devices": 32, "expired": 0})), "32 devices");
-        assert_eq!(devices(&json!({"devices": 32, "expired": 8})), "32 devices and 8 expired");
+        assert_eq!(format_devices(&json!({"devices": 32, "expired": 0})), "32 devices");
+        assert_eq!(format_devices(&json!({"devices": 32, "expired": 8})), "32 devices and 8 expired");
     }
 
     #[test]
     fn sweeps_say_how_long_they_take() {
         let due = |left: Value| json!({"units": 1, "addresses": 254, "done": 7, "seconds_left": left});
-        let left = sweeps(&due(json!(13_450)), true);
+        let left = format_sweeps(&due(json!(13_450)), true);
         assert_eq!(left, "1 unit, 7 of 254 addresses done, about 3 h 44 min left");
-        assert!(sweeps(&due(Value::Null), true).ends_with("time left not known yet"));
-        assert!(sweeps(&due(Value::Null), false).ends_with("paused: no quorum"));
-        assert_eq!(sweeps(&json!({"units": 0}), true), "none due");
+        assert!(format_sweeps(&due(Value::Null), true).ends_with("time left not known yet"));
+        assert!(format_sweeps(&due(Value::Null), false).ends_with("paused: no quorum"));
+        assert_eq!(format_sweeps(&json!({"units": 0}), true), "none due");
     }
 }

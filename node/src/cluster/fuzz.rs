@@ -4,28 +4,28 @@ use std::sync::{LazyLock, Mutex, PoisonError};
 
 use prost::Message as _;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{ReadExt as _, Table};
+use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::cluster as proto;
 use quire_proto::id::NodeId;
 use quire_proto::store as row;
 use rocksdb::WriteBatch;
 
-use super::Keys;
-use super::pki::join_token::Token;
-use super::pki::trust_roots::Authorities;
-use super::raft::snapshot::{Gate, Staging};
+use super::ClusterKeys;
+use super::pki::join_token::JoinToken;
+use super::pki::trust_roots::TrustRoots;
+use super::raft::snapshot::{IncomingSnapshot, SnapshotStaging};
 use super::raft::wire;
-use super::storage::db::{META, SPOOL, STATE, Store, View, key};
+use super::storage::db::{DbView, META, NodeDb, SPOOL, STATE, key};
 use super::storage::spool::Spool;
-use crate::snmp::fuzz_input::Dice;
+use crate::snmp::fuzz_input::FuzzInput;
 
 /// A database for all rounds of this process, in a directory for temporary files.
-static STORE: LazyLock<Option<Mutex<Store>>> = LazyLock::new(|| {
+static STORE: LazyLock<Option<Mutex<NodeDb>>> = LazyLock::new(|| {
     let place = std::env::temp_dir().join(format!("quire-fuzz-{}", std::process::id()));
-    Store::open(&place).ok().map(Mutex::new)
+    NodeDb::open(&place).ok().map(Mutex::new)
 });
 
-fn with_store(work: impl FnOnce(&Store)) {
+fn with_store(work: impl FnOnce(&NodeDb)) {
     let Some(store) = &*STORE else { panic!("no room for a database among the temporary files") };
     work(&store.lock().unwrap_or_else(PoisonError::into_inner));
 }
@@ -33,20 +33,20 @@ fn with_store(work: impl FnOnce(&Store)) {
 /// A join token; what is one survives being copied.
 pub(crate) fn token(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
-    if let Ok(token) = Token::parse(&text) {
+    if let Ok(token) = JoinToken::parse(&text) {
         assert_eq!(*token.text(), text.trim());
     }
 }
 
 /// A token as it is printed, as a seed.
-pub(crate) fn any_token() -> Vec<u8> {
-    Token::generate([7; 32]).map_or(Vec::new(), |token| token.text().as_bytes().to_vec())
+pub(crate) fn token_seed() -> Vec<u8> {
+    JoinToken::generate([7; 32]).map_or(Vec::new(), |token| token.text().as_bytes().to_vec())
 }
 
 /// What other members send and what the log holds.
 pub(crate) fn messages(data: &[u8]) {
-    if let Ok(entry) = wire::stored_entry(data) {
-        let again = wire::stored_entry(&wire::entry(&entry).encode_to_vec());
+    if let Ok(entry) = wire::decode_entry(data) {
+        let again = wire::decode_entry(&wire::entry(&entry).encode_to_vec());
         assert_eq!(again.ok().as_ref().map(|entry| entry.log_id), Some(entry.log_id));
     }
     if let Ok(append) = proto::AppendRequest::decode(data) {
@@ -60,11 +60,14 @@ pub(crate) fn messages(data: &[u8]) {
         wire::stored_membership(&stored);
     }
     // Of a join's answer, and of the files in a data directory.
-    if let Some(authorities) = Authorities::parse(data) {
-        assert_eq!(authorities.octets(), data);
+    if let Some(authorities) = TrustRoots::parse(data) {
+        assert_eq!(authorities.to_bytes(), data);
     }
-    if let Some(keys) = Keys::from_octets(data) {
-        assert_eq!(Keys::from_octets(&keys.octets()).map(|again| again.held()), Some(keys.held()));
+    if let Some(keys) = ClusterKeys::from_bytes(data) {
+        assert_eq!(
+            ClusterKeys::from_bytes(&keys.to_bytes()).map(|again| again.generations()),
+            Some(keys.generations())
+        );
     }
     drop(proto::ClusterKeyRequest::decode(data));
     drop(proto::VoteRequest::decode(data));
@@ -77,14 +80,14 @@ pub(crate) fn messages(data: &[u8]) {
 /// A snapshot whose parts are any: staged whole or refused; its rows are then read as a node reads them.
 pub(crate) fn snapshot(data: &[u8]) {
     with_store(|store| {
-        let Ok(mut staging) = Staging::begin(store, &Gate::default(), "") else {
+        let Ok(mut staging) = SnapshotStaging::begin(store, &IncomingSnapshot::default(), "") else {
             panic!("no room for a snapshot")
         };
-        let mut dice = Dice::new(data);
+        let mut dice = FuzzInput::new(data);
         let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
         let mut count = 0;
         while !dice.is_empty() {
-            let Ok(part) = proto::SnapshotPart::decode(dice.piece()) else { continue };
+            let Ok(part) = proto::SnapshotPart::decode(dice.chunk()) else { continue };
             if let Some(proto::snapshot_part::Part::Rows(rows)) = part.part {
                 count += rows.rows.len() as u64;
                 digest.update(&rows.encode_to_vec());
@@ -107,17 +110,19 @@ pub(crate) fn snapshot(data: &[u8]) {
 }
 
 /// A snapshot of these rows, as a seed.
-pub(crate) fn parts(rows: Vec<(Table, Vec<u8>, Vec<u8>)>) -> Vec<u8> {
+pub(crate) fn snapshot_seed(rows: Vec<(Table, Vec<u8>, Vec<u8>)>) -> Vec<u8> {
     let rows = rows.into_iter().map(|(table, key, value)| proto::StateRow {
         key: super::storage::db::state_key(table, &key).into(),
         value: value.into(),
     });
     let part = proto::snapshot_part::Part::Rows(proto::SnapshotRows { rows: rows.collect() });
-    crate::snmp::fuzz_input::pieces([proto::SnapshotPart { part: Some(part) }.encode_to_vec().as_slice()])
+    crate::snmp::fuzz_input::encode_chunks([proto::SnapshotPart { part: Some(part) }
+        .encode_to_vec()
+        .as_slice()])
 }
 
 /// Every row of every table: damaged ones are faults, never more.
-fn read_all(view: &View) {
+fn read_all(view: &DbView) {
     drop(rows::meta(view));
     drop(rows::members(view));
     drop(rows::units(view));
@@ -140,24 +145,24 @@ pub(crate) fn spool(data: &[u8]) {
         else {
             return;
         };
-        let mut dice = Dice::new(data);
+        let mut dice = FuzzInput::new(data);
         let mut batch = WriteBatch::default();
         batch.delete_range_cf(spool, b"".as_slice(), [0xff; 16].as_slice());
         batch.delete_range_cf(state, b"".as_slice(), [0xff; 16].as_slice());
         batch.put_cf(meta, key::ACTIVE, [0]);
-        match dice.octet() & 1 {
+        match dice.byte() & 1 {
             0 => batch.delete_cf(meta, key::SPOOL_RESERVED),
             _ => batch.put_cf(meta, key::SPOOL_RESERVED, dice.take(8)),
         }
         let committed = super::storage::db::state_key(Table::Recorded, &1u64.to_be_bytes());
-        batch.put_cf(state, committed, dice.piece());
+        batch.put_cf(state, committed, dice.chunk());
         for _ in 0..dice.below(16) {
-            let key = match dice.octet() & 3 {
-                0 => dice.piece().to_vec(),
-                1 => (u64::MAX - u64::from(dice.octet())).to_be_bytes().to_vec(),
-                _ => u64::from(dice.octet()).to_be_bytes().to_vec(),
+            let key = match dice.byte() & 3 {
+                0 => dice.chunk().to_vec(),
+                1 => (u64::MAX - u64::from(dice.byte())).to_be_bytes().to_vec(),
+                _ => u64::from(dice.byte()).to_be_bytes().to_vec(),
             };
-            batch.put_cf(spool, key, dice.piece());
+            batch.put_cf(spool, key, dice.chunk());
         }
         if store.write(batch).is_err() {
             return;
@@ -166,11 +171,11 @@ pub(crate) fn spool(data: &[u8]) {
     });
 }
 
-fn use_spool(store: &Store, dice: &mut Dice<'_>) {
+fn use_spool(store: &NodeDb, dice: &mut FuzzInput<'_>) {
     let Ok(spool) = Spool::open(store, NodeId(1), 8) else { return };
     let mut last = 0;
     for _ in 0..dice.below(16) {
-        match dice.octet() % 3 {
+        match dice.byte() % 3 {
             0 => {
                 let count = 1 + dice.below(4);
                 let observations =
@@ -180,8 +185,8 @@ fn use_spool(store: &Store, dice: &mut Dice<'_>) {
                     last = number;
                 }
             }
-            1 => drop(spool.page(dice.below(8))),
-            _ => drop(spool.trim(u64::from(dice.octet()))),
+            1 => drop(spool.peek(dice.below(8))),
+            _ => drop(spool.trim(u64::from(dice.byte()))),
         }
     }
 }

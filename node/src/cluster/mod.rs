@@ -44,32 +44,32 @@ use quire_proto::id::NodeId;
 use quire_proto::store::{CreateToken, Member, Meta, Outcome, command};
 use tokio::sync::{mpsc, watch};
 
-pub(crate) use alert_targets::Targets;
+pub(crate) use alert_targets::AlertTargets;
 pub use lifecycle::open_error::OpenError;
-pub use pki::cluster_key::{KeyError, Keys};
-pub use pki::join_token::BadToken;
-pub(crate) use quire_coordinator::raft::membership::is_fit;
-pub use raft::propose::{PROPOSAL_OCTETS, ProposeError};
-pub use raft::status::{Role, Standing};
-pub(crate) use rpc::client::{Look, Looked};
-pub(crate) use rpc::remote_render::Wanted;
-pub use settings::{PutError, SettingsError};
-pub(crate) use settings::{open_settings, secrets};
-pub use storage::change_feed::{Changes, Seen, Touched};
-pub use storage::db::View;
-pub use storage::disk_space::Space;
-pub(crate) use storage::disk_space::enough_room;
-pub(crate) use storage::inspect::{Inspection, SECRET_FILES, is_held, last_heard};
-pub use storage::spool::{SPOOL_LIMIT, Spool, SpoolError};
+pub use pki::cluster_key::{ClusterKeys, KeyError};
+pub use pki::join_token::BadJoinToken;
+pub(crate) use quire_coordinator::raft::membership::is_fit_to_lead;
+pub use raft::propose::{MAX_PROPOSAL_BYTES, ProposeError};
+pub use raft::status::{RaftRole, RaftStatus};
+pub(crate) use rpc::client::{MemberProbe, MemberProbeResult};
+pub(crate) use rpc::remote_render::PeerRenderRequest;
+pub use settings::{PutSettingsError, SettingsError};
+pub(crate) use settings::{open_settings, settings_secrets};
+pub use storage::change_feed::{ChangeSet, ChangeSubscriber, ChangedRow};
+pub use storage::db::DbView;
+pub use storage::disk_space::DiskSpace;
+pub(crate) use storage::disk_space::resume_threshold;
+pub(crate) use storage::inspect::{DataDirInspection, SECRET_FILES, is_data_dir_locked, last_claim_renewal};
+pub use storage::spool::{MAX_SPOOLED_OBSERVATIONS, Spool, SpoolError};
 
-use pki::join_token::Token;
+use pki::join_token::JoinToken;
 use raft::propose::Proposer;
-use raft::timing::Timing;
-use raft::{Peer, Types};
+use raft::timing::RaftTiming;
+use raft::{RaftPeer, TypeConfig};
 
 /// What the command line says about a start. On later starts what is given replaces what was stored.
 #[derive(Clone, Debug, Default)]
-pub struct Start {
+pub struct StartOptions {
     /// Where everything of this node lives.
     pub data_dir: PathBuf,
     /// Default: the host's name.
@@ -86,7 +86,7 @@ pub struct Start {
 
 /// Who this node is.
 #[derive(Clone, Debug)]
-pub struct Me {
+pub struct LocalNode {
     /// Log index of the entry that admitted it; 1 for the first.
     pub id: NodeId,
     /// Its label.
@@ -109,7 +109,7 @@ pub struct Me {
 
 /// Why the membership did not change.
 #[derive(Debug, thiserror::Error)]
-pub enum ChangeError {
+pub enum MembershipChangeError {
     /// Only the leader changes it.
     #[error("this node does not lead{}", .0.map(|id| format!(", node {id} does")).unwrap_or_default())]
     NotLeader(Option<NodeId>),
@@ -124,8 +124,8 @@ pub enum ChangeError {
 /// This node's part of the cluster; clones share it.
 #[derive(Clone)]
 pub struct Cluster {
-    inner: Arc<lifecycle::launch::Running>,
-    settings: Arc<settings::Latest>,
+    inner: Arc<lifecycle::launch::RunningNode>,
+    settings: Arc<settings::SettingsCache>,
 }
 
 impl fmt::Debug for Cluster {
@@ -139,8 +139,10 @@ impl Cluster {
     ///
     /// # Errors
     /// When the directory holds a node already, or something of this machine fails.
-    pub async fn init(start: Start, cluster_name: &str) -> Result<Cluster, OpenError> {
-        lifecycle::start::init(start, cluster_name, raft::Tuning::default()).await.map(Cluster::of)
+    pub async fn init(start: StartOptions, cluster_name: &str) -> Result<Cluster, OpenError> {
+        lifecycle::start::init(start, cluster_name, raft::RaftTuning::default())
+            .await
+            .map(Cluster::from_running)
     }
 
     /// Joins the cluster that `token` names through the member at `seed` (`host:port`). The leader adds
@@ -148,16 +150,18 @@ impl Cluster {
     ///
     /// # Errors
     /// When the directory holds a node already, the token is bad, or nobody lets it in.
-    pub async fn join(start: Start, seed: &str, token: &str) -> Result<Cluster, OpenError> {
-        lifecycle::start::join(start, seed, token, raft::Tuning::default()).await.map(Cluster::of)
+    pub async fn join(start: StartOptions, seed: &str, token: &str) -> Result<Cluster, OpenError> {
+        lifecycle::start::join(start, seed, token, raft::RaftTuning::default())
+            .await
+            .map(Cluster::from_running)
     }
 
     /// Starts the node that lives in the data directory.
     ///
     /// # Errors
     /// When there is none, it is in use, or its files are damaged.
-    pub async fn open(start: Start) -> Result<Cluster, OpenError> {
-        lifecycle::start::open(start, raft::Tuning::default()).await.map(Cluster::of)
+    pub async fn open(start: StartOptions) -> Result<Cluster, OpenError> {
+        lifecycle::start::open(start, raft::RaftTuning::default()).await.map(Cluster::from_running)
     }
 
     /// Makes the node on `data_dir`, which must not run, the only member of its cluster, whose other nodes are lost for
@@ -166,15 +170,19 @@ impl Cluster {
     /// # Errors
     /// When a process runs on it, there is no node, its files are damaged, or the others are not lost.
     pub async fn recover(data_dir: &Path, sure: bool) -> Result<String, OpenError> {
-        lifecycle::recover::recover(data_dir, &raft::Tuning::default(), sure).await
+        lifecycle::recover::recover(data_dir, &raft::RaftTuning::default(), sure).await
     }
 
     /// Makes a node, the only member, of the cluster that was backed up to `file`; answers the cluster's name.
     ///
     /// # Errors
     /// When the directory holds a node already, or the backup is damaged or needs its passphrase.
-    pub async fn restore(start: Start, file: &Path, passphrase: Option<&str>) -> Result<String, OpenError> {
-        storage::backup::restore(start, file, passphrase, &raft::Tuning::default()).await
+    pub async fn restore(
+        start: StartOptions,
+        file: &Path,
+        passphrase: Option<&str>,
+    ) -> Result<String, OpenError> {
+        storage::backup::restore(start, file, passphrase, &raft::RaftTuning::default()).await
     }
 
     /// Writes a backup of the tables as they are now. Blocks on the disk, and on `out`.
@@ -185,18 +193,18 @@ impl Cluster {
         storage::backup::write(self.view(), self.keys(), passphrase, out)
     }
 
-    fn of(running: lifecycle::launch::Running) -> Cluster {
+    fn from_running(running: lifecycle::launch::RunningNode) -> Cluster {
         Cluster { inner: Arc::new(running), settings: Arc::default() }
     }
 
     /// Who this node is.
-    pub fn me(&self) -> &Me {
+    pub fn me(&self) -> &LocalNode {
         &self.inner.me
     }
 
     /// The cluster's secret key, in the generations that are here.
-    pub fn keys(&self) -> &Keys {
-        self.inner.vault.keys()
+    pub fn keys(&self) -> &ClusterKeys {
+        self.inner.node_keys.keys()
     }
 
     /// This node's own observations that are not committed yet.
@@ -206,11 +214,11 @@ impl Cluster {
 
     /// The certificate that other members know this node by.
     pub(crate) fn certificate(&self) -> Vec<u8> {
-        self.inner.vault.certificate()
+        self.inner.node_keys.certificate()
     }
 
     /// The PKCS#8 private key for the upstream link; it never leaves this node.
-    pub fn upstream_key(&self) -> &crate::tls::Key {
+    pub fn upstream_key(&self) -> &crate::tls::TlsKeyPair {
         &self.inner.upstream_key
     }
 
@@ -222,8 +230,8 @@ impl Cluster {
     ///
     /// # Errors
     /// When `patience` ends without it, or the rules refuse it.
-    pub async fn propose(&self, kind: command::Kind, patience: Duration) -> Result<Outcome, ProposeError> {
-        self.proposer().propose(kind, patience).await
+    pub async fn propose(&self, kind: command::Kind, timeout: Duration) -> Result<Outcome, ProposeError> {
+        self.proposer().propose(kind, timeout).await
     }
 
     /// As [`Cluster::propose`], but only if this node leads: for what another leader must not be talked
@@ -231,12 +239,12 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`Cluster::propose`]; [`ProposeError::NoQuorum`] too where this node does not lead.
-    pub async fn propose_here(
+    pub async fn propose_as_leader(
         &self,
         kind: command::Kind,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
-        self.proposer().propose_here(kind, patience).await
+        self.proposer().propose_as_leader(kind, timeout).await
     }
 
     /// As [`Cluster::propose_here`], on behalf of a job of the Web Admin: it is done once, however often it is proposed,
@@ -248,23 +256,23 @@ impl Cluster {
         &self,
         id: &str,
         kind: command::Kind,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
-        self.proposer().propose_job(id, kind, patience).await
+        self.proposer().propose_job(id, kind, timeout).await
     }
 
     /// Whether a member is there, as far as this node knows: itself always, others by the leader's last renewal, which
     /// nobody makes without quorum.
     pub fn is_alive(&self, meta: &Meta, member: NodeId) -> bool {
-        let heard = || rows::heard(meta, member.0).is_some();
-        member == self.me().id || (self.watch().borrow().quorum && heard())
+        let heard = || rows::node_liveness(meta, member.0).is_some();
+        member == self.me().id || (self.watch_status().borrow().quorum && heard())
     }
 
     /// The tables of this node at this moment.
     ///
     /// # Panics
     /// When this node's database is gone, which nothing survives.
-    pub fn view(&self) -> View {
+    pub fn view(&self) -> DbView {
         match self.proposer().store.view() {
             Ok(view) => view,
             Err(error) => panic!("the node's database cannot be read: {error}"),
@@ -273,39 +281,39 @@ impl Cluster {
 
     /// Waits until this node knows what the others knew when it started. By older tables it would ask devices that are
     /// excluded now, or another node's.
-    pub(crate) async fn caught_up(&self) {
-        self.inner.start.caught_up(&self.proposer().store, self.watch()).await;
+    pub(crate) async fn wait_caught_up(&self) {
+        self.inner.startup.wait_caught_up(&self.proposer().store, self.watch_status()).await;
     }
 
     /// Follows what applied entries change in the tables of this node.
-    pub fn changes(&self) -> Changes {
-        self.inner.feed.follow()
+    pub fn changes(&self) -> ChangeSubscriber {
+        self.inner.feed.subscribe()
     }
 
     /// Another number whenever measured ways may be others; take a view afterwards.
-    pub(crate) fn ways(&self) -> u64 {
-        self.inner.feed.ways()
+    pub(crate) fn reach_version(&self) -> u64 {
+        self.inner.feed.reach_version()
     }
 
     /// Where this node stands; marked changed whenever something of it changes.
-    pub fn watch(&self) -> watch::Receiver<Standing> {
-        self.inner.standing.clone()
+    pub fn watch_status(&self) -> watch::Receiver<RaftStatus> {
+        self.inner.status.clone()
     }
 
     /// How much room this node's disk has.
-    pub fn space(&self) -> watch::Receiver<Space> {
+    pub fn disk_space(&self) -> watch::Receiver<DiskSpace> {
         self.inner.space.clone()
     }
 
     /// How long ago each peer acknowledged, the former leader at least spoke; empty unless this node leads.
-    pub fn heard(&self) -> BTreeMap<NodeId, Duration> {
-        raft::status::heard(&self.proposer().raft, &self.inner.last_word)
+    pub fn contact_ages(&self) -> BTreeMap<NodeId, Duration> {
+        raft::status::contact_ages(&self.proposer().raft, &self.inner.leader_contact)
     }
 
     /// How long ago each node's process was seen to be gone, of those that have not come back.
-    pub fn gone(&self) -> BTreeMap<NodeId, Duration> {
-        let now = crate::clock::steady();
-        let gone = self.inner.gone.borrow();
+    pub fn down_nodes(&self) -> BTreeMap<NodeId, Duration> {
+        let now = crate::clock::monotonic();
+        let gone = self.inner.down_nodes.borrow();
         gone.iter().map(|(id, since)| (*id, now.saturating_duration_since(*since))).collect()
     }
 
@@ -320,38 +328,38 @@ impl Cluster {
     }
 
     /// The pages that other nodes want shown here; `None` where somebody takes them already.
-    pub(crate) fn pages(&self) -> Option<mpsc::Receiver<Wanted>> {
-        self.inner.counter.take()
+    pub(crate) fn take_render_requests(&self) -> Option<mpsc::Receiver<PeerRenderRequest>> {
+        self.inner.render_queue.take_receiver()
     }
 
     /// Asks another member to show a device's page.
     ///
     /// # Errors
     /// When it does not answer, or says that it shows none now.
-    pub(crate) async fn show(
+    pub(crate) async fn render_on_peer(
         &self,
         node: NodeId,
         page: quire_proto::cluster::ShowRequest,
     ) -> Result<quire_proto::cluster::ShowReply, tonic::Status> {
-        self.proposer().net.show(node.0, page).await
+        self.proposer().net.render_page(node.0, page).await
     }
 
     /// Lets a member receive the log. Returns when that is committed, not when it has caught up.
     ///
     /// # Errors
     /// When this node does not lead or a change is under way.
-    pub async fn add_learner(&self, member: &Member) -> Result<(), ChangeError> {
-        let peer = Peer { address: member.address.clone(), incarnation: member.incarnation.clone() };
-        changed(self.proposer().raft.add_learner(member.id, peer, false).await)
+    pub async fn add_learner(&self, member: &Member) -> Result<(), MembershipChangeError> {
+        let peer = RaftPeer { address: member.address.clone(), incarnation: member.incarnation.clone() };
+        map_change_result(self.proposer().raft.add_learner(member.id, peer, false).await)
     }
 
     /// Makes exactly these learners and voters the voters; who loses the vote stays as a learner.
     ///
     /// # Errors
     /// When this node does not lead, a change is under way, or one of them is not a learner yet.
-    pub async fn change_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), ChangeError> {
+    pub async fn change_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), MembershipChangeError> {
         let voters: BTreeSet<u64> = voters.into_iter().map(|id| id.0).collect();
-        changed(self.proposer().raft.change_membership(voters, true).await)
+        map_change_result(self.proposer().raft.change_membership(voters, true).await)
     }
 
     /// Takes a node out of Raft's membership, voter or learner. Its row in the members table is
@@ -359,49 +367,49 @@ impl Cluster {
     ///
     /// # Errors
     /// When this node does not lead or a change is under way.
-    pub async fn remove(&self, node: NodeId) -> Result<(), ChangeError> {
-        let voters = self.inner.standing.borrow().voters.clone();
+    pub async fn remove(&self, node: NodeId) -> Result<(), MembershipChangeError> {
+        let voters = self.inner.status.borrow().voters.clone();
         if voters.contains(&node) {
             let rest: BTreeSet<u64> = voters.iter().map(|id| id.0).filter(|id| *id != node.0).collect();
-            return changed(self.proposer().raft.change_membership(rest, false).await);
+            return map_change_result(self.proposer().raft.change_membership(rest, false).await);
         }
         let gone = ChangeMembers::RemoveNodes(BTreeSet::from([node.0]));
-        changed(self.proposer().raft.change_membership(gone, false).await)
+        map_change_result(self.proposer().raft.change_membership(gone, false).await)
     }
 
     /// Asks `node`, a voter, to lead instead of this one. Returns before it does.
     ///
     /// # Errors
     /// When this node does not lead or the other is no voter.
-    pub async fn transfer_leader(&self, node: NodeId) -> Result<(), ChangeError> {
-        raft::transfer_leader::let_lead(&self.proposer().raft, self.me().id.0, node.0).await
+    pub async fn transfer_leader(&self, node: NodeId) -> Result<(), MembershipChangeError> {
+        raft::transfer_leader::start_transfer(&self.proposer().raft, self.me().id.0, node.0).await
     }
 
     /// As [`Cluster::transfer_leader`], whichever node leads.
     ///
     /// # Errors
     /// When nobody leads, or who leads refuses.
-    pub(crate) async fn let_lead(&self, node: NodeId) -> Result<(), ChangeError> {
+    pub(crate) async fn request_leader_transfer(&self, node: NodeId) -> Result<(), MembershipChangeError> {
         match self.transfer_leader(node).await {
-            Err(ChangeError::NotLeader(Some(leader))) => {
-                raft::transfer_leader::ask(&self.proposer().net, leader.0, node.0).await
+            Err(MembershipChangeError::NotLeader(Some(leader))) => {
+                raft::transfer_leader::forward_to_leader(&self.proposer().net, leader.0, node.0).await
             }
             done => done,
         }
     }
 
     /// The pace of Raft here, and what is measured for it.
-    pub(crate) fn timing(&self) -> &Timing {
+    pub(crate) fn timing(&self) -> &RaftTiming {
         &self.inner.timing
     }
 
     /// The voter that should lead instead of this node: it lives, is fit to lead and `able`, and lacks least.
     pub fn successor(&self, able: impl Fn(&Member) -> bool) -> Option<NodeId> {
-        let standing = self.inner.standing.borrow().clone();
-        let (heard, lags, members) = (self.heard(), self.lag(), rows::members(&self.view()).ok()?);
+        let standing = self.inner.status.borrow().clone();
+        let (heard, lags, members) = (self.contact_ages(), self.lag(), rows::members(&self.view()).ok()?);
         let lag = |id: NodeId| {
-            let lately = heard.get(&id).is_some_and(|ago| *ago < self.timing().succession());
-            (lately && !standing.gone.contains(&id)).then(|| lags.get(&id).copied().unwrap_or(u64::MAX))
+            let lately = heard.get(&id).is_some_and(|ago| *ago < self.timing().transfer_timeout());
+            (lately && !standing.down_nodes.contains(&id)).then(|| lags.get(&id).copied().unwrap_or(u64::MAX))
         };
         let votes = |member: &&Member| standing.voters.contains(&NodeId(member.id));
         let able = members.iter().filter(votes).filter(|member| able(member));
@@ -410,11 +418,11 @@ impl Cluster {
 
     /// Lets another voter lead, if this node leads and there is one; waits for it, but not longer than
     /// `patience`. True when this node does not lead any more.
-    pub async fn hand_over(&self, patience: Duration) -> bool {
-        let mut standing = self.watch();
+    pub async fn hand_over(&self, timeout: Duration) -> bool {
+        let mut standing = self.watch_status();
         let moved = async {
             loop {
-                if standing.borrow_and_update().role != Role::Leader {
+                if standing.borrow_and_update().role != RaftRole::Leader {
                     return true;
                 }
                 let Some(successor) = self.successor(|_| true) else { return false };
@@ -422,32 +430,32 @@ impl Cluster {
                 if let Err(error) = self.transfer_leader(successor).await {
                     tracing::info!(%error, "hand the leadership over");
                 }
-                let moving = standing.wait_for(|now| now.role != Role::Leader);
-                let _ = tokio::time::timeout(self.timing().succession(), moving).await;
+                let moving = standing.wait_for(|now| now.role != RaftRole::Leader);
+                let _ = tokio::time::timeout(self.timing().transfer_timeout(), moving).await;
             }
         };
-        tokio::time::timeout(patience, moved).await.unwrap_or(false)
+        tokio::time::timeout(timeout, moved).await.unwrap_or(false)
     }
 
     /// Asks members, this node itself among them, at the addresses that they tell others, whether they are there.
-    pub(crate) async fn look_for(&self, members: Vec<Member>) -> Vec<Looked> {
-        self.proposer().net.look_for(members).await
+    pub(crate) async fn probe_members(&self, members: Vec<Member>) -> Vec<MemberProbeResult> {
+        self.proposer().net.probe_members(members).await
     }
 
     /// Refuses where other members go on without this node, which runs: it must not go on alone beside them.
     ///
     /// # Errors
     /// Who they are, and what to do.
-    pub(crate) async fn check_lost(&self) -> Result<(), OpenError> {
+    pub(crate) async fn check_quorum_lost(&self) -> Result<(), OpenError> {
         const FIX: &str = "`quire doctor` says what keeps this node from them";
-        admission::refusal::check(self.inner.vault.path())?;
+        admission::refusal::check_recoverable(self.inner.node_keys.path())?;
         let members = rows::members(&self.view()).map_err(OpenError::during("read the members"))?;
-        lifecycle::recover::check_lost(&self.proposer().net, members, self.me().id.0, &[], FIX).await
+        lifecycle::recover::check_quorum_lost(&self.proposer().net, members, self.me().id.0, &[], FIX).await
     }
 
     /// Waits until other members will never admit this process, and answers why.
-    pub async fn fenced(&self) -> String {
-        self.inner.start.fenced().await
+    pub async fn wait_fenced(&self) -> String {
+        self.inner.startup.wait_fenced().await
     }
 
     /// Commits a join token that works once within `ttl` and returns its text, which nothing keeps.
@@ -456,7 +464,7 @@ impl Cluster {
     /// As [`Cluster::propose`].
     pub async fn create_token(&self, ttl: Duration, by: &str) -> Result<String, ProposeError> {
         // Of the CA that this node shows: while another one comes, the others show it, too, or soon.
-        let token = Token::generate(self.inner.vault.ca_pin())
+        let token = JoinToken::generate(self.inner.node_keys.ca_pin())
             .map_err(|error| ProposeError::Stopped(error.to_string()))?;
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let create = CreateToken {
@@ -480,14 +488,16 @@ impl Cluster {
     }
 }
 
-fn changed<T>(result: Result<T, RaftError<Types, ClientWriteError<Types>>>) -> Result<(), ChangeError> {
+fn map_change_result<T>(
+    result: Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>,
+) -> Result<(), MembershipChangeError> {
     match result {
         Ok(_) => Ok(()),
         Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
-            Err(ChangeError::NotLeader(to.leader_id.map(NodeId)))
+            Err(MembershipChangeError::NotLeader(to.leader_id.map(NodeId)))
         }
-        Err(RaftError::APIError(refused)) => Err(ChangeError::Refused(refused.to_string())),
-        Err(RaftError::Fatal(fatal)) => Err(ChangeError::Stopped(fatal.to_string())),
+        Err(RaftError::APIError(refused)) => Err(MembershipChangeError::Refused(refused.to_string())),
+        Err(RaftError::Fatal(fatal)) => Err(MembershipChangeError::Stopped(fatal.to_string())),
     }
 }
 

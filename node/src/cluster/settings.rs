@@ -10,11 +10,11 @@ use quire_coordinator::discovery::segments;
 use quire_coordinator::raft::rotation;
 use quire_coordinator::settings::{self, BadSettings, Settings};
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::Fault;
+use quire_coordinator::store::tables::TableError;
 use quire_proto::store::{Meta, PutSettings, command};
 use zeroize::Zeroizing;
 
-use super::{Cluster, KeyError, Keys, ProposeError};
+use super::{Cluster, ClusterKeys, KeyError, ProposeError};
 
 /// Marks a secret that is sealed with the cluster's key.
 const SEALED: &str = "sealed:";
@@ -27,7 +27,7 @@ pub enum SettingsError {
     Bad(#[from] BadSettings),
     /// The store below failed.
     #[error(transparent)]
-    Fault(#[from] Fault),
+    Fault(#[from] TableError),
     /// The key could not be used.
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -35,14 +35,14 @@ pub enum SettingsError {
 
 impl SettingsError {
     /// Whether it is over as soon as this node has fetched the cluster key from another member.
-    pub(crate) fn passes(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         matches!(self, SettingsError::Key(KeyError::Missing(_)))
     }
 }
 
 /// Why settings were not put in force.
 #[derive(Debug, thiserror::Error)]
-pub enum PutError {
+pub enum PutSettingsError {
     /// They cannot be.
     #[error(transparent)]
     Settings(#[from] SettingsError),
@@ -52,12 +52,12 @@ pub enum PutError {
 }
 
 /// How often settings are sealed again, and what lies between: a follower applies what is committed within a heartbeat.
-const RESEALS: u32 = 20;
-const AGAIN: Duration = Duration::from_millis(100);
+const MAX_RESEAL_ATTEMPTS: u32 = 20;
+const RESEAL_PAUSE: Duration = Duration::from_millis(100);
 
 /// The settings that were opened last, by the log index that made them.
 #[derive(Default)]
-pub(super) struct Latest(Mutex<Option<(u64, Arc<Settings>)>>);
+pub(super) struct SettingsCache(Mutex<Option<(u64, Arc<Settings>)>>);
 
 impl Cluster {
     /// The settings in force; `None` before the first were applied.
@@ -117,12 +117,14 @@ impl Cluster {
         };
         let first = known.is_none() && !lost;
         let credentials = match &known {
-            Some(known) => settings::kept(&settings::numbers(&meta, known), known, &new),
+            Some(known) => {
+                settings::kept_credential_numbers(&settings::credential_numbers(&meta, known), known, &new)
+            }
             None => vec![0; new.snmp.len()],
         };
-        let alike = known.as_ref().is_some_and(|known| known.asks_like(&new));
+        let alike = known.as_ref().is_some_and(|known| known.queries_like(&new));
         let before = known.map_or_else(Settings::default, |settings| (*settings).clone());
-        let key_generation = rotation::in_force(&rotation::row(&tables)?);
+        let key_generation = rotation::current_generation(&rotation::row(&tables)?);
         let mut failed = None;
         let toml = settings::seal_secrets(&text, &mut |path, clear| {
             seal(keys, key_generation, path, clear).unwrap_or_else(|error| {
@@ -137,13 +139,13 @@ impl Cluster {
         let (hide, exclude) = (texts(&new.discovery.hide), texts(&new.discovery.exclude));
         let mut changes = before.changes(&new);
         changes.extend(before.notes(&new, &meta.upstream_mode));
-        let notes = segments::notes(&rows::segments(&tables)?, &new.discovery);
+        let notes = segments::warnings(&rows::segments(&tables)?, &new.discovery);
         changes.extend(notes.iter().map(|note| format!("note: {note}")));
         let expire_after_ms = new.metering.expire_after_ms;
         if lost {
             changes.push("note: the settings until now cannot be read, so they count as none".to_owned());
         }
-        let sweep_again = lost || !first && before.finds_more(&new);
+        let sweep_again = lost || !first && before.needs_resweep(&new);
         if sweep_again {
             changes.push("note: everything is swept again, as more may be found".to_owned());
         }
@@ -158,7 +160,7 @@ impl Cluster {
             exclude,
             credentials,
             asks_like: if alike { meta.settings_index } else { 0 },
-            waits: new.alerts.iter().filter_map(alert::waits).collect(),
+            waits: new.alerts.iter().filter_map(alert::long_rule_hash).collect(),
         };
         Ok((settings, changes))
     }
@@ -173,22 +175,24 @@ impl Cluster {
         text: &str,
         by: &str,
         job: &str,
-        patience: Duration,
-    ) -> Result<Vec<String>, PutError> {
+        timeout: Duration,
+    ) -> Result<Vec<String>, PutSettingsError> {
         let mut tries = 0;
         loop {
             let (command, changes) = self.seal_settings(text, by)?;
             tries += 1;
             let command = command::Kind::PutSettings(command);
             let proposed = match job {
-                "" => self.propose(command, patience).await,
-                job => self.propose_job(job, command, patience).await,
+                "" => self.propose(command, timeout).await,
+                job => self.propose_job(job, command, timeout).await,
             };
             match proposed {
                 Ok(_) => return Ok(changes),
                 // Sealed a moment before another key was put in force; this node's tables may be a moment behind.
-                Err(ProposeError::Rejected(why)) if why == rotation::SEALED_OTHERWISE && tries < RESEALS => {
-                    tokio::time::sleep(AGAIN).await;
+                Err(ProposeError::Rejected(why))
+                    if why == rotation::STALE_KEY_MESSAGE && tries < MAX_RESEAL_ATTEMPTS =>
+                {
+                    tokio::time::sleep(RESEAL_PAUSE).await;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -198,7 +202,7 @@ impl Cluster {
 
 /// Every secret of settings whose own are sealed: so that they can be kept out of what is shown. Those that do not open
 /// are nobody's.
-pub(crate) fn secrets(keys: &Keys, toml: &str) -> Vec<Zeroizing<String>> {
+pub(crate) fn settings_secrets(keys: &ClusterKeys, toml: &str) -> Vec<Zeroizing<String>> {
     let mut found = Vec::new();
     // Left as it is: only what passes by is of interest.
     let _ = settings::open_secrets(toml, &mut |path, sealed| {
@@ -210,20 +214,20 @@ pub(crate) fn secrets(keys: &Keys, toml: &str) -> Vec<Zeroizing<String>> {
 }
 
 /// Settings as a node keeps them, opened; `None` where they cannot be.
-pub(crate) fn open_settings(keys: &Keys, toml: &str) -> Option<Settings> {
+pub(crate) fn open_settings(keys: &ClusterKeys, toml: &str) -> Option<Settings> {
     let clear = settings::open_secrets(toml, &mut |path, sealed| open(keys, path, sealed).ok()).ok()?;
     Settings::parse(&clear).ok()
 }
 
 /// A secret is bound to its kind, not to its place: entries may move up and down in the file.
-fn purpose(path: &str) -> Vec<u8> {
+fn seal_purpose(path: &str) -> Vec<u8> {
     let kind = path.rsplit('.').next().unwrap_or(path);
     let kind = kind.split('[').next().unwrap_or(kind);
     format!("settings {kind}").into_bytes()
 }
 
 /// The settings' secrets sealed with another generation. Those that nobody can open stay as they are.
-pub(super) fn reseal(keys: &Keys, generation: u64, toml: &str) -> Result<String, SettingsError> {
+pub(super) fn reseal(keys: &ClusterKeys, generation: u64, toml: &str) -> Result<String, SettingsError> {
     let mut failed = None;
     let resealed = settings::open_secrets(toml, &mut |path, sealed| {
         let Ok(clear) = open(keys, path, sealed).map(Zeroizing::new) else { return Some(sealed.to_owned()) };
@@ -235,14 +239,14 @@ pub(super) fn reseal(keys: &Keys, generation: u64, toml: &str) -> Result<String,
     }
 }
 
-fn seal(keys: &Keys, generation: u64, path: &str, clear: &str) -> Result<String, KeyError> {
-    let sealed = keys.seal(generation, clear.as_bytes(), &purpose(path))?;
+fn seal(keys: &ClusterKeys, generation: u64, path: &str, clear: &str) -> Result<String, KeyError> {
+    let sealed = keys.seal(generation, clear.as_bytes(), &seal_purpose(path))?;
     Ok(format!("{SEALED}{}", BASE64_NOPAD.encode(&sealed)))
 }
 
-fn open(keys: &Keys, path: &str, sealed: &str) -> Result<String, KeyError> {
-    let octets = sealed.strip_prefix(SEALED).and_then(|text| BASE64_NOPAD.decode(text.as_bytes()).ok());
-    let clear = keys.open(&octets.ok_or(KeyError::Closed)?, &purpose(path))?;
+fn open(keys: &ClusterKeys, path: &str, sealed: &str) -> Result<String, KeyError> {
+    let bytes = sealed.strip_prefix(SEALED).and_then(|text| BASE64_NOPAD.decode(text.as_bytes()).ok());
+    let clear = keys.open(&bytes.ok_or(KeyError::Closed)?, &seal_purpose(path))?;
     String::from_utf8(clear.to_vec()).map_err(|_| KeyError::Closed)
 }
 
@@ -252,17 +256,20 @@ mod tests {
 
     #[test]
     fn secrets_survive_sealing_and_open_with_the_right_key_alone() {
-        let keys = Keys::generate().unwrap();
+        let keys = ClusterKeys::generate().unwrap();
         let sealed = seal(&keys, 1, "snmp[1].community", "hidden").unwrap();
         assert!(!sealed.contains("hidden"));
         assert_eq!(open(&keys, "snmp[0].community", &sealed).as_deref(), Ok("hidden"));
         assert_eq!(open(&keys, "snmp[0].auth_pass", &sealed), Err(KeyError::Closed));
-        assert_eq!(open(&Keys::generate().unwrap(), "snmp[0].community", &sealed), Err(KeyError::Closed));
+        assert_eq!(
+            open(&ClusterKeys::generate().unwrap(), "snmp[0].community", &sealed),
+            Err(KeyError::Closed)
+        );
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn what_only_looks_sealed_is_refused_and_settings_that_nobody_can_read_are_replaced() {
-        const PATIENCE: Duration = Duration::from_secs(20);
+        const TIMEOUT: Duration = Duration::from_secs(20);
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = crate::cluster::tests::init(&dir, "n1").await;
         let text = |secret: &str| format!("[[snmp]]\nversion = \"2c\"\ncommunity = \"{secret}\"\n");
@@ -272,9 +279,9 @@ mod tests {
         assert!(cluster.seal_settings(&ours.toml, "test").is_ok(), "this cluster has sealed it");
 
         let lost = PutSettings { toml: text("sealed:with a kiss"), ..ours };
-        cluster.propose(command::Kind::PutSettings(lost), PATIENCE).await.unwrap();
+        cluster.propose(command::Kind::PutSettings(lost), TIMEOUT).await.unwrap();
         assert!(cluster.settings().is_err());
-        let said = cluster.put_settings(&text("public"), "test", "", PATIENCE).await.unwrap();
+        let said = cluster.put_settings(&text("public"), "test", "", TIMEOUT).await.unwrap();
         assert!(said.iter().any(|line| line.contains("cannot be read")), "{said:?}");
         assert!(cluster.settings().unwrap().is_some());
         cluster.shutdown().await;
@@ -282,8 +289,8 @@ mod tests {
 
     #[test]
     fn resealed_settings_open_with_the_new_key_alone() {
-        let keys = Keys::generate().unwrap();
-        let foreign = seal(&Keys::generate().unwrap(), 1, "snmp[2].community", "theirs").unwrap();
+        let keys = ClusterKeys::generate().unwrap();
+        let foreign = seal(&ClusterKeys::generate().unwrap(), 1, "snmp[2].community", "theirs").unwrap();
         let ours = seal(&keys, 1, "snmp[1].community", "ours").unwrap();
         let toml = format!(
             "[[snmp]]\nversion = \"2c\"\ncommunity = \"{ours}\" # kept\n[[snmp]]\nversion = \"2c\"\ncommunity = \"{foreign}\"\n"
@@ -292,10 +299,13 @@ mod tests {
         keys.add(2, crate::cluster::pki::cluster_key::random().unwrap());
         let resealed = reseal(&keys, 2, &toml).unwrap();
         assert!(resealed.contains(&foreign) && !resealed.contains(&ours) && resealed.contains("# kept"));
-        let old = Keys::from_octets(&keys.octets()).unwrap();
+        let old = ClusterKeys::from_bytes(&keys.to_bytes()).unwrap();
         keys.forget_before(2);
-        assert_eq!(secrets(&keys, &resealed).iter().map(|text| text.as_str()).collect::<Vec<_>>(), ["ours"]);
-        assert_eq!(secrets(&keys, &toml).len(), 0);
-        assert_eq!(secrets(&old, &toml).len(), 1);
+        assert_eq!(
+            settings_secrets(&keys, &resealed).iter().map(|text| text.as_str()).collect::<Vec<_>>(),
+            ["ours"]
+        );
+        assert_eq!(settings_secrets(&keys, &toml).len(), 0);
+        assert_eq!(settings_secrets(&old, &toml).len(), 1);
     }
 }

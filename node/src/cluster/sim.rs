@@ -8,17 +8,17 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use quire_coordinator::store::tables::{MemoryTables, Table};
 
-pub use super::admission::incarnations::{counts, judge, remembers};
-pub use super::admission::{Admission, Answers};
-pub use super::storage::change_feed::Feed;
+pub use super::admission::incarnations::{check_introduction, reply_counts, should_remember};
+pub use super::admission::{AdmissionReplies, AdmissionState};
+pub use super::storage::change_feed::ChangeFeed;
 
 use super::raft::wire;
 use super::storage::data_dir::DB;
-use super::storage::db::{LOG, Store, key};
+use super::storage::db::{LOG, NodeDb, key};
 
 /// What a node that does not run left in its database.
 #[derive(Clone, Debug, Default)]
-pub struct Left {
+pub struct StoppedNodeDump {
     /// The entry of the log that its tables have come to.
     pub applied: u64,
     /// Its tables.
@@ -31,10 +31,11 @@ pub struct Left {
 ///
 /// # Errors
 /// When it cannot be opened, or holds what this version does not understand.
-pub fn left(dir: &Path) -> io::Result<Left> {
-    let store = Store::open_to_read(&dir.join(DB))?;
-    let applied = wire::mark("the applied mark", store.meta(key::APPLIED)?)?.map_or(0, |id| id.index);
-    let rows = store.view()?.raw(&[], usize::MAX, usize::MAX)?;
+pub fn dump_stopped_node(dir: &Path) -> io::Result<StoppedNodeDump> {
+    let store = NodeDb::open_read_only(&dir.join(DB))?;
+    let applied =
+        wire::decode_log_id("the applied mark", store.meta(key::APPLIED)?)?.map_or(0, |id| id.index);
+    let rows = store.view()?.raw_rows(&[], usize::MAX, usize::MAX)?;
     let mut tables = MemoryTables::default();
     for (mut stored, value) in rows {
         let number = stored.split_to(1);
@@ -46,7 +47,7 @@ pub fn left(dir: &Path) -> io::Result<Left> {
     let mut walk = store.db().raw_iterator_cf(store.family(LOG)?);
     walk.seek_to_first();
     while let Some(stored) = walk.value() {
-        let entry = wire::stored_entry(stored)?;
+        let entry = wire::decode_entry(stored)?;
         let command = match entry.payload {
             EntryPayload::Normal(proposal) => Some(proposal.0),
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
@@ -55,7 +56,7 @@ pub fn left(dir: &Path) -> io::Result<Left> {
         walk.next();
     }
     walk.status().map_err(io::Error::other)?;
-    Ok(Left { applied, tables, log })
+    Ok(StoppedNodeDump { applied, tables, log })
 }
 
 /// Raft's timing and sizes as a node has them, but for how many entries lie between two snapshots and behind the last.
@@ -63,7 +64,8 @@ pub fn left(dir: &Path) -> io::Result<Left> {
 /// # Panics
 /// When openraft refuses the node's own configuration.
 pub fn raft_config(cluster_name: &str, snapshot_entries: u64, keep_entries: u64) -> openraft::Config {
-    let tuning = super::raft::Tuning { snapshot_entries, keep_entries, ..super::raft::Tuning::default() };
+    let tuning =
+        super::raft::RaftTuning { snapshot_entries, keep_entries, ..super::raft::RaftTuning::default() };
     match tuning.config(cluster_name).validate() {
         Ok(config) => config,
         Err(error) => panic!("the node's configuration of Raft is refused: {error}"),

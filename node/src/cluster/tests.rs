@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::Once;
 
-use quire_coordinator::store::tables::{Read, ReadExt, Table};
+use quire_coordinator::store::tables::{Table, TableRead, TableReadExt};
 use quire_proto::store::{Meta, ReportReach, SetUpstreamMode};
 use tempfile::TempDir;
 
-use super::raft::Tuning;
+use super::raft::RaftTuning;
 use super::*;
 
 mod isolation;
@@ -17,7 +17,7 @@ mod rotation;
 mod storage;
 mod unauthenticated;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Prints what the nodes say when `RUST_LOG` asks for it.
 fn logs() {
@@ -34,9 +34,9 @@ fn own_host() -> [u8; 4] {
     [127, 127, high, low.clamp(1, 254)]
 }
 
-fn start(dir: &Path, name: &str) -> Start {
+fn start(dir: &Path, name: &str) -> StartOptions {
     logs();
-    Start {
+    StartOptions {
         data_dir: dir.join(name),
         name: Some(name.to_owned()),
         zone: Some("hq".to_owned()),
@@ -46,24 +46,26 @@ fn start(dir: &Path, name: &str) -> Start {
     }
 }
 
-fn again(dir: &Path, name: &str) -> Start {
-    Start { data_dir: dir.join(name), ..Start::default() }
+fn restart_options(dir: &Path, name: &str) -> StartOptions {
+    StartOptions { data_dir: dir.join(name), ..StartOptions::default() }
 }
 
 /// A cluster of one node. Its files are in `dir`, below its name.
 pub(crate) async fn init(dir: &TempDir, name: &str) -> Cluster {
-    init_tuned(dir, name, Tuning::default()).await
+    init_tuned(dir, name, RaftTuning::default()).await
 }
 
-async fn init_tuned(dir: &TempDir, name: &str, tuning: Tuning) -> Cluster {
-    Cluster::of(super::lifecycle::start::init(start(dir.path(), name), "site", tuning).await.unwrap())
+async fn init_tuned(dir: &TempDir, name: &str, tuning: RaftTuning) -> Cluster {
+    Cluster::from_running(
+        super::lifecycle::start::init(start(dir.path(), name), "site", tuning).await.unwrap(),
+    )
 }
 
-async fn join_tuned(dir: &TempDir, name: &str, through: &Cluster, tuning: Tuning) -> Cluster {
+async fn join_tuned(dir: &TempDir, name: &str, through: &Cluster, tuning: RaftTuning) -> Cluster {
     let token = through.create_token(Duration::from_secs(60), "test").await.unwrap();
     let joined =
         super::lifecycle::start::join(start(dir.path(), name), &through.me().address, &token, tuning).await;
-    Cluster::of(joined.unwrap())
+    Cluster::from_running(joined.unwrap())
 }
 
 /// A command that every version of `state::apply` accepts and that leaves a trace.
@@ -80,10 +82,17 @@ fn members(cluster: &Cluster) -> Vec<Member> {
 }
 
 /// Waits until the node's standing is as wanted; only a hang can make it fail.
-async fn until(cluster: &Cluster, what: &str, wanted: impl FnMut(&Standing) -> bool) -> Standing {
-    let mut watch = cluster.watch();
+async fn wait_for_status(
+    cluster: &Cluster,
+    what: &str,
+    wanted: impl FnMut(&RaftStatus) -> bool,
+) -> RaftStatus {
+    let mut watch = cluster.watch_status();
     let waited = tokio::time::timeout(Duration::from_secs(60), watch.wait_for(wanted)).await;
-    waited.unwrap_or_else(|_| panic!("{what}: still {:?}", cluster.watch().borrow().clone())).unwrap().clone()
+    waited
+        .unwrap_or_else(|_| panic!("{what}: still {:?}", cluster.watch_status().borrow().clone()))
+        .unwrap()
+        .clone()
 }
 
 /// Polls until `look` says so; only a hang can make it fail.
@@ -98,7 +107,7 @@ async fn wait(what: &str, mut look: impl FnMut() -> bool) {
 }
 
 /// Waits until every node knows what every member shows and has, so that nobody has anything to say of that any more.
-async fn told(nodes: &[&Cluster]) {
+async fn wait_members_synced(nodes: &[&Cluster]) {
     let known = |node: &&Cluster| {
         let members = members(node);
         members.iter().all(|member| !member.certificate_der.is_empty() && member.key_generation > 0)
@@ -119,19 +128,19 @@ async fn a_first_node_commits_and_comes_back() {
     let dir = TempDir::new().unwrap();
     let cluster = init(&dir, "n1").await;
     assert_eq!((cluster.me().id, cluster.me().cluster_name.as_str()), (NodeId(1), "site"));
-    let outcome = cluster.propose(mode("service"), PATIENCE).await.unwrap();
+    let outcome = cluster.propose(mode("service"), TIMEOUT).await.unwrap();
     assert!(outcome.index > 0);
     assert_eq!(meta(&cluster).upstream_mode, "service");
     assert_eq!(members(&cluster).len(), 1);
-    told(&[&cluster]).await;
+    wait_members_synced(&[&cluster]).await;
     let (before, id) = (rows(&cluster), cluster.me().cluster_id.clone());
     cluster.shutdown().await;
 
-    let cluster = Cluster::open(again(dir.path(), "n1")).await.unwrap();
+    let cluster = Cluster::open(restart_options(dir.path(), "n1")).await.unwrap();
     assert_eq!(cluster.me().cluster_id, id);
     assert_eq!(rows(&cluster), before);
-    until(&cluster, "lead again", |now| now.role == Role::Leader && now.quorum).await;
-    cluster.propose(mode("normal"), PATIENCE).await.unwrap();
+    wait_for_status(&cluster, "lead again", |now| now.role == RaftRole::Leader && now.quorum).await;
+    cluster.propose(mode("normal"), TIMEOUT).await.unwrap();
     assert_eq!(meta(&cluster).upstream_mode, "normal");
     cluster.shutdown().await;
 }
@@ -145,7 +154,7 @@ async fn a_directory_that_holds_a_node_is_not_taken_twice() {
     cluster.shutdown().await;
     let stopped = Cluster::init(start(dir.path(), "n1"), "other").await;
     assert!(matches!(stopped, Err(OpenError::Occupied(..))), "{stopped:?}");
-    let empty = Cluster::open(again(dir.path(), "n2")).await;
+    let empty = Cluster::open(restart_options(dir.path(), "n2")).await;
     assert!(matches!(empty, Err(OpenError::Empty(..))), "{empty:?}");
 }
 
@@ -162,24 +171,24 @@ async fn damaged_and_foreign_files_are_named() {
                 continue; // Another node's card is whole in itself; its files are not.
             }
             std::fs::write(place("n1", file), broken).unwrap();
-            let opened = Cluster::open(again(dir.path(), "n1")).await;
+            let opened = Cluster::open(restart_options(dir.path(), "n1")).await;
             let Err(OpenError::Damaged { file: named, .. }) = &opened else { panic!("{file}: {opened:?}") };
             assert_eq!(*named, place("n1", file));
         }
         std::fs::write(place("n1", file), whole).unwrap();
     }
     std::fs::rename(place("n1", "db"), place("n1", "aside")).unwrap();
-    let wiped = Cluster::open(again(dir.path(), "n1")).await;
+    let wiped = Cluster::open(restart_options(dir.path(), "n1")).await;
     assert!(
         matches!(&wiped, Err(OpenError::Damaged { file, .. }) if *file == place("n1", "db")),
         "{wiped:?}"
     );
     std::fs::rename(place("n2", "db"), place("n1", "db")).unwrap();
-    let foreign = Cluster::open(again(dir.path(), "n1")).await;
+    let foreign = Cluster::open(restart_options(dir.path(), "n1")).await;
     assert!(matches!(foreign, Err(OpenError::Foreign(..))), "{foreign:?}");
     std::fs::remove_dir_all(place("n1", "db")).unwrap();
     std::fs::rename(place("n1", "aside"), place("n1", "db")).unwrap();
-    Cluster::open(again(dir.path(), "n1")).await.unwrap().shutdown().await;
+    Cluster::open(restart_options(dir.path(), "n1")).await.unwrap().shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -187,7 +196,7 @@ async fn a_torn_tail_is_dropped_and_a_torn_table_is_named() {
     let dir = TempDir::new().unwrap();
     let cluster = init(&dir, "n1").await;
     for n in 0..50 {
-        cluster.propose(mode(if n % 2 == 0 { "service" } else { "normal" }), PATIENCE).await.unwrap();
+        cluster.propose(mode(if n % 2 == 0 { "service" } else { "normal" }), TIMEOUT).await.unwrap();
     }
     cluster.shutdown().await;
     let db = dir.path().join("n1/db");
@@ -198,12 +207,12 @@ async fn a_torn_tail_is_dropped_and_a_torn_table_is_named() {
     let last = logs.last().expect("a write-ahead log");
     let file = std::fs::OpenOptions::new().write(true).open(last).unwrap();
     file.set_len(last.metadata().unwrap().len() - 7).unwrap();
-    let cluster = Cluster::open(again(dir.path(), "n1")).await.unwrap();
-    cluster.propose(mode("service"), PATIENCE).await.unwrap();
+    let cluster = Cluster::open(restart_options(dir.path(), "n1")).await.unwrap();
+    cluster.propose(mode("service"), TIMEOUT).await.unwrap();
     cluster.shutdown().await;
 
     std::fs::write(db.join("CURRENT"), b"MANIFEST-999999\n").unwrap();
-    let opened = Cluster::open(again(dir.path(), "n1")).await;
+    let opened = Cluster::open(restart_options(dir.path(), "n1")).await;
     assert!(matches!(&opened, Err(OpenError::Damaged { file, .. }) if *file == db), "{opened:?}");
 }
 
@@ -214,8 +223,8 @@ async fn a_damaged_block_is_met_once_and_then_named_at_every_start() {
     init(&dir, "n1").await.shutdown().await;
     let (node, db) = (dir.path().join("n1"), dir.path().join("n1/db"));
     {
-        let store = super::storage::db::Store::open(&db).unwrap();
-        let family = store.family(super::storage::db::STATE[store.active().unwrap()]).unwrap();
+        let store = super::storage::db::NodeDb::open(&db).unwrap();
+        let family = store.family(super::storage::db::STATE[store.active_family().unwrap()]).unwrap();
         let put = |table: Table, row: &[u8]| {
             store.db().put_cf(family, super::storage::db::state_key(table, b"t"), row).unwrap();
         };
@@ -234,29 +243,29 @@ async fn a_damaged_block_is_met_once_and_then_named_at_every_start() {
     broken[at] ^= 1;
     std::fs::write(&file, broken).unwrap();
 
-    let cluster = Cluster::open(again(dir.path(), "n1")).await.unwrap();
+    let cluster = Cluster::open(restart_options(dir.path(), "n1")).await.unwrap();
     let revoke = quire_proto::store::RevokeToken { id: "t".into(), by: "test".into() };
-    cluster.propose(command::Kind::RevokeToken(revoke), PATIENCE).await.unwrap_err();
-    until(&cluster, "stop", |now| now.failed.is_some()).await;
+    cluster.propose(command::Kind::RevokeToken(revoke), TIMEOUT).await.unwrap_err();
+    wait_for_status(&cluster, "stop", |now| now.failed.is_some()).await;
     cluster.shutdown().await;
 
-    let refused = Cluster::open(again(dir.path(), "n1")).await.unwrap_err();
+    let refused = Cluster::open(restart_options(dir.path(), "n1")).await.unwrap_err();
     let OpenError::Damaged { file: named, reason } = &refused else { panic!("{refused:?}") };
     assert!(*named == db && reason.contains(file.to_str().unwrap()), "{refused}");
-    assert_eq!(Inspection::of(&node).damage, [refused.to_string()]);
+    assert_eq!(DataDirInspection::open(&node).damage, [refused.to_string()]);
     std::fs::write(&file, whole).unwrap();
     std::fs::remove_file(node.join("damaged")).unwrap();
-    Cluster::open(again(dir.path(), "n1")).await.unwrap().shutdown().await;
+    Cluster::open(restart_options(dir.path(), "n1")).await.unwrap().shutdown().await;
 }
 
 #[tokio::test]
 async fn an_address_nobody_could_dial_is_refused() {
     let dir = TempDir::new().unwrap();
-    let any = Start { listen: Some(SocketAddr::from(([0, 0, 0, 0], 0))), ..start(dir.path(), "n1") };
+    let any = StartOptions { listen: Some(SocketAddr::from(([0, 0, 0, 0], 0))), ..start(dir.path(), "n1") };
     let error = Cluster::init(any, "site").await.unwrap_err();
     assert!(error.to_string().contains("--advertise"), "{error}");
-    let bad = Start { advertise: Some("nowhere".into()), ..start(dir.path(), "n2") };
+    let bad = StartOptions { advertise: Some("nowhere".into()), ..start(dir.path(), "n2") };
     assert!(matches!(Cluster::init(bad, "site").await, Err(OpenError::Address(_))));
-    let bad = Start { name: Some("a b".into()), ..start(dir.path(), "n3") };
+    let bad = StartOptions { name: Some("a b".into()), ..start(dir.path(), "n3") };
     assert!(matches!(Cluster::init(bad, "site").await, Err(OpenError::Address(_))));
 }

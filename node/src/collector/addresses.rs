@@ -4,29 +4,29 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 
 /// Values by address. Beside its value a device takes some 8 octets where it has many neighbours, and 150 where it has none.
-pub(super) struct Addresses<V> {
+pub(super) struct AddressMap<V> {
     /// By the address with 0 as its last octet: those that there are, in their order.
     networks: HashMap<SocketAddr, Vec<(u8, V)>>,
     len: usize,
 }
 
-impl<V> Default for Addresses<V> {
+impl<V> Default for AddressMap<V> {
     fn default() -> Self {
-        Addresses { networks: HashMap::new(), len: 0 }
+        AddressMap { networks: HashMap::new(), len: 0 }
     }
 }
 
-impl<V> Addresses<V> {
+impl<V> AddressMap<V> {
     pub(super) fn get(&self, peer: SocketAddr) -> Option<&V> {
-        let (network, host) = apart(peer);
+        let (network, host) = split_host(peer);
         let hosts = self.networks.get(&network)?;
-        place(hosts, host).ok().map(|at| &hosts[at].1)
+        find_host(hosts, host).ok().map(|at| &hosts[at].1)
     }
 
     pub(super) fn insert(&mut self, peer: SocketAddr, value: V) {
-        let (network, host) = apart(peer);
+        let (network, host) = split_host(peer);
         let hosts = self.networks.entry(network).or_default();
-        match place(hosts, host) {
+        match find_host(hosts, host) {
             Ok(at) => hosts[at].1 = value,
             Err(at) => {
                 hosts.insert(at, (host, value));
@@ -36,9 +36,9 @@ impl<V> Addresses<V> {
     }
 
     pub(super) fn remove(&mut self, peer: SocketAddr) {
-        let (network, host) = apart(peer);
+        let (network, host) = split_host(peer);
         let Some(hosts) = self.networks.get_mut(&network) else { return };
-        if let Ok(at) = place(hosts, host) {
+        if let Ok(at) = find_host(hosts, host) {
             hosts.remove(at);
             self.len -= 1;
         }
@@ -61,11 +61,11 @@ impl<V> Addresses<V> {
     }
 }
 
-fn place<V>(hosts: &[(u8, V)], host: u8) -> Result<usize, usize> {
+fn find_host<V>(hosts: &[(u8, V)], host: u8) -> Result<usize, usize> {
     hosts.binary_search_by_key(&host, |(host, _)| *host)
 }
 
-fn apart(peer: SocketAddr) -> (SocketAddr, u8) {
+fn split_host(peer: SocketAddr) -> (SocketAddr, u8) {
     let host = match peer {
         SocketAddr::V4(at) => at.ip().octets()[3],
         SocketAddr::V6(at) => at.ip().octets()[15],
@@ -110,7 +110,7 @@ mod tests {
         fn addresses_are_told_apart(
             steps in prop::collection::vec((0usize..8, prop::option::of(any::<u8>())), 0..60),
         ) {
-            let (peers, mut map, mut known) = (peers(), BTreeMap::new(), Addresses::default());
+            let (peers, mut map, mut known) = (peers(), BTreeMap::new(), AddressMap::default());
             for (at, value) in steps {
                 match value {
                     Some(value) => {

@@ -15,30 +15,30 @@ use crate::device::web::browser::Browser;
 pub(super) const CHROMIUM: &str = "chromium";
 
 /// How often the node's own row is compared with what is installed.
-const EVERY: Duration = Duration::from_secs(30);
-const PATIENCE: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps the node's row true until it is told to stop.
-pub(crate) async fn tell_capabilities(cluster: Cluster, stop: CancellationToken) -> anyhow::Result<()> {
-    stop.run_until_cancelled(keep(&cluster)).await.unwrap_or(Ok(()))
+pub(crate) async fn publish_capabilities(cluster: Cluster, stop: CancellationToken) -> anyhow::Result<()> {
+    stop.run_until_cancelled(sync_member_row(&cluster)).await.unwrap_or(Ok(()))
 }
 
-async fn keep(cluster: &Cluster) -> anyhow::Result<()> {
+async fn sync_member_row(cluster: &Cluster) -> anyhow::Result<()> {
     loop {
-        let names = known(Browser::found());
+        let names = capability_names(Browser::is_installed());
         let row = rows::member(&cluster.view(), cluster.me().id)?;
         if let Some(row) = row.filter(|row| row.capabilities != names) {
             let capabilities = Some(Capabilities { names });
             let update =
                 Kind::UpdateMember(UpdateMember { id: row.id, capabilities, ..UpdateMember::default() });
-            if let Err(error) = cluster.propose(update, PATIENCE).await {
+            if let Err(error) = cluster.propose(update, COMMIT_TIMEOUT).await {
                 tracing::debug!(%error, "what this node has is not committed; it is said again");
             }
         }
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn known(browser: bool) -> Vec<String> {
+fn capability_names(browser: bool) -> Vec<String> {
     browser.then(|| CHROMIUM.to_owned()).into_iter().collect()
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use quire_coordinator::settings::{self, Settings, SnmpCredential, V3User};
 use quire_proto::store::Meta;
 
-use crate::snmp::{self, Credential, V3};
+use crate::snmp::{self, Credential, UsmConfig};
 
 /// In the order in which they are tried: all v2c, then v1, then v3.
-pub(super) fn of(settings: &Settings) -> Vec<Arc<Credential>> {
+pub(super) fn from_settings(settings: &Settings) -> Vec<Arc<Credential>> {
     numbered(settings, &Meta::default()).0
 }
 
@@ -19,7 +19,7 @@ pub(super) fn numbered(settings: &Settings, meta: &Meta) -> (Vec<Arc<Credential>
         SnmpCredential::V1(_) => 1,
         SnmpCredential::V3(_) => 2,
     };
-    let numbers = settings::numbers(meta, settings).into_iter().chain(std::iter::repeat(0));
+    let numbers = settings::credential_numbers(meta, settings).into_iter().chain(std::iter::repeat(0));
     let mut configured: Vec<(&SnmpCredential, u32)> = settings.snmp.iter().zip(numbers).collect();
     configured.sort_by_key(|(credential, _)| rank(credential));
     configured
@@ -37,15 +37,15 @@ pub(super) fn numbered(settings: &Settings, meta: &Meta) -> (Vec<Arc<Credential>
 
 /// Those of the settings in force, made once: each password of an SNMPv3 user takes milliseconds.
 #[derive(Default)]
-pub(super) struct Made(Option<(Arc<Settings>, Vec<Arc<Credential>>)>);
+pub(super) struct CredentialCache(Option<(Arc<Settings>, Vec<Arc<Credential>>)>);
 
-impl Made {
+impl CredentialCache {
     /// As [`of`] makes them.
-    pub(super) fn of(&mut self, settings: &Arc<Settings>) -> Vec<Arc<Credential>> {
+    pub(super) fn get(&mut self, settings: &Arc<Settings>) -> Vec<Arc<Credential>> {
         if let Some((_, made)) = self.0.as_ref().filter(|(known, _)| Arc::ptr_eq(known, settings)) {
             return made.clone();
         }
-        let made = of(settings);
+        let made = from_settings(settings);
         self.0 = Some((settings.clone(), made.clone()));
         made
     }
@@ -60,7 +60,7 @@ fn convert(credential: &SnmpCredential) -> Result<Credential, snmp::BadCredentia
 }
 
 fn v3(user: &V3User) -> Result<Credential, snmp::BadCredential> {
-    Credential::v3(V3 {
+    Credential::v3(UsmConfig {
         user: &user.user,
         auth: user.auth.as_ref().map(|(protocol, pass)| (*protocol, pass.expose())),
         privacy: user.privacy.as_ref().map(|(protocol, pass)| (*protocol, pass.expose())),
@@ -76,7 +76,7 @@ mod tests {
     #[test]
     fn a_user_asks_in_its_context() {
         let text = "[[snmp]]\nversion = \"3\"\nuser = \"meter\"\ncontext = \"MFP\"\npermission = \"ours\"\n";
-        let made = of(&Settings::parse(text).unwrap());
+        let made = from_settings(&Settings::parse(text).unwrap());
         assert!(matches!(&*made[0], Credential::V3(user) if user.context() == "MFP"));
     }
 
@@ -86,10 +86,10 @@ mod tests {
             let text = format!("[[snmp]]\nversion = \"2c\"\ncommunity = \"{community}\"\n");
             Arc::new(Settings::parse(&text).unwrap())
         };
-        let (mut made, old, new) = (Made::default(), settings("a"), settings("b"));
-        let first = made.of(&old);
-        assert!(Arc::ptr_eq(&first[0], &made.of(&old)[0]));
-        assert!(matches!(&*made.of(&new)[0], Credential::V2c(community) if community.octets() == b"b"));
+        let (mut made, old, new) = (CredentialCache::default(), settings("a"), settings("b"));
+        let first = made.get(&old);
+        assert!(Arc::ptr_eq(&first[0], &made.get(&old)[0]));
+        assert!(matches!(&*made.get(&new)[0], Credential::V2c(community) if community.as_bytes() == b"b"));
     }
 
     #[test]
@@ -99,7 +99,7 @@ mod tests {
                 "[[snmp]]\nversion = \"3\"\nuser = \"meter\"\npermission = \"p\"\nauth = \"sha\"\n\
                  auth_pass = \"auth-secret\"\npriv = \"aes256\"\npriv_pass = \"priv-secret\"\n{more}"
             );
-            let credentials = of(&Settings::parse(&text).unwrap());
+            let credentials = from_settings(&Settings::parse(&text).unwrap());
             let Credential::V3(user) = &*credentials[0] else { panic!("{credentials:?}") };
             user.key_extension()
         };

@@ -10,53 +10,58 @@ use std::ops::Bound;
 use std::time::{Duration, Instant};
 
 use quire_coordinator::identity::displaced;
-use quire_coordinator::schedule::scheduler::DeviceDue;
+use quire_coordinator::schedule::scheduler::OwnedDevice;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::Fault;
+use quire_coordinator::store::tables::TableError;
 use quire_proto::id::{ANY_ZONE, DeviceId, Millis, UnitId};
 use quire_proto::store::DeviceRow;
 
 use super::{Collector, may_contact};
 use crate::clock;
-use crate::cluster::View;
+use crate::cluster::DbView;
 
 /// Between two looks at all lost devices.
-const LOOK: Duration = Duration::from_secs(60);
+const PASS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Devices that are looked at in one go, for nothing else of the collector goes on meanwhile: mostly a few rows each, and some
 /// milliseconds where addresses have changed hands hundreds of times.
-const TOGETHER: usize = 64;
+const BATCH_SIZE: usize = 64;
 
 /// The devices that live nowhere.
-pub(super) struct Lost {
-    devices: BTreeMap<DeviceId, Search>,
-    look_at: Instant,
+pub(super) struct DisplacedDevices {
+    devices: BTreeMap<DeviceId, SearchState>,
+    next_pass_at: Instant,
     /// The last device that the present look has come to; `None` at its beginning.
-    seen: Option<DeviceId>,
+    cursor: Option<DeviceId>,
     /// When those were read last that this look found to be asked for in vain, by the unit where that was.
-    in_vain: BTreeMap<UnitId, Vec<Millis>>,
+    unanswered: BTreeMap<UnitId, Vec<Millis>>,
 }
 
 /// How this node has looked for a device.
 #[derive(Default)]
-struct Search {
+struct SearchState {
     /// Where it was asked for, the latest place last.
     asked: Vec<String>,
     times: u32,
 }
 
-impl Lost {
+impl DisplacedDevices {
     /// Nobody yet.
-    pub(super) fn new() -> Lost {
-        Lost { devices: BTreeMap::new(), look_at: clock::steady(), seen: None, in_vain: BTreeMap::new() }
+    pub(super) fn new() -> DisplacedDevices {
+        DisplacedDevices {
+            devices: BTreeMap::new(),
+            next_pass_at: clock::monotonic(),
+            cursor: None,
+            unanswered: BTreeMap::new(),
+        }
     }
 
     /// The next devices of the present look; none at its end, and then it begins anew.
-    fn next_few(&mut self) -> Vec<DeviceId> {
-        let behind = self.seen.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+    fn next_batch(&mut self) -> Vec<DeviceId> {
+        let behind = self.cursor.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let next = self.devices.range::<DeviceId, _>((behind, Bound::Unbounded));
-        let next: Vec<DeviceId> = next.take(TOGETHER).map(|(id, _)| id.clone()).collect();
-        self.seen = next.last().cloned();
+        let next: Vec<DeviceId> = next.take(BATCH_SIZE).map(|(id, _)| id.clone()).collect();
+        self.cursor = next.last().cloned();
         next
     }
 
@@ -73,7 +78,7 @@ impl Lost {
     }
 
     /// A device is asked for at this address now; nothing is noted of one that is not lost.
-    pub(super) fn ask(&mut self, id: &DeviceId, address: &str) {
+    pub(super) fn record_query(&mut self, id: &DeviceId, address: &str) {
         if let Some(search) = self.devices.get_mut(id) {
             search.asked.retain(|before| before != address);
             search.asked.push(address.to_owned());
@@ -82,17 +87,17 @@ impl Lost {
     }
 
     /// Which turn a place has: none, and so the first, where the device was not asked for yet, else by how long ago that was.
-    fn turn(&self, id: &DeviceId, address: &str) -> Option<usize> {
+    fn query_order(&self, id: &DeviceId, address: &str) -> Option<usize> {
         self.devices.get(id)?.asked.iter().position(|before| before == address)
     }
 }
 
 impl Collector {
     /// Takes in all lost devices that may be near this node.
-    pub(super) fn follow_lost(&mut self, tables: &View) -> Result<(), Fault> {
+    pub(super) fn load_displaced(&mut self, tables: &DbView) -> Result<(), TableError> {
         for zone in BTreeSet::from([ANY_ZONE, self.cluster.me().zone.as_str()]) {
-            rows::devices_nowhere(tables, zone, |row| {
-                self.lost.insert(DeviceId::from(row.id));
+            rows::displaced_devices(tables, zone, |row| {
+                self.displaced.insert(DeviceId::from(row.id));
                 true
             })?;
         }
@@ -101,73 +106,82 @@ impl Collector {
 
     /// Has the roster ask for lost devices where they may be now: for a few at each call. Does nothing where the last look at
     /// all of them was a short while ago.
-    pub(super) fn look_for_lost(&mut self, now: Instant) -> Result<(), Fault> {
-        if now < self.lost.look_at {
+    pub(super) fn search_displaced(&mut self, now: Instant) -> Result<(), TableError> {
+        if now < self.displaced.next_pass_at {
             return Ok(());
         }
-        let next = self.lost.next_few();
+        let next = self.displaced.next_batch();
         if next.is_empty() {
-            self.lost.look_at = now + LOOK;
-            self.sweep_for_lost(clock::now());
+            self.displaced.next_pass_at = now + PASS_INTERVAL;
+            self.sweep_for_displaced(clock::now());
             return Ok(());
         }
         let tables = self.cluster.view();
-        next.into_iter().try_for_each(|id| self.look_for(&tables, id, clock::now()))
+        next.into_iter().try_for_each(|id| self.schedule_search(&tables, id, clock::now()))
     }
 
     /// Has the roster ask for a device at the place whose turn it is, if it is lost and this node can.
-    fn look_for(&mut self, tables: &View, id: DeviceId, now: Millis) -> Result<(), Fault> {
+    fn schedule_search(&mut self, tables: &DbView, id: DeviceId, now: Millis) -> Result<(), TableError> {
         let row = rows::device(tables, &id)?;
         let Some(row) = row.filter(|row| row.address.is_empty() && row.expired_at_ms == 0) else {
-            self.lost.remove(&id);
-            self.roster.remove_device(&id);
+            self.displaced.remove(&id);
+            self.scheduler.remove_device(&id);
             return Ok(());
         };
         let read_at = Millis(row.metered_at_ms);
-        let places = self.places(tables, row)?;
-        let is_asked = |lost: &Lost, device: &DeviceRow| lost.turn(&id, &device.address).is_some();
-        if let Some((_, unit)) = places.iter().find(|(device, _)| is_asked(&self.lost, device)) {
-            self.lost.in_vain.entry(unit.clone()).or_default().push(read_at);
+        let places = self.read_targets(tables, row)?;
+        let is_asked =
+            |lost: &DisplacedDevices, device: &DeviceRow| lost.query_order(&id, &device.address).is_some();
+        if let Some((_, unit)) = places.iter().find(|(device, _)| is_asked(&self.displaced, device)) {
+            self.displaced.unanswered.entry(unit.clone()).or_default().push(read_at);
         }
         let Some((device, unit)) = places.into_iter().next() else {
-            self.roster.remove_device(&id);
+            self.scheduler.remove_device(&id);
             return Ok(());
         };
-        let mut misses = self.lost.devices.get(&id).map_or(0, |search| search.times);
-        if !is_asked(&self.lost, &device) {
+        let mut misses = self.displaced.devices.get(&id).map_or(0, |search| search.times);
+        if !is_asked(&self.displaced, &device) {
             // What the roster does not know has its turn at once.
-            self.roster.remove_device(&id);
+            self.scheduler.remove_device(&id);
             misses = 0;
         }
         let (metered_at, asked_at) = (Millis(0), Millis(0));
-        self.roster.set_device(&DeviceDue { id, unit, metered_at, misses, asked_at }, now);
+        self.scheduler.set_device(&OwnedDevice { id, unit, metered_at, misses, asked_at }, now);
         Ok(())
     }
 
     /// Sweeps units early where a look found that several devices were asked for in vain.
-    fn sweep_for_lost(&mut self, now: Millis) {
-        for (unit, read_at) in std::mem::take(&mut self.lost.in_vain) {
+    fn sweep_for_displaced(&mut self, now: Millis) {
+        for (unit, read_at) in std::mem::take(&mut self.displaced.unanswered) {
             let is_due = self.units.get(&unit).is_some_and(|row| displaced::is_sweep_due(row, &read_at, now));
-            if is_due && self.roster.sweep_early(&unit, now) {
+            if is_due && self.scheduler.sweep_early(&unit, now) {
                 tracing::info!(%unit, "several devices have lost their addresses: the unit is swept early");
             }
         }
     }
 
     /// A device as this node asks for it, and in which of its units; `None` where it does not.
-    pub(super) fn own(&self, tables: &View, device: DeviceRow) -> Result<Option<(DeviceRow, UnitId)>, Fault> {
-        Ok(self.places(tables, device)?.into_iter().next())
+    pub(super) fn read_target(
+        &self,
+        tables: &DbView,
+        device: DeviceRow,
+    ) -> Result<Option<(DeviceRow, UnitId)>, TableError> {
+        Ok(self.read_targets(tables, device)?.into_iter().next())
     }
 
     /// The same for each place where it may be: first those where it was not asked for, then by how long ago that was.
-    fn places(&self, tables: &View, device: DeviceRow) -> Result<Vec<(DeviceRow, UnitId)>, Fault> {
+    fn read_targets(
+        &self,
+        tables: &DbView,
+        device: DeviceRow,
+    ) -> Result<Vec<(DeviceRow, UnitId)>, TableError> {
         let (id, mut own) = (DeviceId::from(device.id.clone()), Vec::new());
-        for device in displaced::placed(tables, device)? {
+        for device in displaced::candidates(tables, device)? {
             let unit = self.unit_of(tables, &device)?;
             let unit = unit.filter(|_| may_contact(&device.address, &self.tools.settings.discovery.exclude));
             own.extend(unit.map(|unit| (device, unit)));
         }
-        own.sort_by_key(|(device, _)| self.lost.turn(&id, &device.address));
+        own.sort_by_key(|(device, _)| self.displaced.query_order(&id, &device.address));
         Ok(own)
     }
 }
@@ -178,12 +192,12 @@ mod tests {
 
     #[test]
     fn a_device_is_asked_for_where_it_was_not_yet_and_then_at_each_place_in_turn() {
-        let (mut lost, id) = (Lost::new(), DeviceId::from("one".to_owned()));
+        let (mut lost, id) = (DisplacedDevices::new(), DeviceId::from("one".to_owned()));
         lost.insert(id.clone());
         let mut asked = Vec::new();
         for _ in 0..5 {
-            let next = ["a", "b", "c"].into_iter().min_by_key(|place| lost.turn(&id, place)).unwrap();
-            lost.ask(&id, next);
+            let next = ["a", "b", "c"].into_iter().min_by_key(|place| lost.query_order(&id, place)).unwrap();
+            lost.record_query(&id, next);
             asked.push(next);
         }
         assert_eq!(asked, ["a", "b", "c", "a", "b"]);
@@ -191,12 +205,12 @@ mod tests {
 
     #[test]
     fn a_look_comes_to_every_device_and_to_few_at_a_time() {
-        let (mut lost, most) = (Lost::new(), 2 * TOGETHER + 1);
+        let (mut lost, most) = (DisplacedDevices::new(), 2 * BATCH_SIZE + 1);
         let ids: Vec<DeviceId> = (0..most).map(|n| DeviceId::from(format!("{n:09}"))).collect();
         ids.iter().for_each(|id| lost.insert(id.clone()));
         for _ in 0..2 {
-            let goes: Vec<Vec<DeviceId>> = (0..4).map(|_| lost.next_few()).collect();
-            assert_eq!(goes.iter().map(Vec::len).collect::<Vec<_>>(), [TOGETHER, TOGETHER, 1, 0]);
+            let goes: Vec<Vec<DeviceId>> = (0..4).map(|_| lost.next_batch()).collect();
+            assert_eq!(goes.iter().map(Vec::len).collect::<Vec<_>>(), [BATCH_SIZE, BATCH_SIZE, 1, 0]);
             assert_eq!(goes.concat(), ids);
         }
     }

@@ -12,11 +12,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use ipnet::IpNet;
-use quire_coordinator::discovery::routers::{self, Bounds, Known, Map, RouterView, Verdict};
+use quire_coordinator::discovery::routers::{
+    self, ExplorationLimits, KnownRouter, NetworkMap, RouterView, SegmentVerdict,
+};
 use quire_coordinator::discovery::segments;
 use quire_coordinator::planner::NodeView;
 use quire_coordinator::schedule::calendar::Schedule;
-use quire_coordinator::schedule::scheduler::AHEAD_MS;
+use quire_coordinator::schedule::scheduler::CLOCK_TOLERANCE_MS;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_proto::id::{ANY_ZONE, Millis, NodeId};
@@ -27,53 +29,53 @@ use quire_proto::store::{
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{contained, credentials};
+use super::{catch_panic, credentials};
 use crate::clock;
-use crate::cluster::{Cluster, ProposeError, View};
-use crate::device::{self, Engines, Leave, Round, RouterAnswer};
+use crate::cluster::{Cluster, DbView, ProposeError};
+use crate::device::{self, LockoutGuard, RouterOutcome, UsmPermission, UsmRound};
 use crate::routes;
 use crate::snmp::Snmp;
 
 /// How often tables and kernel are looked at; the kernel's tables cost some 100 microseconds.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Routers that this node asks at the same time, each with one request in flight.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_ROUTERS: usize = 8;
 
 /// Live addresses of a node's own links that go into the tables, 18 octets each; a router's come in the same number.
-const OWN_NEIGHBOURS: usize = 1_024;
+const MAX_OWN_NEIGHBOURS: usize = 1_024;
 
 /// Found segments in one entry of the log: with chains of 32 routers some 200 KB at the most.
-const SEGMENTS: usize = 256;
+const MAX_SEGMENTS_PER_ENTRY: usize = 256;
 
 /// An answer that the tables do not show after so long was refused: the zone has too many routers.
-const FORGOTTEN_MS: u64 = 60_000;
+const APPLY_TIMEOUT_MS: u64 = 60_000;
 
 /// How long a commit may take; the next look repeats it.
-const PATIENCE: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Asks routers and reports.
-pub(crate) struct Explorer {
+pub(crate) struct RouterExplorer {
     cluster: Cluster,
     snmp: Snmp,
-    engines: Engines,
-    credentials: credentials::Made,
+    engines: LockoutGuard,
+    credentials: credentials::CredentialCache,
     /// `None`: not asked, for want of a quorum.
-    asking: JoinSet<(IpAddr, Option<RouterReport>)>,
+    queries: JoinSet<(IpAddr, Option<RouterReport>)>,
     /// Routers that are being asked, or whose answers wait for their commit: at most [`AT_ONCE`].
     busy: BTreeSet<IpAddr>,
     /// When those were asked whose answers are committed, and which this node's tables may not show yet.
     committed: BTreeMap<IpAddr, u64>,
     answered: Vec<RouterReport>,
     /// What the last look that had nothing to do depended on.
-    idle: Option<Inputs>,
+    idle: Option<PollInputs>,
     /// Routers and segments beyond the bounds that were told of.
     left_out: u32,
 }
 
 /// What a look depends on.
 #[derive(Clone, PartialEq)]
-struct Inputs {
+struct PollInputs {
     explored_index: u64,
     settings_index: u64,
     round: Millis,
@@ -83,7 +85,7 @@ struct Inputs {
 }
 
 /// The tables as one look sees them.
-struct Scene {
+struct ExploreState {
     settings: Arc<Settings>,
     hops: u32,
     meta: Meta,
@@ -98,15 +100,15 @@ struct Scene {
     round: Millis,
 }
 
-impl Explorer {
+impl RouterExplorer {
     /// Of the node behind `cluster`.
-    pub(super) fn new(cluster: Cluster, snmp: Snmp, engines: Engines) -> Self {
-        Explorer {
+    pub(super) fn new(cluster: Cluster, snmp: Snmp, engines: LockoutGuard) -> Self {
+        RouterExplorer {
             cluster,
             snmp,
             engines,
-            credentials: credentials::Made::default(),
-            asking: JoinSet::new(),
+            credentials: credentials::CredentialCache::default(),
+            queries: JoinSet::new(),
             busy: BTreeSet::new(),
             committed: BTreeMap::new(),
             answered: Vec::new(),
@@ -117,31 +119,33 @@ impl Explorer {
 
     /// Works until told to stop.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
-        let mut look = tokio::time::interval(LOOK);
+        let mut look = tokio::time::interval(POLL_INTERVAL);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 _ = look.tick() => {}
-                Some(done) = self.asking.join_next(), if !self.asking.is_empty() => {
+                Some(done) = self.queries.join_next(), if !self.queries.is_empty() => {
                     match done.context("ask a router")? {
                         (_, Some(report)) => self.answered.push(report),
                         (router, None) => drop(self.busy.remove(&router)),
                     }
                 }
             }
-            self.look().await?;
+            self.poll().await?;
         }
     }
 
-    async fn look(&mut self) -> anyhow::Result<()> {
-        if !self.cluster.watch().borrow().quorum || !self.hand_in().await {
+    async fn poll(&mut self) -> anyhow::Result<()> {
+        if !self.cluster.watch_status().borrow().quorum || !self.commit_answers().await {
             return Ok(());
         }
         let me = self.cluster.me().id;
         let own = own_view();
-        let Some((scene, inputs)) = scene(&self.cluster, &own, self.idle.as_ref())? else { return Ok(()) };
-        if scene.own_is_news(me, &own) {
+        let Some((scene, inputs)) = load_state(&self.cluster, &own, self.idle.as_ref())? else {
+            return Ok(());
+        };
+        if scene.own_view_changed(me, &own) {
             self.report(ReportExploration {
                 own: Some(segments::from_view(&own)),
                 ..ReportExploration::default()
@@ -150,38 +154,38 @@ impl Explorer {
             // The next look sees it in the tables.
             return Ok(());
         }
-        let survey = routers::survey(me, &scene.origins, &scene.known(), &scene.bounds());
+        let survey = routers::survey(me, &scene.origins, &scene.known_routers(), &scene.bounds());
         if survey.done && survey.map.left_out > self.left_out {
             self.left_out = survey.map.left_out;
             tracing::warn!(left_out = self.left_out, "more routers or segments than are explored");
         }
-        self.ask(&scene, &survey.ask);
+        self.query_routers(&scene, &survey.ask);
         let reported = self.report_segments(&scene, &survey.map, survey.done).await;
         self.idle = (reported && survey.ask.is_empty() && self.busy.is_empty()).then_some(inputs);
         Ok(())
     }
 
-    fn ask(&mut self, scene: &Scene, routers: &[IpAddr]) {
-        let credentials = self.credentials.of(&scene.settings);
+    fn query_routers(&mut self, scene: &ExploreState, routers: &[IpAddr]) {
+        let credentials = self.credentials.get(&scene.settings);
         let settings_index = scene.meta.settings_index;
         let shown = |router: &IpAddr, at: u64| {
             scene.routers.iter().any(|row| row.asked_at_ms >= at && row.address == router.to_string())
         };
         let now = scene.now.0;
-        self.committed.retain(|router, at| now < *at + FORGOTTEN_MS && !shown(router, *at));
+        self.committed.retain(|router, at| now < *at + APPLY_TIMEOUT_MS && !shown(router, *at));
         for router in routers {
             let waits = self.committed.contains_key(router);
-            if waits || self.busy.len() >= AT_ONCE || !self.busy.insert(*router) {
+            if waits || self.busy.len() >= MAX_CONCURRENT_ROUTERS || !self.busy.insert(*router) {
                 continue;
             }
             let (snmp, credentials, router) = (self.snmp.clone(), credentials.clone(), *router);
             let peer = SocketAddr::new(router, scene.settings.discovery.port);
-            let (leave, before) = (self.leave(scene, router), scene.refusal(router));
-            let (engines, round) = (self.engines.clone(), Round { settings_index, began: scene.round });
-            self.asking.spawn(async move {
+            let (leave, before) = (self.request_usm_attempt(scene, router), scene.refusal(router));
+            let (engines, round) = (self.engines.clone(), UsmRound { settings_index, began: scene.round });
+            self.queries.spawn(async move {
                 let asked = device::read_router(&snmp, peer, &credentials, (&engines, round), leave);
                 // Said to be silent, it is not asked again in this round.
-                let answer = contained(router, asked).await.unwrap_or(RouterAnswer::Silent);
+                let answer = catch_panic(router, asked).await.unwrap_or(RouterOutcome::Silent);
                 let mut report = RouterReport {
                     address: router.to_string(),
                     asked_at_ms: now,
@@ -189,12 +193,14 @@ impl Explorer {
                     ..RouterReport::default()
                 };
                 match answer {
-                    RouterAnswer::View(view) => report.view = Some(segments::from_view(&view)),
-                    RouterAnswer::Refused(user, reason) => report.refusal = format!("user {user}: {reason}"),
+                    RouterOutcome::View(view) => report.view = Some(segments::from_view(&view)),
+                    RouterOutcome::Refused(user, reason) => report.refusal = format!("user {user}: {reason}"),
                     // What the node found that tried them, so that no sweep offers them there again.
-                    RouterAnswer::Left(Leave::Tried) => report.refusal = before,
-                    RouterAnswer::Left(Leave::Try | Leave::Later) => return (router, None),
-                    RouterAnswer::Silent => {}
+                    RouterOutcome::NotTried(UsmPermission::AlreadyTried) => report.refusal = before,
+                    RouterOutcome::NotTried(UsmPermission::Granted | UsmPermission::Undecided) => {
+                        return (router, None);
+                    }
+                    RouterOutcome::Silent => {}
                 }
                 (router, Some(report))
             });
@@ -202,7 +208,11 @@ impl Explorer {
     }
 
     /// Whether this node is the one that tries SNMPv3 users at a router in this round: who has it committed.
-    fn leave(&self, scene: &Scene, router: IpAddr) -> impl Future<Output = Leave> + Send + use<> {
+    fn request_usm_attempt(
+        &self,
+        scene: &ExploreState,
+        router: IpAddr,
+    ) -> impl Future<Output = UsmPermission> + Send + use<> {
         let trial = RouterTrial {
             node: self.cluster.me().id.0,
             address: router.to_string(),
@@ -211,22 +221,22 @@ impl Explorer {
         };
         let cluster = self.cluster.clone();
         async move {
-            match cluster.propose(Kind::RouterTrial(trial), PATIENCE).await {
-                Ok(_) => Leave::Try,
+            match cluster.propose(Kind::RouterTrial(trial), COMMIT_TIMEOUT).await {
+                Ok(_) => UsmPermission::Granted,
                 Err(ProposeError::Rejected(why)) => {
                     tracing::info!(%router, %why, "no user is tried at the router");
-                    Leave::Tried
+                    UsmPermission::AlreadyTried
                 }
                 Err(error) => {
                     tracing::info!(%router, %error, "no user is tried at the router yet");
-                    Leave::Later
+                    UsmPermission::Undecided
                 }
             }
         }
     }
 
     /// Commits what routers answered; false when that has to wait. They are not asked again meanwhile.
-    async fn hand_in(&mut self) -> bool {
+    async fn commit_answers(&mut self) -> bool {
         while let Some(report) = self.answered.last() {
             let routers = vec![report.clone()];
             if !self.report(ReportExploration { routers, ..ReportExploration::default() }).await {
@@ -245,12 +255,12 @@ impl Explorer {
     }
 
     /// Reports this node's ways that changed, and forgets old ones; true when the tables have them all.
-    async fn report_segments(&self, scene: &Scene, map: &Map, done: bool) -> bool {
+    async fn report_segments(&self, scene: &ExploreState, map: &NetworkMap, done: bool) -> bool {
         let me = self.cluster.me().id;
-        let mut news = scene.news(me, map, done);
+        let mut news = scene.changed_segments(me, map, done);
         let all = news.len();
         // As many as fit into one entry; the next look goes on.
-        news.truncate(SEGMENTS);
+        news.truncate(MAX_SEGMENTS_PER_ENTRY);
         let forget_before_ms = if done { scene.forget_before(me) } else { 0 };
         if all == 0 && forget_before_ms == 0 {
             return done;
@@ -259,12 +269,12 @@ impl Explorer {
             tracing::info!(segment = %segment.prefix, hops = segment.hops, via = ?segment.chain, "segment found");
         }
         let report = ReportExploration { segments: news, forget_before_ms, ..ReportExploration::default() };
-        self.report(report).await && all <= SEGMENTS && done
+        self.report(report).await && all <= MAX_SEGMENTS_PER_ENTRY && done
     }
 
     async fn report(&self, report: ReportExploration) -> bool {
         let report = ReportExploration { node: self.cluster.me().id.0, ..report };
-        let committed = self.cluster.propose(Kind::ReportExploration(report), PATIENCE).await;
+        let committed = self.cluster.propose(Kind::ReportExploration(report), COMMIT_TIMEOUT).await;
         if let Err(error) = &committed {
             tracing::debug!(%error, "exploration not reported yet");
         }
@@ -275,16 +285,16 @@ impl Explorer {
 /// This node's links, without what is of this machine alone, and the first of its neighbours.
 fn own_view() -> RouterView {
     let mut own = routes::own_view();
-    own.neighbours = own.neighbours.into_iter().take(OWN_NEIGHBOURS).collect();
+    own.neighbours = own.neighbours.into_iter().take(MAX_OWN_NEIGHBOURS).collect();
     own
 }
 
 /// `None` where nothing is to be explored, by this node, or nothing is new since it was `idle`.
-fn scene(
+fn load_state(
     cluster: &Cluster,
     own: &RouterView,
-    idle: Option<&Inputs>,
-) -> anyhow::Result<Option<(Scene, Inputs)>> {
+    idle: Option<&PollInputs>,
+) -> anyhow::Result<Option<(ExploreState, PollInputs)>> {
     let settings = match cluster.settings() {
         Ok(Some(settings)) => settings,
         Ok(None) => return Ok(None),
@@ -298,7 +308,7 @@ fn scene(
     let meta = rows::meta(&tables)?;
     let members = rows::members(&tables)?;
     let able = |id: u64| {
-        let heard = id == me.id.0 || rows::heard(&meta, id).is_some();
+        let heard = id == me.id.0 || rows::node_liveness(&meta, id).is_some();
         let member = members.iter().find(|member| member.id == id && member.zone == me.zone);
         member.is_some_and(|member| NodeView::of(member, heard, Millis(0)).is_eligible())
     };
@@ -308,8 +318,8 @@ fn scene(
     // Neighbours are hints for sweeps (`guide`), and most of what routers say.
     let own = RouterView { neighbours: BTreeSet::new(), ..own.clone() };
     let now = Some(Millis(meta.claim_renewed_at_ms)).filter(|now| now.0 > 0).unwrap_or_else(clock::now);
-    let round = round(&settings.discovery.schedule, meta.explore_asked_at_ms, now);
-    let inputs = Inputs {
+    let round = round_start(&settings.discovery.schedule, meta.explore_asked_at_ms, now);
+    let inputs = PollInputs {
         explored_index: meta.explored_index,
         settings_index: meta.settings_index,
         round,
@@ -331,21 +341,21 @@ fn scene(
     let mut segments = rows::segments(&tables)?;
     segments.retain(|row| row.zone == me.zone);
     // Routers are asked, and tell, by these.
-    let meta = Meta { settings_index: rows::asked_under(&meta), ..meta };
+    let meta = Meta { settings_index: rows::query_settings_index(&meta), ..meta };
     let zone = me.zone.clone();
-    Ok(Some((Scene { settings, hops, meta, zone, routers, segments, origins, now, round }, inputs)))
+    Ok(Some((ExploreState { settings, hops, meta, zone, routers, segments, origins, now, round }, inputs)))
 }
 
 /// When the round began: a slot, or a request. One by a clock that is ahead waits until this node's has come to it:
 /// nothing that is told before would count as told in that round, and so be told without end.
-pub(super) fn round(schedule: &Schedule, asked_at_ms: u64, now: Millis) -> Millis {
+pub(super) fn round_start(schedule: &Schedule, asked_at_ms: u64, now: Millis) -> Millis {
     let asked = Some(Millis(asked_at_ms)).filter(|asked| *asked <= now);
     schedule.last_slot(now).max(asked).unwrap_or_default()
 }
 
-impl Scene {
+impl ExploreState {
     /// Neighbours come and go all day; the tables get them once a round.
-    fn own_is_news(&self, me: NodeId, own: &RouterView) -> bool {
+    fn own_view_changed(&self, me: NodeId, own: &RouterView) -> bool {
         let row = self.routers.iter().find(|row| row.address.is_empty() && row.node == me.0);
         let Some(row) = row else { return true };
         let mut stored = row.view.as_ref().map(segments::to_view).unwrap_or_default();
@@ -353,16 +363,16 @@ impl Scene {
         stored != *own || row.answered_at_ms < self.round.0
     }
 
-    fn known(&self) -> BTreeMap<IpAddr, Known> {
-        let oldest = self.oldest();
+    fn known_routers(&self) -> BTreeMap<IpAddr, KnownRouter> {
+        let oldest = self.expiry_cutoff_ms();
         // What lies in the future was asked when the leader's clock was ahead: nothing waits for that time.
-        let this_round = self.round.0..=self.now.0.saturating_add(AHEAD_MS);
+        let this_round = self.round.0..=self.now.0.saturating_add(CLOCK_TOLERANCE_MS);
         let known = |row: &RouterRow| {
             let silent = row.answered_at_ms < row.asked_at_ms;
             let other_credentials = silent && row.settings_index != self.meta.settings_index;
             let due = !this_round.contains(&row.asked_at_ms) || other_credentials;
             let view = row.view.as_ref().filter(|_| row.answered_at_ms >= oldest).map(segments::to_view);
-            Some((row.address.parse().ok()?, Known { view, due, silent }))
+            Some((row.address.parse().ok()?, KnownRouter { view, due, silent }))
         };
         self.routers.iter().filter_map(known).collect()
     }
@@ -375,36 +385,36 @@ impl Scene {
     }
 
     /// What was heard last before this is forgotten.
-    fn oldest(&self) -> u64 {
+    fn expiry_cutoff_ms(&self) -> u64 {
         self.now.0.saturating_sub(self.settings.metering.expire_after_ms)
     }
 
     /// The operator's own segments are in the house, whatever their addresses look like.
-    fn bounds(&self) -> Bounds {
+    fn bounds(&self) -> ExplorationLimits {
         let discovery = &self.settings.discovery;
         let here = |zone: &str| zone == ANY_ZONE || zone == self.zone;
         let named =
             discovery.segments.iter().filter(|segment| here(&segment.zone)).map(|segment| segment.prefix);
         let accepted = self.segments.iter().filter(|row| row.decision == segments::ACCEPTED);
-        Bounds {
+        ExplorationLimits {
             hops: self.hops,
             exclude: discovery.exclude.clone(),
             given: named.chain(accepted.filter_map(|row| row.prefix.parse().ok())).collect(),
             accept: discovery.accept,
-            ..Bounds::default()
+            ..ExplorationLimits::default()
         }
     }
 
     /// This node's ways as far as the tables have others. While routers are still to be asked, what lies behind them
     /// is not told yet: it may be nearer than it looks.
-    fn news(&self, me: NodeId, map: &Map, done: bool) -> Vec<FoundSegment> {
-        let (mut news, heard) = (Vec::new(), self.heard(me));
+    fn changed_segments(&self, me: NodeId, map: &NetworkMap, done: bool) -> Vec<FoundSegment> {
+        let (mut news, heard) = (Vec::new(), self.last_answered(me));
         let rows: BTreeMap<&str, &SegmentRow> =
             self.segments.iter().map(|row| (row.prefix.as_str(), row)).collect();
         // What the tables have no room for would be told anew with every look, and change nothing.
         let full = rows.len() >= routers::MAX_SEGMENTS;
         for segment in &map.segments {
-            let at_least = segment.verdict == Verdict::DistanceUnknown;
+            let at_least = segment.verdict == SegmentVerdict::DistanceUnknown;
             if at_least && !done {
                 continue;
             }
@@ -430,7 +440,7 @@ impl Scene {
     }
 
     /// When each router was heard last, by all of its addresses; this node's kernel has none.
-    fn heard(&self, me: NodeId) -> BTreeMap<&str, u64> {
+    fn last_answered(&self, me: NodeId) -> BTreeMap<&str, u64> {
         let mut heard = BTreeMap::new();
         for row in self.routers.iter().filter(|row| !row.address.is_empty() || row.node == me.0) {
             let view = row.view.as_ref().filter(|_| !row.address.is_empty());
@@ -445,7 +455,7 @@ impl Scene {
 
     /// 0 while none of this node's ways is old.
     fn forget_before(&self, me: NodeId) -> u64 {
-        let oldest = self.oldest();
+        let oldest = self.expiry_cutoff_ms();
         let mut mine = self.segments.iter().flat_map(|row| &row.ways).filter(|way| way.node == me.0);
         let old = mine.any(|way| way.found.as_ref().is_none_or(|found| found.seen_at_ms < oldest));
         if old { oldest } else { 0 }
@@ -454,28 +464,29 @@ impl Scene {
 
 /// What a sweep of a unit knows beforehand.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Guide {
+pub(super) struct SweepHints {
     /// Addresses that somebody has spoken with lately: asked first, and of a large IPv6 prefix alone.
     pub(super) live: BTreeSet<IpAddr>,
     /// Routers that were asked already.
-    pub(super) leave: BTreeSet<IpAddr>,
+    pub(super) routers: BTreeSet<IpAddr>,
 }
 
 /// The guide to a prefix, for a node of this zone. Routers count for `expire_after_ms` after they were heard.
-pub(super) fn guide(tables: &View, zone: &str, prefix: IpNet, expire_after_ms: u64) -> Guide {
-    let known = segments::live(tables, zone, prefix).unwrap_or_default();
+pub(super) fn sweep_hints(tables: &DbView, zone: &str, prefix: IpNet, expire_after_ms: u64) -> SweepHints {
+    let known = segments::live_addresses(tables, zone, prefix).unwrap_or_default();
     let own = routes::neighbours().into_iter().filter(|ip| prefix.contains(ip));
     let rows = rows::routers(tables).unwrap_or_default();
-    let leave = segments::routers_of(&rows, zone, clock::now().0.saturating_sub(expire_after_ms)).collect();
-    Guide { live: known.into_iter().chain(own).collect(), leave }
+    let leave =
+        segments::router_addresses(&rows, zone, clock::now().0.saturating_sub(expire_after_ms)).collect();
+    SweepHints { live: known.into_iter().chain(own).collect(), routers: leave }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn scene(routers: Vec<RouterRow>, segments: Vec<SegmentRow>) -> Scene {
-        Scene {
+    fn scene(routers: Vec<RouterRow>, segments: Vec<SegmentRow>) -> ExploreState {
+        ExploreState {
             settings: Arc::default(),
             hops: 1,
             meta: Meta::default(),
@@ -493,7 +504,7 @@ mod tests {
         for (asked_at_ms, due) in [(899_999_999, true), (900_000_000, false), (9_000_000_000, true)] {
             let address = "10.0.0.1".to_owned();
             let row = RouterRow { address, asked_at_ms, answered_at_ms: asked_at_ms, ..RouterRow::default() };
-            let known = scene(vec![row], Vec::new()).known();
+            let known = scene(vec![row], Vec::new()).known_routers();
             assert_eq!(known[&IpAddr::from([10, 0, 0, 1])].due, due, "{asked_at_ms}");
         }
     }
@@ -504,14 +515,14 @@ mod tests {
             let prefix = |n: usize| format!("10.{}.{}.0/24", n / 256, n % 256);
             let row = |n| SegmentRow { prefix: prefix(n), ..SegmentRow::default() };
             let scene = scene(Vec::new(), (0..kept).map(row).collect());
-            let own_link = |n| routers::Proposed {
+            let own_link = |n| routers::ProposedSegment {
                 prefix: prefix(n).parse().unwrap(),
                 hops: 0,
                 chain: Vec::new(),
-                verdict: Verdict::Accepted,
+                verdict: SegmentVerdict::Accepted,
             };
-            let map = Map { segments: vec![own_link(0), own_link(kept)], ..Map::default() };
-            let news = scene.news(NodeId(1), &map, true);
+            let map = NetworkMap { segments: vec![own_link(0), own_link(kept)], ..NetworkMap::default() };
+            let news = scene.changed_segments(NodeId(1), &map, true);
             news.into_iter().map(|found| found.prefix).collect::<Vec<_>>()
         };
         assert_eq!(told(1), ["10.0.0.0/24", "10.0.1.0/24"]);
@@ -522,7 +533,7 @@ mod tests {
     fn a_request_by_a_clock_that_is_ahead_waits_for_its_time() {
         let schedule = Schedule::parse("every 1h").unwrap();
         let slot = 1_795_345_200_000;
-        let round = |asked_at_ms, now| round(&schedule, asked_at_ms, Millis(now)).0;
+        let round = |asked_at_ms, now| round_start(&schedule, asked_at_ms, Millis(now)).0;
         assert_eq!(round(0, slot + 5_000), slot);
         assert_eq!(round(slot + 2_000, slot + 5_000), slot + 2_000);
         assert_eq!(round(slot + 65_000, slot + 5_000), slot, "not told again every second until then");

@@ -10,35 +10,37 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quire_coordinator::planner;
-use quire_coordinator::planner::topology::ASK_EVERY_MS;
+use quire_coordinator::planner::topology::FIREWALL_PROBE_INTERVAL_MS;
 use quire_coordinator::schedule::coverage;
-use quire_coordinator::settings::Discovery;
-use quire_coordinator::store::tables::{Fault, Read, ReadExt as _, Table};
+use quire_coordinator::settings::DiscoverySettings;
+use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::{ReachRow, UnitRow};
 
-use super::excluded;
+use super::is_excluded;
 use crate::device;
 use crate::snmp::{Credential, Snmp, Sweep, SweepEvent};
 
 /// Devices of one segment that are asked.
-const ASKED: usize = 2;
+const DEVICES_PER_SEGMENT: usize = 2;
 
 /// Whom to ask, by segment.
-pub(super) type Witnesses = BTreeMap<String, Vec<SocketAddr>>;
+pub(super) type ProbeTargets = BTreeMap<String, Vec<SocketAddr>>;
 
 /// Whom the node `me` in a zone asks now.
-pub(super) fn witnesses(
-    tables: &impl Read,
+pub(super) fn select_targets(
+    tables: &impl TableRead,
     (me, zone): (u64, &str),
-    discovery: &Discovery,
+    discovery: &DiscoverySettings,
     now_ms: u64,
-) -> Result<Witnesses, Fault> {
-    let (mut doubtful, mut closed) = (BTreeSet::new(), Witnesses::new());
+) -> Result<ProbeTargets, TableError> {
+    let (mut doubtful, mut closed) = (BTreeSet::new(), ProbeTargets::new());
     tables.each(Table::Units, &[], |_, unit: UnitRow| {
         if !unit.refused.is_empty() && [zone, ANY_ZONE].contains(&unit.zone.as_str()) {
-            let told = coverage::closed(&unit).into_iter().filter(|ip| !excluded(*ip, &discovery.exclude));
-            let told = told.map(|ip| SocketAddr::new(ip, discovery.port)).take(ASKED);
+            let told = coverage::refusing_addresses(&unit)
+                .into_iter()
+                .filter(|ip| !is_excluded(*ip, &discovery.exclude));
+            let told = told.map(|ip| SocketAddr::new(ip, discovery.port)).take(DEVICES_PER_SEGMENT);
             closed.entry(unit.segment.clone()).or_default().extend(told);
         }
         if unit.node == me {
@@ -50,13 +52,13 @@ pub(super) fn witnesses(
         doubtful.extend(row.reach.filter(|way| way.silent).map(|way| way.segment));
         true
     })?;
-    let mut witnesses = Witnesses::new();
+    let mut witnesses = ProbeTargets::new();
     for segment in doubtful {
-        let since_ms = now_ms.saturating_sub(ASK_EVERY_MS);
+        let since_ms = now_ms.saturating_sub(FIREWALL_PROBE_INTERVAL_MS);
         let Some(mut asked) = last_read(tables, (me, zone), &segment, discovery, since_ms)? else { continue };
         if asked.is_empty() {
             asked = closed.remove(&segment).unwrap_or_default();
-            asked.truncate(ASKED);
+            asked.truncate(DEVICES_PER_SEGMENT);
         }
         if !asked.is_empty() {
             witnesses.insert(segment, asked);
@@ -67,12 +69,12 @@ pub(super) fn witnesses(
 
 /// The devices of a segment that were read last, by whomever; `None` where `me` has read one since `since_ms`.
 fn last_read(
-    tables: &impl Read,
+    tables: &impl TableRead,
     (me, zone): (u64, &str),
     segment: &str,
-    discovery: &Discovery,
+    discovery: &DiscoverySettings,
     since_ms: u64,
-) -> Result<Option<Vec<SocketAddr>>, Fault> {
+) -> Result<Option<Vec<SocketAddr>>, TableError> {
     let Ok(prefix) = segment.parse() else { return Ok(None) };
     let (mut known, mut answered) = (BTreeSet::new(), false);
     planner::known_devices(tables, (zone, prefix), discovery, |at, row| {
@@ -80,14 +82,14 @@ fn last_read(
         known.insert((Reverse(row.metered_at_ms), at));
         !answered
     })?;
-    Ok((!answered).then(|| known.into_iter().map(|(_, at)| at).take(ASKED).collect()))
+    Ok((!answered).then(|| known.into_iter().map(|(_, at)| at).take(DEVICES_PER_SEGMENT).collect()))
 }
 
 /// The segments of which nobody answered.
-pub(super) async fn ask(
+pub(super) async fn probe(
     snmp: Snmp,
     credentials: Vec<Arc<Credential>>,
-    witnesses: Witnesses,
+    witnesses: ProbeTargets,
 ) -> BTreeSet<String> {
     let peers: BTreeSet<SocketAddr> = witnesses.values().flatten().copied().collect();
     let (peers, oids) = (Box::new(peers.into_iter()), device::probe_oids());
@@ -112,11 +114,11 @@ mod tests {
     use tokio::net::UdpSocket;
 
     use super::*;
-    use crate::snmp::sim::Mute;
-    use crate::snmp::{AuthProtocol, Options, V3};
+    use crate::snmp::sim::V3TestAgent;
+    use crate::snmp::{AuthProtocol, SnmpOptions, UsmConfig};
 
     const SEGMENT: &str = "10.9.0.0/16";
-    const NOW: u64 = 100 * ASK_EVERY_MS;
+    const NOW: u64 = 100 * FIREWALL_PROBE_INTERVAL_MS;
 
     #[test]
     fn asked_are_devices_that_others_read_last_where_a_node_hears_nobody() {
@@ -126,7 +128,7 @@ mod tests {
             id: format!("device{host}"),
             address: format!("10.9.0.{host}:{port}"),
             node: 2,
-            metered_at_ms: NOW - hours * ASK_EVERY_MS,
+            metered_at_ms: NOW - hours * FIREWALL_PROBE_INTERVAL_MS,
             expired_at_ms,
             ..DeviceRow::default()
         };
@@ -135,7 +137,7 @@ mod tests {
         tables.change(|tables| {
             for (host, port, hours, expired_at_ms) in devices {
                 let row = device(host, port, hours, expired_at_ms);
-                let place = rows::place_key(ANY_ZONE, &row.address, &row.id);
+                let place = rows::address_index_key(ANY_ZONE, &row.address, &row.id);
                 tables.put_bytes(Table::Places, &place, row.id.clone().into());
                 tables.put(Table::Devices, row.id.as_bytes(), &row);
             }
@@ -145,7 +147,7 @@ mod tests {
             }
         });
         let asked = |tables: &MemoryTables, me: u64| -> Vec<String> {
-            let whom = witnesses(tables, (me, "hq"), &discovery, NOW).unwrap();
+            let whom = select_targets(tables, (me, "hq"), &discovery, NOW).unwrap();
             whom.values().flatten().map(|at| at.ip().to_string()).collect()
         };
         assert_eq!(asked(&tables, 1), ["10.9.0.6", "10.9.0.7"]);
@@ -165,7 +167,7 @@ mod tests {
         let segment = SEGMENT.to_owned();
         let unit = UnitRow { node: 1, zone: "hq".into(), segment, prefix, refused, ..UnitRow::default() };
         tables.change(|tables| tables.put(Table::Units, b"hq:10.9.1.0/24", &unit));
-        let asked = witnesses(&tables, (1, "hq"), &discovery, NOW).unwrap();
+        let asked = select_targets(&tables, (1, "hq"), &discovery, NOW).unwrap();
         let hosts: Vec<String> = asked[SEGMENT].iter().map(|at| at.ip().to_string()).collect();
         assert_eq!(hosts, ["10.9.1.7", "10.9.1.8"]);
     }
@@ -173,13 +175,14 @@ mod tests {
     #[tokio::test]
     async fn a_segment_is_silent_when_none_of_its_devices_answers() {
         let auth = Some((AuthProtocol::Sha256, "password"));
-        let user = Arc::new(Credential::v3(V3 { user: "meter", auth, ..V3::default() }).unwrap());
+        let user =
+            Arc::new(Credential::v3(UsmConfig { user: "meter", auth, ..UsmConfig::default() }).unwrap());
         let here = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         // Closed at once.
         let gone = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let asked = vec![gone, here.local_addr().unwrap()];
         let whom = [("10.1.0.0/16".to_owned(), asked), ("10.2.0.0/16".to_owned(), vec![gone])].into();
-        let mut device = Mute::frank(&user);
+        let mut device = V3TestAgent::reporting(&user);
         let answering = async {
             let mut datagram = [0; 2048];
             loop {
@@ -189,9 +192,9 @@ mod tests {
                 }
             }
         };
-        let snmp = Snmp::bind(Options::default()).await.unwrap();
+        let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
         tokio::select! {
-            silent = ask(snmp, vec![user], whom) => assert!(silent.iter().eq(["10.2.0.0/16"])),
+            silent = probe(snmp, vec![user], whom) => assert!(silent.iter().eq(["10.2.0.0/16"])),
             () = answering => (),
         }
     }

@@ -12,52 +12,54 @@ use ipnet::IpNet;
 use quire_coordinator::discovery::segments;
 use quire_coordinator::planner;
 use quire_coordinator::planner::topology;
-use quire_coordinator::planner::unit_index::{self, Ground};
-use quire_coordinator::schedule::scheduler::{DeviceDue, OwnUnit};
+use quire_coordinator::planner::unit_index::{self, UnitIndex};
+use quire_coordinator::schedule::scheduler::{OwnedDevice, OwnedUnit};
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Fault, Read, ReadExt as _, Table};
+use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::address;
 use quire_proto::id::{ANY_ZONE, DeviceId, UnitId};
 use quire_proto::store::{DeviceRow, Meta, UnitRow};
 
-use super::read::Ways;
-use super::{Collector, credentials, excluded, may_contact};
+use super::read::AccessCache;
+use super::{Collector, credentials, is_excluded, may_contact};
 use crate::clock;
-use crate::cluster::{Seen, SettingsError, View};
+use crate::cluster::{ChangeSet, DbView, SettingsError};
 use crate::device::web::browser::Browser;
 
 impl Collector {
     /// Takes in what was applied since the last call.
-    pub(super) fn follow(&mut self) -> anyhow::Result<()> {
-        self.looked = clock::steady();
+    pub(super) fn sync(&mut self) -> anyhow::Result<()> {
+        self.synced_at = clock::monotonic();
         let seen = self.changes.take();
         let tables = self.cluster.view();
         let meta = rows::meta(&tables)?;
-        let settings = meta.settings_index != self.settings_index && self.follow_settings(&meta);
+        let settings = meta.settings_index != self.settings_index && self.sync_settings(&meta);
         let me = self.cluster.me();
-        let (who, times) = ((me.id.0, me.zone.as_str()), (clock::ticks(), clock::now()));
+        let (who, times) = ((me.id.0, me.zone.as_str()), (clock::monotonic_millis(), clock::now()));
         self.share.handle_tables(&rows::members(&tables)?, &meta, who, times);
-        self.share_the_rate();
-        self.follow_units(&tables, &seen)?;
-        self.stop_what_moved();
-        self.visits.follow(&tables)?;
+        self.update_rate_limit();
+        self.sync_units(&tables, &seen)?;
+        self.cancel_stale_sweeps();
+        self.cross_sweeps.stop_if_regranted(&tables)?;
         if settings || seen.everything {
             // Exclusions may have come or gone.
-            return self.follow_all_devices(&tables);
+            return self.sync_all_devices(&tables);
         }
         for (_, id) in seen.rows.iter().filter(|(table, _)| *table == Table::Devices) {
             match tables.row::<DeviceRow>(Table::Devices, id)? {
-                Some(row) => drop(self.follow_device(&tables, &row)?),
-                None => self.roster.remove_device(&DeviceId::from(String::from_utf8_lossy(id).into_owned())),
+                Some(row) => drop(self.sync_device(&tables, &row)?),
+                None => {
+                    self.scheduler.remove_device(&DeviceId::from(String::from_utf8_lossy(id).into_owned()))
+                }
             }
         }
         Ok(())
     }
 
     /// Keeps to this node's part of the zone's packets a second, which also changes when nothing is applied any more.
-    pub(super) fn share_the_rate(&mut self) {
-        let part = self.share.part(clock::ticks());
-        let interval = topology::interval(self.tools.settings.discovery.rate, part);
+    pub(super) fn update_rate_limit(&mut self) {
+        let part = self.share.fraction(clock::monotonic_millis());
+        let interval = topology::packet_interval(self.tools.settings.discovery.rate, part);
         if self.interval.replace(interval) != Some(interval) {
             self.tools.snmp.set_interval(interval);
         }
@@ -66,12 +68,13 @@ impl Collector {
     /// Settings that this version does not understand (a later one applied them) must not stop the node,
     /// or they would stop every node: what was in force stays, and where nothing was, nothing is started. False where the
     /// next look tries again.
-    fn follow_settings(&mut self, meta: &Meta) -> bool {
+    fn sync_settings(&mut self, meta: &Meta) -> bool {
         let settings = self.cluster.settings_of(meta);
-        if settings.as_ref().is_err_and(SettingsError::passes) {
+        if settings.as_ref().is_err_and(SettingsError::is_transient) {
             return false;
         }
-        (self.settings_index, self.tools.settings_index) = (meta.settings_index, rows::asked_under(meta));
+        (self.settings_index, self.tools.settings_index) =
+            (meta.settings_index, rows::query_settings_index(meta));
         let settings = match settings {
             Ok(Some(settings)) => settings,
             Ok(None) => return true,
@@ -85,18 +88,18 @@ impl Collector {
         let exclude = &settings.discovery.exclude;
         self.tools.snmp.exclude(exclude.clone());
         for running in self.reads.values() {
-            if running.peer.is_some_and(|peer| excluded(peer.ip(), exclude)) {
+            if running.peer.is_some_and(|peer| is_excluded(peer.ip(), exclude)) {
                 running.stop.cancel();
             }
         }
         if *exclude != self.tools.settings.discovery.exclude {
             // Pages that are shown for others are not the engine's.
-            self.showing.abort_all();
+            self.renders.abort_all();
         }
         // Sweeps go on under the new settings, and from the start where these ask otherwise.
         self.sweeps.values().for_each(|running| running.stop.cancel());
-        self.visits.stop();
-        if settings.http.chromium && !Browser::found() {
+        self.cross_sweeps.stop();
+        if settings.http.chromium && !Browser::is_installed() {
             tracing::info!(
                 "[http] chromium is on, and Chromium or setpriv is not installed here: pages that need \
                 JavaScript are handed to a node of this cluster that has them, if there is one"
@@ -104,27 +107,27 @@ impl Collector {
         }
         let (credentials, numbers) = credentials::numbered(&settings, meta);
         self.tools.numbers = Arc::new(numbers);
-        if !self.has_settings || !self.tools.settings.asks_like(&settings) {
+        if !self.has_settings || !self.tools.settings.queries_like(&settings) {
             self.tools.credentials = Arc::new(credentials);
             // Reads under way keep theirs: what they learn of old communities and users says nothing of the new ones.
-            self.tools.ways = Ways::default();
+            self.tools.access = AccessCache::default();
         }
-        self.tools.web = Arc::new(self.tools.web.afresh());
-        self.roster.set_settings(settings.discovery.schedule.clone(), settings.metering.every_ms);
+        self.tools.web = Arc::new(self.tools.web.with_empty_cache());
+        self.scheduler.set_settings(settings.discovery.schedule.clone(), settings.metering.every_ms);
         self.tools.settings = settings;
         self.has_settings = true;
         true
     }
 
     /// The node's own units; when others come or go, so do their devices.
-    fn follow_units(&mut self, tables: &View, seen: &Seen) -> anyhow::Result<()> {
+    fn sync_units(&mut self, tables: &DbView, seen: &ChangeSet) -> anyhow::Result<()> {
         let before: BTreeSet<UnitId> = self.units.keys().cloned().collect();
         let me = self.cluster.me().id.0;
         let mut changed = Vec::new();
-        let now = clock::steady();
+        let now = clock::monotonic();
         if seen.everything {
             self.units.clear();
-            self.handover.forget_leaving();
+            self.handover.clear_outgoing();
             tables.each::<UnitRow>(Table::Units, &[], |_, row| {
                 let id = row.unit.parse().ok();
                 if let Some(id) = id.filter(|id| self.handover.is_ours(me, id, &row, now)) {
@@ -145,7 +148,7 @@ impl Collector {
             }
             match row.filter(|row| self.handover.is_ours(me, &id, row, now)) {
                 Some(row) => {
-                    changed.push(OwnUnit::of(&id, &row));
+                    changed.push(OwnedUnit::of(&id, &row));
                     self.units.insert(id, row);
                 }
                 None => drop(self.units.remove(&id)),
@@ -154,44 +157,44 @@ impl Collector {
         // Others lie inside an IPv6 unit that is too large to sweep: what was in these is that one's again. And some of what is
         // inside it may have been refused since.
         anew.retain(|id| id.prefix().is_some_and(|prefix| prefix.addr().is_ipv6()));
-        let uncut = changed.iter().filter(|own| own.unit.prefix().is_some_and(planner::is_known_only));
+        let uncut = changed.iter().filter(|own| own.unit.prefix().is_some_and(planner::is_neighbours_only));
         anew.extend(uncut.map(|own| own.unit.clone()));
         if self.units.keys().eq(&before) && !seen.everything {
-            changed.iter().for_each(|unit| self.roster.set_unit(unit));
-            return anew.iter().try_for_each(|unit| self.devices_of(tables, unit).map(drop));
+            changed.iter().for_each(|unit| self.scheduler.set_unit(unit));
+            return anew.iter().try_for_each(|unit| self.sync_unit_devices(tables, unit).map(drop));
         }
-        let own: Vec<OwnUnit> = self.units.iter().map(|(id, row)| OwnUnit::of(id, row)).collect();
-        self.roster.set_units(&own);
-        self.roster.forget_foreign();
-        self.ground = Ground::of(self.units.keys());
+        let own: Vec<OwnedUnit> = self.units.iter().map(|(id, row)| OwnedUnit::of(id, row)).collect();
+        self.scheduler.set_units(&own);
+        self.scheduler.forget_foreign();
+        self.unit_index = UnitIndex::of(self.units.keys());
         if before.iter().any(|id| !self.units.contains_key(id)) {
-            self.tools.ways.retain(|peer| self.ground.at(peer.ip()).is_some());
-            self.tools.web.retain(|ip| self.ground.at(ip).is_some());
+            self.tools.access.retain(|peer| self.unit_index.unit_at(peer.ip()).is_some());
+            self.tools.web.retain(|ip| self.unit_index.unit_at(ip).is_some());
         }
         if !seen.everything {
             let came: Vec<UnitId> = self.units.keys().filter(|id| !before.contains(*id)).cloned().collect();
-            came.iter().chain(&anew).try_for_each(|unit| self.devices_of(tables, unit).map(drop))?;
+            came.iter().chain(&anew).try_for_each(|unit| self.sync_unit_devices(tables, unit).map(drop))?;
         }
         Ok(())
     }
 
     /// Takes the units whose former owner was waited for long enough.
-    pub(super) fn follow_overdue(&mut self) -> anyhow::Result<()> {
-        let overdue = self.handover.overdue(clock::steady());
-        if overdue.iter().any(|id| !self.units.contains_key(id)) { self.follow() } else { Ok(()) }
+    pub(super) fn take_overdue_units(&mut self) -> anyhow::Result<()> {
+        let overdue = self.handover.overdue(clock::monotonic());
+        if overdue.iter().any(|id| !self.units.contains_key(id)) { self.sync() } else { Ok(()) }
     }
 
     /// Lets go of units that moved, once nothing of them runs here any more.
-    pub(super) fn let_go(&mut self) {
+    pub(super) fn release_moved_units(&mut self) {
         let (sweeps, reads) = (&self.sweeps, &self.reads);
         let runs = |id: &UnitId| {
             sweeps.contains_key(id) || reads.values().any(|read| read.unit.as_ref() == Some(id))
         };
-        self.handover.let_go(&self.cluster, runs, clock::steady());
+        self.handover.propose_releases(&self.cluster, runs, clock::monotonic());
     }
 
     /// A task under a grant that is no longer in force, or was replaced, ends at once.
-    fn stop_what_moved(&mut self) {
+    fn cancel_stale_sweeps(&mut self) {
         for (unit, running) in &self.sweeps {
             if self.units.get(unit).is_none_or(|row| row.epoch != running.epoch.0) {
                 running.stop.cancel();
@@ -199,23 +202,23 @@ impl Collector {
         }
     }
 
-    fn follow_all_devices(&mut self, tables: &View) -> anyhow::Result<()> {
+    fn sync_all_devices(&mut self, tables: &DbView) -> anyhow::Result<()> {
         let units: Vec<UnitId> = self.units.keys().cloned().collect();
         let mut there = HashSet::new();
         for unit in &units {
-            there.extend(self.devices_of(tables, unit)?);
+            there.extend(self.sync_unit_devices(tables, unit)?);
         }
-        self.follow_lost(tables)?;
-        self.roster.retain_devices(|id| there.contains(id) || self.lost.contains(id));
+        self.load_displaced(tables)?;
+        self.scheduler.retain_devices(|id| there.contains(id) || self.displaced.contains(id));
         Ok(())
     }
 
     /// Follows the devices of a unit, and answers which they are.
-    fn devices_of(&mut self, tables: &View, unit: &UnitId) -> anyhow::Result<Vec<DeviceId>> {
+    fn sync_unit_devices(&mut self, tables: &DbView, unit: &UnitId) -> anyhow::Result<Vec<DeviceId>> {
         let mut there = Vec::new();
         let Some(prefix) = unit.prefix() else { return Ok(there) };
-        for row in devices_around(tables, &self.cluster.me().zone, unit.zone(), prefix)? {
-            if self.follow_device(tables, &row)? {
+        for row in candidate_devices(tables, &self.cluster.me().zone, unit.zone(), prefix)? {
+            if self.sync_device(tables, &row)? {
                 there.push(DeviceId::from(row.id));
             }
         }
@@ -223,19 +226,19 @@ impl Collector {
     }
 
     /// Takes in a device's row; true when this node reads the device.
-    fn follow_device(&mut self, tables: &View, row: &DeviceRow) -> anyhow::Result<bool> {
+    fn sync_device(&mut self, tables: &DbView, row: &DeviceRow) -> anyhow::Result<bool> {
         let id = DeviceId::from(row.id.clone());
         if row.address.is_empty() {
             // `look_for_lost` says whether it is asked for here.
-            self.lost.insert(id);
+            self.displaced.insert(id);
             return Ok(false);
         }
-        self.lost.remove(&id);
+        self.displaced.remove(&id);
         let own = self.unit_of(tables, row)?;
         match own.filter(|_| may_contact(&row.address, &self.tools.settings.discovery.exclude)) {
-            Some(unit) => self.roster.set_device(&DeviceDue::of(row, unit), clock::now()),
+            Some(unit) => self.scheduler.set_device(&OwnedDevice::of(row, unit), clock::now()),
             None => {
-                self.roster.remove_device(&id);
+                self.scheduler.remove_device(&id);
                 return Ok(false);
             }
         }
@@ -243,8 +246,8 @@ impl Collector {
     }
 
     /// The own unit that a device is in, unless the operator refused where it lives.
-    pub(super) fn unit_of(&self, tables: &View, row: &DeviceRow) -> Result<Option<UnitId>, Fault> {
-        let own = self.unit_around(tables, row)?;
+    pub(super) fn unit_of(&self, tables: &DbView, row: &DeviceRow) -> Result<Option<UnitId>, TableError> {
+        let own = self.containing_unit(tables, row)?;
         let refused = match (&own, address::socket(&row.address)) {
             (Some(unit), Some(peer)) => segments::is_refused(tables, unit.as_str(), peer.ip())?,
             _ => false,
@@ -253,7 +256,7 @@ impl Collector {
     }
 
     /// The one that its row names, else the one that its address lies in now, where no plan has the former any more.
-    fn unit_around(&self, tables: &View, row: &DeviceRow) -> Result<Option<UnitId>, Fault> {
+    fn containing_unit(&self, tables: &DbView, row: &DeviceRow) -> Result<Option<UnitId>, TableError> {
         let named = row.unit.parse().ok().filter(|unit| self.units.contains_key(unit));
         if named.is_some() {
             return Ok(named);
@@ -261,23 +264,23 @@ impl Collector {
         // Printers on a node's own cables are said to be at its address, on ports where nobody answers.
         let peer = address::socket(&row.address);
         let peer = peer.filter(|peer| peer.port() == self.tools.settings.discovery.port);
-        let Some(unit) = peer.and_then(|peer| self.ground.at(peer.ip())) else { return Ok(None) };
+        let Some(unit) = peer.and_then(|peer| self.unit_index.unit_at(peer.ip())) else { return Ok(None) };
         if tables.get(Table::Units, row.unit.as_bytes())?.is_some() {
             return Ok(None);
         }
-        let ours = unit_index::is_read(tables, row, &self.cluster.me().zone, unit.zone())?;
+        let ours = unit_index::is_read_in_zone(tables, row, &self.cluster.me().zone, unit.zone())?;
         Ok(ours.then(|| unit.clone()))
     }
 }
 
 /// The devices that may live in a unit of a node `here`, those of the unit's own zone last: a segment may have been given
 /// a zone, or lost it, since its devices were read.
-pub(super) fn devices_around(
-    tables: &impl Read,
+pub(super) fn candidate_devices(
+    tables: &impl TableRead,
     here: &str,
     zone: &str,
     prefix: IpNet,
-) -> Result<Vec<DeviceRow>, Fault> {
+) -> Result<Vec<DeviceRow>, TableError> {
     let mut found = Vec::new();
     let others = BTreeSet::from([ANY_ZONE, here]);
     for zone in others.into_iter().filter(|other| *other != zone).chain([zone]) {

@@ -16,104 +16,109 @@ use crate::cluster::Cluster;
 
 /// A device that does not answer keeps its read busy for 8 s, then comes [`QUIET`], and a node that looks a second late is
 /// no reason for two askers.
-const AT_MOST: Duration = Duration::from_secs(10);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// What was sent last may still be worked on: nearly all devices answer in less. Nothing is repeated once its asker has gone.
-const QUIET: Duration = Duration::from_millis(500);
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
 /// How long a commit may take; it is tried again.
-const PATIENCE: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Units in one entry of the log.
-const UNITS: usize = 1_000;
+const MAX_UNITS_PER_ENTRY: usize = 1_000;
 
 /// What one node gives and gets.
 #[derive(Default)]
 pub struct Handover {
     /// Units that this node had, with their new epoch, and since when nothing of them runs here.
-    leaving: BTreeMap<UnitId, (Epoch, Option<Instant>)>,
+    outgoing: BTreeMap<UnitId, (Epoch, Option<Instant>)>,
     /// Units that this node gets, and since when it waits for them.
-    coming: BTreeMap<UnitId, (Epoch, Instant)>,
-    saying: JoinSet<()>,
+    incoming: BTreeMap<UnitId, (Epoch, Instant)>,
+    proposals: JoinSet<()>,
 }
 
 impl Handover {
     /// How long a former owner is waited for that says nothing.
-    pub const AT_MOST: Duration = AT_MOST;
+    pub const TIMEOUT: Duration = HANDOVER_TIMEOUT;
 
     /// Takes in a unit's row; true when the unit is this node's to work on.
     pub fn is_ours(&mut self, me: u64, id: &UnitId, row: &UnitRow, now: Instant) -> bool {
         let epoch = Epoch(row.epoch);
         if row.from == me && row.node != me {
-            let (known, _) = self.leaving.entry(id.clone()).or_insert((epoch, None));
+            let (known, _) = self.outgoing.entry(id.clone()).or_insert((epoch, None));
             *known = epoch;
         } else {
-            self.leaving.remove(id);
+            self.outgoing.remove(id);
         }
         if row.node != me || row.from == 0 || row.from == me {
-            self.coming.remove(id);
+            self.incoming.remove(id);
             return row.node == me;
         }
-        let (awaited, since) = self.coming.entry(id.clone()).or_insert((epoch, now));
+        let (awaited, since) = self.incoming.entry(id.clone()).or_insert((epoch, now));
         if *awaited != epoch {
             (*awaited, *since) = (epoch, now);
         }
-        now >= *since + AT_MOST
+        now >= *since + HANDOVER_TIMEOUT
     }
 
     /// A unit that is in no plan any more.
     pub fn forget(&mut self, id: &UnitId) {
-        self.leaving.remove(id);
-        self.coming.remove(id);
+        self.outgoing.remove(id);
+        self.incoming.remove(id);
     }
 
     /// Forgets what leaves, before all rows are taken in again; what is waited for is waited for no longer by that.
-    pub fn forget_leaving(&mut self) {
-        self.leaving.clear();
+    pub fn clear_outgoing(&mut self) {
+        self.outgoing.clear();
     }
 
     /// Units whose former owner was waited for long enough.
     pub fn overdue(&self, now: Instant) -> Vec<UnitId> {
-        let overdue = self.coming.iter().filter(|(_, (_, since))| now >= *since + AT_MOST);
+        let overdue = self.incoming.iter().filter(|(_, (_, since))| now >= *since + HANDOVER_TIMEOUT);
         overdue.map(|(id, _)| id.clone()).collect()
     }
 
     /// What this node has to say now: that it lets go of units of which nothing ran here for a while, and that it waits no
     /// longer for others' word. `runs` tells whether something of a unit does.
     pub fn releases(&mut self, runs: impl Fn(&UnitId) -> bool, now: Instant) -> Vec<Release> {
-        let mut free = self.quiet(runs, now);
-        let overdue = self.coming.iter().filter(|(_, (_, since))| now >= *since + AT_MOST);
+        let mut free = self.quiet_units(runs, now);
+        let overdue = self.incoming.iter().filter(|(_, (_, since))| now >= *since + HANDOVER_TIMEOUT);
         free.extend(overdue.map(|(id, (epoch, _))| (id.clone(), *epoch)));
-        free.truncate(UNITS);
+        free.truncate(MAX_UNITS_PER_ENTRY);
         free.iter().map(|(id, epoch)| release(id, *epoch)).collect()
     }
 
     /// Tells the cluster, one entry of the log after the other.
-    pub(super) fn let_go(&mut self, cluster: &Cluster, runs: impl Fn(&UnitId) -> bool, now: Instant) {
-        while self.saying.try_join_next().is_some() {}
+    pub(super) fn propose_releases(
+        &mut self,
+        cluster: &Cluster,
+        runs: impl Fn(&UnitId) -> bool,
+        now: Instant,
+    ) {
+        while self.proposals.try_join_next().is_some() {}
         let releases = self.releases(runs, now);
-        if releases.is_empty() || !self.saying.is_empty() {
+        if releases.is_empty() || !self.proposals.is_empty() {
             return;
         }
         let cluster = cluster.clone();
-        self.saying.spawn(async move {
+        self.proposals.spawn(async move {
             let said = Kind::Release(Releases { releases });
-            if let Err(error) = cluster.propose(said, PATIENCE).await {
+            if let Err(error) = cluster.propose(said, COMMIT_TIMEOUT).await {
                 tracing::debug!(%error, "units not let go of yet; said again");
             }
         });
     }
 
     /// Units that leave and of which nothing has run here for [`QUIET`].
-    fn quiet(&mut self, runs: impl Fn(&UnitId) -> bool, now: Instant) -> Vec<(UnitId, Epoch)> {
-        for (id, (_, quiet)) in &mut self.leaving {
+    fn quiet_units(&mut self, runs: impl Fn(&UnitId) -> bool, now: Instant) -> Vec<(UnitId, Epoch)> {
+        for (id, (_, quiet)) in &mut self.outgoing {
             *quiet = (!runs(id)).then(|| quiet.unwrap_or(now));
         }
-        let free = |quiet: &Option<Instant>| quiet.is_some_and(|since| now >= since + QUIET);
-        let free = self.leaving.iter().filter(|(_, (_, quiet))| free(quiet));
+        let free = |quiet: &Option<Instant>| quiet.is_some_and(|since| now >= since + QUIET_PERIOD);
+        let free = self.outgoing.iter().filter(|(_, (_, quiet))| free(quiet));
         free.map(|(id, (epoch, _))| (id.clone(), *epoch)).collect()
     }
 
     /// True while something has to be looked at without a change of the tables.
     pub fn is_pending(&self) -> bool {
-        !self.leaving.is_empty() || !self.coming.is_empty()
+        !self.outgoing.is_empty() || !self.incoming.is_empty()
     }
 }
 
@@ -148,7 +153,7 @@ mod tests {
     fn silence_is_waited_for_no_longer_than_bounded() {
         let (mut handover, now) = (Handover::default(), Instant::now());
         assert!(!handover.is_ours(ME, &unit(), &row(ME, 2, 7), now));
-        let later = now + AT_MOST;
+        let later = now + HANDOVER_TIMEOUT;
         assert_eq!(handover.overdue(later), [unit()]);
         assert!(handover.is_ours(ME, &unit(), &row(ME, 2, 7), later));
         assert!(!handover.is_ours(ME, &unit(), &row(ME, 2, 8), later), "another grant, another wait");
@@ -158,12 +163,12 @@ mod tests {
     fn a_unit_is_let_go_of_when_nothing_of_it_has_run_for_a_while() {
         let (mut handover, now) = (Handover::default(), Instant::now());
         assert!(!handover.is_ours(ME, &unit(), &row(4, ME, 7), now));
-        assert!(handover.quiet(|_| true, now).is_empty());
+        assert!(handover.quiet_units(|_| true, now).is_empty());
         let stopped = now + Duration::from_secs(60);
-        assert!(handover.quiet(|_| false, stopped).is_empty());
-        assert!(handover.quiet(|_| true, stopped + QUIET).is_empty(), "it runs again");
-        assert!(handover.quiet(|_| false, stopped + QUIET).is_empty());
-        assert_eq!(handover.quiet(|_| false, stopped + 2 * QUIET), [(unit(), Epoch(7))]);
+        assert!(handover.quiet_units(|_| false, stopped).is_empty());
+        assert!(handover.quiet_units(|_| true, stopped + QUIET_PERIOD).is_empty(), "it runs again");
+        assert!(handover.quiet_units(|_| false, stopped + QUIET_PERIOD).is_empty());
+        assert_eq!(handover.quiet_units(|_| false, stopped + 2 * QUIET_PERIOD), [(unit(), Epoch(7))]);
     }
 
     #[test]

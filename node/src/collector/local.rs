@@ -9,10 +9,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use ipnet::IpNet;
-use quire_coordinator::identity::evidence::Evidence;
+use quire_coordinator::identity::evidence::DeviceEvidence;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Fault, Read, ReadExt as _, Table};
+use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::convert;
 use quire_proto::id::{Epoch, UnitId};
 use quire_proto::reading::Via;
@@ -20,33 +20,33 @@ use quire_proto::store::observation::What;
 use quire_proto::store::{DeviceRow, FaceRow, KeyRow, Observation};
 use tokio_util::sync::CancellationToken;
 
-use super::{Reporter, contained, may_contact};
+use super::{Reporter, catch_panic, may_contact};
 use crate::clock;
-use crate::cluster::{Cluster, Me};
-use crate::device::local::{self, Found, Places};
+use crate::cluster::{Cluster, LocalNode};
+use crate::device::local::{self, LocalPrinter, LocalSources};
 
 /// How often it is looked whether a look is due.
-const TICK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The task that finds and reads them.
 pub(crate) struct LocalPrinters {
     cluster: Cluster,
     reporter: Reporter,
-    places: Places,
+    places: LocalSources,
 }
 
 impl LocalPrinters {
     /// For the node behind `cluster`.
     pub(crate) fn new(cluster: Cluster, reporter: Reporter) -> Self {
-        LocalPrinters { cluster, reporter, places: Places::default() }
+        LocalPrinters { cluster, reporter, places: LocalSources::default() }
     }
 
     /// Works until told to stop.
     pub(crate) async fn run(self, stop: CancellationToken) -> anyhow::Result<()> {
-        let mut tick = tokio::time::interval(TICK);
+        let mut tick = tokio::time::interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut looked: Option<std::time::Instant> = None;
-        let (standing, mut seen, mut answered) = (self.cluster.watch(), None, 0);
+        let (standing, mut seen, mut answered) = (self.cluster.watch_status(), None, 0);
         loop {
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
@@ -57,22 +57,22 @@ impl LocalPrinters {
             let applied = standing.borrow().applied;
             let asked = match seen.replace(applied) == Some(applied) {
                 true => 0,
-                false => asked(&self.cluster.view(), self.cluster.me())?,
+                false => last_read_request(&self.cluster.view(), self.cluster.me())?,
             };
             if settings.discovery.local && (is_due(looked, &settings) || asked > answered) {
-                looked = Some(clock::steady());
+                looked = Some(clock::monotonic());
                 // One look for every question, though the printer may be gone and its row never be newer.
                 answered = answered.max(asked);
                 tokio::select! {
                     () = stop.cancelled() => return Ok(()),
-                    done = self.look(&settings.discovery.exclude) => done?,
+                    done = self.scan(&settings.discovery.exclude) => done?,
                 }
             }
         }
     }
 
-    async fn look(&self, exclude: &[IpNet]) -> Result<(), Fault> {
-        for found in contained("printers on cables", local::find(&self.places)).await.unwrap_or_default() {
+    async fn scan(&self, exclude: &[IpNet]) -> Result<(), TableError> {
+        for found in catch_panic("printers on cables", local::find(&self.places)).await.unwrap_or_default() {
             if !is_on_network(&self.cluster.view(), self.cluster.me(), exclude, &found)? {
                 let observation = observation(&self.reporter, self.cluster.me(), &found);
                 self.reporter.report(observation);
@@ -85,13 +85,13 @@ impl LocalPrinters {
 /// Whether the printer is a device that is read over its network, which tells more than a cable. Said to be here, it
 /// would not be read there before a sweep meets it again: the cable counts only once the device has left the reports.
 fn is_on_network(
-    tables: &(impl Read + ?Sized),
-    me: &Me,
+    tables: &(impl TableRead + ?Sized),
+    me: &LocalNode,
     exclude: &[IpNet],
-    found: &Found,
-) -> Result<bool, Fault> {
-    let evidence = Evidence::new(&found.reading.facts, &me.zone, "");
-    for key in evidence.strong() {
+    found: &LocalPrinter,
+) -> Result<bool, TableError> {
+    let evidence = DeviceEvidence::new(&found.reading.facts, &me.zone, "");
+    for key in evidence.strong_keys() {
         let shown: KeyRow = tables.row(Table::Keys, key.as_bytes())?.unwrap_or_default();
         // What so many machines show tells none of them.
         for face in shown.faces.iter().filter(|_| !shown.common) {
@@ -111,8 +111,8 @@ fn is_on_network(
 }
 
 /// When somebody asked last for a read of one of them that was not done since; 0 where nobody did.
-fn asked(tables: &(impl Read + ?Sized), me: &Me) -> Result<u64, Fault> {
-    let (unit, _) = place(me, "");
+fn last_read_request(tables: &(impl TableRead + ?Sized), me: &LocalNode) -> Result<u64, TableError> {
+    let (unit, _) = synthetic_address(me, "");
     let mut last = 0;
     if let Some(prefix) = unit.prefix() {
         rows::devices_in(tables, unit.zone(), prefix, |device| {
@@ -127,18 +127,18 @@ fn asked(tables: &(impl Read + ?Sized), me: &Me) -> Result<u64, Fault> {
 
 fn is_due(looked: Option<std::time::Instant>, settings: &Settings) -> bool {
     let every = Duration::from_millis(settings.metering.every_ms);
-    looked.is_none_or(|at| clock::steady().duration_since(at) >= every)
+    looked.is_none_or(|at| clock::monotonic().duration_since(at) >= every)
 }
 
-fn observation(reporter: &Reporter, me: &Me, found: &Found) -> Observation {
-    let (unit, at) = place(me, &found.key);
+fn observation(reporter: &Reporter, me: &LocalNode, found: &LocalPrinter) -> Observation {
+    let (unit, at) = synthetic_address(me, &found.key);
     let what = What::Reading(convert::encode(&found.reading));
     let seen = reporter.observation(unit.as_str(), Epoch(0), at, Some(0), what);
     Observation { local: true, ..seen }
 }
 
 /// The unit of a node's own printers (its address alone), and where one of them is said to be.
-fn place(me: &Me, key: &str) -> (UnitId, SocketAddr) {
+fn synthetic_address(me: &LocalNode, key: &str) -> (UnitId, SocketAddr) {
     let host = me.address.rsplit_once(':').map_or(me.address.as_str(), |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     // A node that is known by a host name has no address of its own to say: where no serial number does, its id tells
@@ -170,13 +170,13 @@ mod tests {
     use quire_proto::store::{Claim, Grant, Plan, Record, UnitRow};
 
     use super::*;
-    use crate::cluster::Start;
+    use crate::cluster::StartOptions;
 
     const NET: &str = "10.0.0.0/24";
     const UNIT: &str = "any:10.0.0.0/24";
 
-    fn me(zone: &str, address: &str) -> Me {
-        Me {
+    fn me(zone: &str, address: &str) -> LocalNode {
+        LocalNode {
             id: NodeId(1),
             name: "n1".to_owned(),
             zone: zone.to_owned(),
@@ -191,17 +191,22 @@ mod tests {
 
     #[test]
     fn a_printer_is_at_its_node_and_two_are_two() {
-        let (unit, at) = place(&me("hq", "10.0.0.11:7440"), "serial:A");
+        let (unit, at) = synthetic_address(&me("hq", "10.0.0.11:7440"), "serial:A");
         assert_eq!((unit.as_str(), at.ip().to_string()), ("hq:10.0.0.11/32", "10.0.0.11".to_owned()));
-        assert_eq!(place(&me("hq", "10.0.0.11:7440"), "serial:A").1, at, "the same on every look");
-        assert_ne!(place(&me("hq", "10.0.0.11:7440"), "serial:B").1, at);
-        assert_eq!(place(&me("hq", "[fd00::1]:7440"), "x").0.as_str(), "hq:fd00::1/128");
-        assert!(place(&me("hq", "vm1.example:7440"), "x").1.ip().is_loopback());
+        assert_eq!(
+            synthetic_address(&me("hq", "10.0.0.11:7440"), "serial:A").1,
+            at,
+            "the same on every look"
+        );
+        assert_ne!(synthetic_address(&me("hq", "10.0.0.11:7440"), "serial:B").1, at);
+        assert_eq!(synthetic_address(&me("hq", "[fd00::1]:7440"), "x").0.as_str(), "hq:fd00::1/128");
+        assert!(synthetic_address(&me("hq", "vm1.example:7440"), "x").1.ip().is_loopback());
     }
 
     #[test]
     fn printers_without_serials_are_told_apart_by_their_nodes() {
-        let at = |id, key| place(&Me { id: NodeId(id), ..me("hq", "vm.example:7440") }, key).1;
+        let at =
+            |id, key| synthetic_address(&LocalNode { id: NodeId(id), ..me("hq", "vm.example:7440") }, key).1;
         assert_ne!(at(1, "usb:1-2"), at(2, "usb:1-2"));
         assert_eq!(at(1, "serial:A"), at(2, "serial:A"), "it was plugged in elsewhere");
     }
@@ -231,7 +236,7 @@ mod tests {
         ];
         let mut tables = MemoryTables::default();
         tables.commit(rows.into_iter().map(|(table, key, row)| (table, key.into(), Some(row.into()))));
-        let found = Found { key: String::new(), reading: reading(vendor, "CNB1234567", Via::Usb) };
+        let found = LocalPrinter { key: String::new(), reading: reading(vendor, "CNB1234567", Via::Usb) };
         let exclude = ["10.0.0.6/32".parse().unwrap()];
         is_on_network(&tables, &me("hq", "10.0.0.11:7440"), &exclude, &found).unwrap()
     }
@@ -267,7 +272,7 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let listen = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
         let data_dir = dir.path().join("n1");
-        let start = Start { data_dir, name: Some("n1".into()), listen, ..Start::default() };
+        let start = StartOptions { data_dir, name: Some("n1".into()), listen, ..StartOptions::default() };
         let cluster = Cluster::init(start, "site").await.unwrap();
         let propose = |kind| cluster.propose(kind, Duration::from_secs(20));
         let claim = propose(Kind::Claim(Claim { node: 1, ..Claim::default() })).await.unwrap().result;
@@ -290,10 +295,10 @@ mod tests {
         plug(&root, "1-1", "CNB1234567");
         plug(&root, "1-2", "CNB7654321");
         let (cups, ipp_usb) = (dir.path().join("no.sock"), dir.path().join("no-ipp-usb"));
-        let places = Places { cups, cups_port: None, ipp_usb, root };
+        let places = LocalSources { cups, cups_port: None, ipp_usb, root };
         let (reporter, _) = Reporter::new(cluster.clone());
-        LocalPrinters { cluster: cluster.clone(), reporter, places }.look(&[]).await.unwrap();
-        let spooled = cluster.spool().page(9).unwrap();
+        LocalPrinters { cluster: cluster.clone(), reporter, places }.scan(&[]).await.unwrap();
+        let spooled = cluster.spool().peek(9).unwrap();
         let serial = |stored: Bytes| match Observation::decode(stored).unwrap().what {
             Some(What::Reading(reading)) => convert::decode(&reading).unwrap().facts.serial.clone(),
             _ => None,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quire_coordinator::schedule::coverage::Coverage;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{ReadExt as _, Table};
+use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Facts, Reading, Via};
@@ -23,11 +23,11 @@ use quire_proto::store::{
 use tempfile::TempDir;
 
 use super::*;
-use crate::cluster::Start;
-use crate::device::Others as _;
-use crate::device::responder::Responder;
-use crate::snmp::sim::{Mute, serve};
-use crate::snmp::{AuthProtocol, Options, Request, V3};
+use crate::cluster::StartOptions;
+use crate::device::RefusalExchange as _;
+use crate::device::responder::MemoryResponder;
+use crate::snmp::sim::{V3TestAgent, serve};
+use crate::snmp::{AuthProtocol, SnmpOptions, SnmpRequest, UsmConfig};
 
 mod cross_sweep;
 mod displaced;
@@ -35,18 +35,18 @@ mod follow;
 mod multi_device;
 mod users;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Only a hang can make a test wait so long.
-const HANG: Duration = Duration::from_secs(120);
+const HANG_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The addresses of a /28, silent, with one port.
-struct Silent {
+struct SilentNetwork {
     port: u16,
     sockets: BTreeMap<u8, UdpSocket>,
 }
 
-impl Silent {
-    fn new(net: [u8; 3]) -> Silent {
+impl SilentNetwork {
+    fn new(net: [u8; 3]) -> SilentNetwork {
         let at = |host, port| SocketAddr::from((Ipv4Addr::new(net[0], net[1], net[2], host), port));
         loop {
             let first = UdpSocket::bind(at(1, 0)).unwrap();
@@ -56,14 +56,14 @@ impl Silent {
             let Ok(mut sockets) = others.collect::<Result<BTreeMap<_, _>, _>>() else { continue };
             sockets.insert(1, first);
             sockets.values().for_each(|socket| socket.set_nonblocking(true).unwrap());
-            return Silent { port, sockets };
+            return SilentNetwork { port, sockets };
         }
     }
 
     /// The addresses that were sent something since the last call.
     fn heard(&self) -> Vec<u8> {
-        let mut octets = [0; 2048];
-        let mut got = |socket: &UdpSocket| std::iter::from_fn(|| socket.recv(&mut octets).ok()).count();
+        let mut bytes = [0; 2048];
+        let mut got = |socket: &UdpSocket| std::iter::from_fn(|| socket.recv(&mut bytes).ok()).count();
         self.sockets.iter().filter(|(_, socket)| got(socket) > 0).map(|(host, _)| *host).collect()
     }
 }
@@ -81,7 +81,7 @@ async fn answer_at(socket: UdpSocket, mut answer: impl FnMut(&[u8]) -> Option<Ve
 }
 
 /// A node with one unit, and what it takes to collect.
-struct World {
+struct Fixture {
     _dir: TempDir,
     cluster: Cluster,
     unit: UnitId,
@@ -89,15 +89,16 @@ struct World {
     tasks: JoinSet<anyhow::Result<()>>,
 }
 
-impl World {
-    async fn new(prefix: &str, settings: &str) -> World {
+impl Fixture {
+    async fn new(prefix: &str, settings: &str) -> Fixture {
         let dir = TempDir::new().unwrap();
         let listen = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
         let data_dir = dir.path().join("n1");
-        let start = Start { data_dir, name: Some("n1".into()), listen, ..Start::default() };
+        let start = StartOptions { data_dir, name: Some("n1".into()), listen, ..StartOptions::default() };
         let cluster = Cluster::init(start, "site").await.unwrap();
         let unit = UnitId::new("any", prefix.parse().unwrap());
-        let world = World { _dir: dir, cluster, unit, stop: CancellationToken::new(), tasks: JoinSet::new() };
+        let world =
+            Fixture { _dir: dir, cluster, unit, stop: CancellationToken::new(), tasks: JoinSet::new() };
         world.apply(settings).await;
         let claim = Kind::Claim(Claim { node: 1, ..Claim::default() });
         let Some(Answer::Epoch(claim)) = world.propose(claim).await else { panic!("no claim") };
@@ -109,7 +110,7 @@ impl World {
     }
 
     async fn propose(&self, kind: Kind) -> Option<Answer> {
-        self.cluster.propose(kind, PATIENCE).await.unwrap().result
+        self.cluster.propose(kind, WAIT_TIMEOUT).await.unwrap().result
     }
 
     async fn apply(&self, settings: &str) {
@@ -150,12 +151,13 @@ impl World {
     }
 
     async fn collector(&self, reporter: Reporter) -> Collector {
-        let snmp = Snmp::bind(Options { timeout: Duration::from_millis(500), ..Options::default() }).await;
+        let snmp =
+            Snmp::bind(SnmpOptions { timeout: Duration::from_millis(500), ..SnmpOptions::default() }).await;
         Collector::new(
             self.cluster.clone(),
             snmp.unwrap(),
             reporter,
-            Scripts::built_in(),
+            ProfileRegistry::built_in(),
             crate::device::web::browser::Browser::off(),
         )
     }
@@ -172,7 +174,7 @@ impl World {
                 changes.changed().await;
             }
         };
-        let waited = tokio::time::timeout(HANG, waiting).await;
+        let waited = tokio::time::timeout(HANG_TIMEOUT, waiting).await;
         assert!(waited.is_ok(), "{what}: {:?}", self.row());
     }
 
@@ -202,7 +204,7 @@ fn settings(net: &str, port: u16, more: &str) -> String {
 
 /// A device of the unit that was read two hours ago, by the first credential, which is this user's, with a total if it tells
 /// one; and the unit swept just now.
-async fn known_device(world: &World, address: &str, user: &str, total: Option<(u64, &str)>) {
+async fn known_device(world: &Fixture, address: &str, user: &str, total: Option<(u64, &str)>) {
     let (unit, epoch, now) = (world.unit.to_string(), world.row().epoch, clock::now().0);
     let facts = Facts { serial: Some("A1".into()), ..Facts::default() };
     let via = vec![if user.is_empty() { Via::SnmpV2c } else { Via::SnmpV3 }];
@@ -230,8 +232,8 @@ fn finished(row: &UnitRow) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sweep_goes_on_where_the_committed_mark_says() {
-    let net = Silent::new([127, 77, 0]);
-    let mut world = World::new("127.77.0.0/28", &settings("127.77.0.0/28", net.port, "")).await;
+    let net = SilentNetwork::new([127, 77, 0]);
+    let mut world = Fixture::new("127.77.0.0/28", &settings("127.77.0.0/28", net.port, "")).await;
     let mut coverage = Coverage::new("127.77.0.0/28".parse().unwrap());
     (1..8).for_each(|host| coverage.cover(Ipv4Addr::new(127, 77, 0, host).into()));
     let started_at = clock::now().0 - 60_000;
@@ -240,7 +242,7 @@ async fn a_sweep_goes_on_where_the_committed_mark_says() {
         total: 14,
         done: 7,
         responders: 5,
-        covered: Bytes::from(coverage.say()),
+        covered: Bytes::from(coverage.take_mark()),
         settings_index: world.settings_index(),
         ..SweepMark::default()
     };
@@ -260,10 +262,10 @@ async fn a_sweep_goes_on_where_the_committed_mark_says() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_exclusion_in_the_middle_of_a_sweep_is_honoured() {
-    let net = Silent::new([127, 77, 1]);
+    let net = SilentNetwork::new([127, 77, 1]);
     // Fifty-six packets take some six seconds.
     let slow = settings("127.77.1.0/28", net.port, "rate = 10");
-    let mut world = World::new("127.77.1.0/28", &slow).await;
+    let mut world = Fixture::new("127.77.1.0/28", &slow).await;
     let reporter = world.commit();
     world.collect(reporter).await;
     world.until("begun", |row| row.sweep.is_some()).await;
@@ -281,8 +283,8 @@ async fn an_exclusion_in_the_middle_of_a_sweep_is_honoured() {
 /// 127.77.11.4/30 is one of the prefixes that the range consists of.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_address_of_a_range_is_asked() {
-    let net = Silent::new([127, 77, 11]);
-    let mut world = World::new("127.77.11.4/30", &settings("127.77.11.3-8", net.port, "")).await;
+    let net = SilentNetwork::new([127, 77, 11]);
+    let mut world = Fixture::new("127.77.11.4/30", &settings("127.77.11.3-8", net.port, "")).await;
     let reporter = world.commit();
     world.collect(reporter).await;
     world.until("swept", finished).await;
@@ -292,20 +294,20 @@ async fn every_address_of_a_range_is_asked() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_exclusion_gives_up_what_is_shown_for_others() {
-    let net = Silent::new([127, 77, 5]);
-    let mut world = World::new("127.77.5.0/28", &settings("127.77.5.0/28", net.port, "")).await;
+    let net = SilentNetwork::new([127, 77, 5]);
+    let mut world = Fixture::new("127.77.5.0/28", &settings("127.77.5.0/28", net.port, "")).await;
     let reporter = world.commit();
     let mut collector = world.collector(reporter).await;
-    collector.showing.spawn(async { panic!("a hostile page") });
+    collector.renders.spawn(async { panic!("a hostile page") });
     let (shown, given_up) = tokio::sync::oneshot::channel::<()>();
-    collector.showing.spawn(async move {
+    collector.renders.spawn(async move {
         std::future::pending::<()>().await;
         drop(shown);
     });
     world.tasks.spawn(collector.run(world.stop.clone()));
     world.until("begun", |row| row.sweep.is_some()).await;
     world.apply(&settings("127.77.5.0/28", net.port, "exclude = [\"127.77.5.8/29\"]")).await;
-    assert!(tokio::time::timeout(HANG, given_up).await.unwrap().is_err());
+    assert!(tokio::time::timeout(HANG_TIMEOUT, given_up).await.unwrap().is_err());
     // And the collector goes on.
     let index = world.settings_index();
     let under = |row: &UnitRow| row.sweep.as_ref().is_some_and(|sweep| sweep.settings_index == index);
@@ -315,9 +317,9 @@ async fn an_exclusion_gives_up_what_is_shown_for_others() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_unit_that_moves_away_is_left_alone_at_once() {
-    let net = Silent::new([127, 77, 2]);
+    let net = SilentNetwork::new([127, 77, 2]);
     let slow = settings("127.77.2.0/28", net.port, "rate = 10");
-    let mut world = World::new("127.77.2.0/28", &slow).await;
+    let mut world = Fixture::new("127.77.2.0/28", &slow).await;
     let reporter = world.commit();
     world.collect(reporter).await;
     world.until("begun", |row| row.sweep.is_some()).await;
@@ -338,9 +340,9 @@ async fn a_unit_that_moves_away_is_left_alone_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_planned_move_has_never_two_at_work() {
-    let net = Silent::new([127, 77, 3]);
+    let net = SilentNetwork::new([127, 77, 3]);
     let slow = settings("127.77.3.0/28", net.port, "rate = 10");
-    let mut world = World::new("127.77.3.0/28", &slow).await;
+    let mut world = Fixture::new("127.77.3.0/28", &slow).await;
     // It comes from a node that is alive and has not let go.
     world.grant(9, false).await;
     world.grant(1, true).await;
@@ -364,8 +366,12 @@ async fn a_planned_move_has_never_two_at_work() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_offers_a_user_that_is_not_known_to_be_right_once() {
-    let right = V3 { user: "meter", auth: Some((AuthProtocol::Sha256, "right password")), ..V3::default() };
-    let mut mute = Mute::new(&Arc::new(Credential::v3(right).unwrap()));
+    let right = UsmConfig {
+        user: "meter",
+        auth: Some((AuthProtocol::Sha256, "right password")),
+        ..UsmConfig::default()
+    };
+    let mut mute = V3TestAgent::new(&Arc::new(Credential::v3(right).unwrap()));
     let socket = tokio::net::UdpSocket::bind("127.77.4.1:0").await.unwrap();
     let at = socket.local_addr().unwrap();
     let settings = format!(
@@ -373,7 +379,7 @@ async fn a_read_offers_a_user_that_is_not_known_to_be_right_once() {
          auth = \"sha256\"\nauth_pass = \"wrong password\"\npermission = \"test\"\n",
         at.port()
     );
-    let mut world = World::new("127.77.4.0/28", &settings).await;
+    let mut world = Fixture::new("127.77.4.0/28", &settings).await;
     known_device(&world, &at.to_string(), "meter", None).await;
     let reporter = world.commit();
     world.until("known and swept", finished).await;
@@ -398,7 +404,7 @@ async fn a_read_offers_a_user_that_is_not_known_to_be_right_once() {
     let read = async {
         tokio::select! { () = silent => (), () = answering => () }
     };
-    assert!(tokio::time::timeout(HANG, read).await.is_ok(), "{:?}", device());
+    assert!(tokio::time::timeout(HANG_TIMEOUT, read).await.is_ok(), "{:?}", device());
     assert_eq!((device().misses, mute.attempts()), (1, 1));
     world.end().await;
 }
@@ -407,16 +413,20 @@ async fn a_read_offers_a_user_that_is_not_known_to_be_right_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_is_tried_once_at_an_engine_however_many_addresses_it_has() {
     const USER: &str = "stranger";
-    let other = V3 { user: USER, auth: Some((AuthProtocol::Sha256, "other password")), ..V3::default() };
-    let engine = Arc::new(Mutex::new(Mute::frank(&Arc::new(Credential::v3(other).unwrap()))));
+    let other = UsmConfig {
+        user: USER,
+        auth: Some((AuthProtocol::Sha256, "other password")),
+        ..UsmConfig::default()
+    };
+    let engine = Arc::new(Mutex::new(V3TestAgent::reporting(&Arc::new(Credential::v3(other).unwrap()))));
     let logins = Arc::new(AtomicU32::new(0));
-    let net = Silent::new([127, 77, 8]);
+    let net = SilentNetwork::new([127, 77, 8]);
     let settings = format!(
         "[discovery]\nsegments = [\"127.77.8.0/28\"]\nport = {}\n[[snmp]]\nversion = \"3\"\nuser = \"{USER}\"\n\
          auth = \"sha256\"\nauth_pass = \"any password\"\npermission = \"test\"\n",
         net.port
     );
-    let mut world = World::new("127.77.8.0/28", &settings).await;
+    let mut world = Fixture::new("127.77.8.0/28", &settings).await;
     let mut addresses = JoinSet::<()>::new();
     for socket in net.sockets.into_values() {
         let socket = tokio::net::UdpSocket::from_std(socket).unwrap();
@@ -455,10 +465,10 @@ async fn a_user_is_tried_once_at_an_engine_however_many_addresses_it_has() {
             changes.changed().await;
         }
     };
-    let told = tokio::time::timeout(HANG, told).await.unwrap();
+    let told = tokio::time::timeout(HANG_TIMEOUT, told).await.unwrap();
     let reason = |user| {
         let sought = EngineRefusal { zone: String::new(), reason: String::new(), user, ..told.clone() };
-        usm_attempts::Nodes(world.cluster.clone()).reason(sought)
+        usm_attempts::ReplicatedRefusals(world.cluster.clone()).known_refusal(sought)
     };
     assert_eq!((reason(0).as_deref(), reason(1)), (Some("wrong authentication password"), None));
     world.end().await;
@@ -470,26 +480,26 @@ const BLOCK: &str = "1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.10.0";
 /// Reads a device that told this total from there, and whose standard one is 900: now the block is `lost`, or there is none.
 /// Answers why no total is told.
 async fn read_without_block(total: u64, lost: bool) -> String {
-    let printer = Responder::of(
+    let printer = MemoryResponder::parse(
         "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.2435.2.3.9.1\n1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n\
          1.3.6.1.2.1.43.5.1.1.17.1|4|A1\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n",
     );
     let socket = tokio::net::UdpSocket::bind("127.77.7.1:0").await.unwrap();
     let at = socket.local_addr().unwrap();
-    let mut world = World::new("127.77.7.0/28", &settings("127.77.7.0/28", at.port(), "")).await;
+    let mut world = Fixture::new("127.77.7.0/28", &settings("127.77.7.0/28", at.port(), "")).await;
     known_device(&world, &at.to_string(), "", Some((total, BLOCK))).await;
     let reporter = world.commit();
     world.until("known and swept", finished).await;
     let before = world.device();
     world.collect(reporter).await;
-    let lost = |request: &Request| {
-        lost && matches!(request, Request::Get(oids) if oids.contains(&BLOCK.parse().unwrap()))
+    let lost = |request: &SnmpRequest| {
+        lost && matches!(request, SnmpRequest::Get(oids) if oids.contains(&BLOCK.parse().unwrap()))
     };
     let answering = async {
         let mut datagram = [0; 2048];
         loop {
             let (length, from) = socket.recv_from(&mut datagram).await.unwrap();
-            let answer = |request: &Request| (!lost(request)).then(|| printer.answer(request));
+            let answer = |request: &SnmpRequest| (!lost(request)).then(|| printer.answer(request));
             if let Some(answer) = serve(&datagram[..length], answer) {
                 socket.send_to(&answer, from).await.unwrap();
             }
@@ -505,7 +515,7 @@ async fn read_without_block(total: u64, lost: bool) -> String {
     let read = async {
         tokio::select! { () = read => (), () = answering => () }
     };
-    assert!(tokio::time::timeout(HANG, read).await.is_ok(), "{:?}", world.device());
+    assert!(tokio::time::timeout(HANG_TIMEOUT, read).await.is_ok(), "{:?}", world.device());
     let device = world.device();
     let reading = convert::decode(&device.reading).unwrap();
     let others: Vec<_> = reading.others.iter().map(|other| (&*other.field, other.value)).collect();
@@ -523,54 +533,54 @@ async fn a_reading_without_its_usual_source_has_no_total_of_another_count() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_for_silent_devices_is_no_cost() {
-    let mut world = World::new("127.77.6.0/28", &settings("127.77.6.0/28", 161, "")).await;
+    let mut world = Fixture::new("127.77.6.0/28", &settings("127.77.6.0/28", 161, "")).await;
     let reporter = world.commit();
     let mut collector = world.collector(reporter).await;
     let (unit, row) = (world.unit.clone(), UnitRow { cost: 1, ..world.row() });
     let device = DeviceId::from("a".to_owned());
-    let mut cost_after = |ended: Ended| {
-        let since = clock::steady().checked_sub(Duration::from_secs(9)).unwrap();
+    let mut cost_after = |ended: TaskOutcome| {
+        let since = clock::monotonic().checked_sub(Duration::from_secs(9)).unwrap();
         for _ in 0..100 {
             let stop = CancellationToken::new();
             let unit = Some(unit.clone());
-            let running = Running { stop, epoch: Epoch(1), peer: None, unit, since, counts: true };
+            let running = RunningTask { stop, epoch: Epoch(1), peer: None, unit, since, measures_cost: true };
             collector.reads.insert(device.clone(), running);
-            collector.end(&Task::Read { device: device.clone() }, ended);
+            collector.finish_task(&Task::Read { device: device.clone() }, ended);
         }
-        let pace = Pace { reads_a_day: 24.0, sweeps_a_day: 1.0 };
-        collector.costs.news(|_| Some((&row, 1)), pace)[0].cost
+        let pace = WorkFrequency { reads_a_day: 24.0, sweeps_a_day: 1.0 };
+        collector.costs.changed_costs(|_| Some((&row, 1)), pace)[0].cost
     };
-    let (silent, working) = (cost_after(Ended::Silent), cost_after(Ended::Done));
+    let (silent, working) = (cost_after(TaskOutcome::Silent), cost_after(TaskOutcome::Done));
     assert!(silent + 100_000 < working, "{silent} {working}");
     world.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_an_engine_does_not_call_its_devices_silent() {
-    let mut world = World::new("127.77.17.0/28", &settings("127.77.17.0/28", 161, "")).await;
+    let mut world = Fixture::new("127.77.17.0/28", &settings("127.77.17.0/28", 161, "")).await;
     let reporter = world.commit();
     let mut collector = world.collector(reporter).await;
     let engines = tokio::runtime::Runtime::new().unwrap();
-    collector.tools.snmp = engines.spawn(Snmp::bind(Options::default())).await.unwrap().unwrap();
+    collector.tools.snmp = engines.spawn(Snmp::bind(SnmpOptions::default())).await.unwrap().unwrap();
     engines.shutdown_background();
-    let ended = tokio::time::timeout(HANG, collector.run(CancellationToken::new())).await;
+    let ended = tokio::time::timeout(HANG_TIMEOUT, collector.run(CancellationToken::new())).await;
     assert!(ended.unwrap().is_err());
     world.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sweep_that_an_outage_was_in_the_way_of_says_so() {
-    let net = Silent::new([127, 77, 10]);
-    let mut world = World::new("127.77.10.0/28", &settings("127.77.10.0/28", net.port, "")).await;
+    let net = SilentNetwork::new([127, 77, 10]);
+    let mut world = Fixture::new("127.77.10.0/28", &settings("127.77.10.0/28", net.port, "")).await;
     known_device(&world, &format!("127.77.10.1:{}", net.port), "", None).await;
     let reporter = world.commit();
     world.until("known and swept", finished).await;
     let mut collector = world.collector(reporter).await;
-    collector.follow().unwrap();
+    collector.sync().unwrap();
     let (row, coverage) = (world.row(), Coverage::new(world.unit.prefix().unwrap()));
     let epoch = Epoch(row.epoch);
     let sweep = sweep::UnitSweep::new(&collector.tools, row, epoch, clock::now(), coverage).unwrap();
-    assert_eq!(sweep.run(&collector.tools, &CancellationToken::new()).await, Ended::Silent);
+    assert_eq!(sweep.run(&collector.tools, &CancellationToken::new()).await, TaskOutcome::Silent);
     drop(collector);
     world.end().await;
 }

@@ -37,14 +37,14 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use futures::FutureExt as _;
 use ipnet::IpNet;
-use quire_coordinator::identity::evidence::Evidence;
+use quire_coordinator::identity::evidence::DeviceEvidence;
 use quire_coordinator::metering::meters;
 use quire_coordinator::planner;
-use quire_coordinator::planner::cost::{Costs, Pace};
-use quire_coordinator::planner::topology::Share;
-use quire_coordinator::planner::unit_index::Ground;
+use quire_coordinator::planner::cost::{CostTracker, WorkFrequency};
+use quire_coordinator::planner::topology::RateShare;
+use quire_coordinator::planner::unit_index::UnitIndex;
 use quire_coordinator::schedule::coverage::Coverage;
-use quire_coordinator::schedule::scheduler::{Limits, Roster, Task};
+use quire_coordinator::schedule::scheduler::{Scheduler, Task, TaskLimits};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_proto::address;
@@ -57,50 +57,50 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
-use crate::cluster::{Changes, Cluster, Space, Wanted};
-use crate::device::script::{self, Scripts};
+use crate::cluster::{ChangeSubscriber, Cluster, DiskSpace, PeerRenderRequest};
+use crate::device::script::{self, ProfileRegistry};
 use crate::device::web::browser::Browser;
-use crate::device::{self, Engines, Finished, ReadPlan};
-use crate::snmp::{Credential, Patience, Snmp};
+use crate::device::{self, LockoutGuard, ReadOutcome, ReadPlan};
+use crate::snmp::{Credential, RetryPolicy, Snmp};
 
-pub(crate) use capability::tell_capabilities;
-use cross_sweep::Visits;
-use displaced::Lost;
-pub(crate) use explore::Explorer;
+pub(crate) use capability::publish_capabilities;
+use cross_sweep::CrossSweeps;
+use displaced::DisplacedDevices;
+pub(crate) use explore::RouterExplorer;
 pub use handover::Handover;
 pub(crate) use local::LocalPrinters;
-pub(crate) use reach::Reachability;
-use read::Ways;
+pub(crate) use reach::ReachMonitor;
+use read::AccessCache;
 pub(crate) use report::Reporter;
-pub(crate) use scripts::ScriptKeeper;
+pub(crate) use scripts::ProfileSync;
 
 const DAY_MS: f64 = 86_400_000.0;
 
 /// The least between two looks at what changed: a busy node applies hundreds of entries a second.
-const LOOK: Duration = Duration::from_millis(50);
+const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How often what units cost is compared with what the plan says.
-const TELL_COSTS: Duration = Duration::from_secs(10);
+const COST_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a report of costs may take; the next one says the same.
-const COSTS_PATIENCE: Duration = Duration::from_secs(5);
+const COST_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long nothing is waited for at the most.
-const IDLE: Duration = Duration::from_millis(500);
+const MAX_IDLE_SLEEP: Duration = Duration::from_millis(500);
 
 /// Devices read at the same time. Each has one request in flight; a task takes some 10 KB.
-const READS: usize = 256;
+const MAX_CONCURRENT_READS: usize = 256;
 
 /// Units swept at the same time, under the node's one ceiling of packets: while the last addresses of one wait for
 /// their answers, the others go on. 8 x 256 addresses of some 250 octets are half a megabyte in the engine.
-const SWEEPS: usize = 8;
+const MAX_CONCURRENT_SWEEPS: usize = 8;
 
 /// Reads of new devices at the same time, of all sweeps together.
-const SWEEP_READS: usize = 64;
+const MAX_SWEEP_READS: usize = 64;
 
 /// How a task ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ended {
+pub(super) enum TaskOutcome {
     /// It did what it was for.
     Done,
     /// The same, and what it learnt is that a device is silent, or all of a unit where devices live.
@@ -113,27 +113,27 @@ pub(super) enum Ended {
 
 /// What a task shares.
 #[derive(Clone)]
-pub(super) struct Tools {
+pub(super) struct TaskContext {
     pub(super) cluster: Cluster,
     pub(super) snmp: Snmp,
     pub(super) reporter: Reporter,
-    pub(super) ways: Ways,
-    pub(super) web: Arc<web::Web>,
-    pub(super) engines: Engines,
+    pub(super) access: AccessCache,
+    pub(super) web: Arc<web::WebVisits>,
+    pub(super) engines: LockoutGuard,
     pub(super) settings: Arc<Settings>,
     /// Log index of the settings by which sweeps and trials go: see [`rows::asked_under`].
     pub(super) settings_index: u64,
     pub(super) credentials: Arc<Vec<Arc<Credential>>>,
     /// Of each of those, by which rows name it.
     pub(super) numbers: Arc<Vec<u32>>,
-    pub(super) scripts: Scripts,
+    pub(super) scripts: ProfileRegistry,
     /// Places of [`SWEEP_READS`].
     pub(super) sweep_reads: Arc<Semaphore>,
 }
 
-impl Tools {
+impl TaskContext {
     /// As `Observation.credential` has it.
-    fn number_of(&self, credential: &Arc<Credential>) -> u32 {
+    fn credential_number(&self, credential: &Arc<Credential>) -> u32 {
         let place = self.credentials.iter().position(|other| Arc::ptr_eq(other, credential));
         place.and_then(|place| self.numbers.get(place)).copied().unwrap_or(0)
     }
@@ -150,15 +150,15 @@ impl Tools {
         peer: SocketAddr,
         credential: &Arc<Credential>,
         plan: Option<ReadPlan>,
-        patience: Patience,
-        pin: &mut web::Pin,
-    ) -> Finished {
+        retry_policy: RetryPolicy,
+        pin: &mut web::CertPin,
+    ) -> ReadOutcome {
         let profiles = self.scripts.profiles();
-        let mut finished = device::read(&self.snmp, peer, credential, plan, patience, profiles).await;
-        let mut asking = self.web.asking(&self.settings, peer.ip(), pin);
-        asking.elsewhere = Some(Arc::new(remote_render::Others(self.cluster.clone())));
+        let mut finished = device::read(&self.snmp, peer, credential, plan, retry_policy, profiles).await;
+        let mut asking = self.web.script_options(&self.settings, peer.ip(), pin);
+        asking.remote_renderer = Some(Arc::new(remote_render::PeerRenderer(self.cluster.clone())));
         let learnt =
-            script::improve(&self.scripts, &self.snmp, peer, credential, &asking, &mut finished).await;
+            script::apply_profiles(&self.scripts, &self.snmp, peer, credential, &asking, &mut finished).await;
         self.web.learn(peer.ip(), &learnt, pin);
         finished
     }
@@ -166,31 +166,31 @@ impl Tools {
     /// A whole reading as it is reported: with what pages add to it, and without counts that only stand in for the usual ones,
     /// by what is known of the device that lived there: what it said of itself, its meters, and the time of its last reading.
     /// `failed` where one of its profiles did just now.
-    async fn complete(
+    async fn complete_reading(
         &self,
         reading: Reading,
         (former, meters, read_ms): (&Facts, &[Meter], u64),
         failed: bool,
         ip: IpAddr,
-        lane: web::Lane,
-        pin: &mut web::Pin,
+        lane: web::ReadOrigin,
+        pin: &mut web::CertPin,
     ) -> Reading {
         let mut whole = self.web.complete(&self.settings, reading, ip, lane, pin).await;
-        let (before, now) = (Evidence::new(former, "", ""), Evidence::new(&whole.facts, "", ""));
-        if !now.may_be(&before) {
+        let (before, now) = (DeviceEvidence::new(former, "", ""), DeviceEvidence::new(&whole.facts, "", ""));
+        if !now.may_be_same_device(&before) {
             // What is usual of another device says nothing of this one.
             return whole;
         }
         if failed {
-            meters::keep_usual(&mut whole, meters, clock::now().0);
+            meters::omit_substitute_counters(&mut whole, meters, clock::now().0);
         }
-        meters::await_usual(&mut whole, meters, read_ms);
+        meters::defer_lower_counters(&mut whole, meters, read_ms);
         whole
     }
 }
 
 /// A task that runs.
-struct Running {
+struct RunningTask {
     stop: CancellationToken,
     /// Of the grant that it works under.
     epoch: Epoch,
@@ -200,35 +200,35 @@ struct Running {
     since: Instant,
     /// Tells what such a task costs: a sweep of all of its unit, and not of what an earlier one had left; a read of a device
     /// that this node has read before, for a first one learns how to ask and takes ten times as long.
-    counts: bool,
+    measures_cost: bool,
 }
 
 /// The collector of one node.
 pub(crate) struct Collector {
     cluster: Cluster,
-    changes: Changes,
-    tools: Tools,
+    changes: ChangeSubscriber,
+    tools: TaskContext,
     /// Settings were read, if only former ones. Without any nobody knows whom to leave alone, so nothing is started.
     has_settings: bool,
     /// Log index of the settings that were looked at last.
     settings_index: u64,
-    roster: Roster,
-    lost: Lost,
+    scheduler: Scheduler,
+    displaced: DisplacedDevices,
     /// Its own units alone.
     units: BTreeMap<UnitId, UnitRow>,
-    ground: Ground,
+    unit_index: UnitIndex,
     handover: Handover,
-    tasks: JoinSet<(Task, Ended)>,
-    sweeps: BTreeMap<UnitId, Running>,
-    reads: BTreeMap<DeviceId, Running>,
-    visits: Visits,
+    tasks: JoinSet<(Task, TaskOutcome)>,
+    sweeps: BTreeMap<UnitId, RunningTask>,
+    reads: BTreeMap<DeviceId, RunningTask>,
+    cross_sweeps: CrossSweeps,
     /// Pages that other nodes want shown, and those that are being shown.
-    wanted: Option<mpsc::Receiver<Wanted>>,
-    showing: JoinSet<()>,
-    looked: Instant,
-    costs: Costs,
-    costs_told: Instant,
-    share: Share,
+    render_requests: Option<mpsc::Receiver<PeerRenderRequest>>,
+    renders: JoinSet<()>,
+    synced_at: Instant,
+    costs: CostTracker,
+    costs_reported_at: Instant,
+    share: RateShare,
     /// The time between two packets that was set last.
     interval: Option<Duration>,
 }
@@ -239,91 +239,91 @@ impl Collector {
         cluster: Cluster,
         snmp: Snmp,
         reporter: Reporter,
-        scripts: Scripts,
+        scripts: ProfileRegistry,
         browser: Browser,
     ) -> Self {
         let settings = Arc::new(Settings::default());
-        let limits = Limits { sweeps: SWEEPS, reads: READS };
-        let roster = Roster::new(settings.discovery.schedule.clone(), settings.metering.every_ms, limits);
-        let tools = Tools {
+        let limits = TaskLimits { sweeps: MAX_CONCURRENT_SWEEPS, reads: MAX_CONCURRENT_READS };
+        let roster = Scheduler::new(settings.discovery.schedule.clone(), settings.metering.every_ms, limits);
+        let tools = TaskContext {
             cluster: cluster.clone(),
             snmp,
             reporter,
-            ways: Ways::default(),
-            web: Arc::new(web::Web::new(browser, &cluster.me().zone)),
-            engines: Engines::among(Arc::new(usm_attempts::Nodes(cluster.clone()))),
+            access: AccessCache::default(),
+            web: Arc::new(web::WebVisits::new(browser, &cluster.me().zone)),
+            engines: LockoutGuard::with_exchange(Arc::new(usm_attempts::ReplicatedRefusals(cluster.clone()))),
             settings,
             settings_index: 0,
             credentials: Arc::default(),
             numbers: Arc::default(),
             scripts,
-            sweep_reads: Arc::new(Semaphore::new(SWEEP_READS)),
+            sweep_reads: Arc::new(Semaphore::new(MAX_SWEEP_READS)),
         };
         Collector {
             changes: cluster.changes(),
-            wanted: cluster.pages(),
-            showing: JoinSet::new(),
+            render_requests: cluster.take_render_requests(),
+            renders: JoinSet::new(),
             cluster,
             tools,
             has_settings: false,
             settings_index: 0,
-            roster,
-            lost: Lost::new(),
+            scheduler: roster,
+            displaced: DisplacedDevices::new(),
             units: BTreeMap::new(),
-            ground: Ground::default(),
+            unit_index: UnitIndex::default(),
             handover: Handover::default(),
             tasks: JoinSet::new(),
             sweeps: BTreeMap::new(),
             reads: BTreeMap::new(),
-            visits: Visits::new(),
-            looked: clock::steady(),
-            costs: Costs::default(),
-            costs_told: clock::steady(),
-            share: Share::default(),
+            cross_sweeps: CrossSweeps::new(),
+            synced_at: clock::monotonic(),
+            costs: CostTracker::default(),
+            costs_reported_at: clock::monotonic(),
+            share: RateShare::default(),
             interval: None,
         }
     }
 
     /// Who asks routers: what these say to SNMPv3 users counts for the sweeps, too.
-    pub(crate) fn explorer(&self) -> Explorer {
-        Explorer::new(self.cluster.clone(), self.tools.snmp.clone(), self.tools.engines.clone())
+    pub(crate) fn explorer(&self) -> RouterExplorer {
+        RouterExplorer::new(self.cluster.clone(), self.tools.snmp.clone(), self.tools.engines.clone())
     }
 
     /// Works until told to stop.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
-        self.follow()?;
+        self.sync()?;
         loop {
-            self.share_the_rate();
+            self.update_rate_limit();
             if self.handover.is_pending() {
-                self.follow_overdue()?;
-                self.let_go();
+                self.take_overdue_units()?;
+                self.release_moved_units();
             }
-            self.look_for_lost(clock::steady())?;
+            self.search_displaced(clock::monotonic())?;
             self.start_due();
-            self.visit_next(clock::now());
-            self.tell_costs();
-            let pause = self.until_next();
-            let look_at = tokio::time::Instant::from_std(self.looked + LOOK);
+            self.start_cross_sweep(clock::now());
+            self.report_costs();
+            let pause = self.sleep_duration();
+            let look_at = tokio::time::Instant::from_std(self.synced_at + MIN_SYNC_INTERVAL);
             tokio::select! {
                 () = stop.cancelled() => break,
-                () = self.tools.snmp.ended() => anyhow::bail!("the SNMP engine has ended"),
+                () = self.tools.snmp.stopped() => anyhow::bail!("the SNMP engine has ended"),
                 () = async { self.changes.changed().await; tokio::time::sleep_until(look_at).await } => {
-                    self.follow()?;
+                    self.sync()?;
                 }
                 Some(done) = self.tasks.join_next(), if !self.tasks.is_empty() => {
                     let (task, ended) = done.context("collect from a device")?;
-                    self.end(&task, ended);
+                    self.finish_task(&task, ended);
                 }
-                Some(ended) = self.visits.task.join_next(), if !self.visits.task.is_empty() => {
-                    self.visits.end(ended.context("visit a unit")?);
+                Some(ended) = self.cross_sweeps.task.join_next(), if !self.cross_sweeps.task.is_empty() => {
+                    self.cross_sweeps.finish(ended.context("visit a unit")?);
                 }
-                Some(wanted) = next(&mut self.wanted), if self.showing.len() < remote_render::SHOWING => {
+                Some(wanted) = next_render_request(&mut self.render_requests), if self.renders.len() < remote_render::MAX_CONCURRENT_RENDERS => {
                     // Dropped, it tells the other node to ask elsewhere.
                     if self.has_settings {
-                        self.showing.spawn(remote_render::show(self.tools.clone(), wanted));
+                        self.renders.spawn(remote_render::serve_render(self.tools.clone(), wanted));
                     }
                 }
-                Some(shown) = self.showing.join_next(), if !self.showing.is_empty() => {
+                Some(shown) = self.renders.join_next(), if !self.renders.is_empty() => {
                     // Given up where exclusions changed: whoever wanted it hears so.
                     if shown.is_err_and(|error| error.is_panic()) {
                         tracing::error!("a page that was shown for another node made a panic");
@@ -339,58 +339,65 @@ impl Collector {
 
     /// What runs ends in any case. On a full disk a new task would take more than its readings.
     fn may_start(&self) -> bool {
-        self.has_settings && *self.cluster.space().borrow() != Space::Short
+        self.has_settings && *self.cluster.disk_space().borrow() != DiskSpace::Short
     }
 
-    fn until_next(&self) -> Duration {
+    fn sleep_duration(&self) -> Duration {
         if !self.may_start() {
             // What is due waits, and nothing here ends that.
-            return IDLE;
+            return MAX_IDLE_SLEEP;
         }
         let now = clock::now();
-        let due = self.roster.poll_timeout().map(|at| Duration::from_millis(at.0.saturating_sub(now.0)));
-        due.unwrap_or(IDLE).clamp(Duration::from_millis(5), IDLE)
+        let due = self.scheduler.poll_timeout().map(|at| Duration::from_millis(at.0.saturating_sub(now.0)));
+        due.unwrap_or(MAX_IDLE_SLEEP).clamp(Duration::from_millis(5), MAX_IDLE_SLEEP)
     }
 
-    fn end(&mut self, task: &Task, ended: Ended) {
-        let took = |running: &Running| clock::steady().duration_since(running.since).as_millis() as u64;
+    fn finish_task(&mut self, task: &Task, ended: TaskOutcome) {
+        let took =
+            |running: &RunningTask| clock::monotonic().duration_since(running.since).as_millis() as u64;
         match task {
             Task::Sweep { unit, .. } => {
                 let running = self.sweeps.remove(unit);
-                if let Some(running) = running.filter(|running| running.counts && ended == Ended::Done) {
-                    self.costs.sweep_took(unit, took(&running));
+                if let Some(running) =
+                    running.filter(|running| running.measures_cost && ended == TaskOutcome::Done)
+                {
+                    self.costs.record_sweep(unit, took(&running));
                 }
             }
             Task::Read { device } => {
                 let running = self.reads.remove(device);
-                let running = running.filter(|running| running.counts && ended != Ended::Stopped);
+                let running =
+                    running.filter(|running| running.measures_cost && ended != TaskOutcome::Stopped);
                 if let Some((running, unit)) = running.as_ref().and_then(|r| Some((r, r.unit.as_ref()?))) {
                     // Of a read that came to nothing the time is the device's, not this node's.
-                    self.costs.read_took(unit, if ended == Ended::Done { took(running) } else { 0 });
+                    self.costs.record_read(unit, if ended == TaskOutcome::Done { took(running) } else { 0 });
                 }
             }
         }
         match ended {
-            Ended::Done => self.roster.handle_done(task, clock::now()),
-            Ended::Silent => self.roster.handle_silent(task, clock::now()),
-            Ended::Failed => self.roster.handle_failed(task, clock::now()),
-            Ended::Stopped => self.roster.handle_stopped(task),
+            TaskOutcome::Done => self.scheduler.handle_done(task, clock::now()),
+            TaskOutcome::Silent => self.scheduler.handle_silent(task, clock::now()),
+            TaskOutcome::Failed => self.scheduler.handle_failed(task, clock::now()),
+            TaskOutcome::Stopped => self.scheduler.handle_stopped(task),
         }
     }
 
     /// Tells the cluster what this node's units cost, where the plan says something else.
-    fn tell_costs(&mut self) {
-        let now = clock::steady();
-        if now.duration_since(self.costs_told) < TELL_COSTS {
+    fn report_costs(&mut self) {
+        let now = clock::monotonic();
+        if now.duration_since(self.costs_reported_at) < COST_REPORT_INTERVAL {
             return;
         }
-        self.costs_told = now;
+        self.costs_reported_at = now;
         let discovery = &self.tools.settings.discovery;
         let every_ms = self.tools.settings.metering.every_ms.max(1);
-        let pace = Pace { reads_a_day: DAY_MS / every_ms as f64, sweeps_a_day: discovery.schedule.a_day() };
-        let (units, devices) = (&self.units, self.roster.devices_by_unit());
+        let pace = WorkFrequency {
+            reads_a_day: DAY_MS / every_ms as f64,
+            sweeps_a_day: discovery.schedule.slots_per_day(),
+        };
+        let (units, devices) = (&self.units, self.scheduler.devices_by_unit());
         let owned = |unit: &UnitId| Some((units.get(unit)?, devices.get(unit).copied().unwrap_or(0)));
-        let costs = self.costs.news(owned, pace);
+        let costs = self.costs.changed_costs(owned, pace);
         if costs.is_empty() {
             return;
         }
@@ -398,19 +405,19 @@ impl Collector {
         let cluster = self.cluster.clone();
         // Not waited for: what is not committed is told again.
         tokio::spawn(async move {
-            if let Err(error) = cluster.propose(report, COSTS_PATIENCE).await {
+            if let Err(error) = cluster.propose(report, COST_REPORT_TIMEOUT).await {
                 tracing::debug!(%error, "costs not reported yet");
             }
         });
     }
 
     fn start_due(&mut self) {
-        let quorum = self.cluster.watch().borrow().quorum;
-        self.roster.set_sweeping(quorum);
+        let quorum = self.cluster.watch_status().borrow().quorum;
+        self.scheduler.set_sweeping(quorum);
         if !self.may_start() {
             return;
         }
-        while let Some(task) = self.roster.poll(clock::now()) {
+        while let Some(task) = self.scheduler.poll(clock::now()) {
             match &task {
                 Task::Sweep { unit, epoch, started_at } => {
                     self.start_sweep(&task, unit, *epoch, *started_at);
@@ -422,7 +429,7 @@ impl Collector {
 
     fn start_sweep(&mut self, task: &Task, unit: &UnitId, epoch: Epoch, started_at: Millis) {
         let (Some(row), Some(prefix)) = (self.units.get(unit).cloned(), unit.prefix()) else {
-            return self.roster.handle_failed(task, clock::now());
+            return self.scheduler.handle_failed(task, clock::now());
         };
         let mark = row.sweep.clone().unwrap_or_default();
         let index = self.tools.settings_index;
@@ -432,60 +439,74 @@ impl Collector {
             Ok(sweep) => sweep,
             Err(fault) => {
                 tracing::error!(%unit, %fault, "the devices of a unit cannot be read");
-                return self.roster.handle_failed(task, clock::now());
+                return self.scheduler.handle_failed(task, clock::now());
             }
         };
         // The node's own units come first.
-        self.visits.stop();
+        self.cross_sweeps.stop();
         let stop = CancellationToken::new();
-        let running =
-            Running { stop: stop.clone(), epoch, peer: None, unit: None, since: clock::steady(), counts };
+        let running = RunningTask {
+            stop: stop.clone(),
+            epoch,
+            peer: None,
+            unit: None,
+            since: clock::monotonic(),
+            measures_cost: counts,
+        };
         self.sweeps.insert(unit.clone(), running);
         let (tools, task, unit) = (self.tools.clone(), task.clone(), unit.clone());
         self.tasks.spawn(async move {
-            let ended = contained(unit, sweep.run(&tools, &stop)).await;
-            (task, ended.unwrap_or(Ended::Failed))
+            let ended = catch_panic(unit, sweep.run(&tools, &stop)).await;
+            (task, ended.unwrap_or(TaskOutcome::Failed))
         });
     }
 
     fn start_read(&mut self, task: &Task, id: &DeviceId) {
         let tables = self.cluster.view();
         let own = rows::device(&tables, id)
-            .and_then(|device| device.map_or(Ok(None), |device| self.own(&tables, device)));
+            .and_then(|device| device.map_or(Ok(None), |device| self.read_target(&tables, device)));
         let own = match own {
             Ok(own) => own,
             Err(fault) => {
                 tracing::error!(device = %id, %fault, "a device cannot be read from the tables");
-                return self.roster.handle_failed(task, clock::now());
+                return self.scheduler.handle_failed(task, clock::now());
             }
         };
-        let Some((device, unit)) = own else { return self.roster.handle_done(task, clock::now()) };
-        self.lost.ask(id, &device.address);
+        let Some((device, unit)) = own else { return self.scheduler.handle_done(task, clock::now()) };
+        self.displaced.record_query(id, &device.address);
         let row = self.units.get(&unit);
         let epoch = Epoch(row.map_or(0, |row| row.epoch));
         // Where a lost device may be, silence says nothing of it.
-        let elsewhere = self.lost.contains(id)
-            || row.is_some_and(|row| planner::is_found_by_visit(row, &device, clock::now()));
+        let elsewhere = self.displaced.contains(id)
+            || row.is_some_and(|row| planner::is_found_by_cross_sweep(row, &device, clock::now()));
         let device = DeviceRow { unit: unit.to_string(), ..device };
         let stop = CancellationToken::new();
         let peer = address::socket(&device.address);
-        let counts = peer.is_some_and(|peer| self.tools.ways.knows(peer));
-        let running =
-            Running { stop: stop.clone(), epoch, peer, unit: Some(unit), since: clock::steady(), counts };
+        let counts = peer.is_some_and(|peer| self.tools.access.knows(peer));
+        let running = RunningTask {
+            stop: stop.clone(),
+            epoch,
+            peer,
+            unit: Some(unit),
+            since: clock::monotonic(),
+            measures_cost: counts,
+        };
         self.reads.insert(id.clone(), running);
         let (tools, task) = (self.tools.clone(), task.clone());
         self.tasks.spawn(async move {
             let ended = tokio::select! {
                 biased;
-                () = stop.cancelled() => Some(Ended::Stopped),
-                ended = contained(&device.id, read::known(&tools, &device, epoch, elsewhere)) => ended,
+                () = stop.cancelled() => Some(TaskOutcome::Stopped),
+                ended = catch_panic(&device.id, read::read_known(&tools, &device, epoch, elsewhere)) => ended,
             };
-            (task, ended.unwrap_or(Ended::Failed))
+            (task, ended.unwrap_or(TaskOutcome::Failed))
         });
     }
 }
 
-async fn next(wanted: &mut Option<mpsc::Receiver<Wanted>>) -> Option<Wanted> {
+async fn next_render_request(
+    wanted: &mut Option<mpsc::Receiver<PeerRenderRequest>>,
+) -> Option<PeerRenderRequest> {
     match wanted {
         Some(wanted) => wanted.recv().await,
         None => None,
@@ -495,16 +516,16 @@ async fn next(wanted: &mut Option<mpsc::Receiver<Wanted>>) -> Option<Wanted> {
 /// False for the addresses that the operator excluded, however well their devices are known, and for a
 /// device that lives nowhere.
 fn may_contact(address: &str, exclude: &[IpNet]) -> bool {
-    address::socket(address).is_some_and(|peer| !excluded(peer.ip(), exclude))
+    address::socket(address).is_some_and(|peer| !is_excluded(peer.ip(), exclude))
 }
 
-fn excluded(ip: IpAddr, exclude: &[IpNet]) -> bool {
+fn is_excluded(ip: IpAddr, exclude: &[IpNet]) -> bool {
     exclude.iter().any(|prefix| prefix.contains(&ip))
 }
 
 /// What a task came to; `None` where it panicked. That must not take the node down, and with it whichever node takes over the
 /// device that did it.
-async fn contained<T>(about: impl Display, task: impl Future<Output = T>) -> Option<T> {
+async fn catch_panic<T>(about: impl Display, task: impl Future<Output = T>) -> Option<T> {
     // Nothing outlives the task but what it reported, so nothing is left half done.
     let ended = AssertUnwindSafe(task).catch_unwind().await;
     ended.inspect_err(|_| tracing::error!(%about, "a task of the collector panicked")).ok()
@@ -528,7 +549,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_panic_is_a_failure_of_one_task() {
-        assert_eq!(contained("a device", async { Ended::Done }).await, Some(Ended::Done));
-        assert_eq!(contained::<Ended>("a device", async { panic!("a hostile answer") }).await, None);
+        assert_eq!(catch_panic("a device", async { TaskOutcome::Done }).await, Some(TaskOutcome::Done));
+        assert_eq!(catch_panic::<TaskOutcome>("a device", async { panic!("a hostile answer") }).await, None);
     }
 }

@@ -9,35 +9,35 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use quire_coordinator::identity::evidence::address_key;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Read as _, Table};
+use quire_coordinator::store::tables::{Table, TableRead as _};
 use quire_proto::id::{Epoch, UnitId};
 use quire_proto::store::observation::What;
 use quire_proto::store::{DeviceRow, Observation, Silence};
 use quire_proto::{address, convert};
 
-use super::{Ended, Tools};
-use crate::device::{self, Miss};
-use crate::snmp::{Credential, Patience};
+use super::{TaskContext, TaskOutcome};
+use crate::device::{self, RequestMiss};
+use crate::snmp::{Credential, RetryPolicy};
 
 /// The unit of a responder, the epoch of its grant, and how far away the responder is.
-pub(super) type Whereabouts<'a> = (&'a str, Epoch, Option<u32>);
+pub(super) type AgentLocation<'a> = (&'a str, Epoch, Option<u32>);
 
 /// Reads and reports the `others` behind a responder where nobody is known to live.
-pub(super) async fn meet(
-    tools: &Tools,
-    place: Whereabouts<'_>,
+pub(super) async fn discover(
+    tools: &TaskContext,
+    place: AgentLocation<'_>,
     (peer, credential): (SocketAddr, &Arc<Credential>),
     others: &[u32],
 ) {
     for index in others {
         let unit = place.0.parse::<UnitId>().ok();
         let zone = unit.as_ref().map_or("", UnitId::zone);
-        let home = address_key(zone, &address::seated(peer, *index));
+        let home = address_key(zone, &address::format_endpoint(peer, *index));
         if !matches!(tools.cluster.view().get(Table::Evidence, home.as_bytes()), Ok(None)) {
             continue;
         }
         let (at, profiles) = ((peer, *index), tools.scripts.profiles());
-        let read = device::read_further(&tools.snmp, at, credential, Patience::Normal, profiles).await;
+        let read = device::read_additional(&tools.snmp, at, credential, RetryPolicy::Normal, profiles).await;
         if let Ok(Some(reading)) = read {
             report(tools, place, (at, credential), What::Reading(convert::encode(&reading)));
         }
@@ -46,7 +46,11 @@ pub(super) async fn meet(
 
 /// The row of whichever printer behind the responder was read last, where that is not `device`: one responder lets all of them
 /// in by the same credential.
-pub(super) fn read_last(tools: &Tools, device: &DeviceRow, peer: SocketAddr) -> Option<DeviceRow> {
+pub(super) fn last_read_sibling(
+    tools: &TaskContext,
+    device: &DeviceRow,
+    peer: SocketAddr,
+) -> Option<DeviceRow> {
     let mut last: Option<DeviceRow> = None;
     let looked = rows::devices_in(&tools.cluster.view(), &device.zone, IpNet::from(peer.ip()), |row| {
         let before_ms = last.as_ref().unwrap_or(device).metered_at_ms;
@@ -63,21 +67,22 @@ pub(super) fn read_last(tools: &Tools, device: &DeviceRow, peer: SocketAddr) -> 
 
 /// Reads one that is known, and reports what it says, or that there is none any more.
 pub(super) async fn read(
-    tools: &Tools,
+    tools: &TaskContext,
     (device, epoch): (&DeviceRow, Epoch),
     (at, credential): ((SocketAddr, u32), &Arc<Credential>),
-) -> Result<Ended, Miss> {
+) -> Result<TaskOutcome, RequestMiss> {
     let profiles = tools.scripts.profiles();
-    let mut read = device::read_further(&tools.snmp, at, credential, Patience::Patient, profiles).await?;
-    let serial = &super::read::facts(device).serial;
+    let mut read =
+        device::read_additional(&tools.snmp, at, credential, RetryPolicy::WakeSleeping, profiles).await?;
+    let serial = &super::read::last_facts(device).serial;
     if read.as_ref().is_some_and(|reading| reading.facts.serial != *serial)
         && !is_printer(tools, at, credential).await
     {
         read = None;
     }
     let (what, ended) = match read {
-        Some(reading) => (What::Reading(convert::encode(&reading)), Ended::Done),
-        None => (What::Silence(Silence { device: device.id.clone() }), Ended::Silent),
+        Some(reading) => (What::Reading(convert::encode(&reading)), TaskOutcome::Done),
+        None => (What::Silence(Silence { device: device.id.clone() }), TaskOutcome::Silent),
     };
     report(tools, (&device.unit, epoch, device.hops), (at, credential), what);
     Ok(ended)
@@ -85,18 +90,23 @@ pub(super) async fn read(
 
 /// Whether what has an index now is a printer of its own. The address may be an MFP's by now, and the index that of its fax: only
 /// all rows together tell.
-async fn is_printer(tools: &Tools, (peer, index): (SocketAddr, u32), credential: &Arc<Credential>) -> bool {
-    let first = device::read(&tools.snmp, peer, credential, None, Patience::Normal, tools.scripts.profiles());
-    first.await.plan.others().contains(&index)
+async fn is_printer(
+    tools: &TaskContext,
+    (peer, index): (SocketAddr, u32),
+    credential: &Arc<Credential>,
+) -> bool {
+    let first =
+        device::read(&tools.snmp, peer, credential, None, RetryPolicy::Normal, tools.scripts.profiles());
+    first.await.plan.additional_indices().contains(&index)
 }
 
 fn report(
-    tools: &Tools,
-    (unit, epoch, hops): Whereabouts<'_>,
+    tools: &TaskContext,
+    (unit, epoch, hops): AgentLocation<'_>,
     ((peer, index), credential): ((SocketAddr, u32), &Arc<Credential>),
     what: What,
 ) {
-    let (address, credential) = (address::seated(peer, index), tools.number_of(credential));
+    let (address, credential) = (address::format_endpoint(peer, index), tools.credential_number(credential));
     let observation = tools.reporter.observation(unit, epoch, peer, hops, what);
     tools.reporter.report(Observation { address, credential, ..observation });
 }

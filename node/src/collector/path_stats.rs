@@ -11,31 +11,31 @@ use std::time::Duration;
 use ipnet::IpNet;
 use quire_proto::store::Reach;
 
-use crate::snmp::Line;
+use crate::snmp::PathStats;
 
 /// How often times and losses are reported where nothing else is. 10 nodes make at most 60 entries an hour of it, however
 /// many segments there are; with 1,000 segments that have all changed so much, an entry has 50 kB.
-pub(super) const EVERY: Duration = Duration::from_secs(600);
+pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 /// Microseconds by which devices themselves answer now later and now sooner.
-const LEAST_RTT_US: u32 = 2_000;
+const MIN_RTT_CHANGE_US: u32 = 2_000;
 /// Packets of 1,000: one in fifty is lost here and there.
-const LEAST_LOSS: u32 = 20;
+const MIN_LOSS_CHANGE_PER_MILLE: u32 = 20;
 
 /// A node's ways as they were reported last, by segment.
-pub(super) type Known = BTreeMap<String, Reach>;
+pub(super) type ReportedPaths = BTreeMap<String, Reach>;
 
 /// What the engine heard, by network: a /24 of IPv4 or a /64 of IPv6.
 #[derive(Default)]
-pub(super) struct Lines(BTreeMap<IpNet, Line>);
+pub(super) struct NetworkPathStats(BTreeMap<IpNet, PathStats>);
 
-impl Lines {
+impl NetworkPathStats {
     /// As the engine tells them.
-    pub(super) fn of(lines: Vec<(IpNet, Line)>) -> Lines {
-        Lines(lines.into_iter().collect())
+    pub(super) fn new(lines: Vec<(IpNet, PathStats)>) -> NetworkPathStats {
+        NetworkPathStats(lines.into_iter().collect())
     }
 
     /// Those of the networks in a segment; where that is smaller than a network, that of the one around it.
-    fn within(&self, segment: IpNet) -> impl Iterator<Item = &Line> {
+    fn within(&self, segment: IpNet) -> impl Iterator<Item = &PathStats> {
         let network = if segment.addr().is_ipv4() { 24 } else { 64 };
         let around = IpNet::new(segment.addr(), segment.prefix_len().min(network));
         let around = around.map_or(segment, |around| around.trunc());
@@ -58,18 +58,18 @@ impl Lines {
     }
 
     /// The way with its time and losses.
-    fn on(&self, way: Reach, before: Option<&Reach>) -> Reach {
+    fn with_stats(&self, way: Reach, before: Option<&Reach>) -> Reach {
         if !way.reachable {
             return way;
         }
         let heard = way.segment.parse().ok().and_then(|segment| self.of_segment(segment));
         let (rtt_us, loss_per_mille) = heard.unzip();
         Reach {
-            rtt_us: settled(before.and_then(|before| before.rtt_us), rtt_us, LEAST_RTT_US),
-            loss_per_mille: settled(
+            rtt_us: with_hysteresis(before.and_then(|before| before.rtt_us), rtt_us, MIN_RTT_CHANGE_US),
+            loss_per_mille: with_hysteresis(
                 before.and_then(|before| before.loss_per_mille),
                 loss_per_mille,
-                LEAST_LOSS,
+                MIN_LOSS_CHANGE_PER_MILLE,
             ),
             ..way
         }
@@ -83,18 +83,18 @@ fn median(values: impl Iterator<Item = u32>) -> Option<u32> {
 }
 
 /// As reported `before`, until it is twice as much or half of that, and by `least` another.
-fn settled(before: Option<u32>, now: Option<u32>, least: u32) -> Option<u32> {
+fn with_hysteresis(before: Option<u32>, now: Option<u32>, least: u32) -> Option<u32> {
     let (Some(was), Some(is)) = (before, now) else { return now.or(before) };
     Some(if was.abs_diff(is) >= was.min(is).max(least) { is } else { was })
 }
 
 /// Which of a node's ways there is something new to say of. Times and losses alone are said when they are `due`; where
 /// there is other news, they go along. `lines` is only asked for when it is needed.
-pub(super) async fn news(
+pub(super) async fn changed_paths(
     ways: Vec<Reach>,
-    known: &Known,
+    known: &ReportedPaths,
     due: bool,
-    lines: impl Future<Output = Lines>,
+    lines: impl Future<Output = NetworkPathStats>,
 ) -> Vec<Reach> {
     let way = |way: &Reach| (way.hops, way.reachable, way.silent, way.links.clone());
     let line = |way: &Reach| (way.rtt_us, way.loss_per_mille);
@@ -108,7 +108,7 @@ pub(super) async fn news(
     let lines = lines.await;
     let told = ways.into_iter().map(|way| {
         let before = known.get(&way.segment);
-        lines.on(way, before)
+        lines.with_stats(way, before)
     });
     told.filter(is_new).collect()
 }
@@ -119,12 +119,12 @@ mod tests {
 
     use super::*;
 
-    fn lines(of: &[(&str, u64, u16, Option<u8>)]) -> Lines {
+    fn lines(of: &[(&str, u64, u16, Option<u8>)]) -> NetworkPathStats {
         let line = |(net, ms, loss_per_mille, hops): &(&str, u64, u16, Option<u8>)| {
             let rtt = Duration::from_millis(*ms);
-            (net.parse().unwrap(), Line { rtt, loss_per_mille: *loss_per_mille, hops: *hops })
+            (net.parse().unwrap(), PathStats { rtt, loss_per_mille: *loss_per_mille, hops: *hops })
         };
-        Lines::of(of.iter().map(line).collect())
+        NetworkPathStats::new(of.iter().map(line).collect())
     }
 
     #[test]
@@ -172,9 +172,9 @@ mod tests {
 
     /// What is reported of a way that was 10 ms long, with one packet in ten lost.
     fn told(hops: u32, due: bool, (ms, loss): (u64, u16)) -> Option<(Option<u32>, Option<u32>)> {
-        let known = Known::from([(SEGMENT.to_owned(), way(2, Some((10_000, 100))))]);
+        let known = ReportedPaths::from([(SEGMENT.to_owned(), way(2, Some((10_000, 100))))]);
         let heard = async { lines(&[(SEGMENT, ms, loss, None)]) };
-        let news = news(vec![way(hops, None)], &known, due, heard).now_or_never().unwrap();
+        let news = changed_paths(vec![way(hops, None)], &known, due, heard).now_or_never().unwrap();
         news.first().map(|way| (way.rtt_us, way.loss_per_mille))
     }
 
@@ -186,7 +186,11 @@ mod tests {
         assert_eq!(told(2, true, (20, 190)), Some((Some(20_000), Some(100))));
         assert_eq!(told(2, true, (5, 100)), Some((Some(5_000), Some(100))));
         assert_eq!(told(2, true, (11, 0)), Some((Some(10_000), Some(0))));
-        assert_eq!(settled(Some(300), Some(1_900), LEAST_RTT_US), Some(300), "devices need as long");
+        assert_eq!(
+            with_hysteresis(Some(300), Some(1_900), MIN_RTT_CHANGE_US),
+            Some(300),
+            "devices need as long"
+        );
     }
 
     #[test]
@@ -198,12 +202,12 @@ mod tests {
 
     #[test]
     fn what_was_heard_outlives_silence_and_no_lost_way() {
-        let known = Known::from([(SEGMENT.to_owned(), way(2, Some((10_000, 100))))]);
-        let silence = async { Lines::default() };
-        assert!(news(vec![way(2, None)], &known, true, silence).now_or_never().unwrap().is_empty());
+        let known = ReportedPaths::from([(SEGMENT.to_owned(), way(2, Some((10_000, 100))))]);
+        let silence = async { NetworkPathStats::default() };
+        assert!(changed_paths(vec![way(2, None)], &known, true, silence).now_or_never().unwrap().is_empty());
         let gone = Reach { reachable: false, ..way(2, None) };
         let heard = async { lines(&[(SEGMENT, 10, 100, None)]) };
-        let told = news(vec![gone], &known, false, heard).now_or_never().unwrap();
+        let told = changed_paths(vec![gone], &known, false, heard).now_or_never().unwrap();
         assert_eq!((told[0].rtt_us, told[0].loss_per_mille), (None, None));
     }
 }

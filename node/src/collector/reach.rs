@@ -17,21 +17,21 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use ipnet::{IpNet, Ipv4Net};
-use quire_coordinator::discovery::routers::Verdict;
-use quire_coordinator::discovery::segments::{self, State, Zones};
+use quire_coordinator::discovery::routers::SegmentVerdict;
+use quire_coordinator::discovery::segments::{self, NodeZones, SegmentState};
 use quire_coordinator::planner;
-use quire_coordinator::planner::ip_set::Extent;
-use quire_coordinator::planner::topology::{self, ASK_EVERY_MS, ReachMap};
-use quire_coordinator::settings::{Discovery, Segment, Settings};
+use quire_coordinator::planner::ip_set::IpSet;
+use quire_coordinator::planner::topology::{self, FIREWALL_PROBE_INTERVAL_MS, ReachMap};
+use quire_coordinator::settings::{DiscoverySettings, Segment, Settings};
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{ReadExt as _, Table};
+use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Reach, ReachRow, ReportReach};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::path_stats::{self, Known, Lines};
+use super::path_stats::{self, NetworkPathStats, ReportedPaths};
 use super::{credentials, firewall_probe};
 use crate::clock;
 use crate::cluster::Cluster;
@@ -39,29 +39,29 @@ use crate::routes::{self, distance};
 use crate::snmp::{Credential, Snmp};
 
 /// Links and routes change rarely, and asking the kernel is cheap.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a report may take; the next look repeats it.
-const PATIENCE: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a measured distance counts, and what lies between two questions to a device.
-const HOUR: Duration = Duration::from_millis(ASK_EVERY_MS);
+const PROBE_INTERVAL: Duration = Duration::from_millis(FIREWALL_PROBE_INTERVAL_MS);
 
 /// The least that a segment's turn takes, because its news is an entry of the log. Where nobody answers it takes some ten
 /// seconds: 1,000 segments have had theirs after 20 minutes, or after three hours.
-const TURN: Duration = Duration::from_secs(1);
+const MIN_MEASUREMENT_TIME: Duration = Duration::from_secs(1);
 
 /// Addresses of one segment that are measured.
-const ADDRESSES: usize = 2;
+const ADDRESSES_PER_SEGMENT: usize = 2;
 
 /// Measured distances by segment, with when.
 type Distances = BTreeMap<IpNet, (Option<u32>, Instant)>;
 
 /// Devices that were asked within the hour, for whichever reason, and when.
-type Questioned = BTreeMap<SocketAddr, Instant>;
+type RecentProbes = BTreeMap<SocketAddr, Instant>;
 
 /// Reports what changed in this node's ways.
-pub(crate) struct Reachability {
+pub(crate) struct ReachMonitor {
     cluster: Cluster,
     distances: Distances,
     /// At most one: the segment being measured.
@@ -69,40 +69,40 @@ pub(crate) struct Reachability {
     /// Ends what is being measured: the settings may exclude it now, or the node stops.
     changed: CancellationToken,
     snmp: Snmp,
-    credentials: credentials::Made,
+    credentials: credentials::CredentialCache,
     /// Segments of which known devices do not answer; `None` until this process has asked.
     silent: Option<BTreeSet<String>>,
     /// At most one: what makes `silent` anew.
-    asking: JoinSet<BTreeSet<String>>,
-    asked: Instant,
-    questioned: Questioned,
+    probing: JoinSet<BTreeSet<String>>,
+    probed_at: Instant,
+    recent_probes: RecentProbes,
     /// When times and losses were reported last.
-    timed: Option<Instant>,
+    stats_reported_at: Option<Instant>,
 }
 
-impl Reachability {
+impl ReachMonitor {
     /// Of the node behind `cluster`, which asks by `snmp`.
     pub(crate) fn new(cluster: Cluster, snmp: Snmp) -> Self {
-        Reachability {
+        ReachMonitor {
             cluster,
             distances: Distances::new(),
             measuring: JoinSet::new(),
             changed: CancellationToken::new(),
             snmp,
-            credentials: credentials::Made::default(),
+            credentials: credentials::CredentialCache::default(),
             silent: None,
-            asking: JoinSet::new(),
-            asked: clock::steady(),
-            questioned: Questioned::new(),
-            timed: None,
+            probing: JoinSet::new(),
+            probed_at: clock::monotonic(),
+            recent_probes: RecentProbes::new(),
+            stats_reported_at: None,
         }
     }
 
     /// Works until told to stop.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
-        let mut standing = self.cluster.watch();
+        let mut standing = self.cluster.watch_status();
         let mut settings_index = 0;
-        let mut look = tokio::time::interval(LOOK);
+        let mut look = tokio::time::interval(POLL_INTERVAL);
         loop {
             let now = tokio::select! {
                 () = stop.cancelled() => {
@@ -117,11 +117,11 @@ impl Reachability {
                 }
                 Some(measured) = self.measuring.join_next(), if !self.measuring.is_empty() => {
                     if let Some((segment, hops)) = measured.context("measure a distance")? {
-                        self.distances.insert(segment, (hops, clock::steady()));
+                        self.distances.insert(segment, (hops, clock::monotonic()));
                     }
                     true
                 }
-                Some(silent) = self.asking.join_next(), if !self.asking.is_empty() => {
+                Some(silent) = self.probing.join_next(), if !self.probing.is_empty() => {
                     self.silent = Some(silent.context("ask known devices")?);
                     true
                 }
@@ -130,33 +130,33 @@ impl Reachability {
             let changed = std::mem::replace(&mut settings_index, latest) != latest;
             if changed {
                 std::mem::take(&mut self.changed).cancel();
-                self.questioned.clear();
+                self.recent_probes.clear();
             }
             if latest > 0 && (now || changed) {
                 self.report().await?;
                 self.measure_next()?;
-                self.ask()?;
+                self.start_firewall_probe()?;
             }
         }
     }
 
     /// Asks known devices whether they answer this node, where that is in doubt.
-    fn ask(&mut self) -> anyhow::Result<()> {
-        let now = clock::steady();
-        if !self.asking.is_empty() || now.duration_since(self.asked) < HOUR {
+    fn start_firewall_probe(&mut self) -> anyhow::Result<()> {
+        let now = clock::monotonic();
+        if !self.probing.is_empty() || now.duration_since(self.probed_at) < PROBE_INTERVAL {
             return Ok(());
         }
         let Ok(Some(settings)) = self.cluster.settings() else { return Ok(()) };
         let (tables, me) = (self.cluster.view(), self.cluster.me());
-        let whom = firewall_probe::witnesses(
+        let whom = firewall_probe::select_targets(
             &tables,
             (me.id.0, me.zone.as_str()),
             &settings.discovery,
             clock::now().0,
         )?;
-        self.asked = now;
-        self.questioned.extend(whom.values().flatten().map(|device| (*device, now)));
-        self.asking.spawn(firewall_probe::ask(self.snmp.clone(), self.credentials.of(&settings), whom));
+        self.probed_at = now;
+        self.recent_probes.extend(whom.values().flatten().map(|device| (*device, now)));
+        self.probing.spawn(firewall_probe::probe(self.snmp.clone(), self.credentials.get(&settings), whom));
         Ok(())
     }
 
@@ -166,41 +166,41 @@ impl Reachability {
             return Ok(());
         }
         let Ok(Some(settings)) = self.cluster.settings() else { return Ok(()) };
-        let (links, dead) = (routes::links(), routes::dead_ends());
-        let ways = Ways::of(&self.cluster, &settings)?;
-        self.distances.retain(|segment, _| ways.told.contains_key(segment));
-        let segments: Vec<IpNet> = ways.told.keys().copied().collect();
-        let now = clock::steady();
-        let mut due = due(&segments, &self.distances, now).into_iter();
+        let (links, dead) = (routes::links(), routes::down_link_addresses());
+        let ways = TargetSegments::load(&self.cluster, &settings)?;
+        self.distances.retain(|segment, _| ways.router_hops.contains_key(segment));
+        let segments: Vec<IpNet> = ways.router_hops.keys().copied().collect();
+        let now = clock::monotonic();
+        let mut due = due_segments(&segments, &self.distances, now).into_iter();
         let next = due.find(|segment| may_be_measured(&links, *segment) && is_routed(*segment, &dead));
         let Some(segment) = next else { return Ok(()) };
         let devices = self.devices(segment, &settings.discovery)?;
-        let is_told = ways.told.get(&segment).is_some_and(Option::is_some);
+        let is_told = ways.router_hops.get(&segment).is_some_and(Option::is_some);
         let leave = [settings.discovery.exclude.as_slice(), &ways.refused].concat();
         let addresses = match segment {
             IpNet::V4(net) if !is_told => addresses(net, &devices, &leave),
             IpNet::V4(_) | IpNet::V6(_) => Vec::new(),
         };
         let devices = if ways.unsure.contains(&segment) { Vec::new() } else { devices };
-        let asked = to_ask(&mut self.questioned, &devices, now);
-        let speaking = (self.snmp.clone(), self.credentials.of(&settings));
+        let asked = take_unprobed(&mut self.recent_probes, &devices, now);
+        let speaking = (self.snmp.clone(), self.credentials.get(&settings));
         let changed = self.changed.clone();
         self.measuring.spawn(async move {
             let measured = measure(addresses, (devices, asked), speaking, changed.clone());
-            let turn = async { tokio::join!(measured, tokio::time::sleep(TURN)) };
+            let turn = async { tokio::join!(measured, tokio::time::sleep(MIN_MEASUREMENT_TIME)) };
             changed.run_until_cancelled(turn).await.map(|(hops, ())| (segment, hops))
         });
         Ok(())
     }
 
     /// The first devices that are known in a segment.
-    fn devices(&self, segment: IpNet, discovery: &Discovery) -> anyhow::Result<Vec<SocketAddr>> {
+    fn devices(&self, segment: IpNet, discovery: &DiscoverySettings) -> anyhow::Result<Vec<SocketAddr>> {
         let (mut devices, zone) = (Vec::new(), &self.cluster.me().zone);
         planner::known_devices(&self.cluster.view(), (zone, segment), discovery, |at, _| {
-            if devices.len() < ADDRESSES {
+            if devices.len() < ADDRESSES_PER_SEGMENT {
                 devices.push(at);
             }
-            devices.len() < ADDRESSES
+            devices.len() < ADDRESSES_PER_SEGMENT
         })?;
         Ok(devices)
     }
@@ -211,24 +211,29 @@ impl Reachability {
         let me = self.cluster.me().id.0;
         let own: Vec<ReachRow> = self.cluster.view().all(Table::Reach, &rows::number_key(me))?;
         let known = own.into_iter().filter_map(|row| row.reach);
-        let known: Known = known.map(|reach| (reach.segment.clone(), reach)).collect();
-        let (ways, dead) = (Ways::of(&self.cluster, &settings)?, routes::dead_ends());
+        let known: ReportedPaths = known.map(|reach| (reach.segment.clone(), reach)).collect();
+        let (ways, dead) = (TargetSegments::load(&self.cluster, &settings)?, routes::down_link_addresses());
         let routed = |segment| is_routed(segment, &dead);
-        let ways = reaches(&ways, (&routes::links(), &routes::lans()), (&self.distances, &known), routed);
+        let ways =
+            current_paths(&ways, (&routes::links(), &routes::lans()), (&self.distances, &known), routed);
         let judged = |way: Reach| {
             let before = known.get(&way.segment);
             with_silence(way, before, self.silent.as_ref())
         };
         let ways = ways.into_iter().map(judged).collect();
-        let now = clock::steady();
-        let due = self.timed.is_none_or(|at| now.duration_since(at) >= path_stats::EVERY);
-        let reaches = path_stats::news(ways, &known, due, async { Lines::of(self.snmp.lines().await) }).await;
+        let now = clock::monotonic();
+        let due =
+            self.stats_reported_at.is_none_or(|at| now.duration_since(at) >= path_stats::REPORT_INTERVAL);
+        let reaches = path_stats::changed_paths(ways, &known, due, async {
+            NetworkPathStats::new(self.snmp.path_stats().await)
+        })
+        .await;
         if reaches.is_empty() {
             return Ok(());
         }
         let command = Kind::ReportReach(ReportReach { node: me, reaches });
-        match self.cluster.propose(command, PATIENCE).await {
-            Ok(_) => self.timed = Some(now),
+        match self.cluster.propose(command, COMMIT_TIMEOUT).await {
+            Ok(_) => self.stats_reported_at = Some(now),
             Err(error) => tracing::debug!(%error, "ways not reported yet"),
         }
         Ok(())
@@ -247,8 +252,8 @@ fn addresses(net: Ipv4Net, devices: &[SocketAddr], exclude: &[IpNet]) -> Vec<Ipv
 
 /// Those of some devices that were not asked within the hour; they are now. A device may tell of several segments, and be
 /// one of those that are asked whether they answer.
-fn to_ask(questioned: &mut Questioned, devices: &[SocketAddr], now: Instant) -> Vec<SocketAddr> {
-    questioned.retain(|_, at| now.duration_since(*at) < HOUR);
+fn take_unprobed(questioned: &mut RecentProbes, devices: &[SocketAddr], now: Instant) -> Vec<SocketAddr> {
+    questioned.retain(|_, at| now.duration_since(*at) < PROBE_INTERVAL);
     let anew: Vec<SocketAddr> = devices.iter().copied().filter(|at| !questioned.contains_key(at)).collect();
     questioned.extend(anew.iter().map(|device| (*device, now)));
     anew
@@ -265,8 +270,8 @@ async fn measure(
 ) -> Option<u32> {
     let asked = [(String::new(), asked)].into();
     let (measured, _) = tokio::join!(
-        by_datagrams(addresses, snmp.clone(), changed),
-        firewall_probe::ask(snmp.clone(), credentials, asked)
+        measure_by_datagrams(addresses, snmp.clone(), changed),
+        firewall_probe::probe(snmp.clone(), credentials, asked)
     );
     let measured = measured.unwrap_or_else(|error| {
         tracing::debug!(%error, "distance not measured");
@@ -275,33 +280,34 @@ async fn measure(
     if measured.is_some() {
         return measured;
     }
-    Lines::of(snmp.lines().await).hops_to(&devices)
+    NetworkPathStats::new(snmp.path_stats().await).hops_to(&devices)
 }
 
-async fn by_datagrams(
+async fn measure_by_datagrams(
     addresses: Vec<Ipv4Addr>,
     snmp: Snmp,
     changed: CancellationToken,
 ) -> io::Result<Option<u32>> {
-    let measured = move || distance::measure(&addresses, || changed.is_cancelled(), || snmp.note_sent());
+    let measured =
+        move || distance::measure(&addresses, || changed.is_cancelled(), || snmp.count_external_packet());
     tokio::task::spawn_blocking(measured).await?
 }
 
 /// The segments that this node has to know its way to.
 #[derive(Default)]
-struct Ways {
+struct TargetSegments {
     /// Each with its hops where routers told them.
-    told: BTreeMap<IpNet, Option<u32>>,
+    router_hops: BTreeMap<IpNet, Option<u32>>,
     /// Found ones that may lie too far away to be searched: only datagrams measure them, no device is asked there.
     unsure: BTreeSet<IpNet>,
     /// What was refused here, whoever names it: nothing is sent there.
     refused: Vec<IpNet>,
 }
 
-impl Ways {
+impl TargetSegments {
     /// The settings' segments, and what nodes of this zone found: of those the routers' tables know the distance, or
     /// it is measured as the others are.
-    fn of(cluster: &Cluster, settings: &Settings) -> anyhow::Result<Ways> {
+    fn load(cluster: &Cluster, settings: &Settings) -> anyhow::Result<TargetSegments> {
         let me = cluster.me();
         // Here the addresses of another zone are those of another network, which nobody asked to be searched.
         let is_here = |segment: &&Segment| segment.zone == ANY_ZONE || segment.zone == me.zone;
@@ -312,37 +318,39 @@ impl Ways {
         let six: Vec<IpNet> = told.keys().filter(|prefix| prefix.addr().is_ipv6()).copied().collect();
         let mut rows = rows::segments(&cluster.view())?;
         rows.retain(|row| row.zone == me.zone);
-        for (row, judged) in segments::judge(&rows, &settings.discovery, &ReachMap::new(), &Zones::new()) {
+        for (row, judged) in
+            segments::evaluate(&rows, &settings.discovery, &ReachMap::new(), &NodeZones::new())
+        {
             let own = row.ways.iter().filter(|way| way.node == me.id.0).find_map(|way| way.found.as_ref());
             let hops = own.filter(|found| !found.at_least).map(|found| found.hops);
             for inside in six.iter().filter(|prefix| judged.prefix.contains(*prefix)) {
                 told.entry(*inside).and_modify(|far| *far = far.or(hops));
             }
             let wanted = match judged.state {
-                State::Accepted | State::Automatic => true,
-                State::Proposed => judged.verdict == Verdict::DistanceUnknown,
-                State::Refused => {
+                SegmentState::Accepted | SegmentState::Automatic => true,
+                SegmentState::Proposed => judged.verdict == SegmentVerdict::DistanceUnknown,
+                SegmentState::Refused => {
                     refused.push(judged.prefix);
                     false
                 }
             };
             if wanted && !told.contains_key(&judged.prefix) {
                 told.insert(judged.prefix, hops);
-                if judged.state == State::Proposed {
+                if judged.state == SegmentState::Proposed {
                     unsure.insert(judged.prefix);
                 }
             }
         }
-        Ok(Ways { told, unsure, refused })
+        Ok(TargetSegments { router_hops: told, unsure, refused })
     }
 }
 
 /// The node's ways, by its own `links`, those of them that are `lans`, and what the kernel says of routes to segments. What nothing measures now is as
 /// far as it was `known` to be, also by the process before this one.
-fn reaches(
-    ways: &Ways,
+fn current_paths(
+    ways: &TargetSegments,
     (links, lans): (&[IpNet], &[IpNet]),
-    (distances, known): (&Distances, &Known),
+    (distances, known): (&Distances, &ReportedPaths),
     routed: impl Fn(IpNet) -> bool,
 ) -> Vec<Reach> {
     let measured_at_ms = clock::now().0;
@@ -350,8 +358,10 @@ fn reaches(
         let (name, inside) = (segment.to_string(), topology::links_inside(lans, *segment));
         let own = topology::hops_from_links(links, *segment);
         if own.is_none() && !inside.is_empty() {
-            let (reachable, links) =
-                (routed(beyond(&inside, *segment)), inside.iter().map(IpNet::to_string).collect());
+            let (reachable, links) = (
+                routed(first_off_link_part(&inside, *segment)),
+                inside.iter().map(IpNet::to_string).collect(),
+            );
             return Reach { segment: name, reachable, links, measured_at_ms, ..Reach::default() };
         }
         let reachable = routed(*segment);
@@ -361,13 +371,13 @@ fn reaches(
         let hops = own.or(*told).or_else(measured).or_else(before);
         Reach { segment: name, hops, reachable, measured_at_ms, ..Reach::default() }
     };
-    ways.told.iter().map(reach).collect()
+    ways.router_hops.iter().map(reach).collect()
 }
 
 /// The first part of a segment that lies on none of the links inside it; the segment where there is none.
-fn beyond(inside: &[IpNet], segment: IpNet) -> IpNet {
+fn first_off_link_part(inside: &[IpNet], segment: IpNet) -> IpNet {
     let mut rest = Vec::new();
-    Extent::of(inside).carve(segment, &mut rest);
+    IpSet::of(inside).subtract_from(segment, &mut rest);
     rest.first().copied().unwrap_or(segment)
 }
 
@@ -380,9 +390,10 @@ fn with_silence(way: Reach, before: Option<&Reach>, silent: Option<&BTreeSet<Str
 }
 
 /// The segments whose distance is to be measured (again): the one first that was measured longest ago, or never.
-fn due(segments: &[IpNet], distances: &Distances, now: Instant) -> Vec<IpNet> {
+fn due_segments(segments: &[IpNet], distances: &Distances, now: Instant) -> Vec<IpNet> {
     let measured_at = |segment: &IpNet| distances.get(segment).map(|(_, at)| *at);
-    let is_due = |segment: &IpNet| measured_at(segment).is_none_or(|at| now.duration_since(at) >= HOUR);
+    let is_due =
+        |segment: &IpNet| measured_at(segment).is_none_or(|at| now.duration_since(at) >= PROBE_INTERVAL);
     let mut due: Vec<IpNet> = segments.iter().copied().filter(is_due).collect();
     due.sort_by_key(measured_at);
     due
@@ -418,7 +429,7 @@ mod tests {
 
     use super::*;
     use crate::snmp::sim::serve;
-    use crate::snmp::{Options, Request, Response, Value, VarBind};
+    use crate::snmp::{SnmpOptions, SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
     #[test]
     fn the_kernel_knows_its_own_link() {
@@ -432,11 +443,12 @@ mod tests {
     #[test]
     fn a_way_that_is_gone_is_no_way_whatever_was_measured() {
         let (own, far): (IpNet, IpNet) = ("10.1.0.0/24".parse().unwrap(), "10.2.0.0/24".parse().unwrap());
-        let ways = Ways { told: [(own, None), (far, None)].into(), ..Ways::default() };
-        let distances: Distances = [(far, (Some(2), clock::steady()))].into();
-        let known = Known::from([(own.to_string(), Reach { hops: Some(0), ..Reach::default() })]);
+        let ways =
+            TargetSegments { router_hops: [(own, None), (far, None)].into(), ..TargetSegments::default() };
+        let distances: Distances = [(far, (Some(2), clock::monotonic()))].into();
+        let known = ReportedPaths::from([(own.to_string(), Reach { hops: Some(0), ..Reach::default() })]);
         let told = |links: &[IpNet], routed: bool| -> Vec<(Option<u32>, bool)> {
-            let reaches = reaches(&ways, (links, links), (&distances, &known), |_| routed);
+            let reaches = current_paths(&ways, (links, links), (&distances, &known), |_| routed);
             reaches.into_iter().map(|reach| (reach.hops, reach.reachable)).collect()
         };
         assert_eq!(told(&[own], true), [(Some(0), true), (Some(2), true)]);
@@ -446,10 +458,10 @@ mod tests {
     #[test]
     fn of_a_segment_around_its_link_a_node_tells_that_and_whether_it_reaches_the_rest() {
         let (wide, own): (IpNet, IpNet) = ("10.1.0.0/16".parse().unwrap(), "10.1.0.0/24".parse().unwrap());
-        let ways = Ways { told: [(wide, None)].into(), ..Ways::default() };
-        let known = Known::from([(wide.to_string(), Reach { hops: Some(3), ..Reach::default() })]);
+        let ways = TargetSegments { router_hops: [(wide, None)].into(), ..TargetSegments::default() };
+        let known = ReportedPaths::from([(wide.to_string(), Reach { hops: Some(3), ..Reach::default() })]);
         let on_the_link = |to: IpNet| own.contains(&to.addr());
-        let way = reaches(
+        let way = current_paths(
             &ways,
             (&[own, "10.1.200.0/24".parse().unwrap()], &[own]),
             (&Distances::new(), &known),
@@ -462,11 +474,12 @@ mod tests {
     #[test]
     fn a_distance_stands_until_it_is_measured_anew() {
         let far: IpNet = "10.2.0.0/24".parse().unwrap();
-        let known = Known::from([(far.to_string(), Reach { hops: Some(3), ..Reach::default() })]);
+        let known = ReportedPaths::from([(far.to_string(), Reach { hops: Some(3), ..Reach::default() })]);
         let hops = |told: Option<u32>, measured: &[Option<u32>]| {
-            let ways = Ways { told: [(far, told)].into(), ..Ways::default() };
-            let distances: Distances = measured.iter().map(|hops| (far, (*hops, clock::steady()))).collect();
-            reaches(&ways, (&[], &[]), (&distances, &known), |_| true)[0].hops
+            let ways = TargetSegments { router_hops: [(far, told)].into(), ..TargetSegments::default() };
+            let distances: Distances =
+                measured.iter().map(|hops| (far, (*hops, clock::monotonic()))).collect();
+            current_paths(&ways, (&[], &[]), (&distances, &known), |_| true)[0].hops
         };
         assert_eq!(hops(None, &[]), Some(3), "after a restart");
         assert_eq!(hops(None, &[None]), Some(3), "nobody answers now");
@@ -479,12 +492,13 @@ mod tests {
         let device = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let at = device.local_addr().unwrap();
         let answering = async {
-            let nothing = |oid: &Oid| VarBind { oid: oid.clone(), value: Value::NoSuchObject };
-            let answer = |request: &Request| match request {
-                Request::Get(oids) => {
-                    Some(Response { varbinds: oids.iter().map(nothing).collect(), ..Response::default() })
-                }
-                Request::GetNext(_) | Request::GetBulk { .. } => None,
+            let nothing = |oid: &Oid| VarBind { oid: oid.clone(), value: SnmpValue::NoSuchObject };
+            let answer = |request: &SnmpRequest| match request {
+                SnmpRequest::Get(oids) => Some(SnmpResponse {
+                    varbinds: oids.iter().map(nothing).collect(),
+                    ..SnmpResponse::default()
+                }),
+                SnmpRequest::GetNext(_) | SnmpRequest::GetBulk { .. } => None,
             };
             let mut datagram = [0; 2048];
             loop {
@@ -494,7 +508,7 @@ mod tests {
                 }
             }
         };
-        let snmp = Snmp::bind(Options::default()).await.unwrap();
+        let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
         let speaking = (snmp, vec![Arc::new(Credential::v2c("public").unwrap())]);
         tokio::select! {
             hops = measure(Vec::new(), (vec![at], vec![at]), speaking, CancellationToken::new()) => {
@@ -522,9 +536,9 @@ mod tests {
         const EACH: Duration = Duration::from_secs(10);
         let net = |n: u32| IpNet::new(Ipv4Addr::from(0x0a00_0000 + (n << 8)).into(), 24).unwrap();
         let segments: Vec<IpNet> = (0..1_000).map(net).collect();
-        let (mut distances, mut now) = (Distances::new(), clock::steady());
+        let (mut distances, mut now) = (Distances::new(), clock::monotonic());
         for _ in &segments {
-            distances.insert(due(&segments, &distances, now)[0], (None, now));
+            distances.insert(due_segments(&segments, &distances, now)[0], (None, now));
             now += EACH;
         }
         assert_eq!(distances.len(), segments.len());
@@ -533,10 +547,10 @@ mod tests {
     #[test]
     fn a_device_is_asked_once_an_hour_however_many_segments_it_tells_of() {
         let at = |host: u8| SocketAddr::from(([10, 2, 0, host], 161));
-        let (mut questioned, start) = (Questioned::new(), clock::steady());
+        let (mut questioned, start) = (RecentProbes::new(), clock::monotonic());
         let mut asked = |hosts: &[u8], minutes: u64| {
             let devices: Vec<SocketAddr> = hosts.iter().map(|host| at(*host)).collect();
-            to_ask(&mut questioned, &devices, start + Duration::from_secs(60 * minutes))
+            take_unprobed(&mut questioned, &devices, start + Duration::from_secs(60 * minutes))
         };
         assert_eq!(asked(&[1, 2], 0), [at(1), at(2)]);
         assert_eq!(asked(&[2, 3], 5), [at(3)]);
@@ -549,8 +563,12 @@ mod tests {
         let cluster = crate::cluster::tests::init(&dir, "n1").await;
         let text = r#"[discovery]
             segments = ["10.1.0.0/24", { prefix = "10.2.0.0/24", zone = "hq" }, { prefix = "10.3.0.0/24", zone = "other" }]"#;
-        let ways = Ways::of(&cluster, &Settings::parse(text).unwrap()).unwrap();
-        assert!(ways.told.keys().map(IpNet::to_string).eq(["10.1.0.0/24", "10.2.0.0/24"]), "{:?}", ways.told);
+        let ways = TargetSegments::load(&cluster, &Settings::parse(text).unwrap()).unwrap();
+        assert!(
+            ways.router_hops.keys().map(IpNet::to_string).eq(["10.1.0.0/24", "10.2.0.0/24"]),
+            "{:?}",
+            ways.router_hops
+        );
         cluster.shutdown().await;
     }
 
@@ -558,8 +576,8 @@ mod tests {
     async fn a_node_that_stops_measures_nothing_any_more() {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = crate::cluster::tests::init(&dir, "n1").await;
-        let snmp = Snmp::bind(Options::default()).await.unwrap();
-        let reachability = Reachability::new(cluster.clone(), snmp);
+        let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
+        let reachability = ReachMonitor::new(cluster.clone(), snmp);
         let (changed, stop) = (reachability.changed.clone(), CancellationToken::new());
         stop.cancel();
         reachability.run(stop).await.unwrap();
@@ -574,11 +592,11 @@ mod tests {
         let text = "[discovery]\nsegments = [\"10.2.0.0/24\"]\n";
         let settings = Kind::PutSettings(cluster.seal_settings(text, "test").unwrap().0);
         cluster.propose(settings, Duration::from_secs(20)).await.unwrap();
-        let snmp = Snmp::bind(Options::default()).await.unwrap();
-        let mut reachability = Reachability::new(cluster.clone(), snmp);
+        let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
+        let mut reachability = ReachMonitor::new(cluster.clone(), snmp);
         // Nothing is committed any more; the tables can still be read.
         cluster.shutdown().await;
         reachability.report().await.unwrap();
-        assert_eq!(reachability.timed, None);
+        assert_eq!(reachability.stats_reported_at, None);
     }
 }

@@ -18,39 +18,40 @@ use crate::cluster::{Cluster, ProposeError};
 
 /// Observations in one entry of the log: with 1 KB each an entry of half a megabyte, which a follower
 /// fetches between two heartbeats.
-const BATCH: usize = 500;
+const MAX_BATCH_OBSERVATIONS: usize = 500;
 
 /// Octets in one entry of the log. A quarter of what a proposal may hold (`PROPOSAL_OCTETS`), so that
 /// devices that say a lot cannot wedge the spool with a batch that is refused for ever.
-const BATCH_OCTETS: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// An entry whose size costs more time is followed by smaller ones, down to what the thinnest line carries in a second. There
 /// a full one would be given up and sent again for ever, and the leader's claim, which has two seconds, waits behind it.
-const SLOW: Duration = Duration::from_millis(1_500);
-const LEAST_OCTETS: usize = 32 << 10;
+const SLOW_COMMIT: Duration = Duration::from_millis(1_500);
+const MIN_BATCH_BYTES: usize = 32 << 10;
 
 /// A moment for others to come along, so that a busy node commits hundreds at once.
-const GATHER: Duration = Duration::from_millis(50);
+const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// How long a commit may take before the batch is offered again; sent twice it still counts once.
-const PATIENCE: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Between two tries while nothing can be committed.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Takes observations; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Reporter {
     cluster: Cluster,
-    news: Arc<Notify>,
+    appended: Arc<Notify>,
 }
 
 impl Reporter {
     /// A reporter and the task that commits what it takes.
-    pub(crate) fn new(cluster: Cluster) -> (Reporter, Proposer) {
+    pub(crate) fn new(cluster: Cluster) -> (Reporter, SpoolCommitter) {
         let news = Arc::new(Notify::new());
-        let proposer = Proposer { cluster: cluster.clone(), news: Arc::clone(&news), size: Size::FULL };
-        (Reporter { cluster, news }, proposer)
+        let proposer =
+            SpoolCommitter { cluster: cluster.clone(), appended: Arc::clone(&news), size: BatchSizer::FULL };
+        (Reporter { cluster, appended: news }, proposer)
     }
 
     /// What was seen at an address, now.
@@ -62,11 +63,11 @@ impl Reporter {
         hops: Option<u32>,
         what: What,
     ) -> Observation {
-        Observation { address: peer.to_string(), hops, ..self.of_unit(unit, epoch, what) }
+        Observation { address: peer.to_string(), hops, ..self.unit_observation(unit, epoch, what) }
     }
 
     /// What concerns a unit as a whole, now.
-    pub(super) fn of_unit(&self, unit: &str, epoch: Epoch, what: What) -> Observation {
+    pub(super) fn unit_observation(&self, unit: &str, epoch: Epoch, what: What) -> Observation {
         Observation {
             unit: unit.to_owned(),
             epoch: epoch.0,
@@ -79,52 +80,52 @@ impl Reporter {
     /// Keeps an observation on this node's disk; it is committed soon.
     pub(super) fn report(&self, observation: Observation) {
         match self.cluster.spool().append(observation) {
-            Ok(_) => self.news.notify_one(),
+            Ok(_) => self.appended.notify_one(),
             Err(error) => tracing::error!(%error, "an observation is lost: the spool takes nothing"),
         }
     }
 }
 
 /// Commits what the spool holds, oldest first, one batch at a time.
-pub(crate) struct Proposer {
+pub(crate) struct SpoolCommitter {
     cluster: Cluster,
-    news: Arc<Notify>,
-    size: Size,
+    appended: Arc<Notify>,
+    size: BatchSizer,
 }
 
-impl Proposer {
+impl SpoolCommitter {
     /// Works until told to stop.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                () = self.empty_the_spool() => {}
+                () = self.drain_spool() => {}
             }
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                () = self.news.notified() => tokio::time::sleep(GATHER).await,
-                () = tokio::time::sleep(PAUSE) => {}
+                () = self.appended.notified() => tokio::time::sleep(BATCH_DELAY).await,
+                () = tokio::time::sleep(RETRY_INTERVAL) => {}
             }
         }
     }
 
-    async fn empty_the_spool(&mut self) {
+    async fn drain_spool(&mut self) {
         let spool = self.cluster.spool();
         loop {
-            let observations = match spool.page(BATCH) {
+            let observations = match spool.peek(MAX_BATCH_OBSERVATIONS) {
                 Ok(page) if page.is_empty() => return,
-                Ok(page) => self.size.one_entry(page),
+                Ok(page) => self.size.take_batch(page),
                 Err(error) => {
                     tracing::error!(%error, "the spool cannot be read");
                     return;
                 }
             };
-            let (octets, began) = (observations.iter().map(Bytes::len).sum(), clock::steady());
+            let (bytes, began) = (observations.iter().map(Bytes::len).sum(), clock::monotonic());
             let record = Record { node: self.cluster.me().id.0, observations };
-            let proposed = self.cluster.propose(Kind::Record(record), PATIENCE).await;
+            let proposed = self.cluster.propose(Kind::Record(record), COMMIT_TIMEOUT).await;
             // What nobody took says nothing of the line.
             if !matches!(proposed, Err(ProposeError::NoQuorum)) {
-                self.size.handle(octets, clock::steady().saturating_duration_since(began));
+                self.size.record_commit(bytes, clock::monotonic().saturating_duration_since(began));
             }
             match proposed.map(|outcome| outcome.result) {
                 Ok(Some(Answer::RecordedThrough(through))) => {
@@ -148,23 +149,23 @@ impl Proposer {
 }
 
 /// How large entries are.
-struct Size {
+struct BatchSizer {
     /// What the next one holds at most.
-    octets: usize,
+    max_bytes: usize,
     /// What the last two small ones took that no line explains: smaller ones are no help against distance or a slow disk. The
     /// lesser counts, for one may have met an election.
     delays: [Duration; 2],
 }
 
-impl Size {
-    const FULL: Size = Size { octets: BATCH_OCTETS, delays: [Duration::ZERO; 2] };
+impl BatchSizer {
+    const FULL: BatchSizer = BatchSizer { max_bytes: MAX_BATCH_BYTES, delays: [Duration::ZERO; 2] };
 
     /// As many of the oldest observations as fit into one entry, but always one.
-    fn one_entry(&self, mut page: Vec<Bytes>) -> Vec<Bytes> {
-        let mut octets = 0;
+    fn take_batch(&self, mut page: Vec<Bytes>) -> Vec<Bytes> {
+        let mut bytes = 0;
         let fitting = page.iter().take_while(|observation| {
-            octets += observation.len();
-            octets <= self.octets
+            bytes += observation.len();
+            bytes <= self.max_bytes
         });
         let fitting = fitting.count().max(1);
         page.truncate(fitting);
@@ -172,17 +173,17 @@ impl Size {
     }
 
     /// An entry of so many octets was committed, or given up, after so long.
-    fn handle(&mut self, octets: usize, took: Duration) {
-        let in_time = took < PATIENCE;
-        if in_time && octets <= LEAST_OCTETS {
-            let line = Duration::from_secs_f64(octets as f64 / LEAST_OCTETS as f64);
+    fn record_commit(&mut self, bytes: usize, took: Duration) {
+        let in_time = took < COMMIT_TIMEOUT;
+        if in_time && bytes <= MIN_BATCH_BYTES {
+            let line = Duration::from_secs_f64(bytes as f64 / MIN_BATCH_BYTES as f64);
             self.delays = [self.delays[1], took.saturating_sub(line)];
         }
-        if in_time && took <= self.delays[0].min(self.delays[1]) + SLOW {
-            self.octets = self.octets.max(octets + octets / 4).min(BATCH_OCTETS);
-        } else if octets > LEAST_OCTETS {
-            self.delays = if in_time { self.delays } else { Size::FULL.delays };
-            self.octets = (octets / if in_time { 2 } else { 8 }).clamp(LEAST_OCTETS, BATCH_OCTETS);
+        if in_time && took <= self.delays[0].min(self.delays[1]) + SLOW_COMMIT {
+            self.max_bytes = self.max_bytes.max(bytes + bytes / 4).min(MAX_BATCH_BYTES);
+        } else if bytes > MIN_BATCH_BYTES {
+            self.delays = if in_time { self.delays } else { BatchSizer::FULL.delays };
+            self.max_bytes = (bytes / if in_time { 2 } else { 8 }).clamp(MIN_BATCH_BYTES, MAX_BATCH_BYTES);
         }
     }
 }
@@ -194,30 +195,34 @@ mod tests {
     #[test]
     fn an_entry_holds_what_fits_and_always_one() {
         let page = |sizes: &[usize]| sizes.iter().map(|size| Bytes::from(vec![0; *size])).collect::<Vec<_>>();
-        let one_entry = |page| Size::FULL.one_entry(page);
+        let one_entry = |page| BatchSizer::FULL.take_batch(page);
         assert_eq!(one_entry(page(&[10; 500])).len(), 500);
-        assert_eq!(one_entry(page(&[60_000; 500])).len(), BATCH_OCTETS / 60_000);
-        assert_eq!(one_entry(page(&[BATCH_OCTETS + 1, 10])).len(), 1);
+        assert_eq!(one_entry(page(&[60_000; 500])).len(), MAX_BATCH_BYTES / 60_000);
+        assert_eq!(one_entry(page(&[MAX_BATCH_BYTES + 1, 10])).len(), 1);
     }
 
     #[test]
     fn entries_become_as_large_as_the_line_carries_in_time() {
-        let mut size = Size::FULL;
-        size.handle(900, PATIENCE - SLOW);
+        let mut size = BatchSizer::FULL;
+        size.record_commit(900, COMMIT_TIMEOUT - SLOW_COMMIT);
         let mut send = |octets_a_second: usize| {
-            let took = Duration::from_secs_f64(size.octets as f64 / octets_a_second as f64).min(PATIENCE);
-            size.handle(size.octets, took);
-            (size.octets, took)
+            let took =
+                Duration::from_secs_f64(size.max_bytes as f64 / octets_a_second as f64).min(COMMIT_TIMEOUT);
+            size.record_commit(size.max_bytes, took);
+            (size.max_bytes, took)
         };
         let thin: Vec<Duration> = (0..50).map(|_| send(48 << 10).1).collect();
         assert!(
-            thin[0] == PATIENCE && thin[2..].iter().all(|took| *took < Duration::from_secs(2)),
+            thin[0] == COMMIT_TIMEOUT && thin[2..].iter().all(|took| *took < Duration::from_secs(2)),
             "{thin:?}"
         );
-        assert_eq!((0..20).map(|_| send(10 << 20).0).last(), Some(BATCH_OCTETS));
-        size.handle(900, PATIENCE);
-        assert_eq!(size.octets, BATCH_OCTETS, "a small one that met an election says nothing of the line");
-        (0..30).for_each(|_| size.handle(size.octets, 2 * SLOW));
-        assert_eq!(size.octets, BATCH_OCTETS, "every size takes as long");
+        assert_eq!((0..20).map(|_| send(10 << 20).0).last(), Some(MAX_BATCH_BYTES));
+        size.record_commit(900, COMMIT_TIMEOUT);
+        assert_eq!(
+            size.max_bytes, MAX_BATCH_BYTES,
+            "a small one that met an election says nothing of the line"
+        );
+        (0..30).for_each(|_| size.record_commit(size.max_bytes, 2 * SLOW_COMMIT));
+        assert_eq!(size.max_bytes, MAX_BATCH_BYTES, "every size takes as long");
     }
 }

@@ -10,49 +10,49 @@ use quire_proto::store::{ReportScripts, ScriptRuns};
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
-use crate::cluster::{Cluster, View};
-use crate::device::script::{Profile, Scripts};
+use crate::cluster::{Cluster, DbView};
+use crate::device::script::{Profile, ProfileRegistry};
 
 /// How often the tables are looked at, while something changes.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Between two reports while a version is on trial somewhere, and while none is: an entry of 100 octets each.
-const REPORT_TRIAL: Duration = Duration::from_secs(2);
-const REPORT: Duration = Duration::from_secs(60);
+const TRIAL_REPORT_INTERVAL: Duration = Duration::from_secs(2);
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long a commit may take before the report is offered again; sent twice it still counts once.
-const PATIENCE: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The task that follows the committed scripts.
-pub(crate) struct ScriptKeeper {
+pub(crate) struct ProfileSync {
     cluster: Cluster,
-    scripts: Scripts,
+    scripts: ProfileRegistry,
     /// Name and hash of what this node runs of them.
-    following: Vec<(String, bytes::Bytes)>,
+    loaded: Vec<(String, bytes::Bytes)>,
     /// A report that is not known to be committed.
     unsent: Option<ReportScripts>,
     serial: u64,
     reported: std::time::Instant,
 }
 
-impl ScriptKeeper {
+impl ProfileSync {
     /// For the profiles of this node.
-    pub(crate) fn new(cluster: Cluster, scripts: Scripts) -> Self {
-        ScriptKeeper {
+    pub(crate) fn new(cluster: Cluster, scripts: ProfileRegistry) -> Self {
+        ProfileSync {
             cluster,
             scripts,
-            following: Vec::new(),
+            loaded: Vec::new(),
             unsent: None,
             serial: 0,
-            reported: clock::steady(),
+            reported: clock::monotonic(),
         }
     }
 
     /// Works until told to stop.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
-        let mut look = tokio::time::interval(LOOK);
+        let mut look = tokio::time::interval(POLL_INTERVAL);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut standing = self.cluster.watch();
+        let mut standing = self.cluster.watch_status();
         let mut seen = None;
         loop {
             tokio::select! {
@@ -62,7 +62,7 @@ impl ScriptKeeper {
             let applied = standing.borrow_and_update().applied;
             if seen.replace(applied) != Some(applied) {
                 let tables = self.cluster.view();
-                self.follow(&tables)?;
+                self.sync(&tables)?;
             }
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
@@ -72,17 +72,17 @@ impl ScriptKeeper {
     }
 
     /// Compiles what changed. A source that this version cannot compile, because a newer one put it, is left out.
-    fn follow(&mut self, tables: &View) -> anyhow::Result<()> {
+    fn sync(&mut self, tables: &DbView) -> anyhow::Result<()> {
         let me = self.cluster.me().id;
         let mine: Vec<_> = rows::scripts(tables)?
             .into_iter()
-            .filter_map(|row| Some((profile::for_node(&row, me)?, row.name)))
+            .filter_map(|row| Some((profile::version_for_node(&row, me)?, row.name)))
             .collect();
         let now: Vec<_> = mine.iter().map(|(version, name)| (name.clone(), version.sha256.clone())).collect();
-        if now == self.following {
+        if now == self.loaded {
             return Ok(());
         }
-        self.following = now;
+        self.loaded = now;
         let compiled = mine.iter().filter_map(|(row, name)| match Profile::parse(&row.source) {
             Ok(profile) => Some(profile),
             Err(error) => {
@@ -91,22 +91,26 @@ impl ScriptKeeper {
                 None
             }
         });
-        self.scripts.put_over(compiled.collect());
+        self.scripts.set_overrides(compiled.collect());
         Ok(())
     }
 
     /// Tells how those that were put went here, now and then.
     async fn report(&mut self) -> anyhow::Result<()> {
-        let every = if rows::meta(&self.cluster.view())?.trials > 0 { REPORT_TRIAL } else { REPORT };
-        if clock::steady().duration_since(self.reported) < every {
+        let every = if rows::meta(&self.cluster.view())?.trials > 0 {
+            TRIAL_REPORT_INTERVAL
+        } else {
+            REPORT_INTERVAL
+        };
+        if clock::monotonic().duration_since(self.reported) < every {
             return Ok(());
         }
-        self.reported = clock::steady();
+        self.reported = clock::monotonic();
         if self.unsent.is_none() {
             self.unsent = self.next_report();
         }
         let Some(report) = &self.unsent else { return Ok(()) };
-        match self.cluster.propose(Kind::ReportScripts(report.clone()), PATIENCE).await {
+        match self.cluster.propose(Kind::ReportScripts(report.clone()), COMMIT_TIMEOUT).await {
             Ok(_) => self.unsent = None,
             // Without quorum this is the expected answer; the counts wait.
             Err(error) => tracing::debug!(%error, "how scripts went is not committed yet"),
@@ -119,7 +123,7 @@ impl ScriptKeeper {
             .scripts
             .take_runs()
             .into_iter()
-            .filter(|run| self.following.iter().any(|(_, sha256)| sha256.as_ref() == run.sha256))
+            .filter(|run| self.loaded.iter().any(|(_, sha256)| sha256.as_ref() == run.sha256))
             .map(|run| ScriptRuns {
                 name: run.name,
                 sha256: run.sha256.to_vec().into(),

@@ -12,15 +12,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ipnet::IpNet;
-use quire_coordinator::discovery::segments::{self, State, Zones};
+use quire_coordinator::discovery::segments::{self, NodeZones, SegmentState};
 use quire_coordinator::planner;
 use quire_coordinator::planner::topology::ReachMap;
 use quire_coordinator::planner::{ip_set, unit_index};
 use quire_coordinator::schedule::coverage::Coverage;
-use quire_coordinator::settings::Discovery;
+use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Fault, Read};
-use quire_proto::address::Target;
+use quire_coordinator::store::tables::{TableError, TableRead};
+use quire_proto::address::ScanTarget;
 use quire_proto::convert;
 use quire_proto::id::{ANY_ZONE, Epoch, Millis, UnitId};
 use quire_proto::reading::Facts;
@@ -31,20 +31,20 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::read::{self, Way};
-use super::usm_attempts::{Offer, Trials};
-use super::web::{Lane, Pin};
-use super::{Ended, Tools, contained, excluded};
+use super::read::{self, DeviceAccess};
+use super::usm_attempts::{UserAttempt, UsmAttempts};
+use super::web::{CertPin, ReadOrigin};
+use super::{TaskContext, TaskOutcome, catch_panic, is_excluded};
 use super::{explore, follow, multi_device};
 use crate::clock;
-use crate::device::{self, Finished, Miss, ReadPlan, Refused, Verdict};
-use crate::snmp::{Answer, Credential, Patience, Sweep, SweepEvent};
+use crate::device::{self, DeviceClass, ReadOutcome, ReadPlan, RequestMiss, UsmRejection};
+use crate::snmp::{Credential, RetryPolicy, SnmpAnswer, Sweep, SweepEvent};
 
 /// Reads of new devices at the same time in one unit; all sweeps together have [`super::SWEEP_READS`].
-const READS: usize = 64;
+const MAX_READS_PER_UNIT: usize = 64;
 
 /// Times that a read that broke off is begun anew, before the sweep goes on without it.
-const READ_TRIES: u32 = 3;
+const MAX_READ_ATTEMPTS: u32 = 3;
 
 /// A sweep to be done.
 pub(super) struct UnitSweep {
@@ -54,30 +54,30 @@ pub(super) struct UnitSweep {
     coverage: Coverage,
     mark: SweepMark,
     /// Where devices live.
-    known: BTreeMap<SocketAddr, Resident>,
+    known: BTreeMap<SocketAddr, KnownOccupant>,
     /// Addresses with something left to do besides the probe.
     busy: BTreeSet<SocketAddr>,
-    trials: Trials,
-    work: JoinSet<Step>,
+    attempts: UsmAttempts,
+    work: JoinSet<SweepStep>,
     /// The unit is another node's (`visit`). How far it is, and which SNMPv3 users are tried there, is its owner's to say.
-    is_visit: bool,
+    is_cross_sweep: bool,
 }
 
 /// What is known of the device at an address.
 #[derive(Clone, Debug)]
-struct Resident {
+struct KnownOccupant {
     /// It was read lately, in this unit: a row that names another one gets right by being read.
     fresh: bool,
     metered_at_ms: u64,
     /// The number of the credential that it let in last.
     credential: u32,
-    pin: Pin,
+    pin: CertPin,
     meters: Vec<Meter>,
     /// What it said of itself last.
     facts: Shared<Facts>,
 }
 
-impl Resident {
+impl KnownOccupant {
     /// A device that was read within its period needs no second read because a sweep met it, unless it is met by a
     /// credential that does not read it yet: its next read goes by its last one.
     fn needs_no_read(&self, credential: u32) -> bool {
@@ -86,98 +86,109 @@ impl Resident {
 }
 
 /// Who lives in a unit of a node `here`; `fresh` are those that were read since then.
-fn residents(
-    tables: &impl Read,
+fn known_occupants(
+    tables: &impl TableRead,
     here: &str,
     unit: &UnitId,
     fresh: u64,
-) -> Result<BTreeMap<SocketAddr, Resident>, Fault> {
+) -> Result<BTreeMap<SocketAddr, KnownOccupant>, TableError> {
     let mut known = BTreeMap::new();
     let Some(prefix) = unit.prefix() else { return Ok(known) };
-    for device in follow::devices_around(tables, here, unit.zone(), prefix)? {
+    for device in follow::candidate_devices(tables, here, unit.zone(), prefix)? {
         // Of several printers at an address a sweep meets the first: that of the others is no plain one.
         let Ok(at) = device.address.parse() else { continue };
-        if unit_index::is_here(tables, &device, here, unit.zone())? {
+        if unit_index::is_in_zone(tables, &device, here, unit.zone())? {
             let fresh = device.metered_at_ms > fresh && device.unit == unit.as_str();
-            let (pin, facts) = (Pin::of(&device.certificate), read::facts(&device));
+            let (pin, facts) = (CertPin::from_stored(&device.certificate), read::last_facts(&device));
             let DeviceRow { metered_at_ms, credential, meters, .. } = device;
-            known.insert(at, Resident { fresh, metered_at_ms, credential, pin, meters, facts });
+            known.insert(at, KnownOccupant { fresh, metered_at_ms, credential, pin, meters, facts });
         }
     }
     Ok(known)
 }
 
 /// The prefixes inside a unit's own that have units of their own, or that the operator refused.
-fn inside(tables: &impl Read, discovery: &Discovery, unit: &UnitId) -> Vec<IpNet> {
+fn nested_prefixes(tables: &impl TableRead, discovery: &DiscoverySettings, unit: &UnitId) -> Vec<IpNet> {
     let Some(prefix) = unit.prefix() else { return Vec::new() };
     let here = |zone: &str| zone == ANY_ZONE || zone == unit.zone();
     let named = discovery.segments.iter().filter(|named| here(&named.zone)).map(|named| named.prefix);
     let mut found = rows::segments(tables).unwrap_or_default();
     // Nodes of any zone may have a unit without one.
     found.retain(|row| here(&row.zone) || unit.zone() == ANY_ZONE && row.decision == segments::REFUSED);
-    let found = segments::judge(&found, discovery, &ReachMap::new(), &Zones::new()).into_iter();
-    let found = found.filter(|(_, judged)| judged.state != State::Proposed);
+    let found = segments::evaluate(&found, discovery, &ReachMap::new(), &NodeZones::new()).into_iter();
+    let found = found.filter(|(_, judged)| judged.state != SegmentState::Proposed);
     let found = found.map(|(_, judged)| judged.prefix);
     named.chain(found).filter(|other| *other != prefix && prefix.contains(other)).collect()
 }
 
 /// What a part of the sweep came to.
-pub(super) enum Step {
+pub(super) enum SweepStep {
     /// A printer was read; the number counts its reads.
-    Read(SocketAddr, Arc<Credential>, Box<(Finished, Pin)>, u32),
+    Read(SocketAddr, Arc<Credential>, Box<(ReadOutcome, CertPin)>, u32),
     /// The read of a printer panicked.
-    Broken(SocketAddr),
+    Panicked(SocketAddr),
     /// Users may be tried now, or not at all any more.
-    Granted(Option<Vec<Offer>>),
+    Granted(Option<Vec<UserAttempt>>),
     /// A user was tried at a device, or refused there before.
-    Tried(Box<Offer>, Result<Answer, Refused>),
+    Tried(Box<UserAttempt>, Result<SnmpAnswer, UsmRejection>),
 }
 
 impl UnitSweep {
     /// A sweep of a unit that began at `started_at`, under whichever owner, and of which `coverage` is done already.
     pub(super) fn new(
-        tools: &Tools,
+        tools: &TaskContext,
         row: UnitRow,
         epoch: Epoch,
         started_at: Millis,
         coverage: Coverage,
-    ) -> Result<Self, Fault> {
+    ) -> Result<Self, TableError> {
         let unit: UnitId = row.unit.parse().unwrap_or_else(|_| UnitId::new("", ipnet::IpNet::default()));
         let fresh = clock::now().0.saturating_sub(tools.settings.metering.every_ms);
-        let known = residents(&tools.cluster.view(), &tools.cluster.me().zone, &unit, fresh)?;
+        let known = known_occupants(&tools.cluster.view(), &tools.cluster.me().zone, &unit, fresh)?;
         if let Some(prefix) = unit.prefix().filter(|_| coverage.is_empty()) {
-            tools.ways.forgive(prefix);
+            tools.access.reset_refusals(prefix);
         }
         let mark = SweepMark {
             started_at_ms: started_at.0,
             settings_index: tools.settings_index,
             ..SweepMark::default()
         };
-        let trials = Trials::new(tools, &row, started_at);
+        let trials = UsmAttempts::new(tools, &row, started_at);
         let (busy, work) = (BTreeSet::new(), JoinSet::new());
-        Ok(UnitSweep { row, unit, epoch, coverage, mark, known, busy, trials, work, is_visit: false })
+        Ok(UnitSweep {
+            row,
+            unit,
+            epoch,
+            coverage,
+            mark,
+            known,
+            busy,
+            attempts: trials,
+            work,
+            is_cross_sweep: false,
+        })
     }
 
     /// A sweep of a unit that another node has, from its beginning.
-    pub(super) fn visit(tools: &Tools, row: UnitRow) -> Result<Self, Fault> {
+    pub(super) fn cross_sweep(tools: &TaskContext, row: UnitRow) -> Result<Self, TableError> {
         let (epoch, coverage) = (Epoch(row.epoch), Coverage::new(row.prefix.parse().unwrap_or_default()));
-        Ok(UnitSweep { is_visit: true, ..Self::new(tools, row, epoch, clock::now(), coverage)? })
+        Ok(UnitSweep { is_cross_sweep: true, ..Self::new(tools, row, epoch, clock::now(), coverage)? })
     }
 
     /// Sweeps until all is done, or until told to stop: then it stops at once.
-    pub(super) async fn run(mut self, tools: &Tools, stop: &CancellationToken) -> Ended {
+    pub(super) async fn run(mut self, tools: &TaskContext, stop: &CancellationToken) -> TaskOutcome {
         tokio::select! {
             biased;
-            () = stop.cancelled() => Ended::Stopped,
-            ended = self.all(tools) => ended,
+            () = stop.cancelled() => TaskOutcome::Stopped,
+            ended = self.sweep_all(tools) => ended,
         }
     }
 
-    async fn all(&mut self, tools: &Tools) -> Ended {
+    async fn sweep_all(&mut self, tools: &TaskContext) -> TaskOutcome {
         let hosts = self.hosts(tools);
         self.mark.total = u32::try_from(hosts.len()).unwrap_or(u32::MAX);
         let left: Vec<SocketAddr> =
-            hosts.iter().copied().filter(|host| !self.coverage.has(host.ip())).collect();
+            hosts.iter().copied().filter(|host| !self.coverage.is_covered(host.ip())).collect();
         if let Some(before) = self.row.sweep.as_ref().filter(|_| left.len() < hosts.len()) {
             (self.mark.responders, self.mark.devices) = (before.responders, before.devices);
         }
@@ -191,15 +202,19 @@ impl UnitSweep {
             // The engine or the quorum went away under it: what is not covered is not swept, and what is need not be
             // asked again.
             self.report_mark(tools, &hosts);
-            return Ended::Failed;
+            return TaskOutcome::Failed;
         }
         self.mark.finished = true;
         self.report_mark(tools, &hosts);
-        if self.mark.responders > 0 || !self.is_inhabited(tools) { Ended::Done } else { Ended::Silent }
+        if self.mark.responders > 0 || !self.has_recent_devices(tools) {
+            TaskOutcome::Done
+        } else {
+            TaskOutcome::Silent
+        }
     }
 
     /// Devices live in the unit that were read since yesterday: if all of it is silent, the network is to blame.
-    fn is_inhabited(&self, tools: &Tools) -> bool {
+    fn has_recent_devices(&self, tools: &TaskContext) -> bool {
         let lately = clock::now().0.saturating_sub(tools.settings.metering.every_ms + rows::DAY_MS);
         self.known.values().any(|resident| resident.metered_at_ms > lately)
     }
@@ -207,27 +222,27 @@ impl UnitSweep {
     /// True when everything is done.
     async fn drain(
         &mut self,
-        tools: &Tools,
+        tools: &TaskContext,
         events: &mut mpsc::Receiver<SweepEvent>,
         hosts: &[SocketAddr],
     ) -> bool {
         let (mut probing, mut complete) = (true, false);
         loop {
             tokio::select! {
-                event = events.recv(), if probing && self.work.len() < READS => match event {
+                event = events.recv(), if probing && self.work.len() < MAX_READS_PER_UNIT => match event {
                     Some(event) => {
                         complete |= matches!(event, SweepEvent::Done(_));
-                        self.handle(tools, event);
+                        self.handle_event(tools, event);
                     }
                     None => probing = false,
                 },
                 Some(done) = self.work.join_next(), if !self.work.is_empty() => match done {
-                    Ok(step) => if !self.advance(tools, step) { return false },
+                    Ok(step) => if !self.handle_step(tools, step) { return false },
                     Err(_) => return false,
                 },
-                () = self.trials.gathered(), if self.trials.waits() => {
-                    let commit = self.trials.commit(tools, self.epoch);
-                    self.work.spawn(async move { Step::Granted(commit.await) });
+                () = self.attempts.batch_ready(), if self.attempts.has_queued() => {
+                    let commit = self.attempts.commit(tools, self.epoch);
+                    self.work.spawn(async move { SweepStep::Granted(commit.await) });
                 }
                 else => return complete && self.busy.is_empty(),
             }
@@ -238,26 +253,26 @@ impl UnitSweep {
     }
 
     /// The addresses of the unit, those first that are known to live; exclusions and routers taken out.
-    fn hosts(&self, tools: &Tools) -> Vec<SocketAddr> {
+    fn hosts(&self, tools: &TaskContext) -> Vec<SocketAddr> {
         let discovery = &tools.settings.discovery;
         let Some(prefix) = self.unit.prefix() else { return Vec::new() };
         let tables = tools.cluster.view();
-        let guide = explore::guide(
+        let guide = explore::sweep_hints(
             &tables,
             &tools.cluster.me().zone,
             prefix,
             tools.settings.metering.expire_after_ms,
         );
-        let hosts = match planner::is_known_only(prefix) {
+        let hosts = match planner::is_neighbours_only(prefix) {
             true => {
-                let others = inside(&tables, discovery, &self.unit);
+                let others = nested_prefixes(&tables, discovery, &self.unit);
                 let is_ours = |ip: &IpAddr| !others.iter().any(|other| other.contains(ip));
                 guide.live.iter().copied().filter(is_ours).collect()
             }
             false => {
                 let hosts = match prefix {
-                    IpNet::V4(net) if discovery.is_of_range(self.unit.zone(), &prefix) => {
-                        Target::Range(net.network(), net.broadcast(), None).hosts()
+                    IpNet::V4(net) if discovery.is_in_range(self.unit.zone(), &prefix) => {
+                        ScanTarget::Range(net.network(), net.broadcast(), None).hosts()
                     }
                     IpNet::V4(_) | IpNet::V6(_) => ip_set::unit_hosts(prefix, &self.row.segment),
                 };
@@ -266,17 +281,17 @@ impl UnitSweep {
         };
         hosts
             .into_iter()
-            .filter(|ip| !guide.leave.contains(ip) && !excluded(*ip, &discovery.exclude))
+            .filter(|ip| !guide.routers.contains(ip) && !is_excluded(*ip, &discovery.exclude))
             .map(|ip| SocketAddr::new(ip, discovery.port))
             .collect()
     }
 
-    fn handle(&mut self, tools: &Tools, event: SweepEvent) {
+    fn handle_event(&mut self, tools: &TaskContext, event: SweepEvent) {
         match event {
-            SweepEvent::Answered { peer, answer, .. } if self.is_overheard(peer, answer.from) => {}
-            SweepEvent::NeedsCredentials { peer, from, .. } if self.is_overheard(peer, from) => {}
+            SweepEvent::Answered { peer, answer, .. } if self.is_broadcast_reply(peer, answer.from) => {}
+            SweepEvent::NeedsCredentials { peer, from, .. } if self.is_broadcast_reply(peer, from) => {}
             SweepEvent::Answered { peer, credential, answer } => {
-                self.meet(tools, peer, credential, &answer.response.varbinds);
+                self.handle_answer(tools, peer, credential, &answer.response.varbinds);
             }
             SweepEvent::Progress { finished, .. } => {
                 let done = finished.into_iter().filter(|peer| !self.busy.contains(peer));
@@ -284,13 +299,13 @@ impl UnitSweep {
             }
             SweepEvent::NeedsCredentials { peer, engine_id, .. } => {
                 self.mark.responders += 1;
-                if self.is_visit {
+                if self.is_cross_sweep {
                     // Its owner hears nobody there, and the unit comes to a node that may try users.
                     let reason = "needs credentials, and no user was tried yet".to_owned();
                     self.report(tools, peer, What::Refusal(Refusal { reason, engine_id }));
-                } else if self.trials.offer(&self.coverage, peer, engine_id.clone()) {
+                } else if self.attempts.enqueue_first(&self.coverage, peer, engine_id.clone()) {
                     self.busy.insert(peer);
-                } else if !self.trials.has_users() {
+                } else if !self.attempts.has_users() {
                     tracing::info!(%peer, "needs an SNMPv3 user, and the settings have none");
                     let reason = "needs credentials".to_owned();
                     self.report(tools, peer, What::Refusal(Refusal { reason, engine_id }));
@@ -301,16 +316,16 @@ impl UnitSweep {
     }
 
     /// True where nobody lives, but a router passed the question on to a subnet: who answered is asked himself.
-    fn is_overheard(&self, peer: SocketAddr, from: SocketAddr) -> bool {
+    fn is_broadcast_reply(&self, peer: SocketAddr, from: SocketAddr) -> bool {
         let segment = self.row.segment.parse::<IpNet>().ok().or(self.unit.prefix());
-        ip_set::may_mean_all(peer.ip(), from.ip())
+        ip_set::may_be_broadcast_for(peer.ip(), from.ip())
             && segment.is_some_and(|segment| segment.contains(&from.ip()))
     }
 
     /// Somebody answered: a printer that is not known yet, or was not read lately, is read.
-    fn meet(
+    fn handle_answer(
         &mut self,
-        tools: &Tools,
+        tools: &TaskContext,
         peer: SocketAddr,
         credential: Arc<Credential>,
         varbinds: &[crate::snmp::VarBind],
@@ -318,20 +333,20 @@ impl UnitSweep {
         if !matches!(*credential, Credential::V3(_)) {
             self.mark.responders += 1;
         }
-        let printer = device::judge(varbinds) != Verdict::NotPrinter;
-        let number = tools.number_of(&credential);
+        let printer = device::classify_probe(varbinds) != DeviceClass::NotPrinter;
+        let number = tools.credential_number(&credential);
         let known = self.known.get(&peer).is_some_and(|resident| resident.needs_no_read(number));
         if printer && !known {
-            self.read(tools, peer, credential, Some(ReadPlan::glimpsed(varbinds)), 1);
+            self.start_read(tools, peer, credential, Some(ReadPlan::from_probe(varbinds)), 1);
         } else {
-            self.close(peer);
+            self.mark_covered(peer);
         }
     }
 
     /// `plan` has what a probe brought just now, where there was one.
-    fn read(
+    fn start_read(
         &mut self,
-        tools: &Tools,
+        tools: &TaskContext,
         peer: SocketAddr,
         credential: Arc<Credential>,
         plan: Option<ReadPlan>,
@@ -341,80 +356,84 @@ impl UnitSweep {
         let tools = tools.clone();
         let resident = self.known.get(&peer);
         let mut pin = resident.map(|resident| resident.pin).unwrap_or_default();
-        let known = |it: &Resident| (it.facts.clone(), it.meters.clone(), it.metered_at_ms);
+        let known = |it: &KnownOccupant| (it.facts.clone(), it.meters.clone(), it.metered_at_ms);
         let (former, meters, read_ms) = resident.map(known).unwrap_or_default();
-        let plan = plan.unwrap_or_default().or_known(&former);
+        let plan = plan.unwrap_or_default().or_stored_facts(&former);
         let (unit, epoch, hops) = (self.unit.clone(), self.epoch, self.row.hops);
         let read = async move {
             // Never closed: the tools hold it.
             let _room = tools.sweep_reads.acquire().await;
-            let mut finished = tools.read(peer, &credential, Some(plan), Patience::Normal, &mut pin).await;
+            let mut finished = tools.read(peer, &credential, Some(plan), RetryPolicy::Normal, &mut pin).await;
             if finished.complete
                 && let Some(reading) = finished.reading.take()
             {
-                let (usual, failed) = ((&*former, &*meters, read_ms), finished.failed);
-                let whole = tools.complete(*reading, usual, failed, peer.ip(), Lane::Sweep, &mut pin).await;
+                let (usual, failed) = ((&*former, &*meters, read_ms), finished.profile_failed);
+                let whole = tools
+                    .complete_reading(*reading, usual, failed, peer.ip(), ReadOrigin::Sweep, &mut pin)
+                    .await;
                 finished.reading = Some(Box::new(whole));
-                let (place, others) = ((unit.as_str(), epoch, hops), finished.plan.others());
-                multi_device::meet(&tools, place, (peer, &credential), others).await;
+                let (place, others) = ((unit.as_str(), epoch, hops), finished.plan.additional_indices());
+                multi_device::discover(&tools, place, (peer, &credential), others).await;
             }
-            Step::Read(peer, credential, Box::new((finished, pin)), tries)
+            SweepStep::Read(peer, credential, Box::new((finished, pin)), tries)
         };
         // The rest of the unit does not wait for what one device does.
-        self.work.spawn(async move { contained(peer, read).await.unwrap_or(Step::Broken(peer)) });
+        self.work.spawn(async move { catch_panic(peer, read).await.unwrap_or(SweepStep::Panicked(peer)) });
     }
 
     /// Nothing of this address is left to do.
-    fn close(&mut self, peer: SocketAddr) {
+    fn mark_covered(&mut self, peer: SocketAddr) {
         self.busy.remove(&peer);
         self.coverage.cover(peer.ip());
     }
 
     /// Takes in what came of a part; false when the sweep cannot go on.
-    fn advance(&mut self, tools: &Tools, step: Step) -> bool {
+    fn handle_step(&mut self, tools: &TaskContext, step: SweepStep) -> bool {
         match step {
-            Step::Read(peer, credential, read, tries) => {
+            SweepStep::Read(peer, credential, read, tries) => {
                 let (finished, pin) = *read;
-                if !finished.complete && tries < READ_TRIES {
-                    self.read(tools, peer, credential, None, tries + 1);
+                if !finished.complete && tries < MAX_READ_ATTEMPTS {
+                    self.start_read(tools, peer, credential, None, tries + 1);
                 } else {
-                    self.keep(tools, peer, credential, finished, pin.news());
-                    self.close(peer);
+                    self.report_read(tools, peer, credential, finished, pin.newly_pinned());
+                    self.mark_covered(peer);
                 }
             }
-            Step::Broken(peer) => self.close(peer),
-            Step::Granted(None) => return false,
-            Step::Granted(Some(granted)) => {
+            SweepStep::Panicked(peer) => self.mark_covered(peer),
+            SweepStep::Granted(None) => return false,
+            SweepStep::Granted(Some(granted)) => {
                 for offer in granted {
-                    let (tools, round) = (tools.clone(), self.trials.round);
+                    let (tools, round) = (tools.clone(), self.attempts.round);
                     self.work.spawn(async move {
-                        let came = offer.make(&tools, round).await;
-                        Step::Tried(Box::new(offer), came)
+                        let came = offer.run(&tools, round).await;
+                        SweepStep::Tried(Box::new(offer), came)
                     });
                 }
             }
-            Step::Tried(offer, Ok(answer)) => {
-                self.meet(tools, offer.peer, offer.user, &answer.response.varbinds);
+            SweepStep::Tried(offer, Ok(answer)) => {
+                self.handle_answer(tools, offer.peer, offer.user, &answer.response.varbinds);
             }
-            Step::Tried(mut offer, Err(reason)) => {
+            SweepStep::Tried(mut offer, Err(reason)) => {
                 let peer = offer.peer;
                 tracing::warn!(%peer, user = offer.user.user().unwrap_or_default(), %reason, "credentials refused");
                 // What another device with its engine ID says is no word of its own.
-                if matches!(reason, Refused::Known(_)) && self.known.contains_key(&peer) {
-                    tools.ways.refuse(peer, &offer.user);
+                if matches!(reason, UsmRejection::Denied(_)) && self.known.contains_key(&peer) {
+                    tools.access.record_refusal(peer, &offer.user);
                 }
-                let number = tools.number_of(&offer.user);
+                let number = tools.credential_number(&offer.user);
                 let was_right = self.known.get(&peer).is_some_and(|resident| resident.credential == number);
-                if was_right && matches!(reason, Refused::Ignored(_)) {
+                if was_right && matches!(reason, UsmRejection::Ignored(_)) {
                     // It has heard the password as in a read, and devices do not tell the two apart.
-                    tools.ways.miss(peer, &offer.user, Miss::Ignored, clock::steady());
+                    tools.access.record_miss(peer, &offer.user, RequestMiss::Ignored, clock::monotonic());
                 }
                 offer.fail(reason);
-                if !self.trials.offer_next(&offer) {
+                if !self.attempts.enqueue_next(&offer) {
                     let refusal = Refusal { reason: offer.reason(), engine_id: offer.engine_id };
                     let refusal = self.observation(tools, peer, What::Refusal(refusal));
-                    tools.reporter.report(Observation { credential: self.lost(tools, peer), ..refusal });
-                    self.close(peer);
+                    tools
+                        .reporter
+                        .report(Observation { credential: self.revoked_credential(tools, peer), ..refusal });
+                    self.mark_covered(peer);
                 }
             }
         }
@@ -422,26 +441,26 @@ impl UnitSweep {
     }
 
     /// The number of the credential that a known device let in before, if it refuses that now; else 0.
-    fn lost(&self, tools: &Tools, peer: SocketAddr) -> u32 {
+    fn revoked_credential(&self, tools: &TaskContext, peer: SocketAddr) -> u32 {
         let before = self.known.get(&peer).map_or(0, |resident| resident.credential);
-        let refused = tools.credential(before).is_some_and(|user| tools.ways.refuses(peer, user));
+        let refused = tools.credential(before).is_some_and(|user| tools.access.is_refused(peer, user));
         if refused { before } else { 0 }
     }
 
     /// Half a reading is no reading: it says at most who lives where nobody was known.
-    fn keep(
+    fn report_read(
         &mut self,
-        tools: &Tools,
+        tools: &TaskContext,
         peer: SocketAddr,
         credential: Arc<Credential>,
-        finished: Finished,
+        finished: ReadOutcome,
         certificate: Bytes,
     ) {
         let Some(reading) = finished.reading else { return };
-        let number = tools.number_of(&credential);
+        let number = tools.credential_number(&credential);
         if finished.complete {
             self.mark.devices += 1;
-            tools.ways.put(peer, Way { credential, plan: finished.plan, proven: true });
+            tools.access.put(peer, DeviceAccess { credential, plan: finished.plan, proven: true });
             let observation = self.observation(tools, peer, What::Reading(convert::encode(&reading)));
             let observation = Observation { credential: number, certificate, ..observation };
             return tools.reporter.report(observation);
@@ -451,30 +470,30 @@ impl UnitSweep {
             return;
         }
         self.mark.devices += 1;
-        let what = What::Reading(convert::encode(&device::identity(*reading)));
+        let what = What::Reading(convert::encode(&device::identity_only(*reading)));
         let observation = self.observation(tools, peer, what);
         let observation = Observation { facts_only: true, credential: number, ..observation };
         tools.reporter.report(observation);
     }
 
-    fn observation(&self, tools: &Tools, peer: SocketAddr, what: What) -> Observation {
+    fn observation(&self, tools: &TaskContext, peer: SocketAddr, what: What) -> Observation {
         tools.reporter.observation(self.unit.as_str(), self.epoch, peer, self.row.hops, what)
     }
 
-    fn report(&self, tools: &Tools, peer: SocketAddr, what: What) {
+    fn report(&self, tools: &TaskContext, peer: SocketAddr, what: What) {
         tools.reporter.report(self.observation(tools, peer, what));
     }
 
-    fn report_mark(&mut self, tools: &Tools, hosts: &[SocketAddr]) {
-        let done = hosts.iter().filter(|host| self.coverage.has(host.ip())).count();
+    fn report_mark(&mut self, tools: &TaskContext, hosts: &[SocketAddr]) {
+        let done = hosts.iter().filter(|host| self.coverage.is_covered(host.ip())).count();
         self.mark.done =
             if self.mark.finished { self.mark.total } else { u32::try_from(done).unwrap_or(u32::MAX) };
-        self.mark.covered = self.coverage.say().into();
-        if self.is_visit {
+        self.mark.covered = self.coverage.take_mark().into();
+        if self.is_cross_sweep {
             return;
         }
         let what = What::Sweep(self.mark.clone());
-        tools.reporter.report(tools.reporter.of_unit(self.unit.as_str(), self.epoch, what));
+        tools.reporter.report(tools.reporter.unit_observation(self.unit.as_str(), self.epoch, what));
     }
 }
 
@@ -488,17 +507,17 @@ mod tests {
 
     #[test]
     fn a_device_met_by_a_credential_that_does_not_read_it_yet_is_read() {
-        let by = |credential: u32| Resident {
+        let by = |credential: u32| KnownOccupant {
             fresh: true,
             metered_at_ms: 0,
             credential,
-            pin: Pin::default(),
+            pin: CertPin::default(),
             meters: Vec::new(),
             facts: Shared::default(),
         };
         assert!(by(7).needs_no_read(7));
         assert!(!by(7).needs_no_read(8), "the same user with another password");
-        assert!(!Resident { fresh: false, ..by(7) }.needs_no_read(7));
+        assert!(!KnownOccupant { fresh: false, ..by(7) }.needs_no_read(7));
     }
 
     #[test]
@@ -515,7 +534,7 @@ mod tests {
         });
         let discovery = Settings::default().discovery;
         for (unit, others) in [("any:fd00::/64", 1), ("hq:fd00::/64", 2), ("plant:fd00::/64", 0)] {
-            assert_eq!(inside(&tables, &discovery, &unit.parse().unwrap()).len(), others, "{unit}");
+            assert_eq!(nested_prefixes(&tables, &discovery, &unit.parse().unwrap()).len(), others, "{unit}");
         }
     }
 
@@ -535,14 +554,14 @@ mod tests {
             ("new", "hq", 1, 7, 4),
         ] {
             let address = format!("10.0.0.{host}:161");
-            overlay.put_bytes(Table::Places, &rows::place_key(zone, &address, id), id.into());
+            overlay.put_bytes(Table::Places, &rows::address_index_key(zone, &address, id), id.into());
             let (id, zone) = (id.to_owned(), zone.to_owned());
             let device = DeviceRow { id, zone, credential, node, address, ..DeviceRow::default() };
             overlay.put(Table::Devices, device.id.as_bytes(), &device);
         }
         let writes: Vec<_> = overlay.into_writes().collect();
         tables.commit(writes.into_iter());
-        let known = residents(&tables, "hq", &"hq:10.0.0.0/24".parse().unwrap(), 0).unwrap();
+        let known = known_occupants(&tables, "hq", &"hq:10.0.0.0/24".parse().unwrap(), 0).unwrap();
         let by: Vec<_> = known.values().map(|resident| resident.credential).collect();
         assert_eq!(by, [1, 4], "moved and new");
     }

@@ -20,25 +20,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use quire_coordinator::schedule::coverage::{self, Coverage};
 use quire_coordinator::schedule::usm_refusals;
-use quire_coordinator::store::tables::{ReadExt as _, Table};
+use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{DeviceRow, EngineRefusal, Trial, Tried, UnitRow};
 
-use super::{Tools, explore, read};
+use super::{TaskContext, explore, read};
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::device::{self, Others, Refused, Round};
-use crate::snmp::{Answer, Credential, Sweep, SweepEvent};
+use crate::device::{self, RefusalExchange, UsmRejection, UsmRound};
+use crate::snmp::{Credential, SnmpAnswer, Sweep, SweepEvent};
 
 /// A moment for others to come along, so that a unit's devices share a commit.
-const GATHER: Duration = Duration::from_millis(100);
+const BATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// How long a commit may take. A trial whose commit is uncertain is not made.
-const PATIENCE: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A user that is to be tried at an address.
-pub(super) struct Offer {
+pub(super) struct UserAttempt {
     pub(super) peer: SocketAddr,
     pub(super) engine_id: Bytes,
     place: u32,
@@ -46,25 +46,25 @@ pub(super) struct Offer {
     number: u32,
     pub(super) user: Arc<Credential>,
     /// Of the reasons why the users so far were not let in the one that tells most, and whose it is.
-    refused: Option<(Refused, String)>,
+    refused: Option<(UsmRejection, String)>,
 }
 
-impl Offer {
+impl UserAttempt {
     /// Tries it, unless the engine has refused it at another address, or the device has refused or ignored it in reads since
     /// the sweep began.
-    pub(super) async fn make(&self, tools: &Tools, round: Round) -> Result<Answer, Refused> {
-        if tools.ways.refuses(self.peer, &self.user) {
-            return Err(Refused::Known("refused in a read".to_owned()));
+    pub(super) async fn run(&self, tools: &TaskContext, round: UsmRound) -> Result<SnmpAnswer, UsmRejection> {
+        if tools.access.is_refused(self.peer, &self.user) {
+            return Err(UsmRejection::Denied("refused in a read".to_owned()));
         }
-        if tools.ways.rests(self.peer, &self.user, clock::steady()) {
-            return Err(Refused::Silence("ignored in several reads".to_owned()));
+        if tools.access.is_backing_off(self.peer, &self.user, clock::monotonic()) {
+            return Err(UsmRejection::NoAnswer("ignored in several reads".to_owned()));
         }
         let (at, user) = ((self.peer, &self.engine_id), (self.number, &self.user));
         tools.engines.try_user(&tools.snmp, round, at, user).await
     }
 
     /// The user was not let in.
-    pub(super) fn fail(&mut self, why: Refused) {
+    pub(super) fn fail(&mut self, why: UsmRejection) {
         let user = self.user.user().unwrap_or_default().to_owned();
         self.refused = self.refused.take().max(Some((why, user)));
     }
@@ -76,62 +76,75 @@ impl Offer {
 }
 
 /// What the latest sweep of a unit has left to try at a device.
-pub(super) enum Left {
+pub(super) enum RemainingUsers {
     /// This user, who is let in.
-    Right(Arc<Credential>),
+    Accepted(Arc<Credential>),
     /// Nobody, or nobody who is let in.
-    Nobody,
+    Exhausted,
     /// All of them: another sweep is about to come by.
-    All,
+    SweepPending,
 }
 
 /// Tries the users at a known device that the latest sweep of its unit has not tried there.
-pub(super) async fn left(tools: &Tools, unit: &str, epoch: Epoch, peer: SocketAddr) -> Left {
+pub(super) async fn try_remaining_users(
+    tools: &TaskContext,
+    unit: &str,
+    epoch: Epoch,
+    peer: SocketAddr,
+) -> RemainingUsers {
     let row: UnitRow = match tools.cluster.view().row(Table::Units, unit.as_bytes()) {
         Ok(Some(row)) => row,
-        Ok(None) => return Left::Nobody,
+        Ok(None) => return RemainingUsers::Exhausted,
         Err(fault) => {
             tracing::error!(%unit, %fault, "a unit cannot be read from the tables");
-            return Left::Nobody;
+            return RemainingUsers::Exhausted;
         }
     };
-    let Some(sweep) = row.sweep.as_ref().filter(|sweep| sweep.finished) else { return Left::All };
+    let Some(sweep) = row.sweep.as_ref().filter(|sweep| sweep.finished) else {
+        return RemainingUsers::SweepPending;
+    };
     if row.asked_at_ms > sweep.started_at_ms {
-        return Left::All;
+        return RemainingUsers::SweepPending;
     }
     // A calendar that was ahead named the trials by another time than the sweep has since it ended.
     let started_at = Millis(sweep.started_at_ms.max(row.tried_at_ms));
-    let mut trials = Trials::new(tools, &row, started_at);
+    let mut trials = UsmAttempts::new(tools, &row, started_at);
     let coverage = Coverage::new(row.prefix.parse().unwrap_or_default());
     // Under other settings nobody knows who was tried.
-    if sweep.settings_index != tools.settings_index || !trials.has_left(&coverage, peer) {
-        return Left::Nobody;
+    if sweep.settings_index != tools.settings_index || !trials.has_untried_user(&coverage, peer) {
+        return RemainingUsers::Exhausted;
     }
-    let Some(engine_id) = engine_at(tools, &trials.users, peer).await else { return Left::Nobody };
-    trials.offer(&coverage, peer, engine_id);
-    while trials.waits() {
+    let Some(engine_id) = discover_engine_id(tools, &trials.users, peer).await else {
+        return RemainingUsers::Exhausted;
+    };
+    trials.enqueue_first(&coverage, peer, engine_id);
+    while trials.has_queued() {
         for mut offer in trials.commit(tools, epoch).await.unwrap_or_default() {
-            match offer.make(tools, trials.round).await {
-                Ok(_) => return Left::Right(offer.user),
+            match offer.run(tools, trials.round).await {
+                Ok(_) => return RemainingUsers::Accepted(offer.user),
                 Err(why) => offer.fail(why),
             }
-            trials.offer_next(&offer);
+            trials.enqueue_next(&offer);
         }
     }
-    Left::Nobody
+    RemainingUsers::Exhausted
 }
 
 /// Whether a device that may live elsewhere is at an address, if it is read by an SNMPv3 user: another one that lives there
 /// would count a wrong password.
-pub(super) async fn is_there(tools: &Tools, device: &DeviceRow, peer: SocketAddr) -> bool {
+pub(super) async fn engine_matches(tools: &TaskContext, device: &DeviceRow, peer: SocketAddr) -> bool {
     let user = tools.credential(device.credential).filter(|user| matches!(***user, Credential::V3(_)));
     let Some(user) = user else { return true };
-    let engine_id = engine_at(tools, std::slice::from_ref(user), peer).await;
-    engine_id.is_some_and(|id| read::facts(device).engine_id.as_deref() == Some(&*id))
+    let engine_id = discover_engine_id(tools, std::slice::from_ref(user), peer).await;
+    engine_id.is_some_and(|id| read::last_facts(device).engine_id.as_deref() == Some(&*id))
 }
 
 /// The SNMPv3 engine at an address, if one answers.
-async fn engine_at(tools: &Tools, users: &[Arc<Credential>], peer: SocketAddr) -> Option<Bytes> {
+async fn discover_engine_id(
+    tools: &TaskContext,
+    users: &[Arc<Credential>],
+    peer: SocketAddr,
+) -> Option<Bytes> {
     let (peers, oids) = (Box::new(std::iter::once(peer)), device::probe_oids());
     let mut events = tools.snmp.sweep(Sweep { peers, credentials: users.to_vec(), oids });
     let mut found = None;
@@ -144,27 +157,27 @@ async fn engine_at(tools: &Tools, users: &[Arc<Credential>], peer: SocketAddr) -
 }
 
 /// The other nodes of this zone, as far as they try the same users.
-pub(super) struct Nodes(pub(super) Cluster);
+pub(super) struct ReplicatedRefusals(pub(super) Cluster);
 
-impl Nodes {
+impl ReplicatedRefusals {
     /// Elsewhere the same engine ID may be another device's.
-    fn here(&self, refusal: EngineRefusal) -> EngineRefusal {
+    fn in_own_zone(&self, refusal: EngineRefusal) -> EngineRefusal {
         EngineRefusal { zone: self.0.me().zone.clone(), ..refusal }
     }
 }
 
-impl Others for Nodes {
-    fn reason(&self, sought: EngineRefusal) -> Option<String> {
-        usm_refusals::reason(&self.0.view(), &self.here(sought)).unwrap_or_else(|fault| {
+impl RefusalExchange for ReplicatedRefusals {
+    fn known_refusal(&self, sought: EngineRefusal) -> Option<String> {
+        usm_refusals::refusal_reason(&self.0.view(), &self.in_own_zone(sought)).unwrap_or_else(|fault| {
             tracing::error!(%fault, "what engines said to other nodes cannot be read");
             None
         })
     }
 
-    fn tell(&self, refusal: EngineRefusal) {
-        let (cluster, refusal) = (self.0.clone(), self.here(refusal));
+    fn publish(&self, refusal: EngineRefusal) {
+        let (cluster, refusal) = (self.0.clone(), self.in_own_zone(refusal));
         tokio::spawn(async move {
-            if let Err(error) = cluster.propose(Kind::EngineRefusal(refusal), PATIENCE).await {
+            if let Err(error) = cluster.propose(Kind::EngineRefusal(refusal), COMMIT_TIMEOUT).await {
                 tracing::debug!(%error, "other nodes may try a user that an engine has refused");
             }
         });
@@ -172,30 +185,30 @@ impl Others for Nodes {
 }
 
 /// The trials of one sweep.
-pub(super) struct Trials {
+pub(super) struct UsmAttempts {
     users: Vec<Arc<Credential>>,
     row: UnitRow,
     started_at: Millis,
     /// Of sweeps that were due or asked for together.
-    pub(super) round: Round,
+    pub(super) round: UsmRound,
     settings_index: u64,
     /// Whose place in the unit is whose.
     places: BTreeMap<u32, SocketAddr>,
     /// Those that are to be agreed upon next: as many as the unit has addresses at the most.
-    waiting: Vec<Offer>,
+    waiting: Vec<UserAttempt>,
     ready_at: tokio::time::Instant,
 }
 
-impl Trials {
+impl UsmAttempts {
     /// Of a sweep; `row` says what was tried in it before.
-    pub(super) fn new(tools: &Tools, row: &UnitRow, started_at: Millis) -> Self {
+    pub(super) fn new(tools: &TaskContext, row: &UnitRow, started_at: Millis) -> Self {
         let v3 = tools.credentials.iter().filter(|credential| matches!(***credential, Credential::V3(_)));
-        let began = explore::round(&tools.settings.discovery.schedule, row.asked_at_ms, started_at);
-        Trials {
+        let began = explore::round_start(&tools.settings.discovery.schedule, row.asked_at_ms, started_at);
+        UsmAttempts {
             users: v3.cloned().collect(),
             row: row.clone(),
             started_at,
-            round: Round { settings_index: tools.settings_index, began },
+            round: UsmRound { settings_index: tools.settings_index, began },
             settings_index: tools.settings_index,
             places: BTreeMap::new(),
             waiting: Vec::new(),
@@ -208,8 +221,8 @@ impl Trials {
     }
 
     /// Whether there is a user that was not tried at an address in this sweep.
-    fn has_left(&self, coverage: &Coverage, peer: SocketAddr) -> bool {
-        coverage.place(peer.ip()).is_some_and(|place| (self.tried(place) as usize) < self.users.len())
+    fn has_untried_user(&self, coverage: &Coverage, peer: SocketAddr) -> bool {
+        coverage.offset_of(peer.ip()).is_some_and(|place| (self.tried(place) as usize) < self.users.len())
     }
 
     /// How many users were tried at a place when this began.
@@ -218,43 +231,43 @@ impl Trials {
     }
 
     /// An SNMPv3 engine is here. False when there is no user, or none that was not tried in this sweep.
-    pub(super) fn offer(&mut self, coverage: &Coverage, peer: SocketAddr, engine_id: Bytes) -> bool {
-        let Some(place) = coverage.place(peer.ip()) else { return false };
+    pub(super) fn enqueue_first(&mut self, coverage: &Coverage, peer: SocketAddr, engine_id: Bytes) -> bool {
+        let Some(place) = coverage.offset_of(peer.ip()) else { return false };
         // Two addresses of a large prefix may share a place: what is tried at one counts for the other.
         if *self.places.entry(place).or_insert(peer) != peer {
             return false;
         }
-        self.enter(peer, engine_id, place, self.tried(place), None)
+        self.enqueue(peer, engine_id, place, self.tried(place), None)
     }
 
     /// A user was refused: the next one's turn. False when there is none.
-    pub(super) fn offer_next(&mut self, refused: &Offer) -> bool {
+    pub(super) fn enqueue_next(&mut self, refused: &UserAttempt) -> bool {
         let (engine_id, why) = (refused.engine_id.clone(), refused.refused.clone());
-        self.enter(refused.peer, engine_id, refused.place, refused.number + 1, why)
+        self.enqueue(refused.peer, engine_id, refused.place, refused.number + 1, why)
     }
 
-    fn enter(
+    fn enqueue(
         &mut self,
         peer: SocketAddr,
         engine_id: Bytes,
         place: u32,
         number: u32,
-        refused: Option<(Refused, String)>,
+        refused: Option<(UsmRejection, String)>,
     ) -> bool {
         let Some(user) = self.users.get(number as usize).cloned() else { return false };
         if self.waiting.is_empty() {
-            self.ready_at = tokio::time::Instant::now() + GATHER;
+            self.ready_at = tokio::time::Instant::now() + BATCH_DELAY;
         }
-        self.waiting.push(Offer { peer, engine_id, place, number, user, refused });
+        self.waiting.push(UserAttempt { peer, engine_id, place, number, user, refused });
         true
     }
 
-    pub(super) fn waits(&self) -> bool {
+    pub(super) fn has_queued(&self) -> bool {
         !self.waiting.is_empty()
     }
 
     /// Waits until those that wait should be agreed upon.
-    pub(super) fn gathered(&self) -> tokio::time::Sleep {
+    pub(super) fn batch_ready(&self) -> tokio::time::Sleep {
         tokio::time::sleep_until(self.ready_at)
     }
 
@@ -262,9 +275,9 @@ impl Trials {
     /// quorum; then nobody may be tried.
     pub(super) fn commit(
         &mut self,
-        tools: &Tools,
+        tools: &TaskContext,
         epoch: Epoch,
-    ) -> impl Future<Output = Option<Vec<Offer>>> + Send + use<> {
+    ) -> impl Future<Output = Option<Vec<UserAttempt>>> + Send + use<> {
         let granted = std::mem::take(&mut self.waiting);
         let tried = granted.iter().map(|offer| Tried { address: offer.place, users: offer.number + 1 });
         let command = Kind::Trial(Trial {
@@ -277,7 +290,7 @@ impl Trials {
         });
         let cluster = tools.cluster.clone();
         async move {
-            match cluster.propose(command, PATIENCE).await {
+            match cluster.propose(command, COMMIT_TIMEOUT).await {
                 Ok(_) => Some(granted),
                 Err(error) => {
                     tracing::info!(%error, "no user is tried");
@@ -291,17 +304,18 @@ impl Trials {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::snmp::V3;
+    use crate::snmp::UsmConfig;
 
     #[test]
     fn of_several_reasons_the_one_that_tells_most_is_told() {
-        let user = |name| Arc::new(Credential::v3(V3 { user: name, ..V3::default() }).unwrap());
+        let user = |name| Arc::new(Credential::v3(UsmConfig { user: name, ..UsmConfig::default() }).unwrap());
         let (peer, engine_id) = (SocketAddr::from(([10, 0, 0, 5], 161)), Bytes::new());
-        let mut offer = Offer { peer, engine_id, place: 5, number: 0, user: user("meter"), refused: None };
-        offer.fail(Refused::Silence("no answer".to_owned()));
-        offer.fail(Refused::Known("wrong authentication password".to_owned()));
+        let mut offer =
+            UserAttempt { peer, engine_id, place: 5, number: 0, user: user("meter"), refused: None };
+        offer.fail(UsmRejection::NoAnswer("no answer".to_owned()));
+        offer.fail(UsmRejection::Denied("wrong authentication password".to_owned()));
         offer.user = user("reed");
-        offer.fail(Refused::Unknown("unknown user".to_owned()));
+        offer.fail(UsmRejection::UnknownUser("unknown user".to_owned()));
         assert_eq!(offer.reason(), "user meter: wrong authentication password");
     }
 
@@ -310,20 +324,20 @@ mod tests {
         let coverage = Coverage::new("fd00::/64".parse().unwrap());
         let [one, other]: [SocketAddr; 2] =
             ["[fd00::1:0:0]:161", "[fd00::100:193]:161"].map(|at| at.parse().unwrap());
-        assert_eq!(coverage.place(one.ip()), coverage.place(other.ip()));
-        let user = Credential::v3(V3 { user: "meter", ..V3::default() }).unwrap();
-        let mut trials = Trials {
+        assert_eq!(coverage.offset_of(one.ip()), coverage.offset_of(other.ip()));
+        let user = Credential::v3(UsmConfig { user: "meter", ..UsmConfig::default() }).unwrap();
+        let mut trials = UsmAttempts {
             users: vec![Arc::new(user)],
             row: UnitRow::default(),
             started_at: Millis(1),
-            round: Round::default(),
+            round: UsmRound::default(),
             settings_index: 1,
             places: BTreeMap::new(),
             waiting: Vec::new(),
             ready_at: tokio::time::Instant::now(),
         };
-        assert!(trials.offer(&coverage, one, Bytes::from_static(b"one")));
+        assert!(trials.enqueue_first(&coverage, one, Bytes::from_static(b"one")));
         // Two entries for a place would be refused together, again and again.
-        assert!(!trials.offer(&coverage, other, Bytes::from_static(b"other")));
+        assert!(!trials.enqueue_first(&coverage, other, Bytes::from_static(b"other")));
     }
 }

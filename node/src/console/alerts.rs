@@ -1,35 +1,37 @@
 //! Alerts as JSON: for the listing, the API and the page. Open ones stand first, because their keys do.
 
 use bytes::Bytes;
-use quire_coordinator::alert::KEEP_MS;
-use quire_coordinator::store::tables::{Fault, Table};
+use quire_coordinator::alert::CLEARED_RETENTION_MS;
+use quire_coordinator::store::tables::{Table, TableError};
 use quire_proto::id::Millis;
 use quire_proto::store::{AlertDelivery, AlertRow};
 use serde_json::{Value, json};
 
-use super::json::{Names, decode, known, text};
+use super::json::{NodeNames, decode, non_empty, without_nulls};
 use crate::clock;
-use crate::cluster::Targets;
+use crate::cluster::AlertTargets;
 
 /// Shows rows of `alerts`, and whom of these targets they still have to be told; but none that was cleared too long ago: it
 /// is dropped with the next one that comes or goes.
-pub(super) fn shown(
-    targets: Targets,
-) -> impl Fn(&[u8], &Bytes, &Names) -> Result<Option<Value>, Fault> + Send + 'static {
+pub(super) fn renderer(
+    targets: AlertTargets,
+) -> impl Fn(&[u8], &Bytes, &NodeNames) -> Result<Option<Value>, TableError> + Send + 'static {
     move |_, stored, _| {
         let row: AlertRow = decode(Table::Alerts, stored)?;
-        Ok(is_shown(&row, clock::now()).then(|| one(&row, &targets)))
+        Ok(is_shown(&row, clock::now()).then(|| alert_json(&row, &targets)))
     }
 }
 
 fn is_shown(row: &AlertRow, now: Millis) -> bool {
-    row.open || now.0.saturating_sub(row.cleared_at_ms) <= KEEP_MS
+    row.open || now.0.saturating_sub(row.cleared_at_ms) <= CLEARED_RETENTION_MS
 }
 
-fn one(row: &AlertRow, targets: &Targets) -> Value {
-    let told: Vec<Value> = row.deliveries.iter().filter(|delivery| delivery.serial > 0).map(told).collect();
-    let owed: Vec<Value> = targets.owed(row).map(|(target, _)| owed(row, target, targets)).collect();
-    known(json!({
+fn alert_json(row: &AlertRow, targets: &AlertTargets) -> Value {
+    let told: Vec<Value> =
+        row.deliveries.iter().filter(|delivery| delivery.serial > 0).map(delivery_json).collect();
+    let owed: Vec<Value> =
+        targets.pending(row).map(|(target, _)| pending_json(row, target, targets)).collect();
+    without_nulls(json!({
         "id": row.id,
         "name": row.rule,
         "state": state(row.open),
@@ -37,7 +39,7 @@ fn one(row: &AlertRow, targets: &Targets) -> Value {
         "what": row.what,
         "raised_at": Millis(row.raised_at_ms).rfc3339(),
         "raises": row.raises,
-        "device": text(&row.device),
+        "device": non_empty(&row.device),
         "cleared_at": (!row.open).then(|| Millis(row.cleared_at_ms).rfc3339()),
         "why": (!row.open).then_some(&row.why),
         "hidden": row.hidden.then_some(true),
@@ -47,22 +49,22 @@ fn one(row: &AlertRow, targets: &Targets) -> Value {
 }
 
 /// Who is still to be told, and why that was not done, where it is known.
-fn owed(row: &AlertRow, target: &str, targets: &Targets) -> Value {
+fn pending_json(row: &AlertRow, target: &str, targets: &AlertTargets) -> Value {
     let last = row.deliveries.iter().find(|delivery| delivery.target == target && delivery.serial == 0);
-    let why = targets.obstacle(target).or_else(|| last.and_then(|last| text(&last.failed)));
-    known(json!({ "target": target, "failed": why }))
+    let why = targets.undeliverable_reason(target).or_else(|| last.and_then(|last| non_empty(&last.failed)));
+    without_nulls(json!({ "target": target, "failed": why }))
 }
 
 fn state(open: bool) -> &'static str {
     if open { "open" } else { "cleared" }
 }
 
-fn told(delivery: &AlertDelivery) -> Value {
-    known(json!({
+fn delivery_json(delivery: &AlertDelivery) -> Value {
+    without_nulls(json!({
         "target": delivery.target,
         "state": state(delivery.raised),
         "at": Millis(delivery.at_ms).rfc3339(),
-        "failed": text(&delivery.failed),
+        "failed": non_empty(&delivery.failed),
     }))
 }
 
@@ -103,11 +105,11 @@ mod tests {
         };
         let rule = "[[alert]]\nname = \"low toner\"\nwhen = 'supply.percent < 15'\nnotify = [\"mailto:it@example.org\"]";
         let relay = "\n[mail]\nrelay = \"smtps://mail.example.org\"\nfrom = \"quire@example.org\"";
-        let targets = |text: &str| Targets::of(&Settings::parse(text).unwrap());
-        let nowhere = super::one(&row, &targets(rule));
+        let targets = |text: &str| AlertTargets::from_settings(&Settings::parse(text).unwrap());
+        let nowhere = super::alert_json(&row, &targets(rule));
         assert_eq!(nowhere["owed"][0]["failed"], "the settings have no [mail]");
         let targets = targets(&[rule, relay].concat());
-        let one = |row: &AlertRow| one(row, &targets);
+        let one = |row: &AlertRow| alert_json(row, &targets);
         let shown = one(&row);
         assert_eq!(shown["owed"], json!([{"target": "mailto:it@example.org", "failed": "refused"}]));
         assert_eq!((&shown["state"], &shown["name"]), (&json!("open"), &json!("low toner")));
@@ -119,7 +121,8 @@ mod tests {
         let cleared =
             one(&AlertRow { open: false, cleared_at_ms: 1, why: "full again".into(), hidden: true, ..row });
         assert_eq!((&cleared["why"], &cleared["hidden"]), (&json!("full again"), &json!(true)));
-        let nobody = super::one(&AlertRow { open: true, ..AlertRow::default() }, &Targets::default());
+        let nobody =
+            super::alert_json(&AlertRow { open: true, ..AlertRow::default() }, &AlertTargets::default());
         assert!(nobody.get("owed").is_none() && nobody.get("notified").is_none(), "{nobody}");
     }
 }

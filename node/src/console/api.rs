@@ -12,41 +12,41 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
 use bytes::Bytes;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Fault, Table};
+use quire_coordinator::store::tables::{Table, TableError};
 use quire_proto::id::Millis;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::control::{Done, Trouble, bad};
-use super::listing::Listing;
-use super::{Site, alerts, devices, guard, json, segments};
-use crate::cluster::{Space, Targets};
+use super::control::{ApiError, JsonResult, bad_request};
+use super::listing::TableListing;
+use super::{ConsoleState, alerts, devices, guard, json, segments};
+use crate::cluster::{AlertTargets, DiskSpace};
 
 /// Listings by token; the local control socket mounts [`listings`] without one.
-pub(super) fn routes(site: &Arc<Site>) -> Router<Arc<Site>> {
-    let guarded = listings().layer(middleware::from_fn_with_state(Arc::clone(site), by_token));
+pub(super) fn routes(site: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
+    let guarded = listing_routes().layer(middleware::from_fn_with_state(Arc::clone(site), require_token));
     Router::new()
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .route("/api/v1/openapi.json", get(|| async { Json(openapi()) }))
-        .route("/api/{*rest}", any(unknown))
+        .route("/api/{*rest}", any(unknown_path))
         .merge(guarded)
 }
 
 /// Every listing, no questions asked.
-pub(super) fn listings() -> Router<Arc<Site>> {
+pub(super) fn listing_routes() -> Router<Arc<ConsoleState>> {
     Router::new()
         .route("/api/v1/status", get(status))
         .route("/api/v1/members", get(members))
         .route("/api/v1/units", get(units))
         .route("/api/v1/plan", get(units))
         .route("/api/v1/reachability", get(reachability))
-        .route("/api/v1/segments", get(found))
+        .route("/api/v1/segments", get(list_segments))
         .route("/api/v1/alerts", get(list_alerts))
         .route("/api/v1/audit", get(audit))
-        .merge(devices::listings())
+        .merge(devices::listing_routes())
         .layer(middleware::from_fn(refuse_parameters))
         .route("/api/v1/devices", get(list_devices))
         .route("/api/v1/readings", get(readings))
@@ -57,54 +57,57 @@ pub(super) fn listings() -> Router<Arc<Site>> {
 async fn refuse_parameters(request: Request, next: Next) -> Response {
     match request.uri().query() {
         None | Some("") => next.run(request).await,
-        Some(_) => problem(StatusCode::BAD_REQUEST, format!("{} takes no parameters", request.uri().path())),
+        Some(_) => {
+            error_response(StatusCode::BAD_REQUEST, format!("{} takes no parameters", request.uri().path()))
+        }
     }
 }
 
 /// The parameters of a listing. Those that it does not know must be refused: an answer that leaves out a condition says
 /// something else.
-pub(super) struct Asked<T>(pub(super) T);
+pub(super) struct StrictQuery<T>(pub(super) T);
 
-impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Asked<T> {
-    type Rejection = Trouble;
+impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for StrictQuery<T> {
+    type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Trouble> {
-        let Query(asked) = Query::try_from_uri(&parts.uri).map_err(|error| bad(error.body_text()))?;
-        Ok(Asked(asked))
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        let Query(asked) = Query::try_from_uri(&parts.uri).map_err(|error| bad_request(error.body_text()))?;
+        Ok(StrictQuery(asked))
     }
 }
 
-async fn by_token(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
-    match guard::visitor(&site.cluster.view(), request.headers()) {
+async fn require_token(State(site): State<Arc<ConsoleState>>, request: Request, next: Next) -> Response {
+    match guard::authenticate(&site.cluster.view(), request.headers()) {
         Some(_) => next.run(request).await,
         None => {
             let why = "a token is needed: `quire api-token create --role viewer`, then `Authorization: Bearer TOKEN`";
-            ([(header::WWW_AUTHENTICATE, "Bearer")], problem(StatusCode::UNAUTHORIZED, why)).into_response()
+            ([(header::WWW_AUTHENTICATE, "Bearer")], error_response(StatusCode::UNAUTHORIZED, why))
+                .into_response()
         }
     }
 }
 
-async fn unknown(uri: Uri) -> Response {
-    problem(
+async fn unknown_path(uri: Uri) -> Response {
+    error_response(
         StatusCode::NOT_FOUND,
         format!("{} is not served: /api/v1/openapi.json lists what is", uri.path()),
     )
 }
 
 /// An error as JSON.
-pub(super) fn problem(status: StatusCode, why: impl Into<String>) -> Response {
+pub(super) fn error_response(status: StatusCode, why: impl Into<String>) -> Response {
     (status, Json(json!({ "error": why.into() }))).into_response()
 }
 
 /// Whether one object a line is wanted instead of one array.
-pub(super) fn wants_lines(headers: &HeaderMap) -> bool {
+pub(super) fn wants_ndjson(headers: &HeaderMap) -> bool {
     let wants = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     wants.contains("application/x-ndjson")
 }
 
 /// A listing that is small by nature.
-pub(super) fn answer(headers: &HeaderMap, rows: Vec<Value>) -> Response {
-    if !wants_lines(headers) {
+pub(super) fn list_response(headers: &HeaderMap, rows: Vec<Value>) -> Response {
+    if !wants_ndjson(headers) {
         return Json(rows).into_response();
     }
     let mut lines = String::new();
@@ -115,105 +118,114 @@ pub(super) fn answer(headers: &HeaderMap, rows: Vec<Value>) -> Response {
     ([(header::CONTENT_TYPE, "application/x-ndjson")], lines).into_response()
 }
 
-async fn readyz(State(site): State<Arc<Site>>) -> Response {
-    let quorum = site.cluster.watch().borrow().quorum;
-    let space = *site.cluster.space().borrow();
+async fn readyz(State(site): State<Arc<ConsoleState>>) -> Response {
+    let quorum = site.cluster.watch_status().borrow().quorum;
+    let space = *site.cluster.disk_space().borrow();
     match (quorum, space) {
-        (true, Space::Enough) => "ok\n".into_response(),
+        (true, DiskSpace::Enough) => "ok\n".into_response(),
         (false, _) => (StatusCode::SERVICE_UNAVAILABLE, "no quorum\n").into_response(),
-        (true, Space::Short) => {
+        (true, DiskSpace::Short) => {
             (StatusCode::SERVICE_UNAVAILABLE, "the disk is nearly full\n").into_response()
         }
     }
 }
 
-async fn metrics(State(site): State<Arc<Site>>) -> String {
-    site.observe();
+async fn metrics(State(site): State<Arc<ConsoleState>>) -> String {
+    site.update_metrics();
     site.metrics.render()
 }
 
-async fn status(State(site): State<Arc<Site>>) -> Done {
+async fn status(State(site): State<Arc<ConsoleState>>) -> JsonResult {
     Ok(Json(json::status(&site.cluster)?))
 }
 
-async fn members(State(site): State<Arc<Site>>, headers: HeaderMap) -> Result<Response, Trouble> {
+async fn members(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Result<Response, ApiError> {
     let status = json::status(&site.cluster)?;
-    Ok(answer(&headers, status["members"].as_array().cloned().unwrap_or_default()))
+    Ok(list_response(&headers, status["members"].as_array().cloned().unwrap_or_default()))
 }
 
 /// A listing of a whole table, or of its rows from a key on.
 fn list(
-    site: &Site,
+    site: &ConsoleState,
     headers: &HeaderMap,
     table: Table,
     from: Vec<u8>,
-    render: impl Fn(&[u8], &Bytes, &json::Names) -> Result<Option<Value>, Fault> + Send + 'static,
+    render: impl Fn(&[u8], &Bytes, &json::NodeNames) -> Result<Option<Value>, TableError> + Send + 'static,
 ) -> Response {
-    Listing { cluster: site.cluster.clone(), table, from, render, lines: wants_lines(headers) }.respond()
+    TableListing { cluster: site.cluster.clone(), table, from, render, ndjson: wants_ndjson(headers) }
+        .respond()
 }
 
-async fn units(State(site): State<Arc<Site>>, headers: HeaderMap) -> Response {
+async fn units(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
     list(&site, &headers, Table::Units, Vec::new(), json::unit)
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Which {
+struct DevicesQuery {
     /// Those too that left the reports.
     #[serde(default)]
     all: bool,
 }
 
 async fn list_devices(
-    State(site): State<Arc<Site>>,
-    Asked(which): Asked<Which>,
+    State(site): State<Arc<ConsoleState>>,
+    StrictQuery(which): StrictQuery<DevicesQuery>,
     headers: HeaderMap,
 ) -> Response {
-    let render = if which.all { json::any_device } else { json::device };
+    let render = if which.all { json::device_including_expired } else { json::device };
     list(&site, &headers, Table::Devices, Vec::new(), render)
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Since {
+struct ReadingsQuery {
     since: Option<String>,
     device: Option<String>,
 }
 
 async fn readings(
-    State(site): State<Arc<Site>>,
-    Asked(query): Asked<Since>,
+    State(site): State<Arc<ConsoleState>>,
+    StrictQuery(query): StrictQuery<ReadingsQuery>,
     headers: HeaderMap,
-) -> Result<Response, Trouble> {
+) -> Result<Response, ApiError> {
     let since = query.since.as_deref().map(str::parse::<Millis>).transpose();
-    let since = since.map_err(|_| bad("since: expected RFC 3339, for example 2026-11-22T00:00:00Z"))?;
+    let since =
+        since.map_err(|_| bad_request("since: expected RFC 3339, for example 2026-11-22T00:00:00Z"))?;
     let since = since.unwrap_or_default();
     let Some(device) = query.device else {
         return Ok(list(&site, &headers, Table::Readings, since.0.to_be_bytes().to_vec(), json::reading));
     };
-    Ok(answer(&headers, devices::readings(&site.cluster.view(), &device, since)?))
+    Ok(list_response(&headers, devices::readings(&site.cluster.view(), &device, since)?))
 }
 
-async fn reachability(State(site): State<Arc<Site>>, headers: HeaderMap) -> Result<Response, Trouble> {
+async fn reachability(
+    State(site): State<Arc<ConsoleState>>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
     let (cluster, meta) = (site.cluster.clone(), rows::meta(&site.cluster.view())?);
-    let render = move |_: &[u8], stored: &Bytes, names: &json::Names| -> Result<Option<Value>, Fault> {
-        let row = json::decode(Table::Reach, stored)?;
-        Ok(json::way(row, names, |node| cluster.is_alive(&meta, node)))
-    };
+    let render =
+        move |_: &[u8], stored: &Bytes, names: &json::NodeNames| -> Result<Option<Value>, TableError> {
+            let row = json::decode(Table::Reach, stored)?;
+            Ok(json::reach_json(row, names, |node| cluster.is_alive(&meta, node)))
+        };
     Ok(list(&site, &headers, Table::Reach, Vec::new(), render))
 }
 
-async fn found(State(site): State<Arc<Site>>, headers: HeaderMap) -> Result<Response, Trouble> {
+async fn list_segments(
+    State(site): State<Arc<ConsoleState>>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
     // Settings that this version cannot read accept nothing.
     let settings = site.cluster.settings().ok().flatten();
-    Ok(answer(&headers, segments::list(&site.cluster.view(), settings.as_deref())?))
+    Ok(list_response(&headers, segments::list(&site.cluster.view(), settings.as_deref())?))
 }
 
-async fn list_alerts(State(site): State<Arc<Site>>, headers: HeaderMap) -> Response {
-    list(&site, &headers, Table::Alerts, Vec::new(), alerts::shown(Targets::in_force(&site.cluster)))
+async fn list_alerts(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
+    list(&site, &headers, Table::Alerts, Vec::new(), alerts::renderer(AlertTargets::in_force(&site.cluster)))
 }
 
-async fn audit(State(site): State<Arc<Site>>, headers: HeaderMap) -> Response {
+async fn audit(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
     list(&site, &headers, Table::Audit, Vec::new(), json::audit)
 }
 

@@ -25,18 +25,18 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::recovery::{PIECES, pour};
-use super::{Site, json};
-use crate::cluster::{Keys, View};
-use crate::doctor::Finding;
+use super::recovery::{MAX_QUEUED_CHUNKS, write_chunked};
+use super::{ConsoleState, json};
+use crate::cluster::{ClusterKeys, DbView};
+use crate::doctor::DoctorFinding;
 use crate::telemetry;
 
-pub(crate) use archive::{Entry, check};
+pub(crate) use archive::{ManifestEntry, verify};
 use mask::Scrubber;
 
 /// What is wanted in a bundle.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
-pub(crate) struct Wanted {
+pub(crate) struct BundleOptions {
     /// What identifies devices: addresses, serial numbers, names.
     #[serde(default)]
     pub(crate) with_devices: bool,
@@ -46,15 +46,15 @@ pub(crate) struct Wanted {
 }
 
 /// What a bundle is made of, gathered before the first octet is written.
-pub(crate) struct Known {
-    pub(crate) wanted: Wanted,
+pub(crate) struct BundleInput {
+    pub(crate) wanted: BundleOptions,
     /// The node's name.
     pub(crate) node: String,
-    pub(crate) doctor: Vec<Finding>,
+    pub(crate) doctor: Vec<DoctorFinding>,
     /// The tables, where they can be read.
-    pub(crate) view: Option<View>,
+    pub(crate) view: Option<DbView>,
     /// Opens what the settings keep sealed, so that it can be kept out.
-    pub(crate) keys: Option<Keys>,
+    pub(crate) keys: Option<ClusterKeys>,
     /// Of a node that runs.
     pub(crate) status: Option<Value>,
     pub(crate) metrics: Option<String>,
@@ -62,13 +62,13 @@ pub(crate) struct Known {
 }
 
 /// Writes a bundle. Blocks on the disk, and on `out`.
-pub(crate) fn write(known: &Known, out: impl io::Write) -> io::Result<()> {
+pub(crate) fn write(known: &BundleInput, out: impl io::Write) -> io::Result<()> {
     let meta = match &known.view {
         Some(view) => rows::meta(view).map_err(io::Error::other)?,
         None => quire_proto::store::Meta::default(),
     };
     let secrets = match &known.keys {
-        Some(keys) => crate::cluster::secrets(keys, &meta.settings_toml),
+        Some(keys) => crate::cluster::settings_secrets(keys, &meta.settings_toml),
         None => Vec::new(),
     };
     let hide: &[String] = if known.wanted.upstream { &meta.hide } else { &[] };
@@ -77,13 +77,13 @@ pub(crate) fn write(known: &Known, out: impl io::Write) -> io::Result<()> {
 }
 
 /// Looks at everything and streams a bundle, as [`pour`] does.
-pub(crate) fn stream(site: &Arc<Site>, wanted: Wanted) -> mpsc::Receiver<io::Result<Bytes>> {
-    let (pieces, taken) = mpsc::channel(PIECES);
+pub(crate) fn stream(site: &Arc<ConsoleState>, wanted: BundleOptions) -> mpsc::Receiver<io::Result<Bytes>> {
+    let (pieces, taken) = mpsc::channel(MAX_QUEUED_CHUNKS);
     let site = Arc::clone(site);
     tokio::spawn(async move {
-        let doctor = site.patient.examine().await;
-        site.observe();
-        let known = Known {
+        let doctor = site.doctor.run_checks().await;
+        site.update_metrics();
+        let known = BundleInput {
             wanted,
             node: site.cluster.me().name.clone(),
             doctor,
@@ -93,12 +93,15 @@ pub(crate) fn stream(site: &Arc<Site>, wanted: Wanted) -> mpsc::Receiver<io::Res
             metrics: Some(site.metrics.render()),
             log: telemetry::last_lines(),
         };
-        pour(pieces, move |out| write(&known, out)).await;
+        write_chunked(pieces, move |out| write(&known, out)).await;
     });
     taken
 }
 
 /// Over the control socket.
-pub(super) async fn serve(State(site): State<Arc<Site>>, Json(wanted): Json<Wanted>) -> Response {
+pub(super) async fn serve(
+    State(site): State<Arc<ConsoleState>>,
+    Json(wanted): Json<BundleOptions>,
+) -> Response {
     Body::from_stream(ReceiverStream::new(stream(&site, wanted))).into_response()
 }

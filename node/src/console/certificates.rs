@@ -14,14 +14,14 @@ use quire_proto::store::{Member, Meta, Rotate, RotationRow};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Site;
-use super::control::{BY, Done, Trouble, bad, change};
-use super::json::{known, time};
+use super::ConsoleState;
+use super::control::{AUDIT_ACTOR, ApiError, JsonResult, bad_request, propose_change};
+use super::json::{timestamp, without_nulls};
 use crate::clock;
-use crate::doctor::SOON_MS;
+use crate::doctor::EXPIRY_WARNING_MS;
 use crate::tls;
 
-pub(super) fn routes() -> Router<Arc<Site>> {
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new().route("/control/certificates", get(list)).route("/control/rotate", post(rotate))
 }
 
@@ -30,24 +30,24 @@ struct RotateOptions {
     what: String,
 }
 
-async fn rotate(State(site): State<Arc<Site>>, Json(options): Json<RotateOptions>) -> Done {
+async fn rotate(State(site): State<Arc<ConsoleState>>, Json(options): Json<RotateOptions>) -> JsonResult {
     let what = match options.what.as_str() {
         "key" => What::ClusterKey,
         "ca" => What::Authority,
-        other => return Err(bad(format!("`{other}` cannot be rotated: there are `key` and `ca`"))),
+        other => return Err(bad_request(format!("`{other}` cannot be rotated: there are `key` and `ca`"))),
     };
-    change(&site, Kind::Rotate(Rotate { what: what.into(), by: BY.to_owned() })).await
+    propose_change(&site, Kind::Rotate(Rotate { what: what.into(), by: AUDIT_ACTOR.to_owned() })).await
 }
 
-async fn list(State(site): State<Arc<Site>>) -> Result<Json<Value>, Trouble> {
+async fn list(State(site): State<Arc<ConsoleState>>) -> Result<Json<Value>, ApiError> {
     let tables = site.cluster.view();
     let (meta, row, members) = (rows::meta(&tables)?, rotation::row(&tables)?, rows::members(&tables)?);
     let alive = |id: u64| site.cluster.is_alive(&meta, NodeId(id));
     Ok(Json(describe((&meta, &row), &members, alive, clock::now())))
 }
 
-fn hex(octets: &[u8]) -> String {
-    format!("sha256:{}", HEXLOWER.encode(octets))
+fn hex(bytes: &[u8]) -> String {
+    format!("sha256:{}", HEXLOWER.encode(bytes))
 }
 
 fn describe(
@@ -60,18 +60,21 @@ fn describe(
         members.into_iter().map(|member| member.name.clone()).collect()
     };
     let ca = tls::pin(&meta.ca_certificate_der);
-    let mut key = known(json!({ "generation": rotation::in_force(row), "since": time(row.key_at_ms) }));
+    let mut key = without_nulls(
+        json!({ "generation": rotation::current_generation(row), "since": timestamp(row.key_at_ms) }),
+    );
     if let Some(change) = &row.key {
         // Who is off fetches it when it comes back.
-        let mut lacking = rotation::lacking_key(row, members);
+        let mut lacking = rotation::members_without_key(row, members);
         lacking.retain(|member| alive(member.id));
-        key["changing"] = known(json!({ "by": change.by, "asked_at": time(change.asked_at_ms),
+        key["changing"] = without_nulls(json!({ "by": change.by, "asked_at": timestamp(change.asked_at_ms),
             "waits_for": names(lacking) }));
     }
-    let mut authority = known(json!({ "sha256": hex(&ca), "since": time(row.ca_at_ms) }));
+    let mut authority = without_nulls(json!({ "sha256": hex(&ca), "since": timestamp(row.ca_at_ms) }));
     if let Some(change) = &row.ca {
-        authority["changing"] = known(json!({ "by": change.by, "asked_at": time(change.asked_at_ms),
-            "waits_for": names(rotation::lacking_ca(row, members)) }));
+        authority["changing"] =
+            without_nulls(json!({ "by": change.by, "asked_at": timestamp(change.asked_at_ms),
+            "waits_for": names(rotation::members_without_ca(row, members)) }));
         if let Some(next) = rotation::next_ca(row) {
             authority["changing"]["sha256"] = json!(hex(&next.certificate_sha256));
         }
@@ -82,7 +85,7 @@ fn describe(
 }
 
 fn node(member: &Member, (ca, row): (&[u8], &RotationRow), alive: bool, now: Millis) -> Value {
-    let said = tls::said_of(&member.certificate_der).map(|(said, _)| said);
+    let said = tls::parse_cert(&member.certificate_der).map(|(said, _)| said);
     let next = rotation::next_ca(row).is_some_and(|next| next.certificate_sha256 == member.ca_sha256);
     let of = match () {
         () if member.ca_sha256.is_empty() => Value::Null,
@@ -95,10 +98,10 @@ fn node(member: &Member, (ca, row): (&[u8], &RotationRow), alive: bool, now: Mil
     let state = match left {
         None => "not told yet",
         Some(0) => "ran out",
-        Some(left) if left < SOON_MS => "runs out soon",
+        Some(left) if left < EXPIRY_WARNING_MS => "runs out soon",
         Some(_) => "good",
     };
-    let mut line = known(json!({ "name": member.name, "id": member.id, "ca": of, "state": state,
+    let mut line = without_nulls(json!({ "name": member.name, "id": member.id, "ca": of, "state": state,
         "alive": alive }));
     if let Some(said) = said {
         line["until"] = json!(said.until.rfc3339());
@@ -113,15 +116,15 @@ fn node(member: &Member, (ca, row): (&[u8], &RotationRow), alive: bool, now: Mil
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::{Authority, Key, Names};
+    use crate::tls::{CertNames, ClusterCa, TlsKeyPair};
     use quire_proto::store::{CaChange, KeyChange};
 
     #[test]
     fn a_listing_says_whom_a_change_waits_for() {
-        let (old, new) = (Authority::generate("old").unwrap(), Authority::generate("new").unwrap());
-        let names = Names { common_name: "n".into(), dns: "n.quire".into(), uri: "quire://n".into() };
-        let request = Key::generate().unwrap().request("n").unwrap();
-        let member = |name: &str, of: &Authority, key_generation| Member {
+        let (old, new) = (ClusterCa::generate("old").unwrap(), ClusterCa::generate("new").unwrap());
+        let names = CertNames { common_name: "n".into(), dns: "n.quire".into(), uri: "quire://n".into() };
+        let request = TlsKeyPair::generate().unwrap().signing_request("n").unwrap();
+        let member = |name: &str, of: &ClusterCa, key_generation| Member {
             name: name.into(),
             certificate_der: of.sign(&request, &names, Millis(40 * DAY_MS)).unwrap().into(),
             ca_sha256: tls::pin(of.certificate()).to_vec().into(),

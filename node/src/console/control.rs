@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 use quire_coordinator::identity::lookup;
 use quire_coordinator::planner::NodeView;
 use quire_coordinator::settings;
-use quire_coordinator::settings::Discovery;
+use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::store::rows;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::ask::What as AskWhat;
@@ -29,40 +29,42 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
 
-use super::api::problem;
-use super::{Site, bundle, certificates, devices, explain, json, recovery, scripts, segments, tokens};
-use crate::cluster::{ProposeError, PutError, Standing};
+use super::api::error_response;
+use super::{
+    ConsoleState, bundle, certificates, devices, explain, json, recovery, scripts, segments, tokens,
+};
+use crate::cluster::{ProposeError, PutSettingsError, RaftStatus};
 
 /// The socket's name in the data directory.
-pub(crate) const SOCKET: &str = "control.sock";
+pub(crate) const CONTROL_SOCKET: &str = "control.sock";
 
 /// How long a change may take before its caller is told that it did not happen.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Who the audit says it was.
-pub(super) const BY: &str = "operator";
+pub(super) const AUDIT_ACTOR: &str = "operator";
 
 /// What `quire remove` says in the end.
-const AFTER_REMOVAL: &str = "Where somebody else may have its disk: look at `quire token list`, then `quire rotate key`, \
+const REMOVAL_ADVICE: &str = "Where somebody else may have its disk: look at `quire token list`, then `quire rotate key`, \
     then `quire rotate ca`, and make no join token before that; then other credentials on the devices and in the settings.";
 
 /// Registers the cluster at a Web Admin by address, code and pin, if need be in place of one that it is connected to, and
 /// answers the site's name. Done by `upstream`, which this room does not know.
-pub(crate) type Enroll =
+pub(crate) type EnrollFn =
     Box<dyn Fn(String, String, String, bool) -> BoxFuture<'static, anyhow::Result<String>> + Send + Sync>;
 
 /// Octets that a Unix socket's path may have (unix(7): 108, with a zero at the end).
-const PATH_MOST: usize = 107;
+const MAX_SOCKET_PATH_BYTES: usize = 107;
 
 /// Refuses a data directory in whose path the socket's has no room.
 ///
 /// # Errors
 /// How long it may be.
-pub(crate) fn check_path(data_dir: &FilePath) -> anyhow::Result<()> {
-    if data_dir.join(SOCKET).as_os_str().len() <= PATH_MOST {
+pub(crate) fn check_socket_path(data_dir: &FilePath) -> anyhow::Result<()> {
+    if data_dir.join(CONTROL_SOCKET).as_os_str().len() <= MAX_SOCKET_PATH_BYTES {
         return Ok(());
     }
-    let (length, most) = (data_dir.as_os_str().len(), PATH_MOST - 1 - SOCKET.len());
+    let (length, most) = (data_dir.as_os_str().len(), MAX_SOCKET_PATH_BYTES - 1 - CONTROL_SOCKET.len());
     bail!(
         "the path of the data directory has {length} octets, and may have {most}, because the control socket stands in it: \
          choose a shorter one for --data-dir"
@@ -82,11 +84,11 @@ pub(super) fn bind(path: &FilePath) -> anyhow::Result<UnixListener> {
     Ok(listener)
 }
 
-pub(super) fn routes() -> Router<Arc<Site>> {
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
         .route("/control/settings", get(show_settings).post(apply_settings))
         .route("/control/settings/validate", post(validate_settings))
-        .route("/control/members/{name}/{verb}", post(member_verb))
+        .route("/control/members/{name}/{verb}", post(member_action))
         .route("/control/enroll", post(enroll))
         .route("/control/sweep", post(sweep).get(sweep_progress))
         .route("/control/read", post(read))
@@ -99,61 +101,61 @@ pub(super) fn routes() -> Router<Arc<Site>> {
         .route("/control/bundle", post(bundle::serve))
         .route("/control/scripts", get(scripts::list).post(scripts::put))
         .route("/control/scripts/{name}/remove", post(scripts::remove))
-        .merge(devices::changes())
+        .merge(devices::control_routes())
         .merge(tokens::routes())
         .merge(certificates::routes())
 }
 
 /// What a handler could not do: the status and the reason.
-pub(super) struct Trouble(StatusCode, String);
+pub(super) struct ApiError(StatusCode, String);
 
-impl IntoResponse for Trouble {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        problem(self.0, self.1)
+        error_response(self.0, self.1)
     }
 }
 
-impl From<ProposeError> for Trouble {
+impl From<ProposeError> for ApiError {
     fn from(error: ProposeError) -> Self {
         let status = match error {
             ProposeError::Rejected(_) => StatusCode::CONFLICT,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
-        Trouble(status, error.to_string())
+        ApiError(status, error.to_string())
     }
 }
 
-impl Trouble {
+impl ApiError {
     /// For people at a page, where programs get JSON.
-    pub(super) fn on_page(self) -> Response {
+    pub(super) fn into_text_response(self) -> Response {
         (self.0, format!("{}\n", self.1)).into_response()
     }
 
     /// Of what was asked for by its address.
-    pub(super) fn not_found(self) -> Trouble {
-        Trouble(StatusCode::NOT_FOUND, self.1)
+    pub(super) fn not_found(self) -> ApiError {
+        ApiError(StatusCode::NOT_FOUND, self.1)
     }
 }
 
-impl From<quire_coordinator::store::tables::Fault> for Trouble {
-    fn from(fault: quire_coordinator::store::tables::Fault) -> Self {
-        Trouble(StatusCode::INTERNAL_SERVER_ERROR, fault.to_string())
+impl From<quire_coordinator::store::tables::TableError> for ApiError {
+    fn from(fault: quire_coordinator::store::tables::TableError) -> Self {
+        ApiError(StatusCode::INTERNAL_SERVER_ERROR, fault.to_string())
     }
 }
 
-pub(super) fn bad(why: impl Into<String>) -> Trouble {
-    Trouble(StatusCode::BAD_REQUEST, why.into())
+pub(super) fn bad_request(why: impl Into<String>) -> ApiError {
+    ApiError(StatusCode::BAD_REQUEST, why.into())
 }
 
-pub(super) type Done = Result<Json<Value>, Trouble>;
+pub(super) type JsonResult = Result<Json<Value>, ApiError>;
 
-async fn show_settings(State(site): State<Arc<Site>>) -> Result<String, Trouble> {
+async fn show_settings(State(site): State<Arc<ConsoleState>>) -> Result<String, ApiError> {
     let meta = rows::meta(&site.cluster.view())?;
-    Ok(shown(meta.settings_index, &meta.settings_toml))
+    Ok(redacted_settings(meta.settings_index, &meta.settings_toml))
 }
 
 /// Settings without their secrets; nothing where none were applied yet, which an empty file is not.
-fn shown(index: u64, toml: &str) -> String {
+fn redacted_settings(index: u64, toml: &str) -> String {
     match index > 0 && toml.trim().is_empty() {
         true => {
             "# empty settings are in force: every value is the default, and nothing is searched\n".to_owned()
@@ -162,71 +164,79 @@ fn shown(index: u64, toml: &str) -> String {
     }
 }
 
-async fn validate_settings(State(site): State<Arc<Site>>, body: String) -> Done {
-    let (_, changes) = site.cluster.seal_settings(&body, BY).map_err(|error| bad(error.to_string()))?;
-    said(changes)
+async fn validate_settings(State(site): State<Arc<ConsoleState>>, body: String) -> JsonResult {
+    let (_, changes) =
+        site.cluster.seal_settings(&body, AUDIT_ACTOR).map_err(|error| bad_request(error.to_string()))?;
+    changes_response(changes)
 }
 
-async fn apply_settings(State(site): State<Arc<Site>>, body: String) -> Done {
-    let changes = site.cluster.put_settings(&body, BY, "", PATIENCE).await.map_err(|error| match error {
-        PutError::Settings(error) => bad(error.to_string()),
-        PutError::Propose(error) => error.into(),
-    })?;
-    said(changes)
+async fn apply_settings(State(site): State<Arc<ConsoleState>>, body: String) -> JsonResult {
+    let changes = site.cluster.put_settings(&body, AUDIT_ACTOR, "", COMMAND_TIMEOUT).await.map_err(
+        |error| match error {
+            PutSettingsError::Settings(error) => bad_request(error.to_string()),
+            PutSettingsError::Propose(error) => error.into(),
+        },
+    )?;
+    changes_response(changes)
 }
 
-async fn member_verb(State(site): State<Arc<Site>>, Path((name, verb)): Path<(String, String)>) -> Done {
+async fn member_action(
+    State(site): State<Arc<ConsoleState>>,
+    Path((name, verb)): Path<(String, String)>,
+) -> JsonResult {
     let members = rows::members(&site.cluster.view())?;
     let known: Vec<_> = members.iter().map(|member| member.name.clone()).collect();
     let named: Vec<NodeId> =
         members.iter().filter(|member| member.name == name).map(|member| NodeId(member.id)).collect();
     let id = match named[..] {
         [id] => id,
-        [] => return Err(bad(format!("no node `{name}`: there are {}", known.join(", ")))),
+        [] => return Err(bad_request(format!("no node `{name}`: there are {}", known.join(", ")))),
         _ => {
-            return Err(bad(format!(
+            return Err(bad_request(format!(
                 "several nodes are named `{name}`: start one of them with another --name"
             )));
         }
     };
     match verb.as_str() {
         "drain" => drain(&site, &name, id).await,
-        "resume" => draining(&site, id, false).await.and_then(|()| said(format!("{name} gets work again"))),
-        "remove" if known.len() == 1 => Err(bad("the last node cannot be removed")),
+        "resume" => set_draining(&site, id, false)
+            .await
+            .and_then(|()| changes_response(format!("{name} gets work again"))),
+        "remove" if known.len() == 1 => Err(bad_request("the last node cannot be removed")),
         "remove" => remove(&site, &name, id).await,
-        "lead" => lead(&site, &name, id).await,
-        other => Err(bad(format!("`{other}` cannot be done to a node"))),
+        "lead" => transfer_leader(&site, &name, id).await,
+        other => Err(bad_request(format!("`{other}` cannot be done to a node"))),
     }
 }
 
-async fn drain(site: &Site, name: &str, id: NodeId) -> Done {
-    draining(site, id, true).await?;
+async fn drain(site: &ConsoleState, name: &str, id: NodeId) -> JsonResult {
+    set_draining(site, id, true).await?;
     let (view, settings) = (site.cluster.view(), site.cluster.settings().ok().flatten().unwrap_or_default());
     let meta = rows::meta(&view)?;
     let lives = |member: &Member| site.cluster.is_alive(&meta, NodeId(member.id));
     let node = |member: &Member| NodeView::of(member, lives(member), Millis(0));
     let nodes = rows::members(&view)?.iter().map(node).collect();
-    let unread = match explain::unassigned(&view, &settings, nodes)? {
+    let unread = match explain::count_unassigned(&view, &settings, nodes)? {
         (0, _) => String::new(),
         (left, all) => format!(
             ". No node can take {left} of {all} units now, so nobody reads their devices: `quire doctor` says why"
         ),
     };
-    said(format!("{name} is drained: it gets no work{unread}"))
+    changes_response(format!("{name} is drained: it gets no work{unread}"))
 }
 
-async fn remove(site: &Site, name: &str, id: NodeId) -> Done {
-    let mut standing = site.cluster.watch();
+async fn remove(site: &ConsoleState, name: &str, id: NodeId) -> JsonResult {
+    let mut standing = site.cluster.watch_status();
     let now = standing.borrow().clone();
     let view = site.cluster.view();
     let meta = rows::meta(&view)?;
     // Who was removed a moment ago may still be heard, and votes until the others have agreed on that.
     let mut living = rows::members(&view)?;
-    living.retain(|member| rows::heard(&meta, member.id).is_some());
+    living.retain(|member| rows::node_liveness(&meta, member.id).is_some());
     let alive = living.iter().map(|member| NodeId(member.id)).collect();
     if !majority_without(id, &now.voters, &alive) {
-        return Err(bad(match now.voters.len() {
-            _ if votes_move(id, &now, &living) => format!(
+        return Err(bad_request(match now.voters.len() {
+            _ if votes_are_moving(id, &now, &living) => format!(
                 "without {name} no majority of the voters would be left yet, but votes are moving to other nodes, which \
                  takes a minute at the most: wait some seconds, and try again"
             ),
@@ -239,47 +249,52 @@ async fn remove(site: &Site, name: &str, id: NodeId) -> Done {
             ),
         }));
     }
-    let command = RemoveMember { id: id.0, by: BY.to_owned() };
-    site.cluster.propose(Kind::RemoveMember(command), PATIENCE).await?;
+    let command = RemoveMember { id: id.0, by: AUDIT_ACTOR.to_owned() };
+    site.cluster.propose(Kind::RemoveMember(command), COMMAND_TIMEOUT).await?;
     // So that a script's next removal is judged by those who vote then; this node itself has little time left to answer.
     if id != site.cluster.me().id {
-        let _ = tokio::time::timeout(PATIENCE, standing.wait_for(|now| !now.voters.contains(&id))).await;
+        let _ =
+            tokio::time::timeout(COMMAND_TIMEOUT, standing.wait_for(|now| !now.voters.contains(&id))).await;
     }
-    said(format!("{name} is removed, and ends by itself. {AFTER_REMOVAL}"))
+    changes_response(format!("{name} is removed, and ends by itself. {REMOVAL_ADVICE}"))
 }
 
-async fn lead(site: &Site, name: &str, id: NodeId) -> Done {
-    let (mut standing, meta) = (site.cluster.watch(), rows::meta(&site.cluster.view())?);
+async fn transfer_leader(site: &ConsoleState, name: &str, id: NodeId) -> JsonResult {
+    let (mut standing, meta) = (site.cluster.watch_status(), rows::meta(&site.cluster.view())?);
     let lives = site.cluster.is_alive(&meta, id);
-    if let Some(answer) = may_lead(&standing.borrow(), (name, id), lives)? {
-        return said(answer);
+    if let Some(answer) = check_transfer(&standing.borrow(), (name, id), lives)? {
+        return changes_response(answer);
     }
-    drop(ask(site, AskWhat::Lead(id.0)).await?);
-    site.cluster.let_lead(id).await.map_err(|error| bad(error.to_string()))?;
-    let led = tokio::time::timeout(PATIENCE, standing.wait_for(|now| now.leader == Some(id))).await;
+    drop(propose_ask(site, AskWhat::Lead(id.0)).await?);
+    site.cluster.request_leader_transfer(id).await.map_err(|error| bad_request(error.to_string()))?;
+    let led = tokio::time::timeout(COMMAND_TIMEOUT, standing.wait_for(|now| now.leader == Some(id))).await;
     match led.is_ok() {
-        true => said(format!("{name} leads now")),
-        false => Err(bad(format!("{name} was asked to lead, and does not yet: see `quire status`"))),
+        true => changes_response(format!("{name} leads now")),
+        false => Err(bad_request(format!("{name} was asked to lead, and does not yet: see `quire status`"))),
     }
 }
 
 /// What there is to say where a node leads already, or why it cannot; `None` where it may be asked to.
-fn may_lead(now: &Standing, (name, id): (&str, NodeId), lives: bool) -> Result<Option<String>, Trouble> {
+fn check_transfer(
+    now: &RaftStatus,
+    (name, id): (&str, NodeId),
+    lives: bool,
+) -> Result<Option<String>, ApiError> {
     // Raft names the last leader that it heard, also long after that one died.
     match now.leader.filter(|_| now.quorum) {
         None => Err(ProposeError::NoQuorum.into()),
         Some(leader) if leader == id => Ok(Some(format!("{name} leads already"))),
-        Some(_) if !now.voters.contains(&id) => {
-            Err(bad(format!("{name} does not vote, so it cannot lead: `quire members` shows who does")))
-        }
+        Some(_) if !now.voters.contains(&id) => Err(bad_request(format!(
+            "{name} does not vote, so it cannot lead: `quire members` shows who does"
+        ))),
         // The leader would wait for it in silence, until the others vote.
-        Some(_) if !lives => Err(bad(format!("{name} does not answer, so it cannot lead"))),
+        Some(_) if !lives => Err(bad_request(format!("{name} does not answer, so it cannot lead"))),
         Some(_) => Ok(None),
     }
 }
 
 /// Answers what changed, in words.
-pub(super) fn said(changes: impl Serialize) -> Done {
+pub(super) fn changes_response(changes: impl Serialize) -> JsonResult {
     Ok(Json(json!({ "changes": changes })))
 }
 
@@ -291,7 +306,7 @@ fn majority_without(gone: NodeId, voters: &BTreeSet<NodeId>, alive: &BTreeSet<No
 }
 
 /// Whether other nodes get the votes that are missing without `gone`, as `membership::decide` has it.
-fn votes_move(gone: NodeId, now: &Standing, living: &[Member]) -> bool {
+fn votes_are_moving(gone: NodeId, now: &RaftStatus, living: &[Member]) -> bool {
     let heirs = living.iter().filter(|member| member.id != gone.0 && !member.draining).count();
     let drained = living.iter().any(|member| member.id == gone.0 && member.draining);
     // Of two nodes one votes, and keeps its vote until it is drained.
@@ -299,17 +314,17 @@ fn votes_move(gone: NodeId, now: &Standing, living: &[Member]) -> bool {
     now.quorum && (heirs > 1 || (heirs == 1 && passes_on))
 }
 
-async fn draining(site: &Site, id: NodeId, draining: bool) -> Result<(), Trouble> {
-    let (draining, by) = (Some(draining), BY.to_owned());
+async fn set_draining(site: &ConsoleState, id: NodeId, draining: bool) -> Result<(), ApiError> {
+    let (draining, by) = (Some(draining), AUDIT_ACTOR.to_owned());
     let update = UpdateMember { id: id.0, draining, by, ..UpdateMember::default() };
-    let outcome = site.cluster.propose(Kind::UpdateMember(update), PATIENCE).await?;
-    applied(site, outcome.index).await;
+    let outcome = site.cluster.propose(Kind::UpdateMember(update), COMMAND_TIMEOUT).await?;
+    wait_applied(site, outcome.index).await;
     Ok(())
 }
 
 /// What is wrong here; as many seconds as the slowest of what is looked at.
-async fn doctor(State(site): State<Arc<Site>>) -> Json<Value> {
-    Json(json!(site.patient.examine().await))
+async fn doctor(State(site): State<Arc<ConsoleState>>) -> Json<Value> {
+    Json(json!(site.doctor.run_checks().await))
 }
 
 #[derive(Deserialize)]
@@ -321,9 +336,9 @@ struct EnrollOptions {
     replace: bool,
 }
 
-async fn enroll(State(site): State<Arc<Site>>, Json(options): Json<EnrollOptions>) -> Done {
+async fn enroll(State(site): State<Arc<ConsoleState>>, Json(options): Json<EnrollOptions>) -> JsonResult {
     let registered = (site.enroll)(options.upstream, options.code, options.pin, options.replace).await;
-    let name = registered.map_err(|error| bad(format!("{error:#}")))?;
+    let name = registered.map_err(|error| bad_request(format!("{error:#}")))?;
     Ok(Json(json!({ "site": name })))
 }
 
@@ -332,29 +347,32 @@ struct SweepOptions {
     segment: Option<String>,
 }
 
-async fn sweep(State(site): State<Arc<Site>>, Json(options): Json<SweepOptions>) -> Done {
+async fn sweep(State(site): State<Arc<ConsoleState>>, Json(options): Json<SweepOptions>) -> JsonResult {
     let units = rows::units(&site.cluster.view())?;
     let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
     let exclude = &settings.discovery.exclude;
-    let (names, asked) = lookup::sweeps_named(&units, exclude, &options.segment.unwrap_or_default());
+    let (names, asked) = lookup::sweep_targets(&units, exclude, &options.segment.unwrap_or_default());
     for name in names {
-        drop(ask(&site, AskWhat::SweepSegment(name)).await?);
+        drop(propose_ask(&site, AskWhat::SweepSegment(name)).await?);
     }
-    said(asked)
+    changes_response(asked)
 }
 
 /// How far the sweep is that was asked for last.
-async fn sweep_progress(State(site): State<Arc<Site>>, Query(options): Query<SweepOptions>) -> Done {
+async fn sweep_progress(
+    State(site): State<Arc<ConsoleState>>,
+    Query(options): Query<SweepOptions>,
+) -> JsonResult {
     let segment = options.segment.unwrap_or_default();
     let mut units = rows::units(&site.cluster.view())?;
-    units.retain(|unit| lookup::is_of(unit, &segment));
+    units.retain(|unit| lookup::unit_matches(unit, &segment));
     let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
-    let quorum = site.cluster.watch().borrow().quorum;
+    let quorum = site.cluster.watch_status().borrow().quorum;
     Ok(Json(progress(&units, &settings.discovery, quorum)))
 }
 
 /// Of these units those that were not swept since that was asked. Nobody sweeps a unit that no node has.
-fn progress(units: &[UnitRow], discovery: &Discovery, quorum: bool) -> Value {
+fn progress(units: &[UnitRow], discovery: &DiscoverySettings, quorum: bool) -> Value {
     let finished = |unit: &&UnitRow| quire_coordinator::schedule::progress::is_done(unit);
     let (given, unassigned): (Vec<&UnitRow>, Vec<&UnitRow>) = units.iter().partition(|unit| unit.node > 0);
     let (swept, due): (Vec<&UnitRow>, Vec<&UnitRow>) = given.into_iter().partition(finished);
@@ -369,28 +387,28 @@ struct ReadOptions {
     device: String,
 }
 
-async fn read(State(site): State<Arc<Site>>, Json(options): Json<ReadOptions>) -> Done {
+async fn read(State(site): State<Arc<ConsoleState>>, Json(options): Json<ReadOptions>) -> JsonResult {
     let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
-    let device = lookup::device_to_read(&site.cluster.view(), &settings, &options.device, false)?;
-    let device = device.map_err(bad)?;
-    ask(&site, AskWhat::ReadDevice(device)).await
+    let device = lookup::find_readable_device(&site.cluster.view(), &settings, &options.device, false)?;
+    let device = device.map_err(bad_request)?;
+    propose_ask(&site, AskWhat::ReadDevice(device)).await
 }
 
-pub(super) async fn ask(site: &Site, what: AskWhat) -> Done {
-    let command = Ask { by: BY.to_owned(), what: Some(what) };
+pub(super) async fn propose_ask(site: &ConsoleState, what: AskWhat) -> JsonResult {
+    let command = Ask { by: AUDIT_ACTOR.to_owned(), what: Some(what) };
     let (changes, index) = propose(site, Kind::Ask(command)).await?;
-    applied(site, index).await;
-    said(changes)
+    wait_applied(site, index).await;
+    changes_response(changes)
 }
 
 /// Commits a command and says what changed.
-pub(super) async fn change(site: &Site, kind: Kind) -> Done {
-    said(propose(site, kind).await?.0)
+pub(super) async fn propose_change(site: &ConsoleState, kind: Kind) -> JsonResult {
+    changes_response(propose(site, kind).await?.0)
 }
 
 /// Commits a command; what changed, in words, and the index of its entry.
-pub(super) async fn propose(site: &Site, kind: Kind) -> Result<(String, u64), Trouble> {
-    let outcome = site.cluster.propose(kind, PATIENCE).await?;
+pub(super) async fn propose(site: &ConsoleState, kind: Kind) -> Result<(String, u64), ApiError> {
+    let outcome = site.cluster.propose(kind, COMMAND_TIMEOUT).await?;
     let changes = match outcome.result {
         Some(Answer::Changes(changes)) => changes,
         _ => "done".to_owned(),
@@ -399,10 +417,10 @@ pub(super) async fn propose(site: &Site, kind: Kind) -> Result<(String, u64), Tr
 }
 
 /// Waits until this node's own tables have an entry, so that whoever looks next sees it; false where that takes long.
-pub(super) async fn applied(site: &Site, index: u64) -> bool {
-    let mut standing = site.cluster.watch();
+pub(super) async fn wait_applied(site: &ConsoleState, index: u64) -> bool {
+    let mut standing = site.cluster.watch_status();
     let applied = standing.wait_for(|now| now.applied >= index);
-    tokio::time::timeout(PATIENCE, applied).await.is_ok()
+    tokio::time::timeout(COMMAND_TIMEOUT, applied).await.is_ok()
 }
 
 #[cfg(test)]
@@ -416,9 +434,9 @@ mod tests {
         for (length, end, fits) in [(94, "", true), (94, "/", true), (95, "", false)] {
             let dir = format!("/{}{end}", "x".repeat(length - 1));
             let dir = FilePath::new(&dir);
-            let address = std::os::unix::net::SocketAddr::from_pathname(dir.join(SOCKET));
+            let address = std::os::unix::net::SocketAddr::from_pathname(dir.join(CONTROL_SOCKET));
             assert_eq!(
-                (address.is_ok(), check_path(dir).is_ok()),
+                (address.is_ok(), check_socket_path(dir).is_ok()),
                 (fits, fits),
                 "{length} octets and {end:?}"
             );
@@ -427,9 +445,9 @@ mod tests {
 
     #[test]
     fn an_empty_file_in_force_is_not_the_same_as_no_settings() {
-        assert_eq!(shown(0, ""), "");
-        assert!(shown(7, "\n").contains("empty settings are in force"));
-        assert_eq!(shown(7, "[http]\n"), "[http]\n");
+        assert_eq!(redacted_settings(0, ""), "");
+        assert!(redacted_settings(7, "\n").contains("empty settings are in force"));
+        assert_eq!(redacted_settings(7, "[http]\n"), "[http]\n");
     }
 
     #[test]
@@ -451,15 +469,15 @@ mod tests {
     #[test]
     fn who_can_lead_is_said_by_name_and_nobody_dead_leads() {
         let voters = [1, 2, 3].map(NodeId).into();
-        let good = Standing { leader: Some(NodeId(1)), quorum: true, voters, ..Standing::default() };
-        let asked = |now: &Standing, id| match may_lead(now, ("n9", NodeId(id)), id != 3) {
+        let good = RaftStatus { leader: Some(NodeId(1)), quorum: true, voters, ..RaftStatus::default() };
+        let asked = |now: &RaftStatus, id| match check_transfer(now, ("n9", NodeId(id)), id != 3) {
             Ok(answer) => answer.unwrap_or_default(),
             Err(why) => why.1,
         };
         assert_eq!((asked(&good, 2).as_str(), asked(&good, 1).as_str()), ("", "n9 leads already"));
         assert!(asked(&good, 9).starts_with("n9 does not vote"));
         assert!(asked(&good, 3).starts_with("n9 does not answer"));
-        let lost = Standing { quorum: false, ..good };
+        let lost = RaftStatus { quorum: false, ..good };
         assert!(asked(&lost, 1).starts_with("no quorum") && asked(&lost, 2).starts_with("no quorum"));
     }
 
@@ -467,13 +485,13 @@ mod tests {
     fn whoever_removes_a_node_while_votes_move_is_told_to_wait() {
         let moves = |voters: &[u64], changing, living: &[(u64, bool)]| {
             let voters = voters.iter().copied().map(NodeId).collect();
-            let now = Standing { quorum: true, voters, changing, ..Standing::default() };
+            let now = RaftStatus { quorum: true, voters, changing, ..RaftStatus::default() };
             let member =
                 |(id, draining): &(u64, bool)| Member { id: *id, draining: *draining, ..Member::default() };
             let living: Vec<Member> = living.iter().map(member).collect();
-            let lost = Standing { quorum: false, ..now.clone() };
-            assert!(!votes_move(NodeId(1), &lost, &living), "nobody can agree to it");
-            votes_move(NodeId(1), &now, &living)
+            let lost = RaftStatus { quorum: false, ..now.clone() };
+            assert!(!votes_are_moving(NodeId(1), &lost, &living), "nobody can agree to it");
+            votes_are_moving(NodeId(1), &now, &living)
         };
         assert!(moves(&[1], false, &[(1, true), (2, false)]), "a sole voter that is drained");
         assert!(!moves(&[1], false, &[(1, false), (2, false)]), "one that is not");

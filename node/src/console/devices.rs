@@ -13,7 +13,7 @@ use data_encoding::HEXLOWER;
 use quire_coordinator::identity::lookup;
 use quire_coordinator::metering::meters;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Fault, Read, ReadExt as _, Table};
+use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::id::{DeviceId, Millis};
 use quire_proto::reading::Reading;
 use quire_proto::store::command::Kind;
@@ -25,24 +25,26 @@ use quire_proto::store::{
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::api::{Asked, answer, wants_lines};
-use super::control::{BY, Done, Trouble, applied, bad, change, propose, said};
-use super::json::{known, text};
-use super::listing::Listing;
-use super::{Site, json};
+use super::api::{StrictQuery, list_response, wants_ndjson};
+use super::control::{
+    AUDIT_ACTOR, ApiError, JsonResult, bad_request, changes_response, propose, propose_change, wait_applied,
+};
+use super::json::{non_empty, without_nulls};
+use super::listing::TableListing;
+use super::{ConsoleState, json};
 use crate::cluster::Cluster;
 
 /// What `sources` says of a value that a human typed.
-const TYPED: &str = "operator";
+const OVERRIDE_SOURCE: &str = "operator";
 
-pub(super) fn listings() -> Router<Arc<Site>> {
+pub(super) fn listing_routes() -> Router<Arc<ConsoleState>> {
     Router::new()
-        .route("/api/v1/review", get(|site, headers| listed(site, headers, review)))
-        .route("/api/v1/decisions", get(|site, headers| listed(site, headers, decisions)))
+        .route("/api/v1/review", get(|site, headers| respond_with_list(site, headers, review)))
+        .route("/api/v1/decisions", get(|site, headers| respond_with_list(site, headers, decisions)))
         .route("/api/v1/device/{id}", get(show))
 }
 
-pub(super) fn changes() -> Router<Arc<Site>> {
+pub(super) fn control_routes() -> Router<Arc<ConsoleState>> {
     Router::new()
         .route("/control/identity/merge", post(merge))
         .route("/control/identity/split", post(split))
@@ -51,12 +53,12 @@ pub(super) fn changes() -> Router<Arc<Site>> {
         .route("/control/device/{id}", post(set))
 }
 
-async fn listed(
-    State(site): State<Arc<Site>>,
+async fn respond_with_list(
+    State(site): State<Arc<ConsoleState>>,
     headers: HeaderMap,
-    of: fn(&crate::cluster::View) -> Result<Vec<Value>, Fault>,
-) -> Result<Response, Trouble> {
-    Ok(answer(&headers, of(&site.cluster.view())?))
+    of: fn(&crate::cluster::DbView) -> Result<Vec<Value>, TableError>,
+) -> Result<Response, ApiError> {
+    Ok(list_response(&headers, of(&site.cluster.view())?))
 }
 
 fn time(at_ms: u64) -> Value {
@@ -64,7 +66,7 @@ fn time(at_ms: u64) -> Value {
 }
 
 /// Puts what a human typed over what was read.
-pub(super) fn overlay_typed(row: &DeviceRow, reading: &mut Reading) {
+pub(super) fn apply_overrides(row: &DeviceRow, reading: &mut Reading) {
     for typed in &row.typed {
         let place = match typed.field.as_str() {
             "name" => &mut reading.facts.name,
@@ -73,7 +75,7 @@ pub(super) fn overlay_typed(row: &DeviceRow, reading: &mut Reading) {
             _ => continue,
         };
         *place = Some(typed.value.clone());
-        reading.sources.insert(typed.field.clone(), TYPED.to_owned());
+        reading.sources.insert(typed.field.clone(), OVERRIDE_SOURCE.to_owned());
     }
 }
 
@@ -105,34 +107,34 @@ pub(super) fn meters_json(row: &DeviceRow) -> Value {
 }
 
 fn meter_json(meter: &Meter) -> Value {
-    json!({ "epoch": meter.epoch, "since": time(meter.since_ms), "wraps": meter.wraps, "used": meters::used(meter) })
+    json!({ "epoch": meter.epoch, "since": time(meter.since_ms), "wraps": meter.wraps, "used": meters::usage(meter) })
 }
 
-fn review(tables: &crate::cluster::View) -> Result<Vec<Value>, Fault> {
+fn review(tables: &crate::cluster::DbView) -> Result<Vec<Value>, TableError> {
     let rows: Vec<ReviewRow> = tables.all(Table::Review, &[])?;
-    Ok(rows.iter().map(case).collect())
+    Ok(rows.iter().map(review_case_json).collect())
 }
 
 /// A row of `review`.
-pub(super) fn case(row: &ReviewRow) -> Value {
+pub(super) fn review_case_json(row: &ReviewRow) -> Value {
     json!({ "id": row.id, "what": row.what, "why": row.why, "devices": row.devices, "evidence": row.evidence,
         "since": time(row.since_ms) })
 }
 
-fn decisions(tables: &crate::cluster::View) -> Result<Vec<Value>, Fault> {
+fn decisions(tables: &crate::cluster::DbView) -> Result<Vec<Value>, TableError> {
     let rows: Vec<DecisionRow> = tables.all(Table::Decisions, &[])?;
     let line =
         |row: DecisionRow| json!({ "id": row.index, "at": time(row.at_ms), "by": row.by, "what": row.what });
     Ok(rows.into_iter().map(line).collect())
 }
 
-pub(super) fn event(row: &EventRow, names: &json::Names) -> Value {
-    known(json!({
+pub(super) fn event_json(row: &EventRow, names: &json::NodeNames) -> Value {
+    without_nulls(json!({
         "at": time(row.at_ms),
         "kind": row.kind,
         "what": row.what,
-        "device": text(&row.device),
-        "field": text(&row.field),
+        "device": non_empty(&row.device),
+        "field": non_empty(&row.field),
         "before": row.before,
         "after": row.after,
         "node": names.get(&row.node),
@@ -141,31 +143,33 @@ pub(super) fn event(row: &EventRow, names: &json::Names) -> Value {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct OfDevice {
+pub(super) struct EventsQuery {
     device: Option<String>,
 }
 
 pub(super) async fn list_events(
-    State(site): State<Arc<Site>>,
-    Asked(of): Asked<OfDevice>,
+    State(site): State<Arc<ConsoleState>>,
+    StrictQuery(of): StrictQuery<EventsQuery>,
     headers: HeaderMap,
-) -> Result<Response, Trouble> {
+) -> Result<Response, ApiError> {
     events(&site.cluster, of.device.as_deref(), &headers)
 }
 
-fn events(cluster: &Cluster, of: Option<&str>, headers: &HeaderMap) -> Result<Response, Trouble> {
+fn events(cluster: &Cluster, of: Option<&str>, headers: &HeaderMap) -> Result<Response, ApiError> {
     let Some(device) = of else {
-        let (cluster, table, lines) = (cluster.clone(), Table::Events, wants_lines(headers));
-        return Ok(Listing { cluster, table, from: Vec::new(), render: json::event, lines }.respond());
+        let (cluster, table, lines) = (cluster.clone(), Table::Events, wants_ndjson(headers));
+        return Ok(
+            TableListing { cluster, table, from: Vec::new(), render: json::event, ndjson: lines }.respond()
+        );
     };
     let tables = cluster.view();
-    let id = named(&tables, device).map_err(Trouble::not_found)?;
-    Ok(answer(headers, events_of(&tables, &id)?))
+    let id = resolve_device(&tables, device).map_err(ApiError::not_found)?;
+    Ok(list_response(headers, events_of(&tables, &id)?))
 }
 
 /// What happened to a device, under its own id and under those that parts of it had before a merge.
-fn events_of(tables: &impl Read, id: &str) -> Result<Vec<Value>, Fault> {
-    let names = json::names(tables)?;
+fn events_of(tables: &impl TableRead, id: &str) -> Result<Vec<Value>, TableError> {
+    let names = json::node_names(tables)?;
     let mut ids = BTreeSet::from([id.to_owned()]);
     let row: DeviceRow = tables.row(Table::Devices, id.as_bytes())?.unwrap_or_default();
     for face in row.faces {
@@ -176,17 +180,17 @@ fn events_of(tables: &impl Read, id: &str) -> Result<Vec<Value>, Fault> {
     for id in ids {
         events.extend(rows::events_of(tables, &id)?);
     }
-    Ok(events.values().map(|row| event(row, &names)).collect())
+    Ok(events.values().map(|row| event_json(row, &names)).collect())
 }
 
 /// The readings since a time of the device that somebody means, oldest first. Of one device they are few: all of two days
 /// and one a day before.
 pub(super) fn readings(
-    tables: &crate::cluster::View,
+    tables: &crate::cluster::DbView,
     device: &str,
     since: Millis,
-) -> Result<Vec<Value>, Trouble> {
-    let id = named(tables, device).map_err(Trouble::not_found)?;
+) -> Result<Vec<Value>, ApiError> {
+    let id = resolve_device(tables, device).map_err(ApiError::not_found)?;
     let mut readings = json::readings_of(tables, &id, usize::MAX)?;
     let at = |reading: &Value| reading.get("at").and_then(Value::as_str).and_then(|at| at.parse().ok());
     readings.retain(|reading| at(reading).is_none_or(|at: Millis| at >= since));
@@ -195,22 +199,22 @@ pub(super) fn readings(
 }
 
 /// The id of the one device that somebody means by its id, address, serial number or hardware address.
-fn named(tables: &crate::cluster::View, text: &str) -> Result<String, Trouble> {
-    lookup::device_named(tables, text, false)?.map_err(bad)
+fn resolve_device(tables: &crate::cluster::DbView, text: &str) -> Result<String, ApiError> {
+    lookup::find_device(tables, text, false)?.map_err(bad_request)
 }
 
-async fn show(State(site): State<Arc<Site>>, Path(id): Path<String>) -> Done {
+async fn show(State(site): State<Arc<ConsoleState>>, Path(id): Path<String>) -> JsonResult {
     let tables = site.cluster.view();
-    let id = named(&tables, &id).map_err(Trouble::not_found)?;
-    let device = one(&tables, &id)?;
-    device.map(Json).ok_or_else(|| bad(format!("no device `{id}`")).not_found())
+    let id = resolve_device(&tables, &id).map_err(ApiError::not_found)?;
+    let device = device_details(&tables, &id)?;
+    device.map(Json).ok_or_else(|| bad_request(format!("no device `{id}`")).not_found())
 }
 
 /// The contract's device, with its evidence and where that came from, and what happened to it.
-fn one(tables: &impl Read, id: &str) -> Result<Option<Value>, Fault> {
+fn device_details(tables: &impl TableRead, id: &str) -> Result<Option<Value>, TableError> {
     let Some(row) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? else { return Ok(None) };
     let Some(mut device) = json::one_device(tables, id)? else { return Ok(None) };
-    let names = json::names(tables)?;
+    let names = json::node_names(tables)?;
     let evidence: Vec<Value> =
         lookup::faces_of(tables, &row)?.iter().map(|face| face_json(face, &names)).collect();
     if !row.certificate.is_empty() {
@@ -221,12 +225,12 @@ fn one(tables: &impl Read, id: &str) -> Result<Option<Value>, Fault> {
     Ok(Some(device))
 }
 
-fn face_json(face: &FaceRow, names: &json::Names) -> Value {
+fn face_json(face: &FaceRow, names: &json::NodeNames) -> Value {
     let strong = [&face.serial, &face.mac, &face.engine];
     let shown: Vec<&String> = strong.into_iter().flatten().collect();
     let from =
         |field: &str| face.provenance.iter().find(|known| known.field == field).map(|known| &known.from);
-    known(json!({
+    without_nulls(json!({
         "face": face.key,
         "shows": shown,
         "address": face.address,
@@ -236,12 +240,16 @@ fn face_json(face: &FaceRow, names: &json::Names) -> Value {
         "serial_from": from("serial"),
         "mac_from": from("mac"),
         "node": names.get(&face.node),
-        "name": text(&face.name),
+        "name": non_empty(&face.name),
     }))
 }
 
-async fn decide(site: &Site, what: What) -> Done {
-    change(site, Kind::DecideIdentity(DecideIdentity { by: BY.to_owned(), what: Some(what) })).await
+async fn decide(site: &ConsoleState, what: What) -> JsonResult {
+    propose_change(
+        site,
+        Kind::DecideIdentity(DecideIdentity { by: AUDIT_ACTOR.to_owned(), what: Some(what) }),
+    )
+    .await
 }
 
 #[derive(Deserialize)]
@@ -250,18 +258,19 @@ struct MergeOptions {
     from: String,
 }
 
-async fn merge(State(site): State<Arc<Site>>, Json(it): Json<MergeOptions>) -> Done {
-    let (into, from) = (named(&site.cluster.view(), &it.into)?, named(&site.cluster.view(), &it.from)?);
+async fn merge(State(site): State<Arc<ConsoleState>>, Json(it): Json<MergeOptions>) -> JsonResult {
+    let (into, from) =
+        (resolve_device(&site.cluster.view(), &it.into)?, resolve_device(&site.cluster.view(), &it.from)?);
     let what = Some(What::Merge(Merge { into: into.clone(), from: from.clone() }));
-    let decided = Kind::DecideIdentity(DecideIdentity { by: BY.to_owned(), what });
+    let decided = Kind::DecideIdentity(DecideIdentity { by: AUDIT_ACTOR.to_owned(), what });
     let (mut changes, index) = propose(&site, decided).await?;
-    if applied(&site, index).await {
+    if wait_applied(&site, index).await {
         // The device has the older of both ids, whichever was named first.
         let first = rows::device(&site.cluster.view(), &DeviceId::from(into.clone()))?.is_some();
         let (stays, goes) = if first { (into, from) } else { (from, into) };
         changes.push_str(&format!(": the device is {stays} now, and {goes} means it, too"));
     }
-    said(changes)
+    changes_response(changes)
 }
 
 #[derive(Deserialize)]
@@ -270,8 +279,8 @@ struct SplitOptions {
     evidence: Vec<String>,
 }
 
-async fn split(State(site): State<Arc<Site>>, Json(it): Json<SplitOptions>) -> Done {
-    let device = named(&site.cluster.view(), &it.device)?;
+async fn split(State(site): State<Arc<ConsoleState>>, Json(it): Json<SplitOptions>) -> JsonResult {
+    let device = resolve_device(&site.cluster.view(), &it.device)?;
     decide(&site, What::Split(Split { device, evidence: it.evidence })).await
 }
 
@@ -280,7 +289,7 @@ struct SettleOptions {
     case: String,
 }
 
-async fn settle(State(site): State<Arc<Site>>, Json(it): Json<SettleOptions>) -> Done {
+async fn settle(State(site): State<Arc<ConsoleState>>, Json(it): Json<SettleOptions>) -> JsonResult {
     decide(&site, What::Settle(it.case)).await
 }
 
@@ -289,19 +298,19 @@ struct UndoOptions {
     decision: u64,
 }
 
-async fn undo(State(site): State<Arc<Site>>, Json(it): Json<UndoOptions>) -> Done {
+async fn undo(State(site): State<Arc<ConsoleState>>, Json(it): Json<UndoOptions>) -> JsonResult {
     decide(&site, What::Undo(it.decision)).await
 }
 
 async fn set(
-    State(site): State<Arc<Site>>,
+    State(site): State<Arc<ConsoleState>>,
     Path(device): Path<String>,
     Json(values): Json<std::collections::BTreeMap<String, String>>,
-) -> Done {
-    let device = named(&site.cluster.view(), &device)?;
+) -> JsonResult {
+    let device = resolve_device(&site.cluster.view(), &device)?;
     let typed = |(field, value)| Typed { field, value, ..Typed::default() };
     let values = values.into_iter().map(typed).collect();
-    change(&site, Kind::SetDevice(SetDevice { device, by: BY.to_owned(), values })).await
+    propose_change(&site, Kind::SetDevice(SetDevice { device, by: AUDIT_ACTOR.to_owned(), values })).await
 }
 
 #[cfg(test)]
@@ -314,7 +323,7 @@ mod tests {
     use bytes::Bytes;
     use futures::StreamExt as _;
     use prost::Message as _;
-    use quire_coordinator::store::tables::Row;
+    use quire_coordinator::store::tables::RawRow;
     use quire_proto::convert;
     use quire_proto::reading::Facts;
     use quire_proto::store::observation::What as Seen;
@@ -345,21 +354,27 @@ mod tests {
         };
         let observations = vec![observation.encode_to_vec().into()];
         propose(cluster, Kind::Record(Record { node: 1, observations })).await;
-        lookup::device_named(&cluster.view(), serial, false).unwrap().unwrap()
+        lookup::find_device(&cluster.view(), serial, false).unwrap().unwrap()
     }
 
     /// Counts the events that are looked through.
     struct Watched {
-        tables: crate::cluster::View,
+        tables: crate::cluster::DbView,
         seen: Cell<usize>,
     }
 
-    impl Read for Watched {
-        fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+    impl TableRead for Watched {
+        fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
             self.tables.get(table, key)
         }
 
-        fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, Fault> {
+        fn between(
+            &self,
+            table: Table,
+            from: &[u8],
+            to: &[u8],
+            limit: usize,
+        ) -> Result<Vec<RawRow>, TableError> {
             let rows = self.tables.between(table, from, to, limit)?;
             self.seen.set(self.seen.get() + if table == Table::Events { rows.len() } else { 0 });
             Ok(rows)
@@ -405,7 +420,7 @@ mod tests {
         }
 
         let merge = Some(What::Merge(Merge { into, from: from.clone() }));
-        propose(&cluster, Kind::DecideIdentity(DecideIdentity { by: BY.into(), what: merge })).await;
+        propose(&cluster, Kind::DecideIdentity(DecideIdentity { by: AUDIT_ACTOR.into(), what: merge })).await;
         assert!(listed(&cluster, Some(&from)).await.0.len() >= 300, "of both");
         assert_eq!(read_of(&from).unwrap_or(0), 2, "of both");
         let nobody = read_of("nobody").err().map(|why| why.into_response().status());
@@ -422,7 +437,7 @@ mod tests {
         let mut reading = Reading::default();
         reading.facts.location = Some("unset".into());
         reading.facts.name = Some("npi1".into());
-        overlay_typed(&row, &mut reading);
+        apply_overrides(&row, &mut reading);
         assert_eq!(reading.facts.location.as_deref(), Some("Room 7"));
         assert_eq!(reading.facts.name.as_deref(), Some("npi1"));
         assert_eq!(reading.sources["location"], "operator");

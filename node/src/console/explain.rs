@@ -7,27 +7,31 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use quire_coordinator::planner::topology;
-use quire_coordinator::planner::{self, Candidate, Change, NodeView, PlanView, UnitExplanation};
+use quire_coordinator::planner::{self, NodeView, OwnerCandidate, PlanChange, PlanView, UnitExplanation};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Fault, Read, ReadExt as _, Table};
+use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{Member, Reach, ReachRow};
 use serde_json::{Value, json};
 
-use super::control::{Done, bad};
-use super::{Site, json};
+use super::control::{JsonResult, bad_request};
+use super::{ConsoleState, json};
 use crate::clock;
 
 /// The unit that holds an address, who has it, and what the planner thinks of every node. Where several zones have the
 /// address, the units of the others are in `others`.
-pub(super) async fn explain(State(site): State<Arc<Site>>, Path(address): Path<IpAddr>) -> Done {
+pub(super) async fn explain(
+    State(site): State<Arc<ConsoleState>>,
+    Path(address): Path<IpAddr>,
+) -> JsonResult {
     let address = address.to_canonical();
-    let settings = site.cluster.settings().map_err(|error| bad(error.to_string()))?.unwrap_or_default();
+    let settings =
+        site.cluster.settings().map_err(|error| bad_request(error.to_string()))?.unwrap_or_default();
     let excluded = settings.discovery.exclude.iter().find(|prefix| prefix.contains(&address));
     let mut units = units(&site.cluster.view(), &settings, address)?.into_iter();
     let Some(mut answer) = units.next() else {
-        return Err(bad(match excluded {
+        return Err(bad_request(match excluded {
             Some(prefix) => format!("{address} is never asked: [discovery] exclude has {prefix}"),
             None => format!("{address} lies in no segment that is searched"),
         }));
@@ -43,9 +47,10 @@ pub(super) async fn explain(State(site): State<Arc<Site>>, Path(address): Path<I
 }
 
 /// What there is to say of each unit that holds the address, by zone.
-fn units(tables: &impl Read, settings: &Settings, address: IpAddr) -> Result<Vec<Value>, Fault> {
-    let (meta, names) = (rows::meta(tables)?, json::names(tables)?);
-    let node = |member: &Member| NodeView::of(member, rows::heard(&meta, member.id).is_some(), Millis(0));
+fn units(tables: &impl TableRead, settings: &Settings, address: IpAddr) -> Result<Vec<Value>, TableError> {
+    let (meta, names) = (rows::meta(tables)?, json::node_names(tables)?);
+    let node =
+        |member: &Member| NodeView::of(member, rows::node_liveness(&meta, member.id).is_some(), Millis(0));
     let nodes = rows::members(tables)?.iter().map(node).collect();
     let view = PlanView::read(tables, settings, nodes, clock::now())?;
     let said = |unit: &UnitExplanation| {
@@ -69,33 +74,33 @@ fn units(tables: &impl Read, settings: &Settings, address: IpAddr) -> Result<Vec
 }
 
 /// How many units have no node once the leader has planned for these, and how many there are.
-pub(super) fn unassigned(
-    tables: &impl Read,
+pub(super) fn count_unassigned(
+    tables: &impl TableRead,
     settings: &Settings,
     nodes: Vec<NodeView>,
-) -> Result<(usize, usize), Fault> {
+) -> Result<(usize, usize), TableError> {
     let view = PlanView::read(tables, settings, nodes, clock::now())?;
     let mut owners: BTreeMap<_, _> =
         view.current.iter().map(|(unit, row)| (unit.clone(), row.owner)).collect();
     for change in planner::plan(&view) {
         match change {
-            Change::Grant { unit, node, .. } => owners.insert(unit, node),
-            Change::Drop { unit } => owners.remove(&unit),
+            PlanChange::Grant { unit, node, .. } => owners.insert(unit, node),
+            PlanChange::Drop { unit } => owners.remove(&unit),
         };
     }
-    Ok((owners.values().filter(|owner| **owner == NodeId::NOBODY).count(), owners.len()))
+    Ok((owners.values().filter(|owner| **owner == NodeId::UNASSIGNED).count(), owners.len()))
 }
 
 /// What the planner thinks of a node, and what that reported of its way to the unit's segment.
 fn candidate(
     view: &PlanView,
     unit: &UnitExplanation,
-    (said, way): (&Candidate, &Reach),
-    names: &json::Names,
+    (said, way): (&OwnerCandidate, &Reach),
+    names: &json::NodeNames,
 ) -> Value {
     let node = view.nodes.iter().find(|node| node.id == said.node);
     let reach = view.reach.get(&unit.spec.segment).and_then(|ways| ways.get(&said.node));
-    let (_, reaches_any) = topology::way_to(way, &unit.spec.prefix.to_string());
+    let (_, reaches_any) = topology::reach_of_unit(way, &unit.spec.prefix.to_string());
     json!({
         "node": names.get(&said.node.0),
         "verdict": said.verdict.to_string(),
@@ -155,7 +160,7 @@ mod tests {
                 NodeView { draining, ..NodeView::of(member, true, Millis(0)) }
             };
             let nodes = rows::members(&tables).unwrap().iter().map(node).collect();
-            unassigned(&tables, &settings, nodes).unwrap()
+            count_unassigned(&tables, &settings, nodes).unwrap()
         };
         assert_eq!([left(&[]), left(&[1]), left(&[1, 2])], [(0, 2), (1, 2), (2, 2)]);
     }

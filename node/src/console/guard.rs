@@ -1,13 +1,13 @@
 //! Who may see what: API tokens, and pages without a login on a loopback console alone.
 
 use axum::http::HeaderMap;
-use quire_coordinator::store::tables::{Read, ReadExt as _, Table};
+use quire_coordinator::store::tables::{Table, TableRead, TableReadExt as _};
 use quire_proto::store::ApiTokenRow;
 use ring::digest::{SHA256, digest};
 
 /// What a caller may do; each role includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Role {
+pub(crate) enum TokenRole {
     /// Reads.
     Viewer,
     /// Accepts and refuses found segments.
@@ -16,12 +16,12 @@ pub(crate) enum Role {
     Admin,
 }
 
-impl Role {
-    fn from_word(word: &str) -> Option<Role> {
+impl TokenRole {
+    fn from_word(word: &str) -> Option<TokenRole> {
         match word {
-            "viewer" => Some(Role::Viewer),
-            "operator" => Some(Role::Operator),
-            "admin" => Some(Role::Admin),
+            "viewer" => Some(TokenRole::Viewer),
+            "operator" => Some(TokenRole::Operator),
+            "admin" => Some(TokenRole::Admin),
             _ => None,
         }
     }
@@ -29,59 +29,65 @@ impl Role {
 
 /// Whoever asks for a page, and how the audit names them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Visitor {
-    pub(super) role: Role,
+pub(super) struct Caller {
+    pub(super) role: TokenRole,
     pub(super) by: String,
 }
 
-impl Visitor {
+impl Caller {
     /// Somebody on the machine itself.
-    pub(super) fn here() -> Visitor {
-        Visitor { role: Role::Admin, by: "console".to_owned() }
+    pub(super) fn local() -> Caller {
+        Caller { role: TokenRole::Admin, by: "console".to_owned() }
     }
 }
 
 /// The cookie that a login leaves.
-pub(crate) const COOKIE: &str = "quire_token";
+pub(crate) const LOGIN_COOKIE: &str = "quire_token";
 
 /// Who holds the token in the request, where there is a good one.
-pub(super) fn visitor(tables: &impl Read, headers: &HeaderMap) -> Option<Visitor> {
+pub(super) fn authenticate(tables: &impl TableRead, headers: &HeaderMap) -> Option<Caller> {
     let token = bearer(headers).or_else(|| cookie(headers))?;
     let id = token.split_once('.').map_or("", |(id, _)| id);
-    role_of(tables, token).map(|role| Visitor { role, by: format!("console, token {id}") })
+    role_of(tables, token).map(|role| Caller { role, by: format!("console, token {id}") })
 }
 
 /// The role of a token, where it is a good one.
-pub(super) fn role_of(tables: &impl Read, token: &str) -> Option<Role> {
+pub(super) fn role_of(tables: &impl TableRead, token: &str) -> Option<TokenRole> {
     let (id, secret) = token.split_once('.')?;
     let row: ApiTokenRow = tables.row(Table::ApiTokens, id.as_bytes()).ok()??;
     // Digests are compared, so the time it takes tells nothing about the secret.
     let good = digest(&SHA256, secret.as_bytes()).as_ref() == row.secret_sha256.as_ref();
-    good.then(|| Role::from_word(&row.role)).flatten()
+    good.then(|| TokenRole::from_word(&row.role)).flatten()
 }
 
 fn bearer(headers: &HeaderMap) -> Option<&str> {
-    text(headers, "authorization")?.strip_prefix("Bearer ")
+    header_text(headers, "authorization")?.strip_prefix("Bearer ")
 }
 
 fn cookie(headers: &HeaderMap) -> Option<&str> {
-    text(headers, "cookie")?.split("; ").find_map(|pair| pair.strip_prefix(COOKIE)?.strip_prefix('='))
+    header_text(headers, "cookie")?
+        .split("; ")
+        .find_map(|pair| pair.strip_prefix(LOGIN_COOKIE)?.strip_prefix('='))
 }
 
 /// A header's text.
-pub(super) fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+pub(super) fn header_text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name).and_then(|value| value.to_str().ok())
 }
 
 /// True when the request names the console by a loopback address.
-pub(crate) fn local_host(headers: &HeaderMap) -> bool {
-    text(headers, "host").is_some_and(quire_web::is_this_machine)
+pub(crate) fn is_loopback_host(headers: &HeaderMap) -> bool {
+    header_text(headers, "host").is_some_and(quire_web::is_loopback_host)
 }
 
 /// True when a form was sent by a page of this console. Browsers say so over TLS and on the machine itself, and else name
 /// the page's origin: behind a proxy with TLS, the host may have another name than in the browser.
-pub(crate) fn same_origin(headers: &HeaderMap) -> bool {
-    match (text(headers, "sec-fetch-site"), text(headers, "origin"), text(headers, "host")) {
+pub(crate) fn is_same_origin(headers: &HeaderMap) -> bool {
+    match (
+        header_text(headers, "sec-fetch-site"),
+        header_text(headers, "origin"),
+        header_text(headers, "host"),
+    ) {
         (Some(site), _, _) => site == "same-origin",
         (None, Some(origin), Some(host)) => origin.split_once("://").is_some_and(|(_, from)| from == host),
         (None, _, _) => false,
@@ -103,9 +109,9 @@ mod tests {
         tables.change(|tables| tables.put(Table::ApiTokens, b"abc", &row));
         let with = |token: &'static str| {
             let headers = HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static(token))]);
-            visitor(&tables, &headers)
+            authenticate(&tables, &headers)
         };
-        let known = Visitor { role: Role::Operator, by: "console, token abc".to_owned() };
+        let known = Caller { role: TokenRole::Operator, by: "console, token abc".to_owned() };
         assert_eq!(with("Bearer abc.hush"), Some(known));
         assert_eq!((with("Bearer abc.other"), with("Bearer abc"), with("abc.hush")), (None, None, None));
     }
@@ -116,15 +122,15 @@ mod tests {
             let host = HeaderValue::from_static("127.0.0.1:7480");
             HeaderMap::from_iter([(header::HOST, host), (header::ORIGIN, HeaderValue::from_static(origin))])
         };
-        assert!(same_origin(&from("http://127.0.0.1:7480")));
+        assert!(is_same_origin(&from("http://127.0.0.1:7480")));
         for bad in ["http://evil.example", "null", "http://127.0.0.1:9"] {
-            assert!(!same_origin(&from(bad)), "{bad}");
+            assert!(!is_same_origin(&from(bad)), "{bad}");
         }
-        assert!(!same_origin(&HeaderMap::new()));
+        assert!(!is_same_origin(&HeaderMap::new()));
         let mut proxied = from("https://quire.example");
         for (site, ours) in [("same-origin", true), ("same-site", false), ("cross-site", false)] {
             proxied.insert("sec-fetch-site", HeaderValue::from_static(site));
-            assert_eq!(same_origin(&proxied), ours, "{site}");
+            assert_eq!(is_same_origin(&proxied), ours, "{site}");
         }
     }
 
@@ -133,11 +139,11 @@ mod tests {
         let host =
             |text: &'static str| HeaderMap::from_iter([(header::HOST, HeaderValue::from_static(text))]);
         for good in ["127.0.0.1:7480", "localhost:7480", "127.0.0.1", "[::1]:7480"] {
-            assert!(local_host(&host(good)), "{good}");
+            assert!(is_loopback_host(&host(good)), "{good}");
         }
         for bad in ["evil.example:7480", "127.0.0.1.evil.example", "10.0.0.1:7480"] {
-            assert!(!local_host(&host(bad)), "{bad}");
+            assert!(!is_loopback_host(&host(bad)), "{bad}");
         }
-        assert!(!local_host(&HeaderMap::new()));
+        assert!(!is_loopback_host(&HeaderMap::new()));
     }
 }

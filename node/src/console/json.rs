@@ -7,11 +7,11 @@ use bytes::Bytes;
 use prost::Message;
 use quire_coordinator::identity::lookup;
 use quire_coordinator::metering::history;
-use quire_coordinator::raft::timing::{ELECTION_BEATS, Measured, silent_ms};
+use quire_coordinator::raft::timing::{ELECTION_BEATS, NodeLatency, max_silence_ms};
 use quire_coordinator::schedule::progress;
-use quire_coordinator::settings::Discovery;
+use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Fault, Read, ReadExt as _, Table, after};
+use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _, key_after};
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::reading::Status;
 use quire_proto::store::{AuditRow, DeviceRow, Member, Meta, Reach, ReachRow, ReadingRow, UnitRow};
@@ -19,16 +19,16 @@ use quire_proto::{address, convert};
 use serde_json::{Value, json};
 
 use crate::clock;
-use crate::cluster::{Cluster, Role, Standing};
-use crate::device::{Place, device_json};
+use crate::cluster::{Cluster, RaftRole, RaftStatus};
+use crate::device::{DeviceListingInfo, device_json};
 use crate::doctor::wrong_clocks;
 
 /// Names by node id.
-pub(crate) type Names = BTreeMap<u64, String>;
+pub(crate) type NodeNames = BTreeMap<u64, String>;
 
 /// The names of all members, and of those that were removed and once read devices.
-pub(crate) fn names(tables: &impl Read) -> Result<Names, Fault> {
-    let mut names: Names =
+pub(crate) fn node_names(tables: &impl TableRead) -> Result<NodeNames, TableError> {
+    let mut names: NodeNames =
         rows::members(tables)?.into_iter().map(|member| (member.id, member.name)).collect();
     for (key, _) in tables.range(Table::Recorded, &[], usize::MAX)? {
         let id = key.as_ref().try_into().map_or(0, u64::from_be_bytes);
@@ -42,7 +42,7 @@ pub(crate) fn names(tables: &impl Read) -> Result<Names, Fault> {
 }
 
 /// A node's name; its number where that is all that is left of it.
-pub(super) fn name(names: &Names, id: u64) -> Value {
+pub(super) fn node_name(names: &NodeNames, id: u64) -> Value {
     match names.get(&id) {
         Some(name) => json!(name),
         None if id == 0 => Value::Null,
@@ -51,7 +51,7 @@ pub(super) fn name(names: &Names, id: u64) -> Value {
 }
 
 /// An object without what is not known.
-pub(super) fn known(mut object: Value) -> Value {
+pub(super) fn without_nulls(mut object: Value) -> Value {
     if let Some(object) = object.as_object_mut() {
         object.retain(|_, value| !value.is_null());
     }
@@ -59,22 +59,22 @@ pub(super) fn known(mut object: Value) -> Value {
 }
 
 /// Nothing where it is empty.
-pub(super) fn text(text: &str) -> Option<&str> {
+pub(super) fn non_empty(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
 /// Nothing where there was no such moment.
-pub(super) fn time(at_ms: u64) -> Option<String> {
+pub(super) fn timestamp(at_ms: u64) -> Option<String> {
     (at_ms > 0).then(|| Millis(at_ms).rfc3339())
 }
 
 /// `status`.
-pub(crate) fn status(cluster: &Cluster) -> Result<Value, Fault> {
+pub(crate) fn status(cluster: &Cluster) -> Result<Value, TableError> {
     let tables = cluster.view();
-    let standing = cluster.watch().borrow().clone();
+    let standing = cluster.watch_status().borrow().clone();
     let meta = rows::meta(&tables)?;
     let members = rows::members(&tables)?;
-    let names: Names = members.iter().map(|member| (member.id, member.name.clone())).collect();
+    let names: NodeNames = members.iter().map(|member| (member.id, member.name.clone())).collect();
     let units = rows::units(&tables)?;
     let me = cluster.me();
     let witness = members.iter().any(|member| member.id == me.id.0 && member.witness);
@@ -87,11 +87,11 @@ pub(crate) fn status(cluster: &Cluster) -> Result<Value, Fault> {
     // What the last leader said is old news.
     let clocks = if standing.quorum { wrong_clocks(&meta, &members) } else { Vec::new() };
     let members: Vec<Value> = members.iter().map(|m| member(cluster, m, &meta, &standing, &units)).collect();
-    Ok(known(json!({
+    Ok(without_nulls(json!({
         "cluster": meta.cluster_name,
         "node": me.name,
         "role": role_word(standing.role, witness),
-        "leader": leader.map(|leader| name(&names, leader.0)),
+        "leader": leader.map(|leader| node_name(&names, leader.0)),
         "term": standing.term,
         "applied": standing.applied,
         "quorum": standing.quorum,
@@ -100,7 +100,7 @@ pub(crate) fn status(cluster: &Cluster) -> Result<Value, Fault> {
         "members": members,
         "units": units.len(),
         "unassigned": unassigned,
-        "devices": rows::reported(&meta),
+        "devices": rows::active_device_count(&meta),
         "expired": meta.expired,
         "alerts": meta.alerts_open,
         "plan_epoch": meta.plan_epoch,
@@ -112,11 +112,11 @@ pub(crate) fn status(cluster: &Cluster) -> Result<Value, Fault> {
 
 /// How long Raft waits, and what was measured here.
 fn timing(cluster: &Cluster) -> Value {
-    let (beat, own) = (cluster.timing().pace.beat_ms(), cluster.timing().own());
-    known(json!({
+    let (beat, own) = (cluster.timing().heartbeat.beat_ms(), cluster.timing().own_measurements());
+    without_nulls(json!({
         "heartbeat_ms": beat,
         "election_ms": [beat * ELECTION_BEATS.0, beat * ELECTION_BEATS.1],
-        "silence_ms": silent_ms(beat),
+        "silence_ms": max_silence_ms(beat),
         "fsync_p99_ms": milliseconds(own.fsync_us),
     }))
 }
@@ -126,16 +126,16 @@ fn milliseconds(us: u64) -> Option<f64> {
     (us > 0).then(|| us.div_ceil(100) as f64 / 10.0)
 }
 
-fn role_word(role: Role, witness: bool) -> &'static str {
+fn role_word(role: RaftRole, witness: bool) -> &'static str {
     match role {
-        Role::Leader => "leader",
-        Role::Learner => "learner",
-        Role::Follower | Role::Candidate if witness => "witness",
-        Role::Follower | Role::Candidate => "follower",
+        RaftRole::Leader => "leader",
+        RaftRole::Learner => "learner",
+        RaftRole::Follower | RaftRole::Candidate if witness => "witness",
+        RaftRole::Follower | RaftRole::Candidate => "follower",
     }
 }
 
-fn upstream(meta: &Meta, names: &Names, quorum: bool) -> Value {
+fn upstream(meta: &Meta, names: &NodeNames, quorum: bool) -> Value {
     let mut link = meta.link.clone().unwrap_or_default();
     if !quorum {
         // What the last leader said is old news; nobody can hold a claim now, as far as this node sees.
@@ -149,21 +149,27 @@ fn upstream(meta: &Meta, names: &Names, quorum: bool) -> Value {
         (Some(_), "") => "connecting",
         (Some(_), state) => state,
     };
-    known(json!({
+    without_nulls(json!({
         "state": state,
-        "mode": text(&link.mode).unwrap_or("service"),
-        "mode_by": text(&meta.upstream_mode).map(|_| "web admin"),
-        "holder": name(names, meta.claim_node),
+        "mode": non_empty(&link.mode).unwrap_or("service"),
+        "mode_by": non_empty(&meta.upstream_mode).map(|_| "web admin"),
+        "holder": node_name(names, meta.claim_node),
         "epoch": meta.claim_epoch,
         "acked": meta.outbox_acked,
-        "pending": rows::pending(meta),
-        "detail": text(&link.detail),
+        "pending": rows::outbox_pending(meta),
+        "detail": non_empty(&link.detail),
     }))
 }
 
-fn member(cluster: &Cluster, member: &Member, meta: &Meta, standing: &Standing, units: &[UnitRow]) -> Value {
+fn member(
+    cluster: &Cluster,
+    member: &Member,
+    meta: &Meta,
+    standing: &RaftStatus,
+    units: &[UnitRow],
+) -> Value {
     let id = NodeId(member.id);
-    let heard = rows::heard(meta, member.id);
+    let heard = rows::node_liveness(meta, member.id);
     let own = units.iter().filter(|unit| unit.node == member.id);
     let role = match () {
         () if member.witness => "witness",
@@ -171,10 +177,16 @@ fn member(cluster: &Cluster, member: &Member, meta: &Meta, standing: &Standing, 
         () => "learner",
     };
     // The leader tells the others with its claim; what a node measured itself, it knows.
-    let told = heard
-        .map_or_else(Measured::default, |heard| Measured { fsync_us: heard.fsync_us, rtt_us: heard.rtt_us });
-    let measured = if told == Measured::default() { cluster.timing().of(id, cluster.me().id) } else { told };
-    known(json!({
+    let told = heard.map_or_else(NodeLatency::default, |heard| NodeLatency {
+        fsync_us: heard.fsync_us,
+        rtt_us: heard.rtt_us,
+    });
+    let measured = if told == NodeLatency::default() {
+        cluster.timing().measurements_of(id, cluster.me().id)
+    } else {
+        told
+    };
+    without_nulls(json!({
         "name": member.name,
         "id": member.id,
         "address": member.address,
@@ -188,19 +200,19 @@ fn member(cluster: &Cluster, member: &Member, meta: &Meta, standing: &Standing, 
         "version": member.version,
         "draining": member.draining,
         "capabilities": member.capabilities,
-        "trouble": text(&member.trouble),
+        "trouble": non_empty(&member.trouble),
         "fsync_p99_ms": milliseconds(measured.fsync_us),
         "rtt_p99_ms": milliseconds(measured.rtt_us),
     }))
 }
 
 /// A row as it is stored.
-pub(super) fn decode<M: Message + Default>(table: Table, stored: &Bytes) -> Result<M, Fault> {
-    M::decode(stored.clone()).map_err(|reason| Fault::Damaged { table, reason })
+pub(super) fn decode<M: Message + Default>(table: Table, stored: &Bytes) -> Result<M, TableError> {
+    M::decode(stored.clone()).map_err(|reason| TableError::Damaged { table, reason })
 }
 
 /// A row of `units` and `plan`.
-pub(crate) fn unit(_: &[u8], stored: &Bytes, names: &Names) -> Result<Option<Value>, Fault> {
+pub(crate) fn unit(_: &[u8], stored: &Bytes, names: &NodeNames) -> Result<Option<Value>, TableError> {
     let row: UnitRow = decode(Table::Units, stored)?;
     let sweep = row.sweep.clone().unwrap_or_default();
     let state = match () {
@@ -215,16 +227,16 @@ pub(crate) fn unit(_: &[u8], stored: &Bytes, names: &Names) -> Result<Option<Val
         0 => 0.0,
         total => f64::from(sweep.done) / f64::from(total),
     };
-    Ok(Some(known(json!({
+    Ok(Some(without_nulls(json!({
         "unit": row.unit,
         "zone": row.zone,
         "segment": row.prefix,
         "hops": row.hops,
-        "node": name(names, row.node),
+        "node": node_name(names, row.node),
         "epoch": row.epoch,
         "cost": row.cost,
         "state": state,
-        "swept_at": time(row.swept_at_ms),
+        "swept_at": timestamp(row.swept_at_ms),
         "coverage": (coverage * 1000.0).round() / 1000.0,
         "devices": row.devices,
         "responders": sweep.responders,
@@ -233,29 +245,33 @@ pub(crate) fn unit(_: &[u8], stored: &Bytes, names: &Names) -> Result<Option<Val
 }
 
 /// A row of `devices`: of those that are in the reports.
-pub(crate) fn device(_: &[u8], stored: &Bytes, names: &Names) -> Result<Option<Value>, Fault> {
+pub(crate) fn device(_: &[u8], stored: &Bytes, names: &NodeNames) -> Result<Option<Value>, TableError> {
     let row: DeviceRow = decode(Table::Devices, stored)?;
     Ok((row.expired_at_ms == 0).then(|| device_row(&row, names)))
 }
 
 /// A row of `devices --all`.
-pub(crate) fn any_device(_: &[u8], stored: &Bytes, names: &Names) -> Result<Option<Value>, Fault> {
+pub(crate) fn device_including_expired(
+    _: &[u8],
+    stored: &Bytes,
+    names: &NodeNames,
+) -> Result<Option<Value>, TableError> {
     Ok(Some(device_row(&decode(Table::Devices, stored)?, names)))
 }
 
 /// Devices as a page shows them, by zone and address: those from a place on that `keep` chooses, and the place of the
 /// next page.
 fn devices_page(
-    tables: &impl Read,
+    tables: &impl TableRead,
     from: &[u8],
     most: usize,
     mut keep: impl FnMut(&Value) -> bool,
-) -> Result<(Vec<Value>, Option<Vec<u8>>), Fault> {
+) -> Result<(Vec<Value>, Option<Vec<u8>>), TableError> {
     /// Devices looked at for one page, so that a rare word holds up nobody: some 200 ms.
     const LOOKED_AT: usize = 20_000;
     /// Places fetched at a time.
     const FETCH: usize = 256;
-    let names = names(tables)?;
+    let names = node_names(tables)?;
     let (mut devices, mut from, mut looked) = (Vec::new(), from.to_vec(), 0);
     loop {
         let places = tables.range(Table::Places, &from, FETCH)?;
@@ -269,7 +285,7 @@ fn devices_page(
             if let Some(row) = row.filter(|row| row.expired_at_ms == 0) {
                 devices.extend(Some(device_row(&row, &names)).filter(|device| keep(device)));
             }
-            from = after(&place);
+            from = key_after(&place);
         }
         if last {
             return Ok((devices, None));
@@ -279,17 +295,17 @@ fn devices_page(
 
 /// The same of a search for `query`. Whoever that names by id, address or serial number is found at once, however many others
 /// would be looked at before.
-pub(crate) fn devices_found(
-    tables: &impl Read,
+pub(crate) fn search_devices(
+    tables: &impl TableRead,
     from: &[u8],
     most: usize,
     (query, keep): (&str, impl FnMut(&Value) -> bool),
-) -> Result<(Vec<Value>, Option<Vec<u8>>), Fault> {
+) -> Result<(Vec<Value>, Option<Vec<u8>>), TableError> {
     let (mut devices, next) = devices_page(tables, from, most, keep)?;
     if devices.is_empty()
         && from.is_empty()
         && next.is_some()
-        && let Ok(id) = lookup::device_named(tables, query, false)?
+        && let Ok(id) = lookup::find_device(tables, query, false)?
     {
         devices.extend(one_device(tables, &id)?);
     }
@@ -297,25 +313,25 @@ pub(crate) fn devices_found(
 }
 
 /// One device with all its meters, where it is known.
-pub(crate) fn one_device(tables: &impl Read, id: &str) -> Result<Option<Value>, Fault> {
+pub(crate) fn one_device(tables: &impl TableRead, id: &str) -> Result<Option<Value>, TableError> {
     let Some(row) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? else { return Ok(None) };
-    let mut device = device_row(&row, &names(tables)?);
+    let mut device = device_row(&row, &node_names(tables)?);
     device["meters"] = super::devices::meters_json(&row);
     Ok(Some(device))
 }
 
-fn device_row(row: &DeviceRow, names: &Names) -> Value {
+fn device_row(row: &DeviceRow, names: &NodeNames) -> Value {
     let mut reading = convert::decode(&row.reading).unwrap_or_default();
     reading.status = rows::status(row, reading.status);
-    super::devices::overlay_typed(row, &mut reading);
+    super::devices::apply_overrides(row, &mut reading);
     let first_seen = Millis(row.first_seen_ms).rfc3339();
     let last_seen = Millis(row.last_seen_ms).rfc3339();
-    let metered_at = time(row.metered_at_ms);
+    let metered_at = timestamp(row.metered_at_ms);
     let addresses: Vec<IpAddr> = row.addresses.iter().filter_map(|address| ip(address)).collect();
-    let place = Place {
+    let place = DeviceListingInfo {
         id: Some(&row.id),
         address: ip(&row.address),
-        index: address::seat(&row.address).map_or(0, |(_, index)| index),
+        index: address::parse_endpoint(&row.address).map_or(0, |(_, index)| index),
         addresses: &addresses,
         zone: Some(&row.zone),
         node: names.get(&row.node).map(String::as_str),
@@ -334,24 +350,28 @@ fn ip(address: &str) -> Option<IpAddr> {
 }
 
 /// A row of `readings`.
-pub(crate) fn reading(_: &[u8], stored: &Bytes, names: &Names) -> Result<Option<Value>, Fault> {
+pub(crate) fn reading(_: &[u8], stored: &Bytes, names: &NodeNames) -> Result<Option<Value>, TableError> {
     Ok(Some(reading_json(&decode(Table::Readings, stored)?, names)))
 }
 
 /// The readings of one device, latest first; at most `limit`.
-pub(crate) fn readings_of(tables: &impl Read, device: &str, limit: usize) -> Result<Vec<Value>, Fault> {
-    let names = names(tables)?;
-    Ok(history::of_device(tables, device, limit)?.iter().map(|row| reading_json(row, &names)).collect())
+pub(crate) fn readings_of(
+    tables: &impl TableRead,
+    device: &str,
+    limit: usize,
+) -> Result<Vec<Value>, TableError> {
+    let names = node_names(tables)?;
+    Ok(history::device_readings(tables, device, limit)?.iter().map(|row| reading_json(row, &names)).collect())
 }
 
-fn reading_json(row: &ReadingRow, names: &Names) -> Value {
+fn reading_json(row: &ReadingRow, names: &NodeNames) -> Value {
     let reading = convert::decode(&row.reading).unwrap_or_default();
-    known(json!({
+    without_nulls(json!({
         "id": row.id,
         "device": row.device,
         "unit": row.unit,
         "at": Millis(row.at_ms).rfc3339(),
-        "node": name(names, row.node),
+        "node": node_name(names, row.node),
         "epoch": row.epoch,
         "counters": reading.counters,
         "supplies": reading.supplies,
@@ -361,16 +381,19 @@ fn reading_json(row: &ReadingRow, names: &Names) -> Value {
 }
 
 /// `reachability`: node by segment, with what each node said last.
-pub(crate) fn reachability(tables: &impl Read, lives: impl Fn(NodeId) -> bool) -> Result<Vec<Value>, Fault> {
-    let names = names(tables)?;
-    Ok(rows::reaches(tables)?.into_iter().filter_map(|row| way(row, &names, &lives)).collect())
+pub(crate) fn reachability(
+    tables: &impl TableRead,
+    lives: impl Fn(NodeId) -> bool,
+) -> Result<Vec<Value>, TableError> {
+    let names = node_names(tables)?;
+    Ok(rows::reaches(tables)?.into_iter().filter_map(|row| reach_json(row, &names, &lives)).collect())
 }
 
 /// A row of it. A node that does not live reaches nothing.
-pub(super) fn way(row: ReachRow, names: &Names, lives: impl Fn(NodeId) -> bool) -> Option<Value> {
+pub(super) fn reach_json(row: ReachRow, names: &NodeNames, lives: impl Fn(NodeId) -> bool) -> Option<Value> {
     let (reach, alive) = (row.reach?, lives(NodeId(row.node)));
-    Some(known(json!({
-        "node": name(names, row.node),
+    Some(without_nulls(json!({
+        "node": node_name(names, row.node),
         "alive": alive,
         "segment": reach.segment,
         "reachable": alive && reach.reachable,
@@ -379,7 +402,7 @@ pub(super) fn way(row: ReachRow, names: &Names, lives: impl Fn(NodeId) -> bool) 
         "links": (!reach.links.is_empty()).then_some(&reach.links),
         "rtt_ms": rtt_ms(&reach),
         "lost_percent": lost_percent(&reach),
-        "measured_at": time(reach.measured_at_ms),
+        "measured_at": timestamp(reach.measured_at_ms),
     })))
 }
 
@@ -394,12 +417,12 @@ pub(super) fn lost_percent(reach: &Reach) -> Option<f64> {
 }
 
 /// A row of `events`.
-pub(crate) fn event(_: &[u8], stored: &Bytes, names: &Names) -> Result<Option<Value>, Fault> {
-    Ok(Some(super::devices::event(&decode(Table::Events, stored)?, names)))
+pub(crate) fn event(_: &[u8], stored: &Bytes, names: &NodeNames) -> Result<Option<Value>, TableError> {
+    Ok(Some(super::devices::event_json(&decode(Table::Events, stored)?, names)))
 }
 
 /// A row of `audit`.
-pub(crate) fn audit(key: &[u8], stored: &Bytes, _: &Names) -> Result<Option<Value>, Fault> {
+pub(crate) fn audit(key: &[u8], stored: &Bytes, _: &NodeNames) -> Result<Option<Value>, TableError> {
     let row: AuditRow = decode(Table::Audit, stored)?;
     let index = key.try_into().map_or(0, u64::from_be_bytes);
     let at = Millis(row.at_ms).rfc3339();
@@ -409,11 +432,11 @@ pub(crate) fn audit(key: &[u8], stored: &Bytes, _: &Names) -> Result<Option<Valu
 /// How far the sweeps of these units are. Without quorum none goes on, so nobody knows how long they take.
 pub(crate) fn sweeps<'a>(
     due: impl IntoIterator<Item = &'a UnitRow>,
-    discovery: &Discovery,
+    discovery: &DiscoverySettings,
     quorum: bool,
 ) -> Value {
-    let progress = progress::of(due, discovery);
-    known(json!({
+    let progress = progress::summarize(due, discovery);
+    without_nulls(json!({
         "units": progress.units,
         "addresses": progress.addresses,
         "done": progress.done,
@@ -466,8 +489,8 @@ mod tests {
         propose(&cluster, Kind::Record(Record { node, ..Record::default() })).await;
         propose(&cluster, Kind::RemoveMember(RemoveMember { id: node, by: "operator".into() })).await;
         assert_eq!(rows::members(&cluster.view()).unwrap().len(), 1);
-        let names = names(&cluster.view()).unwrap();
-        assert_eq!([1, node, 99].map(|id| name(&names, id)), [json!("n1"), json!("n2"), json!("(99)")]);
+        let names = node_names(&cluster.view()).unwrap();
+        assert_eq!([1, node, 99].map(|id| node_name(&names, id)), [json!("n1"), json!("n2"), json!("(99)")]);
         cluster.shutdown().await;
     }
 
@@ -476,7 +499,7 @@ mod tests {
         let coverage = |finished, total, done| {
             let sweep = Some(SweepMark { finished, total, done, ..SweepMark::default() });
             let row = UnitRow { sweep, ..UnitRow::default() };
-            unit(&[], &row.encode_to_vec().into(), &Names::new()).unwrap().unwrap()["coverage"].as_f64()
+            unit(&[], &row.encode_to_vec().into(), &NodeNames::new()).unwrap().unwrap()["coverage"].as_f64()
         };
         assert_eq!((coverage(false, 0, 0), coverage(true, 0, 0)), (Some(0.0), Some(1.0)));
         assert_eq!(coverage(false, 4, 1), Some(0.25));
@@ -488,14 +511,18 @@ mod tests {
         tables.change(|tables| {
             for n in 0..=20_000 {
                 let (id, address) = (format!("d{n}"), format!("10.0.{}.{}:161", n / 256, n % 256));
-                tables.put_bytes(Table::Places, &rows::place_key("any", &address, &id), id.clone().into());
+                tables.put_bytes(
+                    Table::Places,
+                    &rows::address_index_key("any", &address, &id),
+                    id.clone().into(),
+                );
                 let row = DeviceRow { id, address, ..DeviceRow::default() };
                 tables.put(Table::Devices, row.id.as_bytes(), &row);
             }
         });
         let found = |query: &str| {
             let keep = |device: &Value| device["id"] == query;
-            let (devices, next) = devices_found(&tables, &[], 10, (query, keep)).unwrap();
+            let (devices, next) = search_devices(&tables, &[], 10, (query, keep)).unwrap();
             (devices.iter().map(|device| device["id"].to_string()).collect::<Vec<_>>(), next.is_some())
         };
         assert_eq!(found("d20000"), (vec!["\"d20000\"".to_owned()], true));
@@ -522,7 +549,7 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = init(&dir, "n1").await;
         let node = let_in(&cluster).await;
-        cluster.watch().wait_for(|now| now.quorum).await.map(drop).unwrap();
+        cluster.watch_status().wait_for(|now| now.quorum).await.map(drop).unwrap();
         let lag = || status(&cluster).unwrap()["members"][1].get("lag").cloned();
         assert_eq!(lag(), None, "nobody has heard of it");
         let heard = vec![Heard { node, lag: 7, ..Heard::default() }];

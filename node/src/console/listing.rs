@@ -7,25 +7,25 @@ use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use quire_coordinator::store::tables::{Fault, Read, Table, after};
+use quire_coordinator::store::tables::{Table, TableError, TableRead, key_after};
 use serde_json::Value;
 
-use super::json::{self, Names};
+use super::json::{self, NodeNames};
 use crate::cluster::Cluster;
 
 /// Rows of a page: at some 2 KB of JSON half a megabyte.
-const PAGE: usize = 256;
+const PAGE_ROWS: usize = 256;
 
 /// Rows of a table as a page shows them: those from a key on, and the key of the next page. `render` leaves out rows for
 /// which it has `None`.
 pub(super) fn page(
-    tables: &impl Read,
+    tables: &impl TableRead,
     table: Table,
     from: &[u8],
     most: usize,
-    render: impl Fn(&[u8], &Bytes, &Names) -> Result<Option<Value>, Fault>,
-) -> Result<(Vec<Value>, Option<Vec<u8>>), Fault> {
-    let names = json::names(tables)?;
+    render: impl Fn(&[u8], &Bytes, &NodeNames) -> Result<Option<Value>, TableError>,
+) -> Result<(Vec<Value>, Option<Vec<u8>>), TableError> {
+    let names = json::node_names(tables)?;
     let mut rows = tables.range(table, from, most + 1)?;
     let next = rows.get(most).map(|(key, _)| key.to_vec());
     rows.truncate(most);
@@ -37,7 +37,7 @@ pub(super) fn page(
 }
 
 /// What a listing is read from.
-pub(super) struct Listing<R> {
+pub(super) struct TableListing<R> {
     pub(super) cluster: Cluster,
     pub(super) table: Table,
     /// The key to begin with.
@@ -45,17 +45,17 @@ pub(super) struct Listing<R> {
     /// Makes a row JSON, or leaves it out.
     pub(super) render: R,
     /// One object a line instead of one array.
-    pub(super) lines: bool,
+    pub(super) ndjson: bool,
 }
 
-impl<R> Listing<R>
+impl<R> TableListing<R>
 where
-    R: Fn(&[u8], &Bytes, &Names) -> Result<Option<Value>, Fault> + Send + 'static,
+    R: Fn(&[u8], &Bytes, &NodeNames) -> Result<Option<Value>, TableError> + Send + 'static,
 {
     /// The answer, which is read while it is sent.
     pub(super) fn respond(self) -> Response {
-        let kind = if self.lines { "application/x-ndjson" } else { "application/json" };
-        let started = Some(Rest { listing: self, opened: false });
+        let kind = if self.ndjson { "application/x-ndjson" } else { "application/json" };
+        let started = Some(ListingCursor { listing: self, opened: false });
         let stream = futures::stream::unfold(started, |rest| async move {
             let rest = rest?;
             match rest.page() {
@@ -69,20 +69,20 @@ where
 }
 
 /// What is still to be sent.
-struct Rest<R> {
-    listing: Listing<R>,
+struct ListingCursor<R> {
+    listing: TableListing<R>,
     /// A row was sent.
     opened: bool,
 }
 
-impl<R: Fn(&[u8], &Bytes, &Names) -> Result<Option<Value>, Fault>> Rest<R> {
+impl<R: Fn(&[u8], &Bytes, &NodeNames) -> Result<Option<Value>, TableError>> ListingCursor<R> {
     /// The next piece of text, and what comes behind it.
-    fn page(mut self) -> Result<(String, Option<Self>), Fault> {
+    fn page(mut self) -> Result<(String, Option<Self>), TableError> {
         let view = self.listing.cluster.view();
-        let names = json::names(&view)?;
-        let rows = view.range(self.listing.table, &self.listing.from, PAGE)?;
-        let last = rows.len() < PAGE;
-        let lines = self.listing.lines;
+        let names = json::node_names(&view)?;
+        let rows = view.range(self.listing.table, &self.listing.from, PAGE_ROWS)?;
+        let last = rows.len() < PAGE_ROWS;
+        let lines = self.listing.ndjson;
         let mut text = String::new();
         for (key, stored) in rows {
             if let Some(value) = (self.listing.render)(&key, &stored, &names)? {
@@ -95,7 +95,7 @@ impl<R: Fn(&[u8], &Bytes, &Names) -> Result<Option<Value>, Fault>> Rest<R> {
                     text.push('\n');
                 }
             }
-            self.listing.from = after(&key);
+            self.listing.from = key_after(&key);
         }
         if last && !lines {
             text.push_str(if self.opened { "]" } else { "[]" });
@@ -115,8 +115,13 @@ mod tests {
     /// The audit of a node, which commands lengthen.
     async fn read(cluster: &Cluster, lines: bool) -> String {
         let from = Vec::new();
-        let listing =
-            Listing { cluster: cluster.clone(), table: Table::Audit, from, render: json::audit, lines };
+        let listing = TableListing {
+            cluster: cluster.clone(),
+            table: Table::Audit,
+            from,
+            render: json::audit,
+            ndjson: lines,
+        };
         let body = axum::body::to_bytes(listing.respond().into_body(), usize::MAX).await.unwrap();
         String::from_utf8(body.to_vec()).unwrap()
     }
@@ -129,11 +134,11 @@ mod tests {
             (read(&cluster, false).await, read(&cluster, true).await),
             ("[]".to_owned(), String::new())
         );
-        for n in 0..PAGE + 1 {
+        for n in 0..PAGE_ROWS + 1 {
             let token =
                 CreateApiToken { id: n.to_string(), role: "viewer".into(), ..CreateApiToken::default() };
             cluster.propose(Kind::CreateApiToken(token), std::time::Duration::from_secs(20)).await.unwrap();
-            if n + 2 > PAGE {
+            if n + 2 > PAGE_ROWS {
                 let array: Vec<Value> = serde_json::from_str(&read(&cluster, false).await).unwrap();
                 let lines = read(&cluster, true).await;
                 let lines: Vec<Value> =

@@ -27,28 +27,28 @@ use anyhow::Context as _;
 use axum::{Router, middleware};
 use metrics_exporter_prometheus::PrometheusHandle;
 use quire_coordinator::store::rows;
-use quire_web::{Entrance, VISITORS};
+use quire_web::{LimitedListener, MAX_CONSOLE_CONNECTIONS};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Cluster;
-use crate::device::script::Scripts;
-use crate::doctor::Patient;
+use crate::device::script::ProfileRegistry;
+use crate::doctor::CheckContext;
 use crate::snmp::Snmp;
 
-pub(crate) use control::{Enroll, SOCKET, check_path};
+pub(crate) use control::{CONTROL_SOCKET, EnrollFn, check_socket_path};
 
 /// What the handlers share.
-pub(crate) struct Site {
+pub(crate) struct ConsoleState {
     pub(crate) cluster: Cluster,
     pub(crate) snmp: Snmp,
-    pub(crate) scripts: Scripts,
+    pub(crate) scripts: ProfileRegistry,
     pub(crate) metrics: PrometheusHandle,
-    pub(crate) enroll: Enroll,
+    pub(crate) enroll: EnrollFn,
     /// What `doctor` looks at.
-    pub(crate) patient: Patient,
+    pub(crate) doctor: CheckContext,
     /// True where the console listens on loopback only, so that pages need no login.
-    pub(crate) open: bool,
+    pub(crate) loopback_only: bool,
     pub(crate) stop: CancellationToken,
     /// Cancelled when an operator wants this node to go on alone.
     pub(crate) recover: CancellationToken,
@@ -85,16 +85,16 @@ pub(crate) fn describe_metrics() {
     }
 }
 
-impl Site {
+impl ConsoleState {
     /// Brings the gauges up to date.
-    fn observe(&self) {
-        let standing = self.cluster.watch().borrow().clone();
+    fn update_metrics(&self) {
+        let standing = self.cluster.watch_status().borrow().clone();
         let stats = self.snmp.stats();
         metrics::gauge!("quire_term").set(standing.term as f64);
         metrics::gauge!("quire_applied_index").set(standing.applied as f64);
         let timing = self.cluster.timing();
-        metrics::gauge!("quire_heartbeat_seconds").set(timing.pace.beat_ms() as f64 / 1e3);
-        metrics::gauge!("quire_fsync_p99_seconds").set(timing.own().fsync_us as f64 / 1e6);
+        metrics::gauge!("quire_heartbeat_seconds").set(timing.heartbeat.beat_ms() as f64 / 1e3);
+        metrics::gauge!("quire_fsync_p99_seconds").set(timing.own_measurements().fsync_us as f64 / 1e6);
         metrics::gauge!("quire_quorum").set(f64::from(u8::from(standing.quorum)));
         metrics::counter!("quire_snmp_packets_sent_total").absolute(stats.packets_sent);
         metrics::counter!("quire_snmp_packets_received_total").absolute(stats.packets_received);
@@ -111,19 +111,19 @@ impl Site {
             metrics::counter!("quire_snmp_ignored_total", "reason" => reason).absolute(count);
         }
         if let Ok(meta) = rows::meta(&self.cluster.view()) {
-            metrics::gauge!("quire_devices").set(rows::reported(&meta) as f64);
+            metrics::gauge!("quire_devices").set(rows::active_device_count(&meta) as f64);
             metrics::gauge!("quire_alerts_open").set(meta.alerts_open as f64);
-            metrics::gauge!("quire_outbox_pending").set(rows::pending(&meta) as f64);
+            metrics::gauge!("quire_outbox_pending").set(rows::outbox_pending(&meta) as f64);
         }
     }
 }
 
 /// All that the console answers.
-fn router(site: Arc<Site>) -> Router {
+fn router(site: Arc<ConsoleState>) -> Router {
     Router::new()
         .merge(api::routes(&site))
         .merge(pages::routes(&site))
-        .layer(middleware::map_response(pages::harden))
+        .layer(middleware::map_response(pages::add_security_headers))
         .with_state(site)
 }
 
@@ -141,11 +141,11 @@ pub(crate) async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
 ///
 /// # Errors
 /// When the address cannot be listened on.
-pub(crate) async fn serve(site: Arc<Site>, address: SocketAddr) -> anyhow::Result<()> {
+pub(crate) async fn serve(site: Arc<ConsoleState>, address: SocketAddr) -> anyhow::Result<()> {
     let listener = listen(address).await?;
     tracing::info!(%address, "console");
     let stop = site.stop.clone();
-    axum::serve(Entrance::new(listener, VISITORS), router(site))
+    axum::serve(LimitedListener::new(listener, MAX_CONSOLE_CONNECTIONS), router(site))
         .with_graceful_shutdown(async move { stop.cancelled().await })
         .await
         .context("serve the console")
@@ -155,9 +155,12 @@ pub(crate) async fn serve(site: Arc<Site>, address: SocketAddr) -> anyhow::Resul
 ///
 /// # Errors
 /// When the socket cannot be made.
-pub(crate) async fn serve_control(site: Arc<Site>, data_dir: std::path::PathBuf) -> anyhow::Result<()> {
-    let listener = control::bind(&data_dir.join(SOCKET))?;
-    let router = api::listings().merge(control::routes());
+pub(crate) async fn serve_control(
+    site: Arc<ConsoleState>,
+    data_dir: std::path::PathBuf,
+) -> anyhow::Result<()> {
+    let listener = control::bind(&data_dir.join(CONTROL_SOCKET))?;
+    let router = api::listing_routes().merge(control::routes());
     let stop = site.stop.clone();
     axum::serve(listener, router.with_state(site))
         .with_graceful_shutdown(async move { stop.cancelled().await })

@@ -6,70 +6,72 @@
 use std::collections::BTreeMap;
 
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Fault, Read, Table, behind};
+use quire_coordinator::store::tables::{Table, TableError, TableRead, prefix_end};
 use quire_proto::store::{Member, Reach, ReachRow};
 
 use super::json::decode;
 
 /// A part of the matrix.
-pub(super) struct Matrix {
+pub(super) struct ReachMatrix {
     /// Its columns: the nodes that collect.
     pub(super) nodes: Vec<Member>,
-    pub(super) segments: Vec<Segment>,
+    pub(super) segments: Vec<MatrixRow>,
 }
 
 /// A row of it.
-pub(super) struct Segment {
+pub(super) struct MatrixRow {
     pub(super) prefix: String,
     /// What each node said; empty where it said nothing.
-    pub(super) ways: Vec<Way>,
+    pub(super) ways: Vec<MatrixCell>,
 }
 
 /// What a node said of a segment.
 #[derive(Clone, Default)]
-pub(super) struct Way {
+pub(super) struct MatrixCell {
     /// `down` of a node that does not live, else see [`word`].
     pub(super) word: String,
     /// How long answers take, and how much is lost where that is one packet in a hundred or more.
     pub(super) line: String,
 }
 
-impl Matrix {
+impl ReachMatrix {
     /// The segments whose text begins with `start`: those from a place on, and the place of the next page.
     pub(super) fn read(
-        tables: &impl Read,
+        tables: &impl TableRead,
         start: &str,
         from: &[u8],
         most: usize,
         lives: impl Fn(&Member) -> bool,
-    ) -> Result<(Matrix, Option<Vec<u8>>), Fault> {
+    ) -> Result<(ReachMatrix, Option<Vec<u8>>), TableError> {
         let mut nodes = rows::members(tables)?;
         nodes.retain(|node| !node.witness);
-        let mut found: BTreeMap<String, Vec<Way>> = BTreeMap::new();
+        let mut found: BTreeMap<String, Vec<MatrixCell>> = BTreeMap::new();
         for (column, node) in nodes.iter().enumerate() {
             let alive = lives(node);
             let key = |segment: &[u8]| [&rows::number_key(node.id)[..], segment].concat();
-            let (first, end) = (key(from.max(start.as_bytes())), behind(&key(start.as_bytes())));
+            let (first, end) = (key(from.max(start.as_bytes())), prefix_end(&key(start.as_bytes())));
             for (_, stored) in tables.between(Table::Reach, &first, &end, most + 1)? {
                 let row: ReachRow = decode(Table::Reach, &stored)?;
                 let Some(reach) = row.reach else { continue };
                 let way = match alive {
-                    true => Way { word: word(&reach), line: line(&reach) },
-                    false => Way { word: "down".to_owned(), line: String::new() },
+                    true => MatrixCell { word: reach_label(&reach), line: rtt_and_loss(&reach) },
+                    false => MatrixCell { word: "down".to_owned(), line: String::new() },
                 };
-                let ways = found.entry(reach.segment).or_insert_with(|| vec![Way::default(); nodes.len()]);
+                let ways =
+                    found.entry(reach.segment).or_insert_with(|| vec![MatrixCell::default(); nodes.len()]);
                 ways[column] = way;
             }
         }
         let next = found.keys().nth(most).map(|prefix| prefix.clone().into_bytes());
-        let segments = found.into_iter().take(most).map(|(prefix, ways)| Segment { prefix, ways }).collect();
-        Ok((Matrix { nodes, segments }, next))
+        let segments =
+            found.into_iter().take(most).map(|(prefix, ways)| MatrixRow { prefix, ways }).collect();
+        Ok((ReachMatrix { nodes, segments }, next))
     }
 }
 
 /// The routers in between; `yes` where nobody could count them, `no` where no route leads there, `silent` where one does
 /// and known devices do not answer. A node stands `inside` a segment that is wider than its links, or reaches its `own links` alone.
-fn word(reach: &Reach) -> String {
+fn reach_label(reach: &Reach) -> String {
     match reach.hops {
         _ if !reach.reachable && !reach.links.is_empty() => "own links".to_owned(),
         _ if !reach.reachable => "no".to_owned(),
@@ -80,7 +82,7 @@ fn word(reach: &Reach) -> String {
     }
 }
 
-fn line(reach: &Reach) -> String {
+fn rtt_and_loss(reach: &Reach) -> String {
     let time = reach.rtt_us.map(|us| format!("{} ms", us.div_ceil(1000)));
     let lost = reach.loss_per_mille.map(|loss| loss / 10).filter(|percent| *percent > 0);
     let lost = lost.map(|percent| format!("{percent} % lost"));
@@ -120,8 +122,8 @@ mod tests {
 
     /// Each row as a line, and where the next page begins.
     fn shown(start: &str, from: &str, most: usize) -> (Vec<String>, Option<String>) {
-        let (matrix, next) = Matrix::read(&tables(), start, from.as_bytes(), most, |_| true).unwrap();
-        let line = |segment: &Segment| {
+        let (matrix, next) = ReachMatrix::read(&tables(), start, from.as_bytes(), most, |_| true).unwrap();
+        let line = |segment: &MatrixRow| {
             let words: Vec<&str> = segment.ways.iter().map(|way| way.word.as_str()).collect();
             format!("{} {}", segment.prefix, words.join("|"))
         };
@@ -132,7 +134,7 @@ mod tests {
     fn every_node_that_collects_has_a_column() {
         let all = ["10.1.0.0/24 0|", "10.2.0.0/24 yes|12", "10.3.0.0/24 no|", "192.168.0.0/24 |no"];
         assert_eq!(shown("", "", 4), (all.map(str::to_owned).to_vec(), None));
-        let (matrix, _) = Matrix::read(&tables(), "", &[], 4, |node| node.id == 3).unwrap();
+        let (matrix, _) = ReachMatrix::read(&tables(), "", &[], 4, |node| node.id == 3).unwrap();
         let names: Vec<&str> = matrix.nodes.iter().map(|node| node.name.as_str()).collect();
         assert_eq!(names, ["n1", "n3"]);
         let words = matrix.segments[1].ways.iter().map(|way| way.word.as_str());
@@ -141,7 +143,7 @@ mod tests {
 
     #[test]
     fn times_and_losses_are_told_where_they_are_known() {
-        let of = |rtt_us, loss_per_mille| line(&Reach { rtt_us, loss_per_mille, ..Reach::default() });
+        let of = |rtt_us, loss_per_mille| rtt_and_loss(&Reach { rtt_us, loss_per_mille, ..Reach::default() });
         assert_eq!(of(Some(11_400), Some(25)), "12 ms, 2 % lost");
         assert_eq!(of(Some(300), Some(9)), "1 ms");
         assert_eq!(of(None, None), "");

@@ -13,24 +13,24 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use zeroize::Zeroizing;
 
-use super::Site;
-use super::control::{Done, bad, said};
+use super::ConsoleState;
+use super::control::{JsonResult, bad_request, changes_response};
 
 /// Pieces of a backup that wait to be taken: four of at most [`PIECE`].
-pub(super) const PIECES: usize = 4;
+pub(super) const MAX_QUEUED_CHUNKS: usize = 4;
 /// Octets of a piece.
-const PIECE: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Tells this node to start again as the only member of its cluster.
-pub(super) async fn recover(State(site): State<Arc<Site>>) -> Done {
-    let standing = site.cluster.watch().borrow().clone();
+pub(super) async fn recover(State(site): State<Arc<ConsoleState>>) -> JsonResult {
+    let standing = site.cluster.watch_status().borrow().clone();
     if standing.quorum {
-        return Err(bad("this node has quorum: there is nothing to recover"));
+        return Err(bad_request("this node has quorum: there is nothing to recover"));
     }
-    site.cluster.check_lost().await.map_err(|why| bad(why.to_string()))?;
+    site.cluster.check_quorum_lost().await.map_err(|why| bad_request(why.to_string()))?;
     tracing::warn!("told to go on alone: starting again");
     site.recover.cancel();
-    said("starting again")
+    changes_response("starting again")
 }
 
 #[derive(Deserialize)]
@@ -39,9 +39,12 @@ pub(super) struct BackupOptions {
 }
 
 /// Streams a backup of the tables of this moment.
-pub(super) async fn backup(State(site): State<Arc<Site>>, Json(options): Json<BackupOptions>) -> Response {
-    let (pieces, taken) = mpsc::channel(PIECES);
-    tokio::spawn(pour(pieces, move |out| {
+pub(super) async fn backup(
+    State(site): State<Arc<ConsoleState>>,
+    Json(options): Json<BackupOptions>,
+) -> Response {
+    let (pieces, taken) = mpsc::channel(MAX_QUEUED_CHUNKS);
+    tokio::spawn(write_chunked(pieces, move |out| {
         let passphrase = options.passphrase.as_ref().map(|text| text.as_str());
         site.cluster.backup(passphrase, out)
     }));
@@ -50,11 +53,11 @@ pub(super) async fn backup(State(site): State<Arc<Site>>, Json(options): Json<Ba
 
 /// Gives away in pieces what `write` writes, which may block. Whoever takes them is told of a failure, and must not take
 /// less for a whole.
-pub(super) async fn pour(
+pub(super) async fn write_chunked(
     pieces: mpsc::Sender<io::Result<Bytes>>,
     write: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send + 'static,
 ) {
-    let mut out = Pieces { pieces: pieces.clone(), filling: Vec::with_capacity(PIECE) };
+    let mut out = ChunkWriter { pieces: pieces.clone(), buffer: Vec::with_capacity(CHUNK_BYTES) };
     let written = tokio::task::spawn_blocking(move || {
         write(&mut out)?;
         io::Write::flush(&mut out)
@@ -67,22 +70,22 @@ pub(super) async fn pour(
 }
 
 /// Gathers what is written into pieces for a stream.
-struct Pieces {
+struct ChunkWriter {
     pieces: mpsc::Sender<io::Result<Bytes>>,
-    filling: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
-impl io::Write for Pieces {
-    fn write(&mut self, octets: &[u8]) -> io::Result<usize> {
-        self.filling.extend_from_slice(octets);
-        if self.filling.len() >= PIECE {
+impl io::Write for ChunkWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.buffer.extend_from_slice(bytes);
+        if self.buffer.len() >= CHUNK_BYTES {
             self.flush()?;
         }
-        Ok(octets.len())
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let piece = Bytes::from(std::mem::take(&mut self.filling));
+        let piece = Bytes::from(std::mem::take(&mut self.buffer));
         if piece.is_empty() {
             return Ok(());
         }

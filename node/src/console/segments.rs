@@ -8,11 +8,13 @@ use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::{Extension, Form, http::StatusCode};
-use quire_coordinator::discovery::routers::Verdict;
-use quire_coordinator::discovery::segments::{self, ACCEPTED, Judged, REFUSED, State as Found};
+use quire_coordinator::discovery::routers::SegmentVerdict;
+use quire_coordinator::discovery::segments::{
+    self, ACCEPTED, EvaluatedSegment, REFUSED, SegmentState as Found,
+};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Fault, Read};
+use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::id::Millis;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
@@ -20,30 +22,32 @@ use quire_proto::store::{DecideSegment, FoundSegment, SegmentRow};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Site;
-use super::control::{BY, Done, Trouble, ask, bad, propose, said};
-use super::guard::{self, Role, Visitor};
-use super::json::{self, Names, known, time};
+use super::ConsoleState;
+use super::control::{
+    AUDIT_ACTOR, ApiError, JsonResult, bad_request, changes_response, propose, propose_ask,
+};
+use super::guard::{self, Caller, TokenRole};
+use super::json::{self, NodeNames, timestamp, without_nulls};
 
 /// `segments`: found ones, by zone.
-pub(super) fn list(tables: &impl Read, settings: Option<&Settings>) -> Result<Vec<Value>, Fault> {
+pub(super) fn list(tables: &impl TableRead, settings: Option<&Settings>) -> Result<Vec<Value>, TableError> {
     Ok(page(tables, settings, &[], usize::MAX)?.0)
 }
 
 /// Those from a key on, and the key of the next page. All are judged, because what is said of one counts for those inside it.
 pub(super) fn page(
-    tables: &impl Read,
+    tables: &impl TableRead,
     settings: Option<&Settings>,
     from: &[u8],
     most: usize,
-) -> Result<(Vec<Value>, Option<Vec<u8>>), Fault> {
+) -> Result<(Vec<Value>, Option<Vec<u8>>), TableError> {
     let default = Settings::default();
     let discovery = &settings.unwrap_or(&default).discovery;
-    let names = json::names(tables)?;
+    let names = json::node_names(tables)?;
     let (reach, _) = rows::reach_map(tables)?;
     let zones = segments::zones(&rows::members(tables)?);
     let rows = rows::segments(tables)?;
-    let judged = segments::judge(&rows, discovery, &reach, &zones);
+    let judged = segments::evaluate(&rows, discovery, &reach, &zones);
     let key = |row: &SegmentRow| rows::segment_key(&row.zone, &row.prefix);
     let mut rest = judged.iter().skip_while(|(row, _)| key(row).as_slice() < from);
     let shown = rest.by_ref().take(most).map(|(row, judged)| segment(row, judged, &names)).collect();
@@ -51,19 +55,21 @@ pub(super) fn page(
 }
 
 /// Why a segment is searched, or not.
-fn why(row: &SegmentRow, judged: &Judged) -> String {
+fn why(row: &SegmentRow, judged: &EvaluatedSegment) -> String {
     match (judged.state, judged.verdict, judged.at_least) {
         // Whatever was decided.
-        (Found::Accepted, verdict @ (Verdict::Excluded | Verdict::Refused), _) => verdict.to_string(),
+        (Found::Accepted, verdict @ (SegmentVerdict::Excluded | SegmentVerdict::Refused), _) => {
+            verdict.to_string()
+        }
         (Found::Accepted | Found::Refused, ..) => format!("decided by {}", row.decided_by),
-        (_, verdict @ Verdict::DistanceUnknown, Some(hops)) => {
+        (_, verdict @ SegmentVerdict::DistanceUnknown, Some(hops)) => {
             format!("{verdict}, so it is {hops} or more hops away")
         }
         (_, verdict, _) => verdict.to_string(),
     }
 }
 
-fn segment(row: &SegmentRow, judged: &Judged, names: &Names) -> Value {
+fn segment(row: &SegmentRow, judged: &EvaluatedSegment, names: &NodeNames) -> Value {
     let ways: Vec<_> = row.ways.iter().filter_map(|way| Some((way.node, way.found.as_ref()?))).collect();
     let nearest = ways.iter().min_by_key(|(node, found)| (found.hops, found.at_least, *node));
     let last_seen = ways.iter().map(|(_, found)| found.seen_at_ms).max().unwrap_or(0);
@@ -72,7 +78,7 @@ fn segment(row: &SegmentRow, judged: &Judged, names: &Names) -> Value {
         json!({"node": names.get(node), "hops": hops, "at_least": at_least, "via": via})
     };
     let decided = !row.decision.is_empty();
-    known(json!({
+    without_nulls(json!({
         "segment": row.prefix,
         "zone": row.zone,
         "state": judged.state.as_str(),
@@ -83,7 +89,7 @@ fn segment(row: &SegmentRow, judged: &Judged, names: &Names) -> Value {
         "hops_at_least": judged.at_least,
         "node": nearest.and_then(|(node, _)| names.get(node)),
         "via": nearest.map(|(_, found)| &found.chain),
-        "last_seen": time(last_seen),
+        "last_seen": timestamp(last_seen),
         "decided_by": decided.then_some(&row.decided_by),
         "decided_at": decided.then(|| Millis(row.decided_at_ms).rfc3339()),
     }))
@@ -91,7 +97,7 @@ fn segment(row: &SegmentRow, judged: &Judged, names: &Names) -> Value {
 
 /// What an operator says of a segment: over the control socket as JSON, from the page as a form.
 #[derive(Deserialize)]
-pub(super) struct Decision {
+pub(super) struct SegmentDecisionRequest {
     decision: String,
     segment: String,
     #[serde(default)]
@@ -100,40 +106,43 @@ pub(super) struct Decision {
     confirm_large: bool,
 }
 
-pub(super) async fn decide(State(site): State<Arc<Site>>, Json(decision): Json<Decision>) -> Done {
-    said(commit(&site, decision, BY).await?)
+pub(super) async fn decide(
+    State(site): State<Arc<ConsoleState>>,
+    Json(decision): Json<SegmentDecisionRequest>,
+) -> JsonResult {
+    changes_response(commit(&site, decision, AUDIT_ACTOR).await?)
 }
 
-pub(super) async fn explore(State(site): State<Arc<Site>>) -> Done {
-    ask(&site, AskWhat::Explore(true)).await
+pub(super) async fn explore(State(site): State<Arc<ConsoleState>>) -> JsonResult {
+    propose_ask(&site, AskWhat::Explore(true)).await
 }
 
 /// The buttons of the page. Operators only, and only from a page of this console: another site's form would arrive
 /// with its own origin.
 pub(super) async fn decide_on_page(
-    State(site): State<Arc<Site>>,
-    Extension(visitor): Extension<Visitor>,
+    State(site): State<Arc<ConsoleState>>,
+    Extension(visitor): Extension<Caller>,
     uri: Uri,
     headers: HeaderMap,
-    Form(decision): Form<Decision>,
+    Form(decision): Form<SegmentDecisionRequest>,
 ) -> Response {
-    if !guard::same_origin(&headers) || visitor.role < Role::Operator {
+    if !guard::is_same_origin(&headers) || visitor.role < TokenRole::Operator {
         return (StatusCode::FORBIDDEN, "this needs the token of an operator, and a page of this console\n")
             .into_response();
     }
     match commit(&site, decision, &visitor.by).await {
         // Back to where the button was.
         Ok(_) => Redirect::to(uri.path_and_query().map_or("/segments", PathAndQuery::as_str)).into_response(),
-        Err(trouble) => trouble.on_page(),
+        Err(trouble) => trouble.into_text_response(),
     }
 }
 
-async fn commit(site: &Site, decision: Decision, by: &str) -> Result<String, Trouble> {
+async fn commit(site: &ConsoleState, decision: SegmentDecisionRequest, by: &str) -> Result<String, ApiError> {
     let word = match decision.decision.as_str() {
         "accept" => ACCEPTED,
         "refuse" => REFUSED,
         "reset" => "",
-        other => return Err(bad(format!("`{other}` cannot be decided: accept, refuse or reset"))),
+        other => return Err(bad_request(format!("`{other}` cannot be decided: accept, refuse or reset"))),
     };
     let command = DecideSegment {
         prefix: decision.segment,
@@ -154,12 +163,14 @@ mod tests {
         let row = SegmentRow { decided_by: "operator".into(), ..SegmentRow::default() };
         let said = |state, verdict, at_least| {
             let prefix = "10.1.0.0/24".parse().unwrap();
-            why(&row, &Judged { prefix, state, verdict, hops: None, at_least })
+            why(&row, &EvaluatedSegment { prefix, state, verdict, hops: None, at_least })
         };
-        assert_eq!(said(Found::Accepted, Verdict::Excluded, None), "not swept: excluded");
-        assert_eq!(said(Found::Accepted, Verdict::TooFar, None), "decided by operator");
-        assert_eq!(said(Found::Refused, Verdict::Refused, None), "decided by operator");
-        assert_eq!(said(Found::Automatic, Verdict::Named, None), "swept: the settings name it");
-        assert!(said(Found::Proposed, Verdict::DistanceUnknown, Some(3)).ends_with("3 or more hops away"));
+        assert_eq!(said(Found::Accepted, SegmentVerdict::Excluded, None), "not swept: excluded");
+        assert_eq!(said(Found::Accepted, SegmentVerdict::TooFar, None), "decided by operator");
+        assert_eq!(said(Found::Refused, SegmentVerdict::Refused, None), "decided by operator");
+        assert_eq!(said(Found::Automatic, SegmentVerdict::Named, None), "swept: the settings name it");
+        assert!(
+            said(Found::Proposed, SegmentVerdict::DistanceUnknown, Some(3)).ends_with("3 or more hops away")
+        );
     }
 }

@@ -27,29 +27,29 @@ use crate::device::web::browser::Browser;
 use crate::snmp;
 
 /// A node with its console; `open` as on a loopback address.
-async fn site(dir: &TempDir, open: bool) -> Arc<Site> {
+async fn console_state(dir: &TempDir, open: bool) -> Arc<ConsoleState> {
     let cluster = init(dir, "n1").await;
-    let patient = Patient {
+    let patient = CheckContext {
         cluster: cluster.clone(),
         browser: Browser::off(),
         data_dir: dir.path().to_owned(),
         console: SocketAddr::from(([127, 0, 0, 1], 7480)),
     };
-    Arc::new(Site {
+    Arc::new(ConsoleState {
         cluster,
-        snmp: Snmp::bind(snmp::Options::default()).await.unwrap(),
-        scripts: Scripts::built_in(),
+        snmp: Snmp::bind(snmp::SnmpOptions::default()).await.unwrap(),
+        scripts: ProfileRegistry::built_in(),
         metrics: PrometheusBuilder::new().build_recorder().handle(),
         enroll: Box::new(|_, _, _, _| Box::pin(async { Err(anyhow::anyhow!("there is no Web Admin")) })),
-        patient,
-        open,
+        doctor: patient,
+        loopback_only: open,
         stop: CancellationToken::new(),
         recover: CancellationToken::new(),
     })
 }
 
 /// Makes a token of this role.
-async fn token(site: &Site, role: &str) -> String {
+async fn token(site: &ConsoleState, role: &str) -> String {
     let secret_sha256 = digest(&SHA256, b"secret").as_ref().to_vec().into();
     let token =
         CreateApiToken { id: role.to_owned(), secret_sha256, role: role.to_owned(), by: "test".to_owned() };
@@ -80,7 +80,7 @@ async fn ask(
 #[tokio::test(flavor = "multi_thread")]
 async fn the_api_wants_a_token_and_refuses_what_it_does_not_know() {
     let dir = TempDir::new().unwrap();
-    let site = site(&dir, true).await;
+    let site = console_state(&dir, true).await;
     let (bearer, router) = (format!("Bearer {}", token(&site, "viewer").await), router(Arc::clone(&site)));
     let known = [("authorization", bearer.as_str())];
     let refused = async |path: &str, headers: &[(&str, &str)], wanted: StatusCode| {
@@ -122,7 +122,7 @@ async fn the_api_wants_a_token_and_refuses_what_it_does_not_know() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_reaches_what_is_never_all_in_memory() {
     let dir = TempDir::new().unwrap();
-    let site = site(&dir, true).await;
+    let site = console_state(&dir, true).await;
     let segments = (0..257).map(|n| format!("10.{}.{}.0/24", n / 256, n % 256));
     let reaches = segments.map(|segment| Reach { segment, ..Reach::default() }).collect();
     let report = Kind::ReportReach(ReportReach { node: site.cluster.me().id.0, reaches });
@@ -140,7 +140,7 @@ async fn who_reaches_what_is_never_all_in_memory() {
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_are_open_on_the_machine_itself_and_else_want_a_login() {
     let dir = TempDir::new().unwrap();
-    let site = site(&dir, true).await;
+    let site = console_state(&dir, true).await;
     let (viewer, operator) = (token(&site, "viewer").await, token(&site, "operator").await);
     let router = router(Arc::clone(&site));
     let here = ("host", "127.0.0.1:7480");
@@ -160,7 +160,7 @@ async fn pages_are_open_on_the_machine_itself_and_else_want_a_login() {
     let cookie = headers[header::SET_COOKIE].to_str().unwrap();
     assert!(cookie.contains(&viewer) && cookie.ends_with("; Secure"), "{cookie}");
 
-    let cookie = format!("{}={viewer}", guard::COOKIE);
+    let cookie = format!("{}={viewer}", guard::LOGIN_COOKIE);
     let (_, headers, page) =
         ask(&router, "/", &[here, ("via", "1.1 proxy"), ("cookie", cookie.as_str())], None).await;
     assert!(page.contains(r#"action="/logout""#), "{page}");
@@ -169,10 +169,13 @@ async fn pages_are_open_on_the_machine_itself_and_else_want_a_login() {
     assert_eq!(status("/logout", &[("sec-fetch-site", "cross-site")], Some("")).await, StatusCode::FORBIDDEN);
     let (_, headers, _) = ask(&router, "/logout", &[("sec-fetch-site", "same-origin")], Some("")).await;
     let cookie = headers[header::SET_COOKIE].to_str().unwrap();
-    assert!(cookie.starts_with(&format!("{}=;", guard::COOKIE)) && cookie.ends_with("Max-Age=0"), "{cookie}");
+    assert!(
+        cookie.starts_with(&format!("{}=;", guard::LOGIN_COOKIE)) && cookie.ends_with("Max-Age=0"),
+        "{cookie}"
+    );
 
     let decides = async |token: &str, site: &str, decision: &str| {
-        let cookie = format!("{}={token}", guard::COOKIE);
+        let cookie = format!("{}={token}", guard::LOGIN_COOKIE);
         let headers = [("cookie", cookie.as_str()), ("via", "1.1 proxy"), ("sec-fetch-site", site)];
         let form = format!("decision={decision}&segment=10.1.0.0%2F24");
         ask(&router, "/segments", &headers, Some(&form)).await.0
@@ -186,7 +189,7 @@ async fn pages_are_open_on_the_machine_itself_and_else_want_a_login() {
 #[tokio::test(flavor = "multi_thread")]
 async fn found_segments_have_pages_which_hear_of_them_and_keep_their_place() {
     let dir = TempDir::new().unwrap();
-    let site = site(&dir, true).await;
+    let site = console_state(&dir, true).await;
     let here = [("host", "localhost"), ("sec-fetch-site", "same-origin")];
     let router = router(Arc::clone(&site));
     let request = Request::get("/events?of=/segments").header("host", "localhost").body(Body::empty());
@@ -214,7 +217,7 @@ async fn found_segments_have_pages_which_hear_of_them_and_keep_their_place() {
 #[tokio::test(flavor = "multi_thread")]
 async fn alerts_have_no_empty_pages() {
     let dir = TempDir::new().unwrap();
-    let site = site(&dir, true).await;
+    let site = console_state(&dir, true).await;
     let propose = async |kind| site.cluster.propose(kind, Duration::from_secs(20)).await.unwrap().result;
     let claim = propose(Kind::Claim(Claim { node: 1, ..Claim::default() })).await;
     let Some(Answer::Epoch(claim)) = claim else { panic!("{claim:?}") };
@@ -233,7 +236,7 @@ async fn alerts_have_no_empty_pages() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_device_has_its_page_by_whatever_the_api_finds_it() {
     let dir = TempDir::new().unwrap();
-    let site = site(&dir, true).await;
+    let site = console_state(&dir, true).await;
     let mut reading = Reading::default();
     reading.facts.serial = Some("CNB1234567".to_owned());
     let observation = Observation {
@@ -261,14 +264,14 @@ async fn a_device_has_its_page_by_whatever_the_api_finds_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_that_watch_are_bounded() {
     let dir = TempDir::new().unwrap();
-    let site = site(&dir, true).await;
+    let site = console_state(&dir, true).await;
     let router = router(Arc::clone(&site));
     let watch = async || {
         let request = Request::get("/events").header("host", "localhost").body(Body::empty()).unwrap();
         router.clone().oneshot(request).await.unwrap()
     };
     let mut watching = Vec::new();
-    while watching.len() < pages::WATCHERS {
+    while watching.len() < pages::MAX_EVENT_STREAMS {
         watching.push(watch().await);
         assert_eq!(watching.last().unwrap().status(), StatusCode::OK, "{}", watching.len());
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::routing::{get, post};
 use axum::{Json, Router, extract::State};
-use quire_coordinator::store::tables::{ReadExt as _, Table};
+use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::Millis;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{ApiTokenRow, CreateApiToken, RevokeToken, TokenRow};
@@ -14,11 +14,11 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::control::{BY, Done, PATIENCE, Trouble, bad, change};
-use super::{Site, json};
+use super::control::{AUDIT_ACTOR, ApiError, COMMAND_TIMEOUT, JsonResult, bad_request, propose_change};
+use super::{ConsoleState, json};
 use crate::clock;
 
-pub(super) fn routes() -> Router<Arc<Site>> {
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
         .route("/control/token", get(list).post(create))
         .route("/control/token/revoke", post(revoke))
@@ -30,8 +30,8 @@ struct TokenOptions {
     ttl_ms: u64,
 }
 
-async fn create(State(site): State<Arc<Site>>, Json(options): Json<TokenOptions>) -> Done {
-    let token = site.cluster.create_token(Duration::from_millis(options.ttl_ms), BY).await?;
+async fn create(State(site): State<Arc<ConsoleState>>, Json(options): Json<TokenOptions>) -> JsonResult {
+    let token = site.cluster.create_token(Duration::from_millis(options.ttl_ms), AUDIT_ACTOR).await?;
     Ok(Json(json!({ "token": token })))
 }
 
@@ -40,40 +40,43 @@ struct ApiTokenOptions {
     role: String,
 }
 
-async fn create_api(State(site): State<Arc<Site>>, Json(options): Json<ApiTokenOptions>) -> Done {
+async fn create_api(
+    State(site): State<Arc<ConsoleState>>,
+    Json(options): Json<ApiTokenOptions>,
+) -> JsonResult {
     let mut random = [0u8; 38];
-    getrandom::fill(&mut random).map_err(|error| bad(format!("draw random numbers: {error}")))?;
+    getrandom::fill(&mut random).map_err(|error| bad_request(format!("draw random numbers: {error}")))?;
     let id = data_encoding::BASE32_NOPAD.encode(&random[..6]).to_lowercase();
     let secret = data_encoding::BASE64URL_NOPAD.encode(&random[6..]);
     let command = CreateApiToken {
         id: id.clone(),
         secret_sha256: digest(&SHA256, secret.as_bytes()).as_ref().to_vec().into(),
         role: options.role,
-        by: BY.to_owned(),
+        by: AUDIT_ACTOR.to_owned(),
     };
-    site.cluster.propose(Kind::CreateApiToken(command), PATIENCE).await?;
+    site.cluster.propose(Kind::CreateApiToken(command), COMMAND_TIMEOUT).await?;
     Ok(Json(json!({ "token": format!("{id}.{secret}") })))
 }
 
-async fn list(State(site): State<Arc<Site>>) -> Result<Json<Vec<Value>>, Trouble> {
+async fn list(State(site): State<Arc<ConsoleState>>) -> Result<Json<Vec<Value>>, ApiError> {
     let tables = site.cluster.view();
-    let (names, now) = (json::names(&tables)?, clock::now());
+    let (names, now) = (json::node_names(&tables)?, clock::now());
     let rows: Vec<TokenRow> = tables.all(Table::Tokens, &[])?;
     Ok(Json(rows.iter().map(|row| token(row, &names, now)).collect()))
 }
 
-fn token(row: &TokenRow, names: &json::Names, now: Millis) -> Value {
+fn token(row: &TokenRow, names: &json::NodeNames, now: Millis) -> Value {
     let state = match () {
         () if row.used_by > 0 => "used",
         () if row.expires_at_ms <= now.0 => "expired",
         () => "open",
     };
     let expires_at = Millis(row.expires_at_ms).rfc3339();
-    let used_by = json::name(names, row.used_by);
-    json::known(json!({ "id": row.id, "state": state, "expires_at": expires_at, "used_by": used_by }))
+    let used_by = json::node_name(names, row.used_by);
+    json::without_nulls(json!({ "id": row.id, "state": state, "expires_at": expires_at, "used_by": used_by }))
 }
 
-async fn list_api(State(site): State<Arc<Site>>) -> Result<Json<Vec<Value>>, Trouble> {
+async fn list_api(State(site): State<Arc<ConsoleState>>) -> Result<Json<Vec<Value>>, ApiError> {
     let rows: Vec<ApiTokenRow> = site.cluster.view().all(Table::ApiTokens, &[])?;
     Ok(Json(rows.iter().map(|row| json!({ "id": row.id, "role": row.role })).collect()))
 }
@@ -83,8 +86,8 @@ struct RevokeOptions {
     id: String,
 }
 
-async fn revoke(State(site): State<Arc<Site>>, Json(options): Json<RevokeOptions>) -> Done {
-    change(&site, Kind::RevokeToken(RevokeToken { id: options.id, by: BY.to_owned() })).await
+async fn revoke(State(site): State<Arc<ConsoleState>>, Json(options): Json<RevokeOptions>) -> JsonResult {
+    propose_change(&site, Kind::RevokeToken(RevokeToken { id: options.id, by: AUDIT_ACTOR.to_owned() })).await
 }
 
 #[cfg(test)]
@@ -93,7 +96,7 @@ mod tests {
 
     #[test]
     fn a_token_is_open_used_or_expired() {
-        let names = json::Names::from([(3, "n3".to_owned())]);
+        let names = json::NodeNames::from([(3, "n3".to_owned())]);
         let row = |used_by, expires_at_ms| TokenRow {
             id: "t".into(),
             used_by,

@@ -11,25 +11,26 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use ipnet::IpNet;
 use quire_coordinator::discovery::routers::{
-    self, Bounds, Evidence, Exploration, MAX_ROUTERS, Map, RouterView, Verdict,
+    self, Exploration, ExplorationLimits, MAX_ROUTERS, NetworkMap, RouterView, SegmentEvidence,
+    SegmentVerdict,
 };
-use quire_proto::address::Target;
+use quire_proto::address::ScanTarget;
 use serde::Serialize;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{Finding, Options};
-use crate::device::{self, Engines, Leave, MAX_ROUTER_REQUESTS, Round, RouterAnswer};
+use super::{DiscoverEvent, DiscoverOptions};
+use crate::device::{self, LockoutGuard, MAX_ROUTER_REQUESTS, RouterOutcome, UsmPermission, UsmRound};
 use crate::routes::{self, distance};
 use crate::snmp::Snmp;
 
 /// Routers being asked at the same time; each has one request in flight.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_ROUTERS: usize = 16;
 
 /// What would be explored.
 #[derive(Debug, Serialize)]
-pub(crate) struct Plan {
+pub(crate) struct HopEstimate {
     /// Routers between this machine and the furthest segment.
     pub(crate) hops: u32,
     /// Own links.
@@ -42,10 +43,10 @@ pub(crate) struct Plan {
     pub(crate) requests_per_router_at_most: usize,
     /// What is searched if no router names anything: the named targets, and own links.
     #[serde(skip)]
-    pub(crate) targets: Vec<Target>,
+    pub(crate) targets: Vec<ScanTarget>,
 }
 
-impl fmt::Display for Plan {
+impl fmt::Display for HopEstimate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let join = |parts: Vec<String>| {
             if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
@@ -66,12 +67,12 @@ impl fmt::Display for Plan {
 }
 
 /// What [`explore`] would do; sends nothing.
-pub(crate) fn plan(options: &Options, hops: u32, own: &RouterView) -> Plan {
+pub(crate) fn plan(options: &DiscoverOptions, hops: u32, own: &RouterView) -> HopEstimate {
     let exploration = Exploration::new(bounds(options, hops), own);
     let routers = exploration.waiting().collect();
-    let found = Found { map: exploration.finish(), routers: BTreeSet::new() };
-    let left_out = found.map.segments.iter().filter(|segment| segment.verdict != Verdict::Accepted);
-    Plan {
+    let found = HopResult { map: exploration.finish(), routers: BTreeSet::new() };
+    let left_out = found.map.segments.iter().filter(|segment| segment.verdict != SegmentVerdict::Accepted);
+    HopEstimate {
         hops,
         routers,
         links: own.attached.iter().copied().filter(|link| !is_link_local(link)).collect(),
@@ -92,31 +93,36 @@ fn is_link_local(net: &IpNet) -> bool {
     }
 }
 
-fn bounds(options: &Options, hops: u32) -> Bounds {
+fn bounds(options: &DiscoverOptions, hops: u32) -> ExplorationLimits {
     let given = options.targets.iter().filter_map(|target| match target {
-        Target::Prefix(net, _) => Some(*net),
-        Target::Host(host, _) => Some(IpNet::from(*host)),
-        Target::Range(..) => None,
+        ScanTarget::Prefix(net, _) => Some(*net),
+        ScanTarget::Host(host, _) => Some(IpNet::from(*host)),
+        ScanTarget::Range(..) => None,
     });
-    Bounds { hops, exclude: options.exclude.clone(), given: given.collect(), ..Bounds::default() }
+    ExplorationLimits {
+        hops,
+        exclude: options.exclude.clone(),
+        given: given.collect(),
+        ..ExplorationLimits::default()
+    }
 }
 
 /// What an exploration brought.
 #[derive(Debug, Default)]
-pub(super) struct Found {
-    map: Map,
+pub(super) struct HopResult {
+    map: NetworkMap,
     /// Addresses of routers that answered or refused.
     pub(super) routers: BTreeSet<IpAddr>,
 }
 
-impl Found {
+impl HopResult {
     /// The named targets, then addresses known to live, then all accepted segments.
-    pub(super) fn targets(&self, named: Vec<Target>) -> Vec<Target> {
-        let live = self.map.neighbours.keys().map(|ip| Target::Host(*ip, None));
+    pub(super) fn targets(&self, named: Vec<ScanTarget>) -> Vec<ScanTarget> {
+        let live = self.map.neighbours.keys().map(|ip| ScanTarget::Host(*ip, None));
         named
             .into_iter()
             .chain(live)
-            .chain(self.accepted().map(|(net, _)| Target::Prefix(net, None)))
+            .chain(self.accepted().map(|(net, _)| ScanTarget::Prefix(net, None)))
             .collect()
     }
 
@@ -129,7 +135,7 @@ impl Found {
     }
 
     fn accepted(&self) -> impl Iterator<Item = (IpNet, u32)> {
-        let accepted = self.map.segments.iter().filter(|segment| segment.verdict == Verdict::Accepted);
+        let accepted = self.map.segments.iter().filter(|segment| segment.verdict == SegmentVerdict::Accepted);
         accepted.map(|segment| (segment.prefix, segment.hops))
     }
 }
@@ -140,73 +146,86 @@ impl Found {
 /// When a task panicked.
 pub(super) async fn explore(
     snmp: &Snmp,
-    engines: &Engines,
-    options: &Options,
+    engines: &LockoutGuard,
+    options: &DiscoverOptions,
     hops: u32,
-    tell: &mpsc::Sender<Finding>,
-) -> anyhow::Result<Found> {
+    tell: &mpsc::Sender<DiscoverEvent>,
+) -> anyhow::Result<HopResult> {
     let mut exploration = Exploration::new(bounds(options, hops), &routes::own_view());
     let mut routers = BTreeSet::new();
     let mut reads = JoinSet::new();
     loop {
-        while reads.len() < AT_ONCE
+        while reads.len() < MAX_CONCURRENT_ROUTERS
             && let Some(router) = exploration.poll_router()
         {
             let (snmp, engines, credentials) = (snmp.clone(), engines.clone(), options.credentials.clone());
             let peer = SocketAddr::new(router, options.port);
             reads.spawn(async move {
-                let (engines, leave) = ((&engines, Round::default()), std::future::ready(Leave::Try));
+                let (engines, leave) =
+                    ((&engines, UsmRound::default()), std::future::ready(UsmPermission::Granted));
                 (router, device::read_router(&snmp, peer, &credentials, engines, leave).await)
             });
         }
         let Some(done) = reads.join_next().await else { break };
         let (router, answer) = done.context("ask a router")?;
         match answer {
-            RouterAnswer::View(view) => {
+            RouterOutcome::View(view) => {
                 if view.forwarding == Some(true) {
                     routers.extend(view.addresses.iter().chain([&router]));
                 }
                 exploration.handle_view(router, Some(&view));
             }
-            RouterAnswer::Refused(user, reason) => {
+            RouterOutcome::Refused(user, reason) => {
                 routers.insert(router);
                 remark(tell, format!("{router}: user {user}: {reason}")).await;
                 exploration.handle_view(router, None);
             }
-            RouterAnswer::Silent | RouterAnswer::Left(_) => {
+            RouterOutcome::Silent | RouterOutcome::NotTried(_) => {
                 remark(tell, format!("router {router} does not tell its tables")).await;
                 exploration.handle_view(router, None);
             }
         }
     }
     let mut map = exploration.finish();
-    measure(snmp, &mut map, options, hops).await?;
-    tell_map(&map, tell).await;
-    Ok(Found { map, routers })
+    measure_distances(snmp, &mut map, options, hops).await?;
+    emit_segments(&map, tell).await;
+    Ok(HopResult { map, routers })
 }
 
 /// Measures how far those segments are whose last router tells nothing; one that is within the bound is as good as
 /// any other.
-async fn measure(snmp: &Snmp, map: &mut Map, options: &Options, hops: u32) -> anyhow::Result<()> {
+async fn measure_distances(
+    snmp: &Snmp,
+    map: &mut NetworkMap,
+    options: &DiscoverOptions,
+    hops: u32,
+) -> anyhow::Result<()> {
     /// Segments behind silent routers that are measured; each takes up to half a minute where nobody answers.
-    const MOST: usize = 16;
+    const MAX_MEASURED_SEGMENTS: usize = 16;
     // A measurement sends at most 20 packets a second.
-    let at_once = if options.rate == 0 { MOST } else { (options.rate as usize / 20).clamp(1, MOST) };
+    let at_once = if options.rate == 0 {
+        MAX_MEASURED_SEGMENTS
+    } else {
+        (options.rate as usize / 20).clamp(1, MAX_MEASURED_SEGMENTS)
+    };
     let room = Arc::new(Semaphore::new(at_once));
     let bounds = bounds(options, hops);
-    let known = Evidence { own_link: false, distance_known: true };
-    let would_be_swept = |prefix| routers::verdict(prefix, known, &bounds) == Verdict::Accepted;
+    let known = SegmentEvidence { own_link: false, distance_known: true };
+    let would_be_swept =
+        |prefix| routers::classify_segment(prefix, known, &bounds) == SegmentVerdict::Accepted;
     // A thread that measures would outlive a pass that was stopped, and the process would wait for it.
     let stop = CancellationToken::new();
     let _ends = stop.clone().drop_guard();
     let mut measuring = JoinSet::new();
     for (n, segment) in map.segments.iter().enumerate() {
         let IpNet::V4(net) = segment.prefix else { continue };
-        let silent = segment.verdict == Verdict::DistanceUnknown && would_be_swept(segment.prefix);
-        if silent && measuring.len() < MOST {
+        let silent = segment.verdict == SegmentVerdict::DistanceUnknown && would_be_swept(segment.prefix);
+        if silent && measuring.len() < MAX_MEASURED_SEGMENTS {
             let addresses = distance::candidates(net, &options.exclude);
             let (room, snmp, stop) = (Arc::clone(&room), snmp.clone(), stop.clone());
-            let measured = move || distance::measure(&addresses, || stop.is_cancelled(), || snmp.note_sent());
+            let measured = move || {
+                distance::measure(&addresses, || stop.is_cancelled(), || snmp.count_external_packet())
+            };
             measuring.spawn(async move {
                 // Never closed.
                 let _turn = room.acquire().await;
@@ -219,27 +238,27 @@ async fn measure(snmp: &Snmp, map: &mut Map, options: &Options, hops: u32) -> an
         let measured = measured.context("measure a distance")?.unwrap_or_default();
         if let Some(measured) = measured.filter(|measured| *measured <= hops) {
             let segment = &mut map.segments[n];
-            (segment.hops, segment.verdict) = (measured, Verdict::Accepted);
+            (segment.hops, segment.verdict) = (measured, SegmentVerdict::Accepted);
         }
     }
     Ok(())
 }
 
-async fn tell_map(map: &Map, tell: &mpsc::Sender<Finding>) {
+async fn emit_segments(map: &NetworkMap, tell: &mpsc::Sender<DiscoverEvent>) {
     for segment in &map.segments {
-        let more = if segment.verdict == Verdict::DistanceUnknown { " or more" } else { "" };
+        let more = if segment.verdict == SegmentVerdict::DistanceUnknown { " or more" } else { "" };
         let chain: Vec<String> = segment.chain.iter().map(IpAddr::to_string).collect();
         let way = if chain.is_empty() { "own link".to_owned() } else { format!("via {}", chain.join(", ")) };
         let text =
             format!("segment {}: {} hops{more}, {way}: {}", segment.prefix, segment.hops, segment.verdict);
         // Nobody listens any more: the pass ends soon.
-        drop(tell.send(Finding::Segment(text)).await);
+        drop(tell.send(DiscoverEvent::Segment(text)).await);
     }
     if map.left_out > 0 {
         remark(tell, format!("{} routers or segments beyond the bounds were left out", map.left_out)).await;
     }
 }
 
-async fn remark(tell: &mpsc::Sender<Finding>, text: String) {
-    drop(tell.send(Finding::Remark(text)).await);
+async fn remark(tell: &mpsc::Sender<DiscoverEvent>, text: String) {
+    drop(tell.send(DiscoverEvent::Remark(text)).await);
 }

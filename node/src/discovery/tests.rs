@@ -3,21 +3,21 @@
 use tokio::net::UdpSocket;
 
 use super::*;
-use crate::device::responder::Responder;
-use crate::snmp::Request;
+use crate::device::responder::MemoryResponder;
+use crate::snmp::SnmpRequest;
 use crate::snmp::sim::serve;
 
 /// Answers as an HP that says nothing to the first so many questions for its vendor's objects.
 async fn answer(socket: UdpSocket, serial: &str, mut silences: usize) {
-    let printer = Responder::of(&format!(
+    let printer = MemoryResponder::parse(&format!(
         "1.3.6.1.2.1.1.1.0|4|HP ETHERNET MULTI-ENVIRONMENT\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.11.2.3.9.1\n\
          1.3.6.1.2.1.43.5.1.1.17.1|4|{serial}\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n"
     ));
-    let (probe, mut datagram) = (Request::Get(device::probe_oids()), [0; 2048]);
+    let (probe, mut datagram) = (SnmpRequest::Get(device::probe_oids()), [0; 2048]);
     loop {
         let (length, from) = socket.recv_from(&mut datagram).await.unwrap();
-        let answer = |request: &Request| {
-            if silences > 0 && matches!(request, Request::Get(_)) && *request != probe {
+        let answer = |request: &SnmpRequest| {
+            if silences > 0 && matches!(request, SnmpRequest::Get(_)) && *request != probe {
                 silences -= 1;
                 return None;
             }
@@ -30,8 +30,8 @@ async fn answer(socket: UdpSocket, serial: &str, mut silences: usize) {
 }
 
 /// One pass over these targets, as fast as it goes.
-fn options(targets: Vec<Target>) -> Options {
-    Options {
+fn options(targets: Vec<ScanTarget>) -> DiscoverOptions {
+    DiscoverOptions {
         targets,
         port: 161,
         credentials: vec![Arc::new(Credential::v2c("public").unwrap())],
@@ -59,7 +59,7 @@ fn own_links_are_counted_before_anything_is_sent() {
     };
     let named = vec!["10.9.0.7".parse().unwrap()];
     let exclude = vec!["10.60.0.0/16".parse().unwrap()];
-    let options = Options { hops: Some(2), exclude, ..options(named) };
+    let options = DiscoverOptions { hops: Some(2), exclude, ..options(named) };
     let said = explain_from(&options, own);
     assert_eq!((said.addresses, said.packets_at_least), (255, 255));
     let plan = said.explore.unwrap();
@@ -67,7 +67,7 @@ fn own_links_are_counted_before_anything_is_sent() {
     let said = plan.to_string();
     assert!(said.contains("10.1.0.0/24, 10.60.0.0/24 (not swept: excluded)"), "{said}");
     assert!(said.contains("8.8.8.0/24 (not swept: not a private prefix"), "{said}");
-    assert_eq!(explain_from(&Options { hops: None, ..options }, own).addresses, 1);
+    assert_eq!(explain_from(&DiscoverOptions { hops: None, ..options }, own).addresses, 1);
 }
 
 #[tokio::test]
@@ -76,7 +76,7 @@ async fn a_printer_that_falls_silent_is_read_once_more_and_half_a_reading_is_mar
     for (serial, silences) in [("CNB1001", 1), ("CNB1002", usize::MAX)] {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let at = socket.local_addr().unwrap();
-        targets.push(Target::Host(at.ip(), Some(at.port())));
+        targets.push(ScanTarget::Host(at.ip(), Some(at.port())));
         answering.spawn(answer(socket, serial, silences));
     }
     let (tell, mut findings) = mpsc::channel(1_000);
@@ -84,11 +84,11 @@ async fn a_printer_that_falls_silent_is_read_once_more_and_half_a_reading_is_mar
     let (mut devices, mut remarks) = (BTreeMap::new(), Vec::new());
     while let Some(finding) = findings.recv().await {
         match finding {
-            Finding::Device(device) => {
+            DiscoverEvent::Device(device) => {
                 devices.insert(device["serial"].as_str().unwrap().to_owned(), device);
             }
-            Finding::Remark(remark) => remarks.push(remark),
-            Finding::Segment(_) | Finding::Progress(_) | Finding::Addresses(_) => {}
+            DiscoverEvent::Remark(remark) => remarks.push(remark),
+            DiscoverEvent::Segment(_) | DiscoverEvent::Progress(_) | DiscoverEvent::Addresses(_) => {}
         }
     }
     let [whole, half] = ["CNB1001", "CNB1002"].map(|serial| &devices[serial]);
@@ -100,7 +100,8 @@ async fn a_printer_that_falls_silent_is_read_once_more_and_half_a_reading_is_mar
 #[tokio::test]
 async fn each_printer_behind_a_print_server_is_listed() {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let (at, server, mut datagram) = (socket.local_addr().unwrap(), Responder::print_server(77), [0; 2048]);
+    let (at, server, mut datagram) =
+        (socket.local_addr().unwrap(), MemoryResponder::print_server(77), [0; 2048]);
     let answering = async {
         loop {
             let (length, from) = socket.recv_from(&mut datagram).await.unwrap();
@@ -109,14 +110,14 @@ async fn each_printer_behind_a_print_server_is_listed() {
         }
     };
     let (tell, mut findings) = mpsc::channel(1_000);
-    let options = options(vec![Target::Host(at.ip(), Some(at.port()))]);
+    let options = options(vec![ScanTarget::Host(at.ip(), Some(at.port()))]);
     tokio::select! {
         summary = run(options, tell, CancellationToken::new()) => assert_eq!(summary.unwrap().devices, 2),
         () = answering => {}
     }
     let mut told = Vec::new();
     while let Some(finding) = findings.recv().await {
-        if let Finding::Device(device) = finding {
+        if let DiscoverEvent::Device(device) = finding {
             told.push(
                 [&device["serial"], &device["counters"]["total"], &device["device_index"]].map(Value::clone),
             );
@@ -130,7 +131,7 @@ async fn each_printer_behind_a_print_server_is_listed() {
 async fn what_this_machine_cannot_send_does_not_count_as_sent() {
     let (tell, _findings) = mpsc::channel(1_000);
     // The kernel sends nothing to port 0.
-    let nowhere = Target::Host([127, 0, 0, 1].into(), Some(0));
+    let nowhere = ScanTarget::Host([127, 0, 0, 1].into(), Some(0));
     let summary = run(options(vec![nowhere]), tell, CancellationToken::new()).await.unwrap();
     assert_eq!((summary.addresses, summary.packets_sent, summary.bytes_sent), (1, 0, 0));
     assert!(summary.packets_unsent > 0);
@@ -139,9 +140,9 @@ async fn what_this_machine_cannot_send_does_not_count_as_sent() {
 #[test]
 fn an_address_with_devices_on_several_ports_has_no_pages_of_its_own() {
     let shared = |targets: &[&str]| {
-        let targets: Vec<Target> = targets.iter().map(|target| target.parse().unwrap()).collect();
-        let shared = Shared::of(&targets, 161);
-        move |ip: &str| shared.has(ip.parse().unwrap())
+        let targets: Vec<ScanTarget> = targets.iter().map(|target| target.parse().unwrap()).collect();
+        let shared = MultiPortHosts::of(&targets, 161);
+        move |ip: &str| shared.contains(ip.parse().unwrap())
     };
     let one = shared(&["10.0.0.0/24", "10.0.0.5", "10.0.0.5:161"]);
     assert!(!one("10.0.0.5"));

@@ -1,25 +1,25 @@
 //! Clocks that are wrong, in words: whose, and by how much.
 
 use quire_proto::store::{Member, Meta};
-use quire_web::off;
+use quire_web::format_clock_offset;
 
-use super::Finding;
-use super::cluster::name_of;
+use super::DoctorFinding;
+use super::cluster::member_name;
 
 /// What the leader said last of clocks that are wrong; nothing where all agree.
 pub(crate) fn wrong_clocks(meta: &Meta, members: &[Member]) -> Vec<String> {
     let wrong = meta.heard.iter().filter(|heard| heard.clock_off_ms != 0);
     let members = wrong.map(|heard| {
-        let (name, off) = (name_of(members, heard.node), off(heard.clock_off_ms));
+        let (name, off) = (member_name(members, heard.node), format_clock_offset(heard.clock_off_ms));
         format!("the clock of {name} is {off} by those of others")
     });
-    members.chain(web_admin(meta)).collect()
+    members.chain(describe_web_admin_skew(meta)).collect()
 }
 
-fn web_admin(meta: &Meta) -> Option<String> {
+fn describe_web_admin_skew(meta: &Meta) -> Option<String> {
     let off_ms = meta.link.as_ref().map_or(0, |link| link.clock_off_ms);
     let said = || {
-        let off = off(off_ms);
+        let off = format_clock_offset(off_ms);
         format!(
             "the Web Admin's clock is {off} by the leader's: one of both is wrong, and readings are billed by the leader's"
         )
@@ -28,9 +28,9 @@ fn web_admin(meta: &Meta) -> Option<String> {
 }
 
 /// The Web Admin's, for `doctor`, which asks members itself.
-pub(super) fn judge_web_admin(meta: &Meta) -> Option<Finding> {
+pub(super) fn check_web_admin(meta: &Meta) -> Option<DoctorFinding> {
     let fix = "set whichever is wrong, and let NTP keep both (systemd-timesyncd, chrony)";
-    web_admin(meta).map(|what| Finding::problem("clock", what, fix))
+    describe_web_admin_skew(meta).map(|what| DoctorFinding::problem("clock", what, fix))
 }
 
 #[cfg(test)]
@@ -38,7 +38,7 @@ mod tests {
     use quire_proto::store::{Heard, Link};
 
     use super::*;
-    use crate::doctor::State;
+    use crate::doctor::FindingState;
 
     const HOUR: i64 = 3_600_000;
 
@@ -49,9 +49,9 @@ mod tests {
         let mut meta = Meta { heard: vec![heard(1, 0), heard(2, -49 * HOUR)], ..Meta::default() };
         let said = wrong_clocks(&meta, &members);
         assert!(said.len() == 1 && said[0].starts_with("the clock of n2 is 2 d 1 h behind"), "{said:?}");
-        assert!(judge_web_admin(&meta).is_none());
+        assert!(check_web_admin(&meta).is_none());
         meta.link = Some(Link { clock_off_ms: 3 * HOUR, ..Link::default() });
         assert!(wrong_clocks(&meta, &members)[1].starts_with("the Web Admin's clock is 3 h ahead"));
-        assert_eq!(judge_web_admin(&meta).unwrap().state, State::Problem);
+        assert_eq!(check_web_admin(&meta).unwrap().state, FindingState::Problem);
     }
 }

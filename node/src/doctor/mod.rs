@@ -23,17 +23,17 @@ use std::path::PathBuf;
 use serde::Serialize;
 
 use crate::clock;
-use crate::cluster::{Cluster, Targets};
+use crate::cluster::{AlertTargets, Cluster};
 use crate::device::web::browser::Browser;
 
-pub(crate) use certificate::SOON_MS;
+pub(crate) use certificate::EXPIRY_WARNING_MS;
 pub(crate) use clocks::wrong_clocks;
-pub(crate) use stopped::stopped;
+pub(crate) use stopped::check_stopped_node;
 
 /// How it stands with what was looked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum State {
+pub(crate) enum FindingState {
     /// A human has to do something.
     Problem,
     /// Worth knowing; nothing has to be done.
@@ -44,13 +44,13 @@ pub(crate) enum State {
 
 /// One thing that was looked at.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Finding {
+pub(crate) struct DoctorFinding {
     /// A word for it that stays the same.
     pub(crate) check: &'static str,
     /// The node, file or segment, where there are several.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) about: String,
-    pub(crate) state: State,
+    pub(crate) state: FindingState,
     /// What was found.
     pub(crate) what: String,
     /// What to do about it.
@@ -58,31 +58,36 @@ pub(crate) struct Finding {
     pub(crate) fix: String,
 }
 
-impl Finding {
-    fn of(check: &'static str, state: State, what: impl Into<String>, fix: impl Into<String>) -> Finding {
-        Finding { check, about: String::new(), state, what: what.into(), fix: fix.into() }
+impl DoctorFinding {
+    fn new(
+        check: &'static str,
+        state: FindingState,
+        what: impl Into<String>,
+        fix: impl Into<String>,
+    ) -> DoctorFinding {
+        DoctorFinding { check, about: String::new(), state, what: what.into(), fix: fix.into() }
     }
 
-    fn ok(check: &'static str, what: impl Into<String>) -> Finding {
-        Finding::of(check, State::Ok, what, "")
+    fn ok(check: &'static str, what: impl Into<String>) -> DoctorFinding {
+        DoctorFinding::new(check, FindingState::Ok, what, "")
     }
 
-    fn note(check: &'static str, what: impl Into<String>, fix: impl Into<String>) -> Finding {
-        Finding::of(check, State::Note, what, fix)
+    fn note(check: &'static str, what: impl Into<String>, fix: impl Into<String>) -> DoctorFinding {
+        DoctorFinding::new(check, FindingState::Note, what, fix)
     }
 
-    fn problem(check: &'static str, what: impl Into<String>, fix: impl Into<String>) -> Finding {
-        Finding::of(check, State::Problem, what, fix)
+    fn problem(check: &'static str, what: impl Into<String>, fix: impl Into<String>) -> DoctorFinding {
+        DoctorFinding::new(check, FindingState::Problem, what, fix)
     }
 
-    fn about(mut self, about: impl Into<String>) -> Finding {
+    fn about(mut self, about: impl Into<String>) -> DoctorFinding {
         self.about = about.into();
         self
     }
 }
 
 /// A node that runs, in its own process: what it may do there is what counts.
-pub(crate) struct Patient {
+pub(crate) struct CheckContext {
     /// Its part of the cluster.
     pub(crate) cluster: Cluster,
     /// Its browser.
@@ -93,23 +98,25 @@ pub(crate) struct Patient {
     pub(crate) console: SocketAddr,
 }
 
-impl Patient {
+impl CheckContext {
     /// Looks at everything; worst first. Takes as long as the slowest peer, or a start of Chromium.
-    pub(crate) async fn examine(&self) -> Vec<Finding> {
+    pub(crate) async fn run_checks(&self) -> Vec<DoctorFinding> {
         let settings = self.cluster.settings();
         let known = settings.as_ref().ok().cloned().flatten();
-        let (looked, chromium) =
-            tokio::join!(cluster::look(&self.cluster), machine::chromium(&self.browser, known.as_deref()));
-        let mut found = cluster::members(&looked, self.cluster.me().id.0);
+        let (looked, chromium) = tokio::join!(
+            cluster::probe_members(&self.cluster),
+            machine::check_chromium(&self.browser, known.as_deref())
+        );
+        let mut found = cluster::check_members(&looked, self.cluster.me().id.0);
         found.extend(chromium);
-        found.extend(cluster::standing(&self.cluster, &looked));
+        found.extend(cluster::check_status(&self.cluster, &looked));
         // Without members it has nothing of the cluster yet, neither a CA nor settings.
         if !looked.is_empty() {
-            found.extend(certificate::of_node(&self.cluster, !cluster::are_clocks_apart(&looked)));
-            found.extend(settings::judge(&self.cluster, &settings));
+            found.extend(certificate::check(&self.cluster, !cluster::are_clocks_apart(&looked)));
+            found.extend(settings::check(&self.cluster, &settings));
         }
-        found.extend(machine::console(self.console));
-        found.extend(machine::log());
+        found.extend(machine::check_console(self.console));
+        found.extend(machine::check_log());
         let (cluster, place, rate, local) = (
             self.cluster.clone(),
             self.data_dir.clone(),
@@ -117,28 +124,28 @@ impl Patient {
             known.as_ref().is_none_or(|settings| settings.discovery.local),
         );
         let rest = tokio::task::spawn_blocking(move || {
-            let mut found = directory::look(&place);
-            found.extend(machine::look(rate, local));
+            let mut found = directory::check(&place);
+            found.extend(machine::check(rate, local));
             // Without quorum nobody hears who is silent, and nobody is told.
-            if cluster.watch().borrow().quorum {
+            if cluster.watch_status().borrow().quorum {
                 let view = cluster.view();
-                found.extend(silent_devices::look(&view));
-                found.extend(notifications::look(&view, &Targets::in_force(&cluster), clock::now()));
+                found.extend(silent_devices::check(&view));
+                found.extend(notifications::check(&view, &AlertTargets::in_force(&cluster), clock::now()));
             }
             found
         });
         found.extend(rest.await.unwrap_or_default());
-        in_order(found)
+        worst_first(found)
     }
 }
 
 /// `1 unit has`, `7 units have`: so many of something, and the words that fit.
-fn counted(number: u64, one: &str, many: &str) -> String {
+fn pluralize(number: u64, one: &str, many: &str) -> String {
     format!("{number} {}", if number == 1 { one } else { many })
 }
 
 /// Worst first, otherwise as they came.
-fn in_order(mut found: Vec<Finding>) -> Vec<Finding> {
+fn worst_first(mut found: Vec<DoctorFinding>) -> Vec<DoctorFinding> {
     found.sort_by_key(|finding| finding.state);
     found
 }

@@ -2,21 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use quire_coordinator::store::tables::{Fault, Read, ReadExt as _, Table};
+use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::id::Millis;
 use quire_proto::store::AlertRow;
 
-use super::cluster::damaged;
-use super::{Finding, counted};
-use crate::cluster::Targets;
+use super::cluster::unreadable_tables;
+use super::{DoctorFinding, pluralize};
+use crate::cluster::AlertTargets;
 
 const CHECK: &str = "notifications";
 
 /// So long after it was due one is late, milliseconds: a mailbox gets one mail a minute.
-const LATE_MS: u64 = 180_000;
+const OVERDUE_MS: u64 = 180_000;
 
 /// What one target was not told.
-struct Debt {
+struct TargetBacklog {
     alerts: u64,
     since: Millis,
     /// Empty where nobody knows.
@@ -24,19 +24,20 @@ struct Debt {
 }
 
 /// Of all alerts, by the targets of the settings in force.
-pub(super) fn look(tables: &impl Read, targets: &Targets, now: Millis) -> Vec<Finding> {
-    let late = Millis(now.0.saturating_sub(LATE_MS));
-    match (debts(tables, targets, late), debts(tables, targets, now)) {
-        (Err(fault), _) | (_, Err(fault)) => vec![damaged(&fault)],
-        (Ok(late), Ok(all)) if late.is_empty() => vec![Finding::ok(CHECK, waiting(&all))],
-        (Ok(late), Ok(_)) => {
-            late.iter().map(|(target, debt)| told(target, debt, targets.obstacle(target))).collect()
-        }
+pub(super) fn check(tables: &impl TableRead, targets: &AlertTargets, now: Millis) -> Vec<DoctorFinding> {
+    let late = Millis(now.0.saturating_sub(OVERDUE_MS));
+    match (backlogs(tables, targets, late), backlogs(tables, targets, now)) {
+        (Err(fault), _) | (_, Err(fault)) => vec![unreadable_tables(&fault)],
+        (Ok(late), Ok(all)) if late.is_empty() => vec![DoctorFinding::ok(CHECK, describe_waiting(&all))],
+        (Ok(late), Ok(_)) => late
+            .iter()
+            .map(|(target, debt)| overdue_finding(target, debt, targets.undeliverable_reason(target)))
+            .collect(),
     }
 }
 
 /// Of what is due, and not late.
-fn waiting(debts: &BTreeMap<String, Debt>) -> String {
+fn describe_waiting(debts: &BTreeMap<String, TargetBacklog>) -> String {
     let all: u64 = debts.values().map(|debt| debt.alerts).sum();
     match debts.values().map(|debt| debt.since).min() {
         None => "none is overdue".to_owned(),
@@ -45,13 +46,17 @@ fn waiting(debts: &BTreeMap<String, Debt>) -> String {
 }
 
 /// What was due by then.
-fn debts(tables: &impl Read, targets: &Targets, by: Millis) -> Result<BTreeMap<String, Debt>, Fault> {
-    let mut debts = BTreeMap::<String, Debt>::new();
+fn backlogs(
+    tables: &impl TableRead,
+    targets: &AlertTargets,
+    by: Millis,
+) -> Result<BTreeMap<String, TargetBacklog>, TableError> {
+    let mut debts = BTreeMap::<String, TargetBacklog>::new();
     tables.each(Table::Alerts, &[], |_, row: AlertRow| {
         // Of alerts that come and go all the time, the next is due later.
         let due = |(_, from): &(&str, Millis)| *from <= by;
-        for (target, from) in targets.owed(&row).filter(due) {
-            let fresh = || Debt { alerts: 0, since: from, why: String::new() };
+        for (target, from) in targets.pending(&row).filter(due) {
+            let fresh = || TargetBacklog { alerts: 0, since: from, why: String::new() };
             let debt = debts.entry(target.to_owned()).or_insert_with(fresh);
             (debt.alerts, debt.since) = (debt.alerts + 1, debt.since.min(from));
             let failed = row.deliveries.iter().find(|last| last.target == target && last.serial == 0);
@@ -64,10 +69,10 @@ fn debts(tables: &impl Read, targets: &Targets, by: Millis) -> Result<BTreeMap<S
     Ok(debts)
 }
 
-fn told(target: &str, debt: &Debt, obstacle: Option<&str>) -> Finding {
+fn overdue_finding(target: &str, debt: &TargetBacklog, obstacle: Option<&str>) -> DoctorFinding {
     let why = obstacle.unwrap_or(&debt.why);
     let because = if why.is_empty() { String::new() } else { format!(": {why}") };
-    let alerts = counted(debt.alerts, "alert", "alerts");
+    let alerts = pluralize(debt.alerts, "alert", "alerts");
     let what = format!("{alerts} could not be delivered since {}{because}", debt.since.rfc3339());
     let fix = match target.starts_with("mailto:") {
         true if obstacle.is_some() => {
@@ -82,7 +87,7 @@ fn told(target: &str, debt: &Debt, obstacle: Option<&str>) -> Finding {
             "let every node reach it, as each may lead; or correct `notify` in the settings. Quire tries again for a day"
         }
     };
-    Finding::problem(CHECK, what, fix).about(target)
+    DoctorFinding::problem(CHECK, what, fix).about(target)
 }
 
 #[cfg(test)]
@@ -92,7 +97,7 @@ mod tests {
     use quire_proto::store::AlertDelivery;
 
     use super::*;
-    use crate::doctor::State;
+    use crate::doctor::FindingState;
 
     #[test]
     fn alerts_that_reach_nobody_are_a_problem_as_long_as_somebody_is_to_be_told() {
@@ -101,7 +106,7 @@ mod tests {
             let text = format!(
                 "[[alert]]\nname = \"low\"\nwhen = 'supply.percent < 15'\nnotify = [\"{notify}\"]\n{mail}"
             );
-            Targets::of(&Settings::parse(&text).unwrap())
+            AlertTargets::from_settings(&Settings::parse(&text).unwrap())
         };
         let failed = AlertDelivery {
             target: "mailto:it@example.org".into(),
@@ -120,21 +125,21 @@ mod tests {
             };
             tables.change(|tables| tables.put(Table::Alerts, key.as_bytes(), &row));
         }
-        let at = |notify: &str, ms| look(&tables, &rule(notify, relay), Millis(ms));
-        let late = at("mailto:it@example.org", 1_000 + LATE_MS);
+        let at = |notify: &str, ms| check(&tables, &rule(notify, relay), Millis(ms));
+        let late = at("mailto:it@example.org", 1_000 + OVERDUE_MS);
         assert_eq!(
             (late.len(), late[0].state, late[0].about.as_str()),
-            (1, State::Problem, "mailto:it@example.org")
+            (1, FindingState::Problem, "mailto:it@example.org")
         );
         assert!(late[0].what.starts_with("2 alerts") && late[0].what.ends_with(": refused"), "{late:?}");
         assert!(late[0].fix.ends_with("tries again for a day"), "{late:?}");
-        let nowhere = look(&tables, &rule("mailto:it@example.org", ""), Millis(1_000 + LATE_MS));
+        let nowhere = check(&tables, &rule("mailto:it@example.org", ""), Millis(1_000 + OVERDUE_MS));
         assert!(nowhere[0].what.ends_with(": the settings have no [mail]"), "{nowhere:?}");
         assert!(nowhere[0].fix.contains("add it") && !nowhere[0].fix.contains("again"), "{nowhere:?}");
         let fresh = at("mailto:it@example.org", 2_000);
-        assert_eq!(fresh[0].state, State::Ok, "it was raised just now");
+        assert_eq!(fresh[0].state, FindingState::Ok, "it was raised just now");
         assert!(fresh[0].what.contains("waiting: 2, the first since 1970-01-01T00:00:01"), "{fresh:?}");
-        let nobody = at("upstream", 1_000 + LATE_MS);
-        assert_eq!((nobody[0].state, nobody[0].what.as_str()), (State::Ok, "none is overdue"));
+        let nobody = at("upstream", 1_000 + OVERDUE_MS);
+        assert_eq!((nobody[0].state, nobody[0].what.as_str()), (FindingState::Ok, "none is overdue"));
     }
 }

@@ -2,45 +2,50 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_coordinator::discovery::routers::Verdict;
-use quire_coordinator::discovery::segments::{self, Zones};
+use quire_coordinator::discovery::routers::SegmentVerdict;
+use quire_coordinator::discovery::segments::{self, NodeZones};
 use quire_coordinator::planner::topology::ReachMap;
-use quire_coordinator::settings::Discovery;
+use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Fault, Read};
+use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::{Member, Reach, ReachRow, SegmentRow, UnitRow};
 
-use super::{Finding, counted};
+use super::{DoctorFinding, pluralize};
 
 const CHECK: &str = "segments";
 
 /// By the plan, and by what nodes reported.
-pub(super) fn look(
-    tables: &impl Read,
+pub(super) fn check(
+    tables: &impl TableRead,
     members: &[Member],
-    discovery: &Discovery,
-) -> Result<Vec<Finding>, Fault> {
-    let mut found = work(&rows::units(tables)?, &rows::reaches(tables)?, members, discovery);
-    found.extend(undecided(&rows::segments(tables)?, discovery));
+    discovery: &DiscoverySettings,
+) -> Result<Vec<DoctorFinding>, TableError> {
+    let mut found = check_assignment(&rows::units(tables)?, &rows::reaches(tables)?, members, discovery);
+    found.extend(check_undecided(&rows::segments(tables)?, discovery));
     Ok(found)
 }
 
 /// Units without a node, and segments that nobody reaches.
-fn work(units: &[UnitRow], reaches: &[ReachRow], members: &[Member], discovery: &Discovery) -> Vec<Finding> {
+fn check_assignment(
+    units: &[UnitRow],
+    reaches: &[ReachRow],
+    members: &[Member],
+    discovery: &DiscoverySettings,
+) -> Vec<DoctorFinding> {
     let segments: BTreeSet<(&str, &str)> =
         units.iter().map(|unit| (unit.segment.as_str(), unit.zone.as_str())).collect();
     let beyond = reached(reaches, members, |reach| reach.reachable);
     let reached = reached(reaches, members, |reach| reach.reachable || !reach.links.is_empty());
     let unreached = segments.iter().filter(|segment| reached.get(*segment) == Some(&false));
-    let mut found: Vec<Finding> =
+    let mut found: Vec<DoctorFinding> =
         unreached.map(|(segment, zone)| unreachable(segment, zone, discovery)).collect();
     let in_part = |segment: &&(&str, &str)| beyond.get(*segment) != reached.get(*segment);
     found.extend(segments.iter().filter(in_part).map(|(segment, _)| {
         let what = "nodes reach their own links in it, and may have no route to the rest";
         let fix =
             "give a node a route there, or name only what it reaches; `quire reachability` lists the links";
-        Finding::note(CHECK, what, fix).about(*segment)
+        DoctorFinding::note(CHECK, what, fix).about(*segment)
     }));
     let idle: Vec<&UnitRow> = units.iter().filter(|unit| unit.node == 0).collect();
     for zone in idle.iter().map(|unit| unit.zone.as_str()).collect::<BTreeSet<_>>() {
@@ -54,19 +59,19 @@ fn work(units: &[UnitRow], reaches: &[ReachRow], members: &[Member], discovery: 
             }
             false => "no node stands in this zone: start one with --zone, or correct the settings",
         };
-        let what = counted(count as u64, "unit has no node", "units have no node");
-        found.push(Finding::problem("units", what, fix).about(zone));
+        let what = pluralize(count as u64, "unit has no node", "units have no node");
+        found.push(DoctorFinding::problem("units", what, fix).about(zone));
     }
     if found.is_empty() {
         let (segments, units) = (segments.len() as u64, units.len() as u64);
-        found.push(Finding::ok(
+        found.push(DoctorFinding::ok(
             CHECK,
             match units {
                 0 => "none is searched yet".to_owned(),
                 _ => format!(
                     "{}, {}, each with a node",
-                    counted(segments, "segment", "segments"),
-                    counted(units, "unit", "units")
+                    pluralize(segments, "segment", "segments"),
+                    pluralize(units, "unit", "units")
                 ),
             },
         ));
@@ -92,7 +97,7 @@ fn reached<'r>(
     reached
 }
 
-fn unreachable(segment: &str, zone: &str, discovery: &Discovery) -> Finding {
+fn unreachable(segment: &str, zone: &str, discovery: &DiscoverySettings) -> DoctorFinding {
     let what = match zone {
         ANY_ZONE => "no node reaches it".to_owned(),
         zone => format!("no node of zone {zone} reaches it"),
@@ -103,23 +108,23 @@ fn unreachable(segment: &str, zone: &str, discovery: &Discovery) -> Finding {
         true => "give a node a route there, or take it out of [discovery] segments".to_owned(),
         false => format!("give a node a route there, or `quire segments refuse {segment} --zone {zone}`"),
     };
-    Finding::problem(CHECK, what, fix).about(segment)
+    DoctorFinding::problem(CHECK, what, fix).about(segment)
 }
 
 /// With `accept = "ask"` nothing that was found is searched by itself.
-fn undecided(segments: &[SegmentRow], discovery: &Discovery) -> Option<Finding> {
-    let judged = segments::judge(segments, discovery, &ReachMap::new(), &Zones::new());
-    let waits = |(row, judged): &&(&SegmentRow, segments::Judged)| {
-        row.decision.is_empty() && judged.verdict == Verdict::Asks
+fn check_undecided(segments: &[SegmentRow], discovery: &DiscoverySettings) -> Option<DoctorFinding> {
+    let judged = segments::evaluate(segments, discovery, &ReachMap::new(), &NodeZones::new());
+    let waits = |(row, judged): &&(&SegmentRow, segments::EvaluatedSegment)| {
+        row.decision.is_empty() && judged.verdict == SegmentVerdict::Asks
     };
     let count = judged.iter().filter(waits).count() as u64;
-    let what = counted(
+    let what = pluralize(
         count,
         "segment that was found is not searched: it waits for your decision",
         "segments that were found are not searched: they wait for your decision",
     );
     let fix = "`quire segments` lists what was found: accept or refuse it, or change `accept` in [discovery]";
-    (count > 0).then(|| Finding::note(CHECK, what, fix))
+    (count > 0).then(|| DoctorFinding::note(CHECK, what, fix))
 }
 
 #[cfg(test)]
@@ -128,13 +133,13 @@ mod tests {
     use quire_proto::store::{FoundSegment, SegmentWay};
 
     use super::*;
-    use crate::doctor::State;
+    use crate::doctor::FindingState;
 
     fn member(id: u64, zone: &str) -> Member {
         Member { id, zone: zone.into(), ..Member::default() }
     }
 
-    fn discovery(text: &str) -> Discovery {
+    fn discovery(text: &str) -> DiscoverySettings {
         Settings::parse(&format!("[discovery]\n{text}")).unwrap().discovery
     }
 
@@ -154,11 +159,12 @@ mod tests {
             [member(1, "a"), member(2, "b")],
             discovery("segments = [{ prefix = \"10.1.0.0/24\", zone = \"a\" }]"),
         );
-        let work = |units: &[UnitRow], reaches: &[ReachRow]| work(units, reaches, &members, &named);
+        let work =
+            |units: &[UnitRow], reaches: &[ReachRow]| check_assignment(units, reaches, &members, &named);
         let good = work(&[unit("10.1.0.0/24", "a", 1)], &[reach(1, "10.1.0.0/24", true)]);
         assert_eq!(
             (good[0].state, good[0].what.as_str()),
-            (State::Ok, "1 segment, 1 unit, each with a node")
+            (FindingState::Ok, "1 segment, 1 unit, each with a node")
         );
         let bad = work(
             &[unit("10.1.0.0/24", "a", 1), unit("10.2.0.0/24", "a", 1), unit("10.3.0.0/24", "c", 0)],
@@ -171,7 +177,7 @@ mod tests {
         let inside =
             Reach { segment: "10.1.0.0/24".into(), links: vec!["10.1.0.0/25".into()], ..Reach::default() };
         let part = work(&[unit("10.1.0.0/24", "a", 1)], &[ReachRow { node: 1, reach: Some(inside) }]);
-        assert_eq!((part.len(), part[0].state), (1, State::Note), "{part:?}");
+        assert_eq!((part.len(), part[0].state), (1, FindingState::Note), "{part:?}");
     }
 
     #[test]
@@ -183,11 +189,11 @@ mod tests {
             ..SegmentRow::default()
         };
         let rows = [row("10.1.0.0/24", ""), row("10.2.0.0/24", segments::REFUSED)];
-        let told = undecided(&rows, &discovery("hops = 1\naccept = \"ask\"")).unwrap();
+        let told = check_undecided(&rows, &discovery("hops = 1\naccept = \"ask\"")).unwrap();
         assert!(
-            told.state == State::Note && told.what.starts_with("1 segment that was found is"),
+            told.state == FindingState::Note && told.what.starts_with("1 segment that was found is"),
             "{told:?}"
         );
-        assert_eq!(undecided(&rows, &discovery("hops = 1")), None);
+        assert_eq!(check_undecided(&rows, &discovery("hops = 1")), None);
     }
 }

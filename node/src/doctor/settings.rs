@@ -11,33 +11,35 @@ use quire_coordinator::store::rows;
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::Member;
 
-use super::{Finding, counted};
+use super::{DoctorFinding, pluralize};
 use crate::cluster::{Cluster, SettingsError};
 
 const CHECK: &str = "settings";
 
 /// Of the cluster's settings, as far as this node can open them.
-pub(super) fn judge(
+pub(super) fn check(
     cluster: &Cluster,
     settings: &Result<Option<Arc<Settings>>, SettingsError>,
-) -> Vec<Finding> {
+) -> Vec<DoctorFinding> {
     match settings {
-        Err(error) => vec![Finding::problem(
+        Err(error) => vec![DoctorFinding::problem(
             CHECK,
             format!("this node cannot use them: {error}"),
             "apply them anew, or upgrade this node",
         )],
-        Ok(None) => vec![Finding::note(
+        Ok(None) => vec![DoctorFinding::note(
             CHECK,
             "none were applied: nothing is searched",
             "`quire settings apply FILE`",
         )],
         Ok(Some(settings)) => {
             let view = cluster.view();
-            let mut found = of(settings, &Site::of(&rows::members(&view).unwrap_or_default()));
-            let notes = segments::notes(&rows::segments(&view).unwrap_or_default(), &settings.discovery);
+            let mut found = lint(settings, &ClusterNames::of(&rows::members(&view).unwrap_or_default()));
+            let notes = segments::warnings(&rows::segments(&view).unwrap_or_default(), &settings.discovery);
             found.extend(
-                notes.into_iter().map(|note| Finding::note(CHECK, note.what, note.fix).about(note.about)),
+                notes
+                    .into_iter()
+                    .map(|note| DoctorFinding::note(CHECK, note.what, note.fix).about(note.about)),
             );
             found
         }
@@ -45,66 +47,67 @@ pub(super) fn judge(
 }
 
 /// What the settings may name.
-struct Site {
+struct ClusterNames {
     /// Where a node collects.
     zones: BTreeSet<String>,
     nodes: BTreeSet<String>,
 }
 
-impl Site {
-    fn of(members: &[Member]) -> Site {
+impl ClusterNames {
+    fn of(members: &[Member]) -> ClusterNames {
         let collect = members.iter().filter(|member| !member.witness);
-        Site {
+        ClusterNames {
             zones: collect.map(|member| member.zone.clone()).collect(),
             nodes: members.iter().map(|member| member.name.clone()).collect(),
         }
     }
 }
 
-fn of(settings: &Settings, site: &Site) -> Vec<Finding> {
+fn lint(settings: &Settings, site: &ClusterNames) -> Vec<DoctorFinding> {
     let mut found = Vec::new();
     let discovery = &settings.discovery;
     if discovery.segments.is_empty() && discovery.hops.is_none() {
-        found.push(Finding::note(
+        found.push(DoctorFinding::note(
             CHECK,
             "neither segments nor hops: nothing is searched",
             "name [discovery] segments",
         ));
     }
     let excluded = |part: &Segment| discovery.exclude.iter().any(|exclude| exclude.contains(&part.prefix));
-    for parts in discovery.named() {
+    for parts in discovery.entries() {
         let Some(segment) = parts.first() else { continue };
         if parts.iter().all(excluded) {
             let fix = "take it out of [discovery] segments or exclude";
-            found.push(Finding::note(CHECK, "all of it is excluded", fix).about(segment.name()));
+            found.push(DoctorFinding::note(CHECK, "all of it is excluded", fix).about(segment.name()));
         }
         if segment.zone != ANY_ZONE && !site.zones.contains(&segment.zone) {
             let what = format!("no node stands in its zone {}", segment.zone);
             let fix = "start one with --zone, or correct the zone in [discovery] segments";
-            found.push(Finding::problem(CHECK, what, fix).about(segment.name()));
+            found.push(DoctorFinding::problem(CHECK, what, fix).about(segment.name()));
         }
     }
-    for segment in discovery.taken().into_iter().filter_map(<[Segment]>::first) {
+    for segment in discovery.shadowed_entries().into_iter().filter_map(<[Segment]>::first) {
         let what =
             "it names no zone, and segments with a zone cover all of it: only nodes of those zones search it";
         let fix = "if it is another network, add its zone; otherwise remove it from [discovery] segments";
-        found.push(Finding::problem(CHECK, what, fix).about(segment.name()));
+        found.push(DoctorFinding::problem(CHECK, what, fix).about(segment.name()));
     }
     if discovery.rate == 0 {
         let fix = "write a number, unless the networks are known to bear it";
-        found.push(Finding::note(CHECK, "discovery.rate = 0: sweeps have no ceiling", fix));
+        found.push(DoctorFinding::note(CHECK, "discovery.rate = 0: sweeps have no ceiling", fix));
     }
     for (n, credential) in settings.snmp.iter().enumerate() {
-        found.extend(weak(credential).map(|why| {
+        found.extend(describe_weak_usm(credential).map(|why| {
             let fix = "use sha256 and aes where the devices know them";
-            Finding::note(CHECK, why, fix).about(format!("snmp[{}]", n + 1))
+            DoctorFinding::note(CHECK, why, fix).about(format!("snmp[{}]", n + 1))
         }));
     }
     for (n, login) in settings.http_logins.iter().enumerate() {
-        if !searched(settings, &login.segment) {
+        if !is_searched(settings, &login.segment) {
             let what = format!("no segment that is searched lies in {}", login.segment);
             found.push(
-                Finding::note(CHECK, what, "correct its segment").about(format!("http_login[{}]", n + 1)),
+                DoctorFinding::note(CHECK, what, "correct its segment")
+                    .about(format!("http_login[{}]", n + 1)),
             );
         }
     }
@@ -117,29 +120,29 @@ fn of(settings: &Settings, site: &Site) -> Vec<Finding> {
                 place.segment
             );
             let fix = "name it in [discovery] segments, too: then it is a unit";
-            found.push(Finding::note(CHECK, what, fix).about(format!("placement[{}]", n + 1)));
+            found.push(DoctorFinding::note(CHECK, what, fix).about(format!("placement[{}]", n + 1)));
         }
         for name in place.pin.iter().chain(&place.forbid).filter(|name| !site.nodes.contains(*name)) {
             let what = format!("there is no node {name}: that part of it has no effect");
             let fix = "correct the name; `quire members` lists them";
-            found.push(Finding::note(CHECK, what, fix).about(format!("placement[{}]", n + 1)));
+            found.push(DoctorFinding::note(CHECK, what, fix).about(format!("placement[{}]", n + 1)));
         }
     }
     if found.is_empty() {
-        let segments = counted(discovery.named().count() as u64, "segment", "segments");
-        let credentials = counted(settings.snmp.len() as u64, "SNMP credential", "SNMP credentials");
-        found.push(Finding::ok(CHECK, format!("{segments}, {credentials}")));
+        let segments = pluralize(discovery.entries().count() as u64, "segment", "segments");
+        let credentials = pluralize(settings.snmp.len() as u64, "SNMP credential", "SNMP credentials");
+        found.push(DoctorFinding::ok(CHECK, format!("{segments}, {credentials}")));
     }
     found
 }
 
-fn searched(settings: &Settings, prefix: &IpNet) -> bool {
+fn is_searched(settings: &Settings, prefix: &IpNet) -> bool {
     let touches = |other: &IpNet| other.contains(prefix) || prefix.contains(other);
     settings.discovery.hops.is_some()
         || settings.discovery.segments.iter().any(|segment| touches(&segment.prefix))
 }
 
-fn weak(credential: &SnmpCredential) -> Option<String> {
+fn describe_weak_usm(credential: &SnmpCredential) -> Option<String> {
     let SnmpCredential::V3(user) = credential else { return None };
     let auth = match user.auth.as_ref().map(|(kind, _)| *kind) {
         None => Some("no authentication"),
@@ -164,11 +167,11 @@ fn weak(credential: &SnmpCredential) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::State;
+    use crate::doctor::FindingState;
 
-    fn found(text: &str) -> Vec<Finding> {
+    fn found(text: &str) -> Vec<DoctorFinding> {
         let member = Member { name: "n1".into(), zone: "hq".into(), ..Member::default() };
-        of(&Settings::parse(text).unwrap(), &Site::of(&[member]))
+        lint(&Settings::parse(text).unwrap(), &ClusterNames::of(&[member]))
     }
 
     #[test]
@@ -176,7 +179,7 @@ mod tests {
         let good = found(
             "[discovery]\nsegments = [\"10.1.0.0/16\"]\n[[http_login]]\nsegment = \"10.1.2.0/24\"\nuser = \"u\"\npassword = \"hidden-1\"\n",
         );
-        assert_eq!((good.len(), good[0].state), (1, State::Ok), "{good:?}");
+        assert_eq!((good.len(), good[0].state), (1, FindingState::Ok), "{good:?}");
         let bad = found(
             "[discovery]\nsegments = [\"10.1.0.0/24\", { prefix = \"10.2.0.0/24\", zone = \"gone\" }]\nexclude = [\"10.1.0.0/16\"]\nrate = 0\n\
              [[snmp]]\nversion = \"3\"\nuser = \"u\"\nauth = \"md5\"\nauth_pass = \"hidden-22\"\npriv = \"des\"\npriv_pass = \"hidden-33\"\npermission = \"p\"\n\
@@ -185,22 +188,22 @@ mod tests {
         );
         let about: Vec<&str> = bad.iter().map(|finding| finding.about.as_str()).collect();
         assert_eq!(about, ["10.1.0.0/24", "10.2.0.0/24", "", "snmp[1]", "http_login[1]", "placement[1]"]);
-        assert_eq!(bad.iter().filter(|finding| finding.state == State::Problem).count(), 1, "{bad:?}");
+        assert_eq!(bad.iter().filter(|finding| finding.state == FindingState::Problem).count(), 1, "{bad:?}");
         assert!(bad[3].what.contains("md5 and des"));
         assert!(!format!("{bad:?}").contains("hidden"));
-        assert_eq!(found("")[0].state, State::Note);
+        assert_eq!(found("")[0].state, FindingState::Note);
         let placed = |more: &str| {
             let place = "[[placement]]\nsegment = \"10.1.2.128/25\"\npin = \"n1\"\n";
             found(&format!("[discovery]\nsegments = [\"10.1.0.0/16\"{more}]\n{place}")).remove(0)
         };
         assert!(placed("").what.contains("only a part of a unit"), "{:?}", placed(""));
-        assert_eq!(placed(", \"10.1.2.128/25\"").state, State::Ok);
+        assert_eq!(placed(", \"10.1.2.128/25\"").state, FindingState::Ok);
         let range = "[discovery]\nsegments = [{ prefix = \"10.1.0.5-90\", zone = \"gone\" }]\nexclude = ";
         let in_part = found(&format!("{range}[\"10.1.0.32/27\"]"));
         assert_eq!((in_part.len(), in_part[0].about.as_str()), (1, "10.1.0.5-10.1.0.90"), "{in_part:?}");
         assert_eq!(found(&format!("{range}[\"10.1.0.0/24\"]")).len(), 2, "and all of it is excluded");
         let taken = "[discovery]\nsegments = [\"10.1.0.0/24\", { prefix = \"10.1.0.0/24\", zone = \"hq\" }]";
         let taken = found(taken);
-        assert_eq!((taken.len(), taken[0].state), (1, State::Problem), "{taken:?}");
+        assert_eq!((taken.len(), taken[0].state), (1, FindingState::Problem), "{taken:?}");
     }
 }

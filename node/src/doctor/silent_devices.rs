@@ -4,30 +4,30 @@
 use std::collections::BTreeMap;
 
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Fault, Read, ReadExt as _, Table};
+use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::id::{ANY_ZONE, Millis};
 use quire_proto::reading::Status;
 use quire_proto::store::{DeviceRow, Member, UnitRow};
 
-use super::cluster::{damaged, name_of};
-use super::{Finding, counted};
+use super::cluster::{member_name, unreadable_tables};
+use super::{DoctorFinding, pluralize};
 
 const CHECK: &str = "devices";
 
 /// So few may be switched off together.
-const FEW: u64 = 2;
+const MAX_HARMLESS_SILENT: u64 = 2;
 
 /// The devices of a segment that are in the reports.
 #[derive(Clone, Copy, Debug, Default)]
-struct Group {
+struct SegmentDevices {
     known: u64,
     silent: u64,
     /// Of the silent one that was read last: when, and the node that asks it. Not where: bundles hold what is found.
     last: (u64, u64),
 }
 
-impl Group {
-    fn add(&mut self, other: &Group) {
+impl SegmentDevices {
+    fn add(&mut self, other: &SegmentDevices) {
         self.known += other.known;
         self.silent += other.silent;
         self.last = self.last.max(other.last);
@@ -35,12 +35,12 @@ impl Group {
 
     /// All, or all but one in ten.
     fn is_silent(&self) -> bool {
-        self.silent > FEW && self.silent * 10 >= self.known * 9
+        self.silent > MAX_HARMLESS_SILENT && self.silent * 10 >= self.known * 9
     }
 
-    fn told(&self, members: &[Member]) -> Finding {
+    fn to_finding(&self, members: &[Member]) -> DoctorFinding {
         let (at_ms, node) = self.last;
-        let node = name_of(members, node);
+        let node = member_name(members, node);
         let what = format!(
             "{} of {} devices no longer answer; the last answer came at {}",
             self.silent,
@@ -51,41 +51,41 @@ impl Group {
             "check their power, the network and the firewalls (UDP 161) between them and {node}, and whether their community or \
              SNMPv3 user was changed; `quire discover ADDRESS` on {node} shows whether one answers"
         );
-        Finding::problem(CHECK, what, fix)
+        DoctorFinding::problem(CHECK, what, fix)
     }
 }
 
 /// Walks all devices: a few seconds where there are a million.
-pub(super) fn look(tables: &impl Read) -> Vec<Finding> {
+pub(super) fn check(tables: &impl TableRead) -> Vec<DoctorFinding> {
     let judged = groups(tables).and_then(|groups| match groups.is_empty() {
-        true => Ok(vec![met(&rows::units(tables)?)]),
-        false => Ok(judge(&groups, &rows::members(tables)?)),
+        true => Ok(vec![check_empty_sweeps(&rows::units(tables)?)]),
+        false => Ok(evaluate(&groups, &rows::members(tables)?)),
     });
-    judged.unwrap_or_else(|fault| vec![damaged(&fault)])
+    judged.unwrap_or_else(|fault| vec![unreadable_tables(&fault)])
 }
 
 /// What sweeps met where no device is known. Nobody else tells of a wrong community: devices answer it with silence.
-fn met(units: &[UnitRow]) -> Finding {
+fn check_empty_sweeps(units: &[UnitRow]) -> DoctorFinding {
     let sweeps: Vec<_> = units.iter().filter_map(|unit| unit.sweep.as_ref()).collect();
     let asked: u64 = sweeps.iter().map(|sweep| u64::from(sweep.total)).sum();
     let answered: u64 = sweeps.iter().map(|sweep| u64::from(sweep.responders)).sum();
     if asked == 0 || sweeps.len() < units.len() || sweeps.iter().any(|sweep| !sweep.finished) {
-        return Finding::ok(CHECK, "none is known yet");
+        return DoctorFinding::ok(CHECK, "none is known yet");
     }
-    let searched = counted(asked, "address was searched", "addresses were searched");
+    let searched = pluralize(asked, "address was searched", "addresses were searched");
     if answered > 0 {
         let what = format!("{searched}, and there is no printer among the {answered} that answered");
         let fix = "name the segments of the printers in [discovery] segments; `quire events` lists those that refused a user";
-        return Finding::note(CHECK, what, fix);
+        return DoctorFinding::note(CHECK, what, fix);
     }
     let fix = "check the community or the user in [[snmp]], that SNMP is on in the devices, and the firewalls (UDP 161); `quire \
                discover ADDRESS` on a node shows whether one answers";
-    Finding::note(CHECK, format!("{searched}, and nobody answered SNMP"), fix)
+    DoctorFinding::note(CHECK, format!("{searched}, and nobody answered SNMP"), fix)
 }
 
 /// By segment, with its zone where it has one.
-fn groups(tables: &impl Read) -> Result<BTreeMap<String, Group>, Fault> {
-    let (mut units, mut groups) = (BTreeMap::new(), BTreeMap::<String, Group>::new());
+fn groups(tables: &impl TableRead) -> Result<BTreeMap<String, SegmentDevices>, TableError> {
+    let (mut units, mut groups) = (BTreeMap::new(), BTreeMap::<String, SegmentDevices>::new());
     tables.each(Table::Units, &[], |_, unit: UnitRow| {
         let segment = match unit.zone.as_str() {
             ANY_ZONE => unit.segment,
@@ -98,7 +98,7 @@ fn groups(tables: &impl Read) -> Result<BTreeMap<String, Group>, Fault> {
         if let Some((segment, node)) = units.get(&device.unit).filter(|_| device.expired_at_ms == 0) {
             let silent = rows::status(&device, None) == Some(Status::Offline);
             let last = if silent { (device.metered_at_ms, *node) } else { (0, 0) };
-            let one = Group { known: 1, silent: silent.into(), last };
+            let one = SegmentDevices { known: 1, silent: silent.into(), last };
             groups.entry(segment.clone()).or_default().add(&one);
         }
         true
@@ -106,17 +106,20 @@ fn groups(tables: &impl Read) -> Result<BTreeMap<String, Group>, Fault> {
     Ok(groups)
 }
 
-fn judge(groups: &BTreeMap<String, Group>, members: &[Member]) -> Vec<Finding> {
-    let mut all = Group::default();
+fn evaluate(groups: &BTreeMap<String, SegmentDevices>, members: &[Member]) -> Vec<DoctorFinding> {
+    let mut all = SegmentDevices::default();
     groups.values().for_each(|group| all.add(group));
     if all.is_silent() && groups.len() > 1 {
-        return vec![all.told(members)];
+        return vec![all.to_finding(members)];
     }
     let silent = groups.iter().filter(|(_, group)| group.is_silent());
-    let found: Vec<Finding> = silent.map(|(segment, group)| group.told(members).about(segment)).collect();
+    let found: Vec<DoctorFinding> =
+        silent.map(|(segment, group)| group.to_finding(members).about(segment)).collect();
     match found.is_empty() {
         false => found,
-        true => vec![Finding::ok(CHECK, format!("answering: {} of {}", all.known - all.silent, all.known))],
+        true => {
+            vec![DoctorFinding::ok(CHECK, format!("answering: {} of {}", all.known - all.silent, all.known))]
+        }
     }
 }
 
@@ -126,14 +129,14 @@ mod tests {
     use quire_proto::store::SweepMark;
 
     use super::*;
-    use crate::doctor::State;
+    use crate::doctor::FindingState;
 
     /// Segments by their third octet, each with so many devices, of which the first are silent.
-    fn found(segments: &[(u8, u8, u8)]) -> Vec<Finding> {
+    fn found(segments: &[(u8, u8, u8)]) -> Vec<DoctorFinding> {
         found_in(&vec![ANY_ZONE; segments.len()], segments)
     }
 
-    fn found_in(zones: &[&str], segments: &[(u8, u8, u8)]) -> Vec<Finding> {
+    fn found_in(zones: &[&str], segments: &[(u8, u8, u8)]) -> Vec<DoctorFinding> {
         let mut tables = MemoryTables::default();
         tables.change(|tables| {
             tables.put(Table::Members, b"1", &Member { id: 1, name: "n1".into(), ..Member::default() });
@@ -159,7 +162,7 @@ mod tests {
                 }
             }
         });
-        look(&tables)
+        check(&tables)
     }
 
     #[test]
@@ -170,27 +173,34 @@ mod tests {
             tables.change(|tables| {
                 tables.put(Table::Units, b"u", &UnitRow { sweep, ..UnitRow::default() });
             });
-            look(&tables).remove(0)
+            check(&tables).remove(0)
         };
-        assert_eq!(after(false, 0).state, State::Ok, "it goes on");
+        assert_eq!(after(false, 0).state, FindingState::Ok, "it goes on");
         let (silent, others) = (after(true, 0), after(true, 9));
-        assert!(silent.state == State::Note && silent.fix.contains("community"), "{silent:?}");
-        assert!(others.state == State::Note && others.what.contains("among the 9"), "{others:?}");
+        assert!(silent.state == FindingState::Note && silent.fix.contains("community"), "{silent:?}");
+        assert!(others.state == FindingState::Note && others.what.contains("among the 9"), "{others:?}");
     }
 
     #[test]
     fn devices_that_fall_silent_together_are_a_problem() {
         let one = found(&[(1, 32, 32), (2, 40, 3)]);
-        assert_eq!((one.len(), one[0].state, one[0].about.as_str()), (1, State::Problem, "10.0.1.0/24"));
+        assert_eq!(
+            (one.len(), one[0].state, one[0].about.as_str()),
+            (1, FindingState::Problem, "10.0.1.0/24")
+        );
         assert!(one[0].what.starts_with("32 of 32") && one[0].what.contains("01.031Z"), "{one:?}");
         assert!(one[0].fix.contains("`quire discover ADDRESS` on n1"), "{one:?}");
         let all = found(&[(1, 32, 31), (2, 4, 4), (3, 1, 1)]);
-        assert_eq!((all.len(), all[0].state, all[0].about.as_str()), (1, State::Problem, ""), "{all:?}");
+        assert_eq!(
+            (all.len(), all[0].state, all[0].about.as_str()),
+            (1, FindingState::Problem, ""),
+            "{all:?}"
+        );
         let site = found_in(&["a", "b"], &[(1, 20, 0), (1, 10, 10)]);
         assert_eq!((site.len(), site[0].about.as_str()), (1, "b:10.0.1.0/24"), "{site:?}");
         for good in [&[(1, 2, 2)][..], &[(1, 10, 8)], &[(1, 10, 0), (2, 2, 2)], &[]] {
             let found = found(good);
-            assert_eq!((found.len(), found[0].state), (1, State::Ok), "{found:?}");
+            assert_eq!((found.len(), found[0].state), (1, FindingState::Ok), "{found:?}");
         }
     }
 }

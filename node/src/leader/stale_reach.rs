@@ -8,7 +8,7 @@ use quire_proto::id::UnitId;
 use quire_proto::store::{ReachRow, SegmentRow};
 
 /// Reported segments that are neither in the settings nor found nor in a unit.
-pub(super) fn unwanted(
+pub(super) fn stale_segments(
     rows: &[ReachRow],
     settings: &Settings,
     found: &[SegmentRow],
@@ -49,6 +49,6 @@ mod tests {
         let rows = [row(1, "10.1.0.0/24", None), row(1, "10.2.0.0/24", None), row(2, "10.9.0.0/24", None)];
         let found = [SegmentRow { prefix: "10.2.0.0/24".to_owned(), ..SegmentRow::default() }];
         let wanted = quire_coordinator::planner::units(&settings);
-        assert_eq!(unwanted(&rows, &settings, &found, &wanted), ["10.9.0.0/24"]);
+        assert_eq!(stale_segments(&rows, &settings, &found, &wanted), ["10.9.0.0/24"]);
     }
 }

@@ -18,23 +18,23 @@ use nix::sys::socket::{
 };
 
 /// Datagrams to one address: 12 routers and two tries for some.
-pub(crate) const MOST_PACKETS: u32 = 24;
+pub(crate) const MAX_PACKETS: u32 = 24;
 /// Distances with two silent tries in a row that end the search; an address that is not there costs six packets more
 /// than the routers before it.
-const SILENT: u32 = 3;
-const TRIES: u32 = 2;
+const MAX_SILENT_HOPS: u32 = 3;
+const TRIES_PER_HOP: u32 = 2;
 /// As the settings' largest `hops`.
-const MOST_HOPS: u32 = 32;
+const MAX_HOPS: u32 = 32;
 /// Six of these are longer than the three seconds after which a router gives up on ARP and says "host unreachable".
-const WAIT: Duration = Duration::from_millis(700);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(700);
 /// At most 20 datagrams a second.
-const PAUSE: Duration = Duration::from_millis(50);
+const MIN_SEND_INTERVAL: Duration = Duration::from_millis(50);
 /// Traceroute's ports since 1987: nobody listens there, and the port tells which datagram an ICMP message is about.
 const FIRST_PORT: u16 = 33_434;
 
 /// What became of a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Heard {
+enum ProbeReply {
     /// ICMP time exceeded about the datagram of this time to live.
     Exceeded { ttl: u32, from: IpAddr },
     /// Port unreachable, or a datagram, from the address itself.
@@ -49,7 +49,7 @@ enum Heard {
 
 /// One address being measured.
 #[derive(Debug)]
-struct Search {
+struct Traceroute {
     ttl: u32,
     tries: u32,
     silent: u32,
@@ -59,54 +59,54 @@ struct Search {
     end: Option<Option<u32>>,
 }
 
-impl Search {
+impl Traceroute {
     fn new() -> Self {
-        Search { ttl: 1, tries: 0, silent: 0, sent: 0, last: None, seen: BTreeSet::new(), end: None }
+        Traceroute { ttl: 1, tries: 0, silent: 0, sent: 0, last: None, seen: BTreeSet::new(), end: None }
     }
 
     /// The time to live of the next datagram; `None` at the end.
     fn poll(&mut self) -> Option<u32> {
-        let more = self.end.is_none() && self.sent < MOST_PACKETS && self.ttl <= MOST_HOPS + 1;
+        let more = self.end.is_none() && self.sent < MAX_PACKETS && self.ttl <= MAX_HOPS + 1;
         self.sent += u32::from(more);
         more.then_some(self.ttl)
     }
 
-    fn handle(&mut self, heard: Heard) {
+    fn handle(&mut self, heard: ProbeReply) {
         match heard {
-            Heard::Exceeded { ttl, from } if ttl == self.ttl => {
+            ProbeReply::Exceeded { ttl, from } if ttl == self.ttl => {
                 self.last = Some((ttl, from));
                 if self.seen.insert(from) {
-                    self.further();
+                    self.next_ttl();
                     self.silent = 0;
                 } else {
                     // The same router again: the route goes in circles.
                     self.end = Some(None);
                 }
             }
-            Heard::Arrived { ttl } => self.end = Some(Some(ttl - 1)),
+            ProbeReply::Arrived { ttl } => self.end = Some(Some(ttl - 1)),
             // Only the router on the address's own link can know that it is not there, and not before it asked in vain
             // by ARP: one that says so at once has no route, and its neighbours send it whole ranges that nobody has.
-            Heard::NoHost { from } => {
+            ProbeReply::NoHost { from } => {
                 let last = self.last.filter(|(_, last)| *last == from && self.silent > 0);
                 self.end = Some(last.map(|(ttl, _)| ttl));
             }
-            Heard::Refused => self.end = Some(None),
+            ProbeReply::Refused => self.end = Some(None),
             // A late answer about an earlier datagram says nothing new.
-            Heard::Exceeded { .. } | Heard::Silence => self.miss(),
+            ProbeReply::Exceeded { .. } | ProbeReply::Silence => self.miss(),
         }
     }
 
-    fn further(&mut self) {
+    fn next_ttl(&mut self) {
         self.ttl += 1;
         self.tries = 0;
     }
 
     fn miss(&mut self) {
         self.tries += 1;
-        if self.tries >= TRIES {
-            self.further();
+        if self.tries >= TRIES_PER_HOP {
+            self.next_ttl();
             self.silent += 1;
-            if self.silent >= SILENT {
+            if self.silent >= MAX_SILENT_HOPS {
                 self.end = Some(None);
             }
         }
@@ -120,14 +120,14 @@ impl Search {
 /// Whom to send datagrams to where no device is known: addresses in the middle, where routers rarely are.
 pub(crate) fn candidates(net: Ipv4Net, exclude: &[IpNet]) -> Vec<Ipv4Addr> {
     /// Addresses of one segment that are measured.
-    const MOST: usize = 2;
+    const MAX_CANDIDATES: usize = 2;
     let (first, last) = (u32::from(net.network()), u32::from(net.broadcast()));
     let middle = first + (last - first) / 2;
     let hosts = (middle..=last).take(64).map(Ipv4Addr::from);
     // Network and broadcast addresses are no hosts, but of two addresses both are.
     let is_host = |ip: &Ipv4Addr| net.prefix_len() >= 31 || (*ip != net.network() && *ip != net.broadcast());
     let allowed = |ip: &Ipv4Addr| !exclude.iter().any(|prefix| prefix.contains(&IpAddr::V4(*ip)));
-    hosts.filter(is_host).filter(allowed).take(MOST).collect()
+    hosts.filter(is_host).filter(allowed).take(MAX_CANDIDATES).collect()
 }
 
 /// Routers before the furthest of some addresses of one segment; `None` where none of them could be measured. The
@@ -155,8 +155,8 @@ fn measure_one(
 ) -> io::Result<Option<u32>> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     setsockopt(&socket, Ipv4RecvErr, &true)?;
-    socket.set_read_timeout(Some(WAIT))?;
-    let mut search = Search::new();
+    socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
+    let mut search = Traceroute::new();
     while let Some(ttl) = search.poll() {
         if stopped() {
             return Ok(None);
@@ -167,36 +167,36 @@ fn measure_one(
         if let Err(error) = socket.send_to(&[0; 8], SocketAddrV4::new(to, port)) {
             tracing::trace!(%to, %error, "an earlier error surfaced");
         }
-        let pause = sent().max(PAUSE);
-        search.handle(listen(&socket, to)?);
-        rest(pause, stopped);
+        let pause = sent().max(MIN_SEND_INTERVAL);
+        search.handle(receive_reply(&socket, to)?);
+        sleep_unless_stopped(pause, stopped);
     }
     Ok(search.finish())
 }
 
 /// Waits for so long, but not much longer once `stopped`.
-fn rest(mut left: Duration, stopped: &impl Fn() -> bool) {
+fn sleep_unless_stopped(mut left: Duration, stopped: &impl Fn() -> bool) {
     while !left.is_zero() && !stopped() {
-        let part = left.min(WAIT);
+        let part = left.min(REPLY_TIMEOUT);
         std::thread::sleep(part);
         left -= part;
     }
 }
 
-fn listen(socket: &UdpSocket, to: Ipv4Addr) -> io::Result<Heard> {
+fn receive_reply(socket: &UdpSocket, to: Ipv4Addr) -> io::Result<ProbeReply> {
     // Wakes for a datagram, for an ICMP message (as the socket's error), or at the timeout.
     if let Ok((_, from)) = socket.recv_from(&mut [0; 64])
         && from.ip() == IpAddr::V4(to)
     {
-        return Ok(Heard::Arrived { ttl: u32::from(from.port().saturating_sub(FIRST_PORT)).max(1) });
+        return Ok(ProbeReply::Arrived { ttl: u32::from(from.port().saturating_sub(FIRST_PORT)).max(1) });
     }
-    let mut octets = [0; 64];
-    let mut parts = [IoSliceMut::new(&mut octets)];
+    let mut bytes = [0; 64];
+    let mut parts = [IoSliceMut::new(&mut bytes)];
     let mut space = nix::cmsg_space!(nix::libc::sock_extended_err, nix::libc::sockaddr_in);
     let flags = MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT;
     let message = match recvmsg::<SockaddrIn>(socket.as_raw_fd(), &mut parts, Some(&mut space), flags) {
         Ok(message) => message,
-        Err(nix::errno::Errno::EAGAIN) => return Ok(Heard::Silence),
+        Err(nix::errno::Errno::EAGAIN) => return Ok(ProbeReply::Silence),
         Err(error) => return Err(error.into()),
     };
     let ttl = message.address.map_or(0, |asked| u32::from(asked.port().saturating_sub(FIRST_PORT)));
@@ -210,11 +210,11 @@ fn listen(socket: &UdpSocket, to: Ipv4Addr) -> io::Result<Heard> {
     const ICMP: u8 = 2;
     Ok(match icmp {
         // RFC 792: time exceeded in transit; port and host unreachable.
-        Some((ICMP, 11, 0, from)) => Heard::Exceeded { ttl, from: from.into() },
-        Some((ICMP, 3, 3, from)) if from == to && ttl > 0 => Heard::Arrived { ttl },
-        Some((ICMP, 3, 1, from)) => Heard::NoHost { from: from.into() },
-        Some(_) => Heard::Refused,
-        None => Heard::Silence,
+        Some((ICMP, 11, 0, from)) => ProbeReply::Exceeded { ttl, from: from.into() },
+        Some((ICMP, 3, 3, from)) if from == to && ttl > 0 => ProbeReply::Arrived { ttl },
+        Some((ICMP, 3, 1, from)) => ProbeReply::NoHost { from: from.into() },
+        Some(_) => ProbeReply::Refused,
+        None => ProbeReply::Silence,
     })
 }
 
@@ -234,14 +234,14 @@ mod tests {
         Ipv4Addr::new(10, 0, 0, n).into()
     }
 
-    fn run(way: &[Stop], at_the_end: Heard) -> Option<u32> {
-        let mut search = Search::new();
+    fn run(way: &[Stop], at_the_end: ProbeReply) -> Option<u32> {
+        let mut search = Traceroute::new();
         while let Some(ttl) = search.poll() {
             search.handle(match way.get(ttl as usize - 1) {
-                Some(Stop::Router(n)) => Heard::Exceeded { ttl, from: ip(*n) },
-                Some(Stop::Silent) => Heard::Silence,
+                Some(Stop::Router(n)) => ProbeReply::Exceeded { ttl, from: ip(*n) },
+                Some(Stop::Silent) => ProbeReply::Silence,
                 None => match at_the_end {
-                    Heard::Arrived { .. } => Heard::Arrived { ttl },
+                    ProbeReply::Arrived { .. } => ProbeReply::Arrived { ttl },
                     other => other,
                 },
             });
@@ -252,15 +252,19 @@ mod tests {
     #[test]
     fn known_ways() {
         let chain = [Stop::Router(1), Stop::Router(2)];
-        let arrived = Heard::Arrived { ttl: 0 };
+        let arrived = ProbeReply::Arrived { ttl: 0 };
         assert_eq!(run(&chain, arrived), Some(2));
         assert_eq!(run(&[Stop::Router(1), Stop::Silent, Stop::Router(3)], arrived), Some(3));
         let in_vain = [Stop::Router(1), Stop::Router(2), Stop::Silent];
-        assert_eq!(run(&in_vain, Heard::NoHost { from: ip(2) }), Some(2), "the last router has no such host");
-        assert_eq!(run(&in_vain, Heard::NoHost { from: ip(1) }), None, "a router before it cannot know");
-        assert_eq!(run(&chain, Heard::NoHost { from: ip(2) }), None, "it has no such network");
-        assert_eq!(run(&chain, Heard::Silence), None);
-        assert_eq!(run(&chain, Heard::Refused), None);
+        assert_eq!(
+            run(&in_vain, ProbeReply::NoHost { from: ip(2) }),
+            Some(2),
+            "the last router has no such host"
+        );
+        assert_eq!(run(&in_vain, ProbeReply::NoHost { from: ip(1) }), None, "a router before it cannot know");
+        assert_eq!(run(&chain, ProbeReply::NoHost { from: ip(2) }), None, "it has no such network");
+        assert_eq!(run(&chain, ProbeReply::Silence), None);
+        assert_eq!(run(&chain, ProbeReply::Refused), None);
         assert_eq!(run(&[Stop::Router(1), Stop::Router(2), Stop::Router(1)], arrived), None, "a loop");
         assert_eq!(run(&[], arrived), Some(0));
     }
@@ -310,21 +314,21 @@ mod tests {
         fn every_search_ends_in_time(
             heard in prop::collection::vec((0u8..5, 0u32..40, any::<u8>()), 1..60),
         ) {
-            let mut search = Search::new();
+            let mut search = Traceroute::new();
             let mut sent = 0;
             while let Some(ttl) = search.poll() {
                 let (kind, other, from) = heard[sent as usize % heard.len()];
                 search.handle(match kind {
-                    0 => Heard::Exceeded { ttl, from: ip(from) },
-                    1 => Heard::Exceeded { ttl: other, from: ip(from) },
-                    2 => Heard::Silence,
-                    3 => Heard::NoHost { from: ip(from) },
-                    _ => Heard::Arrived { ttl },
+                    0 => ProbeReply::Exceeded { ttl, from: ip(from) },
+                    1 => ProbeReply::Exceeded { ttl: other, from: ip(from) },
+                    2 => ProbeReply::Silence,
+                    3 => ProbeReply::NoHost { from: ip(from) },
+                    _ => ProbeReply::Arrived { ttl },
                 });
                 sent += 1;
-                prop_assert!(sent <= MOST_PACKETS);
+                prop_assert!(sent <= MAX_PACKETS);
             }
-            prop_assert!(search.finish().is_none_or(|hops| hops <= MOST_HOPS));
+            prop_assert!(search.finish().is_none_or(|hops| hops <= MAX_HOPS));
         }
     }
 }

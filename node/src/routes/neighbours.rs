@@ -25,16 +25,16 @@ const NDA_LLADDR: u16 = 2;
 const ANSWERED: u16 = 0x02 | 0x04 | 0x08 | 0x10 | 0x80;
 
 /// Octets before the body of a message: length, type, flags, sequence number, port.
-const HEADER: usize = 16;
+const NLMSG_HEADER_BYTES: usize = 16;
 /// Family, padding, interface, state, flags, type.
-const NEIGHBOUR: usize = 12;
+const NDMSG_BYTES: usize = 12;
 
 /// A dump comes in pages of at most 32 KB.
-const PAGE: usize = 1 << 16;
+const PAGE_BYTES: usize = 1 << 16;
 /// Far more pages than the kernel's largest default table (1,024 entries for each family) fills.
-const PAGES: usize = 1_024;
+const MAX_PAGES: usize = 1_024;
 /// The kernel answers at once, or something is very wrong.
-const PATIENCE_MS: i64 = 500;
+const NETLINK_TIMEOUT_MS: i64 = 500;
 
 /// Addresses that answered ARP or ND; empty where the kernel does not tell.
 pub(crate) fn neighbours() -> BTreeSet<IpAddr> {
@@ -51,13 +51,13 @@ fn dump() -> nix::Result<BTreeSet<IpAddr>> {
         SockFlag::SOCK_CLOEXEC,
         Some(SockProtocol::NetlinkRoute),
     )?;
-    setsockopt(&kernel, sockopt::ReceiveTimeout, &TimeVal::milliseconds(PATIENCE_MS))?;
+    setsockopt(&kernel, sockopt::ReceiveTimeout, &TimeVal::milliseconds(NETLINK_TIMEOUT_MS))?;
     sendto(kernel.as_raw_fd(), &request(), &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
     let mut found = BTreeSet::new();
-    let mut page = vec![0; PAGE];
-    for _ in 0..PAGES {
+    let mut page = vec![0; PAGE_BYTES];
+    for _ in 0..MAX_PAGES {
         let length = recv(kernel.as_raw_fd(), &mut page, MsgFlags::empty())?;
-        if take(&page[..length], &mut found) {
+        if parse_page(&page[..length], &mut found) {
             break;
         }
     }
@@ -66,27 +66,29 @@ fn dump() -> nix::Result<BTreeSet<IpAddr>> {
 
 /// All families, all interfaces.
 fn request() -> Vec<u8> {
-    let length = u32::try_from(HEADER + NEIGHBOUR).unwrap_or(0);
-    let mut message = Vec::with_capacity(HEADER + NEIGHBOUR);
+    let length = u32::try_from(NLMSG_HEADER_BYTES + NDMSG_BYTES).unwrap_or(0);
+    let mut message = Vec::with_capacity(NLMSG_HEADER_BYTES + NDMSG_BYTES);
     message.extend(length.to_ne_bytes());
     message.extend(RTM_GETNEIGH.to_ne_bytes());
     message.extend((NLM_F_REQUEST | NLM_F_DUMP).to_ne_bytes());
-    message.resize(HEADER + NEIGHBOUR, 0);
+    message.resize(NLMSG_HEADER_BYTES + NDMSG_BYTES, 0);
     message
 }
 
-fn u16_at(octets: &[u8], at: usize) -> Option<u16> {
-    octets.get(at..at + 2)?.try_into().ok().map(u16::from_ne_bytes)
+fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
+    bytes.get(at..at + 2)?.try_into().ok().map(u16::from_ne_bytes)
 }
 
 /// Takes the messages of a page; true at the end of the dump.
-fn take(mut page: &[u8], found: &mut BTreeSet<IpAddr>) -> bool {
-    while let Some(length) = page.get(..4).and_then(|octets| octets.try_into().ok()).map(u32::from_ne_bytes) {
+fn parse_page(mut page: &[u8], found: &mut BTreeSet<IpAddr>) -> bool {
+    while let Some(length) = page.get(..4).and_then(|bytes| bytes.try_into().ok()).map(u32::from_ne_bytes) {
         let length = usize::try_from(length).unwrap_or(usize::MAX);
-        let Some(message) = page.get(..length).filter(|message| message.len() >= HEADER) else { return true };
+        let Some(message) = page.get(..length).filter(|message| message.len() >= NLMSG_HEADER_BYTES) else {
+            return true;
+        };
         match u16_at(message, 4) {
             Some(NLMSG_DONE | NLMSG_ERROR) | None => return true,
-            Some(RTM_NEWNEIGH) => found.extend(neighbour(&message[HEADER..])),
+            Some(RTM_NEWNEIGH) => found.extend(neighbour(&message[NLMSG_HEADER_BYTES..])),
             Some(_) => {}
         }
         // Messages begin at multiples of four.
@@ -98,7 +100,7 @@ fn take(mut page: &[u8], found: &mut BTreeSet<IpAddr>) -> bool {
 fn neighbour(body: &[u8]) -> Option<IpAddr> {
     let state = u16_at(body, 8)?;
     let (mut address, mut answered) = (None, false);
-    let mut rest = body.get(NEIGHBOUR..)?;
+    let mut rest = body.get(NDMSG_BYTES..)?;
     while let (Some(length), Some(kind)) = (u16_at(rest, 0), u16_at(rest, 2)) {
         let length = usize::from(length);
         let value = rest.get(4..length)?;
@@ -112,10 +114,10 @@ fn neighbour(body: &[u8]) -> Option<IpAddr> {
     address.filter(|_| answered && state & ANSWERED != 0)
 }
 
-fn ip(octets: &[u8]) -> Option<IpAddr> {
-    match octets.len() {
-        4 => <[u8; 4]>::try_from(octets).ok().map(|octets| Ipv4Addr::from(octets).into()),
-        16 => <[u8; 16]>::try_from(octets).ok().map(|octets| Ipv6Addr::from(octets).into()),
+fn ip(bytes: &[u8]) -> Option<IpAddr> {
+    match bytes.len() {
+        4 => <[u8; 4]>::try_from(bytes).ok().map(|bytes| Ipv4Addr::from(bytes).into()),
+        16 => <[u8; 16]>::try_from(bytes).ok().map(|bytes| Ipv6Addr::from(bytes).into()),
         _ => None,
     }
 }
@@ -126,23 +128,23 @@ mod tests {
     use proptest::prelude::*;
 
     fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
-        let mut octets = Vec::new();
-        octets.extend(u16::try_from(value.len() + 4).unwrap().to_ne_bytes());
-        octets.extend(kind.to_ne_bytes());
-        octets.extend(value);
-        octets.resize(octets.len().next_multiple_of(4), 0);
-        octets
+        let mut bytes = Vec::new();
+        bytes.extend(u16::try_from(value.len() + 4).unwrap().to_ne_bytes());
+        bytes.extend(kind.to_ne_bytes());
+        bytes.extend(value);
+        bytes.resize(bytes.len().next_multiple_of(4), 0);
+        bytes
     }
 
     fn message(kind: u16, state: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
-        let mut body = vec![0; NEIGHBOUR];
+        let mut body = vec![0; NDMSG_BYTES];
         body[8..10].copy_from_slice(&state.to_ne_bytes());
         body.extend(attributes.concat());
-        let mut octets = u32::try_from(HEADER + body.len()).unwrap().to_ne_bytes().to_vec();
-        octets.extend(kind.to_ne_bytes());
-        octets.resize(HEADER, 0);
-        octets.extend(body);
-        octets
+        let mut bytes = u32::try_from(NLMSG_HEADER_BYTES + body.len()).unwrap().to_ne_bytes().to_vec();
+        bytes.extend(kind.to_ne_bytes());
+        bytes.resize(NLMSG_HEADER_BYTES, 0);
+        bytes.extend(body);
+        bytes
     }
 
     #[test]
@@ -161,9 +163,9 @@ mod tests {
         ]
         .concat();
         let mut found = BTreeSet::new();
-        assert!(!take(&page, &mut found));
+        assert!(!parse_page(&page, &mut found));
         assert_eq!(found, [IpAddr::from([10, 0, 0, 7]), v6.into()].into());
-        assert!(take(&message(NLMSG_DONE, 0, &[]), &mut found));
+        assert!(parse_page(&message(NLMSG_DONE, 0, &[]), &mut found));
     }
 
     #[test]
@@ -173,11 +175,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nonsense_ends(octets in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn nonsense_ends(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let mut found = BTreeSet::new();
-            take(&octets, &mut found);
-            let _ = neighbour(&octets);
-            prop_assert!(found.len() <= octets.len());
+            parse_page(&bytes, &mut found);
+            let _ = neighbour(&bytes);
+            prop_assert!(found.len() <= bytes.len());
         }
     }
 }

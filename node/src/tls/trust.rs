@@ -11,53 +11,53 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
-use super::{TlsError, pin, provider, refused, said_of};
+use super::{TlsError, invalid_material, parse_cert, pin, provider};
 
 /// Certificates remembered as good: more than a cluster has members; forgotten together at the bound.
-const REMEMBERED: usize = 1024;
+const MAX_CACHED_CERTS: usize = 1024;
 
 /// The CAs that vouch for peers. Connections made before a change are looked at again by [`Trust::vouches`].
-pub struct Trust {
-    current: RwLock<Arc<Trusted>>,
+pub struct TrustStore {
+    current: RwLock<Arc<CertVerifiers>>,
 }
 
 /// What judges the certificates of new connections.
-pub(super) struct Trusted {
+pub(super) struct CertVerifiers {
     pub(super) servers: Arc<WebPkiServerVerifier>,
     pub(super) clients: Arc<dyn ClientCertVerifier>,
     /// Hashes of leaves that were found good since the last change, and when they end.
-    good: Mutex<HashMap<[u8; 32], Millis>>,
+    verified: Mutex<HashMap<[u8; 32], Millis>>,
 }
 
-impl Trusted {
+impl CertVerifiers {
     fn of(authorities: &[&[u8]]) -> Result<Arc<Self>, TlsError> {
         let mut roots = RootCertStore::empty();
         for der in authorities {
             roots
                 .add(CertificateDer::from(der.to_vec()))
-                .map_err(|reason| refused("read the CA certificate", reason))?;
+                .map_err(|reason| invalid_material("read the CA certificate", reason))?;
         }
         let roots = Arc::new(roots);
         let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider())
             .build()
-            .map_err(|reason| refused("verify servers", reason))?;
+            .map_err(|reason| invalid_material("verify servers", reason))?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider())
             .allow_unauthenticated()
             // Our clients have one certificate to show.
             .clear_root_hint_subjects()
             .build()
-            .map_err(|reason| refused("verify clients", reason))?;
-        Ok(Arc::new(Trusted { servers, clients, good: Mutex::default() }))
+            .map_err(|reason| invalid_material("verify clients", reason))?;
+        Ok(Arc::new(CertVerifiers { servers, clients, verified: Mutex::default() }))
     }
 }
 
-impl Trust {
+impl TrustStore {
     /// Trusts these CAs alone.
     ///
     /// # Errors
     /// When one of them does not parse.
     pub fn new(authorities: &[&[u8]]) -> Result<Arc<Self>, TlsError> {
-        Ok(Arc::new(Trust { current: RwLock::new(Trusted::of(authorities)?) }))
+        Ok(Arc::new(TrustStore { current: RwLock::new(CertVerifiers::of(authorities)?) }))
     }
 
     /// Trusts these CAs alone from now on.
@@ -65,21 +65,21 @@ impl Trust {
     /// # Errors
     /// As [`Trust::new`]; who was trusted before then still is.
     pub fn replace(&self, authorities: &[&[u8]]) -> Result<(), TlsError> {
-        let next = Trusted::of(authorities)?;
+        let next = CertVerifiers::of(authorities)?;
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = next;
         Ok(())
     }
 
-    pub(super) fn now(&self) -> Arc<Trusted> {
+    pub(super) fn current(&self) -> Arc<CertVerifiers> {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Whether the chain that a client showed when it connected would be accepted at `now`. Once found good it is until
     /// the leaf's end or the next change.
-    pub fn vouches(&self, chain: &[CertificateDer<'_>], now: Millis) -> bool {
+    pub fn verifies(&self, chain: &[CertificateDer<'_>], now: Millis) -> bool {
         let Some((leaf, rest)) = chain.split_first() else { return false };
-        let trusted = self.now();
-        let mut good = trusted.good.lock().unwrap_or_else(PoisonError::into_inner);
+        let trusted = self.current();
+        let mut good = trusted.verified.lock().unwrap_or_else(PoisonError::into_inner);
         let hash = pin(leaf);
         if good.get(&hash).is_some_and(|until| now <= *until) {
             return true;
@@ -88,10 +88,10 @@ impl Trust {
         if trusted.clients.verify_client_cert(leaf, rest, at).is_err() {
             return false;
         }
-        if good.len() >= REMEMBERED {
+        if good.len() >= MAX_CACHED_CERTS {
             good.clear();
         }
-        let until = said_of(leaf).map_or(now, |(said, _)| said.until);
+        let until = parse_cert(leaf).map_or(now, |(said, _)| said.until);
         good.insert(hash, until);
         true
     }

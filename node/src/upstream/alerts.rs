@@ -4,7 +4,7 @@
 //! nothing of the alerts of the days it lost, and no entry would ever say that they ended.
 
 use quire_coordinator::alert;
-use quire_coordinator::store::tables::{Fault, Read};
+use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::upstream::OpenAlerts;
 use ring::digest::{SHA256, digest};
 
@@ -14,11 +14,14 @@ use ring::digest::{SHA256, digest};
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub(super) fn compare(tables: &impl Read, held: &[u8]) -> Result<Option<OpenAlerts>, Fault> {
+pub(super) fn open_alerts_if_different(
+    tables: &impl TableRead,
+    held: &[u8],
+) -> Result<Option<OpenAlerts>, TableError> {
     if held.is_empty() {
         return Ok(None);
     }
-    let mut ids = alert::open_upstream(tables)?;
+    let mut ids = alert::open_upstream_ids(tables)?;
     ids.sort_unstable();
     let lines: String = ids.iter().flat_map(|id| [id.as_str(), "\n"]).collect();
     let same = digest(&SHA256, lines.as_bytes()).as_ref() == held;
@@ -32,7 +35,7 @@ mod tests {
 
     #[test]
     fn only_a_web_admin_that_asks_and_holds_others_is_told() {
-        let told = |held: &[u8]| compare(&MemoryTables::default(), held).unwrap();
+        let told = |held: &[u8]| open_alerts_if_different(&MemoryTables::default(), held).unwrap();
         assert_eq!(told(&[]), None, "an older one would refuse the message");
         assert_eq!(told(digest(&SHA256, b"").as_ref()), None);
         assert_eq!(told(digest(&SHA256, b"of a lost day\n").as_ref()), Some(OpenAlerts { ids: Vec::new() }));

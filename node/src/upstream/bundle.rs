@@ -12,22 +12,22 @@ use quire_proto::upstream::{BundlePart, JobResult};
 use ring::digest::{Context, SHA256};
 use tokio::sync::mpsc;
 
-use super::Bundler;
+use super::BundleBuilder;
 
 /// Octets of a part: beside batches it holds up nothing.
-const PART: usize = 256 << 10;
+const MAX_PART_BYTES: usize = 256 << 10;
 /// Jobs that wait while another one's bundle is made. A bundle of a minute ago serves as well as another.
-const WAITING: usize = 8;
+const MAX_QUEUED_BUNDLES: usize = 8;
 
 /// Those that are wanted.
-pub(super) struct Bundles {
-    bundler: Bundler,
-    sending: Option<Sending>,
+pub(super) struct BundleUploader {
+    bundler: BundleBuilder,
+    sending: Option<BundleUpload>,
     waiting: VecDeque<String>,
 }
 
 /// One that is being made and sent.
-struct Sending {
+struct BundleUpload {
     job: String,
     pieces: mpsc::Receiver<io::Result<Bytes>>,
     /// Received and not sent yet.
@@ -36,9 +36,9 @@ struct Sending {
     digest: Context,
 }
 
-impl Bundles {
-    pub(super) fn new(bundler: Bundler) -> Bundles {
-        Bundles { bundler, sending: None, waiting: VecDeque::new() }
+impl BundleUploader {
+    pub(super) fn new(bundler: BundleBuilder) -> BundleUploader {
+        BundleUploader { bundler, sending: None, waiting: VecDeque::new() }
     }
 
     /// True when none is wanted.
@@ -55,8 +55,8 @@ impl Bundles {
         if known || self.waiting.contains(&job) {
             return Ok(());
         }
-        if self.waiting.len() >= WAITING {
-            let detail = format!("{WAITING} bundles wait already: take one of those");
+        if self.waiting.len() >= MAX_QUEUED_BUNDLES {
+            let detail = format!("{MAX_QUEUED_BUNDLES} bundles wait already: take one of those");
             return Err(JobResult { id: job, ok: false, detail });
         }
         self.waiting.push_back(job);
@@ -68,7 +68,7 @@ impl Bundles {
         if self.sending.is_none() {
             let Some(job) = self.waiting.pop_front() else { return std::future::pending().await };
             let (pieces, digest) = ((self.bundler)(), Context::new(&SHA256));
-            self.sending = Some(Sending { job, pieces, piece: Bytes::new(), offset: 0, digest });
+            self.sending = Some(BundleUpload { job, pieces, piece: Bytes::new(), offset: 0, digest });
         }
         let Some(sending) = &mut self.sending else { return std::future::pending().await };
         let (message, last) = sending.next().await;
@@ -79,7 +79,7 @@ impl Bundles {
     }
 }
 
-impl Sending {
+impl BundleUpload {
     /// The next message, and whether it is the last.
     async fn next(&mut self) -> (Up, bool) {
         if self.piece.is_empty() {
@@ -95,7 +95,7 @@ impl Sending {
                 }
             }
         }
-        let data = self.piece.split_to(self.piece.len().min(PART));
+        let data = self.piece.split_to(self.piece.len().min(MAX_PART_BYTES));
         self.digest.update(&data);
         (self.part(data, Vec::new()), false)
     }
@@ -114,9 +114,9 @@ mod tests {
     use super::*;
     use ring::digest::digest;
 
-    fn bundles(pieces: Vec<io::Result<Bytes>>) -> Bundles {
+    fn bundles(pieces: Vec<io::Result<Bytes>>) -> BundleUploader {
         let pieces = std::sync::Mutex::new(Some(pieces));
-        Bundles::new(Arc::new(move || {
+        BundleUploader::new(Arc::new(move || {
             let pieces = pieces.lock().unwrap().take().unwrap_or_default();
             let (to, from) = mpsc::channel(8);
             for piece in pieces {
@@ -128,8 +128,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_bundle_is_sent_in_order_in_bounded_parts_with_its_hash_behind() {
-        let whole: Vec<u8> = (0..PART + 5_000).map(|n| (n % 251) as u8).collect();
-        let pieces = whole.chunks(PART + 1_000).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
+        let whole: Vec<u8> = (0..MAX_PART_BYTES + 5_000).map(|n| (n % 251) as u8).collect();
+        let pieces =
+            whole.chunks(MAX_PART_BYTES + 1_000).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
         let mut bundles = bundles(pieces);
         bundles.add("j1".into()).unwrap();
         bundles.add("j1".into()).unwrap();
@@ -137,7 +138,7 @@ mod tests {
         let last = loop {
             let Up::Bundle(part) = bundles.next().await else { panic!() };
             assert_eq!((part.job.as_str(), part.offset), ("j1", got.len() as u64));
-            assert!(part.data.len() <= PART);
+            assert!(part.data.len() <= MAX_PART_BYTES);
             got.extend_from_slice(&part.data);
             if !part.sha256.is_empty() {
                 break part;
@@ -161,7 +162,7 @@ mod tests {
     #[test]
     fn no_more_wait_than_may() {
         let mut bundles = bundles(Vec::new());
-        for n in 0..WAITING {
+        for n in 0..MAX_QUEUED_BUNDLES {
             bundles.add(n.to_string()).unwrap();
         }
         assert!(!bundles.add("one more".into()).unwrap_err().ok);

@@ -17,10 +17,10 @@ use crate::cluster::Cluster;
 use crate::tls::{Connector, pin};
 
 /// How long the commits behind an enrolment may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the Web Admin may take to register a site: it signs a certificate for each node, and writes them down.
-const REGISTER: Duration = Duration::from_secs(30);
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Registers all nodes at once, so that whichever leads next has a certificate, and commits
 /// the result; answers the site's name. With `replace` it may leave a Web Admin that it is connected to.
@@ -36,13 +36,13 @@ pub(crate) async fn enroll(
 ) -> anyhow::Result<String> {
     check_url(&url)?;
     let expected = parse_pin(&pin_text)?;
-    let code = code_in(&code).to_owned();
+    let code = extract_code(&code).to_owned();
     let (meta, members) = {
         let tables = cluster.view();
         (rows::meta(&tables)?, rows::members(&tables)?)
     };
     if !replace {
-        may_go(&meta, &expected)?;
+        check_may_switch(&meta, &expected)?;
     }
     let channel = dial(&url, Connector::pinned(expected)).await.with_context(|| {
         format!("the Web Admin at {url} cannot be trusted or reached: check --upstream and --pin, and the clocks of both machines")
@@ -62,7 +62,7 @@ pub(crate) async fn enroll(
         cluster_name: meta.cluster_name.clone(),
         requests,
     };
-    let reply = answer_of(EnrollmentClient::new(channel).register(request), REGISTER).await?;
+    let reply = await_reply(EnrollmentClient::new(channel).register(request), REGISTER_TIMEOUT).await?;
     if pin(&reply.ca_certificate_der) != expected {
         bail!("the Web Admin answered with another CA than the pinned one");
     }
@@ -80,7 +80,7 @@ pub(crate) async fn enroll(
         ca_certificate_der: reply.ca_certificate_der,
         by: "operator".to_owned(),
     };
-    cluster.propose(Kind::Enroll(command), PATIENCE).await?;
+    cluster.propose(Kind::Enroll(command), COMMIT_TIMEOUT).await?;
     Ok(site)
 }
 
@@ -97,7 +97,7 @@ fn check_url(url: &str) -> anyhow::Result<()> {
 
 /// Whether the cluster may go to the Web Admin with this pin. The one that it reports to knows itself whether it still wants
 /// the site; one that is lost or has moved cannot be asked; one that is connected loses no site by mistake.
-fn may_go(meta: &Meta, pin: &[u8]) -> anyhow::Result<()> {
+fn check_may_switch(meta: &Meta, pin: &[u8]) -> anyhow::Result<()> {
     let connected = meta.link.as_ref().is_some_and(|link| link.state == "connected");
     match &meta.upstream {
         Some(before) if connected && before.pin_sha256 != *pin => bail!(
@@ -110,7 +110,7 @@ fn may_go(meta: &Meta, pin: &[u8]) -> anyhow::Result<()> {
 }
 
 /// What the Web Admin answers, if it does so in time.
-async fn answer_of<T>(
+async fn await_reply<T>(
     reply: impl Future<Output = Result<Response<T>, Status>>,
     within: Duration,
 ) -> anyhow::Result<T> {
@@ -129,7 +129,7 @@ fn refused(status: Status) -> anyhow::Error {
 }
 
 /// The code in what `quire-admin site add` printed, which people save as it is.
-fn code_in(text: &str) -> &str {
+fn extract_code(text: &str) -> &str {
     text.lines().find_map(|line| line.trim().strip_prefix("code:")).unwrap_or(text).trim()
 }
 
@@ -138,7 +138,7 @@ fn parse_pin(text: &str) -> anyhow::Result<[u8; 32]> {
     data_encoding::HEXLOWER_PERMISSIVE
         .decode(hex.as_bytes())
         .ok()
-        .and_then(|octets| octets.try_into().ok())
+        .and_then(|bytes| bytes.try_into().ok())
         .with_context(|| format!("`{text}` is not a pin: expected sha256: and 64 hexadecimal digits"))
 }
 
@@ -156,22 +156,25 @@ mod tests {
             ..Meta::default()
         };
         let (same, other) = ([1; 32], [2; 32]);
-        assert!(may_go(&Meta::default(), &other).is_ok(), "never enrolled");
+        assert!(check_may_switch(&Meta::default(), &other).is_ok(), "never enrolled");
         for state in ["", "connecting", "refused"] {
-            assert!(may_go(&at(state), &other).is_ok(), "{state}");
+            assert!(check_may_switch(&at(state), &other).is_ok(), "{state}");
         }
-        let why = may_go(&at("connected"), &other).unwrap_err().to_string();
+        let why = check_may_switch(&at("connected"), &other).unwrap_err().to_string();
         assert!(why.contains("--replace"), "{why}");
-        assert!(may_go(&at("connected"), &same).is_ok(), "it says itself whether the site was revoked");
+        assert!(
+            check_may_switch(&at("connected"), &same).is_ok(),
+            "it says itself whether the site was revoked"
+        );
     }
 
     #[tokio::test]
     async fn a_web_admin_that_never_answers_is_not_waited_for() {
         let mute = std::future::pending::<Result<Response<()>, Status>>();
-        let why = answer_of(mute, Duration::ZERO).await.unwrap_err().to_string();
+        let why = await_reply(mute, Duration::ZERO).await.unwrap_err().to_string();
         assert!(why.contains("has not answered"), "{why}");
         let refusal = async { Err::<Response<()>, _>(Status::not_found("no\u{1b}[2Jsite")) };
-        let why = answer_of(refusal, PATIENCE).await.unwrap_err().to_string();
+        let why = await_reply(refusal, COMMIT_TIMEOUT).await.unwrap_err().to_string();
         assert_eq!(why, "the Web Admin refuses: no [2Jsite");
     }
 
@@ -186,7 +189,7 @@ mod tests {
     #[test]
     fn a_code_may_be_saved_as_it_was_printed() {
         for text in ["abcd-efgh", "abcd-efgh\n", "code: abcd-efgh\npin: sha256:00\n"] {
-            assert_eq!(code_in(text), "abcd-efgh");
+            assert_eq!(extract_code(text), "abcd-efgh");
         }
     }
 

@@ -34,42 +34,42 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
 use crate::cluster::Cluster;
-use crate::device::script::Scripts;
+use crate::device::script::ProfileRegistry;
 use crate::telemetry::root_cause;
-use crate::tls::{Connector, Identity, Trust};
+use crate::tls::{Connector, TlsIdentity, TrustStore};
 
 pub(crate) use enroll::enroll;
-pub use session::entries;
-use session::{Ended, Session};
+pub use session::outbox_batch;
+use session::{UpstreamSession, UpstreamSessionEnd};
 
 /// The name in the Web Admin's certificate, wherever it is reached.
 const SERVER_NAME: &str = "quire-admin";
 
 /// How long dialling may take.
-const DIAL: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the answer to a keep-alive may take, and the octets that the kernel holds before it sends them. The question waits
 /// behind these and some 80 KB of TLS and HTTP/2, which a line of 128 kbit/s carries in six seconds.
-const PONG: Duration = Duration::from_secs(15);
-const UNSENT: u32 = 16 << 10;
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
+const MAX_UNSENT_BYTES: u32 = 16 << 10;
 
 /// Between two looks for an enrolment that is not there yet.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Makes a support bundle, and gives it in pieces. Done by `console`, which this room does not know.
-pub(crate) type Bundler = Arc<dyn Fn() -> mpsc::Receiver<io::Result<Bytes>> + Send + Sync>;
+pub(crate) type BundleBuilder = Arc<dyn Fn() -> mpsc::Receiver<io::Result<Bytes>> + Send + Sync>;
 
 /// What a link works with; clones share it.
 #[derive(Clone)]
-pub(crate) struct Tools {
+pub(crate) struct UpstreamContext {
     pub(crate) cluster: Cluster,
-    pub(crate) scripts: Scripts,
-    pub(crate) bundler: Bundler,
+    pub(crate) scripts: ProfileRegistry,
+    pub(crate) bundler: BundleBuilder,
 }
 
 /// Links while `held` names a claim, until told to stop; tells of the link through `link`.
 pub(crate) async fn run(
-    tools: Tools,
+    tools: UpstreamContext,
     mut held: watch::Receiver<Option<Epoch>>,
     link: watch::Sender<Link>,
     stop: CancellationToken,
@@ -81,11 +81,11 @@ pub(crate) async fn run(
             () = stop.cancelled() => return Ok(()),
             // A lost or renewed claim drops whatever was going on, the connection included.
             changed = held.changed() => changed.context("follow the claim")?,
-            pause = hold(&tools, claim, (&link, &mut told), &mut backoff) => {
+            pause = run_link_once(&tools, claim, (&link, &mut told), &mut backoff) => {
                 tokio::select! {
                     () = stop.cancelled() => return Ok(()),
                     changed = held.changed() => changed.context("follow the claim")?,
-                    () = rest(&tools.cluster, pause) => {}
+                    () = wait_for_next_attempt(&tools.cluster, pause) => {}
                 }
             }
         }
@@ -95,7 +95,7 @@ pub(crate) async fn run(
 /// Waits until the next link is due: for so long, or until an operator wants it otherwise, or somebody joins or is removed.
 /// Only a leader with a certificate of the Web Admin can ask it for those of others, so whoever may lead next needs one soon; and
 /// it lets a removed node in until it hears of that.
-async fn rest(cluster: &Cluster, pause: Duration) {
+async fn wait_for_next_attempt(cluster: &Cluster, pause: Duration) {
     let wanted = || {
         let tables = cluster.view();
         let check_in = session::settings(cluster).upstream.check_in_ms;
@@ -105,14 +105,14 @@ async fn rest(cluster: &Cluster, pause: Duration) {
     };
     let (before, until) = (wanted(), Instant::now() + pause);
     while Instant::now() < until && wanted() == before {
-        tokio::time::sleep(LOOK.min(until.saturating_duration_since(Instant::now()))).await;
+        tokio::time::sleep(POLL_INTERVAL.min(until.saturating_duration_since(Instant::now()))).await;
     }
 }
 
 /// Holds the link under a claim until it ends; answers how long to wait before the next. What is told of the link stays
 /// until the next attempt has ended, and goes with the claim and with the enrolment that it was `told` of.
-async fn hold(
-    tools: &Tools,
+async fn run_link_once(
+    tools: &UpstreamContext,
     held: Option<Epoch>,
     (link, told): (&watch::Sender<Link>, &mut Option<Enroll>),
     backoff: &mut Backoff,
@@ -129,10 +129,10 @@ async fn hold(
     };
     let (enroll, identity) = match credentials(&tools.cluster) {
         Ok(Some(both)) => both,
-        Ok(None) => return LOOK,
+        Ok(None) => return POLL_INTERVAL,
         Err(error) => {
             tell("connecting", format!("{error:#}"));
-            return LOOK;
+            return POLL_INTERVAL;
         }
     };
     if told.as_ref() != Some(&enroll) {
@@ -144,21 +144,21 @@ async fn hold(
         // The next renewal of the claim brings it to the tables, by which the Web Admin is told of all devices.
         link.send_modify(|link| link.ahead = ahead);
     };
-    let session = Session::new(tools.clone(), epoch, mode, enroll.clone());
+    let session = UpstreamSession::new(tools.clone(), epoch, mode, enroll.clone());
     match run_session(session, &enroll, identity, connected).await {
-        Ok(Ended::CheckedIn { next }) => {
+        Ok(UpstreamSessionEnd::CheckedIn { next }) => {
             backoff.reset();
             return next;
         }
-        Ok(Ended::Changed) => return Duration::ZERO,
-        Ok(Ended::Refused(why, epoch)) => {
+        Ok(UpstreamSessionEnd::Changed) => return Duration::ZERO,
+        Ok(UpstreamSessionEnd::Refused(why, epoch)) => {
             let why = sanitize(&why);
             tracing::warn!(%why, "the Web Admin refuses the link");
             tell("refused", why);
             // The next renewal of the claim brings it to the tables, which know whether it can be ours.
             link.send_modify(|link| link.epoch = epoch);
         }
-        Ok(Ended::Lost) => {
+        Ok(UpstreamSessionEnd::Lost) => {
             tell("connecting", "the connection was lost".to_owned());
             backoff.reset();
         }
@@ -172,7 +172,7 @@ async fn hold(
 }
 
 /// The enrolment, if there is one, and this node's identity under it.
-fn credentials(cluster: &Cluster) -> anyhow::Result<Option<(Enroll, Arc<Identity>)>> {
+fn credentials(cluster: &Cluster) -> anyhow::Result<Option<(Enroll, Arc<TlsIdentity>)>> {
     let tables = cluster.view();
     let Some(enroll) = rows::meta(&tables)?.upstream else { return Ok(None) };
     let me = rows::member(&tables, cluster.me().id)?.unwrap_or_default();
@@ -182,17 +182,17 @@ fn credentials(cluster: &Cluster) -> anyhow::Result<Option<(Enroll, Arc<Identity
         );
     }
     let chain = [me.upstream_certificate_der.as_ref(), enroll.ca_certificate_der.as_ref()];
-    let identity = Identity::new(&chain, cluster.upstream_key())?;
+    let identity = TlsIdentity::new(&chain, cluster.upstream_key())?;
     Ok(Some((enroll, identity)))
 }
 
 async fn run_session(
-    session: Session,
+    session: UpstreamSession,
     enroll: &Enroll,
-    identity: Arc<Identity>,
+    identity: Arc<TlsIdentity>,
     connected: impl FnMut(String, u64),
-) -> anyhow::Result<Ended> {
-    let connector = Connector::new(Some(identity), Trust::new(&[&enroll.ca_certificate_der])?);
+) -> anyhow::Result<UpstreamSessionEnd> {
+    let connector = Connector::new(Some(identity), TrustStore::new(&[&enroll.ca_certificate_der])?);
     let channel = dial(&enroll.url, connector).await?;
     session.run(channel, connected).await
 }
@@ -205,22 +205,22 @@ async fn dial(url: &str, connector: Connector) -> anyhow::Result<Channel> {
     // TLS is ours, so that certificates rotate without a restart; to tonic it looks like plain text.
     let endpoint = Endpoint::from_shared(format!("http://{SERVER_NAME}"))
         .context("prepare the channel")?
-        .connect_timeout(DIAL)
+        .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(Duration::from_secs(5))
-        .keep_alive_timeout(PONG)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .keep_alive_while_idle(true);
     let service = service_fn(move |_: Uri| {
         let (connector, authority) = (connector.clone(), authority.clone());
         async move {
             let addresses: Vec<SocketAddr> = tokio::net::lookup_host(&authority).await?.collect();
-            let stream = connect(&addresses, DIAL).await?;
+            let stream = connect(&addresses, CONNECT_TIMEOUT).await?;
             stream.set_nodelay(true)?;
-            socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT)?;
+            socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES)?;
             let stream = connector.connect(SERVER_NAME, stream).await.map_err(std::io::Error::other)?;
             Ok::<_, std::io::Error>(TokioIo::new(stream))
         }
     });
-    let dialled = tokio::time::timeout(DIAL, endpoint.connect_with_connector(service)).await;
+    let dialled = tokio::time::timeout(CONNECT_TIMEOUT, endpoint.connect_with_connector(service)).await;
     dialled
         .map_err(|_| anyhow::anyhow!("{url} does not answer"))?
         .map_err(|error| anyhow::anyhow!("reach {url}: {}", root_cause(&error)))

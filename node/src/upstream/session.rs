@@ -10,9 +10,9 @@ use quire_coordinator::identity::lookup;
 use quire_coordinator::planner;
 use quire_coordinator::settings::{Settings, UpstreamMode};
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::Read;
+use quire_coordinator::store::tables::TableRead;
 use quire_coordinator::upstream::outbox;
-use quire_coordinator::upstream::window::{Fetch, MAX_BATCH_ENTRIES, MAX_BATCH_OCTETS, Window};
+use quire_coordinator::upstream::window::{BatchRange, MAX_BATCH_BYTES, MAX_BATCH_ENTRIES, SendWindow};
 use quire_proto::WIRE_VERSION;
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::ask::What as AskWhat;
@@ -34,43 +34,43 @@ use tonic::codec::CompressionEncoding;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-use super::bundle::Bundles;
-use super::{Tools, alerts};
-use crate::cluster::{Cluster, ProposeError, PutError};
+use super::bundle::BundleUploader;
+use super::{UpstreamContext, alerts};
+use crate::cluster::{Cluster, ProposeError, PutSettingsError};
 use crate::device::script;
 use crate::{clock, tls};
 
 /// Messages on their way out: the window of four batches, as many that can wait, and answers to jobs. While half of these
 /// places are taken, nothing is sent that can wait: behind a full queue nobody would notice that the Web Admin reads nothing.
-const OUTWARD: usize = 16;
+const SEND_QUEUE_CAPACITY: usize = 16;
 
 /// Between two looks at the outbox while nothing else happens.
-const LOOK: Duration = Duration::from_millis(200);
+const OUTBOX_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often members without a certificate are looked for: a node that joins should be able to lead at
 /// once.
-const SIGN_LOOK: Duration = Duration::from_millis(500);
+const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The same members are asked for again after so long.
-const SIGN_AGAIN: Duration = Duration::from_secs(5);
+const CERTIFICATE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often a live stream says that all is well, though nothing changed.
-const ALIVE_EVERY: Duration = Duration::from_secs(30);
+const CHECK_IN_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How often it looks whether something did.
-const ALIVE_LOOK: Duration = Duration::from_secs(1);
+const CHECK_IN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// In Normal mode the stream stays so long after the welcome and after each job, for jobs to arrive.
 const LINGER: Duration = Duration::from_secs(2);
 
 /// How long the server may take to welcome; its database may be busy with the batches of others.
-const WELCOME: Duration = Duration::from_secs(60);
+const WELCOME_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a commit on behalf of the link may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a session ended.
-pub(super) enum Ended {
+pub(super) enum UpstreamSessionEnd {
     /// Normal mode: the server has what waited for it; the next check-in is due later.
     CheckedIn {
         /// When.
@@ -100,39 +100,39 @@ pub(super) fn mode(cluster: &Cluster) -> UpstreamMode {
 }
 
 /// One stream.
-pub(super) struct Session {
+pub(super) struct UpstreamSession {
     cluster: Cluster,
-    tools: Tools,
+    tools: UpstreamContext,
     epoch: Epoch,
     mode: UpstreamMode,
     enroll: Enroll,
 }
 
 /// A stream that was welcomed.
-struct Welcomed {
-    session: Session,
+struct ActiveSession {
+    session: UpstreamSession,
     up: mpsc::Sender<FromSite>,
-    window: Window,
+    window: SendWindow,
     /// The last entry that waited at the welcome, and the last that the server confirmed: a busy site always has another.
-    owed: u64,
+    pending_at_welcome: u64,
     received: u64,
     /// Since the welcome or the last job.
     quiet_since: std::time::Instant,
     /// The last check-in, and when it was sent.
-    said: Option<(CheckIn, std::time::Instant)>,
+    last_check_in: Option<(CheckIn, std::time::Instant)>,
     /// The plan, and how many units it has.
     units: (Epoch, u64),
     /// Members whose certificates were asked for last, and when.
     signing: Option<(Vec<u64>, std::time::Instant)>,
     /// Support bundles that jobs want.
-    bundles: Bundles,
+    bundles: BundleUploader,
     /// What the Web Admin said at the welcome of the alerts that it holds open; empty once it was compared with ours.
     open_alerts: Bytes,
 }
 
-impl Session {
-    pub(super) fn new(tools: Tools, epoch: Epoch, mode: UpstreamMode, enroll: Enroll) -> Self {
-        Session { cluster: tools.cluster.clone(), tools, epoch, mode, enroll }
+impl UpstreamSession {
+    pub(super) fn new(tools: UpstreamContext, epoch: Epoch, mode: UpstreamMode, enroll: Enroll) -> Self {
+        UpstreamSession { cluster: tools.cluster.clone(), tools, epoch, mode, enroll }
     }
 
     /// Runs the stream until it ends; `connected` is called when the server has welcomed it, with what a human should know,
@@ -141,8 +141,8 @@ impl Session {
         self,
         channel: Channel,
         mut connected: impl FnMut(String, u64),
-    ) -> anyhow::Result<Ended> {
-        let (up, outward) = mpsc::channel(OUTWARD);
+    ) -> anyhow::Result<UpstreamSessionEnd> {
+        let (up, outward) = mpsc::channel(SEND_QUEUE_CAPACITY);
         let me = self.cluster.me();
         let hello = Up::Hello(Hello {
             cluster_id: me.cluster_id.to_vec().into(),
@@ -160,31 +160,31 @@ impl Session {
         up.send(FromSite { epoch: self.epoch.0, what: Some(hello) }).await.context("say hello")?;
         let mut client = LinkClient::new(channel).send_compressed(CompressionEncoding::Zstd);
         let open = client.stream(ReceiverStream::new(outward));
-        let mut down = match tokio::time::timeout(WELCOME, open).await {
+        let mut down = match tokio::time::timeout(WELCOME_TIMEOUT, open).await {
             Err(_) => anyhow::bail!("the Web Admin does not welcome the stream"),
-            Ok(Err(status)) => return turned_away(&status),
+            Ok(Err(status)) => return classify_rejection(&status),
             Ok(Ok(answer)) => answer.into_inner(),
         };
-        let first = tokio::time::timeout(WELCOME, down.message()).await;
+        let first = tokio::time::timeout(WELCOME_TIMEOUT, down.message()).await;
         let welcome = match first.context("wait for the welcome")? {
             Ok(Some(ToSite { what: Some(Down::Welcome(welcome)), at_ms })) => {
-                self.cluster.timing().hear_web_admin(at_ms);
+                self.cluster.timing().record_web_admin_clock(at_ms);
                 welcome
             }
             Ok(Some(ToSite { what: Some(Down::Refused(refused)), .. })) => {
-                return Ok(Ended::Refused(refused.reason, refused.epoch));
+                return Ok(UpstreamSessionEnd::Refused(refused.reason, refused.epoch));
             }
             Ok(_) => anyhow::bail!("the Web Admin ended the link before its welcome"),
-            Err(status) => return turned_away(&status),
+            Err(status) => return classify_rejection(&status),
         };
         let meta = rows::meta(&self.cluster.view())?;
         let owed = meta.outbox_next.saturating_sub(1);
-        let mut window = Window::new(meta.outbox_acked + 1);
+        let mut window = SendWindow::new(meta.outbox_acked + 1);
         window.handle_appended(owed);
         // A Web Admin that has nothing of this cluster takes it from wherever its outbox begins.
         let through = if welcome.through == 0 { meta.outbox_acked } else { welcome.through };
         if let Err(error) = window.handle_welcome(through) {
-            return Ok(Ended::Refused(error.to_string(), 0));
+            return Ok(UpstreamSessionEnd::Refused(error.to_string(), 0));
         }
         tracing::info!(epoch = %self.epoch, through, "upstream link");
         if through > owed {
@@ -196,23 +196,23 @@ impl Session {
         } else {
             connected(String::new(), 0);
         }
-        let bundles = Bundles::new(self.tools.bundler.clone());
-        let mut welcomed = Welcomed {
+        let bundles = BundleUploader::new(self.tools.bundler.clone());
+        let mut welcomed = ActiveSession {
             session: self,
             up,
             window,
-            owed,
+            pending_at_welcome: owed,
             received: meta.outbox_acked,
-            quiet_since: clock::steady(),
-            said: None,
+            quiet_since: clock::monotonic(),
+            last_check_in: None,
             units: (Epoch(0), 0),
             signing: None,
             bundles,
             open_alerts: welcome.open_alerts,
         };
-        let ended = welcomed.talk(&mut down).await?;
+        let ended = welcomed.run_loop(&mut down).await?;
         let waits = welcomed.window.poll_timeout().is_some();
-        if matches!(ended, Ended::Lost) && waits && welcomed.received == meta.outbox_acked {
+        if matches!(ended, UpstreamSessionEnd::Lost) && waits && welcomed.received == meta.outbox_acked {
             // No success: the same would be sent again at once, and again.
             anyhow::bail!("the link ended before the Web Admin stored anything of what it was sent");
         }
@@ -221,41 +221,43 @@ impl Session {
 }
 
 /// A server that does not want the site says so by these codes; any other trouble of its passes.
-fn turned_away(status: &Status) -> anyhow::Result<Ended> {
+fn classify_rejection(status: &Status) -> anyhow::Result<UpstreamSessionEnd> {
     match status.code() {
-        Code::PermissionDenied | Code::Unauthenticated => Ok(Ended::Refused(status.message().to_owned(), 0)),
+        Code::PermissionDenied | Code::Unauthenticated => {
+            Ok(UpstreamSessionEnd::Refused(status.message().to_owned(), 0))
+        }
         _ => anyhow::bail!("the Web Admin cannot take the link now: {}", status.message()),
     }
 }
 
-impl Welcomed {
-    async fn talk(&mut self, down: &mut Streaming<ToSite>) -> anyhow::Result<Ended> {
-        let mut look = tokio::time::interval(LOOK);
-        let mut sign = tokio::time::interval(SIGN_LOOK);
-        let mut alive = tokio::time::interval(ALIVE_LOOK);
+impl ActiveSession {
+    async fn run_loop(&mut self, down: &mut Streaming<ToSite>) -> anyhow::Result<UpstreamSessionEnd> {
+        let mut look = tokio::time::interval(OUTBOX_POLL_INTERVAL);
+        let mut sign = tokio::time::interval(CERTIFICATE_POLL_INTERVAL);
+        let mut alive = tokio::time::interval(CHECK_IN_POLL_INTERVAL);
         loop {
             self.commit_ack().await;
             self.send_batches().await?;
-            if let Some(ended) = self.finished().await? {
+            if let Some(ended) = self.end_if_due().await? {
                 return Ok(ended);
             }
-            let room = self.up.capacity() > OUTWARD / 2;
+            let room = self.up.capacity() > SEND_QUEUE_CAPACITY / 2;
             tokio::select! {
                 message = down.message() => match message {
                     Ok(Some(ToSite { what, at_ms })) => {
-                        self.session.cluster.timing().hear_web_admin(at_ms);
+                        self.session.cluster.timing().record_web_admin_clock(at_ms);
                         if let Some(ended) = self.handle(what).await? {
                             return Ok(ended);
                         }
                     }
-                    Ok(None) | Err(_) => return Ok(Ended::Lost),
+                    Ok(None) | Err(_) => return Ok(UpstreamSessionEnd::Lost),
                 },
-                _ = look.tick() => if self.window.is_stalled(clock::ticks()) {
+                _ = look.tick() => if self.window.is_stalled(clock::monotonic_millis()) {
                     // The connection lives and the server behind it does not.
-                    return Ok(Ended::Lost);
+                    return Ok(UpstreamSessionEnd::Lost);
                 },
                 step = self.bundles.next(), if room => {
-                    self.quiet_since = clock::steady();
+                    self.quiet_since = clock::monotonic();
                     self.send(step).await?;
                 }
                 _ = sign.tick(), if room => self.ask_for_certificates().await?,
@@ -273,7 +275,7 @@ impl Welcomed {
     async fn commit_ack(&mut self) {
         let Some(through) = self.window.take_ack() else { return };
         let command = Kind::Ack(Ack { claim: self.session.epoch.0, through });
-        if let Err(error) = self.session.cluster.propose_here(command, PATIENCE).await {
+        if let Err(error) = self.session.cluster.propose_as_leader(command, COMMIT_TIMEOUT).await {
             // The server makes up for it: it knows what is sent again.
             tracing::debug!(%error, through, "acknowledgement not committed");
             let acked = rows::meta(&self.session.cluster.view()).map_or(0, |meta| meta.outbox_acked);
@@ -284,14 +286,14 @@ impl Welcomed {
     async fn send_batches(&mut self) -> anyhow::Result<()> {
         let tables = self.session.cluster.view();
         self.window.handle_appended(rows::meta(&tables)?.outbox_next.saturating_sub(1));
-        while let Some(want) = self.window.wants() {
-            let (entries, through) = entries(&tables, want)?;
+        while let Some(want) = self.window.next_batch() {
+            let (entries, through) = outbox_batch(&tables, want)?;
             self.send(Up::Batch(Batch { first_seq: want.from, entries })).await?;
-            self.window.handle_sent(through, clock::ticks());
+            self.window.handle_sent(through, clock::monotonic_millis());
         }
         if self.window.has_sent_all() {
             let held = std::mem::take(&mut self.open_alerts);
-            if let Some(open) = alerts::compare(&tables, &held)? {
+            if let Some(open) = alerts::open_alerts_if_different(&tables, &held)? {
                 self.send(Up::OpenAlerts(open)).await?;
             }
         }
@@ -299,31 +301,31 @@ impl Welcomed {
     }
 
     /// Ends the stream where mode or enrolment say so.
-    async fn finished(&mut self) -> anyhow::Result<Option<Ended>> {
+    async fn end_if_due(&mut self) -> anyhow::Result<Option<UpstreamSessionEnd>> {
         let now = mode(&self.session.cluster);
         let enrolled = rows::meta(&self.session.cluster.view())?.upstream;
         if now != self.session.mode || enrolled.as_ref() != Some(&self.session.enroll) {
             self.send(Up::Goodbye(Goodbye {})).await?;
-            return Ok(Some(Ended::Changed));
+            return Ok(Some(UpstreamSessionEnd::Changed));
         }
-        let quiet = clock::steady().duration_since(self.quiet_since) > LINGER && self.bundles.is_idle();
-        if now == UpstreamMode::Normal && quiet && self.received >= self.owed {
+        let quiet = clock::monotonic().duration_since(self.quiet_since) > LINGER && self.bundles.is_idle();
+        if now == UpstreamMode::Normal && quiet && self.received >= self.pending_at_welcome {
             self.send(Up::Goodbye(Goodbye {})).await?;
             let every = settings(&self.session.cluster).upstream.check_in_ms;
-            return Ok(Some(Ended::CheckedIn { next: Duration::from_millis(every) }));
+            return Ok(Some(UpstreamSessionEnd::CheckedIn { next: Duration::from_millis(every) }));
         }
         Ok(None)
     }
 
-    async fn handle(&mut self, what: Option<Down>) -> anyhow::Result<Option<Ended>> {
+    async fn handle(&mut self, what: Option<Down>) -> anyhow::Result<Option<UpstreamSessionEnd>> {
         match what {
             Some(Down::Received(received)) => {
                 if let Err(error) = self.window.handle_received(received.through) {
-                    return Ok(Some(Ended::Refused(error.to_string(), 0)));
+                    return Ok(Some(UpstreamSessionEnd::Refused(error.to_string(), 0)));
                 }
-                if self.received < self.owed {
+                if self.received < self.pending_at_welcome {
                     // What else is due may stand behind it.
-                    self.quiet_since = clock::steady();
+                    self.quiet_since = clock::monotonic();
                 }
                 self.received = received.through;
             }
@@ -337,22 +339,24 @@ impl Welcomed {
                     })
                     .collect();
                 let command = Kind::PutUpstreamIdentities(PutUpstreamIdentities { identities });
-                if let Err(error) = self.session.cluster.propose_here(command, PATIENCE).await {
+                if let Err(error) = self.session.cluster.propose_as_leader(command, COMMIT_TIMEOUT).await {
                     tracing::debug!(%error, "certificates not committed; they are asked for again");
                 }
             }
             Some(Down::Job(job)) => {
                 let (id, wants_bundle) = (job.id.clone(), matches!(job.what, Some(JobWhat::Bundle(_))));
-                let Some(result) = self.session.work(job).await else { return Ok(Some(Ended::Lost)) };
+                let Some(result) = self.session.run_job(job).await else {
+                    return Ok(Some(UpstreamSessionEnd::Lost));
+                };
                 // Then the bundle is the answer.
                 if !(wants_bundle && result.ok) {
                     self.send(Up::JobResult(result)).await?;
                 } else if let Err(result) = self.bundles.add(id) {
                     self.send(Up::JobResult(result)).await?;
                 }
-                self.quiet_since = clock::steady();
+                self.quiet_since = clock::monotonic();
             }
-            Some(Down::Refused(refused)) => return Ok(Some(Ended::Refused(refused.reason, 0))),
+            Some(Down::Refused(refused)) => return Ok(Some(UpstreamSessionEnd::Refused(refused.reason, 0))),
             // A second welcome, or a message of a newer version.
             Some(Down::Welcome(_)) | None => {}
         }
@@ -364,7 +368,7 @@ impl Welcomed {
         let requests: Vec<CertificateRequest> = rows::members(&self.session.cluster.view())?
             .into_iter()
             .filter(|member| !member.upstream_csr_der.is_empty())
-            .filter(|member| is_due(&member.upstream_certificate_der, now))
+            .filter(|member| needs_certificate(&member.upstream_certificate_der, now))
             .map(|member| CertificateRequest {
                 node: member.id,
                 name: member.name,
@@ -372,13 +376,12 @@ impl Welcomed {
             })
             .collect();
         let nodes: Vec<u64> = requests.iter().map(|request| request.node).collect();
-        let asked = self
-            .signing
-            .as_ref()
-            .is_some_and(|(before, at)| *before == nodes && clock::steady().duration_since(*at) < SIGN_AGAIN);
+        let asked = self.signing.as_ref().is_some_and(|(before, at)| {
+            *before == nodes && clock::monotonic().duration_since(*at) < CERTIFICATE_RETRY_INTERVAL
+        });
         if !nodes.is_empty() && !asked {
             self.send(Up::Sign(SignRequest { requests })).await?;
-            self.signing = Some((nodes, clock::steady()));
+            self.signing = Some((nodes, clock::monotonic()));
         }
         Ok(())
     }
@@ -393,18 +396,18 @@ impl Welcomed {
             at_ms: clock::now().0,
             members: count(nodes.len()),
             alive: count(meta.heard.len()),
-            devices: rows::reported(&meta),
+            devices: rows::active_device_count(&meta),
             units: planner::count_units(&tables, Epoch(meta.plan_epoch), &mut self.units)?,
-            pending: rows::pending(&meta),
+            pending: rows::outbox_pending(&meta),
             nodes,
         };
         let told = |said: &CheckIn| (said.nodes.clone(), said.alive, said.devices, said.units);
-        let news = self.said.as_ref().is_none_or(|(said, at)| {
-            told(said) != told(&now) || clock::steady().duration_since(*at) >= ALIVE_EVERY
+        let news = self.last_check_in.as_ref().is_none_or(|(said, at)| {
+            told(said) != told(&now) || clock::monotonic().duration_since(*at) >= CHECK_IN_INTERVAL
         });
         if news {
             self.send(Up::CheckIn(now.clone())).await?;
-            self.said = Some((now, clock::steady()));
+            self.last_check_in = Some((now, clock::monotonic()));
         }
         Ok(())
     }
@@ -415,17 +418,17 @@ impl Welcomed {
 ///
 /// # Errors
 /// When the store fails.
-pub fn entries(tables: &impl Read, want: Fetch) -> anyhow::Result<(Vec<Bytes>, u64)> {
+pub fn outbox_batch(tables: &impl TableRead, want: BatchRange) -> anyhow::Result<(Vec<Bytes>, u64)> {
     let mut entries: Vec<Bytes> = Vec::new();
-    let (mut next, mut octets) = (want.from, 0);
+    let (mut next, mut bytes) = (want.from, 0);
     let gap = |from: u64, through: u64| {
         let entry = OutboxEntry { seq: from, superseded_through: through, ..OutboxEntry::default() };
         Bytes::from(entry.encode_to_vec())
     };
     let most = usize::try_from(MAX_BATCH_ENTRIES).unwrap_or(usize::MAX);
-    for (seq, entry) in outbox::waiting(tables, want.from, most)? {
-        octets += entry.len();
-        if octets > MAX_BATCH_OCTETS && !entries.is_empty() {
+    for (seq, entry) in outbox::pending_entries(tables, want.from, most)? {
+        bytes += entry.len();
+        if bytes > MAX_BATCH_BYTES && !entries.is_empty() {
             return Ok((entries, next - 1));
         }
         if seq > next {
@@ -442,35 +445,37 @@ pub fn entries(tables: &impl Read, want: Fetch) -> anyhow::Result<(Vec<Bytes>, u
 }
 
 /// Octets of a job's id, of a segment and of a device: what is refused is remembered under it on every node.
-const NAMED: usize = 256;
+const MAX_NAME_BYTES: usize = 256;
 
 /// Why a job was not done.
 #[derive(Debug)]
-enum Undone {
+enum JobFailure {
     /// For good.
     Refused(String),
     /// Who leads changed meanwhile, or the answer is not there in time: it may still take effect.
     Unknown(String),
 }
 
-impl From<ProposeError> for Undone {
+impl From<ProposeError> for JobFailure {
     fn from(error: ProposeError) -> Self {
         let why = error.to_string();
         match error {
-            ProposeError::Rejected(_) | ProposeError::TooLong(_) => Undone::Refused(why),
-            ProposeError::NoQuorum | ProposeError::Timeout | ProposeError::Stopped(_) => Undone::Unknown(why),
+            ProposeError::Rejected(_) | ProposeError::TooLong(_) => JobFailure::Refused(why),
+            ProposeError::NoQuorum | ProposeError::Timeout | ProposeError::Stopped(_) => {
+                JobFailure::Unknown(why)
+            }
         }
     }
 }
 
-impl Session {
+impl UpstreamSession {
     /// Does what the Web Admin asks for. `None` where nobody can say what came of it: it asks again on another stream, and
     /// what was done is not done twice.
-    async fn work(&self, job: Job) -> Option<JobResult> {
-        let (ok, detail) = match self.attempt(&job.id, job.what).await {
+    async fn run_job(&self, job: Job) -> Option<JobResult> {
+        let (ok, detail) = match self.try_job(&job.id, job.what).await {
             Ok(detail) => (true, detail),
-            Err(Undone::Refused(why)) => (false, why),
-            Err(Undone::Unknown(why)) => {
+            Err(JobFailure::Refused(why)) => (false, why),
+            Err(JobFailure::Unknown(why)) => {
                 tracing::info!(job = job.id, why, "a job is left for the next stream");
                 return None;
             }
@@ -479,25 +484,26 @@ impl Session {
     }
 
     /// What came of it, in words.
-    async fn attempt(&self, id: &str, what: Option<JobWhat>) -> Result<String, Undone> {
-        fn said(error: impl ToString) -> Undone {
-            Undone::Refused(error.to_string())
+    async fn try_job(&self, id: &str, what: Option<JobWhat>) -> Result<String, JobFailure> {
+        fn refusal(error: impl ToString) -> JobFailure {
+            JobFailure::Refused(error.to_string())
         }
         if let Some(JobWhat::SweepSegment(name) | JobWhat::ReadDevice(name)) = &what
-            && name.len() > NAMED
+            && name.len() > MAX_NAME_BYTES
         {
-            return Err(said("no segment and no device has such a long name"));
+            return Err(refusal("no segment and no device has such a long name"));
         }
-        if id.len() > NAMED {
-            return Err(said("the job's id is too long"));
+        if id.len() > MAX_NAME_BYTES {
+            return Err(refusal("the job's id is too long"));
         }
         let by = "web admin".to_owned();
         let command = match what {
             Some(JobWhat::SweepSegment(segment)) => return self.sweep(id, &by, &segment).await,
             Some(JobWhat::ReadDevice(device)) => {
                 let (tables, settings) = (self.cluster.view(), settings(&self.cluster));
-                let named = lookup::device_to_read(&tables, &settings, &device, true).map_err(said)?;
-                Kind::Ask(Ask { by, what: Some(AskWhat::ReadDevice(named.map_err(Undone::Refused)?)) })
+                let named =
+                    lookup::find_readable_device(&tables, &settings, &device, true).map_err(refusal)?;
+                Kind::Ask(Ask { by, what: Some(AskWhat::ReadDevice(named.map_err(JobFailure::Refused)?)) })
             }
             Some(JobWhat::Bundle(_)) => Kind::Ask(Ask { by, what: Some(AskWhat::Bundle(true)) }),
             Some(JobWhat::ServiceMode(on)) => {
@@ -505,24 +511,25 @@ impl Session {
                 Kind::SetUpstreamMode(SetUpstreamMode { mode: mode.as_str().to_owned(), by })
             }
             Some(JobWhat::SettingsToml(text)) => {
-                let put = self.cluster.put_settings(&text, &by, id, PATIENCE).await;
+                let put = self.cluster.put_settings(&text, &by, id, COMMIT_TIMEOUT).await;
                 let told = |changes: Vec<String>| match changes.is_empty() {
                     true => "no change: these settings were in force already".to_owned(),
                     false => changes.join("; "),
                 };
                 return put.map(told).map_err(|error| match error {
-                    PutError::Settings(error) => said(error),
-                    PutError::Propose(error) => error.into(),
+                    PutSettingsError::Settings(error) => refusal(error),
+                    PutSettingsError::Propose(error) => error.into(),
                 });
             }
             Some(JobWhat::ScriptSource(source)) => {
-                let committed = rows::scripts(&self.cluster.view()).map_err(said)?;
-                let accepted = script::accept(&self.tools.scripts, &committed, source, &by, false).await;
-                Kind::PutScript(accepted.map_err(said)?.0)
+                let committed = rows::scripts(&self.cluster.view()).map_err(refusal)?;
+                let accepted =
+                    script::precheck_profile(&self.tools.scripts, &committed, source, &by, false).await;
+                Kind::PutScript(accepted.map_err(refusal)?.0)
             }
-            None => return Err(said("this version does not know the job")),
+            None => return Err(refusal("this version does not know the job")),
         };
-        let outcome = self.cluster.propose_job(id, command, PATIENCE).await?;
+        let outcome = self.cluster.propose_job(id, command, COMMIT_TIMEOUT).await?;
         Ok(match outcome.result {
             Some(Answer::Changes(changes)) => changes,
             _ => String::new(),
@@ -530,14 +537,15 @@ impl Session {
     }
 
     /// One prefix may mean units in several zones; each is asked for as a job of its own, so that none is swept twice.
-    async fn sweep(&self, id: &str, by: &str, segment: &str) -> Result<String, Undone> {
-        let units = rows::units(&self.cluster.view()).map_err(|fault| Undone::Refused(fault.to_string()))?;
+    async fn sweep(&self, id: &str, by: &str, segment: &str) -> Result<String, JobFailure> {
+        let units =
+            rows::units(&self.cluster.view()).map_err(|fault| JobFailure::Refused(fault.to_string()))?;
         let settings = settings(&self.cluster);
-        let (names, asked) = lookup::sweeps_named(&units, &settings.discovery.exclude, segment);
+        let (names, asked) = lookup::sweep_targets(&units, &settings.discovery.exclude, segment);
         for (n, name) in names.into_iter().enumerate() {
             let own = if n == 0 { id.to_owned() } else { format!("{id}/{n}") };
             let ask = Ask { by: by.to_owned(), what: Some(AskWhat::SweepSegment(name)) };
-            self.cluster.propose_job(&own, Kind::Ask(ask), PATIENCE).await?;
+            self.cluster.propose_job(&own, Kind::Ask(ask), COMMIT_TIMEOUT).await?;
         }
         Ok(asked)
     }
@@ -545,8 +553,8 @@ impl Session {
 
 /// Whether a member has no certificate, or less than a third of its certificate's life is left: the Web Admin signs another
 /// one for the same key.
-fn is_due(certificate: &[u8], now: Millis) -> bool {
-    let said = tls::said_of(certificate).map(|(said, _)| said);
+fn needs_certificate(certificate: &[u8], now: Millis) -> bool {
+    let said = tls::parse_cert(certificate).map(|(said, _)| said);
     said.is_none_or(|said| said.until.0.saturating_sub(now.0) < said.until.0.saturating_sub(said.from.0) / 3)
 }
 
@@ -558,21 +566,22 @@ mod tests {
 
     #[test]
     fn a_certificate_is_asked_for_again_before_it_ends() {
-        let authority = tls::Authority::generate("web admin").unwrap();
-        let names = tls::Names { common_name: "n".into(), dns: "n.quire".into(), uri: "quire://n".into() };
-        let request = tls::Key::generate().unwrap().request("n").unwrap();
+        let authority = tls::ClusterCa::generate("web admin").unwrap();
+        let names =
+            tls::CertNames { common_name: "n".into(), dns: "n.quire".into(), uri: "quire://n".into() };
+        let request = tls::TlsKeyPair::generate().unwrap().signing_request("n").unwrap();
         let (from, until): (Millis, Millis) =
             ("1970-01-01T00:00:00Z".parse().unwrap(), "2030-01-01T00:00:00Z".parse().unwrap());
         let certificate = authority.sign(&request, &names, until).unwrap();
-        assert!(is_due(&[], from) && !is_due(&certificate, from));
-        assert!(!is_due(&certificate, "2009-12-01T00:00:00Z".parse().unwrap()));
-        assert!(is_due(&certificate, "2010-02-01T00:00:00Z".parse().unwrap()));
-        assert!(is_due(&certificate, "2031-01-01T00:00:00Z".parse().unwrap()));
+        assert!(needs_certificate(&[], from) && !needs_certificate(&certificate, from));
+        assert!(!needs_certificate(&certificate, "2009-12-01T00:00:00Z".parse().unwrap()));
+        assert!(needs_certificate(&certificate, "2010-02-01T00:00:00Z".parse().unwrap()));
+        assert!(needs_certificate(&certificate, "2031-01-01T00:00:00Z".parse().unwrap()));
     }
 
     #[test]
     fn a_job_is_answered_only_where_it_is_known_what_came_of_it() {
-        let answered = |error: ProposeError| matches!(Undone::from(error), Undone::Refused(_));
+        let answered = |error: ProposeError| matches!(JobFailure::from(error), JobFailure::Refused(_));
         assert!(answered(ProposeError::Rejected("no such segment".to_owned())));
         assert!(answered(ProposeError::TooLong(5_000_000)));
         assert!(!answered(ProposeError::NoQuorum) && !answered(ProposeError::Timeout));
@@ -586,12 +595,12 @@ mod tests {
             (Table::Outbox, Bytes::copy_from_slice(&number_key(seq)), Some(entry.encode_to_vec().into()))
         };
         tables.commit([3, 4, 900, 901].map(put).into_iter());
-        let (found, through) = entries(&tables, Fetch { from: 1, through: 500 }).unwrap();
+        let (found, through) = outbox_batch(&tables, BatchRange { from: 1, through: 500 }).unwrap();
         let found: Vec<_> = found.into_iter().map(|entry| OutboxEntry::decode(entry).unwrap()).collect();
         let numbers: Vec<_> = found.iter().map(|entry| (entry.seq, entry.superseded_through)).collect();
         assert_eq!(numbers, [(1, 2), (3, 0), (4, 0), (5, 899), (900, 0), (901, 0)]);
         assert_eq!(through, 901);
-        let (found, through) = entries(&tables, Fetch { from: 902, through: 950 }).unwrap();
+        let (found, through) = outbox_batch(&tables, BatchRange { from: 902, through: 950 }).unwrap();
         assert_eq!((found.len(), through), (1, 950), "nothing is left behind the last entry");
     }
 }

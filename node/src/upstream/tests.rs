@@ -25,16 +25,16 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::*;
 use crate::cluster::tests::init;
-use crate::tls::{Acceptor, Authority, Key, Names};
+use crate::tls::{Acceptor, CertNames, ClusterCa, TlsKeyPair};
 
 /// What a site says, and where it is answered.
 type Stream = (Streaming<FromSite>, mpsc::Sender<Result<ToSite, Status>>);
 
 /// Hands every stream to the test.
-struct Admin(mpsc::Sender<Stream>);
+struct MockWebAdmin(mpsc::Sender<Stream>);
 
 #[tonic::async_trait]
-impl Service for Admin {
+impl Service for MockWebAdmin {
     type StreamStream = ReceiverStream<Result<ToSite, Status>>;
 
     async fn stream(
@@ -48,14 +48,14 @@ impl Service for Admin {
     }
 }
 
-fn says(what: Down) -> Result<ToSite, Status> {
+fn to_site(what: Down) -> Result<ToSite, Status> {
     Ok(ToSite { what: Some(what), ..ToSite::default() })
 }
 
 /// Welcomes the next stream.
 async fn welcomed(streams: &mut mpsc::Receiver<Stream>) -> Stream {
     let (input, answers) = streams.recv().await.unwrap();
-    answers.send(says(Down::Welcome(Welcome::default()))).await.unwrap();
+    answers.send(to_site(Down::Welcome(Welcome::default()))).await.unwrap();
     (input, answers)
 }
 
@@ -64,19 +64,19 @@ async fn propose(cluster: &Cluster, kind: Kind) -> Option<Answer> {
 }
 
 /// A node that is enrolled at such a Web Admin and holds a claim.
-async fn enrolled(dir: &TempDir) -> (Tools, Epoch, mpsc::Receiver<Stream>) {
+async fn enrolled(dir: &TempDir) -> (UpstreamContext, Epoch, mpsc::Receiver<Stream>) {
     let own = SocketAddr::from(([127, 0, 0, 1], 0));
     let cluster = init(dir, "n1").await;
 
-    let authority = Authority::generate("web admin").unwrap();
-    let sign = |key: &Key, name: &str| {
-        let names = Names { common_name: name.into(), dns: name.into(), uri: format!("quire://{name}") };
+    let authority = ClusterCa::generate("web admin").unwrap();
+    let sign = |key: &TlsKeyPair, name: &str| {
+        let names = CertNames { common_name: name.into(), dns: name.into(), uri: format!("quire://{name}") };
         let until = "2100-01-01T00:00:00Z".parse().unwrap();
-        authority.sign(&key.request(name).unwrap(), &names, until).unwrap()
+        authority.sign(&key.signing_request(name).unwrap(), &names, until).unwrap()
     };
-    let key = Key::generate().unwrap();
-    let identity = Identity::new(&[&sign(&key, SERVER_NAME), authority.certificate()], &key).unwrap();
-    let acceptor = Acceptor::new(identity, Trust::new(&[authority.certificate()]).unwrap());
+    let key = TlsKeyPair::generate().unwrap();
+    let identity = TlsIdentity::new(&[&sign(&key, SERVER_NAME), authority.certificate()], &key).unwrap();
+    let acceptor = Acceptor::new(identity, TrustStore::new(&[authority.certificate()]).unwrap());
     let listener = TcpListener::bind(own).await.unwrap();
     let url = format!("https://{}", listener.local_addr().unwrap());
     let incoming = futures::stream::unfold((listener, acceptor), |(listener, acceptor)| async move {
@@ -85,7 +85,7 @@ async fn enrolled(dir: &TempDir) -> (Tools, Epoch, mpsc::Receiver<Stream>) {
         Some((stream, (listener, acceptor)))
     });
     let (hand, streams) = mpsc::channel(1);
-    let link = LinkServer::new(Admin(hand)).accept_compressed(tonic::codec::CompressionEncoding::Zstd);
+    let link = LinkServer::new(MockWebAdmin(hand)).accept_compressed(tonic::codec::CompressionEncoding::Zstd);
     let server = tonic::transport::Server::builder().add_service(link);
     tokio::spawn(async move { server.serve_with_incoming(incoming).await });
 
@@ -99,7 +99,11 @@ async fn enrolled(dir: &TempDir) -> (Tools, Epoch, mpsc::Receiver<Stream>) {
     propose(&cluster, Kind::Enroll(enroll)).await;
     let claim = propose(&cluster, Kind::Claim(Claim { node: 1, ..Claim::default() })).await;
     let Some(Answer::Epoch(epoch)) = claim else { panic!("{claim:?}") };
-    let tools = Tools { cluster, scripts: Scripts::built_in(), bundler: Arc::new(|| mpsc::channel(1).1) };
+    let tools = UpstreamContext {
+        cluster,
+        scripts: ProfileRegistry::built_in(),
+        bundler: Arc::new(|| mpsc::channel(1).1),
+    };
     (tools, Epoch(epoch), streams)
 }
 
@@ -121,7 +125,7 @@ async fn only_a_refusal_is_called_one_and_the_last_word_stays_during_the_next_at
             answers.send(Err(status)).await.unwrap();
             during
         };
-        let attempt = hold(&tools, Some(epoch), (&link, &mut told), &mut backoff);
+        let attempt = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff);
         let (_, during) = tokio::join!(attempt, answer);
         assert_eq!(during, last);
         last = link.borrow().clone();
@@ -138,10 +142,10 @@ async fn of_a_long_refusal_the_beginning_is_kept() {
     let answer = async {
         let (input, answers) = streams.recv().await.unwrap();
         let reason = "gone\n".repeat(600_000);
-        answers.send(says(Down::Refused(Refused { reason, ..Refused::default() }))).await.unwrap();
+        answers.send(to_site(Down::Refused(Refused { reason, ..Refused::default() }))).await.unwrap();
         input
     };
-    tokio::join!(hold(&tools, Some(epoch), (&link, &mut told), &mut backoff), answer);
+    tokio::join!(run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff), answer);
     let link = link.borrow().clone();
     assert!(link.state == "refused" && link.detail.starts_with("gone gone"), "{}", link.detail.len());
     assert!(link.detail.len() < 1_000, "{}", link.detail.len());
@@ -156,7 +160,7 @@ async fn a_leader_that_the_web_admin_gave_no_certificate_says_so() {
     let enroll = rows::meta(&tools.cluster.view()).unwrap().upstream.unwrap();
     propose(&tools.cluster, Kind::Enroll(enroll)).await;
     let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
-    hold(&tools, Some(epoch), (&link, &mut told), &mut backoff).await;
+    run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff).await;
     let link = link.borrow().clone();
     assert!(link.state == "connecting" && link.detail.contains("gave the leader no certificate"), "{link:?}");
     tools.cluster.shutdown().await;
@@ -173,13 +177,13 @@ async fn a_web_admin_that_stores_nothing_is_asked_ever_more_seldom() {
         let admin = async {
             let (mut input, answers) = streams.recv().await.unwrap();
             if welcomes {
-                answers.send(says(Down::Welcome(Welcome::default()))).await.unwrap();
+                answers.send(to_site(Down::Welcome(Welcome::default()))).await.unwrap();
                 while !matches!(input.message().await.unwrap().unwrap().what, Some(Up::Batch(_))) {}
                 answers.send(Err(Status::unavailable("the database failed"))).await.unwrap();
             }
             input
         };
-        let attempt = hold(&tools, Some(epoch), (&link, &mut told), &mut backoff);
+        let attempt = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff);
         tokio::join!(attempt, admin);
         assert_eq!((backoff.failures(), link.borrow().state.as_str()), (failures, "connecting"));
     }
@@ -219,11 +223,11 @@ async fn in_normal_mode_a_site_leaves_though_it_always_has_another_reading() {
             let last = OutboxEntry::decode(batch.entries.last().unwrap().clone()).unwrap();
             let through = last.seq.max(last.superseded_through);
             // The site may have left meanwhile.
-            let _ = answers.send(says(Down::Received(Received { through }))).await;
+            let _ = answers.send(to_site(Down::Received(Received { through }))).await;
         }
     };
     let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
-    let visit = hold(&tools, Some(epoch), (&link, &mut told), &mut backoff);
+    let visit = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff);
     // Only a hang can make it fail.
     let visited = tokio::time::timeout(Duration::from_secs(60), async { tokio::join!(visit, admin).0 }).await;
     let next = Duration::from_millis(Settings::default().upstream.check_in_ms);
@@ -243,10 +247,10 @@ async fn a_site_that_was_put_back_says_so_with_its_claim() {
         let admin = async {
             let (mut input, answers) = streams.recv().await.unwrap();
             let welcome = Welcome { through, ..Welcome::default() };
-            answers.send(says(Down::Welcome(welcome))).await.unwrap();
+            answers.send(to_site(Down::Welcome(welcome))).await.unwrap();
             while let Ok(Some(_)) = input.message().await {}
         };
-        let visit = hold(&tools, Some(epoch), (&link, &mut told), &mut backoff);
+        let visit = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff);
         tokio::join!(visit, admin);
         assert_eq!(link.borrow().ahead, ahead, "{:?}", link.borrow());
     }
@@ -269,7 +273,7 @@ async fn settings_of_a_later_version_keep_no_site_from_checking_in() {
         while let Ok(Some(_)) = input.message().await {}
     };
     let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
-    let visit = hold(&tools, Some(epoch), (&link, &mut told), &mut backoff);
+    let visit = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff);
     let (next, ()) = tokio::join!(visit, admin);
     assert_eq!(next, Duration::from_millis(Settings::default().upstream.check_in_ms));
     tools.cluster.shutdown().await;
@@ -280,8 +284,13 @@ async fn who_joins_or_is_removed_does_not_wait_for_the_next_check_in() {
     let dir = TempDir::new().unwrap();
     let cluster = init(&dir, "n1").await;
     let wakes = async |command: Kind| {
-        let both =
-            async { tokio::join!(rest(&cluster, Duration::from_secs(3_600)), propose(&cluster, command)).1 };
+        let both = async {
+            tokio::join!(
+                wait_for_next_attempt(&cluster, Duration::from_secs(3_600)),
+                propose(&cluster, command)
+            )
+            .1
+        };
         // Only a hang can make it fail.
         tokio::time::timeout(Duration::from_secs(60), both).await.unwrap()
     };
@@ -313,7 +322,7 @@ async fn a_web_admin_that_holds_other_alerts_open_is_told_which_are_behind_all_t
     let settings_index = rows::meta(&tools.cluster.view()).unwrap().settings_index;
     let raised = Alert { claim: epoch.0, settings_index, changes: vec![change] };
     propose(&tools.cluster, Kind::Alert(raised)).await;
-    let [id] = &alert::open_upstream(&tools.cluster.view()).unwrap()[..] else { panic!("not raised") };
+    let [id] = &alert::open_upstream_ids(&tools.cluster.view()).unwrap()[..] else { panic!("not raised") };
 
     let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
     let ours = format!("{id}\n");
@@ -322,7 +331,7 @@ async fn a_web_admin_that_holds_other_alerts_open_is_told_which_are_behind_all_t
             let (mut input, answers) = streams.recv().await.unwrap();
             let open_alerts = digest(&SHA256, held.as_bytes()).as_ref().to_vec().into();
             let welcome = Welcome { open_alerts, ..Welcome::default() };
-            answers.send(says(Down::Welcome(welcome))).await.unwrap();
+            answers.send(to_site(Down::Welcome(welcome))).await.unwrap();
             let mut said = Vec::new();
             while let Ok(Some(message)) = input.message().await {
                 match message.what {
@@ -330,14 +339,14 @@ async fn a_web_admin_that_holds_other_alerts_open_is_told_which_are_behind_all_t
                     Some(Up::Batch(batch)) => {
                         said.push("a batch".to_owned());
                         let through = batch.first_seq + batch.entries.len() as u64 - 1;
-                        answers.send(says(Down::Received(Received { through }))).await.unwrap();
+                        answers.send(to_site(Down::Received(Received { through }))).await.unwrap();
                     }
                     _ => {}
                 }
             }
             said
         };
-        let visit = hold(&tools, Some(epoch), (&link, &mut told), &mut backoff);
+        let visit = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff);
         assert_eq!(tokio::join!(visit, admin).1, wanted);
     }
     tools.cluster.shutdown().await;
@@ -358,7 +367,7 @@ async fn jobs_take_the_names_that_people_write() {
             ("1", JobWhat::ReadDevice("127.0.0.9".into()), "asked for a read of device "),
             ("2", JobWhat::SweepSegment("10.1.3.0/24".into()), "asked for a sweep of 1 unit"),
         ] {
-            answers.send(says(Down::Job(Job { id: id.into(), what: Some(what) }))).await.unwrap();
+            answers.send(to_site(Down::Job(Job { id: id.into(), what: Some(what) }))).await.unwrap();
             let result = loop {
                 if let Some(Up::JobResult(result)) = input.message().await.unwrap().unwrap().what {
                     break result;
@@ -370,7 +379,7 @@ async fn jobs_take_the_names_that_people_write() {
     let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
     tokio::select! {
         () = admin => {}
-        _ = hold(&tools, Some(epoch), (&link, &mut told), &mut backoff) => panic!("{:?}", link.borrow()),
+        _ = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff) => panic!("{:?}", link.borrow()),
     }
     tools.cluster.shutdown().await;
 }
@@ -379,22 +388,22 @@ async fn jobs_take_the_names_that_people_write() {
 async fn a_web_admin_that_reads_nothing_for_a_while_is_heard_all_the_same() {
     let dir = TempDir::new().unwrap();
     let (tools, epoch, mut streams) = enrolled(&dir).await;
-    let endless: Bundler = Arc::new(|| {
+    let endless: BundleBuilder = Arc::new(|| {
         let (pieces, taken) = mpsc::channel::<io::Result<Bytes>>(1);
         let noise: Bytes = (0..256 << 10).map(|_| rand::random::<u8>()).collect();
         tokio::spawn(async move { while pieces.send(Ok(noise.clone())).await.is_ok() {} });
         taken
     });
-    let tools = Tools { bundler: endless, ..tools };
-    let mut standing = tools.cluster.watch();
+    let tools = UpstreamContext { bundler: endless, ..tools };
+    let mut standing = tools.cluster.watch_status();
     let admin = async {
         let (_unread, answers) = welcomed(&mut streams).await;
         let bundle = Job { id: "1".into(), what: Some(JobWhat::Bundle(true)) };
-        answers.send(says(Down::Job(bundle))).await.unwrap();
+        answers.send(to_site(Down::Job(bundle))).await.unwrap();
         // Far more than there is room for parts of the bundle; each is an entry of the log.
         for _ in 0..100 {
             let before = standing.borrow().applied;
-            answers.send(says(Down::Signed(Signed::default()))).await.unwrap();
+            answers.send(to_site(Down::Signed(Signed::default()))).await.unwrap();
             standing.wait_for(|now| now.applied > before).await.unwrap();
         }
     };
@@ -402,7 +411,7 @@ async fn a_web_admin_that_reads_nothing_for_a_while_is_heard_all_the_same() {
     let heard = async {
         tokio::select! {
             () = admin => {}
-            _ = hold(&tools, Some(epoch), (&link, &mut told), &mut backoff) => panic!("{:?}", link.borrow()),
+            _ = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff) => panic!("{:?}", link.borrow()),
         }
     };
     // Only a hang can make it fail.

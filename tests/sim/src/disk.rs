@@ -9,26 +9,26 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use quire_coordinator::store::tables::{MemoryTables, Read as _, Table};
+use quire_coordinator::store::tables::{MemoryTables, Table, TableRead as _};
 use quire_proto::cluster::Seen;
 use tokio::sync::Notify;
 
-use super::node::raft::{Entry, LogId, StoredMembership, Vote, digest};
+use super::node::raft::{SimEntry, SimLogId, SimMembership, SimVote, digest};
 use super::runtime::{lock, pick, sleep_ms};
 
 /// All that a node keeps.
 #[derive(Clone, Debug, Default)]
-pub struct Image {
+pub struct DiskImage {
     /// Raft's vote.
-    pub vote: Option<Vote>,
+    pub vote: Option<SimVote>,
     /// The last entry that was purged.
-    pub purged: Option<LogId>,
+    pub purged: Option<SimLogId>,
     /// The log.
-    pub log: BTreeMap<u64, Entry>,
+    pub log: BTreeMap<u64, SimEntry>,
     /// The last entry in the tables.
-    pub applied: Option<LogId>,
+    pub applied: Option<SimLogId>,
     /// The membership that it reaches.
-    pub membership: StoredMembership,
+    pub membership: SimMembership,
     /// The replicated tables.
     pub tables: MemoryTables,
     /// Of the tables' contents, in whichever order they were written.
@@ -46,10 +46,10 @@ pub struct Image {
 /// What takes a write back.
 #[derive(Debug)]
 enum Undo {
-    Vote(Option<Vote>),
-    Purged(Option<LogId>),
-    Log(u64, Option<Entry>),
-    Marks(Option<LogId>, StoredMembership),
+    Vote(Option<SimVote>),
+    Purged(Option<SimLogId>),
+    Log(u64, Option<SimEntry>),
+    Marks(Option<SimLogId>, SimMembership),
     Row(Table, Bytes, Option<Bytes>),
     Tables(Box<MemoryTables>, u64),
     Spool(u64, Option<Bytes>),
@@ -59,8 +59,8 @@ enum Undo {
 }
 
 /// A batch that is being written: all of it counts, or nothing.
-pub struct Batch<'a> {
-    image: &'a mut Image,
+pub struct SimBatch<'a> {
+    image: &'a mut DiskImage,
     undo: Vec<Undo>,
 }
 
@@ -68,14 +68,14 @@ fn row_digest(table: Table, key: &[u8], value: &[u8]) -> u64 {
     digest(&(table as u8, key, value))
 }
 
-impl Batch<'_> {
+impl SimBatch<'_> {
     /// Puts the vote.
-    pub fn vote(&mut self, vote: Vote) {
+    pub fn vote(&mut self, vote: SimVote) {
         self.undo.push(Undo::Vote(self.image.vote.replace(vote)));
     }
 
     /// Puts an entry of the log.
-    pub fn append(&mut self, entry: Entry) {
+    pub fn append(&mut self, entry: SimEntry) {
         let index = entry.log_id.index;
         self.undo.push(Undo::Log(index, self.image.log.insert(index, entry)));
     }
@@ -89,12 +89,12 @@ impl Batch<'_> {
     }
 
     /// Puts the purge mark.
-    pub fn purged(&mut self, upto: LogId) {
+    pub fn purged(&mut self, upto: SimLogId) {
         self.undo.push(Undo::Purged(self.image.purged.replace(upto)));
     }
 
     /// Puts how far the tables are.
-    pub fn marks(&mut self, applied: Option<LogId>, membership: StoredMembership) {
+    pub fn marks(&mut self, applied: Option<SimLogId>, membership: SimMembership) {
         let before = std::mem::replace(&mut self.image.membership, membership);
         self.undo.push(Undo::Marks(std::mem::replace(&mut self.image.applied, applied), before));
     }
@@ -138,7 +138,7 @@ impl Batch<'_> {
     }
 }
 
-impl Image {
+impl DiskImage {
     /// Writes a row, follows the digest, and answers what was there.
     fn row(&mut self, table: Table, key: Bytes, value: Option<Bytes>) -> Option<Bytes> {
         let before = self.tables.get(table, &key).unwrap_or(None);
@@ -152,7 +152,7 @@ impl Image {
         before
     }
 
-    fn take_back(&mut self, undo: Undo) {
+    fn roll_back(&mut self, undo: Undo) {
         fn put<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
             match value {
                 Some(value) => map.insert(key, value),
@@ -175,7 +175,7 @@ impl Image {
 
     /// The last entry of the log, or the last one purged.
     #[must_use]
-    pub fn last(&self) -> Option<LogId> {
+    pub fn last(&self) -> Option<SimLogId> {
         self.log.values().next_back().map(|entry| entry.log_id).or(self.purged)
     }
 }
@@ -184,7 +184,7 @@ impl Image {
 type Flushed = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 struct Inner {
-    image: Image,
+    image: DiskImage,
     /// Batches that are not on disk, oldest first, the number of the first being `synced + 1`.
     pending: VecDeque<Vec<Undo>>,
     written: u64,
@@ -197,18 +197,18 @@ struct Inner {
 
 /// A disk; clones share it.
 #[derive(Clone)]
-pub struct Disk {
+pub struct SimDisk {
     inner: Arc<Mutex<Inner>>,
     work: Arc<Notify>,
 }
 
 /// What a sync takes on a healthy disk, milliseconds.
-const HEALTHY: (u64, u64) = (1, 6);
+const HEALTHY_SYNC_MS: (u64, u64) = (1, 6);
 
-impl Disk {
+impl SimDisk {
     /// With what a data directory holds.
     #[must_use]
-    pub fn new(image: Image) -> Disk {
+    pub fn new(image: DiskImage) -> SimDisk {
         let inner = Inner {
             image,
             pending: VecDeque::new(),
@@ -216,13 +216,13 @@ impl Disk {
             synced: 0,
             waiting: Vec::new(),
             full: false,
-            sync_ms: HEALTHY,
+            sync_ms: HEALTHY_SYNC_MS,
         };
-        Disk { inner: Arc::new(Mutex::new(inner)), work: Arc::new(Notify::new()) }
+        SimDisk { inner: Arc::new(Mutex::new(inner)), work: Arc::new(Notify::new()) }
     }
 
     /// Looks at what is there.
-    pub fn look<T>(&self, at: impl FnOnce(&Image) -> T) -> T {
+    pub fn inspect<T>(&self, at: impl FnOnce(&DiskImage) -> T) -> T {
         at(&lock(&self.inner).image)
     }
 
@@ -230,12 +230,12 @@ impl Disk {
     ///
     /// # Errors
     /// When the disk is full.
-    pub fn write(&self, fill: impl FnOnce(&mut Batch<'_>)) -> io::Result<u64> {
+    pub fn write(&self, fill: impl FnOnce(&mut SimBatch<'_>)) -> io::Result<u64> {
         let mut inner = lock(&self.inner);
         if inner.full {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "no space left on the simulated disk"));
         }
-        let mut batch = Batch { image: &mut inner.image, undo: Vec::new() };
+        let mut batch = SimBatch { image: &mut inner.image, undo: Vec::new() };
         fill(&mut batch);
         let undo = batch.undo;
         inner.pending.push_back(undo);
@@ -247,7 +247,7 @@ impl Disk {
     ///
     /// # Errors
     /// When the disk is full.
-    pub fn write_synced(&self, fill: impl FnOnce(&mut Batch<'_>)) -> io::Result<()> {
+    pub fn write_synced(&self, fill: impl FnOnce(&mut SimBatch<'_>)) -> io::Result<()> {
         let number = self.write(fill)?;
         self.synced(number);
         Ok(())
@@ -267,7 +267,7 @@ impl Disk {
     }
 
     /// Syncs for whoever waits, as the log's own thread does: what gathers during one sync shares the next.
-    pub async fn sync_for_ever(self) {
+    pub async fn sync_loop(self) {
         loop {
             let (waiting, through, (least, most)) = {
                 let mut inner = lock(&self.inner);
@@ -299,7 +299,7 @@ impl Disk {
         let mut lost = 0;
         while inner.pending.len() > kept {
             let batch = inner.pending.pop_back().unwrap_or_default();
-            batch.into_iter().rev().for_each(|undo| inner.image.take_back(undo));
+            batch.into_iter().rev().for_each(|undo| inner.image.roll_back(undo));
             lost += 1;
         }
         inner.pending.clear();
@@ -316,7 +316,7 @@ impl Disk {
 
     /// A sync takes so long from now on; `None`: as on a healthy disk.
     pub fn set_slow(&self, sync_ms: Option<(u64, u64)>) {
-        lock(&self.inner).sync_ms = sync_ms.unwrap_or(HEALTHY);
+        lock(&self.inner).sync_ms = sync_ms.unwrap_or(HEALTHY_SYNC_MS);
     }
 }
 
@@ -326,26 +326,27 @@ mod tests {
 
     #[test]
     fn power_takes_a_suffix_of_whole_batches_and_the_digest_follows() {
-        let disk = Disk::new(Image::default());
+        let disk = SimDisk::new(DiskImage::default());
         let row = |n: u8| (Table::Units, Bytes::from(vec![n]), Some(Bytes::from(vec![n, n])));
         disk.write_synced(|batch| batch.rows([row(1)].into_iter())).unwrap();
-        let synced = disk.look(|image| (image.digest, image.tables.clone()));
+        let synced = disk.inspect(|image| (image.digest, image.tables.clone()));
         disk.write(|batch| {
             batch.rows([row(2), (Table::Units, Bytes::from(vec![1]), None)].into_iter());
             batch.spool(7, Some(Bytes::new()));
         })
         .unwrap();
-        let second = disk.look(|image| image.digest);
+        let second = disk.inspect(|image| image.digest);
         disk.write(|batch| batch.spool(8, Some(Bytes::new()))).unwrap();
         assert_eq!(disk.lose_power(|pending| pending - 1), 1);
-        assert_eq!(disk.look(|image| (image.digest, image.spool.len())), (second, 1));
+        assert_eq!(disk.inspect(|image| (image.digest, image.spool.len())), (second, 1));
         disk.write(|batch| batch.spool(9, Some(Bytes::new()))).unwrap();
         disk.outlive_process();
         assert_eq!(disk.lose_power(|_| 0), 0);
-        let again = Disk::new(Image { digest: synced.0, tables: synced.1.clone(), ..Image::default() });
+        let again =
+            SimDisk::new(DiskImage { digest: synced.0, tables: synced.1.clone(), ..DiskImage::default() });
         again.write(|batch| batch.rows([row(3), row(1)].into_iter())).unwrap();
         assert_eq!(again.lose_power(|_| 0), 1);
-        assert_eq!(again.look(|image| (image.digest, image.tables.clone())), synced);
+        assert_eq!(again.inspect(|image| (image.digest, image.tables.clone())), synced);
         again.set_full(true);
         assert!(again.write(|_| ()).is_err());
     }

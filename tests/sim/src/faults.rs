@@ -12,19 +12,19 @@ use quire_proto::store::{Ask, RemoveMember, UpdateMember};
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
-use super::disk::Image;
-use super::net::ADMIN;
-use super::node::{Birth, members};
+use super::disk::DiskImage;
+use super::net::ADMIN_MACHINE;
+use super::node::{NodeSetup, members};
 use super::plan;
 use super::runtime::{elapsed, sleep_ms, spawn_in};
-use super::scenario::{anyone, apply_settings, command, eventually, join, leader};
-use super::world::World;
+use super::scenario::{apply_settings, command, eventually, join, leader, random_node};
+use super::world::SimWorld;
 
 /// A voter that is lost for so long has been replaced, also where a new leader had to notice first.
-pub const NEGLECT_MS: u64 = REPLACE_AFTER_MS + 30_000;
+pub const VOTER_REPLACED_MS: u64 = REPLACE_AFTER_MS + 30_000;
 
 /// What happens next.
-pub async fn one(world: &World, dice: &mut SmallRng) {
+pub async fn inject_next(world: &SimWorld, dice: &mut SmallRng) {
     let machines = world.in_use();
     if machines.is_empty() {
         return;
@@ -45,7 +45,7 @@ pub async fn one(world: &World, dice: &mut SmallRng) {
         48..52 => lossy(world, dice, ms),
         52..55 => slow(world, dice, ms),
         55..59 => disk(world, machine, dice, ms),
-        59..63 => calendar(world, machine, dice, ms),
+        59..63 => clock_jump(world, machine, dice, ms),
         63..69 => upstream(world, machine, dice, ms),
         69..72 => kill_leader(world, dice),
         72..75 => transfer(world, dice).await,
@@ -57,50 +57,50 @@ pub async fn one(world: &World, dice: &mut SmallRng) {
     }
 }
 
-fn told(world: &World, fault: &'static str, what: String) {
-    world.disturb();
+fn record_fault(world: &SimWorld, fault: &'static str, what: String) {
+    world.mark_disturbed();
     world.checks.count("faults");
     world.checks.count(fault);
-    world.checks.tell(|| what);
+    world.checks.log(|| what);
 }
 
 /// Does something later, in the world's time.
-fn later(world: &World, ms: u64, mend: impl FnOnce(&World) + Send + 'static) {
+fn heal_after(world: &SimWorld, ms: u64, mend: impl FnOnce(&SimWorld) + Send + 'static) {
     let world = world.clone();
     spawn_in(None, async move {
         sleep_ms(ms).await;
-        world.disturb();
+        world.mark_disturbed();
         mend(&world);
     });
 }
 
-fn kill(world: &World, machine: usize, dice: &mut SmallRng, power: bool) {
+fn kill(world: &SimWorld, machine: usize, dice: &mut SmallRng, power: bool) {
     let away = dice.random_range(50..20_000);
-    told(
+    record_fault(
         world,
         if power { "power cuts" } else { "kills" },
         format!("machine {machine} dies for {away} ms, power {power}"),
     );
     world.stop(machine, power);
-    later(world, away, move |world| world.start(machine));
+    heal_after(world, away, move |world| world.start(machine));
 }
 
 /// A machine is off, and nothing else breaks, for so long that the others must have its work by then.
-async fn outage(world: &World, machine: usize, dice: &mut SmallRng) {
+async fn outage(world: &SimWorld, machine: usize, dice: &mut SmallRng) {
     let (away, power) = (dice.random_range(30_000..50_000), dice.random_range(0..2) == 0);
-    told(world, "outages", format!("machine {machine} is off for {away} ms, power {power}"));
+    record_fault(world, "outages", format!("machine {machine} is off for {away} ms, power {power}"));
     world.stop(machine, power);
     sleep_ms(away).await;
     world.start(machine);
 }
 
 /// As an outage, but the machine is only cut off, and in the middle of its sweeps: it has more to say of them when it is back.
-async fn isolation(world: &World, machine: usize, dice: &mut SmallRng) {
-    world.disturb();
+async fn isolation(world: &SimWorld, machine: usize, dice: &mut SmallRng) {
+    world.mark_disturbed();
     sweep_all(world, dice).await;
     sleep_ms(dice.random_range(200..2_000)).await;
     let away = dice.random_range(25_000..40_000);
-    told(world, "isolations", format!("machine {machine} is cut off for {away} ms"));
+    record_fault(world, "isolations", format!("machine {machine} is cut off for {away} ms"));
     let others: Vec<usize> = world.in_use().into_iter().filter(|other| *other != machine).collect();
     let cut = |cut| {
         for other in &others {
@@ -110,34 +110,34 @@ async fn isolation(world: &World, machine: usize, dice: &mut SmallRng) {
     };
     cut(true);
     sleep_ms(away).await;
-    world.disturb();
+    world.mark_disturbed();
     cut(false);
 }
 
-async fn sweep_all(world: &World, dice: &mut SmallRng) {
-    if let Some(node) = anyone(world, dice) {
+async fn sweep_all(world: &SimWorld, dice: &mut SmallRng) {
+    if let Some(node) = random_node(world, dice) {
         let ask = Ask { by: "operator".to_owned(), what: Some(AskWhat::SweepSegment(String::new())) };
         let _ = command(&node, Kind::Ask(ask)).await;
     }
 }
 
-fn kill_leader(world: &World, dice: &mut SmallRng) {
+fn kill_leader(world: &SimWorld, dice: &mut SmallRng) {
     if let Some(leader) = leader(world) {
-        kill(world, leader.birth.machine, dice, false);
+        kill(world, leader.setup.machine, dice, false);
     }
 }
 
-fn freeze(world: &World, machine: usize, ms: u64, clocks: bool) {
-    told(
+fn freeze(world: &SimWorld, machine: usize, ms: u64, clocks: bool) {
+    record_fault(
         world,
         if clocks { "suspensions" } else { "pauses" },
         format!("machine {machine} stands still for {ms} ms, clocks {clocks}"),
     );
     world.freeze(machine, true, clocks);
-    later(world, ms, move |world| world.freeze(machine, false, clocks));
+    heal_after(world, ms, move |world| world.freeze(machine, false, clocks));
 }
 
-fn partition(world: &World, machines: &[usize], dice: &mut SmallRng, ms: u64) {
+fn partition(world: &SimWorld, machines: &[usize], dice: &mut SmallRng, ms: u64) {
     let side: Vec<bool> = machines.iter().map(|_| dice.random_range(0..2) == 0).collect();
     let mut pairs = Vec::new();
     for (one, left) in machines.iter().zip(&side) {
@@ -150,12 +150,12 @@ fn partition(world: &World, machines: &[usize], dice: &mut SmallRng, ms: u64) {
     if pairs.is_empty() {
         return;
     }
-    told(world, "partitions", format!("a partition for {ms} ms: {side:?} of {machines:?}"));
+    record_fault(world, "partitions", format!("a partition for {ms} ms: {side:?} of {machines:?}"));
     pairs.iter().for_each(|(from, to)| world.net.cut(*from, *to, true));
-    later(world, ms, move |world| pairs.iter().for_each(|(from, to)| world.net.cut(*from, *to, false)));
+    heal_after(world, ms, move |world| pairs.iter().for_each(|(from, to)| world.net.cut(*from, *to, false)));
 }
 
-fn one_way(world: &World, machines: &[usize], dice: &mut SmallRng, ms: u64) {
+fn one_way(world: &SimWorld, machines: &[usize], dice: &mut SmallRng, ms: u64) {
     let from = machines[dice.random_range(0..machines.len())];
     let alone = dice.random_range(0..2) == 0;
     let to = machines[dice.random_range(0..machines.len())];
@@ -167,146 +167,156 @@ fn one_way(world: &World, machines: &[usize], dice: &mut SmallRng, ms: u64) {
     if pairs.is_empty() {
         return;
     }
-    told(world, "one-way partitions", format!("nothing from {from} to {pairs:?} for {ms} ms"));
+    record_fault(world, "one-way partitions", format!("nothing from {from} to {pairs:?} for {ms} ms"));
     pairs.iter().for_each(|(from, to)| world.net.cut(*from, *to, true));
-    later(world, ms, move |world| pairs.iter().for_each(|(from, to)| world.net.cut(*from, *to, false)));
+    heal_after(world, ms, move |world| pairs.iter().for_each(|(from, to)| world.net.cut(*from, *to, false)));
 }
 
-fn lossy(world: &World, dice: &mut SmallRng, ms: u64) {
+fn lossy(world: &SimWorld, dice: &mut SmallRng, ms: u64) {
     let parts = dice.random_range(20..250);
-    told(world, "lossy spells", format!("{parts} of 1000 messages are lost or late for {ms} ms"));
+    record_fault(world, "lossy spells", format!("{parts} of 1000 messages are lost or late for {ms} ms"));
     world.net.set_loss(parts);
-    later(world, ms, |world| world.net.set_loss(0));
+    heal_after(world, ms, |world| world.net.set_loss(0));
 }
 
-fn slow(world: &World, dice: &mut SmallRng, ms: u64) {
+fn slow(world: &SimWorld, dice: &mut SmallRng, ms: u64) {
     let by = dice.random_range(5..150);
-    told(world, "slow spells", format!("messages take {by} ms longer for {ms} ms"));
+    record_fault(world, "slow spells", format!("messages take {by} ms longer for {ms} ms"));
     world.net.set_slow(by);
-    later(world, ms, |world| world.net.set_slow(0));
+    heal_after(world, ms, |world| world.net.set_slow(0));
 }
 
-fn disk(world: &World, machine: usize, dice: &mut SmallRng, ms: u64) {
+fn disk(world: &SimWorld, machine: usize, dice: &mut SmallRng, ms: u64) {
     let full = dice.random_range(0..2) == 0;
-    told(
+    record_fault(
         world,
         if full { "full disks" } else { "slow disks" },
         format!("the disk of machine {machine} is full {full} or slow for {ms} ms"),
     );
     world.set_disk(machine, full, (!full).then_some((50, 1_500)));
-    later(world, ms, move |world| world.set_disk(machine, false, None));
+    heal_after(world, ms, move |world| world.set_disk(machine, false, None));
 }
 
-fn calendar(world: &World, machine: usize, dice: &mut SmallRng, ms: u64) {
+fn clock_jump(world: &SimWorld, machine: usize, dice: &mut SmallRng, ms: u64) {
     let ahead = [-3_600_000, -30_000, 5_000, 59_000, 90_000, 86_400_000][dice.random_range(0..6)];
-    told(world, "clock jumps", format!("the calendar of machine {machine} is {ahead} ms ahead for {ms} ms"));
-    world.set_calendar(machine, ahead);
-    later(world, ms, move |world| world.set_calendar(machine, 0));
+    record_fault(
+        world,
+        "clock jumps",
+        format!("the calendar of machine {machine} is {ahead} ms ahead for {ms} ms"),
+    );
+    world.set_clock_offset(machine, ahead);
+    heal_after(world, ms, move |world| world.set_clock_offset(machine, 0));
 }
 
-fn upstream(world: &World, machine: usize, dice: &mut SmallRng, ms: u64) {
+fn upstream(world: &SimWorld, machine: usize, dice: &mut SmallRng, ms: u64) {
     let (there, back) = [(true, true), (false, true), (true, false)][dice.random_range(0..3)];
     let all = dice.random_range(0..2) == 0;
     let machines = if all { world.in_use() } else { vec![machine] };
-    told(
+    record_fault(
         world,
         "upstream away",
         format!("the Web Admin is cut off from {machines:?} for {ms} ms, {there} {back}"),
     );
     for machine in &machines {
-        world.net.cut(*machine, ADMIN, there);
-        world.net.cut(ADMIN, *machine, back);
+        world.net.cut(*machine, ADMIN_MACHINE, there);
+        world.net.cut(ADMIN_MACHINE, *machine, back);
     }
-    later(world, ms, move |world| {
+    heal_after(world, ms, move |world| {
         for machine in machines {
-            world.net.cut(machine, ADMIN, false);
-            world.net.cut(ADMIN, machine, false);
+            world.net.cut(machine, ADMIN_MACHINE, false);
+            world.net.cut(ADMIN_MACHINE, machine, false);
         }
     });
 }
 
-async fn transfer(world: &World, dice: &mut SmallRng) {
-    let (Some(leader), Some(to)) = (leader(world), anyone(world, dice)) else { return };
+async fn transfer(world: &SimWorld, dice: &mut SmallRng) {
+    let (Some(leader), Some(to)) = (leader(world), random_node(world, dice)) else { return };
     // As `Cluster::transfer_leader` has it: to another voter alone.
-    if to.birth.me == leader.birth.me || !leader.standing().voters.contains(&to.birth.me) {
+    if to.setup.me == leader.setup.me || !leader.raft_status().voters.contains(&to.setup.me) {
         return;
     }
-    told(world, "transfers", format!("node {} is to lead instead of {}", to.birth.me, leader.birth.me));
-    let (raft, to) = (leader.raft.clone(), to.birth.me);
+    record_fault(
+        world,
+        "transfers",
+        format!("node {} is to lead instead of {}", to.setup.me, leader.setup.me),
+    );
+    let (raft, to) = (leader.raft.clone(), to.setup.me);
     let asked = spawn_in(Some(Arc::clone(&leader.process)), async move {
         let _ = raft.trigger().transfer_leader(to).await;
     });
     let _ = asked.await;
 }
 
-async fn drain(world: &World, machine: usize, dice: &mut SmallRng) {
-    let (Some(birth), Some(node)) = (world.birth(machine), anyone(world, dice)) else { return };
-    let drains = members(&node.birth.disk).iter().any(|member| member.draining);
-    told(world, "drains", format!("node {} drains: {}", birth.me, !drains));
+async fn drain(world: &SimWorld, machine: usize, dice: &mut SmallRng) {
+    let (Some(birth), Some(node)) = (world.setup_of(machine), random_node(world, dice)) else { return };
+    let drains = members(&node.setup.disk).iter().any(|member| member.draining);
+    record_fault(world, "drains", format!("node {} drains: {}", birth.me, !drains));
     if drains {
         resume_all(world).await;
     } else {
         let update = UpdateMember { id: birth.me, draining: Some(true), ..UpdateMember::default() };
         let _ = command(&node, Kind::UpdateMember(update)).await;
     }
-    world.disturb();
+    world.mark_disturbed();
 }
 
-async fn resume_all(world: &World) {
+async fn resume_all(world: &SimWorld) {
     let Some(node) = leader(world).or_else(|| world.healthy().first().cloned()) else { return };
-    for member in members(&node.birth.disk).iter().filter(|member| member.draining) {
+    for member in members(&node.setup.disk).iter().filter(|member| member.draining) {
         let update = UpdateMember { id: member.id, draining: Some(false), ..UpdateMember::default() };
         let _ = command(&node, Kind::UpdateMember(update)).await;
     }
 }
 
 /// A machine is gone for good: another one joins, and an operator removes the lost node, or does so `late`.
-async fn replace(world: &World, machine: usize, late: bool) {
+async fn replace(world: &SimWorld, machine: usize, late: bool) {
     if world.in_use().len() < 3 || world.in_use().len() > 7 {
         return;
     }
-    let Some(birth) = world.birth(machine).filter(|birth| can_be_lost(world, birth.me)) else { return };
-    told(world, "replacements", format!("machine {machine} is lost with node {}", birth.me));
-    let voted = leader(world).is_some_and(|leader| leader.standing().voters.contains(&birth.me));
+    let Some(birth) = world.setup_of(machine).filter(|birth| can_be_lost(world, birth.me)) else { return };
+    record_fault(world, "replacements", format!("machine {machine} is lost with node {}", birth.me));
+    let voted = leader(world).is_some_and(|leader| leader.raft_status().voters.contains(&birth.me));
     world.retire(machine);
     if join(world).await {
         sleep_ms(2_000).await;
     }
     if voted && late {
-        neglect(world, birth.me).await;
+        await_voter_replaced(world, birth.me).await;
     }
     remove(world, birth.me).await;
 }
 
 /// Whether a majority is left without a node: of three machines one votes alone where another is drained.
-fn can_be_lost(world: &World, node: u64) -> bool {
-    let births = world.in_use().into_iter().filter_map(|machine| world.birth(machine));
+fn can_be_lost(world: &SimWorld, node: u64) -> bool {
+    let births = world.in_use().into_iter().filter_map(|machine| world.setup_of(machine));
     let left: BTreeSet<u64> = births.map(|birth| birth.me).filter(|id| *id != node).collect();
     let seat = leader(world).or_else(|| world.healthy().first().cloned());
-    let voters = seat.map(|seat| seat.standing().voters).unwrap_or_default();
+    let voters = seat.map(|seat| seat.raft_status().voters).unwrap_or_default();
     voters.intersection(&left).count() * 2 > voters.len()
 }
 
 /// Leaves a lost voter where it is until nothing else was broken for so long that another votes in its place.
-async fn neglect(world: &World, lost: u64) {
-    let calm = || world.undisturbed() >= Duration::from_millis(NEGLECT_MS);
-    let Some(leader) = eventually(2 * NEGLECT_MS, || leader(world).filter(|_| calm())).await else { return };
-    let living: BTreeSet<u64> = world.healthy().iter().map(|node| node.birth.me).collect();
-    let members = members(&leader.birth.disk);
+async fn await_voter_replaced(world: &SimWorld, lost: u64) {
+    let calm = || world.time_undisturbed() >= Duration::from_millis(VOTER_REPLACED_MS);
+    let Some(leader) = eventually(2 * VOTER_REPLACED_MS, || leader(world).filter(|_| calm())).await else {
+        return;
+    };
+    let living: BTreeSet<u64> = world.healthy().iter().map(|node| node.setup.me).collect();
+    let members = members(&leader.setup.disk);
     let able = members.iter().filter(|member| !member.draining && living.contains(&member.id)).count();
     // Two voters survive less than three of which one is dead, so fewer cannot do without it.
     if able >= 3 {
-        world.checks.lost_voter_replaced(lost, leader.standing().voters.contains(&lost));
+        world.checks.lost_voter_replaced(lost, leader.raft_status().voters.contains(&lost));
     }
 }
 
-async fn remove(world: &World, node: u64) {
+async fn remove(world: &SimWorld, node: u64) {
     for _ in 0..20 {
-        let seat = world.healthy().into_iter().find(|other| other.birth.me != node);
+        let seat = world.healthy().into_iter().find(|other| other.setup.me != node);
         if let Some(seat) = seat {
             let _ = command(&seat, Kind::RemoveMember(RemoveMember { id: node, by: "operator".to_owned() }))
                 .await;
-            if !members(&seat.birth.disk).iter().any(|member| member.id == node) {
+            if !members(&seat.setup.disk).iter().any(|member| member.id == node) {
                 world.checks.count("removals");
                 return;
             }
@@ -316,45 +326,49 @@ async fn remove(world: &World, node: u64) {
 }
 
 /// An older copy of a machine's disk, in which the log has gone on by enough since for others to know better.
-async fn older(world: &World, machine: usize, dice: &mut SmallRng) -> Option<(Birth, Image)> {
-    let whole = world.net.is_whole() && world.healthy().len() == world.in_use().len();
+async fn stale_image(
+    world: &SimWorld,
+    machine: usize,
+    dice: &mut SmallRng,
+) -> Option<(NodeSetup, DiskImage)> {
+    let whole = world.net.is_healthy() && world.healthy().len() == world.in_use().len();
     if !whole || world.in_use().len() < 3 {
         return None;
     }
     let image = world.image(machine)?;
     let before = image.last()?.index;
     sleep_ms(dice.random_range(8_000..20_000)).await;
-    let node = world.healthy().into_iter().find(|node| node.birth.machine == machine)?;
-    let ahead = node.birth.disk.look(|image| image.last().map_or(0, |id| id.index)) > before + 5;
-    let whole = world.net.is_whole() && world.healthy().len() == world.in_use().len();
+    let node = world.healthy().into_iter().find(|node| node.setup.machine == machine)?;
+    let ahead = node.setup.disk.inspect(|image| image.last().map_or(0, |id| id.index)) > before + 5;
+    let whole = world.net.is_healthy() && world.healthy().len() == world.in_use().len();
     // As the machine would start it now, not as its process was born.
-    let birth = world.birth(machine).filter(|birth| can_be_lost(world, birth.me))?;
+    let birth = world.setup_of(machine).filter(|birth| can_be_lost(world, birth.me))?;
     (ahead && whole).then_some((birth, image))
 }
 
 /// A virtual machine is put back to an older snapshot of itself.
-async fn rollback(world: &World, machine: usize, dice: &mut SmallRng) {
-    let Some((birth, image)) = older(world, machine, dice).await else { return };
-    told(world, "rollbacks", format!("machine {machine} is rolled back to {:?}", image.last()));
+async fn rollback(world: &SimWorld, machine: usize, dice: &mut SmallRng) {
+    let Some((birth, image)) = stale_image(world, machine, dice).await else { return };
+    record_fault(world, "rollbacks", format!("machine {machine} is rolled back to {:?}", image.last()));
     world.stop(machine, true);
     world.roll_back(machine, image);
     sleep_ms(1_000).await;
     world.start(machine);
-    fence_off(world, machine, &birth).await;
+    expect_refusal(world, machine, &birth).await;
 }
 
 /// A copy of a virtual machine is started beside it.
-async fn clone(world: &World, machine: usize, dice: &mut SmallRng) {
-    let Some((birth, image)) = older(world, machine, dice).await else { return };
+async fn clone(world: &SimWorld, machine: usize, dice: &mut SmallRng) {
+    let Some((birth, image)) = stale_image(world, machine, dice).await else { return };
     let image = if dice.random_range(0..2) == 0 { world.image(machine).unwrap_or(image) } else { image };
     let copy = world.next_machine();
-    told(world, "clones", format!("machine {copy} is a copy of machine {machine}"));
+    record_fault(world, "clones", format!("machine {copy} is a copy of machine {machine}"));
     // Nobody can tell which of two is the copy: one of them is to be shut out, whichever others were in touch with.
-    world.doubt(machine);
-    world.install(Birth {
+    world.mark_cloned(machine);
+    world.install(NodeSetup {
         machine: copy,
-        disk: super::disk::Disk::new(image),
-        rightful: false,
+        disk: super::disk::SimDisk::new(image),
+        genuine: false,
         ..birth.clone()
     });
     world.start(copy);
@@ -370,12 +384,12 @@ async fn clone(world: &World, machine: usize, dice: &mut SmallRng) {
         return world.retire(copy);
     }
     world.checks.count("originals shut out");
-    fence_off(world, machine, &birth).await;
+    expect_refusal(world, machine, &birth).await;
     world.retire(copy);
 }
 
 /// A directory that others know to be old must be refused; its node is removed then, and another one joins.
-async fn fence_off(world: &World, machine: usize, birth: &Birth) {
+async fn expect_refusal(world: &SimWorld, machine: usize, birth: &NodeSetup) {
     let until = elapsed() + Duration::from_secs(60);
     while elapsed() < until && world.process_on(machine).is_some() {
         sleep_ms(500).await;
@@ -389,16 +403,16 @@ async fn fence_off(world: &World, machine: usize, birth: &Birth) {
 }
 
 /// What people do all day.
-async fn operate(world: &World, dice: &mut SmallRng) {
+async fn operate(world: &SimWorld, dice: &mut SmallRng) {
     world.checks.count("operations");
     // What follows from it has its time, too.
-    world.disturb();
+    world.mark_disturbed();
     match dice.random_range(0..4) {
         0 => apply_settings(world, plan::settings(dice)).await,
         1 => {
             let job = format!("{}", elapsed().as_millis());
             world.checks.count("jobs");
-            world.admin.order(job);
+            world.admin.add_job(job);
         }
         2 => sweep_all(world, dice).await,
         _ => {
@@ -410,13 +424,13 @@ async fn operate(world: &World, dice: &mut SmallRng) {
 }
 
 /// Takes everything back that is broken.
-pub async fn mend_all(world: &World) {
+pub async fn heal_all(world: &SimWorld) {
     // What mends itself has done so by then.
     sleep_ms(26_000).await;
-    world.net.mend();
+    world.net.heal();
     for machine in world.in_use() {
         world.freeze(machine, false, false);
-        world.set_calendar(machine, 0);
+        world.set_clock_offset(machine, 0);
         world.set_disk(machine, false, None);
         world.start(machine);
     }

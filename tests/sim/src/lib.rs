@@ -26,12 +26,12 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use checks::Checks;
-use plan::Plan;
-use world::World;
+use plan::RunParams;
+use world::SimWorld;
 
 /// What a run came to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
+pub struct SimReport {
     /// Which.
     pub seed: u64,
     /// Of everything that happened.
@@ -46,15 +46,15 @@ pub struct Report {
     pub seconds: u64,
 }
 
-impl Report {
+impl SimReport {
     /// What was wrong with the run, if anything: something did not hold, or too little happened.
     #[must_use]
-    pub fn wrong(&self) -> Option<String> {
-        self.violation.clone().or_else(|| self.idle())
+    pub fn failure(&self) -> Option<String> {
+        self.violation.clone().or_else(|| self.too_little_activity())
     }
 
     /// Why the run counts as not run, if it does: too little traffic or too few faults.
-    fn idle(&self) -> Option<String> {
+    fn too_little_activity(&self) -> Option<String> {
         let minutes = self.seconds / 60;
         let least = [
             ("faults", minutes),
@@ -72,8 +72,8 @@ impl Report {
 
 /// Raft's pace on slow and on quick disks.
 #[must_use]
-pub fn paces(seed: u64) -> checks::heartbeat::Paces {
-    let world = World::new(Checks::default(), Plan::new(seed, 0));
+pub fn measure_heartbeat(seed: u64) -> checks::heartbeat::HeartbeatReport {
+    let world = SimWorld::new(Checks::default(), RunParams::new(seed, 0));
     runtime::block_on(seed, async move {
         let seen = checks::heartbeat::run(world.clone()).await;
         world.close();
@@ -86,8 +86,8 @@ pub fn run_all(
     seeds: impl Iterator<Item = (u64, u64)> + Send,
     jobs: usize,
     told: bool,
-    end: impl Fn(&Report) + Sync,
-) -> Vec<Report> {
+    end: impl Fn(&SimReport) + Sync,
+) -> Vec<SimReport> {
     let (seeds, reports) = (Mutex::new(seeds), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
@@ -108,7 +108,7 @@ pub fn run_all(
 
 /// How often what happened in all of these runs together.
 #[must_use]
-pub fn total(reports: &[Report]) -> BTreeMap<&'static str, u64> {
+pub fn total_counts(reports: &[SimReport]) -> BTreeMap<&'static str, u64> {
     let mut total = BTreeMap::new();
     for (what, many) in reports.iter().flat_map(|report| &report.counts) {
         *total.entry(*what).or_default() += many;
@@ -118,9 +118,9 @@ pub fn total(reports: &[Report]) -> BTreeMap<&'static str, u64> {
 
 /// Runs a seed for so many seconds of faults; with `told`, its trace can be read.
 #[must_use]
-pub fn run(seed: u64, seconds: u64, told: bool) -> Report {
-    let checks = if told { Checks::told() } else { Checks::default() };
-    let world = World::new(checks.clone(), Plan::new(seed, seconds));
+pub fn run(seed: u64, seconds: u64, told: bool) -> SimReport {
+    let checks = if told { Checks::with_log() } else { Checks::default() };
+    let world = SimWorld::new(checks.clone(), RunParams::new(seed, seconds));
     let whole = world.clone();
     let seconds = runtime::block_on(seed, async move {
         scenario::run(whole.clone()).await;
@@ -129,7 +129,7 @@ pub fn run(seed: u64, seconds: u64, told: bool) -> Report {
         seconds
     });
     drop(world);
-    Report {
+    SimReport {
         seed,
         trace: checks.trace_hash(),
         counts: checks.counts(),

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
-use quire_sim::{Report, run_all, total};
+use quire_sim::{SimReport, run_all, total_counts};
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -28,34 +28,34 @@ struct Options {
     trace: bool,
 }
 
-fn complain(text: &str) {
+fn print_stderr(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
 fn main() -> ExitCode {
-    match all(&Options::parse()) {
+    match run_seeds(&Options::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&format!("quire-sim: {error:#}"));
+            print_stderr(&format!("quire-sim: {error:#}"));
             ExitCode::FAILURE
         }
     }
 }
 
-fn all(options: &Options) -> Result<()> {
+fn run_seeds(options: &Options) -> Result<()> {
     let began = Instant::now();
     let seeds = options.from..options.from.saturating_add(options.seeds);
     let jobs = options.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-    let reports = run_all(seeds.map(|seed| (seed, options.minutes)), jobs, options.trace, tell);
+    let reports = run_all(seeds.map(|seed| (seed, options.minutes)), jobs, options.trace, print_report);
     let mut out = std::io::stdout();
-    for (what, many) in total(&reports) {
+    for (what, many) in total_counts(&reports) {
         writeln!(out, "{many:>12} {what}").context("print")?;
     }
     let took = began.elapsed().as_secs_f64();
     writeln!(out, "{} seeds of {} simulated minutes in {took:.0} s", options.seeds, options.minutes)
         .context("print")?;
-    let again = |report: &Report| {
-        let (seed, wrong) = (report.seed, report.wrong()?);
+    let again = |report: &SimReport| {
+        let (seed, wrong) = (report.seed, report.failure()?);
         let minutes = options.minutes;
         Some(format!(
             "seed {seed}: {wrong}\n  again: quire-sim --from {seed} --seeds 1 --minutes {minutes} --trace"
@@ -67,9 +67,9 @@ fn all(options: &Options) -> Result<()> {
 }
 
 /// Prints a seed's trace, where it was wanted, and what was wrong with it.
-fn tell(report: &Report) {
-    report.lines.iter().for_each(|line| complain(line));
-    complain(&match report.wrong() {
+fn print_report(report: &SimReport) {
+    report.lines.iter().for_each(|line| print_stderr(line));
+    print_stderr(&match report.failure() {
         None => format!("seed {}: fine, trace {:016x}", report.seed, report.trace),
         Some(wrong) => format!("seed {}: {wrong}", report.seed),
     });

@@ -14,19 +14,19 @@ use quire_proto::cluster::{AttendReply, AttendRequest};
 use quire_proto::store::Outcome;
 
 use super::checks::Checks;
-use super::node::raft::{SnapshotMeta, Types, Vote};
-use super::node::state_machine::Copy;
-use super::runtime::{Process, chance, lock, pick, sleep_ms, spawn_in};
+use super::node::raft::{SimSnapshotMeta, SimVote, Types};
+use super::node::state_machine::SnapshotTables;
+use super::runtime::{SimProcess, chance, lock, pick, sleep_ms, spawn_in};
 use super::watch;
 
 /// The machine that the Web Admin runs on.
-pub const ADMIN: usize = 1_000;
+pub const ADMIN_MACHINE: usize = 1_000;
 
 /// After so long without an answer a connection is closed (`network::endpoint` of the node).
 const KEEP_ALIVE_MS: u64 = 6_000;
 
 /// What is asked of a node.
-pub enum Ask {
+pub enum SimRequest {
     /// Raft's entries, and the leader's beat.
     Append(openraft::raft::AppendEntriesRequest<Types>, u64),
     /// A vote.
@@ -34,23 +34,23 @@ pub enum Ask {
     /// Whether a vote would be given.
     PreVote(openraft::raft::VoteRequest<Types>),
     /// A snapshot, whole.
-    Snapshot(Vote, SnapshotMeta, Copy),
+    Snapshot(SimVote, SimSnapshotMeta, SnapshotTables),
     /// To lead.
     Transfer(openraft::raft::TransferLeaderRequest<Types>),
     /// A command for the log.
     Propose(Bytes),
     /// An introduction, from which process; and its stream, by which each end learns that the other has closed it.
-    Attend(AttendRequest, Arc<Process>, tokio::sync::oneshot::Sender<()>),
+    Attend(AttendRequest, Arc<SimProcess>, tokio::sync::oneshot::Sender<()>),
 }
 
 /// What a node answers.
-pub enum Reply {
+pub enum SimReply {
     /// To entries, how long its own writes take, and what its clock says.
     Append(openraft::raft::AppendEntriesResponse<Types>, (u64, u64)),
     /// To an asked vote.
     Vote(openraft::raft::VoteResponse<Types>),
     /// To a snapshot.
-    Snapshot(Vote),
+    Snapshot(SimVote),
     /// To a transfer or a message that has no other answer.
     Done,
     /// What became of a command.
@@ -74,7 +74,7 @@ pub enum NoReply {
 
 /// Who is meant, and who speaks.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Envelope {
+pub struct SimEnvelope {
     /// The speaker.
     pub from: u64,
     /// The listener.
@@ -84,10 +84,10 @@ pub struct Envelope {
 }
 
 /// Answers calls.
-pub type Handler = Arc<dyn Fn(Envelope, Ask) -> BoxFuture<'static, Reply> + Send + Sync>;
+pub type Handler = Arc<dyn Fn(SimEnvelope, SimRequest) -> BoxFuture<'static, SimReply> + Send + Sync>;
 
 struct Host {
-    process: Arc<Process>,
+    process: Arc<SimProcess>,
     handler: Handler,
 }
 
@@ -106,18 +106,18 @@ struct State {
 
 /// The network; clones share it.
 #[derive(Clone)]
-pub struct Net {
+pub struct SimNetwork {
     state: Arc<Mutex<State>>,
     /// Counts changes, for those who wait for one.
     changed: Arc<watch::Sender<u64>>,
     checks: Checks,
 }
 
-impl Net {
+impl SimNetwork {
     /// Nobody is there yet.
     #[must_use]
-    pub fn new(checks: Checks) -> Net {
-        Net { state: Arc::default(), changed: Arc::new(watch::channel(0)), checks }
+    pub fn new(checks: Checks) -> SimNetwork {
+        SimNetwork { state: Arc::default(), changed: Arc::new(watch::channel(0)), checks }
     }
 
     fn change(&self, how: impl FnOnce(&mut State)) {
@@ -129,7 +129,7 @@ impl Net {
     }
 
     /// A process listens on a machine.
-    pub fn listen(&self, machine: usize, process: Arc<Process>, handler: Handler) {
+    pub fn listen(&self, machine: usize, process: Arc<SimProcess>, handler: Handler) {
         self.change(|state| {
             state.dark.remove(&machine);
             state.hosts.insert(machine, Host { process, handler });
@@ -137,7 +137,7 @@ impl Net {
     }
 
     /// Its process is gone; `dark` when the machine is, too.
-    pub fn gone(&self, machine: usize, dark: bool) {
+    pub fn remove_host(&self, machine: usize, dark: bool) {
         self.change(|state| {
             state.hosts.remove(&machine);
             if dark {
@@ -158,7 +158,7 @@ impl Net {
     }
 
     /// Mends everything.
-    pub fn mend(&self) {
+    pub fn heal(&self) {
         self.change(|state| {
             state.cut.clear();
             (state.loss, state.slow) = (0, 0);
@@ -177,27 +177,27 @@ impl Net {
 
     /// Whether messages pass in this direction.
     #[must_use]
-    pub fn passes(&self, from: usize, to: usize) -> bool {
+    pub fn is_reachable(&self, from: usize, to: usize) -> bool {
         !lock(&self.state).cut.contains(&(from, to))
     }
 
     /// Whether anything of the network is broken now.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         let state = lock(&self.state);
         state.cut.is_empty() && state.loss == 0 && state.slow == 0
     }
 
     /// Whether what passes passes at once: nothing is lost or late.
     #[must_use]
-    pub fn is_calm(&self) -> bool {
+    pub fn is_lossless(&self) -> bool {
         let state = lock(&self.state);
         state.loss == 0 && state.slow == 0
     }
 
     /// Whether a machine has power.
     #[must_use]
-    pub fn is_dark(&self, machine: usize) -> bool {
+    pub fn is_powered_off(&self, machine: usize) -> bool {
         lock(&self.state).dark.contains(&machine)
     }
 
@@ -207,13 +207,13 @@ impl Net {
         self.changed.follow()
     }
 
-    fn host(&self, machine: usize) -> Option<(Arc<Process>, Handler)> {
+    fn host(&self, machine: usize) -> Option<(Arc<SimProcess>, Handler)> {
         let state = lock(&self.state);
         state.hosts.get(&machine).map(|host| (Arc::clone(&host.process), Arc::clone(&host.handler)))
     }
 
     /// One way.
-    pub async fn travel(&self) {
+    pub async fn one_way_delay(&self) {
         let slow = lock(&self.state).slow;
         // A LAN: below a millisecond mostly, which the clock cannot show, and sometimes a few.
         let by = if chance(300) { pick(1..4) } else { 0 };
@@ -226,18 +226,30 @@ impl Net {
     ///
     /// # Errors
     /// When there is no answer.
-    pub async fn call(&self, from: usize, to: usize, envelope: Envelope, ask: Ask) -> Result<Reply, NoReply> {
+    pub async fn call(
+        &self,
+        from: usize,
+        to: usize,
+        envelope: SimEnvelope,
+        ask: SimRequest,
+    ) -> Result<SimReply, NoReply> {
         let (answer, reply) = tokio::sync::oneshot::channel();
         let net = self.clone();
         spawn_in(None, async move {
-            let outcome = net.carry(from, to, envelope, ask).await;
+            let outcome = net.deliver(from, to, envelope, ask).await;
             let _ = answer.send(outcome);
         });
         reply.await.unwrap_or(Err(NoReply::Lost))
     }
 
-    async fn carry(&self, from: usize, to: usize, envelope: Envelope, ask: Ask) -> Result<Reply, NoReply> {
-        self.travel().await;
+    async fn deliver(
+        &self,
+        from: usize,
+        to: usize,
+        envelope: SimEnvelope,
+        ask: SimRequest,
+    ) -> Result<SimReply, NoReply> {
+        self.one_way_delay().await;
         let loss = lock(&self.state).loss;
         if chance(loss) {
             self.checks.count("messages lost");
@@ -248,14 +260,14 @@ impl Net {
             // Sent again by TCP, after a while.
             sleep_ms(pick(200..4_000)).await;
         }
-        if !self.passes(from, to) || self.is_dark(to) {
+        if !self.is_reachable(from, to) || self.is_powered_off(to) {
             self.checks.count("messages into a hole");
             sleep_ms(KEEP_ALIVE_MS).await;
             return Err(NoReply::Lost);
         }
         let Some((process, handler)) = self.host(to) else {
-            self.travel().await;
-            return Err(if self.passes(to, from) { NoReply::Refused } else { NoReply::Lost });
+            self.one_way_delay().await;
+            return Err(if self.is_reachable(to, from) { NoReply::Refused } else { NoReply::Lost });
         };
         self.checks.trace(&(from, to, process.serial));
         let (done, mut reply) = tokio::sync::oneshot::channel();
@@ -265,11 +277,11 @@ impl Net {
         let reply = tokio::select! {
             biased;
             reply = &mut reply => reply.ok(),
-            () = process.end() => reply.try_recv().ok(),
+            () = process.await_exit() => reply.try_recv().ok(),
         };
-        self.travel().await;
+        self.one_way_delay().await;
         let lost = chance(loss / 2);
-        if !self.passes(to, from) || lost {
+        if !self.is_reachable(to, from) || lost {
             self.checks.count("answers lost");
             sleep_ms(if lost { pick(1..200) } else { KEEP_ALIVE_MS }).await;
             return Err(NoReply::Lost);
@@ -279,40 +291,40 @@ impl Net {
 
     /// Returns when a connection between two machines breaks: the other process ended, or nothing passes for as long as
     /// keep-alives last.
-    pub async fn broken(&self, here: usize, there: usize, process: &Arc<Process>) {
+    pub async fn await_disconnect(&self, here: usize, there: usize, process: &Arc<SimProcess>) {
         let mut changes = self.changes();
         loop {
-            let open = self.passes(here, there) && self.passes(there, here);
-            let stands = process.is_still();
-            if process.is_dead() && open && !self.is_dark(there) {
+            let open = self.is_reachable(here, there) && self.is_reachable(there, here);
+            let stands = process.is_paused();
+            if process.is_dead() && open && !self.is_powered_off(there) {
                 return;
             }
             if !open || stands || process.is_dead() {
                 sleep_ms(KEEP_ALIVE_MS).await;
-                let open = self.passes(here, there) && self.passes(there, here);
-                if !open || process.is_still() || process.is_dead() {
+                let open = self.is_reachable(here, there) && self.is_reachable(there, here);
+                if !open || process.is_paused() || process.is_dead() {
                     return;
                 }
                 continue;
             }
             tokio::select! {
                 biased;
-                () = process.end() => {}
+                () = process.await_exit() => {}
                 _ = changes.next() => {}
             }
         }
     }
 
     /// Tells those who wait that something is other than it was.
-    pub fn nudge(&self) {
+    pub fn notify_changed(&self) {
         self.change(|_| ());
     }
 }
 
 /// How long a caller waits.
-pub async fn within<T>(
-    patience: Duration,
+pub async fn call_with_timeout<T>(
+    timeout: Duration,
     call: impl Future<Output = Result<T, NoReply>>,
 ) -> Result<T, NoReply> {
-    super::runtime::timeout(patience, call).await.unwrap_or(Err(NoReply::Lost))
+    super::runtime::timeout(timeout, call).await.unwrap_or(Err(NoReply::Lost))
 }

@@ -1,6 +1,6 @@
 //! What a run is made of, drawn from its seed before anything happens.
 
-use quire_coordinator::raft::log_retention::KEPT_OCTETS;
+use quire_coordinator::raft::log_retention::RETAINED_BYTES;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -11,7 +11,7 @@ pub const ZONES: [&str; 2] = ["hq", "branch"];
 
 /// A run.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct RunParams {
     /// Draws it, and everything that happens.
     pub seed: u64,
     /// For how long things break, seconds of the world; mending follows.
@@ -21,24 +21,24 @@ pub struct Plan {
     /// Entries between two snapshots, and behind the last.
     pub snapshot_entries: u64,
     /// Most seconds between two faults.
-    pub pace: u64,
+    pub max_fault_gap: u64,
     /// Of the log.
-    pub kept_octets: u64,
+    pub kept_bytes: u64,
 }
 
-impl Plan {
+impl RunParams {
     /// The run of a seed.
     #[must_use]
-    pub fn new(seed: u64, seconds: u64) -> Plan {
+    pub fn new(seed: u64, seconds: u64) -> RunParams {
         let mut dice = SmallRng::seed_from_u64(seed ^ 0x51_0a_71_e5);
-        Plan {
+        RunParams {
             seed,
             seconds,
             machines: dice.random_range(3..=5),
             // Small ones, so that followers that were away need snapshots.
             snapshot_entries: [40, 150, 2_000][dice.random_range(0..3)],
-            pace: dice.random_range(6..30),
-            kept_octets: [8 << 10, 64 << 10, KEPT_OCTETS][dice.random_range(0..3)],
+            max_fault_gap: dice.random_range(6..30),
+            kept_bytes: [8 << 10, 64 << 10, RETAINED_BYTES][dice.random_range(0..3)],
         }
     }
 }

@@ -19,7 +19,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use openraft::Instant;
-use quire_coordinator::raft::timing::{UNKNOWN_MS, heard_ms};
+use quire_coordinator::raft::timing::{DEFAULT_BEAT_MS, clamp_beat_ms};
 use quire_proto::id::Millis;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -27,11 +27,11 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::watch;
 
 thread_local! {
-    static WORLD: RefCell<Option<Origin>> = const { RefCell::new(None) };
-    static CURRENT: RefCell<Option<Arc<Process>>> = const { RefCell::new(None) };
+    static WORLD: RefCell<Option<Executor>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<Arc<SimProcess>>> = const { RefCell::new(None) };
 }
 
-struct Origin {
+struct Executor {
     now: Duration,
     dice: SmallRng,
     ready: VecDeque<Arc<Task>>,
@@ -40,7 +40,7 @@ struct Origin {
     asked: u64,
 }
 
-fn world<T>(act: impl FnOnce(&mut Origin) -> T) -> Option<T> {
+fn world<T>(act: impl FnOnce(&mut Executor) -> T) -> Option<T> {
     WORLD.try_with(|world| world.borrow_mut().as_mut().map(act)).ok().flatten()
 }
 
@@ -50,7 +50,7 @@ fn world<T>(act: impl FnOnce(&mut Origin) -> T) -> Option<T> {
 /// # Panics
 /// When nothing is left that could ever finish it.
 pub fn block_on<T: Send + 'static>(seed: u64, future: impl Future<Output = T> + Send + 'static) -> T {
-    let origin = Origin {
+    let origin = Executor {
         now: Duration::ZERO,
         dice: SmallRng::seed_from_u64(seed),
         ready: VecDeque::new(),
@@ -90,7 +90,7 @@ pub fn elapsed() -> Duration {
 
 /// Fresh dice of their own, so that what one part draws does not shift what another draws.
 #[must_use]
-pub fn dice() -> SmallRng {
+pub fn fork_rng() -> SmallRng {
     SmallRng::seed_from_u64(world(|world| world.dice.random()).unwrap_or_default())
 }
 
@@ -110,7 +110,7 @@ pub fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// A process of a simulated machine.
-pub struct Process {
+pub struct SimProcess {
     /// Counts all processes of a run.
     pub serial: u64,
     /// The unit of its Raft's clock, milliseconds, as the node's `pace` has it.
@@ -132,28 +132,28 @@ struct State {
     tasks: Vec<Arc<Task>>,
 }
 
-impl fmt::Debug for Process {
+impl fmt::Debug for SimProcess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Process({})", self.serial)
     }
 }
 
-impl Process {
+impl SimProcess {
     /// A process that has no tasks yet; its calendar is `ahead_ms` ahead.
     #[must_use]
-    pub fn new(serial: u64, ahead_ms: i64) -> Arc<Process> {
+    pub fn new(serial: u64, ahead_ms: i64) -> Arc<SimProcess> {
         let state = Mutex::new(State { ahead_ms, ..State::default() });
-        let beat_ms = AtomicU64::new(UNKNOWN_MS);
-        Arc::new(Process { serial, beat_ms, state, ended: watch::channel(false) })
+        let beat_ms = AtomicU64::new(DEFAULT_BEAT_MS);
+        Arc::new(SimProcess { serial, beat_ms, state, ended: watch::channel(false) })
     }
 
     /// Stands still until [`Process::go_on`]; with `clocks`, so do its clocks.
-    pub fn stand_still(&self, clocks: bool) {
+    pub fn pause(&self, clocks: bool) {
         lock(&self.state).still.get_or_insert((elapsed(), clocks));
     }
 
     /// Runs again.
-    pub fn go_on(&self) {
+    pub fn resume(&self) {
         let waiting = {
             let mut state = lock(&self.state);
             if let Some((since, clocks)) = state.still.take()
@@ -170,7 +170,7 @@ impl Process {
     }
 
     /// Its calendar jumps to so much ahead of the world's.
-    pub fn set_calendar(&self, ahead_ms: i64) {
+    pub fn set_clock_offset(&self, ahead_ms: i64) {
         lock(&self.state).ahead_ms = ahead_ms;
     }
 
@@ -181,7 +181,7 @@ impl Process {
 
     /// Another heartbeat.
     pub fn set_beat(&self, beat_ms: u64) {
-        self.beat_ms.store(heard_ms(beat_ms), Ordering::Relaxed);
+        self.beat_ms.store(clamp_beat_ms(beat_ms), Ordering::Relaxed);
     }
 
     /// No task of it runs again.
@@ -202,14 +202,14 @@ impl Process {
     }
 
     /// Whether it stands still.
-    pub fn is_still(&self) -> bool {
+    pub fn is_paused(&self) -> bool {
         lock(&self.state).still.is_some()
     }
 
     /// Returns once it is dead.
-    pub async fn end(&self) {
+    pub async fn await_exit(&self) {
         let mut ended = self.ended.follow();
-        while !*ended.look() && ended.next().await {}
+        while !*ended.current() && ended.next().await {}
     }
 
     fn now(&self) -> Duration {
@@ -233,13 +233,13 @@ impl Process {
 
 /// The process that runs just now.
 #[must_use]
-pub fn current() -> Option<Arc<Process>> {
+pub fn current() -> Option<Arc<SimProcess>> {
     CURRENT.with(|current| current.borrow().clone())
 }
 
 /// The calendar where this is asked, milliseconds since 1970.
 #[must_use]
-pub fn calendar_ms() -> u64 {
+pub fn wall_clock_ms() -> u64 {
     let ahead = current().map_or(0, |process| lock(&process.state).ahead_ms);
     (EPOCH_MS + u64::try_from(elapsed().as_millis()).unwrap_or(0)).saturating_add_signed(ahead)
 }
@@ -249,20 +249,20 @@ pub const EPOCH_MS: u64 = 1_795_348_800_000;
 
 /// The steady clock where this is asked.
 #[must_use]
-pub fn steady() -> Duration {
+pub fn monotonic() -> Duration {
     current().map_or_else(elapsed, |process| process.now())
 }
 
 /// The same as the coordinator counts.
 #[must_use]
-pub fn ticks() -> Millis {
-    Millis(u64::try_from(steady().as_millis()).unwrap_or(0))
+pub fn monotonic_ms() -> Millis {
+    Millis(u64::try_from(monotonic().as_millis()).unwrap_or(0))
 }
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 struct Task {
-    process: Option<Arc<Process>>,
+    process: Option<Arc<SimProcess>>,
     future: Mutex<Option<Work>>,
     queued: AtomicBool,
     running: AtomicBool,
@@ -348,7 +348,7 @@ impl<T> Future for JoinHandle<T> {
 }
 
 /// Runs a task of a process, or of the world.
-pub fn spawn_in<F>(process: Option<Arc<Process>>, future: F) -> JoinHandle<F::Output>
+pub fn spawn_in<F>(process: Option<Arc<SimProcess>>, future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
@@ -381,13 +381,13 @@ where
 }
 
 /// `by` as long as it lasts at the pace of the process that asks.
-pub fn stretch(by: Duration) -> Duration {
-    scale(by, beat_ms(), UNKNOWN_MS)
+pub fn scale_to_heartbeat(by: Duration) -> Duration {
+    scale(by, beat_ms(), DEFAULT_BEAT_MS)
 }
 
 /// The heartbeat in force in the process that asks, milliseconds.
 pub fn beat_ms() -> u64 {
-    current().map_or(UNKNOWN_MS, |process| process.beat_ms())
+    current().map_or(DEFAULT_BEAT_MS, |process| process.beat_ms())
 }
 
 fn scale(by: Duration, times: u64, of: u64) -> Duration {
@@ -397,58 +397,58 @@ fn scale(by: Duration, times: u64, of: u64) -> Duration {
 
 /// A moment of the steady clock of the process that asked. As in the node, lengths of time that Raft adds are stretched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Moment(pub Duration);
+pub struct SimInstant(pub Duration);
 
-impl Add<Duration> for Moment {
-    type Output = Moment;
-    fn add(self, by: Duration) -> Moment {
-        Moment(self.0.saturating_add(stretch(by)))
+impl Add<Duration> for SimInstant {
+    type Output = SimInstant;
+    fn add(self, by: Duration) -> SimInstant {
+        SimInstant(self.0.saturating_add(scale_to_heartbeat(by)))
     }
 }
-impl AddAssign<Duration> for Moment {
+impl AddAssign<Duration> for SimInstant {
     fn add_assign(&mut self, by: Duration) {
         *self = *self + by;
     }
 }
-impl Sub<Duration> for Moment {
-    type Output = Moment;
-    fn sub(self, by: Duration) -> Moment {
-        Moment(self.0.saturating_sub(stretch(by)))
+impl Sub<Duration> for SimInstant {
+    type Output = SimInstant;
+    fn sub(self, by: Duration) -> SimInstant {
+        SimInstant(self.0.saturating_sub(scale_to_heartbeat(by)))
     }
 }
-impl SubAssign<Duration> for Moment {
+impl SubAssign<Duration> for SimInstant {
     fn sub_assign(&mut self, by: Duration) {
         *self = *self - by;
     }
 }
-impl Sub<Moment> for Moment {
+impl Sub<SimInstant> for SimInstant {
     type Output = Duration;
-    fn sub(self, earlier: Moment) -> Duration {
-        scale(self.0.saturating_sub(earlier.0), UNKNOWN_MS, beat_ms())
+    fn sub(self, earlier: SimInstant) -> Duration {
+        scale(self.0.saturating_sub(earlier.0), DEFAULT_BEAT_MS, beat_ms())
     }
 }
-impl Moment {
+impl SimInstant {
     /// How long ago by the process's clock.
     #[must_use]
     pub fn ago(self) -> Duration {
-        Moment::now().0.saturating_sub(self.0)
+        SimInstant::now().0.saturating_sub(self.0)
     }
 }
-impl Instant for Moment {
-    fn now() -> Moment {
+impl Instant for SimInstant {
+    fn now() -> SimInstant {
         // Clocks of processes begin at a while after zero, so that subtracting does not saturate.
-        Moment(steady() + Duration::from_secs(86_400))
+        SimInstant(monotonic() + Duration::from_secs(86_400))
     }
 }
 
 /// Sleeps by the clock of the process that asked: while that stands still, the end moves away.
 pub struct Sleep {
-    until: Moment,
+    until: SimInstant,
     timer: Option<(Duration, u64)>,
 }
 
 impl Sleep {
-    pub(super) fn until(until: Moment) -> Sleep {
+    pub(super) fn until(until: SimInstant) -> Sleep {
         Sleep { until, timer: None }
     }
 
@@ -471,7 +471,7 @@ impl Future for Sleep {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         self.forget();
-        let now = Moment::now();
+        let now = SimInstant::now();
         if now >= self.until {
             return Poll::Ready(());
         }
@@ -489,7 +489,7 @@ impl Future for Sleep {
 /// Sleeps.
 #[must_use]
 pub fn sleep(by: Duration) -> Sleep {
-    Sleep::until(Moment(Moment::now().0.saturating_add(by)))
+    Sleep::until(SimInstant(SimInstant::now().0.saturating_add(by)))
 }
 
 /// Sleeps so many milliseconds.

@@ -10,43 +10,43 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use quire_coordinator::planner;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{ReadExt as _, Table};
-use quire_node::sim::Admission;
+use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_node::sim::AdmissionState;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{AuditRow, CreateToken, Enroll, Join, PutSettings, UnitRow};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::disk::{Disk, Image};
+use super::disk::{DiskImage, SimDisk};
 use super::faults;
 use super::node::upstream::identity;
-use super::node::{Birth, Node, member, members};
+use super::node::{NodeSetup, SimNode, member, members};
 use super::plan::{self, ZONES};
-use super::runtime::{calendar_ms, elapsed, sleep_ms, spawn_in};
-use super::world::World;
+use super::runtime::{elapsed, sleep_ms, spawn_in, wall_clock_ms};
+use super::world::SimWorld;
 
 /// A cluster whose majority has been whole for so long owns all its units and has a leader with a claim.
-const BOUND: Duration = Duration::from_secs(20);
+const OWNERSHIP_DEADLINE: Duration = Duration::from_secs(20);
 /// After everything was mended, so long until nothing is left to do but what was begun. Longest takes a lost voter: at the
 /// slowest beat a silent leader is given up after 8 s, two elections that tie take another 8 s, the new leader misses the
 /// lost one after 7.5 s, and replaces it a minute later. With the commits in between these are 90 s.
-const SETTLE: Duration = Duration::from_millis(faults::NEGLECT_MS);
+const SETTLE_TIMEOUT: Duration = Duration::from_millis(faults::VOTER_REPLACED_MS);
 /// When no more is begun, so long until what was begun is with the Web Admin. A node may have four sweeps under way, of 25
 /// packets each, and 16 reads of three. Where six machines stand in one zone of 20 packets a second, 148 packets take 45 s,
 /// and their way to the Web Admin two more.
-const REPORT: Duration = Duration::from_secs(50);
-const CONVERGE: Duration = SETTLE.saturating_add(REPORT);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(50);
+const CONVERGE_TIMEOUT: Duration = SETTLE_TIMEOUT.saturating_add(DELIVERY_TIMEOUT);
 /// Entries of a quiet cluster in the two minutes for which a log waits for a follower that is gone, and of the busy minute before.
 const LOG_SLACK: u64 = 1_500;
 /// An operator's patience.
-const PATIENCE: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs it all; ends early at the first violation.
-pub async fn run(world: World) {
+pub async fn run(world: SimWorld) {
     let mut dice = SmallRng::seed_from_u64(world.plan.seed);
-    spawn_in(None, watch(world.clone()));
-    if !found(&world).await {
+    spawn_in(None, monitor_ownership(world.clone()));
+    if !bootstrap_cluster(&world).await {
         return world.checks.violated("the first node does not come up".to_owned());
     }
     while world.in_use().len() < world.plan.machines && world.checks.violation().is_none() {
@@ -56,12 +56,12 @@ pub async fn run(world: World) {
     sleep_ms(20_000).await;
     let end = elapsed() + Duration::from_secs(world.plan.seconds);
     while elapsed() < end && world.checks.violation().is_none() {
-        faults::one(&world, &mut dice).await;
+        faults::inject_next(&world, &mut dice).await;
         let pause = match dice.random_range(0..10) {
             // Now and then long enough for everything to settle.
             0..2 => dice.random_range(30_000..60_000),
             2..5 => dice.random_range(100..2_000),
-            _ => dice.random_range(500..world.plan.pace * 1_000),
+            _ => dice.random_range(500..world.plan.max_fault_gap * 1_000),
         };
         sleep_ms(pause).await;
     }
@@ -69,8 +69,8 @@ pub async fn run(world: World) {
 }
 
 /// The first node; true when it leads.
-pub async fn found(world: &World) -> bool {
-    world.install(birth(world, 1, world.next_machine(), true));
+pub async fn bootstrap_cluster(world: &SimWorld) -> bool {
+    world.install(new_setup(world, 1, world.next_machine(), true));
     world.start(1);
     let Some(first) = eventually(60_000, || leader(world)).await else { return false };
     let enroll = Enroll {
@@ -83,45 +83,46 @@ pub async fn found(world: &World) -> bool {
     command(&first, Kind::Enroll(enroll)).await.is_some()
 }
 
-fn birth(world: &World, me: u64, machine: usize, founds: bool) -> Birth {
-    Birth {
+fn new_setup(world: &SimWorld, me: u64, machine: usize, founds: bool) -> NodeSetup {
+    NodeSetup {
         me,
         machine,
         name: format!("n{machine}"),
         zone: ZONES[machine % ZONES.len()].to_owned(),
         incarnation: world.plan.seed.rotate_left(7) ^ machine as u64,
-        disk: Disk::new(Image::default()),
-        founds,
-        newborn: !founds,
-        rightful: true,
+        disk: SimDisk::new(DiskImage::default()),
+        bootstraps: founds,
+        just_joined: !founds,
+        genuine: true,
     }
 }
 
 /// Runs a command of an operator on a node, as its console would.
-pub async fn command(node: &Arc<Node>, kind: Kind) -> Option<Answer> {
+pub async fn command(node: &Arc<SimNode>, kind: Kind) -> Option<Answer> {
     let here = Arc::clone(node);
-    let task = async move { here.propose(kind, PATIENCE).await.ok().and_then(|outcome| outcome.result) };
+    let task =
+        async move { here.propose(kind, COMMAND_TIMEOUT).await.ok().and_then(|outcome| outcome.result) };
     spawn_in(Some(Arc::clone(&node.process)), task).await.ok().flatten()
 }
 
 /// A node that an operator might sit at.
-pub fn anyone(world: &World, dice: &mut SmallRng) -> Option<Arc<Node>> {
+pub fn random_node(world: &SimWorld, dice: &mut SmallRng) -> Option<Arc<SimNode>> {
     let nodes = world.healthy();
     (!nodes.is_empty()).then(|| Arc::clone(&nodes[dice.random_range(0..nodes.len())]))
 }
 
 /// A new machine joins; true when it did.
-pub async fn join(world: &World) -> bool {
+pub async fn join(world: &SimWorld) -> bool {
     let Some(seed) = leader(world).or_else(|| world.healthy().first().cloned()) else {
         sleep_ms(1_000).await;
         return false;
     };
     let machine = world.next_machine();
-    let born = birth(world, 0, machine, false);
+    let born = new_setup(world, 0, machine, false);
     let token = format!("token-{machine}");
     let create = CreateToken {
         id: token.clone(),
-        expires_at_ms: calendar_ms() + 86_400_000,
+        expires_at_ms: wall_clock_ms() + 86_400_000,
         by: "operator".to_owned(),
         ..CreateToken::default()
     };
@@ -132,14 +133,14 @@ pub async fn join(world: &World) -> bool {
     // Asked again, as the command line does; an answer that was lost is found in the members table.
     for _ in 0..5 {
         let answer = command(&seed, Kind::Join(ask.clone())).await;
-        let made = members(&seed.birth.disk).into_iter().find(|member| member.name == born.name);
+        let made = members(&seed.setup.disk).into_iter().find(|member| member.name == born.name);
         let node = match answer {
             Some(Answer::Node(node)) => Some(node),
             _ => made.map(|member| member.id),
         };
         if let Some(me) = node {
             world.checks.count("joins");
-            world.install(Birth { me, ..born });
+            world.install(NodeSetup { me, ..born });
             world.start(machine);
             return true;
         }
@@ -148,7 +149,7 @@ pub async fn join(world: &World) -> bool {
 }
 
 /// An operator applies settings.
-pub async fn apply_settings(world: &World, toml: String) {
+pub async fn apply_settings(world: &SimWorld, toml: String) {
     if let Some(node) = leader(world).or_else(|| world.healthy().first().cloned()) {
         let known = Settings::parse(&toml).unwrap_or_default();
         let put = PutSettings {
@@ -168,8 +169,8 @@ pub async fn apply_settings(world: &World, toml: String) {
 }
 
 /// The process that holds the claim.
-pub fn leader(world: &World) -> Option<Arc<Node>> {
-    world.healthy().into_iter().find(|node| node.held.borrow().is_some() && node.standing().leads)
+pub fn leader(world: &SimWorld) -> Option<Arc<SimNode>> {
+    world.healthy().into_iter().find(|node| node.held.borrow().is_some() && node.raft_status().leads)
 }
 
 /// What `look` finds within so long.
@@ -184,14 +185,18 @@ pub async fn eventually<T>(within_ms: u64, mut look: impl FnMut() -> Option<T>) 
 }
 
 /// Looks at the whole, once a second.
-async fn watch(world: World) {
+async fn monitor_ownership(world: SimWorld) {
     loop {
         sleep_ms(1_000).await;
-        if world.undisturbed() < BOUND || world.is_quiet() || world.is_ill() || !world.net.is_calm() {
+        if world.time_undisturbed() < OWNERSHIP_DEADLINE
+            || world.is_quiet()
+            || world.has_degraded_machine()
+            || !world.net.is_lossless()
+        {
             continue;
         }
         if let Some(whole) = majority(&world) {
-            world.checks.owned_within_a_bound(unowned(&world, &whole), BOUND);
+            world.checks.owned_within_a_bound(ownership_problem(&world, &whole), OWNERSHIP_DEADLINE);
             if whole.len() < world.in_use().len() {
                 world.checks.count("ownership checked without a node");
             }
@@ -200,24 +205,24 @@ async fn watch(world: World) {
 }
 
 /// Healthy processes that all reach each other, if they have a majority of the voters; of several such, the leader's.
-fn majority(world: &World) -> Option<Vec<Arc<Node>>> {
-    let healthy: Vec<Arc<Node>> = world.healthy();
-    let mut open: Vec<Arc<Node>> =
-        healthy.into_iter().filter(|node| *node.admission.borrow() == Admission::Open).collect();
+fn majority(world: &SimWorld) -> Option<Vec<Arc<SimNode>>> {
+    let healthy: Vec<Arc<SimNode>> = world.healthy();
+    let mut open: Vec<Arc<SimNode>> =
+        healthy.into_iter().filter(|node| *node.admission.borrow() == AdmissionState::Open).collect();
     open.sort_by_key(|node| node.held.borrow().is_none());
-    let both = |one: &Node, other: &Node| {
-        let (one, other) = (one.birth.machine, other.birth.machine);
-        world.net.passes(one, other) && world.net.passes(other, one)
+    let both = |one: &SimNode, other: &SimNode| {
+        let (one, other) = (one.setup.machine, other.setup.machine);
+        world.net.is_reachable(one, other) && world.net.is_reachable(other, one)
     };
     let newest = open.iter().min_by_key(|node| Reverse(node.applied()))?;
     let voters: BTreeSet<u64> =
         newest.raft.metrics().borrow_watched().membership_config.membership().voter_ids().collect();
     for centre in &open {
-        let around: Vec<Arc<Node>> =
+        let around: Vec<Arc<SimNode>> =
             open.iter().filter(|other| both(centre.as_ref(), other.as_ref())).cloned().collect();
         let clique = around.iter().all(|one| around.iter().all(|other| both(one, other)));
-        let votes = around.iter().filter(|node| voters.contains(&node.birth.me)).count();
-        if clique && votes * 2 > voters.len() && around.iter().any(|node| node.birth.me == newest.birth.me) {
+        let votes = around.iter().filter(|node| voters.contains(&node.setup.me)).count();
+        if clique && votes * 2 > voters.len() && around.iter().any(|node| node.setup.me == newest.setup.me) {
             return Some(around);
         }
     }
@@ -225,8 +230,8 @@ fn majority(world: &World) -> Option<Vec<Arc<Node>>> {
 }
 
 /// What is wrong with who owns what, among processes that could do everything.
-fn unowned(world: &World, whole: &[Arc<Node>]) -> Option<String> {
-    let names = || whole.iter().map(|node| node.birth.me).collect::<Vec<_>>();
+fn ownership_problem(world: &SimWorld, whole: &[Arc<SimNode>]) -> Option<String> {
+    let names = || whole.iter().map(|node| node.setup.me).collect::<Vec<_>>();
     let Some(leader) = whole.iter().find(|node| node.held.borrow().is_some()) else {
         return Some(format!("none of {:?} holds the claim", names()));
     };
@@ -234,7 +239,7 @@ fn unowned(world: &World, whole: &[Arc<Node>]) -> Option<String> {
     if index == 0 {
         return None;
     }
-    let (units, rows, reaches) = leader.birth.disk.look(|image| {
+    let (units, rows, reaches) = leader.setup.disk.inspect(|image| {
         let units: Vec<UnitRow> = rows::units(&image.tables).unwrap_or_default();
         (
             units,
@@ -246,24 +251,26 @@ fn unowned(world: &World, whole: &[Arc<Node>]) -> Option<String> {
         let Some(row) = units.iter().find(|row| row.unit == unit.as_str()) else {
             return Some(format!("unit {unit} is in nobody's plan"));
         };
-        let able = |node: &&Arc<Node>| {
-            let member = rows.iter().find(|member| member.id == node.birth.me);
+        let able = |node: &&Arc<SimNode>| {
+            let member = rows.iter().find(|member| member.id == node.setup.me);
             let stays = member.is_some_and(|member| !member.draining && !member.witness);
-            let near = spec.zone == quire_proto::id::ANY_ZONE || spec.zone == node.birth.zone;
+            let near = spec.zone == quire_proto::id::ANY_ZONE || spec.zone == node.setup.zone;
             let cut = reaches.iter().any(|row| {
                 let reach = row.reach.as_ref();
-                row.node == node.birth.me
+                row.node == node.setup.me
                     && reach
                         .is_some_and(|reach| reach.segment == spec.segment.to_string() && !reach.reachable)
             });
             stays && near && !cut
         };
         // Whoever runs and is in touch may own it, even with a slow disk or a wrong calendar.
-        let in_touch = |node: &&Arc<Node>| {
-            let (here, there) = (leader.birth.machine, node.birth.machine);
-            !node.process.is_still() && world.net.passes(here, there) && world.net.passes(there, here)
+        let in_touch = |node: &&Arc<SimNode>| {
+            let (here, there) = (leader.setup.machine, node.setup.machine);
+            !node.process.is_paused()
+                && world.net.is_reachable(here, there)
+                && world.net.is_reachable(there, here)
         };
-        let owner = world.nodes().iter().filter(able).filter(in_touch).any(|node| node.birth.me == row.node);
+        let owner = world.nodes().iter().filter(able).filter(in_touch).any(|node| node.setup.me == row.node);
         if !owner && whole.iter().any(|node| able(&node)) {
             return Some(format!("unit {unit} is node {}'s, which is not among {:?}", row.node, names()));
         }
@@ -272,54 +279,55 @@ fn unowned(world: &World, whole: &[Arc<Node>]) -> Option<String> {
 }
 
 /// Mends everything and waits until nothing is left to do.
-async fn heal(world: &World) {
+async fn heal(world: &SimWorld) {
     if world.checks.violation().is_some() {
         return;
     }
-    world.checks.tell(|| "everything is mended".to_owned());
-    faults::mend_all(world).await;
+    world.checks.log(|| "everything is mended".to_owned());
+    faults::heal_all(world).await;
     let mut why = String::new();
-    let until = elapsed() + CONVERGE;
+    let until = elapsed() + CONVERGE_TIMEOUT;
     let mut quiet_at = None;
     while elapsed() < until && world.checks.violation().is_none() {
         sleep_ms(500).await;
-        match unsettled(world, quiet_at.is_some()) {
+        match pending_work(world, quiet_at.is_some()) {
             Some(reason) => why = reason,
             None if quiet_at.is_none() => {
                 quiet_at = Some(elapsed());
                 world.set_quiet();
                 why = "traffic ends".to_owned();
             }
-            None if quiet_at.is_some_and(|at| elapsed() - at > REPORT) => return finish(world),
+            None if quiet_at.is_some_and(|at| elapsed() - at > DELIVERY_TIMEOUT) => return finish(world),
             None => {}
         }
     }
     if world.checks.violation().is_none() {
-        world
-            .checks
-            .violated(format!("not whole {} s after everything was mended: {why}", CONVERGE.as_secs()));
+        world.checks.violated(format!(
+            "not whole {} s after everything was mended: {why}",
+            CONVERGE_TIMEOUT.as_secs()
+        ));
     }
 }
 
 /// What is left to do; with `empty`, nothing may wait anywhere.
-fn unsettled(world: &World, empty: bool) -> Option<String> {
+fn pending_work(world: &SimWorld, empty: bool) -> Option<String> {
     let nodes = world.nodes();
     let machines = world.in_use();
     if nodes.len() < machines.len() {
         return Some(format!("{} of {} machines run", nodes.len(), machines.len()));
     }
     let Some(leader) = leader(world) else { return Some("nobody leads".to_owned()) };
-    if let Some(shut) = nodes.iter().find(|node| *node.admission.borrow() != Admission::Open) {
-        return Some(format!("node {} does not take part", shut.birth.me));
+    if let Some(shut) = nodes.iter().find(|node| *node.admission.borrow() != AdmissionState::Open) {
+        return Some(format!("node {} does not take part", shut.setup.me));
     }
-    if let Some(problem) = unowned(world, &nodes) {
+    if let Some(problem) = ownership_problem(world, &nodes) {
         return Some(problem);
     }
     if leader.link.borrow().state != "connected" {
         return Some("the leader has no link".to_owned());
     }
-    let standing = leader.standing();
-    let living: BTreeSet<u64> = nodes.iter().map(|node| node.birth.me).collect();
+    let standing = leader.raft_status();
+    let living: BTreeSet<u64> = nodes.iter().map(|node| node.setup.me).collect();
     if let Some(dead) = standing.voters.iter().find(|id| !living.contains(id)) {
         return Some(format!("node {dead} votes and is gone"));
     }
@@ -332,31 +340,31 @@ fn unsettled(world: &World, empty: bool) -> Option<String> {
     if voters < enough.min(nodes.len()) && drained(&leader) == 0 {
         return Some(format!("{voters} of {} nodes vote", nodes.len()));
     }
-    let meta = leader.birth.disk.look(|image| rows::meta(&image.tables)).unwrap_or_default();
+    let meta = leader.setup.disk.inspect(|image| rows::meta(&image.tables)).unwrap_or_default();
     if empty {
         let waits = nodes.iter().find(|node| node.spool.waiting() > 0);
         if let Some(node) = waits {
             return Some(format!(
                 "node {} has {} observations in its spool",
-                node.birth.me,
+                node.setup.me,
                 node.spool.waiting()
             ));
         }
-        let pending = rows::pending(&meta);
+        let pending = rows::outbox_pending(&meta);
         if pending > 0 {
             return Some(format!("{pending} entries wait in the outbox"));
         }
     }
     let late = nodes.iter().find(|node| node.applied() + 100 < leader.applied());
-    late.map(|node| format!("node {} is at {} of {}", node.birth.me, node.applied(), leader.applied()))
+    late.map(|node| format!("node {} is at {} of {}", node.setup.me, node.applied(), leader.applied()))
 }
 
-fn drained(leader: &Node) -> usize {
-    members(&leader.birth.disk).iter().filter(|member| member.draining).count()
+fn drained(leader: &SimNode) -> usize {
+    members(&leader.setup.disk).iter().filter(|member| member.draining).count()
 }
 
 /// What must hold at the very end.
-fn finish(world: &World) {
+fn finish(world: &SimWorld) {
     world.checks.count("runs that ended whole");
     world.checks.none_lost_on_the_way();
     jobs_done_once(world);
@@ -364,20 +372,20 @@ fn finish(world: &World) {
 }
 
 /// No log is kept for nobody: it holds what is kept behind the last snapshot, and what came since.
-fn logs_are_short(world: &World) {
+fn logs_are_short(world: &SimWorld) {
     for node in world.nodes() {
-        let entries = node.birth.disk.look(|image| image.log.len()) as u64;
+        let entries = node.setup.disk.inspect(|image| image.log.len()) as u64;
         if entries > 2 * world.plan.snapshot_entries + LOG_SLACK {
-            world.checks.violated(format!("node {} keeps {entries} entries of the log", node.birth.me));
+            world.checks.violated(format!("node {} keeps {entries} entries of the log", node.setup.me));
         }
     }
 }
 
 /// What the Web Admin wants done is done once, if the site said so, and at most once if it did not.
-fn jobs_done_once(world: &World) {
+fn jobs_done_once(world: &SimWorld) {
     let Some(leader) = leader(world) else { return };
     let audit: Vec<AuditRow> =
-        leader.birth.disk.look(|image| image.tables.all(Table::Audit, &[])).unwrap_or_default();
+        leader.setup.disk.inspect(|image| image.tables.all(Table::Audit, &[])).unwrap_or_default();
     for (job, said) in world.admin.jobs() {
         let by = format!("job {job}");
         let times = audit.iter().filter(|row| row.by == by).count();

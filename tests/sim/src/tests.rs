@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use quire_coordinator::raft::timing::{CEILING_MS, FLOOR_MS};
+use quire_coordinator::raft::timing::{MAX_BEAT_MS, MIN_BEAT_MS};
 
-use crate::{Report, paces, run, run_all, total};
+use crate::{SimReport, measure_heartbeat, run, run_all, total_counts};
 
 /// Seeds of `make test`, and minutes of faults in each; two to five more pass before and after them. Of a busy core's
 /// second a cluster has about 170: openraft's ticks, heartbeats and its own validation take it, so sixty seconds of two
@@ -15,7 +15,7 @@ const MINUTES: u64 = 10;
 
 /// Seeds that failed once, with minutes of faults, and what they found. A later change may lead a seed elsewhere; it is
 /// kept all the same.
-const FOUND: &[(u64, u64, &str)] = &[
+const REGRESSION_SEEDS: &[(u64, u64, &str)] = &[
     (
         101,
         4,
@@ -33,7 +33,7 @@ const FOUND: &[(u64, u64, &str)] = &[
 ];
 
 /// What must have happened in all seeds together, at the least.
-const EACH_FAULT: &[&str] = &[
+const REQUIRED_EVENTS: &[&str] = &[
     "kills",
     "power cuts",
     "batches lost with power",
@@ -69,11 +69,11 @@ const EACH_FAULT: &[&str] = &[
 ];
 
 /// Runs seeds on two threads; nothing may be wrong with any.
-fn all_fine(seeds: impl Iterator<Item = (u64, u64)>) -> Vec<Report> {
+fn run_and_check(seeds: impl Iterator<Item = (u64, u64)>) -> Vec<SimReport> {
     let minutes: BTreeMap<u64, u64> = seeds.collect();
     let reports = run_all(minutes.clone().into_iter(), 2, false, |_| {});
-    let wrong = |report: &Report| {
-        let (seed, wrong) = (report.seed, report.wrong()?);
+    let wrong = |report: &SimReport| {
+        let (seed, wrong) = (report.seed, report.failure()?);
         let replay = format!("--seeds 1 --from {seed} --minutes {} --trace", minutes[&seed]);
         Some(format!("seed {seed}: {wrong}; `make sim SIM=\"{replay}\"`"))
     };
@@ -92,24 +92,25 @@ fn the_same_seed_is_the_same_run() {
 #[test]
 fn slow_disks_cause_no_elections_and_quick_ones_a_quick_replacement() {
     for seed in 1..=3 {
-        let seen = paces(seed);
-        assert!((FLOOR_MS + 1..=CEILING_MS).contains(&seen.slow_ms), "seed {seed}: {seen:?}");
+        let seen = measure_heartbeat(seed);
+        assert!((MIN_BEAT_MS + 1..=MAX_BEAT_MS).contains(&seen.slow_ms), "seed {seed}: {seen:?}");
         assert_eq!((seen.elections, seen.disruptions), (0, 0), "seed {seed}: {seen:?}");
-        assert_eq!(seen.quick_ms, FLOOR_MS, "seed {seed}: {seen:?}");
+        assert_eq!(seen.quick_ms, MIN_BEAT_MS, "seed {seed}: {seen:?}");
         assert!((1..2_000).contains(&seen.replaced.as_millis()), "seed {seed}: {seen:?}");
     }
 }
 
 #[test]
 fn clusters_survive_everything_that_breaks() {
-    let reports = all_fine((1..=SEEDS).map(|seed| (seed, MINUTES)));
+    let reports = run_and_check((1..=SEEDS).map(|seed| (seed, MINUTES)));
     assert_eq!(reports.len() as u64, SEEDS);
-    let counts = total(&reports);
-    let missing: Vec<&str> = EACH_FAULT.iter().copied().filter(|fault| !counts.contains_key(fault)).collect();
+    let counts = total_counts(&reports);
+    let missing: Vec<&str> =
+        REQUIRED_EVENTS.iter().copied().filter(|fault| !counts.contains_key(fault)).collect();
     assert!(missing.is_empty(), "never happened: {missing:?} in {counts:?}");
 }
 
 #[test]
 fn what_was_found_once_stays_mended() {
-    all_fine(FOUND.iter().map(|(seed, minutes, _)| (*seed, *minutes)));
+    run_and_check(REGRESSION_SEEDS.iter().map(|(seed, minutes, _)| (*seed, *minutes)));
 }

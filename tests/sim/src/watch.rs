@@ -12,7 +12,7 @@ use super::runtime::lock;
 
 /// What openraft is given.
 #[derive(Debug)]
-pub struct Watch;
+pub struct SimWatch;
 
 struct Shared<T> {
     value: RwLock<T>,
@@ -34,7 +34,7 @@ impl<T> Shared<T> {
         self.value.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn tell(&self, how: impl FnOnce(&mut State)) {
+    fn update_and_wake(&self, how: impl FnOnce(&mut State)) {
         let waiting = {
             let mut state = lock(&self.state);
             how(&mut state);
@@ -72,7 +72,7 @@ impl<T> Drop for Sender<T> {
             state.senders == 0
         };
         if last {
-            self.0.tell(|_| ());
+            self.0.update_and_wake(|_| ());
         }
     }
 }
@@ -100,7 +100,7 @@ impl<T> Sender<T> {
     pub fn modify(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
         let changed = modify(&mut self.0.write());
         if changed {
-            self.0.tell(|state| state.version += 1);
+            self.0.update_and_wake(|state| state.version += 1);
         }
         changed
     }
@@ -133,12 +133,12 @@ impl<T> Receiver<T> {
     }
 
     /// The value as it is.
-    pub fn look(&self) -> Ref<'_, T> {
+    pub fn current(&self) -> Ref<'_, T> {
         self.shared.read()
     }
 }
 
-impl watch::Watch for Watch {
+impl watch::Watch for SimWatch {
     type Sender<T: OptionalSend + openraft::OptionalSync> = Sender<T>;
     type Receiver<T: OptionalSend + openraft::OptionalSync> = Receiver<T>;
     type Ref<'a, T: OptionalSend + 'a> = Ref<'a, T>;
@@ -150,7 +150,7 @@ impl watch::Watch for Watch {
     }
 }
 
-impl<T: OptionalSend + openraft::OptionalSync> watch::WatchSender<Watch, T> for Sender<T> {
+impl<T: OptionalSend + openraft::OptionalSync> watch::WatchSender<SimWatch, T> for Sender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
         if Arc::strong_count(&self.0) <= lock(&self.0.state).senders {
             return Err(SendError(value));
@@ -178,17 +178,17 @@ impl<T: OptionalSend + openraft::OptionalSync> watch::WatchSender<Watch, T> for 
     }
 }
 
-impl<T: OptionalSend + openraft::OptionalSync> watch::WatchReceiver<Watch, T> for Receiver<T> {
+impl<T: OptionalSend + openraft::OptionalSync> watch::WatchReceiver<SimWatch, T> for Receiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         if self.next().await { Ok(()) } else { Err(RecvError(())) }
     }
 
     fn borrow_watched(&self) -> Ref<'_, T> {
-        self.look()
+        self.current()
     }
 
     fn borrow_and_update(&mut self) -> Ref<'_, T> {
         self.seen = lock(&self.shared.state).version;
-        self.look()
+        self.current()
     }
 }

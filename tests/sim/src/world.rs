@@ -8,31 +8,31 @@ use quire_proto::reading::{Counters, Facts, Reading, Via};
 use rand::RngExt as _;
 
 use super::checks::Checks;
-use super::disk::{Disk, Image};
-use super::net::Net;
+use super::disk::{DiskImage, SimDisk};
+use super::net::SimNetwork;
 use super::node::liveness;
-use super::node::upstream::Admin;
-use super::node::{Birth, Node};
-use super::plan::Plan;
-use super::runtime::{Process, dice, elapsed, lock, pick, sleep_ms, spawn_in};
+use super::node::upstream::SimAdmin;
+use super::node::{NodeSetup, SimNode};
+use super::plan::RunParams;
+use super::runtime::{SimProcess, elapsed, fork_rng, lock, pick, sleep_ms, spawn_in};
 
 /// All of it; clones share it.
 #[derive(Clone)]
-pub struct World {
+pub struct SimWorld {
     /// What sees everything.
     pub checks: Checks,
     /// The network.
-    pub net: Net,
+    pub net: SimNetwork,
     /// What the run is made of.
-    pub plan: Arc<Plan>,
+    pub plan: Arc<RunParams>,
     /// The Web Admin.
-    pub admin: Admin,
+    pub admin: SimAdmin,
     inner: Arc<Mutex<Inner>>,
 }
 
 #[derive(Default)]
 struct Inner {
-    machines: BTreeMap<usize, Machine>,
+    machines: BTreeMap<usize, Host>,
     serial: u64,
     /// When anything was broken or mended last.
     disturbed: Duration,
@@ -40,11 +40,11 @@ struct Inner {
     quiet: bool,
 }
 
-struct Machine {
-    birth: Birth,
-    process: Option<Arc<Process>>,
-    node: Option<Arc<Node>>,
-    calendar_ms: i64,
+struct Host {
+    setup: NodeSetup,
+    process: Option<Arc<SimProcess>>,
+    node: Option<Arc<SimNode>>,
+    clock_offset_ms: i64,
     /// Out of use: removed, or refused by the others for good.
     over: bool,
     broken_disk: bool,
@@ -52,22 +52,28 @@ struct Machine {
     doubted: bool,
 }
 
-impl World {
+impl SimWorld {
     /// An empty world.
     #[must_use]
-    pub fn new(checks: Checks, plan: Plan) -> World {
-        let net = Net::new(checks.clone());
-        World { admin: Admin::new(checks.clone()), checks, net, plan: Arc::new(plan), inner: Arc::default() }
+    pub fn new(checks: Checks, plan: RunParams) -> SimWorld {
+        let net = SimNetwork::new(checks.clone());
+        SimWorld {
+            admin: SimAdmin::new(checks.clone()),
+            checks,
+            net,
+            plan: Arc::new(plan),
+            inner: Arc::default(),
+        }
     }
 
     /// Something was broken or mended.
-    pub fn disturb(&self) {
+    pub fn mark_disturbed(&self) {
         lock(&self.inner).disturbed = elapsed();
     }
 
     /// How long nothing was broken or mended.
     #[must_use]
-    pub fn undisturbed(&self) -> Duration {
+    pub fn time_undisturbed(&self) -> Duration {
         elapsed().saturating_sub(lock(&self.inner).disturbed)
     }
 
@@ -83,12 +89,12 @@ impl World {
     }
 
     /// A machine with a data directory, switched off.
-    pub fn install(&self, birth: Birth) {
-        let machine = Machine {
-            birth: birth.clone(),
+    pub fn install(&self, birth: NodeSetup) {
+        let machine = Host {
+            setup: birth.clone(),
             process: None,
             node: None,
-            calendar_ms: 0,
+            clock_offset_ms: 0,
             over: false,
             broken_disk: false,
             doubted: false,
@@ -104,7 +110,7 @@ impl World {
 
     /// Starts the process of a machine, unless one runs or it is out of use.
     pub fn start(&self, machine: usize) {
-        self.disturb();
+        self.mark_disturbed();
         let started = {
             let mut inner = lock(&self.inner);
             inner.serial += 1;
@@ -113,32 +119,33 @@ impl World {
             else {
                 return;
             };
-            let process = Process::new(serial, here.calendar_ms);
+            let process = SimProcess::new(serial, here.clock_offset_ms);
             here.process = Some(Arc::clone(&process));
-            (here.birth.clone(), process)
+            (here.setup.clone(), process)
         };
         let (birth, process) = started;
         self.checks.count("processes started");
-        self.checks.tell(|| format!("machine {machine} starts node {}", birth.me));
+        self.checks.log(|| format!("machine {machine} starts node {}", birth.me));
         let world = self.clone();
         spawn_in(Some(Arc::clone(&process)), async move {
-            match Node::start(world.clone(), birth.clone(), process).await {
+            match SimNode::start(world.clone(), birth.clone(), process).await {
                 Ok(node) => {
                     if let Some(here) = lock(&world.inner).machines.get_mut(&machine) {
                         here.node = Some(Arc::clone(&node));
-                        here.birth.founds = false;
-                        here.birth.newborn = false;
+                        here.setup.bootstraps = false;
+                        here.setup.just_joined = false;
                     }
-                    let known = birth.founds || birth.newborn || liveness::introduced(&node).await;
-                    if birth.founds {
+                    let known =
+                        birth.bootstraps || birth.just_joined || liveness::await_admission(&node).await;
+                    if birth.bootstraps {
                         let _ = node.propose(node.bootstrap(), Duration::from_secs(30)).await;
                     }
                     if known {
-                        node.work();
+                        node.spawn_tasks();
                     }
                 }
                 Err(why) => {
-                    world.checks.tell(|| format!("machine {machine} cannot start: {why}"));
+                    world.checks.log(|| format!("machine {machine} cannot start: {why}"));
                     world.stop(machine, false);
                     world.start_later(machine);
                 }
@@ -156,14 +163,14 @@ impl World {
     }
 
     /// A process ends by itself: for good when others know why, else to be started again.
-    pub fn ended(&self, node: &Node, why: Option<String>) {
-        let machine = node.birth.machine;
+    pub fn ended(&self, node: &SimNode, why: Option<String>) {
+        let machine = node.setup.machine;
         if let Some(why) = why {
-            self.checks.tell(|| format!("machine {machine} is shut out: {why}"));
+            self.checks.log(|| format!("machine {machine} is shut out: {why}"));
             self.checks.count("processes shut out");
             let removed = why.contains("was removed");
             let doubted = lock(&self.inner).machines.get(&machine).is_some_and(|here| here.doubted);
-            if node.birth.rightful && !removed && !doubted {
+            if node.setup.genuine && !removed && !doubted {
                 self.checks
                     .violated(format!("machine {machine} has the newest directory and is shut out: {why}"));
             }
@@ -178,18 +185,18 @@ impl World {
 
     /// Ends the process of a machine; with `power`, so that what was not synced may be lost.
     pub fn stop(&self, machine: usize, power: bool) {
-        self.disturb();
+        self.mark_disturbed();
         let (process, node, disk) = {
             let mut inner = lock(&self.inner);
             let Some(here) = inner.machines.get_mut(&machine) else { return };
-            (here.process.take(), here.node.take(), here.birth.disk.clone())
+            (here.process.take(), here.node.take(), here.setup.disk.clone())
         };
         let Some(process) = process else { return };
         process.kill();
-        self.net.gone(machine, power);
+        self.net.remove_host(machine, power);
         drop(node);
         if power {
-            let lost = disk.lose_power(|pending| dice().random_range(0..=pending));
+            let lost = disk.lose_power(|pending| fork_rng().random_range(0..=pending));
             self.checks.count_many("batches lost with power", lost as u64);
         } else {
             disk.outlive_process();
@@ -206,49 +213,49 @@ impl World {
 
     /// The process stands still, or goes on.
     pub fn freeze(&self, machine: usize, still: bool, clocks: bool) {
-        self.disturb();
+        self.mark_disturbed();
         let process = lock(&self.inner).machines.get(&machine).and_then(|here| here.process.clone());
         if let Some(process) = process {
-            if still { process.stand_still(clocks) } else { process.go_on() }
+            if still { process.pause(clocks) } else { process.resume() }
         }
-        self.net.nudge();
+        self.net.notify_changed();
     }
 
     /// The calendar of a machine jumps.
-    pub fn set_calendar(&self, machine: usize, ahead_ms: i64) {
-        self.disturb();
+    pub fn set_clock_offset(&self, machine: usize, ahead_ms: i64) {
+        self.mark_disturbed();
         if let Some(here) = lock(&self.inner).machines.get_mut(&machine) {
-            here.calendar_ms = ahead_ms;
-            here.process.iter().for_each(|process| process.set_calendar(ahead_ms));
+            here.clock_offset_ms = ahead_ms;
+            here.process.iter().for_each(|process| process.set_clock_offset(ahead_ms));
         }
     }
 
     /// The disk of a machine is full, slow, or well again.
     pub fn set_disk(&self, machine: usize, full: bool, slow: Option<(u64, u64)>) {
-        self.disturb();
+        self.mark_disturbed();
         if let Some(here) = lock(&self.inner).machines.get_mut(&machine) {
-            here.birth.disk.set_full(full);
-            here.birth.disk.set_slow(slow);
+            here.setup.disk.set_full(full);
+            here.setup.disk.set_slow(slow);
             here.broken_disk = full || slow.is_some();
         }
     }
 
     /// A copy of what a machine's disk holds.
     #[must_use]
-    pub fn image(&self, machine: usize) -> Option<Image> {
-        lock(&self.inner).machines.get(&machine).map(|here| here.birth.disk.look(Image::clone))
+    pub fn image(&self, machine: usize) -> Option<DiskImage> {
+        lock(&self.inner).machines.get(&machine).map(|here| here.setup.disk.inspect(DiskImage::clone))
     }
 
     /// Puts an older copy in place of what a machine's disk holds: its process must be down.
-    pub fn roll_back(&self, machine: usize, image: Image) {
+    pub fn roll_back(&self, machine: usize, image: DiskImage) {
         if let Some(here) = lock(&self.inner).machines.get_mut(&machine) {
-            here.birth.disk = Disk::new(image);
-            here.birth.rightful = false;
+            here.setup.disk = SimDisk::new(image);
+            here.setup.genuine = false;
         }
     }
 
     /// There is a copy of what a machine has: its process may be taken for that.
-    pub fn doubt(&self, machine: usize) {
+    pub fn mark_cloned(&self, machine: usize) {
         let mut inner = lock(&self.inner);
         if let Some(here) = inner.machines.get_mut(&machine) {
             here.doubted = true;
@@ -257,8 +264,8 @@ impl World {
 
     /// What a machine was installed with.
     #[must_use]
-    pub fn birth(&self, machine: usize) -> Option<Birth> {
-        lock(&self.inner).machines.get(&machine).map(|here| here.birth.clone())
+    pub fn setup_of(&self, machine: usize) -> Option<NodeSetup> {
+        lock(&self.inner).machines.get(&machine).map(|here| here.setup.clone())
     }
 
     /// Machines in use, running or not.
@@ -270,39 +277,39 @@ impl World {
 
     /// Processes that run and take part.
     #[must_use]
-    pub fn nodes(&self) -> Vec<Arc<Node>> {
+    pub fn nodes(&self) -> Vec<Arc<SimNode>> {
         lock(&self.inner).machines.values().filter_map(|here| here.node.clone()).collect()
     }
 
     /// As [`World::nodes`], but only those that nothing is wrong with.
     #[must_use]
-    pub fn healthy(&self) -> Vec<Arc<Node>> {
+    pub fn healthy(&self) -> Vec<Arc<SimNode>> {
         let inner = lock(&self.inner);
-        let well = inner.machines.values().filter(|here| !here.broken_disk && here.calendar_ms == 0);
+        let well = inner.machines.values().filter(|here| !here.broken_disk && here.clock_offset_ms == 0);
         let nodes = well.filter_map(|here| here.node.clone());
-        nodes.filter(|node| !node.process.is_still() && !node.process.is_dead()).collect()
+        nodes.filter(|node| !node.process.is_paused() && !node.process.is_dead()).collect()
     }
 
     /// Whether a machine is ill without being down: its disk or its calendar is wrong.
     #[must_use]
-    pub fn is_ill(&self) -> bool {
+    pub fn has_degraded_machine(&self) -> bool {
         lock(&self.inner)
             .machines
             .values()
-            .any(|here| !here.over && (here.broken_disk || here.calendar_ms != 0))
+            .any(|here| !here.over && (here.broken_disk || here.clock_offset_ms != 0))
     }
 
     /// The machine that a process runs on.
     #[must_use]
-    pub fn machine_of(&self, process: &Arc<Process>) -> usize {
+    pub fn machine_of(&self, process: &Arc<SimProcess>) -> usize {
         let inner = lock(&self.inner);
-        let runs = |here: &Machine| here.process.as_ref().is_some_and(|other| Arc::ptr_eq(other, process));
+        let runs = |here: &Host| here.process.as_ref().is_some_and(|other| Arc::ptr_eq(other, process));
         inner.machines.iter().find(|(_, here)| runs(here)).map_or(0, |(machine, _)| *machine)
     }
 
     /// The process of a machine.
     #[must_use]
-    pub fn process_on(&self, machine: usize) -> Option<Arc<Process>> {
+    pub fn process_on(&self, machine: usize) -> Option<Arc<SimProcess>> {
         lock(&self.inner).machines.get(&machine).and_then(|here| here.process.clone())
     }
 
@@ -316,7 +323,7 @@ impl World {
 
 /// A simulated printer: what it is does not change, what it has printed does.
 #[derive(Clone, Debug)]
-pub struct Printer {
+pub struct SimPrinter {
     /// Its serial number.
     pub serial: String,
     /// The number of the only user that it lets in; `None`: it answers to the community.
@@ -325,7 +332,7 @@ pub struct Printer {
 
 /// The printer at an address, if one is there: on three of every sixteen addresses.
 #[must_use]
-pub fn printer(address: std::net::IpAddr) -> Option<Printer> {
+pub fn printer(address: std::net::IpAddr) -> Option<SimPrinter> {
     let std::net::IpAddr::V4(ip) = address else { return None };
     let [_, net, _, host] = ip.octets();
     let user = match host % 16 {
@@ -333,12 +340,12 @@ pub fn printer(address: std::net::IpAddr) -> Option<Printer> {
         11 => Some(u32::from(net) % 2),
         _ => return None,
     };
-    Some(Printer { serial: format!("SIM{net:03}{host:03}"), user })
+    Some(SimPrinter { serial: format!("SIM{net:03}{host:03}"), user })
 }
 
 /// What a printer says now.
 #[must_use]
-pub fn reading(printer: &Printer) -> Reading {
+pub fn reading(printer: &SimPrinter) -> Reading {
     let via = if printer.user.is_some() { Via::SnmpV3 } else { Via::SnmpV2c };
     let mut reading = Reading { via: vec![via], ..Reading::default() };
     *reading.facts = Facts {

@@ -1,26 +1,26 @@
 //! What must hold of a recorded history, whatever broke. Each invariant is a function that says what it means; the
 //! simulation holds the same ones (`tests/sim/src/checks.rs`), and sees more.
 
-use super::history::{History, What};
+use super::history::{History, HistoryEventKind};
 use anyhow::{Result, bail, ensure};
 use prost::Message as _;
 use quire_coordinator::state;
-use quire_coordinator::store::tables::{MemoryTables, Overlay, Read as _, Table};
-use quire_node::sim::Left;
+use quire_coordinator::store::tables::{MemoryTables, Overlay, Table, TableRead as _};
+use quire_node::sim::StoppedNodeDump;
 use quire_proto::store::Command;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 /// Packets that a node may be ahead of its even pace (docs/benchmarks.md).
-const AHEAD: u64 = 4;
+const BURST_PACKETS: u64 = 4;
 /// The least time after which the engine takes an answer for overdue (`node/src/snmp/silence.rs`), less a little for the
 /// kernel's own way to the cable.
-const OVERDUE: Duration = Duration::from_millis(190);
+const MIN_RETRANSMIT_DELAY: Duration = Duration::from_millis(190);
 /// After an accident ended it takes so long until all nodes know who lives: their parts of the rate follow from that.
-const SETTLED: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// A node heeds the settings that it has; it may get them so much later.
-const HEEDED: Duration = Duration::from_secs(1);
+const SETTINGS_DELAY: Duration = Duration::from_secs(1);
 
 /// All of them.
 ///
@@ -48,7 +48,7 @@ pub fn all(history: &History) -> Result<BTreeMap<&'static str, u64>> {
 pub fn one_holder_of_a_claim(history: &History) -> Result<u64> {
     let mut holders: BTreeMap<u64, &str> = BTreeMap::new();
     for event in &history.events {
-        let What::Status { claim, holder, .. } = &event.what else { continue };
+        let HistoryEventKind::Status { claim, holder, .. } = &event.what else { continue };
         if *claim > 0 {
             let first = *holders.entry(*claim).or_insert(holder);
             ensure!(
@@ -65,7 +65,7 @@ pub fn one_holder_of_a_claim(history: &History) -> Result<u64> {
 pub fn one_owner_of_a_unit_under_an_epoch(history: &History) -> Result<u64> {
     let mut owners: BTreeMap<(&str, u64), &str> = BTreeMap::new();
     for event in &history.events {
-        let What::Unit { unit, owner, epoch } = &event.what else { continue };
+        let HistoryEventKind::Unit { unit, owner, epoch } = &event.what else { continue };
         let first = *owners.entry((unit, *epoch)).or_insert(owner);
         ensure!(
             first == owner,
@@ -84,9 +84,13 @@ pub fn tables_never_go_back(history: &History) -> Result<u64> {
     let mut epochs: BTreeMap<(&str, &str), u64> = BTreeMap::new();
     for event in &history.events {
         let (now, before) = match &event.what {
-            What::Status { applied, .. } => (*applied, reached.entry(&event.node).or_default()),
-            What::Unit { unit, epoch, .. } => (*epoch, epochs.entry((&event.node, unit)).or_default()),
-            What::Reading { .. } | What::Started | What::Happened { .. } => continue,
+            HistoryEventKind::Status { applied, .. } => (*applied, reached.entry(&event.node).or_default()),
+            HistoryEventKind::Unit { unit, epoch, .. } => {
+                (*epoch, epochs.entry((&event.node, unit)).or_default())
+            }
+            HistoryEventKind::Reading { .. }
+            | HistoryEventKind::Started
+            | HistoryEventKind::Happened { .. } => continue,
         };
         looks += 1;
         ensure!(now >= *before, "{} goes back from {before} to {now}: {:?}", event.node, event.what);
@@ -130,7 +134,7 @@ pub fn no_reading_is_lost(history: &History) -> Result<u64> {
     let upstream: BTreeSet<&str> = history.upstream.iter().map(|stored| stored.id.as_str()).collect();
     let mut shown = 0;
     for event in &history.events {
-        let What::Reading { id } = &event.what else { continue };
+        let HistoryEventKind::Reading { id } = &event.what else { continue };
         shown += 1;
         ensure!(
             upstream.contains(id.as_str()),
@@ -145,8 +149,11 @@ pub fn no_reading_is_lost(history: &History) -> Result<u64> {
 /// What arrives upstream is in the tables, or was: a reading that only its maker knew never gets there.
 pub fn nothing_upstream_was_never_committed(history: &History) -> Result<()> {
     let shown = history.events.iter().filter_map(|event| match &event.what {
-        What::Reading { id } => Some(id.as_str()),
-        What::Status { .. } | What::Unit { .. } | What::Started | What::Happened { .. } => None,
+        HistoryEventKind::Reading { id } => Some(id.as_str()),
+        HistoryEventKind::Status { .. }
+        | HistoryEventKind::Unit { .. }
+        | HistoryEventKind::Started
+        | HistoryEventKind::Happened { .. } => None,
     });
     let mut known: BTreeSet<String> = shown.map(str::to_owned).collect();
     for (_, left) in &history.left {
@@ -162,7 +169,7 @@ pub fn nothing_upstream_was_never_committed(history: &History) -> Result<()> {
 
 /// Tables are a function of the log alone: whatever a node left, at its death or at the end, becomes what the others
 /// have when the entries that it lacks are applied to it. So is every entry that two of them hold.
-pub fn identical_tables_at_identical_index(left: &[(String, Left)]) -> Result<u64> {
+pub fn identical_tables_at_identical_index(left: &[(String, StoppedNodeDump)]) -> Result<u64> {
     let mut log = BTreeMap::new();
     let end = left.iter().map(|(_, left)| left.applied).max().unwrap_or(0);
     for (node, left) in left {
@@ -175,7 +182,7 @@ pub fn identical_tables_at_identical_index(left: &[(String, Left)]) -> Result<u6
     let mut compared: Option<(&str, MemoryTables)> = None;
     let mut count = 0;
     for (node, left) in left {
-        let Some(tables) = brought_to(left, end, &log)? else { continue };
+        let Some(tables) = replay_to(left, end, &log)? else { continue };
         count += 1;
         match &compared {
             None => compared = Some((node, tables)),
@@ -192,8 +199,8 @@ pub fn identical_tables_at_identical_index(left: &[(String, Left)]) -> Result<u6
 }
 
 /// The tables with the entries up to `end`; `None` where the log no longer has them.
-fn brought_to(
-    left: &Left,
+fn replay_to(
+    left: &StoppedNodeDump,
     end: u64,
     log: &BTreeMap<u64, &Option<bytes::Bytes>>,
 ) -> Result<Option<MemoryTables>> {
@@ -215,14 +222,14 @@ fn brought_to(
 pub fn no_excluded_address_is_asked(history: &History) -> Result<u64> {
     let Some((from, excluded)) = &history.excluded else { bail!("nothing was excluded") };
     let excluded: BTreeSet<_> = excluded.iter().collect();
-    for asked in history.asked.iter().filter(|asked| asked.at >= *from + HEEDED) {
+    for asked in history.asked.iter().filter(|asked| asked.at >= *from + SETTINGS_DELAY) {
         ensure!(!excluded.contains(&asked.to), "{asked:?}, which is excluded");
     }
     Ok(history.asked.len() as u64)
 }
 
 /// Most packets in any second.
-fn busiest(mut times: Vec<Duration>) -> (u64, Duration) {
+fn busiest_second(mut times: Vec<Duration>) -> (u64, Duration) {
     times.sort();
     let (mut first, mut most) = (0, (0, Duration::ZERO));
     for (n, at) in times.iter().enumerate() {
@@ -239,24 +246,24 @@ fn busiest(mut times: Vec<Duration>) -> (u64, Duration) {
 pub fn the_rate_is_kept(history: &History) -> Result<()> {
     let rate = history.rate;
     let ports: BTreeSet<usize> = history.asked.iter().map(|asked| asked.port).collect();
-    let ahead = AHEAD * ports.len() as u64;
+    let ahead = BURST_PACKETS * ports.len() as u64;
     for port in &ports {
         let of = history.asked.iter().filter(|asked| asked.port == *port).map(|asked| asked.at).collect();
-        let (most, at) = busiest(of);
+        let (most, at) = busiest_second(of);
         ensure!(
-            most <= rate + AHEAD,
+            most <= rate + BURST_PACKETS,
             "port {port} asks {most} times in the second before {at:?}; {rate} is all"
         );
     }
-    let (most, at) = busiest(history.asked.iter().map(|asked| asked.at).collect());
+    let (most, at) = busiest_second(history.asked.iter().map(|asked| asked.at).collect());
     let part = rate / ports.len().max(1) as u64;
     ensure!(
         most <= rate + part + ahead,
         "{most} questions in the second before {at:?}, which is more than {rate} and one node's {part}"
     );
-    let calm = calm(history);
+    let calm = fault_free_periods(history);
     let inside = |at: &Duration| calm.iter().any(|(from, upto)| from <= at && at <= upto);
-    let (most, at) = busiest(history.asked.iter().map(|asked| asked.at).filter(inside).collect());
+    let (most, at) = busiest_second(history.asked.iter().map(|asked| asked.at).filter(inside).collect());
     ensure!(
         most <= rate + ahead,
         "{most} questions in the second before {at:?}, with nothing broken; {rate} is all"
@@ -265,15 +272,15 @@ pub fn the_rate_is_kept(history: &History) -> Result<()> {
 }
 
 /// The times in which nothing was broken, nor had been shortly before.
-fn calm(history: &History) -> Vec<(Duration, Duration)> {
+fn fault_free_periods(history: &History) -> Vec<(Duration, Duration)> {
     let (mut broken, mut since, mut calm) = (0i64, Some(Duration::ZERO), Vec::new());
     for event in &history.events {
-        let What::Happened { lasts, .. } = &event.what else { continue };
+        let HistoryEventKind::Happened { lasts, .. } = &event.what else { continue };
         broken += if *lasts { 1 } else { -1 };
         if let Some(from) = since.take() {
             calm.push((from, event.at));
         }
-        since = (broken == 0).then_some(event.at + SETTLED);
+        since = (broken == 0).then_some(event.at + SETTLE_TIME);
     }
     calm.extend(since.map(|from| (from, Duration::MAX)));
     calm.retain(|(from, upto)| from < upto);
@@ -294,7 +301,7 @@ pub fn one_question_at_a_time(history: &History) -> Result<u64> {
         };
         let waited = before.map(|before| at - before);
         ensure!(
-            waited.is_none_or(|waited| waited >= OVERDUE),
+            waited.is_none_or(|waited| waited >= MIN_RETRANSMIT_DELAY),
             "{asked:?}, {waited:?} after a question without answer"
         );
     }

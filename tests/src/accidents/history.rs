@@ -3,11 +3,11 @@
 //!
 //! API: [`Recorder::start`], [`Recorder::note`], [`Recorder::end`] for the [`History`].
 
-use super::switch::Asked;
-use crate::cluster::{ask, ask_within};
-use crate::responder::Seen;
+use super::switch::CapturedPacket;
+use crate::cluster::{query_node, query_node_with_timeout};
+use crate::responder::ResponderStats;
 use anyhow::Result;
-use quire_node::sim::Left;
+use quire_node::sim::StoppedNodeDump;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -18,16 +18,16 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Between two looks at a node.
-const LOOK: Duration = Duration::from_millis(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// How long a node may take to list them.
-pub(super) const READINGS_PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const READINGS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two looks at its readings; and so many times as long as a look took, because they become many.
-const LOOK_AT_READINGS: Duration = Duration::from_secs(2);
-const REST: u32 = 20;
+const READINGS_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const READINGS_BACKOFF_FACTOR: u32 = 20;
 
 /// What was seen.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum What {
+pub enum HistoryEventKind {
     /// A node said how far it is.
     Status {
         /// Index of the last entry in its tables.
@@ -64,18 +64,18 @@ pub enum What {
 
 /// One thing that was seen.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Event {
+pub struct HistoryEvent {
     /// Since the beginning.
     pub at: Duration,
     /// Of which node; empty where that is not the matter.
     pub node: String,
     /// What.
-    pub what: What,
+    pub what: HistoryEventKind,
 }
 
 /// A reading as the Web Admin lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stored {
+pub struct UpstreamReading {
     /// Its id.
     pub id: String,
     /// Its number in the outbox.
@@ -88,7 +88,7 @@ pub struct Stored {
 
 /// A stream that the Web Admin accepted, by its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Link {
+pub struct AcceptedLink {
     /// Whose.
     pub node: u64,
     /// Under which claim.
@@ -99,21 +99,21 @@ pub struct Link {
 #[derive(Debug, Clone, Default)]
 pub struct History {
     /// What was seen of the nodes, and what happened to them.
-    pub events: Vec<Event>,
+    pub events: Vec<HistoryEvent>,
     /// The Web Admin's readings in the order of their arrival.
-    pub upstream: Vec<Stored>,
+    pub upstream: Vec<UpstreamReading>,
     /// The streams that it accepted, in order.
-    pub links: Vec<Link>,
+    pub links: Vec<AcceptedLink>,
     /// Lines of its log about readings that it had under another number.
     pub repeated: Vec<String>,
     /// What went to devices.
-    pub asked: Vec<Asked>,
+    pub asked: Vec<CapturedPacket>,
     /// What devices answered.
-    pub answered: Vec<Asked>,
+    pub answered: Vec<CapturedPacket>,
     /// What the devices saw.
-    pub devices: Seen,
+    pub devices: ResponderStats,
     /// What each node's database held at the end, and at each of its deaths.
-    pub left: Vec<(String, Left)>,
+    pub left: Vec<(String, StoppedNodeDump)>,
     /// What must not be asked, from when on.
     pub excluded: Option<(Duration, Vec<Ipv4Addr>)>,
     /// Packets a second that the settings allow.
@@ -122,7 +122,7 @@ pub struct History {
 
 #[derive(Debug, Default)]
 struct Shared {
-    events: Mutex<Vec<Event>>,
+    events: Mutex<Vec<HistoryEvent>>,
     stop: AtomicBool,
 }
 
@@ -155,14 +155,14 @@ impl Recorder {
     }
 
     /// Adds what the test itself did.
-    pub fn note(&self, node: &str, what: What) {
+    pub fn note(&self, node: &str, what: HistoryEventKind) {
         let at = self.began.elapsed();
-        self.shared.add(Event { at, node: node.to_owned(), what });
+        self.shared.add(HistoryEvent { at, node: node.to_owned(), what });
     }
 
     /// All events so far.
     #[must_use]
-    pub fn events(&self) -> Vec<Event> {
+    pub fn events(&self) -> Vec<HistoryEvent> {
         self.shared.events.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -175,7 +175,7 @@ impl Recorder {
 
     /// Looks no more; gives what was seen.
     #[must_use]
-    pub fn end(mut self) -> Vec<Event> {
+    pub fn end(mut self) -> Vec<HistoryEvent> {
         self.stop();
         self.events()
     }
@@ -188,7 +188,7 @@ impl Drop for Recorder {
 }
 
 impl Shared {
-    fn add(&self, event: Event) {
+    fn add(&self, event: HistoryEvent) {
         self.events.lock().unwrap_or_else(PoisonError::into_inner).push(event);
     }
 }
@@ -208,47 +208,48 @@ impl Watcher {
         let mut again = Instant::now();
         // A node that is dead, frozen or starting says nothing; that is no news.
         while !self.shared.stop.load(Ordering::Relaxed) {
-            let _ = self.look();
+            let _ = self.poll_status();
             let before = Instant::now();
             if before >= again {
-                let _ = self.look_at_readings();
-                again = Instant::now() + LOOK_AT_READINGS.max(before.elapsed() * REST);
+                let _ = self.poll_readings();
+                again =
+                    Instant::now() + READINGS_POLL_INTERVAL.max(before.elapsed() * READINGS_BACKOFF_FACTOR);
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
-        let _ = self.look_at_readings();
+        let _ = self.poll_readings();
     }
 
-    fn add(&self, what: What) {
-        self.shared.add(Event { at: self.began.elapsed(), node: self.node.clone(), what });
+    fn add(&self, what: HistoryEventKind) {
+        self.shared.add(HistoryEvent { at: self.began.elapsed(), node: self.node.clone(), what });
     }
 
-    fn look(&mut self) -> Result<()> {
-        for row in ask(&self.data, "status")? {
+    fn poll_status(&mut self) -> Result<()> {
+        for row in query_node(&self.data, "status")? {
             let upstream = &row["upstream"];
-            self.add(What::Status {
+            self.add(HistoryEventKind::Status {
                 applied: row["applied"].as_u64().unwrap_or(0),
                 claim: upstream["epoch"].as_u64().unwrap_or(0),
                 holder: text(upstream, "holder"),
             });
         }
-        for row in ask(&self.data, "units")? {
+        for row in query_node(&self.data, "units")? {
             let (unit, owner) = (text(&row, "unit"), text(&row, "node"));
             let told = (owner.clone(), row["epoch"].as_u64().unwrap_or(0));
             if self.units.get(&unit) != Some(&told) {
                 let epoch = told.1;
                 self.units.insert(unit.clone(), told);
-                self.add(What::Unit { unit, owner, epoch });
+                self.add(HistoryEventKind::Unit { unit, owner, epoch });
             }
         }
         Ok(())
     }
 
-    fn look_at_readings(&mut self) -> Result<()> {
-        for row in ask_within(&self.data, "readings", READINGS_PATIENCE)? {
+    fn poll_readings(&mut self) -> Result<()> {
+        for row in query_node_with_timeout(&self.data, "readings", READINGS_TIMEOUT)? {
             let id = text(&row, "id");
             if self.readings.insert(id.clone()) {
-                self.add(What::Reading { id });
+                self.add(HistoryEventKind::Reading { id });
             }
         }
         Ok(())
@@ -261,14 +262,16 @@ fn text(row: &Value, key: &str) -> String {
 
 /// The streams that the Web Admin's log says it accepted, and the lines about readings that it had already.
 #[must_use]
-pub fn links(log: &str) -> (Vec<Link>, Vec<String>) {
+pub fn parse_admin_log(log: &str) -> (Vec<AcceptedLink>, Vec<String>) {
     let number = |line: &str, name: &str| {
         let rest = line.split_once(name)?.1;
         rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
     };
     let opened = log.lines().filter(|line| line.contains("link opened"));
     let links = opened
-        .filter_map(|line| Some(Link { node: number(line, "node=")?, epoch: number(line, "epoch=")? }))
+        .filter_map(|line| {
+            Some(AcceptedLink { node: number(line, "node=")?, epoch: number(line, "epoch=")? })
+        })
         .collect();
     let known = log.lines().filter(|line| line.contains("came again") || line.contains("kept aside"));
     (links, known.map(str::to_owned).collect())
@@ -276,8 +279,8 @@ pub fn links(log: &str) -> (Vec<Link>, Vec<String>) {
 
 /// The Web Admin's readings, from its listing.
 #[must_use]
-pub fn stored(rows: &[Value]) -> Vec<Stored> {
-    let stored = |row: &Value| Stored {
+pub fn parse_readings(rows: &[Value]) -> Vec<UpstreamReading> {
+    let stored = |row: &Value| UpstreamReading {
         id: text(row, "id"),
         seq: row["seq"].as_u64().unwrap_or(0),
         device: text(row, "device"),
@@ -292,14 +295,15 @@ pub fn stored(rows: &[Value]) -> Vec<Stored> {
 ///
 /// # Errors
 /// When it cannot be written.
-pub fn write(events: &[Event], file: &Path) -> Result<()> {
-    let line = |event: &Event| format!("{:9.3} {:4} {:?}\n", event.at.as_secs_f64(), event.node, event.what);
+pub fn write(events: &[HistoryEvent], file: &Path) -> Result<()> {
+    let line =
+        |event: &HistoryEvent| format!("{:9.3} {:4} {:?}\n", event.at.as_secs_f64(), event.node, event.what);
     Ok(std::fs::write(file, events.iter().map(line).collect::<String>())?)
 }
 
 #[cfg(test)]
 mod tests {
-    use quire_admin::sim::{CAME_AGAIN, KEPT_ASIDE};
+    use quire_admin::sim::{LOG_CONFLICTS, LOG_DUPLICATES};
 
     use super::*;
 
@@ -308,11 +312,11 @@ mod tests {
         let log = format!(
             "2026-11-22T21:00:00Z  INFO quire_admin::link: link opened site=\"a\" node=17 epoch=88 through=3 mode=\"service\"\n\
              2026-11-22T21:00:01Z  INFO quire_admin::link: something else node=1 epoch=1\n\
-             2026-11-22T21:00:02Z  INFO quire_admin::link: {CAME_AGAIN} site=\"a\" duplicates=1\n\
-             2026-11-22T21:00:03Z  WARN quire_admin::link: {KEPT_ASIDE} site=\"a\" conflicts=1\n"
+             2026-11-22T21:00:02Z  INFO quire_admin::link: {LOG_DUPLICATES} site=\"a\" duplicates=1\n\
+             2026-11-22T21:00:03Z  WARN quire_admin::link: {LOG_CONFLICTS} site=\"a\" conflicts=1\n"
         );
-        let (links, repeated) = links(&log);
-        assert_eq!(links, [Link { node: 17, epoch: 88 }]);
+        let (links, repeated) = parse_admin_log(&log);
+        assert_eq!(links, [AcceptedLink { node: 17, epoch: 88 }]);
         assert_eq!(repeated.len(), 2);
     }
 }

@@ -13,16 +13,16 @@ pub mod switch;
 pub mod upgrade;
 pub mod wires;
 
-use crate::process::complain;
+use crate::process::print_stderr;
 use anyhow::{Context, Result, ensure};
 use history::{History, Recorder};
-use site::{Lasting, Site};
+use site::{AccidentSite, ActiveAccident};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// How much is broken.
 #[derive(Debug, Clone, Copy)]
-pub struct Options {
+pub struct AccidentOptions {
     /// Of the schedule, and of the switch's losses.
     pub seed: u64,
     /// Rounds go on until so much time has passed; at least one.
@@ -33,17 +33,17 @@ pub struct Options {
 
 /// What was seen of a run that went well.
 #[derive(Debug, Clone, Default)]
-pub struct Report {
+pub struct AccidentReport {
     /// How often what was seen or done.
     pub counts: BTreeMap<String, u64>,
     /// Kinds of accidents that this machine cannot have.
     pub left_out: Vec<&'static str>,
 }
 
-impl Report {
+impl AccidentReport {
     /// Why so little happened that the run proves nothing.
     #[must_use]
-    pub fn idle(&self) -> Option<String> {
+    pub fn too_little_activity(&self) -> Option<String> {
         let least = [
             ("claims", 4),
             ("grants", 12),
@@ -74,17 +74,17 @@ impl Report {
 ///
 /// # Errors
 /// What did not hold; the history is in a file that the error names.
-pub fn run(options: &Options) -> Result<Option<Report>> {
+pub fn run(options: &AccidentOptions) -> Result<Option<AccidentReport>> {
     ensure!(options.nodes >= 3, "fewer than three nodes have no majority to lose");
-    let Some(mut site) = Site::start(options.nodes, options.seed)? else { return Ok(None) };
-    let began = site.wires.switch()?.began();
+    let Some(mut site) = AccidentSite::start(options.nodes, options.seed)? else { return Ok(None) };
+    let began = site.wires.switch()?.started_at();
     let recorder = Recorder::start(began, &site.directories()?);
-    let mut report = Report { left_out: site.left_out(), ..Report::default() };
+    let mut report = AccidentReport { left_out: site.skipped_kinds(), ..AccidentReport::default() };
     let mut history = History { rate: u64::from(site::RATE), ..History::default() };
-    let run = broken(&mut site, &recorder, options, &mut report, &mut history);
+    let run = run_rounds(&mut site, &recorder, options, &mut report, &mut history);
     // Before the last look at the Web Admin: what was seen by then has to be there.
     history.events = recorder.end();
-    let run = run.and_then(|()| look_back(&mut site, &mut history));
+    let run = run.and_then(|()| collect_final_state(&mut site, &mut history));
     let checked = run.and_then(|()| checks::all(&history));
     match checked {
         Ok(counts) => report.counts.extend(counts.into_iter().map(|(what, many)| (what.to_owned(), many))),
@@ -100,24 +100,24 @@ pub fn run(options: &Options) -> Result<Option<Report>> {
 }
 
 /// Rounds of accidents, each of which ends with everything in order.
-fn broken(
-    site: &mut Site,
+fn run_rounds(
+    site: &mut AccidentSite,
     recorder: &Recorder,
-    options: &Options,
-    report: &mut Report,
+    options: &AccidentOptions,
+    report: &mut AccidentReport,
     history: &mut History,
 ) -> Result<()> {
-    let began = site.wires.switch()?.began();
+    let began = site.wires.switch()?.started_at();
     let excluded = site.exclude()?;
     history.excluded = Some((began.elapsed(), excluded));
     let (start, mut round) = (Instant::now(), 0);
     loop {
         // A sweep is under way while things break.
-        site.cluster.any(&["sweep"])?.ok()?;
+        site.cluster.quire_any(&["sweep"])?.ok()?;
         one_round(site, recorder, options, round, report).with_context(|| format!("round {round}"))?;
         let healed = Instant::now();
         site.converge().with_context(|| format!("after round {round}"))?;
-        complain(&format!(
+        print_stderr(&format!(
             "round {round}: in order {:.1} s after the last accident, {:.0} s in all",
             healed.elapsed().as_secs_f64(),
             start.elapsed().as_secs_f64()
@@ -130,15 +130,15 @@ fn broken(
 }
 
 fn one_round(
-    site: &mut Site,
+    site: &mut AccidentSite,
     recorder: &Recorder,
-    options: &Options,
+    options: &AccidentOptions,
     round: u64,
-    report: &mut Report,
+    report: &mut AccidentReport,
 ) -> Result<()> {
     let start = Instant::now();
-    let mut planned = schedule::deal(options.seed, round, options.nodes).into_iter().peekable();
-    let mut lasting: Vec<Lasting> = Vec::new();
+    let mut planned = schedule::plan_round(options.seed, round, options.nodes).into_iter().peekable();
+    let mut lasting: Vec<ActiveAccident> = Vec::new();
     while planned.peek().is_some() || !lasting.is_empty() {
         let now = start.elapsed();
         while let Some(next) = planned.next_if(|next| next.at <= now) {
@@ -158,25 +158,25 @@ fn one_round(
 }
 
 /// Kills all nodes at once and looks at what they left, and at what others saw of them.
-fn look_back(site: &mut Site, history: &mut History) -> Result<()> {
-    history.devices = site.devices.seen()?;
-    site.all_upstream()?;
+fn collect_final_state(site: &mut AccidentSite, history: &mut History) -> Result<()> {
+    history.devices = site.devices.stats()?;
+    site.await_all_upstream()?;
     for name in site.nodes.clone() {
         site.cluster.kill(&name)?;
     }
     for name in site.nodes.clone() {
-        site.look_at(&name)?;
+        site.capture_database(&name)?;
     }
     history.left = std::mem::take(&mut site.left).into();
-    history.upstream = history::stored(&site.cluster.admin_list("readings")?);
+    history.upstream = history::parse_readings(&site.cluster.admin_list("readings")?);
     let log = std::fs::read_to_string(site.cluster.log_of("admin")).context("read the Web Admin's log")?;
-    (history.links, history.repeated) = history::links(&log);
+    (history.links, history.repeated) = history::parse_admin_log(&log);
     let switch = site.wires.switch()?;
-    (history.asked, history.answered) = (switch.asked(), switch.answered());
+    (history.asked, history.answered) = (switch.requests(), switch.responses());
     Ok(())
 }
 
-fn count_frames(site: &Site, history: &History, report: &mut Report) -> Result<()> {
+fn count_frames(site: &AccidentSite, history: &History, report: &mut AccidentReport) -> Result<()> {
     let counts = site.wires.switch()?.counts();
     for (what, many) in [
         ("frames carried", counts.carried),

@@ -1,7 +1,7 @@
 //! Which accidents happen when, from one seed. Every round deals the whole deck, so each kind happens in each round.
 
-use super::switch::Fate;
-use super::wires::Way;
+use super::switch::Impairment;
+use super::wires::CutDirection;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
@@ -28,13 +28,13 @@ pub enum Accident {
     /// SIGSTOP, as a machine that is suspended; then SIGCONT.
     Frozen,
     /// No frames between it and the other nodes; Web Admin and devices still hear it.
-    CutFromNodes(Way),
+    CutFromNodes(CutDirection),
     /// No frames at all.
-    CutFromAll(Way),
+    CutFromAll(CutDirection),
     /// Its cable is pulled out.
     Unplugged,
     /// Loss and delay on every cable.
-    Weather(Fate),
+    Weather(Impairment),
     /// The calendar of its machine is so many seconds off; time that passes, passes as before.
     Clock(i64),
     /// Somebody fills its disk up to so many MB.
@@ -53,9 +53,9 @@ impl Accident {
             Accident::Killed => "killed",
             Accident::AllKilled => "all killed",
             Accident::Frozen => "frozen",
-            Accident::CutFromNodes(Way::Both) => "cut from the nodes",
+            Accident::CutFromNodes(CutDirection::Both) => "cut from the nodes",
             Accident::CutFromNodes(_) => "cut from the nodes, one way",
-            Accident::CutFromAll(Way::Both) => "cut from all",
+            Accident::CutFromAll(CutDirection::Both) => "cut from all",
             Accident::CutFromAll(_) => "cut from all, one way",
             Accident::Unplugged => "unplugged",
             Accident::Weather(_) => "loss and delay",
@@ -69,7 +69,7 @@ impl Accident {
 
 /// One accident of a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Planned {
+pub struct PlannedAccident {
     /// From the round's beginning.
     pub at: Duration,
     /// How long it lasts.
@@ -85,9 +85,9 @@ const OVERLAP_ONE_IN: u32 = 4;
 
 /// The accidents of a round among so many nodes, in the order of their beginnings.
 #[must_use]
-pub fn deal(seed: u64, round: u64, nodes: usize) -> Vec<Planned> {
+pub fn plan_round(seed: u64, round: u64, nodes: usize) -> Vec<PlannedAccident> {
     let mut chance = StdRng::seed_from_u64(seed.wrapping_mul(1_000_003).wrapping_add(round));
-    let mut deck = deck(&mut chance, nodes);
+    let mut deck = all_accidents(&mut chance, nodes);
     deck.shuffle(&mut chance);
     let (mut planned, mut free) = (Vec::new(), Duration::ZERO);
     for (what, victim) in deck {
@@ -100,19 +100,21 @@ pub fn deal(seed: u64, round: u64, nodes: usize) -> Vec<Planned> {
         let pause = Duration::from_millis(chance.random_range(300..1_500));
         let overlaps = chance.random_range(0..OVERLAP_ONE_IN) == 0;
         let at = if overlaps { free.saturating_sub(lasts / 2) } else { free + pause };
-        planned.push(Planned { at, lasts, victim, what });
+        planned.push(PlannedAccident { at, lasts, victim, what });
         free = free.max(at + lasts);
     }
     planned.sort_by_key(|planned| planned.at);
     planned
 }
 
-fn deck(chance: &mut StdRng, nodes: usize) -> Vec<(Accident, Victim)> {
+fn all_accidents(chance: &mut StdRng, nodes: usize) -> Vec<(Accident, Victim)> {
     let other = Victim::Other(chance.random_range(0..nodes.saturating_sub(1).max(1)));
     let any = Victim::Node(chance.random_range(0..nodes));
-    let one_way = |chance: &mut StdRng| if chance.random_range(0..2) == 0 { Way::In } else { Way::Out };
+    let one_way = |chance: &mut StdRng| {
+        if chance.random_range(0..2) == 0 { CutDirection::In } else { CutDirection::Out }
+    };
     let jump = chance.random_range(90..7_200) * if chance.random_range(0..2) == 0 { 1 } else { -1 };
-    let weather = Fate {
+    let weather = Impairment {
         cut: false,
         loss: chance.random_range(20..100),
         delay: Duration::from_millis(chance.random_range(5..60)),
@@ -125,9 +127,9 @@ fn deck(chance: &mut StdRng, nodes: usize) -> Vec<(Accident, Victim)> {
         (Accident::AllKilled, any),
         (Accident::Frozen, Victim::Leader),
         (Accident::Frozen, other),
-        (Accident::CutFromNodes(Way::Both), Victim::Leader),
+        (Accident::CutFromNodes(CutDirection::Both), Victim::Leader),
         (Accident::CutFromNodes(one_way(chance)), leader_or(chance)),
-        (Accident::CutFromAll(Way::Both), leader_or(chance)),
+        (Accident::CutFromAll(CutDirection::Both), leader_or(chance)),
         (Accident::CutFromAll(one_way(chance)), Victim::Leader),
         (Accident::Unplugged, leader_or(chance)),
         (Accident::Weather(weather), any),
@@ -143,7 +145,7 @@ fn deck(chance: &mut StdRng, nodes: usize) -> Vec<(Accident, Victim)> {
 #[must_use]
 pub fn kinds() -> Vec<&'static str> {
     let mut chance = StdRng::seed_from_u64(1);
-    deck(&mut chance, 3).into_iter().map(|(what, _)| what.kind()).collect()
+    all_accidents(&mut chance, 3).into_iter().map(|(what, _)| what.kind()).collect()
 }
 
 #[cfg(test)]
@@ -154,9 +156,9 @@ mod tests {
     #[test]
     fn a_seed_deals_the_same_again_and_every_kind() {
         for seed in 0..50 {
-            let round = deal(seed, 1, 3);
-            assert_eq!(round, deal(seed, 1, 3));
-            assert_ne!(round, deal(seed, 2, 3));
+            let round = plan_round(seed, 1, 3);
+            assert_eq!(round, plan_round(seed, 1, 3));
+            assert_ne!(round, plan_round(seed, 2, 3));
             let dealt: BTreeSet<_> = round.iter().map(|planned| planned.what.kind()).collect();
             assert_eq!(dealt, kinds().into_iter().collect());
             let end = round.iter().map(|planned| planned.at + planned.lasts).max();

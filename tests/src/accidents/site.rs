@@ -1,18 +1,21 @@
 //! A whole site that can be broken: real nodes and a real Web Admin, each in its namespace, devices, one small disk,
 //! calendars that jump. And how each accident is done and undone.
 
-use super::history::{READINGS_PATIENCE, Recorder, What};
-use super::schedule::{Accident, Planned, Victim};
-use super::switch::Fate;
-use super::wires::{ADMIN, DEVICES, PORTS, Way, Wires};
-use crate::cluster::{Cluster, Place, TRANSITION, ask, ask_within, own_host, settings};
-use crate::disk::Disk;
-use crate::lab::Far;
+use super::history::{HistoryEventKind, READINGS_TIMEOUT, Recorder};
+use super::schedule::{Accident, PlannedAccident, Victim};
+use super::switch::Impairment;
+use super::wires::{ADMIN, CutDirection, DEVICES, PORTS, SwitchedNetwork};
+use crate::cluster::{
+    ProgramPlacement, TRANSITION_TIMEOUT, TestCluster, query_node, query_node_with_timeout, settings,
+    unique_loopback,
+};
+use crate::disk::SmallDisk;
+use crate::lab::ResponderProcess;
 use crate::process::{faketime, wait};
-use crate::responder::Spec;
+use crate::responder::ResponderSpec;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use quire_node::sim::{Left, left};
+use quire_node::sim::{StoppedNodeDump, dump_stopped_node};
 use quire_test_support::{Need, skip};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -23,7 +26,7 @@ use std::time::Duration;
 /// What the devices' namespace answers for, and what is searched.
 const SEGMENT: &str = "10.76.0.0/21";
 /// Devices in it.
-const SPEC: Spec = Spec {
+const SPEC: ResponderSpec = ResponderSpec {
     port: 161,
     first: Ipv4Addr::new(10, 76, 0, 0),
     addresses: 2_048,
@@ -41,47 +44,47 @@ pub const RATE: u32 = 1_000;
 /// The small disk: a twentieth of it is less than the least room that counts as enough.
 const DISK_MB: u64 = 600;
 /// For everybody to know what happened, once all is well: on a busy machine, in a debug build.
-const CONVERGED: Duration = Duration::from_secs(120);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Databases that are kept for comparison: some MB each, and the log reaches no further back anyway.
-const LEFT_MAX: usize = 16;
+const MAX_KEPT_DATABASES: usize = 16;
 
 /// All that runs.
-pub struct Site {
+pub struct AccidentSite {
     /// Nodes and Web Admin.
-    pub cluster: Cluster,
+    pub cluster: TestCluster,
     /// The devices.
-    pub devices: Far,
-    disk: Option<Disk>,
+    pub devices: ResponderProcess,
+    disk: Option<SmallDisk>,
     /// The cables.
-    pub wires: Wires,
+    pub wires: SwitchedNetwork,
     /// Names of the nodes.
     pub nodes: Vec<String>,
     /// What each node left at its deaths, the last of them.
-    pub left: VecDeque<(String, Left)>,
+    pub left: VecDeque<(String, StoppedNodeDump)>,
     clocks: bool,
     down: BTreeSet<String>,
 }
 
 /// An accident that lasts.
 #[derive(Debug, Clone)]
-pub struct Lasting {
+pub struct ActiveAccident {
     /// When it ends, since the beginning of its round.
     pub until: Duration,
     what: Accident,
     victims: Vec<String>,
 }
 
-impl Site {
+impl AccidentSite {
     /// Starts everything and waits until all devices are known and some addresses are excluded. Skips the
     /// test where namespaces cannot be had.
     ///
     /// # Errors
     /// When something does not start.
-    pub fn start(nodes: usize, seed: u64) -> Result<Option<Site>> {
+    pub fn start(nodes: usize, seed: u64) -> Result<Option<AccidentSite>> {
         let names: Vec<String> = (1..=nodes).map(|n| format!("n{n}")).collect();
         let plain: Vec<&str> = names.iter().map(String::as_str).collect();
-        let Some(wires) = Wires::start(&plain, seed)? else { return Ok(None) };
-        let mut cluster = Cluster::empty(own_host(), PORTS)?;
+        let Some(wires) = SwitchedNetwork::start(&plain, seed)? else { return Ok(None) };
+        let mut cluster = TestCluster::empty(unique_loopback(), PORTS)?;
         let library = faketime();
         for name in &names {
             let mut environment = Vec::new();
@@ -97,18 +100,19 @@ impl Site {
                     ("FAKETIME_DISABLE_SHM".to_owned(), "1".into()),
                 ];
             }
-            cluster.place(name, Place { environment, ..wires.place(name)? });
+            cluster.set_placement(name, ProgramPlacement { environment, ..wires.placement(name)? });
         }
-        cluster.place(ADMIN, wires.place(ADMIN)?);
-        let devices = Far::start(Some(&wires.namespace(DEVICES)), SPEC, &cluster.scratch(""), DEVICES)?;
+        cluster.set_placement(ADMIN, wires.placement(ADMIN)?);
+        let devices =
+            ResponderProcess::start(Some(&wires.namespace(DEVICES)), SPEC, &cluster.scratch(""), DEVICES)?;
         let last = names.last().context("a cluster needs a node")?;
-        let disk = Disk::mount(&cluster.scratch(last), DISK_MB)?;
+        let disk = SmallDisk::mount(&cluster.scratch(last), DISK_MB)?;
         if disk.is_none() {
             skip(Need::Root, "no file system can be mounted here");
         }
         let clocks = library.is_some();
         let (left, down) = (VecDeque::new(), BTreeSet::new());
-        let mut site = Site { cluster, devices, disk, wires, nodes: names, left, clocks, down };
+        let mut site = AccidentSite { cluster, devices, disk, wires, nodes: names, left, clocks, down };
         site.form()?;
         Ok(Some(site))
     }
@@ -118,9 +122,9 @@ impl Site {
         self.cluster.form(&names)?;
         self.cluster.start_admin()?;
         self.cluster.enroll("accidents")?;
-        self.cluster.announce("MB are left on the disk");
+        self.cluster.expect_error("MB are left on the disk");
         self.cluster.apply(&settings(&[SEGMENT], SPEC.port, RATE))?;
-        wait("every device to be known", CONVERGED, || {
+        wait("every device to be known", CONVERGE_TIMEOUT, || {
             let known = self.cluster.status()?.devices;
             ensure!(known == u64::from(SPEC.devices), "{known} are known");
             Ok(())
@@ -144,7 +148,7 @@ impl Site {
 
     /// The kinds of accidents that cannot happen here.
     #[must_use]
-    pub fn left_out(&self) -> Vec<&'static str> {
+    pub fn skipped_kinds(&self) -> Vec<&'static str> {
         let clock = (!self.clocks).then(|| Accident::Clock(0).kind());
         let disk = self.disk.is_none().then(|| Accident::DiskFull(0).kind());
         clock.into_iter().chain(disk).collect()
@@ -166,7 +170,7 @@ impl Site {
     /// Who leads by the word of a node that runs.
     fn leader(&self) -> Option<String> {
         let says = |name: &String| {
-            let rows = ask(&self.cluster.node(name).ok()?.data, "status").ok()?;
+            let rows = query_node(&self.cluster.node(name).ok()?.data, "status").ok()?;
             rows.first()?["leader"].as_str().map(str::to_owned)
         };
         let up = self.up();
@@ -189,8 +193,12 @@ impl Site {
     ///
     /// # Errors
     /// When it could not be done.
-    pub fn begin(&mut self, planned: &Planned, recorder: &Recorder) -> Result<Option<Lasting>> {
-        if self.left_out().contains(&planned.what.kind()) {
+    pub fn begin(
+        &mut self,
+        planned: &PlannedAccident,
+        recorder: &Recorder,
+    ) -> Result<Option<ActiveAccident>> {
+        if self.skipped_kinds().contains(&planned.what.kind()) {
             return Ok(None);
         }
         let victims = match planned.what {
@@ -209,28 +217,28 @@ impl Site {
             },
         };
         let what = format!("{:?} of {}", planned.what, victims.join(" "));
-        recorder.note("", What::Happened { what, lasts: true });
+        recorder.note("", HistoryEventKind::Happened { what, lasts: true });
         for victim in &victims {
-            self.hit(planned.what, victim)?;
+            self.inject(planned.what, victim)?;
         }
         if let Accident::Weather(weather) = planned.what {
-            self.wires.weather(weather)?;
+            self.wires.impair_all(weather)?;
         }
-        Ok(Some(Lasting { until: planned.at + planned.lasts, what: planned.what, victims }))
+        Ok(Some(ActiveAccident { until: planned.at + planned.lasts, what: planned.what, victims }))
     }
 
-    fn hit(&mut self, what: Accident, victim: &str) -> Result<()> {
+    fn inject(&mut self, what: Accident, victim: &str) -> Result<()> {
         match what {
             Accident::Killed | Accident::AllKilled => {
                 self.still_runs(victim)?;
                 self.cluster.kill(victim)?;
                 self.down.insert(victim.to_owned());
-                self.look_at(victim)
+                self.capture_database(victim)
             }
             Accident::Frozen => self.cluster.signal(victim, Signal::SIGSTOP),
             Accident::CutFromNodes(way) => self.wires.cut(victim, &self.nodes, way, true),
             Accident::CutFromAll(way) => self.wires.cut(victim, self.wires.ends(), way, true),
-            Accident::AdminCut => self.wires.cut(victim, self.wires.ends(), Way::Both, true),
+            Accident::AdminCut => self.wires.cut(victim, self.wires.ends(), CutDirection::Both, true),
             Accident::Unplugged => self.wires.plug(victim, false),
             Accident::Clock(seconds) => set_clock(&self.cluster.scratch(&format!("{victim}.clock")), seconds),
             Accident::DiskFull(left) => self.disk.as_ref().context("there is no small disk")?.fill(left),
@@ -243,22 +251,22 @@ impl Site {
     ///
     /// # Errors
     /// When that could not be done, or a node has ended by itself.
-    pub fn end(&mut self, lasting: &Lasting, recorder: &Recorder) -> Result<()> {
+    pub fn end(&mut self, lasting: &ActiveAccident, recorder: &Recorder) -> Result<()> {
         for victim in &lasting.victims {
-            self.help(lasting.what, victim, recorder)?;
+            self.repair(lasting.what, victim, recorder)?;
         }
         if matches!(lasting.what, Accident::Weather(_)) {
-            self.wires.weather(Fate::default())?;
+            self.wires.impair_all(Impairment::default())?;
         }
-        recorder.note("", What::Happened { what: format!("{:?}", lasting.what), lasts: false });
+        recorder.note("", HistoryEventKind::Happened { what: format!("{:?}", lasting.what), lasts: false });
         Ok(())
     }
 
-    fn help(&mut self, what: Accident, victim: &str, recorder: &Recorder) -> Result<()> {
+    fn repair(&mut self, what: Accident, victim: &str, recorder: &Recorder) -> Result<()> {
         match what {
             Accident::Killed | Accident::AllKilled => {
                 self.down.remove(victim);
-                recorder.note(victim, What::Started);
+                recorder.note(victim, HistoryEventKind::Started);
                 self.cluster.restart(victim)
             }
             // Who was killed meanwhile needs no signal.
@@ -266,7 +274,7 @@ impl Site {
             Accident::Frozen => self.cluster.signal(victim, Signal::SIGCONT),
             Accident::CutFromNodes(way) => self.wires.cut(victim, &self.nodes, way, false),
             Accident::CutFromAll(way) => self.wires.cut(victim, self.wires.ends(), way, false),
-            Accident::AdminCut => self.wires.cut(victim, self.wires.ends(), Way::Both, false),
+            Accident::AdminCut => self.wires.cut(victim, self.wires.ends(), CutDirection::Both, false),
             Accident::Unplugged => self.wires.plug(victim, true),
             Accident::Clock(_) => set_clock(&self.cluster.scratch(&format!("{victim}.clock")), 0),
             Accident::DiskFull(_) => self.disk.as_ref().context("there is no small disk")?.clear(),
@@ -279,10 +287,10 @@ impl Site {
     ///
     /// # Errors
     /// When it cannot be read.
-    pub fn look_at(&mut self, dead: &str) -> Result<()> {
+    pub fn capture_database(&mut self, dead: &str) -> Result<()> {
         let data = self.cluster.node(dead)?.data.clone();
-        let found = left(&data).with_context(|| format!("read what {dead} left"))?;
-        if self.left.len() >= LEFT_MAX {
+        let found = dump_stopped_node(&data).with_context(|| format!("read what {dead} left"))?;
+        if self.left.len() >= MAX_KEPT_DATABASES {
             self.left.pop_front();
         }
         self.left.push_back((dead.to_owned(), found));
@@ -291,7 +299,7 @@ impl Site {
 
     /// Nobody ends unasked.
     fn still_runs(&mut self, name: &str) -> Result<()> {
-        self.cluster.must_run(name).with_context(|| format!("{name} has ended unasked"))
+        self.cluster.ensure_running(name).with_context(|| format!("{name} has ended unasked"))
     }
 
     /// Once nothing is broken any more: every node runs and sees all others, every unit has a living owner, the link
@@ -300,12 +308,12 @@ impl Site {
     /// # Errors
     /// What of this did not come in time.
     pub fn converge(&mut self) -> Result<()> {
-        self.wires.must_run()?;
+        self.wires.ensure_running()?;
         for name in self.nodes.clone() {
             self.still_runs(&name)?;
         }
         let nodes = self.nodes.len();
-        wait("every node to see all others, and every unit to have an owner", CONVERGED, || {
+        wait("every node to see all others, and every unit to have an owner", CONVERGE_TIMEOUT, || {
             for name in &self.nodes {
                 let status = self.cluster.status_of(name)?;
                 let alive = status.members.iter().filter(|member| member.alive).count();
@@ -315,8 +323,8 @@ impl Site {
             Ok(())
         })?;
         self.cluster.await_upstream()?;
-        let before = wait("the readings of a node", TRANSITION, || self.readings())?;
-        wait("every device to be read again", CONVERGED, || {
+        let before = wait("the readings of a node", TRANSITION_TIMEOUT, || self.readings())?;
+        wait("every device to be read again", CONVERGE_TIMEOUT, || {
             let now = self.readings()?;
             let again = now.iter().filter(|(id, device)| !before.contains_key(*id) && !device.is_empty());
             let again: BTreeSet<&String> = again.map(|(_, device)| device).collect();
@@ -324,13 +332,14 @@ impl Site {
             ensure!(again.len() + 3 >= SPEC.devices as usize, "{} of {} were", again.len(), SPEC.devices);
             Ok(())
         })?;
-        self.all_upstream()
+        self.await_all_upstream()
     }
 
     /// Readings of the first node's tables with their devices.
     fn readings(&self) -> Result<BTreeMap<String, String>> {
         let text = |row: &Value, key: &str| row[key].as_str().unwrap_or_default().to_owned();
-        let rows = ask_within(&self.cluster.node(&self.nodes[0])?.data, "readings", READINGS_PATIENCE)?;
+        let rows =
+            query_node_with_timeout(&self.cluster.node(&self.nodes[0])?.data, "readings", READINGS_TIMEOUT)?;
         Ok(rows.iter().map(|row| (text(row, "id"), text(row, "device"))).collect())
     }
 
@@ -338,9 +347,9 @@ impl Site {
     ///
     /// # Errors
     /// What is missing.
-    pub fn all_upstream(&self) -> Result<()> {
-        let here = wait("the readings of a node", TRANSITION, || self.readings())?;
-        wait("every recorded reading to be upstream", CONVERGED, || {
+    pub fn await_all_upstream(&self) -> Result<()> {
+        let here = wait("the readings of a node", TRANSITION_TIMEOUT, || self.readings())?;
+        wait("every recorded reading to be upstream", CONVERGE_TIMEOUT, || {
             let rows = self.cluster.admin_list("readings")?;
             let there: BTreeSet<&str> = rows.iter().filter_map(|row| row["id"].as_str()).collect();
             let missing: Vec<_> = here.keys().filter(|id| !there.contains(id.as_str())).take(3).collect();

@@ -6,7 +6,7 @@
 //!
 //! API: [`Switch::start`], [`Switch::set`], [`Switch::counts`], [`Switch::asked`].
 
-use crate::lab::enter;
+use crate::lab::enter_netns;
 use anyhow::{Context, Result, ensure};
 use nix::errno::Errno;
 use nix::ifaddrs::getifaddrs;
@@ -32,17 +32,17 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// Frames taken from one port before the others' turn.
 const BURST: usize = 64;
 /// Frames that may wait: a second of 200 ms delay at far more than a cluster sends. More are lost, as in a real queue.
-const WAITING_MAX: usize = 20_000;
+const MAX_QUEUED_FRAMES: usize = 20_000;
 /// Longest time in which nobody looks whether to stop.
-const STOP_CHECK: Duration = Duration::from_millis(50);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Longest frame that is understood; veth gives longer ones only where segmentation is left to it.
-const LONGEST: usize = 66_000;
+const MAX_FRAME_BYTES: usize = 66_000;
 /// Where SNMP engines listen.
-const SNMP: u16 = 161;
+const SNMP_PORT: u16 = 161;
 
 /// What becomes of frames on one way.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Fate {
+pub struct Impairment {
     /// None arrives.
     pub cut: bool,
     /// Of 1,000 so many are lost.
@@ -55,7 +55,7 @@ pub struct Fate {
 
 /// A question to a device, or its answer, as it came from the sender's cable, whatever became of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Asked {
+pub struct CapturedPacket {
     /// By the kernel's time of arrival, since the switch was started.
     pub at: Duration,
     /// The asker's port.
@@ -66,7 +66,7 @@ pub struct Asked {
 
 /// What became of the frames.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct FrameCounts {
     /// Sent on.
     pub carried: u64,
     /// Of those, delayed.
@@ -81,10 +81,10 @@ pub struct Counts {
 
 #[derive(Debug)]
 struct Shared {
-    fates: Mutex<Vec<Vec<Fate>>>,
-    counts: Mutex<Counts>,
-    asked: Mutex<Vec<Asked>>,
-    answered: Mutex<Vec<Asked>>,
+    fates: Mutex<Vec<Vec<Impairment>>>,
+    counts: Mutex<FrameCounts>,
+    asked: Mutex<Vec<CapturedPacket>>,
+    answered: Mutex<Vec<CapturedPacket>>,
     stop: AtomicBool,
 }
 
@@ -108,7 +108,7 @@ impl Switch {
     pub fn start(namespace: &str, interfaces: &[String], seed: u64) -> Result<Switch> {
         let ports = interfaces.len();
         let shared = Arc::new(Shared {
-            fates: Mutex::new(vec![vec![Fate::default(); ports]; ports]),
+            fates: Mutex::new(vec![vec![Impairment::default(); ports]; ports]),
             counts: Mutex::default(),
             asked: Mutex::default(),
             answered: Mutex::default(),
@@ -118,7 +118,7 @@ impl Switch {
         let (namespace, interfaces, told) = (namespace.to_owned(), interfaces.to_vec(), Arc::clone(&shared));
         let (began, epoch) = (Instant::now(), SystemTime::now());
         let thread = std::thread::spawn(move || {
-            let opened = enter(&namespace).and_then(|()| Relay::open(&interfaces, told, seed, epoch));
+            let opened = enter_netns(&namespace).and_then(|()| Relay::open(&interfaces, told, seed, epoch));
             match opened {
                 Ok(relay) => {
                     let _ = ready.send(Ok(()));
@@ -135,7 +135,7 @@ impl Switch {
     }
 
     /// Changes the fate of what goes from one port to another.
-    pub fn set(&self, from: usize, to: usize, change: impl FnOnce(&mut Fate)) {
+    pub fn set(&self, from: usize, to: usize, change: impl FnOnce(&mut Impairment)) {
         if let Some(fate) = lock(&self.shared.fates).get_mut(from).and_then(|row| row.get_mut(to)) {
             change(fate);
         }
@@ -143,25 +143,25 @@ impl Switch {
 
     /// When it was started: what [`Asked::at`] counts from.
     #[must_use]
-    pub fn began(&self) -> Instant {
+    pub fn started_at(&self) -> Instant {
         self.began
     }
 
     /// What became of the frames so far.
     #[must_use]
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> FrameCounts {
         *lock(&self.shared.counts)
     }
 
     /// Who asked which device when, so far; in the order of each asker.
     #[must_use]
-    pub fn asked(&self) -> Vec<Asked> {
+    pub fn requests(&self) -> Vec<CapturedPacket> {
         lock(&self.shared.asked).clone()
     }
 
     /// Which device answered whom when, so far.
     #[must_use]
-    pub fn answered(&self) -> Vec<Asked> {
+    pub fn responses(&self) -> Vec<CapturedPacket> {
         lock(&self.shared.answered).clone()
     }
 
@@ -169,7 +169,7 @@ impl Switch {
     ///
     /// # Errors
     /// Why it does not.
-    pub fn must_run(&mut self) -> Result<()> {
+    pub fn ensure_running(&mut self) -> Result<()> {
         match self.thread.take() {
             Some(thread) if thread.is_finished() => match thread.join() {
                 Ok(ended) => ended.and_then(|()| anyhow::bail!("the switch ended")),
@@ -194,7 +194,7 @@ impl Drop for Switch {
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Waiting {
+struct QueuedFrame {
     due: Instant,
     number: u64,
     to: usize,
@@ -206,7 +206,7 @@ struct Relay {
     shared: Arc<Shared>,
     /// Which port a hardware address was last seen at.
     learnt: HashMap<[u8; 6], usize>,
-    waiting: BinaryHeap<Reverse<Waiting>>,
+    waiting: BinaryHeap<Reverse<QueuedFrame>>,
     /// When the last frame of each way is due.
     last: Vec<Vec<Instant>>,
     chance: StdRng,
@@ -238,10 +238,10 @@ impl Relay {
                 .context("watch a port")?;
         }
         let mut events = vec![EpollEvent::empty(); self.ports.len()];
-        let mut buffer = vec![0u8; LONGEST];
+        let mut buffer = vec![0u8; MAX_FRAME_BYTES];
         while !self.shared.stop.load(Ordering::Relaxed) {
             let next = self.waiting.peek().map(|next| next.0.due.saturating_duration_since(Instant::now()));
-            let wait = next.unwrap_or(STOP_CHECK).min(STOP_CHECK);
+            let wait = next.unwrap_or(STOP_POLL_INTERVAL).min(STOP_POLL_INTERVAL);
             let wait = EpollTimeout::from(u16::try_from(wait.as_micros().div_ceil(1000)).unwrap_or(u16::MAX));
             let ready = match epoll.wait(&mut events, wait) {
                 Ok(ready) => ready,
@@ -280,36 +280,36 @@ impl Relay {
             // What we sent ourselves is heard, too.
             if !outgoing && length >= 14 {
                 let at = at.unwrap_or_else(SystemTime::now);
-                self.hear(from, at, &buffer[..length]);
+                self.handle_frame(from, at, &buffer[..length]);
             }
         }
         Ok(())
     }
 
-    fn hear(&mut self, from: usize, at: SystemTime, frame: &[u8]) {
+    fn handle_frame(&mut self, from: usize, at: SystemTime, frame: &[u8]) {
         let address = |at: usize| <[u8; 6]>::try_from(&frame[at..at + 6]).unwrap_or_default();
         let (to, source) = (address(0), address(6));
         self.learnt.insert(source, from);
         let at = at.duration_since(self.epoch).unwrap_or_default();
-        if let Some(device) = asked(frame) {
-            lock(&self.shared.asked).push(Asked { at, port: from, to: device });
-        } else if let (Some(device), Some(asker)) = (answered(frame), self.learnt.get(&to)) {
-            lock(&self.shared.answered).push(Asked { at, port: *asker, to: device });
+        if let Some(device) = request_target(frame) {
+            lock(&self.shared.asked).push(CapturedPacket { at, port: from, to: device });
+        } else if let (Some(device), Some(asker)) = (response_source(frame), self.learnt.get(&to)) {
+            lock(&self.shared.answered).push(CapturedPacket { at, port: *asker, to: device });
         }
         let mut frame = frame.to_vec();
-        complete(&mut frame);
+        fill_checksum(&mut frame);
         match self.learnt.get(&to).copied() {
             Some(port) if port == from => {}
-            Some(port) => self.pass(from, port, frame),
+            Some(port) => self.forward(from, port, frame),
             None => {
                 for port in (0..self.ports.len()).filter(|port| *port != from) {
-                    self.pass(from, port, frame.clone());
+                    self.forward(from, port, frame.clone());
                 }
             }
         }
     }
 
-    fn pass(&mut self, from: usize, to: usize, frame: Vec<u8>) {
+    fn forward(&mut self, from: usize, to: usize, frame: Vec<u8>) {
         let fate = lock(&self.shared.fates)[from][to];
         let mut counts = lock(&self.shared.counts);
         if fate.cut {
@@ -329,12 +329,12 @@ impl Relay {
         self.last[from][to] = due;
         if due > now {
             counts.delayed += 1;
-            if self.waiting.len() >= WAITING_MAX {
+            if self.waiting.len() >= MAX_QUEUED_FRAMES {
                 counts.dropped += 1;
                 return;
             }
             self.numbers += 1;
-            self.waiting.push(Reverse(Waiting { due, number: self.numbers, to, frame }));
+            self.waiting.push(Reverse(QueuedFrame { due, number: self.numbers, to, frame }));
         } else {
             count(send_to(&self.ports[to], &frame), &mut counts);
         }
@@ -349,7 +349,7 @@ impl Relay {
     }
 }
 
-fn count(sent: bool, counts: &mut Counts) {
+fn count(sent: bool, counts: &mut FrameCounts) {
     counts.carried += u64::from(sent);
     counts.dropped += u64::from(!sent);
 }
@@ -382,23 +382,23 @@ fn packet(frame: &[u8]) -> Option<(usize, u8)> {
 }
 
 /// The device that a frame asks.
-fn asked(frame: &[u8]) -> Option<Ipv4Addr> {
+fn request_target(frame: &[u8]) -> Option<Ipv4Addr> {
     let (at, protocol) = packet(frame)?;
     let port = frame.get(at + 2..at + 4)?;
     let to: [u8; 4] = frame[30..34].try_into().ok()?;
-    (protocol == 17 && port == SNMP.to_be_bytes()).then(|| to.into())
+    (protocol == 17 && port == SNMP_PORT.to_be_bytes()).then(|| to.into())
 }
 
 /// The device whose answer a frame is.
-fn answered(frame: &[u8]) -> Option<Ipv4Addr> {
+fn response_source(frame: &[u8]) -> Option<Ipv4Addr> {
     let (at, protocol) = packet(frame)?;
     let from: [u8; 4] = frame[26..30].try_into().ok()?;
-    (protocol == 17 && *frame.get(at..at + 2)? == SNMP.to_be_bytes()).then(|| from.into())
+    (protocol == 17 && *frame.get(at..at + 2)? == SNMP_PORT.to_be_bytes()).then(|| from.into())
 }
 
 /// veth leaves checksums to a card that never comes, so whoever sends such a frame on has to finish them
 /// (RFC 1071).
-fn complete(frame: &mut [u8]) {
+fn fill_checksum(frame: &mut [u8]) {
     let Some((at, protocol)) = packet(frame) else { return };
     let field = match protocol {
         6 => at + 16,
@@ -410,9 +410,9 @@ fn complete(frame: &mut [u8]) {
         return;
     }
     frame[field..field + 2].fill(0);
-    let sum = |octets: &[u8]| {
+    let sum = |bytes: &[u8]| {
         let pair = |pair: &[u8]| u32::from(pair[0]) << 8 | u32::from(pair.get(1).copied().unwrap_or(0));
-        octets.chunks(2).map(pair).sum::<u32>()
+        bytes.chunks(2).map(pair).sum::<u32>()
     };
     let mut total = sum(&frame[26..34]) + u32::from(protocol) + (end - at) as u32 + sum(&frame[at..end]);
     while total > 0xFFFF {
@@ -439,22 +439,25 @@ mod tests {
 
     #[test]
     fn a_question_to_a_device_is_seen() {
-        assert_eq!(asked(&frame()), Some(Ipv4Addr::new(10, 76, 0, 17)));
+        assert_eq!(request_target(&frame()), Some(Ipv4Addr::new(10, 76, 0, 17)));
         let mut other = frame();
         other[37] = 162;
-        assert_eq!((asked(&other), answered(&other)), (None, None));
+        assert_eq!((request_target(&other), response_source(&other)), (None, None));
         other[34..38].copy_from_slice(&[0, 161, 0x30, 0x39]);
-        assert_eq!((asked(&other), answered(&other)), (None, Some(Ipv4Addr::new(10, 79, 0, 1))));
+        assert_eq!(
+            (request_target(&other), response_source(&other)),
+            (None, Some(Ipv4Addr::new(10, 79, 0, 1)))
+        );
         let mut fragment = frame();
         fragment[20] = 0x20;
-        assert_eq!(asked(&fragment), None, "a fragment has no ports");
-        assert_eq!(asked(&frame()[..30]), None);
+        assert_eq!(request_target(&fragment), None, "a fragment has no ports");
+        assert_eq!(request_target(&frame()[..30]), None);
     }
 
     #[test]
     fn a_finished_checksum_sums_up_to_nothing() {
         let mut whole = frame();
-        complete(&mut whole);
+        fill_checksum(&mut whole);
         assert_ne!(whole[40..42], [0xAB, 0xCD]);
         // Over pseudo-header and packet, the checksum included, the sum is all ones (RFC 1071).
         let pseudo: Vec<u8> = [&whole[26..34], &[0, 17, 0, 11], &whole[34..], &[0]].concat();
@@ -465,7 +468,7 @@ mod tests {
         assert_eq!(sum, 0xFFFF);
         let mut none = frame();
         none[40..42].fill(0);
-        complete(&mut none);
+        fill_checksum(&mut none);
         assert_eq!(none[40..42], [0, 0], "a datagram without a checksum stays so");
     }
 }

@@ -5,20 +5,20 @@
 //! What must hold is asserted here; how long anything took is measured for the benchmark alone.
 
 use super::checks;
-use super::history::{Event, History, Recorder, What};
-use super::site::{RATE, Site};
-use crate::cluster::TRANSITION;
+use super::history::{History, HistoryEvent, HistoryEventKind, Recorder};
+use super::site::{AccidentSite, RATE};
+use crate::cluster::TRANSITION_TIMEOUT;
 use crate::process::wait;
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// How often a device is read (`cluster::settings`).
-const EVERY: Duration = Duration::from_secs(10);
+const READ_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What an upgrade took.
 #[derive(Debug, Clone, Default)]
-pub struct Upgrade {
+pub struct UpgradeReport {
     /// Readings that reached the Web Admin.
     pub readings: u64,
     /// Longest time in which a unit was nobody's who ran, by any node's word; and that of each stop.
@@ -36,37 +36,38 @@ pub struct Upgrade {
 ///
 /// # Errors
 /// What did not hold.
-pub fn run(nodes: usize, rounds: usize) -> Result<Option<Upgrade>> {
-    let Some(mut site) = Site::start(nodes, 1)? else { return Ok(None) };
-    let began = site.wires.switch()?.began();
+pub fn run(nodes: usize, rounds: usize) -> Result<Option<UpgradeReport>> {
+    let Some(mut site) = AccidentSite::start(nodes, 1)? else { return Ok(None) };
+    let began = site.wires.switch()?.started_at();
     let excluded = site.exclude()?;
     let mut history =
         History { rate: u64::from(RATE), excluded: Some((began.elapsed(), excluded)), ..History::default() };
     site.converge()?;
     let recorder = Recorder::start(began, &site.directories()?);
-    let mut upgrade = Upgrade::default();
+    let mut upgrade = UpgradeReport::default();
     let mut stops = Vec::new();
     for _ in 0..rounds {
         for name in site.nodes.clone() {
-            recorder.note("", What::Happened { what: format!("upgrade of {name}"), lasts: true });
+            recorder.note("", HistoryEventKind::Happened { what: format!("upgrade of {name}"), lasts: true });
             let stop = Instant::now();
             site.cluster.stop(&name)?;
             upgrade.stopping.push(stop.elapsed());
             let stopped = began.elapsed();
             stops.push((name.clone(), stopped));
             // Started again at once, it would have its units back before anybody missed it.
-            wait(&format!("the units of {name} to be with others"), TRANSITION, || {
+            wait(&format!("the units of {name} to be with others"), TRANSITION_TIMEOUT, || {
                 unowned(&recorder.events(), &name, stopped).map(drop)
             })?;
             site.cluster.restart(&name)?;
-            recorder.note(&name, What::Started);
-            site.cluster.await_whole().with_context(|| format!("after the upgrade of {name}"))?;
-            recorder.note("", What::Happened { what: format!("upgrade of {name}"), lasts: false });
+            recorder.note(&name, HistoryEventKind::Started);
+            site.cluster.await_all_alive().with_context(|| format!("after the upgrade of {name}"))?;
+            recorder
+                .note("", HistoryEventKind::Happened { what: format!("upgrade of {name}"), lasts: false });
         }
     }
     site.converge()?;
     history.events = recorder.end();
-    super::look_back(&mut site, &mut history)?;
+    super::collect_final_state(&mut site, &mut history)?;
     upgrade.counts = checks::all(&history)?;
     upgrade.readings = history.upstream.len() as u64;
     let moved = |(name, at): &(String, Duration)| unowned(&history.events, name, *at);
@@ -81,13 +82,15 @@ pub fn run(nodes: usize, rounds: usize) -> Result<Option<Upgrade>> {
 ///
 /// # Errors
 /// While one is still with it, or with nobody.
-fn unowned(events: &[Event], stopped: &str, at: Duration) -> Result<Duration> {
-    let started = |event: &Event| event.node == stopped && event.what == What::Started && event.at > at;
+fn unowned(events: &[HistoryEvent], stopped: &str, at: Duration) -> Result<Duration> {
+    let started = |event: &HistoryEvent| {
+        event.node == stopped && event.what == HistoryEventKind::Started && event.at > at
+    };
     let is_idle = |owner: &str| owner == stopped || owner.is_empty();
     let mut owners: BTreeMap<&str, (&str, u64)> = BTreeMap::new();
     let mut last = at;
     for event in events.iter().take_while(|event| !started(event)) {
-        let What::Unit { unit, owner, epoch } = &event.what else { continue };
+        let HistoryEventKind::Unit { unit, owner, epoch } = &event.what else { continue };
         let known = owners.entry(unit).or_insert((owner, *epoch));
         if *epoch > known.1 {
             if is_idle(known.0) {
@@ -111,7 +114,7 @@ fn late(history: &History) -> Vec<Duration> {
     let mut late = Vec::new();
     for times in times.values_mut() {
         times.sort();
-        late.extend(times.windows(2).map(|pair| (pair[1] - pair[0]).saturating_sub(EVERY)));
+        late.extend(times.windows(2).map(|pair| (pair[1] - pair[0]).saturating_sub(READ_INTERVAL)));
     }
     late.sort();
     late
@@ -120,18 +123,23 @@ fn late(history: &History) -> Vec<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::accidents::history::Stored;
+    use crate::accidents::history::UpstreamReading;
 
     #[test]
     fn a_unit_is_unowned_until_another_node_has_it() {
-        let unit = |at: u64, owner: &str, epoch| Event {
+        let unit = |at: u64, owner: &str, epoch| HistoryEvent {
             at: Duration::from_millis(at),
             node: "n3".to_owned(),
-            what: What::Unit { unit: "u".to_owned(), owner: owner.to_owned(), epoch },
+            what: HistoryEventKind::Unit { unit: "u".to_owned(), owner: owner.to_owned(), epoch },
         };
-        let gap =
-            |events: &[Event]| unowned(events, "n1", Duration::from_secs(1)).ok().map(|gap| gap.as_millis());
-        let started = Event { at: Duration::from_secs(3), node: "n1".to_owned(), what: What::Started };
+        let gap = |events: &[HistoryEvent]| {
+            unowned(events, "n1", Duration::from_secs(1)).ok().map(|gap| gap.as_millis())
+        };
+        let started = HistoryEvent {
+            at: Duration::from_secs(3),
+            node: "n1".to_owned(),
+            what: HistoryEventKind::Started,
+        };
         assert_eq!(
             gap(&[unit(10, "n1", 1), unit(1_400, "n2", 2), started.clone(), unit(4_000, "n1", 3)]),
             Some(400)
@@ -144,7 +152,7 @@ mod tests {
 
     #[test]
     fn late_is_what_exceeds_the_period() {
-        let stored = |seq: u64, at| Stored {
+        let stored = |seq: u64, at| UpstreamReading {
             id: seq.to_string(),
             seq,
             device: "d".to_owned(),

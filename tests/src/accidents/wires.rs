@@ -10,10 +10,10 @@
 //!
 //! API: [`Wires::start`], [`Wires::place`], [`Wires::cut`], [`Wires::weather`], [`Wires::plug`].
 
-use super::switch::{Fate, Switch};
-use crate::cluster::{Place, Ports};
+use super::switch::{Impairment, Switch};
+use crate::cluster::{Ports, ProgramPlacement};
 use crate::lab::ip;
-use crate::process::complain;
+use crate::process::print_stderr;
 use anyhow::{Context, Result};
 use quire_test_support::{Need, skip};
 use std::net::{IpAddr, Ipv4Addr};
@@ -28,7 +28,7 @@ pub const PORTS: Ports = Ports::From(7_480);
 
 /// Which way frames do not go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum CutDirection {
     /// Neither to it nor from it.
     Both,
     /// Nothing arrives there.
@@ -39,20 +39,20 @@ pub enum Way {
 
 /// Namespaces, named after this process.
 #[derive(Debug)]
-pub struct Wires {
+pub struct SwitchedNetwork {
     prefix: String,
     made: Vec<String>,
     ends: Vec<String>,
     switch: Option<Switch>,
 }
 
-impl Wires {
+impl SwitchedNetwork {
     /// One end for each of `nodes`, one for the Web Admin and one for the devices. Skips the test where
     /// namespaces cannot be had.
     ///
     /// # Errors
     /// When a later step fails.
-    pub fn start(nodes: &[&str], seed: u64) -> Result<Option<Wires>> {
+    pub fn start(nodes: &[&str], seed: u64) -> Result<Option<SwitchedNetwork>> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let skipped = |why: &str| {
             skip(Need::Root, why);
@@ -63,7 +63,7 @@ impl Wires {
         }
         let prefix = format!("quire-{}-{}x-", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let ends = nodes.iter().copied().chain([ADMIN, DEVICES]).map(str::to_owned).collect();
-        let mut wires = Wires { prefix, made: Vec::new(), ends, switch: None };
+        let mut wires = SwitchedNetwork { prefix, made: Vec::new(), ends, switch: None };
         if let Err(error) = wires.make("switch") {
             return skipped(&format!("{error:#}"));
         }
@@ -83,7 +83,7 @@ impl Wires {
         for end in self.ends.clone() {
             self.make(&end)?;
             let (name, host) = (self.namespace(&end), self.host(&end)?);
-            let card = self.card(&end)?;
+            let card = self.mac_address(&end)?;
             ip(&format!(
                 "link add lan0 address {card} netns {name} type veth peer name {end} netns {middle}"
             ))?;
@@ -98,7 +98,7 @@ impl Wires {
                 ADMIN => continue,
                 _ => ip(&format!("-n {name} route add 10.76.0.0/15 via {}", self.host(DEVICES)?))?,
             };
-            self.know_devices(&name, &end)?;
+            self.add_static_neighbours(&name, &end)?;
         }
         self.switch = Some(Switch::start(&middle, &self.ends, seed)?);
         Ok(())
@@ -106,17 +106,17 @@ impl Wires {
 
     /// Nodes and devices know each other's cards: a kernel that has to ask for one keeps what it was told to send,
     /// and after a cut sends in one burst what its senders had given up long ago.
-    fn know_devices(&self, name: &str, end: &str) -> Result<()> {
+    fn add_static_neighbours(&self, name: &str, end: &str) -> Result<()> {
         let others = self.ends.iter().filter(|other| (*other == DEVICES) != (end == DEVICES));
         for other in others {
-            let (host, card) = (self.host(other)?, self.card(other)?);
+            let (host, card) = (self.host(other)?, self.mac_address(other)?);
             ip(&format!("-n {name} neigh add {host} lladdr {card} dev lan0 nud permanent"))?;
         }
         Ok(())
     }
 
     /// The hardware address of an end.
-    fn card(&self, end: &str) -> Result<String> {
+    fn mac_address(&self, end: &str) -> Result<String> {
         Ok(format!("02:51:00:00:00:{:02x}", self.port(end)? + 1))
     }
 
@@ -124,8 +124,12 @@ impl Wires {
     ///
     /// # Errors
     /// When there is no such end.
-    pub fn place(&self, end: &str) -> Result<Place> {
-        Ok(Place { host: self.host(end)?, namespace: Some(self.namespace(end)), environment: Vec::new() })
+    pub fn placement(&self, end: &str) -> Result<ProgramPlacement> {
+        Ok(ProgramPlacement {
+            host: self.host(end)?,
+            namespace: Some(self.namespace(end)),
+            environment: Vec::new(),
+        })
     }
 
     /// The namespace of an end.
@@ -163,11 +167,11 @@ impl Wires {
     ///
     /// # Errors
     /// Why it has.
-    pub fn must_run(&mut self) -> Result<()> {
-        self.switch.as_mut().context("there is no switch")?.must_run()
+    pub fn ensure_running(&mut self) -> Result<()> {
+        self.switch.as_mut().context("there is no switch")?.ensure_running()
     }
 
-    fn change(&self, from: &str, to: &str, change: impl FnOnce(&mut Fate)) -> Result<()> {
+    fn change(&self, from: &str, to: &str, change: impl FnOnce(&mut Impairment)) -> Result<()> {
         let (from, to) = (self.port(from)?, self.port(to)?);
         self.switch.as_ref().context("there is no switch")?.set(from, to, change);
         Ok(())
@@ -177,12 +181,12 @@ impl Wires {
     ///
     /// # Errors
     /// When there is no such end.
-    pub fn cut(&self, end: &str, others: &[String], way: Way, cut: bool) -> Result<()> {
+    pub fn cut(&self, end: &str, others: &[String], way: CutDirection, cut: bool) -> Result<()> {
         for other in others.iter().filter(|other| *other != end) {
-            if way != Way::Out {
+            if way != CutDirection::Out {
                 self.change(other, end, |fate| fate.cut = cut)?;
             }
-            if way != Way::In {
+            if way != CutDirection::In {
                 self.change(end, other, |fate| fate.cut = cut)?;
             }
         }
@@ -193,10 +197,10 @@ impl Wires {
     ///
     /// # Errors
     /// When there is no switch.
-    pub fn weather(&self, weather: Fate) -> Result<()> {
+    pub fn impair_all(&self, weather: Impairment) -> Result<()> {
         for from in &self.ends {
             for to in &self.ends {
-                self.change(from, to, |fate| *fate = Fate { cut: fate.cut, ..weather })?;
+                self.change(from, to, |fate| *fate = Impairment { cut: fate.cut, ..weather })?;
             }
         }
         Ok(())
@@ -218,12 +222,12 @@ impl Wires {
     }
 }
 
-impl Drop for Wires {
+impl Drop for SwitchedNetwork {
     fn drop(&mut self) {
         self.switch = None;
         for name in &self.made {
             if let Err(error) = ip(&format!("netns del {name}")) {
-                complain(&format!("{error:#}"));
+                print_stderr(&format!("{error:#}"));
             }
         }
     }

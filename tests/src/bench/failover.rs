@@ -1,6 +1,6 @@
 //! Fail-over, as `quire-failover` measures it: every 10 ms, step by step.
 
-use super::Row;
+use super::BenchRow;
 use crate::cluster::Programs;
 use crate::process::run;
 use anyhow::{Context, Result};
@@ -52,7 +52,7 @@ fn at_least_one() -> clap::builder::RangedU64ValueParser<usize> {
 
 /// How much is measured.
 #[derive(Debug, Clone, Copy, clap::Args)]
-pub struct Amounts {
+pub struct FailoverCounts {
     /// How often the leader is killed.
     #[arg(long, default_value_t = 20, value_parser = at_least_one())]
     pub kills: usize,
@@ -68,11 +68,11 @@ pub struct Amounts {
 ///
 /// # Errors
 /// When `quire-failover` fails.
-pub fn rows(amounts: &Amounts) -> Result<Vec<Row>> {
-    let Amounts { kills, faults, election_minutes } = *amounts;
+pub fn rows(amounts: &FailoverCounts) -> Result<Vec<BenchRow>> {
+    let FailoverCounts { kills, faults, election_minutes } = *amounts;
     let said = failover("kill", kills, 0, &[])?;
     let on = format!("{kills} kills of the leader of 3 nodes on this machine, looked at every 10 ms");
-    let mut rows: Vec<Row> = STEPS
+    let mut rows: Vec<BenchRow> = STEPS
         .iter()
         .map(|step| row(&said, "killed", step, &on, of_all(step, KILLED)))
         .collect::<Result<_>>()?;
@@ -81,7 +81,7 @@ pub fn rows(amounts: &Amounts) -> Result<Vec<Row>> {
     if root {
         silences.push(("partition", "silent (cut off)"));
     } else {
-        rows.push(Row::absent("leader silent (cut off), rolling upgrade", "quire", "needs root"));
+        rows.push(BenchRow::absent("leader silent (cut off), rolling upgrade", "quire", "needs root"));
     }
     for (how, name) in silences {
         let said = failover(how, faults, 0, &[])?;
@@ -108,7 +108,7 @@ pub fn rows(amounts: &Amounts) -> Result<Vec<Row>> {
 }
 
 /// Elections that nobody asked for, while every core and the disk are busy.
-fn elections(minutes: u64) -> Result<Row> {
+fn elections(minutes: u64) -> Result<BenchRow> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let (seconds, burners) = ((minutes * 60).to_string(), (2 * cores).to_string());
     let load = ["--seconds", &seconds, "--burners", &burners, "--writers", "2"];
@@ -117,7 +117,7 @@ fn elections(minutes: u64) -> Result<Row> {
         said.lines().find(|line| line.contains("elections in")).context("quire-failover counts none")?;
     let on =
         format!("3 nodes, {burners} processes that burn a core, 2 that write 16 MB and sync, over and over");
-    Ok(Row::new("elections under load", "quire", value.to_owned(), &on))
+    Ok(BenchRow::new("elections under load", "quire", value.to_owned(), &on))
 }
 
 /// `seconds`: how long elections are counted.
@@ -125,8 +125,8 @@ fn failover(how: &str, runs: usize, seconds: u64, more: &[&str]) -> Result<Strin
     let runs_text = runs.to_string();
     let args = [&["--how", how, "--runs", &runs_text][..], more].concat();
     // An upgrade starts three nodes each time.
-    let patience = Duration::from_secs(300 + 120 * runs as u64 + seconds);
-    run(&Programs::find()?.path("quire-failover"), &args, patience)?.ok()
+    let timeout = Duration::from_secs(300 + 120 * runs as u64 + seconds);
+    run(&Programs::find()?.path("quire-failover"), &args, timeout)?.ok()
 }
 
 /// Only all of it together has the goal.
@@ -134,14 +134,14 @@ fn of_all(step: &str, goal: Goal) -> Option<Goal> {
     (step == "everything").then_some(goal)
 }
 
-fn row(said: &str, what: &str, step: &str, on: &str, goal: Option<Goal>) -> Result<Row> {
+fn row(said: &str, what: &str, step: &str, on: &str, goal: Option<Goal>) -> Result<BenchRow> {
     let line = said.lines().find(|line| line.starts_with(step));
     let line = line.with_context(|| format!("quire-failover does not say `{step}`:\n{said}"))?;
     let numbers: Vec<f64> =
         line[step.len()..].split_whitespace().filter_map(|word| word.parse().ok()).collect();
     let [least, half, most, worst] = numbers[..] else { anyhow::bail!("quire-failover says `{line}`") };
     let value = format!("{half:.3} s median, {least:.3} least, {most:.3} for 99 of 100, {worst:.3} most");
-    let row = Row::new(&format!("{what}: {step}"), "quire", value, on);
+    let row = BenchRow::new(&format!("{what}: {step}"), "quire", value, on);
     Ok(match goal {
         Some(goal) => row.against(goal.judge(half, most, worst)),
         None => row,

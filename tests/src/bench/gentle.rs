@@ -1,11 +1,11 @@
 //! What devices see of Quire as it is out of the box, by the devices' word: packets a second of a zone, and questions
 //! at once. The same is asserted by `tests/politeness.rs`.
 
-use super::{Row, discover};
-use crate::cluster::Cluster;
-use crate::lab::Lab;
+use super::{BenchRow, discover};
+use crate::cluster::TestCluster;
+use crate::lab::DirectLab;
 use crate::process::wait;
-use crate::responder::{Seen, Spec};
+use crate::responder::{ResponderSpec, ResponderStats};
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
 
@@ -18,20 +18,25 @@ const DELAY: u64 = 150;
 
 /// Devices, evenly among silent addresses, that count every packet.
 #[must_use]
-pub fn counting(addresses: u32, devices: u32) -> Spec {
-    Spec { record: true, every: addresses / devices, devices, ..super::sweep::sparse(addresses, DELAY, 0) }
+pub fn counting_spec(addresses: u32, devices: u32) -> ResponderSpec {
+    ResponderSpec {
+        record: true,
+        every: addresses / devices,
+        devices,
+        ..super::sweep::sparse(addresses, DELAY, 0)
+    }
 }
 
 /// `quire discover` with no options over a network; what it saw, and how many devices were found.
 ///
 /// # Errors
 /// When it fails.
-pub fn alone(lab: &Lab) -> Result<(Seen, u64)> {
-    let far = lab.respond(counting(512, 128))?;
-    let target = format!("{}/23", lab.first());
+pub fn run_discover(lab: &DirectLab) -> Result<(ResponderStats, u64)> {
+    let far = lab.start_responder(counting_spec(512, 128))?;
+    let target = format!("{}/23", lab.first_address());
     // Pages and IPP are TCP, which the responder does not have.
     let (_, summary) = discover(lab, &far, &target, &["--no-http", "--no-ipp"])?;
-    Ok((far.seen()?, summary["devices"].as_u64().context("no devices in the summary")?))
+    Ok((far.stats()?, summary["devices"].as_u64().context("no devices in the summary")?))
 }
 
 /// A cluster of three nodes in one zone with default settings, from an empty list to `rounds` readings of each
@@ -39,15 +44,15 @@ pub fn alone(lab: &Lab) -> Result<(Seen, u64)> {
 ///
 /// # Errors
 /// When the cluster does not find all devices.
-pub fn cluster(rounds: usize) -> Result<(Seen, u32)> {
-    let lab = Lab::loopback()?;
+pub fn cluster(rounds: usize) -> Result<(ResponderStats, u32)> {
+    let lab = DirectLab::loopback()?;
     // Four units, so that every node sweeps.
-    let far = lab.respond(counting(1024, 256))?;
-    let cluster = Cluster::start(&["n1", "n2", "n3"])?;
+    let far = lab.start_responder(counting_spec(1024, 256))?;
+    let cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.apply(&format!(
         "[discovery]\nsegments = [\"{}/22\"]\nport = {}\n\n[metering]\nevery = \"10s\"\n\n[[snmp]]\nversion = \"2c\"\n\
          community = \"public\"\n\n[http]\nports = []\nchromium = false\n",
-        lab.first(),
+        lab.first_address(),
         far.spec.port
     ))?;
     let devices = far.spec.devices;
@@ -60,12 +65,12 @@ pub fn cluster(rounds: usize) -> Result<(Seen, u32)> {
         ensure!(busy == 3, "only {busy} nodes have units");
         Ok(())
     })?;
-    let seen = far.seen()?;
+    let seen = far.stats()?;
     cluster.finish()?;
     Ok((seen, devices))
 }
 
-fn say(seen: &Seen) -> String {
+fn format_stats(seen: &ResponderStats) -> String {
     let seconds = seen.millis as f64 / 1000.0;
     format!(
         "{} packets in the busiest second, {} in flight a device, {} SETs ({} packets in {seconds:.1} s, {} repeated, {} \
@@ -74,7 +79,7 @@ fn say(seen: &Seen) -> String {
     )
 }
 
-fn verdict(seen: &Seen, nodes: u64) -> String {
+fn verdict(seen: &ResponderStats, nodes: u64) -> String {
     let met = seen.second_max <= CEILING + nodes * BURST && seen.in_flight_max <= 1 && seen.sets == 0;
     let word = if met { "met" } else { "MISSED" };
     format!("goal at most {CEILING} a second (and {BURST} ahead of the pace a node), 1 in flight: {word}")
@@ -84,23 +89,23 @@ fn verdict(seen: &Seen, nodes: u64) -> String {
 ///
 /// # Errors
 /// When Quire fails.
-pub fn rows(lab: &Lab) -> Result<Vec<Row>> {
-    let (seen, _) = alone(lab)?;
+pub fn rows(lab: &DirectLab) -> Result<Vec<BenchRow>> {
+    let (seen, _) = run_discover(lab)?;
     let mut rows = vec![
-        Row::new(
+        BenchRow::new(
             "gentleness, defaults",
             "quire discover",
-            say(&seen),
+            format_stats(&seen),
             "a /23 with 128 devices, answers after 150 ms",
         )
         .against(verdict(&seen, 1)),
     ];
     let (seen, _) = cluster(2)?;
     rows.push(
-        Row::new(
+        BenchRow::new(
             "gentleness, defaults",
             "three nodes, one zone",
-            say(&seen),
+            format_stats(&seen),
             "a /22 with 256 devices, sweep and reads",
         )
         .against(verdict(&seen, 3)),

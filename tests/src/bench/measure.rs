@@ -1,6 +1,6 @@
 //! What a program took: wall time, CPU of it and its children, peak memory.
 
-use crate::lab::Line;
+use crate::lab::CommandLine;
 use crate::process::run_watched;
 use anyhow::{Context, Result};
 use nix::sys::resource::{UsageWho, getrusage};
@@ -8,13 +8,13 @@ use nix::sys::time::TimeVal;
 use std::time::{Duration, Instant};
 
 /// Between two looks whether it has ended; wall times are right to this.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Looks between two looks at its memory.
-const LOOKS_A_SIZE: u32 = 5;
+const POLLS_PER_MEMORY_SAMPLE: u32 = 5;
 
 /// What a program took, and said.
 #[derive(Debug, Clone)]
-pub struct Cost {
+pub struct ProcessCost {
     /// From its start to its end.
     pub seconds: f64,
     /// User and system time of it and of its children.
@@ -30,17 +30,17 @@ pub struct Cost {
 ///
 /// # Errors
 /// When it cannot be started, does not end or fails.
-pub fn measure(line: &Line, patience: Duration) -> Result<Cost> {
+pub fn measure(line: &CommandLine, timeout: Duration) -> Result<ProcessCost> {
     let (before, began) = (cpu(UsageWho::RUSAGE_CHILDREN)?, Instant::now());
     let (mut peak, mut looks) = (0, 0u32);
-    let output = run_watched(&line.program, &line.args, patience, LOOK, |id| {
-        if looks.is_multiple_of(LOOKS_A_SIZE) {
+    let output = run_watched(&line.program, &line.args, timeout, POLL_INTERVAL, |id| {
+        if looks.is_multiple_of(POLLS_PER_MEMORY_SAMPLE) {
             peak = memory_of(id, "VmHWM").unwrap_or(peak);
         }
         looks = looks.wrapping_add(1);
     })?;
     let seconds = began.elapsed().as_secs_f64();
-    Ok(Cost { seconds, cpu: cpu(UsageWho::RUSAGE_CHILDREN)? - before, peak, stdout: output.ok()? })
+    Ok(ProcessCost { seconds, cpu: cpu(UsageWho::RUSAGE_CHILDREN)? - before, peak, stdout: output.ok()? })
 }
 
 /// CPU seconds of this process with all its threads so far, user and system.
@@ -83,7 +83,7 @@ pub fn own_memory(name: &str) -> f64 {
 }
 
 /// Forgets this process's peak so far (proc(5), clear_refs); where that is not allowed, VmHWM is that of its whole life.
-pub fn forget_peak() {
+pub fn reset_peak_memory() {
     let _ = std::fs::write("/proc/self/clear_refs", "5");
 }
 
@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn a_program_that_burns_is_seen_to_burn() {
         let script = "n=0; while [ $n -lt 200000 ]; do n=$((n+1)); done; echo done";
-        let line = Line { program: "/bin/sh".into(), args: vec!["-c".to_owned(), script.to_owned()] };
+        let line = CommandLine { program: "/bin/sh".into(), args: vec!["-c".to_owned(), script.to_owned()] };
         let cost = measure(&line, Duration::from_secs(60)).unwrap();
         assert_eq!(cost.stdout, "done\n");
         assert!(cost.cpu > 0.01 && cost.seconds > 0.01 && cost.peak > 100, "{cost:?}");

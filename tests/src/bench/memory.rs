@@ -3,11 +3,11 @@
 use super::measure::memory_of;
 use super::reads::dense;
 use super::sweep::{quire, sparse};
-use super::{Row, goal, grouped};
-use crate::cluster::{Cluster, Place, Ports, own_host};
-use crate::lab::Lab;
+use super::{BenchRow, goal, with_commas};
+use crate::cluster::{Ports, ProgramPlacement, TestCluster, unique_loopback};
+use crate::lab::DirectLab;
 use crate::process::wait;
-use crate::responder::Spec;
+use crate::responder::ResponderSpec;
 use anyhow::{Context, Result, ensure};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 /// Longest that a node may take to learn its devices.
 const LEARN: Duration = Duration::from_secs(300);
 /// After the last device was found, for what only finding them took to be given back.
-const REST: Duration = Duration::from_secs(60);
+const IDLE_TIME: Duration = Duration::from_secs(60);
 /// Packets a second while it learns.
 const RATE: u32 = 20_000;
 
@@ -25,23 +25,28 @@ const RATE: u32 = 20_000;
 ///
 /// # Errors
 /// When the sweep fails.
-pub fn probes(lab: &Lab) -> Result<Row> {
-    let far = lab.respond(Spec { devices: 0, ..sparse(1 << 16, 0, 0) })?;
+pub fn probes(lab: &DirectLab) -> Result<BenchRow> {
+    let far = lab.start_responder(ResponderSpec { devices: 0, ..sparse(1 << 16, 0, 0) })?;
     let options = ["--rate", "0", "--no-read", "--v2c", "--retries", "0", "--timeout", "5s"];
     let small = measure_silent(lab, &far, 24, &options)?;
     let large = measure_silent(lab, &far, 16, &options)?;
     let each = (large - small) * 1024.0 / 65_280.0;
     let on = "65,534 silent addresses outstanding against 254, peak memory, one question each";
-    Ok(Row::new("memory a probe", "quire", format!("{} bytes", grouped(each)), on)
+    Ok(BenchRow::new("memory a probe", "quire", format!("{} bytes", with_commas(each)), on)
         .against(goal(each, false, 1024.0, " bytes")))
 }
 
-fn measure_silent(lab: &Lab, far: &crate::lab::Far, prefix: u8, options: &[&str]) -> Result<f64> {
+fn measure_silent(
+    lab: &DirectLab,
+    far: &crate::lab::ResponderProcess,
+    prefix: u8,
+    options: &[&str],
+) -> Result<f64> {
     Ok(quire(lab, far, prefix, options)?.peak)
 }
 
 /// What the service file tells glibc's heap: without it a node has more memory.
-fn heap() -> Vec<(String, PathBuf)> {
+fn malloc_environment() -> Vec<(String, PathBuf)> {
     let words = include_str!("../../../deploy/quire.service").split_whitespace();
     let pairs = words.filter_map(|word| word.trim_start_matches("Environment=").split_once('='));
     let pairs = pairs.filter(|(name, _)| name.starts_with("MALLOC_"));
@@ -50,16 +55,16 @@ fn heap() -> Vec<(String, PathBuf)> {
 
 /// What a process has in memory, MB.
 #[derive(Debug, Clone, Copy)]
-struct Size {
+struct MemorySize {
     resident: f64,
     /// Of that, pages of programs and libraries: the kernel takes them back when it wants.
     program: f64,
 }
 
-impl Size {
-    fn of(id: u32) -> Result<Size> {
+impl MemorySize {
+    fn of(id: u32) -> Result<MemorySize> {
         let size = |name| memory_of(id, name).map(|size| size as f64 / 1024.0).context("the node is gone");
-        Ok(Size { resident: size("VmRSS")?, program: size("RssFile")? })
+        Ok(MemorySize { resident: size("VmRSS")?, program: size("RssFile")? })
     }
 }
 
@@ -68,20 +73,21 @@ impl Size {
 ///
 /// # Errors
 /// When it learns fewer than a tenth of them in time.
-pub fn known(devices: u32) -> Result<Vec<Row>> {
-    let lab = Lab::loopback()?;
+pub fn node_memory(devices: u32) -> Result<Vec<BenchRow>> {
+    let lab = DirectLab::loopback()?;
     // A device on every address: what is measured is what a node keeps, and silent addresses cost it only time.
-    let far = lab.respond(dense((1 << 17) - 1, 5))?;
-    let host = own_host();
-    let mut cluster = Cluster::empty(host, Ports::Free)?;
-    cluster.place("n1", Place { host, namespace: None, environment: heap() });
+    let far = lab.start_responder(dense((1 << 17) - 1, 5))?;
+    let host = unique_loopback();
+    let mut cluster = TestCluster::empty(host, Ports::Free)?;
+    cluster
+        .set_placement("n1", ProgramPlacement { host, namespace: None, environment: malloc_environment() });
     cluster.form(&["n1"])?;
     let id = *cluster.process_ids().first().context("no node runs")?;
-    let idle = Size::of(id)?;
+    let idle = MemorySize::of(id)?;
     cluster.apply(&format!(
         "[discovery]\nsegments = {:?}\nrate = {RATE}\nport = {}\n\n[metering]\nevery = \"1h\"\n\n[[snmp]]\n\
          version = \"2c\"\ncommunity = \"public\"\n\n[http]\nchromium = false\n",
-        segments(lab.first(), devices),
+        segments(lab.first_address(), devices),
         far.spec.port
     ))?;
     let (began, mut rows) = (Instant::now(), Vec::new());
@@ -90,20 +96,20 @@ pub fn known(devices: u32) -> Result<Vec<Row>> {
         if left.is_zero() {
             break;
         }
-        let count = learnt(&cluster, step, left)?;
-        let now = Size::of(id)?;
+        let count = await_devices(&cluster, step, left)?;
+        let now = MemorySize::of(id)?;
         let when = format!("found and read in {:.0} s, still at it", began.elapsed().as_secs_f64());
         rows.push(row((count, devices), "just found", (idle, now), &when));
     }
-    let rested = Instant::now() + REST;
-    wait("a node to rest", 2 * REST, || {
+    let rested = Instant::now() + IDLE_TIME;
+    wait("a node to rest", 2 * IDLE_TIME, || {
         ensure!(Instant::now() >= rested, "it has just worked");
         Ok(())
     })?;
-    let (count, now) = (cluster.status()?.devices, Size::of(id)?);
+    let (count, now) = (cluster.status()?.devices, MemorySize::of(id)?);
     ensure!(count * 10 >= u64::from(devices), "only {count} devices were learnt in {LEARN:?}");
     let peak = memory_of(id, "VmHWM").context("the node is gone")? / 1024;
-    let when = format!("{} s after the last was found; peak on the way {peak} MB", REST.as_secs());
+    let when = format!("{} s after the last was found; peak on the way {peak} MB", IDLE_TIME.as_secs());
     rows.push(row((count, devices), "at rest", (idle, now), &when));
     cluster.stop_all()?;
     Ok(rows)
@@ -111,8 +117,8 @@ pub fn known(devices: u32) -> Result<Vec<Row>> {
 
 /// Waits until the cluster knows `wanted` devices, or for `patience`; gives how many it knows. One look a second is no load,
 /// and may be some thousand devices late.
-fn learnt(cluster: &Cluster, wanted: u32, patience: Duration) -> Result<u64> {
-    let enough = wait("more devices", patience, || {
+fn await_devices(cluster: &TestCluster, wanted: u32, timeout: Duration) -> Result<u64> {
+    let enough = wait("more devices", timeout, || {
         let devices = cluster.status()?.devices;
         ensure!(devices >= u64::from(wanted), "{devices} devices");
         Ok(devices)
@@ -134,7 +140,12 @@ fn segments(first: Ipv4Addr, hosts: u32) -> Vec<String> {
 }
 
 /// Of a node that knows `count` devices on its way to `wanted`, for which the goal is.
-fn row((count, wanted): (u64, u32), state: &str, (idle, now): (Size, Size), when: &str) -> Row {
+fn row(
+    (count, wanted): (u64, u32),
+    state: &str,
+    (idle, now): (MemorySize, MemorySize),
+    when: &str,
+) -> BenchRow {
     let (above, program) = (now.resident - idle.resident, now.program - idle.program);
     let on = format!(
         "one node, heap as in the service file, {when}; idle {:.0} MB; resident, RocksDB included, and {program:.0} MB more of \
@@ -143,11 +154,11 @@ fn row((count, wanted): (u64, u32), state: &str, (idle, now): (Size, Size), when
     );
     let said = match count >= u64::from(wanted) {
         true => goal(above, false, 64.0, " MB"),
-        false => format!("the goal is for {}", grouped(wanted.into())),
+        false => format!("the goal is for {}", with_commas(wanted.into())),
     };
-    let each = grouped(above * 1024.0 * 1024.0 / count as f64);
-    let what = format!("memory, {} devices {state}", grouped(count as f64));
-    Row::new(&what, "quire node", format!("{above:.0} MB above idle"), &on)
+    let each = with_commas(above * 1024.0 * 1024.0 / count as f64);
+    let what = format!("memory, {} devices {state}", with_commas(count as f64));
+    BenchRow::new(&what, "quire node", format!("{above:.0} MB above idle"), &on)
         .against(format!("{each} bytes a device; {said}"))
 }
 
@@ -157,7 +168,7 @@ mod tests {
 
     #[test]
     fn the_goal_is_for_all_devices_and_holds_while_they_are_found_too() {
-        let size = |resident| Size { resident, program: 30.0 };
+        let size = |resident| MemorySize { resident, program: 30.0 };
         let said =
             |count, state, resident| row((count, 100_000), state, (size(40.0), size(resident)), "").ratio;
         assert!(said(10_000, "just found", 60.0).ends_with("the goal is for 100,000"));
@@ -167,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_node_has_the_heap_of_the_service_file() {
-        let names: Vec<String> = heap().into_iter().map(|(name, _)| name).collect();
+        let names: Vec<String> = malloc_environment().into_iter().map(|(name, _)| name).collect();
         assert_eq!(names, ["MALLOC_ARENA_MAX", "MALLOC_MMAP_THRESHOLD_"]);
     }
 

@@ -15,20 +15,20 @@ pub mod store;
 pub mod sweep;
 
 use crate::cluster::Programs;
-use crate::lab::{Far, Lab};
+use crate::lab::{DirectLab, ResponderProcess};
 use anyhow::{Context, Result};
 use comfy_table::{Table, presets};
-use measure::{Cost, measure};
+use measure::{ProcessCost, measure};
 use serde_json::Value;
 use std::io::Write;
 use std::time::Duration;
 
 /// For one program that is measured.
-pub const PATIENCE: Duration = Duration::from_secs(300);
+pub const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// One line of the table.
 #[derive(Debug, Clone, Default)]
-pub struct Row {
+pub struct BenchRow {
     /// What is measured.
     pub what: String,
     /// Which program.
@@ -41,23 +41,23 @@ pub struct Row {
     pub on: String,
 }
 
-impl Row {
+impl BenchRow {
     /// A row without a comparison.
     #[must_use]
-    pub fn new(what: &str, who: &str, value: String, on: &str) -> Row {
+    pub fn new(what: &str, who: &str, value: String, on: &str) -> BenchRow {
         let [what, who, on] = [what, who, on].map(str::to_owned);
-        Row { what, who, value, ratio: String::new(), on }
+        BenchRow { what, who, value, ratio: String::new(), on }
     }
 
     /// The row of a peer that is not there.
     #[must_use]
-    pub fn absent(what: &str, who: &str, why: &str) -> Row {
-        Row::new(what, who, why.to_owned(), "")
+    pub fn absent(what: &str, who: &str, why: &str) -> BenchRow {
+        BenchRow::new(what, who, why.to_owned(), "")
     }
 
     /// With a comparison.
     #[must_use]
-    pub fn against(mut self, ratio: String) -> Row {
+    pub fn against(mut self, ratio: String) -> BenchRow {
         self.ratio = ratio;
         self
     }
@@ -67,7 +67,7 @@ impl Row {
 ///
 /// # Errors
 /// When stdout is closed.
-pub fn show(rows: &[Row]) -> Result<()> {
+pub fn print_table(rows: &[BenchRow]) -> Result<()> {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(["what", "who", "value", "quire beside it", "measured on"]);
     for row in rows {
@@ -84,12 +84,17 @@ pub fn show(rows: &[Row]) -> Result<()> {
 ///
 /// # Errors
 /// When it fails, or writes no summary.
-pub fn discover(lab: &Lab, far: &Far, target: &str, more: &[&str]) -> Result<(Cost, Value)> {
+pub fn discover(
+    lab: &DirectLab,
+    far: &ResponderProcess,
+    target: &str,
+    more: &[&str],
+) -> Result<(ProcessCost, Value)> {
     let file = lab.scratch("summary.json");
     let (port, summary) = (far.spec.port.to_string(), file.display().to_string());
     let plain = ["discover", target, "--port", &port, "--format", "json", "--summary", &summary];
-    let line = lab.near(&Programs::find()?.path("quire"), &[&plain, more].concat());
-    let cost = measure(&line, PATIENCE)?;
+    let line = lab.near_command(&Programs::find()?.path("quire"), &[&plain, more].concat());
+    let cost = measure(&line, RUN_TIMEOUT)?;
     let text = std::fs::read(&file).context("read the summary")?;
     Ok((cost, serde_json::from_slice(&text).context("read the summary")?))
 }
@@ -111,7 +116,7 @@ pub fn median(mut values: Vec<f64>) -> f64 {
 
 /// 12345.6 as `12,346`.
 #[must_use]
-pub fn grouped(value: f64) -> String {
+pub fn with_commas(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut out = String::new();
     for (n, digit) in digits.chars().enumerate() {
@@ -133,23 +138,23 @@ pub fn goal(value: f64, least: bool, bound: f64, unit: &str) -> String {
 
 /// What the numbers stand for.
 #[must_use]
-pub fn machine(lab: &Lab, load_before: &str) -> String {
+pub fn describe_machine(lab: &DirectLab, load_before: &str) -> String {
     let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpu.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let build = if cfg!(debug_assertions) { ", DEBUG BUILD: not comparable" } else { "" };
-    let place = if lab.is_apart() { "in network namespaces" } else { "on loopback" };
+    let place = if lab.uses_namespaces() { "in network namespaces" } else { "on loopback" };
     format!(
         "{place}, {cores} cores of {}, load {load_before} before and {} after (this run itself included){build}; delay and \
          loss are made by the responder, seeded, loss each way",
         model.map_or("an unknown processor", |(_, name)| name),
-        load()
+        load_average()
     )
 }
 
 /// The load average of the last minute.
 #[must_use]
-pub fn load() -> String {
+pub fn load_average() -> String {
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     load.split(' ').next().unwrap_or("?").to_owned()
 }
@@ -162,7 +167,7 @@ mod tests {
     fn numbers_are_grouped_by_thousands() {
         let cases = [(0.4, "0"), (999.0, "999"), (1000.0, "1,000"), (1_234_567.0, "1,234,567")];
         for (value, text) in cases {
-            assert_eq!(grouped(value), text);
+            assert_eq!(with_commas(value), text);
         }
     }
 

@@ -1,13 +1,13 @@
 //! Programs of others that do the same, as the distribution packages them: where they are, how they are asked to do
 //! it as fast as they can, and what they found.
 
-use super::measure::{Cost, measure};
-use super::{PATIENCE, number};
+use super::measure::{ProcessCost, measure};
+use super::{RUN_TIMEOUT, number};
 use crate::ber::{self, V2C, pdu};
 use crate::cluster::Programs;
-use crate::lab::{Far, Lab};
-use crate::process::{Process, run, wait};
-use crate::responder::Usual;
+use crate::lab::{DirectLab, ResponderProcess};
+use crate::process::{ChildProcess, run, wait};
+use crate::responder::FrequentRequest;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -29,19 +29,19 @@ pub fn find(name: &str) -> Option<PathBuf> {
 
 /// What a sweep by a peer took, and whom it found.
 #[derive(Debug)]
-pub struct Swept {
+pub struct PeerSweep {
     /// What it took.
-    pub cost: Cost,
+    pub cost: ProcessCost,
     /// Addresses that answered.
     pub found: BTreeSet<Ipv4Addr>,
 }
 
-fn swept(lab: &Lab, program: &Path, args: &[String], output: &Path) -> Result<Swept> {
-    let cost = measure(&lab.near(program, args), PATIENCE)?;
+fn swept(lab: &DirectLab, program: &Path, args: &[String], output: &Path) -> Result<PeerSweep> {
+    let cost = measure(&lab.near_command(program, args), RUN_TIMEOUT)?;
     let text = std::fs::read_to_string(output).unwrap_or_default();
     // Each has a format of its own; an address of the network is one in all of them.
     let words = text.split_whitespace().filter_map(|word| word.parse::<Ipv4Addr>().ok());
-    Ok(Swept { cost, found: words.collect() })
+    Ok(PeerSweep { cost, found: words.collect() })
 }
 
 fn words(line: &str) -> Vec<String> {
@@ -52,8 +52,8 @@ fn words(line: &str) -> Vec<String> {
 ///
 /// # Errors
 /// When it is there and fails.
-pub fn zmap(lab: &Lab, far: &Far, target: &str, probes: u32) -> Result<Option<Swept>> {
-    let (Some(program), true) = (find("zmap"), lab.is_apart()) else { return Ok(None) };
+pub fn zmap(lab: &DirectLab, far: &ResponderProcess, target: &str, probes: u32) -> Result<Option<PeerSweep>> {
+    let (Some(program), true) = (find("zmap"), lab.uses_namespaces()) else { return Ok(None) };
     let question = ber::write_request(V2C, "public", pdu::GET, 1, (0, 0), &[&SYS_DESCR]);
     let hex: String = question.iter().map(|octet| format!("{octet:02x}")).collect();
     let output = lab.scratch("zmap.csv");
@@ -71,7 +71,12 @@ pub fn zmap(lab: &Lab, far: &Far, target: &str, probes: u32) -> Result<Option<Sw
 ///
 /// # Errors
 /// When it is there and fails.
-pub fn onesixtyone(lab: &Lab, far: &Far, first: Ipv4Addr, addresses: u32) -> Result<Option<Swept>> {
+pub fn onesixtyone(
+    lab: &DirectLab,
+    far: &ResponderProcess,
+    first: Ipv4Addr,
+    addresses: u32,
+) -> Result<Option<PeerSweep>> {
     let Some(program) = find("onesixtyone") else { return Ok(None) };
     let (hosts, communities) = (lab.scratch("hosts"), lab.scratch("communities"));
     let address = |n| Ipv4Addr::from(u32::from(first) + n).to_string();
@@ -94,8 +99,8 @@ pub fn onesixtyone(lab: &Lab, far: &Far, first: Ipv4Addr, addresses: u32) -> Res
 ///
 /// # Errors
 /// When it is there and fails.
-pub fn masscan(lab: &Lab, far: &Far, target: &str) -> Result<Option<Swept>> {
-    let (Some(program), true) = (find("masscan"), lab.is_apart()) else { return Ok(None) };
+pub fn masscan(lab: &DirectLab, far: &ResponderProcess, target: &str) -> Result<Option<PeerSweep>> {
+    let (Some(program), true) = (find("masscan"), lab.uses_namespaces()) else { return Ok(None) };
     let output = lab.scratch("masscan.txt");
     let args = words(&format!(
         "{target} -pU:{} --rate 100000 --wait 1 --adapter lan0 --router-mac {} --adapter-ip {NEAR} -oL {}",
@@ -108,17 +113,17 @@ pub fn masscan(lab: &Lab, far: &Far, target: &str) -> Result<Option<Swept>> {
 
 /// Why a peer has no number.
 #[must_use]
-pub fn absence(lab: &Lab, name: &str) -> &'static str {
+pub fn why_absent(lab: &DirectLab, name: &str) -> &'static str {
     match find(name) {
         None => "not installed",
-        Some(_) if !lab.is_apart() => "needs a raw socket: not on loopback",
+        Some(_) if !lab.uses_namespaces() => "needs a raw socket: not on loopback",
         Some(_) => "not measured",
     }
 }
 
 /// Asks a reader for the objects of devices; gives its report.
-fn report(lab: &Lab, program: &Path, args: &[String]) -> Result<Value> {
-    let cost = measure(&lab.near(program, args), PATIENCE)?;
+fn report(lab: &DirectLab, program: &Path, args: &[String]) -> Result<Value> {
+    let cost = measure(&lab.near_command(program, args), RUN_TIMEOUT)?;
     serde_json::from_str(&cost.stdout).with_context(|| format!("{}: {}", program.display(), cost.stdout))
 }
 
@@ -126,7 +131,7 @@ fn report(lab: &Lab, program: &Path, args: &[String]) -> Result<Value> {
 ///
 /// # Errors
 /// When it fails.
-pub fn reader(lab: &Lab, far: &Far, devices: u32, more: &[String]) -> Result<Value> {
+pub fn reader(lab: &DirectLab, far: &ResponderProcess, devices: u32, more: &[String]) -> Result<Value> {
     let program = Programs::find()?.path("quire-reader");
     let (first, port) = (far.spec.address(0), far.spec.port);
     let mut args = words(&format!("--first {first} --devices {devices} --port {port}"));
@@ -138,7 +143,7 @@ pub fn reader(lab: &Lab, far: &Far, devices: u32, more: &[String]) -> Result<Val
 ///
 /// # Errors
 /// When it is there and fails.
-pub fn libsnmp(lab: &Lab) -> Result<Option<PathBuf>> {
+pub fn libsnmp(lab: &DirectLab) -> Result<Option<PathBuf>> {
     let Some(compiler) = find("cc") else { return Ok(None) };
     if !Path::new("/usr/include/net-snmp/net-snmp-config.h").exists() {
         return Ok(None);
@@ -147,13 +152,13 @@ pub fn libsnmp(lab: &Lab) -> Result<Option<PathBuf>> {
     std::fs::write(&source, include_str!("../../bench/netsnmp.c")).context("write the C program")?;
     let program = lab.scratch("netsnmp");
     let args = words(&format!("-O2 -o {} {} -lnetsnmp", program.display(), source.display()));
-    run(&compiler, &args, PATIENCE)?.ok().context("compile the C program")?;
+    run(&compiler, &args, RUN_TIMEOUT)?.ok().context("compile the C program")?;
     Ok(Some(program))
 }
 
 /// How a peer asks for the same objects.
 #[derive(Debug, Clone)]
-pub struct Ask {
+pub struct PeerRequest {
     /// How many objects the answer brings.
     pub objects: usize,
     /// The names in the question.
@@ -162,23 +167,23 @@ pub struct Ask {
     pub repeats: Option<(i64, i64)>,
 }
 
-impl Ask {
+impl PeerRequest {
     /// As peers do: one GET of the very objects that Quire's usual question brings.
     #[must_use]
-    pub fn get(usual: &Usual) -> Ask {
-        Ask { objects: usual.brought.len(), names: usual.brought.clone(), repeats: None }
+    pub fn get(usual: &FrequentRequest) -> PeerRequest {
+        PeerRequest { objects: usual.brought.len(), names: usual.brought.clone(), repeats: None }
     }
 
     /// Quire's own question.
     #[must_use]
-    pub fn same(usual: &Usual) -> Ask {
+    pub fn same(usual: &FrequentRequest) -> PeerRequest {
         let (objects, names) = (usual.brought.len(), usual.names.clone());
-        Ask { objects, names, repeats: usual.bulk.then_some(usual.repeats) }
+        PeerRequest { objects, names, repeats: usual.bulk.then_some(usual.repeats) }
     }
 
     /// For the table.
     #[must_use]
-    pub fn word(&self) -> &'static str {
+    pub fn label(&self) -> &'static str {
         if self.repeats.is_some() { "quire's own GETBULK" } else { "GET" }
     }
 }
@@ -188,11 +193,11 @@ impl Ask {
 /// # Errors
 /// When it fails.
 pub fn libsnmp_reads(
-    lab: &Lab,
+    lab: &DirectLab,
     program: &Path,
-    far: &Far,
+    far: &ResponderProcess,
     (how, devices, rounds): (&str, u32, u32),
-    ask: &Ask,
+    ask: &PeerRequest,
 ) -> Result<Value> {
     let (once, most) = ask.repeats.unwrap_or_default();
     let (first, port, objects) = (far.spec.address(0), far.spec.port, ask.objects);
@@ -206,7 +211,7 @@ pub fn libsnmp_reads(
 /// A running Prometheus exporter.
 #[derive(Debug)]
 pub struct Exporter {
-    process: Process,
+    process: ChildProcess,
     address: SocketAddr,
 }
 
@@ -216,7 +221,7 @@ impl Exporter {
     ///
     /// # Errors
     /// When it is there and does not start.
-    pub fn start(lab: &Lab, oids: &[String]) -> Result<Option<Exporter>> {
+    pub fn start(lab: &DirectLab, oids: &[String]) -> Result<Option<Exporter>> {
         let Some(program) = find("prometheus-snmp-exporter") else { return Ok(None) };
         let config = lab.scratch("snmp.yml");
         std::fs::write(&config, exporter_config(oids)).context("write the exporter's configuration")?;
@@ -227,11 +232,11 @@ impl Exporter {
             format!("--web.listen-address={address}"),
             "--log.level=info".to_owned(),
         ];
-        let line = lab.near(&program, &args);
+        let line = lab.near_command(&program, &args);
         let mut process =
-            Process::start("exporter", &line.program, &line.args, &lab.scratch("exporter.log"))?;
+            ChildProcess::start("exporter", &line.program, &line.args, &lab.scratch("exporter.log"))?;
         wait("the exporter to listen", Duration::from_secs(30), || {
-            process.must_run()?;
+            process.ensure_running()?;
             ensure!(process.log().contains("istening on"), "{}", process.log());
             Ok(())
         })?;
@@ -242,7 +247,13 @@ impl Exporter {
     ///
     /// # Errors
     /// When it reads none.
-    pub fn read(&self, lab: &Lab, far: &Far, devices: u32, module: &str) -> Result<(f64, f64)> {
+    pub fn read(
+        &self,
+        lab: &DirectLab,
+        far: &ResponderProcess,
+        devices: u32,
+        module: &str,
+    ) -> Result<(f64, f64)> {
         let before = super::measure::cpu_of(self.process.id())?;
         let more = words(&format!("--with exporter --exporter {} --module {module}", self.address));
         let value = reader(lab, far, devices, &more)?;

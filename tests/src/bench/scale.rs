@@ -1,13 +1,13 @@
 //! The planner and the state machine beyond this machine: 100 nodes, 100,000 segments, a million devices. In one process
 //! and in memory: what the decisions cost, without disk and network.
 
-use super::{Row, goal, grouped, measure::own_memory};
+use super::{BenchRow, goal, measure::own_memory, with_commas};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use ipnet::{IpNet, Ipv4Net};
 use prost::Message as _;
-use quire_coordinator::planner::topology::Reach;
-use quire_coordinator::planner::{self, Change, CurrentUnit, NodeView, PlanView, UnitSpec};
+use quire_coordinator::planner::topology::SegmentReach;
+use quire_coordinator::planner::{self, CurrentUnit, NodeView, PlanChange, PlanView, UnitSpec};
 use quire_coordinator::settings::Segment;
 use quire_coordinator::state;
 use quire_coordinator::store::tables::{MemoryTables, Overlay};
@@ -27,7 +27,7 @@ use std::time::Instant;
 
 /// How large.
 #[derive(Debug, Clone, Copy)]
-pub struct Size {
+pub struct ScaleSize {
     /// In ten zones.
     pub nodes: u64,
     /// Each a /25 of 126 hosts, in one of the zones.
@@ -37,7 +37,7 @@ pub struct Size {
 }
 
 /// What is measured.
-pub const LARGE: Size = Size { nodes: 100, segments: 100_000, devices: 1_000_000 };
+pub const LARGE: ScaleSize = ScaleSize { nodes: 100, segments: 100_000, devices: 1_000_000 };
 
 const ZONES: u64 = 10;
 /// Observations in one entry, as nodes send them.
@@ -50,7 +50,7 @@ const NOW: u64 = 1_800_000_000_000;
 ///
 /// # Errors
 /// When what was decided is not what must be.
-pub fn rows(size: Size) -> Result<Vec<Row>> {
+pub fn rows(size: ScaleSize) -> Result<Vec<BenchRow>> {
     let mut rows = plans(size)?;
     rows.extend(applies(size)?);
     Ok(rows)
@@ -65,7 +65,7 @@ fn prefix(number: u32) -> IpNet {
     IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::from(first), 25))
 }
 
-fn view(size: Size) -> PlanView {
+fn view(size: ScaleSize) -> PlanView {
     let segment = |n| Segment { prefix: prefix(n), zone: zone(u64::from(n)), range: None };
     let segments: Vec<Segment> = (0..size.segments).map(segment).collect();
     let node = |id| NodeView {
@@ -80,7 +80,10 @@ fn view(size: Size) -> PlanView {
     };
     let ways = |segment: &Segment| {
         let near = (1..=size.nodes).filter(|id| zone(*id) == segment.zone);
-        near.map(|id| (NodeId(id), Reach { hops: Some(1), reachable: true, ..Reach::default() })).collect()
+        near.map(|id| {
+            (NodeId(id), SegmentReach { hops: Some(1), reachable: true, ..SegmentReach::default() })
+        })
+        .collect()
     };
     let wanted = planner::units_of(&segments, &[]);
     // Made up: most segments have a few printers, one in a hundred has a hundred times their work.
@@ -89,7 +92,7 @@ fn view(size: Size) -> PlanView {
         let cost = (1_000 + dice % 9_000) * if (dice >> 16).is_multiple_of(100) { 100 } else { 1 };
         (
             unit.clone(),
-            CurrentUnit { owner: NodeId::NOBODY, cost, granted_at: Millis(0), segment: spec.segment },
+            CurrentUnit { owner: NodeId::UNASSIGNED, cost, granted_at: Millis(0), segment: spec.segment },
         )
     };
     PlanView {
@@ -102,13 +105,13 @@ fn view(size: Size) -> PlanView {
     }
 }
 
-fn plans(size: Size) -> Result<Vec<Row>> {
+fn plans(size: ScaleSize) -> Result<Vec<BenchRow>> {
     let mut view = view(size);
     let on = format!(
         "{} nodes in {ZONES} zones, {} segments of 126 hosts, {} ways",
         size.nodes,
-        grouped(f64::from(size.segments)),
-        grouped(view.reach.values().map(|ways| ways.len() as f64).sum())
+        with_commas(f64::from(size.segments)),
+        with_commas(view.reach.values().map(|ways| ways.len() as f64).sum())
     );
     let (changes, first) = timed(|| planner::plan(&view));
     ensure!(
@@ -117,7 +120,7 @@ fn plans(size: Size) -> Result<Vec<Row>> {
         changes.len(),
         view.wanted.len()
     );
-    carry_out(&mut view, changes);
+    apply_changes(&mut view, changes);
     let even = spread(&view);
     view.now.0 += 60_000;
     let (idle, look) = timed(|| planner::plan(&view));
@@ -129,11 +132,12 @@ fn plans(size: Size) -> Result<Vec<Row>> {
     }
     let (moves, died) = timed(|| planner::plan(&view));
     ensure!(moves.len() == lost, "{} units move, {lost} were the dead node's", moves.len());
-    carry_out(&mut view, moves);
+    apply_changes(&mut view, moves);
     ensure!(view.current.values().all(|unit| unit.owner != dead), "others than the dead node's units moved");
     let after = spread(&view);
     let ms = |seconds: f64| format!("{:.1} ms", seconds * 1e3);
-    let row = |what: &str, value: String, ratio: String| Row::new(what, "planner", value, &on).against(ratio);
+    let row =
+        |what: &str, value: String, ratio: String| BenchRow::new(what, "planner", value, &on).against(ratio);
     Ok(vec![
         row("scale: first plan", ms(first), goal(first, false, 1.0, " s")),
         row(
@@ -150,9 +154,9 @@ fn plans(size: Size) -> Result<Vec<Row>> {
     ])
 }
 
-fn carry_out(view: &mut PlanView, changes: Vec<Change>) {
+fn apply_changes(view: &mut PlanView, changes: Vec<PlanChange>) {
     for change in changes {
-        if let Change::Grant { unit, node, spec, cost, .. } = change {
+        if let PlanChange::Grant { unit, node, spec, cost, .. } = change {
             let row = CurrentUnit { owner: node, cost, granted_at: view.now, segment: spec.segment };
             view.current.insert(unit, row);
         }
@@ -179,14 +183,14 @@ fn spread(view: &PlanView) -> f64 {
 }
 
 /// Tables in memory and the entries that they have seen.
-struct Machine {
+struct MemoryStateMachine {
     tables: MemoryTables,
     index: u64,
     /// The members' ids.
     nodes: Vec<u64>,
 }
 
-impl Machine {
+impl MemoryStateMachine {
     fn apply(&mut self, kind: Kind) -> Result<Answer> {
         self.index += 1;
         let command = Command { at_ms: NOW, led_at_ms: NOW, kind: Some(kind), ..Command::default() };
@@ -224,8 +228,8 @@ impl Machine {
     }
 }
 
-fn applies(size: Size) -> Result<Vec<Row>> {
-    let mut machine = Machine { tables: MemoryTables::default(), index: 0, nodes: vec![1] };
+fn applies(size: ScaleSize) -> Result<Vec<BenchRow>> {
+    let mut machine = MemoryStateMachine { tables: MemoryTables::default(), index: 0, nodes: vec![1] };
     let before = own_memory("VmRSS");
     machine.apply(Kind::Bootstrap(Bootstrap {
         cluster_id: Bytes::from_static(b"sixteen octets!!"),
@@ -258,17 +262,18 @@ fn applies(size: Size) -> Result<Vec<Row>> {
         "{} members, entries of {RECORD} readings, one thread, tables in memory, no disk, each entry acknowledged upstream at once",
         size.nodes
     );
-    let row =
-        |what: &str, value: String, ratio: String| Row::new(what, "state machine", value, &on).against(ratio);
-    let devices = grouped(f64::from(size.devices));
+    let row = |what: &str, value: String, ratio: String| {
+        BenchRow::new(what, "state machine", value, &on).against(ratio)
+    };
+    let devices = with_commas(f64::from(size.devices));
     let pace = |what: &str, seconds: f64| {
-        let value = format!("{} devices/s", grouped(rate(seconds)));
+        let value = format!("{} devices/s", with_commas(rate(seconds)));
         row(what, value, goal(rate(seconds), true, 50_000.0, "/s"))
     };
     Ok(vec![
         row(
             "scale: grants",
-            format!("{} units/s", grouped(f64::from(size.segments) / grants)),
+            format!("{} units/s", with_commas(f64::from(size.segments) / grants)),
             String::new(),
         ),
         row(
@@ -283,7 +288,7 @@ fn applies(size: Size) -> Result<Vec<Row>> {
 }
 
 /// Grants all units, as entries of a plan; answers the epoch of each.
-fn grant(machine: &mut Machine, claim: u64, segments: u32) -> Result<Vec<u64>> {
+fn grant(machine: &mut MemoryStateMachine, claim: u64, segments: u32) -> Result<Vec<u64>> {
     let mut epochs = Vec::new();
     let numbers: Vec<u32> = (0..segments).collect();
     for some in numbers.chunks(500) {
@@ -307,7 +312,7 @@ fn grant(machine: &mut Machine, claim: u64, segments: u32) -> Result<Vec<u64>> {
 }
 
 /// The owners of the first segments are another distance away from them than they were.
-fn report(machine: &mut Machine, segments: u32) -> Result<()> {
+fn report(machine: &mut MemoryStateMachine, segments: u32) -> Result<()> {
     for n in 0..segments {
         let (node, segment) = (machine.owner(n), prefix(n).to_string());
         let reach = store::Reach { segment, hops: Some(2), reachable: true, ..store::Reach::default() };
@@ -318,7 +323,13 @@ fn report(machine: &mut Machine, segments: u32) -> Result<()> {
 }
 
 /// A reading of every device, numbered behind `done`.
-fn record(machine: &mut Machine, claim: u64, size: Size, epochs: &[u64], done: u32) -> Result<()> {
+fn record(
+    machine: &mut MemoryStateMachine,
+    claim: u64,
+    size: ScaleSize,
+    epochs: &[u64],
+    done: u32,
+) -> Result<()> {
     for from in (0..size.devices).step_by(RECORD as usize) {
         let through = size.devices.min(from + RECORD);
         let observations = (from..through).map(|n| observation(n, done, size.segments, epochs)).collect();
@@ -373,7 +384,7 @@ mod tests {
 
     #[test]
     fn a_small_scale_says_the_same_things() {
-        let rows = rows(Size { nodes: 20, segments: 400, devices: 2_000 }).unwrap();
+        let rows = rows(ScaleSize { nodes: 20, segments: 400, devices: 2_000 }).unwrap();
         assert_eq!(rows.len(), 9);
         assert!(
             rows.iter().any(|row| row.what.ends_with("one node dies") && !row.value.contains(" 0 units"))

@@ -2,15 +2,15 @@
 //! What the collector would propose is proposed, in batches of its size; what the Web Admin would acknowledge is
 //! acknowledged. Everything is in this process, so its memory is that of all nodes in it, and of the making of readings.
 
-use super::measure::{forget_peak, own_cpu, own_memory};
-use super::{Row, goal, grouped};
+use super::measure::{own_cpu, own_memory, reset_peak_memory};
+use super::{BenchRow, goal, with_commas};
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use ipnet::Ipv4Net;
 use prost::Message as _;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{ReadExt as _, Table};
-use quire_node::cluster::{Cluster, Role, Standing, Start};
+use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_node::cluster::{Cluster, RaftRole, RaftStatus, StartOptions};
 use quire_proto::address::Mac;
 use quire_proto::convert;
 use quire_proto::id::NodeId;
@@ -28,25 +28,25 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tempfile::TempDir;
 
 /// Of one node's store.
-pub const MANY: u32 = 1_000_000;
+pub const SINGLE_NODE_DEVICES: u32 = 1_000_000;
 /// Of three replicas.
-pub const REPLICATED: u32 = 200_000;
+pub const REPLICATED_DEVICES: u32 = 200_000;
 
 /// Observations in one entry, as the collector sends them.
 const BATCH: u32 = 500;
 /// Nodes that collect: each has one batch under way, as the collector's reporter has.
 const COLLECTORS: u32 = 8;
 /// Devices of a unit, a /24.
-const OF_UNIT: u32 = 250;
-const PATIENCE: Duration = Duration::from_secs(60);
+const DEVICES_PER_UNIT: u32 = 250;
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// For a snapshot, or for entries that were not purged, to arrive.
-const COPY: Duration = Duration::from_secs(900);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// All rows.
 ///
 /// # Errors
 /// When a node does not start, or the store does not hold what was recorded.
-pub fn rows(devices: u32, replicated: u32) -> Result<Vec<Row>> {
+pub fn rows(devices: u32, replicated: u32) -> Result<Vec<BenchRow>> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start tokio")?;
     let mut rows = runtime.block_on(one(devices))?;
     rows.extend(runtime.block_on(three(replicated))?);
@@ -63,25 +63,25 @@ fn size_of(dir: &Path) -> f64 {
     entries.flatten().map(size).sum()
 }
 
-fn start(dir: &Path, name: &str) -> Start {
-    Start {
+fn start(dir: &Path, name: &str) -> StartOptions {
+    StartOptions {
         data_dir: dir.join(name),
         name: Some(name.to_owned()),
         zone: Some("hq".to_owned()),
         listen: Some(([127, 88, 0, 1], 0).into()),
-        ..Start::default()
+        ..StartOptions::default()
     }
 }
 
-async fn until(cluster: &Cluster, what: &str, wanted: impl FnMut(&Standing) -> bool) -> Result<()> {
-    let mut watch = cluster.watch();
-    let waited = tokio::time::timeout(COPY, watch.wait_for(wanted)).await;
+async fn until(cluster: &Cluster, what: &str, wanted: impl FnMut(&RaftStatus) -> bool) -> Result<()> {
+    let mut watch = cluster.watch_status();
+    let waited = tokio::time::timeout(CATCH_UP_TIMEOUT, watch.wait_for(wanted)).await;
     waited.with_context(|| format!("it does not {what}"))?.context("the node has stopped")?;
     Ok(())
 }
 
 async fn propose(cluster: &Cluster, kind: Kind) -> Result<Answer> {
-    let outcome = cluster.propose(kind, PATIENCE).await.context("propose")?;
+    let outcome = cluster.propose(kind, PROPOSE_TIMEOUT).await.context("propose")?;
     outcome.result.context("an entry without an outcome")
 }
 
@@ -111,7 +111,7 @@ impl Site {
             bail!("no claim");
         };
         let mut epochs = Vec::new();
-        let units: Vec<u32> = (0..devices.div_ceil(OF_UNIT)).collect();
+        let units: Vec<u32> = (0..devices.div_ceil(DEVICES_PER_UNIT)).collect();
         for some in units.chunks(500) {
             let grant = |n: &u32| {
                 let (unit, net) = unit(*n);
@@ -159,11 +159,11 @@ impl Site {
 
 /// Devices of one collector: whole units.
 fn share(devices: u32) -> u32 {
-    devices.div_ceil(OF_UNIT).div_ceil(COLLECTORS) * OF_UNIT
+    devices.div_ceil(DEVICES_PER_UNIT).div_ceil(COLLECTORS) * DEVICES_PER_UNIT
 }
 
 fn collector_of(unit: u32, devices: u32) -> u32 {
-    unit * OF_UNIT / share(devices)
+    unit * DEVICES_PER_UNIT / share(devices)
 }
 
 /// What a colour or a black and white printer of an office says, about 1 KB: four or eight supplies, six counters.
@@ -186,12 +186,12 @@ fn reading(device: u32, round: u32) -> Reading {
         }
     };
     let base = u64::from(device % 90_000) + u64::from(round) * 40;
-    let octets = device.to_be_bytes();
+    let bytes = device.to_be_bytes();
     let facts = Facts {
         vendor: Some("HP".to_owned()),
         model: Some(format!("HP Color LaserJet MFP M{}", 400 + device % 40)),
         serial: Some(format!("PHB{device:07}")),
-        mac: Mac::new(&[0x00, 0x1b, 0x78, octets[1], octets[2], octets[3]]),
+        mac: Mac::new(&[0x00, 0x1b, 0x78, bytes[1], bytes[2], bytes[3]]),
         name: Some(format!("printer-{device}")),
         location: Some(format!("Building {}, room {}", device % 50, device % 400)),
         firmware: Some("2409081_065013".to_owned()),
@@ -230,9 +230,9 @@ fn reading(device: u32, round: u32) -> Reading {
 }
 
 fn observation(device: u32, before: u64, round: u32, epochs: &[u64]) -> Bytes {
-    let number = device / OF_UNIT;
+    let number = device / DEVICES_PER_UNIT;
     let (unit, net) = unit(number);
-    let address = Ipv4Addr::from(u32::from(net.network()) + 1 + device % OF_UNIT);
+    let address = Ipv4Addr::from(u32::from(net.network()) + 1 + device % DEVICES_PER_UNIT);
     let observation = Observation {
         seq: before + 1,
         unit,
@@ -250,15 +250,15 @@ fn known(cluster: &Cluster) -> Result<u64> {
     Ok(rows::meta(&cluster.view())?.devices)
 }
 
-fn pace(what: &str, devices: u32, (seconds, cpu): (f64, f64), on: &str) -> Row {
+fn throughput_row(what: &str, devices: u32, (seconds, cpu): (f64, f64), on: &str) -> BenchRow {
     let rate = f64::from(devices) / seconds;
     let each = cpu / f64::from(devices) * 1e6;
-    Row::new(what, "quire", format!("{} devices/s, {each:.0} us of CPU each", grouped(rate)), on)
+    BenchRow::new(what, "quire", format!("{} devices/s, {each:.0} us of CPU each", with_commas(rate)), on)
         .against(goal(rate, true, 50_000.0, "/s"))
 }
 
 /// One node's store, its restart, and its snapshot to a second node.
-async fn one(devices: u32) -> Result<Vec<Row>> {
+async fn one(devices: u32) -> Result<Vec<BenchRow>> {
     let dir = TempDir::new().context("a directory")?;
     let idle = own_memory("VmRSS");
     let first = Cluster::init(start(dir.path(), "n1"), "bench").await?;
@@ -276,18 +276,19 @@ async fn one(devices: u32) -> Result<Vec<Row>> {
     let Site { cluster, .. } = site;
     cluster.shutdown().await;
     let began = Instant::now();
-    let cluster = Cluster::open(Start { data_dir: dir.path().join("n1"), ..Start::default() }).await?;
-    until(&cluster, "lead again", |now| now.role == Role::Leader && now.quorum).await?;
+    let cluster =
+        Cluster::open(StartOptions { data_dir: dir.path().join("n1"), ..StartOptions::default() }).await?;
+    until(&cluster, "lead again", |now| now.role == RaftRole::Leader && now.quorum).await?;
     propose(&cluster, Kind::Claim(Claim { node: 1, ..Claim::default() })).await?;
     let restart = began.elapsed().as_secs_f64();
     let settled = size_of(dir.path());
-    let many = grouped(f64::from(devices));
+    let many = with_commas(f64::from(devices));
     let row = |what: &str, value: String, ratio: String| {
-        Row::new(&format!("store: {many} devices, {what}"), "quire", value, &on).against(ratio)
+        BenchRow::new(&format!("store: {many} devices, {what}"), "quire", value, &on).against(ratio)
     };
     let mut rows = vec![
-        pace(&format!("store: {many} devices learnt"), devices, learnt, &on),
-        pace(&format!("store: {many} devices read again"), devices, again, &on),
+        throughput_row(&format!("store: {many} devices learnt"), devices, learnt, &on),
+        throughput_row(&format!("store: {many} devices read again"), devices, again, &on),
         row(
             "memory",
             format!("{peak:.0} MB at the peak, {after:.0} MB after"),
@@ -305,13 +306,13 @@ async fn one(devices: u32) -> Result<Vec<Row>> {
 }
 
 /// A second node joins and gets all of it.
-async fn snapshot(dir: &Path, first: Cluster, many: &str) -> Result<Vec<Row>> {
+async fn snapshot(dir: &Path, first: Cluster, many: &str) -> Result<Vec<BenchRow>> {
     let second = joined(dir, "n2", &first).await?;
     let row = member(&first, &second)?;
-    forget_peak();
+    reset_peak_memory();
     let (before, began) = (own_memory("VmRSS"), Instant::now());
     first.add_learner(&row).await?;
-    let wanted = first.watch().borrow().applied;
+    let wanted = first.watch_status().borrow().applied;
     until(&second, "catch up", |now| now.applied >= wanted).await?;
     let (took, extra) = (began.elapsed().as_secs_f64(), own_memory("VmHWM") - before);
     ensure!(known(&first)? == known(&second)?, "the second node has {} devices", known(&second)?);
@@ -319,14 +320,14 @@ async fn snapshot(dir: &Path, first: Cluster, many: &str) -> Result<Vec<Row>> {
               still reaches back to the first";
     let what = format!("store: {many} devices, a snapshot to a second node");
     let value = format!("{took:.1} s, {extra:.0} MB");
-    let rows = vec![Row::new(&what, "quire", value, on).against(goal(extra, false, 64.0, " MB"))];
+    let rows = vec![BenchRow::new(&what, "quire", value, on).against(goal(extra, false, 64.0, " MB"))];
     second.shutdown().await;
     first.shutdown().await;
     Ok(rows)
 }
 
 async fn joined(dir: &Path, name: &str, first: &Cluster) -> Result<Cluster> {
-    let token = first.create_token(PATIENCE, "bench").await?;
+    let token = first.create_token(PROPOSE_TIMEOUT, "bench").await?;
     Ok(Cluster::join(start(dir, name), &first.me().address, &token).await?)
 }
 
@@ -336,7 +337,7 @@ fn member(first: &Cluster, joined: &Cluster) -> Result<Member> {
 }
 
 /// Three replicas, each with its own disk of this machine.
-async fn three(devices: u32) -> Result<Vec<Row>> {
+async fn three(devices: u32) -> Result<Vec<BenchRow>> {
     let dir = TempDir::new().context("a directory")?;
     let first = Cluster::init(start(dir.path(), "n1"), "bench").await?;
     let mut others = Vec::new();
@@ -354,14 +355,14 @@ async fn three(devices: u32) -> Result<Vec<Row>> {
     );
     let learnt = site.record(devices, 0).await?;
     let again = site.record(devices, 1).await?;
-    let wanted = site.cluster.watch().borrow().applied;
+    let wanted = site.cluster.watch_status().borrow().applied;
     for node in &others {
         until(node, "catch up", |now| now.applied >= wanted).await?;
         ensure!(known(node)? == u64::from(devices), "a replica has {} devices", known(node)?);
     }
     let rows = vec![
-        pace("store: three replicas, devices learnt", devices, learnt, &on),
-        pace("store: three replicas, devices read again", devices, again, &on),
+        throughput_row("store: three replicas, devices learnt", devices, learnt, &on),
+        throughput_row("store: three replicas, devices read again", devices, again, &on),
     ];
     for node in others.into_iter().chain([site.cluster]) {
         node.shutdown().await;

@@ -1,9 +1,9 @@
 //! The sweep of a /16 beside those who do nothing else.
 
-use super::peers::{self, Swept};
-use super::{Row, discover, goal, grouped, median, number};
-use crate::lab::{Far, Lab};
-use crate::responder::Spec;
+use super::peers::{self, PeerSweep};
+use super::{BenchRow, discover, goal, median, number, with_commas};
+use crate::lab::{DirectLab, ResponderProcess};
+use crate::responder::ResponderSpec;
 use anyhow::{Result, ensure};
 use std::net::Ipv4Addr;
 
@@ -15,14 +15,14 @@ const DELAY: u64 = 20;
 /// Of 1,000 packets so many are lost, each way.
 const LOSS: u32 = 20;
 /// What one credential costs: the version is known, as in every cluster that has swept before.
-const ONE: [&str; 5] = ["--rate", "0", "--no-read", "--v2c", "--timeout"];
+const ONE_CREDENTIAL_ARGS: [&str; 5] = ["--rate", "0", "--no-read", "--v2c", "--timeout"];
 /// The longest that the last question waits: 25 round trips. The others cannot be told less than a second.
 const WAIT: &str = "500ms";
 
 /// A network with some devices, delay and loss.
 #[must_use]
-pub fn sparse(addresses: u32, delay: u64, loss: u32) -> Spec {
-    Spec {
+pub fn sparse(addresses: u32, delay: u64, loss: u32) -> ResponderSpec {
+    ResponderSpec {
         port: 0,
         first: Ipv4Addr::UNSPECIFIED,
         addresses,
@@ -39,7 +39,7 @@ pub fn sparse(addresses: u32, delay: u64, loss: u32) -> Spec {
 
 /// One sweep: addresses a second over the whole run, found, CPU seconds, packets.
 #[derive(Debug, Clone, Copy)]
-pub struct Pace {
+pub struct SweepMeasurement {
     /// Addresses a second, program start and end included.
     pub rate: f64,
     /// Percent of the devices.
@@ -52,8 +52,8 @@ pub struct Pace {
     pub peak: f64,
 }
 
-impl Pace {
-    fn say(&self) -> String {
+impl SweepMeasurement {
+    fn describe(&self) -> String {
         let packets = if self.packets.is_nan() {
             String::new()
         } else {
@@ -61,7 +61,7 @@ impl Pace {
         };
         format!(
             "{} addresses/s, {:.2} % found, {:.2} CPU s{packets}",
-            grouped(self.rate),
+            with_commas(self.rate),
             self.found,
             self.cpu
         )
@@ -72,11 +72,11 @@ impl Pace {
 ///
 /// # Errors
 /// When it fails.
-pub fn quire(lab: &Lab, far: &Far, prefix: u8, more: &[&str]) -> Result<Pace> {
-    let target = format!("{}/{prefix}", lab.first());
+pub fn quire(lab: &DirectLab, far: &ResponderProcess, prefix: u8, more: &[&str]) -> Result<SweepMeasurement> {
+    let target = format!("{}/{prefix}", lab.first_address());
     let (cost, summary) = discover(lab, far, &target, more)?;
     let addresses = number(&summary, "addresses")?;
-    Ok(Pace {
+    Ok(SweepMeasurement {
         rate: addresses / cost.seconds,
         found: number(&summary, "responders")? / f64::from(far.spec.devices) * 100.0,
         cpu: cost.cpu,
@@ -86,9 +86,9 @@ pub fn quire(lab: &Lab, far: &Far, prefix: u8, more: &[&str]) -> Result<Pace> {
 }
 
 /// The middle of several runs, number by number.
-fn middle(paces: &[Pace]) -> Pace {
-    let of = |take: fn(&Pace) -> f64| median(paces.iter().map(take).collect());
-    Pace {
+fn median_of(paces: &[SweepMeasurement]) -> SweepMeasurement {
+    let of = |take: fn(&SweepMeasurement) -> f64| median(paces.iter().map(take).collect());
+    SweepMeasurement {
         rate: of(|pace| pace.rate),
         found: of(|pace| pace.found),
         cpu: of(|pace| pace.cpu),
@@ -97,49 +97,60 @@ fn middle(paces: &[Pace]) -> Pace {
     }
 }
 
-fn several(runs: usize, mut once: impl FnMut() -> Result<Option<Pace>>) -> Result<Option<Pace>> {
-    let paces: Option<Vec<Pace>> = (0..runs).map(|_| once()).collect::<Result<_>>()?;
-    Ok(paces.map(|paces| middle(&paces)))
+fn several(
+    runs: usize,
+    mut once: impl FnMut() -> Result<Option<SweepMeasurement>>,
+) -> Result<Option<SweepMeasurement>> {
+    let paces: Option<Vec<SweepMeasurement>> = (0..runs).map(|_| once()).collect::<Result<_>>()?;
+    Ok(paces.map(|paces| median_of(&paces)))
 }
 
 /// Quire and its peers over the same /16.
 ///
 /// # Errors
 /// When Quire fails, or a peer that is there.
-pub fn rows(lab: &Lab, runs: usize) -> Result<Vec<Row>> {
+pub fn rows(lab: &DirectLab, runs: usize) -> Result<Vec<BenchRow>> {
     let addresses = 1 << 16;
-    let far = lab.respond(sparse(addresses, DELAY, LOSS))?;
+    let far = lab.start_responder(sparse(addresses, DELAY, LOSS))?;
     let on = format!(
         "{RESPONDERS} responders, {DELAY} ms, {} % loss each way, no rate limit; median of {runs} whole runs",
         LOSS / 10
     );
-    let ours = several(runs, || quire(lab, &far, 16, &[&ONE[..], &[WAIT]].concat()).map(Some))?;
+    let ours =
+        several(runs, || quire(lab, &far, 16, &[&ONE_CREDENTIAL_ARGS[..], &[WAIT]].concat()).map(Some))?;
     let Some(ours) = ours else { return Ok(Vec::new()) };
     ensure!(ours.found > 50.0, "hardly anything was found: {ours:?}");
     let wide = several(runs, || quire(lab, &far, 16, &["--rate", "0", "--no-read"]).map(Some))?;
     let mut rows = vec![
-        Row::new(WHAT, "quire, one community", ours.say(), &format!("{on}; --v2c --timeout {WAIT}"))
-            .against(goal(ours.found, true, 99.9, " % found")),
+        BenchRow::new(
+            WHAT,
+            "quire, one community",
+            ours.describe(),
+            &format!("{on}; --v2c --timeout {WAIT}"),
+        )
+        .against(goal(ours.found, true, 99.9, " % found")),
     ];
     if let Some(wide) = wide {
-        rows.push(Row::new(
+        rows.push(BenchRow::new(
             WHAT,
             "quire, defaults",
-            wide.say(),
+            wide.describe(),
             &format!("{on}; v2c, v1, SNMPv3 engines; 2 s"),
         ));
     }
-    let target = format!("{}/16", lab.first());
-    let peer = |name: &str, who: &str, sweep: &dyn Fn() -> Result<Option<Swept>>| {
-        let measured = several(runs, || beside(lab, &far, sweep))?;
+    let target = format!("{}/16", lab.first_address());
+    let peer = |name: &str, who: &str, sweep: &dyn Fn() -> Result<Option<PeerSweep>>| {
+        let measured = several(runs, || measure_peer(lab, &far, sweep))?;
         Ok::<_, anyhow::Error>(match measured {
-            None => (Row::absent(WHAT, who, peers::absence(lab, name)), None),
-            Some(theirs) => (Row::new(WHAT, who, theirs.say(), &on), Some(theirs)),
+            None => (BenchRow::absent(WHAT, who, peers::why_absent(lab, name)), None),
+            Some(theirs) => (BenchRow::new(WHAT, who, theirs.describe(), &on), Some(theirs)),
         })
     };
     let two = peer("zmap", "zmap, 2 probes", &|| peers::zmap(lab, &far, &target, 2))?;
     let one = peer("zmap", "zmap, 1 probe", &|| peers::zmap(lab, &far, &target, 1))?;
-    let old = peer("onesixtyone", "onesixtyone", &|| peers::onesixtyone(lab, &far, lab.first(), addresses))?;
+    let old = peer("onesixtyone", "onesixtyone", &|| {
+        peers::onesixtyone(lab, &far, lab.first_address(), addresses)
+    })?;
     let mass = peer("masscan", "masscan", &|| peers::masscan(lab, &far, &target))?;
     for (n, (row, theirs)) in [two, one, old, mass].into_iter().enumerate() {
         let Some(theirs) = theirs else {
@@ -157,13 +168,17 @@ pub fn rows(lab: &Lab, runs: usize) -> Result<Vec<Row>> {
 }
 
 /// One run of a peer.
-fn beside(lab: &Lab, far: &Far, sweep: &dyn Fn() -> Result<Option<Swept>>) -> Result<Option<Pace>> {
-    let before = lab.sent()?;
-    let Some(Swept { cost, found }) = sweep()? else { return Ok(None) };
-    let sent = lab.sent()?.zip(before).map(|(after, before)| (after - before) as f64);
+fn measure_peer(
+    lab: &DirectLab,
+    far: &ResponderProcess,
+    sweep: &dyn Fn() -> Result<Option<PeerSweep>>,
+) -> Result<Option<SweepMeasurement>> {
+    let before = lab.packets_sent()?;
+    let Some(PeerSweep { cost, found }) = sweep()? else { return Ok(None) };
+    let sent = lab.packets_sent()?.zip(before).map(|(after, before)| (after - before) as f64);
     let devices = (0..far.spec.devices).filter(|n| found.contains(&far.spec.address(*n))).count();
     let addresses = f64::from(far.spec.addresses);
-    Ok(Some(Pace {
+    Ok(Some(SweepMeasurement {
         rate: addresses / cost.seconds,
         found: devices as f64 / f64::from(far.spec.devices) * 100.0,
         cpu: cost.cpu,

@@ -3,8 +3,8 @@
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
-use quire_tests::accidents::{Options, run};
-use quire_tests::process::conclude;
+use quire_tests::accidents::{AccidentOptions, run};
+use quire_tests::process::exit_code_of;
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -25,18 +25,18 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    conclude("quire-accidents", accidents(&Arguments::parse()))
+    exit_code_of("quire-accidents", accidents(&Arguments::parse()))
 }
 
 fn accidents(arguments: &Arguments) -> Result<()> {
     let Arguments { seed, minutes, nodes } = *arguments;
-    let options = Options { seed, lasts: Duration::from_secs(minutes * 60), nodes: nodes.into() };
+    let options = AccidentOptions { seed, lasts: Duration::from_secs(minutes * 60), nodes: nodes.into() };
     let Some(report) = run(&options)? else { bail!("network namespaces are needed: run it as root") };
     let mut out = std::io::stdout();
     for (what, many) in &report.counts {
         writeln!(out, "{many:>12} {what}").context("print")?;
     }
-    match report.idle() {
+    match report.too_little_activity() {
         None => writeln!(out, "seed {seed}: everything held").context("print"),
         Some(idle) => bail!("seed {seed}: {idle}"),
     }

@@ -4,10 +4,11 @@
 use anyhow::{Context, Result};
 use clap::{Parser, ValueEnum};
 use quire_tests::bench::{
-    Row, bytes, failover, gentle, growth, load, machine, memory, reads, scale, show, store, sweep,
+    BenchRow, bytes, describe_machine, failover, gentle, growth, load_average, memory, print_table, reads,
+    scale, store, sweep,
 };
-use quire_tests::lab::Lab;
-use quire_tests::process::{complain, conclude};
+use quire_tests::lab::DirectLab;
+use quire_tests::process::{exit_code_of, print_stderr};
 use std::io::Write;
 use std::process::ExitCode;
 
@@ -50,52 +51,52 @@ struct Options {
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1_000..=130_000))]
     devices: u32,
     #[command(flatten)]
-    failover: failover::Amounts,
+    failover: failover::FailoverCounts,
     /// Devices in a node's store.
-    #[arg(long, default_value_t = store::MANY, value_parser = clap::value_parser!(u32).range(1_000..=2_000_000))]
+    #[arg(long, default_value_t = store::SINGLE_NODE_DEVICES, value_parser = clap::value_parser!(u32).range(1_000..=2_000_000))]
     stored: u32,
 }
 
 fn main() -> ExitCode {
-    conclude("quire-bench", run(&Options::parse()))
+    exit_code_of("quire-bench", run(&Options::parse()))
 }
 
 fn run(options: &Options) -> Result<()> {
-    let load_before = load();
-    let lab = Lab::start()?;
-    let mut rows: Vec<Row> = Vec::new();
+    let load_before = load_average();
+    let lab = DirectLab::start()?;
+    let mut rows: Vec<BenchRow> = Vec::new();
     let mut failed = Vec::new();
     for part in Part::value_variants() {
         if !options.part.is_empty() && !options.part.contains(part) {
             continue;
         }
-        complain(&format!("measuring: {part:?}"));
+        print_stderr(&format!("measuring: {part:?}"));
         // One part that fails must not take the others' numbers with it.
         match measure(*part, options, &lab) {
             Ok(more) => rows.extend(more),
             Err(error) => {
-                complain(&format!("{part:?} failed: {error:#}"));
+                print_stderr(&format!("{part:?} failed: {error:#}"));
                 failed.push(format!("{part:?}"));
             }
         }
     }
-    show(&rows)?;
-    writeln!(std::io::stdout(), "\n{}", machine(&lab, &load_before)).context("print")?;
+    print_table(&rows)?;
+    writeln!(std::io::stdout(), "\n{}", describe_machine(&lab, &load_before)).context("print")?;
     anyhow::ensure!(failed.is_empty(), "not measured: {}", failed.join(", "));
     Ok(())
 }
 
-fn measure(part: Part, options: &Options, lab: &Lab) -> Result<Vec<Row>> {
+fn measure(part: Part, options: &Options, lab: &DirectLab) -> Result<Vec<BenchRow>> {
     match part {
         Part::Sweep => sweep::rows(lab, options.runs.max(1)),
         Part::Reads => reads::rows(lab),
         Part::Bytes => bytes::rows(lab),
         Part::Memory => memory::probes(lab).map(|row| vec![row]),
-        Part::Known => memory::known(options.devices),
+        Part::Known => memory::node_memory(options.devices),
         Part::Gentleness => gentle::rows(lab),
         Part::Growth => growth::rows(lab),
         Part::Failover => failover::rows(&options.failover),
         Part::Scale => scale::rows(scale::LARGE),
-        Part::Store => store::rows(options.stored, options.stored.min(store::REPLICATED)),
+        Part::Store => store::rows(options.stored, options.stored.min(store::REPLICATED_DEVICES)),
     }
 }

@@ -7,8 +7,8 @@
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
-use quire_tests::cluster::{Cluster, Ports, Programs, settings};
-use quire_tests::fleet::{Fleet, Spec};
+use quire_tests::cluster::{Ports, Programs, TestCluster, settings};
+use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{interrupt, interrupted};
 use std::io::{IsTerminal, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
@@ -19,7 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Between two looks at the cluster.
 const LOOK: Duration = Duration::from_millis(500);
 /// Between two lines where no bar can be drawn.
-const LINE: Duration = Duration::from_secs(5);
+const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -102,18 +102,18 @@ fn demo(options: &Options) -> Result<()> {
     let started = Instant::now();
     Programs::find()?;
     refuse_taken_ports(options.first_port)?;
-    let spec = Spec {
+    let spec = FleetSpec {
         base: options.base,
         port: options.port,
         printers: options.printers.into(),
         others: options.others.into(),
         per_net: 16,
-        ..Spec::default()
+        ..FleetSpec::default()
     };
     let fleet = Fleet::start(&spec).context("start the simulated devices (is another demo running?)")?;
     let first = Ports::From(options.first_port);
-    let mut cluster = Cluster::empty(HOST, first)?;
-    say(&format!(
+    let mut cluster = TestCluster::empty(HOST, first)?;
+    print_line(&format!(
         "devices    {} printers, {} others from {} on, UDP port {}",
         spec.printers, spec.others, spec.base, spec.port
     ))?;
@@ -125,7 +125,13 @@ fn demo(options: &Options) -> Result<()> {
     }
 }
 
-fn run(cluster: &mut Cluster, fleet: &Fleet, spec: &Spec, options: &Options, started: Instant) -> Result<()> {
+fn run(
+    cluster: &mut TestCluster,
+    fleet: &Fleet,
+    spec: &FleetSpec,
+    options: &Options,
+    started: Instant,
+) -> Result<()> {
     let (first, others) = NAMES.split_first().context("no node")?;
     cluster.init(first)?;
     for name in others {
@@ -135,12 +141,17 @@ fn run(cluster: &mut Cluster, fleet: &Fleet, spec: &Spec, options: &Options, sta
     cluster.enroll("demo")?;
     cluster.apply(&(settings(&[&segment(fleet)?], spec.port, 2000) + RULES))?;
     for node in cluster.nodes() {
-        say(&format!("node {}    console http://{}  data {}", node.name, node.console, node.data.display()))?;
+        print_line(&format!(
+            "node {}    console http://{}  data {}",
+            node.name,
+            node.console,
+            node.data.display()
+        ))?;
     }
     if let Some(admin) = cluster.admin() {
-        say(&format!("Web Admin  console http://{}  data {}", admin.console, admin.data.display()))?;
+        print_line(&format!("Web Admin  console http://{}  data {}", admin.console, admin.data.display()))?;
     }
-    say(&format!("ready after {:.1} s; Ctrl-C ends it", started.elapsed().as_secs_f64()))?;
+    print_line(&format!("ready after {:.1} s; Ctrl-C ends it", started.elapsed().as_secs_f64()))?;
     watch(cluster, fleet.printers().count() as u64, options.seconds)
 }
 
@@ -165,7 +176,7 @@ fn refuse_taken_ports(first: u16) -> Result<()> {
 }
 
 /// Shows devices as they are found, until told to end.
-fn watch(cluster: &Cluster, expected: u64, seconds: Option<u64>) -> Result<()> {
+fn watch(cluster: &TestCluster, expected: u64, seconds: Option<u64>) -> Result<()> {
     let began = Instant::now();
     let terminal = std::io::stderr().is_terminal();
     let bar = if terminal { ProgressBar::new(expected) } else { ProgressBar::hidden() };
@@ -185,9 +196,11 @@ fn watch(cluster: &Cluster, expected: u64, seconds: Option<u64>) -> Result<()> {
             bar.set_message(message.clone());
             if !terminal
                 && said.0 != status.devices
-                && (said.0 == u64::MAX || said.1.elapsed() > LINE || status.devices == expected)
+                && (said.0 == u64::MAX
+                    || said.1.elapsed() > PROGRESS_LINE_INTERVAL
+                    || status.devices == expected)
             {
-                say(&format!("{} of {expected} devices; {message}", status.devices))?;
+                print_line(&format!("{} of {expected} devices; {message}", status.devices))?;
                 said = (status.devices, Instant::now());
             }
         }
@@ -197,7 +210,7 @@ fn watch(cluster: &Cluster, expected: u64, seconds: Option<u64>) -> Result<()> {
     Ok(())
 }
 
-fn say(line: &str) -> Result<()> {
+fn print_line(line: &str) -> Result<()> {
     let mut out = std::io::stdout();
     writeln!(out, "{line}").and_then(|()| out.flush()).context("print")
 }

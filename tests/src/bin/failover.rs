@@ -7,10 +7,12 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Parser, ValueEnum};
 use nix::sys::signal::Signal;
 use quire_tests::accidents::upgrade;
-use quire_tests::accidents::wires::{ADMIN, PORTS, Way, Wires};
+use quire_tests::accidents::wires::{ADMIN, CutDirection, PORTS, SwitchedNetwork};
 use quire_tests::bench;
-use quire_tests::cluster::{Cluster, Node, Status, TRANSITION, ask, own_host, settings};
-use quire_tests::process::{Process, free_udp_port, wait};
+use quire_tests::cluster::{
+    ParsedStatus, TRANSITION_TIMEOUT, TestCluster, TestNode, query_node, settings, unique_loopback,
+};
+use quire_tests::process::{ChildProcess, free_udp_port, wait};
 use std::collections::BTreeMap;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::net::Ipv4Addr;
@@ -20,11 +22,11 @@ use std::time::{Duration, Instant};
 /// The cluster.
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 /// Between two looks at the survivors.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What happens to the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum How {
+enum FaultKind {
     /// The leader gets SIGKILL.
     Kill,
     /// The leader gets SIGSTOP: its connections stay open and it says nothing.
@@ -47,7 +49,7 @@ enum How {
 struct Options {
     /// What happens to the node.
     #[arg(long, value_enum, default_value = "kill")]
-    how: How,
+    how: FaultKind,
     /// How often.
     #[arg(long, default_value_t = 20)]
     runs: usize,
@@ -67,7 +69,7 @@ struct Options {
 
 /// Seconds from the fault to each step.
 #[derive(Debug, Clone, Copy, Default)]
-struct Times {
+struct StepTimes {
     leader: f64,
     claim: f64,
     link: f64,
@@ -76,45 +78,50 @@ struct Times {
     moved: usize,
 }
 
-impl Times {
+impl StepTimes {
     fn all(self) -> f64 {
         self.leader.max(self.claim).max(self.link).max(self.owned)
     }
 }
 
 /// Starts the burners and the writers, whose files are in `dir`; they end when they are dropped.
-fn load(options: &Options, dir: &Path) -> Result<Vec<Process>> {
+fn load(options: &Options, dir: &Path) -> Result<Vec<ChildProcess>> {
     let (log, nice) = (dir.join("load.log"), options.nice.to_string());
     let burn = ["-n", &nice, "/bin/sh", "-c", "while :; do :; done"];
-    let burners =
-        (0..options.burners).map(|_| Process::start("a burner", Path::new("/usr/bin/nice"), &burn, &log));
+    let burners = (0..options.burners)
+        .map(|_| ChildProcess::start("a burner", Path::new("/usr/bin/nice"), &burn, &log));
     let writers = (0..options.writers).map(|n| {
         let write = "while :; do dd if=/dev/zero of=\"$0\" bs=256k count=64 conv=fsync status=none; done";
         let file = dir.join(format!("writer-{n}")).display().to_string();
-        Process::start("a writer", Path::new("/bin/sh"), &["-c", write, &file], &log)
+        ChildProcess::start("a writer", Path::new("/bin/sh"), &["-c", write, &file], &log)
     });
     burners.chain(writers).collect()
 }
 
 fn main() -> Result<()> {
     let options = Options::parse();
-    if options.how == How::Upgrade {
+    if options.how == FaultKind::Upgrade {
         return upgraded(&options);
     }
     let base = Ipv4Addr::new(127, 70, 0, 0);
     // The cables outlive the cluster.
     let wires = match options.how {
-        How::Partition => {
-            Some(Wires::start(&NODES, 1)?.context("partitions need network namespaces: run as root")?)
-        }
-        How::Kill | How::Silence | How::Term | How::Other | How::Upgrade | How::Nothing => None,
+        FaultKind::Partition => Some(
+            SwitchedNetwork::start(&NODES, 1)?.context("partitions need network namespaces: run as root")?,
+        ),
+        FaultKind::Kill
+        | FaultKind::Silence
+        | FaultKind::Term
+        | FaultKind::Other
+        | FaultKind::Upgrade
+        | FaultKind::Nothing => None,
     };
     let mut cluster = match &wires {
-        None => Cluster::start(&NODES)?,
+        None => TestCluster::start(&NODES)?,
         Some(wires) => {
-            let mut cluster = Cluster::empty(own_host(), PORTS)?;
+            let mut cluster = TestCluster::empty(unique_loopback(), PORTS)?;
             for name in NODES.into_iter().chain([ADMIN]) {
-                cluster.place(name, wires.place(name)?);
+                cluster.set_placement(name, wires.placement(name)?);
             }
             cluster.form(&NODES)?;
             cluster
@@ -124,10 +131,10 @@ fn main() -> Result<()> {
     cluster.enroll("failover")?;
     // Nobody answers there: the units matter, not the devices.
     cluster.apply(&settings(&["127.70.0.0/20"], free_udp_port(base.into())?, 200))?;
-    settled(&cluster)?;
+    await_settled(&cluster)?;
     let _load = load(&options, &cluster.scratch(""))?;
     let mut out = std::io::stdout();
-    if options.how == How::Nothing {
+    if options.how == FaultKind::Nothing {
         let before = cluster.status()?.term;
         std::thread::sleep(Duration::from_secs(options.seconds));
         let elections = cluster.status()?.term - before;
@@ -138,10 +145,10 @@ fn main() -> Result<()> {
     let mut times = Vec::new();
     for run in 0..options.runs {
         let took = once(&mut cluster, wires.as_ref(), options.how).with_context(|| format!("run {run}"))?;
-        let Times { leader, claim, link, owned, moved: _ } = took;
+        let StepTimes { leader, claim, link, owned, moved: _ } = took;
         writeln!(out, "{run}: leader {leader:.3} claim {claim:.3} link {link:.3} owned {owned:.3}")?;
         times.push(took);
-        settled(&cluster)?;
+        await_settled(&cluster)?;
     }
     cluster.stop_all()?;
     writeln!(out, "{:28} {:>7} {:>7} {:>7} {:>7}", "seconds from the fault", "min", "p50", "p99", "max")?;
@@ -188,20 +195,20 @@ fn show(out: &mut impl Write, what: &str, mut some: Vec<f64>) -> Result<()> {
 }
 
 /// A heading, and what stands under it.
-type Row = (&'static str, fn(&Times) -> f64);
+type Row = (&'static str, fn(&StepTimes) -> f64);
 
 /// Waits until all three nodes live, own units and name the same leader, and the link stands.
-fn settled(cluster: &Cluster) -> Result<()> {
-    cluster.await_whole()?;
+fn await_settled(cluster: &TestCluster) -> Result<()> {
+    cluster.await_all_alive()?;
     cluster.await_upstream()?;
-    wait("every node to own units", TRANSITION, || {
+    wait("every node to own units", TRANSITION_TIMEOUT, || {
         let status = cluster.status()?;
         let busy = status.members.iter().filter(|member| member.units > 0).count();
         ensure!(status.units >= 16 && status.unassigned == 0 && busy == 3, "{status:?}");
         // Who was silent for a moment may not have heard yet that another one leads.
         for node in cluster.nodes() {
             let other = cluster.status_of(&node.name)?;
-            let same = |status: &Status| (status.term, status.leader.clone(), status.upstream.epoch);
+            let same = |status: &ParsedStatus| (status.term, status.leader.clone(), status.upstream.epoch);
             ensure!(same(&other) == same(&status), "{} says {other:?}", node.name);
         }
         Ok(())
@@ -209,16 +216,16 @@ fn settled(cluster: &Cluster) -> Result<()> {
 }
 
 /// One fault, measured; afterwards the node is back.
-fn once(cluster: &mut Cluster, wires: Option<&Wires>, how: How) -> Result<Times> {
+fn once(cluster: &mut TestCluster, wires: Option<&SwitchedNetwork>, how: FaultKind) -> Result<StepTimes> {
     let before = cluster.await_upstream()?;
     let leader = cluster.leader()?;
     let lost = match how {
-        How::Other => cluster.nodes().iter().map(|node| node.name.clone()).find(|name| *name != leader),
+        FaultKind::Other => cluster.nodes().iter().map(|node| node.name.clone()).find(|name| *name != leader),
         _ => Some(leader),
     };
     let lost = lost.context("no other node")?;
     let cut = |cut: bool| match wires {
-        Some(wires) => wires.cut(&lost, wires.ends(), Way::Both, cut),
+        Some(wires) => wires.cut(&lost, wires.ends(), CutDirection::Both, cut),
         None => bail!("there is no cable to cut"),
     };
     let owners = owners(cluster.node(&lost)?)?;
@@ -226,18 +233,18 @@ fn once(cluster: &mut Cluster, wires: Option<&Wires>, how: How) -> Result<Times>
     let read = std::fs::metadata(&log).context("look at the Web Admin's log")?.len();
     let fault = Instant::now();
     match how {
-        How::Silence => cluster.signal(&lost, Signal::SIGSTOP)?,
-        How::Partition => cut(true)?,
-        How::Term => cluster.signal(&lost, Signal::SIGTERM)?,
+        FaultKind::Silence => cluster.signal(&lost, Signal::SIGSTOP)?,
+        FaultKind::Partition => cut(true)?,
+        FaultKind::Term => cluster.signal(&lost, Signal::SIGTERM)?,
         _ => cluster.kill(&lost)?,
     }
-    let (epoch, moves) = (before.upstream.epoch, how != How::Other);
-    let watch = Watch { lost: &lost, epoch, log: &log, read, moves, fault, owners };
-    let took = watch.until_whole(cluster);
+    let (epoch, moves) = (before.upstream.epoch, how != FaultKind::Other);
+    let watch = RecoveryWatch { lost: &lost, epoch, log: &log, read, moves, fault, owners };
+    let took = watch.await_recovery(cluster);
     match how {
-        How::Silence => cluster.signal(&lost, Signal::SIGCONT)?,
-        How::Partition => cut(false)?,
-        How::Term => {
+        FaultKind::Silence => cluster.signal(&lost, Signal::SIGCONT)?,
+        FaultKind::Partition => cut(false)?,
+        FaultKind::Term => {
             cluster.stop(&lost)?;
             cluster.restart(&lost)?;
         }
@@ -246,7 +253,7 @@ fn once(cluster: &mut Cluster, wires: Option<&Wires>, how: How) -> Result<Times>
     took
 }
 
-struct Watch<'a> {
+struct RecoveryWatch<'a> {
     lost: &'a str,
     epoch: u64,
     log: &'a Path,
@@ -258,15 +265,16 @@ struct Watch<'a> {
     owners: BTreeMap<String, String>,
 }
 
-impl Watch<'_> {
-    fn until_whole(&self, cluster: &Cluster) -> Result<Times> {
-        let survivors: Vec<&Node> = cluster.nodes().iter().filter(|node| node.name != self.lost).collect();
+impl RecoveryWatch<'_> {
+    fn await_recovery(&self, cluster: &TestCluster) -> Result<StepTimes> {
+        let survivors: Vec<&TestNode> =
+            cluster.nodes().iter().filter(|node| node.name != self.lost).collect();
         let (mut leader, mut claim, mut link, mut owned) = (None, None, None, None);
         let mut moved = 0;
         if !self.moves {
             (leader, claim, link) = (Some(0.0), Some(0.0), Some(0.0));
         }
-        while self.fault.elapsed() < TRANSITION {
+        while self.fault.elapsed() < TRANSITION_TIMEOUT {
             for node in &survivors {
                 let Ok(status) = status_of(node) else { continue };
                 let now = self.fault.elapsed().as_secs_f64();
@@ -286,15 +294,15 @@ impl Watch<'_> {
                 link = Some(self.fault.elapsed().as_secs_f64());
             }
             if let (Some(leader), Some(claim), Some(link), Some(owned)) = (leader, claim, link, owned) {
-                return Ok(Times { leader, claim, link, owned, moved });
+                return Ok(StepTimes { leader, claim, link, owned, moved });
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
-        bail!("after {TRANSITION:?}: leader {leader:?} claim {claim:?} link {link:?} owned {owned:?}")
+        bail!("after {TRANSITION_TIMEOUT:?}: leader {leader:?} claim {claim:?} link {link:?} owned {owned:?}")
     }
 
     /// How many units have another owner than before, though theirs was not lost.
-    fn moved(&self, node: &Node) -> Result<usize> {
+    fn moved(&self, node: &TestNode) -> Result<usize> {
         let now = owners(node)?;
         let others = self.owners.iter().filter(|(_, owner)| *owner != self.lost);
         Ok(others.filter(|(unit, owner)| now.get(*unit) != Some(owner)).count())
@@ -314,15 +322,15 @@ impl Watch<'_> {
     }
 }
 
-fn status_of(node: &Node) -> Result<Status> {
-    let row = ask(&node.data, "status")?.into_iter().next().context("no status")?;
+fn status_of(node: &TestNode) -> Result<ParsedStatus> {
+    let row = query_node(&node.data, "status")?.into_iter().next().context("no status")?;
     serde_json::from_value(row).context("read the status")
 }
 
 /// Who has which unit by a node's word.
-fn owners(node: &Node) -> Result<BTreeMap<String, String>> {
+fn owners(node: &TestNode) -> Result<BTreeMap<String, String>> {
     let text = |row: &serde_json::Value, key: &str| row[key].as_str().unwrap_or_default().to_owned();
-    Ok(ask(&node.data, "units")?.iter().map(|row| (text(row, "unit"), text(row, "node"))).collect())
+    Ok(query_node(&node.data, "units")?.iter().map(|row| (text(row, "unit"), text(row, "node"))).collect())
 }
 
 fn machine(options: &Options) -> String {
@@ -333,6 +341,6 @@ fn machine(options: &Options) -> String {
         options.burners,
         options.nice,
         options.writers,
-        bench::load()
+        bench::load_average()
     )
 }

@@ -3,8 +3,8 @@
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use quire_tests::fleet::{Fleet, Spec};
-use quire_tests::process::conclude;
+use quire_tests::fleet::{Fleet, FleetSpec};
+use quire_tests::process::exit_code_of;
 use std::io::Write;
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
@@ -14,15 +14,15 @@ use tokio::signal::unix::{SignalKind, signal};
 #[command(name = "quire-fleet", version)]
 struct Options {
     #[command(flatten)]
-    spec: Spec,
+    spec: FleetSpec,
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    conclude("quire-fleet", run(&Options::parse().spec).await)
+    exit_code_of("quire-fleet", run(&Options::parse().spec).await)
 }
 
-async fn run(spec: &Spec) -> Result<()> {
+async fn run(spec: &FleetSpec) -> Result<()> {
     let mut term = signal(SignalKind::terminate()).context("wait for SIGTERM")?;
     let fleet = Fleet::start(spec)?;
     let ready =

@@ -4,10 +4,10 @@
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, ValueEnum};
-use quire_node::device::script::Profiles;
-use quire_node::device::{self, Finished, ReadPlan};
-use quire_node::snmp::{Credential, Options as Engine, Patience, Snmp};
-use quire_tests::bench::measure::{forget_peak, memory_of, own_cpu};
+use quire_node::device::script::ProfileSet;
+use quire_node::device::{self, ReadOutcome, ReadPlan};
+use quire_node::snmp::{Credential, RetryPolicy, Snmp, SnmpOptions as Engine};
+use quire_tests::bench::measure::{memory_of, own_cpu, reset_peak_memory};
 use quire_tests::process::{http_get, raise_file_limit};
 use serde_json::{Value as Json, json};
 use std::io::Write;
@@ -23,7 +23,7 @@ const SCRAPES: u32 = 4;
 
 /// Who reads.
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum With {
+enum ReaderKind {
     /// The node's engine and reader.
     Quire,
     /// Sessions of the crate snmp2, one a device, one question after another.
@@ -38,7 +38,7 @@ enum With {
 struct Options {
     /// Who reads.
     #[arg(long, value_enum, default_value = "quire")]
-    with: With,
+    with: ReaderKind,
     /// Address of the first device; the others follow it.
     #[arg(long)]
     first: Ipv4Addr,
@@ -87,12 +87,12 @@ impl Options {
 fn main() -> Result<()> {
     let options = Options::parse();
     let report = match options.with {
-        With::Quire => {
+        ReaderKind::Quire => {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.context("start a runtime")?.block_on(quire(&options))?
         }
-        With::Snmp2 => snmp2(&options)?,
-        With::Exporter => exporter(&options)?,
+        ReaderKind::Snmp2 => snmp2(&options)?,
+        ReaderKind::Exporter => exporter(&options)?,
     };
     let mut out = std::io::stdout();
     writeln!(out, "{report}").and_then(|()| out.flush()).context("print")
@@ -106,7 +106,7 @@ struct Pass {
 }
 
 impl Pass {
-    fn take(&mut self, (n, finished): (usize, Finished)) {
+    fn take(&mut self, (n, finished): (usize, ReadOutcome)) {
         if finished.complete && finished.reading.is_some_and(|reading| !reading.supplies.is_empty()) {
             self.read += 1;
         } else {
@@ -129,7 +129,7 @@ async fn pass(options: &Options, flight: usize, snmp: &Snmp, plans: Vec<Option<R
         let (snmp, community, plan) = (snmp.clone(), community.clone(), done.plans[n].take());
         reads.spawn(async move {
             let finished =
-                device::read(&snmp, peer, &community, plan, Patience::Normal, Profiles::default()).await;
+                device::read(&snmp, peer, &community, plan, RetryPolicy::Normal, ProfileSet::default()).await;
             (n, finished)
         });
     }
@@ -147,7 +147,7 @@ async fn quire(options: &Options) -> Result<Json> {
     let mut phases = Vec::new();
     let first_flight = options.first_flight.unwrap_or(options.flight);
     for (rounds, flight) in [(1, first_flight), (options.rounds, options.flight)] {
-        forget_peak();
+        reset_peak_memory();
         let (memory_before, before, began) = (memory("VmRSS"), snmp.stats(), Instant::now());
         let cpu_before = own_cpu()?;
         let (mut read, mut failed) = (0, 0);
@@ -213,7 +213,7 @@ fn snmp2(options: &Options) -> Result<Json> {
 fn weight(value: &snmp2::Value<'_>) -> u64 {
     match value {
         snmp2::Value::Integer(n) => *n as u64,
-        snmp2::Value::OctetString(octets) => octets.first().copied().unwrap_or(0).into(),
+        snmp2::Value::OctetString(bytes) => bytes.first().copied().unwrap_or(0).into(),
         snmp2::Value::Counter32(n) | snmp2::Value::Unsigned32(n) | snmp2::Value::Timeticks(n) => (*n).into(),
         _ => 1,
     }

@@ -3,8 +3,8 @@
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use quire_tests::process::conclude;
-use quire_tests::responder::{Responder, Seen, Spec};
+use quire_tests::process::exit_code_of;
+use quire_tests::responder::{NetworkResponder, ResponderSpec, ResponderStats};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -24,15 +24,15 @@ struct Options {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    conclude("quire-responder", run(Options::parse()).await)
+    exit_code_of("quire-responder", run(Options::parse()).await)
 }
 
 async fn run(options: Options) -> Result<()> {
     let mut usr1 = signal(SignalKind::user_defined1()).context("wait for SIGUSR1")?;
     let mut term = signal(SignalKind::terminate()).context("wait for SIGTERM")?;
-    let spec: Spec = serde_json::from_str(&options.spec).context("read what it is made of")?;
-    let responder = Responder::bind(&spec)?;
-    let seen = responder.seen();
+    let spec: ResponderSpec = serde_json::from_str(&options.spec).context("read what it is made of")?;
+    let responder = NetworkResponder::bind(&spec)?;
+    let seen = responder.stats();
     let stop = Arc::new(AtomicBool::new(false));
     let told = Arc::clone(&stop);
     let mut served = tokio::task::spawn_blocking(move || responder.serve(&told));
@@ -51,7 +51,7 @@ async fn run(options: Options) -> Result<()> {
 }
 
 /// Written beside and renamed, so that a reader never sees half a file.
-fn write(seen: &Mutex<Seen>, file: &Path) -> Result<()> {
+fn write(seen: &Mutex<ResponderStats>, file: &Path) -> Result<()> {
     let seen = seen.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let beside = file.with_extension("new");
     let text = serde_json::to_vec(&seen).context("write down what was seen")?;

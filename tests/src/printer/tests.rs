@@ -6,27 +6,27 @@ use crate::models::{OTHERS, PRINTERS};
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 2, 0, 7);
 const SYS_DESCR: &[u32] = &[1, 3, 6, 1, 2, 1, 1, 1, 0];
 const SYS_OBJECT_ID: &[u32] = &[1, 3, 6, 1, 2, 1, 1, 2, 0];
-const MANNER: Manner<'static> = Manner { community: "public", seed: 7 };
+const CONFIG: CommonDeviceConfig<'static> = CommonDeviceConfig { community: "public", seed: 7 };
 
-fn device(model: &Printer, behaviour: Behaviour) -> Device {
-    let tables = (Arc::new(Table::printer(model, false)), Arc::new(Table::printer(model, true)));
-    Device::printer(ADDRESS, model, &tables, behaviour, &MANNER)
+fn device(model: &PrinterModel, behaviour: Behaviour) -> FleetDevice {
+    let tables = (Arc::new(MibTable::printer(model, false)), Arc::new(MibTable::printer(model, true)));
+    FleetDevice::printer(ADDRESS, model, &tables, behaviour, &CONFIG)
 }
 
-fn ask(device: &mut Device, packet: &[u8], now: Duration) -> Option<ber::Response> {
+fn ask(device: &mut FleetDevice, packet: &[u8], now: Duration) -> Option<ber::BerResponse> {
     let mut out = Vec::new();
-    match device.answer(packet, now, &mut Request::default(), &mut out).1 {
-        Reply::Silence => None,
-        Reply::After(_) => ber::read_response(&out),
+    match device.answer(packet, now, &mut BerRequest::default(), &mut out).1 {
+        DeviceReply::Silence => None,
+        DeviceReply::After(_) => ber::read_response(&out),
     }
 }
 
-fn get(device: &mut Device, version: u8, name: &[u32]) -> Option<ber::Response> {
+fn get(device: &mut FleetDevice, version: u8, name: &[u32]) -> Option<ber::BerResponse> {
     ask(device, &ber::write_request(version, "public", pdu::GET, 1, (0, 0), &[name]), Duration::ZERO)
 }
 
 /// Walks with `kind` until the end, as a manager would.
-fn walk(device: &mut Device, version: u8, kind: u8) -> Vec<(Vec<u32>, u8, Vec<u8>)> {
+fn walk(device: &mut FleetDevice, version: u8, kind: u8) -> Vec<(Vec<u32>, u8, Vec<u8>)> {
     let mut found: Vec<(Vec<u32>, u8, Vec<u8>)> = Vec::new();
     let mut name = vec![1, 3];
     for _ in 0..10_000 {
@@ -60,8 +60,8 @@ fn every_model_walks_to_the_end_in_order() {
 #[test]
 fn others_are_no_printers() {
     for model in OTHERS {
-        let table = Arc::new(Table::other(model));
-        let mut other = Device::other(ADDRESS, model, &table, Behaviour::default(), &MANNER);
+        let table = Arc::new(MibTable::other(model));
+        let mut other = FleetDevice::other(ADDRESS, model, &table, Behaviour::default(), &CONFIG);
         let rows = walk(&mut other, ber::V2C, pdu::GETBULK);
         assert!(rows.iter().all(|row| !row.0.starts_with(&[1, 3, 6, 1, 2, 1, 43])), "{}", model.model);
     }
@@ -84,8 +84,8 @@ fn a_wrong_community_hears_nothing() {
     let packet = ber::write_request(ber::V2C, "private", pdu::GET, 1, (0, 0), &[SYS_DESCR]);
     assert_eq!(ask(&mut device, &packet, Duration::ZERO), None);
     let mut out = Vec::new();
-    let heard = device.answer(&packet, Duration::ZERO, &mut Request::default(), &mut out).0;
-    assert_eq!(heard, Heard::Foreign);
+    let heard = device.answer(&packet, Duration::ZERO, &mut BerRequest::default(), &mut out).0;
+    assert_eq!(heard, PacketClass::Foreign);
 }
 
 #[test]
@@ -110,8 +110,8 @@ fn counters_grow_and_a_set_is_refused_and_counted() {
     let late = ask(&mut device, &packet, Duration::from_secs(60)).unwrap();
     assert_ne!(early.2[0].2, late.2[0].2);
     let set = ber::write_request(ber::V2C, "public", pdu::SET, 1, (0, 0), &[SYS_DESCR]);
-    let (heard, _) = device.answer(&set, Duration::ZERO, &mut Request::default(), &mut Vec::new());
-    assert_eq!(heard, Heard::Set);
+    let (heard, _) = device.answer(&set, Duration::ZERO, &mut BerRequest::default(), &mut Vec::new());
+    assert_eq!(heard, PacketClass::Set);
 }
 
 #[test]

@@ -5,8 +5,8 @@ use std::net::UdpSocket;
 
 const DESCR: [u32; 9] = [1, 3, 6, 1, 2, 1, 1, 1, 0];
 
-fn spec() -> Spec {
-    Spec {
+fn spec() -> ResponderSpec {
+    ResponderSpec {
         port: 0,
         first: Ipv4Addr::new(127, 66, 0, 0),
         addresses: 1024,
@@ -22,10 +22,13 @@ fn spec() -> Spec {
 }
 
 /// A responder that serves while `ask` asks; gives what it saw.
-fn served(spec: Spec, ask: impl FnOnce(&Spec, &UdpSocket, &Mutex<Seen>)) -> Seen {
-    let spec = Spec { port: free_udp_port(Ipv4Addr::UNSPECIFIED.into()).unwrap(), ..spec };
-    let responder = Responder::bind(&spec).unwrap();
-    let (seen, stop) = (responder.seen(), Arc::new(AtomicBool::new(false)));
+fn served(
+    spec: ResponderSpec,
+    ask: impl FnOnce(&ResponderSpec, &UdpSocket, &Mutex<ResponderStats>),
+) -> ResponderStats {
+    let spec = ResponderSpec { port: free_udp_port(Ipv4Addr::UNSPECIFIED.into()).unwrap(), ..spec };
+    let responder = NetworkResponder::bind(&spec).unwrap();
+    let (seen, stop) = (responder.stats(), Arc::new(AtomicBool::new(false)));
     let told = Arc::clone(&stop);
     let thread = std::thread::spawn(move || responder.serve(&told));
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -58,7 +61,7 @@ fn heard(socket: &UdpSocket, count: usize) -> Vec<Ipv4Addr> {
 #[test]
 fn devices_answer_from_the_address_that_was_asked_and_others_are_silent() {
     for record in [false, true] {
-        let seen = served(Spec { record, ..spec() }, |spec, socket, _| {
+        let seen = served(ResponderSpec { record, ..spec() }, |spec, socket, _| {
             // The last devices come last, so that their answers end the wait for all.
             for n in 0..1024 {
                 let to = Ipv4Addr::from(u32::from(spec.first) + n);
@@ -77,7 +80,7 @@ fn devices_answer_from_the_address_that_was_asked_and_others_are_silent() {
 #[test]
 fn a_second_question_before_the_first_answer_is_counted_and_a_repeated_one_apart() {
     let mut devices = Devices::new(&spec());
-    let mut seen = Seen::default();
+    let mut seen = ResponderStats::default();
     for (device, question) in [(0, 1), (0, 1), (0, 2), (1, 3)] {
         count_waiting(devices.get(device), question, &mut seen);
     }
@@ -85,15 +88,15 @@ fn a_second_question_before_the_first_answer_is_counted_and_a_repeated_one_apart
 }
 
 /// One request, as it is read.
-fn read(kind: u8, id: i64, names: &[&[u32]]) -> Request {
-    let mut request = Request::default();
+fn read(kind: u8, id: i64, names: &[&[u32]]) -> BerRequest {
+    let mut request = BerRequest::default();
     request.read(&ber::write_request(V2C, "public", kind, id, (0, 9), names)).unwrap();
     request
 }
 
 #[test]
 fn the_usual_question_is_the_one_that_came_most_whatever_its_ids() {
-    let (mut tally, mut seen) = (Tally::default(), Seen::default());
+    let (mut tally, mut seen) = (RequestCounts::default(), ResponderStats::default());
     let other: &[u32] = &[1, 3, 6, 1, 2, 1, 43];
     for (kind, id, names) in [
         (pdu::GET, 1, &[&DESCR[..], other][..]),
@@ -112,8 +115,8 @@ fn the_usual_question_is_the_one_that_came_most_whatever_its_ids() {
 
 #[test]
 fn the_busiest_second_is_any_and_not_one_of_the_clocks() {
-    let mut seconds = Seconds::default();
-    let mut seen = Seen::default();
+    let mut seconds = SlidingSecond::default();
+    let mut seen = ResponderStats::default();
     for millis in [0, 100, 900, 950, 1_050, 1_899, 2_900] {
         seconds.take(Duration::from_millis(millis), &mut seen);
     }
@@ -123,7 +126,7 @@ fn the_busiest_second_is_any_and_not_one_of_the_clocks() {
 #[test]
 fn losses_are_drawn_from_the_seed_each_way() {
     let run = || {
-        served(Spec { loss: 500, every: 1, devices: 1000, ..spec() }, |spec, socket, seen| {
+        served(ResponderSpec { loss: 500, every: 1, devices: 1000, ..spec() }, |spec, socket, seen| {
             for n in 0..400 {
                 socket.send_to(&question(n.into()), (spec.address(n), spec.port)).unwrap();
             }
@@ -143,7 +146,7 @@ fn losses_are_drawn_from_the_seed_each_way() {
 #[test]
 fn a_device_of_eight_supplies_has_eight() {
     let model = of_one_kind(8);
-    let table = Table::printer(&model, false);
+    let table = MibTable::printer(&model, false);
     let level = |row: u32| table.get(&[1, 3, 6, 1, 2, 1, 43, 11, 1, 1, 9, 1, row]).is_some();
     assert!((1..=8).all(level) && !level(9));
     assert_eq!(of_one_kind(5).supplies.len(), 5);

@@ -16,7 +16,7 @@ pub(crate) const DAY: u64 = 24 * HOUR;
 
 pub(crate) const COUNTERS: [&str; 7] = ["total", "colour", "mono", "prints", "copies", "faxes", "scans"];
 /// Of each of [`COUNTERS`].
-pub(crate) type Pages = [u64; COUNTERS.len()];
+pub(crate) type PageCounts = [u64; COUNTERS.len()];
 
 /// Of each of [`COUNTERS`], as far as they are told.
 pub(crate) fn each(counters: &Counters) -> [Option<u64>; COUNTERS.len()] {
@@ -26,13 +26,13 @@ pub(crate) fn each(counters: &Counters) -> [Option<u64>; COUNTERS.len()] {
 
 /// A reading as a node made it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Sighting {
+pub(crate) struct LedgerReading {
     pub(crate) at_ms: u64,
     /// Its place among the nodes.
     pub(crate) node: usize,
     pub(crate) address: String,
     /// By then, in all.
-    pub(crate) printed: Pages,
+    pub(crate) printed: PageCounts,
     /// What it tells; 0 is what a printer tells that starts.
     pub(crate) told: [Option<u64>; COUNTERS.len()],
     /// Another source than usual tells the total: it counts on from the usual one's once that tells again.
@@ -45,7 +45,7 @@ pub(crate) struct Sighting {
     pub(crate) excused: bool,
 }
 
-impl Sighting {
+impl LedgerReading {
     fn tells(&self, counter: usize) -> bool {
         self.told[counter].is_some_and(|value| 0 < value)
     }
@@ -56,8 +56,8 @@ impl Sighting {
     }
 
     /// Whether a story can say both in one line.
-    fn is_like(&self, next: &Sighting) -> bool {
-        let kind = |one: &Sighting| {
+    fn is_like(&self, next: &LedgerReading) -> bool {
+        let kind = |one: &LedgerReading| {
             let tells = one.told.map(|value| value.is_some_and(|value| 0 < value));
             (one.node, one.elsewhere, one.came, one.excused, tells)
         };
@@ -67,27 +67,27 @@ impl Sighting {
 
 /// A counter that started over.
 #[derive(Clone, Copy, Debug)]
-struct Break {
+struct CounterReset {
     at_ms: u64,
     /// What a used board brought along, as far as nothing tells it from printed pages.
-    brought: Pages,
+    brought: PageCounts,
 }
 
 /// All that is known of one printer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ledger {
-    pub(crate) sightings: Vec<Sighting>,
+    pub(crate) sightings: Vec<LedgerReading>,
     /// Those that the Web Admin has, as they came.
     came: Vec<usize>,
-    breaks: Vec<Break>,
+    breaks: Vec<CounterReset>,
     events: Vec<(u64, String)>,
 }
 
 /// A reading that the Web Admin has, and that tells a counter.
-struct Told<'l> {
+struct DeliveredReading<'l> {
     at_ms: u64,
     printed: u64,
-    sighting: &'l Sighting,
+    sighting: &'l LedgerReading,
     /// Later ones were there before it.
     late: bool,
     /// What was printed by then may be booked with the next one.
@@ -95,7 +95,7 @@ struct Told<'l> {
 }
 
 /// The readings around a counter that started over.
-struct Gap {
+struct ResetGap {
     from_ms: u64,
     to_ms: u64,
     /// Of the one that confirms it, with what was printed by then.
@@ -109,8 +109,8 @@ impl Ledger {
     }
 
     /// The counters start over, and tell so much that nobody printed here as if somebody had.
-    pub(crate) fn begins_anew(&mut self, at_ms: u64, what: String, brought: Pages) {
-        self.breaks.push(Break { at_ms, brought });
+    pub(crate) fn note_reset(&mut self, at_ms: u64, what: String, brought: PageCounts) {
+        self.breaks.push(CounterReset { at_ms, brought });
         self.event(at_ms, what);
     }
 
@@ -143,13 +143,13 @@ impl Ledger {
     }
 
     /// A reading that should be with the Web Admin and is not.
-    pub(crate) fn lost(&self) -> Option<&Sighting> {
+    pub(crate) fn lost(&self) -> Option<&LedgerReading> {
         self.sightings.iter().find(|one| !one.came && !one.excused)
     }
 
     /// The readings that tell a counter, by time.
-    fn told(&self, counter: usize) -> Vec<Told<'_>> {
-        let (mut latest, mut told) = (0, Vec::<Told<'_>>::new());
+    fn told(&self, counter: usize) -> Vec<DeliveredReading<'_>> {
+        let (mut latest, mut told) = (0, Vec::<DeliveredReading<'_>>::new());
         for sighting in self.came.iter().map(|n| &self.sightings[*n]) {
             let (at_ms, printed) = (sighting.at_ms, sighting.printed[counter]);
             let late = at_ms < latest;
@@ -158,19 +158,19 @@ impl Ledger {
             // One that comes late is never beyond the next, which says here what was known before.
             let is_held = late && told.get(place).is_some_and(|next| next.waits);
             let waits = is_held || !sighting.settles(counter) || (counter == 0 && sighting.elsewhere);
-            told.insert(place, Told { at_ms, printed, sighting, late, waits });
+            told.insert(place, DeliveredReading { at_ms, printed, sighting, late, waits });
         }
         told.retain(|one| one.sighting.tells(counter));
         told
     }
 
     /// The least and the most that a report may say of a counter for each of the periods between these times.
-    pub(crate) fn due(&self, counter: usize, ends: &[u64]) -> Vec<(u64, u64)> {
+    pub(crate) fn expected_range(&self, counter: usize, ends: &[u64]) -> Vec<(u64, u64)> {
         let told = self.told(counter);
         let Some(met_ms) = told.iter().find(|one| !one.late).map(|one| one.at_ms) else {
             return vec![(0, 0); ends.len().saturating_sub(1)];
         };
-        let gaps: Vec<Gap> = self.breaks.iter().filter_map(|one| gap(&told, one, counter)).collect();
+        let gaps: Vec<ResetGap> = self.breaks.iter().filter_map(|one| gap(&told, one, counter)).collect();
         // What had been booked by a time, at the least and at the most.
         let by = |end_ms: u64| {
             let known = &told[..told.partition_point(|one| one.at_ms <= end_ms).max(1)];
@@ -178,14 +178,15 @@ impl Ledger {
             let open = gaps.iter().filter(|gap| gap.from_ms <= end_ms && end_ms < gap.settled.0);
             (firm.printed, open.map(|gap| gap.settled.1).fold(known[known.len() - 1].printed, u64::max))
         };
-        let is_lost = |one: &Told<'_>, next: &Told<'_>| {
-            let within = |gap: &Gap| gap.from_ms <= one.at_ms && next.at_ms <= gap.to_ms;
+        let is_lost = |one: &DeliveredReading<'_>, next: &DeliveredReading<'_>| {
+            let within = |gap: &ResetGap| gap.from_ms <= one.at_ms && next.at_ms <= gap.to_ms;
             // A device is billed from the first reading on that came.
             next.at_ms <= met_ms || gaps.iter().any(within)
         };
         let period = |ends: &[u64]| {
             let (from, to) = (by(ends[0]), by(ends[1]));
-            let is_here = |pair: &&[Told<'_>]| ends[0] < pair[1].at_ms && pair[1].at_ms <= ends[1];
+            let is_here =
+                |pair: &&[DeliveredReading<'_>]| ends[0] < pair[1].at_ms && pair[1].at_ms <= ends[1];
             let lost = told.windows(2).filter(is_here).filter(|pair| is_lost(&pair[0], &pair[1]));
             let lost: u64 = lost.map(|pair| pair[1].printed - pair[0].printed).sum();
             let brought = gaps.iter().filter(|gap| ends[0] < gap.settled.0 && gap.from_ms < ends[1]);
@@ -197,11 +198,11 @@ impl Ledger {
 
     /// What happened and what was read, in order: the lines nearest to a period, as many as there is room for.
     pub(crate) fn story(&self, (from_ms, to_ms): (u64, u64), room: usize) -> Vec<String> {
-        let mut sightings: Vec<&Sighting> = self.sightings.iter().collect();
+        let mut sightings: Vec<&LedgerReading> = self.sightings.iter().collect();
         sightings.sort_by_key(|one| one.at_ms);
         let ends = [from_ms, to_ms].into_iter().chain(self.events.iter().map(|(at_ms, _)| *at_ms));
         let ends: Vec<u64> = ends.collect();
-        let is_run = |one: &&Sighting, next: &&Sighting| {
+        let is_run = |one: &&LedgerReading, next: &&LedgerReading| {
             one.is_like(next) && !ends.iter().any(|end| one.at_ms <= *end && *end < next.at_ms)
         };
         let mut lines = self.events.clone();
@@ -218,14 +219,14 @@ impl Ledger {
     }
 }
 
-fn gap(told: &[Told<'_>], one: &Break, counter: usize) -> Option<Gap> {
+fn gap(told: &[DeliveredReading<'_>], one: &CounterReset, counter: usize) -> Option<ResetGap> {
     let firm = told.iter().filter(|one| !one.late && one.sighting.settles(counter));
-    let firm: Vec<&Told<'_>> = firm.collect();
+    let firm: Vec<&DeliveredReading<'_>> = firm.collect();
     let next = firm.partition_point(|other| other.at_ms <= one.at_ms);
     // Nobody had met the printer yet.
     let before = firm[..next].last()?;
     let settles = firm.get(next + 1).copied().or(told.last())?;
-    Some(Gap {
+    Some(ResetGap {
         from_ms: before.at_ms,
         to_ms: firm.get(next).map_or(u64::MAX, |after| after.at_ms),
         settled: (settles.at_ms, settles.printed),
@@ -239,9 +240,9 @@ pub(crate) fn short(at_ms: u64) -> String {
 }
 
 /// Readings that are alike, in a line.
-fn line(run: &[&Sighting]) -> String {
+fn line(run: &[&LedgerReading]) -> String {
     let (first, last) = (run[0], run[run.len() - 1]);
-    let range = |of: &dyn Fn(&Sighting) -> Option<u64>| {
+    let range = |of: &dyn Fn(&LedgerReading) -> Option<u64>| {
         let number = |one| of(one).map_or_else(|| "-".to_owned(), |value| value.to_string());
         if run.len() == 1 { number(first) } else { format!("{}..{}", number(first), number(last)) }
     };
@@ -264,12 +265,12 @@ fn a_month_is_due_to_the_page_unless_a_counter_started_over() {
     for (n, (at_ms, printed)) in [(10, 100), (20, 130), (30, 150), (40, 190)].into_iter().enumerate() {
         let told = each(&Counters { total: Some(7_000 + printed), ..Counters::default() });
         let printed = [printed, 0, 0, 0, 0, 0, 0];
-        ledger.sightings.push(Sighting { at_ms, printed, told, ..Sighting::default() });
+        ledger.sightings.push(LedgerReading { at_ms, printed, told, ..LedgerReading::default() });
         assert!(ledger.note_arrival(n) && !ledger.note_arrival(n));
     }
     let ends = [0, 25, 35, 50];
-    assert_eq!(ledger.due(0, &ends), [(30, 30), (20, 20), (40, 40)]);
-    assert_eq!(ledger.due(1, &ends), [(0, 0); 3], "it tells no colour");
-    ledger.begins_anew(33, "a used board".to_owned(), [5, 0, 0, 0, 0, 0, 0]);
-    assert_eq!(ledger.due(0, &ends), [(30, 30), (20, 65), (0, 45)]);
+    assert_eq!(ledger.expected_range(0, &ends), [(30, 30), (20, 20), (40, 40)]);
+    assert_eq!(ledger.expected_range(1, &ends), [(0, 0); 3], "it tells no colour");
+    ledger.note_reset(33, "a used board".to_owned(), [5, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(ledger.expected_range(0, &ends), [(30, 30), (20, 65), (0, 45)]);
 }

@@ -27,15 +27,15 @@ use jiff::tz::TimeZone;
 use ledger::{COUNTERS, each, short};
 use quire_admin::billing::period::Period;
 use quire_admin::billing::usage::UsageLine;
-use quire_admin::sim::in_zone;
-use quire_admin::store::Store;
+use quire_admin::sim::with_time_zone;
+use quire_admin::store::AdminStore;
 use quire_proto::id::Millis;
-use world::{BILLS, World, midnight};
+use world::{BILLS, BillingScenario, midnight};
 
 const SEED: u64 = 1;
 
 /// What must have happened in the end, and how often at the least.
-const EACH: [(&str, u32); 26] = [
+const REQUIRED_EVENTS: [(&str, u32); 26] = [
     ("days off", 10),
     ("starting printers", 10),
     ("answers by halves", 10),
@@ -65,7 +65,7 @@ const EACH: [(&str, u32); 26] = [
 ];
 
 /// Lines that the story of a printer may have.
-const ROOM: usize = 60;
+const MAX_STORY_LINES: usize = 60;
 
 #[tokio::test]
 async fn the_billed_pages_are_the_printed_pages() {
@@ -77,12 +77,12 @@ async fn the_billed_pages_are_the_printed_pages() {
     for seed in seed..seed + rounds {
         eprintln!("four months of a site, QUIRE_SEED={seed}");
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), None).await.unwrap();
-        let mut world = World::new(in_zone(store, new_york.clone()), seed).await;
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
+        let mut world = BillingScenario::new(with_time_zone(store, new_york.clone()), seed).await;
         let mut sent: Vec<String> = Vec::new();
         for days in BILLS {
             // The day ends there last.
-            world.live(midnight(days[days.len() - 1], &new_york)).await;
+            world.run_until(midnight(days[days.len() - 1], &new_york)).await;
             let ends = |zone: &TimeZone| -> Vec<u64> { days.iter().map(|day| midnight(day, zone)).collect() };
             let worked_out = Report::of(&world, ends(&TimeZone::UTC)).await;
             let bills = Report::of(&world, ends(&new_york)).await;
@@ -101,7 +101,7 @@ async fn the_billed_pages_are_the_printed_pages() {
         world.store.close().await;
     }
     let often = |what: &str| happened.get(what).copied().unwrap_or(0);
-    let seldom: Vec<_> = EACH.iter().filter(|(what, least)| often(what) < *least).collect();
+    let seldom: Vec<_> = REQUIRED_EVENTS.iter().filter(|(what, least)| often(what) < *least).collect();
     assert!(seldom.is_empty(), "this counts as not run: {seldom:?} of {happened:?}");
 }
 
@@ -116,14 +116,14 @@ struct Report {
 }
 
 /// A printer of which the report is wrong in a month.
-struct Wrong {
+struct Mismatch {
     printer: usize,
     month: usize,
     what: String,
 }
 
 impl Report {
-    async fn of(world: &World, ends: Vec<u64>) -> Report {
+    async fn of(world: &BillingScenario, ends: Vec<u64>) -> Report {
         let mut months = Vec::new();
         for ends in ends.windows(2) {
             months.push(lines(&world.store, (ends[0], ends[1])).await);
@@ -133,15 +133,15 @@ impl Report {
     }
 
     /// What is wrong, with the story of the first printer that it is about.
-    fn wrong(&self, world: &World) -> Option<String> {
-        let wrong: Vec<Wrong> = (0..world.printers.len()).flat_map(|n| self.wrong_of(world, n)).collect();
+    fn wrong(&self, world: &BillingScenario) -> Option<String> {
+        let wrong: Vec<Mismatch> = (0..world.printers.len()).flat_map(|n| self.wrong_of(world, n)).collect();
         let first = wrong.first()?;
         let printer = &world.printers[first.printer];
         let mut story = vec![format!("{} {}", printer.name, first.what)];
         for (month, ends) in self.ends.windows(2).enumerate() {
             let [before, after] = [0, 1].map(|end| world.printed[&ends[end]][first.printer]);
             let each = COUNTERS.iter().enumerate().map(|(counter, name)| {
-                let (least, most) = printer.ledger.due(counter, &self.ends)[month];
+                let (least, most) = printer.ledger.expected_range(counter, &self.ends)[month];
                 let billed = billed(&self.months[month], &printer.name, counter);
                 let printed = after[counter] - before[counter];
                 format!("{name}: printed {printed}, due {least} to {most}, billed {billed}")
@@ -152,7 +152,7 @@ impl Report {
         let others: BTreeSet<&str> = others.map(|other| world.printers[other].name.as_str()).collect();
         story.push(format!("also wrong: {others:?}"));
         let period = (self.ends[first.month], self.ends[first.month + 1]);
-        story.extend(printer.ledger.story(period, ROOM - story.len()));
+        story.extend(printer.ledger.story(period, MAX_STORY_LINES - story.len()));
         Some(story.join("\n"))
     }
 
@@ -163,16 +163,16 @@ impl Report {
     }
 
     /// Whether the first month was final before all was known that had been printed in it.
-    fn came_late(&self, world: &World) -> bool {
+    fn came_late(&self, world: &BillingScenario) -> bool {
         world.printers.iter().any(|printer| {
-            let (least, _) = printer.ledger.due(0, &self.ends)[0];
+            let (least, _) = printer.ledger.expected_range(0, &self.ends)[0];
             billed(&self.months[0], &printer.name, 0) < least
         })
     }
 
     /// The story of a printer whose bills do not come to what it printed. They may be ahead of it, where it passed for two devices
     /// when a month became final: then nothing is billed until it has printed as much.
-    fn wrong_sum(&self, world: &World) -> Option<String> {
+    fn wrong_sum(&self, world: &BillingScenario) -> Option<String> {
         let last = &self.months[self.months.len() - 1];
         for (n, printer) in world.printers.iter().enumerate() {
             let printers = world.mixed_up(n);
@@ -182,7 +182,8 @@ impl Report {
                 };
                 let bills: Vec<u64> = self.months.iter().map(|lines| each(lines).iter().sum()).collect();
                 let (sum, whole): (u64, u64) = (bills.iter().sum(), each(&self.whole).iter().sum());
-                let due = printers.iter().flat_map(|printer| printer.ledger.due(counter, &self.ends));
+                let due =
+                    printers.iter().flat_map(|printer| printer.ledger.expected_range(counter, &self.ends));
                 let (least, most) = due.fold((0_u64, 0_u64), |sum, due| (sum.0 + due.0, sum.1 + due.1));
                 let is_ahead = whole < sum && each(last).contains(&0);
                 if (least..=most).contains(&whole) && (sum == whole || is_ahead) {
@@ -192,17 +193,19 @@ impl Report {
                     "{} is billed {bills:?} pages ({what}) by month, and {whole} in all, not {least} to {most}",
                     printer.name
                 )];
-                story.extend(printer.ledger.story((self.ends[0], self.ends[self.ends.len() - 1]), ROOM));
+                story.extend(
+                    printer.ledger.story((self.ends[0], self.ends[self.ends.len() - 1]), MAX_STORY_LINES),
+                );
                 return Some(story.join("\n"));
             }
         }
         None
     }
 
-    fn wrong_of(&self, world: &World, printer: usize) -> Vec<Wrong> {
+    fn wrong_of(&self, world: &BillingScenario, printer: usize) -> Vec<Mismatch> {
         let (name, ledger) = (&world.printers[printer].name, &world.printers[printer].ledger);
         let mut wrong = Vec::new();
-        let mut note = |month, what| wrong.push(Wrong { printer, month, what });
+        let mut note = |month, what| wrong.push(Mismatch { printer, month, what });
         for (month, lines) in self.months.iter().enumerate() {
             let several = lines.get(name).filter(|lines| lines.len() > 1);
             if let Some(lines) = several {
@@ -213,7 +216,7 @@ impl Report {
         for (counter, what) in COUNTERS.iter().enumerate() {
             let each = self.months.iter().map(|lines| billed(lines, name, counter));
             let each: Vec<u64> = each.collect();
-            for (month, (least, most)) in ledger.due(counter, &self.ends).into_iter().enumerate() {
+            for (month, (least, most)) in ledger.expected_range(counter, &self.ends).into_iter().enumerate() {
                 if !(least..=most).contains(&each[month]) {
                     note(month, format!("is billed {} pages ({what}), not {least} to {most}", each[month]));
                 }
@@ -236,7 +239,7 @@ impl Report {
 }
 
 /// The report of a period.
-async fn lines(store: &Store, (from_ms, to_ms): (u64, u64)) -> Lines {
+async fn lines(store: &AdminStore, (from_ms, to_ms): (u64, u64)) -> Lines {
     let period = Period { from: Millis(from_ms), to: Millis(to_ms) };
     let mut lines = Lines::new();
     for line in store.usage(None, period, None, 1_000).await.unwrap() {

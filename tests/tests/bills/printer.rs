@@ -8,15 +8,15 @@ use quire_proto::reading::{Counters, Facts, Reading, Status, Via};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::ledger::{DAY, HOUR, Ledger, Pages};
+use crate::ledger::{DAY, HOUR, Ledger, PageCounts};
 
 /// All that is left to chance comes from one seed.
 #[derive(Debug)]
-pub(crate) struct Chance(StdRng);
+pub(crate) struct SeededRng(StdRng);
 
-impl Chance {
-    pub(crate) fn new(seed: u64) -> Chance {
-        Chance(StdRng::seed_from_u64(seed))
+impl SeededRng {
+    pub(crate) fn new(seed: u64) -> SeededRng {
+        SeededRng(StdRng::seed_from_u64(seed))
     }
 
     pub(crate) fn within(&mut self, range: Range<u64>) -> u64 {
@@ -30,9 +30,9 @@ impl Chance {
 
 /// How often something happened.
 #[derive(Debug, Default)]
-pub(crate) struct Happened(pub(crate) BTreeMap<&'static str, u32>);
+pub(crate) struct EventCounts(pub(crate) BTreeMap<&'static str, u32>);
 
-impl Happened {
+impl EventCounts {
     pub(crate) fn count(&mut self, what: &'static str) {
         *self.0.entry(what).or_default() += 1;
     }
@@ -40,7 +40,7 @@ impl Happened {
 
 /// What can become of a printer by itself.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Fate {
+pub(crate) enum PrinterIncident {
     /// It is off for days.
     Off,
     /// It leaves something out of its next answers.
@@ -58,11 +58,11 @@ pub(crate) enum Fate {
 }
 
 /// Less than a jump (`docs/identity.md`, Counters), with a few pages of each kind.
-const NEAR: Pages = [5_000, 1_000, 4_000, 3_000, 1_900, 100, 500];
+const NEAR: PageCounts = [5_000, 1_000, 4_000, 3_000, 1_900, 100, 500];
 
 /// What an answer lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mood {
+enum AnswerDefect {
     /// It starts, and tells 0 of everything.
     Starting,
     NoTotal,
@@ -77,13 +77,13 @@ enum Mood {
 const WRAP: u64 = 1 << 32;
 
 /// What a board tells that has counted so many pages, and so many in colour.
-fn board(total: u64, colour: u64) -> Pages {
+fn board(total: u64, colour: u64) -> PageCounts {
     let (copies, faxes) = (total / 4, total / 20);
     [total, colour, total - colour, total - copies - faxes, copies, faxes, total / 5]
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Printer {
+pub(crate) struct BilledPrinter {
     /// By which the report's line is found.
     pub(crate) name: String,
     /// Where it answers, with a network card for each.
@@ -94,7 +94,7 @@ pub(crate) struct Printer {
     is_nameless: bool,
     /// How many it has had: each brings its own network cards.
     boards: u8,
-    fates: &'static [Fate],
+    fates: &'static [PrinterIncident],
     next_ms: u64,
     broke_ms: u64,
     off_until_ms: u64,
@@ -102,19 +102,24 @@ pub(crate) struct Printer {
     pace: u64,
     /// A press prints nothing until then.
     press_ms: Option<u64>,
-    counts: Pages,
-    pub(crate) printed: Pages,
-    moods: Vec<Mood>,
+    counts: PageCounts,
+    pub(crate) printed: PageCounts,
+    moods: Vec<AnswerDefect>,
     /// How much further another source of the total is, and for how many answers it stands in.
     elsewhere: (i64, u32),
 }
 
-impl Printer {
+impl BilledPrinter {
     /// The n-th printer at this time, as it was made and sold; it has printed for years.
-    pub(crate) fn new(number: u8, now_ms: u64, fates: &'static [Fate], chance: &mut Chance) -> Printer {
+    pub(crate) fn new(
+        number: u8,
+        now_ms: u64,
+        fates: &'static [PrinterIncident],
+        chance: &mut SeededRng,
+    ) -> BilledPrinter {
         let total = chance.within(150_000..400_000);
         let ahead = [-100_000, -20_000, -300, 300, 20_000, 100_000];
-        Printer {
+        BilledPrinter {
             name: format!("printer-{number:02}"),
             homes: Vec::new(),
             ledger: Ledger::default(),
@@ -128,26 +133,26 @@ impl Printer {
             pace: chance.one_of(&[1, 3, 10, 40, 120]),
             press_ms: None,
             counts: board(total, total * chance.within(10..40) / 100),
-            printed: Pages::default(),
+            printed: PageCounts::default(),
             moods: Vec::new(),
             elsewhere: (chance.one_of(&ahead), 0),
         }
     }
 
     /// One that tells nothing of itself but its SNMP engine's id.
-    pub(crate) fn nameless(self) -> Printer {
-        Printer { is_nameless: true, ..self }
+    pub(crate) fn nameless(self) -> BilledPrinter {
+        BilledPrinter { is_nameless: true, ..self }
     }
 
     /// One whose total goes past 2^32 after some weeks.
-    pub(crate) fn near_the_end(mut self, chance: &mut Chance) -> Printer {
+    pub(crate) fn near_the_end(mut self, chance: &mut SeededRng) -> BilledPrinter {
         (self.counts[0], self.pace) = (WRAP - chance.within(6_000..12_000), 10);
         self
     }
 
     /// A press that stands idle until then, and to which nothing happens.
-    pub(crate) fn press(self, from_ms: u64) -> Printer {
-        Printer { press_ms: Some(from_ms), next_ms: u64::MAX, ..self }
+    pub(crate) fn press(self, from_ms: u64) -> BilledPrinter {
+        BilledPrinter { press_ms: Some(from_ms), next_ms: u64::MAX, ..self }
     }
 
     fn serial(&self) -> String {
@@ -186,7 +191,7 @@ impl Printer {
     }
 
     /// Lives through an hour.
-    pub(crate) fn live(&mut self, now_ms: u64, chance: &mut Chance, happened: &mut Happened) {
+    pub(crate) fn advance_hour(&mut self, now_ms: u64, chance: &mut SeededRng, happened: &mut EventCounts) {
         if !self.is_on(now_ms) || self.homes.is_empty() {
             return;
         }
@@ -194,11 +199,11 @@ impl Printer {
         if self.next_ms <= now_ms {
             self.next_ms = now_ms + chance.within(5..16) * DAY;
             let fate = chance.one_of(self.fates);
-            self.meet(fate, now_ms, chance, happened);
+            self.apply_incident(fate, now_ms, chance, happened);
         }
     }
 
-    fn print(&mut self, now_ms: u64, chance: &mut Chance, happened: &mut Happened) {
+    fn print(&mut self, now_ms: u64, chance: &mut SeededRng, happened: &mut EventCounts) {
         // 1 January 1970 was a Thursday. Who works late prints after the last reading of a day.
         let (hour, weekday) = (now_ms / HOUR % 24, (now_ms / DAY + 4) % 7);
         if hour < 7 || !(1..=5).contains(&weekday) {
@@ -218,7 +223,8 @@ impl Printer {
         // Nothing more is left to chance, so that a seed means the same as ever.
         let (copies, faxes) = (pages * (hour % 4) / 10, pages / 20);
         let prints = pages - copies - faxes;
-        let more: Pages = [pages, in_colour, pages - in_colour, prints, copies, faxes, copies + hour % 3];
+        let more: PageCounts =
+            [pages, in_colour, pages - in_colour, prints, copies, faxes, copies + hour % 3];
         for (counter, more) in more.into_iter().enumerate() {
             self.printed[counter] += more;
             self.counts[counter] += more;
@@ -230,80 +236,90 @@ impl Printer {
         }
     }
 
-    fn meet(&mut self, fate: Fate, now_ms: u64, chance: &mut Chance, happened: &mut Happened) {
-        let is_break = matches!(fate, Fate::Reset | Fate::Lower | Fate::Higher | Fate::Near);
+    fn apply_incident(
+        &mut self,
+        fate: PrinterIncident,
+        now_ms: u64,
+        chance: &mut SeededRng,
+        happened: &mut EventCounts,
+    ) {
+        let is_break = matches!(
+            fate,
+            PrinterIncident::Reset | PrinterIncident::Lower | PrinterIncident::Higher | PrinterIncident::Near
+        );
         if is_break && now_ms < self.broke_ms + 10 * DAY {
             // Nobody opens it again so soon.
             return self.switch_off(now_ms + 5 * HOUR);
         }
         let [total, colour, ..] = self.counts;
-        let mut brought = Pages::default();
+        let mut brought = PageCounts::default();
         let (what, counts) = match fate {
-            Fate::Off => {
+            PrinterIncident::Off => {
                 let days: u64 = chance.one_of(&[1, 5, 12]);
-                self.moods = vec![Mood::Starting; chance.one_of(&[0, 1, 1])];
+                self.moods = vec![AnswerDefect::Starting; chance.one_of(&[0, 1, 1])];
                 self.switch_off(now_ms + days * DAY);
                 happened.count("days off");
                 return self.ledger.event(now_ms, format!("off for {days} days"));
             }
-            Fate::Half => return self.answer_by_halves(chance),
-            Fate::Elsewhere => {
+            PrinterIncident::Half => return self.answer_by_halves(chance),
+            PrinterIncident::Elsewhere => {
                 self.elsewhere.1 = chance.one_of(&[1, 2, 3, 6]);
                 return;
             }
-            Fate::Reset => ("counters reset to 0", Pages::default()),
-            Fate::Lower if total < 120_000 => return,
-            Fate::Lower => {
+            PrinterIncident::Reset => ("counters reset to 0", PageCounts::default()),
+            PrinterIncident::Lower if total < 120_000 => return,
+            PrinterIncident::Lower => {
                 let total = chance.within(60_000..total - 30_000);
                 ("boards with lower counters", board(total, total / chance.one_of(&[3, 10])))
             }
-            Fate::Higher => {
+            PrinterIncident::Higher => {
                 let total = total + chance.one_of(&[3_000_000, 10_000_000, 30_000_000]);
                 let colour = chance.one_of(&[total / 3, colour / 2, colour + 50]);
                 ("boards with higher counters", board(total, colour))
             }
-            Fate::Near if 10_000 < colour && total.is_multiple_of(2) => {
+            PrinterIncident::Near if 10_000 < colour && total.is_multiple_of(2) => {
                 ("used boards below a jump", board(total + NEAR[0], colour / 2))
             }
-            Fate::Near => {
+            PrinterIncident::Near => {
                 brought = NEAR;
                 let counts = std::array::from_fn(|counter| self.counts[counter] + NEAR[counter]);
                 ("used boards below a jump", counts)
             }
         };
         happened.count(what);
-        self.ledger.begins_anew(now_ms, format!("{what}: {:?}, then {counts:?}", self.counts), brought);
+        self.ledger.note_reset(now_ms, format!("{what}: {:?}, then {counts:?}", self.counts), brought);
         (self.counts, self.broke_ms) = (counts, now_ms);
         // Some boards have the network card on them.
-        self.boards += u8::from(!matches!(fate, Fate::Reset) && chance.one_of(&[true, false]));
+        self.boards += u8::from(!matches!(fate, PrinterIncident::Reset) && chance.one_of(&[true, false]));
         self.switch_off(now_ms + 3 * HOUR);
         // A reset says 0 anyway.
-        let starts = !matches!(fate, Fate::Reset | Fate::Near) && chance.one_of(&[true, false]);
-        let mood = if counts[0].is_multiple_of(2) { Mood::Starting } else { Mood::ZeroTotal };
+        let starts =
+            !matches!(fate, PrinterIncident::Reset | PrinterIncident::Near) && chance.one_of(&[true, false]);
+        let mood = if counts[0].is_multiple_of(2) { AnswerDefect::Starting } else { AnswerDefect::ZeroTotal };
         self.moods = if starts { vec![mood] } else { Vec::new() };
     }
 
-    fn answer_by_halves(&mut self, chance: &mut Chance) {
-        use Mood::{NoColour, NoSerial, NoTotal, Starting, ZeroColour, ZeroTotal};
+    fn answer_by_halves(&mut self, chance: &mut SeededRng) {
+        use AnswerDefect::{NoColour, NoSerial, NoTotal, Starting, ZeroColour, ZeroTotal};
         let moods = [NoTotal, NoColour, ZeroTotal, ZeroColour, NoSerial, Starting];
         self.moods = vec![chance.one_of(&moods); chance.one_of(&[1, 2])];
     }
 
     /// What it tells whoever reads it there, and whether another source than usual tells the total.
-    pub(crate) fn answer(&mut self, home: usize, happened: &mut Happened) -> (Reading, bool) {
+    pub(crate) fn answer(&mut self, home: usize, happened: &mut EventCounts) -> (Reading, bool) {
         let mood = self.moods.pop();
         let mut told = self.counts.map(Some);
         match mood {
-            Some(Mood::Starting) => told = told.map(|_| Some(0)),
-            Some(Mood::NoTotal) => told[0] = None,
-            Some(Mood::NoColour) => told[1] = None,
-            Some(Mood::ZeroTotal) => told[0] = Some(0),
-            Some(Mood::ZeroColour) => told[1] = Some(0),
-            Some(Mood::NoSerial) | None => {}
+            Some(AnswerDefect::Starting) => told = told.map(|_| Some(0)),
+            Some(AnswerDefect::NoTotal) => told[0] = None,
+            Some(AnswerDefect::NoColour) => told[1] = None,
+            Some(AnswerDefect::ZeroTotal) => told[0] = Some(0),
+            Some(AnswerDefect::ZeroColour) => told[1] = Some(0),
+            Some(AnswerDefect::NoSerial) | None => {}
         }
         let [mut total, color, mono, prints, copies, faxes, scans] = told;
         match mood {
-            Some(Mood::Starting) => happened.count("starting printers"),
+            Some(AnswerDefect::Starting) => happened.count("starting printers"),
             Some(_) => happened.count("answers by halves"),
             None => {}
         }
@@ -318,7 +334,7 @@ impl Printer {
         let facts = Facts {
             vendor: Some("HP".to_owned()),
             model: Some("HP LaserJet M605".to_owned()),
-            serial: (!self.is_nameless && mood != Some(Mood::NoSerial)).then(|| self.serial()),
+            serial: (!self.is_nameless && mood != Some(AnswerDefect::NoSerial)).then(|| self.serial()),
             mac: self.card(home).filter(|_| !self.is_nameless),
             name: Some(self.name.clone()),
             engine_id: self.is_nameless.then(|| self.engine()),

@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use prost::Message as _;
-use quire_admin::sim::{Enrolled, Stream};
-use quire_admin::store::{LinkError, Refusal, Store};
-use quire_coordinator::identity::evidence::Evidence;
+use quire_admin::sim::{EnrolledSite, SiteStream};
+use quire_admin::store::{AdminStore, LinkError, LinkRefusal};
+use quire_coordinator::identity::evidence::DeviceEvidence;
 use quire_coordinator::metering::meters;
 use quire_coordinator::raft::recover;
 use quire_coordinator::state;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{MemoryTables, ReadExt as _, Table};
-use quire_coordinator::upstream::window::Window;
-use quire_node::sim::entries;
+use quire_coordinator::store::tables::{MemoryTables, Table, TableReadExt as _};
+use quire_coordinator::upstream::window::SendWindow;
+use quire_node::sim::outbox_batch;
 use quire_proto::id::Millis;
 use quire_proto::reading::Reading;
 use quire_proto::store::command::Kind;
@@ -27,21 +27,21 @@ use quire_proto::store::{
 };
 use quire_proto::{CLUSTER_VERSION, convert};
 
-use crate::ledger::{HOUR, Sighting, each};
-use crate::printer::{Happened, Printer};
+use crate::ledger::{HOUR, LedgerReading, each};
+use crate::printer::{BilledPrinter, EventCounts};
 
 const NAME: &str = "acme";
 const CLUSTER: [u8; 16] = [7; 16];
 /// Each node has one, as long as it is heard.
 const UNITS: [&str; 2] = ["10.0.1.0/24", "10.0.2.0/24"];
 /// Devices are read so often.
-pub(crate) const EVERY: u64 = 12 * HOUR;
+pub(crate) const READ_INTERVAL: u64 = 12 * HOUR;
 
 /// Which printer, and which of its sightings.
-pub(crate) type Place = (usize, usize);
+pub(crate) type ReadingIndex = (usize, usize);
 
 /// A device as a node knows it, with the epoch under which it reads it.
-type Turn = (DeviceRow, u64);
+type ReadTask = (DeviceRow, u64);
 
 #[derive(Clone)]
 struct Node {
@@ -49,7 +49,7 @@ struct Node {
     seq: u64,
     spool: Vec<Observation>,
     /// It hears nobody, and knows what it knew then.
-    cut: Option<Vec<Turn>>,
+    cut: Option<Vec<ReadTask>>,
 }
 
 impl Node {
@@ -69,21 +69,21 @@ struct State {
     nodes: Vec<Node>,
 }
 
-pub(crate) struct Site {
+pub(crate) struct InMemorySite {
     state: State,
     copy: Option<State>,
-    store: Store,
-    enrolled: Enrolled,
+    store: AdminStore,
+    enrolled: EnrolledSite,
     /// Where readings stand in the ledgers, by time, node and address.
-    made: BTreeMap<(u64, u64, String), Place>,
+    made: BTreeMap<(u64, u64, String), ReadingIndex>,
 }
 
-impl Site {
-    pub(crate) async fn new(store: Store, now_ms: u64) -> Site {
-        let enrolled = Enrolled::new(&store, NAME, &CLUSTER, Millis(now_ms)).await.unwrap();
+impl InMemorySite {
+    pub(crate) async fn new(store: AdminStore, now_ms: u64) -> InMemorySite {
+        let enrolled = EnrolledSite::new(&store, NAME, &CLUSTER, Millis(now_ms)).await.unwrap();
         let nodes = vec![Node::new(1), Node::new(2)];
         let state = State { tables: MemoryTables::default(), index: 0, claim: 0, leader: 0, nodes };
-        let mut site = Site { state, copy: None, store, enrolled, made: BTreeMap::new() };
+        let mut site = InMemorySite { state, copy: None, store, enrolled, made: BTreeMap::new() };
         let (cluster_id, first) = (Bytes::from_static(&CLUSTER), Some(member(1)));
         site.done(now_ms, Kind::Bootstrap(Bootstrap { cluster_id, first, ..Bootstrap::default() }));
         site.enroll(now_ms);
@@ -156,7 +156,7 @@ impl Site {
         self.plan(now_ms);
     }
 
-    pub(crate) fn mend(&mut self, now_ms: u64) {
+    pub(crate) fn reconnect(&mut self, now_ms: u64) {
         self.state.nodes.iter_mut().for_each(|node| node.cut = None);
         self.plan(now_ms);
     }
@@ -166,7 +166,7 @@ impl Site {
     }
 
     /// The devices that live in a node's units.
-    fn turns(&self, n: usize) -> Vec<Turn> {
+    fn turns(&self, n: usize) -> Vec<ReadTask> {
         let units = rows::units(&self.state.tables).unwrap();
         let node = self.state.nodes[n].id;
         let own = |row: DeviceRow| {
@@ -181,7 +181,7 @@ impl Site {
     }
 
     /// Each node reads its devices where they live, as far as it knows.
-    pub(crate) fn read(&mut self, now_ms: u64, printers: &mut [Printer], happened: &mut Happened) {
+    pub(crate) fn read(&mut self, now_ms: u64, printers: &mut [BilledPrinter], happened: &mut EventCounts) {
         for n in 0..self.state.nodes.len() {
             let turns = self.state.nodes[n].cut.clone().unwrap_or_else(|| self.turns(n));
             for (device, epoch) in turns {
@@ -197,8 +197,8 @@ impl Site {
     }
 
     /// Each node asks all addresses of its units, and reads whoever was not read there lately.
-    pub(crate) fn sweep(&mut self, now_ms: u64, printers: &mut [Printer], happened: &mut Happened) {
-        let fresh = |row: &DeviceRow| now_ms < row.metered_at_ms + EVERY;
+    pub(crate) fn sweep(&mut self, now_ms: u64, printers: &mut [BilledPrinter], happened: &mut EventCounts) {
+        let fresh = |row: &DeviceRow| now_ms < row.metered_at_ms + READ_INTERVAL;
         let known: BTreeSet<String> =
             self.devices().into_iter().filter(fresh).map(|row| row.address).collect();
         let homes = printers.iter().flat_map(|printer| &printer.homes);
@@ -221,10 +221,10 @@ impl Site {
         n: usize,
         (at_ms, address): (u64, &str),
         device: Option<&DeviceRow>,
-        printers: &mut [Printer],
-        happened: &mut Happened,
+        printers: &mut [BilledPrinter],
+        happened: &mut EventCounts,
     ) -> Option<Bytes> {
-        let home = |printer: &Printer| {
+        let home = |printer: &BilledPrinter| {
             let home = printer.homes.iter().position(|home| home == address);
             home.filter(|_| printer.is_on(at_ms))
         };
@@ -245,7 +245,8 @@ impl Site {
         if last.is_some_and(|last| last.node != n && at_ms.abs_diff(last.at_ms) < HOUR) {
             happened.count("printers read by two nodes at once");
         }
-        let sighting = Sighting { at_ms, node, address, printed, told, elsewhere, ..Sighting::default() };
+        let sighting =
+            LedgerReading { at_ms, node, address, printed, told, elsewhere, ..LedgerReading::default() };
         printer.ledger.sightings.push(sighting);
         Some(convert::encode(&reading))
     }
@@ -266,14 +267,14 @@ impl Site {
     }
 
     /// Nodes that are heard hand in what they have, some of them twice.
-    pub(crate) fn hand_in(&mut self, now_ms: u64, twice: bool, happened: &mut Happened) {
+    pub(crate) fn commit_spools(&mut self, now_ms: u64, twice: bool, happened: &mut EventCounts) {
         for n in 0..self.state.nodes.len() {
             let node = &mut self.state.nodes[n];
             if node.cut.is_some() || node.spool.is_empty() {
                 continue;
             }
             let spool = std::mem::take(&mut node.spool);
-            if spool.iter().any(|one| one.at_ms + 2 * EVERY < now_ms) {
+            if spool.iter().any(|one| one.at_ms + 2 * READ_INTERVAL < now_ms) {
                 happened.count("spools handed in after days");
             }
             let observations = spool.iter().map(|one| one.encode_to_vec().into()).collect();
@@ -288,12 +289,17 @@ impl Site {
 
     /// The leader sends what waits for the Web Admin; answers which readings arrived. With `breaks` another node leads before
     /// anybody heard that the first batch did.
-    pub(crate) async fn talk(&mut self, now_ms: u64, breaks: bool, happened: &mut Happened) -> Vec<Place> {
+    pub(crate) async fn upload(
+        &mut self,
+        now_ms: u64,
+        breaks: bool,
+        happened: &mut EventCounts,
+    ) -> Vec<ReadingIndex> {
         let (stream, mut window) = self.open(now_ms, happened).await;
         let mut arrived = Vec::new();
-        while let Some(want) = window.wants() {
-            let (batch, through) = entries(&self.state.tables, want).unwrap();
-            let received = stream.take(want.from, &batch, Millis(now_ms)).await.unwrap();
+        while let Some(want) = window.next_batch() {
+            let (batch, through) = outbox_batch(&self.state.tables, want).unwrap();
+            let received = stream.store_batch(want.from, &batch, Millis(now_ms)).await.unwrap();
             arrived.extend(batch.iter().filter_map(|entry| self.place_of(entry)));
             window.handle_sent(through, Millis(now_ms));
             if breaks {
@@ -312,14 +318,14 @@ impl Site {
         arrived
     }
 
-    async fn open(&mut self, now_ms: u64, happened: &mut Happened) -> (Stream, Window) {
+    async fn open(&mut self, now_ms: u64, happened: &mut EventCounts) -> (SiteStream, SendWindow) {
         // Again where the Web Admin prefers a claim of days that this cluster has lost.
         for _ in 0..3 {
             let (node, base) = (self.state.nodes[self.state.leader].id, self.meta().outbox_base);
             let opened = self.enrolled.open((node, self.state.claim), base, Millis(now_ms)).await;
             let (stream, there) = match opened {
                 Ok(opened) => opened,
-                Err(LinkError::Refused(Refusal::Epoch { highest })) => {
+                Err(LinkError::Refused(LinkRefusal::Epoch { highest })) => {
                     happened.count("claims raised above lost ones");
                     self.renew(now_ms, Link { epoch: highest, ..Link::default() });
                     continue;
@@ -330,7 +336,7 @@ impl Site {
                 self.renew(now_ms, Link { ahead: there, ..Link::default() });
             }
             let meta = self.meta();
-            let mut window = Window::new(meta.outbox_acked + 1);
+            let mut window = SendWindow::new(meta.outbox_acked + 1);
             window.handle_appended(meta.outbox_next.saturating_sub(1));
             window.handle_welcome(if there == 0 { meta.outbox_acked } else { there }).unwrap();
             return (stream, window);
@@ -339,7 +345,7 @@ impl Site {
     }
 
     /// Whose reading an entry brings.
-    fn place_of(&self, entry: &Bytes) -> Option<Place> {
+    fn place_of(&self, entry: &Bytes) -> Option<ReadingIndex> {
         let row = OutboxEntry::decode(entry.clone()).unwrap().row?;
         Some(self.made[&(row.at_ms, row.node, row.address)])
     }
@@ -350,21 +356,21 @@ impl Site {
     }
 
     /// All machines are put back to their copies, and know nothing of it.
-    pub(crate) fn put_back(&mut self) {
+    pub(crate) fn roll_back(&mut self) {
         self.state = self.copy.take().unwrap();
     }
 
     /// A new cluster of new nodes goes on from the backup, and is enrolled again.
     pub(crate) async fn restore(&mut self, now_ms: u64) {
-        self.put_back();
-        let base = recover::base(self.state.index.max(self.meta().outbox_next));
+        self.roll_back();
+        let base = recover::next_base(self.state.index.max(self.meta().outbox_next));
         self.state.index = base;
         self.state.nodes = vec![Node::new(base), Node::new(base + 1)];
         let (keep, by) = (Some(member(base)), "operator".to_owned());
         let recover = Kind::Recover(Recover { base, keep, by });
         while self.done(now_ms, recover.clone()) == Answer::Done(false) {}
         assert!(self.store.revoke_site(NAME, Millis(now_ms)).await.unwrap());
-        self.enrolled = Enrolled::new(&self.store, NAME, &CLUSTER, Millis(now_ms)).await.unwrap();
+        self.enrolled = EnrolledSite::new(&self.store, NAME, &CLUSTER, Millis(now_ms)).await.unwrap();
         self.enroll(now_ms);
         self.lead(now_ms, 0);
         self.plan(now_ms);
@@ -402,8 +408,8 @@ fn host(address: &str) -> u64 {
 /// As the node's collector does before it reports a reading (`Tools::complete`).
 fn leave_out(reading: &mut Reading, device: &DeviceRow) {
     let former = convert::decode(&device.reading).unwrap().facts;
-    let (before, now) = (Evidence::new(&former, "", ""), Evidence::new(&reading.facts, "", ""));
-    if now.may_be(&before) {
-        meters::await_usual(reading, &device.meters, device.metered_at_ms);
+    let (before, now) = (DeviceEvidence::new(&former, "", ""), DeviceEvidence::new(&reading.facts, "", ""));
+    if now.may_be_same_device(&before) {
+        meters::defer_lower_counters(reading, &device.meters, device.metered_at_ms);
     }
 }

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
-use quire_admin::store::Store;
+use quire_admin::store::AdminStore;
 use quire_proto::id::Millis;
 use quire_proto::store::decide_identity::What as Decision;
 use quire_proto::store::{Link, Merge, Split};
 
-use crate::ledger::{DAY, HOUR, Pages};
-use crate::printer::{Chance, Fate, Happened, Printer};
-use crate::site::Site;
+use crate::ledger::{DAY, HOUR, PageCounts};
+use crate::printer::{BilledPrinter, EventCounts, PrinterIncident, SeededRng};
+use crate::site::InMemorySite;
 
 /// When bills are written, and the midnights between which they bill: once before the cluster loses days for the second time,
 /// which tells all again, and once at the end.
@@ -29,7 +29,7 @@ pub(crate) fn midnight(day: &str, zone: &TimeZone) -> u64 {
 }
 
 /// What is done to printers and nodes.
-enum Act {
+enum ScenarioStep {
     /// A printer answers at these addresses from now on.
     Move(usize, Vec<String>),
     /// A node is cut off.
@@ -48,17 +48,17 @@ enum Act {
     Split(usize),
 }
 
-pub(crate) struct World {
-    pub(crate) store: Store,
-    pub(crate) printers: Vec<Printer>,
+pub(crate) struct BillingScenario {
+    pub(crate) store: AdminStore,
+    pub(crate) printers: Vec<BilledPrinter>,
     /// What each printer had printed at each full hour.
-    pub(crate) printed: BTreeMap<u64, Vec<Pages>>,
-    pub(crate) happened: Happened,
-    chance: Chance,
-    site: Site,
+    pub(crate) printed: BTreeMap<u64, Vec<PageCounts>>,
+    pub(crate) happened: EventCounts,
+    chance: SeededRng,
+    site: InMemorySite,
     start_ms: u64,
     now_ms: u64,
-    plan: Vec<(u64, Act)>,
+    plan: Vec<(u64, ScenarioStep)>,
     hidden: Vec<usize>,
     /// Printers that passed for one device, and whose pages may have been billed as each other's.
     mixed: Vec<[usize; 2]>,
@@ -69,16 +69,16 @@ pub(crate) struct World {
     away_ms: u64,
 }
 
-impl World {
-    pub(crate) async fn new(store: Store, seed: u64) -> World {
+impl BillingScenario {
+    pub(crate) async fn new(store: AdminStore, seed: u64) -> BillingScenario {
         let start_ms = midnight(BILLS[0][0], &TimeZone::UTC);
-        let mut world = World {
+        let mut world = BillingScenario {
             store: store.clone(),
             printers: Vec::new(),
             printed: BTreeMap::new(),
-            happened: Happened::default(),
-            chance: Chance::new(seed),
-            site: Site::new(store, start_ms).await,
+            happened: EventCounts::default(),
+            chance: SeededRng::new(seed),
+            site: InMemorySite::new(store, start_ms).await,
             start_ms,
             now_ms: start_ms,
             plan: Vec::new(),
@@ -97,7 +97,7 @@ impl World {
     }
 
     /// Something happens at about this day.
-    fn at(&mut self, day: u64, act: Act) {
+    fn at(&mut self, day: u64, act: ScenarioStep) {
         let hours = day * 24 + self.chance.within(0..24);
         self.plan.push((self.start_ms + hours * HOUR, act));
     }
@@ -106,30 +106,34 @@ impl World {
     /// cluster loses days, the second time with the end of March.
     fn plan_accidents(&mut self) {
         for (n, from, to) in [(0, 8, 11), (1, 29, 32), (0, 58, 62), (1, 71, 73), (0, 102, 105)] {
-            self.at(from, Act::Cut(n));
-            self.at(to, Act::Mend);
+            self.at(from, ScenarioStep::Cut(n));
+            self.at(to, ScenarioStep::Mend);
         }
         for (from, days) in [(17, 6), (51, 8), (99, 7)] {
-            self.at(from, Act::Away(days));
+            self.at(from, ScenarioStep::Away(days));
         }
         // From before the end of January until that is final. Nothing of it is left to chance, so that a seed means the same.
-        self.plan.push((self.start_ms + 30 * DAY, Act::Away(7)));
-        for (from, to, act) in [(44, 47, Act::PutBack), (89, 93, Act::Restore)] {
-            self.at(from, Act::Copy);
+        self.plan.push((self.start_ms + 30 * DAY, ScenarioStep::Away(7)));
+        for (from, to, act) in [(44, 47, ScenarioStep::PutBack), (89, 93, ScenarioStep::Restore)] {
+            self.at(from, ScenarioStep::Copy);
             self.at(to, act);
         }
     }
 
-    fn add(&mut self, fates: &'static [Fate], change: impl FnOnce(Printer, &mut Chance) -> Printer) -> usize {
+    fn add(
+        &mut self,
+        fates: &'static [PrinterIncident],
+        change: impl FnOnce(BilledPrinter, &mut SeededRng) -> BilledPrinter,
+    ) -> usize {
         let n = self.printers.len();
         let number = u8::try_from(n).unwrap();
-        let printer = Printer::new(number, self.start_ms, fates, &mut self.chance);
+        let printer = BilledPrinter::new(number, self.start_ms, fates, &mut self.chance);
         self.printers.push(change(printer, &mut self.chance));
         n
     }
 
     /// One that is there from the beginning, at this many addresses.
-    fn add_at(&mut self, addresses: usize, fates: &'static [Fate]) -> usize {
+    fn add_at(&mut self, addresses: usize, fates: &'static [PrinterIncident]) -> usize {
         let n = self.add(fates, |printer, _| printer);
         self.settle(n, addresses)
     }
@@ -141,9 +145,9 @@ impl World {
     }
 
     fn plan_printers(&mut self) {
-        use Fate::{Elsewhere, Half, Higher, Lower, Near, Off, Reset};
-        const QUIET: &[Fate] = &[Off, Half];
-        let fates: [&[Fate]; 9] = [
+        use PrinterIncident::{Elsewhere, Half, Higher, Lower, Near, Off, Reset};
+        const QUIET: &[PrinterIncident] = &[Off, Half];
+        let fates: [&[PrinterIncident]; 9] = [
             QUIET,
             &[Off, Half, Reset],
             &[Off, Half, Reset],
@@ -158,7 +162,7 @@ impl World {
             self.add_at(1, fates);
         }
         for _ in 0..2 {
-            let n = self.add(QUIET, Printer::near_the_end);
+            let n = self.add(QUIET, BilledPrinter::near_the_end);
             self.settle(n, 1);
         }
         // A cable and a radio.
@@ -168,38 +172,38 @@ impl World {
             // It is never off, so that nothing but its readings says of the second one who it is.
             let (old, new) = (self.add_at(1, QUIET), self.add(&[Half], |printer, _| printer));
             let home = self.printers[old].homes.clone();
-            self.at(day, Act::Move(old, Vec::new()));
-            self.at(day + 1, Act::Move(new, home));
+            self.at(day, ScenarioStep::Move(old, Vec::new()));
+            self.at(day + 1, ScenarioStep::Move(new, home));
             if let Some(day) = back {
-                self.at(day, Act::Move(old, vec![address(1 - old % 2, 120 + old)]));
+                self.at(day, ScenarioStep::Move(old, vec![address(1 - old % 2, 120 + old)]));
             }
         }
         // To another subnet and back, one of the ways in days that are lost.
         for days in [[22, 80], [46, 91]] {
             let n = self.add_at(1, QUIET);
             let home = self.printers[n].homes.clone();
-            self.at(days[0], Act::Move(n, vec![address(1 - n % 2, 120 + n)]));
-            self.at(days[1], Act::Move(n, home));
+            self.at(days[0], ScenarioStep::Move(n, vec![address(1 - n % 2, 120 + n)]));
+            self.at(days[1], ScenarioStep::Move(n, home));
         }
     }
 
     /// Nobody decides anything in days that are lost: it would have to be done again.
     fn plan_operators(&mut self) {
-        const QUIET: &[Fate] = &[Fate::Off, Fate::Half];
+        const QUIET: &[PrinterIncident] = &[PrinterIncident::Off, PrinterIncident::Half];
         for (from, to) in [(14, 35), (52, 78)] {
             let n = self.add_at(1, QUIET);
-            self.at(from, Act::Hide(n));
-            self.at(to, Act::Show(n));
+            self.at(from, ScenarioStep::Hide(n));
+            self.at(to, ScenarioStep::Show(n));
         }
         for day in [20, 64] {
             let n = self.add(QUIET, |printer, _| printer.nameless());
             self.settle(n, 2);
-            self.at(day, Act::Merge(n, n));
+            self.at(day, ScenarioStep::Merge(n, n));
         }
         for (day, parts) in [(18, 28), (54, 68)] {
             let (one, other) = (self.add_at(1, QUIET), self.add_at(1, QUIET));
-            self.at(day, Act::Merge(one, other));
-            self.at(parts, if day < 50 { Act::Undo(one) } else { Act::Split(other) });
+            self.at(day, ScenarioStep::Merge(one, other));
+            self.at(parts, if day < 50 { ScenarioStep::Undo(one) } else { ScenarioStep::Split(other) });
         }
     }
 
@@ -207,13 +211,13 @@ impl World {
     /// own, so that a seed means the same without it.
     fn add_press(&mut self) {
         let n = self.printers.len();
-        let press = Printer::new(u8::try_from(n).unwrap(), self.start_ms, &[], &mut Chance::new(0));
+        let press = BilledPrinter::new(u8::try_from(n).unwrap(), self.start_ms, &[], &mut SeededRng::new(0));
         self.printers.push(press.press(self.start_ms + 3 * DAY));
         self.settle(n, 1);
     }
 
     /// Lives until then. The Web Admin has all readings at the end.
-    pub(crate) async fn live(&mut self, until_ms: u64) {
+    pub(crate) async fn run_until(&mut self, until_ms: u64) {
         while self.now_ms < until_ms {
             let now_ms = self.now_ms;
             self.write_down();
@@ -221,7 +225,7 @@ impl World {
                 self.act(now_ms, act).await;
             }
             for printer in &mut self.printers {
-                printer.live(now_ms, &mut self.chance, &mut self.happened);
+                printer.advance_hour(now_ms, &mut self.chance, &mut self.happened);
             }
             let hour = (now_ms - self.start_ms) / HOUR;
             if hour % 12 == 4 {
@@ -234,7 +238,7 @@ impl World {
     }
 
     /// A printer, and the other one where it was mixed up with one.
-    pub(crate) fn mixed_up(&self, printer: usize) -> Vec<&Printer> {
+    pub(crate) fn mixed_up(&self, printer: usize) -> Vec<&BilledPrinter> {
         let pair = self.mixed.iter().find(|pair| pair.contains(&printer));
         let both = pair.map_or(vec![printer], |pair| pair.to_vec());
         both.into_iter().map(|n| &self.printers[n]).collect()
@@ -247,7 +251,7 @@ impl World {
 
     /// Nodes read, now and then search, hand in and tell the Web Admin.
     async fn read(&mut self, now_ms: u64, sweeps: bool) {
-        while self.away_ms <= now_ms && self.store.end_month(Millis(now_ms)).await.unwrap() {}
+        while self.away_ms <= now_ms && self.store.finalize_month(Millis(now_ms)).await.unwrap() {}
         self.site.renew(now_ms, Link::default());
         self.site.read(now_ms, &mut self.printers, &mut self.happened);
         let twice = self.chance.within(0..10) == 0;
@@ -265,14 +269,14 @@ impl World {
     }
 
     fn hand_in(&mut self, now_ms: u64, twice: bool) {
-        self.site.hand_in(now_ms, twice, &mut self.happened);
+        self.site.commit_spools(now_ms, twice, &mut self.happened);
         for (n, printer) in self.printers.iter_mut().enumerate() {
             printer.ledger.note_record(|node| self.site.is_heard(node), self.hidden.contains(&n));
         }
     }
 
     async fn talk(&mut self, now_ms: u64, breaks: bool) {
-        let arrived = self.site.talk(now_ms, breaks, &mut self.happened).await;
+        let arrived = self.site.upload(now_ms, breaks, &mut self.happened).await;
         for (whose, n) in arrived {
             if !self.printers[whose].ledger.note_arrival(n) {
                 self.happened.count("readings sent twice");
@@ -283,60 +287,60 @@ impl World {
         }
     }
 
-    async fn act(&mut self, now_ms: u64, act: Act) {
+    async fn act(&mut self, now_ms: u64, act: ScenarioStep) {
         match act {
-            Act::Move(n, homes) => {
+            ScenarioStep::Move(n, homes) => {
                 self.happened.count("printers moved or replaced");
                 self.printers[n].move_to(homes, now_ms);
             }
-            Act::Cut(n) => {
+            ScenarioStep::Cut(n) => {
                 self.happened.count("nodes cut off");
                 self.site.cut(now_ms, n);
                 self.tell_all(now_ms, "a node is cut off: two read what it had");
             }
-            Act::Mend => {
-                self.site.mend(now_ms);
+            ScenarioStep::Mend => {
+                self.site.reconnect(now_ms);
                 self.tell_all(now_ms, "it is back, and hands in its spool");
             }
-            Act::Away(days) => {
+            ScenarioStep::Away(days) => {
                 self.happened.count("weeks without a Web Admin");
                 self.away_ms = now_ms + days * DAY;
             }
-            Act::Copy => {
+            ScenarioStep::Copy => {
                 self.copied_ms = now_ms;
                 self.site.keep_copy();
             }
-            Act::PutBack => {
+            ScenarioStep::PutBack => {
                 self.happened.count("clusters put back to a copy");
                 // Another node led in the days that are lost, and the Web Admin knows it.
                 self.talk(now_ms, true).await;
                 self.talk(now_ms, false).await;
-                self.site.put_back();
+                self.site.roll_back();
                 self.lose_days(now_ms, "all nodes are put back to");
             }
-            Act::Restore => {
+            ScenarioStep::Restore => {
                 self.happened.count("backups restored");
                 self.site.restore(now_ms).await;
                 self.lose_days(now_ms, "a new cluster goes on from the backup of");
             }
-            Act::Hide(n) => {
+            ScenarioStep::Hide(n) => {
                 self.hidden.push(n);
                 self.hide(now_ms);
                 self.printers[n].ledger.event(now_ms, "hidden from the Web Admin");
             }
-            Act::Show(n) => {
+            ScenarioStep::Show(n) => {
                 self.happened.count("hidden printers shown again");
                 self.hidden.retain(|hidden| *hidden != n);
                 self.hide(now_ms);
                 self.printers[n].ledger.event(now_ms, "shown to the Web Admin again");
             }
-            Act::Merge(one, other) => self.merge(now_ms, (one, other)),
-            Act::Undo(n) => {
+            ScenarioStep::Merge(one, other) => self.merge(now_ms, (one, other)),
+            ScenarioStep::Undo(n) => {
                 self.happened.count("merges taken back");
                 self.site.decide(now_ms, Decision::Undo(self.merged[&n]));
                 self.printers[n].ledger.event(now_ms, "the merge is taken back");
             }
-            Act::Split(n) => {
+            ScenarioStep::Split(n) => {
                 self.happened.count("devices split");
                 let evidence = self.printers[n].evidence();
                 let device = self.site.devices_with(&evidence[0]).remove(0);
@@ -354,7 +358,7 @@ impl World {
             // The second one was not found yet.
             let later = now_ms + HOUR;
             let place = self.plan.partition_point(|(at_ms, _)| later < *at_ms);
-            return self.plan.insert(place, (later, Act::Merge(one, other)));
+            return self.plan.insert(place, (later, ScenarioStep::Merge(one, other)));
         };
         self.happened.count(if one == other { "two devices that are one merged" } else { "wrong merges" });
         let what = format!("an operator merges devices {into} and {from}");

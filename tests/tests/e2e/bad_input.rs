@@ -1,8 +1,10 @@
 //! What people and networks get wrong: each gets a clear answer and changes nothing.
 
 use anyhow::{Context, Result, ensure};
-use quire_tests::cluster::{COMMAND, Cluster, Programs, TRANSITION, own_host, settings};
-use quire_tests::process::{Output, dying_with_parent, free_tcp_port, run, wait};
+use quire_tests::cluster::{
+    COMMAND_TIMEOUT, Programs, TRANSITION_TIMEOUT, TestCluster, settings, unique_loopback,
+};
+use quire_tests::process::{CommandOutput, child_command, free_tcp_port, run, wait};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
@@ -12,7 +14,7 @@ use std::time::Duration;
 #[test]
 fn wrong_usage_exits_with_2_and_help_with_0() {
     let programs = Programs::find().unwrap();
-    let run = |program: &str, args: &[&str]| run(&programs.path(program), args, COMMAND).unwrap();
+    let run = |program: &str, args: &[&str]| run(&programs.path(program), args, COMMAND_TIMEOUT).unwrap();
     let wrong: [(&str, &[&str]); 17] = [
         ("quire", &["--nonsense"]),
         ("quire", &["no-such-command"]),
@@ -73,7 +75,7 @@ fn wrong_usage_exits_with_2_and_help_with_0() {
 fn a_variable_gives_a_flag_as_people_say_yes_and_no() {
     let quire = Programs::find().unwrap().path("quire");
     let explain = |said: &str, more: &[&str]| {
-        let mut command = dying_with_parent(&quire);
+        let mut command = child_command(&quire);
         command.env("QUIRE_NO_HTTP", said).args(["discover", "127.0.0.1", "--explain", "--format=json"]);
         command.args(more).output().unwrap()
     };
@@ -108,7 +110,7 @@ fn variables_of_both_programs_are_understood_alike_and_empty_ones_say_nothing() 
         ("quire-admin", "QUIRE_LOGIN", "1", &["serve", "--data-dir"], &file),
     ];
     for (program, variable, said, args, at) in known {
-        let mut command = dying_with_parent(&programs.path(program));
+        let mut command = child_command(&programs.path(program));
         let output = command.env(variable, said).args(args).arg(at).output().unwrap();
         assert_eq!(output.status.code(), Some(1), "{program}: {output:?}");
     }
@@ -125,9 +127,9 @@ fn a_data_directory_without_a_node_is_named() {
 
 #[test]
 fn settings_with_a_bad_line_change_nothing_and_name_it() -> Result<()> {
-    let cluster = Cluster::start(&["n1"])?;
+    let cluster = TestCluster::start(&["n1"])?;
     cluster.apply(&settings(&["127.24.0.0/24"], 1161, 400))?;
-    let before = cluster.any(&["settings", "show"])?.ok()?;
+    let before = cluster.quire_any(&["settings", "show"])?.ok()?;
     ensure!(before.contains("127.24.0.0/24"), "{before}");
     let bad = [
         ("[discovery]\nsegments = [\"127.25.0.0/24\"]\nrate = \"many\"\n", "line 3"),
@@ -143,22 +145,22 @@ fn settings_with_a_bad_line_change_nothing_and_name_it() -> Result<()> {
     for (text, place) in bad {
         let file = cluster.scratch("bad.toml");
         std::fs::write(&file, text)?;
-        let output = cluster.any(&["settings", "apply", &file.display().to_string()])?;
+        let output = cluster.quire_any(&["settings", "apply", &file.display().to_string()])?;
         ensure!(output.code == 1 && output.stderr.contains(place), "{text:?} gave {output:?}");
         ensure!(!output.stderr.contains("secret-words"), "a secret was printed: {output:?}");
     }
-    let after = cluster.any(&["settings", "show"])?.ok()?;
+    let after = cluster.quire_any(&["settings", "show"])?.ok()?;
     ensure!(before == after, "settings changed from\n{before}\nto\n{after}");
     cluster.finish()
 }
 
 /// Tries to join a node in `data` and gives how it ended.
-fn try_join(cluster: &Cluster, data: &Path, token: &str) -> Result<Output> {
+fn try_join(cluster: &TestCluster, data: &Path, token: &str) -> Result<CommandOutput> {
     let host = cluster.nodes().first().context("no node")?.listen.ip();
     join_with(cluster, data, token, SocketAddr::new(host, free_tcp_port(host)?))
 }
 
-fn join_with(cluster: &Cluster, data: &Path, token: &str, console: SocketAddr) -> Result<Output> {
+fn join_with(cluster: &TestCluster, data: &Path, token: &str, console: SocketAddr) -> Result<CommandOutput> {
     let first = cluster.nodes().first().context("no node")?;
     let listen = SocketAddr::new(first.listen.ip(), free_tcp_port(first.listen.ip())?).to_string();
     let console = console.to_string();
@@ -178,7 +180,7 @@ fn join_with(cluster: &Cluster, data: &Path, token: &str, console: SocketAddr) -
         "--token",
         token,
     ];
-    run(&cluster.programs().path("quire"), &args, TRANSITION)
+    run(&cluster.programs().path("quire"), &args, TRANSITION_TIMEOUT)
 }
 
 /// As on the day that the first site is enrolled: `usage` alone asks for the month before.
@@ -186,8 +188,9 @@ fn join_with(cluster: &Cluster, data: &Path, token: &str, console: SocketAddr) -
 fn a_month_without_devices_is_called_so() -> Result<()> {
     let (dir, programs) = (tempfile::tempdir()?, Programs::find()?);
     let data = dir.path().join("admin").display().to_string();
-    let admin =
-        |args: &[&str]| run(&programs.path("quire-admin"), &[&["--data-dir", &data], args].concat(), COMMAND);
+    let admin = |args: &[&str]| {
+        run(&programs.path("quire-admin"), &[&["--data-dir", &data], args].concat(), COMMAND_TIMEOUT)
+    };
     admin(&["site", "add", "Acme"])?.ok()?;
     let said = admin(&["usage"])?;
     ensure!(said.code == 0 && said.stderr.contains("no device had been read by then"), "{said:?}");
@@ -197,7 +200,7 @@ fn a_month_without_devices_is_called_so() -> Result<()> {
 /// It would be a member that never runs, and its token spent.
 #[test]
 fn whose_console_port_is_taken_joins_nobody() -> Result<()> {
-    let cluster = Cluster::start(&["n1"])?;
+    let cluster = TestCluster::start(&["n1"])?;
     let (token, taken) = (cluster.token()?, cluster.node("n1")?.console);
     let output = join_with(&cluster, &cluster.scratch("late"), &token, taken)?;
     ensure!(output.code == 1 && output.stderr.contains("--console"), "{output:?}");
@@ -207,20 +210,20 @@ fn whose_console_port_is_taken_joins_nobody() -> Result<()> {
 
 #[test]
 fn tokens_that_are_wrong_expired_or_used_join_nobody() -> Result<()> {
-    let mut cluster = Cluster::start(&["n1"])?;
+    let mut cluster = TestCluster::start(&["n1"])?;
     let used = cluster.token()?;
     let file = cluster.scratch("n2.token");
     cluster.join("n2")?;
     let spent = std::fs::read_to_string(file)?;
-    let expired = cluster.any(&["token", "create", "--ttl", "1ms"])?.ok()?;
+    let expired = cluster.quire_any(&["token", "create", "--ttl", "1ms"])?.ok()?;
     let expired = expired.lines().last().context("no token")?.to_owned();
     let before = cluster.list(&["token", "list"])?;
     let taken_back = cluster.token()?;
     let listed = cluster.list(&["token", "list"])?;
     let new = listed.iter().find(|row| !before.contains(row) && row["state"] == "open");
     let id = new.and_then(|row| row["id"].as_str()).context("the new token is not listed")?.to_owned();
-    cluster.any(&["token", "revoke", &id])?.ok()?;
-    ensure!(cluster.any(&["token", "revoke", &id])?.code == 1, "a token was taken back twice");
+    cluster.quire_any(&["token", "revoke", &id])?.ok()?;
+    ensure!(cluster.quire_any(&["token", "revoke", &id])?.code == 1, "a token was taken back twice");
     let mut damaged = used.clone().into_bytes();
     let middle = damaged.len() / 2;
     damaged[middle] = if damaged[middle] == b'a' { b'b' } else { b'a' };
@@ -236,14 +239,14 @@ fn tokens_that_are_wrong_expired_or_used_join_nobody() -> Result<()> {
 
 #[test]
 fn a_data_directory_is_made_once_and_belongs_to_one_cluster() -> Result<()> {
-    let mut ours = Cluster::start(&["n1"])?;
-    let theirs = Cluster::start(&["n1"])?;
+    let mut ours = TestCluster::start(&["n1"])?;
+    let theirs = TestCluster::start(&["n1"])?;
     let data = ours.node("n1")?.data.clone();
     let again = || {
-        let listen = SocketAddr::new(own_host(), 0).to_string();
+        let listen = SocketAddr::new(unique_loopback(), 0).to_string();
         let data = data.display().to_string();
         let args = ["node", "--data-dir", &data, "--name", "n1", "--listen", &listen, "--init", "second"];
-        run(&Programs::find()?.path("quire"), &args, COMMAND)
+        run(&Programs::find()?.path("quire"), &args, COMMAND_TIMEOUT)
     };
     let while_running = again()?;
     ensure!(while_running.code == 1 && !while_running.stderr.is_empty(), "{while_running:?}");
@@ -254,7 +257,7 @@ fn a_data_directory_is_made_once_and_belongs_to_one_cluster() -> Result<()> {
     ensure!(stranger.code == 1 && !stranger.stderr.is_empty(), "{stranger:?}");
     ensure!(theirs.status()?.members.len() == 1, "a node of another cluster joined");
     ours.restart("n1")?;
-    wait("the node to lead again", TRANSITION, || {
+    wait("the node to lead again", TRANSITION_TIMEOUT, || {
         let status = ours.status()?;
         ensure!(status.cluster == "demo" && status.role == "leader", "{status:?}");
         Ok(())
@@ -280,7 +283,7 @@ fn certificates(dir: &Path) -> Result<Vec<PathBuf>> {
 
 #[test]
 fn a_damaged_certificate_is_named_and_the_node_does_not_start() -> Result<()> {
-    let mut cluster = Cluster::start(&["n1"])?;
+    let mut cluster = TestCluster::start(&["n1"])?;
     cluster.stop("n1")?;
     let data = cluster.node("n1")?.data.clone();
     let files = certificates(&data)?;
@@ -289,13 +292,13 @@ fn a_damaged_certificate_is_named_and_the_node_does_not_start() -> Result<()> {
         let good = std::fs::read(&file)?;
         std::fs::write(&file, b"not a certificate")?;
         let args = ["node", "--data-dir", &data.display().to_string()];
-        let output = run(&cluster.programs().path("quire"), &args, TRANSITION)?;
+        let output = run(&cluster.programs().path("quire"), &args, TRANSITION_TIMEOUT)?;
         std::fs::write(&file, good)?;
         let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
         ensure!(output.code == 1 && output.stderr.contains(&name), "{} gave {output:?}", file.display());
     }
     cluster.restart("n1")?;
-    wait("the node to lead again", TRANSITION, || {
+    wait("the node to lead again", TRANSITION_TIMEOUT, || {
         ensure!(cluster.status()?.role == "leader", "it does not lead");
         Ok(())
     })?;
@@ -325,20 +328,20 @@ fn hostile() -> Vec<Vec<u8>> {
 
 #[test]
 fn hostile_packets_are_survived() -> Result<()> {
-    let mut cluster = Cluster::start(&["n1"])?;
+    let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     let node = cluster.node("n1")?;
     let admin = cluster.admin().context("no Web Admin")?;
     let doors = [node.listen, node.console, admin.listen, admin.console];
-    let udp = UdpSocket::bind((own_host(), 0))?;
+    let udp = UdpSocket::bind((unique_loopback(), 0))?;
     for door in doors {
-        for octets in hostile() {
+        for bytes in hostile() {
             // Being cut off in the middle is an answer too.
             let mut stream = TcpStream::connect_timeout(&door, Duration::from_secs(5))
                 .with_context(|| format!("{door} no longer listens"))?;
             stream.set_write_timeout(Some(Duration::from_secs(5)))?;
-            let _ = stream.write_all(&octets);
-            let _ = udp.send_to(&octets[..octets.len().min(1400)], door);
+            let _ = stream.write_all(&bytes);
+            let _ = udp.send_to(&bytes[..bytes.len().min(1400)], door);
         }
     }
     let status = cluster.status()?;

@@ -2,8 +2,8 @@
 //! everywhere, and none of them may be in a bundle, in what the tables keep, or in a log.
 
 use anyhow::{Context, Result, ensure};
-use quire_tests::cluster::{Cluster, TRANSITION};
-use quire_tests::fleet::{Fleet, Spec};
+use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster};
+use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{free_udp_port, wait};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -41,12 +41,12 @@ fn unpack(file: &Path) -> Result<(BTreeMap<String, String>, Vec<u8>)> {
     Ok((files, raw))
 }
 
-fn holds(octets: &[u8], what: &[u8]) -> bool {
-    octets.windows(what.len()).any(|window| window == what)
+fn holds(bytes: &[u8], what: &[u8]) -> bool {
+    bytes.windows(what.len()).any(|window| window == what)
 }
 
 /// A secret, as it is and as files and texts write octets.
-fn must_lack(octets: &[u8], place: &str, secret: &[u8]) -> Result<()> {
+fn ensure_absent(bytes: &[u8], place: &str, secret: &[u8]) -> Result<()> {
     let forms = [
         secret.to_vec(),
         data_encoding::HEXLOWER.encode(secret).into_bytes(),
@@ -55,13 +55,13 @@ fn must_lack(octets: &[u8], place: &str, secret: &[u8]) -> Result<()> {
         data_encoding::BASE64URL_NOPAD.encode(secret).into_bytes(),
     ];
     for form in forms {
-        ensure!(!holds(octets, &form), "{place} holds {}", String::from_utf8_lossy(&form));
+        ensure!(!holds(bytes, &form), "{place} holds {}", String::from_utf8_lossy(&form));
     }
     Ok(())
 }
 
 struct Site {
-    cluster: Cluster,
+    cluster: TestCluster,
     _fleet: Fleet,
     segment: String,
     /// Everything that must not be seen.
@@ -84,16 +84,16 @@ fn settings(segment: &str, port: u16, hide: &str) -> String {
 fn site() -> Result<Site> {
     let base = Ipv4Addr::new(127, 29, 0, 1);
     let port = free_udp_port(base.into())?;
-    let spec = Spec {
+    let spec = FleetSpec {
         base,
         port,
         printers: PRINTERS,
         others: 0,
         community: COMMUNITY.to_owned(),
-        ..Spec::default()
+        ..FleetSpec::default()
     };
     let fleet = Fleet::start(&spec)?;
-    let mut cluster = Cluster::start(&["n1"])?;
+    let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     cluster.enroll("acme")?;
     let mut secrets: Vec<Vec<u8>> = TYPED.iter().map(|text| text.as_bytes().to_vec()).collect();
@@ -102,13 +102,13 @@ fn site() -> Result<Site> {
     // One printer is not the Web Admin's business.
     cluster.apply(&settings(&segment, port, "127.29.0.1/32"))?;
     let token = cluster.token()?;
-    let api = cluster.any(&["api-token", "create", "--role", "admin"])?.ok()?;
+    let api = cluster.quire_any(&["api-token", "create", "--role", "admin"])?.ok()?;
     let api = api.lines().last().context("no token")?.trim().to_owned();
     let api_secret = api.split_once('.').context("a token")?.1.to_owned();
     secrets.extend([token.into_bytes(), api.into_bytes(), api_secret.into_bytes()]);
     let code = std::fs::read_to_string(cluster.scratch("enrolment.code"))?;
     secrets.push(code.trim().as_bytes().to_vec());
-    wait("every printer to be read", TRANSITION, || {
+    wait("every printer to be read", TRANSITION_TIMEOUT, || {
         let devices = cluster.list(&["devices"])?;
         let read = devices.iter().filter(|device| device["metered_at"].is_string()).count();
         ensure!(read == PRINTERS, "{read} of {PRINTERS}");
@@ -119,7 +119,7 @@ fn site() -> Result<Site> {
 
 impl Site {
     /// What identifies the devices: serial numbers and hardware addresses.
-    fn marks(&self) -> Result<Vec<String>> {
+    fn device_identifiers(&self) -> Result<Vec<String>> {
         let devices = self.cluster.list(&["devices"])?;
         let text = |device: &Value, key: &str| device[key].as_str().map(ToOwned::to_owned);
         let marks: Vec<String> = devices
@@ -140,22 +140,22 @@ impl Site {
     }
 
     /// None of the secrets is in `octets`.
-    fn must_be_clean(&self, octets: &[u8], place: &str) -> Result<()> {
-        self.must_lack_all(octets, place, &[])
+    fn must_be_clean(&self, bytes: &[u8], place: &str) -> Result<()> {
+        self.must_lack_all(bytes, place, &[])
     }
 
     /// None of them but these.
-    fn must_lack_all(&self, octets: &[u8], place: &str, but: &[&str]) -> Result<()> {
+    fn must_lack_all(&self, bytes: &[u8], place: &str, but: &[&str]) -> Result<()> {
         for secret in self.secrets.iter().filter(|secret| !but.iter().any(|kept| kept.as_bytes() == *secret))
         {
-            must_lack(octets, place, secret)?;
+            ensure_absent(bytes, place, secret)?;
         }
         for (name, key) in self.keys()? {
-            must_lack(octets, &format!("{place}: {name}"), &key)?;
+            ensure_absent(bytes, &format!("{place}: {name}"), &key)?;
             // RFC 5915: the private key is an octet string of 32 within PKCS#8; the public one behind it is no secret.
             if let Some(at) = key.windows(2).position(|mark| mark == [0x04, 0x20]) {
                 let inner = key.get(at + 2..at + 34).context("a short key")?;
-                must_lack(octets, &format!("{place}: the number in {name}"), inner)?;
+                ensure_absent(bytes, &format!("{place}: the number in {name}"), inner)?;
             }
         }
         Ok(())
@@ -163,10 +163,10 @@ impl Site {
 }
 
 fn on_site(site: &Site) -> Result<()> {
-    let (cluster, marks) = (&site.cluster, site.marks()?);
+    let (cluster, marks) = (&site.cluster, site.device_identifiers()?);
     let file = cluster.scratch("support.tar.zst");
     let path = file.display().to_string();
-    let said = cluster.any(&["bundle", &path])?;
+    let said = cluster.quire_any(&["bundle", &path])?;
     ensure!(said.code == 0 && said.stderr.contains("devices.jsonl"), "{said:?}");
     ensure!(std::fs::metadata(&file)?.permissions().mode() & 0o777 == 0o600, "others may read it");
     let (files, raw) = unpack(&file)?;
@@ -209,9 +209,9 @@ fn on_site(site: &Site) -> Result<()> {
     ensure!(devices.len() == PRINTERS && devices.iter().all(|device| device["counters"].is_object()));
     ensure!(devices.iter().all(|device| device.get("address").is_none() && device.get("serial").is_none()));
 
-    let again = cluster.any(&["bundle", &path])?;
+    let again = cluster.quire_any(&["bundle", &path])?;
     ensure!(again.code == 1 && again.stderr.contains("--force"), "{again:?}");
-    cluster.any(&["bundle", &path, "--force", "--with-devices"])?.ok()?;
+    cluster.quire_any(&["bundle", &path, "--force", "--with-devices"])?.ok()?;
     let (files, raw) = unpack(&file)?;
     site.must_be_clean(&raw, "the bundle with devices")?;
     for mark in &marks {
@@ -228,13 +228,13 @@ fn on_site(site: &Site) -> Result<()> {
 }
 
 /// A job's id, how it ended and the site's words.
-fn job(cluster: &Cluster, args: &[&str]) -> Result<(String, String, String)> {
+fn job(cluster: &TestCluster, args: &[&str]) -> Result<(String, String, String)> {
     let job = cluster.job("acme", args)?;
     let text = |key: &str| job[key].as_str().unwrap_or_default().to_owned();
     Ok((text("id"), text("state"), text("detail")))
 }
 
-fn done(cluster: &Cluster, args: &[&str]) -> Result<String> {
+fn done(cluster: &TestCluster, args: &[&str]) -> Result<String> {
     let (_, state, detail) = job(cluster, args)?;
     ensure!(state == "done", "{args:?} ended {state}: {detail}");
     Ok(detail)
@@ -253,20 +253,20 @@ fn jobs(site: &Site) -> Result<()> {
     let (_, state, why) = job(cluster, &["read", "no-such-device"])?;
     ensure!(state == "failed" && why.contains("no-such-device"), "{state}: {why}");
 
-    let text = cluster.any(&["settings", "show"])?.ok()?;
+    let text = cluster.quire_any(&["settings", "show"])?.ok()?;
     let bad = cluster.scratch("bad.toml");
     std::fs::write(&bad, "[metering]\nevery = \"1s\"\n")?;
     let (_, state, why) = job(cluster, &["settings", &bad.display().to_string()])?;
     ensure!(state == "failed" && why.contains("line 2"), "{state}: {why}");
-    ensure!(cluster.any(&["settings", "show"])?.ok()? == text, "bad settings changed something");
+    ensure!(cluster.quire_any(&["settings", "show"])?.ok()? == text, "bad settings changed something");
     let good = cluster.scratch("good.toml");
     let port = text.lines().find_map(|line| line.strip_prefix("port = ")).context("the port")?;
     std::fs::write(&good, settings(&site.segment, port.parse()?, "127.29.0.1/32").replace("10s", "11s"))?;
     done(cluster, &["settings", &good.display().to_string()])?;
-    ensure!(cluster.any(&["settings", "show"])?.ok()?.contains("11s"));
+    ensure!(cluster.quire_any(&["settings", "show"])?.ok()?.contains("11s"));
 
     let mode = |wanted: &str| {
-        wait(&format!("{wanted} mode"), TRANSITION, || {
+        wait(&format!("{wanted} mode"), TRANSITION_TIMEOUT, || {
             let rows = cluster.list(&["status"])?;
             ensure!(rows[0]["upstream"]["mode"] == wanted, "{}", rows[0]["upstream"]);
             Ok(())
@@ -285,7 +285,7 @@ fn jobs(site: &Site) -> Result<()> {
     Ok(())
 }
 
-fn from_afar(site: &Site) -> Result<()> {
+fn through_web_admin(site: &Site) -> Result<()> {
     let cluster = &site.cluster;
     let (id, state, detail) = job(cluster, &["bundle"])?;
     ensure!(state == "done" && detail.contains("sha256:"), "{state}: {detail}");
@@ -297,7 +297,7 @@ fn from_afar(site: &Site) -> Result<()> {
     ensure!(cluster.quire_admin(&["bundles", "get", &id, &path])?.code == 1, "it was overwritten");
     let (files, raw) = unpack(&file)?;
     site.must_be_clean(&raw, "the bundle from afar")?;
-    for mark in site.marks()? {
+    for mark in site.device_identifiers()? {
         ensure!(!holds(&raw, mark.as_bytes()), "the bundle from afar holds {mark}");
     }
     // What is hidden stays on site.
@@ -331,7 +331,7 @@ fn of_a_stopped_node(mut site: Site) -> Result<()> {
 fn bundles_help_and_hold_no_secret_and_jobs_are_done() -> Result<()> {
     let site = site()?;
     on_site(&site)?;
-    from_afar(&site)?;
+    through_web_admin(&site)?;
     jobs(&site)?;
     of_a_stopped_node(site)
 }

@@ -2,8 +2,8 @@
 //! middle of a sweep, and the Web Admin still has every reading exactly once.
 
 use anyhow::{Context, Result, bail, ensure};
-use quire_tests::cluster::{Cluster, Status, TRANSITION, settings};
-use quire_tests::fleet::{Fleet, Spec};
+use quire_tests::cluster::{ParsedStatus, TRANSITION_TIMEOUT, TestCluster, settings};
+use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{free_udp_port, wait};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,14 +11,21 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 /// For a sweep of 2,048 addresses at 500 packets a second with its retries, on a busy machine.
-const SWEEP: Duration = Duration::from_secs(120);
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[test]
 fn three_nodes_lose_their_leader_and_no_reading() -> Result<()> {
     let base = Ipv4Addr::new(127, 20, 0, 1);
     let port = free_udp_port(base.into())?;
-    let fleet = Fleet::start(&Spec { base, port, printers: 60, others: 20, per_net: 10, ..Spec::default() })?;
-    let mut cluster = Cluster::start(&["n1", "n2", "n3"])?;
+    let fleet = Fleet::start(&FleetSpec {
+        base,
+        port,
+        printers: 60,
+        others: 20,
+        per_net: 10,
+        ..FleetSpec::default()
+    })?;
+    let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.start_admin()?;
     cluster.enroll("demo site")?;
     cluster.apply(&settings(&["127.20.0.0/21"], port, 500))?;
@@ -31,7 +38,7 @@ fn three_nodes_lose_their_leader_and_no_reading() -> Result<()> {
     let leader = cluster.leader()?;
     ensure!(leader != dead, "the dead node {dead} still leads");
     every_unit_has_an_owner(&cluster, 2)?;
-    wait("the link to move", TRANSITION, || {
+    wait("the link to move", TRANSITION_TIMEOUT, || {
         let upstream = cluster.await_upstream()?.upstream;
         ensure!(upstream.holder.as_deref().is_some_and(|holder| holder != dead), "it is {upstream:?}");
         Ok(())
@@ -43,7 +50,7 @@ fn three_nodes_lose_their_leader_and_no_reading() -> Result<()> {
     the_web_admin_knows_each_device(&cluster, &fleet)?;
 
     cluster.restart(&dead)?;
-    cluster.await_whole()?;
+    cluster.await_all_alive()?;
     ensure!(fleet.counts().iter().all(|count| count.sets == 0), "a device was sent a SET");
     cluster.finish()
 }
@@ -62,8 +69,8 @@ fn ids(rows: &[Value]) -> Result<BTreeSet<String>> {
 }
 
 /// Every printer by its serial, once, with its MAC and a total that is not behind the truth; nothing else.
-fn everything_is_found_once(cluster: &Cluster, fleet: &Fleet) -> Result<()> {
-    wait("every printer", SWEEP, || {
+fn everything_is_found_once(cluster: &TestCluster, fleet: &Fleet) -> Result<()> {
+    wait("every printer", SWEEP_TIMEOUT, || {
         let devices = cluster.list(&["devices"])?;
         ids(&devices)?;
         let mut by_serial: BTreeMap<&str, &Value> = BTreeMap::new();
@@ -83,8 +90,8 @@ fn everything_is_found_once(cluster: &Cluster, fleet: &Fleet) -> Result<()> {
 }
 
 /// No unit is unassigned, and `owners` nodes, all alive, own some.
-fn every_unit_has_an_owner(cluster: &Cluster, owners: usize) -> Result<Status> {
-    wait("every unit to have an owner", TRANSITION, || {
+fn every_unit_has_an_owner(cluster: &TestCluster, owners: usize) -> Result<ParsedStatus> {
+    wait("every unit to have an owner", TRANSITION_TIMEOUT, || {
         let status = cluster.status()?;
         ensure!(status.units >= 8 && status.unassigned == 0, "{status:?}");
         let own: Vec<_> = status.members.iter().filter(|member| member.units > 0).collect();
@@ -101,11 +108,11 @@ fn every_unit_has_an_owner(cluster: &Cluster, owners: usize) -> Result<Status> {
 }
 
 /// Everything that the site has now arrives upstream, and nothing there is double or unknown to the site.
-fn upstream_has_every_reading_once(cluster: &Cluster) -> Result<BTreeMap<String, usize>> {
+fn upstream_has_every_reading_once(cluster: &TestCluster) -> Result<BTreeMap<String, usize>> {
     let readings = cluster.list(&["readings"])?;
     let here = ids(&readings)?;
     ensure!(!here.is_empty(), "there is no reading");
-    wait("the Web Admin to have every reading", TRANSITION, || {
+    wait("the Web Admin to have every reading", TRANSITION_TIMEOUT, || {
         let there = ids(&cluster.admin_list("readings")?)?;
         let missing: Vec<_> = here.difference(&there).take(3).collect();
         ensure!(missing.is_empty(), "{missing:?} are missing");
@@ -123,15 +130,15 @@ fn upstream_has_every_reading_once(cluster: &Cluster) -> Result<BTreeMap<String,
 
 /// The sweep takes 4 s at the least, so the leader dies while addresses are still being asked. What is no printer
 /// is only ever asked by a sweep, so a packet there shows that it has begun.
-fn kill_the_leader_in_a_sweep(cluster: &mut Cluster, fleet: &Fleet) -> Result<String> {
+fn kill_the_leader_in_a_sweep(cluster: &mut TestCluster, fleet: &Fleet) -> Result<String> {
     let leader = cluster.leader()?;
     let heard = || {
         let rows = fleet.truth().iter().zip(fleet.counts());
         rows.filter(|(truth, _)| !truth.printer).map(|(_, count)| count.received).sum::<u64>()
     };
     let before = heard();
-    cluster.any(&["sweep"])?.ok()?;
-    wait("the sweep to begin", TRANSITION, || {
+    cluster.quire_any(&["sweep"])?.ok()?;
+    wait("the sweep to begin", TRANSITION_TIMEOUT, || {
         ensure!(heard() > before, "no packet so far");
         Ok(())
     })?;
@@ -140,8 +147,8 @@ fn kill_the_leader_in_a_sweep(cluster: &mut Cluster, fleet: &Fleet) -> Result<St
 }
 
 /// Meters come every 10 s: each device gets at least one more reading than it had before.
-fn every_device_is_read_again(cluster: &Cluster, before: &BTreeMap<String, usize>) -> Result<()> {
-    wait("another reading of every device", SWEEP, || {
+fn every_device_is_read_again(cluster: &TestCluster, before: &BTreeMap<String, usize>) -> Result<()> {
+    wait("another reading of every device", SWEEP_TIMEOUT, || {
         let mut count: BTreeMap<String, usize> = BTreeMap::new();
         for reading in cluster.list(&["readings"])? {
             *count
@@ -154,8 +161,8 @@ fn every_device_is_read_again(cluster: &Cluster, before: &BTreeMap<String, usize
     })
 }
 
-fn the_web_admin_knows_each_device(cluster: &Cluster, fleet: &Fleet) -> Result<()> {
-    wait("the Web Admin to know each device", TRANSITION, || {
+fn the_web_admin_knows_each_device(cluster: &TestCluster, fleet: &Fleet) -> Result<()> {
+    wait("the Web Admin to know each device", TRANSITION_TIMEOUT, || {
         let devices = cluster.admin_list("devices")?;
         let there: BTreeSet<_> = devices.iter().filter_map(|device| text(device, "serial")).collect();
         let truth: BTreeSet<_> = fleet.printers().filter_map(|printer| printer.serial.as_deref()).collect();

@@ -1,17 +1,17 @@
 //! What commands say to somebody who types them for the first time.
 
 use anyhow::{Context, Result, ensure};
-use quire_tests::cluster::{Cluster, TRANSITION, settings};
-use quire_tests::fleet::{Fleet, Spec};
-use quire_tests::process::{Output, free_udp_port, http_get, wait};
+use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};
+use quire_tests::fleet::{Fleet, FleetSpec};
+use quire_tests::process::{CommandOutput, free_udp_port, http_get, wait};
 use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 /// For a sweep of two /24, on a busy machine.
-const SWEEP: Duration = Duration::from_secs(120);
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(120);
 
-fn says(output: Output, wanted: &[&str]) -> Result<String> {
+fn says(output: CommandOutput, wanted: &[&str]) -> Result<String> {
     let said = format!("{}{}", output.stdout, output.stderr);
     for text in wanted {
         ensure!(said.contains(text), "no `{text}` in: {said}");
@@ -23,12 +23,12 @@ fn says(output: Output, wanted: &[&str]) -> Result<String> {
 fn commands_say_what_happened_and_what_to_do() -> Result<()> {
     let base = Ipv4Addr::new(127, 62, 0, 1);
     let port = free_udp_port(base.into())?;
-    let _fleet = Fleet::start(&Spec { base, port, printers: 3, others: 0, ..Spec::default() })?;
-    let mut cluster = Cluster::start(&["n1", "n2"])?;
+    let _fleet = Fleet::start(&FleetSpec { base, port, printers: 3, others: 0, ..FleetSpec::default() })?;
+    let mut cluster = TestCluster::start(&["n1", "n2"])?;
     let socket = cluster.node("n1")?.data.join("control.sock").metadata().context("look at the socket")?;
     ensure!(socket.permissions().mode() & 0o777 == 0o600, "others may open it: {:?}", socket.permissions());
     of_settings(&cluster, port)?;
-    wait("the printers", SWEEP, || {
+    wait("the printers", SWEEP_TIMEOUT, || {
         let devices = cluster.list(&["devices"])?;
         ensure!(devices.len() == 3, "{} devices", devices.len());
         Ok(())
@@ -37,80 +37,82 @@ fn commands_say_what_happened_and_what_to_do() -> Result<()> {
     of_devices(&cluster)?;
     of_files(&cluster)?;
     metrics_are_described(&cluster)?;
-    says(cluster.any(&["drain", "n2"])?, &["n2 is drained"])?;
-    says(cluster.any(&["resume", "n2"])?, &["n2 gets work again"])?;
+    says(cluster.quire_any(&["drain", "n2"])?, &["n2 is drained"])?;
+    says(cluster.quire_any(&["resume", "n2"])?, &["n2 gets work again"])?;
     cluster.kill("n2")?;
     says(cluster.quire("n2", &["status"])?, &["no node runs on", "start it with `quire node --data-dir"])?;
     cluster.restart("n2")?;
-    cluster.await_whole()?;
+    cluster.await_all_alive()?;
     cluster.finish()
 }
 
-fn of_settings(cluster: &Cluster, port: u16) -> Result<()> {
-    says(cluster.any(&["devices"])?, &["ADDRESS", "no device yet", "quire doctor"])?;
-    let none = cluster.any(&["settings", "show"])?;
+fn of_settings(cluster: &TestCluster, port: u16) -> Result<()> {
+    says(cluster.quire_any(&["devices"])?, &["ADDRESS", "no device yet", "quire doctor"])?;
+    let none = cluster.quire_any(&["settings", "show"])?;
     ensure!(none.stdout.is_empty() && none.stderr.contains("no settings were applied"), "{none:?}");
     let file = cluster.scratch("settings.toml").display().to_string();
     let text = settings(&["127.62.0.0/23"], port, 1000);
     let text = text.replace("local = false", "local = false\nexclude = [\"127.62.1.9/32\"]");
     std::fs::write(&file, text).context("write settings")?;
-    let said =
-        says(cluster.any(&["settings", "validate", &file])?, &["nothing was changed", "127.62.0.0/23"])?;
+    let said = says(
+        cluster.quire_any(&["settings", "validate", &file])?,
+        &["nothing was changed", "127.62.0.0/23"],
+    )?;
     ensure!(!said.contains("removed"), "nobody had set anything: {said}");
-    ensure!(cluster.any(&["settings", "show"])?.stdout.is_empty(), "it was applied");
-    cluster.any(&["settings", "apply", &file])?.ok()?;
-    says(cluster.any(&["settings", "validate", &file])?, &["would change nothing"]).map(drop)
+    ensure!(cluster.quire_any(&["settings", "show"])?.stdout.is_empty(), "it was applied");
+    cluster.quire_any(&["settings", "apply", &file])?.ok()?;
+    says(cluster.quire_any(&["settings", "validate", &file])?, &["would change nothing"]).map(drop)
 }
 
-fn of_units(cluster: &Cluster) -> Result<()> {
-    says(cluster.any(&["sweep", "127.62.1.0/24"])?, &["asked for a sweep of 1 unit\n"])?;
-    says(cluster.any(&["sweep", "127.62.0.0/23"])?, &["asked for a sweep of 2 units"])?;
-    let nothing = cluster.any(&["sweep", "127.99.0.0/24"])?;
+fn of_units(cluster: &TestCluster) -> Result<()> {
+    says(cluster.quire_any(&["sweep", "127.62.1.0/24"])?, &["asked for a sweep of 1 unit\n"])?;
+    says(cluster.quire_any(&["sweep", "127.62.0.0/23"])?, &["asked for a sweep of 2 units"])?;
+    let nothing = cluster.quire_any(&["sweep", "127.99.0.0/24"])?;
     ensure!(nothing.code == 1, "{nothing:?}");
     for address in ["127.62.1.9", "::ffff:127.62.1.9"] {
-        says(cluster.any(&["plan", "--explain", address])?, &["never asked", "127.62.1.9/32"])?;
+        says(cluster.quire_any(&["plan", "--explain", address])?, &["never asked", "127.62.1.9/32"])?;
     }
-    let explained = cluster.any(&["plan", "--explain", "127.62.1.8"])?.ok()?;
+    let explained = cluster.quire_any(&["plan", "--explain", "127.62.1.8"])?.ok()?;
     ensure!(!explained.contains("never asked"), "{explained}");
     Ok(())
 }
 
-fn of_devices(cluster: &Cluster) -> Result<()> {
+fn of_devices(cluster: &TestCluster) -> Result<()> {
     let devices = cluster.list(&["devices"])?;
     let text = |n: usize, key: &str| devices[n][key].as_str().unwrap_or_default().to_owned();
     let (id, other) = (text(0, "id"), text(1, "id"));
     for name in [text(0, "address"), text(0, "serial"), text(0, "mac")] {
-        says(cluster.any(&["read", &name])?, &[&id])?;
-        let shown = cluster.any(&["device", "show", &name])?.ok()?;
+        says(cluster.quire_any(&["read", &name])?, &[&id])?;
+        let shown = cluster.quire_any(&["device", "show", &name])?.ok()?;
         ensure!(shown.contains(&id) && shown.contains("evidence") && !shown.contains('{'), "{shown}");
     }
-    says(cluster.any(&["read", "nobody"])?, &["no device `nobody`", "serial number"])?;
-    let said = cluster.any(&["merge", &id, &other])?.ok()?;
+    says(cluster.quire_any(&["read", "nobody"])?, &["no device `nobody`", "serial number"])?;
+    let said = cluster.quire_any(&["merge", &id, &other])?.ok()?;
     let stays = if said.contains(&format!("the device is {id} now")) { &id } else { &other };
     ensure!(said.contains(&format!("the device is {stays} now")), "{said}");
     for name in [&id, &other] {
-        says(cluster.any(&["read", name])?, &[stays])?;
+        says(cluster.quire_any(&["read", name])?, &[stays])?;
     }
     for since in ["2h", "2020-01-01", "2020-01-01T00:00:00+01:00"] {
         ensure!(!cluster.list(&["readings", "--since", since])?.is_empty(), "{since}");
     }
-    let wrong = cluster.any(&["readings", "--since", "yesterday"])?;
+    let wrong = cluster.quire_any(&["readings", "--since", "yesterday"])?;
     ensure!(wrong.code == 2, "{wrong:?}");
     says(wrong, &["2026-12-18", "2h"]).map(drop)
 }
 
-fn of_files(cluster: &Cluster) -> Result<()> {
+fn of_files(cluster: &TestCluster) -> Result<()> {
     let file = cluster.scratch("quire.backup").display().to_string();
-    cluster.any(&["backup", &file])?.ok()?;
+    cluster.quire_any(&["backup", &file])?.ok()?;
     let before = std::fs::read(&file).context("read the backup")?;
-    let again = cluster.any(&["backup", &file])?;
+    let again = cluster.quire_any(&["backup", &file])?;
     ensure!(again.code == 1 && again.stderr.contains("--force"), "{again:?}");
     ensure!(std::fs::read(&file).context("read the backup")? == before, "it was replaced");
-    cluster.any(&["backup", &file, "--force"])?.ok().map(drop)
+    cluster.quire_any(&["backup", &file, "--force"])?.ok().map(drop)
 }
 
-fn metrics_are_described(cluster: &Cluster) -> Result<()> {
-    let text = wait("metrics", TRANSITION, || http_get(cluster.node("n1")?.console, "/metrics"))?.1;
+fn metrics_are_described(cluster: &TestCluster) -> Result<()> {
+    let text = wait("metrics", TRANSITION_TIMEOUT, || http_get(cluster.node("n1")?.console, "/metrics"))?.1;
     let named = |start: &str| -> Vec<String> {
         let lines = text.lines().filter_map(|line| line.strip_prefix(start));
         lines.filter_map(|line| line.split(' ').next().map(ToOwned::to_owned)).collect()

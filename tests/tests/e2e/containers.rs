@@ -8,7 +8,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use quire_test_support::{Need, skip};
 use quire_tests::cluster::Programs;
-use quire_tests::process::{complain, wait};
+use quire_tests::process::{print_stderr, wait};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -40,9 +40,9 @@ const ENVIRONMENT: [(&str, &str); 8] = [
 /// `start.sh` gives each of the two printers' containers this many.
 const PRINTERS: usize = 60;
 
-const FORMED: Duration = Duration::from_secs(90);
-const COLLECTED: Duration = Duration::from_secs(90);
-const FAILED_OVER: Duration = Duration::from_secs(60);
+const FORM_TIMEOUT: Duration = Duration::from_secs(90);
+const COLLECT_TIMEOUT: Duration = Duration::from_secs(90);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_cluster_in_containers_survives_its_leaders_container() -> Result<()> {
@@ -53,13 +53,13 @@ fn a_cluster_in_containers_survives_its_leaders_container() -> Result<()> {
     let stack = Stack::up(compose)?;
     let outcome = scenario(&stack);
     if outcome.is_err() {
-        complain(&stack.logs());
+        print_stderr(&stack.logs());
     }
     outcome
 }
 
 fn scenario(stack: &Stack) -> Result<()> {
-    let leader = wait("three nodes to form a cluster", FORMED, || {
+    let leader = wait("three nodes to form a cluster", FORM_TIMEOUT, || {
         let status = stack.status("n1")?;
         let members = status["members"].as_array().context("read the members")?;
         ensure!(members.len() == NODES.len(), "{} members", members.len());
@@ -67,7 +67,7 @@ fn scenario(stack: &Stack) -> Result<()> {
         leader_of(&status)
     })?;
 
-    let before = wait("every printer to reach the Web Admin", COLLECTED, || {
+    let before = wait("every printer to reach the Web Admin", COLLECT_TIMEOUT, || {
         let devices = stack.upstream_devices()?;
         ensure!(devices.len() == PRINTERS, "{} of {PRINTERS} devices", devices.len());
         Ok(devices)
@@ -75,7 +75,7 @@ fn scenario(stack: &Stack) -> Result<()> {
 
     stack.engine(&["kill", stack.container(&leader)?])?;
     let survivors: Vec<_> = NODES.into_iter().filter(|&node| node != leader).collect();
-    let successor = wait("another node to lead and to hold the upstream link", FAILED_OVER, || {
+    let successor = wait("another node to lead and to hold the upstream link", FAILOVER_TIMEOUT, || {
         let status = stack.status(survivors[0])?;
         let successor = leader_of(&status)?;
         ensure!(successor != leader, "{leader} still leads");
@@ -150,7 +150,7 @@ impl Stack {
     fn down(&self) {
         let line = ["down", "--volumes", "--remove-orphans", "--timeout", "2", "--rmi", "all"];
         if let Err(error) = self.compose(60, &line) {
-            complain(&format!("{error:#}"));
+            print_stderr(&format!("{error:#}"));
         }
     }
 

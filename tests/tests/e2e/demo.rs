@@ -4,13 +4,13 @@
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use quire_tests::cluster::Programs;
-use quire_tests::process::{Process, free_udp_port, run, wait};
+use quire_tests::process::{ChildProcess, free_udp_port, run, wait};
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A first port with all 14 free a moment ago, in a range of the test's own. Above 32767 the kernel gives ports
 /// to others.
@@ -48,10 +48,10 @@ fn users_of(dir: &Path) -> Vec<String> {
 }
 
 /// Starts a demo and waits until it has found every printer.
-fn found_everything(log: &Path, arguments: &[String]) -> Result<Process> {
-    let mut demo = Process::start("demo", &Programs::find()?.path("quire-demo"), arguments, log)?;
-    wait("the demo to find its printers", PATIENCE, || {
-        demo.must_run()?;
+fn found_everything(log: &Path, arguments: &[String]) -> Result<ChildProcess> {
+    let mut demo = ChildProcess::start("demo", &Programs::find()?.path("quire-demo"), arguments, log)?;
+    wait("the demo to find its printers", TIMEOUT, || {
+        demo.ensure_running()?;
         ensure!(demo.log().contains("20 of 20 devices"), "it said\n{}", demo.tail());
         Ok(())
     })?;
@@ -67,7 +67,7 @@ fn a_demo_ends_without_a_trace_and_starts_again() -> Result<()> {
         let place = directory(&demo.log())?;
         ensure!(users_of(&place).len() >= 4, "three nodes and a Web Admin: {:?}", users_of(&place));
         demo.signal(signal);
-        let status = wait("the demo to end", PATIENCE, || demo.ended().context("it runs"))?;
+        let status = wait("the demo to end", TIMEOUT, || demo.exit_status().context("it runs"))?;
         ensure!(status.success(), "{signal} gave {status}\n{}", demo.tail());
         ensure!(!place.exists(), "{} is still there", place.display());
         ensure!(users_of(&place).is_empty(), "left behind: {:?}", users_of(&place));
@@ -81,7 +81,7 @@ fn a_demo_that_is_killed_takes_its_processes_with_it() -> Result<()> {
     let demo = found_everything(&dir.path().join("log"), &arguments(16)?)?;
     let place = directory(&demo.log())?;
     demo.signal(Signal::SIGKILL);
-    wait("its processes to end", PATIENCE, || {
+    wait("its processes to end", TIMEOUT, || {
         ensure!(users_of(&place).is_empty(), "{:?} run", users_of(&place));
         Ok(())
     })?;
@@ -97,7 +97,7 @@ fn a_taken_port_is_named() -> Result<()> {
     let taken = TcpListener::bind((HOST, first + 12))?;
     let port = taken.local_addr()?.port();
     arguments.extend(["--for".to_owned(), "5".to_owned()]);
-    let output = run(&Programs::find()?.path("quire-demo"), &arguments, PATIENCE)?;
+    let output = run(&Programs::find()?.path("quire-demo"), &arguments, TIMEOUT)?;
     ensure!(output.code == 1 && output.stderr.contains(&port.to_string()), "{output:?}");
     ensure!(output.stderr.trim().lines().count() == 1, "{output:?}");
     Ok(())

@@ -2,8 +2,8 @@
 //! every reading is there exactly once.
 
 use anyhow::{Context, Result, ensure};
-use quire_tests::cluster::{Cluster, TRANSITION, settings};
-use quire_tests::fleet::{Fleet, Spec};
+use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};
+use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{free_udp_port, wait};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -11,25 +11,28 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 /// For a sweep of 16 addresses with its retries, on a busy machine.
-const SWEEP: Duration = Duration::from_secs(120);
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Of a unit of 16 addresses that nobody measured, milliseconds a day.
-const ESTIMATE: u64 = 16 * 9;
+const DEFAULT_UNIT_COST: u64 = 16 * 9;
 
 #[test]
 fn what_an_operator_decides_holds_on_site_and_upstream() -> Result<()> {
     let base = Ipv4Addr::new(127, 27, 0, 1);
     let port = free_udp_port(base.into())?;
-    let fleet = Fleet::start(&Spec { base, port, printers: 3, others: 0, ..Spec::default() })?;
-    let mut cluster = Cluster::start(&["n1"])?;
+    let fleet = Fleet::start(&FleetSpec { base, port, printers: 3, others: 0, ..FleetSpec::default() })?;
+    let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     cluster.enroll("demo site")?;
     cluster.apply(&settings(&["127.27.0.0/28", "127.27.1.0/28"], port, 500))?;
-    wait("three printers on site and upstream", SWEEP, || both_show(&cluster, 3).map(drop))?;
+    wait("three printers on site and upstream", SWEEP_TIMEOUT, || both_show(&cluster, 3).map(drop))?;
     let before = both_show(&cluster, 3)?;
-    wait("the plan to say what the empty unit was measured to cost", TRANSITION, || {
+    wait("the plan to say what the empty unit was measured to cost", TRANSITION_TIMEOUT, || {
         let costs = cluster.list(&["units"])?.iter().map(|unit| unit["cost"].as_u64()).collect::<Vec<_>>();
-        ensure!(costs.iter().flatten().any(|cost| *cost != ESTIMATE), "still the estimates: {costs:?}");
+        ensure!(
+            costs.iter().flatten().any(|cost| *cost != DEFAULT_UNIT_COST),
+            "still the estimates: {costs:?}"
+        );
         Ok(())
     })?;
 
@@ -44,7 +47,7 @@ fn text<'a>(row: &'a Value, key: &str) -> &'a str {
 }
 
 /// The ids of so many devices, the same on site and upstream, where no reading belongs to anybody else.
-fn both_show(cluster: &Cluster, count: usize) -> Result<Vec<String>> {
+fn both_show(cluster: &TestCluster, count: usize) -> Result<Vec<String>> {
     let ids = |rows: Vec<Value>| rows.iter().map(|row| text(row, "id").to_owned()).collect::<BTreeSet<_>>();
     let (site, upstream) = (ids(cluster.list(&["devices"])?), ids(cluster.admin_list("devices")?));
     ensure!(site == upstream && site.len() == count, "{site:?} on site, {upstream:?} upstream");
@@ -57,8 +60,8 @@ fn both_show(cluster: &Cluster, count: usize) -> Result<Vec<String>> {
     Ok(site.into_iter().collect())
 }
 
-fn typed_values_stand(cluster: &Cluster, device: &str) -> Result<()> {
-    cluster.any(&["device", "set", device, "location=Room 7"])?.ok()?;
+fn typed_values_stand(cluster: &TestCluster, device: &str) -> Result<()> {
+    cluster.quire_any(&["device", "set", device, "location=Room 7"])?.ok()?;
     let shown = |rows: &[Value]| -> Result<()> {
         let row = rows.iter().find(|row| text(row, "id") == device).context("the device is gone")?;
         ensure!(text(row, "location") == "Room 7", "{row}");
@@ -66,27 +69,27 @@ fn typed_values_stand(cluster: &Cluster, device: &str) -> Result<()> {
         Ok(())
     };
     shown(&cluster.list(&["devices"])?)?;
-    wait("the Web Admin to show it", TRANSITION, || shown(&cluster.admin_list("devices")?))?;
-    let wrong = cluster.any(&["device", "set", device, "serial=X"])?;
+    wait("the Web Admin to show it", TRANSITION_TIMEOUT, || shown(&cluster.admin_list("devices")?))?;
+    let wrong = cluster.quire_any(&["device", "set", device, "serial=X"])?;
     ensure!(wrong.code == 1 && wrong.stderr.contains("name, location, asset"), "{}", wrong.stderr);
     let details = cluster.list(&["device", "show", device])?;
     ensure!(details[0]["evidence"][0]["serial_from"].is_string(), "{}", details[0]);
     Ok(())
 }
 
-fn merges_are_taken_back(cluster: &Cluster, before: &[String]) -> Result<()> {
-    let said = cluster.any(&["merge", &before[0], &before[1]])?.ok()?;
-    wait("two devices on site and upstream", TRANSITION, || both_show(cluster, 2).map(drop))?;
+fn merges_are_taken_back(cluster: &TestCluster, before: &[String]) -> Result<()> {
+    let said = cluster.quire_any(&["merge", &before[0], &before[1]])?.ok()?;
+    wait("two devices on site and upstream", TRANSITION_TIMEOUT, || both_show(cluster, 2).map(drop))?;
     let decided = cluster.list(&["decisions"])?;
     ensure!(decided.len() == 1, "{decided:?}");
     let number = decided[0]["id"].as_u64().context("no number")?.to_string();
     ensure!(said.contains(&format!("quire undo {number}")), "it says: {said}");
-    cluster.any(&["undo", &number])?.ok()?;
-    wait("three devices again", TRANSITION, || {
+    cluster.quire_any(&["undo", &number])?.ok()?;
+    wait("three devices again", TRANSITION_TIMEOUT, || {
         ensure!(both_show(cluster, 3)? == before, "other ids than before");
         Ok(())
     })?;
-    let again = cluster.any(&["undo", &number])?;
+    let again = cluster.quire_any(&["undo", &number])?;
     ensure!(again.code == 1 && again.stderr.contains("no decision"), "{}", again.stderr);
     let audit = cluster.list(&["audit"])?;
     let told = |start: &str| audit.iter().any(|row| text(row, "what").starts_with(start));

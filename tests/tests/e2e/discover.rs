@@ -3,10 +3,10 @@
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use quire_tests::cluster::Programs;
-use quire_tests::fleet::{Faults, Fleet, Spec};
-use quire_tests::printer::Truth;
-use quire_tests::process::{Process, dying_with_parent, free_udp_port, wait};
-use quire_tests::status::bare;
+use quire_tests::fleet::{Fleet, FleetFaults, FleetSpec};
+use quire_tests::printer::GroundTruth;
+use quire_tests::process::{ChildProcess, child_command, free_udp_port, wait};
+use quire_tests::status::normalize_model;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,7 +15,7 @@ use std::path::Path;
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn where_nobody_answers_it_says_what_to_check() {
@@ -34,7 +34,7 @@ fn where_nobody_answers_it_says_what_to_check() {
 }
 
 fn one_printer(base: Ipv4Addr, port: u16) -> Result<Fleet> {
-    Fleet::start(&Spec { base, port, printers: 1, others: 0, ..Spec::default() })
+    Fleet::start(&FleetSpec { base, port, printers: 1, others: 0, ..FleetSpec::default() })
 }
 
 /// By the time the second printer is asked the first has answered, and most of the network is still to be asked.
@@ -48,14 +48,14 @@ fn an_interrupted_search_tells_what_it_has_found() -> Result<()> {
     let (port, file) = (port.to_string(), summary.display().to_string());
     let network = ["discover", "127.64.0.0/20", "--port", &port, "--rate", "50", "--no-read"];
     let args = [&network[..], &["--format", "json", "--summary", &file]].concat();
-    let mut search = Process::start("discover", &Programs::find()?.path("quire"), &args, &log)?;
-    wait("the second printer to be asked", PATIENCE, || {
-        search.must_run()?;
+    let mut search = ChildProcess::start("discover", &Programs::find()?.path("quire"), &args, &log)?;
+    wait("the second printer to be asked", TIMEOUT, || {
+        search.ensure_running()?;
         ensure!(asked.counts().iter().any(|count| count.received > 0), "it was not");
         Ok(())
     })?;
     search.signal(Signal::SIGINT);
-    let ended = wait("the search to end", PATIENCE, || search.ended().context("it goes on"))?;
+    let ended = wait("the search to end", TIMEOUT, || search.exit_status().context("it goes on"))?;
     let said = search.log();
     ensure!(ended.code() == Some(130) && said.contains("interrupted"), "{ended}: {said}");
     ensure!(said.contains(&format!("\"address\":\"{first}\"")), "{said}");
@@ -73,7 +73,7 @@ fn a_summary_is_written_whatever_becomes_of_the_listing() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("summary.json");
     let search = |summary: &Path, stdout: Stdio| -> Result<Output> {
-        let mut command = dying_with_parent(&Programs::find()?.path("quire"));
+        let mut command = child_command(&Programs::find()?.path("quire"));
         command.args(["discover", &format!("{base}:{port}"), "--format", "json", "--summary"]).arg(summary);
         command.stdout(stdout).output().context("run quire")
     };
@@ -99,8 +99,9 @@ fn a_summary_is_written_whatever_becomes_of_the_listing() -> Result<()> {
 fn discover_finds_every_printer_and_nothing_else() -> Result<()> {
     let base = Ipv4Addr::new(127, 21, 0, 1);
     let port = free_udp_port(base.into())?;
-    let faults = Faults { silent: 2, v1_only: 3, bulk_broken: 3, slow: 3, ..Faults::default() };
-    let fleet = Fleet::start(&Spec { base, port, printers: 45, others: 15, faults, ..Spec::default() })?;
+    let faults = FleetFaults { silent: 2, v1_only: 3, bulk_broken: 3, slow: 3, ..FleetFaults::default() };
+    let fleet =
+        Fleet::start(&FleetSpec { base, port, printers: 45, others: 15, faults, ..FleetSpec::default() })?;
     let dir = tempfile::tempdir()?;
     let summary = dir.path().join("summary.json");
     let (port, file) = (port.to_string(), summary.display().to_string());
@@ -138,7 +139,7 @@ fn discover_finds_every_printer_and_nothing_else() -> Result<()> {
     Ok(())
 }
 
-fn agrees(printer: &Truth, device: &Value) -> Result<()> {
+fn agrees(printer: &GroundTruth, device: &Value) -> Result<()> {
     let same = |key: &str, expected: &str| {
         let got = device[key].as_str();
         ensure!(got == Some(expected), "{}: {key} is {got:?}, not {expected:?}", printer.address);
@@ -149,7 +150,7 @@ fn agrees(printer: &Truth, device: &Value) -> Result<()> {
     same("serial", printer.serial.as_deref().unwrap_or_default())?;
     let model = device["model"].as_str().unwrap_or_default();
     ensure!(
-        bare(model, &printer.vendor) == bare(&printer.model, &printer.vendor),
+        normalize_model(model, &printer.vendor) == normalize_model(&printer.model, &printer.vendor),
         "{printer:?} is a {model:?}"
     );
     let total = device["counters"]["total"].as_u64();

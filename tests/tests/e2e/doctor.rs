@@ -1,12 +1,12 @@
 //! `quire doctor` on real nodes: healthy, with a dead member, and stopped.
 
 use anyhow::{Context, Result, ensure};
-use quire_tests::cluster::{Cluster, TRANSITION, settings};
-use quire_tests::process::{Output, wait};
+use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};
+use quire_tests::process::{CommandOutput, wait};
 use serde_json::Value;
 use std::path::Path;
 
-fn doctor(cluster: &Cluster, node: &str) -> Result<(i32, Vec<Value>)> {
+fn doctor(cluster: &TestCluster, node: &str) -> Result<(i32, Vec<Value>)> {
     let said = cluster.quire(node, &["doctor", "--format", "json"])?;
     let found = rows(&said)?;
     ensure!(said.code == 0 || said.code == 1, "{said:?}");
@@ -20,7 +20,7 @@ fn doctor(cluster: &Cluster, node: &str) -> Result<(i32, Vec<Value>)> {
     Ok((said.code, found))
 }
 
-fn rows(said: &Output) -> Result<Vec<Value>> {
+fn rows(said: &CommandOutput) -> Result<Vec<Value>> {
     let parse = |line: &str| serde_json::from_str(line).with_context(|| format!("doctor printed {line:?}"));
     said.stdout.lines().map(parse).collect()
 }
@@ -45,11 +45,11 @@ fn of_cluster(found: &[Value]) -> Vec<&Value> {
 
 #[test]
 fn doctor_tells_a_healthy_cluster_from_a_sick_one() -> Result<()> {
-    let mut cluster = Cluster::start(&["n1", "n2", "n3"])?;
+    let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.apply(&settings(&["127.26.0.0/30"], 1161, 400))?;
     // A cluster of learners loses no quorum with them.
     cluster.await_voters(3)?;
-    wait("a healthy cluster", TRANSITION, || {
+    wait("a healthy cluster", TRANSITION_TIMEOUT, || {
         let (_, found) = doctor(&cluster, "n1")?;
         ensure!(of_cluster(&found).is_empty(), "{:#?}", of_cluster(&found));
         for name in ["n1", "n2", "n3"] {
@@ -63,7 +63,7 @@ fn doctor_tells_a_healthy_cluster_from_a_sick_one() -> Result<()> {
     ensure!(table.stdout.trim_start().starts_with("STATE") && table.stdout.contains("quorum"), "{table:?}");
 
     cluster.kill("n3")?;
-    wait("a member to be missed", TRANSITION, || {
+    wait("a member to be missed", TRANSITION_TIMEOUT, || {
         let (code, found) = doctor(&cluster, "n1")?;
         ensure!(code == 1, "all is well");
         ensure!(state(&found, "reach", "n3")? == "problem" && state(&found, "members", "n3")? == "problem");
@@ -74,19 +74,19 @@ fn doctor_tells_a_healthy_cluster_from_a_sick_one() -> Result<()> {
 
     // Nobody left to decide.
     cluster.kill("n2")?;
-    wait("a quorum to be missed", TRANSITION, || {
+    wait("a quorum to be missed", TRANSITION_TIMEOUT, || {
         let (_, found) = doctor(&cluster, "n1")?;
         ensure!(state(&found, "quorum", "")? == "problem");
         Ok(())
     })?;
     cluster.restart("n2")?;
     cluster.restart("n3")?;
-    cluster.await_whole()?;
+    cluster.await_all_alive()?;
     cluster.finish()
 }
 
 /// Its directory is read and left as it is, and a damaged file is named.
-fn of_a_stopped_one(cluster: &Cluster) -> Result<()> {
+fn of_a_stopped_one(cluster: &TestCluster) -> Result<()> {
     let data = &cluster.node("n3")?.data;
     let before = footprint(data)?;
     let (code, found) = doctor(cluster, "n3")?;

@@ -2,8 +2,8 @@
 //! when they answer again.
 
 use anyhow::{Result, ensure};
-use quire_tests::cluster::{Cluster, settings};
-use quire_tests::fleet::{Fleet, Spec};
+use quire_tests::cluster::{TestCluster, settings};
+use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{free_udp_port, wait};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -14,22 +14,22 @@ use std::time::Duration;
 const EXPIRE_AFTER: &str = "60s";
 
 /// For a sweep, and for a device to expire, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 fn ids(rows: &[Value]) -> BTreeSet<String> {
     rows.iter().filter_map(|row| row["id"].as_str()).map(str::to_owned).collect()
 }
 
 /// Waits until site and Web Admin list these devices; gives what they list where none are named.
-fn both_list(cluster: &Cluster, what: &str, count: usize) -> Result<BTreeSet<String>> {
-    wait(what, PATIENCE, || {
+fn both_list(cluster: &TestCluster, what: &str, count: usize) -> Result<BTreeSet<String>> {
+    wait(what, TIMEOUT, || {
         let (site, upstream) = (ids(&cluster.list(&["devices"])?), ids(&cluster.admin_list("devices")?));
         ensure!(site == upstream && site.len() == count, "{site:?} on site, {upstream:?} upstream");
         Ok(site)
     })
 }
 
-fn happened(cluster: &Cluster, kind: &str) -> Result<BTreeSet<String>> {
+fn happened(cluster: &TestCluster, kind: &str) -> Result<BTreeSet<String>> {
     let events = cluster.list(&["events"])?;
     let of_kind = events.iter().filter(|event| event["kind"] == kind);
     Ok(of_kind.filter_map(|event| event["device"].as_str()).map(str::to_owned).collect())
@@ -39,9 +39,9 @@ fn happened(cluster: &Cluster, kind: &str) -> Result<BTreeSet<String>> {
 fn silent_devices_leave_the_reports_and_come_back() -> Result<()> {
     let base = Ipv4Addr::new(127, 48, 0, 1);
     let port = free_udp_port(base.into())?;
-    let spec = Spec { base, port, printers: 2, others: 0, ..Spec::default() };
+    let spec = FleetSpec { base, port, printers: 2, others: 0, ..FleetSpec::default() };
     let fleet = Fleet::start(&spec)?;
-    let mut cluster = Cluster::start(&["n1", "n2"])?;
+    let mut cluster = TestCluster::start(&["n1", "n2"])?;
     cluster.start_admin()?;
     cluster.enroll("demo site")?;
     let often = format!("every = \"10s\"\nexpire_after = \"{EXPIRE_AFTER}\"");

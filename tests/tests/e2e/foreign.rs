@@ -4,13 +4,13 @@
 use anyhow::{Context, Result};
 use quire_test_support::{Need, skip};
 use quire_tests::cluster::Programs;
-use quire_tests::process::Output;
-use quire_tests::world::{Recordings, Simulation, Snmpd};
+use quire_tests::process::CommandOutput;
+use quire_tests::world::{Recordings, Snmpd, Snmpsim};
 use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddr};
 
 /// Runs `quire discover` on a peer; gives what it printed and its summary.
-fn discover(peer: SocketAddr, credentials: &[&str]) -> Result<(Output, Value)> {
+fn discover(peer: SocketAddr, credentials: &[&str]) -> Result<(CommandOutput, Value)> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("summary.json");
     let (target, port) = (peer.ip().to_string(), peer.port().to_string());
@@ -92,11 +92,11 @@ fn a_user_who_is_told_nothing_learns_why() {
 /// The one extends keys as net-snmp does, the other as many devices do.
 #[test]
 fn users_with_extended_keys_are_let_in() {
-    if Recordings::responder().is_none() {
+    if Recordings::snmpsim_program().is_none() {
         return;
     }
     let host = Ipv4Addr::new(127, 22, 0, 3);
-    let simulation = Simulation::with_users(host).unwrap();
+    let simulation = Snmpsim::with_users(host).unwrap();
     let peer = SocketAddr::new(host.into(), simulation.port);
     for (user, other) in [("blumenthal", "reeder"), ("reeder", "blumenthal")] {
         let extended = |extension| {
@@ -114,11 +114,11 @@ fn users_with_extended_keys_are_let_in() {
 
 #[test]
 fn a_printer_is_read_in_the_context_that_is_named() {
-    if Recordings::responder().is_none() {
+    if Recordings::snmpsim_program().is_none() {
         return;
     }
     let host = Ipv4Addr::new(127, 22, 0, 33);
-    let simulation = Simulation::with_users(host).unwrap();
+    let simulation = Snmpsim::with_users(host).unwrap();
     let auth = ["--v3-user", "blumenthal", "--v3-auth", "sha", "--v3-auth-pass", Snmpd::AUTH];
     let more = [
         "--v3-priv",

@@ -2,9 +2,9 @@
 
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};
-use quire_tests::cluster::{Cluster, Programs};
-use quire_tests::process::{complain, wait};
-use quire_tests::routed::{Lab, PATIENCE, PRINTERS, Router, printers};
+use quire_tests::cluster::{Programs, TestCluster};
+use quire_tests::process::{print_stderr, wait};
+use quire_tests::routed::{LAB_TIMEOUT, PRINTERS, RoutedLab, RouterAgent, printers};
 use quire_tests::world::Recordings;
 use quire_tests::world::Snmpd;
 use serde_json::Value;
@@ -12,18 +12,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Where the first node sits.
 const N1: (&str, &str) = ("n", "10.77.100.2");
-const ALL: [Router<'static>; 3] = [Router::Snmpd; 3];
-const R3_SILENT: [Router<'static>; 3] = [Router::Snmpd, Router::Snmpd, Router::Silent];
+const ALL: [RouterAgent<'static>; 3] = [RouterAgent::Snmpd; 3];
+const R3_SILENT: [RouterAgent<'static>; 3] = [RouterAgent::Snmpd, RouterAgent::Snmpd, RouterAgent::Silent];
 
 #[test]
 fn printers_are_found_as_far_as_hops_and_no_further() -> Result<()> {
-    let Some(mut lab) = Lab::start("a")? else { return Ok(()) };
+    let Some(mut lab) = RoutedLab::start("a")? else { return Ok(()) };
     lab.serve(ALL)?;
     for most in [0, 2, 3] {
         let (found, said, summary) = lab.discover(&["--hops", &most.to_string()])?;
         ensure!(found == printers(most), "--hops {most}: {found:?}\n{said}");
         ensure!(!said.contains("does not tell its tables"), "{said}");
-        complain(&format!("--hops {most}: {} packets sent, {summary}", summary["packets_sent"]));
+        print_stderr(&format!("--hops {most}: {} packets sent, {summary}", summary["packets_sent"]));
     }
     // An excluded router is not asked, so nothing behind it is known.
     let (found, said, _) = lab.discover(&["--hops", "3", "--exclude", "10.77.101.0/30"])?;
@@ -37,7 +37,7 @@ fn printers_are_found_as_far_as_hops_and_no_further() -> Result<()> {
 
 #[test]
 fn behind_a_silent_router_the_distance_is_measured() -> Result<()> {
-    let Some(mut lab) = Lab::start("b")? else { return Ok(()) };
+    let Some(mut lab) = RoutedLab::start("b")? else { return Ok(()) };
     // A segment that nobody has: what is sent there goes in circles between r2 and r3, and the search ends.
     lab.ip("r2", "route add 10.77.8.0/24 via 10.77.102.2")?;
     lab.serve(R3_SILENT)?;
@@ -59,7 +59,7 @@ fn behind_a_silent_router_the_distance_is_measured() -> Result<()> {
 
 /// A router that puts its own address into answers from behind it: where they come from is not known, so nothing is
 /// believed.
-fn translated(lab: &Lab) -> Result<()> {
+fn translated(lab: &RoutedLab) -> Result<()> {
     // The measured addresses answer themselves here, else r3 would say in its own name that they are not there.
     for host in [127, 128] {
         lab.ip("h3", &format!("addr add 10.77.3.{host}/24 dev lan0"))?;
@@ -110,11 +110,11 @@ const BY_CDP: &str = "\
 
 #[test]
 fn routers_that_lldp_and_cdp_name_are_asked() -> Result<()> {
-    if Recordings::responder().is_none() {
+    if Recordings::snmpsim_program().is_none() {
         return Ok(());
     }
-    let Some(mut lab) = Lab::start("l")? else { return Ok(()) };
-    lab.serve([Router::Recorded(BY_LLDP), Router::Recorded(BY_CDP), Router::Snmpd])?;
+    let Some(mut lab) = RoutedLab::start("l")? else { return Ok(()) };
+    lab.serve([RouterAgent::Recorded(BY_LLDP), RouterAgent::Recorded(BY_CDP), RouterAgent::Snmpd])?;
     let (found, said, _) = lab.discover(&["--hops", "3"])?;
     ensure!(found == printers(3), "{found:?}\n{said}");
     ensure!(!said.contains("10.77.1.2 does not tell"), "a switch was asked: {said}");
@@ -136,10 +136,10 @@ const PRINTER: &str = "\
 
 #[test]
 fn addresses_of_ipv6_are_asked_where_a_router_has_spoken_with_them() -> Result<()> {
-    if Recordings::responder().is_none() {
+    if Recordings::snmpsim_program().is_none() {
         return Ok(());
     }
-    let Some(mut lab) = Lab::start("6")? else { return Ok(()) };
+    let Some(mut lab) = RoutedLab::start("6")? else { return Ok(()) };
     let six = [
         ("n", "up0", "fd00:77:100::2/64"),
         ("r1", "down0", "fd00:77:100::1/64"),
@@ -155,7 +155,7 @@ fn addresses_of_ipv6_are_asked_where_a_router_has_spoken_with_them() -> Result<(
     lab.simulate("h1", "fd00:77:1::10", PRINTER)?;
     lab.serve(ALL)?;
     // Asking it by its address makes the router learn it.
-    wait("the IPv6 printer to answer", PATIENCE, || lab.answers("fd00:77:1::10"))?;
+    wait("the IPv6 printer to answer", LAB_TIMEOUT, || lab.answers("fd00:77:1::10"))?;
     let named = lab.discover_rows(&["fd00:77:1::10"])?;
     ensure!(named.len() == 1 && named[0]["serial"] == "CNSIX00001", "{named:?}");
     let (found, said, _) = lab.discover(&["--hops", "1"])?;
@@ -169,12 +169,12 @@ fn addresses_of_ipv6_are_asked_where_a_router_has_spoken_with_them() -> Result<(
     // The same by a cluster: the prefix is one unit, and the known address in it is read.
     let cluster = lab.cluster(&[N1])?;
     cluster.apply(&settings("hops = 1\nsegments = [\"fd00:77:1::10\"]"))?;
-    wait("the IPv6 printer in the cluster", PATIENCE, || has_devices(&cluster, &expected))?;
+    wait("the IPv6 printer in the cluster", LAB_TIMEOUT, || has_devices(&cluster, &expected))?;
     let units = prefixes(&cluster.list(&["units"])?);
     ensure!(units.contains("fd00:77:1::10/128"), "{units:?}");
     // The router itself may be asked; excluded, it would tell nobody whom it has spoken with.
     cluster.apply(&settings("hops = 1\nexclude = [\"10.77.0.0/24\", \"10.77.1.0/24\"]"))?;
-    wait("the whole prefix as a unit", PATIENCE, || {
+    wait("the whole prefix as a unit", LAB_TIMEOUT, || {
         let units = cluster.list(&["units"])?;
         let unit = units.iter().find(|unit| unit["segment"] == "fd00:77:1::/64");
         ensure!(unit.is_some_and(|unit| unit["state"] == "swept" && unit["responders"] == 1), "{units:?}");
@@ -188,7 +188,7 @@ fn settings(discovery: &str) -> String {
 }
 
 /// Waits until the cluster's devices are exactly these.
-fn has_devices(cluster: &Cluster, expected: &BTreeMap<String, u64>) -> Result<()> {
+fn has_devices(cluster: &TestCluster, expected: &BTreeMap<String, u64>) -> Result<()> {
     let devices = cluster.list(&["devices"])?;
     let found: BTreeMap<String, u64> = devices
         .iter()
@@ -203,7 +203,7 @@ fn prefixes(rows: &[Value]) -> BTreeSet<String> {
 }
 
 /// State by prefix.
-fn states(cluster: &Cluster) -> Result<BTreeMap<String, String>> {
+fn states(cluster: &TestCluster) -> Result<BTreeMap<String, String>> {
     let rows = cluster.list(&["segments"])?;
     let state = |row: &Value| Some((row["segment"].as_str()?.to_owned(), row["state"].as_str()?.to_owned()));
     Ok(rows.iter().filter_map(state).collect())
@@ -211,7 +211,7 @@ fn states(cluster: &Cluster) -> Result<BTreeMap<String, String>> {
 
 #[test]
 fn a_cluster_follows_routers_and_its_operator() -> Result<()> {
-    let Some(mut lab) = Lab::start("c")? else { return Ok(()) };
+    let Some(mut lab) = RoutedLab::start("c")? else { return Ok(()) };
     // What nobody wants: a public segment behind r1, containers on r1 and on the node itself.
     for (namespace, interface, address) in
         [("r1", "wan0", "8.8.8.1/24"), ("r1", "docker0", "172.17.0.1/16"), ("n", "br-lab", "172.18.0.1/16")]
@@ -226,7 +226,7 @@ fn a_cluster_follows_routers_and_its_operator() -> Result<()> {
     let said = cluster.apply(&settings("hops = 2"))?;
     let notes: Vec<&str> = said.lines().filter(|line| line.starts_with("note")).collect();
     ensure!(notes.len() == 1 && notes[0].contains("the nodes' own links"), "{said}");
-    wait("the printers two routers away", PATIENCE, || has_devices(&cluster, &printers(2)))?;
+    wait("the printers two routers away", LAB_TIMEOUT, || has_devices(&cluster, &printers(2)))?;
     let found = states(&cluster)?;
     for (prefix, state) in [
         ("10.77.0.0/24", Some("automatic")),
@@ -250,11 +250,11 @@ fn a_cluster_follows_routers_and_its_operator() -> Result<()> {
 }
 
 /// Refused is never searched; taken back it is; `ask` asks.
-fn decisions(cluster: &Cluster) -> Result<()> {
-    let said = cluster.any(&["segments", "refuse", "10.77.2.0/24"])?.ok()?;
+fn decisions(cluster: &TestCluster) -> Result<()> {
+    let said = cluster.quire_any(&["segments", "refuse", "10.77.2.0/24"])?.ok()?;
     ensure!(said.contains("refused segment 10.77.2.0/24"), "{said}");
     let searched = |prefix: &'static str, wanted: bool| {
-        wait(&format!("{prefix} to be searched: {wanted}"), PATIENCE, || {
+        wait(&format!("{prefix} to be searched: {wanted}"), LAB_TIMEOUT, || {
             let units = prefixes(&cluster.list(&["units"])?);
             ensure!(units.contains(prefix) == wanted, "{units:?}");
             Ok(())
@@ -269,25 +269,25 @@ fn decisions(cluster: &Cluster) -> Result<()> {
     );
     let said = cluster.apply(&settings("hops = 2\nsegments = [\"10.77.2.0/24\"]"))?;
     ensure!(said.contains("10.77.2.0/24 is not searched"), "{said}");
-    cluster.any(&["segments", "reset", "10.77.2.0/24"])?.ok()?;
+    cluster.quire_any(&["segments", "reset", "10.77.2.0/24"])?.ok()?;
     searched("10.77.2.0/24", true)?;
-    ensure!(cluster.any(&["segments", "accept", "10.99.0.0/24"])?.ok().is_err(), "nobody found that");
+    ensure!(cluster.quire_any(&["segments", "accept", "10.99.0.0/24"])?.ok().is_err(), "nobody found that");
     cluster.apply(&settings("hops = 3\naccept = \"ask\""))?;
     searched("10.77.1.0/24", false)?;
-    wait("the last segment to be proposed", PATIENCE, || {
+    wait("the last segment to be proposed", LAB_TIMEOUT, || {
         let found = states(cluster)?;
         ensure!(found.get("10.77.3.0/24").map(String::as_str) == Some("proposed"), "{found:?}");
         ensure!(found.values().all(|state| state == "proposed"), "{found:?}");
         Ok(())
     })?;
-    cluster.any(&["segments", "accept", "10.77.3.0/24"])?.ok()?;
+    cluster.quire_any(&["segments", "accept", "10.77.3.0/24"])?.ok()?;
     searched("10.77.3.0/24", true)
 }
 
 /// Reach rows come with a segment and go with it.
-fn reach_follows(cluster: &Cluster) -> Result<()> {
+fn reach_follows(cluster: &TestCluster) -> Result<()> {
     let reported = |prefix: &'static str, wanted: bool| {
-        wait(&format!("the way to {prefix} to be reported: {wanted}"), PATIENCE, || {
+        wait(&format!("the way to {prefix} to be reported: {wanted}"), LAB_TIMEOUT, || {
             let ways = prefixes(&cluster.list(&["reachability"])?);
             ensure!(ways.contains(prefix) == wanted, "{ways:?}");
             Ok(())
@@ -302,11 +302,11 @@ fn reach_follows(cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn nodes_share_the_routers_and_the_nearest_has_the_unit() -> Result<()> {
-    let Some(mut lab) = Lab::start("s")? else { return Ok(()) };
+    let Some(mut lab) = RoutedLab::start("s")? else { return Ok(()) };
     lab.serve(ALL)?;
     let cluster = lab.cluster(&[N1, ("h2", "10.77.2.2")])?;
     cluster.apply(&settings("hops = 2"))?;
-    wait("all segments with the nearest node", PATIENCE, || {
+    wait("all segments with the nearest node", LAB_TIMEOUT, || {
         let units = cluster.list(&["units"])?;
         let owner = |prefix: &str| {
             let unit = units.iter().find(|unit| unit["segment"] == prefix)?;
@@ -323,7 +323,7 @@ fn nodes_share_the_routers_and_the_nearest_has_the_unit() -> Result<()> {
         Ok(())
     })?;
     let all: BTreeSet<String> = printers(3).into_keys().collect();
-    wait("every printer", PATIENCE, || {
+    wait("every printer", LAB_TIMEOUT, || {
         let devices = cluster.quire("n2", &["devices", "--format", "json"])?.json()?;
         let found: BTreeSet<String> =
             devices.iter().filter_map(|device| device["address"].as_str().map(ToOwned::to_owned)).collect();
@@ -336,14 +336,14 @@ fn nodes_share_the_routers_and_the_nearest_has_the_unit() -> Result<()> {
 /// Routers lock users as devices do.
 #[test]
 fn a_wrong_password_is_tried_once_a_pass_at_a_router_and_the_right_one_opens_it() -> Result<()> {
-    let Some(mut lab) = Lab::start("v")? else { return Ok(()) };
-    lab.serve([Router::Guarded; 3])?;
+    let Some(mut lab) = RoutedLab::start("v")? else { return Ok(()) };
+    lab.serve([RouterAgent::Guarded; 3])?;
     let cluster = lab.cluster(&[N1, ("h2", "10.77.2.2")])?;
     let community = "[[snmp]]\nversion = \"2c\"\ncommunity = \"public\"\n";
     let keys = [Snmpd::user("not the password"), Snmpd::user(Snmpd::AUTH)].concat();
     cluster.apply(&format!("{}{community}{keys}", settings("hops = 2")))?;
     let known = printers(2);
-    wait("the printers two routers away", PATIENCE, || {
+    wait("the printers two routers away", LAB_TIMEOUT, || {
         let devices = cluster.quire("n2", &["devices", "--format", "json"])?.json()?;
         let found = devices.iter().filter_map(|device| device["address"].as_str());
         let found: BTreeSet<&str> = found.collect();
@@ -351,7 +351,7 @@ fn a_wrong_password_is_tried_once_a_pass_at_a_router_and_the_right_one_opens_it(
         Ok(())
     })?;
     for router in ["10.77.100.1", "10.77.101.2"] {
-        wait("the routers to be asked", PATIENCE, || {
+        wait("the routers to be asked", LAB_TIMEOUT, || {
             ensure!(lab.wrong_digests(router)? > 0, "nobody was tried at {router}");
             Ok(())
         })?;
@@ -363,8 +363,8 @@ fn a_wrong_password_is_tried_once_a_pass_at_a_router_and_the_right_one_opens_it(
 }
 
 /// Node and hops of the units `10.77.N.0/24`, by N; of those that are not asked for, anything.
-fn await_owners(cluster: &Cluster, wanted: &[(u8, &str, Option<u64>)]) -> Result<()> {
-    wait(&format!("units to be with {wanted:?}"), PATIENCE, || {
+fn await_owners(cluster: &TestCluster, wanted: &[(u8, &str, Option<u64>)]) -> Result<()> {
+    wait(&format!("units to be with {wanted:?}"), LAB_TIMEOUT, || {
         let units = cluster.list(&["units"])?;
         for (third, node, hops) in wanted {
             let name = format!("any:10.77.{third}.0/24");
@@ -377,8 +377,8 @@ fn await_owners(cluster: &Cluster, wanted: &[(u8, &str, Option<u64>)]) -> Result
 
 #[test]
 fn nodes_inside_a_wide_segment_have_their_own_links_unless_the_operator_says_otherwise() -> Result<()> {
-    let Some(mut lab) = Lab::start("w")? else { return Ok(()) };
-    lab.serve([Router::Silent; 3])?;
+    let Some(mut lab) = RoutedLab::start("w")? else { return Ok(()) };
+    lab.serve([RouterAgent::Silent; 3])?;
     let cluster = lab.cluster(&[N1, ("h2", "10.77.2.2"), ("r3", "10.77.102.2")])?;
     let wide = settings("segments = [\"10.77.0.0/22\"]");
     cluster.apply(&wide)?;
@@ -386,7 +386,7 @@ fn nodes_inside_a_wide_segment_have_their_own_links_unless_the_operator_says_oth
     let place = "[[placement]]\nsegment = \"10.77.2.0/24\"\npin = \"n1\"\nforbid = [\"n2\"]\n";
     cluster.apply(&format!("{wide}{place}"))?;
     await_owners(&cluster, &[(0, "n1", Some(0)), (2, "n1", None), (3, "n3", Some(0))])?;
-    let said = cluster.any(&["plan", "--explain", "10.77.2.10"])?.ok()?;
+    let said = cluster.quire_any(&["plan", "--explain", "10.77.2.10"])?.ok()?;
     for (node, verdict) in [("n1", "pinned"), ("n2", "forbidden"), ("n3", "inside the segment")] {
         ensure!(said.lines().any(|line| line.contains(node) && line.contains(verdict)), "{node}: {said}");
     }
@@ -395,7 +395,7 @@ fn nodes_inside_a_wide_segment_have_their_own_links_unless_the_operator_says_oth
 
 #[test]
 fn the_same_prefix_in_two_zones_is_two_networks() -> Result<()> {
-    let Some(mut lab) = Lab::start("z")? else { return Ok(()) };
+    let Some(mut lab) = RoutedLab::start("z")? else { return Ok(()) };
     for (node, host, seed) in [("n", "h0", 1), ("r2", "h2", 2)] {
         lab.ip(node, "addr add 192.168.7.1/24 dev lan0")?;
         lab.printers(host, "192.168.7", seed)?;
@@ -407,7 +407,7 @@ fn the_same_prefix_in_two_zones_is_two_networks() -> Result<()> {
         zoned("a"),
         zoned("b")
     )))?;
-    wait("the printers of both", PATIENCE, || {
+    wait("the printers of both", LAB_TIMEOUT, || {
         let devices = cluster.list(&["devices"])?;
         let of =
             |key: &str| devices.iter().map(|device| device[key].to_string()).collect::<BTreeSet<_>>().len();
@@ -421,7 +421,7 @@ fn the_same_prefix_in_two_zones_is_two_networks() -> Result<()> {
     })?;
     // Its addresses are the other node's, too, and not its printers.
     cluster.kill("n2")?;
-    wait("the unit of zone b to be nobody's", PATIENCE, || {
+    wait("the unit of zone b to be nobody's", LAB_TIMEOUT, || {
         let units = cluster.list(&["units"])?;
         let owners: Vec<Option<&str>> = units.iter().map(|unit| unit["node"].as_str()).collect();
         ensure!(owners == [Some("n1"), None], "{units:?}");

@@ -3,24 +3,28 @@
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use quire_tests::cluster::{COMMAND, Cluster, TRANSITION};
-use quire_tests::process::{Output, copy, run, wait};
+use quire_tests::cluster::{COMMAND_TIMEOUT, TRANSITION_TIMEOUT, TestCluster};
+use quire_tests::process::{CommandOutput, copy, run, wait};
 use std::path::{Path, PathBuf};
 
 /// Three voters, the third one's data directory, and where a copy of it may go.
-fn three() -> Result<(Cluster, PathBuf, PathBuf)> {
-    let cluster = Cluster::start(&["n1", "n2", "n3"])?;
+fn three() -> Result<(TestCluster, PathBuf, PathBuf)> {
+    let cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.await_voters(3)?;
     let (data, copied) = (cluster.node("n3")?.data.clone(), cluster.scratch("copy"));
     Ok((cluster, data, copied))
 }
 
 /// A node's directory is `old` again: it is refused, and the others go on. Nor does it start while they are gone.
-fn refused_when_put_back(mut cluster: Cluster, (data, old): (&Path, &Path), others: [&str; 2]) -> Result<()> {
+fn refused_when_put_back(
+    mut cluster: TestCluster,
+    (data, old): (&Path, &Path),
+    others: [&str; 2],
+) -> Result<()> {
     const WHY: &str = "data directory is older than acknowledged";
     replace(data, old)?;
     refused(&node(&cluster, data, &[])?, WHY)?;
-    goes_on(&cluster)?;
+    await_progress(&cluster)?;
     for other in others {
         cluster.kill(other)?;
     }
@@ -34,21 +38,21 @@ fn replace(data: &Path, by: &Path) -> Result<()> {
 }
 
 /// Runs a node on a directory; it should end by itself.
-fn node(cluster: &Cluster, data: &Path, more: &[&str]) -> Result<Output> {
+fn node(cluster: &TestCluster, data: &Path, more: &[&str]) -> Result<CommandOutput> {
     let data = data.display().to_string();
-    run(&cluster.programs().path("quire"), &[&["node", "--data-dir", &data], more].concat(), COMMAND)
+    run(&cluster.programs().path("quire"), &[&["node", "--data-dir", &data], more].concat(), COMMAND_TIMEOUT)
 }
 
-fn refused(output: &Output, why: &str) -> Result<()> {
+fn refused(output: &CommandOutput, why: &str) -> Result<()> {
     ensure!(output.code == 1, "exit status {}: {}", output.code, output.stderr);
     ensure!(output.stderr.contains(why), "it says: {}", output.stderr);
     Ok(())
 }
 
 /// Waits until the cluster has committed more than it had when this was called.
-fn goes_on(cluster: &Cluster) -> Result<()> {
+fn await_progress(cluster: &TestCluster) -> Result<()> {
     let before = cluster.status()?;
-    wait("the cluster to go on", TRANSITION, || {
+    wait("the cluster to go on", TRANSITION_TIMEOUT, || {
         let now = cluster.status()?;
         ensure!(now.quorum && now.applied > before.applied + 2, "{now:?}");
         Ok(())
@@ -61,7 +65,7 @@ fn a_directory_put_back_from_before_its_last_start_is_refused() -> Result<()> {
     cluster.stop("n3")?;
     copy(&data, &old)?;
     cluster.restart("n3")?;
-    cluster.await_whole()?;
+    cluster.await_all_alive()?;
     cluster.stop("n3")?;
     refused_when_put_back(cluster, (&data, &old), ["n1", "n2"])
 }
@@ -73,9 +77,9 @@ fn a_machine_set_back_to_a_snapshot_of_its_disk_is_refused() -> Result<()> {
     cluster.signal("n3", Signal::SIGSTOP)?;
     copy(&data, &old)?;
     cluster.signal("n3", Signal::SIGCONT)?;
-    cluster.await_whole()?;
-    goes_on(&cluster)?;
-    goes_on(&cluster)?;
+    cluster.await_all_alive()?;
+    await_progress(&cluster)?;
+    await_progress(&cluster)?;
     cluster.kill("n3")?;
     refused_when_put_back(cluster, (&data, &old), ["n1", "n2"])
 }
@@ -89,16 +93,16 @@ fn a_write_ahead_log_that_is_damaged_in_its_middle_is_refused() -> Result<()> {
     let log = logs.max().context("no write-ahead log")?;
     // Within the next record, also where zeros fill up the block before it.
     let at = usize::try_from(log.metadata()?.len())? + 7;
-    goes_on(&cluster)?;
-    goes_on(&cluster)?;
+    await_progress(&cluster)?;
+    await_progress(&cluster)?;
     cluster.kill("n3")?;
     // The others note what it had acknowledged.
-    goes_on(&cluster)?;
-    let mut octets = std::fs::read(&log)?;
-    *octets.get_mut(at).context("nothing was written since")? ^= 1;
-    std::fs::write(&log, octets)?;
+    await_progress(&cluster)?;
+    let mut bytes = std::fs::read(&log)?;
+    *bytes.get_mut(at).context("nothing was written since")? ^= 1;
+    std::fs::write(&log, bytes)?;
     refused(&node(&cluster, &data, &[])?, "data directory is older than acknowledged")?;
-    goes_on(&cluster)?;
+    await_progress(&cluster)?;
     cluster.finish()
 }
 
@@ -107,11 +111,11 @@ fn a_copy_beside_the_original_is_refused() -> Result<()> {
     let (mut cluster, data, copied) = three()?;
     // A learner is not in touch with the original, and welcomes the copy.
     cluster.join("n4")?;
-    cluster.await_whole()?;
+    cluster.await_all_alive()?;
     cluster.stop("n3")?;
     copy(&data, &copied)?;
     cluster.restart("n3")?;
-    cluster.await_whole()?;
+    cluster.await_all_alive()?;
     let host = cluster.node("n3")?.listen.ip();
     let (listen, console) = (format!("{host}:0"), format!("{host}:0"));
     // Once with the original's count of starts, once with a higher one.
@@ -119,12 +123,12 @@ fn a_copy_beside_the_original_is_refused() -> Result<()> {
         let ended = node(&cluster, &copied, &["--listen", &listen, "--console", &console])?;
         refused(&ended, "duplicate node id")?;
     }
-    cluster.await_whole()?;
+    cluster.await_all_alive()?;
     // The original's next start has the copy's last number.
     cluster.stop("n3")?;
     cluster.restart("n3")?;
-    cluster.await_whole()?;
-    goes_on(&cluster)?;
+    cluster.await_all_alive()?;
+    await_progress(&cluster)?;
     cluster.finish()
 }
 
@@ -132,66 +136,66 @@ fn a_copy_beside_the_original_is_refused() -> Result<()> {
 #[test]
 fn who_knows_better_than_most_that_were_put_back_and_went_on_is_refused() -> Result<()> {
     const WHY: &str = "most other nodes were put back to an earlier day";
-    const MOST: [&str; 2] = ["n1", "n2"];
+    const MAJORITY: [&str; 2] = ["n1", "n2"];
     let (mut cluster, third, _) = three()?;
-    let old = |cluster: &Cluster, name: &str| cluster.scratch(&format!("{name}-old"));
+    let old = |cluster: &TestCluster, name: &str| cluster.scratch(&format!("{name}-old"));
     // What snapshots of two running machines hold that are made together.
-    MOST.iter().try_for_each(|name| cluster.signal(name, Signal::SIGSTOP))?;
-    MOST.iter().try_for_each(|name| copy(&cluster.node(name)?.data, &old(&cluster, name)))?;
-    MOST.iter().try_for_each(|name| cluster.signal(name, Signal::SIGCONT))?;
-    cluster.await_whole()?;
-    goes_on(&cluster)?;
+    MAJORITY.iter().try_for_each(|name| cluster.signal(name, Signal::SIGSTOP))?;
+    MAJORITY.iter().try_for_each(|name| copy(&cluster.node(name)?.data, &old(&cluster, name)))?;
+    MAJORITY.iter().try_for_each(|name| cluster.signal(name, Signal::SIGCONT))?;
+    cluster.await_all_alive()?;
+    await_progress(&cluster)?;
     let before = cluster.status()?;
     cluster.kill("n3")?;
-    for name in MOST {
+    for name in MAJORITY {
         cluster.kill(name)?;
         replace(&cluster.node(name)?.data, &old(&cluster, name))?;
     }
-    MOST.iter().try_for_each(|name| cluster.restart(name))?;
+    MAJORITY.iter().try_for_each(|name| cluster.restart(name))?;
     // Had they done less than was lost, the third one would refuse them.
     cluster.leader()?;
     for _ in 0..50 {
         cluster.token()?;
     }
-    wait("the old states to do more than was lost", TRANSITION, || {
+    wait("the old states to do more than was lost", TRANSITION_TIMEOUT, || {
         let follower = if cluster.leader()? == "n1" { "n2" } else { "n1" };
-        cluster.any(&["transfer-leader", follower])?.ok()?;
+        cluster.quire_any(&["transfer-leader", follower])?.ok()?;
         let now = cluster.status()?;
         ensure!(now.term > before.term && now.applied > before.applied + 20, "{now:?}");
         Ok(())
     })?;
     cluster.restart("n3")?;
-    let (code, log) = cluster.await_end("n3")?;
+    let (code, log) = cluster.await_exit("n3")?;
     ensure!(code == Some(1) && log.contains(WHY), "{code:?}: {log}");
     refused(&node(&cluster, &third, &[])?, WHY)?;
-    goes_on(&cluster)?;
+    await_progress(&cluster)?;
     cluster.finish()
 }
 
 /// Alone it leads at once, and would write over what the other one has.
 #[test]
 fn the_only_voter_put_back_ends_when_another_comes_that_knows_more() -> Result<()> {
-    let mut cluster = Cluster::start(&["n1", "n2"])?;
+    let mut cluster = TestCluster::start(&["n1", "n2"])?;
     let (data, old) = (cluster.node("n1")?.data.clone(), cluster.scratch("copy"));
     cluster.signal("n1", Signal::SIGSTOP)?;
     copy(&data, &old)?;
     cluster.signal("n1", Signal::SIGCONT)?;
-    cluster.await_whole()?;
+    cluster.await_all_alive()?;
     // More than it writes by itself until the other one is back.
     for _ in 0..50 {
         cluster.token()?;
     }
-    goes_on(&cluster)?;
+    await_progress(&cluster)?;
     cluster.stop("n2")?;
     cluster.kill("n1")?;
     replace(&data, &old)?;
     cluster.restart("n1")?;
-    wait("the old state to lead alone", TRANSITION, || {
+    wait("the old state to lead alone", TRANSITION_TIMEOUT, || {
         ensure!(cluster.status_of("n1")?.quorum);
         Ok(())
     })?;
     cluster.restart("n2")?;
-    let (code, log) = cluster.await_end("n1")?;
+    let (code, log) = cluster.await_exit("n1")?;
     ensure!(code == Some(1) && log.contains("data directory is older than acknowledged"), "{code:?}: {log}");
     // It does not vote, and waits for somebody who does.
     cluster.kill("n2")?;
@@ -201,16 +205,16 @@ fn the_only_voter_put_back_ends_when_another_comes_that_knows_more() -> Result<(
 /// It would lead alone, and tell those who joined since that they were removed.
 #[test]
 fn the_first_node_put_back_to_when_it_was_alone_is_refused() -> Result<()> {
-    let mut cluster = Cluster::start(&["n1"])?;
+    let mut cluster = TestCluster::start(&["n1"])?;
     let (data, old) = (cluster.node("n1")?.data.clone(), cluster.scratch("copy"));
     cluster.stop("n1")?;
     copy(&data, &old)?;
     cluster.restart("n1")?;
-    cluster.await_whole()?;
+    cluster.await_all_alive()?;
     cluster.join("n2")?;
     cluster.join("n3")?;
     cluster.await_voters(3)?;
     cluster.kill("n1")?;
-    goes_on(&cluster)?;
+    await_progress(&cluster)?;
     refused_when_put_back(cluster, (&data, &old), ["n2", "n3"])
 }

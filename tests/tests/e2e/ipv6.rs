@@ -2,9 +2,9 @@
 
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};
-use quire_tests::cluster::{Cluster, Programs, TRANSITION};
-use quire_tests::fleet::{Fleet, Spec};
-use quire_tests::process::{complain, free_udp_port, wait};
+use quire_tests::cluster::{Programs, TRANSITION_TIMEOUT, TestCluster};
+use quire_tests::fleet::{Fleet, FleetSpec};
+use quire_tests::process::{free_udp_port, print_stderr, wait};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -55,7 +55,7 @@ impl Drop for Relay {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            complain("the relay panicked");
+            print_stderr("the relay panicked");
         }
     }
 }
@@ -64,7 +64,7 @@ impl Drop for Relay {
 fn a_printer_on_an_ipv6_address_is_found_read_and_excluded() -> Result<()> {
     let base = Ipv4Addr::new(127, 28, 0, 1);
     let port = free_udp_port(base.into())?;
-    let fleet = Fleet::start(&Spec { base, port, printers: 1, others: 0, ..Spec::default() })?;
+    let fleet = Fleet::start(&FleetSpec { base, port, printers: 1, others: 0, ..FleetSpec::default() })?;
     let Some(relay) = Relay::start(SocketAddr::new(base.into(), port))? else { return Ok(()) };
     let serial = fleet.printers().next().and_then(|printer| printer.serial.clone()).context("no serial")?;
     let (own, port) = (port, relay.address.port().to_string());
@@ -87,10 +87,10 @@ fn a_printer_on_an_ipv6_address_is_found_read_and_excluded() -> Result<()> {
     ensure!(programs.quire(&args)?.json()?.is_empty(), "an excluded address was found");
     ensure!(relay.carried.load(Ordering::Relaxed) == before, "an excluded address was asked");
 
-    let cluster = Cluster::start(&["n1"])?;
+    let cluster = TestCluster::start(&["n1"])?;
     let settings = format!("[discovery]\nsegments = [\"::1\"]\nport = {port}\n[http]\nports = []\n");
     cluster.apply(&settings)?;
-    wait("the printer in the cluster", TRANSITION, || {
+    wait("the printer in the cluster", TRANSITION_TIMEOUT, || {
         let devices = cluster.list(&["devices"])?;
         ensure!(devices.len() == 1 && devices[0]["address"] == "::1", "{devices:?}");
         ensure!(devices[0]["serial"] == serial.as_str() && devices[0]["hops"] == 0, "{devices:?}");

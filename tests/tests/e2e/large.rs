@@ -2,16 +2,16 @@
 
 use anyhow::{Context, Result, ensure};
 use quire_tests::bench::{discover, sweep::sparse};
-use quire_tests::lab::Lab;
+use quire_tests::lab::DirectLab;
 use std::collections::BTreeSet;
 
 #[test]
 fn all_devices_of_a_lossy_class_b_network_are_found() -> Result<()> {
-    let lab = Lab::start()?;
-    let far = lab.respond(sparse(1 << 16, 20, 20))?;
+    let lab = DirectLab::start()?;
+    let far = lab.start_responder(sparse(1 << 16, 20, 20))?;
     // As it comes, v2c and then v1 for those that stay silent, each three times: a device is missed once in 250
     // million. Only the ceiling of packets is lifted.
-    let target = format!("{}/16", lab.first());
+    let target = format!("{}/16", lab.first_address());
     let (cost, summary) = discover(&lab, &far, &target, &["--rate", "0", "--no-read"])?;
     let mut found = BTreeSet::new();
     for line in cost.stdout.lines() {
@@ -23,7 +23,7 @@ fn all_devices_of_a_lossy_class_b_network_are_found() -> Result<()> {
     let missed: Vec<&String> = expected.difference(&found).collect();
     ensure!(found == expected, "{} found, missed {missed:?}: {summary}", found.len());
     ensure!(summary["responders"] == 1024, "{summary}");
-    let seen = far.seen()?;
+    let seen = far.stats()?;
     ensure!(seen.lost > 0 && seen.sets == 0, "{seen:?}");
     Ok(())
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};
 use quire_tests::cluster::Programs;
-use quire_tests::process::{Process, free_tcp_port, run, wait};
+use quire_tests::process::{ChildProcess, free_tcp_port, run, wait};
 use serde_json::Value;
 use tempfile::TempDir;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn program(name: &str) -> Option<PathBuf> {
     let places = ["/usr/sbin", "/usr/bin", "/sbin", "/bin"].map(Path::new);
@@ -24,7 +24,7 @@ fn is_root() -> bool {
 
 /// A cupsd with its own directory, socket and backends.
 struct Cupsd {
-    _process: Process,
+    _process: ChildProcess,
     folder: TempDir,
 }
 
@@ -62,9 +62,9 @@ impl Cupsd {
         std::fs::write(folder.path().join("files.conf"), files)?;
         std::fs::write(folder.path().join("cupsd.conf"), settings)?;
         let args = ["-f", "-c", &at("cupsd.conf"), "-s", &at("files.conf")];
-        let process = Process::start("cupsd", &program, &args, &folder.path().join("cupsd.log"))?;
+        let process = ChildProcess::start("cupsd", &program, &args, &folder.path().join("cupsd.log"))?;
         let cups = Cupsd { _process: process, folder };
-        wait("cupsd to listen", PATIENCE, || {
+        wait("cupsd to listen", TIMEOUT, || {
             Ok(std::os::unix::net::UnixStream::connect(cups.socket()).map(drop)?)
         })?;
         Ok(Some(cups))
@@ -77,13 +77,13 @@ impl Cupsd {
     fn add(&self, name: &str, uri: &str) -> Result<()> {
         let socket = self.socket().display().to_string();
         let lpadmin = program("lpadmin").context("no lpadmin")?;
-        run(&lpadmin, &["-h", &socket, "-p", name, "-E", "-v", uri, "-L", "Room 7"], PATIENCE)?.ok()?;
+        run(&lpadmin, &["-h", &socket, "-p", name, "-E", "-v", uri, "-L", "Room 7"], TIMEOUT)?.ok()?;
         Ok(())
     }
 }
 
 /// The kernel's list of buses with one printer on USB, in a directory: seen by a program in a mount namespace of its own.
-const ITS_PRINTER: &str = r#"mount --bind "$1" /sys/bus; shift; exec "$@""#;
+const BIND_BUS_SCRIPT: &str = r#"mount --bind "$1" /sys/bus; shift; exec "$@""#;
 
 fn plugged_in(folder: &Path) -> Result<PathBuf> {
     let bus = folder.join("bus");
@@ -127,7 +127,7 @@ fn of_a_node(cups: &Cupsd) -> Result<()> {
     let console = format!("127.0.0.1:{}", free_tcp_port("127.0.0.1".parse()?)?);
     let (unshare, bus) = (program("unshare").context("no unshare")?, plugged_in(dir.path())?);
     let (bus, quire) = (bus.display().to_string(), programs.path("quire").display().to_string());
-    let seeing = ["-m", "--", "sh", "-c", ITS_PRINTER, "sh", &bus, &quire];
+    let seeing = ["-m", "--", "sh", "-c", BIND_BUS_SCRIPT, "sh", &bus, &quire];
     let args = [
         "node",
         "--data-dir",
@@ -147,7 +147,7 @@ fn of_a_node(cups: &Cupsd) -> Result<()> {
     ];
     let socket = cups.socket();
     let log = dir.path().join("n1.log");
-    let _node = Process::start_with(
+    let _node = ChildProcess::start_with(
         "n1",
         &unshare,
         &[&seeing[..], &args].concat(),
@@ -157,11 +157,11 @@ fn of_a_node(cups: &Cupsd) -> Result<()> {
     let quire = |args: &[&str]| programs.quire(&[&["--data-dir", data.as_str()], args].concat());
     let file = dir.path().join("settings.toml");
     std::fs::write(&file, "[discovery]\nsegments = []\n[metering]\nevery = \"10s\"\n")?;
-    wait("the node to take settings", PATIENCE, || {
+    wait("the node to take settings", TIMEOUT, || {
         quire(&["settings", "apply", &file.display().to_string()])?.ok().map(drop)
     })?;
     let mut devices = Vec::new();
-    wait("the local printer", PATIENCE, || {
+    wait("the local printer", TIMEOUT, || {
         devices = quire(&["devices", "--format", "json"])?.json()?;
         ensure!(!devices.is_empty(), "no device yet");
         Ok(())
@@ -179,8 +179,8 @@ fn of_a_node(cups: &Cupsd) -> Result<()> {
     let environment = [("CUPS_SERVER", socket.as_path())];
     let log = dir.path().join("discover.log");
     let args = [&seeing[..], &["discover", "--local", "--format", "json"]].concat();
-    let mut once = Process::start_with("discover", &unshare, &args, &log, &environment)?;
-    let ended = wait("the pass to end", PATIENCE, || once.ended().context("it still runs"))?;
+    let mut once = ChildProcess::start_with("discover", &unshare, &args, &log, &environment)?;
+    let ended = wait("the pass to end", TIMEOUT, || once.exit_status().context("it still runs"))?;
     ensure!(ended.success(), "{}", once.log());
     let said: Value = serde_json::from_str(once.log().trim()).context("not one device")?;
     for (key, value) in
@@ -195,7 +195,7 @@ fn of_a_node(cups: &Cupsd) -> Result<()> {
     let metered = |devices: &[Value]| devices.first().map(|device| device["metered_at"].clone());
     let before = metered(&quire(&["devices", "--format", "json"])?.json()?);
     quire(&["read", id])?.ok()?;
-    wait("the local printer to be read again", PATIENCE, || {
+    wait("the local printer to be read again", TIMEOUT, || {
         let now = metered(&quire(&["devices", "--format", "json"])?.json()?);
         ensure!(now != before, "it was read at {now:?}");
         Ok(())
@@ -209,7 +209,7 @@ fn of_a_node(cups: &Cupsd) -> Result<()> {
 
 /// In a network namespace of its own: a bus and a name service, which `ippeveprinter` insists on, the printer, and one
 /// pass of `quire discover`. Whatever was started ends with the script.
-const IN_A_NETWORK: &str = r#"
+const IPP_PRINTER_SCRIPT: &str = r#"
 set -eu
 cd "$1"
 ip link set lo up
@@ -258,8 +258,9 @@ fn over_ipp() -> Result<()> {
     std::fs::write(dir.path().join("avahi.conf"), avahi)?;
     let quire = Programs::find()?.path("quire").display().to_string();
     let unshare = program("unshare").context("no unshare")?;
-    let args = ["-n", "--kill-child", "--fork", "-p", "--", "bash", "-c", IN_A_NETWORK, "eve", &at, &quire];
-    let said = run(&unshare, &args, PATIENCE)?;
+    let args =
+        ["-n", "--kill-child", "--fork", "-p", "--", "bash", "-c", IPP_PRINTER_SCRIPT, "eve", &at, &quire];
+    let said = run(&unshare, &args, TIMEOUT)?;
     let devices: Vec<Value> = said.clone().json()?;
     let [device] = devices.as_slice() else { anyhow::bail!("not one device: {said:?}") };
     ensure!(device["model"] == "PWG Test Color Laser" && device["status"] == "idle", "{device}");

@@ -3,8 +3,8 @@
 
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};
-use quire_tests::cluster::{Cluster, Ports, TRANSITION, own_host, settings};
-use quire_tests::fleet::{Fleet, Spec};
+use quire_tests::cluster::{Ports, TRANSITION_TIMEOUT, TestCluster, settings, unique_loopback};
+use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{free_udp_port, wait};
 use quire_tests::website::Website;
 use serde_json::Value;
@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// For a sweep and a few reads, and Chromium's first start on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Only a browser shows the number.
 const PAGE: &str = "<!doctype html><p id=scans></p>\
@@ -43,7 +43,7 @@ fn a_page_is_shown_by_the_node_that_has_a_browser() {
     scenario().unwrap();
 }
 
-fn capabilities(cluster: &Cluster) -> Result<Vec<(String, Value)>> {
+fn capabilities(cluster: &TestCluster) -> Result<Vec<(String, Value)>> {
     let rows = cluster.list(&["members"])?;
     let name = |row: &Value| row["name"].as_str().unwrap_or_default().to_owned();
     Ok(rows.iter().map(|row| (name(row), row["capabilities"].clone())).collect())
@@ -52,36 +52,36 @@ fn capabilities(cluster: &Cluster) -> Result<Vec<(String, Value)>> {
 fn scenario() -> Result<()> {
     let base = Ipv4Addr::new(127, 50, 0, 1);
     let port = free_udp_port(base.into())?;
-    let fleet = Fleet::start(&Spec { base, port, printers: 1, others: 0, ..Spec::default() })?;
+    let fleet = Fleet::start(&FleetSpec { base, port, printers: 1, others: 0, ..FleetSpec::default() })?;
     let device = fleet.printers().next().context("no printer")?.address;
     let site = Website::start(device, &[("/status", PAGE)])?;
-    let mut cluster = Cluster::empty(own_host(), Ports::Free)?;
-    cluster.deprive("n1");
+    let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
+    cluster.clear_path("n1");
     cluster.init("n1")?;
     let file = cluster.scratch("profile.rhai");
     std::fs::write(&file, PROFILE).context("write the profile")?;
-    cluster.any(&["script", "put", file.to_str().context("a path")?, "--now"])?.ok()?;
+    cluster.quire_any(&["script", "put", file.to_str().context("a path")?, "--now"])?.ok()?;
     let web = format!("[http]\nports = [{}]\nchromium = true\n", site.port());
     cluster.apply(&settings(&["127.50.0.0/30"], port, 500).replace("[http]\nchromium = false\n", &web))?;
 
     // Alone it reads the device without the page.
-    wait("the device", PATIENCE, || {
+    wait("the device", TIMEOUT, || {
         let devices = cluster.list(&["devices"])?;
         ensure!(devices.len() == 1 && devices[0]["metered_at"].is_string(), "{devices:?}");
         Ok(())
     })?;
     ensure!(cluster.list(&["devices"])?[0]["counters"]["scans"] != 1234, "who showed it?");
-    ensure!(site.asked() == 0, "nobody can show the page, and it was asked for");
+    ensure!(site.page_requests() == 0, "nobody can show the page, and it was asked for");
 
     cluster.join("n2")?;
-    wait("n2 to say that it has Chromium", TRANSITION, || {
+    wait("n2 to say that it has Chromium", TRANSITION_TIMEOUT, || {
         let said = capabilities(&cluster)?;
         let has =
             |name: &str| said.iter().any(|(node, had)| node == name && had.to_string().contains("chromium"));
         ensure!(has("n2") && !has("n1"), "{said:?}");
         Ok(())
     })?;
-    wait("the page's counter", PATIENCE, || {
+    wait("the page's counter", TIMEOUT, || {
         let devices = cluster.list(&["devices"])?;
         ensure!(devices.len() == 1 && devices[0]["counters"]["scans"] == 1234, "{devices:?}");
         Ok(())
@@ -90,6 +90,6 @@ fn scenario() -> Result<()> {
     ensure!(read["node"] == "n1", "the reading is its owner's: {read}");
     let from = read["sources"]["counters.scans"].as_str().unwrap_or_default();
     ensure!(from.ends_with("/status#scans") && from.contains(&device.to_string()), "{read}");
-    ensure!(site.most_at_once() == 1, "{} sessions at the same time", site.most_at_once());
+    ensure!(site.max_concurrent() == 1, "{} sessions at the same time", site.max_concurrent());
     cluster.finish()
 }

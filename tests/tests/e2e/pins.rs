@@ -3,15 +3,15 @@
 
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};
-use quire_tests::cluster::{COMMAND, Cluster, settings};
-use quire_tests::fleet::{Fleet, Spec};
-use quire_tests::process::{Process, free_tcp_port, free_udp_port, run, wait};
+use quire_tests::cluster::{COMMAND_TIMEOUT, TestCluster, settings};
+use quire_tests::fleet::{Fleet, FleetSpec};
+use quire_tests::process::{ChildProcess, free_tcp_port, free_udp_port, run, wait};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// For a sweep and a few reads, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 const OPENSSL: &str = "/usr/bin/openssl";
 
@@ -39,35 +39,36 @@ struct Identity {
 }
 
 impl Identity {
-    fn make(cluster: &Cluster, name: &str) -> Result<Identity> {
+    fn make(cluster: &TestCluster, name: &str) -> Result<Identity> {
         let (key, certificate) =
             (cluster.scratch(&format!("{name}.key")), cluster.scratch(&format!("{name}.crt")));
         let (into, out) = (key.display().to_string(), certificate.display().to_string());
         let new = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "30", "-subj", "/CN=printer"];
-        run(Path::new(OPENSSL), &[&new[..], &["-keyout", &into, "-out", &out]].concat(), COMMAND)?.ok()?;
+        run(Path::new(OPENSSL), &[&new[..], &["-keyout", &into, "-out", &out]].concat(), COMMAND_TIMEOUT)?
+            .ok()?;
         let args = ["x509", "-in", &out, "-noout", "-fingerprint", "-sha256"];
-        let said = run(Path::new(OPENSSL), &args, COMMAND)?.ok()?;
+        let said = run(Path::new(OPENSSL), &args, COMMAND_TIMEOUT)?.ok()?;
         let (_, digits) = said.trim().split_once('=').context("no fingerprint")?;
         let fingerprint = format!("sha256:{}", digits.replace(':', "").to_lowercase());
         Ok(Identity { key, certificate, fingerprint })
     }
 
-    fn serve(&self, cluster: &Cluster, at: &str) -> Result<Process> {
+    fn serve(&self, cluster: &TestCluster, at: &str) -> Result<ChildProcess> {
         let (key, certificate) = (self.key.display().to_string(), self.certificate.display().to_string());
         let args = ["s_server", "-accept", at, "-key", &key, "-cert", &certificate, "-www", "-quiet"];
-        Process::start("openssl", Path::new(OPENSSL), &args, &cluster.scratch("openssl.log"))
+        ChildProcess::start("openssl", Path::new(OPENSSL), &args, &cluster.scratch("openssl.log"))
     }
 }
 
-fn pinned(cluster: &Cluster) -> Result<String> {
+fn pinned(cluster: &TestCluster) -> Result<String> {
     let devices = cluster.list(&["devices"])?;
     let id = devices.first().and_then(|device| device["id"].as_str()).context("no device")?;
     let shown = cluster.list(&["device", "show", id])?;
     Ok(shown[0]["certificate"].as_str().unwrap_or_default().to_owned())
 }
 
-fn await_pin(cluster: &Cluster, wanted: &Identity) -> Result<()> {
-    wait("the certificate to be pinned", PATIENCE, || {
+fn await_pin(cluster: &TestCluster, wanted: &Identity) -> Result<()> {
+    wait("the certificate to be pinned", TIMEOUT, || {
         let found = pinned(cluster)?;
         ensure!(found == wanted.fingerprint, "it is {found:?}, not {}", wanted.fingerprint);
         Ok(())
@@ -77,16 +78,16 @@ fn await_pin(cluster: &Cluster, wanted: &Identity) -> Result<()> {
 fn scenario() -> Result<()> {
     let base = Ipv4Addr::new(127, 52, 0, 1);
     let port = free_udp_port(base.into())?;
-    let fleet = Fleet::start(&Spec { base, port, printers: 1, others: 0, ..Spec::default() })?;
+    let fleet = Fleet::start(&FleetSpec { base, port, printers: 1, others: 0, ..FleetSpec::default() })?;
     let device = fleet.printers().next().context("no printer")?.address;
     let web = free_tcp_port(IpAddr::V4(device))?;
-    let mut cluster = Cluster::start(&["n1"])?;
+    let mut cluster = TestCluster::start(&["n1"])?;
     let (first, second) = (Identity::make(&cluster, "first")?, Identity::make(&cluster, "second")?);
     let at = format!("{device}:{web}");
     let mut server = first.serve(&cluster, &at)?;
     let file = cluster.scratch("profile.rhai");
     std::fs::write(&file, PROFILE).context("write the profile")?;
-    cluster.any(&["script", "put", file.to_str().context("a path")?, "--now"])?.ok()?;
+    cluster.quire_any(&["script", "put", file.to_str().context("a path")?, "--now"])?.ok()?;
     let ports = format!("[http]\nports = [{web}]\n");
     cluster.apply(&settings(&["127.52.0.0/30"], port, 500).replace("[http]\n", &ports))?;
     await_pin(&cluster, &first)?;
@@ -97,7 +98,7 @@ fn scenario() -> Result<()> {
     cluster.kill("n1")?;
     cluster.restart("n1")?;
     let log = cluster.log_of("n1");
-    wait("the node to meet the other certificate", PATIENCE, || {
+    wait("the node to meet the other certificate", TIMEOUT, || {
         let text = std::fs::read_to_string(&log).context("read the log")?;
         ensure!(text.contains(&second.fingerprint), "it has not met {}", second.fingerprint);
         Ok(())
@@ -108,7 +109,7 @@ fn scenario() -> Result<()> {
     // On the operator's word the next one counts.
     let devices = cluster.list(&["devices"])?;
     let id = devices[0]["id"].as_str().context("no id")?;
-    cluster.any(&["device", "set", id, "certificate="])?.ok()?;
+    cluster.quire_any(&["device", "set", id, "certificate="])?.ok()?;
     await_pin(&cluster, &second)?;
     cluster.finish()
 }

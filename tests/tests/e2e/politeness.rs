@@ -4,15 +4,15 @@
 use anyhow::{Context as _, Result, ensure};
 use quire_tests::bench::gentle::{self, BURST, CEILING};
 use quire_tests::bench::{discover, number};
-use quire_tests::cluster::{COMMAND, Cluster, Programs, TRANSITION, settings};
-use quire_tests::fleet::{Fleet, Spec};
-use quire_tests::lab::Lab;
+use quire_tests::cluster::{COMMAND_TIMEOUT, Programs, TRANSITION_TIMEOUT, TestCluster, settings};
+use quire_tests::fleet::{Fleet, FleetSpec};
+use quire_tests::lab::DirectLab;
 use quire_tests::process::{free_udp_port, run, wait};
-use quire_tests::responder::Seen;
+use quire_tests::responder::ResponderStats;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-fn is_gentle(seen: &Seen, nodes: u64) -> Result<()> {
+fn check_limits(seen: &ResponderStats, nodes: u64) -> Result<()> {
     ensure!(seen.sets == 0, "a device was sent a SET: {seen:?}");
     ensure!(seen.in_flight_max == 1 && seen.crowded == 0, "a device was asked twice at once: {seen:?}");
     // Over the whole time there is nothing that a busy machine could shift.
@@ -26,28 +26,28 @@ fn is_gentle(seen: &Seen, nodes: u64) -> Result<()> {
 
 #[test]
 fn discover_keeps_to_its_rate_and_asks_a_device_one_thing_at_a_time() -> Result<()> {
-    let (seen, found) = gentle::alone(&Lab::start()?)?;
+    let (seen, found) = gentle::run_discover(&DirectLab::start()?)?;
     ensure!(found == 128 && seen.devices == 128, "{found} found: {seen:?}");
-    is_gentle(&seen, 1)
+    check_limits(&seen, 1)
 }
 
 /// Each packet would be counted: those of the same search are, afterwards, and no more than it says to have sent.
 #[test]
 fn discover_explains_itself_without_a_packet() -> Result<()> {
-    let lab = Lab::start()?;
-    let far = lab.respond(gentle::counting(64, 4))?;
-    let (target, port) = (format!("{}/26", lab.first()), far.spec.port.to_string());
+    let lab = DirectLab::start()?;
+    let far = lab.start_responder(gentle::counting_spec(64, 4))?;
+    let (target, port) = (format!("{}/26", lab.first_address()), far.spec.port.to_string());
     let args = ["discover", &target, "--port", &port, "--v2c", "--retries", "0", "--explain"];
-    let line = lab.near(&Programs::find()?.path("quire"), &args);
-    let said = run(&line.program, &line.args, COMMAND)?.ok()?;
+    let line = lab.near_command(&Programs::find()?.path("quire"), &args);
+    let said = run(&line.program, &line.args, COMMAND_TIMEOUT)?.ok()?;
     ensure!(said.contains("62 addresses") && said.contains("nothing was sent"), "{said}");
     ensure!(said.contains("on TCP 80, 443, 8080\n"), "{said}");
-    let seen = far.seen()?;
+    let seen = far.stats()?;
     ensure!(seen.packets_in == 0, "it sends all the same: {seen:?}");
 
     let quick = ["--v2c", "--retries", "0", "--timeout", "500ms", "--no-read"];
     let (_, summary) = discover(&lab, &far, &target, &quick)?;
-    let (seen, sent) = (far.seen()?, number(&summary, "packets_sent")?);
+    let (seen, sent) = (far.stats()?, number(&summary, "packets_sent")?);
     ensure!(seen.devices == 4 && seen.packets_in as f64 <= sent, "{seen:?}, {sent} were sent");
     Ok(())
 }
@@ -56,7 +56,7 @@ fn discover_explains_itself_without_a_packet() -> Result<()> {
 fn three_nodes_of_a_zone_share_one_rate() -> Result<()> {
     let (seen, devices) = gentle::cluster(2)?;
     ensure!(seen.devices == u64::from(devices), "{seen:?}");
-    is_gentle(&seen, 3)
+    check_limits(&seen, 3)
 }
 
 /// While it was off its devices were excluded: it learns that first.
@@ -65,12 +65,13 @@ fn a_node_that_was_off_asks_nobody_who_was_excluded_meanwhile() -> Result<()> {
     const PRINTERS: usize = 12;
     let base = Ipv4Addr::new(127, 36, 0, 1);
     let port = free_udp_port(base.into())?;
-    let fleet = Fleet::start(&Spec { base, port, printers: PRINTERS, others: 0, ..Spec::default() })?;
-    let mut cluster = Cluster::start(&["n1", "n2", "n3"])?;
+    let fleet =
+        Fleet::start(&FleetSpec { base, port, printers: PRINTERS, others: 0, ..FleetSpec::default() })?;
+    let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.await_voters(3)?;
     let allowed = settings(&["127.36.0.0/28"], port, 500);
     cluster.apply(&allowed)?;
-    let owner = wait("a node that has read all devices", TRANSITION, || {
+    let owner = wait("a node that has read all devices", TRANSITION_TIMEOUT, || {
         let status = cluster.status()?;
         let owner = status.members.iter().find(|member| usize::try_from(member.devices) == Ok(PRINTERS));
         owner.map(|member| member.name.clone()).with_context(|| format!("{status:?}"))
@@ -80,14 +81,14 @@ fn a_node_that_was_off_asks_nobody_who_was_excluded_meanwhile() -> Result<()> {
     let left = Instant::now();
     let heard = || fleet.counts().iter().map(|count| count.received).sum::<u64>();
     let mut before = heard();
-    wait("the others to leave them alone", TRANSITION, || {
+    wait("the others to leave them alone", TRANSITION_TIMEOUT, || {
         let now = heard();
         ensure!(std::mem::replace(&mut before, now) == now, "they are still asked");
         ensure!(left.elapsed() > Duration::from_secs(11), "no read would be due yet");
         Ok(())
     })?;
     cluster.restart(&owner)?;
-    cluster.await_whole()?;
+    cluster.await_all_alive()?;
     ensure!(heard() == before, "{} packets to excluded devices", heard() - before);
     cluster.finish()
 }

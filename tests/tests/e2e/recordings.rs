@@ -3,26 +3,26 @@
 
 use anyhow::{Context, Result, ensure};
 use quire_tests::cluster::Programs;
-use quire_tests::process::{complain, run};
-use quire_tests::status::bare;
-use quire_tests::world::{Recordings, Served, Simulation, Snmpd};
+use quire_tests::process::{print_stderr, run};
+use quire_tests::status::normalize_model;
+use quire_tests::world::{Recordings, ServedRecording, Snmpd, Snmpsim};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 /// snmpsim answers some hundred questions a second in all.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// (recording, field, why): differences that are known and meant. A row that no longer differs fails too.
-const KNOWN: &[(&str, &str, &str)] = &[];
+const KNOWN_DIFFERENCES: &[(&str, &str, &str)] = &[];
 
 #[test]
 fn recorded_printers_are_read_as_expected() {
-    let (Some(recordings), Some(_)) = (Recordings::find(), Recordings::responder()) else { return };
+    let (Some(recordings), Some(_)) = (Recordings::find(), Recordings::snmpsim_program()) else { return };
     let differences = scenario(&recordings).unwrap();
     let known = |row: &(String, String, String)| {
-        KNOWN.iter().any(|(file, field, _)| row.0 == *file && row.1 == *field)
+        KNOWN_DIFFERENCES.iter().any(|(file, field, _)| row.0 == *file && row.1 == *field)
     };
     let new: Vec<String> = differences
         .iter()
@@ -32,7 +32,7 @@ fn recorded_printers_are_read_as_expected() {
     let gone = |(file, field, _): &&(&str, &str, &str)| {
         !differences.iter().any(|row| row.0 == *file && row.1 == *field)
     };
-    let gone: Vec<_> = KNOWN.iter().filter(gone).collect();
+    let gone: Vec<_> = KNOWN_DIFFERENCES.iter().filter(gone).collect();
     assert!(new.is_empty(), "{} differences:\n{}", new.len(), new.join("\n"));
     assert!(gone.is_empty(), "no longer different, take them off the list: {gone:?}");
 }
@@ -46,9 +46,9 @@ fn scenario(recordings: &Recordings) -> Result<Vec<Difference>> {
     let (targets, port) = (format!("{base}-{last}"), simulation.port.to_string());
     let args =
         ["discover", &targets, "--port", &port, "--rate", "200", "--timeout", "5s", "--format", "json"];
-    let found = run(&Programs::find()?.path("quire"), &args, PATIENCE)?.json()?;
+    let found = run(&Programs::find()?.path("quire"), &args, TIMEOUT)?.json()?;
     let glanced =
-        run(&Programs::find()?.path("quire"), &[&args[..], &["--no-read"]].concat(), PATIENCE)?.json()?;
+        run(&Programs::find()?.path("quire"), &[&args[..], &["--no-read"]].concat(), TIMEOUT)?.json()?;
     let missed = |device: &&Value| !glanced.iter().any(|other| other["address"] == device["address"]);
     let missed: Vec<&Value> = found.iter().filter(missed).collect();
     ensure!(missed.is_empty(), "not found without being read: {missed:?}");
@@ -68,13 +68,13 @@ fn scenario(recordings: &Recordings) -> Result<Vec<Difference>> {
             (None, _) => {}
         }
     }
-    complain(&summary(&simulation.served, &differences));
+    print_stderr(&summary(&simulation.served, &differences));
     differences.extend(behind_contexts(recordings, &simulation)?);
     Ok(differences)
 }
 
 /// What an SNMPv3 user finds of devices that keep their printer in another context.
-fn behind_contexts(recordings: &Recordings, simulation: &Simulation) -> Result<Vec<Difference>> {
+fn behind_contexts(recordings: &Recordings, simulation: &Snmpsim) -> Result<Vec<Difference>> {
     let (port, mut differences) = (simulation.port.to_string(), Vec::new());
     for served in &simulation.served {
         for (_, file) in recordings.contexts(&served.file) {
@@ -83,7 +83,7 @@ fn behind_contexts(recordings: &Recordings, simulation: &Simulation) -> Result<V
             let user = ["--v3-user", Snmpd::USER, "--v3-auth", "sha256", "--v3-auth-pass", Snmpd::AUTH];
             let privacy = ["--v3-priv", "aes", "--v3-priv-pass", Snmpd::PRIV];
             let args = [&target[..], &user, &privacy].concat();
-            let found = run(&Programs::find()?.path("quire"), &args, PATIENCE)?.json()?;
+            let found = run(&Programs::find()?.path("quire"), &args, TIMEOUT)?.json()?;
             let mut differ = |field: &str, how| differences.push((file.clone(), field.to_owned(), how));
             match found.first() {
                 Some(device) => compare(&recordings.expected[file], device, &mut differ),
@@ -94,7 +94,7 @@ fn behind_contexts(recordings: &Recordings, simulation: &Simulation) -> Result<V
     Ok(differences)
 }
 
-fn summary(served: &[Served], differences: &[Difference]) -> String {
+fn summary(served: &[ServedRecording], differences: &[Difference]) -> String {
     let whole = served.iter().filter(|s| !differences.iter().any(|(file, ..)| *file == s.file)).count();
     format!("recordings: {whole} of {} as expected, {} differences", served.len(), differences.len())
 }
@@ -108,7 +108,11 @@ fn compare(expected: &Value, device: &Value, differ: &mut impl FnMut(&str, Strin
         let models = [Some(model), wanted("model_derived"), wanted("model_peer")];
         let got = device["model"].as_str().unwrap_or_default();
         let vendor = expected["vendor"].as_str().unwrap_or_default();
-        if !models.iter().flatten().any(|model| bare(model, vendor) == bare(got, vendor)) {
+        if !models
+            .iter()
+            .flatten()
+            .any(|model| normalize_model(model, vendor) == normalize_model(got, vendor))
+        {
             differ("model", format!("{got:?}, not {model:?}"));
         }
     }

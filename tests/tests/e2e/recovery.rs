@@ -5,8 +5,8 @@
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use quire_tests::cluster::{Cluster, TRANSITION, settings};
-use quire_tests::fleet::{Faults, Fleet, Spec};
+use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};
+use quire_tests::fleet::{Fleet, FleetFaults, FleetSpec};
 use quire_tests::process::{copy, free_udp_port, wait};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,17 +18,17 @@ const PRINTERS: usize = 12;
 const READS: usize = 3;
 
 /// Packets to a device that are so many milliseconds apart belong to two reads, one of which comes every 10 s.
-const APART: u64 = 5_000;
+const READ_GAP_MS: u64 = 5_000;
 
 fn fleet(third: u8) -> Result<(Fleet, String)> {
-    fleet_of(third, Spec { printers: PRINTERS, others: 0, ..Spec::default() })
+    fleet_of(third, FleetSpec { printers: PRINTERS, others: 0, ..FleetSpec::default() })
 }
 
-fn fleet_of(third: u8, spec: Spec) -> Result<(Fleet, String)> {
+fn fleet_of(third: u8, spec: FleetSpec) -> Result<(Fleet, String)> {
     let base = Ipv4Addr::new(127, 21, third, 1);
     let port = free_udp_port(base.into())?;
     let segment = format!("127.21.{third}.0/24");
-    Ok((Fleet::start(&Spec { base, port, per_net: 20, ..spec })?, settings(&[&segment], port, 1000)))
+    Ok((Fleet::start(&FleetSpec { base, port, per_net: 20, ..spec })?, settings(&[&segment], port, 1000)))
 }
 
 fn ids(rows: &[Value]) -> Result<BTreeSet<String>> {
@@ -39,8 +39,8 @@ fn ids(rows: &[Value]) -> Result<BTreeSet<String>> {
 }
 
 /// What the Web Admin has once it has more than `before`, each once.
-fn upstream_goes_on(cluster: &Cluster, before: &BTreeSet<String>) -> Result<BTreeSet<String>> {
-    wait("readings at the Web Admin", TRANSITION, || {
+fn upstream_goes_on(cluster: &TestCluster, before: &BTreeSet<String>) -> Result<BTreeSet<String>> {
+    wait("readings at the Web Admin", TRANSITION_TIMEOUT, || {
         let now = ids(&cluster.admin_list("readings")?)?;
         ensure!(now.is_superset(before), "some of {} readings are gone", before.len());
         ensure!(now.len() >= before.len() + PRINTERS, "{} readings, {} before", now.len(), before.len());
@@ -48,14 +48,14 @@ fn upstream_goes_on(cluster: &Cluster, before: &BTreeSet<String>) -> Result<BTre
     })
 }
 
-fn one_device_each(cluster: &Cluster) -> Result<()> {
+fn one_device_each(cluster: &TestCluster) -> Result<()> {
     let devices = cluster.list(&["devices"])?;
     ensure!(devices.len() == PRINTERS, "{} devices", devices.len());
     Ok(())
 }
 
-fn loses_its_quorum(cluster: &Cluster, name: &str) -> Result<()> {
-    wait(&format!("{name} to be without a quorum"), TRANSITION, || {
+fn loses_its_quorum(cluster: &TestCluster, name: &str) -> Result<()> {
+    wait(&format!("{name} to be without a quorum"), TRANSITION_TIMEOUT, || {
         ensure!(!cluster.status_of(name)?.quorum, "it has one");
         Ok(())
     })
@@ -64,7 +64,7 @@ fn loses_its_quorum(cluster: &Cluster, name: &str) -> Result<()> {
 #[test]
 fn one_node_of_three_goes_on_alone() -> Result<()> {
     let (_fleet, settings) = fleet(1)?;
-    let mut cluster = Cluster::start(&["n1", "n2", "n3"])?;
+    let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.start_admin()?;
     cluster.enroll("site")?;
     cluster.apply(&settings)?;
@@ -79,7 +79,7 @@ fn one_node_of_three_goes_on_alone() -> Result<()> {
     let told = cluster.quire("n3", &["recover", "--i-have-lost-quorum"])?;
     ensure!(told.code == 1 && told.stderr.contains("a quorum without this node"), "{}", told.stderr);
     cluster.restart("n3")?;
-    cluster.await_whole()?;
+    cluster.await_all_alive()?;
 
     cluster.kill("n2")?;
     cluster.kill("n3")?;
@@ -95,9 +95,9 @@ fn one_node_of_three_goes_on_alone() -> Result<()> {
 
     // Those of before are told, and a new one joins.
     let why = "this node was removed from the cluster";
-    cluster.announce(why);
+    cluster.expect_error(why);
     cluster.restart("n2")?;
-    let (code, log) = cluster.await_end("n2")?;
+    let (code, log) = cluster.await_exit("n2")?;
     ensure!(code == Some(1) && log.contains(why), "n2 ended with {code:?}:\n{log}");
     cluster.join("n4")?;
     upstream_goes_on(&cluster, &after)?;
@@ -108,7 +108,7 @@ fn one_node_of_three_goes_on_alone() -> Result<()> {
     cluster.kill("n1")?;
     cluster.quire("n1", &["recover", "--i-have-lost-quorum"])?.ok()?;
     cluster.restart("n1")?;
-    wait("n1 to lead again", TRANSITION, || {
+    wait("n1 to lead again", TRANSITION_TIMEOUT, || {
         let status = cluster.status_of("n1")?;
         ensure!(status.quorum && status.members.len() == 1, "{status:?}");
         Ok(())
@@ -121,12 +121,12 @@ fn one_node_of_three_goes_on_alone() -> Result<()> {
 #[test]
 fn a_lone_node_that_is_put_back_to_a_snapshot_goes_on_and_loses_no_reading() -> Result<()> {
     let (_fleet, settings) = fleet(3)?;
-    let mut cluster = Cluster::start(&["n1"])?;
+    let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     cluster.enroll("site")?;
     cluster.apply(&settings)?;
     let before = upstream_goes_on(&cluster, &BTreeSet::new())?;
-    wait("every device", TRANSITION, || one_device_each(&cluster))?;
+    wait("every device", TRANSITION_TIMEOUT, || one_device_each(&cluster))?;
     devices_upstream(&cluster, PRINTERS, 0)?;
     let (data, snapshot) = (cluster.node("n1")?.data.clone(), cluster.scratch("snapshot"));
     cluster.signal("n1", Signal::SIGSTOP)?;
@@ -136,13 +136,15 @@ fn a_lone_node_that_is_put_back_to_a_snapshot_goes_on_and_loses_no_reading() -> 
     // Neither the rule nor its alert is in the snapshot.
     let rule = "[[alert]]\nname = \"devices\"\nwhen = 'cluster.devices > 0'\nnotify = [\"upstream\"]\n";
     cluster.apply(&format!("{settings}\n{rule}"))?;
-    wait("the alert at the Web Admin", TRANSITION, || alert_upstream(&cluster, "open", &Value::Null))?;
+    wait("the alert at the Web Admin", TRANSITION_TIMEOUT, || {
+        alert_upstream(&cluster, "open", &Value::Null)
+    })?;
 
     // Nor is what was typed and merged.
     let devices = cluster.list(&["devices"])?;
     let [one, other, third] = [0, 1, 2].map(|n| devices[n]["id"].as_str().unwrap_or_default());
-    cluster.any(&["device", "set", third, "asset=A-4711"])?.ok()?;
-    cluster.any(&["merge", one, other])?.ok()?;
+    cluster.quire_any(&["device", "set", third, "asset=A-4711"])?.ok()?;
+    cluster.quire_any(&["merge", one, other])?.ok()?;
     devices_upstream(&cluster, PRINTERS - 1, 1)?;
 
     // A start makes a claim, of which the snapshot knows nothing either.
@@ -157,22 +159,22 @@ fn a_lone_node_that_is_put_back_to_a_snapshot_goes_on_and_loses_no_reading() -> 
 
     upstream_goes_on(&cluster, &before)?;
     let made = ids(&cluster.list(&["readings"])?)?;
-    wait("all that it has read to be at the Web Admin", TRANSITION, || {
+    wait("all that it has read to be at the Web Admin", TRANSITION_TIMEOUT, || {
         let there = ids(&cluster.admin_list("readings")?)?;
         let lost: Vec<_> = made.difference(&there).collect();
         ensure!(lost.is_empty(), "{} of {} readings are not there: {lost:?}", lost.len(), made.len());
         Ok(())
     })?;
     let why = Value::from("no longer known to the site");
-    wait("the lost alert to end", TRANSITION, || alert_upstream(&cluster, "cleared", &why))?;
+    wait("the lost alert to end", TRANSITION_TIMEOUT, || alert_upstream(&cluster, "cleared", &why))?;
     one_device_each(&cluster)?;
     devices_upstream(&cluster, PRINTERS, 0)?;
     cluster.finish()
 }
 
 /// Waits until the Web Admin lists so many devices, and for so many of them what was typed.
-fn devices_upstream(cluster: &Cluster, count: usize, typed: usize) -> Result<()> {
-    wait("the Web Admin to list the site's devices", TRANSITION, || {
+fn devices_upstream(cluster: &TestCluster, count: usize, typed: usize) -> Result<()> {
+    wait("the Web Admin to list the site's devices", TRANSITION_TIMEOUT, || {
         let devices = cluster.admin_list("devices")?;
         let named = devices.iter().filter(|row| row["asset"] == "A-4711").count();
         ensure!((devices.len(), named) == (count, typed), "{} devices, {named} of them typed", devices.len());
@@ -181,7 +183,7 @@ fn devices_upstream(cluster: &Cluster, count: usize, typed: usize) -> Result<()>
 }
 
 /// The Web Admin has one alert, in this state and for this reason.
-fn alert_upstream(cluster: &Cluster, state: &str, why: &Value) -> Result<()> {
+fn alert_upstream(cluster: &TestCluster, state: &str, why: &Value) -> Result<()> {
     let alerts = cluster.admin_list("alerts")?;
     ensure!(alerts.len() == 1 && alerts[0]["state"] == state && alerts[0]["why"] == *why, "{alerts:?}");
     Ok(())
@@ -200,7 +202,7 @@ fn asked(fleet: &Fleet) -> Vec<u64> {
 }
 
 fn sweep_begins(fleet: &Fleet, before: u64) -> Result<()> {
-    wait("the sweep to begin", TRANSITION, || {
+    wait("the sweep to begin", TRANSITION_TIMEOUT, || {
         ensure!(swept(fleet) > before, "no packet so far");
         Ok(())
     })
@@ -214,10 +216,10 @@ fn now() -> String {
 #[test]
 fn a_node_without_a_quorum_reads_on_begins_no_sweep_and_hands_everything_in_later() -> Result<()> {
     // The printer that never answers keeps a sweep busy for 10 s.
-    let faults = Faults { silent: 1, ..Faults::default() };
+    let faults = FleetFaults { silent: 1, ..FleetFaults::default() };
     let (fleet, settings) =
-        fleet_of(3, Spec { printers: PRINTERS + 1, others: 1, faults, ..Spec::default() })?;
-    let mut cluster = Cluster::start(&["n1", "n2", "n3"])?;
+        fleet_of(3, FleetSpec { printers: PRINTERS + 1, others: 1, faults, ..FleetSpec::default() })?;
+    let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.start_admin()?;
     cluster.enroll("site")?;
     cluster.apply(&settings)?;
@@ -227,11 +229,11 @@ fn a_node_without_a_quorum_reads_on_begins_no_sweep_and_hands_everything_in_late
 
     // While one sweep runs another is asked for: it is due as soon as the first ends, which is without a quorum.
     let before = swept(&fleet);
-    cluster.any(&["sweep"])?.ok()?;
+    cluster.quire_any(&["sweep"])?.ok()?;
     sweep_begins(&fleet, before)?;
-    cluster.any(&["sweep"])?.ok()?;
+    cluster.quire_any(&["sweep"])?.ok()?;
     let index = cluster.status_of(&cluster.leader()?)?.applied;
-    wait("the owner to hear of it", TRANSITION, || {
+    wait("the owner to hear of it", TRANSITION_TIMEOUT, || {
         let applied = cluster.status_of(owner)?.applied;
         ensure!(applied >= index, "it is at {applied} of {index}");
         Ok(())
@@ -243,8 +245,9 @@ fn a_node_without_a_quorum_reads_on_begins_no_sweep_and_hands_everything_in_late
     let (from, quiet) = (now(), swept(&fleet));
     for _ in 0..READS {
         let before = asked(&fleet);
-        wait("every printer to be read", TRANSITION, || {
-            let late = asked(&fleet).iter().zip(&before).filter(|(now, then)| **now < **then + APART).count();
+        wait("every printer to be read", TRANSITION_TIMEOUT, || {
+            let late =
+                asked(&fleet).iter().zip(&before).filter(|(now, then)| **now < **then + READ_GAP_MS).count();
             ensure!(late == 0, "{late} were not");
             Ok(())
         })?;
@@ -253,8 +256,8 @@ fn a_node_without_a_quorum_reads_on_begins_no_sweep_and_hands_everything_in_late
     ensure!(swept(&fleet) == quiet, "{owner} sweeps without a quorum");
 
     others.clone().try_for_each(|name| cluster.restart(name))?;
-    cluster.await_whole()?;
-    let kept = wait("the readings of that time", TRANSITION, || {
+    cluster.await_all_alive()?;
+    let kept = wait("the readings of that time", TRANSITION_TIMEOUT, || {
         let mut readings = cluster.list(&["readings"])?;
         let then = from.as_str()..until.as_str();
         readings
@@ -282,7 +285,7 @@ fn each_once(readings: &[Value]) -> Result<BTreeSet<String>> {
 #[test]
 fn a_cluster_comes_back_from_a_backup() -> Result<()> {
     let (_fleet, settings) = fleet(2)?;
-    let mut cluster = Cluster::start(&["n1"])?;
+    let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     cluster.enroll("first life")?;
     cluster.apply(&settings)?;
@@ -301,7 +304,7 @@ fn a_cluster_comes_back_from_a_backup() -> Result<()> {
     cluster.restore("r1", &file, &["--passphrase", &passphrase])?;
     let restored = std::fs::read(cluster.node("r1")?.data.join("cluster.key")).context("read its key")?;
     ensure!(key == restored, "another cluster key");
-    wait("the cluster of before", TRANSITION, || {
+    wait("the cluster of before", TRANSITION_TIMEOUT, || {
         let status = cluster.status_of("r1")?;
         ensure!(status.cluster == "demo" && status.members.len() == 1, "{status:?}");
         Ok(())
@@ -318,12 +321,12 @@ fn a_cluster_comes_back_from_a_backup() -> Result<()> {
 }
 
 /// The Web Admin is gone with its disk, so nobody can revoke the site there: the next one takes it all the same.
-fn another_web_admin(cluster: &mut Cluster) -> Result<()> {
+fn another_web_admin(cluster: &mut TestCluster) -> Result<()> {
     cluster.kill_admin()?;
     let data = &cluster.admin().context("no Web Admin")?.data;
     std::fs::remove_dir_all(data).context("lose its disk")?;
     cluster.start_admin()?;
-    wait("the link to be missed", TRANSITION, || {
+    wait("the link to be missed", TRANSITION_TIMEOUT, || {
         let link = cluster.status()?.upstream;
         ensure!(link.state == "connecting", "it is {link:?}");
         Ok(())
@@ -333,7 +336,7 @@ fn another_web_admin(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// What nothing can be restored from, or into.
-fn refusals(cluster: &Cluster, file: &str, passphrase: &str) -> Result<()> {
+fn refusals(cluster: &TestCluster, file: &str, passphrase: &str) -> Result<()> {
     let place = cluster.scratch("nowhere").display().to_string();
     let refused = |data: &str, more: &[&str], why: &str| -> Result<()> {
         let plain = ["--data-dir", data, "restore"];

@@ -1,8 +1,8 @@
 //! Segments that are written otherwise: their units are cut anew, and no device misses its readings over it.
 
 use anyhow::{Context, Result, ensure};
-use quire_tests::cluster::{Cluster, TRANSITION, settings};
-use quire_tests::fleet::{Fleet, Spec};
+use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};
+use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{free_udp_port, wait};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -11,10 +11,10 @@ use std::time::Duration;
 const PRINTERS: usize = 6;
 
 /// For a few reads every 10 s, and a sweep of a /24, on a busy machine.
-const READS: Duration = Duration::from_secs(120);
+const READS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Readings by device.
-fn readings(cluster: &Cluster) -> Result<BTreeMap<String, usize>> {
+fn readings(cluster: &TestCluster) -> Result<BTreeMap<String, usize>> {
     let mut count = BTreeMap::new();
     for reading in cluster.list(&["readings"])? {
         *count.entry(reading["device"].as_str().context("no device")?.to_owned()).or_default() += 1;
@@ -23,15 +23,15 @@ fn readings(cluster: &Cluster) -> Result<BTreeMap<String, usize>> {
 }
 
 /// Every device is read twice more, in a unit of this name, which counts it.
-fn all_are_read(cluster: &Cluster, unit: &str) -> Result<()> {
+fn all_are_read(cluster: &TestCluster, unit: &str) -> Result<()> {
     let row = || -> Result<_> {
         let units = cluster.list(&["units"])?;
         units.into_iter().find(|row| row["unit"] == unit).with_context(|| format!("no unit {unit}"))
     };
-    wait("the new plan", TRANSITION, || row().map(drop))?;
+    wait("the new plan", TRANSITION_TIMEOUT, || row().map(drop))?;
     let before = readings(cluster)?;
     ensure!(before.len() == PRINTERS, "{before:?}");
-    wait(&format!("two readings of every device in {unit}"), READS, || {
+    wait(&format!("two readings of every device in {unit}"), READS_TIMEOUT, || {
         let now = readings(cluster)?;
         let behind = before.iter().find(|(device, had)| now.get(*device).is_none_or(|has| *has < **had + 2));
         ensure!(behind.is_none(), "{behind:?} has {now:?}");
@@ -45,10 +45,11 @@ fn all_are_read(cluster: &Cluster, unit: &str) -> Result<()> {
 fn devices_are_read_on_when_their_segment_is_cut_anew() -> Result<()> {
     let base = Ipv4Addr::new(127, 61, 0, 1);
     let port = free_udp_port(base.into())?;
-    let _fleet = Fleet::start(&Spec { base, port, printers: PRINTERS, others: 0, ..Spec::default() })?;
-    let cluster = Cluster::start(&["n1", "n2"])?;
+    let _fleet =
+        Fleet::start(&FleetSpec { base, port, printers: PRINTERS, others: 0, ..FleetSpec::default() })?;
+    let cluster = TestCluster::start(&["n1", "n2"])?;
     cluster.apply(&settings(&["127.61.0.0/27"], port, 500))?;
-    wait("every printer", READS, || {
+    wait("every printer", READS_TIMEOUT, || {
         let found = readings(&cluster)?.len();
         ensure!(found == PRINTERS, "{found} of {PRINTERS}");
         Ok(())

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, Postgres, skip};
-use quire_tests::cluster::{COMMAND, Programs, TRANSITION};
-use quire_tests::lab::{Lab, Line};
-use quire_tests::process::{Output, Process, faketime, run, wait};
+use quire_tests::cluster::{COMMAND_TIMEOUT, Programs, TRANSITION_TIMEOUT};
+use quire_tests::lab::{CommandLine, DirectLab};
+use quire_tests::process::{ChildProcess, CommandOutput, faketime, run, wait};
 use serde_json::{Value, json};
 
 /// Shortly after the last entry of the fixture.
@@ -80,8 +80,12 @@ fn the_web_admins_postgres_database_opens_whole() -> Result<()> {
     let Some(mut site) = FixtureSite::unpack()? else { return Ok(()) };
     let Some(server) = Postgres::start()? else { return Ok(()) };
     let (url, dump) = (server.url("postgres"), fixture("postgres/dump.sql"));
-    run(&server.psql(), &["--no-psqlrc", "--set", "ON_ERROR_STOP=1", "--file", &dump, &url], COMMAND)?
-        .ok()?;
+    run(
+        &server.psql(),
+        &["--no-psqlrc", "--set", "ON_ERROR_STOP=1", "--file", &dump, &url],
+        COMMAND_TIMEOUT,
+    )?
+    .ok()?;
     let data = site.lab.scratch("on-postgres");
     fs::create_dir(&data)?;
     fs::copy(fixture("postgres/ca.pem"), data.join("ca.pem"))?;
@@ -136,7 +140,7 @@ fn compare_rows(listing: &Listing, file: &str, rows: &[Value], ignored: &[&str])
 
 /// A copy of the fixture's data directories, and the environment in which programs open them.
 struct FixtureSite {
-    lab: Lab,
+    lab: DirectLab,
     programs: Programs,
     environment: Vec<String>,
 }
@@ -144,13 +148,13 @@ struct FixtureSite {
 impl FixtureSite {
     fn unpack() -> Result<Option<FixtureSite>> {
         let Some(library) = faketime() else { return Ok(None) };
-        let lab = Lab::start()?;
-        if !lab.is_apart() {
+        let lab = DirectLab::start()?;
+        if !lab.uses_namespaces() {
             skip(Need::Root, "no network namespaces");
             return Ok(None);
         }
         let (archive, to) = (fixture("data.tar.gz"), lab.scratch("").display().to_string());
-        run(Path::new("tar"), &["-xzf", &archive, "-C", &to], COMMAND)?.ok()?;
+        run(Path::new("tar"), &["-xzf", &archive, "-C", &to], COMMAND_TIMEOUT)?.ok()?;
         let offset =
             FIXTURE_TIME.parse::<jiff::Timestamp>()?.as_second() - jiff::Timestamp::now().as_second();
         let environment = vec![
@@ -162,7 +166,7 @@ impl FixtureSite {
         Ok(Some(FixtureSite { lab, programs: Programs::find()?, environment }))
     }
 
-    fn command_line(&self, program: &str, data: &str, args: &[&str]) -> Line {
+    fn command_line(&self, program: &str, data: &str, args: &[&str]) -> CommandLine {
         let text = |path: PathBuf| path.display().to_string();
         let mut words = self.environment.clone();
         words.extend([
@@ -171,21 +175,21 @@ impl FixtureSite {
             text(self.lab.scratch(data)),
         ]);
         words.extend(args.iter().map(|&arg| arg.to_owned()));
-        self.lab.near(Path::new("/usr/bin/env"), &words)
+        self.lab.near_command(Path::new("/usr/bin/env"), &words)
     }
 
-    fn run(&self, program: &str, data: &str, args: &[&str]) -> Result<Output> {
+    fn run(&self, program: &str, data: &str, args: &[&str]) -> Result<CommandOutput> {
         let line = self.command_line(program, data, args);
-        run(&line.program, &line.args, COMMAND)
+        run(&line.program, &line.args, COMMAND_TIMEOUT)
     }
 
     fn rows(&self, program: &str, data: &str, args: &[&str]) -> Result<Vec<Value>> {
         self.run(program, data, &[args, &["--format", "json"]].concat())?.json()
     }
 
-    fn start(&self, program: &str, data: &str, args: &[&str]) -> Result<Process> {
+    fn start(&self, program: &str, data: &str, args: &[&str]) -> Result<ChildProcess> {
         let line = self.command_line(program, data, args);
-        Process::start(data, &line.program, &line.args, &self.lab.scratch(&format!("{data}.log")))
+        ChildProcess::start(data, &line.program, &line.args, &self.lab.scratch(&format!("{data}.log")))
     }
 
     /// The last lines that the program on a data directory logged.
@@ -195,7 +199,7 @@ impl FixtureSite {
     }
 
     fn await_quorum(&self, node: &str) -> Result<()> {
-        wait(&format!("{node} to have a quorum"), TRANSITION, || {
+        wait(&format!("{node} to have a quorum"), TRANSITION_TIMEOUT, || {
             let status = self.rows("quire", node, &["status"]).with_context(|| self.log(node))?;
             ensure!(status[0]["quorum"] == true && status[0]["unassigned"] == 0, "{}", status[0]);
             Ok(())
@@ -220,8 +224,8 @@ impl FixtureSite {
     fn compare_admin(&self, data: &str, listings: &str) -> Result<()> {
         let serve = ["serve", "--listen", "127.0.0.1:8443", "--console", "127.0.0.1:8480"];
         let mut server = self.start("quire-admin", data, &serve)?;
-        wait("the Web Admin to be ready", TRANSITION, || {
-            server.must_run()?;
+        wait("the Web Admin to be ready", TRANSITION_TIMEOUT, || {
+            server.ensure_running()?;
             let (status, _) = self.lab.http_get("127.0.0.1:8480".parse()?, "/readyz")?;
             ensure!(status == 200, "/readyz answers {status}");
             Ok(())

@@ -2,9 +2,9 @@
 //! killed in between, a node that is away, one that was removed, and one that joins afterwards.
 
 use anyhow::{Context, Result, ensure};
-use quire_tests::cluster::{Cluster, TRANSITION, settings};
-use quire_tests::fleet::{Fleet, Spec};
-use quire_tests::process::{Output, free_udp_port, wait};
+use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};
+use quire_tests::fleet::{Fleet, FleetSpec};
+use quire_tests::process::{CommandOutput, free_udp_port, wait};
 use serde_json::Value;
 use std::net::Ipv4Addr;
 
@@ -14,12 +14,12 @@ const ALL: [&str; 3] = ["n1", "n2", "n3"];
 fn fleet(third: u8) -> Result<(Fleet, String)> {
     let base = Ipv4Addr::new(127, 92, third, 1);
     let port = free_udp_port(base.into())?;
-    let spec = Spec { base, port, printers: PRINTERS, others: 0, per_net: 20, ..Spec::default() };
+    let spec = FleetSpec { base, port, printers: PRINTERS, others: 0, per_net: 20, ..FleetSpec::default() };
     Ok((Fleet::start(&spec)?, settings(&[&format!("127.92.{third}.0/28")], port, 1000)))
 }
 
 /// What `quire certificates` says on a node.
-fn certificates(cluster: &Cluster, node: &str) -> Result<Value> {
+fn certificates(cluster: &TestCluster, node: &str) -> Result<Value> {
     let said = cluster.quire(node, &["certificates", "--format", "json"])?.json()?;
     said.into_iter().next().context("`certificates` printed nothing")
 }
@@ -29,8 +29,8 @@ fn nodes(said: &Value) -> Vec<Value> {
 }
 
 /// Waits until these nodes say the same: that nothing is being changed, and that all nodes have and show the same.
-fn settled(cluster: &Cluster, names: &[&str]) -> Result<Value> {
-    wait("every node to have what is in force", TRANSITION, || {
+fn settled(cluster: &TestCluster, names: &[&str]) -> Result<Value> {
+    wait("every node to have what is in force", TRANSITION_TIMEOUT, || {
         let said = names.iter().map(|name| certificates(cluster, name)).collect::<Result<Vec<_>>>()?;
         let first = said.first().cloned().context("no node is named")?;
         for other in &said {
@@ -47,13 +47,13 @@ fn settled(cluster: &Cluster, names: &[&str]) -> Result<Value> {
 }
 
 /// Asks `at` for a rotation, and kills `victim` as soon as the change is begun.
-fn rotate_and_kill(cluster: &mut Cluster, at: &str, what: &str, victim: &str) -> Result<Output> {
+fn rotate_and_kill(cluster: &mut TestCluster, at: &str, what: &str, victim: &str) -> Result<CommandOutput> {
     let (programs, data) = (cluster.programs().clone(), cluster.node(at)?.data.display().to_string());
     let asked = what.to_owned();
     let asking = std::thread::spawn(move || programs.quire(&["--data-dir", &data, "rotate", &asked]));
     let part = if what == "key" { "cluster_key" } else { "ca" };
     let before = certificates(cluster, at)?[part].clone();
-    wait("the change to begin", TRANSITION, || {
+    wait("the change to begin", TRANSITION_TIMEOUT, || {
         let now = certificates(cluster, at)?[part].clone();
         ensure!(now.get("changing").is_some() || now["since"] != before["since"], "{now}");
         Ok(())
@@ -62,13 +62,13 @@ fn rotate_and_kill(cluster: &mut Cluster, at: &str, what: &str, victim: &str) ->
     asking.join().map_err(|_| anyhow::anyhow!("the command's thread panicked"))?
 }
 
-fn follower(cluster: &Cluster, leader: &str) -> Result<String> {
+fn follower(cluster: &TestCluster, leader: &str) -> Result<String> {
     let node = cluster.nodes().iter().find(|node| node.name != leader).context("one node")?;
     Ok(node.name.clone())
 }
 
-fn devices(cluster: &Cluster) -> Result<()> {
-    wait("every printer", TRANSITION, || {
+fn devices(cluster: &TestCluster) -> Result<()> {
+    wait("every printer", TRANSITION_TIMEOUT, || {
         let devices = cluster.list(&["devices"])?;
         ensure!(devices.len() == PRINTERS, "{} devices", devices.len());
         Ok(())
@@ -78,7 +78,7 @@ fn devices(cluster: &Cluster) -> Result<()> {
 #[test]
 fn key_and_ca_change_under_a_cluster_whose_leader_is_killed() -> Result<()> {
     let (_fleet, settings) = fleet(1)?;
-    let mut cluster = Cluster::start(&ALL)?;
+    let mut cluster = TestCluster::start(&ALL)?;
     cluster.await_voters(3)?;
     let first = settled(&cluster, &ALL)?;
     ensure!(first["cluster_key"]["generation"] == 1 && first["cluster_key"]["since"].is_null(), "{first}");
@@ -87,7 +87,7 @@ fn key_and_ca_change_under_a_cluster_whose_leader_is_killed() -> Result<()> {
     let victim = cluster.leader()?;
     let other = follower(&cluster, &victim)?;
     rotate_and_kill(&mut cluster, &other, "key", &victim)?;
-    wait("another key", TRANSITION, || {
+    wait("another key", TRANSITION_TIMEOUT, || {
         let said = certificates(&cluster, &other)?;
         let key = &said["cluster_key"];
         ensure!(key["generation"].as_u64() > Some(1) && key.get("changing").is_none(), "{said}");
@@ -96,7 +96,7 @@ fn key_and_ca_change_under_a_cluster_whose_leader_is_killed() -> Result<()> {
     // Settings that the dead one cannot open, until it has fetched the key.
     cluster.apply(&settings)?;
     cluster.restart(&victim)?;
-    cluster.await_whole()?;
+    cluster.await_all_alive()?;
     settled(&cluster, &ALL)?;
     devices(&cluster)?;
 
@@ -109,7 +109,7 @@ fn key_and_ca_change_under_a_cluster_whose_leader_is_killed() -> Result<()> {
         ensure!(said.contains(&format!("waits for {victim}")), "{said}");
     }
     cluster.restart(&victim)?;
-    cluster.await_whole()?;
+    cluster.await_all_alive()?;
     let last = settled(&cluster, &ALL)?;
     ensure!(last["ca"]["sha256"] != first["ca"]["sha256"], "{last}");
     for name in ["n1", "n2", "n3"] {
@@ -123,7 +123,7 @@ fn key_and_ca_change_under_a_cluster_whose_leader_is_killed() -> Result<()> {
 }
 
 /// A token of before the change leads nowhere, and says so; one of afterwards does.
-fn joins(cluster: &mut Cluster, old_token: &str) -> Result<()> {
+fn joins(cluster: &mut TestCluster, old_token: &str) -> Result<()> {
     let nowhere = cluster.scratch("nowhere").display().to_string();
     let door = cluster.node("n1")?.listen.to_string();
     let file = cluster.scratch("old.token");
@@ -134,7 +134,7 @@ fn joins(cluster: &mut Cluster, old_token: &str) -> Result<()> {
     let refused = cluster.programs().quire(&start)?;
     ensure!(refused.code == 1 && refused.stderr.contains("its CA was changed since"), "{}", refused.stderr);
     cluster.join("n4")?;
-    cluster.await_whole()?;
+    cluster.await_all_alive()?;
     settled(cluster, &["n1", "n2", "n3", "n4"])?;
     cluster.apply(&std::fs::read_to_string(cluster.scratch("settings.toml"))?)?;
     devices(cluster)
@@ -143,7 +143,7 @@ fn joins(cluster: &mut Cluster, old_token: &str) -> Result<()> {
 #[test]
 fn a_node_that_was_away_comes_back_and_a_removed_one_does_not() -> Result<()> {
     let (_fleet, settings) = fleet(2)?;
-    let mut cluster = Cluster::start(&["n1", "n2", "n3", "n4"])?;
+    let mut cluster = TestCluster::start(&["n1", "n2", "n3", "n4"])?;
     cluster.await_voters(3)?;
     cluster.apply(&settings)?;
     settled(&cluster, &ALL)?;
@@ -171,7 +171,7 @@ fn a_node_that_was_away_comes_back_and_a_removed_one_does_not() -> Result<()> {
 
     // Whoever has the removed node's disk is not spoken to, and is told why.
     let old = std::fs::read(cluster.node("n3")?.data.join("ca.crt"))?;
-    wait("the old CA to count nowhere", TRANSITION, || {
+    wait("the old CA to count nowhere", TRANSITION_TIMEOUT, || {
         for name in ["n1", "n2", "n4"] {
             let trusted = std::fs::read(cluster.node(name)?.data.join("ca.crt"))?;
             ensure!(!trusted.windows(old.len()).any(|part| part == old), "it does on {name}");
@@ -179,7 +179,7 @@ fn a_node_that_was_away_comes_back_and_a_removed_one_does_not() -> Result<()> {
         Ok(())
     })?;
     cluster.restart("n3")?;
-    wait("n3 to say what is wrong", TRANSITION, || {
+    wait("n3 to say what is wrong", TRANSITION_TIMEOUT, || {
         let log = std::fs::read_to_string(cluster.log_of("n3"))?;
         ensure!(log.contains("join anew with an empty directory"), "not yet");
         ensure!(!cluster.status_of("n3")?.quorum, "it is let in");

@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quire_tests::cluster::{Cluster, settings};
-use quire_tests::fleet::{Fleet, Spec};
+use quire_tests::cluster::{TestCluster, settings};
+use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{free_udp_port, wait};
 use serde_json::Value;
 
@@ -29,22 +29,22 @@ const RECORDING: &str = "\
 const SITE: &str = "demo site";
 
 /// For a sweep of a /29, and for the ten reads and the half minute of a trial, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
-fn scripts(cluster: &Cluster, node: &str) -> Result<Vec<Value>> {
+fn scripts(cluster: &TestCluster, node: &str) -> Result<Vec<Value>> {
     cluster.quire(node, &["script", "list", "--format", "json"])?.json()
 }
 
 /// The versions of the script as a node has them, each with its state.
-fn versions(cluster: &Cluster, node: &str) -> Result<Vec<(String, String)>> {
+fn versions(cluster: &TestCluster, node: &str) -> Result<Vec<(String, String)>> {
     let rows = scripts(cluster, node)?;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let mine = rows.iter().filter(|row| row["name"] == "one-more");
     Ok(mine.map(|row| (text(&row["version"]), text(&row["state"]))).collect())
 }
 
-fn wait_for(cluster: &Cluster, wanted: &[(&str, &str)]) -> Result<()> {
-    wait("the versions of the script on both nodes", PATIENCE, || {
+fn wait_for(cluster: &TestCluster, wanted: &[(&str, &str)]) -> Result<()> {
+    wait("the versions of the script on both nodes", TIMEOUT, || {
         for node in ["n1", "n2"] {
             let seen = versions(cluster, node)?;
             let same = seen.iter().map(|(v, s)| (v.as_str(), s.as_str())).eq(wanted.iter().copied());
@@ -58,8 +58,9 @@ fn wait_for(cluster: &Cluster, wanted: &[(&str, &str)]) -> Result<()> {
 fn a_script_is_tried_put_replaced_and_removed() -> Result<()> {
     let base = Ipv4Addr::new(127, 46, 0, 1);
     let port = free_udp_port(base.into())?;
-    let fleet = Fleet::start(&Spec { base, port, printers: 3, others: 1, per_net: 4, ..Spec::default() })?;
-    let mut cluster = Cluster::start(&["n1", "n2"])?;
+    let fleet =
+        Fleet::start(&FleetSpec { base, port, printers: 3, others: 1, per_net: 4, ..FleetSpec::default() })?;
+    let mut cluster = TestCluster::start(&["n1", "n2"])?;
     cluster.start_admin()?;
     cluster.enroll(SITE)?;
     let file = cluster.scratch("one-more.rhai");
@@ -82,7 +83,7 @@ fn a_script_is_tried_put_replaced_and_removed() -> Result<()> {
     ensure!(job["kind"] == "script" && job["state"] == "done", "{job}");
     wait_for(&cluster, &[("1", "trial")])?;
     cluster.apply(&settings(&["127.46.0.0/29"], port, 500))?;
-    wait("readings with the script at the Web Admin", PATIENCE, || {
+    wait("readings with the script at the Web Admin", TIMEOUT, || {
         let devices = cluster.admin_list("devices")?;
         ensure!(devices.len() == fleet.printers().count(), "{} devices", devices.len());
         let total = |device: &Value| device["counters"]["total"].as_u64();
@@ -123,7 +124,7 @@ fn a_script_is_tried_put_replaced_and_removed() -> Result<()> {
     wait_for(&cluster, &[("3", "active"), ("4", "taken-back")])?;
 
     cluster.quire("n1", &["script", "remove", "one-more"])?.ok()?;
-    wait("the script to go", PATIENCE, || {
+    wait("the script to go", TIMEOUT, || {
         ensure!(versions(&cluster, "n2")?.is_empty() && scripts(&cluster, "n2")?.len() == built_in);
         Ok(())
     })?;

@@ -2,30 +2,30 @@
 
 use anyhow::{Context as _, Result, ensure};
 use quire_test_support::{Need, skip};
-use quire_tests::cluster::{Cluster, Ports, TRANSITION, own_host, settings};
-use quire_tests::disk::Disk;
+use quire_tests::cluster::{Ports, TRANSITION_TIMEOUT, TestCluster, settings, unique_loopback};
+use quire_tests::disk::SmallDisk;
 use quire_tests::process::{free_udp_port, http_get, wait};
 use serde_json::Value;
 
-fn row(cluster: &Cluster, name: &str) -> Result<Value> {
+fn row(cluster: &TestCluster, name: &str) -> Result<Value> {
     let rows = cluster.quire("n1", &["members", "--format", "json"])?.json()?;
     rows.into_iter().find(|row| row["name"] == name).context("no such member")
 }
 
 #[test]
 fn a_node_whose_disk_fills_up_steps_back_and_comes_back() -> Result<()> {
-    let mut cluster = Cluster::empty(own_host(), Ports::Free)?;
+    let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
     cluster.init("n1")?;
-    let Some(disk) = Disk::mount(&cluster.scratch("n2"), 200)? else {
+    let Some(disk) = SmallDisk::mount(&cluster.scratch("n2"), 200)? else {
         skip(Need::Root, "no file system can be mounted here");
         return cluster.finish();
     };
     cluster.join("n2")?;
     cluster.join("n3")?;
-    cluster.await_whole()?;
-    let port = free_udp_port(own_host())?;
+    cluster.await_all_alive()?;
+    let port = free_udp_port(unique_loopback())?;
     cluster.apply(&settings(&["127.88.0.0/21"], port, 5_000))?;
-    wait("n2 to have work", TRANSITION, || {
+    wait("n2 to have work", TRANSITION_TIMEOUT, || {
         let n2 = row(&cluster, "n2")?;
         ensure!(
             n2["units"].as_u64() > Some(0) && n2["role"] == "voter" && n2.get("trouble").is_none(),
@@ -33,16 +33,16 @@ fn a_node_whose_disk_fills_up_steps_back_and_comes_back() -> Result<()> {
         );
         Ok(())
     })?;
-    cluster.any(&["transfer-leader", "n2"])?.ok()?;
-    wait("n2 to lead", TRANSITION, || {
+    cluster.quire_any(&["transfer-leader", "n2"])?.ok()?;
+    wait("n2 to lead", TRANSITION_TIMEOUT, || {
         let leader = cluster.leader()?;
         ensure!(leader == "n2", "{leader} leads");
         Ok(())
     })?;
 
-    cluster.announce("MB are left on the disk");
+    cluster.expect_error("MB are left on the disk");
     disk.fill(20)?;
-    wait("n2 to step back", TRANSITION, || {
+    wait("n2 to step back", TRANSITION_TIMEOUT, || {
         let (n2, leader) = (row(&cluster, "n2")?, cluster.leader()?);
         let stepped_back = n2["trouble"] == "the disk is nearly full" && n2["units"] == 0;
         ensure!(stepped_back && n2["alive"] == true && leader != "n2", "{leader} leads, {n2}");
@@ -51,7 +51,7 @@ fn a_node_whose_disk_fills_up_steps_back_and_comes_back() -> Result<()> {
         Ok(())
     })?;
     disk.clear()?;
-    wait("n2 to be back", TRANSITION, || {
+    wait("n2 to be back", TRANSITION_TIMEOUT, || {
         let n2 = row(&cluster, "n2")?;
         ensure!(n2.get("trouble").is_none() && n2["units"].as_u64() > Some(0), "{n2}");
         Ok(())
@@ -62,28 +62,28 @@ fn a_node_whose_disk_fills_up_steps_back_and_comes_back() -> Result<()> {
 }
 
 /// Takes all room, until the node has said so or has ended. What was set aside for its log may last for long.
-fn starve(cluster: &mut Cluster, disk: &Disk) -> Result<()> {
-    let said = |cluster: &Cluster| {
+fn exhaust_disk(cluster: &mut TestCluster, disk: &SmallDisk) -> Result<()> {
+    let said = |cluster: &TestCluster| {
         let log = std::fs::read_to_string(cluster.log_of("n1"))?;
         Ok::<_, anyhow::Error>(log.matches("MB are left on the disk").count())
     };
     let before = said(cluster)?;
-    wait("n1 to find no room", TRANSITION, || {
+    wait("n1 to find no room", TRANSITION_TIMEOUT, || {
         disk.fill(0)?;
-        ensure!(cluster.must_run("n1").is_err() || said(cluster)? > before, "it said nothing");
+        ensure!(cluster.ensure_running("n1").is_err() || said(cluster)? > before, "it said nothing");
         Ok(())
     })
 }
 
 /// What the node had set aside is used up, too.
-fn full_from_the_start(cluster: &mut Cluster, disk: &Disk) -> Result<()> {
+fn full_from_the_start(cluster: &mut TestCluster, disk: &SmallDisk) -> Result<()> {
     let reserve = cluster.node("n1")?.data.join("reserve");
     if reserve.exists() {
         std::fs::remove_file(reserve).context("use up the reserve")?;
     }
     disk.fill(0)?;
     cluster.restart("n1")?;
-    let (code, log) = cluster.await_end("n1")?;
+    let (code, log) = cluster.await_exit("n1")?;
     let last = log.lines().last().unwrap_or_default();
     ensure!(
         code == Some(1) && last.contains("is full") && last.contains("until 96 MB are"),
@@ -96,31 +96,31 @@ fn full_from_the_start(cluster: &mut Cluster, disk: &Disk) -> Result<()> {
 
 #[test]
 fn a_lone_node_on_a_full_disk_is_back_once_there_is_room() -> Result<()> {
-    let mut cluster = Cluster::empty(own_host(), Ports::Free)?;
-    let Some(disk) = Disk::mount(&cluster.scratch("n1"), 200)? else {
+    let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
+    let Some(disk) = SmallDisk::mount(&cluster.scratch("n1"), 200)? else {
         skip(Need::Root, "no file system can be mounted here");
         return cluster.finish();
     };
     cluster.init("n1")?;
     let before = cluster.status()?.applied;
     // The node's own word, and Raft's for a log that cannot be written.
-    ["MB are left on the disk", "openraft"].into_iter().for_each(|known| cluster.announce(known));
-    starve(&mut cluster, &disk)?;
+    ["MB are left on the disk", "openraft"].into_iter().for_each(|known| cluster.expect_error(known));
+    exhaust_disk(&mut cluster, &disk)?;
     cluster.kill("n1")?;
     cluster.restart("n1")?;
-    starve(&mut cluster, &disk)?;
+    exhaust_disk(&mut cluster, &disk)?;
     cluster.kill("n1")?;
     full_from_the_start(&mut cluster, &disk)?;
     disk.clear()?;
     disk.fill(3)?;
     cluster.restart("n1")?;
     // It may have to make room itself.
-    wait("n1 to start with hardly any room", TRANSITION, || cluster.status_of("n1").map(drop))?;
+    wait("n1 to start with hardly any room", TRANSITION_TIMEOUT, || cluster.status_of("n1").map(drop))?;
     disk.clear()?;
-    wait("n1 to be back", TRANSITION, || {
+    wait("n1 to be back", TRANSITION_TIMEOUT, || {
         // Whatever supervises it starts it again.
-        if cluster.must_run("n1").is_err() {
-            cluster.await_end("n1")?;
+        if cluster.ensure_running("n1").is_err() {
+            cluster.await_exit("n1")?;
             cluster.restart("n1")?;
         }
         let status = cluster.status_of("n1")?;

@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};
-use quire_tests::cluster::Cluster;
+use quire_tests::cluster::TestCluster;
 use quire_tests::process::wait;
 use quire_tests::world::Snmpd;
 use serde_json::Value;
@@ -11,7 +11,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 /// A sweep that its owner gave up, because nothing could be committed, is tried again after a minute.
-const SWEEP: Duration = Duration::from_secs(180);
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Sweeps in which the owner is killed.
 const ROUNDS: u64 = 2;
@@ -38,11 +38,11 @@ fn a_user_with_too_little_security_is_an_event() -> Result<()> {
         return Ok(());
     }
     let snmpd = Snmpd::start(Ipv4Addr::new(127, 23, 1, 1))?;
-    let cluster = Cluster::start(&["n1"])?;
+    let cluster = TestCluster::start(&["n1"])?;
     let user = Snmpd::user(Snmpd::AUTH);
     let user: Vec<&str> = user.lines().filter(|line| !line.starts_with("priv")).collect();
     cluster.apply(&settings(&snmpd, &user.join("\n")))?;
-    wait("the event", SWEEP, || {
+    wait("the event", SWEEP_TIMEOUT, || {
         let events = cluster.list(&["events"])?;
         let told = |event: &Value| {
             let what = event["what"].as_str().unwrap_or_default();
@@ -56,7 +56,7 @@ fn a_user_with_too_little_security_is_an_event() -> Result<()> {
 
 fn scenario() -> Result<()> {
     let snmpd = Snmpd::start(Ipv4Addr::new(127, 23, 0, 1))?;
-    let mut cluster = Cluster::start(&["n1", "n2", "n3"])?;
+    let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     ensure!(snmpd.wrong_digests()? == 0, "somebody was there before");
     let users = [Snmpd::user("not the password"), Snmpd::user(Snmpd::AUTH)].concat();
     cluster.apply(&settings(&snmpd, &users))?;
@@ -64,20 +64,20 @@ fn scenario() -> Result<()> {
     ensure!(snmpd.wrong_digests()? == 1, "{} wrong passwords in one sweep", snmpd.wrong_digests()?);
     for round in 1..=ROUNDS {
         let owner = text(&unit(&cluster)?, "node")?;
-        cluster.any(&["sweep"])?.ok()?;
+        cluster.quire_any(&["sweep"])?.ok()?;
         cluster.kill(&owner)?;
         swept = await_sweep(&cluster, &swept)?;
         // The asked-for sweep may have ended before its owner did; it never tries more than once.
         let wrong = snmpd.wrong_digests()?;
         ensure!(wrong <= 1 + round, "{wrong} wrong passwords in {} sweeps", 1 + round);
         cluster.restart(&owner)?;
-        cluster.await_whole()?;
+        cluster.await_all_alive()?;
     }
     // A quiet one: it is tried again in a new sweep, and the right password is found behind the wrong one.
     let before = snmpd.wrong_digests()?;
-    cluster.any(&["sweep"])?.ok()?;
+    cluster.quire_any(&["sweep"])?.ok()?;
     await_sweep(&cluster, &swept)?;
-    wait("the right password to be found behind the wrong one", SWEEP, || {
+    wait("the right password to be found behind the wrong one", SWEEP_TIMEOUT, || {
         let unit = unit(&cluster)?;
         ensure!(text(&unit, "state")? == "swept" && unit["responders"] == 1, "{unit}");
         let wrong = snmpd.wrong_digests()?;
@@ -90,7 +90,7 @@ fn scenario() -> Result<()> {
     cluster.finish()
 }
 
-fn unit(cluster: &Cluster) -> Result<Value> {
+fn unit(cluster: &TestCluster) -> Result<Value> {
     cluster.list(&["units"])?.into_iter().next().context("no unit")
 }
 
@@ -99,8 +99,8 @@ fn text(row: &Value, key: &str) -> Result<String> {
 }
 
 /// Waits until the unit was swept at another time than `before`; answers when.
-fn await_sweep(cluster: &Cluster, before: &str) -> Result<String> {
-    wait("the unit to be swept", SWEEP, || {
+fn await_sweep(cluster: &TestCluster, before: &str) -> Result<String> {
+    wait("the unit to be swept", SWEEP_TIMEOUT, || {
         let unit = unit(cluster)?;
         let at = text(&unit, "swept_at")?;
         ensure!(at != before && text(&unit, "state")? == "swept", "{unit}");

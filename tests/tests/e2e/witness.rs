@@ -2,8 +2,8 @@
 //! ever hears of it.
 
 use anyhow::{Result, ensure};
-use quire_tests::cluster::{Cluster, TRANSITION, settings};
-use quire_tests::fleet::{Fleet, Spec};
+use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};
+use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{free_udp_port, wait};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -12,10 +12,10 @@ const PRINTERS: usize = 8;
 
 #[test]
 fn a_witness_votes_and_asks_no_device() -> Result<()> {
-    let mut cluster = Cluster::start(&["n1", "n2"])?;
+    let mut cluster = TestCluster::start(&["n1", "n2"])?;
     cluster.join_with("w", &["--witness"])?;
-    cluster.await_whole()?;
-    wait("three voters", TRANSITION, || {
+    cluster.await_all_alive()?;
+    wait("three voters", TRANSITION_TIMEOUT, || {
         let (status, role) = (cluster.status()?, cluster.status_of("w")?.role);
         let voters = status.members.iter().filter(|member| member.role == "voter").count();
         ensure!(voters == 2 && role != "learner", "w is a {role}: {status:?}");
@@ -28,10 +28,10 @@ fn a_witness_votes_and_asks_no_device() -> Result<()> {
     // These devices have never heard of the lost node, so whoever asks them is one of the two that are left.
     let base = Ipv4Addr::new(127, 68, 0, 1);
     let port = free_udp_port(base.into())?;
-    let spec = Spec { base, port, printers: PRINTERS, others: 0, per_net: 2, ..Spec::default() };
+    let spec = FleetSpec { base, port, printers: PRINTERS, others: 0, per_net: 2, ..FleetSpec::default() };
     let fleet = Fleet::start(&spec)?;
     cluster.apply(&settings(&["127.68.0.0/22"], port, 1000))?;
-    wait("every printer, by the one that is left", TRANSITION, || {
+    wait("every printer, by the one that is left", TRANSITION_TIMEOUT, || {
         let status = cluster.status()?;
         ensure!(status.devices == PRINTERS as u64 && status.unassigned == 0, "{status:?}");
         let owners = status.members.iter().filter(|member| member.units > 0);
@@ -45,6 +45,6 @@ fn a_witness_votes_and_asks_no_device() -> Result<()> {
     ensure!(askers.len() == 1, "{kept} is not the only one that asks: {counts:?}");
 
     cluster.restart(lost)?;
-    cluster.await_whole()?;
+    cluster.await_all_alive()?;
     cluster.finish()
 }

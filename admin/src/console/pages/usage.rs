@@ -15,53 +15,53 @@ use bytes::{Bytes, BytesMut};
 use futures::Stream;
 use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
-use quire_web::Row;
+use quire_web::JsonRow;
 use serde::Deserialize;
 use tokio::io::AsyncReadExt as _;
 
-use super::{DeviceOnPage, PAGES, Page, device_href, segment};
+use super::{DeviceOnPage, PAGES, PageResult, device_href, percent_encode};
 use crate::billing::period::Month;
-use crate::billing::usage::{Sum, Sums, UsageLine};
+use crate::billing::usage::{SiteUsage, UsageLine, UsageTotals};
 use crate::cli::columns::USAGE;
-use crate::cli::print::{Format, Printer};
+use crate::cli::print::{ListingFormat, ListingWriter};
 use crate::clock;
-use crate::console::{Console, PageError, Shown, is_browser};
-use crate::store::StoreError;
+use crate::console::{AdminConsoleState, PageError, PresentedToken, is_browser};
+use crate::store::AdminStoreError;
 
 /// Devices of a site that the page shows, those first that used most; the file has all.
-const DEVICES: usize = 100;
+const MAX_DEVICES_SHOWN: usize = 100;
 
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Asked {
+pub(super) struct UsagePageQuery {
     /// As `2026-12`; without it the last whole month.
     #[serde(default)]
     month: String,
     site: Option<String>,
 }
 
-impl Asked {
-    async fn month(&self, console: &Console) -> Result<Month, PageError> {
+impl UsagePageQuery {
+    async fn month(&self, console: &AdminConsoleState) -> Result<Month, PageError> {
         if let Some(site) = &self.site
             && !console.store.knows_site(site).await?
         {
             return Err(PageError::NotFound);
         }
         if self.month.is_empty() {
-            return Ok(Month::before(&console.store.zone, clock::now()));
+            return Ok(Month::last_complete(&console.store.zone, clock::now()));
         }
         self.month.parse().map_err(|_| PageError::BadRequest("a month is written 2026-12"))
     }
 
     /// The address of another month or site.
     fn href(page: &str, month: Month, site: Option<&str>) -> String {
-        let site = site.map(|site| format!("&site={}", segment(site))).unwrap_or_default();
+        let site = site.map(|site| format!("&site={}", percent_encode(site))).unwrap_or_default();
         format!("{page}?month={}{site}", month.short())
     }
 }
 
 #[derive(Template)]
 #[template(path = "usage.html")]
-struct Usage {
+struct UsagePage {
     login: bool,
     now: Millis,
     month: Month,
@@ -71,7 +71,7 @@ struct Usage {
     /// Behind that, whether it is time to bill it.
     standing: String,
     site: Option<String>,
-    all: Row,
+    all: JsonRow,
     sites: Vec<SiteOnPage>,
     /// Of the site, where one is chosen.
     devices: Vec<DeviceOnPage>,
@@ -81,50 +81,56 @@ struct Usage {
 }
 
 struct SiteOnPage {
-    row: Row,
+    row: JsonRow,
     href: String,
 }
 
 pub(super) async fn show(
-    State(console): State<Console>,
-    shown: Option<Extension<Shown>>,
-    Query(asked): Query<Asked>,
-) -> Page {
+    State(console): State<AdminConsoleState>,
+    shown: Option<Extension<PresentedToken>>,
+    Query(asked): Query<UsagePageQuery>,
+) -> PageResult {
     let (month, now) = (asked.month(&console).await?, clock::now());
     let site = asked.site.as_deref();
-    let (mut sums, mut lines) = (Sums::default(), Vec::new());
+    let (mut sums, mut lines) = (UsageTotals::default(), Vec::new());
     let each = |line: UsageLine| {
         sums.add(&line);
         if site.is_some() {
             lines.push(line);
         }
-        if lines.len() >= 10 * DEVICES {
-            keep_most(&mut lines);
+        if lines.len() >= 10 * MAX_DEVICES_SHOWN {
+            keep_top_devices(&mut lines);
         }
-        Ok::<(), StoreError>(())
+        Ok::<(), AdminStoreError>(())
     };
     let period = month.period(&console.store.zone);
     let begun = period.has_begun(now);
-    let standing = standing(month, console.store.is_final(site, period).await?, (now, &console.store.zone));
+    let standing =
+        billing_status(month, console.store.is_final(site, period).await?, (now, &console.store.zone));
     // Else every device would pass for one that could not be read.
     if begun {
         console.store.each_usage(site, period, each).await?;
     }
-    keep_most(&mut lines);
-    let on_page =
-        |sum: &Sum| SiteOnPage { row: Row::of(sum), href: Asked::href("/usage", month, Some(&sum.site)) };
+    keep_top_devices(&mut lines);
+    let on_page = |sum: &SiteUsage| SiteOnPage {
+        row: JsonRow::of(sum),
+        href: UsagePageQuery::href("/usage", month, Some(&sum.site)),
+    };
     let device =
-        |line: &UsageLine| DeviceOnPage { row: Row::of(line), href: device_href(&line.site, &line.id) };
-    let next = month.step(1);
-    let page = Usage {
+        |line: &UsageLine| DeviceOnPage { row: JsonRow::of(line), href: device_href(&line.site, &line.id) };
+    let next = month.add_months(1);
+    let page = UsagePage {
         login: shown.is_some(),
         now,
-        all: Row::of(&sums.all),
+        all: JsonRow::of(&sums.all),
         sites: sums.sites.values().map(on_page).collect(),
         devices: lines.iter().map(device).collect(),
-        earlier: Asked::href("/usage", month.step(-1), site),
-        later: next.period(&console.store.zone).has_begun(now).then(|| Asked::href("/usage", next, site)),
-        file: Asked::href("/usage.csv", month, site),
+        earlier: UsagePageQuery::href("/usage", month.add_months(-1), site),
+        later: next
+            .period(&console.store.zone)
+            .has_begun(now)
+            .then(|| UsagePageQuery::href("/usage", next, site)),
+        file: UsagePageQuery::href("/usage.csv", month, site),
         month,
         zone: console.store.zone.iana_name().unwrap_or("local time").to_owned(),
         begun,
@@ -135,7 +141,7 @@ pub(super) async fn show(
 }
 
 /// When a month can be billed. Nothing is said of one that is over for long and was not: there was nobody to bill.
-fn standing(month: Month, is_final: bool, (now, zone): (Millis, &TimeZone)) -> String {
+fn billing_status(month: Month, is_final: bool, (now, zone): (Millis, &TimeZone)) -> String {
     let period = month.period(zone);
     if is_final {
         ", final".to_owned()
@@ -149,23 +155,23 @@ fn standing(month: Month, is_final: bool, (now, zone): (Millis, &TimeZone)) -> S
 }
 
 /// Those of a site that are shown.
-fn keep_most(lines: &mut Vec<UsageLine>) {
+fn keep_top_devices(lines: &mut Vec<UsageLine>) {
     lines.sort_by_key(|line| Reverse(line.used.total));
-    lines.truncate(DEVICES);
+    lines.truncate(MAX_DEVICES_SHOWN);
 }
 
 /// By which spreadsheets know that a file is in UTF-8. Scripts take it for a part of the first heading.
 const BOM: &[u8] = "\u{feff}".as_bytes();
 
 /// Octets that are read of a file at a time.
-const PIECE: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 
 /// What `quire-admin usage --format csv` prints; for people without what a spreadsheet would take for a formula. Of a million
 /// devices that is 0.4 GB: it waits on the disk, without a name, and whoever takes it slowly keeps nobody from the database.
-pub(super) async fn file(
-    State(console): State<Console>,
+pub(super) async fn download_csv(
+    State(console): State<AdminConsoleState>,
     visitor: HeaderMap,
-    Query(asked): Query<Asked>,
+    Query(asked): Query<UsagePageQuery>,
 ) -> Result<Response, PageError> {
     let month = asked.month(&console).await?;
     let period = month.period(&console.store.zone);
@@ -177,24 +183,25 @@ pub(super) async fn file(
     if is_for_people {
         file.write_all(BOM).context("begin the file")?;
     }
-    let mut printer = Printer::new(Format::Csv, USAGE.csv, &mut file)?.for_people(is_for_people);
+    let mut printer =
+        ListingWriter::new(ListingFormat::Csv, USAGE.csv, &mut file)?.escape_formulas(is_for_people);
     let each = |line: UsageLine| printer.line(&line).map_err(PageError::from);
     console.store.each_usage(asked.site.as_deref(), period, each).await?;
     printer.finish()?;
-    let octets = file.stream_position().context("measure the file")?;
+    let bytes = file.stream_position().context("measure the file")?;
     file.rewind().context("go back to the file's beginning")?;
     let headers = [
         (header::CONTENT_TYPE, "text/csv; charset=utf-8".to_owned()),
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"usage-{}.csv\"", month.short())),
-        (header::CONTENT_LENGTH, octets.to_string()),
+        (header::CONTENT_LENGTH, bytes.to_string()),
     ];
-    Ok((headers, Body::from_stream(pieces(file))).into_response())
+    Ok((headers, Body::from_stream(stream_file(file))).into_response())
 }
 
 /// The rest of a file, read as it is taken.
-fn pieces(file: File) -> impl Stream<Item = io::Result<Bytes>> {
+fn stream_file(file: File) -> impl Stream<Item = io::Result<Bytes>> {
     futures::stream::try_unfold(tokio::fs::File::from_std(file), |mut file| async move {
-        let mut piece = BytesMut::with_capacity(PIECE);
+        let mut piece = BytesMut::with_capacity(CHUNK_BYTES);
         let length = file.read_buf(&mut piece).await?;
         Ok::<_, io::Error>((length > 0).then(|| (piece.freeze(), file)))
     })
@@ -212,20 +219,23 @@ mod tests {
         let device = serde_json::json!({"model": "C650", "serial": "S1", "used": used, "resets": 1, "silent": true,
             "start": {"at": "2026-11-30T22:00:00.000Z", "counters": {"total": 500}},
             "end": {"at": "2026-11-30T22:00:00.000Z", "counters": {"total": 12_845}}});
-        let page = Usage {
+        let page = UsagePage {
             login: false,
             now: "2027-01-02T00:00:00Z".parse().unwrap(),
             month,
             zone: "Europe/Berlin".to_owned(),
             begun: true,
-            standing: standing(month, false, ("2027-01-02T00:00:00Z".parse().unwrap(), &TimeZone::UTC)),
+            standing: billing_status(month, false, ("2027-01-02T00:00:00Z".parse().unwrap(), &TimeZone::UTC)),
             site: Some("<b>".to_owned()),
-            all: Row(sum.clone()),
-            sites: vec![SiteOnPage { row: Row(sum), href: Asked::href("/usage", month, Some("<b>")) }],
-            devices: vec![DeviceOnPage { row: Row(device), href: "/sites/x/devices/d1".to_owned() }],
-            earlier: Asked::href("/usage", month.step(-1), None),
+            all: JsonRow(sum.clone()),
+            sites: vec![SiteOnPage {
+                row: JsonRow(sum),
+                href: UsagePageQuery::href("/usage", month, Some("<b>")),
+            }],
+            devices: vec![DeviceOnPage { row: JsonRow(device), href: "/sites/x/devices/d1".to_owned() }],
+            earlier: UsagePageQuery::href("/usage", month.add_months(-1), None),
             later: None,
-            file: Asked::href("/usage.csv", month, Some("<b>")),
+            file: UsagePageQuery::href("/usage.csv", month, Some("<b>")),
         };
         let html = page.render().unwrap();
         for text in [

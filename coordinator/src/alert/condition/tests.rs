@@ -6,33 +6,33 @@ use super::*;
 use crate::alert::field::{NodeField, SupplyField};
 
 fn mistake(text: &str) -> String {
-    Condition::parse(text).expect_err(text).to_string()
+    AlertCondition::parse(text).expect_err(text).to_string()
 }
 
 /// A black cartridge with 4 percent, on a device of which nothing else is known but that it jammed.
-fn cartridge(field: Field) -> Value<'static> {
+fn cartridge(field: Field) -> FieldValue<'static> {
     match field {
-        Field::Supply(SupplyField::Kind) => Value::Word("toner", true),
-        Field::Supply(SupplyField::Percent) => Value::Number(4),
-        Field::Supply(SupplyField::State) => Value::Word("unknown", false),
-        Field::Supply(SupplyField::Name) => Value::Text("Black Cartridge".into()),
-        Field::Device(DeviceField::SilentFor) => Value::Number(7_200_500),
-        Field::Device(DeviceField::Conditions) => Value::Words(vec!["low-toner", "jammed"]),
-        Field::Node(NodeField::Alive) => Value::Truth(false),
-        _ => Value::Unknown,
+        Field::Supply(SupplyField::Kind) => FieldValue::Word("toner", true),
+        Field::Supply(SupplyField::Percent) => FieldValue::Number(4),
+        Field::Supply(SupplyField::State) => FieldValue::Word("unknown", false),
+        Field::Supply(SupplyField::Name) => FieldValue::Text("Black Cartridge".into()),
+        Field::Device(DeviceField::SilentFor) => FieldValue::Number(7_200_500),
+        Field::Device(DeviceField::Conditions) => FieldValue::Words(vec!["low-toner", "jammed"]),
+        Field::Node(NodeField::Alive) => FieldValue::Truth(false),
+        _ => FieldValue::Unknown,
     }
 }
 
 fn holds(text: &str) -> Option<bool> {
-    Condition::parse(text).expect(text).holds(&cartridge)
+    AlertCondition::parse(text).expect(text).holds(&cartridge)
 }
 
 #[test]
 fn the_contracts_condition_holds() {
-    let condition = Condition::parse(r#"supply.kind == "toner" && supply.percent < 15"#).unwrap();
-    assert_eq!((condition.scope(), condition.ages()), (Scope::Supply, false));
+    let condition = AlertCondition::parse(r#"supply.kind == "toner" && supply.percent < 15"#).unwrap();
+    assert_eq!((condition.scope(), condition.depends_on_time()), (RuleScope::Supply, false));
     assert_eq!(condition.holds(&cartridge), Some(true));
-    assert_eq!(condition.values(&cartridge), "toner, 4 % left");
+    assert_eq!(condition.describe_values(&cartridge), "toner, 4 % left");
 }
 
 #[test]
@@ -154,8 +154,8 @@ fn a_chain_of_any_length_is_flat() {
 fn every_field_has_words_exactly_where_its_kind_says_so() {
     for field in Field::ALL {
         assert_eq!(
-            field.words().is_some(),
-            matches!(field.kind(), Kind::Word | Kind::Words),
+            field.allowed_words().is_some(),
+            matches!(field.kind(), FieldType::Word | FieldType::Words),
             "{}",
             field.name()
         );
@@ -167,7 +167,7 @@ proptest! {
     /// Whatever is written, an answer comes, and a mistake names a place of the text.
     #[test]
     fn any_text_is_answered(text in "[a-z.!<>=&|() \"'0-9µ]{0,60}|\\PC{0,60}") {
-        match Condition::parse(&text) {
+        match AlertCondition::parse(&text) {
             Ok(condition) => drop(condition.holds(&cartridge)),
             Err(mistake) => prop_assert!((1..=text.chars().count() + 1).contains(&mistake.at), "{}", mistake),
         }
@@ -185,18 +185,18 @@ proptest! {
             "supply.kind == 'ink' || !(supply.kind != 'toner')",
         ];
         let all = |field: Field| match field {
-            Field::Supply(SupplyField::Percent) => Value::Number(4),
-            Field::Supply(SupplyField::Level) => Value::Number(40),
-            Field::Supply(SupplyField::Max) => Value::Number(1_000),
-            Field::Supply(SupplyField::Kind) => Value::Word("toner", true),
-            _ => Value::Unknown,
+            Field::Supply(SupplyField::Percent) => FieldValue::Number(4),
+            Field::Supply(SupplyField::Level) => FieldValue::Number(40),
+            Field::Supply(SupplyField::Max) => FieldValue::Number(1_000),
+            Field::Supply(SupplyField::Kind) => FieldValue::Word("toner", true),
+            _ => FieldValue::Unknown,
         };
         let order = [Field::Supply(SupplyField::Percent), Field::Supply(SupplyField::Level), Field::Supply(SupplyField::Max), Field::Supply(SupplyField::Kind)];
         let some = |field: Field| match order.iter().position(|known| *known == field) {
             Some(at) if known[at] => all(field),
-            _ => Value::Unknown,
+            _ => FieldValue::Unknown,
         };
-        let condition = Condition::parse(texts[which]).unwrap();
+        let condition = AlertCondition::parse(texts[which]).unwrap();
         let (less, more) = (condition.holds(&some), condition.holds(&all));
         prop_assert!(less.is_none() || less == more, "{:?} then {:?}", less, more);
     }

@@ -5,27 +5,28 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use super::Bounds;
+use super::ExplorationLimits;
 
 /// Shorter IPv4 prefixes hold more than a million addresses: proposed, and never swept without being named.
-pub const LARGEST_V4_PREFIX: u8 = 12;
+pub const MIN_V4_PREFIX_LEN: u8 = 12;
 
 /// How names of interfaces begin that lead to containers and virtual machines inside a machine. A default route into
 /// such a bridge has made sweeps of other products last for hours. The `veth` ends of containers carry no prefix
 /// themselves; one that does is a cable like any other.
-const INSIDE: [&str; 8] = ["docker", "virbr", "cni", "podman", "lxcbr", "lxdbr", "flannel", "vmnet"];
+const VIRTUAL_INTERFACE_PREFIXES: [&str; 8] =
+    ["docker", "virbr", "cni", "podman", "lxcbr", "lxdbr", "flannel", "vmnet"];
 
 /// True for the name of an interface that leads inside the machine that has it.
-pub fn is_inside(interface: &str) -> bool {
+pub fn is_virtual_interface(interface: &str) -> bool {
     // Docker names its bridges by the network's id. `br-lan` is the LAN of half of all small routers.
     let id = interface.strip_prefix("br-").unwrap_or_default();
     let docker = id.len() == 12 && id.bytes().all(|octet| octet.is_ascii_hexdigit());
-    docker || INSIDE.iter().any(|name| interface.starts_with(name))
+    docker || VIRTUAL_INTERFACE_PREFIXES.iter().any(|name| interface.starts_with(name))
 }
 
 /// Which found segments are searched without being asked about: `[discovery] accept` of the settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Accept {
+pub enum AcceptPolicy {
     /// None: the operator decides on each.
     Ask,
     /// Private prefixes (RFC 1918, RFC 4193), and own links that are not public.
@@ -35,20 +36,20 @@ pub enum Accept {
     All,
 }
 
-impl Accept {
+impl AcceptPolicy {
     /// As the settings write it.
     pub fn as_str(self) -> &'static str {
         match self {
-            Accept::Ask => "ask",
-            Accept::Private => "private",
-            Accept::All => "all",
+            AcceptPolicy::Ask => "ask",
+            AcceptPolicy::Private => "private",
+            AcceptPolicy::All => "all",
         }
     }
 }
 
 /// What becomes of a found segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verdict {
+pub enum SegmentVerdict {
     /// May be swept without asking anybody.
     Accepted,
     /// IPv6 prefixes are not swept; the known addresses in them are asked.
@@ -73,34 +74,42 @@ pub enum Verdict {
     TooFar,
 }
 
-impl Verdict {
+impl SegmentVerdict {
     /// True where the segment is searched, in whichever way.
     pub fn is_searched(self) -> bool {
-        matches!(self, Verdict::Accepted | Verdict::Ipv6 | Verdict::Named | Verdict::NamedOnce)
+        matches!(
+            self,
+            SegmentVerdict::Accepted
+                | SegmentVerdict::Ipv6
+                | SegmentVerdict::Named
+                | SegmentVerdict::NamedOnce
+        )
     }
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for SegmentVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Verdict::Accepted => "swept",
-            Verdict::Ipv6 => "not swept: IPv6, only its known neighbours are asked",
-            Verdict::TooLarge => "not swept: larger than a /12, name it to sweep it",
-            Verdict::NotPrivate => "not swept: not a private prefix, name it to sweep it",
-            Verdict::Excluded => "not swept: excluded",
-            Verdict::DistanceUnknown => "not swept: its last router does not answer",
-            Verdict::Asks => "not swept: waits for a decision",
-            Verdict::Named => "swept: the settings name it",
-            Verdict::NamedOnce => "swept in one of several zones: name the zone of each in the settings",
-            Verdict::Refused => "not swept: in a segment that was refused",
-            Verdict::TooFar => "not swept: further away than `hops`",
+            SegmentVerdict::Accepted => "swept",
+            SegmentVerdict::Ipv6 => "not swept: IPv6, only its known neighbours are asked",
+            SegmentVerdict::TooLarge => "not swept: larger than a /12, name it to sweep it",
+            SegmentVerdict::NotPrivate => "not swept: not a private prefix, name it to sweep it",
+            SegmentVerdict::Excluded => "not swept: excluded",
+            SegmentVerdict::DistanceUnknown => "not swept: its last router does not answer",
+            SegmentVerdict::Asks => "not swept: waits for a decision",
+            SegmentVerdict::Named => "swept: the settings name it",
+            SegmentVerdict::NamedOnce => {
+                "swept in one of several zones: name the zone of each in the settings"
+            }
+            SegmentVerdict::Refused => "not swept: in a segment that was refused",
+            SegmentVerdict::TooFar => "not swept: further away than `hops`",
         })
     }
 }
 
 /// What is known of a segment beside its prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Evidence {
+pub struct SegmentEvidence {
     /// It lies on a link of the node's own.
     pub own_link: bool,
     /// Its distance is more than a lower bound.
@@ -108,23 +117,27 @@ pub struct Evidence {
 }
 
 /// What becomes of a segment.
-pub fn verdict(prefix: IpNet, evidence: Evidence, bounds: &Bounds) -> Verdict {
+pub fn classify_segment(
+    prefix: IpNet,
+    evidence: SegmentEvidence,
+    bounds: &ExplorationLimits,
+) -> SegmentVerdict {
     let within = |prefixes: &[IpNet]| prefixes.iter().any(|other| other.contains(&prefix));
     if within(&bounds.exclude) {
-        return Verdict::Excluded;
+        return SegmentVerdict::Excluded;
     }
     if !evidence.distance_known {
-        return Verdict::DistanceUnknown;
+        return SegmentVerdict::DistanceUnknown;
     }
     let named = within(&bounds.given);
     let at_home = is_private_net(prefix) || (evidence.own_link && !is_public(prefix));
     match (prefix, bounds.accept) {
-        (IpNet::V4(_), _) if named => Verdict::Accepted,
-        (IpNet::V4(v4), _) if v4.prefix_len() < LARGEST_V4_PREFIX => Verdict::TooLarge,
-        (_, Accept::Ask) if !named => Verdict::Asks,
-        (_, Accept::Private) if !named && !at_home => Verdict::NotPrivate,
-        (IpNet::V4(_), _) => Verdict::Accepted,
-        (IpNet::V6(_), _) => Verdict::Ipv6,
+        (IpNet::V4(_), _) if named => SegmentVerdict::Accepted,
+        (IpNet::V4(v4), _) if v4.prefix_len() < MIN_V4_PREFIX_LEN => SegmentVerdict::TooLarge,
+        (_, AcceptPolicy::Ask) if !named => SegmentVerdict::Asks,
+        (_, AcceptPolicy::Private) if !named && !at_home => SegmentVerdict::NotPrivate,
+        (IpNet::V4(_), _) => SegmentVerdict::Accepted,
+        (IpNet::V6(_), _) => SegmentVerdict::Ipv6,
     }
 }
 
@@ -192,27 +205,31 @@ pub(super) fn is_segment(prefix: &IpNet) -> bool {
 mod tests {
     use super::*;
 
-    fn judge(prefix: &str, own_link: bool, accept: Accept) -> Verdict {
-        let evidence = Evidence { own_link, distance_known: true };
-        verdict(prefix.parse().unwrap(), evidence, &Bounds { accept, ..Bounds::default() })
+    fn judge(prefix: &str, own_link: bool, accept: AcceptPolicy) -> SegmentVerdict {
+        let evidence = SegmentEvidence { own_link, distance_known: true };
+        classify_segment(
+            prefix.parse().unwrap(),
+            evidence,
+            &ExplorationLimits { accept, ..ExplorationLimits::default() },
+        )
     }
 
     #[test]
     fn who_is_accepted_by_whom() {
-        use Accept::{All, Ask, Private};
+        use AcceptPolicy::{All, Ask, Private};
         for (prefix, own_link, accept, expected) in [
-            ("10.1.0.0/16", false, Private, Verdict::Accepted),
-            ("172.16.0.0/12", false, Private, Verdict::Accepted),
-            ("10.0.0.0/11", true, All, Verdict::TooLarge),
-            ("8.8.8.0/24", true, Private, Verdict::NotPrivate),
-            ("8.8.8.0/24", false, All, Verdict::Accepted),
-            ("100.64.3.0/24", true, Private, Verdict::Accepted),
-            ("100.64.3.0/24", false, Private, Verdict::NotPrivate),
-            ("10.1.0.0/16", true, Ask, Verdict::Asks),
-            ("fd00:1::/64", false, Private, Verdict::Ipv6),
-            ("2a00:1::/64", true, Private, Verdict::NotPrivate),
-            ("2a00:1::/64", true, All, Verdict::Ipv6),
-            ("2001:db8::/64", true, Private, Verdict::Ipv6),
+            ("10.1.0.0/16", false, Private, SegmentVerdict::Accepted),
+            ("172.16.0.0/12", false, Private, SegmentVerdict::Accepted),
+            ("10.0.0.0/11", true, All, SegmentVerdict::TooLarge),
+            ("8.8.8.0/24", true, Private, SegmentVerdict::NotPrivate),
+            ("8.8.8.0/24", false, All, SegmentVerdict::Accepted),
+            ("100.64.3.0/24", true, Private, SegmentVerdict::Accepted),
+            ("100.64.3.0/24", false, Private, SegmentVerdict::NotPrivate),
+            ("10.1.0.0/16", true, Ask, SegmentVerdict::Asks),
+            ("fd00:1::/64", false, Private, SegmentVerdict::Ipv6),
+            ("2a00:1::/64", true, Private, SegmentVerdict::NotPrivate),
+            ("2a00:1::/64", true, All, SegmentVerdict::Ipv6),
+            ("2001:db8::/64", true, Private, SegmentVerdict::Ipv6),
         ] {
             assert_eq!(judge(prefix, own_link, accept), expected, "{prefix} {own_link} {accept:?}");
         }
@@ -220,7 +237,13 @@ mod tests {
 
     #[test]
     fn bridges_into_the_machine_are_no_links() {
-        assert!(["docker0", "br-0123456789ab", "virbr0", "cni0"].iter().all(|name| is_inside(name)));
-        assert!(["eth0", "bridge1", "br-lan", "vlan10", "veth0", ""].iter().all(|name| !is_inside(name)));
+        assert!(
+            ["docker0", "br-0123456789ab", "virbr0", "cni0"].iter().all(|name| is_virtual_interface(name))
+        );
+        assert!(
+            ["eth0", "bridge1", "br-lan", "vlan10", "veth0", ""]
+                .iter()
+                .all(|name| !is_virtual_interface(name))
+        );
     }
 }

@@ -10,11 +10,11 @@ use std::net::IpAddr;
 
 use quire_proto::id::{NodeId, fnv1a};
 
-use super::{Bounds, Exploration, MAX_ROUTERS, Map, RouterView};
+use super::{Exploration, ExplorationLimits, MAX_ROUTERS, NetworkMap, RouterView};
 
 /// What the tables know of a router.
 #[derive(Clone, Debug, Default)]
-pub struct Known {
+pub struct KnownRouter {
     /// Of its last answer.
     pub view: Option<RouterView>,
     /// It is to be asked (again) in this round.
@@ -23,10 +23,10 @@ pub struct Known {
     pub silent: bool,
 }
 
-impl Known {
+impl KnownRouter {
     /// What says whom the router names, and no more: each next hop once, by its first route, because the order of the
     /// questions follows the routes.
-    fn naming(&self) -> Known {
+    fn next_hops_only(&self) -> KnownRouter {
         let naming = |view: &RouterView| {
             let mut named = BTreeSet::new();
             RouterView {
@@ -37,17 +37,17 @@ impl Known {
                 ..RouterView::default()
             }
         };
-        Known { view: self.view.as_ref().map(naming), ..*self }
+        KnownRouter { view: self.view.as_ref().map(naming), ..*self }
     }
 }
 
 /// What one node makes of the tables.
 #[derive(Clone, Debug, Default)]
-pub struct Survey {
+pub struct RouterSurvey {
     /// Routers that this node asks now, nearest first.
     pub ask: Vec<IpAddr>,
     /// What it knows, from its own place.
-    pub map: Map,
+    pub map: NetworkMap,
     /// Nothing more is due, from its place.
     pub done: bool,
 }
@@ -58,32 +58,33 @@ pub struct Survey {
 pub fn survey(
     me: NodeId,
     origins: &BTreeMap<NodeId, RouterView>,
-    known: &BTreeMap<IpAddr, Known>,
-    bounds: &Bounds,
-) -> Survey {
+    known: &BTreeMap<IpAddr, KnownRouter>,
+    bounds: &ExplorationLimits,
+) -> RouterSurvey {
     let aliases = aliases(known);
-    let Some(own) = origins.get(&me) else { return Survey::default() };
+    let Some(own) = origins.get(&me) else { return RouterSurvey::default() };
     let (exploration, due) = walk(own, known, &aliases, bounds);
     let mut ask: Vec<(u32, IpAddr)> = due.iter().map(|(router, hops)| (*hops, *router)).collect();
     let done = ask.is_empty();
     if !done {
         // Of the others nothing but whom they ask matters, and segments are many more than routers.
-        let known = known.iter().map(|(router, known)| (*router, known.naming())).collect();
+        let known = known.iter().map(|(router, known)| (*router, known.next_hops_only())).collect();
         let others = origins.iter().filter(|(id, _)| **id != me);
         for (id, own) in others {
             let (_, theirs) = walk(own, &known, &aliases, bounds);
             ask.retain(|(hops, router)| {
-                let nearer = |their: &u32| (*their, lot(*router, *id)) < (*hops, lot(*router, me));
+                let nearer =
+                    |their: &u32| (*their, router_weight(*router, *id)) < (*hops, router_weight(*router, me));
                 !theirs.get(router).is_some_and(nearer)
             });
         }
     }
     ask.sort_unstable();
-    Survey { ask: ask.into_iter().map(|(_, router)| router).collect(), map: exploration.finish(), done }
+    RouterSurvey { ask: ask.into_iter().map(|(_, router)| router).collect(), map: exploration.finish(), done }
 }
 
 /// From each address of a router that answered to the one that it was asked at: one where it still answers, if there is any.
-fn aliases(known: &BTreeMap<IpAddr, Known>) -> BTreeMap<IpAddr, IpAddr> {
+fn aliases(known: &BTreeMap<IpAddr, KnownRouter>) -> BTreeMap<IpAddr, IpAddr> {
     let mut aliases = BTreeMap::new();
     let (silent, answering): (Vec<_>, Vec<_>) = known.iter().partition(|(_, known)| known.silent);
     for (asked, known) in answering.into_iter().chain(silent) {
@@ -98,14 +99,14 @@ fn aliases(known: &BTreeMap<IpAddr, Known>) -> BTreeMap<IpAddr, IpAddr> {
 /// The exploration of an origin, and which routers are due with their distance from it.
 fn walk(
     own: &RouterView,
-    known: &BTreeMap<IpAddr, Known>,
+    known: &BTreeMap<IpAddr, KnownRouter>,
     aliases: &BTreeMap<IpAddr, IpAddr>,
-    bounds: &Bounds,
+    bounds: &ExplorationLimits,
 ) -> (Exploration, BTreeMap<IpAddr, u32>) {
     let mut exploration = Exploration::new(bounds.clone(), own);
     let mut due = BTreeMap::new();
     while let Some(next) = exploration.poll_router() {
-        let name = name_of(next, known, aliases, &exploration);
+        let name = query_address(next, known, aliases, &exploration);
         let hops = exploration.distance(next);
         let Some(row) = known.get(&name) else {
             if known.len() >= MAX_ROUTERS {
@@ -132,9 +133,9 @@ fn walk(
 
 /// The address under which a router is asked. One that was asked at two, before anybody knew that they are one, is
 /// asked at the lower from then on, if it may be; two that claim an address both, with other addresses beside it, stay two.
-fn name_of(
+fn query_address(
     next: IpAddr,
-    known: &BTreeMap<IpAddr, Known>,
+    known: &BTreeMap<IpAddr, KnownRouter>,
     aliases: &BTreeMap<IpAddr, IpAddr>,
     exploration: &Exploration,
 ) -> IpAddr {
@@ -146,17 +147,17 @@ fn name_of(
 }
 
 /// Rendezvous hashing: each router has its own order of the nodes.
-fn lot(router: IpAddr, node: NodeId) -> u64 {
+fn router_weight(router: IpAddr, node: NodeId) -> u64 {
     match router {
-        IpAddr::V4(v4) => draw(&v4.octets(), node),
-        IpAddr::V6(v6) => draw(&v6.octets(), node),
+        IpAddr::V4(v4) => rendezvous_hash(&v4.octets(), node),
+        IpAddr::V6(v6) => rendezvous_hash(&v6.octets(), node),
     }
 }
 
 /// The lot that a node draws for something, which all nodes know.
-pub(crate) fn draw(octets: &[u8], node: NodeId) -> u64 {
+pub(crate) fn rendezvous_hash(bytes: &[u8], node: NodeId) -> u64 {
     // Finished as SplitMix64 does: the lowest octets of addresses differ in few bits.
-    let hash = fnv1a(octets.iter().chain(&node.0.to_be_bytes()).copied());
+    let hash = fnv1a(bytes.iter().chain(&node.0.to_be_bytes()).copied());
     let mixed = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed ^ (mixed >> 27)
 }

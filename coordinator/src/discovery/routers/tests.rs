@@ -25,7 +25,12 @@ fn router(addresses: &[&str], routes: &[(&str, &str)]) -> RouterView {
 }
 
 /// Explores a network of routers known by their addresses; gives the map and who was asked, in order.
-fn explore(bounds: Bounds, own: &RouterView, routers: &[RouterView], at_once: bool) -> (Map, Vec<IpAddr>) {
+fn explore(
+    bounds: ExplorationLimits,
+    own: &RouterView,
+    routers: &[RouterView],
+    at_once: bool,
+) -> (NetworkMap, Vec<IpAddr>) {
     let mut exploration = Exploration::new(bounds, own);
     let mut asked = Vec::new();
     while !exploration.is_done() {
@@ -49,8 +54,8 @@ fn explore(bounds: Bounds, own: &RouterView, routers: &[RouterView], at_once: bo
     (exploration.finish(), asked)
 }
 
-fn hops(n: u32) -> Bounds {
-    Bounds { hops: n, ..Bounds::default() }
+fn hops(n: u32) -> ExplorationLimits {
+    ExplorationLimits { hops: n, ..ExplorationLimits::default() }
 }
 
 /// n -- r1 -- r2 -- r3, a LAN behind each, and a default route of r1 back into r2: a loop.
@@ -68,7 +73,7 @@ fn chain() -> (RouterView, Vec<RouterView>) {
     (own, vec![r1, r2, r3])
 }
 
-fn distances(map: &Map) -> BTreeMap<String, (u32, Verdict)> {
+fn distances(map: &NetworkMap) -> BTreeMap<String, (u32, SegmentVerdict)> {
     map.segments.iter().map(|s| (s.prefix.to_string(), (s.hops, s.verdict))).collect()
 }
 
@@ -77,9 +82,9 @@ fn distances_grow_along_a_chain_and_end_at_the_bound() {
     let (own, routers) = chain();
     let (map, asked) = explore(hops(2), &own, &routers, true);
     let found = distances(&map);
-    assert_eq!(found["10.0.0.0/24"], (0, Verdict::Accepted));
-    assert_eq!(found["10.1.0.0/24"], (1, Verdict::Accepted));
-    assert_eq!(found["10.2.0.0/24"], (2, Verdict::Accepted));
+    assert_eq!(found["10.0.0.0/24"], (0, SegmentVerdict::Accepted));
+    assert_eq!(found["10.1.0.0/24"], (1, SegmentVerdict::Accepted));
+    assert_eq!(found["10.2.0.0/24"], (2, SegmentVerdict::Accepted));
     assert!(!found.contains_key("10.3.0.0/24"), "{found:?}");
     assert_eq!(asked, [ip("10.0.0.1"), ip("10.0.12.2")]);
     let r2 = map.segments.iter().find(|s| s.prefix == net("10.2.0.0/24")).unwrap();
@@ -93,7 +98,7 @@ fn behind_a_silent_router_nothing_is_believed() {
     let (own, mut routers) = chain();
     routers[1].addresses.clear();
     let (map, asked) = explore(hops(5), &own, &routers, true);
-    assert_eq!(distances(&map)["10.3.0.0/24"], (2, Verdict::DistanceUnknown));
+    assert_eq!(distances(&map)["10.3.0.0/24"], (2, SegmentVerdict::DistanceUnknown));
     assert_eq!(map.silent, [ip("10.0.12.2")]);
     assert_eq!(asked.len(), 2);
 }
@@ -102,9 +107,9 @@ fn behind_a_silent_router_nothing_is_believed() {
 fn a_measured_distance_stands_for_a_silent_router() {
     let (own, mut routers) = chain();
     routers[1].addresses.clear();
-    let bounds = Bounds { measured: [net("10.3.0.0/24")].into(), ..hops(5) };
+    let bounds = ExplorationLimits { measured: [net("10.3.0.0/24")].into(), ..hops(5) };
     let (map, _) = explore(bounds, &own, &routers, true);
-    assert_eq!(distances(&map)["10.3.0.0/24"], (2, Verdict::Accepted));
+    assert_eq!(distances(&map)["10.3.0.0/24"], (2, SegmentVerdict::Accepted));
 }
 
 #[test]
@@ -115,7 +120,7 @@ fn routers_known_by_lldp_and_cdp_are_asked() {
     let r2 = router(&["10.0.12.2/30", "10.2.0.1/24"], &[]);
     let (map, asked) = explore(hops(2), &own, &[r1.clone(), r2.clone()], true);
     assert_eq!(asked, [ip("10.0.0.1"), ip("10.0.12.2")]);
-    assert_eq!(distances(&map)["10.2.0.0/24"], (2, Verdict::Accepted));
+    assert_eq!(distances(&map)["10.2.0.0/24"], (2, SegmentVerdict::Accepted));
     let (map, asked) = explore(hops(1), &own, &[r1, r2], true);
     assert_eq!((asked.len(), map.segments.len()), (1, 2));
 }
@@ -145,28 +150,31 @@ fn nobody_outside_the_house_is_asked() {
         &["10.0.0.1/24", "198.51.100.2/30", "127.0.0.1/8", "172.16.0.1/15", "10.32.0.1/11", "10.66.0.1/24"],
         &[("0.0.0.0/0", "198.51.100.1")],
     );
-    let bounds = Bounds { exclude: vec![net("10.0.0.9/32"), net("10.66.0.0/16")], ..hops(4) };
+    let bounds = ExplorationLimits { exclude: vec![net("10.0.0.9/32"), net("10.66.0.0/16")], ..hops(4) };
     let (map, asked) = explore(bounds.clone(), &own, std::slice::from_ref(&r1), true);
     assert_eq!(asked, [ip("10.0.0.1")]);
     let found = distances(&map);
-    assert_eq!(found["198.51.100.0/30"].1, Verdict::NotPrivate);
-    assert_eq!(found["10.32.0.0/11"].1, Verdict::TooLarge);
-    assert_eq!(found["10.66.0.0/24"].1, Verdict::Excluded);
+    assert_eq!(found["198.51.100.0/30"].1, SegmentVerdict::NotPrivate);
+    assert_eq!(found["10.32.0.0/11"].1, SegmentVerdict::TooLarge);
+    assert_eq!(found["10.66.0.0/24"].1, SegmentVerdict::Excluded);
     assert!(!found.contains_key("127.0.0.0/8"), "{found:?}");
     // What the operator names is in the house.
-    let given = Bounds { given: vec![net("198.51.100.0/24"), net("10.32.0.0/11")], ..bounds };
+    let given = ExplorationLimits { given: vec![net("198.51.100.0/24"), net("10.32.0.0/11")], ..bounds };
     let (map, asked) = explore(given, &own, &[r1], true);
     assert_eq!(asked, [ip("10.0.0.1"), ip("198.51.100.1")]);
     let found = distances(&map);
-    assert_eq!((found["198.51.100.0/30"].1, found["10.32.0.0/11"].1), (Verdict::Accepted, Verdict::Accepted));
+    assert_eq!(
+        (found["198.51.100.0/30"].1, found["10.32.0.0/11"].1),
+        (SegmentVerdict::Accepted, SegmentVerdict::Accepted)
+    );
 }
 
 #[test]
 fn nor_is_the_gateway_of_a_public_link_unless_it_is_named() {
     let own = router(&["8.8.8.2/24"], &[("0.0.0.0/0", "8.8.8.1")]);
     assert!(explore(hops(1), &own, &[], true).1.is_empty());
-    let named = Bounds { given: vec![net("8.8.8.0/24")], ..hops(1) };
-    for bounds in [named, Bounds { accept: Accept::All, ..hops(1) }] {
+    let named = ExplorationLimits { given: vec![net("8.8.8.0/24")], ..hops(1) };
+    for bounds in [named, ExplorationLimits { accept: AcceptPolicy::All, ..hops(1) }] {
         assert_eq!(explore(bounds, &own, &[], true).1, [ip("8.8.8.1")]);
     }
 }
@@ -176,9 +184,9 @@ fn ipv6_prefixes_are_not_swept_but_neighbours_are_known() {
     let own = router(&["10.0.0.2/24"], &[("0.0.0.0/0", "10.0.0.1")]);
     let mut r1 = router(&["10.0.0.1/24", "10.1.0.1/24", "fd00:1::1/64"], &[]);
     r1.neighbours = ["fd00:1::7", "fe80::7", "10.1.0.9", "10.66.0.9", "fd00:1::66"].map(ip).into();
-    let bounds = Bounds { exclude: vec![net("fd00:1::66/128")], ..hops(1) };
+    let bounds = ExplorationLimits { exclude: vec![net("fd00:1::66/128")], ..hops(1) };
     let (map, _) = explore(bounds, &own, &[r1], true);
-    assert_eq!(distances(&map)["fd00:1::/64"], (1, Verdict::Ipv6));
+    assert_eq!(distances(&map)["fd00:1::/64"], (1, SegmentVerdict::Ipv6));
     assert_eq!(map.neighbours, [(ip("10.1.0.9"), 1), (ip("fd00:1::7"), 1)].into());
 }
 
@@ -284,9 +292,9 @@ proptest! {
             prop_assert_eq!(once.len(), asked.len(), "a router was asked twice");
         }
         let exclude = vec![IpNet::new(Ipv4Addr::new(10, excluded, 0, 0).into(), 24).unwrap()];
-        let bounds = Bounds { exclude: exclude.clone(), ..hops(most) };
+        let bounds = ExplorationLimits { exclude: exclude.clone(), ..hops(most) };
         let (map, asked) = explore(bounds, &views[0], &views[1..], at_once);
         prop_assert!(asked.iter().all(|address| !exclude[0].contains(address)));
-        prop_assert!(map.segments.iter().all(|s| (s.verdict == Verdict::Excluded) == (s.prefix == exclude[0])));
+        prop_assert!(map.segments.iter().all(|s| (s.verdict == SegmentVerdict::Excluded) == (s.prefix == exclude[0])));
     }
 }

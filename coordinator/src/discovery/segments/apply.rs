@@ -9,22 +9,22 @@ use quire_proto::store::{
 };
 
 use super::{ACCEPTED, REFUSED};
-use crate::discovery::routers::{LARGEST_V4_PREFIX, MAX_ROUTERS, MAX_SEGMENTS};
+use crate::discovery::routers::{MAX_ROUTERS, MAX_SEGMENTS, MIN_V4_PREFIX_LEN};
 use crate::planner;
-use crate::planner::ip_set::Extent;
-use crate::schedule::scheduler::AHEAD_MS;
+use crate::planner::ip_set::IpSet;
+use crate::schedule::scheduler::CLOCK_TOLERANCE_MS;
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows;
-use crate::store::tables::{Fault, Overlay, Read as _, ReadExt as _, Table, behind};
+use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt as _, prefix_end};
 
 /// Keeps what a node learnt. Of a zone at most [`MAX_ROUTERS`] routers and [`MAX_SEGMENTS`] segments are kept; further
 /// ones are dropped.
-pub(crate) fn report(
+pub(crate) fn apply_report(
     tables: &mut Overlay<'_>,
     index: u64,
     at_ms: u64,
     report: &ReportExploration,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, TableError> {
     let Some(member) = rows::member(tables, NodeId(report.node))? else {
         return Ok(refuse(format!("node {} is not a member", report.node)));
     };
@@ -46,7 +46,7 @@ pub(crate) fn report(
             way.node == member
                 && way.found.as_ref().is_none_or(|found| found.seen_at_ms < report.forget_before_ms)
         };
-        forget(tables, old)?;
+        remove_paths(tables, old)?;
         for row in rows::routers(tables)? {
             let heard = row.asked_at_ms.max(row.answered_at_ms);
             let here = row.zone == zone && !row.address.is_empty();
@@ -55,17 +55,17 @@ pub(crate) fn report(
             }
         }
     }
-    changed(tables, index)?;
+    mark_changed(tables, index)?;
     Ok(Answer::Done(true))
 }
 
 /// An operator's word on a segment.
-pub(crate) fn decide(
+pub(crate) fn apply_decision(
     tables: &mut Overlay<'_>,
     index: u64,
     (at_ms, led_at_ms): (u64, u64),
     decide: &DecideSegment,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, TableError> {
     let Ok(prefix) = decide.prefix.parse::<IpNet>() else {
         return Ok(refuse(format!("`{}` is not a prefix: write one such as 10.1.0.0/16", decide.prefix)));
     };
@@ -75,12 +75,13 @@ pub(crate) fn decide(
         "" => "took back the decision on",
         other => return Ok(refuse(format!("`{other}` cannot be decided"))),
     };
-    let large = prefix.max_prefix_len() == 32 && prefix.prefix_len() < LARGEST_V4_PREFIX;
+    let large = prefix.max_prefix_len() == 32 && prefix.prefix_len() < MIN_V4_PREFIX_LEN;
     if decide.decision == ACCEPTED && large && !decide.confirm_large {
         let count = 1u64 << (32 - prefix.prefix_len());
         return Ok(refuse(format!("{prefix} holds {count} addresses: add --confirm-large if you mean it")));
     }
-    if decide.decision == ACCEPTED && Extent::of(&rows::excluded(&rows::meta(tables)?)).covers(prefix) {
+    if decide.decision == ACCEPTED && IpSet::of(&rows::excluded_prefixes(&rows::meta(tables)?)).covers(prefix)
+    {
         return Ok(refuse(format!(
             "the settings exclude {prefix}, which always wins: take it out of [discovery] exclude first"
         )));
@@ -103,25 +104,25 @@ pub(crate) fn decide(
         row.decided_at_ms = at_ms;
         put(tables, &row);
     }
-    look_again(tables, led_at_ms, prefix, &zones)?;
+    resweep_enclosing_units(tables, led_at_ms, prefix, &zones)?;
     let what = format!("{verb} segment {prefix} in zone {}", zones.join(", "));
     audit(tables, index, at_ms, &decide.by, what.clone());
-    changed(tables, index)?;
+    mark_changed(tables, index)?;
     Ok(Answer::Changes(what))
 }
 
 /// No plan cuts an IPv6 unit that is too large to sweep: its owner looks whom else to ask, or to leave alone.
-fn look_again(
+fn resweep_enclosing_units(
     tables: &mut Overlay<'_>,
     led_at_ms: u64,
     inside: IpNet,
     zones: &[String],
-) -> Result<(), Fault> {
-    let is_around = |prefix: IpNet| planner::is_known_only(prefix) && prefix.contains(&inside);
+) -> Result<(), TableError> {
+    let is_around = |prefix: IpNet| planner::is_neighbours_only(prefix) && prefix.contains(&inside);
     for mut unit in rows::units(tables)? {
         let may_be_theirs = unit.zone == ANY_ZONE || zones.contains(&unit.zone);
         if may_be_theirs && unit.prefix.parse().is_ok_and(is_around) {
-            crate::schedule::calendar::ask(&mut unit, led_at_ms);
+            crate::schedule::calendar::request_sweep(&mut unit, led_at_ms);
             tables.put(Table::Units, unit.unit.as_bytes(), &unit);
         }
     }
@@ -129,14 +130,14 @@ fn look_again(
 }
 
 /// A node that was removed sees nothing any more.
-pub(crate) fn forget_node(tables: &mut Overlay<'_>, index: u64, node: NodeId) -> Result<(), Fault> {
+pub(crate) fn forget_node(tables: &mut Overlay<'_>, index: u64, node: NodeId) -> Result<(), TableError> {
     tables.delete(Table::Routers, &rows::surroundings_key(node));
-    forget(tables, |way| way.node == node.0)?;
-    changed(tables, index)
+    remove_paths(tables, |way| way.node == node.0)?;
+    mark_changed(tables, index)
 }
 
 /// Links and routers are due anew.
-pub(crate) fn explore_again(tables: &mut Overlay<'_>, index: u64, at_ms: u64) -> Result<(), Fault> {
+pub(crate) fn explore_again(tables: &mut Overlay<'_>, index: u64, at_ms: u64) -> Result<(), TableError> {
     let mut meta = rows::meta(tables)?;
     meta.explore_asked_at_ms = at_ms;
     meta.explored_index = index;
@@ -144,7 +145,7 @@ pub(crate) fn explore_again(tables: &mut Overlay<'_>, index: u64, at_ms: u64) ->
     Ok(())
 }
 
-fn changed(tables: &mut Overlay<'_>, index: u64) -> Result<(), Fault> {
+fn mark_changed(tables: &mut Overlay<'_>, index: u64) -> Result<(), TableError> {
     let mut meta = rows::meta(tables)?;
     meta.explored_index = index;
     rows::put_meta(tables, &meta);
@@ -168,7 +169,7 @@ fn put_router(
     at_ms: u64,
     member: &Member,
     report: &RouterReport,
-) -> Result<(), Fault> {
+) -> Result<(), TableError> {
     let key = rows::router_key(&member.zone, &report.address);
     let before: Option<RouterRow> = tables.row(Table::Routers, &key)?;
     if before.is_none() && is_full(tables, &member.zone)? {
@@ -194,11 +195,15 @@ fn put_router(
 
 /// Notes that SNMPv3 users are about to be tried at a router: only whoever has this committed may try them, so each is
 /// tried once in a round, whichever nodes die meanwhile.
-pub(crate) fn trial(tables: &mut Overlay<'_>, led_at_ms: u64, trial: &RouterTrial) -> Result<Answer, Fault> {
+pub(crate) fn apply_router_trial(
+    tables: &mut Overlay<'_>,
+    led_at_ms: u64,
+    trial: &RouterTrial,
+) -> Result<Answer, TableError> {
     let Some(member) = rows::member(tables, NodeId(trial.node))? else {
         return Ok(refuse(format!("node {} is not a member", trial.node)));
     };
-    if rows::asked_under(&rows::meta(tables)?) != trial.settings_index {
+    if rows::query_settings_index(&rows::meta(tables)?) != trial.settings_index {
         return Ok(refuse("the settings are others by now"));
     }
     let key = rows::router_key(&member.zone, &trial.address);
@@ -210,7 +215,7 @@ pub(crate) fn trial(tables: &mut Overlay<'_>, led_at_ms: u64, trial: &RouterTria
     let row = before.unwrap_or(new);
     // A round of a calendar that is ahead must not stand for all until then; nor one of a leader's that was.
     let round_ms = trial.round_ms.min(led_at_ms);
-    let was_tried = (round_ms..=led_at_ms.saturating_add(AHEAD_MS)).contains(&row.tried_round_ms);
+    let was_tried = (round_ms..=led_at_ms.saturating_add(CLOCK_TOLERANCE_MS)).contains(&row.tried_round_ms);
     if was_tried && row.tried_under == trial.settings_index {
         return Ok(refuse(format!("the users were tried at router {} in this round", trial.address)));
     }
@@ -219,7 +224,7 @@ pub(crate) fn trial(tables: &mut Overlay<'_>, led_at_ms: u64, trial: &RouterTria
     Ok(Answer::Done(true))
 }
 
-fn is_full(tables: &Overlay<'_>, zone: &str) -> Result<bool, Fault> {
+fn is_full(tables: &Overlay<'_>, zone: &str) -> Result<bool, TableError> {
     Ok(count(tables, Table::Routers, &rows::router_key(zone, ""))? >= MAX_ROUTERS)
 }
 
@@ -230,7 +235,7 @@ fn put_segment(
     member: &Member,
     found: &FoundSegment,
     has_room: bool,
-) -> Result<bool, Fault> {
+) -> Result<bool, TableError> {
     let key = rows::segment_key(&member.zone, &found.prefix);
     let before: Option<SegmentRow> = tables.row(Table::Segments, &key)?;
     let is_new = before.is_none();
@@ -255,7 +260,7 @@ fn put(tables: &mut Overlay<'_>, row: &SegmentRow) {
 }
 
 /// Takes ways away; a segment that nobody sees and nobody has decided on goes with its last way.
-fn forget(tables: &mut Overlay<'_>, gone: impl Fn(&SegmentWay) -> bool) -> Result<(), Fault> {
+fn remove_paths(tables: &mut Overlay<'_>, gone: impl Fn(&SegmentWay) -> bool) -> Result<(), TableError> {
     for mut row in rows::segments(tables)? {
         let before = row.ways.len();
         row.ways.retain(|way| !gone(way));
@@ -271,8 +276,8 @@ fn forget(tables: &mut Overlay<'_>, gone: impl Fn(&SegmentWay) -> bool) -> Resul
 }
 
 /// Rows whose keys start with `prefix`.
-fn count(tables: &Overlay<'_>, table: Table, prefix: &[u8]) -> Result<usize, Fault> {
+fn count(tables: &Overlay<'_>, table: Table, prefix: &[u8]) -> Result<usize, TableError> {
     /// More than either table holds of a zone.
-    const ENOUGH: usize = MAX_SEGMENTS + 1;
-    tables.between(table, prefix, &behind(prefix), ENOUGH).map(|rows| rows.len())
+    const SCAN_LIMIT: usize = MAX_SEGMENTS + 1;
+    tables.between(table, prefix, &prefix_end(prefix), SCAN_LIMIT).map(|rows| rows.len())
 }

@@ -8,37 +8,37 @@ use quire_proto::id::ANY_ZONE;
 use quire_proto::store::SegmentRow;
 
 use super::REFUSED;
-use crate::discovery::routers::Verdict;
-use crate::planner::ip_set::Extent;
-use crate::settings::{Discovery, Segment};
+use crate::discovery::routers::SegmentVerdict;
+use crate::planner::ip_set::IpSet;
+use crate::settings::{DiscoverySettings, Segment};
 
 /// Addresses by zone.
-type Zoned<'a> = BTreeMap<&'a str, Extent>;
+type IpSetsByZone<'a> = BTreeMap<&'a str, IpSet>;
 
 /// What is said of prefixes, whatever is known of them.
-pub(super) struct Said<'a> {
-    excluded: Extent,
-    refused: Zoned<'a>,
-    named: Zoned<'a>,
+pub(super) struct SegmentPolicy<'a> {
+    excluded: IpSet,
+    refused: IpSetsByZone<'a>,
+    named: IpSetsByZone<'a>,
     /// In which zones each prefix was found, and not refused.
     zones: BTreeMap<IpNet, BTreeSet<&'a str>>,
 }
 
-impl<'a> Said<'a> {
-    pub(super) fn of(rows: &'a [SegmentRow], discovery: &'a Discovery) -> Said<'a> {
-        let mut said = Said {
-            excluded: Extent::of(&discovery.exclude),
-            refused: Zoned::new(),
-            named: Zoned::new(),
+impl<'a> SegmentPolicy<'a> {
+    pub(super) fn of(rows: &'a [SegmentRow], discovery: &'a DiscoverySettings) -> SegmentPolicy<'a> {
+        let mut said = SegmentPolicy {
+            excluded: IpSet::of(&discovery.exclude),
+            refused: IpSetsByZone::new(),
+            named: IpSetsByZone::new(),
             zones: BTreeMap::new(),
         };
         for segment in &discovery.segments {
-            said.named.entry(&segment.zone).or_default().insert_all(segment.prefix);
+            said.named.entry(&segment.zone).or_default().insert_prefix(segment.prefix);
         }
         for row in rows {
             let (zone, Ok(prefix)) = (row.zone.as_str(), row.prefix.parse()) else { continue };
             if row.decision == REFUSED {
-                said.refused.entry(zone).or_default().insert_all(prefix);
+                said.refused.entry(zone).or_default().insert_prefix(prefix);
             } else {
                 said.zones.entry(prefix).or_default().insert(zone);
             }
@@ -47,31 +47,31 @@ impl<'a> Said<'a> {
     }
 
     /// What becomes of a prefix in a zone; `None` where nothing is said of it.
-    pub(super) fn verdict(&self, zone: &str, prefix: IpNet) -> Option<Verdict> {
+    pub(super) fn verdict(&self, zone: &str, prefix: IpNet) -> Option<SegmentVerdict> {
         match () {
-            () if self.excluded.covers(prefix) => Some(Verdict::Excluded),
-            () if covers(&self.refused, zone, prefix) => Some(Verdict::Refused),
-            () if covers(&self.named, zone, prefix) => Some(Verdict::Named),
-            () if self.is_named_once(prefix) => Some(Verdict::NamedOnce),
-            () => covers(&self.named, ANY_ZONE, prefix).then_some(Verdict::Named),
+            () if self.excluded.covers(prefix) => Some(SegmentVerdict::Excluded),
+            () if covers(&self.refused, zone, prefix) => Some(SegmentVerdict::Refused),
+            () if covers(&self.named, zone, prefix) => Some(SegmentVerdict::Named),
+            () if self.is_ambiguous_zone(prefix) => Some(SegmentVerdict::NamedOnce),
+            () => covers(&self.named, ANY_ZONE, prefix).then_some(SegmentVerdict::Named),
         }
     }
 
     /// Whether the settings name a prefix without a zone that is in several, of which they leave one out.
-    fn is_named_once(&self, prefix: IpNet) -> bool {
+    fn is_ambiguous_zone(&self, prefix: IpNet) -> bool {
         let zones = self.zones.get(&prefix).filter(|zones| zones.len() > 1);
         let leaves_out = |zones: &BTreeSet<&str>| zones.iter().any(|zone| !covers(&self.named, zone, prefix));
         covers(&self.named, ANY_ZONE, prefix) && zones.is_some_and(leaves_out)
     }
 }
 
-fn covers(zoned: &Zoned<'_>, zone: &str, prefix: IpNet) -> bool {
+fn covers(zoned: &IpSetsByZone<'_>, zone: &str, prefix: IpNet) -> bool {
     zoned.get(zone).is_some_and(|extent| extent.covers(prefix))
 }
 
 /// Segments of the settings that are valid, and yet not searched as they were meant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Note {
+pub struct SegmentWarning {
     /// Which.
     pub about: String,
     /// How it stands with them.
@@ -80,7 +80,7 @@ pub struct Note {
     pub fix: String,
 }
 
-impl fmt::Display for Note {
+impl fmt::Display for SegmentWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}: {}", self.about, self.what, self.fix)
     }
@@ -88,34 +88,36 @@ impl fmt::Display for Note {
 
 /// What there is to note of the settings' segments, by what nodes found. Where the same zones have many prefixes, these may
 /// be one network after all, and there is one note for all of them.
-pub fn notes(rows: &[SegmentRow], discovery: &Discovery) -> Vec<Note> {
-    let said = Said::of(rows, discovery);
+pub fn warnings(rows: &[SegmentRow], discovery: &DiscoverySettings) -> Vec<SegmentWarning> {
+    let said = SegmentPolicy::of(rows, discovery);
     let mut shared: BTreeMap<&BTreeSet<&str>, Vec<IpNet>> = BTreeMap::new();
     for (prefix, zones) in &said.zones {
-        if said.is_named_once(*prefix) && !said.excluded.covers(*prefix) {
+        if said.is_ambiguous_zone(*prefix) && !said.excluded.covers(*prefix) {
             shared.entry(zones).or_default().push(*prefix);
         }
     }
-    let refused = discovery.named().filter_map(|parts| of_refused(rows, parts));
-    refused.chain(shared.into_iter().map(|(zones, prefixes)| in_several(zones, &prefixes))).collect()
+    let refused = discovery.entries().filter_map(|parts| refused_warning(rows, parts));
+    refused
+        .chain(shared.into_iter().map(|(zones, prefixes)| ambiguous_zone_warning(zones, &prefixes)))
+        .collect()
 }
 
 /// Of a segment that is part of one that was refused.
-fn of_refused(rows: &[SegmentRow], parts: &[Segment]) -> Option<Note> {
+fn refused_warning(rows: &[SegmentRow], parts: &[Segment]) -> Option<SegmentWarning> {
     let is_meant = |row: &SegmentRow, part: &Segment| {
         let around = |net: IpNet| net.contains(&part.prefix);
         let here = part.zone == ANY_ZONE || part.zone == row.zone;
         row.decision == REFUSED && here && row.prefix.parse().is_ok_and(around)
     };
     let row = rows.iter().find(|row| parts.iter().all(|part| is_meant(row, part)))?;
-    Some(Note {
+    Some(SegmentWarning {
         about: parts.first()?.name(),
         what: format!("is not searched in zone {}, where {} was refused", row.zone, row.prefix),
         fix: format!("`quire segments reset {}` lets the settings decide again", row.prefix),
     })
 }
 
-fn in_several(zones: &BTreeSet<&str>, prefixes: &[IpNet]) -> Note {
+fn ambiguous_zone_warning(zones: &BTreeSet<&str>, prefixes: &[IpNet]) -> SegmentWarning {
     let first = prefixes.first().map(ToString::to_string).unwrap_or_default();
     let (about, are) = match prefixes.len() {
         0 | 1 => (first, "is"),
@@ -124,7 +126,7 @@ fn in_several(zones: &BTreeSet<&str>, prefixes: &[IpNet]) -> Note {
     let mut zones: Vec<&str> = zones.iter().copied().collect();
     let last = zones.pop().unwrap_or_default();
     let zones = format!("{} and {last}", zones.join(", "));
-    Note {
+    SegmentWarning {
         about,
         what: format!("{are} in zones {zones}, and only one of them is searched"),
         fix: "name the zone of each, unless it is the same network".to_owned(),

@@ -14,10 +14,10 @@ use quire_proto::store::{
 
 use super::*;
 use crate::discovery::routers::MAX_SEGMENTS;
-use crate::planner::topology::Reach;
+use crate::planner::topology::SegmentReach;
 use crate::settings::Settings;
 use crate::state;
-use crate::store::tables::{MemoryTables, Overlay, Row, Table};
+use crate::store::tables::{MemoryTables, Overlay, RawRow, Table};
 
 struct World {
     tables: MemoryTables,
@@ -80,21 +80,21 @@ impl World {
     }
 
     /// Zone, prefix and state of each.
-    fn states(&self, discovery: &Discovery) -> Vec<(String, String, State)> {
+    fn states(&self, discovery: &DiscoverySettings) -> Vec<(String, String, SegmentState)> {
         let rows = rows::segments(&self.tables).unwrap();
-        let judged = judge(&rows, discovery, &ReachMap::new(), &Zones::new());
+        let judged = evaluate(&rows, discovery, &ReachMap::new(), &NodeZones::new());
         judged.iter().map(|(row, judged)| (row.zone.clone(), row.prefix.clone(), judged.state)).collect()
     }
 
     /// State and reason of each.
-    fn reasons(&self, discovery: &Discovery) -> Vec<(State, Verdict)> {
+    fn reasons(&self, discovery: &DiscoverySettings) -> Vec<(SegmentState, SegmentVerdict)> {
         let rows = rows::segments(&self.tables).unwrap();
-        let judged = judge(&rows, discovery, &ReachMap::new(), &Zones::new());
+        let judged = evaluate(&rows, discovery, &ReachMap::new(), &NodeZones::new());
         judged.into_iter().map(|(_, judged)| (judged.state, judged.verdict)).collect()
     }
 
     fn notes(&self, text: &str) -> Vec<String> {
-        let notes = notes(&rows::segments(&self.tables).unwrap(), &discovery(text));
+        let notes = warnings(&rows::segments(&self.tables).unwrap(), &discovery(text));
         notes.iter().map(ToString::to_string).collect()
     }
 }
@@ -104,7 +104,7 @@ fn found(prefix: &str, hops: u32) -> FoundSegment {
     FoundSegment { prefix: prefix.into(), hops, chain, seen_at_ms: 5, ..FoundSegment::default() }
 }
 
-fn discovery(text: &str) -> Discovery {
+fn discovery(text: &str) -> DiscoverySettings {
     Settings::parse(&format!("[discovery]\n{text}")).unwrap().discovery
 }
 
@@ -121,13 +121,13 @@ fn the_operators_word_stands_above_the_settings() {
     world.report(2, &[found("10.1.0.0/24", 1), found("8.8.0.0/24", 1), found("10.9.0.0/24", 3)]);
     world.report(3, &[found("10.1.0.0/24", 0)]);
     let private = discovery("hops = 2");
-    let all = |states: &[(&str, &str, State)]| {
+    let all = |states: &[(&str, &str, SegmentState)]| {
         states
             .iter()
             .map(|(zone, prefix, state)| ((*zone).into(), (*prefix).into(), *state))
             .collect::<Vec<_>>()
     };
-    let (p, a) = (State::Proposed, State::Automatic);
+    let (p, a) = (SegmentState::Proposed, SegmentState::Automatic);
     assert_eq!(
         world.states(&private),
         all(&[
@@ -147,15 +147,15 @@ fn the_operators_word_stands_above_the_settings() {
     );
     world.decide("10.1.0.0/24", "plant", REFUSED);
     let rows = rows::segments(&world.tables).unwrap();
-    let wanted = wanted(&rows, &private, &ReachMap::new(), &Zones::new());
+    let wanted = select(&rows, &private, &ReachMap::new(), &NodeZones::new());
     let names = |segments: &[Segment]| {
         segments.iter().map(|s| format!("{}:{}", s.zone, s.prefix)).collect::<Vec<_>>()
     };
     assert_eq!(names(&wanted.search), ["hq:10.1.0.0/24", "hq:8.8.0.0/24"]);
-    assert_eq!(names(&wanted.leave), ["plant:10.1.0.0/24"]);
+    assert_eq!(names(&wanted.refused), ["plant:10.1.0.0/24"]);
     // A later report changes no word; taking it back does.
     world.report(3, &[found("10.1.0.0/24", 1)]);
-    assert_eq!(world.states(&private)[3].2, State::Refused);
+    assert_eq!(world.states(&private)[3].2, SegmentState::Refused);
     world.decide("10.1.0.0/24", "", "");
     assert_eq!(world.states(&private)[3].2, a);
     let audit: Vec<AuditRow> = world.tables.all(Table::Audit, &[]).unwrap();
@@ -164,7 +164,7 @@ fn the_operators_word_stands_above_the_settings() {
 
 #[test]
 fn the_reason_of_a_state_is_the_one_that_counts() {
-    use State::{Accepted, Automatic, Proposed, Refused};
+    use SegmentState::{Accepted, Automatic, Proposed, Refused};
     let mut world = World::new();
     world.report(2, &[found("10.1.0.0/24", 1), found("10.2.0.0/16", 1), found("10.2.3.0/24", 3)]);
     let silent = FoundSegment { at_least: true, ..found("8.8.8.0/24", 1) };
@@ -172,10 +172,10 @@ fn the_reason_of_a_state_is_the_one_that_counts() {
     assert_eq!(
         world.reasons(&discovery("hops = 2")),
         [
-            (Automatic, Verdict::Accepted),
-            (Automatic, Verdict::Accepted),
-            (Proposed, Verdict::TooFar),
-            (Proposed, Verdict::DistanceUnknown),
+            (Automatic, SegmentVerdict::Accepted),
+            (Automatic, SegmentVerdict::Accepted),
+            (Proposed, SegmentVerdict::TooFar),
+            (Proposed, SegmentVerdict::DistanceUnknown),
         ]
     );
     let named = discovery("segments = [\"8.8.0.0/16\", \"10.2.0.0/16\"]\nexclude = [\"10.1.0.0/16\"]");
@@ -184,10 +184,10 @@ fn the_reason_of_a_state_is_the_one_that_counts() {
     assert_eq!(
         world.reasons(&named),
         [
-            (Accepted, Verdict::Excluded),
-            (Refused, Verdict::Refused),
-            (Proposed, Verdict::Refused),
-            (Automatic, Verdict::Named),
+            (Accepted, SegmentVerdict::Excluded),
+            (Refused, SegmentVerdict::Refused),
+            (Proposed, SegmentVerdict::Refused),
+            (Automatic, SegmentVerdict::Named),
         ]
     );
     let exclude = vec!["10.1.0.0/25".to_owned(), "10.1.0.128/25".to_owned()];
@@ -208,7 +208,7 @@ fn settings_that_leave_out_a_network_that_was_found_are_noted() {
           each, unless it is the same network"
         ]
     );
-    let reasons = [Verdict::NamedOnce, Verdict::NamedOnce, Verdict::Named];
+    let reasons = [SegmentVerdict::NamedOnce, SegmentVerdict::NamedOnce, SegmentVerdict::Named];
     let judged = world.reasons(&discovery(everywhere));
     assert_eq!(judged.iter().map(|(_, verdict)| *verdict).take(3).collect::<Vec<_>>(), reasons);
     let zoned = |zones: &[&str]| {
@@ -243,18 +243,25 @@ fn a_segment_behind_silence_counts_when_its_distance_was_measured() {
     world.report(2, &[silent]);
     let rows = rows::segments(&world.tables).unwrap();
     let zones = zones(&rows::members(&world.tables).unwrap());
-    let of = |reach: &ReachMap| judge(&rows, &discovery("hops = 2"), reach, &zones).remove(0).1;
+    let of = |reach: &ReachMap| evaluate(&rows, &discovery("hops = 2"), reach, &zones).remove(0).1;
     let unknown = of(&ReachMap::new());
-    assert_eq!((unknown.state, unknown.verdict), (State::Proposed, Verdict::DistanceUnknown));
+    assert_eq!((unknown.state, unknown.verdict), (SegmentState::Proposed, SegmentVerdict::DistanceUnknown));
     assert_eq!((unknown.hops, unknown.at_least), (None, Some(1)), "a bound is no distance");
     let by = |node, hops| {
-        let way = Reach { hops: Some(hops), reachable: true, ..Reach::default() };
+        let way = SegmentReach { hops: Some(hops), reachable: true, ..SegmentReach::default() };
         ReachMap::from([("10.3.0.0/24".parse().unwrap(), [(NodeId(node), way)].into())])
     };
     let measured = |hops| by(2, hops);
-    assert_eq!((of(&measured(2)).state, of(&measured(2)).hops), (State::Automatic, Some(2)));
-    assert_eq!((of(&measured(3)).state, of(&measured(3)).verdict), (State::Proposed, Verdict::TooFar));
-    assert_eq!(of(&by(3, 0)).state, State::Proposed, "the same prefix in another zone is another network");
+    assert_eq!((of(&measured(2)).state, of(&measured(2)).hops), (SegmentState::Automatic, Some(2)));
+    assert_eq!(
+        (of(&measured(3)).state, of(&measured(3)).verdict),
+        (SegmentState::Proposed, SegmentVerdict::TooFar)
+    );
+    assert_eq!(
+        of(&by(3, 0)).state,
+        SegmentState::Proposed,
+        "the same prefix in another zone is another network"
+    );
 }
 
 #[test]
@@ -304,14 +311,14 @@ fn a_zone_holds_so_many_routers_and_no_more() {
 }
 
 /// Tables, and how many rows of segments they were asked for.
-struct Asked<'t>(&'t MemoryTables, Cell<usize>);
+struct CountingTables<'t>(&'t MemoryTables, Cell<usize>);
 
-impl Read for Asked<'_> {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+impl TableRead for CountingTables<'_> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
         self.0.get(table, key)
     }
 
-    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, Fault> {
+    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
         let rows = self.0.between(table, from, to, limit)?;
         self.1.set(self.1.get() + if table == Table::Segments { rows.len() } else { 0 });
         Ok(rows)
@@ -325,10 +332,10 @@ fn a_zone_holds_so_many_segments_and_a_report_counts_them_once() {
     let segments: Vec<FoundSegment> = (0..MAX_SEGMENTS + 9).map(segment).collect();
     let (first, last) = segments.split_at(MAX_SEGMENTS - 9);
     world.report(2, first);
-    let tables = Asked(&world.tables, Cell::new(0));
+    let tables = CountingTables(&world.tables, Cell::new(0));
     let mut overlay = Overlay::new(&tables);
     let more = ReportExploration { node: 2, segments: last.to_vec(), ..ReportExploration::default() };
-    assert_eq!(report(&mut overlay, 99, 99_000, &more).unwrap(), Answer::Done(true));
+    assert_eq!(apply_report(&mut overlay, 99, 99_000, &more).unwrap(), Answer::Done(true));
     assert!(tables.1.get() < 2 * MAX_SEGMENTS, "{} rows for {} segments", tables.1.get(), last.len());
     assert_eq!(rows::segments(&overlay).unwrap().len(), MAX_SEGMENTS);
 }
@@ -357,12 +364,12 @@ fn views_survive_the_tables_and_a_silent_day() {
         world.apply(Kind::ReportExploration(report));
     }
     let prefix = "10.0.0.0/24".parse().unwrap();
-    let live_in = |zone| live(&world.tables, zone, prefix).unwrap();
+    let live_in = |zone| live_addresses(&world.tables, zone, prefix).unwrap();
     assert_eq!(live_in("hq"), ["10.0.0.77".parse().unwrap()].into());
     assert!(live_in("plant").is_empty(), "another network");
     let rows = rows::routers(&world.tables).unwrap();
-    let routers: BTreeSet<IpAddr> = routers_of(&rows, "hq", 4_000).collect();
-    assert_eq!(routers_of(&rows, "hq", 4_001).count(), 0, "it was replaced long ago");
+    let routers: BTreeSet<IpAddr> = router_addresses(&rows, "hq", 4_000).collect();
+    assert_eq!(router_addresses(&rows, "hq", 4_001).count(), 0, "it was replaced long ago");
     assert_eq!(routers, ["10.0.0.1", "fd00::1"].map(|ip| ip.parse().unwrap()).into());
     assert_eq!(Millis(rows[0].answered_at_ms), Millis(4_000), "the answer, not the silence");
 }

@@ -13,40 +13,43 @@ use prost::Message as _;
 use quire_proto::convert;
 use quire_proto::store::{DeviceRow, FaceRow};
 
-use super::sightings::{MONTH_MS, see};
-use crate::identity::addresses::Place;
-use crate::state::prefetch::Sighting;
-use crate::store::projection::{Counted, Faced, Settled};
+use super::sightings::{MONTH_MS, record_sighting};
+use crate::identity::addresses::ReadingLocation;
+use crate::state::prefetch::ParsedObservation;
+use crate::store::projection::{DeviceFastPathView, FaceDeviceView, ReadingTotalView};
 use crate::store::rows;
-use crate::store::tables::{Fault, Overlay, Read as _, ReadExt as _, Table};
+use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt as _};
 
 /// The stored row of the device that lives where a reading was made, if it is such a one and the reading is of it.
-pub(crate) fn resident(tables: &Overlay<'_>, sighting: &Sighting) -> Result<Option<Bytes>, Fault> {
-    let Some(told) = sighting.told.as_ref().filter(|_| !sighting.observation.facts_only) else {
+pub(crate) fn candidate_row(
+    tables: &Overlay<'_>,
+    sighting: &ParsedObservation,
+) -> Result<Option<Bytes>, TableError> {
+    let Some(told) = sighting.reading_view.as_ref().filter(|_| !sighting.observation.facts_only) else {
         return Ok(None);
     };
-    let Some(id) = tables.get(Table::Evidence, sighting.home.as_bytes())? else { return Ok(None) };
+    let Some(id) = tables.get(Table::Evidence, sighting.address_key.as_bytes())? else { return Ok(None) };
     let Some(stored) = tables.get(Table::Devices, &id)? else { return Ok(None) };
-    let damaged = |reason| Fault::Damaged { table: Table::Devices, reason };
-    let row = Settled::decode(stored.clone()).map_err(damaged)?;
+    let damaged = |reason| TableError::Damaged { table: Table::Devices, reason };
+    let row = DeviceFastPathView::decode(stored.clone()).map_err(damaged)?;
     if row.face_ms == 0 {
         return Ok(None);
     }
-    let before = Counted::decode(row.reading).unwrap_or_default();
+    let before = ReadingTotalView::decode(row.reading).unwrap_or_default();
     Ok((before.facts == told.facts).then_some(stored))
 }
 
 /// The device of a reading that adds nothing to its face.
-pub(super) fn as_ever(
+pub(super) fn match_unchanged(
     tables: &Overlay<'_>,
-    place: &Place<'_>,
-    sighting: &Sighting,
-) -> Result<Option<DeviceRow>, Fault> {
-    let Some(stored) = resident(tables, sighting)? else { return Ok(None) };
+    place: &ReadingLocation<'_>,
+    sighting: &ParsedObservation,
+) -> Result<Option<DeviceRow>, TableError> {
+    let Some(stored) = candidate_row(tables, sighting)? else { return Ok(None) };
     let device =
-        DeviceRow::decode(stored).map_err(|reason| Fault::Damaged { table: Table::Devices, reason })?;
-    let before = Counted::decode(device.reading.clone()).ok().and_then(|reading| reading.total());
-    let counts_on = match (before, sighting.told.as_ref().and_then(|told| told.total())) {
+        DeviceRow::decode(stored).map_err(|reason| TableError::Damaged { table: Table::Devices, reason })?;
+    let before = ReadingTotalView::decode(device.reading.clone()).ok().and_then(|reading| reading.total());
+    let counts_on = match (before, sighting.reading_view.as_ref().and_then(|told| told.total())) {
         (Some(before), Some(now)) => 0 < before && before <= now,
         (before, now) => before == now,
     };
@@ -62,13 +65,13 @@ pub(crate) fn catch_up(face: &mut FaceRow, device: &DeviceRow) {
     }
     if let Ok(reading) = convert::decode(&device.reading) {
         let (zone, unit, address) = (&*device.zone, &*device.unit, rows::last_address(device));
-        let place = Place { zone, unit, address, at_ms: device.metered_at_ms, led_ms: u64::MAX };
-        see(face, (device.node, &place), &reading);
+        let place = ReadingLocation { zone, unit, address, at_ms: device.metered_at_ms, led_ms: u64::MAX };
+        record_sighting(face, (device.node, &place), &reading);
     }
 }
 
 /// Writes down what the face of a device saw since. The device's own row is left to the caller.
-pub(crate) fn write_down(tables: &mut Overlay<'_>, device: &mut DeviceRow) -> Result<(), Fault> {
+pub(crate) fn flush(tables: &mut Overlay<'_>, device: &mut DeviceRow) -> Result<(), TableError> {
     if device.face_ms == 0 {
         return Ok(());
     }
@@ -84,11 +87,11 @@ pub(crate) fn write_down(tables: &mut Overlay<'_>, device: &mut DeviceRow) -> Re
 
 /// Writes down what a face saw, as its device is read as ever no longer: it shows something else now, or another face shows some
 /// of the same.
-pub(super) fn wake(tables: &mut Overlay<'_>, face: &str) -> Result<(), Fault> {
-    let Some(face) = tables.row::<Faced>(Table::Faces, face.as_bytes())? else { return Ok(()) };
+pub(super) fn flush_by_face(tables: &mut Overlay<'_>, face: &str) -> Result<(), TableError> {
+    let Some(face) = tables.row::<FaceDeviceView>(Table::Faces, face.as_bytes())? else { return Ok(()) };
     let device: Option<DeviceRow> = tables.row(Table::Devices, face.device.as_bytes())?;
     if let Some(mut device) = device.filter(|device| device.face_ms > 0) {
-        write_down(tables, &mut device)?;
+        flush(tables, &mut device)?;
         tables.put(Table::Devices, device.id.as_bytes(), &device);
     }
     Ok(())

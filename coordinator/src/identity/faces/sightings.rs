@@ -3,24 +3,28 @@
 use quire_proto::reading::Reading;
 use quire_proto::store::{Counted, FaceRow, Provenance};
 
-use crate::identity::addresses::Place;
-use crate::identity::evidence::plain_model;
+use crate::identity::addresses::ReadingLocation;
+use crate::identity::evidence::normalize_model;
 use crate::store::rows;
 
 /// Former models that a face keeps: few are renamed more than once.
-const MOST_MODELS: usize = 8;
+const MAX_FORMER_MODELS: usize = 8;
 
 /// A face keeps what it counted in so many months, 25 octets each. Two devices of one serial count alike while one comes by
 /// the other; who prints a fifth more than the other is past it before the last month in which they differed is forgotten.
-const MOST_MONTHS: usize = 12;
+const MAX_MONTHS: usize = 12;
 pub(super) const MONTH_MS: u64 = 30 * rows::DAY_MS;
 
 /// Notes a sighting of a face.
-pub(super) fn see(face: &mut FaceRow, (node, place): (u64, &Place<'_>), reading: &Reading) {
+pub(super) fn record_sighting(
+    face: &mut FaceRow,
+    (node, place): (u64, &ReadingLocation<'_>),
+    reading: &Reading,
+) {
     let is_latest = place.at_ms >= face.last_ms;
-    let model = reading.facts.model.as_deref().map(plain_model).unwrap_or_default();
-    call(face, model, is_latest);
-    count(face, place.at_ms, reading.counters.total);
+    let model = reading.facts.model.as_deref().map(normalize_model).unwrap_or_default();
+    record_model(face, model, is_latest);
+    record_total(face, place.at_ms, reading.counters.total);
     if is_latest {
         face.name = reading.facts.name.clone().unwrap_or_default();
         place.zone.clone_into(&mut face.zone);
@@ -41,7 +45,7 @@ pub(super) fn see(face: &mut FaceRow, (node, place): (u64, &Place<'_>), reading:
 }
 
 /// Notes which model a face tells, if any, and keeps those that it told at other times.
-fn call(face: &mut FaceRow, model: String, is_latest: bool) {
+fn record_model(face: &mut FaceRow, model: String, is_latest: bool) {
     if model.is_empty() || model == face.model {
         return;
     }
@@ -50,12 +54,12 @@ fn call(face: &mut FaceRow, model: String, is_latest: bool) {
         face.models.push(other);
         // So that no order of readings matters.
         face.models.sort();
-        face.models.truncate(MOST_MODELS);
+        face.models.truncate(MAX_FORMER_MODELS);
     }
 }
 
 /// Notes what a face counted, by months. One that tells 0 says nothing, for the device may be starting.
-fn count(face: &mut FaceRow, at_ms: u64, total: Option<u64>) {
+fn record_total(face: &mut FaceRow, at_ms: u64, total: Option<u64>) {
     let Some(total) = total.filter(|total| *total > 0) else { return };
     match face.months.iter_mut().find(|month| month.first_ms / MONTH_MS == at_ms / MONTH_MS) {
         Some(month) => {
@@ -65,7 +69,7 @@ fn count(face: &mut FaceRow, at_ms: u64, total: Option<u64>) {
         None => {
             face.months.push(Counted { first_ms: at_ms, last_ms: at_ms, low: total, high: total });
             face.months.sort_by_key(|month| std::cmp::Reverse(month.first_ms));
-            face.months.truncate(MOST_MONTHS);
+            face.months.truncate(MAX_MONTHS);
         }
     }
 }

@@ -16,12 +16,12 @@ use quire_proto::store::{
 
 use super::*;
 use crate::state;
-use crate::store::tables::{MemoryTables, Row};
+use crate::store::tables::{MemoryTables, RawRow};
 
 const UNIT: &str = "hq:10.0.0.0/24";
 const LIMIT: u64 = 60_000;
 
-struct World {
+struct ExpiryFixture {
     tables: MemoryTables,
     index: u64,
     at_ms: u64,
@@ -31,9 +31,9 @@ struct World {
     unit: &'static str,
 }
 
-impl World {
+impl ExpiryFixture {
     fn new() -> Self {
-        let mut world = World {
+        let mut world = ExpiryFixture {
             tables: MemoryTables::default(),
             index: 0,
             at_ms: 1_000_000,
@@ -147,8 +147,8 @@ impl World {
     }
 }
 
-fn ready() -> World {
-    let mut world = World::new();
+fn ready() -> ExpiryFixture {
+    let mut world = ExpiryFixture::new();
     world.grant(1);
     world.reach(true);
     world.read();
@@ -200,7 +200,7 @@ fn what_a_lost_node_read_does_not_grow_old_after_a_recovery() {
     let mut world = ready();
     let keep = Some(Member { id: 9, name: "n9".into(), ..Member::default() });
     world.apply(Kind::Recover(Recover {
-        base: crate::raft::recover::base(world.index),
+        base: crate::raft::recover::next_base(world.index),
         keep,
         by: "op".into(),
     }));
@@ -213,7 +213,7 @@ fn what_a_lost_node_read_does_not_grow_old_after_a_recovery() {
 
 #[test]
 fn a_printer_on_a_nodes_own_cable_leaves_after_its_time_too() {
-    let mut world = World::new();
+    let mut world = ExpiryFixture::new();
     world.unit = "hq:10.0.0.9/32";
     for _ in 0..30 {
         world.renew(world.claim, 1_000, true);
@@ -253,15 +253,15 @@ fn a_printer_on_a_nodes_own_cable_leaves_after_its_time_too() {
 }
 
 /// Counts the rows that are read.
-struct Counted<'t>(&'t MemoryTables, Cell<usize>);
+struct CountingTables<'t>(&'t MemoryTables, Cell<usize>);
 
-impl Read for Counted<'_> {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+impl TableRead for CountingTables<'_> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
         self.1.set(self.1.get() + 1);
         self.0.get(table, key)
     }
 
-    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, Fault> {
+    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
         let rows = self.0.between(table, from, to, limit)?;
         self.1.set(self.1.get() + rows.len());
         Ok(rows)
@@ -277,9 +277,9 @@ fn a_measured_way_and_a_node_that_goes_cost_the_same_however_many_units_are_else
         Kind::ReportReach(ReportReach { node: 1, reaches: vec![measured] }),
         Kind::Claim(Claim { node: 1, renews: world.claim, ..Claim::default() }),
     ];
-    let read = |world: &World| {
+    let read = |world: &ExpiryFixture| {
         kinds.clone().map(|kind| {
-            let tables = Counted(&world.tables, Cell::default());
+            let tables = CountingTables(&world.tables, Cell::default());
             let command = Command { at_ms: world.at_ms, kind: Some(kind), ..Command::default() };
             state::apply(&mut Overlay::new(&tables), world.index + 1, &command).unwrap();
             tables.1.get()
@@ -321,7 +321,7 @@ proptest! {
             match step {
                 Step::Pass { ms, heard: now } => {
                     // What passed, passed under those that were heard when it began.
-                    if ms <= CLOSE_MS && heard && reach && granted {
+                    if ms <= MAX_RENEWAL_GAP_MS && heard && reach && granted {
                         idle += ms;
                     }
                     world.renew(world.claim, ms, now);
@@ -382,7 +382,7 @@ fn word(status: &str, seq: u64) -> (u64, String) {
 }
 
 /// The Web Admin has the device's reading, twice, and who it is: entries 1 to 3.
-fn enrolled() -> World {
+fn enrolled() -> ExpiryFixture {
     let mut world = ready();
     world.apply(Kind::Enroll(Enroll::default()));
     world.apply(Kind::Ack(Ack { claim: world.claim, through: 3 }));
@@ -427,7 +427,8 @@ fn who_is_offline_takes_no_room_from_readings_that_wait_for_the_first_web_admin(
 
 #[test]
 fn nobody_knows_what_an_excluded_device_is_doing() {
-    let idle = |world: &World| rows::status(&world.device(), Some(Status::Idle)) == Some(Status::Idle);
+    let idle =
+        |world: &ExpiryFixture| rows::status(&world.device(), Some(Status::Idle)) == Some(Status::Idle);
     let mut world = enrolled();
     world.exclude(&["10.0.0.64/26", "10.0.0.5/32"]);
     assert_eq!((idle(&world), world.told()), (false, vec![word("unknown", 4)]));
@@ -441,21 +442,22 @@ fn nobody_knows_what_an_excluded_device_is_doing() {
 #[test]
 fn a_device_that_is_in_no_unit_any_more_is_unknown_as_soon_as_the_plan_has_settled() {
     const HALF: &str = "hq:10.0.0.0/25";
-    let idle = |world: &World| rows::status(&world.device(), Some(Status::Idle)) == Some(Status::Idle);
+    let idle =
+        |world: &ExpiryFixture| rows::status(&world.device(), Some(Status::Idle)) == Some(Status::Idle);
     let mut world = enrolled();
     world.drop_unit(UNIT);
     world.renew(world.claim, 1_000, true);
     assert!(idle(&world), "the unit that takes over may come with the next entry");
     world.grant_unit(1, "10.0.0.0/25");
-    world.renew(world.claim, SETTLED_MS, true);
+    world.renew(world.claim, REPLAN_GRACE_MS, true);
     assert!(idle(&world), "its owner reads it");
     world.grant_unit(0, "10.0.0.0/25");
-    world.renew(world.claim, SETTLED_MS, true);
+    world.renew(world.claim, REPLAN_GRACE_MS, true);
     assert!(idle(&world), "the next owner will");
     assert!(world.told().is_empty());
 
     world.drop_unit(HALF);
-    world.renew(world.claim, SETTLED_MS, true);
+    world.renew(world.claim, REPLAN_GRACE_MS, true);
     assert_eq!((idle(&world), world.told()), (false, vec![word("unknown", 4)]));
     world.drop_unit("hq:10.9.0.0/24");
     world.renew(world.claim, 1_000, true);

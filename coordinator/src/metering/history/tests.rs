@@ -23,7 +23,7 @@ fn row(n: u64, device: u8, at_ms: u64) -> ReadingRow {
     ReadingRow { id, device, at_ms, reading: counted(), ..ReadingRow::default() }
 }
 
-fn apply(tables: &mut MemoryTables, meta: &mut Meta, row: &ReadingRow, now: u64, bounds: &Bounds) {
+fn apply(tables: &mut MemoryTables, meta: &mut Meta, row: &ReadingRow, now: u64, bounds: &HistoryLimits) {
     tables.change(|overlay| {
         put(overlay, meta, row).unwrap();
         compact(overlay, meta, now, 1, bounds).unwrap();
@@ -41,7 +41,7 @@ fn a_day_keeps_its_total_when_its_last_reading_has_none() {
     let mut come = |hour: u64, has: bool, now: u64| {
         let reading = if has { counted() } else { Bytes::new() };
         let row = ReadingRow { reading, ..row(hour, 1, hour * HOUR) };
-        apply(&mut tables, &mut meta, &row, now * HOUR, &BOUNDS);
+        apply(&mut tables, &mut meta, &row, now * HOUR, &LIMITS);
         kept(&tables).into_iter().map(|row| row.id).collect::<Vec<_>>()
     };
     for (hour, has) in [(0, false), (1, true), (2, true), (3, false), (4, false)] {
@@ -57,9 +57,9 @@ fn a_total_of_0_is_a_days_last_word_only_where_there_is_no_other() {
         let (mut tables, mut meta) = (MemoryTables::default(), Meta::default());
         for (n, total) in (0..).zip(totals) {
             let row = ReadingRow { reading: telling(total), ..row(n, 1, n * HOUR) };
-            apply(&mut tables, &mut meta, &row, n * HOUR, &BOUNDS);
+            apply(&mut tables, &mut meta, &row, n * HOUR, &LIMITS);
         }
-        tables.change(|overlay| compact(overlay, &mut meta, 100 * HOUR, 10, &BOUNDS)).unwrap();
+        tables.change(|overlay| compact(overlay, &mut meta, 100 * HOUR, 10, &LIMITS)).unwrap();
         kept(&tables).into_iter().map(|row| row.id).collect::<Vec<_>>()
     };
     assert_eq!(days([500, 510, 0, 0]), ["r-1"], "it was starting in the evening");
@@ -73,9 +73,9 @@ fn a_days_total_outlives_any_number_of_readings_without_one() {
     for n in 0..2_000 {
         let reading = if n == 0 { counted() } else { Bytes::new() };
         let row = ReadingRow { reading, ..row(n, 1, n * 10_000) };
-        apply(&mut tables, &mut meta, &row, n * 10_000, &BOUNDS);
+        apply(&mut tables, &mut meta, &row, n * 10_000, &LIMITS);
     }
-    tables.change(|overlay| compact(overlay, &mut meta, 100 * HOUR, 1_000, &BOUNDS)).unwrap();
+    tables.change(|overlay| compact(overlay, &mut meta, 100 * HOUR, 1_000, &LIMITS)).unwrap();
     assert_eq!(kept(&tables).into_iter().map(|row| row.id).collect::<Vec<_>>(), ["r-0"]);
     assert_eq!((meta.detailed_readings, meta.daily_readings), (0, 1));
 }
@@ -84,7 +84,7 @@ fn a_days_total_outlives_any_number_of_readings_without_one() {
 fn a_month_of_hours_becomes_a_month_of_days_and_two_days_of_hours() {
     let (mut tables, mut meta) = (MemoryTables::default(), Meta::default());
     for hour in 0..30 * 24 {
-        apply(&mut tables, &mut meta, &row(hour, 1, hour * HOUR), hour * HOUR, &BOUNDS);
+        apply(&mut tables, &mut meta, &row(hour, 1, hour * HOUR), hour * HOUR, &LIMITS);
     }
     let readings = kept(&tables);
     let (now, detail) = ((30 * 24 - 1) * HOUR, 2 * rows::DAY_MS);
@@ -94,7 +94,7 @@ fn a_month_of_hours_becomes_a_month_of_days_and_two_days_of_hours() {
     assert!(old.iter().all(|at| at % rows::DAY_MS == 23 * HOUR), "{old:?}");
     assert_eq!(old.len(), 27, "every day that is behind");
     assert_eq!(meta.detailed_readings + meta.daily_readings, readings.len() as u64);
-    let last = of_device(&tables, "device1", 3).unwrap();
+    let last = device_readings(&tables, "device1", 3).unwrap();
     assert_eq!(last.iter().map(|row| row.at_ms).collect::<Vec<_>>(), [now, now - HOUR, now - 2 * HOUR]);
 }
 
@@ -108,8 +108,8 @@ fn days_go_along_however_often_a_device_was_read_since() {
     for (n, at_ms) in (0..).zip(days.chain(since)) {
         put(&mut overlay, &mut meta, &row(n, 1, at_ms)).unwrap();
     }
-    rehome(&mut overlay, "device1", "device2", "").unwrap();
-    let moved = of_device(&overlay, "device2", 10_000).unwrap();
+    reassign_readings(&mut overlay, "device1", "device2", "").unwrap();
+    let moved = device_readings(&overlay, "device2", 10_000).unwrap();
     let days: Vec<u64> = moved.iter().map(|row| rows::day(row.at_ms)).filter(|day| *day < 10).collect();
     assert_eq!(days, (0..10).rev().collect::<Vec<_>>());
 }
@@ -117,7 +117,7 @@ fn days_go_along_however_often_a_device_was_read_since() {
 #[test]
 fn what_is_too_old_or_too_much_goes_oldest_first() {
     let (mut tables, mut meta) = (MemoryTables::default(), Meta::default());
-    let bounds = Bounds { daily_rows: 5, daily_ms: 100 * rows::DAY_MS, ..BOUNDS };
+    let bounds = HistoryLimits { daily_rows: 5, daily_ms: 100 * rows::DAY_MS, ..LIMITS };
     for day in 0..40 {
         apply(&mut tables, &mut meta, &row(day, 1, day * rows::DAY_MS), day * rows::DAY_MS, &bounds);
     }
@@ -133,9 +133,9 @@ fn what_is_too_old_or_too_much_goes_oldest_first() {
 
 /// The days of the readings that are left when nothing more can go.
 fn given_up(tables: &mut MemoryTables, meta: &mut Meta, spared: u64) -> Vec<u64> {
-    let (before, promised) = (kept(tables).len() as u64 + meta.given_up, beyond(meta, spared));
+    let (before, promised) = (kept(tables).len() as u64 + meta.given_up, count_beyond(meta, spared));
     let through = meta.given_up + promised;
-    while tables.change(|overlay| give_up(overlay, meta, 720 * HOUR, (10, spared))).unwrap() {}
+    while tables.change(|overlay| drop_batch(overlay, meta, 720 * HOUR, (10, spared))).unwrap() {}
     let readings = kept(tables);
     assert_eq!(readings.len() as u64 + meta.given_up, before);
     assert!(meta.given_up >= through, "{promised} were to go");
@@ -150,11 +150,11 @@ fn a_full_disk_takes_hours_then_days_and_never_what_is_needed() {
     // One of them waits for the Web Admin.
     let mut meta = Meta { devices: 2, outbox_next: 2, ..Meta::default() };
     // Silent ever since.
-    apply(&mut tables, &mut meta, &row(1_000, 2, 0), 0, &BOUNDS);
+    apply(&mut tables, &mut meta, &row(1_000, 2, 0), 0, &LIMITS);
     for hour in 0..720 {
         // The last one of the fourth day.
         let row = ReadingRow { outbox_seq: u64::from(hour == 95), ..row(hour, 1, hour * HOUR) };
-        apply(&mut tables, &mut meta, &row, hour * HOUR, &BOUNDS);
+        apply(&mut tables, &mut meta, &row, hour * HOUR, &LIMITS);
     }
     let waits = rows::number_key(1);
     tables.change(|overlay| overlay.put_bytes(Table::Outbox, &waits, Bytes::new()));
@@ -174,7 +174,7 @@ proptest! {
         steps in proptest::collection::vec((0u8..3, 0u64..240, 0u64..120), 1..150),
         detail_rows in 1u64..40,
     ) {
-        let bounds = Bounds { detail_rows, ..BOUNDS };
+        let bounds = HistoryLimits { detail_rows, ..LIMITS };
         let (mut tables, mut meta) = (MemoryTables::default(), Meta::default());
         let (mut now, mut last) = (0, BTreeMap::new());
         for (n, (device, age, pass)) in steps.into_iter().enumerate() {
@@ -208,7 +208,7 @@ proptest! {
         steps in proptest::collection::vec((0u64..60, 0u64..120, 0u8..4), 1..150),
         detail_rows in 1u64..40,
     ) {
-        let bounds = Bounds { detail_rows, ..BOUNDS };
+        let bounds = HistoryLimits { detail_rows, ..LIMITS };
         let (mut tables, mut meta) = (MemoryTables::default(), Meta::default());
         let mut device = DeviceRow { faces: vec!["f".into()], ..DeviceRow::default() };
         let (mut now, mut days) = (0, BTreeMap::new());
@@ -223,7 +223,7 @@ proptest! {
                 // It had another face for a while.
                 device.standing = None;
             }
-            succeed(&mut device, &mut row, !counts);
+            link_superseded(&mut device, &mut row, !counts);
             apply(&mut tables, &mut meta, &row, now, &bounds);
             let last = days.entry(rows::day(at_ms)).or_insert((counts, at_ms));
             *last = (*last).max((counts, at_ms));

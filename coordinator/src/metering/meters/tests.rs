@@ -16,8 +16,8 @@ fn follow(
     sources: &BTreeMap<String, String>,
     at_ms: u64,
 ) -> Vec<EventRow> {
-    let told = super::told(counters, |full| sources.get(full).map(String::as_str));
-    follow_told(meters, &told, at_ms)
+    let told = super::samples_from(counters, |full| sources.get(full).map(String::as_str));
+    advance_samples(meters, &told, at_ms)
 }
 
 /// Follows totals, one an hour; answers the meter and the kinds of events.
@@ -34,35 +34,35 @@ fn follow_totals(totals: &[u64]) -> (Meter, Vec<String>) {
 #[test]
 fn a_counter_that_goes_down_starts_an_epoch() {
     let (meter, kinds) = follow_totals(&[1_000, 1_100, 40, 50]);
-    assert_eq!((meter.epoch, used(&meter), meter.value), (2, 110, 50));
+    assert_eq!((meter.epoch, usage(&meter), meter.value), (2, 110, 50));
     assert_eq!(kinds, ["counter-reset"]);
 }
 
 #[test]
 fn a_reset_that_is_taken_back_was_none() {
     let (meter, kinds) = follow_totals(&[1_000, 0, 1_020, 1_030]);
-    assert_eq!((meter.epoch, used(&meter)), (1, 30));
+    assert_eq!((meter.epoch, usage(&meter)), (1, 30));
     assert_eq!(kinds, ["counter-reset", "counter-back"]);
 }
 
 #[test]
 fn a_device_that_tells_nothing_for_a_while_did_not_print_its_whole_life_again() {
     let (meter, kinds) = follow_totals(&[500_000, 0, 0, 500_020, 500_030]);
-    assert_eq!((meter.epoch, used(&meter), meter.value), (1, 30, 500_030));
+    assert_eq!((meter.epoch, usage(&meter), meter.value), (1, 30, 500_030));
     assert_eq!(kinds, ["counter-reset", "counter-back"]);
     let (meter, _) = follow_totals(&[5_000, 0, 0, 0, 5_020]);
-    assert_eq!((meter.epoch, used(&meter)), (1, 20), "nor one that has printed little");
+    assert_eq!((meter.epoch, usage(&meter)), (1, 20), "nor one that has printed little");
     let (meter, _) = follow_totals(&[5_000, 5_010, 0, 0, 3_000, 5_020, 5_030]);
-    assert_eq!((meter.epoch, used(&meter)), (2, 5_040), "a counter that was reset and comes by");
+    assert_eq!((meter.epoch, usage(&meter)), (2, 5_040), "a counter that was reset and comes by");
 }
 
 #[test]
 fn a_wrap_is_no_reset() {
     let (meter, kinds) = follow_totals(&[(1 << 32) - 100, 50]);
-    assert_eq!((meter.epoch, meter.wraps, used(&meter)), (1, 1, 150));
+    assert_eq!((meter.epoch, meter.wraps, usage(&meter)), (1, 1, 150));
     assert_eq!(kinds, ["counter-wrap"]);
     let (meter, kinds) = follow_totals(&[3_000_000_000, 50]);
-    assert_eq!((meter.epoch, used(&meter)), (2, 0), "nobody prints a billion pages in an hour");
+    assert_eq!((meter.epoch, usage(&meter)), (2, 0), "nobody prints a billion pages in an hour");
     assert_eq!(kinds, ["counter-reset"]);
     let (meter, _) = follow_totals(&[(1 << 33) - 100, 50]);
     assert_eq!(meter.epoch, 2, "not a Counter32");
@@ -72,19 +72,19 @@ fn a_wrap_is_no_reset() {
 fn a_printer_that_starts_has_not_gone_past_2_to_the_32() {
     let before = (1 << 32) - 5_000;
     let (meter, kinds) = follow_totals(&[before, 0, before + 10, before + 20]);
-    assert_eq!((meter.wraps, used(&meter)), (0, 20), "5,000 pages that nobody printed");
+    assert_eq!((meter.wraps, usage(&meter)), (0, 20), "5,000 pages that nobody printed");
     assert_eq!(kinds, ["counter-reset", "counter-back"]);
     let (meter, kinds) = follow_totals(&[before, 0, 30, 40]);
-    assert_eq!((meter.wraps, used(&meter)), (1, 5_040), "unless it did so meanwhile");
+    assert_eq!((meter.wraps, usage(&meter)), (1, 5_040), "unless it did so meanwhile");
     assert_eq!(kinds, ["counter-reset", "counter-wrap"]);
 }
 
 #[test]
 fn a_device_that_is_met_while_it_starts_did_not_print_its_whole_life_since() {
     let (meter, kinds) = follow_totals(&[0, 0, 60_000, 60_010]);
-    assert_eq!((meter.epoch, used(&meter), kinds.len()), (1, 10, 0));
+    assert_eq!((meter.epoch, usage(&meter), kinds.len()), (1, 10, 0));
     let (meter, _) = follow_totals(&[0, 500_000, 500_010, 500_020]);
-    assert_eq!((meter.epoch, used(&meter)), (1, 20));
+    assert_eq!((meter.epoch, usage(&meter)), (1, 20));
     let each = [[0, 0, 0], [60_000, 9_000, 0], [60_010, 9_005, 3], [60_020, 9_010, 5]];
     assert_eq!(used_of(&each), [20, 10, 5], "beside a total, 0 is a number");
     let elsewhere = [(5_000, "a", None), (0, "b", None), (60_000, "b", None), (60_010, "b", None)];
@@ -107,7 +107,7 @@ fn a_press_keeps_its_pages_when_its_count_begins_elsewhere() {
             let reading = told(&[("total", *total, *source)], None);
             follow(&mut meters, &reading.counters, &reading.sources, day * 24 * HOUR);
         }
-        used(&meters[0])
+        usage(&meters[0])
     };
     let source =
         [(500_000, "a"), (550_000, "a"), (600_000, "a"), (700_000, "b"), (750_000, "b"), (800_000, "b")];
@@ -119,22 +119,22 @@ fn a_press_keeps_its_pages_when_its_count_begins_elsewhere() {
 #[test]
 fn a_jump_is_an_event_when_it_is_confirmed_and_nobodys_use() {
     let (meter, kinds) = follow_totals(&[1_000, 3_000_000_000]);
-    assert_eq!((used(&meter), meter.value, kinds.len()), (0, 3_000_000_000, 0), "not yet");
+    assert_eq!((usage(&meter), meter.value, kinds.len()), (0, 3_000_000_000, 0), "not yet");
     let (meter, kinds) = follow_totals(&[1_000, 3_000_000_000, 1_001, 1_002]);
-    assert_eq!((meter.epoch, used(&meter)), (1, 2));
+    assert_eq!((meter.epoch, usage(&meter)), (1, 2));
     assert_eq!(kinds, ["counter-back"]);
     let (meter, kinds) = follow_totals(&[1_000, 500_000, 500_010, 500_020]);
-    assert_eq!((meter.epoch, used(&meter)), (2, 20));
+    assert_eq!((meter.epoch, usage(&meter)), (2, 20));
     assert_eq!(kinds, ["counter-jump"]);
     let (meter, kinds) = follow_totals(&[1_000, 3_000_000_000, 5, 1_001]);
-    assert_eq!((meter.epoch, used(&meter)), (1, 1), "wrong twice, up and down");
+    assert_eq!((meter.epoch, usage(&meter)), (1, 1), "wrong twice, up and down");
     assert_eq!(kinds, ["counter-reset", "counter-back"]);
     let (meter, _) = follow_totals(&[1_000, 3_000_000_000, 5, 6]);
-    assert_eq!((meter.epoch, used(&meter)), (2, 1), "a reset behind it");
+    assert_eq!((meter.epoch, usage(&meter)), (2, 1), "a reset behind it");
     let (meter, _) = follow_totals(&[1_000, 0, 3_000_000_000, 1_001]);
-    assert_eq!((meter.epoch, used(&meter)), (1, 1), "wrong twice, down and up");
+    assert_eq!((meter.epoch, usage(&meter)), (1, 1), "wrong twice, down and up");
     let (meter, kinds) = follow_totals(&[1_000, 1_000_000, 2_000_000, 3_000_000]);
-    assert_eq!((used(&meter), kinds.len()), (0, 0), "what always jumps counts something else");
+    assert_eq!((usage(&meter), kinds.len()), (0, 0), "what always jumps counts something else");
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn a_jump_is_nobodys_use_however_long_ago_the_counter_was_reset_or_told_by_anoth
     let since = (1..100).map(|n| 10 * n);
     let totals: Vec<u64> = [20_000, 0].into_iter().chain(since).chain([3_000_000, 3_000_010]).collect();
     let (meter, kinds) = follow_totals(&totals);
-    assert_eq!(used(&meter), 1_000);
+    assert_eq!(usage(&meter), 1_000);
     assert_eq!(kinds, ["counter-reset", "counter-jump"]);
     let meanwhile = (30_000..30_060).map(|total| (total, "b", None));
     let told: Vec<_> =
@@ -155,7 +155,7 @@ fn another_board_is_nobodys_use_on_any_counter() {
     let board =
         [[11_600, 500, 70], [2_011_601, 40_500, 75], [2_011_611, 40_505, 75], [2_011_621, 40_507, 76]];
     let (meters, events) = follow_all(&board);
-    assert_eq!(meters.iter().map(used).collect::<Vec<_>>(), [20, 7, 1]);
+    assert_eq!(meters.iter().map(usage).collect::<Vec<_>>(), [20, 7, 1]);
     let told = events.iter().map(|event| (&*event.kind, &*event.field, event.before, event.after));
     let jump = |field, before, after| ("counter-jump", field, Some(before), Some(after));
     let jumps = [
@@ -172,7 +172,7 @@ fn another_board_is_nobodys_use_on_any_counter() {
 fn a_board_with_a_lower_total_begins_every_count_anew() {
     let board = [[60_000, 10_000, 70], [40_000, 25_000, 75], [40_010, 25_003, 75], [40_020, 25_005, 76]];
     let (meters, events) = follow_all(&board);
-    assert_eq!(meters.iter().map(used).collect::<Vec<_>>(), [20, 5, 1]);
+    assert_eq!(meters.iter().map(usage).collect::<Vec<_>>(), [20, 5, 1]);
     let kinds: Vec<_> = events.iter().map(|event| (&*event.kind, &*event.field)).collect();
     let jumps = [("counter-jump", "counters.color"), ("counter-jump", "counters.faxes")];
     assert_eq!(kinds, [&[("counter-reset", "counters.total")][..], &jumps].concat());
@@ -194,7 +194,7 @@ fn a_board_that_tells_its_total_alone_at_first_brings_no_pages_in_colour() {
             let counters = Counters { total: Some(*total), color: *color, ..Counters::default() };
             follow(&mut meters, &counters, &BTreeMap::new(), hour * HOUR);
         }
-        used(&meters[1])
+        usage(&meters[1])
     };
     let then = [(40_010, Some(18_003)), (40_020, Some(18_005))];
     for alone in 1..4 {
@@ -224,7 +224,7 @@ fn a_board_that_is_a_little_ahead_shows_in_the_colours() {
             let reading = told(&[("total", total, "a"), ("mono", mono, "b"), ("color", color, "c")], None);
             follow(&mut meters, &reading.counters, &reading.sources, hour * HOUR);
         }
-        meters.iter().map(used).collect::<Vec<_>>()
+        meters.iter().map(usage).collect::<Vec<_>>()
     };
     assert_eq!(used_by([[65_000, 57_000, 8_000], [65_010, 57_007, 8_003]]), [20, 15, 5]);
     assert_eq!(used_by([[60_010, 52_008, 8_002], [60_020, 52_015, 8_005]]), [20, 15, 5], "or not ahead");
@@ -245,7 +245,7 @@ fn billed_by_day(pages: &[u64]) -> u64 {
             known.push(numbers);
         }
     }
-    used(&meters[0])
+    usage(&meters[0])
 }
 
 #[test]
@@ -272,7 +272,7 @@ fn billed(a_day: u64, days: u64, (more, away): (u64, u64)) -> u64 {
     let mut read = |total, hour| {
         let counters = Counters { total: Some(total), ..Counters::default() };
         follow(&mut meters, &counters, &BTreeMap::new(), hour * HOUR);
-        used(&meters[0])
+        usage(&meters[0])
     };
     let hours = days * 24;
     let (mut total, mut before) = (0, 0);
@@ -312,7 +312,7 @@ fn a_counter_that_is_lower_makes_a_high_total_another_boards() {
             let reading = told(&[("total", total, "a"), ("color", color, "b")], None);
             follow(&mut meters, &reading.counters, &reading.sources, hour * HOUR);
         }
-        meters.iter().map(used).collect::<Vec<_>>()
+        meters.iter().map(usage).collect::<Vec<_>>()
     };
     assert_eq!(used_by(19_050), [40_010, 9_055], "a month's pages");
     assert_eq!(used_by(5_000), [110, 55]);
@@ -344,7 +344,7 @@ fn follow_sources(totals: &[(u64, &str, Option<&str>)]) -> Vec<(u32, u64, usize)
         let counters = Counters { total: Some(*total), unit, ..Counters::default() };
         let sources = [("counters.total".to_owned(), (*source).to_owned())].into();
         let events = follow(&mut meters, &counters, &sources, at);
-        (meters[0].epoch, used(&meters[0]), events.len())
+        (meters[0].epoch, usage(&meters[0]), events.len())
     });
     each.collect()
 }
@@ -423,7 +423,7 @@ fn follow_all(readings: &[[u64; 3]]) -> (Vec<Meter>, Vec<EventRow>) {
 }
 
 fn used_of(readings: &[[u64; 3]]) -> Vec<u64> {
-    follow_all(readings).0.iter().map(used).collect()
+    follow_all(readings).0.iter().map(usage).collect()
 }
 
 #[test]
@@ -444,7 +444,7 @@ fn another_source_or_unit_is_another_count() {
         let counters = Counters { total: Some(total), unit: unit.map(str::to_owned), ..Counters::default() };
         let sources = [("counters.total".to_owned(), source.to_owned())].into();
         let events = follow(&mut meters, &counters, &sources, at);
-        (meters[0].epoch, used(&meters[0]), events.len())
+        (meters[0].epoch, usage(&meters[0]), events.len())
     };
     assert_eq!(read(100, "1.3.6", None, 1), (1, 0, 0));
     assert_eq!(read(110, "1.3.6", None, 2), (1, 10, 0));
@@ -456,13 +456,16 @@ fn another_source_or_unit_is_another_count() {
 
 #[test]
 fn a_page_is_the_same_source_at_a_new_address() {
-    assert_eq!(place_of("http://10.0.0.5/usage.html#x"), place_of("https://10.0.0.9:8443/usage.html#x"));
+    assert_eq!(
+        stable_source("http://10.0.0.5/usage.html#x"),
+        stable_source("https://10.0.0.9:8443/usage.html#x")
+    );
 }
 
 #[test]
 fn sources_are_named_as_the_fields() {
     let named = fields(&Counters::default()).map(|(field, _)| format!("counters.{field}"));
-    assert_eq!(named, FULL);
+    assert_eq!(named, FIELD_PATHS);
 }
 
 proptest! {
@@ -530,7 +533,7 @@ proptest! {
         let (meter, _) = follow_totals(&totals);
         let up: u64 = totals.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).sum();
         let wraps = u64::from(meter.wraps);
-        prop_assert!(used(&meter) <= up + totals.len() as u64 * WRAP);
+        prop_assert!(usage(&meter) <= up + totals.len() as u64 * WRAP);
         prop_assert!(wraps <= totals.len() as u64);
     }
 
@@ -544,9 +547,9 @@ proptest! {
             at_ms += hours * HOUR;
             let source = if what == 0 { "b" } else { "a" };
             let reading = told(&[("total", total * 5_000, source), ("color", color * 3, "c")], None);
-            let told = told_by(&reading);
-            let events = follow_told(&mut short, &told, at_ms);
-            prop_assert_eq!(events, follow_each(&mut long, &told, at_ms));
+            let told = samples_of(&reading);
+            let events = advance_samples(&mut short, &told, at_ms);
+            prop_assert_eq!(events, advance_each(&mut long, &told, at_ms));
             prop_assert_eq!(&short, &long);
         }
     }

@@ -3,28 +3,32 @@
 use quire_proto::reading::Reading;
 use quire_proto::store::{EventRow, Meter};
 
-use super::{AllTold, Told, follow_told, told_by};
+use super::{CounterSample, CounterSamples, advance_samples, samples_of};
 use crate::metering::jump_limit;
 
 /// Whether [`follow`](super::follow) comes to the same without the third of four readings of a device, one after the other,
 /// whatever was before them and whatever comes: each counter that it tells simply went on. The first one is looked at because
 /// an epoch that began with it is open until the second.
-pub fn is_spare([first, before, reading, after]: [&Reading; 4]) -> bool {
-    let [first, before, after] = [first, before, after].map(told_by);
+pub fn is_redundant([first, before, reading, after]: [&Reading; 4]) -> bool {
+    let [first, before, after] = [first, before, after].map(samples_of);
     let others = first.into_iter().zip(before).zip(after);
-    told_by(reading).into_iter().zip(others).all(|(told, ((first, before), after))| {
+    samples_of(reading).into_iter().zip(others).all(|(told, ((first, before), after))| {
         let Some(told) = told else { return true };
         let (Some(first), Some(before), Some(after)) = (first, before, after) else { return false };
-        went_on([first, before, told, after])
+        rose_normally([first, before, told, after])
     })
 }
 
 /// As [`follow_told`], and whether the reading is a turn: a counter began with it, or it showed which of two counts goes on. Who
 /// follows the device by fewer readings needs this one and those before and after it.
-pub(crate) fn follow_turns(meters: &mut Vec<Meter>, told: &AllTold<'_>, at_ms: u64) -> (Vec<EventRow>, bool) {
+pub(crate) fn advance_and_detect_turn(
+    meters: &mut Vec<Meter>,
+    told: &CounterSamples<'_>,
+    at_ms: u64,
+) -> (Vec<EventRow>, bool) {
     let open = |meters: &[Meter]| meters.iter().filter(|meter| meter.before.is_some()).count();
     let before = open(meters);
-    let events = follow_told(meters, told, at_ms);
+    let events = advance_samples(meters, told, at_ms);
     // One that tells nothing but 0 begins with each reading.
     let begins = |meter: &Meter| 0 < meter.value && meter.since_ms == at_ms;
     let turns = open(meters) != before || meters.iter().any(begins);
@@ -32,9 +36,9 @@ pub(crate) fn follow_turns(meters: &mut Vec<Meter>, told: &AllTold<'_>, at_ms: u
 }
 
 /// By no more than any device may make, however little time it had.
-fn went_on(told: [Told<'_>; 4]) -> bool {
+fn rose_normally(told: [CounterSample<'_>; 4]) -> bool {
     let [first, before, _, after] = told;
-    let any = jump_limit::most(&Meter { unit: after.unit.to_owned(), ..Meter::default() }, 0);
+    let any = jump_limit::max_increase(&Meter { unit: after.unit.to_owned(), ..Meter::default() }, 0);
     told.iter().all(|one| (one.source, one.unit) == (after.source, after.unit))
         && told.is_sorted_by_key(|one| one.value)
         // From a 0 nothing goes on: the device may have been starting.
@@ -68,7 +72,7 @@ mod tests {
             ([10, 20, 9_000, 10_021], false),
         ] {
             let readings = totals.map(|total| reading(total, None, "a"));
-            assert_eq!(is_spare(readings.each_ref()), can_go, "{totals:?}");
+            assert_eq!(is_redundant(readings.each_ref()), can_go, "{totals:?}");
         }
     }
 
@@ -77,8 +81,8 @@ mod tests {
         let [first, before, after] = [10, 20, 40].map(|total| reading(total, Some(5), "a"));
         let silent = reading(40, None, "a");
         let (same, other) = (reading(30, Some(5), "a"), reading(30, Some(5), "b"));
-        assert!(is_spare([&first, &before, &same, &after]));
-        assert!(!is_spare([&first, &before, &same, &silent]));
-        assert!(!is_spare([&first, &before, &other, &after]), "another source may count otherwise");
+        assert!(is_redundant([&first, &before, &same, &after]));
+        assert!(!is_redundant([&first, &before, &same, &silent]));
+        assert!(!is_redundant([&first, &before, &other, &after]), "another source may count otherwise");
     }
 }

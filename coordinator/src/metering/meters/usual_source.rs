@@ -1,19 +1,20 @@
 //! Two sources need not agree on one count. Where the usual one failed in a read, no number is told rather than another's;
 //! where it is only missing, another's that is lower waits for a second reading.
 
-use quire_proto::reading::{Counters, Other, Reading};
+use quire_proto::reading::{AlternativeValue, Counters, Reading};
 use quire_proto::store::Meter;
 
-use super::{AWAITED, FULL, slots, told_by};
+use super::{FIELD_PATHS, SOURCE_TIMEOUT_MS, fields_mut, samples_of};
 
 /// Leaves out of a reading, in which something failed that tells counters, what another source than usual told: by the
 /// `meters` of its device. It stays among what was told and not chosen.
-pub fn keep_usual(reading: &mut Reading, meters: &[Meter], at_ms: u64) {
-    let told = told_by(reading).into_iter().flatten();
-    let told = told.map(|told| (told.field, told.full, told.value, meters.iter().any(|it| told.is_of(it))));
+pub fn omit_substitute_counters(reading: &mut Reading, meters: &[Meter], at_ms: u64) {
+    let told = samples_of(reading).into_iter().flatten();
+    let told = told
+        .map(|told| (told.field, told.full, told.value, meters.iter().any(|it| told.has_same_source(it))));
     let told: Vec<(&str, &str, u64, bool)> = told.collect();
     let is_told = |meter: &Meter| told.iter().any(|(field, .., usual)| *usual && meter.field == *field);
-    let is_late = |meter: &Meter| at_ms.saturating_sub(meter.at_ms) >= AWAITED;
+    let is_late = |meter: &Meter| at_ms.saturating_sub(meter.at_ms) >= SOURCE_TIMEOUT_MS;
     if meters.iter().all(|meter| is_told(meter) || is_late(meter)) {
         return;
     }
@@ -26,10 +27,10 @@ pub fn keep_usual(reading: &mut Reading, meters: &[Meter], at_ms: u64) {
 /// Leaves out of a reading what is lower than in the one before and comes from another source, by the `meters` of its device,
 /// which was read last at `read_ms`. Where the usual source is gone for good, the next reading lacks it, too, and the other
 /// one stands.
-pub fn await_usual(reading: &mut Reading, meters: &[Meter], read_ms: u64) {
-    let lower = told_by(reading).into_iter().flatten().filter_map(|told| {
+pub fn defer_lower_counters(reading: &mut Reading, meters: &[Meter], read_ms: u64) {
+    let lower = samples_of(reading).into_iter().flatten().filter_map(|told| {
         let meter = meters.iter().find(|meter| meter.field == told.field)?;
-        let waits = !told.is_of(meter) && told.value < meter.value && meter.at_ms >= read_ms;
+        let waits = !told.has_same_source(meter) && told.value < meter.value && meter.at_ms >= read_ms;
         waits.then_some((told.full, told.value))
     });
     let lower: Vec<(&str, u64)> = lower.collect();
@@ -41,14 +42,14 @@ pub fn await_usual(reading: &mut Reading, meters: &[Meter], read_ms: u64) {
 
 fn leave_out(reading: &mut Reading, (full, value): (&str, u64), why: &str) {
     let source = reading.sources.remove(full).unwrap_or_default();
-    reading.others.push(Other { field: full.to_owned(), value, source, why: why.to_owned() });
-    forget(&mut reading.counters, full);
+    reading.others.push(AlternativeValue { field: full.to_owned(), value, source, why: why.to_owned() });
+    clear_counter(&mut reading.counters, full);
 }
 
-fn forget(counters: &mut Counters, full: &str) {
-    if full == FULL[0] {
+fn clear_counter(counters: &mut Counters, full: &str) {
+    if full == FIELD_PATHS[0] {
         counters.unit = None;
     }
-    let slots = slots(counters).into_iter().zip(FULL);
+    let slots = fields_mut(counters).into_iter().zip(FIELD_PATHS);
     slots.filter(|(_, known)| *known == full).for_each(|(slot, _)| *slot = None);
 }

@@ -7,26 +7,26 @@ const HOUR: u64 = 3_600_000;
 /// 22 November 2026, 11:00 UTC, a Sunday.
 const NOW: Millis = Millis(1_795_345_200_000);
 
-fn roster(reads: usize) -> Roster {
-    Roster::new(Schedule::parse("daily 02:00").unwrap(), HOUR, Limits { sweeps: 1, reads })
+fn new_scheduler(reads: usize) -> Scheduler {
+    Scheduler::new(Schedule::parse("daily 02:00").unwrap(), HOUR, TaskLimits { sweeps: 1, reads })
 }
 
 fn unit(n: u8) -> UnitId {
     format!("any:10.0.{n}.0/24").parse().unwrap()
 }
 
-fn own(n: u8, swept_at: u64) -> OwnUnit {
+fn own(n: u8, swept_at: u64) -> OwnedUnit {
     let (unit, swept_at, asked_at) = (unit(n), Millis(swept_at), Millis(0));
-    OwnUnit { unit, epoch: Epoch(7), swept_at, sweep: None, asked_at, first_look: None }
+    OwnedUnit { unit, epoch: Epoch(7), swept_at, sweep: None, asked_at, first_sweep: None }
 }
 
-fn swept(n: u8) -> OwnUnit {
+fn swept(n: u8) -> OwnedUnit {
     own(n, NOW.0)
 }
 
-fn device(n: u64, metered_at: u64) -> DeviceDue {
+fn device(n: u64, metered_at: u64) -> OwnedDevice {
     let id = DeviceId::mint(1, n, 0, 0);
-    DeviceDue { id, unit: unit(0), metered_at: Millis(metered_at), misses: 0, asked_at: Millis(0) }
+    OwnedDevice { id, unit: unit(0), metered_at: Millis(metered_at), misses: 0, asked_at: Millis(0) }
 }
 
 fn sweep_of(task: Option<Task>) -> (UnitId, Millis) {
@@ -38,7 +38,7 @@ fn sweep_of(task: Option<Task>) -> (UnitId, Millis) {
 
 #[test]
 fn new_units_are_swept_at_once_one_at_a_time_and_then_by_the_schedule() {
-    let mut roster = roster(1);
+    let mut roster = new_scheduler(1);
     roster.set_units(&[own(1, 0), own(2, 0)]);
     let first = roster.poll(NOW).unwrap();
     assert_eq!(sweep_of(Some(first.clone())), (unit(1), NOW));
@@ -60,7 +60,7 @@ fn a_new_owner_takes_up_what_was_begun_and_requests_go_first() {
     begun.sweep = Some(LatestSweep { started_at: Millis(NOW.0 - 9_000), finished: false });
     let mut asked = swept(3);
     asked.asked_at = Millis(NOW.0 + 1);
-    let mut roster = roster(1);
+    let mut roster = new_scheduler(1);
     roster.set_units(&[own(1, 0), begun, asked]);
     let mut order = Vec::new();
     while let Some(task) = roster.poll(Millis(NOW.0 + 2)) {
@@ -73,10 +73,10 @@ fn a_new_owner_takes_up_what_was_begun_and_requests_go_first() {
 
 #[test]
 fn a_request_by_a_clock_that_is_ahead_is_answered_once() {
-    let mut roster = roster(1);
+    let mut roster = new_scheduler(1);
     let ahead = Millis(NOW.0 + HOUR);
-    roster.set_units(&[OwnUnit { asked_at: ahead, ..swept(0) }]);
-    roster.set_device(&DeviceDue { asked_at: ahead, ..device(1, NOW.0 - 1) }, NOW);
+    roster.set_units(&[OwnedUnit { asked_at: ahead, ..swept(0) }]);
+    roster.set_device(&OwnedDevice { asked_at: ahead, ..device(1, NOW.0 - 1) }, NOW);
     let (sweep, read) = (roster.poll(NOW).unwrap(), roster.poll(NOW).unwrap());
     assert!(matches!((&sweep, &read), (Task::Sweep { .. }, Task::Read { .. })));
     // What is stopped is tried again, and what failed after a while.
@@ -87,24 +87,24 @@ fn a_request_by_a_clock_that_is_ahead_is_answered_once() {
     let retry = Millis(NOW.0 + SWEEP_RETRY_AFTER_MS - 1);
     assert_eq!(roster.poll(retry), None);
     let ahead = Millis(retry.0 + HOUR);
-    roster.set_unit(&OwnUnit { asked_at: ahead, ..swept(0) });
+    roster.set_unit(&OwnedUnit { asked_at: ahead, ..swept(0) });
     let sweep = roster.poll(Millis(retry.0 + 1)).unwrap();
     [&sweep, &read].into_iter().for_each(|task| roster.handle_done(task, Millis(retry.0 + 2)));
     assert_eq!(roster.poll(Millis(retry.0 + 3)), None, "answered, although it was asked later than now");
     // The rows come, and still say that it was asked for later than it was done.
-    roster.set_units(&[OwnUnit { asked_at: ahead, ..own(0, retry.0 + 1) }]);
-    roster.set_device(&DeviceDue { asked_at: Millis(NOW.0 + HOUR), ..device(1, retry.0 + 1) }, NOW);
+    roster.set_units(&[OwnedUnit { asked_at: ahead, ..own(0, retry.0 + 1) }]);
+    roster.set_device(&OwnedDevice { asked_at: Millis(NOW.0 + HOUR), ..device(1, retry.0 + 1) }, NOW);
     assert_eq!(roster.poll(Millis(retry.0 + 3)), None);
     // Another request is one, whatever its clock.
-    roster.set_unit(&OwnUnit { asked_at: Millis(retry.0 + 4), ..own(0, retry.0 + 1) });
+    roster.set_unit(&OwnedUnit { asked_at: Millis(retry.0 + 4), ..own(0, retry.0 + 1) });
     assert_eq!(sweep_of(roster.poll(Millis(retry.0 + 4))).0, unit(0));
 }
 
 #[test]
 fn clocks_that_differ_a_little_make_one_sweep_of_a_request() {
-    let mut roster = roster(1);
+    let mut roster = new_scheduler(1);
     let asked_at = Millis(NOW.0 + 700);
-    roster.set_units(&[OwnUnit { asked_at, ..own(0, NOW.0 - HOUR) }]);
+    roster.set_units(&[OwnedUnit { asked_at, ..own(0, NOW.0 - HOUR) }]);
     let task = roster.poll(NOW).unwrap();
     assert_eq!(sweep_of(Some(task.clone())), (unit(0), asked_at), "it answers the request in the rows, too");
     // Done before that clock's time has come, so the row says that it was done before it was asked for.
@@ -118,7 +118,7 @@ fn clocks_that_differ_a_little_make_one_sweep_of_a_request() {
 
 #[test]
 fn sweeps_wait_for_quorum_and_after_failures() {
-    let mut roster = roster(1);
+    let mut roster = new_scheduler(1);
     roster.set_units(&[own(1, 0)]);
     roster.set_sweeping(false);
     assert_eq!((roster.poll(NOW), roster.poll_timeout()), (None, None));
@@ -132,21 +132,21 @@ fn sweeps_wait_for_quorum_and_after_failures() {
 
 #[test]
 fn a_sweep_that_met_nobody_where_devices_live_is_made_again_and_not_for_ever() {
-    let mut roster = roster(1);
+    let mut roster = new_scheduler(1);
     roster.set_units(&[own(1, 0)]);
     let mut at = NOW;
-    for _ in 0..=REPEATS {
+    for _ in 0..=MAX_SWEEP_REPEATS {
         let task = roster.poll(at).unwrap();
         roster.handle_silent(&task, at);
         assert_eq!(roster.poll(at), None);
-        at = Millis(at.0 + SWEEP_AGAIN_AFTER_MS);
+        at = Millis(at.0 + SWEEP_REPEAT_AFTER_MS);
     }
     let tonight: Millis = "2026-11-23T02:00:00Z".parse().unwrap();
     assert_eq!((roster.poll(at), roster.poll_timeout()), (None, Some(tonight)));
     // Once somebody answers all is well.
     let task = roster.poll(tonight).unwrap();
     roster.handle_silent(&task, tonight);
-    let again = Millis(tonight.0 + SWEEP_AGAIN_AFTER_MS);
+    let again = Millis(tonight.0 + SWEEP_REPEAT_AFTER_MS);
     let task = roster.poll(again).unwrap();
     roster.handle_done(&task, again);
     assert_eq!(roster.poll_timeout(), Some(Millis(tonight.0 + 24 * HOUR)));
@@ -154,7 +154,7 @@ fn a_sweep_that_met_nobody_where_devices_live_is_made_again_and_not_for_ever() {
 
 #[test]
 fn a_unit_that_is_swept_early_is_swept_once() {
-    let mut roster = roster(1);
+    let mut roster = new_scheduler(1);
     roster.set_units(&[swept(1)]);
     assert_eq!(roster.poll(NOW), None);
     assert!(roster.sweep_early(&unit(1), NOW));
@@ -170,9 +170,9 @@ fn a_unit_that_is_swept_early_is_swept_once() {
 
 #[test]
 fn several_units_are_swept_at_once_and_never_more_than_may_be() {
-    let mut roster = Roster::new(Schedule::default(), HOUR, Limits { sweeps: 3, reads: 1 });
+    let mut roster = Scheduler::new(Schedule::default(), HOUR, TaskLimits { sweeps: 3, reads: 1 });
     roster.set_units(&[own(1, 0), own(2, 0), own(3, 0), own(4, 0)]);
-    roster.set_device(&DeviceDue { unit: unit(1), ..device(1, 0) }, NOW);
+    roster.set_device(&OwnedDevice { unit: unit(1), ..device(1, 0) }, NOW);
     let tasks: Vec<Task> = std::iter::from_fn(|| roster.poll(NOW)).collect();
     assert_eq!(tasks.len(), 4, "three sweeps, and a read has its own place: {tasks:?}");
     roster.handle_done(&tasks[1], NOW);
@@ -182,11 +182,11 @@ fn several_units_are_swept_at_once_and_never_more_than_may_be() {
 
 #[test]
 fn a_stopped_sweep_is_due_again_at_once_if_it_still_is_ours() {
-    let mut roster = roster(1);
+    let mut roster = new_scheduler(1);
     roster.set_units(&[own(1, 0)]);
     let task = roster.poll(NOW).unwrap();
     let begun = LatestSweep { started_at: NOW, finished: false };
-    let mine = OwnUnit { sweep: Some(begun), ..own(1, 0) };
+    let mine = OwnedUnit { sweep: Some(begun), ..own(1, 0) };
     roster.set_unit(&mine);
     roster.handle_stopped(&task);
     let again = roster.poll(Millis(NOW.0 + 9_000)).unwrap();
@@ -198,10 +198,10 @@ fn a_stopped_sweep_is_due_again_at_once_if_it_still_is_ours() {
 
 #[test]
 fn devices_of_units_that_left_are_forgotten() {
-    let mut roster = roster(1);
+    let mut roster = new_scheduler(1);
     roster.set_units(&[swept(0), swept(1)]);
     roster.set_device(&device(1, 0), NOW);
-    roster.set_device(&DeviceDue { unit: unit(1), ..device(2, 0) }, NOW);
+    roster.set_device(&OwnedDevice { unit: unit(1), ..device(2, 0) }, NOW);
     roster.set_units(&[swept(1)]);
     roster.forget_foreign();
     assert_eq!(roster.devices(), 1);
@@ -210,7 +210,7 @@ fn devices_of_units_that_left_are_forgotten() {
 
 #[test]
 fn a_sweep_under_an_old_grant_does_not_count() {
-    let mut roster = roster(1);
+    let mut roster = new_scheduler(1);
     roster.set_units(&[own(1, 0)]);
     let task = roster.poll(NOW).unwrap();
     let mut regranted = own(1, 0);
@@ -224,7 +224,7 @@ fn a_sweep_under_an_old_grant_does_not_count() {
 
 #[test]
 fn reads_are_spread_over_the_period() {
-    let mut roster = roster(1_000);
+    let mut roster = new_scheduler(1_000);
     roster.set_units(&[swept(0)]);
     // Everything was read in one minute, as a first sweep does.
     (0..6_000).for_each(|n| roster.set_device(&device(n, NOW.0), NOW));
@@ -242,11 +242,11 @@ fn reads_are_spread_over_the_period() {
 
 #[test]
 fn what_a_calendar_that_was_ahead_stamped_waits_no_longer_than_its_turn() {
-    let mut roster = roster(1_000);
+    let mut roster = new_scheduler(1_000);
     let ahead = NOW.0 + 60 * 24 * HOUR;
     roster.set_units(&[own(0, ahead), own(1, NOW.0)]);
     (0..50).for_each(|n| roster.set_device(&device(n, ahead + n), NOW));
-    roster.set_device(&DeviceDue { misses: 1, ..device(50, ahead) }, Millis(ahead));
+    roster.set_device(&OwnedDevice { misses: 1, ..device(50, ahead) }, Millis(ahead));
     assert_eq!(roster.poll(NOW), None, "all wait for their turns");
     let (mut reads, mut now) = (0, NOW);
     while let Some(due) = roster.poll_timeout().filter(|due| due.0 <= NOW.0 + 2 * HOUR) {
@@ -255,7 +255,7 @@ fn what_a_calendar_that_was_ahead_stamped_waits_no_longer_than_its_turn() {
         let Task::Read { device: id } = &task else { panic!("{task:?}") };
         reads += 1;
         roster.handle_done(&task, now);
-        roster.set_device(&DeviceDue { id: id.clone(), ..device(0, now.0) }, now);
+        roster.set_device(&OwnedDevice { id: id.clone(), ..device(0, now.0) }, now);
     }
     assert!((51..=2 * 51).contains(&reads), "{reads} reads in two periods");
     let tonight: Millis = "2026-11-23T02:00:00Z".parse().unwrap();
@@ -265,11 +265,11 @@ fn what_a_calendar_that_was_ahead_stamped_waits_no_longer_than_its_turn() {
 
 #[test]
 fn what_is_asked_for_after_a_calendar_was_set_right_is_done() {
-    let mut roster = roster(1);
+    let mut roster = new_scheduler(1);
     let ahead = Millis(NOW.0 + HOUR);
     roster.set_units(&[own(0, NOW.0 - HOUR), own(1, 0)]);
     roster.set_device(&device(1, NOW.0 - 2 * HOUR), ahead);
-    roster.set_units(&[OwnUnit { asked_at: Millis(NOW.0 - 1), ..own(0, NOW.0 - HOUR) }, own(1, 0)]);
+    roster.set_units(&[OwnedUnit { asked_at: Millis(NOW.0 - 1), ..own(0, NOW.0 - HOUR) }, own(1, 0)]);
     let tasks: Vec<Task> = std::iter::from_fn(|| roster.poll(ahead)).collect();
     tasks.iter().for_each(|task| roster.handle_done(task, ahead));
     let failed = roster.poll(ahead).unwrap();
@@ -277,8 +277,8 @@ fn what_is_asked_for_after_a_calendar_was_set_right_is_done() {
     // Set right. What was recorded has the leader's time.
     let asked_at = Millis(NOW.0 + 5);
     assert_eq!(roster.poll(NOW), None);
-    roster.set_unit(&OwnUnit { asked_at, ..own(0, NOW.0) });
-    roster.set_device(&DeviceDue { asked_at, ..device(1, NOW.0) }, NOW);
+    roster.set_unit(&OwnedUnit { asked_at, ..own(0, NOW.0) });
+    roster.set_device(&OwnedDevice { asked_at, ..device(1, NOW.0) }, NOW);
     let now = Millis(NOW.0 + 9);
     let tasks = [roster.poll(now).unwrap(), roster.poll(now).unwrap()];
     assert_eq!(sweep_of(Some(tasks[0].clone())), (unit(0), now));
@@ -286,7 +286,7 @@ fn what_is_asked_for_after_a_calendar_was_set_right_is_done() {
     roster.handle_stopped(&tasks[0]);
     // What was begun goes on, and what failed is tried again.
     let begun = Some(LatestSweep { started_at: now, finished: false });
-    roster.set_unit(&OwnUnit { asked_at, sweep: begun, ..own(0, NOW.0) });
+    roster.set_unit(&OwnedUnit { asked_at, sweep: begun, ..own(0, NOW.0) });
     let later = Millis(NOW.0 + SWEEP_RETRY_AFTER_MS);
     let task = roster.poll(later).unwrap();
     assert_eq!(sweep_of(Some(task.clone())), (unit(0), now));
@@ -296,9 +296,9 @@ fn what_is_asked_for_after_a_calendar_was_set_right_is_done() {
 
 #[test]
 fn a_sweep_begun_by_a_calendar_that_is_ahead_holds_up_nothing_once_it_is_done() {
-    let mut roster = roster(1);
+    let mut roster = new_scheduler(1);
     let started_at = Millis(NOW.0 + 60 * 24 * HOUR);
-    let begun = OwnUnit { sweep: Some(LatestSweep { started_at, finished: false }), ..own(0, 0) };
+    let begun = OwnedUnit { sweep: Some(LatestSweep { started_at, finished: false }), ..own(0, 0) };
     roster.set_units(std::slice::from_ref(&begun));
     let task = roster.poll(NOW).unwrap();
     assert_eq!(sweep_of(Some(task.clone())).1, started_at, "it goes on");
@@ -306,19 +306,19 @@ fn a_sweep_begun_by_a_calendar_that_is_ahead_holds_up_nothing_once_it_is_done() 
     assert_eq!(roster.poll(NOW), None, "although the row does not show it yet");
     let sweep = Some(LatestSweep { started_at: NOW, finished: true });
     let later = Millis(NOW.0 + 9);
-    roster.set_unit(&OwnUnit { sweep, asked_at: later, ..own(0, NOW.0) });
+    roster.set_unit(&OwnedUnit { sweep, asked_at: later, ..own(0, NOW.0) });
     assert_eq!(sweep_of(roster.poll(later)).1, later);
 }
 
 #[test]
 fn nor_is_it_taken_up_again_after_others_of_which_the_row_knows_nothing_yet() {
-    let mut roster = roster(1);
+    let mut roster = new_scheduler(1);
     let sweep = Some(LatestSweep { started_at: Millis(NOW.0 + 24 * HOUR), finished: false });
-    roster.set_units(&[OwnUnit { sweep, ..own(0, 0) }]);
+    roster.set_units(&[OwnedUnit { sweep, ..own(0, 0) }]);
     let task = roster.poll(NOW).unwrap();
     roster.handle_done(&task, NOW);
     for asked_at in [Millis(NOW.0 + 9), Millis(NOW.0 + 19)] {
-        roster.set_unit(&OwnUnit { sweep, asked_at, ..own(0, 0) });
+        roster.set_unit(&OwnedUnit { sweep, asked_at, ..own(0, 0) });
         let task = roster.poll(asked_at).unwrap();
         assert_eq!(sweep_of(Some(task.clone())).1, asked_at);
         roster.handle_done(&task, asked_at);
@@ -328,11 +328,11 @@ fn nor_is_it_taken_up_again_after_others_of_which_the_row_knows_nothing_yet() {
 
 #[test]
 fn a_take_over_reads_the_most_overdue_first_and_living_before_dead() {
-    let mut roster = roster(1);
+    let mut roster = new_scheduler(1);
     let rows = [device(1, NOW.0 - 3 * HOUR), device(2, NOW.0 - 9 * HOUR), device(3, NOW.0 - 6 * HOUR)];
     rows.iter().for_each(|row| roster.set_device(row, NOW));
-    roster.set_device(&DeviceDue { misses: 4, ..device(4, NOW.0 - 99 * HOUR) }, NOW);
-    roster.set_device(&DeviceDue { asked_at: NOW, ..device(5, NOW.0 - 1) }, NOW);
+    roster.set_device(&OwnedDevice { misses: 4, ..device(4, NOW.0 - 99 * HOUR) }, NOW);
+    roster.set_device(&OwnedDevice { asked_at: NOW, ..device(5, NOW.0 - 1) }, NOW);
     assert_eq!(roster.poll(NOW), None, "not this node's unit yet");
     roster.set_units(&[swept(0)]);
     let mut order = Vec::new();
@@ -347,7 +347,7 @@ fn a_take_over_reads_the_most_overdue_first_and_living_before_dead() {
 
 #[test]
 fn silent_devices_are_tried_less_often_but_once_a_period() {
-    let mut roster = roster(1);
+    let mut roster = new_scheduler(1);
     roster.set_units(&[swept(0)]);
     let mut row = device(1, NOW.0 - 2 * HOUR);
     roster.set_device(&row, NOW);
@@ -367,7 +367,7 @@ fn silent_devices_are_tried_less_often_but_once_a_period() {
 
 #[test]
 fn removed_devices_are_forgotten_even_while_read() {
-    let mut roster = roster(2);
+    let mut roster = new_scheduler(2);
     roster.set_units(&[swept(0)]);
     (1..=2).for_each(|n| roster.set_device(&device(n, 0), NOW));
     let task = roster.poll(NOW).unwrap();
@@ -412,18 +412,18 @@ proptest! {
     /// Whatever comes when: bounds hold, nothing runs twice, tasks are this node's, `poll_timeout` tells the truth.
     #[test]
     fn tasks_are_single_bounded_and_ours(steps in steps()) {
-        let (mut roster, mut now, mut running, mut owned) = (roster(3), NOW, Vec::<Task>::new(), 0u8);
+        let (mut roster, mut now, mut running, mut owned) = (new_scheduler(3), NOW, Vec::<Task>::new(), 0u8);
         let (mut homes, mut every) = (BTreeMap::new(), HOUR);
         for step in steps {
             match step {
                 Step::Pass(ms) => now.0 += ms,
                 Step::Units(mask) => {
                     owned = mask;
-                    let rows: Vec<OwnUnit> = (0..8).filter(|n| mask >> n & 1 == 1).map(|n| own(n, 0)).collect();
+                    let rows: Vec<OwnedUnit> = (0..8).filter(|n| mask >> n & 1 == 1).map(|n| own(n, 0)).collect();
                     roster.set_units(&rows);
                 }
                 Step::Device(n, home, ago, misses) => {
-                    let row = DeviceDue { unit: unit(home), misses, ..device(n, now.0 - ago) };
+                    let row = OwnedDevice { unit: unit(home), misses, ..device(n, now.0 - ago) };
                     homes.insert(row.id.clone(), home);
                     roster.set_device(&row, now);
                 }

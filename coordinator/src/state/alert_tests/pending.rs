@@ -11,7 +11,7 @@ fn low_for(hours: u64, percent: u8) -> Vec<AlertRule> {
     rules(&format!("[[alert]]\nname = \"low\"\n{when}\nnotify = []"))
 }
 
-impl World {
+impl StateFixture {
     /// A majority stood, and somebody led.
     fn serve(&mut self, ms: u64) {
         self.tables.change(|tables| {
@@ -34,25 +34,25 @@ impl World {
 
 #[test]
 fn what_must_hold_for_long_does_so_whoever_leads() {
-    let (mut world, rules) = (World::new(), low_for(3, 15));
+    let (mut world, rules) = (StateFixture::new(), low_for(3, 15));
     world.record(1, &[read(1, 5, &[Some(3)])]);
     for hour in 0..3 {
         assert!(!world.raised_by_another(hour * HOUR, &rules), "{hour}");
         assert_eq!((world.alerts().len(), world.waiting()), (1, 1));
-        let open = Judge::new(&rules, &world.tables).unwrap().open_subjects(&[], 1).unwrap();
+        let open = RuleEvaluator::new(&rules, &world.tables).unwrap().open_subjects(&[], 1).unwrap();
         assert_eq!(open, (Vec::new(), None), "it is no alert yet");
         world.serve(HOUR);
     }
-    let mut watch = Watch::default();
+    let mut watch = AlertDebouncer::default();
     assert!(look(&world.tables, &low_for(4, 15), &mut watch, 3 * HOUR).is_empty());
-    assert_eq!(watch.ripe(Millis(4 * HOUR)).len(), 1, "other settings let it wait for another hour");
+    assert_eq!(watch.due_subjects(Millis(4 * HOUR)).len(), 1, "other settings let it wait for another hour");
     assert!(world.raised_by_another(3 * HOUR, &rules));
     assert_eq!((world.alerts().len(), world.waiting()), (1, 0));
 }
 
 #[test]
 fn what_did_not_hold_all_the_time_waits_anew() {
-    let (mut world, rules) = (World::new(), low_for(3, 15));
+    let (mut world, rules) = (StateFixture::new(), low_for(3, 15));
     world.record(1, &[read(1, 5, &[Some(3)])]);
     world.judge(0, &rules);
     assert!(!world.raised_by_another(900 * HOUR, &rules), "nobody led, and nobody looked");
@@ -78,10 +78,10 @@ fn what_did_not_hold_all_the_time_waits_anew() {
 
 #[test]
 fn a_rule_that_comes_back_waits_anew() {
-    let (mut world, rules) = (World::new(), low_for(3, 15));
-    let put = |world: &mut World, rules: &[AlertRule]| {
-        let waits = rules.iter().filter_map(alert::waits).collect();
-        world.done(Kind::PutSettings(PutSettings { waits, ..PutSettings::default() }));
+    let (mut world, rules) = (StateFixture::new(), low_for(3, 15));
+    let put = |world: &mut StateFixture, rules: &[AlertRule]| {
+        let waits = rules.iter().filter_map(alert::long_rule_hash).collect();
+        world.apply_ok(Kind::PutSettings(PutSettings { waits, ..PutSettings::default() }));
     };
     world.record(1, &[read(1, 5, &[Some(3)])]);
     world.judge(0, &rules);
@@ -95,20 +95,20 @@ fn a_rule_that_comes_back_waits_anew() {
 
 #[test]
 fn a_new_leader_ends_nothing_of_nodes_and_the_cluster_before_it_has_looked_around() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let rules = rules(
         "[[alert]]\nname = \"down\"\nwhen = '!node.alive'\nnotify = []\n\
          [[alert]]\nname = \"away\"\nwhen = 'cluster.upstream == \"refused\"'\nfor = \"1d\"\nnotify = []",
     );
-    world.done(Kind::Enroll(Enroll { site: "acme".into(), ..Enroll::default() }));
-    let say = |world: &mut World, heard: u64, state: &str| {
+    world.apply_ok(Kind::Enroll(Enroll { site: "acme".into(), ..Enroll::default() }));
+    let say = |world: &mut StateFixture, heard: u64, state: &str| {
         let heard = vec![Heard { node: heard, ..Heard::default() }];
         let link = Some(Link { state: state.into(), ..Link::default() });
-        world.done(Kind::Claim(Claim { node: 1, renews: world.claim, heard, link }));
+        world.apply_ok(Kind::Claim(Claim { node: 1, renews: world.claim, heard, link }));
     };
     say(&mut world, 2, "refused");
     assert!(world.raised_by_another(0, &rules) && world.waiting() == 1);
-    let mut watch = Watch::new(Millis(HOUR));
+    let mut watch = AlertDebouncer::new(Millis(HOUR));
     say(&mut world, 1, "");
     assert!(look(&world.tables, &rules, &mut watch, HOUR + 9_999).is_empty());
     let ended = look(&world.tables, &rules, &mut watch, HOUR + 10_000);

@@ -3,20 +3,20 @@
 use quire_proto::reading::Status;
 
 use super::*;
-use crate::identity::displaced::placed;
+use crate::identity::displaced::candidates;
 
 /// Device `n` lived at host `n`, and has another address by now.
-struct Site {
-    world: World,
+struct ReassignedSite {
+    world: StateFixture,
     /// The host of each device.
     hosts: Vec<u8>,
     seq: u64,
 }
 
-impl Site {
-    fn new(hosts: Vec<u8>) -> Site {
+impl ReassignedSite {
+    fn new(hosts: Vec<u8>) -> ReassignedSite {
         let count = u8::try_from(hosts.len()).unwrap();
-        let mut site = Site { world: World::new(), hosts, seq: 0 };
+        let mut site = ReassignedSite { world: StateFixture::new(), hosts, seq: 0 };
         (0..count).for_each(|n| site.hear(n, n));
         site
     }
@@ -24,14 +24,14 @@ impl Site {
     fn hear(&mut self, device: u8, host: u8) {
         self.seq += 1;
         let (serial, mac, at_ms) = (Some(device), Some(device), 1_000_000 + self.seq * 60_000);
-        let sight = Sight { serial, mac, engine: None, host, total: None, at_ms };
+        let sight = TestSighting { serial, mac, engine: None, host, total: None, at_ms };
         hand_in(&mut self.world, &[observation(self.seq, &sight)]);
     }
 
     /// Where a device is asked for.
     fn places(&self, id: &str) -> Vec<String> {
         let row = self.world.tables.row(Table::Devices, id.as_bytes()).unwrap().unwrap();
-        placed(&self.world.tables, row).unwrap().into_iter().map(|row| row.address).collect()
+        candidates(&self.world.tables, row).unwrap().into_iter().map(|row| row.address).collect()
     }
 
     /// Where it is asked for first.
@@ -73,7 +73,7 @@ proptest! {
     /// In one period every device has its turn, and lost ones are asked for at each new place.
     #[test]
     fn who_has_an_address_that_another_had_is_found_within_a_period((hosts, turns) in leases()) {
-        let mut site = Site::new(hosts.clone());
+        let mut site = ReassignedSite::new(hosts.clone());
         let at_first = site.world.devices();
         let device = |n: u8| at_first.iter().find(|row| row.address == address(n)).unwrap().id.clone();
         let mut asked = BTreeSet::new();
@@ -95,15 +95,15 @@ proptest! {
 
 #[test]
 fn a_device_is_looked_for_where_the_one_at_its_address_was_before() {
-    let mut site = Site::new(vec![1, 0]);
+    let mut site = ReassignedSite::new(vec![1, 0]);
     site.hear(0, 1);
     let [lost] = &site.lost()[..] else { panic!("{:?}", site.world.devices()) };
     assert_eq!(site.place(lost), address(0));
     let status = |row: &DeviceRow| (row.id == *lost, rows::status(row, Some(Status::Idle)).unwrap());
     let told: BTreeSet<_> = site.world.devices().iter().map(status).collect();
     assert_eq!(told, [(false, Status::Idle), (true, Status::Unknown)].into());
-    site.world.done(Kind::Enroll(Enroll::default()));
-    site.world.done(Kind::Claim(Claim { node: 1, renews: site.world.claim, ..Claim::default() }));
+    site.world.apply_ok(Kind::Enroll(Enroll::default()));
+    site.world.apply_ok(Kind::Claim(Claim { node: 1, renews: site.world.claim, ..Claim::default() }));
     let news = site.world.outbox().into_iter().filter_map(|entry| entry.news);
     let news = news.filter(|news| !news.status.is_empty());
     let news: Vec<_> = news.map(|news| (news.device, news.status)).collect();
@@ -117,7 +117,7 @@ fn a_device_is_looked_for_where_the_one_at_its_address_was_before() {
 
 #[test]
 fn a_device_is_looked_for_at_each_address_that_others_have_left() {
-    let mut site = Site::new(vec![1, 0]);
+    let mut site = ReassignedSite::new(vec![1, 0]);
     // The other one moves twice, the second time to the address of the first.
     site.hear(1, 2);
     site.hear(1, 0);
@@ -146,9 +146,9 @@ fn who_was_never_met_before_replaces_the_device_at_its_address() {
 #[test]
 fn the_web_admin_hears_that_a_device_lives_nowhere_also_when_it_was_offline() {
     let mut world = told(&[at(1, Some(1), Some(1), 5, 7)]);
-    world.done(Kind::Enroll(Enroll::default()));
+    world.apply_ok(Kind::Enroll(Enroll::default()));
     let (device, epoch) = (world.devices().remove(0).id, world.unit().epoch);
-    let heard = |world: &World| -> Vec<(String, String)> {
+    let heard = |world: &StateFixture| -> Vec<(String, String)> {
         let news = world.outbox().into_iter().filter_map(|entry| entry.news);
         news.filter(|news| news.device == device).map(|news| (news.status, news.address)).collect()
     };
@@ -166,13 +166,16 @@ fn the_web_admin_hears_that_a_device_lives_nowhere_also_when_it_was_offline() {
 
 #[test]
 fn the_web_admin_never_hears_of_a_hidden_device_that_lives_nowhere() {
-    let mut world = World::new();
-    world.done(Kind::Enroll(Enroll::default()));
-    world.done(Kind::PutSettings(PutSettings { hide: vec!["10.0.0.0/24".into()], ..PutSettings::default() }));
+    let mut world = StateFixture::new();
+    world.apply_ok(Kind::Enroll(Enroll::default()));
+    world.apply_ok(Kind::PutSettings(PutSettings {
+        hide: vec!["10.0.0.0/24".into()],
+        ..PutSettings::default()
+    }));
     // The second one was there first, and is told of late.
     hand_in(&mut world, &[observation(1, &at(2, Some(1), Some(1), 5, 7))]);
     hand_in(&mut world, &[observation(2, &at(1, Some(2), Some(2), 5, 9))]);
-    world.done(Kind::Claim(Claim { node: 1, renews: world.claim, ..Claim::default() }));
+    world.apply_ok(Kind::Claim(Claim { node: 1, renews: world.claim, ..Claim::default() }));
     assert_eq!(world.devices().iter().filter(|row| row.address.is_empty()).count(), 1);
     assert!(world.outbox().is_empty(), "{:?}", world.outbox());
 }

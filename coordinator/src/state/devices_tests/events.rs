@@ -3,9 +3,9 @@
 use super::*;
 
 /// Whatever waits is with the Web Admin now.
-fn acknowledge(world: &mut World) {
+fn acknowledge(world: &mut StateFixture) {
     let through = rows::meta(&world.tables).unwrap().outbox_next - 1;
-    world.done(Kind::Ack(Ack { claim: world.claim, through }));
+    world.apply_ok(Kind::Ack(Ack { claim: world.claim, through }));
     assert!(world.outbox().is_empty());
 }
 
@@ -18,13 +18,13 @@ fn a_new_web_admin_is_told_of_all_devices() {
         world.devices().into_iter().find(lives).unwrap().id
     });
     // Typed for the younger of two that are merged then.
-    world.done(set(&second, "asset", "A-4711"));
-    world.done(set(&third, "name", "Reception"));
-    world.done(decide(Decide::Merge(Merge { into: first.clone(), from: second })));
+    world.apply_ok(set(&second, "asset", "A-4711"));
+    world.apply_ok(set(&third, "name", "Reception"));
+    world.apply_ok(decide(Decide::Merge(Merge { into: first.clone(), from: second })));
     // A site before has all of it.
-    world.done(Kind::Enroll(Enroll { site: "a".into(), ..Enroll::default() }));
+    world.apply_ok(Kind::Enroll(Enroll { site: "a".into(), ..Enroll::default() }));
     acknowledge(&mut world);
-    world.done(Kind::Enroll(Enroll { site: "b".into(), ..Enroll::default() }));
+    world.apply_ok(Kind::Enroll(Enroll { site: "b".into(), ..Enroll::default() }));
     let mut told = BTreeMap::new();
     let mut known = BTreeSet::new();
     for entry in world.outbox() {
@@ -40,7 +40,7 @@ fn a_new_web_admin_is_told_of_all_devices() {
 }
 
 /// Devices that the Web Admin is told of, and their faces.
-fn heard(world: &World) -> BTreeMap<String, Vec<String>> {
+fn heard(world: &StateFixture) -> BTreeMap<String, Vec<String>> {
     let news = world.outbox().into_iter().filter_map(|entry| entry.news);
     news.map(|news| (news.device, news.faces)).collect()
 }
@@ -48,12 +48,12 @@ fn heard(world: &World) -> BTreeMap<String, Vec<String>> {
 #[test]
 fn after_a_rollback_the_web_admin_hears_once_whose_each_face_is() {
     let mut world = told(&[at(1, Some(1), Some(1), 5, 7), at(2, Some(2), Some(2), 6, 9)]);
-    world.done(Kind::Enroll(Enroll::default()));
+    world.apply_ok(Kind::Enroll(Enroll::default()));
     acknowledge(&mut world);
     // It has entries through this one.
-    let renew = |world: &mut World, ahead| {
+    let renew = |world: &mut StateFixture, ahead| {
         let link = Some(Link { ahead, ..Link::default() });
-        world.done(Kind::Claim(Claim { node: 1, renews: world.claim, link, ..Claim::default() }));
+        world.apply_ok(Kind::Claim(Claim { node: 1, renews: world.claim, link, ..Claim::default() }));
     };
     renew(&mut world, 0);
     assert!(world.outbox().is_empty());
@@ -76,7 +76,7 @@ fn after_a_rollback_the_web_admin_hears_once_whose_each_face_is() {
 
     // Put back once more, by fewer entries than the first time.
     let link = Some(Link { epoch: world.claim + 1, ..Link::default() });
-    world.done(Kind::Claim(Claim { node: 1, renews: world.claim, link, ..Claim::default() }));
+    world.apply_ok(Kind::Claim(Claim { node: 1, renews: world.claim, link, ..Claim::default() }));
     assert_eq!(heard(&world).len(), 3);
 }
 
@@ -84,14 +84,14 @@ fn after_a_rollback_the_web_admin_hears_once_whose_each_face_is() {
 fn after_a_recovery_the_web_admin_hears_whose_each_face_is() {
     for certificate in ["", "signed"] {
         let mut world = told(&[at(1, Some(1), Some(1), 5, 7)]);
-        world.done(Kind::Enroll(Enroll::default()));
+        world.apply_ok(Kind::Enroll(Enroll::default()));
         acknowledge(&mut world);
         let keep = Member { id: 1, upstream_certificate_der: certificate.into(), ..Member::default() };
-        let (base, keep) = (crate::raft::recover::base(world.index), Some(keep));
-        world.done(Kind::Recover(quire_proto::store::Recover { base, keep, by: "operator".into() }));
+        let (base, keep) = (crate::raft::recover::next_base(world.index), Some(keep));
+        world.apply_ok(Kind::Recover(quire_proto::store::Recover { base, keep, by: "operator".into() }));
         if certificate.is_empty() {
             assert!(world.outbox().is_empty(), "nobody hears it");
-            world.done(Kind::Enroll(Enroll::default()));
+            world.apply_ok(Kind::Enroll(Enroll::default()));
         }
         assert_eq!(heard(&world).len(), 1);
         acknowledge(&mut world);
@@ -102,13 +102,13 @@ fn after_a_recovery_the_web_admin_hears_whose_each_face_is() {
 }
 
 /// What the one device has used by the readings that wait for the Web Admin, and how many they are.
-fn billed(world: &World) -> (u64, usize) {
+fn billed(world: &StateFixture) -> (u64, usize) {
     let (mut meters, mut readings) = (Vec::new(), 0);
     for row in world.outbox().into_iter().filter_map(|entry| entry.row) {
-        crate::metering::meters::follow(&mut meters, &convert::decode(&row.reading).unwrap(), row.at_ms);
+        crate::metering::meters::advance(&mut meters, &convert::decode(&row.reading).unwrap(), row.at_ms);
         readings += 1;
     }
-    (crate::metering::meters::used(&meters[0]), readings)
+    (crate::metering::meters::usage(&meters[0]), readings)
 }
 
 #[test]
@@ -135,20 +135,23 @@ fn however_long_the_web_admin_is_away_it_bills_what_was_printed_before_a_reset()
 
 #[test]
 fn an_event_that_is_forgotten_is_none_of_its_device_any_more() {
-    use crate::state::events::{Clerk, KEEP_MS, MOST_EVENTS, forget};
-    use crate::store::tables::{MemoryTables, Read as _};
+    use crate::state::events::{EVENT_RETENTION_MS, IdAllocator, MAX_EVENTS, count_and_prune};
+    use crate::store::tables::{MemoryTables, TableRead as _};
     use quire_proto::store::Meta;
     let event = |at_ms| EventRow { at_ms, device: "d".into(), ..EventRow::default() };
     // With room for all of them, and with room for one.
-    for (before, times) in [(0, vec![KEEP_MS, KEEP_MS + 1]), (MOST_EVENTS - 1, vec![KEEP_MS + 1])] {
+    for (before, times) in [
+        (0, vec![EVENT_RETENTION_MS, EVENT_RETENTION_MS + 1]),
+        (MAX_EVENTS - 1, vec![EVENT_RETENTION_MS + 1]),
+    ] {
         let mut tables = MemoryTables::default();
         let mut meta = Meta { events: before, ..Meta::default() };
         let forgotten = tables.change(|tables| {
-            let mut clerk = Clerk::new(1, KEEP_MS + 5);
-            for at_ms in [1, KEEP_MS, KEEP_MS + 1] {
-                clerk.event(tables, &event(at_ms));
+            let mut clerk = IdAllocator::new(1, EVENT_RETENTION_MS + 5);
+            for at_ms in [1, EVENT_RETENTION_MS, EVENT_RETENTION_MS + 1] {
+                clerk.put_event(tables, &event(at_ms));
             }
-            forget(tables, &mut meta, &clerk)
+            count_and_prune(tables, &mut meta, &clerk)
         });
         forgotten.unwrap();
         let left: Vec<EventRow> = rows::events_of(&tables, "d").unwrap().into_values().collect();

@@ -3,17 +3,17 @@
 use super::*;
 
 /// What the device that lives at a host used.
-fn used_at(world: &World, host: u8) -> u64 {
+fn used_at(world: &StateFixture, host: u8) -> u64 {
     let address = format!("10.0.0.{host}:161");
     let device = world.devices().into_iter().find(|row| row.address == address).unwrap();
-    crate::metering::meters::used(&device.meters[0])
+    crate::metering::meters::usage(&device.meters[0])
 }
 
 /// Merges the only two devices; answers the decision's number.
-fn merge(world: &mut World) -> u64 {
+fn merge(world: &mut StateFixture) -> u64 {
     let ids: Vec<String> = world.devices().into_iter().map(|row| row.id).collect();
     let [into, from] = &ids[..] else { panic!("{ids:?}") };
-    world.done(decide(Decide::Merge(Merge { into: into.clone(), from: from.clone() })));
+    world.apply_ok(decide(Decide::Merge(Merge { into: into.clone(), from: from.clone() })));
     world.index
 }
 
@@ -78,7 +78,7 @@ fn what_came_late_is_used_by_whoever_is_split_off() {
     ]);
     let [device] = &world.devices()[..] else { panic!("{:?}", world.devices()) };
     let split = Split { device: device.id.clone(), evidence: vec!["00:20:6b:00:00:02".into()] };
-    world.done(decide(Decide::Split(split)));
+    world.apply_ok(decide(Decide::Split(split)));
     assert_eq!((used_at(&world, 5), used_at(&world, 6)), (100, 30));
 }
 
@@ -98,7 +98,7 @@ fn a_device_of_several_cards_goes_on_where_it_was_before_a_merge() {
             observation(6, &at(6, Some(2), Some(3), 7, 90_005)),
         ],
     );
-    world.done(decide(Decide::Undo(undo)));
+    world.apply_ok(decide(Decide::Undo(undo)));
     assert_eq!((used_at(&world, 5), used_at(&world, 7)), (30, 5));
 }
 
@@ -119,8 +119,8 @@ proptest! {
             hand_in(&mut apart, std::slice::from_ref(&said));
             hand_in(&mut world, &[said]);
         }
-        world.done(decide(Decide::Undo(undo)));
-        let meters = |world: &World| -> BTreeMap<_, _> {
+        world.apply_ok(decide(Decide::Undo(undo)));
+        let meters = |world: &StateFixture| -> BTreeMap<_, _> {
             world.devices().into_iter().map(|row| (row.id, row.meters)).collect()
         };
         prop_assert_eq!(meters(&world), meters(&apart));
@@ -135,7 +135,7 @@ fn who_tells_no_evidence_is_known_again_by_address_and_model() {
         said.facts.model = Some(model.into());
         Observation { what: Some(What::Reading(convert::encode(&said))), ..observation(seq, &sight) }
     };
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     hand_in(&mut world, &[seen(1, 10, "Ecosys")]);
     // What another one left in a spool.
     hand_in(&mut world, &[seen(2, 1, "LaserJet"), seen(3, 2, "LaserJet"), seen(4, 3, "LaserJet")]);

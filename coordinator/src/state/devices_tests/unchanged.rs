@@ -5,7 +5,12 @@ use quire_proto::store::{OutboxEntry, Record, Silence};
 use super::*;
 
 /// What happens next around one of three devices, at `at_ms`; the last thing happened at `last_ms`.
-fn next(world: &World, seq: u64, (device, what, total): (u8, u8, u64), (at_ms, last_ms): (u64, u64)) -> Kind {
+fn next(
+    world: &StateFixture,
+    seq: u64,
+    (device, what, total): (u8, u8, u64),
+    (at_ms, last_ms): (u64, u64),
+) -> Kind {
     let decisions: Vec<DecisionRow> = world.tables.all(Table::Decisions, &[]).unwrap();
     let devices = world.devices();
     match (what, &decisions[..], &devices[..]) {
@@ -22,7 +27,7 @@ fn next(world: &World, seq: u64, (device, what, total): (u8, u8, u64), (at_ms, l
         _ => (device, device),
     };
     let total = Some(if what == 3 { total } else { at_ms / HOUR });
-    let sight = Sight { serial: Some(device), mac: Some(mac), engine: None, host, total, at_ms };
+    let sight = TestSighting { serial: Some(device), mac: Some(mac), engine: None, host, total, at_ms };
     let seen = Observation { epoch: world.unit().epoch, ..observation(seq, &sight) };
     let (node, observation) = match (what, &devices[..]) {
         // A read that broke off, in the same moment as the last whole one.
@@ -51,7 +56,7 @@ proptest! {
     fn what_is_read_as_ever_is_known_as_if_all_was_written_down(
         steps in proptest::collection::vec((0u8..3, 0u8..20, 1u64..300, 0u64..50), 1..25),
     ) {
-        let (mut world, mut written) = (World::new(), World::new());
+        let (mut world, mut written) = (StateFixture::new(), StateFixture::new());
         let (mut at_ms, mut is_joined) = (1_000_000, false);
         let mut sent: Vec<OutboxEntry> = Vec::new();
         for (seq, (device, what, hours, total)) in (1..).zip(steps) {
@@ -64,7 +69,7 @@ proptest! {
             }
             for mut row in written.devices() {
                 written.tables.change(|tables| {
-                    crate::identity::faces::fast_path::write_down(tables, &mut row).unwrap();
+                    crate::identity::faces::fast_path::flush(tables, &mut row).unwrap();
                     row.standing = None;
                     tables.put(Table::Devices, row.id.as_bytes(), &row);
                 });
@@ -74,7 +79,7 @@ proptest! {
             prop_assert!(waiting.starts_with(&sent), "entries say what they said first: {sent:?}, {waiting:?}");
             sent = waiting;
         }
-        let faces = |world: &World| -> Vec<Vec<FaceRow>> {
+        let faces = |world: &StateFixture| -> Vec<Vec<FaceRow>> {
             let of = |row: &DeviceRow| crate::identity::lookup::faces_of(&world.tables, row).unwrap();
             world.devices().iter().map(of).collect()
         };
@@ -88,7 +93,7 @@ proptest! {
             }
         }
         prop_assert_eq!(world.outbox(), written.outbox());
-        let left = |world: &World| -> Vec<String> { world.readings().into_iter().map(|row| row.id).collect() };
+        let left = |world: &StateFixture| -> Vec<String> { world.readings().into_iter().map(|row| row.id).collect() };
         // Of a day on which faces came together, more than one may stay.
         prop_assert!(is_joined || left(&world) == left(&written));
     }

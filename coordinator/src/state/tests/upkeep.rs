@@ -5,7 +5,7 @@ use std::cell::Cell;
 use quire_proto::store::{EngineRefusal, MakeRoom, PutScript, Refusal, Trial, Tried, UpstreamIdentity};
 
 use super::*;
-use crate::store::tables::Row;
+use crate::store::tables::RawRow;
 
 const DAY: u64 = rows::DAY_MS;
 
@@ -13,18 +13,22 @@ fn total(device: &DeviceRow) -> Option<u64> {
     convert::decode(&device.reading).unwrap().counters.total
 }
 
-fn record_at(world: &mut World, led_at_ms: u64, node: u64, observation: &Observation) {
+fn record_at(world: &mut StateFixture, led_at_ms: u64, node: u64, observation: &Observation) {
     let record = Record { node, observations: vec![observation.encode_to_vec().into()] };
     // The proposer's own clock says what it likes.
     let at_ms = observation.at_ms;
-    let answer =
-        world.obey(&Command { at_ms, led_at_ms, kind: Some(Kind::Record(record)), ..Command::default() });
+    let answer = world.apply_command(&Command {
+        at_ms,
+        led_at_ms,
+        kind: Some(Kind::Record(record)),
+        ..Command::default()
+    });
     assert!(matches!(answer, Answer::RecordedThrough(_)), "{answer:?}");
 }
 
 #[test]
 fn a_clock_that_is_ahead_freezes_no_device() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let now = 1_000 * DAY;
     let ahead = Observation { at_ms: now + 365 * DAY, ..seen(1, "10.0.0.5", "CNB1", MAC_A, 70) };
     record_at(&mut world, now, 1, &ahead);
@@ -47,9 +51,9 @@ fn a_clock_that_is_ahead_freezes_no_device() {
 
 #[test]
 fn a_calendar_that_was_ahead_makes_nobody_homeless() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let (now, hour) = (1_000 * DAY, DAY / 24);
-    let read = |world: &mut World, led_at_ms: u64, seq, host: &str, serial: &str, mac: &str| {
+    let read = |world: &mut StateFixture, led_at_ms: u64, seq, host: &str, serial: &str, mac: &str| {
         // It takes some seconds into the log.
         let observation = Observation { at_ms: led_at_ms - 5_000, ..seen(seq, host, serial, mac, 70) };
         record_at(world, led_at_ms, 1, &observation);
@@ -69,7 +73,7 @@ fn a_calendar_that_was_ahead_makes_nobody_homeless() {
 
 #[test]
 fn a_clock_that_is_ahead_freezes_no_unit() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let (now, future) = (1_000 * DAY, 1_365 * DAY);
     let mark = SweepMark {
         started_at_ms: future - 9,
@@ -90,7 +94,7 @@ fn a_clock_that_is_ahead_freezes_no_unit() {
 
 #[test]
 fn a_clock_that_is_a_little_ahead_is_believed() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let soon = Observation { at_ms: 1_000 * DAY + 59_000, ..seen(1, "10.0.0.5", "CNB1", MAC_A, 70) };
     record_at(&mut world, 1_000 * DAY, 1, &soon);
     assert_eq!((world.readings()[0].at_ms, world.readings()[0].said_at_ms), (soon.at_ms, 0));
@@ -100,14 +104,14 @@ fn a_clock_that_is_a_little_ahead_is_believed() {
 fn what_a_wrong_clock_has_spooled_keeps_its_distances() {
     let (now, hour) = (1_000 * DAY, DAY / 24);
     for clock in [now + DAY, now - 2 * DAY] {
-        let mut world = World::new();
+        let mut world = StateFixture::new();
         let read = |seq, at_ms| -> Bytes {
             let observation = Observation { at_ms, ..seen(seq, "10.0.0.5", "CNB1", MAC_A, 70) };
             observation.encode_to_vec().into()
         };
         let observations = vec![read(1, clock - hour), read(2, clock)];
         let kind = Some(Kind::Record(Record { node: 1, observations }));
-        world.obey(&Command { at_ms: clock, led_at_ms: now, kind, ..Command::default() });
+        world.apply_command(&Command { at_ms: clock, led_at_ms: now, kind, ..Command::default() });
         let read: Vec<u64> = world.readings().iter().map(|row| row.at_ms).collect();
         assert_eq!(read, [now - hour, now]);
         assert_eq!(world.devices()[0].metered_at_ms, now, "billed on the day on which it was read");
@@ -116,8 +120,8 @@ fn what_a_wrong_clock_has_spooled_keeps_its_distances() {
 
 #[test]
 fn what_waits_for_the_web_admin_outlives_the_history() {
-    let mut world = World::new();
-    world.done(Kind::Enroll(Enroll::default()));
+    let mut world = StateFixture::new();
+    world.apply_ok(Kind::Enroll(Enroll::default()));
     for hour in 0..24 * 5 {
         let at_ms = 1_000 * DAY + hour * DAY / 24;
         let read = Observation { at_ms, ..seen(hour + 1, "10.0.0.5", "CNB1", MAC_A, 70 + hour) };
@@ -131,10 +135,10 @@ fn what_waits_for_the_web_admin_outlives_the_history() {
 
 #[test]
 fn a_token_ends_by_the_leaders_clock() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let (now, hour) = (1_000 * DAY, DAY / 24);
     let mut obey = |at_ms, led_at_ms, kind| {
-        world.obey(&Command { at_ms, led_at_ms, kind: Some(kind), ..Command::default() })
+        world.apply_command(&Command { at_ms, led_at_ms, kind: Some(kind), ..Command::default() })
     };
     let expires_at_ms = now - DAY + hour;
     let token = CreateToken { id: "t".into(), expires_at_ms, ..CreateToken::default() };
@@ -152,11 +156,11 @@ fn a_token_ends_by_the_leaders_clock() {
 
 #[test]
 fn a_calendar_that_is_behind_ends_no_trial_of_a_script() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let now = 1_000 * DAY;
     let sha256 = Bytes::from_static(&[1; 32]);
     let kind = Some(Kind::PutScript(PutScript { name: "a".into(), sha256, ..PutScript::default() }));
-    world.obey(&Command { at_ms: now - DAY, led_at_ms: now, kind, ..Command::default() });
+    world.apply_command(&Command { at_ms: now - DAY, led_at_ms: now, kind, ..Command::default() });
     let renewal = Claim { node: 1, renews: world.claim, ..Claim::default() };
     world.apply_at(now + 1_000, Kind::Claim(renewal));
     assert_eq!(rows::meta(&world.tables).unwrap().trials, 1);
@@ -164,7 +168,7 @@ fn a_calendar_that_is_behind_ends_no_trial_of_a_script() {
 
 #[test]
 fn what_waited_in_the_spool_of_a_former_owner_turns_nothing_back() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let epoch = world.grant(2);
     record_at(
         &mut world,
@@ -179,7 +183,7 @@ fn what_waited_in_the_spool_of_a_former_owner_turns_nothing_back() {
 
 #[test]
 fn nor_does_it_where_its_clock_fell_back_before_it_was_handed_in() {
-    let (mut world, now, hour) = (World::new(), 1_000 * DAY, DAY / 24);
+    let (mut world, now, hour) = (StateFixture::new(), 1_000 * DAY, DAY / 24);
     let read = |seq, at_ms, total| Observation { at_ms, ..seen(seq, "10.0.0.5", "CNB1", MAC_A, total) };
     let epoch = world.grant(2);
     for (seq, at_ms, total) in [(1, now - 7 * hour, 100_000), (2, now - hour, 100_500)] {
@@ -187,15 +191,15 @@ fn nor_does_it_where_its_clock_fell_back_before_it_was_handed_in() {
     }
     let spooled = (1..4).map(|n| read(n, now - (5 - n) * hour, 100_000 + 100 * n).encode_to_vec().into());
     let kind = Some(Kind::Record(Record { node: 1, observations: spooled.collect() }));
-    world.obey(&Command { at_ms: DAY, led_at_ms: now, kind, ..Command::default() });
-    assert_eq!(crate::metering::meters::used(&world.devices()[0].meters[0]), 500);
+    world.apply_command(&Command { at_ms: DAY, led_at_ms: now, kind, ..Command::default() });
+    assert_eq!(crate::metering::meters::usage(&world.devices()[0].meters[0]), 500);
     let before = world.readings().into_iter().filter(|row| row.late && row.at_ms < now - hour);
     assert_eq!(before.count(), 3, "the Web Admin goes by their times");
 }
 
 #[test]
 fn half_a_reading_is_no_reading_but_says_who_is_there() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let half = |seq, address, serial| Observation { facts_only: true, ..seen(seq, address, serial, "", 0) };
     world.record(1, &[half(1, "10.0.0.5", "CNB1")]);
     let [device] = &world.devices()[..] else { panic!() };
@@ -214,25 +218,25 @@ fn half_a_reading_is_no_reading_but_says_who_is_there() {
 
 #[test]
 fn a_job_that_comes_again_is_answered_again_and_not_done_again() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let job = |id: &str, segment: &str, at_ms| {
         let what = Some(AskWhat::SweepSegment(segment.into()));
         let kind = Some(Kind::Ask(Ask { by: "web admin".into(), what }));
         Command { at_ms, job: id.into(), kind, ..Command::default() }
     };
-    assert!(matches!(world.obey(&job("j1", "10.0.0.0/24", 5_000)), Answer::Changes(_)));
-    assert_eq!(world.obey(&job("j1", "10.0.0.0/24", 9_000)), Answer::Done(true));
+    assert!(matches!(world.apply_command(&job("j1", "10.0.0.0/24", 5_000)), Answer::Changes(_)));
+    assert_eq!(world.apply_command(&job("j1", "10.0.0.0/24", 9_000)), Answer::Done(true));
     assert_eq!(world.unit().asked_at_ms, 5_000);
-    let first = world.obey(&job("j2", "10.9.0.0/24", 5_000));
+    let first = world.apply_command(&job("j2", "10.9.0.0/24", 5_000));
     assert!(matches!(&first, Answer::Rejected(why) if why.contains("10.9.0.0/24")));
-    assert_eq!(world.obey(&job("j2", "10.9.0.0/24", 9_000)), first, "in the same words");
-    assert!(matches!(world.obey(&job("j3", "10.0.0.0/24", 9_000)), Answer::Changes(_)));
+    assert_eq!(world.apply_command(&job("j2", "10.9.0.0/24", 9_000)), first, "in the same words");
+    assert!(matches!(world.apply_command(&job("j3", "10.0.0.0/24", 9_000)), Answer::Changes(_)));
     assert_eq!(world.unit().asked_at_ms, 9_000);
 }
 
 #[test]
 fn what_is_asked_for_is_asked_for_at_the_leaders_time() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     world.record(1, &[seen(1, "10.0.0.5", "CNB1001", MAC_A, 70)]);
     let device = world.devices()[0].id.clone();
     let (now, hour) = (1_000 * DAY, DAY / 24);
@@ -240,7 +244,7 @@ fn what_is_asked_for_is_asked_for_at_the_leaders_time() {
         let led_at_ms = now + n;
         let mut obey = |kind| {
             let command = Command { at_ms, led_at_ms, kind: Some(kind), ..Command::default() };
-            assert!(!matches!(world.obey(&command), Answer::Rejected(_)));
+            assert!(!matches!(world.apply_command(&command), Answer::Rejected(_)));
             let explore_ms = rows::meta(&world.tables).unwrap().explore_asked_at_ms;
             [world.unit().asked_at_ms, world.devices()[0].asked_at_ms, explore_ms]
         };
@@ -255,10 +259,10 @@ fn what_is_asked_for_is_asked_for_at_the_leaders_time() {
 
 #[test]
 fn remembered_jobs_are_bounded() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     for n in 0..1_003 {
         let kind = Some(Kind::SetUpstreamMode(SetUpstreamMode::default()));
-        world.obey(&Command { job: format!("j{n}"), kind, ..Command::default() });
+        world.apply_command(&Command { job: format!("j{n}"), kind, ..Command::default() });
     }
     assert_eq!(world.tables.range(Table::Jobs, &[], 2_000).unwrap().len(), 1_000);
     assert!(world.tables.get(Table::Jobs, b"j2").unwrap().is_none());
@@ -267,22 +271,22 @@ fn remembered_jobs_are_bounded() {
 
 #[test]
 fn two_who_change_a_member_do_not_undo_each_other() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let update = |update| Kind::UpdateMember(update);
-    world.done(update(UpdateMember { id: 1, draining: Some(true), ..UpdateMember::default() }));
+    world.apply_ok(update(UpdateMember { id: 1, draining: Some(true), ..UpdateMember::default() }));
     let moved = UpdateMember { id: 1, address: Some("n1:7441".into()), ..UpdateMember::default() };
-    world.done(update(moved));
+    world.apply_ok(update(moved));
     let capabilities = Some(quire_proto::store::Capabilities { names: vec!["chromium".into()] });
-    world.done(update(UpdateMember { id: 1, capabilities, ..UpdateMember::default() }));
+    world.apply_ok(update(UpdateMember { id: 1, capabilities, ..UpdateMember::default() }));
     let member = rows::member(&world.tables, NodeId(1)).unwrap().unwrap();
     assert_eq!(member.capabilities, ["chromium"]);
     assert_eq!((member.draining, member.address.as_str(), member.name.as_str()), (true, "n1:7441", "n1"));
-    world.refused(update(UpdateMember { id: 9, ..UpdateMember::default() }));
+    world.apply_rejected(update(UpdateMember { id: 9, ..UpdateMember::default() }));
 }
 
 #[test]
 fn a_device_is_remembered_with_the_credential_that_it_answered_to() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let read = |seq, credential| Observation { credential, ..seen(seq, "10.0.0.5", "CNB1", MAC_A, 7) };
     world.record(1, &[read(1, 1), read(2, 2)]);
     assert_eq!(world.devices()[0].credential, 2);
@@ -301,7 +305,7 @@ fn a_device_is_remembered_with_the_credential_that_it_answered_to() {
 
 #[test]
 fn what_a_print_server_refuses_is_offered_to_none_of_its_printers() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let read = |seq, address: &str, serial, mac| Observation {
         address: address.to_owned(),
         credential: 1,
@@ -328,28 +332,28 @@ fn the_audit_has_who_drained_resumed_and_asked_nodes_to_lead() {
     let drain =
         |draining| Kind::UpdateMember(UpdateMember { id: 1, draining, by: by(), ..UpdateMember::default() });
     let lead = |id| Kind::Ask(Ask { by: by(), what: Some(AskWhat::Lead(id)) });
-    let audit = |world: &World| {
+    let audit = |world: &StateFixture| {
         let rows: Vec<quire_proto::store::AuditRow> = world.tables.all(Table::Audit, &[]).unwrap();
         rows.into_iter().map(|row| (row.by, row.what)).collect::<Vec<_>>()
     };
-    let mut world = World::new();
-    world.done(drain(Some(true)));
-    world.done(drain(Some(false)));
-    world.done(lead(1));
-    world.done(Kind::UpdateMember(UpdateMember { id: 1, ..UpdateMember::default() }));
-    assert!(world.refused(lead(9)).contains("not a member"));
+    let mut world = StateFixture::new();
+    world.apply_ok(drain(Some(true)));
+    world.apply_ok(drain(Some(false)));
+    world.apply_ok(lead(1));
+    world.apply_ok(Kind::UpdateMember(UpdateMember { id: 1, ..UpdateMember::default() }));
+    assert!(world.apply_rejected(lead(9)).contains("not a member"));
     let said = ["drained node `n1`", "resumed node `n1`", "asked node `n1` to lead"];
     assert_eq!(audit(&world), said.map(|what| (by(), what.to_owned())));
 }
 
 #[test]
 fn enrolling_anew_leaves_no_certificate_of_the_site_before() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let certificate =
         |node, text: &'static [u8]| UpstreamIdentity { node, certificate_der: Bytes::from_static(text) };
     let enroll =
         |site: &str, identities| Kind::Enroll(Enroll { site: site.into(), identities, ..Enroll::default() });
-    let certificates = |world: &World| {
+    let certificates = |world: &StateFixture| {
         rows::members(&world.tables)
             .unwrap()
             .into_iter()
@@ -357,25 +361,25 @@ fn enrolling_anew_leaves_no_certificate_of_the_site_before() {
             .collect::<Vec<_>>()
     };
     let token = CreateToken { id: "t".into(), expires_at_ms: u64::MAX, ..CreateToken::default() };
-    world.done(Kind::CreateToken(token));
+    world.apply_ok(Kind::CreateToken(token));
     let second = Member {
         name: "n2".into(),
         address: "n2".into(),
         cluster_version: quire_proto::CLUSTER_VERSION,
         ..Member::default()
     };
-    world.done(Kind::Join(Join { token_id: "t".into(), member: Some(second), ..Join::default() }));
+    world.apply_ok(Kind::Join(Join { token_id: "t".into(), member: Some(second), ..Join::default() }));
     let second = world.index;
-    world.done(enroll("a", vec![certificate(1, b"1 at a"), certificate(second, b"2 at a")]));
+    world.apply_ok(enroll("a", vec![certificate(1, b"1 at a"), certificate(second, b"2 at a")]));
     assert_eq!(certificates(&world), [&b"1 at a"[..], b"2 at a"]);
-    world.done(enroll("b", vec![certificate(1, b"1 at b")]));
+    world.apply_ok(enroll("b", vec![certificate(1, b"1 at b")]));
     assert_eq!(certificates(&world), [&b"1 at b"[..], b""]);
     assert!(rows::meta(&world.tables).unwrap().upstream.unwrap().identities.is_empty());
 }
 
 #[test]
 fn a_new_web_admin_is_told_of_all_devices_little_by_little() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     world.tables.change(|tables| {
         for n in 0..2_000 {
             let id = format!("device{n}");
@@ -385,11 +389,11 @@ fn a_new_web_admin_is_told_of_all_devices_little_by_little() {
             tables.put(Table::Devices, id.as_bytes(), &row);
         }
     });
-    world.done(Kind::Enroll(Enroll::default()));
+    world.apply_ok(Kind::Enroll(Enroll::default()));
     let mut told = vec![world.outbox().len()];
     for _ in 0..10 {
         let renewal = Claim { node: 1, renews: world.claim, ..Claim::default() };
-        world.done(Kind::Claim(renewal));
+        world.apply_ok(Kind::Claim(renewal));
         told.push(world.outbox().len());
     }
     assert!(told[0] < 500 && told.windows(2).all(|pair| pair[1] - pair[0] < 500), "{told:?}");
@@ -401,14 +405,14 @@ fn a_new_web_admin_is_told_of_all_devices_little_by_little() {
 }
 
 /// Counts how often it is asked where devices live.
-struct Asked<'t>(&'t MemoryTables, Cell<usize>);
+struct CountingTables<'t>(&'t MemoryTables, Cell<usize>);
 
-impl Read for Asked<'_> {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+impl TableRead for CountingTables<'_> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
         self.0.get(table, key)
     }
 
-    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, Fault> {
+    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
         self.1.set(self.1.get() + usize::from(table == Table::Places));
         self.0.between(table, from, to, limit)
     }
@@ -416,45 +420,45 @@ impl Read for Asked<'_> {
 
 #[test]
 fn devices_are_looked_for_when_the_way_to_them_becomes_known_and_not_when_it_changes() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     for (hops, times) in [(2, 1), (3, 0)] {
         let segment = "10.0.0.0/24".to_owned();
         let reach =
             Reach { segment, hops: Some(hops), reachable: true, measured_at_ms: 1, ..Reach::default() };
         let report = ReportReach { node: 1, reaches: vec![reach] };
-        let asked = Asked(&world.tables, Cell::default());
-        reach::report(&mut Overlay::new(&asked), &report).unwrap();
+        let asked = CountingTables(&world.tables, Cell::default());
+        reach::apply_report(&mut Overlay::new(&asked), &report).unwrap();
         assert_eq!(asked.1.get(), times, "{hops} hops");
-        world.done(Kind::ReportReach(report));
+        world.apply_ok(Kind::ReportReach(report));
     }
 }
 
 #[test]
 fn a_unit_is_as_far_as_its_segment_was_measured_last_whatever_the_plan_knew() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let report = |segment: &str, hops| {
         let reach = Reach { segment: segment.into(), hops: Some(hops), reachable: true, ..Reach::default() };
         Kind::ReportReach(ReportReach { node: 1, reaches: vec![reach] })
     };
-    let granted = |world: &mut World, segment: &str| {
+    let granted = |world: &mut StateFixture, segment: &str| {
         let UnitRow { unit, zone, prefix, .. } = world.unit();
         let (segment, hops) = (segment.to_owned(), Some(5));
         let grant = Grant { unit, node: 1, zone, prefix, segment, hops, ..Grant::default() };
-        world.done(Kind::Plan(Plan { claim: world.claim, grants: vec![grant], drop_units: vec![] }));
+        world.apply_ok(Kind::Plan(Plan { claim: world.claim, grants: vec![grant], drop_units: vec![] }));
         world.unit().hops
     };
-    world.done(report("10.0.0.0/24", 2));
+    world.apply_ok(report("10.0.0.0/24", 2));
     assert_eq!(granted(&mut world, "10.0.0.0/24"), Some(2), "measured after the plan was made");
     assert_eq!(granted(&mut world, "10.0.0.0/16"), Some(5), "not reported yet");
-    world.done(report("10.0.0.0/24", 3));
+    world.apply_ok(report("10.0.0.0/24", 3));
     assert_eq!(world.unit().hops, Some(5), "it was cut from another segment since");
-    world.done(report("10.0.0.0/16", 4));
+    world.apply_ok(report("10.0.0.0/16", 4));
     assert_eq!(world.unit().hops, Some(4));
 }
 
 #[test]
 fn devices_are_found_by_where_they_live() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let at = |seq, address: &str, serial: &str| seen(seq, address, serial, "", 7);
     world.record(1, &[at(1, "10.0.0.20", "CNB1"), at(2, "10.0.0.3", "CNB2"), at(3, "10.0.0.100", "CNB3")]);
     let found = |prefix: &str| {
@@ -474,51 +478,54 @@ fn devices_are_found_by_where_they_live() {
 
 #[test]
 fn a_command_that_came_with_a_later_version_is_refused() {
-    let answer = World::new().obey(&Command::default());
+    let answer = StateFixture::new().apply_command(&Command::default());
     assert!(matches!(&answer, Answer::Rejected(why) if why.contains("does not know")), "{answer:?}");
 }
 
 #[test]
 fn a_history_without_readings_makes_no_room() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     assert_eq!(world.apply(Kind::MakeRoom(MakeRoom {})), Answer::Done(false));
 }
 
 #[test]
 fn refusals_of_engines_are_shared() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let refusal = EngineRefusal { reason: "wrong privacy password".into(), ..EngineRefusal::default() };
-    world.done(Kind::EngineRefusal(refusal.clone()));
-    assert_eq!(usm_refusals::reason(&world.tables, &refusal).unwrap(), Some(refusal.reason));
+    world.apply_ok(Kind::EngineRefusal(refusal.clone()));
+    assert_eq!(usm_refusals::refusal_reason(&world.tables, &refusal).unwrap(), Some(refusal.reason));
 }
 
 /// A user is tried once at a device in a sweep, by whoever says so first under the grant in force.
 #[test]
 fn trials_are_agreed_upon_before_they_are_made() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let epoch = world.unit().epoch;
     let trial = |node, epoch, started_at_ms, users| {
         let tried = vec![Tried { address: 5, users }];
         let unit = UNIT.into();
         Kind::Trial(Trial { node, unit, epoch, started_at_ms, settings_index: 0, tried })
     };
-    let tried = |world: &World, at| coverage::users_tried(&world.unit(), at, 0, 5);
-    world.done(trial(1, epoch, 100, 1));
+    let tried = |world: &StateFixture, at| coverage::users_tried(&world.unit(), at, 0, 5);
+    world.apply_ok(trial(1, epoch, 100, 1));
     assert_eq!((tried(&world, 100), tried(&world, 101)), (1, 0));
     let moved = world.grant(2);
-    assert!(world.refused(trial(1, epoch, 100, 2)).contains("not node 1's"), "it was cut off and comes back");
-    assert!(world.refused(trial(2, moved, 100, 1)).contains("tried already"));
-    world.done(trial(2, moved, 100, 2));
+    assert!(
+        world.apply_rejected(trial(1, epoch, 100, 2)).contains("not node 1's"),
+        "it was cut off and comes back"
+    );
+    assert!(world.apply_rejected(trial(2, moved, 100, 1)).contains("tried already"));
+    world.apply_ok(trial(2, moved, 100, 2));
     assert_eq!(tried(&world, 100), 2, "the new owner goes on with the next user");
-    world.done(trial(2, moved, 200, 1));
+    world.apply_ok(trial(2, moved, 200, 1));
     assert_eq!((tried(&world, 200), tried(&world, 100)), (1, 0), "another sweep, another try");
-    world.done(Kind::PutSettings(PutSettings::default()));
-    assert!(world.refused(trial(2, moved, 200, 2)).contains("settings"));
+    world.apply_ok(Kind::PutSettings(PutSettings::default()));
+    assert!(world.apply_rejected(trial(2, moved, 200, 2)).contains("settings"));
 }
 
 #[test]
 fn a_cluster_that_was_put_back_claims_above_what_it_has_lost() {
-    let mut world = World::new();
+    let mut world = StateFixture::new();
     let told = |renews, epoch| {
         let link = Some(Link { state: "refused".into(), epoch, ..Link::default() });
         Kind::Claim(Claim { node: 1, renews, link, ..Claim::default() })
@@ -529,15 +536,15 @@ fn a_cluster_that_was_put_back_claims_above_what_it_has_lost() {
         Answer::Epoch(first),
         "the Web Admin will hear of this one"
     );
-    let raised = 900 + RAISE_BY;
+    let raised = 900 + CLAIM_RAISE_STEP;
     assert_eq!(world.apply(told(first, 900)), Answer::Epoch(raised));
     assert!(rows::meta(&world.tables).unwrap().lost_through > 0, "the Web Admin may know other devices");
-    assert!(world.refused(told(first, 900)).contains("no longer in force"));
+    assert!(world.apply_rejected(told(first, 900)).contains("no longer in force"));
     assert_eq!(world.apply(told(raised, 900)), Answer::Epoch(raised), "once is enough");
     assert_eq!(rows::meta(&world.tables).unwrap().link.unwrap().epoch, 0);
     let later = raised + 1;
     assert_eq!(world.apply(told(0, 0)), Answer::Epoch(later), "later claims are above it");
-    let recovered = crate::raft::recover::base(world.index) + 5;
+    let recovered = crate::raft::recover::next_base(world.index) + 5;
     assert_eq!(
         world.apply(told(later, recovered)),
         Answer::Epoch(later),
@@ -547,7 +554,7 @@ fn a_cluster_that_was_put_back_claims_above_what_it_has_lost() {
 
 #[test]
 fn of_two_copies_of_a_cluster_one_gives_way() {
-    let mut copies = [World::new(), World::new()];
+    let mut copies = [StateFixture::new(), StateFixture::new()];
     let mut accepted = copies[0].claim + 1;
     let mut raised = Vec::new();
     // They speak in turn for four days; two days later the one that gave way is put back again.
@@ -572,7 +579,7 @@ fn of_two_copies_of_a_cluster_one_gives_way() {
 #[test]
 fn a_device_is_named_by_its_entry_and_its_time() {
     let id = |at_ms| {
-        let mut world = World::new();
+        let mut world = StateFixture::new();
         record_at(&mut world, at_ms, 1, &seen(1, "10.0.0.5", "CNB1", MAC_A, 7));
         world.devices().remove(0).id
     };
@@ -583,7 +590,7 @@ fn a_device_is_named_by_its_entry_and_its_time() {
 #[test]
 fn a_reading_is_named_by_its_number_and_its_time() {
     let id = |at_ms| {
-        let mut world = World::new();
+        let mut world = StateFixture::new();
         world.record(1, &[Observation { at_ms, ..seen(1, "10.0.0.5", "CNB1", MAC_A, 7) }]);
         world.readings().remove(0).id
     };

@@ -11,31 +11,31 @@ use reqwest::Client;
 use reqwest::header::CONTENT_TYPE;
 
 use super::ids;
-use super::{Found, Places};
+use super::{LocalPrinter, LocalSources};
 use crate::web::ipp;
 
 /// How long CUPS may take for one answer; it is on this machine.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CUPS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Octets of an answer: a queue has about 100.
-const LONGEST: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// The queues of printers on this machine's cables.
-pub(super) async fn queues(places: &Places) -> Vec<Found> {
+pub(super) async fn queues(places: &LocalSources) -> Vec<LocalPrinter> {
     let Some((client, base)) = client(places) else { return Vec::new() };
-    let Some(list) = ipp::queues_question() else { return Vec::new() };
-    let Some(answer) = ask(&client, &format!("{base}/"), list).await else { return Vec::new() };
+    let Some(list) = ipp::queues_request() else { return Vec::new() };
+    let Some(answer) = post_ipp(&client, &format!("{base}/"), list).await else { return Vec::new() };
     let mut found = Vec::new();
     for (name, uri) in ipp::queues(&answer) {
-        let Some(id) = ids::of_device_uri(&uri) else { continue };
+        let Some(id) = ids::from_device_uri(&uri) else { continue };
         let path = format!("/printers/{name}");
-        let told = match ipp::question(&format!("ipp://localhost{path}")) {
-            Some(question) => ask(&client, &format!("{base}{path}"), question).await,
+        let told = match ipp::attributes_request(&format!("ipp://localhost{path}")) {
+            Some(question) => post_ipp(&client, &format!("{base}{path}"), question).await,
             None => None,
         };
-        let queue = told.and_then(|octets| ipp::read_queue(&octets, &format!("cups:{name}")));
-        found.push(Found {
+        let queue = told.and_then(|bytes| ipp::read_queue(&bytes, &format!("cups:{name}")));
+        found.push(LocalPrinter {
             key: format!("cups:{uri}"),
-            reading: of_queue(id.reading(), queue.unwrap_or_default()),
+            reading: queue_reading(id.reading(), queue.unwrap_or_default()),
         });
     }
     found
@@ -43,12 +43,12 @@ pub(super) async fn queues(places: &Places) -> Vec<Found> {
 
 /// Whether a queue's key names a printer on USB. There the kernel shows whoever is plugged in; on a parallel port some are
 /// never shown.
-pub(super) fn is_of_usb(key: &str) -> bool {
+pub(super) fn is_usb_queue(key: &str) -> bool {
     ["cups:usb:", "cups:hp:/usb/"].iter().any(|start| key.starts_with(start))
 }
 
 /// Identity from the cable, the rest from the queue.
-fn of_queue(mut cable: Reading, mut queue: Reading) -> Reading {
+fn queue_reading(mut cable: Reading, mut queue: Reading) -> Reading {
     queue.facts.vendor = None;
     queue.facts.model = None;
     queue.facts.serial = None;
@@ -61,8 +61,9 @@ fn of_queue(mut cable: Reading, mut queue: Reading) -> Reading {
     queue
 }
 
-fn client(places: &Places) -> Option<(Client, String)> {
-    let builder = Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).timeout(PATIENCE);
+fn client(places: &LocalSources) -> Option<(Client, String)> {
+    let builder =
+        Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).timeout(CUPS_TIMEOUT);
     if places.cups.exists() {
         return Some((builder.unix_socket(places.cups.clone()).build().ok()?, "http://localhost".to_owned()));
     }
@@ -70,15 +71,15 @@ fn client(places: &Places) -> Option<(Client, String)> {
     Some((builder.build().ok()?, format!("http://127.0.0.1:{port}")))
 }
 
-async fn ask(client: &Client, url: &str, question: Vec<u8>) -> Option<Vec<u8>> {
+async fn post_ipp(client: &Client, url: &str, question: Vec<u8>) -> Option<Vec<u8>> {
     let sent = client.post(url).header(CONTENT_TYPE, "application/ipp").body(question).send().await;
     let mut answer = sent.ok().filter(|answer| answer.status().is_success())?;
-    let mut octets = Vec::new();
+    let mut bytes = Vec::new();
     while let Some(chunk) = answer.chunk().await.ok()? {
-        if octets.len() + chunk.len() > LONGEST {
+        if bytes.len() + chunk.len() > MAX_RESPONSE_BYTES {
             return None;
         }
-        octets.extend_from_slice(&chunk);
+        bytes.extend_from_slice(&chunk);
     }
-    Some(octets)
+    Some(bytes)
 }

@@ -6,41 +6,41 @@ use std::path::Path;
 use quire_proto::reading::{Reading, Via};
 
 use crate::mib::text;
-use crate::mib::vendor::TABLE;
+use crate::mib::vendor::VENDORS;
 use crate::web::ipp;
 
 /// Entries of one directory, and octets of one file: a bus has some dozen devices, an id at most 1,024 octets.
-const ENTRIES: usize = 1024;
-const OCTETS: usize = 4096;
+const MAX_DIR_ENTRIES: usize = 1024;
+const MAX_FILE_BYTES: usize = 4096;
 
 /// USB class code of printers.
-const PRINTER: &str = "07";
+const USB_PRINTER_CLASS: &str = "07";
 
 /// Who a printer is, as far as its cable tells.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Id {
+pub(super) struct LocalPrinterId {
     pub(super) maker: Option<String>,
     pub(super) model: Option<String>,
     pub(super) serial: Option<String>,
     /// Where that stands, for `sources`.
     pub(super) from: String,
     /// What its USB device says of itself.
-    usb: Option<Strings>,
+    usb: Option<UsbStrings>,
 }
 
 /// Of a USB device: the id of its vendor, four hexadecimal digits, and two of its strings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Strings {
+struct UsbStrings {
     vendor: String,
     serial: String,
     product: String,
 }
 
-impl Id {
+impl LocalPrinterId {
     /// An IEEE 1284 id.
-    fn of_1284(id: &str, from: String) -> Id {
+    fn from_ieee1284(id: &str, from: String) -> LocalPrinterId {
         let word = |keys: &[&str]| text::device_id(id, keys).map(str::to_owned);
-        Id {
+        LocalPrinterId {
             maker: word(&["MFG", "MANUFACTURER"]),
             model: word(&["MDL", "MODEL"]),
             serial: ipp::serial_in(id),
@@ -53,7 +53,7 @@ impl Id {
     pub(super) fn reading(&self) -> Reading {
         let mut reading = Reading { via: vec![Via::Usb], ..Reading::default() };
         let maker = self.maker.as_deref();
-        let brand = maker.or(self.model.as_deref()).and_then(|text| TABLE.brand_at(text));
+        let brand = maker.or(self.model.as_deref()).and_then(|text| VENDORS.brand_by_prefix(text));
         let facts = &mut reading.facts;
         facts.vendor = brand.map(|brand| brand.name.clone()).or_else(|| self.maker.clone());
         facts.model.clone_from(&self.model);
@@ -73,31 +73,32 @@ impl Id {
 /// The text of a small file; `None` where there is none or nothing in it.
 fn file(path: &Path) -> Option<String> {
     use std::io::Read as _;
-    let mut octets = Vec::new();
-    std::fs::File::open(path).ok()?.take(OCTETS as u64).read_to_end(&mut octets).ok()?;
-    text::clean(&octets, None)
+    let mut bytes = Vec::new();
+    std::fs::File::open(path).ok()?.take(MAX_FILE_BYTES as u64).read_to_end(&mut bytes).ok()?;
+    text::clean(&bytes, None)
 }
 
 /// Names in a directory, in order.
 fn names(path: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(path).into_iter().flatten().filter_map(Result::ok);
     let mut names: Vec<String> =
-        entries.take(ENTRIES).map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+        entries.take(MAX_DIR_ENTRIES).map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
     names.sort();
     names
 }
 
 /// Printers on USB and parallel ports as the kernel lists them below `root`.
-pub(super) fn of_kernel(root: &Path) -> Vec<Id> {
+pub(super) fn kernel_printers(root: &Path) -> Vec<LocalPrinterId> {
     let bus = root.join("sys/bus/usb/devices");
-    let mut ids: Vec<Id> = names(&bus).iter().filter_map(|name| of_interface(&bus, name)).collect();
+    let mut ids: Vec<LocalPrinterId> =
+        names(&bus).iter().filter_map(|name| from_interface(&bus, name)).collect();
     // A device of several printer interfaces (plain, and IPP over USB) is one printer.
     ids.dedup_by(|next, before| next.from.split(':').nth(1) == before.from.split(':').nth(1));
     let ports = root.join("proc/sys/dev/parport");
     for port in names(&ports) {
         // Lines of KEY:VALUE; where something answered.
         let Some(probed) = file(&ports.join(&port).join("autoprobe")) else { continue };
-        let id = Id::of_1284(&probed, format!("parport:{port}"));
+        let id = LocalPrinterId::from_ieee1284(&probed, format!("parport:{port}"));
         let printer = text::device_id(&probed, &["CLASS", "CLS"]);
         if printer.is_some_and(|class| class.eq_ignore_ascii_case("printer")) && id.model.is_some() {
             ids.push(id);
@@ -107,21 +108,22 @@ pub(super) fn of_kernel(root: &Path) -> Vec<Id> {
 }
 
 /// `1-2:1.0`, where its class is printer: the id that usblp has read, else the strings of its device.
-fn of_interface(bus: &Path, name: &str) -> Option<Id> {
+fn from_interface(bus: &Path, name: &str) -> Option<LocalPrinterId> {
     let (device, _) = name.split_once(':')?;
     let class = file(&bus.join(name).join("bInterfaceClass"))?;
-    (class == PRINTER).then_some(())?;
+    (class == USB_PRINTER_CLASS).then_some(())?;
     let string = |what: &str| file(&bus.join(device).join(what));
-    let usb = Strings {
+    let usb = UsbStrings {
         vendor: string("idVendor").unwrap_or_default(),
         serial: string("serial").unwrap_or_default(),
         product: string("product").unwrap_or_default(),
     };
     let from = format!("usb:{device}");
-    let told = file(&bus.join(name).join("ieee1284_id")).map(|id| Id::of_1284(&id, from.clone()));
-    let told = told.unwrap_or(Id { from, ..Id::default() });
+    let told =
+        file(&bus.join(name).join("ieee1284_id")).map(|id| LocalPrinterId::from_ieee1284(&id, from.clone()));
+    let told = told.unwrap_or(LocalPrinterId { from, ..LocalPrinterId::default() });
     let maker = told.maker.or_else(|| string("manufacturer"));
-    let id = Id {
+    let id = LocalPrinterId {
         model: told.model.or_else(|| Some(usb.product.clone()).filter(|text| !text.is_empty())),
         serial: told.serial.or_else(|| serial_of(maker.as_deref(), &usb.serial)),
         maker,
@@ -137,7 +139,7 @@ fn serial_of(maker: Option<&str>, serial: &str) -> Option<String> {
 }
 
 /// The port of a printer that is plugged in, where ipp-usb serves it. What it served before may have had the same one.
-pub(super) fn ipp_usb(folder: &Path, id: &Id) -> Option<u16> {
+pub(super) fn ipp_usb_port(folder: &Path, id: &LocalPrinterId) -> Option<u16> {
     let usb = id.usb.as_ref()?;
     // A state is named by the vendor's id, the serial number and the product, some with more between them.
     let plain = |text: &str| text.replace(|c: char| !(c.is_ascii_alphanumeric() || c == '_'), "-");
@@ -158,16 +160,16 @@ pub(super) fn ipp_usb(folder: &Path, id: &Id) -> Option<u16> {
 /// The printer of a queue's device URI; `None` where the queue prints over a network, to a file or to a program.
 ///
 /// `usb://HP/LaserJet%20P2015?serial=S`, `hp:/usb/HP_LaserJet_P2015?serial=S`, `parallel:/dev/lp0`.
-pub(super) fn of_device_uri(uri: &str) -> Option<Id> {
+pub(super) fn from_device_uri(uri: &str) -> Option<LocalPrinterId> {
     let (scheme, rest) = uri.split_once(':')?;
     let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
     let from = format!("{scheme}:{path}");
-    let words: Vec<String> = path.split('/').filter(|word| !word.is_empty()).map(decoded).collect();
-    let serial = query.split('&').find_map(|pair| pair.strip_prefix("serial=")).map(decoded);
+    let words: Vec<String> = path.split('/').filter(|word| !word.is_empty()).map(percent_decode).collect();
+    let serial = query.split('&').find_map(|pair| pair.strip_prefix("serial=")).map(percent_decode);
     let id = |maker: Option<&String>, model: Option<String>| {
         // CUPS copies it from the IEEE 1284 id.
         let serial = serial.as_deref().and_then(|serial| serial_of(maker.map(String::as_str), serial));
-        Some(Id { maker: maker.cloned(), model, serial, from: from.clone(), usb: None })
+        Some(LocalPrinterId { maker: maker.cloned(), model, serial, from: from.clone(), usb: None })
     };
     match (scheme, words.as_slice()) {
         // `usb:/dev/usb/lp0` names a port, not a printer.
@@ -183,23 +185,23 @@ pub(super) fn of_device_uri(uri: &str) -> Option<Id> {
 }
 
 /// Percent-encoding undone (RFC 3986 section 2.1).
-fn decoded(text: &str) -> String {
-    let mut octets = Vec::new();
+fn percent_decode(text: &str) -> String {
+    let mut bytes = Vec::new();
     let mut rest = text.as_bytes();
     while let Some((first, after)) = rest.split_first() {
         let hex = after.get(..2).filter(|_| *first == b'%').and_then(|hex| std::str::from_utf8(hex).ok());
         match hex.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
             Some(octet) => {
-                octets.push(octet);
+                bytes.push(octet);
                 rest = &after[2..];
             }
             None => {
-                octets.push(*first);
+                bytes.push(*first);
                 rest = after;
             }
         }
     }
-    String::from_utf8_lossy(&octets).into_owned()
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 #[cfg(test)]
@@ -208,7 +210,7 @@ mod tests {
 
     #[test]
     fn device_uris_of_cables_are_told_from_networks() {
-        let id = |uri: &str| of_device_uri(uri).map(|id| (id.maker, id.model, id.serial));
+        let id = |uri: &str| from_device_uri(uri).map(|id| (id.maker, id.model, id.serial));
         let some = |text: &str| Some(text.to_owned());
         let laserjet = id("usb://HP/LaserJet%20P2015%20Series?serial=00CNCJP12345&interface=1");
         assert_eq!(laserjet, Some((some("HP"), some("LaserJet P2015 Series"), some("00CNCJP12345"))));
@@ -226,6 +228,6 @@ mod tests {
         ] {
             assert_eq!(id(other), None, "{other}");
         }
-        assert_eq!(decoded("a%20b%2"), "a b%2");
+        assert_eq!(percent_decode("a%20b%2"), "a b%2");
     }
 }

@@ -13,18 +13,18 @@ use std::path::PathBuf;
 
 use quire_proto::reading::{Reading, Via};
 
-use crate::lacks;
+use crate::has_gaps;
 use crate::merge;
-use crate::web::http::{Access, Visit};
+use crate::web::http::{HttpAccess, HttpSession};
 use crate::web::ipp;
-use crate::web::{self, Asking};
+use crate::web::{self, WebReadOptions};
 
 /// Printers of one node; a machine with more has a print server in front.
-const MOST: usize = 64;
+const MAX_PRINTERS: usize = 64;
 
 /// Where to look on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Places {
+pub struct LocalSources {
     /// CUPS' socket.
     pub cups: PathBuf,
     /// CUPS' port on 127.0.0.1 where there is no socket.
@@ -35,9 +35,9 @@ pub struct Places {
     pub root: PathBuf,
 }
 
-impl Default for Places {
+impl Default for LocalSources {
     fn default() -> Self {
-        Places {
+        LocalSources {
             // Where CUPS' own programs look for it (cups(1)); a host name there is somebody else's queues.
             cups: std::env::var_os("CUPS_SERVER")
                 .map(PathBuf::from)
@@ -52,7 +52,7 @@ impl Default for Places {
 
 /// One printer.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Found {
+pub struct LocalPrinter {
     /// The same on every look: its serial number, else where it hangs.
     pub key: String,
     /// What was learnt.
@@ -60,27 +60,27 @@ pub struct Found {
 }
 
 /// All that are there, each once.
-pub async fn find(places: &Places) -> Vec<Found> {
+pub async fn find(places: &LocalSources) -> Vec<LocalPrinter> {
     let queues = cups::queues(places).await;
     let mut plugged = Vec::new();
-    for id in ids::of_kernel(&places.root).into_iter().take(MOST) {
+    for id in ids::kernel_printers(&places.root).into_iter().take(MAX_PRINTERS) {
         let cable = id.reading();
-        let carried = match ids::ipp_usb(&places.ipp_usb, &id) {
+        let carried = match ids::ipp_usb_port(&places.ipp_usb, &id) {
             Some(port) => over_ipp_usb(port).await,
             None => None,
         };
         let reading = match carried {
-            Some(carried) => with_cable(carried, cable),
+            Some(carried) => merge_kernel_id(carried, cable),
             None => cable,
         };
-        plugged.push(Found { key: id.from, reading });
+        plugged.push(LocalPrinter { key: id.from, reading });
     }
-    together(plugged, queues)
+    merge_queues(plugged, queues)
 }
 
 /// What a printer says over its cable, with what the cable says of it. The serial number is the cable's: that is there
 /// whether the printer answers or not, and whatever names it must not change.
-fn with_cable(mut carried: Reading, cable: Reading) -> Reading {
+fn merge_kernel_id(mut carried: Reading, cable: Reading) -> Reading {
     if let Some(serial) = &cable.facts.serial {
         carried.facts.serial = Some(serial.clone());
         carried.sources.extend(cable.sources.get("serial").map(|from| ("serial".to_owned(), from.clone())));
@@ -91,29 +91,32 @@ fn with_cable(mut carried: Reading, cable: Reading) -> Reading {
 /// The printer behind a port of ipp-usb: it is the printer's own web server, carried over USB.
 async fn over_ipp_usb(port: u16) -> Option<Reading> {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    let access = Access { ip, ports: vec![port], login: None, pin: None };
-    let octets = Visit::new(access, port).ok()?.get_printer_attributes("/ipp/print").await.ok()?;
-    let mut reading = ipp::read(&octets, &format!("ipp-usb:{port}/ipp/print"))?;
+    let access = HttpAccess { ip, ports: vec![port], login: None, pin: None };
+    let bytes = HttpSession::new(access, port).ok()?.get_printer_attributes("/ipp/print").await.ok()?;
+    let mut reading = ipp::read(&bytes, &format!("ipp-usb:{port}/ipp/print"))?;
     reading.via = vec![Via::Ipp, Via::Usb];
-    if lacks(&reading) {
-        let asking = Asking { ports: vec![port], unknown: true, ..Asking::default() };
-        reading = web::complete(reading, ip, &asking).await.0;
+    if has_gaps(&reading) {
+        let asking =
+            WebReadOptions { ports: vec![port], try_all_families: true, ..WebReadOptions::default() };
+        reading = web::fill_gaps(reading, ip, &asking).await.0;
     }
     Some(reading)
 }
 
 /// Printers that are plugged in, with what their queues say. Two of one model are two, though neither tells its serial
 /// number, and each keeps the key of where it hangs whether it has a queue or not.
-fn together(plugged: Vec<Found>, mut queues: Vec<Found>) -> Vec<Found> {
-    queues.truncate(MOST);
+fn merge_queues(plugged: Vec<LocalPrinter>, mut queues: Vec<LocalPrinter>) -> Vec<LocalPrinter> {
+    queues.truncate(MAX_PRINTERS);
     // Each with the keys of its queues: several may print to one.
-    let mut known: Vec<(Found, Vec<String>)> = plugged.into_iter().map(|one| (one, Vec::new())).collect();
+    let mut known: Vec<(LocalPrinter, Vec<String>)> =
+        plugged.into_iter().map(|one| (one, Vec::new())).collect();
     // Who is known for certain comes first: no other of its model takes its place.
     queues.sort_by_key(|queue| !known.iter().any(|(one, _)| has_same_serial(one, queue)));
     for queue in queues {
-        let certain =
-            |(one, keys): &(Found, Vec<String>)| has_same_serial(one, &queue) || keys.contains(&queue.key);
-        let likely = |(one, keys): &(Found, Vec<String>)| keys.is_empty() && may_be_same(one, &queue);
+        let certain = |(one, keys): &(LocalPrinter, Vec<String>)| {
+            has_same_serial(one, &queue) || keys.contains(&queue.key)
+        };
+        let likely = |(one, keys): &(LocalPrinter, Vec<String>)| keys.is_empty() && may_be_same(one, &queue);
         match known.iter().position(certain).or_else(|| known.iter().position(likely)) {
             Some(n) => {
                 let (one, keys) = &mut known[n];
@@ -121,12 +124,12 @@ fn together(plugged: Vec<Found>, mut queues: Vec<Found>) -> Vec<Found> {
                 keys.push(queue.key);
             }
             // A queue stays when its printer is unplugged, and goes on saying that it is idle.
-            None if cups::is_of_usb(&queue.key) => {}
+            None if cups::is_usb_queue(&queue.key) => {}
             None => known.push((queue.clone(), vec![queue.key])),
         }
     }
-    known.truncate(MOST);
-    let mut found: Vec<Found> = known.into_iter().map(|(one, _)| one).collect();
+    known.truncate(MAX_PRINTERS);
+    let mut found: Vec<LocalPrinter> = known.into_iter().map(|(one, _)| one).collect();
     for printer in &mut found {
         if let Some(serial) = &printer.reading.facts.serial {
             printer.key = format!("serial:{serial}");
@@ -136,18 +139,18 @@ fn together(plugged: Vec<Found>, mut queues: Vec<Found>) -> Vec<Found> {
 }
 
 /// A serial number as it is compared: some ways write zeros in front.
-fn plain_serial(found: &Found) -> Option<String> {
+fn plain_serial(found: &LocalPrinter) -> Option<String> {
     found.reading.facts.serial.as_deref().map(|text| text.trim_start_matches('0').to_lowercase())
 }
 
-fn has_same_serial(one: &Found, other: &Found) -> bool {
+fn has_same_serial(one: &LocalPrinter, other: &LocalPrinter) -> bool {
     let serial = plain_serial(one);
     serial.is_some() && serial == plain_serial(other)
 }
 
 /// The same model, where one of the two does not tell its serial number.
-fn may_be_same(one: &Found, other: &Found) -> bool {
-    let model = |found: &Found| {
+fn may_be_same(one: &LocalPrinter, other: &LocalPrinter) -> bool {
+    let model = |found: &LocalPrinter| {
         let facts = &found.reading.facts;
         let model = facts.model.as_deref()?.to_lowercase();
         let vendor = facts.vendor.as_deref().unwrap_or_default().to_lowercase();

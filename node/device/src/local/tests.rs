@@ -10,8 +10,8 @@ use quire_test_support::{Need, skip};
 use super::*;
 
 /// Nothing to find anywhere.
-fn nowhere(folder: &Path) -> Places {
-    Places {
+fn nowhere(folder: &Path) -> LocalSources {
+    LocalSources {
         cups: folder.join("no.sock"),
         cups_port: None,
         ipp_usb: folder.join("no-ipp-usb"),
@@ -54,7 +54,7 @@ async fn the_kernels_printers_are_found_and_nothing_else() {
     write(&port, "CLASS:PRINTER;\nMODEL:HP LaserJet 4;\nMANUFACTURER:Hewlett-Packard;\nDESCRIPTION:;\n");
     write(&root.join("proc/sys/dev/parport/parport1/autoprobe"), "CLASS:;\nMODEL:;\nMANUFACTURER:;\n");
 
-    let found = find(&Places { root, ..nowhere(folder.path()) }).await;
+    let found = find(&LocalSources { root, ..nowhere(folder.path()) }).await;
     let facts: Vec<_> = found
         .iter()
         .map(|found| {
@@ -76,15 +76,15 @@ async fn the_kernels_printers_are_found_and_nothing_else() {
 }
 
 /// What one way says of a printer; an empty serial number is none.
-fn shown(key: &str, model: &str, serial: &str) -> Found {
+fn shown(key: &str, model: &str, serial: &str) -> LocalPrinter {
     let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let facts = Facts { model: text(model), serial: text(serial), ..Facts::default() };
-    Found { key: key.to_owned(), reading: Reading { facts: facts.into(), ..Reading::default() } }
+    LocalPrinter { key: key.to_owned(), reading: Reading { facts: facts.into(), ..Reading::default() } }
 }
 
 /// The keys of what these make.
-fn keys(plugged: &[Found], queues: &[Found]) -> Vec<String> {
-    together(plugged.to_vec(), queues.to_vec()).into_iter().map(|found| found.key).collect()
+fn keys(plugged: &[LocalPrinter], queues: &[LocalPrinter]) -> Vec<String> {
+    merge_queues(plugged.to_vec(), queues.to_vec()).into_iter().map(|found| found.key).collect()
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn printers_of_one_model_are_as_many_as_are_plugged_in() {
     for queues in [vec![], vec![queue("one")], vec![queue("one"), queue("two")]] {
         assert_eq!(keys(&alike, &queues), ["usb:1-2", "usb:1-3"]);
     }
-    let both = together(alike.to_vec(), vec![queue("one"), queue("two")]);
+    let both = merge_queues(alike.to_vec(), vec![queue("one"), queue("two")]);
     assert_eq!((both[0].reading.facts.name.as_deref(), &both[1].reading.facts.name), (Some("one"), &None));
     // One that tells its serial number is not taken for the other.
     let numbered = shown("cups:usb://Zebra/LP2844?serial=C300", "LP2844", "C300");
@@ -125,7 +125,7 @@ fn a_printer_has_one_serial_number_whether_it_answers_or_not() {
     let cable = shown("usb:1-2", "ET-2750", "X4VY01234").reading;
     let mut carried = shown("", "ET-2750 Series", "583456593031323334").reading;
     carried.counters.total = Some(4711);
-    let whole = with_cable(carried, cable);
+    let whole = merge_kernel_id(carried, cable);
     assert_eq!((whole.facts.serial.as_deref(), whole.counters.total), (Some("X4VY01234"), Some(4711)));
 }
 
@@ -157,7 +157,7 @@ async fn printers_of_ipp_usb_are_asked_on_their_port_and_joined_with_the_kernels
     write(&usb.join("1-2/idVendor"), "03f0\n");
     write(&usb.join("1-2/product"), "OfficeJet Pro 8730\n");
     write(&usb.join("1-2/serial"), "VCF9192281\n");
-    let places = Places {
+    let places = LocalSources {
         ipp_usb: folder.path().join("ipp-usb"),
         root: folder.path().join("root"),
         ..nowhere(folder.path())
@@ -173,22 +173,22 @@ async fn printers_of_ipp_usb_are_asked_on_their_port_and_joined_with_the_kernels
 
 /// Get-Printer-Attributes of a printer with one cartridge, encoded as RFC 8010 has it.
 fn printer_answer() -> Vec<u8> {
-    let mut octets = vec![1, 1, 0, 0, 0, 0, 0, 1, 0x01];
+    let mut bytes = vec![1, 1, 0, 0, 0, 0, 0, 1, 0x01];
     let mut put = |tag: u8, name: &str, value: &[u8]| {
-        octets.push(tag);
+        bytes.push(tag);
         for part in [name.as_bytes(), value] {
-            octets.extend(u16::try_from(part.len()).unwrap().to_be_bytes());
-            octets.extend_from_slice(part);
+            bytes.extend(u16::try_from(part.len()).unwrap().to_be_bytes());
+            bytes.extend_from_slice(part);
         }
     };
     put(0x47, "attributes-charset", b"utf-8");
     put(0x48, "attributes-natural-language", b"en");
-    octets.push(0x04);
+    bytes.push(0x04);
     let mut put = |tag: u8, name: &str, value: &[u8]| {
-        octets.push(tag);
+        bytes.push(tag);
         for part in [name.as_bytes(), value] {
-            octets.extend(u16::try_from(part.len()).unwrap().to_be_bytes());
-            octets.extend_from_slice(part);
+            bytes.extend(u16::try_from(part.len()).unwrap().to_be_bytes());
+            bytes.extend_from_slice(part);
         }
     };
     put(0x41, "printer-make-and-model", b"HP OfficeJet Pro 8730");
@@ -198,8 +198,8 @@ fn printer_answer() -> Vec<u8> {
     put(0x44, "marker-types", b"ink-cartridge");
     put(0x42, "marker-colors", b"#000000");
     put(0x21, "marker-levels", &40i32.to_be_bytes());
-    octets.push(0x03);
-    octets
+    bytes.push(0x03);
+    bytes
 }
 
 /// A cupsd with its own directory, socket and backends, so that nothing of the machine's is touched. It ends with the
@@ -307,7 +307,7 @@ async fn a_real_cups_tells_its_local_queues_only() {
         write(&usb.join(port).join("product"), model);
         write(&usb.join(port).join("serial"), serial);
     }
-    let found = find(&Places { cups: cups.socket(), root, ..nowhere(folder.path()) }).await;
+    let found = find(&LocalSources { cups: cups.socket(), root, ..nowhere(folder.path()) }).await;
     let mut facts: Vec<_> = found
         .iter()
         .map(|found| {

@@ -9,12 +9,12 @@ use quire_proto::reading::{Condition, Reading, Supply, SupplyKind};
 use quire_snmp::VarBind;
 
 use super::oids;
-use crate::read::answers::{Answers, has_value, number};
+use crate::read::answers::{SnmpAnswers, has_value, number};
 
 /// Most rows that are read. The most in our captures are 4; a copier with everything open and empty has about a dozen.
-pub(crate) const ROWS: u16 = 16;
+pub(crate) const MAX_ROWS: u16 = 16;
 /// Rows that one question watches beside a device's counters, at about 40 octets each; more are read anew each time.
-pub(crate) const WATCHED: usize = 12;
+pub(crate) const MAX_WATCHED_ROWS: usize = 12;
 
 /// The columns that are read of every row, in their order.
 pub(crate) const COLUMNS: [&[u32]; 4] =
@@ -22,7 +22,7 @@ pub(crate) const COLUMNS: [&[u32]; 4] =
 
 /// What the table said when it was last read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Alerts {
+pub(crate) struct PrtAlerts {
     /// prtAlertCode of every row. An index is not used again (RFC 3805 prtAlertIndex), so where these are the same, the
     /// table is.
     codes: Vec<(Oid, i64)>,
@@ -30,32 +30,32 @@ pub(crate) struct Alerts {
     conditions: Vec<(Condition, Oid)>,
 }
 
-impl Alerts {
+impl PrtAlerts {
     /// What the rows mean; `supplies`: those of the same device, of which an alert may speak by index; `own`: its
     /// hrDeviceIndex where there are several.
-    pub(crate) fn of(answers: &Answers, supplies: &[Supply], own: Option<u32>) -> Alerts {
+    pub(crate) fn from_answers(answers: &SnmpAnswers, supplies: &[Supply], own: Option<u32>) -> PrtAlerts {
         let rows = answers.table(COLUMNS).into_iter().filter(|(_, [.., code])| code.is_some());
-        let rows: Vec<Row> = rows
+        let rows: Vec<AlertRow> = rows
             .filter(|(index, _)| own.is_none_or(|own| index.arcs().first() == Some(&own)))
-            .take(usize::from(ROWS))
-            .filter_map(|(index, cells)| Row::of(&index, cells.map(|cell| cell.and_then(number))))
+            .take(usize::from(MAX_ROWS))
+            .filter_map(|(index, cells)| AlertRow::of(&index, cells.map(|cell| cell.and_then(number))))
             .collect();
         let codes = rows.iter().map(|row| (row.oid.clone(), row.code)).collect();
         let mut conditions: Vec<(Condition, Oid)> = Vec::new();
         for (at, row) in rows.iter().enumerate() {
-            let over = rows[at + 1..].iter().any(|later| later.ends(row));
+            let over = rows[at + 1..].iter().any(|later| later.cancels(row));
             for condition in row.conditions(supplies).into_iter().filter(|_| !over) {
                 if !conditions.iter().any(|(known, _)| *known == condition) {
                     conditions.push((condition, row.oid.clone()));
                 }
             }
         }
-        Alerts { codes, conditions }
+        PrtAlerts { codes, conditions }
     }
 
     /// Of a table without a row.
-    pub(crate) fn none() -> &'static Alerts {
-        static NONE: Alerts = Alerts { codes: Vec::new(), conditions: Vec::new() };
+    pub(crate) fn empty() -> &'static PrtAlerts {
+        static NONE: PrtAlerts = PrtAlerts { codes: Vec::new(), conditions: Vec::new() };
         &NONE
     }
 
@@ -65,18 +65,18 @@ impl Alerts {
     }
 
     /// The names whose successors tell whether the table is still the same; none where they are too many.
-    pub(crate) fn watch(&self) -> impl Iterator<Item = Oid> {
+    pub(crate) fn watch_oids(&self) -> impl Iterator<Item = Oid> {
         let rows = self.codes.iter().map(|(oid, _)| oid.clone());
-        std::iter::once(oids::oid(oids::ALERT_CODE)).chain(rows).take(self.watched())
+        std::iter::once(oids::oid(oids::ALERT_CODE)).chain(rows).take(self.watch_count())
     }
 
     /// How many names that are.
-    pub(crate) fn watched(&self) -> usize {
-        if self.codes.len() <= WATCHED { self.codes.len() + 1 } else { 0 }
+    pub(crate) fn watch_count(&self) -> usize {
+        if self.codes.len() <= MAX_WATCHED_ROWS { self.codes.len() + 1 } else { 0 }
     }
 
     /// True when the successors of [`Alerts::watch`] are the rows that are known, and then something behind them.
-    pub(crate) fn are(&self, successors: &[VarBind]) -> bool {
+    pub(crate) fn is_unchanged(&self, successors: &[VarBind]) -> bool {
         let same = |((oid, code), came): (&(Oid, i64), &VarBind)| {
             *oid == came.oid && number(&came.value) == Some(*code)
         };
@@ -89,7 +89,7 @@ impl Alerts {
     }
 
     /// Adds what the bits of hrPrinterDetectedErrorState did not say already.
-    pub(crate) fn join(&self, reading: &mut Reading) {
+    pub(crate) fn add_to(&self, reading: &mut Reading) {
         let mut sources: Vec<String> = reading.sources.get("conditions").cloned().into_iter().collect();
         for (condition, oid) in &self.conditions {
             if reading.conditions.contains(condition) {
@@ -111,7 +111,7 @@ impl Alerts {
 }
 
 /// One row of the table.
-struct Row {
+struct AlertRow {
     oid: Oid,
     severity: Option<i64>,
     group: Option<i64>,
@@ -132,14 +132,20 @@ const MARKER: i64 = 10;
 const MARKER_SUPPLIES: i64 = 11;
 const MEDIA_PATH: i64 = 13;
 
-impl Row {
-    fn of(index: &Oid, [severity, group, part, code]: [Option<i64>; 4]) -> Option<Row> {
-        Some(Row { oid: oids::oid(oids::ALERT_CODE).child(index.arcs()), severity, group, part, code: code? })
+impl AlertRow {
+    fn of(index: &Oid, [severity, group, part, code]: [Option<i64>; 4]) -> Option<AlertRow> {
+        Some(AlertRow {
+            oid: oids::oid(oids::ALERT_CODE).child(index.arcs()),
+            severity,
+            group,
+            part,
+            code: code?,
+        })
     }
 
     /// True when this row says that an earlier one's cover is closed again: devices that do not remove a warning when
     /// its cause is gone (RFC 3805 section 2.2.13.4, unary alerts) add such a row.
-    fn ends(&self, earlier: &Row) -> bool {
+    fn cancels(&self, earlier: &AlertRow) -> bool {
         let closed = matches!((earlier.code, self.code), (3, 4) | (5, 6) | (18, 19) | (501, 502));
         closed && (self.group, self.part) == (earlier.group, earlier.part)
     }
@@ -154,7 +160,7 @@ impl Row {
         let one = match self.code {
             3 | 5 | 501 => Condition::DoorOpen,
             8 => Condition::Jammed,
-            9..=18 => return self.of_subunit(supplies, &empty_input),
+            9..=18 => return self.subunit_conditions(supplies, &empty_input),
             22 if self.group == Some(GENERAL_PRINTER) => Condition::Offline,
             // The unit has failed: unrecoverable, its motor, its timing, its thermistor; the fuser's, too.
             30 | 33 | 37 | 38 | 1003 | 1004 if critical => Condition::ServiceRequested,
@@ -178,7 +184,11 @@ impl Row {
 
     /// The codes that all groups share: missing, near its end, at its end, almost empty, empty, almost full, full, at a
     /// limit, opened.
-    fn of_subunit(&self, supplies: &[Supply], empty_input: &dyn Fn() -> Vec<Condition>) -> Vec<Condition> {
+    fn subunit_conditions(
+        &self,
+        supplies: &[Supply],
+        empty_input: &dyn Fn() -> Vec<Condition>,
+    ) -> Vec<Condition> {
         let one = match (self.group, self.code) {
             (Some(INPUT), 9) => Condition::InputTrayMissing,
             (Some(INPUT), 12) => Condition::LowPaper,
@@ -187,7 +197,7 @@ impl Row {
             (Some(OUTPUT), 14) => Condition::OutputNearFull,
             (Some(OUTPUT), 15) => Condition::OutputFull,
             (Some(MARKER_SUPPLIES), 9) => Condition::MarkerSupplyMissing,
-            (Some(MARKER_SUPPLIES), code) => return self.of_supply(supplies, code),
+            (Some(MARKER_SUPPLIES), code) => return self.supply_conditions(supplies, code),
             (Some(GENERAL_PRINTER | COVER | MARKER | MEDIA_PATH), 18) => Condition::DoorOpen,
             (_, _) => return Vec::new(),
         };
@@ -195,7 +205,7 @@ impl Row {
     }
 
     /// What is said of a supply depends on what it is; of one that the device does not list nobody knows.
-    fn of_supply(&self, supplies: &[Supply], code: i64) -> Vec<Condition> {
+    fn supply_conditions(&self, supplies: &[Supply], code: i64) -> Vec<Condition> {
         let part = self.part.and_then(|part| u32::try_from(part).ok());
         let Some(supply) = supplies.iter().find(|supply| Some(supply.index) == part) else {
             return Vec::new();
@@ -215,7 +225,7 @@ impl Row {
 
 #[cfg(test)]
 mod tests {
-    use crate::responder::Responder;
+    use crate::responder::MemoryResponder;
     use quire_proto::reading::Via;
 
     const PRINTER: &str = "\
@@ -244,7 +254,7 @@ mod tests {
     }
 
     fn words(rows: &[(u32, i64, i64, i64, i64)]) -> Vec<&'static str> {
-        let reading = Responder::of(&with(rows)).read(Via::SnmpV2c, None).0.reading.unwrap();
+        let reading = MemoryResponder::parse(&with(rows)).read(Via::SnmpV2c, None).0.reading.unwrap();
         reading.conditions.iter().map(|condition| condition.word()).collect()
     }
 
@@ -256,7 +266,8 @@ mod tests {
             words(&[(7, 3, 6, 1, 3), (9, 3, 13, 1, 8), (12, 4, 6, 2, 501)]),
             ["low-toner", "door-open", "jammed"]
         );
-        let reading = Responder::of(&with(&[(7, 4, 11, 1, 1104), (8, 3, 13, 1, 8), (9, 3, 13, 2, 8)]));
+        let reading =
+            MemoryResponder::parse(&with(&[(7, 4, 11, 1, 1104), (8, 3, 13, 1, 8), (9, 3, 13, 2, 8)]));
         let reading = reading.read(Via::SnmpV2c, None).0.reading.unwrap();
         assert_eq!(
             reading.sources["conditions"], "1.3.6.1.2.1.25.3.5.1.2.1+1.3.6.1.2.1.43.18.1.1.7.1.8",
@@ -300,7 +311,7 @@ mod tests {
     #[test]
     fn a_table_without_end_is_read_in_part() {
         let rows: Vec<(u32, i64, i64, i64, i64)> = (1..200).map(|n| (n, 3, 13, 1, 8)).collect();
-        let (finished, cost) = Responder::of(&with(&rows)).read(Via::SnmpV2c, None);
+        let (finished, cost) = MemoryResponder::parse(&with(&rows)).read(Via::SnmpV2c, None);
         assert!(finished.complete && cost.packets < 12, "{} packets", cost.packets);
         assert_eq!(words(&rows), ["low-toner", "jammed"]);
     }

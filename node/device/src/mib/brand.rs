@@ -8,30 +8,30 @@ use std::sync::Arc;
 
 use quire_proto::oid::Oid;
 
-use super::family::Family;
-use super::vendor::{self, Brand, Sourced, TABLE};
+use super::family::FamilyObjects;
+use super::vendor::{self, Brand, Sourced, VENDORS};
 use super::{oids, standard, text};
-use crate::read::answers::{Answers, object_id, octets};
+use crate::read::answers::{SnmpAnswers, object_id, octets};
 
 /// sysDescr as text.
-pub(crate) fn sys_descr(answers: &Answers) -> Option<Sourced<String>> {
+pub(crate) fn sys_descr(answers: &SnmpAnswers) -> Option<Sourced<String>> {
     instance_text(answers, &oids::scalar(oids::SYS_DESCR))
 }
 
 /// sysObjectID.
-pub(crate) fn sys_object_id(answers: &Answers) -> Option<Oid> {
+pub(crate) fn sys_object_id(answers: &SnmpAnswers) -> Option<Oid> {
     let oid = answers.get(&oids::scalar(oids::SYS_OBJECT_ID)).and_then(object_id)?;
     (oid.arcs().len() > 2).then_some(oid)
 }
 
-fn instance_text(answers: &Answers, oid: &Oid) -> Option<Sourced<String>> {
+fn instance_text(answers: &SnmpAnswers, oid: &Oid) -> Option<Sourced<String>> {
     let text = text::clean(octets(answers.get(oid)?)?, None)?;
     Some((text, oid.to_string()))
 }
 
 /// The hrDeviceIndex of the printer: the row of type hrDevicePrinter, else that of hrPrinterTable, else 1 where no row
 /// names a type.
-pub(crate) fn device_index(answers: &Answers) -> Option<u32> {
+pub(crate) fn device_index(answers: &SnmpAnswers) -> Option<u32> {
     let first = |root| answers.rows(root).next().and_then(standard::first_arc);
     let typed = standard::printer_row(answers);
     typed.or_else(|| first(oids::HR_PRINTER_STATUS)).or_else(|| first(oids::HR_PRINTER_ERRORS)).or_else(
@@ -43,15 +43,15 @@ pub(crate) fn device_index(answers: &Answers) -> Option<u32> {
 }
 
 /// hrDeviceDescr of the printer.
-pub(crate) fn device_descr(answers: &Answers) -> Option<Sourced<String>> {
+pub(crate) fn device_descr(answers: &SnmpAnswers) -> Option<Sourced<String>> {
     instance_text(answers, &oids::oid(oids::HR_DEVICE_DESCR).child(&[device_index(answers)?]))
 }
 
 /// Every IEEE 1284 id that the device answered, standard places first.
-pub(crate) fn device_ids(answers: &Answers) -> impl Iterator<Item = Sourced<String>> {
+pub(crate) fn device_ids(answers: &SnmpAnswers) -> impl Iterator<Item = Sourced<String>> {
     let standard = answers.first(oids::PPM_DEVICE_ID).and_then(|(oid, _)| instance_text(answers, &oid));
     let families = answers.profiles().families().flat_map(|family| &family.device_id);
-    let private = families.chain(&TABLE.common.device_id);
+    let private = families.chain(&VENDORS.common.device_id);
     let described = std::iter::once_with(move || sys_descr(answers)).flatten();
     standard
         .into_iter()
@@ -60,18 +60,18 @@ pub(crate) fn device_ids(answers: &Answers) -> impl Iterator<Item = Sourced<Stri
 }
 
 /// The name on the front, where anything says it.
-pub(crate) fn brand(answers: &Answers) -> Option<(&'static Brand, String)> {
-    let written = |(text, source): Sourced<String>| Some((TABLE.brand_at(&text)?, source));
+pub(crate) fn brand(answers: &SnmpAnswers) -> Option<(&'static Brand, String)> {
+    let written = |(text, source): Sourced<String>| Some((VENDORS.brand_by_prefix(&text)?, source));
     let by_maker = |(id, source): Sourced<String>| {
         written((text::device_id(&id, &["MFG", "MANUFACTURER", "MANUFACTURE"])?.to_owned(), source))
     };
     let by_number = || {
-        let brand = TABLE.brand_of(&sys_object_id(answers)?)?;
+        let brand = VENDORS.brand_by_object_id(&sys_object_id(answers)?)?;
         Some((brand, oids::scalar(oids::SYS_OBJECT_ID).to_string()))
     };
     let by_family = || {
-        let (family, source) = family_by_number(answers)?;
-        Some((TABLE.default_brand(family)?, source))
+        let (family, source) = family_by_enterprise(answers)?;
+        Some((VENDORS.default_brand(family)?, source))
     };
     sys_descr(answers)
         .and_then(written)
@@ -81,20 +81,20 @@ pub(crate) fn brand(answers: &Answers) -> Option<(&'static Brand, String)> {
         .or_else(by_family)
 }
 
-fn family_by_number(answers: &Answers) -> Option<(&'static str, String)> {
+fn family_by_enterprise(answers: &SnmpAnswers) -> Option<(&'static str, String)> {
     if let Some(oid) = sys_object_id(answers) {
-        let family = TABLE.family_of(oids::enterprise(&oid)?)?;
+        let family = VENDORS.family_of(oids::enterprise(&oid)?)?;
         return Some((family, oids::scalar(oids::SYS_OBJECT_ID).to_string()));
     }
     // Without a system group the enterprise whose objects the device serves tells the maker.
     let (oid, _) = answers.first(oids::ENTERPRISES)?;
-    let family = TABLE.family_of(oids::enterprise(&oid)?)?;
+    let family = VENDORS.family_of(oids::enterprise(&oid)?)?;
     Some((family, oid.to_string()))
 }
 
 /// The families whose objects a device may serve: by number, then by brand.
-pub(crate) fn family_ids(answers: &Answers) -> Vec<&'static str> {
-    let by_number = family_by_number(answers).map(|(family, _)| family);
+pub(crate) fn family_ids(answers: &SnmpAnswers) -> Vec<&'static str> {
+    let by_number = family_by_enterprise(answers).map(|(family, _)| family);
     let by_brand = brand(answers).and_then(|(brand, _)| brand.family.as_deref());
     let mut families: Vec<&'static str> = by_number.into_iter().chain(by_brand).collect();
     families.dedup();
@@ -102,30 +102,30 @@ pub(crate) fn family_ids(answers: &Answers) -> Vec<&'static str> {
 }
 
 /// What the profiles for this device name, the best word first.
-pub(crate) fn families(answers: &Answers) -> Vec<Arc<Family>> {
+pub(crate) fn families(answers: &SnmpAnswers) -> Vec<Arc<FamilyObjects>> {
     answers.profiles().families_of(answers.subject())
 }
 
 /// True when sysDescr names the brand, so that no other text is needed for it.
-pub(crate) fn is_branded(answers: &Answers) -> bool {
-    sys_descr(answers).is_some_and(|(text, _)| TABLE.brand_at(&text).is_some())
+pub(crate) fn is_branded(answers: &SnmpAnswers) -> bool {
+    sys_descr(answers).is_some_and(|(text, _)| VENDORS.brand_by_prefix(&text).is_some())
 }
 
 /// True of HP's network cards, which may keep their printer behind a context of their own.
-pub(crate) fn is_jetdirect(answers: &Answers) -> bool {
+pub(crate) fn is_jetdirect(answers: &SnmpAnswers) -> bool {
     const CARDS: &[u32] = &[1, 3, 6, 1, 4, 1, 11, 2, 3, 9];
     sys_object_id(answers).is_some_and(|oid| oid.arcs().starts_with(CARDS))
 }
 
 /// True when a vendor's object names the model: there is none better.
-pub(crate) fn has_private_model(answers: &Answers, families: &[Arc<Family>]) -> bool {
+pub(crate) fn has_vendor_model(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>]) -> bool {
     families.iter().any(|family| vendor::field_text(answers, &family.model, None).is_some())
 }
 
 /// The model as the device writes it, best source first.
 pub(crate) fn model(
-    answers: &Answers,
-    families: &[Arc<Family>],
+    answers: &SnmpAnswers,
+    families: &[Arc<FamilyObjects>],
     serial: Option<&str>,
 ) -> Option<Sourced<String>> {
     let private = families.iter().find_map(|family| vendor::field_text(answers, &family.model, None));
@@ -138,7 +138,7 @@ pub(crate) fn model(
         .or_else(|| answers.first(oids::PRT_NAME).and_then(|(oid, _)| instance_text(answers, &oid)))
 }
 
-fn from_device_id(answers: &Answers) -> Option<Sourced<String>> {
+fn from_device_id(answers: &SnmpAnswers) -> Option<Sourced<String>> {
     device_ids(answers).find_map(|(id, source)| {
         let model = text::device_id(&id, &["MDL", "MODEL"])?;
         Some((model.to_owned(), source))
@@ -146,14 +146,15 @@ fn from_device_id(answers: &Answers) -> Option<Sourced<String>> {
 }
 
 /// `Lexmark T640 version NS.NP.N219 kernel 2.6.6`: cleaner than the same device's hrDeviceDescr, which adds the serial.
-fn from_kernel_descr(answers: &Answers) -> Option<Sourced<String>> {
+fn from_kernel_descr(answers: &SnmpAnswers) -> Option<Sourced<String>> {
     let (descr, source) = sys_descr(answers)?;
     let (model, rest) = descr.split_once(" version ")?;
-    (rest.contains(" kernel ") && TABLE.brand_at(model).is_some()).then(|| (model.trim().to_owned(), source))
+    (rest.contains(" kernel ") && VENDORS.brand_by_prefix(model).is_some())
+        .then(|| (model.trim().to_owned(), source))
 }
 
 /// hrDeviceDescr, cut before a serial number that some devices append.
-fn from_device_descr(answers: &Answers, serial: Option<&str>) -> Option<Sourced<String>> {
+fn from_device_descr(answers: &SnmpAnswers, serial: Option<&str>) -> Option<Sourced<String>> {
     const SERIAL_HEAD: usize = 6;
     let (descr, source) = device_descr(answers)?;
     let head = serial.and_then(|serial| serial.get(..SERIAL_HEAD));
@@ -164,15 +165,15 @@ fn from_device_descr(answers: &Answers, serial: Option<&str>) -> Option<Sourced<
     (!model.is_empty() && !generic).then(|| (model.to_owned(), source))
 }
 
-fn from_sys_descr(answers: &Answers) -> Option<Sourced<String>> {
+fn from_sys_descr(answers: &SnmpAnswers) -> Option<Sourced<String>> {
     let (descr, source) = sys_descr(answers)?;
-    for (mark, end) in &TABLE.common.model_marks {
+    for (mark, end) in &VENDORS.common.model_marks {
         if let Some((_, rest)) = descr.split_once(mark.as_str()) {
             let model = rest.split(end.as_str()).next().unwrap_or_default().trim();
             return (!model.is_empty()).then(|| (model.to_owned(), source));
         }
     }
-    if TABLE.common.cards.iter().any(|card| text::find_ascii(&descr, card).is_some()) {
+    if VENDORS.common.cards.iter().any(|card| text::find_ascii(&descr, card).is_some()) {
         return None;
     }
     let (brand, _) = brand(answers)?;
@@ -202,7 +203,7 @@ fn is_version(word: &str) -> bool {
 }
 
 /// The ASCII that some families spell at the end of sysObjectID: its length, then the letters.
-fn from_object_id(answers: &Answers, families: &[Arc<Family>]) -> Option<Sourced<String>> {
+fn from_object_id(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>]) -> Option<Sourced<String>> {
     let oid = sys_object_id(answers)?;
     families.iter().find_map(|family| {
         let rest = oid.suffix(&family.object_id_name.as_ref()?.0)?;
@@ -218,11 +219,11 @@ fn from_object_id(answers: &Answers, families: &[Arc<Family>]) -> Option<Sourced
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quire_snmp::{Value, VarBind};
+    use quire_snmp::{SnmpValue, VarBind};
 
-    fn described(descr: &str) -> Answers {
-        let mut answers = Answers::default();
-        let value = Value::OctetString(bytes::Bytes::copy_from_slice(descr.as_bytes()));
+    fn described(descr: &str) -> SnmpAnswers {
+        let mut answers = SnmpAnswers::default();
+        let value = SnmpValue::OctetString(bytes::Bytes::copy_from_slice(descr.as_bytes()));
         answers.insert(&VarBind { oid: oids::scalar(oids::SYS_DESCR), value });
         answers
     }

@@ -7,19 +7,19 @@ use quire_proto::oid::Oid;
 use quire_proto::reading::{Reading, Via};
 use quire_snmp::VarBind;
 
-use super::vendor::{self, TABLE};
+use super::vendor::{self, VENDORS};
 use super::{brand, oids, standard, text};
-use crate::read::answers::Answers;
+use crate::read::answers::SnmpAnswers;
 
 /// What an answer to the probe says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum DeviceClass {
     /// A printer: read it.
     Printer,
     /// Something else: leave it alone.
     NotPrinter,
     /// Not enough to tell: a [`Read`](super::Read) decides, at the price of one or two packets more.
-    Perhaps,
+    Undecided,
 }
 
 /// The instances to GET in the one probe packet of a sweep.
@@ -38,59 +38,60 @@ pub fn probe_oids() -> Vec<Oid> {
 }
 
 /// Judges the answer to a GET of [`probe_oids`], or any other answers of the device.
-pub fn judge(varbinds: &[VarBind]) -> Verdict {
-    judge_answers(&Answers::of(varbinds))
+pub fn classify_probe(varbinds: &[VarBind]) -> DeviceClass {
+    classify_answers(&SnmpAnswers::from_varbinds(varbinds))
 }
 
 /// What the probe's answer alone says of a printer, for a pass that reads nothing.
-pub fn glance(via: Via, varbinds: &[VarBind]) -> Option<Reading> {
-    standard::reading(&Answers::of(varbinds), via, None)
+pub fn reading_from_probe(via: Via, varbinds: &[VarBind]) -> Option<Reading> {
+    standard::reading(&SnmpAnswers::from_varbinds(varbinds), via, None)
 }
 
-pub(crate) fn judge_answers(answers: &Answers) -> Verdict {
+pub(crate) fn classify_answers(answers: &SnmpAnswers) -> DeviceClass {
     if answers.first(oids::PRINT_MIB).is_some() {
-        return Verdict::Printer;
+        return DeviceClass::Printer;
     }
     let object_id = brand::sys_object_id(answers);
     let descr = brand::sys_descr(answers).map(|(text, _)| text).unwrap_or_default();
-    let below = |roots: &[vendor::Private]| object_id.as_ref().is_some_and(|oid| vendor::below(oid, roots));
-    let system = below(&TABLE.judge.systems) || begins(&descr, &TABLE.judge.system_descr);
+    let below =
+        |roots: &[vendor::VendorOid]| object_id.as_ref().is_some_and(|oid| vendor::is_below(oid, roots));
+    let system = below(&VENDORS.judge.systems) || matches_prefix(&descr, &VENDORS.judge.system_descr);
     // A server says of each of its queues what hrPrinterTable has: only the Printer MIB itself tells a printer from it.
-    let general = system || below(&TABLE.judge.others);
+    let general = system || below(&VENDORS.judge.others);
     if !general && has_printer_mib(answers) {
-        return Verdict::Printer;
+        return DeviceClass::Printer;
     }
     if answers.profiles().families().any(|family| below(&family.printers)) {
-        return Verdict::Printer;
+        return DeviceClass::Printer;
     }
-    if below(&TABLE.judge.others) {
-        return Verdict::NotPrinter;
+    if below(&VENDORS.judge.others) {
+        return DeviceClass::NotPrinter;
     }
     match (by_descr(&descr), standard::printer_row(answers).is_some()) {
-        (Verdict::NotPrinter, _) => Verdict::NotPrinter,
+        (DeviceClass::NotPrinter, _) => DeviceClass::NotPrinter,
         // Whatever it is called: sysDescr of net-snmp has the host's name.
-        (Verdict::Printer, _) | (_, true) if system => Verdict::Perhaps,
-        (Verdict::Printer, _) | (_, true) => Verdict::Printer,
-        (Verdict::Perhaps, false) => by_device_id(answers),
+        (DeviceClass::Printer, _) | (_, true) if system => DeviceClass::Undecided,
+        (DeviceClass::Printer, _) | (_, true) => DeviceClass::Printer,
+        (DeviceClass::Undecided, false) => by_device_id(answers),
     }
 }
 
 /// Any object of RFC 3805, or a row of hrPrinterTable (RFC 2790).
-pub(crate) fn has_printer_mib(answers: &Answers) -> bool {
+pub(crate) fn has_printer_mib(answers: &SnmpAnswers) -> bool {
     [oids::PRINT_MIB, oids::HR_PRINTER_STATUS, oids::HR_PRINTER_ERRORS]
         .iter()
         .any(|root| answers.first(root).is_some())
 }
 
-fn by_device_id(answers: &Answers) -> Verdict {
+fn by_device_id(answers: &SnmpAnswers) -> DeviceClass {
     let printer = brand::device_ids(answers).any(|(id, _)| {
         text::device_id(&id, &["CLS", "CLASS"]).is_some_and(|class| class.eq_ignore_ascii_case("printer"))
     });
-    if printer { Verdict::Printer } else { Verdict::Perhaps }
+    if printer { DeviceClass::Printer } else { DeviceClass::Undecided }
 }
 
 /// What sysDescr alone says.
-fn by_descr(descr: &str) -> Verdict {
+fn by_descr(descr: &str) -> DeviceClass {
     let lower = descr.to_ascii_lowercase();
     let is_word = |word: &String| {
         lower.match_indices(word.as_str()).any(|(at, _)| {
@@ -99,23 +100,23 @@ fn by_descr(descr: &str) -> Verdict {
             before && after
         })
     };
-    if TABLE.judge.other_words.iter().any(is_word) {
-        return Verdict::NotPrinter;
+    if VENDORS.judge.other_words.iter().any(is_word) {
+        return DeviceClass::NotPrinter;
     }
     // Only the beginning of a word must be free: `LaserJetPro` is a printer, `AlphaServer` is no `phaser`.
     let holds = |word: &String| {
         let mut places = lower.match_indices(word.as_str());
         places.any(|(at, _)| lower[..at].chars().next_back().is_none_or(|c| !c.is_alphanumeric()))
     };
-    let is_printers = TABLE.brand.iter().any(|brand| begins(descr, &brand.descr));
-    if is_printers || TABLE.judge.printer_words.iter().any(holds) {
-        return Verdict::Printer;
+    let is_printers = VENDORS.brand.iter().any(|brand| matches_prefix(descr, &brand.descr));
+    if is_printers || VENDORS.judge.printer_words.iter().any(holds) {
+        return DeviceClass::Printer;
     }
-    Verdict::Perhaps
+    DeviceClass::Undecided
 }
 
 /// True where one of these is the beginning, in any case, with `#` for a digit and `$` for the end.
-fn begins(descr: &str, patterns: &[String]) -> bool {
+fn matches_prefix(descr: &str, patterns: &[String]) -> bool {
     let fits = |pattern: &String| {
         let mut rest = descr.chars();
         pattern.chars().all(|wanted| match (wanted, rest.next()) {
@@ -131,29 +132,35 @@ fn begins(descr: &str, patterns: &[String]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quire_snmp::Value;
+    use quire_snmp::SnmpValue;
 
-    fn probe(descr: &str, object_id: Option<&str>) -> Verdict {
+    fn probe(descr: &str, object_id: Option<&str>) -> DeviceClass {
         let mut varbinds = vec![VarBind {
             oid: oids::scalar(oids::SYS_DESCR),
-            value: Value::OctetString(bytes::Bytes::copy_from_slice(descr.as_bytes())),
+            value: SnmpValue::OctetString(bytes::Bytes::copy_from_slice(descr.as_bytes())),
         }];
         varbinds.extend(object_id.map(|oid| VarBind {
             oid: oids::scalar(oids::SYS_OBJECT_ID),
-            value: Value::ObjectId(oid.parse().unwrap()),
+            value: SnmpValue::ObjectId(oid.parse().unwrap()),
         }));
-        judge(&varbinds)
+        classify_probe(&varbinds)
     }
 
     #[test]
     fn printers_and_other_gear_of_the_same_maker() {
-        assert_eq!(probe("HP ETHERNET MULTI-ENVIRONMENT", Some("1.3.6.1.4.1.11.2.3.9.1")), Verdict::Printer);
-        assert_eq!(probe("HP J9146A Switch", Some("1.3.6.1.4.1.11.2.3.7.11.84")), Verdict::NotPrinter);
-        assert_eq!(probe("EPSON Network Projector", Some("1.3.6.1.4.1.1248.4.1")), Verdict::NotPrinter);
-        assert_eq!(probe("Dell UPS Tower 1000W HV", Some("1.3.6.1.4.1.674.10902.2")), Verdict::NotPrinter);
-        assert_eq!(probe("Samsung CLX-3170 Series;V1", None), Verdict::Printer);
-        assert_eq!(probe("", None), Verdict::Perhaps);
-        assert_eq!(judge(&[]), Verdict::Perhaps);
+        assert_eq!(
+            probe("HP ETHERNET MULTI-ENVIRONMENT", Some("1.3.6.1.4.1.11.2.3.9.1")),
+            DeviceClass::Printer
+        );
+        assert_eq!(probe("HP J9146A Switch", Some("1.3.6.1.4.1.11.2.3.7.11.84")), DeviceClass::NotPrinter);
+        assert_eq!(probe("EPSON Network Projector", Some("1.3.6.1.4.1.1248.4.1")), DeviceClass::NotPrinter);
+        assert_eq!(
+            probe("Dell UPS Tower 1000W HV", Some("1.3.6.1.4.1.674.10902.2")),
+            DeviceClass::NotPrinter
+        );
+        assert_eq!(probe("Samsung CLX-3170 Series;V1", None), DeviceClass::Printer);
+        assert_eq!(probe("", None), DeviceClass::Undecided);
+        assert_eq!(classify_probe(&[]), DeviceClass::Undecided);
     }
 
     #[test]
@@ -168,7 +175,7 @@ mod tests {
             ("9620", Some("1.3.6.1.4.1.6889.1.69.2")),
             ("VVX 410", Some("1.3.6.1.4.1.13885.1")),
         ] {
-            assert_eq!(probe(descr, object_id), Verdict::NotPrinter, "{descr}");
+            assert_eq!(probe(descr, object_id), DeviceClass::NotPrinter, "{descr}");
         }
     }
 
@@ -176,21 +183,25 @@ mod tests {
     fn a_server_that_shares_printers_is_none() {
         let printer = VarBind {
             oid: oids::oid(oids::HR_DEVICE_TYPE).child(&[1]),
-            value: Value::ObjectId(oids::oid(oids::HR_DEVICE_PRINTER)),
+            value: SnmpValue::ObjectId(oids::oid(oids::HR_DEVICE_PRINTER)),
         };
         let system = |oid: &str| VarBind {
             oid: oids::scalar(oids::SYS_OBJECT_ID),
-            value: Value::ObjectId(oid.parse().unwrap()),
+            value: SnmpValue::ObjectId(oid.parse().unwrap()),
         };
-        assert_eq!(judge(std::slice::from_ref(&printer)), Verdict::Printer);
-        assert_eq!(judge(&[printer.clone(), system("1.3.6.1.4.1.311.1.1.3.1.2")]), Verdict::NotPrinter);
-        assert_eq!(judge(&[printer, system("1.3.6.1.4.1.8072.3.2.10")]), Verdict::Perhaps);
+        assert_eq!(classify_probe(std::slice::from_ref(&printer)), DeviceClass::Printer);
+        assert_eq!(
+            classify_probe(&[printer.clone(), system("1.3.6.1.4.1.311.1.1.3.1.2")]),
+            DeviceClass::NotPrinter
+        );
+        assert_eq!(classify_probe(&[printer, system("1.3.6.1.4.1.8072.3.2.10")]), DeviceClass::Undecided);
         assert_eq!(
             probe("Linux printserver 5.14.0 x86_64", Some("1.3.6.1.4.1.8072.3.2.10")),
-            Verdict::Perhaps
+            DeviceClass::Undecided
         );
-        let queue = VarBind { oid: oids::oid(oids::HR_PRINTER_STATUS).child(&[1]), value: Value::Integer(3) };
-        assert_eq!(judge(std::slice::from_ref(&queue)), Verdict::Printer);
+        let queue =
+            VarBind { oid: oids::oid(oids::HR_PRINTER_STATUS).child(&[1]), value: SnmpValue::Integer(3) };
+        assert_eq!(classify_probe(std::slice::from_ref(&queue)), DeviceClass::Printer);
         for (descr, number) in [
             ("Linux cups 5.10.0-21-amd64 x86_64", "8072.3.2.10"),
             ("printserver.example.org 2233445566 FreeBSD 13.1-RELEASE", "12325.1.1.2.1.1"),
@@ -200,10 +211,14 @@ mod tests {
             ("Linux papercut-printing system", "99998"),
         ] {
             let object_id = format!("1.3.6.1.4.1.{number}");
-            assert_eq!(probe(descr, Some(&object_id)), Verdict::Perhaps, "{descr}");
-            let descr = Value::OctetString(bytes::Bytes::copy_from_slice(descr.as_bytes()));
+            assert_eq!(probe(descr, Some(&object_id)), DeviceClass::Undecided, "{descr}");
+            let descr = SnmpValue::OctetString(bytes::Bytes::copy_from_slice(descr.as_bytes()));
             let descr = VarBind { oid: oids::scalar(oids::SYS_DESCR), value: descr };
-            assert_eq!(judge(&[descr, queue.clone(), system(&object_id)]), Verdict::Perhaps, "{object_id}");
+            assert_eq!(
+                classify_probe(&[descr, queue.clone(), system(&object_id)]),
+                DeviceClass::Undecided,
+                "{object_id}"
+            );
         }
     }
 }

@@ -8,25 +8,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quire_proto::oid::Oid;
 use quire_proto::reading::Counters;
-use quire_snmp::Seen;
+use quire_snmp::ValueRef;
 
 use super::text;
-use super::vendor::{Private, Sourced};
-use crate::read::answers::{Answers, number, octets, total};
+use super::vendor::{Sourced, VendorOid};
+use crate::read::answers::{SnmpAnswers, number, octets, total};
 
 /// The counters of the contract, by the word that header, script and JSON have for them.
 pub(crate) const COUNTERS: [&str; 9] =
     ["total", "mono", "color", "prints", "copies", "faxes", "scans", "duplex", "large"];
 
 /// Alternatives in one list; the longest that ships has 6.
-const MOST: usize = 32;
+const MAX_ALTERNATIVES: usize = 32;
 
 /// Parts whose values are added; `true` marks one that may be absent.
 type Sum<T> = Vec<(T, bool)>;
 
 /// One alternative of a counter.
 #[derive(Clone, Debug)]
-enum Way {
+enum CounterSource {
     Objects(Sum<Oid>),
     /// The row of this name, in the table at this place.
     Named(usize, String),
@@ -36,18 +36,18 @@ enum Way {
 
 /// The objects of one family.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Family {
+pub(crate) struct FamilyObjects {
     /// sysObjectIDs below these are printers of the family, and nothing else.
-    pub(crate) printers: Vec<Private>,
-    pub(crate) device_id: Vec<Private>,
-    pub(crate) model: Vec<Private>,
-    pub(crate) serial: Vec<Private>,
-    pub(crate) firmware: Vec<Private>,
-    pub(crate) name: Vec<Private>,
-    pub(crate) asset: Vec<Private>,
-    pub(crate) display: Vec<Private>,
-    counters: BTreeMap<&'static str, Vec<Way>>,
-    tables: Vec<Table>,
+    pub(crate) printers: Vec<VendorOid>,
+    pub(crate) device_id: Vec<VendorOid>,
+    pub(crate) model: Vec<VendorOid>,
+    pub(crate) serial: Vec<VendorOid>,
+    pub(crate) firmware: Vec<VendorOid>,
+    pub(crate) name: Vec<VendorOid>,
+    pub(crate) asset: Vec<VendorOid>,
+    pub(crate) display: Vec<VendorOid>,
+    counters: BTreeMap<&'static str, Vec<CounterSource>>,
+    tables: Vec<CounterTable>,
     /// What the family's own total counts, where it is not impressions.
     pub(crate) total_unit: Option<String>,
     /// prtMarkerLifeCount of 0 is no count.
@@ -55,14 +55,14 @@ pub(crate) struct Family {
     /// The SN of an IEEE 1284 id is the hexadecimal of the serial number.
     pub(crate) hex_serial: bool,
     /// sysObjectID below this ends in the ASCII of the model...
-    pub(crate) object_id_name: Option<Private>,
+    pub(crate) object_id_name: Option<VendorOid>,
     /// ...unless it begins so: then it is the network card's.
     pub(crate) object_id_cards: Vec<String>,
 }
 
 /// Counters in a table whose rows say what they count.
 #[derive(Clone, Debug, Default)]
-struct Table {
+struct CounterTable {
     values: Oid,
     names: Option<Oid>,
     types: Option<Oid>,
@@ -80,7 +80,11 @@ fn oid(word: &str) -> Result<Oid, String> {
 
 fn alternatives<T>(text: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
     let list: Vec<T> = text.split('|').map(|part| parse(part.trim())).collect::<Result<_, _>>()?;
-    if list.len() > MOST { Err(format!("more than {MOST} alternatives")) } else { Ok(list) }
+    if list.len() > MAX_ALTERNATIVES {
+        Err(format!("more than {MAX_ALTERNATIVES} alternatives"))
+    } else {
+        Ok(list)
+    }
 }
 
 fn sum<T>(text: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Sum<T>, String> {
@@ -100,13 +104,13 @@ fn counter(word: &str) -> Result<&'static str, String> {
     known.copied().ok_or_else(|| format!("`{word}` is no counter: there are {}", COUNTERS.join(", ")))
 }
 
-impl Family {
+impl FamilyObjects {
     /// Takes one header line; false when its key is none of a family's.
     ///
     /// # Errors
     /// What is wrong with the value, for its author.
-    pub(crate) fn take(&mut self, key: &str, value: &str) -> Result<bool, String> {
-        let objects = || alternatives(value, |word| oid(word).map(Private));
+    pub(crate) fn parse_line(&mut self, key: &str, value: &str) -> Result<bool, String> {
+        let objects = || alternatives(value, |word| oid(word).map(VendorOid));
         let list = match key {
             "printers" => &mut self.printers,
             "device-id" => &mut self.device_id,
@@ -116,37 +120,37 @@ impl Family {
             "name-from" => &mut self.name,
             "asset" => &mut self.asset,
             "display" => &mut self.display,
-            _ => return self.take_counters(key, value),
+            _ => return self.parse_counter_line(key, value),
         };
         list.extend(objects()?);
         Ok(true)
     }
 
-    fn take_counters(&mut self, key: &str, value: &str) -> Result<bool, String> {
+    fn parse_counter_line(&mut self, key: &str, value: &str) -> Result<bool, String> {
         if let Ok(name) = counter(key) {
-            let ways = alternatives(value, |text| sum(text, oid).map(Way::Objects))?;
+            let ways = alternatives(value, |text| sum(text, oid).map(CounterSource::Objects))?;
             self.counters.entry(name).or_default().extend(ways);
             return Ok(true);
         }
         match key.split_once(' ').map_or((key, ""), |(key, of)| (key, of.trim())) {
             ("rows", of) => {
                 let table = self.last_table()?;
-                let ways = alternatives(value, |name| Ok(Way::Named(table, name.to_owned())))?;
+                let ways = alternatives(value, |name| Ok(CounterSource::Named(table, name.to_owned())))?;
                 self.counters.entry(counter(of)?).or_default().extend(ways);
             }
             ("types", of) => {
                 let table = self.last_table()?;
                 // Alternatives are divided by spaces; those around a `+` divide nothing.
                 let value = value.replace(" + ", "+").split_whitespace().collect::<Vec<_>>().join("|");
-                let ways = alternatives(&value, |text| Ok(Way::Typed(table, sum(text, kind)?)))?;
+                let ways = alternatives(&value, |text| Ok(CounterSource::Typed(table, sum(text, kind)?)))?;
                 self.counters.entry(counter(of)?).or_default().extend(ways);
             }
-            ("table", "") => self.tables.push(Table::parse(value)?),
+            ("table", "") => self.tables.push(CounterTable::parse(value)?),
             ("total-unit", "") => self.total_unit = Some(value.to_owned()),
-            ("quirk", "") => self.take_quirk(value)?,
+            ("quirk", "") => self.parse_quirk(value)?,
             ("object-id-name", "") => {
                 let (root, cards) = value.split_once(" not ").unwrap_or((value, ""));
-                self.object_id_name = Some(Private(oid(root.trim())?));
+                self.object_id_name = Some(VendorOid(oid(root.trim())?));
                 self.object_id_cards = cards.split_whitespace().map(str::to_owned).collect();
             }
             _ => return Ok(false),
@@ -154,7 +158,7 @@ impl Family {
         Ok(true)
     }
 
-    fn take_quirk(&mut self, value: &str) -> Result<(), String> {
+    fn parse_quirk(&mut self, value: &str) -> Result<(), String> {
         match value {
             "zero-is-no-total" => self.zero_is_no_total = true,
             "hex-serial" => self.hex_serial = true,
@@ -182,8 +186,8 @@ impl Family {
         let texts = texts.into_iter().flatten().map(|entry| &entry.0);
         let ways = COUNTERS.iter().filter_map(|name| self.counters.get(name)).flatten();
         let sums = ways.filter_map(|way| match way {
-            Way::Objects(sum) => Some(sum),
-            Way::Named(..) | Way::Typed(..) => None,
+            CounterSource::Objects(sum) => Some(sum),
+            CounterSource::Named(..) | CounterSource::Typed(..) => None,
         });
         let mut seen = BTreeSet::new();
         texts.chain(sums.flatten().map(|(oid, _)| oid)).filter(|oid| seen.insert(*oid)).cloned().collect()
@@ -199,12 +203,12 @@ impl Family {
     }
 
     /// The counters that the objects give, with their sources by field name.
-    pub(crate) fn read(&self, answers: &Answers) -> (Counters, BTreeMap<String, String>) {
+    pub(crate) fn read(&self, answers: &SnmpAnswers) -> (Counters, BTreeMap<String, String>) {
         let mut counters = Counters::default();
         let mut sources = BTreeMap::new();
         for field in COUNTERS {
             let found = self.find(field, answers);
-            if let (Some((value, source)), Some(slot)) = (found, slot(&mut counters, field)) {
+            if let (Some((value, source)), Some(slot)) = (found, counter_mut(&mut counters, field)) {
                 *slot = Some(value);
                 sources.insert(format!("counters.{field}"), source);
             }
@@ -217,27 +221,29 @@ impl Family {
 
     /// The first way that leads to a counter. Objects behind a table count where the device lacks that table: one that is
     /// there and has no such row says that there is nothing to count.
-    fn find(&self, field: &str, answers: &Answers) -> Option<Sourced<u64>> {
+    fn find(&self, field: &str, answers: &SnmpAnswers) -> Option<Sourced<u64>> {
         let mut told = false;
         self.counters.get(field)?.iter().find_map(|way| match way {
-            Way::Objects(_) if told => None,
-            Way::Objects(sum) => added(answers, sum.iter().map(|(oid, may)| (Some(oid.clone()), *may))),
-            Way::Named(table, name) => {
-                let table = self.tables.get(*table)?;
-                told |= table.is_there(answers);
-                added(answers, [(table.named(name, answers), false)])
+            CounterSource::Objects(_) if told => None,
+            CounterSource::Objects(sum) => {
+                sum_of_parts(answers, sum.iter().map(|(oid, may)| (Some(oid.clone()), *may)))
             }
-            Way::Typed(table, sum) => {
+            CounterSource::Named(table, name) => {
                 let table = self.tables.get(*table)?;
-                told |= table.is_there(answers);
-                added(answers, sum.iter().map(|(kind, may)| (table.typed(*kind, answers), *may)))
+                told |= table.is_present(answers);
+                sum_of_parts(answers, [(table.named(name, answers), false)])
+            }
+            CounterSource::Typed(table, sum) => {
+                let table = self.tables.get(*table)?;
+                told |= table.is_present(answers);
+                sum_of_parts(answers, sum.iter().map(|(kind, may)| (table.typed(*kind, answers), *may)))
             }
         })
     }
 }
 
 /// Where a counter of this name is kept.
-pub(crate) fn slot<'a>(counters: &'a mut Counters, name: &str) -> Option<&'a mut Option<u64>> {
+pub(crate) fn counter_mut<'a>(counters: &'a mut Counters, name: &str) -> Option<&'a mut Option<u64>> {
     match name {
         "total" => Some(&mut counters.total),
         "mono" => Some(&mut counters.mono),
@@ -253,7 +259,10 @@ pub(crate) fn slot<'a>(counters: &'a mut Counters, name: &str) -> Option<&'a mut
 }
 
 /// The sum, where every part that must be there is.
-fn added(answers: &Answers, parts: impl IntoIterator<Item = (Option<Oid>, bool)>) -> Option<Sourced<u64>> {
+fn sum_of_parts(
+    answers: &SnmpAnswers,
+    parts: impl IntoIterator<Item = (Option<Oid>, bool)>,
+) -> Option<Sourced<u64>> {
     let mut value = 0u64;
     let mut sources = Vec::new();
     for (oid, optional) in parts {
@@ -270,12 +279,12 @@ fn added(answers: &Answers, parts: impl IntoIterator<Item = (Option<Oid>, bool)>
     (!sources.is_empty()).then(|| (value, sources.join("+")))
 }
 
-impl Table {
+impl CounterTable {
     /// `values OID` with `names OID`, `types OID` or both, and `units OID N` where only rows of that unit count.
-    fn parse(text: &str) -> Result<Table, String> {
+    fn parse(text: &str) -> Result<CounterTable, String> {
         const FORM: &str =
             "expected `values OID` with `names OID` or `types OID`, and `units OID N` where it matters";
-        let mut table = Table::default();
+        let mut table = CounterTable::default();
         let mut words = text.split_whitespace();
         while let Some(key) = words.next() {
             let column = oid(words.next().ok_or(FORM)?)?;
@@ -291,21 +300,26 @@ impl Table {
         if whole { Ok(table) } else { Err(FORM.to_owned()) }
     }
 
-    fn is_there(&self, answers: &Answers) -> bool {
+    fn is_present(&self, answers: &SnmpAnswers) -> bool {
         answers.first(self.values.arcs()).is_some()
     }
 
-    fn named(&self, name: &str, answers: &Answers) -> Option<Oid> {
+    fn named(&self, name: &str, answers: &SnmpAnswers) -> Option<Oid> {
         let is = |bytes: &[u8]| text::clean(bytes, None).is_some_and(|text| text.eq_ignore_ascii_case(name));
         self.cell(self.names.as_ref()?, answers, |value| octets(value).is_some_and(is))
     }
 
-    fn typed(&self, kind: i64, answers: &Answers) -> Option<Oid> {
+    fn typed(&self, kind: i64, answers: &SnmpAnswers) -> Option<Oid> {
         self.cell(self.types.as_ref()?, answers, |value| number(value) == Some(kind))
     }
 
     /// Where the value of the first row is that has this in a column.
-    fn cell(&self, column: &Oid, answers: &Answers, wanted: impl Fn(Seen<'_>) -> bool) -> Option<Oid> {
+    fn cell(
+        &self,
+        column: &Oid,
+        answers: &SnmpAnswers,
+        wanted: impl Fn(ValueRef<'_>) -> bool,
+    ) -> Option<Oid> {
         let counts = |row: &Oid| match &self.units {
             Some((units, unit)) => answers.cell(units.arcs(), row.arcs()).and_then(number) == Some(*unit),
             None => true,
@@ -319,20 +333,20 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quire_snmp::{Value, VarBind};
+    use quire_snmp::{SnmpValue, VarBind};
 
-    fn family(lines: &[(&str, &str)]) -> Family {
-        let mut family = Family::default();
+    fn family(lines: &[(&str, &str)]) -> FamilyObjects {
+        let mut family = FamilyObjects::default();
         for (key, value) in lines {
-            assert_eq!(family.take(key, value), Ok(true), "{key}");
+            assert_eq!(family.parse_line(key, value), Ok(true), "{key}");
         }
         family
     }
 
-    fn answered(values: &[(&str, u32)]) -> Answers {
-        let mut answers = Answers::default();
+    fn answered(values: &[(&str, u32)]) -> SnmpAnswers {
+        let mut answers = SnmpAnswers::default();
         for (oid, value) in values {
-            answers.insert(&VarBind { oid: oid.parse().unwrap(), value: Value::Counter32(*value) });
+            answers.insert(&VarBind { oid: oid.parse().unwrap(), value: SnmpValue::Counter32(*value) });
         }
         answers
     }
@@ -395,8 +409,8 @@ mod tests {
 
     #[test]
     fn lines_say_what_is_wrong_with_them() {
-        let mut family = Family::default();
-        assert_eq!(family.take("colour", "red"), Ok(false));
+        let mut family = FamilyObjects::default();
+        assert_eq!(family.parse_line("colour", "red"), Ok(false));
         for (key, value) in [
             ("model", "E.x"),
             ("total", "1.3"),
@@ -407,12 +421,12 @@ mod tests {
             ("table", "values E.1.2 kinds E.1.3"),
             ("quirk", "odd"),
         ] {
-            assert!(family.take(key, value).is_err(), "{key}: {value}");
+            assert!(family.parse_line(key, value).is_err(), "{key}: {value}");
         }
-        family.take("table", "names E.1.2.3 values E.1.2.4").unwrap();
-        assert!(family.take("rows pages", "x").is_err());
-        assert!(family.take("types total", "1 + x").is_err());
-        assert_eq!(family.take("rows total", "Total 1 | All"), Ok(true));
+        family.parse_line("table", "names E.1.2.3 values E.1.2.4").unwrap();
+        assert!(family.parse_line("rows pages", "x").is_err());
+        assert!(family.parse_line("types total", "1 + x").is_err());
+        assert_eq!(family.parse_line("rows total", "Total 1 | All"), Ok(true));
         assert_eq!(family.columns().len(), 2);
     }
 }

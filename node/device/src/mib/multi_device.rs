@@ -7,35 +7,35 @@ use std::collections::BTreeSet;
 
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Reading, Via};
-use quire_snmp::Response;
+use quire_snmp::SnmpResponse;
 
 use super::standard::{first_arc, printer_rows};
 use super::{alert_table, oids, standard, supply, text};
-use crate::read::answers::{Answers, octets, total};
+use crate::read::answers::{SnmpAnswers, octets, total};
 use crate::read::walk::Walk;
 use crate::read_plan::ReadPlan;
 
 /// Further printers of one responder.
-const MOST: usize = 15;
+const MAX_ADDITIONAL_PRINTERS: usize = 15;
 
 /// What a read in full found where the tables of a responder have rows of several printers. Often there is but one: an MFP may
 /// list its fax, too.
 #[derive(Debug)]
-pub(crate) struct Several {
+pub(crate) struct MultiDevice {
     /// hrDeviceIndex of the first one, which was read.
-    pub(crate) own: u32,
-    others: Vec<u32>,
+    pub(crate) primary: u32,
+    additional: Vec<u32>,
 }
 
-impl Several {
+impl MultiDevice {
     /// Leaves of the answers what the first printer said. `None` where no table has more than one, whatever it calls it.
-    pub(crate) fn part(answers: &mut Answers) -> Option<Several> {
-        let own = own(answers)?;
-        let several = Several { own, others: others(answers, own) };
+    pub(crate) fn split_off(answers: &mut SnmpAnswers) -> Option<MultiDevice> {
+        let own = primary_index(answers)?;
+        let several = MultiDevice { primary: own, additional: find_additional(answers, own) };
         if several.is_server() {
-            answers.keep(|oid| !oid.arcs().starts_with(oids::ENTERPRISES));
+            answers.retain(|oid| !oid.arcs().starts_with(oids::ENTERPRISES));
         }
-        keep(answers, own);
+        retain_printer(answers, own);
         Some(several)
     }
 
@@ -43,41 +43,41 @@ impl Several {
     /// less than another printer takes them from the first one. While the others are off, they are the first one's, as before
     /// those were plugged in.
     pub(crate) fn is_server(&self) -> bool {
-        !self.others.is_empty()
+        !self.additional.is_empty()
     }
 }
 
 impl ReadPlan {
     /// The further printers behind the same responder, by their hrDeviceIndex.
-    pub fn others(&self) -> &[u32] {
-        self.several.as_ref().map_or(&[][..], |several| &several.others[..])
+    pub fn additional_indices(&self) -> &[u32] {
+        self.multi_device.as_ref().map_or(&[][..], |several| &several.additional[..])
     }
 }
 
 /// The hrDeviceIndex of the first row of hrPrinterTable.
-pub(crate) fn first(answers: &Answers) -> Option<u32> {
+pub(crate) fn first_printer_index(answers: &SnmpAnswers) -> Option<u32> {
     answers.rows(oids::HR_PRINTER_STATUS).next().and_then(first_arc)
 }
 
 /// Has a walk ask for the row of hrPrinterTable behind this one: it may be another printer's.
-pub(crate) fn look_behind(walk: &mut Walk, index: u32) {
+pub(crate) fn ask_next_printer(walk: &mut Walk, index: u32) {
     let column = oids::oid(oids::HR_PRINTER_STATUS);
-    walk.behind(&column, &column.child(&[index]));
+    walk.add_successor(&column, &column.child(&[index]));
 }
 
 /// Takes an answer of the walk that asks who is there, and looks behind row 1 from the start. Where the first row turns out to be
 /// another one, it looks behind that.
-pub(crate) fn hear_who(walk: &mut Walk, response: &Response, answers: &mut Answers) {
-    let before = first(answers);
+pub(crate) fn handle_identify(walk: &mut Walk, response: &SnmpResponse, answers: &mut SnmpAnswers) {
+    let before = first_printer_index(answers);
     walk.handle(response, answers);
-    if let Some(index) = first(answers).filter(|index| before.is_none() && *index > 1) {
-        look_behind(walk, index);
+    if let Some(index) = first_printer_index(answers).filter(|index| before.is_none() && *index > 1) {
+        ask_next_printer(walk, index);
     }
 }
 
 /// The hrDeviceIndex of the printer that is read, where there may be several: the first that has a marker, for a fax may stand
 /// before it.
-fn own(answers: &Answers) -> Option<u32> {
+fn primary_index(answers: &SnmpAnswers) -> Option<u32> {
     let marked = |column: &[u32]| {
         let rows = answers.rows(column).filter(|(row, _)| row.arcs().len() > 1);
         // Some devices with one printer call it 0 in one table and 1 in the others.
@@ -86,7 +86,7 @@ fn own(answers: &Answers) -> Option<u32> {
         [indices.next(), indices.next_back()].into_iter().flatten()
     };
     let states = answers.rows(oids::HR_PRINTER_STATUS).filter_map(first_arc);
-    let supplies: BTreeSet<u32> = supply::KEYS.into_iter().flat_map(marked).collect();
+    let supplies: BTreeSet<u32> = supply::KEY_COLUMNS.into_iter().flat_map(marked).collect();
     let (typed, states): (BTreeSet<u32>, BTreeSet<u32>) = (printer_rows(answers).collect(), states.collect());
     if [&typed, &states, &supplies].into_iter().all(|indices| indices.len() < 2) {
         return None;
@@ -96,11 +96,11 @@ fn own(answers: &Answers) -> Option<u32> {
 }
 
 /// Drops what other printers said in their rows of RFC 3805 and RFC 2790.
-fn keep(answers: &mut Answers, own: u32) {
+fn retain_printer(answers: &mut SnmpAnswers, own: u32) {
     const HR_DEVICE: &[u32] = &[1, 3, 6, 1, 2, 1, 25, 3];
     /// Arcs of a column's name in both MIBs; behind it stands the hrDeviceIndex.
     const COLUMN: usize = 11;
-    answers.keep(|oid| {
+    answers.retain(|oid| {
         let arcs = oid.arcs();
         let is_somebodys = arcs.starts_with(oids::PRINT_MIB) || arcs.starts_with(HR_DEVICE);
         // 0 is no other one: see `own`.
@@ -110,8 +110,8 @@ fn keep(answers: &mut Answers, own: u32) {
 
 /// The columns that tell printers from what only looks like one, where there may be several; and those of which a read has the
 /// first row alone, which may be a fax's.
-pub(crate) fn columns(answers: &Answers) -> Option<Vec<Oid>> {
-    own(answers)?;
+pub(crate) fn columns(answers: &SnmpAnswers) -> Option<Vec<Oid>> {
+    primary_index(answers)?;
     let telling = [oids::PRT_LIFE_COUNT, oids::PRT_SERIAL, oids::HR_DEVICE_TYPE];
     let begun = [oids::HR_DEVICE_DESCR, oids::HR_DEVICE_STATUS, oids::HR_PRINTER_ERRORS];
     Some(telling.into_iter().chain(begun).map(oids::oid).collect())
@@ -120,7 +120,7 @@ pub(crate) fn columns(answers: &Answers) -> Option<Vec<Oid>> {
 /// The further printers. An MFP may list its fax, or a language that it prints, with rows of their own: these are no devices,
 /// or their pages would be billed twice. So each needs a count and a serial number of its own, and so does the first one, or
 /// nobody could tell whether it is another.
-fn others(answers: &Answers, own: u32) -> Vec<u32> {
+fn find_additional(answers: &SnmpAnswers, own: u32) -> Vec<u32> {
     let serial = |index: u32| {
         let value = answers.cell(oids::PRT_SERIAL, &[index])?;
         text::serial(&text::clean(octets(value)?, None)?)
@@ -137,11 +137,11 @@ fn others(answers: &Answers, own: u32) -> Vec<u32> {
         let another = serial(index).filter(|serial| !known.iter().any(|(_, other)| is_same(serial, other)));
         known.extend(another.map(|serial| (index, serial)));
     }
-    known.into_iter().skip(1).take(MOST).map(|(index, _)| index).collect()
+    known.into_iter().skip(1).take(MAX_ADDITIONAL_PRINTERS).map(|(index, _)| index).collect()
 }
 
 /// Asks for all that stands under one index, and for what the printers of the server have in common.
-pub(crate) fn ask(index: u32, bulk: bool) -> Walk {
+pub(crate) fn additional_walk(index: u32, bulk: bool) -> Walk {
     const ONCE: [&[u32]; 7] = [
         oids::HR_DEVICE_TYPE,
         oids::HR_DEVICE_DESCR,
@@ -169,19 +169,19 @@ pub(crate) fn ask(index: u32, bulk: bool) -> Walk {
     let common = [oids::SYS_NAME, oids::SYS_LOCATION].map(oids::oid);
     let mut walk = Walk::new(&common, &many.collect::<Vec<Oid>>(), ROWS, REPETITIONS, bulk);
     for root in ONCE.map(oids::oid) {
-        walk.behind(&root, &root.child(&[index.saturating_sub(1)]));
+        walk.add_successor(&root, &root.child(&[index.saturating_sub(1)]));
     }
     walk
 }
 
 /// What the printer of this index said, behind an SNMP engine; `None` where none that counts and has a serial number is there.
 pub(crate) fn reading(
-    mut answers: Answers,
+    mut answers: SnmpAnswers,
     index: u32,
     via: Via,
     engine_id: Option<Vec<u8>>,
 ) -> Option<Reading> {
-    keep(&mut answers, index);
+    retain_printer(&mut answers, index);
     answers.first(oids::PRT_LIFE_COUNT)?;
     let mut reading =
         standard::reading(&answers, via, None).filter(|reading| reading.facts.serial.is_some())?;

@@ -8,24 +8,24 @@ use std::sync::Arc;
 
 use quire_proto::address::Mac;
 use quire_proto::oid::Oid;
-use quire_proto::reading::{Condition, Counters, Facts, Other, Reading, Status, Via};
-use quire_snmp::Seen;
+use quire_proto::reading::{AlternativeValue, Condition, Counters, Facts, Reading, Status, Via};
+use quire_snmp::ValueRef;
 
-use super::alert_table::Alerts;
+use super::alert_table::PrtAlerts;
 use super::brand;
-use super::classify::{Verdict, judge_answers};
-use super::family::Family;
+use super::classify::{DeviceClass, classify_answers};
+use super::family::FamilyObjects;
 use super::supply::{self, unit_word};
-use super::vendor::{self, Private, Sourced};
+use super::vendor::{self, Sourced, VendorOid};
 use super::{oids, text};
-use crate::read::answers::{Answers, number, object_id, octets, total};
+use crate::read::answers::{SnmpAnswers, number, object_id, octets, total};
 
 /// prtMarkerCounterUnit impressions: what a total counts unless something else is said.
 const IMPRESSIONS: i64 = 7;
 
 /// The reading, or `None` where nothing shows that this is a printer. Of several network cards the `known` one is told.
-pub(crate) fn reading(answers: &Answers, via: Via, known: Option<Mac>) -> Option<Reading> {
-    if judge_answers(answers) != Verdict::Printer {
+pub(crate) fn reading(answers: &SnmpAnswers, via: Via, known: Option<Mac>) -> Option<Reading> {
+    if classify_answers(answers) != DeviceClass::Printer {
         return None;
     }
     let families = brand::families(answers);
@@ -34,28 +34,37 @@ pub(crate) fn reading(answers: &Answers, via: Via, known: Option<Mac>) -> Option
     read_counters(answers, &families, &mut reading);
     read_supplies(answers, &mut reading);
     read_condition(answers, &mut reading);
-    Alerts::of(answers, &reading.supplies, None).join(&mut reading);
+    PrtAlerts::from_answers(answers, &reading.supplies, None).add_to(&mut reading);
     let display = read_display(answers, &families);
-    reading.display = keep(&mut reading.sources, "display", display);
+    reading.display = record_source(&mut reading.sources, "display", display);
     Some(reading)
 }
 
-fn keep<T>(sources: &mut BTreeMap<String, String>, field: &str, found: Option<Sourced<T>>) -> Option<T> {
+fn record_source<T>(
+    sources: &mut BTreeMap<String, String>,
+    field: &str,
+    found: Option<Sourced<T>>,
+) -> Option<T> {
     let (value, source) = found?;
     sources.insert(field.to_owned(), source);
     Some(value)
 }
 
 /// prtLocalizationCharacterSet of the first localisation.
-pub(crate) fn charset(answers: &Answers) -> Option<i64> {
+pub(crate) fn charset(answers: &SnmpAnswers) -> Option<i64> {
     answers.first(oids::PRT_CHARSET).and_then(|(_, value)| number(value))
 }
 
-fn label(answers: &Answers, oid: &Oid) -> Option<Sourced<String>> {
+fn label(answers: &SnmpAnswers, oid: &Oid) -> Option<Sourced<String>> {
     Some((text::label(octets(answers.get(oid)?)?, charset(answers))?, oid.to_string()))
 }
 
-fn read_facts(answers: &Answers, families: &[Arc<Family>], known: Option<Mac>, reading: &mut Reading) {
+fn read_facts(
+    answers: &SnmpAnswers,
+    families: &[Arc<FamilyObjects>],
+    known: Option<Mac>,
+    reading: &mut Reading,
+) {
     let sources = &mut reading.sources;
     let serial = read_serial(answers, families);
     let model = brand::model(answers, families, serial.as_ref().map(|(serial, _)| serial.as_str()));
@@ -65,14 +74,14 @@ fn read_facts(answers: &Answers, families: &[Arc<Family>], known: Option<Mac>, r
     let firmware = field(answers, families, |family| &family.firmware)
         .or_else(|| brand::sys_descr(answers).and_then(firmware_in));
     *reading.facts = Facts {
-        vendor: keep(sources, "vendor", vendor),
-        model: keep(sources, "model", model),
-        serial: keep(sources, "serial", serial),
-        mac: keep(sources, "mac", read_mac(answers, known)),
-        name: keep(sources, "name", name),
-        location: keep(sources, "location", label(answers, &oids::scalar(oids::SYS_LOCATION))),
-        firmware: keep(sources, "firmware", firmware),
-        asset: keep(sources, "asset", field(answers, families, |family| &family.asset)),
+        vendor: record_source(sources, "vendor", vendor),
+        model: record_source(sources, "model", model),
+        serial: record_source(sources, "serial", serial),
+        mac: record_source(sources, "mac", read_mac(answers, known)),
+        name: record_source(sources, "name", name),
+        location: record_source(sources, "location", label(answers, &oids::scalar(oids::SYS_LOCATION))),
+        firmware: record_source(sources, "firmware", firmware),
+        asset: record_source(sources, "asset", field(answers, families, |family| &family.asset)),
         sys_object_id: brand::sys_object_id(answers),
         sys_descr: brand::sys_descr(answers).map(|(text, _)| text),
         engine_id: None,
@@ -80,59 +89,59 @@ fn read_facts(answers: &Answers, families: &[Arc<Family>], known: Option<Mac>, r
 }
 
 fn field(
-    answers: &Answers,
-    families: &[Arc<Family>],
-    of: impl Fn(&Family) -> &[Private],
+    answers: &SnmpAnswers,
+    families: &[Arc<FamilyObjects>],
+    of: impl Fn(&FamilyObjects) -> &[VendorOid],
 ) -> Option<Sourced<String>> {
-    families.iter().flat_map(|family| of(family)).find_map(|Private(oid)| label(answers, oid))
+    families.iter().flat_map(|family| of(family)).find_map(|VendorOid(oid)| label(answers, oid))
 }
 
 /// True when prtGeneralSerialNumber is one, so that no other need be looked for.
-pub(crate) fn has_standard_serial(answers: &Answers) -> bool {
+pub(crate) fn has_standard_serial(answers: &SnmpAnswers) -> bool {
     let text = answers.first(oids::PRT_SERIAL).and_then(|(_, value)| text::clean(octets(value)?, None));
     text.is_some_and(|text| text::serial(&text).is_some())
 }
 
 /// True when any serial number is known.
-pub(crate) fn has_serial(answers: &Answers, families: &[Arc<Family>]) -> bool {
+pub(crate) fn has_serial(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>]) -> bool {
     read_serial(answers, families).is_some()
 }
 
 /// The rows of hrDeviceTable that say that they are printers.
-pub(crate) fn printer_rows(answers: &Answers) -> impl Iterator<Item = u32> {
+pub(crate) fn printer_rows(answers: &SnmpAnswers) -> impl Iterator<Item = u32> {
     let printer = oids::oid(oids::HR_DEVICE_PRINTER);
     let rows = answers.rows(oids::HR_DEVICE_TYPE);
     rows.filter(move |(_, value)| object_id(*value).as_ref() == Some(&printer)).filter_map(first_arc)
 }
 
 /// The first of them.
-pub(crate) fn printer_row(answers: &Answers) -> Option<u32> {
+pub(crate) fn printer_row(answers: &SnmpAnswers) -> Option<u32> {
     printer_rows(answers).next()
 }
 
-pub(crate) fn first_arc((row, _): (Oid, Seen<'_>)) -> Option<u32> {
+pub(crate) fn first_arc((row, _): (Oid, ValueRef<'_>)) -> Option<u32> {
     row.arcs().first().copied()
 }
 
 /// True when the console has text.
-pub(crate) fn has_console_text(answers: &Answers) -> bool {
+pub(crate) fn has_console_text(answers: &SnmpAnswers) -> bool {
     let mut lines = answers.rows(oids::CONSOLE_TEXT);
-    lines.any(|(_, value)| octets(value).is_some_and(|octets| text::clean(octets, None).is_some()))
+    lines.any(|(_, value)| octets(value).is_some_and(|bytes| text::clean(bytes, None).is_some()))
 }
 
 /// True when prtLocalizationCharacterSet can change how a text is read.
-pub(crate) fn needs_charset(answers: &Answers) -> bool {
+pub(crate) fn needs_charset(answers: &SnmpAnswers) -> bool {
     let any = |roots: &[&[u32]], needs: fn(&[u8]) -> bool| {
         let values = roots.iter().flat_map(|root| answers.rows(root));
         values.filter_map(|(_, value)| octets(value)).any(needs)
     };
-    any(&[oids::SYS_NAME, oids::SYS_LOCATION], text::is_unclear_label)
-        || any(&[oids::SUPPLY_DESCR, oids::CONSOLE_TEXT], text::is_unclear)
-        || any(&[oids::ENTERPRISES], |octets| std::str::from_utf8(octets).is_err())
+    any(&[oids::SYS_NAME, oids::SYS_LOCATION], text::label_needs_charset)
+        || any(&[oids::SUPPLY_DESCR, oids::CONSOLE_TEXT], text::needs_charset)
+        || any(&[oids::ENTERPRISES], |bytes| std::str::from_utf8(bytes).is_err())
 }
 
 /// prtGeneralSerialNumber, else the vendor's, else the one in an IEEE 1284 id; junk in one is no reason to skip the next.
-fn read_serial(answers: &Answers, families: &[Arc<Family>]) -> Option<Sourced<String>> {
+fn read_serial(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>]) -> Option<Sourced<String>> {
     let clean = |(text, source): Sourced<String>| Some((text::serial(&text)?, source));
     let standard = answers.first(oids::PRT_SERIAL).and_then(|(oid, value)| {
         let text = text::clean(octets(value)?, None)?;
@@ -156,7 +165,7 @@ fn read_serial(answers: &Answers, families: &[Arc<Family>]) -> Option<Sourced<St
 /// The network card that is read: the one that is `known` where an interface still has its address, up or not, because a
 /// printer that changes from its cable to its radio is the same. Else that of the first interface that is up, else the first;
 /// loopbacks and tunnels have none. With its row, and whether it is up.
-fn card(answers: &Answers, known: Option<Mac>) -> Option<(Mac, Oid, bool)> {
+fn select_interface(answers: &SnmpAnswers, known: Option<Mac>) -> Option<(Mac, Oid, bool)> {
     /// IANAifType: softwareLoopback and tunnel.
     const NO_HARDWARE: [i64; 2] = [24, 131];
     let cards = answers.table([oids::IF_PHYS_ADDRESS, oids::IF_TYPE, oids::IF_OPER_STATUS]);
@@ -168,19 +177,19 @@ fn card(answers: &Answers, known: Option<Mac>) -> Option<(Mac, Oid, bool)> {
     cards.min_by_key(|(mac, _, up)| (known != Some(*mac), !*up))
 }
 
-fn read_mac(answers: &Answers, known: Option<Mac>) -> Option<Sourced<Mac>> {
-    let (mac, row, _) = card(answers, known)?;
+fn read_mac(answers: &SnmpAnswers, known: Option<Mac>) -> Option<Sourced<Mac>> {
+    let (mac, row, _) = select_interface(answers, known)?;
     Some((mac, oids::oid(oids::IF_PHYS_ADDRESS).child(row.arcs()).to_string()))
 }
 
 /// Six octets, or their text.
-pub(crate) fn mac(octets: &[u8]) -> Option<Mac> {
-    Mac::new(octets).or_else(|| std::str::from_utf8(octets).ok()?.trim_matches('\0').trim().parse().ok())
+pub(crate) fn mac(bytes: &[u8]) -> Option<Mac> {
+    Mac::new(bytes).or_else(|| std::str::from_utf8(bytes).ok()?.trim_matches('\0').trim().parse().ok())
 }
 
 /// True once an interface that is up has given an address, and the `known` one where there is one.
-pub(crate) fn mac_is_known(answers: &Answers, known: Option<Mac>) -> bool {
-    card(answers, known).is_some_and(|(mac, _, up)| up && known.is_none_or(|known| known == mac))
+pub(crate) fn mac_is_known(answers: &SnmpAnswers, known: Option<Mac>) -> bool {
+    select_interface(answers, known).is_some_and(|(mac, _, up)| up && known.is_none_or(|known| known == mac))
 }
 
 /// A firmware version that sysDescr spells out: between two marks that only stand around one.
@@ -202,7 +211,7 @@ fn firmware_in((descr, source): Sourced<String>) -> Option<Sourced<String>> {
     Some((version, source))
 }
 
-fn read_counters(answers: &Answers, families: &[Arc<Family>], reading: &mut Reading) {
+fn read_counters(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>], reading: &mut Reading) {
     let standard = read_total(answers, families);
     let mut counters = Counters::default();
     for family in families {
@@ -216,7 +225,7 @@ fn read_counters(answers: &Answers, families: &[Arc<Family>], reading: &mut Read
         if let (Some(other), Some(from)) = (counters.total, reading.sources.get("counters.total"))
             && other != total
         {
-            reading.others.push(Other {
+            reading.others.push(AlternativeValue {
                 field: "counters.total".to_owned(),
                 value: other,
                 source: from.clone(),
@@ -247,7 +256,10 @@ fn merge(into: &mut Counters, more: Counters) {
 }
 
 /// prtMarkerLifeCount of the first marker with its unit; -2 is unknown, and 0 where the vendor's devices never count.
-fn read_total(answers: &Answers, families: &[Arc<Family>]) -> Option<(u64, Option<String>, String)> {
+fn read_total(
+    answers: &SnmpAnswers,
+    families: &[Arc<FamilyObjects>],
+) -> Option<(u64, Option<String>, String)> {
     let (oid, value) = answers.first(oids::PRT_LIFE_COUNT)?;
     let total = total(value)?;
     if total == 0 && families.iter().any(|family| family.zero_is_no_total) {
@@ -259,7 +271,7 @@ fn read_total(answers: &Answers, families: &[Arc<Family>]) -> Option<(u64, Optio
     Some((total, unit, oid.to_string()))
 }
 
-fn read_supplies(answers: &Answers, reading: &mut Reading) {
+fn read_supplies(answers: &SnmpAnswers, reading: &mut Reading) {
     for (supply, source) in supply::read(answers, charset(answers)) {
         reading.sources.insert(format!("supplies.{}.level", supply.index), source);
         reading.supplies.push(supply);
@@ -267,7 +279,7 @@ fn read_supplies(answers: &Answers, reading: &mut Reading) {
 }
 
 /// hrPrinterStatus with hrDeviceStatus as RFC 3805 appendix E joins them, and hrPrinterDetectedErrorState.
-fn read_condition(answers: &Answers, reading: &mut Reading) {
+fn read_condition(answers: &SnmpAnswers, reading: &mut Reading) {
     let device = brand::device_index(answers)
         .map(|index| oids::oid(oids::HR_DEVICE_STATUS).child(&[index]))
         .and_then(|oid| Some((answers.get(&oid).and_then(number)?, oid)));
@@ -304,10 +316,10 @@ pub(crate) fn status(printer: Option<i64>, device: Option<i64>) -> Option<Status
 }
 
 /// The set bits, the highest bit of the first octet being bit 0 (RFC 2790).
-pub(crate) fn conditions(octets: &[u8]) -> Vec<Condition> {
+pub(crate) fn conditions(bytes: &[u8]) -> Vec<Condition> {
     /// Bits that have a meaning; the conditions behind them are prtAlertTable's alone.
     const BITS: usize = 15;
-    let is_set = |bit: usize| octets.get(bit / 8).is_some_and(|octet| octet & (0x80 >> (bit % 8)) != 0);
+    let is_set = |bit: usize| bytes.get(bit / 8).is_some_and(|octet| octet & (0x80 >> (bit % 8)) != 0);
     Condition::ALL[..BITS]
         .iter()
         .enumerate()
@@ -317,7 +329,7 @@ pub(crate) fn conditions(octets: &[u8]) -> Vec<Condition> {
 }
 
 /// prtConsoleDisplayBufferText, its lines joined; else the vendor's panel text.
-fn read_display(answers: &Answers, families: &[Arc<Family>]) -> Option<Sourced<String>> {
+fn read_display(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>]) -> Option<Sourced<String>> {
     let charset = charset(answers);
     let lines = answers.rows(oids::CONSOLE_TEXT).filter_map(|(row, value)| {
         let text = text::clean(octets(value)?, charset)?;
@@ -331,7 +343,7 @@ fn read_display(answers: &Answers, families: &[Arc<Family>]) -> Option<Sourced<S
 }
 
 /// True when the row of the printer in hrDeviceTable is found, so that no further rows need be asked.
-pub(crate) fn device_row_is_known(answers: &Answers) -> bool {
+pub(crate) fn device_row_is_known(answers: &SnmpAnswers) -> bool {
     let described = |index: u32| answers.cell(oids::HR_DEVICE_DESCR, &[index]).is_some();
     match printer_row(answers) {
         // A row whose type a probe has told has its other cells to come.
@@ -345,7 +357,7 @@ pub(crate) fn device_row_is_known(answers: &Answers) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::responder::Responder;
+    use crate::responder::MemoryResponder;
 
     #[test]
     fn name_and_location_are_in_the_devices_charset() {
@@ -354,7 +366,7 @@ mod tests {
                 "1.3.6.1.2.1.1.5.0|4x|8ef39574\n1.3.6.1.2.1.1.6.0|4x|938c8b9e\n\
                  1.3.6.1.2.1.43.5.1.1.17.1|4|SER12345\n{charset}1.3.6.1.2.1.43.10.2.1.4.1.1|65|1000\n"
             );
-            Responder::of(&text).read(Via::SnmpV2c, None).0.reading.unwrap().facts
+            MemoryResponder::parse(&text).read(Via::SnmpV2c, None).0.reading.unwrap().facts
         };
         let facts = read("1.3.6.1.2.1.43.7.1.1.4.1.1|2|17\n");
         assert_eq!((facts.name.as_deref(), facts.location.as_deref()), (Some("受付"), Some("東京")));
@@ -372,7 +384,7 @@ mod tests {
                  1.3.6.1.2.1.43.7.1.1.4.1.1|2|{charset}\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|1000\n\
                  1.3.6.1.2.1.43.11.1.1.6.1.1|4x|{name}\n"
             );
-            let reading = Responder::of(&text).read(Via::SnmpV2c, None).0.reading.unwrap();
+            let reading = MemoryResponder::parse(&text).read(Via::SnmpV2c, None).0.reading.unwrap();
             assert_eq!(reading.facts.name.as_deref(), Some("受付"), "{charset}");
             assert_eq!(reading.supplies[0].name, "受付", "{charset}");
         }
@@ -385,8 +397,8 @@ mod tests {
                 "1.3.6.1.2.1.1.6.0|4x|{location}\n1.3.6.1.2.1.43.5.1.1.17.1|4|SER12345\n\
                  1.3.6.1.2.1.43.7.1.1.4.1.1|2|5\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|1000\n{console}"
             );
-            let (finished, cost) = Responder::of(&text).read(Via::SnmpV2c, None);
-            (finished.reading.unwrap(), cost.octets)
+            let (finished, cost) = MemoryResponder::parse(&text).read(Via::SnmpV2c, None);
+            (finished.reading.unwrap(), cost.bytes)
         };
         let (latin, ascii) = ("4269626c696f7468e8717565", "4269626c696f746865717565");
         let (reading, _) = read(latin, "1.3.6.1.2.1.43.16.5.1.2.1.1|4x|55a65049454e4941\n");
@@ -411,7 +423,7 @@ mod tests {
                  1.3.6.1.2.1.43.5.1.1.17.{own}|4|SER12345\n1.3.6.1.2.1.43.10.2.1.4.{own}.1|65|1000\n",
                 processors.collect::<String>()
             );
-            let (finished, cost) = Responder::of(&text).read(Via::SnmpV2c, None);
+            let (finished, cost) = MemoryResponder::parse(&text).read(Via::SnmpV2c, None);
             (finished.reading.unwrap(), cost.packets)
         };
         let (near, far) = (read(2), read(12));

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Supply, SupplyKind, SupplyState, percent};
-use quire_proto::shared::Text;
-use quire_snmp::Seen;
+use quire_proto::shared::SharedStr;
+use quire_snmp::ValueRef;
 
 use super::vendor::Sourced;
 use super::{oids, text};
-use crate::read::answers::{Answers, number, octets};
+use crate::read::answers::{SnmpAnswers, number, octets};
 
 /// At or below this percentage a supply is low: about a week of an office printer's toner, and what most makers' own
 /// panels use.
@@ -25,21 +25,21 @@ const RECEPTACLE: i64 = 4;
 const PERCENT: i64 = 19;
 
 /// A row of the table with its index: description, level, capacity, type, unit, class and colorant.
-type Row<'a> = (Oid, [Option<Seen<'a>>; 7]);
+type Row<'a> = (Oid, [Option<ValueRef<'a>>; 7]);
 
 /// Every row of the table, in order, each with the source of its level, else of its name.
-pub(crate) fn read(answers: &Answers, charset: Option<i64>) -> Vec<Sourced<Supply>> {
+pub(crate) fn read(answers: &SnmpAnswers, charset: Option<i64>) -> Vec<Sourced<Supply>> {
     rows(answers).iter().map(|row| read_row(answers, charset, row)).collect()
 }
 
 /// The columns of which a row has one at least.
-pub(crate) const KEYS: [&[u32]; 3] = [oids::SUPPLY_DESCR, oids::SUPPLY_LEVEL, oids::SUPPLY_MAX];
+pub(crate) const KEY_COLUMNS: [&[u32]; 3] = [oids::SUPPLY_DESCR, oids::SUPPLY_LEVEL, oids::SUPPLY_MAX];
 
-fn rows(answers: &Answers) -> Vec<Row<'_>> {
-    let [name, level, max] = KEYS;
+fn rows(answers: &SnmpAnswers) -> Vec<Row<'_>> {
+    let [name, level, max] = KEY_COLUMNS;
     let (kind, unit) = (oids::SUPPLY_TYPE, oids::SUPPLY_UNIT);
     let mut rows = answers.table([name, level, max, kind, unit, oids::SUPPLY_CLASS, oids::SUPPLY_COLORANT]);
-    rows.retain(|(_, cells)| cells[..KEYS.len()].iter().any(Option::is_some));
+    rows.retain(|(_, cells)| cells[..KEY_COLUMNS.len()].iter().any(Option::is_some));
     rows
 }
 
@@ -49,7 +49,7 @@ pub(crate) const COLUMNS: [&[u32]; 5] =
 
 /// How many cells of these columns are to be asked for next: those that are left, once the first column is whole, else as many
 /// as its rows so far have, and `least`.
-pub(crate) fn cells_left(answers: &Answers, least: usize) -> usize {
+pub(crate) fn cells_left(answers: &SnmpAnswers, least: usize) -> usize {
     let counts = COLUMNS.map(|root| answers.rows(root).len());
     let Some(first) = counts.iter().position(|count| *count > 0) else { return least };
     let left = (counts[first] * (COLUMNS.len() - first)).saturating_sub(counts.iter().sum());
@@ -59,7 +59,7 @@ pub(crate) fn cells_left(answers: &Answers, least: usize) -> usize {
 
 /// The rows whose names leave their colour open, and whose kind may have one: only there prtMarkerColorantTable and
 /// prtMarkerSuppliesClass can tell more.
-pub(crate) fn unclear(answers: &Answers) -> Vec<Oid> {
+pub(crate) fn rows_without_color(answers: &SnmpAnswers) -> Vec<Oid> {
     /// Receptacles, fusers, belts, staples and the like.
     const COLORLESS: [i64; 23] =
         [4, 8, 11, 14, 15, 16, 17, 18, 19, 20, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34];
@@ -72,7 +72,7 @@ pub(crate) fn unclear(answers: &Answers) -> Vec<Oid> {
 }
 
 /// The colorants that these rows name, and that are not known by name yet.
-pub(crate) fn colorants(answers: &Answers) -> Vec<Oid> {
+pub(crate) fn colorants(answers: &SnmpAnswers) -> Vec<Oid> {
     let rows = answers.rows(oids::SUPPLY_COLORANT);
     let named = rows.filter_map(|(row, value)| colorant_of(&row, number(value)?));
     let oids: BTreeSet<Oid> = named.filter(|oid| answers.get(oid).is_none()).collect();
@@ -87,7 +87,7 @@ fn colorant_of(row: &Oid, index: i64) -> Option<Oid> {
 }
 
 /// Takes in another level of the same supply, as it came; gives the source of the level where that is another.
-pub(crate) fn refill(supply: &mut Supply, raw: i64, level_from: &Oid) -> Option<String> {
+pub(crate) fn update_level(supply: &mut Supply, raw: i64, level_from: &Oid) -> Option<String> {
     let (before, known) = (supply.level, u64::try_from(raw).ok());
     supply.percent = percent_of(known, supply.max, supply.unit.as_deref() == unit_word(PERCENT));
     supply.level = known;
@@ -108,10 +108,10 @@ fn percent_of(level: Option<u64>, max: Option<u64>, of_hundred: bool) -> Option<
     }
 }
 
-fn read_row(answers: &Answers, charset: Option<i64>, (row, cells): &Row<'_>) -> Sourced<Supply> {
+fn read_row(answers: &SnmpAnswers, charset: Option<i64>, (row, cells): &Row<'_>) -> Sourced<Supply> {
     let [name, numbers @ ..] = cells;
     let [level, max, code, unit, class, colorant] = numbers.map(|cell| cell.and_then(number));
-    let name = name.and_then(octets).and_then(|octets| text::clean(octets, charset)).unwrap_or_default();
+    let name = name.and_then(octets).and_then(|bytes| text::clean(bytes, charset)).unwrap_or_default();
     let max = max.and_then(|n| u64::try_from(n).ok()).filter(|max| *max > 0);
     let known = level.and_then(|n| u64::try_from(n).ok());
     let percent = percent_of(known, max, unit == Some(PERCENT));
@@ -119,10 +119,10 @@ fn read_row(answers: &Answers, charset: Option<i64>, (row, cells): &Row<'_>) -> 
     let supply = Supply {
         index: row.arcs().last().copied().unwrap_or(0),
         kind: kind(code, class, unit, &name),
-        color: color_word(&name).map(Text::from).or_else(|| named().map(Text::from)),
+        color: color_word(&name).map(SharedStr::from).or_else(|| named().map(SharedStr::from)),
         level: known,
         max,
-        unit: unit.and_then(unit_word).map(Text::from),
+        unit: unit.and_then(unit_word).map(SharedStr::from),
         percent,
         state: state(level, percent),
         name: name.into(),
@@ -154,7 +154,7 @@ pub(crate) fn state_of_percent(percent: u8) -> SupplyState {
 }
 
 /// What prtMarkerColorantValue calls a colour.
-fn colorant_name(answers: &Answers, oid: &Oid) -> Option<String> {
+fn colorant_name(answers: &SnmpAnswers, oid: &Oid) -> Option<String> {
     let name = text::clean(octets(answers.get(oid)?)?, None)?.to_lowercase();
     let nothing = ["none", "unknown", "other", "n/a", "no color", "not applicable"];
     match color_word(&name) {
@@ -292,12 +292,12 @@ pub(crate) fn unit_word(unit: i64) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quire_snmp::{Value, VarBind};
+    use quire_snmp::{SnmpValue, VarBind};
 
     fn row(level: i64, max: i64, unit: i64) -> Supply {
-        let mut answers = Answers::default();
+        let mut answers = SnmpAnswers::default();
         for (root, n) in [(oids::SUPPLY_LEVEL, level), (oids::SUPPLY_MAX, max), (oids::SUPPLY_UNIT, unit)] {
-            answers.insert(&VarBind { oid: oids::oid(root).child(&[1, 1]), value: Value::Integer(n) });
+            answers.insert(&VarBind { oid: oids::oid(root).child(&[1, 1]), value: SnmpValue::Integer(n) });
         }
         read(&answers, None).remove(0).0
     }
@@ -340,10 +340,10 @@ mod tests {
 
     #[test]
     fn sentinels_without_a_sign_are_sentinels() {
-        let mut answers = Answers::default();
+        let mut answers = SnmpAnswers::default();
         let cells = [(oids::SUPPLY_LEVEL, u32::MAX - 2), (oids::SUPPLY_MAX, u32::MAX - 1)];
         for (root, n) in cells {
-            answers.insert(&VarBind { oid: oids::oid(root).child(&[1, 1]), value: Value::Gauge32(n) });
+            answers.insert(&VarBind { oid: oids::oid(root).child(&[1, 1]), value: SnmpValue::Gauge32(n) });
         }
         let (supply, _) = read(&answers, None).remove(0);
         assert_eq!((supply.level, supply.max, supply.state), (None, None, SupplyState::Some));

@@ -12,7 +12,7 @@ use quire_coordinator::identity::evidence;
 const ROMAN_8: i64 = 2004;
 const IBM_850: i64 = 2009;
 const IBM_437: i64 = 2011;
-const OTHER_LETTERS: [(i64, &Encoding); 39] = [
+const ENCODINGS: [(i64, &Encoding); 39] = [
     (5, encoding_rs::ISO_8859_2),
     (6, encoding_rs::ISO_8859_3),
     (7, encoding_rs::ISO_8859_4),
@@ -56,29 +56,29 @@ const OTHER_LETTERS: [(i64, &Encoding); 39] = [
 
 /// Octets that are read of one text: four times the longest DisplayString (RFC 2579). Whatever a device says goes into rows,
 /// names and alerts.
-const LONGEST: usize = 1020;
+const MAX_TEXT_BYTES: usize = 1020;
 
 /// Octets as text, cut at [`LONGEST`], trimmed of blanks, NULs and control characters; `None` when nothing is left.
 ///
 /// UTF-8 wins when it is valid: devices declare other sets and send UTF-8 (Brother says ISO 8859-2 and sends UTF-8). But
 /// ISO-2022-JP and UTF-16 are valid UTF-8, too, where only ESC or NUL between the letters shows what they are.
-pub(crate) fn clean(octets: &[u8], charset: Option<i64>) -> Option<String> {
-    let whole = unpadded(octets);
-    let octets = &whole[..whole.len().min(LONGEST)];
-    let shifts = |encoding: &'static Encoding| !encoding.is_ascii_compatible() && has_marks(octets);
-    let text = match std::str::from_utf8(octets) {
+pub(crate) fn clean(bytes: &[u8], charset: Option<i64>) -> Option<String> {
+    let whole = unpadded(bytes);
+    let bytes = &whole[..whole.len().min(MAX_TEXT_BYTES)];
+    let shifts = |encoding: &'static Encoding| !encoding.is_ascii_compatible() && has_esc_or_nul(bytes);
+    let text = match std::str::from_utf8(bytes) {
         // Nearly all are plain, and there is nothing in them to decode or to replace.
-        Ok(text) if octets.iter().all(|b| matches!(b, b' '..=b'~')) => {
+        Ok(text) if bytes.iter().all(|b| matches!(b, b' '..=b'~')) => {
             let text = text.trim();
             return (!text.is_empty()).then(|| text.to_owned());
         }
-        Ok(_) if declared(charset).is_some_and(shifts) => decode(octets, charset),
+        Ok(_) if declared(charset).is_some_and(shifts) => decode(bytes, charset),
         Ok(text) => text.to_owned(),
         // A character that the cut went through.
-        Err(error) if error.error_len().is_none() && octets.len() < whole.len() => {
-            String::from_utf8_lossy(&octets[..error.valid_up_to()]).into_owned()
+        Err(error) if error.error_len().is_none() && bytes.len() < whole.len() => {
+            String::from_utf8_lossy(&bytes[..error.valid_up_to()]).into_owned()
         }
-        Err(_) => decode(octets, charset),
+        Err(_) => decode(bytes, charset),
     };
     let text: String = text.chars().map(|c| if c.is_control() { '\u{1}' } else { c }).collect();
     // U+FFFD at an end is a character that a cut went through.
@@ -89,79 +89,83 @@ pub(crate) fn clean(octets: &[u8], charset: Option<i64>) -> Option<String> {
 }
 
 /// Without the NULs that fill it up.
-fn unpadded(octets: &[u8]) -> &[u8] {
-    &octets[..octets.iter().rposition(|b| *b != 0).map_or(0, |last| last + 1)]
+fn unpadded(bytes: &[u8]) -> &[u8] {
+    &bytes[..bytes.iter().rposition(|b| *b != 0).map_or(0, |last| last + 1)]
 }
 
 /// True for octets with ESC or NUL, as ISO-2022-JP and UTF-16 have them.
-fn has_marks(octets: &[u8]) -> bool {
-    octets.iter().any(|b| matches!(b, 0 | 0x1b))
+fn has_esc_or_nul(bytes: &[u8]) -> bool {
+    bytes.iter().any(|b| matches!(b, 0 | 0x1b))
 }
 
 /// The encoding that this value of prtLocalizationCharacterSet stands for, where it is one of [`OTHER_LETTERS`].
 fn declared(charset: Option<i64>) -> Option<&'static Encoding> {
-    OTHER_LETTERS.iter().find(|(number, _)| charset == Some(*number)).map(|(_, encoding)| *encoding)
+    ENCODINGS.iter().find(|(number, _)| charset == Some(*number)).map(|(_, encoding)| *encoding)
 }
 
 /// A name, a place and the like: many people write them in Latin-1, whatever charset the device declares for its panel. It is
 /// believed where the octets look more like words in it.
-pub(crate) fn label(octets: &[u8], charset: Option<i64>) -> Option<String> {
-    clean(octets, charset.filter(|_| fits(unpadded(octets), charset)))
+pub(crate) fn label(bytes: &[u8], charset: Option<i64>) -> Option<String> {
+    clean(bytes, charset.filter(|_| fits_charset(unpadded(bytes), charset)))
 }
 
 /// True for a label that prtLocalizationCharacterSet may change.
-pub(crate) fn is_unclear_label(octets: &[u8]) -> bool {
-    let octets = unpadded(octets);
-    if std::str::from_utf8(octets).is_ok() { has_marks(octets) } else { oddness(&latin_1(octets)) > 0 }
+pub(crate) fn label_needs_charset(bytes: &[u8]) -> bool {
+    let bytes = unpadded(bytes);
+    if std::str::from_utf8(bytes).is_ok() {
+        has_esc_or_nul(bytes)
+    } else {
+        implausibility(&latin_1(bytes)) > 0
+    }
 }
 
 /// True for any other text that it may change.
-pub(crate) fn is_unclear(octets: &[u8]) -> bool {
-    std::str::from_utf8(octets).is_err() || has_marks(unpadded(octets))
+pub(crate) fn needs_charset(bytes: &[u8]) -> bool {
+    std::str::from_utf8(bytes).is_err() || has_esc_or_nul(unpadded(bytes))
 }
 
 /// True for octets that are letters of the declared charset, and neither UTF-8 nor as good as words in Latin-1.
-fn fits(octets: &[u8], charset: Option<i64>) -> bool {
+fn fits_charset(bytes: &[u8], charset: Option<i64>) -> bool {
     let encoding = declared(charset);
-    let is_whole = encoding.is_none_or(|encoding| read_as(encoding, octets).1);
-    if !is_whole || std::str::from_utf8(octets).is_ok() {
+    let is_whole = encoding.is_none_or(|encoding| read_as(encoding, bytes).1);
+    if !is_whole || std::str::from_utf8(bytes).is_ok() {
         return is_whole;
     }
     // Where a letter has several octets, all of them being some is proof enough.
     let several = encoding.is_some_and(|encoding| !encoding.is_single_byte());
-    oddness(&latin_1(octets)) > if several { 0 } else { oddness(&decode(octets, charset)) }
+    implausibility(&latin_1(bytes)) > if several { 0 } else { implausibility(&decode(bytes, charset)) }
 }
 
 /// The text that it is in this encoding, and whether all of it is one.
-fn read_as(encoding: &'static Encoding, octets: &[u8]) -> (String, bool) {
+fn read_as(encoding: &'static Encoding, bytes: &[u8]) -> (String, bool) {
     let is_wide = encoding == UTF_16BE || encoding == UTF_16LE;
     // Half of the last letter was a NUL, and went with the padding.
-    let half: &[u8] = if is_wide && !octets.len().is_multiple_of(2) { b"\0" } else { b"" };
-    let whole = [octets, half].concat();
+    let half: &[u8] = if is_wide && !bytes.len().is_multiple_of(2) { b"\0" } else { b"" };
+    let whole = [bytes, half].concat();
     let (text, _, is_broken) = encoding.decode(&whole);
     (text.into_owned(), !is_broken)
 }
 
-fn decode(octets: &[u8], charset: Option<i64>) -> String {
+fn decode(bytes: &[u8], charset: Option<i64>) -> String {
     match (charset, declared(charset)) {
-        (_, Some(encoding)) => read_as(encoding, octets).0,
+        (_, Some(encoding)) => read_as(encoding, bytes).0,
         (Some(ROMAN_8), None) => {
             // Some devices declare roman8 and send Latin-1: take what looks like words.
-            let (roman, latin) = (by_table(octets, 0xa0, ROMAN_8_LETTERS), latin_1(octets));
-            if oddness(&roman) < oddness(&latin) { roman } else { latin }
+            let (roman, latin) = (by_table(bytes, 0xa0, ROMAN_8_LETTERS), latin_1(bytes));
+            if implausibility(&roman) < implausibility(&latin) { roman } else { latin }
         }
-        (Some(IBM_850 | IBM_437), None) => by_table(octets, 0x80, IBM_LETTERS),
-        (_, None) => latin_1(octets),
+        (Some(IBM_850 | IBM_437), None) => by_table(bytes, 0x80, IBM_LETTERS),
+        (_, None) => latin_1(bytes),
     }
 }
 
-fn latin_1(octets: &[u8]) -> String {
-    octets.iter().map(|b| char::from(*b)).collect()
+fn latin_1(bytes: &[u8]) -> String {
+    bytes.iter().map(|b| char::from(*b)).collect()
 }
 
 /// How little a text looks like words: control characters, symbols, capitals inside words of small letters, accents on three
 /// letters in a row, and the letters of Iceland, which Turkish ones are taken for.
-fn oddness(text: &str) -> usize {
+fn implausibility(text: &str) -> usize {
     let controls = text.chars().filter(|c| ('\u{80}'..'\u{a0}').contains(c)).count();
     let symbols = text.chars().filter(|c| !c.is_ascii() && !c.is_alphabetic()).count();
     let capitals: usize = text
@@ -184,12 +188,12 @@ const IBM_LETTERS: &str = "\
     ÇüéâäàåçêëèïîìÄÅÉæÆôöòûùÿÖÜø£Ø×ƒáíóúñÑªº¿®¬½¼¡«»░▒▓│┤ÁÂÀ©╣║╗╝¢¥┐└┴┬├─┼ãÃ╚╔╩╦╠═╬¤ðÐÊËÈıÍÎÏ┘┌█▄¦Ì▀ÓßÔÒõÕµþÞÚÛÙýÝ¯´\u{ad}±‗¾¶§÷¸°¨·¹³²■\u{a0}";
 
 /// Octets from `first` on by their place among `letters`.
-fn by_table(octets: &[u8], first: u8, letters: &str) -> String {
+fn by_table(bytes: &[u8], first: u8, letters: &str) -> String {
     let letter = |octet: &u8| match octet.checked_sub(first) {
         Some(at) => letters.chars().nth(usize::from(at)).unwrap_or('\u{fffd}'),
         None => char::from(*octet),
     };
-    octets.iter().map(letter).collect()
+    bytes.iter().map(letter).collect()
 }
 
 /// A value of an IEEE 1284 device id (`MFG:HP;MDL:LaserJet 4;...`), by its short or long key.
@@ -204,8 +208,8 @@ pub(crate) fn device_id<'a>(id: &'a str, keys: &[&str]) -> Option<&'a str> {
 
 /// The letters and digits that hexadecimal text spells; `None` where it spells anything else.
 pub(crate) fn unhex(text: &str) -> Option<String> {
-    let octets = data_encoding::HEXUPPER_PERMISSIVE.decode(text.as_bytes()).ok()?;
-    octets.iter().all(u8::is_ascii_alphanumeric).then(|| octets.iter().map(|b| char::from(*b)).collect())
+    let bytes = data_encoding::HEXUPPER_PERMISSIVE.decode(text.as_bytes()).ok()?;
+    bytes.iter().all(u8::is_ascii_alphanumeric).then(|| bytes.iter().map(|b| char::from(*b)).collect())
 }
 
 /// A serial number that can tell two devices apart; placeholders are none.
@@ -213,7 +217,7 @@ pub(crate) fn serial(text: &str) -> Option<String> {
     let text = text.trim();
     let is_short = text.chars().filter(|c| c.is_alphanumeric()).count() < 3;
     let is_plain = text.len() <= 64 && text.chars().all(|c| c.is_ascii_graphic() || c == ' ');
-    (is_plain && !is_short && !evidence::is_filler(text)).then(|| text.to_owned())
+    (is_plain && !is_short && !evidence::is_placeholder(text)).then(|| text.to_owned())
 }
 
 /// True when `word` stands at the start of `text`, in any case, and ends there.
@@ -242,10 +246,10 @@ mod tests {
 
     #[test]
     fn a_device_that_talks_without_end_is_cut_short() {
-        assert_eq!(clean("x".repeat(60_000).as_bytes(), None).unwrap().len(), LONGEST);
+        assert_eq!(clean("x".repeat(60_000).as_bytes(), None).unwrap().len(), MAX_TEXT_BYTES);
         let cut = clean(format!("x{}", "ü".repeat(30_000)).as_bytes(), None).unwrap();
-        assert!(cut.len() < LONGEST && cut.chars().skip(1).all(|c| c == 'ü'), "{cut}");
-        assert_eq!(clean(&[0xe9; 60_000], None).unwrap().chars().count(), LONGEST);
+        assert!(cut.len() < MAX_TEXT_BYTES && cut.chars().skip(1).all(|c| c == 'ü'), "{cut}");
+        assert_eq!(clean(&[0xe9; 60_000], None).unwrap().chars().count(), MAX_TEXT_BYTES);
     }
 
     #[test]
@@ -311,14 +315,17 @@ mod tests {
             (b"\xd7\xbc\xb1\xb8", 113, "准备"),
             (b"Nov\xfd", 5, "Nový"),
         ];
-        for (octets, charset, wanted) in labels {
-            assert_eq!(label(octets, Some(charset)).as_deref(), Some(wanted), "{charset}");
+        for (bytes, charset, wanted) in labels {
+            assert_eq!(label(bytes, Some(charset)).as_deref(), Some(wanted), "{charset}");
             let is_foreign =
-                std::str::from_utf8(octets).is_err() && label(octets, None).as_deref() != Some(wanted);
-            assert!(!is_foreign || is_unclear_label(octets), "nobody would ask for the charset of {wanted}");
+                std::str::from_utf8(bytes).is_err() && label(bytes, None).as_deref() != Some(wanted);
+            assert!(
+                !is_foreign || label_needs_charset(bytes),
+                "nobody would ask for the charset of {wanted}"
+            );
         }
-        assert!(!fits(b"\x93\x8c\x8b", Some(17)), "half a character");
-        assert!(!is_unclear_label(b"Biblioth\xe8que") && !is_unclear_label(b"Office 3\0\0"));
+        assert!(!fits_charset(b"\x93\x8c\x8b", Some(17)), "half a character");
+        assert!(!label_needs_charset(b"Biblioth\xe8que") && !label_needs_charset(b"Office 3\0\0"));
     }
 
     #[test]

@@ -10,23 +10,23 @@ use quire_proto::oid::Oid;
 use serde::Deserialize;
 
 use super::{oids, text};
-use crate::read::answers::{Answers, octets};
+use crate::read::answers::{SnmpAnswers, octets};
 
 /// The whole table.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Table {
-    pub(crate) common: Common,
+pub(crate) struct VendorTable {
+    pub(crate) common: CommonVendorData,
     /// Families by the enterprise numbers whose objects are theirs.
     pub(crate) enterprises: BTreeMap<String, Vec<u32>>,
     pub(crate) brand: Vec<Brand>,
-    pub(crate) judge: Rules,
+    pub(crate) judge: ClassifyRules,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Common {
-    pub(crate) device_id: Vec<Private>,
+pub(crate) struct CommonVendorData {
+    pub(crate) device_id: Vec<VendorOid>,
     /// Parts of a sysDescr that describes a network card or a product line, not a model.
     pub(crate) cards: Vec<String>,
     /// Marks in a sysDescr that a model stands between.
@@ -36,21 +36,21 @@ pub(crate) struct Common {
 /// An OID of the table, which is written without `1.3.6.1.4.1`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "String")]
-pub(crate) struct Private(pub(crate) Oid);
+pub(crate) struct VendorOid(pub(crate) Oid);
 
-impl From<String> for Private {
+impl From<String> for VendorOid {
     fn from(text: String) -> Self {
         let arcs: Vec<u32> = text.split('.').filter_map(|arc| arc.parse().ok()).collect();
-        Private(oids::oid(oids::ENTERPRISES).child(&arcs))
+        VendorOid(oids::oid(oids::ENTERPRISES).child(&arcs))
     }
 }
 
 /// What tells printers from other gear.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Rules {
-    pub(crate) others: Vec<Private>,
-    pub(crate) systems: Vec<Private>,
+pub(crate) struct ClassifyRules {
+    pub(crate) others: Vec<VendorOid>,
+    pub(crate) systems: Vec<VendorOid>,
     /// Beginnings of sysDescr.
     pub(crate) system_descr: Vec<String>,
     pub(crate) other_words: Vec<String>,
@@ -68,21 +68,21 @@ pub(crate) struct Brand {
     pub(crate) default: bool,
     /// sysObjectIDs below these are this brand's alone.
     #[serde(default)]
-    pub(crate) object_ids: Vec<Private>,
+    pub(crate) object_ids: Vec<VendorOid>,
     #[serde(default)]
     pub(crate) descr: Vec<String>,
 }
 
 /// The table that is built in; a unit test holds that it parses.
-pub(crate) static TABLE: LazyLock<Table> =
+pub(crate) static VENDORS: LazyLock<VendorTable> =
     LazyLock::new(|| toml::from_str(include_str!("vendors.toml")).unwrap_or_default());
 
 /// True when `candidate` lies below one of the table's `roots`.
-pub(crate) fn below(candidate: &Oid, roots: &[Private]) -> bool {
+pub(crate) fn is_below(candidate: &Oid, roots: &[VendorOid]) -> bool {
     roots.iter().any(|root| candidate.starts_with(&root.0))
 }
 
-impl Table {
+impl VendorTable {
     /// The family of this enterprise number.
     pub(crate) fn family_of(&self, enterprise: u32) -> Option<&str> {
         let mut families = self.enterprises.iter();
@@ -90,7 +90,7 @@ impl Table {
     }
 
     /// The brand that a text begins with; the longest word wins.
-    pub(crate) fn brand_at(&self, text: &str) -> Option<&Brand> {
+    pub(crate) fn brand_by_prefix(&self, text: &str) -> Option<&Brand> {
         let named = self.brand.iter().filter_map(|brand| {
             let words = brand.words.iter().filter(|word| text::begins_with_word(text, word));
             Some((words.map(String::len).max()?, brand))
@@ -99,8 +99,8 @@ impl Table {
     }
 
     /// The brand whose sysObjectIDs include this one.
-    pub(crate) fn brand_of(&self, object_id: &Oid) -> Option<&Brand> {
-        self.brand.iter().find(|brand| below(object_id, &brand.object_ids))
+    pub(crate) fn brand_by_object_id(&self, object_id: &Oid) -> Option<&Brand> {
+        self.brand.iter().find(|brand| is_below(object_id, &brand.object_ids))
     }
 
     /// The brand that a family has when nothing else names one.
@@ -114,11 +114,11 @@ pub(crate) type Sourced<T> = (T, String);
 
 /// The first alternative of a field that the device answered, as text.
 pub(crate) fn field_text(
-    answers: &Answers,
-    field: &[Private],
+    answers: &SnmpAnswers,
+    field: &[VendorOid],
     charset: Option<i64>,
 ) -> Option<Sourced<String>> {
-    field.iter().find_map(|Private(oid)| {
+    field.iter().find_map(|VendorOid(oid)| {
         let text = text::clean(octets(answers.get(oid)?)?, charset)?;
         Some((text, oid.to_string()))
     })
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn the_table_parses_and_is_consistent() {
-        let table: Table = toml::from_str(include_str!("vendors.toml")).unwrap();
+        let table: VendorTable = toml::from_str(include_str!("vendors.toml")).unwrap();
         for brand in &table.brand {
             if let Some(family) = &brand.family {
                 assert!(table.enterprises.contains_key(family), "{}: no family {family}", brand.name);
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn the_longest_brand_wins() {
-        let brand = |text: &str| TABLE.brand_at(text).map(|brand| brand.name.as_str());
+        let brand = |text: &str| VENDORS.brand_by_prefix(text).map(|brand| brand.name.as_str());
         assert_eq!(brand("FUJI XEROX DocuPrint"), Some("Fuji Xerox"));
         assert_eq!(brand("TA_UTAX Printing System"), Some("UTAX"));
         assert_eq!(brand("NASHUATEC MP C3003 1.05 / NASHUATEC Network Printer C model"), Some("Nashuatec"));

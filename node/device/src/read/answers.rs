@@ -8,41 +8,42 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use quire_proto::oid::Oid;
-use quire_snmp::{Seen, Value, VarBind};
+use quire_snmp::{SnmpValue, ValueRef, VarBind};
 
-use crate::script::{Profiles, Subject};
+use crate::script::{MatchSubject, ProfileSet};
 
 /// The values that a device gave, by object instance, in their order, and the profiles that know what its family's
 /// mean.
 #[derive(Clone, Default)]
-pub(crate) struct Answers {
+pub(crate) struct SnmpAnswers {
     /// Nothing as long as nothing was heard: most repeated reads keep none here.
-    heard: Option<Box<Heard>>,
-    profiles: Profiles,
+    packed: Option<Box<PackedVarBinds>>,
+    profiles: ProfileSet,
 }
 
 #[derive(Clone, Default)]
-struct Heard {
+struct PackedVarBinds {
     /// Of each answer two octets that say how long its name is, the name as [`encode`] has it, and the value as BER has it.
-    octets: Vec<u8>,
+    bytes: Vec<u8>,
     /// Where they begin, in the order of the names.
-    places: Vec<u32>,
+    offsets: Vec<u32>,
     /// Where the next one belongs among them, if the device goes on in order.
     next: usize,
     /// Who the device is as far as these tell, from when somebody asks.
-    subject: OnceLock<Arc<Subject>>,
+    subject: OnceLock<Arc<MatchSubject>>,
 }
 
-static NOTHING: Heard = Heard { octets: Vec::new(), places: Vec::new(), next: 0, subject: OnceLock::new() };
+static EMPTY: PackedVarBinds =
+    PackedVarBinds { bytes: Vec::new(), offsets: Vec::new(), next: 0, subject: OnceLock::new() };
 
 /// What a device said; who understands it is no part of it.
-impl PartialEq for Answers {
-    fn eq(&self, other: &Answers) -> bool {
+impl PartialEq for SnmpAnswers {
+    fn eq(&self, other: &SnmpAnswers) -> bool {
         self.rows(&[]).eq(other.rows(&[]))
     }
 }
 
-impl fmt::Debug for Answers {
+impl fmt::Debug for SnmpAnswers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.rows(&[])).finish()
     }
@@ -53,17 +54,17 @@ impl fmt::Debug for Answers {
 fn encode(out: &mut Vec<u8>, arcs: &[u32]) {
     for arc in arcs {
         let skip = arc.leading_zeros() / 8;
-        if *arc < ONE {
+        if *arc < FIRST_LENGTH_BYTE {
             out.push(*arc as u8);
         } else {
-            out.push((ONE + 3 - skip) as u8);
+            out.push((FIRST_LENGTH_BYTE + 3 - skip) as u8);
             out.extend_from_slice(&arc.to_be_bytes()[skip as usize..]);
         }
     }
 }
 
 /// The first octet that stands for one more.
-const ONE: u32 = 252;
+const FIRST_LENGTH_BYTE: u32 = 252;
 
 /// The name of these arcs, joined.
 fn key(column: &[u32], row: &[u32]) -> Vec<u8> {
@@ -77,19 +78,19 @@ fn key(column: &[u32], row: &[u32]) -> Vec<u8> {
 fn decode(mut name: &[u8]) -> Oid {
     let arc = || {
         let (first, rest) = name.split_first()?;
-        let more = (usize::from(*first) + 1).saturating_sub(ONE as usize);
-        let (octets, rest) = rest.split_at_checked(more)?;
+        let more = (usize::from(*first) + 1).saturating_sub(FIRST_LENGTH_BYTE as usize);
+        let (bytes, rest) = rest.split_at_checked(more)?;
         name = rest;
-        let large = octets.iter().fold(0u32, |arc, octet| arc << 8 | u32::from(*octet));
+        let large = bytes.iter().fold(0u32, |arc, octet| arc << 8 | u32::from(*octet));
         Some(if more == 0 { u32::from(*first) } else { large })
     };
     std::iter::from_fn(arc).collect()
 }
 
-impl Heard {
+impl PackedVarBinds {
     /// The name of an answer, and its value with whatever follows.
-    fn at(&self, place: u32) -> (&[u8], &[u8]) {
-        match &self.octets[place as usize..] {
+    fn entry_at(&self, place: u32) -> (&[u8], &[u8]) {
+        match &self.bytes[place as usize..] {
             [high, low, rest @ ..] => rest.split_at(usize::from(u16::from_be_bytes([*high, *low]))),
             _ => (&[], &[]),
         }
@@ -97,45 +98,45 @@ impl Heard {
 
     /// Where the answer of this name stands in the order, or would.
     fn find(&self, name: &[u8]) -> Result<usize, usize> {
-        self.places.binary_search_by(|place| self.at(*place).0.cmp(name))
+        self.offsets.binary_search_by(|place| self.entry_at(*place).0.cmp(name))
     }
 }
 
-impl Answers {
+impl SnmpAnswers {
     /// Nothing heard yet, to be understood with these profiles.
-    pub(crate) fn with(profiles: Profiles) -> Answers {
-        Answers { heard: None, profiles }
+    pub(crate) fn with_profiles(profiles: ProfileSet) -> SnmpAnswers {
+        SnmpAnswers { packed: None, profiles }
     }
 
     /// Those among these that hold a value.
-    pub(crate) fn of(varbinds: &[VarBind]) -> Answers {
-        let mut answers = Answers::default();
+    pub(crate) fn from_varbinds(varbinds: &[VarBind]) -> SnmpAnswers {
+        let mut answers = SnmpAnswers::default();
         varbinds.iter().for_each(|varbind| answers.insert(varbind));
         answers
     }
 
     /// The profiles in force.
-    pub(crate) fn profiles(&self) -> &Profiles {
+    pub(crate) fn profiles(&self) -> &ProfileSet {
         &self.profiles
     }
 
     /// The same values, understood with others.
-    pub(crate) fn understood_with(mut self, profiles: Profiles) -> Answers {
+    pub(crate) fn replace_profiles(mut self, profiles: ProfileSet) -> SnmpAnswers {
         self.forget_subject();
-        Answers { profiles, ..self }
+        SnmpAnswers { profiles, ..self }
     }
 
-    fn heard(&self) -> &Heard {
-        self.heard.as_deref().unwrap_or(&NOTHING)
+    fn packed(&self) -> &PackedVarBinds {
+        self.packed.as_deref().unwrap_or(&EMPTY)
     }
 
     /// Who the device is, as far as is known.
-    pub(crate) fn subject(&self) -> &Arc<Subject> {
-        self.heard().subject.get_or_init(|| Arc::new(Subject::of(self)))
+    pub(crate) fn subject(&self) -> &Arc<MatchSubject> {
+        self.packed().subject.get_or_init(|| Arc::new(MatchSubject::of(self)))
     }
 
     fn forget_subject(&mut self) {
-        self.heard.iter_mut().for_each(|heard| heard.subject = OnceLock::new());
+        self.packed.iter_mut().for_each(|heard| heard.subject = OnceLock::new());
     }
 
     /// Keeps a value; exceptions (RFC 3416 section 3) and NULL hold none.
@@ -144,104 +145,114 @@ impl Answers {
             return;
         }
         self.forget_subject();
-        let heard = self.heard.get_or_insert_default();
-        let from = heard.octets.len();
-        heard.octets.extend_from_slice(&[0; 2]);
-        encode(&mut heard.octets, varbind.oid.arcs());
-        let length = heard.octets.len() - from - 2;
-        heard.octets[from..from + 2].copy_from_slice(&(length as u16).to_be_bytes());
-        varbind.value.write(&mut heard.octets);
+        let heard = self.packed.get_or_insert_default();
+        let from = heard.bytes.len();
+        heard.bytes.extend_from_slice(&[0; 2]);
+        encode(&mut heard.bytes, varbind.oid.arcs());
+        let length = heard.bytes.len() - from - 2;
+        heard.bytes[from..from + 2].copy_from_slice(&(length as u16).to_be_bytes());
+        varbind.value.write(&mut heard.bytes);
         let place = from as u32;
-        let name = heard.at(place).0;
+        let name = heard.entry_at(place).0;
         // Devices go on in order, mostly, but not always behind all that is known.
-        let next = heard.next.min(heard.places.len());
-        let (before, behind) = heard.places.split_at(next);
-        let fits = before.last().is_none_or(|known| heard.at(*known).0 < name)
-            && behind.first().is_none_or(|known| name < heard.at(*known).0);
+        let next = heard.next.min(heard.offsets.len());
+        let (before, behind) = heard.offsets.split_at(next);
+        let fits = before.last().is_none_or(|known| heard.entry_at(*known).0 < name)
+            && behind.first().is_none_or(|known| name < heard.entry_at(*known).0);
         let found = if fits { Err(next) } else { heard.find(name) };
         match found {
-            Ok(at) => heard.places[at] = place,
-            Err(at) => heard.places.insert(at, place),
+            Ok(at) => heard.offsets[at] = place,
+            Err(at) => heard.offsets.insert(at, place),
         }
         heard.next = found.unwrap_or_else(|at| at) + 1;
     }
 
     /// Lets go of the room that is left: there may be very many devices whose answers wait for the next.
-    pub(crate) fn pack(&mut self) {
-        if let Some(heard) = &mut self.heard {
-            heard.octets.shrink_to_fit();
-            heard.places.shrink_to_fit();
+    pub(crate) fn shrink_to_fit(&mut self) {
+        if let Some(heard) = &mut self.packed {
+            heard.bytes.shrink_to_fit();
+            heard.offsets.shrink_to_fit();
         }
     }
 
     /// Keeps what is wanted alone.
-    pub(crate) fn keep(&mut self, wanted: impl Fn(&Oid) -> bool) {
+    pub(crate) fn retain(&mut self, wanted: impl Fn(&Oid) -> bool) {
         self.forget_subject();
-        if let Some(heard) = &mut self.heard {
-            let mut places = std::mem::take(&mut heard.places);
-            places.retain(|place| wanted(&decode(heard.at(*place).0)));
-            heard.places = places;
+        if let Some(heard) = &mut self.packed {
+            let mut places = std::mem::take(&mut heard.offsets);
+            places.retain(|place| wanted(&decode(heard.entry_at(*place).0)));
+            heard.offsets = places;
         }
     }
 
     /// Where the answer of this name stands among all.
-    pub(crate) fn place(&self, oid: &Oid) -> Option<usize> {
-        self.heard().find(&key(oid.arcs(), &[])).ok()
+    pub(crate) fn position(&self, oid: &Oid) -> Option<usize> {
+        self.packed().find(&key(oid.arcs(), &[])).ok()
     }
 
     /// The name of the answer that stands there.
-    pub(crate) fn name(&self, place: usize) -> Oid {
-        decode(self.heard().at(self.heard().places[place]).0)
+    pub(crate) fn oid_at(&self, place: usize) -> Oid {
+        decode(self.packed().entry_at(self.packed().offsets[place]).0)
     }
 
     /// Its value.
-    pub(crate) fn value(&self, place: usize) -> Seen<'_> {
-        Seen::read(self.heard().at(self.heard().places[place]).1)
+    pub(crate) fn value_at(&self, place: usize) -> ValueRef<'_> {
+        ValueRef::read(self.packed().entry_at(self.packed().offsets[place]).1)
     }
 
     /// The value of one instance.
-    pub(crate) fn get(&self, oid: &Oid) -> Option<Seen<'_>> {
+    pub(crate) fn get(&self, oid: &Oid) -> Option<ValueRef<'_>> {
         self.cell(oid.arcs(), &[])
     }
 
     /// The value of a row in a column.
-    pub(crate) fn cell(&self, column: &[u32], row: &[u32]) -> Option<Seen<'_>> {
-        self.heard().find(&key(column, row)).ok().map(|place| self.value(place))
+    pub(crate) fn cell(&self, column: &[u32], row: &[u32]) -> Option<ValueRef<'_>> {
+        self.packed().find(&key(column, row)).ok().map(|place| self.value_at(place))
     }
 
     /// Instances below `root` by their index, in order.
     pub(crate) fn rows<'a>(
         &'a self,
         root: &[u32],
-    ) -> impl DoubleEndedIterator<Item = (Oid, Seen<'a>)> + ExactSizeIterator + use<'a> {
-        let (heard, (places, root)) = (self.heard(), self.below(root));
-        heard.places[places].iter().map(move |place| {
-            let (name, value) = heard.at(*place);
-            (decode(&name[root..]), Seen::read(value))
+    ) -> impl DoubleEndedIterator<Item = (Oid, ValueRef<'a>)> + ExactSizeIterator + use<'a> {
+        let (heard, (places, root)) = (self.packed(), self.subtree(root));
+        heard.offsets[places].iter().map(move |place| {
+            let (name, value) = heard.entry_at(*place);
+            (decode(&name[root..]), ValueRef::read(value))
         })
     }
 
     /// Where the instances below `root` stand, and how many octets of their names are the root's.
-    fn below(&self, root: &[u32]) -> (Range<usize>, usize) {
-        let (heard, root) = (self.heard(), key(root, &[]));
+    fn subtree(&self, root: &[u32]) -> (Range<usize>, usize) {
+        let (heard, root) = (self.packed(), key(root, &[]));
         let from = heard.find(&root).map_or_else(|at| at, |at| at + 1);
-        let count = heard.places[from..].partition_point(|place| heard.at(*place).0.starts_with(&root));
+        let count =
+            heard.offsets[from..].partition_point(|place| heard.entry_at(*place).0.starts_with(&root));
         (from..from + count, root.len())
     }
 
     /// The rows of a table in their order, each with what it has in these columns.
-    pub(crate) fn table<const N: usize>(&self, columns: [&[u32]; N]) -> Vec<(Oid, [Option<Seen<'_>>; N])> {
-        let cell = |place: Option<usize>| place.map(|place| self.value(place));
-        self.places(columns).into_iter().map(|(row, places)| (decode(row), places.map(cell))).collect()
+    pub(crate) fn table<const N: usize>(
+        &self,
+        columns: [&[u32]; N],
+    ) -> Vec<(Oid, [Option<ValueRef<'_>>; N])> {
+        let cell = |place: Option<usize>| place.map(|place| self.value_at(place));
+        self.table_positions(columns)
+            .into_iter()
+            .map(|(row, places)| (decode(row), places.map(cell)))
+            .collect()
     }
 
     /// The same with the places of the answers, and the index of each row as [`encode`] has it.
-    pub(crate) fn places<const N: usize>(&self, columns: [&[u32]; N]) -> Vec<(&[u8], [Option<usize>; N])> {
-        let (heard, mut table) = (self.heard(), Vec::<(&[u8], [Option<usize>; N])>::new());
+    pub(crate) fn table_positions<const N: usize>(
+        &self,
+        columns: [&[u32]; N],
+    ) -> Vec<(&[u8], [Option<usize>; N])> {
+        let (heard, mut table) = (self.packed(), Vec::<(&[u8], [Option<usize>; N])>::new());
         for (n, column) in columns.into_iter().enumerate() {
-            let ((places, root), mut at) = (self.below(column), 0);
+            let ((places, root), mut at) = (self.subtree(column), 0);
             for place in places {
-                let row = &heard.at(heard.places[place]).0[root..];
+                let row = &heard.entry_at(heard.offsets[place]).0[root..];
                 at += table[at..].iter().take_while(|(known, _)| *known < row).count();
                 if table.get(at).is_none_or(|(known, _)| *known != row) {
                     table.insert(at, (row, [None; N]));
@@ -253,42 +264,45 @@ impl Answers {
     }
 
     /// The first instance below `root`.
-    pub(crate) fn first(&self, root: &[u32]) -> Option<(Oid, Seen<'_>)> {
-        let (heard, root) = (self.heard(), key(root, &[]));
-        let (name, value) = heard.at(*heard.places.get(heard.find(&root).unwrap_or_else(|at| at))?);
-        name.starts_with(&root).then(|| (decode(name), Seen::read(value)))
+    pub(crate) fn first(&self, root: &[u32]) -> Option<(Oid, ValueRef<'_>)> {
+        let (heard, root) = (self.packed(), key(root, &[]));
+        let (name, value) = heard.entry_at(*heard.offsets.get(heard.find(&root).unwrap_or_else(|at| at))?);
+        name.starts_with(&root).then(|| (decode(name), ValueRef::read(value)))
     }
 }
 
 /// True when a variable binding carries something.
-pub(crate) fn has_value(value: &Value) -> bool {
-    !matches!(value, Value::Null | Value::NoSuchObject | Value::NoSuchInstance | Value::EndOfMibView)
+pub(crate) fn has_value(value: &SnmpValue) -> bool {
+    !matches!(
+        value,
+        SnmpValue::Null | SnmpValue::NoSuchObject | SnmpValue::NoSuchInstance | SnmpValue::EndOfMibView
+    )
 }
 
 /// An integer of any type; text is none. Some devices say in 32 bits without a sign what RFC 3805 has as -3 to -1.
-pub(crate) fn number<'a>(value: impl Into<Seen<'a>>) -> Option<i64> {
+pub(crate) fn number<'a>(value: impl Into<ValueRef<'a>>) -> Option<i64> {
     const FULL: i64 = 1 << 32;
     let number = value.into().number()?;
     Some(if (FULL - 3..FULL).contains(&number) { number - FULL } else { number })
 }
 
 /// A lifetime total: an integer of 0 or more, or text that begins with one (Zebra: `1920 INCHES, ...`).
-pub(crate) fn total<'a>(value: impl Into<Seen<'a>>) -> Option<u64> {
+pub(crate) fn total<'a>(value: impl Into<ValueRef<'a>>) -> Option<u64> {
     let value = value.into();
-    if let Seen::Octets(octets) = value {
-        let digits = octets.iter().take_while(|octet| octet.is_ascii_digit()).count();
-        return std::str::from_utf8(&octets[..digits]).ok()?.parse().ok();
+    if let ValueRef::Octets(bytes) = value {
+        let digits = bytes.iter().take_while(|octet| octet.is_ascii_digit()).count();
+        return std::str::from_utf8(&bytes[..digits]).ok()?.parse().ok();
     }
     number(value).and_then(|n| u64::try_from(n).ok())
 }
 
 /// The octets of a text value.
-pub(crate) fn octets<'a>(value: impl Into<Seen<'a>>) -> Option<&'a [u8]> {
+pub(crate) fn octets<'a>(value: impl Into<ValueRef<'a>>) -> Option<&'a [u8]> {
     value.into().octets()
 }
 
 /// An OID, also where a device sends its text.
-pub(crate) fn object_id<'a>(value: impl Into<Seen<'a>>) -> Option<Oid> {
+pub(crate) fn object_id<'a>(value: impl Into<ValueRef<'a>>) -> Option<Oid> {
     let value = value.into();
     value.object_id().or_else(|| std::str::from_utf8(value.octets()?).ok()?.trim().parse().ok())
 }
@@ -304,15 +318,15 @@ mod tests {
 
     use super::*;
 
-    fn text(s: &str) -> Value {
-        Value::OctetString(bytes::Bytes::copy_from_slice(s.as_bytes()))
+    fn text(s: &str) -> SnmpValue {
+        SnmpValue::OctetString(bytes::Bytes::copy_from_slice(s.as_bytes()))
     }
 
     #[test]
     fn totals_are_never_negative() {
-        assert_eq!(total(&Value::Integer(-2)), None);
-        assert_eq!(total(&Value::Counter32(u32::MAX - 3)), Some(4_294_967_292));
-        assert_eq!(total(&Value::Counter32(u32::MAX - 1)), None, "-2 without a sign");
+        assert_eq!(total(&SnmpValue::Integer(-2)), None);
+        assert_eq!(total(&SnmpValue::Counter32(u32::MAX - 3)), Some(4_294_967_292));
+        assert_eq!(total(&SnmpValue::Counter32(u32::MAX - 1)), None, "-2 without a sign");
         assert_eq!(total(&text("555719 INCHES, 1411527 CENTIMETERS")), Some(555_719));
         assert_eq!(total(&text("n/a")), None);
     }
@@ -323,10 +337,10 @@ mod tests {
         assert_eq!(object_id(&text("none")), None);
     }
 
-    fn answered(names: &[Oid]) -> Answers {
-        let mut answers = Answers::default();
+    fn answered(names: &[Oid]) -> SnmpAnswers {
+        let mut answers = SnmpAnswers::default();
         for (n, oid) in (1..).zip(names) {
-            answers.insert(&VarBind { oid: oid.clone(), value: Value::Integer(n) });
+            answers.insert(&VarBind { oid: oid.clone(), value: SnmpValue::Integer(n) });
         }
         answers
     }
@@ -344,7 +358,7 @@ mod tests {
     fn the_longest_names_are_kept_whole() {
         let names = [MAX_ARCS - 1, MAX_ARCS].map(|arcs| Oid::new(&vec![u32::MAX; arcs]));
         let answers = answered(&names);
-        assert_eq!([0, 1].map(|place| answers.name(place)), names);
+        assert_eq!([0, 1].map(|place| answers.oid_at(place)), names);
     }
 
     #[test]
@@ -363,9 +377,9 @@ mod tests {
     fn what_was_heard_takes_little_more_than_its_octets() {
         let cell = |row| Oid::new(&[1, 3, 6, 1, 2, 1, 43, 11, 1, 1, 9, 1, row]);
         let mut answers = answered(&(1..=100).map(cell).collect::<Vec<Oid>>());
-        answers.pack();
-        let heard = answers.heard();
-        let size = heard.octets.capacity() + size_of_val(&heard.places[..]);
+        answers.shrink_to_fit();
+        let heard = answers.packed();
+        let size = heard.bytes.capacity() + size_of_val(&heard.offsets[..]);
         assert!(size <= 100 * 22, "{size} octets for 100 answers");
     }
 
@@ -373,17 +387,17 @@ mod tests {
         prop_oneof![0u32..4, 250u32..260, 65_530u32..65_540, any::<u32>()]
     }
 
-    fn value() -> impl Strategy<Value = Value> {
+    fn value() -> impl Strategy<Value = SnmpValue> {
         prop_oneof![
-            any::<i64>().prop_map(Value::Integer),
-            any::<u32>().prop_map(Value::Counter32),
-            any::<u64>().prop_map(Value::Counter64),
-            any::<u32>().prop_map(Value::TimeTicks),
-            any::<u32>().prop_map(|n| Value::IpAddress(n.into())),
-            prop::collection::vec(any::<u8>(), 0..300).prop_map(|octets| Value::OctetString(octets.into())),
+            any::<i64>().prop_map(SnmpValue::Integer),
+            any::<u32>().prop_map(SnmpValue::Counter32),
+            any::<u64>().prop_map(SnmpValue::Counter64),
+            any::<u32>().prop_map(SnmpValue::TimeTicks),
+            any::<u32>().prop_map(|n| SnmpValue::IpAddress(n.into())),
+            prop::collection::vec(any::<u8>(), 0..300).prop_map(|bytes| SnmpValue::OctetString(bytes.into())),
             prop::collection::vec(any::<u32>(), 0..5).prop_map(|arcs| {
                 let name = if arcs.is_empty() { Vec::new() } else { [vec![1, 3], arcs].concat() };
-                Value::ObjectId(Oid::new(&name))
+                SnmpValue::ObjectId(Oid::new(&name))
             }),
         ]
     }
@@ -395,21 +409,21 @@ mod tests {
             heard in prop::collection::vec((prop::collection::vec(arc(), 1..5), value()), 0..40),
             root in prop::collection::vec(arc(), 0..3),
         ) {
-            let (mut answers, mut plain) = (Answers::default(), BTreeMap::new());
+            let (mut answers, mut plain) = (SnmpAnswers::default(), BTreeMap::new());
             for (arcs, value) in heard {
                 let oid = Oid::new(&arcs);
                 answers.insert(&VarBind { oid: oid.clone(), value: value.clone() });
                 plain.insert(oid, value);
             }
-            answers.pack();
-            let hash = |value: Seen<'_>| {
+            answers.shrink_to_fit();
+            let hash = |value: ValueRef<'_>| {
                 let mut hasher = DefaultHasher::new();
                 value.hash(&mut hasher);
                 (hasher.finish(), value.number())
             };
             for (at, (oid, value)) in plain.iter().enumerate() {
                 prop_assert_eq!(answers.get(oid).map(hash), Some(hash(value.into())));
-                prop_assert_eq!((answers.place(oid), answers.name(at)), (Some(at), oid.clone()));
+                prop_assert_eq!((answers.position(oid), answers.oid_at(at)), (Some(at), oid.clone()));
             }
             let below = plain.keys().filter_map(|oid| oid.arcs().strip_prefix(&root[..]));
             let below: Vec<Oid> = below.filter(|row| !row.is_empty()).map(Oid::new).collect();

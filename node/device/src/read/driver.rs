@@ -7,18 +7,20 @@ use bytes::Bytes;
 use futures::future::Either;
 use quire_coordinator::discovery::routers::RouterView;
 use quire_proto::reading::{Reading, Via};
-use quire_snmp::{Answer, Credential, Failure, Patience, Snmp, Sweep, SweepEvent};
+use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpAnswer, SnmpError, Sweep, SweepEvent};
 use tokio::sync::mpsc;
 
-use super::answers::Answers;
-use super::usm_lockout::is_lasting;
+use super::answers::SnmpAnswers;
+use super::usm_lockout::is_definite_refusal;
 use crate::mib::{brand, multi_device, oids};
-use crate::script::Profiles;
+use crate::script::ProfileSet;
 use crate::web::merge;
-use crate::{Engines, Finished, MAX_REQUESTS, Miss, Read, ReadPlan, Round, RouterRead};
+use crate::{
+    DeviceRead, LockoutGuard, MAX_REQUESTS, ReadOutcome, ReadPlan, RequestMiss, RouterRead, UsmRound,
+};
 
 /// Which protocol a credential speaks.
-pub fn via(credential: &Credential) -> Via {
+pub fn protocol_of(credential: &Credential) -> Via {
     match credential {
         Credential::V1(_) => Via::SnmpV1,
         Credential::V2c(_) => Via::SnmpV2c,
@@ -35,13 +37,13 @@ pub fn read<'a>(
     peer: SocketAddr,
     credential: &'a Arc<Credential>,
     plan: Option<ReadPlan>,
-    patience: Patience,
-    profiles: Profiles,
-) -> impl Future<Output = Finished> + Send + use<'a> {
-    if via(credential) == Via::SnmpV3 {
-        return Either::Right(Box::pin(read_contexts(snmp, peer, credential, plan, patience, profiles)));
+    retry_policy: RetryPolicy,
+    profiles: ProfileSet,
+) -> impl Future<Output = ReadOutcome> + Send + use<'a> {
+    if protocol_of(credential) == Via::SnmpV3 {
+        return Either::Right(Box::pin(read_contexts(snmp, peer, credential, plan, retry_policy, profiles)));
     }
-    Either::Left(read_context(snmp, peer, credential, plan, patience, profiles))
+    Either::Left(read_context(snmp, peer, credential, plan, retry_policy, profiles))
 }
 
 /// Reads the context that the credential names: asks until the read has finished. One future does it all, because one within
@@ -51,30 +53,30 @@ fn read_context<'a>(
     peer: SocketAddr,
     credential: &'a Arc<Credential>,
     plan: Option<ReadPlan>,
-    patience: Patience,
-    profiles: Profiles,
-) -> impl Future<Output = Finished> + Send + use<'a> {
-    let mut read = Read::with(via(credential), plan, profiles);
+    retry_policy: RetryPolicy,
+    profiles: ProfileSet,
+) -> impl Future<Output = ReadOutcome> + Send + use<'a> {
+    let mut read = DeviceRead::with_profiles(protocol_of(credential), plan, profiles);
     async move {
         let mut engine_id = None;
         loop {
             // `while let` would keep room for the question until its answer has come.
             let Some(question) = read.poll_question() else { return finish(read, engine_id) };
-            let answer = snmp.ask(peer, credential, question, patience).await;
-            let shut = answer.as_ref().err().and_then(shut);
-            engine_id = hear(&mut read, answer).or(engine_id);
+            let answer = snmp.request(peer, credential, question, retry_policy).await;
+            let shut = answer.as_ref().err().and_then(usm_rejection);
+            engine_id = handle_answer(&mut read, answer).or(engine_id);
             if shut.is_some() {
-                return Finished { shut, ..finish(read, engine_id) };
+                return ReadOutcome { usm_rejection: shut, ..finish(read, engine_id) };
             }
         }
     }
 }
 
 /// Hands an answer to the read; gives snmpEngineID where there is one.
-fn hear(read: &mut Read, answer: Result<Answer, Failure>) -> Option<Vec<u8>> {
+fn handle_answer(read: &mut DeviceRead, answer: Result<SnmpAnswer, SnmpError>) -> Option<Vec<u8>> {
     match answer {
         Err(failure) => {
-            read.handle(Err(miss(failure)));
+            read.handle(Err(to_request_miss(failure)));
             None
         }
         Ok(answer) => {
@@ -93,31 +95,31 @@ async fn read_contexts(
     peer: SocketAddr,
     credential: &Arc<Credential>,
     plan: Option<ReadPlan>,
-    patience: Patience,
-    profiles: Profiles,
-) -> Finished {
-    let (plan, behind) = apart(plan);
-    let card = read_context(snmp, peer, credential, plan, patience, profiles.clone()).await;
+    retry_policy: RetryPolicy,
+    profiles: ProfileSet,
+) -> ReadOutcome {
+    let (plan, behind) = split_plans(plan);
+    let card = read_context(snmp, peer, credential, plan, retry_policy, profiles.clone()).await;
     let known = behind.is_some();
     let wanted = if known { card.complete } else { hides_a_printer(&card) };
     if !wanted {
         return card;
     }
-    let Some(there) = credential.in_jetdirect() else { return card };
-    let printer = read_context(snmp, peer, &there, behind, patience, profiles).await;
-    together(card, printer, known)
+    let Some(there) = credential.with_jetdirect_context() else { return card };
+    let printer = read_context(snmp, peer, &there, behind, retry_policy, profiles).await;
+    merge_contexts(card, printer, known)
 }
 
 /// The plan for the default context, and that for the printer behind another, where one was found there.
-fn apart(mut plan: Option<ReadPlan>) -> (Option<ReadPlan>, Option<ReadPlan>) {
+fn split_plans(mut plan: Option<ReadPlan>) -> (Option<ReadPlan>, Option<ReadPlan>) {
     let card = plan.as_mut().and_then(|plan| plan.card.take());
     if card.is_some() { (card, plan) } else { (plan, None) }
 }
 
 /// One of two contexts: the printer's word stands, and its card tells what it leaves out. The card's alone where no more
 /// is behind it; where more is `known` to be there, a printer that is lost now makes the read incomplete.
-fn together(card: Finished, mut printer: Finished, known: bool) -> Finished {
-    let wanted = if printer.complete { tells_more(&printer, &card) } else { known };
+fn merge_contexts(card: ReadOutcome, mut printer: ReadOutcome, known: bool) -> ReadOutcome {
+    let wanted = if printer.complete { reports_more(&printer, &card) } else { known };
     if !wanted {
         return card;
     }
@@ -125,35 +127,36 @@ fn together(card: Finished, mut printer: Finished, known: bool) -> Finished {
         if reading.facts.sys_object_id.is_none() {
             printer.subject = card.subject;
         }
-        merge::join(reading, of_card);
+        merge::fill_from(reading, of_card);
     }
     printer.plan.card = Some(card.plan);
     printer
 }
 
 /// True when one told a total or supplies, and the other did not.
-fn tells_more(one: &Finished, other: &Finished) -> bool {
-    let supplied =
-        |finished: &Finished| finished.reading.as_ref().is_some_and(|reading| !reading.supplies.is_empty());
-    counts(one) && !counts(other) || supplied(one) && !supplied(other)
+fn reports_more(one: &ReadOutcome, other: &ReadOutcome) -> bool {
+    let supplied = |finished: &ReadOutcome| {
+        finished.reading.as_ref().is_some_and(|reading| !reading.supplies.is_empty())
+    };
+    has_total(one) && !has_total(other) || supplied(one) && !supplied(other)
 }
 
-fn counts(finished: &Finished) -> bool {
+fn has_total(finished: &ReadOutcome) -> bool {
     finished.reading.as_ref().is_some_and(|reading| reading.counters.total.is_some())
 }
 
 /// The credential for the context in which the device of this plan was found.
-pub(crate) fn where_found(credential: &Arc<Credential>, plan: &ReadPlan) -> Arc<Credential> {
-    let behind = plan.card.as_ref().and_then(|_| credential.in_jetdirect());
+pub(crate) fn credential_for_context(credential: &Arc<Credential>, plan: &ReadPlan) -> Arc<Credential> {
+    let behind = plan.card.as_ref().and_then(|_| credential.with_jetdirect_context());
     behind.unwrap_or_else(|| Arc::clone(credential))
 }
 
 /// True of a JetDirect card that answered and told no counter.
-fn hides_a_printer(finished: &Finished) -> bool {
-    finished.complete && !counts(finished) && brand::is_jetdirect(&finished.fresh.answers())
+fn hides_a_printer(finished: &ReadOutcome) -> bool {
+    finished.complete && !has_total(finished) && brand::is_jetdirect(&finished.answers.decode())
 }
 
-fn finish(read: Read, engine_id: Option<Vec<u8>>) -> Finished {
+fn finish(read: DeviceRead, engine_id: Option<Vec<u8>>) -> ReadOutcome {
     let mut finished = read.finish();
     // Touched, the facts would be this reading's own, and copied for it.
     if let Some(reading) = finished.reading.as_mut().filter(|reading| reading.facts.engine_id != engine_id) {
@@ -166,36 +169,37 @@ fn finish(read: Read, engine_id: Option<Vec<u8>>) -> Finished {
 ///
 /// # Errors
 /// When the responder falls silent, or does not let the credential in.
-pub async fn read_further(
+pub async fn read_additional(
     snmp: &Snmp,
     (peer, index): (SocketAddr, u32),
     credential: &Arc<Credential>,
-    patience: Patience,
-    profiles: Profiles,
-) -> Result<Option<Reading>, Miss> {
-    let via = via(credential);
-    let (mut walk, mut answers) = (multi_device::ask(index, via != Via::SnmpV1), Answers::with(profiles));
+    retry_policy: RetryPolicy,
+    profiles: ProfileSet,
+) -> Result<Option<Reading>, RequestMiss> {
+    let via = protocol_of(credential);
+    let (mut walk, mut answers) =
+        (multi_device::additional_walk(index, via != Via::SnmpV1), SnmpAnswers::with_profiles(profiles));
     let mut engine_id = None;
     for _ in 0..MAX_REQUESTS {
         let Some(request) = walk.request() else {
             return Ok(multi_device::reading(answers, index, via, engine_id));
         };
-        match snmp.ask(peer, credential, request, patience).await {
+        match snmp.request(peer, credential, request, retry_policy).await {
             Ok(answer) => {
                 walk.handle(&answer.response, &mut answers);
                 engine_id = answer.engine_id.map(|id| id.to_vec());
             }
             // Some devices are silent to GETBULK alone.
-            Err(failure) if walk.bulk() && shut(&failure).is_none() => walk.without_bulk(),
-            Err(failure) => return Err(miss(failure)),
+            Err(failure) if walk.uses_bulk() && usm_rejection(&failure).is_none() => walk.disable_bulk(),
+            Err(failure) => return Err(to_request_miss(failure)),
         }
     }
-    Err(Miss::Silent)
+    Err(RequestMiss::Silent)
 }
 
 /// What became of a router that was asked.
 #[derive(Clone, Debug)]
-pub enum RouterAnswer {
+pub enum RouterOutcome {
     /// Its tables.
     View(RouterView),
     /// It refused this user for this reason, the one of all that tells most, and no credential was right.
@@ -203,34 +207,34 @@ pub enum RouterAnswer {
     /// Nothing was heard.
     Silent,
     /// It is there, and wants an SNMPv3 user that was not tried for this reason.
-    Left(Leave),
+    NotTried(UsmPermission),
 }
 
 /// Whether SNMPv3 users may be tried now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Leave {
+pub enum UsmPermission {
     /// Yes.
-    Try,
+    Granted,
     /// They were, by another node.
-    Tried,
+    AlreadyTried,
     /// Nobody can say at the moment.
-    Later,
+    Undecided,
 }
 
 /// What a router answers without an SNMPv3 user.
 #[derive(Default)]
-struct Open {
-    right: Option<Arc<Credential>>,
+struct RouterProbe {
+    accepted: Option<Arc<Credential>>,
     /// snmpEngineID, where it has an SNMPv3 engine.
     engine_id: Option<Bytes>,
 }
 
-impl Open {
-    async fn of(mut events: mpsc::Receiver<SweepEvent>) -> Open {
-        let mut found = Open::default();
+impl RouterProbe {
+    async fn collect(mut events: mpsc::Receiver<SweepEvent>) -> RouterProbe {
+        let mut found = RouterProbe::default();
         while let Some(event) = events.recv().await {
             match event {
-                SweepEvent::Answered { credential, .. } => found.right = Some(credential),
+                SweepEvent::Answered { credential, .. } => found.accepted = Some(credential),
                 SweepEvent::NeedsCredentials { engine_id, .. } => found.engine_id = Some(engine_id),
                 SweepEvent::Progress { .. } | SweepEvent::Done(_) => {}
             }
@@ -245,76 +249,80 @@ pub async fn read_router(
     snmp: &Snmp,
     peer: SocketAddr,
     credentials: &[Arc<Credential>],
-    (engines, round): (&Engines, Round),
-    leave: impl Future<Output = Leave>,
-) -> RouterAnswer {
-    let open = Open::of(snmp.sweep(Sweep {
+    (engines, round): (&LockoutGuard, UsmRound),
+    leave: impl Future<Output = UsmPermission>,
+) -> RouterOutcome {
+    let open = RouterProbe::collect(snmp.sweep(Sweep {
         peers: Box::new(std::iter::once(peer)),
         credentials: credentials.to_vec(),
         oids: vec![oids::scalar(oids::SYS_OBJECT_ID)],
     }));
-    let Open { mut right, engine_id } = open.await;
+    let RouterProbe { accepted: mut right, engine_id } = open.await;
     let users = credentials.iter().filter(|credential| matches!(***credential, Credential::V3(_)));
     let users: Vec<_> = users.cloned().collect();
     let mut refused = None;
     if let Some(engine_id) = engine_id.filter(|_| right.is_none() && !users.is_empty()) {
         match leave.await {
-            Leave::Try => {
-                let admission = engines.admit(snmp, round, peer, &engine_id, &users).await;
-                right = admission.right.map(|(credential, _)| credential);
+            UsmPermission::Granted => {
+                let admission = engines.try_users(snmp, round, peer, &engine_id, &users).await;
+                right = admission.accepted.map(|(credential, _)| credential);
                 refused = admission.refused.into_iter().max_by(|(_, one), (_, other)| one.cmp(other));
             }
-            why @ (Leave::Tried | Leave::Later) => return RouterAnswer::Left(why),
+            why @ (UsmPermission::AlreadyTried | UsmPermission::Undecided) => {
+                return RouterOutcome::NotTried(why);
+            }
         }
     }
     let credential = match (right, refused) {
         (Some(credential), _) => credential,
-        (None, Some((user, reason))) => return RouterAnswer::Refused(user, reason.to_string()),
-        (None, None) => return RouterAnswer::Silent,
+        (None, Some((user, reason))) => return RouterOutcome::Refused(user, reason.to_string()),
+        (None, None) => return RouterOutcome::Silent,
     };
-    let mut read = RouterRead::new(via(&credential) != Via::SnmpV1);
+    let mut read = RouterRead::new(protocol_of(&credential) != Via::SnmpV1);
     while let Some(request) = read.poll_request() {
-        let answer = snmp.ask(peer, &credential, request, Patience::Normal).await;
-        read.handle(answer.map(|answer| answer.response).map_err(miss));
+        let answer = snmp.request(peer, &credential, request, RetryPolicy::Normal).await;
+        read.handle(answer.map(|answer| answer.response).map_err(to_request_miss));
     }
-    if read.is_cut() {
+    if read.is_truncated() {
         tracing::info!(router = %peer.ip(), "the router has more addresses or routes than are read");
     }
-    read.finish().map_or(RouterAnswer::Silent, RouterAnswer::View)
+    read.finish().map_or(RouterOutcome::Silent, RouterOutcome::View)
 }
 
 /// Why an SNMPv3 user is not let in by a device that showed that it is there, if that is what the failure says. The device is
 /// asked no further: it locks a user whose password is wrong.
-pub fn shut(failure: &Failure) -> Option<Miss> {
+pub fn usm_rejection(failure: &SnmpError) -> Option<RequestMiss> {
     match failure {
-        Failure::Ignored => Some(Miss::Ignored),
-        Failure::UnknownUser => Some(Miss::Unknown),
-        failure => is_lasting(failure).then_some(Miss::Refused),
+        SnmpError::Ignored => Some(RequestMiss::Ignored),
+        SnmpError::UnknownUser => Some(RequestMiss::UnknownUser),
+        failure => is_definite_refusal(failure).then_some(RequestMiss::Refused),
     }
 }
 
-pub(crate) fn miss(failure: Failure) -> Miss {
+pub(crate) fn to_request_miss(failure: SnmpError) -> RequestMiss {
     match failure {
-        Failure::Ignored => Miss::Ignored,
-        Failure::UnknownUser => Miss::Unknown,
-        Failure::Timeout | Failure::Unreachable | Failure::Busy | Failure::Closed | Failure::Malformed => {
-            Miss::Silent
-        }
-        Failure::WrongDigest
-        | Failure::NotInTimeWindow
-        | Failure::Decryption
-        | Failure::Extension(_)
-        | Failure::UnsupportedLevel
-        | Failure::NeedsCredentials { .. } => Miss::Refused,
+        SnmpError::Ignored => RequestMiss::Ignored,
+        SnmpError::UnknownUser => RequestMiss::UnknownUser,
+        SnmpError::Timeout
+        | SnmpError::Unreachable
+        | SnmpError::Busy
+        | SnmpError::Closed
+        | SnmpError::Malformed => RequestMiss::Silent,
+        SnmpError::WrongDigest
+        | SnmpError::NotInTimeWindow
+        | SnmpError::Decryption
+        | SnmpError::Extension(_)
+        | SnmpError::UnsupportedLevel
+        | SnmpError::NeedsCredentials { .. } => RequestMiss::Refused,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::responder::Responder;
+    use crate::responder::MemoryResponder;
     use crate::tests::recordings;
-    use quire_snmp::{JETDIRECT, Options, V3};
+    use quire_snmp::{JETDIRECT, SnmpOptions, UsmConfig};
 
     const CARD: &str = "\
 1.3.6.1.2.1.1.1.0|4|HP ETHERNET MULTI-ENVIRONMENT,JETDIRECT,JD128
@@ -334,20 +342,20 @@ mod tests {
 ";
 
     /// What [`read_contexts`] makes of a device that answers so in its two contexts.
-    fn read_both(card: &Responder, printer: &Responder, plan: Option<ReadPlan>) -> Finished {
-        let (plan, behind) = apart(plan);
+    fn read_both(card: &MemoryResponder, printer: &MemoryResponder, plan: Option<ReadPlan>) -> ReadOutcome {
+        let (plan, behind) = split_plans(plan);
         let known = behind.is_some();
         let (card, printer) = (card.read(Via::SnmpV3, plan).0, printer.read(Via::SnmpV3, behind).0);
         assert!(known || hides_a_printer(&card));
-        together(card, printer, known)
+        merge_contexts(card, printer, known)
     }
 
     #[test]
     fn a_printer_behind_its_card_is_read_whole_every_time() {
-        let user = Arc::new(Credential::v3(V3 { user: "meter", ..V3::default() }).unwrap());
-        let card = Responder::of(CARD);
+        let user = Arc::new(Credential::v3(UsmConfig { user: "meter", ..UsmConfig::default() }).unwrap());
+        let card = MemoryResponder::parse(CARD);
         for (behind, total, supplies) in [(TOTAL, Some(4711), 0), (SUPPLY, None, 1)] {
-            let printer = Responder::of(behind);
+            let printer = MemoryResponder::parse(behind);
             let first = read_both(&card, &printer, None);
             let reading = first.reading.clone().unwrap();
             assert_eq!((reading.counters.total, reading.supplies.len()), (total, supplies));
@@ -357,26 +365,26 @@ mod tests {
                 (Some("frontdesk"), Some("Hall 2"))
             );
             assert!(facts.mac.is_some() && facts.sys_object_id.is_some() && first.subject.family() == "hp");
-            let there = where_found(&user, &first.plan);
+            let there = credential_for_context(&user, &first.plan);
             assert!(matches!(&*there, Credential::V3(user) if user.context() == JETDIRECT));
             let second = read_both(&card, &printer, Some(first.plan));
             assert_eq!(second.reading, Some(reading));
             assert!(second.plan.card.is_some());
         }
         let same = read_both(&card, &card, None);
-        assert!(same.plan.card.is_none() && Arc::ptr_eq(&where_found(&user, &same.plan), &user));
+        assert!(same.plan.card.is_none() && Arc::ptr_eq(&credential_for_context(&user, &same.plan), &user));
     }
 
     #[test]
     fn a_printer_that_is_lost_behind_its_card_is_no_card_alone() {
-        let card = Responder::of(CARD).read(Via::SnmpV3, None).0;
-        let mut lost = Read::new(Via::SnmpV3, None);
+        let card = MemoryResponder::parse(CARD).read(Via::SnmpV3, None).0;
+        let mut lost = DeviceRead::new(Via::SnmpV3, None);
         while lost.poll_request().is_some() {
-            lost.handle(Err(Miss::Silent));
+            lost.handle(Err(RequestMiss::Silent));
         }
         let lost = lost.finish();
-        assert!(!together(card.clone(), lost.clone(), true).complete);
-        assert!(together(card, lost, false).complete, "nothing was known to be there");
+        assert!(!merge_contexts(card.clone(), lost.clone(), true).complete);
+        assert!(merge_contexts(card, lost, false).complete, "nothing was known to be there");
     }
 
     /// The file of another context is named after the device's own, an `@` and the context.
@@ -388,8 +396,8 @@ mod tests {
             let Some(device) = path.to_str().and_then(|path| path.strip_suffix(ending.as_str())) else {
                 continue;
             };
-            let card = Responder::load(format!("{device}.snmprec").as_ref());
-            let printer = Responder::load(&path);
+            let card = MemoryResponder::load(format!("{device}.snmprec").as_ref());
+            let printer = MemoryResponder::load(&path);
             let whole = read_both(&card, &printer, None).reading.unwrap();
             let (card, printer) = (card.read(Via::SnmpV3, None).0, printer.read(Via::SnmpV3, None).0);
             let (card, printer) = (card.reading.unwrap(), printer.reading.unwrap());
@@ -405,12 +413,12 @@ mod tests {
     /// multiples of 128: 384 with this.
     #[tokio::test]
     async fn a_read_that_waits_is_small() {
-        let snmp = Snmp::bind(Options::default()).await.unwrap();
+        let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
         let community = Arc::new(Credential::v2c("public").unwrap());
         let peer = SocketAddr::from(([127, 0, 0, 1], 161));
-        let read = read(&snmp, peer, &community, None, Patience::Normal, Profiles::default());
+        let read = read(&snmp, peer, &community, None, RetryPolicy::Normal, ProfileSet::default());
         assert!(size_of_val(&read) <= 208, "{} octets", size_of_val(&read));
-        assert!(size_of::<Finished>() <= size_of_val(&read), "the task has room for its end, too");
+        assert!(size_of::<ReadOutcome>() <= size_of_val(&read), "the task has room for its end, too");
     }
 
     #[test]
@@ -420,7 +428,11 @@ mod tests {
         let printer = format!("{card}1.3.6.1.2.1.43.10.2.1.4.1.1|65|1000\n");
         let other = "1.3.6.1.2.1.1.1.0|4|Other printer\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.99999.1\n";
         for (text, hides) in [(card.as_str(), true), (&printer, false), (other, false)] {
-            assert_eq!(hides_a_printer(&Responder::of(text).read(Via::SnmpV3, None).0), hides, "{text}");
+            assert_eq!(
+                hides_a_printer(&MemoryResponder::parse(text).read(Via::SnmpV3, None).0),
+                hides,
+                "{text}"
+            );
         }
     }
 }

@@ -4,17 +4,17 @@
 use std::collections::VecDeque;
 
 use quire_proto::oid::Oid;
-use quire_snmp::{Request, Response, VarBind};
+use quire_snmp::{SnmpRequest, SnmpResponse, VarBind};
 
-use super::answers::{Answers, has_value};
+use super::answers::{SnmpAnswers, has_value};
 use crate::mib::oids;
 
 /// Instances in a short question: as many as a probe has, which was answered.
-const SHORT: usize = 6;
+const SHORT_BATCH: usize = 6;
 
 /// GETs of exact instances, some at a time.
 #[derive(Debug)]
-pub(crate) struct Fetch {
+pub(crate) struct BatchGet {
     pending: VecDeque<Oid>,
     asked: usize,
     width: usize,
@@ -27,38 +27,38 @@ pub(crate) struct Fetch {
     pub(crate) missing: bool,
 }
 
-impl Fetch {
+impl BatchGet {
     /// For these instances, `width` at a time.
-    pub(crate) fn new(oids: Vec<Oid>, width: usize, by_next: bool) -> Fetch {
-        Fetch { pending: oids.into(), asked: 0, width, refused: 0, by_next, missing: false }
+    pub(crate) fn new(oids: Vec<Oid>, width: usize, by_next: bool) -> BatchGet {
+        BatchGet { pending: oids.into(), asked: 0, width, refused: 0, by_next, missing: false }
     }
 
     /// True where the last question was a long one: some devices are silent to those, and some lines lose long answers.
     pub(crate) fn is_long(&self) -> bool {
-        self.asked > SHORT
+        self.asked > SHORT_BATCH
     }
 
     /// Asks for a few at a time from now on.
     pub(crate) fn shorten(&mut self) {
-        self.width = SHORT;
+        self.width = SHORT_BATCH;
     }
 
     /// The next question; `None` when nothing is left to ask.
-    pub(crate) fn request(&mut self) -> Option<Request> {
+    pub(crate) fn request(&mut self) -> Option<SnmpRequest> {
         self.asked = self.pending.len().min(if self.refused > 0 { 1 } else { self.width });
         if self.asked == 0 {
             return None;
         }
         let oids = self.pending.iter().take(self.asked);
         Some(if self.by_next {
-            Request::GetNext(oids.map(predecessor).collect())
+            SnmpRequest::GetNext(oids.map(predecessor).collect())
         } else {
-            Request::Get(oids.cloned().collect())
+            SnmpRequest::Get(oids.cloned().collect())
         })
     }
 
     /// Takes the answer to the last question.
-    pub(crate) fn handle(&mut self, response: &Response, answers: &mut Answers) {
+    pub(crate) fn handle(&mut self, response: &SnmpResponse, answers: &mut SnmpAnswers) {
         const TOO_BIG: u32 = 1;
         const NO_SUCH_NAME: u32 = 2;
         let refused = std::mem::take(&mut self.refused);
@@ -97,7 +97,7 @@ impl Fetch {
                 None => self.missing = true,
             }
         }
-        answers.pack();
+        answers.shrink_to_fit();
     }
 }
 
@@ -115,9 +115,9 @@ mod tests {
     use quire_proto::reading::Via;
 
     use super::*;
-    use crate::responder::Responder;
+    use crate::responder::MemoryResponder;
     use crate::tests::faults::PRINTER;
-    use crate::{Miss, Read};
+    use crate::{DeviceRead, RequestMiss};
 
     /// It may be the line that loses long answers. The vendor's objects are asked for at first, names and texts now and then.
     #[test]
@@ -126,15 +126,15 @@ mod tests {
             .replace("Test Printer", "Canon iR-ADV C5250 /P")
             .replace("1.3.6.1.4.1.99999.1", "1.3.6.1.4.1.1602.4.7");
         let own = "1.3.6.1.4.1.1602.1.1.1.4.0|4|5.01\n1.3.6.1.4.1.1602.1.11.1.4.1.4.113|2|600\n";
-        let responder = Responder::of(&format!("{text}{own}"));
+        let responder = MemoryResponder::parse(&format!("{text}{own}"));
         let whole = responder.read(Via::SnmpV2c, None).0.reading;
         assert_eq!(whole.as_ref().unwrap().counters.mono, Some(600));
         let mut plan = None;
         for _ in 0..8 {
-            let mut read = Read::new(Via::SnmpV2c, plan);
+            let mut read = DeviceRead::new(Via::SnmpV2c, plan);
             while let Some(request) = read.poll_request() {
-                let is_lost = matches!(&request, Request::Get(names) if names.len() > SHORT);
-                read.handle(if is_lost { Err(Miss::Silent) } else { Ok(responder.answer(&request)) });
+                let is_lost = matches!(&request, SnmpRequest::Get(names) if names.len() > SHORT_BATCH);
+                read.handle(if is_lost { Err(RequestMiss::Silent) } else { Ok(responder.answer(&request)) });
             }
             let finished = read.finish();
             assert!(finished.complete);

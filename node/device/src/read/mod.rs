@@ -16,21 +16,21 @@ use std::sync::Arc;
 
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Reading, Status, Via};
-use quire_snmp::{Expected, Question, Request, Response};
+use quire_snmp::{AnyRequest, MatchedVarBinds, SnmpRequest, SnmpResponse};
 
 use crate::mib::alert_table;
-use crate::mib::classify::{Verdict, has_printer_mib, judge_answers};
-use crate::mib::family::Family;
-use crate::mib::multi_device::{self, Several};
-use crate::mib::vendor::{Private, TABLE};
+use crate::mib::classify::{DeviceClass, classify_answers, has_printer_mib};
+use crate::mib::family::FamilyObjects;
+use crate::mib::multi_device::{self, MultiDevice};
+use crate::mib::vendor::{VENDORS, VendorOid};
 use crate::mib::{brand, oids, standard, supply};
-use crate::read::answers::{Answers, has_value};
-use crate::read::get::Fetch;
+use crate::read::answers::{SnmpAnswers, has_value};
+use crate::read::get::BatchGet;
 use crate::read::walk::Walk;
-use crate::read_plan::Patched;
+use crate::read_plan::PatchOutcome;
 pub use crate::read_plan::ReadPlan;
-use crate::read_plan::lazy_answers::{Fresh, Undecoded};
-use crate::script::{Profiles, Subject};
+use crate::read_plan::lazy_answers::{LazyAnswers, UndecodedResponses};
+use crate::script::{MatchSubject, ProfileSet};
 
 /// The most questions of one read: 4 to 6 are usual, GETNEXT over 14 supplies takes about 30, and over a vendor's table of
 /// counters up to `NAMED_ROWS` more. At the bound the read ends with what is known and is not complete.
@@ -46,9 +46,9 @@ const SUPPLY_REPETITIONS: u8 = 5;
 /// five, their names, and two cells of the next column; none is asked in vain unless there are fewer than three.
 const FIRST_CELLS: u8 = 12;
 /// Cells of supplies in one answer: at about 24 octets they fill an Ethernet frame of 1,500.
-const MOST_CELLS: u8 = 50;
+const MAX_CELLS: u8 = 50;
 /// Most rows of interfaces, and of devices, that are looked at.
-const WHO_ROWS: u16 = 8;
+const IDENTIFY_ROWS: u16 = 8;
 /// Most lines of a panel.
 const CONSOLE_ROWS: u16 = 64;
 /// Most supplies of one device.
@@ -61,7 +61,7 @@ const ALERT_REPETITIONS: u8 = 3;
 
 /// Why a question has no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Miss {
+pub enum RequestMiss {
     /// Nothing came, retries included.
     Silent,
     /// The device or the network refused: wrong credential, ICMP unreachable.
@@ -69,12 +69,12 @@ pub enum Miss {
     /// The device is there, and silent to the SNMPv3 user ([`Failure::Ignored`](crate::snmp::Failure::Ignored)).
     Ignored,
     /// The device does not know the SNMPv3 user: somebody deleted it, or the device is starting.
-    Unknown,
+    UnknownUser,
 }
 
 /// How a read ended.
 #[derive(Clone, Debug)]
-pub struct Finished {
+pub struct ReadOutcome {
     /// `None`: not a printer; or nothing heard at all, when not `complete`. Behind a pointer, because a task that reads has room
     /// for its end from the beginning.
     pub reading: Option<Box<Reading>>,
@@ -83,30 +83,30 @@ pub struct Finished {
     /// False when a packet was lost or the bound reached: what is there is right, something may be missing.
     pub complete: bool,
     /// Why an SNMPv3 user was not let in, where the device showed that it is there.
-    pub shut: Option<Miss>,
+    pub usm_rejection: Option<RequestMiss>,
     /// A profile failed: what it usually tells is missing, or told by another source.
-    pub failed: bool,
+    pub profile_failed: bool,
     /// Who it is, for the match rules of profiles.
-    pub(crate) subject: Arc<Subject>,
+    pub(crate) subject: Arc<MatchSubject>,
     /// What was heard in this read, for the profiles that go on from it.
-    pub(crate) fresh: Fresh,
+    pub(crate) answers: LazyAnswers,
 }
 
 /// Whatever is large in it stands behind a pointer: very many reads wait in the first phase.
 #[derive(Debug)]
 enum Phase {
     /// What every read asks for, in one GETBULK; the same by exact GETs; what is asked now and then.
-    Often,
-    Exact(Box<Fetch>),
-    Thorough(Box<Fetch>),
+    Frequent,
+    FrequentByGet(Box<BatchGet>),
+    Occasional(Box<BatchGet>),
     /// The same by prepared questions, so many of which are answered.
-    Rest(usize),
-    Who(Box<Walk>),
+    Prepared(usize),
+    Identify(Box<Walk>),
     Supplies(Box<Walk>),
-    Private(Box<Fetch>),
-    Colors(Box<Fetch>),
-    Named(Box<Walk>),
-    Names(Box<Walk>),
+    Vendor(Box<BatchGet>),
+    Colors(Box<BatchGet>),
+    Tables(Box<Walk>),
+    Fallbacks(Box<Walk>),
     /// The rows of prtAlertTable, where there are any.
     Alerts(Box<Walk>),
     Done,
@@ -114,19 +114,19 @@ enum Phase {
 
 /// One read in progress.
 #[derive(Debug)]
-pub struct Read {
+pub struct DeviceRead {
     via: Via,
     plan: ReadPlan,
     /// It goes by the plan, and has not started over.
     planned: bool,
     /// What the plan made of it.
     patched: Option<Box<Reading>>,
-    answers: Answers,
-    undecoded: Option<Box<Undecoded>>,
+    answers: SnmpAnswers,
+    undecoded: Option<Box<UndecodedResponses>>,
     phase: Phase,
     asked: usize,
     heard: bool,
-    forgiven: bool,
+    retried: bool,
     /// GETBULK brings nothing here, or silence; the plan remembers it.
     no_bulk: bool,
     complete: bool,
@@ -136,29 +136,29 @@ pub struct Read {
     same_alerts: Option<bool>,
 }
 
-impl Read {
+impl DeviceRead {
     /// A read over `via`, with what an earlier one learnt, understood with the profiles that ship.
-    pub fn new(via: Via, hint: Option<ReadPlan>) -> Read {
-        Read::with(via, hint, Profiles::default())
+    pub fn new(via: Via, hint: Option<ReadPlan>) -> DeviceRead {
+        DeviceRead::with_profiles(via, hint, ProfileSet::default())
     }
 
     /// The same with other profiles. What was learnt with others counts no more.
-    pub fn with(via: Via, hint: Option<ReadPlan>, profiles: Profiles) -> Read {
+    pub fn with_profiles(via: Via, hint: Option<ReadPlan>, profiles: ProfileSet) -> DeviceRead {
         let mut plan = hint.unwrap_or_default();
-        plan.understand_with(&profiles);
+        plan.check_profiles(&profiles);
         // It may have been a packet that was lost: a read in full tries GETBULK again.
-        let no_bulk = plan.no_bulk && !plan.is_spent() || via == Via::SnmpV1;
-        let mut read = Read {
+        let no_bulk = plan.no_bulk && !plan.is_expired() || via == Via::SnmpV1;
+        let mut read = DeviceRead {
             via,
-            planned: !plan.is_spent(),
+            planned: !plan.is_expired(),
             plan,
             patched: None,
-            answers: Answers::with(profiles),
+            answers: SnmpAnswers::with_profiles(profiles),
             undecoded: None,
-            phase: Phase::Often,
+            phase: Phase::Frequent,
             asked: 0,
             heard: false,
-            forgiven: false,
+            retried: false,
             no_bulk,
             complete: true,
             named: false,
@@ -167,49 +167,60 @@ impl Read {
         if !read.planned {
             read.start_over();
         } else if no_bulk || !read.plan.has_bulk() {
-            read.phase = read.exact();
+            read.phase = read.get_phase();
         }
         read
     }
 
-    fn alerts(&self) -> Phase {
+    fn alerts_phase(&self) -> Phase {
         let columns = alert_table::COLUMNS.map(oids::oid);
-        Phase::Alerts(Box::new(Walk::new(&[], &columns, alert_table::ROWS, ALERT_REPETITIONS, !self.no_bulk)))
+        Phase::Alerts(Box::new(Walk::new(
+            &[],
+            &columns,
+            alert_table::MAX_ROWS,
+            ALERT_REPETITIONS,
+            !self.no_bulk,
+        )))
     }
 
-    fn exact(&self) -> Phase {
-        Phase::Exact(Box::new(Fetch::new(self.plan.often().cloned().collect(), GET_WIDTH, false)))
+    fn get_phase(&self) -> Phase {
+        Phase::FrequentByGet(Box::new(BatchGet::new(
+            self.plan.frequent_oids().cloned().collect(),
+            GET_WIDTH,
+            false,
+        )))
     }
 
     /// The next question, prepared where it was asked before; `None` when the read has finished.
-    pub fn poll_question(&mut self) -> Option<Question> {
-        let prepared = if let Phase::Rest(answered) = self.phase {
-            self.plan.rest_question(answered, GET_WIDTH)
-        } else if matches!(self.phase, Phase::Often) {
-            self.plan.prepared()
+    pub fn poll_question(&mut self) -> Option<AnyRequest> {
+        let prepared = if let Phase::Prepared(answered) = self.phase {
+            self.plan.occasional_request(answered, GET_WIDTH)
+        } else if matches!(self.phase, Phase::Frequent) {
+            self.plan.prepared_request()
         } else {
             None
         };
         if let Some(prepared) = prepared.filter(|_| self.asked < MAX_REQUESTS) {
             self.asked += 1;
-            return Some(Question::Prepared(prepared));
+            return Some(AnyRequest::Prepared(prepared));
         }
-        self.poll_request().map(Question::Plain)
+        self.poll_request().map(AnyRequest::Plain)
     }
 
     /// The next question; `None` when the read has finished.
-    pub fn poll_request(&mut self) -> Option<Request> {
+    pub fn poll_request(&mut self) -> Option<SnmpRequest> {
         loop {
             let request = match &mut self.phase {
-                Phase::Often => self.plan.bulk(),
-                Phase::Exact(fetch) | Phase::Thorough(fetch) => fetch.request(),
-                Phase::Rest(answered) => {
-                    let rest = self.plan.rest().into_iter().skip(*answered * GET_WIDTH).take(GET_WIDTH);
-                    Some(Request::Get(rest.collect()))
+                Phase::Frequent => self.plan.bulk_request(),
+                Phase::FrequentByGet(fetch) | Phase::Occasional(fetch) => fetch.request(),
+                Phase::Prepared(answered) => {
+                    let rest =
+                        self.plan.occasional_oids().into_iter().skip(*answered * GET_WIDTH).take(GET_WIDTH);
+                    Some(SnmpRequest::Get(rest.collect()))
                 }
-                Phase::Private(fetch) | Phase::Colors(fetch) => fetch.request(),
-                Phase::Who(walk) | Phase::Supplies(walk) => walk.request(),
-                Phase::Named(walk) | Phase::Names(walk) | Phase::Alerts(walk) => walk.request(),
+                Phase::Vendor(fetch) | Phase::Colors(fetch) => fetch.request(),
+                Phase::Identify(walk) | Phase::Supplies(walk) => walk.request(),
+                Phase::Tables(walk) | Phase::Fallbacks(walk) | Phase::Alerts(walk) => walk.request(),
                 Phase::Done => return None,
             };
             if request.is_some() && self.asked >= MAX_REQUESTS {
@@ -226,33 +237,35 @@ impl Read {
     }
 
     /// Takes the answer to the last question, or that there is none.
-    pub fn handle(&mut self, answer: Result<Response, Miss>) {
-        if let (Ok(_) | Err(Miss::Silent), Phase::Rest(answered)) = (&answer, &self.phase) {
+    pub fn handle(&mut self, answer: Result<SnmpResponse, RequestMiss>) {
+        if let (Ok(_) | Err(RequestMiss::Silent), Phase::Prepared(answered)) = (&answer, &self.phase) {
             // Not as expected: the general way goes on from here.
-            let mut fetch = Fetch::new(self.plan.rest().split_off(*answered * GET_WIDTH), GET_WIDTH, false);
+            let mut fetch =
+                BatchGet::new(self.plan.occasional_oids().split_off(*answered * GET_WIDTH), GET_WIDTH, false);
             fetch.request();
-            self.phase = Phase::Thorough(Box::new(fetch));
+            self.phase = Phase::Occasional(Box::new(fetch));
             self.decode();
         }
         match answer {
-            Ok(response) if matches!(self.phase, Phase::Often) => self.handle_often(response),
+            Ok(response) if matches!(self.phase, Phase::Frequent) => self.handle_frequent(response),
             Ok(response) => self.handle_response(&response),
-            Err(Miss::Refused | Miss::Ignored | Miss::Unknown) => self.give_up(),
-            Err(Miss::Silent) => self.handle_silence(),
+            Err(RequestMiss::Refused | RequestMiss::Ignored | RequestMiss::UnknownUser) => self.give_up(),
+            Err(RequestMiss::Silent) => self.handle_silence(),
         }
     }
 
     /// Takes the answer to the last question, which was prepared, where it is just what that expects.
-    pub fn handle_expected(&mut self, answer: Expected) {
-        let due = self.plan.is_watching();
-        if matches!(self.phase, Phase::Often) {
-            self.same_alerts = self.plan.see_watched(&answer);
-            let watched = self.plan.watched_places();
-            self.undecoded = Some(Box::new(Undecoded { often: answer, watched, rest: Vec::new() }));
-        } else if let (Phase::Rest(answered), Some(heard)) = (&mut self.phase, &mut self.undecoded) {
-            heard.rest.push(answer);
+    pub fn handle_expected(&mut self, answer: MatchedVarBinds) {
+        let due = self.plan.checks_alerts();
+        if matches!(self.phase, Phase::Frequent) {
+            self.same_alerts = self.plan.check_watched(&answer);
+            let watched = self.plan.watched_positions();
+            self.undecoded =
+                Some(Box::new(UndecodedResponses { frequent: answer, watched, occasional: Vec::new() }));
+        } else if let (Phase::Prepared(answered), Some(heard)) = (&mut self.phase, &mut self.undecoded) {
+            heard.occasional.push(answer);
             *answered += 1;
-            if self.plan.rest_question(*answered, GET_WIDTH).is_some() {
+            if self.plan.occasional_request(*answered, GET_WIDTH).is_some() {
                 return;
             }
         } else {
@@ -260,13 +273,15 @@ impl Read {
         }
         self.heard = true;
         let Some(heard) = &self.undecoded else { return };
-        let thorough = !heard.rest.is_empty();
-        let patched = self.plan.patch_expected(&heard.often, &heard.rest);
-        if matches!(patched, Patched::Thorough) && self.plan.rest_question(0, GET_WIDTH).is_some() {
-            self.phase = Phase::Rest(0);
+        let thorough = !heard.occasional.is_empty();
+        let patched = self.plan.patch_expected(&heard.frequent, &heard.occasional);
+        if matches!(patched, PatchOutcome::NeedsThorough)
+            && self.plan.occasional_request(0, GET_WIDTH).is_some()
+        {
+            self.phase = Phase::Prepared(0);
             return;
         }
-        self.phase = self.settle(patched, due, thorough);
+        self.phase = self.after_patch(patched, due, thorough);
         if !matches!(self.phase, Phase::Done) {
             self.decode();
         }
@@ -275,117 +290,136 @@ impl Read {
     /// Decodes what was heard, because more is to be asked beside it; what is read anew asks for all of it again.
     fn decode(&mut self) {
         if let Some(heard) = self.undecoded.take().filter(|_| self.planned) {
-            heard.join(&mut self.answers);
+            heard.decode_into(&mut self.answers);
         }
     }
 
     /// What is known now.
-    pub fn finish(mut self) -> Finished {
+    pub fn finish(mut self) -> ReadOutcome {
         if !matches!(self.phase, Phase::Done) {
             self.complete = false;
         }
         if self.planned {
             let subject = self.plan.subject();
             let mut reading = self.patched;
-            reading.iter_mut().for_each(|reading| self.plan.alert(reading));
-            let fresh = Fresh::new(self.answers, self.undecoded);
+            reading.iter_mut().for_each(|reading| self.plan.add_alert_conditions(reading));
+            let fresh = LazyAnswers::new(self.answers, self.undecoded);
             let (plan, complete) = (self.plan, self.complete);
-            return Finished { reading, plan, complete, shut: None, failed: false, subject, fresh };
+            return ReadOutcome {
+                reading,
+                plan,
+                complete,
+                usm_rejection: None,
+                profile_failed: false,
+                subject,
+                answers: fresh,
+            };
         }
-        let several = Several::part(&mut self.answers).map(Arc::new);
+        let several = MultiDevice::split_off(&mut self.answers).map(Arc::new);
         let subject = match &several {
             Some(several) if several.is_server() => Arc::default(),
             Some(_) | None => self.answers.subject().clone(),
         };
-        let reading = standard::reading(&self.answers, self.via, self.plan.own_card()).map(Box::new);
+        let reading = standard::reading(&self.answers, self.via, self.plan.identifying_mac()).map(Box::new);
         let mut plan = match &reading {
             Some(reading) if self.complete => {
                 let mut plan = ReadPlan::learn(&self.answers, reading, subject.clone());
-                plan.succeed(&self.plan, reading);
-                plan.several = several;
+                plan.inherit_from(&self.plan, reading);
+                plan.multi_device = several;
                 plan
             }
             Some(_) | None => self.plan,
         };
         plan.no_bulk = self.no_bulk && self.via != Via::SnmpV1;
-        let fresh = Fresh::new(self.answers, None);
-        Finished { reading, plan, complete: self.complete, shut: None, failed: false, subject, fresh }
+        let fresh = LazyAnswers::new(self.answers, None);
+        ReadOutcome {
+            reading,
+            plan,
+            complete: self.complete,
+            usm_rejection: None,
+            profile_failed: false,
+            subject,
+            answers: fresh,
+        }
     }
 
     fn start_over(&mut self) {
         self.planned = false;
-        self.plan.mute_alerts = false;
-        self.answers = self.plan.take_seen().understood_with(self.answers.profiles().clone());
+        self.plan.skip_alerts = false;
+        self.answers = self.plan.take_probe_answers().replace_profiles(self.answers.profiles().clone());
         let seen = |root: &[u32]| self.answers.first(root).is_some();
         let mut once: Vec<Oid> =
-            WHO_ONCE.iter().filter(|root| !seen(root)).map(|root| oids::oid(root)).collect();
+            IDENTIFY_ONCE.iter().filter(|root| !seen(root)).map(|root| oids::oid(root)).collect();
         if !has_printer_mib(&self.answers) {
             once.push(oids::oid(oids::PRINT_MIB));
         }
         // Who names its brand in sysDescr needs its IEEE 1284 id later, if at all.
-        let branded = brand::is_branded(&self.answers) && judge_answers(&self.answers) == Verdict::Printer;
+        let branded =
+            brand::is_branded(&self.answers) && classify_answers(&self.answers) == DeviceClass::Printer;
         self.named = !branded;
         if self.named {
-            once.extend(names());
+            once.extend(id_oids());
         }
-        let mut walk = Walk::new(&once, &[], 0, MOST_CELLS, !self.no_bulk);
+        let mut walk = Walk::new(&once, &[], 0, MAX_CELLS, !self.no_bulk);
         let typed = standard::printer_row(&self.answers) == Some(1);
-        for root in WHO_MANY.iter().filter(|root| !(typed && **root == oids::HR_DEVICE_TYPE)) {
-            walk.row_by_row(&oids::oid(root), WHO_ROWS);
+        for root in IDENTIFY_COLUMNS.iter().filter(|root| !(typed && **root == oids::HR_DEVICE_TYPE)) {
+            walk.add_row_by_row(&oids::oid(root), IDENTIFY_ROWS);
         }
-        multi_device::look_behind(&mut walk, 1);
+        multi_device::ask_next_printer(&mut walk, 1);
         // One row tells whether there are any.
-        walk.row_by_row(&oids::oid(oids::ALERT_CODE), 1);
+        walk.add_row_by_row(&oids::oid(oids::ALERT_CODE), 1);
         if !self.no_bulk {
-            walk.row_by_row(&oids::oid(oids::CONSOLE_TEXT), CONSOLE_ROWS);
-            walk.span(&oids::oid(oids::SUPPLY_ENTRY), &oids::oid(oids::SUPPLY_TYPE), SUPPLY_ROWS * 5);
-            walk.want(FIRST_CELLS);
+            walk.add_row_by_row(&oids::oid(oids::CONSOLE_TEXT), CONSOLE_ROWS);
+            walk.add_subtree(&oids::oid(oids::SUPPLY_ENTRY), &oids::oid(oids::SUPPLY_TYPE), SUPPLY_ROWS * 5);
+            walk.set_wanted_rows(FIRST_CELLS);
         }
-        self.phase = Phase::Who(Box::new(walk));
+        self.phase = Phase::Identify(Box::new(walk));
     }
 
-    fn handle_response(&mut self, response: &Response) {
+    fn handle_response(&mut self, response: &SnmpResponse) {
         self.heard = true;
         match &mut self.phase {
-            Phase::Exact(fetch) | Phase::Thorough(fetch) => {
+            Phase::FrequentByGet(fetch) | Phase::Occasional(fetch) => {
                 fetch.handle(response, &mut self.answers);
                 if fetch.missing {
                     self.start_over();
                 }
             }
-            Phase::Who(walk) => {
-                multi_device::hear_who(walk, response, &mut self.answers);
-                self.look_around();
+            Phase::Identify(walk) => {
+                multi_device::handle_identify(walk, response, &mut self.answers);
+                self.prune_walk();
             }
-            Phase::Supplies(walk) | Phase::Named(walk) | Phase::Names(walk) | Phase::Alerts(walk) => {
+            Phase::Supplies(walk) | Phase::Tables(walk) | Phase::Fallbacks(walk) | Phase::Alerts(walk) => {
                 walk.handle(response, &mut self.answers);
-                self.no_bulk |= !walk.bulk();
+                self.no_bulk |= !walk.uses_bulk();
             }
-            Phase::Private(fetch) | Phase::Colors(fetch) => fetch.handle(response, &mut self.answers),
-            Phase::Often | Phase::Rest(_) | Phase::Done => {}
+            Phase::Vendor(fetch) | Phase::Colors(fetch) => fetch.handle(response, &mut self.answers),
+            Phase::Frequent | Phase::Prepared(_) | Phase::Done => {}
         }
     }
 
     /// Ends what need not be asked further, as far as is known who it is.
-    fn look_around(&mut self) {
-        let Phase::Who(walk) = &mut self.phase else { return };
-        if walk.scalars_are_done() && judge_answers(&self.answers) != Verdict::Printer {
+    fn prune_walk(&mut self) {
+        let Phase::Identify(walk) = &mut self.phase else { return };
+        if walk.scalars_are_done() && classify_answers(&self.answers) != DeviceClass::Printer {
             walk.stop(&[]);
         }
         if standard::device_row_is_known(&self.answers) && !walk.is_untouched(oids::HR_DEVICE_STATUS) {
             walk.stop(HR_DEVICE_ENTRY);
         }
         // What stands behind many processors and disks is not reached row by row.
-        if let Some(own) = multi_device::first(&self.answers).filter(|own| *own > u32::from(WHO_ROWS)) {
+        if let Some(own) =
+            multi_device::first_printer_index(&self.answers).filter(|own| *own > u32::from(IDENTIFY_ROWS))
+        {
             walk.skip_to(HR_DEVICE_ENTRY, own);
         }
-        if standard::mac_is_known(&self.answers, self.plan.own_card()) {
+        if standard::mac_is_known(&self.answers, self.plan.identifying_mac()) {
             walk.stop(IF_ENTRY);
         }
         if !walk.is_untouched(oids::ALERT_CODE) {
             walk.stop(oids::ALERT_CODE);
         }
-        self.no_bulk |= !walk.bulk();
+        self.no_bulk |= !walk.uses_bulk();
         if self.no_bulk {
             // Row by row is no way to read tables: they are read by columns then, side by side.
             walk.stop(oids::SUPPLY_ENTRY);
@@ -394,51 +428,53 @@ impl Read {
         }
         match supply::cells_left(&self.answers, FIRST_CELLS.into()) {
             0 => walk.stop(oids::SUPPLY_ENTRY),
-            left => walk.want(u8::try_from(left).unwrap_or(MOST_CELLS)),
+            left => walk.set_wanted_rows(u8::try_from(left).unwrap_or(MAX_CELLS)),
         }
     }
 
     /// Takes the one GETBULK of a planned read, where it brought exactly what was expected.
-    fn handle_often(&mut self, response: Response) {
+    fn handle_frequent(&mut self, response: SnmpResponse) {
         self.heard = true;
         let mut response = response;
         self.same_alerts = self.plan.take_watched(&mut response.varbinds);
         let mut came = response.varbinds.iter();
         let expected =
             |oid: &Oid| came.next().is_some_and(|varbind| varbind.oid == *oid && has_value(&varbind.value));
-        if response.error_status != 0 || !self.plan.often().all(expected) {
+        if response.error_status != 0 || !self.plan.frequent_oids().all(expected) {
             (self.plan.exact, self.same_alerts) = (true, None);
-            self.phase = self.exact();
+            self.phase = self.get_phase();
             return;
         }
-        let often = self.plan.often().count();
-        self.answers = Answers::with(self.answers.profiles().clone());
+        let often = self.plan.frequent_oids().count();
+        self.answers = SnmpAnswers::with_profiles(self.answers.profiles().clone());
         response.varbinds.iter().take(often).for_each(|varbind| self.answers.insert(varbind));
         self.phase = self.patch(false);
     }
 
     /// Makes the reading of what a planned read brought; `thorough`: of all that it can ask for.
     fn patch(&mut self, thorough: bool) -> Phase {
-        let due = self.plan.is_watching();
+        let due = self.plan.checks_alerts();
         let patched = self.plan.patch(&self.answers, thorough);
-        self.settle(patched, due, thorough)
+        self.after_patch(patched, due, thorough)
     }
 
     /// What is to be done after patching; `due`: the alerts were to be looked at.
-    fn settle(&mut self, patched: Patched, due: bool, thorough: bool) -> Phase {
+    fn after_patch(&mut self, patched: PatchOutcome, due: bool, thorough: bool) -> Phase {
         match patched {
-            Patched::Reading(reading) => {
+            PatchOutcome::Reading(reading) => {
                 let ails = !reading.conditions.is_empty() || reading.status == Some(Status::Stopped);
                 self.patched = Some(reading);
                 // As far as they were watched; else when they are due, or something is wrong since the last read.
                 let other = match self.same_alerts {
                     Some(same) => !same,
-                    None => due || thorough && ails && !self.plan.mute_alerts,
+                    None => due || thorough && ails && !self.plan.skip_alerts,
                 };
-                if other { self.alerts() } else { Phase::Done }
+                if other { self.alerts_phase() } else { Phase::Done }
             }
-            Patched::Thorough => Phase::Thorough(Box::new(Fetch::new(self.plan.rest(), GET_WIDTH, false))),
-            Patched::Anew => {
+            PatchOutcome::NeedsThorough => {
+                Phase::Occasional(Box::new(BatchGet::new(self.plan.occasional_oids(), GET_WIDTH, false)))
+            }
+            PatchOutcome::NeedsFullRead => {
                 self.start_over();
                 std::mem::replace(&mut self.phase, Phase::Done)
             }
@@ -449,27 +485,36 @@ impl Read {
     /// before: one second chance with GETNEXT. Another with a plan that stays silent from the start is off or asleep.
     fn handle_silence(&mut self) {
         let suspect = self.heard || self.plan.is_empty() || self.plan.no_bulk;
-        let retry = !self.forgiven && !self.no_bulk && suspect;
+        let retry = !self.retried && !self.no_bulk && suspect;
         match &mut self.phase {
-            Phase::Who(walk) | Phase::Supplies(walk) | Phase::Named(walk) | Phase::Names(walk) if retry => {
-                walk.without_bulk();
+            Phase::Identify(walk) | Phase::Supplies(walk) | Phase::Tables(walk) | Phase::Fallbacks(walk)
+                if retry =>
+            {
+                walk.disable_bulk();
                 self.no_bulk = true;
-                self.forgiven = true;
-                self.look_around();
+                self.retried = true;
+                self.prune_walk();
             }
-            Phase::Exact(fetch) | Phase::Thorough(fetch) | Phase::Private(fetch) | Phase::Colors(fetch)
+            Phase::FrequentByGet(fetch)
+            | Phase::Occasional(fetch)
+            | Phase::Vendor(fetch)
+            | Phase::Colors(fetch)
                 if self.heard && fetch.is_long() =>
             {
                 fetch.shorten();
             }
-            Phase::Often | Phase::Exact(_) | Phase::Thorough(_) | Phase::Rest(_) => self.give_up(),
-            Phase::Who(_) | Phase::Supplies(_) | Phase::Named(_) | Phase::Names(_) => self.give_up(),
-            Phase::Private(_) | Phase::Colors(_) => self.give_up(),
-            Phase::Alerts(walk) if walk.bulk() => walk.without_bulk(),
+            Phase::Frequent | Phase::FrequentByGet(_) | Phase::Occasional(_) | Phase::Prepared(_) => {
+                self.give_up()
+            }
+            Phase::Identify(_) | Phase::Supplies(_) | Phase::Tables(_) | Phase::Fallbacks(_) => {
+                self.give_up()
+            }
+            Phase::Vendor(_) | Phase::Colors(_) => self.give_up(),
+            Phase::Alerts(walk) if walk.uses_bulk() => walk.disable_bulk(),
             Phase::Alerts(_) => {
                 // All else is known: a table that silences the device costs its alerts, not its counters.
                 // One that has told some does not choke on it: they hold until it says otherwise.
-                self.plan.mute_alerts = !self.planned || self.plan.known_alerts().is_empty();
+                self.plan.skip_alerts = !self.planned || self.plan.known_alerts().is_empty();
                 self.phase = Phase::Done;
             }
             Phase::Done => {}
@@ -483,59 +528,61 @@ impl Read {
 
     fn advance(&mut self) {
         self.phase = match std::mem::replace(&mut self.phase, Phase::Done) {
-            Phase::Exact(_) => self.patch(false),
-            Phase::Thorough(_) => self.patch(true),
-            Phase::Who(_) if judge_answers(&self.answers) != Verdict::Printer => Phase::Done,
-            Phase::Who(_) if self.no_bulk && has_printer_mib(&self.answers) => {
+            Phase::FrequentByGet(_) => self.patch(false),
+            Phase::Occasional(_) => self.patch(true),
+            Phase::Identify(_) if classify_answers(&self.answers) != DeviceClass::Printer => Phase::Done,
+            Phase::Identify(_) if self.no_bulk && has_printer_mib(&self.answers) => {
                 let columns = supply::COLUMNS.iter().chain([&oids::CONSOLE_TEXT]);
                 let many: Vec<Oid> = columns.map(|root| oids::oid(root)).collect();
                 Phase::Supplies(Box::new(Walk::new(&[], &many, SUPPLY_ROWS, SUPPLY_REPETITIONS, false)))
             }
-            Phase::Who(_) | Phase::Supplies(_) => Phase::Private(Box::new(Fetch::new(
-                self.private(),
+            Phase::Identify(_) | Phase::Supplies(_) => Phase::Vendor(Box::new(BatchGet::new(
+                self.vendor_oids(),
                 VENDOR_GET_WIDTH,
                 self.via == Via::SnmpV1,
             ))),
-            Phase::Private(_) => {
+            Phase::Vendor(_) => {
                 let by_next = self.via == Via::SnmpV1;
-                Phase::Colors(Box::new(Fetch::new(supply::colorants(&self.answers), GET_WIDTH, by_next)))
+                Phase::Colors(Box::new(BatchGet::new(supply::colorants(&self.answers), GET_WIDTH, by_next)))
             }
             Phase::Colors(_) => {
                 let families = brand::families(&self.answers);
                 let named = families.iter().flat_map(|family| family.columns());
                 let columns: Vec<Oid> =
                     multi_device::columns(&self.answers).into_iter().flatten().chain(named).collect();
-                let fit = usize::from(MOST_CELLS) / columns.len().max(1);
+                let fit = usize::from(MAX_CELLS) / columns.len().max(1);
                 let rows = u8::try_from(fit).unwrap_or(1).clamp(1, NAMED_REPETITIONS);
-                Phase::Named(Box::new(Walk::new(&[], &columns, NAMED_ROWS, rows, !self.no_bulk)))
+                Phase::Tables(Box::new(Walk::new(&[], &columns, NAMED_ROWS, rows, !self.no_bulk)))
             }
-            Phase::Named(_) => {
-                Phase::Names(Box::new(Walk::new(&self.last_names(), &[], 0, 1, !self.no_bulk)))
+            Phase::Tables(_) => {
+                Phase::Fallbacks(Box::new(Walk::new(&self.fallback_oids(), &[], 0, 1, !self.no_bulk)))
             }
-            Phase::Names(_) if self.answers.first(oids::ALERT_CODE).is_some() => self.alerts(),
+            Phase::Fallbacks(_) if self.answers.first(oids::ALERT_CODE).is_some() => self.alerts_phase(),
             Phase::Alerts(_) if self.planned => {
                 let supplies = self.patched.as_ref().map_or(&[][..], |reading| &reading.supplies);
                 self.plan.learn_alerts(&self.answers, supplies);
                 Phase::Done
             }
-            Phase::Often | Phase::Rest(_) | Phase::Names(_) | Phase::Alerts(_) | Phase::Done => Phase::Done,
+            Phase::Frequent | Phase::Prepared(_) | Phase::Fallbacks(_) | Phase::Alerts(_) | Phase::Done => {
+                Phase::Done
+            }
         };
     }
 
     /// The vendor's objects that may tell more, and the cells of supplies that are unclear without.
-    fn private(&self) -> Vec<Oid> {
+    fn vendor_oids(&self) -> Vec<Oid> {
         let answers = &self.answers;
         let families = brand::families(answers);
         let (serial, console) = (standard::has_standard_serial(answers), standard::has_console_text(answers));
         let name = answers.get(&oids::scalar(oids::SYS_NAME)).is_some();
-        let known = |family: &Family, oid: &Oid| {
-            let is = |list: &[Private]| list.iter().any(|entry| entry.0 == *oid);
+        let known = |family: &FamilyObjects, oid: &Oid| {
+            let is = |list: &[VendorOid]| list.iter().any(|entry| entry.0 == *oid);
             serial && is(&family.serial) || console && is(&family.display) || name && is(&family.name)
         };
         let vendor = families.iter().flat_map(|family| {
             family.instances().into_iter().filter(|oid| !known(family, oid)).collect::<Vec<Oid>>()
         });
-        let cells = supply::unclear(answers).into_iter().flat_map(|row| {
+        let cells = supply::rows_without_color(answers).into_iter().flat_map(|row| {
             [oids::SUPPLY_COLORANT, oids::SUPPLY_CLASS].map(|root| oids::oid(root).child(row.arcs()))
         });
         vendor.chain(cells).filter(|oid| answers.get(oid).is_none()).collect()
@@ -543,17 +590,17 @@ impl Read {
 
     /// What is asked for last, where it is still open: the character set of texts that need one, and the names of a
     /// device that has not given a better one.
-    fn last_names(&self) -> Vec<Oid> {
+    fn fallback_oids(&self) -> Vec<Oid> {
         let families = brand::families(&self.answers);
         let mut last = Vec::new();
         if standard::needs_charset(&self.answers) {
             last.push(oids::oid(oids::PRT_CHARSET));
         }
         let named = self.named
-            || brand::has_private_model(&self.answers, &families)
+            || brand::has_vendor_model(&self.answers, &families)
                 && standard::has_serial(&self.answers, &families);
         if !named {
-            last.extend(names());
+            last.extend(id_oids());
         }
         if brand::model(&self.answers, &families, None).is_none() {
             last.push(oids::oid(oids::PRT_NAME));
@@ -566,7 +613,7 @@ const HR_DEVICE_ENTRY: &[u32] = &[1, 3, 6, 1, 2, 1, 25, 3, 2, 1];
 const IF_ENTRY: &[u32] = &[1, 3, 6, 1, 2, 1, 2, 2, 1];
 
 /// Asked for the first instance: scalars, and the first row of tables with one.
-const WHO_ONCE: [&[u32]; 9] = [
+const IDENTIFY_ONCE: [&[u32]; 9] = [
     oids::SYS_DESCR,
     oids::SYS_OBJECT_ID,
     oids::SYS_NAME,
@@ -578,7 +625,7 @@ const WHO_ONCE: [&[u32]; 9] = [
     oids::PRT_LIFE_COUNT,
 ];
 
-const WHO_MANY: [&[u32]; 6] = [
+const IDENTIFY_COLUMNS: [&[u32]; 6] = [
     oids::HR_DEVICE_TYPE,
     oids::HR_DEVICE_DESCR,
     oids::HR_DEVICE_STATUS,
@@ -588,13 +635,13 @@ const WHO_MANY: [&[u32]; 6] = [
 ];
 
 /// What says who it is where nothing better does: IEEE 1284 ids, and whose enterprise's objects it serves.
-fn names() -> impl Iterator<Item = Oid> {
+fn id_oids() -> impl Iterator<Item = Oid> {
     [oids::oid(oids::PPM_DEVICE_ID), oids::oid(oids::ENTERPRISES)].into_iter().chain(common_ids())
 }
 
 /// IEEE 1284 ids that any vendor may serve, as names to go on from.
 fn common_ids() -> impl Iterator<Item = Oid> {
-    TABLE
+    VENDORS
         .common
         .device_id
         .iter()

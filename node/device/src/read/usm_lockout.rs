@@ -13,18 +13,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use quire_proto::id::Millis;
 use quire_proto::store::EngineRefusal;
-use quire_snmp::{Answer, Credential, Failure, Patience, Request, Snmp};
+use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpAnswer, SnmpError, SnmpRequest};
 use tokio::sync::{self, OwnedMutexGuard};
 
 use crate::probe_oids;
 
 /// Engines that are remembered, some 400 octets each. Beyond, those are forgotten that nobody waits for: they are asked
 /// once more, where the cluster does not know better.
-const MOST: usize = 16_384;
+const MAX_ENGINES: usize = 16_384;
 
 /// A round of sweeps under some settings: in a later one all users are tried anew.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Round {
+pub struct UsmRound {
     /// Log index of the settings, whose users are numbered.
     pub settings_index: u64,
     /// When it began.
@@ -32,26 +32,26 @@ pub struct Round {
 }
 
 /// The other nodes of a cluster, as far as they try the same users.
-pub trait Others: Send + Sync {
+pub trait RefusalExchange: Send + Sync {
     /// Why an engine refused a user, as far as this node has heard; `sought` names both and has no reason.
-    fn reason(&self, sought: EngineRefusal) -> Option<String>;
+    fn known_refusal(&self, sought: EngineRefusal) -> Option<String>;
 
     /// Tells them of a refusal, without waiting for them.
-    fn tell(&self, refusal: EngineRefusal);
+    fn publish(&self, refusal: EngineRefusal);
 }
 
 /// What engines said to users, for all who try them.
 #[derive(Clone, Default)]
-pub struct Engines {
+pub struct LockoutGuard {
     /// By the settings that number the users, and snmpEngineID.
-    known: Arc<Mutex<HashMap<(u64, Bytes), Engine>>>,
-    others: Option<Arc<dyn Others>>,
+    known: Arc<Mutex<HashMap<(u64, Bytes), SharedEngineState>>>,
+    exchange: Option<Arc<dyn RefusalExchange>>,
 }
 
-type Engine = Arc<sync::Mutex<Heard>>;
+type SharedEngineState = Arc<sync::Mutex<EngineState>>;
 
 #[derive(Default)]
-struct Heard {
+struct EngineState {
     round: Millis,
     /// Users by their number: let in, or refused at this address for this reason.
     users: BTreeMap<u32, Result<(), (SocketAddr, String)>>,
@@ -59,51 +59,51 @@ struct Heard {
 
 /// What became of some users at an address.
 #[derive(Debug)]
-pub struct Admission {
+pub struct UsmLoginOutcome {
     /// The one that was let in, and what was answered.
-    pub right: Option<(Arc<Credential>, Answer)>,
+    pub accepted: Option<(Arc<Credential>, SnmpAnswer)>,
     /// The names of those before it, and why not.
-    pub refused: Vec<(String, Refused)>,
+    pub refused: Vec<(String, UsmRejection)>,
 }
 
 /// Why a user was not let in, or is told nothing. Of several reasons the greatest tells most.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Refused {
+pub enum UsmRejection {
     /// Nobody said so.
-    Silence(String),
+    NoAnswer(String),
     /// The device is there, and silent to the user.
     Ignored(String),
     /// The device does not know the user.
-    Unknown(String),
+    UnknownUser(String),
     /// Its engine has refused the user at another address, which may be another device's: this one was not asked.
-    Elsewhere(String),
+    AtOtherAddress(String),
     /// It knows the user, and does not take its passwords or its level of security.
-    Known(String),
+    Denied(String),
 }
 
-impl Refused {
-    fn of(failure: &Failure) -> Refused {
+impl UsmRejection {
+    fn from_failure(failure: &SnmpError) -> UsmRejection {
         let reason = failure.to_string();
-        if is_lasting(failure) {
-            Refused::Known(reason)
-        } else if *failure == Failure::UnknownUser {
-            Refused::Unknown(reason)
-        } else if *failure == Failure::Ignored {
-            Refused::Ignored(reason)
+        if is_definite_refusal(failure) {
+            UsmRejection::Denied(reason)
+        } else if *failure == SnmpError::UnknownUser {
+            UsmRejection::UnknownUser(reason)
+        } else if *failure == SnmpError::Ignored {
+            UsmRejection::Ignored(reason)
         } else {
-            Refused::Silence(reason)
+            UsmRejection::NoAnswer(reason)
         }
     }
 }
 
-impl fmt::Display for Refused {
+impl fmt::Display for UsmRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Refused::Silence(why)
-            | Refused::Ignored(why)
-            | Refused::Unknown(why)
-            | Refused::Elsewhere(why)
-            | Refused::Known(why) => f.write_str(why),
+            UsmRejection::NoAnswer(why)
+            | UsmRejection::Ignored(why)
+            | UsmRejection::UnknownUser(why)
+            | UsmRejection::AtOtherAddress(why)
+            | UsmRejection::Denied(why) => f.write_str(why),
         }
     }
 }
@@ -111,35 +111,35 @@ impl fmt::Display for Refused {
 /// Whether an engine knows the user and does not let it in, whichever of its addresses is asked. Silence says nothing, and
 /// nobody locks a user that he does not know. Only in a trial, which is not patient, silence to nothing but encrypted
 /// messages is taken for a wrong privacy password; the next round tries it again.
-pub(crate) fn is_lasting(failure: &Failure) -> bool {
+pub(crate) fn is_definite_refusal(failure: &SnmpError) -> bool {
     matches!(
         failure,
-        Failure::WrongDigest
-            | Failure::Decryption
-            | Failure::Extension(_)
-            | Failure::UnsupportedLevel
-            | Failure::NotInTimeWindow
+        SnmpError::WrongDigest
+            | SnmpError::Decryption
+            | SnmpError::Extension(_)
+            | SnmpError::UnsupportedLevel
+            | SnmpError::NotInTimeWindow
     )
 }
 
-impl Engines {
+impl LockoutGuard {
     /// Where other nodes try the same users.
-    pub fn among(others: Arc<dyn Others>) -> Engines {
-        Engines { others: Some(others), ..Engines::default() }
+    pub fn with_exchange(others: Arc<dyn RefusalExchange>) -> LockoutGuard {
+        LockoutGuard { exchange: Some(others), ..LockoutGuard::default() }
     }
 
     /// Waits for an address's turn at its engine; whoever has it may be stopped, and then it goes on to the next.
-    async fn turn(&self, round: Round, engine_id: &Bytes) -> OwnedMutexGuard<Heard> {
+    async fn lock_engine(&self, round: UsmRound, engine_id: &Bytes) -> OwnedMutexGuard<EngineState> {
         let engine = {
             let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-            if known.len() >= MOST {
+            if known.len() >= MAX_ENGINES {
                 known.retain(|_, engine| Arc::strong_count(engine) > 1);
             }
             known.entry((round.settings_index, engine_id.clone())).or_default().clone()
         };
         let mut heard = engine.lock_owned().await;
         if heard.round < round.began {
-            *heard = Heard { round: round.began, ..Heard::default() };
+            *heard = EngineState { round: round.began, ..EngineState::default() };
         }
         heard
     }
@@ -152,25 +152,26 @@ impl Engines {
     pub async fn try_user(
         &self,
         snmp: &Snmp,
-        round: Round,
+        round: UsmRound,
         (peer, engine_id): (SocketAddr, &Bytes),
         (number, user): (u32, &Arc<Credential>),
-    ) -> Result<Answer, Refused> {
-        let ask = || snmp.ask(peer, user, Request::Get(probe_oids()), Patience::Normal);
-        let heeded = |answer: Answer| {
-            user.denied(&answer).map_or(Ok(answer), |reason| Err(Refused::Known(reason.to_owned())))
+    ) -> Result<SnmpAnswer, UsmRejection> {
+        let ask = || snmp.request(peer, user, SnmpRequest::Get(probe_oids()), RetryPolicy::Normal);
+        let heeded = |answer: SnmpAnswer| {
+            user.access_denied_hint(&answer)
+                .map_or(Ok(answer), |reason| Err(UsmRejection::Denied(reason.to_owned())))
         };
-        let mut heard = self.turn(round, engine_id).await;
+        let mut heard = self.lock_engine(round, engine_id).await;
         let known = heard.users.get(&number).cloned();
         if known == Some(Ok(())) {
             // Others may have the same engine ID, and need not wait for this one.
             drop(heard);
-            return ask().await.map_err(|failure| Refused::of(&failure)).and_then(heeded);
+            return ask().await.map_err(|failure| UsmRejection::from_failure(&failure)).and_then(heeded);
         }
         if let Some(Err((at, reason))) = known {
             return Err(match at == peer {
-                true => Refused::Known(reason),
-                false => Refused::Elsewhere(format!(
+                true => UsmRejection::Denied(reason),
+                false => UsmRejection::AtOtherAddress(format!(
                     "not tried: {} shows the same engine ID and refuses the user: {reason}",
                     at.ip()
                 )),
@@ -183,8 +184,9 @@ impl Engines {
             settings_index: round.settings_index,
             ..EngineRefusal::default()
         };
-        if let Some(reason) = self.others.as_ref().and_then(|others| others.reason(refusal.clone())) {
-            return Err(Refused::Elsewhere(format!(
+        if let Some(reason) = self.exchange.as_ref().and_then(|others| others.known_refusal(refusal.clone()))
+        {
+            return Err(UsmRejection::AtOtherAddress(format!(
                 "not tried: this engine ID has refused the user already: {reason}"
             )));
         }
@@ -195,33 +197,33 @@ impl Engines {
             }
             Err(failure) => failure,
         };
-        let refused = Refused::of(&failure);
-        if let Refused::Known(reason) = &refused {
+        let refused = UsmRejection::from_failure(&failure);
+        if let UsmRejection::Denied(reason) = &refused {
             heard.users.insert(number, Err((peer, reason.clone())));
-            if let Some(others) = &self.others {
-                others.tell(EngineRefusal { reason: reason.clone(), ..refusal });
+            if let Some(others) = &self.exchange {
+                others.publish(EngineRefusal { reason: reason.clone(), ..refusal });
             }
         }
         Err(refused)
     }
 
     /// Tries users in their order at an address, until one is let in.
-    pub async fn admit(
+    pub async fn try_users(
         &self,
         snmp: &Snmp,
-        round: Round,
+        round: UsmRound,
         peer: SocketAddr,
         engine_id: &Bytes,
         users: &[Arc<Credential>],
-    ) -> Admission {
+    ) -> UsmLoginOutcome {
         let mut refused = Vec::new();
         for (number, user) in (0..).zip(users) {
             match self.try_user(snmp, round, (peer, engine_id), (number, user)).await {
-                Ok(answer) => return Admission { right: Some((user.clone(), answer)), refused },
+                Ok(answer) => return UsmLoginOutcome { accepted: Some((user.clone(), answer)), refused },
                 Err(reason) => refused.push((user.user().unwrap_or_default().to_owned(), reason)),
             }
         }
-        Admission { right: None, refused }
+        UsmLoginOutcome { accepted: None, refused }
     }
 }
 

@@ -6,9 +6,9 @@
 //! one, or narrows the next question, at the latest after the one column that is asked alone.
 
 use quire_proto::oid::Oid;
-use quire_snmp::{Request, Response};
+use quire_snmp::{SnmpRequest, SnmpResponse};
 
-use super::answers::{Answers, has_value};
+use super::answers::{SnmpAnswers, has_value};
 
 /// error-status of RFC 3416 section 3 that a walk can do something about.
 const TOO_BIG: u32 = 1;
@@ -81,33 +81,33 @@ impl Walk {
     }
 
     /// Adds a column that is asked for one row in every question.
-    pub(crate) fn row_by_row(&mut self, root: &Oid, limit: u16) {
+    pub(crate) fn add_row_by_row(&mut self, root: &Oid, limit: u16) {
         // One row alone would be a scalar.
         self.add(root, root, limit.max(2), false);
     }
 
     /// Adds what lies below `root` behind `cursor`, column after column, asked as one: it takes one name in a question.
-    pub(crate) fn span(&mut self, root: &Oid, cursor: &Oid, limit: u16) {
+    pub(crate) fn add_subtree(&mut self, root: &Oid, cursor: &Oid, limit: u16) {
         self.add(root, cursor, limit, true);
     }
 
     /// Adds the one instance below `root` behind `cursor`.
-    pub(crate) fn behind(&mut self, root: &Oid, cursor: &Oid) {
+    pub(crate) fn add_successor(&mut self, root: &Oid, cursor: &Oid) {
         self.add(root, cursor, 1, false);
     }
 
     /// How many rows are wanted next.
-    pub(crate) fn want(&mut self, rows: u8) {
+    pub(crate) fn set_wanted_rows(&mut self, rows: u8) {
         self.wanted = rows.max(1);
     }
 
     /// True while GETBULK is still believed to work.
-    pub(crate) fn bulk(&self) -> bool {
+    pub(crate) fn uses_bulk(&self) -> bool {
         self.bulk
     }
 
     /// Goes on with GETNEXT.
-    pub(crate) fn without_bulk(&mut self) {
+    pub(crate) fn disable_bulk(&mut self) {
         self.bulk = false;
     }
 
@@ -138,11 +138,11 @@ impl Walk {
     }
 
     /// The next question; `None` when every column has ended.
-    pub(crate) fn request(&mut self) -> Option<Request> {
+    pub(crate) fn request(&mut self) -> Option<SnmpRequest> {
         self.refused = self.refused.filter(|_| self.columns[0].left > 0);
         if self.refused.is_some() {
             (self.asked, self.once) = (1, 1);
-            return Some(Request::GetNext(vec![self.columns[0].cursor.clone()]));
+            return Some(SnmpRequest::GetNext(vec![self.columns[0].cursor.clone()]));
         }
         self.columns.retain(|column| column.left > 0);
         self.columns.sort_by_key(|column| column.repeat);
@@ -156,12 +156,12 @@ impl Walk {
         }
         let oids: Vec<Oid> = asked.iter().map(|column| column.cursor.clone()).collect();
         if !self.bulk {
-            return Some(Request::GetNext(oids));
+            return Some(SnmpRequest::GetNext(oids));
         }
         let most = asked[self.once..].iter().map(|column| column.left).max().unwrap_or(1);
         // What was too much beside other columns is not for one alone.
         let repetitions = if asked.len() == 1 { self.repetitions.max(self.fits) } else { self.repetitions };
-        Some(Request::GetBulk {
+        Some(SnmpRequest::GetBulk {
             non_repeaters: u8::try_from(self.once).unwrap_or(u8::MAX),
             max_repetitions: repetitions.min(self.wanted).min(u8::try_from(most).unwrap_or(u8::MAX)),
             oids,
@@ -169,7 +169,7 @@ impl Walk {
     }
 
     /// Takes the answer to the last question.
-    pub(crate) fn handle(&mut self, response: &Response, answers: &mut Answers) {
+    pub(crate) fn handle(&mut self, response: &SnmpResponse, answers: &mut SnmpAnswers) {
         if response.error_status != 0 {
             self.handle_error(response);
             return;
@@ -202,7 +202,7 @@ impl Walk {
                 column.left = 0;
             }
         }
-        answers.pack();
+        answers.shrink_to_fit();
         if !moved && self.bulk {
             self.bulk = false;
         } else if !moved {
@@ -218,7 +218,7 @@ impl Walk {
         (repeated > 0).then(|| self.once + (position - self.once) % repeated)
     }
 
-    fn handle_error(&mut self, response: &Response) {
+    fn handle_error(&mut self, response: &SnmpResponse) {
         if self.refused.take().is_some() {
             self.columns[0].left = 0;
             return;

@@ -4,17 +4,17 @@ use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
 
 use quire_proto::oid::Oid;
-use quire_snmp::Seen;
+use quire_snmp::ValueRef;
 
-use super::{Ask, Feed};
+use super::{OidRole, PlannedOid};
 use crate::read::answers::number;
 
 /// A level that rises by more than this part of its capacity is another cartridge.
-const RISE: i64 = 20;
+const RISE_DIVISOR: i64 = 20;
 
 /// What one read brought, by what it is good for.
 #[derive(Default)]
-pub(crate) struct News<'a> {
+pub(crate) struct ReadDelta<'a> {
     /// Levels, as they came.
     pub(crate) levels: Vec<i64>,
     /// hrPrinterStatus.
@@ -29,24 +29,24 @@ pub(crate) struct News<'a> {
     pub(crate) state: u64,
 }
 
-impl<'a> News<'a> {
+impl<'a> ReadDelta<'a> {
     /// What these answers to these questions are.
-    pub(crate) fn of(asks: &'a [Ask], found: &[Seen<'a>]) -> News<'a> {
-        let mut news = News { levels: Vec::with_capacity(found.len()), ..News::default() };
-        asks.iter().zip(found).for_each(|(ask, value)| news.take(ask, *value));
+    pub(crate) fn from_values(asks: &'a [PlannedOid], found: &[ValueRef<'a>]) -> ReadDelta<'a> {
+        let mut news = ReadDelta { levels: Vec::with_capacity(found.len()), ..ReadDelta::default() };
+        asks.iter().zip(found).for_each(|(ask, value)| news.add(ask, *value));
         news
     }
 
-    fn take(&mut self, ask: &'a Ask, value: Seen<'a>) {
-        match ask.feed {
-            Feed::Mark | Feed::Number => {}
-            Feed::Level(_) => self.levels.push(number(value).unwrap_or(UNREADABLE)),
-            Feed::PrinterStatus => self.printer = number(value),
-            Feed::DeviceStatus => self.device = number(value),
-            Feed::Errors => self.errors = value.octets().map(|bits| (&ask.oid, bits)),
-            Feed::Display => self.display.extend(value.octets().map(|text| (&ask.oid, text))),
+    fn add(&mut self, ask: &'a PlannedOid, value: ValueRef<'a>) {
+        match ask.role {
+            OidRole::Marker | OidRole::CounterPart => {}
+            OidRole::Level(_) => self.levels.push(number(value).unwrap_or(UNREADABLE)),
+            OidRole::PrinterStatus => self.printer = number(value),
+            OidRole::DeviceStatus => self.device = number(value),
+            OidRole::Errors => self.errors = value.octets().map(|bits| (&ask.oid, bits)),
+            OidRole::Display => self.display.extend(value.octets().map(|text| (&ask.oid, text))),
         }
-        if matches!(ask.feed, Feed::PrinterStatus | Feed::Errors) {
+        if matches!(ask.role, OidRole::PrinterStatus | OidRole::Errors) {
             let mut hasher = DefaultHasher::new();
             (self.state, value).hash(&mut hasher);
             self.state = hasher.finish();
@@ -60,13 +60,13 @@ const UNREADABLE: i64 = -2;
 /// True when a level rose by so much that it is another cartridge's, or became another kind of level.
 pub(crate) fn is_replaced(old: i64, new: i64, max: Option<u64>) -> bool {
     let size = max.and_then(|max| i64::try_from(max).ok()).unwrap_or(100);
-    (old < 0) != (new < 0) || new - old > size / RISE
+    (old < 0) != (new < 0) || new - old > size / RISE_DIVISOR
 }
 
 /// What stands for all marks together.
-pub(crate) fn digest_marks(asks: &[Ask], found: &[Seen<'_>]) -> u64 {
+pub(crate) fn hash_markers(asks: &[PlannedOid], found: &[ValueRef<'_>]) -> u64 {
     let mut hasher = DefaultHasher::new();
-    let marks = asks.iter().zip(found).filter(|(ask, _)| ask.feed == Feed::Mark);
+    let marks = asks.iter().zip(found).filter(|(ask, _)| ask.role == OidRole::Marker);
     marks.for_each(|(_, value)| value.hash(&mut hasher));
     hasher.finish()
 }

@@ -5,80 +5,82 @@ use std::collections::BTreeMap;
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Reading, Status};
 
-use super::{Ask, Feed, Field};
+use super::{CounterField, OidRole, PlannedOid};
 use crate::mib::{brand, oids, supply};
-use crate::read::answers::{Answers, number, total};
+use crate::read::answers::{SnmpAnswers, number, total};
 
 /// A plan in the making. Answers are known by their places among all.
-pub(crate) struct Draft<'a> {
-    answers: &'a Answers,
+pub(crate) struct ReadPlanBuilder<'a> {
+    answers: &'a SnmpAnswers,
     reading: &'a Reading,
     /// What is asked, what for, and whether every time.
-    asks: BTreeMap<usize, (Feed, bool)>,
-    fields: Vec<(Field, Vec<usize>)>,
+    asks: BTreeMap<usize, (OidRole, bool)>,
+    fields: Vec<(CounterField, Vec<usize>)>,
     /// What the outranked values are sums of; nothing where they are more than that.
     others: Vec<Vec<usize>>,
 }
 
-impl<'a> Draft<'a> {
-    pub(crate) fn new(answers: &'a Answers, reading: &'a Reading) -> Draft<'a> {
-        Draft { answers, reading, asks: BTreeMap::new(), fields: Vec::new(), others: Vec::new() }
+impl<'a> ReadPlanBuilder<'a> {
+    pub(crate) fn new(answers: &'a SnmpAnswers, reading: &'a Reading) -> ReadPlanBuilder<'a> {
+        ReadPlanBuilder { answers, reading, asks: BTreeMap::new(), fields: Vec::new(), others: Vec::new() }
     }
 
     fn sources(&self, field: &str) -> Vec<Oid> {
         self.reading.sources.get(field).map(|source| oids(source)).unwrap_or_default()
     }
 
-    fn ask(&mut self, oid: &Oid, feed: Feed, often: bool) {
-        self.ask_at(self.answers.place(oid), feed, often);
+    fn add(&mut self, oid: &Oid, feed: OidRole, often: bool) {
+        self.add_at(self.answers.position(oid), feed, often);
     }
 
-    fn ask_at(&mut self, place: Option<usize>, feed: Feed, often: bool) {
+    fn add_at(&mut self, place: Option<usize>, feed: OidRole, often: bool) {
         if let Some(place) = place {
             self.asks.entry(place).or_insert((feed, often));
         }
     }
 
-    pub(crate) fn counters(&mut self) {
+    pub(crate) fn add_counters(&mut self) {
         let mut counters = self.reading.counters.clone();
-        for (field, name) in Field::ALL {
-            let Some(value) = *field.of(&mut counters) else { continue };
+        for (field, name) in CounterField::ALL {
+            let Some(value) = *field.get_mut(&mut counters) else { continue };
             let parts = self.sources(name);
-            let sum = self.ask_sum(&parts, value);
+            let sum = self.add_sum(&parts, value);
             self.fields.extend(sum.map(|parts| (field, parts)));
         }
     }
 
     /// A value that another one outranks is told beside it, every time.
-    pub(crate) fn others(&mut self) {
+    pub(crate) fn add_outranked(&mut self) {
         for other in &self.reading.others {
-            let sum = self.ask_sum(&oids(&other.source), other.value);
+            let sum = self.add_sum(&oids(&other.source), other.value);
             self.others.push(sum.unwrap_or_default());
         }
     }
 
     /// Asks for the parts every time; gives them where `value` is their sum. What is more than that can only be had by
     /// reading anew when it changes.
-    fn ask_sum(&mut self, parts: &[Oid], value: u64) -> Option<Vec<usize>> {
-        let places: Option<Vec<usize>> = parts.iter().map(|oid| self.answers.place(oid)).collect();
+    fn add_sum(&mut self, parts: &[Oid], value: u64) -> Option<Vec<usize>> {
+        let places: Option<Vec<usize>> = parts.iter().map(|oid| self.answers.position(oid)).collect();
         let sum =
-            |places: &[usize]| places.iter().map(|at| total(self.answers.value(*at))).sum::<Option<u64>>();
+            |places: &[usize]| places.iter().map(|at| total(self.answers.value_at(*at))).sum::<Option<u64>>();
         let plain = places.filter(|places| sum(places) == Some(value) && !places.is_empty());
-        let feed = if plain.is_some() { Feed::Number } else { Feed::Mark };
-        parts.iter().for_each(|oid| self.ask(oid, feed, true));
+        let feed = if plain.is_some() { OidRole::CounterPart } else { OidRole::Marker };
+        parts.iter().for_each(|oid| self.add(oid, feed, true));
         plain
     }
 
-    pub(crate) fn levels(&mut self) {
-        for (at, (_, [name, level, max])) in self.answers.places(supply::KEYS).into_iter().enumerate() {
+    pub(crate) fn add_levels(&mut self) {
+        for (at, (_, [name, level, max])) in
+            self.answers.table_positions(supply::KEY_COLUMNS).into_iter().enumerate()
+        {
             let Ok(at) = u16::try_from(at) else { return };
-            self.ask_at(level, Feed::Level(at), true);
-            self.ask_at(max, Feed::Mark, false);
-            self.ask_at(name, Feed::Mark, false);
+            self.add_at(level, OidRole::Level(at), true);
+            self.add_at(max, OidRole::Marker, false);
+            self.add_at(name, OidRole::Marker, false);
         }
     }
 
-    pub(crate) fn state(&mut self) {
+    pub(crate) fn add_status(&mut self) {
         let first = |root| self.answers.first(root).map(|(oid, value)| (oid, number(value)));
         let printer = first(oids::HR_PRINTER_STATUS);
         let errors = first(oids::HR_PRINTER_ERRORS);
@@ -89,17 +91,17 @@ impl<'a> Draft<'a> {
         let plain = matches!(self.reading.status, Some(Status::Idle | Status::Printing | Status::Warmup))
             && matches!(printer, Some((_, Some(3..=5))));
         if let Some((oid, _)) = printer {
-            self.ask(&oid, Feed::PrinterStatus, true);
+            self.add(&oid, OidRole::PrinterStatus, true);
         }
         if let Some((oid, _)) = errors {
-            self.ask(&oid, Feed::Errors, true);
+            self.add(&oid, OidRole::Errors, true);
         }
         if let Some(oid) = device {
-            self.ask(&oid, Feed::DeviceStatus, !plain);
+            self.add(&oid, OidRole::DeviceStatus, !plain);
         }
     }
 
-    pub(crate) fn display(&mut self) {
+    pub(crate) fn add_display(&mut self) {
         let used = self.sources("display");
         let panel = used.iter().any(|oid| oid.arcs().starts_with(oids::CONSOLE_TEXT));
         let row = |(row, _): (Oid, _)| oids::oid(oids::CONSOLE_TEXT).child(row.arcs());
@@ -107,12 +109,12 @@ impl<'a> Draft<'a> {
             true => self.answers.rows(oids::CONSOLE_TEXT).map(row).collect(),
             false => used,
         };
-        lines.iter().for_each(|oid| self.ask(oid, Feed::Display, false));
+        lines.iter().for_each(|oid| self.add(oid, OidRole::Display, false));
     }
 
     /// All else that the reading was made of. One of them is asked every time: the serial number, else the address of the
     /// network card, else what comes nearest to one.
-    pub(crate) fn marks(&mut self) {
+    pub(crate) fn add_markers(&mut self) {
         // Conditions come from what state() asks and from rows that come and go.
         const STATIC: [&str; 4] = ["vendor", "model", "mac", "conditions"];
         let mut identity = self.sources("serial");
@@ -122,23 +124,25 @@ impl<'a> Draft<'a> {
         if identity.is_empty() {
             identity = vec![oids::scalar(oids::SYS_OBJECT_ID), oids::scalar(oids::SYS_NAME)];
         }
-        identity.iter().for_each(|oid| self.ask(oid, Feed::Mark, true));
-        self.ask(&oids::scalar(oids::SYS_OBJECT_ID), Feed::Mark, false);
+        identity.iter().for_each(|oid| self.add(oid, OidRole::Marker, true));
+        self.add(&oids::scalar(oids::SYS_OBJECT_ID), OidRole::Marker, false);
         // Supplies have theirs from levels().
         let is_open = |field: &str| !STATIC.contains(&field) && !field.starts_with("supplies.");
         for (_, source) in self.reading.sources.iter().filter(|(field, _)| is_open(field)) {
-            oids(source).iter().for_each(|oid| self.ask(oid, Feed::Mark, false));
+            oids(source).iter().for_each(|oid| self.add(oid, OidRole::Marker, false));
         }
     }
 
     /// What is asked, in its order, with the places of the answers; how much of it every time, and how much of that is the run.
-    pub(crate) fn order(&self) -> (Vec<(usize, Ask)>, usize, usize) {
+    pub(crate) fn order(&self) -> (Vec<(usize, PlannedOid)>, usize, usize) {
         let answers = self.answers;
         let of = |wanted: bool| {
             let some = self.asks.iter().filter(move |(_, (_, often))| *often == wanted);
-            some.map(move |(place, (feed, _))| (*place, Ask { oid: answers.name(*place), feed: *feed }))
+            some.map(move |(place, (feed, _))| {
+                (*place, PlannedOid { oid: answers.oid_at(*place), role: *feed })
+            })
         };
-        let mut asks: Vec<(usize, Ask)> = of(true).collect();
+        let mut asks: Vec<(usize, PlannedOid)> = of(true).collect();
         let often = asks.len();
         let (start, run) = longest_run(&asks);
         asks[start..].rotate_left(run);
@@ -147,12 +151,12 @@ impl<'a> Draft<'a> {
     }
 
     /// The counters with the positions of their parts in this order.
-    pub(crate) fn sums(&self, order: &[(usize, Ask)]) -> Vec<(Field, Vec<u16>)> {
+    pub(crate) fn sums(&self, order: &[(usize, PlannedOid)]) -> Vec<(CounterField, Vec<u16>)> {
         self.fields.iter().filter_map(|(field, parts)| Some((*field, positions(parts, order)?))).collect()
     }
 
     /// The same of the outranked values.
-    pub(crate) fn outranked(&self, order: &[(usize, Ask)]) -> Vec<Vec<u16>> {
+    pub(crate) fn outranked(&self, order: &[(usize, PlannedOid)]) -> Vec<Vec<u16>> {
         self.others.iter().map(|parts| positions(parts, order).unwrap_or_default()).collect()
     }
 }
@@ -161,17 +165,18 @@ fn oids(source: &str) -> Vec<Oid> {
     source.split('+').filter_map(|oid| oid.parse().ok()).collect()
 }
 
-fn positions(parts: &[usize], order: &[(usize, Ask)]) -> Option<Vec<u16>> {
+fn positions(parts: &[usize], order: &[(usize, PlannedOid)]) -> Option<Vec<u16>> {
     let position = |part: &usize| u16::try_from(order.iter().position(|(place, _)| place == part)?).ok();
     parts.iter().map(position).collect()
 }
 
 /// Where the longest run of rows of one column begins, that follow each other, and how many they are.
-fn longest_run(asks: &[(usize, Ask)]) -> (usize, usize) {
-    let follows = |a: &Ask, b: &Ask| match (a.oid.arcs().split_last(), b.oid.arcs().split_last()) {
-        (Some((a, column)), Some((b, other))) => column == other && a.checked_add(1) == Some(*b),
-        _ => false,
-    };
+fn longest_run(asks: &[(usize, PlannedOid)]) -> (usize, usize) {
+    let follows =
+        |a: &PlannedOid, b: &PlannedOid| match (a.oid.arcs().split_last(), b.oid.arcs().split_last()) {
+            (Some((a, column)), Some((b, other))) => column == other && a.checked_add(1) == Some(*b),
+            _ => false,
+        };
     let (mut best, mut start) = ((0, asks.len().min(1)), 0);
     for at in 1..asks.len() {
         if !follows(&asks[at - 1].1, &asks[at].1) {

@@ -20,56 +20,57 @@ use quire_proto::convert;
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Counters, Facts, Reading, Supply, SupplyState};
 use quire_proto::shared::Shared;
-use quire_snmp::{Expected, Prepared, Request, Seen, VarBind};
+use quire_snmp::{MatchedVarBinds, PreparedRequest, SnmpRequest, ValueRef, VarBind};
 
-use crate::mib::alert_table::Alerts;
-use crate::mib::multi_device::Several;
+use crate::mib::alert_table::PrtAlerts;
+use crate::mib::multi_device::MultiDevice;
 use crate::mib::{oids, standard};
-use crate::read::answers::Answers;
-use crate::read_plan::delta::{News, digest_marks, is_replaced};
-use crate::read_plan::learn::Draft;
+use crate::read::answers::SnmpAnswers;
+use crate::read_plan::delta::{ReadDelta, hash_markers, is_replaced};
+use crate::read_plan::learn::ReadPlanBuilder;
 use crate::read_plan::template::{
-    FRAMES, Frame, Later, Learnt, PANELS, SHAPES, SUBJECTS, Shape, set_source, shared,
+    DerivedCell, FIXED_VALUES, FixedValues, LearntDevice, PANELS, PlanTemplate, SUBJECTS, TEMPLATES, intern,
+    set_source,
 };
-use crate::script::{Profiles, Subject};
+use crate::script::{MatchSubject, ProfileSet};
 
 /// Reads that a plan serves before everything is asked anew, so that a new finisher is seen within a day of hourly
 /// reads.
-const USES: u8 = 24;
+const MAX_USES: u8 = 24;
 /// Of these, so many ask for the changing values alone before one asks for all.
-const THOROUGH: u8 = 6;
+const THOROUGH_EVERY: u8 = 6;
 /// An alert table without a row is looked at anew every so many reads, and whenever the printer's state says that
 /// something is wrong: the look costs about 40 octets in the same packet.
-const GLANCE: u8 = 3;
+const ALERT_CHECK_EVERY: u8 = 3;
 /// What stands for the reads that a plan has served where it was ended early.
-const ENDED: u8 = u8::MAX;
+const INVALIDATED: u8 = u8::MAX;
 /// Names of single instances in a GETBULK; beyond, exact GETs are cheaper to get right than to save octets on.
-const MOST_SINGLES: usize = 40;
+const MAX_SINGLES: usize = 40;
 /// Instances that a plan takes over from profiles: two packets.
-const PROFILE_OIDS: usize = 64;
+const MAX_SCRIPT_OIDS: usize = 64;
 /// What was learnt of a device, so that the next read of it takes one packet. Cheap to clone; opaque. Behind one pointer,
 /// because very many reads carry one about.
 #[derive(Clone, Debug, Default)]
-pub struct ReadPlan(Box<Known>);
+pub struct ReadPlan(Box<ReadPlanState>);
 
 impl Deref for ReadPlan {
-    type Target = Known;
+    type Target = ReadPlanState;
 
-    fn deref(&self) -> &Known {
+    fn deref(&self) -> &ReadPlanState {
         &self.0
     }
 }
 
 impl DerefMut for ReadPlan {
-    fn deref_mut(&mut self) -> &mut Known {
+    fn deref_mut(&mut self) -> &mut ReadPlanState {
         &mut self.0
     }
 }
 
 /// What a plan holds.
 #[derive(Clone, Debug, Default)]
-pub struct Known {
-    learnt: Option<Arc<Learnt>>,
+pub struct ReadPlanState {
+    learnt: Option<Arc<LearntDevice>>,
     /// Those that were learnt, unless the plan is packed.
     facts: Option<Shared<Facts>>,
     /// As the last read found them, in the order of the supplies.
@@ -80,19 +81,19 @@ pub struct Known {
     display: Option<Arc<(String, String)>>,
     uses: u8,
     /// Reads that it serves, at most [`USES`].
-    serves: u8,
+    max_uses: u8,
     /// Instances that profiles found beside while the plan before this one served.
     found_before: u8,
     /// The rows of prtAlertTable, where it has any.
-    alerts: Option<Arc<Alerts>>,
+    alerts: Option<Arc<PrtAlerts>>,
     /// Where the tables have rows of several printers.
-    pub(super) several: Option<Arc<Several>>,
+    pub(super) multi_device: Option<Arc<MultiDevice>>,
     /// What profiles asked beside.
-    beside: Option<Arc<Beside>>,
+    script_oids: Option<Arc<ScriptOids>>,
     /// The question of every read, without and with a look at the alerts, where it is not that of all devices of the kind.
-    asking: [Option<Arc<Prepared>>; 2],
+    prepared_bulk: [Option<Arc<PreparedRequest>>; 2],
     /// What a probe has brought, for the first read.
-    seen: Option<Box<Answers>>,
+    probe_answers: Option<Box<SnmpAnswers>>,
     /// How to read the JetDirect card, where the printer of this plan is behind a context of the card's.
     pub(super) card: Option<ReadPlan>,
     /// GETBULK brought nothing.
@@ -100,40 +101,40 @@ pub struct Known {
     /// GETBULK brought something else than was expected: exact GETs until the device is read anew.
     pub(super) exact: bool,
     /// Asked for its alerts it said nothing: left alone until the device is read anew.
-    pub(super) mute_alerts: bool,
+    pub(super) skip_alerts: bool,
 }
 
 /// What the scripts of profiles ask a device beside its reading.
 #[derive(Clone, Debug, Default)]
-struct Beside {
+struct ScriptOids {
     /// Asked with the rest from now on.
-    there: Vec<Oid>,
+    present: Vec<Oid>,
     /// What the device does not have.
     absent: BTreeSet<Oid>,
 }
 
-static NOTHING: Beside = Beside { there: Vec::new(), absent: BTreeSet::new() };
+static NO_SCRIPT_OIDS: ScriptOids = ScriptOids { present: Vec::new(), absent: BTreeSet::new() };
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Ask {
+pub(super) struct PlannedOid {
     pub(super) oid: Oid,
-    pub(super) feed: Feed,
+    pub(super) role: OidRole,
 }
 
-impl Ask {
+impl PlannedOid {
     /// The supply whose level it asks for.
     fn level(&self) -> Option<u16> {
-        match self.feed {
-            Feed::Level(at) => Some(at),
-            Feed::Mark | Feed::Number | Feed::PrinterStatus | Feed::DeviceStatus => None,
-            Feed::Errors | Feed::Display => None,
+        match self.role {
+            OidRole::Level(at) => Some(at),
+            OidRole::Marker | OidRole::CounterPart | OidRole::PrinterStatus | OidRole::DeviceStatus => None,
+            OidRole::Errors | OidRole::Display => None,
         }
     }
 }
 
 /// Supplies without what every read brings, so that devices of one kind have the same; whether there was a level decides
 /// where it is said to come from.
-fn emptied(mut supplies: Vec<Supply>, levels: &BTreeSet<u16>) -> Vec<Supply> {
+fn without_levels(mut supplies: Vec<Supply>, levels: &BTreeSet<u16>) -> Vec<Supply> {
     for at in levels {
         if let Some(supply) = supplies.get_mut(usize::from(*at)) {
             (supply.level, supply.percent) = (supply.level.map(|_| 0), None);
@@ -145,11 +146,11 @@ fn emptied(mut supplies: Vec<Supply>, levels: &BTreeSet<u16>) -> Vec<Supply> {
 
 /// What an asked instance is good for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Feed {
+pub(super) enum OidRole {
     /// A change means another device or another part.
-    Mark,
+    Marker,
     /// A part of a counter.
-    Number,
+    CounterPart,
     /// The level of the supply at this position.
     Level(u16),
     PrinterStatus,
@@ -160,7 +161,7 @@ pub(super) enum Feed {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Field {
+pub(super) enum CounterField {
     Total,
     Mono,
     Color,
@@ -172,53 +173,53 @@ pub(super) enum Field {
     Large,
 }
 
-impl Field {
-    pub(super) const ALL: [(Field, &str); 9] = [
-        (Field::Total, "counters.total"),
-        (Field::Mono, "counters.mono"),
-        (Field::Color, "counters.color"),
-        (Field::Prints, "counters.prints"),
-        (Field::Copies, "counters.copies"),
-        (Field::Faxes, "counters.faxes"),
-        (Field::Scans, "counters.scans"),
-        (Field::Duplex, "counters.duplex"),
-        (Field::Large, "counters.large"),
+impl CounterField {
+    pub(super) const ALL: [(CounterField, &str); 9] = [
+        (CounterField::Total, "counters.total"),
+        (CounterField::Mono, "counters.mono"),
+        (CounterField::Color, "counters.color"),
+        (CounterField::Prints, "counters.prints"),
+        (CounterField::Copies, "counters.copies"),
+        (CounterField::Faxes, "counters.faxes"),
+        (CounterField::Scans, "counters.scans"),
+        (CounterField::Duplex, "counters.duplex"),
+        (CounterField::Large, "counters.large"),
     ];
 
-    pub(super) fn of(self, counters: &mut Counters) -> &mut Option<u64> {
+    pub(super) fn get_mut(self, counters: &mut Counters) -> &mut Option<u64> {
         match self {
-            Field::Total => &mut counters.total,
-            Field::Mono => &mut counters.mono,
-            Field::Color => &mut counters.color,
-            Field::Prints => &mut counters.prints,
-            Field::Copies => &mut counters.copies,
-            Field::Faxes => &mut counters.faxes,
-            Field::Scans => &mut counters.scans,
-            Field::Duplex => &mut counters.duplex,
-            Field::Large => &mut counters.large,
+            CounterField::Total => &mut counters.total,
+            CounterField::Mono => &mut counters.mono,
+            CounterField::Color => &mut counters.color,
+            CounterField::Prints => &mut counters.prints,
+            CounterField::Copies => &mut counters.copies,
+            CounterField::Faxes => &mut counters.faxes,
+            CounterField::Scans => &mut counters.scans,
+            CounterField::Duplex => &mut counters.duplex,
+            CounterField::Large => &mut counters.large,
         }
     }
 }
 
 /// What came of patching.
-pub(super) enum Patched {
+pub(super) enum PatchOutcome {
     /// The reading.
     Reading(Box<Reading>),
     /// What is asked now and then must be asked now.
-    Thorough,
+    NeedsThorough,
     /// The device is not what the plan was made for.
-    Anew,
+    NeedsFullRead,
 }
 
 impl ReadPlan {
     /// For the first read of a device that has just answered a probe: what it said need not be asked again.
-    pub fn glimpsed(varbinds: &[VarBind]) -> ReadPlan {
-        let seen = Some(Box::new(Answers::of(varbinds)));
-        ReadPlan(Box::new(Known { seen, ..Known::default() }))
+    pub fn from_probe(varbinds: &[VarBind]) -> ReadPlan {
+        let seen = Some(Box::new(SnmpAnswers::from_varbinds(varbinds)));
+        ReadPlan(Box::new(ReadPlanState { probe_answers: seen, ..ReadPlanState::default() }))
     }
 
     /// For a device of which nothing was learnt here, and that said this of itself to whoever read it last.
-    pub fn or_known(mut self, former: &Shared<Facts>) -> ReadPlan {
+    pub fn or_stored_facts(mut self, former: &Shared<Facts>) -> ReadPlan {
         if self.learnt.is_none() {
             self.facts = Some(former.clone());
         }
@@ -226,35 +227,35 @@ impl ReadPlan {
     }
 
     /// The network card that tells the device, where no serial number does.
-    pub(super) fn own_card(&self) -> Option<Mac> {
+    pub(super) fn identifying_mac(&self) -> Option<Mac> {
         let facts = self.facts.clone().or_else(|| self.learnt.as_ref()?.facts())?;
         facts.mac.filter(|_| facts.serial.is_none())
     }
 
-    pub(super) fn take_seen(&mut self) -> Answers {
-        self.seen.take().map(|seen| *seen).unwrap_or_default()
+    pub(super) fn take_probe_answers(&mut self) -> SnmpAnswers {
+        self.probe_answers.take().map(|seen| *seen).unwrap_or_default()
     }
 
     /// Lets go of what the next read makes anew, within a microsecond: very many plans wait for an hour each.
-    pub fn pack(&mut self) {
+    pub fn compact(&mut self) {
         self.facts = None;
-        self.card.iter_mut().for_each(ReadPlan::pack);
+        self.card.iter_mut().for_each(ReadPlan::compact);
     }
 
     /// True when there is nothing to go by, or it has served long enough.
-    pub(super) fn is_spent(&self) -> bool {
-        self.learnt.is_none() || self.uses >= self.term()
+    pub(super) fn is_expired(&self) -> bool {
+        self.learnt.is_none() || self.uses >= self.allowed_uses()
     }
 
     /// Reads that it serves: none where profiles find less than before.
-    fn term(&self) -> u8 {
-        if self.beside().there.len() < usize::from(self.found_before) { 0 } else { self.serves }
+    fn allowed_uses(&self) -> u8 {
+        if self.script_oids().present.len() < usize::from(self.found_before) { 0 } else { self.max_uses }
     }
 
     /// Has the next read ask for everything anew.
-    pub fn end(&mut self) {
-        self.uses = ENDED;
-        self.card.iter_mut().for_each(ReadPlan::end);
+    pub fn invalidate(&mut self) {
+        self.uses = INVALIDATED;
+        self.card.iter_mut().for_each(ReadPlan::invalidate);
     }
 
     /// What is left of it where nobody answered: the next read is in full, and compares what it finds. A device that was off
@@ -264,7 +265,7 @@ impl ReadPlan {
         if self.card.is_some() {
             return ReadPlan::default();
         }
-        self.end();
+        self.invalidate();
         self.no_bulk = true;
         self
     }
@@ -273,19 +274,19 @@ impl ReadPlan {
     /// out a counter for seconds, and a plan made then would leave it out for a day. So what lacks something that was there
     /// before, or that nearly every printer has, serves no read; each further read in full that finds no less doubles the
     /// term, and a device that really has none costs little.
-    pub(super) fn succeed(&mut self, before: &ReadPlan, reading: &Reading) {
-        self.mute_alerts = before.mute_alerts;
-        self.found_before = u8::try_from(before.beside().there.len()).unwrap_or(u8::MAX);
+    pub(super) fn inherit_from(&mut self, before: &ReadPlan, reading: &Reading) {
+        self.skip_alerts = before.skip_alerts;
+        self.found_before = u8::try_from(before.script_oids().present.len()).unwrap_or(u8::MAX);
         let facts = &reading.facts;
         let is_whole =
             reading.counters.total.is_some() && facts.serial.is_some() && !reading.supplies.is_empty();
-        self.serves = match &before.learnt {
-            None if is_whole => USES,
+        self.max_uses = match &before.learnt {
+            None if is_whole => MAX_USES,
             None => 0,
-            Some(learnt) if learnt.told_more(reading) => 0,
+            Some(learnt) if learnt.had_more_than(reading) => 0,
             // Somebody asked, perhaps a moment after the last read: that proves nothing.
-            Some(_) if before.uses == ENDED => before.term(),
-            Some(_) => (before.term() * 2).clamp(1, USES),
+            Some(_) if before.uses == INVALIDATED => before.allowed_uses(),
+            Some(_) => (before.allowed_uses() * 2).clamp(1, MAX_USES),
         };
     }
 
@@ -295,34 +296,36 @@ impl ReadPlan {
     }
 
     /// What was learnt with other profiles than these counts no more; how to ask the device does.
-    pub(super) fn understand_with(&mut self, profiles: &Profiles) {
+    pub(super) fn check_profiles(&mut self, profiles: &ProfileSet) {
         if self.learnt.as_ref().is_some_and(|learnt| learnt.profiles != *profiles) {
             self.facts = self.learnt.take().and_then(|learnt| learnt.facts());
-            self.beside = None;
-            self.asking = [None, None];
+            self.script_oids = None;
+            self.prepared_bulk = [None, None];
         }
     }
 
-    fn beside(&self) -> &Beside {
-        self.beside.as_deref().unwrap_or(&NOTHING)
+    fn script_oids(&self) -> &ScriptOids {
+        self.script_oids.as_deref().unwrap_or(&NO_SCRIPT_OIDS)
     }
 
     /// Takes what profiles asked beside, and whether it was there: what was is asked with the rest from now on, what
     /// was not is not asked again before the plan wears out.
-    pub(crate) fn also_ask(&mut self, asked: impl IntoIterator<Item = (Oid, bool)>) {
+    pub(crate) fn add_script_oids(&mut self, asked: impl IntoIterator<Item = (Oid, bool)>) {
         for (oid, there) in asked {
-            let beside = self.beside();
+            let beside = self.script_oids();
             let (known, room) = match there {
-                true => (self.often().any(|known| *known == oid), beside.there.len() < PROFILE_OIDS),
-                false => (beside.absent.contains(&oid), beside.absent.len() < PROFILE_OIDS),
+                true => {
+                    (self.frequent_oids().any(|known| *known == oid), beside.present.len() < MAX_SCRIPT_OIDS)
+                }
+                false => (beside.absent.contains(&oid), beside.absent.len() < MAX_SCRIPT_OIDS),
             };
             if known || !room {
                 continue;
             }
-            let beside = Arc::make_mut(self.beside.get_or_insert_default());
+            let beside = Arc::make_mut(self.script_oids.get_or_insert_default());
             if there {
-                beside.there.push(oid);
-                self.asking = [None, None];
+                beside.present.push(oid);
+                self.prepared_bulk = [None, None];
             } else {
                 beside.absent.insert(oid);
             }
@@ -331,69 +334,75 @@ impl ReadPlan {
 
     /// What need not be asked for a profile, because it is not there.
     pub(crate) fn absent(&self) -> &BTreeSet<Oid> {
-        &self.beside().absent
+        &self.script_oids().absent
     }
 
     /// The instances of every read, in the order of [`ReadPlan::bulk`]: what profiles ask stands before the run.
-    pub(super) fn often(&self) -> impl Iterator<Item = &Oid> {
-        let shape = self.learnt.as_ref().map(|learnt| &*learnt.shape);
-        let (singles, run) = shape
-            .map_or((&[][..], &[][..]), |shape| shape.asks[..shape.often].split_at(shape.often - shape.run));
-        singles.iter().map(|ask| &ask.oid).chain(&self.beside().there).chain(run.iter().map(|ask| &ask.oid))
+    pub(super) fn frequent_oids(&self) -> impl Iterator<Item = &Oid> {
+        let shape = self.learnt.as_ref().map(|learnt| &*learnt.template);
+        let (singles, run) = shape.map_or((&[][..], &[][..]), |shape| {
+            shape.asks[..shape.frequent].split_at(shape.frequent - shape.run)
+        });
+        singles
+            .iter()
+            .map(|ask| &ask.oid)
+            .chain(&self.script_oids().present)
+            .chain(run.iter().map(|ask| &ask.oid))
     }
 
     /// The instances that are asked now and then.
-    pub(super) fn rest(&self) -> Vec<Oid> {
-        let asks = self.learnt.iter().flat_map(|learnt| &learnt.shape.asks[learnt.shape.often..]);
+    pub(super) fn occasional_oids(&self) -> Vec<Oid> {
+        let asks = self.learnt.iter().flat_map(|learnt| &learnt.template.asks[learnt.template.frequent..]);
         asks.map(|ask| ask.oid.clone()).collect()
     }
 
     /// True where one GETBULK serves every read; else exact GETs do better.
     pub(super) fn has_bulk(&self) -> bool {
-        let run = self.learnt.as_ref().map(|learnt| learnt.shape.run);
+        let run = self.learnt.as_ref().map(|learnt| learnt.template.run);
         run.is_some_and(|run| run <= usize::from(u8::MAX))
-            && !(self.exact || self.no_bulk || self.singles() > MOST_SINGLES)
+            && !(self.exact || self.no_bulk || self.singles() > MAX_SINGLES)
     }
 
     /// The GETBULK of every read, encoded, and what its answer should bring.
-    pub(super) fn prepared(&mut self) -> Option<Arc<Prepared>> {
+    pub(super) fn prepared_request(&mut self) -> Option<Arc<PreparedRequest>> {
         if !self.has_bulk() {
             return None;
         }
-        let at = usize::from(self.is_watching());
+        let at = usize::from(self.checks_alerts());
         let learnt = self.learnt.as_ref()?;
-        let of_all = self.beside().there.is_empty() && (at == 0 || self.alerts.is_none());
-        let known = if of_all { learnt.shape.asking[at].0.get() } else { self.asking[at].as_ref() };
+        let of_all = self.script_oids().present.is_empty() && (at == 0 || self.alerts.is_none());
+        let known =
+            if of_all { learnt.template.prepared_bulk[at].0.get() } else { self.prepared_bulk[at].as_ref() };
         if known.is_some() {
             return known.cloned();
         }
-        let names = self.often().cloned().map(Some).collect::<Vec<_>>();
+        let names = self.frequent_oids().cloned().map(Some).collect::<Vec<_>>();
         let (before, run) = names.split_at(self.singles());
         let any = std::iter::repeat_n(None, self.watched_count());
         let names = before.iter().cloned().chain(any).chain(run.iter().cloned());
-        let made = Arc::new(Prepared::new(&self.bulk()?, names));
+        let made = Arc::new(PreparedRequest::new(&self.bulk_request()?, names));
         if of_all {
-            return Some(learnt.shape.asking[at].0.get_or_init(|| made).clone());
+            return Some(learnt.template.prepared_bulk[at].0.get_or_init(|| made).clone());
         }
-        self.asking[at] = Some(made.clone());
+        self.prepared_bulk[at] = Some(made.clone());
         Some(made)
     }
 
     /// The `n`-th GET of the instances that are asked now and then, encoded, and what its answer should bring.
-    pub(super) fn rest_question(&self, n: usize, width: usize) -> Option<Arc<Prepared>> {
-        self.learnt.as_ref()?.shape.rest_question(n, width)
+    pub(super) fn occasional_request(&self, n: usize, width: usize) -> Option<Arc<PreparedRequest>> {
+        self.learnt.as_ref()?.template.occasional_request(n, width)
     }
 
     /// One GETBULK for the instances of every read: their predecessors once, and the column of the run. That takes one
     /// name for all rows of it. `None` where exact GETs do better.
-    pub(super) fn bulk(&self) -> Option<Request> {
-        let shape = &self.learnt.as_ref()?.shape;
+    pub(super) fn bulk_request(&self) -> Option<SnmpRequest> {
+        let shape = &self.learnt.as_ref()?.template;
         let singles = self.singles();
         if !self.has_bulk() {
             return None;
         }
-        let (watched, mut often) = (self.watched(), self.often().map(oids::predecessor));
-        Some(Request::GetBulk {
+        let (watched, mut often) = (self.watched_oids(), self.frequent_oids().map(oids::predecessor));
+        Some(SnmpRequest::GetBulk {
             non_repeaters: u8::try_from(singles + watched.len()).ok()?,
             max_repetitions: u8::try_from(shape.run).ok()?,
             oids: often
@@ -409,126 +418,137 @@ impl ReadPlan {
 
     /// How many of the instances of every read stand before the run.
     fn singles(&self) -> usize {
-        let shape = self.learnt.as_ref().map_or(0, |learnt| learnt.shape.often - learnt.shape.run);
-        shape + self.beside().there.len()
+        let shape = self.learnt.as_ref().map_or(0, |learnt| learnt.template.frequent - learnt.template.run);
+        shape + self.script_oids().present.len()
     }
 
     /// True when this read looks at prtAlertTable, too: known rows are watched every time.
-    pub(super) fn is_watching(&self) -> bool {
-        !self.mute_alerts && (self.alerts.is_some() || (self.uses + 1).is_multiple_of(GLANCE))
+    pub(super) fn checks_alerts(&self) -> bool {
+        !self.skip_alerts && (self.alerts.is_some() || (self.uses + 1).is_multiple_of(ALERT_CHECK_EVERY))
     }
 
     /// The names in the GETBULK of every read whose successors show whether there are other alerts than before.
-    fn watched(&self) -> Vec<Oid> {
-        self.known_alerts().watch().take(self.watched_count()).collect()
+    fn watched_oids(&self) -> Vec<Oid> {
+        self.known_alerts().watch_oids().take(self.watched_count()).collect()
     }
 
     fn watched_count(&self) -> usize {
-        let count = if self.is_watching() { self.known_alerts().watched() } else { 0 };
-        if self.singles() + count > MOST_SINGLES { 0 } else { count }
+        let count = if self.checks_alerts() { self.known_alerts().watch_count() } else { 0 };
+        if self.singles() + count > MAX_SINGLES { 0 } else { count }
     }
 
-    pub(super) fn known_alerts(&self) -> &Alerts {
-        self.alerts.as_deref().unwrap_or(Alerts::none())
+    pub(super) fn known_alerts(&self) -> &PrtAlerts {
+        self.alerts.as_deref().unwrap_or(PrtAlerts::empty())
     }
 
     /// Where the successors of what is watched stand in an answer.
-    pub(super) fn watched_places(&self) -> Range<usize> {
+    pub(super) fn watched_positions(&self) -> Range<usize> {
         self.singles()..self.singles() + self.watched_count()
     }
 
     /// Takes the successors of what is watched out of an answer; tells whether the alerts are those that are known, and
     /// `None` where nothing was watched.
     pub(super) fn take_watched(&self, varbinds: &mut Vec<VarBind>) -> Option<bool> {
-        let places = self.watched_places();
+        let places = self.watched_positions();
         if places.is_empty() || varbinds.len() < places.end {
             return None;
         }
         let came: Vec<VarBind> = varbinds.drain(places).collect();
-        Some(self.known_alerts().are(&came))
+        Some(self.known_alerts().is_unchanged(&came))
     }
 
     /// The same of an answer that is as expected.
-    pub(super) fn see_watched(&self, answer: &Expected) -> Option<bool> {
-        let places = self.watched_places();
-        (!places.is_empty()).then(|| self.known_alerts().are(&answer.decode_some(places)))
+    pub(super) fn check_watched(&self, answer: &MatchedVarBinds) -> Option<bool> {
+        let places = self.watched_positions();
+        (!places.is_empty()).then(|| self.known_alerts().is_unchanged(&answer.decode_range(places)))
     }
 
     /// Takes what prtAlertTable says now.
-    pub(super) fn learn_alerts(&mut self, answers: &Answers, supplies: &[Supply]) {
-        let own = self.several.as_ref().map(|several| several.own);
-        let alerts = Alerts::of(answers, supplies, own);
+    pub(super) fn learn_alerts(&mut self, answers: &SnmpAnswers, supplies: &[Supply]) {
+        let own = self.multi_device.as_ref().map(|several| several.primary);
+        let alerts = PrtAlerts::from_answers(answers, supplies, own);
         self.alerts = (!alerts.is_empty()).then(|| Arc::new(alerts));
-        self.asking[1] = None;
+        self.prepared_bulk[1] = None;
     }
 
     /// Adds the conditions that the alerts say to a reading.
-    pub(super) fn alert(&self, reading: &mut Reading) {
-        if let Some(alerts) = self.alerts.as_ref().filter(|_| !self.mute_alerts) {
-            alerts.join(reading);
+    pub(super) fn add_alert_conditions(&self, reading: &mut Reading) {
+        if let Some(alerts) = self.alerts.as_ref().filter(|_| !self.skip_alerts) {
+            alerts.add_to(reading);
         }
     }
 
-    pub(super) fn subject(&self) -> Arc<Subject> {
+    pub(super) fn subject(&self) -> Arc<MatchSubject> {
         self.learnt.as_ref().map(|learnt| learnt.subject.clone()).unwrap_or_default()
     }
 
     /// What the values of this read make of the last reading; `thorough`: all were asked for.
-    pub(super) fn patch(&mut self, values: &Answers, thorough: bool) -> Patched {
-        let Some(learnt) = &self.learnt else { return Patched::Anew };
-        let asks = &learnt.shape.asks[..if thorough { learnt.shape.asks.len() } else { learnt.shape.often }];
+    pub(super) fn patch(&mut self, values: &SnmpAnswers, thorough: bool) -> PatchOutcome {
+        let Some(learnt) = &self.learnt else { return PatchOutcome::NeedsFullRead };
+        let asks = &learnt.template.asks
+            [..if thorough { learnt.template.asks.len() } else { learnt.template.frequent }];
         let found = asks.iter().map(|ask| values.get(&ask.oid));
-        match found.collect::<Option<Vec<Seen<'_>>>>() {
+        match found.collect::<Option<Vec<ValueRef<'_>>>>() {
             Some(found) => self.patch_with(&found, thorough),
-            None => Patched::Anew,
+            None => PatchOutcome::NeedsFullRead,
         }
     }
 
     /// The same of answers that are as expected: to the question of every read, and to those of the rest, if they were asked.
-    pub(super) fn patch_expected(&mut self, often: &Expected, rest: &[Expected]) -> Patched {
-        let Some(learnt) = &self.learnt else { return Patched::Anew };
+    pub(super) fn patch_expected(
+        &mut self,
+        often: &MatchedVarBinds,
+        rest: &[MatchedVarBinds],
+    ) -> PatchOutcome {
+        let Some(learnt) = &self.learnt else { return PatchOutcome::NeedsFullRead };
         // What profiles ask and the alerts stand between the singles and the run.
-        let own = learnt.shape.often - learnt.shape.run;
-        let between = own..self.watched_places().end;
+        let own = learnt.template.frequent - learnt.template.run;
+        let between = own..self.watched_positions().end;
         let thorough = !rest.is_empty();
-        let asked = if thorough { learnt.shape.asks.len() } else { learnt.shape.often };
+        let asked = if thorough { learnt.template.asks.len() } else { learnt.template.frequent };
         let mut found = Vec::with_capacity(asked);
         found
             .extend(often.values().enumerate().filter(|(at, _)| !between.contains(at)).map(|(_, seen)| seen));
-        found.extend(rest.iter().flat_map(Expected::values));
+        found.extend(rest.iter().flat_map(MatchedVarBinds::values));
         if found.len() != asked {
-            return Patched::Anew;
+            return PatchOutcome::NeedsFullRead;
         }
         self.patch_with(&found, thorough)
     }
 
-    fn patch_with(&mut self, found: &[Seen<'_>], thorough: bool) -> Patched {
-        let Some(learnt) = self.learnt.clone() else { return Patched::Anew };
-        let shape = &*learnt.shape;
-        let marks = if thorough { learnt.all_marks } else { learnt.often_marks };
-        if digest_marks(&shape.asks, found) != marks {
-            return Patched::Anew;
+    fn patch_with(&mut self, found: &[ValueRef<'_>], thorough: bool) -> PatchOutcome {
+        let Some(learnt) = self.learnt.clone() else { return PatchOutcome::NeedsFullRead };
+        let shape = &*learnt.template;
+        let marks = if thorough { learnt.thorough_hash } else { learnt.frequent_hash };
+        if hash_markers(&shape.asks, found) != marks {
+            return PatchOutcome::NeedsFullRead;
         }
-        let next = News::of(&shape.asks, found);
+        let next = ReadDelta::from_values(&shape.asks, found);
         let old_and_new = self.levels.iter().zip(&next.levels);
         let replaced =
-            old_and_new.zip(shape.refilled()).any(|((old, new), max)| is_replaced(*old, *new, max));
-        if !thorough && (replaced || next.state != self.state || (self.uses + 1).is_multiple_of(THOROUGH)) {
-            return Patched::Thorough;
+            old_and_new.zip(shape.capacities()).any(|((old, new), max)| is_replaced(*old, *new, max));
+        if !thorough
+            && (replaced || next.state != self.state || (self.uses + 1).is_multiple_of(THOROUGH_EVERY))
+        {
+            return PatchOutcome::NeedsThorough;
         }
         let status = standard::status(next.printer, next.device);
-        if thorough && status != standard::status(next.printer, None) && !shape.asks_often(Feed::DeviceStatus)
+        if thorough
+            && status != standard::status(next.printer, None)
+            && !shape.is_frequent(OidRole::DeviceStatus)
         {
             // From now on hrDeviceStatus is asked for every time.
-            return Patched::Anew;
+            return PatchOutcome::NeedsFullRead;
         }
         if thorough {
-            self.display = learnt.display(&next).map(|panel| shared(&PANELS, Arc::new(panel)));
+            self.display = learnt.display(&next).map(|panel| intern(&PANELS, Arc::new(panel)));
         }
-        let Some(facts) = self.facts.take().or_else(|| learnt.facts()) else { return Patched::Anew };
+        let Some(facts) = self.facts.take().or_else(|| learnt.facts()) else {
+            return PatchOutcome::NeedsFullRead;
+        };
         self.facts = Some(facts.clone());
         let Some(reading) = learnt.reading(facts, found, &next, self.display.as_deref()) else {
-            return Patched::Anew;
+            return PatchOutcome::NeedsFullRead;
         };
         match self.levels.len() == next.levels.len() {
             true => self.levels.copy_from_slice(&next.levels),
@@ -536,60 +556,60 @@ impl ReadPlan {
         }
         self.state = next.state;
         self.uses = self.uses.saturating_add(1);
-        Patched::Reading(Box::new(reading))
+        PatchOutcome::Reading(Box::new(reading))
     }
 
     /// Learns from a reading that is complete.
-    pub(super) fn learn(answers: &Answers, reading: &Reading, subject: Arc<Subject>) -> ReadPlan {
-        let mut draft = Draft::new(answers, reading);
-        draft.counters();
-        draft.others();
-        draft.levels();
-        draft.state();
-        draft.display();
-        draft.marks();
+    pub(super) fn learn(answers: &SnmpAnswers, reading: &Reading, subject: Arc<MatchSubject>) -> ReadPlan {
+        let mut draft = ReadPlanBuilder::new(answers, reading);
+        draft.add_counters();
+        draft.add_outranked();
+        draft.add_levels();
+        draft.add_status();
+        draft.add_display();
+        draft.add_markers();
         let (order, often, run) = draft.order();
         if often == 0 {
             return ReadPlan::default();
         }
         let (sums, others) = (draft.sums(&order), draft.outranked(&order));
-        let found: Vec<Seen<'_>> = order.iter().map(|(place, _)| answers.value(*place)).collect();
-        let asks: Vec<Ask> = order.into_iter().map(|(_, ask)| ask).collect();
-        let News { levels, state, errors, .. } = News::of(&asks, &found);
+        let found: Vec<ValueRef<'_>> = order.iter().map(|(place, _)| answers.value_at(*place)).collect();
+        let asks: Vec<PlannedOid> = order.into_iter().map(|(_, ask)| ask).collect();
+        let ReadDelta { levels, state, errors, .. } = ReadDelta::from_values(&asks, &found);
         let mut sources = reading.sources.clone();
         // Rows of alerts, which come and go, are added to it every time.
         set_source(&mut sources, "conditions", errors.map(|(oid, _)| oid.to_string()).as_ref());
-        let (often_marks, all_marks) = (digest_marks(&asks, &found[..often]), digest_marks(&asks, &found));
-        let asks_of_levels: BTreeSet<u16> = asks.iter().filter_map(Ask::level).collect();
-        let shape = Shape {
+        let (often_marks, all_marks) = (hash_markers(&asks, &found[..often]), hash_markers(&asks, &found));
+        let asks_of_levels: BTreeSet<u16> = asks.iter().filter_map(PlannedOid::level).collect();
+        let shape = PlanTemplate {
             asks,
-            often,
+            frequent: often,
             run,
             sums,
             others,
-            supplies: emptied(reading.supplies.clone(), &asks_of_levels),
+            supplies: without_levels(reading.supplies.clone(), &asks_of_levels),
             sources,
-            asking: Default::default(),
-            asking_rest: Later::default(),
+            prepared_bulk: Default::default(),
+            prepared_gets: DerivedCell::default(),
         };
         let panel = reading.display.clone().zip(reading.sources.get("display").cloned());
-        let frame = Frame::of(reading, &shape, standard::charset(answers));
-        let learnt = Learnt {
-            shape: shared(&SHAPES, Arc::new(shape)),
-            frame: shared(&FRAMES, Arc::new(frame)),
+        let frame = FixedValues::of(reading, &shape, standard::charset(answers));
+        let learnt = LearntDevice {
+            template: intern(&TEMPLATES, Arc::new(shape)),
+            fixed: intern(&FIXED_VALUES, Arc::new(frame)),
             facts: convert::encode_facts(&reading.facts).into(),
-            subject: shared(&SUBJECTS, subject),
+            subject: intern(&SUBJECTS, subject),
             profiles: answers.profiles().clone(),
-            often_marks,
-            all_marks,
+            frequent_hash: often_marks,
+            thorough_hash: all_marks,
         };
-        let known = Known {
+        let known = ReadPlanState {
             learnt: Some(Arc::new(learnt)),
             facts: Some(reading.facts.clone()),
             levels: levels.into(),
             state,
-            display: panel.map(|panel| shared(&PANELS, Arc::new(panel))),
-            ..Known::default()
+            display: panel.map(|panel| intern(&PANELS, Arc::new(panel))),
+            ..ReadPlanState::default()
         };
         let mut plan = ReadPlan(Box::new(known));
         plan.learn_alerts(answers, &reading.supplies);

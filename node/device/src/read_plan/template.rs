@@ -8,92 +8,92 @@ use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError, Weak};
 
 use quire_proto::convert;
 use quire_proto::oid::Oid;
-use quire_proto::reading::{Counters, Facts, Other, Reading, Supply, Via};
+use quire_proto::reading::{AlternativeValue, Counters, Facts, Reading, Supply, Via};
 use quire_proto::shared::{Shared, Sources};
-use quire_snmp::{Prepared, Request, Seen};
+use quire_snmp::{PreparedRequest, SnmpRequest, ValueRef};
 
-use super::delta::News;
-use super::{Ask, Feed, Field};
+use super::delta::ReadDelta;
+use super::{CounterField, OidRole, PlannedOid};
 use crate::mib::{standard, supply, text};
 use crate::read::answers::total;
-use crate::script::{Profiles, Subject};
+use crate::script::{MatchSubject, ProfileSet};
 
 /// Values that are kept before those that no plan has are looked for.
-const KEPT: usize = 256;
+const PRUNE_THRESHOLD: usize = 256;
 
 /// Values by their digests, each as long as a plan has it: devices of one kind differ in little, and there are very many.
 type Pool<T> = LazyLock<Mutex<HashMap<u64, Weak<T>>>>;
 
-pub(crate) static SHAPES: Pool<Shape> = LazyLock::new(Mutex::default);
-pub(crate) static FRAMES: Pool<Frame> = LazyLock::new(Mutex::default);
-pub(crate) static SUBJECTS: Pool<Subject> = LazyLock::new(Mutex::default);
+pub(crate) static TEMPLATES: Pool<PlanTemplate> = LazyLock::new(Mutex::default);
+pub(crate) static FIXED_VALUES: Pool<FixedValues> = LazyLock::new(Mutex::default);
+pub(crate) static SUBJECTS: Pool<MatchSubject> = LazyLock::new(Mutex::default);
 /// The panel's text and where it came from.
 pub(crate) static PANELS: Pool<(String, String)> = LazyLock::new(Mutex::default);
 
 /// What is the device's own.
 #[derive(Debug)]
-pub(crate) struct Learnt {
-    pub(crate) shape: Arc<Shape>,
-    pub(crate) frame: Arc<Frame>,
+pub(crate) struct LearntDevice {
+    pub(crate) template: Arc<PlanTemplate>,
+    pub(crate) fixed: Arc<FixedValues>,
     /// As they are stored: a third of what they take to be worked with.
     pub(crate) facts: Box<[u8]>,
-    pub(crate) subject: Arc<Subject>,
+    pub(crate) subject: Arc<MatchSubject>,
     /// Those that the reading was understood with.
-    pub(crate) profiles: Profiles,
+    pub(crate) profiles: ProfileSet,
     /// Digests of the marks that every read asks for, and of all.
-    pub(crate) often_marks: u64,
-    pub(crate) all_marks: u64,
+    pub(crate) frequent_hash: u64,
+    pub(crate) thorough_hash: u64,
 }
 
 /// What else of a reading does not change but by a new read in full. It may have a counter that is the device's own, and is
 /// apart from the shape for that.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Frame {
+pub(crate) struct FixedValues {
     /// Without those that every read brings, but for a total of 0.
     counters: Counters,
     via: Vec<Via>,
     /// 0 in place of values that every read brings.
-    others: Vec<Other>,
+    others: Vec<AlternativeValue>,
     charset: Option<i64>,
 }
 
-impl Frame {
+impl FixedValues {
     /// Of a reading whose plan has this shape.
-    pub(crate) fn of(reading: &Reading, shape: &Shape, charset: Option<i64>) -> Frame {
+    pub(crate) fn of(reading: &Reading, shape: &PlanTemplate, charset: Option<i64>) -> FixedValues {
         let (mut counters, mut others) = (reading.counters.clone(), reading.others.clone());
         for (field, _) in &shape.sums {
-            let counter = field.of(&mut counters);
-            *counter = counter.filter(|value| *value == 0 && *field == Field::Total);
+            let counter = field.get_mut(&mut counters);
+            *counter = counter.filter(|value| *value == 0 && *field == CounterField::Total);
         }
         for (other, _) in others.iter_mut().zip(&shape.others).filter(|(_, parts)| !parts.is_empty()) {
             other.value = 0;
         }
-        Frame { counters, via: reading.via.clone(), others, charset }
+        FixedValues { counters, via: reading.via.clone(), others, charset }
     }
 }
 
 /// What devices of one kind have in common.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Shape {
+pub(crate) struct PlanTemplate {
     /// Asked every time, singles before the run; then what is asked now and then.
-    pub(crate) asks: Vec<Ask>,
-    pub(crate) often: usize,
+    pub(crate) asks: Vec<PlannedOid>,
+    pub(crate) frequent: usize,
     /// Of those asked every time, the last so many are rows of one column, one after the other.
     pub(crate) run: usize,
     /// The counters with the positions whose sum they are.
-    pub(crate) sums: Vec<(Field, Vec<u16>)>,
+    pub(crate) sums: Vec<(CounterField, Vec<u16>)>,
     /// The positions whose sums the outranked values are, in their order.
     pub(crate) others: Vec<Vec<u16>>,
     pub(crate) supplies: Vec<Supply>,
     pub(crate) sources: Sources,
     /// The question of every read, without and with a look at an empty table of alerts.
-    pub(crate) asking: [Later<Arc<Prepared>>; 2],
+    pub(crate) prepared_bulk: [DerivedCell<Arc<PreparedRequest>>; 2],
     /// The GETs of what is asked now and then.
-    pub(crate) asking_rest: Later<Vec<Arc<Prepared>>>,
+    pub(crate) prepared_gets: DerivedCell<Vec<Arc<PreparedRequest>>>,
 }
 
 /// By what tells kinds apart.
-impl Hash for Shape {
+impl Hash for PlanTemplate {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.asks, &self.sums, &self.sources, &self.supplies).hash(state);
     }
@@ -101,23 +101,23 @@ impl Hash for Shape {
 
 /// What follows from the rest, made when it is wanted first; so it makes no difference.
 #[derive(Debug)]
-pub(crate) struct Later<T>(pub(crate) OnceLock<T>);
+pub(crate) struct DerivedCell<T>(pub(crate) OnceLock<T>);
 
-impl<T> Default for Later<T> {
+impl<T> Default for DerivedCell<T> {
     fn default() -> Self {
-        Later(OnceLock::new())
+        DerivedCell(OnceLock::new())
     }
 }
 
-impl<T> PartialEq for Later<T> {
+impl<T> PartialEq for DerivedCell<T> {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl<T> Eq for Later<T> {}
+impl<T> Eq for DerivedCell<T> {}
 
-impl Learnt {
+impl LearntDevice {
     /// Who the device said it is.
     pub(crate) fn facts(&self) -> Option<Shared<Facts>> {
         convert::decode_facts(&self.facts).ok().map(Shared::from)
@@ -127,11 +127,11 @@ impl Learnt {
     pub(crate) fn reading(
         &self,
         facts: Shared<Facts>,
-        found: &[Seen<'_>],
-        next: &News<'_>,
+        found: &[ValueRef<'_>],
+        next: &ReadDelta<'_>,
         display: Option<&(String, String)>,
     ) -> Option<Reading> {
-        let (shape, frame) = (&*self.shape, &*self.frame);
+        let (shape, frame) = (&*self.template, &*self.fixed);
         // What it says of errors can be read now, or no longer.
         if next.errors.is_some() != shape.sources.contains_key("conditions") {
             return None;
@@ -153,10 +153,10 @@ impl Learnt {
         for (field, parts) in &shape.sums {
             let value = sum(parts)?;
             // A total of nothing is what some devices say that never count. Where the read in full believed it, it is one.
-            if value == 0 && *field == Field::Total && frame.counters.total.is_none() {
+            if value == 0 && *field == CounterField::Total && frame.counters.total.is_none() {
                 return None;
             }
-            *field.of(&mut reading.counters) = Some(value);
+            *field.get_mut(&mut reading.counters) = Some(value);
         }
         for (other, parts) in reading.others.iter_mut().zip(&shape.others).filter(|(_, p)| !p.is_empty()) {
             other.value = sum(parts)?;
@@ -164,14 +164,14 @@ impl Learnt {
         // What says the same now is no other value.
         let counters = &mut reading.counters;
         reading.others.retain(|other| {
-            let field = Field::ALL.iter().find(|(_, name)| *name == other.field);
-            field.is_none_or(|(field, _)| *field.of(counters) != Some(other.value))
+            let field = CounterField::ALL.iter().find(|(_, name)| *name == other.field);
+            field.is_none_or(|(field, _)| *field.get_mut(counters) != Some(other.value))
         });
-        let levels = shape.asks.iter().filter(|ask| matches!(ask.feed, Feed::Level(_)));
+        let levels = shape.asks.iter().filter(|ask| matches!(ask.role, OidRole::Level(_)));
         for (ask, raw) in levels.zip(&next.levels) {
-            let Feed::Level(at) = ask.feed else { continue };
+            let OidRole::Level(at) = ask.role else { continue };
             let supply = reading.supplies.get_mut(usize::from(at))?;
-            if let Some(source) = supply::refill(supply, *raw, &ask.oid) {
+            if let Some(source) = supply::update_level(supply, *raw, &ask.oid) {
                 reading.sources.insert(format!("supplies.{}.level", supply.index), source);
             }
         }
@@ -182,47 +182,49 @@ impl Learnt {
     /// True when the reading that taught it had a value that `reading` has not, or a counter or the serial number from
     /// elsewhere: what stands in for an object that is missing may count otherwise, or name another device. A panel may be
     /// blank at any time.
-    pub(crate) fn told_more(&self, reading: &Reading) -> bool {
-        self.shape.sources.iter().any(|(field, source)| match reading.sources.get(field) {
+    pub(crate) fn had_more_than(&self, reading: &Reading) -> bool {
+        self.template.sources.iter().any(|(field, source)| match reading.sources.get(field) {
             Some(now) => now != source && (field == "serial" || field.starts_with("counters.")),
             None => field != "display",
         })
     }
 
     /// The panel's lines and where they came from.
-    pub(crate) fn display(&self, next: &News<'_>) -> Option<(String, String)> {
+    pub(crate) fn display(&self, next: &ReadDelta<'_>) -> Option<(String, String)> {
         let lines =
-            next.display.iter().filter_map(|(oid, text)| Some((text::clean(text, self.frame.charset)?, oid)));
+            next.display.iter().filter_map(|(oid, text)| Some((text::clean(text, self.fixed.charset)?, oid)));
         let (texts, oids): (Vec<String>, Vec<String>) =
             lines.map(|(text, oid)| (text, oid.to_string())).unzip();
         (!texts.is_empty()).then(|| (texts.join(" "), oids.join("+")))
     }
 }
 
-impl Shape {
+impl PlanTemplate {
     /// The capacities of the supplies whose levels are asked for, in the order of the asks.
-    pub(crate) fn refilled(&self) -> impl Iterator<Item = Option<u64>> {
-        self.asks.iter().filter_map(|ask| match ask.feed {
-            Feed::Level(at) => Some(self.supplies.get(usize::from(at)).and_then(|supply| supply.max)),
-            Feed::Mark | Feed::Number | Feed::PrinterStatus | Feed::DeviceStatus => None,
-            Feed::Errors | Feed::Display => None,
+    pub(crate) fn capacities(&self) -> impl Iterator<Item = Option<u64>> {
+        self.asks.iter().filter_map(|ask| match ask.role {
+            OidRole::Level(at) => Some(self.supplies.get(usize::from(at)).and_then(|supply| supply.max)),
+            OidRole::Marker | OidRole::CounterPart | OidRole::PrinterStatus | OidRole::DeviceStatus => None,
+            OidRole::Errors | OidRole::Display => None,
         })
     }
 
     /// The `n`-th GET of what is asked now and then, `width` names in each.
-    pub(crate) fn rest_question(&self, n: usize, width: usize) -> Option<Arc<Prepared>> {
-        let prepare = |asks: &[Ask]| {
+    pub(crate) fn occasional_request(&self, n: usize, width: usize) -> Option<Arc<PreparedRequest>> {
+        let prepare = |asks: &[PlannedOid]| {
             let names: Vec<Oid> = asks.iter().map(|ask| ask.oid.clone()).collect();
-            Arc::new(Prepared::new(&Request::Get(names.clone()), names.into_iter().map(Some)))
+            Arc::new(PreparedRequest::new(&SnmpRequest::Get(names.clone()), names.into_iter().map(Some)))
         };
-        let all =
-            self.asking_rest.0.get_or_init(|| self.asks[self.often..].chunks(width).map(prepare).collect());
+        let all = self
+            .prepared_gets
+            .0
+            .get_or_init(|| self.asks[self.frequent..].chunks(width).map(prepare).collect());
         all.get(n).cloned()
     }
 
     /// True when every read asks for it.
-    pub(crate) fn asks_often(&self, feed: Feed) -> bool {
-        self.asks[..self.often].iter().any(|ask| ask.feed == feed)
+    pub(crate) fn is_frequent(&self, feed: OidRole) -> bool {
+        self.asks[..self.frequent].iter().any(|ask| ask.role == feed)
     }
 }
 
@@ -238,14 +240,14 @@ pub(crate) fn set_source(sources: &mut Sources, field: &str, source: Option<&Str
 }
 
 /// The same value as one that is in use, or this one.
-pub(crate) fn shared<T: Eq + Hash>(pool: &Pool<T>, value: Arc<T>) -> Arc<T> {
+pub(crate) fn intern<T: Eq + Hash>(pool: &Pool<T>, value: Arc<T>) -> Arc<T> {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     let mut known = pool.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(same) = known.get(&hasher.finish()).and_then(Weak::upgrade).filter(|same| *same == value) {
         return same;
     }
-    if known.len() >= KEPT && known.len().is_power_of_two() {
+    if known.len() >= PRUNE_THRESHOLD && known.len().is_power_of_two() {
         known.retain(|_, value| value.strong_count() > 0);
     }
     known.insert(hasher.finish(), Arc::downgrade(&value));

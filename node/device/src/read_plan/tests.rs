@@ -3,8 +3,8 @@
 use quire_proto::reading::Via;
 
 use super::*;
-use crate::Finished;
-use crate::responder::Responder;
+use crate::ReadOutcome;
+use crate::responder::MemoryResponder;
 use crate::tests::faults::PRINTER;
 
 #[test]
@@ -24,14 +24,14 @@ fn devices_of_a_kind_share_what_is_not_their_own() {
              1.3.6.1.2.1.43.11.1.1.9.1.1|2|{level}\n\
              1.3.6.1.2.1.43.16.5.1.2.1.1|4|Ready\n"
         );
-        let plan = Responder::of(&text).read(Via::SnmpV2c, None).0.plan;
+        let plan = MemoryResponder::parse(&text).read(Via::SnmpV2c, None).0.plan;
         (plan.learnt.clone().unwrap(), plan.display.clone().unwrap())
     };
     let ((one, panel), (other, same)) = (learnt("SERIAL1", 7, 60), learnt("SERIAL2", 90_000, 20));
-    assert!(Arc::ptr_eq(&one.shape, &other.shape) && Arc::ptr_eq(&one.frame, &other.frame));
+    assert!(Arc::ptr_eq(&one.template, &other.template) && Arc::ptr_eq(&one.fixed, &other.fixed));
     assert!(Arc::ptr_eq(&one.subject, &other.subject) && Arc::ptr_eq(&panel, &same));
     assert_ne!(one.facts, other.facts);
-    let own = size_of::<Known>() + size_of::<Learnt>();
+    let own = size_of::<ReadPlanState>() + size_of::<LearntDevice>();
     assert!(own <= 176, "{own} octets, and a node keeps 16,384");
 }
 
@@ -39,8 +39,8 @@ const TOTAL: &str = "1.3.6.1.2.1.43.10.2.1.4.";
 const SERIAL: &str = "1.3.6.1.2.1.43.5.1.1.17.";
 
 /// The printer without the objects whose names begin so.
-fn without(part: &str) -> Responder {
-    Responder::of(&rest_without(part))
+fn without(part: &str) -> MemoryResponder {
+    MemoryResponder::parse(&rest_without(part))
 }
 
 fn rest_without(part: &str) -> String {
@@ -50,9 +50,9 @@ fn rest_without(part: &str) -> String {
 
 #[test]
 fn what_a_device_hid_for_a_moment_is_there_in_the_next_read() {
-    let whole = Responder::of(PRINTER);
+    let whole = MemoryResponder::parse(PRINTER);
     let (first, _) = whole.read(Via::SnmpV2c, None);
-    let unknown = Responder::of(&PRINTER.replace("|65|1000", "|2|-2"));
+    let unknown = MemoryResponder::parse(&PRINTER.replace("|65|1000", "|2|-2"));
     let (supplies, serial) = (without("1.3.6.1.2.1.43.11."), without(SERIAL));
     for (at, poor) in [without(TOTAL), unknown, supplies, serial].iter().enumerate() {
         for before in [None, Some(first.plan.clone())] {
@@ -67,8 +67,8 @@ fn what_a_device_hid_for_a_moment_is_there_in_the_next_read() {
 #[test]
 fn a_serial_number_that_stands_in_for_the_usual_one_does_so_once() {
     let id = "\n1.3.6.1.4.1.2699.1.2.1.2.1.1.3.1|4|SN:OTHER7777;\n";
-    let whole = Responder::of(&format!("{PRINTER}{id}"));
-    let poor = Responder::of(&(rest_without(SERIAL) + id));
+    let whole = MemoryResponder::parse(&format!("{PRINTER}{id}"));
+    let poor = MemoryResponder::parse(&(rest_without(SERIAL) + id));
     let (first, _) = whole.read(Via::SnmpV2c, None);
     let (other, _) = poor.read(Via::SnmpV2c, Some(first.plan));
     assert_eq!(other.reading.unwrap().facts.serial.as_deref(), Some("OTHER7777"));
@@ -83,7 +83,7 @@ fn what_a_profile_found_before_and_not_now_is_there_in_the_next_read() {
                 1.3.6.1.2.1.43.10.2.1.4.1.1|65|300\n\
                 1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black Toner\n";
     let whole = format!("{poor}1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.10.0|4x|0001040000012c01010400000064\n");
-    let (poor, whole) = (Responder::of(poor), Responder::of(&whole));
+    let (poor, whole) = (MemoryResponder::parse(poor), MemoryResponder::parse(&whole));
     let (first, _) = whole.read(Via::SnmpV2c, None);
     assert_eq!(first.reading.as_ref().unwrap().counters.mono, Some(100));
     let (less, _) = poor.read(Via::SnmpV2c, Some(first.plan));
@@ -106,18 +106,18 @@ fn a_device_that_has_no_total_is_read_in_full_ever_more_seldom() {
 
 #[test]
 fn a_printer_that_has_not_printed_yet_is_read_by_its_plan() {
-    let new = Responder::of(&PRINTER.replace("|65|1000", "|65|0"));
+    let new = MemoryResponder::parse(&PRINTER.replace("|65|1000", "|65|0"));
     let (first, _) = new.read(Via::SnmpV2c, None);
     assert_eq!(first.reading.as_ref().unwrap().counters.total, Some(0));
     let (same, cost) = new.read(Via::SnmpV2c, Some(first.plan));
     assert_eq!((same.reading, cost.packets), (first.reading, 1));
-    let (later, cost) = Responder::of(PRINTER).read(Via::SnmpV2c, Some(same.plan));
+    let (later, cost) = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, Some(same.plan));
     assert_eq!((later.reading.unwrap().counters.total, cost.packets), (Some(1000), 1));
 }
 
 #[test]
 fn a_device_that_lost_a_part_is_asked_by_getbulk_as_before() {
-    let (first, _) = Responder::of(PRINTER).read(Via::SnmpV2c, None);
+    let (first, _) = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None);
     let less = without("1.3.6.1.2.1.43.11.");
     // Where a level was, GETBULK brings what follows: that is no fault of GETBULK's.
     let (next, _) = less.read(Via::SnmpV2c, Some(first.plan));
@@ -126,16 +126,16 @@ fn a_device_that_lost_a_part_is_asked_by_getbulk_as_before() {
 
 #[test]
 fn a_read_that_somebody_asks_for_is_in_full_and_proves_nothing_absent() {
-    let (whole, poor) = (Responder::of(PRINTER), without(TOTAL));
+    let (whole, poor) = (MemoryResponder::parse(PRINTER), without(TOTAL));
     let (first, _) = whole.read(Via::SnmpV2c, None);
     let more = format!("{PRINTER}1.3.6.1.2.1.43.11.1.1.6.1.2|4|Waste Toner Box\n");
     let mut plan = first.plan;
-    plan.end();
-    let (asked, _) = Responder::of(&more).read(Via::SnmpV2c, Some(plan));
+    plan.invalidate();
+    let (asked, _) = MemoryResponder::parse(&more).read(Via::SnmpV2c, Some(plan));
     assert_eq!(asked.reading.unwrap().supplies.len(), 2);
     let mut plan = asked.plan;
     for _ in 0..9 {
-        plan.end();
+        plan.invalidate();
         plan = poor.read(Via::SnmpV2c, Some(plan)).0.plan;
     }
     assert_eq!(whole.read(Via::SnmpV2c, Some(plan)).0.reading, first.reading);
@@ -146,12 +146,12 @@ fn a_printer_without_a_serial_number_that_changes_from_cable_to_radio_and_back_i
     const WIRE: &str = "1.3.6.1.2.1.2.2.1.8.1|2|";
     let with = |wire: u8, radio: u8| {
         let text = rest_without(SERIAL).replace(&format!("{WIRE}1"), &format!("{WIRE}{wire}"));
-        Responder::of(&format!(
+        MemoryResponder::parse(&format!(
             "{text}\n1.3.6.1.2.1.2.2.1.3.2|2|71\n1.3.6.1.2.1.2.2.1.6.2|4x|001ba90ba753\n\
              1.3.6.1.2.1.2.2.1.8.2|2|{radio}\n"
         ))
     };
-    let card = |responder: &Responder, plan| {
+    let card = |responder: &MemoryResponder, plan| {
         let finished = responder.read(Via::SnmpV2c, plan).0;
         (finished.reading.unwrap().facts.mac, finished.plan)
     };
@@ -159,10 +159,10 @@ fn a_printer_without_a_serial_number_that_changes_from_cable_to_radio_and_back_i
     for (before, after) in [(&wired, &wireless), (&wireless, &wired)] {
         let (mac, mut learnt) = card(before, None);
         assert_ne!(card(after, None).0, mac, "to whom does not know it");
-        learnt.end();
-        learnt.pack();
+        learnt.invalidate();
+        learnt.compact();
         let known = Shared::from(Facts { mac, ..Facts::default() });
-        for plan in [learnt, ReadPlan::default().or_known(&known)] {
+        for plan in [learnt, ReadPlan::default().or_stored_facts(&known)] {
             assert_eq!(card(after, Some(plan)).0, mac);
         }
     }
@@ -171,12 +171,15 @@ fn a_printer_without_a_serial_number_that_changes_from_cable_to_radio_and_back_i
 #[test]
 fn a_printer_without_a_serial_number_is_told_from_its_successor_by_the_network_card() {
     let text = rest_without(SERIAL);
-    let (old, new) = (Responder::of(&text), Responder::of(&text.replace("001ba90ba752", "001ba90ba753")));
+    let (old, new) = (
+        MemoryResponder::parse(&text),
+        MemoryResponder::parse(&text.replace("001ba90ba752", "001ba90ba753")),
+    );
     let mut plan = old.read(Via::SnmpV2c, None).0.plan;
     plan = old.read(Via::SnmpV2c, Some(plan)).0.plan;
     let (same, cost) = old.read(Via::SnmpV2c, Some(plan.clone()));
     let (other, _) = new.read(Via::SnmpV2c, Some(plan));
     assert_eq!(cost.packets, 1, "by a plan");
-    let mac = |finished: Finished| finished.reading.unwrap().facts.mac.unwrap().to_string();
+    let mac = |finished: ReadOutcome| finished.reading.unwrap().facts.mac.unwrap().to_string();
     assert_eq!((mac(same), mac(other)), ("00:1b:a9:0b:a7:52".into(), "00:1b:a9:0b:a7:53".into()));
 }

@@ -14,14 +14,14 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use quire_coordinator::discovery::routers::{RouterView, is_inside};
+use quire_coordinator::discovery::routers::{RouterView, is_virtual_interface};
 use quire_proto::address::Mac;
 use quire_proto::oid::Oid;
-use quire_snmp::{Plain, Request, Response, Seen};
+use quire_snmp::{OtherValue, SnmpRequest, SnmpResponse, ValueRef};
 
-use crate::Miss;
+use crate::RequestMiss;
 use crate::mib::oids;
-use crate::read::answers::{Answers, number};
+use crate::read::answers::{SnmpAnswers, number};
 use crate::read::walk::Walk;
 
 /// The most questions to one router. By GETBULK: 1,024 addresses of three columns at 10 are 103, 1,024 interfaces at 20
@@ -41,8 +41,8 @@ const ROUTE_REPETITIONS: u8 = 20;
 const OLD_ROUTE_REPETITIONS: u8 = 10;
 const NEIGHBOUR_ROWS: u16 = 1_024;
 const NEIGHBOUR_REPETITIONS: u8 = 20;
-const BESIDE_ROWS: u16 = 128;
-const BESIDE_REPETITIONS: u8 = 10;
+const ADJACENT_ROWS: u16 = 128;
+const ADJACENT_REPETITIONS: u8 = 10;
 
 /// ipForwarding (RFC 4293): forwarding(1), notForwarding(2).
 const IP_FORWARDING: &[u32] = &[1, 3, 6, 1, 2, 1, 4, 1];
@@ -94,13 +94,13 @@ enum Step {
 /// One read of a router in progress.
 #[derive(Debug)]
 pub struct RouterRead {
-    answers: Answers,
+    answers: SnmpAnswers,
     step: Step,
     walk: Walk,
     bulk: bool,
     asked: usize,
     heard: bool,
-    forgiven: bool,
+    retried: bool,
 }
 
 impl RouterRead {
@@ -108,18 +108,18 @@ impl RouterRead {
     pub fn new(bulk: bool) -> RouterRead {
         let walk = walk(Step::Addresses, bulk);
         RouterRead {
-            answers: Answers::default(),
+            answers: SnmpAnswers::default(),
             step: Step::Addresses,
             walk,
             bulk,
             asked: 0,
             heard: false,
-            forgiven: false,
+            retried: false,
         }
     }
 
     /// The next question; `None` when the read has finished.
-    pub fn poll_request(&mut self) -> Option<Request> {
+    pub fn poll_request(&mut self) -> Option<SnmpRequest> {
         while self.step != Step::Done && self.asked < MAX_ROUTER_REQUESTS {
             if let Some(request) = self.walk.request() {
                 self.asked += 1;
@@ -132,25 +132,25 @@ impl RouterRead {
     }
 
     /// Takes the answer to the last question, or that there is none.
-    pub fn handle(&mut self, answer: Result<Response, Miss>) {
+    pub fn handle(&mut self, answer: Result<SnmpResponse, RequestMiss>) {
         match answer {
             Ok(response) => {
                 self.heard = true;
                 self.walk.handle(&response, &mut self.answers);
-                self.bulk &= self.walk.bulk();
+                self.bulk &= self.walk.uses_bulk();
             }
             // A large GETBULK alone may choke it: one second chance with GETNEXT.
-            Err(Miss::Silent) if self.bulk && !self.forgiven => {
-                self.forgiven = true;
+            Err(RequestMiss::Silent) if self.bulk && !self.retried => {
+                self.retried = true;
                 self.bulk = false;
-                self.walk.without_bulk();
+                self.walk.disable_bulk();
             }
             Err(_) => self.step = Step::Done,
         }
     }
 
     /// True when the router has, or may have, more addresses or routes than were read.
-    pub fn is_cut(&self) -> bool {
+    pub fn is_truncated(&self) -> bool {
         let tables = [
             (IP_AD_ENT_NET_MASK, ADDRESS_ROWS),
             (IP_ADDRESS_PREFIX, ADDRESS_ROWS),
@@ -222,17 +222,17 @@ fn walk(step: Step, bulk: bool) -> Walk {
         }
         Step::NetToPhysical => columns(&[IP_NET_TO_PHYSICAL], NEIGHBOUR_ROWS, NEIGHBOUR_REPETITIONS),
         Step::NetToMedia => columns(&[IP_NET_TO_MEDIA], NEIGHBOUR_ROWS, NEIGHBOUR_REPETITIONS),
-        Step::Lldp => columns(&neighbours::LLDP, BESIDE_ROWS, BESIDE_REPETITIONS),
-        Step::Cdp => columns(&neighbours::CDP, BESIDE_ROWS, BESIDE_REPETITIONS),
+        Step::Lldp => columns(&neighbours::LLDP, ADJACENT_ROWS, ADJACENT_REPETITIONS),
+        Step::Cdp => columns(&neighbours::CDP, ADJACENT_ROWS, ADJACENT_REPETITIONS),
         Step::Done => columns(&[], 0, 1),
     }
 }
 
 /// Own addresses and the prefixes of links; gives the prefixes that lead inside the router's own machine.
-fn take_addresses(answers: &Answers, view: &mut RouterView) -> BTreeSet<IpNet> {
+fn take_addresses(answers: &SnmpAnswers, view: &mut RouterView) -> BTreeSet<IpNet> {
     let leads_inside = |interface: Option<u32>| {
         let name = interface.and_then(|n| answers.cell(IF_DESCR, &[n]));
-        matches!(name, Some(Seen::Octets(name)) if is_inside(&String::from_utf8_lossy(name)))
+        matches!(name, Some(ValueRef::Octets(name)) if is_virtual_interface(&String::from_utf8_lossy(name)))
     };
     let mut inside = BTreeSet::new();
     let mut keep = |net: Option<IpNet>, interface: Option<u32>| {
@@ -264,7 +264,7 @@ fn take_addresses(answers: &Answers, view: &mut RouterView) -> BTreeSet<IpNet> {
     inside
 }
 
-fn take_routes(answers: &Answers, view: &mut RouterView) {
+fn take_routes(answers: &SnmpAnswers, view: &mut RouterView) {
     for (index, kind) in answers.rows(INET_CIDR_ROUTE_TYPE) {
         take_route(inet_cidr(index.arcs()), kind, view);
     }
@@ -281,7 +281,7 @@ fn take_routes(answers: &Answers, view: &mut RouterView) {
     }
 }
 
-fn take_route(route: Option<(IpNet, IpAddr)>, kind: Seen<'_>, view: &mut RouterView) {
+fn take_route(route: Option<(IpNet, IpAddr)>, kind: ValueRef<'_>, view: &mut RouterView) {
     match (route, number(kind)) {
         (Some((to, _)), Some(LOCAL)) => drop(view.attached.insert(to.trunc())),
         (Some((to, next)), Some(REMOTE)) => drop(view.routes.insert((to.trunc(), next))),
@@ -289,9 +289,9 @@ fn take_route(route: Option<(IpNet, IpAddr)>, kind: Seen<'_>, view: &mut RouterV
     }
 }
 
-fn take_neighbours(answers: &Answers, neighbours: &mut BTreeSet<IpAddr>) {
+fn take_neighbours(answers: &SnmpAnswers, neighbours: &mut BTreeSet<IpAddr>) {
     // An entry without a hardware address is one that never answered; all ones is the broadcast address.
-    let spoken = |mac: Seen<'_>| matches!(mac, Seen::Octets(mac) if Mac::new(mac).is_some());
+    let spoken = |mac: ValueRef<'_>| matches!(mac, ValueRef::Octets(mac) if Mac::new(mac).is_some());
     for (index, _) in answers.rows(IP_NET_TO_PHYSICAL).filter(|(_, mac)| spoken(*mac)) {
         if let Some((ip, [])) = index.arcs().get(1..).and_then(inet) {
             neighbours.insert(ip);
@@ -330,17 +330,17 @@ fn net(ip: IpAddr, length: u32) -> Option<IpNet> {
 }
 
 /// The value of an IpAddress.
-fn address(value: Seen<'_>) -> Option<Ipv4Addr> {
+fn address(value: ValueRef<'_>) -> Option<Ipv4Addr> {
     match value {
-        Seen::Other(Plain::Address(octets)) => Some(octets.into()),
+        ValueRef::Other(OtherValue::Address(bytes)) => Some(bytes.into()),
         _ => None,
     }
 }
 
 /// Four arcs as an address, and the arcs behind them.
 fn v4(arcs: &[u32]) -> Option<(Ipv4Addr, &[u32])> {
-    let (octets, rest) = octets::<4>(arcs)?;
-    Some((octets.into(), rest))
+    let (bytes, rest) = octets::<4>(arcs)?;
+    Some((bytes.into(), rest))
 }
 
 /// InetAddressType, length and InetAddress (RFC 4001) as an index has them; of a zoned address the address alone.
@@ -356,11 +356,11 @@ fn inet(arcs: &[u32]) -> Option<(IpAddr, &[u32])> {
 
 fn octets<const N: usize>(arcs: &[u32]) -> Option<([u8; N], &[u32])> {
     let (head, rest) = arcs.split_first_chunk::<N>()?;
-    let mut octets = [0; N];
-    for (octet, arc) in octets.iter_mut().zip(head) {
+    let mut bytes = [0; N];
+    for (octet, arc) in bytes.iter_mut().zip(head) {
         *octet = u8::try_from(*arc).ok()?;
     }
-    Some((octets, rest))
+    Some((bytes, rest))
 }
 
 #[cfg(test)]

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use quire_snmp::Seen;
+use quire_snmp::ValueRef;
 
 use super::octets;
-use crate::read::answers::{Answers, number};
+use crate::read::answers::{SnmpAnswers, number};
 
 /// lldpRemSysCapEnabled, by time mark, local port and remote index: BITS, router(4).
 const LLDP_CAPABILITIES: &[u32] = &[1, 0, 8802, 1, 1, 2, 1, 4, 1, 1, 12];
@@ -26,14 +26,14 @@ pub(super) const LLDP: [&[u32]; 2] = [LLDP_CAPABILITIES, LLDP_ADDRESS];
 pub(super) const CDP: [&[u32]; 3] = [CDP_ADDRESS_TYPE, CDP_ADDRESS, CDP_CAPABILITIES];
 
 /// Addresses at which neighbours that route may be asked.
-pub(super) fn routers(answers: &Answers) -> BTreeSet<IpAddr> {
+pub(super) fn routers(answers: &SnmpAnswers) -> BTreeSet<IpAddr> {
     lldp(answers).into_iter().chain(cdp(answers)).collect()
 }
 
 /// One address of each neighbour would do, but which of them answers is not known.
-fn lldp(answers: &Answers) -> Vec<IpAddr> {
+fn lldp(answers: &SnmpAnswers) -> Vec<IpAddr> {
     let routes = |who: &[u32]| match answers.cell(LLDP_CAPABILITIES, who) {
-        Some(Seen::Octets(bits)) => has_bit(bits, 4),
+        Some(ValueRef::Octets(bits)) => has_bit(bits, 4),
         // Without a word on what it is, it is no router.
         _ => false,
     };
@@ -65,11 +65,11 @@ fn has_bit(bits: &[u8], bit: usize) -> bool {
     bits.get(bit / 8).is_some_and(|octet| octet & (0x80 >> (bit % 8)) != 0)
 }
 
-fn cdp(answers: &Answers) -> Vec<IpAddr> {
+fn cdp(answers: &SnmpAnswers) -> Vec<IpAddr> {
     let rows = answers.table([CDP_ADDRESS, CDP_CAPABILITIES, CDP_ADDRESS_TYPE]).into_iter();
     let addresses = rows.filter_map(|(_, [address, capabilities, kind])| {
-        let Some(Seen::Octets(address)) = address else { return None };
-        let routes = matches!(capabilities, Some(Seen::Octets(c)) if c.last()? & 1 == 1);
+        let Some(ValueRef::Octets(address)) = address else { return None };
+        let routes = matches!(capabilities, Some(ValueRef::Octets(c)) if c.last()? & 1 == 1);
         match (routes, kind.and_then(number)) {
             (true, Some(1)) => <[u8; 4]>::try_from(address).ok().map(IpAddr::from),
             (true, Some(20)) => <[u8; 16]>::try_from(address).ok().map(IpAddr::from),

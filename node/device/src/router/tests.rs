@@ -1,14 +1,14 @@
 //! Recorded routers, routers as RFCs describe them, and routers that answer nonsense.
 
-use quire_snmp::{Value, VarBind};
+use quire_snmp::{SnmpValue, VarBind};
 
 use super::*;
-use crate::responder::{Manner, Responder};
+use crate::responder::{MemoryResponder, ResponderQuirk};
 use crate::tests::recordings;
 use proptest::prelude::*;
 
-fn read(responder: &Responder) -> (RouterView, usize) {
-    let mut read = RouterRead::new(responder.manner != Manner::V1);
+fn read(responder: &MemoryResponder) -> (RouterView, usize) {
+    let mut read = RouterRead::new(responder.quirk != ResponderQuirk::V1);
     let mut asked = 0;
     while let Some(request) = read.poll_request() {
         read.handle(Ok(responder.answer(&request)));
@@ -43,7 +43,7 @@ const NEW: &str = "\
 
 /// A router that also carries containers, with neighbours by LLDP (one with the address's length in the index, one
 /// without, a switch, a phone that says nothing) and by CDP (a router over IPv4 and one over IPv6, a switch).
-const BESIDE: &str = "\
+const WITH_NEIGHBOURS: &str = "\
 1.0.8802.1.1.2.1.4.1.1.12.0.1.1|4x|2800
 1.0.8802.1.1.2.1.4.1.1.12.0.2.2|4x|0800
 1.0.8802.1.1.2.1.4.1.1.12.0.3.3|4x|2000
@@ -72,9 +72,10 @@ const BESIDE: &str = "\
 
 #[test]
 fn routers_beside_it_are_known_and_its_containers_are_not() {
-    for manner in [Manner::Good, Manner::V1, Manner::NoBulk, Manner::Small(4)] {
-        let mut responder = Responder::of(BESIDE);
-        responder.manner = manner;
+    for manner in [ResponderQuirk::Good, ResponderQuirk::V1, ResponderQuirk::NoBulk, ResponderQuirk::Small(4)]
+    {
+        let mut responder = MemoryResponder::parse(WITH_NEIGHBOURS);
+        responder.quirk = manner;
         let (view, _) = read(&responder);
         let expected = ["10.1.0.33", "10.1.0.34", "10.1.0.55", "fd00:1::37"].map(ip);
         assert_eq!(view.adjacent, expected.into(), "{manner:?}");
@@ -98,7 +99,7 @@ const OLD: &str = "\
 
 #[test]
 fn a_router_of_rfc_4292() {
-    let (view, asked) = read(&Responder::of(NEW));
+    let (view, asked) = read(&MemoryResponder::parse(NEW));
     assert_eq!(view.forwarding, Some(true));
     assert_eq!(view.addresses, [ip("10.1.0.1"), ip("fd00:1::1")].into());
     assert_eq!(view.attached, ["10.1.0.0/24", "10.3.0.0/24", "fd00:1::/64"].map(net).into());
@@ -116,7 +117,7 @@ fn a_router_of_rfc_4292() {
 }
 
 /// A router that keeps IPv6 alone in the tables that are for both.
-const APART: &str = "\
+const SPLIT_TABLES: &str = "\
 1.3.6.1.2.1.4.1.0|2|1
 1.3.6.1.2.1.4.20.1.3.10.1.0.1|64|255.255.255.0
 1.3.6.1.2.1.4.22.1.2.3.10.1.0.7|4x|001ba90ba752
@@ -127,9 +128,10 @@ const APART: &str = "\
 
 #[test]
 fn ipv4_is_found_in_the_older_tables_beside_ipv6_in_the_newer() {
-    for manner in [Manner::Good, Manner::V1, Manner::NoBulk, Manner::Small(4)] {
-        let mut responder = Responder::of(APART);
-        responder.manner = manner;
+    for manner in [ResponderQuirk::Good, ResponderQuirk::V1, ResponderQuirk::NoBulk, ResponderQuirk::Small(4)]
+    {
+        let mut responder = MemoryResponder::parse(SPLIT_TABLES);
+        responder.quirk = manner;
         let (view, _) = read(&responder);
         let routes = [(net("0.0.0.0/0"), ip("10.1.0.254")), (net("fd00:2::/64"), ip("fd00:1::9"))];
         assert_eq!(view.routes, routes.into(), "{manner:?}");
@@ -139,9 +141,10 @@ fn ipv4_is_found_in_the_older_tables_beside_ipv6_in_the_newer() {
 
 #[test]
 fn a_router_of_rfc_1213_over_every_manner() {
-    for manner in [Manner::Good, Manner::V1, Manner::NoBulk, Manner::Small(4)] {
-        let mut responder = Responder::of(OLD);
-        responder.manner = manner;
+    for manner in [ResponderQuirk::Good, ResponderQuirk::V1, ResponderQuirk::NoBulk, ResponderQuirk::Small(4)]
+    {
+        let mut responder = MemoryResponder::parse(OLD);
+        responder.quirk = manner;
         let (view, _) = read(&responder);
         assert_eq!(view.forwarding, Some(false));
         assert_eq!(view.attached, [net("10.1.0.0/24"), net("10.5.0.0/16")].into());
@@ -154,12 +157,12 @@ fn a_router_of_rfc_1213_over_every_manner() {
 fn a_core_router_with_hundreds_of_networks_is_read_whole() {
     let with = |addresses: u32| {
         let line = |n| format!("1.3.6.1.2.1.4.20.1.3.10.{}.{}.1|64|255.255.255.0\n", n / 256, n % 256);
-        let responder = Responder::of(&(0..addresses).map(line).collect::<String>());
+        let responder = MemoryResponder::parse(&(0..addresses).map(line).collect::<String>());
         let mut read = RouterRead::new(true);
         while let Some(request) = read.poll_request() {
             read.handle(Ok(responder.answer(&request)));
         }
-        (read.is_cut(), read.finish().unwrap().attached.len())
+        (read.is_truncated(), read.finish().unwrap().attached.len())
     };
     assert_eq!(with(400), (false, 400));
     assert_eq!(with(1_100), (true, 1_024), "and where it ends is said");
@@ -171,7 +174,7 @@ fn silence_is_no_view() {
     let mut asked = 0;
     while read.poll_request().is_some() {
         asked += 1;
-        read.handle(Err(Miss::Silent));
+        read.handle(Err(RequestMiss::Silent));
     }
     assert_eq!(asked, 2, "once by GETBULK, once by GETNEXT");
     assert_eq!(read.finish(), None);
@@ -208,7 +211,7 @@ fn recorded_routers_are_read_whole() {
     assert!(!files.is_empty());
     let mut next_hops = 0;
     for file in files {
-        let (view, asked) = read(&Responder::load(&file));
+        let (view, asked) = read(&MemoryResponder::load(&file));
         let text = String::from_utf8_lossy(&std::fs::read(&file).unwrap()).into_owned();
         let (attached, neighbours) = by_lines(&text);
         let name = file.display();
@@ -221,15 +224,15 @@ fn recorded_routers_are_read_whole() {
 }
 
 /// A value of any type, with the sizes that an index makes.
-fn value() -> impl Strategy<Value = Value> {
+fn value() -> impl Strategy<Value = SnmpValue> {
     prop_oneof![
-        any::<i64>().prop_map(Value::Integer),
-        any::<u32>().prop_map(|n| Value::IpAddress(n.into())),
-        prop::collection::vec(any::<u8>(), 0..20).prop_map(|bytes| Value::OctetString(bytes.into())),
+        any::<i64>().prop_map(SnmpValue::Integer),
+        any::<u32>().prop_map(|n| SnmpValue::IpAddress(n.into())),
+        prop::collection::vec(any::<u8>(), 0..20).prop_map(|bytes| SnmpValue::OctetString(bytes.into())),
         prop::collection::vec(any::<u32>(), 0..30)
-            .prop_map(|arcs| Value::ObjectId(oids::oid(IP_ADDRESS_PREFIX_ORIGIN).child(&arcs))),
-        Just(Value::Null),
-        Just(Value::EndOfMibView),
+            .prop_map(|arcs| SnmpValue::ObjectId(oids::oid(IP_ADDRESS_PREFIX_ORIGIN).child(&arcs))),
+        Just(SnmpValue::Null),
+        Just(SnmpValue::EndOfMibView),
     ]
 }
 
@@ -272,7 +275,7 @@ proptest! {
             let varbinds = varbinds.into_iter().map(|(oid, value)| VarBind { oid, value }).collect();
             let lost = silent[asked % silent.len()] && asked % 5 == 4;
             let error_status = if error_status < 4 { 0 } else { error_status };
-            read.handle(if lost { Err(Miss::Silent) } else { Ok(Response { varbinds, error_status, error_index }) });
+            read.handle(if lost { Err(RequestMiss::Silent) } else { Ok(SnmpResponse { varbinds, error_status, error_index }) });
             asked += 1;
             prop_assert!(asked <= MAX_ROUTER_REQUESTS);
         }
@@ -287,12 +290,12 @@ proptest! {
         let mut read = RouterRead::new(true);
         let mut asked = 0u32;
         while let Some(request) = read.poll_request() {
-            let (Request::Get(oids) | Request::GetNext(oids) | Request::GetBulk { oids, .. }) = &request;
+            let (SnmpRequest::Get(oids) | SnmpRequest::GetNext(oids) | SnmpRequest::GetBulk { oids, .. }) = &request;
             let varbinds = oids.iter().map(|oid| VarBind {
                 oid: oid.child(&[step]),
-                value: Value::Integer(i64::from(step)),
+                value: SnmpValue::Integer(i64::from(step)),
             });
-            read.handle(Ok(Response { varbinds: varbinds.collect(), error_status: 0, error_index: 0 }));
+            read.handle(Ok(SnmpResponse { varbinds: varbinds.collect(), error_status: 0, error_index: 0 }));
             asked += 1;
         }
         prop_assert!(asked as usize <= MAX_ROUTER_REQUESTS);

@@ -5,35 +5,35 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use proptest::prelude::*;
 use quire_proto::reading::{Counters, Reading, Via};
-use quire_snmp::{Request, Response};
+use quire_snmp::{SnmpRequest, SnmpResponse};
 use tokio_util::sync::CancellationToken;
 
-use super::sandbox::{self, Budget, Failed, Limits, Run};
-use super::{Device, Known, Page, Profile, Recording, WebMiss, WebPath};
-use crate::Miss;
+use super::sandbox::{self, ScriptBudget, ScriptFailure, ScriptLimits, ScriptRun};
+use super::{PriorAnswers, Profile, Recording, ScriptDevice, ScriptPage, ScriptPageError, WebPath};
+use crate::RequestMiss;
 
 const HEAD: &str = "//! name: try\n//! version: 1\n//! match: family brother\n";
 
 /// A recording that counts what really reached it.
-struct Watched {
+struct CountingDevice {
     recording: Recording,
     asked: Arc<AtomicUsize>,
     page: usize,
 }
 
-impl Device for Watched {
-    fn ask(&mut self, request: &Request) -> Result<Response, Miss> {
+impl ScriptDevice for CountingDevice {
+    fn ask(&mut self, request: &SnmpRequest) -> Result<SnmpResponse, RequestMiss> {
         self.asked.fetch_add(1, Ordering::SeqCst);
         self.recording.ask(request)
     }
 
-    fn fetch(&mut self, path: &WebPath, most: usize) -> Result<Page, WebMiss> {
+    fn fetch(&mut self, path: &WebPath, most: usize) -> Result<ScriptPage, ScriptPageError> {
         self.asked.fetch_add(1, Ordering::SeqCst);
         if self.page > most {
-            return Err(WebMiss::TooLong);
+            return Err(ScriptPageError::TooLong);
         }
         let body = "x".repeat(self.page);
-        Ok(Page { url: format!("http://device{}", path.as_str()), status: 200, body, via: Via::Http })
+        Ok(ScriptPage { url: format!("http://device{}", path.as_str()), status: 200, body, via: Via::Http })
     }
 
     fn via(&self) -> Via {
@@ -41,40 +41,40 @@ impl Device for Watched {
     }
 }
 
-struct Tried {
-    run: Run,
+struct Attempt {
+    run: ScriptRun,
     asked: usize,
 }
 
-fn limits() -> Limits {
-    Limits { operations: 100_000, requests: 8, bytes: 64 << 10, seconds: 5 }
+fn limits() -> ScriptLimits {
+    ScriptLimits { operations: 100_000, requests: 8, bytes: 64 << 10, seconds: 5 }
 }
 
 fn reading() -> Reading {
     Reading { counters: Counters { total: Some(7), ..Counters::default() }, ..Reading::default() }
 }
 
-fn attempt(body: &str, page: usize, stop: &CancellationToken) -> Tried {
+fn attempt(body: &str, page: usize, stop: &CancellationToken) -> Attempt {
     let profile = Profile::parse(&format!("{HEAD}{body}")).unwrap_or_else(|error| panic!("{error}: {body}"));
     let asked = Arc::new(AtomicUsize::new(0));
     let recording = Recording::parse("1.3.6.1.2.1.1.5.0|4|hello\n1.3.6.1.4.1.1.1|2|-2\n1.3.6.1.4.1.1.2|2|9");
-    let device = Box::new(Watched { recording, asked: Arc::clone(&asked), page });
-    let run = sandbox::run(&profile, &reading(), Known::default(), device, limits(), stop);
-    Tried { run, asked: asked.load(Ordering::SeqCst) }
+    let device = Box::new(CountingDevice { recording, asked: Arc::clone(&asked), page });
+    let run = sandbox::run(&profile, &reading(), PriorAnswers::default(), device, limits(), stop);
+    Attempt { run, asked: asked.load(Ordering::SeqCst) }
 }
 
-fn run(body: &str) -> Tried {
+fn run(body: &str) -> Attempt {
     attempt(body, 100, &CancellationToken::new())
 }
 
-fn spent(tried: &Tried) -> Budget {
+fn spent(tried: &Attempt) -> ScriptBudget {
     match &tried.run.result {
-        Err(Failed::Budget(budget, _)) => *budget,
+        Err(ScriptFailure::Budget(budget, _)) => *budget,
         other => panic!("{other:?}"),
     }
 }
 
-fn budget(body: &str) -> Budget {
+fn budget(body: &str) -> ScriptBudget {
     spent(&run(body))
 }
 
@@ -83,7 +83,7 @@ fn refusal(body: &str) -> String {
     match Profile::parse(&format!("{HEAD}{body}")) {
         Err(error) => error.to_string(),
         Ok(_) => match run(body).run.result {
-            Err(Failed::Script(text)) => text,
+            Err(ScriptFailure::Script(text)) => text,
             other => panic!("{body}: {other:?}"),
         },
     }
@@ -97,7 +97,7 @@ fn endless_loops_end() {
         "let i = 0; do { i += 1; } until false;",
         "for i in 0..9223372036854775807 { let x = i; }",
     ] {
-        assert_eq!(budget(body), Budget::Operations, "{body}");
+        assert_eq!(budget(body), ScriptBudget::Operations, "{body}");
     }
 }
 
@@ -111,15 +111,15 @@ fn a_budget_that_is_used_up_names_the_line() {
 
 #[test]
 fn a_loop_cannot_catch_its_end() {
-    assert_eq!(budget("loop { try { loop { } } catch { } }"), Budget::Operations);
+    assert_eq!(budget("loop { try { loop { } } catch { } }"), ScriptBudget::Operations);
 }
 
 #[test]
 fn recursion_ends() {
-    assert_eq!(budget("fn f(n) { f(n + 1) } f(0);"), Budget::Depth);
-    assert_eq!(budget("fn f(n) { g(n) } fn g(n) { 1 + f(n) } f(0);"), Budget::Depth);
+    assert_eq!(budget("fn f(n) { f(n + 1) } f(0);"), ScriptBudget::Depth);
+    assert_eq!(budget("fn f(n) { g(n) } fn g(n) { 1 + f(n) } f(0);"), ScriptBudget::Depth);
     let closure = "let f = |me, n| me.call(me, n + 1); f.call(f, 0);";
-    assert_eq!(budget(closure), Budget::Depth);
+    assert_eq!(budget(closure), ScriptBudget::Depth);
 }
 
 #[test]
@@ -134,8 +134,8 @@ fn expressions_have_a_depth() {
 
 #[test]
 fn memory_does_not_grow() {
-    assert_eq!(budget("let a = []; loop { a.push(1); }"), Budget::Memory);
-    assert_eq!(budget("let a = [1]; loop { a += a; }"), Budget::Memory);
+    assert_eq!(budget("let a = []; loop { a.push(1); }"), ScriptBudget::Memory);
+    assert_eq!(budget("let a = [1]; loop { a += a; }"), ScriptBudget::Memory);
     let big = "let s = \"x\"; s.pad(100000, 'x'); let i = 0;";
     for put_in in [
         "let m = #{}; loop { i += 1; m[`k${i}`] = s + i; }",
@@ -145,12 +145,12 @@ fn memory_does_not_grow() {
         "let f = |s| s; loop { i += 1; f = f.curry(s + i); }",
         "let m = #{}; let f = || { i += 1; m[`k${i}`] = s + i; }; loop { f.call(); }",
     ] {
-        assert_eq!(budget(&format!("{big} {put_in}")), Budget::Memory, "{put_in}");
+        assert_eq!(budget(&format!("{big} {put_in}")), ScriptBudget::Memory, "{put_in}");
     }
     assert!(refusal("fn f() { this[`x`] = 1; } let m = #{}; m.f();").contains("this"));
-    assert_eq!(budget("let b = blob(); loop { b.push(1); b += b; }"), Budget::Memory);
-    assert_eq!(budget("let a = []; a.pad(1000000000, 0);"), Budget::Memory);
-    assert_eq!(budget("let b = blob(1000000000, 0);"), Budget::Memory);
+    assert_eq!(budget("let b = blob(); loop { b.push(1); b += b; }"), ScriptBudget::Memory);
+    assert_eq!(budget("let a = []; a.pad(1000000000, 0);"), ScriptBudget::Memory);
+    assert_eq!(budget("let b = blob(1000000000, 0);"), ScriptBudget::Memory);
 }
 
 #[test]
@@ -161,18 +161,21 @@ fn values_do_not_nest_for_ever() {
         "let f = |x| x; loop { f = f.curry(f); }",
         "let a = []; let f = || { a = [a]; }; loop { f.call(); }",
     ] {
-        assert_eq!(budget(body), Budget::Memory, "{body}");
+        assert_eq!(budget(body), ScriptBudget::Memory, "{body}");
     }
 }
 
 #[test]
 fn strings_do_not_explode() {
-    assert_eq!(budget("let s = \"x\"; loop { s += s; }"), Budget::Memory);
-    assert_eq!(budget("let s = \"x\"; loop { s = `${s}${s}`; }"), Budget::Memory);
-    assert_eq!(budget("let s = \"x\"; s.pad(1000000000, 'x');"), Budget::Memory);
-    assert_eq!(budget("let s = \"xxxxxxxx\"; loop { s.replace(\"x\", \"xxxxxxxx\"); }"), Budget::Memory);
+    assert_eq!(budget("let s = \"x\"; loop { s += s; }"), ScriptBudget::Memory);
+    assert_eq!(budget("let s = \"x\"; loop { s = `${s}${s}`; }"), ScriptBudget::Memory);
+    assert_eq!(budget("let s = \"x\"; s.pad(1000000000, 'x');"), ScriptBudget::Memory);
+    assert_eq!(
+        budget("let s = \"xxxxxxxx\"; loop { s.replace(\"x\", \"xxxxxxxx\"); }"),
+        ScriptBudget::Memory
+    );
     let nested = "let s = \"x\"; s.pad(100000, 'x'); let a = []; loop { a.push(s); }";
-    assert_eq!(budget(nested), Budget::Memory);
+    assert_eq!(budget(nested), ScriptBudget::Memory);
 }
 
 #[test]
@@ -278,9 +281,9 @@ fn a_path_never_leaves_its_host() {
 fn requests_are_counted() {
     let ask = "let i = 0; loop { i += 1; try { get(`1.3.6.1.4.1.1.${i}`); } catch { } }";
     let tried = run(ask);
-    assert_eq!(spent(&tried), Budget::Requests);
+    assert_eq!(spent(&tried), ScriptBudget::Requests);
     assert_eq!((tried.asked, tried.run.cost.requests), (8, 8));
-    assert_eq!(budget("loop { http_get(\"/\"); }"), Budget::Requests);
+    assert_eq!(budget("loop { http_get(\"/\"); }"), ScriptBudget::Requests);
     let known = run("for i in 0..100 { get(\"1.3.6.1.2.1.1.5.0\"); get(\"1.3.6.1.2.1.1.99.0\"); }");
     assert_eq!(known.asked, 2, "what was asked once is known, absence included");
 }
@@ -289,20 +292,20 @@ fn requests_are_counted() {
 fn bytes_are_counted() {
     let stop = CancellationToken::new();
     let two_pages = attempt("http_get(\"/a\"); http_get(\"/b\");", 40 << 10, &stop);
-    assert_eq!(spent(&two_pages), Budget::Bytes);
+    assert_eq!(spent(&two_pages), ScriptBudget::Bytes);
     let caught = attempt("try { http_get(\"/a\"); http_get(\"/b\"); } catch { }", 40 << 10, &stop);
-    assert_eq!(spent(&caught), Budget::Bytes, "a script cannot catch it");
+    assert_eq!(spent(&caught), ScriptBudget::Bytes, "a script cannot catch it");
     let chewing = "let p = html(http_get(\"/a\").body); loop { p.select(\"a\"); }";
-    assert_eq!(spent(&attempt(chewing, 10 << 10, &stop)), Budget::Bytes);
+    assert_eq!(spent(&attempt(chewing, 10 << 10, &stop)), ScriptBudget::Bytes);
 }
 
 #[test]
 fn time_is_up_when_the_shell_says_so() {
     let stop = CancellationToken::new();
     stop.cancel();
-    assert_eq!(spent(&attempt("loop { }", 1, &stop)), Budget::Seconds);
+    assert_eq!(spent(&attempt("loop { }", 1, &stop)), ScriptBudget::Seconds);
     let tried = attempt("get(\"1.3.6.1.2.1.1.5.0\");", 1, &stop);
-    assert_eq!(spent(&tried), Budget::Seconds);
+    assert_eq!(spent(&tried), ScriptBudget::Seconds);
     assert_eq!(tried.asked, 0);
 }
 
@@ -344,7 +347,7 @@ fn a_value_names_where_it_was_heard() {
 #[test]
 fn a_script_that_fails_leaves_no_trace() {
     let body = "get(\"1.3.6.1.4.1.1.2\"); meter(\"total\", 9, \"1.3.6.1.4.1.1.2\"); throw \"no\";";
-    assert!(matches!(run(body).run.result, Err(Failed::Script(_))));
+    assert!(matches!(run(body).run.result, Err(ScriptFailure::Script(_))));
     let good = run(body.strip_suffix("throw \"no\";").unwrap()).run.result.unwrap();
     assert_eq!(good.counters.total, Some(9));
 }

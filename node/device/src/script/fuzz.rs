@@ -1,21 +1,21 @@
 //! What a fuzzer may do to scripts and to what they read.
 
 use quire_proto::reading::Reading;
-use quire_snmp::fuzz_input::Dice;
+use quire_snmp::fuzz_input::FuzzInput;
 use reqwest::Url;
 use tokio_util::sync::CancellationToken;
 
 use super::pages::{self, Html, Xml};
-use super::sandbox::{self, Limits};
-use super::{Known, Profile, Recording, WebPath};
+use super::sandbox::{self, ScriptLimits};
+use super::{PriorAnswers, Profile, Recording, WebPath};
 
-const LIMITS: Limits = Limits { operations: 20_000, requests: 8, bytes: 64 << 10, seconds: 5 };
+const LIMITS: ScriptLimits = ScriptLimits { operations: 20_000, requests: 8, bytes: 64 << 10, seconds: 5 };
 const DEVICE: &str = "1.3.6.1.2.1.1.5.0|4|hello\n1.3.6.1.4.1.1.1|2|-2\n1.3.6.1.4.1.1.2|65|9";
 
 /// Documents as a script takes them apart: a selector, and JSON, XML and HTML in one text.
 pub fn documents(data: &[u8]) {
-    let mut dice = Dice::new(data);
-    let selector = String::from_utf8_lossy(dice.piece()).into_owned();
+    let mut dice = FuzzInput::new(data);
+    let selector = String::from_utf8_lossy(dice.chunk()).into_owned();
     let text = String::from_utf8_lossy(dice.rest()).into_owned();
     drop(pages::json(&text));
     if let Ok(xml) = Xml::parse(&text) {
@@ -34,7 +34,7 @@ pub fn script(data: &[u8]) {
     let Ok(profile) = Profile::parse(&source) else { return };
     let device = Box::new(Recording::parse(DEVICE));
     let stop = CancellationToken::new();
-    let run = sandbox::run(&profile, &Reading::default(), Known::default(), device, LIMITS, &stop);
+    let run = sandbox::run(&profile, &Reading::default(), PriorAnswers::default(), device, LIMITS, &stop);
     assert!(run.cost.operations <= LIMITS.operations + 1);
     assert!(run.cost.requests <= LIMITS.requests);
 }

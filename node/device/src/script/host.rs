@@ -9,66 +9,66 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Condition, Reading, Status, Via};
-use quire_snmp::{Plain, Request, Response, Seen};
+use quire_snmp::{OtherValue, SnmpRequest, SnmpResponse, ValueRef};
 use rhai::{Array, Blob, Dynamic, Engine, EvalAltResult, Map, Position};
 use tokio_util::sync::CancellationToken;
 
 use super::pages::{self, Html, Xml};
-use super::sandbox::{Budget, Cost, Limits};
-use super::supply_map::{integer, string, supply_of};
-use super::{Device, Known, Page, Rendered, WebMiss, WebPath};
-use crate::mib::family::{COUNTERS, slot};
+use super::sandbox::{ScriptBudget, ScriptCost, ScriptLimits};
+use super::supply_map::{integer, string, supply_from_map};
+use super::{PriorAnswers, RenderedScriptPage, ScriptDevice, ScriptPage, ScriptPageError, WebPath};
+use crate::mib::family::{COUNTERS, counter_mut};
 use crate::mib::oids;
 use crate::mib::text;
-use crate::read::answers::{Answers, number, octets};
+use crate::read::answers::{SnmpAnswers, number, octets};
 use crate::read::walk::Walk;
-use crate::{Place, device_json};
+use crate::{DeviceListingInfo, device_json};
 
 /// Instances in one GET, columns in one walk.
-const WIDTH: usize = 24;
+const MAX_OIDS_PER_REQUEST: usize = 24;
 /// Rows of one walk, and at a time.
-const ROWS: u16 = 512;
+const MAX_WALK_ROWS: u16 = 512;
 const REPETITIONS: u8 = 20;
 /// Supplies of one device.
-const SUPPLIES: usize = 64;
+const MAX_SUPPLIES: usize = 64;
 /// Lines that a script may log, characters of each.
-const LOG: (usize, usize) = (50, 200);
+const LOG_LIMITS: (usize, usize) = (50, 200);
 /// Longest name, source or other text that a script may set, characters.
-pub(super) const LONGEST: usize = 400;
+pub(super) const MAX_TEXT_CHARS: usize = 400;
 
-type Fault = Box<EvalAltResult>;
-pub(super) type Said<T> = Result<T, Fault>;
+type RhaiError = Box<EvalAltResult>;
+pub(super) type RhaiResult<T> = Result<T, RhaiError>;
 
 /// What a run of a script holds.
-pub(super) struct Host {
+pub(super) struct ScriptHost {
     draft: Reading,
     /// What the read and the script asked so far: asked once, answered for the rest of the run.
-    answers: Answers,
+    answers: SnmpAnswers,
     asked: BTreeSet<Oid>,
     /// Every instance that it wanted, known before or not.
     wanted: BTreeSet<Oid>,
-    device: Box<dyn Device>,
-    limits: Limits,
+    device: Box<dyn ScriptDevice>,
+    limits: ScriptLimits,
     stop: CancellationToken,
     requests: u32,
     bytes: usize,
-    exhausted: Option<Budget>,
+    exhausted: Option<ScriptBudget>,
     /// URLs of pages by the path that was asked for.
     pages: Vec<(String, String)>,
     log: Vec<String>,
 }
 
-impl Host {
+impl ScriptHost {
     pub(super) fn new(
         reading: &Reading,
-        known: Known,
-        device: Box<dyn Device>,
-        limits: Limits,
+        known: PriorAnswers,
+        device: Box<dyn ScriptDevice>,
+        limits: ScriptLimits,
         stop: CancellationToken,
-    ) -> Host {
-        Host {
+    ) -> ScriptHost {
+        ScriptHost {
             draft: reading.clone(),
-            answers: known.fresh,
+            answers: known.answers,
             asked: known.absent,
             wanted: BTreeSet::new(),
             device,
@@ -82,7 +82,7 @@ impl Host {
         }
     }
 
-    pub(super) fn exhausted(&self) -> Option<Budget> {
+    pub(super) fn exhausted(&self) -> Option<ScriptBudget> {
         self.exhausted
     }
 
@@ -93,7 +93,7 @@ impl Host {
     }
 
     /// What it wanted by name, and whether it was there.
-    pub(super) fn asked(&self) -> Vec<(Oid, bool)> {
+    pub(super) fn requested_oids(&self) -> Vec<(Oid, bool)> {
         self.wanted.iter().map(|oid| (oid.clone(), self.answers.get(oid).is_some())).collect()
     }
 
@@ -101,51 +101,51 @@ impl Host {
         std::mem::take(&mut self.log)
     }
 
-    pub(super) fn cost(&self) -> Cost {
-        Cost { operations: 0, requests: self.requests, bytes: self.bytes }
+    pub(super) fn cost(&self) -> ScriptCost {
+        ScriptCost { operations: 0, requests: self.requests, bytes: self.bytes }
     }
 
     /// Ends the script, `try` or no `try`.
-    fn over(&mut self, budget: Budget) -> Fault {
+    fn abort(&mut self, budget: ScriptBudget) -> RhaiError {
         self.exhausted = Some(budget);
         Box::new(EvalAltResult::ErrorTerminated(Dynamic::UNIT, Position::NONE))
     }
 
-    fn charge_request(&mut self) -> Said<()> {
+    fn charge_request(&mut self) -> RhaiResult<()> {
         if self.stop.is_cancelled() {
-            return Err(self.over(Budget::Seconds));
+            return Err(self.abort(ScriptBudget::Seconds));
         }
         if self.requests >= self.limits.requests {
-            return Err(self.over(Budget::Requests));
+            return Err(self.abort(ScriptBudget::Requests));
         }
         self.requests += 1;
         Ok(())
     }
 
-    fn charge_bytes(&mut self, octets: usize) -> Said<()> {
-        self.bytes = self.bytes.saturating_add(octets);
-        if self.bytes > self.limits.bytes { Err(self.over(Budget::Bytes)) } else { Ok(()) }
+    fn charge_bytes(&mut self, bytes: usize) -> RhaiResult<()> {
+        self.bytes = self.bytes.saturating_add(bytes);
+        if self.bytes > self.limits.bytes { Err(self.abort(ScriptBudget::Bytes)) } else { Ok(()) }
     }
 
-    fn ask(&mut self, request: &Request) -> Said<Response> {
+    fn ask(&mut self, request: &SnmpRequest) -> RhaiResult<SnmpResponse> {
         self.charge_request()?;
         let answer = self.device.ask(request);
         if self.stop.is_cancelled() {
-            return Err(self.over(Budget::Seconds));
+            return Err(self.abort(ScriptBudget::Seconds));
         }
-        let response = answer.map_err(|_| fault("the device does not answer"))?;
+        let response = answer.map_err(|_| script_error("the device does not answer"))?;
         self.charge_bytes(response.varbinds.iter().map(size).sum())?;
         Ok(response)
     }
 
     /// GETs those that are not known yet. SNMPv1 fails a whole GET for one missing name, so there they go alone.
-    fn fetch(&mut self, oids: &[Oid]) -> Said<()> {
+    fn fetch(&mut self, oids: &[Oid]) -> RhaiResult<()> {
         let open = |oid: &&Oid| self.answers.get(oid).is_none() && !self.asked.contains(*oid);
         let missing: Vec<Oid> = oids.iter().filter(open).cloned().collect();
         self.wanted.extend(oids.iter().cloned());
-        let width = if self.device.via() == Via::SnmpV1 { 1 } else { WIDTH };
+        let width = if self.device.via() == Via::SnmpV1 { 1 } else { MAX_OIDS_PER_REQUEST };
         for part in missing.chunks(width) {
-            let response = self.ask(&Request::Get(part.to_vec()))?;
+            let response = self.ask(&SnmpRequest::Get(part.to_vec()))?;
             self.asked.extend(part.iter().cloned());
             if response.error_status == 0 {
                 let wanted = |oid: &Oid| part.contains(oid);
@@ -155,9 +155,9 @@ impl Host {
         Ok(())
     }
 
-    fn walk(&mut self, columns: &[Oid]) -> Said<()> {
+    fn walk(&mut self, columns: &[Oid]) -> RhaiResult<()> {
         let bulk = self.device.via() != Via::SnmpV1;
-        let mut walk = Walk::new(&[], columns, ROWS, REPETITIONS, bulk);
+        let mut walk = Walk::new(&[], columns, MAX_WALK_ROWS, REPETITIONS, bulk);
         while let Some(request) = walk.request() {
             let response = self.ask(&request)?;
             walk.handle(&response, &mut self.answers);
@@ -166,9 +166,11 @@ impl Host {
     }
 
     /// A source as it will be kept: OIDs that have an answer, pages that were read, or a source of the reading.
-    fn source(&self, text: &str) -> Said<String> {
-        if text.is_empty() || text.chars().count() > LONGEST {
-            return Err(fault("a value needs a source: the OIDs joined by `+`, or the path of a page"));
+    fn source(&self, text: &str) -> RhaiResult<String> {
+        if text.is_empty() || text.chars().count() > MAX_TEXT_CHARS {
+            return Err(script_error(
+                "a value needs a source: the OIDs joined by `+`, or the path of a page",
+            ));
         }
         if self.draft.sources.values().any(|known| known == text) {
             return Ok(text.to_owned());
@@ -185,10 +187,10 @@ impl Host {
         if text.split('+').all(heard) {
             return Ok(text.trim_start_matches('.').to_owned());
         }
-        Err(fault(&format!("`{text}` is no source: nothing was heard from there")))
+        Err(script_error(&format!("`{text}` is no source: nothing was heard from there")))
     }
 
-    fn meter(&mut self, name: &str, value: &Dynamic, source: &str) -> Said<()> {
+    fn meter(&mut self, name: &str, value: &Dynamic, source: &str) -> RhaiResult<()> {
         // -1, -2 and -3 of RFC 3805 are words, not counts.
         let count = value.as_int().ok().and_then(|n| u64::try_from(n).ok());
         let wrong = || match value {
@@ -196,10 +198,11 @@ impl Host {
             value if value.is_string() => format!("`{value}` is a text: make a number of it with parse_int"),
             value => format!("`{value}` is no count"),
         };
-        let count = count.ok_or_else(|| fault(&format!("meter {name}: {}", wrong())))?;
+        let count = count.ok_or_else(|| script_error(&format!("meter {name}: {}", wrong())))?;
         let source = self.source(source)?;
-        let slot = slot(&mut self.draft.counters, name)
-            .ok_or_else(|| fault(&format!("`{name}` is no meter: there are {}", COUNTERS.join(", "))))?;
+        let slot = counter_mut(&mut self.draft.counters, name).ok_or_else(|| {
+            script_error(&format!("`{name}` is no meter: there are {}", COUNTERS.join(", ")))
+        })?;
         *slot = Some(count);
         if name == "total" {
             self.draft.counters.unit = None;
@@ -208,37 +211,41 @@ impl Host {
         Ok(())
     }
 
-    fn supply(&mut self, said: &Map) -> Said<()> {
+    fn supply(&mut self, said: &Map) -> RhaiResult<()> {
         let source = self.source(&string(said, "source")?.unwrap_or_default())?;
         let next = self.draft.supplies.iter().map(|supply| supply.index).max().unwrap_or(0) + 1;
         let index = match integer(said, "index")? {
-            Some(n) => u32::try_from(n).map_err(|_| fault("supply: an index is 1 or more"))?,
+            Some(n) => u32::try_from(n).map_err(|_| script_error("supply: an index is 1 or more"))?,
             None => next,
         };
         let before = self.draft.supplies.iter().position(|supply| supply.index == index);
-        let supply = supply_of(said, index, before.map(|at| &self.draft.supplies[at]))?;
+        let supply = supply_from_map(said, index, before.map(|at| &self.draft.supplies[at]))?;
         let by_level =
             supply.level.is_some() || self.draft.sources.contains_key(&format!("supplies.{index}.level"));
         let field = if by_level { "level" } else { "percent" };
         match before {
             Some(at) => self.draft.supplies[at] = supply,
-            None if self.draft.supplies.len() >= SUPPLIES => return Err(fault("supply: too many of them")),
+            None if self.draft.supplies.len() >= MAX_SUPPLIES => {
+                return Err(script_error("supply: too many of them"));
+            }
             None => self.draft.supplies.push(supply),
         }
         self.draft.sources.insert(format!("supplies.{index}.{field}"), source);
         Ok(())
     }
 
-    fn status(&mut self, word: &str, source: &str) -> Said<()> {
-        let status = Status::from_word(word).ok_or_else(|| fault(&format!("`{word}` is no status")))?;
+    fn status(&mut self, word: &str, source: &str) -> RhaiResult<()> {
+        let status =
+            Status::from_word(word).ok_or_else(|| script_error(&format!("`{word}` is no status")))?;
         let source = self.source(source)?;
         self.draft.status = Some(status);
         self.draft.sources.insert("status".to_owned(), source);
         Ok(())
     }
 
-    fn condition(&mut self, word: &str, source: &str) -> Said<()> {
-        let known = Condition::from_word(word).ok_or_else(|| fault(&format!("`{word}` is no condition")))?;
+    fn condition(&mut self, word: &str, source: &str) -> RhaiResult<()> {
+        let known =
+            Condition::from_word(word).ok_or_else(|| script_error(&format!("`{word}` is no condition")))?;
         let source = self.source(source)?;
         let draft = &mut self.draft;
         // Whoever said that nothing ails it is not where this comes from.
@@ -253,7 +260,7 @@ impl Host {
     }
 
     /// Takes back what an earlier profile or the standard said, because this family means something else by it.
-    fn forget(&mut self, field: &str) -> Said<()> {
+    fn forget(&mut self, field: &str) -> RhaiResult<()> {
         let draft = &mut self.draft;
         let counter = field.strip_prefix("counters.");
         let row = field.strip_prefix("supplies.").and_then(|row| row.parse::<u32>().ok());
@@ -268,10 +275,12 @@ impl Host {
             "display" => draft.display = None,
             "status" => draft.status = None,
             "conditions" => draft.conditions.clear(),
-            _ => match (counter.and_then(|name| slot(&mut draft.counters, name)), row) {
+            _ => match (counter.and_then(|name| counter_mut(&mut draft.counters, name)), row) {
                 (Some(slot), _) => *slot = None,
                 (None, Some(row)) => draft.supplies.retain(|supply| supply.index != row),
-                (None, None) => return Err(fault(&format!("`{field}` is no field that can be forgotten"))),
+                (None, None) => {
+                    return Err(script_error(&format!("`{field}` is no field that can be forgotten")));
+                }
             },
         }
         if field == "counters.total" {
@@ -282,10 +291,10 @@ impl Host {
         Ok(())
     }
 
-    fn fact(&mut self, name: &str, value: &str, source: &str) -> Said<()> {
-        let clean = text::clean(value.as_bytes(), None).filter(|text| text.chars().count() <= LONGEST);
+    fn fact(&mut self, name: &str, value: &str, source: &str) -> RhaiResult<()> {
+        let clean = text::clean(value.as_bytes(), None).filter(|text| text.chars().count() <= MAX_TEXT_CHARS);
         let clean = if name == "serial" { clean.and_then(|s| text::serial(&s)) } else { clean };
-        let value = clean.ok_or_else(|| fault(&format!("`{value}` is no {name}")))?;
+        let value = clean.ok_or_else(|| script_error(&format!("`{value}` is no {name}")))?;
         let source = self.source(source)?;
         let facts = &mut self.draft.facts;
         match name {
@@ -299,28 +308,28 @@ impl Host {
             "vendor" => facts.vendor = Some(value),
             _ => {
                 let known = "vendor, model, serial, name, location, firmware, asset, display";
-                return Err(fault(&format!("`{name}` is no fact: there are {known}")));
+                return Err(script_error(&format!("`{name}` is no fact: there are {known}")));
             }
         }
         self.draft.sources.insert(name.to_owned(), source);
         Ok(())
     }
 
-    fn http_get(&mut self, path: &str) -> Said<Map> {
-        let page = self.web(path, Device::fetch)?;
+    fn http_get(&mut self, path: &str) -> RhaiResult<Map> {
+        let page = self.web(path, ScriptDevice::fetch)?;
         self.charge_bytes(page.body.len())?;
         let status = ("status".into(), Dynamic::from_int(i64::from(page.status)));
         let body = ("body".into(), page.body.clone().into());
-        self.heard(path, page);
+        self.record_page(path, page);
         Ok([status, body].into_iter().collect())
     }
 
-    fn page(&mut self, path: &str) -> Said<Map> {
-        let Rendered { page, text } = self.web(path, Device::render)?;
+    fn page(&mut self, path: &str) -> RhaiResult<Map> {
+        let RenderedScriptPage { page, text } = self.web(path, ScriptDevice::render)?;
         self.charge_bytes(page.body.len() + text.len())?;
         let status = ("status".into(), Dynamic::from_int(i64::from(page.status)));
         let html = ("html".into(), page.body.clone().into());
-        self.heard(path, page);
+        self.record_page(path, page);
         Ok([status, html, ("text".into(), text.into())].into_iter().collect())
     }
 
@@ -328,39 +337,39 @@ impl Host {
     fn web<T>(
         &mut self,
         path: &str,
-        how: fn(&mut (dyn Device + 'static), &WebPath, usize) -> Result<T, WebMiss>,
-    ) -> Said<T> {
+        how: fn(&mut (dyn ScriptDevice + 'static), &WebPath, usize) -> Result<T, ScriptPageError>,
+    ) -> RhaiResult<T> {
         let Some(path) = WebPath::new(path) else {
-            return Err(fault(&format!("`{path}` is no path on the device: write `/path?query`")));
+            return Err(script_error(&format!("`{path}` is no path on the device: write `/path?query`")));
         };
         self.charge_request()?;
         let left = self.limits.bytes.saturating_sub(self.bytes);
         let page = how(&mut *self.device, &path, left);
         if self.stop.is_cancelled() {
-            return Err(self.over(Budget::Seconds));
+            return Err(self.abort(ScriptBudget::Seconds));
         }
         match page {
-            Err(WebMiss::TooLong) => Err(self.over(Budget::Bytes)),
-            other => other.map_err(|miss| fault(&miss.to_string())),
+            Err(ScriptPageError::TooLong) => Err(self.abort(ScriptBudget::Bytes)),
+            other => other.map_err(|miss| script_error(&miss.to_string())),
         }
     }
 
     /// From now on the page may be named as a source.
-    fn heard(&mut self, path: &str, page: Page) {
+    fn record_page(&mut self, path: &str, page: ScriptPage) {
         if !self.draft.via.contains(&page.via) {
             self.draft.via.push(page.via);
         }
         self.pages.push((path.to_owned(), page.url));
     }
 
-    fn note(&mut self, line: &str) {
-        if self.log.len() < LOG.0 {
-            self.log.push(line.chars().filter(|c| !c.is_control()).take(LOG.1).collect());
+    fn log_line(&mut self, line: &str) {
+        if self.log.len() < LOG_LIMITS.0 {
+            self.log.push(line.chars().filter(|c| !c.is_control()).take(LOG_LIMITS.1).collect());
         }
     }
 }
 
-pub(super) fn fault(text: &str) -> Fault {
+pub(super) fn script_error(text: &str) -> RhaiError {
     text.into()
 }
 
@@ -370,7 +379,7 @@ fn size(varbind: &quire_snmp::VarBind) -> usize {
 
 /// The reading so far as a script sees it: the object that listings print.
 pub(super) fn reading_map(reading: &Reading) -> Dynamic {
-    let mut json = device_json(&Place::default(), reading);
+    let mut json = device_json(&DeviceListingInfo::default(), reading);
     if let Some(object) = json.as_object_mut() {
         let facts = &reading.facts;
         object.insert("object_id".to_owned(), facts.sys_object_id.as_ref().map(ToString::to_string).into());
@@ -385,70 +394,71 @@ pub(super) fn reading_map(reading: &Reading) -> Dynamic {
     pages::from_json(&json)
 }
 
-fn dynamic(value: Seen<'_>) -> Dynamic {
+fn dynamic(value: ValueRef<'_>) -> Dynamic {
     if let Some(n) = number(value) {
         return Dynamic::from_int(n);
     }
-    if let Some(octets) = octets(value) {
-        return text::clean(octets, None).map_or_else(|| String::new().into(), Dynamic::from);
+    if let Some(bytes) = octets(value) {
+        return text::clean(bytes, None).map_or_else(|| String::new().into(), Dynamic::from);
     }
     match value {
-        Seen::Other(Plain::Ticks(n)) => Dynamic::from_int(i64::from(n)),
-        Seen::Other(Plain::Address(octets)) => Ipv4Addr::from(octets).to_string().into(),
+        ValueRef::Other(OtherValue::Ticks(n)) => Dynamic::from_int(i64::from(n)),
+        ValueRef::Other(OtherValue::Address(bytes)) => Ipv4Addr::from(bytes).to_string().into(),
         _ => value.object_id().map_or(Dynamic::UNIT, |oid| oid.to_string().into()),
     }
 }
 
-fn oid(text: &str) -> Said<Oid> {
+fn oid(text: &str) -> RhaiResult<Oid> {
     let oid: Option<Oid> = text.parse().ok();
-    oid.filter(|oid| oid.arcs().len() > 2).ok_or_else(|| fault(&format!("`{text}` is no object identifier")))
+    oid.filter(|oid| oid.arcs().len() > 2)
+        .ok_or_else(|| script_error(&format!("`{text}` is no object identifier")))
 }
 
-fn oids(list: &Array, most: usize) -> Said<Vec<Oid>> {
+fn oids(list: &Array, most: usize) -> RhaiResult<Vec<Oid>> {
     if list.len() > most {
-        return Err(fault(&format!("more than {most} object identifiers")));
+        return Err(script_error(&format!("more than {most} object identifiers")));
     }
     list.iter().map(|item| oid(&item.clone().into_string().unwrap_or_default())).collect()
 }
 
-type Shared = Arc<Mutex<Host>>;
+type Shared = Arc<Mutex<ScriptHost>>;
 
-fn lock(host: &Shared) -> MutexGuard<'_, Host> {
+fn lock(host: &Shared) -> MutexGuard<'_, ScriptHost> {
     host.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Teaches an engine the words. `ImmutableString` and `&str` are the same to Rhai.
 pub(super) fn register(engine: &mut Engine, host: &Shared) {
-    register_questions(engine, host);
-    register_statements(engine, host);
+    register_queries(engine, host);
+    register_setters(engine, host);
     register_documents(engine, host);
 }
 
-fn register_questions(engine: &mut Engine, host: &Shared) {
+fn register_queries(engine: &mut Engine, host: &Shared) {
     let h = Arc::clone(host);
-    engine.register_fn("get", move |name: &str| -> Said<Dynamic> {
+    engine.register_fn("get", move |name: &str| -> RhaiResult<Dynamic> {
         let (mut host, oid) = (lock(&h), oid(name)?);
         host.fetch(std::slice::from_ref(&oid))?;
         Ok(host.answers.get(&oid).map_or(Dynamic::UNIT, dynamic))
     });
     let h = Arc::clone(host);
-    engine.register_fn("get", move |names: Array| -> Said<Array> {
+    engine.register_fn("get", move |names: Array| -> RhaiResult<Array> {
         let (mut host, oids) = (lock(&h), oids(&names, 256)?);
         host.fetch(&oids)?;
         Ok(oids.iter().map(|oid| host.answers.get(oid).map_or(Dynamic::UNIT, dynamic)).collect())
     });
     let h = Arc::clone(host);
-    engine.register_fn("octets", move |name: &str| -> Said<Dynamic> {
+    engine.register_fn("octets", move |name: &str| -> RhaiResult<Dynamic> {
         let (mut host, oid) = (lock(&h), oid(name)?);
         host.fetch(std::slice::from_ref(&oid))?;
         let found = host.answers.get(&oid).and_then(octets);
-        Ok(found.map_or(Dynamic::UNIT, |octets| Dynamic::from_blob(Blob::from(octets.to_vec()))))
+        Ok(found.map_or(Dynamic::UNIT, |bytes| Dynamic::from_blob(Blob::from(bytes.to_vec()))))
     });
     let h = Arc::clone(host);
-    engine.register_fn("walk", move |name: &str| -> Said<Array> {
+    engine.register_fn("walk", move |name: &str| -> RhaiResult<Array> {
         let (mut host, root) = (lock(&h), oid(name)?);
         host.walk(std::slice::from_ref(&root))?;
-        let row = |(index, value): (Oid, Seen<'_>)| {
+        let row = |(index, value): (Oid, ValueRef<'_>)| {
             let oid = root.child(index.arcs()).to_string();
             let cells: [(&str, Dynamic); 3] =
                 [("index", index.to_string().into()), ("oid", oid.into()), ("value", dynamic(value))];
@@ -458,8 +468,8 @@ fn register_questions(engine: &mut Engine, host: &Shared) {
     });
     // Several columns side by side cost as many packets as one; their cells are then had with `get` for nothing.
     let h = Arc::clone(host);
-    engine.register_fn("walk", move |names: Array| -> Said<()> {
-        let columns = oids(&names, WIDTH)?;
+    engine.register_fn("walk", move |names: Array| -> RhaiResult<()> {
+        let columns = oids(&names, MAX_OIDS_PER_REQUEST)?;
         lock(&h).walk(&columns)
     });
     let h = Arc::clone(host);
@@ -468,7 +478,7 @@ fn register_questions(engine: &mut Engine, host: &Shared) {
     engine.register_fn("page", move |path: &str| lock(&h).page(path));
 }
 
-fn register_statements(engine: &mut Engine, host: &Shared) {
+fn register_setters(engine: &mut Engine, host: &Shared) {
     let h = Arc::clone(host);
     engine.register_fn("meter", move |name: &str, value: Dynamic, source: &str| {
         lock(&h).meter(name, &value, source)
@@ -485,29 +495,29 @@ fn register_statements(engine: &mut Engine, host: &Shared) {
     let h = Arc::clone(host);
     engine.register_fn("forget", move |field: &str| lock(&h).forget(field));
     let h = Arc::clone(host);
-    engine.register_fn("log", move |line: &str| lock(&h).note(line));
+    engine.register_fn("log", move |line: &str| lock(&h).log_line(line));
 }
 
 fn register_documents(engine: &mut Engine, host: &Shared) {
     let h = Arc::clone(host);
-    engine.register_fn("json", move |text: &str| -> Said<Dynamic> {
+    engine.register_fn("json", move |text: &str| -> RhaiResult<Dynamic> {
         lock(&h).charge_bytes(text.len())?;
-        pages::json(text).map_err(|error| fault(&error))
+        pages::json(text).map_err(|error| script_error(&error))
     });
     let h = Arc::clone(host);
-    engine.register_fn("xml", move |text: &str| -> Said<Xml> {
+    engine.register_fn("xml", move |text: &str| -> RhaiResult<Xml> {
         lock(&h).charge_bytes(text.len())?;
-        Xml::parse(text).map_err(|error| fault(&error))
+        Xml::parse(text).map_err(|error| script_error(&error))
     });
     engine.register_fn("html", |text: &str| Html::new(text));
     let h = Arc::clone(host);
-    engine.register_fn("find", move |page: &mut Xml, name: &str| -> Said<Array> {
+    engine.register_fn("find", move |page: &mut Xml, name: &str| -> RhaiResult<Array> {
         lock(&h).charge_bytes(page.len())?;
         Ok(page.find(name))
     });
     let h = Arc::clone(host);
-    engine.register_fn("select", move |page: &mut Html, selector: &str| -> Said<Array> {
+    engine.register_fn("select", move |page: &mut Html, selector: &str| -> RhaiResult<Array> {
         lock(&h).charge_bytes(page.len())?;
-        page.select(selector).map_err(|error| fault(&error))
+        page.select(selector).map_err(|error| script_error(&error))
     });
 }

@@ -10,48 +10,52 @@ use std::time::Duration;
 
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Reading, Via};
-use quire_snmp::{Credential, Patience, Request, Response, Snmp};
+use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpRequest, SnmpResponse};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::sandbox::{self, Failed, Limits};
-use super::{Device, Known, Page, Rendered, Scripts, WebMiss, WebPath};
+use super::sandbox::{self, ScriptFailure, ScriptLimits};
+use super::{
+    PriorAnswers, ProfileRegistry, RenderedScriptPage, ScriptDevice, ScriptPage, ScriptPageError, WebPath,
+};
 use crate::read::driver;
-use crate::web::browser::Turn;
-use crate::web::http::{Fetched, WebError};
-use crate::web::{Asking, Learnt, Pages, RenderMiss};
-use crate::{Finished, Miss};
+use crate::web::browser::BrowserWait;
+use crate::web::http::{HttpResponse, WebError};
+use crate::web::{DevicePages, PageRenderError, WebFindings, WebReadOptions};
+use crate::{ReadOutcome, RequestMiss};
 
 /// Runs the profiles that match over a complete reading, each on what the one before left. One that fails is counted
 /// and logged once per version and device family; the reading stays as it was before it, and is marked. What was learnt of
 /// the device's web server is the caller's to keep.
-pub async fn improve(
-    scripts: &Scripts,
+pub async fn apply_profiles(
+    scripts: &ProfileRegistry,
     snmp: &Snmp,
     peer: SocketAddr,
     credential: &Arc<Credential>,
-    asking: &Asking,
-    finished: &mut Finished,
-) -> Learnt {
-    let learnt = Arc::new(Mutex::new(Learnt::default()));
+    asking: &WebReadOptions,
+    finished: &mut ReadOutcome,
+) -> WebFindings {
+    let learnt = Arc::new(Mutex::new(WebFindings::default()));
     // Half a reading is no reading: nothing is built on it.
-    let Some(mut reading) = finished.reading.take_if(|_| finished.complete) else { return Learnt::default() };
-    let credential = driver::where_found(credential, &finished.plan);
+    let Some(mut reading) = finished.reading.take_if(|_| finished.complete) else {
+        return WebFindings::default();
+    };
+    let credential = driver::credential_for_context(credential, &finished.plan);
     for profile in scripts.matching(&finished.subject) {
-        if !profile.acts {
+        if !profile.has_code {
             // What its header names was asked with the standard.
             scripts.count_run(&profile, None);
             continue;
         }
-        let Ok(place) = scripts.running().acquire_owned().await else { break };
+        let Ok(place) = scripts.run_slots().acquire_owned().await else { break };
         let stop = CancellationToken::new();
         // Whoever waited for the reading may go away: the script then ends, too.
         let _ends = stop.clone().drop_guard();
-        let pages = Pages::new(peer.ip(), asking);
-        let mut turn = pages.turn();
-        let device = Live {
+        let pages = DevicePages::new(peer.ip(), asking);
+        let mut turn = pages.watch_browser_wait();
+        let device = LiveDevice {
             snmp: snmp.clone(),
             peer,
             credential: Arc::clone(&credential),
@@ -60,9 +64,9 @@ pub async fn improve(
             pages,
             learnt: Arc::clone(&learnt),
         };
-        let limits = Limits::default();
+        let limits = ScriptLimits::default();
         let (work, before, known, token) =
-            (Arc::clone(&profile), reading.clone(), Known::of(finished), stop.clone());
+            (Arc::clone(&profile), reading.clone(), PriorAnswers::of(finished), stop.clone());
         let run = tokio::task::spawn_blocking(move || {
             sandbox::run(&work, &before, known, Box::new(device), limits, &token)
         });
@@ -70,15 +74,15 @@ pub async fn improve(
             Ok((better, asked)) => {
                 scripts.count_run(&profile, None);
                 *reading = better;
-                finished.plan.also_ask(asked);
+                finished.plan.add_script_oids(asked);
             }
             Err(why) => {
-                finished.failed = true;
-                if *turn.borrow() == Turn::Missed {
+                finished.profile_failed = true;
+                if *turn.borrow() == BrowserWait::GaveUp {
                     // No fault of the profile's.
                     tracing::info!(profile = %profile.name, device = %peer, %why, "the next read asks for the page again");
                 } else {
-                    complain(scripts, &profile, finished.subject.family(), peer, &why);
+                    report_failure(scripts, &profile, finished.subject.family(), peer, &why);
                 }
             }
         }
@@ -88,35 +92,35 @@ pub async fn improve(
 }
 
 async fn with_deadline(
-    run: tokio::task::JoinHandle<sandbox::Run>,
-    limits: Limits,
+    run: tokio::task::JoinHandle<sandbox::ScriptRun>,
+    limits: ScriptLimits,
     stop: &CancellationToken,
-    (turn, place): (&mut watch::Receiver<Turn>, OwnedSemaphorePermit),
-) -> Result<(Reading, Vec<(Oid, bool)>), Failed> {
+    (turn, place): (&mut watch::Receiver<BrowserWait>, OwnedSemaphorePermit),
+) -> Result<(Reading, Vec<(Oid, bool)>), ScriptFailure> {
     let (mut run, mut place) = (run, Some(place));
     let seconds = Duration::from_secs(u64::from(limits.seconds));
     let ended = tokio::select! {
         ended = &mut run => ended,
-        () = count_down(seconds, turn, &mut place) => {
+        () = run_time_elapsed(seconds, turn, &mut place) => {
             stop.cancel();
             run.await
         }
     };
     match ended {
         Ok(run) => run.result.map(|reading| (reading, run.asked)),
-        Err(_) => Err(Failed::Script("the script's thread broke off".to_owned())),
+        Err(_) => Err(ScriptFailure::Script("the script's thread broke off".to_owned())),
     }
 }
 
 /// Passes once a script had so much time for itself: while it waits for a browser, others have theirs. Then its place goes to
 /// the next one, too, for good: so scripts that need no browser wait for none, and a few more run than there are places.
-async fn count_down(
+async fn run_time_elapsed(
     mut left: Duration,
-    turn: &mut watch::Receiver<Turn>,
+    turn: &mut watch::Receiver<BrowserWait>,
     place: &mut Option<OwnedSemaphorePermit>,
 ) {
     loop {
-        let waits = *turn.borrow_and_update() == Turn::Waits;
+        let waits = *turn.borrow_and_update() == BrowserWait::Waiting;
         if waits {
             drop(place.take());
         }
@@ -136,7 +140,13 @@ async fn count_down(
     }
 }
 
-fn complain(scripts: &Scripts, profile: &super::Profile, family: &str, peer: SocketAddr, why: &Failed) {
+fn report_failure(
+    scripts: &ProfileRegistry,
+    profile: &super::Profile,
+    family: &str,
+    peer: SocketAddr,
+    why: &ScriptFailure,
+) {
     scripts.count_run(profile, Some(why));
     metrics::counter!("quire_script_failures_total", "profile" => profile.name.clone()).increment(1);
     if scripts.count_failure(profile, family) {
@@ -147,100 +157,101 @@ fn complain(scripts: &Scripts, profile: &super::Profile, family: &str, peer: Soc
 }
 
 /// One device over the wire.
-struct Live {
+struct LiveDevice {
     snmp: Snmp,
     peer: SocketAddr,
     credential: Arc<Credential>,
     handle: Handle,
     stop: CancellationToken,
-    pages: Pages,
+    pages: DevicePages,
     /// What all runs of this read learnt.
-    learnt: Arc<Mutex<Learnt>>,
+    learnt: Arc<Mutex<WebFindings>>,
 }
 
-impl Live {
+impl LiveDevice {
     /// Waits for the web, but no longer than the script may run.
     fn wait<T>(
         handle: &Handle,
         stop: &CancellationToken,
-        work: impl Future<Output = Result<T, WebMiss>>,
-    ) -> Result<T, WebMiss> {
+        work: impl Future<Output = Result<T, ScriptPageError>>,
+    ) -> Result<T, ScriptPageError> {
         handle.block_on(async {
             tokio::select! {
-                () = stop.cancelled() => Err(WebMiss::Silent),
+                () = stop.cancelled() => Err(ScriptPageError::NoAnswer),
                 done = work => done,
             }
         })
     }
 
-    fn note(&self) {
-        self.learnt.lock().unwrap_or_else(PoisonError::into_inner).add(&self.pages.learnt());
+    fn save_findings(&self) {
+        self.learnt.lock().unwrap_or_else(PoisonError::into_inner).add(&self.pages.findings());
     }
 }
 
-impl Device for Live {
-    fn ask(&mut self, request: &Request) -> Result<Response, Miss> {
+impl ScriptDevice for LiveDevice {
+    fn ask(&mut self, request: &SnmpRequest) -> Result<SnmpResponse, RequestMiss> {
         let (snmp, stop) = (self.snmp.clone(), self.stop.clone());
         let (peer, credential, request) = (self.peer, Arc::clone(&self.credential), request.clone());
         self.handle.block_on(async move {
             tokio::select! {
-                () = stop.cancelled() => Err(Miss::Silent),
-                answer = snmp.ask(peer, &credential, request, Patience::Normal) => {
-                    answer.map(|answer| answer.response).map_err(driver::miss)
+                () = stop.cancelled() => Err(RequestMiss::Silent),
+                answer = snmp.request(peer, &credential, request, RetryPolicy::Normal) => {
+                    answer.map(|answer| answer.response).map_err(driver::to_request_miss)
                 }
             }
         })
     }
 
-    fn fetch(&mut self, path: &WebPath, most: usize) -> Result<Page, WebMiss> {
+    fn fetch(&mut self, path: &WebPath, most: usize) -> Result<ScriptPage, ScriptPageError> {
         let pages = &mut self.pages;
         let page = Self::wait(&self.handle, &self.stop, async {
             pages
                 .fetch(path.as_str(), most)
                 .await
-                .map_or_else(|error| without(&error, path), |page| Ok(of(&page)))
+                .map_or_else(|error| page_for_error(&error, path), |page| Ok(to_script_page(&page)))
         });
-        self.note();
+        self.save_findings();
         page
     }
 
-    fn render(&mut self, path: &WebPath, most: usize) -> Result<Rendered, WebMiss> {
+    fn render(&mut self, path: &WebPath, most: usize) -> Result<RenderedScriptPage, ScriptPageError> {
         let pages = &mut self.pages;
         let page = Self::wait(&self.handle, &self.stop, async {
             match pages.render(path.as_str(), most).await {
-                Ok((fetched, shown)) => {
-                    Ok(Rendered { page: Page { body: shown.html, ..of(&fetched) }, text: shown.text })
+                Ok((fetched, shown)) => Ok(RenderedScriptPage {
+                    page: ScriptPage { body: shown.html, ..to_script_page(&fetched) },
+                    text: shown.text,
+                }),
+                Err(PageRenderError::Web(error)) => {
+                    page_for_error(&error, path).map(|page| RenderedScriptPage { page, text: String::new() })
                 }
-                Err(RenderMiss::Web(error)) => {
-                    without(&error, path).map(|page| Rendered { page, text: String::new() })
-                }
-                Err(RenderMiss::Browser(miss)) => Err(WebMiss::Browser(miss.to_string())),
+                Err(PageRenderError::Browser(miss)) => Err(ScriptPageError::Browser(miss.to_string())),
             }
         });
-        self.note();
+        self.save_findings();
         page
     }
 
     fn via(&self) -> Via {
-        driver::via(&self.credential)
+        driver::protocol_of(&self.credential)
     }
 }
 
-fn of(fetched: &Fetched) -> Page {
+fn to_script_page(fetched: &HttpResponse) -> ScriptPage {
     let via = if fetched.url.scheme() == "https" { Via::Https } else { Via::Http };
-    Page { url: fetched.url.to_string(), status: fetched.status, body: fetched.text(), via }
+    ScriptPage { url: fetched.url.to_string(), status: fetched.status, body: fetched.text(), via }
 }
 
 /// What a script is told where there is no page. A login that is missing or wrong is the operator's matter, not the
 /// script's: it sees the status that a browser without one would.
-fn without(error: &WebError, path: &WebPath) -> Result<Page, WebMiss> {
+fn page_for_error(error: &WebError, path: &WebPath) -> Result<ScriptPage, ScriptPageError> {
     match error {
         WebError::WantsLogin | WebError::LoginRefused => {
-            Ok(Page { url: path.as_str().to_owned(), status: 401, body: String::new(), via: Via::Http })
+            Ok(ScriptPage { url: path.as_str().to_owned(), status: 401, body: String::new(), via: Via::Http })
         }
-        WebError::TooMuch => Err(WebMiss::TooLong),
-        WebError::Elsewhere => Err(WebMiss::Elsewhere),
-        WebError::Silent | WebError::Garbled | WebError::Status(_) => Err(WebMiss::Silent),
+        WebError::LimitExceeded => Err(ScriptPageError::TooLong),
+        WebError::OffDevice => Err(ScriptPageError::OffDevice),
+        WebError::NoAnswer | WebError::Garbled | WebError::Status(_) => Err(ScriptPageError::NoAnswer),
     }
 }
 
@@ -253,16 +264,16 @@ mod tests {
 
     #[tokio::test]
     async fn what_a_script_waits_for_a_browser_is_not_its_time() {
-        let (turn, mut seen) = watch::channel(Turn::Waits);
+        let (turn, mut seen) = watch::channel(BrowserWait::Waiting);
         let places = Arc::new(Semaphore::new(1));
         let mut place = places.clone().try_acquire_owned().ok();
-        let waiting = count_down(Duration::ZERO, &mut seen, &mut place).now_or_never();
+        let waiting = run_time_elapsed(Duration::ZERO, &mut seen, &mut place).now_or_never();
         assert!(waiting.is_none(), "others have their turn");
         assert_eq!(places.available_permits(), 1, "and its place");
-        turn.send_replace(Turn::Had);
-        count_down(Duration::ZERO, &mut seen, &mut place).await;
-        turn.send_replace(Turn::Waits);
+        turn.send_replace(BrowserWait::NotWaiting);
+        run_time_elapsed(Duration::ZERO, &mut seen, &mut place).await;
+        turn.send_replace(BrowserWait::Waiting);
         drop(turn);
-        count_down(Duration::ZERO, &mut seen, &mut place).await;
+        run_time_elapsed(Duration::ZERO, &mut seen, &mut place).await;
     }
 }

@@ -28,57 +28,57 @@ use std::collections::BTreeSet;
 
 use quire_proto::oid::Oid;
 use quire_proto::reading::Via;
-use quire_snmp::{Request, Response};
+use quire_snmp::{SnmpRequest, SnmpResponse};
 
-use crate::read::answers::Answers;
-use crate::{Finished, Miss};
+use crate::read::answers::SnmpAnswers;
+use crate::{ReadOutcome, RequestMiss};
 
-pub use live::improve;
-pub use precheck::{LONGEST_RECORDING, Refused, accept};
-pub use profile::{BadProfile, Profile, Subject};
-pub use recording::{Ran, Recording, Rehearsal, rehearse};
-pub use sandbox::{Budget, Cost, Failed, Limits};
-pub use scripts::{Profiles, Runs, Scripts};
+pub use live::apply_profiles;
+pub use precheck::{MAX_RECORDING_BYTES, PrecheckError, precheck_profile};
+pub use profile::{MatchSubject, Profile, ProfileParseError};
+pub use recording::{DryRunEntry, DryRunReport, Recording, dry_run};
+pub use sandbox::{ScriptBudget, ScriptCost, ScriptFailure, ScriptLimits};
+pub use scripts::{ProfileRegistry, ProfileRunStats, ProfileSet};
 
 /// Runs a profile with nobody to stop it but its own limits.
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) fn run(
     profile: &Profile,
     reading: &quire_proto::reading::Reading,
-    known: Known,
-    device: Box<dyn Device>,
-) -> sandbox::Run {
+    known: PriorAnswers,
+    device: Box<dyn ScriptDevice>,
+) -> sandbox::ScriptRun {
     let stop = tokio_util::sync::CancellationToken::new();
-    sandbox::run(profile, reading, known, device, Limits::default(), &stop)
+    sandbox::run(profile, reading, known, device, ScriptLimits::default(), &stop)
 }
 
 /// What a read leaves for the profiles that go on from it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct PriorAnswers {
     /// What was heard just now.
-    pub(crate) fresh: Answers,
+    pub(crate) answers: SnmpAnswers,
     /// What is known not to be there.
     pub(crate) absent: BTreeSet<Oid>,
 }
 
-impl Known {
-    pub(crate) fn of(finished: &Finished) -> Known {
-        Known { fresh: finished.fresh.answers(), absent: finished.plan.absent().clone() }
+impl PriorAnswers {
+    pub(crate) fn of(finished: &ReadOutcome) -> PriorAnswers {
+        PriorAnswers { answers: finished.answers.decode(), absent: finished.plan.absent().clone() }
     }
 }
 
 /// The one device that a script may ask. Calls block; each ends by itself within the script's seconds.
-pub(crate) trait Device: Send {
+pub(crate) trait ScriptDevice: Send {
     /// One SNMP question.
-    fn ask(&mut self, request: &Request) -> Result<Response, Miss>;
+    fn ask(&mut self, request: &SnmpRequest) -> Result<SnmpResponse, RequestMiss>;
 
     /// The device's own page at `path`, at most `most` octets of it.
-    fn fetch(&mut self, path: &WebPath, most: usize) -> Result<Page, WebMiss>;
+    fn fetch(&mut self, path: &WebPath, most: usize) -> Result<ScriptPage, ScriptPageError>;
 
     /// The same page as a browser shows it once its own scripts have run.
-    fn render(&mut self, path: &WebPath, most: usize) -> Result<Rendered, WebMiss> {
+    fn render(&mut self, path: &WebPath, most: usize) -> Result<RenderedScriptPage, ScriptPageError> {
         let _ = (path, most);
-        Err(WebMiss::Browser("there is no browser here".to_owned()))
+        Err(ScriptPageError::Browser("there is no browser here".to_owned()))
     }
 
     /// The SNMP version it speaks: SNMPv1 has no GETBULK.
@@ -87,7 +87,7 @@ pub(crate) trait Device: Send {
 
 /// A page of the device.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Page {
+pub(crate) struct ScriptPage {
     /// Where it was in the end, for `sources`.
     pub(crate) url: String,
     /// HTTP status.
@@ -100,24 +100,24 @@ pub(crate) struct Page {
 
 /// A page that was shown: its body is the document that the page's scripts left.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Rendered {
-    pub(crate) page: Page,
+pub(crate) struct RenderedScriptPage {
+    pub(crate) page: ScriptPage,
     /// What a reader would see of it.
     pub(crate) text: String,
 }
 
 /// Why there is no page.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum WebMiss {
+pub(crate) enum ScriptPageError {
     /// No port answered.
     #[error("no answer over HTTP")]
-    Silent,
+    NoAnswer,
     /// It is longer than what is left of the budget.
     #[error("the page is too long")]
     TooLong,
     /// It sent somewhere else than to itself.
     #[error("the device redirects to another host")]
-    Elsewhere,
+    OffDevice,
     /// The page is there, the browser is not, or not for this page.
     #[error("the page is not shown: {0}")]
     Browser(String),
@@ -129,7 +129,7 @@ pub struct WebPath(String);
 
 impl WebPath {
     /// Longest path; the longest in use by any known printer are about 200.
-    const LONGEST: usize = 512;
+    const MAX_PATH_BYTES: usize = 512;
 
     /// `/path?query` in plain ASCII. Everything else is refused: schemes, `//host`, `..`, backslashes, `@`, controls.
     pub fn new(text: &str) -> Option<WebPath> {
@@ -137,7 +137,7 @@ impl WebPath {
         let path = text.split('?').next().unwrap_or_default();
         let decoded = path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/").replace("%5c", "\\");
         let good = text.starts_with('/')
-            && text.len() <= Self::LONGEST
+            && text.len() <= Self::MAX_PATH_BYTES
             && text.bytes().all(plain)
             && !decoded.contains("//")
             && !decoded.contains('\\')

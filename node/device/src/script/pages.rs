@@ -11,9 +11,9 @@ use serde_json::Value as Json;
 use crate::web::markup;
 
 /// Elements that one question gives: a page of counters has some hundred cells.
-const MOST: usize = 1000;
+const MAX_ELEMENTS: usize = 1000;
 /// Characters of the text of one element.
-const TEXT: usize = 4096;
+const MAX_TEXT_CHARS: usize = 4096;
 
 /// JSON as Rhai values.
 pub(super) fn json(text: &str) -> Result<Dynamic, String> {
@@ -38,8 +38,8 @@ pub(super) fn from_json(json: &Json) -> Dynamic {
     }
 }
 
-fn squeeze(text: impl Iterator<Item = char>) -> String {
-    let text: String = text.take(TEXT).collect();
+fn collapse_whitespace(text: impl Iterator<Item = char>) -> String {
+    let text: String = text.take(MAX_TEXT_CHARS).collect();
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
@@ -89,13 +89,14 @@ impl Xml {
                     .rev()
                     .all(|step| above.next().is_some_and(|node| node.tag_name().name() == *step))
         };
-        let found = document.descendants().filter(roxmltree::Node::is_element).filter(is_there).take(MOST);
+        let found =
+            document.descendants().filter(roxmltree::Node::is_element).filter(is_there).take(MAX_ELEMENTS);
         found
             .map(|node| {
                 let texts =
                     node.descendants().filter(roxmltree::Node::is_text).filter_map(|text| text.text());
                 let attributes = node.attributes().map(|attribute| (attribute.name(), attribute.value()));
-                element(node.tag_name().name(), squeeze(texts.flat_map(str::chars)), attributes)
+                element(node.tag_name().name(), collapse_whitespace(texts.flat_map(str::chars)), attributes)
             })
             .collect()
     }
@@ -118,11 +119,11 @@ impl Html {
     pub(super) fn select(&self, selector: &str) -> Result<Array, String> {
         let selector = Selector::parse(selector).map_err(|_| format!("`{selector}` is no CSS selector"))?;
         let tree = markup::html(&self.0);
-        let found = tree.select(&selector).take(MOST);
+        let found = tree.select(&selector).take(MAX_ELEMENTS);
         Ok(found
             .map(|node| {
                 let text = node.text().flat_map(|part| part.chars().chain([' ']));
-                element(node.value().name(), squeeze(text), node.value().attrs())
+                element(node.value().name(), collapse_whitespace(text), node.value().attrs())
             })
             .collect())
     }

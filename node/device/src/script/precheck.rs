@@ -7,27 +7,27 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_coordinator::profile::in_force;
+use quire_coordinator::profile::active_version;
 use quire_proto::store::{PutScript, ScriptRow};
 use tokio_util::sync::CancellationToken;
 
-use super::scripts::over_shipped;
-use super::{BadProfile, Limits, Profile, Recording, Scripts, rehearse};
+use super::scripts::override_built_in;
+use super::{Profile, ProfileParseError, ProfileRegistry, Recording, ScriptLimits, dry_run};
 
 /// Recordings that are tried.
-const MOST: usize = 100;
+const MAX_RECORDINGS: usize = 100;
 /// Octets of a recording: a walk of a large copier has 2 MB.
-pub const LONGEST_RECORDING: usize = 8 << 20;
+pub const MAX_RECORDING_BYTES: usize = 8 << 20;
 
 /// For all of them; one takes some milliseconds.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PRECHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a script is not put.
 #[derive(Debug, thiserror::Error)]
-pub enum Refused {
+pub enum PrecheckError {
     /// No profile at all.
     #[error(transparent)]
-    Bad(#[from] BadProfile),
+    Invalid(#[from] ProfileParseError),
     /// It fails where the one in force does not.
     #[error("it fails on {failed} of {tried} recordings of this node, first on {first}: {why}")]
     Fails {
@@ -42,7 +42,7 @@ pub enum Refused {
     },
     /// It took too long, or its thread broke off.
     #[error("the recordings of this node took too long: {0:?} are allowed")]
-    Late(Duration),
+    TimedOut(Duration),
 }
 
 /// Compiles a source and tries it on the recordings of this node, beside those of `committed` that are in force, which
@@ -51,13 +51,13 @@ pub enum Refused {
 ///
 /// # Errors
 /// When it must not be put.
-pub async fn accept(
-    scripts: &Scripts,
+pub async fn precheck_profile(
+    scripts: &ProfileRegistry,
     committed: &[ScriptRow],
     source: String,
     by: &str,
     now: bool,
-) -> Result<(PutScript, usize), Refused> {
+) -> Result<(PutScript, usize), PrecheckError> {
     let profile = Arc::new(Profile::parse(&source)?);
     let command = PutScript {
         name: profile.name.clone(),
@@ -68,39 +68,40 @@ pub async fn accept(
         now,
     };
     let Some(folder) = scripts.recordings() else { return Ok((command, 0)) };
-    let sources: Vec<String> = committed.iter().filter_map(in_force).map(|version| version.source).collect();
+    let sources: Vec<String> =
+        committed.iter().filter_map(active_version).map(|version| version.source).collect();
     let stop = CancellationToken::new();
     let token = stop.clone();
     let mut work = tokio::task::spawn_blocking(move || {
         // A source that this version cannot compile does not run here either.
-        let active = over_shipped(sources.iter().filter_map(|source| Profile::parse(source).ok()));
-        prove(&folder, &profile, &active, &token)
+        let active = override_built_in(sources.iter().filter_map(|source| Profile::parse(source).ok()));
+        run_on_recordings(&folder, &profile, &active, &token)
     });
-    let done = match tokio::time::timeout(PATIENCE, &mut work).await {
+    let done = match tokio::time::timeout(PRECHECK_TIMEOUT, &mut work).await {
         Ok(done) => done,
         Err(_) => {
             stop.cancel();
             // It ends at the next step of a script.
             drop(work.await);
-            return Err(Refused::Late(PATIENCE));
+            return Err(PrecheckError::TimedOut(PRECHECK_TIMEOUT));
         }
     };
-    Ok((command, done.map_err(|_| Refused::Late(PATIENCE))??))
+    Ok((command, done.map_err(|_| PrecheckError::TimedOut(PRECHECK_TIMEOUT))??))
 }
 
 /// Runs the new version, and those in force without it, on every recording of the folder.
-fn prove(
+fn run_on_recordings(
     folder: &Path,
     profile: &Arc<Profile>,
     active: &[Arc<Profile>],
     stop: &CancellationToken,
-) -> Result<usize, Refused> {
+) -> Result<usize, PrecheckError> {
     let others = active.iter().filter(|other| other.name != profile.name);
     let with: Vec<Arc<Profile>> = others.chain([profile]).cloned().collect();
     let (mut tried, mut failures) = (0, Vec::new());
-    for (name, recording) in held(folder) {
+    for (name, recording) in load_recordings(folder) {
         let fails = |profiles: &[Arc<Profile>]| {
-            let done = rehearse(&recording, profiles, Limits::default(), stop);
+            let done = dry_run(&recording, profiles, ScriptLimits::default(), stop);
             done.runs.into_iter().find(|(name, ..)| *name == profile.name).map(|(_, ended, ..)| ended.err())
         };
         let Some(after) = fails(&with) else { continue };
@@ -114,25 +115,25 @@ fn prove(
         None => Ok(tried),
         Some((first, why)) => {
             let (first, why) = (first.clone(), why.clone());
-            Err(Refused::Fails { failed: failures.len(), tried, first, why })
+            Err(PrecheckError::Fails { failed: failures.len(), tried, first, why })
         }
     }
 }
 
 /// The recordings of a folder by name, in order; none where there is no folder.
-fn held(folder: &Path) -> Vec<(String, Recording)> {
+fn load_recordings(folder: &Path) -> Vec<(String, Recording)> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().filter_map(Result::ok);
     let mut paths: Vec<_> = entries.map(|entry| entry.path()).collect();
     paths.retain(|path| path.extension().is_some_and(|end| end == "snmprec"));
     paths.retain(|path| {
-        path.metadata().is_ok_and(|meta| meta.is_file() && meta.len() <= LONGEST_RECORDING as u64)
+        path.metadata().is_ok_and(|meta| meta.is_file() && meta.len() <= MAX_RECORDING_BYTES as u64)
     });
     paths.sort();
-    paths.truncate(MOST);
+    paths.truncate(MAX_RECORDINGS);
     let read = |path: std::path::PathBuf| {
-        let octets = std::fs::read(&path).ok()?;
+        let bytes = std::fs::read(&path).ok()?;
         let name = path.file_name()?.to_string_lossy().into_owned();
-        Some((name, Recording::parse(&String::from_utf8_lossy(&octets))))
+        Some((name, Recording::parse(&String::from_utf8_lossy(&bytes))))
     };
     paths.into_iter().filter_map(read).collect()
 }
@@ -152,11 +153,13 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("one.snmprec"), PRINTER).unwrap();
         std::fs::write(folder.path().join("other.snmprec"), "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.9.1\n").unwrap();
-        let scripts = Scripts::with_recordings(folder.path().to_owned());
-        let (command, tried) = accept(&scripts, &[], source(1, "log(`fine`);"), "me", false).await.unwrap();
+        let scripts = ProfileRegistry::with_recordings(folder.path().to_owned());
+        let (command, tried) =
+            precheck_profile(&scripts, &[], source(1, "log(`fine`);"), "me", false).await.unwrap();
         assert_eq!((command.name.as_str(), command.version.as_str(), tried), ("acme", "1", 1));
-        let refused = accept(&scripts, &[], source(2, "throw `no`;"), "me", false).await.unwrap_err();
-        assert!(matches!(refused, Refused::Fails { failed: 1, tried: 1, .. }), "{refused}");
+        let refused =
+            precheck_profile(&scripts, &[], source(2, "throw `no`;"), "me", false).await.unwrap_err();
+        assert!(matches!(refused, PrecheckError::Fails { failed: 1, tried: 1, .. }), "{refused}");
         // One that fails no more than the one in force may go on.
         let row = |source: String| ScriptRow {
             name: "acme".to_owned(),
@@ -165,18 +168,26 @@ mod tests {
             ..ScriptRow::default()
         };
         let bad = [row(source(2, "throw `no`;"))];
-        assert_eq!(accept(&scripts, &bad, source(3, "throw `no`;"), "me", false).await.unwrap().1, 1);
+        assert_eq!(
+            precheck_profile(&scripts, &bad, source(3, "throw `no`;"), "me", false).await.unwrap().1,
+            1
+        );
         // What is committed counts, not what this node happens to run still.
-        scripts.put_over(vec![Profile::parse(&source(2, "throw `no`;")).unwrap()]);
+        scripts.set_overrides(vec![Profile::parse(&source(2, "throw `no`;")).unwrap()]);
         let good = [row(source(1, "log(`fine`);"))];
-        let refused = accept(&scripts, &good, source(3, "throw `no`;"), "me", false).await.unwrap_err();
-        assert!(matches!(refused, Refused::Fails { failed: 1, tried: 1, .. }), "{refused}");
-        assert!(matches!(accept(&scripts, &[], "let".to_owned(), "me", false).await, Err(Refused::Bad(_))));
+        let refused =
+            precheck_profile(&scripts, &good, source(3, "throw `no`;"), "me", false).await.unwrap_err();
+        assert!(matches!(refused, PrecheckError::Fails { failed: 1, tried: 1, .. }), "{refused}");
+        assert!(matches!(
+            precheck_profile(&scripts, &[], "let".to_owned(), "me", false).await,
+            Err(PrecheckError::Invalid(_))
+        ));
     }
 
     #[tokio::test]
     async fn without_recordings_nothing_is_tried() {
-        let accepted = accept(&Scripts::built_in(), &[], source(1, ""), "me", true).await.unwrap();
+        let accepted =
+            precheck_profile(&ProfileRegistry::built_in(), &[], source(1, ""), "me", true).await.unwrap();
         assert_eq!((accepted.0.now, accepted.1), (true, 0));
     }
 }

@@ -14,24 +14,24 @@
 
 use std::sync::Arc;
 
-use quire_coordinator::profile::LONGEST_SOURCE;
+use quire_coordinator::profile::MAX_SOURCE_BYTES;
 use quire_proto::oid::Oid;
 use rhai::AST;
 use ring::digest::{SHA256, digest};
 
 use super::sandbox;
 use crate::mib::brand;
-use crate::mib::family::Family;
-use crate::read::answers::Answers;
+use crate::mib::family::FamilyObjects;
+use crate::read::answers::SnmpAnswers;
 
 /// Longest name, so that a listing stays readable.
-const LONGEST_NAME: usize = 40;
+const MAX_NAME_LEN: usize = 40;
 
 /// Why a text is no profile.
 #[derive(Debug, thiserror::Error)]
-pub enum BadProfile {
+pub enum ProfileParseError {
     /// More than [`LONGEST_SOURCE`].
-    #[error("the script has {0} octets, {LONGEST_SOURCE} are allowed")]
+    #[error("the script has {0} octets, {MAX_SOURCE_BYTES} are allowed")]
     TooLong(usize),
     /// A header line that says nothing known.
     #[error("line {line}: {reason}")]
@@ -51,17 +51,17 @@ pub enum BadProfile {
 
 /// What a match rule looks at: who the device is, as far as the standard reading knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Subject {
+pub struct MatchSubject {
     object_id: Option<Oid>,
     descr: String,
     device_descr: String,
     families: Vec<&'static str>,
 }
 
-impl Subject {
-    pub(crate) fn of(answers: &Answers) -> Subject {
+impl MatchSubject {
+    pub(crate) fn of(answers: &SnmpAnswers) -> MatchSubject {
         let text = |found: Option<(String, String)>| found.map(|(text, _)| text).unwrap_or_default();
-        Subject {
+        MatchSubject {
             object_id: brand::sys_object_id(answers),
             descr: text(brand::sys_descr(answers)).to_lowercase(),
             device_descr: text(brand::device_descr(answers)).to_lowercase(),
@@ -76,15 +76,15 @@ impl Subject {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Term {
+enum MatchTerm {
     ObjectId(Oid),
     Descr(String),
     DeviceDescr(String),
     Family(String),
 }
 
-impl Term {
-    fn parse(text: &str) -> Result<Term, String> {
+impl MatchTerm {
+    fn parse(text: &str) -> Result<MatchTerm, String> {
         let (key, value) = text.trim().split_once(' ').unwrap_or((text.trim(), ""));
         let value = value.trim();
         if value.is_empty() {
@@ -95,21 +95,23 @@ impl Term {
                 let full = value.strip_prefix("E.").map(|rest| format!("1.3.6.1.4.1.{rest}"));
                 let text = full.as_deref().unwrap_or(value);
                 let oid = text.parse().map_err(|_| format!("`{value}` is no object identifier"))?;
-                Ok(Term::ObjectId(oid))
+                Ok(MatchTerm::ObjectId(oid))
             }
-            "descr" => Ok(Term::Descr(value.to_lowercase())),
-            "device-descr" => Ok(Term::DeviceDescr(value.to_lowercase())),
-            "family" => Ok(Term::Family(value.to_owned())),
+            "descr" => Ok(MatchTerm::Descr(value.to_lowercase())),
+            "device-descr" => Ok(MatchTerm::DeviceDescr(value.to_lowercase())),
+            "family" => Ok(MatchTerm::Family(value.to_owned())),
             _ => Err(format!("`{key}` is unknown: expected object-id, descr, device-descr or family")),
         }
     }
 
-    fn holds(&self, subject: &Subject) -> bool {
+    fn holds(&self, subject: &MatchSubject) -> bool {
         match self {
-            Term::ObjectId(prefix) => subject.object_id.as_ref().is_some_and(|oid| oid.starts_with(prefix)),
-            Term::Descr(part) => subject.descr.contains(part.as_str()),
-            Term::DeviceDescr(part) => subject.device_descr.contains(part.as_str()),
-            Term::Family(id) => subject.families.contains(&id.as_str()),
+            MatchTerm::ObjectId(prefix) => {
+                subject.object_id.as_ref().is_some_and(|oid| oid.starts_with(prefix))
+            }
+            MatchTerm::Descr(part) => subject.descr.contains(part.as_str()),
+            MatchTerm::DeviceDescr(part) => subject.device_descr.contains(part.as_str()),
+            MatchTerm::Family(id) => subject.families.contains(&id.as_str()),
         }
     }
 }
@@ -127,11 +129,11 @@ pub struct Profile {
     pub source: Arc<str>,
     /// SHA-256 of the source.
     pub sha256: [u8; 32],
-    rules: Vec<Vec<Term>>,
+    rules: Vec<Vec<MatchTerm>>,
     /// The objects that its header names.
-    pub(crate) family: Arc<Family>,
+    pub(crate) family: Arc<FamilyObjects>,
     /// False when the header says all there is to say.
-    pub(super) acts: bool,
+    pub(super) has_code: bool,
     pub(super) program: Arc<AST>,
 }
 
@@ -140,29 +142,30 @@ impl Profile {
     ///
     /// # Errors
     /// When the header lacks something or the script does not compile.
-    pub fn parse(source: &str) -> Result<Profile, BadProfile> {
-        if source.len() > LONGEST_SOURCE {
-            return Err(BadProfile::TooLong(source.len()));
+    pub fn parse(source: &str) -> Result<Profile, ProfileParseError> {
+        if source.len() > MAX_SOURCE_BYTES {
+            return Err(ProfileParseError::TooLong(source.len()));
         }
         // Some editors begin a file with a byte order mark.
         let text = source.strip_prefix('\u{feff}').unwrap_or(source);
         let (mut name, mut version, mut priority, mut rules) = (None, None, 0, Vec::new());
-        let mut family = Family::default();
+        let mut family = FamilyObjects::default();
         for (line, key, value) in header(text)? {
-            let wrong = |reason: String| BadProfile::Header { line, reason };
+            let wrong = |reason: String| ProfileParseError::Header { line, reason };
             match key {
                 "name" => name = Some(name_of(value).map_err(wrong)?),
-                "version" if value.is_empty() || value.len() > LONGEST_NAME => {
+                "version" if value.is_empty() || value.len() > MAX_NAME_LEN => {
                     return Err(wrong("a version has 1 to 40 characters".to_owned()));
                 }
                 "version" => version = Some(value.to_owned()),
                 "priority" => {
                     priority = value.parse().map_err(|_| wrong(format!("`{value}` is no number")))?;
                 }
-                "match" => rules
-                    .push(value.split(" and ").map(Term::parse).collect::<Result<_, _>>().map_err(wrong)?),
+                "match" => rules.push(
+                    value.split(" and ").map(MatchTerm::parse).collect::<Result<_, _>>().map_err(wrong)?,
+                ),
                 "about" => {}
-                _ if family.take(key, value).map_err(wrong)? => {}
+                _ if family.parse_line(key, value).map_err(wrong)? => {}
                 _ => {
                     let known = "expected name, version, priority, match, about, a fact or a counter";
                     return Err(wrong(format!("`{key}` is unknown: {known}")));
@@ -170,33 +173,33 @@ impl Profile {
             }
         }
         if rules.is_empty() {
-            return Err(BadProfile::Missing("match"));
+            return Err(ProfileParseError::Missing("match"));
         }
-        let program = sandbox::compile(text).map_err(BadProfile::Syntax)?;
+        let program = sandbox::compile(text).map_err(ProfileParseError::Syntax)?;
         let mut sha256 = [0; 32];
         sha256.copy_from_slice(digest(&SHA256, source.as_bytes()).as_ref());
         Ok(Profile {
-            name: name.ok_or(BadProfile::Missing("name"))?,
-            version: version.ok_or(BadProfile::Missing("version"))?,
+            name: name.ok_or(ProfileParseError::Missing("name"))?,
+            version: version.ok_or(ProfileParseError::Missing("version"))?,
             priority,
             source: source.into(),
             sha256,
             rules,
             family: Arc::new(family),
-            acts: text.lines().any(is_code),
+            has_code: text.lines().any(is_code),
             program: Arc::new(program),
         })
     }
 
     /// True when the profile is for this device.
-    pub fn matches(&self, subject: &Subject) -> bool {
+    pub fn matches(&self, subject: &MatchSubject) -> bool {
         self.rules.iter().any(|terms| terms.iter().all(|term| term.holds(subject)))
     }
 
     /// Where in the line of a device's families this profile stands: the device's own number first.
-    pub(super) fn place(&self, subject: &Subject) -> usize {
+    pub(super) fn family_rank(&self, subject: &MatchSubject) -> usize {
         let named = |id: &&'static str| {
-            let term = Term::Family((*id).to_owned());
+            let term = MatchTerm::Family((*id).to_owned());
             self.rules.iter().any(|terms| terms.contains(&term))
         };
         subject.families.iter().position(named).unwrap_or(usize::MAX)
@@ -204,13 +207,13 @@ impl Profile {
 }
 
 /// The lines of the header: their numbers, keys and values. One that stands elsewhere would be taken for a comment.
-fn header(text: &str) -> Result<Vec<(usize, &str, &str)>, BadProfile> {
+fn header(text: &str) -> Result<Vec<(usize, &str, &str)>, ProfileParseError> {
     let lines = || (1..).zip(text.lines());
-    let end = lines().find(|(_, line)| said(line).is_none()).map_or(usize::MAX, |(line, _)| line);
-    let found = lines().filter_map(|(line, text)| Some((line, said(text)?)));
+    let end = lines().find(|(_, line)| header_text(line).is_none()).map_or(usize::MAX, |(line, _)| line);
+    let found = lines().filter_map(|(line, text)| Some((line, header_text(text)?)));
     found
         .map(|(line, text)| {
-            let wrong = |reason: String| BadProfile::Header { line, reason };
+            let wrong = |reason: String| ProfileParseError::Header { line, reason };
             if line > end {
                 return Err(wrong(format!(
                     "the header ends above line {end}, which has no `//!`: move this line there"
@@ -223,7 +226,7 @@ fn header(text: &str) -> Result<Vec<(usize, &str, &str)>, BadProfile> {
         .collect()
 }
 
-fn said(line: &str) -> Option<&str> {
+fn header_text(line: &str) -> Option<&str> {
     line.trim_start().strip_prefix("//!")
 }
 
@@ -234,8 +237,8 @@ fn is_code(line: &str) -> bool {
 
 fn name_of(text: &str) -> Result<String, String> {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    if text.is_empty() || text.len() > LONGEST_NAME || !text.chars().all(plain) {
-        return Err(format!("`{text}` is no name: 1 to {LONGEST_NAME} of a-z, 0-9 and -"));
+    if text.is_empty() || text.len() > MAX_NAME_LEN || !text.chars().all(plain) {
+        return Err(format!("`{text}` is no name: 1 to {MAX_NAME_LEN} of a-z, 0-9 and -"));
     }
     Ok(text.to_owned())
 }

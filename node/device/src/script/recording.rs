@@ -10,17 +10,19 @@ use std::sync::Arc;
 
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Reading, Via};
-use quire_snmp::{Request, Response, Value, VarBind};
+use quire_snmp::{SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 use tokio_util::sync::CancellationToken;
 
-use super::sandbox::{self, Cost, Failed, Limits};
-use super::{Device, Known, Page, Profile, Profiles, Rendered, WebMiss, WebPath};
-use crate::{Miss, Read};
+use super::sandbox::{self, ScriptCost, ScriptFailure, ScriptLimits};
+use super::{
+    PriorAnswers, Profile, ProfileSet, RenderedScriptPage, ScriptDevice, ScriptPage, ScriptPageError, WebPath,
+};
+use crate::{DeviceRead, RequestMiss};
 
 /// A device as it once answered.
 #[derive(Clone, Debug, Default)]
 pub struct Recording {
-    objects: Arc<BTreeMap<Oid, Value>>,
+    objects: Arc<BTreeMap<Oid, SnmpValue>>,
     /// By path, the query included.
     pages: Arc<BTreeMap<String, String>>,
 }
@@ -34,7 +36,7 @@ impl Recording {
     }
 
     /// The first line that [`Recording::parse`] would skip though it says something, from 1.
-    pub fn odd_line(text: &str) -> Option<usize> {
+    pub fn first_bad_line(text: &str) -> Option<usize> {
         // What snmpwalk says at the end.
         let is_odd = |line: &str| {
             !line.trim().is_empty() && !line.contains(" = No more variables") && parse_line(line).is_none()
@@ -48,27 +50,30 @@ impl Recording {
     }
 
     pub(crate) fn get(&self, oid: &Oid) -> VarBind {
-        VarBind { oid: oid.clone(), value: self.objects.get(oid).cloned().unwrap_or(Value::NoSuchInstance) }
+        VarBind {
+            oid: oid.clone(),
+            value: self.objects.get(oid).cloned().unwrap_or(SnmpValue::NoSuchInstance),
+        }
     }
 
     fn next(&self, oid: &Oid) -> VarBind {
         let mut after = self.objects.range((Bound::Excluded(oid.clone()), Bound::Unbounded));
         match after.next() {
             Some((oid, value)) => VarBind { oid: oid.clone(), value: value.clone() },
-            None => VarBind { oid: oid.clone(), value: Value::EndOfMibView },
+            None => VarBind { oid: oid.clone(), value: SnmpValue::EndOfMibView },
         }
     }
 
     /// What a device of good manners answers.
-    pub(crate) fn answer(&self, request: &Request) -> Response {
+    pub(crate) fn answer(&self, request: &SnmpRequest) -> SnmpResponse {
         let varbinds = match request {
-            Request::Get(oids) => oids.iter().map(|oid| self.get(oid)).collect(),
-            Request::GetNext(oids) => oids.iter().map(|oid| self.next(oid)).collect(),
-            Request::GetBulk { non_repeaters, max_repetitions, oids } => {
+            SnmpRequest::Get(oids) => oids.iter().map(|oid| self.get(oid)).collect(),
+            SnmpRequest::GetNext(oids) => oids.iter().map(|oid| self.next(oid)).collect(),
+            SnmpRequest::GetBulk { non_repeaters, max_repetitions, oids } => {
                 self.bulk(usize::from(*non_repeaters), usize::from(*max_repetitions), oids)
             }
         };
-        Response { varbinds, error_status: 0, error_index: 0 }
+        SnmpResponse { varbinds, error_status: 0, error_index: 0 }
     }
 
     fn bulk(&self, non_repeaters: usize, repetitions: usize, oids: &[Oid]) -> Vec<VarBind> {
@@ -86,25 +91,25 @@ impl Recording {
     }
 }
 
-impl Device for Recording {
-    fn ask(&mut self, request: &Request) -> Result<Response, Miss> {
+impl ScriptDevice for Recording {
+    fn ask(&mut self, request: &SnmpRequest) -> Result<SnmpResponse, RequestMiss> {
         Ok(self.answer(request))
     }
 
-    fn fetch(&mut self, path: &WebPath, most: usize) -> Result<Page, WebMiss> {
+    fn fetch(&mut self, path: &WebPath, most: usize) -> Result<ScriptPage, ScriptPageError> {
         let body = self.pages.get(path.as_str());
         let (status, body) = body.map_or((404, String::new()), |body| (200, body.clone()));
         if body.len() > most {
-            return Err(WebMiss::TooLong);
+            return Err(ScriptPageError::TooLong);
         }
-        Ok(Page { url: format!("http://device{}", path.as_str()), status, body, via: Via::Http })
+        Ok(ScriptPage { url: format!("http://device{}", path.as_str()), status, body, via: Via::Http })
     }
 
     /// On paper no script of the page runs: the page is as it was recorded.
-    fn render(&mut self, path: &WebPath, most: usize) -> Result<Rendered, WebMiss> {
+    fn render(&mut self, path: &WebPath, most: usize) -> Result<RenderedScriptPage, ScriptPageError> {
         let page = self.fetch(path, most)?;
         let text = super::pages::text_of(&page.body);
-        Ok(Rendered { page, text })
+        Ok(RenderedScriptPage { page, text })
     }
 
     fn via(&self) -> Via {
@@ -112,10 +117,10 @@ impl Device for Recording {
     }
 }
 
-fn parse_line(line: &str) -> Option<(Oid, Value)> {
+fn parse_line(line: &str) -> Option<(Oid, SnmpValue)> {
     let (oid, tag, text) = match line.split_once('|') {
         Some((oid, value)) => value.split_once('|').map(|(tag, text)| (oid, tag, text.to_owned()))?,
-        None => walked(line)?,
+        None => parse_snmpwalk_line(line)?,
     };
     let (oid, text): (Oid, &str) = (oid.parse().ok()?, &text);
     let bytes = match tag.strip_suffix('x') {
@@ -124,25 +129,25 @@ fn parse_line(line: &str) -> Option<(Oid, Value)> {
     };
     let narrow = |text: &str| text.parse::<u64>().ok().map(|n| u32::try_from(n & 0xffff_ffff).unwrap_or(0));
     let value = match tag.trim_end_matches('x') {
-        "2" => Value::Integer(text.parse().ok()?),
-        "4" => Value::OctetString(bytes.into()),
-        "64" => Value::IpAddress(match <[u8; 4]>::try_from(bytes.as_slice()) {
-            Ok(octets) if tag.ends_with('x') => octets.into(),
+        "2" => SnmpValue::Integer(text.parse().ok()?),
+        "4" => SnmpValue::OctetString(bytes.into()),
+        "64" => SnmpValue::IpAddress(match <[u8; 4]>::try_from(bytes.as_slice()) {
+            Ok(raw_bytes) if tag.ends_with('x') => raw_bytes.into(),
             _ => text.parse().ok()?,
         }),
-        "5" => Value::Null,
-        "6" => Value::ObjectId(text.parse().ok()?),
-        "65" => Value::Counter32(narrow(text)?),
-        "66" => Value::Gauge32(narrow(text)?),
-        "67" => Value::TimeTicks(narrow(text)?),
-        "70" => Value::Counter64(text.parse().ok()?),
-        _ => Value::Opaque(bytes.into()),
+        "5" => SnmpValue::Null,
+        "6" => SnmpValue::ObjectId(text.parse().ok()?),
+        "65" => SnmpValue::Counter32(narrow(text)?),
+        "66" => SnmpValue::Gauge32(narrow(text)?),
+        "67" => SnmpValue::TimeTicks(narrow(text)?),
+        "70" => SnmpValue::Counter64(text.parse().ok()?),
+        _ => SnmpValue::Opaque(bytes.into()),
     };
     Some((oid, value))
 }
 
 /// The parts of a line that `snmpwalk` printed.
-fn walked(line: &str) -> Option<(&str, &str, String)> {
+fn parse_snmpwalk_line(line: &str) -> Option<(&str, &str, String)> {
     let (oid, value) = line.split_once(" = ")?;
     let (kind, text) = value.split_once(':').unwrap_or((value, ""));
     let tag = match kind {
@@ -166,36 +171,36 @@ fn walked(line: &str) -> Option<(&str, &str, String)> {
 }
 
 /// One profile's name, its end, what it took and what it logged.
-pub type Ran = (String, Result<(), Failed>, Cost, Vec<String>);
+pub type DryRunEntry = (String, Result<(), ScriptFailure>, ScriptCost, Vec<String>);
 
 /// What some profiles make of a recording.
 #[derive(Clone, Debug)]
-pub struct Rehearsal {
+pub struct DryRunReport {
     /// The reading in the end; `None` when this is no printer.
     pub reading: Option<Reading>,
     /// How each matching profile went, in order: its name, its end, what it took and logged.
-    pub runs: Vec<Ran>,
+    pub runs: Vec<DryRunEntry>,
     /// SNMP questions of the standard read.
     pub read_requests: usize,
 }
 
 /// Reads a recording with these profiles, in their order, as a node would. Blocks; `stop` ends the script that runs.
-pub fn rehearse(
+pub fn dry_run(
     recording: &Recording,
     profiles: &[Arc<Profile>],
-    limits: Limits,
+    limits: ScriptLimits,
     stop: &CancellationToken,
-) -> Rehearsal {
-    let mut read = Read::with(Via::SnmpV2c, None, Profiles::of(profiles.to_vec()));
+) -> DryRunReport {
+    let mut read = DeviceRead::with_profiles(Via::SnmpV2c, None, ProfileSet::of(profiles.to_vec()));
     let mut read_requests = 0;
     while let Some(request) = read.poll_request() {
         read_requests += 1;
         read.handle(Ok(recording.answer(&request)));
     }
     let finished = read.finish();
-    let known = Known::of(&finished);
+    let known = PriorAnswers::of(&finished);
     let Some(mut reading) = finished.reading else {
-        return Rehearsal { reading: None, runs: Vec::new(), read_requests };
+        return DryRunReport { reading: None, runs: Vec::new(), read_requests };
     };
     let mut runs = Vec::new();
     for profile in profiles.iter().filter(|profile| profile.matches(&finished.subject)) {
@@ -204,5 +209,5 @@ pub fn rehearse(
         let ended = run.result.map(|better| *reading = better);
         runs.push((profile.name.clone(), ended, run.cost, run.log));
     }
-    Rehearsal { reading: Some(*reading), runs, read_requests }
+    DryRunReport { reading: Some(*reading), runs, read_requests }
 }

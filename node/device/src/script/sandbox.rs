@@ -20,32 +20,32 @@ use rhai::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::host::{self, Host};
-use super::{Device, Known, Profile};
+use super::host::{self, ScriptHost};
+use super::{PriorAnswers, Profile, ScriptDevice};
 
 /// Text in one value, octets: the longest page of a known printer has some 100 KB.
-const STRING: usize = 256 * 1024;
+const MAX_STRING_BYTES: usize = 256 * 1024;
 /// Elements of one array: a table of counters has some hundred rows.
-const ARRAY: usize = 8 * 1024;
+const MAX_ARRAY_LEN: usize = 8 * 1024;
 /// Entries of one map.
-const MAP: usize = 1024;
+const MAX_MAP_LEN: usize = 1024;
 /// Variables alive at a time.
-const VARIABLES: usize = 256;
+const MAX_VARIABLES: usize = 256;
 /// What the variables of one call may hold together, octets. The limits above do not see what is put in by index
 /// (`m[k] = s`), so all of it is added up at every `LOOK`th use of a variable: a script takes at most `CALLS` times this
 /// and `LOOK` strings more, some 150 MB where it tries, 1 MB where it does not.
-const HELD: usize = 8 << 20;
-const LOOK: usize = 64;
+const MAX_SCOPE_BYTES: usize = 8 << 20;
+const MEASURE_EVERY: usize = 64;
 /// Calls inside calls. In an unoptimised build a level takes some 20 KB of stack, a blocking thread has 2 MB.
-const CALLS: usize = 16;
+const MAX_CALL_DEPTH: usize = 16;
 /// Expressions inside expressions, outside and inside of functions.
-const NESTING: (usize, usize) = (32, 24);
+const MAX_EXPR_DEPTHS: (usize, usize) = (32, 24);
 /// Functions of one script.
-const FUNCTIONS: usize = 64;
+const MAX_FUNCTIONS: usize = 64;
 
 /// What one run may use. Reaching any of them ends it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct ScriptLimits {
     /// Steps of the interpreter; a million takes about 50 ms.
     pub operations: u64,
     /// SNMP questions and pages.
@@ -56,15 +56,15 @@ pub struct Limits {
     pub seconds: u32,
 }
 
-impl Default for Limits {
+impl Default for ScriptLimits {
     fn default() -> Self {
-        Limits { operations: 1_000_000, requests: 64, bytes: 2 << 20, seconds: 20 }
+        ScriptLimits { operations: 1_000_000, requests: 64, bytes: 2 << 20, seconds: 20 }
     }
 }
 
 /// What a script ran out of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Budget {
+pub enum ScriptBudget {
     /// Steps.
     Operations,
     /// Calls inside calls.
@@ -79,45 +79,45 @@ pub enum Budget {
     Seconds,
 }
 
-impl fmt::Display for Budget {
+impl fmt::Display for ScriptBudget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Budget::Operations => "operations",
-            Budget::Depth => "call depth",
-            Budget::Memory => "memory",
-            Budget::Requests => "requests",
-            Budget::Bytes => "bytes",
-            Budget::Seconds => "seconds",
+            ScriptBudget::Operations => "operations",
+            ScriptBudget::Depth => "call depth",
+            ScriptBudget::Memory => "memory",
+            ScriptBudget::Requests => "requests",
+            ScriptBudget::Bytes => "bytes",
+            ScriptBudget::Seconds => "seconds",
         })
     }
 }
 
 /// Why a script brought nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Failed {
+pub enum ScriptFailure {
     /// A budget was exceeded, in this line where the interpreter tells.
-    Budget(Budget, Option<usize>),
+    Budget(ScriptBudget, Option<usize>),
     /// The script itself failed, or said what cannot be.
     Script(String),
 }
 
-impl fmt::Display for Failed {
+impl fmt::Display for ScriptFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failed::Budget(budget, None) => write!(f, "the budget of {budget} is used up"),
-            Failed::Budget(budget, Some(line)) => {
+            ScriptFailure::Budget(budget, None) => write!(f, "the budget of {budget} is used up"),
+            ScriptFailure::Budget(budget, Some(line)) => {
                 write!(f, "the budget of {budget} is used up in line {line}")
             }
-            Failed::Script(text) => f.write_str(text),
+            ScriptFailure::Script(text) => f.write_str(text),
         }
     }
 }
 
-impl std::error::Error for Failed {}
+impl std::error::Error for ScriptFailure {}
 
 /// What a run took.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
-pub struct Cost {
+pub struct ScriptCost {
     /// Steps of the interpreter.
     pub operations: u64,
     /// SNMP questions and pages.
@@ -128,10 +128,10 @@ pub struct Cost {
 
 /// How a run went.
 #[derive(Clone, Debug)]
-pub(crate) struct Run {
+pub(crate) struct ScriptRun {
     /// The reading with what the script added.
-    pub(crate) result: Result<Reading, Failed>,
-    pub(crate) cost: Cost,
+    pub(crate) result: Result<Reading, ScriptFailure>,
+    pub(crate) cost: ScriptCost,
     /// The instances that it asked for, and whether they were there.
     pub(crate) asked: Vec<(Oid, bool)>,
     /// What it logged.
@@ -143,21 +143,21 @@ pub(super) fn compile(source: &str) -> Result<AST, String> {
     // A variable to the compiler, so that it is known and its value is not built in; a constant when it runs.
     let mut scope = Scope::new();
     scope.push("reading", Dynamic::UNIT);
-    bare().compile_with_scope(&scope, source).map_err(|error| error.to_string())
+    base_engine().compile_with_scope(&scope, source).map_err(|error| error.to_string())
 }
 
 /// Runs a profile on what is known of a device so far. Blocks; ends when a limit is reached or `stop` is cancelled.
 pub(crate) fn run(
     profile: &Profile,
     reading: &Reading,
-    known: Known,
-    device: Box<dyn Device>,
-    limits: Limits,
+    known: PriorAnswers,
+    device: Box<dyn ScriptDevice>,
+    limits: ScriptLimits,
     stop: &CancellationToken,
-) -> Run {
-    let host = Arc::new(Mutex::new(Host::new(reading, known, device, limits, stop.clone())));
+) -> ScriptRun {
+    let host = Arc::new(Mutex::new(ScriptHost::new(reading, known, device, limits, stop.clone())));
     let operations = Arc::new(AtomicU64::new(0));
-    let mut engine = bare();
+    let mut engine = base_engine();
     engine.set_max_operations(limits.operations);
     host::register(&mut engine, &host);
     let (counted, token) = (Arc::clone(&operations), stop.clone());
@@ -165,7 +165,7 @@ pub(crate) fn run(
         counted.store(count, Ordering::Relaxed);
         token.is_cancelled().then_some(Dynamic::UNIT)
     });
-    weigh(&mut engine);
+    limit_memory(&mut engine);
     let mut scope = Scope::new();
     scope.push_constant("reading", host::reading_map(reading));
     let ended = engine.run_ast_with_scope(&mut scope, &profile.program);
@@ -174,29 +174,33 @@ pub(crate) fn run(
     let mut host = host.lock().unwrap_or_else(PoisonError::into_inner);
     let result = match ended {
         // A budget that a script caught and went on from stays exceeded.
-        Ok(()) => {
-            host.exhausted().map_or_else(|| Ok(host.take_draft()), |budget| Err(Failed::Budget(budget, None)))
-        }
-        Err(error) => Err(failed(&error, host.exhausted(), stop)),
+        Ok(()) => host
+            .exhausted()
+            .map_or_else(|| Ok(host.take_draft()), |budget| Err(ScriptFailure::Budget(budget, None))),
+        Err(error) => Err(to_failure(&error, host.exhausted(), stop)),
     };
-    let cost = Cost { operations: operations.load(Ordering::Relaxed), ..host.cost() };
-    Run { result, cost, asked: host.asked(), log: host.take_log() }
+    let cost = ScriptCost { operations: operations.load(Ordering::Relaxed), ..host.cost() };
+    ScriptRun { result, cost, asked: host.requested_oids(), log: host.take_log() }
 }
 
-fn failed(error: &EvalAltResult, exhausted: Option<Budget>, stop: &CancellationToken) -> Failed {
+fn to_failure(
+    error: &EvalAltResult,
+    exhausted: Option<ScriptBudget>,
+    stop: &CancellationToken,
+) -> ScriptFailure {
     let cause = error.unwrap_inner();
     let exceeded = exhausted.or(match cause {
-        EvalAltResult::ErrorTerminated(..) if stop.is_cancelled() => Some(Budget::Seconds),
-        EvalAltResult::ErrorTooManyOperations(_) => Some(Budget::Operations),
-        EvalAltResult::ErrorStackOverflow(_) => Some(Budget::Depth),
+        EvalAltResult::ErrorTerminated(..) if stop.is_cancelled() => Some(ScriptBudget::Seconds),
+        EvalAltResult::ErrorTooManyOperations(_) => Some(ScriptBudget::Operations),
+        EvalAltResult::ErrorStackOverflow(_) => Some(ScriptBudget::Depth),
         EvalAltResult::ErrorDataTooLarge(..) | EvalAltResult::ErrorTooManyVariables(_) => {
-            Some(Budget::Memory)
+            Some(ScriptBudget::Memory)
         }
         _ => None,
     });
     match exceeded {
-        Some(budget) => Failed::Budget(budget, cause.position().line()),
-        None => Failed::Script(error.to_string()),
+        Some(budget) => ScriptFailure::Budget(budget, cause.position().line()),
+        None => ScriptFailure::Script(error.to_string()),
     }
 }
 
@@ -218,7 +222,7 @@ static PACKAGES: LazyLock<[Arc<Module>; 11]> = LazyLock::new(|| {
 });
 
 /// The language without the host: no time, no modules, no `eval`, no printing.
-fn bare() -> Engine {
+fn base_engine() -> Engine {
     let mut engine = Engine::new_raw();
     for package in PACKAGES.iter() {
         engine.register_global_module(package.clone());
@@ -229,13 +233,13 @@ fn bare() -> Engine {
         engine.disable_symbol(word);
     }
     engine
-        .set_max_call_levels(CALLS)
-        .set_max_expr_depths(NESTING.0, NESTING.1)
-        .set_max_string_size(STRING)
-        .set_max_array_size(ARRAY)
-        .set_max_map_size(MAP)
-        .set_max_variables(VARIABLES)
-        .set_max_functions(FUNCTIONS)
+        .set_max_call_levels(MAX_CALL_DEPTH)
+        .set_max_expr_depths(MAX_EXPR_DEPTHS.0, MAX_EXPR_DEPTHS.1)
+        .set_max_string_size(MAX_STRING_BYTES)
+        .set_max_array_size(MAX_ARRAY_LEN)
+        .set_max_map_size(MAX_MAP_LEN)
+        .set_max_variables(MAX_VARIABLES)
+        .set_max_functions(MAX_FUNCTIONS)
         .set_optimization_level(OptimizationLevel::None)
         .set_allow_looping(true)
         .set_strict_variables(true);
@@ -244,12 +248,12 @@ fn bare() -> Engine {
 
 /// Looks now and then at all that the variables hold, and ends the script when it is too much.
 #[expect(deprecated, reason = "not deprecated, its authors mark it as likely to change")]
-fn weigh(engine: &mut Engine) {
+fn limit_memory(engine: &mut Engine) {
     let uses = AtomicUsize::new(0);
     engine.on_var(move |_, _, context| {
-        if uses.fetch_add(1, Ordering::Relaxed) % LOOK == LOOK - 1 {
-            let mut left = HELD;
-            let fits = context.scope().iter_raw().all(|(_, _, value)| take(value, &mut left, 0));
+        if uses.fetch_add(1, Ordering::Relaxed) % MEASURE_EVERY == MEASURE_EVERY - 1 {
+            let mut left = MAX_SCOPE_BYTES;
+            let fits = context.scope().iter_raw().all(|(_, _, value)| charge_value(value, &mut left, 0));
             if !fits {
                 return Err(Box::new(EvalAltResult::ErrorDataTooLarge("memory".to_owned(), Position::NONE)));
             }
@@ -260,23 +264,23 @@ fn weigh(engine: &mut Engine) {
 
 /// Takes the weight of a value off what is left; false when there is not enough, or when it nests too deep: what nests
 /// for ever would overflow the stack of whoever drops it.
-fn take(value: &Dynamic, left: &mut usize, depth: usize) -> bool {
-    const EACH: usize = 32;
-    const DEEPEST: usize = 64;
+fn charge_value(value: &Dynamic, left: &mut usize, depth: usize) -> bool {
+    const OVERHEAD_BYTES: usize = 32;
+    const MAX_VALUE_DEPTH: usize = 64;
     let own = match value.read_lock::<ImmutableString>() {
         Some(text) => text.len(),
         None => value.read_lock::<Blob>().map_or(0, |blob| blob.len()),
     };
-    match left.checked_sub(own + EACH) {
-        Some(rest) if depth < DEEPEST => *left = rest,
+    match left.checked_sub(own + OVERHEAD_BYTES) {
+        Some(rest) if depth < MAX_VALUE_DEPTH => *left = rest,
         Some(_) | None => return false,
     }
     if let Some(items) = value.read_lock::<Array>() {
-        return items.iter().all(|item| take(item, left, depth + 1));
+        return items.iter().all(|item| charge_value(item, left, depth + 1));
     }
     if let Some(entries) = value.read_lock::<Map>() {
-        return entries.values().all(|entry| take(entry, left, depth + 1));
+        return entries.values().all(|entry| charge_value(entry, left, depth + 1));
     }
     let closure = value.read_lock::<FnPtr>();
-    closure.is_none_or(|closure| closure.iter_curry().all(|held| take(held, left, depth + 1)))
+    closure.is_none_or(|closure| closure.iter_curry().all(|held| charge_value(held, left, depth + 1)))
 }

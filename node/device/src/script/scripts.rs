@@ -9,8 +9,8 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError, RwLock};
 use quire_proto::text::sanitize;
 use tokio::sync::Semaphore;
 
-use super::{Failed, Profile, Subject};
-use crate::mib::family::Family;
+use super::{MatchSubject, Profile, ScriptFailure};
+use crate::mib::family::FamilyObjects;
 
 /// Sources that ship with the program. A test holds that each is a profile and that no file is left out.
 pub(super) const BUILT_IN: &[&str] = &[
@@ -40,13 +40,13 @@ static PARSED: LazyLock<Vec<Arc<Profile>>> = LazyLock::new(|| {
     BUILT_IN.iter().filter_map(|source| Profile::parse(source).ok()).map(Arc::new).collect()
 });
 
-static SHIPPED: LazyLock<Profiles> = LazyLock::new(|| Profiles::of(PARSED.clone()));
+static SHIPPED: LazyLock<ProfileSet> = LazyLock::new(|| ProfileSet::of(PARSED.clone()));
 
 /// Profiles in their order: of several that match, the later has the last word. Cheap to clone.
 #[derive(Clone)]
-pub struct Profiles(Arc<Vec<Arc<Profile>>>);
+pub struct ProfileSet(Arc<Vec<Arc<Profile>>>);
 
-impl Default for Profiles {
+impl Default for ProfileSet {
     /// Those that ship.
     fn default() -> Self {
         SHIPPED.clone()
@@ -54,67 +54,67 @@ impl Default for Profiles {
 }
 
 /// The same set, not an equal one.
-impl PartialEq for Profiles {
-    fn eq(&self, other: &Profiles) -> bool {
+impl PartialEq for ProfileSet {
+    fn eq(&self, other: &ProfileSet) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-impl fmt::Debug for Profiles {
+impl fmt::Debug for ProfileSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} profiles", self.0.len())
     }
 }
 
-impl Profiles {
-    pub(super) fn of(mut profiles: Vec<Arc<Profile>>) -> Profiles {
+impl ProfileSet {
+    pub(super) fn of(mut profiles: Vec<Arc<Profile>>) -> ProfileSet {
         profiles.sort_by(|a, b| (a.priority, &a.name).cmp(&(b.priority, &b.name)));
-        Profiles(Arc::new(profiles))
+        ProfileSet(Arc::new(profiles))
     }
 
     /// What every header names.
-    pub(crate) fn families(&self) -> impl Iterator<Item = &Family> {
+    pub(crate) fn families(&self) -> impl Iterator<Item = &FamilyObjects> {
         self.0.iter().map(|profile| &*profile.family)
     }
 
     /// What the headers name that are for this device, the best word first: the highest priority, then the family of
     /// the device's own number before that of the brand on its front.
-    pub(crate) fn families_of(&self, subject: &Subject) -> Vec<Arc<Family>> {
+    pub(crate) fn families_of(&self, subject: &MatchSubject) -> Vec<Arc<FamilyObjects>> {
         let mut matching: Vec<&Arc<Profile>> =
             self.0.iter().filter(|profile| profile.matches(subject)).collect();
-        matching.sort_by_key(|profile| (Reverse(profile.priority), profile.place(subject)));
+        matching.sort_by_key(|profile| (Reverse(profile.priority), profile.family_rank(subject)));
         matching.into_iter().map(|profile| Arc::clone(&profile.family)).collect()
     }
 }
 
 /// Scripts that run at the same time on a node, beside those that wait for a browser: each holds one blocking thread, of which
 /// tokio has 512.
-const RUNNING: usize = 32;
+const MAX_RUNNING_SCRIPTS: usize = 32;
 
 /// Cheap to clone; every clone sees the same profiles.
 #[derive(Clone)]
-pub struct Scripts(Arc<Inner>);
+pub struct ProfileRegistry(Arc<Inner>);
 
 /// A profile's name and hash, and the family of the device that it failed on.
-type Failing = (String, [u8; 32], String);
+type FailureKey = (String, [u8; 32], String);
 
 /// A profile's name and hash.
-type Version = (String, [u8; 32]);
+type VersionKey = (String, [u8; 32]);
 
 struct Inner {
-    active: RwLock<Profiles>,
+    active: RwLock<ProfileSet>,
     /// How often each version failed in each device family. At most profiles by families, both bounded.
-    failures: Mutex<BTreeMap<Failing, u64>>,
+    failures: Mutex<BTreeMap<FailureKey, u64>>,
     running: Arc<Semaphore>,
     /// Runs, failures and what the last one said, by name and hash, since somebody asked last.
-    runs: Mutex<BTreeMap<Version, (u64, u64, String)>>,
+    runs: Mutex<BTreeMap<VersionKey, (u64, u64, String)>>,
     /// Where this node holds recordings to try new versions on.
     recordings: Option<PathBuf>,
 }
 
 /// How one version went.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Runs {
+pub struct ProfileRunStats {
     /// Of the profile.
     pub name: String,
     /// Of its source.
@@ -128,32 +128,32 @@ pub struct Runs {
 }
 
 /// The built-in profiles with `profiles` in the place of those of the same names.
-pub(super) fn over_shipped(profiles: impl IntoIterator<Item = Profile>) -> Vec<Arc<Profile>> {
+pub(super) fn override_built_in(profiles: impl IntoIterator<Item = Profile>) -> Vec<Arc<Profile>> {
     let shipped = PARSED.iter().map(|profile| (profile.name.clone(), Arc::clone(profile)));
     let put = profiles.into_iter().map(|profile| (profile.name.clone(), Arc::new(profile)));
     shipped.chain(put).collect::<BTreeMap<String, Arc<Profile>>>().into_values().collect()
 }
 
-impl Scripts {
+impl ProfileRegistry {
     /// The built-in profiles.
-    pub fn built_in() -> Scripts {
-        Scripts::new(None)
+    pub fn built_in() -> ProfileRegistry {
+        ProfileRegistry::new(None)
     }
 
     /// The built-in profiles, on a node that may hold recordings in this folder.
-    pub fn with_recordings(folder: PathBuf) -> Scripts {
-        Scripts::new(Some(folder))
+    pub fn with_recordings(folder: PathBuf) -> ProfileRegistry {
+        ProfileRegistry::new(Some(folder))
     }
 
-    fn new(recordings: Option<PathBuf>) -> Scripts {
+    fn new(recordings: Option<PathBuf>) -> ProfileRegistry {
         let inner = Inner {
-            active: RwLock::new(Profiles::default()),
+            active: RwLock::new(ProfileSet::default()),
             failures: Mutex::default(),
-            running: Arc::new(Semaphore::new(RUNNING)),
+            running: Arc::new(Semaphore::new(MAX_RUNNING_SCRIPTS)),
             runs: Mutex::default(),
             recordings,
         };
-        Scripts(Arc::new(inner))
+        ProfileRegistry(Arc::new(inner))
     }
 
     /// Names of the profiles that ship with the program, and what they are.
@@ -162,8 +162,8 @@ impl Scripts {
     }
 
     /// Puts `profiles` over the built-in ones of the same names.
-    pub fn put_over(&self, profiles: Vec<Profile>) {
-        let active = Profiles::of(over_shipped(profiles));
+    pub fn set_overrides(&self, profiles: Vec<Profile>) {
+        let active = ProfileSet::of(override_built_in(profiles));
         *self.0.active.write().unwrap_or_else(PoisonError::into_inner) = active;
     }
 
@@ -173,17 +173,17 @@ impl Scripts {
     }
 
     /// All in force, for reads.
-    pub fn profiles(&self) -> Profiles {
+    pub fn profiles(&self) -> ProfileSet {
         self.0.active.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Those for this device, the one with the last word last.
-    pub fn matching(&self, subject: &Subject) -> Vec<Arc<Profile>> {
+    pub fn matching(&self, subject: &MatchSubject) -> Vec<Arc<Profile>> {
         self.active().into_iter().filter(|profile| profile.matches(subject)).collect()
     }
 
     /// Counts one run, and keeps why it failed.
-    pub(super) fn count_run(&self, profile: &Profile, failed: Option<&Failed>) {
+    pub(super) fn count_run(&self, profile: &Profile, failed: Option<&ScriptFailure>) {
         let mut runs = self.0.runs.lock().unwrap_or_else(PoisonError::into_inner);
         let entry = runs.entry((profile.name.clone(), profile.sha256)).or_default();
         entry.0 += 1;
@@ -194,9 +194,15 @@ impl Scripts {
     }
 
     /// How versions went since this was asked last.
-    pub fn take_runs(&self) -> Vec<Runs> {
+    pub fn take_runs(&self) -> Vec<ProfileRunStats> {
         let runs = std::mem::take(&mut *self.0.runs.lock().unwrap_or_else(PoisonError::into_inner));
-        let one = |((name, sha256), (runs, failures, error))| Runs { name, sha256, runs, failures, error };
+        let one = |((name, sha256), (runs, failures, error))| ProfileRunStats {
+            name,
+            sha256,
+            runs,
+            failures,
+            error,
+        };
         runs.into_iter().map(one).collect()
     }
 
@@ -221,7 +227,7 @@ impl Scripts {
         failures.iter().filter(|((_, sha256, _), _)| *sha256 == profile.sha256).map(|(_, n)| n).sum()
     }
 
-    pub(super) fn running(&self) -> Arc<Semaphore> {
+    pub(super) fn run_slots(&self) -> Arc<Semaphore> {
         Arc::clone(&self.0.running)
     }
 }

@@ -3,62 +3,68 @@
 //! A sentinel ends here as it does where the standard's table is read.
 
 use quire_proto::reading::{Supply, SupplyKind, SupplyState, percent};
-use quire_proto::shared::Text;
+use quire_proto::shared::SharedStr;
 use rhai::Map;
 
-use super::host::{LONGEST, Said, fault};
+use super::host::{MAX_TEXT_CHARS, RhaiResult, script_error};
 use crate::mib::{supply, text};
 
-pub(super) fn string(said: &Map, key: &str) -> Said<Option<String>> {
+pub(super) fn string(said: &Map, key: &str) -> RhaiResult<Option<String>> {
     let Some(value) = said.get(key).filter(|value| !value.is_unit()) else { return Ok(None) };
-    let text = value.clone().into_string().map_err(|_| fault(&format!("`{key}` is a text")))?;
-    Ok(text::clean(text.as_bytes(), None).filter(|text| text.chars().count() <= LONGEST))
+    let text = value.clone().into_string().map_err(|_| script_error(&format!("`{key}` is a text")))?;
+    Ok(text::clean(text.as_bytes(), None).filter(|text| text.chars().count() <= MAX_TEXT_CHARS))
 }
 
-pub(super) fn integer(said: &Map, key: &str) -> Said<Option<i64>> {
+pub(super) fn integer(said: &Map, key: &str) -> RhaiResult<Option<i64>> {
     let Some(value) = said.get(key).filter(|value| !value.is_unit()) else { return Ok(None) };
-    value.as_int().map(Some).map_err(|_| fault(&format!("`{key}` is an integer")))
+    value.as_int().map(Some).map_err(|_| script_error(&format!("`{key}` is an integer")))
 }
 
 /// A supply as a script describes it, over the row that it replaces. A level of -1, -2 or -3 becomes its word
 /// (RFC 3805 prtMarkerSuppliesLevel); any other negative number is refused.
-pub(super) fn supply_of(said: &Map, index: u32, before: Option<&Supply>) -> Said<Supply> {
+pub(super) fn supply_from_map(said: &Map, index: u32, before: Option<&Supply>) -> RhaiResult<Supply> {
     const KNOWN: [&str; 10] =
         ["index", "name", "kind", "color", "level", "max", "percent", "unit", "state", "source"];
     if let Some(key) = said.keys().find(|key| !KNOWN.contains(&key.as_str())) {
-        return Err(fault(&format!("supply: `{key}` is unknown")));
+        return Err(script_error(&format!("supply: `{key}` is unknown")));
     }
-    let name = string(said, "name")?.map(Text::from).or_else(|| before.map(|supply| supply.name.clone()));
+    let name =
+        string(said, "name")?.map(SharedStr::from).or_else(|| before.map(|supply| supply.name.clone()));
     let kind = match string(said, "kind")? {
         Some(word) => {
-            let unknown = || fault(&format!("supply: `{word}` is no kind"));
+            let unknown = || script_error(&format!("supply: `{word}` is no kind"));
             Some(SupplyKind::from_word(&word).ok_or_else(unknown)?)
         }
         None => before.map(|supply| supply.kind),
     };
-    let color =
-        string(said, "color")?.map(Text::from).or_else(|| before.and_then(|supply| supply.color.clone()));
+    let color = string(said, "color")?
+        .map(SharedStr::from)
+        .or_else(|| before.and_then(|supply| supply.color.clone()));
     let mut supply = Supply {
         index,
-        name: name.ok_or_else(|| fault("supply: a `name` is missing"))?,
-        kind: kind.ok_or_else(|| fault("supply: a `kind` is missing"))?,
+        name: name.ok_or_else(|| script_error("supply: a `name` is missing"))?,
+        kind: kind.ok_or_else(|| script_error("supply: a `kind` is missing"))?,
         color,
         level: before.and_then(|supply| supply.level),
         max: before.and_then(|supply| supply.max),
-        unit: string(said, "unit")?.map(Text::from).or_else(|| before.and_then(|supply| supply.unit.clone())),
+        unit: string(said, "unit")?
+            .map(SharedStr::from)
+            .or_else(|| before.and_then(|supply| supply.unit.clone())),
         percent: before.and_then(|supply| supply.percent),
         state: before.map_or(SupplyState::Unknown, |supply| supply.state),
     };
-    level_of(said, &mut supply)?;
+    apply_level(said, &mut supply)?;
     if let Some(word) = string(said, "state")? {
-        supply.state = SupplyState::from_word(&word).ok_or_else(|| fault("supply: no such `state`"))?;
+        supply.state =
+            SupplyState::from_word(&word).ok_or_else(|| script_error("supply: no such `state`"))?;
     }
     Ok(supply)
 }
 
-fn level_of(said: &Map, supply: &mut Supply) -> Said<()> {
-    let size =
-        |n: i64, what: &str| u64::try_from(n).map_err(|_| fault(&format!("supply: {what} {n} is no amount")));
+fn apply_level(said: &Map, supply: &mut Supply) -> RhaiResult<()> {
+    let size = |n: i64, what: &str| {
+        u64::try_from(n).map_err(|_| script_error(&format!("supply: {what} {n} is no amount")))
+    };
     if let Some(max) = integer(said, "max")? {
         supply.max = Some(size(max, "max")?);
     }
@@ -80,7 +86,7 @@ fn level_of(said: &Map, supply: &mut Supply) -> Said<()> {
     }
     if let Some(share) = integer(said, "percent")? {
         let share = u8::try_from(share).ok().filter(|share| *share <= 100);
-        let share = share.ok_or_else(|| fault("supply: `percent` is 0 to 100"))?;
+        let share = share.ok_or_else(|| script_error("supply: `percent` is 0 to 100"))?;
         supply.percent = Some(share);
         supply.state = supply::state_of_percent(share);
     }

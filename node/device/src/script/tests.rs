@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quire_proto::reading::{SupplyKind, SupplyState, Via};
-use quire_snmp::{Credential, Options, Snmp};
+use quire_snmp::{Credential, Snmp, SnmpOptions};
 use tokio_util::sync::CancellationToken;
 
 use super::scripts::BUILT_IN;
-use super::{BadProfile, Failed, Limits, Profile, Recording, Rehearsal, Scripts, improve, rehearse};
-use crate::web::Asking;
+use super::{
+    DryRunReport, Profile, ProfileParseError, ProfileRegistry, Recording, ScriptFailure, ScriptLimits,
+    apply_profiles, dry_run,
+};
+use crate::web::WebReadOptions;
 
 /// A printer of Brother's with a block of two counters, a broken record and a rest.
 const PRINTER: &str = "\
@@ -22,10 +25,10 @@ const PRINTER: &str = "\
 1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.10.0|4x|0001040000012c01010400000064020109000000630601
 1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.8.0|4x|6f010400001f404101040000251c";
 
-fn rehearsed(profiles: &[Arc<Profile>]) -> Rehearsal {
+fn rehearsed(profiles: &[Arc<Profile>]) -> DryRunReport {
     let page = ("/counter.html".to_owned(), "<table><tr><td id=total>1 234</table>".to_owned());
     let recording = Recording::parse(PRINTER).with_pages(BTreeMap::from([page]));
-    rehearse(&recording, profiles, Limits::default(), &CancellationToken::new())
+    dry_run(&recording, profiles, ScriptLimits::default(), &CancellationToken::new())
 }
 
 fn profile(name: &str, priority: i64, body: &str) -> Arc<Profile> {
@@ -36,15 +39,15 @@ fn profile(name: &str, priority: i64, body: &str) -> Arc<Profile> {
 
 #[test]
 fn what_ships_compiles_and_has_names_of_its_own() {
-    assert_eq!(Scripts::shipped().len(), BUILT_IN.len());
+    assert_eq!(ProfileRegistry::shipped().len(), BUILT_IN.len());
     let names: std::collections::BTreeSet<_> =
-        Scripts::shipped().iter().map(|profile| &profile.name).collect();
+        ProfileRegistry::shipped().iter().map(|profile| &profile.name).collect();
     assert_eq!(names.len(), BUILT_IN.len());
 }
 
 #[test]
 fn brothers_blocks_are_read() {
-    let done = rehearsed(Scripts::shipped());
+    let done = rehearsed(ProfileRegistry::shipped());
     let reading = done.reading.unwrap();
     let counters = &reading.counters;
     // The record of code 2 has another length than a number's: no colour count comes of it.
@@ -63,8 +66,12 @@ fn shipped(descr: &str, kind: &str, objects: &str) -> quire_proto::reading::Read
          1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n1.3.6.1.2.1.43.5.1.1.17.1|4|E78098M9N123456\n\
          1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n{objects}"
     );
-    let done =
-        rehearse(&Recording::parse(&text), Scripts::shipped(), Limits::default(), &CancellationToken::new());
+    let done = dry_run(
+        &Recording::parse(&text),
+        ProfileRegistry::shipped(),
+        ScriptLimits::default(),
+        &CancellationToken::new(),
+    );
     done.reading.unwrap()
 }
 
@@ -246,7 +253,7 @@ fn a_failing_profile_does_not_touch_the_next() {
     let bad = profile("bad", 1, "get(`1.3.6.1.2.1.1.1.0`); meter(`total`, 1, `1.3.6.1.2.1.1.1.0`); throw 1;");
     let good = profile("good", 2, "get(`1.3.6.1.2.1.1.1.0`); meter(`copies`, 5, `1.3.6.1.2.1.1.1.0`);");
     let done = rehearsed(&[bad, good]);
-    assert!(matches!(done.runs[0].1, Err(Failed::Script(_))));
+    assert!(matches!(done.runs[0].1, Err(ScriptFailure::Script(_))));
     let counters = done.reading.unwrap().counters;
     assert_eq!((counters.total, counters.copies), (Some(900), Some(5)));
 }
@@ -271,7 +278,10 @@ fn a_shown_page_is_counted_and_checked_as_any_other() {
     assert_eq!(done.reading.unwrap().sources["counters.total"], "http://device/counter.html");
     for path in ["http://10.0.0.9/", "//10.0.0.9/", "/../x", "file:///etc/passwd", "javascript:1", "/x y"] {
         let done = rehearsed(&[profile("away", 0, &format!("page(`{path}`);"))]);
-        assert!(matches!(&done.runs[0].1, Err(Failed::Script(text)) if text.contains("no path")), "{path}");
+        assert!(
+            matches!(&done.runs[0].1, Err(ScriptFailure::Script(text)) if text.contains("no path")),
+            "{path}"
+        );
     }
 }
 
@@ -299,9 +309,9 @@ fn levels_of_the_standard_become_words() {
 #[test]
 fn headers_say_what_is_wrong_with_them() {
     let parse = |text: &str| Profile::parse(text).unwrap_err();
-    assert!(matches!(parse("let x = 1;"), BadProfile::Missing("match")));
-    assert!(matches!(parse("//! name: a\n//! match: family x\n"), BadProfile::Missing("version")));
-    assert!(matches!(parse("//! version: 1\n//! match: family x\n"), BadProfile::Missing("name")));
+    assert!(matches!(parse("let x = 1;"), ProfileParseError::Missing("match")));
+    assert!(matches!(parse("//! name: a\n//! match: family x\n"), ProfileParseError::Missing("version")));
+    assert!(matches!(parse("//! version: 1\n//! match: family x\n"), ProfileParseError::Missing("name")));
     for bad in [
         "total: 1.x",
         "rows total: x",
@@ -312,7 +322,7 @@ fn headers_say_what_is_wrong_with_them() {
         "priority: high",
         "nmae: x",
     ] {
-        assert!(matches!(parse(&format!("//! {bad}\n")), BadProfile::Header { line: 1, .. }), "{bad}");
+        assert!(matches!(parse(&format!("//! {bad}\n")), ProfileParseError::Header { line: 1, .. }), "{bad}");
     }
     let head = "//! name: a\n//! version: 1\n//! match: family x\n";
     for (text, wrong, fix) in [
@@ -321,14 +331,14 @@ fn headers_say_what_is_wrong_with_them() {
         (format!("let x = 1;\n{head}"), 2, "above line 1"),
         (format!("{head}//! total E.1.2.0\n"), 4, "no colon"),
     ] {
-        let BadProfile::Header { line, reason } = parse(&text) else { panic!("{text}") };
+        let ProfileParseError::Header { line, reason } = parse(&text) else { panic!("{text}") };
         assert!(line == wrong && reason.contains(fix), "{line}: {reason}");
     }
     let marked = Profile::parse(&format!("\u{feff}{head}")).unwrap();
-    assert!(marked.name == "a" && !marked.acts);
+    assert!(marked.name == "a" && !marked.has_code);
     let syntax = "//! name: a\n//! version: 1\n//! match: family x\nlet = ;";
-    assert!(matches!(parse(syntax), BadProfile::Syntax(_)));
-    assert!(matches!(parse(&"x".repeat(70_000)), BadProfile::TooLong(70_000)));
+    assert!(matches!(parse(syntax), ProfileParseError::Syntax(_)));
+    assert!(matches!(parse(&"x".repeat(70_000)), ProfileParseError::TooLong(70_000)));
 }
 
 #[test]
@@ -355,24 +365,24 @@ fn what_snmpwalk_prints_is_a_recording_too() {
         let oid = line.split('|').next().unwrap().parse().unwrap();
         assert_eq!(walked.get(&oid), written.get(&oid));
     }
-    assert_eq!([WALK, SAME].map(Recording::odd_line), [None, None]);
+    assert_eq!([WALK, SAME].map(Recording::first_bad_line), [None, None]);
     for (text, line) in [("1.3.6.1|4|x\n\n1.3.6.1 4 x\n", 3), (".1.3.6.1 = STRING: \"x\"", 1)] {
-        assert_eq!(Recording::odd_line(text), Some(line), "{text}");
+        assert_eq!(Recording::first_bad_line(text), Some(line), "{text}");
     }
 }
 
 #[test]
 fn what_is_put_goes_over_what_ships() {
-    let scripts = Scripts::built_in();
+    let scripts = ProfileRegistry::built_in();
     let source = "//! name: brother\n//! version: 99\n//! match: family brother\n";
-    scripts.put_over(vec![Profile::parse(source).unwrap()]);
+    scripts.set_overrides(vec![Profile::parse(source).unwrap()]);
     let mine = scripts.active().into_iter().find(|profile| profile.name == "brother").unwrap();
     assert_eq!((mine.version.as_str(), scripts.active().len()), ("99", BUILT_IN.len()));
     assert!(scripts.count_failure(&mine, "brother"), "the first is told");
     assert!(!scripts.count_failure(&mine, "brother"), "the second only counted");
     assert!(scripts.count_failure(&mine, "other"));
     assert_eq!(scripts.failures(&mine), 3);
-    scripts.put_over(Vec::new());
+    scripts.set_overrides(Vec::new());
     assert!(scripts.active().iter().all(|profile| profile.version != "99"));
 }
 
@@ -397,7 +407,7 @@ fn what_an_operator_puts_overrides_every_vendors_facts() {
     let words: String = facts.map(|fact| format!("fact(`{fact}`, get(T), T);")).concat()
         + counters.map(|counter| format!("meter(`{counter}`, get(N), N);")).concat().as_str()
         + "fact(`vendor`, `Mine`, T);";
-    for shipped in Scripts::shipped() {
+    for shipped in ProfileRegistry::shipped() {
         let root = &shipped.family.printers.first().unwrap().0;
         let put = |name: &str, priority: i64, rest: &str| {
             let head = format!("//! name: {name}\n//! version: 9\n//! priority: {priority}\n");
@@ -408,10 +418,10 @@ fn what_an_operator_puts_overrides_every_vendors_facts() {
         let higher = put("mine", 10, &lines);
         let script = put("mine", 10, &format!("{consts}{words}"));
         for (mine, how) in [(same_name, "name"), (higher, "priority"), (script, "script")] {
-            let others = Scripts::shipped().iter().filter(|other| other.name != mine.name);
+            let others = ProfileRegistry::shipped().iter().filter(|other| other.name != mine.name);
             let profiles: Vec<_> = others.cloned().chain([Arc::clone(&mine)]).collect();
             let stop = CancellationToken::new();
-            let done = rehearse(&served(shipped, MINE), &profiles, Limits::default(), &stop);
+            let done = dry_run(&served(shipped, MINE), &profiles, ScriptLimits::default(), &stop);
             let told = format!("{} by {how}: {:?}", shipped.name, done.runs);
             assert!(done.runs.iter().all(|(_, ended, ..)| ended.is_ok()), "{told}");
             let reading = done.reading.unwrap_or_else(|| panic!("{told}"));
@@ -425,7 +435,7 @@ fn what_an_operator_puts_overrides_every_vendors_facts() {
             assert!(texts.iter().all(|text| text.as_deref() == Some("MINE0123")), "{told}: {texts:?}");
             let mut numbers = reading.counters.clone();
             for counter in counters {
-                let value = crate::mib::family::slot(&mut numbers, counter).copied().flatten();
+                let value = crate::mib::family::counter_mut(&mut numbers, counter).copied().flatten();
                 assert_eq!(value, Some(77), "{told}: {counter}");
             }
             assert_eq!(how == "script", reading.facts.vendor.as_deref() == Some("Mine"));
@@ -451,9 +461,9 @@ condition(`no-paper`, `1.3.6.1.4.1.99998.2.1.0`);
         1.3.6.1.4.1.99998.2.1.0|4|Labeller 3\n1.3.6.1.4.1.99998.2.2.0|65|4711\n";
     let acme = Arc::new(Profile::parse(source).unwrap());
     let read = |profiles: &[Arc<Profile>]| {
-        rehearse(&Recording::parse(text), profiles, Limits::default(), &CancellationToken::new())
+        dry_run(&Recording::parse(text), profiles, ScriptLimits::default(), &CancellationToken::new())
     };
-    assert_eq!(read(Scripts::shipped()).reading, None);
+    assert_eq!(read(ProfileRegistry::shipped()).reading, None);
     let done = read(&[acme]);
     let reading = done.reading.unwrap();
     let facts = (reading.facts.vendor.as_deref(), reading.facts.model.as_deref());
@@ -471,7 +481,7 @@ fn what_is_wrong_for_a_family_can_be_forgotten() {
     assert_eq!((reading.counters.total, &reading.facts.serial), (None, &None));
     assert!(!reading.sources.contains_key("serial") && !reading.sources.contains_key("counters.total"));
     let bad = rehearsed(&[profile("bad", 0, "forget(`pages`);")]);
-    assert!(matches!(bad.runs[0].1, Err(Failed::Script(_))));
+    assert!(matches!(bad.runs[0].1, Err(ScriptFailure::Script(_))));
 }
 
 #[test]
@@ -482,7 +492,8 @@ fn every_file_of_the_folder_ships() {
         .map(|entry| entry.unwrap().file_name().to_string_lossy().trim_end_matches(".rhai").to_owned())
         .collect();
     files.sort();
-    let mut names: Vec<&str> = Scripts::shipped().iter().map(|profile| profile.name.as_str()).collect();
+    let mut names: Vec<&str> =
+        ProfileRegistry::shipped().iter().map(|profile| profile.name.as_str()).collect();
     names.sort_unstable();
     assert_eq!(files, names);
 }
@@ -491,7 +502,7 @@ fn every_file_of_the_folder_ships() {
 #[test]
 fn a_second_read_asks_nothing_extra_for_a_script() {
     let text = format!("{PRINTER}\n1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black Toner\n");
-    let responder = crate::responder::Responder::of(&text);
+    let responder = crate::responder::MemoryResponder::parse(&text);
     let (first, _) = responder.read(Via::SnmpV2c, None);
     let (second, cost) = responder.read(Via::SnmpV2c, Some(first.plan));
     assert_eq!(first.reading, second.reading);
@@ -501,14 +512,14 @@ fn a_second_read_asks_nothing_extra_for_a_script() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_whose_profile_failed_is_marked() {
     let public = Arc::new(Credential::v2c("public").unwrap());
-    let snmp = Snmp::bind(Options::default()).await.unwrap();
+    let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
     for (body, failed) in [("throw `no`;", true), ("log(`fine`);", false)] {
-        let scripts = Scripts::built_in();
+        let scripts = ProfileRegistry::built_in();
         let source = format!("//! name: brother\n//! version: 9\n//! match: family brother\n{body}");
-        scripts.put_over(vec![Profile::parse(&source).unwrap()]);
-        let (mut finished, _) = crate::responder::Responder::of(PRINTER).read(Via::SnmpV2c, None);
+        scripts.set_overrides(vec![Profile::parse(&source).unwrap()]);
+        let (mut finished, _) = crate::responder::MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None);
         let peer = "127.0.0.1:9".parse().unwrap();
-        improve(&scripts, &snmp, peer, &public, &Asking::default(), &mut finished).await;
-        assert_eq!((finished.failed, finished.reading.is_some()), (failed, true));
+        apply_profiles(&scripts, &snmp, peer, &public, &WebReadOptions::default(), &mut finished).await;
+        assert_eq!((finished.profile_failed, finished.reading.is_some()), (failed, true));
     }
 }

@@ -4,12 +4,12 @@
 use proptest::prelude::*;
 use quire_proto::oid::Oid;
 use quire_proto::reading::Via;
-use quire_snmp::{Expected, Prepared, Question, Response, Value};
+use quire_snmp::{AnyRequest, MatchedVarBinds, PreparedRequest, SnmpResponse, SnmpValue};
 
-use crate::responder::Responder;
-use crate::{Finished, Miss, Read, ReadPlan};
+use crate::responder::MemoryResponder;
+use crate::{DeviceRead, ReadOutcome, ReadPlan, RequestMiss};
 
-const WHO: &str = "\
+const IDENTITY: &str = "\
 1.3.6.1.2.1.1.1.0|4|Test Printer
 1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.99999.1
 1.3.6.1.2.1.1.5.0|4|PR1
@@ -19,7 +19,7 @@ const WHO: &str = "\
 
 /// What may differ between two reads of a device.
 #[derive(Clone, Debug)]
-struct State {
+struct DeviceState {
     total: u32,
     levels: Vec<i64>,
     status: u8,
@@ -31,14 +31,14 @@ struct State {
     alerts: Vec<u32>,
 }
 
-fn state(supplies: usize) -> impl Strategy<Value = State> {
+fn state(supplies: usize) -> impl Strategy<Value = DeviceState> {
     let levels = prop::collection::vec(prop_oneof![8 => 0i64..101, 1 => -4i64..0], supplies);
     let serial = prop_oneof![9 => Just(Some(1u8)), 1 => Just(Some(2)), 1 => Just(None)];
     let card = prop_oneof![9 => Just(Some(1u8)), 1 => Just(Some(2)), 3 => Just(None)];
     let alerts = prop::sample::subsequence(vec![1u32, 2, 9], 0..=3);
     let plain = (0u32..9_000, 3u8..6, 2u8..6, prop_oneof![3 => Just(0u8), 1 => any::<u8>()], 0u8..3);
     (plain, levels, serial, card, alerts).prop_map(
-        |((total, status, device, errors, display), levels, serial, card, alerts)| State {
+        |((total, status, device, errors, display), levels, serial, card, alerts)| DeviceState {
             total,
             levels,
             status,
@@ -52,11 +52,11 @@ fn state(supplies: usize) -> impl Strategy<Value = State> {
     )
 }
 
-impl State {
+impl DeviceState {
     /// The device's objects as an `.snmprec` file has them.
     fn text(&self) -> String {
-        let State { total, status, device, errors, display, .. } = self;
-        let mut lines: Vec<String> = WHO.lines().map(str::to_owned).collect();
+        let DeviceState { total, status, device, errors, display, .. } = self;
+        let mut lines: Vec<String> = IDENTITY.lines().map(str::to_owned).collect();
         lines.push(format!("1.3.6.1.2.1.25.3.2.1.5.1|2|{device}"));
         lines.push(format!("1.3.6.1.2.1.25.3.5.1.1.1|2|{status}"));
         lines.push(format!("1.3.6.1.2.1.25.3.5.1.2.1|4x|{errors:02x}"));
@@ -83,55 +83,57 @@ impl State {
 
 /// What a device that is broken makes of an answer.
 #[derive(Clone, Debug)]
-enum Broken {
+enum Corruption {
     No,
     Lost,
     Short(usize),
     Swapped(usize),
-    Other(usize, Value),
+    Other(usize, SnmpValue),
     Failed(u32),
     Longer,
 }
 
-fn broken() -> impl Strategy<Value = Broken> {
+fn broken() -> impl Strategy<Value = Corruption> {
     let value = prop_oneof![
-        Just(Value::NoSuchInstance),
-        Just(Value::Null),
-        Just(Value::EndOfMibView),
-        any::<u32>().prop_map(Value::Counter32),
-        any::<u64>().prop_map(Value::Counter64),
-        any::<i64>().prop_map(Value::Integer),
-        Just(Value::ObjectId(Oid::new(&[1, 3, 6, 1]))),
-        "[0-9a-z]{0,4}".prop_map(|text| Value::OctetString(text.into_bytes().into())),
-        Just(Value::Opaque(vec![7].into())),
-        any::<u32>().prop_map(Value::TimeTicks),
-        any::<u32>().prop_map(|n| Value::IpAddress(n.into())),
+        Just(SnmpValue::NoSuchInstance),
+        Just(SnmpValue::Null),
+        Just(SnmpValue::EndOfMibView),
+        any::<u32>().prop_map(SnmpValue::Counter32),
+        any::<u64>().prop_map(SnmpValue::Counter64),
+        any::<i64>().prop_map(SnmpValue::Integer),
+        Just(SnmpValue::ObjectId(Oid::new(&[1, 3, 6, 1]))),
+        "[0-9a-z]{0,4}".prop_map(|text| SnmpValue::OctetString(text.into_bytes().into())),
+        Just(SnmpValue::Opaque(vec![7].into())),
+        any::<u32>().prop_map(SnmpValue::TimeTicks),
+        any::<u32>().prop_map(|n| SnmpValue::IpAddress(n.into())),
     ];
     prop_oneof![
-        12 => Just(Broken::No),
-        1 => Just(Broken::Lost),
-        1 => (0usize..12).prop_map(Broken::Short),
-        1 => (0usize..12).prop_map(Broken::Swapped),
-        4 => (0usize..12, value).prop_map(|(at, value)| Broken::Other(at, value)),
-        1 => (1u32..6).prop_map(Broken::Failed),
-        1 => Just(Broken::Longer),
+        12 => Just(Corruption::No),
+        1 => Just(Corruption::Lost),
+        1 => (0usize..12).prop_map(Corruption::Short),
+        1 => (0usize..12).prop_map(Corruption::Swapped),
+        4 => (0usize..12, value).prop_map(|(at, value)| Corruption::Other(at, value)),
+        1 => (1u32..6).prop_map(Corruption::Failed),
+        1 => Just(Corruption::Longer),
     ]
 }
 
-impl Broken {
-    fn make(&self, mut response: Response) -> Result<Response, Miss> {
+impl Corruption {
+    fn apply(&self, mut response: SnmpResponse) -> Result<SnmpResponse, RequestMiss> {
         let count = response.varbinds.len().max(1);
         match self {
-            Broken::No => {}
-            Broken::Lost => return Err(Miss::Silent),
-            Broken::Short(by) => response.varbinds.truncate(count.saturating_sub(*by)),
-            Broken::Swapped(at) if count > 1 => response.varbinds.swap(at % count, (at + 1) % count),
-            Broken::Other(at, value) if !response.varbinds.is_empty() => {
+            Corruption::No => {}
+            Corruption::Lost => return Err(RequestMiss::Silent),
+            Corruption::Short(by) => response.varbinds.truncate(count.saturating_sub(*by)),
+            Corruption::Swapped(at) if count > 1 => response.varbinds.swap(at % count, (at + 1) % count),
+            Corruption::Other(at, value) if !response.varbinds.is_empty() => {
                 response.varbinds[at % count].value = value.clone();
             }
-            Broken::Swapped(_) | Broken::Other(..) => {}
-            Broken::Failed(status) => response = Response { error_status: *status, ..Response::default() },
-            Broken::Longer => response.varbinds.extend(response.varbinds.first().cloned()),
+            Corruption::Swapped(_) | Corruption::Other(..) => {}
+            Corruption::Failed(status) => {
+                response = SnmpResponse { error_status: *status, ..SnmpResponse::default() }
+            }
+            Corruption::Longer => response.varbinds.extend(response.varbinds.first().cloned()),
         }
         Ok(response)
     }
@@ -139,28 +141,30 @@ impl Broken {
 
 /// Reads by both ways in step; gives what they found, and how many answers the quick one left undecoded.
 fn read_both(
-    responder: &Responder,
+    responder: &MemoryResponder,
     plans: [Option<ReadPlan>; 2],
-    broken: &[Broken],
-) -> ([Finished; 2], usize) {
+    broken: &[Corruption],
+) -> ([ReadOutcome; 2], usize) {
     let [slow, quick] = plans;
-    let (mut slow, mut quick) = (Read::new(Via::SnmpV2c, slow), Read::new(Via::SnmpV2c, quick));
+    let (mut slow, mut quick) = (DeviceRead::new(Via::SnmpV2c, slow), DeviceRead::new(Via::SnmpV2c, quick));
     let (mut undecoded, mut asked) = (0, 0);
     while let Some(request) = slow.poll_request() {
         let question = quick.poll_question().expect("the general way asks more");
-        let answer = broken.get(asked).unwrap_or(&Broken::No).make(responder.answer(&request));
+        let answer = broken.get(asked).unwrap_or(&Corruption::No).apply(responder.answer(&request));
         asked += 1;
         let prepared = match &question {
-            Question::Plain(plain) => {
+            AnyRequest::Plain(plain) => {
                 assert_eq!(*plain, request);
                 None
             }
-            Question::Prepared(prepared) => {
-                assert!(prepared.asks(&request), "{request:?}");
+            AnyRequest::Prepared(prepared) => {
+                assert!(prepared.encodes(&request), "{request:?}");
                 Some(prepared)
             }
         };
-        let whole = |prepared: &std::sync::Arc<Prepared>| Expected::to(prepared, answer.as_ref().ok()?);
+        let whole = |prepared: &std::sync::Arc<PreparedRequest>| {
+            MatchedVarBinds::from_response(prepared, answer.as_ref().ok()?)
+        };
         match prepared.and_then(whole) {
             Some(expected) => {
                 undecoded += 1;
@@ -184,19 +188,19 @@ proptest! {
     ) {
         let mut plans = [None, None];
         for (round, (changed, broken)) in states.iter().zip(&faults).enumerate() {
-            let state = if steady { State { total: changed.total, ..states[0].clone() } } else { changed.clone() };
-            let responder = Responder::of(&state.text());
-            let broken: &[Broken] = if round == 0 { &[] } else { broken };
+            let state = if steady { DeviceState { total: changed.total, ..states[0].clone() } } else { changed.clone() };
+            let responder = MemoryResponder::parse(&state.text());
+            let broken: &[Corruption] = if round == 0 { &[] } else { broken };
             let ([slow, mut quick], _) = read_both(&responder, plans, broken);
             // As it does in a node between two reads.
-            quick.plan.pack();
+            quick.plan.compact();
             prop_assert_eq!(&slow.reading, &quick.reading);
             prop_assert_eq!(slow.complete, quick.complete);
-            prop_assert_eq!(slow.fresh.answers(), quick.fresh.answers());
+            prop_assert_eq!(slow.answers.decode(), quick.answers.decode());
             plans = [slow.plan, quick.plan].map(|mut plan| {
                 // As if a profile had asked for it.
                 let name: Oid = "1.3.6.1.2.1.1.5.0".parse().unwrap();
-                plan.also_ask(beside.then_some((name, true)));
+                plan.add_script_oids(beside.then_some((name, true)));
                 Some(plan)
             });
         }
@@ -205,7 +209,7 @@ proptest! {
 
 #[test]
 fn a_steady_device_is_read_without_decoding() {
-    let state = State {
+    let state = DeviceState {
         total: 7,
         levels: vec![50; 5],
         status: 3,
@@ -216,9 +220,9 @@ fn a_steady_device_is_read_without_decoding() {
         display: 0,
         alerts: vec![1],
     };
-    let responder = Responder::of(&state.text());
+    let responder = MemoryResponder::parse(&state.text());
     let (first, _) = responder.read(Via::SnmpV2c, None);
     let ([slow, quick], undecoded) = read_both(&responder, [Some(first.plan.clone()), Some(first.plan)], &[]);
     assert_eq!((undecoded, &quick.reading), (1, &first.reading));
-    assert_eq!(slow.fresh.answers(), quick.fresh.answers());
+    assert_eq!(slow.answers.decode(), quick.answers.decode());
 }

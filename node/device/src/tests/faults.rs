@@ -3,13 +3,13 @@
 use proptest::prelude::*;
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Reading, SupplyState, Via};
-use quire_snmp::{Request, Response, Value, VarBind};
+use quire_snmp::{SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
-use crate::responder::{Manner, Responder};
-use crate::{Finished, MAX_REQUESTS, Miss, Read, ReadPlan};
+use crate::responder::{MemoryResponder, ResponderQuirk};
+use crate::{DeviceRead, MAX_REQUESTS, ReadOutcome, ReadPlan, RequestMiss};
 
 /// Octets of a first read of [`eight`] after its probe, both ways.
-const FIRST_READ: usize = 2_200;
+const FIRST_READ_BYTES: usize = 2_200;
 
 pub(crate) const PRINTER: &str = "\
 1.3.6.1.2.1.1.1.0|4|Test Printer
@@ -50,11 +50,11 @@ pub(crate) const SECOND: &str = "\
 
 /// Reads with the answers numbered in `lost` (from 0) lost.
 fn read_losing(
-    responder: &Responder,
+    responder: &MemoryResponder,
     plan: Option<ReadPlan>,
-    lost: impl Fn(usize) -> Option<Miss>,
-) -> (Finished, usize) {
-    let mut read = Read::new(Via::SnmpV2c, plan);
+    lost: impl Fn(usize) -> Option<RequestMiss>,
+) -> (ReadOutcome, usize) {
+    let mut read = DeviceRead::new(Via::SnmpV2c, plan);
     let mut asked = 0;
     while let Some(request) = read.poll_request() {
         read.handle(lost(asked).map_or_else(|| Ok(responder.answer(&request)), Err));
@@ -64,7 +64,7 @@ fn read_losing(
 }
 
 fn whole(text: &str) -> Box<Reading> {
-    Responder::of(text).read(Via::SnmpV2c, None).0.reading.unwrap()
+    MemoryResponder::parse(text).read(Via::SnmpV2c, None).0.reading.unwrap()
 }
 
 #[test]
@@ -84,33 +84,35 @@ fn a_standard_device_needs_no_vendor() {
 
 #[test]
 fn silence_from_the_start_ends_after_one_smaller_question() {
-    let (finished, asked) = read_losing(&Responder::of(PRINTER), None, |_| Some(Miss::Silent));
+    let (finished, asked) =
+        read_losing(&MemoryResponder::parse(PRINTER), None, |_| Some(RequestMiss::Silent));
     assert!(finished.reading.is_none() && !finished.complete);
     assert_eq!(asked, 2);
-    let (finished, asked) = read_losing(&Responder::of(PRINTER), None, |_| Some(Miss::Refused));
+    let (finished, asked) =
+        read_losing(&MemoryResponder::parse(PRINTER), None, |_| Some(RequestMiss::Refused));
     assert!(finished.reading.is_none() && !finished.complete);
     assert_eq!(asked, 1);
 }
 
 #[test]
 fn a_lost_packet_in_the_middle_keeps_what_is_known() {
-    let responder = Responder::of(PRINTER);
-    let (finished, _) = read_losing(&responder, None, |n| (n >= 1).then_some(Miss::Silent));
+    let responder = MemoryResponder::parse(PRINTER);
+    let (finished, _) = read_losing(&responder, None, |n| (n >= 1).then_some(RequestMiss::Silent));
     let reading = finished.reading.unwrap();
     assert!(!finished.complete);
     assert_eq!(reading.counters.total, Some(1000));
     assert_eq!(reading.supplies.len(), 1, "as far as the first question went");
     // The second chance heals one lost GETBULK.
-    let (finished, _) = read_losing(&responder, None, |n| (n == 1).then_some(Miss::Silent));
+    let (finished, _) = read_losing(&responder, None, |n| (n == 1).then_some(RequestMiss::Silent));
     assert!(finished.complete);
     assert_eq!(finished.reading.unwrap(), whole(PRINTER));
 }
 
 #[test]
 fn a_planned_read_of_a_silent_device_asks_once_and_shows_nothing_stale() {
-    let responder = Responder::of(PRINTER);
+    let responder = MemoryResponder::parse(PRINTER);
     let plan = responder.read(Via::SnmpV2c, None).0.plan;
-    let (finished, asked) = read_losing(&responder, Some(plan), |_| Some(Miss::Silent));
+    let (finished, asked) = read_losing(&responder, Some(plan), |_| Some(RequestMiss::Silent));
     assert!(finished.reading.is_none() && !finished.complete);
     assert_eq!(asked, 1);
     // The plan survives the silence.
@@ -120,9 +122,9 @@ fn a_planned_read_of_a_silent_device_asks_once_and_shows_nothing_stale() {
 
 #[test]
 fn a_planned_read_brings_new_values() {
-    let plan = Responder::of(PRINTER).read(Via::SnmpV2c, None).0.plan;
+    let plan = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None).0.plan;
     let later = PRINTER.replace("|65|1000", "|65|1007").replace("1.9.1.1|2|40", "1.9.1.1|2|39");
-    let (finished, cost) = Responder::of(&later).read(Via::SnmpV2c, Some(plan.clone()));
+    let (finished, cost) = MemoryResponder::parse(&later).read(Via::SnmpV2c, Some(plan.clone()));
     assert_eq!((finished.reading.unwrap(), cost.packets), (whole(&later), 1));
     // Another state or another kind of level asks for the rest, too.
     let later = PRINTER
@@ -130,7 +132,7 @@ fn a_planned_read_brings_new_values() {
         .replace("1.9.1.1|2|40", "1.9.1.1|2|-3")
         .replace("|4x|40", "|4x|00")
         .replace("|4|Ready", "|4|Asleep");
-    let (finished, cost) = Responder::of(&later).read(Via::SnmpV2c, Some(plan));
+    let (finished, cost) = MemoryResponder::parse(&later).read(Via::SnmpV2c, Some(plan));
     let reading = finished.reading.unwrap();
     assert_eq!(cost.packets, 2);
     assert_eq!(reading, whole(&later));
@@ -143,9 +145,9 @@ fn a_planned_read_brings_new_values() {
 /// An alert of what ailed it ends by that; of a device that never says, nobody knows.
 #[test]
 fn a_device_that_nothing_ails_says_so() {
-    let well = Responder::of(&PRINTER.replace("|4x|40", "|4x|00"));
+    let well = MemoryResponder::parse(&PRINTER.replace("|4x|40", "|4x|00"));
     let mute = PRINTER.lines().filter(|line| !line.starts_with("1.3.6.1.2.1.25.3.5.1.2."));
-    let mute = Responder::of(&mute.map(|line| format!("{line}\n")).collect::<String>());
+    let mute = MemoryResponder::parse(&mute.map(|line| format!("{line}\n")).collect::<String>());
     for (responder, source) in [(well, Some("1.3.6.1.2.1.25.3.5.1.2.1")), (mute, None)] {
         let mut plan = None;
         for packets in [None, Some(1)] {
@@ -160,20 +162,20 @@ fn a_device_that_nothing_ails_says_so() {
 
 #[test]
 fn a_stopped_device_is_asked_for_its_device_status_every_time() {
-    let plan = Responder::of(PRINTER).read(Via::SnmpV2c, None).0.plan;
+    let plan = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None).0.plan;
     let stopped =
         PRINTER.replace("25.3.2.1.5.1|2|2", "25.3.2.1.5.1|2|5").replace("3.5.1.1.1|2|3", "3.5.1.1.1|2|1");
-    let (finished, cost) = Responder::of(&stopped).read(Via::SnmpV2c, Some(plan));
+    let (finished, cost) = MemoryResponder::parse(&stopped).read(Via::SnmpV2c, Some(plan));
     assert_eq!(finished.reading.unwrap(), whole(&stopped));
     assert!(cost.packets > 2, "read anew");
-    let (finished, cost) = Responder::of(&stopped).read(Via::SnmpV2c, Some(finished.plan));
+    let (finished, cost) = MemoryResponder::parse(&stopped).read(Via::SnmpV2c, Some(finished.plan));
     assert_eq!((finished.reading.unwrap(), cost.packets), (whole(&stopped), 1));
-    let (finished, _) = Responder::of(PRINTER).read(Via::SnmpV2c, Some(finished.plan));
+    let (finished, _) = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, Some(finished.plan));
     assert_eq!(finished.reading.unwrap(), whole(PRINTER));
 }
 
 /// The printer with eight supplies and a serial number of ten letters.
-fn eight() -> String {
+fn eight_supplies() -> String {
     let rest = PRINTER.lines().filter(|line| !line.starts_with("1.3.6.1.2.1.43.11.")).map(str::to_owned);
     let row = |n: usize| {
         let name = ["Black", "Cyan", "Magenta", "Yellow"][n % 4];
@@ -195,15 +197,15 @@ fn eight() -> String {
 /// The goals of octets, UDP payload both ways: 400 for a repeated read. The first one says what it takes.
 #[test]
 fn a_repeated_read_of_eight_supplies_takes_few_octets() {
-    let text = eight();
-    let responder = Responder::of(&text);
+    let text = eight_supplies();
+    let responder = MemoryResponder::parse(&text);
     let probe: Vec<VarBind> = crate::probe_oids().iter().map(|oid| responder.get(oid)).collect();
-    let (first, cost) = responder.read(Via::SnmpV2c, Some(ReadPlan::glimpsed(&probe)));
+    let (first, cost) = responder.read(Via::SnmpV2c, Some(ReadPlan::from_probe(&probe)));
     assert_eq!(first.reading.as_ref().unwrap().supplies.len(), 8);
-    assert!(cost.octets <= FIRST_READ, "{} octets in {} packets", cost.octets, cost.packets);
+    assert!(cost.bytes <= FIRST_READ_BYTES, "{} octets in {} packets", cost.bytes, cost.packets);
     let (again, cost) = responder.read(Via::SnmpV2c, Some(first.plan));
     assert_eq!(again.reading, first.reading);
-    assert!(cost.octets <= 400 && cost.packets == 1, "{} octets in {} packets", cost.octets, cost.packets);
+    assert!(cost.bytes <= 400 && cost.packets == 1, "{} octets in {} packets", cost.bytes, cost.packets);
 }
 
 /// The printer with these rows of (index, group, group index, code) in its prtAlertTable.
@@ -219,19 +221,19 @@ fn with_alerts(printer: &str, rows: &[(u32, u32, u32, u32)]) -> String {
 #[test]
 fn alerts_are_watched_in_the_one_packet_of_a_repeated_read() {
     let rows = [(4, 8, 2, 808), (9, 6, 1, 3)];
-    let text = with_alerts(&eight(), &rows);
-    let responder = Responder::of(&text);
+    let text = with_alerts(&eight_supplies(), &rows);
+    let responder = MemoryResponder::parse(&text);
     let (first, _) = responder.read(Via::SnmpV2c, None);
     let (again, cost) = responder.read(Via::SnmpV2c, Some(first.plan));
     assert_eq!(again.reading, first.reading);
-    assert!(cost.packets == 1 && cost.octets < 500, "{} octets in {} packets", cost.octets, cost.packets);
+    assert!(cost.packets == 1 && cost.bytes < 500, "{} octets in {} packets", cost.bytes, cost.packets);
     // Another row, one less, another code under another index: seen by the very next read.
     let mut plan = again.plan;
     for rows in
         [&[(4, 8, 2, 808), (9, 6, 1, 3), (10, 13, 1, 8)][..], &[(9, 6, 1, 3)], &[(12, 11, 1, 1104)], &[]]
     {
-        let text = with_alerts(&eight(), rows);
-        let (next, cost) = Responder::of(&text).read(Via::SnmpV2c, Some(plan));
+        let text = with_alerts(&eight_supplies(), rows);
+        let (next, cost) = MemoryResponder::parse(&text).read(Via::SnmpV2c, Some(plan));
         assert_eq!(next.reading, Some(whole(&text)), "{rows:?}");
         assert!(cost.packets <= 3, "{} packets", cost.packets);
         plan = next.plan;
@@ -240,39 +242,43 @@ fn alerts_are_watched_in_the_one_packet_of_a_repeated_read() {
 
 #[test]
 fn the_first_alert_of_a_device_is_seen_soon() {
-    let (text, quiet) = (with_alerts(&eight(), &[(1, 13, 1, 8)]), eight());
+    let (text, quiet) = (with_alerts(&eight_supplies(), &[(1, 13, 1, 8)]), eight_supplies());
     // That the state says nothing of it costs two reads at the most.
-    let mut plan = Responder::of(&quiet).read(Via::SnmpV2c, None).0.plan;
+    let mut plan = MemoryResponder::parse(&quiet).read(Via::SnmpV2c, None).0.plan;
     let mut seen = Vec::new();
     for _ in 0..4 {
-        let (next, _) = Responder::of(&text).read(Via::SnmpV2c, Some(plan));
+        let (next, _) = MemoryResponder::parse(&text).read(Via::SnmpV2c, Some(plan));
         seen.push(next.reading == Some(whole(&text)));
         plan = next.plan;
     }
     assert_eq!(seen, [false, false, true, true]);
     // Where it does, the alert is there at once.
-    let plan = Responder::of(&quiet).read(Via::SnmpV2c, None).0.plan;
+    let plan = MemoryResponder::parse(&quiet).read(Via::SnmpV2c, None).0.plan;
     let jammed = text.replace("|4x|40", "|4x|44");
-    let (next, cost) = Responder::of(&jammed).read(Via::SnmpV2c, Some(plan));
+    let (next, cost) = MemoryResponder::parse(&jammed).read(Via::SnmpV2c, Some(plan));
     assert_eq!((next.reading, cost.packets), (Some(whole(&jammed)), 3));
 }
 
-fn asks_alerts(request: &Request) -> bool {
-    let (Request::Get(oids) | Request::GetNext(oids) | Request::GetBulk { oids, .. }) = request;
+fn asks_alerts(request: &SnmpRequest) -> bool {
+    let (SnmpRequest::Get(oids) | SnmpRequest::GetNext(oids) | SnmpRequest::GetBulk { oids, .. }) = request;
     oids[0].to_string().starts_with("1.3.6.1.2.1.43.18.")
 }
 
 #[test]
 fn silence_ends_no_alert_and_hides_no_end() {
-    let responder = Responder::of(&with_alerts(PRINTER, &[(1, 11, 2, 1109)]));
+    let responder = MemoryResponder::parse(&with_alerts(PRINTER, &[(1, 11, 2, 1109)]));
     let first = responder.read(Via::SnmpV1, None).0;
-    let mut read = Read::new(Via::SnmpV1, Some(first.plan));
+    let mut read = DeviceRead::new(Via::SnmpV1, Some(first.plan));
     while let Some(request) = read.poll_request() {
-        read.handle(if asks_alerts(&request) { Err(Miss::Silent) } else { Ok(responder.answer(&request)) });
+        read.handle(if asks_alerts(&request) {
+            Err(RequestMiss::Silent)
+        } else {
+            Ok(responder.answer(&request))
+        });
     }
     let silent = read.finish();
     assert_eq!(silent.reading, first.reading);
-    let mended = Responder::of(PRINTER);
+    let mended = MemoryResponder::parse(PRINTER);
     assert_eq!(
         mended.read(Via::SnmpV1, Some(silent.plan)).0.reading,
         mended.read(Via::SnmpV1, None).0.reading
@@ -282,22 +288,22 @@ fn silence_ends_no_alert_and_hides_no_end() {
 #[test]
 fn a_device_that_is_silent_about_its_alerts_keeps_its_counters() {
     let text = with_alerts(PRINTER, &[(1, 13, 1, 8)]);
-    let responder = Responder::of(&text);
+    let responder = MemoryResponder::parse(&text);
     // One answer that is lost is asked for again, otherwise.
     let mut times = 0;
-    let mut read = Read::new(Via::SnmpV2c, None);
+    let mut read = DeviceRead::new(Via::SnmpV2c, None);
     while let Some(request) = read.poll_request() {
         times += usize::from(asks_alerts(&request));
         let lost = asks_alerts(&request) && times == 1;
-        read.handle(if lost { Err(Miss::Silent) } else { Ok(responder.answer(&request)) });
+        read.handle(if lost { Err(RequestMiss::Silent) } else { Ok(responder.answer(&request)) });
     }
     assert_eq!(read.finish().reading, Some(whole(&text)));
     let mut plan = None;
     for _ in 0..3 {
-        let mut read = Read::new(Via::SnmpV2c, plan.take());
+        let mut read = DeviceRead::new(Via::SnmpV2c, plan.take());
         while let Some(request) = read.poll_request() {
             let silent = asks_alerts(&request);
-            read.handle(if silent { Err(Miss::Silent) } else { Ok(responder.answer(&request)) });
+            read.handle(if silent { Err(RequestMiss::Silent) } else { Ok(responder.answer(&request)) });
         }
         let finished = read.finish();
         assert!(finished.complete);
@@ -320,20 +326,20 @@ fn printers_behind_one_responder_are_never_mixed() {
         assert_ne!(reading.counters.total, Some(77), "without {lacks}");
         assert!(reading.supplies.iter().all(|supply| supply.name != "Cyan Toner"), "without {lacks}");
     }
-    let (finished, _) = Responder::of(&both).read(Via::SnmpV2c, None);
-    let (again, cost) = Responder::of(&both).read(Via::SnmpV2c, Some(finished.plan));
+    let (finished, _) = MemoryResponder::parse(&both).read(Via::SnmpV2c, None);
+    let (again, cost) = MemoryResponder::parse(&both).read(Via::SnmpV2c, Some(finished.plan));
     assert_eq!((again.reading, cost.packets), (Some(whole(PRINTER)), 1));
 }
 
 #[test]
 fn a_bulk_answer_of_another_form_is_replaced_by_exact_questions() {
-    let responder = Responder::of(PRINTER);
+    let responder = MemoryResponder::parse(PRINTER);
     let plan = responder.read(Via::SnmpV2c, None).0.plan;
-    let mut read = Read::new(Via::SnmpV2c, Some(plan));
+    let mut read = DeviceRead::new(Via::SnmpV2c, Some(plan));
     let mut asked = Vec::new();
     while let Some(request) = read.poll_request() {
         let mut response = responder.answer(&request);
-        if let Request::GetBulk { .. } = request {
+        if let SnmpRequest::GetBulk { .. } = request {
             // Some devices leave out what they should repeat.
             response.varbinds.pop();
         }
@@ -342,40 +348,43 @@ fn a_bulk_answer_of_another_form_is_replaced_by_exact_questions() {
     }
     let finished = read.finish();
     assert_eq!(finished.reading.unwrap(), whole(PRINTER));
-    assert!(matches!(asked[..], [Request::GetBulk { .. }, Request::Get(_)]), "{asked:?}");
+    assert!(matches!(asked[..], [SnmpRequest::GetBulk { .. }, SnmpRequest::Get(_)]), "{asked:?}");
     // And this is remembered.
-    let mut read = Read::new(Via::SnmpV2c, Some(finished.plan));
-    assert!(matches!(read.poll_request(), Some(Request::Get(_))));
+    let mut read = DeviceRead::new(Via::SnmpV2c, Some(finished.plan));
+    assert!(matches!(read.poll_request(), Some(SnmpRequest::Get(_))));
 }
 
 #[test]
 fn another_device_at_the_address_is_read_in_full() {
-    let plan = Responder::of(PRINTER).read(Via::SnmpV2c, None).0.plan;
+    let plan = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None).0.plan;
     let cartridge = PRINTER.replace("Black Toner", "Cyan Toner").replace("1.9.1.1|2|40", "1.9.1.1|2|99");
     for other in [PRINTER.replace("SER12345", "SER99999"), cartridge] {
         let other = other.replace("Test 100", "Test 200");
-        let (finished, cost) = Responder::of(&other).read(Via::SnmpV2c, Some(plan.clone()));
+        let (finished, cost) = MemoryResponder::parse(&other).read(Via::SnmpV2c, Some(plan.clone()));
         assert_eq!(finished.reading.unwrap(), whole(&other));
         assert!(cost.packets > 1);
     }
     let switch = "1.3.6.1.2.1.1.1.0|4|Ethernet Switch\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.9.1.1";
-    let (finished, _) = Responder::of(switch).read(Via::SnmpV2c, Some(plan));
+    let (finished, _) = MemoryResponder::parse(switch).read(Via::SnmpV2c, Some(plan));
     assert!(finished.reading.is_none() && finished.complete);
 }
 
 #[test]
 fn poor_responders_are_read_in_full() {
-    for text in [PRINTER.to_owned(), eight()] {
-        let mut responder = Responder::of(&text);
+    for text in [PRINTER.to_owned(), eight_supplies()] {
+        let mut responder = MemoryResponder::parse(&text);
         // noSuchName, genErr and noAccess.
         let refusing = [(8, 2), (8, 5), (99, 2), (99, 5), (99, 6)];
-        let refusing = refusing.map(|(most, error)| (Manner::Refusing(most, error), Via::SnmpV2c));
-        for (manner, via) in
-            [(Manner::V1, Via::SnmpV1), (Manner::NoBulk, Via::SnmpV2c), (Manner::Small(9), Via::SnmpV2c)]
-                .into_iter()
-                .chain(refusing)
+        let refusing = refusing.map(|(most, error)| (ResponderQuirk::Refusing(most, error), Via::SnmpV2c));
+        for (manner, via) in [
+            (ResponderQuirk::V1, Via::SnmpV1),
+            (ResponderQuirk::NoBulk, Via::SnmpV2c),
+            (ResponderQuirk::Small(9), Via::SnmpV2c),
+        ]
+        .into_iter()
+        .chain(refusing)
         {
-            responder.manner = manner;
+            responder.quirk = manner;
             let (first, cost) = responder.read(via, None);
             assert!(first.complete && cost.packets <= MAX_REQUESTS, "{manner:?}");
             let mut wanted = whole(&text);
@@ -389,15 +398,15 @@ fn poor_responders_are_read_in_full() {
 
 #[test]
 fn a_device_that_drops_getbulk_is_asked_so_once_in_a_plans_life() {
-    let responder = Responder::of(PRINTER);
+    let responder = MemoryResponder::parse(PRINTER);
     let (mut plan, mut dropped) = (None, Vec::new());
     for _ in 0..30 {
-        let mut read = Read::new(Via::SnmpV2c, plan.take());
+        let mut read = DeviceRead::new(Via::SnmpV2c, plan.take());
         let mut drops = 0;
         while let Some(request) = read.poll_request() {
-            let bulk = matches!(request, Request::GetBulk { .. });
+            let bulk = matches!(request, SnmpRequest::GetBulk { .. });
             drops += usize::from(bulk);
-            read.handle(if bulk { Err(Miss::Silent) } else { Ok(responder.answer(&request)) });
+            read.handle(if bulk { Err(RequestMiss::Silent) } else { Ok(responder.answer(&request)) });
         }
         let finished = read.finish();
         assert_eq!((finished.complete, finished.reading), (true, Some(whole(PRINTER))), "{dropped:?}");
@@ -423,25 +432,25 @@ fn values_of_other_types_are_read_as_what_they_mean_or_not_at_all() {
 #[test]
 fn a_counter_that_wrapped_or_was_reset_is_what_it_says() {
     let full = PRINTER.replace("|65|1000", "|65|4294967290");
-    let plan = Responder::of(&full).read(Via::SnmpV2c, None).0.plan;
+    let plan = MemoryResponder::parse(&full).read(Via::SnmpV2c, None).0.plan;
     let (finished, cost) =
-        Responder::of(&PRINTER.replace("|65|1000", "|65|5")).read(Via::SnmpV2c, Some(plan));
+        MemoryResponder::parse(&PRINTER.replace("|65|1000", "|65|5")).read(Via::SnmpV2c, Some(plan));
     assert_eq!((finished.reading.unwrap().counters.total, cost.packets), (Some(5), 1));
 }
 
 #[test]
 fn what_a_probe_brought_is_not_asked_again() {
-    let responder = Responder::of(PRINTER);
+    let responder = MemoryResponder::parse(PRINTER);
     let probe: Vec<VarBind> = crate::probe_oids().iter().map(|oid| responder.get(oid)).collect();
     let (bare, bare_cost) = responder.read(Via::SnmpV2c, None);
-    let (finished, cost) = responder.read(Via::SnmpV2c, Some(ReadPlan::glimpsed(&probe)));
+    let (finished, cost) = responder.read(Via::SnmpV2c, Some(ReadPlan::from_probe(&probe)));
     assert_eq!(finished.reading, bare.reading);
-    assert!(cost.octets < bare_cost.octets && cost.packets <= bare_cost.packets, "{} octets", cost.octets);
+    assert!(cost.bytes < bare_cost.bytes && cost.packets <= bare_cost.packets, "{} octets", cost.bytes);
 }
 
 #[test]
 fn a_plan_wears_out() {
-    let responder = Responder::of(PRINTER);
+    let responder = MemoryResponder::parse(PRINTER);
     let (mut finished, _) = responder.read(Via::SnmpV2c, None);
     let mut packets = Vec::new();
     for _ in 0..30 {
@@ -467,12 +476,13 @@ fn rows_by_one_number_and_device_index_zero_are_rows() {
 
 #[test]
 fn a_responder_that_turns_in_circles_is_left() {
-    let mut read = Read::new(Via::SnmpV2c, None);
+    let mut read = DeviceRead::new(Via::SnmpV2c, None);
     let mut asked = 0;
     while let Some(request) = read.poll_request() {
-        let (Request::Get(oids) | Request::GetNext(oids) | Request::GetBulk { oids, .. }) = request;
-        let varbind = |oid: &Oid| VarBind { oid: oid.clone(), value: Value::Integer(1) };
-        read.handle(Ok(Response {
+        let (SnmpRequest::Get(oids) | SnmpRequest::GetNext(oids) | SnmpRequest::GetBulk { oids, .. }) =
+            request;
+        let varbind = |oid: &Oid| VarBind { oid: oid.clone(), value: SnmpValue::Integer(1) };
+        read.handle(Ok(SnmpResponse {
             varbinds: oids.iter().map(varbind).collect(),
             error_status: 0,
             error_index: 0,
@@ -485,12 +495,13 @@ fn a_responder_that_turns_in_circles_is_left() {
 
 #[test]
 fn a_table_without_end_is_cut_off() {
-    let mut read = Read::new(Via::SnmpV2c, None);
+    let mut read = DeviceRead::new(Via::SnmpV2c, None);
     let mut asked = 0;
     while let Some(request) = read.poll_request() {
-        let (Request::Get(oids) | Request::GetNext(oids) | Request::GetBulk { oids, .. }) = request;
-        let varbind = |oid: &Oid| VarBind { oid: oid.child(&[1]), value: Value::Integer(1) };
-        read.handle(Ok(Response {
+        let (SnmpRequest::Get(oids) | SnmpRequest::GetNext(oids) | SnmpRequest::GetBulk { oids, .. }) =
+            request;
+        let varbind = |oid: &Oid| VarBind { oid: oid.child(&[1]), value: SnmpValue::Integer(1) };
+        read.handle(Ok(SnmpResponse {
             varbinds: oids.iter().map(varbind).collect(),
             error_status: 0,
             error_index: 0,
@@ -515,28 +526,28 @@ fn any_oid() -> impl Strategy<Value = Oid> {
     (roots, prop::collection::vec(0u32..20, 0..4)).prop_map(|(root, tail)| Oid::new(&[root, tail].concat()))
 }
 
-fn any_value() -> impl Strategy<Value = Value> {
+fn any_value() -> impl Strategy<Value = SnmpValue> {
     prop_oneof![
-        any::<i64>().prop_map(Value::Integer),
-        prop::collection::vec(any::<u8>(), 0..30).prop_map(|bytes| Value::OctetString(bytes.into())),
-        "[ -~]{0,30}".prop_map(|text| Value::OctetString(text.into_bytes().into())),
-        any_oid().prop_map(Value::ObjectId),
-        any::<u32>().prop_map(Value::Counter32),
-        any::<u64>().prop_map(Value::Counter64),
-        Just(Value::EndOfMibView),
-        Just(Value::NoSuchInstance),
-        Just(Value::Null),
+        any::<i64>().prop_map(SnmpValue::Integer),
+        prop::collection::vec(any::<u8>(), 0..30).prop_map(|bytes| SnmpValue::OctetString(bytes.into())),
+        "[ -~]{0,30}".prop_map(|text| SnmpValue::OctetString(text.into_bytes().into())),
+        any_oid().prop_map(SnmpValue::ObjectId),
+        any::<u32>().prop_map(SnmpValue::Counter32),
+        any::<u64>().prop_map(SnmpValue::Counter64),
+        Just(SnmpValue::EndOfMibView),
+        Just(SnmpValue::NoSuchInstance),
+        Just(SnmpValue::Null),
     ]
 }
 
-fn any_answer() -> impl Strategy<Value = Result<Response, Miss>> {
+fn any_answer() -> impl Strategy<Value = Result<SnmpResponse, RequestMiss>> {
     let varbind = (any_oid(), any_value()).prop_map(|(oid, value)| VarBind { oid, value });
     let response =
         (prop::collection::vec(varbind, 0..30), prop_oneof![8 => Just(0u32), 1 => 0u32..20], 0u32..30)
             .prop_map(|(varbinds, error_status, error_index)| {
-                Ok(Response { varbinds, error_status, error_index })
+                Ok(SnmpResponse { varbinds, error_status, error_index })
             });
-    prop_oneof![20 => response, 1 => Just(Err(Miss::Silent))]
+    prop_oneof![20 => response, 1 => Just(Err(RequestMiss::Silent))]
 }
 
 proptest! {
@@ -553,13 +564,13 @@ proptest! {
             let text = text.replace("25.3.2.1.5.1|2|2", &format!("25.3.2.1.5.1|2|{device}"));
             text.replace("3.5.1.1.1|2|3", &format!("3.5.1.1.1|2|{status}")).replace("|4x|40", &format!("|4x|{errors:02x}"))
         };
-        let plan = Responder::of(PRINTER).read(Via::SnmpV2c, None).0.plan;
+        let plan = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None).0.plan;
         let later = changed(PRINTER);
         // A device that is down and says that it idles is caught by the next read in full, not before.
         prop_assume!(device != 5 || status != 3);
-        let (second, _) = Responder::of(&later).read(Via::SnmpV2c, Some(plan));
+        let (second, _) = MemoryResponder::parse(&later).read(Via::SnmpV2c, Some(plan));
         prop_assert_eq!(second.reading, Some(whole(&later)));
-        let (third, _) = Responder::of(PRINTER).read(Via::SnmpV2c, Some(second.plan));
+        let (third, _) = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, Some(second.plan));
         prop_assert_eq!(third.reading, Some(whole(PRINTER)));
     }
 
@@ -571,12 +582,12 @@ proptest! {
     ) {
         let mut plan = None;
         for _ in 0..3 {
-            let mut read = Read::new(via, plan.take());
+            let mut read = DeviceRead::new(via, plan.take());
             let mut asked = 0;
             while let Some(request) = read.poll_request() {
                 let mut answer = answers[asked % answers.len()].clone();
                 if let (true, Ok(response)) = (echo, &mut answer) {
-                    let (Request::Get(oids) | Request::GetNext(oids) | Request::GetBulk { oids, .. }) = request;
+                    let (SnmpRequest::Get(oids) | SnmpRequest::GetNext(oids) | SnmpRequest::GetBulk { oids, .. }) = request;
                     for (varbind, oid) in response.varbinds.iter_mut().zip(oids.iter().cycle()) {
                         varbind.oid = oid.child(&[u32::try_from(asked).unwrap()]);
                     }

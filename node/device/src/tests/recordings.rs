@@ -8,15 +8,15 @@
 use std::path::{Path, PathBuf};
 
 use quire_proto::reading::{Reading, Supply, SupplyKind, SupplyState, Via};
-use quire_snmp::{Value, VarBind};
+use quire_snmp::{SnmpValue, VarBind};
 use serde_json::Value as Json;
 
-use crate::judge;
-use crate::responder::{Manner, Responder};
-use crate::{Verdict, probe_oids};
+use crate::classify_probe;
+use crate::responder::{MemoryResponder, ResponderQuirk};
+use crate::{DeviceClass, probe_oids};
 
 /// Share of expected fields that must come out right, in tenths of a percent.
-const FLOOR_PER_MILLE: usize = 995;
+const MIN_CORRECT_PER_MILLE: usize = 995;
 
 pub(crate) fn files(folder: &Path) -> Vec<PathBuf> {
     let mut files: Vec<PathBuf> =
@@ -27,14 +27,14 @@ pub(crate) fn files(folder: &Path) -> Vec<PathBuf> {
 }
 
 #[derive(Default)]
-struct Tally {
+struct Score {
     right: usize,
     wrong: Vec<String>,
     missing: Vec<String>,
     invented: Vec<String>,
 }
 
-impl Tally {
+impl Score {
     fn compare(&mut self, field: &str, wanted: Option<String>, found: Option<String>) {
         match (wanted, found) {
             (Some(wanted), Some(found)) if wanted == found => self.right += 1,
@@ -61,8 +61,8 @@ fn text(row: &Json, key: &str) -> Option<String> {
         .and_then(|value| value.as_str().map(str::to_owned).or_else(|| value.as_u64().map(|n| n.to_string())))
 }
 
-fn compare(row: &Json, reading: &Reading) -> Tally {
-    let mut tally = Tally::default();
+fn compare(row: &Json, reading: &Reading) -> Score {
+    let mut tally = Score::default();
     let scrubbed: Vec<&str> = row["scrubbed"]
         .as_array()
         .map(|list| list.iter().filter_map(Json::as_str).collect())
@@ -96,7 +96,7 @@ fn compare(row: &Json, reading: &Reading) -> Tally {
     tally
 }
 
-fn compare_model(row: &Json, vendor: &str, found: Option<&str>, tally: &mut Tally) {
+fn compare_model(row: &Json, vendor: &str, found: Option<&str>, tally: &mut Score) {
     let found = found.map(|model| bare_model(model, vendor));
     let wanted: Vec<String> = ["model", "model_derived"]
         .iter()
@@ -107,7 +107,7 @@ fn compare_model(row: &Json, vendor: &str, found: Option<&str>, tally: &mut Tall
     tally.compare("model", hit.clone().or_else(|| wanted.first().cloned()), hit.or(found));
 }
 
-fn compare_counters(row: &Json, reading: &Reading, tally: &mut Tally) {
+fn compare_counters(row: &Json, reading: &Reading, tally: &mut Score) {
     let counters = &reading.counters;
     // Where a row is silent, what another project counted under the same object is as good.
     let by_peer = |field: &str| {
@@ -133,7 +133,7 @@ fn compare_counters(row: &Json, reading: &Reading, tally: &mut Tally) {
     }
 }
 
-fn compare_conditions(row: &Json, reading: &Reading, tally: &mut Tally) {
+fn compare_conditions(row: &Json, reading: &Reading, tally: &mut Score) {
     let Some(bits) = row.get("error_bits").and_then(Json::as_array) else { return };
     let plain = |word: &str| word.chars().filter(|c| c.is_alphanumeric()).collect::<String>().to_lowercase();
     let wanted: Vec<String> = bits.iter().filter_map(Json::as_str).map(plain).collect();
@@ -141,7 +141,7 @@ fn compare_conditions(row: &Json, reading: &Reading, tally: &mut Tally) {
     tally.compare("conditions", Some(wanted.join(" ")), Some(found.join(" ")));
 }
 
-fn compare_supplies(row: &Json, found: &[Supply], tally: &mut Tally) {
+fn compare_supplies(row: &Json, found: &[Supply], tally: &mut Score) {
     let wanted = row["supplies"].as_array().cloned().unwrap_or_default();
     let mut left: Vec<&Supply> = found.iter().collect();
     for supply in &wanted {
@@ -160,7 +160,7 @@ fn compare_supplies(row: &Json, found: &[Supply], tally: &mut Tally) {
     tally.invented.extend(left.iter().map(|supply| format!("supply {} {}", supply.index, supply.name)));
 }
 
-fn compare_supply(wanted: &Json, found: &Supply, tally: &mut Tally) {
+fn compare_supply(wanted: &Json, found: &Supply, tally: &mut Score) {
     let name = wanted["name"].as_str().unwrap_or_default();
     let field = |key: &str| format!("{name} {key}");
     tally.compare(&field("name"), Some(name.to_lowercase()), Some(found.name.to_lowercase()));
@@ -204,20 +204,20 @@ fn every_recorded_printer_is_read_right() {
     let Some(folder) = quire_test_support::recordings() else { return };
     let expected: Json =
         serde_json::from_slice(&std::fs::read(folder.join("expected.json")).unwrap()).unwrap();
-    let mut all = Tally::default();
+    let mut all = Score::default();
     for path in files(&folder.join("recordings")) {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        let (finished, cost) = Responder::load(&path).read(Via::SnmpV2c, None);
-        assert!(finished.complete && finished.plan.others().is_empty(), "{name}");
+        let (finished, cost) = MemoryResponder::load(&path).read(Via::SnmpV2c, None);
+        assert!(finished.complete && finished.plan.additional_indices().is_empty(), "{name}");
         let tally = match &finished.reading {
             Some(reading) => compare(&expected[&name], reading),
-            None => Tally { missing: vec!["everything".to_owned(); 5], ..Tally::default() },
+            None => Score { missing: vec!["everything".to_owned(); 5], ..Score::default() },
         };
         let (right, wrong) = (tally.right, tally.wrong.len());
         let (missing, invented) = (tally.missing.len(), tally.invented.len());
-        let (packets, octets) = (cost.packets, cost.octets);
+        let (packets, bytes) = (cost.packets, cost.bytes);
         eprintln!(
-            "{right:4} right {wrong:2} wrong {missing:2} missing {invented:2} invented {packets:3} packets {octets:6} octets  {name}"
+            "{right:4} right {wrong:2} wrong {missing:2} missing {invented:2} invented {packets:3} packets {bytes:6} octets  {name}"
         );
         for (what, list) in
             [("wrong", &tally.wrong), ("missing", &tally.missing), ("invented", &tally.invented)]
@@ -233,19 +233,19 @@ fn every_recorded_printer_is_read_right() {
     let (wrong, missing, invented) = (all.wrong.len(), all.missing.len(), all.invented.len());
     eprintln!("{} of {fields} right, {wrong} wrong, {missing} missing, {invented} invented", all.right);
     assert!(all.wrong.is_empty() && all.invented.is_empty());
-    assert!(all.right * 1000 >= fields * FLOOR_PER_MILLE);
+    assert!(all.right * 1000 >= fields * MIN_CORRECT_PER_MILLE);
 }
 
 #[test]
 fn nothing_else_is_taken_for_a_printer() {
     let Some(folder) = quire_test_support::recordings() else { return };
     for path in files(&folder.join("not-printers")).into_iter().chain(files(&folder.join("routers"))) {
-        let responder = Responder::load(&path);
+        let responder = MemoryResponder::load(&path);
         let probe: Vec<VarBind> = probe_oids().iter().map(|oid| responder.get(oid)).collect();
-        let verdict = judge(&probe);
+        let verdict = classify_probe(&probe);
         let (finished, cost) = responder.read(Via::SnmpV2c, None);
         eprintln!("{verdict:?} after the probe, {} packets more: {}", cost.packets, path.display());
-        assert_ne!(verdict, Verdict::Printer, "{}", path.display());
+        assert_ne!(verdict, DeviceClass::Printer, "{}", path.display());
         assert!(finished.reading.is_none(), "{}", path.display());
         assert!(cost.packets <= 3);
     }
@@ -255,14 +255,14 @@ fn nothing_else_is_taken_for_a_printer() {
 fn a_repeated_read_is_short_and_says_the_same() {
     let Some(folder) = quire_test_support::recordings() else { return };
     for path in files(&folder.join("recordings")) {
-        let responder = Responder::load(&path);
+        let responder = MemoryResponder::load(&path);
         let (first, _) = responder.read(Via::SnmpV2c, None);
         // In full where something is missing that nearly every printer has.
         let (second, _) = responder.read(Via::SnmpV2c, Some(first.plan));
         let (third, cost) = responder.read(Via::SnmpV2c, Some(second.plan));
         assert_eq!(first.reading, second.reading, "{}", path.display());
         assert_eq!(first.reading, third.reading, "{}", path.display());
-        eprintln!("{} packets, {} octets again: {}", cost.packets, cost.octets, path.display());
+        eprintln!("{} packets, {} octets again: {}", cost.packets, cost.bytes, path.display());
         assert!(cost.packets <= 3, "{}", path.display());
     }
 }
@@ -271,12 +271,14 @@ fn a_repeated_read_is_short_and_says_the_same() {
 fn a_poor_responder_gives_the_same_reading() {
     let Some(folder) = quire_test_support::recordings() else { return };
     for path in files(&folder.join("recordings")) {
-        let mut responder = Responder::load(&path);
+        let mut responder = MemoryResponder::load(&path);
         let (good, _) = responder.read(Via::SnmpV2c, None);
-        for (manner, via) in
-            [(Manner::V1, Via::SnmpV1), (Manner::NoBulk, Via::SnmpV2c), (Manner::Small(9), Via::SnmpV2c)]
-        {
-            responder.manner = manner;
+        for (manner, via) in [
+            (ResponderQuirk::V1, Via::SnmpV1),
+            (ResponderQuirk::NoBulk, Via::SnmpV2c),
+            (ResponderQuirk::Small(9), Via::SnmpV2c),
+        ] {
+            responder.quirk = manner;
             let (poor, cost) = responder.read(via, None);
             let name = path.display();
             assert!(poor.complete, "{name}: {} packets", cost.packets);
@@ -293,11 +295,11 @@ fn system_descriptions_are_judged() {
     let mut rows = csv::Reader::from_path(folder.join("fingerprints.csv")).unwrap();
     let (mut right, mut all, mut taken) = (0, 0, 0);
     for row in rows.records().map(|row| row.unwrap()).filter(|row| &row[0] == "sysDescr") {
-        let value = Value::OctetString(bytes::Bytes::copy_from_slice(row[1].as_bytes()));
-        let verdict = judge(&[VarBind { oid: "1.3.6.1.2.1.1.1.0".parse().unwrap(), value }]);
+        let value = SnmpValue::OctetString(bytes::Bytes::copy_from_slice(row[1].as_bytes()));
+        let verdict = classify_probe(&[VarBind { oid: "1.3.6.1.2.1.1.1.0".parse().unwrap(), value }]);
         let printer = &row[5] == "true";
         all += 1;
-        if (verdict == Verdict::Printer) == printer {
+        if (verdict == DeviceClass::Printer) == printer {
             right += 1;
         } else {
             eprintln!("{verdict:?} but printer {printer}: {}", &row[1]);
@@ -335,7 +337,7 @@ fn a_device_that_lacks_a_part_is_never_read_wrong() {
         let text = String::from_utf8_lossy(&std::fs::read(&path).unwrap()).into_owned();
         for part in PARTS {
             let rest: Vec<&str> = text.lines().filter(|line| !line.starts_with(part)).collect();
-            let (finished, _) = Responder::of(&rest.join("\n")).read(Via::SnmpV2c, None);
+            let (finished, _) = MemoryResponder::parse(&rest.join("\n")).read(Via::SnmpV2c, None);
             let Some(reading) = finished.reading else { continue };
             let tally = compare(&expected[&name], &reading);
             // Brand, model and total have second sources that may say it otherwise; nothing else has.

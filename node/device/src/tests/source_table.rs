@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use serde_json::Value as Json;
 
 use crate::mib::family::COUNTERS;
-use crate::mib::vendor::TABLE;
-use crate::script::{Profile, Scripts};
-use crate::web::ews::READERS;
+use crate::mib::vendor::VENDORS;
+use crate::script::{Profile, ProfileRegistry};
+use crate::web::ews::PARSERS;
 
 const FACTS: [&str; 6] = ["model", "serial", "firmware", "name", "asset", "display"];
 
@@ -68,7 +68,7 @@ fn brands(profile: &Profile) -> Vec<&'static str> {
     let of = |brand: &&crate::mib::vendor::Brand| {
         matched && brand.family.as_deref() == Some(profile.name.as_str())
     };
-    TABLE.brand.iter().filter(of).map(|brand| brand.name.as_str()).collect()
+    VENDORS.brand.iter().filter(of).map(|brand| brand.name.as_str()).collect()
 }
 
 /// Source texts of the page readers, by their brand: what they keep is what they name.
@@ -126,7 +126,7 @@ fn matrix(out: &mut String) {
     fields.iter().for_each(|field| *out += &format!(" {field} |"));
     *out += "\n|---|---|";
     fields.iter().for_each(|_| *out += "---|");
-    for profile in Scripts::shipped() {
+    for profile in ProfileRegistry::shipped() {
         write!(out, "\n| {} | {} |", profile.name, brands(profile).join(", ")).unwrap();
         fields.iter().for_each(|field| *out += &format!(" {} |", cell(profile, field)));
     }
@@ -136,7 +136,7 @@ fn matrix(out: &mut String) {
 fn objects(out: &mut String) {
     *out += "## Objects of the vendors\n\n`E.` is 1.3.6.1.4.1; alternatives are divided by `;`, best first; `+` adds, \
              `?` marks a part that may be absent.\n\n| profile | field | objects |\n|---|---|---|\n";
-    for profile in Scripts::shipped() {
+    for profile in ProfileRegistry::shipped() {
         let skipped = ["name", "version", "match", "about", "priority"];
         for (key, value) in header(profile).into_iter().filter(|(key, _)| !skipped.contains(key)) {
             let value = value.replace(" | ", " ; ");
@@ -144,9 +144,9 @@ fn objects(out: &mut String) {
         }
     }
     *out += "\n## Pages\n\n| family | brands | asked for |\n|---|---|---|\n";
-    for reader in READERS {
+    for reader in PARSERS {
         let paths: Vec<String> = reader
-            .asks
+            .pages
             .iter()
             .map(|ask| ask.paths.iter().map(|path| format!("`{path}`")).collect::<Vec<_>>().join(" or "))
             .collect();
@@ -165,14 +165,14 @@ fn tested(folder: &Path) -> String {
     }
     let mut rows = csv::Reader::from_path(folder.join("fingerprints.csv")).unwrap();
     for row in rows.records().map(|row| row.unwrap()).filter(|row| &row[5] == "true") {
-        if let Some(brand) = TABLE.brand_at(&row[2]) {
+        if let Some(brand) = VENDORS.brand_by_prefix(&row[2]) {
             counts.entry(brand.name.clone()).or_default()[2] += 1;
         }
     }
     for (at, what) in [(3, "web"), (4, "ipp")] {
         for entry in std::fs::read_dir(folder.join(what)).unwrap().map(|entry| entry.unwrap()) {
             let name = entry.file_name().to_string_lossy().replace(['-', '_'], " ");
-            if let Some(brand) = TABLE.brand_at(&name) {
+            if let Some(brand) = VENDORS.brand_by_prefix(&name) {
                 counts.entry(brand.name.clone()).or_default()[at] += 1;
             }
         }

@@ -26,27 +26,27 @@ use reqwest::Url;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, watch};
 
-use super::http::{Fetched, Visit};
-use process::{Context, Running};
+use super::http::{HttpResponse, HttpSession};
+use process::{PageContext, RunningBrowser};
 
 /// Pages at the same time. A page was measured at some 70 MB beside the 250 MB of the browser itself.
-const PAGES: usize = 2;
+const MAX_OPEN_PAGES: usize = 2;
 /// How long a page may take, from the first request to the last of its scripts.
-const SECONDS: Duration = Duration::from_secs(15);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// What all processes of the browser may hold together, octets: twice what two large pages were seen to take.
-const MEMORY: u64 = 1 << 30;
+const MAX_MEMORY_BYTES: u64 = 1 << 30;
 /// How often that is looked at.
-const WEIGHING: Duration = Duration::from_millis(250);
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a page that is done with may take to go away; then the browser goes, too.
-const CLOSING: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a page may wait for its turn: sixteen of the slowest may come before it.
-const TURN: Duration = Duration::from_secs(120);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the browser waits for another page before it ends.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a page came to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Shown {
+pub struct BrowserOutput {
     /// The document as the page's scripts left it, its frames behind it.
     pub html: String,
     /// What a reader sees of it.
@@ -57,7 +57,7 @@ pub struct Shown {
 
 /// Why a page was not shown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BrowserMiss {
+pub enum BrowserError {
     /// `[http] chromium = false`, or no node that runs.
     #[error("pages that need JavaScript are switched off ([http] chromium)")]
     Off,
@@ -68,51 +68,51 @@ pub enum BrowserMiss {
     #[error("Chromium does not work here: {0}")]
     Broken(String),
     /// Longer than a page may take.
-    #[error("the page took longer than {} s", SECONDS.as_secs())]
+    #[error("the page took longer than {} s", PAGE_TIMEOUT.as_secs())]
     TooSlow,
     /// Its scripts or its document are larger than a page's may be.
     #[error("the page is too big")]
     TooBig,
     /// It does not stay on the device.
     #[error("the page leads off the device")]
-    Elsewhere,
+    LeftDevice,
     /// The browser's processes hold more than they may, or told this node more than it takes.
     #[error("the page took too much memory")]
-    TooHeavy,
+    OutOfMemory,
     /// Too many other pages came first, here or wherever else it could have been shown.
     #[error("no browser had time for the page")]
     Busy,
     /// Other nodes have a browser, and none of them answered.
     #[error("no node with a browser answers")]
-    Silent,
+    NoPeerAnswered,
 }
 
 /// How a page stands with the browsers that could show it. Whoever counts the seconds of its reader leaves out those in which
 /// it waits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Turn {
+pub enum BrowserWait {
     /// It waits for no browser.
     #[default]
-    Had,
+    NotWaiting,
     /// Other pages come first, or the browser starts.
-    Waits,
+    Waiting,
     /// See [`BrowserMiss::Busy`] and [`BrowserMiss::Silent`].
-    Missed,
+    GaveUp,
 }
 
 /// A page waits for a browser until this is dropped.
-pub(crate) struct Waiting<'t>(&'t watch::Sender<Turn>);
+pub(crate) struct BrowserWaitGuard<'t>(&'t watch::Sender<BrowserWait>);
 
-impl<'t> Waiting<'t> {
-    pub(crate) fn new(turn: &'t watch::Sender<Turn>) -> Waiting<'t> {
-        turn.send_replace(Turn::Waits);
-        Waiting(turn)
+impl<'t> BrowserWaitGuard<'t> {
+    pub(crate) fn new(turn: &'t watch::Sender<BrowserWait>) -> BrowserWaitGuard<'t> {
+        turn.send_replace(BrowserWait::Waiting);
+        BrowserWaitGuard(turn)
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for BrowserWaitGuard<'_> {
     fn drop(&mut self) {
-        self.0.send_replace(Turn::Had);
+        self.0.send_replace(BrowserWait::NotWaiting);
     }
 }
 
@@ -122,17 +122,17 @@ pub struct Browser(Option<Arc<Inner>>);
 
 struct Inner {
     /// Where profiles are made and removed.
-    place: PathBuf,
+    profile_dir: PathBuf,
     pages: Semaphore,
-    running: Mutex<Option<Arc<Running>>>,
+    running: Mutex<Option<Arc<RunningBrowser>>>,
     /// Uses that ended: tells an idle browser from one that was wanted since.
     ended: AtomicU64,
-    bounds: Bounds,
+    bounds: BrowserLimits,
 }
 
 /// What tests make smaller.
 #[derive(Clone, Copy)]
-struct Bounds {
+struct BrowserLimits {
     memory: u64,
     page: Duration,
     idle: Duration,
@@ -152,13 +152,16 @@ impl Browser {
 
     /// The browser of the node with this data directory. It does not start before the first page.
     pub fn new(data_dir: &Path) -> Browser {
-        Browser::with(data_dir, Bounds { memory: MEMORY, page: SECONDS, idle: IDLE })
+        Browser::with_limits(
+            data_dir,
+            BrowserLimits { memory: MAX_MEMORY_BYTES, page: PAGE_TIMEOUT, idle: IDLE_TIMEOUT },
+        )
     }
 
-    fn with(data_dir: &Path, bounds: Bounds) -> Browser {
+    fn with_limits(data_dir: &Path, bounds: BrowserLimits) -> Browser {
         Browser(Some(Arc::new(Inner {
-            place: data_dir.join("browser"),
-            pages: Semaphore::new(PAGES),
+            profile_dir: data_dir.join("browser"),
+            pages: Semaphore::new(MAX_OPEN_PAGES),
             running: Mutex::default(),
             ended: AtomicU64::new(0),
             bounds,
@@ -166,8 +169,8 @@ impl Browser {
     }
 
     /// Whether this machine has what is needed.
-    pub fn found() -> bool {
-        process::programs().is_some()
+    pub fn is_installed() -> bool {
+        process::find_executables().is_some()
     }
 
     /// What a browser makes of a page that `visit` fetched; the rest of the page is fetched by the same visit. At most
@@ -175,37 +178,37 @@ impl Browser {
     ///
     /// # Errors
     /// See [`BrowserMiss`].
-    pub async fn show(
+    pub async fn render(
         &self,
-        visit: &mut Visit,
-        page: &Fetched,
+        visit: &mut HttpSession,
+        page: &HttpResponse,
         most: usize,
-        turn: &watch::Sender<Turn>,
-    ) -> Result<Shown, BrowserMiss> {
-        let inner = self.0.as_ref().ok_or(BrowserMiss::Off)?;
-        let _wanted = Wanted(Arc::clone(inner));
-        let waiting = Waiting::new(turn);
-        let place = tokio::time::timeout(TURN, inner.pages.acquire()).await;
+        turn: &watch::Sender<BrowserWait>,
+    ) -> Result<BrowserOutput, BrowserError> {
+        let inner = self.0.as_ref().ok_or(BrowserError::Off)?;
+        let _wanted = UseGuard(Arc::clone(inner));
+        let waiting = BrowserWaitGuard::new(turn);
+        let place = tokio::time::timeout(QUEUE_TIMEOUT, inner.pages.acquire()).await;
         // Never closed.
-        let _place = place.map_err(|_| BrowserMiss::Busy)?.map_err(|_| BrowserMiss::Off)?;
-        let running = inner.running().await?;
+        let _place = place.map_err(|_| BrowserError::Busy)?.map_err(|_| BrowserError::Off)?;
+        let running = inner.ensure_running().await?;
         drop(waiting);
-        let context = match Context::open(&running, authority(&page.url)).await {
+        let context = match PageContext::open(&running, authority(&page.url)).await {
             Ok(context) => context,
             Err(miss) => {
-                inner.end(&running).await;
+                inner.terminate(&running).await;
                 return Err(miss);
             }
         };
         let outcome = tokio::select! {
-            shown = tokio::time::timeout(inner.bounds.page, page::show(&context, visit, page, most)) => {
-                shown.unwrap_or(Err(BrowserMiss::TooSlow))
+            shown = tokio::time::timeout(inner.bounds.page, page::render(&context, visit, page, most)) => {
+                shown.unwrap_or(Err(BrowserError::TooSlow))
             }
-            () = running.too_heavy(inner.bounds.memory) => Err(BrowserMiss::TooHeavy),
+            () = running.memory_exceeded(inner.bounds.memory) => Err(BrowserError::OutOfMemory),
         };
-        let is_lost = matches!(outcome, Err(BrowserMiss::TooHeavy | BrowserMiss::Broken(_)));
+        let is_lost = matches!(outcome, Err(BrowserError::OutOfMemory | BrowserError::Broken(_)));
         if is_lost || !context.close().await {
-            inner.end(&running).await;
+            inner.terminate(&running).await;
         }
         if let Err(miss) = &outcome {
             metrics::counter!("quire_browser_failures_total").increment(1);
@@ -218,16 +221,16 @@ impl Browser {
     ///
     /// # Errors
     /// See [`BrowserMiss`].
-    pub async fn probe(&self) -> Result<String, BrowserMiss> {
-        let inner = self.0.as_ref().ok_or(BrowserMiss::Off)?;
-        let _wanted = Wanted(Arc::clone(inner));
+    pub async fn probe(&self) -> Result<String, BrowserError> {
+        let inner = self.0.as_ref().ok_or(BrowserError::Off)?;
+        let _wanted = UseGuard(Arc::clone(inner));
         // Never closed.
-        let _place = inner.pages.acquire().await.map_err(|_| BrowserMiss::Off)?;
-        let running = inner.running().await?;
-        match tokio::time::timeout(CLOSING, running.cdp.version()).await {
+        let _place = inner.pages.acquire().await.map_err(|_| BrowserError::Off)?;
+        let running = inner.ensure_running().await?;
+        match tokio::time::timeout(CLOSE_TIMEOUT, running.cdp.version()).await {
             Ok(Ok(version)) => Ok(version.product),
-            Ok(Err(error)) => Err(BrowserMiss::Broken(format!("ask for its version: {error}"))),
-            Err(_) => Err(BrowserMiss::Broken("it does not answer".to_owned())),
+            Ok(Err(error)) => Err(BrowserError::Broken(format!("ask for its version: {error}"))),
+            Err(_) => Err(BrowserError::Broken("it does not answer".to_owned())),
         }
     }
 
@@ -235,16 +238,16 @@ impl Browser {
     pub async fn close(&self) {
         let Some(inner) = &self.0 else { return };
         if let Some(running) = inner.running.lock().await.take() {
-            running.end().await;
+            running.terminate().await;
         }
     }
 }
 
 /// One use of the browser, from before it has a place until after. However it ends, its waiter gone included, the browser
 /// ends after a while in which nobody wanted it.
-struct Wanted(Arc<Inner>);
+struct UseGuard(Arc<Inner>);
 
-impl Drop for Wanted {
+impl Drop for UseGuard {
     fn drop(&mut self) {
         let inner = Arc::clone(&self.0);
         let seen = inner.ended.fetch_add(1, Ordering::Relaxed) + 1;
@@ -253,10 +256,10 @@ impl Drop for Wanted {
         runtime.spawn(async move {
             tokio::time::sleep(inner.bounds.idle).await;
             let mut slot = inner.running.lock().await;
-            let unused =
-                inner.ended.load(Ordering::Relaxed) == seen && inner.pages.available_permits() == PAGES;
+            let unused = inner.ended.load(Ordering::Relaxed) == seen
+                && inner.pages.available_permits() == MAX_OPEN_PAGES;
             if unused && let Some(running) = slot.take() {
-                running.end().await;
+                running.terminate().await;
             }
         });
     }
@@ -271,23 +274,23 @@ fn authority(url: &Url) -> String {
 
 impl Inner {
     /// The browser that runs, started where there is none.
-    async fn running(&self) -> Result<Arc<Running>, BrowserMiss> {
+    async fn ensure_running(&self) -> Result<Arc<RunningBrowser>, BrowserError> {
         let mut slot = self.running.lock().await;
-        if let Some(running) = slot.as_ref().filter(|running| running.alive()) {
+        if let Some(running) = slot.as_ref().filter(|running| running.is_alive()) {
             return Ok(Arc::clone(running));
         }
         if let Some(dead) = slot.take() {
-            dead.end().await;
+            dead.terminate().await;
         }
-        let running = Arc::new(Running::start(&self.place).await?);
+        let running = Arc::new(RunningBrowser::start(&self.profile_dir).await?);
         *slot = Some(Arc::clone(&running));
         Ok(running)
     }
 
     /// Ends this browser, so that the next page gets a fresh one.
-    async fn end(&self, running: &Arc<Running>) {
+    async fn terminate(&self, running: &Arc<RunningBrowser>) {
         let mut slot = self.running.lock().await;
         slot.take_if(|current| Arc::ptr_eq(current, running));
-        running.end().await;
+        running.terminate().await;
     }
 }

@@ -23,37 +23,37 @@ use zeroize::Zeroizing;
 
 pub use tls::Fingerprint;
 
-use digest::Challenge;
+use digest::AuthChallenge;
 
 /// The most octets of one page: the largest captured page has 120 KB.
-const MAX_PAGE: usize = 1024 * 1024;
+const MAX_PAGE_BYTES: usize = 1024 * 1024;
 /// The most octets of one visit: eight of the largest pages.
-const MAX_VISIT: usize = 8 * MAX_PAGE;
+const MAX_SESSION_BYTES: usize = 8 * MAX_PAGE_BYTES;
 /// The most requests of one visit, redirects and logins included: the longest list of pages has 9.
 const MAX_REQUESTS: u32 = 40;
 /// The most redirects of one page.
 const MAX_REDIRECTS: u32 = 5;
 /// The most cookies of one visit, and octets of one; more are dropped.
 const MAX_COOKIES: usize = 32;
-const MAX_COOKIE: usize = 4096;
+const MAX_COOKIE_BYTES: usize = 4096;
 /// How long one answer may take. A sleeping LaserJet needs 2 to 5 seconds to wake.
-const PATIENCE: Duration = Duration::from_secs(10);
-const CONNECTING: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A login for a device's own pages.
-pub struct Login {
+pub struct DeviceLogin {
     user: String,
     password: Zeroizing<String>,
 }
 
-impl Login {
+impl DeviceLogin {
     /// User name and password as configured.
     pub fn new(user: &str, password: &str) -> Self {
-        Login { user: user.to_owned(), password: Zeroizing::new(password.to_owned()) }
+        DeviceLogin { user: user.to_owned(), password: Zeroizing::new(password.to_owned()) }
     }
 }
 
-impl fmt::Debug for Login {
+impl fmt::Debug for DeviceLogin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
     }
@@ -61,13 +61,13 @@ impl fmt::Debug for Login {
 
 /// What a visit may do.
 #[derive(Debug)]
-pub struct Access {
+pub struct HttpAccess {
     /// The device, and the only host.
     pub ip: IpAddr,
     /// The only ports; those that print are refused whatever stands here.
     pub ports: Vec<u16>,
     /// Offered once, where the device asks for one.
-    pub login: Option<Arc<Login>>,
+    pub login: Option<Arc<DeviceLogin>>,
     /// The certificate that the device had before: the login goes to its owner alone.
     pub pin: Option<Fingerprint>,
 }
@@ -77,16 +77,16 @@ pub struct Access {
 pub enum WebError {
     /// Nobody listens, or no answer came in time.
     #[error("no answer")]
-    Silent,
+    NoAnswer,
     /// What came is not HTTP or ended in the middle.
     #[error("not an HTTP answer")]
     Garbled,
     /// Larger than a page may be, or the visit has used up what it may.
     #[error("more than a visit may take")]
-    TooMuch,
+    LimitExceeded,
     /// The device sends us to another host or port, or the path is none.
     #[error("leads off the device")]
-    Elsewhere,
+    OffDevice,
     /// A login is wanted and none is configured.
     #[error("wants a login")]
     WantsLogin,
@@ -100,7 +100,7 @@ pub enum WebError {
 
 /// One page.
 #[derive(Clone, Debug)]
-pub struct Page {
+pub struct TextPage {
     /// Path and query of the last redirect.
     pub path: String,
     /// The text, its charset decoded.
@@ -109,7 +109,7 @@ pub struct Page {
 
 /// What a device answered to a GET, whatever the status.
 #[derive(Clone, Debug)]
-pub struct Fetched {
+pub struct HttpResponse {
     /// Where it stood in the end.
     pub url: Url,
     /// HTTP status.
@@ -121,29 +121,29 @@ pub struct Fetched {
     /// The cookies that this answer set, as they came.
     pub cookies: Vec<String>,
     /// The document.
-    pub octets: Vec<u8>,
+    pub bytes: Vec<u8>,
 }
 
-impl Fetched {
-    fn of((status, url, headers, octets): Answer) -> Fetched {
+impl HttpResponse {
+    fn of((status, url, headers, bytes): RawResponse) -> HttpResponse {
         let text = |value: &HeaderValue| value.to_str().ok().map(str::to_owned);
-        Fetched {
+        HttpResponse {
             status: status.as_u16(),
             content_type: headers.get(header::CONTENT_TYPE).and_then(text),
             location: headers.get(header::LOCATION).and_then(text),
             cookies: headers.get_all(header::SET_COOKIE).iter().filter_map(text).collect(),
             url,
-            octets,
+            bytes,
         }
     }
 
     /// The text, its charset decoded.
     pub fn text(&self) -> String {
-        charset::decode(&self.octets, self.content_type.as_deref())
+        charset::decode(&self.bytes, self.content_type.as_deref())
     }
 }
 
-type Answer = (StatusCode, Url, HeaderMap, Vec<u8>);
+type RawResponse = (StatusCode, Url, HeaderMap, Vec<u8>);
 
 /// Where a device answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,27 +153,27 @@ struct Origin {
 }
 
 /// One read's conversation with one device.
-pub struct Visit {
-    access: Access,
+pub struct HttpSession {
+    access: HttpAccess,
     client: reqwest::Client,
     /// The client speaks TLS with nobody but the owner of the device's certificate.
     bound: bool,
-    seen: tls::Seen,
+    new_cert: tls::NewCertSlot,
     start: u16,
     origin: Option<Origin>,
     cookies: Vec<(String, String)>,
-    login: Offer,
+    login: LoginState,
     login_withheld: bool,
     requests_left: u32,
-    octets_left: usize,
+    bytes_left: usize,
     /// The most octets of one page.
-    page: usize,
+    max_page_bytes: usize,
 }
 
 /// Whether the login was offered already.
-enum Offer {
+enum LoginState {
     Untried,
-    Accepted(Challenge),
+    Accepted(AuthChallenge),
     Refused,
 }
 
@@ -184,29 +184,29 @@ struct Request<'a> {
     body: Option<Vec<u8>>,
 }
 
-impl Visit {
+impl HttpSession {
     /// A visit that starts at `port`, which must be one of the access.
     ///
     /// # Errors
     /// [`WebError::Elsewhere`] where the access does not permit the port.
-    pub fn new(access: Access, port: u16) -> Result<Visit, WebError> {
+    pub fn new(access: HttpAccess, port: u16) -> Result<HttpSession, WebError> {
         if !permitted(&access, port) {
-            return Err(WebError::Elsewhere);
+            return Err(WebError::OffDevice);
         }
-        let seen = tls::Seen::beside(access.pin);
-        Ok(Visit {
+        let seen = tls::NewCertSlot::with_pin(access.pin);
+        Ok(HttpSession {
             access,
             client: client(&seen, None)?,
             bound: false,
-            seen,
+            new_cert: seen,
             start: port,
             origin: None,
             cookies: Vec::new(),
-            login: Offer::Untried,
+            login: LoginState::Untried,
             login_withheld: false,
             requests_left: MAX_REQUESTS,
-            octets_left: MAX_VISIT,
-            page: MAX_PAGE,
+            bytes_left: MAX_SESSION_BYTES,
+            max_page_bytes: MAX_PAGE_BYTES,
         })
     }
 
@@ -216,29 +216,29 @@ impl Visit {
     }
 
     /// Pages of at most so many octets from now on, and never more than any page may have.
-    pub fn limit_page(&mut self, octets: usize) {
-        self.page = octets.min(MAX_PAGE);
+    pub fn limit_page(&mut self, bytes: usize) {
+        self.max_page_bytes = bytes.min(MAX_PAGE_BYTES);
     }
 
     /// The page at a path of the device. `referer` is a path, too.
     ///
     /// # Errors
     /// See [`WebError`]; a status other than 2xx is one.
-    pub async fn get(&mut self, path: &str, referer: Option<&str>) -> Result<Page, WebError> {
+    pub async fn get(&mut self, path: &str, referer: Option<&str>) -> Result<TextPage, WebError> {
         let request = Request { method: Method::GET, referer, body: None };
-        let fetched = Fetched::of(sound(self.send(path, &request).await?)?);
+        let fetched = HttpResponse::of(require_success(self.send(path, &request).await?)?);
         let url = &fetched.url;
         let path = url.query().map_or(url.path().to_owned(), |query| format!("{}?{query}", url.path()));
-        Ok(Page { path, text: fetched.text() })
+        Ok(TextPage { path, text: fetched.text() })
     }
 
     /// What the device has at a path, redirects on the device followed, whatever the status is in the end.
     ///
     /// # Errors
     /// See [`WebError`].
-    pub async fn fetch(&mut self, path: &str) -> Result<Fetched, WebError> {
+    pub async fn fetch(&mut self, path: &str) -> Result<HttpResponse, WebError> {
         let request = Request { method: Method::GET, referer: None, body: None };
-        self.send(path, &request).await.map(Fetched::of)
+        self.send(path, &request).await.map(HttpResponse::of)
     }
 
     /// Whether a whole URL may be asked for.
@@ -246,18 +246,18 @@ impl Visit {
     /// # Errors
     /// [`WebError::Elsewhere`] where not.
     pub fn permits(&self, url: &str) -> Result<(), WebError> {
-        check(&self.access, Url::parse(url).map_err(|_| WebError::Elsewhere)?).map(drop)
+        check_url(&self.access, Url::parse(url).map_err(|_| WebError::OffDevice)?).map(drop)
     }
 
     /// What the device has at a whole URL, which must be on it; a redirect is given back, not followed.
     ///
     /// # Errors
     /// See [`WebError`].
-    pub async fn load(&mut self, url: &str, referer: Option<&str>) -> Result<Fetched, WebError> {
-        let url = check(&self.access, Url::parse(url).map_err(|_| WebError::Elsewhere)?)?;
+    pub async fn load(&mut self, url: &str, referer: Option<&str>) -> Result<HttpResponse, WebError> {
+        let url = check_url(&self.access, Url::parse(url).map_err(|_| WebError::OffDevice)?)?;
         let request = Request { method: Method::GET, referer, body: None };
-        let (status, headers, octets) = self.exchange(&url, &request).await?;
-        Ok(Fetched::of((status, url, headers, octets)))
+        let (status, headers, bytes) = self.send_with_login(&url, &request).await?;
+        Ok(HttpResponse::of((status, url, headers, bytes)))
     }
 
     /// The device's answer to IPP's Get-Printer-Attributes at a path, undecoded (RFC 8011 section 4.2.5). The body
@@ -267,16 +267,17 @@ impl Visit {
     /// See [`WebError`].
     pub async fn get_printer_attributes(&mut self, path: &str) -> Result<Vec<u8>, WebError> {
         let host = SocketAddr::new(self.access.ip, self.start);
-        let body = super::ipp::question(&format!("ipp://{host}{path}")).ok_or(WebError::Elsewhere)?;
+        let body =
+            super::ipp::attributes_request(&format!("ipp://{host}{path}")).ok_or(WebError::OffDevice)?;
         let request = Request { method: Method::POST, referer: None, body: Some(body) };
-        let (_, _, _, octets) = sound(self.send(path, &request).await?)?;
-        Ok(octets)
+        let (_, _, _, bytes) = require_success(self.send(path, &request).await?)?;
+        Ok(bytes)
     }
 
     /// A cookie that the device's own scripts would have set.
     pub fn set_cookie(&mut self, name: &str, value: &str) {
         self.cookies.retain(|(known, _)| known != name);
-        if self.cookies.len() < MAX_COOKIES && name.len() + value.len() <= MAX_COOKIE {
+        if self.cookies.len() < MAX_COOKIES && name.len() + value.len() <= MAX_COOKIE_BYTES {
             self.cookies.push((name.to_owned(), value.to_owned()));
         }
     }
@@ -288,7 +289,7 @@ impl Visit {
 
     /// The first certificate that the device showed beside the pinned one: where none is pinned, the caller should.
     pub fn fingerprint(&self) -> Option<Fingerprint> {
-        self.seen.get()
+        self.new_cert.get()
     }
 
     /// True when the device answered over TLS.
@@ -298,7 +299,7 @@ impl Visit {
 
     /// True when the configured login was refused in this visit.
     pub fn login_refused(&self) -> bool {
-        matches!(self.login, Offer::Refused)
+        matches!(self.login, LoginState::Refused)
     }
 
     /// True when the configured login was wanted in this visit without the device's certificate, and not offered.
@@ -307,11 +308,11 @@ impl Visit {
     }
 
     /// Sends to where the device answered before; on the first request finds that out.
-    async fn send(&mut self, path: &str, request: &Request<'_>) -> Result<Answer, WebError> {
+    async fn send(&mut self, path: &str, request: &Request<'_>) -> Result<RawResponse, WebError> {
         if let Some(origin) = self.origin {
             return self.follow(origin, path, request).await;
         }
-        let mut ended = Err(WebError::Silent);
+        let mut ended = Err(WebError::NoAnswer);
         for secure in schemes(self.start) {
             let origin = Origin { secure, port: self.start };
             match self.follow(origin, path, request).await {
@@ -323,7 +324,7 @@ impl Visit {
                     self.origin.get_or_insert(origin);
                     return Ok(answer);
                 }
-                Err(error @ (WebError::Silent | WebError::Elsewhere | WebError::TooMuch)) => {
+                Err(error @ (WebError::NoAnswer | WebError::OffDevice | WebError::LimitExceeded)) => {
                     return Err(error);
                 }
                 Err(error) => {
@@ -341,54 +342,54 @@ impl Visit {
         origin: Origin,
         path: &str,
         request: &Request<'_>,
-    ) -> Result<Answer, WebError> {
+    ) -> Result<RawResponse, WebError> {
         let mut url = self.url(origin, path)?;
         for _ in 0..=MAX_REDIRECTS {
-            let (status, headers, octets) = self.exchange(&url, request).await?;
+            let (status, headers, bytes) = self.send_with_login(&url, request).await?;
             if status.is_success() {
-                self.settle(&url);
+                self.remember_origin(&url);
             }
             if !status.is_redirection() {
-                return Ok((status, url, headers, octets));
+                return Ok((status, url, headers, bytes));
             }
             let to = headers.get(header::LOCATION).and_then(|to| to.to_str().ok());
             url = redirected(&self.access, &url, to.ok_or(WebError::Garbled)?)?;
         }
-        Err(WebError::TooMuch)
+        Err(WebError::LimitExceeded)
     }
 
     /// One request, and a second one with the login where the first was refused for want of it.
-    async fn exchange(
+    async fn send_with_login(
         &mut self,
         url: &Url,
         request: &Request<'_>,
     ) -> Result<(StatusCode, HeaderMap, Vec<u8>), WebError> {
         let authorization = self.authorize(url, request);
         let offered = authorization.is_some();
-        let answer = self.ask(url, request, authorization).await?;
+        let answer = self.send_once(url, request, authorization).await?;
         if answer.0 != StatusCode::UNAUTHORIZED {
             return Ok(answer);
         }
-        if matches!(self.login, Offer::Refused) {
+        if matches!(self.login, LoginState::Refused) {
             return Err(WebError::LoginRefused);
         }
         let challenge = digest::challenge(&answer.1).filter(|_| self.access.login.is_some());
         let Some(challenge) = challenge else { return Err(WebError::WantsLogin) };
-        self.bind(url)?;
-        if !self.trusts(url) {
+        self.require_certificate(url)?;
+        if !self.may_send_login(url) {
             self.login_withheld = true;
             return Err(WebError::WantsLogin);
         }
         // RFC 7616 section 3.3: only `stale` says that the login was right and the nonce old.
         if offered && !challenge.stale() {
-            self.login = Offer::Refused;
+            self.login = LoginState::Refused;
             return Err(WebError::LoginRefused);
         }
-        self.login = Offer::Accepted(challenge);
+        self.login = LoginState::Accepted(challenge);
         let authorization = self.authorize(url, request);
-        let answer = self.ask(url, request, authorization).await?;
+        let answer = self.send_once(url, request, authorization).await?;
         if answer.0 == StatusCode::UNAUTHORIZED {
-            self.login = Offer::Refused;
+            self.login = LoginState::Refused;
             return Err(WebError::LoginRefused);
         }
         Ok(answer)
@@ -396,44 +397,44 @@ impl Visit {
 
     /// Whether the login may be sent to `url`. A device that has shown a certificate, now or before, gets it over TLS
     /// with that certificate alone, and each connection has to prove it: an impostor at its address would do without.
-    fn trusts(&self, url: &Url) -> bool {
-        let has_certificate = self.access.pin.or(self.seen.get()).is_some();
-        !has_certificate || (self.bound && self.secure_now(url))
+    fn may_send_login(&self, url: &Url) -> bool {
+        let has_certificate = self.access.pin.or(self.new_cert.get()).is_some();
+        !has_certificate || (self.bound && self.is_https(url))
     }
 
     /// Speaks TLS with the owner of the device's certificate alone from now on, unless another one was met beside the
     /// pinned one: pages without a login are read there all the same.
-    fn bind(&mut self, url: &Url) -> Result<(), WebError> {
-        let owner = match (self.access.pin, self.seen.get()) {
+    fn require_certificate(&mut self, url: &Url) -> Result<(), WebError> {
+        let owner = match (self.access.pin, self.new_cert.get()) {
             (Some(_), Some(_)) => None,
             (pinned, first) => pinned.or(first),
         };
-        if let Some(owner) = owner.filter(|_| !self.bound && self.secure_now(url)) {
+        if let Some(owner) = owner.filter(|_| !self.bound && self.is_https(url)) {
             // Another client, because connections of the one before may stand that proved nothing.
-            self.client = client(&self.seen, Some(owner))?;
+            self.client = client(&self.new_cert, Some(owner))?;
             self.bound = true;
         }
         Ok(())
     }
 
     fn authorize(&mut self, url: &Url, request: &Request<'_>) -> Option<String> {
-        if !self.trusts(url) {
+        if !self.may_send_login(url) {
             return None;
         }
-        let (Offer::Accepted(challenge), Some(login)) = (&mut self.login, &self.access.login) else {
+        let (LoginState::Accepted(challenge), Some(login)) = (&mut self.login, &self.access.login) else {
             return None;
         };
         let uri = url.query().map_or(url.path().to_owned(), |query| format!("{}?{query}", url.path()));
         challenge.answer(&login.user, &login.password, request.method.as_str(), &uri)
     }
 
-    async fn ask(
+    async fn send_once(
         &mut self,
         url: &Url,
         request: &Request<'_>,
         authorization: Option<String>,
     ) -> Result<(StatusCode, HeaderMap, Vec<u8>), WebError> {
-        self.requests_left = self.requests_left.checked_sub(1).ok_or(WebError::TooMuch)?;
+        self.requests_left = self.requests_left.checked_sub(1).ok_or(WebError::LimitExceeded)?;
         let mut sending = self.client.request(request.method.clone(), url.clone());
         if !self.cookies.is_empty() {
             let cookies: Vec<String> = self.cookies.iter().map(|(n, v)| format!("{n}={v}")).collect();
@@ -452,15 +453,15 @@ impl Visit {
         let mut response = sending.send().await.map_err(|error| failure(&error))?;
         let (status, headers) = (response.status(), response.headers().clone());
         self.keep_cookies(&headers);
-        let mut octets = Vec::new();
+        let mut bytes = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|error| failure(&error))? {
-            self.octets_left = self.octets_left.checked_sub(chunk.len()).ok_or(WebError::TooMuch)?;
-            if octets.len() + chunk.len() > self.page {
-                return Err(WebError::TooMuch);
+            self.bytes_left = self.bytes_left.checked_sub(chunk.len()).ok_or(WebError::LimitExceeded)?;
+            if bytes.len() + chunk.len() > self.max_page_bytes {
+                return Err(WebError::LimitExceeded);
             }
-            octets.extend_from_slice(&chunk);
+            bytes.extend_from_slice(&chunk);
         }
-        Ok((status, headers, octets))
+        Ok((status, headers, bytes))
     }
 
     fn keep_cookies(&mut self, headers: &HeaderMap) {
@@ -473,26 +474,26 @@ impl Visit {
         let scheme = if origin.secure { "https" } else { "http" };
         let host = SocketAddr::new(self.access.ip, origin.port);
         if !path.starts_with('/') {
-            return Err(WebError::Elsewhere);
+            return Err(WebError::OffDevice);
         }
-        let url = Url::parse(&format!("{scheme}://{host}{path}")).map_err(|_| WebError::Elsewhere)?;
-        check(&self.access, url)
+        let url = Url::parse(&format!("{scheme}://{host}{path}")).map_err(|_| WebError::OffDevice)?;
+        check_url(&self.access, url)
     }
 
     /// The next pages are asked for where this one was found.
-    fn settle(&mut self, url: &Url) {
+    fn remember_origin(&mut self, url: &Url) {
         if let Some(port) = url.port_or_known_default() {
-            self.origin = Some(Origin { secure: self.secure_now(url), port });
+            self.origin = Some(Origin { secure: self.is_https(url), port });
         }
     }
 
-    fn secure_now(&self, url: &Url) -> bool {
+    fn is_https(&self, url: &Url) -> bool {
         url.scheme() == "https"
     }
 }
 
 /// Speaks TLS with anybody, or with the owner of one certificate alone.
-fn client(seen: &tls::Seen, only: Option<Fingerprint>) -> Result<reqwest::Client, WebError> {
+fn client(seen: &tls::NewCertSlot, only: Option<Fingerprint>) -> Result<reqwest::Client, WebError> {
     let tls = tls::config(seen, only).map_err(|_| WebError::Garbled)?;
     reqwest::Client::builder()
         .tls_backend_preconfigured(tls)
@@ -505,30 +506,30 @@ fn client(seen: &tls::Seen, only: Option<Fingerprint>) -> Result<reqwest::Client
         .http1_allow_spaces_after_header_name_in_responses(true)
         .http1_ignore_invalid_headers_in_responses(true)
         .pool_max_idle_per_host(1)
-        .connect_timeout(CONNECTING)
-        .timeout(PATIENCE)
+        .connect_timeout(CONNECT_TIMEOUT)
+        .timeout(RESPONSE_TIMEOUT)
         .user_agent("Mozilla/5.0 (compatible; Quire)")
         .build()
         .map_err(|_| WebError::Garbled)
 }
 
 /// The answer where it is a page.
-fn sound(answer: Answer) -> Result<Answer, WebError> {
+fn require_success(answer: RawResponse) -> Result<RawResponse, WebError> {
     if answer.0.is_success() { Ok(answer) } else { Err(WebError::Status(answer.0.as_u16())) }
 }
 
 /// The one gate that every URL passes before it is asked for.
-fn check(access: &Access, url: Url) -> Result<Url, WebError> {
+fn check_url(access: &HttpAccess, url: Url) -> Result<Url, WebError> {
     let host = url.host_str().map(|host| host.trim_start_matches('[').trim_end_matches(']'));
     let here = host.and_then(|host| host.parse::<IpAddr>().ok()) == Some(access.ip);
     let port = url.port_or_known_default().is_some_and(|port| permitted(access, port));
     let plain = url.username().is_empty() && url.password().is_none();
     let web = matches!(url.scheme(), "http" | "https");
-    if here && port && plain && web { Ok(url) } else { Err(WebError::Elsewhere) }
+    if here && port && plain && web { Ok(url) } else { Err(WebError::OffDevice) }
 }
 
-fn redirected(access: &Access, from: &Url, to: &str) -> Result<Url, WebError> {
-    check(access, from.join(to.trim()).map_err(|_| WebError::Elsewhere)?)
+fn redirected(access: &HttpAccess, from: &Url, to: &str) -> Result<Url, WebError> {
+    check_url(access, from.join(to.trim()).map_err(|_| WebError::OffDevice)?)
 }
 
 /// Names and values of the cookies that an answer sets.
@@ -539,7 +540,7 @@ fn cookies_of(headers: &HeaderMap) -> Vec<(String, String)> {
         .collect()
 }
 
-fn permitted(access: &Access, port: u16) -> bool {
+fn permitted(access: &HttpAccess, port: u16) -> bool {
     access.ports.contains(&port) && !PRINTING_PORTS.contains(&port)
 }
 
@@ -559,7 +560,7 @@ fn schemes(port: u16) -> Vec<bool> {
 
 fn failure(error: &reqwest::Error) -> WebError {
     if error.is_timeout() {
-        return WebError::Silent;
+        return WebError::NoAnswer;
     }
     // A handshake that fails is reported as a connection that fails, but somebody was there.
     let mut cause: Option<&dyn std::error::Error> = Some(error);
@@ -567,7 +568,7 @@ fn failure(error: &reqwest::Error) -> WebError {
         if let Some(io) = inner.downcast_ref::<std::io::Error>() {
             use std::io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
             if matches!(io.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable | TimedOut) {
-                return WebError::Silent;
+                return WebError::NoAnswer;
             }
         }
         cause = inner.source();

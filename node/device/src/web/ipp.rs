@@ -12,9 +12,9 @@ use ipp::model::{DelimiterTag, IppVersion, Operation};
 use ipp::parser::IppParser;
 use ipp::prelude::{IppAttribute, IppRequestResponse, IppValue};
 use quire_proto::reading::{Condition, Reading, Status, Supply, SupplyKind, SupplyState, Via, percent};
-use quire_proto::shared::Text;
+use quire_proto::shared::SharedStr;
 
-use crate::mib::vendor::TABLE;
+use crate::mib::vendor::VENDORS;
 use crate::mib::{supply, text};
 
 /// What is asked for; the rest of a device's answer is capabilities, 10 to 100 times as long.
@@ -47,7 +47,7 @@ const WANTED: [&str; 22] = [
 const MAX_MARKERS: usize = 64;
 
 /// The request, encoded; `None` where `uri` is none.
-pub(crate) fn question(uri: &str) -> Option<Vec<u8>> {
+pub(crate) fn attributes_request(uri: &str) -> Option<Vec<u8>> {
     let uri = uri.parse().ok()?;
     // IPP/1.1: every device speaks it, and some answer 2.0 with server-error-version-not-supported.
     let mut request =
@@ -60,7 +60,7 @@ pub(crate) fn question(uri: &str) -> Option<Vec<u8>> {
 }
 
 /// CUPS-Get-Printers: the queues of a print server, and where each prints to.
-pub(crate) fn queues_question() -> Option<Vec<u8>> {
+pub(crate) fn queues_request() -> Option<Vec<u8>> {
     let uri = "ipp://localhost/".parse().ok()?;
     let mut request =
         IppRequestResponse::new(IppVersion::v1_1(), Operation::CupsGetPrinters, Some(uri)).ok()?;
@@ -72,11 +72,11 @@ pub(crate) fn queues_question() -> Option<Vec<u8>> {
 }
 
 /// The queues that a print server lists: their names and device URIs.
-pub(crate) fn queues(octets: &[u8]) -> Vec<(String, String)> {
-    let Some(answer) = answer(octets) else { return Vec::new() };
+pub(crate) fn queues(bytes: &[u8]) -> Vec<(String, String)> {
+    let Some(answer) = parse_response(bytes) else { return Vec::new() };
     let printers = answer.attributes().groups_of(DelimiterTag::PrinterAttributes);
     let named = printers.filter_map(|printer| {
-        let says = Says { printer, source: "" };
+        let says = PrinterAttrs { printer, source: "" };
         let name = says.text("printer-name")?;
         // It becomes part of a path.
         let plain = name.chars().all(|c| c.is_alphanumeric() || matches!(c, '-' | '_' | '.'));
@@ -86,26 +86,26 @@ pub(crate) fn queues(octets: &[u8]) -> Vec<(String, String)> {
 }
 
 /// What a queue of a print server says of its printer.
-pub(crate) fn read_queue(octets: &[u8], source: &str) -> Option<Reading> {
-    let answer = answer(octets)?;
+pub(crate) fn read_queue(bytes: &[u8], source: &str) -> Option<Reading> {
+    let answer = parse_response(bytes)?;
     let mut printers = answer.attributes().groups_of(DelimiterTag::PrinterAttributes);
-    Some(Says { printer: printers.next()?, source }.reading())
+    Some(PrinterAttrs { printer: printers.next()?, source }.reading())
 }
 
 /// The sound part of an answer that is a success.
-fn answer(octets: &[u8]) -> Option<IppRequestResponse> {
-    let sound = only_wanted(octets)?;
+fn parse_response(bytes: &[u8]) -> Option<IppRequestResponse> {
+    let sound = only_wanted(bytes)?;
     let answer = IppParser::new(ipp::reader::IppReader::new(Cursor::new(sound))).parse().ok()?;
     // RFC 8011 section 4.1.6: 0x0000 to 0x00ff is success, ignored attributes included.
     (0..=0xff).contains(&answer.header().operation_or_status).then_some(answer)
 }
 
 /// What the answer says; `None` where it is no answer of one printer: an error, a spooler's list of queues, noise.
-pub(crate) fn read(octets: &[u8], source: &str) -> Option<Reading> {
-    let answer = answer(octets)?;
+pub(crate) fn read(bytes: &[u8], source: &str) -> Option<Reading> {
+    let answer = parse_response(bytes)?;
     let mut printers = answer.attributes().groups_of(DelimiterTag::PrinterAttributes);
     let (printer, None) = (printers.next()?, printers.next()) else { return None };
-    let says = Says { printer, source };
+    let says = PrinterAttrs { printer, source };
     if says.is_queue() {
         return None;
     }
@@ -118,13 +118,13 @@ const END: u8 = 0x03;
 const PRINTER: u8 = 0x04;
 const FIRST_VALUE: u8 = 0x10;
 /// The longest value of text, name, keyword and URI (RFC 8011 section 5.1).
-const LONGEST: usize = 1023;
-const LONGEST_NAME: usize = 255;
+const MAX_TEXT_BYTES: usize = 1023;
+const MAX_NAME_BYTES: usize = 255;
 
 /// The header and the wanted attributes of printers whose encoding is sound. What ends early ends there.
-fn only_wanted(octets: &[u8]) -> Option<Vec<u8>> {
+fn only_wanted(bytes: &[u8]) -> Option<Vec<u8>> {
     const HEADER: usize = 8;
-    let (header, mut rest) = octets.split_at_checked(HEADER)?;
+    let (header, mut rest) = bytes.split_at_checked(HEADER)?;
     let mut kept = header.to_vec();
     let (mut printer, mut wanted) = (false, false);
     while let Some((tag, after)) = rest.split_first() {
@@ -140,13 +140,13 @@ fn only_wanted(octets: &[u8]) -> Option<Vec<u8>> {
             rest = after;
             continue;
         }
-        let Some((name, after)) = counted(after) else { break };
-        let Some((value, after)) = counted(after) else { break };
+        let Some((name, after)) = split_length_prefixed(after) else { break };
+        let Some((value, after)) = split_length_prefixed(after) else { break };
         // An empty name continues the attribute before; a value of it that is left out is only one value less.
         if !name.is_empty() {
             wanted = std::str::from_utf8(name).is_ok_and(|name| WANTED.contains(&name));
         }
-        let plain = without_language(*tag, value).filter(|(tag, value)| sound(*tag, value));
+        let plain = without_language(*tag, value).filter(|(tag, value)| is_well_formed(*tag, value));
         if let Some((tag, value)) = plain.filter(|_| printer && wanted) {
             kept.push(tag);
             for part in [name, value] {
@@ -164,8 +164,8 @@ fn only_wanted(octets: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Octets behind a two-octet length.
-fn counted(octets: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (length, rest) = octets.split_first_chunk::<2>()?;
+fn split_length_prefixed(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = bytes.split_first_chunk::<2>()?;
     rest.split_at_checked(usize::from(u16::from_be_bytes(*length)))
 }
 
@@ -176,29 +176,29 @@ fn without_language(tag: u8, value: &[u8]) -> Option<(u8, &[u8])> {
         0x36 => 0x42,
         _ => return Some((tag, value)),
     };
-    let (_, rest) = counted(value)?;
-    let (text, _) = counted(rest)?;
+    let (_, rest) = split_length_prefixed(value)?;
+    let (text, _) = split_length_prefixed(rest)?;
     Some((plain, text))
 }
 
 /// True for values that the codec takes: no collections, lengths as the standard has them.
-fn sound(tag: u8, value: &[u8]) -> bool {
+fn is_well_formed(tag: u8, value: &[u8]) -> bool {
     match tag {
         // integer, enum
         0x21 | 0x23 => value.len() == 4,
-        0x30 | 0x41 | 0x45 => value.len() <= LONGEST,
-        0x42 | 0x44 => value.len() <= LONGEST_NAME,
+        0x30 | 0x41 | 0x45 => value.len() <= MAX_TEXT_BYTES,
+        0x42 | 0x44 => value.len() <= MAX_NAME_BYTES,
         _ => false,
     }
 }
 
 /// One printer's attributes.
-struct Says<'a> {
+struct PrinterAttrs<'a> {
     printer: &'a IppAttributeGroup,
     source: &'a str,
 }
 
-impl Says<'_> {
+impl PrinterAttrs<'_> {
     fn values(&self, name: &str) -> Vec<IppValue> {
         match self.printer.get(name).map(IppAttribute::value) {
             None => Vec::new(),
@@ -208,8 +208,8 @@ impl Says<'_> {
     }
 
     fn texts(&self, name: &str) -> Vec<String> {
-        let octets = |value: &IppValue| match value {
-            IppValue::OctetString(octets) => Some(octets.to_vec()),
+        let bytes = |value: &IppValue| match value {
+            IppValue::OctetString(bytes) => Some(bytes.to_vec()),
             IppValue::NonUtf8 { data, .. } => Some(data.to_vec()),
             IppValue::TextWithoutLanguage(text) => Some(text.as_ref().as_bytes().to_vec()),
             IppValue::NameWithoutLanguage(name) => Some(name.as_str().as_bytes().to_vec()),
@@ -220,7 +220,7 @@ impl Says<'_> {
         let values = self.values(name);
         values
             .iter()
-            .map(|value| octets(value).and_then(|o| text::clean(&o, None)).unwrap_or_default())
+            .map(|value| bytes(value).and_then(|o| text::clean(&o, None)).unwrap_or_default())
             .collect()
     }
 
@@ -252,8 +252,8 @@ impl Says<'_> {
         let id = self.text("printer-device-id").unwrap_or_default();
         let make_and_model = self.text("printer-make-and-model").map(|text| text.replace(['®', '™'], ""));
         let maker = text::device_id(&id, &["MFG", "MANUFACTURER"]);
-        let named = make_and_model.as_deref().and_then(|text| TABLE.brand_at(text));
-        let brand = maker.and_then(|maker| TABLE.brand_at(maker)).or(named);
+        let named = make_and_model.as_deref().and_then(|text| VENDORS.brand_by_prefix(text));
+        let brand = maker.and_then(|maker| VENDORS.brand_by_prefix(maker)).or(named);
         let facts = &mut reading.facts;
         facts.vendor = brand.map(|brand| brand.name.clone());
         facts.model = make_and_model.or_else(|| text::device_id(&id, &["MDL", "MODEL"]).map(str::to_owned));
@@ -278,7 +278,7 @@ impl Says<'_> {
         ];
         for (field, known, attribute) in from {
             if known {
-                self.note(&mut reading, field, attribute);
+                self.set_source(&mut reading, field, attribute);
             }
         }
         self.state(&mut reading);
@@ -289,7 +289,7 @@ impl Says<'_> {
         reading
     }
 
-    fn note(&self, reading: &mut Reading, field: &str, attribute: &str) {
+    fn set_source(&self, reading: &mut Reading, field: &str, attribute: &str) {
         reading.sources.insert(field.to_owned(), format!("{}#{attribute}", self.source));
     }
 
@@ -302,18 +302,18 @@ impl Says<'_> {
             _ => None,
         });
         if reading.status.is_some() {
-            self.note(reading, "status", "printer-state");
+            self.set_source(reading, "status", "printer-state");
         }
         let reasons = self.texts("printer-state-reasons");
         reading.conditions = reasons.iter().filter_map(|reason| condition(reason)).collect();
         reading.conditions.sort_unstable();
         reading.conditions.dedup();
         if !reasons.is_empty() {
-            self.note(reading, "conditions", "printer-state-reasons");
+            self.set_source(reading, "conditions", "printer-state-reasons");
         }
         reading.display = self.text("printer-state-message");
         if reading.display.is_some() {
-            self.note(reading, "display", "printer-state-message");
+            self.set_source(reading, "display", "printer-state-message");
         }
     }
 
@@ -334,11 +334,12 @@ impl Says<'_> {
             let percent = u8::try_from(levels[n]).ok().filter(|level| *level <= 100);
             let state = state(i64::from(levels[n]), percent, low, high, kind);
             let index = u32::try_from(n + 1).unwrap_or(u32::MAX);
-            self.note(reading, &format!("supplies.{index}.percent"), "marker-levels");
+            self.set_source(reading, &format!("supplies.{index}.percent"), "marker-levels");
             // The fill level of a waste box is not what is left of it.
             let percent = percent.filter(|_| kind != SupplyKind::WasteToner);
-            let color = color_of(name, color).map(Text::from);
-            let blank = Supply { index, name: name.as_str().into(), kind, color, state, percent, ..bare() };
+            let color = color_of(name, color).map(SharedStr::from);
+            let blank =
+                Supply { index, name: name.as_str().into(), kind, color, state, percent, ..blank_supply() };
             reading.supplies.push(blank);
         }
     }
@@ -360,15 +361,15 @@ impl Says<'_> {
             let name = names.get(n).filter(|name| !name.is_empty()).map_or(color, String::as_str);
             let kind = kind(value("type").unwrap_or_default(), name);
             let index = u32::try_from(n + 1).unwrap_or(u32::MAX);
-            self.note(reading, &format!("supplies.{index}.level"), "printer-supply");
+            self.set_source(reading, &format!("supplies.{index}.level"), "printer-supply");
             reading.supplies.push(Supply {
                 index,
                 name: name.into(),
                 kind,
-                color: supply::color_word(name).or(supply::color_word(color)).map(Text::from),
+                color: supply::color_word(name).or(supply::color_word(color)).map(SharedStr::from),
                 level: known,
                 max,
-                unit: value("unit").filter(|unit| *unit != "unknown").map(Text::from),
+                unit: value("unit").filter(|unit| *unit != "unknown").map(SharedStr::from),
                 percent,
                 state: state(level, percent, None, None, kind),
             });
@@ -376,10 +377,10 @@ impl Says<'_> {
     }
 }
 
-fn bare() -> Supply {
+fn blank_supply() -> Supply {
     Supply {
         index: 0,
-        name: Text::default(),
+        name: SharedStr::default(),
         kind: SupplyKind::Other,
         color: None,
         level: None,

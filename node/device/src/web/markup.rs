@@ -12,17 +12,17 @@ use scraper::{Html, HtmlTreeSink, Node};
 
 /// The longest page: captured ones have up to 120 KB. A tag of a megabyte of attributes would take a minute, one of these some
 /// seconds.
-const OCTETS: usize = 256 << 10;
+const MAX_PAGE_BYTES: usize = 256 << 10;
 /// Most tags of a page. The parser's work grows with their square where they are nested; captured pages have up to 386.
-pub(crate) const TAGS: usize = 10_000;
+pub(crate) const MAX_TAGS: usize = 10_000;
 /// Most nodes that the parser makes of them, with their attributes: some 200 octets each.
-const NODES: usize = 100_000;
+const MAX_NODES: usize = 100_000;
 /// Most declarations of namespaces in a document; captured ones have up to 7.
-const NAMESPACES: usize = 1_000;
+const MAX_NAMESPACES: usize = 1_000;
 
 /// The document of a page; an empty one where it is larger than any page needs to be.
 pub(crate) fn html(page: &str) -> Html {
-    if page.len() > OCTETS || page.bytes().filter(|octet| *octet == b'<').count() > TAGS {
+    if page.len() > MAX_PAGE_BYTES || page.bytes().filter(|octet| *octet == b'<').count() > MAX_TAGS {
         return Html::new_document();
     }
     let mut parser = parse_document(HtmlTreeSink::new(Html::new_document()), ParseOpts::default());
@@ -36,7 +36,7 @@ pub(crate) fn html(page: &str) -> Html {
         let attributes = |node: &Node| node.as_element().map_or(0, |element| element.attrs.len());
         weight += nodes.rev().take(new).map(|node| 1 + attributes(node)).sum::<usize>();
         seen += new;
-        if weight > NODES {
+        if weight > MAX_NODES {
             return Html::new_document();
         }
     }
@@ -48,10 +48,10 @@ pub(crate) fn html(page: &str) -> Html {
 /// # Errors
 /// Where it is none, is longer or declares more namespaces than any needs.
 pub(crate) fn xml(text: &str) -> Result<Document<'_>, Error> {
-    if text.len() > OCTETS {
+    if text.len() > MAX_PAGE_BYTES {
         return Err(Error::NodesLimitReached);
     }
-    if text.matches("xmlns").count() > NAMESPACES {
+    if text.matches("xmlns").count() > MAX_NAMESPACES {
         return Err(Error::NamespacesLimitReached);
     }
     Document::parse(text)
@@ -79,9 +79,9 @@ mod tests {
     #[test]
     fn what_is_longer_than_any_page_is_not_taken_apart() {
         let page = |length: usize| format!("<a>{}</a>", "x".repeat(length - "<a></a>".len()));
-        assert!(count(&html(&page(OCTETS))) > 4 && xml(&page(OCTETS)).is_ok());
-        assert_eq!(count(&html(&page(OCTETS + 1))), count(&Html::new_document()));
-        assert!(matches!(xml(&page(OCTETS + 1)), Err(Error::NodesLimitReached)));
+        assert!(count(&html(&page(MAX_PAGE_BYTES))) > 4 && xml(&page(MAX_PAGE_BYTES)).is_ok());
+        assert_eq!(count(&html(&page(MAX_PAGE_BYTES + 1))), count(&Html::new_document()));
+        assert!(matches!(xml(&page(MAX_PAGE_BYTES + 1)), Err(Error::NodesLimitReached)));
     }
 
     #[test]
@@ -97,7 +97,7 @@ mod tests {
             let declared: String = (0..spaces).map(|n| format!(" xmlns:n{n}='u'")).collect();
             format!("<a{declared}><b/></a>")
         };
-        assert!(xml(&document(NAMESPACES)).is_ok());
-        assert!(matches!(xml(&document(NAMESPACES + 1)), Err(Error::NamespacesLimitReached)));
+        assert!(xml(&document(MAX_NAMESPACES)).is_ok());
+        assert!(matches!(xml(&document(MAX_NAMESPACES + 1)), Err(Error::NamespacesLimitReached)));
     }
 }

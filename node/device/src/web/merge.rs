@@ -1,15 +1,15 @@
 //! One reading of what several protocols said: SNMP's word stands, pages and IPP fill what it leaves open.
 
-use quire_proto::reading::{Counters, Facts, Other, Reading, Supply, SupplyState};
+use quire_proto::reading::{AlternativeValue, Counters, Facts, Reading, Supply, SupplyState};
 
 /// What a reading without which a device is not understood lacks: its serial, its total, or the level of any supply.
-pub fn lacks(reading: &Reading) -> bool {
+pub fn has_gaps(reading: &Reading) -> bool {
     let level = |supply: &Supply| supply.percent.is_some() || supply.state == SupplyState::Unlimited;
     reading.facts.serial.is_none() || reading.counters.total.is_none() || !reading.supplies.iter().any(level)
 }
 
 /// Of half a reading who it is, without anything that was counted or may have been cut short.
-pub fn identity(half: Reading) -> Reading {
+pub fn identity_only(half: Reading) -> Reading {
     const IDENTITY: [&str; 8] = ["vendor", "model", "serial", "mac", "name", "location", "firmware", "asset"];
     let mut sources = half.sources;
     sources.retain(|field, _| IDENTITY.contains(&field.as_str()));
@@ -22,14 +22,14 @@ pub fn merge(standard: Reading, web: Reading, ipp: Reading) -> Reading {
 }
 
 fn fill(mut into: Reading, from: Reading) -> Reading {
-    if !are_two(&into, &from) {
-        join(&mut into, &from);
+    if !are_different_devices(&into, &from) {
+        fill_from(&mut into, &from);
     }
     into
 }
 
 /// Fills what `into` leaves open from what the same machine says elsewhere.
-pub(crate) fn join(into: &mut Reading, from: &Reading) {
+pub(crate) fn fill_from(into: &mut Reading, from: &Reading) {
     let mut filler = Filler { into, from, used: false };
     filler.facts();
     filler.counters();
@@ -45,7 +45,7 @@ pub(crate) fn join(into: &mut Reading, from: &Reading) {
 
 /// True when the two tell serial numbers of two machines: several share the address, as behind a print server. Zeros in
 /// front, and a prefix that one of the two leaves out, are the same number.
-fn are_two(one: &Reading, other: &Reading) -> bool {
+fn are_different_devices(one: &Reading, other: &Reading) -> bool {
     let plain = |reading: &Reading| {
         let serial = reading.facts.serial.as_deref()?.trim().trim_start_matches('0').to_ascii_lowercase();
         (!serial.is_empty()).then_some(serial)
@@ -61,16 +61,21 @@ struct Filler<'a> {
 }
 
 impl Filler<'_> {
-    fn take<T: Clone>(&mut self, field: &str, place: fn(&mut Reading) -> &mut Option<T>, value: &Option<T>) {
+    fn fill_field<T: Clone>(
+        &mut self,
+        field: &str,
+        place: fn(&mut Reading) -> &mut Option<T>,
+        value: &Option<T>,
+    ) {
         let place = place(self.into);
         if place.is_none() && value.is_some() {
             place.clone_from(value);
-            self.cite(field, field);
+            self.copy_source(field, field);
         }
     }
 
     /// Takes over where a value came from.
-    fn cite(&mut self, field: &str, its: &str) {
+    fn copy_source(&mut self, field: &str, its: &str) {
         self.used = true;
         if let Some(source) = self.from.sources.get(its) {
             self.into.sources.insert(field.to_owned(), source.clone());
@@ -80,44 +85,44 @@ impl Filler<'_> {
     fn facts(&mut self) {
         let Facts { vendor, model, serial, mac, name, location, firmware, asset, .. } = &*self.from.facts;
         let Facts { sys_object_id, sys_descr, .. } = &*self.from.facts;
-        self.take("vendor", |reading| &mut reading.facts.vendor, vendor);
-        self.take("model", |reading| &mut reading.facts.model, model);
-        self.take("serial", |reading| &mut reading.facts.serial, serial);
-        self.take("mac", |reading| &mut reading.facts.mac, mac);
-        self.take("name", |reading| &mut reading.facts.name, name);
-        self.take("location", |reading| &mut reading.facts.location, location);
-        self.take("firmware", |reading| &mut reading.facts.firmware, firmware);
-        self.take("asset", |reading| &mut reading.facts.asset, asset);
-        self.take("sys_object_id", |reading| &mut reading.facts.sys_object_id, sys_object_id);
-        self.take("sys_descr", |reading| &mut reading.facts.sys_descr, sys_descr);
+        self.fill_field("vendor", |reading| &mut reading.facts.vendor, vendor);
+        self.fill_field("model", |reading| &mut reading.facts.model, model);
+        self.fill_field("serial", |reading| &mut reading.facts.serial, serial);
+        self.fill_field("mac", |reading| &mut reading.facts.mac, mac);
+        self.fill_field("name", |reading| &mut reading.facts.name, name);
+        self.fill_field("location", |reading| &mut reading.facts.location, location);
+        self.fill_field("firmware", |reading| &mut reading.facts.firmware, firmware);
+        self.fill_field("asset", |reading| &mut reading.facts.asset, asset);
+        self.fill_field("sys_object_id", |reading| &mut reading.facts.sys_object_id, sys_object_id);
+        self.fill_field("sys_descr", |reading| &mut reading.facts.sys_descr, sys_descr);
     }
 
     /// A part is taken only where it can be a part of the total that stands.
     fn counters(&mut self) {
         let from = &self.from.counters;
         let sheets = self.into.counters.unit.is_some();
-        self.disagree();
-        self.take("counters.total", |reading| &mut reading.counters.total, &from.total);
+        self.keep_outranked_total();
+        self.fill_field("counters.total", |reading| &mut reading.counters.total, &from.total);
         let total = self.into.counters.total;
         let part =
             |value: Option<u64>| value.filter(|value| !sheets && total.is_none_or(|total| *value <= total));
         let Counters { mono, color, prints, copies, faxes, scans, .. } = from;
-        self.take("counters.mono", |reading| &mut reading.counters.mono, &part(*mono));
-        self.take("counters.color", |reading| &mut reading.counters.color, &part(*color));
-        self.take("counters.prints", |reading| &mut reading.counters.prints, &part(*prints));
-        self.take("counters.copies", |reading| &mut reading.counters.copies, &part(*copies));
-        self.take("counters.faxes", |reading| &mut reading.counters.faxes, &part(*faxes));
-        self.take("counters.scans", |reading| &mut reading.counters.scans, scans);
+        self.fill_field("counters.mono", |reading| &mut reading.counters.mono, &part(*mono));
+        self.fill_field("counters.color", |reading| &mut reading.counters.color, &part(*color));
+        self.fill_field("counters.prints", |reading| &mut reading.counters.prints, &part(*prints));
+        self.fill_field("counters.copies", |reading| &mut reading.counters.copies, &part(*copies));
+        self.fill_field("counters.faxes", |reading| &mut reading.counters.faxes, &part(*faxes));
+        self.fill_field("counters.scans", |reading| &mut reading.counters.scans, scans);
     }
 
     /// A total that another protocol tells otherwise is kept beside the one that stands.
-    fn disagree(&mut self) {
+    fn keep_outranked_total(&mut self) {
         let (Some(ours), Some(theirs)) = (self.into.counters.total, self.from.counters.total) else { return };
         let Some(source) = self.from.sources.get("counters.total").filter(|_| ours != theirs) else { return };
         let (field, source) = ("counters.total".to_owned(), source.clone());
         let why =
             "SNMP's total stands: a page or a job's attributes may round, or count jobs alone".to_owned();
-        self.into.others.push(Other { field, value: theirs, source, why });
+        self.into.others.push(AlternativeValue { field, value: theirs, source, why });
     }
 
     /// All supplies where none were known; else the levels of those that only one of them can be.
@@ -146,18 +151,18 @@ impl Filler<'_> {
             let (index, its) = (known.index, found.index);
             let supply = &mut self.into.supplies[n];
             (supply.percent, supply.state) = (found.percent, found.state);
-            self.cite(&format!("supplies.{index}.percent"), &format!("supplies.{its}.percent"));
+            self.copy_source(&format!("supplies.{index}.percent"), &format!("supplies.{its}.percent"));
         }
     }
 
     fn status(&mut self) {
-        self.take("status", |reading| &mut reading.status, &self.from.status);
-        self.take("display", |reading| &mut reading.display, &self.from.display);
+        self.fill_field("status", |reading| &mut reading.status, &self.from.status);
+        self.fill_field("display", |reading| &mut reading.display, &self.from.display);
         let tells = |reading: &Reading| reading.sources.contains_key("conditions");
         let more = !self.from.conditions.is_empty() || !tells(self.into) && tells(self.from);
         if self.into.conditions.is_empty() && more {
             self.into.conditions.clone_from(&self.from.conditions);
-            self.cite("conditions", "conditions");
+            self.copy_source("conditions", "conditions");
         }
     }
 }
@@ -240,7 +245,7 @@ mod tests {
         let mut half = reading(Via::SnmpV2c, Some("S1"), Some(7));
         half.supplies = vec![toner("black", Some(40), SupplyState::Ok)];
         half.display = Some("Ready".into());
-        let kept = identity(half);
+        let kept = identity_only(half);
         assert!(kept.counters.is_empty() && kept.supplies.is_empty() && kept.display.is_none());
         assert_eq!((kept.facts.serial.as_deref(), kept.sources.len(), kept.via.len()), (Some("S1"), 1, 1));
     }

@@ -18,73 +18,73 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use quire_proto::reading::{Reading, Via};
 
-use crate::lacks;
-use crate::web::browser::{Browser, Shown};
-use crate::web::http::{Access, Fetched, Fingerprint, Login, Visit, WebError};
-use ews::{Ask, Draft, READERS, Reader, Sheet};
+use crate::has_gaps;
+use crate::web::browser::{Browser, BrowserOutput};
+use crate::web::http::{DeviceLogin, Fingerprint, HttpAccess, HttpResponse, HttpSession, WebError};
+use ews::{EwsPage, EwsPageSpec, EwsParser, PARSERS, ReadingBuilder};
 
 mod pages;
 
-pub use pages::Pages;
-pub use pages::RenderMiss;
+pub use pages::DevicePages;
+pub use pages::PageRenderError;
 
 /// How long pages and IPP of one device may take together.
-pub const BUDGET: Duration = Duration::from_secs(30);
+pub const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The most octets of a page that is read here: captured ones have up to 21,000, and a reader's work grows with them.
-const PAGE: usize = 256 * 1024;
+const MAX_PAGE_BYTES: usize = 256 * 1024;
 
 /// RFC 9110 section 15.6.4: the server is overloaded, for a while.
-const BUSY: u16 = 503;
+const SERVICE_UNAVAILABLE: u16 = 503;
 
 /// RFC 8010 section 3: the port of IPP.
-const IPP: u16 = 631;
+const IPP_PORT: u16 = 631;
 /// Where printers have it, most common first.
 const IPP_PATHS: [&str; 4] = ["/ipp/print", "/ipp/printer", "/ipp", "/"];
 
 /// How a device may be asked.
 #[derive(Clone, Debug, Default)]
-pub struct Asking {
+pub struct WebReadOptions {
     /// Ports of its web server, in order; none asks for no pages.
     pub ports: Vec<u16>,
     /// Whether IPP is asked.
     pub ipp: bool,
     /// Try every family where no brand is known.
-    pub unknown: bool,
+    pub try_all_families: bool,
     /// The login that is configured for it.
-    pub login: Option<Arc<Login>>,
+    pub login: Option<Arc<DeviceLogin>>,
     /// The certificate that it had before: its login goes to the owner of that one alone.
     pub pin: Option<Fingerprint>,
     /// What shows pages that need JavaScript to scripts.
     pub browser: Option<Browser>,
     /// Who shows them where this machine cannot.
-    pub elsewhere: Option<Arc<dyn Elsewhere>>,
+    pub remote_renderer: Option<Arc<dyn RemoteRenderer>>,
 }
 
 /// Another machine with a browser. It makes its own visit to the device, under the same settings.
-pub trait Elsewhere: fmt::Debug + Send + Sync {
+pub trait RemoteRenderer: fmt::Debug + Send + Sync {
     /// The page at a path of the device, at most `most` octets of it; `None` where nobody else shows pages now.
-    fn show(
+    fn render(
         &self,
         ip: IpAddr,
         path: String,
         most: usize,
         pin: Option<Fingerprint>,
-    ) -> BoxFuture<'static, Option<Handed>>;
+    ) -> BoxFuture<'static, Option<RemoteRenderOutcome>>;
 }
 
 /// What came of a page that was handed over.
 #[derive(Debug)]
-pub struct Handed {
+pub struct RemoteRenderOutcome {
     /// The page, or why there is none.
-    pub page: Result<(Fetched, Shown), RenderMiss>,
+    pub page: Result<(HttpResponse, BrowserOutput), PageRenderError>,
     /// What the visit taught.
-    pub learnt: Learnt,
+    pub findings: WebFindings,
 }
 
 /// What asking taught beside the reading.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Learnt {
+pub struct WebFindings {
     /// The first certificate that the device showed beside the pinned one.
     pub fingerprint: Option<Fingerprint>,
     /// The login was refused: it must not be offered again.
@@ -94,12 +94,12 @@ pub struct Learnt {
     /// Pages or attributes were found.
     pub found: bool,
     /// Each port answered for all pages, and none said anything: it will not say more soon. Where a visit failed, it may.
-    pub mute: bool,
+    pub has_no_data: bool,
 }
 
-impl Learnt {
+impl WebFindings {
     /// Takes in what another visit to the same device learnt.
-    pub fn add(&mut self, other: &Learnt) {
+    pub fn add(&mut self, other: &WebFindings) {
         self.fingerprint = self.fingerprint.or(other.fingerprint);
         self.login_refused |= other.login_refused;
         self.login_withheld |= other.login_withheld;
@@ -108,19 +108,19 @@ impl Learnt {
 }
 
 /// `standard` with what pages and IPP add, where it lacks something.
-pub async fn complete(standard: Reading, ip: IpAddr, asking: &Asking) -> (Reading, Learnt) {
-    let mut learnt = Learnt::default();
-    if !lacks(&standard) {
+pub async fn fill_gaps(standard: Reading, ip: IpAddr, asking: &WebReadOptions) -> (Reading, WebFindings) {
+    let mut learnt = WebFindings::default();
+    if !has_gaps(&standard) {
         return (standard, learnt);
     }
     let mut web = Reading::default();
     let mut attributes = Reading::default();
-    let asked = tokio::time::timeout(BUDGET, async {
+    let asked = tokio::time::timeout(READ_TIMEOUT, async {
         let mut port = None;
         if let Some((reading, on)) = read_pages(&standard, ip, asking, &mut learnt).await {
             (web, port) = (reading, Some(on));
         }
-        if asking.ipp && lacks(&merge::merge(standard.clone(), web.clone(), Reading::default())) {
+        if asking.ipp && has_gaps(&merge::merge(standard.clone(), web.clone(), Reading::default())) {
             attributes = read_attributes(ip, asking, port, &mut learnt).await.unwrap_or_default();
         }
     });
@@ -128,16 +128,21 @@ pub async fn complete(standard: Reading, ip: IpAddr, asking: &Asking) -> (Readin
         tracing::debug!(%ip, "pages took longer than they may");
     }
     learnt.found = !web.via.is_empty() || !attributes.via.is_empty();
-    learnt.mute &= !learnt.found;
+    learnt.has_no_data &= !learnt.found;
     (merge::merge(standard, web, attributes), learnt)
 }
 
-fn visit(ip: IpAddr, asking: &Asking, ports: &[u16], port: u16) -> Result<Visit, WebError> {
-    let access = Access { ip, ports: ports.to_vec(), login: asking.login.clone(), pin: asking.pin };
-    Visit::new(access, port)
+fn open_session(
+    ip: IpAddr,
+    asking: &WebReadOptions,
+    ports: &[u16],
+    port: u16,
+) -> Result<HttpSession, WebError> {
+    let access = HttpAccess { ip, ports: ports.to_vec(), login: asking.login.clone(), pin: asking.pin };
+    HttpSession::new(access, port)
 }
 
-fn note(visit: &Visit, learnt: &mut Learnt) {
+fn record_findings(visit: &HttpSession, learnt: &mut WebFindings) {
     learnt.fingerprint = learnt.fingerprint.or(visit.fingerprint());
     learnt.login_refused |= visit.login_refused();
     learnt.login_withheld |= visit.login_withheld();
@@ -147,12 +152,12 @@ fn note(visit: &Visit, learnt: &mut Learnt) {
 async fn read_pages(
     standard: &Reading,
     ip: IpAddr,
-    asking: &Asking,
-    learnt: &mut Learnt,
+    asking: &WebReadOptions,
+    learnt: &mut WebFindings,
 ) -> Option<(Reading, u16)> {
-    let readers: Vec<&'static Reader> = match &standard.facts.vendor {
-        Some(brand) => ews::readers_of(brand).collect(),
-        None if asking.unknown => READERS.to_vec(),
+    let readers: Vec<&'static EwsParser> = match &standard.facts.vendor {
+        Some(brand) => ews::parsers_for(brand).collect(),
+        None if asking.try_all_families => PARSERS.to_vec(),
         None => Vec::new(),
     };
     if readers.is_empty() {
@@ -160,14 +165,14 @@ async fn read_pages(
     }
     let mut failed = false;
     for port in &asking.ports {
-        let Ok(mut visit) = visit(ip, asking, &asking.ports, *port) else { continue };
-        visit.limit_page(PAGE);
+        let Ok(mut visit) = open_session(ip, asking, &asking.ports, *port) else { continue };
+        visit.limit_page(MAX_PAGE_BYTES);
         for reader in readers.iter().copied() {
             let sheets = fetch(&mut visit, reader, &mut failed).await;
-            note(&visit, learnt);
+            record_findings(&visit, learnt);
             let Ok(sheets) = sheets else { break };
-            let reading = read(reader, sheets).await;
-            if says_something(&reading) {
+            let reading = parse_pages(reader, sheets).await;
+            if has_data(&reading) {
                 tracing::debug!(%ip, port, family = reader.id, "read the device's pages");
                 let via = if visit.secure() { Via::Https } else { Via::Http };
                 return Some((Reading { via: vec![via], ..reading }, *port));
@@ -178,15 +183,15 @@ async fn read_pages(
             break;
         }
     }
-    learnt.mute = !failed;
+    learnt.has_no_data = !failed;
     None
 }
 
 /// What a family makes of its pages, on a thread that may block: a page made for it keeps a reader busy for seconds.
-async fn read(reader: &'static Reader, sheets: Vec<Sheet>) -> Reading {
+async fn parse_pages(reader: &'static EwsParser, sheets: Vec<EwsPage>) -> Reading {
     let reading = tokio::task::spawn_blocking(move || {
-        let mut draft = Draft::default();
-        (reader.read)(&sheets, &mut draft);
+        let mut draft = ReadingBuilder::default();
+        (reader.parse)(&sheets, &mut draft);
         draft.reading
     });
     reading.await.unwrap_or_else(|error| {
@@ -195,7 +200,7 @@ async fn read(reader: &'static Reader, sheets: Vec<Sheet>) -> Reading {
     })
 }
 
-fn says_something(reading: &Reading) -> bool {
+fn has_data(reading: &Reading) -> bool {
     let facts = &reading.facts;
     let named = facts.model.is_some() || facts.serial.is_some();
     named || !reading.counters.is_empty() || !reading.supplies.is_empty()
@@ -203,21 +208,30 @@ fn says_something(reading: &Reading) -> bool {
 
 /// The pages of a family that are there. An error says that no other family needs to be tried here. `failed` becomes
 /// true where the device may have pages that it did not show now.
-async fn fetch(visit: &mut Visit, reader: &Reader, failed: &mut bool) -> Result<Vec<Sheet>, WebError> {
+async fn fetch(
+    visit: &mut HttpSession,
+    reader: &EwsParser,
+    failed: &mut bool,
+) -> Result<Vec<EwsPage>, WebError> {
     let mut sheets = Vec::new();
-    for (n, ask) in reader.asks.iter().enumerate() {
+    for (n, ask) in reader.pages.iter().enumerate() {
         for path in ask.paths {
             match get(visit, ask, path).await {
                 Ok(text) => {
-                    sheets.push(Sheet {
-                        ask: n,
+                    sheets.push(EwsPage {
+                        spec_index: n,
                         path: path.split('?').next().unwrap_or(path).to_owned(),
                         text,
                     });
                     break;
                 }
-                Err(WebError::Status(BUSY)) => *failed = true,
-                Err(WebError::Status(_) | WebError::WantsLogin | WebError::Elsewhere | WebError::TooMuch) => {
+                Err(WebError::Status(SERVICE_UNAVAILABLE)) => *failed = true,
+                Err(
+                    WebError::Status(_)
+                    | WebError::WantsLogin
+                    | WebError::OffDevice
+                    | WebError::LimitExceeded,
+                ) => {
                     // Not there, or not for us.
                 }
                 Err(error) => {
@@ -231,13 +245,13 @@ async fn fetch(visit: &mut Visit, reader: &Reader, failed: &mut bool) -> Result<
     Ok(sheets)
 }
 
-async fn get(visit: &mut Visit, ask: &Ask, path: &str) -> Result<String, WebError> {
+async fn get(visit: &mut HttpSession, ask: &EwsPageSpec, path: &str) -> Result<String, WebError> {
     for (name, value) in ask.cookies {
         visit.set_cookie(name, value);
     }
     let before = visit.cookies();
     let page = visit.get(path, ask.referer).await?;
-    if ask.again && visit.cookies() > before {
+    if ask.retry_with_cookies && visit.cookies() > before {
         return Ok(visit.get(path, ask.referer).await?.text);
     }
     Ok(page.text)
@@ -246,19 +260,19 @@ async fn get(visit: &mut Visit, ask: &Ask, path: &str) -> Result<String, WebErro
 /// IPP on its own port, else on the port of the pages: some devices have it there.
 async fn read_attributes(
     ip: IpAddr,
-    asking: &Asking,
+    asking: &WebReadOptions,
     web: Option<u16>,
-    learnt: &mut Learnt,
+    learnt: &mut WebFindings,
 ) -> Option<Reading> {
-    for port in [Some(IPP), web].into_iter().flatten() {
-        let Ok(mut visit) = visit(ip, asking, &[port], port) else { continue };
+    for port in [Some(IPP_PORT), web].into_iter().flatten() {
+        let Ok(mut visit) = open_session(ip, asking, &[port], port) else { continue };
         for path in IPP_PATHS {
             let answer = visit.get_printer_attributes(path).await;
-            note(&visit, learnt);
+            record_findings(&visit, learnt);
             match answer {
-                Ok(octets) => {
+                Ok(bytes) => {
                     let scheme = if visit.secure() { "ipps" } else { "ipp" };
-                    if let Some(reading) = ipp::read(&octets, &format!("{scheme}:{path}")) {
+                    if let Some(reading) = ipp::read(&bytes, &format!("{scheme}:{path}")) {
                         return Some(reading);
                     }
                 }

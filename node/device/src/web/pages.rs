@@ -5,98 +5,111 @@ use std::net::IpAddr;
 
 use tokio::sync::watch;
 
-use super::{Asking, Handed, Learnt, note, visit};
-use crate::web::browser::{Browser, BrowserMiss, Shown, Turn, Waiting};
-use crate::web::http::{Fetched, Visit, WebError};
+use super::{RemoteRenderOutcome, WebFindings, WebReadOptions, open_session, record_findings};
+use crate::web::browser::{Browser, BrowserError, BrowserOutput, BrowserWait, BrowserWaitGuard};
+use crate::web::http::{HttpResponse, HttpSession, WebError};
 
 /// What one script may ask of a web server, redirects and logins included. It has 64 requests of its own.
-const REQUESTS: u32 = 96;
+const MAX_SCRIPT_REQUESTS: u32 = 96;
 /// The same where a browser loads a page: the busiest captured one needs some 60.
-const LOADS: u32 = 160;
+const MAX_BROWSER_REQUESTS: u32 = 160;
 
 /// Why there is no rendered page.
 #[derive(Debug)]
-pub enum RenderMiss {
+pub enum PageRenderError {
     /// The device has none.
     Web(WebError),
     /// The device has one, and it was not shown.
-    Browser(BrowserMiss),
+    Browser(BrowserError),
 }
 
 /// One device's pages.
-pub struct Pages {
+pub struct DevicePages {
     ip: IpAddr,
-    asking: Asking,
+    asking: WebReadOptions,
     /// Ports that have not been tried.
     ports: Vec<u16>,
-    visit: Option<Visit>,
-    learnt: Learnt,
-    turn: watch::Sender<Turn>,
+    visit: Option<HttpSession>,
+    findings: WebFindings,
+    browser_wait: watch::Sender<BrowserWait>,
 }
 
-impl Pages {
+impl DevicePages {
     /// Prepares to fetch pages of the device at `ip`. Nothing is sent yet.
-    pub fn new(ip: IpAddr, asking: &Asking) -> Pages {
+    pub fn new(ip: IpAddr, asking: &WebReadOptions) -> DevicePages {
         let ports = asking.ports.iter().rev().copied().collect();
-        let (learnt, turn) = (Learnt::default(), watch::Sender::default());
-        Pages { ip, asking: asking.clone(), ports, visit: None, learnt, turn }
+        let (learnt, turn) = (WebFindings::default(), watch::Sender::default());
+        DevicePages { ip, asking: asking.clone(), ports, visit: None, findings: learnt, browser_wait: turn }
     }
 
     /// Whether a page waits for a browser.
-    pub(crate) fn turn(&self) -> watch::Receiver<Turn> {
-        self.turn.subscribe()
+    pub(crate) fn watch_browser_wait(&self) -> watch::Receiver<BrowserWait> {
+        self.browser_wait.subscribe()
     }
 
     /// What was learnt so far.
-    pub fn learnt(&self) -> Learnt {
-        self.learnt
+    pub fn findings(&self) -> WebFindings {
+        self.findings
     }
 
     /// The page at a path, at most so many octets of it.
-    pub(crate) async fn fetch(&mut self, path: &str, most: usize) -> Result<Fetched, WebError> {
+    pub(crate) async fn fetch(&mut self, path: &str, most: usize) -> Result<HttpResponse, WebError> {
         if self.visit.is_some() {
-            return self.again(path, most).await;
+            return self.fetch_in_session(path, most).await;
         }
         while let Some(port) = self.ports.pop() {
-            let Ok(mut visit) = visit(self.ip, &self.asking, &self.asking.ports, port) else { continue };
-            visit.allow_requests(REQUESTS);
+            let Ok(mut visit) = open_session(self.ip, &self.asking, &self.asking.ports, port) else {
+                continue;
+            };
+            visit.allow_requests(MAX_SCRIPT_REQUESTS);
             visit.limit_page(most);
             let fetched = visit.fetch(path).await;
-            note(&visit, &mut self.learnt);
-            if !matches!(fetched, Err(WebError::Silent | WebError::Garbled)) {
+            record_findings(&visit, &mut self.findings);
+            if !matches!(fetched, Err(WebError::NoAnswer | WebError::Garbled)) {
                 self.visit = Some(visit);
                 return fetched;
             }
         }
-        Err(WebError::Silent)
+        Err(WebError::NoAnswer)
     }
 
-    async fn again(&mut self, path: &str, most: usize) -> Result<Fetched, WebError> {
-        let visit = self.visit.as_mut().ok_or(WebError::Silent)?;
+    async fn fetch_in_session(&mut self, path: &str, most: usize) -> Result<HttpResponse, WebError> {
+        let visit = self.visit.as_mut().ok_or(WebError::NoAnswer)?;
         visit.limit_page(most);
         let fetched = visit.fetch(path).await;
-        note(visit, &mut self.learnt);
+        record_findings(visit, &mut self.findings);
         fetched
     }
 
     /// The page at a path, and what a browser makes of it. A page that is none (404 and the like) is not shown.
     /// Where this machine has no browser that works, another one is asked.
-    pub async fn render(&mut self, path: &str, most: usize) -> Result<(Fetched, Shown), RenderMiss> {
+    pub async fn render(
+        &mut self,
+        path: &str,
+        most: usize,
+    ) -> Result<(HttpResponse, BrowserOutput), PageRenderError> {
         let rendered = self.render_somewhere(path, most).await;
-        if matches!(rendered, Err(RenderMiss::Browser(BrowserMiss::Busy | BrowserMiss::Silent))) {
-            self.turn.send_replace(Turn::Missed);
+        if matches!(
+            rendered,
+            Err(PageRenderError::Browser(BrowserError::Busy | BrowserError::NoPeerAnswered))
+        ) {
+            self.browser_wait.send_replace(BrowserWait::GaveUp);
         }
         rendered
     }
 
-    async fn render_somewhere(&mut self, path: &str, most: usize) -> Result<(Fetched, Shown), RenderMiss> {
-        let browser = self.asking.browser.clone().ok_or(RenderMiss::Browser(BrowserMiss::Off))?;
-        if !Browser::found() {
-            return self.hand_over(path, most, BrowserMiss::Missing).await;
+    async fn render_somewhere(
+        &mut self,
+        path: &str,
+        most: usize,
+    ) -> Result<(HttpResponse, BrowserOutput), PageRenderError> {
+        let browser = self.asking.browser.clone().ok_or(PageRenderError::Browser(BrowserError::Off))?;
+        if !Browser::is_installed() {
+            return self.render_remotely(path, most, BrowserError::Missing).await;
         }
         match self.render_here(&browser, path, most).await {
-            Err(RenderMiss::Browser(miss @ (BrowserMiss::Missing | BrowserMiss::Broken(_)))) => {
-                self.hand_over(path, most, miss).await
+            Err(PageRenderError::Browser(miss @ (BrowserError::Missing | BrowserError::Broken(_)))) => {
+                self.render_remotely(path, most, miss).await
             }
             rendered => rendered,
         }
@@ -104,23 +117,27 @@ impl Pages {
 
     /// The page as another machine shows it, which makes a visit of its own: this one ends before, so that the device
     /// has one session at a time.
-    async fn hand_over(
+    async fn render_remotely(
         &mut self,
         path: &str,
         most: usize,
-        miss: BrowserMiss,
-    ) -> Result<(Fetched, Shown), RenderMiss> {
-        let Some(elsewhere) = self.asking.elsewhere.clone() else { return Err(RenderMiss::Browser(miss)) };
+        miss: BrowserError,
+    ) -> Result<(HttpResponse, BrowserOutput), PageRenderError> {
+        let Some(elsewhere) = self.asking.remote_renderer.clone() else {
+            return Err(PageRenderError::Browser(miss));
+        };
         if self.visit.take().is_some() {
             self.ports = self.asking.ports.iter().rev().copied().collect();
         }
-        let pin = self.asking.pin.or(self.learnt.fingerprint);
+        let pin = self.asking.pin.or(self.findings.fingerprint);
         // How long the page takes there, once it has its turn, is bounded there.
-        let waiting = Waiting::new(&self.turn);
-        let handed = elsewhere.show(self.ip, path.to_owned(), most, pin).await;
+        let waiting = BrowserWaitGuard::new(&self.browser_wait);
+        let handed = elsewhere.render(self.ip, path.to_owned(), most, pin).await;
         drop(waiting);
-        let Some(Handed { page, learnt }) = handed else { return Err(RenderMiss::Browser(miss)) };
-        self.learnt.add(&learnt);
+        let Some(RemoteRenderOutcome { page, findings: learnt }) = handed else {
+            return Err(PageRenderError::Browser(miss));
+        };
+        self.findings.add(&learnt);
         page
     }
 
@@ -129,18 +146,18 @@ impl Pages {
         browser: &Browser,
         path: &str,
         most: usize,
-    ) -> Result<(Fetched, Shown), RenderMiss> {
-        let page = self.fetch(path, most).await.map_err(RenderMiss::Web)?;
+    ) -> Result<(HttpResponse, BrowserOutput), PageRenderError> {
+        let page = self.fetch(path, most).await.map_err(PageRenderError::Web)?;
         if !(200..300).contains(&page.status) {
-            let shown = Shown { html: page.text(), ..Shown::default() };
+            let shown = BrowserOutput { html: page.text(), ..BrowserOutput::default() };
             return Ok((page, shown));
         }
-        let visit = self.visit.as_mut().ok_or(RenderMiss::Web(WebError::Silent))?;
-        visit.allow_requests(LOADS);
+        let visit = self.visit.as_mut().ok_or(PageRenderError::Web(WebError::NoAnswer))?;
+        visit.allow_requests(MAX_BROWSER_REQUESTS);
         visit.limit_page(usize::MAX);
-        let shown = browser.show(visit, &page, most, &self.turn).await;
-        visit.allow_requests(REQUESTS);
-        note(visit, &mut self.learnt);
-        shown.map(|shown| (page, shown)).map_err(RenderMiss::Browser)
+        let shown = browser.render(visit, &page, most, &self.browser_wait).await;
+        visit.allow_requests(MAX_SCRIPT_REQUESTS);
+        record_findings(visit, &mut self.findings);
+        shown.map(|shown| (page, shown)).map_err(PageRenderError::Browser)
     }
 }

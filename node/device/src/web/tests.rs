@@ -13,8 +13,8 @@ use serde_json::Value;
 use super::http::tests::serve;
 use super::*;
 
-fn asking(port: u16) -> Asking {
-    Asking { ports: vec![port], unknown: true, ..Asking::default() }
+fn asking(port: u16) -> WebReadOptions {
+    WebReadOptions { ports: vec![port], try_all_families: true, ..WebReadOptions::default() }
 }
 
 const HOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
@@ -49,13 +49,13 @@ async fn device(folder: &Path, meta: &Value) -> u16 {
 
 /// Compares, and counts what was right, wrong or missing.
 #[derive(Debug, Default)]
-struct Tally {
+struct Score {
     right: usize,
     missing: Vec<String>,
     wrong: Vec<String>,
 }
 
-impl Tally {
+impl Score {
     fn field(&mut self, what: String, wanted: Option<String>, found: Option<String>) {
         match (wanted, found) {
             (None, None) => {}
@@ -70,7 +70,7 @@ fn text(value: &Value) -> Option<String> {
     value.as_str().map(str::to_owned)
 }
 
-fn compare(name: &str, meta: &Value, reading: &Reading, tally: &mut Tally) {
+fn compare(name: &str, meta: &Value, reading: &Reading, tally: &mut Score) {
     let expected = &meta["expected"];
     let facts = &reading.facts;
     let mut check = |field: &str, wanted: Option<String>, found: Option<String>| {
@@ -95,7 +95,7 @@ fn compare(name: &str, meta: &Value, reading: &Reading, tally: &mut Tally) {
     compare_supplies(name, expected, reading, tally);
 }
 
-fn compare_supplies(name: &str, expected: &Value, reading: &Reading, tally: &mut Tally) {
+fn compare_supplies(name: &str, expected: &Value, reading: &Reading, tally: &mut Score) {
     let mut wanted: Vec<(String, Option<u64>)> = Vec::new();
     for supply in expected["supplies"].as_array().into_iter().flatten() {
         let key = supply["color"].as_str().unwrap_or("none");
@@ -127,7 +127,7 @@ fn compare_supplies(name: &str, expected: &Value, reading: &Reading, tally: &mut
 #[tokio::test]
 async fn captured_pages_are_read_as_they_were_meant() {
     let Some(devices) = quire_test_support::recordings() else { return };
-    let mut tally = Tally::default();
+    let mut tally = Score::default();
     let mut folders: Vec<PathBuf> =
         std::fs::read_dir(devices.join("web")).unwrap().map(|entry| entry.unwrap().path()).collect();
     folders.sort();
@@ -135,15 +135,15 @@ async fn captured_pages_are_read_as_they_were_meant() {
         let name = folder.file_name().unwrap().to_string_lossy();
         let meta: Value = serde_json::from_slice(&std::fs::read(folder.join("meta.json")).unwrap()).unwrap();
         let port = device(folder, &meta).await;
-        let (reading, learnt) = complete(Reading::default(), HOST, &asking(port)).await;
+        let (reading, learnt) = fill_gaps(Reading::default(), HOST, &asking(port)).await;
         assert!(learnt.found, "{name}: nothing found");
         assert_eq!(reading.via, [Via::Http], "{name}");
         assert!(reading.sources.values().all(|path| path.starts_with('/')), "{name}: {:?}", reading.sources);
         compare(&name, &meta, &reading, &mut tally);
         let mut branded = Reading::default();
         branded.facts.vendor = text(&meta["vendor"]);
-        let known = Asking { unknown: false, ..asking(port) };
-        let again = complete(branded, HOST, &known).await.0;
+        let known = WebReadOptions { try_all_families: false, ..asking(port) };
+        let again = fill_gaps(branded, HOST, &known).await.0;
         assert_eq!((&again.counters, &again.supplies), (&reading.counters, &reading.supplies), "{name}");
     }
     println!("pages: {} right, missing {:#?}, wrong {:#?}", tally.right, tally.missing, tally.wrong);
@@ -153,28 +153,28 @@ async fn captured_pages_are_read_as_they_were_meant() {
 }
 
 /// Serves one IPP answer at one path; the question must be the one that may be asked.
-async fn printer(path: &'static str, octets: Vec<u8>) -> u16 {
+async fn printer(path: &'static str, bytes: Vec<u8>) -> u16 {
     serve(move |request: Request| -> Response {
         let ipp = request.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/ipp");
         if request.method() != "POST" || !ipp || request.uri().path() != path {
             return StatusCode::NOT_FOUND.into_response();
         }
-        ([(header::CONTENT_TYPE, "application/ipp")], octets.clone()).into_response()
+        ([(header::CONTENT_TYPE, "application/ipp")], bytes.clone()).into_response()
     })
     .await
 }
 
-async fn attributes(octets: Vec<u8>) -> Option<Reading> {
-    let port = printer("/ipp/print", octets).await;
-    let mut learnt = Learnt::default();
+async fn attributes(bytes: Vec<u8>) -> Option<Reading> {
+    let port = printer("/ipp/print", bytes).await;
+    let mut learnt = WebFindings::default();
     // Straight to the port: the own port of IPP may be anybody's on the machine of the test.
-    let mut visit = visit(HOST, &asking(port), &[port], port).unwrap();
-    note(&visit, &mut learnt);
-    let octets = visit.get_printer_attributes("/ipp/print").await.ok()?;
-    ipp::read(&octets, "ipp:/ipp/print")
+    let mut visit = open_session(HOST, &asking(port), &[port], port).unwrap();
+    record_findings(&visit, &mut learnt);
+    let bytes = visit.get_printer_attributes("/ipp/print").await.ok()?;
+    ipp::read(&bytes, "ipp:/ipp/print")
 }
 
-fn compare_printer(name: &str, expected: &Value, reading: Option<&Reading>, tally: &mut Tally) {
+fn compare_printer(name: &str, expected: &Value, reading: Option<&Reading>, tally: &mut Score) {
     let derived = &expected["derived"];
     // ippeveprinter is a printer to everybody who asks it.
     // A simulator built like a spooler's queue cannot be told from one.
@@ -210,10 +210,10 @@ async fn captured_ipp_answers_are_read_and_broken_ones_survived() {
     let Some(devices) = quire_test_support::recordings() else { return };
     let expected: Value =
         serde_json::from_slice(&std::fs::read(devices.join("ipp/expected.json")).unwrap()).unwrap();
-    let mut tally = Tally::default();
+    let mut tally = Score::default();
     for (name, expected) in expected.as_object().unwrap() {
-        let octets = std::fs::read(devices.join("ipp").join(name)).unwrap();
-        let reading = attributes(octets).await;
+        let bytes = std::fs::read(devices.join("ipp").join(name)).unwrap();
+        let reading = attributes(bytes).await;
         if !name.starts_with("malformed/") {
             compare_printer(name, expected, reading.as_ref(), &mut tally);
         }
@@ -229,8 +229,9 @@ async fn pages_behind_a_login_stay_unknown() {
     let port =
         serve(|_| (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Basic realm=x")]).into_response())
             .await;
-    let login = Some(Arc::new(Login::new("viewer", "top secret")));
-    let (reading, learnt) = complete(Reading::default(), HOST, &Asking { login, ..asking(port) }).await;
+    let login = Some(Arc::new(DeviceLogin::new("viewer", "top secret")));
+    let (reading, learnt) =
+        fill_gaps(Reading::default(), HOST, &WebReadOptions { login, ..asking(port) }).await;
     assert_eq!(reading, Reading::default());
     assert!(learnt.login_refused && !learnt.found);
 }
@@ -243,7 +244,7 @@ async fn always(status: StatusCode, body: &'static str) -> u16 {
 /// A device that is busy or away now may say more soon; one that has no such pages will not.
 #[tokio::test]
 async fn only_a_device_that_answers_for_all_pages_is_mute() {
-    let mute = async |port| complete(Reading::default(), HOST, &asking(port)).await.1.mute;
+    let mute = async |port| fill_gaps(Reading::default(), HOST, &asking(port)).await.1.has_no_data;
     assert!(mute(always(StatusCode::NOT_FOUND, "").await).await);
     assert!(mute(always(StatusCode::OK, "<title>Welcome</title>").await).await);
     assert!(!mute(always(StatusCode::SERVICE_UNAVAILABLE, "").await).await);
@@ -253,21 +254,21 @@ async fn only_a_device_that_answers_for_all_pages_is_mute() {
     assert!(!mute(port).await);
     // One port without pages says nothing of the next.
     let ports = vec![always(StatusCode::NOT_FOUND, "").await, port];
-    let both = Asking { ports, ..asking(port) };
-    assert!(!complete(Reading::default(), HOST, &both).await.1.mute);
+    let both = WebReadOptions { ports, ..asking(port) };
+    assert!(!fill_gaps(Reading::default(), HOST, &both).await.1.has_no_data);
 }
 
 /// Some servers have one large page for every path that they do not know.
 #[tokio::test]
 async fn a_page_that_is_too_large_is_left_out_and_others_are_read() {
     let usage = "<ProductUsageDyn><PrinterSubunit><TotalImpressions>7</TotalImpressions></PrinterSubunit></ProductUsageDyn>";
-    let large = format!("{usage}{}", " ".repeat(PAGE));
+    let large = format!("{usage}{}", " ".repeat(MAX_PAGE_BYTES));
     let port = serve(move |request: Request| match request.uri().path() {
         "/etc/mnt_info.csv" => "Model Name,Page Counter,\nHL-1210W,798,\n".into_response(),
         _ => large.clone().into_response(),
     })
     .await;
-    let (reading, _) = complete(Reading::default(), HOST, &asking(port)).await;
+    let (reading, _) = fill_gaps(Reading::default(), HOST, &asking(port)).await;
     assert_eq!((reading.facts.model.as_deref(), reading.counters.total), (Some("HL-1210W"), Some(798)));
 }
 
@@ -289,6 +290,7 @@ async fn a_reading_that_lacks_nothing_asks_nothing() {
         state: SupplyState::Low,
     }];
     let port = serve(|_| panic!("asked")).await;
-    let (reading, learnt) = complete(whole.clone(), HOST, &Asking { ipp: true, ..asking(port) }).await;
-    assert_eq!((reading, learnt), (whole, Learnt::default()));
+    let (reading, learnt) =
+        fill_gaps(whole.clone(), HOST, &WebReadOptions { ipp: true, ..asking(port) }).await;
+    assert_eq!((reading, learnt), (whole, WebFindings::default()));
 }

@@ -6,15 +6,18 @@ use std::net::Ipv4Addr;
 use proptest::prelude::*;
 
 use super::*;
-use crate::Request;
-use crate::credential::{AuthProtocol, KeyExtension, PrivProtocol, V3};
-use crate::sim::{Authority, Device, Speaks, Weather, World, community_message, pdu, varbind};
-use crate::{Oid, Value};
+use crate::SnmpRequest;
+use crate::credential::{AuthProtocol, KeyExtension, PrivProtocol, UsmConfig};
+use crate::sim::{
+    AgentVersion, SimAgent, SimConditions, SimUsmEngine, SnmpSim, community_message, pdu, varbind,
+};
+use crate::{Oid, SnmpValue};
 
-const CALM: Weather = Weather { lost: 0, doubled: 0, delay: (20_000, 20_000), bottleneck: 0, routed: false };
+const LOSSLESS: SimConditions =
+    SimConditions { lost: 0, duplicated: 0, delay: (20_000, 20_000), bottleneck: 0, routed: false };
 
-fn options() -> Options {
-    Options { rate: 0, seed: 1, ..Options::default() }
+fn options() -> SnmpOptions {
+    SnmpOptions { rate: 0, seed: 1, ..SnmpOptions::default() }
 }
 
 fn peer(n: u32) -> SocketAddr {
@@ -25,8 +28,8 @@ fn oids() -> Vec<Oid> {
     vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]
 }
 
-fn get() -> Question {
-    Request::Get(oids()).into()
+fn get() -> AnyRequest {
+    SnmpRequest::Get(oids()).into()
 }
 
 fn public() -> Arc<Credential> {
@@ -34,23 +37,27 @@ fn public() -> Arc<Credential> {
 }
 
 fn user(auth: &str, privacy: Option<&str>) -> Arc<Credential> {
-    let parts = V3 {
+    let parts = UsmConfig {
         user: "meter",
         auth: Some((AuthProtocol::Sha256, auth)),
         privacy: privacy.map(|password| (PrivProtocol::Aes128, password)),
-        ..V3::default()
+        ..UsmConfig::default()
     };
     Arc::new(Credential::v3(parts).unwrap())
 }
 
-fn world_with(device: Device) -> World {
-    let mut world = World::new(options(), CALM);
+fn world_with(device: SimAgent) -> SnmpSim {
+    let mut world = SnmpSim::new(options(), LOSSLESS);
     world.devices.insert(peer(1), device);
     world
 }
 
-fn ask(world: &mut World, credential: &Arc<Credential>, patience: Patience) -> Result<Answer, Failure> {
-    world.core.ask(9, peer(1), credential.clone(), &get(), patience);
+fn ask(
+    world: &mut SnmpSim,
+    credential: &Arc<Credential>,
+    retry_policy: RetryPolicy,
+) -> Result<SnmpAnswer, SnmpError> {
+    world.core.request(9, peer(1), credential.clone(), &get(), retry_policy);
     let (ticket, result) = world.result();
     assert_eq!(ticket, 9);
     *result
@@ -61,16 +68,16 @@ fn a_probe_is_small() {
     // Slot, its place among the free, the entry by id (u32 pair), its turn, alarm and place in the queue; the maps
     // at their emptiest, 7/16 full after growing.
     let maps = (8 + 1 + size_of::<(SocketAddr, u32)>() + 1) * 16 / 7;
-    let probe = size_of::<crate::in_flight::Slot>() + 4 + maps + 2 * size_of::<Alarm>();
+    let probe = size_of::<crate::in_flight::RequestSlot>() + 4 + maps + 2 * size_of::<SlotRef>();
     assert!(probe <= 256, "{probe} octets");
 }
 
 #[test]
 fn an_answer_is_measured_from_the_transmission_that_it_answers() {
-    let mut world = world_with(Device::new(Speaks::V2c));
+    let mut world = world_with(SimAgent::new(AgentVersion::V2c));
     // The first transmission comes back after the second went out.
-    world.weather.delay = (700_000, 700_000);
-    let answer = ask(&mut world, &public(), Patience::Normal).unwrap();
+    world.conditions.delay = (700_000, 700_000);
+    let answer = ask(&mut world, &public(), RetryPolicy::Normal).unwrap();
     assert_eq!(answer.rtt, Duration::from_millis(1400));
     assert!(world.sent.len() >= 2);
     assert_eq!(answer.response.varbinds.len(), 1);
@@ -78,51 +85,51 @@ fn an_answer_is_measured_from_the_transmission_that_it_answers() {
 
 #[test]
 fn silence_is_retried_and_reported() {
-    let mut world = World::new(options(), CALM);
-    assert_eq!(ask(&mut world, &public(), Patience::Normal).unwrap_err(), Failure::Timeout);
+    let mut world = SnmpSim::new(options(), LOSSLESS);
+    assert_eq!(ask(&mut world, &public(), RetryPolicy::Normal).unwrap_err(), SnmpError::Timeout);
     assert_eq!(world.sent.len(), 3);
     assert_eq!(world.core.table.len(), 0);
 }
 
 #[test]
 fn what_nobody_awaits_any_more_is_not_repeated() {
-    let mut world = World::new(options(), CALM);
-    world.core.ask(9, peer(1), public(), &get(), Patience::Patient);
+    let mut world = SnmpSim::new(options(), LOSSLESS);
+    world.core.request(9, peer(1), public(), &get(), RetryPolicy::WakeSleeping);
     world.step(world.now + Duration::from_millis(1));
     assert_eq!(world.sent.len(), 1);
     let later = world.instant() + Duration::from_secs(5);
     world.core.handle_timeout(later);
     assert_eq!(world.core.poll_transmit(later, |ticket| ticket != 9, &mut Vec::new()), None);
-    assert_eq!(world.core.poll_event().unwrap().1.unwrap_err(), Failure::Closed);
+    assert_eq!(world.core.poll_event().unwrap().1.unwrap_err(), SnmpError::Closed);
     assert_eq!(world.core.table.len(), 0);
 }
 
 #[test]
 fn a_sleeping_device_is_waited_for() {
-    let asleep = || Device { awake_at: Duration::from_millis(5900), ..Device::new(Speaks::V2c) };
+    let asleep = || SimAgent { awake_at: Duration::from_millis(5900), ..SimAgent::new(AgentVersion::V2c) };
     let mut world = world_with(asleep());
-    assert_eq!(ask(&mut world, &public(), Patience::Normal).unwrap_err(), Failure::Timeout);
+    assert_eq!(ask(&mut world, &public(), RetryPolicy::Normal).unwrap_err(), SnmpError::Timeout);
     let mut world = world_with(asleep());
-    assert!(ask(&mut world, &public(), Patience::Patient).is_ok());
+    assert!(ask(&mut world, &public(), RetryPolicy::WakeSleeping).is_ok());
     assert!(world.now < Duration::from_millis(6500), "{:?}", world.now);
     // A closed port is not believed of a device that is just waking; of others it is.
-    world.core.ask(1, peer(2), public(), &get(), Patience::Patient);
+    world.core.request(1, peer(2), public(), &get(), RetryPolicy::WakeSleeping);
     world.step(world.now + Duration::from_millis(1));
-    world.core.handle_icmp(peer(2), Icmp::ClosedPort, world.instant());
+    world.core.handle_icmp(peer(2), IcmpError::ClosedPort, world.instant());
     assert!(world.core.poll_event().is_none());
-    world.core.ask(2, peer(3), public(), &get(), Patience::Normal);
+    world.core.request(2, peer(3), public(), &get(), RetryPolicy::Normal);
     world.step(world.now + Duration::from_millis(1));
-    world.core.handle_icmp(peer(3), Icmp::ClosedPort, world.instant());
-    assert_eq!(world.core.poll_event().unwrap().1.unwrap_err(), Failure::Unreachable);
+    world.core.handle_icmp(peer(3), IcmpError::ClosedPort, world.instant());
+    assert_eq!(world.core.poll_event().unwrap().1.unwrap_err(), SnmpError::Unreachable);
 }
 
 #[test]
 fn what_is_unreachable_is_asked_again_and_what_refuses_is_not() {
-    for icmp in [Icmp::NoHost, Icmp::ClosedPort, Icmp::Prohibited] {
-        let waking = || Device { awake_at: Duration::from_millis(500), ..Device::new(Speaks::V2c) };
-        let goes_on = icmp == Icmp::NoHost;
+    for icmp in [IcmpError::NoHost, IcmpError::ClosedPort, IcmpError::Prohibited] {
+        let waking = || SimAgent { awake_at: Duration::from_millis(500), ..SimAgent::new(AgentVersion::V2c) };
+        let goes_on = icmp == IcmpError::NoHost;
         let mut world = world_with(waking());
-        world.core.ask(1, peer(1), public(), &get(), Patience::Normal);
+        world.core.request(1, peer(1), public(), &get(), RetryPolicy::Normal);
         world.step(Duration::from_millis(1));
         world.core.handle_icmp(peer(1), icmp, world.instant());
         assert_eq!(world.result().1.is_ok(), goes_on, "{icmp:?}");
@@ -140,12 +147,14 @@ fn what_is_unreachable_is_asked_again_and_what_refuses_is_not() {
 #[test]
 fn another_address_of_the_same_device_may_answer() {
     let elsewhere: SocketAddr = "127.9.9.9:50000".parse().unwrap();
-    for device in [Device::new(Speaks::V2c), Device::new(Speaks::V3(Authority::new(&user("password", None))))]
-    {
-        let mut world = world_with(Device { answers_from: Some(elsewhere), ..device });
+    for device in [
+        SimAgent::new(AgentVersion::V2c),
+        SimAgent::new(AgentVersion::V3(SimUsmEngine::new(&user("password", None)))),
+    ] {
+        let mut world = world_with(SimAgent { answers_from: Some(elsewhere), ..device });
         let v3 = user("password", None);
         let v2c = public();
-        let found = [&v2c, &v3].map(|credential| ask(&mut world, credential, Patience::Normal));
+        let found = [&v2c, &v3].map(|credential| ask(&mut world, credential, RetryPolicy::Normal));
         let answers: Vec<_> = found.into_iter().flatten().collect();
         assert_eq!(answers.len(), 1);
         assert_eq!(answers[0].from, elsewhere);
@@ -154,14 +163,14 @@ fn another_address_of_the_same_device_may_answer() {
 
 #[test]
 fn too_big_is_an_answer() {
-    let mut world = world_with(Device { error_status: 1, ..Device::new(Speaks::V2c) });
-    assert_eq!(ask(&mut world, &public(), Patience::Normal).unwrap().response.error_status, 1);
+    let mut world = world_with(SimAgent { error_status: 1, ..SimAgent::new(AgentVersion::V2c) });
+    assert_eq!(ask(&mut world, &public(), RetryPolicy::Normal).unwrap().response.error_status, 1);
 }
 
 #[test]
 fn what_does_not_fit_the_request_is_ignored_and_counted() {
-    let mut world = World::new(options(), CALM);
-    world.core.ask(1, peer(1), public(), &get(), Patience::Normal);
+    let mut world = SnmpSim::new(options(), LOSSLESS);
+    world.core.request(1, peer(1), public(), &get(), RetryPolicy::Normal);
     world.step(Duration::ZERO);
     let sent = world.last_datagram.clone();
     let at = sent.windows(2).position(|window| window == [2, 4]).unwrap() + 2;
@@ -169,7 +178,7 @@ fn what_does_not_fit_the_request_is_ignored_and_counted() {
     let binding = varbind("1.3.6.1.2.1.1.1.0", 4, b"x");
     let now = world.instant();
     let core = &mut world.core;
-    let hear = |core: &mut Core, datagram: &[u8]| core.handle_datagram(peer(1), None, datagram, now);
+    let hear = |core: &mut EngineCore, datagram: &[u8]| core.handle_datagram(peer(1), None, datagram, now);
     let say =
         |v1, community: &[u8], report, id| community_message(v1, community, &pdu(report, id, 0, &binding));
     hear(core, &say(false, b"public", false, id ^ 0x100));
@@ -190,12 +199,15 @@ fn what_does_not_fit_the_request_is_ignored_and_counted() {
 
 #[test]
 fn one_peer_is_asked_one_thing_at_a_time_and_its_queue_is_bounded() {
-    let mut world = world_with(Device::new(Speaks::V2c));
+    let mut world = world_with(SimAgent::new(AgentVersion::V2c));
     for ticket in 0..40 {
-        world.core.ask(ticket, peer(1), public(), &get(), Patience::Normal);
+        world.core.request(ticket, peer(1), public(), &get(), RetryPolicy::Normal);
     }
     let results: Vec<_> = (0..40).map(|_| world.result()).collect();
-    assert_eq!(results.iter().filter(|(_, result)| **result == Err(Failure::Busy)).count(), 40 - 1 - QUEUE);
+    assert_eq!(
+        results.iter().filter(|(_, result)| **result == Err(SnmpError::Busy)).count(),
+        40 - 1 - MAX_QUEUED_PER_PEER
+    );
     for pair in world.sent.windows(2) {
         assert!(pair[1].0 - pair[0].0 >= Duration::from_millis(40), "two in flight");
     }
@@ -210,12 +222,15 @@ fn question(datagram: &[u8]) -> u32 {
 #[test]
 fn what_was_repeated_in_vain_is_answered_before_the_next_question() {
     let user = user("password", None);
-    for (credential, speaks) in [(public(), Speaks::V2c), (user.clone(), Speaks::V3(Authority::new(&user)))] {
-        let mut world = world_with(Device::new(speaks));
+    for (credential, speaks) in
+        [(public(), AgentVersion::V2c), (user.clone(), AgentVersion::V3(SimUsmEngine::new(&user)))]
+    {
+        let mut world = world_with(SimAgent::new(speaks));
         // Until that is known, answers come after the question was repeated.
-        world.weather.delay = (700_000, 700_000);
-        (0..3)
-            .for_each(|ticket| world.core.ask(ticket, peer(1), credential.clone(), &get(), Patience::Normal));
+        world.conditions.delay = (700_000, 700_000);
+        (0..3).for_each(|ticket| {
+            world.core.request(ticket, peer(1), credential.clone(), &get(), RetryPolicy::Normal)
+        });
         let (mut sent, mut results) = (Vec::new(), 0);
         while results < 3 {
             let before = world.sent.len();
@@ -236,12 +251,12 @@ fn what_was_repeated_in_vain_is_answered_before_the_next_question() {
 #[test]
 fn a_refusal_of_what_was_repeated_comes_before_the_next_question() {
     let (right, wrong) = (user("password", None), user("another password", None));
-    let mut world = world_with(Device::new(Speaks::V3(Authority::new(&right))));
-    world.weather.delay = (10_000, 10_000);
-    assert_eq!(ask(&mut world, &wrong, Patience::Normal), Err(Failure::WrongDigest));
+    let mut world = world_with(SimAgent::new(AgentVersion::V3(SimUsmEngine::new(&right))));
+    world.conditions.delay = (10_000, 10_000);
+    assert_eq!(ask(&mut world, &wrong, RetryPolicy::Normal), Err(SnmpError::WrongDigest));
     // Longer than a password is waited for: then it is asked who is there.
-    world.weather.delay = (1_100_000, 1_100_000);
-    (0..2).for_each(|ticket| world.core.ask(ticket, peer(1), wrong.clone(), &get(), Patience::Normal));
+    world.conditions.delay = (1_100_000, 1_100_000);
+    (0..2).for_each(|ticket| world.core.request(ticket, peer(1), wrong.clone(), &get(), RetryPolicy::Normal));
     let (mut sent, mut results) = (Vec::new(), 0);
     while results < 2 {
         let before = world.sent.len();
@@ -259,9 +274,9 @@ fn a_refusal_of_what_was_repeated_comes_before_the_next_question() {
 
 #[test]
 fn a_repetition_that_is_lost_holds_the_next_question_up_for_one_round_trip() {
-    let mut world = world_with(Device::new(Speaks::V2c));
-    world.weather.delay = (700_000, 700_000);
-    (0..2).for_each(|ticket| world.core.ask(ticket, peer(1), public(), &get(), Patience::Normal));
+    let mut world = world_with(SimAgent::new(AgentVersion::V2c));
+    world.conditions.delay = (700_000, 700_000);
+    (0..2).for_each(|ticket| world.core.request(ticket, peer(1), public(), &get(), RetryPolicy::Normal));
     assert!(world.result().1.is_ok());
     let repeated = world.sent.last().unwrap().0;
     assert_eq!((world.sent.len(), world.now), (2, Duration::from_millis(1400)));
@@ -276,8 +291,8 @@ fn a_repetition_that_is_lost_holds_the_next_question_up_for_one_round_trip() {
     assert_eq!(world.core.table.len(), 0);
 }
 
-impl PartialEq for Answer {
-    fn eq(&self, other: &Answer) -> bool {
+impl PartialEq for SnmpAnswer {
+    fn eq(&self, other: &SnmpAnswer) -> bool {
         self.response == other.response
     }
 }
@@ -285,8 +300,8 @@ impl PartialEq for Answer {
 #[test]
 fn a_user_costs_two_exchanges_once_and_one_afterwards_however_long_it_idled() {
     let user = user("password", Some("private password"));
-    let mut world = world_with(Device::new(Speaks::V3(Authority::new(&user))));
-    let answer = ask(&mut world, &user, Patience::Normal).unwrap();
+    let mut world = world_with(SimAgent::new(AgentVersion::V3(SimUsmEngine::new(&user))));
+    let answer = ask(&mut world, &user, RetryPolicy::Normal).unwrap();
     assert_eq!(answer.engine_id.as_deref(), Some(&b"\x80\0\x1f\x88sim"[..]));
     // Discovery, synchronisation (twice only where the hint of boots and time is wrong), question.
     assert_eq!(world.sent.len(), 3);
@@ -295,31 +310,33 @@ fn a_user_costs_two_exchanges_once_and_one_afterwards_however_long_it_idled() {
         world.step(world.now);
         world.now += Duration::from_secs(idle);
         let before = world.sent.len();
-        assert!(ask(&mut world, &user, Patience::Normal).is_ok());
+        assert!(ask(&mut world, &user, RetryPolicy::Normal).is_ok());
         assert_eq!(world.sent.len(), before + 1, "after {idle} s");
     }
     // A reboot costs one Report.
-    let Speaks::V3(authority) = &mut world.devices.get_mut(&peer(1)).unwrap().speaks else { unreachable!() };
+    let AgentVersion::V3(authority) = &mut world.devices.get_mut(&peer(1)).unwrap().version else {
+        unreachable!()
+    };
     authority.boots = 1;
     let before = world.sent.len();
-    assert!(ask(&mut world, &user, Patience::Normal).is_ok());
+    assert!(ask(&mut world, &user, RetryPolicy::Normal).is_ok());
     assert_eq!(world.sent.len(), before + 2);
 }
 
 #[test]
 fn forged_boots_change_nothing() {
     let user = user("password", None);
-    let mut world = world_with(Device::new(Speaks::V3(Authority::new(&user))));
-    assert!(ask(&mut world, &user, Patience::Normal).is_ok());
+    let mut world = world_with(SimAgent::new(AgentVersion::V3(SimUsmEngine::new(&user))));
+    assert!(ask(&mut world, &user, RetryPolicy::Normal).is_ok());
     for authenticated in [true, false] {
-        world.core.ask(2, peer(1), user.clone(), &get(), Patience::Normal);
+        world.core.request(2, peer(1), user.clone(), &get(), RetryPolicy::Normal);
         world.step(world.now);
         // Answers with the right msgID, boots of 2^31-1, and a digest that is wrong or missing.
         let forged = forge(&world.last_datagram, authenticated);
         world.core.handle_datagram(peer(1), None, &forged, world.instant());
         let (_, result) = world.result();
         assert!(result.is_ok(), "{result:?}");
-        assert!(ask(&mut world, &user, Patience::Normal).is_ok());
+        assert!(ask(&mut world, &user, RetryPolicy::Normal).is_ok());
     }
     assert_eq!(world.stats().wrong_digest, 1);
     assert_eq!(world.stats().lower_level, 1);
@@ -327,13 +344,13 @@ fn forged_boots_change_nothing() {
 
 /// An answer to `request` by someone who saw it but has not the password.
 fn forge(request: &[u8], authenticated: bool) -> Vec<u8> {
-    use crate::message::{Opened, Security, open, seal_response};
-    use crate::usm::Keys;
-    let Ok(Opened::V3(sealed)) = open(request) else { panic!("not SNMPv3") };
+    use crate::message::{ParsedMessage, SecurityParams, parse, write_v3_response};
+    use crate::usm::LocalizedKeys;
+    let Ok(ParsedMessage::V3(sealed)) = parse(request) else { panic!("not SNMPv3") };
     let stranger = user("guessed password", None);
     let Credential::V3(stranger) = &*stranger else { unreachable!() };
-    let keys = Keys::localized(stranger, sealed.engine_id);
-    let security = Security {
+    let keys = LocalizedKeys::localized(stranger, sealed.engine_id);
+    let security = SecurityParams {
         user: "meter",
         context: "",
         engine_id: sealed.engine_id,
@@ -345,7 +362,7 @@ fn forge(request: &[u8], authenticated: bool) -> Vec<u8> {
     };
     let mut out = Vec::new();
     let answer = pdu(false, sealed.id, 0, &varbind("1.3.6.1.2.1.1.1.0", 4, b"forged"));
-    seal_response(&mut out, &security, sealed.id as u32, 65_507, &answer);
+    write_v3_response(&mut out, &security, sealed.id as u32, 65_507, &answer);
     out
 }
 
@@ -353,45 +370,45 @@ fn forge(request: &[u8], authenticated: bool) -> Vec<u8> {
 fn devices_with_odd_engines_are_read() {
     let user = user("password", Some("private password"));
     for (boots, max_size) in [(0, 65_507), (1, 65_535), (1, i32::MAX as u32), (1, 484)] {
-        let authority = Authority { boots, max_size, ..Authority::new(&user) };
-        let mut world = world_with(Device::new(Speaks::V3(authority)));
-        assert!(ask(&mut world, &user, Patience::Normal).is_ok(), "boots {boots}, msgMaxSize {max_size}");
+        let authority = SimUsmEngine { boots, max_size, ..SimUsmEngine::new(&user) };
+        let mut world = world_with(SimAgent::new(AgentVersion::V3(authority)));
+        assert!(ask(&mut world, &user, RetryPolicy::Normal).is_ok(), "boots {boots}, msgMaxSize {max_size}");
     }
 }
 
 #[test]
 fn a_device_that_says_carelessly_that_it_rebooted_is_read_again() {
     let user = user("password", Some("private password"));
-    let authority = Authority { careless: true, ..Authority::new(&user) };
-    let mut world = world_with(Device::new(Speaks::V3(authority)));
-    assert!(ask(&mut world, &user, Patience::Normal).is_ok());
+    let authority = SimUsmEngine { unsigned_time_report: true, ..SimUsmEngine::new(&user) };
+    let mut world = world_with(SimAgent::new(AgentVersion::V3(authority)));
+    assert!(ask(&mut world, &user, RetryPolicy::Normal).is_ok());
     for boots in [6, 1, 9] {
         let device = world.devices.get_mut(&peer(1)).unwrap();
-        let Speaks::V3(authority) = &mut device.speaks else { unreachable!() };
+        let AgentVersion::V3(authority) = &mut device.version else { unreachable!() };
         authority.boots = boots;
-        assert!(ask(&mut world, &user, Patience::Normal).is_ok(), "boots {boots}");
+        assert!(ask(&mut world, &user, RetryPolicy::Normal).is_ok(), "boots {boots}");
     }
 }
 
 #[test]
 fn a_lost_packet_is_no_wrong_password() {
     let user = user("password", Some("private password"));
-    let authority = Authority { misses: 1, ..Authority::new(&user) };
-    let mut world = world_with(Device::new(Speaks::V3(authority)));
-    assert!(ask(&mut world, &user, Patience::Normal).is_ok());
+    let authority = SimUsmEngine { misses: 1, ..SimUsmEngine::new(&user) };
+    let mut world = world_with(SimAgent::new(AgentVersion::V3(authority)));
+    assert!(ask(&mut world, &user, RetryPolicy::Normal).is_ok());
 }
 
 #[test]
 fn refusals_are_told_apart() {
     let right = user("password", Some("private password"));
     for (credential, failure) in [
-        (user("wrong password", None), Failure::WrongDigest),
-        (user("password", Some("wrong private password")), Failure::Decryption),
+        (user("wrong password", None), SnmpError::WrongDigest),
+        (user("password", Some("wrong private password")), SnmpError::Decryption),
     ] {
-        let mut world = world_with(Device::new(Speaks::V3(Authority::new(&right))));
-        assert_eq!(ask(&mut world, &credential, Patience::Normal).unwrap_err(), failure);
+        let mut world = world_with(SimAgent::new(AgentVersion::V3(SimUsmEngine::new(&right))));
+        assert_eq!(ask(&mut world, &credential, RetryPolicy::Normal).unwrap_err(), failure);
         // And the right one is let in afterwards.
-        assert!(ask(&mut world, &right, Patience::Normal).is_ok());
+        assert!(ask(&mut world, &right, RetryPolicy::Normal).is_ok());
     }
 }
 
@@ -399,19 +416,20 @@ fn refusals_are_told_apart() {
 fn a_key_extension_that_may_be_wrong_is_named() {
     let user = |extension| {
         let (auth, privacy) = ((AuthProtocol::Sha1, "password"), (PrivProtocol::Aes256, "private password"));
-        let parts = V3 { user: "meter", auth: Some(auth), privacy: Some(privacy), extension, context: "" };
+        let parts =
+            UsmConfig { user: "meter", auth: Some(auth), privacy: Some(privacy), extension, context: "" };
         Arc::new(Credential::v3(parts).unwrap())
     };
     let (usual, reeder) = (user(KeyExtension::Blumenthal), user(KeyExtension::Reeder));
-    let mut world = world_with(Device::new(Speaks::V3(Authority::new(&reeder))));
-    let refused = ask(&mut world, &usual, Patience::Normal).unwrap_err();
-    assert_eq!(refused, Failure::Extension(KeyExtension::Blumenthal));
-    assert!(ask(&mut world, &reeder, Patience::Normal).is_ok());
+    let mut world = world_with(SimAgent::new(AgentVersion::V3(SimUsmEngine::new(&reeder))));
+    let refused = ask(&mut world, &usual, RetryPolicy::Normal).unwrap_err();
+    assert_eq!(refused, SnmpError::Extension(KeyExtension::Blumenthal));
+    assert!(ask(&mut world, &reeder, RetryPolicy::Normal).is_ok());
 }
 
 #[test]
 fn a_sweep_under_a_ceiling_stays_under_it_and_asks_nobody_twice_at_once() {
-    let mut world = World::new(Options { rate: 500, ..options() }, CALM);
+    let mut world = SnmpSim::new(SnmpOptions { rate: 500, ..options() }, LOSSLESS);
     let sweep = world.core.sweep(Sweep {
         peers: Box::new((0..1000).map(peer)),
         credentials: vec![public()],
@@ -428,9 +446,9 @@ fn a_sweep_under_a_ceiling_stays_under_it_and_asks_nobody_twice_at_once() {
 
 #[test]
 fn a_sweep_that_nobody_reads_stops_pulling() {
-    let mut world = World::new(options(), CALM);
+    let mut world = SnmpSim::new(options(), LOSSLESS);
     for n in 0..20_000 {
-        world.devices.insert(peer(n), Device::new(Speaks::V2c));
+        world.devices.insert(peer(n), SimAgent::new(AgentVersion::V2c));
     }
     world.core.options.window = 100;
     let sweep = Sweep { peers: Box::new((0..20_000).map(peer)), credentials: vec![public()], oids: oids() };
@@ -444,7 +462,7 @@ fn a_sweep_that_nobody_reads_stops_pulling() {
 
 #[test]
 fn a_dropped_sweep_leaves_nothing_behind() {
-    let mut world = World::new(options(), CALM);
+    let mut world = SnmpSim::new(options(), LOSSLESS);
     let sweep = world.core.sweep(Sweep {
         peers: Box::new((0..500).map(peer)),
         credentials: vec![public()],
@@ -454,16 +472,16 @@ fn a_dropped_sweep_leaves_nothing_behind() {
     world.core.end_sweep(sweep);
     while world.step(Duration::from_secs(60)) {}
     assert_eq!(world.core.table.len(), 0);
-    assert!(world.core.turns.is_empty() && world.core.waiting.is_empty());
+    assert!(world.core.active.is_empty() && world.core.waiting.is_empty());
 }
 
 #[test]
 fn versions_are_tried_in_order() {
-    let mut world = World::new(options(), CALM);
-    world.devices.insert(peer(1), Device::new(Speaks::V1));
-    world.devices.insert(peer(2), Device::new(Speaks::V2c));
+    let mut world = SnmpSim::new(options(), LOSSLESS);
+    world.devices.insert(peer(1), SimAgent::new(AgentVersion::V1));
+    world.devices.insert(peer(2), SimAgent::new(AgentVersion::V2c));
     let right = user("password", None);
-    world.devices.insert(peer(3), Device::new(Speaks::V3(Authority::new(&right))));
+    world.devices.insert(peer(3), SimAgent::new(AgentVersion::V3(SimUsmEngine::new(&right))));
     let v1 = Arc::new(Credential::v1("public").unwrap());
     let credentials = vec![right, v1, public()];
     let sweep = world.core.sweep(Sweep { peers: Box::new((0..5).map(peer)), credentials, oids: oids() });
@@ -471,7 +489,7 @@ fn versions_are_tried_in_order() {
     for event in world.sweep_events(sweep) {
         match event {
             SweepEvent::Answered { peer, credential, answer } => {
-                assert_eq!(answer.response.varbinds[0].value, Value::OctetString("sim".into()));
+                assert_eq!(answer.response.varbinds[0].value, SnmpValue::OctetString("sim".into()));
                 found.insert(peer, credential.version());
             }
             SweepEvent::NeedsCredentials { peer, .. } => {
@@ -493,17 +511,17 @@ proptest! {
     fn nothing_is_lost_but_packets(
         seed in 1u64..u64::MAX, lost in 0u64..300, doubled in 0u64..300, most in 1_000u64..1_500_000, rate in prop::sample::select(vec![0u32, 400, 5000]),
     ) {
-        let weather = Weather { lost, doubled, delay: (500, most), ..CALM };
-        let mut world = World::new(Options { seed, rate, retries: 4, ..options() }, weather);
+        let weather = SimConditions { lost, duplicated: doubled, delay: (500, most), ..LOSSLESS };
+        let mut world = SnmpSim::new(SnmpOptions { seed, rate, retries: 4, ..options() }, weather);
         for n in 0..300 {
             if n % 3 == 0 {
-                world.devices.insert(peer(n), Device::new(Speaks::V2c));
+                world.devices.insert(peer(n), SimAgent::new(AgentVersion::V2c));
             }
         }
         let peers = Box::new((0..300).map(peer));
         let sweep = world.core.sweep(Sweep { peers, credentials: vec![public()], oids: oids() });
         for ticket in 0..100 {
-            world.core.ask(ticket, peer(ticket as u32 % 50), public(), &get(), Patience::Normal);
+            world.core.request(ticket, peer(ticket as u32 % 50), public(), &get(), RetryPolicy::Normal);
         }
         let mut answered = HashMap::new();
         let mut counts = None;
@@ -526,18 +544,18 @@ proptest! {
         while world.step(world.now + Duration::from_secs(30)) {}
         prop_assert!(world.core.poll_event().is_none());
         prop_assert_eq!(world.core.table.len(), 0);
-        prop_assert!(world.core.turns.is_empty() && world.core.waiting.is_empty());
+        prop_assert!(world.core.active.is_empty() && world.core.waiting.is_empty());
     }
 
     /// Whatever arrives while requests of every kind are in flight: no panic, no result but an honest one.
     #[test]
     fn hostile_datagrams_do_no_harm(seed in 1u64..u64::MAX, edits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8), cut in any::<prop::sample::Index>()) {
         let private = user("password", Some("private password"));
-        let mut world = World::new(Options { seed, ..options() }, CALM);
-        world.devices.insert(peer(1), Device::new(Speaks::V3(Authority::new(&private))));
-        world.devices.insert(peer(2), Device::new(Speaks::V2c));
-        world.core.ask(1, peer(1), private, &get(), Patience::Normal);
-        world.core.ask(2, peer(2), public(), &get(), Patience::Normal);
+        let mut world = SnmpSim::new(SnmpOptions { seed, ..options() }, LOSSLESS);
+        world.devices.insert(peer(1), SimAgent::new(AgentVersion::V3(SimUsmEngine::new(&private))));
+        world.devices.insert(peer(2), SimAgent::new(AgentVersion::V2c));
+        world.core.request(1, peer(1), private, &get(), RetryPolicy::Normal);
+        world.core.request(2, peer(2), public(), &get(), RetryPolicy::Normal);
         let mut results = 0;
         for _ in 0..40 {
             let until = world.now + Duration::from_secs(10);

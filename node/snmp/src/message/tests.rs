@@ -5,36 +5,36 @@ use proptest::prelude::*;
 use super::*;
 use crate::sim::{community_message, pdu, varbind};
 
-fn response(varbinds: &[u8]) -> Result<(Response, u32), Malformed> {
+fn response(varbinds: &[u8]) -> Result<(SnmpResponse, u32), Malformed> {
     let message = community_message(false, b"public", &pdu(false, 0x0123_4567, 0, varbinds));
-    let Opened::Community { v1: false, community: b"public", pdu } = open(&message)? else {
+    let ParsedMessage::Community { v1: false, community: b"public", pdu } = parse(&message)? else {
         panic!("not v2c")
     };
     assert_eq!(pdu.id, 0x0123_4567);
-    pdu.response()
+    pdu.decode()
 }
 
 #[test]
 fn every_value_comes_through() {
     let oid = "1.3.6.1.2.1.1";
-    let cases: &[(u8, &[u8], Value)] = &[
-        (0x02, &[0xfd], Value::Integer(-3)),
-        (0x02, &[0, 0x80, 0, 0, 0], Value::Integer(0x8000_0000)),
-        (0x04, b"", Value::OctetString(Bytes::new())),
-        (0x04, b"caf\xe9", Value::OctetString(Bytes::from_static(b"caf\xe9"))),
-        (0x05, b"", Value::Null),
-        (0x06, &[0x2b, 6, 1], Value::ObjectId("1.3.6.1".parse().unwrap())),
-        (0x40, &[10, 1, 2, 3], Value::IpAddress(Ipv4Addr::new(10, 1, 2, 3))),
-        (0x41, &[0, 0xff, 0xff, 0xff, 0xff], Value::Counter32(u32::MAX)),
+    let cases: &[(u8, &[u8], SnmpValue)] = &[
+        (0x02, &[0xfd], SnmpValue::Integer(-3)),
+        (0x02, &[0, 0x80, 0, 0, 0], SnmpValue::Integer(0x8000_0000)),
+        (0x04, b"", SnmpValue::OctetString(Bytes::new())),
+        (0x04, b"caf\xe9", SnmpValue::OctetString(Bytes::from_static(b"caf\xe9"))),
+        (0x05, b"", SnmpValue::Null),
+        (0x06, &[0x2b, 6, 1], SnmpValue::ObjectId("1.3.6.1".parse().unwrap())),
+        (0x40, &[10, 1, 2, 3], SnmpValue::IpAddress(Ipv4Addr::new(10, 1, 2, 3))),
+        (0x41, &[0, 0xff, 0xff, 0xff, 0xff], SnmpValue::Counter32(u32::MAX)),
         // Without the leading zero that BER wants: some devices do so, and mean the same.
-        (0x41, &[0xff, 0xff, 0xff, 0xff], Value::Counter32(u32::MAX)),
-        (0x42, &[7], Value::Gauge32(7)),
-        (0x43, &[1, 0], Value::TimeTicks(256)),
-        (0x44, b"opaque", Value::Opaque(Bytes::from_static(b"opaque"))),
-        (0x46, &[0, 255, 255, 255, 255, 255, 255, 255, 255], Value::Counter64(u64::MAX)),
-        (0x80, b"", Value::NoSuchObject),
-        (0x81, b"", Value::NoSuchInstance),
-        (0x82, b"", Value::EndOfMibView),
+        (0x41, &[0xff, 0xff, 0xff, 0xff], SnmpValue::Counter32(u32::MAX)),
+        (0x42, &[7], SnmpValue::Gauge32(7)),
+        (0x43, &[1, 0], SnmpValue::TimeTicks(256)),
+        (0x44, b"opaque", SnmpValue::Opaque(Bytes::from_static(b"opaque"))),
+        (0x46, &[0, 255, 255, 255, 255, 255, 255, 255, 255], SnmpValue::Counter64(u64::MAX)),
+        (0x80, b"", SnmpValue::NoSuchObject),
+        (0x81, b"", SnmpValue::NoSuchInstance),
+        (0x82, b"", SnmpValue::EndOfMibView),
     ];
     let all: Vec<u8> = cases.iter().flat_map(|(tag, contents, _)| varbind(oid, *tag, contents)).collect();
     let (response, undecodable) = response(&all).unwrap();
@@ -56,8 +56,8 @@ fn no_binding_is_dropped_in_silence() {
         ];
         let (response, undecodable) = response(&all.concat()).unwrap();
         assert_eq!((response.varbinds.len(), undecodable), (3, 1), "tag {tag:#x}");
-        assert_eq!(response.varbinds[1].value, Value::Null);
-        assert_eq!(response.varbinds[2].value, Value::Integer(3));
+        assert_eq!(response.varbinds[1].value, SnmpValue::Null);
+        assert_eq!(response.varbinds[2].value, SnmpValue::Integer(3));
     }
     // Broken framing takes the whole answer.
     let all = [varbind("1.3.6.1.1", 2, &[1]), vec![0x30, 9, 6, 1, 0x2b]];
@@ -69,8 +69,8 @@ fn no_binding_is_dropped_in_silence() {
 fn padding_behind_a_message_is_left_alone() {
     let mut message = community_message(true, b"public", &pdu(false, 0x0123_4567, 2, b""));
     message.extend_from_slice(&[0; 20]);
-    let Ok(Opened::Community { v1: true, pdu, .. }) = open(&message) else { panic!("not v1") };
-    assert_eq!(pdu.response().unwrap().0.error_status, 2);
+    let Ok(ParsedMessage::Community { v1: true, pdu, .. }) = parse(&message) else { panic!("not v1") };
+    assert_eq!(pdu.decode().unwrap().0.error_status, 2);
 }
 
 /// An SNMPv3 message with these engine boots and time, contents octets as given.
@@ -106,20 +106,20 @@ fn v3(max_size: &[u8], boots: &[u8], time: &[u8], flags: &[u8]) -> Vec<u8> {
 #[test]
 fn v3_framing_takes_what_is_legal_and_only_that() {
     let good = v3(&[2, 0], &[0], &[5], &[1]);
-    let Ok(Opened::V3(sealed)) = open(&good) else { panic!("not v3") };
+    let Ok(ParsedMessage::V3(sealed)) = parse(&good) else { panic!("not v3") };
     assert_eq!((sealed.boots, sealed.time, sealed.authenticated, sealed.encrypted), (0, 5, true, false));
     assert_eq!(&good[sealed.digest_at..sealed.digest_at + 6], b"digest");
     assert_eq!(sealed.message.len(), good.len());
     // msgMaxSize of 65,535 and 2^31-1 are common; snmp2 refuses both.
-    assert!(open(&v3(&[0, 0xff, 0xff], &[1], &[1], &[0])).is_ok());
-    assert!(open(&v3(&[0x7f, 0xff, 0xff, 0xff], &[1], &[1], &[0])).is_ok());
+    assert!(parse(&v3(&[0, 0xff, 0xff], &[1], &[1], &[0])).is_ok());
+    assert!(parse(&v3(&[0x7f, 0xff, 0xff, 0xff], &[1], &[1], &[0])).is_ok());
     // snmp2 panics at an engine time of i64::MIN where overflow is checked.
     let least = [0x80, 0, 0, 0, 0, 0, 0, 0];
-    assert!(open(&v3(&[2, 0], &[1], &least, &[0])).is_err());
-    assert!(open(&v3(&[2, 0], &least, &[1], &[0])).is_err());
-    assert!(open(&v3(&[2, 0], &[0, 0x80, 0, 0, 0], &[1], &[0])).is_err(), "2^31 boots");
-    assert!(open(&v3(&[2, 0], &[1], &[1], &[2])).is_err(), "encrypted but not authenticated");
-    assert!(open(&v3(&[2, 0], &[1], &[1], &[])).is_err(), "no flags");
+    assert!(parse(&v3(&[2, 0], &[1], &least, &[0])).is_err());
+    assert!(parse(&v3(&[2, 0], &least, &[1], &[0])).is_err());
+    assert!(parse(&v3(&[2, 0], &[0, 0x80, 0, 0, 0], &[1], &[0])).is_err(), "2^31 boots");
+    assert!(parse(&v3(&[2, 0], &[1], &[1], &[2])).is_err(), "encrypted but not authenticated");
+    assert!(parse(&v3(&[2, 0], &[1], &[1], &[])).is_err(), "no flags");
 }
 
 proptest! {
@@ -139,15 +139,15 @@ proptest! {
             *index.get_mut(&mut message) = octet;
         }
         message.truncate(message.len() - cut.index(message.len()) / 4);
-        match open(&message) {
-            Ok(Opened::Community { pdu, .. }) => {
-                let _ = (pdu.response(), pdu.first_oid());
+        match parse(&message) {
+            Ok(ParsedMessage::Community { pdu, .. }) => {
+                let _ = (pdu.decode(), pdu.first_oid());
             }
-            Ok(Opened::V3(sealed)) => {
-                if let Ok(pdu) = scoped(sealed.data) {
-                    let _ = (pdu.response(), pdu.first_oid());
+            Ok(ParsedMessage::V3(sealed)) => {
+                if let Ok(pdu) = parse_scoped(sealed.data) {
+                    let _ = (pdu.decode(), pdu.first_oid());
                 }
-                let _ = scoped_decrypted(sealed.data);
+                let _ = parse_decrypted(sealed.data);
             }
             Err(Malformed) => {}
         }
@@ -155,8 +155,8 @@ proptest! {
 
     #[test]
     fn noise_never_panics(noise in prop::collection::vec(any::<u8>(), 0..300)) {
-        let _ = open(&noise);
-        let _ = scoped(&noise).map(|pdu| pdu.response());
-        let _ = scoped_decrypted(&noise).map(|pdu| pdu.response());
+        let _ = parse(&noise);
+        let _ = parse_scoped(&noise).map(|pdu| pdu.decode());
+        let _ = parse_decrypted(&noise).map(|pdu| pdu.decode());
     }
 }

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use clap::Args;
 use quire_coordinator::settings::PRINTING_PORTS;
-use quire_proto::address::{Exclusion, Target};
+use quire_proto::address::{Exclusion, ScanTarget};
 
 use crate::cli::secret::SecretText;
-use crate::cli::time::some_time;
+use crate::cli::time::parse_duration;
 
 /// `quire discover`.
 #[derive(Debug, Args)]
-pub(crate) struct Discover {
+pub(crate) struct DiscoverArgs {
     /// Where to look: 10.1.0.0/24, 10.1.0.5-90, 10.1.0.5, each with an optional :PORT
     #[arg(required_unless_present_any = ["hops", "local"], value_name = "TARGET")]
-    pub(crate) targets: Vec<Target>,
+    pub(crate) targets: Vec<ScanTarget>,
     /// SNMP port of targets that name none
     #[arg(long, default_value_t = 161, value_parser = clap::value_parser!(u16).range(1..), value_name = "PORT")]
     pub(crate) port: u16,
@@ -62,14 +62,14 @@ pub(crate) struct Discover {
     #[arg(long, default_value_t = 500, value_name = "PPS")]
     pub(crate) rate: u32,
     /// How long to wait for an answer before asking again
-    #[arg(long, default_value = "2s", value_parser = some_time, value_name = "TIME")]
+    #[arg(long, default_value = "2s", value_parser = parse_duration, value_name = "TIME")]
     pub(crate) timeout: Duration,
     /// How often to ask again, 14 times at most
     #[arg(long, default_value_t = 2, value_name = "N")]
     pub(crate) retries: u8,
     /// Port of the devices' web pages; repeatable. If given, addresses that do not answer SNMP are asked for pages, too
     /// [default: 80, 443, 8080]
-    #[arg(long, value_name = "PORT", value_parser = web_port, conflicts_with = "no_http")]
+    #[arg(long, value_name = "PORT", value_parser = parse_web_port, conflicts_with = "no_http")]
     pub(crate) http_port: Vec<u16>,
     /// Do not read the devices' web pages
     #[arg(long)]
@@ -89,7 +89,7 @@ pub(crate) struct Discover {
 }
 
 /// A port of devices' own pages.
-fn web_port(text: &str) -> Result<u16, String> {
+fn parse_web_port(text: &str) -> Result<u16, String> {
     match text.parse::<u16>() {
         Ok(0) | Err(_) => Err("expected a port from 1 to 65535".to_owned()),
         Ok(port) if PRINTING_PORTS.contains(&port) => {
@@ -105,9 +105,9 @@ mod tests {
 
     #[test]
     fn ports_that_print_are_no_ports_of_pages() {
-        assert_eq!((web_port("80"), web_port("9103")), (Ok(80), Ok(9103)));
+        assert_eq!((parse_web_port("80"), parse_web_port("9103")), (Ok(80), Ok(9103)));
         for port in ["515", "9100", "9101", "9102", "0", "65536", "http"] {
-            assert!(web_port(port).is_err(), "{port}");
+            assert!(parse_web_port(port).is_err(), "{port}");
         }
     }
 }

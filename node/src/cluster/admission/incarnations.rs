@@ -16,26 +16,26 @@ use quire_proto::cluster::{AttendReply, AttendRequest, Seen};
 use rocksdb::WriteBatch;
 
 use crate::cluster::raft::wire;
-use crate::cluster::raft::{Peer, entry_at};
-use crate::cluster::storage::db::{META, Store, StoreError, key};
+use crate::cluster::raft::{RaftPeer, entry_at};
+use crate::cluster::storage::db::{META, NodeDb, NodeDbError, key};
 
 /// Shared by the listener, which judges, and presence, which notes what was acknowledged.
 #[derive(Clone)]
-pub(crate) struct Register {
-    store: Store,
+pub(crate) struct IncarnationTable {
+    store: NodeDb,
     /// Processes with an open stream: what each said of itself, and how many it has.
-    present: Arc<Mutex<BTreeMap<u64, (AttendRequest, usize)>>>,
+    connected: Arc<Mutex<BTreeMap<u64, (AttendRequest, usize)>>>,
 }
 
 /// An admitted stream; while it is open no other process of that node is admitted.
-pub(crate) struct Place {
-    register: Register,
+pub(crate) struct AdmittedStreamGuard {
+    table: IncarnationTable,
     node: u64,
 }
 
-impl Drop for Place {
+impl Drop for AdmittedStreamGuard {
     fn drop(&mut self) {
-        let mut present = self.register.present.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut present = self.table.connected.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, streams)) = present.get_mut(&self.node) {
             *streams = streams.saturating_sub(1);
             if *streams == 0 {
@@ -51,7 +51,7 @@ fn key_of(node: u64) -> Vec<u8> {
 
 /// Whether a log whose last entry is `last` lacks the committed entry `acked`, each a term and an index. By Raft's rule, it
 /// ends no earlier, and with no earlier leader's entry: one that was cut off may have written a long tail that never counted.
-fn lacks(last: (u64, u64), acked: (u64, u64)) -> bool {
+fn lacks_acked_entry(last: (u64, u64), acked: (u64, u64)) -> bool {
     last.1 < acked.1 || (last.0 > 0 && last.0 < acked.0)
 }
 
@@ -60,7 +60,7 @@ fn lacks(last: (u64, u64), acked: (u64, u64)) -> bool {
 ///
 /// # Errors
 /// The refusal.
-pub fn judge(
+pub fn check_introduction(
     present: Option<&Bytes>,
     seen: &Seen,
     asks: &AttendRequest,
@@ -78,7 +78,7 @@ pub fn judge(
     }
     // Also of a process that is known: a virtual machine can be put back with its memory.
     let acked = (seen.term, seen.acked);
-    if lacks((asks.term, asks.last), acked) {
+    if lacks_acked_entry((asks.term, asks.last), acked) {
         return refuse(Verdict::Older, acked);
     }
     Ok(is_new.then(|| Seen { boot: asks.boot, session: asks.session.clone(), ..seen.clone() }))
@@ -86,31 +86,31 @@ pub fn judge(
 
 /// Whether `me` is to remember an introduction of `node`. Every process stays in touch with the voters, and the only voter with
 /// all, so these know a copy when it comes. Any other would take it for the newer one, and refuse the original for good.
-pub fn remembers(me: u64, node: u64, voters: &BTreeSet<u64>) -> bool {
+pub fn should_remember(me: u64, node: u64, voters: &BTreeSet<u64>) -> bool {
     voters.contains(&me) || voters.iter().all(|voter| *voter == node)
 }
 
 /// Whether an answer to an introduction counts, for a process whose log ends with the term and index `last` by now and that
 /// remembers `seen` of whoever answers. The log of one that takes part grows meanwhile, and with it what others know of it.
 /// And who has less than it once acknowledged was itself put back to an earlier day, so its welcome is worth nothing.
-pub fn counts(reply: &AttendReply, last: (u64, u64), seen: &Seen) -> bool {
+pub fn reply_counts(reply: &AttendReply, last: (u64, u64), seen: &Seen) -> bool {
     match reply.verdict() {
-        Verdict::Older => lacks(last, (reply.term, reply.acked)),
+        Verdict::Older => lacks_acked_entry(last, (reply.term, reply.acked)),
         Verdict::Welcome => {
             let acked = (seen.term, seen.acked);
-            reply.last.is_none_or(|theirs| !lacks((theirs.term, theirs.index), acked))
+            reply.last.is_none_or(|theirs| !lacks_acked_entry((theirs.term, theirs.index), acked))
         }
         Verdict::Duplicate | Verdict::Leaving | Verdict::Removed => true,
     }
 }
 
-impl Register {
-    pub(crate) fn new(store: Store) -> Self {
-        Register { store, present: Arc::default() }
+impl IncarnationTable {
+    pub(crate) fn new(store: NodeDb) -> Self {
+        IncarnationTable { store, connected: Arc::default() }
     }
 
     /// What is remembered of a node.
-    pub(crate) fn seen(&self, node: u64) -> std::io::Result<Seen> {
+    pub(crate) fn last_seen(&self, node: u64) -> std::io::Result<Seen> {
         match self.store.meta(&key_of(node))? {
             Some(stored) => wire::decode("who was seen", &stored),
             None => Ok(Seen::default()),
@@ -118,26 +118,26 @@ impl Register {
     }
 
     /// Whether a process of that node is in touch.
-    pub(crate) fn has_present(&self, node: u64) -> bool {
-        self.present.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&node)
+    pub(crate) fn is_connected(&self, node: u64) -> bool {
+        self.connected.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&node)
     }
 
     /// Who is in touch, and where by its own word.
-    pub(crate) fn callers(&self) -> BTreeMap<u64, Peer> {
-        let peer = |said: &AttendRequest| Peer {
+    pub(crate) fn connected_peers(&self) -> BTreeMap<u64, RaftPeer> {
+        let peer = |said: &AttendRequest| RaftPeer {
             address: said.address.clone(),
             incarnation: said.incarnation.clone(),
         };
-        let present = self.present.lock().unwrap_or_else(PoisonError::into_inner);
+        let present = self.connected.lock().unwrap_or_else(PoisonError::into_inner);
         present.iter().map(|(node, (said, _))| (*node, peer(said))).collect()
     }
 
     /// Whether a process of that node was ever admitted here.
-    pub(crate) fn knows(&self, node: u64) -> std::io::Result<bool> {
+    pub(crate) fn was_ever_admitted(&self, node: u64) -> std::io::Result<bool> {
         Ok(self.store.meta(&key_of(node))?.is_some())
     }
 
-    fn put(&self, batch: &mut WriteBatch, node: u64, seen: &Seen) -> Result<(), StoreError> {
+    fn put(&self, batch: &mut WriteBatch, node: u64, seen: &Seen) -> Result<(), NodeDbError> {
         batch.put_cf(self.store.family(META)?, key_of(node), seen.encode_to_vec());
         Ok(())
     }
@@ -148,9 +148,13 @@ impl Register {
         node: u64,
         asks: &AttendRequest,
         remember: bool,
-    ) -> std::io::Result<Result<Place, Box<AttendReply>>> {
-        let mut present = self.present.lock().unwrap_or_else(PoisonError::into_inner);
-        match judge(present.get(&node).map(|(said, _)| &said.session), &self.seen(node)?, asks) {
+    ) -> std::io::Result<Result<AdmittedStreamGuard, Box<AttendReply>>> {
+        let mut present = self.connected.lock().unwrap_or_else(PoisonError::into_inner);
+        match check_introduction(
+            present.get(&node).map(|(said, _)| &said.session),
+            &self.last_seen(node)?,
+            asks,
+        ) {
             Err(refusal) => return Ok(Err(refusal)),
             Ok(Some(seen)) if remember => {
                 let mut batch = WriteBatch::default();
@@ -160,15 +164,15 @@ impl Register {
             Ok(_) => {}
         }
         present.entry(node).or_insert_with(|| (asks.clone(), 0)).1 += 1;
-        Ok(Ok(Place { register: self.clone(), node }))
+        Ok(Ok(AdmittedStreamGuard { table: self.clone(), node }))
     }
 
     /// Notes up to where nodes acknowledged committed entries.
-    pub(crate) fn note(&self, acked: impl IntoIterator<Item = (u64, u64)>) -> std::io::Result<()> {
-        let _one_writer = self.present.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn record_acked(&self, acked: impl IntoIterator<Item = (u64, u64)>) -> std::io::Result<()> {
+        let _one_writer = self.connected.lock().unwrap_or_else(PoisonError::into_inner);
         let mut batch = WriteBatch::default();
         for (node, acked) in acked {
-            let mut seen = self.seen(node)?;
+            let mut seen = self.last_seen(node)?;
             if seen.acked < acked {
                 // This log may not have the entry yet, and then the term of an earlier one has to do.
                 let term = entry_at(&self.store, acked)?.map_or(0, |entry| entry.log_id.leader_id.term);
@@ -199,14 +203,14 @@ mod tests {
     #[test]
     fn only_the_newest_history_of_a_node_is_admitted_and_only_once() {
         let dir = tempfile::TempDir::new().unwrap();
-        let register = Register::new(Store::open(dir.path()).unwrap());
+        let register = IncarnationTable::new(NodeDb::open(dir.path()).unwrap());
         let verdict = |asked: AttendRequest| {
             register.admit(2, &asked, true).unwrap().err().map(|refusal| (refusal.verdict(), refusal.acked))
         };
         let place = register.admit(2, &asks(1, 5, 100), true).unwrap().unwrap_or_else(|_| panic!("refused"));
         let again = register.admit(2, &asks(1, 5, 100), true).unwrap().unwrap_or_else(|_| panic!("refused"));
-        register.note([(2, 180), (3, 7)]).unwrap();
-        register.note([(2, 170)]).unwrap();
+        register.record_acked([(2, 180), (3, 7)]).unwrap();
+        register.record_acked([(2, 170)]).unwrap();
         drop(place);
         assert_eq!(verdict(asks(2, 6, 200)), Some((Verdict::Duplicate, 0)), "one stream is still open");
         drop(again);
@@ -229,34 +233,38 @@ mod tests {
             last: last.map(|index| LogId { index, ..LogId::default() }),
             ..AttendReply::default()
         };
-        assert!(counts(&reply(Verdict::Older, 180, None), (1, 179), &seen));
-        assert!(!counts(&reply(Verdict::Older, 180, None), (1, 180), &seen), "it grew since it asked");
-        assert!(counts(&reply(Verdict::Welcome, 0, Some(100)), (0, 0), &seen));
-        assert!(!counts(&reply(Verdict::Welcome, 0, Some(99)), (0, 0), &seen));
-        assert!(counts(&reply(Verdict::Welcome, 0, None), (0, 0), &seen), "said again, as somebody moved");
+        assert!(reply_counts(&reply(Verdict::Older, 180, None), (1, 179), &seen));
+        assert!(!reply_counts(&reply(Verdict::Older, 180, None), (1, 180), &seen), "it grew since it asked");
+        assert!(reply_counts(&reply(Verdict::Welcome, 0, Some(100)), (0, 0), &seen));
+        assert!(!reply_counts(&reply(Verdict::Welcome, 0, Some(99)), (0, 0), &seen));
+        assert!(
+            reply_counts(&reply(Verdict::Welcome, 0, None), (0, 0), &seen),
+            "said again, as somebody moved"
+        );
     }
 
     #[test]
     fn a_longer_log_of_an_earlier_leader_is_an_older_one() {
         let dir = tempfile::TempDir::new().unwrap();
-        let store = Store::open(dir.path()).unwrap();
+        let store = NodeDb::open(dir.path()).unwrap();
         let id = LogId { term: 3, node: 1, index: 100 };
         let entry = Entry { id: Some(id), payload: Some(Payload::Blank(true)) };
         let mut batch = WriteBatch::default();
         batch.put_cf(store.family(LOG).unwrap(), index_key(100), entry.encode_to_vec());
         store.write(batch).unwrap();
-        let register = Register::new(store);
-        register.note([(2, 100)]).unwrap();
-        let seen = register.seen(2).unwrap();
+        let register = IncarnationTable::new(store);
+        register.record_acked([(2, 100)]).unwrap();
+        let seen = register.last_seen(2).unwrap();
         // Cut off, the leader of term 2 went on alone through 200. That was taken back, and its directory was not.
-        let judged = |term, last| judge(None, &seen, &AttendRequest { term, ..asks(1, 1, last) });
+        let judged =
+            |term, last| check_introduction(None, &seen, &AttendRequest { term, ..asks(1, 1, last) });
         let refusal = judged(2, 200).unwrap_err();
         assert_eq!((refusal.verdict(), refusal.acked, refusal.term), (Verdict::Older, 100, 3));
-        assert!(counts(&refusal, (2, 200), &seen) && !counts(&refusal, (3, 100), &seen));
+        assert!(reply_counts(&refusal, (2, 200), &seen) && !reply_counts(&refusal, (3, 100), &seen));
         for (term, last) in [(3, 100), (4, 101), (0, 100)] {
             assert!(judged(term, last).is_ok(), "{term}, {last}");
         }
         let welcome = |term| AttendReply { last: Some(LogId { term, ..id }), ..AttendReply::default() };
-        assert!(counts(&welcome(3), (0, 0), &seen) && !counts(&welcome(2), (0, 0), &seen));
+        assert!(reply_counts(&welcome(3), (0, 0), &seen) && !reply_counts(&welcome(2), (0, 0), &seen));
     }
 }

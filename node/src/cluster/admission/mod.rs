@@ -15,33 +15,33 @@ use std::time::{Duration, Instant};
 use quire_proto::cluster::attend_reply::Verdict;
 
 /// Those who don't answer are not waited for longer.
-const ANSWER: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// A process that is said to be there twice may be its own predecessor, whose connections a dead host left
 /// open: those are closed after 6 s ([`super::network::endpoint`]).
-const PREDECESSOR: Duration = Duration::from_secs(8);
+const DUPLICATE_GRACE: Duration = Duration::from_secs(8);
 /// Who refuses is asked again after so long. Only that much of the time between two refusals counts: a machine that stood still
 /// meanwhile has not closed anything.
-pub(super) const ASKED_AGAIN: Duration = Duration::from_millis(500);
+pub(super) const REFUSAL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Its refusal counts no more after so many questions in vain and so long. Both, for questions may fail at once, and this process
 /// may have stood still.
-const UNANSWERED: (u32, Duration) = (6, Duration::from_secs(15));
+const DUPLICATE_EXPIRY: (u32, Duration) = (6, Duration::from_secs(15));
 
 /// What a removed node is told.
-pub(super) const REMOVED: &str = "this node was removed from the cluster: what this directory holds is out of use. Let \
+pub(super) const REMOVED_MESSAGE: &str = "this node was removed from the cluster: what this directory holds is out of use. Let \
     this machine join anew with an empty directory and a new token";
-pub(super) const TWICE: &str = "duplicate node id: the other members are in touch with another process of this node. This directory \
+pub(super) const DUPLICATE_MESSAGE: &str = "duplicate node id: the other members are in touch with another process of this node. This directory \
     is a copy of one that is in use: stop one of the two, and let it join anew with an empty directory";
-pub(super) const OLDER: &str = "data directory is older than acknowledged: the other members know a later state of it than it holds. \
+pub(super) const ROLLED_BACK_MESSAGE: &str = "data directory is older than acknowledged: the other members know a later state of it than it holds. \
     It was restored from a copy or a snapshot, and would break promises that this node made. Remove this node from the \
     cluster, and join anew with an empty directory";
 /// See [`super::past`].
-pub(super) const PUT_BACK: &str = "most other nodes were put back to an earlier day and went on from there: they have \
+pub(super) const DIVERGED_MESSAGE: &str = "most other nodes were put back to an earlier day and went on from there: they have \
     other entries than this node, and cannot take over what it knows. Remove this node from the cluster, and join anew \
     with an empty directory";
 
 /// What this process may do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Admission {
+pub enum AdmissionState {
     /// Nothing yet.
     Waiting,
     /// Take part.
@@ -52,10 +52,10 @@ pub enum Admission {
 
 /// What others said of this process.
 #[derive(Default)]
-pub struct Answers {
+pub struct AdmissionReplies {
     welcome: BTreeSet<u64>,
     unreachable: BTreeSet<u64>,
-    duplicate: BTreeMap<u64, Doubt>,
+    duplicate: BTreeMap<u64, DuplicateReport>,
     older: Option<u64>,
     removed: bool,
     /// Who votes, by the last word of a leader.
@@ -63,7 +63,7 @@ pub struct Answers {
 }
 
 /// A node sees this process twice, and has said nothing else since.
-struct Doubt {
+struct DuplicateReport {
     /// When it said so last.
     at: Instant,
     /// For how long it has been saying so.
@@ -72,7 +72,7 @@ struct Doubt {
     unanswered: u32,
 }
 
-impl Answers {
+impl AdmissionReplies {
     /// A node's word.
     pub fn handle(&mut self, node: u64, verdict: Verdict, now: Instant) {
         self.unreachable.remove(&node);
@@ -86,10 +86,11 @@ impl Answers {
                 self.older = Some(node);
             }
             Verdict::Duplicate => {
-                let more =
-                    |doubt: &Doubt| doubt.lasted + now.saturating_duration_since(doubt.at).min(ASKED_AGAIN);
+                let more = |doubt: &DuplicateReport| {
+                    doubt.lasted + now.saturating_duration_since(doubt.at).min(REFUSAL_RETRY_INTERVAL)
+                };
                 let lasted = self.duplicate.get(&node).map_or(Duration::ZERO, more);
-                self.duplicate.insert(node, Doubt { at: now, lasted, unanswered: 0 });
+                self.duplicate.insert(node, DuplicateReport { at: now, lasted, unanswered: 0 });
             }
             Verdict::Removed => self.removed = true,
             Verdict::Leaving => self.handle_unreachable(node),
@@ -115,50 +116,52 @@ impl Answers {
     pub fn handle_silence(&mut self, node: u64, now: Instant) {
         let Some(doubt) = self.duplicate.get_mut(&node) else { return };
         doubt.unanswered += 1;
-        if doubt.unanswered >= UNANSWERED.0 && now.saturating_duration_since(doubt.at) >= UNANSWERED.1 {
+        if doubt.unanswered >= DUPLICATE_EXPIRY.0
+            && now.saturating_duration_since(doubt.at) >= DUPLICATE_EXPIRY.1
+        {
             self.handle_unreachable(node);
         }
     }
 
     /// Whether somebody sees this process twice.
-    pub fn doubted(&self) -> bool {
+    pub fn has_duplicate_report(&self) -> bool {
         !self.duplicate.is_empty()
     }
 
     /// What follows, for a process that has waited since `since` for `others`; `voters` includes `me` if it
     /// votes.
-    pub fn admission(
+    pub fn decide(
         &self,
         me: u64,
         voters: &BTreeSet<u64>,
         others: &BTreeSet<u64>,
         since: Instant,
         now: Instant,
-    ) -> Admission {
+    ) -> AdmissionState {
         if self.removed {
-            return Admission::Shut(REMOVED.to_owned());
+            return AdmissionState::Shut(REMOVED_MESSAGE.to_owned());
         }
         let asked = |node: &u64| {
             let refused = self.older == Some(*node) || self.duplicate.contains_key(node);
             refused || self.welcome.contains(node) || self.unreachable.contains(node)
         };
-        let waited = now.saturating_duration_since(since) >= ANSWER;
-        let patient = !waited && (self.doubted() || !others.iter().all(asked));
+        let waited = now.saturating_duration_since(since) >= REPLY_TIMEOUT;
+        let patient = !waited && (self.has_duplicate_report() || !others.iter().all(asked));
         let twin = self.duplicate.values().any(|doubt| {
             // Old to one, and to another twice there for long: no predecessor is both.
-            (self.older.is_some() && waited) || doubt.lasted >= PREDECESSOR
+            (self.older.is_some() && waited) || doubt.lasted >= DUPLICATE_GRACE
         });
-        let known = self.voters.iter().chain([voters]).any(|voters| self.suffice(me, voters));
+        let known = self.voters.iter().chain([voters]).any(|voters| self.enough_welcomes(me, voters));
         match (self.older, twin) {
-            (_, true) => Admission::Shut(TWICE.to_owned()),
-            (Some(_), false) if !patient => Admission::Shut(OLDER.to_owned()),
-            (None, false) if !patient && !self.doubted() && known => Admission::Open,
-            _ => Admission::Waiting,
+            (_, true) => AdmissionState::Shut(DUPLICATE_MESSAGE.to_owned()),
+            (Some(_), false) if !patient => AdmissionState::Shut(ROLLED_BACK_MESSAGE.to_owned()),
+            (None, false) if !patient && !self.has_duplicate_report() && known => AdmissionState::Open,
+            _ => AdmissionState::Waiting,
         }
     }
 
     /// Whether those who know this process, itself included, are a majority of the voters.
-    fn suffice(&self, me: u64, voters: &BTreeSet<u64>) -> bool {
+    fn enough_welcomes(&self, me: u64, voters: &BTreeSet<u64>) -> bool {
         let known = voters.iter().filter(|node| **node == me || self.welcome.contains(node)).count();
         match (voters.is_empty(), voters.contains(&me)) {
             (true, _) => true,
@@ -179,51 +182,56 @@ mod tests {
     #[test]
     fn a_majority_that_knows_the_process_opens_the_gate() {
         let (start, others) = (Instant::now(), BTreeSet::from([2, 3]));
-        let mut answers = Answers::default();
-        let gate = |answers: &Answers, ms| {
-            answers.admission(1, &three(), &others, start, start + Duration::from_millis(ms))
+        let mut answers = AdmissionReplies::default();
+        let gate = |answers: &AdmissionReplies, ms| {
+            answers.decide(1, &three(), &others, start, start + Duration::from_millis(ms))
         };
-        assert_eq!(gate(&answers, 0), Admission::Waiting);
+        assert_eq!(gate(&answers, 0), AdmissionState::Waiting);
         answers.handle(2, Verdict::Welcome, start);
-        assert_eq!(gate(&answers, 10), Admission::Waiting, "node 3 may know better");
-        assert_eq!(gate(&answers, 1_000), Admission::Open, "but not for ever");
+        assert_eq!(gate(&answers, 10), AdmissionState::Waiting, "node 3 may know better");
+        assert_eq!(gate(&answers, 1_000), AdmissionState::Open, "but not for ever");
         answers.handle_unreachable(3);
-        assert_eq!(gate(&answers, 10), Admission::Open);
+        assert_eq!(gate(&answers, 10), AdmissionState::Open);
         answers.handle(3, Verdict::Older, start);
         assert!(
-            matches!(gate(&answers, 10), Admission::Shut(why) if why.contains("older than acknowledged"))
+            matches!(gate(&answers, 10), AdmissionState::Shut(why) if why.contains("older than acknowledged"))
         );
     }
 
     #[test]
     fn a_removed_node_is_shut_whatever_else_is_said() {
         let start = Instant::now();
-        let mut answers = Answers::default();
+        let mut answers = AdmissionReplies::default();
         answers.handle(2, Verdict::Welcome, start);
         answers.handle(3, Verdict::Removed, start);
         answers.handle(3, Verdict::Leaving, start);
-        let admission = answers.admission(1, &three(), &BTreeSet::from([2, 3]), start, start);
-        assert!(matches!(admission, Admission::Shut(why) if why.contains("was removed from the cluster")));
+        let admission = answers.decide(1, &three(), &BTreeSet::from([2, 3]), start, start);
+        assert!(
+            matches!(admission, AdmissionState::Shut(why) if why.contains("was removed from the cluster"))
+        );
     }
 
     #[test]
     fn alone_among_the_dead_it_waits_and_a_lone_voter_does_not() {
         let start = Instant::now();
-        let mut answers = Answers::default();
+        let mut answers = AdmissionReplies::default();
         answers.handle_unreachable(2);
         answers.handle_unreachable(3);
         let late = start + Duration::from_secs(60);
-        assert_eq!(answers.admission(1, &three(), &BTreeSet::from([2, 3]), start, late), Admission::Waiting);
-        let sole = BTreeSet::from([1]);
-        assert_eq!(answers.admission(1, &sole, &BTreeSet::from([2, 3]), start, start), Admission::Open);
         assert_eq!(
-            answers.admission(4, &sole, &BTreeSet::from([1]), start, late),
-            Admission::Waiting,
+            answers.decide(1, &three(), &BTreeSet::from([2, 3]), start, late),
+            AdmissionState::Waiting
+        );
+        let sole = BTreeSet::from([1]);
+        assert_eq!(answers.decide(1, &sole, &BTreeSet::from([2, 3]), start, start), AdmissionState::Open);
+        assert_eq!(
+            answers.decide(4, &sole, &BTreeSet::from([1]), start, late),
+            AdmissionState::Waiting,
             "a learner"
         );
         assert_eq!(
-            answers.admission(4, &BTreeSet::new(), &BTreeSet::new(), start, start),
-            Admission::Open,
+            answers.decide(4, &BTreeSet::new(), &BTreeSet::new(), start, start),
+            AdmissionState::Open,
             "a new one"
         );
     }
@@ -231,53 +239,54 @@ mod tests {
     #[test]
     fn a_predecessor_is_waited_out_and_a_twin_is_not() {
         let (start, others) = (Instant::now(), BTreeSet::from([2, 3]));
-        let mut answers = Answers::default();
-        let gate = |answers: &Answers, s| {
-            answers.admission(1, &three(), &others, start, start + Duration::from_secs(s))
+        let mut answers = AdmissionReplies::default();
+        let gate = |answers: &AdmissionReplies, s| {
+            answers.decide(1, &three(), &others, start, start + Duration::from_secs(s))
         };
         answers.handle(2, Verdict::Duplicate, start);
         answers.handle(3, Verdict::Welcome, start);
-        assert_eq!(gate(&answers, 7), Admission::Waiting);
-        assert_eq!(gate(&answers, 60), Admission::Waiting, "this process may have stood still");
-        (1..16).for_each(|time| answers.handle(2, Verdict::Duplicate, start + ASKED_AGAIN * time));
-        assert_eq!(gate(&answers, 15), Admission::Waiting);
-        answers.handle(2, Verdict::Duplicate, start + ASKED_AGAIN * 16);
-        assert!(matches!(gate(&answers, 8), Admission::Shut(why) if why.contains("duplicate node id")));
+        assert_eq!(gate(&answers, 7), AdmissionState::Waiting);
+        assert_eq!(gate(&answers, 60), AdmissionState::Waiting, "this process may have stood still");
+        (1..16).for_each(|time| answers.handle(2, Verdict::Duplicate, start + REFUSAL_RETRY_INTERVAL * time));
+        assert_eq!(gate(&answers, 15), AdmissionState::Waiting);
+        answers.handle(2, Verdict::Duplicate, start + REFUSAL_RETRY_INTERVAL * 16);
+        assert!(matches!(gate(&answers, 8), AdmissionState::Shut(why) if why.contains("duplicate node id")));
         answers.handle(2, Verdict::Welcome, start);
-        assert_eq!(gate(&answers, 8), Admission::Open);
+        assert_eq!(gate(&answers, 8), AdmissionState::Open);
         answers.handle(2, Verdict::Duplicate, start);
         answers.handle(3, Verdict::Older, start);
-        assert_eq!(gate(&answers, 0), Admission::Waiting, "its predecessor may be going");
-        assert!(matches!(gate(&answers, 1), Admission::Shut(why) if why.contains("duplicate node id")));
+        assert_eq!(gate(&answers, 0), AdmissionState::Waiting, "its predecessor may be going");
+        assert!(matches!(gate(&answers, 1), AdmissionState::Shut(why) if why.contains("duplicate node id")));
     }
 
     #[test]
     fn a_member_whose_host_went_after_it_saw_the_predecessor_keeps_nobody_out() {
         let (start, others) = (Instant::now(), BTreeSet::from([2, 3]));
-        let mut answers = Answers::default();
-        let gate = |answers: &Answers| answers.admission(1, &three(), &others, start, start + PREDECESSOR);
+        let mut answers = AdmissionReplies::default();
+        let gate =
+            |answers: &AdmissionReplies| answers.decide(1, &three(), &others, start, start + DUPLICATE_GRACE);
         answers.handle(3, Verdict::Welcome, start);
-        let (times, late) = (UNANSWERED.0, start + UNANSWERED.1);
+        let (times, late) = (DUPLICATE_EXPIRY.0, start + DUPLICATE_EXPIRY.1);
         for (times, at) in [(10 * times, start), (times - 1, late)] {
             answers.handle(2, Verdict::Duplicate, start);
             (0..times).for_each(|_| answers.handle_silence(2, at));
-            assert_eq!(gate(&answers), Admission::Waiting);
+            assert_eq!(gate(&answers), AdmissionState::Waiting);
         }
         answers.handle_silence(2, late);
-        assert_eq!(gate(&answers), Admission::Open);
+        assert_eq!(gate(&answers), AdmissionState::Open);
     }
 
     #[test]
     fn a_member_that_stood_still_has_not_seen_a_twin_meanwhile() {
         let (start, others) = (Instant::now(), BTreeSet::from([2, 3]));
-        let mut answers = Answers::default();
+        let mut answers = AdmissionReplies::default();
         answers.handle(3, Verdict::Welcome, start);
         // For six seconds of its own it holds the predecessor's connection.
         let back = start + Duration::from_secs(25);
-        let words = (0..3).map(|time| start + ASKED_AGAIN * time);
-        for at in words.chain((0..10).map(|time| back + ASKED_AGAIN * time)) {
+        let words = (0..3).map(|time| start + REFUSAL_RETRY_INTERVAL * time);
+        for at in words.chain((0..10).map(|time| back + REFUSAL_RETRY_INTERVAL * time)) {
             answers.handle(2, Verdict::Duplicate, at);
-            assert_eq!(answers.admission(1, &three(), &others, start, at), Admission::Waiting);
+            assert_eq!(answers.decide(1, &three(), &others, start, at), AdmissionState::Waiting);
         }
     }
 }

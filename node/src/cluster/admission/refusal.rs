@@ -7,32 +7,32 @@ use std::io;
 use std::path::Path;
 
 use crate::cluster::OpenError;
-use crate::cluster::storage::data_dir::{DB, put};
+use crate::cluster::storage::data_dir::{DB, write_file_atomically};
 
-const FILE: &str = "refused";
+const REFUSED_FILE: &str = "refused";
 /// How the refusal of a copy begins, whatever release said it.
-const COPY: &str = "duplicate node id";
+const DUPLICATE_PREFIX: &str = "duplicate node id";
 /// Whoever mended the database deletes it.
-const DAMAGED: &str = "damaged";
+const DAMAGED_FILE: &str = "damaged";
 
 /// Keeps why this directory's node is refused.
-pub(crate) fn keep(data_dir: &Path, why: &str) {
-    if let Err(error) = put(data_dir, FILE, why.as_bytes()) {
+pub(crate) fn record(data_dir: &Path, why: &str) {
+    if let Err(error) = write_file_atomically(data_dir, REFUSED_FILE, why.as_bytes()) {
         tracing::warn!(%error, "keep why this node is refused");
     }
 }
 
 /// The directory's node was admitted after all: its copy has ended.
-pub(crate) fn forget(data_dir: &Path) {
-    if let Err(error) = remove(data_dir, FILE) {
+pub(crate) fn clear_refusal(data_dir: &Path) {
+    if let Err(error) = remove(data_dir, REFUSED_FILE) {
         tracing::warn!(%error, "forget why this node was refused");
     }
 }
 
 /// Removes what was said of a node that lived in the directory before.
-pub(crate) fn clear(data_dir: &Path) -> io::Result<()> {
-    remove(data_dir, FILE)?;
-    remove(data_dir, DAMAGED)
+pub(crate) fn clear_all(data_dir: &Path) -> io::Result<()> {
+    remove(data_dir, REFUSED_FILE)?;
+    remove(data_dir, DAMAGED_FILE)
 }
 
 fn remove(data_dir: &Path, mark: &str) -> io::Result<()> {
@@ -43,21 +43,21 @@ fn remove(data_dir: &Path, mark: &str) -> io::Result<()> {
 }
 
 fn read(data_dir: &Path) -> Option<String> {
-    fs::read_to_string(data_dir.join(FILE)).ok()
+    fs::read_to_string(data_dir.join(REFUSED_FILE)).ok()
 }
 
 /// Why the node of a directory may not even start, if it was refused for more than a copy that may have ended since: among
 /// others that were put back as it was, it would be admitted, and make other entries where the cluster has some.
-pub(crate) fn for_good(data_dir: &Path) -> Option<String> {
-    read(data_dir).filter(|why| !why.starts_with(COPY))
+pub(crate) fn permanent_reason(data_dir: &Path) -> Option<String> {
+    read(data_dir).filter(|why| !why.starts_with(DUPLICATE_PREFIX))
 }
 
 /// What to say behind "no node runs on DIR" where the others refused its node, and what to do.
-pub(crate) fn told(data_dir: &Path) -> Option<(String, String)> {
+pub(crate) fn explain(data_dir: &Path) -> Option<(String, String)> {
     let why = read(data_dir)?;
     let (what, fix) =
         why.rsplit_once(". ").unwrap_or((&why, "Let this machine join anew with an empty directory"));
-    if why.starts_with(COPY) {
+    if why.starts_with(DUPLICATE_PREFIX) {
         let what = format!("and the last one was refused: {what}");
         return Some((what, format!("{fix}. If the other process has ended for good, start this one")));
     }
@@ -65,9 +65,9 @@ pub(crate) fn told(data_dir: &Path) -> Option<(String, String)> {
 }
 
 /// Refuses to recover a directory whose node the others refused, until an operator says that none of them is left.
-pub(crate) fn check(data_dir: &Path) -> Result<(), OpenError> {
+pub(crate) fn check_recoverable(data_dir: &Path) -> Result<(), OpenError> {
     let Some(why) = read(data_dir) else { return Ok(()) };
-    let mark = data_dir.join(FILE);
+    let mark = data_dir.join(REFUSED_FILE);
     Err(OpenError::Needless(format!(
         "{why}. Only if all other nodes are lost for good: delete {}, and recover this one",
         mark.display()
@@ -76,16 +76,16 @@ pub(crate) fn check(data_dir: &Path) -> Result<(), OpenError> {
 
 /// Keeps what RocksDB found damaged, if that is `why` the node ends. RocksDB sees damage only where it reads, so at every
 /// start the node would vote until it reads there again.
-pub(crate) fn keep_damage(data_dir: &Path, why: &str) {
+pub(crate) fn record_damage(data_dir: &Path, why: &str) {
     let Some((_, found)) = why.split_once("Corruption: ") else { return };
-    if let Err(error) = put(data_dir, DAMAGED, found.as_bytes()) {
+    if let Err(error) = write_file_atomically(data_dir, DAMAGED_FILE, found.as_bytes()) {
         tracing::warn!(%error, "keep what is damaged");
     }
 }
 
 /// Refuses a directory whose database was found damaged.
 pub(crate) fn check_damage(data_dir: &Path) -> Result<(), OpenError> {
-    let mark = data_dir.join(DAMAGED);
+    let mark = data_dir.join(DAMAGED_FILE);
     if !mark.exists() {
         return Ok(());
     }
@@ -96,16 +96,16 @@ pub(crate) fn check_damage(data_dir: &Path) -> Result<(), OpenError> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{OLDER, PUT_BACK, REMOVED, TWICE};
+    use super::super::{DIVERGED_MESSAGE, DUPLICATE_MESSAGE, REMOVED_MESSAGE, ROLLED_BACK_MESSAGE};
     use super::*;
-    use crate::cluster::storage::data_dir::Directory;
+    use crate::cluster::storage::data_dir::DataDir;
 
     #[test]
     fn only_what_rocksdb_found_damaged_keeps_a_node_from_starting() {
         let dir = tempfile::TempDir::new().unwrap();
-        keep_damage(dir.path(), "this node has stopped: IO error: No space left on device");
+        record_damage(dir.path(), "this node has stopped: IO error: No space left on device");
         check_damage(dir.path()).unwrap();
-        keep_damage(
+        record_damage(
             dir.path(),
             "the leader task failed: read table Units: Corruption: bad block in 000007.sst",
         );
@@ -116,18 +116,18 @@ mod tests {
     #[test]
     fn only_a_copy_may_start_again() {
         let dir = tempfile::TempDir::new().unwrap();
-        assert_eq!(for_good(dir.path()), None);
-        keep(dir.path(), TWICE);
-        assert_eq!(for_good(dir.path()), None);
-        let (what, fix) = told(dir.path()).unwrap();
+        assert_eq!(permanent_reason(dir.path()), None);
+        record(dir.path(), DUPLICATE_MESSAGE);
+        assert_eq!(permanent_reason(dir.path()), None);
+        let (what, fix) = explain(dir.path()).unwrap();
         assert!(
             what.starts_with("and the last one was refused: dup") && fix.ends_with("start this one"),
             "{fix}"
         );
-        for last_word in [OLDER, PUT_BACK, REMOVED] {
-            keep(dir.path(), last_word);
-            assert_eq!(for_good(dir.path()).as_deref(), Some(last_word));
-            let (what, fix) = told(dir.path()).unwrap();
+        for last_word in [ROLLED_BACK_MESSAGE, DIVERGED_MESSAGE, REMOVED_MESSAGE] {
+            record(dir.path(), last_word);
+            assert_eq!(permanent_reason(dir.path()).as_deref(), Some(last_word));
+            let (what, fix) = explain(dir.path()).unwrap();
             assert!(what.starts_with("and none may: ") && fix.contains("join anew"), "{what}. {fix}");
         }
     }
@@ -135,23 +135,23 @@ mod tests {
     #[test]
     fn a_refusal_is_told_until_the_node_is_admitted() {
         let dir = tempfile::TempDir::new().unwrap();
-        assert_eq!(told(dir.path()), None);
-        keep(dir.path(), "it was removed: all is out of use. Join anew");
-        let refused = check(dir.path()).unwrap_err().to_string();
+        assert_eq!(explain(dir.path()), None);
+        record(dir.path(), "it was removed: all is out of use. Join anew");
+        let refused = check_recoverable(dir.path()).unwrap_err().to_string();
         assert!(refused.contains("Join anew. Only if all other nodes are lost"), "{refused}");
-        forget(dir.path());
-        forget(dir.path());
-        assert_eq!(told(dir.path()), None);
-        check(dir.path()).unwrap();
+        clear_refusal(dir.path());
+        clear_refusal(dir.path());
+        assert_eq!(explain(dir.path()), None);
+        check_recoverable(dir.path()).unwrap();
     }
 
     #[test]
     fn another_node_in_the_directory_is_neither_refused_nor_damaged() {
         let dir = tempfile::TempDir::new().unwrap();
-        keep(dir.path(), OLDER);
-        keep_damage(dir.path(), "Corruption: 000007.sst");
-        Directory::lock(dir.path(), true).unwrap().claim().unwrap();
-        assert_eq!(for_good(dir.path()), None);
+        record(dir.path(), ROLLED_BACK_MESSAGE);
+        record_damage(dir.path(), "Corruption: 000007.sst");
+        DataDir::lock(dir.path(), true).unwrap().prepare_for_new_node().unwrap();
+        assert_eq!(permanent_reason(dir.path()), None);
         check_damage(dir.path()).unwrap();
     }
 }

@@ -5,13 +5,13 @@ use std::net::{IpAddr, SocketAddr};
 use tokio::net::TcpListener;
 
 use super::join::{check_address, check_name};
-use crate::cluster::{OpenError, Start};
+use crate::cluster::{OpenError, StartOptions};
 
 /// Where nodes listen unless told otherwise.
-const PORT: u16 = 7440;
+const DEFAULT_PORT: u16 = 7440;
 
 /// The addresses of a start: where to listen, and what others dial.
-pub(crate) struct Place {
+pub(crate) struct NodeAddresses {
     pub(crate) listener: TcpListener,
     pub(crate) listen: SocketAddr,
     pub(crate) advertise: String,
@@ -19,13 +19,13 @@ pub(crate) struct Place {
     pub(crate) detected: bool,
 }
 
-impl Place {
+impl NodeAddresses {
     /// Binds, and works out what to tell others.
-    pub(crate) async fn take(
+    pub(crate) async fn bind(
         listen: Option<SocketAddr>,
         advertise: Option<String>,
     ) -> Result<Self, OpenError> {
-        let asked = listen.unwrap_or(SocketAddr::from(([0, 0, 0, 0], PORT)));
+        let asked = listen.unwrap_or(SocketAddr::from(([0, 0, 0, 0], DEFAULT_PORT)));
         let refused = |reason| OpenError::Listen(asked, reason);
         let listener = TcpListener::bind(asked).await.map_err(refused)?;
         let bound = listener.local_addr().map_err(refused)?;
@@ -38,15 +38,15 @@ impl Place {
                     "--listen {asked} is every address of this host: say with --advertise HOST:PORT which one other nodes reach"
                 )));
             }
-            None => own_address(bound.port())?,
+            None => detect_address(bound.port())?,
         };
         check_address(&advertise).map_err(|why| OpenError::Address(format!("--advertise {why}")))?;
-        Ok(Place { listener, listen: bound, advertise, detected })
+        Ok(NodeAddresses { listener, listen: bound, advertise, detected })
     }
 }
 
 /// The address this host uses towards others; asks the routing table, sends nothing.
-pub(crate) fn own_address(port: u16) -> Result<String, OpenError> {
+pub(crate) fn detect_address(port: u16) -> Result<String, OpenError> {
     let route = std::net::UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
         // TEST-NET-1 (RFC 5737): connecting a UDP socket only picks a route.
         socket.connect("192.0.2.1:9")?;
@@ -60,15 +60,15 @@ pub(crate) fn own_address(port: u16) -> Result<String, OpenError> {
     }
 }
 
-fn own_name() -> String {
+fn default_name() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let short = host.trim().split('.').next().unwrap_or_default();
     if check_name("the name", short).is_ok() { short.to_owned() } else { "node".to_owned() }
 }
 
 /// The node's name and zone, checked.
-pub(crate) fn labels(start: &Start) -> Result<(String, String), OpenError> {
-    let name = start.name.clone().unwrap_or_else(own_name);
+pub(crate) fn name_and_zone(start: &StartOptions) -> Result<(String, String), OpenError> {
+    let name = start.name.clone().unwrap_or_else(default_name);
     let zone = start.zone.clone().unwrap_or_else(|| "default".to_owned());
     check_name("--name", &name).map_err(OpenError::Address)?;
     check_name("--zone", &zone).map_err(OpenError::Address)?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quire_coordinator::raft::rotation;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{ReadExt, Table};
+use quire_coordinator::store::tables::{Table, TableReadExt};
 use quire_proto::cluster::door_client::DoorClient;
 use quire_proto::cluster::door_server::Door;
 use quire_proto::cluster::{ClockReply, ClockRequest, JoinReply, JoinRequest, RaftNode};
@@ -19,26 +19,26 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::clock;
 use crate::cluster::OpenError;
-use crate::cluster::pki::cluster_key::Keys;
-use crate::cluster::pki::join_token::Token;
-use crate::cluster::pki::renewal::{authority, until};
-use crate::cluster::pki::trust_roots::Authorities;
+use crate::cluster::pki::cluster_key::ClusterKeys;
+use crate::cluster::pki::join_token::JoinToken;
+use crate::cluster::pki::renewal::{certificate_expiry, signing_ca};
+use crate::cluster::pki::trust_roots::TrustRoots;
 use crate::cluster::raft::propose::{ProposeError, Proposer};
-use crate::cluster::rpc::client::{dial, node_uri, over, server_name, was_lost};
-use crate::tls::{self, Connector, Names};
+use crate::cluster::rpc::client::{channel_over, dial, is_handshake_interrupted, node_uri, server_name};
+use crate::tls::{self, CertNames, Connector};
 
 /// Joins worked on at once; a third waits. Each costs a proposal and two signatures.
-const JOINS: usize = 2;
-const PATIENCE: Duration = Duration::from_secs(10);
+const MAX_CONCURRENT_JOINS: usize = 2;
+const JOIN_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the CA's key is sealed for.
-pub(crate) fn ca_purpose(cluster_id: &[u8]) -> Vec<u8> {
+pub(crate) fn ca_key_purpose(cluster_id: &[u8]) -> Vec<u8> {
     [b"quire ca key ".as_slice(), cluster_id].concat()
 }
 
 /// The names of a node's certificate.
-pub(crate) fn names(cluster_id: &[u8], node: u64) -> Names {
-    Names {
+pub(crate) fn certificate_names(cluster_id: &[u8], node: u64) -> CertNames {
+    CertNames {
         common_name: format!("quire node {node}"),
         dns: server_name(node),
         uri: node_uri(cluster_id, node),
@@ -63,17 +63,17 @@ pub(crate) fn check_address(address: &str) -> Result<(), String> {
 }
 
 /// Answers those who want to join.
-pub(crate) struct Doorkeeper {
+pub(crate) struct JoinService {
     proposer: Proposer,
-    keys: Keys,
+    keys: ClusterKeys,
     /// Of the certificates that it signs.
     life: Duration,
-    places: Semaphore,
+    permits: Semaphore,
 }
 
-impl Doorkeeper {
-    pub(crate) fn new(proposer: Proposer, keys: Keys, life: Duration) -> Self {
-        Doorkeeper { proposer, keys, life, places: Semaphore::new(JOINS) }
+impl JoinService {
+    pub(crate) fn new(proposer: Proposer, keys: ClusterKeys, life: Duration) -> Self {
+        JoinService { proposer, keys, life, permits: Semaphore::new(MAX_CONCURRENT_JOINS) }
     }
 
     fn tables(&self) -> Result<(Meta, RotationRow), Status> {
@@ -87,19 +87,19 @@ impl Doorkeeper {
 
     /// The member that an earlier try of the same join made, if its answer was lost: while the token counts, and for the
     /// same key. A used token opens nothing to anybody else.
-    fn made_before(&self, request: &JoinRequest, public_key: &[u8]) -> Option<u64> {
+    fn find_earlier_join(&self, request: &JoinRequest, public_key: &[u8]) -> Option<u64> {
         let view = self.proposer.store.view().ok()?;
         let token: TokenRow = view.row(Table::Tokens, request.token_id.as_bytes()).ok()??;
         let member = rows::member(&view, NodeId(token.used_by)).ok()??;
-        let known = tls::said_of(&member.certificate_der).map(|(said, _)| said.public_key);
+        let known = tls::parse_cert(&member.certificate_der).map(|(said, _)| said.public_key);
         let same = token.secret_sha256.as_ref() == tls::pin(&request.token_secret)
             && member.incarnation == request.incarnation
             && known.is_none_or(|known| known == public_key);
         (same && clock::now().0 < token.expires_at_ms).then_some(member.id)
     }
 
-    async fn admit(&self, request: &JoinRequest, certificate: Vec<u8>) -> Result<u64, Status> {
-        let public_key = tls::said_of(&certificate).map(|(said, _)| said.public_key).unwrap_or_default();
+    async fn commit_join(&self, request: &JoinRequest, certificate: Vec<u8>) -> Result<u64, Status> {
+        let public_key = tls::parse_cert(&certificate).map(|(said, _)| said.public_key).unwrap_or_default();
         let join = Join {
             token_id: request.token_id.clone(),
             token_secret_sha256: Bytes::copy_from_slice(&tls::pin(&request.token_secret)),
@@ -118,11 +118,11 @@ impl Doorkeeper {
                 ..Member::default()
             }),
         };
-        match self.proposer.propose(command::Kind::Join(join), PATIENCE).await {
+        match self.proposer.propose(command::Kind::Join(join), JOIN_COMMIT_TIMEOUT).await {
             Ok(Outcome { result: Some(outcome::Result::Node(node)), .. }) => Ok(node),
             Ok(_) => Err(Status::internal("the join has an outcome that is no node id")),
             Err(ProposeError::Rejected(why)) => {
-                self.made_before(request, &public_key).ok_or_else(|| Status::permission_denied(why))
+                self.find_earlier_join(request, &public_key).ok_or_else(|| Status::permission_denied(why))
             }
             Err(error) => Err(Status::unavailable(error.to_string())),
         }
@@ -134,15 +134,15 @@ impl Doorkeeper {
         node: u64,
         csr_der: &[u8],
     ) -> Result<Vec<u8>, Status> {
-        let authority = authority(&self.keys, meta, row);
+        let authority = signing_ca(&self.keys, meta, row);
         let authority = authority.map_err(|error| Status::internal(format!("{error:#}")))?;
         authority
-            .sign(csr_der, &names(&meta.cluster_id, node), until(meta, self.life))
+            .sign(csr_der, &certificate_names(&meta.cluster_id, node), certificate_expiry(meta, self.life))
             .map_err(|error| Status::invalid_argument(error.to_string()))
     }
 }
 
-fn check(request: &JoinRequest) -> Result<(), String> {
+fn validate_request(request: &JoinRequest) -> Result<(), String> {
     check_name("the name", &request.name)?;
     check_name("the zone", &request.zone)?;
     check_address(&request.address)?;
@@ -160,19 +160,19 @@ fn check(request: &JoinRequest) -> Result<(), String> {
 }
 
 #[tonic::async_trait]
-impl Door for Doorkeeper {
+impl Door for JoinService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
-        let _place = self.places.acquire().await.map_err(|_| Status::unavailable("closing"))?;
+        let _place = self.permits.acquire().await.map_err(|_| Status::unavailable("closing"))?;
         let request = request.into_inner();
-        check(&request).map_err(Status::invalid_argument)?;
+        validate_request(&request).map_err(Status::invalid_argument)?;
         let (meta, row) = self.tables()?;
         // Tried before the token is spent: a malformed request must not cost the operator a token.
         let tried = self.certify((&meta, &row), 0, &request.csr_der)?;
-        let node = self.admit(&request, tried).await?;
+        let node = self.commit_join(&request, tried).await?;
         tracing::info!(node, name = request.name, "a node joined");
         // A change of the CA may have come before it, and the old one may count no longer.
         let (meta, row) = self.tables()?;
-        let authorities = Authorities::of_tables(&meta, &row).unwrap_or_default();
+        let authorities = TrustRoots::from_tables(&meta, &row).unwrap_or_default();
         let host = self.proposer.store.view().ok().and_then(|view| {
             let me = rows::member(&view, NodeId(self.proposer.me)).ok()??;
             Some(RaftNode { id: me.id, address: me.address, incarnation: me.incarnation })
@@ -182,8 +182,12 @@ impl Door for Doorkeeper {
             cluster_id: meta.cluster_id.clone(),
             cluster_name: meta.cluster_name.clone(),
             certificate_der: self.certify((&meta, &row), node, &request.csr_der)?.into(),
-            cluster_key: Bytes::copy_from_slice(&self.keys.octets()),
-            authorities_der: authorities.each().iter().map(|der| Bytes::copy_from_slice(der)).collect(),
+            cluster_key: Bytes::copy_from_slice(&self.keys.to_bytes()),
+            authorities_der: authorities
+                .certificates()
+                .iter()
+                .map(|der| Bytes::copy_from_slice(der))
+                .collect(),
             host,
         }))
     }
@@ -194,22 +198,27 @@ impl Door for Doorkeeper {
 }
 
 /// Asks `seed` to let this node in.
-pub(crate) async fn ask(seed: &str, token: &Token, request: JoinRequest) -> Result<JoinReply, OpenError> {
+pub(crate) async fn request_join(
+    seed: &str,
+    token: &JoinToken,
+    request: JoinRequest,
+) -> Result<JoinReply, OpenError> {
     check_address(seed).map_err(OpenError::Address)?;
     let connector = Connector::pinned(token.ca_pin);
     let silent = |reason: String| OpenError::NoMember(seed.to_owned(), reason);
-    let deadline = tokio::time::Instant::now() + 3 * PATIENCE;
+    let deadline = tokio::time::Instant::now() + 3 * JOIN_COMMIT_TIMEOUT;
     loop {
         let status = match dial(seed, &connector, "node.quire").await {
             Ok(stream) => {
-                let asked = async { DoorClient::new(over(stream).await?).join(request.clone()).await };
-                match tokio::time::timeout(2 * PATIENCE, asked).await {
+                let asked =
+                    async { DoorClient::new(channel_over(stream).await?).join(request.clone()).await };
+                match tokio::time::timeout(2 * JOIN_COMMIT_TIMEOUT, asked).await {
                     Ok(Ok(reply)) => return Ok(reply.into_inner()),
                     Ok(Err(status)) => status,
                     Err(_) => Status::deadline_exceeded("no answer in time"),
                 }
             }
-            Err(reason) if was_lost(&reason) => Status::unavailable(reason.to_string()),
+            Err(reason) if is_handshake_interrupted(&reason) => Status::unavailable(reason.to_string()),
             Err(reason) if reason.to_string().contains("UnknownIssuer") => {
                 return Err(OpenError::WrongAuthority(seed.to_owned()));
             }
@@ -229,9 +238,10 @@ pub(crate) async fn ask(seed: &str, token: &Token, request: JoinRequest) -> Resu
 }
 
 /// Checks that an answer is what the token promised; answers whom to trust.
-pub(crate) fn verify(token: &Token, reply: &JoinReply) -> Result<Authorities, OpenError> {
+pub(crate) fn verify_reply(token: &JoinToken, reply: &JoinReply) -> Result<TrustRoots, OpenError> {
     let wrong = |what: &str| OpenError::Refused(format!("the answer to the join {what}"));
-    let authorities = Authorities::of(&reply.authorities_der).ok_or_else(|| wrong("brings no CA"))?;
+    let authorities =
+        TrustRoots::from_certificates(&reply.authorities_der).ok_or_else(|| wrong("brings no CA"))?;
     if !authorities.roots().iter().any(|root| tls::pin(root) == token.ca_pin) {
         return Err(wrong("brings another CA than the token names"));
     }

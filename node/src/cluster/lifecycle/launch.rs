@@ -7,64 +7,64 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use quire_proto::store::{Outcome, command, outcome};
-use quire_web::Entrance;
+use quire_web::LimitedListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::addresses::Place;
-use super::join::Doorkeeper;
-use super::node_identity::{Parts, random16};
+use super::addresses::NodeAddresses;
+use super::join::JoinService;
+use super::node_identity::{NodeIdentity, random_id};
 use crate::clock;
-use crate::cluster::admission::Admission;
-use crate::cluster::admission::incarnations::Register;
+use crate::cluster::admission::AdmissionState;
+use crate::cluster::admission::incarnations::IncarnationTable;
 use crate::cluster::admission::refusal;
-use crate::cluster::pki::node_keys::Vault;
-use crate::cluster::pki::renewal::Keeper;
-use crate::cluster::pki::trust_roots::Authorities;
-use crate::cluster::raft::compaction::Volume;
-use crate::cluster::raft::log_writer::{Joiner, Writer};
+use crate::cluster::pki::node_keys::NodeKeys;
+use crate::cluster::pki::renewal::CertRenewer;
+use crate::cluster::pki::trust_roots::TrustRoots;
+use crate::cluster::raft::compaction::LogSize;
+use crate::cluster::raft::log_writer::{LogWriter, LogWriterJoiner};
 use crate::cluster::raft::propose::Proposer;
-use crate::cluster::raft::snapshot::{Gate, Shelf};
-use crate::cluster::raft::state_machine::Machine;
-use crate::cluster::raft::status::{self, Standing};
-use crate::cluster::raft::timing::Timing;
-use crate::cluster::raft::{Log, Peer, Raft, Tuning, away};
-use crate::cluster::rpc::client::{Introduction, Net};
-use crate::cluster::rpc::liveness_client::{Gone, Presence, Start};
-use crate::cluster::rpc::members::Roll;
-use crate::cluster::rpc::remote_render::Counter;
-use crate::cluster::rpc::server::{self, LastWord, Members};
-use crate::cluster::storage::change_feed::Feed;
-use crate::cluster::storage::data_dir::Directory;
-use crate::cluster::storage::db::Store;
-use crate::cluster::storage::disk_space::{self, Space};
-use crate::cluster::storage::spool::{SPOOL_LIMIT, Spool};
-use crate::cluster::{Me, OpenError};
-use crate::tls::{Acceptor, Connector, Key, Trust};
+use crate::cluster::raft::snapshot::{IncomingSnapshot, OutgoingSnapshot};
+use crate::cluster::raft::state_machine::StateMachine;
+use crate::cluster::raft::status::{self, RaftStatus};
+use crate::cluster::raft::timing::RaftTiming;
+use crate::cluster::raft::{LogStore, Raft, RaftPeer, RaftTuning, run_blocking};
+use crate::cluster::rpc::client::{Introduction, RpcClient};
+use crate::cluster::rpc::liveness_client::{DownNodes, LivenessClient, StartupState};
+use crate::cluster::rpc::members::MemberTable;
+use crate::cluster::rpc::remote_render::PeerRenderQueue;
+use crate::cluster::rpc::server::{self, LeaderContact, RaftService};
+use crate::cluster::storage::change_feed::ChangeFeed;
+use crate::cluster::storage::data_dir::DataDir;
+use crate::cluster::storage::db::NodeDb;
+use crate::cluster::storage::disk_space::{self, DiskSpace};
+use crate::cluster::storage::spool::{MAX_SPOOLED_OBSERVATIONS, Spool};
+use crate::cluster::{LocalNode, OpenError};
+use crate::tls::{Acceptor, Connector, TlsKeyPair, TrustStore};
 
 /// A lone voter elects itself within one election timeout; a slow disk gets longer, and a recovery applies all that its log
 /// still holds.
-const FIRST_ELECTION: Duration = Duration::from_secs(300);
+const FIRST_COMMIT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Between two looks for rows that nobody needs.
-const SPARE: Duration = Duration::from_secs(60);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A started node.
-pub(crate) struct Running {
-    pub(crate) me: Me,
-    pub(crate) vault: Arc<Vault>,
-    pub(crate) upstream_key: Key,
+pub(crate) struct RunningNode {
+    pub(crate) me: LocalNode,
+    pub(crate) node_keys: Arc<NodeKeys>,
+    pub(crate) upstream_key: TlsKeyPair,
     pub(crate) spool: Spool,
     pub(crate) proposer: Proposer,
-    pub(crate) standing: watch::Receiver<Standing>,
-    pub(crate) feed: Feed,
-    pub(crate) gone: watch::Receiver<Gone>,
-    pub(crate) space: watch::Receiver<Space>,
-    pub(crate) last_word: LastWord,
-    pub(crate) start: Arc<Start>,
-    pub(crate) counter: Counter,
-    pub(crate) timing: Timing,
+    pub(crate) status: watch::Receiver<RaftStatus>,
+    pub(crate) feed: ChangeFeed,
+    pub(crate) down_nodes: watch::Receiver<DownNodes>,
+    pub(crate) space: watch::Receiver<DiskSpace>,
+    pub(crate) leader_contact: LeaderContact,
+    pub(crate) startup: Arc<StartupState>,
+    pub(crate) render_queue: PeerRenderQueue,
+    pub(crate) timing: RaftTiming,
     tasks: Mutex<Tasks>,
-    joiner: Joiner,
+    joiner: LogWriterJoiner,
 }
 
 #[derive(Default)]
@@ -76,52 +76,53 @@ struct Tasks {
 }
 
 /// Raft on a database, and the threads that write for it.
-pub(crate) struct Engine {
+pub(crate) struct RaftEngine {
     pub(crate) proposer: Proposer,
-    feed: Feed,
-    timing: Timing,
-    volume: Volume,
-    shelf: Shelf,
-    joiner: Joiner,
+    feed: ChangeFeed,
+    timing: RaftTiming,
+    log_size: LogSize,
+    outgoing_snapshot: OutgoingSnapshot,
+    joiner: LogWriterJoiner,
 }
 
-impl Engine {
+impl RaftEngine {
     /// Starts Raft where its log ends. With `elect` it may stand for election.
     pub(crate) async fn start(
-        me: &Me,
-        store: &Store,
+        me: &LocalNode,
+        store: &NodeDb,
         connector: Connector,
         introduction: Introduction,
-        tuning: &Tuning,
+        tuning: &RaftTuning,
         elect: bool,
-    ) -> Result<Engine, OpenError> {
-        let timing = Timing::open(store).map_err(OpenError::during("read the pace"))?;
+    ) -> Result<RaftEngine, OpenError> {
+        let timing = RaftTiming::open(store).map_err(OpenError::during("read the pace"))?;
         let writer =
-            Writer::start(store, timing.clone()).map_err(OpenError::during("start the log's threads"))?;
+            LogWriter::start(store, timing.clone()).map_err(OpenError::during("start the log's threads"))?;
         let joiner = writer.joiner();
-        let (feed, shelf) = (Feed::new(), Shelf::default());
-        let machine = Machine::open(store.clone(), feed.clone(), shelf.clone(), tuning.cluster_version)
+        let (feed, shelf) = (ChangeFeed::new(), OutgoingSnapshot::default());
+        let machine = StateMachine::open(store.clone(), feed.clone(), shelf.clone(), tuning.cluster_version)
             .map_err(OpenError::during("open the tables"))?;
         let (cluster_id, of_net) = (me.cluster_id.clone(), timing.clone());
         let of_store = (store.clone(), shelf.clone());
-        let net = Net::new(me.id.0, cluster_id, connector, of_store, introduction, of_net);
+        let net = RpcClient::new(me.id.0, cluster_id, connector, of_store, introduction, of_net);
         let mut config = tuning.config(&me.cluster_name);
         config.enable_elect = elect;
         let config = config.validate().map_err(OpenError::during("configure Raft"))?;
-        let volume = Volume::new(tuning.keep_entries);
-        let log = Log::new(store.clone(), writer, volume.clone());
-        let raft = timing.pace.keep(Raft::new(me.id.0, Arc::new(config), net.clone(), log, machine)).await;
+        let volume = LogSize::new(tuning.keep_entries);
+        let log = LogStore::new(store.clone(), writer, volume.clone());
+        let raft =
+            timing.heartbeat.scope(Raft::new(me.id.0, Arc::new(config), net.clone(), log, machine)).await;
         let raft = raft.map_err(OpenError::during("open the log"))?;
         let proposer = Proposer { me: me.id.0, raft, net, store: store.clone(), admission: None };
-        Ok(Engine { proposer, feed, timing, volume, shelf, joiner })
+        Ok(RaftEngine { proposer, feed, timing, log_size: volume, outgoing_snapshot: shelf, joiner })
     }
 
     /// Stops Raft and waits for its threads.
     pub(crate) async fn stop(self) -> Result<(), OpenError> {
-        let Engine { proposer, joiner, .. } = self;
+        let RaftEngine { proposer, joiner, .. } = self;
         proposer.raft.shutdown().await.map_err(OpenError::during("stop Raft"))?;
         drop(proposer);
-        let joined = away(move || {
+        let joined = run_blocking(move || {
             joiner.join();
             Ok(())
         });
@@ -131,24 +132,24 @@ impl Engine {
 
 /// Runs Raft on this node alone, before anybody can hear of it, until `first` is committed; with `found` as the first
 /// member of a new cluster, else as the only voter that log and tables name.
-pub(crate) async fn alone(
-    me: &Me,
-    authorities: &Authorities,
-    store: &Store,
+pub(crate) async fn commit_alone(
+    me: &LocalNode,
+    authorities: &TrustRoots,
+    store: &NodeDb,
     first: command::Kind,
-    found: Option<Peer>,
-    tuning: &Tuning,
+    found: Option<RaftPeer>,
+    tuning: &RaftTuning,
 ) -> Result<(), OpenError> {
     let what = "commit the first entry";
-    let trust = Trust::new(&authorities.roots()).map_err(OpenError::during(what))?;
+    let trust = TrustStore::new(&authorities.roots()).map_err(OpenError::during(what))?;
     let connector = Connector::new(None, trust);
-    let engine = Engine::start(me, store, connector, Introduction::default(), tuning, true).await?;
+    let engine = RaftEngine::start(me, store, connector, Introduction::default(), tuning, true).await?;
     if let Some(peer) = found {
         let members = BTreeMap::from([(me.id.0, peer)]);
         engine.proposer.raft.initialize(members).await.map_err(OpenError::during(what))?;
     }
     let committed = loop {
-        match engine.proposer.propose(first.clone(), FIRST_ELECTION).await {
+        match engine.proposer.propose(first.clone(), FIRST_COMMIT_TIMEOUT).await {
             // Each has done a part of a recovery, of which there are only so many.
             Ok(Outcome { result: Some(outcome::Result::Done(false)), .. }) => {}
             committed => break committed,
@@ -159,170 +160,179 @@ pub(crate) async fn alone(
 }
 
 /// Runs a task that lasts as long as the node. One that panics ends the node: nobody else does its work.
-fn lasting(feed: &Feed, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+fn spawn_critical(feed: &ChangeFeed, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     let feed = feed.clone();
     tokio::spawn(async move {
         if AssertUnwindSafe(task).catch_unwind().await.is_err() {
-            feed.tell_end(&"a task of this node panicked; its log has it");
+            feed.set_fatal_error(&"a task of this node panicked; its log has it");
         }
     })
 }
 
 /// Has the database take less memory than it would, and less room: for tables that a snapshot had replaced when the node ended,
 /// and for a snapshot that never came whole. Until aborted; the node works already.
-async fn spare(store: Store, gate: Gate) {
+async fn run_db_cleanup(store: NodeDb, gate: IncomingSnapshot) {
     for look in 0_u64.. {
         let (store, gate) = (store.clone(), gate.clone());
-        if let Err(error) = away(move || spare_once(&store, &gate, look == 0)).await {
+        if let Err(error) = run_blocking(move || clean_db_once(&store, &gate, look == 0)).await {
             tracing::debug!(%error, "the database takes more than it needs");
         }
-        tokio::time::sleep(SPARE).await;
+        tokio::time::sleep(CLEANUP_INTERVAL).await;
     }
 }
 
-fn spare_once(store: &Store, gate: &Gate, first: bool) -> std::io::Result<()> {
+fn clean_db_once(store: &NodeDb, gate: &IncomingSnapshot, first: bool) -> std::io::Result<()> {
     if first {
-        store.bound_dictionaries()?;
+        store.limit_dictionary_buffers()?;
     }
-    if gate.clear(store, clock::steady())? || first {
-        store.compact_idle()?;
+    if gate.delete_abandoned(store, clock::monotonic())? || first {
+        store.compact_inactive()?;
     }
     Ok(())
 }
 
 /// What the listener and presence share.
-struct Shared {
-    feed: Feed,
-    last_word: LastWord,
-    standing: watch::Receiver<Standing>,
+struct RpcContext {
+    feed: ChangeFeed,
+    leader_contact: LeaderContact,
+    status: watch::Receiver<RaftStatus>,
     leaving: watch::Sender<bool>,
-    register: Register,
-    start: Arc<Start>,
-    counter: Counter,
-    timing: Timing,
-    gate: Gate,
+    incarnations: IncarnationTable,
+    startup: Arc<StartupState>,
+    render_queue: PeerRenderQueue,
+    timing: RaftTiming,
+    incoming_snapshot: IncomingSnapshot,
 }
 
-impl Shared {
+impl RpcContext {
     /// Starts answering other nodes; the sender ends it.
     fn serve(
         &self,
-        me: &Me,
+        me: &LocalNode,
         proposer: &Proposer,
-        (vault, life): (&Vault, Duration),
-        entrance: Entrance,
+        (vault, life): (&NodeKeys, Duration),
+        entrance: LimitedListener,
         acceptor: Acceptor,
     ) -> (oneshot::Sender<()>, JoinHandle<()>) {
-        let members = Members {
+        let members = RaftService {
             me: me.id.0,
             cluster_id: me.cluster_id.clone(),
             incarnation: me.incarnation.clone(),
             store: proposer.store.clone(),
-            roll: Roll(proposer.store.clone()),
+            member_table: MemberTable(proposer.store.clone()),
             raft: proposer.raft.clone(),
             net: proposer.net.clone(),
-            gate: self.gate.clone(),
-            headroom: disk_space::Headroom::of(vault.path()),
-            last_word: self.last_word.clone(),
+            incoming_snapshot: self.incoming_snapshot.clone(),
+            space_check: disk_space::SnapshotSpaceCheck::of(vault.path()),
+            leader_contact: self.leader_contact.clone(),
             leaving: self.leaving.subscribe(),
-            admission: self.start.admission.clone(),
-            register: self.register.clone(),
-            door: self.counter.door(),
+            admission: self.startup.admission.clone(),
+            incarnations: self.incarnations.clone(),
+            render_queue: self.render_queue.handle(),
             timing: self.timing.clone(),
             keys: vault.keys().clone(),
             trust: vault.trust(),
-            standing: self.standing.clone(),
+            status: self.status.clone(),
         };
-        let doorkeeper = Doorkeeper::new(proposer.clone(), vault.keys().clone(), life);
+        let doorkeeper = JoinService::new(proposer.clone(), vault.keys().clone(), life);
         let (stop, stopped) = oneshot::channel();
         let serving = server::serve(entrance, acceptor, members, doorkeeper, stopped);
-        (stop, lasting(&self.feed, serving))
+        (stop, spawn_critical(&self.feed, serving))
     }
 
     /// Starts attending other nodes.
-    fn attend(&self, proposer: &Proposer, gone: &watch::Sender<Gone>) -> JoinHandle<()> {
-        let presence = Presence {
+    fn spawn_liveness_client(&self, proposer: &Proposer, gone: &watch::Sender<DownNodes>) -> JoinHandle<()> {
+        let presence = LivenessClient {
             me: proposer.me,
             raft: proposer.raft.clone(),
             net: proposer.net.clone(),
             store: proposer.store.clone(),
-            last_word: self.last_word.clone(),
-            gone: gone.clone(),
-            register: self.register.clone(),
-            start: Arc::clone(&self.start),
+            leader_contact: self.leader_contact.clone(),
+            down_nodes: gone.clone(),
+            incarnations: self.incarnations.clone(),
+            startup: Arc::clone(&self.startup),
             timing: self.timing.clone(),
         };
-        lasting(&self.feed, presence.run(self.standing.clone()))
+        spawn_critical(&self.feed, presence.run(self.status.clone()))
     }
 }
 
 /// Starts Raft and the listener.
 pub(crate) async fn launch(
-    parts: Parts,
-    directory: Directory,
-    place: Place,
-    store: Store,
-    tuning: &Tuning,
-    gate: Admission,
-) -> Result<Running, OpenError> {
-    let me = parts.me(place.listen)?;
-    let vault = Arc::new(Vault::new(&parts, directory)?);
+    parts: NodeIdentity,
+    directory: DataDir,
+    place: NodeAddresses,
+    store: NodeDb,
+    tuning: &RaftTuning,
+    gate: AdmissionState,
+) -> Result<RunningNode, OpenError> {
+    let me = parts.local_node(place.listen)?;
+    let vault = Arc::new(NodeKeys::new(&parts, directory)?);
     let (acceptor, connector) = vault.tls();
-    let spool = Spool::open(&store, me.id, SPOOL_LIMIT).map_err(OpenError::during("open the spool"))?;
+    let spool =
+        Spool::open(&store, me.id, MAX_SPOOLED_OBSERVATIONS).map_err(OpenError::during("open the spool"))?;
     let counted = store.clone();
-    let boot =
-        away(move || Ok(counted.count_start()?)).await.map_err(OpenError::during("count the start"))?;
+    let boot = run_blocking(move || Ok(counted.increment_start_count()?))
+        .await
+        .map_err(OpenError::during("count the start"))?;
     let (address, incarnation) = (me.address.clone(), me.incarnation.clone());
-    let introduction = Introduction { session: random16()?, boot, address, incarnation };
-    let elect = gate == Admission::Open;
-    let engine = Engine::start(&me, &store, connector, introduction, tuning, elect).await?;
-    let Engine { mut proposer, feed, timing, volume, shelf, joiner } = engine;
-    let start = Start::new(&proposer.raft, &store, gate).await.map_err(OpenError::during("open the log"))?;
+    let introduction = Introduction { session: random_id()?, boot, address, incarnation };
+    let elect = gate == AdmissionState::Open;
+    let engine = RaftEngine::start(&me, &store, connector, introduction, tuning, elect).await?;
+    let RaftEngine { mut proposer, feed, timing, log_size: volume, outgoing_snapshot: shelf, joiner } =
+        engine;
+    let start =
+        StartupState::new(&proposer.raft, &store, gate).await.map_err(OpenError::during("open the log"))?;
     proposer.admission = Some(start.admission.subscribe());
-    let (tell, standing) = watch::channel(Standing::default());
-    let shared = Shared {
+    let (tell, standing) = watch::channel(RaftStatus::default());
+    let shared = RpcContext {
         feed: feed.clone(),
-        last_word: LastWord::default(),
-        standing: standing.clone(),
+        leader_contact: LeaderContact::default(),
+        status: standing.clone(),
         leaving: watch::Sender::new(false),
-        register: Register::new(store.clone()),
-        start: Arc::new(start),
-        counter: Counter::new(),
+        incarnations: IncarnationTable::new(store.clone()),
+        startup: Arc::new(start),
+        render_queue: PeerRenderQueue::new(),
         timing: timing.clone(),
-        gate: Gate::default(),
+        incoming_snapshot: IncomingSnapshot::default(),
     };
     let life = tuning.certificate_life;
-    let entrance = Entrance::new(place.listener, tuning.strangers);
+    let entrance = LimitedListener::new(place.listener, tuning.max_unauthenticated);
     let (stop, serving) = shared.serve(&me, &proposer, (&vault, life), entrance, acceptor);
-    let gone = watch::Sender::new(Gone::new());
-    let attending = shared.attend(&proposer, &gone);
-    let (raft, last_word) = (proposer.raft.clone(), shared.last_word.clone());
-    let (tell_space, space) = watch::channel(Space::default());
-    let watching = lasting(&feed, disk_space::keep(vault.path().to_owned(), proposer.clone(), tell_space));
-    let last_resort =
-        disk_space::make_room(vault.path().to_owned(), proposer.clone(), space.clone(), standing.clone());
-    let thinning = lasting(&feed, last_resort);
-    let keeper = Keeper { proposer: proposer.clone(), vault: vault.clone(), life };
-    let keeping = lasting(&feed, keeper.keep());
+    let gone = watch::Sender::new(DownNodes::new());
+    let attending = shared.spawn_liveness_client(&proposer, &gone);
+    let (raft, last_word) = (proposer.raft.clone(), shared.leader_contact.clone());
+    let (tell_space, space) = watch::channel(DiskSpace::default());
+    let watching =
+        spawn_critical(&feed, disk_space::monitor(vault.path().to_owned(), proposer.clone(), tell_space));
+    let last_resort = disk_space::run_last_resort(
+        vault.path().to_owned(),
+        proposer.clone(),
+        space.clone(),
+        standing.clone(),
+    );
+    let thinning = spawn_critical(&feed, last_resort);
+    let keeper = CertRenewer { proposer: proposer.clone(), vault: vault.clone(), life };
+    let keeping = spawn_critical(&feed, keeper.run());
     let heard = (last_word, feed.clone());
-    let observe = status::observe(raft, heard, gone.subscribe(), timing.clone(), tell);
-    let observing = lasting(&feed, observe);
-    let purging = lasting(&feed, volume.keep(proposer.raft.clone(), shelf));
-    let sparing = lasting(&feed, spare(store.clone(), shared.gate.clone()));
-    let pacing = lasting(&feed, timing.clone().keep(store, standing.clone()));
-    Ok(Running {
+    let observe = status::publish_status(raft, heard, gone.subscribe(), timing.clone(), tell);
+    let observing = spawn_critical(&feed, observe);
+    let purging = spawn_critical(&feed, volume.run_compaction(proposer.raft.clone(), shelf));
+    let sparing = spawn_critical(&feed, run_db_cleanup(store.clone(), shared.incoming_snapshot.clone()));
+    let pacing = spawn_critical(&feed, timing.clone().run(store, standing.clone()));
+    Ok(RunningNode {
         me,
-        vault,
+        node_keys: vault,
         upstream_key: parts.upstream_key,
         spool,
         proposer,
-        standing,
+        status: standing,
         feed,
-        gone: gone.subscribe(),
+        down_nodes: gone.subscribe(),
         space,
-        last_word: shared.last_word,
-        start: shared.start,
-        counter: shared.counter,
+        leader_contact: shared.leader_contact,
+        startup: shared.startup,
+        render_queue: shared.render_queue,
         timing,
         tasks: Mutex::new(Tasks {
             leaving: Some(shared.leaving),
@@ -334,19 +344,19 @@ pub(crate) async fn launch(
     })
 }
 
-impl Running {
+impl RunningNode {
     /// Runs a task until the node stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let task = lasting(&self.feed, task);
+        let task = spawn_critical(&self.feed, task);
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner).others.push(task);
     }
 
     /// Stops Raft, the listener and every task; waits for them, but not for ever.
     pub(crate) async fn stop(&self) {
-        let failed = self.standing.borrow().failed.clone();
+        let failed = self.status.borrow().failed.clone();
         // Raft itself may not have noticed yet.
-        let failed = self.feed.ended().map(str::to_owned).or(failed);
-        refusal::keep_damage(self.vault.path(), &failed.unwrap_or_default());
+        let failed = self.feed.fatal_error().map(str::to_owned).or(failed);
+        refusal::record_damage(self.node_keys.path(), &failed.unwrap_or_default());
         let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         if let Some(leaving) = &tasks.leaving {
             leaving.send_replace(true);
@@ -374,16 +384,16 @@ impl Running {
     /// Waits until the database is closed: its threads first, then its handles.
     pub(crate) async fn close(self) {
         // The vault holds the directory's lock until all is closed.
-        let Running { proposer, spool, joiner, vault: _locked, .. } = self;
+        let RunningNode { proposer, spool, joiner, node_keys: _locked, .. } = self;
         let store = proposer.store.clone();
         drop((proposer, spool));
-        let _ = away(move || {
+        let _ = run_blocking(move || {
             joiner.join();
             // A compaction that makes room would hold on to it for minutes.
             store.db().cancel_all_background_work(false);
             // Connection tasks of the listener let go of their handles as they end.
             for _ in 0..500 {
-                if store.holders() == 1 {
+                if store.handle_count() == 1 {
                     break;
                 }
                 std::thread::sleep(Duration::from_millis(10));
@@ -406,7 +416,7 @@ mod tests {
     #[test]
     fn tables_that_were_replaced_before_a_crash_leave_the_disk_at_the_next_start() {
         let dir = tempfile::TempDir::new().unwrap();
-        let store = Store::open(dir.path()).unwrap();
+        let store = NodeDb::open(dir.path()).unwrap();
         let idle = store.family(STATE[1]).unwrap();
         let files = || {
             let files = store.db().live_files().unwrap().into_iter();
@@ -420,17 +430,17 @@ mod tests {
         let mut batch = WriteBatch::default();
         batch.delete_range_cf(idle, [0u8].as_slice(), [0xff].as_slice());
         store.write(batch).unwrap();
-        spare_once(&store, &Gate::default(), true).unwrap();
+        clean_db_once(&store, &IncomingSnapshot::default(), true).unwrap();
         let left = files();
         assert!(full > 10_000 && left < full / 10, "{full} octets became {left}");
     }
 
     #[tokio::test]
     async fn a_node_does_not_outlive_a_task_that_panicked() {
-        let feed = Feed::new();
-        lasting(&feed, async {}).await.unwrap();
-        assert_eq!(feed.ended(), None, "some have an end");
-        lasting(&feed, async { panic!("on purpose") }).await.unwrap();
-        assert!(feed.ended().is_some_and(|why| why.contains("panicked")));
+        let feed = ChangeFeed::new();
+        spawn_critical(&feed, async {}).await.unwrap();
+        assert_eq!(feed.fatal_error(), None, "some have an end");
+        spawn_critical(&feed, async { panic!("on purpose") }).await.unwrap();
+        assert!(feed.fatal_error().is_some_and(|why| why.contains("panicked")));
     }
 }

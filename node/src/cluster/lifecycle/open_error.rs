@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use crate::cluster::pki::join_token::BadToken;
+use crate::cluster::pki::join_token::BadJoinToken;
 
 /// Why a node does not start; each says where and what to do.
 #[derive(Debug, thiserror::Error)]
@@ -59,7 +59,7 @@ pub enum OpenError {
     Listen(SocketAddr, io::Error),
     /// The token's text.
     #[error(transparent)]
-    Token(#[from] BadToken),
+    Token(#[from] BadJoinToken),
     /// The cluster said no.
     #[error("the cluster refused the join: {0}")]
     Refused(String),

@@ -19,72 +19,80 @@ use quire_proto::cluster as wire_proto;
 use quire_proto::store::{Member, Recover, command};
 use rocksdb::WriteBatch;
 
-use super::launch::alone;
-use super::node_identity::Parts;
-use super::start::{database, renew};
+use super::launch::commit_alone;
+use super::node_identity::NodeIdentity;
+use super::start::{open_database, renew_expired_certificate};
 use crate::cluster::admission::refusal;
-use crate::cluster::raft::snapshot::Shelf;
-use crate::cluster::raft::timing::Timing;
+use crate::cluster::raft::snapshot::OutgoingSnapshot;
+use crate::cluster::raft::timing::RaftTiming;
 use crate::cluster::raft::wire;
 use crate::cluster::raft::{
-    Entry, Id, LogId, Membership, Peer, Tuning, Vote, away, index_key, last_entry, vote,
+    Entry, LeaderId, LogId, Membership, RaftPeer, RaftTuning, Vote, index_key, last_entry, run_blocking,
+    stored_vote,
 };
-use crate::cluster::rpc::client::{Introduction, Look, Looked, Net, says_removed};
-use crate::cluster::storage::data_dir::Directory;
-use crate::cluster::storage::db::{LOG, META, Store, StoreError, View, key};
-use crate::cluster::{Me, OpenError};
+use crate::cluster::rpc::client::{
+    Introduction, MemberProbe, MemberProbeResult, RpcClient, is_removed_error,
+};
+use crate::cluster::storage::data_dir::DataDir;
+use crate::cluster::storage::db::{DbView, LOG, META, NodeDb, NodeDbError, key};
+use crate::cluster::{LocalNode, OpenError};
 use crate::tls::Connector;
 
 const WHAT: &str = "recover the cluster";
 
 /// What to do with a node that does not run, where there is a quorum; and where a recovery of it was begun.
-const START: &str = "Start this node as always";
-const FORGET: &str = "`quire remove` this node there, and let it join anew with an empty directory";
+const ADVICE_START: &str = "Start this node as always";
+const ADVICE_REJOIN: &str = "`quire remove` this node there, and let it join anew with an empty directory";
 
 /// Makes the node on `data_dir`, which does not run, its cluster's only member; answers its name. The others are asked
 /// first, unless `sure`.
-pub(crate) async fn recover(data_dir: &Path, tuning: &Tuning, sure: bool) -> Result<String, OpenError> {
-    let directory = Directory::lock(data_dir, false)?;
-    let mut parts = Parts::load(&directory)?;
-    let listen = parts.card.listen.parse().map_err(OpenError::during("read the node's address"))?;
-    let me = parts.me(listen)?;
+pub(crate) async fn recover(data_dir: &Path, tuning: &RaftTuning, sure: bool) -> Result<String, OpenError> {
+    let directory = DataDir::lock(data_dir, false)?;
+    let mut parts = NodeIdentity::load(&directory)?;
+    let listen = parts.metadata.listen.parse().map_err(OpenError::during("read the node's address"))?;
+    let me = parts.local_node(listen)?;
     if !sure {
-        refusal::check(data_dir)?;
+        refusal::check_recoverable(data_dir)?;
     }
-    let store = database(&directory.db(), &parts.card, false).await?;
+    let store = open_database(&directory.db(), &parts.metadata, false).await?;
     if !sure {
-        ask(&mut parts, &me, &store, tuning.certificate_life).await?;
+        check_stopped_node(&mut parts, &me, &store, tuning.certificate_life).await?;
     }
     let (crowned, who) = (store.clone(), me.clone());
-    away(move || crown(&crowned, &who)).await.map_err(OpenError::during(WHAT))?;
-    let numbered = numbered(&store).map_err(OpenError::during(WHAT))?;
-    let base = recover::base(numbered);
-    let keep = member(&store, &me).map_err(OpenError::during(WHAT))?;
+    run_blocking(move || force_single_voter(&crowned, &who)).await.map_err(OpenError::during(WHAT))?;
+    let numbered = highest_number(&store).map_err(OpenError::during(WHAT))?;
+    let base = recover::next_base(numbered);
+    let keep = own_member_row(&store, &me).map_err(OpenError::during(WHAT))?;
     let command = Recover { base, keep: Some(keep), by: "operator".into() };
-    alone(&me, &parts.authorities, &store, command::Kind::Recover(command), None, tuning).await?;
-    away(move || go_on_behind(&store, base)).await.map_err(OpenError::during(WHAT))?;
+    commit_alone(&me, &parts.trust_roots, &store, command::Kind::Recover(command), None, tuning).await?;
+    run_blocking(move || skip_log_to(&store, base)).await.map_err(OpenError::during(WHAT))?;
     Ok(me.name)
 }
 
 /// Asks the others as this node would after a start.
-async fn ask(parts: &mut Parts, me: &Me, store: &Store, life: Duration) -> Result<(), OpenError> {
+async fn check_stopped_node(
+    parts: &mut NodeIdentity,
+    me: &LocalNode,
+    store: &NodeDb,
+    life: Duration,
+) -> Result<(), OpenError> {
     let view = store.view().map_err(OpenError::during(WHAT))?;
-    renew(parts, &view, life);
+    renew_expired_certificate(parts, &view, life);
     let (identity, trust) = parts.tls()?;
     let connector = Connector::new(Some(identity), trust);
-    let timing = Timing::open(store).map_err(OpenError::during(WHAT))?;
-    let (cluster_id, of_store) = (me.cluster_id.clone(), (store.clone(), Shelf::default()));
-    let net = Net::new(me.id.0, cluster_id, connector, of_store, Introduction::default(), timing);
+    let timing = RaftTiming::open(store).map_err(OpenError::during(WHAT))?;
+    let (cluster_id, of_store) = (me.cluster_id.clone(), (store.clone(), OutgoingSnapshot::default()));
+    let net = RpcClient::new(me.id.0, cluster_id, connector, of_store, Introduction::default(), timing);
     let members = rows::members(&view).map_err(OpenError::during(WHAT))?;
     // Half recovered, it cannot help the others any more.
     let begun = view.meta(key::RECOVERING).map_err(OpenError::during(WHAT))?.is_some();
-    let voters = if begun { Vec::new() } else { voters(&view).map_err(OpenError::during(WHAT))? };
+    let voters = if begun { Vec::new() } else { voter_sets(&view).map_err(OpenError::during(WHAT))? };
     drop(view);
-    check_lost(&net, members, me.id.0, &voters, if begun { FORGET } else { START }).await
+    check_quorum_lost(&net, members, me.id.0, &voters, if begun { ADVICE_REJOIN } else { ADVICE_START }).await
 }
 
 /// Whose majorities decide, as far as the tables are.
-fn voters(view: &View) -> io::Result<Vec<BTreeSet<u64>>> {
+fn voter_sets(view: &DbView) -> io::Result<Vec<BTreeSet<u64>>> {
     let Some(stored) = view.meta(key::MEMBERSHIP)? else { return Ok(Vec::new()) };
     let stored = wire::to_stored_membership(wire::decode("the membership", &stored)?)?;
     Ok(stored.membership().get_joint_config().clone())
@@ -92,8 +100,8 @@ fn voters(view: &View) -> io::Result<Vec<BTreeSet<u64>>> {
 
 /// Refuses to let `me` go on alone where others of the `members` have a quorum, or would if it was started and `voters` are
 /// the sets of which a majority each decides; says with `fix` what to do. Who is silent counts as lost.
-pub(crate) async fn check_lost(
-    net: &Net,
+pub(crate) async fn check_quorum_lost(
+    net: &RpcClient,
     mut members: Vec<Member>,
     me: u64,
     voters: &[BTreeSet<u64>],
@@ -105,26 +113,31 @@ pub(crate) async fn check_lost(
         return Err(OpenError::Needless(why.to_owned()));
     }
     members.retain(|member| member.id != me);
-    let objection = objection(me, &net.look_for(members).await, voters, fix);
+    let objection = reason_to_refuse(me, &net.probe_members(members).await, voters, fix);
     objection.map_or(Ok(()), |why| Err(OpenError::Needless(why)))
 }
 
-fn objection(me: u64, looked: &[Looked], voters: &[BTreeSet<u64>], fix: &str) -> Option<String> {
-    let those = |which: fn(&io::Result<Look>) -> bool| {
+fn reason_to_refuse(
+    me: u64,
+    looked: &[MemberProbeResult],
+    voters: &[BTreeSet<u64>],
+    fix: &str,
+) -> Option<String> {
+    let those = |which: fn(&io::Result<MemberProbe>) -> bool| {
         let some = looked.iter().filter(|(_, look)| which(look)).map(|(member, _)| member.name.as_str());
         Some(some.collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
     };
-    if let Some(names) = those(|look| matches!(look, Ok(Look { quorum: Some(true), .. }))) {
+    if let Some(names) = those(|look| matches!(look, Ok(MemberProbe { quorum: Some(true), .. }))) {
         return Some(format!(
             "there is a quorum without this node ({names}): nothing is lost, and to go on alone would end that cluster. {fix}"
         ));
     }
-    if let Some(names) = those(|look| look.as_ref().is_err_and(says_removed)) {
+    if let Some(names) = those(|look| look.as_ref().is_err_and(is_removed_error)) {
         return Some(format!(
             "this node was removed from the cluster ({names}): let this machine join anew with an empty directory"
         ));
     }
-    if let Some(names) = those(|look| matches!(look, Ok(Look { quorum: None, .. }))) {
+    if let Some(names) = those(|look| matches!(look, Ok(MemberProbe { quorum: None, .. }))) {
         return Some(format!(
             "nobody can tell whether there is a quorum, because the clocks here and there ({names}) are so far apart that \
              certificates have ended: set them, and try again"
@@ -143,7 +156,7 @@ fn objection(me: u64, looked: &[Looked], voters: &[BTreeSet<u64>], fix: &str) ->
 }
 
 /// This node's row; a log that ends before its own admission gives a new one.
-fn member(store: &Store, me: &Me) -> io::Result<Member> {
+fn own_member_row(store: &NodeDb, me: &LocalNode) -> io::Result<Member> {
     let row = rows::member(&store.view()?, me.id).map_err(io::Error::other)?;
     Ok(row.unwrap_or_else(|| Member {
         id: me.id.0,
@@ -159,31 +172,31 @@ fn member(store: &Store, me: &Me) -> io::Result<Member> {
 }
 
 /// The highest number that log and tables of `store` know: of an entry, and of the outbox.
-pub(crate) fn numbered(store: &Store) -> io::Result<u64> {
+pub(crate) fn highest_number(store: &NodeDb) -> io::Result<u64> {
     let meta = rows::meta(&store.view()?).map_err(io::Error::other)?;
     let last = last_entry(store)?.map_or(0, |id| id.index);
-    Ok(last.max(meta.outbox_next).max(applied(store)?.map_or(0, |id| id.index)))
+    Ok(last.max(meta.outbox_next).max(last_applied(store)?.map_or(0, |id| id.index)))
 }
 
-pub(crate) fn applied(store: &Store) -> io::Result<Option<LogId>> {
-    wire::mark("the applied mark", store.meta(key::APPLIED)?)
+pub(crate) fn last_applied(store: &NodeDb) -> io::Result<Option<LogId>> {
+    wire::decode_log_id("the applied mark", store.meta(key::APPLIED)?)
 }
 
 /// Only `me`, as a membership.
-pub(crate) fn only(me: &Me) -> io::Result<Membership> {
-    let peer = Peer { address: me.address.clone(), incarnation: me.incarnation.clone() };
+pub(crate) fn single_voter_membership(me: &LocalNode) -> io::Result<Membership> {
+    let peer = RaftPeer { address: me.address.clone(), incarnation: me.incarnation.clone() };
     Membership::new(vec![BTreeSet::from([me.id.0])], BTreeMap::from([(me.id.0, peer)]))
         .map_err(io::Error::other)
 }
 
 /// Appends, behind all that the log holds, the membership of this node alone, as the leader of a new term would.
-fn crown(store: &Store, me: &Me) -> io::Result<()> {
-    let last = last_entry(store)?.max(applied(store)?);
-    let voted = vote(store)?.map_or(0, |vote| vote.leader_id.term);
+fn force_single_voter(store: &NodeDb, me: &LocalNode) -> io::Result<()> {
+    let last = last_entry(store)?.max(last_applied(store)?);
+    let voted = stored_vote(store)?.map_or(0, |vote| vote.leader_id.term);
     let (term, index) = last.map_or((0, 0), |id| (id.leader_id.term, id.index));
-    let leader_id = Id { term: voted.max(term) + 1, node_id: me.id.0 };
+    let leader_id = LeaderId { term: voted.max(term) + 1, node_id: me.id.0 };
     let log_id = LogId { leader_id, index: index + 1 };
-    let entry = Entry { log_id, payload: EntryPayload::Membership(only(me)?) };
+    let entry = Entry { log_id, payload: EntryPayload::Membership(single_voter_membership(me)?) };
     let vote = Vote { leader_id, committed: false };
     let mut batch = WriteBatch::default();
     batch.put_cf(store.family(LOG)?, index_key(log_id.index), wire::entry(&entry).encode_to_vec());
@@ -193,8 +206,8 @@ fn crown(store: &Store, me: &Me) -> io::Result<()> {
 }
 
 /// Lets the log go on behind `base`, as if a snapshot through it had been received.
-fn go_on_behind(store: &Store, base: u64) -> io::Result<()> {
-    let last = applied(store)?.ok_or_else(|| StoreError::new(WHAT, "nothing is applied"))?;
+fn skip_log_to(store: &NodeDb, base: u64) -> io::Result<()> {
+    let last = last_applied(store)?.ok_or_else(|| NodeDbError::new(WHAT, "nothing is applied"))?;
     let mark: wire_proto::LogId = wire::log_id(&LogId { index: base, ..last });
     let mut batch = WriteBatch::default();
     let family = store.family(META)?;
@@ -211,16 +224,18 @@ mod tests {
 
     #[test]
     fn nobody_goes_on_alone_beside_those_who_live_and_everybody_where_they_are_lost() {
-        let look = |quorum| Ok(Look { took: Duration::ZERO, ahead_ms: 0, version: String::new(), quorum });
+        let look =
+            |quorum| Ok(MemberProbe { took: Duration::ZERO, ahead_ms: 0, version: String::new(), quorum });
         let lost = |kind: io::ErrorKind| Err(io::Error::from(kind));
         let three = [BTreeSet::from([1, 2, 3])];
         let said = |one, two, voters: &[BTreeSet<u64>]| {
             let member = |id: u64| Member { id, name: format!("n{id}"), ..Member::default() };
-            objection(3, &[(member(1), one), (member(2), two)], voters, START).unwrap_or_default()
+            reason_to_refuse(3, &[(member(1), one), (member(2), two)], voters, ADVICE_START)
+                .unwrap_or_default()
         };
         let silent = || lost(io::ErrorKind::TimedOut);
         let alive = said(look(Some(true)), look(Some(true)), &three);
-        assert!(alive.contains("(n1, n2)") && alive.ends_with(START), "{alive}");
+        assert!(alive.contains("(n1, n2)") && alive.ends_with(ADVICE_START), "{alive}");
         assert!(said(silent(), lost(io::ErrorKind::PermissionDenied), &three).contains("was removed"));
         let forbidden = Err(nix::errno::Errno::EACCES.into());
         assert_eq!(said(silent(), forbidden, &three), "", "this machine's own firewall says so");

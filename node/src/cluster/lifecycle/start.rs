@@ -15,28 +15,28 @@ use quire_proto::cluster::{JoinRequest, RaftNode};
 use quire_proto::store::{Bootstrap, Member, Meta, UpdateMember, command};
 use rocksdb::WriteBatch;
 
-use super::addresses::{Place, labels, own_address};
-use super::join::{self, ca_purpose, check_name, names};
-use super::launch::{Running, alone, launch};
-use super::node_identity::{Newborn, Parts, random16};
-use crate::cluster::admission::Admission;
+use super::addresses::{NodeAddresses, detect_address, name_and_zone};
+use super::join::{self, ca_key_purpose, certificate_names, check_name};
+use super::launch::{RunningNode, commit_alone, launch};
+use super::node_identity::{NewNodeIdentity, NodeIdentity, random_id};
+use crate::cluster::admission::AdmissionState;
 use crate::cluster::admission::refusal;
-use crate::cluster::pki::cluster_key::{self, Keys};
-use crate::cluster::pki::join_token::Token;
-use crate::cluster::pki::renewal::{overdue, until};
-use crate::cluster::pki::trust_roots::Authorities;
+use crate::cluster::pki::cluster_key::{self, ClusterKeys};
+use crate::cluster::pki::join_token::JoinToken;
+use crate::cluster::pki::renewal::{certificate_expiry, renew_if_overdue};
+use crate::cluster::pki::trust_roots::TrustRoots;
 use crate::cluster::raft::propose::Proposer;
-use crate::cluster::raft::{Peer, Tuning, away};
-use crate::cluster::storage::data_dir::{Card, Directory};
-use crate::cluster::storage::db::{META, Store, StoreError, View, key};
+use crate::cluster::raft::{RaftPeer, RaftTuning, run_blocking};
+use crate::cluster::storage::data_dir::{DataDir, NodeMetadata};
+use crate::cluster::storage::db::{DbView, META, NodeDb, NodeDbError, key};
 use crate::cluster::storage::disk_space;
-use crate::cluster::{Me, OpenError, Start};
-use crate::tls::Authority;
+use crate::cluster::{LocalNode, OpenError, StartOptions};
+use crate::tls::ClusterCa;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// What RocksDB says when the machine is in the way and the files are whole.
-const ENVIRONMENT: [&str; 8] = [
+const ENVIRONMENT_ERRORS: [&str; 8] = [
     "LOCK:",
     "No space left",
     "Disk quota exceeded",
@@ -47,29 +47,29 @@ const ENVIRONMENT: [&str; 8] = [
     "Cannot allocate memory",
 ];
 
-fn is_of_environment(reason: &str) -> bool {
-    ENVIRONMENT.iter().any(|sign| reason.contains(sign))
+fn is_environment_error(reason: &str) -> bool {
+    ENVIRONMENT_ERRORS.iter().any(|sign| reason.contains(sign))
 }
 
 /// How a database names the node that it is of.
-pub(crate) fn owner(card: &Card) -> String {
+pub(crate) fn db_owner_tag(card: &NodeMetadata) -> String {
     format!("cluster {} node {} incarnation {}", card.cluster_id, card.id, card.incarnation)
 }
 
 /// Opens the database; a new one is marked as this node's, an old one must be.
-pub(crate) async fn database(path: &Path, card: &Card, new: bool) -> Result<Store, OpenError> {
-    let (path, owner) = (path.to_owned(), owner(card));
-    let opened = away(move || {
+pub(crate) async fn open_database(path: &Path, card: &NodeMetadata, new: bool) -> Result<NodeDb, OpenError> {
+    let (path, owner) = (path.to_owned(), db_owner_tag(card));
+    let opened = run_blocking(move || {
         let damaged = |reason: String| OpenError::Damaged { file: path.clone(), reason };
-        if let Err(full) = path.parent().map_or(Ok(()), disk_space::make_way) {
+        if let Err(full) = path.parent().map_or(Ok(()), disk_space::release_reserve_for_start) {
             return Ok(Err(full));
         }
         if !new && !path.join("CURRENT").exists() {
             return Ok(Err(damaged("the database is missing or was wiped".into())));
         }
-        let store = match Store::open(&path) {
+        let store = match NodeDb::open(&path) {
             Ok(store) => store,
-            Err(error) if is_of_environment(&error.reason) => {
+            Err(error) if is_environment_error(&error.reason) => {
                 let whole = format!("{}: its files are kept; mend this and start again", error.reason);
                 return Ok(Err(OpenError::during("open the database")(whole)));
             }
@@ -91,28 +91,32 @@ pub(crate) async fn database(path: &Path, card: &Card, new: bool) -> Result<Stor
     opened.await.map_err(OpenError::during("open the database"))?
 }
 
-pub(crate) async fn init(start: Start, cluster_name: &str, tuning: Tuning) -> Result<Running, OpenError> {
+pub(crate) async fn init(
+    start: StartOptions,
+    cluster_name: &str,
+    tuning: RaftTuning,
+) -> Result<RunningNode, OpenError> {
     if cluster_name.is_empty() || cluster_name.len() > 100 || cluster_name.chars().any(char::is_control) {
         return Err(OpenError::Address("--init needs a name of 1 to 100 printable characters".into()));
     }
-    let labels = labels(&start)?;
-    let directory = Directory::lock(&start.data_dir, true)?;
-    directory.claim()?;
-    let place = Place::take(start.listen, start.advertise).await?;
-    let newborn = Newborn::new(labels, start.witness)?;
-    let cluster_id = random16()?;
-    let authority = Authority::generate(&format!("quire {cluster_name}"))
+    let labels = name_and_zone(&start)?;
+    let directory = DataDir::lock(&start.data_dir, true)?;
+    directory.prepare_for_new_node()?;
+    let place = NodeAddresses::bind(start.listen, start.advertise).await?;
+    let newborn = NewNodeIdentity::new(labels, start.witness)?;
+    let cluster_id = random_id()?;
+    let authority = ClusterCa::generate(&format!("quire {cluster_name}"))
         .map_err(OpenError::during("make the cluster's CA"))?;
     let certificate = authority
         .sign(
-            &newborn.request(&newborn.node_key)?,
-            &names(&cluster_id, 1),
-            until(&Meta::default(), tuning.certificate_life),
+            &newborn.csr(&newborn.node_key)?,
+            &certificate_names(&cluster_id, 1),
+            certificate_expiry(&Meta::default(), tuning.certificate_life),
         )
         .map_err(OpenError::during("sign the node's certificate"))?;
-    let keys = Keys::generate().map_err(OpenError::during("generate the cluster key"))?;
+    let keys = ClusterKeys::generate().map_err(OpenError::during("generate the cluster key"))?;
     let sealed = keys
-        .seal(cluster_key::FIRST, &authority.private_key(), &ca_purpose(&cluster_id))
+        .seal(cluster_key::FIRST_GENERATION, &authority.private_key(), &ca_key_purpose(&cluster_id))
         .map_err(OpenError::during("seal the CA key"))?;
     let bootstrap = Bootstrap {
         cluster_name: cluster_name.to_owned(),
@@ -128,93 +132,93 @@ pub(crate) async fn init(start: Start, cluster_name: &str, tuning: Tuning) -> Re
             cluster_version: tuning.cluster_version,
             witness: newborn.witness,
             incarnation: newborn.incarnation.clone(),
-            upstream_csr_der: newborn.request(&newborn.upstream_key)?.into(),
+            upstream_csr_der: newborn.csr(&newborn.upstream_key)?.into(),
             certificate_der: certificate.clone().into(),
             ..Member::default()
         }),
     };
-    let mut parts = Parts {
-        card: newborn.card(1, (&cluster_id, cluster_name), &place),
+    let mut parts = NodeIdentity {
+        metadata: newborn.metadata(1, (&cluster_id, cluster_name), &place),
         keys,
         node_key: newborn.node_key,
         upstream_key: newborn.upstream_key,
         certificate,
-        authorities: Authorities::of(&[authority.certificate()]).unwrap_or_default(),
+        trust_roots: TrustRoots::from_certificates(&[authority.certificate()]).unwrap_or_default(),
     };
-    let store = database(&directory.db(), &parts.card, true).await?;
-    let me = parts.me(place.listen)?;
+    let store = open_database(&directory.db(), &parts.metadata, true).await?;
+    let me = parts.local_node(place.listen)?;
     let first = command::Kind::Bootstrap(bootstrap);
-    let peer = Peer { address: me.address.clone(), incarnation: me.incarnation.clone() };
-    alone(&me, &parts.authorities, &store, first, Some(peer), &tuning).await?;
-    parts.settle(&directory)?;
-    launch(parts, directory, place, store, &tuning, Admission::Open).await
+    let peer = RaftPeer { address: me.address.clone(), incarnation: me.incarnation.clone() };
+    commit_alone(&me, &parts.trust_roots, &store, first, Some(peer), &tuning).await?;
+    parts.save(&directory)?;
+    launch(parts, directory, place, store, &tuning, AdmissionState::Open).await
 }
 
 pub(crate) async fn join(
-    start: Start,
+    start: StartOptions,
     seed: &str,
     token: &str,
-    tuning: Tuning,
-) -> Result<Running, OpenError> {
-    let token = Token::parse(token)?;
-    let labels = labels(&start)?;
-    let directory = Directory::lock(&start.data_dir, true)?;
-    directory.claim()?;
-    let place = Place::take(start.listen, start.advertise).await?;
-    let newborn = Newborn::new(labels, start.witness)?;
+    tuning: RaftTuning,
+) -> Result<RunningNode, OpenError> {
+    let token = JoinToken::parse(token)?;
+    let labels = name_and_zone(&start)?;
+    let directory = DataDir::lock(&start.data_dir, true)?;
+    directory.prepare_for_new_node()?;
+    let place = NodeAddresses::bind(start.listen, start.advertise).await?;
+    let newborn = NewNodeIdentity::new(labels, start.witness)?;
     let asked = JoinRequest {
         token_id: token.id.clone(),
         token_secret: Bytes::copy_from_slice(&token.secret),
-        csr_der: newborn.request(&newborn.node_key)?.into(),
+        csr_der: newborn.csr(&newborn.node_key)?.into(),
         name: newborn.name.clone(),
         zone: newborn.zone.clone(),
         address: place.advertise.clone(),
         version: VERSION.to_owned(),
         witness: newborn.witness,
         incarnation: newborn.incarnation.clone(),
-        upstream_csr_der: newborn.request(&newborn.upstream_key)?.into(),
+        upstream_csr_der: newborn.csr(&newborn.upstream_key)?.into(),
         wire_version: quire_proto::WIRE_VERSION,
         cluster_version: tuning.cluster_version,
     };
-    let reply = join::ask(seed, &token, asked).await?;
-    let authorities = join::verify(&token, &reply)?;
-    let keys = Keys::from_octets(&reply.cluster_key)
+    let reply = join::request_join(seed, &token, asked).await?;
+    let authorities = join::verify_reply(&token, &reply)?;
+    let keys = ClusterKeys::from_bytes(&reply.cluster_key)
         .ok_or_else(|| OpenError::Refused("the answer to the join brings no cluster key".into()))?;
-    let mut parts = Parts {
-        card: newborn.card(reply.node, (&reply.cluster_id, &reply.cluster_name), &place),
+    let mut parts = NodeIdentity {
+        metadata: newborn.metadata(reply.node, (&reply.cluster_id, &reply.cluster_name), &place),
         keys,
         node_key: newborn.node_key,
         upstream_key: newborn.upstream_key,
         certificate: reply.certificate_der.to_vec(),
-        authorities,
+        trust_roots: authorities,
     };
-    let store = database(&directory.db(), &parts.card, true).await?;
+    let store = open_database(&directory.db(), &parts.metadata, true).await?;
     if let Some(host) = &reply.host {
-        note_host(&store, host).map_err(OpenError::during("note who let this node in"))?;
+        store_join_host(&store, host).map_err(OpenError::during("note who let this node in"))?;
     }
-    parts.settle(&directory)?;
-    launch(parts, directory, place, store, &tuning, Admission::Open).await
+    parts.save(&directory)?;
+    launch(parts, directory, place, store, &tuning, AdmissionState::Open).await
 }
 
-fn note_host(store: &Store, host: &RaftNode) -> Result<(), StoreError> {
+fn store_join_host(store: &NodeDb, host: &RaftNode) -> Result<(), NodeDbError> {
     let mut batch = WriteBatch::default();
     batch.put_cf(store.family(META)?, key::HOST, host.encode_to_vec());
     store.write_synced(batch)
 }
 
-pub(crate) async fn open(start: Start, tuning: Tuning) -> Result<Running, OpenError> {
-    let directory = Directory::lock(&start.data_dir, false)?;
-    let mut parts = Parts::load(&directory)?;
-    let before = parts.card.clone();
-    let stored_listen = parts.card.listen.parse().ok();
+pub(crate) async fn open(start: StartOptions, tuning: RaftTuning) -> Result<RunningNode, OpenError> {
+    let directory = DataDir::lock(&start.data_dir, false)?;
+    let mut parts = NodeIdentity::load(&directory)?;
+    let before = parts.metadata.clone();
+    let stored_listen = parts.metadata.listen.parse().ok();
     let told = start.advertise.is_some() || start.listen.is_some_and(|listen| Some(listen) != stored_listen);
     let advertise = match told {
         true => start.advertise.clone(),
         // Nobody ever said it, and this host may have another one by now.
-        false => Some(still_own(&parts.card)),
+        false => Some(address_to_advertise(&parts.metadata)),
     };
-    let place = Place::take(start.listen.or(stored_listen), advertise).await?;
-    let card = &mut parts.card;
+    let place = NodeAddresses::bind(start.listen.or(stored_listen), advertise).await?;
+    let card = &mut parts.metadata;
     card.detected &= !told;
     card.name = start.name.clone().unwrap_or_else(|| card.name.clone());
     card.zone = start.zone.clone().unwrap_or_else(|| card.zone.clone());
@@ -223,7 +227,7 @@ pub(crate) async fn open(start: Start, tuning: Tuning) -> Result<Running, OpenEr
     card.witness |= start.witness;
     card.listen = place.listen.to_string();
     card.advertise.clone_from(&place.advertise);
-    let store = database(&directory.db(), card, false).await?;
+    let store = open_database(&directory.db(), card, false).await?;
     if store.meta(key::RECOVERING).map_err(OpenError::during("read the node's marks"))?.is_some() {
         return Err(OpenError::HalfRecovered);
     }
@@ -236,40 +240,40 @@ pub(crate) async fn open(start: Start, tuning: Tuning) -> Result<Running, OpenEr
         let why = format!("another node is named `{}`: choose another --name", card.name);
         return Err(OpenError::Address(why));
     }
-    let renewed = renew(&mut parts, &view, tuning.certificate_life);
+    let renewed = renew_expired_certificate(&mut parts, &view, tuning.certificate_life);
     drop(view);
-    if renewed || parts.card != before {
-        parts.settle(&directory)?;
+    if renewed || parts.metadata != before {
+        parts.save(&directory)?;
     }
-    let running = launch(parts, directory, place, store, &tuning, Admission::Waiting).await?;
-    if let Err(why) = running.start.introduced().await {
+    let running = launch(parts, directory, place, store, &tuning, AdmissionState::Waiting).await?;
+    if let Err(why) = running.startup.wait_admitted().await {
         running.stop().await;
         running.close().await;
         return Err(OpenError::Fenced(why));
     }
-    let mut gate = running.start.admission.subscribe();
+    let mut gate = running.startup.admission.subscribe();
     let (proposer, me) = (running.proposer.clone(), running.me.clone());
-    let data_dir = running.vault.path().to_owned();
+    let data_dir = running.node_keys.path().to_owned();
     running.spawn(async move {
-        if gate.wait_for(|gate| *gate == Admission::Open).await.is_ok() {
-            refusal::forget(&data_dir);
-            announce(proposer, me, tuning.cluster_version).await;
+        if gate.wait_for(|gate| *gate == AdmissionState::Open).await.is_ok() {
+            refusal::clear_refusal(&data_dir);
+            update_member_row(proposer, me, tuning.cluster_version).await;
         }
     });
     Ok(running)
 }
 
 /// What others dial: as it was, unless it was looked up and is no address of this host any more.
-fn still_own(card: &Card) -> String {
+fn address_to_advertise(card: &NodeMetadata) -> String {
     let before: Option<SocketAddr> = card.advertise.parse().ok();
     let gone = before.filter(|at| card.detected && UdpSocket::bind((at.ip(), 0)).is_err());
-    gone.and_then(|at| own_address(at.port()).ok()).unwrap_or_else(|| card.advertise.clone())
+    gone.and_then(|at| detect_address(at.port()).ok()).unwrap_or_else(|| card.advertise.clone())
 }
 
 /// A certificate that ended while the node was off is renewed before anybody sees it.
-pub(crate) fn renew(parts: &mut Parts, view: &View, life: Duration) -> bool {
+pub(crate) fn renew_expired_certificate(parts: &mut NodeIdentity, view: &DbView, life: Duration) -> bool {
     let shown = (&parts.node_key, parts.certificate.as_slice());
-    match overdue((&parts.keys, view), parts.card.id, shown, life) {
+    match renew_if_overdue((&parts.keys, view), parts.metadata.id, shown, life) {
         Ok(None) => false,
         Ok(Some(certificate)) => {
             tracing::info!("this node's certificate had ended, or nearly: it has a new one");
@@ -288,9 +292,9 @@ pub(crate) fn renew(parts: &mut Parts, view: &View, life: Duration) -> bool {
 }
 
 /// Commits what this start changed about the node, as soon as there is a quorum.
-async fn announce(proposer: Proposer, me: Me, cluster_version: u32) {
+async fn update_member_row(proposer: Proposer, me: LocalNode, cluster_version: u32) {
     /// A node that changed its address tells the cluster at once, and again until it is known.
-    const AGAIN: Duration = Duration::from_secs(2);
+    const RETRY_INTERVAL: Duration = Duration::from_secs(2);
     loop {
         let view = proposer.store.view().ok();
         if let Some(row) = view.and_then(|view| rows::member(&view, me.id).ok().flatten()) {
@@ -313,7 +317,7 @@ async fn announce(proposer: Proposer, me: Me, cluster_version: u32) {
                 tracing::info!(%reason, "tell the cluster about this start");
             }
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -326,8 +330,8 @@ mod tests {
         for reason in
             ["IO error: While appending to file: Disk quota exceeded", "IO error: Read-only file system"]
         {
-            assert!(is_of_environment(reason), "{reason}");
+            assert!(is_environment_error(reason), "{reason}");
         }
-        assert!(!is_of_environment("Corruption: checksum mismatch"));
+        assert!(!is_environment_error("Corruption: checksum mismatch"));
     }
 }

@@ -14,20 +14,20 @@ use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use zeroize::Zeroizing;
 
 /// First octet of what the first generation sealed; a nonce and the ciphertext follow.
-const FORMAT: u8 = 1;
+const FORMAT_FIRST_GENERATION: u8 = 1;
 /// First octet of what a later one sealed; its number comes before the nonce. A later cipher gets another number.
-const NUMBERED: u8 = 2;
+const FORMAT_NUMBERED: u8 = 2;
 /// XChaCha20's nonce is long enough to be drawn at random for ever.
-const NONCE: usize = 24;
-const TAG: usize = 16;
-const NUMBER: usize = 8;
-const KEY: usize = 32;
+const NONCE_BYTES: usize = 24;
+const TAG_BYTES: usize = 16;
+const GENERATION_BYTES: usize = 8;
+const KEY_BYTES: usize = 32;
 
 /// The generation that a cluster begins with.
-pub(crate) const FIRST: u64 = 1;
+pub(crate) const FIRST_GENERATION: u64 = 1;
 
 /// One generation's octets.
-pub(crate) type Octets = Zeroizing<[u8; KEY]>;
+pub(crate) type KeyBytes = Zeroizing<[u8; KEY_BYTES]>;
 
 /// Why something sealed stays closed.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -50,9 +50,9 @@ pub enum KeyError {
 
 /// The generations of the cluster's secret key that are here; clones share them. Wiped when dropped.
 #[derive(Clone)]
-pub struct Keys(Arc<RwLock<BTreeMap<u64, Octets>>>);
+pub struct ClusterKeys(Arc<RwLock<BTreeMap<u64, KeyBytes>>>);
 
-impl fmt::Debug for Keys {
+impl fmt::Debug for ClusterKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Keys(..)")
     }
@@ -60,58 +60,61 @@ impl fmt::Debug for Keys {
 
 /// Octets from the system's randomness.
 pub(crate) fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, KeyError> {
-    let mut octets = Zeroizing::new([0; N]);
-    getrandom::fill(octets.as_mut_slice()).map_err(|reason| KeyError::Random(reason.to_string()))?;
-    Ok(octets)
+    let mut bytes = Zeroizing::new([0; N]);
+    getrandom::fill(bytes.as_mut_slice()).map_err(|reason| KeyError::Random(reason.to_string()))?;
+    Ok(bytes)
 }
 
 /// What the log says of a key, by which a fetched one is known to be the right one.
-pub(crate) fn check(generation: u64, key: &Octets) -> [u8; 32] {
+pub(crate) fn key_hash(generation: u64, key: &KeyBytes) -> [u8; 32] {
     let mut said = Zeroizing::new(b"quire cluster key ".to_vec());
     said.extend_from_slice(&generation.to_be_bytes());
     said.extend_from_slice(key.as_slice());
     crate::tls::pin(&said)
 }
 
-fn cipher(key: &Octets) -> XChaCha20Poly1305 {
+fn cipher(key: &KeyBytes) -> XChaCha20Poly1305 {
     XChaCha20Poly1305::new((&**key).into())
 }
 
-fn octets(from: &[u8]) -> Option<Octets> {
-    let mut key = Zeroizing::new([0; KEY]);
+fn key_from_slice(from: &[u8]) -> Option<KeyBytes> {
+    let mut key = Zeroizing::new([0; KEY_BYTES]);
     (from.len() == key.len()).then(|| key.copy_from_slice(from))?;
     Some(key)
 }
 
-impl Keys {
+impl ClusterKeys {
     /// A new cluster's key.
     pub(crate) fn generate() -> Result<Self, KeyError> {
-        Ok(Keys::of(BTreeMap::from([(FIRST, random()?)])))
+        Ok(ClusterKeys::from_map(BTreeMap::from([(FIRST_GENERATION, random()?)])))
     }
 
-    fn of(keys: BTreeMap<u64, Octets>) -> Self {
-        Keys(Arc::new(RwLock::new(keys)))
+    fn from_map(keys: BTreeMap<u64, KeyBytes>) -> Self {
+        ClusterKeys(Arc::new(RwLock::new(keys)))
     }
 
     /// From what [`Keys::octets`] gave.
-    pub(crate) fn from_octets(stored: &[u8]) -> Option<Self> {
-        if stored.len() == KEY {
-            return Some(Keys::of(BTreeMap::from([(FIRST, octets(stored)?)])));
+    pub(crate) fn from_bytes(stored: &[u8]) -> Option<Self> {
+        if stored.len() == KEY_BYTES {
+            return Some(ClusterKeys::from_map(BTreeMap::from([(
+                FIRST_GENERATION,
+                key_from_slice(stored)?,
+            )])));
         }
         let mut keys = BTreeMap::new();
-        for entry in stored.chunks(NUMBER + KEY) {
-            let (number, key) = entry.split_at_checked(NUMBER)?;
-            keys.insert(u64::from_be_bytes(number.try_into().ok()?), octets(key)?);
+        for entry in stored.chunks(GENERATION_BYTES + KEY_BYTES) {
+            let (number, key) = entry.split_at_checked(GENERATION_BYTES)?;
+            keys.insert(u64::from_be_bytes(number.try_into().ok()?), key_from_slice(key)?);
         }
-        (!keys.is_empty()).then(|| Keys::of(keys))
+        (!keys.is_empty()).then(|| ClusterKeys::from_map(keys))
     }
 
     /// For the keys' own file, a join and a backup, nothing else: 32 octets of the first generation alone, else 8 octets
     /// of number and 32 of key for each.
-    pub(crate) fn octets(&self) -> Zeroizing<Vec<u8>> {
-        let keys = self.here();
-        let mut out = Zeroizing::new(Vec::with_capacity(keys.len() * (NUMBER + KEY)));
-        let numbered = keys.keys().any(|generation| *generation != FIRST);
+    pub(crate) fn to_bytes(&self) -> Zeroizing<Vec<u8>> {
+        let keys = self.read_lock();
+        let mut out = Zeroizing::new(Vec::with_capacity(keys.len() * (GENERATION_BYTES + KEY_BYTES)));
+        let numbered = keys.keys().any(|generation| *generation != FIRST_GENERATION);
         for (generation, key) in keys.iter() {
             if numbered {
                 out.extend_from_slice(&generation.to_be_bytes());
@@ -121,33 +124,33 @@ impl Keys {
         out
     }
 
-    fn here(&self) -> RwLockReadGuard<'_, BTreeMap<u64, Octets>> {
+    fn read_lock(&self) -> RwLockReadGuard<'_, BTreeMap<u64, KeyBytes>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A copy that changes for itself.
-    pub(crate) fn copy(&self) -> Self {
-        Keys::of(self.here().clone())
+    pub(crate) fn deep_copy(&self) -> Self {
+        ClusterKeys::from_map(self.read_lock().clone())
     }
 
     /// Takes over what a copy has become.
-    pub(crate) fn become_as(&self, other: &Keys) {
-        let other = other.here().clone();
+    pub(crate) fn replace_with(&self, other: &ClusterKeys) {
+        let other = other.read_lock().clone();
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = other;
     }
 
     /// The generations that are here.
-    pub(crate) fn held(&self) -> BTreeSet<u64> {
-        self.here().keys().copied().collect()
+    pub(crate) fn generations(&self) -> BTreeSet<u64> {
+        self.read_lock().keys().copied().collect()
     }
 
     /// One generation, for another member.
-    pub(crate) fn key(&self, generation: u64) -> Option<Octets> {
-        self.here().get(&generation).cloned()
+    pub(crate) fn key(&self, generation: u64) -> Option<KeyBytes> {
+        self.read_lock().get(&generation).cloned()
     }
 
     /// Keeps a generation.
-    pub(crate) fn add(&self, generation: u64, key: Octets) {
+    pub(crate) fn add(&self, generation: u64, key: KeyBytes) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).insert(generation, key);
     }
 
@@ -162,7 +165,7 @@ impl Keys {
     /// Whether this generation is here, and is the one that `hash` is of; an empty hash, of the first, is not compared.
     pub(crate) fn has(&self, generation: u64, hash: &[u8]) -> bool {
         let key = self.key(generation);
-        key.is_some_and(|key| hash.is_empty() || check(generation, &key)[..] == *hash)
+        key.is_some_and(|key| hash.is_empty() || key_hash(generation, &key)[..] == *hash)
     }
 
     /// Encrypts with a generation for `purpose`; the same purpose must be named to open it.
@@ -171,15 +174,15 @@ impl Keys {
     /// When the generation is not here, or the system has no randomness.
     pub fn seal(&self, generation: u64, plain: &[u8], purpose: &[u8]) -> Result<Vec<u8>, KeyError> {
         let key = self.key(generation).ok_or(KeyError::Missing(generation))?;
-        let nonce = random::<NONCE>()?;
+        let nonce = random::<NONCE_BYTES>()?;
         let payload = Payload { msg: plain, aad: purpose };
         let sealed = cipher(&key).encrypt(&XNonce::from(*nonce), payload).map_err(|_| KeyError::Closed)?;
-        let mut out = Vec::with_capacity(1 + NUMBER + NONCE + sealed.len());
+        let mut out = Vec::with_capacity(1 + GENERATION_BYTES + NONCE_BYTES + sealed.len());
         // As every release reads it, as long as there was never another key.
         match generation {
-            FIRST => out.push(FORMAT),
+            FIRST_GENERATION => out.push(FORMAT_FIRST_GENERATION),
             _ => {
-                out.push(NUMBERED);
+                out.push(FORMAT_NUMBERED);
                 out.extend_from_slice(&generation.to_be_bytes());
             }
         }
@@ -195,18 +198,18 @@ impl Keys {
     pub fn open(&self, sealed: &[u8], purpose: &[u8]) -> Result<Zeroizing<Vec<u8>>, KeyError> {
         let (format, rest) = sealed.split_first().ok_or(KeyError::Closed)?;
         let (generation, rest) = match *format {
-            FORMAT => (FIRST, rest),
-            NUMBERED => {
-                let (number, rest) = rest.split_at_checked(NUMBER).ok_or(KeyError::Closed)?;
+            FORMAT_FIRST_GENERATION => (FIRST_GENERATION, rest),
+            FORMAT_NUMBERED => {
+                let (number, rest) = rest.split_at_checked(GENERATION_BYTES).ok_or(KeyError::Closed)?;
                 (u64::from_be_bytes(number.try_into().map_err(|_| KeyError::Closed)?), rest)
             }
             later => return Err(KeyError::Format(later)),
         };
-        if rest.len() < NONCE + TAG {
+        if rest.len() < NONCE_BYTES + TAG_BYTES {
             return Err(KeyError::Closed);
         }
-        let (nonce, body) = rest.split_at(NONCE);
-        let nonce: [u8; NONCE] = nonce.try_into().map_err(|_| KeyError::Closed)?;
+        let (nonce, body) = rest.split_at(NONCE_BYTES);
+        let nonce: [u8; NONCE_BYTES] = nonce.try_into().map_err(|_| KeyError::Closed)?;
         let key = self.key(generation).ok_or(KeyError::Missing(generation))?;
         let payload = Payload { msg: body, aad: purpose };
         let plain = cipher(&key).decrypt(&XNonce::from(nonce), payload).map_err(|_| KeyError::Closed)?;
@@ -226,12 +229,12 @@ mod tests {
             flip in any::<prop::sample::Index>(),
             later in any::<bool>(),
         ) {
-            let keys = Keys::generate().unwrap();
+            let keys = ClusterKeys::generate().unwrap();
             keys.add(7, random().unwrap());
-            let sealed = keys.seal(if later { 7 } else { FIRST }, &plain, b"community").unwrap();
+            let sealed = keys.seal(if later { 7 } else { FIRST_GENERATION }, &plain, b"community").unwrap();
             prop_assert_eq!(keys.open(&sealed, b"community").unwrap().to_vec(), plain);
             prop_assert!(keys.open(&sealed, b"password").is_err());
-            prop_assert!(Keys::generate().unwrap().open(&sealed, b"community").is_err());
+            prop_assert!(ClusterKeys::generate().unwrap().open(&sealed, b"community").is_err());
             let mut damaged = sealed.clone();
             damaged[flip.index(sealed.len())] ^= 1;
             prop_assert!(keys.open(&damaged, b"community").is_err());
@@ -241,29 +244,31 @@ mod tests {
 
     #[test]
     fn debug_shows_nothing() {
-        assert_eq!(format!("{:?}", Keys::generate().unwrap()), "Keys(..)");
+        assert_eq!(format!("{:?}", ClusterKeys::generate().unwrap()), "Keys(..)");
     }
 
     #[test]
     fn generations_are_kept_named_and_forgotten() {
-        let keys = Keys::generate().unwrap();
-        assert_eq!(keys.octets().len(), KEY, "as every release reads it");
-        let old = keys.seal(FIRST, b"x", b"p").unwrap();
+        let keys = ClusterKeys::generate().unwrap();
+        assert_eq!(keys.to_bytes().len(), KEY_BYTES, "as every release reads it");
+        let old = keys.seal(FIRST_GENERATION, b"x", b"p").unwrap();
         assert_eq!(keys.seal(2, b"x", b"p"), Err(KeyError::Missing(2)));
-        let key: Octets = random().unwrap();
+        let key: KeyBytes = random().unwrap();
         keys.add(2, key.clone());
         let new = keys.seal(2, b"x", b"p").unwrap();
-        let stored = Keys::from_octets(&keys.octets()).unwrap();
-        assert_eq!(stored.held(), BTreeSet::from([1, 2]));
+        let stored = ClusterKeys::from_bytes(&keys.to_bytes()).unwrap();
+        assert_eq!(stored.generations(), BTreeSet::from([1, 2]));
         assert!(stored.open(&old, b"p").is_ok() && stored.open(&new, b"p").is_ok());
-        assert!(stored.has(2, &check(2, &key)) && !stored.has(2, &check(3, &key)) && !stored.has(3, b""));
+        assert!(
+            stored.has(2, &key_hash(2, &key)) && !stored.has(2, &key_hash(3, &key)) && !stored.has(3, b"")
+        );
         stored.forget_before(3);
-        assert_eq!(stored.held().len(), 2, "nothing goes before what is to come is here");
+        assert_eq!(stored.generations().len(), 2, "nothing goes before what is to come is here");
         stored.forget_before(2);
         assert_eq!(stored.open(&old, b"p"), Err(KeyError::Missing(1)));
-        assert!(Keys::from_octets(&stored.octets()).unwrap().open(&new, b"p").is_ok());
+        assert!(ClusterKeys::from_bytes(&stored.to_bytes()).unwrap().open(&new, b"p").is_ok());
         for cut in [0, 31, 33, 39, 41, 72] {
-            assert!(Keys::from_octets(&vec![1; cut]).is_none(), "{cut}");
+            assert!(ClusterKeys::from_bytes(&vec![1; cut]).is_none(), "{cut}");
         }
     }
 }

@@ -10,17 +10,17 @@ use zeroize::Zeroizing;
 use super::cluster_key::{self, KeyError};
 
 const PREFIX: &str = "quire1.";
-const PIN: usize = 32;
-const ID: usize = 8;
+const PIN_BYTES: usize = 32;
+const ID_BYTES: usize = 8;
 /// 192 bits: nobody guesses it within any time to live.
-const SECRET: usize = 24;
+const SECRET_BYTES: usize = 24;
 /// Enough to tell a mistyped or cut-off token from a wrong one.
-const CHECK: usize = 4;
-const BODY: usize = PIN + ID + SECRET;
+const CHECKSUM_BYTES: usize = 4;
+const BODY_BYTES: usize = PIN_BYTES + ID_BYTES + SECRET_BYTES;
 
 /// What is wrong with the text of a token.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub enum BadToken {
+pub enum BadJoinToken {
     /// Not this kind of text at all.
     #[error("the token does not start with `{PREFIX}`: copy it whole from `quire token create`")]
     Prefix,
@@ -30,27 +30,27 @@ pub enum BadToken {
 }
 
 /// A parsed token. Its `Debug` shows the id alone.
-pub(crate) struct Token {
+pub(crate) struct JoinToken {
     /// SHA-256 of the CA certificate.
-    pub(crate) ca_pin: [u8; PIN],
+    pub(crate) ca_pin: [u8; PIN_BYTES],
     /// The token's public name, in hex.
     pub(crate) id: String,
     /// What proves that its holder may join.
     pub(crate) secret: Zeroizing<Vec<u8>>,
 }
 
-impl fmt::Debug for Token {
+impl fmt::Debug for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Token({})", self.id)
     }
 }
 
-impl Token {
+impl JoinToken {
     /// A new token for the cluster with this CA.
-    pub(crate) fn generate(ca_pin: [u8; PIN]) -> Result<Self, KeyError> {
-        let id = HEXLOWER.encode(cluster_key::random::<ID>()?.as_slice());
-        let secret = Zeroizing::new(cluster_key::random::<SECRET>()?.to_vec());
-        Ok(Token { ca_pin, id, secret })
+    pub(crate) fn generate(ca_pin: [u8; PIN_BYTES]) -> Result<Self, KeyError> {
+        let id = HEXLOWER.encode(cluster_key::random::<ID_BYTES>()?.as_slice());
+        let secret = Zeroizing::new(cluster_key::random::<SECRET_BYTES>()?.to_vec());
+        Ok(JoinToken { ca_pin, id, secret })
     }
 
     /// What is committed instead of the secret.
@@ -60,33 +60,33 @@ impl Token {
 
     /// What the operator copies.
     pub(crate) fn text(&self) -> Zeroizing<String> {
-        let mut body = Zeroizing::new(Vec::with_capacity(BODY + CHECK));
+        let mut body = Zeroizing::new(Vec::with_capacity(BODY_BYTES + CHECKSUM_BYTES));
         body.extend_from_slice(&self.ca_pin);
         body.extend_from_slice(&HEXLOWER.decode(self.id.as_bytes()).unwrap_or_default());
         body.extend_from_slice(&self.secret);
         let check = crate::tls::pin(&body);
-        body.extend_from_slice(&check[..CHECK]);
+        body.extend_from_slice(&check[..CHECKSUM_BYTES]);
         Zeroizing::new(format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&body)))
     }
 
     /// Reads what the operator pasted; surrounding blanks are forgiven.
-    pub(crate) fn parse(text: &str) -> Result<Self, BadToken> {
-        let body = text.trim().strip_prefix(PREFIX).ok_or(BadToken::Prefix)?;
-        let body = BASE64URL_NOPAD.decode(body.as_bytes()).map_err(|_| BadToken::Damaged)?;
+    pub(crate) fn parse(text: &str) -> Result<Self, BadJoinToken> {
+        let body = text.trim().strip_prefix(PREFIX).ok_or(BadJoinToken::Prefix)?;
+        let body = BASE64URL_NOPAD.decode(body.as_bytes()).map_err(|_| BadJoinToken::Damaged)?;
         let body = Zeroizing::new(body);
-        if body.len() != BODY + CHECK {
-            return Err(BadToken::Damaged);
+        if body.len() != BODY_BYTES + CHECKSUM_BYTES {
+            return Err(BadJoinToken::Damaged);
         }
-        let (body, check) = body.split_at(BODY);
-        if crate::tls::pin(body)[..CHECK] != *check {
-            return Err(BadToken::Damaged);
+        let (body, check) = body.split_at(BODY_BYTES);
+        if crate::tls::pin(body)[..CHECKSUM_BYTES] != *check {
+            return Err(BadJoinToken::Damaged);
         }
-        let mut ca_pin = [0; PIN];
-        ca_pin.copy_from_slice(&body[..PIN]);
-        Ok(Token {
+        let mut ca_pin = [0; PIN_BYTES];
+        ca_pin.copy_from_slice(&body[..PIN_BYTES]);
+        Ok(JoinToken {
             ca_pin,
-            id: HEXLOWER.encode(&body[PIN..PIN + ID]),
-            secret: Zeroizing::new(body[PIN + ID..].to_vec()),
+            id: HEXLOWER.encode(&body[PIN_BYTES..PIN_BYTES + ID_BYTES]),
+            secret: Zeroizing::new(body[PIN_BYTES + ID_BYTES..].to_vec()),
         })
     }
 }
@@ -98,8 +98,8 @@ mod tests {
 
     #[test]
     fn a_token_survives_being_copied() {
-        let token = Token::generate([7; 32]).unwrap();
-        let copied = Token::parse(&format!("  {}\n", *token.text())).unwrap();
+        let token = JoinToken::generate([7; 32]).unwrap();
+        let copied = JoinToken::parse(&format!("  {}\n", *token.text())).unwrap();
         assert_eq!((copied.ca_pin, &copied.id, &copied.secret), (token.ca_pin, &token.id, &token.secret));
         assert!(!format!("{copied:?}").contains(&*token.text()));
     }
@@ -107,13 +107,13 @@ mod tests {
     proptest! {
         #[test]
         fn a_damaged_token_is_named_as_such(at in any::<prop::sample::Index>(), text in ".{0,120}") {
-            let whole = Token::generate([7; 32]).unwrap().text();
+            let whole = JoinToken::generate([7; 32]).unwrap().text();
             let cut = at.index(whole.len());
-            prop_assert!(Token::parse(&whole[..cut]).is_err());
+            prop_assert!(JoinToken::parse(&whole[..cut]).is_err());
             let mut typo = whole.as_bytes().to_vec();
             typo[cut] = if typo[cut] == b'A' { b'B' } else { b'A' };
-            prop_assert!(Token::parse(&String::from_utf8(typo).unwrap()).is_err());
-            prop_assert!(Token::parse(&text).is_err());
+            prop_assert!(JoinToken::parse(&String::from_utf8(typo).unwrap()).is_err());
+            prop_assert!(JoinToken::parse(&text).is_err());
         }
     }
 }

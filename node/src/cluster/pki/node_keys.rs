@@ -6,50 +6,50 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use zeroize::Zeroizing;
 
-use super::cluster_key::{Keys, Octets};
-use super::trust_roots::Authorities;
+use super::cluster_key::{ClusterKeys, KeyBytes};
+use super::trust_roots::TrustRoots;
 use crate::cluster::OpenError;
-use crate::cluster::lifecycle::node_identity::Parts;
+use crate::cluster::lifecycle::node_identity::NodeIdentity;
 use crate::cluster::storage::data_dir::{
-    CA_CERTIFICATE, CLUSTER_KEY, Card, Directory, NODE_CERTIFICATE, NODE_KEY,
+    CA_CERTIFICATE, CLUSTER_KEY, DataDir, NODE_CERTIFICATE, NODE_KEY, NodeMetadata,
 };
-use crate::tls::{Acceptor, Connector, Identity, Key, TlsError, Trust, pin};
+use crate::tls::{Acceptor, Connector, TlsError, TlsIdentity, TlsKeyPair, TrustStore, pin};
 
 /// A running node's own certificate and keys; holds the directory's lock.
-pub(crate) struct Vault {
-    directory: Directory,
-    keys: Keys,
-    identity: Arc<Identity>,
-    trust: Arc<Trust>,
-    held: Mutex<Held>,
+pub(crate) struct NodeKeys {
+    directory: DataDir,
+    keys: ClusterKeys,
+    identity: Arc<TlsIdentity>,
+    trust: Arc<TrustStore>,
+    files: Mutex<KeyFiles>,
 }
 
-struct Held {
-    card: Card,
+struct KeyFiles {
+    metadata: NodeMetadata,
     /// PKCS#8.
     key: Zeroizing<Vec<u8>>,
     certificate: Vec<u8>,
-    authorities: Authorities,
+    trust_roots: TrustRoots,
 }
 
 fn unusable(reason: TlsError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
-impl Vault {
-    pub(crate) fn new(parts: &Parts, directory: Directory) -> Result<Self, OpenError> {
+impl NodeKeys {
+    pub(crate) fn new(parts: &NodeIdentity, directory: DataDir) -> Result<Self, OpenError> {
         let (identity, trust) = parts.tls()?;
-        let held = Held {
-            card: parts.card.clone(),
+        let held = KeyFiles {
+            metadata: parts.metadata.clone(),
             key: parts.node_key.to_pkcs8(),
             certificate: parts.certificate.clone(),
-            authorities: parts.authorities.clone(),
+            trust_roots: parts.trust_roots.clone(),
         };
-        Ok(Vault { directory, keys: parts.keys.clone(), identity, trust, held: Mutex::new(held) })
+        Ok(NodeKeys { directory, keys: parts.keys.clone(), identity, trust, files: Mutex::new(held) })
     }
 
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn files(&self) -> MutexGuard<'_, KeyFiles> {
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Both ends of the connections between nodes; they follow what changes here.
@@ -62,57 +62,58 @@ impl Vault {
         self.directory.path()
     }
 
-    pub(crate) fn keys(&self) -> &Keys {
+    pub(crate) fn keys(&self) -> &ClusterKeys {
         &self.keys
     }
 
-    pub(crate) fn trust(&self) -> Arc<Trust> {
+    pub(crate) fn trust(&self) -> Arc<TrustStore> {
         self.trust.clone()
     }
 
     /// What this node shows.
     pub(crate) fn certificate(&self) -> Vec<u8> {
-        self.held().certificate.clone()
+        self.files().certificate.clone()
     }
 
-    pub(crate) fn authorities(&self) -> Authorities {
-        self.held().authorities.clone()
+    pub(crate) fn trust_roots(&self) -> TrustRoots {
+        self.files().trust_roots.clone()
     }
 
     /// SHA-256 of the CA that signed what this node shows: by it, and by no later one, it can be reached.
     pub(crate) fn ca_pin(&self) -> [u8; 32] {
-        let held = self.held();
-        pin(held.authorities.signer_of(&held.certificate).unwrap_or_default())
+        let held = self.files();
+        pin(held.trust_roots.signer_of(&held.certificate).unwrap_or_default())
     }
 
     /// The key behind what this node shows.
-    pub(crate) fn key(&self) -> Result<Key, TlsError> {
-        Key::from_pkcs8(&self.held().key)
+    pub(crate) fn private_key(&self) -> Result<TlsKeyPair, TlsError> {
+        TlsKeyPair::from_pkcs8(&self.files().key)
     }
 
     /// Trusts these CAs alone from now on. Blocks on the disk.
-    pub(crate) fn trust_in(&self, authorities: Authorities) -> io::Result<()> {
-        let mut held = self.held();
-        let key = Key::from_pkcs8(&held.key).map_err(unusable)?;
-        self.directory.settle(&mut held.card, &[(CA_CERTIFICATE, &authorities.octets())])?;
+    pub(crate) fn set_trust_roots(&self, authorities: TrustRoots) -> io::Result<()> {
+        let mut held = self.files();
+        let key = TlsKeyPair::from_pkcs8(&held.key).map_err(unusable)?;
+        self.directory.write_atomically(&mut held.metadata, &[(CA_CERTIFICATE, &authorities.to_bytes())])?;
         self.trust.replace(&authorities.roots()).map_err(unusable)?;
         self.identity.replace(&authorities.chain(&held.certificate), &key).map_err(unusable)?;
-        held.authorities = authorities;
+        held.trust_roots = authorities;
         Ok(())
     }
 
     /// Shows another certificate from the next connection on. Blocks on the disk.
-    pub(crate) fn show(&self, certificate: Vec<u8>, key: &Key) -> io::Result<()> {
-        let mut held = self.held();
-        let octets = key.to_pkcs8();
-        self.directory.settle(&mut held.card, &[(NODE_KEY, &octets), (NODE_CERTIFICATE, &certificate)])?;
-        self.identity.replace(&held.authorities.chain(&certificate), key).map_err(unusable)?;
-        (held.key, held.certificate) = (octets, certificate);
+    pub(crate) fn set_certificate(&self, certificate: Vec<u8>, key: &TlsKeyPair) -> io::Result<()> {
+        let mut held = self.files();
+        let bytes = key.to_pkcs8();
+        self.directory
+            .write_atomically(&mut held.metadata, &[(NODE_KEY, &bytes), (NODE_CERTIFICATE, &certificate)])?;
+        self.identity.replace(&held.trust_roots.chain(&certificate), key).map_err(unusable)?;
+        (held.key, held.certificate) = (bytes, certificate);
         Ok(())
     }
 
     /// Keeps another generation of the cluster key. Blocks on the disk.
-    pub(crate) fn keep(&self, generation: u64, key: Octets) -> io::Result<()> {
+    pub(crate) fn add_cluster_key(&self, generation: u64, key: KeyBytes) -> io::Result<()> {
         self.change_keys(|keys| keys.add(generation, key))
     }
 
@@ -121,12 +122,12 @@ impl Vault {
         self.change_keys(|keys| keys.forget_before(generation))
     }
 
-    fn change_keys(&self, change: impl FnOnce(&Keys)) -> io::Result<()> {
-        let mut held = self.held();
-        let next = self.keys.copy();
+    fn change_keys(&self, change: impl FnOnce(&ClusterKeys)) -> io::Result<()> {
+        let mut held = self.files();
+        let next = self.keys.deep_copy();
         change(&next);
-        self.directory.settle(&mut held.card, &[(CLUSTER_KEY, &next.octets())])?;
-        self.keys.become_as(&next);
+        self.directory.write_atomically(&mut held.metadata, &[(CLUSTER_KEY, &next.to_bytes())])?;
+        self.keys.replace_with(&next);
         Ok(())
     }
 }

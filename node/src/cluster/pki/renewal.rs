@@ -17,43 +17,48 @@ use quire_coordinator::store::rows;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{Member, Meta, RotationRow, UpdateMember, command};
 
-use super::cluster_key::{Keys, Octets};
-use super::node_keys::Vault;
-use super::trust_roots::Authorities;
+use super::cluster_key::{ClusterKeys, KeyBytes};
+use super::node_keys::NodeKeys;
+use super::trust_roots::TrustRoots;
 use crate::clock;
-use crate::cluster::lifecycle::join::{ca_purpose, names};
-use crate::cluster::raft::away;
+use crate::cluster::lifecycle::join::{ca_key_purpose, certificate_names};
 use crate::cluster::raft::propose::Proposer;
+use crate::cluster::raft::run_blocking;
 use crate::cluster::raft::wire;
-use crate::cluster::storage::db::{View, key};
-use crate::tls::{self, Authority, Key};
+use crate::cluster::storage::db::{DbView, key};
+use crate::tls::{self, ClusterCa, TlsKeyPair};
 
 /// How long a certificate is good for. Membership is what lets a node in and what shuts it out, so this only bounds what
 /// a `node.key` that leaked alone is good for. Renewed at two thirds, it leaves a month to a node that is in trouble.
-pub(crate) const LIFE: Duration = Duration::from_secs(90 * 86_400);
+pub(crate) const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 /// A certificate that ends later than this was made before certificates were renewed.
-const ENDLESS_MS: u64 = 10 * 365 * 86_400_000;
+const LEGACY_LIFETIME_MS: u64 = 10 * 365 * 86_400_000;
 
 /// Between two looks: how late a node follows a change. Each reads three rows.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// For one commit, and for one member's answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The end of a certificate that is made now. The leader's last word bounds a clock that is behind: a certificate made
 /// by it would have ended before it was shown.
-pub(crate) fn until(meta: &Meta, life: Duration) -> Millis {
+pub(crate) fn certificate_expiry(meta: &Meta, life: Duration) -> Millis {
     /// 1 January 9000: dates in certificates end a thousand years later.
-    const LATEST: u64 = 221_845_392_000_000;
-    Millis(today(meta).0.saturating_add(u64::try_from(life.as_millis()).unwrap_or(u64::MAX)).min(LATEST))
+    const MAX_EXPIRY_MS: u64 = 221_845_392_000_000;
+    Millis(
+        now_or_last_renewal(meta)
+            .0
+            .saturating_add(u64::try_from(life.as_millis()).unwrap_or(u64::MAX))
+            .min(MAX_EXPIRY_MS),
+    )
 }
 
-fn today(meta: &Meta) -> Millis {
+fn now_or_last_renewal(meta: &Meta) -> Millis {
     Millis(clock::now().0.max(meta.claim_renewed_at_ms))
 }
 
 /// What a certificate's end asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Age {
+enum RenewalNeed {
     Good,
     /// A third of its life is left: another one, with another key.
     Due,
@@ -61,63 +66,65 @@ enum Age {
     Urgent,
 }
 
-fn age(until: Millis, now: Millis, life: Duration) -> Age {
+fn renewal_need(until: Millis, now: Millis, life: Duration) -> RenewalNeed {
     let life = u64::try_from(life.as_millis()).unwrap_or(u64::MAX);
     match until.0.saturating_sub(now.0) {
-        left if left < life / 6 => Age::Urgent,
-        left if left < life / 3 || left > ENDLESS_MS.max(life.saturating_mul(2)) => Age::Due,
-        _ => Age::Good,
+        left if left < life / 6 => RenewalNeed::Urgent,
+        left if left < life / 3 || left > LEGACY_LIFETIME_MS.max(life.saturating_mul(2)) => RenewalNeed::Due,
+        _ => RenewalNeed::Good,
     }
 }
 
 /// The CA that signs now, from the tables.
-pub(crate) fn authority(keys: &Keys, meta: &Meta, row: &RotationRow) -> anyhow::Result<Authority> {
+pub(crate) fn signing_ca(keys: &ClusterKeys, meta: &Meta, row: &RotationRow) -> anyhow::Result<ClusterCa> {
     let (certificate, sealed) = match rotation::next_ca(row) {
         Some(next) => (&next.certificate_der, &next.private_key_sealed),
         None => (&meta.ca_certificate_der, &meta.ca_private_key_sealed),
     };
-    let key = keys.open(sealed, &ca_purpose(&meta.cluster_id)).context("open the CA key")?;
-    Ok(Authority::restore(certificate, &key)?)
+    let key = keys.open(sealed, &ca_key_purpose(&meta.cluster_id)).context("open the CA key")?;
+    Ok(ClusterCa::restore(certificate, &key)?)
 }
 
 /// A certificate for a node's key, by the CA that signs now.
 fn certify(
-    keys: &Keys,
+    keys: &ClusterKeys,
     (meta, row): (&Meta, &RotationRow),
     node: u64,
-    key: &Key,
+    key: &TlsKeyPair,
     life: Duration,
 ) -> anyhow::Result<Vec<u8>> {
-    let names = names(&meta.cluster_id, node);
-    let request = key.request(&names.common_name)?;
-    Ok(authority(keys, meta, row)?.sign(&request, &names, until(meta, life))?)
+    let names = certificate_names(&meta.cluster_id, node);
+    let request = key.signing_request(&names.common_name)?;
+    Ok(signing_ca(keys, meta, row)?.sign(&request, &names, certificate_expiry(meta, life))?)
 }
 
 /// The certificate of a node that was off while it ended, for the same key: the way back that needs nobody. `None` where
 /// it has not ended yet.
-pub(crate) fn overdue(
-    (keys, view): (&Keys, &View),
+pub(crate) fn renew_if_overdue(
+    (keys, view): (&ClusterKeys, &DbView),
     node: u64,
-    (key, certificate): (&Key, &[u8]),
+    (key, certificate): (&TlsKeyPair, &[u8]),
     life: Duration,
 ) -> anyhow::Result<Option<Vec<u8>>> {
     let (meta, row) = (rows::meta(view)?, rotation::row(view)?);
-    let Some((said, _)) = tls::said_of(certificate) else { return Ok(None) };
-    if meta.cluster_id.is_empty() || age(said.until, today(&meta), life) != Age::Urgent {
+    let Some((said, _)) = tls::parse_cert(certificate) else { return Ok(None) };
+    if meta.cluster_id.is_empty()
+        || renewal_need(said.until, now_or_last_renewal(&meta), life) != RenewalNeed::Urgent
+    {
         return Ok(None);
     }
     certify(keys, (&meta, &row), node, key, life).map(Some)
 }
 
 /// The task.
-pub(crate) struct Keeper {
+pub(crate) struct CertRenewer {
     pub(crate) proposer: Proposer,
-    pub(crate) vault: Arc<Vault>,
+    pub(crate) vault: Arc<NodeKeys>,
     pub(crate) life: Duration,
 }
 
 /// What the tables say that concerns this node.
-struct Tables {
+struct PkiRows {
     meta: Meta,
     row: RotationRow,
     member: Member,
@@ -125,15 +132,15 @@ struct Tables {
     purged: u64,
 }
 
-impl Keeper {
+impl CertRenewer {
     /// Looks again and again; what fails is told once, and tried again.
-    pub(crate) async fn keep(self) {
-        let mut look = tokio::time::interval(LOOK);
+    pub(crate) async fn run(self) {
+        let mut look = tokio::time::interval(POLL_INTERVAL);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut before = None;
         loop {
             look.tick().await;
-            let failed = self.turn().await.err().map(|error| format!("{error:#}"));
+            let failed = self.reconcile().await.err().map(|error| format!("{error:#}"));
             if failed != before
                 && let Some(why) = &failed
             {
@@ -143,10 +150,10 @@ impl Keeper {
         }
     }
 
-    fn tables(&self) -> anyhow::Result<Option<Tables>> {
+    fn read_rows(&self) -> anyhow::Result<Option<PkiRows>> {
         let view = self.proposer.store.view()?;
         let index = |mark: &[u8]| -> anyhow::Result<u64> {
-            Ok(wire::mark("a mark", view.meta(mark)?)?.map_or(0, |id| id.index))
+            Ok(wire::decode_log_id("a mark", view.meta(mark)?)?.map_or(0, |id| id.index))
         };
         // Those of a node that has joined begin before it did.
         if index(key::APPLIED)? < self.proposer.me {
@@ -156,68 +163,68 @@ impl Keeper {
         let member = rows::member(&view, NodeId(self.proposer.me))?;
         let Some(member) = member.filter(|_| !meta.cluster_id.is_empty()) else { return Ok(None) };
         let row = rotation::row(&view)?;
-        Ok(Some(Tables { meta, row, member, purged: index(key::PURGED)? }))
+        Ok(Some(PkiRows { meta, row, member, purged: index(key::PURGED)? }))
     }
 
-    async fn turn(&self) -> anyhow::Result<()> {
-        let Some(tables) = self.tables()? else { return Ok(()) };
-        self.follow_authorities(&tables).await?;
+    async fn reconcile(&self) -> anyhow::Result<()> {
+        let Some(tables) = self.read_rows()? else { return Ok(()) };
+        self.update_trust_roots(&tables).await?;
         // The CA's key may be sealed with one that is on its way.
-        let fetched = self.fetch(&tables).await;
+        let fetched = self.fetch_missing_keys(&tables).await;
         let renewed = self.renew(&tables).await;
         // Also where these failed: whom others do not know yet, they give no key.
-        self.tell(&tables).await?;
-        self.forget(&tables).await?;
+        self.update_member_row(&tables).await?;
+        self.drop_old_keys(&tables).await?;
         fetched.and(renewed)
     }
 
-    async fn in_vault(
+    async fn update_node_keys(
         &self,
-        change: impl FnOnce(&Vault) -> std::io::Result<()> + Send + 'static,
+        change: impl FnOnce(&NodeKeys) -> std::io::Result<()> + Send + 'static,
     ) -> anyhow::Result<()> {
         let vault = Arc::clone(&self.vault);
-        Ok(away(move || change(&vault)).await?)
+        Ok(run_blocking(move || change(&vault)).await?)
     }
 
-    async fn follow_authorities(&self, tables: &Tables) -> anyhow::Result<()> {
-        let said = Authorities::of_tables(&tables.meta, &tables.row).context("the tables hold no CA")?;
-        let Some(next) = self.vault.authorities().after(said) else { return Ok(()) };
+    async fn update_trust_roots(&self, tables: &PkiRows) -> anyhow::Result<()> {
+        let said = TrustRoots::from_tables(&tables.meta, &tables.row).context("the tables hold no CA")?;
+        let Some(next) = self.vault.trust_roots().updated_by(said) else { return Ok(()) };
         let shown = self.vault.certificate();
         if next.signer_of(&shown).is_none() {
             bail!("this node's certificate is of a CA that counts no longer");
         }
         let trusted = next.roots().len();
-        self.in_vault(|vault| vault.trust_in(next)).await?;
+        self.update_node_keys(|vault| vault.set_trust_roots(next)).await?;
         // Connections that the old CA vouched for are not used any more.
         self.proposer.net.reconnect();
         tracing::info!(trusted, "the cluster's CAs have changed");
         Ok(())
     }
 
-    async fn fetch(&self, tables: &Tables) -> anyhow::Result<()> {
-        for (generation, hash) in rotation::wanted(&tables.row) {
+    async fn fetch_missing_keys(&self, tables: &PkiRows) -> anyhow::Result<()> {
+        for (generation, hash) in rotation::required_keys(&tables.row) {
             if self.vault.keys().has(generation, hash) {
                 continue;
             }
             let hash = hash.clone();
-            let key = self.ask_all(generation, &hash).await?;
-            self.in_vault(move |vault| vault.keep(generation, key)).await?;
+            let key = self.fetch_key_from_members(generation, &hash).await?;
+            self.update_node_keys(move |vault| vault.add_cluster_key(generation, key)).await?;
             tracing::info!(generation, "fetched a cluster key from another member");
         }
         Ok(())
     }
 
-    async fn ask_all(&self, generation: u64, hash: &Bytes) -> anyhow::Result<Octets> {
+    async fn fetch_key_from_members(&self, generation: u64, hash: &Bytes) -> anyhow::Result<KeyBytes> {
         let mut others = rows::members(&self.proposer.store.view()?)?;
         others.retain(|member| member.id != self.proposer.me);
         let leader = self.proposer.leader();
         others.sort_by_key(|member| (Some(member.id) != leader, member.key_generation < generation));
         let mut why = "there is nobody to ask".to_owned();
         for other in others {
-            let asked = self.proposer.net.cluster_key(other.id, generation);
-            match tokio::time::timeout(PATIENCE, asked).await {
+            let asked = self.proposer.net.fetch_cluster_key(other.id, generation);
+            match tokio::time::timeout(REQUEST_TIMEOUT, asked).await {
                 Ok(Ok(key))
-                    if hash.is_empty() || super::cluster_key::check(generation, &key)[..] == **hash =>
+                    if hash.is_empty() || super::cluster_key::key_hash(generation, &key)[..] == **hash =>
                 {
                     return Ok(key);
                 }
@@ -229,49 +236,49 @@ impl Keeper {
         bail!("fetch cluster key {generation}: {why}")
     }
 
-    async fn renew(&self, tables: &Tables) -> anyhow::Result<()> {
+    async fn renew(&self, tables: &PkiRows) -> anyhow::Result<()> {
         let shown = self.vault.certificate();
-        let (said, _) = tls::said_of(&shown).context("this node's certificate is not readable")?;
-        let authorities = self.vault.authorities();
+        let (said, _) = tls::parse_cert(&shown).context("this node's certificate is not readable")?;
+        let authorities = self.vault.trust_roots();
         // Tables that are behind name a CA that signs no longer.
         let (signer, signs) = (authorities.signer_of(&shown), authorities.newest());
-        let of_tables = Authorities::of_tables(&tables.meta, &tables.row);
+        let of_tables = TrustRoots::from_tables(&tables.meta, &tables.row);
         if of_tables.is_none_or(|tables| tables.newest() != signs) {
             return Ok(());
         }
-        let age = age(said.until, today(&tables.meta), self.life);
-        if age == Age::Good && signer == Some(signs) {
+        let age = renewal_need(said.until, now_or_last_renewal(&tables.meta), self.life);
+        if age == RenewalNeed::Good && signer == Some(signs) {
             return Ok(());
         }
-        let fresh = Key::generate()?;
+        let fresh = TlsKeyPair::generate()?;
         let certificate = self.certify(tables, &fresh)?;
-        match self.announce(&certificate, &shown).await {
-            Ok(()) => self.show(certificate, fresh).await,
-            Err(why) if age == Age::Urgent => {
+        match self.commit_next_certificate(&certificate, &shown).await {
+            Ok(()) => self.install_certificate(certificate, fresh).await,
+            Err(why) if age == RenewalNeed::Urgent => {
                 tracing::warn!(%why, "the certificate is renewed for the old key, as nobody takes note of another one");
-                let key = self.vault.key()?;
+                let key = self.vault.private_key()?;
                 let certificate = self.certify(tables, &key)?;
-                self.show(certificate, key).await
+                self.install_certificate(certificate, key).await
             }
             Err(why) => Err(why).context("renew this node's certificate"),
         }
     }
 
-    fn certify(&self, tables: &Tables, key: &Key) -> anyhow::Result<Vec<u8>> {
+    fn certify(&self, tables: &PkiRows, key: &TlsKeyPair) -> anyhow::Result<Vec<u8>> {
         let told = (&tables.meta, &tables.row);
         certify(self.vault.keys(), told, self.proposer.me, key, self.life)
     }
 
-    async fn show(&self, certificate: Vec<u8>, key: Key) -> anyhow::Result<()> {
-        let until = tls::said_of(&certificate).map_or(Millis(0), |(said, _)| said.until);
-        self.in_vault(move |vault| vault.show(certificate, &key)).await?;
+    async fn install_certificate(&self, certificate: Vec<u8>, key: TlsKeyPair) -> anyhow::Result<()> {
+        let until = tls::parse_cert(&certificate).map_or(Millis(0), |(said, _)| said.until);
+        self.update_node_keys(move |vault| vault.set_certificate(certificate, &key)).await?;
         self.proposer.net.reconnect();
         tracing::info!(until = %until.rfc3339(), "this node has a new certificate");
         Ok(())
     }
 
     /// Lets the others know a new key before it is shown.
-    async fn announce(&self, next: &[u8], shown: &[u8]) -> anyhow::Result<()> {
+    async fn commit_next_certificate(&self, next: &[u8], shown: &[u8]) -> anyhow::Result<()> {
         self.commit(UpdateMember {
             id: self.proposer.me,
             certificate_der: Some(Bytes::copy_from_slice(next)),
@@ -282,15 +289,15 @@ impl Keeper {
     }
 
     async fn commit(&self, update: UpdateMember) -> anyhow::Result<()> {
-        Ok(self.proposer.propose(command::Kind::UpdateMember(update), PATIENCE).await.map(drop)?)
+        Ok(self.proposer.propose(command::Kind::UpdateMember(update), REQUEST_TIMEOUT).await.map(drop)?)
     }
 
     /// Says what this node shows and has, where the tables have it otherwise.
-    async fn tell(&self, tables: &Tables) -> anyhow::Result<()> {
+    async fn update_member_row(&self, tables: &PkiRows) -> anyhow::Result<()> {
         let (certificate, ca) = (self.vault.certificate(), self.vault.ca_pin());
         let member = &tables.member;
         // The latest that is the right one: a key that its maker could not commit is nobody's.
-        let known = rotation::wanted(&tables.row).into_iter();
+        let known = rotation::required_keys(&tables.row).into_iter();
         let has = known.filter(|(generation, hash)| self.vault.keys().has(*generation, hash));
         let key_generation = has.map(|(generation, _)| generation).max().unwrap_or_default();
         let same = member.certificate_der == certificate && member.certificate_before_der.is_empty();
@@ -309,13 +316,13 @@ impl Keeper {
     }
 
     /// Old keys go when this node's log begins behind the entry that resealed everything.
-    async fn forget(&self, tables: &Tables) -> anyhow::Result<()> {
-        let (row, in_force) = (&tables.row, rotation::in_force(&tables.row));
-        let held = self.vault.keys().held();
+    async fn drop_old_keys(&self, tables: &PkiRows) -> anyhow::Result<()> {
+        let (row, in_force) = (&tables.row, rotation::current_generation(&tables.row));
+        let held = self.vault.keys().generations();
         if row.key_index == 0 || tables.purged < row.key_index || held.first() >= Some(&in_force) {
             return Ok(());
         }
-        self.in_vault(move |vault| vault.forget_before(in_force)).await?;
+        self.update_node_keys(move |vault| vault.forget_before(in_force)).await?;
         tracing::info!(in_force, "forgot the cluster keys before the one in force");
         Ok(())
     }
@@ -328,19 +335,27 @@ mod tests {
     #[test]
     fn a_certificate_is_renewed_at_two_thirds_of_its_life() {
         let day = 86_400_000;
-        let at = |left: u64| age(Millis(1_000 * day + left * day), Millis(1_000 * day), LIFE);
-        assert_eq!([90, 31, 30].map(at), [Age::Good; 3]);
-        assert_eq!([29, 16, 15].map(at), [Age::Due; 3]);
-        assert_eq!([14, 1, 0].map(at), [Age::Urgent; 3]);
-        assert_eq!(age(Millis(999 * day), Millis(1_000 * day), LIFE), Age::Urgent, "ended");
-        assert_eq!(at(34_000), Age::Due, "from before there was an end");
+        let at = |left: u64| {
+            renewal_need(Millis(1_000 * day + left * day), Millis(1_000 * day), CERTIFICATE_LIFETIME)
+        };
+        assert_eq!([90, 31, 30].map(at), [RenewalNeed::Good; 3]);
+        assert_eq!([29, 16, 15].map(at), [RenewalNeed::Due; 3]);
+        assert_eq!([14, 1, 0].map(at), [RenewalNeed::Urgent; 3]);
+        assert_eq!(
+            renewal_need(Millis(999 * day), Millis(1_000 * day), CERTIFICATE_LIFETIME),
+            RenewalNeed::Urgent,
+            "ended"
+        );
+        assert_eq!(at(34_000), RenewalNeed::Due, "from before there was an end");
     }
 
     #[test]
     fn a_clock_that_is_behind_makes_no_certificate_that_has_ended() {
         let ahead = clock::now().0 + 1_000 * 86_400_000;
         let meta = Meta { claim_renewed_at_ms: ahead, ..Meta::default() };
-        assert_eq!(until(&meta, LIFE).0, ahead + 90 * 86_400_000);
-        assert!(until(&Meta::default(), LIFE).0 >= clock::now().0 + 89 * 86_400_000);
+        assert_eq!(certificate_expiry(&meta, CERTIFICATE_LIFETIME).0, ahead + 90 * 86_400_000);
+        assert!(
+            certificate_expiry(&Meta::default(), CERTIFICATE_LIFETIME).0 >= clock::now().0 + 89 * 86_400_000
+        );
     }
 }

@@ -5,29 +5,33 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quire_coordinator::raft::rotation::{self, Scene, Step};
+use quire_coordinator::raft::rotation::{self, RotationStep, RotationView};
 use quire_coordinator::store::rows;
 use quire_proto::id::{Epoch, Millis, NodeId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{BeginCa, BeginKey, FinishCa, Meta, Reseal, RotationRow};
 use tracing::info;
 
-use super::cluster_key::{self, Octets};
-use super::renewal::authority;
+use super::cluster_key::{self, KeyBytes};
+use super::renewal::signing_ca;
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::cluster::lifecycle::join::ca_purpose;
-use crate::cluster::raft::away;
+use crate::cluster::lifecycle::join::ca_key_purpose;
+use crate::cluster::raft::run_blocking;
 use crate::cluster::settings::reseal;
-use crate::tls::{Authority, pin};
+use crate::tls::{ClusterCa, pin};
 
 /// How long one commit may take; the claim must outlive it.
-const PATIENCE: Duration = Duration::from_secs(2);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// Does what is next of a change of the cluster key or of the CA, as the leader with this claim; `alive` are those
     /// that answer.
-    pub(crate) async fn rotate(&self, claim: Epoch, alive: &BTreeSet<NodeId>) -> anyhow::Result<()> {
+    pub(crate) async fn advance_rotation(
+        &self,
+        claim: Epoch,
+        alive: &BTreeSet<NodeId>,
+    ) -> anyhow::Result<()> {
         let view = self.view();
         let row = rotation::row(&view)?;
         if row.key.is_none() && row.ca.is_none() {
@@ -35,18 +39,19 @@ impl Cluster {
         }
         let (meta, members) = (rows::meta(&view)?, rows::members(&view)?);
         drop(view);
-        let voters = self.watch().borrow().voters.clone();
+        let voters = self.watch_status().borrow().voters.clone();
         let has = |(generation, hash): (u64, &Bytes)| self.keys().has(generation, hash).then_some(generation);
-        let held = rotation::wanted(&row).into_iter().filter_map(has).collect();
+        let held = rotation::required_keys(&row).into_iter().filter_map(has).collect();
         let me = self.me().id;
         let now = clock::now();
-        let scene = Scene { row: &row, members: &members, voters: &voters, alive, me, held: &held, now };
-        let Some(step) = rotation::next(&scene) else { return Ok(()) };
+        let scene =
+            RotationView { row: &row, members: &members, voters: &voters, alive, me, held: &held, now };
+        let Some(step) = rotation::next_step(&scene) else { return Ok(()) };
         let done = match step {
-            Step::MakeKey(generation) => self.make_key(claim, generation).await,
-            Step::Reseal(generation) => self.reseal(claim, generation, &meta, &row).await,
-            Step::MakeCa => self.make_ca(claim, &meta, &row, now).await,
-            Step::FinishCa => self.finish_ca(claim, &row).await,
+            RotationStep::MakeKey(generation) => self.make_key(claim, generation).await,
+            RotationStep::Reseal(generation) => self.reseal(claim, generation, &meta, &row).await,
+            RotationStep::MakeCa => self.make_ca(claim, &meta, &row, now).await,
+            RotationStep::FinishCa => self.finish_ca(claim, &row).await,
         };
         match done {
             Ok(()) => info!(?step, "rotation"),
@@ -55,25 +60,25 @@ impl Cluster {
         Ok(())
     }
 
-    async fn commit(&self, kind: Kind) -> anyhow::Result<()> {
-        Ok(self.propose_here(kind, PATIENCE).await.map(drop)?)
+    async fn commit_rotation_step(&self, kind: Kind) -> anyhow::Result<()> {
+        Ok(self.propose_as_leader(kind, COMMIT_TIMEOUT).await.map(drop)?)
     }
 
     /// The key is on this node's disk before anybody hears of it.
     async fn make_key(&self, claim: Epoch, generation: u64) -> anyhow::Result<()> {
         // That of a try whose commit nobody heard of may be in the log.
         let made = self.keys().key(generation);
-        let key: Octets = match made {
+        let key: KeyBytes = match made {
             Some(key) => key,
             None => {
-                let (key, vault) = (cluster_key::random()?, self.inner.vault.clone());
-                let kept = Octets::clone(&key);
-                away(move || vault.keep(generation, kept)).await?;
+                let (key, vault) = (cluster_key::random()?, self.inner.node_keys.clone());
+                let kept = KeyBytes::clone(&key);
+                run_blocking(move || vault.add_cluster_key(generation, kept)).await?;
                 key
             }
         };
-        let sha256 = Bytes::copy_from_slice(&cluster_key::check(generation, &key));
-        self.commit(Kind::BeginKey(BeginKey { claim: claim.0, generation, sha256 })).await
+        let sha256 = Bytes::copy_from_slice(&cluster_key::key_hash(generation, &key));
+        self.commit_rotation_step(Kind::BeginKey(BeginKey { claim: claim.0, generation, sha256 })).await
     }
 
     async fn reseal(
@@ -83,12 +88,12 @@ impl Cluster {
         meta: &Meta,
         row: &RotationRow,
     ) -> anyhow::Result<()> {
-        let purpose = ca_purpose(&meta.cluster_id);
+        let purpose = ca_key_purpose(&meta.cluster_id);
         let again = |sealed: &Bytes| -> anyhow::Result<Bytes> {
             Ok(self.keys().seal(generation, &self.keys().open(sealed, &purpose)?, &purpose)?.into())
         };
         let next = rotation::next_ca(row);
-        self.commit(Kind::Reseal(Reseal {
+        self.commit_rotation_step(Kind::Reseal(Reseal {
             claim: claim.0,
             generation,
             settings_index: meta.settings_index,
@@ -105,18 +110,19 @@ impl Cluster {
     }
 
     async fn make_ca(&self, claim: Epoch, meta: &Meta, row: &RotationRow, now: Millis) -> anyhow::Result<()> {
-        let old = authority(self.keys(), meta, row)?;
+        let old = signing_ca(self.keys(), meta, row)?;
         // A name of its own: who signed what is told apart by it.
         let name = format!("quire {} {}", meta.cluster_name, now.0);
-        let new = Authority::generate(&name)?;
-        let key_generation = rotation::in_force(row);
-        let sealed = self.keys().seal(key_generation, &new.private_key(), &ca_purpose(&meta.cluster_id))?;
-        self.commit(Kind::BeginCa(BeginCa {
+        let new = ClusterCa::generate(&name)?;
+        let key_generation = rotation::current_generation(row);
+        let sealed =
+            self.keys().seal(key_generation, &new.private_key(), &ca_key_purpose(&meta.cluster_id))?;
+        self.commit_rotation_step(Kind::BeginCa(BeginCa {
             claim: claim.0,
             certificate_der: Bytes::copy_from_slice(new.certificate()),
             private_key_sealed: sealed.into(),
             key_generation,
-            cross_der: old.vouch_for(&new, &name)?.into(),
+            cross_der: old.cross_sign(&new, &name)?.into(),
             certificate_sha256: Bytes::copy_from_slice(&pin(new.certificate())),
         }))
         .await
@@ -124,6 +130,7 @@ impl Cluster {
 
     async fn finish_ca(&self, claim: Epoch, row: &RotationRow) -> anyhow::Result<()> {
         let sha256 = rotation::next_ca(row).map_or(Bytes::new(), |ca| ca.certificate_sha256.clone());
-        self.commit(Kind::FinishCa(FinishCa { claim: claim.0, certificate_sha256: sha256 })).await
+        self.commit_rotation_step(Kind::FinishCa(FinishCa { claim: claim.0, certificate_sha256: sha256 }))
+            .await
     }
 }

@@ -3,33 +3,33 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quire_coordinator::raft::log_retention::{KEPT_OCTETS, LOOK_MS, Retention};
+use quire_coordinator::raft::log_retention::{LogRetention, RETAINED_BYTES, RETENTION_POLL_MS};
 
 use super::Raft;
-use super::snapshot::Shelf;
+use super::snapshot::OutgoingSnapshot;
 
 /// What the log holds; clones share it.
 #[derive(Clone)]
-pub(crate) struct Volume(Arc<Mutex<Retention>>);
+pub(crate) struct LogSize(Arc<Mutex<LogRetention>>);
 
-impl Volume {
+impl LogSize {
     /// Keeps so many `entries`, and fewer where they are large.
-    pub(crate) fn new(entries: u64) -> Volume {
-        Volume(Arc::new(Mutex::new(Retention::new(entries, KEPT_OCTETS))))
+    pub(crate) fn new(entries: u64) -> LogSize {
+        LogSize(Arc::new(Mutex::new(LogRetention::new(entries, RETAINED_BYTES))))
     }
 
-    fn retention(&self) -> MutexGuard<'_, Retention> {
+    fn retention(&self) -> MutexGuard<'_, LogRetention> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Entries through `index` were appended.
-    pub(crate) fn appended(&self, index: u64, octets: u64) {
-        self.retention().appended(index, octets);
+    pub(crate) fn appended(&self, index: u64, bytes: u64) {
+        self.retention().appended(index, bytes);
     }
 
     /// Until aborted, or Raft has stopped.
-    pub(crate) async fn keep(self, raft: Raft, shelf: Shelf) {
-        let mut look = tokio::time::interval(Duration::from_millis(LOOK_MS));
+    pub(crate) async fn run_compaction(self, raft: Raft, shelf: OutgoingSnapshot) {
+        let mut look = tokio::time::interval(Duration::from_millis(RETENTION_POLL_MS));
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut snapshots = raft.watch_snapshot_progress();
         loop {
@@ -38,7 +38,7 @@ impl Volume {
                 changed = snapshots.changed() => if changed.is_err() { return },
             }
             let covered = snapshots.get().map_or(0, |last| last.index);
-            let trim = shelf.with(|shelf| self.retention().look(shelf, covered));
+            let trim = shelf.with(|shelf| self.retention().poll(shelf, covered));
             // A snapshot is a view: it costs nothing.
             if trim.snapshot && raft.trigger().snapshot().await.is_err() {
                 return;

@@ -11,28 +11,28 @@ use std::thread::JoinHandle;
 use rocksdb::WriteBatch;
 use tokio::sync::oneshot;
 
-use super::timing::Timing;
+use super::timing::RaftTiming;
 use crate::clock;
-use crate::cluster::storage::db::Store;
+use crate::cluster::storage::db::NodeDb;
 
 /// Raft waits for each write before it makes the next, so a handful is normal; a disk that hangs fills
 /// the queue of at most 1024 callbacks (64 octets each), and then Raft waits: back-pressure, no loss.
-const QUEUE: usize = 1024;
+const QUEUE_CAPACITY: usize = 1024;
 
 /// Told when the write is on disk, or why it is not.
-type Flushed = Box<dyn FnOnce(io::Result<()>) + Send>;
+type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-struct Job {
+struct WriteJob {
     batch: WriteBatch,
     written: oneshot::Sender<io::Result<()>>,
-    flushed: Option<Flushed>,
+    flushed: Option<FlushCallback>,
 }
 
 /// The door to the two threads; clones share them.
 #[derive(Clone)]
-pub(crate) struct Writer {
-    jobs: SyncSender<Job>,
-    timing: Timing,
+pub(crate) struct LogWriter {
+    jobs: SyncSender<WriteJob>,
+    timing: RaftTiming,
     /// Behind `jobs`, so that the threads are ending when the last handle waits for them.
     threads: Arc<Threads>,
 }
@@ -55,11 +55,11 @@ impl Drop for Threads {
     }
 }
 
-impl Writer {
+impl LogWriter {
     /// Starts the threads over `store`; `timing` learns how long synced writes take.
-    pub(crate) fn start(store: &Store, timing: Timing) -> io::Result<Self> {
-        let (jobs, todo) = sync_channel::<Job>(QUEUE);
-        let (waiters, waiting) = sync_channel::<Flushed>(QUEUE);
+    pub(crate) fn start(store: &NodeDb, timing: RaftTiming) -> io::Result<Self> {
+        let (jobs, todo) = sync_channel::<WriteJob>(QUEUE_CAPACITY);
+        let (waiters, waiting) = sync_channel::<FlushCallback>(QUEUE_CAPACITY);
         let (for_writer, for_syncer) = (store.clone(), store.clone());
         let writer = std::thread::Builder::new()
             .name("quire-log-write".into())
@@ -67,14 +67,14 @@ impl Writer {
         let syncer = std::thread::Builder::new()
             .name("quire-log-sync".into())
             .spawn(move || sync(&for_syncer, &waiting))?;
-        Ok(Writer { jobs, timing, threads: Arc::new(Threads(Mutex::new(vec![writer, syncer]))) })
+        Ok(LogWriter { jobs, timing, threads: Arc::new(Threads(Mutex::new(vec![writer, syncer]))) })
     }
 
     /// Writes; returns when readers see it. `flushed` is told when it is on disk.
-    pub(crate) async fn write(&self, batch: WriteBatch, flushed: Option<Flushed>) -> io::Result<()> {
+    pub(crate) async fn write(&self, batch: WriteBatch, flushed: Option<FlushCallback>) -> io::Result<()> {
         let (written, outcome) = oneshot::channel();
         let flushed = flushed.map(|flushed| self.timed(flushed));
-        let mut job = Job { batch, written, flushed };
+        let mut job = WriteJob { batch, written, flushed };
         // The queue is full only while the disk hangs; waiting must not block the runtime.
         loop {
             match self.jobs.try_send(job) {
@@ -89,11 +89,11 @@ impl Writer {
         outcome.await.map_err(|_| stopped())?
     }
 
-    fn timed(&self, flushed: Flushed) -> Flushed {
-        let (timing, begun) = (self.timing.clone(), clock::steady());
+    fn timed(&self, flushed: FlushCallback) -> FlushCallback {
+        let (timing, begun) = (self.timing.clone(), clock::monotonic());
         Box::new(move |result| {
             if result.is_ok() {
-                timing.synced(begun);
+                timing.record_fsync(begun);
             }
             flushed(result);
         })
@@ -110,15 +110,15 @@ impl Writer {
     }
 
     /// Handle for [`Joiner::join`], which waits for the threads once every writer is dropped.
-    pub(crate) fn joiner(&self) -> Joiner {
-        Joiner(self.threads.clone())
+    pub(crate) fn joiner(&self) -> LogWriterJoiner {
+        LogWriterJoiner(self.threads.clone())
     }
 }
 
 /// Waits for the threads to end.
-pub(crate) struct Joiner(Arc<Threads>);
+pub(crate) struct LogWriterJoiner(Arc<Threads>);
 
-impl Joiner {
+impl LogWriterJoiner {
     /// Blocks until both threads have ended; they end when the last [`Writer`] is dropped.
     pub(crate) fn join(self) {
         self.0.join();
@@ -129,7 +129,7 @@ fn stopped() -> io::Error {
     io::Error::other("the log's writer has stopped")
 }
 
-fn write(store: &Store, todo: &Receiver<Job>, waiters: &SyncSender<Flushed>) {
+fn write(store: &NodeDb, todo: &Receiver<WriteJob>, waiters: &SyncSender<FlushCallback>) {
     while let Ok(job) = todo.recv() {
         let result = store.write(job.batch);
         let failure = result.as_ref().err().map(ToString::to_string);
@@ -146,10 +146,10 @@ fn write(store: &Store, todo: &Receiver<Job>, waiters: &SyncSender<Flushed>) {
     }
 }
 
-fn sync(store: &Store, waiting: &Receiver<Flushed>) {
+fn sync(store: &NodeDb, waiting: &Receiver<FlushCallback>) {
     while let Ok(first) = waiting.recv() {
         let mut together = vec![first];
-        together.extend(waiting.try_iter().take(QUEUE));
+        together.extend(waiting.try_iter().take(QUEUE_CAPACITY));
         let failure = store.sync().err().map(|error| error.to_string());
         for flushed in together {
             flushed(failure.as_ref().map_or(Ok(()), |reason| Err(io::Error::other(reason.clone()))));
@@ -165,12 +165,12 @@ mod tests {
     #[test]
     fn no_thread_holds_the_database_longer_than_the_last_writer() {
         let dir = tempfile::TempDir::new().unwrap();
-        let store = Store::open(dir.path()).unwrap();
-        let timing = Timing::open(&store).unwrap();
-        let before = store.holders();
+        let store = NodeDb::open(dir.path()).unwrap();
+        let timing = RaftTiming::open(&store).unwrap();
+        let before = store.handle_count();
         for _ in 0..20 {
-            drop(Writer::start(&store, timing.clone()).unwrap());
-            assert_eq!(store.holders(), before);
+            drop(LogWriter::start(&store, timing.clone()).unwrap());
+            assert_eq!(store.handle_count(), before);
         }
     }
 }

@@ -24,33 +24,33 @@ use futures::{Stream, TryStreamExt as _, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{Config, LogState, OptionalSend, RaftLogReader, RaftState, SnapshotPolicy};
 use prost::Message;
-use quire_coordinator::raft::timing::{ELECTION_BEATS, UNKNOWN_MS};
+use quire_coordinator::raft::timing::{DEFAULT_BEAT_MS, ELECTION_BEATS};
 use quire_proto::store;
 use rocksdb::WriteBatch;
 
-use super::raft::compaction::Volume;
-use super::raft::log_writer::Writer;
-use super::raft::scaled_clock::Paced;
-use super::raft::state_machine::Machine;
-use super::storage::db::{LOG, META, Store, StoreError, key};
+use super::raft::compaction::LogSize;
+use super::raft::log_writer::LogWriter;
+use super::raft::scaled_clock::ScaledRuntime;
+use super::raft::state_machine::StateMachine;
+use super::storage::db::{LOG, META, NodeDb, NodeDbError, key};
 
 openraft::declare_raft_types!(
     /// Our instance of openraft's types.
-    pub(crate) Types:
+    pub(crate) TypeConfig:
         D = Proposal,
-        R = Answer,
-        Node = Peer,
-        AsyncRuntime = Paced,
+        R = ApplyResponse,
+        Node = RaftPeer,
+        AsyncRuntime = ScaledRuntime,
 );
 
-pub(crate) type Raft = openraft::Raft<Types, Machine>;
-pub(crate) type Id = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
-pub(crate) type LogId = openraft::type_config::alias::LogIdOf<Types>;
-pub(crate) type Vote = openraft::type_config::alias::VoteOf<Types>;
-pub(crate) type Entry = openraft::type_config::alias::EntryOf<Types>;
-pub(crate) type Membership = openraft::Membership<u64, Peer>;
-pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
-pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
+pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
+pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
+pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
+pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
+pub(crate) type Membership = openraft::Membership<u64, RaftPeer>;
+pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
+pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 
 /// An encoded `store::Command`. Shown as its size, because it may carry sealed secrets.
 #[derive(Clone, PartialEq, Eq)]
@@ -70,11 +70,11 @@ impl fmt::Display for Proposal {
 
 /// What `state::apply` answered.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Answer(pub(crate) store::Outcome);
+pub(crate) struct ApplyResponse(pub(crate) store::Outcome);
 
 /// What the membership says of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Peer {
+pub(crate) struct RaftPeer {
     /// `host:port`, where it was first reachable; its row in the members table may know better.
     pub(crate) address: String,
     /// 16 random octets of its data directory.
@@ -83,7 +83,7 @@ pub(crate) struct Peer {
 
 /// Timing and sizes; tests make them other. Times are Raft's own: [`super::pace`] says how long they last.
 #[derive(Clone, Debug)]
-pub(crate) struct Tuning {
+pub(crate) struct RaftTuning {
     pub(crate) heartbeat_ms: u64,
     pub(crate) election_min_ms: u64,
     pub(crate) election_max_ms: u64,
@@ -96,27 +96,27 @@ pub(crate) struct Tuning {
     /// How long nodes' certificates are good for.
     pub(crate) certificate_life: Duration,
     /// Connections without a certificate.
-    pub(crate) strangers: usize,
+    pub(crate) max_unauthenticated: usize,
 }
 
-impl Default for Tuning {
+impl Default for RaftTuning {
     fn default() -> Self {
         // The unit of Raft's clock, and what holds as long as nothing is measured. They decide only how long a silent
         // host is waited for; a process that is gone is seen by `presence`.
-        Tuning {
-            heartbeat_ms: UNKNOWN_MS,
-            election_min_ms: ELECTION_BEATS.0 * UNKNOWN_MS,
-            election_max_ms: ELECTION_BEATS.1 * UNKNOWN_MS,
+        RaftTuning {
+            heartbeat_ms: DEFAULT_BEAT_MS,
+            election_min_ms: ELECTION_BEATS.0 * DEFAULT_BEAT_MS,
+            election_max_ms: ELECTION_BEATS.1 * DEFAULT_BEAT_MS,
             snapshot_entries: 2000,
             keep_entries: 50_000,
             cluster_version: quire_proto::CLUSTER_VERSION,
-            certificate_life: super::pki::renewal::LIFE,
-            strangers: super::rpc::server::STRANGERS,
+            certificate_life: super::pki::renewal::CERTIFICATE_LIFETIME,
+            max_unauthenticated: super::rpc::server::MAX_UNAUTHENTICATED_CONNECTIONS,
         }
     }
 }
 
-impl Tuning {
+impl RaftTuning {
     pub(crate) fn config(&self, cluster_name: &str) -> Config {
         Config {
             cluster_name: cluster_name.to_owned(),
@@ -143,49 +143,49 @@ impl Tuning {
 }
 
 /// The log in RocksDB.
-pub(crate) struct Log {
-    store: Store,
-    writer: Writer,
-    volume: Volume,
+pub(crate) struct LogStore {
+    store: NodeDb,
+    writer: LogWriter,
+    log_size: LogSize,
 }
 
 /// Reads the log; any number may.
 #[derive(Clone)]
-pub(crate) struct Reader {
-    store: Store,
+pub(crate) struct LogReader {
+    store: NodeDb,
 }
 
 /// What one replication message carries at most, so that a slow link still acknowledges in time.
-const READ_OCTETS: usize = 1 << 20;
+const MAX_READ_BYTES: usize = 1 << 20;
 
-impl Log {
+impl LogStore {
     /// Tells `volume` of what is appended.
-    pub(crate) fn new(store: Store, writer: Writer, volume: Volume) -> Self {
-        Log { store, writer, volume }
+    pub(crate) fn new(store: NodeDb, writer: LogWriter, volume: LogSize) -> Self {
+        LogStore { store, writer, log_size: volume }
     }
 }
 
 /// The last entry of the log in `store`, or the last one purged from it.
-pub(crate) fn last_entry(store: &Store) -> io::Result<Option<LogId>> {
+pub(crate) fn last_entry(store: &NodeDb) -> io::Result<Option<LogId>> {
     let mut walk = store.db().raw_iterator_cf(store.family(LOG)?);
     walk.seek_to_last();
-    let last = walk.value().map(wire::stored_entry).transpose()?.map(|entry| entry.log_id);
-    walk.status().map_err(|reason| StoreError::new("read the end of the log", reason))?;
+    let last = walk.value().map(wire::decode_entry).transpose()?.map(|entry| entry.log_id);
+    walk.status().map_err(|reason| NodeDbError::new("read the end of the log", reason))?;
     match last {
         Some(last) => Ok(Some(last)),
-        None => purged(store),
+        None => last_purged(store),
     }
 }
 
 /// The last entry that was purged from the log in `store`.
-fn purged(store: &Store) -> io::Result<Option<LogId>> {
-    wire::mark("the purge mark", store.meta(key::PURGED)?)
+fn last_purged(store: &NodeDb) -> io::Result<Option<LogId>> {
+    wire::decode_log_id("the purge mark", store.meta(key::PURGED)?)
 }
 
 /// What `look` finds in Raft's state. Whoever asks may leave before the answer, as a call does that its peer gives up.
-pub(crate) async fn of_state<T: Send + 'static>(
+pub(crate) async fn with_raft_state<T: Send + 'static>(
     raft: &Raft,
-    look: impl FnOnce(&RaftState<Types>) -> T + Send + 'static,
+    look: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
 ) -> io::Result<T> {
     let (tell, told) = tokio::sync::oneshot::channel();
     raft.external_request(move |state| drop(tell.send(look(state)))).await.map_err(io::Error::other)?;
@@ -193,21 +193,21 @@ pub(crate) async fn of_state<T: Send + 'static>(
 }
 
 /// The vote that was cast last.
-pub(crate) fn vote(store: &Store) -> io::Result<Option<Vote>> {
+pub(crate) fn stored_vote(store: &NodeDb) -> io::Result<Option<Vote>> {
     let stored = store.meta(key::VOTE)?;
     stored.map(|stored| Ok(wire::to_vote(&wire::decode("the vote", &stored)?))).transpose()
 }
 
 /// Term and index of [`last_entry`], 0 before the first.
-pub(crate) fn end_of_log(store: &Store) -> io::Result<(u64, u64)> {
+pub(crate) fn end_of_log(store: &NodeDb) -> io::Result<(u64, u64)> {
     Ok(last_entry(store)?.map_or((0, 0), |id| (id.leader_id.term, id.index)))
 }
 
 /// The entry of the log in `store` at `index`; `None` where there is none yet, or it was purged.
-pub(crate) fn entry_at(store: &Store, index: u64) -> io::Result<Option<Entry>> {
+pub(crate) fn entry_at(store: &NodeDb, index: u64) -> io::Result<Option<Entry>> {
     let stored = store.db().get_pinned_cf(store.family(LOG)?, index_key(index));
-    let stored = stored.map_err(|reason| StoreError::new("read an entry of the log", reason))?;
-    stored.map(|stored| wire::stored_entry(&stored)).transpose()
+    let stored = stored.map_err(|reason| NodeDbError::new("read an entry of the log", reason))?;
+    stored.map(|stored| wire::decode_entry(&stored)).transpose()
 }
 
 pub(crate) fn index_key(index: u64) -> [u8; 8] {
@@ -215,14 +215,14 @@ pub(crate) fn index_key(index: u64) -> [u8; 8] {
 }
 
 /// Runs what may wait for the disk away from the runtime's threads.
-pub(crate) async fn away<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-impl Reader {
-    fn entries(&self, from: u64, end: Option<u64>, octets: usize) -> io::Result<Vec<Entry>> {
+impl LogReader {
+    fn entries(&self, from: u64, end: Option<u64>, bytes: usize) -> io::Result<Vec<Entry>> {
         let family = self.store.family(LOG)?;
         let mut options = rocksdb::ReadOptions::default();
         if let Some(end) = end {
@@ -232,23 +232,23 @@ impl Reader {
         walk.seek(index_key(from));
         let (mut entries, mut gathered): (Vec<Entry>, usize) = (Vec::new(), 0);
         while let Some((_, value)) = walk.item() {
-            if !entries.is_empty() && gathered + value.len() > octets {
+            if !entries.is_empty() && gathered + value.len() > bytes {
                 break;
             }
             gathered = gathered.saturating_add(value.len());
-            let entry = wire::stored_entry(value)?;
+            let entry = wire::decode_entry(value)?;
             if entries.last().is_some_and(|before| before.log_id.index + 1 != entry.log_id.index) {
-                return Err(hole(&entry));
+                return Err(gap_error(&entry));
             }
             entries.push(entry);
             walk.next();
         }
-        walk.status().map_err(|reason| StoreError::new("read the log", reason))?;
+        walk.status().map_err(|reason| NodeDbError::new("read the log", reason))?;
         Ok(entries)
     }
 }
 
-fn hole(before: &Entry) -> io::Error {
+fn gap_error(before: &Entry) -> io::Error {
     wire::damaged("the log", format!("a hole before {}", before.log_id))
 }
 
@@ -267,13 +267,13 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, Option<u64>) {
     (from, end)
 }
 
-impl RaftLogReader<Types> for Reader {
+impl RaftLogReader<TypeConfig> for LogReader {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
         let (reader, (from, end)) = (self.clone(), bounds(&range));
-        away(move || reader.entries(from, end, usize::MAX)).await
+        run_blocking(move || reader.entries(from, end, usize::MAX)).await
     }
 
     /// Piece by piece: what waits to be applied may be all the log.
@@ -288,9 +288,9 @@ impl RaftLogReader<Types> for Reader {
                 if end.is_some_and(|end| from >= end) {
                     return io::Result::Ok(None);
                 }
-                let entries = away(move || reader.entries(from, end, READ_OCTETS)).await?;
+                let entries = run_blocking(move || reader.entries(from, end, MAX_READ_BYTES)).await?;
                 if let Some(first) = entries.first().filter(|first| goes_on && first.log_id.index != from) {
-                    return Err(hole(first));
+                    return Err(gap_error(first));
                 }
                 let next = entries.last().map(|last| (last.log_id.index + 1, true));
                 Ok(next.map(|next| (stream::iter(entries.into_iter().map(Ok)), next)))
@@ -301,23 +301,23 @@ impl RaftLogReader<Types> for Reader {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let reader = self.clone();
-        away(move || reader.entries(start, Some(end), READ_OCTETS)).await
+        run_blocking(move || reader.entries(start, Some(end), MAX_READ_BYTES)).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        vote(&self.store)
+        stored_vote(&self.store)
     }
 }
 
-impl RaftLogStorage<Types> for Log {
-    type LogReader = Reader;
+impl RaftLogStorage<TypeConfig> for LogStore {
+    type LogReader = LogReader;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
-        Ok(LogState { last_purged_log_id: purged(&self.store)?, last_log_id: last_entry(&self.store)? })
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
+        Ok(LogState { last_purged_log_id: last_purged(&self.store)?, last_log_id: last_entry(&self.store)? })
     }
 
-    async fn get_log_reader(&mut self) -> Reader {
-        Reader { store: self.store.clone() }
+    async fn get_log_reader(&mut self) -> LogReader {
+        LogReader { store: self.store.clone() }
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
@@ -326,7 +326,7 @@ impl RaftLogStorage<Types> for Log {
         self.writer.write_synced(batch).await
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> Result<(), io::Error>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -335,7 +335,7 @@ impl RaftLogStorage<Types> for Log {
         let family = self.store.family(LOG)?;
         for entry in entries {
             let stored = wire::entry(&entry).encode_to_vec();
-            self.volume.appended(entry.log_id.index, stored.len() as u64);
+            self.log_size.appended(entry.log_id.index, stored.len() as u64);
             batch.put_cf(family, index_key(entry.log_id.index), stored);
         }
         let flushed = Box::new(move |result| callback.io_completed(result));
@@ -351,7 +351,7 @@ impl RaftLogStorage<Types> for Log {
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         // From where the last purge ended: RocksDB's memory for deleted ranges that overlap grows with the square of them.
-        let from = purged(&self.store)?.map_or(0, |id| id.index + 1);
+        let from = last_purged(&self.store)?.map_or(0, |id| id.index + 1);
         let mut batch = WriteBatch::default();
         batch.put_cf(self.store.family(META)?, key::PURGED, wire::log_id(&upto).encode_to_vec());
         if from <= upto.index {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use prost::Message;
-use quire_coordinator::store::tables::{ReadExt, Table};
+use quire_coordinator::store::tables::{Table, TableReadExt};
 use quire_proto::cluster::propose_reply;
 use quire_proto::store::{Command, Member, Observation, Outcome, command, outcome};
 use tokio::sync::watch;
@@ -18,18 +18,18 @@ use tokio::time::Instant;
 
 use super::{Proposal, Raft};
 use crate::clock;
-use crate::cluster::admission::Admission;
-use crate::cluster::rpc::client::{Net, known_peer};
-use crate::cluster::storage::db::Store;
+use crate::cluster::admission::AdmissionState;
+use crate::cluster::rpc::client::{RpcClient, known_peer};
+use crate::cluster::storage::db::NodeDb;
 
 /// A command is at most this long: about 5,000 observations of 800 octets.
-pub const PROPOSAL_OCTETS: usize = 4 << 20;
+pub const MAX_PROPOSAL_BYTES: usize = 4 << 20;
 /// Between tries while nobody leads: a tenth of an election.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// How often in a row a proposal goes on at once to whoever is said to lead. While the lead is handed over two name each other,
 /// and a command may be [`PROPOSAL_OCTETS`] long.
-const HOPS: u32 = 2;
+const MAX_REDIRECTS: u32 = 2;
 
 /// Why a proposal has no outcome.
 #[derive(Debug, thiserror::Error)]
@@ -58,10 +58,10 @@ pub enum ProposeError {
 pub(crate) struct Proposer {
     pub(crate) me: u64,
     pub(crate) raft: Raft,
-    pub(crate) net: Net,
-    pub(crate) store: Store,
+    pub(crate) net: RpcClient,
+    pub(crate) store: NodeDb,
     /// Whether this process may take part; `None` where nobody else is there to say so.
-    pub(crate) admission: Option<watch::Receiver<Admission>>,
+    pub(crate) admission: Option<watch::Receiver<AdmissionState>>,
 }
 
 impl fmt::Debug for Proposer {
@@ -74,13 +74,13 @@ fn encode(kind: command::Kind, job: &str) -> Result<Bytes, ProposeError> {
     let command = Command { at_ms: clock::now().0, led_at_ms: 0, job: job.to_owned(), kind: Some(kind) };
     let command = Bytes::from(command.encode_to_vec());
     match command.len() {
-        length if length > PROPOSAL_OCTETS => Err(ProposeError::TooLong(length)),
+        length if length > MAX_PROPOSAL_BYTES => Err(ProposeError::TooLong(length)),
         _ => Ok(command),
     }
 }
 
 /// An id for what would be refused if it were done already: made again, it has the outcome that it had.
-fn own_id(kind: &command::Kind) -> String {
+fn dedup_id(kind: &command::Kind) -> String {
     use command::Kind::{DecideIdentity, RemoveMember, RemoveScript, RevokeToken, Rotate};
     let once =
         matches!(kind, RemoveMember(_) | DecideIdentity(_) | RevokeToken(_) | RemoveScript(_) | Rotate(_));
@@ -88,7 +88,7 @@ fn own_id(kind: &command::Kind) -> String {
 }
 
 /// The observation of a record that has no other.
-fn alone(kind: &command::Kind) -> Option<Bytes> {
+fn single_observation(kind: &command::Kind) -> Option<Bytes> {
     let command::Kind::Record(record) = kind else { return None };
     let [observation] = record.observations.as_slice() else { return None };
     Some(observation.clone())
@@ -96,7 +96,7 @@ fn alone(kind: &command::Kind) -> Option<Bytes> {
 
 /// Gives up an observation that is too long for an entry of its own, and counts it as recorded: the spool would offer it
 /// for ever, and keep back all that came after it. `None` where it cannot be read.
-fn give_up(observation: Bytes, octets: usize) -> Option<Outcome> {
+fn drop_oversized(observation: Bytes, octets: usize) -> Option<Outcome> {
     let Observation { seq, unit, address, .. } = Observation::decode(observation).ok()?;
     tracing::error!(device = %address, %unit, octets, "an observation is lost: no entry of the log can hold it");
     Some(Outcome { result: Some(outcome::Result::RecordedThrough(seq)), ..Outcome::default() })
@@ -104,7 +104,7 @@ fn give_up(observation: Bytes, octets: usize) -> Option<Outcome> {
 
 /// The command with the leader's time: a field that comes twice counts as it comes last, so what another who believed
 /// to lead wrote is overwritten.
-pub(crate) fn led(command: &Bytes) -> Bytes {
+pub(crate) fn stamp_leader_time(command: &Bytes) -> Bytes {
     let stamp = Command { led_at_ms: clock::now().0, ..Command::default() };
     let mut stamped = Vec::with_capacity(command.len() + 16);
     stamped.extend_from_slice(command);
@@ -112,7 +112,7 @@ pub(crate) fn led(command: &Bytes) -> Bytes {
     stamped.into()
 }
 
-fn accepted(outcome: Outcome) -> Result<Outcome, ProposeError> {
+fn rejection_to_error(outcome: Outcome) -> Result<Outcome, ProposeError> {
     match outcome.result {
         Some(outcome::Result::Rejected(why)) => Err(ProposeError::Rejected(why)),
         _ => Ok(outcome),
@@ -120,22 +120,22 @@ fn accepted(outcome: Outcome) -> Result<Outcome, ProposeError> {
 }
 
 /// Whether to go on at once to the `leader` that the `target` has named, `hops` after the last pause.
-fn goes_on(leader: Option<u64>, target: Option<u64>, hops: u32) -> bool {
-    leader.is_some() && leader != target && hops < HOPS
+fn should_follow_redirect(leader: Option<u64>, target: Option<u64>, hops: u32) -> bool {
+    leader.is_some() && leader != target && hops < MAX_REDIRECTS
 }
 
-enum Try {
+enum ProposeAttempt {
     Done(Outcome),
     /// Another node leads, or nobody knows who.
-    Elsewhere(Option<u64>),
+    NotLeader(Option<u64>),
     /// It may or may not have been taken.
     Unknown,
 }
 
-impl Try {
+impl ProposeAttempt {
     /// Whether some log may have the command by now, where one may have had it `before`. What is refused enters none.
-    fn may_be_taken(&self, before: bool) -> bool {
-        before || !matches!(self, Try::Elsewhere(_))
+    fn may_be_in_log(&self, before: bool) -> bool {
+        before || !matches!(self, ProposeAttempt::NotLeader(_))
     }
 }
 
@@ -143,35 +143,36 @@ impl Proposer {
     pub(crate) async fn propose(
         &self,
         kind: command::Kind,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
-        let (id, alone) = (own_id(&kind), alone(&kind));
+        let (id, alone) = (dedup_id(&kind), single_observation(&kind));
         let command = match encode(kind, &id) {
-            Err(ProposeError::TooLong(octets)) => {
-                let given_up = alone.and_then(|observation| give_up(observation, octets));
-                return given_up.ok_or(ProposeError::TooLong(octets));
+            Err(ProposeError::TooLong(bytes)) => {
+                let given_up = alone.and_then(|observation| drop_oversized(observation, bytes));
+                return given_up.ok_or(ProposeError::TooLong(bytes));
             }
             encoded => encoded?,
         };
         let mut sent = false;
         let tried =
-            tokio::time::timeout_at(Instant::now() + patience, self.until_done(&command, &mut sent)).await;
+            tokio::time::timeout_at(Instant::now() + timeout, self.retry_until_done(&command, &mut sent))
+                .await;
         let outcome = match tried {
             Ok(outcome) => outcome?,
             Err(_) if sent => return Err(ProposeError::Timeout),
             Err(_) => return Err(ProposeError::NoQuorum),
         };
-        accepted(outcome)
+        rejection_to_error(outcome)
     }
 
     /// As [`Proposer::propose`], but only if this node leads, and once: for what another leader must
     /// not be talked into.
-    pub(crate) async fn propose_here(
+    pub(crate) async fn propose_as_leader(
         &self,
         kind: command::Kind,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
-        self.propose_job("", kind, patience).await
+        self.propose_job("", kind, timeout).await
     }
 
     /// As [`Proposer::propose_here`], for a job of the Web Admin.
@@ -179,46 +180,46 @@ impl Proposer {
         &self,
         job: &str,
         kind: command::Kind,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
         let command = encode(kind, job)?;
-        match tokio::time::timeout(patience, self.here(&command)).await {
-            Ok(Ok(Try::Done(outcome))) => accepted(outcome),
-            Ok(Ok(Try::Elsewhere(_))) => Err(ProposeError::NoQuorum),
-            Ok(Ok(Try::Unknown)) | Err(_) => Err(ProposeError::Timeout),
+        match tokio::time::timeout(timeout, self.try_local(&command)).await {
+            Ok(Ok(ProposeAttempt::Done(outcome))) => rejection_to_error(outcome),
+            Ok(Ok(ProposeAttempt::NotLeader(_))) => Err(ProposeError::NoQuorum),
+            Ok(Ok(ProposeAttempt::Unknown)) | Err(_) => Err(ProposeError::Timeout),
             Ok(Err(error)) => Err(error),
         }
     }
 
-    async fn until_done(&self, command: &Bytes, sent: &mut bool) -> Result<Outcome, ProposeError> {
+    async fn retry_until_done(&self, command: &Bytes, sent: &mut bool) -> Result<Outcome, ProposeError> {
         let (mut told, mut hops) = (None, 0);
         for round in 0_usize.. {
-            if !self.takes_part() {
-                tokio::time::sleep(PAUSE).await;
+            if !self.is_admitted() {
+                tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             }
-            let target = told.take().or_else(|| self.leader()).or_else(|| self.anybody(round));
+            let target = told.take().or_else(|| self.leader()).or_else(|| self.next_member_to_ask(round));
             let before = *sent;
             let tried = match target {
                 Some(node) if node == self.me => {
                     *sent = true;
-                    self.here(command).await?
+                    self.try_local(command).await?
                 }
-                Some(node) => self.there(node, command, sent).await,
-                None => Try::Elsewhere(None),
+                Some(node) => self.try_remote(node, command, sent).await,
+                None => ProposeAttempt::NotLeader(None),
             };
-            *sent = tried.may_be_taken(before);
+            *sent = tried.may_be_in_log(before);
             match tried {
-                Try::Done(outcome) => return Ok(outcome),
-                Try::Elsewhere(leader) => {
+                ProposeAttempt::Done(outcome) => return Ok(outcome),
+                ProposeAttempt::NotLeader(leader) => {
                     told = leader;
                     hops += 1;
-                    if !goes_on(leader, target, hops) {
-                        tokio::time::sleep(PAUSE).await;
+                    if !should_follow_redirect(leader, target, hops) {
+                        tokio::time::sleep(RETRY_PAUSE).await;
                         hops = 0;
                     }
                 }
-                Try::Unknown => tokio::time::sleep(PAUSE).await,
+                ProposeAttempt::Unknown => tokio::time::sleep(RETRY_PAUSE).await,
             }
         }
         Err(ProposeError::NoQuorum)
@@ -226,8 +227,8 @@ impl Proposer {
 
     /// A process that is not admitted may be a copy of one that is: under that one's name, it would have the cluster take
     /// its observations for the other's, whose own are then dropped as known.
-    fn takes_part(&self) -> bool {
-        self.admission.as_ref().is_none_or(|admission| *admission.borrow() == Admission::Open)
+    fn is_admitted(&self) -> bool {
+        self.admission.as_ref().is_none_or(|admission| *admission.borrow() == AdmissionState::Open)
     }
 
     pub(crate) fn leader(&self) -> Option<u64> {
@@ -237,38 +238,38 @@ impl Proposer {
     }
 
     /// Another member to ask who leads: whoever moved to a new address hears from nobody.
-    fn anybody(&self, round: usize) -> Option<u64> {
+    fn next_member_to_ask(&self, round: usize) -> Option<u64> {
         let members: Vec<Member> = self.store.view().ok()?.all(Table::Members, &[]).ok()?;
         let others: Vec<u64> = members.iter().map(|member| member.id).filter(|id| *id != self.me).collect();
         others.get(round.checked_rem(others.len())?).copied()
     }
 
-    async fn here(&self, command: &Bytes) -> Result<Try, ProposeError> {
-        match self.raft.client_write(Proposal(led(command))).await {
-            Ok(written) => Ok(Try::Done(written.data.0)),
+    async fn try_local(&self, command: &Bytes) -> Result<ProposeAttempt, ProposeError> {
+        match self.raft.client_write(Proposal(stamp_leader_time(command))).await {
+            Ok(written) => Ok(ProposeAttempt::Done(written.data.0)),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
-                Ok(Try::Elsewhere(to.leader_id.filter(|leader| *leader != self.me)))
+                Ok(ProposeAttempt::NotLeader(to.leader_id.filter(|leader| *leader != self.me)))
             }
-            Err(RaftError::APIError(_)) => Ok(Try::Unknown),
+            Err(RaftError::APIError(_)) => Ok(ProposeAttempt::Unknown),
             Err(RaftError::Fatal(fatal)) => Err(ProposeError::Stopped(fatal.to_string())),
         }
     }
 
-    async fn there(&self, node: u64, command: &Bytes, sent: &mut bool) -> Try {
+    async fn try_remote(&self, node: u64, command: &Bytes, sent: &mut bool) -> ProposeAttempt {
         *sent = true;
         match self.net.propose(node, known_peer(&self.raft, node), command.clone()).await {
-            Ok(propose_reply::Result::Outcome(octets)) => {
-                Outcome::decode(octets).map_or(Try::Unknown, Try::Done)
+            Ok(propose_reply::Result::Outcome(bytes)) => {
+                Outcome::decode(bytes).map_or(ProposeAttempt::Unknown, ProposeAttempt::Done)
             }
-            Ok(propose_reply::Result::Leader(0)) => Try::Elsewhere(None),
-            Ok(propose_reply::Result::Leader(leader)) => Try::Elsewhere(Some(leader)),
+            Ok(propose_reply::Result::Leader(0)) => ProposeAttempt::NotLeader(None),
+            Ok(propose_reply::Result::Leader(leader)) => ProposeAttempt::NotLeader(Some(leader)),
             Err(status) => {
                 tracing::debug!(node, %status, "forward a proposal");
                 match status.code() {
                     tonic::Code::Unavailable
                     | tonic::Code::PermissionDenied
-                    | tonic::Code::FailedPrecondition => Try::Elsewhere(None),
-                    _ => Try::Unknown,
+                    | tonic::Code::FailedPrecondition => ProposeAttempt::NotLeader(None),
+                    _ => ProposeAttempt::Unknown,
                 }
             }
         }
@@ -288,11 +289,11 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = init(&dir, "n1").await;
         let spool = cluster.spool();
-        let long = Some(What::Reading(vec![0; PROPOSAL_OCTETS].into()));
+        let long = Some(What::Reading(vec![0; MAX_PROPOSAL_BYTES].into()));
         let observations = [None, long, None].map(|what| Observation { what, ..Observation::default() });
         let last = spool.append_all(observations.into()).unwrap();
         for waiting in [2, 1, 0] {
-            let observations = spool.page(1).unwrap();
+            let observations = spool.peek(1).unwrap();
             let record = Record { node: cluster.me().id.0, observations };
             let outcome =
                 cluster.propose(command::Kind::Record(record), Duration::from_secs(20)).await.unwrap();
@@ -306,20 +307,29 @@ mod tests {
 
     #[test]
     fn a_refusal_takes_back_nothing_that_somebody_else_may_have_taken() {
-        let after = |tries: &[Try]| tries.iter().fold(false, |before, tried| tried.may_be_taken(before));
-        assert!(!after(&[Try::Elsewhere(None), Try::Elsewhere(Some(2))]));
-        assert!(after(&[Try::Elsewhere(None), Try::Unknown, Try::Elsewhere(Some(2))]));
+        let after =
+            |tries: &[ProposeAttempt]| tries.iter().fold(false, |before, tried| tried.may_be_in_log(before));
+        assert!(!after(&[ProposeAttempt::NotLeader(None), ProposeAttempt::NotLeader(Some(2))]));
+        assert!(after(&[
+            ProposeAttempt::NotLeader(None),
+            ProposeAttempt::Unknown,
+            ProposeAttempt::NotLeader(Some(2))
+        ]));
     }
 
     #[test]
     fn two_who_name_each_other_are_not_asked_without_a_pause() {
-        assert!(goes_on(Some(2), Some(3), 1) && !goes_on(Some(3), Some(3), 1) && !goes_on(None, Some(3), 1));
+        assert!(
+            should_follow_redirect(Some(2), Some(3), 1)
+                && !should_follow_redirect(Some(3), Some(3), 1)
+                && !should_follow_redirect(None, Some(3), 1)
+        );
         let (mut leader, mut other, mut asked) = (Some(2), Some(3), 1);
-        while goes_on(leader, other, asked) {
+        while should_follow_redirect(leader, other, asked) {
             std::mem::swap(&mut leader, &mut other);
             asked += 1;
         }
-        assert_eq!(asked, HOPS);
+        assert_eq!(asked, MAX_REDIRECTS);
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -329,11 +339,13 @@ mod tests {
         let token = CreateApiToken { id: "t".into(), role: "viewer".into(), ..CreateApiToken::default() };
         cluster.propose(command::Kind::CreateApiToken(token), Duration::from_secs(20)).await.unwrap();
         let revoke = command::Kind::RevokeToken(RevokeToken { id: "t".into(), by: "test".into() });
-        let id = own_id(&revoke);
+        let id = dedup_id(&revoke);
         let command = encode(revoke, &id).unwrap();
         for _ in 0..2 {
-            let Ok(Try::Done(outcome)) = cluster.proposer().here(&command).await else { panic!("not done") };
-            accepted(outcome).unwrap();
+            let Ok(ProposeAttempt::Done(outcome)) = cluster.proposer().try_local(&command).await else {
+                panic!("not done")
+            };
+            rejection_to_error(outcome).unwrap();
         }
         cluster.shutdown().await;
     }

@@ -17,33 +17,33 @@ use std::time::Duration;
 
 use openraft::async_runtime::AsyncRuntime;
 use openraft::{OptionalSend, TokioRuntime};
-use quire_coordinator::raft::timing::{UNKNOWN_MS, heard_ms};
+use quire_coordinator::raft::timing::{DEFAULT_BEAT_MS, clamp_beat_ms};
 
 thread_local! {
     /// Of the task that is polled on this thread: its pace, and the beat as it was when the poll began.
-    static NOW: RefCell<Option<(Pace, u64)>> = const { RefCell::new(None) };
+    static CURRENT_SCALE: RefCell<Option<(HeartbeatInterval, u64)>> = const { RefCell::new(None) };
 }
 
 /// Puts back what was there, even where a poll panics.
-struct Until(Option<(Pace, u64)>);
+struct RestoreScaleGuard(Option<(HeartbeatInterval, u64)>);
 
-impl Drop for Until {
+impl Drop for RestoreScaleGuard {
     fn drop(&mut self) {
-        NOW.set(self.0.take());
+        CURRENT_SCALE.set(self.0.take());
     }
 }
 
 /// The beat in force on one node; clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Pace(Arc<AtomicU64>);
+pub(crate) struct HeartbeatInterval(Arc<AtomicU64>);
 
-impl Default for Pace {
+impl Default for HeartbeatInterval {
     fn default() -> Self {
-        Pace(Arc::new(AtomicU64::new(UNKNOWN_MS)))
+        HeartbeatInterval(Arc::new(AtomicU64::new(DEFAULT_BEAT_MS)))
     }
 }
 
-impl Pace {
+impl HeartbeatInterval {
     /// The heartbeat, milliseconds.
     pub(crate) fn beat_ms(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
@@ -51,14 +51,14 @@ impl Pace {
 
     /// Takes another one, within bounds.
     pub(crate) fn set(&self, beat_ms: u64) {
-        self.0.store(heard_ms(beat_ms), Ordering::Relaxed);
+        self.0.store(clamp_beat_ms(beat_ms), Ordering::Relaxed);
     }
 
     /// Runs what starts a Raft at this pace.
-    pub(crate) async fn keep<T>(&self, start: impl Future<Output = T>) -> T {
+    pub(crate) async fn scope<T>(&self, start: impl Future<Output = T>) -> T {
         let mut start = std::pin::pin!(start);
         poll_fn(|context| {
-            let _until = Until(NOW.replace(Some((self.clone(), self.beat_ms()))));
+            let _until = RestoreScaleGuard(CURRENT_SCALE.replace(Some((self.clone(), self.beat_ms()))));
             start.as_mut().poll(context)
         })
         .await
@@ -66,13 +66,13 @@ impl Pace {
 }
 
 /// The pace of the Raft whose task asks; elsewhere the unit itself.
-fn pace() -> u64 {
-    NOW.with_borrow(|now| now.as_ref().map_or(UNKNOWN_MS, |(_, beat_ms)| *beat_ms))
+fn current_beat_ms() -> u64 {
+    CURRENT_SCALE.with_borrow(|now| now.as_ref().map_or(DEFAULT_BEAT_MS, |(_, beat_ms)| *beat_ms))
 }
 
 /// How long a length of Raft's time lasts.
-pub(crate) fn stretch(by: Duration) -> Duration {
-    scale(by, pace(), UNKNOWN_MS)
+pub(crate) fn to_real_duration(by: Duration) -> Duration {
+    scale(by, current_beat_ms(), DEFAULT_BEAT_MS)
 }
 
 /// `by` times a fraction; what is beyond counting is for ever.
@@ -83,61 +83,61 @@ fn scale(by: Duration, times: u64, of: u64) -> Duration {
 
 /// A moment of the machine's steady clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Moment(tokio::time::Instant);
+pub(crate) struct ScaledInstant(tokio::time::Instant);
 
-impl Moment {
+impl ScaledInstant {
     /// How long ago by the machine's clock.
-    pub(crate) fn ago(self) -> Duration {
+    pub(crate) fn real_elapsed(self) -> Duration {
         self.0.elapsed()
     }
 }
 
 /// Some years: longer than any machine runs, and no moment overflows by it.
-const LONG: Duration = Duration::from_secs(1 << 28);
+const MAX_DURATION: Duration = Duration::from_secs(1 << 28);
 
-impl Add<Duration> for Moment {
-    type Output = Moment;
-    fn add(self, by: Duration) -> Moment {
-        Moment(self.0 + stretch(by).min(LONG))
+impl Add<Duration> for ScaledInstant {
+    type Output = ScaledInstant;
+    fn add(self, by: Duration) -> ScaledInstant {
+        ScaledInstant(self.0 + to_real_duration(by).min(MAX_DURATION))
     }
 }
-impl AddAssign<Duration> for Moment {
+impl AddAssign<Duration> for ScaledInstant {
     fn add_assign(&mut self, by: Duration) {
         *self = *self + by;
     }
 }
-impl Sub<Duration> for Moment {
-    type Output = Moment;
-    fn sub(self, by: Duration) -> Moment {
-        Moment(self.0.checked_sub(stretch(by)).unwrap_or(self.0))
+impl Sub<Duration> for ScaledInstant {
+    type Output = ScaledInstant;
+    fn sub(self, by: Duration) -> ScaledInstant {
+        ScaledInstant(self.0.checked_sub(to_real_duration(by)).unwrap_or(self.0))
     }
 }
-impl SubAssign<Duration> for Moment {
+impl SubAssign<Duration> for ScaledInstant {
     fn sub_assign(&mut self, by: Duration) {
         *self = *self - by;
     }
 }
-impl Sub<Moment> for Moment {
+impl Sub<ScaledInstant> for ScaledInstant {
     type Output = Duration;
-    fn sub(self, earlier: Moment) -> Duration {
-        scale(self.0.saturating_duration_since(earlier.0), UNKNOWN_MS, pace())
+    fn sub(self, earlier: ScaledInstant) -> Duration {
+        scale(self.0.saturating_duration_since(earlier.0), DEFAULT_BEAT_MS, current_beat_ms())
     }
 }
-impl openraft::Instant for Moment {
-    fn now() -> Moment {
-        Moment(tokio::time::Instant::now())
+impl openraft::Instant for ScaledInstant {
+    fn now() -> ScaledInstant {
+        ScaledInstant(tokio::time::Instant::now())
     }
 }
 
 /// Tokio with Raft's clock.
 #[derive(Debug)]
-pub(crate) struct Paced(TokioRuntime);
+pub(crate) struct ScaledRuntime(TokioRuntime);
 
-impl AsyncRuntime for Paced {
+impl AsyncRuntime for ScaledRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
-    type Instant = Moment;
+    type Instant = ScaledInstant;
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
@@ -147,17 +147,17 @@ impl AsyncRuntime for Paced {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        match NOW.with_borrow(|now| now.as_ref().map(|(pace, _)| pace.clone())) {
-            Some(pace) => TokioRuntime::spawn(async move { pace.keep(future).await }),
+        match CURRENT_SCALE.with_borrow(|now| now.as_ref().map(|(pace, _)| pace.clone())) {
+            Some(pace) => TokioRuntime::spawn(async move { pace.scope(future).await }),
             None => TokioRuntime::spawn(future),
         }
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        Self::sleep_until(<Moment as openraft::Instant>::now() + duration)
+        Self::sleep_until(<ScaledInstant as openraft::Instant>::now() + duration)
     }
 
-    fn sleep_until(deadline: Moment) -> Self::Sleep {
+    fn sleep_until(deadline: ScaledInstant) -> Self::Sleep {
         tokio::time::sleep_until(deadline.0)
     }
 
@@ -165,11 +165,11 @@ impl AsyncRuntime for Paced {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Self::timeout_at(<Moment as openraft::Instant>::now() + duration, future)
+        Self::timeout_at(<ScaledInstant as openraft::Instant>::now() + duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
-        deadline: Moment,
+        deadline: ScaledInstant,
         future: F,
     ) -> Self::Timeout<R, F> {
         tokio::time::timeout_at(deadline.0, future)
@@ -189,7 +189,7 @@ impl AsyncRuntime for Paced {
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
     fn new(threads: usize) -> Self {
-        Paced(TokioRuntime::new(threads))
+        ScaledRuntime(TokioRuntime::new(threads))
     }
 
     fn block_on<F, T>(&mut self, future: F) -> T
@@ -207,40 +207,40 @@ mod tests {
 
     /// How long a unit of Raft's time lasts where this is asked, by the machine's clock.
     fn lasts(unit: Duration) -> Duration {
-        let now = Moment::now();
+        let now = ScaledInstant::now();
         (now + unit).0 - now.0
     }
 
     #[tokio::test]
     async fn what_has_begun_ends_by_the_pace_in_force_and_tasks_inherit_it() {
-        let (pace, unit) = (Pace::default(), Duration::from_millis(100));
-        pace.set(UNKNOWN_MS * 3 / 2);
-        let began = Moment::now();
+        let (pace, unit) = (HeartbeatInterval::default(), Duration::from_millis(100));
+        pace.set(DEFAULT_BEAT_MS * 3 / 2);
+        let began = ScaledInstant::now();
         let other = pace.clone();
         let inside = async move {
             assert_eq!(lasts(unit), unit * 3 / 2);
-            let later = Moment(began.0 + 6 * unit);
+            let later = ScaledInstant(began.0 + 6 * unit);
             assert_eq!(later - began, 4 * unit);
             let expired = move || later > began + 5 * unit;
-            let task = Paced::spawn(async move {
+            let task = ScaledRuntime::spawn(async move {
                 let before = expired();
-                other.set(UNKNOWN_MS);
+                other.set(DEFAULT_BEAT_MS);
                 assert_eq!((expired(), lasts(unit)), (before, unit * 3 / 2), "one poll sees one pace");
                 tokio::task::yield_now().await;
                 (before, expired(), lasts(unit))
             });
             task.await.unwrap()
         };
-        assert_eq!(pace.keep(inside).await, (false, true, unit), "a lease that began at another pace");
-        pace.set(UNKNOWN_MS * 3 / 2);
+        assert_eq!(pace.scope(inside).await, (false, true, unit), "a lease that began at another pace");
+        pace.set(DEFAULT_BEAT_MS * 3 / 2);
         assert_eq!(lasts(unit), unit, "elsewhere no pace counts");
         pace.set(0);
-        assert_eq!(pace.beat_ms(), UNKNOWN_MS);
+        assert_eq!(pace.beat_ms(), DEFAULT_BEAT_MS);
     }
 
     #[tokio::test]
     async fn no_length_of_time_is_too_long() {
-        let now = Moment::now();
+        let now = ScaledInstant::now();
         assert!(now + Duration::MAX > now);
         assert!(now - Duration::MAX < now);
     }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use quire_coordinator::raft::log_retention;
-use quire_coordinator::store::tables::after;
+use quire_coordinator::store::tables::key_after;
 use quire_proto::cluster::{SnapshotEnd, SnapshotRows, StateRow};
 use ring::digest::{Context, SHA256};
 use rocksdb::WriteBatch;
@@ -20,131 +20,143 @@ use tokio::sync::{Mutex as Turns, OwnedMutexGuard};
 
 use super::SnapshotMeta;
 use crate::clock;
-use crate::cluster::storage::db::{STATE, Store, Tables, View};
+use crate::cluster::storage::db::{DbView, LiveTables, NodeDb, STATE};
 
 /// Rows and octets of a batch: whichever comes first. A row is at most a proposal, 4 MiB. Only whole batches count, so one
 /// has to pass a thin line in seconds.
-const BATCH_ROWS: usize = 4096;
-const BATCH_OCTETS: usize = 256 << 10;
+const MAX_BATCH_ROWS: usize = 4096;
+const MAX_BATCH_BYTES: usize = 256 << 10;
 
 /// For how long what came of a view is kept.
-const IDLE: Duration = Duration::from_millis(log_retention::IDLE_MS);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(log_retention::SNAPSHOT_IDLE_TIMEOUT_MS);
 /// Batches that a stream can go on behind, the newest: about 2 GiB of rows, 3 MiB of marks.
-const MARKS: usize = 8192;
+const MAX_RESUME_POINTS: usize = 8192;
 
 /// What openraft carries between its parts as snapshot data.
-pub(crate) enum Copy {
+pub(crate) enum SnapshotPayload {
     /// This node's tables at one moment, to be sent.
-    View(Outgoing),
+    View(SnapshotView),
     /// Received rows, complete and verified, to be switched to.
-    Staged(Staged),
+    Staged(StagedSnapshot),
 }
 
 /// Where the one view is kept that is being sent, and who still needs the log behind it; clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Shelf(Arc<Mutex<log_retention::Shelf<Held>>>);
+pub(crate) struct OutgoingSnapshot(Arc<Mutex<log_retention::SnapshotTransfers<RetainedView>>>);
 
 /// A view on the shelf.
-pub(crate) struct Held {
-    outgoing: Outgoing,
+pub(crate) struct RetainedView {
+    outgoing: SnapshotView,
     meta: SnapshotMeta,
-    marks: BTreeMap<u64, Mark>,
+    resume_points: BTreeMap<u64, ResumePoint>,
 }
 
 /// How far a reading is.
 #[derive(Clone)]
-struct Mark {
+struct ResumePoint {
     from: Vec<u8>,
     digest: Context,
     rows: u64,
 }
 
-impl Mark {
+impl ResumePoint {
     fn start() -> Self {
-        Mark { from: Vec::new(), digest: Context::new(&SHA256), rows: 0 }
+        ResumePoint { from: Vec::new(), digest: Context::new(&SHA256), rows: 0 }
     }
 }
 
 /// A view to be sent, under a name of its own.
 #[derive(Clone)]
-pub(crate) struct Outgoing {
+pub(crate) struct SnapshotView {
     pub(crate) id: String,
-    pub(crate) view: View,
+    pub(crate) view: DbView,
 }
 
-impl Shelf {
+impl OutgoingSnapshot {
     /// Without what nobody came back for.
-    pub(crate) fn with<T>(&self, act: impl FnOnce(&mut log_retention::Shelf<Held>) -> T) -> T {
+    pub(crate) fn with<T>(
+        &self,
+        act: impl FnOnce(&mut log_retention::SnapshotTransfers<RetainedView>) -> T,
+    ) -> T {
         let mut shelf = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        shelf.handle_timeout(clock::ticks());
+        shelf.handle_timeout(clock::monotonic_millis());
         act(&mut shelf)
     }
 
     /// The view whose sending is not done, else a new one with its `meta`, under the name `id`.
-    pub(crate) fn take(
+    pub(crate) fn get_or_create(
         &self,
         id: impl FnOnce() -> io::Result<String>,
-        new: impl FnOnce() -> io::Result<(SnapshotMeta, View)>,
-    ) -> io::Result<(SnapshotMeta, Outgoing)> {
+        new: impl FnOnce() -> io::Result<(SnapshotMeta, DbView)>,
+    ) -> io::Result<(SnapshotMeta, SnapshotView)> {
         self.with(|shelf| {
             if let Some(held) = shelf.held() {
                 return Ok((held.meta.clone(), held.outgoing.clone()));
             }
             let (meta, view) = new()?;
-            let outgoing = Outgoing { id: id()?, view };
-            let held = Held { outgoing: outgoing.clone(), meta: meta.clone(), marks: BTreeMap::new() };
-            shelf.hold(held, meta.last_log_id.map_or(0, |last| last.index), clock::ticks());
+            let outgoing = SnapshotView { id: id()?, view };
+            let held = RetainedView {
+                outgoing: outgoing.clone(),
+                meta: meta.clone(),
+                resume_points: BTreeMap::new(),
+            };
+            shelf.hold(held, meta.last_log_id.map_or(0, |last| last.index), clock::monotonic_millis());
             Ok((meta, outgoing))
         })
     }
 
     /// Lets go of a view that nobody came back for.
-    pub(crate) fn clear(&self) {
+    pub(crate) fn drop_expired(&self) {
         self.with(|_| ());
     }
 
     /// The view `id`, which reaches through entry `last`, arrived at `node`.
     pub(crate) fn arrived(&self, node: u64, id: &str, last: u64) {
-        self.with(|shelf| shelf.arrived(node, |held| held.outgoing.id == id, last, clock::ticks()));
+        self.with(|shelf| {
+            shelf.handle_delivered(node, |held| held.outgoing.id == id, last, clock::monotonic_millis())
+        });
     }
 
     /// `node` has the log through entry `last`, of which so much was `committed` when that was sent.
     pub(crate) fn acknowledged(&self, node: u64, last: u64, committed: u64) {
-        self.with(|shelf| shelf.acknowledged(node, last, committed, clock::ticks()));
+        self.with(|shelf| shelf.handle_ack(node, last, committed, clock::monotonic_millis()));
     }
 
     /// Reads on for `node` behind so many rows; from the beginning where that place is not known.
-    pub(crate) fn read(&self, node: u64, outgoing: &Outgoing, rows: u64) -> Reading {
-        let is = |held: &Held| held.outgoing.id == outgoing.id;
-        let mark = self.with(|shelf| shelf.read(node, is)?.marks.get(&rows).cloned());
-        Reading {
+    pub(crate) fn reader_from(&self, node: u64, outgoing: &SnapshotView, rows: u64) -> SnapshotReader {
+        let is = |held: &RetainedView| held.outgoing.id == outgoing.id;
+        let mark = self.with(|shelf| shelf.add_reader(node, is)?.resume_points.get(&rows).cloned());
+        SnapshotReader {
             view: outgoing.view.clone(),
-            at: mark.unwrap_or_else(Mark::start),
-            shelf: Some((self.clone(), outgoing.id.clone())),
+            at: mark.unwrap_or_else(ResumePoint::start),
+            outgoing: Some((self.clone(), outgoing.id.clone())),
         }
     }
 
-    fn note(&self, id: &str, at: &Mark) {
+    fn record_resume_point(&self, id: &str, at: &ResumePoint) {
         self.with(|shelf| {
-            let Some(held) = shelf.went_on(|held| held.outgoing.id == id, clock::ticks()) else { return };
-            held.marks.insert(at.rows, at.clone());
-            if held.marks.len() > MARKS {
-                held.marks.pop_first();
+            let Some(held) = shelf.handle_progress(|held| held.outgoing.id == id, clock::monotonic_millis())
+            else {
+                return;
+            };
+            held.resume_points.insert(at.rows, at.clone());
+            if held.resume_points.len() > MAX_RESUME_POINTS {
+                held.resume_points.pop_first();
             }
         });
     }
 }
 
 /// Walks a view in batches and keeps the digest of what it gave out.
-pub(crate) struct Reading {
-    view: View,
-    at: Mark,
-    shelf: Option<(Shelf, String)>,
+pub(crate) struct SnapshotReader {
+    view: DbView,
+    at: ResumePoint,
+    outgoing: Option<(OutgoingSnapshot, String)>,
 }
 
-impl Reading {
-    pub(crate) fn new(view: View) -> Self {
-        Reading { view, at: Mark::start(), shelf: None }
+impl SnapshotReader {
+    pub(crate) fn new(view: DbView) -> Self {
+        SnapshotReader { view, at: ResumePoint::start(), outgoing: None }
     }
 
     /// How many rows were given out, here and in the streams before.
@@ -154,15 +166,15 @@ impl Reading {
 
     /// The next batch; `None` when all is given out. Blocks on the disk.
     pub(crate) fn next(&mut self) -> io::Result<Option<SnapshotRows>> {
-        let page = self.view.raw(&self.at.from, BATCH_ROWS, BATCH_OCTETS)?;
+        let page = self.view.raw_rows(&self.at.from, MAX_BATCH_ROWS, MAX_BATCH_BYTES)?;
         let Some((last, _)) = page.last() else { return Ok(None) };
-        self.at.from = after(last);
+        self.at.from = key_after(last);
         let rows: Vec<StateRow> = page.into_iter().map(|(key, value)| StateRow { key, value }).collect();
         self.at.rows += rows.len() as u64;
         let batch = SnapshotRows { rows };
         self.at.digest.update(&batch.encode_to_vec());
-        if let Some((shelf, id)) = &self.shelf {
-            shelf.note(id, &self.at);
+        if let Some((shelf, id)) = &self.outgoing {
+            shelf.record_resume_point(id, &self.at);
         }
         Ok(Some(batch))
     }
@@ -176,10 +188,10 @@ impl Reading {
 /// Only one snapshot is received at a time, until it is in force or dropped; what came of one whose stream broke is kept
 /// until the next begins, or for [`IDLE`]. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Gate(Arc<Turns<Option<Kept>>>);
+pub(crate) struct IncomingSnapshot(Arc<Turns<Option<PartialSnapshot>>>);
 
 /// Rows of a view that are in the family that is not in force.
-struct Kept {
+struct PartialSnapshot {
     id: String,
     family: usize,
     digest: Context,
@@ -188,58 +200,58 @@ struct Kept {
     at: Instant,
 }
 
-impl Gate {
-    fn turn(&self) -> io::Result<OwnedMutexGuard<Option<Kept>>> {
+impl IncomingSnapshot {
+    fn try_acquire(&self) -> io::Result<OwnedMutexGuard<Option<PartialSnapshot>>> {
         let turn = self.0.clone().try_lock_owned();
         turn.map_err(|_| io::Error::other("another snapshot is being received"))
     }
 
     /// How many rows of the view `id` are here.
-    pub(crate) fn staged(&self, id: &str) -> io::Result<u64> {
-        Ok(self.turn()?.as_ref().filter(|kept| kept.id == id).map_or(0, |kept| kept.rows))
+    pub(crate) fn staged_rows(&self, id: &str) -> io::Result<u64> {
+        Ok(self.try_acquire()?.as_ref().filter(|kept| kept.id == id).map_or(0, |kept| kept.rows))
     }
 
     /// Deletes rows that nobody will go on with, for they may be as many as the tables have; true if there were any. The sender
     /// may have lost the lead, or this process its predecessor's digest. Blocks on the disk.
-    pub(crate) fn clear(&self, store: &Store, now: Instant) -> io::Result<bool> {
-        let Ok(mut turn) = self.turn() else { return Ok(false) };
-        turn.take_if(|kept| now.saturating_duration_since(kept.at) > IDLE);
-        let idle = 1 - store.active()?;
-        if turn.is_some() || (Tables { store, active: idle }).is_empty()? {
+    pub(crate) fn delete_abandoned(&self, store: &NodeDb, now: Instant) -> io::Result<bool> {
+        let Ok(mut turn) = self.try_acquire() else { return Ok(false) };
+        turn.take_if(|kept| now.saturating_duration_since(kept.at) > IDLE_TIMEOUT);
+        let idle = 1 - store.active_family()?;
+        if turn.is_some() || (LiveTables { store, active: idle }).is_empty()? {
             return Ok(false);
         }
-        empty(store, idle)?;
+        clear_family(store, idle)?;
         Ok(true)
     }
 }
 
-fn empty(store: &Store, family: usize) -> io::Result<()> {
+fn clear_family(store: &NodeDb, family: usize) -> io::Result<()> {
     let mut batch = WriteBatch::default();
     batch.delete_range_cf(store.family(STATE[family])?, [0u8].as_slice(), [0xff].as_slice());
     Ok(store.write(batch)?)
 }
 
 /// Rows being received into the family that is not in force. Dropped before its end, it can be gone on with.
-pub(crate) struct Staging {
-    store: Store,
+pub(crate) struct SnapshotStaging {
+    store: NodeDb,
     /// `None` once nothing more may be added.
-    open: Option<(Kept, OwnedMutexGuard<Option<Kept>>)>,
+    open: Option<(PartialSnapshot, OwnedMutexGuard<Option<PartialSnapshot>>)>,
 }
 
 /// A complete staging.
-pub(crate) struct Staged {
+pub(crate) struct StagedSnapshot {
     family: usize,
-    _turn: OwnedMutexGuard<Option<Kept>>,
+    _turn: OwnedMutexGuard<Option<PartialSnapshot>>,
 }
 
-impl Staged {
+impl StagedSnapshot {
     /// What [`super::store::key::ACTIVE`] says once it is in force.
     pub(crate) fn family_number(&self) -> u8 {
         u8::from(self.family == 1)
     }
 }
 
-impl Drop for Staging {
+impl Drop for SnapshotStaging {
     fn drop(&mut self) {
         if let Some((kept, mut turn)) = self.open.take() {
             *turn = Some(kept);
@@ -247,31 +259,31 @@ impl Drop for Staging {
     }
 }
 
-impl Staging {
+impl SnapshotStaging {
     /// Clears the idle family and starts to fill it. Blocks on the disk.
-    pub(crate) fn begin(store: &Store, gate: &Gate, id: &str) -> io::Result<Self> {
-        let mut turn = gate.turn()?;
+    pub(crate) fn begin(store: &NodeDb, gate: &IncomingSnapshot, id: &str) -> io::Result<Self> {
+        let mut turn = gate.try_acquire()?;
         *turn = None;
-        let family = 1 - store.active()?;
-        empty(store, family)?;
-        let (digest, at) = (Context::new(&SHA256), clock::steady());
-        let kept = Kept { id: id.to_owned(), family, digest, rows: 0, at };
-        Ok(Staging { store: store.clone(), open: Some((kept, turn)) })
+        let family = 1 - store.active_family()?;
+        clear_family(store, family)?;
+        let (digest, at) = (Context::new(&SHA256), clock::monotonic());
+        let kept = PartialSnapshot { id: id.to_owned(), family, digest, rows: 0, at };
+        Ok(SnapshotStaging { store: store.clone(), open: Some((kept, turn)) })
     }
 
     /// Goes on behind so many rows of the view `id`; with 0 as [`Staging::begin`].
     ///
     /// # Errors
     /// When another one is being received, or they are not here: then it has to begin.
-    pub(crate) fn go_on(store: &Store, gate: &Gate, id: &str, rows: u64) -> io::Result<Self> {
+    pub(crate) fn resume(store: &NodeDb, gate: &IncomingSnapshot, id: &str, rows: u64) -> io::Result<Self> {
         if rows == 0 {
-            return Staging::begin(store, gate, id);
+            return SnapshotStaging::begin(store, gate, id);
         }
-        let mut turn = gate.turn()?;
-        let idle = 1 - store.active()?;
+        let mut turn = gate.try_acquire()?;
+        let idle = 1 - store.active_family()?;
         let kept = turn.take_if(|kept| kept.id == id && kept.rows == rows && kept.family == idle);
         let kept = kept.ok_or_else(|| io::Error::other("the first part of this snapshot is not here"))?;
-        Ok(Staging { store: store.clone(), open: Some((kept, turn)) })
+        Ok(SnapshotStaging { store: store.clone(), open: Some((kept, turn)) })
     }
 
     /// Adds a batch. Blocks on the disk. After an error nothing of it can be gone on with.
@@ -285,26 +297,26 @@ impl Staging {
         }
         kept.digest.update(&rows.encode_to_vec());
         kept.rows += rows.rows.len() as u64;
-        kept.at = clock::steady();
+        kept.at = clock::monotonic();
         self.store.write(batch)?;
         self.open = Some((kept, turn));
         Ok(())
     }
 
     /// Compares with what the sender gave out. What arrived damaged is not gone on with.
-    pub(crate) fn finish(mut self, end: &SnapshotEnd) -> io::Result<Staged> {
+    pub(crate) fn finish(mut self, end: &SnapshotEnd) -> io::Result<StagedSnapshot> {
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the snapshot arrived damaged");
         let (kept, turn) = self.open.take().ok_or_else(damaged)?;
         if kept.rows != end.rows || kept.digest.finish().as_ref() != end.sha256.as_ref() {
             return Err(damaged());
         }
-        Ok(Staged { family: kept.family, _turn: turn })
+        Ok(StagedSnapshot { family: kept.family, _turn: turn })
     }
 
     /// Stages a whole view of another store, batch by batch.
-    pub(crate) fn copy(store: &Store, view: &View) -> io::Result<Staged> {
-        let mut staging = Staging::begin(store, &Gate::default(), "")?;
-        let mut reading = Reading::new(view.clone());
+    pub(crate) fn copy(store: &NodeDb, view: &DbView) -> io::Result<StagedSnapshot> {
+        let mut staging = SnapshotStaging::begin(store, &IncomingSnapshot::default(), "")?;
+        let mut reading = SnapshotReader::new(view.clone());
         while let Some(rows) = reading.next()? {
             staging.add(&rows)?;
         }
@@ -315,14 +327,14 @@ impl Staging {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quire_coordinator::store::tables::{Read as _, Table};
+    use quire_coordinator::store::tables::{Table, TableRead as _};
     use tempfile::TempDir;
 
     use crate::cluster::storage::db::state_key;
 
     /// Some 3 MiB of units: a handful of batches.
-    fn filled(dir: &TempDir) -> Store {
-        let store = Store::open(&dir.path().join("one")).unwrap();
+    fn filled(dir: &TempDir) -> NodeDb {
+        let store = NodeDb::open(&dir.path().join("one")).unwrap();
         let mut batch = WriteBatch::default();
         for n in 0..3_000_u32 {
             let value = vec![n as u8; 1_000];
@@ -332,21 +344,21 @@ mod tests {
         store
     }
 
-    fn shelved(shelf: &Shelf, store: &Store, id: &str) -> Outgoing {
+    fn shelved(shelf: &OutgoingSnapshot, store: &NodeDb, id: &str) -> SnapshotView {
         let new = || Ok((SnapshotMeta::default(), store.view()?));
-        shelf.take(|| Ok(id.to_owned()), new).unwrap().1
+        shelf.get_or_create(|| Ok(id.to_owned()), new).unwrap().1
     }
 
     /// Streams until the end, or for so many batches; answers what was staged, and the rows that were sent.
     fn stream(
-        (shelf, outgoing): (&Shelf, &Outgoing),
-        (store, gate): (&Store, &Gate),
+        (shelf, outgoing): (&OutgoingSnapshot, &SnapshotView),
+        (store, gate): (&NodeDb, &IncomingSnapshot),
         batches: usize,
-    ) -> (Option<io::Result<Staged>>, u64) {
-        let behind = gate.staged(&outgoing.id).unwrap();
-        let mut reading = shelf.read(2, outgoing, behind);
+    ) -> (Option<io::Result<StagedSnapshot>>, u64) {
+        let behind = gate.staged_rows(&outgoing.id).unwrap();
+        let mut reading = shelf.reader_from(2, outgoing, behind);
         let first = reading.rows();
-        let mut staging = Staging::go_on(store, gate, &outgoing.id, first).unwrap();
+        let mut staging = SnapshotStaging::resume(store, gate, &outgoing.id, first).unwrap();
         for _ in 0..batches {
             match reading.next().unwrap() {
                 Some(rows) => staging.add(&rows).unwrap(),
@@ -361,7 +373,7 @@ mod tests {
         (None, reading.rows() - first)
     }
 
-    fn copied(store: &Store) -> usize {
+    fn copied(store: &NodeDb) -> usize {
         let mut batch = WriteBatch::default();
         batch.put_cf(
             store.family(crate::cluster::storage::db::META).unwrap(),
@@ -375,15 +387,15 @@ mod tests {
     #[test]
     fn a_stream_that_broke_goes_on_where_it_ended() {
         let dir = TempDir::new().unwrap();
-        let (from, to) = (filled(&dir), Store::open(&dir.path().join("two")).unwrap());
-        let (shelf, gate) = (Shelf::default(), Gate::default());
+        let (from, to) = (filled(&dir), NodeDb::open(&dir.path().join("two")).unwrap());
+        let (shelf, gate) = (OutgoingSnapshot::default(), IncomingSnapshot::default());
         let outgoing = shelved(&shelf, &from, "first");
         let whole = stream((&shelf, &outgoing), (&to, &gate), usize::MAX).1;
         assert_eq!(whole, 3_000);
         let outgoing = shelved(&shelf, &from, "another");
         assert_eq!(outgoing.id, "first", "it is not done yet");
         assert!(stream((&shelf, &outgoing), (&to, &gate), 1).0.is_none());
-        let came = gate.staged("first").unwrap();
+        let came = gate.staged_rows("first").unwrap();
         assert!(came > 0 && came < whole, "{came}");
         let (staged, sent) = stream((&shelf, &outgoing), (&to, &gate), usize::MAX);
         assert_eq!(sent, whole - came, "only the rest");
@@ -396,25 +408,25 @@ mod tests {
     #[test]
     fn the_log_stays_until_the_slowest_reader_has_what_followed() {
         let dir = TempDir::new().unwrap();
-        let (from, shelf) = (filled(&dir), Shelf::default());
+        let (from, shelf) = (filled(&dir), OutgoingSnapshot::default());
         let outgoing = shelved(&shelf, &from, "one");
-        let mut slow = shelf.read(3, &outgoing, 0);
-        drop(shelf.read(2, &outgoing, 0));
+        let mut slow = shelf.reader_from(3, &outgoing, 0);
+        drop(shelf.reader_from(2, &outgoing, 0));
         shelf.arrived(2, "one", 0);
         shelf.acknowledged(2, 50, 50);
         slow.next().unwrap();
-        assert_eq!(shelf.read(3, &outgoing, slow.rows()).rows(), slow.rows(), "the other one goes on");
-        assert_eq!(shelf.with(|shelf| shelf.needed_behind()), Some(0));
+        assert_eq!(shelf.reader_from(3, &outgoing, slow.rows()).rows(), slow.rows(), "the other one goes on");
+        assert_eq!(shelf.with(|shelf| shelf.needed_after()), Some(0));
         shelf.arrived(3, "one", 0);
         shelf.acknowledged(3, 20, 50);
-        assert_eq!(shelf.with(|shelf| shelf.needed_behind()), Some(20));
+        assert_eq!(shelf.with(|shelf| shelf.needed_after()), Some(20));
         shelf.acknowledged(3, 60, 60);
-        assert_eq!(shelf.with(|shelf| shelf.needed_behind()), None);
+        assert_eq!(shelf.with(|shelf| shelf.needed_after()), None);
         assert_eq!(shelved(&shelf, &from, "two").id, "two");
         shelf.arrived(3, "two", 60);
-        shelf.with(|shelf| shelf.give_up_before(61));
+        shelf.with(|shelf| shelf.abandon_before(61));
         assert_eq!(
-            (shelf.with(|shelf| shelf.needed_behind()), shelved(&shelf, &from, "three").id.as_str()),
+            (shelf.with(|shelf| shelf.needed_after()), shelved(&shelf, &from, "three").id.as_str()),
             (None, "three")
         );
     }
@@ -422,20 +434,20 @@ mod tests {
     #[test]
     fn rows_that_nobody_goes_on_with_leave_the_disk() {
         let dir = TempDir::new().unwrap();
-        let (from, to) = (filled(&dir), Store::open(&dir.path().join("two")).unwrap());
-        let (shelf, gate) = (Shelf::default(), Gate::default());
+        let (from, to) = (filled(&dir), NodeDb::open(&dir.path().join("two")).unwrap());
+        let (shelf, gate) = (OutgoingSnapshot::default(), IncomingSnapshot::default());
         let outgoing = shelved(&shelf, &from, "one");
-        let late = || clock::steady() + IDLE * 2;
-        assert!(!gate.clear(&to, late()).unwrap());
+        let late = || clock::monotonic() + IDLE_TIMEOUT * 2;
+        assert!(!gate.delete_abandoned(&to, late()).unwrap());
         assert!(stream((&shelf, &outgoing), (&to, &gate), 2).0.is_none());
-        assert!(!gate.clear(&to, clock::steady()).unwrap(), "the rest may still come");
-        assert!(gate.clear(&to, late()).unwrap() && gate.staged("one").unwrap() == 0);
+        assert!(!gate.delete_abandoned(&to, clock::monotonic()).unwrap(), "the rest may still come");
+        assert!(gate.delete_abandoned(&to, late()).unwrap() && gate.staged_rows("one").unwrap() == 0);
         assert!(stream((&shelf, &outgoing), (&to, &gate), 2).0.is_none());
-        let restarted = Gate::default();
-        assert!(restarted.clear(&to, clock::steady()).unwrap());
-        assert!(Tables { store: &to, active: 1 }.is_empty().unwrap());
+        let restarted = IncomingSnapshot::default();
+        assert!(restarted.delete_abandoned(&to, clock::monotonic()).unwrap());
+        assert!(LiveTables { store: &to, active: 1 }.is_empty().unwrap());
         let staged = stream((&shelf, &outgoing), (&to, &restarted), usize::MAX).0;
-        assert!(!restarted.clear(&to, late()).unwrap(), "it is about to be in force");
+        assert!(!restarted.delete_abandoned(&to, late()).unwrap(), "it is about to be in force");
         assert_eq!(copied(&to), 3_000);
         drop(staged);
     }
@@ -443,18 +455,18 @@ mod tests {
     #[test]
     fn what_arrived_damaged_is_begun_again() {
         let dir = TempDir::new().unwrap();
-        let (from, to) = (filled(&dir), Store::open(&dir.path().join("two")).unwrap());
-        let (shelf, gate) = (Shelf::default(), Gate::default());
+        let (from, to) = (filled(&dir), NodeDb::open(&dir.path().join("two")).unwrap());
+        let (shelf, gate) = (OutgoingSnapshot::default(), IncomingSnapshot::default());
         let outgoing = shelved(&shelf, &from, "one");
-        let mut reading = shelf.read(2, &outgoing, 0);
-        let mut staging = Staging::go_on(&to, &gate, "one", 0).unwrap();
+        let mut reading = shelf.reader_from(2, &outgoing, 0);
+        let mut staging = SnapshotStaging::resume(&to, &gate, "one", 0).unwrap();
         let mut rows = reading.next().unwrap().unwrap();
         rows.rows[7].value = vec![0xff; 1_000].into();
         staging.add(&rows).unwrap();
         drop(staging);
         let (staged, _) = stream((&shelf, &outgoing), (&to, &gate), usize::MAX);
         assert_eq!(staged.unwrap().err().map(|error| error.kind()), Some(io::ErrorKind::InvalidData));
-        assert_eq!(gate.staged("one").unwrap(), 0, "nothing of it is gone on with");
+        assert_eq!(gate.staged_rows("one").unwrap(), 0, "nothing of it is gone on with");
         let (staged, sent) = stream((&shelf, &outgoing), (&to, &gate), usize::MAX);
         assert_eq!((staged.unwrap().is_ok(), sent), (true, 3_000));
     }
@@ -462,22 +474,22 @@ mod tests {
     #[test]
     fn a_sender_or_receiver_that_started_anew_begins_anew() {
         let dir = TempDir::new().unwrap();
-        let (from, to) = (filled(&dir), Store::open(&dir.path().join("two")).unwrap());
-        let (shelf, gate) = (Shelf::default(), Gate::default());
+        let (from, to) = (filled(&dir), NodeDb::open(&dir.path().join("two")).unwrap());
+        let (shelf, gate) = (OutgoingSnapshot::default(), IncomingSnapshot::default());
         let outgoing = shelved(&shelf, &from, "before");
         assert!(stream((&shelf, &outgoing), (&to, &gate), 1).0.is_none());
-        let restarted = Shelf::default();
+        let restarted = OutgoingSnapshot::default();
         let outgoing = shelved(&restarted, &from, "after");
-        assert_eq!(gate.staged("after").unwrap(), 0, "these rows are of another view");
+        assert_eq!(gate.staged_rows("after").unwrap(), 0, "these rows are of another view");
         assert!(stream((&restarted, &outgoing), (&to, &gate), 1).0.is_none());
-        assert!(gate.staged("after").unwrap() > 0);
-        assert!(Staging::go_on(&to, &gate, "before", 7).is_err());
+        assert!(gate.staged_rows("after").unwrap() > 0);
+        assert!(SnapshotStaging::resume(&to, &gate, "before", 7).is_err());
         // The receiver forgets what it had, and the sender's marks are of no use then.
-        let fresh = Gate::default();
+        let fresh = IncomingSnapshot::default();
         let (staged, sent) = stream((&restarted, &outgoing), (&to, &fresh), usize::MAX);
         assert_eq!((staged.unwrap().is_ok(), sent), (true, 3_000));
-        let busy = Staging::begin(&to, &fresh, "x").unwrap();
-        assert!(fresh.staged("x").is_err() && Staging::begin(&to, &fresh, "y").is_err());
+        let busy = SnapshotStaging::begin(&to, &fresh, "x").unwrap();
+        assert!(fresh.staged_rows("x").is_err() && SnapshotStaging::begin(&to, &fresh, "y").is_err());
         drop(busy);
     }
 }

@@ -10,16 +10,16 @@ use openraft::{RaftMetrics, ServerState};
 use quire_proto::id::NodeId;
 use tokio::sync::watch;
 
-use super::timing::Timing;
-use super::{Raft, Types};
+use super::timing::RaftTiming;
+use super::{Raft, TypeConfig};
 use crate::clock;
-use crate::cluster::rpc::liveness_client::Gone;
-use crate::cluster::rpc::server::LastWord;
-use crate::cluster::storage::change_feed::Feed;
+use crate::cluster::rpc::liveness_client::DownNodes;
+use crate::cluster::rpc::server::LeaderContact;
+use crate::cluster::storage::change_feed::ChangeFeed;
 
 /// What a node does in Raft.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Role {
+pub enum RaftRole {
     /// Leads, as far as it knows.
     Leader,
     /// Votes and follows.
@@ -33,9 +33,9 @@ pub enum Role {
 
 /// A moment of this node's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct RaftStatus {
     /// This node's part.
-    pub role: Role,
+    pub role: RaftRole,
     /// Who leads, as far as this node knows.
     pub leader: Option<NodeId>,
     /// Raft's term.
@@ -53,23 +53,23 @@ pub struct Standing {
     /// A membership change is under way.
     pub changing: bool,
     /// The voters that a change leads to of which only the first half was made, and is committed.
-    pub halfway: Option<BTreeSet<NodeId>>,
+    pub joint_target: Option<BTreeSet<NodeId>>,
     /// Whose process is known to be gone: its address refuses connections, or it took its leave.
-    pub gone: BTreeSet<NodeId>,
+    pub down_nodes: BTreeSet<NodeId>,
     /// Why this node cannot go on, if so: mostly because its Raft has stopped for good.
     pub failed: Option<String>,
 }
 
-impl Standing {
+impl RaftStatus {
     /// Who votes, where this node leads them with a quorum; else nobody.
     pub(crate) fn voters_if_leading(&self) -> Vec<u64> {
-        let leads = self.role == Role::Leader && self.quorum;
+        let leads = self.role == RaftRole::Leader && self.quorum;
         self.voters.iter().filter(|_| leads).map(|id| id.0).collect()
     }
 
     /// True when nothing differs but how far the log has come, which changes with every entry.
-    fn is_like(&self, other: &Standing) -> bool {
-        let Standing {
+    fn eq_ignoring_progress(&self, other: &RaftStatus) -> bool {
+        let RaftStatus {
             role,
             leader,
             term,
@@ -79,58 +79,61 @@ impl Standing {
             voters,
             learners,
             changing,
-            halfway,
-            gone,
+            joint_target: halfway,
+            down_nodes: gone,
             failed,
         } = self;
         (role, leader, term, quorum) == (&other.role, &other.leader, &other.term, &other.quorum)
             && (voters, learners, changing) == (&other.voters, &other.learners, &other.changing)
-            && (halfway, gone, failed) == (&other.halfway, &other.gone, &other.failed)
+            && (halfway, gone, failed) == (&other.joint_target, &other.down_nodes, &other.failed)
     }
 
     /// Waits until more differs than how far the log has come.
     ///
     /// # Errors
     /// When the cluster's runtime has ended.
-    pub async fn turned(&self, now: &mut watch::Receiver<Standing>) -> Result<(), watch::error::RecvError> {
-        now.wait_for(|now| !now.is_like(self)).await.map(drop)
+    pub async fn wait_for_change(
+        &self,
+        now: &mut watch::Receiver<RaftStatus>,
+    ) -> Result<(), watch::error::RecvError> {
+        now.wait_for(|now| !now.eq_ignoring_progress(self)).await.map(drop)
     }
 }
 
 /// Why this node cannot go on: what ended first knows it best, and Raft may not even have noticed.
-fn failed(metrics: &RaftMetrics<Types>, feed: &Feed) -> Option<String> {
+fn failure_reason(metrics: &RaftMetrics<TypeConfig>, feed: &ChangeFeed) -> Option<String> {
     let stopped = || metrics.running_state.as_ref().err().map(ToString::to_string);
-    feed.ended().map(str::to_owned).or_else(stopped)
+    feed.fatal_error().map(str::to_owned).or_else(stopped)
 }
 
-fn standing(
-    metrics: &RaftMetrics<Types>,
-    (last_word, feed): (&LastWord, &Feed),
-    gone: &Gone,
+fn compute_status(
+    metrics: &RaftMetrics<TypeConfig>,
+    (last_word, feed): (&LeaderContact, &ChangeFeed),
+    gone: &DownNodes,
     lately: Duration,
-) -> Standing {
+) -> RaftStatus {
     let membership = metrics.membership_config.membership();
     let role = match metrics.state {
-        ServerState::Leader => Role::Leader,
-        ServerState::Follower => Role::Follower,
-        ServerState::Candidate => Role::Candidate,
-        ServerState::Learner | ServerState::Shutdown => Role::Learner,
+        ServerState::Leader => RaftRole::Leader,
+        ServerState::Follower => RaftRole::Follower,
+        ServerState::Candidate => RaftRole::Candidate,
+        ServerState::Learner | ServerState::Shutdown => RaftRole::Learner,
     };
     let voters: BTreeSet<NodeId> = membership.voter_ids().map(NodeId).collect();
-    let failed = failed(metrics, feed);
+    let failed = failure_reason(metrics, feed);
     let alone = voters.len() == 1 && voters.contains(&NodeId(metrics.id));
     let joint = membership.get_joint_config();
     let agreed = metrics.membership_config == metrics.committed_membership_config;
-    let acknowledged = metrics.last_quorum_acked.as_ref().is_some_and(|at| at.ago() < lately);
+    let acknowledged = metrics.last_quorum_acked.as_ref().is_some_and(|at| at.real_elapsed() < lately);
     let quorum = failed.is_none()
         && match role {
-            Role::Leader => alone || acknowledged,
-            Role::Follower | Role::Learner => {
+            RaftRole::Leader => alone || acknowledged,
+            RaftRole::Follower | RaftRole::Learner => {
                 metrics.current_leader.is_some() && last_word.elapsed().is_some_and(|ago| ago < lately)
             }
-            Role::Candidate => false,
+            RaftRole::Candidate => false,
         };
-    Standing {
+    RaftStatus {
         role,
         leader: metrics.current_leader.map(NodeId),
         term: metrics.current_term,
@@ -140,29 +143,29 @@ fn standing(
         voters,
         learners: membership.learner_ids().map(NodeId).collect(),
         changing: joint.len() > 1 || !agreed,
-        halfway: (joint.len() > 1 && agreed)
+        joint_target: (joint.len() > 1 && agreed)
             .then(|| joint.last().into_iter().flatten().copied().map(NodeId).collect()),
-        gone: gone.keys().copied().collect(),
+        down_nodes: gone.keys().copied().collect(),
         failed,
     }
 }
 
 /// Keeps the watched value current until `raft` is gone or nobody can watch any more.
-pub(crate) async fn observe(
+pub(crate) async fn publish_status(
     raft: Raft,
-    (last_word, feed): (LastWord, Feed),
-    mut gone: watch::Receiver<Gone>,
-    timing: Timing,
-    to: watch::Sender<Standing>,
+    (last_word, feed): (LeaderContact, ChangeFeed),
+    mut gone: watch::Receiver<DownNodes>,
+    timing: RaftTiming,
+    to: watch::Sender<RaftStatus>,
 ) {
     let mut metrics = raft.metrics();
     drop(raft);
     // Silence changes the quorum without any event, so it is looked for.
     loop {
         // Twice the longest election.
-        let lately = timing.silence();
+        let lately = timing.silence_timeout();
         let heard = (&last_word, &feed);
-        let now = standing(&metrics.borrow_watched(), heard, &gone.borrow_and_update(), lately);
+        let now = compute_status(&metrics.borrow_watched(), heard, &gone.borrow_and_update(), lately);
         to.send_if_modified(|before| {
             let changed = *before != now;
             *before = now;
@@ -177,16 +180,16 @@ pub(crate) async fn observe(
 }
 
 /// How long ago each peer acknowledged, the former leader at least spoke; empty unless this node leads.
-pub(crate) fn heard(raft: &Raft, last_word: &LastWord) -> BTreeMap<NodeId, Duration> {
+pub(crate) fn contact_ages(raft: &Raft, last_word: &LeaderContact) -> BTreeMap<NodeId, Duration> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let Some(beats) = &metrics.heartbeat else { return BTreeMap::new() };
-    let spoke = last_word.by();
+    let spoke = last_word.last_time_and_sender();
     let peers = beats.iter().filter(|(id, _)| **id != metrics.id);
     let heard = peers.filter_map(|(id, at)| {
-        let acknowledged = at.as_ref().map(|at| at.ago());
+        let acknowledged = at.as_ref().map(|at| at.real_elapsed());
         let spoke = spoke.filter(|(_, by)| by == id);
-        let spoke = spoke.map(|(at, _)| clock::steady().saturating_duration_since(at));
+        let spoke = spoke.map(|(at, _)| clock::monotonic().saturating_duration_since(at));
         Some((NodeId(*id), acknowledged.into_iter().chain(spoke).min()?))
     });
     heard.collect()
@@ -223,12 +226,12 @@ mod tests {
 
     #[test]
     fn a_node_failed_for_what_ended_first() {
-        let (feed, mut metrics) = (Feed::new(), RaftMetrics::<Types>::new_initial(1));
-        assert_eq!(failed(&metrics, &feed), None);
+        let (feed, mut metrics) = (ChangeFeed::new(), RaftMetrics::<TypeConfig>::new_initial(1));
+        assert_eq!(failure_reason(&metrics, &feed), None);
         metrics.running_state = Err(Fatal::Stopped);
-        assert_eq!(failed(&metrics, &feed).as_deref(), Some("raft stopped"));
-        feed.tell_end(&"Corruption: bad block in 000007.sst");
-        feed.tell_end(&"what came of it");
-        assert_eq!(failed(&metrics, &feed).as_deref(), Some("Corruption: bad block in 000007.sst"));
+        assert_eq!(failure_reason(&metrics, &feed).as_deref(), Some("raft stopped"));
+        feed.set_fatal_error(&"Corruption: bad block in 000007.sst");
+        feed.set_fatal_error(&"what came of it");
+        assert_eq!(failure_reason(&metrics, &feed).as_deref(), Some("Corruption: bad block in 000007.sst"));
     }
 }

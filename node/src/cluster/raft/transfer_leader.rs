@@ -4,55 +4,59 @@ use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
-use quire_coordinator::raft::membership::CAUGHT_UP;
+use quire_coordinator::raft::membership::MAX_CAUGHT_UP_LAG;
 use quire_proto::cluster as proto;
 use quire_proto::id::NodeId;
 use tonic::Status;
 
 use super::Raft;
 use super::status;
-use crate::cluster::ChangeError;
-use crate::cluster::rpc::client::{Lane, Net};
+use crate::cluster::MembershipChangeError;
+use crate::cluster::rpc::client::{RpcClient, TrafficClass};
 
 /// How long the leader may take to take note.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Asks `to`, a voter, to lead instead of this node `me`. Returns before it does.
-pub(crate) async fn let_lead(raft: &Raft, me: u64, to: u64) -> Result<(), ChangeError> {
+pub(crate) async fn start_transfer(raft: &Raft, me: u64, to: u64) -> Result<(), MembershipChangeError> {
     let metrics = raft.metrics().borrow_watched().clone();
     if metrics.state != ServerState::Leader {
-        return Err(ChangeError::NotLeader(metrics.current_leader.map(NodeId)));
+        return Err(MembershipChangeError::NotLeader(metrics.current_leader.map(NodeId)));
     }
     if to == me {
         // Raft would wait for itself to take over, and refuse all writes meanwhile.
         return Ok(());
     }
     if !metrics.membership_config.membership().voter_ids().any(|voter| voter == to) {
-        return Err(ChangeError::Refused(format!("node {to} does not vote, so it cannot lead")));
+        return Err(MembershipChangeError::Refused(format!("node {to} does not vote, so it cannot lead")));
     }
-    if let Some(lag) = status::lag(raft).get(&NodeId(to)).filter(|lag| **lag > CAUGHT_UP) {
-        return Err(ChangeError::Refused(format!(
+    if let Some(lag) = status::lag(raft).get(&NodeId(to)).filter(|lag| **lag > MAX_CAUGHT_UP_LAG) {
+        return Err(MembershipChangeError::Refused(format!(
             "node {to} lacks {lag} entries: try again when it has caught up"
         )));
     }
     let asked = raft.trigger().transfer_leader(to).await;
-    asked.map_err(|fatal| ChangeError::Stopped(fatal.to_string()))
+    asked.map_err(|fatal| MembershipChangeError::Stopped(fatal.to_string()))
 }
 
 /// As [`let_lead`], of `leader`, another node.
-pub(crate) async fn ask(net: &Net, leader: u64, to: u64) -> Result<(), ChangeError> {
-    let refused = |status: Status| ChangeError::Refused(status.message().to_owned());
-    let link = net.link_to(leader, None, Lane::Proposals).map_err(refused)?;
+pub(crate) async fn forward_to_leader(
+    net: &RpcClient,
+    leader: u64,
+    to: u64,
+) -> Result<(), MembershipChangeError> {
+    let refused = |status: Status| MembershipChangeError::Refused(status.message().to_owned());
+    let link = net.client_for(leader, None, TrafficClass::Proposals).map_err(refused)?;
     let mut client = link.client();
     let asked = client.let_lead(proto::LetLeadRequest { envelope: link.envelope(), to });
-    match tokio::time::timeout(PATIENCE, asked).await {
+    match tokio::time::timeout(REQUEST_TIMEOUT, asked).await {
         Ok(answer) => answer.map(drop).map_err(refused),
-        Err(_) => Err(ChangeError::Refused("the leader does not answer".to_owned())),
+        Err(_) => Err(MembershipChangeError::Refused("the leader does not answer".to_owned())),
     }
 }
 
 /// What a leader says to [`ask`].
-pub(crate) async fn answer(raft: &Raft, me: u64, to: u64) -> Result<proto::LetLeadReply, Status> {
-    let done = let_lead(raft, me, to).await;
+pub(crate) async fn handle_request(raft: &Raft, me: u64, to: u64) -> Result<proto::LetLeadReply, Status> {
+    let done = start_transfer(raft, me, to).await;
     done.map(|()| proto::LetLeadReply {}).map_err(|error| Status::failed_precondition(error.to_string()))
 }

@@ -8,7 +8,7 @@ use openraft::EntryPayload;
 use prost::Message;
 use quire_proto::cluster as wire;
 
-use super::{Entry, Id, LogId, Membership, Peer, Proposal, StoredMembership, Vote};
+use super::{Entry, LeaderId, LogId, Membership, Proposal, RaftPeer, StoredMembership, Vote};
 
 /// Octets that nobody of this version wrote.
 pub(crate) fn damaged(what: &str, reason: impl std::fmt::Display) -> io::Error {
@@ -16,12 +16,12 @@ pub(crate) fn damaged(what: &str, reason: impl std::fmt::Display) -> io::Error {
 }
 
 /// Decodes a stored message.
-pub(crate) fn decode<M: Message + Default>(what: &str, octets: &[u8]) -> io::Result<M> {
-    M::decode(octets).map_err(|reason| damaged(what, reason))
+pub(crate) fn decode<M: Message + Default>(what: &str, bytes: &[u8]) -> io::Result<M> {
+    M::decode(bytes).map_err(|reason| damaged(what, reason))
 }
 
 /// The log id in a mark, where there is one.
-pub(crate) fn mark(what: &str, stored: Option<Vec<u8>>) -> io::Result<Option<LogId>> {
+pub(crate) fn decode_log_id(what: &str, stored: Option<Vec<u8>>) -> io::Result<Option<LogId>> {
     stored.map(|stored| Ok(to_log_id(&decode(what, &stored)?))).transpose()
 }
 
@@ -30,7 +30,7 @@ pub(crate) fn log_id(id: &LogId) -> wire::LogId {
 }
 
 pub(crate) fn to_log_id(id: &wire::LogId) -> LogId {
-    LogId { leader_id: Id { term: id.term, node_id: id.node }, index: id.index }
+    LogId { leader_id: LeaderId { term: id.term, node_id: id.node }, index: id.index }
 }
 
 pub(crate) fn vote(vote: &Vote) -> wire::RaftVote {
@@ -38,7 +38,7 @@ pub(crate) fn vote(vote: &Vote) -> wire::RaftVote {
 }
 
 pub(crate) fn to_vote(vote: &wire::RaftVote) -> Vote {
-    Vote { leader_id: Id { term: vote.term, node_id: vote.node }, committed: vote.committed }
+    Vote { leader_id: LeaderId { term: vote.term, node_id: vote.node }, committed: vote.committed }
 }
 
 pub(crate) fn membership(membership: &Membership) -> wire::MembershipEntry {
@@ -62,10 +62,10 @@ pub(crate) fn membership(membership: &Membership) -> wire::MembershipEntry {
 pub(crate) fn to_membership(membership: wire::MembershipEntry) -> io::Result<Membership> {
     let configs: Vec<BTreeSet<u64>> =
         membership.configs.into_iter().map(|set| set.ids.into_iter().collect()).collect();
-    let nodes: BTreeMap<u64, Peer> = membership
+    let nodes: BTreeMap<u64, RaftPeer> = membership
         .nodes
         .into_iter()
-        .map(|node| (node.id, Peer { address: node.address, incarnation: node.incarnation }))
+        .map(|node| (node.id, RaftPeer { address: node.address, incarnation: node.incarnation }))
         .collect();
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
@@ -100,7 +100,7 @@ pub(crate) fn to_entry(entry: wire::Entry) -> io::Result<Entry> {
     let id = entry.id.ok_or_else(|| damaged("a log entry", "it has no id"))?;
     let payload = match entry.payload {
         Some(Payload::Blank(_)) => EntryPayload::Blank,
-        Some(Payload::Command(octets)) => EntryPayload::Normal(Proposal(octets)),
+        Some(Payload::Command(bytes)) => EntryPayload::Normal(Proposal(bytes)),
         Some(Payload::Membership(change)) => EntryPayload::Membership(to_membership(change)?),
         None => return Err(damaged("a log entry", "its payload is of no kind that this version knows")),
     };
@@ -108,9 +108,9 @@ pub(crate) fn to_entry(entry: wire::Entry) -> io::Result<Entry> {
 }
 
 /// Decodes a stored log entry.
-pub(crate) fn stored_entry(octets: &[u8]) -> io::Result<Entry> {
+pub(crate) fn decode_entry(bytes: &[u8]) -> io::Result<Entry> {
     // From `Bytes`, so that commands share the buffer instead of being copied.
-    let entry = wire::Entry::decode(Bytes::copy_from_slice(octets))
+    let entry = wire::Entry::decode(Bytes::copy_from_slice(bytes))
         .map_err(|reason| damaged("a log entry", reason))?;
     to_entry(entry)
 }

@@ -31,41 +31,41 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 use zeroize::Zeroizing;
 
-use super::members::Moved;
+use super::members::AddressOverrides;
 use super::remote_render;
 use crate::clock;
-use crate::cluster::pki::cluster_key::Octets;
-use crate::cluster::raft::scaled_clock::stretch;
-use crate::cluster::raft::snapshot::{Copy, Reading, Shelf};
-use crate::cluster::raft::timing::Timing;
+use crate::cluster::pki::cluster_key::KeyBytes;
+use crate::cluster::raft::scaled_clock::to_real_duration;
+use crate::cluster::raft::snapshot::{OutgoingSnapshot, SnapshotPayload, SnapshotReader};
+use crate::cluster::raft::timing::RaftTiming;
 use crate::cluster::raft::wire;
-use crate::cluster::raft::{Peer, Raft, Types, Vote, away, end_of_log};
-use crate::cluster::storage::db::Store;
+use crate::cluster::raft::{Raft, RaftPeer, TypeConfig, Vote, end_of_log, run_blocking};
+use crate::cluster::storage::db::NodeDb;
 use crate::tls::{Connector, TlsError};
 
-pub(crate) use probe::{Look, Looked, says_removed};
+pub(crate) use probe::{MemberProbe, MemberProbeResult, is_removed_error};
 
 /// A proposal is at most [`super::PROPOSAL_OCTETS`]; a message carries 1 MiB of entries or one larger.
-pub(crate) const MESSAGE_OCTETS: usize = 16 << 20;
+pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
 /// A host that is gone must not hold a connection attempt longer than an election takes.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A batch of entries waits for the peer's disk, not only for its processor.
-const APPEND: Duration = Duration::from_secs(5);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// And for the line, as thin as so many octets a second: what is given up is sent again whole, and would never pass.
-const THINNEST: u64 = 32 << 10;
+const MIN_BYTES_PER_SECOND: u64 = 32 << 10;
 /// How late an answer may be and still be measured: at 10 heartbeats a second, 50 wait for a silent host at most.
-const LATE: Duration = Duration::from_secs(5);
+const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-type RpcResult<T> = Result<T, RPCError<Types>>;
+type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
 /// Separate connections, so that a large batch never delays a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Lane {
+pub(crate) enum TrafficClass {
     Log,
-    Pulse,
-    Bulk,
+    Heartbeat,
+    Snapshot,
     Proposals,
-    Pages,
+    Render,
 }
 
 /// What a process says of itself to other members.
@@ -83,18 +83,18 @@ pub(crate) struct Introduction {
 
 /// Connections to peers; clones share them. At most five a peer, besides the stream that attends it.
 #[derive(Clone)]
-pub(crate) struct Net(Arc<Inner>);
+pub(crate) struct RpcClient(Arc<Inner>);
 
 struct Inner {
     me: u64,
     cluster_id: Bytes,
     connector: Connector,
-    store: Store,
-    shelf: Shelf,
+    store: NodeDb,
+    outgoing_snapshot: OutgoingSnapshot,
     introduction: Introduction,
-    timing: Timing,
-    channels: Mutex<HashMap<(u64, Lane), Channel>>,
-    moved: Moved,
+    timing: RaftTiming,
+    channels: Mutex<HashMap<(u64, TrafficClass), Channel>>,
+    moved: AddressOverrides,
 }
 
 /// The name that a node's certificate carries for TLS.
@@ -113,11 +113,11 @@ pub(crate) async fn dial(
     connector: &Connector,
     name: &str,
 ) -> io::Result<TokioIo<tokio_rustls::client::TlsStream<TcpStream>>> {
-    let tcp = tokio::time::timeout(CONNECT, TcpStream::connect(address))
+    let tcp = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
         .await
         .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer from {address}")))??;
     tcp.set_nodelay(true)?;
-    let tls = tokio::time::timeout(CONNECT, connector.connect(name, tcp)).await;
+    let tls = tokio::time::timeout(CONNECT_TIMEOUT, connector.connect(name, tcp)).await;
     let tls =
         tls.map_err(|late| io::Error::new(io::ErrorKind::TimedOut, TlsError::Handshake(late.into())))?;
     tls.map(TokioIo::new).map_err(io::Error::other)
@@ -125,7 +125,7 @@ pub(crate) async fn dial(
 
 /// Whether somebody was there, and the connection ended before both had shaken hands: one of them is too busy, or others
 /// press in.
-pub(crate) fn was_lost(error: &io::Error) -> bool {
+pub(crate) fn is_handshake_interrupted(error: &io::Error) -> bool {
     let shaking = error.get_ref().and_then(|why| why.downcast_ref::<TlsError>());
     matches!(shaking, Some(TlsError::Handshake(why)) if why.kind() != io::ErrorKind::InvalidData)
 }
@@ -140,44 +140,54 @@ pub(crate) fn endpoint() -> Endpoint {
         .initial_connection_window_size(Some(8 << 20))
 }
 
-impl Net {
+impl RpcClient {
     /// Sends by the pace of `timing`, and measures for it.
     pub(crate) fn new(
         me: u64,
         cluster_id: Bytes,
         connector: Connector,
-        (store, shelf): (Store, Shelf),
+        (store, shelf): (NodeDb, OutgoingSnapshot),
         introduction: Introduction,
-        timing: Timing,
+        timing: RaftTiming,
     ) -> Self {
-        let (channels, moved) = (Mutex::default(), Moved::default());
-        let inner = Inner { me, cluster_id, connector, store, shelf, introduction, timing, channels, moved };
-        Net(Arc::new(inner))
+        let (channels, moved) = (Mutex::default(), AddressOverrides::default());
+        let inner = Inner {
+            me,
+            cluster_id,
+            connector,
+            store,
+            outgoing_snapshot: shelf,
+            introduction,
+            timing,
+            channels,
+            moved,
+        };
+        RpcClient(Arc::new(inner))
     }
 
     /// The member as our tables know it.
-    fn row(&self, node: u64) -> Option<Member> {
+    fn member_row(&self, node: u64) -> Option<Member> {
         rows::member(&self.0.store.view().ok()?, NodeId(node)).ok()?
     }
 
     /// The member, at the address that it said last.
     fn member(&self, node: u64) -> Option<Member> {
-        self.row(node).map(|row| self.0.moved.place(row))
+        self.member_row(node).map(|row| self.0.moved.resolve(row))
     }
 
     /// Notes where a member is by its `own` or another's word.
-    pub(crate) fn heard_at(&self, node: u64, now: &str, own: bool) {
-        if let Some(row) = self.row(node) {
-            self.0.moved.note(&row, now, own);
+    pub(crate) fn note_address(&self, node: u64, now: &str, own: bool) {
+        if let Some(row) = self.member_row(node) {
+            self.0.moved.record(&row, now, own);
         }
     }
 
     /// Who said to be elsewhere than the tables have it, and where.
-    pub(crate) fn moved(&self) -> HashMap<u64, String> {
-        self.0.moved.all()
+    pub(crate) fn moved_members(&self) -> HashMap<u64, String> {
+        self.0.moved.self_reported()
     }
 
-    fn channel(&self, node: u64, lane: Lane, known: &str) -> Channel {
+    fn channel(&self, node: u64, lane: TrafficClass, known: &str) -> Channel {
         let mut channels = self.0.channels.lock().unwrap_or_else(PoisonError::into_inner);
         let opened = channels.entry((node, lane)).or_insert_with(|| {
             // Weak, because the channel lives in `self`: a cycle would keep the database open for ever.
@@ -185,8 +195,10 @@ impl Net {
             endpoint().connect_with_connector_lazy(tower::service_fn(move |_| {
                 let (weak, known) = (weak.clone(), known.clone());
                 async move {
-                    let net =
-                        weak.upgrade().map(Net).ok_or_else(|| io::Error::other("this node is stopping"))?;
+                    let net = weak
+                        .upgrade()
+                        .map(RpcClient)
+                        .ok_or_else(|| io::Error::other("this node is stopping"))?;
                     // Asked anew for every connection: a member may have moved.
                     let address = net.member(node).map_or(known, |member| member.address);
                     dial(&address, &net.0.connector, &server_name(node)).await
@@ -206,20 +218,25 @@ impl Net {
         }
     }
 
-    fn link(&self, target: u64, peer: &Peer, lane: Lane) -> Link {
-        Link { net: self.clone(), target, peer: peer.clone(), lane, measuring: Arc::default() }
+    fn peer_client(&self, target: u64, peer: &RaftPeer, lane: TrafficClass) -> PeerClient {
+        PeerClient { net: self.clone(), target, peer: peer.clone(), class: lane, measuring: Arc::default() }
     }
 
-    fn peer(&self, target: u64, known: Option<Peer>) -> Option<Peer> {
+    fn peer(&self, target: u64, known: Option<RaftPeer>) -> Option<RaftPeer> {
         let member = self.member(target);
-        member.map(|member| Peer { address: member.address, incarnation: member.incarnation }).or(known)
+        member.map(|member| RaftPeer { address: member.address, incarnation: member.incarnation }).or(known)
     }
 
     /// To a member, or to one that Raft alone has `known` so far.
-    pub(crate) fn link_to(&self, target: u64, known: Option<Peer>, lane: Lane) -> Result<Link, Status> {
+    pub(crate) fn client_for(
+        &self,
+        target: u64,
+        known: Option<RaftPeer>,
+        lane: TrafficClass,
+    ) -> Result<PeerClient, Status> {
         let peer = self.peer(target, known);
         let peer = peer.ok_or_else(|| Status::unavailable(format!("node {target} is not known here")))?;
-        Ok(self.link(target, &peer, lane))
+        Ok(self.peer_client(target, &peer, lane))
     }
 
     /// Whatever is asked from now on goes over new connections: certificates or CAs have changed. Calls under way end on
@@ -229,50 +246,50 @@ impl Net {
     }
 
     /// Asks `target`, a member, for a generation of the cluster key.
-    pub(crate) async fn cluster_key(&self, target: u64, generation: u64) -> Result<Octets, Status> {
-        let link = self.link_to(target, None, Lane::Proposals)?;
+    pub(crate) async fn fetch_cluster_key(&self, target: u64, generation: u64) -> Result<KeyBytes, Status> {
+        let link = self.client_for(target, None, TrafficClass::Proposals)?;
         let request = proto::ClusterKeyRequest { envelope: link.envelope(), generation };
         let reply = link.client().cluster_key(request).await?.into_inner();
-        let octets = <[u8; 32]>::try_from(reply.key.as_ref());
-        octets.map(Zeroizing::new).map_err(|_| Status::internal("a key of another length"))
+        let bytes = <[u8; 32]>::try_from(reply.key.as_ref());
+        bytes.map(Zeroizing::new).map_err(|_| Status::internal("a key of another length"))
     }
 
     /// Hands an encoded command to `target`, which should be the leader.
     pub(crate) async fn propose(
         &self,
         target: u64,
-        known: Option<Peer>,
+        known: Option<RaftPeer>,
         command: Bytes,
     ) -> Result<proto::propose_reply::Result, Status> {
-        let link = self.link_to(target, known, Lane::Proposals)?;
+        let link = self.client_for(target, known, TrafficClass::Proposals)?;
         let request = proto::ProposeRequest { envelope: link.envelope(), command };
         let reply = link.client().propose(request).await?.into_inner();
         reply.result.ok_or_else(|| Status::internal("an empty answer to a proposal"))
     }
 
     /// Asks `target`, a member, to show a device's page.
-    pub(crate) async fn show(
+    pub(crate) async fn render_page(
         &self,
         target: u64,
         page: proto::ShowRequest,
     ) -> Result<proto::ShowReply, Status> {
-        let link = self.link_to(target, None, Lane::Pages)?;
+        let link = self.client_for(target, None, TrafficClass::Render)?;
         let mut client = link.client();
         let asked = client.show(proto::ShowRequest { envelope: link.envelope(), ..page });
-        let reply = tokio::time::timeout(remote_render::PATIENCE, asked).await;
+        let reply = tokio::time::timeout(remote_render::RENDER_TIMEOUT, asked).await;
         Ok(reply.map_err(|_| Status::deadline_exceeded("the page took too long"))??.into_inner())
     }
 
     /// Introduces this process to `target` over a connection of its own, whose end is the other's end. Refused connections
     /// keep their [`io::ErrorKind`].
-    pub(crate) async fn attend(
+    pub(crate) async fn open_liveness_stream(
         &self,
         target: u64,
-        known: Option<Peer>,
+        known: Option<RaftPeer>,
     ) -> io::Result<Streaming<proto::AttendReply>> {
         let peer = self.peer(target, known).ok_or_else(|| io::Error::other("a node not known here"))?;
         let stream = dial(&peer.address, &self.0.connector, &server_name(target)).await?;
-        let channel = over(stream).await?;
+        let channel = channel_over(stream).await?;
         let introduction = &self.0.introduction;
         let (term, last) = end_of_log(&self.0.store)?;
         let request = proto::AttendRequest {
@@ -285,14 +302,19 @@ impl Net {
             incarnation: introduction.incarnation.clone(),
         };
         let opened =
-            tokio::time::timeout(CONNECT, async move { RaftClient::new(channel).attend(request).await });
+            tokio::time::timeout(
+                CONNECT_TIMEOUT,
+                async move { RaftClient::new(channel).attend(request).await },
+            );
         let opened = opened.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
         Ok(opened.map_err(io::Error::other)?.into_inner())
     }
 }
 
 /// A channel over one connection that stands; it is never dialled again.
-pub(crate) async fn over(stream: TokioIo<tokio_rustls::client::TlsStream<TcpStream>>) -> io::Result<Channel> {
+pub(crate) async fn channel_over(
+    stream: TokioIo<tokio_rustls::client::TlsStream<TcpStream>>,
+) -> io::Result<Channel> {
     let mut once = Some(stream);
     let connect = tower::service_fn(move |_| {
         let stream = once.take().ok_or_else(|| io::Error::other("the connection was lost"));
@@ -301,45 +323,45 @@ pub(crate) async fn over(stream: TokioIo<tokio_rustls::client::TlsStream<TcpStre
     endpoint().connect_with_connector(connect).await.map_err(io::Error::other)
 }
 
-impl RaftNetworkFactory<Types> for Net {
-    type Network = Link;
+impl RaftNetworkFactory<TypeConfig> for RpcClient {
+    type Network = PeerClient;
 
-    async fn new_client(&mut self, target: u64, peer: &Peer) -> Link {
-        self.link(target, peer, Lane::Log)
+    async fn new_client(&mut self, target: u64, peer: &RaftPeer) -> PeerClient {
+        self.peer_client(target, peer, TrafficClass::Log)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, peer: &Peer) -> Link {
-        self.link(target, peer, Lane::Pulse)
+    async fn new_heartbeat_client(&mut self, target: u64, peer: &RaftPeer) -> PeerClient {
+        self.peer_client(target, peer, TrafficClass::Heartbeat)
     }
 
-    async fn new_snapshot_client(&mut self, target: u64, peer: &Peer) -> Link {
-        self.link(target, peer, Lane::Bulk)
+    async fn new_snapshot_client(&mut self, target: u64, peer: &RaftPeer) -> PeerClient {
+        self.peer_client(target, peer, TrafficClass::Snapshot)
     }
 }
 
 /// One peer on one lane.
-pub(crate) struct Link {
-    net: Net,
+pub(crate) struct PeerClient {
+    net: RpcClient,
     target: u64,
-    peer: Peer,
-    lane: Lane,
+    peer: RaftPeer,
+    class: TrafficClass,
     /// An answer that is measured has not come yet.
     measuring: Arc<AtomicBool>,
 }
 
-impl Link {
+impl PeerClient {
     /// Over the connection of the moment.
     pub(crate) fn client(&self) -> RaftClient<Channel> {
-        RaftClient::new(self.net.channel(self.target, self.lane, &self.peer.address))
-            .max_decoding_message_size(MESSAGE_OCTETS)
-            .max_encoding_message_size(MESSAGE_OCTETS)
+        RaftClient::new(self.net.channel(self.target, self.class, &self.peer.address))
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub(crate) fn envelope(&self) -> Option<proto::Envelope> {
         Some(self.net.envelope(self.target, &self.peer.incarnation))
     }
 
-    fn failed(status: &Status) -> RPCError<Types> {
+    fn to_rpc_error(status: &Status) -> RPCError<TypeConfig> {
         let reason = format!("{}: {}", status.code(), status.message());
         match status.code() {
             // Nobody there, or somebody who does not want us: wait before asking again.
@@ -351,20 +373,20 @@ impl Link {
     }
 
     /// Runs a call within `patience`.
-    async fn within<T>(
+    async fn with_timeout<T>(
         &self,
         action: RPCTypes,
-        patience: Duration,
+        time_limit: Duration,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> RpcResult<T> {
-        match tokio::time::timeout(patience, call).await {
+        match tokio::time::timeout(time_limit, call).await {
             Ok(Ok(reply)) => Ok(reply.into_inner()),
-            Ok(Err(status)) => Err(Self::failed(&status)),
+            Ok(Err(status)) => Err(Self::to_rpc_error(&status)),
             Err(_) => Err(RPCError::Timeout(Timeout {
                 action,
                 id: self.net.0.me,
                 target: self.target,
-                timeout: patience,
+                timeout: time_limit,
             })),
         }
     }
@@ -376,18 +398,18 @@ impl Link {
         call: impl Future<Output = Result<tonic::Response<T>, Status>> + Send + 'static,
         said: fn(&T) -> Option<(u64, u64)>,
     ) -> impl Future<Output = Result<tonic::Response<T>, Status>> + Send + 'static {
-        let (timing, target, asked) = (self.net.0.timing.clone(), self.target, clock::steady());
+        let (timing, target, asked) = (self.net.0.timing.clone(), self.target, clock::monotonic());
         // One at a time: a pause of the peer is one slow answer, not one for each question that waited.
         let measuring = self.measuring.clone();
         let counts = !measuring.swap(true, Ordering::Relaxed);
         let asking = tokio::spawn(async move {
-            let reply = tokio::time::timeout(LATE, call).await;
+            let reply = tokio::time::timeout(MEASUREMENT_TIMEOUT, call).await;
             if counts {
                 measuring.store(false, Ordering::Relaxed);
             }
             let reply = reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))?;
             if counts {
-                timing.answered(target, asked, said(reply.get_ref()));
+                timing.record_reply(target, asked, said(reply.get_ref()));
             }
             Ok(reply)
         });
@@ -395,19 +417,19 @@ impl Link {
     }
 
     /// How many rows of a view the peer has already; an error where it has no room for the others.
-    async fn staged(&self, id: &str) -> RpcResult<u64> {
+    async fn query_staged_rows(&self, id: &str) -> RpcResult<u64> {
         let (mut client, store) = (self.client(), self.net.0.store.clone());
         // Where it is not known, the peer still looks before each batch.
-        let (octets, _) = away(move || Ok(store.sizes()?)).await.unwrap_or_default();
-        let request = proto::StagedRequest { envelope: self.envelope(), id: id.to_owned(), octets };
-        match tokio::time::timeout(APPEND, client.staged(request)).await {
+        let (bytes, _) = run_blocking(move || Ok(store.table_sizes()?)).await.unwrap_or_default();
+        let request = proto::StagedRequest { envelope: self.envelope(), id: id.to_owned(), octets: bytes };
+        match tokio::time::timeout(APPEND_TIMEOUT, client.staged(request)).await {
             Ok(Ok(reply)) => Ok(reply.into_inner().rows),
-            Ok(Err(status)) => Err(Self::failed(&status)),
+            Ok(Err(status)) => Err(Self::to_rpc_error(&status)),
             Err(_) => Err(RPCError::Unreachable(Unreachable::from_string("no answer about a snapshot"))),
         }
     }
 
-    fn ballot(&self, rpc: &VoteRequest<Types>) -> proto::VoteRequest {
+    fn vote_request(&self, rpc: &VoteRequest<TypeConfig>) -> proto::VoteRequest {
         proto::VoteRequest {
             envelope: self.envelope(),
             vote: Some(wire::vote(&rpc.vote)),
@@ -417,7 +439,7 @@ impl Link {
     }
 }
 
-fn missing(what: &str) -> RPCError<Types> {
+fn missing(what: &str) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::from_string(format!("the answer lacks {what}")))
 }
 
@@ -425,19 +447,19 @@ fn vote_of(vote: Option<proto::RaftVote>) -> RpcResult<Vote> {
     vote.as_ref().map(wire::to_vote).ok_or_else(|| missing("a vote"))
 }
 
-fn verdict(reply: &proto::VoteReply) -> RpcResult<VoteResponse<Types>> {
+fn vote_response(reply: &proto::VoteReply) -> RpcResult<VoteResponse<TypeConfig>> {
     let vote = vote_of(reply.vote)?;
     Ok(VoteResponse::new(vote, reply.last.as_ref().map(wire::to_log_id), reply.granted))
 }
 
-impl RaftNetworkV2<Types> for Link {
-    type SnapshotData = Copy;
+impl RaftNetworkV2<TypeConfig> for PeerClient {
+    type SnapshotData = SnapshotPayload;
 
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<Types>,
+        rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<Types>> {
+    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
         let heartbeat = rpc.entries.is_empty();
         let request = proto::AppendRequest {
             envelope: self.envelope(),
@@ -445,25 +467,26 @@ impl RaftNetworkV2<Types> for Link {
             previous: rpc.prev_log_id.as_ref().map(wire::log_id),
             entries: rpc.entries.iter().map(wire::entry).collect(),
             committed: rpc.leader_commit.as_ref().map(wire::log_id),
-            beat_ms: self.net.0.timing.pace.beat_ms(),
+            beat_ms: self.net.0.timing.heartbeat.beat_ms(),
         };
-        let patience = APPEND + Duration::from_secs(request.encoded_len() as u64 / THINNEST);
+        let timeout =
+            APPEND_TIMEOUT + Duration::from_secs(request.encoded_len() as u64 / MIN_BYTES_PER_SECOND);
         let mut client = self.client();
         let call = async move { client.append(request).await };
         let reply = match heartbeat {
             true => {
                 let call =
                     self.measured(call, |reply: &proto::AppendReply| Some((reply.fsync_us, reply.at_ms)));
-                self.within(RPCTypes::AppendEntries, stretch(option.hard_ttl()), call).await?
+                self.with_timeout(RPCTypes::AppendEntries, to_real_duration(option.hard_ttl()), call).await?
             }
-            false => self.within(RPCTypes::AppendEntries, patience, call).await?,
+            false => self.with_timeout(RPCTypes::AppendEntries, timeout, call).await?,
         };
         use proto::append_reply::Result as Kind;
         Ok(match reply.result() {
             Kind::Success => {
                 let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
                 let [last, committed] = [last, rpc.leader_commit].map(|id| id.map_or(0, |id| id.index));
-                self.net.0.shelf.acknowledged(self.target, last, committed);
+                self.net.0.outgoing_snapshot.acknowledged(self.target, last, committed);
                 AppendEntriesResponse::Success
             }
             Kind::Partial => {
@@ -474,35 +497,39 @@ impl RaftNetworkV2<Types> for Link {
         })
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<Types>, option: RPCOption) -> RpcResult<VoteResponse<Types>> {
-        let (mut client, ballot) = (self.client(), self.ballot(&rpc));
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
+        let (mut client, ballot) = (self.client(), self.vote_request(&rpc));
         let call = self.measured(async move { client.vote(ballot).await }, |_| None);
-        verdict(&self.within(RPCTypes::Vote, stretch(option.soft_ttl()), call).await?)
+        vote_response(&self.with_timeout(RPCTypes::Vote, to_real_duration(option.soft_ttl()), call).await?)
     }
 
     async fn pre_vote(
         &mut self,
-        rpc: VoteRequest<Types>,
+        rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> RpcResult<VoteResponse<Types>> {
-        let (mut client, ballot) = (self.client(), self.ballot(&rpc));
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
+        let (mut client, ballot) = (self.client(), self.vote_request(&rpc));
         let call = self.measured(async move { client.pre_vote(ballot).await }, |_| None);
-        verdict(&self.within(RPCTypes::Vote, stretch(option.soft_ttl()), call).await?)
+        vote_response(&self.with_timeout(RPCTypes::Vote, to_real_duration(option.soft_ttl()), call).await?)
     }
 
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: openraft::type_config::alias::SnapshotOf<Types, Copy>,
+        snapshot: openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotPayload>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let Copy::View(outgoing) = snapshot.snapshot else {
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let SnapshotPayload::View(outgoing) = snapshot.snapshot else {
             let reason = "a received snapshot is not there to be sent";
             return Err(StreamingError::Network(NetworkError::from_string(reason)));
         };
-        let shelf = self.net.0.shelf.clone();
-        let reading = shelf.read(self.target, &outgoing, self.staged(&outgoing.id).await?);
+        let shelf = self.net.0.outgoing_snapshot.clone();
+        let reading = shelf.reader_from(self.target, &outgoing, self.query_staged_rows(&outgoing.id).await?);
         let head = proto::SnapshotHead {
             envelope: self.envelope(),
             vote: Some(wire::vote(&vote)),
@@ -512,12 +539,12 @@ impl RaftNetworkV2<Types> for Link {
             rows: reading.rows(),
         };
         let (parts, stream) = tokio::sync::mpsc::channel(4);
-        let sending = tokio::spawn(send(head, reading, parts));
+        let sending = tokio::spawn(stream_snapshot(head, reading, parts));
         let mut client = self.client();
         let call = client.snapshot(tokio_stream::wrappers::ReceiverStream::new(stream));
         let reply = tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            reply = call => reply.map_err(|status| Self::failed(&status).into()),
+            reply = call => reply.map_err(|status| Self::to_rpc_error(&status).into()),
         };
         sending.abort();
         if reply.is_ok() {
@@ -529,9 +556,9 @@ impl RaftNetworkV2<Types> for Link {
 
     async fn transfer_leader(
         &mut self,
-        rpc: TransferLeaderRequest<Types>,
+        rpc: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
-    ) -> RpcResult<TransferLeaderResponse<Types>> {
+    ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
         let request = proto::TransferRequest {
             envelope: self.envelope(),
             from: Some(wire::vote(rpc.from_leader())),
@@ -540,15 +567,15 @@ impl RaftNetworkV2<Types> for Link {
         };
         let mut client = self.client();
         let call = client.transfer_leader(request);
-        self.within(RPCTypes::TransferLeader, stretch(option.soft_ttl()), call).await?;
+        self.with_timeout(RPCTypes::TransferLeader, to_real_duration(option.soft_ttl()), call).await?;
         Ok(Ok(()))
     }
 }
 
 /// Feeds a snapshot into its stream; four batches wait at most. Stops when nobody receives.
-async fn send(
+async fn stream_snapshot(
     head: proto::SnapshotHead,
-    mut reading: Reading,
+    mut reading: SnapshotReader,
     parts: tokio::sync::mpsc::Sender<proto::SnapshotPart>,
 ) {
     use proto::snapshot_part::Part;
@@ -557,7 +584,7 @@ async fn send(
         return;
     }
     loop {
-        let page = away(move || Ok((reading.next()?, reading))).await;
+        let page = run_blocking(move || Ok((reading.next()?, reading))).await;
         match page {
             Ok((Some(rows), rest)) => {
                 reading = rest;
@@ -579,7 +606,7 @@ async fn send(
 }
 
 /// What a peer is in the membership that Raft uses.
-pub(crate) fn known_peer(raft: &Raft, node: u64) -> Option<Peer> {
+pub(crate) fn known_peer(raft: &Raft, node: u64) -> Option<RaftPeer> {
     use openraft::async_runtime::watch::WatchReceiver;
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
-use quire_coordinator::raft::fast_election::{Campaign, Turn};
+use quire_coordinator::raft::fast_election::{Campaign, CampaignAction};
 use quire_coordinator::store::rows;
 use quire_proto::cluster::attend_reply::Verdict;
 use quire_proto::cluster::{AttendReply, RaftNode};
@@ -22,75 +22,75 @@ use quire_proto::id::NodeId;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::client::{Net, known_peer};
-use super::server::LastWord;
+use super::client::{RpcClient, known_peer};
+use super::server::LeaderContact;
 use crate::clock;
-use crate::cluster::admission::incarnations::{Register, counts};
-use crate::cluster::admission::{ASKED_AGAIN, Admission, Answers};
-use crate::cluster::lifecycle::recover::applied;
-use crate::cluster::raft::status::{self, Role, Standing};
-use crate::cluster::raft::timing::Timing;
+use crate::cluster::admission::incarnations::{IncarnationTable, reply_counts};
+use crate::cluster::admission::{AdmissionReplies, AdmissionState, REFUSAL_RETRY_INTERVAL};
+use crate::cluster::lifecycle::recover::last_applied;
+use crate::cluster::raft::status::{self, RaftRole, RaftStatus};
+use crate::cluster::raft::timing::RaftTiming;
 use crate::cluster::raft::wire;
-use crate::cluster::raft::{LogId, Peer, Raft, Vote, end_of_log, of_state};
-use crate::cluster::storage::db::{Store, key};
+use crate::cluster::raft::{LogId, Raft, RaftPeer, Vote, end_of_log, with_raft_state};
+use crate::cluster::storage::db::{NodeDb, key};
 
 /// Between two dials after a stream broke; doubled up to [`SELDOM`]. A dying process may accept once more.
-const OFTEN: Duration = Duration::from_millis(5);
+const MIN_REDIAL_DELAY: Duration = Duration::from_millis(5);
 /// Between two dials of a node that stays away: how late it is seen again.
-const SELDOM: Duration = ASKED_AGAIN;
+const MAX_REDIAL_DELAY: Duration = REFUSAL_RETRY_INTERVAL;
 
 /// For others to say that they know this process.
-const INTRODUCTION: Duration = Duration::from_secs(3);
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 /// For them to make up their mind where one of them sees it twice: 8 s on a LAN, more where each question has a long way.
-const DOUBT: Duration = Duration::from_secs(30);
+const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// For the entries that others have and this process lacks, where nobody leads who could bring them.
-const CATCH_UP: Duration = Duration::from_secs(10);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same where somebody leads: a snapshot takes its time, and where none ever arrives whole the devices are still read.
-const CATCH_UP_LED: Duration = Duration::from_secs(3_600);
+const CATCH_UP_WITH_LEADER_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Between two notes of what others acknowledged; a directory rolled back by less goes unnoticed.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whoever was removed before the CA was changed cannot be told so: it trusts nobody who could.
-const STRANGE: &str = "it shows a certificate of a CA that this node does not know. If this node was removed from the \
+const UNKNOWN_CA_MESSAGE: &str = "it shows a certificate of a CA that this node does not know. If this node was removed from the \
     cluster, whose CA was changed since, let this machine join anew with an empty directory and a new token; else \
     something of another cluster has that node's address";
 
 /// Whose process is known to be gone, and since when.
-pub(crate) type Gone = BTreeMap<NodeId, Instant>;
+pub(crate) type DownNodes = BTreeMap<NodeId, Instant>;
 
 /// What attending needs.
 #[derive(Clone)]
-pub(crate) struct Presence {
+pub(crate) struct LivenessClient {
     pub(crate) me: u64,
     pub(crate) raft: Raft,
-    pub(crate) net: Net,
-    pub(crate) store: Store,
-    pub(crate) last_word: LastWord,
-    pub(crate) gone: watch::Sender<Gone>,
-    pub(crate) register: Register,
-    pub(crate) start: Arc<Start>,
-    pub(crate) timing: Timing,
+    pub(crate) net: RpcClient,
+    pub(crate) store: NodeDb,
+    pub(crate) leader_contact: LeaderContact,
+    pub(crate) down_nodes: watch::Sender<DownNodes>,
+    pub(crate) incarnations: IncarnationTable,
+    pub(crate) startup: Arc<StartupState>,
+    pub(crate) timing: RaftTiming,
 }
 
 /// What this process was when it started, and what others said of it since.
-pub(crate) struct Start {
+pub(crate) struct StartupState {
     /// Who votes, by this node's own log.
     pub(crate) voters: BTreeSet<u64>,
     /// All others it knows.
     pub(crate) others: BTreeSet<u64>,
     pub(crate) at: Instant,
-    pub(crate) answers: Mutex<Answers>,
-    pub(crate) admission: watch::Sender<Admission>,
+    pub(crate) replies: Mutex<AdmissionReplies>,
+    pub(crate) admission: watch::Sender<AdmissionState>,
     /// The last entry that another member had when it welcomed this process.
     pub(crate) newest: Mutex<Option<LogId>>,
     /// Who let this node in, as long as it knows nobody else.
     pub(crate) host: Option<RaftNode>,
 }
 
-impl Start {
+impl StartupState {
     /// Whom a process that begins with `admission` has to be known to.
-    pub(crate) async fn new(raft: &Raft, store: &Store, admission: Admission) -> Result<Self, String> {
-        let voters = of_state(raft, |state| state.membership_state.effective().voter_ids().collect());
+    pub(crate) async fn new(raft: &Raft, store: &NodeDb, admission: AdmissionState) -> Result<Self, String> {
+        let voters = with_raft_state(raft, |state| state.membership_state.effective().voter_ids().collect());
         let voters: BTreeSet<u64> = voters.await.map_err(|fatal| fatal.to_string())?;
         let view = store.view().map_err(|error| error.to_string())?;
         let members = rows::members(&view).map_err(|fault| fault.to_string())?;
@@ -102,28 +102,28 @@ impl Start {
         let host = host.map_err(|error| error.to_string())?;
         let (answers, admission, newest) =
             (Mutex::default(), watch::Sender::new(admission), Mutex::default());
-        Ok(Start { voters, others, at: clock::steady(), answers, admission, newest, host })
+        Ok(StartupState { voters, others, at: clock::monotonic(), replies: answers, admission, newest, host })
     }
 
     /// Waits until others know this process, but not for ever: without them it can only show what it has.
     ///
     /// # Errors
     /// When they know it to be none of theirs.
-    pub(crate) async fn introduced(&self) -> Result<(), String> {
+    pub(crate) async fn wait_admitted(&self) -> Result<(), String> {
         let mut admission = self.admission.subscribe();
-        for patience in [INTRODUCTION, DOUBT] {
+        for timeout in [ADMISSION_TIMEOUT, DUPLICATE_TIMEOUT] {
             let known = tokio::time::timeout(
-                patience,
-                admission.wait_for(|admission| *admission != Admission::Waiting),
+                timeout,
+                admission.wait_for(|admission| *admission != AdmissionState::Waiting),
             )
             .await;
             if let Ok(Ok(known)) = known {
                 return match &*known {
-                    Admission::Shut(why) => Err(why.clone()),
-                    Admission::Waiting | Admission::Open => Ok(()),
+                    AdmissionState::Shut(why) => Err(why.clone()),
+                    AdmissionState::Waiting | AdmissionState::Open => Ok(()),
                 };
             }
-            if !self.answers.lock().unwrap_or_else(PoisonError::into_inner).doubted() {
+            if !self.replies.lock().unwrap_or_else(PoisonError::into_inner).has_duplicate_report() {
                 break;
             }
         }
@@ -132,13 +132,13 @@ impl Start {
 
     /// Waits until the tables in `store` have what other members had when they welcomed this process. Without quorum nobody
     /// brings that, so it is not waited for long; nor for ever with one.
-    pub(crate) async fn caught_up(&self, store: &Store, mut standing: watch::Receiver<Standing>) {
+    pub(crate) async fn wait_caught_up(&self, store: &NodeDb, mut standing: watch::Receiver<RaftStatus>) {
         loop {
             let quorum = standing.borrow_and_update().quorum;
-            if !self.lacks(applied(store).unwrap_or_default(), quorum, clock::steady()) {
+            if !self.must_wait(last_applied(store).unwrap_or_default(), quorum, clock::monotonic()) {
                 return;
             }
-            if let Ok(Err(_)) = tokio::time::timeout(LOOK, standing.changed()).await {
+            if let Ok(Err(_)) = tokio::time::timeout(POLL_INTERVAL, standing.changed()).await {
                 return;
             }
         }
@@ -146,17 +146,17 @@ impl Start {
 
     /// Log ids compare by their leaders first. So whoever applied an entry of a later leader lacks nothing of what they had:
     /// the rest of that was never committed, and never will be.
-    fn lacks(&self, applied: Option<LogId>, quorum: bool, now: Instant) -> bool {
-        let patience = if quorum { CATCH_UP_LED } else { CATCH_UP };
+    fn must_wait(&self, applied: Option<LogId>, quorum: bool, now: Instant) -> bool {
+        let timeout = if quorum { CATCH_UP_WITH_LEADER_TIMEOUT } else { CATCH_UP_TIMEOUT };
         let newest = *self.newest.lock().unwrap_or_else(PoisonError::into_inner);
-        now.saturating_duration_since(self.at) < patience && applied < newest
+        now.saturating_duration_since(self.at) < timeout && applied < newest
     }
 
     /// Waits until others have refused this process for good.
-    pub(crate) async fn fenced(&self) -> String {
+    pub(crate) async fn wait_fenced(&self) -> String {
         let mut admission = self.admission.subscribe();
         loop {
-            if let Admission::Shut(why) = &*admission.borrow_and_update() {
+            if let AdmissionState::Shut(why) = &*admission.borrow_and_update() {
                 return why.clone();
             }
             if admission.changed().await.is_err() {
@@ -180,188 +180,191 @@ impl Drop for Tasks {
     }
 }
 
-impl Presence {
+impl LivenessClient {
     /// Attends whom this node should, until aborted.
-    pub(crate) async fn run(self, mut standing: watch::Receiver<Standing>) {
-        let mut gone = self.gone.subscribe();
-        let mut look = tokio::time::interval(LOOK);
+    pub(crate) async fn run(self, mut standing: watch::Receiver<RaftStatus>) {
+        let mut gone = self.down_nodes.subscribe();
+        let mut look = tokio::time::interval(POLL_INTERVAL);
         let mut tasks = Tasks::default();
         loop {
-            self.judge();
+            self.update_admission();
             let now = standing.borrow_and_update().clone();
-            self.attend_those(self.wanted(&now), &mut tasks);
-            self.campaign_where_due(&now, &gone.borrow_and_update().clone(), &mut tasks);
+            self.update_streams(self.stream_targets(&now), &mut tasks);
+            self.start_campaign_if_due(&now, &gone.borrow_and_update().clone(), &mut tasks);
             tokio::select! {
                 changed = standing.changed() => if changed.is_err() { return },
                 _ = gone.changed() => {}
-                _ = look.tick() => self.note(),
+                _ = look.tick() => self.record_acked(),
             }
         }
     }
 
-    fn answers(&self) -> MutexGuard<'_, Answers> {
-        self.start.answers.lock().unwrap_or_else(PoisonError::into_inner)
+    fn replies(&self) -> MutexGuard<'_, AdmissionReplies> {
+        self.startup.replies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn waits(&self) -> bool {
-        *self.start.admission.borrow() == Admission::Waiting
+    fn awaits_admission(&self) -> bool {
+        *self.startup.admission.borrow() == AdmissionState::Waiting
     }
 
     /// Draws the conclusion from what others said of this process.
-    fn judge(&self) {
-        let Start { voters, others, at, admission, .. } = &*self.start;
-        let conclusion = self.answers().admission(self.me, voters, others, *at, clock::steady());
+    fn update_admission(&self) {
+        let StartupState { voters, others, at, admission, .. } = &*self.startup;
+        let conclusion = self.replies().decide(self.me, voters, others, *at, clock::monotonic());
         let changed = admission.send_if_modified(|before| {
             // Once open, missing answers don't close it; once shut, nothing opens it.
-            let is_news = *before != conclusion && conclusion != Admission::Waiting;
-            let change = is_news && !matches!(before, Admission::Shut(_));
+            let is_news = *before != conclusion && conclusion != AdmissionState::Waiting;
+            let change = is_news && !matches!(before, AdmissionState::Shut(_));
             if change {
                 *before = conclusion;
             }
             change
         });
         if changed {
-            self.raft.runtime_config().elect(*admission.borrow() == Admission::Open);
+            self.raft.runtime_config().elect(*admission.borrow() == AdmissionState::Open);
         }
     }
 
     /// Remembers what others acknowledged, by the leader's word or as the leader.
-    fn note(&self) {
+    fn record_acked(&self) {
         let meta = self.store.view().ok().and_then(|view| rows::meta(&view).ok()).unwrap_or_default();
         let heard = meta.heard.into_iter().map(|heard| (heard.node, heard.acked));
         let known = status::acked(&self.raft).into_iter().map(|(id, acked)| (id.0, acked));
         let others = heard.chain(known).filter(|(node, acked)| *node != self.me && *acked > 0);
-        if let Err(error) = self.register.note(others) {
+        if let Err(error) = self.incarnations.record_acked(others) {
             tracing::warn!(%error, "note what others acknowledged");
         }
     }
 
     /// All voters; for the leader, all members.
-    fn wanted(&self, now: &Standing) -> BTreeSet<u64> {
+    fn stream_targets(&self, now: &RaftStatus) -> BTreeSet<u64> {
         let mut wanted: BTreeSet<u64> = now.voters.iter().map(|id| id.0).collect();
-        if now.role == Role::Leader {
+        if now.role == RaftRole::Leader {
             let members = self.store.view().ok().and_then(|view| rows::members(&view).ok());
             wanted.extend(members.into_iter().flatten().map(|member| member.id));
         }
-        if self.waits() {
-            wanted.extend(&self.start.others);
+        if self.awaits_admission() {
+            wanted.extend(&self.startup.others);
             // All whom it knows may have been replaced while it was off.
-            wanted.extend(self.register.callers().into_keys());
+            wanted.extend(self.incarnations.connected_peers().into_keys());
         }
         if now.voters.is_empty() {
             // Nobody has reached this node since it joined. It may be elsewhere than it said then, and says so where it can.
-            wanted.extend(self.start.host.as_ref().map(|host| host.id));
+            wanted.extend(self.startup.host.as_ref().map(|host| host.id));
         }
         wanted.remove(&self.me);
         wanted
     }
 
-    fn attend_those(&self, wanted: BTreeSet<u64>, tasks: &mut Tasks) {
+    fn update_streams(&self, wanted: BTreeSet<u64>, tasks: &mut Tasks) {
         tasks.streams.retain(|node, task| {
             let keep = wanted.contains(node);
             if !keep {
                 task.abort();
-                self.back(*node);
+                self.mark_up(*node);
             }
             keep
         });
         for node in wanted {
             let presence = self.clone();
-            tasks.streams.entry(node).or_insert_with(|| tokio::spawn(presence.attend(node)));
+            tasks.streams.entry(node).or_insert_with(|| tokio::spawn(presence.maintain_stream(node)));
         }
     }
 
     /// Where a node is that the tables do not have.
-    fn known(&self, node: u64) -> Option<Peer> {
-        let host = self.start.host.iter().find(|host| host.id == node);
-        let host = host.cloned().map(|host| Peer { address: host.address, incarnation: host.incarnation });
-        known_peer(&self.raft, node).or(host).or_else(|| self.register.callers().remove(&node))
+    fn fallback_peer(&self, node: u64) -> Option<RaftPeer> {
+        let host = self.startup.host.iter().find(|host| host.id == node);
+        let host =
+            host.cloned().map(|host| RaftPeer { address: host.address, incarnation: host.incarnation });
+        known_peer(&self.raft, node).or(host).or_else(|| self.incarnations.connected_peers().remove(&node))
     }
 
     /// Keeps a stream to one node, for as long as it is wanted.
-    async fn attend(self, node: u64) {
-        let (mut pause, mut strange) = (OFTEN, false);
+    async fn maintain_stream(self, node: u64) {
+        let (mut pause, mut strange) = (MIN_REDIAL_DELAY, false);
         loop {
-            match self.net.attend(node, self.known(node)).await {
+            match self.net.open_liveness_stream(node, self.fallback_peer(node)).await {
                 Ok(mut stream) => {
                     // Admitted or not, the answer shows a process that lives.
                     while let Ok(Some(reply)) = stream.message().await {
-                        if !self.hear(node, &reply) {
+                        if !self.handle_reply(node, &reply) {
                             break;
                         }
                         if reply.verdict() == Verdict::Welcome {
-                            pause = OFTEN;
+                            pause = MIN_REDIAL_DELAY;
                         }
                     }
                 }
-                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => self.leave(node),
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => self.mark_down(node),
                 Err(error) if error.to_string().contains("UnknownIssuer") => {
                     if !std::mem::replace(&mut strange, true) {
-                        tracing::warn!(node, "{STRANGE}");
+                        tracing::warn!(node, "{UNKNOWN_CA_MESSAGE}");
                     }
                 }
                 Err(error) => {
                     tracing::debug!(node, %error, "attend");
-                    self.answers().handle_silence(node, clock::steady());
+                    self.replies().handle_silence(node, clock::monotonic());
                 }
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(SELDOM);
+            pause = (pause * 2).min(MAX_REDIAL_DELAY);
         }
     }
 
     /// Takes in what a node says of this process; false where that does not count.
-    fn hear(&self, node: u64, reply: &AttendReply) -> bool {
+    fn handle_reply(&self, node: u64, reply: &AttendReply) -> bool {
         // Of a later version.
         let Ok(verdict) = Verdict::try_from(reply.verdict) else { return true };
-        let (Ok(last), Ok(seen)) = (end_of_log(&self.store), self.register.seen(node)) else { return false };
-        if !counts(reply, last, &seen) {
+        let (Ok(last), Ok(seen)) = (end_of_log(&self.store), self.incarnations.last_seen(node)) else {
+            return false;
+        };
+        if !reply_counts(reply, last, &seen) {
             tracing::debug!(node, ?verdict, "an answer that does not count");
             return false;
         }
         if verdict == Verdict::Welcome {
             // Before the gate opens: what then begins waits until it is here.
             let theirs = reply.last.filter(|last| last.index > 0).map(|last| wire::to_log_id(&last));
-            let mut newest = self.start.newest.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut newest = self.startup.newest.lock().unwrap_or_else(PoisonError::into_inner);
             *newest = (*newest).max(theirs);
             drop(newest);
-            self.answers().handle_voters(&reply.voters);
+            self.replies().handle_voters(&reply.voters);
         }
-        self.answers().handle(node, verdict, clock::steady());
-        self.judge();
+        self.replies().handle(node, verdict, clock::monotonic());
+        self.update_admission();
         for (other, address) in reply.moved.iter().filter(|(other, _)| **other != self.me) {
-            self.net.heard_at(*other, address, false);
+            self.net.note_address(*other, address, false);
         }
         match verdict {
-            Verdict::Leaving => self.leave(node),
-            Verdict::Welcome => self.back(node),
+            Verdict::Leaving => self.mark_down(node),
+            Verdict::Welcome => self.mark_up(node),
             Verdict::Older | Verdict::Duplicate | Verdict::Removed => {}
         }
         true
     }
 
-    fn leave(&self, node: u64) {
-        self.answers().handle_unreachable(node);
-        self.judge();
-        self.gone.send_if_modified(|gone| {
+    fn mark_down(&self, node: u64) {
+        self.replies().handle_unreachable(node);
+        self.update_admission();
+        self.down_nodes.send_if_modified(|gone| {
             let new = !gone.contains_key(&NodeId(node));
             if new {
                 tracing::info!(node, "its process is gone");
-                gone.insert(NodeId(node), clock::steady());
+                gone.insert(NodeId(node), clock::monotonic());
             }
             new
         });
     }
 
-    fn back(&self, node: u64) {
-        self.gone.send_if_modified(|gone| gone.remove(&NodeId(node)).is_some());
+    fn mark_up(&self, node: u64) {
+        self.down_nodes.send_if_modified(|gone| gone.remove(&NodeId(node)).is_some());
     }
 
     /// Starts at most one campaign against each leadership.
-    fn campaign_where_due(&self, now: &Standing, gone: &Gone, tasks: &mut Tasks) {
+    fn start_campaign_if_due(&self, now: &RaftStatus, gone: &DownNodes, tasks: &mut Tasks) {
         let due = Campaign::due(NodeId(self.me), now.leader, &now.voters, gone);
         let Some((leader, campaign)) = due else { return };
-        if *self.start.admission.borrow() != Admission::Open {
+        if *self.startup.admission.borrow() != AdmissionState::Open {
             return;
         }
         let vote = self.vote();
@@ -382,7 +385,7 @@ impl Presence {
 
     /// Nobody's transfer: only the lease goes, here as on every other survivor that saw the same. False at the end of Raft.
     async fn drop_lease(&self, vote: Vote) -> bool {
-        let release = TransferLeaderRequest::new(vote, NodeId::NOBODY.0, None);
+        let release = TransferLeaderRequest::new(vote, NodeId::UNASSIGNED.0, None);
         self.raft.handle_transfer_leader(release).await.is_ok()
     }
 
@@ -395,21 +398,23 @@ impl Presence {
         loop {
             // The first gives the others a moment to see the same.
             let jitter = 10 + rand::random::<u64>() % 10;
-            let pause = self.timing.turn() * u32::try_from(campaign.next_turns()).unwrap_or(u32::MAX);
+            let pause =
+                self.timing.candidate_turn() * u32::try_from(campaign.next_turns()).unwrap_or(u32::MAX);
             tokio::time::sleep(pause + Duration::from_millis(jitter)).await;
             let now = self.vote();
             // Whoever was refused since asks for none.
-            let open = *self.start.admission.borrow() == Admission::Open;
-            let lost = open && self.gone.borrow().contains_key(&leader) && (now == vote || !now.committed);
-            let goes_on = match campaign.handle_turn(lost, self.last_word.at()) {
-                Turn::Ask => {
+            let open = *self.startup.admission.borrow() == AdmissionState::Open;
+            let lost =
+                open && self.down_nodes.borrow().contains_key(&leader) && (now == vote || !now.committed);
+            let goes_on = match campaign.handle_turn(lost, self.leader_contact.last_time()) {
+                CampaignAction::RequestVotes => {
                     if !std::mem::replace(&mut told, true) {
                         tracing::info!("the leader is gone: asking for votes");
                     }
                     self.raft.trigger().elect(true).await.is_ok()
                 }
-                Turn::Spare => self.drop_lease(vote).await,
-                Turn::End => false,
+                CampaignAction::Skip => self.drop_lease(vote).await,
+                CampaignAction::End => false,
             };
             if !goes_on {
                 return;
@@ -421,27 +426,27 @@ impl Presence {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::raft::Id;
+    use crate::cluster::raft::LeaderId;
 
     #[test]
     fn a_process_waits_for_what_others_had_and_without_quorum_not_for_long() {
-        let id = |term, index| Some(LogId { leader_id: Id { term, node_id: 1 }, index });
-        let start = Start {
+        let id = |term, index| Some(LogId { leader_id: LeaderId { term, node_id: 1 }, index });
+        let start = StartupState {
             voters: BTreeSet::new(),
             others: BTreeSet::new(),
             at: Instant::now(),
-            answers: Mutex::default(),
-            admission: watch::Sender::new(Admission::Open),
+            replies: Mutex::default(),
+            admission: watch::Sender::new(AdmissionState::Open),
             newest: Mutex::new(id(2, 7)),
             host: None,
         };
-        let lacks = |applied, quorum, waited| start.lacks(applied, quorum, start.at + waited);
-        let late = CATCH_UP * 10;
+        let lacks = |applied, quorum, waited| start.must_wait(applied, quorum, start.at + waited);
+        let late = CATCH_UP_TIMEOUT * 10;
         assert!(lacks(id(2, 6), false, Duration::ZERO) && lacks(id(2, 6), true, late));
         assert!(lacks(None, true, Duration::ZERO) && lacks(id(1, 9), true, Duration::ZERO));
         assert!(!lacks(id(2, 6), false, late), "nobody is there who could bring it");
         assert!(
-            !lacks(id(2, 6), true, CATCH_UP_LED),
+            !lacks(id(2, 6), true, CATCH_UP_WITH_LEADER_TIMEOUT),
             "it never arrives, and somebody has to read the devices"
         );
         assert!(!lacks(id(2, 7), true, Duration::ZERO));

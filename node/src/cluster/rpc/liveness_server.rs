@@ -9,21 +9,21 @@ use quire_proto::id::NodeId;
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Status};
 
-use super::client::Net;
-use super::members::{Roll, broken};
-use super::server::{Members, shows_its_key};
+use super::client::RpcClient;
+use super::members::{MemberTable, unavailable};
+use super::server::{RaftService, presents_known_key};
 use crate::clock;
-use crate::cluster::admission::incarnations::{Place, judge, remembers};
-use crate::cluster::raft::status::Standing;
+use crate::cluster::admission::incarnations::{AdmittedStreamGuard, check_introduction, should_remember};
+use crate::cluster::raft::status::RaftStatus;
 use crate::cluster::raft::wire;
-use crate::cluster::raft::{away, last_entry};
+use crate::cluster::raft::{last_entry, run_blocking};
 
 /// Between two looks whether a node that attends is still a member: one row of the tables each.
-const REMOVAL: Duration = Duration::from_secs(1);
+const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Members {
+impl RaftService {
     /// Judges what `node` says of itself; gives what it is told from now on.
-    pub(crate) async fn receive_attendant(
+    pub(crate) async fn accept_liveness_stream(
         &self,
         node: u64,
         request: Request<AttendRequest>,
@@ -32,82 +32,83 @@ impl Members {
             return Err(Status::unavailable("this node is stopping"));
         }
         let (to, stream) = mpsc::channel(2);
-        self.check_own_past(node)?;
-        if self.roll.lacks(node)? {
-            to.send(says(Verdict::Removed)).await.map_err(broken)?;
+        self.check_own_rollback(node)?;
+        if self.member_table.is_removed(node)? {
+            to.send(verdict_reply(Verdict::Removed)).await.map_err(unavailable)?;
             return Ok(stream);
         }
         let certificates = request.peer_certs().unwrap_or_default();
         let request = request.into_inner();
-        let member = rows::member(&self.store.view().map_err(broken)?, NodeId(node)).map_err(broken)?;
+        let member =
+            rows::member(&self.store.view().map_err(unavailable)?, NodeId(node)).map_err(unavailable)?;
         // Its new key may not be in these tables yet. With a quorum it soon is; without, it never is unless the two vote together.
         // So it is judged then, and nothing of it is remembered: it may be a thief of the CA's key, who would shut the member out.
-        let is_known = member.is_none_or(|member| shows_its_key(&certificates, &member));
-        if !is_known && self.standing.borrow().quorum {
+        let is_known = member.is_none_or(|member| presents_known_key(&certificates, &member));
+        if !is_known && self.status.borrow().quorum {
             return Err(Status::unavailable(format!("node {node} is known by another certificate here")));
         }
-        let voters = self.standing.borrow().voters.iter().map(|id| id.0).collect();
-        let (address, remember) = (request.address.clone(), remembers(self.me, node, &voters));
-        let (register, store) = (self.register.clone(), self.store.clone());
-        let judged = away(move || {
+        let voters = self.status.borrow().voters.iter().map(|id| id.0).collect();
+        let (address, remember) = (request.address.clone(), should_remember(self.me, node, &voters));
+        let (register, store) = (self.incarnations.clone(), self.store.clone());
+        let judged = run_blocking(move || {
             let admitted = match is_known {
                 true => register.admit(node, &request, remember)?.map(Some),
-                false => judge(None, &register.seen(node)?, &request).map(|_| None),
+                false => check_introduction(None, &register.last_seen(node)?, &request).map(|_| None),
             };
             Ok((admitted, last_entry(&store)?))
         });
-        let (admitted, last) = judged.await.map_err(broken)?;
+        let (admitted, last) = judged.await.map_err(unavailable)?;
         match admitted {
             Ok(place) => {
                 if is_known {
-                    self.net.heard_at(node, &address, true);
+                    self.net.note_address(node, &address, true);
                 }
                 let (leaving, trust, standing) =
-                    (self.leaving.clone(), self.trust.clone(), self.standing.clone());
-                let members = (self.roll.clone(), self.net.clone(), self.standing.clone());
+                    (self.leaving.clone(), self.trust.clone(), self.status.clone());
+                let members = (self.member_table.clone(), self.net.clone(), self.status.clone());
                 let last = last.as_ref().map(wire::log_id).unwrap_or_default();
                 let counts = move || {
-                    trust.vouches(&certificates, clock::now()) && (is_known || !standing.borrow().quorum)
+                    trust.verifies(&certificates, clock::now()) && (is_known || !standing.borrow().quorum)
                 };
-                drop(tokio::spawn(accompany(place, (node, last), to, members, leaving, counts)));
+                drop(tokio::spawn(keep_stream_open(place, (node, last), to, members, leaving, counts)));
             }
             Err(refusal) => {
                 let verdict = refusal.verdict();
                 // One that takes part was faster than its own word: it asks again.
                 tracing::info!(node, ?verdict, "a process of this node is not admitted");
-                to.send(Ok(*refusal)).await.map_err(broken)?;
+                to.send(Ok(*refusal)).await.map_err(unavailable)?;
             }
         }
         Ok(stream)
     }
 }
 
-fn says(verdict: Verdict) -> Result<AttendReply, Status> {
+fn verdict_reply(verdict: Verdict) -> Result<AttendReply, Status> {
     Ok(AttendReply { verdict: verdict.into(), ..AttendReply::default() })
 }
 
 /// Keeps a stream open until this process stops, or the other is gone or no member any more, or `counts` says that what
 /// it showed does not count any more: it comes back with something that does. `last` is the end of the log here.
-async fn accompany(
-    _place: Option<Place>,
+async fn keep_stream_open(
+    _place: Option<AdmittedStreamGuard>,
     (node, last): (u64, LogId),
     to: mpsc::Sender<Result<AttendReply, Status>>,
-    (members, net, standing): (Roll, Net, watch::Receiver<Standing>),
+    (members, net, standing): (MemberTable, RpcClient, watch::Receiver<RaftStatus>),
     mut leaving: watch::Receiver<bool>,
     counts: impl Fn() -> bool,
 ) {
     let ended = async {
-        let (mut look, mut told) = (tokio::time::interval(REMOVAL), None);
+        let (mut look, mut told) = (tokio::time::interval(MEMBERSHIP_POLL_INTERVAL), None);
         loop {
             look.tick().await;
-            if members.lacks(node).unwrap_or(false) {
+            if members.is_removed(node).unwrap_or(false) {
                 return Some(Verdict::Removed);
             }
             if !counts() {
                 return None;
             }
             let voters = standing.borrow().voters_if_leading();
-            let welcome = AttendReply { moved: net.moved(), voters, ..Default::default() };
+            let welcome = AttendReply { moved: net.moved_members(), voters, ..Default::default() };
             if told.as_ref() != Some(&welcome) {
                 // Its log grows, and so does what the other knows of it.
                 let last = told.replace(welcome.clone()).is_none().then_some(last);
@@ -123,6 +124,6 @@ async fn accompany(
         verdict = ended => verdict,
     };
     if let Some(verdict) = last {
-        let _ = to.send(says(verdict)).await;
+        let _ = to.send(verdict_reply(verdict)).await;
     }
 }

@@ -3,42 +3,42 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
-use quire_coordinator::store::tables::{Read, Table};
+use quire_coordinator::store::tables::{Table, TableRead};
 use quire_proto::store::Member;
 use tonic::Status;
 
 use crate::cluster::raft::wire;
-use crate::cluster::storage::db::{Store, key};
+use crate::cluster::storage::db::{NodeDb, key};
 
 /// Who is a member, by this node's tables.
 #[derive(Clone)]
-pub(crate) struct Roll(pub(crate) Store);
+pub(crate) struct MemberTable(pub(crate) NodeDb);
 
-impl Roll {
+impl MemberTable {
     /// A node's id is the index of the entry that admitted it. So one that our tables lack although
     /// they are past that entry was removed; one they have not reached yet is simply new.
-    pub(crate) fn lacks(&self, node: u64) -> Result<bool, Status> {
-        let view = self.0.view().map_err(broken)?;
-        if view.get(Table::Members, &node.to_be_bytes()).map_err(broken)?.is_some() {
+    pub(crate) fn is_removed(&self, node: u64) -> Result<bool, Status> {
+        let view = self.0.view().map_err(unavailable)?;
+        if view.get(Table::Members, &node.to_be_bytes()).map_err(unavailable)?.is_some() {
             return Ok(false);
         }
-        let applied = wire::mark("the applied mark", view.meta(key::APPLIED).map_err(broken)?);
-        let Some(applied) = applied.map_err(broken)? else { return Ok(false) };
+        let applied = wire::decode_log_id("the applied mark", view.meta(key::APPLIED).map_err(unavailable)?);
+        let Some(applied) = applied.map_err(unavailable)? else { return Ok(false) };
         // The first node is in the tables from the bootstrap entry on, which is not entry 1.
-        let bootstrapped = view.get(Table::Meta, b"meta").map_err(broken)?.is_some();
+        let bootstrapped = view.get(Table::Meta, b"meta").map_err(unavailable)?.is_some();
         Ok(bootstrapped && applied.index >= node)
     }
 }
 
-pub(crate) fn broken(error: impl std::fmt::Display) -> Status {
+pub(crate) fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
 /// Where members are that moved. The tables only learn it once there is a quorum, which may need these very members.
 #[derive(Default)]
-pub(crate) struct Moved(Mutex<HashMap<u64, Place>>);
+pub(crate) struct AddressOverrides(Mutex<HashMap<u64, AddressOverride>>);
 
-struct Place {
+struct AddressOverride {
     now: String,
     /// What the tables named then: once they name something else, that counts.
     before: String,
@@ -46,9 +46,9 @@ struct Place {
     own: bool,
 }
 
-impl Moved {
+impl AddressOverrides {
     /// Notes where a member is by its `own` or another's word; `row` is what the tables say.
-    pub(crate) fn note(&self, row: &Member, now: &str, own: bool) {
+    pub(crate) fn record(&self, row: &Member, now: &str, own: bool) {
         let mut moved = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !own && moved.get(&row.id).is_some_and(|known| known.own) {
             return;
@@ -56,13 +56,13 @@ impl Moved {
         if now.is_empty() || now == row.address {
             moved.remove(&row.id);
         } else {
-            let place = Place { now: now.to_owned(), before: row.address.clone(), own };
+            let place = AddressOverride { now: now.to_owned(), before: row.address.clone(), own };
             moved.insert(row.id, place);
         }
     }
 
     /// The member at the address that it said last.
-    pub(crate) fn place(&self, row: Member) -> Member {
+    pub(crate) fn resolve(&self, row: Member) -> Member {
         let moved = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match moved.get(&row.id) {
             Some(place) if place.before == row.address => Member { address: place.now.clone(), ..row },
@@ -71,7 +71,7 @@ impl Moved {
     }
 
     /// Who said to be elsewhere, and where.
-    pub(crate) fn all(&self) -> HashMap<u64, String> {
+    pub(crate) fn self_reported(&self) -> HashMap<u64, String> {
         let moved = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         moved.iter().filter(|(_, place)| place.own).map(|(node, place)| (*node, place.now.clone())).collect()
     }
@@ -84,14 +84,17 @@ mod tests {
     #[test]
     fn a_members_own_word_counts_until_the_tables_name_another_place() {
         let row = |address: &str| Member { id: 2, address: address.into(), ..Member::default() };
-        let moved = Moved::default();
-        let at = |address: &str| moved.place(row(address)).address;
-        moved.note(&row("a:1"), "b:1", false);
-        assert!(at("a:1") == "b:1" && moved.all().is_empty(), "others are told what it said itself");
-        moved.note(&row("a:1"), "c:1", true);
-        moved.note(&row("a:1"), "b:1", false);
-        assert_eq!((at("a:1"), at("d:1"), moved.all().len()), ("c:1".into(), "d:1".into(), 1));
-        moved.note(&row("c:1"), "c:1", true);
-        assert!(moved.all().is_empty());
+        let moved = AddressOverrides::default();
+        let at = |address: &str| moved.resolve(row(address)).address;
+        moved.record(&row("a:1"), "b:1", false);
+        assert!(
+            at("a:1") == "b:1" && moved.self_reported().is_empty(),
+            "others are told what it said itself"
+        );
+        moved.record(&row("a:1"), "c:1", true);
+        moved.record(&row("a:1"), "b:1", false);
+        assert_eq!((at("a:1"), at("d:1"), moved.self_reported().len()), ("c:1".into(), "d:1".into(), 1));
+        moved.record(&row("c:1"), "c:1", true);
+        assert!(moved.self_reported().is_empty());
     }
 }

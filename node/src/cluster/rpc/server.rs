@@ -19,162 +19,166 @@ use quire_proto::cluster::raft_server::{Raft as Service, RaftServer};
 use quire_proto::cluster::{door_server::DoorServer, propose_reply, snapshot_part::Part};
 use quire_proto::id::NodeId;
 use quire_proto::store::Member;
-use quire_web::{Entrance, Guest, Places};
+use quire_web::{ConnLimit, LimitedListener, LimitedStream};
 use rustls_pki_types::CertificateDer;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::client::{MESSAGE_OCTETS, Net, node_uri};
-use super::members::{Roll, broken};
-use super::remote_render::Door;
+use super::client::{MAX_MESSAGE_BYTES, RpcClient, node_uri};
+use super::members::{MemberTable, unavailable};
+use super::remote_render::PeerRenderHandle;
 use crate::clock;
-use crate::cluster::admission::Admission;
-use crate::cluster::admission::incarnations::Register;
-use crate::cluster::lifecycle::join::Doorkeeper;
-use crate::cluster::pki::cluster_key::Keys;
-use crate::cluster::raft::propose::led;
-use crate::cluster::raft::snapshot::{Copy, Gate, Staged, Staging};
-use crate::cluster::raft::status::Standing;
-use crate::cluster::raft::timing::Timing;
-use crate::cluster::raft::{Proposal, Raft, SnapshotMeta, Types, away};
+use crate::cluster::admission::AdmissionState;
+use crate::cluster::admission::incarnations::IncarnationTable;
+use crate::cluster::lifecycle::join::JoinService;
+use crate::cluster::pki::cluster_key::ClusterKeys;
+use crate::cluster::raft::propose::stamp_leader_time;
+use crate::cluster::raft::snapshot::{IncomingSnapshot, SnapshotPayload, SnapshotStaging, StagedSnapshot};
+use crate::cluster::raft::status::RaftStatus;
+use crate::cluster::raft::timing::RaftTiming;
+use crate::cluster::raft::{Proposal, Raft, SnapshotMeta, TypeConfig, run_blocking};
 use crate::cluster::raft::{transfer_leader, wire};
-use crate::cluster::storage::db::Store;
-use crate::cluster::storage::disk_space::Headroom;
-use crate::tls::{self, Acceptor, Trust};
+use crate::cluster::storage::db::NodeDb;
+use crate::cluster::storage::disk_space::SnapshotSpaceCheck;
+use crate::tls::{self, Acceptor, TrustStore};
 
 /// Connections that have shown no certificate, or not yet: of a hostile one TLS, one question and [`DOOR_WINDOW`] take
 /// 150 KiB, so 38 MiB altogether. A newcomer takes the place of the oldest.
-pub(crate) const STRANGERS: usize = 256;
+pub(crate) const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 256;
 /// Connections that have: at most seven a member, so that 1,000 members fit.
-const MEMBERS: usize = 8192;
+const MAX_MEMBER_CONNECTIONS: usize = 8192;
 /// What a stranger may send before it is read.
-const DOOR_WINDOW: u32 = 64 << 10;
+const JOIN_WINDOW_BYTES: u32 = 64 << 10;
 /// Requests under way on one connection: a member has its log, its pulse, its proposals and pages on one each.
-const REQUESTS: u32 = 256;
+const MAX_CONCURRENT_STREAMS: u32 = 256;
 /// What a node that wants to join says: two certificate requests and some names.
-const JOIN_OCTETS: usize = 16 << 10;
+const MAX_JOIN_REQUEST_BYTES: usize = 16 << 10;
 /// Nobody may hold a handshake longer.
-const HANDSHAKE: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A snapshot stream that brings nothing for this long is given up, and its place is free.
-const SNAPSHOT_PART: Duration = Duration::from_secs(30);
+const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// When the leader last spoke to us; what a follower knows of the quorum.
 #[derive(Clone, Default)]
-pub(crate) struct LastWord(Arc<Mutex<Option<(Instant, u64)>>>);
+pub(crate) struct LeaderContact(Arc<Mutex<Option<(Instant, u64)>>>);
 
-impl LastWord {
-    fn now(&self, from: u64) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((clock::steady(), from));
+impl LeaderContact {
+    fn record(&self, from: u64) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((clock::monotonic(), from));
     }
 
     /// When, if ever.
-    pub(crate) fn at(&self) -> Option<Instant> {
-        self.by().map(|(at, _)| at)
+    pub(crate) fn last_time(&self) -> Option<Instant> {
+        self.last_time_and_sender().map(|(at, _)| at)
     }
 
     /// When and by whom, if ever.
-    pub(crate) fn by(&self) -> Option<(Instant, u64)> {
+    pub(crate) fn last_time_and_sender(&self) -> Option<(Instant, u64)> {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// How long ago, if ever.
     pub(crate) fn elapsed(&self) -> Option<Duration> {
-        self.at().map(|at| clock::steady().saturating_duration_since(at))
+        self.last_time().map(|at| clock::monotonic().saturating_duration_since(at))
     }
 }
 
 /// Answers members.
-pub(crate) struct Members {
+pub(crate) struct RaftService {
     pub(crate) me: u64,
     pub(crate) cluster_id: Bytes,
     pub(crate) incarnation: Bytes,
-    pub(crate) store: Store,
-    pub(crate) roll: Roll,
+    pub(crate) store: NodeDb,
+    pub(crate) member_table: MemberTable,
     pub(crate) raft: Raft,
     /// Told where members are.
-    pub(crate) net: Net,
-    pub(crate) gate: Gate,
-    pub(crate) headroom: Headroom,
-    pub(crate) last_word: LastWord,
+    pub(crate) net: RpcClient,
+    pub(crate) incoming_snapshot: IncomingSnapshot,
+    pub(crate) space_check: SnapshotSpaceCheck,
+    pub(crate) leader_contact: LeaderContact,
     /// True from when this process stops.
     pub(crate) leaving: watch::Receiver<bool>,
     /// Whether this process may take part itself.
-    pub(crate) admission: watch::Sender<Admission>,
+    pub(crate) admission: watch::Sender<AdmissionState>,
     /// Who others are.
-    pub(crate) register: Register,
+    pub(crate) incarnations: IncarnationTable,
     /// Where pages that they want shown are taken.
-    pub(crate) door: Door,
+    pub(crate) render_queue: PeerRenderHandle,
     /// The pace that the leader sets, and what is measured here.
-    pub(crate) timing: Timing,
+    pub(crate) timing: RaftTiming,
     /// For members that lack one.
-    pub(crate) keys: Keys,
+    pub(crate) keys: ClusterKeys,
     /// Whose certificates count now; that of a connection may be of before.
-    pub(crate) trust: Arc<Trust>,
+    pub(crate) trust: Arc<TrustStore>,
     /// Whether this node has a quorum.
-    pub(crate) standing: watch::Receiver<Standing>,
+    pub(crate) status: watch::Receiver<RaftStatus>,
 }
 
-fn absent(what: &str) -> Status {
+fn missing_field(what: &str) -> Status {
     Status::invalid_argument(format!("the request lacks {what}"))
 }
 
 /// Whether the certificate shown is for the public key that the member is known by.
-pub(crate) fn shows_its_key(certificates: &[CertificateDer<'_>], member: &Member) -> bool {
-    let shown = certificates.first().and_then(|leaf| tls::said_of(leaf)).map(|(said, _)| said.public_key);
-    let same = |der: &[u8]| tls::said_of(der).map(|(said, _)| said.public_key) == shown;
-    shown.is_some() && rotation::is_known(member, same)
+pub(crate) fn presents_known_key(certificates: &[CertificateDer<'_>], member: &Member) -> bool {
+    let shown = certificates.first().and_then(|leaf| tls::parse_cert(leaf)).map(|(said, _)| said.public_key);
+    let same = |der: &[u8]| tls::parse_cert(der).map(|(said, _)| said.public_key) == shown;
+    shown.is_some() && rotation::matches_certificate(member, same)
 }
 
-impl Members {
+impl RaftService {
     /// Lets through who may speak, else says why not.
-    fn admit<T>(&self, request: &Request<T>, envelope: Option<&proto::Envelope>) -> Result<(), Status> {
-        let from = self.identify(request, envelope)?;
-        if self.roll.lacks(from)? {
+    fn authorize<T>(&self, request: &Request<T>, envelope: Option<&proto::Envelope>) -> Result<(), Status> {
+        let from = self.authenticate(request, envelope)?;
+        if self.member_table.is_removed(from)? {
             return Err(Status::permission_denied(format!("node {from} is not a member any more")));
         }
         Ok(())
     }
 
     /// Who speaks, member or not.
-    fn identify<T>(&self, request: &Request<T>, envelope: Option<&proto::Envelope>) -> Result<u64, Status> {
+    fn authenticate<T>(
+        &self,
+        request: &Request<T>,
+        envelope: Option<&proto::Envelope>,
+    ) -> Result<u64, Status> {
         let certificates = request.peer_certs().ok_or_else(|| Status::unauthenticated("no certificate"))?;
         let leaf = certificates.first().ok_or_else(|| Status::unauthenticated("no certificate"))?;
-        if !self.trust.vouches(&certificates, clock::now()) {
+        if !self.trust.verifies(&certificates, clock::now()) {
             return Err(Status::unauthenticated("the certificate is of a CA that counts no longer"));
         }
         let uri = tls::uri_of(leaf).ok_or_else(|| Status::unauthenticated("a certificate without a node"))?;
-        self.check(&uri, envelope)
+        self.check_envelope(&uri, envelope)
     }
 
     /// As [`Members::admit`], and it shows the public key that the others know it by: with the CA's key alone nobody can
     /// say that he is another member.
-    fn admit_known<T>(
+    fn authorize_by_key<T>(
         &self,
         request: &Request<T>,
         envelope: Option<&proto::Envelope>,
     ) -> Result<Member, Status> {
-        self.admit(request, envelope)?;
+        self.authorize(request, envelope)?;
         let from = envelope.map_or(0, |envelope| envelope.from);
-        let view = self.store.view().map_err(broken)?;
+        let view = self.store.view().map_err(unavailable)?;
         // Of one that our tables have not reached yet nobody here can say whether it is he; another member can, or this
         // one soon. A number above ours costs a thief of the CA's key nothing to write into a certificate.
-        let member = rows::member(&view, NodeId(from)).map_err(broken)?;
+        let member = rows::member(&view, NodeId(from)).map_err(unavailable)?;
         let member = member.ok_or_else(|| Status::unavailable("this node does not know you yet"))?;
-        if !shows_its_key(&request.peer_certs().unwrap_or_default(), &member) {
+        if !presents_known_key(&request.peer_certs().unwrap_or_default(), &member) {
             return Err(Status::permission_denied(format!("node {from} is known by another certificate")));
         }
         Ok(member)
     }
 
     /// A generation of the cluster key that the tables name: who was removed before it was begun is no member there.
-    fn key_for(&self, member: &Member, generation: u64) -> Result<proto::ClusterKeyReply, Status> {
+    fn cluster_key_for(&self, member: &Member, generation: u64) -> Result<proto::ClusterKeyReply, Status> {
         if member.certificate_der.is_empty() {
             return Err(Status::unavailable("your certificate is not known here yet"));
         }
-        let row = rotation::row(&self.store.view().map_err(broken)?).map_err(broken)?;
-        let wanted = rotation::wanted(&row).into_iter().find(|(number, _)| *number == generation);
+        let row = rotation::row(&self.store.view().map_err(unavailable)?).map_err(unavailable)?;
+        let wanted = rotation::required_keys(&row).into_iter().find(|(number, _)| *number == generation);
         let here = wanted.filter(|(_, hash)| self.keys.has(generation, hash));
         match here.and_then(|_| self.keys.key(generation)) {
             Some(key) => Ok(proto::ClusterKeyReply { key: Bytes::copy_from_slice(key.as_slice()) }),
@@ -183,22 +187,22 @@ impl Members {
     }
 
     /// As [`Members::admit`], for what changes Raft's state: not before this process may take part.
-    fn admit_to_raft<T>(
+    fn authorize_for_raft<T>(
         &self,
         request: &Request<T>,
         envelope: Option<&proto::Envelope>,
     ) -> Result<(), Status> {
-        self.admit(request, envelope)?;
+        self.authorize(request, envelope)?;
         match *self.admission.borrow() {
-            Admission::Open => Ok(()),
-            Admission::Waiting | Admission::Shut(_) => {
+            AdmissionState::Open => Ok(()),
+            AdmissionState::Waiting | AdmissionState::Shut(_) => {
                 Err(Status::unavailable("this process is not yet known to other members"))
             }
         }
     }
 
-    fn check(&self, uri: &str, envelope: Option<&proto::Envelope>) -> Result<u64, Status> {
-        let envelope = envelope.ok_or_else(|| absent("an envelope"))?;
+    fn check_envelope(&self, uri: &str, envelope: Option<&proto::Envelope>) -> Result<u64, Status> {
+        let envelope = envelope.ok_or_else(|| missing_field("an envelope"))?;
         if uri != node_uri(&self.cluster_id, envelope.from) {
             return Err(Status::permission_denied(format!(
                 "the certificate is not of node {}",
@@ -223,29 +227,29 @@ impl Members {
         Ok(envelope.from)
     }
 
-    async fn receive(
+    async fn receive_snapshot(
         &self,
         mut parts: Streaming<proto::SnapshotPart>,
-        staging: Staging,
-    ) -> Result<Staged, Status> {
+        staging: SnapshotStaging,
+    ) -> Result<StagedSnapshot, Status> {
         let mut staging = staging;
         loop {
-            let part = tokio::time::timeout(SNAPSHOT_PART, parts.message())
+            let part = tokio::time::timeout(SNAPSHOT_IDLE_TIMEOUT, parts.message())
                 .await
                 .map_err(|_| Status::deadline_exceeded("the snapshot stands still"))??;
             match part.and_then(|part| part.part) {
                 Some(Part::Rows(rows)) => {
-                    let headroom = self.headroom.clone();
-                    staging = away(move || {
-                        headroom.admit(0)?;
+                    let headroom = self.space_check.clone();
+                    staging = run_blocking(move || {
+                        headroom.check(0)?;
                         staging.add(&rows)?;
                         Ok(staging)
                     })
                     .await
-                    .map_err(broken)?;
+                    .map_err(unavailable)?;
                 }
                 Some(Part::End(end)) => {
-                    return away(move || staging.finish(&end)).await.map_err(broken);
+                    return run_blocking(move || staging.finish(&end)).await.map_err(unavailable);
                 }
                 Some(Part::Head(_)) => {
                     return Err(Status::invalid_argument("a snapshot part that does not belong here"));
@@ -257,23 +261,23 @@ impl Members {
 }
 
 #[tonic::async_trait]
-impl Service for Members {
+impl Service for RaftService {
     type AttendStream = ReceiverStream<Result<proto::AttendReply, Status>>;
 
     async fn attend(
         &self,
         request: Request<proto::AttendRequest>,
     ) -> Result<Response<Self::AttendStream>, Status> {
-        let node = self.identify(&request, request.get_ref().envelope.as_ref())?;
-        Ok(Response::new(ReceiverStream::new(self.receive_attendant(node, request).await?)))
+        let node = self.authenticate(&request, request.get_ref().envelope.as_ref())?;
+        Ok(Response::new(ReceiverStream::new(self.accept_liveness_stream(node, request).await?)))
     }
 
     async fn look(&self, request: Request<proto::LookRequest>) -> Result<Response<proto::LookReply>, Status> {
         let envelope = request.get_ref().envelope.as_ref();
         // Before it says of somebody that he was removed.
-        self.check_own_past(self.identify(&request, envelope)?)?;
-        self.admit(&request, envelope)?;
-        let (version, quorum) = (env!("CARGO_PKG_VERSION").to_owned(), self.standing.borrow().quorum);
+        self.check_own_rollback(self.authenticate(&request, envelope)?)?;
+        self.authorize(&request, envelope)?;
+        let (version, quorum) = (env!("CARGO_PKG_VERSION").to_owned(), self.status.borrow().quorum);
         Ok(Response::new(proto::LookReply { at_ms: clock::now().0, version, quorum }))
     }
 
@@ -281,51 +285,51 @@ impl Service for Members {
         &self,
         request: Request<proto::AppendRequest>,
     ) -> Result<Response<proto::AppendReply>, Status> {
-        self.admit_to_raft(&request, request.get_ref().envelope.as_ref())?;
+        self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
         let request = request.into_inner();
         let beat_ms = request.beat_ms;
         let from = request.envelope.as_ref().map_or(0, |envelope| envelope.from);
         let entries = request.entries.into_iter().map(wire::to_entry).collect::<Result<Vec<_>, _>>();
-        let rpc = AppendEntriesRequest::<Types> {
-            vote: request.vote.as_ref().map(wire::to_vote).ok_or_else(|| absent("a vote"))?,
+        let rpc = AppendEntriesRequest::<TypeConfig> {
+            vote: request.vote.as_ref().map(wire::to_vote).ok_or_else(|| missing_field("a vote"))?,
             prev_log_id: request.previous.as_ref().map(wire::to_log_id),
             entries: entries.map_err(|reason| Status::invalid_argument(reason.to_string()))?,
             leader_commit: request.committed.as_ref().map(wire::to_log_id),
         };
-        self.check_history((from, rpc.vote), rpc.prev_log_id.as_ref(), &rpc.entries).await?;
+        self.check_log_divergence((from, rpc.vote), rpc.prev_log_id.as_ref(), &rpc.entries).await?;
         use proto::append_reply::Result as Kind;
-        let (kind, matching, vote) = match self.raft.append_entries(rpc).await.map_err(broken)? {
+        let (kind, matching, vote) = match self.raft.append_entries(rpc).await.map_err(unavailable)? {
             AppendEntriesResponse::Success => (Kind::Success, None, None),
             AppendEntriesResponse::PartialSuccess(matching) => (Kind::Partial, matching, None),
             AppendEntriesResponse::Conflict => (Kind::Conflict, None, None),
             AppendEntriesResponse::HigherVote(vote) => (Kind::HigherVote, None, Some(vote)),
         };
         if kind != Kind::HigherVote {
-            self.last_word.now(from);
-            self.timing.pace.set(beat_ms);
+            self.leader_contact.record(from);
+            self.timing.heartbeat.set(beat_ms);
         }
         Ok(Response::new(proto::AppendReply {
             result: kind.into(),
             matching: matching.as_ref().map(wire::log_id),
             vote: vote.as_ref().map(wire::vote),
-            fsync_us: self.timing.own().fsync_us,
+            fsync_us: self.timing.own_measurements().fsync_us,
             at_ms: clock::now().0,
         }))
     }
 
     async fn vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteReply>, Status> {
-        self.admit_to_raft(&request, request.get_ref().envelope.as_ref())?;
-        let reply = self.raft.vote(ballot(request.get_ref())?).await.map_err(broken)?;
-        Ok(Response::new(verdict(&reply)))
+        self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
+        let reply = self.raft.vote(vote_request(request.get_ref())?).await.map_err(unavailable)?;
+        Ok(Response::new(vote_reply(&reply)))
     }
 
     async fn pre_vote(
         &self,
         request: Request<proto::VoteRequest>,
     ) -> Result<Response<proto::VoteReply>, Status> {
-        self.admit_to_raft(&request, request.get_ref().envelope.as_ref())?;
-        let reply = self.raft.pre_vote(ballot(request.get_ref())?).await.map_err(broken)?;
-        Ok(Response::new(verdict(&reply)))
+        self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
+        let reply = self.raft.pre_vote(vote_request(request.get_ref())?).await.map_err(unavailable)?;
+        Ok(Response::new(vote_reply(&reply)))
     }
 
     async fn snapshot(
@@ -334,23 +338,24 @@ impl Service for Members {
     ) -> Result<Response<proto::SnapshotReply>, Status> {
         let (metadata, extensions, mut parts) = request.into_parts();
         let first = parts.message().await?.and_then(|part| part.part);
-        let Some(Part::Head(head)) = first else { return Err(absent("a head")) };
-        self.admit_to_raft(&Request::from_parts(metadata, extensions, ()), head.envelope.as_ref())?;
-        let vote = head.vote.as_ref().map(wire::to_vote).ok_or_else(|| absent("a vote"))?;
+        let Some(Part::Head(head)) = first else { return Err(missing_field("a head")) };
+        self.authorize_for_raft(&Request::from_parts(metadata, extensions, ()), head.envelope.as_ref())?;
+        let vote = head.vote.as_ref().map(wire::to_vote).ok_or_else(|| missing_field("a vote"))?;
         let from = head.envelope.as_ref().map_or(0, |envelope| envelope.from);
         let meta = SnapshotMeta {
             last_log_id: head.last.as_ref().map(wire::to_log_id),
             last_membership: wire::to_stored_membership(head.membership.unwrap_or_default())
-                .map_err(broken)?,
+                .map_err(unavailable)?,
         };
-        self.check_history((from, vote), meta.last_log_id.as_ref(), &[]).await?;
-        let (store, gate) = (self.store.clone(), self.gate.clone());
-        let staging =
-            away(move || Staging::go_on(&store, &gate, &head.id, head.rows)).await.map_err(broken)?;
-        let staged = self.receive(parts, staging).await?;
-        self.check_snapshot((from, vote), meta.last_log_id, staged.family_number()).await?;
-        let snapshot = openraft::Snapshot { meta, snapshot: Copy::Staged(staged) };
-        let reply = self.raft.install_full_snapshot(vote, snapshot).await.map_err(broken)?;
+        self.check_log_divergence((from, vote), meta.last_log_id.as_ref(), &[]).await?;
+        let (store, gate) = (self.store.clone(), self.incoming_snapshot.clone());
+        let staging = run_blocking(move || SnapshotStaging::resume(&store, &gate, &head.id, head.rows))
+            .await
+            .map_err(unavailable)?;
+        let staged = self.receive_snapshot(parts, staging).await?;
+        self.check_snapshot_divergence((from, vote), meta.last_log_id, staged.family_number()).await?;
+        let snapshot = openraft::Snapshot { meta, snapshot: SnapshotPayload::Staged(staged) };
+        let reply = self.raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable)?;
         Ok(Response::new(proto::SnapshotReply { vote: Some(wire::vote(&reply.vote)) }))
     }
 
@@ -358,12 +363,12 @@ impl Service for Members {
         &self,
         request: Request<proto::StagedRequest>,
     ) -> Result<Response<proto::StagedReply>, Status> {
-        self.admit_to_raft(&request, request.get_ref().envelope.as_ref())?;
-        let rows = self.gate.staged(&request.get_ref().id).map_err(broken)?;
+        self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
+        let rows = self.incoming_snapshot.staged_rows(&request.get_ref().id).map_err(unavailable)?;
         // One that is under way had room when it began. Rows arrive less compressed than they lie at the sender.
-        let octets = if rows == 0 { request.get_ref().octets.saturating_mul(2) } else { 0 };
-        let headroom = self.headroom.clone();
-        away(move || headroom.admit(octets)).await.map_err(broken)?;
+        let bytes = if rows == 0 { request.get_ref().octets.saturating_mul(2) } else { 0 };
+        let headroom = self.space_check.clone();
+        run_blocking(move || headroom.check(bytes)).await.map_err(unavailable)?;
         Ok(Response::new(proto::StagedReply { rows }))
     }
 
@@ -371,14 +376,14 @@ impl Service for Members {
         &self,
         request: Request<proto::TransferRequest>,
     ) -> Result<Response<proto::TransferReply>, Status> {
-        self.admit_to_raft(&request, request.get_ref().envelope.as_ref())?;
+        self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
         let request = request.into_inner();
-        let from = request.from.as_ref().map(wire::to_vote).ok_or_else(|| absent("a vote"))?;
+        let from = request.from.as_ref().map(wire::to_vote).ok_or_else(|| missing_field("a vote"))?;
         let last = request.last.as_ref().map(wire::to_log_id);
-        let rpc = TransferLeaderRequest::<Types>::new(from, request.to, last);
+        let rpc = TransferLeaderRequest::<TypeConfig>::new(from, request.to, last);
         // It waits for the log here, by Raft's clock.
-        let taken = self.timing.pace.keep(self.raft.handle_transfer_leader(rpc)).await;
-        match taken.map_err(broken)? {
+        let taken = self.timing.heartbeat.scope(self.raft.handle_transfer_leader(rpc)).await;
+        match taken.map_err(unavailable)? {
             Ok(()) => Ok(Response::new(proto::TransferReply {})),
             Err(refused) => Err(Status::aborted(refused.to_string())),
         }
@@ -388,53 +393,56 @@ impl Service for Members {
         &self,
         request: Request<proto::ClusterKeyRequest>,
     ) -> Result<Response<proto::ClusterKeyReply>, Status> {
-        let member = self.admit_known(&request, request.get_ref().envelope.as_ref())?;
-        self.key_for(&member, request.get_ref().generation).map(Response::new)
+        let member = self.authorize_by_key(&request, request.get_ref().envelope.as_ref())?;
+        self.cluster_key_for(&member, request.get_ref().generation).map(Response::new)
     }
 
     async fn let_lead(
         &self,
         request: Request<proto::LetLeadRequest>,
     ) -> Result<Response<proto::LetLeadReply>, Status> {
-        self.admit_to_raft(&request, request.get_ref().envelope.as_ref())?;
-        self.admit_known(&request, request.get_ref().envelope.as_ref())?;
-        transfer_leader::answer(&self.raft, self.me, request.get_ref().to).await.map(Response::new)
+        self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
+        self.authorize_by_key(&request, request.get_ref().envelope.as_ref())?;
+        transfer_leader::handle_request(&self.raft, self.me, request.get_ref().to).await.map(Response::new)
     }
 
     async fn show(&self, request: Request<proto::ShowRequest>) -> Result<Response<proto::ShowReply>, Status> {
-        self.admit(&request, request.get_ref().envelope.as_ref())?;
-        self.door.show(request.into_inner()).await.map(Response::new)
+        self.authorize(&request, request.get_ref().envelope.as_ref())?;
+        self.render_queue.render(request.into_inner()).await.map(Response::new)
     }
 
     async fn propose(
         &self,
         request: Request<proto::ProposeRequest>,
     ) -> Result<Response<proto::ProposeReply>, Status> {
-        self.admit_to_raft(&request, request.get_ref().envelope.as_ref())?;
-        self.admit_known(&request, request.get_ref().envelope.as_ref())?;
-        let result = match self.raft.client_write(Proposal(led(&request.into_inner().command))).await {
-            Ok(written) => {
-                let outcome = prost::Message::encode_to_vec(&written.data.0);
-                propose_reply::Result::Outcome(outcome.into())
-            }
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
-                propose_reply::Result::Leader(to.leader_id.filter(|leader| *leader != self.me).unwrap_or(0))
-            }
-            Err(RaftError::APIError(unknown)) => return Err(Status::aborted(unknown.to_string())),
-            Err(RaftError::Fatal(fatal)) => return Err(broken(fatal)),
-        };
+        self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
+        self.authorize_by_key(&request, request.get_ref().envelope.as_ref())?;
+        let result =
+            match self.raft.client_write(Proposal(stamp_leader_time(&request.into_inner().command))).await {
+                Ok(written) => {
+                    let outcome = prost::Message::encode_to_vec(&written.data.0);
+                    propose_reply::Result::Outcome(outcome.into())
+                }
+                Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
+                    propose_reply::Result::Leader(
+                        to.leader_id.filter(|leader| *leader != self.me).unwrap_or(0),
+                    )
+                }
+                Err(RaftError::APIError(unknown)) => return Err(Status::aborted(unknown.to_string())),
+                Err(RaftError::Fatal(fatal)) => return Err(unavailable(fatal)),
+            };
         Ok(Response::new(proto::ProposeReply { result: Some(result) }))
     }
 }
 
-fn ballot(request: &proto::VoteRequest) -> Result<VoteRequest<Types>, Status> {
-    let vote = request.vote.as_ref().map(wire::to_vote).ok_or_else(|| absent("a vote"))?;
+fn vote_request(request: &proto::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
+    let vote = request.vote.as_ref().map(wire::to_vote).ok_or_else(|| missing_field("a vote"))?;
     let mut rpc = VoteRequest::new(vote, request.last.as_ref().map(wire::to_log_id));
     rpc.leadership_transfer = request.leader_transfer;
     Ok(rpc)
 }
 
-fn verdict(reply: &openraft::raft::VoteResponse<Types>) -> proto::VoteReply {
+fn vote_reply(reply: &openraft::raft::VoteResponse<TypeConfig>) -> proto::VoteReply {
     proto::VoteReply {
         vote: Some(wire::vote(&reply.vote)),
         granted: reply.vote_granted,
@@ -445,10 +453,10 @@ fn verdict(reply: &openraft::raft::VoteResponse<Types>) -> proto::VoteReply {
 /// Serves until told to stop: Raft's service those who show a certificate, the door whoever shows none. So a stranger asks one
 /// thing at a time, and cannot fill this node's memory with large messages.
 pub(crate) async fn serve(
-    entrance: Entrance,
+    entrance: LimitedListener,
     acceptor: Acceptor,
-    members: Members,
-    doorkeeper: Doorkeeper,
+    members: RaftService,
+    doorkeeper: JoinService,
     stop: oneshot::Receiver<()>,
 ) {
     let ((known, members_in), (strange, strangers_in)) = (mpsc::channel(64), mpsc::channel(64));
@@ -457,19 +465,19 @@ pub(crate) async fn serve(
         .http2_keepalive_interval(Some(Duration::from_secs(2)))
         .http2_keepalive_timeout(Some(Duration::from_secs(4)));
     let members = RaftServer::new(members)
-        .max_decoding_message_size(MESSAGE_OCTETS)
-        .max_encoding_message_size(MESSAGE_OCTETS);
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let raft = server
         .clone()
         .initial_stream_window_size(Some(4 << 20))
         .initial_connection_window_size(Some(8 << 20))
-        .max_concurrent_streams(REQUESTS)
+        .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
         .add_service(members)
         .serve_with_incoming_shutdown(ReceiverStream::new(members_in), stopped.clone());
     let door = server
-        .initial_connection_window_size(DOOR_WINDOW)
+        .initial_connection_window_size(JOIN_WINDOW_BYTES)
         .max_concurrent_streams(Some(1))
-        .add_service(DoorServer::new(doorkeeper).max_decoding_message_size(JOIN_OCTETS))
+        .add_service(DoorServer::new(doorkeeper).max_decoding_message_size(MAX_JOIN_REQUEST_BYTES))
         .serve_with_incoming_shutdown(ReceiverStream::new(strangers_in), stopped);
     let served = tokio::select! {
         served = try_join(raft, door) => served,
@@ -481,17 +489,21 @@ pub(crate) async fn serve(
     }
 }
 
-type Ready = mpsc::Sender<std::io::Result<TlsStream<Guest>>>;
+type ConnectionSender = mpsc::Sender<std::io::Result<TlsStream<LimitedStream>>>;
 
 /// Shakes hands with whoever comes, and tells members from strangers.
-async fn accept(mut entrance: Entrance, acceptor: Acceptor, (members, strangers): (Ready, Ready)) {
-    let places = Places::new(MEMBERS);
+async fn accept(
+    mut entrance: LimitedListener,
+    acceptor: Acceptor,
+    (members, strangers): (ConnectionSender, ConnectionSender),
+) {
+    let places = ConnLimit::new(MAX_MEMBER_CONNECTIONS);
     loop {
         let (guest, peer) = entrance.accept().await;
         let (acceptor, places) = (acceptor.clone(), places.clone());
         let (members, strangers) = (members.clone(), strangers.clone());
         tokio::spawn(async move {
-            match tokio::time::timeout(HANDSHAKE, acceptor.accept(guest)).await {
+            match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(guest)).await {
                 Ok(Ok(mut stream)) => {
                     let known = stream.get_ref().1.peer_certificates().is_some();
                     if known {

@@ -13,10 +13,10 @@ use tokio::sync::watch;
 
 /// Keys kept until all followers have seen them, mostly within a second: at about 100 octets each 6.5 MB, and more than a
 /// second's worth of 50,000 devices a second. At the bound the oldest go, and who had not seen them looks at everything.
-const KEPT: usize = 65_536;
+const MAX_BUFFERED_KEYS: usize = 65_536;
 
 /// Tables whose keys are kept, because somebody follows them. Of all others one learns only that something was applied.
-const FOLLOWED: [Table; 7] = [
+const TRACKED_TABLES: [Table; 7] = [
     Table::Units,
     Table::Devices,
     Table::Members,
@@ -27,34 +27,34 @@ const FOLLOWED: [Table; 7] = [
 ];
 
 /// A row that was put or removed.
-pub type Touched = (Table, Bytes);
+pub type ChangedRow = (Table, Bytes);
 
 /// What changed since the last look.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct ChangeSet {
     /// More than is known: look at everything. `rows` is then empty.
     pub everything: bool,
     /// Rows of the tables that are followed, in the order of their changes, each once. Other tables may have changed too.
-    pub rows: Vec<Touched>,
+    pub rows: Vec<ChangedRow>,
 }
 
 /// Where the state machine tells of changes; clones share it.
 #[derive(Clone)]
-pub struct Feed {
+pub struct ChangeFeed {
     ring: Arc<Mutex<Ring>>,
     /// Counts what was told.
-    told: watch::Sender<u64>,
+    published: watch::Sender<u64>,
     /// Counts the batches that changed measured ways.
-    ways: Arc<AtomicU64>,
+    reach_version: Arc<AtomicU64>,
     /// Why there will be no more changes.
-    ended: Arc<OnceLock<String>>,
+    fatal_error: Arc<OnceLock<String>>,
 }
 
 struct Ring {
     /// Number of the first key that is kept.
     first: u64,
-    kept: VecDeque<Touched>,
-    most: usize,
+    kept: VecDeque<ChangedRow>,
+    capacity: usize,
     /// The number of the key that each follower takes next; of those who have not looked yet there is none.
     next: BTreeMap<u64, u64>,
     /// How many followers there have been.
@@ -70,23 +70,29 @@ impl Ring {
     fn trim(&mut self) {
         let wanted = self.next.values().min().map_or(self.end(), |next| self.first.max(*next));
         let seen = (wanted - self.first) as usize;
-        let gone = seen.max(self.kept.len().saturating_sub(self.most));
+        let gone = seen.max(self.kept.len().saturating_sub(self.capacity));
         self.kept.drain(..gone);
         self.first += gone as u64;
     }
 }
 
-impl Feed {
+impl ChangeFeed {
     /// Nobody follows yet.
     #[allow(clippy::new_without_default, reason = "a feed belongs to one state machine")]
     pub fn new() -> Self {
-        Feed::holding(KEPT)
+        ChangeFeed::with_capacity(MAX_BUFFERED_KEYS)
     }
 
-    fn holding(most: usize) -> Self {
-        let ring = Ring { first: 0, kept: VecDeque::new(), most, next: BTreeMap::new(), followers: 0 };
+    fn with_capacity(most: usize) -> Self {
+        let ring =
+            Ring { first: 0, kept: VecDeque::new(), capacity: most, next: BTreeMap::new(), followers: 0 };
         let (told, ways, ended) = (watch::Sender::new(0), Arc::default(), Arc::default());
-        Feed { ring: Arc::new(Mutex::new(ring)), told, ways, ended }
+        ChangeFeed {
+            ring: Arc::new(Mutex::new(ring)),
+            published: told,
+            reach_version: ways,
+            fatal_error: ended,
+        }
     }
 
     fn ring(&self) -> MutexGuard<'_, Ring> {
@@ -94,82 +100,82 @@ impl Feed {
     }
 
     /// True for the keys that [`Feed::tell`] wants.
-    pub fn wants(table: Table) -> bool {
-        FOLLOWED.contains(&table)
+    pub fn is_tracked(table: Table) -> bool {
+        TRACKED_TABLES.contains(&table)
     }
 
     /// Measured ways have changed, in a batch that readers see by now: nobody wants their keys, only that it is so.
-    pub(crate) fn tell_ways(&self) {
-        self.ways.fetch_add(1, Ordering::Release);
+    pub(crate) fn bump_reach_version(&self) {
+        self.reach_version.fetch_add(1, Ordering::Release);
     }
 
     /// Another number whenever measured ways may be others. Take a view afterwards, not before.
-    pub(crate) fn ways(&self) -> u64 {
-        self.ways.load(Ordering::Acquire)
+    pub(crate) fn reach_version(&self) -> u64 {
+        self.reach_version.load(Ordering::Acquire)
     }
 
     /// Tells of a batch that readers see by now.
-    pub fn tell(&self, touched: Vec<Touched>) {
+    pub fn publish(&self, touched: Vec<ChangedRow>) {
         {
             let mut ring = self.ring();
             ring.kept.extend(touched);
             ring.trim();
         }
-        self.told.send_modify(|count| *count += 1);
+        self.published.send_modify(|count| *count += 1);
     }
 
     /// Tells that everything may be another: a snapshot was installed.
-    pub fn tell_everything(&self) {
+    pub fn publish_reset(&self) {
         {
             let mut ring = self.ring();
             // A jump that no follower has seen.
             ring.first = ring.end() + 1;
             ring.kept.clear();
         }
-        self.tell_ways();
-        self.told.send_modify(|count| *count += 1);
+        self.bump_reach_version();
+        self.published.send_modify(|count| *count += 1);
     }
 
     /// Tells why this node cannot go on; the first word counts. Raft may only find that nobody applies any more.
-    pub(crate) fn tell_end(&self, why: &impl ToString) {
-        let _ = self.ended.set(why.to_string());
+    pub(crate) fn set_fatal_error(&self, why: &impl ToString) {
+        let _ = self.fatal_error.set(why.to_string());
     }
 
     /// Why this node cannot go on, if so.
-    pub(crate) fn ended(&self) -> Option<&str> {
-        self.ended.get().map(String::as_str)
+    pub(crate) fn fatal_error(&self) -> Option<&str> {
+        self.fatal_error.get().map(String::as_str)
     }
 
     /// One that has seen nothing yet.
-    pub fn follow(&self) -> Changes {
-        let told = self.told.subscribe();
+    pub fn subscribe(&self) -> ChangeSubscriber {
+        let told = self.published.subscribe();
         let mut ring = self.ring();
         ring.followers += 1;
-        Changes { feed: self.clone(), told, number: ring.followers }
+        ChangeSubscriber { feed: self.clone(), told, number: ring.followers }
     }
 }
 
 /// One follower. The first look is at everything.
-pub struct Changes {
-    feed: Feed,
+pub struct ChangeSubscriber {
+    feed: ChangeFeed,
     told: watch::Receiver<u64>,
     /// Among all followers.
     number: u64,
 }
 
-impl std::fmt::Debug for Changes {
+impl std::fmt::Debug for ChangeSubscriber {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Changes({})", self.number)
     }
 }
 
-impl Drop for Changes {
+impl Drop for ChangeSubscriber {
     fn drop(&mut self) {
         self.feed.ring().next.remove(&self.number);
     }
 }
 
-impl Changes {
+impl ChangeSubscriber {
     /// Waits until something was applied since the last [`Changes::take`]; at once if something was. May be dropped
     /// and called again: nothing is lost.
     pub async fn changed(&self) {
@@ -179,25 +185,25 @@ impl Changes {
     }
 
     /// Another number whenever measured ways may be others, whose keys nobody keeps.
-    pub(crate) fn ways(&self) -> u64 {
-        self.feed.ways()
+    pub(crate) fn reach_version(&self) -> u64 {
+        self.feed.reach_version()
     }
 
     /// What changed since the last call. Take a view afterwards, not before.
-    pub fn take(&mut self) -> Seen {
+    pub fn take(&mut self) -> ChangeSet {
         self.told.mark_unchanged();
         let mut ring = self.feed.ring();
         let end = ring.end();
         let next = ring.next.insert(self.number, end);
         let Some(skip) = next.and_then(|next| next.checked_sub(ring.first)) else {
-            return Seen { everything: true, rows: Vec::new() };
+            return ChangeSet { everything: true, rows: Vec::new() };
         };
         let skip = usize::try_from(skip).unwrap_or(usize::MAX);
         let mut once = std::collections::HashSet::new();
         let rows = ring.kept.iter().skip(skip).filter(|touched| once.insert((*touched).clone()));
         let rows = rows.cloned().collect();
         ring.trim();
-        Seen { everything: false, rows }
+        ChangeSet { everything: false, rows }
     }
 }
 
@@ -205,65 +211,65 @@ impl Changes {
 mod tests {
     use super::*;
 
-    fn keys(numbers: std::ops::Range<u8>) -> Vec<Touched> {
+    fn keys(numbers: std::ops::Range<u8>) -> Vec<ChangedRow> {
         numbers.map(|n| (Table::Devices, Bytes::from(vec![n]))).collect()
     }
 
     #[test]
     fn a_follower_sees_each_change_once_and_in_order() {
-        let feed = Feed::holding(100);
-        feed.tell(keys(0..3));
-        let mut changes = feed.follow();
+        let feed = ChangeFeed::with_capacity(100);
+        feed.publish(keys(0..3));
+        let mut changes = feed.subscribe();
         assert!(changes.take().everything, "who comes new has seen nothing");
-        assert_eq!(changes.take(), Seen::default());
-        feed.tell(keys(3..5));
-        feed.tell(keys(4..6));
-        let mut other = feed.follow();
+        assert_eq!(changes.take(), ChangeSet::default());
+        feed.publish(keys(3..5));
+        feed.publish(keys(4..6));
+        let mut other = feed.subscribe();
         assert!(other.take().everything);
-        assert_eq!(changes.take(), Seen { everything: false, rows: keys(3..6) });
-        assert_eq!(changes.take(), Seen::default());
+        assert_eq!(changes.take(), ChangeSet { everything: false, rows: keys(3..6) });
+        assert_eq!(changes.take(), ChangeSet::default());
         assert!(feed.ring().kept.is_empty(), "nobody wants them any more");
-        feed.tell(keys(6..8));
+        feed.publish(keys(6..8));
         assert_eq!(changes.take().rows, keys(6..8));
         assert_eq!(feed.ring().kept.len(), 2, "for the other one");
         drop(other);
-        feed.tell(keys(8..9));
+        feed.publish(keys(8..9));
         assert_eq!(feed.ring().kept.len(), 1);
         assert_eq!(changes.take().rows, keys(8..9));
     }
 
     #[test]
     fn who_falls_behind_looks_at_everything_and_then_goes_on() {
-        let feed = Feed::holding(4);
-        let (mut slow, mut fast) = (feed.follow(), feed.follow());
+        let feed = ChangeFeed::with_capacity(4);
+        let (mut slow, mut fast) = (feed.subscribe(), feed.subscribe());
         let _ = (slow.take(), fast.take());
         for n in 0..3 {
-            feed.tell(keys(n * 3..n * 3 + 3));
+            feed.publish(keys(n * 3..n * 3 + 3));
             assert_eq!(fast.take().rows, keys(n * 3..n * 3 + 3));
         }
-        assert_eq!(slow.take(), Seen { everything: true, rows: Vec::new() });
-        feed.tell(keys(9..10));
+        assert_eq!(slow.take(), ChangeSet { everything: true, rows: Vec::new() });
+        feed.publish(keys(9..10));
         assert_eq!(slow.take().rows, keys(9..10));
         assert!(feed.ring().kept.len() <= 4);
     }
 
     #[test]
     fn a_snapshot_is_everything_even_for_who_was_up_to_date() {
-        let feed = Feed::holding(4);
-        let mut changes = feed.follow();
+        let feed = ChangeFeed::with_capacity(4);
+        let mut changes = feed.subscribe();
         let _ = changes.take();
-        feed.tell_everything();
+        feed.publish_reset();
         assert!(changes.take().everything);
-        feed.tell(keys(0..2));
+        feed.publish(keys(0..2));
         assert_eq!(changes.take().rows, keys(0..2));
     }
 
     #[tokio::test]
     async fn waiting_loses_nothing() {
-        let feed = Feed::holding(4);
-        let mut changes = feed.follow();
+        let feed = ChangeFeed::with_capacity(4);
+        let mut changes = feed.subscribe();
         let _ = changes.take();
-        feed.tell(Vec::new());
+        feed.publish(Vec::new());
         changes.changed().await;
         // Dropped and asked again before anything was taken.
         changes.changed().await;
@@ -271,7 +277,7 @@ mod tests {
         let waiting = changes.changed();
         tokio::pin!(waiting);
         assert!(futures::poll!(waiting.as_mut()).is_pending());
-        feed.tell(keys(0..1));
+        feed.publish(keys(0..1));
         waiting.await;
     }
 }

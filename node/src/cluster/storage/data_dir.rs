@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 use crate::cluster::OpenError;
 use crate::cluster::admission::refusal;
 
-pub(crate) const NODE: &str = "node.json";
+pub(crate) const NODE_JSON: &str = "node.json";
 pub(crate) const NODE_KEY: &str = "node.key";
 pub(crate) const NODE_CERTIFICATE: &str = "node.crt";
 pub(crate) const CA_CERTIFICATE: &str = "ca.crt";
@@ -31,7 +31,7 @@ const FORMAT: u32 = 1;
 
 /// What `node.json` says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Card {
+pub(crate) struct NodeMetadata {
     pub(crate) format: u32,
     pub(crate) id: u64,
     pub(crate) name: String,
@@ -51,28 +51,28 @@ pub(crate) struct Card {
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
-    node: Card,
+    node: NodeMetadata,
     sha256: String,
 }
 
 /// A locked data directory.
-pub(crate) struct Directory {
+pub(crate) struct DataDir {
     path: PathBuf,
     _lock: File,
 }
 
-fn sha256(octets: &[u8]) -> String {
-    HEXLOWER.encode(&crate::tls::pin(octets))
+fn sha256(bytes: &[u8]) -> String {
+    HEXLOWER.encode(&crate::tls::pin(bytes))
 }
 
 /// Takes from everybody else what an existing directory of a node lets them do: RocksDB makes its files as the process'
 /// mask says, and the control socket is there for a moment before it is restricted. A directory that holds other things
 /// is somebody else's to close.
-fn close(path: &Path) {
+fn restrict_permissions(path: &Path) {
     let Ok(meta) = fs::metadata(path) else { return };
     let mode = meta.permissions().mode();
     let ours =
-        path.join(NODE).exists() || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
+        path.join(NODE_JSON).exists() || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
     let shared = mode & 0o1000 != 0;
     if mode & 0o077 == 0 || shared || !ours {
         return;
@@ -85,7 +85,7 @@ fn close(path: &Path) {
     }
 }
 
-impl Directory {
+impl DataDir {
     /// Locks `path`, creating it when `create`.
     pub(crate) fn lock(path: &Path, create: bool) -> Result<Self, OpenError> {
         let failed = |reason: io::Error| OpenError::Directory(path.to_owned(), reason);
@@ -94,7 +94,7 @@ impl Directory {
         } else if !path.is_dir() {
             return Err(OpenError::Empty(path.to_owned()));
         }
-        close(path);
+        restrict_permissions(path);
         let lock = OpenOptions::new()
             .create(true)
             .truncate(false)
@@ -103,7 +103,7 @@ impl Directory {
             .open(path.join(LOCK))
             .map_err(failed)?;
         match lock.try_lock() {
-            Ok(()) => Ok(Directory { path: path.to_owned(), _lock: lock }),
+            Ok(()) => Ok(DataDir { path: path.to_owned(), _lock: lock }),
             Err(fs::TryLockError::WouldBlock) => Err(OpenError::InUse(path.to_owned())),
             Err(fs::TryLockError::Error(reason)) => Err(failed(reason)),
         }
@@ -118,15 +118,15 @@ impl Directory {
     }
 
     /// Refuses a directory that holds a node, clears what an unfinished first start left.
-    pub(crate) fn claim(&self) -> Result<(), OpenError> {
-        if self.path.join(NODE).exists() {
+    pub(crate) fn prepare_for_new_node(&self) -> Result<(), OpenError> {
+        if self.path.join(NODE_JSON).exists() {
             return Err(OpenError::Occupied(self.path.clone()));
         }
         let (marker, db) = (self.path.join(UNFINISHED), self.db());
         if db.exists() && !marker.exists() {
             // Somebody's log without somebody's name: never ours to delete.
             return Err(OpenError::Damaged {
-                file: self.path.join(NODE),
+                file: self.path.join(NODE_JSON),
                 reason: "it is missing beside a database; restore it, or use an empty directory".into(),
             });
         }
@@ -134,27 +134,31 @@ impl Directory {
         if db.exists() {
             fs::remove_dir_all(&db).map_err(failed)?;
         }
-        refusal::clear(&self.path).map_err(failed)?;
-        put(&self.path, UNFINISHED, b"").map_err(failed)
+        refusal::clear_all(&self.path).map_err(failed)?;
+        write_file_atomically(&self.path, UNFINISHED, b"").map_err(failed)
     }
 
     /// Writes the files and the card that names them, so that a crash leaves all of the old ones or all of the new ones:
     /// each is whole beside its place before the card is written, and a later start puts there what is named.
-    pub(crate) fn settle(&self, card: &mut Card, files: &[(&str, &[u8])]) -> io::Result<()> {
+    pub(crate) fn write_atomically(
+        &self,
+        card: &mut NodeMetadata,
+        files: &[(&str, &[u8])],
+    ) -> io::Result<()> {
         // The caller's card says what is on the disk, so it changes when that has.
         let mut next = card.clone();
-        for (name, octets) in files {
-            put_aside(&self.path, name, octets)?;
-            next.files.insert((*name).to_owned(), sha256(octets));
+        for (name, bytes) in files {
+            write_temp(&self.path, name, bytes)?;
+            next.files.insert((*name).to_owned(), sha256(bytes));
         }
         File::open(&self.path)?.sync_all()?;
         next.format = FORMAT;
         let text = serde_json::to_string(&next)?;
         let stored = Stored { node: next.clone(), sha256: sha256(text.as_bytes()) };
-        put(&self.path, NODE, &serde_json::to_vec_pretty(&stored)?)?;
+        write_file_atomically(&self.path, NODE_JSON, &serde_json::to_vec_pretty(&stored)?)?;
         *card = next;
         for (name, _) in files {
-            put_in_place(&self.path, name)?;
+            rename_into_place(&self.path, name)?;
         }
         match fs::remove_file(self.path.join(UNFINISHED)) {
             Err(reason) if reason.kind() != io::ErrorKind::NotFound => Err(reason),
@@ -163,47 +167,47 @@ impl Directory {
     }
 
     /// Reads and checks the card.
-    pub(crate) fn card(&self) -> Result<Card, OpenError> {
-        card(&self.path)
+    pub(crate) fn read_metadata(&self) -> Result<NodeMetadata, OpenError> {
+        read_metadata(&self.path)
     }
 
     /// Reads a file that the card names and checks it; puts it in its place where a crash left it beside.
-    pub(crate) fn file(&self, card: &Card, name: &str) -> Result<Zeroizing<Vec<u8>>, OpenError> {
-        let octets = file(&self.path, card, name)?;
-        if fs::read(self.path.join(name)).ok().as_deref() != Some(octets.as_slice()) {
+    pub(crate) fn read_file(&self, card: &NodeMetadata, name: &str) -> Result<Zeroizing<Vec<u8>>, OpenError> {
+        let bytes = read_file(&self.path, card, name)?;
+        if fs::read(self.path.join(name)).ok().as_deref() != Some(bytes.as_slice()) {
             let failed = |reason| OpenError::Directory(self.path.clone(), reason);
-            put_in_place(&self.path, name).map_err(failed)?;
+            rename_into_place(&self.path, name).map_err(failed)?;
         }
-        Ok(octets)
+        Ok(bytes)
     }
 }
 
 /// Where a file is until it is whole.
-fn aside(path: &Path, name: &str) -> PathBuf {
+fn temp_path(path: &Path, name: &str) -> PathBuf {
     path.join(format!(".{name}.new"))
 }
 
 /// Writes a file of the directory `path` so that a crash leaves the old one or the new one.
-pub(crate) fn put(path: &Path, name: &str, octets: &[u8]) -> io::Result<()> {
-    put_aside(path, name, octets)?;
-    put_in_place(path, name)
+pub(crate) fn write_file_atomically(path: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    write_temp(path, name, bytes)?;
+    rename_into_place(path, name)
 }
 
-fn put_aside(path: &Path, name: &str, octets: &[u8]) -> io::Result<()> {
-    let aside = aside(path, name);
+fn write_temp(path: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let aside = temp_path(path, name);
     let mut file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(aside)?;
-    file.write_all(octets)?;
+    file.write_all(bytes)?;
     file.sync_all()
 }
 
-fn put_in_place(path: &Path, name: &str) -> io::Result<()> {
-    fs::rename(aside(path, name), path.join(name))?;
+fn rename_into_place(path: &Path, name: &str) -> io::Result<()> {
+    fs::rename(temp_path(path, name), path.join(name))?;
     File::open(path)?.sync_all()
 }
 
 /// Reads and checks the card of a directory, locked or not.
-pub(crate) fn card(path: &Path) -> Result<Card, OpenError> {
-    let file = path.join(NODE);
+pub(crate) fn read_metadata(path: &Path) -> Result<NodeMetadata, OpenError> {
+    let file = path.join(NODE_JSON);
     let damaged = |reason: String| OpenError::Damaged { file: file.clone(), reason };
     let text = match fs::read(&file) {
         Ok(text) => text,
@@ -224,23 +228,27 @@ pub(crate) fn card(path: &Path) -> Result<Card, OpenError> {
 }
 
 /// Reads a file that the card names and checks it.
-pub(crate) fn file(path: &Path, card: &Card, name: &str) -> Result<Zeroizing<Vec<u8>>, OpenError> {
+pub(crate) fn read_file(
+    path: &Path,
+    card: &NodeMetadata,
+    name: &str,
+) -> Result<Zeroizing<Vec<u8>>, OpenError> {
     let damaged = |reason: String| OpenError::Damaged { file: path.join(name), reason };
     let expected = card.files.get(name);
-    let named = |octets: &Zeroizing<Vec<u8>>| expected == Some(&sha256(octets));
-    if let Some(octets) = fs::read(aside(path, name)).ok().map(Zeroizing::new).filter(named) {
-        return Ok(octets);
+    let named = |bytes: &Zeroizing<Vec<u8>>| expected == Some(&sha256(bytes));
+    if let Some(bytes) = fs::read(temp_path(path, name)).ok().map(Zeroizing::new).filter(named) {
+        return Ok(bytes);
     }
-    let octets = Zeroizing::new(fs::read(path.join(name)).map_err(|why| damaged(why.to_string()))?);
+    let bytes = Zeroizing::new(fs::read(path.join(name)).map_err(|why| damaged(why.to_string()))?);
     match expected {
-        Some(_) if named(&octets) => Ok(octets),
+        Some(_) if named(&bytes) => Ok(bytes),
         Some(_) => Err(damaged("its SHA-256 is not the one that node.json names".into())),
         None => Err(damaged("node.json does not name it".into())),
     }
 }
 
 /// 16 octets from hex.
-pub(crate) fn octets16(text: &str) -> Option<[u8; 16]> {
+pub(crate) fn decode_hex16(text: &str) -> Option<[u8; 16]> {
     HEXLOWER.decode(text.as_bytes()).ok()?.try_into().ok()
 }
 
@@ -251,8 +259,8 @@ mod tests {
     #[test]
     fn a_crash_between_files_leaves_the_old_ones_or_the_new_ones() {
         let dir = tempfile::TempDir::new().unwrap();
-        let directory = Directory::lock(dir.path(), true).unwrap();
-        let mut card = Card {
+        let directory = DataDir::lock(dir.path(), true).unwrap();
+        let mut card = NodeMetadata {
             format: 0,
             id: 1,
             name: "n1".into(),
@@ -267,28 +275,28 @@ mod tests {
             files: BTreeMap::new(),
         };
         let place = |name: &str| dir.path().join(name);
-        let both = |directory: &Directory| {
-            let card = directory.card().unwrap();
-            [NODE_KEY, NODE_CERTIFICATE].map(|name| directory.file(&card, name).unwrap().to_vec())
+        let both = |directory: &DataDir| {
+            let card = directory.read_metadata().unwrap();
+            [NODE_KEY, NODE_CERTIFICATE].map(|name| directory.read_file(&card, name).unwrap().to_vec())
         };
-        directory.settle(&mut card, &[(NODE_KEY, b"old"), (NODE_CERTIFICATE, b"of old")]).unwrap();
-        let before = fs::read(place(NODE)).unwrap();
-        directory.settle(&mut card, &[(NODE_KEY, b"new"), (NODE_CERTIFICATE, b"of new")]).unwrap();
+        directory.write_atomically(&mut card, &[(NODE_KEY, b"old"), (NODE_CERTIFICATE, b"of old")]).unwrap();
+        let before = fs::read(place(NODE_JSON)).unwrap();
+        directory.write_atomically(&mut card, &[(NODE_KEY, b"new"), (NODE_CERTIFICATE, b"of new")]).unwrap();
         assert_eq!(both(&directory), [b"new".to_vec(), b"of new".to_vec()]);
         // The card was not written yet: what lies beside is nobody's.
-        let after = fs::read(place(NODE)).unwrap();
+        let after = fs::read(place(NODE_JSON)).unwrap();
         for (name, old) in [(NODE_KEY, "old"), (NODE_CERTIFICATE, "of old")] {
-            fs::rename(place(name), aside(dir.path(), name)).unwrap();
+            fs::rename(place(name), temp_path(dir.path(), name)).unwrap();
             fs::write(place(name), old).unwrap();
         }
-        fs::write(place(NODE), before).unwrap();
+        fs::write(place(NODE_JSON), before).unwrap();
         assert_eq!(both(&directory), [b"old".to_vec(), b"of old".to_vec()]);
         // It was, and one of the files is in its place already.
-        fs::write(place(NODE), after).unwrap();
-        put_in_place(dir.path(), NODE_KEY).unwrap();
+        fs::write(place(NODE_JSON), after).unwrap();
+        rename_into_place(dir.path(), NODE_KEY).unwrap();
         assert_eq!(both(&directory), [b"new".to_vec(), b"of new".to_vec()]);
         assert_eq!(fs::read(place(NODE_CERTIFICATE)).unwrap(), b"of new", "a start finishes what was begun");
-        assert!(!aside(dir.path(), NODE_CERTIFICATE).exists());
+        assert!(!temp_path(dir.path(), NODE_CERTIFICATE).exists());
     }
 
     #[test]
@@ -302,16 +310,16 @@ mod tests {
             path
         };
         let empty = made("empty", 0o755);
-        drop(Directory::lock(&empty, true).unwrap());
+        drop(DataDir::lock(&empty, true).unwrap());
         assert_eq!(mode(&empty), 0o700);
         let node = made("node", 0o750);
-        fs::write(node.join(NODE), "{}").unwrap();
-        drop(Directory::lock(&node, false).unwrap());
+        fs::write(node.join(NODE_JSON), "{}").unwrap();
+        drop(DataDir::lock(&node, false).unwrap());
         assert_eq!(mode(&node), 0o700);
         // Not ours alone.
         let (others, shared) = (made("others", 0o755), made("shared", 0o1777));
         fs::write(others.join("file"), "x").unwrap();
-        drop((Directory::lock(&others, true).unwrap(), Directory::lock(&shared, true).unwrap()));
+        drop((DataDir::lock(&others, true).unwrap(), DataDir::lock(&shared, true).unwrap()));
         assert_eq!((mode(&others), mode(&shared)), (0o755, 0o1777));
     }
 }

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quire_coordinator::store::tables::{Fault, Key, Read, Row, Table};
+use quire_coordinator::store::tables::{RawRow, RowKey, Table, TableError, TableRead};
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBPinnableSlice,
     DBRawIterator, LogLevel, Options, ReadOptions, Snapshot, WriteBatch, WriteOptions,
@@ -53,52 +53,52 @@ pub(crate) mod key {
 /// What RocksDB said; the node can only stop and report it.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}: {reason}")]
-pub(crate) struct StoreError {
+pub(crate) struct NodeDbError {
     pub(crate) what: &'static str,
     pub(crate) reason: String,
 }
 
-impl StoreError {
+impl NodeDbError {
     pub(crate) fn new(what: &'static str, reason: impl std::fmt::Display) -> Self {
-        StoreError { what, reason: reason.to_string() }
+        NodeDbError { what, reason: reason.to_string() }
     }
 }
 
-impl From<StoreError> for std::io::Error {
-    fn from(error: StoreError) -> Self {
+impl From<NodeDbError> for std::io::Error {
+    fn from(error: NodeDbError) -> Self {
         std::io::Error::other(error.to_string())
     }
 }
 
 /// All families' memtables together: at one of them a family is flushed.
-const MEMTABLES: usize = 16 << 20;
+const TOTAL_MEMTABLE_BYTES: usize = 16 << 20;
 /// One family's: a flush makes a file of about half of it.
-const MEMTABLE: usize = 16 << 20;
+const MEMTABLE_BYTES: usize = 16 << 20;
 /// Of a memtable, for its filter: 160 KB each, some 40 bits a row at 500 octets.
-const MEMTABLE_FILTER: f64 = 0.01;
+const MEMTABLE_BLOOM_RATIO: f64 = 0.01;
 /// New files of a state family that are compacted together, each of 8 MB and less.
-const NEW_FILES: i32 = 12;
+const L0_COMPACTION_TRIGGER: i32 = 12;
 /// What the rows of a file have in common is written once: a dictionary of so many octets, made of so many. A file of
 /// devices' rows has 30 % less than without one, in the same time at the first of zstd's levels.
-const DICTIONARY: i32 = 16 << 10;
-const MADE_OF: i32 = 100 * DICTIONARY;
+const DICTIONARY_BYTES: i32 = 16 << 10;
+const DICTIONARY_TRAINING_BYTES: i32 = 100 * DICTIONARY_BYTES;
 /// A state family's files at most.
-const STATE_FILE: u64 = 16 << 20;
+const STATE_FILE_BYTES: u64 = 16 << 20;
 /// Of a file, held in memory until its dictionary is there. Held whole, files left some 14 MB of holes in the heap behind, and
 /// drove all else out of the cache, which is charged with them.
 const DICTIONARY_BUFFER: &str = "{max_dict_buffer_bytes=4194304}";
 /// Blocks of all families. Reads go round the whole fleet, so a cache that is smaller than it hits rarely whatever its size:
 /// 64 MB were no faster at 100,000 devices. Indices and filters stand beside it, some 2 octets a row, 20 MB for the rows of
 /// a million devices: in it they would drive each other out, and a filter is read whole.
-const CACHE: usize = 8 << 20;
+const BLOCK_CACHE_BYTES: usize = 8 << 20;
 /// Bounds the replay at a start, and the disk that it takes.
-const WAL: u64 = 96 << 20;
+const MAX_WAL_BYTES: u64 = 96 << 20;
 
 fn family_options(name: &'static str, cache: &Cache) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     let mut options = Options::default();
-    options.set_write_buffer_size(MEMTABLE);
+    options.set_write_buffer_size(MEMTABLE_BYTES);
     options.set_compression_type(DBCompressionType::Lz4);
     if STATE.contains(&name) {
         // Rows of one table are alike: larger blocks and a slower compression where most of the rows are. Most keys that
@@ -107,16 +107,16 @@ fn family_options(name: &'static str, cache: &Cache) -> Options {
         blocks.set_bloom_filter(10.0, false);
         options.set_bottommost_compression_type(DBCompressionType::Zstd);
         // Windows and strategy are zstd's own.
-        options.set_bottommost_compression_options(-14, 1, 0, DICTIONARY, true);
-        options.set_bottommost_zstd_max_train_bytes(MADE_OF, true);
-        options.set_target_file_size_base(STATE_FILE);
+        options.set_bottommost_compression_options(-14, 1, 0, DICTIONARY_BYTES, true);
+        options.set_bottommost_zstd_max_train_bytes(DICTIONARY_TRAINING_BYTES, true);
+        options.set_target_file_size_base(STATE_FILE_BYTES);
         // Readings touch rows all over the tables, so each compaction of new files writes most of the next level anew:
         // with 12 files instead of 4 that is a third as often. At 20, writes are slowed.
-        options.set_level_zero_file_num_compaction_trigger(NEW_FILES);
+        options.set_level_zero_file_num_compaction_trigger(L0_COMPACTION_TRIGGER);
         // Of a new device nearly all keys are new, and of a known one most are not in the newest memtable.
         options.set_memtable_whole_key_filtering(true);
-        options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER);
-        merge_operator::understand(&mut options);
+        options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO);
+        merge_operator::install(&mut options);
     }
     options.set_block_based_table_factory(&blocks);
     options
@@ -124,13 +124,13 @@ fn family_options(name: &'static str, cache: &Cache) -> Options {
 
 /// A handle on the open database; clones share it.
 #[derive(Clone)]
-pub(crate) struct Store {
+pub(crate) struct NodeDb {
     db: Arc<DB>,
 }
 
-impl Store {
+impl NodeDb {
     /// Opens or creates the database in `path`.
-    pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
+    pub(crate) fn open(path: &Path) -> Result<Self, NodeDbError> {
         let mut options = Options::default();
         options.create_if_missing(true);
         options.create_missing_column_families(true);
@@ -140,31 +140,31 @@ impl Store {
         options.set_log_level(LogLevel::Warn);
         options.set_max_log_file_size(8 << 20);
         options.set_keep_log_file_num(4);
-        options.set_max_total_wal_size(WAL);
-        options.set_db_write_buffer_size(MEMTABLES);
+        options.set_max_total_wal_size(MAX_WAL_BYTES);
+        options.set_db_write_buffer_size(TOTAL_MEMTABLE_BYTES);
         // A background file reaches the disk as it is written, so that a sync of the log finds little to wait for.
         options.set_bytes_per_sync(1 << 20);
-        let cache = Cache::new_lru_cache(CACHE);
+        let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
         let families = [META, LOG, STATE[0], STATE[1], SPOOL]
             .map(|name| ColumnFamilyDescriptor::new(name, family_options(name, &cache)));
         let db = DB::open_cf_descriptors(&options, path, families)
-            .map_err(|reason| StoreError::new("open the database", reason))?;
-        Ok(Store { db: Arc::new(db) })
+            .map_err(|reason| NodeDbError::new("open the database", reason))?;
+        Ok(NodeDb { db: Arc::new(db) })
     }
 
     /// Opens the database of a node that does not run, for reading alone: nothing is locked, made or written.
-    pub(crate) fn open_to_read(path: &Path) -> Result<Self, StoreError> {
+    pub(crate) fn open_read_only(path: &Path) -> Result<Self, NodeDbError> {
         let mut options = Options::default();
         options.set_paranoid_checks(true);
         options.set_max_open_files(256);
         let families = [META, LOG, STATE[0], STATE[1], SPOOL].map(|name| {
             let mut options = Options::default();
-            merge_operator::understand(&mut options);
+            merge_operator::install(&mut options);
             ColumnFamilyDescriptor::new(name, options)
         });
         let db = DB::open_cf_descriptors_read_only(&options, path, families, false)
-            .map_err(|reason| StoreError::new("open the database to read it", reason))?;
-        Ok(Store { db: Arc::new(db) })
+            .map_err(|reason| NodeDbError::new("open the database to read it", reason))?;
+        Ok(NodeDb { db: Arc::new(db) })
     }
 
     pub(crate) fn db(&self) -> &DB {
@@ -172,30 +172,30 @@ impl Store {
     }
 
     /// Of a name that [`Store::open`] opened.
-    pub(crate) fn family(&self, name: &'static str) -> Result<&ColumnFamily, StoreError> {
+    pub(crate) fn family(&self, name: &'static str) -> Result<&ColumnFamily, NodeDbError> {
         family(&self.db, name)
     }
 
-    pub(crate) fn meta(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    pub(crate) fn meta(&self, key: &[u8]) -> Result<Option<Vec<u8>>, NodeDbError> {
         let family = self.family(META)?;
-        self.db.get_cf(family, key).map_err(|reason| StoreError::new("read the meta family", reason))
+        self.db.get_cf(family, key).map_err(|reason| NodeDbError::new("read the meta family", reason))
     }
 
     /// Has compactions hold no more than [`DICTIONARY_BUFFER`]. The binding has no setter for that, and this writes two small
     /// files: a start need not wait for it.
-    pub(crate) fn bound_dictionaries(&self) -> Result<(), StoreError> {
+    pub(crate) fn limit_dictionary_buffers(&self) -> Result<(), NodeDbError> {
         for name in STATE {
             let options = [("bottommost_compression_opts", DICTIONARY_BUFFER)];
             self.db
                 .set_options_cf(self.family(name)?, &options)
-                .map_err(|reason| StoreError::new("bound the buffers of dictionaries", reason))?;
+                .map_err(|reason| NodeDbError::new("bound the buffers of dictionaries", reason))?;
         }
         Ok(())
     }
 
     /// Counts this start of the directory; on disk before anybody hears of it.
-    pub(crate) fn count_start(&self) -> Result<u64, StoreError> {
-        let before = self.meta(key::BOOT)?.and_then(|octets| octets.try_into().ok());
+    pub(crate) fn increment_start_count(&self) -> Result<u64, NodeDbError> {
+        let before = self.meta(key::BOOT)?.and_then(|bytes| bytes.try_into().ok());
         let now = before.map_or(0, u64::from_be_bytes) + 1;
         let mut batch = WriteBatch::default();
         batch.put_cf(self.family(META)?, key::BOOT, now.to_be_bytes());
@@ -204,26 +204,26 @@ impl Store {
     }
 
     /// Writes without waiting for the disk; ordered before every later synced write.
-    pub(crate) fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
-        self.db.write(batch).map_err(|reason| StoreError::new("write a batch", reason))
+    pub(crate) fn write(&self, batch: WriteBatch) -> Result<(), NodeDbError> {
+        self.db.write(batch).map_err(|reason| NodeDbError::new("write a batch", reason))
     }
 
     /// Writes and waits until it, and everything before it, is on disk.
-    pub(crate) fn write_synced(&self, batch: WriteBatch) -> Result<(), StoreError> {
+    pub(crate) fn write_synced(&self, batch: WriteBatch) -> Result<(), NodeDbError> {
         let mut options = WriteOptions::default();
         options.set_sync(true);
-        self.db.write_opt(batch, &options).map_err(|reason| StoreError::new("write a synced batch", reason))
+        self.db.write_opt(batch, &options).map_err(|reason| NodeDbError::new("write a synced batch", reason))
     }
 
     /// Waits until everything written is on disk.
-    pub(crate) fn sync(&self) -> Result<(), StoreError> {
-        self.db.flush_wal(true).map_err(|reason| StoreError::new("sync the write-ahead log", reason))
+    pub(crate) fn sync(&self) -> Result<(), NodeDbError> {
+        self.db.flush_wal(true).map_err(|reason| NodeDbError::new("sync the write-ahead log", reason))
     }
 
     /// Octets of the tables' files, and of those among them that hold readings alone.
-    pub(crate) fn sizes(&self) -> Result<(u64, u64), StoreError> {
-        let family = STATE[self.active()?];
-        let files = self.db.live_files().map_err(|reason| StoreError::new("measure the tables", reason))?;
+    pub(crate) fn table_sizes(&self) -> Result<(u64, u64), NodeDbError> {
+        let family = STATE[self.active_family()?];
+        let files = self.db.live_files().map_err(|reason| NodeDbError::new("measure the tables", reason))?;
         let (mut tables, mut readings) = (0, 0);
         for file in files.into_iter().filter(|file| file.column_family_name == family) {
             let size = file.size as u64;
@@ -238,52 +238,52 @@ impl Store {
 
     /// Takes the removed rows of a table off the disk now, not when enough of them have gathered. Writes files anew before
     /// it deletes the old ones, for minutes on a slow disk.
-    pub(crate) fn compact(&self, table: Table) -> Result<(), StoreError> {
-        let family = self.family(STATE[self.active()?])?;
+    pub(crate) fn compact(&self, table: Table) -> Result<(), NodeDbError> {
+        let family = self.family(STATE[self.active_family()?])?;
         self.db.compact_range_cf(family, Some([table as u8]), Some([table as u8 + 1]));
         Ok(())
     }
 
     /// As [`Store::compact`], of all that is in the state family that is not in force.
-    pub(crate) fn compact_idle(&self) -> Result<(), StoreError> {
-        let family = self.family(STATE[1 - self.active()?])?;
+    pub(crate) fn compact_inactive(&self) -> Result<(), NodeDbError> {
+        let family = self.family(STATE[1 - self.active_family()?])?;
         self.db.compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
         Ok(())
     }
 
     /// The state family in force: 0 or 1.
-    pub(crate) fn active(&self) -> Result<usize, StoreError> {
+    pub(crate) fn active_family(&self) -> Result<usize, NodeDbError> {
         Ok(active_of(self.meta(key::ACTIVE)?.as_deref()))
     }
 
     /// One consistent moment of everything.
-    pub(crate) fn view(&self) -> Result<View, StoreError> {
-        let cell = Moment::new(self.db.clone(), |db| db.snapshot());
+    pub(crate) fn view(&self) -> Result<DbView, NodeDbError> {
+        let cell = OwnedSnapshot::new(self.db.clone(), |db| db.snapshot());
         let marked = cell.with_dependent(|db, snapshot| {
             let family = family(db, META)?;
             snapshot
                 .get_cf(family, key::ACTIVE)
-                .map_err(|reason| StoreError::new("read the meta family", reason))
+                .map_err(|reason| NodeDbError::new("read the meta family", reason))
         })?;
-        Ok(View { active: active_of(marked.as_deref()), moment: Arc::new(cell) })
+        Ok(DbView { active: active_of(marked.as_deref()), snapshot: Arc::new(cell) })
     }
 
     /// How many handles and views are alive, this one included.
-    pub(crate) fn holders(&self) -> usize {
+    pub(crate) fn handle_count(&self) -> usize {
         Arc::strong_count(&self.db)
     }
 }
 
 fn active_of(marked: Option<&[u8]>) -> usize {
-    usize::from(marked.and_then(|octets| octets.first().copied()) == Some(1))
+    usize::from(marked.and_then(|bytes| bytes.first().copied()) == Some(1))
 }
 
-fn family<'a>(db: &'a DB, name: &'static str) -> Result<&'a ColumnFamily, StoreError> {
-    db.cf_handle(name).ok_or_else(|| StoreError::new("find a column family", name))
+fn family<'a>(db: &'a DB, name: &'static str) -> Result<&'a ColumnFamily, NodeDbError> {
+    db.cf_handle(name).ok_or_else(|| NodeDbError::new("find a column family", name))
 }
 
 self_cell::self_cell!(
-    struct Moment {
+    struct OwnedSnapshot {
         owner: Arc<DB>,
         #[covariant]
         dependent: Snapshot,
@@ -292,85 +292,92 @@ self_cell::self_cell!(
 
 /// The tables and marks at one moment. Keep it short: it holds back the space of whatever changes after.
 #[derive(Clone)]
-pub struct View {
-    moment: Arc<Moment>,
+pub struct DbView {
+    snapshot: Arc<OwnedSnapshot>,
     active: usize,
 }
 
-impl std::fmt::Debug for View {
+impl std::fmt::Debug for DbView {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("View(..)")
     }
 }
 
-impl View {
+impl DbView {
     /// A mark of this moment.
-    pub(crate) fn meta(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.moment.with_dependent(|db, snapshot| {
+    pub(crate) fn meta(&self, key: &[u8]) -> Result<Option<Vec<u8>>, NodeDbError> {
+        self.snapshot.with_dependent(|db, snapshot| {
             let family = family(db, META)?;
-            snapshot.get_cf(family, key).map_err(|reason| StoreError::new("read the meta family", reason))
+            snapshot.get_cf(family, key).map_err(|reason| NodeDbError::new("read the meta family", reason))
         })
     }
 
     /// Raw state rows from `from` (included) in key order: the stored form, for snapshots. Stops after
     /// `limit` rows or once `octets` are gathered.
-    pub(crate) fn raw(&self, from: &[u8], limit: usize, octets: usize) -> Result<Vec<Row>, StoreError> {
-        self.moment.with_dependent(|db, snapshot| {
+    pub(crate) fn raw_rows(
+        &self,
+        from: &[u8],
+        limit: usize,
+        bytes: usize,
+    ) -> Result<Vec<RawRow>, NodeDbError> {
+        self.snapshot.with_dependent(|db, snapshot| {
             let family = family(db, STATE[self.active])?;
             let mut options = ReadOptions::default();
             // All is read once: it must not drive out what is read again and again.
             options.fill_cache(false);
-            page(&SnapshotSource(snapshot), family, from, options, (limit, octets))
+            page(&SnapshotSource(snapshot), family, from, options, (limit, bytes))
         })
     }
 }
 
-impl Read for View {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
-        self.moment.with_dependent(|db, snapshot| get(&SnapshotSource(snapshot), db, self.active, table, key))
+impl TableRead for DbView {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
+        self.snapshot
+            .with_dependent(|db, snapshot| get(&SnapshotSource(snapshot), db, self.active, table, key))
     }
 
-    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, Fault> {
-        self.moment.with_dependent(|db, snapshot| {
+    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
+        self.snapshot.with_dependent(|db, snapshot| {
             between(&SnapshotSource(snapshot), db, self.active, table, (from, to), limit)
         })
     }
 }
 
 /// The tables as they are now, for the one thread that applies.
-pub(crate) struct Tables<'a> {
-    pub(crate) store: &'a Store,
+pub(crate) struct LiveTables<'a> {
+    pub(crate) store: &'a NodeDb,
     pub(crate) active: usize,
 }
 
-impl Tables<'_> {
+impl LiveTables<'_> {
     /// Whether no table has a row.
-    pub(crate) fn is_empty(&self) -> Result<bool, StoreError> {
+    pub(crate) fn is_empty(&self) -> Result<bool, NodeDbError> {
         let mut walk = self.store.db().raw_iterator_cf(self.store.family(STATE[self.active])?);
         walk.seek_to_first();
-        walk.status().map_err(|reason| StoreError::new("read the tables", reason))?;
+        walk.status().map_err(|reason| NodeDbError::new("read the tables", reason))?;
         Ok(!walk.valid())
     }
 }
 
-impl Read for Tables<'_> {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+impl TableRead for LiveTables<'_> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
         get(self.store.db(), self.store.db(), self.active, table, key)
     }
 
-    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, Fault> {
+    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
         between(self.store.db(), self.store.db(), self.active, table, (from, to), limit)
     }
 
-    fn get_many(&self, keys: &[Key]) -> Result<Vec<Option<Bytes>>, Fault> {
+    fn get_many(&self, keys: &[RowKey]) -> Result<Vec<Option<Bytes>>, TableError> {
         let Some((table, _)) = keys.first() else { return Ok(Vec::new()) };
         let db = self.store.db();
-        let family = family(db, STATE[self.active]).map_err(fault(*table))?;
+        let family = family(db, STATE[self.active]).map_err(table_error(*table))?;
         // Tables stand in the order of their numbers, so these are in order, too.
         let stored = keys.iter().map(|(table, key)| state_key(*table, key));
         let found = db.batched_multi_get_cf(family, stored, true);
-        let row = |((table, _), found): (&Key, Result<Option<DBPinnableSlice<'_>>, rocksdb::Error>)| {
-            let found = found.map_err(|reason| Fault::Store { table: *table, reason: reason.to_string() })?;
+        let row = |((table, _), found): (&RowKey, Result<Option<DBPinnableSlice<'_>>, rocksdb::Error>)| {
+            let found =
+                found.map_err(|reason| TableError::Store { table: *table, reason: reason.to_string() })?;
             Ok(found.map(|slice| Bytes::copy_from_slice(&slice)))
         };
         keys.iter().zip(found).map(row).collect()
@@ -386,13 +393,13 @@ pub(crate) fn state_key(table: Table, key: &[u8]) -> Vec<u8> {
 }
 
 /// What the database and its snapshots can both do.
-trait Source {
+trait ReadSource {
     fn fetch(&self, family: &ColumnFamily, key: &[u8])
     -> Result<Option<DBPinnableSlice<'_>>, rocksdb::Error>;
     fn walk(&self, family: &ColumnFamily, options: ReadOptions) -> DBRawIterator<'_>;
 }
 
-impl Source for DB {
+impl ReadSource for DB {
     fn fetch(
         &self,
         family: &ColumnFamily,
@@ -408,7 +415,7 @@ impl Source for DB {
 
 struct SnapshotSource<'a, 'b>(&'a Snapshot<'b>);
 
-impl Source for SnapshotSource<'_, '_> {
+impl ReadSource for SnapshotSource<'_, '_> {
     fn fetch(
         &self,
         family: &ColumnFamily,
@@ -422,38 +429,38 @@ impl Source for SnapshotSource<'_, '_> {
     }
 }
 
-fn fault(table: Table) -> impl FnOnce(StoreError) -> Fault {
-    move |error| Fault::Store { table, reason: error.to_string() }
+fn table_error(table: Table) -> impl FnOnce(NodeDbError) -> TableError {
+    move |error| TableError::Store { table, reason: error.to_string() }
 }
 
 fn get(
-    source: &impl Source,
+    source: &impl ReadSource,
     db: &DB,
     active: usize,
     table: Table,
     key: &[u8],
-) -> Result<Option<Bytes>, Fault> {
-    let family = family(db, STATE[active]).map_err(fault(table))?;
+) -> Result<Option<Bytes>, TableError> {
+    let family = family(db, STATE[active]).map_err(table_error(table))?;
     let stored = source
         .fetch(family, &state_key(table, key))
-        .map_err(|reason| Fault::Store { table, reason: reason.to_string() })?;
+        .map_err(|reason| TableError::Store { table, reason: reason.to_string() })?;
     Ok(stored.map(|slice| Bytes::copy_from_slice(&slice)))
 }
 
 fn between(
-    source: &impl Source,
+    source: &impl ReadSource,
     db: &DB,
     active: usize,
     table: Table,
     (from, to): (&[u8], &[u8]),
     limit: usize,
-) -> Result<Vec<Row>, Fault> {
-    let family = family(db, STATE[active]).map_err(fault(table))?;
+) -> Result<Vec<RawRow>, TableError> {
+    let family = family(db, STATE[active]).map_err(table_error(table))?;
     let mut options = ReadOptions::default();
     let end = if to.is_empty() { vec![table as u8 + 1] } else { state_key(table, to) };
     options.set_iterate_upper_bound(end);
     let (from, most) = (state_key(table, from), (limit, usize::MAX));
-    let mut rows = page(source, family, &from, options, most).map_err(fault(table))?;
+    let mut rows = page(source, family, &from, options, most).map_err(table_error(table))?;
     for (key, _) in &mut rows {
         let _ = key.split_to(1);
     }
@@ -461,21 +468,21 @@ fn between(
 }
 
 fn page(
-    source: &impl Source,
+    source: &impl ReadSource,
     family: &ColumnFamily,
     from: &[u8],
     options: ReadOptions,
-    (limit, octets): (usize, usize),
-) -> Result<Vec<Row>, StoreError> {
+    (limit, bytes): (usize, usize),
+) -> Result<Vec<RawRow>, NodeDbError> {
     let mut walk = source.walk(family, options);
     walk.seek(from);
     let (mut rows, mut gathered) = (Vec::new(), 0);
-    while rows.len() < limit && gathered < octets {
+    while rows.len() < limit && gathered < bytes {
         let Some((key, value)) = walk.item() else { break };
         gathered += key.len() + value.len();
         rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         walk.next();
     }
-    walk.status().map_err(|reason| StoreError::new("walk the state", reason))?;
+    walk.status().map_err(|reason| NodeDbError::new("walk the state", reason))?;
     Ok(rows)
 }

@@ -20,39 +20,39 @@ use quire_coordinator::store::tables::Table;
 use quire_proto::store::{MakeRoom, Member, UpdateMember, command, outcome};
 use tokio::sync::watch;
 
-use super::db::Store;
+use super::db::NodeDb;
 use crate::clock;
 use crate::cluster::OpenError;
-use crate::cluster::raft::away;
 use crate::cluster::raft::propose::{ProposeError, Proposer};
-use crate::cluster::raft::status::{Role, Standing};
+use crate::cluster::raft::run_blocking;
+use crate::cluster::raft::status::{RaftRole, RaftStatus};
 
 /// The reserve's name in the data directory.
-const RESERVE: &str = "reserve";
+const RESERVE_FILE: &str = "reserve";
 /// The reserve: a full memtable and its file on their way, twice.
-const RESERVE_OCTETS: u64 = 32 << 20;
+const RESERVE_BYTES: u64 = 32 << 20;
 /// Less than any start writes: one was measured to work with 88 KB, and with 80 RocksDB ended the process without a word that
 /// helps. Where its log is too long for the room, RocksDB says so itself. That cannot be told before: it writes out only what
 /// is in no file yet, and then deletes old logs, so a start can even make room.
-const START_OCTETS: u64 = 64 << 10;
+const MIN_START_BYTES: u64 = 64 << 10;
 /// A twentieth of the disk, but no less and no more than these, is where room counts as running out: the largest
 /// compaction of a fleet of 10,000 rewrites some 200 MB.
-const LOW_AT_LEAST: u64 = 48 << 20;
-const LOW_AT_MOST: u64 = 512 << 20;
+const MIN_LOW_THRESHOLD_BYTES: u64 = 48 << 20;
+const MAX_LOW_THRESHOLD_BYTES: u64 = 512 << 20;
 /// A disk fills by 100 MB a second at the most on a small VM; what counts is that the lead is given away in time.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a commit may take; the next look repeats it.
-const PATIENCE: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// What a compaction of large tables writes before it deletes anything: RocksDB's bound is 25 files.
-const COMPACTION: u64 = 400 << 20;
+const MAX_COMPACTION_BYTES: u64 = 400 << 20;
 /// For how long nothing else must have helped before old readings go: dips of the room pass, and nodes come back.
-const LASTING: Duration = Duration::from_secs(600);
+const LAST_RESORT_DELAY: Duration = Duration::from_secs(600);
 /// How often the log says that a snapshot finds no room. The leader asks every second.
-const REMIND: Duration = Duration::from_secs(600);
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(600);
 
 /// How much room there is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Space {
+pub enum DiskSpace {
     /// Enough to work.
     #[default]
     Enough,
@@ -62,53 +62,53 @@ pub enum Space {
 
 /// What a file system holds, octets.
 #[derive(Clone, Copy, Debug)]
-struct Room {
+struct DiskUsage {
     free: u64,
     size: u64,
 }
 
-impl From<Statvfs> for Room {
-    fn from(disk: Statvfs) -> Room {
+impl From<Statvfs> for DiskUsage {
+    fn from(disk: Statvfs) -> DiskUsage {
         let block = disk.fragment_size();
-        Room { free: disk.blocks_available() * block, size: disk.blocks() * block }
+        DiskUsage { free: disk.blocks_available() * block, size: disk.blocks() * block }
     }
 }
 
-impl Room {
-    fn of(path: &Path) -> io::Result<Room> {
+impl DiskUsage {
+    fn of(path: &Path) -> io::Result<DiskUsage> {
         Ok(statvfs(path)?.into())
     }
 
     /// Below this room is short; at twice as much there is enough again.
-    fn low(self) -> u64 {
-        (self.size / 20).clamp(LOW_AT_LEAST, LOW_AT_MOST)
+    fn low_threshold(self) -> u64 {
+        (self.size / 20).clamp(MIN_LOW_THRESHOLD_BYTES, MAX_LOW_THRESHOLD_BYTES)
     }
 
     /// What follows from `before`; between the two bounds it stays.
-    fn judge(self, before: Space) -> Space {
+    fn next_state(self, before: DiskSpace) -> DiskSpace {
         match before {
-            Space::Enough if self.free < self.low() => Space::Short,
-            Space::Short if self.free >= enough_room(self.size) => Space::Enough,
+            DiskSpace::Enough if self.free < self.low_threshold() => DiskSpace::Short,
+            DiskSpace::Short if self.free >= resume_threshold(self.size) => DiskSpace::Enough,
             same => same,
         }
     }
 }
 
 /// With how many free octets a node that stepped back works again, on a disk of `size`.
-pub(crate) fn enough_room(size: u64) -> u64 {
-    2 * Room { free: 0, size }.low()
+pub(crate) fn resume_threshold(size: u64) -> u64 {
+    2 * DiskUsage { free: 0, size }.low_threshold()
 }
 
 /// Keeps snapshots from filling the disk: a node that is behind can still vote, and one on a full disk ends. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Headroom {
+pub(crate) struct SnapshotSpaceCheck {
     dir: PathBuf,
     reminded: Arc<Mutex<Option<Instant>>>,
 }
 
-impl Headroom {
-    pub(crate) fn of(dir: &Path) -> Headroom {
-        Headroom { dir: dir.to_owned(), reminded: Arc::default() }
+impl SnapshotSpaceCheck {
+    pub(crate) fn of(dir: &Path) -> SnapshotSpaceCheck {
+        SnapshotSpaceCheck { dir: dir.to_owned(), reminded: Arc::default() }
     }
 
     /// Blocks on the disk.
@@ -116,10 +116,12 @@ impl Headroom {
     /// # Errors
     /// When so many more `octets` of a snapshot would leave less than the reserve is. Not less than [`Room::low`]: the
     /// others may need the vote of a node that is short of room.
-    pub(crate) fn admit(&self, octets: u64) -> io::Result<()> {
-        let needed = octets.saturating_add(RESERVE_OCTETS);
+    pub(crate) fn check(&self, bytes: u64) -> io::Result<()> {
+        let needed = bytes.saturating_add(RESERVE_BYTES);
         // Where it is not known, `keep` says so.
-        let Some(room) = Room::of(&self.dir).ok().filter(|room| room.free < needed) else { return Ok(()) };
+        let Some(room) = DiskUsage::of(&self.dir).ok().filter(|room| room.free < needed) else {
+            return Ok(());
+        };
         let why = format!(
             "no room for a snapshot: {} MB are free on the disk of {}, and this node stays behind the others until {} MB are; \
              make room there",
@@ -128,8 +130,8 @@ impl Headroom {
             needed.div_ceil(1 << 20)
         );
         let (mut reminded, now) =
-            (self.reminded.lock().unwrap_or_else(PoisonError::into_inner), clock::steady());
-        if reminded.is_none_or(|at| now.saturating_duration_since(at) >= REMIND) {
+            (self.reminded.lock().unwrap_or_else(PoisonError::into_inner), clock::monotonic());
+        if reminded.is_none_or(|at| now.saturating_duration_since(at) >= REFUSAL_LOG_INTERVAL) {
             *reminded = Some(now);
             tracing::error!("{why}");
         }
@@ -139,7 +141,7 @@ impl Headroom {
 
 /// What a node that stepped back for lack of room knows of its way back.
 #[derive(Clone, Copy, Debug)]
-struct Shortage {
+struct DiskShortage {
     /// It decides for all.
     leads: bool,
     /// Another member could collect: it lives, has room and is no witness.
@@ -160,63 +162,63 @@ struct Shortage {
 
 /// What is left where no node can collect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Remedy {
+enum ShortageRemedy {
     /// Old readings go.
     History,
     /// They would not help.
     ByHand,
 }
 
-impl Shortage {
-    fn of(dir: &Path, store: &Store, me: u64, leads: bool) -> io::Result<Shortage> {
-        let (room, (tables, readings), view) = (Room::of(dir)?, store.sizes()?, store.view()?);
+impl DiskShortage {
+    fn of(dir: &Path, store: &NodeDb, me: u64, leads: bool) -> io::Result<DiskShortage> {
+        let (room, (tables, readings), view) = (DiskUsage::of(dir)?, store.table_sizes()?, store.view()?);
         let meta = rows::meta(&view).map_err(io::Error::other)?;
         let members = rows::members(&view).map_err(io::Error::other)?;
         let could_collect = |other: &Member| {
-            let lives = other.id != me && rows::heard(&meta, other.id).is_some();
+            let lives = other.id != me && rows::node_liveness(&meta, other.id).is_some();
             lives && !other.witness && other.trouble.is_empty()
         };
-        Ok(Shortage {
+        Ok(DiskShortage {
             leads,
             others: members.iter().any(could_collect),
             free: room.free,
-            enough: enough_room(room.size),
-            compaction: tables.min(COMPACTION) + LOW_AT_LEAST,
-            old: history::expendable(&meta),
+            enough: resume_threshold(room.size),
+            compaction: tables.min(MAX_COMPACTION_BYTES) + MIN_LOW_THRESHOLD_BYTES,
+            old: history::droppable_count(&meta),
             each: readings / (meta.detailed_readings + meta.daily_readings).max(1),
             given_up: meta.given_up,
         })
     }
 
     /// How many readings would have to go.
-    fn wanted(&self) -> u64 {
+    fn readings_to_delete(&self) -> u64 {
         self.enough.saturating_sub(self.free).div_ceil(self.each.max(1))
     }
 
     /// `None` where another node can collect or decides, or there is room again.
-    fn remedy(&self) -> Option<Remedy> {
+    fn remedy(&self) -> Option<ShortageRemedy> {
         if !self.leads || self.others || self.free >= self.enough {
             return None;
         }
-        let helps = self.wanted() <= self.old && self.free >= self.compaction;
-        Some(if helps { Remedy::History } else { Remedy::ByHand })
+        let helps = self.readings_to_delete() <= self.old && self.free >= self.compaction;
+        Some(if helps { ShortageRemedy::History } else { ShortageRemedy::ByHand })
     }
 }
 
 /// What was found at every look, and since when, until it was acted upon.
 #[derive(Debug, Default)]
-struct Resort {
-    remedy: Option<Remedy>,
+struct RemedyTimer {
+    remedy: Option<ShortageRemedy>,
     since: Option<Instant>,
 }
 
-impl Resort {
+impl RemedyTimer {
     /// The remedy, once, when there was no other for long.
-    fn due(&mut self, remedy: Option<Remedy>, now: Instant) -> Option<Remedy> {
+    fn due(&mut self, remedy: Option<ShortageRemedy>, now: Instant) -> Option<ShortageRemedy> {
         if remedy != self.remedy {
-            *self = Resort { remedy, since: Some(now) };
+            *self = RemedyTimer { remedy, since: Some(now) };
         }
-        self.since.take_if(|since| now.saturating_duration_since(*since) >= LASTING).and(remedy)
+        self.since.take_if(|since| now.saturating_duration_since(*since) >= LAST_RESORT_DELAY).and(remedy)
     }
 }
 
@@ -226,49 +228,49 @@ pub(crate) fn check_start(dir: &Path) -> Result<(), OpenError> {
     let Ok(disk) = statvfs(dir) else { return Ok(()) };
     // Root may write where the disk is full for all others.
     let blocks = if Uid::effective().is_root() { disk.blocks_free() } else { disk.blocks_available() };
-    let reserve = fs::metadata(dir.join(RESERVE)).map_or(0, |kept| kept.len());
-    if blocks * disk.fragment_size() + reserve >= START_OCTETS {
+    let reserve = fs::metadata(dir.join(RESERVE_FILE)).map_or(0, |kept| kept.len());
+    if blocks * disk.fragment_size() + reserve >= MIN_START_BYTES {
         return Ok(());
     }
-    let room = Room::from(disk);
-    Err(OpenError::Full(dir.to_owned(), room.free >> 20, enough_room(room.size) >> 20))
+    let room = DiskUsage::from(disk);
+    Err(OpenError::Full(dir.to_owned(), room.free >> 20, resume_threshold(room.size) >> 20))
 }
 
 /// Lets go of the reserve, so that a node can start on a disk that was full.
 ///
 /// # Errors
 /// When that makes too little room.
-pub(crate) fn make_way(dir: &Path) -> Result<(), OpenError> {
+pub(crate) fn release_reserve_for_start(dir: &Path) -> Result<(), OpenError> {
     check_start(dir)?;
-    give_up_reserve(dir);
+    delete_reserve(dir);
     Ok(())
 }
 
-fn give_up_reserve(dir: &Path) {
+fn delete_reserve(dir: &Path) {
     // Where there is none, there is nothing to let go of.
-    let _ = fs::remove_file(dir.join(RESERVE));
+    let _ = fs::remove_file(dir.join(RESERVE_FILE));
 }
 
 /// Puts the reserve there.
-fn keep_reserve(dir: &Path) -> io::Result<()> {
-    let path = dir.join(RESERVE);
-    if fs::metadata(&path).is_ok_and(|known| known.len() == RESERVE_OCTETS) {
+fn create_reserve(dir: &Path) -> io::Result<()> {
+    let path = dir.join(RESERVE_FILE);
+    if fs::metadata(&path).is_ok_and(|known| known.len() == RESERVE_BYTES) {
         return Ok(());
     }
     let file = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(path)?;
     // Blocks without a write: nobody's fsync waits for them.
-    let kept = nix::fcntl::posix_fallocate(&file, 0, RESERVE_OCTETS as i64);
-    Ok(kept.inspect_err(|_| give_up_reserve(dir))?)
+    let kept = nix::fcntl::posix_fallocate(&file, 0, RESERVE_BYTES as i64);
+    Ok(kept.inspect_err(|_| delete_reserve(dir))?)
 }
 
 /// Looks after the room in `dir` until it is dropped: `tell` follows it, and the node's own row says so to the leader.
-pub(crate) async fn keep(dir: PathBuf, proposer: Proposer, tell: watch::Sender<Space>) {
-    let mut look = tokio::time::interval(LOOK);
+pub(crate) async fn monitor(dir: PathBuf, proposer: Proposer, tell: watch::Sender<DiskSpace>) {
+    let mut look = tokio::time::interval(POLL_INTERVAL);
     look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         look.tick().await;
         let (path, before) = (dir.clone(), *tell.borrow());
-        let looked = away(move || settle(&path, before)).await;
+        let looked = run_blocking(move || check_and_update_reserve(&path, before)).await;
         let (space, room) = match looked {
             Ok(looked) => looked,
             Err(error) => {
@@ -277,79 +279,81 @@ pub(crate) async fn keep(dir: PathBuf, proposer: Proposer, tell: watch::Sender<S
             }
         };
         let trouble = match space {
-            Space::Enough => String::new(),
-            Space::Short => "the disk is nearly full".to_owned(),
+            DiskSpace::Enough => String::new(),
+            DiskSpace::Short => "the disk is nearly full".to_owned(),
         };
         if space != before {
-            announce(&dir, space, room);
+            log_transition(&dir, space, room);
             tell.send_replace(space);
         }
-        say(&proposer, trouble).await;
+        report_trouble(&proposer, trouble).await;
     }
 }
 
 /// Has the history make room where nothing else can, until it is dropped.
-pub(crate) async fn make_room(
+pub(crate) async fn run_last_resort(
     dir: PathBuf,
     proposer: Proposer,
-    space: watch::Receiver<Space>,
-    standing: watch::Receiver<Standing>,
+    space: watch::Receiver<DiskSpace>,
+    standing: watch::Receiver<RaftStatus>,
 ) {
-    let mut look = tokio::time::interval(LOOK);
+    let mut look = tokio::time::interval(POLL_INTERVAL);
     look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     // How many readings had gone when this disk was last rid of them; not known after a start, so that is done once more.
-    let (mut resort, mut gone) = (Resort::default(), 0);
+    let (mut resort, mut gone) = (RemedyTimer::default(), 0);
     loop {
         look.tick().await;
-        if *space.borrow() == Space::Enough {
-            resort = Resort::default();
+        if *space.borrow() == DiskSpace::Enough {
+            resort = RemedyTimer::default();
             continue;
         }
-        let leads = matches!(*standing.borrow(), Standing { role: Role::Leader, quorum: true, .. });
+        let leads = matches!(*standing.borrow(), RaftStatus { role: RaftRole::Leader, quorum: true, .. });
         let (path, store, me) = (dir.clone(), proposer.store.clone(), proposer.me);
         // Where it is not known, `keep` says so.
-        let Ok(short) = away(move || Shortage::of(&path, &store, me, leads)).await else { continue };
+        let Ok(short) = run_blocking(move || DiskShortage::of(&path, &store, me, leads)).await else {
+            continue;
+        };
         if short.given_up != gone && short.free >= short.compaction {
             let store = proposer.store.clone();
-            if let Err(error) = away(move || Ok(store.compact(Table::Readings)?)).await {
+            if let Err(error) = run_blocking(move || Ok(store.compact(Table::Readings)?)).await {
                 tracing::warn!(%error, "what the history gave up is still on the disk");
             }
-            (resort, gone) = (Resort::default(), short.given_up);
+            (resort, gone) = (RemedyTimer::default(), short.given_up);
             continue;
         }
-        let (needed, wanted) = (short.enough >> 20, short.wanted());
-        match resort.due(short.remedy(), clock::steady()) {
+        let (needed, wanted) = (short.enough >> 20, short.readings_to_delete());
+        match resort.due(short.remedy(), clock::monotonic()) {
             None => {}
-            Some(Remedy::ByHand) => tracing::error!(
+            Some(ShortageRemedy::ByHand) => tracing::error!(
                 "no node has room to collect, and old readings cannot make enough: make room by hand, until {needed} MB \
                  are free on the disk of {}",
                 dir.display()
             ),
-            Some(Remedy::History) => {
+            Some(ShortageRemedy::History) => {
                 tracing::warn!(
                     "no node has room to collect: {wanted} old readings go, so that {needed} MB are free here"
                 );
-                if let Err(error) = thin_out(&proposer, &space, short.given_up + wanted).await {
+                if let Err(error) = delete_old_readings(&proposer, &space, short.given_up + wanted).await {
                     tracing::warn!(%error, "not all of them went");
                 }
-                resort = Resort::default();
+                resort = RemedyTimer::default();
             }
         }
     }
 }
 
 /// Has the history give up readings on all nodes, until so many ever went, no more can go, or there is room.
-async fn thin_out(
+async fn delete_old_readings(
     proposer: &Proposer,
-    space: &watch::Receiver<Space>,
+    space: &watch::Receiver<DiskSpace>,
     through: u64,
 ) -> Result<(), ProposeError> {
     let given_up = || {
         let meta = proposer.store.view().ok().and_then(|view| rows::meta(&view).ok());
         meta.map_or(u64::MAX, |meta| meta.given_up)
     };
-    while *space.borrow() == Space::Short && given_up() < through {
-        let done = proposer.propose_here(command::Kind::MakeRoom(MakeRoom {}), PATIENCE).await?;
+    while *space.borrow() == DiskSpace::Short && given_up() < through {
+        let done = proposer.propose_as_leader(command::Kind::MakeRoom(MakeRoom {}), COMMIT_TIMEOUT).await?;
         if done.result != Some(outcome::Result::Done(true)) {
             break;
         }
@@ -358,38 +362,38 @@ async fn thin_out(
 }
 
 /// Judges the room, and keeps the reserve or gives it up.
-fn settle(dir: &Path, before: Space) -> io::Result<(Space, Room)> {
-    let room = Room::of(dir)?;
-    let space = room.judge(before);
+fn check_and_update_reserve(dir: &Path, before: DiskSpace) -> io::Result<(DiskSpace, DiskUsage)> {
+    let room = DiskUsage::of(dir)?;
+    let space = room.next_state(before);
     match space {
-        Space::Short => give_up_reserve(dir),
+        DiskSpace::Short => delete_reserve(dir),
         // Not so much that the reserve itself would make it short.
-        Space::Enough if room.free >= enough_room(room.size) + RESERVE_OCTETS => {
-            if let Err(error) = keep_reserve(dir) {
+        DiskSpace::Enough if room.free >= resume_threshold(room.size) + RESERVE_BYTES => {
+            if let Err(error) = create_reserve(dir) {
                 // The room is what counts; the next look tries again.
                 tracing::debug!(%error, dir = %dir.display(), "no reserve on the disk");
             }
         }
-        Space::Enough => {}
+        DiskSpace::Enough => {}
     }
     Ok((space, room))
 }
 
-fn announce(dir: &Path, space: Space, room: Room) {
-    let (dir, free, needed) = (dir.display(), room.free >> 20, enough_room(room.size) >> 20);
+fn log_transition(dir: &Path, space: DiskSpace, room: DiskUsage) {
+    let (dir, free, needed) = (dir.display(), room.free >> 20, resume_threshold(room.size) >> 20);
     match space {
-        Space::Short => tracing::error!(
+        DiskSpace::Short => tracing::error!(
             "{free} MB are left on the disk of {dir}: this node collects nothing and leads only where no other can, \
              until {needed} MB are free; make room there"
         ),
-        Space::Enough => {
+        DiskSpace::Enough => {
             tracing::info!("{free} MB are free on the disk of {dir} again: this node takes part as before")
         }
     }
 }
 
 /// Tells the cluster, where it does not know yet.
-async fn say(proposer: &Proposer, trouble: String) {
+async fn report_trouble(proposer: &Proposer, trouble: String) {
     let row = proposer
         .store
         .view()
@@ -397,7 +401,7 @@ async fn say(proposer: &Proposer, trouble: String) {
         .and_then(|view| rows::member(&view, quire_proto::id::NodeId(proposer.me)).ok());
     let Some(row) = row.flatten().filter(|row| row.trouble != trouble) else { return };
     let update = UpdateMember { id: row.id, trouble: Some(trouble), ..UpdateMember::default() };
-    if let Err(error) = proposer.propose(command::Kind::UpdateMember(update), PATIENCE).await {
+    if let Err(error) = proposer.propose(command::Kind::UpdateMember(update), COMMIT_TIMEOUT).await {
         tracing::debug!(%error, "the cluster does not know of this node's room yet; said again");
     }
 }
@@ -413,18 +417,18 @@ mod tests {
 
     #[test]
     fn room_runs_out_and_comes_back_with_a_distance_between() {
-        let room = |free| Room { free, size: 20_000 * MIB };
-        assert_eq!(room(0).low(), 512 * MIB);
-        assert_eq!(room(511 * MIB).judge(Space::Enough), Space::Short);
-        assert_eq!(room(600 * MIB).judge(Space::Short), Space::Short);
-        assert_eq!(room(600 * MIB).judge(Space::Enough), Space::Enough);
-        assert_eq!(room(1024 * MIB).judge(Space::Short), Space::Enough);
-        assert_eq!(Room { free: 0, size: 100 * MIB }.low(), 48 * MIB, "a small disk");
+        let room = |free| DiskUsage { free, size: 20_000 * MIB };
+        assert_eq!(room(0).low_threshold(), 512 * MIB);
+        assert_eq!(room(511 * MIB).next_state(DiskSpace::Enough), DiskSpace::Short);
+        assert_eq!(room(600 * MIB).next_state(DiskSpace::Short), DiskSpace::Short);
+        assert_eq!(room(600 * MIB).next_state(DiskSpace::Enough), DiskSpace::Enough);
+        assert_eq!(room(1024 * MIB).next_state(DiskSpace::Short), DiskSpace::Enough);
+        assert_eq!(DiskUsage { free: 0, size: 100 * MIB }.low_threshold(), 48 * MIB, "a small disk");
     }
 
     #[test]
     fn old_readings_go_only_where_nobody_else_collects_and_where_it_helps() {
-        let last = Shortage {
+        let last = DiskShortage {
             leads: true,
             others: false,
             free: 600 * MIB,
@@ -434,16 +438,20 @@ mod tests {
             each: 500,
             given_up: 0,
         };
-        assert_eq!(last.wanted(), 889_193);
+        assert_eq!(last.readings_to_delete(), 889_193);
         let cases = [
-            ("nothing else helps", last, Some(Remedy::History)),
-            ("another node decides", Shortage { leads: false, ..last }, None),
-            ("another node could collect", Shortage { others: true, ..last }, None),
-            ("there is room again", Shortage { free: last.enough, ..last }, None),
-            ("too few can go", Shortage { old: 889_192, ..last }, Some(Remedy::ByHand)),
-            ("none can go", Shortage { old: 0, ..last }, Some(Remedy::ByHand)),
-            ("they take nothing", Shortage { each: 0, ..last }, Some(Remedy::ByHand)),
-            ("no room to compact", Shortage { compaction: 601 * MIB, ..last }, Some(Remedy::ByHand)),
+            ("nothing else helps", last, Some(ShortageRemedy::History)),
+            ("another node decides", DiskShortage { leads: false, ..last }, None),
+            ("another node could collect", DiskShortage { others: true, ..last }, None),
+            ("there is room again", DiskShortage { free: last.enough, ..last }, None),
+            ("too few can go", DiskShortage { old: 889_192, ..last }, Some(ShortageRemedy::ByHand)),
+            ("none can go", DiskShortage { old: 0, ..last }, Some(ShortageRemedy::ByHand)),
+            ("they take nothing", DiskShortage { each: 0, ..last }, Some(ShortageRemedy::ByHand)),
+            (
+                "no room to compact",
+                DiskShortage { compaction: 601 * MIB, ..last },
+                Some(ShortageRemedy::ByHand),
+            ),
         ];
         for (what, shortage, remedy) in cases {
             assert_eq!(shortage.remedy(), remedy, "{what}");
@@ -452,8 +460,8 @@ mod tests {
 
     #[test]
     fn a_last_resort_waits_until_nothing_else_helped_for_ten_minutes() {
-        let (mut resort, start) = (Resort::default(), clock::steady());
-        let (history, by_hand) = (Some(Remedy::History), Some(Remedy::ByHand));
+        let (mut resort, start) = (RemedyTimer::default(), clock::monotonic());
+        let (history, by_hand) = (Some(ShortageRemedy::History), Some(ShortageRemedy::ByHand));
         let looks = [
             (0, history, None),
             (9, history, None),
@@ -475,14 +483,14 @@ mod tests {
     #[test]
     fn removed_rows_leave_the_disk_with_a_compaction() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path()).unwrap();
+        let store = NodeDb::open(dir.path()).unwrap();
         let family = store.family(STATE[0]).unwrap();
         let size_after = |change: &dyn Fn(&mut WriteBatch, Vec<u8>)| {
             let mut batch = WriteBatch::default();
             (0..10_000_u64).for_each(|n| change(&mut batch, state_key(Table::Readings, &n.to_be_bytes())));
             store.write(batch).unwrap();
             store.compact(Table::Readings).unwrap();
-            store.sizes().unwrap()
+            store.table_sizes().unwrap()
         };
         let full = size_after(&|batch, key| batch.put_cf(family, &key, &key));
         let left = size_after(&|batch, key| batch.delete_cf(family, key));
@@ -493,13 +501,13 @@ mod tests {
     #[test]
     fn the_reserve_is_there_and_goes() {
         let dir = tempfile::tempdir().unwrap();
-        keep_reserve(dir.path()).unwrap();
-        assert_eq!(fs::metadata(dir.path().join(RESERVE)).unwrap().len(), RESERVE_OCTETS);
-        fs::write(dir.path().join(RESERVE), b"cut short").unwrap();
-        keep_reserve(dir.path()).unwrap();
-        assert_eq!(fs::metadata(dir.path().join(RESERVE)).unwrap().len(), RESERVE_OCTETS);
-        give_up_reserve(dir.path());
-        give_up_reserve(dir.path());
-        assert!(!dir.path().join(RESERVE).exists());
+        create_reserve(dir.path()).unwrap();
+        assert_eq!(fs::metadata(dir.path().join(RESERVE_FILE)).unwrap().len(), RESERVE_BYTES);
+        fs::write(dir.path().join(RESERVE_FILE), b"cut short").unwrap();
+        create_reserve(dir.path()).unwrap();
+        assert_eq!(fs::metadata(dir.path().join(RESERVE_FILE)).unwrap().len(), RESERVE_BYTES);
+        delete_reserve(dir.path());
+        delete_reserve(dir.path());
+        assert!(!dir.path().join(RESERVE_FILE).exists());
     }
 }

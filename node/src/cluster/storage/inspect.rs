@@ -9,47 +9,49 @@ use std::path::{Path, PathBuf};
 use quire_proto::id::Millis;
 
 use super::data_dir::{
-    self, CA_CERTIFICATE, CLUSTER_KEY, Card, DB, LOCK, NODE, NODE_CERTIFICATE, NODE_KEY, UPSTREAM_KEY,
+    self, CA_CERTIFICATE, CLUSTER_KEY, DB, LOCK, NODE_CERTIFICATE, NODE_JSON, NODE_KEY, NodeMetadata,
+    UPSTREAM_KEY,
 };
-use super::db::{Store, View, key};
+use super::db::{DbView, NodeDb, key};
 use super::disk_space;
 use crate::cluster::OpenError;
 use crate::cluster::admission::refusal;
-use crate::cluster::lifecycle::start::owner;
-use crate::cluster::pki::cluster_key::Keys;
-use crate::cluster::pki::trust_roots::Authorities;
+use crate::cluster::lifecycle::start::db_owner_tag;
+use crate::cluster::pki::cluster_key::ClusterKeys;
+use crate::cluster::pki::trust_roots::TrustRoots;
 
 /// Files that whoever reads them can be this node, or read its cluster's secrets.
 pub(crate) const SECRET_FILES: [&str; 3] = [NODE_KEY, CLUSTER_KEY, UPSTREAM_KEY];
 
 /// What a data directory holds.
-pub(crate) struct Inspection {
+pub(crate) struct DataDirInspection {
     path: PathBuf,
-    card: Option<Card>,
+    metadata: Option<NodeMetadata>,
     /// What is wrong with its files, in the words of a start.
     pub(crate) damage: Vec<String>,
     /// Whether a process holds its lock; `None` where the kernel does not tell.
-    pub(crate) held: Option<bool>,
-    store: Option<Store>,
+    pub(crate) locked: Option<bool>,
+    store: Option<NodeDb>,
 }
 
-impl Inspection {
+impl DataDirInspection {
     /// Looks at `path`. Opens the database where no process holds it. Blocks.
-    pub(crate) fn of(path: &Path) -> Inspection {
+    pub(crate) fn open(path: &Path) -> DataDirInspection {
         let mut damage = Vec::new();
-        let card = data_dir::card(path).map_err(|error| damage.push(error.to_string())).ok();
+        let card = data_dir::read_metadata(path).map_err(|error| damage.push(error.to_string())).ok();
         if let Some(card) = &card {
             let files = [NODE_KEY, NODE_CERTIFICATE, CA_CERTIFICATE, CLUSTER_KEY, UPSTREAM_KEY];
-            let wrong = files.iter().filter_map(|name| data_dir::file(path, card, name).err());
+            let wrong = files.iter().filter_map(|name| data_dir::read_file(path, card, name).err());
             damage.extend(wrong.map(|error| error.to_string()));
         }
         damage.extend(refusal::check_damage(path).err().map(|error| error.to_string()));
-        let held = is_held(path);
+        let held = is_data_dir_locked(path);
         if held != Some(true) {
             damage.extend(disk_space::check_start(path).err().map(|error| error.to_string()));
         }
-        let mut found = Inspection { path: path.to_owned(), card, damage, held, store: None };
-        if held != Some(true) && path.join(NODE).exists() {
+        let mut found =
+            DataDirInspection { path: path.to_owned(), metadata: card, damage, locked: held, store: None };
+        if held != Some(true) && path.join(NODE_JSON).exists() {
             match found.database() {
                 Ok(store) => found.store = Some(store),
                 Err(why) => found.damage.push(why),
@@ -58,16 +60,16 @@ impl Inspection {
         found
     }
 
-    fn database(&self) -> Result<Store, String> {
+    fn database(&self) -> Result<NodeDb, String> {
         let db = self.path.join(DB);
         let said = |reason: String| OpenError::Damaged { file: db.clone(), reason }.to_string();
         if !db.join("CURRENT").exists() {
             return Err(said("the database is missing or was wiped".to_owned()));
         }
-        let store = Store::open_to_read(&db).map_err(|error| said(error.to_string()))?;
+        let store = NodeDb::open_read_only(&db).map_err(|error| said(error.to_string()))?;
         let found = store.meta(key::OWNER).map_err(|error| said(error.to_string()))?.unwrap_or_default();
-        match &self.card {
-            Some(card) if owner(card).as_bytes() != found => {
+        match &self.metadata {
+            Some(card) if db_owner_tag(card).as_bytes() != found => {
                 Err(OpenError::Foreign(db, String::from_utf8_lossy(&found).into_owned()).to_string())
             }
             _ => Ok(store),
@@ -76,20 +78,21 @@ impl Inspection {
 
     /// The node's name and zone, where its card can be read.
     pub(crate) fn name(&self) -> Option<(&str, &str)> {
-        self.card.as_ref().map(|card| (card.name.as_str(), card.zone.as_str()))
+        self.metadata.as_ref().map(|card| (card.name.as_str(), card.zone.as_str()))
     }
 
     /// Where it listens for other nodes.
     pub(crate) fn listen(&self) -> Option<&str> {
-        self.card.as_ref().map(|card| card.listen.as_str())
+        self.metadata.as_ref().map(|card| card.listen.as_str())
     }
 
     /// Its certificate and those of the CAs, as far as they are whole.
     pub(crate) fn certificates(&self) -> Vec<(&'static str, Vec<u8>)> {
-        let Some(card) = &self.card else { return Vec::new() };
-        let read = |name: &'static str| Some((name, data_dir::file(&self.path, card, name).ok()?.to_vec()));
+        let Some(card) = &self.metadata else { return Vec::new() };
+        let read =
+            |name: &'static str| Some((name, data_dir::read_file(&self.path, card, name).ok()?.to_vec()));
         let authorities =
-            read(CA_CERTIFICATE).and_then(|(name, octets)| Some((name, Authorities::parse(&octets)?)));
+            read(CA_CERTIFICATE).and_then(|(name, bytes)| Some((name, TrustRoots::parse(&bytes)?)));
         let roots = authorities.iter().flat_map(|(name, all)| {
             all.roots().into_iter().map(|root| (*name, root.to_vec())).collect::<Vec<_>>()
         });
@@ -97,30 +100,30 @@ impl Inspection {
     }
 
     /// The cluster's key, to open the settings: so that their secrets can be kept out of what is shown.
-    pub(crate) fn keys(&self) -> Option<Keys> {
-        Keys::from_octets(&data_dir::file(&self.path, self.card.as_ref()?, CLUSTER_KEY).ok()?)
+    pub(crate) fn keys(&self) -> Option<ClusterKeys> {
+        ClusterKeys::from_bytes(&data_dir::read_file(&self.path, self.metadata.as_ref()?, CLUSTER_KEY).ok()?)
     }
 
     /// The tables as the node left them.
-    pub(crate) fn view(&self) -> Option<View> {
+    pub(crate) fn view(&self) -> Option<DbView> {
         self.store.as_ref()?.view().ok()
     }
 
     /// How often the node was started.
-    pub(crate) fn starts(&self) -> Option<u64> {
+    pub(crate) fn start_count(&self) -> Option<u64> {
         let view = self.view()?;
         view.meta(key::BOOT).ok()??.try_into().ok().map(u64::from_be_bytes)
     }
 }
 
 /// Whether a process has the data directory; `None` where the kernel does not tell.
-pub(crate) fn is_held(data_dir: &Path) -> Option<bool> {
-    held(&data_dir.join(LOCK))
+pub(crate) fn is_data_dir_locked(data_dir: &Path) -> Option<bool> {
+    is_file_locked(&data_dir.join(LOCK))
 }
 
 /// Whether somebody has a lock on `file`, by the kernel's list of locks (proc(5)): asking for the lock itself could
 /// keep a node from starting in that moment.
-fn held(file: &Path) -> Option<bool> {
+fn is_file_locked(file: &Path) -> Option<bool> {
     let Ok(meta) = fs::metadata(file) else { return Some(false) };
     let locks = fs::read_to_string("/proc/locks").ok()?;
     Some(locks.lines().any(|line| is_lock_on(line, meta.ino())))
@@ -135,7 +138,7 @@ fn is_lock_on(line: &str, inode: u64) -> bool {
 }
 
 /// When the tables were last known to be current: the leader's last renewal.
-pub(crate) fn last_heard(view: &View) -> Option<Millis> {
+pub(crate) fn last_claim_renewal(view: &DbView) -> Option<Millis> {
     let meta = quire_coordinator::store::rows::meta(view).ok()?;
     (meta.claim_renewed_at_ms > 0).then_some(Millis(meta.claim_renewed_at_ms))
 }
@@ -157,10 +160,10 @@ mod tests {
     fn a_lock_is_seen_without_being_taken() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("lock");
-        assert_eq!(held(&path), Some(false));
+        assert_eq!(is_file_locked(&path), Some(false));
         let file = fs::File::create(&path).unwrap();
-        assert_eq!(held(&path), Some(false));
+        assert_eq!(is_file_locked(&path), Some(false));
         file.lock().unwrap();
-        assert_eq!(held(&path), Some(true));
+        assert_eq!(is_file_locked(&path), Some(true));
     }
 }

@@ -10,24 +10,24 @@ use prost::{decode_length_delimiter, encode_length_delimiter};
 use rocksdb::{MergeOperands, Options};
 
 /// Octets in a row that are the same again after a change.
-const MEETS: usize = 4;
+const RESYNC_BYTES: usize = 4;
 /// Octets that a single change may replace. Who gets another name is written whole.
-const LONGEST: usize = 32;
+const MAX_CHANGE_BYTES: usize = 32;
 /// One patch of so many is a whole row instead, so that none is put together from very many pieces.
-const WHOLE: u8 = 16;
+const FULL_ROW_ONE_IN: u8 = 16;
 
 /// What makes `new` of `old`, unless that is hardly shorter.
-pub(crate) fn between(old: &[u8], new: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn diff(old: &[u8], new: &[u8]) -> Option<Vec<u8>> {
     let mut patch = Vec::with_capacity(256);
     encode_length_delimiter(old.len(), &mut patch).ok()?;
     let (mut old, mut new, most) = (old, new, new.len() / 3);
     loop {
-        let same = alike(old, new);
+        let same = common_prefix_len(old, new);
         (old, new) = (&old[same..], &new[same..]);
         if old.is_empty() && new.is_empty() {
             break;
         }
-        let (gone, come) = meeting(old, new)?;
+        let (gone, come) = find_resync(old, new)?;
         for length in [same, gone, come] {
             encode_length_delimiter(length, &mut patch).ok()?;
         }
@@ -38,11 +38,11 @@ pub(crate) fn between(old: &[u8], new: &[u8]) -> Option<Vec<u8>> {
         }
     }
     let sum = patch.iter().fold(0_u8, |sum, octet| sum.wrapping_add(*octet));
-    (!sum.is_multiple_of(WHOLE)).then_some(patch)
+    (!sum.is_multiple_of(FULL_ROW_ONE_IN)).then_some(patch)
 }
 
 /// How many octets are the same up to the first that is not.
-fn alike(one: &[u8], other: &[u8]) -> usize {
+fn common_prefix_len(one: &[u8], other: &[u8]) -> usize {
     // Most of a row is: a few words at a time.
     const STEP: usize = 32;
     let steps = one.chunks_exact(STEP).zip(other.chunks_exact(STEP));
@@ -52,16 +52,18 @@ fn alike(one: &[u8], other: &[u8]) -> usize {
 }
 
 /// How many octets go and come until both are the same again; the fewest, and rather as many as before.
-fn meeting(old: &[u8], new: &[u8]) -> Option<(usize, usize)> {
+fn find_resync(old: &[u8], new: &[u8]) -> Option<(usize, usize)> {
     let meets = |gone: usize, come: usize| match (old.get(gone..), new.get(come..)) {
-        (Some(old), Some(new)) => match (old.first_chunk::<MEETS>(), new.first_chunk::<MEETS>()) {
-            (Some(one), Some(other)) => one == other,
-            _ => old == new,
-        },
+        (Some(old), Some(new)) => {
+            match (old.first_chunk::<RESYNC_BYTES>(), new.first_chunk::<RESYNC_BYTES>()) {
+                (Some(one), Some(other)) => one == other,
+                _ => old == new,
+            }
+        }
         _ => false,
     };
     let around = |most: usize| (0..=most).rev().flat_map(move |fewer| [(most, fewer), (fewer, most)]);
-    (1..=LONGEST).flat_map(around).find(|(gone, come)| meets(*gone, *come))
+    (1..=MAX_CHANGE_BYTES).flat_map(around).find(|(gone, come)| meets(*gone, *come))
 }
 
 /// The row after a patch; `None` where it is not of this row.
@@ -87,7 +89,7 @@ fn length(patch: &mut &[u8]) -> Option<usize> {
 }
 
 /// Lets a family of RocksDB hold rows in pieces.
-pub(crate) fn understand(options: &mut Options) {
+pub(crate) fn install(options: &mut Options) {
     fn whole(_: &[u8], row: Option<&[u8]>, patches: &MergeOperands) -> Option<Vec<u8>> {
         patches.iter().try_fold(row?.to_vec(), |row, patch| apply(&row, patch))
     }
@@ -111,7 +113,7 @@ mod tests {
             let mut new = old.clone();
             (new[100], new[500]) = (n, n);
             new.insert(300, n);
-            let patch = between(&old, &new)?;
+            let patch = diff(&old, &new)?;
             assert_eq!(apply(&old, &patch).unwrap(), new);
             Some(patch.len())
         });
@@ -126,7 +128,7 @@ mod tests {
         assert!(apply(&short, &[100]).is_none());
         assert!(apply(&old, &[100, 101, 0, 0]).is_none(), "more stays than there is");
         assert!(apply(&old, &[100, 0, 0, 1]).is_none(), "it is cut off");
-        assert!(between(&old, &new).is_none(), "half of it is another one");
+        assert!(diff(&old, &new).is_none(), "half of it is another one");
         assert_eq!(apply(&old, &[100]).unwrap(), old);
     }
 
@@ -143,7 +145,7 @@ mod tests {
                 let to = (from + gone).min(new.len());
                 new.splice(from..to, come);
             }
-            if let Some(patch) = between(&old, &new) {
+            if let Some(patch) = diff(&old, &new) {
                 prop_assert_eq!(apply(&old, &patch), Some(new));
             }
         }

@@ -12,23 +12,23 @@ use quire_proto::id::NodeId;
 use quire_proto::store::Observation;
 use rocksdb::WriteBatch;
 
-use super::db::{META, SPOOL, Store, StoreError, key};
+use super::db::{META, NodeDb, NodeDbError, SPOOL, key};
 
 /// Kept at most: 1,000,000 observations of about 600 octets are 600 MB, four days of 10,000 devices
 /// read every hour without quorum. At the bound the oldest is given up for the newest, because meters
 /// are lifetime totals, and counted in [`Spool::dropped`].
-pub const SPOOL_LIMIT: u64 = 1_000_000;
+pub const MAX_SPOOLED_OBSERVATIONS: u64 = 1_000_000;
 
 /// Numbers reserved by one synced write: a fifth of a second at 50,000 observations a second.
-const RESERVE: u64 = 10_000;
+const SEQUENCE_RESERVATION: u64 = 10_000;
 
 /// The disk failed; the node cannot keep observations.
 #[derive(Debug, thiserror::Error)]
 #[error("spool: {0}")]
 pub struct SpoolError(String);
 
-impl From<StoreError> for SpoolError {
-    fn from(error: StoreError) -> Self {
+impl From<NodeDbError> for SpoolError {
+    fn from(error: NodeDbError) -> Self {
         SpoolError(error.to_string())
     }
 }
@@ -37,7 +37,7 @@ impl From<StoreError> for SpoolError {
 /// every 10,000 appends.
 #[derive(Clone)]
 pub struct Spool {
-    store: Store,
+    store: NodeDb,
     state: Arc<Mutex<State>>,
 }
 
@@ -61,20 +61,20 @@ struct State {
 
 impl Spool {
     /// Opens the spool of `node`; numbering goes on above everything used or committed before.
-    pub(crate) fn open(store: &Store, node: NodeId, limit: u64) -> Result<Self, SpoolError> {
-        let number = |octets: &[u8]| octets.try_into().map(u64::from_be_bytes).unwrap_or(0);
-        let reserved = store.meta(key::SPOOL_RESERVED)?.map_or(0, |octets| number(&octets));
+    pub(crate) fn open(store: &NodeDb, node: NodeId, limit: u64) -> Result<Self, SpoolError> {
+        let number = |bytes: &[u8]| bytes.try_into().map(u64::from_be_bytes).unwrap_or(0);
+        let reserved = store.meta(key::SPOOL_RESERVED)?.map_or(0, |bytes| number(&bytes));
         let committed = rows::recorded_through(&store.view()?, node);
         let committed = committed.map_err(|fault| SpoolError(fault.to_string()))?;
         let mut walk = store.db().raw_iterator_cf(store.family(SPOOL)?);
         let (mut first, mut kept) = (None, 0);
         walk.seek_to_first();
-        while let Some(octets) = walk.key() {
-            first = first.or_else(|| Some(number(octets)));
+        while let Some(bytes) = walk.key() {
+            first = first.or_else(|| Some(number(bytes)));
             kept += 1;
             walk.next();
         }
-        walk.status().map_err(|reason| StoreError::new("walk the spool", reason))?;
+        walk.status().map_err(|reason| NodeDbError::new("walk the spool", reason))?;
         // A mark of the last number there is leaves none: `append_all` then says so.
         let next = reserved.max(committed.saturating_add(1)).max(1);
         let state = State { next, reserved: 0, first: first.unwrap_or(next), kept, dropped: 0, limit };
@@ -105,7 +105,7 @@ impl Spool {
         let next =
             state.next.checked_add(count).ok_or_else(|| SpoolError("all numbers are used up".to_owned()))?;
         if next > state.reserved {
-            let reserved = next.saturating_add(RESERVE);
+            let reserved = next.saturating_add(SEQUENCE_RESERVATION);
             let mut batch = WriteBatch::default();
             batch.put_cf(self.store.family(META)?, key::SPOOL_RESERVED, reserved.to_be_bytes());
             self.store.write_synced(batch)?;
@@ -124,11 +124,11 @@ impl Spool {
             state.first = first;
         }
         state.kept += count;
-        self.give_up_oldest(&mut state)?;
+        self.drop_oldest(&mut state)?;
         Ok(state.next - 1)
     }
 
-    fn give_up_oldest(&self, state: &mut State) -> Result<(), SpoolError> {
+    fn drop_oldest(&self, state: &mut State) -> Result<(), SpoolError> {
         let excess = state.kept.saturating_sub(state.limit);
         if excess == 0 {
             return Ok(());
@@ -138,9 +138,9 @@ impl Spool {
         let mut walk = self.store.db().raw_iterator_cf(family);
         walk.seek(state.first.to_be_bytes());
         for _ in 0..excess {
-            let Some(octets) = walk.key() else { break };
-            batch.delete_cf(family, octets);
-            let number = octets.try_into().map_or(state.first, u64::from_be_bytes);
+            let Some(bytes) = walk.key() else { break };
+            batch.delete_cf(family, bytes);
+            let number = bytes.try_into().map_or(state.first, u64::from_be_bytes);
             state.first = number.saturating_add(1);
             walk.next();
         }
@@ -154,7 +154,7 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub fn page(&self, limit: usize) -> Result<Vec<Bytes>, SpoolError> {
+    pub fn peek(&self, limit: usize) -> Result<Vec<Bytes>, SpoolError> {
         let (first, next) = {
             let state = self.state();
             (state.first, state.next)
@@ -167,11 +167,11 @@ impl Spool {
         walk.seek(first.to_be_bytes());
         let mut page = Vec::new();
         while page.len() < limit {
-            let Some(octets) = walk.value() else { break };
-            page.push(Bytes::copy_from_slice(octets));
+            let Some(bytes) = walk.value() else { break };
+            page.push(Bytes::copy_from_slice(bytes));
             walk.next();
         }
-        walk.status().map_err(|reason| StoreError::new("walk the spool", reason))?;
+        walk.status().map_err(|reason| NodeDbError::new("walk the spool", reason))?;
         Ok(page)
     }
 
@@ -191,8 +191,8 @@ impl Spool {
         let (mut gone, mut batch) = (0, WriteBatch::default());
         // One by one: this comes several times a second, and RocksDB sorts a memtable's deleted ranges anew for each reader,
         // in memory that grows with their square where they overlap: 900 MB after half an hour of 60 devices.
-        while let Some(octets) = walk.key().filter(|octets| **octets <= through.to_be_bytes()[..]) {
-            batch.delete_cf(family, octets);
+        while let Some(bytes) = walk.key().filter(|bytes| **bytes <= through.to_be_bytes()[..]) {
+            batch.delete_cf(family, bytes);
             gone += 1;
             walk.next();
         }
@@ -223,15 +223,15 @@ mod tests {
     use super::*;
 
     fn numbers(spool: &Spool) -> Vec<u64> {
-        let page = spool.page(100).unwrap();
+        let page = spool.peek(100).unwrap();
         page.iter().map(|stored| Observation::decode(stored.clone()).unwrap().seq).collect()
     }
 
     #[test]
     fn what_is_trimmed_is_gone_and_leaves_no_deleted_range() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path()).unwrap();
-        let spool = Spool::open(&store, NodeId(1), SPOOL_LIMIT).unwrap();
+        let store = NodeDb::open(dir.path()).unwrap();
+        let spool = Spool::open(&store, NodeId(1), MAX_SPOOLED_OBSERVATIONS).unwrap();
         for round in 0..20 {
             let last = spool.append_all(vec![Observation::default(); 3]).unwrap();
             spool.trim(last - 1).unwrap();
@@ -243,7 +243,7 @@ mod tests {
             store.db().property_value_cf(family, "rocksdb.aggregated-table-properties").unwrap().unwrap();
         assert!(told.contains("# range deletions=0;"), "readers pay for each: {told}");
         drop(spool);
-        let again = Spool::open(&store, NodeId(1), SPOOL_LIMIT).unwrap();
+        let again = Spool::open(&store, NodeId(1), MAX_SPOOLED_OBSERVATIONS).unwrap();
         assert_eq!(numbers(&again), [60], "the rest survives a restart");
         let next = again.append(Observation::default()).unwrap();
         assert!(next > 60, "no number is given twice");
@@ -255,7 +255,7 @@ mod tests {
     #[test]
     fn a_full_spool_gives_up_the_oldest() {
         let dir = tempfile::tempdir().unwrap();
-        let spool = Spool::open(&Store::open(dir.path()).unwrap(), NodeId(1), 3).unwrap();
+        let spool = Spool::open(&NodeDb::open(dir.path()).unwrap(), NodeId(1), 3).unwrap();
         let last = spool.append_all(vec![Observation::default(); 5]).unwrap();
         assert_eq!(numbers(&spool), [last - 2, last - 1, last]);
         assert_eq!((spool.len(), spool.dropped()), (3, 2));

@@ -5,38 +5,38 @@ use quire_proto::cluster::{AppendRequest, LogId, RaftVote};
 use quire_proto::id::Millis;
 use quire_proto::store::{Claim, UpdateMember};
 
-use super::members::{caught_up, elsewhere, join, member, speak, three};
-use super::rotation::{envelope, forged, stolen};
+use super::members::{caught_up, elsewhere, join, member, raft_client_for, three};
+use super::rotation::{envelope, forged_identity, stolen_ca};
 use super::*;
-use crate::tls::{Connector, Identity, Key};
+use crate::tls::{Connector, TlsIdentity, TlsKeyPair};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_goes_on_alone_before_the_others_are_lost() {
     let dir = TempDir::new().unwrap();
     let [one, two, three] = three(&dir).await;
-    let index = one.propose(mode("service"), PATIENCE).await.unwrap().index;
+    let index = one.propose(mode("service"), TIMEOUT).await.unwrap().index;
     caught_up(&three, index).await;
     three.shutdown().await;
-    until(&one, "keep its quorum", |now| now.quorum).await;
+    wait_for_status(&one, "keep its quorum", |now| now.quorum).await;
     let data_dir = dir.path().join("n3");
     let refused = async || {
         let recovered =
-            crate::cluster::lifecycle::recover::recover(&data_dir, &Tuning::default(), false).await;
+            crate::cluster::lifecycle::recover::recover(&data_dir, &RaftTuning::default(), false).await;
         recovered.unwrap_err().to_string()
     };
     let why = refused().await;
     assert!(why.contains("there is a quorum without this node"), "{why}");
     one.shutdown().await;
-    until(&two, "miss its quorum", |now| !now.quorum).await;
+    wait_for_status(&two, "miss its quorum", |now| !now.quorum).await;
     let why = refused().await;
     assert!(why.contains("others wait for it (n2): start it"), "{why}");
-    let three = Cluster::open(again(dir.path(), "n3")).await.unwrap();
-    three.propose(mode("normal"), PATIENCE).await.unwrap();
+    let three = Cluster::open(restart_options(dir.path(), "n3")).await.unwrap();
+    three.propose(mode("normal"), TIMEOUT).await.unwrap();
     three.shutdown().await;
     two.shutdown().await;
-    crate::cluster::lifecycle::recover::recover(&data_dir, &Tuning::default(), false).await.unwrap();
-    let three = Cluster::open(again(dir.path(), "n3")).await.unwrap();
-    until(&three, "lead alone", |now| now.quorum && now.voters.len() == 1).await;
+    crate::cluster::lifecycle::recover::recover(&data_dir, &RaftTuning::default(), false).await.unwrap();
+    let three = Cluster::open(restart_options(dir.path(), "n3")).await.unwrap();
+    wait_for_status(&three, "lead alone", |now| now.quorum && now.voters.len() == 1).await;
     three.shutdown().await;
 }
 
@@ -45,21 +45,21 @@ async fn a_new_node_that_said_a_wrong_address_is_found_once_it_says_another() {
     let dir = TempDir::new().unwrap();
     let one = init(&dir, "n1").await;
     let token = one.create_token(Duration::from_secs(60), "test").await.unwrap();
-    let wrong = Start { advertise: Some("127.0.0.1:1".to_owned()), ..start(dir.path(), "n2") };
+    let wrong = StartOptions { advertise: Some("127.0.0.1:1".to_owned()), ..start(dir.path(), "n2") };
     let two = Cluster::join(wrong, &one.me().address, &token).await.unwrap();
     one.add_learner(&member(&one, &two)).await.unwrap();
-    let why = two.check_lost().await.unwrap_err().to_string();
+    let why = two.check_quorum_lost().await.unwrap_err().to_string();
     assert!(why.contains("nothing of its cluster yet"), "{why}");
     two.shutdown().await;
     let data_dir = dir.path().join("n2");
-    let why = crate::cluster::lifecycle::recover::recover(&data_dir, &Tuning::default(), false)
+    let why = crate::cluster::lifecycle::recover::recover(&data_dir, &RaftTuning::default(), false)
         .await
         .unwrap_err()
         .to_string();
     assert!(why.contains("nothing of its cluster yet"), "{why}");
 
     let two = Cluster::open(elsewhere(&dir, "n2")).await.unwrap();
-    let index = one.propose(mode("service"), PATIENCE).await.unwrap().index;
+    let index = one.propose(mode("service"), TIMEOUT).await.unwrap().index;
     caught_up(&two, index).await;
     wait("the others to know where it is", || member(&one, &two).address == two.me().address).await;
     for node in [one, two] {
@@ -84,10 +84,10 @@ async fn a_first_node_that_was_put_back_tells_nobody_that_he_was_removed() {
     let (first, old, second) = (dir.path().join("n1"), dir.path().join("old"), dir.path().join("n2"));
     init(&dir, "n1").await.shutdown().await;
     copy(&first, &old);
-    let one = Cluster::open(again(dir.path(), "n1")).await.unwrap();
+    let one = Cluster::open(restart_options(dir.path(), "n1")).await.unwrap();
     let two = join(&dir, "n2", &one).await;
     one.add_learner(&member(&one, &two)).await.unwrap();
-    let index = one.propose(mode("service"), PATIENCE).await.unwrap().index;
+    let index = one.propose(mode("service"), TIMEOUT).await.unwrap().index;
     caught_up(&two, index).await;
     let admitted = two.me().id.0;
     two.shutdown().await;
@@ -95,9 +95,9 @@ async fn a_first_node_that_was_put_back_tells_nobody_that_he_was_removed() {
 
     std::fs::remove_dir_all(&first).unwrap();
     std::fs::rename(&old, &first).unwrap();
-    let one = Cluster::open(again(dir.path(), "n1")).await.unwrap();
-    while one.propose(mode("service"), PATIENCE).await.unwrap().index <= admitted {}
-    crate::cluster::lifecycle::recover::recover(&second, &Tuning::default(), false).await.unwrap();
+    let one = Cluster::open(restart_options(dir.path(), "n1")).await.unwrap();
+    while one.propose(mode("service"), TIMEOUT).await.unwrap().index <= admitted {}
+    crate::cluster::lifecycle::recover::recover(&second, &RaftTuning::default(), false).await.unwrap();
     one.shutdown().await;
 }
 
@@ -108,9 +108,10 @@ async fn a_leader_with_another_history_ends_the_node_unless_it_was_deposed() {
     let one = init(&dir, "n1").await;
     let two = join(&dir, "n2", &one).await;
     let node = two.me().id.0;
-    let register = crate::cluster::admission::incarnations::Register::new(one.proposer().store.clone());
-    wait("n2 to be in touch", || register.knows(node).unwrap()).await;
-    let holder = forged(&stolen(&one), &one, node);
+    let register =
+        crate::cluster::admission::incarnations::IncarnationTable::new(one.proposer().store.clone());
+    wait("n2 to be in touch", || register.was_ever_admitted(node).unwrap()).await;
+    let holder = forged_identity(&stolen_ca(&one), &one, node);
     let sends = async |term| {
         let request = AppendRequest {
             envelope: Some(envelope(node, &one)),
@@ -119,12 +120,12 @@ async fn a_leader_with_another_history_ends_the_node_unless_it_was_deposed() {
             previous: Some(LogId { index: 1_000_000, ..LogId::default() }),
             ..AppendRequest::default()
         };
-        speak(&one, holder.clone()).append(request).await
+        raft_client_for(&one, holder.clone()).append(request).await
     };
     assert_eq!(sends(0).await.unwrap().into_inner().result(), Kind::HigherVote);
     let refused = sends(99).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::Unavailable, "{refused}");
-    let why = tokio::time::timeout(PATIENCE, one.fenced()).await.unwrap();
+    let why = tokio::time::timeout(TIMEOUT, one.wait_fenced()).await.unwrap();
     assert!(why.contains("put back to an earlier day"), "{why}");
     for node in [one, two] {
         node.shutdown().await;
@@ -134,9 +135,9 @@ async fn a_leader_with_another_history_ends_the_node_unless_it_was_deposed() {
 /// A leadership's claim and so many more entries; answers where the last one is.
 async fn lead(one: &Cluster, entries: usize) -> u64 {
     let claim = command::Kind::Claim(Claim { node: 1, ..Claim::default() });
-    let mut last = one.propose(claim, PATIENCE).await.unwrap().index;
+    let mut last = one.propose(claim, TIMEOUT).await.unwrap().index;
     for _ in 0..entries {
-        last = one.propose(mode("service"), PATIENCE).await.unwrap().index;
+        last = one.propose(mode("service"), TIMEOUT).await.unwrap().index;
     }
     last
 }
@@ -146,10 +147,12 @@ async fn lead(one: &Cluster, entries: usize) -> u64 {
 async fn who_was_away_for_long_takes_a_snapshot_of_its_own_history_and_ends_at_one_of_another() {
     let dir = TempDir::new().unwrap();
     let (first, old) = (dir.path().join("n1"), dir.path().join("old"));
-    let tuning = Tuning { snapshot_entries: 20, keep_entries: 0, ..Tuning::default() };
+    let tuning = RaftTuning { snapshot_entries: 20, keep_entries: 0, ..RaftTuning::default() };
     let open = async || {
-        Cluster::of(
-            crate::cluster::lifecycle::start::open(again(dir.path(), "n1"), tuning.clone()).await.unwrap(),
+        Cluster::from_running(
+            crate::cluster::lifecycle::start::open(restart_options(dir.path(), "n1"), tuning.clone())
+                .await
+                .unwrap(),
         )
     };
     let one = init_tuned(&dir, "n1", tuning.clone()).await;
@@ -158,7 +161,7 @@ async fn who_was_away_for_long_takes_a_snapshot_of_its_own_history_and_ends_at_o
     caught_up(&two, lead(&one, 1).await).await;
     two.shutdown().await;
     let last = lead(&one, 150).await;
-    let two = Cluster::open(again(dir.path(), "n2")).await.unwrap();
+    let two = Cluster::open(restart_options(dir.path(), "n2")).await.unwrap();
     caught_up(&two, last).await;
 
     one.shutdown().await;
@@ -173,9 +176,9 @@ async fn who_was_away_for_long_takes_a_snapshot_of_its_own_history_and_ends_at_o
     open().await.shutdown().await;
     let one = open().await;
     lead(&one, 200).await;
-    let why = match Cluster::open(again(dir.path(), "n2")).await {
+    let why = match Cluster::open(restart_options(dir.path(), "n2")).await {
         Ok(two) => {
-            let why = tokio::time::timeout(PATIENCE, two.fenced()).await.unwrap();
+            let why = tokio::time::timeout(TIMEOUT, two.wait_fenced()).await.unwrap();
             two.shutdown().await;
             why
         }
@@ -190,10 +193,10 @@ async fn a_member_is_looked_for_where_it_said_last_that_it_is() {
     let dir = TempDir::new().unwrap();
     let one = init(&dir, "n1").await;
     let before = UpdateMember { id: 1, address: Some("127.0.0.1:1".to_owned()), ..UpdateMember::default() };
-    one.propose(command::Kind::UpdateMember(before), PATIENCE).await.unwrap();
-    let look = async || one.look_for(members(&one)).await.remove(0).1;
+    one.propose(command::Kind::UpdateMember(before), TIMEOUT).await.unwrap();
+    let look = async || one.probe_members(members(&one)).await.remove(0).1;
     look().await.unwrap_err();
-    one.proposer().net.heard_at(1, &one.me().address, true);
+    one.proposer().net.note_address(1, &one.me().address, true);
     look().await.unwrap();
     one.shutdown().await;
 }
@@ -202,21 +205,28 @@ async fn a_member_is_looked_for_where_it_said_last_that_it_is() {
 async fn whose_certificate_has_ended_hears_that_and_no_other_reason() {
     let dir = TempDir::new().unwrap();
     let one = init(&dir, "n1").await;
-    until(&one, "lead", |now| now.quorum).await;
-    let looked = one.look_for(members(&one)).await.remove(0).1.unwrap();
+    wait_for_status(&one, "lead", |now| now.quorum).await;
+    let looked = one.probe_members(members(&one)).await.remove(0).1.unwrap();
     assert_eq!(looked.quorum, Some(true));
 
-    let (authority, key) = (stolen(&one), Key::generate().unwrap());
-    let names = crate::cluster::lifecycle::join::names(&one.me().cluster_id, 1);
-    let leaf = authority.sign(&key.request("x").unwrap(), &names, Millis(86_400_000)).unwrap();
-    let identity = Identity::new(&[&leaf, authority.certificate()], &key).unwrap();
-    let connector = Connector::new(Some(identity), one.inner.vault.trust());
-    let of_store = (one.proposer().store.clone(), crate::cluster::raft::snapshot::Shelf::default());
+    let (authority, key) = (stolen_ca(&one), TlsKeyPair::generate().unwrap());
+    let names = crate::cluster::lifecycle::join::certificate_names(&one.me().cluster_id, 1);
+    let leaf = authority.sign(&key.signing_request("x").unwrap(), &names, Millis(86_400_000)).unwrap();
+    let identity = TlsIdentity::new(&[&leaf, authority.certificate()], &key).unwrap();
+    let connector = Connector::new(Some(identity), one.inner.node_keys.trust());
+    let of_store =
+        (one.proposer().store.clone(), crate::cluster::raft::snapshot::OutgoingSnapshot::default());
     let (id, introduction) =
         (one.me().cluster_id.clone(), crate::cluster::rpc::client::Introduction::default());
-    let net =
-        crate::cluster::rpc::client::Net::new(1, id, connector, of_store, introduction, one.timing().clone());
-    let why = net.look_for(members(&one)).await.remove(0).1.unwrap_err().to_string();
+    let net = crate::cluster::rpc::client::RpcClient::new(
+        1,
+        id,
+        connector,
+        of_store,
+        introduction,
+        one.timing().clone(),
+    );
+    let why = net.probe_members(members(&one)).await.remove(0).1.unwrap_err().to_string();
     assert!(why.contains("CertificateExpired"), "{why}");
     drop(net);
     one.shutdown().await;

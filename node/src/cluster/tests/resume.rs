@@ -6,14 +6,14 @@ use quire_proto::store::{Reach, ReportReach};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::members::{caught_up, member, speak};
-use super::rotation::{envelope, forged, stolen};
+use super::members::{caught_up, member, raft_client_for};
+use super::rotation::{envelope, forged_identity, stolen_ca};
 use super::*;
 
 /// Octets of the rows, which carry their segment in key and value, and after how many the connection breaks. What is
 /// under way then (the stream's window of 4 MiB, four batches, the kernel's buffers) is less than half of that, so a
 /// stream that began again is seen.
-const ROWS: u64 = 400 * 2 * 60_000;
+const ROW_BYTES: u64 = 400 * 2 * 60_000;
 const BREAKS_AFTER: u64 = 30 << 20;
 
 /// Forwards connections; the first that carried [`BREAKS_AFTER`] octets to the node stands still until `goes_on`, and ends.
@@ -46,9 +46,9 @@ impl Relay {
         let Ok(node) = TcpStream::connect(to).await else { return };
         let ((mut from, mut back), (mut answers, mut there)) = (stream.into_split(), node.into_split());
         let answering = tokio::spawn(async move { tokio::io::copy(&mut answers, &mut back).await });
-        let (mut octets, mut carried) = (vec![0; 64 << 10], 0);
-        while let Ok(many @ 1..) = from.read(&mut octets).await {
-            if there.write_all(&octets[..many]).await.is_err() {
+        let (mut bytes, mut carried) = (vec![0; 64 << 10], 0);
+        while let Ok(many @ 1..) = from.read(&mut bytes).await {
+            if there.write_all(&bytes[..many]).await.is_err() {
                 break;
             }
             carried += many as u64;
@@ -67,16 +67,16 @@ impl Relay {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_whose_connection_broke_brings_only_the_rest_and_the_log_waits_for_it() {
     let dir = TempDir::new().unwrap();
-    let tuning = Tuning { snapshot_entries: 20, keep_entries: 0, ..Tuning::default() };
+    let tuning = RaftTuning { snapshot_entries: 20, keep_entries: 0, ..RaftTuning::default() };
     let one = init_tuned(&dir, "n1", tuning).await;
     for n in 0..400_u64 {
         let reaches = vec![Reach { segment: format!("{n:060000}"), ..Reach::default() }];
         let report = command::Kind::ReportReach(ReportReach { node: 1, reaches });
-        one.propose(report, PATIENCE).await.unwrap();
+        one.propose(report, TIMEOUT).await.unwrap();
     }
     let (address, relay) = Relay::start().await;
     let token = one.create_token(Duration::from_secs(60), "test").await.unwrap();
-    let behind = Start { advertise: Some(address.to_string()), ..start(dir.path(), "n2") };
+    let behind = StartOptions { advertise: Some(address.to_string()), ..start(dir.path(), "n2") };
     let two = Cluster::join(behind, &one.me().address, &token).await.unwrap();
     relay.to.send_replace(Some(two.me().listen));
     one.add_learner(&member(&one, &two)).await.unwrap();
@@ -84,17 +84,17 @@ async fn a_snapshot_whose_connection_broke_brings_only_the_rest_and_the_log_wait
     // Five times as much as the log would keep: without it, another snapshot would follow.
     let mut last = 0;
     for _ in 0..100 {
-        last = one.propose(mode("normal"), PATIENCE).await.unwrap().index;
+        last = one.propose(mode("normal"), TIMEOUT).await.unwrap().index;
     }
     relay.goes_on.notify_one();
     caught_up(&two, last).await;
-    told(&[&one, &two]).await;
-    let index = one.propose(mode("service"), PATIENCE).await.unwrap().index;
+    wait_members_synced(&[&one, &two]).await;
+    let index = one.propose(mode("service"), TIMEOUT).await.unwrap().index;
     caught_up(&two, index).await;
     assert_eq!(super::rows(&one), super::rows(&two));
     assert_eq!(relay.breaks.load(Ordering::Relaxed), 1);
     let carried = relay.there.load(Ordering::Relaxed);
-    assert!(carried < ROWS + BREAKS_AFTER / 2, "{carried} octets went there: it was sent again whole");
+    assert!(carried < ROW_BYTES + BREAKS_AFTER / 2, "{carried} octets went there: it was sent again whole");
     for node in [one, two] {
         node.shutdown().await;
     }
@@ -104,13 +104,13 @@ async fn a_snapshot_whose_connection_broke_brings_only_the_rest_and_the_log_wait
 async fn a_snapshot_that_would_fill_the_disk_is_refused_before_it_begins() {
     let dir = TempDir::new().unwrap();
     let one = init(&dir, "n1").await;
-    let two = join_tuned(&dir, "n2", &one, Tuning::default()).await;
+    let two = join_tuned(&dir, "n2", &one, RaftTuning::default()).await;
     let second = two.me().id.0;
-    let mut client = speak(&one, forged(&stolen(&one), &one, second));
-    let of = |octets| quire_proto::cluster::StagedRequest {
+    let mut client = raft_client_for(&one, forged_identity(&stolen_ca(&one), &one, second));
+    let of = |bytes| quire_proto::cluster::StagedRequest {
         envelope: Some(envelope(second, &one)),
         id: "view".into(),
-        octets,
+        octets: bytes,
     };
     let refused = client.staged(of(u64::MAX)).await.unwrap_err();
     assert!(refused.message().starts_with("no room for a snapshot"), "{refused}");

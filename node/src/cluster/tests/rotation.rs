@@ -7,10 +7,10 @@ use quire_proto::id::Epoch;
 use quire_proto::store::rotate::What;
 use quire_proto::store::{Claim, PutSettings, RemoveMember, Rotate, RotationRow, outcome};
 
-use super::members::{caught_up, join, member, says, speak, three};
+use super::members::{caught_up, join, member, raft_client_for, reply_to, three};
 use super::*;
-use crate::cluster::pki::join_token::Token;
-use crate::tls::{Authority, Identity, Key, pin, said_of};
+use crate::cluster::pki::join_token::JoinToken;
+use crate::tls::{ClusterCa, TlsIdentity, TlsKeyPair, parse_cert, pin};
 
 const POLL: Duration = Duration::from_millis(50);
 
@@ -20,7 +20,7 @@ fn row(cluster: &Cluster) -> RotationRow {
 
 async fn ask(cluster: &Cluster, what: What) {
     let rotate = Rotate { what: what.into(), by: "test".into() };
-    cluster.propose(command::Kind::Rotate(rotate), PATIENCE).await.unwrap();
+    cluster.propose(command::Kind::Rotate(rotate), TIMEOUT).await.unwrap();
 }
 
 /// Does what a leader does until `done` says so of its tables.
@@ -29,7 +29,7 @@ async fn drive(nodes: &[&Cluster], what: &str, done: impl Fn(&Cluster) -> bool) 
     let driven = async {
         let mut led = None;
         loop {
-            let leads = |node: &&&Cluster| node.watch().borrow().role == Role::Leader;
+            let leads = |node: &&&Cluster| node.watch_status().borrow().role == RaftRole::Leader;
             let Some(leader) = nodes.iter().find(leads) else {
                 tokio::time::sleep(POLL).await;
                 continue;
@@ -39,13 +39,13 @@ async fn drive(nodes: &[&Cluster], what: &str, done: impl Fn(&Cluster) -> bool) 
             }
             if led.map(|(node, _)| node) != Some(leader.me().id) {
                 let claim = Claim { node: leader.me().id.0, ..Claim::default() };
-                let claimed = leader.propose_here(command::Kind::Claim(claim), PATIENCE).await;
+                let claimed = leader.propose_as_leader(command::Kind::Claim(claim), TIMEOUT).await;
                 if let Ok(Outcome { result: Some(outcome::Result::Epoch(epoch)), .. }) = claimed {
                     led = Some((leader.me().id, Epoch(epoch)));
                 }
             }
             if let Some((_, epoch)) = led {
-                leader.rotate(epoch, &alive).await.unwrap();
+                leader.advance_rotation(epoch, &alive).await.unwrap();
             }
             tokio::time::sleep(POLL).await;
         }
@@ -65,7 +65,7 @@ fn secret(word: &str) -> String {
 }
 
 fn in_force(cluster: &Cluster) -> u64 {
-    rotation::in_force(&row(cluster))
+    rotation::current_generation(&row(cluster))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -73,7 +73,7 @@ async fn another_key_is_in_force_everywhere_and_never_in_log_or_tables() {
     let dir = TempDir::new().unwrap();
     let [one, two, three] = three(&dir).await;
     let nodes = [&one, &two, &three];
-    one.put_settings(&secret("first"), "test", "", PATIENCE).await.unwrap();
+    one.put_settings(&secret("first"), "test", "", TIMEOUT).await.unwrap();
     ask(&two, What::ClusterKey).await;
     drive(&nodes, "the second key", |leader| in_force(leader) == 2).await;
     let key = one.keys().key(2).unwrap();
@@ -82,22 +82,25 @@ async fn another_key_is_in_force_everywhere_and_never_in_log_or_tables() {
         assert_eq!(node.keys().key(2).unwrap(), key, "each has it before it is in force");
         assert_eq!(community(node).as_deref(), Some("first"));
         let sealed = meta(node).settings_toml;
-        assert!(super::super::secrets(&one.keys().copy(), &sealed).len() == 1 && !sealed.contains("first"));
-        let found = |octets: &[u8]| octets.windows(32).any(|window| window == key.as_slice());
+        assert!(
+            super::super::settings_secrets(&one.keys().deep_copy(), &sealed).len() == 1
+                && !sealed.contains("first")
+        );
+        let found = |bytes: &[u8]| bytes.windows(32).any(|window| window == key.as_slice());
         assert!(rows(node).iter().all(|(_, _, value)| !found(value)), "it is in the tables");
     }
     // The first one opens none of it any more.
-    let first = Keys::from_octets(one.keys().key(1).unwrap().as_slice()).unwrap();
-    assert_eq!(super::super::secrets(&first, &meta(&one).settings_toml).len(), 0);
-    let purpose = crate::cluster::lifecycle::join::ca_purpose(&meta(&one).cluster_id);
+    let first = ClusterKeys::from_bytes(one.keys().key(1).unwrap().as_slice()).unwrap();
+    assert_eq!(super::super::settings_secrets(&first, &meta(&one).settings_toml).len(), 0);
+    let purpose = crate::cluster::lifecycle::join::ca_key_purpose(&meta(&one).cluster_id);
     assert_eq!(first.open(&meta(&one).ca_private_key_sealed, &purpose), Err(KeyError::Missing(2)));
 
     // Settings that were sealed a moment before are refused, and sealed again.
     let (stale, _) = one.seal_settings(&secret("second"), "test").unwrap();
     let stale = PutSettings { key_generation: 1, ..stale };
-    let refused = one.propose(command::Kind::PutSettings(stale), PATIENCE).await.unwrap_err();
-    assert_eq!(refused.to_string(), rotation::SEALED_OTHERWISE);
-    three.put_settings(&secret("second"), "test", "", PATIENCE).await.unwrap();
+    let refused = one.propose(command::Kind::PutSettings(stale), TIMEOUT).await.unwrap_err();
+    assert_eq!(refused.to_string(), rotation::STALE_KEY_MESSAGE);
+    three.put_settings(&secret("second"), "test", "", TIMEOUT).await.unwrap();
     let fourth = join(&dir, "n4", &two).await;
     one.add_learner(&member(&one, &fourth)).await.unwrap();
     for node in [&one, &two, &three, &fourth] {
@@ -109,27 +112,30 @@ async fn another_key_is_in_force_everywhere_and_never_in_log_or_tables() {
 }
 
 /// The CA in force with its key, as a thief has it who has the cluster key and the tables.
-pub(super) fn stolen(from: &Cluster) -> Authority {
+pub(super) fn stolen_ca(from: &Cluster) -> ClusterCa {
     let meta = meta(from);
     let key = from
         .keys()
-        .open(&meta.ca_private_key_sealed, &crate::cluster::lifecycle::join::ca_purpose(&meta.cluster_id))
+        .open(&meta.ca_private_key_sealed, &crate::cluster::lifecycle::join::ca_key_purpose(&meta.cluster_id))
         .unwrap();
-    Authority::restore(&meta.ca_certificate_der, &key).unwrap()
+    ClusterCa::restore(&meta.ca_certificate_der, &key).unwrap()
 }
 
 /// A certificate that names `node`, for a key of one's own.
-pub(super) fn forged(authority: &Authority, from: &Cluster, node: u64) -> Option<Arc<Identity>> {
-    let key = Key::generate().unwrap();
-    let names = crate::cluster::lifecycle::join::names(&meta(from).cluster_id, node);
+pub(super) fn forged_identity(authority: &ClusterCa, from: &Cluster, node: u64) -> Option<Arc<TlsIdentity>> {
+    let key = TlsKeyPair::generate().unwrap();
+    let names = crate::cluster::lifecycle::join::certificate_names(&meta(from).cluster_id, node);
     let leaf = authority
         .sign(
-            &key.request("x").unwrap(),
+            &key.signing_request("x").unwrap(),
             &names,
-            crate::cluster::pki::renewal::until(&meta(from), crate::cluster::pki::renewal::LIFE),
+            crate::cluster::pki::renewal::certificate_expiry(
+                &meta(from),
+                crate::cluster::pki::renewal::CERTIFICATE_LIFETIME,
+            ),
         )
         .unwrap();
-    Some(Identity::new(&[&leaf, authority.certificate()], &key).unwrap())
+    Some(TlsIdentity::new(&[&leaf, authority.certificate()], &key).unwrap())
 }
 
 pub(super) fn envelope(from: u64, to: &Cluster) -> quire_proto::cluster::Envelope {
@@ -143,14 +149,14 @@ pub(super) fn envelope(from: u64, to: &Cluster) -> quire_proto::cluster::Envelop
 }
 
 /// What the node at `to` answers who wants a cluster key.
-async fn wants_key(
+async fn request_cluster_key(
     to: &Cluster,
-    identity: Option<Arc<Identity>>,
+    identity: Option<Arc<TlsIdentity>>,
     from: u64,
     generation: u64,
 ) -> Result<Bytes, tonic::Status> {
     let request = quire_proto::cluster::ClusterKeyRequest { envelope: Some(envelope(from, to)), generation };
-    Ok(speak(to, identity).cluster_key(request).await?.into_inner().key)
+    Ok(raft_client_for(to, identity).cluster_key(request).await?.into_inner().key)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -159,31 +165,32 @@ async fn the_cas_key_alone_opens_no_door_to_the_cluster_key() {
     let dir = TempDir::new().unwrap();
     let [one, two, three] = three(&dir).await;
     let third = three.me().id.0;
-    told(&[&one, &two, &three]).await;
-    let thief = stolen(&three);
-    let own = (three.inner.vault.certificate(), three.inner.vault.key().unwrap());
-    let own = Identity::new(&[&own.0, thief.certificate()], &own.1).unwrap();
-    assert!(wants_key(&one, Some(own.clone()), third, 1).await.is_ok(), "a member is given it");
+    wait_members_synced(&[&one, &two, &three]).await;
+    let thief = stolen_ca(&three);
+    let own = (three.inner.node_keys.certificate(), three.inner.node_keys.private_key().unwrap());
+    let own = TlsIdentity::new(&[&own.0, thief.certificate()], &own.1).unwrap();
+    assert!(request_cluster_key(&one, Some(own.clone()), third, 1).await.is_ok(), "a member is given it");
     for node in [1, two.me().id.0, third] {
-        let refused = wants_key(&two, forged(&thief, &two, node), node, 1).await.unwrap_err();
+        let refused =
+            request_cluster_key(&two, forged_identity(&thief, &two, node), node, 1).await.unwrap_err();
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     }
-    assert_eq!(wants_key(&one, None, third, 1).await.unwrap_err().code(), Code::Unimplemented);
+    assert_eq!(request_cluster_key(&one, None, third, 1).await.unwrap_err().code(), Code::Unimplemented);
     for to in [&one, &two] {
-        let refused = attends(to, forged(&thief, &two, third), third).await.unwrap_err();
+        let refused = introduce_as(to, forged_identity(&thief, &two, third), third).await.unwrap_err();
         assert_eq!(refused.code(), Code::Unavailable, "it would shut the member out: {refused}");
     }
-    let later = wants_key(&one, Some(own.clone()), third, 2).await.unwrap_err();
+    let later = request_cluster_key(&one, Some(own.clone()), third, 2).await.unwrap_err();
     assert_eq!(later.code(), Code::Unavailable, "nobody wants that one: {later}");
 
     let gone = RemoveMember { id: third, by: "test".into() };
     one.remove(three.me().id).await.unwrap();
-    let removed = one.propose(command::Kind::RemoveMember(gone), PATIENCE).await.unwrap();
+    let removed = one.propose(command::Kind::RemoveMember(gone), TIMEOUT).await.unwrap();
     caught_up(&two, removed.index).await;
     ask(&one, What::ClusterKey).await;
     drive(&[&one, &two], "the second key", |leader| in_force(leader) == 2).await;
     for node in [&one, &two] {
-        let refused = wants_key(node, Some(own.clone()), third, 2).await.unwrap_err();
+        let refused = request_cluster_key(node, Some(own.clone()), third, 2).await.unwrap_err();
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     }
     assert!(three.keys().key(2).is_none());
@@ -193,7 +200,11 @@ async fn the_cas_key_alone_opens_no_door_to_the_cluster_key() {
 }
 
 /// What the node at `to` answers who says that `from` has been started more often than it knows of.
-async fn attends(to: &Cluster, identity: Option<Arc<Identity>>, from: u64) -> Result<(), tonic::Status> {
+async fn introduce_as(
+    to: &Cluster,
+    identity: Option<Arc<TlsIdentity>>,
+    from: u64,
+) -> Result<(), tonic::Status> {
     use quire_proto::cluster::AttendRequest;
     let envelope = Some(envelope(from, to));
     let request = AttendRequest {
@@ -203,7 +214,7 @@ async fn attends(to: &Cluster, identity: Option<Arc<Identity>>, from: u64) -> Re
         last: 1_000,
         ..AttendRequest::default()
     };
-    speak(to, identity).attend(request).await.map(|_| ())
+    raft_client_for(to, identity).attend(request).await.map(|_| ())
 }
 
 /// A node is known by its key from the entry on that made it a member, before it has said or done anything.
@@ -213,13 +224,16 @@ async fn who_has_just_joined_is_nobody_else() {
     let dir = TempDir::new().unwrap();
     let one = init(&dir, "n1").await;
     let first = members(&one).remove(0).certificate_der;
-    assert_eq!(said_of(&first).unwrap().0.public_key, said_of(&one.certificate()).unwrap().0.public_key);
+    assert_eq!(
+        parse_cert(&first).unwrap().0.public_key,
+        parse_cert(&one.certificate()).unwrap().0.public_key
+    );
     let token = one.create_token(Duration::from_secs(60), "test").await.unwrap();
-    let (key, other) = (Key::generate().unwrap(), Key::generate().unwrap());
-    let request = |key: &Key| quire_proto::cluster::JoinRequest {
-        token_id: Token::parse(&token).unwrap().id,
-        token_secret: Bytes::copy_from_slice(&Token::parse(&token).unwrap().secret),
-        csr_der: key.request("x").unwrap().into(),
+    let (key, other) = (TlsKeyPair::generate().unwrap(), TlsKeyPair::generate().unwrap());
+    let request = |key: &TlsKeyPair| quire_proto::cluster::JoinRequest {
+        token_id: JoinToken::parse(&token).unwrap().id,
+        token_secret: Bytes::copy_from_slice(&JoinToken::parse(&token).unwrap().secret),
+        csr_der: key.signing_request("x").unwrap().into(),
         name: "n2".into(),
         zone: "hq".into(),
         address: "127.0.0.1:1".into(),
@@ -228,17 +242,22 @@ async fn who_has_just_joined_is_nobody_else() {
         cluster_version: quire_proto::CLUSTER_VERSION,
         ..quire_proto::cluster::JoinRequest::default()
     };
-    let (address, parsed) = (one.me().address.clone(), Token::parse(&token).unwrap());
-    let reply = crate::cluster::lifecycle::join::ask(&address, &parsed, request(&key)).await.unwrap();
-    let again = crate::cluster::lifecycle::join::ask(&address, &parsed, request(&key)).await.unwrap();
+    let (address, parsed) = (one.me().address.clone(), JoinToken::parse(&token).unwrap());
+    let reply =
+        crate::cluster::lifecycle::join::request_join(&address, &parsed, request(&key)).await.unwrap();
+    let again =
+        crate::cluster::lifecycle::join::request_join(&address, &parsed, request(&key)).await.unwrap();
     assert_eq!(again.node, reply.node, "the same join, whose answer was lost");
-    let stolen_token = crate::cluster::lifecycle::join::ask(&address, &parsed, request(&other)).await;
+    let stolen_token =
+        crate::cluster::lifecycle::join::request_join(&address, &parsed, request(&other)).await;
     assert!(matches!(stolen_token, Err(OpenError::Refused(_))), "{stolen_token:?}");
-    let thief = stolen(&one);
-    let refused = wants_key(&one, forged(&thief, &one, reply.node), reply.node, 1).await.unwrap_err();
+    let thief = stolen_ca(&one);
+    let refused = request_cluster_key(&one, forged_identity(&thief, &one, reply.node), reply.node, 1)
+        .await
+        .unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
-    let own = Identity::new(&[&reply.certificate_der, thief.certificate()], &key).unwrap();
-    assert!(wants_key(&one, Some(own), reply.node, 1).await.is_ok());
+    let own = TlsIdentity::new(&[&reply.certificate_der, thief.certificate()], &key).unwrap();
+    assert!(request_cluster_key(&one, Some(own), reply.node, 1).await.is_ok());
     one.shutdown().await;
 }
 
@@ -248,34 +267,35 @@ async fn another_ca_takes_over_and_what_the_old_one_signed_is_refused() {
     let dir = TempDir::new().unwrap();
     let [one, two, three] = three(&dir).await;
     let nodes = [&one, &two, &three];
-    let (old, unused) = (stolen(&one), one.create_token(Duration::from_secs(600), "test").await.unwrap());
+    let (old, unused) = (stolen_ca(&one), one.create_token(Duration::from_secs(600), "test").await.unwrap());
     let second = two.me().id.0;
     ask(&three, What::Authority).await;
     drive(&nodes, "the new CA alone", |leader| row(leader).ca_index > 0).await;
     let ca = meta(&one).ca_certificate_der;
     assert_ne!(pin(&ca), pin(old.certificate()));
     for node in nodes {
-        wait("the new CA to be trusted alone", || node.inner.vault.authorities().roots() == [&ca[..]]).await;
-        assert_eq!(node.inner.vault.ca_pin(), pin(&ca));
+        wait("the new CA to be trusted alone", || node.inner.node_keys.trust_roots().roots() == [&ca[..]])
+            .await;
+        assert_eq!(node.inner.node_keys.ca_pin(), pin(&ca));
     }
     // As a stranger: the old CA is not even spoken to. The new one's key is sealed, and no thief has it.
     for node in nodes {
-        let refused = says(node, forged(&old, node, second), envelope(second, node)).await;
+        let refused = reply_to(node, forged_identity(&old, node, second), envelope(second, node)).await;
         assert!(!matches!(refused.code(), Code::InvalidArgument), "{refused}");
     }
     let late = Cluster::join(start(dir.path(), "n4"), &one.me().address, &unused).await;
     let late = late.expect_err("an old token").to_string();
     assert!(late.contains("its CA was changed since") && late.contains("quire token create"), "{late}");
-    let index = three.propose(mode("service"), PATIENCE).await.unwrap().index;
+    let index = three.propose(mode("service"), TIMEOUT).await.unwrap().index;
     for node in nodes {
         caught_up(node, index).await;
     }
     let fourth = join(&dir, "n4", &three).await;
-    assert_eq!(fourth.inner.vault.ca_pin(), pin(&ca));
+    assert_eq!(fourth.inner.node_keys.ca_pin(), pin(&ca));
     one.shutdown().await;
-    let index = two.propose(mode("normal"), PATIENCE).await.unwrap().index;
+    let index = two.propose(mode("normal"), TIMEOUT).await.unwrap().index;
     caught_up(&three, index).await;
-    let one = Cluster::open(again(dir.path(), "n1")).await.unwrap();
+    let one = Cluster::open(restart_options(dir.path(), "n1")).await.unwrap();
     caught_up(&one, index).await;
     for node in [one, two, three, fourth] {
         node.shutdown().await;
@@ -291,24 +311,24 @@ async fn who_was_away_comes_back_to_another_key_and_another_ca() {
     let left = [&one, &two];
     ask(&one, What::Authority).await;
     ask(&one, What::ClusterKey).await;
-    one.put_settings(&secret("meanwhile"), "test", "", PATIENCE).await.unwrap();
+    one.put_settings(&secret("meanwhile"), "test", "", TIMEOUT).await.unwrap();
     drive(&left, "both that live to move", |leader| {
-        let lacking = rotation::lacking_ca(&row(leader), &members(leader)).len();
+        let lacking = rotation::members_without_ca(&row(leader), &members(leader)).len();
         in_force(leader) == 2 && rotation::next_ca(&row(leader)).is_some() && lacking == 1
     })
     .await;
-    one.put_settings(&secret("later"), "test", "", PATIENCE).await.unwrap();
+    one.put_settings(&secret("later"), "test", "", TIMEOUT).await.unwrap();
     assert_eq!(row(&one).ca_index, 0, "the old one counts as long as a member knows no other");
     // Whoever comes with a token of before still finds the CA that it names.
     let fourth = Cluster::join(start(dir.path(), "n4"), &two.me().address, &before).await.unwrap();
-    assert_eq!(fourth.inner.vault.authorities().roots().len(), 2);
+    assert_eq!(fourth.inner.node_keys.trust_roots().roots().len(), 2);
     one.add_learner(&member(&one, &fourth)).await.unwrap();
 
-    let three = Cluster::open(again(dir.path(), "n3")).await.unwrap();
+    let three = Cluster::open(restart_options(dir.path(), "n3")).await.unwrap();
     wait("the settings of meanwhile", || community(&three).as_deref() == Some("later")).await;
     let nodes = [&one, &two, &three, &fourth];
     drive(&nodes, "the new CA alone", |leader| row(leader).ca_index > 0).await;
-    let index = three.propose(mode("service"), PATIENCE).await.unwrap().index;
+    let index = three.propose(mode("service"), TIMEOUT).await.unwrap().index;
     for node in [&one, &two] {
         caught_up(node, index).await;
     }
@@ -321,21 +341,23 @@ async fn who_was_away_comes_back_to_another_key_and_another_ca() {
 async fn two_of_three_have_a_quorum_though_one_was_off_while_the_other_got_another_key() {
     let dir = TempDir::new().unwrap();
     let [one, two, three] = three(&dir).await;
-    told(&[&one, &two, &three]).await;
+    wait_members_synced(&[&one, &two, &three]).await;
     three.shutdown().await;
     ask(&one, What::Authority).await;
     drive(&[&one, &two], "both that live to move", |leader| {
-        let lacking = rotation::lacking_ca(&row(leader), &members(leader)).len();
+        let lacking = rotation::members_without_ca(&row(leader), &members(leader)).len();
         rotation::next_ca(&row(leader)).is_some() && lacking == 1
     })
     .await;
     one.shutdown().await;
     two.shutdown().await;
-    let (two, three) =
-        tokio::join!(Cluster::open(again(dir.path(), "n2")), Cluster::open(again(dir.path(), "n3")));
+    let (two, three) = tokio::join!(
+        Cluster::open(restart_options(dir.path(), "n2")),
+        Cluster::open(restart_options(dir.path(), "n3"))
+    );
     let (two, three) = (two.unwrap(), three.unwrap());
-    until(&two, "have a quorum", |now| now.leader.is_some() && now.quorum).await;
-    caught_up(&three, two.propose(mode("service"), PATIENCE).await.unwrap().index).await;
+    wait_for_status(&two, "have a quorum", |now| now.leader.is_some() && now.quorum).await;
+    caught_up(&three, two.propose(mode("service"), TIMEOUT).await.unwrap().index).await;
     for node in [two, three] {
         node.shutdown().await;
     }
@@ -344,29 +366,30 @@ async fn two_of_three_have_a_quorum_though_one_was_off_while_the_other_got_anoth
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_are_renewed_before_they_end_and_by_who_was_off_meanwhile() {
     let dir = TempDir::new().unwrap();
-    let short = || Tuning { certificate_life: Duration::from_secs(6), ..Tuning::default() };
+    let short = || RaftTuning { certificate_life: Duration::from_secs(6), ..RaftTuning::default() };
     let one = init_tuned(&dir, "n1", short()).await;
     let two = join_tuned(&dir, "n2", &one, short()).await;
     one.add_learner(&member(&one, &two)).await.unwrap();
-    let shown = |node: &Cluster| said_of(&node.certificate()).unwrap().0;
+    let shown = |node: &Cluster| parse_cert(&node.certificate()).unwrap().0;
     let first = [shown(&one), shown(&two)];
     for (node, first) in [&one, &two].into_iter().zip(&first) {
         wait("a new certificate", || shown(node).until > first.until).await;
         wait("it to be told", || member(&one, node).certificate_der == node.certificate()).await;
         assert_ne!(shown(node).public_key, first.public_key, "a new key, too");
     }
-    let index = two.propose(mode("service"), PATIENCE).await.unwrap().index;
+    let index = two.propose(mode("service"), TIMEOUT).await.unwrap().index;
     caught_up(&two, index).await;
 
     two.shutdown().await;
     let path = dir.path().join("n2").join("node.crt");
-    let on_disk = || said_of(&std::fs::read(&path).unwrap()).unwrap().0;
+    let on_disk = || parse_cert(&std::fs::read(&path).unwrap()).unwrap().0;
     let ended = on_disk();
     wait("its end", || crate::clock::now() > ended.until).await;
-    let two =
-        Cluster::of(crate::cluster::lifecycle::start::open(again(dir.path(), "n2"), short()).await.unwrap());
+    let two = Cluster::from_running(
+        crate::cluster::lifecycle::start::open(restart_options(dir.path(), "n2"), short()).await.unwrap(),
+    );
     assert!(on_disk().until > ended.until);
-    let index = two.propose(mode("normal"), PATIENCE).await.unwrap().index;
+    let index = two.propose(mode("normal"), TIMEOUT).await.unwrap().index;
     caught_up(&two, index).await;
     for node in [one, two] {
         node.shutdown().await;

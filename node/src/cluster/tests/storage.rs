@@ -8,9 +8,9 @@ use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, RaftLogReader as _, RaftSnapshotBuilder as _, StorageError};
 use prost::Message as _;
-use quire_coordinator::raft::upgrade::BASE;
+use quire_coordinator::raft::upgrade::MIN_CLUSTER_VERSION;
 use quire_coordinator::state;
-use quire_coordinator::store::tables::{Key, MemoryTables, Read as _, ReadExt as _, Table};
+use quire_coordinator::store::tables::{MemoryTables, RowKey, Table, TableRead as _, TableReadExt as _};
 use quire_proto::convert;
 use quire_proto::reading::Reading;
 use quire_proto::store::decide_identity::What as Decide;
@@ -23,54 +23,57 @@ use rocksdb::WriteBatch;
 use tempfile::TempDir;
 
 use super::wait;
-use crate::cluster::raft::compaction::Volume;
-use crate::cluster::raft::log_writer::{Joiner, Writer};
-use crate::cluster::raft::snapshot::Shelf;
-use crate::cluster::raft::state_machine::Machine;
+use crate::cluster::raft::compaction::LogSize;
+use crate::cluster::raft::log_writer::{LogWriter, LogWriterJoiner};
+use crate::cluster::raft::snapshot::OutgoingSnapshot;
+use crate::cluster::raft::state_machine::StateMachine;
 use crate::cluster::raft::wire;
-use crate::cluster::raft::{Entry, Id, Log, LogId, Proposal, Types, index_key};
-use crate::cluster::storage::change_feed::Feed;
-use crate::cluster::storage::db::{LOG, STATE, Store, Tables, state_key};
+use crate::cluster::raft::{Entry, LeaderId, LogId, LogStore, Proposal, TypeConfig, index_key};
+use crate::cluster::storage::change_feed::ChangeFeed;
+use crate::cluster::storage::db::{LOG, LiveTables, NodeDb, STATE, state_key};
 
 /// Remembers every store's threads, so that none outlives the test.
 #[derive(Clone, Default)]
-struct Builder(Arc<Mutex<Vec<Joiner>>>);
+struct Builder(Arc<Mutex<Vec<LogWriterJoiner>>>);
 
-impl StoreBuilder<Types, Log, Machine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, Log, Machine), StorageError<Types>> {
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
         let dir = TempDir::new().unwrap();
-        let store = Store::open(dir.path()).unwrap();
+        let store = NodeDb::open(dir.path()).unwrap();
         let writer =
-            Writer::start(&store, crate::cluster::raft::timing::Timing::open(&store).unwrap()).unwrap();
+            LogWriter::start(&store, crate::cluster::raft::timing::RaftTiming::open(&store).unwrap())
+                .unwrap();
         self.0.lock().unwrap().push(writer.joiner());
-        let machine = Machine::open(store.clone(), Feed::new(), Shelf::default(), 0).unwrap();
-        Ok((dir, Log::new(store, writer, Volume::new(u64::MAX)), machine))
+        let machine =
+            StateMachine::open(store.clone(), ChangeFeed::new(), OutgoingSnapshot::default(), 0).unwrap();
+        Ok((dir, LogStore::new(store, writer, LogSize::new(u64::MAX)), machine))
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn openrafts_own_suite_passes() {
     let builder = Builder::default();
-    Suite::<Types, Log, Machine, Builder, TempDir>::test_all(builder.clone()).await.unwrap();
+    Suite::<TypeConfig, LogStore, StateMachine, Builder, TempDir>::test_all(builder.clone()).await.unwrap();
     let joiners = std::mem::take(&mut *builder.0.lock().unwrap());
     assert!(joiners.len() > 10);
-    tokio::task::spawn_blocking(|| joiners.into_iter().for_each(Joiner::join)).await.unwrap();
+    tokio::task::spawn_blocking(|| joiners.into_iter().for_each(LogWriterJoiner::join)).await.unwrap();
 }
 
 /// What a later piece would hold is changed after the first one was read.
 #[tokio::test]
 async fn what_waits_to_be_applied_is_read_piece_by_piece_and_a_hole_is_seen() {
     let dir = TempDir::new().unwrap();
-    let store = Store::open(dir.path()).unwrap();
+    let store = NodeDb::open(dir.path()).unwrap();
     let family = store.family(LOG).unwrap();
     for index in 1..=4 {
         let payload = EntryPayload::Normal(Proposal(vec![0; 600 << 10].into()));
         let stored = wire::entry(&Entry { log_id: id(index), payload }).encode_to_vec();
         store.db().put_cf(family, index_key(index), stored).unwrap();
     }
-    let writer = Writer::start(&store, crate::cluster::raft::timing::Timing::open(&store).unwrap()).unwrap();
+    let writer =
+        LogWriter::start(&store, crate::cluster::raft::timing::RaftTiming::open(&store).unwrap()).unwrap();
     let joiner = writer.joiner();
-    let mut reader = Log::new(store.clone(), writer, Volume::new(u64::MAX)).get_log_reader().await;
+    let mut reader = LogStore::new(store.clone(), writer, LogSize::new(u64::MAX)).get_log_reader().await;
     let mut entries = Box::pin(reader.entries_stream(1..5).await);
     assert_eq!(entries.next().await.unwrap().unwrap().log_id, id(1));
     store.db().delete_cf(family, index_key(3)).unwrap();
@@ -83,7 +86,7 @@ async fn what_waits_to_be_applied_is_read_piece_by_piece_and_a_hole_is_seen() {
 #[test]
 fn many_rows_at_once_are_what_they_are_one_by_one() {
     let dir = TempDir::new().unwrap();
-    let store = Store::open(dir.path()).unwrap();
+    let store = NodeDb::open(dir.path()).unwrap();
     let number = |n: u32| n.to_be_bytes();
     for (active, family) in STATE.into_iter().enumerate() {
         let family = store.family(family).unwrap();
@@ -106,12 +109,12 @@ fn many_rows_at_once_are_what_they_are_one_by_one() {
             }
         }
     }
-    let keys: Vec<Key> = [Table::Devices, Table::Faces]
+    let keys: Vec<RowKey> = [Table::Devices, Table::Faces]
         .into_iter()
         .flat_map(|table| (0..4_100).map(move |n| (table, Bytes::copy_from_slice(&number(n)))))
         .collect();
     for active in [0, 1] {
-        let tables = Tables { store: &store, active };
+        let tables = LiveTables { store: &store, active };
         let one_by_one: Vec<_> = keys.iter().map(|(table, key)| tables.get(*table, key).unwrap()).collect();
         assert!(one_by_one.iter().flatten().count() > 3_000);
         assert_eq!(tables.get_many(&keys).unwrap(), one_by_one);
@@ -122,7 +125,7 @@ fn many_rows_at_once_are_what_they_are_one_by_one() {
 #[test]
 fn a_part_of_a_file_makes_its_dictionary() {
     let dir = TempDir::new().unwrap();
-    Store::open(dir.path()).unwrap().bound_dictionaries().unwrap();
+    NodeDb::open(dir.path()).unwrap().limit_dictionary_buffers().unwrap();
     let files = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
     let is_options = |path: &std::path::PathBuf| path.to_string_lossy().contains("/OPTIONS-");
     let options = std::fs::read_to_string(files.filter(is_options).max().unwrap()).unwrap();
@@ -132,7 +135,7 @@ fn a_part_of_a_file_makes_its_dictionary() {
 }
 
 fn id(index: u64) -> LogId {
-    LogId { leader_id: Id { term: 1, node_id: 1 }, index }
+    LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index }
 }
 
 fn entry(index: u64, kind: Kind) -> Entry {
@@ -151,37 +154,50 @@ fn founded(cluster_version: u32) -> Kind {
 #[tokio::test]
 async fn the_tables_say_themselves_what_they_end_with() {
     let dir = TempDir::new().unwrap();
-    let (store, feed) = (Store::open(dir.path()).unwrap(), Feed::new());
-    let mut machine = Machine::open(store, feed.clone(), Shelf::default(), BASE).unwrap();
-    machine.apply(futures::stream::iter([Ok((entry(1, founded(BASE)), None))])).await.unwrap();
-    assert_eq!(feed.ended(), None);
-    let knows = UpdateMember { id: 1, cluster_version: Some(BASE + 1), ..UpdateMember::default() };
-    let entries = [Kind::UpdateMember(knows), Kind::Upgrade(Upgrade { version: BASE + 1 })];
+    let (store, feed) = (NodeDb::open(dir.path()).unwrap(), ChangeFeed::new());
+    let mut machine =
+        StateMachine::open(store, feed.clone(), OutgoingSnapshot::default(), MIN_CLUSTER_VERSION).unwrap();
+    machine.apply(futures::stream::iter([Ok((entry(1, founded(MIN_CLUSTER_VERSION)), None))])).await.unwrap();
+    assert_eq!(feed.fatal_error(), None);
+    let knows =
+        UpdateMember { id: 1, cluster_version: Some(MIN_CLUSTER_VERSION + 1), ..UpdateMember::default() };
+    let entries = [Kind::UpdateMember(knows), Kind::Upgrade(Upgrade { version: MIN_CLUSTER_VERSION + 1 })];
     let entries = entries.into_iter().zip(2..).map(|(kind, index)| Ok((entry(index, kind), None)));
     let error = machine.apply(futures::stream::iter(entries.collect::<Vec<_>>())).await.unwrap_err();
     assert!(error.to_string().contains("install a later release"), "{error}");
-    assert_eq!(feed.ended(), Some(error.to_string().as_str()));
+    assert_eq!(feed.fatal_error(), Some(error.to_string().as_str()));
 }
 
 /// Each entry changes what the one before it wrote, and a batch holds but a few of them.
 #[tokio::test]
 async fn entries_see_what_is_still_being_written() {
-    const OCTETS: usize = 400 << 10;
+    const PAYLOAD_BYTES: usize = 400 << 10;
     let dir = TempDir::new().unwrap();
-    let store = Store::open(dir.path()).unwrap();
-    let mut machine = Machine::open(store.clone(), Feed::new(), Shelf::default(), BASE).unwrap();
+    let store = NodeDb::open(dir.path()).unwrap();
+    let mut machine = StateMachine::open(
+        store.clone(),
+        ChangeFeed::new(),
+        OutgoingSnapshot::default(),
+        MIN_CLUSTER_VERSION,
+    )
+    .unwrap();
     let change = |n: u64| {
-        let trouble = format!("{n}{}", "x".repeat(OCTETS));
+        let trouble = format!("{n}{}", "x".repeat(PAYLOAD_BYTES));
         Kind::UpdateMember(UpdateMember { id: 1, trouble: Some(trouble), ..UpdateMember::default() })
     };
-    let kinds = std::iter::once(founded(BASE)).chain((2..=20).map(change));
+    let kinds = std::iter::once(founded(MIN_CLUSTER_VERSION)).chain((2..=20).map(change));
     let entries = kinds.zip(1..).map(|(kind, index)| Ok((entry(index, kind), None)));
     machine.apply(futures::stream::iter(entries.collect::<Vec<_>>())).await.unwrap();
     assert_eq!(machine.applied_state().await.unwrap().0, Some(id(20)));
-    let again = Machine::open(store.clone(), Feed::new(), Shelf::default(), BASE);
+    let again = StateMachine::open(
+        store.clone(),
+        ChangeFeed::new(),
+        OutgoingSnapshot::default(),
+        MIN_CLUSTER_VERSION,
+    );
     assert_eq!(again.unwrap().applied_state().await.unwrap().0, Some(id(20)));
     let member: Member = store.view().unwrap().row(Table::Members, &1_u64.to_be_bytes()).unwrap().unwrap();
-    assert!(member.trouble.starts_with("20x") && member.trouble.len() == OCTETS + 2);
+    assert!(member.trouble.starts_with("20x") && member.trouble.len() == PAYLOAD_BYTES + 2);
 }
 
 const HOUR: u64 = 3_600_000;
@@ -217,7 +233,7 @@ async fn rows_of_which_only_changes_are_written_read_whole() {
             let decide =
                 |what| Kind::DecideIdentity(DecideIdentity { what: Some(what), ..Default::default() });
             let kind = match (index % 100, &devices[..]) {
-                _ if index == 1 => founded(BASE),
+                _ if index == 1 => founded(MIN_CLUSTER_VERSION),
                 (20 | 60, [one, other, ..]) => {
                     decide(Decide::Merge(Merge { into: one.id.clone(), from: other.id.clone() }))
                 }
@@ -234,8 +250,14 @@ async fn rows_of_which_only_changes_are_written_read_whole() {
             let payload = EntryPayload::Normal(Proposal(command));
             entries.push(Ok((Entry { log_id: id(index), payload }, None)));
         }
-        let store = Store::open(dir.path()).unwrap();
-        let mut machine = Machine::open(store.clone(), Feed::new(), Shelf::default(), BASE).unwrap();
+        let store = NodeDb::open(dir.path()).unwrap();
+        let mut machine = StateMachine::open(
+            store.clone(),
+            ChangeFeed::new(),
+            OutgoingSnapshot::default(),
+            MIN_CLUSTER_VERSION,
+        )
+        .unwrap();
         machine.apply(futures::stream::iter(entries)).await.unwrap();
         if round % 2 == 1 {
             store.compact(Table::Devices).unwrap();
@@ -247,13 +269,13 @@ async fn rows_of_which_only_changes_are_written_read_whole() {
         if round % 2 == 0 {
             let snapshot = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
             machine.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
-            let former = store.family(STATE[1 - store.active().unwrap()]).unwrap();
+            let former = store.family(STATE[1 - store.active_family().unwrap()]).unwrap();
             let mut left = store.db().raw_iterator_cf(former);
             left.seek_to_first();
             assert_eq!(left.key(), None, "nobody needs what was in force until now");
         }
         drop(machine);
-        wait("the last handle but this one", || store.holders() == 1).await;
+        wait("the last handle but this one", || store.handle_count() == 1).await;
     }
     assert_eq!(tables.range(Table::Devices, &[], 9).unwrap().len(), 4);
 }

@@ -8,23 +8,23 @@ use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::Channel;
 
 use super::members::join;
-use super::rotation::{envelope, forged, stolen};
+use super::rotation::{envelope, forged_identity, stolen_ca};
 use super::*;
-use crate::tls::{Connector, Identity};
+use crate::tls::{Connector, TlsIdentity};
 
 /// One connection, which is not dialled again.
-async fn connect(to: &Cluster, identity: Option<Arc<Identity>>) -> Channel {
-    let connector = Connector::new(identity, to.inner.vault.trust());
+async fn connect(to: &Cluster, identity: Option<Arc<TlsIdentity>>) -> Channel {
+    let connector = Connector::new(identity, to.inner.node_keys.trust());
     let name = crate::cluster::rpc::client::server_name(to.me().id.0);
     let stream = crate::cluster::rpc::client::dial(&to.me().address, &connector, &name).await.unwrap();
-    crate::cluster::rpc::client::over(stream).await.unwrap()
+    crate::cluster::rpc::client::channel_over(stream).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn strangers_keep_few_connections_and_nobody_out() {
     let dir = TempDir::new().unwrap();
-    let one = init_tuned(&dir, "n1", Tuning { strangers: 4, ..Tuning::default() }).await;
-    let member = connect(&one, forged(&stolen(&one), &one, 1)).await;
+    let one = init_tuned(&dir, "n1", RaftTuning { max_unauthenticated: 4, ..RaftTuning::default() }).await;
+    let member = connect(&one, forged_identity(&stolen_ca(&one), &one, 1)).await;
     let look = async || {
         let request = LookRequest { envelope: Some(envelope(1, &one)) };
         RaftClient::new(member.clone()).look(request).await
@@ -51,7 +51,7 @@ async fn strangers_keep_few_connections_and_nobody_out() {
 async fn a_node_that_stops_lets_go_of_its_port_whoever_stays_connected() {
     let dir = TempDir::new().unwrap();
     let one = init(&dir, "n1").await;
-    let (address, connector) = (one.me().address.clone(), Connector::new(None, one.inner.vault.trust()));
+    let (address, connector) = (one.me().address.clone(), Connector::new(None, one.inner.node_keys.trust()));
     let mut silent =
         crate::cluster::rpc::client::dial(&address, &connector, &crate::cluster::rpc::client::server_name(1))
             .await

@@ -4,8 +4,8 @@ use super::*;
 
 const NET: &str = "127.77.15.0/28";
 
-fn printer(serial: &str) -> Responder {
-    Responder::of(&format!(
+fn printer(serial: &str) -> MemoryResponder {
+    MemoryResponder::parse(&format!(
         "1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n1.3.6.1.2.1.43.5.1.1.17.1|4|{serial}\n\
          1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n"
     ))
@@ -13,10 +13,10 @@ fn printer(serial: &str) -> Responder {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_devices_that_swap_their_addresses_are_both_read_again() {
-    let mut net = Silent::new([127, 77, 15]);
+    let mut net = SilentNetwork::new([127, 77, 15]);
     let at = |host: u8| format!("127.77.15.{host}:{}", net.port);
     let (first, second) = (printer("CNB1001"), printer("CNB1002"));
-    let mut world = World::new(NET, &settings(NET, net.port, "")).await;
+    let mut world = Fixture::new(NET, &settings(NET, net.port, "")).await;
     let (unit, epoch, now) = (world.unit.to_string(), world.row().epoch, clock::now().0);
     // The turn of the second one has yet to come.
     for (printer, host, at_ms) in [(&first, 1, now - 2 * 3_600_000), (&second, 2, now)] {
@@ -37,24 +37,24 @@ async fn two_devices_that_swap_their_addresses_are_both_read_again() {
     world.until("known and swept", |row| finished(row) && row.devices == 2).await;
 
     let mut collector = world.collector(reporter.clone()).await;
-    let mut standing = world.cluster.watch();
+    let mut standing = world.cluster.watch_status();
     standing.wait_for(|now| now.quorum).await.unwrap();
-    collector.follow().unwrap();
+    collector.sync().unwrap();
     let swapped = async {
         // The second one is met at the address of the first, who is looked for where that one was.
         for devices in [1, 2] {
             collector.start_due();
             let (task, ended) = collector.tasks.join_next().await.unwrap().unwrap();
-            assert_eq!(ended, Ended::Done);
-            collector.end(&task, ended);
+            assert_eq!(ended, TaskOutcome::Done);
+            collector.finish_task(&task, ended);
             world.until("read", |row| row.devices == devices).await;
-            collector.follow().unwrap();
-            collector.look_for_lost(clock::steady()).unwrap();
+            collector.sync().unwrap();
+            collector.search_displaced(clock::monotonic()).unwrap();
             // As after a restart.
             let mut other = world.collector(reporter.clone()).await;
-            other.follow().unwrap();
-            other.look_for_lost(clock::steady()).unwrap();
-            assert_eq!(other.roster.devices(), 2);
+            other.sync().unwrap();
+            other.search_displaced(clock::monotonic()).unwrap();
+            assert_eq!(other.scheduler.devices(), 2);
         }
     };
     let [one, other] = [1, 2].map(|host| net.sockets.remove(&host).unwrap());
@@ -65,7 +65,7 @@ async fn two_devices_that_swap_their_addresses_are_both_read_again() {
             () = answer_at(other, |datagram| serve(datagram, |request| Some(first.answer(request)))) => (),
         }
     };
-    assert!(tokio::time::timeout(HANG, swapped).await.is_ok(), "{:?}", world.row());
+    assert!(tokio::time::timeout(HANG_TIMEOUT, swapped).await.is_ok(), "{:?}", world.row());
     let devices: Vec<DeviceRow> = world.cluster.view().all(Table::Devices, &[]).unwrap();
     // The first one was asked for by its own row, and only its own meters have the lower total wait.
     for (serial, host, total) in [("CNB1001", 2, None), ("CNB1002", 1, Some(900))] {

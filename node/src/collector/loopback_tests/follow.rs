@@ -9,17 +9,17 @@ use super::*;
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_started_before_settings_were_read() {
     let text = settings("127.77.12.0/28", 10161, "");
-    let mut world = World::new("127.77.12.0/28", &text).await;
+    let mut world = Fixture::new("127.77.12.0/28", &text).await;
     let (known, _) = world.cluster.seal_settings(&text, "test").unwrap();
     let later = PutSettings { toml: format!("{}\n[later]\n", known.toml), ..known.clone() };
     let reporter = world.commit();
     let mut collector = world.collector(reporter).await;
-    let mut standing = world.cluster.watch();
+    let mut standing = world.cluster.watch_status();
     standing.wait_for(|now| now.quorum).await.unwrap();
     // What was in force stays where the next cannot be read.
     for (settings, may_start) in [(later.clone(), false), (known, true), (later, true)] {
         world.propose(Kind::PutSettings(settings)).await;
-        collector.follow().unwrap();
+        collector.sync().unwrap();
         collector.start_due();
         assert_eq!((collector.may_start(), !collector.sweeps.is_empty()), (may_start, may_start));
     }
@@ -29,17 +29,17 @@ async fn nothing_is_started_before_settings_were_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_not_heard_sends_a_tenth() {
-    let mut world = World::new("127.77.13.0/28", &settings("127.77.13.0/28", 10161, "rate = 500")).await;
+    let mut world = Fixture::new("127.77.13.0/28", &settings("127.77.13.0/28", 10161, "rate = 500")).await;
     let reporter = world.commit();
     let mut collector = world.collector(reporter).await;
-    collector.follow().unwrap();
+    collector.sync().unwrap();
     assert_eq!(collector.interval, Some(Duration::from_millis(2)), "the only member has all of it");
     let zone = world.cluster.me().zone.clone();
     let members = [1, 2].map(|id| Member { id, zone: zone.clone(), ..Member::default() });
-    let times = (clock::ticks(), clock::now());
+    let times = (clock::monotonic_millis(), clock::now());
     collector.share.handle_tables(&members, &Meta::default(), (1, &zone), times);
     // As the collector's loop does it, where nothing is applied.
-    collector.share_the_rate();
+    collector.update_rate_limit();
     assert_eq!(collector.interval, Some(Duration::from_millis(20)));
     drop(collector);
     world.end().await;
@@ -50,12 +50,12 @@ async fn a_node_that_is_not_heard_sends_a_tenth() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_device_is_followed_by_whoever_has_its_address_now() {
     const AT: &str = "127.77.9.9:10161";
-    let mut world = World::new("127.77.9.0/28", &settings("127.77.9.0/28", 10161, "")).await;
+    let mut world = Fixture::new("127.77.9.0/28", &settings("127.77.9.0/28", 10161, "")).await;
     known_device(&world, AT, "", None).await;
     let reporter = world.commit();
     world.until("known and swept", finished).await;
     let mut collector = world.collector(reporter).await;
-    collector.follow().unwrap();
+    collector.sync().unwrap();
     let mine = world.cluster.me().zone.clone();
     let (mut last, claim) = (world.unit.clone(), rows::meta(&world.cluster.view()).unwrap().claim_epoch);
     for (zone, prefix, is_there) in [
@@ -80,9 +80,9 @@ async fn a_device_is_followed_by_whoever_has_its_address_now() {
         };
         let drop_units = if last == unit { vec![] } else { vec![last.to_string()] };
         world.propose(Kind::Plan(Plan { claim, grants: vec![grant], drop_units })).await;
-        collector.follow().unwrap();
+        collector.sync().unwrap();
         let expected: Vec<(&UnitId, usize)> = is_there.then_some((&unit, 1)).into_iter().collect();
-        assert_eq!(Vec::from_iter(collector.roster.devices_by_unit()), expected, "{unit}");
+        assert_eq!(Vec::from_iter(collector.scheduler.devices_by_unit()), expected, "{unit}");
         last = unit;
     }
     drop(collector);
@@ -90,8 +90,8 @@ async fn a_device_is_followed_by_whoever_has_its_address_now() {
 }
 
 /// A device in an IPv6 unit that is small enough to sweep, and who has it.
-async fn in_small_unit() -> (World, Collector) {
-    let mut world = World::new("fd00::/120", &settings("fd00::/120", 10161, "")).await;
+async fn in_small_unit() -> (Fixture, Collector) {
+    let mut world = Fixture::new("fd00::/120", &settings("fd00::/120", 10161, "")).await;
     known_device(&world, "[fd00::7]:10161", "", None).await;
     let reporter = world.commit();
     world.until("known and swept", finished).await;
@@ -110,12 +110,12 @@ async fn the_devices_of_a_dropped_unit_are_those_of_the_unit_around_it() {
     let segment = prefix.clone();
     let grant = Grant { unit: around.to_string(), node: 1, zone, prefix, segment, ..Grant::default() };
     world.propose(Kind::Plan(Plan { claim, grants: vec![grant], drop_units: vec![] })).await;
-    collector.follow().unwrap();
-    assert_eq!(collector.roster.devices(), 0, "node 9 has it");
+    collector.sync().unwrap();
+    assert_eq!(collector.scheduler.devices(), 0, "node 9 has it");
     let drop_units = vec![world.unit.to_string()];
     world.propose(Kind::Plan(Plan { claim, grants: vec![], drop_units })).await;
-    collector.follow().unwrap();
-    assert_eq!(Vec::from_iter(collector.roster.devices_by_unit()), [(&around, 1)]);
+    collector.sync().unwrap();
+    assert_eq!(Vec::from_iter(collector.scheduler.devices_by_unit()), [(&around, 1)]);
     drop(collector);
     world.end().await;
 }
@@ -137,8 +137,8 @@ async fn what_is_refused_inside_an_ipv6_unit_that_is_too_large_to_sweep_is_not_r
         let (prefix, decision) = ("fd00::/120".to_owned(), decision.to_owned());
         let decide = DecideSegment { prefix, decision, by: "test".into(), ..DecideSegment::default() };
         world.propose(Kind::DecideSegment(decide)).await;
-        collector.follow().unwrap();
-        assert_eq!(collector.roster.devices(), devices);
+        collector.sync().unwrap();
+        assert_eq!(collector.scheduler.devices(), devices);
     }
     drop(collector);
     world.end().await;

@@ -18,35 +18,39 @@ fn with_users(net: &str, port: u16, passwords: &[&str]) -> String {
 
 /// A device with the password `right`, which let the first user in when it was read last; and its port, as long as the task
 /// lives.
-async fn known(net: [u8; 3], users: &[&str], right: &str) -> (World, u16, Arc<Mutex<Mute>>, JoinSet<()>) {
-    known_as(Mute::frank, net, users, right).await
+async fn known(
+    net: [u8; 3],
+    users: &[&str],
+    right: &str,
+) -> (Fixture, u16, Arc<Mutex<V3TestAgent>>, JoinSet<()>) {
+    known_as(V3TestAgent::reporting, net, users, right).await
 }
 
 /// The same of one that is as frank about wrong passwords as it is made.
 async fn known_as(
-    make: fn(&Arc<Credential>) -> Mute,
+    make: fn(&Arc<Credential>) -> V3TestAgent,
     net: [u8; 3],
     users: &[&str],
     right: &str,
-) -> (World, u16, Arc<Mutex<Mute>>, JoinSet<()>) {
-    let mut addresses = Silent::new(net);
+) -> (Fixture, u16, Arc<Mutex<V3TestAgent>>, JoinSet<()>) {
+    let mut addresses = SilentNetwork::new(net);
     let (socket, port) = (addresses.sockets.remove(&1).unwrap(), addresses.port);
     // At the other addresses nobody listens.
     drop(addresses);
     let auth = Some((AuthProtocol::Sha256, right));
-    let user = Credential::v3(V3 { user: "meter", auth, ..V3::default() }).unwrap();
+    let user = Credential::v3(UsmConfig { user: "meter", auth, ..UsmConfig::default() }).unwrap();
     let device = Arc::new(Mutex::new(make(&Arc::new(user))));
     let (mut answering, answers) = (JoinSet::new(), device.clone());
     answering.spawn(answer_at(socket, move |datagram| answers.lock().unwrap().answer(datagram)));
     let [a, b, c] = net;
     let prefix = format!("{a}.{b}.{c}.0/28");
-    let world = World::new(&prefix, &with_users(&prefix, port, users)).await;
+    let world = Fixture::new(&prefix, &with_users(&prefix, port, users)).await;
     known_device(&world, &format!("{a}.{b}.{c}.1:{port}"), "meter", None).await;
     (world, port, device, answering)
 }
 
 /// Waits until the device was read in vain so many times.
-async fn missed(world: &World, misses: u32) {
+async fn missed(world: &Fixture, misses: u32) {
     let mut changes = world.cluster.changes();
     let waiting = async {
         loop {
@@ -57,11 +61,11 @@ async fn missed(world: &World, misses: u32) {
             changes.changed().await;
         }
     };
-    assert!(tokio::time::timeout(HANG, waiting).await.is_ok(), "{:?}", world.device());
+    assert!(tokio::time::timeout(HANG_TIMEOUT, waiting).await.is_ok(), "{:?}", world.device());
 }
 
 /// Has the device read once more, which brings nothing.
-async fn read_again(world: &World) {
+async fn read_again(world: &Fixture) {
     let DeviceRow { id, misses, .. } = world.device();
     let what = Some(ask::What::ReadDevice(id));
     world.propose(Kind::Ask(Ask { by: "test".into(), what })).await;
@@ -112,7 +116,7 @@ async fn a_password_that_was_changed_at_the_device_is_heard_once_and_the_next_us
 #[tokio::test(flavor = "multi_thread")]
 async fn a_device_that_ignores_a_wrong_password_is_left_alone_with_it_for_a_while() {
     let (mut world, port, device, _answering) =
-        known_as(Mute::new, [127, 77, 22], &["old password"], "new password").await;
+        known_as(V3TestAgent::new, [127, 77, 22], &["old password"], "new password").await;
     let reporter = world.commit();
     world.until("known and swept", finished).await;
     world.collect(reporter).await;
@@ -132,7 +136,7 @@ async fn a_device_that_ignores_a_wrong_password_is_left_alone_with_it_for_a_whil
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sweep_in_which_a_device_ignores_its_user_counts_as_a_read() {
     let (mut world, _, device, _answering) =
-        known_as(Mute::new, [127, 77, 25], &["old password"], "new password").await;
+        known_as(V3TestAgent::new, [127, 77, 25], &["old password"], "new password").await;
     let reporter = world.commit();
     world.until("known and swept", finished).await;
     world.collect(reporter).await;
@@ -173,11 +177,11 @@ async fn printers_behind_one_server_begin_with_what_it_answered_to_last() {
     world.cluster.spool().append(further).unwrap();
     world.until("both are known", |row| row.devices == 2).await;
     let mut collector = world.collector(reporter).await;
-    collector.follow().unwrap();
+    collector.sync().unwrap();
     let (epoch, shut_out) = (Epoch(world.row().epoch), DeviceRow { credential: 0, ..first.clone() });
-    assert_eq!(read::known(&collector.tools, &shut_out, epoch, true).await, Ended::Silent);
+    assert_eq!(read::read_known(&collector.tools, &shut_out, epoch, true).await, TaskOutcome::Silent);
     assert_eq!(server.lock().unwrap().attempts(), 0, "another server may be there");
-    read::known(&collector.tools, &first, epoch, false).await;
+    read::read_known(&collector.tools, &first, epoch, false).await;
     let (heard, refused) = {
         let server = server.lock().unwrap();
         (server.attempts(), server.refused())
@@ -192,7 +196,9 @@ async fn printers_behind_one_server_begin_with_what_it_answered_to_last() {
 async fn a_user_that_a_known_device_does_not_know_any_more_is_told_as_that() {
     let other = |_: &Arc<Credential>| {
         let auth = Some((AuthProtocol::Sha256, "right password"));
-        Mute::frank(&Arc::new(Credential::v3(V3 { user: "other", auth, ..V3::default() }).unwrap()))
+        V3TestAgent::reporting(&Arc::new(
+            Credential::v3(UsmConfig { user: "other", auth, ..UsmConfig::default() }).unwrap(),
+        ))
     };
     let (mut world, _, device, _answering) =
         known_as(other, [127, 77, 24], &["right password"], "right password").await;
@@ -220,7 +226,7 @@ async fn a_device_keeps_its_user_whom_another_one_with_its_engine_id_refuses() {
     let reporter = world.commit();
     world.until("known and swept", finished).await;
     let mut collector = world.collector(reporter).await;
-    collector.follow().unwrap();
+    collector.sync().unwrap();
     let (started_at, row) = (clock::now(), world.row());
     let refusal = EngineRefusal {
         zone: world.cluster.me().zone.clone(),
@@ -233,7 +239,7 @@ async fn a_device_keeps_its_user_whom_another_one_with_its_engine_id_refuses() {
     world.propose(Kind::EngineRefusal(refusal)).await;
     let (epoch, coverage) = (Epoch(row.epoch), Coverage::new(world.unit.prefix().unwrap()));
     let sweep = sweep::UnitSweep::new(&collector.tools, row, epoch, started_at, coverage).unwrap();
-    assert_eq!(sweep.run(&collector.tools, &CancellationToken::new()).await, Ended::Done);
+    assert_eq!(sweep.run(&collector.tools, &CancellationToken::new()).await, TaskOutcome::Done);
     world.until("told", |row| row.refused == [1]).await;
     assert_eq!((device.lock().unwrap().attempts(), world.device().credential), (0, 1));
     drop(collector);
@@ -247,13 +253,13 @@ async fn a_lost_device_is_asked_for_by_its_user_only_where_its_own_engine_answer
     let reporter = world.commit();
     world.until("known and swept", finished).await;
     let mut collector = world.collector(reporter).await;
-    collector.follow().unwrap();
+    collector.sync().unwrap();
     let (mut device, epoch) = (world.device(), Epoch(world.row().epoch));
     for (id, is_offered) in [("another", false), ("sim", true)] {
         let mut reading = convert::decode(&device.reading).unwrap();
         reading.facts.engine_id = Some([&b"\x80\0\x1f\x88"[..], id.as_bytes()].concat());
         device.reading = convert::encode(&reading);
-        assert_eq!(read::known(&collector.tools, &device, epoch, true).await, Ended::Silent);
+        assert_eq!(read::read_known(&collector.tools, &device, epoch, true).await, TaskOutcome::Silent);
         assert_eq!(engine.lock().unwrap().attempts() > 0, is_offered, "{id}");
     }
     drop(collector);

@@ -10,17 +10,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// The directory that everything in the archive is in.
-const ROOT: &str = "quire-bundle";
+const ROOT_DIR: &str = "quire-bundle";
 /// The last file.
 const MANIFEST: &str = "manifest.json";
 /// zstd's default.
-const LEVEL: i32 = 3;
+const COMPRESSION_LEVEL: i32 = 3;
 /// Of a manifest: one line for each file.
-const LARGEST_MANIFEST: u64 = 16 << 20;
+const MAX_MANIFEST_BYTES: u64 = 16 << 20;
 
 /// One file of a bundle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Entry {
+pub(crate) struct ManifestEntry {
     /// Below the archive's directory.
     pub(crate) name: String,
     pub(crate) octets: u64,
@@ -30,35 +30,35 @@ pub(crate) struct Entry {
 }
 
 /// An archive that is being written.
-pub(super) struct Archive<W: Write> {
+pub(super) struct BundleArchive<W: Write> {
     tar: tar::Builder<zstd::Encoder<'static, W>>,
-    entries: Vec<Entry>,
+    entries: Vec<ManifestEntry>,
     /// Seconds since the epoch, of every file.
     at: u64,
 }
 
-impl<W: Write> Archive<W> {
+impl<W: Write> BundleArchive<W> {
     pub(super) fn new(out: W, at_ms: u64) -> io::Result<Self> {
-        let mut packed = zstd::Encoder::new(out, LEVEL)?;
+        let mut packed = zstd::Encoder::new(out, COMPRESSION_LEVEL)?;
         packed.include_checksum(true)?;
-        Ok(Archive { tar: tar::Builder::new(packed), entries: Vec::new(), at: at_ms / 1_000 })
+        Ok(BundleArchive { tar: tar::Builder::new(packed), entries: Vec::new(), at: at_ms / 1_000 })
     }
 
     /// Adds a file.
-    pub(super) fn add(&mut self, name: &str, what: &str, octets: &[u8]) -> io::Result<()> {
-        self.put(name, octets)?;
-        let sha256 = HEXLOWER.encode(digest(&SHA256, octets).as_ref());
+    pub(super) fn add(&mut self, name: &str, what: &str, bytes: &[u8]) -> io::Result<()> {
+        self.put(name, bytes)?;
+        let sha256 = HEXLOWER.encode(digest(&SHA256, bytes).as_ref());
         let (name, what) = (name.to_owned(), what.to_owned());
-        self.entries.push(Entry { name, octets: octets.len() as u64, sha256, what });
+        self.entries.push(ManifestEntry { name, octets: bytes.len() as u64, sha256, what });
         Ok(())
     }
 
-    fn put(&mut self, name: &str, octets: &[u8]) -> io::Result<()> {
+    fn put(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let mut header = tar::Header::new_ustar();
-        header.set_size(octets.len() as u64);
+        header.set_size(bytes.len() as u64);
         header.set_mode(0o600);
         header.set_mtime(self.at);
-        self.tar.append_data(&mut header, format!("{ROOT}/{name}"), octets)
+        self.tar.append_data(&mut header, format!("{ROOT_DIR}/{name}"), bytes)
     }
 
     /// Adds the manifest, with `head` above the list, and ends the archive.
@@ -73,22 +73,22 @@ impl<W: Write> Archive<W> {
 ///
 /// # Errors
 /// When it breaks off, or a file is not what the manifest says.
-pub(crate) fn check(path: &Path) -> io::Result<Vec<Entry>> {
+pub(crate) fn verify(path: &Path) -> io::Result<Vec<ManifestEntry>> {
     let bad = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
     let mut tar = tar::Archive::new(zstd::Decoder::new(File::open(path)?)?);
     let mut seen = std::collections::BTreeMap::new();
     let mut listed = None;
     for entry in tar.entries()? {
         let mut entry = entry?;
-        let name = entry.path()?.strip_prefix(ROOT).unwrap_or(&entry.path()?).display().to_string();
+        let name = entry.path()?.strip_prefix(ROOT_DIR).unwrap_or(&entry.path()?).display().to_string();
         if name == MANIFEST {
-            let mut octets = Vec::new();
-            entry.take(LARGEST_MANIFEST).read_to_end(&mut octets)?;
-            let manifest: Value = serde_json::from_slice(&octets)?;
-            listed = Some(serde_json::from_value::<Vec<Entry>>(manifest["files"].clone())?);
+            let mut bytes = Vec::new();
+            entry.take(MAX_MANIFEST_BYTES).read_to_end(&mut bytes)?;
+            let manifest: Value = serde_json::from_slice(&bytes)?;
+            listed = Some(serde_json::from_value::<Vec<ManifestEntry>>(manifest["files"].clone())?);
             continue;
         }
-        let mut hash = Hash(Context::new(&SHA256));
+        let mut hash = HashWriter(Context::new(&SHA256));
         io::copy(&mut entry, &mut hash)?;
         seen.insert(name, HEXLOWER.encode(hash.0.finish().as_ref()));
     }
@@ -107,12 +107,12 @@ pub(crate) fn check(path: &Path) -> io::Result<Vec<Entry>> {
 }
 
 /// Takes in what is written to it, however large.
-struct Hash(Context);
+struct HashWriter(Context);
 
-impl Write for Hash {
-    fn write(&mut self, octets: &[u8]) -> io::Result<usize> {
-        self.0.update(octets);
-        Ok(octets.len())
+impl Write for HashWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.update(bytes);
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -128,17 +128,17 @@ mod tests {
     fn an_archive_is_what_its_manifest_says_or_it_is_refused() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("b.tar.zst");
-        let mut archive = Archive::new(File::create(&path).unwrap(), 1_700_000_000_000).unwrap();
+        let mut archive = BundleArchive::new(File::create(&path).unwrap(), 1_700_000_000_000).unwrap();
         archive.add("version.json", "the version", b"{}").unwrap();
         archive.add("devices/0001.jsonl", "devices", b"{}\n{}\n").unwrap();
         archive.finish(json!({"node": "n1"})).unwrap();
-        let listed = check(&path).unwrap();
+        let listed = verify(&path).unwrap();
         let names: Vec<_> = listed.iter().map(|entry| (entry.name.as_str(), entry.octets)).collect();
         assert_eq!(names, [("version.json", 2), ("devices/0001.jsonl", 6)]);
         let whole = std::fs::read(&path).unwrap();
         for cut in [whole.len() - 1, whole.len() / 2, 3] {
             std::fs::write(&path, &whole[..cut]).unwrap();
-            assert!(check(&path).is_err(), "cut off at {cut}");
+            assert!(verify(&path).is_err(), "cut off at {cut}");
         }
     }
 }

@@ -6,28 +6,34 @@ use std::io::{self, Write};
 use bytes::Bytes;
 use quire_coordinator::profile;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Fault, Read as _, ReadExt as _, Table, after};
+use quire_coordinator::store::tables::{Table, TableError, TableRead as _, TableReadExt as _, key_after};
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{DeviceRow, EventRow, Member, Meta, ReviewRow, UnitRow};
 use serde_json::{Value, json};
 
-use super::archive::Archive;
+use super::archive::BundleArchive;
 use super::mask::{self, Scrubber};
-use super::{Known, Wanted};
-use crate::cluster::View;
-use crate::console::json::{self, Names, decode};
+use super::{BundleInput, BundleOptions};
+use crate::cluster::DbView;
+use crate::console::json::{self, NodeNames, decode};
 use crate::console::{devices, segments};
 use crate::{clock, cluster};
 
 /// Rows of one listing: at 1 KB a row 20 MB before compression. What is more is left out, and said to be.
-const MOST: usize = 20_000;
+const MAX_ROWS: usize = 20_000;
 /// Rows fetched at a time.
-const PAGE: usize = 256;
+const FETCH_ROWS: usize = 256;
 
 /// Writes all of it.
-pub(super) fn write<W: Write>(known: &Known, meta: &Meta, scrubber: &Scrubber, out: W) -> io::Result<()> {
+pub(super) fn write<W: Write>(
+    known: &BundleInput,
+    meta: &Meta,
+    scrubber: &Scrubber,
+    out: W,
+) -> io::Result<()> {
     let now = clock::now();
-    let mut bundle = Bundle { known, scrubber, out: Archive::new(out, now.0)?, left_out: Vec::new() };
+    let mut bundle =
+        BundleWriter { known, scrubber, out: BundleArchive::new(out, now.0)?, left_out: Vec::new() };
     bundle.object("version.json", "program, kernel and machine", version())?;
     let doctor = known.doctor.iter().map(|finding| json!(finding));
     bundle.lines("doctor.jsonl", "what `quire doctor` says", doctor.collect())?;
@@ -51,39 +57,39 @@ pub(super) fn write<W: Write>(known: &Known, meta: &Meta, scrubber: &Scrubber, o
     bundle.out.finish(head)
 }
 
-struct Bundle<'a, W: Write> {
-    known: &'a Known,
+struct BundleWriter<'a, W: Write> {
+    known: &'a BundleInput,
     scrubber: &'a Scrubber,
-    out: Archive<W>,
+    out: BundleArchive<W>,
     /// What there was too much of, in words.
     left_out: Vec<String>,
 }
 
 /// One row as JSON, or `None` to leave it out.
-type Shown = Result<Option<Value>, Fault>;
+type RenderedRow = Result<Option<Value>, TableError>;
 
 /// By what rows are shown.
-struct Rows<'a> {
-    view: &'a View,
-    names: Names,
+struct RowRenderer<'a> {
+    view: &'a DbView,
+    names: NodeNames,
     scrubber: &'a Scrubber,
-    wanted: Wanted,
+    wanted: BundleOptions,
 }
 
-impl<W: Write> Bundle<'_, W> {
+impl<W: Write> BundleWriter<'_, W> {
     fn text(&mut self, name: &str, what: &str, text: &str) -> io::Result<()> {
-        self.out.add(name, what, self.scrubber.text(text).as_bytes())
+        self.out.add(name, what, self.scrubber.scrub_text(text).as_bytes())
     }
 
     fn object(&mut self, name: &str, what: &str, mut value: Value) -> io::Result<()> {
-        self.scrubber.value(&mut value);
+        self.scrubber.scrub_json(&mut value);
         self.out.add(name, what, &serde_json::to_vec_pretty(&value)?)
     }
 
     fn lines(&mut self, name: &str, what: &str, rows: Vec<Value>) -> io::Result<()> {
         let mut text = Vec::new();
         for mut row in rows {
-            self.scrubber.value(&mut row);
+            self.scrubber.scrub_json(&mut row);
             serde_json::to_writer(&mut text, &row)?;
             text.push(b'\n');
         }
@@ -93,27 +99,27 @@ impl<W: Write> Bundle<'_, W> {
     /// A listing of a table: of too many rows the last ones, by key.
     fn table<'r>(
         &mut self,
-        rows: &Rows<'r>,
+        rows: &RowRenderer<'r>,
         (name, what): (&str, &str),
         table: Table,
-        render: fn(&Rows<'r>, &[u8], &Bytes) -> Shown,
+        render: fn(&RowRenderer<'r>, &[u8], &Bytes) -> RenderedRow,
     ) -> io::Result<()> {
         let count = count(rows.view, table).map_err(io::Error::other)?;
-        let mut skip = count.saturating_sub(MOST);
+        let mut skip = count.saturating_sub(MAX_ROWS);
         if skip > 0 {
             self.left_out.push(format!("{name}: {skip} of {count} rows"));
         }
         let (mut lines, mut from) = (Vec::new(), Vec::new());
         loop {
-            let page = rows.view.range(table, &from, PAGE).map_err(io::Error::other)?;
-            let last = page.len() < PAGE;
+            let page = rows.view.range(table, &from, FETCH_ROWS).map_err(io::Error::other)?;
+            let last = page.len() < FETCH_ROWS;
             for (key, stored) in page {
                 if skip > 0 {
                     skip -= 1;
                 } else {
                     lines.extend(render(rows, &key, &stored).map_err(io::Error::other)?);
                 }
-                from = after(&key);
+                from = key_after(&key);
             }
             if last {
                 return self.lines(name, what, lines);
@@ -121,14 +127,14 @@ impl<W: Write> Bundle<'_, W> {
         }
     }
 
-    fn tables(&mut self, view: &View, meta: &Meta) -> io::Result<()> {
-        let names = json::names(view).map_err(io::Error::other)?;
-        let rows = Rows { view, names, scrubber: self.scrubber, wanted: self.known.wanted };
+    fn tables(&mut self, view: &DbView, meta: &Meta) -> io::Result<()> {
+        let names = json::node_names(view).map_err(io::Error::other)?;
+        let rows = RowRenderer { view, names, scrubber: self.scrubber, wanted: self.known.wanted };
         let members = rows::members(view).map_err(io::Error::other)?;
         self.lines("members.jsonl", "the nodes", members.iter().map(member).collect())?;
         let units = ("units.jsonl", "the plan: units, whose they are, how far their sweeps are");
-        self.table(&rows, units, Table::Units, Rows::unit)?;
-        let heard = |node: NodeId| rows::heard(meta, node.0).is_some();
+        self.table(&rows, units, Table::Units, RowRenderer::unit)?;
+        let heard = |node: NodeId| rows::node_liveness(meta, node.0).is_some();
         let reach = json::reachability(view, heard).map_err(io::Error::other)?;
         self.lines("reachability.jsonl", "which node reaches which segment", reach)?;
         let keys = self.known.keys.as_ref();
@@ -136,20 +142,20 @@ impl<W: Write> Bundle<'_, W> {
         let found = segments::list(view, settings.as_ref()).map_err(io::Error::other)?;
         self.lines("segments.jsonl", "segments that nodes and routers made known", found)?;
         let audit = ("audit.jsonl", "what operators and the Web Admin did");
-        self.table(&rows, audit, Table::Audit, Rows::audit)?;
-        self.table(&rows, ("events.jsonl", "what happened to devices"), Table::Events, Rows::event)?;
+        self.table(&rows, audit, Table::Audit, RowRenderer::audit)?;
+        self.table(&rows, ("events.jsonl", "what happened to devices"), Table::Events, RowRenderer::event)?;
         let review = ("review.jsonl", "what is doubtful about who is who");
-        self.table(&rows, review, Table::Review, Rows::review)?;
+        self.table(&rows, review, Table::Review, RowRenderer::review)?;
         self.scripts(view)?;
         let what = if rows.wanted.with_devices { "devices" } else { "devices, without what identifies them" };
-        self.table(&rows, ("devices.jsonl", what), Table::Devices, Rows::device)?;
+        self.table(&rows, ("devices.jsonl", what), Table::Devices, RowRenderer::device)?;
         self.object("counts.json", "rows of every table, and where the numbers stand", counts(view, meta)?)
     }
 
-    fn scripts(&mut self, view: &View) -> io::Result<()> {
+    fn scripts(&mut self, view: &DbView) -> io::Result<()> {
         let rows = rows::scripts(view).map_err(io::Error::other)?;
         let lines = rows.iter().flat_map(|row| {
-            profile::listing(row).into_iter().map(|listed| {
+            profile::list_versions(row).into_iter().map(|listed| {
                 json!({ "name": row.name, "version": listed.version.version, "state": listed.state,
                     "runs": listed.tally.runs, "failures": listed.tally.failures, "why": listed.why,
                     "sha256": data_encoding::HEXLOWER.encode(&listed.version.sha256) })
@@ -163,13 +169,13 @@ impl<W: Write> Bundle<'_, W> {
     }
 }
 
-fn count(view: &View, table: Table) -> Result<usize, Fault> {
+fn count(view: &DbView, table: Table) -> Result<usize, TableError> {
     let (mut count, mut from) = (0, Vec::new());
     loop {
-        let page = view.range(table, &from, PAGE)?;
+        let page = view.range(table, &from, FETCH_ROWS)?;
         count += page.len();
         match page.last() {
-            Some((key, _)) if page.len() == PAGE => from = after(key),
+            Some((key, _)) if page.len() == FETCH_ROWS => from = key_after(key),
             _ => return Ok(count),
         }
     }
@@ -181,9 +187,9 @@ fn member(member: &Member) -> Value {
         "capabilities": member.capabilities, "enrolled": !member.upstream_certificate_der.is_empty() })
 }
 
-impl Rows<'_> {
+impl RowRenderer<'_> {
     /// Upstream a unit that is hidden as a whole is left out.
-    fn unit(&self, key: &[u8], stored: &Bytes) -> Shown {
+    fn unit(&self, key: &[u8], stored: &Bytes) -> RenderedRow {
         let row: UnitRow = decode(Table::Units, stored)?;
         let hidden = self.wanted.upstream && self.scrubber.hides_prefix(&row.prefix);
         if hidden { Ok(None) } else { json::unit(key, stored, &self.names) }
@@ -191,19 +197,19 @@ impl Rows<'_> {
 
     /// Upstream those are that the Web Admin is told nothing of, or that the settings hide since.
     fn is_hidden(&self, device: &DeviceRow) -> bool {
-        self.wanted.upstream && (device.hidden || self.scrubber.hides(device))
+        self.wanted.upstream && (device.hidden || self.scrubber.hides_device(device))
     }
 
-    fn device(&self, key: &[u8], stored: &Bytes) -> Shown {
+    fn device(&self, key: &[u8], stored: &Bytes) -> RenderedRow {
         let row: DeviceRow = decode(Table::Devices, stored)?;
         if self.is_hidden(&row) {
             return Ok(None);
         }
-        let shown = json::any_device(key, stored, &self.names)?;
-        Ok(if self.wanted.with_devices { shown } else { shown.map(mask::device) })
+        let shown = json::device_including_expired(key, stored, &self.names)?;
+        Ok(if self.wanted.with_devices { shown } else { shown.map(mask::anonymize_device) })
     }
 
-    fn event(&self, _: &[u8], stored: &Bytes) -> Shown {
+    fn event(&self, _: &[u8], stored: &Bytes) -> RenderedRow {
         let row: EventRow = decode(Table::Events, stored)?;
         if self.wanted.upstream {
             let device: Option<DeviceRow> = self.view.row(Table::Devices, row.device.as_bytes())?;
@@ -211,36 +217,36 @@ impl Rows<'_> {
                 return Ok(None);
             }
         }
-        let shown = devices::event(&row, &self.names);
+        let shown = devices::event_json(&row, &self.names);
         let plain = ["at", "device", "kind", "field", "before", "after", "node"];
-        Ok(Some(if self.wanted.with_devices { shown } else { mask::only(shown, &plain) }))
+        Ok(Some(if self.wanted.with_devices { shown } else { mask::keep_keys(shown, &plain) }))
     }
 
     /// The key and the words of a case name serial numbers and addresses.
-    fn review(&self, _: &[u8], stored: &Bytes) -> Shown {
+    fn review(&self, _: &[u8], stored: &Bytes) -> RenderedRow {
         let row: ReviewRow = decode(Table::Review, stored)?;
         if self.wanted.upstream {
             return Ok(None);
         }
         if self.wanted.with_devices {
-            return Ok(Some(devices::case(&row)));
+            return Ok(Some(devices::review_case_json(&row)));
         }
         let kind = row.id.split(':').next().unwrap_or_default();
         Ok(Some(json!({ "kind": kind, "devices": row.devices, "since": Millis(row.since_ms).rfc3339() })))
     }
 
-    fn audit(&self, key: &[u8], stored: &Bytes) -> Shown {
+    fn audit(&self, key: &[u8], stored: &Bytes) -> RenderedRow {
         let mut shown = json::audit(key, stored, &self.names)?;
         if !self.wanted.with_devices
             && let Some(Value::String(what)) = shown.as_mut().and_then(|row| row.get_mut("what"))
         {
-            *what = mask::without_quoted(what);
+            *what = mask::redact_quoted(what);
         }
         Ok(shown)
     }
 }
 
-fn counts(view: &View, meta: &Meta) -> io::Result<Value> {
+fn counts(view: &DbView, meta: &Meta) -> io::Result<Value> {
     let mut counts = serde_json::Map::new();
     for table in Table::ALL {
         let rows = count(view, table).map_err(io::Error::other)?;

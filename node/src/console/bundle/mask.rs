@@ -16,11 +16,12 @@ use toml::{Table, Value as Toml};
 use zeroize::Zeroizing;
 
 /// What stands instead.
-pub(super) const BLANK: &str = "…";
+pub(super) const PLACEHOLDER: &str = "…";
 /// In the name of a key: what it holds is nobody's business, whatever table it is in.
-const PRIVATE: [&str; 7] = ["pass", "secret", "token", "community", "key", "credential", "authorization"];
+const SECRET_KEY_WORDS: [&str; 7] =
+    ["pass", "secret", "token", "community", "key", "credential", "authorization"];
 /// From here on a secret is looked for inside of words, too.
-const LONG: usize = 8;
+const MIN_SUBSTRING_CHARS: usize = 8;
 
 /// The settings as an outsider may see them.
 pub(super) fn settings(text: &str) -> String {
@@ -28,31 +29,31 @@ pub(super) fn settings(text: &str) -> String {
     match redacted.parse::<Table>() {
         Ok(mut table) => {
             for (_, value) in table.iter_mut() {
-                blank(value);
+                redact_value(value);
             }
-            private(&mut table);
-            toml::to_string_pretty(&table).unwrap_or_else(|_| format!("# {BLANK}\n"))
+            redact_secret_keys(&mut table);
+            toml::to_string_pretty(&table).unwrap_or_else(|_| format!("# {PLACEHOLDER}\n"))
         }
         Err(_) => "# these settings are not readable as TOML\n".to_owned(),
     }
 }
 
-fn private(table: &mut Table) {
+fn redact_secret_keys(table: &mut Table) {
     for (key, value) in table.iter_mut() {
         let key = key.to_lowercase();
-        if matches!(value, Toml::String(_)) && PRIVATE.iter().any(|word| key.contains(word)) {
-            *value = Toml::String(BLANK.to_owned());
+        if matches!(value, Toml::String(_)) && SECRET_KEY_WORDS.iter().any(|word| key.contains(word)) {
+            *value = Toml::String(PLACEHOLDER.to_owned());
         }
     }
 }
 
-fn blank(value: &mut Toml) {
+fn redact_value(value: &mut Toml) {
     match value {
         Toml::String(text) => *text = host_only(text),
-        Toml::Array(items) => items.iter_mut().for_each(blank),
+        Toml::Array(items) => items.iter_mut().for_each(redact_value),
         Toml::Table(table) => {
-            private(table);
-            table.iter_mut().for_each(|(_, value)| blank(value));
+            redact_secret_keys(table);
+            table.iter_mut().for_each(|(_, value)| redact_value(value));
         }
         Toml::Integer(_) | Toml::Float(_) | Toml::Boolean(_) | Toml::Datetime(_) => {}
     }
@@ -66,12 +67,12 @@ fn host_only(text: &str) -> String {
     let host = authority.rsplit('@').next().unwrap_or_default();
     match path {
         "" => format!("{scheme}://{host}"),
-        _ => format!("{scheme}://{host}/{BLANK}"),
+        _ => format!("{scheme}://{host}/{PLACEHOLDER}"),
     }
 }
 
 /// Texts after a colon and two slashes anywhere in the settings: they are secrets, too.
-fn addresses(value: &Toml, found: &mut Vec<String>) {
+fn collect_secret_urls(value: &Toml, found: &mut Vec<String>) {
     match value {
         Toml::String(text) if text.contains("://") && host_only(text) != *text => {
             // As it is written, and as whoever calls it would log it.
@@ -80,8 +81,8 @@ fn addresses(value: &Toml, found: &mut Vec<String>) {
             );
             found.push(text.clone());
         }
-        Toml::Array(items) => items.iter().for_each(|item| addresses(item, found)),
-        Toml::Table(table) => table.iter().for_each(|(_, value)| addresses(value, found)),
+        Toml::Array(items) => items.iter().for_each(|item| collect_secret_urls(item, found)),
+        Toml::Table(table) => table.iter().for_each(|(_, value)| collect_secret_urls(value, found)),
         Toml::String(_) | Toml::Integer(_) | Toml::Float(_) | Toml::Boolean(_) | Toml::Datetime(_) => {}
     }
 }
@@ -98,7 +99,7 @@ impl Scrubber {
     pub(super) fn new(secrets: &[Zeroizing<String>], toml: &str, hide: &[String]) -> Scrubber {
         let mut all: Vec<String> = secrets.iter().map(|secret| secret.to_string()).collect();
         if let Ok(table) = toml.parse::<Table>() {
-            addresses(&Toml::Table(table), &mut all);
+            collect_secret_urls(&Toml::Table(table), &mut all);
         }
         // What everybody knows is no secret, and a word that stands everywhere.
         all.retain(|secret| !matches!(secret.as_str(), "" | "public"));
@@ -109,22 +110,22 @@ impl Scrubber {
     }
 
     /// `text` without them.
-    pub(super) fn text(&self, text: &str) -> String {
+    pub(super) fn scrub_text(&self, text: &str) -> String {
         let mut text = text.to_owned();
         for secret in &self.secrets {
             if text.contains(secret.as_str()) {
-                text = without(&text, secret);
+                text = redact_secret(&text, secret);
             }
         }
         if self.hide.is_empty() { text } else { self.without_hidden(&text) }
     }
 
     /// Every text in `value`, but not its keys.
-    pub(super) fn value(&self, value: &mut Value) {
+    pub(super) fn scrub_json(&self, value: &mut Value) {
         match value {
-            Value::String(text) => *text = self.text(text),
-            Value::Array(items) => items.iter_mut().for_each(|item| self.value(item)),
-            Value::Object(object) => object.iter_mut().for_each(|(_, item)| self.value(item)),
+            Value::String(text) => *text = self.scrub_text(text),
+            Value::Array(items) => items.iter_mut().for_each(|item| self.scrub_json(item)),
+            Value::Object(object) => object.iter_mut().for_each(|(_, item)| self.scrub_json(item)),
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
         }
     }
@@ -135,7 +136,7 @@ impl Scrubber {
     }
 
     /// Whether a device is hidden now.
-    pub(super) fn hides(&self, device: &DeviceRow) -> bool {
+    pub(super) fn hides_device(&self, device: &DeviceRow) -> bool {
         let at = address::socket(rows::last_address(device));
         at.is_some_and(|at| self.hide.iter().any(|hide| hide.contains(&at.ip())))
     }
@@ -149,8 +150,8 @@ impl Scrubber {
             out.push_str(before);
             let end = from.find(|c| !part(c)).unwrap_or(from.len());
             let (word, behind) = from.split_at(end);
-            match self.hidden(word) {
-                Some(address) => out.push_str(&word.replacen(address, BLANK, 1)),
+            match self.find_hidden_address(word) {
+                Some(address) => out.push_str(&word.replacen(address, PLACEHOLDER, 1)),
                 None => out.push_str(word),
             }
             rest = behind;
@@ -160,7 +161,7 @@ impl Scrubber {
     }
 
     /// The part of a word that is a hidden address, its port included.
-    fn hidden<'a>(&self, word: &'a str) -> Option<&'a str> {
+    fn find_hidden_address<'a>(&self, word: &'a str) -> Option<&'a str> {
         let ip = |text: &str| {
             text.parse::<IpAddr>().ok().or_else(|| text.parse::<SocketAddr>().ok().map(|at| at.ip()))
         };
@@ -174,9 +175,9 @@ impl Scrubber {
 }
 
 /// Long secrets wherever they stand, short ones as words of their own.
-fn without(text: &str, secret: &str) -> String {
-    if secret.chars().count() >= LONG {
-        return text.replace(secret, BLANK);
+fn redact_secret(text: &str, secret: &str) -> String {
+    if secret.chars().count() >= MIN_SUBSTRING_CHARS {
+        return text.replace(secret, PLACEHOLDER);
     }
     let inside = |c: Option<char>| c.is_some_and(|c| c.is_alphanumeric());
     let mut out = String::with_capacity(text.len());
@@ -187,7 +188,7 @@ fn without(text: &str, secret: &str) -> String {
             continue;
         }
         out.push_str(&text[done..at]);
-        out.push_str(BLANK);
+        out.push_str(PLACEHOLDER);
         done = end;
     }
     out.push_str(&text[done..]);
@@ -195,7 +196,7 @@ fn without(text: &str, secret: &str) -> String {
 }
 
 /// What of a device says nothing about whose it is.
-const DEVICE: [&str; 16] = [
+const ANONYMOUS_FIELDS: [&str; 16] = [
     "id",
     "zone",
     "node",
@@ -215,8 +216,8 @@ const DEVICE: [&str; 16] = [
 ];
 
 /// A device's row without what identifies it.
-pub(super) fn device(row: Value) -> Value {
-    let mut kept = only(row, &DEVICE);
+pub(super) fn anonymize_device(row: Value) -> Value {
+    let mut kept = keep_keys(row, &ANONYMOUS_FIELDS);
     // A supply's serial number, should a device put it into the name, is told by no other field.
     let supplies = kept.get_mut("supplies").and_then(Value::as_array_mut);
     for supply in supplies.into_iter().flatten() {
@@ -228,16 +229,16 @@ pub(super) fn device(row: Value) -> Value {
 }
 
 /// These keys of an object, in their order.
-pub(super) fn only(row: Value, keys: &[&str]) -> Value {
+pub(super) fn keep_keys(row: Value, keys: &[&str]) -> Value {
     let Value::Object(row) = row else { return Value::Null };
     Value::Object(row.into_iter().filter(|(key, _)| keys.contains(&key.as_str())).collect::<Map<_, _>>())
 }
 
 /// What operators typed stands between these in the audit.
-pub(super) fn without_quoted(text: &str) -> String {
+pub(super) fn redact_quoted(text: &str) -> String {
     let mut out = String::new();
     for (n, part) in text.split('`').enumerate() {
-        out.push_str(if n % 2 == 1 { BLANK } else { part });
+        out.push_str(if n % 2 == 1 { PLACEHOLDER } else { part });
     }
     out
 }
@@ -270,26 +271,26 @@ mod tests {
             ["hunter22", "abc", "public", "hunter22-and-more"].map(|text| Zeroizing::new(text.to_owned()));
         let toml = "[[alert]]\nnotify = [\"webhook:https://hooks.example/T0K3N\"]\n";
         let scrubber = Scrubber::new(&secrets, toml, &[]);
-        let clean = |text: &str| scrubber.text(text);
+        let clean = |text: &str| scrubber.scrub_text(text);
         assert_eq!(clean("pw=hunter22xx, abc; abcd public"), "pw=…xx, …; abcd public");
-        assert_eq!(clean("hunter22-and-more"), BLANK, "none is left in part");
+        assert_eq!(clean("hunter22-and-more"), PLACEHOLDER, "none is left in part");
         assert_eq!(clean("POST https://hooks.example/T0K3N failed"), "POST … failed");
         let mut value = json!({"abc": ["x abc", {"k": "hunter22"}], "n": 3});
-        scrubber.value(&mut value);
+        scrubber.scrub_json(&mut value);
         assert_eq!(value, json!({"abc": ["x …", {"k": "…"}], "n": 3}));
     }
 
     #[test]
     fn hidden_addresses_do_not_travel() {
         let scrubber = Scrubber::new(&[], "", &["10.1.9.0/24".to_owned(), "fd00:9::/64".to_owned()]);
-        let clean = |text: &str| scrubber.text(text);
+        let clean = |text: &str| scrubber.scrub_text(text);
         assert_eq!(clean("10.1.9.7:161: no answer; 10.1.8.7:161"), "…: no answer; 10.1.8.7:161");
         assert_eq!(clean("unit any:10.1.9.0/24 of 10.1.9.255."), "unit any:…/24 of ….");
         assert_eq!(clean("warehouse:10.1.9.7, e:10.1.9.8:161"), "warehouse:…, e:…");
         assert_eq!(clean("[fd00:9::5]:161 fd00:8::5 at 12:30:10"), "[…]:161 fd00:8::5 at 12:30:10");
         let lost = DeviceRow { addresses: vec!["10.1.9.7:161".to_owned()], ..DeviceRow::default() };
-        assert!(scrubber.hides(&lost), "another device has its address now");
-        assert!(!scrubber.hides(&DeviceRow { address: "10.1.8.7:161".to_owned(), ..lost }));
+        assert!(scrubber.hides_device(&lost), "another device has its address now");
+        assert!(!scrubber.hides_device(&DeviceRow { address: "10.1.8.7:161".to_owned(), ..lost }));
     }
 
     #[test]
@@ -298,9 +299,9 @@ mod tests {
             "name": "n", "location": "l", "asset": "a", "display": "Hello Bob", "model": "M", "sources": {"serial": "x"},
             "counters": {"total": 1}, "supplies": [{"index": 1, "name": "Black SN:1", "percent": 3}]});
         let expected = json!({"id": "d1", "model": "M", "counters": {"total": 1}, "supplies": [{"index": 1, "percent": 3}]});
-        assert_eq!(device(row), expected);
+        assert_eq!(anonymize_device(row), expected);
         assert_eq!(
-            without_quoted("set location to `Room 7`, cleared name"),
+            redact_quoted("set location to `Room 7`, cleared name"),
             "set location to …, cleared name"
         );
     }

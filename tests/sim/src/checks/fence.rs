@@ -4,34 +4,34 @@ use std::collections::BTreeMap;
 
 use openraft::EntryPayload;
 use prost::Message as _;
-use quire_coordinator::store::tables::{Overlay, ReadExt as _, Table};
+use quire_coordinator::store::tables::{Overlay, Table, TableReadExt as _};
 use quire_proto::store::command::Kind;
 use quire_proto::store::observation::What;
 use quire_proto::store::{Command, Observation, UnitRow};
 
 use super::Checks;
-use crate::node::raft::Entry;
+use crate::node::raft::SimEntry;
 
 /// The rows, as they are before an entry, of the units of which it tells sweeps under former grants, and nothing under the present one.
 #[derive(Default)]
-pub struct Former(BTreeMap<String, UnitRow>);
+pub struct StaleSweeps(BTreeMap<String, UnitRow>);
 
 fn row(tables: &Overlay<'_>, unit: &str) -> Option<UnitRow> {
     tables.row(Table::Units, unit.as_bytes()).ok().flatten()
 }
 
-impl Former {
+impl StaleSweeps {
     /// Before an entry is applied. Only whoever does that first looks: all others must come to the same tables.
     #[must_use]
-    pub fn of(tables: &Overlay<'_>, entry: &Entry, checks: &Checks) -> Former {
+    pub fn of(tables: &Overlay<'_>, entry: &SimEntry, checks: &Checks) -> StaleSweeps {
         let command = match &entry.payload {
-            EntryPayload::Normal(proposal) if entry.log_id.index > checks.frontier() => {
+            EntryPayload::Normal(proposal) if entry.log_id.index > checks.highest_applied() => {
                 Command::decode(proposal.0.clone()).ok()
             }
             EntryPayload::Normal(_) | EntryPayload::Blank | EntryPayload::Membership(_) => None,
         };
         let Some(Kind::Record(record)) = command.and_then(|command| command.kind) else {
-            return Former::default();
+            return StaleSweeps::default();
         };
         let (mut former, mut present) = (BTreeMap::new(), Vec::new());
         for told in record.observations.into_iter().filter_map(|stored| Observation::decode(stored).ok()) {
@@ -43,11 +43,11 @@ impl Former {
             }
         }
         former.retain(|unit, _| !present.contains(unit));
-        Former(former)
+        StaleSweeps(former)
     }
 
     /// After it.
-    pub fn changed_nothing(self, tables: &Overlay<'_>, checks: &Checks) {
+    pub fn check_unchanged(self, tables: &Overlay<'_>, checks: &Checks) {
         for (unit, before) in self.0 {
             checks.count("sweeps of former owners");
             let after = row(tables, &unit).map(|row| (row.sweep, row.swept_at_ms));

@@ -8,12 +8,12 @@ use rand::rngs::SmallRng;
 
 use crate::plan;
 use crate::runtime::{elapsed, sleep_ms};
-use crate::scenario::{apply_settings, eventually, found, join, leader};
-use crate::world::World;
+use crate::scenario::{apply_settings, bootstrap_cluster, eventually, join, leader};
+use crate::world::SimWorld;
 
 /// What was seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Paces {
+pub struct HeartbeatReport {
     /// The longest heartbeat while all disks took 100 to 300 ms a sync.
     pub slow_ms: u64,
     /// Elections in ten minutes of that.
@@ -26,16 +26,16 @@ pub struct Paces {
     pub replaced: Duration,
 }
 
-fn beats(world: &World) -> impl Iterator<Item = u64> {
+fn beats(world: &SimWorld) -> impl Iterator<Item = u64> {
     world.nodes().into_iter().map(|node| node.process.beat_ms())
 }
 
-fn term(world: &World) -> u64 {
-    world.nodes().iter().map(|node| node.standing().term).max().unwrap_or(0)
+fn term(world: &SimWorld) -> u64 {
+    world.nodes().iter().map(|node| node.raft_status().term).max().unwrap_or(0)
 }
 
 /// By how much the term has risen afterwards.
-async fn follower_comes_back(world: &World, leader: usize) -> u64 {
+async fn follower_comes_back(world: &SimWorld, leader: usize) -> u64 {
     let (before, follower) = (term(world), if leader == 1 { 2 } else { 1 });
     for (cut, ms) in [(true, 50_000), (false, 60_000)] {
         for other in world.in_use().into_iter().filter(|other| *other != follower) {
@@ -48,17 +48,17 @@ async fn follower_comes_back(world: &World, leader: usize) -> u64 {
 }
 
 /// Three machines, whose disks are slow and then quick again; then the leader falls silent.
-pub async fn run(world: World) -> Paces {
-    let mut seen = Paces::default();
+pub async fn run(world: SimWorld) -> HeartbeatReport {
+    let mut seen = HeartbeatReport::default();
     let mut dice = SmallRng::seed_from_u64(world.plan.seed);
-    if !found(&world).await {
+    if !bootstrap_cluster(&world).await {
         return seen;
     }
     while world.in_use().len() < 3 {
         join(&world).await;
     }
     apply_settings(&world, plan::settings(&mut dice)).await;
-    let voters = || leader(&world).filter(|node| node.standing().voters.len() == 3);
+    let voters = || leader(&world).filter(|node| node.raft_status().voters.len() == 3);
     if eventually(120_000, voters).await.is_none() {
         return seen;
     }
@@ -78,12 +78,12 @@ pub async fn run(world: World) -> Paces {
     sleep_ms(600_000).await;
     seen.quick_ms = beats(&world).max().unwrap_or(0);
     let Some(first) = leader(&world) else { return seen };
-    seen.disruptions = follower_comes_back(&world, first.birth.machine).await;
+    seen.disruptions = follower_comes_back(&world, first.setup.machine).await;
     let began = elapsed();
-    world.freeze(first.birth.machine, true, false);
+    world.freeze(first.setup.machine, true, false);
     let other = || {
         let nodes = world.healthy().into_iter();
-        nodes.filter(|node| node.birth.machine != first.birth.machine).find(|node| node.standing().leads)
+        nodes.filter(|node| node.setup.machine != first.setup.machine).find(|node| node.raft_status().leads)
     };
     for _ in 0..6_000 {
         if other().is_some() {

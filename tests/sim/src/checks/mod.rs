@@ -21,7 +21,7 @@ use quire_proto::store::observation::What;
 use quire_proto::store::outcome::Result as Said;
 use quire_proto::store::{Command, Grant, Observation, Plan, Record};
 
-use super::node::raft::{Answer, Entry, digest, entry_digest};
+use super::node::raft::{SimEntry, SimOutcome, digest, entry_digest};
 use super::runtime::{elapsed, lock};
 
 /// The cluster's name to machines, in every run.
@@ -44,9 +44,9 @@ struct Ledger {
     /// The state that each index comes to.
     states: BTreeMap<u64, u64>,
     /// Committed grants by unit and epoch.
-    grants: BTreeMap<(String, u64), Granted>,
+    grants: BTreeMap<(String, u64), GrantRecord>,
     /// Sweeps that run, by a number of their own.
-    sweeps: BTreeMap<u64, Swept>,
+    sweeps: BTreeMap<u64, RunningSweep>,
     recorded: BTreeMap<u64, u64>,
     /// Committed observations by node and number.
     observations: BTreeMap<(u64, u64), u64>,
@@ -56,22 +56,22 @@ struct Ledger {
     claims: BTreeMap<u64, u64>,
     /// SNMPv3 users tried: by address, the sweep's start, settings and user.
     trials: BTreeMap<(String, u64, u64, u32), u64>,
-    zones: BTreeMap<String, Zone>,
+    zones: BTreeMap<String, ZoneRate>,
 }
 
 /// How the packets of a zone are shared.
 #[derive(Default)]
-struct Zone {
+struct ZoneRate {
     /// The part of each node, and when it said so.
     parts: BTreeMap<u64, (Duration, f64)>,
     /// Since when they are more than the whole.
     over: Option<Duration>,
-    now: Second,
+    now: SecondCounts,
 }
 
 /// What the nodes of a zone sent in the present second.
 #[derive(Default)]
-struct Second {
+struct SecondCounts {
     number: u64,
     senders: BTreeSet<u64>,
     packets: u32,
@@ -80,13 +80,13 @@ struct Second {
     parts: f64,
 }
 
-impl Zone {
+impl ZoneRate {
     /// A node says what its part is; answers what all parts come to.
-    fn say(&mut self, node: u64, part: f64) -> f64 {
+    fn report_share(&mut self, node: u64, part: f64) -> f64 {
         let now = elapsed();
         self.parts.insert(node, (now, part));
         // Who says nothing has ended or stands still, and sends nothing.
-        self.parts.retain(|_, (at, _)| now.saturating_sub(*at) < SAID);
+        self.parts.retain(|_, (at, _)| now.saturating_sub(*at) < SHARE_TTL);
         let sum: f64 = self.parts.values().map(|(_, part)| part).sum();
         self.over = (sum > 1.0 + 1e-9).then(|| self.over.unwrap_or(now));
         sum
@@ -94,13 +94,13 @@ impl Zone {
 }
 
 #[derive(Clone, Copy)]
-struct Granted {
+struct GrantRecord {
     node: u64,
     hand_over: bool,
     at: Duration,
 }
 
-struct Swept {
+struct RunningSweep {
     unit: String,
     epoch: u64,
     node: u64,
@@ -108,9 +108,9 @@ struct Swept {
 }
 
 /// A sweep that runs, until this is dropped.
-pub struct Sweeping(Checks, u64);
+pub struct SweepGuard(Checks, u64);
 
-impl Drop for Sweeping {
+impl Drop for SweepGuard {
     fn drop(&mut self) {
         lock(&self.0.0).sweeps.remove(&self.1);
     }
@@ -119,7 +119,7 @@ impl Drop for Sweeping {
 impl Checks {
     /// With the lines of a trace to be shown afterwards.
     #[must_use]
-    pub fn told() -> Checks {
+    pub fn with_log() -> Checks {
         let checks = Checks::default();
         lock(&checks.0).lines = Some(Vec::new());
         checks
@@ -162,7 +162,7 @@ impl Checks {
     }
 
     /// Adds to the trace, and to what a human may read of it.
-    pub fn tell(&self, line: impl FnOnce() -> String) {
+    pub fn log(&self, line: impl FnOnce() -> String) {
         let mut ledger = lock(&self.0);
         if let Some(lines) = &mut ledger.lines {
             lines.push(format!("{:9.3} {}", elapsed().as_secs_f64(), line()));
@@ -183,11 +183,11 @@ impl Checks {
 
     /// The highest index that any node has applied.
     #[must_use]
-    pub fn frontier(&self) -> u64 {
+    pub fn highest_applied(&self) -> u64 {
         lock(&self.0).entries.keys().next_back().copied().unwrap_or(0)
     }
 
-    fn holds(&self, holds: bool, what: impl FnOnce() -> String) {
+    fn require(&self, holds: bool, what: impl FnOnce() -> String) {
         if !holds {
             self.violated(what());
         }
@@ -196,8 +196,8 @@ impl Checks {
 
 impl Checks {
     /// A node applied entries, which brought its tables to `state`.
-    pub fn applied(&self, node: u64, entries: &[Entry], answers: &[Answer], state: u64) {
-        let frontier = self.frontier();
+    pub fn applied(&self, node: u64, entries: &[SimEntry], answers: &[SimOutcome], state: u64) {
+        let frontier = self.highest_applied();
         for (entry, answer) in entries.iter().zip(answers) {
             self.committed_entries_never_change(node, entry);
             let index = entry.log_id.index;
@@ -205,7 +205,7 @@ impl Checks {
                 && let EntryPayload::Normal(proposal) = &entry.payload
             {
                 lock(&self.0).commands.insert(index, proposal.0.clone());
-                self.commanded(index, &proposal.0, answer);
+                self.on_committed(index, &proposal.0, answer);
             }
         }
         if let Some(last) = entries.last() {
@@ -219,15 +219,15 @@ impl Checks {
     pub fn installed(&self, node: u64, index: u64, state: u64) {
         self.count("snapshots installed");
         self.trace(&(node, index, state, "snapshot"));
-        self.tell(|| format!("node {node} installs a snapshot of {index}"));
+        self.log(|| format!("node {node} installs a snapshot of {index}"));
         self.identical_state_at_identical_index(node, index, state);
     }
 
     /// Whatever was applied at an index by one node is applied there by all, for ever.
-    fn committed_entries_never_change(&self, node: u64, entry: &Entry) {
+    fn committed_entries_never_change(&self, node: u64, entry: &SimEntry) {
         let (index, said) = (entry.log_id.index, entry_digest(entry));
         let before = *lock(&self.0).entries.entry(index).or_insert(said);
-        self.holds(before == said, || {
+        self.require(before == said, || {
             format!("node {node} applies another entry at {index} than was applied there")
         });
     }
@@ -237,11 +237,11 @@ impl Checks {
     fn identical_state_at_identical_index(&self, node: u64, index: u64, state: u64) {
         let before = *lock(&self.0).states.entry(index).or_insert(state);
         self.count("states compared");
-        self.holds(before == state, || format!("node {node} has other tables at {index} than others had"));
+        self.require(before == state, || format!("node {node} has other tables at {index} than others had"));
     }
 
     /// The first application of a command anywhere: now it is committed.
-    fn commanded(&self, index: u64, command: &Bytes, answer: &Answer) {
+    fn on_committed(&self, index: u64, command: &Bytes, answer: &SimOutcome) {
         let Ok(command) = Command::decode(command.clone()) else { return };
         let refused = matches!(answer.0.result, Some(Said::Rejected(_)));
         self.count(if refused { "commands refused" } else { "commands done" });
@@ -263,7 +263,7 @@ impl Checks {
         let before = lock(&self.0).claims.last_key_value().map(|(epoch, node)| (*epoch, *node));
         if before != Some((epoch, node)) {
             self.count("claims");
-            self.holds(before.is_none_or(|(last, _)| last < epoch), || {
+            self.require(before.is_none_or(|(last, _)| last < epoch), || {
                 format!("node {node} claims {epoch} after {before:?}")
             });
             lock(&self.0).claims.insert(epoch, node);
@@ -274,7 +274,7 @@ impl Checks {
         self.count("plans");
         for grant in &plan.grants {
             self.count("grants");
-            self.tell(|| format!("{index}: unit {} goes to node {}", grant.unit, grant.node));
+            self.log(|| format!("{index}: unit {} goes to node {}", grant.unit, grant.node));
             self.one_owner_of_a_grant(grant, index);
         }
     }
@@ -282,22 +282,22 @@ impl Checks {
     /// A unit has one owner under one epoch: no plan gives it to two nodes.
     fn one_owner_of_a_grant(&self, grant: &Grant, epoch: u64) {
         let (unit, node) = (&grant.unit, grant.node);
-        let granted = Granted { node, hand_over: grant.hand_over, at: elapsed() };
+        let granted = GrantRecord { node, hand_over: grant.hand_over, at: elapsed() };
         let before = lock(&self.0).grants.entry((unit.clone(), epoch)).or_insert(granted).node;
-        self.holds(before == node, || {
+        self.require(before == node, || {
             format!("unit {unit} has two owners under {epoch}: {before} and {node}")
         });
     }
 
     /// A node begins to sweep a unit.
     #[must_use]
-    pub fn sweeps(&self, unit: &str, epoch: u64, node: u64) -> Sweeping {
+    pub fn begin_sweep(&self, unit: &str, epoch: u64, node: u64) -> SweepGuard {
         self.one_at_work_in_a_planned_move(unit, epoch, node);
         let mut ledger = lock(&self.0);
         let number = ledger.sweeps.keys().next_back().map_or(0, |last| last + 1);
-        ledger.sweeps.insert(number, Swept { unit: unit.to_owned(), epoch, node, since: elapsed() });
+        ledger.sweeps.insert(number, RunningSweep { unit: unit.to_owned(), epoch, node, since: elapsed() });
         drop(ledger);
-        Sweeping(self.clone(), number)
+        SweepGuard(self.clone(), number)
     }
 
     /// Who gets a unit from a node that lives begins once that one's sweep has ended, or was waited for long enough. What
@@ -306,16 +306,16 @@ impl Checks {
         let ledger = lock(&self.0);
         let key = |epoch| (unit.to_owned(), epoch);
         let Some(granted) = ledger.grants.get(&key(epoch)).copied() else { return };
-        if !granted.hand_over || elapsed() >= granted.at + Handover::AT_MOST {
+        if !granted.hand_over || elapsed() >= granted.at + Handover::TIMEOUT {
             return;
         }
         let former = ledger.grants.range(key(0)..key(epoch)).next_back().map(|((_, former), _)| *former);
-        let old = |swept: &&Swept| Some(swept.epoch) == former && swept.since < granted.at;
+        let old = |swept: &&RunningSweep| Some(swept.epoch) == former && swept.since < granted.at;
         let mut others = ledger.sweeps.values().filter(|swept| swept.unit == unit && swept.node != node);
         let other = others.find(old).map(|swept| swept.node);
         drop(ledger);
         self.count("units swept right after a planned move");
-        self.holds(other.is_none(), || {
+        self.require(other.is_none(), || {
             format!("node {node} sweeps unit {unit} under {epoch}, and node {other:?} has not let go of it")
         });
     }
@@ -349,9 +349,9 @@ impl Checks {
     /// What a node forgets of its spool is committed, and as it was spooled: a number is never used for two
     /// observations of which one would be taken for the other's repetition.
     pub fn forgotten_is_committed(&self, node: u64, seq: u64, stored: &Bytes) {
-        self.tell(|| format!("node {node} forgets {seq}"));
+        self.log(|| format!("node {node} forgets {seq}"));
         let committed = lock(&self.0).observations.get(&(node, seq)).copied();
-        self.holds(committed == Some(digest(stored)), || match committed {
+        self.require(committed == Some(digest(stored)), || match committed {
             None => format!("node {node} forgets observation {seq}, which is not committed"),
             Some(_) => format!(
                 "node {node} forgets observation {seq}, but another one was committed under that number"
@@ -363,7 +363,7 @@ impl Checks {
     pub fn acknowledged(&self, index: u64, command: &[u8]) {
         self.count("proposals acknowledged");
         let fine = lock(&self.0).commands.get(&index).is_some_and(|kept| kept.starts_with(command));
-        self.holds(fine, || {
+        self.require(fine, || {
             format!("a command was acknowledged as entry {index}, which holds another, or none")
         });
         self.trace(&(index, command.len()));
@@ -375,15 +375,15 @@ impl Checks {
     /// the highest, so all that it accepts at a time is one node's.
     pub fn writer_has_the_claim(&self, epoch: u64, node: u64) {
         let holder = lock(&self.0).claims.get(&epoch).copied();
-        self.holds(holder == Some(node), || {
+        self.require(holder == Some(node), || {
             format!("node {node} comes with claim {epoch}, which is {holder:?}'s")
         });
     }
 
     /// A slow follower survives the purging of the log: while that waits for it, the same leader need not send it a snapshot `again`.
     pub fn one_snapshot_is_enough(&self, node: u64, again: bool) {
-        self.tell(|| format!("node {node} is sent a snapshot"));
-        self.holds(!again, || {
+        self.log(|| format!("node {node} is sent a snapshot"));
+        self.require(!again, || {
             format!("node {node} needs another snapshot, though the log was to wait for it")
         });
     }
@@ -409,7 +409,7 @@ impl Checks {
             .filter(|(_, seq)| seq.is_none())
             .map(|(id, _)| id.clone())
             .collect();
-        self.holds(lost.is_empty(), || {
+        self.require(lost.is_empty(), || {
             format!("{} committed readings are not upstream, the first is {}", lost.len(), lost[0])
         });
     }
@@ -417,10 +417,10 @@ impl Checks {
     /// A user is tried at a device at most once in a sweep, whoever owns the unit: devices lock users.
     pub fn one_trial_a_sweep(&self, address: &str, sweep: (u64, u64), user: u32, node: u64) {
         self.count("trials");
-        self.tell(|| format!("node {node} tries user {user} at {address} in the sweep {sweep:?}"));
+        self.log(|| format!("node {node} tries user {user} at {address} in the sweep {sweep:?}"));
         let trial = (address.to_owned(), sweep.0, sweep.1, user);
         let before = lock(&self.0).trials.insert(trial, node);
-        self.holds(before.is_none(), || {
+        self.require(before.is_none(), || {
             format!(
                 "node {node} tries user {user} at {address} again in the sweep of {}: node {before:?} did",
                 sweep.0
@@ -430,7 +430,7 @@ impl Checks {
 
     /// No packet goes to an address that has been excluded by the sender's own tables for a second.
     pub fn no_packet_to_the_excluded(&self, node: u64, address: &str, excluded: bool) {
-        self.holds(!excluded, || format!("node {node} sends to {address}, which is excluded"));
+        self.require(!excluded, || format!("node {node} sends to {address}, which is excluded"));
     }
 
     /// The nodes of a zone together send no more in a second than its rate, a burst for each of them aside. Where their parts
@@ -440,9 +440,9 @@ impl Checks {
         let mut ledger = lock(&self.0);
         *ledger.counts.entry("packets").or_default() += u64::from(packets);
         let zone = ledger.zones.entry(name.to_owned()).or_default();
-        let parts = zone.say(node, part);
+        let parts = zone.report_share(node, part);
         if zone.now.number != number {
-            zone.now = Second { number, ..Second::default() };
+            zone.now = SecondCounts { number, ..SecondCounts::default() };
         }
         let now = &mut zone.now;
         now.senders.insert(node);
@@ -451,7 +451,7 @@ impl Checks {
         let most = f64::from(now.rate) * now.parts.max(1.0) + BURST * now.senders.len() as f64;
         let sent = now.packets;
         drop(ledger);
-        self.holds(f64::from(sent) <= most, || {
+        self.require(f64::from(sent) <= most, || {
             format!("the nodes of zone {name} send {sent} packets in a second, and {most:.0} are the most")
         });
     }
@@ -461,10 +461,10 @@ impl Checks {
     pub fn one_rate_a_zone(&self, name: &str, node: u64, part: f64) {
         let mut ledger = lock(&self.0);
         let zone = ledger.zones.entry(name.to_owned()).or_default();
-        let sum = zone.say(node, part);
+        let sum = zone.report_share(node, part);
         let over = zone.over.map_or(Duration::ZERO, |since| elapsed().saturating_sub(since));
         drop(ledger);
-        self.holds(over < FOUND_OUT, || {
+        self.require(over < MAX_OVERSHARE_TIME, || {
             format!("the nodes of zone {name} share {sum:.2} times its rate for {} s", over.as_secs())
         });
     }
@@ -472,7 +472,7 @@ impl Checks {
     /// A lost voter has given way to a living member by the time that somebody removes it, if enough of them could vote.
     pub fn lost_voter_replaced(&self, node: u64, votes: bool) {
         self.count("lost voters replaced");
-        self.holds(!votes, || format!("node {node} is lost for long and votes, though another could"));
+        self.require(!votes, || format!("node {node} is lost for long and votes, though another could"));
     }
 
     /// Within a bound of quorum every unit has a living owner, and a leader holds the claim. `bound` says how long the
@@ -489,9 +489,9 @@ impl Checks {
 /// pause behind them, and that of the read before may have ended early because the part has grown.
 const BURST: f64 = 6.0;
 /// A process says what its part is twice a second.
-const SAID: Duration = Duration::from_secs(1);
+const SHARE_TTL: Duration = Duration::from_secs(1);
 /// A part that is somebody else's by now is given up within five seconds; that may happen to two, one after the other.
-const FOUND_OUT: Duration = Duration::from_secs(10);
+const MAX_OVERSHARE_TIME: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
@@ -505,12 +505,12 @@ mod tests {
         block_on(1, async move {
             let grant = |node, hand_over| Grant { unit: "u".into(), node, hand_over, ..Grant::default() };
             seen.one_owner_of_a_grant(&grant(1, false), 5);
-            let former = seen.sweeps("u", 5, 1);
+            let former = seen.begin_sweep("u", 5, 1);
             sleep_ms(100).await;
             seen.one_owner_of_a_grant(&grant(2, true), 9);
             sleep_ms(100).await;
             let _former = Some(former).filter(|_| !lets_go);
-            drop(seen.sweeps("u", 9, 2));
+            drop(seen.begin_sweep("u", 9, 2));
         });
         checks.violation()
     }

@@ -10,11 +10,11 @@ use ipnet::IpNet;
 use quire_coordinator::planner::ip_set::unit_hosts;
 use quire_coordinator::planner::topology;
 use quire_coordinator::schedule::coverage::{self, Coverage};
-use quire_coordinator::schedule::scheduler::{DeviceDue, Limits, OwnUnit, Roster, Task};
+use quire_coordinator::schedule::scheduler::{OwnedDevice, OwnedUnit, Scheduler, Task, TaskLimits};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{ReadExt as _, Table};
-use quire_node::cluster::Seen;
+use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_node::cluster::ChangeSet;
 use quire_node::sim::Handover;
 use quire_proto::convert;
 use quire_proto::id::{DeviceId, Epoch, Millis, UnitId};
@@ -27,34 +27,34 @@ use quire_proto::store::{
 use tokio::sync::mpsc;
 
 use super::raft::digest;
-use super::{Birth, Node, instant, members};
-use crate::checks::Sweeping;
+use super::{NodeSetup, SimNode, instant, members};
+use crate::checks::SweepGuard;
 use crate::runtime::{
-    JoinHandle, calendar_ms, chance, lock, pick, sleep, sleep_ms, spawn, steady, ticks, timeout,
+    JoinHandle, chance, lock, monotonic, monotonic_ms, pick, sleep, sleep_ms, spawn, timeout, wall_clock_ms,
 };
 use crate::world::{printer, reading};
 
-const LOOK_MS: u64 = 200;
+const FOLLOW_INTERVAL_MS: u64 = 200;
 const IDLE_MS: u64 = 500;
 const BATCH: usize = 500;
 const GATHER_MS: u64 = 50;
-const PATIENCE: Duration = Duration::from_secs(5);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_MS: u64 = 500;
 /// Users of the settings.
 const USERS: u32 = 2;
 
 /// Commits what the spool holds, oldest first.
-pub async fn report(node: Arc<Node>) {
+pub async fn report(node: Arc<SimNode>) {
     loop {
         loop {
             let observations = node.spool.page(BATCH);
             if observations.is_empty() {
                 break;
             }
-            let record = Record { node: node.birth.me, observations };
-            match node.propose(Kind::Record(record), PATIENCE).await.map(|outcome| outcome.result) {
+            let record = Record { node: node.setup.me, observations };
+            match node.propose(Kind::Record(record), PROPOSE_TIMEOUT).await.map(|outcome| outcome.result) {
                 Ok(Some(Answer::RecordedThrough(through))) => {
-                    node.spool.trim(through, node.birth.rightful.then_some(&node.checks));
+                    node.spool.trim(through, node.setup.genuine.then_some(&node.checks));
                 }
                 Ok(other) => node.checks.violated(format!("a record has the answer {other:?}")),
                 Err(_) => break,
@@ -67,26 +67,26 @@ pub async fn report(node: Arc<Node>) {
 }
 
 /// Reports how far the segments are.
-pub async fn reach(node: Arc<Node>) {
+pub async fn report_reach(node: Arc<SimNode>) {
     let mut reported = 0;
     loop {
         let (index, settings) = node.settings();
         if index != reported && index > 0 {
             let reaches = settings.discovery.segments.iter().map(|segment| {
-                let far = digest(&(node.birth.machine, segment.prefix.to_string())) % 8;
+                let far = digest(&(node.setup.machine, segment.prefix.to_string())) % 8;
                 Reach {
                     segment: segment.prefix.to_string(),
                     hops: (far < 6).then_some((far % 3) as u32),
                     reachable: far != 7,
-                    measured_at_ms: calendar_ms(),
+                    measured_at_ms: wall_clock_ms(),
                     silent: far == 5,
                     // Long ago: that devices are silent to some counts only after hours.
                     turned_ms: 0,
                     ..Reach::default()
                 }
             });
-            let report = ReportReach { node: node.birth.me, reaches: reaches.collect() };
-            if node.propose(Kind::ReportReach(report), PATIENCE).await.is_ok() {
+            let report = ReportReach { node: node.setup.me, reaches: reaches.collect() };
+            if node.propose(Kind::ReportReach(report), PROPOSE_TIMEOUT).await.is_ok() {
                 reported = index;
             }
         }
@@ -94,7 +94,7 @@ pub async fn reach(node: Arc<Node>) {
     }
 }
 
-struct Running {
+struct RunningTask {
     handle: JoinHandle<()>,
     task: Task,
     unit: Option<UnitId>,
@@ -103,34 +103,34 @@ struct Running {
 }
 
 struct Collector {
-    node: Arc<Node>,
-    roster: Roster,
+    node: Arc<SimNode>,
+    roster: Scheduler,
     units: BTreeMap<UnitId, UnitRow>,
     handover: Handover,
     saying: Option<JoinHandle<()>>,
     settings: Arc<Settings>,
     settings_index: u64,
-    running: BTreeMap<u64, Running>,
+    running: BTreeMap<u64, RunningTask>,
     number: u64,
     done: mpsc::Sender<(u64, bool)>,
 }
 
 /// What a task works with.
 #[derive(Clone)]
-struct Tools {
-    node: Arc<Node>,
+struct TaskContext {
+    node: Arc<SimNode>,
     settings: Arc<Settings>,
     settings_index: u64,
 }
 
 /// Collects while the process runs.
-pub async fn run(node: Arc<Node>) {
+pub async fn run(node: Arc<SimNode>) {
     let settings = Arc::new(Settings::default());
-    let limits = Limits { sweeps: 4, reads: 16 };
-    let roster = Roster::new(settings.discovery.schedule.clone(), settings.metering.every_ms, limits);
+    let limits = TaskLimits { sweeps: 4, reads: 16 };
+    let roster = Scheduler::new(settings.discovery.schedule.clone(), settings.metering.every_ms, limits);
     // As many as tasks may run at a time.
     let (done, mut ended) = mpsc::channel(64);
-    let mut changes = node.feed.follow();
+    let mut changes = node.feed.subscribe();
     let mut collector = Collector {
         node,
         roster,
@@ -143,22 +143,22 @@ pub async fn run(node: Arc<Node>) {
         number: 0,
         done,
     };
-    let mut looked = steady();
+    let mut looked = monotonic();
     collector.follow(&changes.take());
     loop {
-        let overdue = collector.handover.overdue(instant(steady()));
+        let overdue = collector.handover.overdue(instant(monotonic()));
         if overdue.iter().any(|id| !collector.units.contains_key(id)) {
             collector.follow(&changes.take());
         }
-        collector.let_go();
-        let Birth { me, zone, .. } = &collector.node.birth;
-        let part = collector.node.part();
+        collector.release_units();
+        let NodeSetup { me, zone, .. } = &collector.node.setup;
+        let part = collector.node.rate_share();
         // Without settings it sends nothing, as while its first snapshot is on the way.
         if collector.settings_index > 0 {
             collector.node.checks.one_rate_a_zone(zone, *me, part);
         }
         collector.start_due();
-        let now = calendar_ms();
+        let now = wall_clock_ms();
         let due = collector.roster.poll_timeout().map(|at| at.0.saturating_sub(now));
         let pause = due.unwrap_or(IDLE_MS).clamp(5, IDLE_MS);
         tokio::select! {
@@ -166,9 +166,9 @@ pub async fn run(node: Arc<Node>) {
             Some((number, fine)) = ended.recv() => collector.end(number, fine),
             () = async {
                 changes.changed().await;
-                sleep((looked + Duration::from_millis(LOOK_MS)).saturating_sub(steady())).await;
+                sleep((looked + Duration::from_millis(FOLLOW_INTERVAL_MS)).saturating_sub(monotonic())).await;
             } => {
-                looked = steady();
+                looked = monotonic();
                 collector.follow(&changes.take());
             }
             () = sleep_ms(pause) => {}
@@ -177,15 +177,16 @@ pub async fn run(node: Arc<Node>) {
 }
 
 impl Collector {
-    fn follow(&mut self, seen: &Seen) {
-        self.node.follow_the_share();
+    fn follow(&mut self, seen: &ChangeSet) {
+        self.node.update_rate_share();
         let (changed, moved) = (self.follow_settings(), self.follow_units(seen));
         if changed || moved {
             return self.follow_all_devices();
         }
-        let disk = self.node.birth.disk.clone();
+        let disk = self.node.setup.disk.clone();
         for (_, key) in seen.rows.iter().filter(|(table, _)| *table == Table::Devices) {
-            match disk.look(|image| image.tables.row::<DeviceRow>(Table::Devices, key)).unwrap_or_default() {
+            match disk.inspect(|image| image.tables.row::<DeviceRow>(Table::Devices, key)).unwrap_or_default()
+            {
                 Some(row) => self.follow_device(&row),
                 None => self.roster.remove_device(&DeviceId::from(String::from_utf8_lossy(key).into_owned())),
             }
@@ -210,14 +211,14 @@ impl Collector {
     }
 
     /// True when this node has other units than before.
-    fn follow_units(&mut self, seen: &Seen) -> bool {
+    fn follow_units(&mut self, seen: &ChangeSet) -> bool {
         let before: Vec<UnitId> = self.units.keys().cloned().collect();
-        let (me, now) = (self.node.birth.me, instant(steady()));
-        let disk = self.node.birth.disk.clone();
+        let (me, now) = (self.node.setup.me, instant(monotonic()));
+        let disk = self.node.setup.disk.clone();
         if seen.everything {
             self.units.clear();
-            self.handover.forget_leaving();
-            for row in disk.look(|image| rows::units(&image.tables)).unwrap_or_default() {
+            self.handover.clear_outgoing();
+            for row in disk.inspect(|image| rows::units(&image.tables)).unwrap_or_default() {
                 let id = row.unit.parse().ok();
                 if let Some(id) = id.filter(|id| self.handover.is_ours(me, id, &row, now)) {
                     self.units.insert(id, row);
@@ -227,7 +228,7 @@ impl Collector {
         let touched = seen.rows.iter().filter(|(table, _)| *table == Table::Units);
         let named = touched.filter_map(|(_, key)| String::from_utf8_lossy(key).parse::<UnitId>().ok());
         for id in named.chain(self.handover.overdue(now)) {
-            let row = disk.look(|image| rows::unit(&image.tables, &id)).unwrap_or_default();
+            let row = disk.inspect(|image| rows::unit(&image.tables, &id)).unwrap_or_default();
             if row.is_none() {
                 self.handover.forget(&id);
             }
@@ -236,7 +237,7 @@ impl Collector {
                 None => drop(self.units.remove(&id)),
             }
         }
-        let own: Vec<OwnUnit> = self.units.iter().map(|(id, row)| OwnUnit::of(id, row)).collect();
+        let own: Vec<OwnedUnit> = self.units.iter().map(|(id, row)| OwnedUnit::of(id, row)).collect();
         self.roster.set_units(&own);
         let moved = seen.everything || !self.units.keys().eq(&before);
         if moved {
@@ -254,7 +255,7 @@ impl Collector {
     fn follow_all_devices(&mut self) {
         let units: Vec<UnitId> = self.units.keys().cloned().collect();
         let mut devices = Vec::new();
-        self.node.birth.disk.look(|image| {
+        self.node.setup.disk.inspect(|image| {
             for unit in &units {
                 let Some(prefix) = unit.prefix() else { continue };
                 let _ = rows::devices_in(&image.tables, unit.zone(), prefix, |row| {
@@ -271,12 +272,12 @@ impl Collector {
     fn follow_device(&mut self, row: &DeviceRow) {
         let unit = row.unit.parse::<UnitId>().ok().filter(|unit| self.units.contains_key(unit));
         match unit.filter(|_| !excluded(&self.settings, &row.address)) {
-            Some(unit) => self.roster.set_device(&DeviceDue::of(row, unit), Millis(calendar_ms())),
+            Some(unit) => self.roster.set_device(&OwnedDevice::of(row, unit), Millis(wall_clock_ms())),
             None => self.roster.remove_device(&DeviceId::from(row.id.clone())),
         }
     }
 
-    fn stop(&mut self, which: impl Fn(&Running) -> bool) {
+    fn stop(&mut self, which: impl Fn(&RunningTask) -> bool) {
         let numbers: Vec<u64> =
             self.running.iter().filter(|(_, running)| which(running)).map(|(number, _)| *number).collect();
         for number in numbers {
@@ -288,16 +289,16 @@ impl Collector {
     }
 
     /// Lets go of units that moved, and says so.
-    fn let_go(&mut self) {
+    fn release_units(&mut self) {
         let running = &self.running;
         let runs = |id: &UnitId| running.values().any(|running| running.unit.as_ref() == Some(id));
-        let releases = self.handover.releases(runs, instant(steady()));
+        let releases = self.handover.releases(runs, instant(monotonic()));
         if releases.is_empty() || self.saying.as_ref().is_some_and(|saying| !saying.is_finished()) {
             return;
         }
         let node = Arc::clone(&self.node);
         self.saying = Some(spawn(async move {
-            if node.propose(Kind::Release(Releases { releases }), PATIENCE).await.is_ok() {
+            if node.propose(Kind::Release(Releases { releases }), PROPOSE_TIMEOUT).await.is_ok() {
                 node.checks.count("units let go of");
             }
         }));
@@ -306,18 +307,18 @@ impl Collector {
     fn end(&mut self, number: u64, fine: bool) {
         let Some(running) = self.running.remove(&number) else { return };
         match fine {
-            true => self.roster.handle_done(&running.task, Millis(calendar_ms())),
-            false => self.roster.handle_failed(&running.task, Millis(calendar_ms())),
+            true => self.roster.handle_done(&running.task, Millis(wall_clock_ms())),
+            false => self.roster.handle_failed(&running.task, Millis(wall_clock_ms())),
         }
     }
 
     fn start_due(&mut self) {
-        self.roster.set_sweeping(self.node.standing().quorum);
+        self.roster.set_sweeping(self.node.raft_status().quorum);
         if self.node.world.is_quiet() {
             return;
         }
-        while let Some(task) = self.roster.poll(Millis(calendar_ms())) {
-            let tools = Tools {
+        while let Some(task) = self.roster.poll(Millis(wall_clock_ms())) {
+            let tools = TaskContext {
                 node: Arc::clone(&self.node),
                 settings: Arc::clone(&self.settings),
                 settings_index: self.settings_index,
@@ -329,7 +330,7 @@ impl Collector {
             let handle = match &task {
                 Task::Sweep { unit, epoch: under, started_at } => {
                     let Some(row) = self.units.get(unit).cloned() else {
-                        self.roster.handle_failed(&task, Millis(calendar_ms()));
+                        self.roster.handle_failed(&task, Millis(wall_clock_ms()));
                         continue;
                     };
                     epoch = under.0;
@@ -342,11 +343,11 @@ impl Collector {
                     })
                 }
                 Task::Read { device } => {
-                    let row = self.node.birth.disk.look(|image| rows::device(&image.tables, device));
+                    let row = self.node.setup.disk.inspect(|image| rows::device(&image.tables, device));
                     let Some(row) =
                         row.unwrap_or_default().filter(|row| !excluded(&self.settings, &row.address))
                     else {
-                        self.roster.handle_done(&task, Millis(calendar_ms()));
+                        self.roster.handle_done(&task, Millis(wall_clock_ms()));
                         continue;
                     };
                     of = row.unit.parse().ok();
@@ -359,7 +360,7 @@ impl Collector {
                     })
                 }
             };
-            self.running.insert(number, Running { handle, task, unit: of, epoch, address });
+            self.running.insert(number, RunningTask { handle, task, unit: of, epoch, address });
         }
     }
 }
@@ -369,10 +370,10 @@ fn excluded(settings: &Settings, address: &str) -> bool {
     settings.discovery.exclude.iter().any(|prefix| prefix.contains(&at.ip()))
 }
 
-impl Tools {
+impl TaskContext {
     /// Waits for its turn and sends; false where the address is excluded by now.
     async fn send(&self, at: SocketAddr, packets: u32) -> bool {
-        self.node.turn(packets).await;
+        self.node.await_send_slot(packets).await;
         // The engine refuses at the moment of sending, whatever was begun.
         if lock(&self.node.exclude).iter().any(|prefix| prefix.contains(&at.ip())) {
             return false;
@@ -380,11 +381,11 @@ impl Tools {
         let (_, known) = self.node.settings();
         let old = self.node.settings_age() > Duration::from_secs(1);
         let forbidden = old && excluded(&known, &at.to_string());
-        self.node.checks.no_packet_to_the_excluded(self.node.birth.me, &at.to_string(), forbidden);
-        let Birth { me, zone, rightful, .. } = &self.node.birth;
+        self.node.checks.no_packet_to_the_excluded(self.node.setup.me, &at.to_string(), forbidden);
+        let NodeSetup { me, zone, genuine: rightful, .. } = &self.node.setup;
         // A copy of a machine has a part that is the other's, until it is shut out.
         if *rightful {
-            self.node.checks.budget_kept(zone, (*me, self.node.part()), packets, known.discovery.rate);
+            self.node.checks.budget_kept(zone, (*me, self.node.rate_share()), packets, known.discovery.rate);
         }
         sleep_ms(pick(2..30)).await;
         true
@@ -395,7 +396,7 @@ impl Tools {
             unit: unit.to_owned(),
             epoch: epoch.0,
             address: at.map(|at| at.to_string()).unwrap_or_default(),
-            at_ms: calendar_ms(),
+            at_ms: wall_clock_ms(),
             what: Some(what),
             ..Observation::default()
         }
@@ -431,18 +432,18 @@ impl Tools {
 }
 
 struct Sweep {
-    tools: Tools,
+    tools: TaskContext,
     row: UnitRow,
     prefix: IpNet,
     epoch: Epoch,
     coverage: Coverage,
     mark: SweepMark,
     /// Known to the checks while it lasts.
-    _sweeping: Sweeping,
+    _sweeping: SweepGuard,
 }
 
 impl Sweep {
-    fn new(tools: Tools, row: UnitRow, epoch: Epoch, started_at: Millis) -> Sweep {
+    fn new(tools: TaskContext, row: UnitRow, epoch: Epoch, started_at: Millis) -> Sweep {
         let prefix = row.prefix.parse().unwrap_or_default();
         let before = row.sweep.clone().unwrap_or_default();
         let coverage = Coverage::resume(prefix, &before, started_at.0, tools.settings_index);
@@ -451,9 +452,9 @@ impl Sweep {
             settings_index: tools.settings_index,
             ..SweepMark::default()
         };
-        let _sweeping = tools.node.checks.sweeps(&row.unit, epoch.0, tools.node.birth.me);
-        let (me, unit) = (tools.node.birth.me, &row.unit);
-        tools.node.checks.tell(|| {
+        let _sweeping = tools.node.checks.begin_sweep(&row.unit, epoch.0, tools.node.setup.me);
+        let (me, unit) = (tools.node.setup.me, &row.unit);
+        tools.node.checks.log(|| {
             format!(
                 "node {me} sweeps {unit} as of {}; asked at {}, {before:?}",
                 started_at.0, row.asked_at_ms
@@ -462,8 +463,8 @@ impl Sweep {
         Sweep { tools, row, prefix, epoch, coverage, mark, _sweeping }
     }
 
-    fn say(&mut self) {
-        self.mark.covered = self.coverage.say().into();
+    fn report_progress(&mut self) {
+        self.mark.covered = self.coverage.take_mark().into();
         let what = What::Sweep(self.mark.clone());
         self.tools.report(self.tools.observation(&self.row.unit, self.epoch, None, what));
     }
@@ -473,9 +474,9 @@ impl Sweep {
         let hosts: Vec<SocketAddr> =
             unit_hosts(self.prefix, &self.row.segment).map(|ip| SocketAddr::new(ip, port)).collect();
         self.mark.total = hosts.len() as u32;
-        self.say();
+        self.report_progress();
         for (n, host) in hosts.iter().enumerate() {
-            if self.coverage.has(host.ip()) || excluded(&self.tools.settings, &host.to_string()) {
+            if self.coverage.is_covered(host.ip()) || excluded(&self.tools.settings, &host.to_string()) {
                 continue;
             }
             if !self.visit(*host).await {
@@ -484,11 +485,11 @@ impl Sweep {
             self.coverage.cover(host.ip());
             // More often than the node does, so that short runs see many marks.
             if n % 4 == 3 {
-                self.say();
+                self.report_progress();
             }
         }
         self.mark.finished = true;
-        self.say();
+        self.report_progress();
         self.tools.node.checks.count("sweeps finished");
         true
     }
@@ -503,22 +504,22 @@ impl Sweep {
             self.tools.read(&self.row.unit, self.epoch, host, 1).await;
             return true;
         };
-        let Some(place) = self.coverage.place(host.ip()) else { return true };
+        let Some(place) = self.coverage.offset_of(host.ip()) else { return true };
         let (started, under) = (self.mark.started_at_ms, self.tools.settings_index);
         let mut number = coverage::users_tried(&self.row, started, under, place);
         while number < USERS {
             let trial = Trial {
-                node: self.tools.node.birth.me,
+                node: self.tools.node.setup.me,
                 unit: self.row.unit.clone(),
                 epoch: self.epoch.0,
                 started_at_ms: started,
                 settings_index: under,
                 tried: vec![Tried { address: place, users: number + 1 }],
             };
-            if self.tools.node.propose(Kind::Trial(trial), PATIENCE).await.is_err() {
+            if self.tools.node.propose(Kind::Trial(trial), PROPOSE_TIMEOUT).await.is_err() {
                 return false;
             }
-            let node = self.tools.node.birth.me;
+            let node = self.tools.node.setup.me;
             self.tools.node.checks.one_trial_a_sweep(&host.to_string(), (started, under), number, node);
             if !self.tools.send(host, 1).await {
                 return true;
@@ -533,26 +534,27 @@ impl Sweep {
     }
 }
 
-impl Node {
-    fn follow_the_share(&self) {
-        let (who, times) = ((self.birth.me, self.birth.zone.as_str()), (ticks(), Millis(calendar_ms())));
-        let meta = self.birth.disk.look(|image| rows::meta(&image.tables)).unwrap_or_default();
-        lock(&self.share).handle_tables(&members(&self.birth.disk), &meta, who, times);
+impl SimNode {
+    fn update_rate_share(&self) {
+        let (who, times) =
+            ((self.setup.me, self.setup.zone.as_str()), (monotonic_ms(), Millis(wall_clock_ms())));
+        let meta = self.setup.disk.inspect(|image| rows::meta(&image.tables)).unwrap_or_default();
+        lock(&self.share).handle_tables(&members(&self.setup.disk), &meta, who, times);
     }
 
     /// This node's part of the zone's packets a second.
-    fn part(&self) -> f64 {
-        lock(&self.share).part(ticks())
+    fn rate_share(&self) -> f64 {
+        lock(&self.share).fraction(monotonic_ms())
     }
 
     /// Waits until so many packets fit into this node's part.
-    async fn turn(&self, packets: u32) {
+    async fn await_send_slot(&self, packets: u32) {
         let mut last = self.last_turn.lock().await;
         loop {
-            let interval = topology::interval(self.settings().1.discovery.rate, self.part());
-            let wait = (last.0 + interval * last.1).saturating_sub(steady());
+            let interval = topology::packet_interval(self.settings().1.discovery.rate, self.rate_share());
+            let wait = (last.0 + interval * last.1).saturating_sub(monotonic());
             if wait.is_zero() {
-                *last = (steady(), packets);
+                *last = (monotonic(), packets);
                 return;
             }
             // The part may be another one meanwhile.

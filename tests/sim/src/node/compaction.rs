@@ -3,24 +3,24 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use quire_coordinator::raft::log_retention::{LOOK_MS, Retention, Shelf};
+use quire_coordinator::raft::log_retention::{LogRetention, RETENTION_POLL_MS, SnapshotTransfers};
 use quire_proto::id::Millis;
 
-use super::raft::{Raft, Vote};
+use super::raft::{SimRaft, SimVote};
 use super::state_machine::Snapshot;
 use crate::checks::Checks;
-use crate::plan::Plan;
-use crate::runtime::{lock, sleep_ms, steady};
+use crate::plan::RunParams;
+use crate::runtime::{lock, monotonic, sleep_ms};
 
 /// Of one process; clones share it.
 #[derive(Clone)]
-pub struct Volume(Arc<Mutex<Kept>>, Checks);
+pub struct SimCompaction(Arc<Mutex<CompactionState>>, Checks);
 
-struct Kept {
-    retention: Retention,
-    shelf: Shelf<Snapshot>,
+struct CompactionState {
+    retention: LogRetention,
+    shelf: SnapshotTransfers<Snapshot>,
     /// Under which vote each follower got its last snapshot.
-    got: BTreeMap<u64, Vote>,
+    got: BTreeMap<u64, SimVote>,
 }
 
 /// The last entry in a snapshot, which also tells it from others.
@@ -28,26 +28,30 @@ pub fn last_of(snapshot: &Snapshot) -> u64 {
     snapshot.meta.last_log_id.map_or(0, |last| last.index)
 }
 
-impl Volume {
+impl SimCompaction {
     /// Nothing was appended yet.
     #[must_use]
-    pub fn new(plan: &Plan, checks: Checks) -> Volume {
-        let retention = Retention::new(plan.snapshot_entries, plan.kept_octets);
-        Volume(
-            Arc::new(Mutex::new(Kept { retention, shelf: Shelf::default(), got: BTreeMap::new() })),
+    pub fn new(plan: &RunParams, checks: Checks) -> SimCompaction {
+        let retention = LogRetention::new(plan.snapshot_entries, plan.kept_bytes);
+        SimCompaction(
+            Arc::new(Mutex::new(CompactionState {
+                retention,
+                shelf: SnapshotTransfers::default(),
+                got: BTreeMap::new(),
+            })),
             checks,
         )
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut Kept, Millis) -> T) -> T {
-        let (mut kept, now) = (lock(&self.0), Millis(steady().as_millis() as u64));
+    fn with<T>(&self, act: impl FnOnce(&mut CompactionState, Millis) -> T) -> T {
+        let (mut kept, now) = (lock(&self.0), Millis(monotonic().as_millis() as u64));
         kept.shelf.handle_timeout(now);
         act(&mut kept, now)
     }
 
     /// Entries through `index` were appended.
-    pub fn appended(&self, index: u64, octets: u64) {
-        self.with(|kept, _| kept.retention.appended(index, octets));
+    pub fn appended(&self, index: u64, bytes: u64) {
+        self.with(|kept, _| kept.retention.appended(index, bytes));
     }
 
     /// The snapshot whose sending is not done, else a `new` one.
@@ -62,45 +66,45 @@ impl Volume {
     }
 
     /// The snapshot through `last` is about to be sent to `node`.
-    pub fn sends(&self, node: u64, vote: Vote, last: u64) {
+    pub fn sends(&self, node: u64, vote: SimVote, last: u64) {
         let again = self.with(|kept, now| {
-            kept.shelf.read(node, |held| last_of(held) == last);
-            kept.shelf.went_on(|held| last_of(held) == last, now);
+            kept.shelf.add_reader(node, |held| last_of(held) == last);
+            kept.shelf.handle_progress(|held| last_of(held) == last, now);
             kept.shelf.waits_for(node) && kept.got.get(&node) == Some(&vote)
         });
         self.1.one_snapshot_is_enough(node, again);
     }
 
     /// It has arrived.
-    pub fn arrived(&self, node: u64, vote: Vote, last: u64) {
+    pub fn arrived(&self, node: u64, vote: SimVote, last: u64) {
         self.with(|kept, now| {
             kept.got.insert(node, vote);
-            kept.shelf.arrived(node, |held| last_of(held) == last, last, now);
+            kept.shelf.handle_delivered(node, |held| last_of(held) == last, last, now);
         });
     }
 
     /// `node` has the log through entry `last`, of which so much was `committed` when that was sent.
     pub fn acknowledged(&self, node: u64, last: u64, committed: u64) {
-        self.with(|kept, now| kept.shelf.acknowledged(node, last, committed, now));
+        self.with(|kept, now| kept.shelf.handle_ack(node, last, committed, now));
     }
 
     /// This process has taken in a snapshot through `last`.
     pub fn installed(&self, last: u64) {
-        self.with(|kept, _| kept.shelf.give_up_before(last));
+        self.with(|kept, _| kept.shelf.abandon_before(last));
     }
 
     /// Purges until the process ends.
-    pub async fn keep(self, raft: Raft) {
+    pub async fn purge_loop(self, raft: SimRaft) {
         let mut snapshots = raft.watch_snapshot_progress();
         loop {
             tokio::select! {
                 biased;
                 changed = snapshots.changed() => if changed.is_err() { return },
-                () = sleep_ms(LOOK_MS) => {}
+                () = sleep_ms(RETENTION_POLL_MS) => {}
             }
             let covered = snapshots.get().map_or(0, |last| last.index);
             let (trim, needed) = self
-                .with(|kept, _| (kept.retention.look(&mut kept.shelf, covered), kept.shelf.needed_behind()));
+                .with(|kept, _| (kept.retention.poll(&mut kept.shelf, covered), kept.shelf.needed_after()));
             if trim.snapshot {
                 self.1.count("logs too large");
                 let _ = raft.trigger().snapshot().await;

@@ -7,30 +7,32 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{ChangeMembers, ServerState};
-use quire_coordinator::planner::{self, Change, NodeView, PlanView};
-use quire_coordinator::raft::claim::Claim as ClaimCore;
-use quire_coordinator::raft::liveness::Attendance;
-use quire_coordinator::raft::membership::{self, CAUGHT_UP, MemberView, MembersView, MembershipChange};
+use quire_coordinator::planner::{self, NodeView, PlanChange, PlanView};
+use quire_coordinator::raft::claim::ClaimLease as ClaimCore;
+use quire_coordinator::raft::liveness::Liveness;
+use quire_coordinator::raft::membership::{
+    self, MAX_CAUGHT_UP_LAG, MemberView, MembershipChange, MembershipView,
+};
 use quire_coordinator::store::rows;
 use quire_proto::id::{Epoch, Millis, NodeId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Claim, Heard, Member, Meta, ReachRow};
 
-use super::propose::Failed;
-use super::timing::{silence, succession};
-use super::{Node, members, peer_of};
-use crate::runtime::{calendar_ms, sleep_ms, steady, ticks, timeout};
+use super::propose::SimProposeError;
+use super::timing::{silence_timeout, successor_max_silence};
+use super::{SimNode, members, peer_of};
+use crate::runtime::{monotonic, monotonic_ms, sleep_ms, timeout, wall_clock_ms};
 
 const TICK_MS: u64 = 200;
 const PLAN_ROWS: usize = 500;
-const LOOK_AGAIN_MS: u64 = 5_000;
-const PATIENCE: Duration = Duration::from_secs(2);
-const MEMBERSHIP_PATIENCE: Duration = Duration::from_secs(1);
+const REPLAN_INTERVAL_MS: u64 = 5_000;
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What Raft says of this process and its peers, as the node's `standing` reads it.
 #[derive(Clone, Debug)]
-pub struct Standing {
+pub struct SimRaftStatus {
     /// Leads, as far as it knows.
     pub leads: bool,
     /// Raft's term.
@@ -47,18 +49,20 @@ pub struct Standing {
     pub halfway: Option<BTreeSet<u64>>,
 }
 
-impl Node {
+impl SimNode {
     /// Where this process stands.
     #[must_use]
-    pub fn standing(&self) -> Standing {
+    pub fn raft_status(&self) -> SimRaftStatus {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let leads = metrics.state == ServerState::Leader;
-        let alone = voters.len() == 1 && voters.contains(&self.birth.me);
-        let acknowledged = metrics.last_quorum_acked.as_ref().is_some_and(|at| at.ago() < silence());
-        let heard = self.last_word().is_some_and(|(at, _)| steady().saturating_sub(at) < silence());
+        let alone = voters.len() == 1 && voters.contains(&self.setup.me);
+        let acknowledged = metrics.last_quorum_acked.as_ref().is_some_and(|at| at.ago() < silence_timeout());
+        let heard = self
+            .last_leader_contact()
+            .is_some_and(|(at, _)| monotonic().saturating_sub(at) < silence_timeout());
         let quorum = match metrics.state {
             ServerState::Leader => alone || acknowledged,
             ServerState::Follower | ServerState::Learner => metrics.current_leader.is_some() && heard,
@@ -69,19 +73,19 @@ impl Node {
         let changing = joint.len() > 1 || !agreed;
         let halfway = joint.last().filter(|_| joint.len() > 1 && agreed).cloned();
         let learners = membership.learner_ids().collect();
-        Standing { leads, term: metrics.current_term, quorum, voters, learners, changing, halfway }
+        SimRaftStatus { leads, term: metrics.current_term, quorum, voters, learners, changing, halfway }
     }
 
     fn heard_ago(&self) -> BTreeMap<u64, Duration> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let Some(beats) = &metrics.heartbeat else { return BTreeMap::new() };
-        let spoke = self.last_word();
-        let peers = beats.iter().filter(|(id, _)| **id != self.birth.me);
+        let spoke = self.last_leader_contact();
+        let peers = beats.iter().filter(|(id, _)| **id != self.setup.me);
         peers
             .filter_map(|(id, at)| {
                 let acknowledged = at.as_ref().map(|at| at.ago());
-                let spoke = spoke.filter(|(_, by)| by == id).map(|(at, _)| steady().saturating_sub(at));
+                let spoke = spoke.filter(|(_, by)| by == id).map(|(at, _)| monotonic().saturating_sub(at));
                 Some((*id, acknowledged.into_iter().chain(spoke).min()?))
             })
             .collect()
@@ -102,12 +106,12 @@ impl Node {
         let metrics = metrics.borrow_watched();
         let Some(replication) = &metrics.replication else { return BTreeMap::new() };
         let last = metrics.last_log_index.unwrap_or(0);
-        let peers = replication.iter().filter(|(id, _)| **id != self.birth.me);
+        let peers = replication.iter().filter(|(id, _)| **id != self.setup.me);
         peers.map(|(id, at)| (*id, last.saturating_sub(at.map_or(0, |id| id.index)))).collect()
     }
 
     fn meta(&self) -> Meta {
-        self.birth.disk.look(|image| rows::meta(&image.tables)).unwrap_or_default()
+        self.setup.disk.inspect(|image| rows::meta(&image.tables)).unwrap_or_default()
     }
 }
 
@@ -121,32 +125,32 @@ struct PlanInputs {
 }
 
 struct Leader {
-    node: Arc<Node>,
+    node: Arc<SimNode>,
     claim: ClaimCore,
     planned: Option<PlanInputs>,
     leading: Option<(u64, Duration)>,
-    seen: Attendance,
+    seen: Liveness,
 }
 
 fn now() -> Millis {
-    Millis(calendar_ms())
+    Millis(wall_clock_ms())
 }
 
 /// Does the leader's duties while this process leads.
-pub async fn lead(node: Arc<Node>) {
-    let (claim, seen) = (ClaimCore::new(), Attendance::default());
+pub async fn lead(node: Arc<SimNode>) {
+    let (claim, seen) = (ClaimCore::new(), Liveness::default());
     let mut leader = Leader { node, claim, planned: None, leading: None, seen };
     loop {
         sleep_ms(TICK_MS).await;
-        let standing = leader.node.standing();
+        let standing = leader.node.raft_status();
         let leads = (standing.leads && standing.quorum).then_some(standing.term);
-        leader.claim.handle_leadership(leads, ticks());
+        leader.claim.handle_leadership(leads, monotonic_ms());
         if leader.leading.map(|(term, _)| term) != leads {
-            leader.leading = leads.map(|term| (term, steady()));
+            leader.leading = leads.map(|term| (term, monotonic()));
         }
-        leader.tell_held();
-        leader.keep_claim().await;
-        match leader.tell_held() {
+        leader.publish_claim();
+        leader.renew_claim().await;
+        match leader.publish_claim() {
             Some(epoch) => leader.duties(epoch).await,
             None => leader.planned = None,
         }
@@ -154,88 +158,91 @@ pub async fn lead(node: Arc<Node>) {
 }
 
 impl Leader {
-    fn tell_held(&self) -> Option<Epoch> {
-        let held = self.claim.held(ticks());
+    fn publish_claim(&self) -> Option<Epoch> {
+        let held = self.claim.held(monotonic_ms());
         self.node.held.send_if_modified(|before| std::mem::replace(before, held) != held);
         held
     }
 
-    async fn keep_claim(&mut self) {
-        let Some(proposal) = self.claim.poll(ticks()) else { return };
-        let members = members(&self.node.birth.disk);
+    async fn renew_claim(&mut self) {
+        let Some(proposal) = self.claim.poll(monotonic_ms()) else { return };
+        let members = members(&self.node.setup.disk);
         let (lags, acked) = (self.node.lag(), self.node.acked());
         let of = |numbers: &BTreeMap<u64, u64>, id: u64| numbers.get(&id).copied().unwrap_or(0);
-        let wrong_clocks = self.node.timing.wrong_clocks(self.node.birth.me);
+        let wrong_clocks = self.node.timing.wrong_clocks(self.node.setup.me);
         let heard = self.alive(&members).into_iter().map(|id| {
             let clock_off_ms = wrong_clocks.get(&NodeId(id)).copied().unwrap_or(0);
             Heard { node: id, lag: of(&lags, id), acked: of(&acked, id), clock_off_ms, ..Heard::default() }
         });
         let heard = heard.collect();
         let link = Some(self.node.link.borrow().clone());
-        let command = Claim { node: self.node.birth.me, renews: proposal.renews, heard, link };
-        match self.node.propose_here("", Kind::Claim(command), PATIENCE).await {
+        let command = Claim { node: self.node.setup.me, renews: proposal.renews, heard, link };
+        match self.node.propose_local("", Kind::Claim(command), PROPOSE_TIMEOUT).await {
             Ok(outcome) => {
                 if let Some(Answer::Epoch(epoch)) = outcome.result {
                     self.claim.handle_committed(proposal, Epoch(epoch));
                 }
             }
-            Err(Failed::Rejected(_)) => self.claim.handle_refused(proposal, ticks()),
-            Err(Failed::NoQuorum | Failed::Unknown) => self.claim.handle_failed(proposal, ticks()),
+            Err(SimProposeError::Rejected(_)) => self.claim.handle_refused(proposal, monotonic_ms()),
+            Err(SimProposeError::NoQuorum | SimProposeError::Unknown) => {
+                self.claim.handle_failed(proposal, monotonic_ms())
+            }
         }
     }
 
     async fn duties(&mut self, epoch: Epoch) {
-        let members = members(&self.node.birth.disk);
-        self.look_at(&members);
+        let members = members(&self.node.setup.disk);
+        self.update_liveness(&members);
         self.plan(epoch, &members).await;
-        self.settle_members(&members).await;
-        self.make_way(&members).await;
+        self.reconcile_membership(&members).await;
+        self.step_down_if_unfit(&members).await;
     }
 
     fn alive(&self, members: &[Member]) -> BTreeSet<u64> {
         let (heard, gone) = (self.node.heard_ago(), self.node.gone.borrow().clone());
-        let led = self.leading.map_or(Duration::ZERO, |(_, since)| steady().saturating_sub(since));
+        let led = self.leading.map_or(Duration::ZERO, |(_, since)| monotonic().saturating_sub(since));
         let meta = self.node.meta();
         let lives = |id: &u64| {
             let silent = heard.get(id).copied();
             let back =
-                |since: &Duration| silent.is_some_and(|silent| silent < steady().saturating_sub(*since));
-            silent.unwrap_or(membership::silent_at_first(&meta, NodeId(*id), led))
-                < self.node.timing.absence(*id)
+                |since: &Duration| silent.is_some_and(|silent| silent < monotonic().saturating_sub(*since));
+            silent.unwrap_or(membership::initial_silence(&meta, NodeId(*id), led))
+                < self.node.timing.absence_timeout(*id)
                 && gone.get(id).is_none_or(back)
         };
-        let me = self.node.birth.me;
+        let me = self.node.setup.me;
         members.iter().map(|member| member.id).filter(|id| *id == me || lives(id)).collect()
     }
 
-    fn look_at(&mut self, members: &[Member]) {
+    fn update_liveness(&mut self, members: &[Member]) {
         let (alive, term) = (self.alive(members), self.leading.map_or(0, |(term, _)| term));
         let lives = members.iter().map(|member| (NodeId(member.id), alive.contains(&member.id)));
-        self.seen.look(lives, (term, ticks()), now());
+        self.seen.observe(lives, (term, monotonic_ms()), now());
     }
 
     fn seen(&self, member: &Member) -> (bool, Millis) {
-        self.seen.of(NodeId(member.id))
+        self.seen.status(NodeId(member.id))
     }
 
     async fn plan(&mut self, claim: Epoch, members: &[Member]) {
         let now = now();
         let meta = self.node.meta();
-        let reaches = self.node.birth.disk.look(|image| rows::reaches(&image.tables)).unwrap_or_default();
+        let reaches = self.node.setup.disk.inspect(|image| rows::reaches(&image.tables)).unwrap_or_default();
         let inputs = PlanInputs {
             settings_index: meta.settings_index,
             plan_epoch: meta.plan_epoch,
             members: members.iter().map(|m| (m.id, m.draining, self.seen(m).0)).collect(),
             reaches: reaches.clone(),
-            turn: now.0 / LOOK_AGAIN_MS,
+            turn: now.0 / REPLAN_INTERVAL_MS,
         };
         if self.planned.as_ref() == Some(&inputs) || meta.settings_index == 0 {
             return;
         }
         let (_, settings) = self.node.settings();
         let nodes = members.iter().map(|member| self.node_view(member)).collect();
-        let read =
-            |nodes| self.node.birth.disk.look(|image| PlanView::read(&image.tables, &settings, nodes, now));
+        let read = |nodes| {
+            self.node.setup.disk.inspect(|image| PlanView::read(&image.tables, &settings, nodes, now))
+        };
         let Ok(view) = read(nodes) else { return };
         let changes = planner::plan(&view);
         let whole = self.commit(claim, &changes).await;
@@ -248,36 +255,36 @@ impl Leader {
     }
 
     fn is_caught_up(&self, member: &Member) -> bool {
-        member.id == self.node.birth.me
-            || self.node.lag().get(&member.id).is_some_and(|lag| *lag <= CAUGHT_UP)
+        member.id == self.node.setup.me
+            || self.node.lag().get(&member.id).is_some_and(|lag| *lag <= MAX_CAUGHT_UP_LAG)
     }
 
-    async fn commit(&mut self, claim: Epoch, changes: &[Change]) -> bool {
+    async fn commit(&mut self, claim: Epoch, changes: &[PlanChange]) -> bool {
         for some in changes.chunks(PLAN_ROWS) {
-            self.keep_claim().await;
-            let plan = planner::command(claim, some);
-            if self.node.propose_here("", Kind::Plan(plan), PATIENCE).await.is_err() {
+            self.renew_claim().await;
+            let plan = planner::to_command(claim, some);
+            if self.node.propose_local("", Kind::Plan(plan), PROPOSE_TIMEOUT).await.is_err() {
                 return false;
             }
         }
         true
     }
 
-    async fn settle_members(&self, members: &[Member]) {
-        let (standing, me) = (self.node.standing(), self.node.birth.me);
+    async fn reconcile_membership(&self, members: &[Member]) {
+        let (standing, me) = (self.node.raft_status(), self.node.setup.me);
         let row = |member: &Member| MemberView::of(member, self.seen(member), self.is_caught_up(member));
-        let view = MembersView {
+        let view = MembershipView {
             leader: NodeId(me),
             members: members.iter().map(row).collect(),
             voters: standing.voters.iter().map(|id| NodeId(*id)).collect(),
             learners: standing.learners.iter().map(|id| NodeId(*id)).collect(),
             changing: standing.changing,
-            halfway: standing.halfway.map(|voters| voters.into_iter().map(NodeId).collect()),
+            joint_target: standing.halfway.map(|voters| voters.into_iter().map(NodeId).collect()),
             now: now(),
         };
-        let Some(change) = membership::decide(&view) else { return };
+        let Some(change) = membership::next_change(&view) else { return };
         self.node.checks.count("changes of membership");
-        self.node.checks.tell(|| format!("node {me} changes the membership: {change:?}"));
+        self.node.checks.log(|| format!("node {me} changes the membership: {change:?}"));
         let raft = &self.node.raft;
         let changing = async {
             match change {
@@ -298,24 +305,25 @@ impl Leader {
                 }
             }
         };
-        let _ = timeout(MEMBERSHIP_PATIENCE, changing).await;
+        let _ = timeout(MEMBERSHIP_TIMEOUT, changing).await;
     }
 
     /// A leader that is not fit to lead, that has no certificate for the Web Admin, or whose clock is wrong, lets another lead.
-    async fn make_way(&self, members: &[Member]) {
-        let me = self.node.birth.me;
+    async fn step_down_if_unfit(&self, members: &[Member]) {
+        let me = self.node.setup.me;
         let own = members.iter().find(|member| member.id == me);
-        let unfit = own.is_some_and(|member| !membership::is_fit(member));
-        let better = membership::better(me, members, &self.node.meta());
+        let unfit = own.is_some_and(|member| !membership::is_fit_to_lead(member));
+        let better = membership::preferred_leaders(me, members, &self.node.meta());
         if !unfit && better.is_none() {
             return;
         }
-        let (heard, lags, voters) = (self.node.heard_ago(), self.node.lag(), self.node.standing().voters);
+        let (heard, lags, voters) = (self.node.heard_ago(), self.node.lag(), self.node.raft_status().voters);
         let gone = self.node.gone.borrow().clone();
         let is_better = |id: u64| better.as_ref().is_some_and(|(_, better)| better.contains(&id));
         let able = |member: &&Member| voters.contains(&member.id) && (unfit || is_better(member.id));
         let lag = |NodeId(id): NodeId| {
-            let there = heard.get(&id).is_some_and(|ago| *ago < succession()) && !gone.contains_key(&id);
+            let there =
+                heard.get(&id).is_some_and(|ago| *ago < successor_max_silence()) && !gone.contains_key(&id);
             there.then(|| lags.get(&id).copied().unwrap_or(u64::MAX))
         };
         let next = membership::successor(members.iter().filter(able), lag);

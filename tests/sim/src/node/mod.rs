@@ -23,12 +23,14 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::AppendEntriesResponse;
-use quire_coordinator::planner::topology::Share;
+use quire_coordinator::planner::topology::RateShare;
 use quire_coordinator::raft::divergence;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::MemoryTables;
-use quire_node::sim::{Admission, Answers, Feed, judge, raft_config, remembers};
+use quire_node::sim::{
+    AdmissionReplies, AdmissionState, ChangeFeed, check_introduction, raft_config, should_remember,
+};
 use quire_proto::cluster::attend_reply::Verdict;
 use quire_proto::cluster::{AttendReply, AttendRequest, LogId};
 use quire_proto::id::{Epoch, NodeId};
@@ -36,16 +38,16 @@ use quire_proto::store::{Bootstrap, Link, Member, command::Kind};
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::checks::{CLUSTER_ID, Checks};
-use super::disk::Disk;
-use super::net::{Ask, Envelope, Net, Reply};
-use super::node::compaction::Volume;
-use super::node::raft::{Peer, Raft};
-use super::node::spool::Spool;
-use super::node::state_machine::{Log, Machine};
-use super::node::timing::Timing;
-use super::node::transport::Links;
-use super::runtime::{Process, calendar_ms, lock, spawn, spawn_in, steady};
-use super::world::World;
+use super::disk::SimDisk;
+use super::net::{SimEnvelope, SimNetwork, SimReply, SimRequest};
+use super::node::compaction::SimCompaction;
+use super::node::raft::{SimPeer, SimRaft};
+use super::node::spool::SimSpool;
+use super::node::state_machine::{SimLogStore, SimStateMachine};
+use super::node::timing::SimTiming;
+use super::node::transport::SimRpcClient;
+use super::runtime::{SimProcess, lock, monotonic, spawn, spawn_in, wall_clock_ms};
+use super::world::SimWorld;
 
 /// `std`'s instants have no constructor; differences from this one are all that counts.
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -57,7 +59,7 @@ pub fn instant(at: Duration) -> Instant {
 
 /// What a process is started with.
 #[derive(Clone)]
-pub struct Birth {
+pub struct NodeSetup {
     /// Its node's id.
     pub me: u64,
     /// The machine that it runs on.
@@ -69,33 +71,33 @@ pub struct Birth {
     /// Of its data directory.
     pub incarnation: u64,
     /// Its data directory.
-    pub disk: Disk,
+    pub disk: SimDisk,
     /// It makes the cluster.
-    pub founds: bool,
+    pub bootstraps: bool,
     /// It comes from a join, so nobody can know better who it is.
-    pub newborn: bool,
+    pub just_joined: bool,
     /// Its directory is neither old nor a copy.
-    pub rightful: bool,
+    pub genuine: bool,
 }
 
 /// A running process; tasks share it.
-pub struct Node {
+pub struct SimNode {
     /// What it was started with.
-    pub birth: Birth,
+    pub setup: NodeSetup,
     /// Its tasks.
-    pub process: Arc<Process>,
+    pub process: Arc<SimProcess>,
     /// The world around it.
-    pub world: World,
+    pub world: SimWorld,
     /// What sees everything.
     pub checks: Checks,
     /// The network.
-    pub net: Net,
+    pub net: SimNetwork,
     /// Real Raft.
-    pub raft: Raft,
+    pub raft: SimRaft,
     /// Tells of changes of the tables.
-    pub feed: Feed,
+    pub feed: ChangeFeed,
     /// Its own observations.
-    pub spool: Spool,
+    pub spool: SimSpool,
     /// Something new is in the spool.
     pub news: Notify,
     /// This process among those of its directory.
@@ -109,9 +111,9 @@ pub struct Node {
     /// Whose process is known to be gone, and since when.
     pub gone: watch::Sender<BTreeMap<u64, Duration>>,
     /// Whether it may take part.
-    pub admission: watch::Sender<Admission>,
+    pub admission: watch::Sender<AdmissionState>,
     /// What others said of it.
-    pub answers: Mutex<Answers>,
+    pub answers: Mutex<AdmissionReplies>,
     /// Who voted when it started.
     pub voters: BTreeSet<u64>,
     /// All others that it knew when it started.
@@ -119,52 +121,60 @@ pub struct Node {
     /// When it started.
     pub at: Duration,
     /// Processes in touch.
-    pub present: Mutex<BTreeMap<u64, Caller>>,
+    pub present: Mutex<BTreeMap<u64, ConnectedPeer>>,
     /// Its part of the zone's packets a second.
-    pub share: Mutex<Share>,
+    pub share: Mutex<RateShare>,
     /// When its last packets went out, and how many; whoever has this is the next to send.
     pub last_turn: tokio::sync::Mutex<(Duration, u32)>,
     last_word: Mutex<Option<(Duration, u64)>>,
     /// What it measured.
-    pub timing: Timing,
+    pub timing: SimTiming,
     /// What its log holds, and for whom.
-    pub volume: Volume,
+    pub volume: SimCompaction,
     /// What may not be contacted, as the collector told it last.
     pub exclude: Mutex<Vec<ipnet::IpNet>>,
     settings: Mutex<(u64, Arc<Settings>, Duration)>,
 }
 
 /// A process in touch.
-pub struct Caller {
+pub struct ConnectedPeer {
     session: Bytes,
     streams: usize,
     /// Where it is.
-    pub peer: Peer,
+    pub peer: SimPeer,
 }
 
 /// How a process ended before it ran.
-pub type Stillborn = String;
+pub type SimStartError = String;
 
-impl Node {
+impl SimNode {
     /// Starts a process; its tasks run until it is killed.
     ///
     /// # Errors
     /// When the disk is full, or the log cannot be opened.
-    pub async fn start(world: World, birth: Birth, process: Arc<Process>) -> Result<Arc<Node>, Stillborn> {
+    pub async fn start(
+        world: SimWorld,
+        birth: NodeSetup,
+        process: Arc<SimProcess>,
+    ) -> Result<Arc<SimNode>, SimStartError> {
         let (checks, net) = (world.checks.clone(), world.net.clone());
-        spawn(birth.disk.clone().sync_for_ever());
-        let boot = birth.disk.look(|image| image.boot) + 1;
+        spawn(birth.disk.clone().sync_loop());
+        let boot = birth.disk.inspect(|image| image.boot) + 1;
         birth.disk.write_synced(|batch| batch.boot(boot)).map_err(|full| full.to_string())?;
-        let open = birth.founds || birth.newborn;
+        let open = birth.bootstraps || birth.just_joined;
         let mut config = raft_config("simulated", world.plan.snapshot_entries, world.plan.snapshot_entries);
         config.enable_elect = open;
-        let feed = Feed::new();
-        let volume = Volume::new(&world.plan, checks.clone());
-        let machine =
-            Machine::new(birth.disk.clone(), feed.clone(), volume.clone(), (checks.clone(), birth.me));
-        let timing = Timing::default();
-        let log = Log(birth.disk.clone(), timing.clone(), volume.clone());
-        let links = Links {
+        let feed = ChangeFeed::new();
+        let volume = SimCompaction::new(&world.plan, checks.clone());
+        let machine = SimStateMachine::new(
+            birth.disk.clone(),
+            feed.clone(),
+            volume.clone(),
+            (checks.clone(), birth.me),
+        );
+        let timing = SimTiming::default();
+        let log = SimLogStore(birth.disk.clone(), timing.clone(), volume.clone());
+        let links = SimRpcClient {
             machine: birth.machine,
             me: birth.me,
             net: net.clone(),
@@ -172,10 +182,10 @@ impl Node {
             timing: timing.clone(),
             volume: volume.clone(),
         };
-        let raft = Raft::new(birth.me, Arc::new(config), links, log, machine).await;
+        let raft = SimRaft::new(birth.me, Arc::new(config), links, log, machine).await;
         let raft = raft.map_err(|fatal| fatal.to_string())?;
-        if birth.founds {
-            let peer = Peer { machine: birth.machine, incarnation: birth.incarnation };
+        if birth.bootstraps {
+            let peer = SimPeer { machine: birth.machine, incarnation: birth.incarnation };
             raft.initialize(BTreeMap::from([(birth.me, peer)])).await.map_err(|error| error.to_string())?;
         }
         let voters = raft.with_raft_state(|state| state.membership_state.effective().voter_ids().collect());
@@ -183,9 +193,9 @@ impl Node {
         let mut others: BTreeSet<u64> = members(&birth.disk).iter().map(|member| member.id).collect();
         others.extend(&voters);
         others.remove(&birth.me);
-        let gate = if open { Admission::Open } else { Admission::Waiting };
-        let node = Arc::new(Node {
-            spool: Spool::open(&birth.disk, birth.me),
+        let gate = if open { AdmissionState::Open } else { AdmissionState::Waiting };
+        let node = Arc::new(SimNode {
+            spool: SimSpool::open(&birth.disk, birth.me),
             session: Bytes::copy_from_slice(&process.serial.to_be_bytes()),
             boot,
             news: Notify::new(),
@@ -196,7 +206,7 @@ impl Node {
             answers: Mutex::default(),
             voters,
             others,
-            at: steady(),
+            at: monotonic(),
             present: Mutex::default(),
             share: Mutex::default(),
             last_turn: tokio::sync::Mutex::default(),
@@ -205,7 +215,7 @@ impl Node {
             volume,
             exclude: Mutex::default(),
             settings: Mutex::new((0, Arc::new(Settings::default()), Duration::ZERO)),
-            birth,
+            setup: birth,
             process,
             world,
             checks,
@@ -215,19 +225,19 @@ impl Node {
         });
         node.serve();
         spawn(liveness::run(Arc::clone(&node)));
-        spawn(timing::keep(Arc::clone(&node)));
-        spawn(node.volume.clone().keep(node.raft.clone()));
+        spawn(timing::tune_heartbeat(Arc::clone(&node)));
+        spawn(node.volume.clone().purge_loop(node.raft.clone()));
         spawn(Arc::clone(&node).end_with_raft());
         Ok(node)
     }
 
     /// The tasks that `run` of the node spawns, once others know the process.
-    pub fn work(self: &Arc<Self>) {
+    pub fn spawn_tasks(self: &Arc<Self>) {
         spawn(leader::lead(Arc::clone(self)));
         spawn(upstream::link(Arc::clone(self)));
         spawn(collector::report(Arc::clone(self)));
         spawn(collector::run(Arc::clone(self)));
-        spawn(collector::reach(Arc::clone(self)));
+        spawn(collector::report_reach(Arc::clone(self)));
     }
 
     /// A process whose Raft has stopped (its disk failed) ends, and whoever supervises it starts another.
@@ -237,7 +247,7 @@ impl Node {
             let failed = metrics.borrow_watched().running_state.as_ref().err().map(ToString::to_string);
             if let Some(why) = failed {
                 self.checks.count("processes whose Raft failed");
-                self.checks.tell(|| format!("machine {}: Raft failed: {why}", self.birth.machine));
+                self.checks.log(|| format!("machine {}: Raft failed: {why}", self.setup.machine));
                 return self.world.ended(&self, None);
             }
             if metrics.changed().await.is_err() {
@@ -253,75 +263,75 @@ impl Node {
             async move {
                 match node {
                     Some(node) => node.answer(envelope, ask).await,
-                    None => Reply::Refused("this process has ended".to_owned()),
+                    None => SimReply::Refused("this process has ended".to_owned()),
                 }
             }
             .boxed()
         });
-        self.net.listen(self.birth.machine, Arc::clone(&self.process), handler);
+        self.net.listen(self.setup.machine, Arc::clone(&self.process), handler);
     }
 
     /// As the node's `server`: who may speak, and then what Raft says.
-    async fn answer(self: Arc<Self>, envelope: Envelope, ask: Ask) -> Reply {
-        if envelope.to != self.birth.me || envelope.incarnation != self.birth.incarnation {
-            return Reply::Refused("another node is meant".to_owned());
+    async fn answer(self: Arc<Self>, envelope: SimEnvelope, ask: SimRequest) -> SimReply {
+        if envelope.to != self.setup.me || envelope.incarnation != self.setup.incarnation {
+            return SimReply::Refused("another node is meant".to_owned());
         }
-        if let Ask::Attend(asks, caller, stream) = ask {
-            return Reply::Attend(self.attended(envelope.from, &asks, (caller, stream)));
+        if let SimRequest::Attend(asks, caller, stream) = ask {
+            return SimReply::Attend(self.handle_attend(envelope.from, &asks, (caller, stream)));
         }
-        if self.lacks(envelope.from) {
-            return Reply::Refused("not a member any more".to_owned());
+        if self.is_removed(envelope.from) {
+            return SimReply::Refused("not a member any more".to_owned());
         }
-        if *self.admission.borrow() != Admission::Open {
-            return Reply::Refused("this process is not yet known to other members".to_owned());
+        if *self.admission.borrow() != AdmissionState::Open {
+            return SimReply::Refused("this process is not yet known to other members".to_owned());
         }
-        let broken = |fatal: String| Reply::Refused(fatal);
+        let broken = |fatal: String| SimReply::Refused(fatal);
         match ask {
-            Ask::Append(rpc, beat_ms) => match self.raft.append_entries(rpc).await {
+            SimRequest::Append(rpc, beat_ms) => match self.raft.append_entries(rpc).await {
                 Ok(reply) => {
                     if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
-                        *lock(&self.last_word) = Some((steady(), envelope.from));
+                        *lock(&self.last_word) = Some((monotonic(), envelope.from));
                         self.process.set_beat(beat_ms);
                     }
-                    Reply::Append(reply, (self.timing.fsync_us(), calendar_ms()))
+                    SimReply::Append(reply, (self.timing.fsync_us(), wall_clock_ms()))
                 }
                 Err(fatal) => broken(fatal.to_string()),
             },
-            Ask::Vote(rpc) => {
-                self.raft.vote(rpc).await.map_or_else(|fatal| broken(fatal.to_string()), Reply::Vote)
+            SimRequest::Vote(rpc) => {
+                self.raft.vote(rpc).await.map_or_else(|fatal| broken(fatal.to_string()), SimReply::Vote)
             }
-            Ask::PreVote(rpc) => {
-                self.raft.pre_vote(rpc).await.map_or_else(|fatal| broken(fatal.to_string()), Reply::Vote)
+            SimRequest::PreVote(rpc) => {
+                self.raft.pre_vote(rpc).await.map_or_else(|fatal| broken(fatal.to_string()), SimReply::Vote)
             }
-            Ask::Snapshot(vote, meta, copy) => {
+            SimRequest::Snapshot(vote, meta, copy) => {
                 self.check_history(meta.last_log_id.map_or(0, |last| last.index), &copy.tables);
                 let snapshot = openraft::Snapshot { meta, snapshot: copy };
                 let reply = self.raft.install_full_snapshot(vote, snapshot).await;
-                reply.map_or_else(|fatal| broken(fatal.to_string()), |reply| Reply::Snapshot(reply.vote))
+                reply.map_or_else(|fatal| broken(fatal.to_string()), |reply| SimReply::Snapshot(reply.vote))
             }
-            Ask::Transfer(rpc) => match self.raft.handle_transfer_leader(rpc).await {
-                Ok(Ok(())) => Reply::Done,
-                Ok(Err(refused)) => Reply::Refused(refused.to_string()),
+            SimRequest::Transfer(rpc) => match self.raft.handle_transfer_leader(rpc).await {
+                Ok(Ok(())) => SimReply::Done,
+                Ok(Err(refused)) => SimReply::Refused(refused.to_string()),
                 Err(fatal) => broken(fatal.to_string()),
             },
-            Ask::Propose(command) => self.proposed(&command).await,
-            Ask::Attend(..) => Reply::Done,
+            SimRequest::Propose(command) => self.handle_forwarded(&command).await,
+            SimRequest::Attend(..) => SimReply::Done,
         }
     }
 
     /// Nobody who is admitted here has left the one history, so the node's `past` may refuse nobody.
     fn check_history(&self, last: u64, theirs: &MemoryTables) {
-        let apart = self.birth.disk.look(|image| {
+        let apart = self.setup.disk.inspect(|image| {
             let applied = image.applied.map_or(0, |id| id.index);
-            last > applied && divergence::are_apart(&image.tables, applied, theirs).unwrap_or(true)
+            last > applied && divergence::have_diverged(&image.tables, applied, theirs).unwrap_or(true)
         });
         if apart {
-            self.checks.violated(format!("node {} takes a snapshot for another history", self.birth.me));
+            self.checks.violated(format!("node {} takes a snapshot for another history", self.setup.me));
         }
     }
 
-    fn lacks(&self, node: u64) -> bool {
-        self.birth.disk.look(|image| {
+    fn is_removed(&self, node: u64) -> bool {
+        self.setup.disk.inspect(|image| {
             let applied = image.applied.map_or(0, |id| id.index);
             let known = rows::member(&image.tables, NodeId(node)).ok().flatten().is_some();
             let bootstrapped = rows::meta(&image.tables).is_ok_and(|meta| !meta.cluster_id.is_empty());
@@ -330,75 +340,75 @@ impl Node {
     }
 
     /// An introduction, judged by the node's own code; who is welcome is in touch until the connection breaks.
-    fn attended(
+    fn handle_attend(
         self: &Arc<Self>,
         node: u64,
         asks: &AttendRequest,
-        (caller, mut stream): (Arc<Process>, oneshot::Sender<()>),
+        (caller, mut stream): (Arc<SimProcess>, oneshot::Sender<()>),
     ) -> AttendReply {
-        if self.lacks(node) {
+        if self.is_removed(node) {
             return AttendReply { verdict: Verdict::Removed.into(), ..AttendReply::default() };
         }
         let mut present = lock(&self.present);
-        let seen = self.birth.disk.look(|image| image.seen.get(&node).cloned()).unwrap_or_default();
-        match judge(present.get(&node).map(|caller| &caller.session), &seen, asks) {
+        let seen = self.setup.disk.inspect(|image| image.seen.get(&node).cloned()).unwrap_or_default();
+        match check_introduction(present.get(&node).map(|caller| &caller.session), &seen, asks) {
             Err(refusal) => {
                 self.checks.count("introductions refused");
                 return *refusal;
             }
             // A full disk forgets; the process is welcome all the same, as it would be were nothing to be noted.
-            Ok(Some(seen)) if remembers(self.birth.me, node, &self.standing().voters) => {
-                drop(self.birth.disk.write(|batch| batch.seen(node, seen)));
+            Ok(Some(seen)) if should_remember(self.setup.me, node, &self.raft_status().voters) => {
+                drop(self.setup.disk.write(|batch| batch.seen(node, seen)));
             }
             Ok(_) => {}
         }
         let (here, there) = (Arc::clone(self), self.world.machine_of(&caller));
-        let incarnation = self.world.birth(there).map_or(0, |birth| birth.incarnation);
-        let (session, peer) = (asks.session.clone(), Peer { machine: there, incarnation });
-        present.entry(node).or_insert(Caller { session, streams: 0, peer }).streams += 1;
+        let incarnation = self.world.setup_of(there).map_or(0, |birth| birth.incarnation);
+        let (session, peer) = (asks.session.clone(), SimPeer { machine: there, incarnation });
+        present.entry(node).or_insert(ConnectedPeer { session, streams: 0, peer }).streams += 1;
         drop(present);
         spawn_in(Some(Arc::clone(&self.process)), async move {
             let hung_up = async {
                 stream.closed().await;
-                !caller.is_dead() && here.net.passes(there, here.birth.machine)
+                !caller.is_dead() && here.net.is_reachable(there, here.setup.machine)
             };
             tokio::select! {
                 biased;
-                () = here.net.broken(here.birth.machine, there, &caller) => {}
+                () = here.net.await_disconnect(here.setup.machine, there, &caller) => {}
                 true = hung_up => {}
             }
             let _ = stream.send(());
             let mut present = lock(&here.present);
-            if let Some(Caller { streams, .. }) = present.get_mut(&node) {
+            if let Some(ConnectedPeer { streams, .. }) = present.get_mut(&node) {
                 *streams = streams.saturating_sub(1);
                 if *streams == 0 {
                     present.remove(&node);
                 }
             }
         });
-        let last = self.birth.disk.look(|image| image.last());
+        let last = self.setup.disk.inspect(|image| image.last());
         let last =
             last.map(|id| LogId { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index });
-        let standing = self.standing();
+        let standing = self.raft_status();
         let voters = standing.voters.into_iter().filter(|_| standing.leads && standing.quorum).collect();
         AttendReply { last: Some(last.unwrap_or_default()), voters, ..AttendReply::default() }
     }
 
     /// When the leader spoke last, and who it was.
-    pub fn last_word(&self) -> Option<(Duration, u64)> {
+    pub fn last_leader_contact(&self) -> Option<(Duration, u64)> {
         *lock(&self.last_word)
     }
 
     /// The settings in force here, with their log index.
     pub fn settings(&self) -> (u64, Arc<Settings>) {
-        let (index, toml) = self.birth.disk.look(|image| {
+        let (index, toml) = self.setup.disk.inspect(|image| {
             let meta = rows::meta(&image.tables).unwrap_or_default();
             (meta.settings_index, meta.settings_toml)
         });
         let mut known = lock(&self.settings);
         if known.0 != index {
             match Settings::parse(&toml) {
-                Ok(settings) => *known = (index, Arc::new(settings), steady()),
+                Ok(settings) => *known = (index, Arc::new(settings), monotonic()),
                 Err(bad) => {
                     self.checks.violated(format!("settings that nobody can read are in force: {bad}"))
                 }
@@ -409,12 +419,12 @@ impl Node {
 
     /// How long they have been in force here.
     pub fn settings_age(&self) -> Duration {
-        steady().saturating_sub(lock(&self.settings).2)
+        monotonic().saturating_sub(lock(&self.settings).2)
     }
 
     /// How far the tables are here.
     pub fn applied(&self) -> u64 {
-        self.birth.disk.look(|image| image.applied.map_or(0, |id| id.index))
+        self.setup.disk.inspect(|image| image.applied.map_or(0, |id| id.index))
     }
 
     /// What the first node commits first.
@@ -422,14 +432,14 @@ impl Node {
         Kind::Bootstrap(Bootstrap {
             cluster_name: "simulated".to_owned(),
             cluster_id: Bytes::from_static(CLUSTER_ID),
-            first: Some(Member { id: self.birth.me, ..member(&self.birth) }),
+            first: Some(Member { id: self.setup.me, ..member(&self.setup) }),
             ..Bootstrap::default()
         })
     }
 }
 
 /// The row of a node, as it asks to be let in.
-pub fn member(birth: &Birth) -> Member {
+pub fn member(birth: &NodeSetup) -> Member {
     Member {
         name: birth.name.clone(),
         zone: birth.zone.clone(),
@@ -443,13 +453,13 @@ pub fn member(birth: &Birth) -> Member {
 }
 
 /// All members in the tables of a disk.
-pub fn members(disk: &Disk) -> Vec<Member> {
-    disk.look(|image| rows::members(&image.tables)).unwrap_or_default()
+pub fn members(disk: &SimDisk) -> Vec<Member> {
+    disk.inspect(|image| rows::members(&image.tables)).unwrap_or_default()
 }
 
 /// What a member's row says of where it is.
-pub fn peer_of(member: &Member) -> Option<Peer> {
+pub fn peer_of(member: &Member) -> Option<SimPeer> {
     let machine = member.address.strip_prefix("machine-")?.split(':').next()?.parse().ok()?;
     let incarnation = u64::from_be_bytes(member.incarnation.as_ref().try_into().ok()?);
-    Some(Peer { machine, incarnation })
+    Some(SimPeer { machine, incarnation })
 }

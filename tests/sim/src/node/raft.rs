@@ -12,44 +12,45 @@ use openraft::{OptionalSend, TokioRuntime};
 use quire_proto::store;
 use rand::rngs::SmallRng;
 
-use super::state_machine::Machine;
+use super::state_machine::SimStateMachine;
 use crate::runtime::{
-    Aborted, Elapsed, JoinHandle, Moment, Sleep, Timeout, dice, sleep, spawn, stretch, timeout,
+    Aborted, Elapsed, JoinHandle, SimInstant, Sleep, Timeout, fork_rng, scale_to_heartbeat, sleep, spawn,
+    timeout,
 };
 
 openraft::declare_raft_types!(
     /// The node's instance of openraft's types, on the simulation's runtime.
     pub Types:
-        D = Proposal,
-        R = Answer,
-        Node = Peer,
+        D = SimProposal,
+        R = SimOutcome,
+        Node = SimPeer,
         AsyncRuntime = SimRuntime,
 );
 
 /// One node's Raft.
-pub type Raft = openraft::Raft<Types, Machine>;
+pub type SimRaft = openraft::Raft<Types, SimStateMachine>;
 /// A log id.
-pub type LogId = openraft::type_config::alias::LogIdOf<Types>;
+pub type SimLogId = openraft::type_config::alias::LogIdOf<Types>;
 /// A vote.
-pub type Vote = openraft::type_config::alias::VoteOf<Types>;
+pub type SimVote = openraft::type_config::alias::VoteOf<Types>;
 /// An entry of the log.
-pub type Entry = openraft::type_config::alias::EntryOf<Types>;
+pub type SimEntry = openraft::type_config::alias::EntryOf<Types>;
 /// A membership with the entry that made it.
-pub type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
+pub type SimMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
 /// What a snapshot covers.
-pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
+pub type SimSnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
 
 /// An encoded `store::Command`.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Proposal(pub Bytes);
+pub struct SimProposal(pub Bytes);
 
-impl Debug for Proposal {
+impl Debug for SimProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Proposal({} octets)", self.0.len())
     }
 }
 
-impl fmt::Display for Proposal {
+impl fmt::Display for SimProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Debug::fmt(self, f)
     }
@@ -57,11 +58,11 @@ impl fmt::Display for Proposal {
 
 /// What `state::apply` answered.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Answer(pub store::Outcome);
+pub struct SimOutcome(pub store::Outcome);
 
 /// What the membership says of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Peer {
+pub struct SimPeer {
     /// The machine that it runs on.
     pub machine: usize,
     /// Of its data directory.
@@ -76,7 +77,7 @@ pub fn digest(of: &impl Hash) -> u64 {
 }
 
 /// What an entry says, for comparison.
-pub fn entry_digest(entry: &Entry) -> u64 {
+pub fn entry_digest(entry: &SimEntry) -> u64 {
     let id = (entry.log_id.leader_id.term, entry.log_id.leader_id.node_id, entry.log_id.index);
     match &entry.payload {
         openraft::EntryPayload::Blank => digest(&(id, 0u8)),
@@ -93,7 +94,7 @@ impl AsyncRuntime for SimRuntime {
     type JoinError = Aborted;
     type JoinHandle<T: OptionalSend + 'static> = JoinHandle<T>;
     type Sleep = Sleep;
-    type Instant = Moment;
+    type Instant = SimInstant;
     type TimeoutError = Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
     type ThreadLocalRng = SmallRng;
@@ -107,18 +108,18 @@ impl AsyncRuntime for SimRuntime {
     }
 
     fn sleep(duration: Duration) -> Sleep {
-        sleep(stretch(duration))
+        sleep(scale_to_heartbeat(duration))
     }
 
-    fn sleep_until(deadline: Moment) -> Sleep {
+    fn sleep_until(deadline: SimInstant) -> Sleep {
         Sleep::until(deadline)
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Timeout<F> {
-        timeout(stretch(duration), future)
+        timeout(scale_to_heartbeat(duration), future)
     }
 
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Moment, future: F) -> Timeout<F> {
+    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: SimInstant, future: F) -> Timeout<F> {
         Timeout { sleep: Sleep::until(deadline), inner: Box::pin(future) }
     }
 
@@ -128,11 +129,11 @@ impl AsyncRuntime for SimRuntime {
     }
 
     fn thread_rng() -> SmallRng {
-        dice()
+        fork_rng()
     }
 
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = crate::watch::Watch;
+    type Watch = crate::watch::SimWatch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 

@@ -10,15 +10,15 @@ use quire_proto::id::NodeId;
 use quire_proto::store::Observation;
 
 use crate::checks::Checks;
-use crate::disk::Disk;
+use crate::disk::SimDisk;
 use crate::runtime::lock;
 
 /// Numbers reserved by one synced write: few, so that runs use many reservations.
 const RESERVE: u64 = 20;
 
 /// The spool of one process.
-pub struct Spool {
-    disk: Disk,
+pub struct SimSpool {
+    disk: SimDisk,
     me: u64,
     state: Mutex<State>,
 }
@@ -28,15 +28,15 @@ struct State {
     reserved: u64,
 }
 
-impl Spool {
+impl SimSpool {
     /// Numbering goes on above everything used or committed before.
     #[must_use]
-    pub fn open(disk: &Disk, me: u64) -> Spool {
-        let (reserved, committed) = disk.look(|image| {
+    pub fn open(disk: &SimDisk, me: u64) -> SimSpool {
+        let (reserved, committed) = disk.inspect(|image| {
             (image.reserved, rows::recorded_through(&image.tables, NodeId(me)).unwrap_or_default())
         });
         let next = reserved.max(committed + 1).max(1);
-        Spool { disk: disk.clone(), me, state: Mutex::new(State { next, reserved: 0 }) }
+        SimSpool { disk: disk.clone(), me, state: Mutex::new(State { next, reserved: 0 }) }
     }
 
     /// Keeps an observation; false when the disk is full, and it is lost.
@@ -61,13 +61,13 @@ impl Spool {
     /// The oldest, encoded.
     #[must_use]
     pub fn page(&self, limit: usize) -> Vec<Bytes> {
-        self.disk.look(|image| image.spool.values().take(limit).cloned().collect())
+        self.disk.inspect(|image| image.spool.values().take(limit).cloned().collect())
     }
 
     /// Forgets everything through a number; with `checks`, all of it must be committed.
     pub fn trim(&self, through: u64, checks: Option<&Checks>) {
         let through = through.min(lock(&self.state).next - 1);
-        let gone: Vec<(u64, Bytes)> = self.disk.look(|image| {
+        let gone: Vec<(u64, Bytes)> = self.disk.inspect(|image| {
             image.spool.range(..=through).map(|(seq, stored)| (*seq, stored.clone())).collect()
         });
         if let Some(checks) = checks {
@@ -79,6 +79,6 @@ impl Spool {
     /// How many wait.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        self.disk.look(|image| image.spool.len())
+        self.disk.inspect(|image| image.spool.len())
     }
 }

@@ -12,65 +12,65 @@ use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMach
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader, RaftSnapshotBuilder};
 use quire_coordinator::state;
 use quire_coordinator::store::tables::{MemoryTables, Overlay, Table};
-use quire_node::sim::Feed;
+use quire_node::sim::ChangeFeed;
 use quire_proto::store::Outcome;
 
-use super::compaction::Volume;
-use super::raft::{Answer, Entry, LogId, SnapshotMeta, StoredMembership, Types, Vote};
-use super::timing::Timing;
+use super::compaction::SimCompaction;
+use super::raft::{SimEntry, SimLogId, SimMembership, SimOutcome, SimSnapshotMeta, SimVote, Types};
+use super::timing::SimTiming;
 use crate::checks::Checks;
-use crate::checks::fence::Former;
-use crate::disk::Disk;
-use crate::runtime::{chance, pick, sleep_ms, steady};
+use crate::checks::fence::StaleSweeps;
+use crate::disk::SimDisk;
+use crate::runtime::{chance, monotonic, pick, sleep_ms};
 
 /// Entries that share one batch, as in the node.
-const TOGETHER: usize = 64;
+const MAX_APPLY_BATCH: usize = 64;
 
 /// The log.
-pub struct Log(pub Disk, pub Timing, pub Volume);
+pub struct SimLogStore(pub SimDisk, pub SimTiming, pub SimCompaction);
 
 /// Reads the log.
 #[derive(Clone)]
-pub struct Reader(Disk);
+pub struct SimLogReader(SimDisk);
 
 /// A disk takes its time now and then, so that tasks interleave.
-async fn away() {
+async fn random_disk_delay() {
     if chance(100) {
         sleep_ms(pick(0..4)).await;
     }
 }
 
-impl RaftLogReader<Types> for Reader {
+impl RaftLogReader<Types> for SimLogReader {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, io::Error> {
-        away().await;
+    ) -> Result<Vec<SimEntry>, io::Error> {
+        random_disk_delay().await;
         let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
-        Ok(self.0.look(|image| image.log.range(bounds).map(|(_, entry)| entry.clone()).collect()))
+        Ok(self.0.inspect(|image| image.log.range(bounds).map(|(_, entry)| entry.clone()).collect()))
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.0.look(|image| image.vote))
+    async fn read_vote(&mut self) -> Result<Option<SimVote>, io::Error> {
+        Ok(self.0.inspect(|image| image.vote))
     }
 }
 
-impl RaftLogStorage<Types> for Log {
-    type LogReader = Reader;
+impl RaftLogStorage<Types> for SimLogStore {
+    type LogReader = SimLogReader;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
-        Ok(self.0.look(|image| LogState { last_purged_log_id: image.purged, last_log_id: image.last() }))
+        Ok(self.0.inspect(|image| LogState { last_purged_log_id: image.purged, last_log_id: image.last() }))
     }
 
-    async fn get_log_reader(&mut self) -> Reader {
-        Reader(self.0.clone())
+    async fn get_log_reader(&mut self) -> SimLogReader {
+        SimLogReader(self.0.clone())
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+    async fn save_vote(&mut self, vote: &SimVote) -> Result<(), io::Error> {
         let vote = *vote;
         let number = self.0.write(|batch| batch.vote(vote))?;
         let (done, synced) = tokio::sync::oneshot::channel();
-        let (timing, begun) = (self.1.clone(), steady());
+        let (timing, begun) = (self.1.clone(), monotonic());
         self.0.when_synced(
             number,
             Box::new(move |result| {
@@ -83,12 +83,12 @@ impl RaftLogStorage<Types> for Log {
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> Result<(), io::Error>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = SimEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<Entry> = entries.into_iter().collect();
-        let (timing, begun) = (self.1.clone(), steady());
-        away().await;
+        let entries: Vec<SimEntry> = entries.into_iter().collect();
+        let (timing, begun) = (self.1.clone(), monotonic());
+        random_disk_delay().await;
         for entry in &entries {
             let command =
                 if let EntryPayload::Normal(proposal) = &entry.payload { proposal.0.len() } else { 0 };
@@ -110,12 +110,12 @@ impl RaftLogStorage<Types> for Log {
         }
     }
 
-    async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
+    async fn truncate_after(&mut self, last: Option<SimLogId>) -> Result<(), io::Error> {
         let from = last.map_or(0, |id| id.index + 1);
         self.0.write(|batch| batch.remove(from..)).map(|_| ())
     }
 
-    async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
+    async fn purge(&mut self, upto: SimLogId) -> Result<(), io::Error> {
         self.0
             .write(|batch| {
                 batch.purged(upto);
@@ -127,7 +127,7 @@ impl RaftLogStorage<Types> for Log {
 
 /// A whole state, to be sent.
 #[derive(Clone)]
-pub struct Copy {
+pub struct SnapshotTables {
     /// The tables.
     pub tables: Arc<MemoryTables>,
     /// Of their contents.
@@ -135,35 +135,40 @@ pub struct Copy {
 }
 
 /// The same with what it covers.
-pub type Snapshot = openraft::type_config::alias::SnapshotOf<Types, Copy>;
+pub type Snapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotTables>;
 
 /// The state machine of one process.
-pub struct Machine {
-    disk: Disk,
-    feed: Feed,
-    volume: Volume,
+pub struct SimStateMachine {
+    disk: SimDisk,
+    feed: ChangeFeed,
+    volume: SimCompaction,
     checks: Checks,
     /// For the checks: which node this is.
     node: u64,
     wanted: bool,
 }
 
-impl Machine {
+impl SimStateMachine {
     /// On a disk; tells `feed` what changes and `checks` what it does.
     #[must_use]
-    pub fn new(disk: Disk, feed: Feed, volume: Volume, (checks, node): (Checks, u64)) -> Machine {
-        Machine { disk, feed, volume, checks, node, wanted: false }
+    pub fn new(
+        disk: SimDisk,
+        feed: ChangeFeed,
+        volume: SimCompaction,
+        (checks, node): (Checks, u64),
+    ) -> SimStateMachine {
+        SimStateMachine { disk, feed, volume, checks, node, wanted: false }
     }
 
     /// As the node's `machine::commit`: applies entries in order and commits them with the marks they reach.
-    fn commit(&self, entries: &[Entry]) -> io::Result<Vec<Answer>> {
-        let (tables, applied, mut membership) = self.disk.look(|image| {
+    fn commit(&self, entries: &[SimEntry]) -> io::Result<Vec<SimOutcome>> {
+        let (tables, applied, mut membership) = self.disk.inspect(|image| {
             // The overlay borrows its base for longer than the lock is held, so the entries are applied under it.
             let mut overlay = Overlay::new(&image.tables);
-            let watched = |entry: &Entry| {
-                let former = Former::of(&overlay, entry, &self.checks);
-                let answer = obey(&mut overlay, entry);
-                former.changed_nothing(&overlay, &self.checks);
+            let watched = |entry: &SimEntry| {
+                let former = StaleSweeps::of(&overlay, entry, &self.checks);
+                let answer = apply_entry(&mut overlay, entry);
+                former.check_unchanged(&overlay, &self.checks);
                 answer
             };
             let applied = entries.iter().map(watched).collect::<io::Result<Vec<_>>>();
@@ -173,24 +178,24 @@ impl Machine {
         let answers = applied?;
         for entry in entries {
             if let EntryPayload::Membership(change) = &entry.payload {
-                membership = StoredMembership::new(Some(entry.log_id), change.clone());
+                membership = SimMembership::new(Some(entry.log_id), change.clone());
             }
         }
-        let touched = tables.iter().filter(|(table, ..)| Feed::wants(*table));
+        let touched = tables.iter().filter(|(table, ..)| ChangeFeed::is_tracked(*table));
         let touched = touched.map(|(table, key, _)| (*table, key.clone())).collect();
         let last = entries.last().map(|entry| entry.log_id);
         self.disk.write(|batch| {
             batch.rows(tables.into_iter());
             batch.marks(last, membership);
         })?;
-        self.feed.tell(touched);
-        let digest = self.disk.look(|image| image.digest);
+        self.feed.publish(touched);
+        let digest = self.disk.inspect(|image| image.digest);
         self.checks.applied(self.node, entries, &answers, digest);
         Ok(answers)
     }
 }
 
-fn obey(overlay: &mut Overlay<'_>, entry: &Entry) -> io::Result<Answer> {
+fn apply_entry(overlay: &mut Overlay<'_>, entry: &SimEntry) -> io::Result<SimOutcome> {
     let index = entry.log_id.index;
     let outcome = match &entry.payload {
         EntryPayload::Blank | EntryPayload::Membership(_) => Outcome { index, result: None },
@@ -198,15 +203,15 @@ fn obey(overlay: &mut Overlay<'_>, entry: &Entry) -> io::Result<Answer> {
             state::apply_encoded(overlay, index, proposal.0.clone()).map_err(io::Error::other)?
         }
     };
-    Ok(Answer(outcome))
+    Ok(SimOutcome(outcome))
 }
 
-impl RaftStateMachine<Types> for Machine {
-    type SnapshotData = Copy;
-    type SnapshotBuilder = Builder;
+impl RaftStateMachine<Types> for SimStateMachine {
+    type SnapshotData = SnapshotTables;
+    type SnapshotBuilder = SimSnapshotBuilder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        Ok(self.disk.look(|image| (image.applied, image.membership.clone())))
+    async fn applied_state(&mut self) -> Result<(Option<SimLogId>, SimMembership), io::Error> {
+        Ok(self.disk.inspect(|image| (image.applied, image.membership.clone())))
     }
 
     async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
@@ -214,8 +219,8 @@ impl RaftStateMachine<Types> for Machine {
         Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
         // Of any size, so that nodes cut the same entries differently and must come to the same state.
-        let mut chunks =
-            entries.ready_chunks(usize::try_from(pick(1..TOGETHER as u64 + 1)).unwrap_or(TOGETHER));
+        let mut chunks = entries
+            .ready_chunks(usize::try_from(pick(1..MAX_APPLY_BATCH as u64 + 1)).unwrap_or(MAX_APPLY_BATCH));
         while let Some(chunk) = chunks.next().await {
             let (mut entries, mut responders) = (Vec::new(), Vec::new());
             for item in chunk {
@@ -223,7 +228,7 @@ impl RaftStateMachine<Types> for Machine {
                 entries.push(entry);
                 responders.push(responder);
             }
-            away().await;
+            random_disk_delay().await;
             let answers = self.commit(&entries)?;
             for (responder, answer) in responders.into_iter().zip(answers) {
                 if let Some(responder) = responder {
@@ -234,16 +239,20 @@ impl RaftStateMachine<Types> for Machine {
         Ok(())
     }
 
-    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<Builder> {
+    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<SimSnapshotBuilder> {
         Some(self.get_snapshot_builder().await)
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
+    async fn get_snapshot_builder(&mut self) -> SimSnapshotBuilder {
         self.wanted = true;
-        Builder { disk: self.disk.clone() }
+        SimSnapshotBuilder { disk: self.disk.clone() }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, copy: Copy) -> Result<(), io::Error> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SimSnapshotMeta,
+        copy: SnapshotTables,
+    ) -> Result<(), io::Error> {
         sleep_ms(pick(1..50)).await;
         self.disk.write_synced(|batch| {
             batch.tables(copy.tables.as_ref().clone(), copy.digest);
@@ -251,7 +260,7 @@ impl RaftStateMachine<Types> for Machine {
         })?;
         self.wanted = true;
         self.volume.installed(meta.last_log_id.map_or(0, |id| id.index));
-        self.feed.tell_everything();
+        self.feed.publish_reset();
         self.checks.installed(self.node, meta.last_log_id.map_or(0, |id| id.index), copy.digest);
         Ok(())
     }
@@ -261,20 +270,23 @@ impl RaftStateMachine<Types> for Machine {
     }
 }
 
-fn snapshot(disk: &Disk) -> Snapshot {
-    disk.look(|image| {
-        let meta = SnapshotMeta { last_log_id: image.applied, last_membership: image.membership.clone() };
-        Snapshot { meta, snapshot: Copy { tables: Arc::new(image.tables.clone()), digest: image.digest } }
+fn snapshot(disk: &SimDisk) -> Snapshot {
+    disk.inspect(|image| {
+        let meta = SimSnapshotMeta { last_log_id: image.applied, last_membership: image.membership.clone() };
+        Snapshot {
+            meta,
+            snapshot: SnapshotTables { tables: Arc::new(image.tables.clone()), digest: image.digest },
+        }
     })
 }
 
 /// Takes a view.
-pub struct Builder {
-    disk: Disk,
+pub struct SimSnapshotBuilder {
+    disk: SimDisk,
 }
 
-impl RaftSnapshotBuilder<Types> for Builder {
-    type SnapshotData = Copy;
+impl RaftSnapshotBuilder<Types> for SimSnapshotBuilder {
+    type SnapshotData = SnapshotTables;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         Ok(snapshot(&self.disk))

@@ -15,17 +15,17 @@ use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use quire_coordinator::store::rows;
 use quire_proto::id::NodeId;
 
-use super::compaction::{Volume, last_of};
+use super::compaction::{SimCompaction, last_of};
 use super::peer_of;
-use super::raft::{Peer, Types, Vote};
-use super::state_machine::Copy;
-use super::timing::Timing;
-use crate::disk::Disk;
-use crate::net::{Ask, Envelope, Net, NoReply, Reply};
-use crate::runtime::{beat_ms, chance, pick, sleep_ms, spawn, steady, stretch, timeout};
+use super::raft::{SimPeer, SimVote, Types};
+use super::state_machine::SnapshotTables;
+use super::timing::SimTiming;
+use crate::disk::SimDisk;
+use crate::net::{NoReply, SimEnvelope, SimNetwork, SimReply, SimRequest};
+use crate::runtime::{beat_ms, chance, monotonic, pick, scale_to_heartbeat, sleep_ms, spawn, timeout};
 
 /// A batch of entries waits for the peer's disk, as in the node.
-const APPEND: Duration = Duration::from_secs(5);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest that a snapshot is on its way.
 const SLOW_SNAPSHOT_MS: u64 = 8_000;
@@ -34,26 +34,26 @@ type RpcResult<T> = Result<T, RPCError<Types>>;
 
 /// Makes links to peers.
 #[derive(Clone)]
-pub struct Links {
+pub struct SimRpcClient {
     /// From where.
     pub machine: usize,
     /// By whom.
     pub me: u64,
     /// Over what.
-    pub net: Net,
+    pub net: SimNetwork,
     /// Where members' addresses stand.
-    pub disk: Disk,
+    pub disk: SimDisk,
     /// What learns how long answers take.
-    pub timing: Timing,
+    pub timing: SimTiming,
     /// What learns who needs which part of the log.
-    pub volume: Volume,
+    pub volume: SimCompaction,
 }
 
-impl Links {
+impl SimRpcClient {
     /// Where a node is: by the members table, else by what Raft knows.
     #[must_use]
-    pub fn peer(&self, node: u64, known: Option<Peer>) -> Option<Peer> {
-        let row = self.disk.look(|image| rows::member(&image.tables, NodeId(node)).ok().flatten());
+    pub fn peer(&self, node: u64, known: Option<SimPeer>) -> Option<SimPeer> {
+        let row = self.disk.inspect(|image| rows::member(&image.tables, NodeId(node)).ok().flatten());
         row.as_ref().and_then(peer_of).or(known)
     }
 
@@ -61,60 +61,67 @@ impl Links {
     ///
     /// # Errors
     /// When there is no answer.
-    pub async fn ask(&self, node: u64, known: Option<Peer>, ask: Ask) -> Result<Reply, NoReply> {
+    pub async fn call(
+        &self,
+        node: u64,
+        known: Option<SimPeer>,
+        ask: SimRequest,
+    ) -> Result<SimReply, NoReply> {
         let Some(peer) = self.peer(node, known) else { return Err(NoReply::Refused) };
-        let envelope = Envelope { from: self.me, to: node, incarnation: peer.incarnation };
+        let envelope = SimEnvelope { from: self.me, to: node, incarnation: peer.incarnation };
         self.net.call(self.machine, peer.machine, envelope, ask).await
     }
 }
 
-impl RaftNetworkFactory<Types> for Links {
-    type Network = Link;
+impl RaftNetworkFactory<Types> for SimRpcClient {
+    type Network = SimConnection;
 
-    async fn new_client(&mut self, target: u64, peer: &Peer) -> Link {
-        Link { links: self.clone(), target, peer: peer.clone() }
+    async fn new_client(&mut self, target: u64, peer: &SimPeer) -> SimConnection {
+        SimConnection { links: self.clone(), target, peer: peer.clone() }
     }
 }
 
 /// The way to one peer.
-pub struct Link {
-    links: Links,
+pub struct SimConnection {
+    links: SimRpcClient,
     target: u64,
-    peer: Peer,
+    peer: SimPeer,
 }
 
-fn strange(reply: &Reply) -> RPCError<Types> {
+fn unexpected_reply(reply: &SimReply) -> RPCError<Types> {
     match reply {
         // Somebody who does not want us: wait before asking again.
-        Reply::Refused(why) => RPCError::Unreachable(Unreachable::from_string(why.clone())),
+        SimReply::Refused(why) => RPCError::Unreachable(Unreachable::from_string(why.clone())),
         _ => RPCError::Network(NetworkError::from_string("an answer to another question")),
     }
 }
 
-impl Link {
+impl SimConnection {
     /// With `measured`, an answer that comes too late for Raft counts for the pace all the same.
-    async fn within(
+    async fn timed_call(
         &self,
         action: RPCTypes,
-        patience: Duration,
-        ask: Ask,
+        limit: Duration,
+        ask: SimRequest,
         measured: bool,
-    ) -> RpcResult<Reply> {
-        let (links, target, peer, asked) = (self.links.clone(), self.target, self.peer.clone(), steady());
+    ) -> RpcResult<SimReply> {
+        let (links, target, peer, asked) = (self.links.clone(), self.target, self.peer.clone(), monotonic());
         let asking = async move {
-            let reply = links.ask(target, Some(peer), ask).await;
+            let reply = links.call(target, Some(peer), ask).await;
             match &reply {
-                Ok(Reply::Append(_, said)) if measured => links.timing.answered(target, asked, Some(*said)),
-                Ok(Reply::Vote(_)) if measured => links.timing.answered(target, asked, None),
+                Ok(SimReply::Append(_, said)) if measured => {
+                    links.timing.answered(target, asked, Some(*said))
+                }
+                Ok(SimReply::Vote(_)) if measured => links.timing.answered(target, asked, None),
                 Ok(_) | Err(_) => {}
             }
             reply
         };
-        let asking: BoxFuture<'static, Result<Reply, NoReply>> = match measured {
+        let asking: BoxFuture<'static, Result<SimReply, NoReply>> = match measured {
             true => spawn(asking).map(|reply| reply.unwrap_or(Err(NoReply::Lost))).boxed(),
             false => asking.boxed(),
         };
-        match timeout(patience, asking).await {
+        match timeout(limit, asking).await {
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(NoReply::Refused)) => Err(RPCError::Unreachable(Unreachable::from_string("refused"))),
             Ok(Err(NoReply::Lost)) => Err(RPCError::Unreachable(Unreachable::from_string("lost"))),
@@ -122,14 +129,14 @@ impl Link {
                 action,
                 id: self.links.me,
                 target: self.target,
-                timeout: patience,
+                timeout: limit,
             })),
         }
     }
 }
 
-impl RaftNetworkV2<Types> for Link {
-    type SnapshotData = Copy;
+impl RaftNetworkV2<Types> for SimConnection {
+    type SnapshotData = SnapshotTables;
 
     async fn append_entries(
         &mut self,
@@ -137,24 +144,30 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<Types>> {
         let heartbeat = rpc.entries.is_empty();
-        let patience = if heartbeat { stretch(option.hard_ttl()) } else { APPEND };
+        let timeout = if heartbeat { scale_to_heartbeat(option.hard_ttl()) } else { APPEND_TIMEOUT };
         let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
         let [last, committed] = [last, rpc.leader_commit].map(|id| id.map_or(0, |id| id.index));
-        match self.within(RPCTypes::AppendEntries, patience, Ask::Append(rpc, beat_ms()), heartbeat).await? {
-            Reply::Append(reply, _) => {
+        match self
+            .timed_call(RPCTypes::AppendEntries, timeout, SimRequest::Append(rpc, beat_ms()), heartbeat)
+            .await?
+        {
+            SimReply::Append(reply, _) => {
                 if reply == AppendEntriesResponse::Success {
                     self.links.volume.acknowledged(self.target, last, committed);
                 }
                 Ok(reply)
             }
-            other => Err(strange(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
     async fn vote(&mut self, rpc: VoteRequest<Types>, option: RPCOption) -> RpcResult<VoteResponse<Types>> {
-        match self.within(RPCTypes::Vote, stretch(option.soft_ttl()), Ask::Vote(rpc), true).await? {
-            Reply::Vote(reply) => Ok(reply),
-            other => Err(strange(&other)),
+        match self
+            .timed_call(RPCTypes::Vote, scale_to_heartbeat(option.soft_ttl()), SimRequest::Vote(rpc), true)
+            .await?
+        {
+            SimReply::Vote(reply) => Ok(reply),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
@@ -163,16 +176,19 @@ impl RaftNetworkV2<Types> for Link {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        match self.within(RPCTypes::Vote, stretch(option.soft_ttl()), Ask::PreVote(rpc), true).await? {
-            Reply::Vote(reply) => Ok(reply),
-            other => Err(strange(&other)),
+        match self
+            .timed_call(RPCTypes::Vote, scale_to_heartbeat(option.soft_ttl()), SimRequest::PreVote(rpc), true)
+            .await?
+        {
+            SimReply::Vote(reply) => Ok(reply),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote,
-        snapshot: openraft::type_config::alias::SnapshotOf<Types, Copy>,
+        vote: SimVote,
+        snapshot: openraft::type_config::alias::SnapshotOf<Types, SnapshotTables>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
@@ -183,8 +199,8 @@ impl RaftNetworkV2<Types> for Link {
             if chance(300) {
                 sleep_ms(pick(0..SLOW_SNAPSHOT_MS)).await;
             }
-            let ask = Ask::Snapshot(vote, snapshot.meta, snapshot.snapshot);
-            self.links.ask(self.target, Some(self.peer.clone()), ask).await
+            let ask = SimRequest::Snapshot(vote, snapshot.meta, snapshot.snapshot);
+            self.links.call(self.target, Some(self.peer.clone()), ask).await
         };
         let reply = tokio::select! {
             biased;
@@ -192,11 +208,11 @@ impl RaftNetworkV2<Types> for Link {
             reply = call => reply,
         };
         match reply {
-            Ok(Reply::Snapshot(theirs)) => {
+            Ok(SimReply::Snapshot(theirs)) => {
                 self.links.volume.arrived(self.target, vote, last);
                 Ok(SnapshotResponse::new(theirs))
             }
-            Ok(other) => Err(strange(&other).into()),
+            Ok(other) => Err(unexpected_reply(&other).into()),
             Err(_) => Err(StreamingError::Unreachable(Unreachable::from_string("lost"))),
         }
     }
@@ -207,11 +223,16 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<Types>> {
         match self
-            .within(RPCTypes::TransferLeader, stretch(option.soft_ttl()), Ask::Transfer(rpc), false)
+            .timed_call(
+                RPCTypes::TransferLeader,
+                scale_to_heartbeat(option.soft_ttl()),
+                SimRequest::Transfer(rpc),
+                false,
+            )
             .await?
         {
-            Reply::Done => Ok(Ok(())),
-            other => Err(strange(&other)),
+            SimReply::Done => Ok(Ok(())),
+            other => Err(unexpected_reply(&other)),
         }
     }
 }

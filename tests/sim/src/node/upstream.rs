@@ -9,8 +9,8 @@ use bytes::Bytes;
 use prost::Message as _;
 use quire_coordinator::schedule::backoff::Backoff;
 use quire_coordinator::store::rows;
-use quire_coordinator::upstream::window::Window;
-use quire_node::sim::entries;
+use quire_coordinator::upstream::window::SendWindow;
+use quire_node::sim::outbox_batch;
 use quire_proto::id::Epoch;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
@@ -18,19 +18,19 @@ use quire_proto::store::{Ack, Ask, Link, Meta, OutboxEntry, PutUpstreamIdentitie
 use tokio::sync::{mpsc, watch};
 
 use super::raft::digest;
-use super::{Node, members};
+use super::{SimNode, members};
 use crate::checks::Checks;
-use crate::net::{ADMIN, Net};
-use crate::runtime::{lock, sleep, sleep_ms, spawn_in, steady, ticks, timeout};
+use crate::net::{ADMIN_MACHINE, SimNetwork};
+use crate::runtime::{lock, monotonic, monotonic_ms, sleep, sleep_ms, spawn_in, timeout};
 
-const LOOK: Duration = Duration::from_millis(200);
-const PATIENCE: Duration = Duration::from_secs(5);
-const WELCOME: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const WELCOME_TIMEOUT: Duration = Duration::from_secs(60);
 /// Keep-alives of the link, and their patience.
-const DEAF_MS: u64 = 20_000;
+const KEEP_ALIVE_TIMEOUT_MS: u64 = 20_000;
 
 /// What a site sends.
-enum Up {
+enum SiteMessage {
     Hello {
         node: u64,
         base: u64,
@@ -48,7 +48,7 @@ enum Up {
 }
 
 /// What the Web Admin answers.
-enum Down {
+enum AdminMessage {
     Welcome(u64),
     Received(u64),
     Job(String),
@@ -58,7 +58,7 @@ enum Down {
 
 /// The Web Admin; clones share it.
 #[derive(Clone)]
-pub struct Admin {
+pub struct SimAdmin {
     state: Arc<Mutex<State>>,
     checks: Checks,
 }
@@ -74,15 +74,15 @@ struct State {
     jobs: BTreeMap<String, Option<bool>>,
 }
 
-impl Admin {
+impl SimAdmin {
     /// It knows of no cluster.
     #[must_use]
-    pub fn new(checks: Checks) -> Admin {
-        Admin { state: Arc::default(), checks }
+    pub fn new(checks: Checks) -> SimAdmin {
+        SimAdmin { state: Arc::default(), checks }
     }
 
     /// Wants something done.
-    pub fn order(&self, job: String) {
+    pub fn add_job(&self, job: String) {
         lock(&self.state).jobs.insert(job, None);
     }
 
@@ -121,8 +121,8 @@ impl Admin {
         }
         let mark = state.through.unwrap_or(0);
         let mut through = mark;
-        for octets in batch {
-            let Ok(entry) = OutboxEntry::decode(octets.clone()) else { return None };
+        for bytes in batch {
+            let Ok(entry) = OutboxEntry::decode(bytes.clone()) else { return None };
             through = entry.seq.max(entry.superseded_through);
             if let Some(row) = &entry.row {
                 if through < expected && state.stored.contains_key(&row.id) {
@@ -140,61 +140,61 @@ impl Admin {
     }
 
     /// One stream's messages, in their order.
-    fn handle(&self, connection: &mut u64, epoch: u64, message: Up) -> Down {
+    fn handle(&self, connection: &mut u64, epoch: u64, message: SiteMessage) -> AdminMessage {
         match message {
-            Up::Hello { node, base } => match self.admit(node, base, epoch) {
+            SiteMessage::Hello { node, base } => match self.admit(node, base, epoch) {
                 Some((own, through)) => {
                     *connection = own;
-                    Down::Welcome(through)
+                    AdminMessage::Welcome(through)
                 }
-                None => Down::Refused,
+                None => AdminMessage::Refused,
             },
-            Up::Batch { first, entries } => {
-                self.take(*connection, epoch, first, &entries).map_or(Down::Refused, Down::Received)
-            }
-            Up::CheckIn => {
+            SiteMessage::Batch { first, entries } => self
+                .take(*connection, epoch, first, &entries)
+                .map_or(AdminMessage::Refused, AdminMessage::Received),
+            SiteMessage::CheckIn => {
                 let state = lock(&self.state);
                 if state.connection != *connection {
-                    return Down::Refused;
+                    return AdminMessage::Refused;
                 }
                 let open = state.jobs.iter().find(|(_, done)| done.is_none());
-                open.map_or(Down::Nothing, |(job, _)| Down::Job(job.clone()))
+                open.map_or(AdminMessage::Nothing, |(job, _)| AdminMessage::Job(job.clone()))
             }
-            Up::Done { job, ok } => {
+            SiteMessage::Done { job, ok } => {
                 let mut state = lock(&self.state);
                 if state.connection != *connection {
-                    return Down::Refused;
+                    return AdminMessage::Refused;
                 }
                 state.jobs.insert(job, Some(ok));
-                Down::Nothing
+                AdminMessage::Nothing
             }
         }
     }
 }
 
 /// Carries one stream between a machine and the Web Admin.
-async fn carry(
-    net: Net,
+async fn relay_stream(
+    net: SimNetwork,
     machine: usize,
-    admin: Admin,
+    admin: SimAdmin,
     epoch: u64,
-    mut up: mpsc::Receiver<Up>,
-    down: mpsc::Sender<Down>,
+    mut up: mpsc::Receiver<SiteMessage>,
+    down: mpsc::Sender<AdminMessage>,
 ) {
     let mut connection = 0;
     while let Some(message) = up.recv().await {
-        net.travel().await;
-        if !net.passes(machine, ADMIN) {
-            return sleep_ms(DEAF_MS).await;
+        net.one_way_delay().await;
+        if !net.is_reachable(machine, ADMIN_MACHINE) {
+            return sleep_ms(KEEP_ALIVE_TIMEOUT_MS).await;
         }
         let answer = admin.handle(&mut connection, epoch, message);
         admin.checks.trace(&(machine, epoch, connection));
-        net.travel().await;
-        if !net.passes(ADMIN, machine) {
+        net.one_way_delay().await;
+        if !net.is_reachable(ADMIN_MACHINE, machine) {
             admin.checks.count("answers of the Web Admin lost");
-            return sleep_ms(DEAF_MS).await;
+            return sleep_ms(KEEP_ALIVE_TIMEOUT_MS).await;
         }
-        let refused = matches!(answer, Down::Refused);
+        let refused = matches!(answer, AdminMessage::Refused);
         if down.send(answer).await.is_err() || refused {
             return;
         }
@@ -202,7 +202,7 @@ async fn carry(
 }
 
 /// Holds the link while this process holds the claim.
-pub async fn link(node: Arc<Node>) {
+pub async fn link(node: Arc<SimNode>) {
     let mut held = node.held.subscribe();
     let mut backoff = Backoff::new(250, 30_000);
     loop {
@@ -223,7 +223,7 @@ pub async fn link(node: Arc<Node>) {
     }
 }
 
-fn tell(link: &watch::Sender<Link>, state: &str) {
+fn set_link_state(link: &watch::Sender<Link>, state: &str) {
     link.send_if_modified(|before| {
         let changed = before.state != state;
         *before = Link { state: state.to_owned(), ..Link::default() };
@@ -231,71 +231,74 @@ fn tell(link: &watch::Sender<Link>, state: &str) {
     });
 }
 
-fn meta(node: &Node) -> Meta {
-    node.birth.disk.look(|image| rows::meta(&image.tables)).unwrap_or_default()
+fn meta(node: &SimNode) -> Meta {
+    node.setup.disk.inspect(|image| rows::meta(&image.tables)).unwrap_or_default()
 }
 
-async fn hold(node: &Arc<Node>, epoch: Option<Epoch>, backoff: &mut Backoff) -> Duration {
+async fn hold(node: &Arc<SimNode>, epoch: Option<Epoch>, backoff: &mut Backoff) -> Duration {
     let Some(epoch) = epoch else { return std::future::pending().await };
-    let own = members(&node.birth.disk).into_iter().find(|member| member.id == node.birth.me);
+    let own = members(&node.setup.disk).into_iter().find(|member| member.id == node.setup.me);
     let certified = own.is_some_and(|member| !member.upstream_certificate_der.is_empty());
     if meta(node).upstream.is_none() || !certified {
         return Duration::from_secs(1);
     }
     let (up, outward) = mpsc::channel(16);
     let (answers, down) = mpsc::channel(16);
-    let (net, machine, admin) = (node.net.clone(), node.birth.machine, node.world.admin.clone());
-    spawn_in(None, carry(net, machine, admin, epoch.0, outward, answers));
-    let mut session = Session { node, epoch, up, down, window: Window::new(1) };
+    let (net, machine, admin) = (node.net.clone(), node.setup.machine, node.world.admin.clone());
+    spawn_in(None, relay_stream(net, machine, admin, epoch.0, outward, answers));
+    let mut session = Session { node, epoch, up, down, window: SendWindow::new(1) };
     session.run().await;
-    tell(&node.link, "connecting");
-    let draw = digest(&(epoch.0, steady())) as f64 / u64::MAX as f64;
+    set_link_state(&node.link, "connecting");
+    let draw = digest(&(epoch.0, monotonic())) as f64 / u64::MAX as f64;
     backoff.reset();
     Duration::from_millis(backoff.next_ms(draw))
 }
 
 struct Session<'a> {
-    node: &'a Arc<Node>,
+    node: &'a Arc<SimNode>,
     epoch: Epoch,
-    up: mpsc::Sender<Up>,
-    down: mpsc::Receiver<Down>,
-    window: Window,
+    up: mpsc::Sender<SiteMessage>,
+    down: mpsc::Receiver<AdminMessage>,
+    window: SendWindow,
 }
 
 impl Session<'_> {
     /// Until the link ends, however.
     async fn run(&mut self) -> Option<()> {
-        let hello = Up::Hello { node: self.node.birth.me, base: meta(self.node).outbox_base };
+        let hello = SiteMessage::Hello { node: self.node.setup.me, base: meta(self.node).outbox_base };
         self.up.send(hello).await.ok()?;
-        let Ok(Some(Down::Welcome(through))) = timeout(WELCOME, self.down.recv()).await else { return None };
+        let Ok(Some(AdminMessage::Welcome(through))) = timeout(WELCOME_TIMEOUT, self.down.recv()).await
+        else {
+            return None;
+        };
         let meta = meta(self.node);
-        self.window = Window::new(meta.outbox_acked + 1);
+        self.window = SendWindow::new(meta.outbox_acked + 1);
         self.window.handle_appended(meta.outbox_next.saturating_sub(1));
         let through = if through == 0 { meta.outbox_acked } else { through };
         if let Err(bad) = self.window.handle_welcome(through) {
             self.node.checks.count("servers that cannot be right");
-            self.node.checks.tell(|| format!("node {}: {bad}", self.node.birth.me));
+            self.node.checks.log(|| format!("node {}: {bad}", self.node.setup.me));
             return None;
         }
-        tell(&self.node.link, "connected");
-        let mut checked_in = steady();
+        set_link_state(&self.node.link, "connected");
+        let mut checked_in = monotonic();
         loop {
             self.commit_ack().await;
             self.send_batches().await?;
-            match timeout(LOOK, self.down.recv()).await {
-                Ok(None | Some(Down::Refused)) => return None,
-                Ok(Some(Down::Received(through))) => self.window.handle_received(through).ok()?,
-                Ok(Some(Down::Job(job))) => {
+            match timeout(POLL_INTERVAL, self.down.recv()).await {
+                Ok(None | Some(AdminMessage::Refused)) => return None,
+                Ok(Some(AdminMessage::Received(through))) => self.window.handle_received(through).ok()?,
+                Ok(Some(AdminMessage::Job(job))) => {
                     let ok = self.work(&job).await;
-                    self.up.send(Up::Done { job, ok }).await.ok()?;
+                    self.up.send(SiteMessage::Done { job, ok }).await.ok()?;
                 }
-                Ok(Some(Down::Welcome(_) | Down::Nothing)) => {}
-                Err(_) if self.window.is_stalled(ticks()) => return None,
+                Ok(Some(AdminMessage::Welcome(_) | AdminMessage::Nothing)) => {}
+                Err(_) if self.window.is_stalled(monotonic_ms()) => return None,
                 Err(_) => {}
             }
-            if steady().saturating_sub(checked_in) >= Duration::from_secs(1) {
-                checked_in = steady();
-                self.up.send(Up::CheckIn).await.ok()?;
+            if monotonic().saturating_sub(checked_in) >= Duration::from_secs(1) {
+                checked_in = monotonic();
+                self.up.send(SiteMessage::CheckIn).await.ok()?;
                 self.sign().await;
             }
         }
@@ -304,18 +307,18 @@ impl Session<'_> {
     async fn commit_ack(&mut self) {
         let Some(through) = self.window.take_ack() else { return };
         let command = Kind::Ack(Ack { claim: self.epoch.0, through });
-        if self.node.propose_here("", command, PATIENCE).await.is_err() {
+        if self.node.propose_local("", command, PROPOSE_TIMEOUT).await.is_err() {
             self.window.handle_ack_failed(meta(self.node).outbox_acked);
         }
     }
 
     async fn send_batches(&mut self) -> Option<()> {
         self.window.handle_appended(meta(self.node).outbox_next.saturating_sub(1));
-        while let Some(want) = self.window.wants() {
-            let found = self.node.birth.disk.look(|image| entries(&image.tables, want));
+        while let Some(want) = self.window.next_batch() {
+            let found = self.node.setup.disk.inspect(|image| outbox_batch(&image.tables, want));
             let (entries, through) = found.ok()?;
-            self.up.send(Up::Batch { first: want.from, entries }).await.ok()?;
-            self.window.handle_sent(through, ticks());
+            self.up.send(SiteMessage::Batch { first: want.from, entries }).await.ok()?;
+            self.window.handle_sent(through, monotonic_ms());
         }
         Some(())
     }
@@ -324,17 +327,17 @@ impl Session<'_> {
     async fn work(&self, job: &str) -> bool {
         let what = Some(AskWhat::SweepSegment(String::new()));
         let command = Kind::Ask(Ask { by: format!("job {job}"), what });
-        self.node.propose_here(job, command, PATIENCE).await.is_ok()
+        self.node.propose_local(job, command, PROPOSE_TIMEOUT).await.is_ok()
     }
 
     /// Members without a certificate get one.
     async fn sign(&self) {
-        let without = members(&self.node.birth.disk);
+        let without = members(&self.node.setup.disk);
         let without = without.into_iter().filter(|member| member.upstream_certificate_der.is_empty());
         let identities: Vec<UpstreamIdentity> = without.map(|member| identity(member.id)).collect();
         if !identities.is_empty() {
             let command = Kind::PutUpstreamIdentities(PutUpstreamIdentities { identities });
-            let _ = self.node.propose_here("", command, PATIENCE).await;
+            let _ = self.node.propose_local("", command, PROPOSE_TIMEOUT).await;
         }
     }
 }

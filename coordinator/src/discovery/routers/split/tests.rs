@@ -58,14 +58,14 @@ impl Network {
     fn explore(
         &self,
         alive: &[usize],
-        known: &mut BTreeMap<IpAddr, Known>,
-        bounds: &Bounds,
+        known: &mut BTreeMap<IpAddr, KnownRouter>,
+        bounds: &ExplorationLimits,
     ) -> Vec<(usize, IpAddr)> {
         let origins = self.origins(alive);
         let mut asked = Vec::new();
         for _ in 0..100 {
             // All look at the same tables, then all answers arrive.
-            let looks: Vec<(usize, Survey)> = alive
+            let looks: Vec<(usize, RouterSurvey)> = alive
                 .iter()
                 .map(|who| (*who, survey(NodeId(*who as u64), &origins, known, bounds)))
                 .collect();
@@ -77,7 +77,7 @@ impl Network {
                 for router in look.ask {
                     asked.push((who, router));
                     let view = Some(self.view(self.whose(router)));
-                    known.insert(router, Known { view, ..Known::default() });
+                    known.insert(router, KnownRouter { view, ..KnownRouter::default() });
                 }
             }
             assert!(asked.len() > before, "something is due and nobody asks");
@@ -85,7 +85,7 @@ impl Network {
         panic!("the exploration does not end: {asked:?}");
     }
 
-    fn alone(&self, who: usize, bounds: &Bounds) -> Map {
+    fn alone(&self, who: usize, bounds: &ExplorationLimits) -> NetworkMap {
         let mut exploration = Exploration::new(bounds.clone(), &self.view(who));
         while let Some(next) = exploration.poll_router() {
             exploration.handle_view(next, Some(&self.view(self.whose(next))));
@@ -94,14 +94,14 @@ impl Network {
     }
 }
 
-fn distances(map: &Map) -> BTreeMap<IpNet, u32> {
+fn distances(map: &NetworkMap) -> BTreeMap<IpNet, u32> {
     map.segments.iter().map(|segment| (segment.prefix, segment.hops)).collect()
 }
 
 proptest! {
     #[test]
     fn together_they_find_what_each_would_find_alone(network in network(), hops in 0u32..5) {
-        let bounds = Bounds { hops, ..Bounds::default() };
+        let bounds = ExplorationLimits { hops, ..ExplorationLimits::default() };
         let mut known = BTreeMap::new();
         let alive: Vec<usize> = (0..NODES).collect();
         let asked = network.explore(&alive, &mut known, &bounds);
@@ -117,7 +117,7 @@ proptest! {
         // A new round: by now aliases are known, so each router is asked once, at one address, by one node; also when
         // a node has died.
         known.values_mut().for_each(|known| known.due = true);
-        let (aliases, naming) = (aliases(&known), known.iter().map(|(at, known)| (*at, known.naming())).collect());
+        let (aliases, naming) = (aliases(&known), known.iter().map(|(at, known)| (*at, known.next_hops_only())).collect());
         for own in origins.values() {
             let due = |known| walk(own, known, &aliases, &bounds).1;
             prop_assert_eq!(due(&known), due(&naming), "who is asked depends on whom routers name alone");
@@ -139,7 +139,7 @@ fn routers_are_shared_among_equals_and_the_nearest_asks() {
     let gateways: Vec<IpAddr> = (1..=60).map(|n| IpAddr::from([10, 0, 0, n])).collect();
     let mut origins: BTreeMap<NodeId, RouterView> =
         (1..=3).map(|id| (NodeId(id), view("10.0.0.0/24", gateways.clone()))).collect();
-    let bounds = Bounds { hops: 2, ..Bounds::default() };
+    let bounds = ExplorationLimits { hops: 2, ..ExplorationLimits::default() };
     let asks = |id: u64, origins: &BTreeMap<NodeId, RouterView>| {
         survey(NodeId(id), origins, &BTreeMap::new(), &bounds).ask
     };
@@ -152,7 +152,7 @@ fn routers_are_shared_among_equals_and_the_nearest_asks() {
     let near = gateways[1];
     let mut known = BTreeMap::new();
     let first = RouterView { forwarding: Some(true), ..view("10.0.0.0/24", vec![near]) };
-    known.insert(gateways[0], Known { view: Some(first), ..Known::default() });
+    known.insert(gateways[0], KnownRouter { view: Some(first), ..KnownRouter::default() });
     let of = |id| survey(NodeId(id), &origins, &known, &bounds).ask;
     assert!(of(1).contains(&near) && !of(9).contains(&near));
 }
@@ -173,11 +173,16 @@ fn a_router_is_asked_at_another_address_where_its_usual_one_is_silent_or_exclude
         attached: nets(&["10.0.1.0/24", "10.0.2.0/24"]),
         ..RouterView::default()
     };
-    let looks = |due: bool, silent: bool, exclude: &str, at_gateway: Option<Known>| {
-        let mut known = BTreeMap::from([(usual, Known { view: Some(router.clone()), due, silent })]);
+    let looks = |due: bool, silent: bool, exclude: &str, at_gateway: Option<KnownRouter>| {
+        let mut known = BTreeMap::from([(usual, KnownRouter { view: Some(router.clone()), due, silent })]);
         known.extend(at_gateway.map(|known| (gateway, known)));
         let exclude = vec![exclude.parse().unwrap()];
-        let survey = survey(NodeId(1), &origins, &known, &Bounds { hops: 2, exclude, ..Bounds::default() });
+        let survey = survey(
+            NodeId(1),
+            &origins,
+            &known,
+            &ExplorationLimits { hops: 2, exclude, ..ExplorationLimits::default() },
+        );
         (survey.ask, survey.map.segments.len())
     };
     let (nothing, excluded) = ("192.0.2.0/24", "10.0.1.1/32");
@@ -185,11 +190,11 @@ fn a_router_is_asked_at_another_address_where_its_usual_one_is_silent_or_exclude
     assert_eq!(looks(false, false, nothing, None), (vec![], 2));
     assert_eq!(looks(true, true, nothing, None), (vec![usual], 2), "it may be back");
     assert_eq!(looks(false, true, nothing, None), (vec![gateway], 2));
-    let silent = Known { silent: true, ..Known::default() };
+    let silent = KnownRouter { silent: true, ..KnownRouter::default() };
     assert_eq!(looks(false, true, nothing, Some(silent)), (vec![], 2), "it stands where it stood");
     assert_eq!(looks(true, false, excluded, None), (vec![gateway], 2));
     let attached = nets(&["10.0.1.0/24", "10.0.2.0/24", "10.0.3.0/24"]);
     let more = RouterView { attached, ..router.clone() };
-    let answered = Known { view: Some(more), ..Known::default() };
+    let answered = KnownRouter { view: Some(more), ..KnownRouter::default() };
     assert_eq!(looks(true, false, excluded, Some(answered)), (vec![], 3), "its word at the other counts");
 }

@@ -9,7 +9,7 @@ fn a_count_whose_source_failed_is_left_out_and_no_other_stands_for_it() {
     follow(&mut meters, &whole.counters, &whole.sources, HOUR);
     let read = |counters: &[(&str, u64, &str)], at_ms| {
         let mut reading = told(counters, Some("sheets"));
-        keep_usual(&mut reading, &meters, at_ms);
+        omit_substitute_counters(&mut reading, &meters, at_ms);
         reading
     };
     // Colour is a count that the device is not known by: whatever tells the others may have a reason for that.
@@ -26,11 +26,11 @@ fn a_count_whose_source_failed_is_left_out_and_no_other_stands_for_it() {
     // Whatever failed did not tell these, or has not for a week.
     let usual = [("total", 301, "https://10.0.0.9/page"), ("mono", 101, "1.3.7"), ("color", 5, "1.3.6")];
     let mut reading = told(&usual, None);
-    keep_usual(&mut reading, &meters, 2 * HOUR);
+    omit_substitute_counters(&mut reading, &meters, 2 * HOUR);
     assert_eq!((reading.counters.total, reading.counters.color), (Some(301), Some(5)));
-    assert_eq!(read(&instead, HOUR + AWAITED).counters.total, Some(900));
+    assert_eq!(read(&instead, HOUR + SOURCE_TIMEOUT_MS).counters.total, Some(900));
     let mut new = told(&instead, None);
-    keep_usual(&mut new, &[], 2 * HOUR);
+    omit_substitute_counters(&mut new, &[], 2 * HOUR);
     assert_eq!(new.counters.total, Some(900), "nothing is usual of a device that is new");
 }
 
@@ -41,7 +41,7 @@ fn a_lower_count_of_another_source_waits_for_a_second_reading() {
     follow(&mut meters, &whole.counters, &whole.sources, HOUR);
     let read = |counters: &[(&str, u64, &str)], read_ms| {
         let mut reading = told(counters, None);
-        await_usual(&mut reading, &meters, read_ms);
+        defer_lower_counters(&mut reading, &meters, read_ms);
         reading
     };
     let lower = [("total", 90_100, "1.3.9"), ("mono", 1_205, "1.3.7.1"), ("color", 5, "1.3.9")];

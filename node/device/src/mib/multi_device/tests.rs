@@ -2,19 +2,19 @@
 
 use super::*;
 use crate::MAX_REQUESTS;
-use crate::responder::{Manner, Responder};
+use crate::responder::{MemoryResponder, ResponderQuirk};
 use crate::tests::faults::{PRINTER, SECOND};
 
 /// The further printers that a read of the first one finds.
 fn found(text: &str) -> Vec<u32> {
-    Responder::of(text).read(Via::SnmpV2c, None).0.plan.others().to_vec()
+    MemoryResponder::parse(text).read(Via::SnmpV2c, None).0.plan.additional_indices().to_vec()
 }
 
 /// Of the server, as SNMPv3 tells it.
 const ENGINE: &[u8] = b"engine";
 
-fn read(responder: &Responder, index: u32, via: Via) -> Option<Reading> {
-    let (mut walk, mut answers) = (ask(index, via != Via::SnmpV1), Answers::default());
+fn read(responder: &MemoryResponder, index: u32, via: Via) -> Option<Reading> {
+    let (mut walk, mut answers) = (additional_walk(index, via != Via::SnmpV1), SnmpAnswers::default());
     for _ in 0..MAX_REQUESTS {
         let Some(request) = walk.request() else {
             return reading(answers, index, via, Some(ENGINE.to_vec()));
@@ -26,11 +26,13 @@ fn read(responder: &Responder, index: u32, via: Via) -> Option<Reading> {
 
 #[test]
 fn a_further_printer_tells_all_that_is_its_own() {
-    let mut responder = Responder::of(&format!("{PRINTER}{SECOND}"));
-    for (manner, via) in
-        [(Manner::Good, Via::SnmpV2c), (Manner::NoBulk, Via::SnmpV2c), (Manner::V1, Via::SnmpV1)]
-    {
-        responder.manner = manner;
+    let mut responder = MemoryResponder::parse(&format!("{PRINTER}{SECOND}"));
+    for (manner, via) in [
+        (ResponderQuirk::Good, Via::SnmpV2c),
+        (ResponderQuirk::NoBulk, Via::SnmpV2c),
+        (ResponderQuirk::V1, Via::SnmpV1),
+    ] {
+        responder.quirk = manner;
         let told = read(&responder, 2, via).unwrap();
         let (facts, supply) = (&told.facts, &told.supplies[0]);
         assert_eq!(
@@ -45,7 +47,7 @@ fn a_further_printer_tells_all_that_is_its_own() {
         assert_eq!((told.conditions[0].word(), told.display.as_deref()), ("jammed", Some("Paper jam")));
         assert!(read(&responder, 3, via).is_none(), "nobody");
     }
-    let fax = Responder::of(&SECOND.replace("OTHER999", "n/a"));
+    let fax = MemoryResponder::parse(&SECOND.replace("OTHER999", "n/a"));
     assert!(read(&fax, 2, Via::SnmpV2c).is_none(), "of whoever has the address now");
 }
 
@@ -60,7 +62,8 @@ fn a_fax_takes_nothing_from_its_printer() {
     ];
     const COLOR: &str = "1.3.6.1.4.1.367.3.2.1.2.19.5.1.5.1|4|Total Prints: Color\n\
                          1.3.6.1.4.1.367.3.2.1.2.19.5.1.9.1|2|300\n";
-    let reading = |texts: &[&str]| Responder::of(&texts.concat()).read(Via::SnmpV2c, None).0.reading.unwrap();
+    let reading =
+        |texts: &[&str]| MemoryResponder::parse(&texts.concat()).read(Via::SnmpV2c, None).0.reading.unwrap();
     let listed = |index: &str| LISTED.join("\n").replace('N', index) + "\n";
     let mfp = PRINTER.replace("99999.1", "367.1.1") + COLOR;
     let alone = reading(&[&mfp]);
@@ -84,8 +87,8 @@ fn a_fax_takes_nothing_from_its_printer() {
 
 #[test]
 fn a_further_printer_is_found_where_the_first_port_is_empty() {
-    let server = Responder::printers(&[(2, "CNB1002", 900), (3, "CNB1003", 77)]);
-    assert_eq!(server.read(Via::SnmpV2c, None).0.plan.others(), [3]);
+    let server = MemoryResponder::printers(&[(2, "CNB1002", 900), (3, "CNB1003", 77)]);
+    assert_eq!(server.read(Via::SnmpV2c, None).0.plan.additional_indices(), [3]);
 }
 
 #[test]

@@ -15,67 +15,67 @@ use tokio_util::sync::CancellationToken;
 
 /// Octets that may come while a page is open. One with 80 requests was measured at 0.3 MB; beside a slow one some sixteen others
 /// may come and go, and theirs count, too. What chromiumoxide makes of them takes several times the room.
-const MOST: usize = 16 << 20;
-const CHUNK: usize = 64 << 10;
+const MAX_BYTES_PER_PAGE: usize = 16 << 20;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Carries messages until it is dropped.
-pub(super) struct Link {
+pub(super) struct DevToolsRelay {
     /// Where chromiumoxide finds the browser, once.
     pub(super) address: SocketAddr,
-    told: Arc<Told>,
+    traffic: Arc<Traffic>,
     task: JoinHandle<()>,
 }
 
 #[derive(Default)]
-struct Told {
+struct Traffic {
     /// Octets since each of the open pages began.
     pages: Mutex<Vec<Weak<AtomicUsize>>>,
-    too_much: CancellationToken,
+    exceeded: CancellationToken,
 }
 
-impl Link {
+impl DevToolsRelay {
     /// To the browser whose DevTools listen on this port of loopback.
-    pub(super) async fn open(devtools: u16) -> io::Result<Link> {
+    pub(super) async fn open(devtools: u16) -> io::Result<DevToolsRelay> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-        let (address, told) = (listener.local_addr()?, Arc::<Told>::default());
+        let (address, told) = (listener.local_addr()?, Arc::<Traffic>::default());
         let counted = Arc::clone(&told);
         let task = tokio::spawn(async move {
             // However it ends, chromiumoxide finds its connection closed.
-            drop(carry(listener, devtools, &counted).await);
+            drop(relay(listener, devtools, &counted).await);
         });
-        Ok(Link { address, told, task })
+        Ok(DevToolsRelay { address, traffic: told, task })
     }
 
     /// Counts for one more page, until what this gives is dropped.
-    pub(super) fn page(&self) -> Arc<AtomicUsize> {
-        let octets = Arc::default();
-        self.told.pages.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&octets));
-        octets
+    pub(super) fn track_page(&self) -> Arc<AtomicUsize> {
+        let bytes = Arc::default();
+        self.traffic.pages.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&bytes));
+        bytes
     }
 
     /// Comes back when it was too much for a page. The browser is of no use from then on.
-    pub(super) async fn too_much(&self) {
-        self.told.too_much.cancelled().await;
+    pub(super) async fn limit_exceeded(&self) {
+        self.traffic.exceeded.cancelled().await;
     }
 }
 
-impl Drop for Link {
+impl Drop for DevToolsRelay {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Told {
+impl Traffic {
     /// False where it is too much.
-    fn count(&self, octets: usize) -> bool {
+    fn count(&self, bytes: usize) -> bool {
         let mut pages = self.pages.lock().unwrap_or_else(PoisonError::into_inner);
         pages.retain(|page| page.strong_count() > 0);
         let mut open = pages.iter().filter_map(Weak::upgrade);
-        open.all(|page| page.fetch_add(octets, Ordering::Relaxed) + octets <= MOST)
+        open.all(|page| page.fetch_add(bytes, Ordering::Relaxed) + bytes <= MAX_BYTES_PER_PAGE)
     }
 }
 
-async fn carry(listener: TcpListener, devtools: u16, told: &Told) -> io::Result<()> {
+async fn relay(listener: TcpListener, devtools: u16, told: &Traffic) -> io::Result<()> {
     let (mut node, _) = listener.accept().await?;
     drop(listener);
     let mut browser = TcpStream::connect((Ipv4Addr::LOCALHOST, devtools)).await?;
@@ -85,20 +85,24 @@ async fn carry(listener: TcpListener, devtools: u16, told: &Told) -> io::Result<
     let (mut from_node, to_node) = node.split();
     let (from_browser, mut to_browser) = browser.split();
     tokio::select! {
-        ended = tell(from_browser, to_node, told) => ended,
+        ended = forward_counted(from_browser, to_node, told) => ended,
         ended = tokio::io::copy(&mut from_node, &mut to_browser) => ended.map(drop),
     }
 }
 
-async fn tell(mut browser: ReadHalf<'_>, mut node: WriteHalf<'_>, told: &Told) -> io::Result<()> {
-    let mut chunk = vec![0; CHUNK];
+async fn forward_counted(
+    mut browser: ReadHalf<'_>,
+    mut node: WriteHalf<'_>,
+    told: &Traffic,
+) -> io::Result<()> {
+    let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         let length = browser.read(&mut chunk).await?;
         if length == 0 {
             return Ok(());
         }
         if !told.count(length) {
-            told.too_much.cancel();
+            told.exceeded.cancel();
             // Whoever shows the page ends the browser. A connection that breaks before is an ERROR in chromiumoxide's log.
             return std::future::pending().await;
         }

@@ -22,18 +22,18 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::devtools::Link;
-use super::proxy::Proxy;
-use super::{BrowserMiss, CLOSING, SECONDS, WEIGHING};
+use super::devtools::DevToolsRelay;
+use super::proxy::RefusingProxy;
+use super::{BrowserError, CLOSE_TIMEOUT, MEMORY_POLL_INTERVAL, PAGE_TIMEOUT};
 
 /// How long Chromium may take to say where it listens: 9 s were seen at the first start of a busy machine.
-const STARTING: Duration = Duration::from_secs(30);
-const LOOKING: Duration = Duration::from_millis(50);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The heap of a page's scripts, megabytes; a page that wants more loses its process.
-const HEAP: u32 = 128;
+const MAX_HEAP_MB: u32 = 128;
 
 /// Who may be asked past the proxy. Without this, loopback may.
-const NOBODY: &str = "<-loopback>";
+const NO_PROXY_BYPASS: &str = "<-loopback>";
 
 /// Flags that do not depend on anything. Chromium has neither a network nor a reason to look for one.
 const FLAGS: &[&str] = &[
@@ -72,7 +72,7 @@ const FLAGS: &[&str] = &[
 
 /// Chromium and setpriv, where both are installed. Debian's `chromium` is a script that adds flags of its own, so the
 /// program behind it goes first.
-pub(super) fn programs() -> Option<(PathBuf, PathBuf)> {
+pub(super) fn find_executables() -> Option<(PathBuf, PathBuf)> {
     let anywhere = |name: &str| {
         let path = std::env::var_os("PATH").unwrap_or_default();
         std::env::split_paths(&path).map(|folder| folder.join(name)).find(|file| file.is_file())
@@ -86,34 +86,37 @@ pub(super) fn programs() -> Option<(PathBuf, PathBuf)> {
 }
 
 /// Talks to the browser that listens there. One that is silent would keep every page waiting, and whoever reads for it.
-pub(super) async fn talk(address: String, patience: Duration) -> Result<(Cdp, Handler), BrowserMiss> {
-    let config = HandlerConfig { viewport: None, request_timeout: SECONDS, ..HandlerConfig::default() };
-    match tokio::time::timeout(patience, Cdp::connect_with_config(address, config)).await {
+pub(super) async fn connect_devtools(
+    address: String,
+    timeout: Duration,
+) -> Result<(Cdp, Handler), BrowserError> {
+    let config = HandlerConfig { viewport: None, request_timeout: PAGE_TIMEOUT, ..HandlerConfig::default() };
+    match tokio::time::timeout(timeout, Cdp::connect_with_config(address, config)).await {
         Ok(Ok(connected)) => Ok(connected),
-        Ok(Err(error)) => Err(BrowserMiss::Broken(format!("talk to it: {error}"))),
-        Err(_) => Err(BrowserMiss::Broken("it does not answer".to_owned())),
+        Ok(Err(error)) => Err(BrowserError::Broken(format!("talk to it: {error}"))),
+        Err(_) => Err(BrowserError::Broken("it does not answer".to_owned())),
     }
 }
 
 /// A browser that runs.
-pub(super) struct Running {
+pub(super) struct RunningBrowser {
     pub(super) cdp: Cdp,
     process: Process,
-    link: Link,
+    relay: DevToolsRelay,
     /// Of the browser itself; pages have proxies of their own.
-    _proxy: Proxy,
+    _proxy: RefusingProxy,
     /// Carries messages until the connection breaks.
     handler: JoinHandle<()>,
 }
 
-impl Running {
+impl RunningBrowser {
     /// Starts one, with a profile of its own below `place`.
-    pub(super) async fn start(place: &Path) -> Result<Running, BrowserMiss> {
-        let (chromium, setpriv) = programs().ok_or(BrowserMiss::Missing)?;
+    pub(super) async fn start(place: &Path) -> Result<RunningBrowser, BrowserError> {
+        let (chromium, setpriv) = find_executables().ok_or(BrowserError::Missing)?;
         let broken =
-            |what: &str, reason: &dyn std::fmt::Display| BrowserMiss::Broken(format!("{what}: {reason}"));
-        let proxy = Proxy::open(None).await.map_err(|error| broken("open its proxy", &error))?;
-        let profile = Profile::make(place).map_err(|error| broken("make a profile", &error))?;
+            |what: &str, reason: &dyn std::fmt::Display| BrowserError::Broken(format!("{what}: {reason}"));
+        let proxy = RefusingProxy::open(None).await.map_err(|error| broken("open its proxy", &error))?;
+        let profile = ProfileDir::create(place).map_err(|error| broken("make a profile", &error))?;
         let mut command = Command::new(setpriv);
         command.arg("--pdeathsig").arg("KILL");
         if let Some((user, group)) = profile.owner {
@@ -122,9 +125,9 @@ impl Running {
         command.arg("--").arg(chromium).args(FLAGS);
         command
             .arg(format!("--proxy-server=http://{}", proxy.address))
-            .arg(format!("--proxy-bypass-list={NOBODY}"));
+            .arg(format!("--proxy-bypass-list={NO_PROXY_BYPASS}"));
         command.arg(format!("--user-data-dir={}", profile.path.join("data").display()));
-        command.arg(format!("--js-flags=--max-old-space-size={HEAP}")).arg("about:blank");
+        command.arg(format!("--js-flags=--max-old-space-size={MAX_HEAP_MB}")).arg("about:blank");
         // Nothing of this node's environment, which may hold secrets.
         command.env_clear().env("PATH", "/usr/bin:/bin").env("LANG", "C.UTF-8");
         command.env("HOME", &profile.path).env("TMPDIR", &profile.path);
@@ -134,32 +137,33 @@ impl Running {
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         let process = Process::start(command, profile).await.map_err(|error| broken("start it", &error))?;
         let (port, path) = process.devtools().await?;
-        let link = Link::open(port).await.map_err(|error| broken("open a way to it", &error))?;
-        let (cdp, mut handler) = talk(format!("ws://{}{path}", link.address), STARTING).await?;
+        let link = DevToolsRelay::open(port).await.map_err(|error| broken("open a way to it", &error))?;
+        let (cdp, mut handler) =
+            connect_devtools(format!("ws://{}{path}", link.address), START_TIMEOUT).await?;
         let handler = tokio::spawn(async move { while let Some(Ok(())) = handler.next().await {} });
         tracing::info!(pid = process.pid.as_raw(), "Chromium runs for pages that need JavaScript");
-        Ok(Running { cdp, process, link, _proxy: proxy, handler })
+        Ok(RunningBrowser { cdp, process, relay: link, _proxy: proxy, handler })
     }
 
-    pub(super) fn alive(&self) -> bool {
+    pub(super) fn is_alive(&self) -> bool {
         !self.process.gone.is_cancelled() && !self.handler.is_finished()
     }
 
     /// Kills it and waits until it is gone.
-    pub(super) async fn end(&self) {
+    pub(super) async fn terminate(&self) {
         self.handler.abort();
-        self.process.end().await;
+        self.process.terminate().await;
     }
 
     /// Comes back when its processes hold more than so many octets, or tell more than this node may hold.
-    pub(super) async fn too_heavy(&self, most: u64) {
-        let mut look = tokio::time::interval(WEIGHING);
+    pub(super) async fn memory_exceeded(&self, most: u64) {
+        let mut look = tokio::time::interval(MEMORY_POLL_INTERVAL);
         loop {
             tokio::select! {
-                () = self.link.too_much() => return,
+                () = self.relay.limit_exceeded() => return,
                 _ = look.tick() => {}
             }
-            if self.process.weight() > most {
+            if self.process.memory_bytes() > most {
                 return;
             }
         }
@@ -167,7 +171,7 @@ impl Running {
 }
 
 #[cfg(test)]
-impl Running {
+impl RunningBrowser {
     /// How many processes it has.
     pub(super) fn processes(&self) -> usize {
         self.process.members().count()
@@ -183,33 +187,38 @@ impl Running {
 }
 
 /// A context of one page: nothing of it is seen by another one. It goes away with its pages when this is dropped.
-pub(super) struct Context {
-    pub(super) running: Arc<Running>,
+pub(super) struct PageContext {
+    pub(super) running: Arc<RunningBrowser>,
     pub(super) id: BrowserContextId,
     /// Where everything ends that its pages ask for past Fetch.
-    pub(super) proxy: Proxy,
+    pub(super) proxy: RefusingProxy,
     /// What the browser told since.
-    told: Arc<AtomicUsize>,
+    traffic: Arc<AtomicUsize>,
     open: bool,
 }
 
-impl Context {
+impl PageContext {
     /// A context for the pages of one device, which is at `own` (host and port).
-    pub(super) async fn open(running: &Arc<Running>, own: String) -> Result<Context, BrowserMiss> {
-        let told = running.link.page();
-        let proxy = Proxy::open(Some(own))
+    pub(super) async fn open(
+        running: &Arc<RunningBrowser>,
+        own: String,
+    ) -> Result<PageContext, BrowserError> {
+        let told = running.relay.track_page();
+        let proxy = RefusingProxy::open(Some(own))
             .await
-            .map_err(|error| BrowserMiss::Broken(format!("open a proxy: {error}")))?;
+            .map_err(|error| BrowserError::Broken(format!("open a proxy: {error}")))?;
         let params = CreateBrowserContextParams::builder()
             .dispose_on_detach(true)
             .proxy_server(format!("http://{}", proxy.address))
-            .proxy_bypass_list(NOBODY)
+            .proxy_bypass_list(NO_PROXY_BYPASS)
             .build();
-        let made = tokio::time::timeout(CLOSING, running.cdp.create_browser_context(params)).await;
+        let made = tokio::time::timeout(CLOSE_TIMEOUT, running.cdp.create_browser_context(params)).await;
         match made {
-            Ok(Ok(id)) => Ok(Context { running: Arc::clone(running), id, proxy, told, open: true }),
-            Ok(Err(error)) => Err(BrowserMiss::Broken(format!("open a context: {error}"))),
-            Err(_) => Err(BrowserMiss::Broken("it does not answer".to_owned())),
+            Ok(Ok(id)) => {
+                Ok(PageContext { running: Arc::clone(running), id, proxy, traffic: told, open: true })
+            }
+            Ok(Err(error)) => Err(BrowserError::Broken(format!("open a context: {error}"))),
+            Err(_) => Err(BrowserError::Broken("it does not answer".to_owned())),
         }
     }
 
@@ -220,14 +229,14 @@ impl Context {
     }
 }
 
-impl Drop for Context {
+impl Drop for PageContext {
     /// Whoever waited for the page went away.
     fn drop(&mut self) {
         if self.open {
-            let (running, id, told) = (Arc::clone(&self.running), self.id.clone(), Arc::clone(&self.told));
+            let (running, id, told) = (Arc::clone(&self.running), self.id.clone(), Arc::clone(&self.traffic));
             tokio::spawn(async move {
                 if !dispose(&running, id).await {
-                    running.end().await;
+                    running.terminate().await;
                 }
                 drop(told);
             });
@@ -235,8 +244,8 @@ impl Drop for Context {
     }
 }
 
-async fn dispose(running: &Running, id: BrowserContextId) -> bool {
-    matches!(tokio::time::timeout(CLOSING, running.cdp.dispose_browser_context(id)).await, Ok(Ok(())))
+async fn dispose(running: &RunningBrowser, id: BrowserContextId) -> bool {
+    matches!(tokio::time::timeout(CLOSE_TIMEOUT, running.cdp.dispose_browser_context(id)).await, Ok(Ok(())))
 }
 
 /// Chromium's processes: a group of their own.
@@ -244,11 +253,11 @@ struct Process {
     pid: Pid,
     /// Cancelled when the first of them has ended.
     gone: CancellationToken,
-    profile: Profile,
+    profile: ProfileDir,
 }
 
 impl Process {
-    async fn start(mut command: Command, profile: Profile) -> std::io::Result<Process> {
+    async fn start(mut command: Command, profile: ProfileDir) -> std::io::Result<Process> {
         let gone = CancellationToken::new();
         let (ended, (tell, told)) = (gone.clone(), oneshot::channel());
         std::thread::Builder::new().name("browser".to_owned()).spawn(move || {
@@ -273,7 +282,7 @@ impl Process {
     }
 
     /// The port and path where its DevTools listen, as it writes into its profile; or why they do not.
-    async fn devtools(&self) -> Result<(u16, String), BrowserMiss> {
+    async fn devtools(&self) -> Result<(u16, String), BrowserError> {
         let file = self.profile.path.join("data/DevToolsActivePort");
         let starting = async {
             loop {
@@ -285,18 +294,18 @@ impl Process {
                 }
                 tokio::select! {
                     () = self.gone.cancelled() => return None,
-                    () = tokio::time::sleep(LOOKING) => {}
+                    () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
             }
         };
-        match tokio::time::timeout(STARTING, starting).await {
+        match tokio::time::timeout(START_TIMEOUT, starting).await {
             Ok(Some(devtools)) => Ok(devtools),
-            Ok(None) => Err(BrowserMiss::Broken(format!("it ended: {}", self.last_words()))),
-            Err(_) => Err(BrowserMiss::Broken(format!("it does not start: {}", self.last_words()))),
+            Ok(None) => Err(BrowserError::Broken(format!("it ended: {}", self.last_log_line()))),
+            Err(_) => Err(BrowserError::Broken(format!("it does not start: {}", self.last_log_line()))),
         }
     }
 
-    fn last_words(&self) -> String {
+    fn last_log_line(&self) -> String {
         let log = std::fs::read(self.profile.path.join("log")).unwrap_or_default();
         let log = String::from_utf8_lossy(&log).into_owned();
         let line = log.lines().rev().find(|line| !line.trim().is_empty() && !line.contains("dbus"));
@@ -311,9 +320,9 @@ impl Process {
         }
     }
 
-    async fn end(&self) {
+    async fn terminate(&self) {
         self.kill();
-        if tokio::time::timeout(CLOSING, self.gone.cancelled()).await.is_err() {
+        if tokio::time::timeout(CLOSE_TIMEOUT, self.gone.cancelled()).await.is_err() {
             tracing::warn!(pid = self.pid.as_raw(), "Chromium does not end");
         }
         let path = self.profile.path.clone();
@@ -333,7 +342,7 @@ impl Process {
     }
 
     /// What they hold together without what they share, octets.
-    fn weight(&self) -> u64 {
+    fn memory_bytes(&self) -> u64 {
         const PAGE: u64 = 4096;
         let own = |path: PathBuf| {
             let statm = std::fs::read_to_string(path.join("statm")).unwrap_or_default();
@@ -352,16 +361,16 @@ impl Drop for Process {
 }
 
 /// The directory that a browser writes to, and who it runs as where that is somebody else.
-struct Profile {
+struct ProfileDir {
     path: PathBuf,
     owner: Option<(Uid, Gid)>,
 }
 
 const PREFIX: &str = "quire-browser-";
 
-impl Profile {
+impl ProfileDir {
     /// A new one; what nodes that were killed left there is removed.
-    fn make(place: &Path) -> std::io::Result<Profile> {
+    fn create(place: &Path) -> std::io::Result<ProfileDir> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let owner = match Uid::effective().is_root() {
             true => User::from_name("nobody").map_err(std::io::Error::from)?.map(|user| (user.uid, user.gid)),
@@ -370,7 +379,7 @@ impl Profile {
         // The data directory is closed to everybody else.
         let place = if owner.is_some() { std::env::temp_dir() } else { place.to_owned() };
         std::fs::create_dir_all(&place)?;
-        clear(&place);
+        remove_stale_profiles(&place);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let path = place.join(format!("{PREFIX}{}-{count}", std::process::id()));
         // Fails where it exists: nobody can have prepared it.
@@ -378,12 +387,12 @@ impl Profile {
         if let Some((user, group)) = owner {
             std::os::unix::fs::lchown(&path, Some(user.as_raw()), Some(group.as_raw()))?;
         }
-        Ok(Profile { path, owner })
+        Ok(ProfileDir { path, owner })
     }
 }
 
 /// Removes the profiles of processes that are gone.
-fn clear(place: &Path) {
+fn remove_stale_profiles(place: &Path) {
     for entry in std::fs::read_dir(place).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let pid =
@@ -400,7 +409,7 @@ fn remove(path: &Path) {
         match std::fs::remove_dir_all(path) {
             Ok(()) => return,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return,
-            Err(_) => std::thread::sleep(LOOKING),
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }
     tracing::warn!(path = %path.display(), "a profile of Chromium is left");

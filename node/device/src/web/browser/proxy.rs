@@ -12,20 +12,20 @@ use tokio::task::JoinHandle;
 
 const REFUSAL: &[u8] = b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
 /// How long somebody who connects may take to say what he wants; connections are made in advance, too.
-const WAITING: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// As much of a request as tells whom it is for.
-const HEAD: usize = 512;
+const HEAD_BYTES: usize = 512;
 
 /// Refuses until it is dropped.
-pub(super) struct Proxy {
+pub(super) struct RefusingProxy {
     pub(super) address: SocketAddr,
     refused: Arc<AtomicU64>,
     task: JoinHandle<()>,
 }
 
-impl Proxy {
+impl RefusingProxy {
     /// One that does not count what is for `own`, host and port of the device itself: its icon, which nobody needs.
-    pub(super) async fn open(own: Option<String>) -> std::io::Result<Proxy> {
+    pub(super) async fn open(own: Option<String>) -> std::io::Result<RefusingProxy> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
         let refused = Arc::new(AtomicU64::new(0));
@@ -36,7 +36,7 @@ impl Proxy {
                 tokio::spawn(refuse(stream, own.clone(), Arc::clone(&counted)));
             }
         });
-        Ok(Proxy { address, refused, task })
+        Ok(RefusingProxy { address, refused, task })
     }
 
     /// Requests for somebody else so far.
@@ -45,15 +45,15 @@ impl Proxy {
     }
 }
 
-impl Drop for Proxy {
+impl Drop for RefusingProxy {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
 async fn refuse(mut stream: TcpStream, own: Option<String>, refused: Arc<AtomicU64>) {
-    let mut head = [0; HEAD];
-    let Ok(Ok(length)) = tokio::time::timeout(WAITING, stream.read(&mut head)).await else { return };
+    let mut head = [0; HEAD_BYTES];
+    let Ok(Ok(length)) = tokio::time::timeout(REQUEST_TIMEOUT, stream.read(&mut head)).await else { return };
     if length == 0 {
         return;
     }

@@ -10,40 +10,40 @@ use axum::extract::Request;
 use axum::http::{Method, header};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use quire_proto::reading::Via;
-use quire_snmp::{Credential, Options, Snmp};
+use quire_snmp::{Credential, Snmp, SnmpOptions};
 use quire_test_support::{Need, skip};
 use tokio::net::TcpListener;
 
-use super::super::Asking;
+use super::super::WebReadOptions;
 use super::super::http::tests::serve;
-use super::super::http::{Access, Visit};
+use super::super::http::{HttpAccess, HttpSession};
 use super::*;
-use crate::responder::Responder;
-use crate::script::{Profile, Scripts, improve};
+use crate::responder::MemoryResponder;
+use crate::script::{Profile, ProfileRegistry, apply_profiles};
 
 /// Long enough for the first start of a busy machine, and for whatever has to go away.
-const PATIENCE: Duration = Duration::from_secs(60);
-const MOST: usize = 256 << 10;
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_PAGE_BYTES: usize = 256 << 10;
 
 /// A browser with smaller bounds and its directory; `None` where this machine has no Chromium.
 fn browser(memory: u64, page: Duration) -> Option<(Browser, tempfile::TempDir)> {
-    if !Browser::found() {
+    if !Browser::is_installed() {
         skip(Need::Tool, "Chromium is not installed");
         return None;
     }
     let dir = tempfile::tempdir().unwrap();
-    Some((Browser::with(dir.path(), Bounds { memory, page, idle: IDLE }), dir))
+    Some((Browser::with_limits(dir.path(), BrowserLimits { memory, page, idle: IDLE_TIMEOUT }), dir))
 }
 
-fn visit(port: u16) -> Visit {
-    let access = Access { ip: Ipv4Addr::LOCALHOST.into(), ports: vec![port], login: None, pin: None };
-    Visit::new(access, port).unwrap()
+fn visit(port: u16) -> HttpSession {
+    let access = HttpAccess { ip: Ipv4Addr::LOCALHOST.into(), ports: vec![port], login: None, pin: None };
+    HttpSession::new(access, port).unwrap()
 }
 
-async fn show(browser: &Browser, port: u16, path: &str) -> Result<Shown, BrowserMiss> {
+async fn show(browser: &Browser, port: u16, path: &str) -> Result<BrowserOutput, BrowserError> {
     let mut visit = visit(port);
     let page = visit.fetch(path).await.unwrap();
-    browser.show(&mut visit, &page, MOST, &watch::Sender::default()).await
+    browser.render(&mut visit, &page, MAX_PAGE_BYTES, &watch::Sender::default()).await
 }
 
 fn page(body: &str) -> Response {
@@ -87,7 +87,7 @@ async fn device() -> u16 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn counters_that_scripts_build_are_read() {
-    let Some((browser, _dir)) = browser(MEMORY, PATIENCE) else { return };
+    let Some((browser, _dir)) = browser(MAX_MEMORY_BYTES, TEST_TIMEOUT) else { return };
     let port = device().await;
     let shown = show(&browser, port, "/").await.unwrap();
     assert!(shown.html.contains("<div id=\"total\">Total 1234</div>"), "{}", shown.html);
@@ -99,17 +99,18 @@ async fn counters_that_scripts_build_are_read() {
         let p = page(`/`); if p.status != 200 { throw p.status; }\n\
         let cell = html(p.html).select(`#total`)[0].text; cell.replace(`Total `, ``);\n\
         meter(`total`, parse_int(cell), `/#total`);";
-    let scripts = Scripts::built_in();
-    scripts.put_over(vec![Profile::parse(source).unwrap()]);
+    let scripts = ProfileRegistry::built_in();
+    scripts.set_overrides(vec![Profile::parse(source).unwrap()]);
     let printer = "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.2435.2.3.9.1\n1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n\
         1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n";
-    let (mut finished, _) = Responder::of(printer).read(Via::SnmpV2c, None);
-    let snmp = Snmp::bind(Options::default()).await.unwrap();
+    let (mut finished, _) = MemoryResponder::parse(printer).read(Via::SnmpV2c, None);
+    let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
     let public = Arc::new(Credential::v2c("public").unwrap());
-    let asking = Asking { ports: vec![port], browser: Some(browser.clone()), ..Asking::default() };
+    let asking =
+        WebReadOptions { ports: vec![port], browser: Some(browser.clone()), ..WebReadOptions::default() };
     // Nobody answers SNMP there: the built-in profiles have all that they need, or fail without harm.
     let peer = "127.0.0.1:9".parse().unwrap();
-    improve(&scripts, &snmp, peer, &public, &asking, &mut finished).await;
+    apply_profiles(&scripts, &snmp, peer, &public, &asking, &mut finished).await;
     let reading = finished.reading.unwrap();
     assert_eq!(reading.counters.total, Some(1234));
     let source = format!("http://127.0.0.1:{port}/ui/start#total");
@@ -119,7 +120,7 @@ async fn counters_that_scripts_build_are_read() {
 }
 
 /// Counts who comes to a port of `ip`.
-async fn stranger(ip: Ipv4Addr) -> (u16, Arc<AtomicUsize>) {
+async fn counting_listener(ip: Ipv4Addr) -> (u16, Arc<AtomicUsize>) {
     let listener = TcpListener::bind((ip, 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let hits = Arc::new(AtomicUsize::new(0));
@@ -176,9 +177,9 @@ const ATTEMPTS: &str = "
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_reaches_nobody_else_and_writes_nothing() {
-    let Some((browser, _dir)) = browser(MEMORY, PATIENCE) else { return };
-    let (near, near_hits) = stranger(Ipv4Addr::LOCALHOST).await;
-    let (far, far_hits) = stranger(Ipv4Addr::new(127, 0, 0, 2)).await;
+    let Some((browser, _dir)) = browser(MAX_MEMORY_BYTES, TEST_TIMEOUT) else { return };
+    let (near, near_hits) = counting_listener(Ipv4Addr::LOCALHOST).await;
+    let (far, far_hits) = counting_listener(Ipv4Addr::new(127, 0, 0, 2)).await;
     let udp = UdpSocket::bind("127.0.0.2:0").unwrap();
     udp.set_nonblocking(true).unwrap();
     let stun = udp.local_addr().unwrap();
@@ -207,7 +208,7 @@ async fn a_page_reaches_nobody_else_and_writes_nothing() {
     assert!(!shown.html.contains("root:"), "a file was read");
     assert!(shown.refused >= 40, "{} refused", shown.refused);
     // A page that goes away as a whole is none; where a frame does, the rest is left.
-    assert_eq!(show(&browser, port, "/meta").await, Err(BrowserMiss::Elsewhere));
+    assert_eq!(show(&browser, port, "/meta").await, Err(BrowserError::LeftDevice));
     let framed = show(&browser, port, "/frame").await.unwrap();
     assert!(framed.text.contains("here") && framed.refused == 1, "{framed:?}");
     assert!(visit(port).fetch("/away").await.is_err());
@@ -225,12 +226,12 @@ async fn eventually(what: &str, done: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, waiting).await.is_ok(), "{what}");
+    assert!(tokio::time::timeout(TEST_TIMEOUT, waiting).await.is_ok(), "{what}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn endless_and_huge_pages_are_ended_and_others_go_on() {
-    let Some((browser, dir)) = browser(MEMORY, Duration::from_secs(6)) else { return };
+    let Some((browser, dir)) = browser(MAX_MEMORY_BYTES, Duration::from_secs(6)) else { return };
     let port = serve(|request: Request| match request.uri().path() {
         "/good" => page("<p>good"),
         "/loop" => page("<p>x<script>while (true) { }</script>"),
@@ -250,21 +251,21 @@ async fn endless_and_huge_pages_are_ended_and_others_go_on() {
     let running = browser.0.as_ref().unwrap().running.lock().await.clone().unwrap();
     let before = running.processes();
     for path in ["/loop", "/later", "/dialogs"] {
-        assert_eq!(show(&browser, port, path).await, Err(BrowserMiss::TooSlow), "{path}");
+        assert_eq!(show(&browser, port, path).await, Err(BrowserError::TooSlow), "{path}");
     }
     // Its process is ended, not left to turn in circles.
     eventually("a renderer is left", || running.processes() <= before).await;
     assert_eq!(show(&browser, port, "/asks").await.unwrap().text.trim(), "settled");
-    assert_eq!(show(&browser, port, "/long").await, Err(BrowserMiss::TooBig));
+    assert_eq!(show(&browser, port, "/long").await, Err(BrowserError::TooBig));
     let heap = show(&browser, port, "/heap").await;
-    assert!(matches!(heap, Err(BrowserMiss::TooBig | BrowserMiss::TooHeavy)), "{heap:?}");
+    assert!(matches!(heap, Err(BrowserError::TooBig | BrowserError::OutOfMemory)), "{heap:?}");
     assert_eq!(show(&browser, port, "/good").await.unwrap().text.trim(), "good");
     browser.close().await;
     drop((running, dir));
 
     // Memory that no heap counts.
-    let Some((browser, _dir)) = self::browser(600 << 20, PATIENCE) else { return };
-    assert_eq!(show(&browser, port, "/buffers").await, Err(BrowserMiss::TooHeavy));
+    let Some((browser, _dir)) = self::browser(600 << 20, TEST_TIMEOUT) else { return };
+    assert_eq!(show(&browser, port, "/buffers").await, Err(BrowserError::OutOfMemory));
     assert_eq!(show(&browser, port, "/good").await.unwrap().text.trim(), "good");
     browser.close().await;
 }
@@ -273,13 +274,13 @@ async fn endless_and_huge_pages_are_ended_and_others_go_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_cannot_fill_the_node() {
     // How much the browser itself holds does not matter here.
-    let Some((browser, _dir)) = browser(u64::MAX, PATIENCE) else { return };
+    let Some((browser, _dir)) = browser(u64::MAX, TEST_TIMEOUT) else { return };
     let port = serve(|request: Request| match request.uri().path() {
         "/good" => page("<p>good"),
         _ => page("<p>x<script>for (let n = 0; n < 20; n++) console.log('x'.repeat(1 << 20))</script>"),
     })
     .await;
-    assert_eq!(show(&browser, port, "/").await, Err(BrowserMiss::TooHeavy));
+    assert_eq!(show(&browser, port, "/").await, Err(BrowserError::OutOfMemory));
     assert_eq!(show(&browser, port, "/good").await.unwrap().text.trim(), "good");
     browser.close().await;
 }
@@ -287,9 +288,10 @@ async fn a_page_cannot_fill_the_node() {
 /// Whoever waits for a page goes away when its time is up.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_that_was_given_up_leaves_no_browser() {
-    let Some((_, dir)) = browser(MEMORY, PATIENCE) else { return };
-    let bounds = Bounds { memory: MEMORY, page: PATIENCE, idle: Duration::from_millis(1) };
-    let browser = Browser::with(dir.path(), bounds);
+    let Some((_, dir)) = browser(MAX_MEMORY_BYTES, TEST_TIMEOUT) else { return };
+    let bounds =
+        BrowserLimits { memory: MAX_MEMORY_BYTES, page: TEST_TIMEOUT, idle: Duration::from_millis(1) };
+    let browser = Browser::with_limits(dir.path(), bounds);
     let asked = Arc::new(tokio::sync::Notify::new());
     let tell = Arc::clone(&asked);
     let port = serve(move |request: Request| {
@@ -312,8 +314,8 @@ async fn a_page_that_was_given_up_leaves_no_browser() {
 async fn who_never_answers_is_no_browser() {
     let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = format!("ws://{}/devtools", silent.local_addr().unwrap());
-    let talked = process::talk(address, Duration::from_millis(1)).await;
-    assert!(matches!(talked, Err(BrowserMiss::Broken(_))));
+    let talked = process::connect_devtools(address, Duration::from_millis(1)).await;
+    assert!(matches!(talked, Err(BrowserError::Broken(_))));
 }
 
 /// Needs no Chromium: nobody's turn comes.
@@ -326,19 +328,19 @@ async fn who_waits_for_a_browser_says_so() {
     let port = serve(|_| page("x")).await;
     let mut visit = visit(port);
     let page = visit.fetch("/").await.unwrap();
-    let turn = watch::Sender::new(Turn::default());
+    let turn = watch::Sender::new(BrowserWait::default());
     let mut seen = turn.subscribe();
     tokio::select! {
-        shown = browser.show(&mut visit, &page, MOST, &turn) => panic!("{shown:?}"),
-        () = async { drop(seen.wait_for(|turn| *turn == Turn::Waits).await.unwrap()) } => {}
+        shown = browser.render(&mut visit, &page, MAX_PAGE_BYTES, &turn) => panic!("{shown:?}"),
+        () = async { drop(seen.wait_for(|turn| *turn == BrowserWait::Waiting).await.unwrap()) } => {}
     }
-    assert_eq!(*turn.borrow(), Turn::Had, "it was given up");
+    assert_eq!(*turn.borrow(), BrowserWait::NotWaiting, "it was given up");
 }
 
 #[tokio::test]
 async fn without_a_browser_a_page_says_so() {
     let port = serve(|_| page("x")).await;
-    assert_eq!(show(&Browser::off(), port, "/").await, Err(BrowserMiss::Off));
+    assert_eq!(show(&Browser::off(), port, "/").await, Err(BrowserError::Off));
 }
 
 /// Processes of a group that still run.
@@ -357,21 +359,24 @@ fn alive(group: i32) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_node_leaves_no_browser() {
     const NODE: &str = "QUIRE_TEST_BROWSER_NODE";
-    let Some((browser, dir)) = browser(MEMORY, PATIENCE) else { return };
+    let Some((browser, dir)) = browser(MAX_MEMORY_BYTES, TEST_TIMEOUT) else { return };
     let port =
         serve(|_| page("<p>x<script>setInterval(() => { for (let n = 0; n < 1e8; n++) { } }, 0)</script>"))
             .await;
     if let Some(file) = std::env::var_os(NODE) {
         let data_dir = Path::new(&file).parent().unwrap();
-        let browser = Browser::with(data_dir, Bounds { memory: MEMORY, page: PATIENCE, idle: IDLE });
+        let browser = Browser::with_limits(
+            data_dir,
+            BrowserLimits { memory: MAX_MEMORY_BYTES, page: TEST_TIMEOUT, idle: IDLE_TIMEOUT },
+        );
         let mut visit = visit(port);
         let page = visit.fetch("/").await.unwrap();
         let inner = browser.0.clone().unwrap();
-        let running = inner.running().await.unwrap();
+        let running = inner.ensure_running().await.unwrap();
         let profile = running.profile();
         std::fs::write(&file, format!("{}\n{}", running.group(), profile.display())).unwrap();
         std::fs::rename(&file, Path::new(&file).with_extension("done")).unwrap();
-        drop(browser.show(&mut visit, &page, MOST, &watch::Sender::default()).await);
+        drop(browser.render(&mut visit, &page, MAX_PAGE_BYTES, &watch::Sender::default()).await);
         std::future::pending::<()>().await;
     }
     let file = dir.path().join("node");
@@ -393,7 +398,7 @@ async fn a_killed_node_leaves_no_browser() {
     assert!(Path::new(profile).exists());
     let port = serve(|_| page("good")).await;
     assert_eq!(show(&browser, port, "/").await.unwrap().text.trim(), "good");
-    let own = browser.0.as_ref().unwrap().running().await.unwrap().profile();
+    let own = browser.0.as_ref().unwrap().ensure_running().await.unwrap().profile();
     browser.close().await;
     assert!(!own.exists() && !Path::new(profile).exists(), "a profile is left");
 }

@@ -3,20 +3,20 @@
 
 use quire_proto::reading::SupplyKind;
 
-use super::{Ask, Draft, Part, Reader, Sheet, TOTAL, html, number};
+use super::{EwsPage, EwsPageSpec, EwsParser, PageSupply, ReadingBuilder, TOTAL, html, number};
 use crate::mib::supply::{color_word, kind_of_name};
 
-pub(super) static MAINTENANCE: Reader = Reader {
+pub(super) static MAINTENANCE: EwsParser = EwsParser {
     id: "brother",
     brands: &["Brother", "Fuji Xerox", "Dell"],
-    asks: &[Ask::plain(&["/etc/mnt_info.csv"]), Ask::plain(&["/general/status.html"])],
-    read,
+    pages: &[EwsPageSpec::plain(&["/etc/mnt_info.csv"]), EwsPageSpec::plain(&["/general/status.html"])],
+    parse: read,
 };
 
-fn read(sheets: &[Sheet], draft: &mut Draft) {
+fn read(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
     for sheet in sheets {
-        draft.turn_to(&sheet.path);
-        match sheet.ask {
+        draft.set_source(&sheet.path);
+        match sheet.spec_index {
             0 => read_csv(&sheet.text, draft),
             _ => read_bars(&sheet.text, draft),
         }
@@ -24,7 +24,7 @@ fn read(sheets: &[Sheet], draft: &mut Draft) {
 }
 
 /// A line of headers and a line of values, both with a comma too many at the end.
-fn read_csv(text: &str, draft: &mut Draft) {
+fn read_csv(text: &str, draft: &mut ReadingBuilder) {
     let mut reader = csv::ReaderBuilder::new().flexible(true).from_reader(text.as_bytes());
     let Ok(headers) = reader.headers().cloned() else { return };
     let Some(Ok(values)) = reader.records().next() else { return };
@@ -52,19 +52,19 @@ fn read_csv(text: &str, draft: &mut Draft) {
             let kind = kind_of_name(None, None, &name.to_lowercase());
             // A device with one toner is a black one.
             let color = color_word(name).or((name == "Toner").then_some("black"));
-            draft.supply(Part { name, kind, color, percent: Some(percent), state: None });
+            draft.supply(PageSupply { name, kind, color, percent: Some(percent), state: None });
         }
     }
 }
 
 /// Bars of toner: colour models draw 11 pixels for a full one, some 56; one bar of black 100.
-fn read_bars(text: &str, draft: &mut Draft) {
+fn read_bars(text: &str, draft: &mut ReadingBuilder) {
     let document = html::document(text);
     // Others name a model there, too.
-    if html::all(&document, "img.tonerremain").is_empty() {
+    if html::select_all(&document, "img.tonerremain").is_empty() {
         return;
     }
-    if let Some(model) = html::first(&document, "#modelName h1, div#modelName") {
+    if let Some(model) = html::first_text(&document, "#modelName h1, div#modelName") {
         draft.model(&model);
     }
     // What the CSV said is finer.
@@ -72,7 +72,7 @@ fn read_bars(text: &str, draft: &mut Draft) {
         return;
     }
     let bars = |table: &str| {
-        let images = html::all(&document, &format!("{table} img.tonerremain"));
+        let images = html::select_all(&document, &format!("{table} img.tonerremain"));
         let bars = images.iter().filter_map(|image| {
             let color = color_word(image.value().attr("alt")?);
             Some((color, image.value().attr("height")?.trim_end_matches("px").parse::<u32>().ok()?))
@@ -92,6 +92,6 @@ fn read_bars(text: &str, draft: &mut Draft) {
         let percent = u8::try_from(height * 100 / full).ok();
         let color = color.or((full == 100).then_some("black"));
         let name = format!("{} toner", color.unwrap_or("unnamed"));
-        draft.supply(Part { name: &name, kind: SupplyKind::Toner, color, percent, state: None });
+        draft.supply(PageSupply { name: &name, kind: SupplyKind::Toner, color, percent, state: None });
     }
 }

@@ -4,90 +4,94 @@ use quire_proto::address::Mac;
 use quire_proto::reading::SupplyKind;
 use scraper::{ElementRef, Html};
 
-use super::{Ask, COLOR, COPIES, Draft, FAXES, MONO, Part, Reader, SCANS, Sheet, TOTAL};
+use super::{
+    COLOR, COPIES, EwsPage, EwsPageSpec, EwsParser, FAXES, MONO, PageSupply, ReadingBuilder, SCANS, TOTAL,
+};
 use super::{color_of_code, html, number};
 
-pub(super) static PRESENTATION: Reader = Reader {
+pub(super) static PRESENTATION: EwsParser = EwsParser {
     id: "epson",
     brands: &["Epson"],
-    asks: &[
-        Ask::plain(&["/PRESENTATION/HTML/TOP/PRTINFO.HTML"]),
-        Ask::plain(&["/PRESENTATION/ADVANCED/INFO_PRTINFO/TOP"]),
-        Ask::plain(&["/PRESENTATION/ADVANCED/INFO_MENTINFO/TOP"]),
+    pages: &[
+        EwsPageSpec::plain(&["/PRESENTATION/HTML/TOP/PRTINFO.HTML"]),
+        EwsPageSpec::plain(&["/PRESENTATION/ADVANCED/INFO_PRTINFO/TOP"]),
+        EwsPageSpec::plain(&["/PRESENTATION/ADVANCED/INFO_MENTINFO/TOP"]),
     ],
-    read,
+    parse: read,
 };
 
 /// The page that has the counters.
-const MAINTENANCE: usize = 2;
+const MAINTENANCE_PAGE: usize = 2;
 
 /// Height of a full ink tank, in pixels: every captured layout that draws levels as images has it.
-const FULL: u64 = 50;
+const FULL_TANK_PIXELS: u64 = 50;
 
 /// True for a page that says something of a printer: one with inks, or a list by Epson itself. Shops name Epson too, and its
 /// page with a login says nothing of the device.
-fn is_theirs(document: &Html) -> bool {
-    let has = |selector: &str| !html::all(document, selector).is_empty();
+fn is_epson_page(document: &Html) -> bool {
+    let has = |selector: &str| !html::select_all(document, selector).is_empty();
     has(".inksection li.tank") || has("meta[name='Author'][content*='EPSON']") && has("li.tank, dl")
 }
 
-fn read(sheets: &[Sheet], draft: &mut Draft) {
+fn read(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
     for sheet in sheets {
         let document = html::document(&sheet.text);
-        if !is_theirs(&document) {
+        if !is_epson_page(&document) {
             continue;
         }
-        draft.turn_to(&sheet.path);
+        draft.set_source(&sheet.path);
         if sheet.text.contains("EPSON") {
             draft.vendor("Epson");
-            if let Some(title) = html::first(&document, "title") {
+            if let Some(title) = html::first_text(&document, "title") {
                 draft.model(&title);
             }
         }
-        match sheet.ask {
+        match sheet.spec_index {
             0 => read_status(&document, draft),
             _ => read_lists(&document, draft),
         }
-        if sheet.ask == MAINTENANCE && draft.reading.counters.total.is_none() {
-            read_places(&document, draft);
+        if sheet.spec_index == MAINTENANCE_PAGE && draft.reading.counters.total.is_none() {
+            read_by_position(&document, draft);
         }
     }
 }
 
-fn read_status(document: &Html, draft: &mut Draft) {
-    draft.display(&html::first(document, "#PRT_STATUS li").unwrap_or_default());
-    for row in html::all(document, "#info-network tr, #info-main tr") {
-        let cells = html::below(row, "td");
+fn read_status(document: &Html, draft: &mut ReadingBuilder) {
+    draft.display(&html::first_text(document, "#PRT_STATUS li").unwrap_or_default());
+    for row in html::select_all(document, "#info-network tr, #info-main tr") {
+        let cells = html::select_below(row, "td");
         if let [label, value] = cells.as_slice() {
-            read_pair(&html::unlabel(&html::text(*label)), &html::text(*value), draft);
+            read_pair(&html::clean_label(&html::text(*label)), &html::text(*value), draft);
         }
     }
-    for tank in html::all(document, "li.tank") {
+    for tank in html::select_all(document, "li.tank") {
         read_tank(tank, draft);
     }
 }
 
-fn read_tank(tank: ElementRef<'_>, draft: &mut Draft) {
-    if !html::below(tank, ".mbicn").is_empty() {
+fn read_tank(tank: ElementRef<'_>, draft: &mut ReadingBuilder) {
+    if !html::select_below(tank, ".mbicn").is_empty() {
         // The bar of a maintenance box may mean what is used or what is left: it is no level.
         let kind = SupplyKind::WasteToner;
-        draft.supply(Part { name: "Maintenance Box", kind, color: None, percent: None, state: None });
+        draft.supply(PageSupply { name: "Maintenance Box", kind, color: None, percent: None, state: None });
         return;
     }
-    let Some(code) = html::below(tank, ".clrname").first().map(|name| html::text(*name)) else { return };
-    let height = html::below(tank, "img.color")
+    let Some(code) = html::select_below(tank, ".clrname").first().map(|name| html::text(*name)) else {
+        return;
+    };
+    let height = html::select_below(tank, "img.color")
         .first()
         .and_then(|bar| bar.value().attr("height"))
         .and_then(|height| height.trim_end_matches("px").parse::<u64>().ok())
-        .filter(|height| *height <= FULL)
-        .and_then(|height| u8::try_from(height * 100 / FULL).ok());
+        .filter(|height| *height <= FULL_TANK_PIXELS)
+        .and_then(|height| u8::try_from(height * 100 / FULL_TANK_PIXELS).ok());
     let drawn = || {
-        let styles = html::below(tank, "[style*='gradient']");
+        let styles = html::select_below(tank, "[style*='gradient']");
         styles.first().and_then(|bar| gradient(bar.value().attr("style")?))
     };
     let percent = height.or_else(drawn);
     let color = color_of_code(&code);
-    draft.supply(Part { name: &code, kind: SupplyKind::Ink, color, percent, state: None });
+    draft.supply(PageSupply { name: &code, kind: SupplyKind::Ink, color, percent, state: None });
 }
 
 /// `linear-gradient(to top, #000000 0%, #000000 34%, #FFFFFF 34%, #FFFFFF 100%)` is 34 %.
@@ -102,7 +106,7 @@ fn gradient(style: &str) -> Option<u8> {
     (ink == same && ink != paper && level == from && *level <= 100).then_some(*level)
 }
 
-fn read_pair(label: &str, value: &str, draft: &mut Draft) {
+fn read_pair(label: &str, value: &str, draft: &mut ReadingBuilder) {
     match label {
         "Device Name" | "Printer Name" | "Product Name" => draft.name(value),
         "Serial Number" | "Serial No." => draft.serial(value),
@@ -116,7 +120,7 @@ fn read_pair(label: &str, value: &str, draft: &mut Draft) {
     }
 }
 
-fn read_lists(document: &Html, draft: &mut Draft) {
+fn read_lists(document: &Html, draft: &mut ReadingBuilder) {
     let pairs = html::pairs(document);
     for (label, value) in &pairs {
         read_pair(label, value, draft);
@@ -139,8 +143,8 @@ fn read_lists(document: &Html, draft: &mut Draft) {
 /// The counters of a panel that does not speak English. The first number is the total where a later list adds up to it.
 /// The list by function adds up to more, by what was scanned. It goes in pairs of black and colour: copied, faxed where
 /// the device can, scanned, then what was printed.
-fn read_places(document: &Html, draft: &mut Draft) {
-    let mut lists = html::all(document, "dl").into_iter().filter_map(numbers);
+fn read_by_position(document: &Html, draft: &mut ReadingBuilder) {
+    let mut lists = html::select_all(document, "dl").into_iter().filter_map(numbers);
     let first = lists.next().and_then(|list| list.first().copied());
     let Some(total) = first.filter(|total| *total > 0) else { return };
     for list in lists.filter(|list| list.len() > 1) {
@@ -163,7 +167,7 @@ fn read_places(document: &Html, draft: &mut Draft) {
 
 /// The values of a list where all are numbers.
 fn numbers(list: ElementRef<'_>) -> Option<Vec<u64>> {
-    let values = html::below(list, "dd").into_iter().map(|value| number(&html::text(value)));
+    let values = html::select_below(list, "dd").into_iter().map(|value| number(&html::text(value)));
     values.collect::<Option<Vec<u64>>>().filter(|values| !values.is_empty())
 }
 
@@ -186,8 +190,8 @@ mod tests {
             list(&[total]),
             list(functions)
         );
-        let mut draft = Draft::default();
-        read(&[Sheet { ask: MAINTENANCE, path: "/m".into(), text }], &mut draft);
+        let mut draft = ReadingBuilder::default();
+        read(&[EwsPage { spec_index: MAINTENANCE_PAGE, path: "/m".into(), text }], &mut draft);
         draft.reading.counters
     }
 

@@ -5,34 +5,34 @@ use quire_proto::reading::{SupplyKind, SupplyState};
 use roxmltree::Node;
 
 use super::super::markup;
-use super::{Ask, Draft, Part, Reader, Sheet, color_of_code, html, number};
 use super::{COLOR, MONO, SCANS, TOTAL};
+use super::{EwsPage, EwsPageSpec, EwsParser, PageSupply, ReadingBuilder, color_of_code, html, number};
 
-pub(super) static LEDM: Reader = Reader {
+pub(super) static LEDM: EwsParser = EwsParser {
     id: "hp-ledm",
     brands: &["HP"],
-    asks: &[
-        Ask::plain(&["/DevMgmt/ProductConfigDyn.xml"]),
-        Ask::plain(&["/DevMgmt/ProductUsageDyn.xml"]),
-        Ask::plain(&["/DevMgmt/ConsumableConfigDyn.xml"]),
+    pages: &[
+        EwsPageSpec::plain(&["/DevMgmt/ProductConfigDyn.xml"]),
+        EwsPageSpec::plain(&["/DevMgmt/ProductUsageDyn.xml"]),
+        EwsPageSpec::plain(&["/DevMgmt/ConsumableConfigDyn.xml"]),
     ],
-    read: read_ledm,
+    parse: read_ledm,
 };
 
-pub(super) static PRODUCT_INFORMATION: Reader = Reader {
+pub(super) static PRODUCT_INFORMATION: EwsParser = EwsParser {
     id: "hp-product-information",
     brands: &["HP"],
-    asks: &[Ask::plain(&["/hp/device/product_information.xml"])],
-    read: read_product_information,
+    pages: &[EwsPageSpec::plain(&["/hp/device/product_information.xml"])],
+    parse: read_product_information,
 };
 
 /// Known from public software alone: values carry element ids. The page counts equivalents, in which a large sheet is
 /// more than one: they are no total.
-pub(super) static FUTURE_SMART: Reader = Reader {
+pub(super) static FUTURE_SMART: EwsParser = EwsParser {
     id: "hp-futuresmart",
     brands: &["HP"],
-    asks: &[Ask::plain(&["/hp/device/InternalPages/Index?id=UsagePage"])],
-    read: read_future_smart,
+    pages: &[EwsPageSpec::plain(&["/hp/device/InternalPages/Index?id=UsagePage"])],
+    parse: read_future_smart,
 };
 
 /// Direct children of this local name: what lies deeper belongs to somebody else. A consumable has a
@@ -45,15 +45,15 @@ fn child<'a, 'd: 'a>(node: Node<'a, 'd>, path: &[&'a str]) -> Option<Node<'a, 'd
     path.iter().try_fold(node, |node, name| children(node, name).next())
 }
 
-fn words<'a, 'd: 'a>(node: Node<'a, 'd>, path: &[&'a str]) -> Option<&'a str> {
+fn child_text<'a, 'd: 'a>(node: Node<'a, 'd>, path: &[&'a str]) -> Option<&'a str> {
     child(node, path)?.text().map(str::trim).filter(|text| !text.is_empty())
 }
 
-fn read_ledm(sheets: &[Sheet], draft: &mut Draft) {
+fn read_ledm(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
     for sheet in sheets {
         let Ok(document) = markup::xml(&sheet.text) else { continue };
         let root = document.root_element();
-        draft.turn_to(&sheet.path);
+        draft.set_source(&sheet.path);
         match root.tag_name().name() {
             "ProductConfigDyn" => read_config(root, draft),
             "ProductUsageDyn" => read_usage(root, draft),
@@ -67,36 +67,36 @@ fn read_ledm(sheets: &[Sheet], draft: &mut Draft) {
     }
 }
 
-fn read_config(root: Node<'_, '_>, draft: &mut Draft) {
+fn read_config(root: Node<'_, '_>, draft: &mut ReadingBuilder) {
     let Some(product) = child(root, &["ProductInformation"]) else { return };
     let settings = child(root, &["ProductSettings"]);
-    draft.model(words(product, &["MakeAndModel"]).unwrap_or_default());
-    draft.serial(words(product, &["SerialNumber"]).unwrap_or_default());
-    draft.firmware(words(product, &["Version", "Revision"]).unwrap_or_default());
+    draft.model(child_text(product, &["MakeAndModel"]).unwrap_or_default());
+    draft.serial(child_text(product, &["SerialNumber"]).unwrap_or_default());
+    draft.firmware(child_text(product, &["Version", "Revision"]).unwrap_or_default());
     if let Some(settings) = settings {
-        draft.asset(words(settings, &["AssetNumber"]).unwrap_or_default());
-        draft.location(words(settings, &["DeviceInformation", "DeviceLocation"]).unwrap_or_default());
+        draft.asset(child_text(settings, &["AssetNumber"]).unwrap_or_default());
+        draft.location(child_text(settings, &["DeviceInformation", "DeviceLocation"]).unwrap_or_default());
     }
 }
 
-fn read_usage(root: Node<'_, '_>, draft: &mut Draft) {
+fn read_usage(root: Node<'_, '_>, draft: &mut ReadingBuilder) {
     if let Some(printer) = child(root, &["PrinterSubunit"]) {
-        let count = |name| words(printer, &[name]).and_then(number);
+        let count = |name| child_text(printer, &[name]).and_then(number);
         draft.count(TOTAL, count("TotalImpressions"));
         draft.count(MONO, count("MonochromeImpressions"));
         draft.count(COLOR, count("ColorImpressions"));
     }
     if let Some(scanner) = child(root, &["ScannerEngineSubunit"]) {
-        let count = |name| words(scanner, &[name]).and_then(number);
+        let count = |name| child_text(scanner, &[name]).and_then(number);
         let parts = [count("AdfImages"), count("FlatbedImages")];
         let sum = parts.iter().any(Option::is_some).then(|| parts.iter().flatten().sum());
         draft.count(SCANS, count("ScanImages").or(sum));
     }
 }
 
-fn read_consumable(info: Node<'_, '_>, draft: &mut Draft) {
-    let code = words(info, &["ConsumableLabelCode"]).unwrap_or_default();
-    let kind = match words(info, &["ConsumableTypeEnum"]).unwrap_or_default() {
+fn read_consumable(info: Node<'_, '_>, draft: &mut ReadingBuilder) {
+    let code = child_text(info, &["ConsumableLabelCode"]).unwrap_or_default();
+    let kind = match child_text(info, &["ConsumableTypeEnum"]).unwrap_or_default() {
         "toner" | "tonerCartridge" => SupplyKind::Toner,
         "ink" | "inkCartridge" | "inkTank" => SupplyKind::Ink,
         "imageDrum" | "drum" => SupplyKind::Drum,
@@ -106,49 +106,51 @@ fn read_consumable(info: Node<'_, '_>, draft: &mut Draft) {
         "wasteToner" | "tonerCollectionUnit" => SupplyKind::WasteToner,
         _ => SupplyKind::Other,
     };
-    let state = match words(info, &["ConsumableLifeState", "ConsumableState"]).unwrap_or_default() {
+    let state = match child_text(info, &["ConsumableLifeState", "ConsumableState"]).unwrap_or_default() {
         "ok" | "newGenuineHP" | "used" => Some(SupplyState::Ok),
         "low" | "veryLow" => Some(SupplyState::Low),
         "empty" | "out" | "outOfSupply" => Some(SupplyState::Empty),
         _ => None,
     };
-    let percent = words(info, &["ConsumablePercentageLevelRemaining"]).and_then(|text| text.parse().ok());
+    let percent =
+        child_text(info, &["ConsumablePercentageLevelRemaining"]).and_then(|text| text.parse().ok());
     let color = color_of_code(code);
     let what = match (kind, color) {
-        (SupplyKind::Toner, Some(color)) => format!("Toner {}", capital(color)),
-        (SupplyKind::Ink, Some(color)) => format!("Ink {}", capital(color)),
+        (SupplyKind::Toner, Some(color)) => format!("Toner {}", capitalize(color)),
+        (SupplyKind::Ink, Some(color)) => format!("Ink {}", capitalize(color)),
         (SupplyKind::Drum, _) => "Imaging drum".to_owned(),
-        _ => words(info, &["ConsumableFamilyName"]).unwrap_or(code).to_owned(),
+        _ => child_text(info, &["ConsumableFamilyName"]).unwrap_or(code).to_owned(),
     };
-    let part = words(info, &["ProductNumber"]).unwrap_or_default();
-    draft.supply(Part { name: &format!("{what} {part}"), kind, color, percent, state });
+    let part = child_text(info, &["ProductNumber"]).unwrap_or_default();
+    draft.supply(PageSupply { name: &format!("{what} {part}"), kind, color, percent, state });
 }
 
-fn capital(word: &str) -> String {
+fn capitalize(word: &str) -> String {
     let mut letters = word.chars();
     letters.next().map(|first| first.to_ascii_uppercase().to_string() + letters.as_str()).unwrap_or_default()
 }
 
-fn read_product_information(sheets: &[Sheet], draft: &mut Draft) {
+fn read_product_information(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
     for sheet in sheets {
         let Ok(document) = markup::xml(&sheet.text) else { continue };
         let root = document.root_element();
         if root.tag_name().name() != "ProductInformation" {
             continue;
         }
-        draft.turn_to(&sheet.path);
-        draft.model(words(root, &["ProductName"]).unwrap_or_default());
-        draft.serial(words(root, &["ProductSerialNumber"]).unwrap_or_default());
-        draft.firmware(words(root, &["FirmwareDatecode"]).unwrap_or_default());
-        draft.mac(words(root, &["HardwareAddress"]).unwrap_or_default());
+        draft.set_source(&sheet.path);
+        draft.model(child_text(root, &["ProductName"]).unwrap_or_default());
+        draft.serial(child_text(root, &["ProductSerialNumber"]).unwrap_or_default());
+        draft.firmware(child_text(root, &["FirmwareDatecode"]).unwrap_or_default());
+        draft.mac(child_text(root, &["HardwareAddress"]).unwrap_or_default());
     }
 }
 
-fn read_future_smart(sheets: &[Sheet], draft: &mut Draft) {
+fn read_future_smart(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
     for sheet in sheets {
-        draft.turn_to(&sheet.path);
+        draft.set_source(&sheet.path);
         let document = html::document(&sheet.text);
-        let value = |id: &str| html::first(&document, &format!("[id='UsagePage.DeviceInformation.{id}']"));
+        let value =
+            |id: &str| html::first_text(&document, &format!("[id='UsagePage.DeviceInformation.{id}']"));
         draft.model(&value("ProductName").unwrap_or_default());
         draft.serial(&value("DeviceSerialNumber").unwrap_or_default());
     }

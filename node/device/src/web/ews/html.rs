@@ -5,46 +5,46 @@ use scraper::{ElementRef, Html, Selector};
 use super::super::markup;
 
 /// Deepest nesting of a page, because readers look below elements that lie in each other; captured ones have up to 27.
-const DEPTH: usize = 128;
+const MAX_DEPTH: usize = 128;
 /// Letters that are read below one element, blanks included: four times what is kept of a text.
-const LETTERS: usize = 4_096;
+const MAX_TEXT_CHARS: usize = 4_096;
 
 /// The document of a page; an empty one where it is larger or nests deeper than any page needs.
 pub(super) fn document(page: &str) -> Html {
     let document = markup::html(page);
-    let deep = document.tree.nodes().any(|node| node.ancestors().nth(DEPTH).is_some());
+    let deep = document.tree.nodes().any(|node| node.ancestors().nth(MAX_DEPTH).is_some());
     if deep { Html::new_document() } else { document }
 }
 
 /// The text below an element, runs of blanks as one. The same text lies below all that is around it, so each gets only
 /// its beginning.
 pub(super) fn text(element: ElementRef<'_>) -> String {
-    let letters = element.text().flat_map(str::chars).take(LETTERS);
+    let letters = element.text().flat_map(str::chars).take(MAX_TEXT_CHARS);
     super::clean(&letters.collect::<String>()).unwrap_or_default()
 }
 
 /// The elements that match; none where the selector is no selector.
-pub(super) fn all<'a>(document: &'a Html, selector: &str) -> Vec<ElementRef<'a>> {
+pub(super) fn select_all<'a>(document: &'a Html, selector: &str) -> Vec<ElementRef<'a>> {
     Selector::parse(selector).map(|selector| document.select(&selector).collect()).unwrap_or_default()
 }
 
 /// The matches below an element.
-pub(super) fn below<'a>(element: ElementRef<'a>, selector: &str) -> Vec<ElementRef<'a>> {
+pub(super) fn select_below<'a>(element: ElementRef<'a>, selector: &str) -> Vec<ElementRef<'a>> {
     Selector::parse(selector).map(|selector| element.select(&selector).collect()).unwrap_or_default()
 }
 
 /// The text of the first match.
-pub(super) fn first(document: &Html, selector: &str) -> Option<String> {
-    all(document, selector).first().map(|element| text(*element)).filter(|text| !text.is_empty())
+pub(super) fn first_text(document: &Html, selector: &str) -> Option<String> {
+    select_all(document, selector).first().map(|element| text(*element)).filter(|text| !text.is_empty())
 }
 
 /// Labels and values of `dt`/`dd` lists, the colon behind a label taken off.
 pub(super) fn pairs(document: &Html) -> Vec<(String, String)> {
     let mut pairs = Vec::new();
     let mut label = None;
-    for element in all(document, "dt, dd") {
+    for element in select_all(document, "dt, dd") {
         match element.value().name() {
-            "dt" => label = Some(unlabel(&text(element))),
+            "dt" => label = Some(clean_label(&text(element))),
             _ => pairs.extend(label.take().map(|label| (label, text(element)))),
         }
     }
@@ -52,7 +52,7 @@ pub(super) fn pairs(document: &Html) -> Vec<(String, String)> {
 }
 
 /// A label without its colon and without a second layer of escapes.
-pub(super) fn unlabel(label: &str) -> String {
+pub(super) fn clean_label(label: &str) -> String {
     label.trim_end_matches([':', ' ', '\u{a0}']).replace("&amp;", "&").trim().to_owned()
 }
 
@@ -64,8 +64,8 @@ mod tests {
     fn pages_that_wear_readers_out_are_empty() {
         let nested = |depth: usize| format!("{}<dt>a<dd>b", "<ul>".repeat(depth));
         assert_eq!(pairs(&document(&nested(30))), [("a".to_owned(), "b".to_owned())]);
-        assert!(pairs(&document(&nested(DEPTH))).is_empty());
-        assert!(pairs(&document(&format!("<dt>a<dd>b{}", "<br>".repeat(markup::TAGS)))).is_empty());
+        assert!(pairs(&document(&nested(MAX_DEPTH))).is_empty());
+        assert!(pairs(&document(&format!("<dt>a<dd>b{}", "<br>".repeat(markup::MAX_TAGS)))).is_empty());
         // The parser makes 100 elements of each paragraph.
         let open: String = (0..100).map(|n| format!("<b id={n}>")).collect();
         let repeated = format!("<dt>a<dd>b<p>{open}{}", "<p>x".repeat(2_000));
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn a_text_without_end_is_cut_short() {
         let page = document(&format!("<title>{}", "x y ".repeat(50_000)));
-        let title = first(&page, "title").unwrap();
-        assert!(title.starts_with("x y x") && title.len() < LETTERS, "{}", title.len());
+        let title = first_text(&page, "title").unwrap();
+        assert!(title.starts_with("x y x") && title.len() < MAX_TEXT_CHARS, "{}", title.len());
     }
 }

@@ -3,27 +3,29 @@
 
 use quire_proto::reading::SupplyKind;
 
-use super::{Ask, COPIES, Draft, FAXES, PRINTS, Part, Reader, Sheet, TOTAL, number};
+use super::{
+    COPIES, EwsPage, EwsPageSpec, EwsParser, FAXES, PRINTS, PageSupply, ReadingBuilder, TOTAL, number,
+};
 
-const FROM: Option<&str> = Some("/startwlm/Start_Wlm.htm");
+const REFERER: Option<&str> = Some("/startwlm/Start_Wlm.htm");
 const COOKIES: &[(&str, &str)] = &[("rtl", "0"), ("css", "0")];
 
-const fn ask(paths: &'static [&'static str]) -> Ask {
-    Ask { paths, referer: FROM, cookies: COOKIES, again: false }
+const fn page_spec(paths: &'static [&'static str]) -> EwsPageSpec {
+    EwsPageSpec { paths, referer: REFERER, cookies: COOKIES, retry_with_cookies: false }
 }
 
-pub(super) static COMMAND_CENTER: Reader = Reader {
+pub(super) static COMMAND_CENTER: EwsParser = EwsParser {
     id: "kyocera",
     brands: &["Kyocera", "Copystar", "UTAX", "Olivetti"],
-    asks: &[
-        ask(&[
+    pages: &[
+        page_spec(&[
             "/js/jssrc/model/startwlm/Start_Wlm.model.htm?arg1=&arg2=&arg3=&arg4=&arg5=&arg6=&arg8=&arg9=&arg10=0&arg11=",
         ]),
-        ask(&["/js/jssrc/model/dvcinfo/dvcconfig/DvcConfig_Config.model.htm?arg1=0"]),
-        ask(&["/js/jssrc/model/dvcinfo/dvccounter/DvcInfo_Counter_PrnCounter.model.htm"]),
-        ask(&["/js/jssrc/model/startwlm/Hme_Toner.model.htm"]),
+        page_spec(&["/js/jssrc/model/dvcinfo/dvcconfig/DvcConfig_Config.model.htm?arg1=0"]),
+        page_spec(&["/js/jssrc/model/dvcinfo/dvccounter/DvcInfo_Counter_PrnCounter.model.htm"]),
+        page_spec(&["/js/jssrc/model/startwlm/Hme_Toner.model.htm"]),
     ],
-    read,
+    parse: read,
 };
 
 /// `_pp.name = 'value';`, `_pp.name = ('12').toString();`, `_pp.name.push(parseInt('61',10));`: the name and the
@@ -49,9 +51,9 @@ fn assignments(text: &str) -> Vec<(&str, &str)> {
     found.collect()
 }
 
-fn read(sheets: &[Sheet], draft: &mut Draft) {
+fn read(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
     for sheet in sheets {
-        draft.turn_to(&sheet.path);
+        draft.set_source(&sheet.path);
         let found = assignments(&sheet.text);
         let value =
             |name: &str| found.iter().find(|(known, _)| *known == name).map_or("", |(_, value)| *value);
@@ -82,7 +84,7 @@ fn read(sheets: &[Sheet], draft: &mut Draft) {
             // The order of four is not known: their colours are not said.
             let color = (toners.len() == 1).then_some("black");
             let name = format!("Toner {}", n + 1);
-            draft.supply(Part {
+            draft.supply(PageSupply {
                 name: &name,
                 kind: SupplyKind::Toner,
                 color,
@@ -99,10 +101,11 @@ mod tests {
 
     #[test]
     fn counters_and_toner_as_public_software_knows_them() {
-        let sheet = |ask, text: &str| Sheet { ask, path: format!("/{ask}"), text: text.to_owned() };
+        let sheet =
+            |ask, text: &str| EwsPage { spec_index: ask, path: format!("/{ask}"), text: text.to_owned() };
         let counters = "_pp.printertotal = ('1234').toString();_pp.copytotal = ('12').toString();_pp.n = 7;";
         let toner = "_pp.Renaming = new Array();_pp.Renaming.push(parseInt('61',10));";
-        let mut draft = Draft::default();
+        let mut draft = ReadingBuilder::default();
         read(&[sheet(2, counters), sheet(3, toner)], &mut draft);
         let counters = &draft.reading.counters;
         assert_eq!((counters.total, counters.prints, counters.copies), (Some(1246), Some(1234), Some(12)));

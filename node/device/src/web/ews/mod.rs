@@ -17,25 +17,25 @@ mod xerox;
 mod tests;
 
 use quire_proto::reading::{Counters, Reading, Supply, SupplyKind, SupplyState};
-use quire_proto::shared::Text;
+use quire_proto::shared::SharedStr;
 
-use crate::mib::vendor::TABLE;
+use crate::mib::vendor::VENDORS;
 use crate::mib::{supply, text};
 
 /// A family of web servers.
-pub(crate) struct Reader {
+pub(crate) struct EwsParser {
     /// What logs call it.
     pub(crate) id: &'static str,
     /// The brands that are known to have it.
     pub(crate) brands: &'static [&'static str],
     /// The pages, in the order in which they are asked for.
-    pub(crate) asks: &'static [Ask],
+    pub(crate) pages: &'static [EwsPageSpec],
     /// From the pages that came.
-    pub(crate) read: fn(&[Sheet], &mut Draft),
+    pub(crate) parse: fn(&[EwsPage], &mut ReadingBuilder),
 }
 
 /// One page to ask for.
-pub(crate) struct Ask {
+pub(crate) struct EwsPageSpec {
     /// The first of these that is there.
     pub(crate) paths: &'static [&'static str],
     /// The page that a browser would have come from.
@@ -43,24 +43,24 @@ pub(crate) struct Ask {
     /// Cookies that the server's own scripts would have set.
     pub(crate) cookies: &'static [(&'static str, &'static str)],
     /// Ask again with the cookies that the first answer set.
-    pub(crate) again: bool,
+    pub(crate) retry_with_cookies: bool,
 }
 
-impl Ask {
-    const fn plain(paths: &'static [&'static str]) -> Ask {
-        Ask { paths, referer: None, cookies: &[], again: false }
+impl EwsPageSpec {
+    const fn plain(paths: &'static [&'static str]) -> EwsPageSpec {
+        EwsPageSpec { paths, referer: None, cookies: &[], retry_with_cookies: false }
     }
 }
 
 /// A page that came: which of the asks it answers, under which path, and its text.
-pub(crate) struct Sheet {
-    pub(crate) ask: usize,
+pub(crate) struct EwsPage {
+    pub(crate) spec_index: usize,
     pub(crate) path: String,
     pub(crate) text: String,
 }
 
 /// Every family, most common first.
-pub(crate) static READERS: [&Reader; 10] = [
+pub(crate) static PARSERS: [&EwsParser; 10] = [
     &hp::LEDM,
     &samsung::SYNCTHRU,
     &epson::PRESENTATION,
@@ -74,19 +74,19 @@ pub(crate) static READERS: [&Reader; 10] = [
 ];
 
 /// The families that a brand is known to have.
-pub(crate) fn readers_of(brand: &str) -> impl Iterator<Item = &'static Reader> {
-    READERS.iter().copied().filter(move |reader| reader.brands.contains(&brand))
+pub(crate) fn parsers_for(brand: &str) -> impl Iterator<Item = &'static EwsParser> {
+    PARSERS.iter().copied().filter(move |reader| reader.brands.contains(&brand))
 }
 
 /// The most supplies of one device; more are left out. Captured pages have up to 7.
 const MAX_SUPPLIES: usize = 64;
 
 /// The largest count that is believed: nobody prints so much, and all numbers of a page together stay far below 2^64.
-const MOST: u64 = 1 << 40;
+const MAX_COUNT: u64 = 1 << 40;
 
 /// A reading in the making, with the page that is being read. It stays small whatever the page says.
 #[derive(Debug, Default)]
-pub(crate) struct Draft {
+pub(crate) struct ReadingBuilder {
     pub(crate) reading: Reading,
     path: String,
 }
@@ -102,14 +102,14 @@ const COPIES: Counter = ("counters.copies", |counters| &mut counters.copies);
 const FAXES: Counter = ("counters.faxes", |counters| &mut counters.faxes);
 const SCANS: Counter = ("counters.scans", |counters| &mut counters.scans);
 
-impl Draft {
+impl ReadingBuilder {
     /// What is said next stands on this page.
-    fn turn_to(&mut self, path: &str) {
+    fn set_source(&mut self, path: &str) {
         path.clone_into(&mut self.path);
     }
 
     /// Keeps the first value that a field gets.
-    fn keep<T>(&mut self, field: &str, place: fn(&mut Reading) -> &mut Option<T>, value: Option<T>) {
+    fn set_once<T>(&mut self, field: &str, place: fn(&mut Reading) -> &mut Option<T>, value: Option<T>) {
         let place = place(&mut self.reading);
         if let (None, Some(value)) = (&place, value) {
             *place = Some(value);
@@ -120,41 +120,41 @@ impl Draft {
     /// The model; where it begins with a brand, that too.
     fn model(&mut self, model: &str) {
         let Some(model) = clean(model) else { return };
-        let brand = TABLE.brand_at(&model).map(|brand| brand.name.clone());
-        self.keep("vendor", |reading| &mut reading.facts.vendor, brand);
-        self.keep("model", |reading| &mut reading.facts.model, Some(model));
+        let brand = VENDORS.brand_by_prefix(&model).map(|brand| brand.name.clone());
+        self.set_once("vendor", |reading| &mut reading.facts.vendor, brand);
+        self.set_once("model", |reading| &mut reading.facts.model, Some(model));
     }
 
     fn vendor(&mut self, brand: &str) {
-        self.keep("vendor", |reading| &mut reading.facts.vendor, Some(brand.to_owned()));
+        self.set_once("vendor", |reading| &mut reading.facts.vendor, Some(brand.to_owned()));
     }
 
     fn serial(&mut self, serial: &str) {
-        self.keep("serial", |reading| &mut reading.facts.serial, text::serial(serial));
+        self.set_once("serial", |reading| &mut reading.facts.serial, text::serial(serial));
     }
 
     fn mac(&mut self, mac: &str) {
-        self.keep("mac", |reading| &mut reading.facts.mac, mac.trim().parse().ok());
+        self.set_once("mac", |reading| &mut reading.facts.mac, mac.trim().parse().ok());
     }
 
     fn name(&mut self, name: &str) {
-        self.keep("name", |reading| &mut reading.facts.name, clean(name));
+        self.set_once("name", |reading| &mut reading.facts.name, clean(name));
     }
 
     fn location(&mut self, location: &str) {
-        self.keep("location", |reading| &mut reading.facts.location, clean(location));
+        self.set_once("location", |reading| &mut reading.facts.location, clean(location));
     }
 
     fn firmware(&mut self, firmware: &str) {
-        self.keep("firmware", |reading| &mut reading.facts.firmware, clean(firmware));
+        self.set_once("firmware", |reading| &mut reading.facts.firmware, clean(firmware));
     }
 
     fn asset(&mut self, asset: &str) {
-        self.keep("asset", |reading| &mut reading.facts.asset, clean(asset));
+        self.set_once("asset", |reading| &mut reading.facts.asset, clean(asset));
     }
 
     fn display(&mut self, display: &str) {
-        self.keep("display", |reading| &mut reading.display, clean(display));
+        self.set_once("display", |reading| &mut reading.display, clean(display));
     }
 
     fn count(&mut self, (field, place): Counter, value: Option<u64>) {
@@ -166,7 +166,7 @@ impl Draft {
     }
 
     /// A supply whose level is a percentage or unknown; `state` is the device's own word.
-    fn supply(&mut self, part: Part<'_>) {
+    fn supply(&mut self, part: PageSupply<'_>) {
         if self.reading.supplies.len() >= MAX_SUPPLIES {
             return;
         }
@@ -179,7 +179,7 @@ impl Draft {
             index,
             name: clean(part.name).unwrap_or_default().into(),
             kind: part.kind,
-            color: part.color.map(Text::from),
+            color: part.color.map(SharedStr::from),
             level: None,
             max: None,
             unit: None,
@@ -190,7 +190,7 @@ impl Draft {
 }
 
 /// What a page says of a supply.
-struct Part<'a> {
+struct PageSupply<'a> {
     name: &'a str,
     kind: SupplyKind,
     color: Option<&'a str>,
@@ -213,7 +213,7 @@ fn number(text: &str) -> Option<u64> {
         let digits = !group.is_empty() && group.bytes().all(|b| b.is_ascii_digit());
         digits && (!grouped || if n == 0 { group.len() <= 3 } else { group.len() == 3 })
     });
-    sound.then(|| groups.concat().parse::<u64>().ok()).flatten().filter(|count| *count <= MOST)
+    sound.then(|| groups.concat().parse::<u64>().ok()).flatten().filter(|count| *count <= MAX_COUNT)
 }
 
 /// The letter codes that makers print on ink and toner.

@@ -3,16 +3,18 @@
 
 use scraper::{Html, Node};
 
-use super::{Ask, COLOR, COPIES, Draft, FAXES, MONO, PRINTS, Reader, Sheet, TOTAL, html, number};
-use crate::mib::vendor::TABLE;
+use super::{
+    COLOR, COPIES, EwsPage, EwsPageSpec, EwsParser, FAXES, MONO, PRINTS, ReadingBuilder, TOTAL, html, number,
+};
+use crate::mib::vendor::VENDORS;
 
 const COOKIES: &[(&str, &str)] = &[("cookieOnOffChecker", "on")];
 
-pub(super) static WEB_IMAGE_MONITOR: Reader = Reader {
+pub(super) static WEB_IMAGE_MONITOR: EwsParser = EwsParser {
     id: "ricoh",
     brands: &["Ricoh", "Savin", "Lanier", "Gestetner", "NRG", "Nashuatec"],
-    asks: &[
-        Ask {
+    pages: &[
+        EwsPageSpec {
             paths: &[
                 "/web/guest/en/websys/status/getUnificationCounter.cgi",
                 "/web/guest/fr/websys/status/getUnificationCounter.cgi",
@@ -21,16 +23,16 @@ pub(super) static WEB_IMAGE_MONITOR: Reader = Reader {
             ],
             referer: None,
             cookies: COOKIES,
-            again: true,
+            retry_with_cookies: true,
         },
-        Ask {
+        EwsPageSpec {
             paths: &["/web/guest/en/websys/status/configuration.cgi"],
             referer: None,
             cookies: COOKIES,
-            again: false,
+            retry_with_cookies: false,
         },
     ],
-    read,
+    parse: read,
 };
 
 /// What a row counts, by the heading above it.
@@ -91,7 +93,7 @@ fn rows(document: &Html) -> Vec<(Section, String, String)> {
                 if element.name() == "tr" && element.classes().any(|c| c == "staticProp") =>
             {
                 let Some(row) = scraper::ElementRef::wrap(node) else { continue };
-                let cells: Vec<String> = html::below(row, "td").into_iter().map(html::text).collect();
+                let cells: Vec<String> = html::select_below(row, "td").into_iter().map(html::text).collect();
                 let colon = cells.iter().position(|cell| cell == ":").filter(|at| *at > 0);
                 if let Some((label, value)) = colon.and_then(|at| Some((&cells[at - 1], cells.get(at + 1)?)))
                 {
@@ -108,25 +110,25 @@ fn rows(document: &Html) -> Vec<(Section, String, String)> {
     rows
 }
 
-fn read(sheets: &[Sheet], draft: &mut Draft) {
+fn read(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
     for sheet in sheets {
-        draft.turn_to(&sheet.path);
+        draft.set_source(&sheet.path);
         let document = html::document(&sheet.text);
-        let logo = html::all(&document, "#logo img[alt]");
-        let brand = logo.first().and_then(|logo| TABLE.brand_at(logo.value().attr("alt")?));
+        let logo = html::select_all(&document, "#logo img[alt]");
+        let brand = logo.first().and_then(|logo| VENDORS.brand_by_prefix(logo.value().attr("alt")?));
         if let Some(brand) = brand {
-            draft.model(&html::first(&document, "h2#modelName").unwrap_or_default());
+            draft.model(&html::first_text(&document, "h2#modelName").unwrap_or_default());
             draft.vendor(&brand.name);
         }
         let rows = rows(&document);
-        match sheet.ask {
-            0 => count(&rows, draft),
-            _ => describe(&rows, draft),
+        match sheet.spec_index {
+            0 => read_counters(&rows, draft),
+            _ => read_identity(&rows, draft),
         }
     }
 }
 
-fn describe(rows: &[(Section, String, String)], draft: &mut Draft) {
+fn read_identity(rows: &[(Section, String, String)], draft: &mut ReadingBuilder) {
     for (_, label, value) in rows {
         match label.as_str() {
             "Machine ID" | "Serial Number" | "Serial No." => draft.serial(value),
@@ -136,7 +138,7 @@ fn describe(rows: &[(Section, String, String)], draft: &mut Draft) {
     }
 }
 
-fn count(rows: &[(Section, String, String)], draft: &mut Draft) {
+fn read_counters(rows: &[(Section, String, String)], draft: &mut ReadingBuilder) {
     let first = rows.first().filter(|(section, label, _)| {
         let label = label.to_lowercase();
         *section == Section::Machine && TOTALS.iter().any(|word| label.starts_with(word))
@@ -168,12 +170,12 @@ fn count(rows: &[(Section, String, String)], draft: &mut Draft) {
 mod tests {
     use super::*;
 
-    fn page(rows: &str) -> Draft {
+    fn page(rows: &str) -> ReadingBuilder {
         let text = format!(
             "<div id=logo><h1><img alt=RICOH></h1><h2 id=modelName>MP C300</h2></div><table>{rows}</table>"
         );
-        let mut draft = Draft::default();
-        read(&[Sheet { ask: 0, path: "/c".into(), text }], &mut draft);
+        let mut draft = ReadingBuilder::default();
+        read(&[EwsPage { spec_index: 0, path: "/c".into(), text }], &mut draft);
         draft
     }
 

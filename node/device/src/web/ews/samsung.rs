@@ -2,36 +2,39 @@
 
 use quire_proto::reading::SupplyKind;
 
-use super::{Ask, COPIES, Draft, FAXES, PRINTS, Part, Reader, SCANS, Sheet, TOTAL, html, number};
-
-pub(super) static SYNCTHRU: Reader = Reader {
-    id: "syncthru",
-    brands: &["Samsung", "HP", "Xerox"],
-    asks: &[
-        Ask::plain(&["/sws/app/information/home/home.json"]),
-        Ask::plain(&["/sws/app/information/counters/counters.json"]),
-    ],
-    read: read_syncthru,
+use super::{
+    COPIES, EwsPage, EwsPageSpec, EwsParser, FAXES, PRINTS, PageSupply, ReadingBuilder, SCANS, TOTAL, html,
+    number,
 };
 
-pub(super) static SYNCTHRU_OLD: Reader = Reader {
+pub(super) static SYNCTHRU: EwsParser = EwsParser {
+    id: "syncthru",
+    brands: &["Samsung", "HP", "Xerox"],
+    pages: &[
+        EwsPageSpec::plain(&["/sws/app/information/home/home.json"]),
+        EwsPageSpec::plain(&["/sws/app/information/counters/counters.json"]),
+    ],
+    parse: read_syncthru,
+};
+
+pub(super) static SYNCTHRU_OLD: EwsParser = EwsParser {
     id: "syncthru-old",
     brands: &["Samsung"],
-    asks: &[
-        Ask::plain(&["/home.htm"]),
-        Ask::plain(&["/Information/supplies_status.htm"]),
-        Ask::plain(&["/Settings/Protocols/general_protocols.htm"]),
+    pages: &[
+        EwsPageSpec::plain(&["/home.htm"]),
+        EwsPageSpec::plain(&["/Information/supplies_status.htm"]),
+        EwsPageSpec::plain(&["/Settings/Protocols/general_protocols.htm"]),
     ],
-    read: read_old,
+    parse: read_old,
 };
 
 const COLORS: [&str; 4] = ["black", "cyan", "magenta", "yellow"];
 
 /// Deepest nesting and most values of a file; captured ones have 3 and some 150.
-const DEPTH: usize = 16;
-const VALUES: usize = 5_000;
+const MAX_DEPTH: usize = 16;
+const MAX_VALUES: usize = 5_000;
 /// Letters that are kept of a key, more than any wanted one has: each of its values repeats it.
-const KEY: usize = 64;
+const MAX_KEY_CHARS: usize = 64;
 
 /// The leaves of a JavaScript object that is no JSON: keys without quotes, either kind of quotes, line breaks in
 /// strings. Each leaf has its keys joined by dots.
@@ -44,8 +47,8 @@ fn leaves(text: &str) -> Vec<(String, String)> {
     while let Some(letter) = letters.next() {
         match letter {
             '"' | '\'' => word.extend(letters.by_ref().take_while(|c| *c != letter)),
-            ':' => key = Some(std::mem::take(&mut word).trim().chars().take(KEY).collect()),
-            '{' | '[' if path.len() < DEPTH => {
+            ':' => key = Some(std::mem::take(&mut word).trim().chars().take(MAX_KEY_CHARS).collect()),
+            '{' | '[' if path.len() < MAX_DEPTH => {
                 path.push(key.take().unwrap_or_default());
                 word.clear();
             }
@@ -59,7 +62,7 @@ fn leaves(text: &str) -> Vec<(String, String)> {
                 if letter != ',' {
                     path.pop();
                 }
-                if found.len() >= VALUES {
+                if found.len() >= MAX_VALUES {
                     return found;
                 }
             }
@@ -69,12 +72,12 @@ fn leaves(text: &str) -> Vec<(String, String)> {
     found
 }
 
-fn read_syncthru(sheets: &[Sheet], draft: &mut Draft) {
+fn read_syncthru(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
     for sheet in sheets {
         let leaves = leaves(&sheet.text);
         let value =
             |key: &str| leaves.iter().find(|(known, _)| known == key).map_or("", |(_, value)| value.as_str());
-        draft.turn_to(&sheet.path);
+        draft.set_source(&sheet.path);
         let model = value("identity.model_name");
         draft.model(model);
         // Those that others sell under their own name say so in the model.
@@ -95,7 +98,7 @@ fn read_syncthru(sheets: &[Sheet], draft: &mut Draft) {
                 if value(&format!("{part}_{color}.opt")) == "1" {
                     let percent = value(&format!("{part}_{color}.remaining")).parse().ok();
                     let name = format!("{color} {part}");
-                    draft.supply(Part { name: &name, kind, color: Some(color), percent, state: None });
+                    draft.supply(PageSupply { name: &name, kind, color: Some(color), percent, state: None });
                 }
             }
         }
@@ -108,11 +111,11 @@ fn read_syncthru(sheets: &[Sheet], draft: &mut Draft) {
     }
 }
 
-fn read_old(sheets: &[Sheet], draft: &mut Draft) {
+fn read_old(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
     for sheet in sheets {
-        draft.turn_to(&sheet.path);
+        draft.set_source(&sheet.path);
         let document = html::document(&sheet.text);
-        if let Some(model) = html::first(&document, "font.lcdFont") {
+        if let Some(model) = html::first_text(&document, "font.lcdFont") {
             draft.model(&model);
             draft.vendor("Samsung");
         }
@@ -120,7 +123,7 @@ fn read_old(sheets: &[Sheet], draft: &mut Draft) {
             if let Some(percent) = script_number(&sheet.text, &format!("{color}TonerPer")) {
                 let name = format!("{color} toner");
                 let kind = SupplyKind::Toner;
-                draft.supply(Part {
+                draft.supply(PageSupply {
                     name: &name,
                     kind,
                     color: Some(color),
@@ -130,15 +133,15 @@ fn read_old(sheets: &[Sheet], draft: &mut Draft) {
             }
         }
         let field = |name: &str| {
-            let fields = html::all(&document, &format!("input[name='{name}']"));
+            let fields = html::select_all(&document, &format!("input[name='{name}']"));
             fields.first().and_then(|field| field.value().attr("value")).unwrap_or_default().to_owned()
         };
         draft.name(&field("GSI_PS_NAME"));
         draft.location(&field("GSI_PS_DESC"));
-        for row in html::all(&document, "tr") {
-            let cells = html::below(row, "td");
+        for row in html::select_all(&document, "tr") {
+            let cells = html::select_below(row, "td");
             if let [label, value] = cells.as_slice()
-                && html::unlabel(&html::text(*label)) == "MAC Address"
+                && html::clean_label(&html::text(*label)) == "MAC Address"
             {
                 draft.mac(&html::text(*value));
             }
@@ -178,8 +181,12 @@ mod tests {
 
     #[test]
     fn a_long_key_is_not_repeated_for_each_of_its_values() {
-        let leaves = leaves(&format!("{{ {}: {{ {}", "k".repeat(10_000), "a: 1, ".repeat(VALUES)));
-        assert_eq!(leaves.len(), VALUES);
-        assert!(leaves.iter().all(|(key, _)| key.len() <= KEY + ".a".len()), "{}", leaves[0].0.len());
+        let leaves = leaves(&format!("{{ {}: {{ {}", "k".repeat(10_000), "a: 1, ".repeat(MAX_VALUES)));
+        assert_eq!(leaves.len(), MAX_VALUES);
+        assert!(
+            leaves.iter().all(|(key, _)| key.len() <= MAX_KEY_CHARS + ".a".len()),
+            "{}",
+            leaves[0].0.len()
+        );
     }
 }

@@ -5,9 +5,9 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn read(reader: &Reader, ask: usize, page: &str) -> Reading {
-    let mut draft = Draft::default();
-    (reader.read)(&[Sheet { ask, path: "/page".into(), text: page.to_owned() }], &mut draft);
+fn read(reader: &EwsParser, ask: usize, page: &str) -> Reading {
+    let mut draft = ReadingBuilder::default();
+    (reader.parse)(&[EwsPage { spec_index: ask, path: "/page".into(), text: page.to_owned() }], &mut draft);
     draft.reading
 }
 
@@ -36,9 +36,9 @@ fn pages_of_others_say_nothing() {
         "<meta name=Author content='SEIKO EPSON CORP.'><title>Login</title><form><input type=password></form>",
         "<h1 id=productName>Chair</h1><h2 id=modelName>Oak</h2><div id=modelName><h1>PaperCut MF</h1></div>",
     ];
-    for reader in READERS {
+    for reader in PARSERS {
         for page in pages {
-            for ask in 0..reader.asks.len() {
+            for ask in 0..reader.pages.len() {
                 let reading = read(reader, ask, page);
                 assert!(reading.counters.is_empty() && reading.supplies.is_empty(), "{}: {page}", reader.id);
                 let facts = &reading.facts;
@@ -93,9 +93,9 @@ fn a_table_of_another_kind_is_no_usage() {
 
 #[test]
 fn every_brand_of_a_reader_is_a_brand() {
-    for reader in READERS {
+    for reader in PARSERS {
         for brand in reader.brands {
-            assert!(TABLE.brand.iter().any(|known| known.name == *brand), "{}: {brand}", reader.id);
+            assert!(VENDORS.brand.iter().any(|known| known.name == *brand), "{}: {brand}", reader.id);
         }
     }
 }
@@ -111,8 +111,8 @@ proptest! {
             "\"Page Counter\"", "\"Model Name\"", "&nbsp;", "EPSON", "table class=tableDiv",
         ]), 0..60)) {
         let page = parts.concat();
-        for reader in READERS {
-            for ask in 0..reader.asks.len() {
+        for reader in PARSERS {
+            for ask in 0..reader.pages.len() {
                 let _reading = read(reader, ask, &page);
             }
         }

@@ -2,10 +2,16 @@
 
 use scraper::Html;
 
-use super::{Ask, COLOR, COPIES, Draft, FAXES, MONO, PRINTS, Reader, Sheet, TOTAL, html, number};
+use super::{
+    COLOR, COPIES, EwsPage, EwsPageSpec, EwsParser, FAXES, MONO, PRINTS, ReadingBuilder, TOTAL, html, number,
+};
 
-pub(super) static USAGE: Reader =
-    Reader { id: "xerox", brands: &["Xerox"], asks: &[Ask::plain(&["/counters/usage.php"])], read };
+pub(super) static USAGE: EwsParser = EwsParser {
+    id: "xerox",
+    brands: &["Xerox"],
+    pages: &[EwsPageSpec::plain(&["/counters/usage.php"])],
+    parse: read,
+};
 
 /// Blanks that one level of the table is indented by.
 const INDENT: usize = 3;
@@ -21,15 +27,15 @@ struct Row {
     value: u64,
 }
 
-fn says(label: &str, words: &[&str]) -> bool {
+fn contains_any(label: &str, words: &[&str]) -> bool {
     words.iter().any(|word| label.contains(word))
 }
 
 /// The first block of the table, which counts impressions: blocks of sheets and images follow after a blank row.
 fn impressions(document: &Html) -> Vec<Row> {
     let mut rows = Vec::new();
-    for row in html::all(document, "table.tableDiv tbody tr") {
-        let cells = html::below(row, "td");
+    for row in html::select_all(document, "table.tableDiv tbody tr") {
+        let cells = html::select_below(row, "td");
         let [label, value] = cells.as_slice() else { break };
         let raw: String = label.text().collect();
         let Some(value) = number(&html::text(*value)) else { break };
@@ -39,7 +45,7 @@ fn impressions(document: &Html) -> Vec<Row> {
     rows
 }
 
-fn read(sheets: &[Sheet], draft: &mut Draft) {
+fn read(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
     for sheet in sheets {
         let document = html::document(&sheet.text);
         let rows = impressions(&document);
@@ -47,17 +53,17 @@ fn read(sheets: &[Sheet], draft: &mut Draft) {
         if rows.is_empty() {
             continue;
         }
-        draft.turn_to(&sheet.path);
-        let name = html::first(&document, "#productName").unwrap_or_default();
+        draft.set_source(&sheet.path);
+        let name = html::first_text(&document, "#productName").unwrap_or_default();
         draft.model(&name.replace(['®', '™'], ""));
-        if says(&name, &["VersaLink", "AltaLink", "WorkCentre", "Phaser"]) {
+        if contains_any(&name, &["VersaLink", "AltaLink", "WorkCentre", "Phaser"]) {
             draft.vendor("Xerox");
         }
-        count(&rows, draft);
+        read_counters(&rows, draft);
     }
 }
 
-fn count(rows: &[Row], draft: &mut Draft) {
+fn read_counters(rows: &[Row], draft: &mut ReadingBuilder) {
     let Some((whole, parts)) = rows.split_first().filter(|(whole, _)| whole.depth == 0) else { return };
     // A row that is larger than the whole, or that stands beside it: this is another table.
     if parts.iter().any(|row| row.depth == 0 || row.value > whole.value) {
@@ -66,7 +72,7 @@ fn count(rows: &[Row], draft: &mut Draft) {
     draft.count(TOTAL, Some(whole.value));
     // A group: its own row and those below it.
     let group = |words: &[&str]| {
-        let at = parts.iter().position(|row| row.depth == 1 && says(&row.label, words))?;
+        let at = parts.iter().position(|row| row.depth == 1 && contains_any(&row.label, words))?;
         let below = parts[at + 1..].iter().take_while(|row| row.depth > 1).collect::<Vec<_>>();
         Some((parts[at].value, below))
     };
@@ -85,7 +91,7 @@ fn count(rows: &[Row], draft: &mut Draft) {
         .iter()
         .map(|(_, below)| {
             let [one, other] = below.as_slice() else { return None };
-            match (says(&one.label, &COPIED), says(&other.label, &COPIED)) {
+            match (contains_any(&one.label, &COPIED), contains_any(&other.label, &COPIED)) {
                 (true, false) => Some((one.value, other.value)),
                 (false, true) => Some((other.value, one.value)),
                 _ => None,

@@ -4,16 +4,16 @@ use encoding_rs::Encoding;
 
 /// Octets as text: the charset of the header, of the page itself, UTF-8 where it is valid, else Windows-1252,
 /// which is what browsers take Latin-1 for.
-pub(super) fn decode(octets: &[u8], content_type: Option<&str>) -> String {
+pub(super) fn decode(bytes: &[u8], content_type: Option<&str>) -> String {
     let named = content_type.and_then(charset).or_else(|| {
         const HEAD: usize = 1024;
-        let head: String = octets.iter().take(HEAD).map(|b| char::from(*b)).collect();
+        let head: String = bytes.iter().take(HEAD).map(|b| char::from(*b)).collect();
         charset(&head).or_else(|| Encoding::for_label(quoted(&head, "encoding=")?.as_bytes()))
     });
-    match (named, std::str::from_utf8(octets)) {
-        (Some(encoding), _) if encoding != encoding_rs::UTF_8 => encoding.decode(octets).0.into_owned(),
+    match (named, std::str::from_utf8(bytes)) {
+        (Some(encoding), _) if encoding != encoding_rs::UTF_8 => encoding.decode(bytes).0.into_owned(),
         (_, Ok(text)) => text.trim_start_matches('\u{feff}').to_owned(),
-        (_, Err(_)) => encoding_rs::WINDOWS_1252.decode(octets).0.into_owned(),
+        (_, Err(_)) => encoding_rs::WINDOWS_1252.decode(bytes).0.into_owned(),
     }
 }
 

@@ -7,14 +7,14 @@ use sha2::Sha256;
 
 /// A challenge that can be answered.
 #[derive(Clone, Debug)]
-pub(super) enum Challenge {
+pub(super) enum AuthChallenge {
     Basic,
-    Digest(Digest),
+    Digest(DigestChallenge),
 }
 
 /// A digest challenge, and how often it was answered.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Digest {
+pub(super) struct DigestChallenge {
     realm: String,
     nonce: String,
     opaque: Option<String>,
@@ -52,14 +52,14 @@ impl Algorithm {
 }
 
 /// The strongest challenge of an answer that can be met.
-pub(super) fn challenge(headers: &HeaderMap) -> Option<Challenge> {
+pub(super) fn challenge(headers: &HeaderMap) -> Option<AuthChallenge> {
     let texts: Vec<&str> =
         headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok()).collect();
     let all: Vec<(String, Vec<(String, String)>)> = texts.iter().flat_map(|text| parse(text)).collect();
     let digests =
         all.iter().filter(|(scheme, _)| scheme == "digest").filter_map(|(_, fields)| digest(fields));
-    let basic = all.iter().any(|(scheme, _)| scheme == "basic").then_some(Challenge::Basic);
-    digests.max_by_key(|digest| digest.algorithm).map(Challenge::Digest).or(basic)
+    let basic = all.iter().any(|(scheme, _)| scheme == "basic").then_some(AuthChallenge::Basic);
+    digests.max_by_key(|digest| digest.algorithm).map(AuthChallenge::Digest).or(basic)
 }
 
 /// Schemes with their fields; several may share one header (RFC 9110 section 11.6.1).
@@ -99,7 +99,7 @@ fn parts(text: &str) -> Vec<&str> {
     split.map(str::trim).filter(|part| !part.is_empty()).collect()
 }
 
-fn digest(fields: &[(String, String)]) -> Option<Digest> {
+fn digest(fields: &[(String, String)]) -> Option<DigestChallenge> {
     let field = |name: &str| fields.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str());
     let named = field("algorithm").unwrap_or("MD5").to_ascii_lowercase();
     let (name, session) = named.strip_suffix("-sess").map_or((named.as_str(), false), |name| (name, true));
@@ -114,7 +114,7 @@ fn digest(fields: &[(String, String)]) -> Option<Digest> {
     if qop.is_some() && !auth {
         return None;
     }
-    Some(Digest {
+    Some(DigestChallenge {
         realm: field("realm")?.to_owned(),
         nonce: field("nonce")?.to_owned(),
         opaque: field("opaque").map(str::to_owned),
@@ -126,35 +126,35 @@ fn digest(fields: &[(String, String)]) -> Option<Digest> {
     })
 }
 
-impl Challenge {
+impl AuthChallenge {
     /// True when the login was right and only the nonce too old.
     pub(super) fn stale(&self) -> bool {
-        matches!(self, Challenge::Digest(digest) if digest.stale)
+        matches!(self, AuthChallenge::Digest(digest) if digest.stale)
     }
 
     /// The Authorization header of one request; `None` when the system has no randomness.
     pub(super) fn answer(&mut self, user: &str, password: &str, method: &str, uri: &str) -> Option<String> {
         match self {
-            Challenge::Basic => {
+            AuthChallenge::Basic => {
                 let pair = data_encoding::BASE64.encode(format!("{user}:{password}").as_bytes());
                 Some(format!("Basic {pair}"))
             }
-            Challenge::Digest(digest) => {
-                let mut octets = [0; 16];
-                getrandom::fill(&mut octets).ok()?;
+            AuthChallenge::Digest(digest) => {
+                let mut bytes = [0; 16];
+                getrandom::fill(&mut bytes).ok()?;
                 digest.count += 1;
-                let cnonce = data_encoding::HEXLOWER.encode(&octets);
+                let cnonce = data_encoding::HEXLOWER.encode(&bytes);
                 Some(digest.answer(user, password, method, uri, &cnonce))
             }
         }
     }
 }
 
-impl Digest {
+impl DigestChallenge {
     /// RFC 7616 section 3.4.
     fn answer(&self, user: &str, password: &str, method: &str, uri: &str, cnonce: &str) -> String {
         let hash = |text: String| self.algorithm.hash(&text);
-        let Digest { realm, nonce, .. } = self;
+        let DigestChallenge { realm, nonce, .. } = self;
         let mut a1 = hash(format!("{user}:{realm}:{password}"));
         if self.session {
             a1 = hash(format!("{a1}:{nonce}:{cnonce}"));
@@ -205,7 +205,9 @@ mod tests {
             (&[md5][..], "8ca523f5e9506fed4657c9700eebdbec"),
             (&[md5, sha][..], "753927fa0e85d155564e2e272a28d1802ca10daf4496794697cf8db5856cb6c1"),
         ] {
-            let Some(Challenge::Digest(mut digest)) = challenge(&headers(offer)) else { panic!("no digest") };
+            let Some(AuthChallenge::Digest(mut digest)) = challenge(&headers(offer)) else {
+                panic!("no digest")
+            };
             digest.count = 1;
             let header = digest.answer("Mufasa", "Circle of Life", "GET", "/dir/index.html", cnonce);
             assert!(header.contains(&format!("response=\"{response}\"")), "{header}");
@@ -216,8 +218,8 @@ mod tests {
     fn the_strongest_challenge_is_taken_and_unknown_ones_are_not() {
         let both = headers(&["Basic realm=\"a, b\", Digest realm=\"c\", nonce=\"n\", stale=TRUE"]);
         let taken = challenge(&both).unwrap();
-        assert!(matches!(&taken, Challenge::Digest(digest) if digest.realm == "c") && taken.stale());
-        assert!(matches!(challenge(&headers(&["Basic realm=x"])), Some(Challenge::Basic)));
+        assert!(matches!(&taken, AuthChallenge::Digest(digest) if digest.realm == "c") && taken.stale());
+        assert!(matches!(challenge(&headers(&["Basic realm=x"])), Some(AuthChallenge::Basic)));
         assert!(challenge(&headers(&["Negotiate"])).is_none());
         assert!(challenge(&headers(&["Digest realm=\"x\", nonce=\"n\", qop=\"auth-int\""])).is_none());
     }

@@ -23,19 +23,21 @@ pub(crate) async fn serve(answer: impl Fn(Request) -> Response + Clone + Send + 
     port
 }
 
-fn visit(ports: &[u16]) -> Visit {
-    let access = Access { ip: "127.0.0.1".parse().unwrap(), ports: ports.to_vec(), login: None, pin: None };
-    Visit::new(access, ports[0]).unwrap()
+fn visit(ports: &[u16]) -> HttpSession {
+    let access =
+        HttpAccess { ip: "127.0.0.1".parse().unwrap(), ports: ports.to_vec(), login: None, pin: None };
+    HttpSession::new(access, ports[0]).unwrap()
 }
 
-fn with_login(port: u16) -> Visit {
+fn with_login(port: u16) -> HttpSession {
     with_pin(port, None)
 }
 
 /// With a login, of a device that had this certificate before.
-fn with_pin(port: u16, pin: Option<Fingerprint>) -> Visit {
-    let login = Some(Arc::new(Login::new("viewer", "top secret")));
-    Visit::new(Access { ip: "127.0.0.1".parse().unwrap(), ports: vec![port], login, pin }, port).unwrap()
+fn with_pin(port: u16, pin: Option<Fingerprint>) -> HttpSession {
+    let login = Some(Arc::new(DeviceLogin::new("viewer", "top secret")));
+    HttpSession::new(HttpAccess { ip: "127.0.0.1".parse().unwrap(), ports: vec![port], login, pin }, port)
+        .unwrap()
 }
 
 fn redirect(to: String) -> Response {
@@ -65,30 +67,31 @@ async fn redirects_stay_on_the_device() {
     let page = visit(&[door, inside]).get("/same", None).await.unwrap();
     assert_eq!((page.path.as_str(), page.text.as_str()), ("/page?x=1", "inside"));
     for path in ["/port", "/host", "/name", "/file", "/login"] {
-        assert_eq!(visit(&[door, inside]).get(path, None).await.unwrap_err(), WebError::Elsewhere, "{path}");
+        assert_eq!(visit(&[door, inside]).get(path, None).await.unwrap_err(), WebError::OffDevice, "{path}");
     }
-    assert_eq!(visit(&[door]).get("/round", None).await.unwrap_err(), WebError::TooMuch);
-    assert_eq!(visit(&[door]).get("@127.0.0.2/", None).await.unwrap_err(), WebError::Elsewhere);
+    assert_eq!(visit(&[door]).get("/round", None).await.unwrap_err(), WebError::LimitExceeded);
+    assert_eq!(visit(&[door]).get("@127.0.0.2/", None).await.unwrap_err(), WebError::OffDevice);
     assert_eq!(hits.load(Ordering::SeqCst), 0);
 }
 
 #[test]
 fn ports_that_print_are_never_opened() {
     for port in PRINTING_PORTS {
-        let access = Access { ip: "127.0.0.1".parse().unwrap(), ports: vec![port], login: None, pin: None };
-        assert_eq!(Visit::new(access, port).err(), Some(WebError::Elsewhere));
+        let access =
+            HttpAccess { ip: "127.0.0.1".parse().unwrap(), ports: vec![port], login: None, pin: None };
+        assert_eq!(HttpSession::new(access, port).err(), Some(WebError::OffDevice));
     }
 }
 
 #[tokio::test]
 async fn sizes_and_requests_are_bounded() {
     let port = serve(|request| match request.uri().path() {
-        "/huge" => vec![b'x'; MAX_PAGE + 1].into_response(),
+        "/huge" => vec![b'x'; MAX_PAGE_BYTES + 1].into_response(),
         _ => "page".into_response(),
     })
     .await;
     let mut visit = visit(&[port]);
-    assert_eq!(visit.get("/huge", None).await.unwrap_err(), WebError::TooMuch);
+    assert_eq!(visit.get("/huge", None).await.unwrap_err(), WebError::LimitExceeded);
     let mut answered = 0;
     while visit.get("/", None).await.is_ok() {
         answered += 1;
@@ -242,7 +245,7 @@ async fn who_takes_over_a_later_connection_gets_no_login() {
 #[tokio::test]
 async fn silence_and_noise_are_told_apart() {
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
-    assert_eq!(visit(&[closed]).get("/", None).await.unwrap_err(), WebError::Silent);
+    assert_eq!(visit(&[closed]).get("/", None).await.unwrap_err(), WebError::NoAnswer);
     let noisy = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = noisy.local_addr().unwrap().port();
     tokio::spawn(async move {
@@ -256,10 +259,10 @@ async fn silence_and_noise_are_told_apart() {
 
 #[test]
 fn passwords_stay_out_of_debug_output() {
-    let access = Access {
+    let access = HttpAccess {
         ip: "127.0.0.1".parse().unwrap(),
         ports: vec![80],
-        login: Some(Arc::new(Login::new("viewer", "top secret"))),
+        login: Some(Arc::new(DeviceLogin::new("viewer", "top secret"))),
         pin: None,
     };
     assert!(!format!("{access:?}").contains("secret"));
@@ -286,8 +289,8 @@ async fn any_status_is_fetched_and_a_redirect_may_be_left_alone() {
     let left = visit.load(&url("/away"), None).await.unwrap();
     assert_eq!((left.status, left.location.as_deref()), (302, Some("/there")));
     for elsewhere in ["http://127.0.0.2/", "file:///etc/passwd", "ftp://127.0.0.1/", "nonsense"] {
-        assert_eq!(visit.load(elsewhere, None).await.unwrap_err(), WebError::Elsewhere, "{elsewhere}");
+        assert_eq!(visit.load(elsewhere, None).await.unwrap_err(), WebError::OffDevice, "{elsewhere}");
     }
     visit.limit_page(3);
-    assert_eq!(visit.fetch("/there").await.unwrap_err(), WebError::TooMuch);
+    assert_eq!(visit.fetch("/there").await.unwrap_err(), WebError::LimitExceeded);
 }

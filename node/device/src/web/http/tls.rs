@@ -34,21 +34,21 @@ impl fmt::Debug for Fingerprint {
 
 /// The first certificate that a visit met beside the pinned one.
 #[derive(Clone, Debug)]
-pub(super) struct Seen {
+pub(super) struct NewCertSlot {
     pin: Option<Fingerprint>,
     new: Arc<Mutex<Option<Fingerprint>>>,
 }
 
-impl Seen {
-    pub(super) fn beside(pin: Option<Fingerprint>) -> Seen {
-        Seen { pin, new: Arc::default() }
+impl NewCertSlot {
+    pub(super) fn with_pin(pin: Option<Fingerprint>) -> NewCertSlot {
+        NewCertSlot { pin, new: Arc::default() }
     }
 
     pub(super) fn get(&self) -> Option<Fingerprint> {
         *self.new.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn put(&self, fingerprint: Fingerprint) {
+    fn record(&self, fingerprint: Fingerprint) {
         if self.pin != Some(fingerprint) {
             self.new.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(fingerprint);
         }
@@ -60,10 +60,10 @@ impl Seen {
 ///
 /// # Errors
 /// Never with `ring`, which has both versions.
-pub(super) fn config(seen: &Seen, only: Option<Fingerprint>) -> Result<ClientConfig, Error> {
+pub(super) fn config(seen: &NewCertSlot, only: Option<Fingerprint>) -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let algorithms = provider.signature_verification_algorithms;
-    let recorder = Arc::new(Recorder { seen: seen.clone(), only, algorithms });
+    let recorder = Arc::new(RecordingVerifier { seen: seen.clone(), only, algorithms });
     let config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?
         .dangerous()
@@ -73,17 +73,17 @@ pub(super) fn config(seen: &Seen, only: Option<Fingerprint>) -> Result<ClientCon
 }
 
 #[derive(Debug)]
-struct Recorder {
-    seen: Seen,
+struct RecordingVerifier {
+    seen: NewCertSlot,
     only: Option<Fingerprint>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Recorder {
+impl RecordingVerifier {
     /// Judges a certificate by what became of the signature with its key. Old devices have certificates of X.509
     /// version 1, which the verifier cannot read: those pass unproven, and count as none. A signature that is wrong
     /// never passes.
-    fn judge(
+    fn check_certificate(
         &self,
         cert: &CertificateDer<'_>,
         verdict: Result<HandshakeSignatureValid, Error>,
@@ -96,7 +96,7 @@ impl Recorder {
             other => other?,
         };
         let met = Fingerprint::of(cert);
-        self.seen.put(met);
+        self.seen.record(met);
         if self.only.is_some_and(|only| only != met) {
             return Err(Error::InvalidCertificate(ApplicationVerificationFailure));
         }
@@ -104,7 +104,7 @@ impl Recorder {
     }
 }
 
-impl ServerCertVerifier for Recorder {
+impl ServerCertVerifier for RecordingVerifier {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,
@@ -123,7 +123,7 @@ impl ServerCertVerifier for Recorder {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.judge(cert, verify_tls12_signature(message, cert, dss, &self.algorithms))
+        self.check_certificate(cert, verify_tls12_signature(message, cert, dss, &self.algorithms))
     }
 
     fn verify_tls13_signature(
@@ -132,7 +132,7 @@ impl ServerCertVerifier for Recorder {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.judge(cert, verify_tls13_signature(message, cert, dss, &self.algorithms))
+        self.check_certificate(cert, verify_tls13_signature(message, cert, dss, &self.algorithms))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -150,9 +150,9 @@ mod tests {
         let cert = CertificateDer::from(vec![1, 2, 3]);
         let judge = |only| {
             let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
-            let recorder = Recorder { seen: Seen::beside(None), only, algorithms };
+            let recorder = RecordingVerifier { seen: NewCertSlot::with_pin(None), only, algorithms };
             let unread = Err(Error::InvalidCertificate(CertificateError::BadEncoding));
-            (recorder.judge(&cert, unread).is_ok(), recorder.seen.get())
+            (recorder.check_certificate(&cert, unread).is_ok(), recorder.seen.get())
         };
         assert_eq!(judge(None), (true, None));
         assert_eq!(judge(Some(Fingerprint::of(&cert))), (false, None));

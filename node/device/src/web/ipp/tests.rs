@@ -6,18 +6,18 @@ use super::*;
 
 /// An answer with these attributes of a printer: tag, name, value.
 fn answer(status: u16, attributes: &[(u8, &str, &[u8])]) -> Vec<u8> {
-    let mut octets = vec![1, 1];
-    octets.extend(status.to_be_bytes());
-    octets.extend([0, 0, 0, 1, PRINTER]);
+    let mut bytes = vec![1, 1];
+    bytes.extend(status.to_be_bytes());
+    bytes.extend([0, 0, 0, 1, PRINTER]);
     for (tag, name, value) in attributes {
-        octets.push(*tag);
+        bytes.push(*tag);
         for part in [name.as_bytes(), value] {
-            octets.extend(u16::try_from(part.len()).unwrap().to_be_bytes());
-            octets.extend(part);
+            bytes.extend(u16::try_from(part.len()).unwrap().to_be_bytes());
+            bytes.extend(part);
         }
     }
-    octets.push(END);
-    octets
+    bytes.push(END);
+    bytes
 }
 
 const TEXT: u8 = 0x41;
@@ -29,15 +29,15 @@ const MODEL: (u8, &str, &[u8]) = (TEXT, "printer-make-and-model", b"HP LaserJet 
 
 #[test]
 fn the_question_is_get_printer_attributes() {
-    let octets = question("ipp://127.0.0.1:631/ipp/print").unwrap();
+    let bytes = attributes_request("ipp://127.0.0.1:631/ipp/print").unwrap();
     // Version 1.1, operation 0x000b (RFC 8011 section 5.4.15).
-    assert_eq!(octets[..4], [1, 1, 0, 0x0b]);
-    assert!(question("not a uri").is_none());
+    assert_eq!(bytes[..4], [1, 1, 0, 0x0b]);
+    assert!(attributes_request("not a uri").is_none());
 }
 
 #[test]
 fn state_reasons_and_levels_become_words() {
-    let octets = answer(
+    let bytes = answer(
         0x0001,
         &[
             MODEL,
@@ -58,7 +58,7 @@ fn state_reasons_and_levels_become_words() {
             (INTEGER, "", &[0, 0, 0, 95]),
         ],
     );
-    let reading = read(&octets, "ipp:/x").unwrap();
+    let reading = read(&bytes, "ipp:/x").unwrap();
     assert_eq!(reading.status, Some(Status::Stopped));
     assert_eq!(reading.conditions, [Condition::LowToner, Condition::Jammed, Condition::WasteNearFull]);
     assert_eq!(reading.facts.serial.as_deref(), Some("CNDCJ9P3Q1"));
@@ -85,7 +85,7 @@ fn errors_queues_and_lists_of_printers_are_no_device() {
 #[test]
 fn values_that_the_codec_chokes_on_cost_themselves_only() {
     let long = vec![b'x'; 5_000];
-    let octets = answer(
+    let bytes = answer(
         0,
         &[
             MODEL,
@@ -97,7 +97,7 @@ fn values_that_the_codec_chokes_on_cost_themselves_only() {
             (0x34, "media-col-ready", b"x"),
         ],
     );
-    let reading = read(&octets, "").unwrap();
+    let reading = read(&bytes, "").unwrap();
     assert_eq!(reading.facts.model.as_deref(), Some("HP LaserJet M605"));
     assert_eq!(reading.facts.name.as_deref(), Some("P1"));
     assert_eq!((reading.status, &reading.facts.location, reading.display), (None, &None, None));
@@ -105,31 +105,31 @@ fn values_that_the_codec_chokes_on_cost_themselves_only() {
 
 #[test]
 fn lists_of_different_lengths_are_nobodys() {
-    let octets = answer(
+    let bytes = answer(
         0,
         &[MODEL, (NAME, "marker-names", b"A"), (NAME, "", b"B"), (INTEGER, "marker-levels", &[0, 0, 0, 9])],
     );
-    assert!(read(&octets, "").unwrap().supplies.is_empty());
+    assert!(read(&bytes, "").unwrap().supplies.is_empty());
 }
 
 proptest! {
     #[test]
-    fn noise_is_survived(octets in proptest::collection::vec(any::<u8>(), 0..400)) {
-        let _reading = read(&octets, "");
+    fn noise_is_survived(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
+        let _reading = read(&bytes, "");
     }
 
     #[test]
     fn broken_answers_are_survived(at in 0_usize..200, octet in any::<u8>(), cut in 0_usize..250) {
-        let mut octets = answer(0, &[
+        let mut bytes = answer(0, &[
             MODEL,
             (TEXT, "printer-device-id", b"MFG:EPSON;SN:565A52503332363264;"),
             (0x30, "printer-supply", b"type=toner;maxcapacity=100;level=70;colorantname=black;"),
             (NAME, "marker-names", b"Black"),
             (INTEGER, "marker-levels", &[0, 0, 0, 9]),
         ]);
-        let at = at % octets.len();
-        octets[at] = octet;
-        octets.truncate(cut.max(8));
-        let _reading = read(&octets, "");
+        let at = at % bytes.len();
+        bytes[at] = octet;
+        bytes.truncate(cut.max(8));
+        let _reading = read(&bytes, "");
     }
 }

@@ -12,19 +12,19 @@ use quire_proto::store::Member;
 use tokio::io::AsyncBufReadExt as _;
 use tonic::{Code, Response, Status};
 
-use super::{CONNECT, Net, dial, over, server_name};
+use super::{CONNECT_TIMEOUT, RpcClient, channel_over, dial, server_name};
 use crate::clock;
 
 /// How long one member may take altogether.
-const PATIENCE: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// So far apart, one of two clocks is wrong, milliseconds. Else a certificate has ended in truth.
-const APART_MS: u64 = 60_000;
+const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 /// By what it is known that certificates have ended by this clock, and by the other one.
-const ENDED: [&str; 2] = ["certificate expired", "CertificateExpired"];
+const EXPIRED_ERROR_TEXTS: [&str; 2] = ["certificate expired", "CertificateExpired"];
 
 /// A member that answered under its address.
 #[derive(Clone, Debug)]
-pub(crate) struct Look {
+pub(crate) struct MemberProbe {
     /// From the question to the answer, handshake not counted.
     pub(crate) took: Duration,
     /// Its clock less this node's.
@@ -37,57 +37,57 @@ pub(crate) struct Look {
 }
 
 /// What came of looking for a member.
-pub(crate) type Looked = (Member, io::Result<Look>);
+pub(crate) type MemberProbeResult = (Member, io::Result<MemberProbe>);
 
 /// Whether a member says so that this node was removed. This machine may forbid the connection, too.
-pub(crate) fn says_removed(error: &io::Error) -> bool {
+pub(crate) fn is_removed_error(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::PermissionDenied && error.raw_os_error().is_none()
 }
 
-impl Net {
+impl RpcClient {
     /// Looks for all of these members at once, each where it said last that it is.
-    pub(crate) async fn look_for(&self, members: Vec<Member>) -> Vec<Looked> {
+    pub(crate) async fn probe_members(&self, members: Vec<Member>) -> Vec<MemberProbeResult> {
         let each = members.into_iter().map(|member| async move {
-            let member = self.0.moved.place(member);
-            let looked = tokio::time::timeout(PATIENCE, self.look(&member)).await;
+            let member = self.0.moved.resolve(member);
+            let looked = tokio::time::timeout(PROBE_TIMEOUT, self.probe(&member)).await;
             (member, looked.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer"))))
         });
         futures::future::join_all(each).await
     }
 
-    async fn look(&self, member: &Member) -> io::Result<Look> {
-        let error = match self.ask(member).await {
-            Err(error) if ENDED.iter().any(|sign| error.to_string().contains(sign)) => error,
+    async fn probe(&self, member: &Member) -> io::Result<MemberProbe> {
+        let error = match self.request_status(member).await {
+            Err(error) if EXPIRED_ERROR_TEXTS.iter().any(|sign| error.to_string().contains(sign)) => error,
             looked => return looked,
         };
         // Who runs renews its certificate long before it ends.
-        match self.ask_time(member).await {
-            Ok(look) if look.ahead_ms.unsigned_abs() > APART_MS => Ok(look),
+        match self.request_time(member).await {
+            Ok(look) if look.ahead_ms.unsigned_abs() > MAX_CLOCK_SKEW_MS => Ok(look),
             _ => Err(error),
         }
     }
 
-    async fn ask(&self, member: &Member) -> io::Result<Look> {
+    async fn request_status(&self, member: &Member) -> io::Result<MemberProbe> {
         let mut stream = dial(&member.address, &self.0.connector, &server_name(member.id)).await?;
         // That it refuses this node's certificate comes behind the handshake, in place of its first word.
-        let word = tokio::time::timeout(CONNECT, stream.inner_mut().fill_buf()).await;
+        let word = tokio::time::timeout(CONNECT_TIMEOUT, stream.inner_mut().fill_buf()).await;
         if word.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??.is_empty() {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
-        let channel = over(stream).await?;
+        let channel = channel_over(stream).await?;
         let request = proto::LookRequest { envelope: Some(self.envelope(member.id, &member.incarnation)) };
         let asked = async move { RaftClient::new(channel).look(request).await };
         let (took, ahead_ms, reply) = timed(asked, |reply: &proto::LookReply| reply.at_ms).await?;
-        Ok(Look { took, ahead_ms, version: reply.version, quorum: Some(reply.quorum) })
+        Ok(MemberProbe { took, ahead_ms, version: reply.version, quorum: Some(reply.quorum) })
     }
 
     /// Asks for the time alone, whatever certificates say of it.
-    async fn ask_time(&self, member: &Member) -> io::Result<Look> {
-        let connector = self.0.connector.timeless();
-        let channel = over(dial(&member.address, &connector, &server_name(member.id)).await?).await?;
+    async fn request_time(&self, member: &Member) -> io::Result<MemberProbe> {
+        let connector = self.0.connector.ignoring_expiry();
+        let channel = channel_over(dial(&member.address, &connector, &server_name(member.id)).await?).await?;
         let asked = async move { DoorClient::new(channel).clock(proto::ClockRequest {}).await };
         let (took, ahead_ms, _) = timed(asked, |reply: &proto::ClockReply| reply.at_ms).await?;
-        Ok(Look { took, ahead_ms, version: member.version.clone(), quorum: None })
+        Ok(MemberProbe { took, ahead_ms, version: member.version.clone(), quorum: None })
     }
 }
 
@@ -96,9 +96,9 @@ async fn timed<T>(
     asked: impl Future<Output = Result<Response<T>, Status>>,
     at_ms: fn(&T) -> u64,
 ) -> io::Result<(Duration, i64, T)> {
-    let (now, started) = (clock::now().0, clock::steady());
-    let answered = tokio::time::timeout(CONNECT, asked).await;
-    let took = clock::steady().saturating_duration_since(started);
+    let (now, started) = (clock::now().0, clock::monotonic());
+    let answered = tokio::time::timeout(CONNECT_TIMEOUT, asked).await;
+    let took = clock::monotonic().saturating_duration_since(started);
     let reply = answered.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?.map_err(|status| {
         let removed = status.code() == Code::PermissionDenied;
         let kind = if removed { io::ErrorKind::PermissionDenied } else { io::ErrorKind::Other };
