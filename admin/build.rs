@@ -1,4 +1,5 @@
-//! Rebuilds when a migration is added: they are embedded at compile time.
+//! Build script that triggers a rebuild when a SQL migration is added, since migrations are embedded at
+//! compile time.
 
 fn main() {
     println!("cargo:rerun-if-changed=migrations");

@@ -1,4 +1,5 @@
-//! Compiles the schema with a compiler in Rust, so that nobody needs protoc.
+//! Build script that compiles the schema with `protox`, a protobuf compiler in Rust, so `protoc` is not
+//! needed.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=schema");

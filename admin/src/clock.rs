@@ -1,4 +1,5 @@
-//! What time it is. The only file of this crate that asks; everything else takes it as an argument.
+//! The wall clock. No other file of this crate reads it directly; the store and billing take the time as an
+//! argument.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -1,13 +1,17 @@
-//! Receives: the Web Admin, where the clusters of all sites report to.
+//! The Web Admin: the server to which the clusters of all sites report.
 //!
-//! [`Server::start`] is what tests and the `serve` command use; [`cli`] is the command line. The modules, from
-//! the bottom: `clock` and `secret` know nothing; `tls` and `listener` are the door; `database` connects to SQLite or
-//! PostgreSQL; `store`, `intake`, `device`, `tally`, `month_ends`, `history`, `bills`, `selection`, `listing`, `usage`,
-//! `jobs`, `bundles` and `users` are what is kept there, and all but `selection`, `listing` and `usage` write; `enroll` and
-//! `link` answer clusters; `api` and `pages` answer people.
+//! [`Server::start`] is the entry point for the `serve` command and for tests; [`cli`] is the command line.
 //!
-//! Architecture Invariant: what a site is told to be received is on disk; a site has one stream, that of the
-//! highest epoch ever accepted.
+//! - `clock`: the wall clock.
+//! - `store`: the SQLite or PostgreSQL database with sites, devices, readings, alerts and API tokens.
+//! - `billing`: tallies, usage reports and monthly bills.
+//! - `link`: TLS, enrolment and the gRPC streams of clusters.
+//! - `console`: pages and HTTP API for users.
+//! - `sim`: a test API that feeds the store without a network.
+//!
+//! Invariant: whatever is acknowledged to a site is on disk.
+//!
+//! Invariant: a site has one stream, that of the highest epoch ever accepted.
 
 pub mod billing;
 pub mod cli;
@@ -42,13 +46,13 @@ use crate::store::{AdminStore, AdminStoreError};
 /// A link whose other end vanished (a suspended VM) is gone after 25 seconds: on a thin line, a site's answer waits behind its batches.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
-/// How soon a revocation or a job of the command line reaches a live stream. Looking costs one short question.
+/// How soon a revocation or a job from the command line reaches a live stream. A poll is one short query.
 const DATABASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Old readings are thinned out in pieces, and others write in between. A million devices need three a second.
 const THIN_OUT_PAUSE: Duration = Duration::from_millis(100);
-/// How often it is asked whether more have become old.
+/// How often to check whether more readings have become old enough to thin out.
 const THIN_OUT_INTERVAL: Duration = Duration::from_secs(60);
-/// So long sites may bring what waited while nobody served, before a month becomes final without it.
+/// Time after startup in which sites can deliver their backlog, before a month is finalised without it.
 const CATCH_UP_PERIOD: Duration = Duration::from_secs(60 * 60);
 /// A connection has one link or one call of enrolment, and room for the next.
 const STREAMS_PER_CONNECTION: u32 = 2;
@@ -59,7 +63,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_ATTEMPTS: u32 = 10;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
-/// How to serve.
+/// Configuration of a [`Server`].
 #[derive(Clone, Debug)]
 pub struct ServerOptions {
     /// Where the keys and the bundles are, and the database unless it is elsewhere.
@@ -227,11 +231,11 @@ fn lock_file(dir: &Path) -> anyhow::Result<File> {
     link::tls::open_private(&dir.join("serve.lock"))
 }
 
-/// Stands in the data directory of a Web Admin whose database is a server.
+/// Marker file in the data directory of a Web Admin that uses a database server.
 const EXTERNAL_DATABASE_MARKER: &str = "database-is-elsewhere";
 
-/// Without `--database`, a command would make an empty database beside the keys of a Web Admin that has one elsewhere, and
-/// print codes that nobody takes.
+/// Fails if `--database` is missing although this Web Admin uses a database server. The command would
+/// otherwise create an empty database beside the keys, and print codes that no server accepts.
 fn check_database_location(dir: &Path, server: Option<&DatabaseUrl>) -> anyhow::Result<()> {
     let marker = dir.join(EXTERNAL_DATABASE_MARKER);
     if server.is_none() && marker.exists() && !dir.join("admin.db").exists() {
@@ -250,8 +254,8 @@ pub(crate) fn is_served(dir: &Path) -> bool {
     lock_file(dir).is_ok_and(|file| matches!(file.try_lock_shared(), Err(std::fs::TryLockError::WouldBlock)))
 }
 
-/// Notices what other processes (the command line, another server) write, and lets streams and pages look again. A
-/// database that goes away may come back: until then every stream that needs it ends, and its site tries again.
+/// Polls for writes of other processes (the command line, another server), and wakes streams and live pages.
+/// While the database is unreachable it keeps trying; streams that need it end, and their sites retry.
 async fn poll_database(
     store: AdminStore,
     links: Arc<LinkRegistry>,
@@ -287,8 +291,8 @@ async fn poll_database(
     ("watch", Ok(()))
 }
 
-/// Stores the bills of months that become final, and thins out old readings, so that the disk does not fill up. It may end
-/// anywhere: each piece is a transaction.
+/// Stores the bills of months that become final, and thins out old readings to save disk space. It can be
+/// cancelled at any point: each step is a transaction.
 async fn run_maintenance(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
     let started = tokio::time::Instant::now();
     let thinning = async {

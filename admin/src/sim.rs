@@ -1,5 +1,6 @@
-//! A site's stream without certificates, sockets and this machine's clock, for tests that live through months of a site
-//! (`tests/tests/bills`). No part of the Web Admin's work; a door for tests.
+//! Test API: a site's stream without certificates, sockets or the wall clock.
+//!
+//! `tests/tests/bills` uses it to simulate months of a site. The server does not use it.
 
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -12,7 +13,7 @@ pub use crate::link::{LOG_CONFLICTS, LOG_DUPLICATES};
 use crate::store::secret;
 use crate::store::{AdminStore, AuthorizedSite, LinkError, SiteRegistration};
 
-/// The same store, whose months begin at another zone's midnight.
+/// The same store, with months that begin at midnight in `zone`.
 pub fn with_time_zone(mut store: AdminStore, zone: TimeZone) -> AdminStore {
     store.zone = zone;
     store
@@ -67,7 +68,7 @@ impl EnrolledSite {
     }
 }
 
-/// One stream.
+/// One admitted stream of an [`EnrolledSite`].
 #[derive(Clone, Debug)]
 pub struct SiteStream {
     store: AdminStore,
@@ -75,10 +76,10 @@ pub struct SiteStream {
 }
 
 impl SiteStream {
-    /// Stores a batch that came at this time; answers through which entry it is there.
+    /// Stores a batch that arrives at `now`. Returns the outbox number that is acknowledged.
     ///
     /// # Errors
-    /// When another stream took this one's place, the batch is not understood, or the store fails.
+    /// When another stream has replaced this one, the batch is malformed, or the store fails.
     pub async fn store_batch(
         &self,
         first_seq: u64,

@@ -1,4 +1,5 @@
-//! The tests of the other files on PostgreSQL, and what only a database with many writers can get wrong.
+//! Tests on PostgreSQL: those of `suite/`, and the failures that only a database with concurrent writers
+//! can have.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 
@@ -16,7 +17,7 @@ use quire_proto::upstream::{Batch, from_site, to_site};
 use site::{AdminFixture, MockSiteCluster, database, enrolled, entries, received};
 use sqlx::Executor as _;
 
-/// A second server on the database of the first.
+/// Starts a second server on the database of the first.
 async fn second_server(first: &tempfile::TempDir) -> (tempfile::TempDir, AdminFixture) {
     let dir = tempfile::tempdir().unwrap();
     std::fs::copy(first.path().join("ca.pem"), dir.path().join("ca.pem")).unwrap();
@@ -94,7 +95,7 @@ async fn pages_of_readings_leave_none_out() {
     admin.stop().await;
 }
 
-/// Until a statement that begins so waits for what somebody else has locked.
+/// Waits until a statement with this prefix is blocked by another session's lock.
 async fn wait_until_blocked(dir: &tempfile::TempDir, statement: &str) {
     wait_until_n_blocked(dir, statement, 1).await;
 }

@@ -1,7 +1,8 @@
-//! Decides: identity, planning, scheduling, replicated state and outbox.
+//! The cluster's decision logic: replicated state, device identity, metering, planning, scheduling and the
+//! outbox.
 //!
-//! Architecture Invariant: this crate does no I/O, reads no clock, draws no random numbers and spawns
-//! nothing; its manifest and `.clippy.toml` keep it so. Time is an argument.
+//! Invariant: this crate does no I/O, reads no clock, draws no random numbers and spawns nothing. Its
+//! manifest and `.clippy.toml` enforce that. Time is an argument.
 
 pub mod alert;
 pub mod discovery;

@@ -1,5 +1,5 @@
-//! Writes the seeds of the fuzz targets, a directory each, for `make fuzz`: `fuzz_seeds DIR` writes them and prints the
-//! targets' names.
+//! Seed corpus generator for `make fuzz`. `fuzz_seeds DIR` writes one directory of seeds for each fuzz target
+//! and prints the targets' names.
 #![allow(clippy::print_stdout, clippy::unwrap_used)]
 
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
-//! Makes a data directory of a node that knows very many devices, to see what they cost: memory of the node that is
-//! started on it, disk, time of a start.
+//! Generator of a data directory with very many devices, to measure a node's memory, disk use and startup
+//! time.
 //!
-//! `cargo run --release --example many_devices -- DIR 100000`, then `quire node --data-dir DIR`. The devices live on
-//! loopback addresses, in units that the node owns, and were read just now.
+//! Run `cargo run --release --example many_devices -- DIR 100000`, then `quire node --data-dir DIR`. The
+//! devices have loopback addresses, lie in units that the node owns, and count as just read.
 
 #![allow(clippy::print_stdout, reason = "an example says what it found")]
 

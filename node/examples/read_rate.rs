@@ -1,10 +1,16 @@
-//! What reads cost on this machine: `cargo run --release --example read_rate -- [DEVICES] [ROUNDS] [DELAY_MS] [LOSS_PERMILLE] [SUPPLIES]`.
+//! Benchmark of repeated reads on this host.
 //!
-//! A thread of this program answers on all of 127.0.0.0/8 for DEVICES printers with SUPPLIES supplies each, after a
-//! delay, losing packets both ways. Every device is read once in full, unmeasured; then ROUNDS times again, all devices
-//! at the same time. A repeated read of 21 supplies asks for 25 objects. One JSON object comes out: `reads`, `failed`,
-//! `seconds`, `cpu_seconds` (of all threads but the responder's), `in_flight_max`, `rss_kib` (peak, above what it was before
-//! the first read), and what a read took in packets and octets of UDP payload, both ways.
+//! ```text
+//! cargo run --release --example read_rate -- [DEVICES] [ROUNDS] [DELAY_MS] [LOSS_PERMILLE] [SUPPLIES]
+//! ```
+//!
+//! A thread of this program answers on all of 127.0.0.0/8 for DEVICES printers with SUPPLIES supplies each,
+//! with a delay and with loss in both directions. Every device is read once in full, unmeasured. Then all
+//! devices are read concurrently, ROUNDS times. A repeated read of 21 supplies requests 25 objects.
+//!
+//! The output is one JSON object: `reads`, `failed`, `seconds`, `cpu_seconds` (all threads but the
+//! responder), `in_flight_max`, `rss_kib` (peak, above the level before the first read), `rss_known_kib` (the
+//! same after the full reads), and the packets and UDP payload bytes of one read, in both directions.
 #![allow(clippy::print_stdout, clippy::unwrap_used)]
 
 use std::collections::{HashMap, VecDeque};

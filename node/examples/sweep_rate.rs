@@ -1,8 +1,12 @@
-//! How fast a sweep goes on this machine: `cargo run --release --example sweep_rate -- [PREFIX] [RESPONDERS] [DELAY_MS] [LOSS_PERMILLE] [RETRIES]`.
+//! Benchmark of the sweep rate on this host.
 //!
-//! The addresses are a part of 127.0.0.0/8, all answered for by one thread of this program, which listens on
-//! all of them: it answers as RESPONDERS of them, evenly spread, after a delay and with losses, and is
-//! silent for the rest. So nothing leaves the machine and no privilege is needed.
+//! ```text
+//! cargo run --release --example sweep_rate -- [PREFIX] [RESPONDERS] [DELAY_MS] [LOSS_PERMILLE] [RETRIES]
+//! ```
+//!
+//! The swept addresses are part of 127.0.0.0/8, so no packet leaves the host and no privilege is needed. One
+//! thread of this program answers for RESPONDERS of them, evenly spread, with a delay and with loss. The
+//! other addresses stay silent.
 #![allow(clippy::print_stdout, clippy::unwrap_used)]
 
 use std::collections::VecDeque;

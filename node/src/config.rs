@@ -1,4 +1,5 @@
-//! How a node is started: flags, the optional file below them, and what the data directory remembers.
+//! Startup options of a node: flags, the optional `--config` file that they override, and the console address
+//! stored in the data directory.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -50,7 +51,7 @@ pub(crate) struct ConfigFile {
 /// Where the console listens unless told otherwise: this machine only.
 pub(crate) const DEFAULT_CONSOLE: &str = "127.0.0.1:7480";
 
-/// What later starts find in the data directory.
+/// File in the data directory that stores the console's address for later starts.
 const CONSOLE_FILE: &str = "console.toml";
 
 impl ConfigFile {
@@ -61,13 +62,13 @@ impl ConfigFile {
     }
 }
 
-/// The console's address of the last start, as the data directory remembers it.
+/// The console's address at the last start, from the data directory.
 pub(crate) fn stored_console_address(data_dir: &Path) -> anyhow::Result<Option<SocketAddr>> {
     let path = data_dir.join(CONSOLE_FILE);
     if path.exists() { Ok(ConfigFile::read(&path)?.console) } else { Ok(None) }
 }
 
-/// The console's address: as told, else as last time, else the default.
+/// The console's address: the given one, else the stored one, else the default.
 pub(crate) fn console_address(data_dir: &Path, told: Option<SocketAddr>) -> anyhow::Result<SocketAddr> {
     match told.or(stored_console_address(data_dir)?) {
         Some(address) => Ok(address),
@@ -75,7 +76,7 @@ pub(crate) fn console_address(data_dir: &Path, told: Option<SocketAddr>) -> anyh
     }
 }
 
-/// Remembers the console's address for the next start.
+/// Stores the console's address for the next start.
 pub(crate) fn store_console_address(data_dir: &Path, address: SocketAddr) -> anyhow::Result<()> {
     if stored_console_address(data_dir)? == Some(address) {
         return Ok(());

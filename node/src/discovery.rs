@@ -1,7 +1,8 @@
-//! `quire discover`: one pass over some targets with no cluster, and what the devices say.
+//! `quire discover`: a single scan of some targets without a cluster, with a read of each printer found.
 //!
-//! Never writes to a device, never asks an excluded address, never prints: whoever calls gets the
-//! findings one by one.
+//! The scan never writes to a device, never contacts an excluded address, and prints nothing: the caller
+//! receives each [`DiscoverEvent`] through a channel. `hops` adds targets from routers' tables, and `dedup`
+//! merges the addresses of one device.
 
 mod dedup;
 mod hops;
@@ -33,7 +34,7 @@ use crate::routes;
 use crate::snmp::{self, Credential, RetryPolicy, Snmp, SnmpAnswer, Sweep, SweepEvent, VarBind};
 use dedup::AddressSighting;
 
-/// What to do.
+/// What to scan, and how.
 pub(crate) struct DiscoverOptions {
     pub(crate) targets: Vec<ScanTarget>,
     pub(crate) port: u16,
@@ -77,7 +78,8 @@ impl DiscoverOptions {
     }
 }
 
-/// Addresses that are asked on several ports: there is a device on each, and whose the one web server is nobody knows.
+/// Addresses that are scanned on several ports. Each port has its own device, so the one web server cannot be
+/// attributed to any of them.
 #[derive(Default)]
 struct MultiPortHosts(Vec<IpSet>);
 
@@ -95,9 +97,9 @@ impl MultiPortHosts {
     }
 }
 
-/// What comes out, one by one.
+/// One item of a scan's output.
 pub(crate) enum DiscoverEvent {
-    /// A device in the contract's JSON. Devices come last, each once, in the order of their addresses.
+    /// A device as the JSON of `docs/api.md`. Devices come last, each once, in the order of their addresses.
     Device(Value),
     /// Something a human should know, once.
     Remark(String),
@@ -128,7 +130,7 @@ pub(crate) struct DiscoverSummary {
     pub(crate) packets_odd: u64,
 }
 
-/// What a pass would send, without sending it.
+/// The traffic that a scan would cause, computed without sending anything.
 #[derive(Debug, Serialize)]
 pub(crate) struct DiscoverEstimate {
     /// Addresses that would be asked.
@@ -171,7 +173,7 @@ fn peers(options: &DiscoverOptions) -> impl Iterator<Item = SocketAddr> + Send +
         .filter(move |peer| !exclude.contains(peer.ip()))
 }
 
-/// The addresses of prefixes and ranges that answered this machine's ARP or ND lately.
+/// The addresses within prefixes and ranges that recently answered this host's ARP or ND.
 fn known_neighbours(targets: &[ScanTarget]) -> Vec<ScanTarget> {
     let neighbours = routes::neighbours();
     let within = |target: &ScanTarget| {
@@ -223,12 +225,12 @@ fn explain_from(options: &DiscoverOptions, own: impl FnOnce() -> RouterView) -> 
     }
 }
 
-/// Devices being read at the same time: each has one request in flight, so this bounds memory and
-/// sockets at some megabytes while a slow device holds up nobody.
+/// Devices read concurrently. Each has one request in flight, so memory stays at a few megabytes and a slow
+/// device delays no other.
 const MAX_CONCURRENT_READS: usize = 1_000;
 
-/// Devices whose pages are read at the same time, one connection each: as many sockets, and page texts of a few
-/// megabytes in the worst case.
+/// Devices whose web pages are read concurrently, with one connection each. The pages take a few megabytes at
+/// worst.
 const MAX_CONCURRENT_VISITS: usize = 64;
 
 /// Runs the pass; findings go to `tell`. It ends early once `stop` is cancelled, with what was found until then.
@@ -263,7 +265,7 @@ pub(crate) async fn run(
     })
 }
 
-/// What pages and IPP add to a reading, when it is this device's turn.
+/// Fills the gaps in a reading from web pages and IPP, once a permit is free.
 async fn complete_from_web(
     visits: &Semaphore,
     asking: &WebReadOptions,
@@ -295,7 +297,7 @@ async fn read(
     if second.complete { second } else { first }
 }
 
-/// One pass in the making.
+/// State of a running scan.
 struct Scan {
     events: mpsc::Sender<DiscoverEvent>,
     summary: DiscoverSummary,
@@ -319,11 +321,12 @@ struct Scan {
 
 type ReadTasks = JoinSet<TaskOutcome>;
 
-/// What came of an address that answered.
+/// The result of a task for an address that responded.
 enum TaskOutcome {
-    /// The printers behind it, as [`address::seat`] counts them: none, one, or those of a print server.
+    /// The printers at the address, by their index in [`address::parse_endpoint`]: none, one, or a print
+    /// server's.
     Read(SocketAddr, Vec<(u32, Reading)>),
-    /// It fell silent, twice.
+    /// The device stopped responding during both attempts.
     Partial(SocketAddr, Box<Reading>),
     Admitted(SocketAddr, UsmLoginOutcome),
 }
@@ -349,7 +352,7 @@ impl Scan {
         }
     }
 
-    /// Routers, then the addresses, then the pages of those that are silent to SNMP.
+    /// Queries routers, sweeps the addresses, then tries the web pages of those that ignore SNMP.
     async fn execute(&mut self, snmp: &Snmp, mut options: DiscoverOptions) -> anyhow::Result<()> {
         if let Some(most) = options.hops {
             self.found = hops::explore(snmp, &self.engines, &options, most, &self.events).await?;
@@ -417,7 +420,8 @@ impl Scan {
         }
     }
 
-    /// True where nobody lives, but a router passed the question on to a subnet: who answered is asked himself.
+    /// True if the probed address seems to be a subnet's broadcast address. The responder is probed at its
+    /// own address.
     fn is_broadcast_reply(&self, peer: SocketAddr, from: SocketAddr) -> bool {
         ip_set::may_be_broadcast_for(peer.ip(), from.ip()) && self.asked.contains(from.ip())
     }
@@ -448,8 +452,8 @@ impl Scan {
         }
     }
 
-    /// Somebody answered: a printer is read. Without reads that is done alone to find out whether it is one, where its first
-    /// answer does not tell.
+    /// Starts a read if the responder may be a printer. With reads disabled, it is read only if the probe's
+    /// response does not show whether it is one.
     fn on_responder(
         &mut self,
         snmp: &Snmp,
@@ -497,7 +501,7 @@ impl Scan {
         });
     }
 
-    /// Printers on this machine's own cables: they are where it is.
+    /// Adds the printers on this host's USB and parallel ports, under the loopback address.
     async fn find_local_printers(&mut self) {
         let (ip, at) = (IpAddr::V4(Ipv4Addr::LOCALHOST), clock::now());
         for found in local::find(&LocalSources::default()).await {
@@ -528,7 +532,7 @@ impl Scan {
         });
     }
 
-    /// Ends the pass: who was met at several addresses is known only now.
+    /// Emits the devices. Only at the end is it known which addresses belong to one device.
     async fn emit_devices(&mut self) {
         self.summary.responders = self.responders.len() as u64;
         for device in dedup::devices(std::mem::take(&mut self.sightings)) {

@@ -1,8 +1,9 @@
-//! The decoders, as functions of octets that somebody else chose: what `make fuzz` runs under libFuzzer, and
-//! `tests/fuzz.rs` with a mutator of its own. No part of a node's work; a door for tests.
+//! Registry of fuzz targets: each decoder as a function of untrusted bytes. Test support; a node never runs
+//! it.
 //!
-//! A target must neither panic, nor hang, nor take memory without bound, whatever it is given, and it asserts what
-//! must hold of what it made. Seeds come from recordings where there are any, and from a few lines here.
+//! `make fuzz` runs the targets under libFuzzer, and `node/tests/fuzz.rs` runs them with its own mutator. On
+//! any input, a target must not panic, hang or allocate without bound, and it asserts the invariants of its
+//! output. Seeds come from device recordings, if the host has them, and from the samples in this file.
 
 use std::path::{Path, PathBuf};
 
@@ -25,7 +26,7 @@ use crate::device::fuzz as device;
 use crate::snmp::fuzz as snmp;
 use crate::snmp::fuzz_input::{FuzzInput, encode_chunks};
 
-/// One decoder, or a room full of them.
+/// One decoder, or a group of them.
 pub struct FuzzTarget {
     /// What the command line calls it.
     pub name: &'static str,

@@ -1,8 +1,17 @@
-//! What the leader does besides replicating: claims, plans, and settles who votes.
+//! The leader's periodic duties besides replication: its claim, the unit plan, membership, the cluster
+//! version and key rotation.
 //!
-//! Architecture Invariant: "I am leader" is never taken from Raft's state alone. Plans are made, and the
-//! upstream link is held, only under a claim that was committed in this leadership and is renewed by
-//! commits; its deadline counts from when the renewal was sent.
+//! Invariant: Raft's role alone never proves leadership. The leader plans, and holds the upstream link, only
+//! under a claim that was committed in its current term and is renewed by further commits. The claim's
+//! deadline counts from when the renewal was sent. The Web Admin also checks epochs, because the monotonic
+//! clock of a suspended host stands still.
+//!
+//! Each renewal lists the nodes that the leader hears and the state of the upstream link. So `status` on any
+//! node shows both a second later without a request, and the nodes know which of them share a zone's rate
+//! limit.
+//!
+//! The leader transfers leadership, as soon as another node can take it, if it is draining, is short of disk
+//! space, cannot hold the upstream link, or has a clock far off those of most other nodes.
 
 mod stale_reach;
 
@@ -35,7 +44,7 @@ const TICK: Duration = Duration::from_millis(200);
 /// Rows in one plan entry: about 100 KB, so that one entry holds up no heartbeat.
 const MAX_PLAN_ROWS: usize = 500;
 
-/// Lazy balancing looks so often, though nothing changed.
+/// Interval at which lazy balancing replans although nothing has changed.
 const REPLAN_INTERVAL_MS: u64 = 5_000;
 
 /// How long one of the leader's own commits may take.
@@ -65,7 +74,7 @@ struct PlanInputs {
     plan_epoch: u64,
     /// Id, zone, draining or in trouble, witness, alive.
     members: Vec<(u64, String, bool, bool, bool)>,
-    /// See [`Cluster::ways`].
+    /// See [`Cluster::reach_version`].
     ways: u64,
     /// Of routers and found segments.
     explored_index: u64,
@@ -115,7 +124,7 @@ impl Leader {
         Ok(())
     }
 
-    /// Tells the upstream link whether it may live, and under which epoch.
+    /// Publishes the epoch of the claim in force, if any; the upstream link runs only under one.
     fn publish_claim(&self) -> Option<Epoch> {
         let held = self.claim.held(clock::monotonic_millis());
         self.held.send_if_modified(|before| std::mem::replace(before, held) != held);
@@ -176,8 +185,8 @@ impl Leader {
         Ok(())
     }
 
-    /// A node that is being drained or short of disk, that cannot hold the upstream link, or whose clock is wrong, leads no
-    /// longer than until another can.
+    /// Transfers leadership, if another node can take it, when this one is draining, is short of disk space,
+    /// cannot hold the upstream link, or has a wrong clock.
     async fn step_down_if_unfit(&self, members: &[Member]) {
         let me = self.cluster.me().id;
         let unfit = members.iter().any(|member| member.id == me.0 && !is_fit_to_lead(member));
@@ -195,7 +204,7 @@ impl Leader {
         }
     }
 
-    /// Notes who is alive, and since when.
+    /// Records which members are alive, and since when.
     fn update_liveness(&mut self, members: &[Member]) {
         let (alive, term) = (self.alive(members), self.leading.map_or(0, |(term, _)| term));
         let lives = members.iter().map(|member| NodeId(member.id)).map(|id| (id, alive.contains(&id)));
@@ -353,7 +362,7 @@ impl Leader {
         members.iter().map(view).collect()
     }
 
-    /// Ways to segments that nobody wants any more are no news; the next look tries again where this fails.
+    /// Deletes the reachability rows of unused segments. After a failure, the next planning run tries again.
     async fn forget_reaches(&self, claim: Epoch, mut segments: Vec<String>) {
         segments.truncate(MAX_PLAN_ROWS);
         if segments.is_empty() {

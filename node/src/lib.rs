@@ -1,8 +1,20 @@
-//! Acts: SNMP, Raft runtime, RocksDB, gRPC, console and command line of a Quire node.
+//! The `quire` node: Raft runtime, RocksDB storage, gRPC, collector, console and command line.
 //!
-//! Floors, lowest first: `clock dice tls telemetry` < `snmp cluster routes` < `device` < `doctor` < `collector leader
-//! upstream discovery console alerts` < `config cli fuzz sim lib main`. A module imports from lower floors only; a test
-//! holds it so.
+//! `quire-coordinator` makes the decisions; this crate does the I/O. `snmp` and `device` are the re-exported
+//! crates `quire-snmp` and `quire-device`.
+//!
+//! `run` starts a node and supervises its top-level tasks: when one ends, the node stops. Other modules, such
+//! as `cluster` and the SNMP engine, spawn long-lived tasks of their own. If the cluster refuses this node's
+//! data directory for good, the node records that there, exits, and does not start from it again.
+//!
+//! Layers, lowest first. A module imports only from lower layers, except that modules of the top layer also
+//! import each other. `tests/tests/tidy.rs` enforces this.
+//!
+//! 1. `clock tls telemetry`
+//! 2. `cluster routes`
+//! 3. `doctor`
+//! 4. `collector leader upstream discovery console alerts`
+//! 5. `config cli fuzz sim lib main`
 
 mod alerts;
 pub mod cli;
@@ -56,19 +68,19 @@ use snmp::Snmp;
 #[global_allocator]
 static HEAP: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// What is to happen once a node has stopped.
+/// What happens after a node has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AfterStop {
-    /// Nothing: it was told to end.
+    /// The process exits.
     Exit,
     /// It starts again, as the only member of its cluster.
     Recover,
 }
 
-/// Runs a node until it is told to stop; every long-lived task is spawned here, by name.
+/// Runs a node until it is told to stop. The top-level tasks are spawned here, each under a name.
 ///
 /// # Errors
-/// When it cannot start, or a task ends that should not.
+/// When the node cannot start, or a task ends unexpectedly.
 pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     let data_dir = options.data_dir.clone();
     console::check_socket_path(&data_dir)?;
@@ -153,7 +165,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     ended.map(|()| if recover.is_cancelled() { AfterStop::Recover } else { AfterStop::Exit })
 }
 
-/// A task that asks devices: it begins once this node knows whom it may ask.
+/// Delays a task that contacts devices until this node has caught up and knows which ones it may contact.
 async fn after_catch_up(
     cluster: Cluster,
     stop: CancellationToken,
@@ -164,11 +176,11 @@ async fn after_catch_up(
     task.await
 }
 
-/// The task whose errors are the cluster's word to this node, and no failure of a task.
+/// Name of the task whose errors are reported as they are: they give the cluster's verdict on this node.
 const IDENTITY_TASK: &str = "identity";
 
-/// Ends the process whose directory other members know to be an old one or a copy, and the one that cannot go on:
-/// what supervises it starts another, which goes on as soon as the disk lets it.
+/// Ends the process if other members find its data directory stale or cloned, or if its Raft has failed. The
+/// supervisor then starts a new process, which continues as soon as the disk allows.
 async fn exit_if_fenced(cluster: Cluster, data_dir: PathBuf, stop: CancellationToken) -> anyhow::Result<()> {
     tokio::select! {
         why = cluster.wait_fenced() => {
@@ -184,7 +196,7 @@ fn stopped_error(why: &str) -> anyhow::Error {
     anyhow!("this node has stopped: {why}")
 }
 
-/// Waits until this node cannot go on, and answers why.
+/// Waits until this node cannot continue, and returns the reason.
 async fn wait_for_failure(mut standing: watch::Receiver<RaftStatus>) -> String {
     loop {
         if let Some(why) = &standing.borrow_and_update().failed {
@@ -209,7 +221,8 @@ fn bundle_of(site: &Arc<ConsoleState>) -> upstream::BundleBuilder {
     Arc::new(move || console::bundle::stream(&site, BundleOptions { with_devices: false, upstream: true }))
 }
 
-/// Where the console will listen. Before a first start the port is tried: one that is taken must not cost the join token.
+/// The console's address. Before a first start the port is tested, so that a port in use does not waste the
+/// join token.
 async fn checked_console_address(options: &NodeOptions) -> anyhow::Result<SocketAddr> {
     let address = config::console_address(&options.data_dir, options.console)?;
     let is_first = options.init.is_some() || options.join.is_some();
@@ -286,16 +299,16 @@ impl Tasks {
             Some(Ok((name, Err(error)))) => error.context(format!("the {name} task failed")),
             Some(Err(error)) => anyhow!(error).context("a task panicked"),
         };
-        // Whoever follows a Raft that has stopped may be quicker than `fence`, and knows only that nobody speaks any more.
+        // A task that follows a stopped Raft may end before `exit_if_fenced` does, without knowing the cause.
         Err(standing.borrow().failed.as_ref().map_or(failed, |why| stopped_error(why)))
     }
 }
 
-/// What a task came to.
+/// A task's name and result, or its panic.
 type TaskExit = Result<(&'static str, anyhow::Result<()>), tokio::task::JoinError>;
 
-/// Before a polite end: another node leads, and what this one learnt is committed. Nobody waits long for
-/// it: without quorum neither can be.
+/// Transfers leadership and waits until the spool is committed. The wait is short, because neither is
+/// possible without a quorum.
 async fn graceful_shutdown(cluster: &Cluster) {
     let timeout = tokio::time::Instant::now() + HANDOVER_TIMEOUT;
     cluster.hand_over(HANDOVER_TIMEOUT).await;
@@ -306,7 +319,7 @@ async fn graceful_shutdown(cluster: &Cluster) {
     }
 }
 
-/// How long a leave may take.
+/// Time limit for `graceful_shutdown`.
 const HANDOVER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// How long tasks may take to stop.

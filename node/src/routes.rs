@@ -1,7 +1,8 @@
-//! What the kernel knows of this machine's links and routes, read without a packet being sent.
+//! This host's links and routes, read from the kernel without sending a packet.
 //!
-//! Changes nothing, and decides nothing: whether a link is worth a sweep is `explore`'s business, except that links
-//! which can never hold a printer (loopback, bridges of containers and virtual machines) are left out of [`own_view`].
+//! The module changes nothing. `quire_coordinator::discovery::routers` decides which links are swept, except
+//! that [`own_view`] leaves out links that cannot hold a printer: loopback, and the bridges of containers and
+//! virtual machines.
 
 pub(crate) mod distance;
 mod neighbours;
@@ -17,7 +18,7 @@ use quire_coordinator::discovery::routers::{self, MAX_NEIGHBOURS, RouterView};
 
 pub(crate) use neighbours::neighbours;
 
-/// Routes that are read of the kernel; a machine with more is a router of the internet.
+/// Limit on the routes read from the kernel; a host with more is an internet router.
 const MAX_ROUTES: usize = 4_096;
 
 /// The prefixes on this machine's own links that run, loopback included.
@@ -37,14 +38,14 @@ pub(crate) fn lans() -> Vec<IpNet> {
     lans.filter_map(|interface| network(&interface)).map(|net| net.trunc()).collect()
 }
 
-/// This machine's addresses on links that don't run. The kernel keeps the route of a link whose cable was pulled, and
-/// goes on sending from there.
+/// This host's addresses on links that are down. The kernel keeps the route of an unplugged link and still
+/// sends from its address.
 pub(crate) fn down_link_addresses() -> Vec<IpAddr> {
     let dead = getifaddrs().into_iter().flatten().filter(|interface| !is_running(interface));
     dead.filter_map(|interface| network(&interface)).map(|net| net.addr()).collect()
 }
 
-/// Switched on, and somebody is at the other end.
+/// The interface is up and has a carrier.
 fn is_running(interface: &InterfaceAddress) -> bool {
     interface.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING)
 }
@@ -69,7 +70,8 @@ pub(crate) fn own_view() -> RouterView {
     }
 }
 
-/// On this machine every bridge of this kind of name is one of containers; on a router `br-lan` is the LAN.
+/// True for an interface that ends inside this host. Here `br-*` is a container bridge; on a router, `br-lan`
+/// is the LAN.
 fn is_host_internal(interface: &str) -> bool {
     routers::is_virtual_interface(interface) || interface.starts_with("br-")
 }

@@ -1,6 +1,8 @@
-//! What the simulation of whole clusters (`tests/sim`) runs of a node: the parts that decide without a socket, a
-//! disk or a clock of their own; and, for tests of real nodes, what one that does not run left. No part of a node's
-//! work; a door for tests.
+//! Re-exports for tests in other crates. Test support; a node never uses this module.
+//!
+//! The cluster simulation (`tests/sim`) gets the parts of a node that decide without a socket, disk or clock
+//! of their own, such as admission and the Raft configuration. Tests of real processes get read-only access
+//! to the database that a stopped node left behind.
 
 pub use crate::cluster::sim::{
     AdmissionReplies, AdmissionState, ChangeFeed, StoppedNodeDump, check_introduction, dump_stopped_node,

@@ -1,6 +1,7 @@
-//! Logs to stderr, the last of them in memory for a support bundle, and the counters behind `/metrics`.
+//! Logging to stderr, with the most recent lines kept in memory for support bundles.
 //!
-//! What it must never do: be given a secret. What is logged is kept, and may travel in a bundle.
+//! Invariant: no secret is ever logged. The last 2,000 lines, at most 1 MiB, are kept and may leave the host
+//! in a bundle.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,10 +24,10 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// Lines that are remembered, and their octets together: half an hour of a busy node.
+/// Limits on the kept lines and on their total size: about half an hour of a busy node.
 const MAX_LOG_LINES: usize = 2_000;
 const MAX_LOG_BYTES: usize = 1 << 20;
-/// Of one line; what is longer is cut.
+/// Longer lines are truncated.
 const MAX_LINE_CHARS: usize = 4 << 10;
 
 const EMPTY_LOG: LogBuffer = LogBuffer { lines: VecDeque::new(), bytes: 0, errors: 0, last_error: None };
@@ -57,7 +58,7 @@ pub(crate) fn errors() -> (u64, Option<String>) {
     (kept.errors, kept.last_error.clone())
 }
 
-/// The last lines; the oldest go when there are too many.
+/// Ring buffer of the most recent lines.
 struct LogRing(Mutex<LogBuffer>);
 
 struct LogBuffer {
@@ -88,10 +89,10 @@ impl LogBuffer {
     }
 }
 
-/// The ring as a place that log lines go to.
+/// Makes the ring buffer a destination for `tracing`.
 struct MakeRingWriter(&'static LogRing);
 
-/// One line on its way into the ring.
+/// Writes one line to the ring buffer.
 struct RingWriter {
     ring: &'static LogRing,
     error: bool,

@@ -1,10 +1,12 @@
-//! Certificates and TLS: a private CA, requests, pins, and TLS 1.3 ends whose identity can be replaced.
+//! Certificates and TLS: a private CA, signing requests, pins, and TLS endpoints with a replaceable identity.
 //!
-//! The lowest floor of the node: it knows nothing of clusters. The `ring` provider and TLS 1.3 are the
-//! only choices. A private key leaves this module only as PKCS#8 octets for its own file.
+//! This module is in the node's lowest layer and knows nothing of clusters. It uses only TLS 1.3 and the
+//! `ring` provider. During a CA rotation the old CA can cross-sign the new one's key, so that a member that
+//! knows only the old CA still accepts the new certificates.
 //!
-//! What it must never do: accept a peer that no configured CA vouches for, sign what a request asks
-//! for beyond its public key, or print a key.
+//! Invariant: no certificate is accepted unless it chains to a configured or pinned CA. Only the public key
+//! is taken from a signing request. A private key is never printed, and leaves this module only as PKCS#8
+//! bytes: a node's key for its own file on that node, the CA's key to be sealed.
 
 mod trust;
 
@@ -121,7 +123,7 @@ fn distinguished_name(common_name: &str) -> DistinguishedName {
     name
 }
 
-/// The names that a certificate will carry; nothing of the request's own wishes survives.
+/// The names in a certificate. Names in the signing request are ignored.
 #[derive(Clone, Debug)]
 pub struct CertNames {
     /// Subject common name.
@@ -178,7 +180,8 @@ impl ClusterCa {
         Zeroizing::new(self.issuer.key().serialize_der())
     }
 
-    /// Certifies another authority's key under its name: whoever knows only this one can then verify what that one signs.
+    /// Certifies another CA's key under that CA's name, so that a peer that trusts only this CA can verify
+    /// the other's certificates.
     ///
     /// # Errors
     /// When signing fails.
@@ -220,8 +223,8 @@ fn ca_params(name: DistinguishedName) -> CertificateParams {
     params
 }
 
-/// Of a CA, which is replaced by command: an expiry date would only stop sites that nobody visits. It begins long ago,
-/// also for leaves: a clock that was set back by an empty battery must not lock a node out.
+/// Validity from 1970 to 2120. A CA is replaced by command, and an expiry date would only stop unattended
+/// sites. Leaves also begin in 1970, so that a clock reset by an empty battery does not lock a node out.
 fn long_lived_params() -> CertificateParams {
     let mut params = CertificateParams::default();
     params.not_before = rcgen::date_time_ymd(1970, 1, 1);
@@ -246,7 +249,7 @@ impl TlsIdentity {
     /// Presents another certificate from the next connection on.
     ///
     /// # Errors
-    /// As [`Identity::new`]; the old identity then stays.
+    /// As [`TlsIdentity::new`]; the old identity then stays.
     pub fn replace(&self, chain: &[&[u8]], key: &TlsKeyPair) -> Result<(), TlsError> {
         let next = certified(chain, key)?;
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = next;
@@ -315,7 +318,7 @@ pub struct Connector {
     ignore_expiry: bool,
 }
 
-/// A clock by which no certificate has ended: all of ours begin then ([`lasting`]).
+/// A clock fixed at 1970, when all our certificates begin ([`long_lived_params`]), so that none has expired.
 #[derive(Debug)]
 struct UnixEpochClock;
 
@@ -325,7 +328,7 @@ impl TimeProvider for UnixEpochClock {
     }
 }
 
-/// By what a server is known.
+/// How a server's certificate is verified.
 #[derive(Clone)]
 enum ServerTrust {
     Trusted(Arc<TrustStore>),
@@ -338,7 +341,8 @@ impl Connector {
         Connector { identity, servers: ServerTrust::Trusted(trust), ignore_expiry: false }
     }
 
-    /// Trusts the same servers, whatever the time is, and shows them no certificate: to ask what their clocks say.
+    /// A connector that trusts the same servers regardless of the time and presents no certificate. It is
+    /// used to read other nodes' clocks.
     pub fn ignoring_expiry(&self) -> Self {
         Connector { identity: None, servers: self.servers.clone(), ignore_expiry: true }
     }
@@ -438,7 +442,7 @@ impl ServerCertVerifier for PinnedCa {
     }
 }
 
-/// What a certificate says that others judge it by.
+/// The fields of a certificate that matter for verifying it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertInfo {
     /// Its first moment.
@@ -453,7 +457,7 @@ pub struct CertInfo {
     pub public_key: Vec<u8>,
 }
 
-/// Reads the first certificate of `der`, and what is behind it; `None` where there is none.
+/// Parses the first certificate in `der` and returns it with the remaining bytes; `None` if there is none.
 pub fn parse_cert(der: &[u8]) -> Option<(CertInfo, &[u8])> {
     use x509_parser::prelude::{FromDer, X509Certificate};
     let (rest, certificate) = X509Certificate::from_der(der).ok()?;

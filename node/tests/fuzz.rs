@@ -1,5 +1,6 @@
-//! Every decoder with octets that nobody would send, for a bounded number of rounds: the targets of `make fuzz` without
-//! its engine. Each test prints its seed; `QUIRE_SEED=N` replays a run, `QUIRE_ROUNDS=N` makes it longer or shorter.
+//! Bounded runs of all fuzz targets with a built-in mutator, without the libFuzzer engine of `make fuzz`.
+//!
+//! Each test prints its seed. `QUIRE_SEED=N` replays a run, and `QUIRE_ROUNDS=N` sets the number of rounds.
 
 #![allow(clippy::print_stderr, clippy::unwrap_used)]
 
@@ -10,9 +11,10 @@ use std::time::Duration;
 
 use quire_node::fuzz::{FuzzTarget, TARGETS};
 
-/// Longest input that mutation makes, as libFuzzer's default of the longest seed, but bounded.
+/// Longest mutated input. libFuzzer defaults to the longest seed; this is a fixed bound.
 const MAX_INPUT_BYTES: usize = 256 * 1024;
-/// A round that takes so long hangs: the slowest known one takes a second unoptimised, on a busy machine.
+/// A round that takes this long counts as hung. The slowest known one takes a second, unoptimised on a busy
+/// host.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// SplitMix64 (Steele, Lea, Flood 2014): every seed is as good as another.
@@ -40,7 +42,7 @@ impl Random {
     }
 }
 
-/// Octets that decoders stumble over: limits of lengths, tags, digits, brackets.
+/// Bytes that often break decoders: extreme lengths, tags, digits and brackets.
 const EDGE_CASES: &[&[u8]] = &[
     &[0],
     &[0x7f],
@@ -132,8 +134,8 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
 }
 
-/// Ends the process when a round does not end: nothing else can end a loop in the same thread. Whoever drops the sender
-/// ends the watch.
+/// Aborts the process if a round hangs, since nothing else can stop a loop in the test's thread. Dropping the
+/// sender stops the watchdog.
 fn start_watchdog(name: &'static str, round: Arc<AtomicU64>) -> mpsc::Sender<()> {
     let (alive, ended) = mpsc::channel();
     std::thread::spawn(move || {

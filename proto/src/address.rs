@@ -1,4 +1,7 @@
-//! Hardware addresses, where devices are, and the targets that people type.
+//! MAC addresses, device endpoints, and the scan targets that an operator types.
+//!
+//! An endpoint is a socket address. Where one responder serves several printers, each but the first has its
+//! hrDeviceIndex appended (`10.0.0.5:161#2`), so that an endpoint always names one device.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -63,7 +66,7 @@ impl FromStr for Mac {
     }
 }
 
-/// What a person names as a place to look: a prefix, a range or one address, with an optional port.
+/// Where an operator wants to look for devices: a prefix, a range or one address, with an optional port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScanTarget {
     /// `10.1.0.0/16`, as it was typed, so maybe with an address's own bits; network and broadcast addresses of IPv4 prefixes up to /30 are not hosts.
@@ -134,7 +137,7 @@ pub fn canonical(net: IpNet) -> IpNet {
     v4.and_then(|(addr, len)| Ipv4Net::new(addr, len).ok()).map_or(net, IpNet::V4)
 }
 
-/// Addresses that no host has, and what they are (RFC 1122 section 3.2.1.3, RFC 4291 section 2.4).
+/// Addresses that no host can have, each with a description (RFC 1122 section 3.2.1.3, RFC 4291 section 2.4).
 pub const NON_HOST_PREFIXES: [(IpNet, &str); 5] = [
     (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 32)), "the address of nobody"),
     (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::BROADCAST, 32)), "the broadcast address"),
@@ -169,7 +172,7 @@ impl ScanTarget {
         }
     }
 
-    /// How many addresses [`Target::hosts`] yields.
+    /// How many addresses [`Self::hosts`] yields.
     pub fn count(&self) -> u64 {
         match *self {
             ScanTarget::Prefix(IpNet::V4(net), _) => {
@@ -234,9 +237,9 @@ impl FromStr for ScanTarget {
     }
 }
 
-/// Where a device is asked, as rows and observations have it: a socket address. Where one responder speaks for several
-/// printers, as a print server does, the hrDeviceIndex (RFC 2790) of each but the first stands behind it: `10.0.0.5:161#2`.
-/// 0 is the first, and so whoever is alone.
+/// Parses a device's address, as rows and observations store it, into a socket address and an hrDeviceIndex
+/// (RFC 2790). Where one responder, such as a print server, serves several printers, each but the first has
+/// its index appended: `10.0.0.5:161#2`. The first or only printer gets 0.
 pub fn parse_endpoint(address: &str) -> Option<(SocketAddr, u32)> {
     let (at, index) = address.split_once('#').unwrap_or((address, "0"));
     at.parse().ok().zip(index.parse().ok())
@@ -247,7 +250,7 @@ pub fn socket(address: &str) -> Option<SocketAddr> {
     parse_endpoint(address).map(|(at, _)| at)
 }
 
-/// The text that [`seat`] reads.
+/// Formats the text that [`parse_endpoint`] parses.
 pub fn format_endpoint(at: SocketAddr, index: u32) -> String {
     if index == 0 { at.to_string() } else { format!("{at}#{index}") }
 }

@@ -1,4 +1,5 @@
-//! The one door between what is stored and what is thought: [`encode`] and [`decode`] of a reading.
+//! Conversion between the stored protobuf form of a reading and its validated type: [`encode`] and
+//! [`decode`].
 
 use bytes::Bytes;
 use prost::Message;
@@ -76,7 +77,7 @@ impl From<wire::Counters> for Counters {
     }
 }
 
-/// Of a stored reading the facts alone.
+/// A projection of a stored reading that decodes only its facts.
 #[derive(Clone, PartialEq, Message)]
 struct FactsOnly {
     #[prost(message, optional, tag = "1")]

@@ -1,4 +1,7 @@
-//! Names that machines give to things: nodes, devices, units, readings.
+//! Identifiers of nodes, devices, units and readings, and the `Epoch` and `Millis` types.
+//!
+//! Device and reading ids also contain a time, so a node or a log that was rolled back never repeats an id
+//! from the lost period.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -16,7 +19,7 @@ use crate::shared::SharedStr;
 pub struct NodeId(pub u64);
 
 impl NodeId {
-    /// Nobody: the owner of an unassigned unit.
+    /// The owner of a unit that is assigned to no node.
     pub const UNASSIGNED: NodeId = NodeId(0);
 }
 
@@ -133,7 +136,7 @@ enum IdRepr {
     Other(Box<SharedStr>),
 }
 
-/// Characters of an id.
+/// The length of a device id, in characters.
 const ID_LEN: usize = 13;
 
 impl DeviceId {

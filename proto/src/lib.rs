@@ -1,10 +1,11 @@
-//! Says: the wire and stored schema of Quire, and the validated types that everything else speaks in.
+//! Quire's wire and storage schemas, and the validated types that the other crates use.
 //!
-//! The `.proto` files in `schema/` are what crosses a wire or reaches a disk. The modules beside this
-//! file are what the programs think in; [`convert`] is the only door between the two, and it is where
-//! a sentinel, an impossible number or a malformed address stops being representable.
+//! The `.proto` files in `schema/` define what is sent over the network or written to disk. The modules
+//! beside this file hold the in-memory types. [`convert`] is the only conversion between a stored reading and
+//! its validated form: past it, a sentinel, an impossible number or a malformed address cannot be
+//! represented.
 //!
-//! Architecture Invariant: this crate knows no I/O and no policy.
+//! Invariant: this crate contains no I/O and no policy.
 
 pub mod address;
 pub mod convert;

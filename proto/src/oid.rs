@@ -1,4 +1,4 @@
-//! Object identifiers (RFC 2578 section 7.1.3), small enough to live by the hundred thousand.
+//! Object identifiers (RFC 2578 section 7.1.3), stored inline so that hundreds of thousands stay cheap.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -11,8 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[derive(Clone)]
 pub struct Oid(Arcs);
 
-/// Every object of the standard printer and host MIBs fits beside its length and tag in 64 octets, which is what a
-/// vector of one would take on the heap; an answer of 25 objects then costs no allocation for its names.
+/// Every OID of the standard printer and host MIBs fits in 64 bytes together with its length and tag, which
+/// is what a vector would take on the heap. A response with 25 objects then needs no allocation for its OIDs.
 const MAX_INLINE_ARCS: usize = 15;
 
 #[derive(Clone)]

@@ -1,7 +1,7 @@
-//! Where values came from, as it is stored. A reading names the origin of some 30 values, and as text that would be two thirds
-//! of it: so fields that most readings have are numbers, and of OIDs each character is half an octet.
+//! Compact storage of the source of each value in a reading.
 //!
-//! What cannot be said so is stored as text.
+//! A reading names the source of some 30 values, which as text would be two thirds of its size. So common
+//! field names are stored as numbers, and OIDs with four bits per character. Anything else is stored as text.
 
 use std::borrow::Cow;
 
@@ -33,14 +33,15 @@ const FIELDS: [&str; 20] = [
     "counters.large",
 ];
 
-/// How most OIDs begin: mib-2 and enterprises (RFC 2578 section 2), as codes behind those of digits, `.` and `+`.
+/// The prefixes of most OIDs, mib-2 and enterprises (RFC 2578 section 2), and their codes, which follow those
+/// of the digits, `.` and `+`.
 const OID_PREFIXES: [(&str, u8); 2] = [("1.3.6.1.2.1.", 12), ("1.3.6.1.4.1.", 13)];
 const DOT: u8 = 10;
 const PLUS: u8 = 11;
-/// Fills the last octet.
+/// Pads the last byte.
 const PADDING: u8 = 15;
 
-/// A field and its origin as they are stored.
+/// Encodes a field name and its source for storage.
 pub(crate) fn encode(field: &str, from: &str) -> Source {
     let mut source = Source::default();
     match FIELDS.iter().position(|known| *known == field).and_then(|n| u32::try_from(n + 1).ok()) {

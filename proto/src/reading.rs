@@ -1,6 +1,6 @@
-//! What a device says about itself, in types that cannot hold a sentinel.
+//! A device's reading, in validated types that cannot hold a sentinel value.
 //!
-//! These serialise to the JSON of the contract: a value that is not known is left out.
+//! These types serialise to the JSON described in `docs/api.md`: an unknown value is left out.
 
 use serde::Serialize;
 
@@ -31,7 +31,7 @@ pub struct Reading {
     pub others: Vec<AlternativeValue>,
 }
 
-/// A value that was told and not chosen: nothing that a device says of its counters is lost.
+/// A value that the device reported but that was not chosen, kept so that no reported counter is lost.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct AlternativeValue {
     /// As in [`Reading::sources`].

@@ -1,4 +1,4 @@
-//! What very many readings have in common, kept once.
+//! Reference-counted values and strings, which many readings share in memory.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -61,8 +61,8 @@ impl FromIterator<(String, String)> for Sources {
     }
 }
 
-/// A text that is never changed, and shared by those who copy it: the name of a cartridge stands in every reading of
-/// every device that takes it.
+/// An immutable, reference-counted string. A cartridge's name, for example, appears in every reading of every
+/// device that uses it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SharedStr(Arc<str>);
 

@@ -1,4 +1,5 @@
-//! The protocols of SNMPv3's User-based Security Model, by the words that settings and options have for them.
+//! Authentication and privacy protocols of SNMPv3's User-based Security Model, with their names in settings
+//! and command-line options.
 
 use serde::Serialize;
 

@@ -1,7 +1,8 @@
-//! BER of SNMPv1 and v2c messages (RFC 1157, RFC 3416 section 3), as the simulator speaks it.
+//! The simulator's BER codec for SNMPv1 and v2c messages (RFC 1157, RFC 3416 section 3).
 //!
-//! Written apart from the node's codec on purpose: a simulated device must be an independent peer, so this
-//! file must never import from `quire_node`. It decodes requests and encodes responses, nothing more.
+//! It is deliberately separate from the node's codec. A simulated device must be an independent peer, so this
+//! file must never import from `quire_node` or `quire_snmp`. It decodes requests and encodes responses;
+//! [`write_request`] and [`read_response`] serve tests that query a device.
 
 /// `version` of SNMPv1.
 pub const V1: u8 = 0;

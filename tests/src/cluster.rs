@@ -1,10 +1,12 @@
-//! A cluster of real processes, by the contract and nothing else: `quire node`, `quire …`, `quire-admin`.
+//! Test harness for a cluster of real processes.
 //!
-//! API: [`Cluster::start`] (nodes that have formed a cluster), [`Cluster::start_admin`] and
-//! [`Cluster::enroll`], [`Cluster::apply`], [`Cluster::status`], [`Cluster::list`], [`Cluster::admin_list`],
-//! [`Cluster::kill`], [`Cluster::restart`], [`Cluster::finish`]. Everything waits by asking the programs
-//! themselves; nothing sleeps for luck. Each cluster has a loopback address of its own, so that tests that
-//! run beside each other share no port. Dropping it leaves no process behind.
+//! It uses only the documented interfaces (docs/commands.md): `quire node`, the other `quire` commands and
+//! `quire-admin`. Every wait polls the programs; there are no fixed sleeps. Each cluster has its own loopback
+//! address, so parallel tests share no port. Dropping a cluster leaves no process behind.
+//!
+//! API: [`TestCluster::start`] (nodes that have formed a cluster), [`TestCluster::start_admin`],
+//! [`TestCluster::enroll`], [`TestCluster::apply`], [`TestCluster::status`], [`TestCluster::list`],
+//! [`TestCluster::admin_list`], [`TestCluster::kill`], [`TestCluster::restart`], [`TestCluster::finish`].
 
 use crate::lab::{in_netns, netns_command};
 use crate::process::{
@@ -21,11 +23,11 @@ use std::process::ExitStatus;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-/// For one command.
+/// Timeout for one command.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
-/// For a node to start, join or take over on a busy machine.
+/// Timeout for a node to start, join or take over on a busy machine.
 pub const TRANSITION_TIMEOUT: Duration = Duration::from_secs(60);
-/// For a node to end after SIGTERM.
+/// Timeout for a node to exit after SIGTERM.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where the programs under test are.
@@ -59,7 +61,7 @@ impl Programs {
     }
 }
 
-/// One node: its place and, while it runs, its process.
+/// One node: its directory, its addresses and, while it runs, its process.
 #[derive(Debug)]
 pub struct TestNode {
     /// Name.
@@ -102,7 +104,7 @@ pub struct TestCluster {
     places: BTreeMap<String, ProgramPlacement>,
 }
 
-/// Where a program runs that does not run on the cluster's own address.
+/// Address, namespace and environment of a program that does not run on the cluster's own address.
 #[derive(Debug, Clone)]
 pub struct ProgramPlacement {
     /// Its address.
@@ -172,12 +174,13 @@ impl TestCluster {
         })
     }
 
-    /// From its next start on this node finds no other program: no `setpriv`, and so no Chromium.
+    /// Gives this node an empty `PATH` directory from its next start on, so that it finds no `setpriv` and
+    /// cannot run Chromium.
     pub fn clear_path(&mut self, name: &str) {
         self.deprived.push(name.to_owned());
     }
 
-    /// From its next start on this node, or `admin`, runs there.
+    /// Sets where this node, or `admin`, runs from its next start on.
     pub fn set_placement(&mut self, name: &str, place: ProgramPlacement) {
         self.places.insert(name.to_owned(), place);
     }
@@ -245,7 +248,7 @@ impl TestCluster {
         Ok(said.lines().last().context("`token create` printed nothing")?.trim().to_owned())
     }
 
-    /// Waits until every running node sees every node alive, and the same leader.
+    /// Waits until every running node has a quorum, knows a leader and sees every node alive.
     pub fn await_all_alive(&self) -> Result<()> {
         wait("every node to see all others", TRANSITION_TIMEOUT, || {
             for node in self.nodes.iter().filter(|node| node.process.is_some()) {
@@ -346,7 +349,7 @@ impl TestCluster {
         self.programs.quire(&[&["--data-dir", &data], args].concat())
     }
 
-    /// The same against the first running node.
+    /// Runs `quire --data-dir D ARGS` against the first running node.
     pub fn quire_any(&self, args: &[&str]) -> Result<CommandOutput> {
         let node = self.nodes.iter().find(|node| node.process.is_some()).context("no node runs")?;
         self.quire(&node.name, args)
@@ -499,7 +502,7 @@ impl TestCluster {
         self.end(name, |process| process.terminate(SHUTDOWN_TIMEOUT))?.map(drop)
     }
 
-    /// Waits until a node has ended by itself; gives its exit status and its log.
+    /// Waits until a node exits by itself; returns its exit status and its log.
     pub fn await_exit(&mut self, name: &str) -> Result<(Option<i32>, String)> {
         let process = self.running(name)?;
         let ended = wait(&format!("{name} to end"), TRANSITION_TIMEOUT, || {
@@ -513,7 +516,7 @@ impl TestCluster {
         self.spawn(name, &[])
     }
 
-    /// An error once a node has ended that was started.
+    /// Fails if a started node has exited.
     pub fn ensure_running(&mut self, name: &str) -> Result<()> {
         self.running(name)?.ensure_running()
     }
@@ -525,7 +528,7 @@ impl TestCluster {
         nodes.chain(self.admin.as_ref().map(|admin| &admin.process)).map(ChildProcess::id).collect()
     }
 
-    /// Lines of level ERROR that contain `text` are expected from now on.
+    /// Allows log lines of level ERROR that contain `text`.
     pub fn expect_error(&mut self, text: &str) {
         self.announced.push(text.to_owned());
     }
@@ -562,7 +565,7 @@ impl TestCluster {
     }
 }
 
-/// Without [`Cluster::finish`] something failed: say all that is known.
+/// Unless [`TestCluster::finish`] succeeded, the test has failed: prints the status and the end of each log.
 impl Drop for TestCluster {
     fn drop(&mut self) {
         if self.finished || interrupted() {
@@ -576,8 +579,8 @@ impl Drop for TestCluster {
     }
 }
 
-/// An address of 127.0.0.0/8 for one cluster: by process, and counted within it. 127.128.0.0/9 is left to
-/// clusters; simulated devices are below.
+/// A loopback address for one cluster, derived from the process id and a counter. 127.128.0.0/9 is reserved
+/// for clusters; simulated devices use lower addresses.
 #[must_use]
 pub fn unique_loopback() -> IpAddr {
     static NEXT: AtomicU8 = AtomicU8::new(1);

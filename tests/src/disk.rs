@@ -1,4 +1,4 @@
-//! Small disks, and somebody else who fills them.
+//! Small tmpfs file systems that a test can fill up.
 
 use anyhow::{Context, Result};
 use std::fs::OpenOptions;
@@ -6,7 +6,7 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A small file system of its own; it goes with this.
+/// A small file system, unmounted on drop.
 #[derive(Debug)]
 pub struct SmallDisk(PathBuf);
 

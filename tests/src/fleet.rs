@@ -1,8 +1,10 @@
-//! Many simulated devices, each on its own address and socket, served by one thread.
+//! Fleet of simulated devices, each with its own address and socket, all served by one thread.
 //!
-//! API: [`Spec`] says what, [`Fleet::start`] binds and serves until dropped, [`Fleet::set_level`] changes a
-//! supply, [`Fleet::truth`] is what a discovery should find and [`Fleet::counts`] is what the devices saw of it.
 //! Linux answers for all of 127.0.0.0/8 without any setup.
+//!
+//! API: [`FleetSpec`] describes a fleet. [`Fleet::start`] binds and serves it until dropped,
+//! [`Fleet::set_level`] changes a supply, [`Fleet::truth`] is what discovery should find, and
+//! [`Fleet::counts`] is the traffic that the devices received.
 
 use crate::ber::BerRequest;
 use crate::mib::MibTable;
@@ -23,7 +25,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Longest time in which nobody looks whether to stop.
+/// How often the thread checks whether to stop.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Delayed responses: of 1,024 devices 10 each. More are dropped, as by a device whose queue is full.
 const MAX_DELAYED_RESPONSES: usize = 10_240;
@@ -187,7 +189,7 @@ impl FleetSpec {
     }
 }
 
-/// What one device saw of those who asked it.
+/// The traffic that one device received.
 #[derive(Debug, Clone, Default)]
 pub struct DeviceTraffic {
     /// Packets that came in.

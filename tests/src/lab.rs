@@ -1,11 +1,15 @@
-//! Two ends of a cable: whoever measures is near, a [`crate::responder`] is far. In network namespaces of our own
-//! with no way out where that is possible (root and `ip netns`), else on loopback, and it says so in one line.
+//! Point-to-point test network. The program under test runs at the near end, a [`crate::responder`] at the
+//! far end.
+//!
+//! The lab uses its own network namespaces, with no route out, where it can (as root, with `ip netns`).
+//! Otherwise it falls back to loopback and prints one line that says so.
 //!
 //! ```text
 //! near 10.78.0.1/30 ---- 10.78.0.2/30 far, which answers for 10.76.0.0/15
 //! ```
 //!
-//! API: [`Lab::start`], [`Lab::near`], [`Lab::respond`], [`Lab::first`]; [`ip`], [`within`], [`inside`] for others' namespaces.
+//! API: [`DirectLab::start`], [`DirectLab::near_command`], [`DirectLab::start_responder`],
+//! [`DirectLab::first_address`]. [`ip`], [`netns_command`] and [`in_netns`] work with any namespace.
 
 use crate::cluster::Programs;
 use crate::process::{ChildProcess, free_udp_port, print_stderr, run, wait};
@@ -19,7 +23,7 @@ use std::time::Duration;
 
 const LAB_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Namespaces, or loopback.
+/// Two directly linked namespaces, or loopback.
 #[derive(Debug)]
 pub struct DirectLab {
     /// Names of both namespaces.
@@ -51,7 +55,7 @@ pub fn ip(args: &str) -> Result<String> {
     run(&ip_program(), &args, LAB_TIMEOUT)?.ok()
 }
 
-/// The line that runs a program in a network namespace, or where we are.
+/// The command line that runs a program in a network namespace, or in the current one for `None`.
 #[must_use]
 pub fn netns_command<S: AsRef<str>>(namespace: Option<&str>, program: &Path, args: &[S]) -> CommandLine {
     let args = args.iter().map(|arg| arg.as_ref().to_owned());
@@ -64,7 +68,7 @@ pub fn netns_command<S: AsRef<str>>(namespace: Option<&str>, program: &Path, arg
     }
 }
 
-/// Makes this thread, and no other, one of a network namespace.
+/// Moves the calling thread, and no other, into a network namespace.
 ///
 /// # Errors
 /// When there is no such namespace, or the kernel refuses.
@@ -74,7 +78,7 @@ pub fn enter_netns(namespace: &str) -> Result<()> {
     nix::sched::setns(file, nix::sched::CloneFlags::CLONE_NEWNET).context("enter a network namespace")
 }
 
-/// Does something in a network namespace, on a thread of its own.
+/// Runs `work` in a network namespace, on a separate thread.
 ///
 /// # Errors
 /// When there is no such namespace.
@@ -138,7 +142,7 @@ impl DirectLab {
         ip(&format!("-n {far} route add local 10.76.0.0/15 dev lo")).map(drop)
     }
 
-    /// Whether these are namespaces.
+    /// Whether the lab uses namespaces, not loopback.
     #[must_use]
     pub fn uses_namespaces(&self) -> bool {
         self.names.is_some()
@@ -156,7 +160,7 @@ impl DirectLab {
         self.dir.path().join(name)
     }
 
-    /// The line that runs a program at the near end.
+    /// The command line that runs a program at the near end.
     #[must_use]
     pub fn near_command<S: AsRef<str>>(&self, program: &Path, args: &[S]) -> CommandLine {
         netns_command(self.names.as_ref().map(|names| names.0.as_str()), program, args)
@@ -223,7 +227,7 @@ impl Drop for DirectLab {
     }
 }
 
-/// A running responder; dropping it ends it.
+/// A running `quire-responder`, killed on drop.
 #[derive(Debug)]
 pub struct ResponderProcess {
     /// What it is made of.
@@ -257,10 +261,10 @@ impl ResponderProcess {
         Ok(ResponderProcess { spec, process, seen })
     }
 
-    /// What it has seen so far.
+    /// Its statistics so far.
     ///
     /// # Errors
-    /// When it does not say.
+    /// When it does not write them in time.
     pub fn stats(&self) -> Result<ResponderStats> {
         let _ = std::fs::remove_file(&self.seen);
         self.process.signal(Signal::SIGUSR1);

@@ -1,7 +1,7 @@
-//! Proves: the printer simulator, the cluster harness, foreign peers and what scenarios share.
+//! Test support: printer simulator, cluster harness, third-party SNMP agents, benchmarks and fault injection.
 //!
-//! Nothing in this crate is part of the product. The simulator ([`printer`], [`fleet`]) speaks its own BER
-//! ([`ber`]) so that the node is tested against an independent peer.
+//! Nothing in this crate is part of the product. The simulator ([`printer`], [`fleet`]) has its own BER codec
+//! ([`ber`]), so that the node is tested against an independent peer.
 
 pub mod accidents;
 pub mod bench;

@@ -1,12 +1,12 @@
-//! From a description in [`crate::models`] to a sorted table of objects, as a device would serve it.
+//! MIB of a simulated device: a sorted table of objects, built from a description in [`crate::models`].
 //!
-//! One table serves every device of a model: what differs between devices (serial, address, counters,
-//! levels) is a [`Cell`] that the device fills in when it answers. Nothing here knows a socket.
+//! All devices of a model share one table. A value that differs between devices (serial number, address,
+//! counters, levels) is a [`MibCell`] that the device fills in when it responds. This module does no I/O.
 
 use crate::ber;
 use crate::models::{LevelKind, NonPrinterModel, PrinterModel, SupplyModel, VendorValue};
 
-/// What stands behind a name.
+/// The value of an object, or how the device computes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MibCell {
     /// INTEGER.
@@ -75,7 +75,7 @@ impl MibTable {
         self.rows.partition_point(|row| &*row.arcs <= name)
     }
 
-    /// The instance at a place that [`Table::after`] gave, or one counted on from it.
+    /// The instance at an index that [`MibTable::after`] returned, or at a later one.
     #[must_use]
     pub fn row(&self, at: usize) -> Option<&MibRow> {
         self.rows.get(at)

@@ -1,10 +1,10 @@
-//! What the simulated fleet is made of: printers of eleven makers and the other things on a network that
-//! speak SNMP. Data only; [`crate::mib`] turns a row of it into a table of objects.
+//! Device models of the simulated fleet: printers of twelve makers, and other devices that speak SNMP.
 //!
-//! OIDs and the looks of sysDescr follow public MIBs and notes; every serial and address is invented
-//! when a device is made, from a pattern and a seed.
+//! This is data only; [`crate::mib`] turns a model into a table of objects. OIDs and the form of sysDescr
+//! follow public MIBs and notes. Every serial number and address is generated from a pattern and a seed when
+//! a device is created.
 
-/// How a supply tells its level (RFC 3805, prtMarkerSuppliesLevel).
+/// How a supply reports its level (RFC 3805, prtMarkerSuppliesLevel).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LevelKind {
     /// A number between 0 and max.
@@ -34,7 +34,7 @@ pub struct SupplyModel {
     pub color: &'static str,
 }
 
-/// A value of a vendor's own object.
+/// The value of an enterprise object.
 #[derive(Debug, Clone, Copy)]
 pub enum VendorValue {
     /// Text, in which `{serial}`, `{model}` and `{mac}` are replaced.
@@ -51,7 +51,7 @@ pub enum VendorValue {
     Percent(usize),
 }
 
-/// A kind of printer.
+/// A printer model.
 #[derive(Debug)]
 pub struct PrinterModel {
     /// Maker, as a person says it.
@@ -80,7 +80,7 @@ pub struct PrinterModel {
     pub own: &'static [(&'static str, VendorValue)],
 }
 
-/// Something on the network that is no printer.
+/// The model of an SNMP device that is not a printer.
 #[derive(Debug)]
 pub struct NonPrinterModel {
     /// Maker.

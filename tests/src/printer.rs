@@ -1,9 +1,11 @@
-//! One simulated SNMP device: an SNMPv1 and v2c responder over a table of objects, with the faults that
-//! real devices have. It is sans-IO: a packet and a time in, perhaps a packet and a delay out.
+//! One simulated SNMP device: an SNMPv1 and v2c agent over a table of objects, with the faults of real
+//! devices.
 //!
-//! It must never take anything from the node's own codec: it stands for foreign firmware.
+//! It is sans-IO: it takes a packet and the time, and may return a packet and a delay. It stands for
+//! third-party firmware, so it must never use the node's own codec.
 //!
-//! API: [`Device::printer`], [`Device::other`], [`Device::answer`], [`Device::truth`], [`Device::levels`], [`Behaviour`].
+//! API: [`FleetDevice::printer`], [`FleetDevice::other`], [`FleetDevice::answer`], [`FleetDevice::truth`],
+//! [`FleetDevice::levels`], [`Behaviour`].
 
 use crate::ber::{self, BerRequest, BerValue, V1, pdu, tag};
 use crate::mib::{MibCell, MibRow, MibTable};
@@ -65,7 +67,7 @@ impl Default for Behaviour {
     }
 }
 
-/// What a test may compare a discovery with.
+/// What discovery should report for a device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroundTruth {
     /// Where it answers.
@@ -90,7 +92,7 @@ pub struct GroundTruth {
     pub silent: bool,
 }
 
-/// What becomes of a request.
+/// Whether and when a device responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeviceReply {
     /// Nothing is sent.
@@ -99,7 +101,7 @@ pub enum DeviceReply {
     After(Duration),
 }
 
-/// Why a packet was not answered, or how it was; for the counts of a fleet.
+/// The kind of a received packet, for a fleet's statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PacketClass {
     /// A well-formed request with the right community.
@@ -110,7 +112,7 @@ pub enum PacketClass {
     Set,
 }
 
-/// What is left of each supply, in percent; whoever holds a clone may change it while the device answers.
+/// The level of each supply, in percent. A test can change it through a clone while the device runs.
 pub type SupplyLevels = Arc<[AtomicU8; 8]>;
 
 /// A simulated device.
@@ -375,7 +377,7 @@ impl FleetDevice {
             .find(|(_, row)| fits_version(row, version))
     }
 
-    /// Octets for varbinds: the header takes 40 and the community.
+    /// Bytes available for varbinds: the header takes 40 plus the community.
     fn varbind_capacity(&self, request: &BerRequest) -> usize {
         self.behaviour.longest.saturating_sub(40 + request.community.len())
     }

@@ -1,5 +1,7 @@
-//! Child processes that do not outlive a test: started with a log file, watched by polling their own
-//! answers, killed when dropped, and by the kernel when their parent dies in any other way.
+//! Child processes that do not outlive a test, and helpers to run commands and poll for a condition.
+//!
+//! A child writes to a log file and is killed on drop. Where `setpriv` is installed, the kernel also kills it
+//! if its parent dies in any other way.
 
 use anyhow::{Context, Result, bail};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -16,7 +18,7 @@ use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Between two looks at what is waited for.
+/// Interval between two checks of an awaited condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Last lines of a log that a failure shows.
 const LOG_TAIL_LINES: usize = 40;
@@ -35,7 +37,7 @@ pub fn interrupted() -> bool {
     INTERRUPTED.load(Ordering::Relaxed)
 }
 
-/// A program ended that was to keep running: [`wait`] waits no longer.
+/// A program that had to keep running has exited. [`wait`] fails at once on this error.
 #[derive(Debug)]
 pub struct UnexpectedExit(String);
 
@@ -99,7 +101,7 @@ impl ChildProcess {
         self.ended
     }
 
-    /// An error that ends every [`wait`] once it has ended.
+    /// Fails if the process has exited, with an error that also ends any [`wait`].
     pub fn ensure_running(&mut self) -> Result<()> {
         match self.exit_status() {
             None => Ok(()),
@@ -118,7 +120,7 @@ impl ChildProcess {
         }
     }
 
-    /// Asks it to end (SIGTERM); an error when it has not within `patience`, after which it is killed.
+    /// Asks it to end (SIGTERM); an error when it has not within `timeout`, after which it is killed.
     pub fn terminate(&mut self, timeout: Duration) -> Result<ExitStatus> {
         if self.exit_status().is_none() {
             self.signal(Signal::SIGTERM);
@@ -185,7 +187,7 @@ fn is_error(line: &str) -> bool {
     level || (line.starts_with("thread '") && line.contains("panicked at"))
 }
 
-/// How a program of ours ends: an error is one line on stderr.
+/// Turns a program's result into its exit code, and prints an error as one line on stderr.
 #[must_use]
 pub fn exit_code_of(program: &str, result: Result<()>) -> ExitCode {
     match result {
@@ -202,9 +204,9 @@ pub fn print_stderr(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
-/// `setpriv --pdeathsig` makes the kernel kill the child when the thread that started it ends, however it
-/// ends; without it only [`Drop`] does. `QUIRE_…` of the caller must not reach a program under test: every
-/// option can be given by such a variable.
+/// A command whose process dies with its parent. `setpriv --pdeathsig` makes the kernel kill the child when
+/// the thread that started it ends, however it ends; without `setpriv` only [`Drop`] does. The caller's
+/// `QUIRE_…` variables are removed, because each can set an option of the program under test.
 pub fn child_command(program: &Path) -> Command {
     let setpriv = Path::new("/usr/bin/setpriv");
     let mut command = if setpriv.exists() {
@@ -221,7 +223,7 @@ pub fn child_command(program: &Path) -> Command {
     command
 }
 
-/// What a finished command said.
+/// Exit status and output of a finished command.
 #[derive(Debug, Clone)]
 pub struct CommandOutput {
     /// The command line, for messages.
@@ -252,7 +254,7 @@ impl CommandOutput {
     }
 }
 
-/// Runs a program to its end, which must come within `patience`. Its output goes through files, so that
+/// Runs a program to its end, which must come within `timeout`. Its output goes through files, so that
 /// much of it cannot block the program.
 pub fn run<S: AsRef<OsStr>>(program: &Path, args: &[S], timeout: Duration) -> Result<CommandOutput> {
     run_watched(program, args, timeout, POLL_INTERVAL, |_| {})
@@ -326,7 +328,8 @@ fn text(mut file: File) -> Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Polls `look` until it gives something, or [`Ended`]; the last reason why it did not stands in the error.
+/// Polls `look` until it succeeds, fails with [`UnexpectedExit`] or times out. The error includes the last
+/// failure.
 pub fn wait<T>(what: &str, timeout: Duration, mut look: impl FnMut() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + timeout;
     loop {

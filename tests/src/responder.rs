@@ -1,13 +1,18 @@
-//! A whole network behind one socket: very many simulated devices for little CPU, so that what is measured is the
-//! asker and not this. One thread, one socket bound to all addresses of its namespace (`ip route add local …`) or
-//! to loopback's, replies sent from the asked address (IP_PKTINFO). Addresses without a device are silent: the
-//! kernel drops what they get by a socket filter, and no ICMP tells.
+//! A whole network of simulated devices behind one socket.
 //!
-//! Loss (seeded, each way), delay and a bound on a device's answers a second are made here and not by `tc netem`:
-//! many kernels lack it, its queue of 1,000 packets drops more than it was told to, and a seed repeats a run.
-//! With [`Spec::record`] every packet is counted, by the kernel's own time of arrival: evidence of politeness.
+//! It serves very many devices with little CPU, so that a benchmark measures the client. One thread has one
+//! wildcard socket, which receives for all local addresses of its namespace (`ip route add local …`) or of
+//! loopback. Replies are sent from the queried address (IP_PKTINFO). Addresses without a device are silent
+//! and cause no ICMP error: a socket filter drops their packets in the kernel.
 //!
-//! API: [`Spec`], [`Responder::bind`], [`Responder::serve`], [`Seen`].
+//! Loss (seeded, in each direction), delay and a limit on each device's responses a second are applied here,
+//! not by `tc netem`. Many kernels lack netem, its queue of 1,000 packets drops more than configured, and a
+//! seed makes a run repeatable.
+//!
+//! With [`ResponderSpec::record`] there is no filter, and every packet is counted at the kernel's arrival
+//! time. That is the evidence for the rate limit tests.
+//!
+//! API: [`ResponderSpec`], [`NetworkResponder::bind`], [`NetworkResponder::serve`], [`ResponderStats`].
 
 use crate::ber::{self, BerRequest, pdu};
 use crate::mib::MibTable;
@@ -38,18 +43,18 @@ use std::time::{Duration, Instant};
 
 /// Datagrams a system call.
 const BATCH: usize = 128;
-/// Longest request that is understood.
+/// Size of the receive buffer for one request.
 const MAX_REQUEST_BYTES: usize = 2_048;
 /// Answers that may wait: 100,000 devices with one each. More are dropped, as by a network that is full.
 const MAX_QUEUED_RESPONSES: usize = 200_000;
-/// Longest time in which nobody looks whether to stop.
+/// How often the thread checks whether to stop.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// What is asked of the kernel for receiving: a sweep of a /16 in one burst.
 const RECEIVE_BUFFER: usize = 64 << 20;
 /// Where the first device stands behind the first address, when not every address has one.
 const FIRST_DEVICE: u32 = 17;
 
-/// What a responder is made of.
+/// The addresses, devices and impairments of a responder.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ResponderSpec {
     /// UDP port of all.
@@ -101,10 +106,10 @@ impl ResponderSpec {
     }
 }
 
-/// What came and went.
+/// Traffic statistics of a responder.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResponderStats {
-    /// Datagrams that came; without [`Spec::record`] only those to devices.
+    /// Datagrams received; without [`ResponderSpec::record`], only those to devices.
     pub packets_in: u64,
     /// Their octets, UDP payload.
     pub bytes_in: u64,
@@ -129,15 +134,15 @@ pub struct ResponderStats {
     pub crowded: u64,
     /// Questions that came again while the device had yet to answer them.
     pub repeated: u64,
-    /// Most datagrams in any second (with [`Spec::record`]).
+    /// The most datagrams in any second (with [`ResponderSpec::record`]).
     pub second_max: u64,
-    /// From the first to the last datagram, milliseconds (with [`Spec::record`]).
+    /// Milliseconds from the first to the last datagram (with [`ResponderSpec::record`]).
     pub millis: u64,
     /// The question that came most often, and what it brought.
     pub usual: FrequentRequest,
 }
 
-/// A question that came often.
+/// A frequent request, and the objects that its response contained.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FrequentRequest {
     /// How often it came.
@@ -242,7 +247,7 @@ impl Devices {
     }
 }
 
-/// An answer that waits.
+/// A response that waits for its send time.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct QueuedResponse {
     due: Duration,
@@ -325,7 +330,7 @@ impl NetworkResponder {
         })
     }
 
-    /// What it sees, also while it serves.
+    /// Its statistics, which can be read while it serves.
     #[must_use]
     pub fn stats(&self) -> Arc<Mutex<ResponderStats>> {
         Arc::clone(&self.seen)
@@ -523,15 +528,16 @@ fn digest(request: &BerRequest) -> u64 {
     hasher.finish()
 }
 
-/// How often which question came; of the first [`TALLIED`] different ones, because what is usual comes early.
+/// How often each request arrived. Only the first [`MAX_COUNTED_REQUESTS`] distinct ones are counted, because
+/// the frequent ones come early.
 #[derive(Default)]
 struct RequestCounts {
     times: HashMap<u64, u64>,
-    /// The question of [`Seen::usual`].
+    /// The digest of the request in [`ResponderStats::usual`].
     usual: u64,
 }
 
-/// Different questions that are counted.
+/// Maximum number of distinct requests that are counted.
 const MAX_COUNTED_REQUESTS: usize = 4_096;
 
 impl RequestCounts {

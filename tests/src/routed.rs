@@ -1,5 +1,6 @@
-//! A routed lab of network namespaces with real kernels, net-snmp or snmpsim on the routers and simulated printers
-//! behind them. No way leads out of it.
+//! Routed test network of namespaces, with real kernel routing and no route out.
+//!
+//! The routers run net-snmp or snmpsim, and simulated printers sit behind them.
 //!
 //! ```text
 //! n ---- h0 (printers, 10.77.0.0/24)
@@ -11,10 +12,11 @@
 //! r3 --- h3 (printers, 10.77.3.0/24)
 //! ```
 //!
-//! Each router's default route points to its neighbour and that one's back: what nobody knows goes in circles.
+//! The default routes of neighbouring routers point at each other, so packets to unknown destinations loop.
 //!
-//! API: [`Lab::start`], [`Lab::serve`], [`Lab::simulate`], [`Lab::discover`], [`Lab::cluster`], and
-//! [`Lab::ip`], [`Lab::exec`], [`Lab::link`] for what a test adds.
+//! API: [`RoutedLab::start`], [`RoutedLab::serve`], [`RoutedLab::simulate`], [`RoutedLab::discover`],
+//! [`RoutedLab::cluster`]. A test extends the lab with [`RoutedLab::ip`], [`RoutedLab::exec`] and
+//! [`RoutedLab::link`].
 
 use crate::cluster::{Ports, ProgramPlacement, Programs, TestCluster, unique_loopback};
 use crate::lab::{ip, ip_program};
@@ -30,13 +32,13 @@ use std::time::Duration;
 
 /// Printers in each segment.
 pub const PRINTERS: usize = 3;
-/// For whatever a lab does on a busy machine.
+/// Timeout for any step of a lab on a busy machine.
 pub const LAB_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The community that reads what a guarded router counted, and nothing else.
 const COUNTS: &str = "counts";
 
-/// What a router tells.
+/// The SNMP agent that a router runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RouterAgent<'r> {
     /// Its kernel's tables, by net-snmp.
@@ -49,7 +51,7 @@ pub enum RouterAgent<'r> {
     Silent,
 }
 
-/// Namespaces named after this process, gone when dropped; the kernel takes their links with them.
+/// Namespaces named after this process. They are removed on drop, and the kernel removes their links.
 #[derive(Debug)]
 pub struct RoutedLab {
     prefix: String,

@@ -1,6 +1,6 @@
-//! What the programs say of themselves, as far as tests need it.
+//! The parts of a node's status output that tests need, and direct queries to its control socket.
 //!
-//! API: [`Status`], and [`ask`] for those who look often.
+//! API: [`ParsedStatus`], and [`query_node`] for frequent polling.
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
@@ -10,7 +10,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long a look waits for a node that says nothing.
+/// Default timeout for a node's response.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// `status --format json`, as far as tests need it.
@@ -77,26 +77,26 @@ pub struct ParsedUpstream {
     pub pending: u64,
 }
 
-/// A model that is reported, without its maker, case and the word series: what is left can be compared.
+/// A reported model name in lower case, without its maker and the word "series", for comparison.
 #[must_use]
 pub fn normalize_model(model: &str, vendor: &str) -> String {
     let model = model.to_lowercase().replace("series", "").replace(&vendor.to_lowercase(), "");
     model.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// A listing (`status`, `units`, `readings?since=…`) of the node that runs on `data`, straight from its control
-/// socket: a process for each look would be most of the load.
+/// Fetches a listing (`status`, `units`, `readings?since=…`) from the control socket of the node that runs on
+/// `data`. Starting a process for each poll would be most of the load.
 ///
 /// # Errors
-/// When nobody answers in half a second, or not with JSON.
+/// When the node does not respond within half a second, or not with JSON.
 pub fn query_node(data: &Path, what: &str) -> Result<Vec<Value>> {
     query_node_with_timeout(data, what, QUERY_TIMEOUT)
 }
 
-/// The same of a listing that takes its time: a thousand readings do, of a node that was built without optimisation.
+/// Like [`query_node`], for a slow listing, such as a thousand readings from an unoptimised build.
 ///
 /// # Errors
-/// When nobody answers in time, or not with JSON.
+/// When the node does not respond in time, or not with JSON.
 pub fn query_node_with_timeout(data: &Path, what: &str, timeout: Duration) -> Result<Vec<Value>> {
     let mut stream =
         UnixStream::connect(data.join("control.sock")).context("connect to the control socket")?;

@@ -1,7 +1,8 @@
-//! A device's own web server with fixed pages: enough HTTP/1.1 for a client that asks one thing at a time.
+//! A device's embedded web server with fixed pages: enough HTTP/1.1 for a client that sends one request at a
+//! time.
 //!
-//! API: [`Website::start`] serves until dropped, [`Website::asked`] counts what was asked of its pages,
-//! [`Website::most_at_once`] how many questions it had to answer at the same time.
+//! API: [`Website::start`] serves until dropped, [`Website::page_requests`] counts the requests for its
+//! pages, and [`Website::max_concurrent`] is the highest number of concurrent requests.
 
 use crate::process::free_tcp_port;
 use anyhow::{Context, Result};
@@ -12,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// How long a connection may stay open without a word.
+/// How long an idle connection stays open.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server that runs.
@@ -65,13 +66,13 @@ impl Website {
         self.address.port()
     }
 
-    /// Questions for its pages so far; others are none.
+    /// Requests for its pages so far; other paths are not counted.
     #[must_use]
     pub fn page_requests(&self) -> usize {
         self.shared.asked.load(Ordering::SeqCst)
     }
 
-    /// The most questions at the same time.
+    /// The highest number of concurrent requests.
     #[must_use]
     pub fn max_concurrent(&self) -> usize {
         self.shared.most.load(Ordering::SeqCst)

@@ -1,7 +1,9 @@
-//! Foreign peers: net-snmp's `snmpd` and snmpsim with the recordings of real devices. Neither knows anything
-//! of this project, so what the node understands of them it understands of the world.
+//! Third-party SNMP agents: net-snmp's `snmpd`, and snmpsim with recordings of real devices.
 //!
-//! API: [`Snmpd::start`], [`Recordings::find`], [`Recordings::serve`] and [`Simulation::with_users`].
+//! Both are independent of this project, so tests against them show that the node interoperates with other
+//! implementations.
+//!
+//! API: [`Snmpd::start`], [`Recordings::find`], [`Recordings::serve`] and [`Snmpsim::with_users`].
 
 use crate::ber::{self, pdu};
 use crate::process::{ChildProcess, free_udp_port, wait};
@@ -13,7 +15,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// snmpsim indexes about five recordings a second when the machine is busy.
+/// Timeout for an agent to start. snmpsim indexes about five recordings a second on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A running `snmpd`: v1 and v2c by community, v3 by user.
@@ -116,7 +118,7 @@ pub struct Recordings {
     pub expected: BTreeMap<String, Value>,
 }
 
-/// A recording on its address.
+/// A recording and the address that serves it.
 #[derive(Debug, Clone)]
 pub struct ServedRecording {
     /// File name.
@@ -127,7 +129,7 @@ pub struct ServedRecording {
     pub printer: bool,
 }
 
-/// snmpsim with one recording an address.
+/// A running snmpsim, with one recording on each address.
 #[derive(Debug)]
 pub struct Snmpsim {
     /// UDP port of all.

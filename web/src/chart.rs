@@ -1,10 +1,10 @@
-//! A device's total over time, as the points of a line.
+//! Line chart of a device's total counter over time, as the points of an SVG polyline.
 
 use quire_proto::id::Millis;
 
 use crate::{JsonRow, grouped};
 
-/// The drawing, in units of its own.
+/// Width and height of the chart, in SVG user units.
 const VIEW_BOX: (f64, f64) = (600.0, 120.0);
 
 /// The total over time.
@@ -19,7 +19,7 @@ pub struct Chart {
 }
 
 impl Chart {
-    /// From readings, latest first; `None` where no two totals at different times are known.
+    /// Builds the chart from readings, latest first. `None` unless there are two totals at different times.
     pub fn from_readings(readings: &[JsonRow]) -> Option<Chart> {
         let point = |reading: &JsonRow| {
             let at: Millis = reading.text("at").parse().ok()?;

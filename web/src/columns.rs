@@ -1,4 +1,7 @@
-//! Columns of the listings that both programs print: whoever reads the files of one reads those of the other.
+//! Table and CSV columns of the device and reading listings.
+//!
+//! `quire` and `quire-admin` share them, so that a script that parses the files of one program also parses
+//! those of the other.
 
 /// A heading, which files write in lower case, and the path of the value in a line's JSON, its steps joined by dots.
 pub type Column = (&'static str, &'static str);

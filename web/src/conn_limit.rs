@@ -1,7 +1,8 @@
-//! Connections of those who have not shown who they are: each has one of a few places, and a newcomer takes that of the oldest.
+//! Limit on unauthenticated connections. At the limit, a new connection evicts the oldest.
 //!
-//! Whoever reaches a port can open connections and keep them. Without a bound he takes the program's memory and all its file
-//! descriptors; with one at which newcomers wait, he keeps everybody else out.
+//! Any peer that reaches a port can open connections and keep them. Without a limit, it could exhaust the
+//! program's memory and file descriptors. With a limit at which new connections wait, it could lock out
+//! all other clients.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -18,13 +19,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot::{self, Receiver, Sender};
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
-/// Of a console: the 128 pages that may watch, and as many connections of people and programs. Most cost 20 KiB; the worst
-/// 4 MiB, 200 requests of HTTP/2 whose heads have 16 KiB each.
+/// Connection limit of a console: 128 live pages, and as many connections of browsers and API clients.
+/// Most cost 20 KiB; the worst case is 4 MiB (200 HTTP/2 requests with 16 KiB of headers each).
 pub const MAX_CONSOLE_CONNECTIONS: usize = 256;
-/// After a failed accept (no file descriptors left): long enough not to spin, short enough not to matter.
+/// Delay after a failed accept (out of file descriptors): avoids spinning, and is too short to matter.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// So many connections at a time; clones have the same ones.
+/// A bounded set of connection slots. Clones share the slots.
 #[derive(Clone, Debug)]
 pub struct ConnLimit {
     most: usize,
@@ -32,7 +33,8 @@ pub struct ConnLimit {
     taken: Arc<Mutex<VecDeque<Sender<Infallible>>>>,
 }
 
-/// A place, and all of them: the end of the listener takes nobody's, so that a server that stops can still answer.
+/// A connection's slot. It keeps the [`ConnLimit`] alive, so that dropping the listener evicts no
+/// connection and a stopping server can still answer.
 type ConnSlot = (Receiver<Infallible>, ConnLimit);
 
 impl ConnLimit {
@@ -53,7 +55,7 @@ impl ConnLimit {
     }
 }
 
-/// A connection that ends when it loses its place.
+/// A TCP connection that is aborted when it is evicted from its slot.
 #[derive(Debug)]
 pub struct LimitedStream {
     stream: TcpStream,
@@ -61,12 +63,12 @@ pub struct LimitedStream {
 }
 
 impl LimitedStream {
-    /// Gives its place back for one of these: it has shown who it is.
+    /// Exchanges the slot for one of another limit, once the peer has authenticated.
     pub fn move_to(&mut self, places: &ConnLimit) {
         self.place = places.acquire();
     }
 
-    /// Fails once the place is lost, and until then wakes the task when that happens.
+    /// Fails if the connection was evicted; otherwise arranges for the task to wake when it is.
     fn check_evicted(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let held = &mut self.place.0;
         match held.is_terminated() || Pin::new(held).poll(cx).is_ready() {
@@ -124,7 +126,7 @@ impl Connected for LimitedStream {
     }
 }
 
-/// A listener at which everybody is let in, and has a place.
+/// A listener that accepts every connection and gives it a slot in a [`ConnLimit`].
 #[derive(Debug)]
 pub struct LimitedListener {
     listener: TcpListener,

@@ -1,9 +1,10 @@
-//! What both consoles look at in a request before they answer it, what each answer carries, and the cookie that a login leaves.
+//! HTTP security helpers of both consoles: proxy detection, the `Host` check against DNS rebinding, the
+//! security headers of every response, and the login cookie.
 
 use std::net::IpAddr;
 
-/// What every answer carries, by name: everything that a page may load is in the program itself, nothing inline runs, and no
-/// other site has it in a frame or learns its address.
+/// Headers of every response. A page may load only what the program itself serves, no inline code runs,
+/// and other sites can neither frame a page nor learn its URL.
 pub const SECURITY_HEADERS: [(&str, &str); 4] = [
     (
         "content-security-policy",
@@ -16,17 +17,19 @@ pub const SECURITY_HEADERS: [(&str, &str); 4] = [
     ("x-frame-options", "DENY"),
 ];
 
-/// True for a request that a reverse proxy passes on: it can name this machine as its host, as people on the machine do, and
-/// a console that asks these for no token must ask whoever is behind the proxy. Some proxies add no header unless told to;
-/// of these, nginx speaks HTTP/1.0, as no browser does.
+/// Whether a reverse proxy forwarded the request.
+///
+/// Such a request can name this machine as its host, as a local user's does, so a console that needs no
+/// token from local users must still demand one here. Some proxies add no header by default; of these,
+/// nginx speaks HTTP/1.0, which no browser does.
 pub fn is_proxied<'h>(http_1_0: bool, headers: impl IntoIterator<Item = &'h str>) -> bool {
     let added =
         |name: &str| matches!(name, "forwarded" | "via" | "x-real-ip") || name.starts_with("x-forwarded-");
     http_1_0 || headers.into_iter().any(added)
 }
 
-/// True where a request's `Host` names the machine itself. A foreign name that resolves to it is a page of somebody else's
-/// that tries to read ours (DNS rebinding).
+/// Whether a request's `Host` is `localhost` or a loopback address. Any other name that resolves to this
+/// machine means that a foreign page is trying to read the console (DNS rebinding).
 pub fn is_loopback_host(host: &str) -> bool {
     let name = match host.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),

@@ -1,9 +1,17 @@
-//! What the nodes' consoles and the Web Admin's have in common, so that they are one product: frame, pieces of pages and
-//! the page of a device (`templates/`), stylesheet and script (`assets/`), the words for ages and numbers, the columns of
-//! listings, the door, the places of connections, and the variables that stand in for options.
+//! Code shared by the node's console and the Web Admin's, so that both look like one product.
 //!
-//! Both consoles find the templates through their `askama.toml`. A page gets the contract's JSON, so that it shows what the
-//! API says. Nothing here knows where that came from.
+//! - `templates/`: the page frame, shared macros and the device page. Both consoles find them through
+//!   their `askama.toml`.
+//! - `assets/`: stylesheet, script and icon.
+//! - This file: formatting of ages, durations and numbers.
+//! - `row`, `chart`: the data that templates render.
+//! - `columns`: the columns of listings.
+//! - `http_security`: request checks, response headers and the login cookie.
+//! - `conn_limit`: the limit on unauthenticated connections.
+//! - `options`: environment variables that stand in for command-line options.
+//!
+//! A page is rendered from the JSON described in `docs/api.md`, so it shows what the API returns. This
+//! crate does not know where the JSON comes from.
 
 mod chart;
 pub mod columns;
@@ -69,7 +77,7 @@ pub fn counted(number: &u64, thing: &str) -> String {
     format!("{} {thing}{}", grouped(number), if *number == 1 { "" } else { "s" })
 }
 
-/// About how long, in the two largest units that say something.
+/// Formats a duration approximately: its two largest units from one hour on, otherwise only the largest.
 pub fn format_duration(seconds: u64) -> String {
     let units = [("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1)];
     let first = units.iter().position(|(_, length)| seconds >= *length).unwrap_or(units.len() - 1);
@@ -85,7 +93,7 @@ pub fn format_duration(seconds: u64) -> String {
     parts.join(" ")
 }
 
-/// How far a clock is off, which is ahead by so many milliseconds: `1 h behind`.
+/// Formats the offset of a clock that is `ahead_ms` milliseconds ahead: `1 h behind`.
 pub fn format_clock_offset(ahead_ms: i64) -> String {
     let word = if ahead_ms < 0 { "behind" } else { "ahead" };
     format!("{} {word}", format_duration(ahead_ms.unsigned_abs() / 1_000))

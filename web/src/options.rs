@@ -1,4 +1,4 @@
-//! What stands in for options of the command line: variables of the environment.
+//! Environment variables (`QUIRE_<OPTION>`) as fallbacks for long command-line options.
 
 use clap::{Arg, ArgAction, Command, Id};
 
@@ -23,7 +23,7 @@ pub fn with_environment(command: Command) -> Command {
     command.mut_subcommands(with_environment)
 }
 
-/// The options that cannot be used with one of those that were typed.
+/// The options that conflict with one given on the command line.
 fn conflicting_options(command: &Command, typed: &[String]) -> Vec<Id> {
     let is_typed = |arg: &Arg| {
         let mut names = typed.iter().filter_map(|word| word.strip_prefix("--")?.split('=').next());
@@ -40,8 +40,8 @@ fn conflicting_options(command: &Command, typed: &[String]) -> Vec<Id> {
     excluded
 }
 
-/// A flag that its variable gives by saying yes. One whose variable says no was not given: it excludes no other option,
-/// and takes the place of none.
+/// Sets a flag from its variable. If the variable says no, the flag counts as not given: it neither
+/// conflicts with another option nor stands in for one.
 fn flag_from_env(arg: Arg, variable: String, said: &str) -> Arg {
     if yes_or_no(said) == Some(false) {
         return arg;

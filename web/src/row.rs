@@ -1,4 +1,4 @@
-//! The contract's JSON as templates ask for it.
+//! Template access to the JSON objects of `docs/api.md`: lookup by dotted path, and display formatting.
 
 use quire_proto::id::ANY_ZONE;
 use serde::Serialize;
@@ -6,11 +6,11 @@ use serde_json::Value;
 
 use crate::{counted, exact, grouped};
 
-/// A JSON object that templates ask by path (`counters.total`); what is not known is an empty string.
+/// A JSON object that templates query by path (`counters.total`). A missing value is an empty string.
 #[derive(Clone, Debug, Default)]
 pub struct JsonRow(pub Value);
 
-/// A counter of a device.
+/// One counter of a device, formatted for the device page.
 #[derive(Debug, PartialEq, Eq)]
 pub struct MeterView {
     /// For people.
@@ -23,7 +23,7 @@ pub struct MeterView {
     pub source: String,
 }
 
-/// Counters in the contract's order, as people call them.
+/// Counter keys and their labels, in the order of `docs/api.md`.
 const COUNTER_LABELS: [(&str, &str); 9] = [
     ("total", "Total"),
     ("mono", "Monochrome"),
@@ -36,7 +36,7 @@ const COUNTER_LABELS: [(&str, &str); 9] = [
     ("large", "Large format"),
 ];
 
-/// What else is known of a device and is no time.
+/// Keys and labels of a device's other attributes, except times.
 const FACT_LABELS: [(&str, &str); 11] = [
     ("addresses", "Address"),
     ("serial", "Serial"),
@@ -77,7 +77,7 @@ impl JsonRow {
         items.filter_map(Value::as_str).map(str::to_owned).collect()
     }
 
-    /// The contract's words of a list (`low-toner`), as people write them.
+    /// A list of keywords from `docs/api.md` (`low-toner`), with spaces in place of hyphens.
     pub fn words(&self, path: &str) -> Vec<String> {
         self.texts(path).iter().map(|word| word.replace('-', " ")).collect()
     }

@@ -1,11 +1,12 @@
-//! The bills of months that are final: what devices used, as it was known when the fifth day of the next month began.
+//! Bills of final months: each device's usage as it was known when the fifth day of the next month began.
 //!
-//! What becomes known later (readings that come late, devices that are joined or parted, a jump that is proved) counts in the
-//! first month that is not final: that counts on from where each device's last bill ended. So whoever is late, the bills that
-//! were sent come to what was printed.
+//! Each device keeps the tally at which its last bill ended, and is billed on from there. Anything learnt
+//! later (late readings, merged or split devices, a confirmed counter jump) therefore counts in the first
+//! month that is not final, and the bills that were sent add up to what was printed. When readings move to
+//! another device, the billed usage of both is redistributed, and none of it is lost.
 //!
-//! Architecture Invariant: no line of a bill ever changes, and all lines of a month are stored at once. That a month is final
-//! says the store and no clock, so it stays final where the clock goes back.
+//! Invariant: a bill's lines never change, and all lines of a month are stored in one transaction. The
+//! database, not the clock, records that a month is final, so it stays final if the clock goes back.
 
 use prost::Message as _;
 use quire_proto::id::Millis;
@@ -18,18 +19,18 @@ use crate::billing::usage::USAGE_SQL;
 use crate::store::database::fold_case;
 use crate::store::{AdminStore, AdminStoreError, LinkError, int, uint};
 
-/// So that the next bills count on from there.
+/// Records where each device's bill of the month ending at `$1` ended. The next bill starts there.
 const ADVANCE_BILLED_SQL: &str = "INSERT INTO billed (site, device, tally, through_ms)
      SELECT b.site, b.device, b.end_tally, CASE WHEN d.metered_at_ms < $1 THEN d.metered_at_ms ELSE $1 END
      FROM bills b JOIN devices d ON d.site = b.site AND d.id = b.device WHERE b.until_ms = $1
      ON CONFLICT (site, device) DO UPDATE SET tally = excluded.tally, through_ms = excluded.through_ms";
 
 impl AdminStore {
-    /// Stores the bills of the next month that is final by now; false where there is none. Several are due where nobody served for
-    /// months.
+    /// Stores the bills of the next month that has become final; false if there is none. Several months are
+    /// due if no server ran for that long.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn finalize_month(&self, now: Millis) -> Result<bool, AdminStoreError> {
         let ended: i64 = sqlx::query_scalar("SELECT ended_ms FROM history").fetch_one(&self.read).await?;
         let month = Month::starting_at(Millis(uint(ended)), &self.zone);
@@ -47,7 +48,7 @@ impl AdminStore {
         Ok(true)
     }
 
-    /// Stores what was used since the last month that is final `ended`, as the bills of this one.
+    /// Stores the usage since `ended`, the end of the last final month, as the bills of `month`.
     async fn store_bills(&self, ended: i64, month: Period) -> Result<(), AdminStoreError> {
         let until_ms = int(month.to.0)?;
         let mut tx = self.begin().await?;
@@ -96,8 +97,8 @@ impl AdminStore {
     }
 }
 
-/// What was billed twice, because one printer passed for two devices, is set off against what it prints since. Where that is not
-/// enough in this month, the rest waits for the next one.
+/// Offsets what was billed twice, because one printer was taken for two devices, against its usage since.
+/// A credit larger than this month's usage is carried to the next month.
 async fn carry_credits_forward(tx: &mut Transaction<'_, Any>, until_ms: i64) -> Result<(), AdminStoreError> {
     let lines: Vec<(i64, String, Vec<u8>, Vec<u8>)> = sqlx::query_as(
         "SELECT b.site, b.device, b.start_tally, b.end_tally FROM billed s
@@ -119,7 +120,7 @@ async fn carry_credits_forward(tx: &mut Transaction<'_, Any>, until_ms: i64) -> 
     Ok(())
 }
 
-/// What a device had counted when the bills of its site began. That is in each of its tallies, and in no bill.
+/// What a device had counted when billing of its site began. It is part of every tally, and of no bill.
 async fn tally_before_billing(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -132,8 +133,8 @@ async fn tally_before_billing(
     Ok(tally::neighbours(tx, site, device, began).await?.0.unwrap_or_default())
 }
 
-/// Takes away what was billed of some devices before readings go from one to another, for [`share`]: all of it together, nothing
-/// where none had a bill.
+/// Removes the billed usage of some devices before readings move between them, and returns its sum for
+/// [`redistribute_billed`]. `None` if none of them had a bill.
 pub(crate) async fn take_billed(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -155,8 +156,9 @@ pub(crate) async fn take_billed(
     Ok(sum)
 }
 
-/// Shares it out among the same devices after readings went from one to another: to each what it had counted by the end of the
-/// last month that is final, and the rest to the last of them. So none of it is billed again, and nothing else is left out.
+/// Distributes billed usage among the same devices after readings moved between them. Each gets what it
+/// had counted by the end of the last final month, and the last one gets the rest. So nothing is billed
+/// twice, and nothing else is left out.
 pub(crate) async fn redistribute_billed(
     tx: &mut Transaction<'_, Any>,
     site: i64,

@@ -1,8 +1,8 @@
-//! What devices had counted as months ended, kept beside their readings: a bill looks at that, and not at years of them.
+//! Cache of each device's tally at the end of each month, so that a bill need not search years of readings.
 //!
-//! Architecture Invariant: what is kept says what the readings say. Where one comes or goes between the two that a row names,
-//! the row is deleted, and reports ask the readings. So no number depends on which months are kept: those of `serve`'s time
-//! zone, from when it was started with it.
+//! Invariant: the cache agrees with the readings. If a reading is added or removed between the two that a row
+//! names, the row is deleted, and reports fall back to the readings. So no figure depends on which months are
+//! cached: those of `serve`'s time zone, since the server was started with that zone.
 
 use jiff::tz::TimeZone;
 use prost::Message as _;
@@ -31,8 +31,8 @@ macro_rules! kept_sql {
 }
 pub(crate) use kept_sql;
 
-/// Keeps what a device had counted as a month ended, if its `next` reading is the first since then; `last` is the tally of the
-/// one before.
+/// Caches a device's tally at the end of a month, if `next` belongs to its first reading since then. `last`
+/// is the tally of the reading before.
 pub(crate) async fn record(
     tx: &mut Transaction<'_, Any>,
     (site, device): (i64, &str),
@@ -56,7 +56,7 @@ pub(crate) async fn record(
     Ok(())
 }
 
-/// Forgets what a device had counted at a time, because a reading of that time came late. `last` is the tally of its latest one.
+/// Drops a device's cached tally for the time of a late reading. `last` is the tally of its latest reading.
 pub(crate) async fn invalidate_at(
     tx: &mut Transaction<'_, Any>,
     (site, device): (i64, &str),
@@ -73,7 +73,7 @@ pub(crate) async fn invalidate_at(
     Ok(())
 }
 
-/// The same for all times from one to another.
+/// Drops a device's cached tallies for all times in a range.
 pub(crate) async fn invalidate(
     tx: &mut Transaction<'_, Any>,
     (site, device): (i64, &str),

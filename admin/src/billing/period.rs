@@ -1,4 +1,4 @@
-//! Billing periods: the times between which devices are billed, as people type them.
+//! Billing periods and calendar months in a time zone, and the parsing of their bounds from user input.
 
 use std::str::FromStr;
 
@@ -16,7 +16,7 @@ pub struct Period {
     pub to: Millis,
 }
 
-/// A moment as people type it: a time, or the midnight with which a day begins.
+/// A bound of a period as the user types it: a timestamp, or a date that stands for its first midnight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeriodBound {
     At(Millis),
@@ -46,7 +46,7 @@ impl PeriodBound {
     }
 }
 
-/// The time zone of that name: `Europe/Berlin`.
+/// Looks up a time zone by name: `Europe/Berlin`.
 pub(crate) fn parse_time_zone(name: &str) -> Result<TimeZone, String> {
     // Also on a machine that knows no other.
     if name.eq_ignore_ascii_case("UTC") {
@@ -68,7 +68,7 @@ fn local(at: Millis, zone: &TimeZone) -> Zoned {
     at.unwrap_or(Timestamp::MAX).to_zoned(zone.clone())
 }
 
-/// When the month began in which something happened. What happens as one begins belongs to the one before, as in a [`Period`].
+/// The start of the month that contains `at`. A boundary belongs to the month before, as in a [`Period`].
 pub(crate) fn month_start(at: Millis, zone: &TimeZone) -> Millis {
     let just_before = Millis(at.0.saturating_sub(1));
     midnight(local(just_before, zone).date().first_of_month(), zone)
@@ -134,23 +134,23 @@ impl FromStr for Month {
 }
 
 impl Month {
-    /// The last one that is over.
+    /// The last month that has ended.
     pub(crate) fn last_complete(zone: &TimeZone, now: Millis) -> Month {
         Month(local(now, zone).date().first_of_month()).add_months(-1)
     }
 
-    /// The first one that is not final.
+    /// The first month that is not final yet.
     pub(crate) fn first_not_final(zone: &TimeZone, now: Millis) -> Month {
         let last = Month::last_complete(zone, now);
         if now < last.final_at(zone) { last } else { last.add_months(1) }
     }
 
-    /// So many months later.
+    /// The month that is `months` later.
     pub(crate) fn add_months(self, months: i32) -> Month {
         Month(self.0.saturating_add(months.months()))
     }
 
-    /// The one that begins where another one ended, be it at the midnight of another zone.
+    /// The month that begins where another ended, even if `end` is the midnight of another time zone.
     pub(crate) fn starting_at(end: Millis, zone: &TimeZone) -> Month {
         Month(local(end, zone).date().saturating_add(2.days()).first_of_month())
     }

@@ -1,8 +1,8 @@
-//! What devices had counted by each of their readings: a tally. Two of them tell what was used in between.
+//! Tallies: what a device had counted by each of its readings. Usage is the difference between two tallies.
 //!
-//! Counters are followed by the rules of the sites (`quire_coordinator::meters`), so that both say the same: with each
-//! reading that is stored, its device's meters go on, and the reading keeps where they stood. Readings that come late
-//! change no meters; those that go to another device are counted again with its own.
+//! Counters are tracked by the sites' own rules (`quire_coordinator::metering::meters`), so that both sides
+//! agree. Each stored reading advances its device's meters and keeps their state as its tally. A late reading
+//! changes no meters. Readings that move to another device are recounted together with that device's own.
 
 use prost::Message as _;
 use quire_coordinator::metering::meters;
@@ -41,7 +41,7 @@ macro_rules! tally_sql {
 }
 pub(crate) use tally_sql;
 
-/// The tallies of device `$1` of the cluster of site `$2` up to time `$3` and after it.
+/// The tallies of device `$1` in the cluster of site `$2`: the last up to time `$3`, and the first after it.
 const NEIGHBOURS_SQL: &str = concat!(
     "SELECT ",
     tally_sql!("<= $3", "DESC", "$1", "(SELECT cluster_id FROM sites WHERE key = $2)"),
@@ -49,11 +49,11 @@ const NEIGHBOURS_SQL: &str = concat!(
     tally_sql!("> $3", "ASC", "$1", "(SELECT cluster_id FROM sites WHERE key = $2)")
 );
 
-/// Readings that are counted again together: some 500 KiB.
+/// Readings loaded at a time for a recount: about 500 KiB.
 const RECOUNT_BATCH: i64 = 500;
 
-/// The next `$5` readings of device `$1` of the cluster of site `$2`, in the order of time, behind the one of time `$3` and key
-/// `$4`. Keys are sorted, not readings.
+/// The next `$5` readings of device `$1` in the cluster of site `$2`, in time order, after the one with time
+/// `$3` and key `$4`. Only the keys are sorted, not whole readings.
 const RECOUNT_BATCH_SQL: &str = "SELECT key, at_ms, late, reading, tally FROM readings WHERE key IN
         (SELECT key FROM readings WHERE device = $1
              AND site IN (SELECT key FROM sites WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $2))
@@ -61,7 +61,7 @@ const RECOUNT_BATCH_SQL: &str = "SELECT key, at_ms, late, reading, tally FROM re
          ORDER BY at_ms, key LIMIT $5)
      ORDER BY at_ms, key";
 
-/// Moves the later readings of device `$1` of the cluster of site `$2` to time `$3`.
+/// Moves the later readings of device `$1` in the cluster of site `$2` back to time `$3`.
 const BACKDATE_SQL: &str = "UPDATE readings SET at_ms = $3 WHERE device = $1 AND at_ms > $3
      AND site IN (SELECT key FROM sites WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $2))";
 
@@ -80,7 +80,7 @@ pub(crate) fn decode(stored: &[u8]) -> Tally {
     Tally::decode(stored).unwrap_or_default()
 }
 
-/// Brings a device's meters to its next reading.
+/// Advances a device's meters by its next reading, and returns that reading's tally.
 pub(crate) fn advance(meters: &mut Vec<Meter>, reading: &Reading, at_ms: u64) -> Tally {
     meters::advance(meters, reading, at_ms);
     let fields = meters::fields(&Counters::default());
@@ -99,8 +99,8 @@ pub(crate) fn advance(meters: &mut Vec<Meter>, reading: &Reading, at_ms: u64) ->
     Tally { at_ms, stands: meters.iter().filter_map(stand).collect() }
 }
 
-/// The tally of a reading that came late, between those before and after it: it counts on from the one or, where the counter
-/// started over since, back from the other.
+/// The tally of a late reading, between the tallies before and after it. It counts on from `before` or, if
+/// the counter was reset since, back from `after`.
 fn interpolate(before: &Tally, reading: &Reading, at_ms: u64, after: &Tally) -> Tally {
     let mut tally = advance(&mut Vec::new(), reading, at_ms);
     for stand in &mut tally.stands {
@@ -129,7 +129,7 @@ fn stand_of(tally: &Tally, counter: u32) -> Option<&Stand> {
     tally.stands.iter().find(|stand| stand.counter == counter)
 }
 
-/// The same counter as another stand's. A tally that lacks it gets it, with nothing used.
+/// The tally's entry for the same counter as `other`. A missing one is added with zero usage.
 fn stand_or_insert<'t>(tally: &'t mut Tally, other: &Stand) -> &'t mut Stand {
     let known = tally.stands.iter().position(|stand| stand.counter == other.counter);
     let n = known.unwrap_or_else(|| {
@@ -147,7 +147,7 @@ pub(crate) fn add_used(sum: &mut Tally, more: &Tally) {
     }
 }
 
-/// Takes from `left` what a tally says that was used, and makes it say no more than there was.
+/// Deducts a tally's usage from `left`, and caps that usage at what `left` had.
 pub(crate) fn deduct_from(tally: &mut Tally, left: &mut Tally) {
     for stand in &mut tally.stands {
         let left = stand_or_insert(left, stand);
@@ -172,13 +172,13 @@ pub(crate) fn used(from: &Tally, to: &Tally) -> Counters {
     counters(to, |stand| stand.used.saturating_sub(before(stand)))
 }
 
-/// The lifetime totals that the device showed.
+/// The lifetime totals that the device displayed.
 pub(crate) fn lifetime_totals(tally: &Tally) -> Counters {
     counters(tally, |stand| stand.value)
 }
 
-/// The same of the first of two tallies. Where the device had told nothing but 0 by then, its use begins with the number after
-/// that.
+/// The lifetime totals of the first of two tallies. If the device had reported only 0 by then, its usage
+/// starts at the first value after that.
 pub(crate) fn start_totals(from: &Tally, to: &Tally) -> Counters {
     counters(from, |stand| match stand_of(to, stand.counter) {
         Some(later) if stand.value == 0 && later.epoch == stand.epoch => {
@@ -220,7 +220,7 @@ fn counters(tally: &Tally, number: impl Fn(&Stand) -> u64) -> Counters {
     counters
 }
 
-/// The tally of a reading that comes late and is not stored yet.
+/// The tally of a late reading that is not stored yet.
 pub(crate) async fn for_late_reading(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -230,7 +230,7 @@ pub(crate) async fn for_late_reading(
     Ok(interpolate(&before.unwrap_or_default(), &fact.reading, at_ms, &after.unwrap_or_default()))
 }
 
-/// The last tally of a device up to a time, and the first one after it.
+/// A device's last tally up to a time, and its first one after that time.
 pub(crate) async fn neighbours(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -242,7 +242,8 @@ pub(crate) async fn neighbours(
     Ok((around.0.as_deref().map(decode), around.1.as_deref().map(decode)))
 }
 
-/// Makes a device's readings no later than the one of this time, which counts on from all of them: their times were wrong.
+/// Moves a device's later readings back to `at_ms`: their times were wrong, and the reading at `at_ms`
+/// counts on from all of them.
 pub(crate) async fn backdate(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -257,11 +258,11 @@ pub(crate) async fn backdate(
     Ok(())
 }
 
-/// A row of [`NEXT`].
+/// A row of [`RECOUNT_BATCH_SQL`].
 type RecountRow = (i64, i64, i64, Vec<u8>, Vec<u8>);
 
-/// Counts a device again from its readings, in the order of time, because some came from another device or went to one.
-/// Answers its meters, and the tally of its last one.
+/// Recounts a device from its readings in time order, after readings moved to or from another device.
+/// Returns its meters and the tally of its last reading.
 pub(crate) async fn recount(
     tx: &mut Transaction<'_, Any>,
     site: i64,

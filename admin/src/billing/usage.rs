@@ -1,8 +1,9 @@
-//! What devices used in a period: the pages that a customer is billed for.
+//! The usage report: the pages that each device printed in a period, for which the customer is billed.
 //!
-//! Use is what two tallies differ by: that of the last reading at the end of the period, and that of the last one at its
-//! beginning or, where the device was met in it, of its first. So the months of a year add up to it, whatever happened to
-//! counters. Of months that are final, the lines are those that were billed (`bills.rs`).
+//! Usage is the difference between two tallies. The end tally is that of the last reading up to the period's
+//! end. The start tally is that of the last reading up to its start or, for a device first seen within the
+//! period, of its first reading. So the months of a year add up to the year, whatever happened to the
+//! counters. For a final month, the report returns the lines that were billed (`billing::bills`).
 
 use std::collections::BTreeMap;
 
@@ -58,7 +59,7 @@ pub struct UsageLine {
     pub key: i64,
 }
 
-/// The lifetime totals that a device showed, and when: what a customer can look up at the machine.
+/// The lifetime totals that a device displayed, and when. A customer can check them at the machine.
 #[derive(Clone, Debug, Serialize)]
 pub struct CounterSnapshot {
     /// RFC 3339.
@@ -67,7 +68,7 @@ pub struct CounterSnapshot {
     pub counters: Counters,
 }
 
-/// What the devices of a site used together.
+/// The total usage of a site's devices.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct SiteUsage {
     /// Its name; empty for all sites.
@@ -88,7 +89,7 @@ impl SiteUsage {
     }
 }
 
-/// Sums by site, and of all sites.
+/// Total usage by site, and of all sites.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UsageTotals {
     /// By name in lower case: one that several registrations had is one site.
@@ -128,17 +129,18 @@ struct UsageDbRow {
     end_tally: Option<Vec<u8>>,
 }
 
-/// Devices that are looked at with one question.
+/// Devices fetched by one query.
 const DEVICES_PER_QUERY: u32 = 500;
 
-/// The next `$6` devices behind the one of registration `$5` and id `$4` with their tallies at `$1` and `$2`; of site `$3`, where
-/// one is named. Devices that had left the reports before are not among them, unless they came back, nor are those of sites
-/// that had been revoked. A cluster that was enrolled anew goes on under its new registration. Readings are asked only for what
-/// is not kept beside them. The second tally is NULL where the device was met later.
+/// The next `$6` devices after registration `$5` and id `$4`, with their tallies at `$1` and `$2`; only those
+/// of site `$3`, if given. It excludes devices that had expired before, unless they came back, and those
+/// of sites that had been revoked. A cluster that enrolled again continues under its new registration.
+/// Readings are queried only for tallies that are not cached. The second tally is NULL for a device that was
+/// first seen later.
 ///
-/// Where `$1` is the end of the last month that is final, use counts on from a device's last bill. One that had none was heard of
-/// too late: all that it used since the bills of its site began is still to be billed. Whoever has readings that are in no bill is
-/// there, however long ago it left the reports.
+/// If `$1` is the end of the last final month, usage counts on from the device's last bill. A device without
+/// a bill was reported too late: all its usage since billing of its site began is still due. A device with
+/// unbilled readings is included, however long ago it expired.
 pub(crate) const USAGE_SQL: &str = concat!(
     "SELECT s.key, s.name AS site, d.id, d.serial, d.vendor, d.model, coalesce(t.name, d.name) AS name,
             coalesce(t.location, d.location) AS location, coalesce(t.asset, d.asset) AS asset, coalesce(
@@ -166,7 +168,7 @@ pub(crate) const USAGE_SQL: &str = concat!(
      ORDER BY s.key, d.id LIMIT $6"
 );
 
-/// The same of a month that is final.
+/// The same for a final month, from the stored bills.
 const BILLS_SQL: &str =
     "SELECT b.site AS key, s.name AS site, b.device AS id, b.serial, b.vendor, b.model, b.name, b.location,
             b.asset, b.start_tally, b.end_tally
@@ -175,14 +177,14 @@ const BILLS_SQL: &str =
          AND ($4 IS NULL OR b.site > $5 OR (b.site = $5 AND b.device > $4))
      ORDER BY b.site, b.device LIMIT $6";
 
-/// The id and [`UsageLine::key`] of a device, behind which a list goes on.
+/// The id and [`UsageLine::key`] of the device after which a listing continues.
 pub type UsageCursor = (String, i64);
 
 impl AdminStore {
     /// What devices used in a period, by site and id, those behind `after`.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn usage(
         &self,
         site: Option<&str>,
@@ -225,7 +227,7 @@ impl AdminStore {
     }
 }
 
-/// Asks for some devices behind `after`.
+/// Builds the query for up to `limit` devices after `after`.
 fn usage_query(
     site: Option<&str>,
     (period, is_final): (Period, bool),
@@ -242,7 +244,7 @@ fn usage_query(
         .bind(limit))
 }
 
-/// Nothing where the device was met later.
+/// Converts a row. `None` for a device that was first seen after the period.
 fn usage_line(row: UsageDbRow, period: Period, is_final: bool) -> Option<UsageLine> {
     let end = tally::decode(&row.end_tally?);
     let start = tally::decode(&row.start_tally?);

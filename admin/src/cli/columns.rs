@@ -1,16 +1,16 @@
-//! What listings show: headings, and where the values stand in a line's JSON.
+//! Columns of the Web Admin's listings: each heading, and the path of its value in a line's JSON.
 
 use quire_web::columns::{Column, Columns};
 
 use crate::cli::print::ListingFormat;
 
-/// The columns of a listing that nodes have, too, behind the site.
+/// The columns of a listing that nodes also have, preceded by a column for the site.
 pub(crate) fn with_site(columns: Columns, format: ListingFormat) -> Vec<Column> {
     let site: &[Column] = &[("SITE", "site")];
     [site, for_format(columns, format)].concat()
 }
 
-/// Those of a table or of a file.
+/// The CSV columns for CSV output, otherwise the table columns.
 pub(crate) fn for_format(columns: Columns, format: ListingFormat) -> &'static [Column] {
     if format == ListingFormat::Csv { columns.csv } else { columns.table }
 }

@@ -1,5 +1,10 @@
-//! The command line of `quire-admin`. Results go to stdout, everything else to stderr; 0 done, 1 failed, 2 wrong
-//! usage. Commands use the database directly, whether a server runs on it or not.
+//! The command line of `quire-admin`.
+//!
+//! This file defines the arguments and runs the commands. `print` writes listings, and `columns` defines
+//! their columns. Commands use the database directly, whether or not a server is running on it.
+//!
+//! Results go to stdout, everything else to stderr. The exit code is 0 for success, 1 for failure and 2 for
+//! wrong usage.
 
 pub(super) mod columns;
 pub(super) mod print;
@@ -33,11 +38,11 @@ use crate::store::database::DatabaseUrl;
 use crate::store::users::AdminTokenRole;
 use crate::{ServerOptions, clock};
 
-/// Settings of the largest customer are a few KiB.
+/// Size limit of a settings file. The largest customer's has a few KiB.
 const MAX_SETTINGS_BYTES: usize = 1 << 20;
-/// What a site takes.
+/// Size limit of a script: the most that a site accepts.
 const MAX_SCRIPT_BYTES: usize = 64 * 1024;
-/// Of a site's name.
+/// Length limit of a site's name.
 const MAX_SITE_NAME_BYTES: usize = 64;
 
 #[derive(Debug, Parser)]
@@ -291,7 +296,7 @@ fn is_literal_on_command_line(matches: &ArgMatches, option: &str) -> bool {
         && matches.get_raw(option).into_iter().flatten().any(clear)
 }
 
-/// What is logged unless `RUST_LOG` says otherwise. How long a statement took is nobody's matter who asked for a list.
+/// The log filter unless `RUST_LOG` is set. It keeps sqlx's slow-statement warnings out of listings.
 const DEFAULT_LOG_FILTER: &str = "info,sqlx=error";
 
 fn start_log(format: LogFormat) {
@@ -303,12 +308,12 @@ fn start_log(format: LogFormat) {
     }
 }
 
-/// To a stream whose reader may be gone.
+/// Writes a line and ignores errors: the stream's reader may be gone.
 fn print_line(mut stream: impl io::Write, text: &str) {
     let _ = writeln!(stream, "{text}");
 }
 
-/// What a command works on.
+/// The data directory and database that a command works on.
 #[derive(Clone, Copy)]
 struct StoreLocation<'a> {
     dir: &'a Path,

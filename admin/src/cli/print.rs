@@ -1,4 +1,4 @@
-//! Prints lists: a table for people, one JSON object a line for programs, CSV for spreadsheets.
+//! Output of listings: a table for terminals, one JSON object per line for programs, CSV for spreadsheets.
 
 use std::io::{self, Write};
 
@@ -21,7 +21,7 @@ pub(crate) enum ListingFormat {
     Csv,
 }
 
-/// A list that is being printed; tables wait for the end, the others go out as they come.
+/// Writes one listing. A table is buffered until the end; JSON and CSV lines are written as they come.
 pub(crate) struct ListingWriter<W: Write> {
     /// Where the value of each column stands in a line (RFC 6901).
     pointers: Vec<String>,
@@ -60,7 +60,7 @@ impl<W: Write> ListingWriter<W> {
         Ok(ListingWriter { pointers, is_for_people: false, out })
     }
 
-    /// The same, where no cell of a CSV is a formula: a device may call itself one.
+    /// Sets whether CSV cells that look like formulas are escaped: a device can name itself with one.
     pub(crate) fn escape_formulas(self, is_for_people: bool) -> Self {
         ListingWriter { is_for_people, ..self }
     }
@@ -109,12 +109,12 @@ fn cell(value: &Value) -> String {
     }
 }
 
-/// As spreadsheets take it for a text, whatever it begins with.
+/// Makes spreadsheets treat a cell as text, whatever it begins with.
 fn escape_formula(cell: String) -> String {
     if cell.starts_with(['=', '+', '-', '@']) { format!("'{cell}") } else { cell }
 }
 
-/// What a device says about itself must not steer a terminal. The lines of an error stand behind each other.
+/// Replaces control characters, so that a device's text cannot steer the terminal, and joins lines.
 fn sanitize_cell(text: &str) -> String {
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     lines.join("; ").chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()

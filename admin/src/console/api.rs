@@ -1,4 +1,7 @@
-//! `/api/v1`: the listings of the command line over HTTP, one JSON object a line. Reads only.
+//! The read-only HTTP API, `/api/v1`: the listings of the command line as JSON arrays.
+//!
+//! Listings are paged. If there is more, the `Link` header (RFC 8288) holds the query of the next page. See
+//! `docs/api.md`.
 
 use std::fmt::Display;
 
@@ -20,11 +23,11 @@ use crate::console::pages::percent_encode;
 use crate::store::AdminStoreError;
 use crate::store::database::strip_nul;
 
-/// Lines of an answer when nobody says otherwise, and at most: about 2 KiB each.
+/// Objects in a response by default, and at most. Each is about 2 KiB.
 const DEFAULT_PAGE_SIZE: u32 = 1000;
 const MAX_PAGE_SIZE: u32 = 10_000;
 
-/// Why there is no answer: the status and the reason.
+/// An error response of the API: status code and message.
 pub(crate) struct AdminApiError(pub(crate) StatusCode, pub(crate) String);
 
 impl IntoResponse for AdminApiError {
@@ -44,7 +47,7 @@ fn bad_request(why: impl Into<String>) -> AdminApiError {
     AdminApiError(StatusCode::BAD_REQUEST, why.into())
 }
 
-/// What is asked for. What is not known is refused: an answer that leaves out a condition says something else.
+/// Query parameters of a listing. Unknown ones are rejected: ignoring a filter would give a wrong answer.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ListParams {
@@ -70,8 +73,9 @@ impl ListParams {
         self.after.as_deref().map(|after| parse(after).ok_or_else(wrong)).transpose()
     }
 
-    /// The query of the next page, where `listed` fill this one. It says everything anew: a link that begins with `?` takes
-    /// the place of the whole query (RFC 3986, section 5.2.2), and without its site it would go on with those of others.
+    /// The query of the next page, if `listed` items fill this one. It repeats every parameter, because a
+    /// link that begins with `?` replaces the whole query (RFC 3986, section 5.2.2): without `site`, the
+    /// listing would continue with other sites.
     fn next_query(&self, listed: usize, after: impl Display) -> Option<String> {
         let all = self.all.map(|all| all.to_string());
         let asked = [("site", &self.site), ("all", &all), ("from", &self.from), ("to", &self.to)];
@@ -81,7 +85,7 @@ impl ListParams {
         (listed >= limit as usize).then(|| format!("{asked}limit={limit}&after={after}"))
     }
 
-    /// The first parameter that this listing does not have, of those that only one has.
+    /// The first given parameter that belongs to another listing than the one at `path`.
     fn unsupported_param(&self, path: &str) -> Option<&'static str> {
         let given = [
             ("all", "devices", self.all.is_some()),
@@ -91,7 +95,7 @@ impl ListParams {
         given.into_iter().find(|(_, of, is_given)| *is_given && !path.ends_with(of)).map(|(name, ..)| name)
     }
 
-    /// This page of a listing that is short by nature, and is there as a whole.
+    /// Responds with the requested page of a short listing that is wholly in memory.
     fn paginate<T: Serialize>(&self, all: Vec<T>) -> Result<Response, AdminApiError> {
         let start: usize = self.after(|after| after.parse().ok())?.unwrap_or(0);
         let lines: Vec<T> = all.into_iter().skip(start).take(self.limit() as usize).collect();
@@ -155,8 +159,8 @@ async fn alerts(State(console): State<AdminConsoleState>, page: ListParams) -> L
     Ok(list_response(&alerts, page.next_query(alerts.len(), before.saturating_add(limit))))
 }
 
-/// Where a page of devices starts: behind the one of this id and registration. Not by how many came before: what leaves the
-/// list between two pages would take the next one with it.
+/// Parses the cursor of a device listing: id and registration of the previous page's last device. With an
+/// offset, a device that leaves the list between two pages would cause another to be skipped.
 fn parse_cursor(after: &str) -> Option<(String, i64)> {
     let (id, key) = after.rsplit_once('.')?;
     Some((strip_nul(id), key.parse().ok()?))
@@ -197,7 +201,7 @@ async fn readings(State(console): State<AdminConsoleState>, page: ListParams) ->
     Ok(list_response(&readings, page.next_query(readings.len(), last)))
 }
 
-/// An array. Where there is more, `Link: <?…>; rel="next"` (RFC 8288) is the query of the next page.
+/// Responds with a JSON array. `Link: <?…>; rel="next"` (RFC 8288) gives the next page's query, if any.
 fn list_response<T: Serialize>(items: &[T], next: Option<String>) -> Response {
     let mut response = Json(items).into_response();
     if let Some(value) = next.and_then(|next| format!("<?{next}>; rel=\"next\"").parse().ok()) {

@@ -1,6 +1,7 @@
-//! Lists: what the store knows, as the lines that the command line, the API and the pages show.
+//! Listings of sites, links and devices: the lines that the command line, the API and the pages show.
 //!
-//! The keys are the contract's. Reads only; a value that is not known is left out, never guessed or zero.
+//! The JSON keys are those of `docs/api.md`. This module only reads. An unknown value is left out, never
+//! guessed or set to zero.
 
 use std::collections::BTreeMap;
 
@@ -23,9 +24,10 @@ use crate::store::{AdminStore, AdminStoreError, uint};
 
 pub use crate::store::selection::{DeviceOrder, DeviceQuery};
 
-/// So long after a site should have come it counts as lost: its leader may fail over, its line or this server start anew.
+/// How long after its due time a site counts as overdue. It allows for a leader fail-over, a reconnect of
+/// the site's network, or a restart of this server.
 const OVERDUE_GRACE_MS: u64 = 120_000;
-/// So far off is a clock that is wrong: a check-in may wait behind a batch.
+/// A larger offset is reported as a wrong clock. It allows for a check-in that waits behind a batch.
 const MAX_CLOCK_OFFSET_MS: u64 = 60_000;
 
 /// A site.
@@ -123,7 +125,7 @@ pub struct LinkLine {
 
 /// A device with its latest reading.
 #[derive(Clone, Debug, Serialize)]
-#[allow(missing_docs, reason = "the keys are the contract's")]
+#[allow(missing_docs, reason = "docs/api.md describes the keys")]
 pub struct DeviceLine {
     pub id: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -178,7 +180,7 @@ pub struct DeviceLine {
 
 /// One reading.
 #[derive(Clone, Debug, Serialize)]
-#[allow(missing_docs, reason = "the keys are the contract's")]
+#[allow(missing_docs, reason = "docs/api.md describes the keys")]
 pub struct ReadingLine {
     pub id: String,
     pub device: String,
@@ -255,7 +257,7 @@ impl AdminStore {
     /// Every site, revoked ones last.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn sites(&self, now: Millis) -> Result<Vec<SiteLine>, AdminStoreError> {
         self.sites_named(None, now).await
     }
@@ -284,7 +286,7 @@ impl AdminStore {
     /// The live streams, as the server last wrote them.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn links(&self, site: Option<&str>) -> Result<Vec<LinkLine>, AdminStoreError> {
         let rows: Vec<(String, String, i64, String, i64, i64)> = sqlx::query_as(
             "SELECT s.name, coalesce(n.name, CAST(l.node AS TEXT)), l.epoch, l.mode, l.since_ms, l.last_message_ms
@@ -309,7 +311,7 @@ impl AdminStore {
     /// Devices with their latest reading.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn devices(&self, query: &DeviceQuery) -> Result<Vec<DeviceLine>, AdminStoreError> {
         let (id, key) = query.after.as_ref().map(|(id, key)| (id, *key)).unzip();
         let rows: Vec<DeviceDbRow> = sqlx::query_as(sqlx::AssertSqlSafe(query.list_sql()))
@@ -329,7 +331,7 @@ impl AdminStore {
     /// How many devices a query matches, without its limit.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn count_devices(&self, query: &DeviceQuery) -> Result<u64, AdminStoreError> {
         if query.is_unfiltered() {
             // What time it is matters to who is overdue alone.
@@ -349,7 +351,7 @@ impl AdminStore {
     /// How many entries are kept aside because their reading's id was taken. More than 0 wants a human.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn count_conflicts(&self) -> Result<u64, AdminStoreError> {
         let count: i64 = sqlx::query_scalar("SELECT count(*) FROM conflicts").fetch_one(&self.read).await?;
         Ok(uint(count))
@@ -415,7 +417,7 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
     }
 }
 
-/// Stored readings were decoded before they were stored; should the disk have changed one, it shows as empty.
+/// Decodes a stored reading. It was validated before it was stored; if the disk corrupted it, it is empty.
 pub(crate) fn decode_reading(bytes: &[u8]) -> Reading {
     convert::decode(bytes).unwrap_or_default()
 }

@@ -1,7 +1,14 @@
-//! The console's door: who gets in, what every answer carries, probes, metrics and the stream of changes.
+//! The Web Admin's HTTP console: routing, authentication, security headers, health probes, metrics and the
+//! event stream for live pages.
 //!
-//! Only reads; what people want from sites goes through the command line. On a loopback address pages are open to whoever
-//! can log in to the machine; elsewhere, and of whatever a proxy passes on, everything but the probes wants a token.
+//! `pages` renders HTML, `api` serves JSON, and `listing` builds the lines that both and the command line
+//! show. The console only reads: operators send jobs to sites with the command line.
+//!
+//! On a loopback address, any local user may read pages and API without a token, unless `--login` is given;
+//! requests that name another host are refused. On any other address, and for every request that a proxy
+//! forwards, a token is needed for everything but the probes, login, logout and static assets.
+//!
+//! Live pages are notified of changes at most once a second.
 
 pub(super) mod api;
 pub mod listing;
@@ -33,15 +40,15 @@ use crate::store::users::AdminTokenRole;
 use crate::store::{AdminStore, AdminStoreError};
 use api::AdminApiError;
 
-/// Pages that watch at the same time; each costs a connection. Above it, pages stand still until reloaded.
+/// Limit on pages with an open event stream, one connection each. Further pages update only on reload.
 const MAX_LIVE_PAGES: usize = 128;
-/// How often a page hears of changes at most: a page costs some milliseconds to make.
+/// Shortest interval between a page's change events: rendering a page takes some milliseconds.
 const MIN_EVENT_INTERVAL: Duration = Duration::from_secs(1);
-/// A login form.
+/// Size limit of a request body. The only one is the login form.
 const MAX_BODY_BYTES: usize = 4096;
 const COOKIE: &str = "quire_admin";
 
-/// What every handler of the console shares.
+/// State shared by all handlers of the console.
 #[derive(Clone)]
 pub(crate) struct AdminConsoleState {
     pub(crate) store: AdminStore,
@@ -161,13 +168,13 @@ async fn check_host(State(console): State<AdminConsoleState>, request: Request, 
     response
 }
 
-/// True for what a proxy passes on, which can name this machine as its host as people on the machine do.
+/// Whether a proxy forwarded the request. It can then name this machine as its host, as a local user does.
 fn is_proxied(request: &Request) -> bool {
     let headers = request.headers().keys().map(header::HeaderName::as_str);
     quire_web::is_proxied(request.version() == Version::HTTP_10, headers)
 }
 
-/// The token by which a request was let in: who holds one can log out.
+/// The token with which a request was authenticated. Pages offer a logout button if there is one.
 #[derive(Clone)]
 pub(crate) struct PresentedToken(String);
 
@@ -177,7 +184,7 @@ impl PresentedToken {
     }
 }
 
-/// Lets in who holds a token, or whoever is on the machine itself.
+/// Admits requests with a valid token, and direct requests to an open loopback console.
 async fn authenticate(
     State(console): State<AdminConsoleState>,
     mut request: Request,
@@ -240,11 +247,11 @@ struct Login {
     to: String,
 }
 
-/// Of an address in the login form, in which it can become three times as long.
+/// Length limit of the redirect target. URL encoding in the login form can triple it.
 const MAX_REDIRECT_BYTES: usize = 1000;
 
-/// Where a login leads: to the page that was asked for, if it is one of this console. For browsers `//` and `/\` begin the name
-/// of another server, also with a tab or the end of a line in between.
+/// The target of the redirect after login: `to` if it is a path on this console, otherwise `/`. Browsers
+/// take `//` and `/\` as the start of another server's name, even with a tab or line break in between.
 pub(crate) fn safe_redirect_target(to: &str) -> &str {
     let is_local = to.starts_with('/')
         && !to.starts_with("//")
@@ -354,7 +361,7 @@ async fn events(
     Sse::new(stream(watcher, console.stop)).keep_alive(KeepAlive::default()).into_response()
 }
 
-/// A page that stands open.
+/// The event subscription of one open page.
 struct LivePage {
     changes: watch::Receiver<u64>,
     store: AdminStore,

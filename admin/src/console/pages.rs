@@ -1,6 +1,7 @@
-//! The console's pages: sites, the devices of one, one device, alerts, usage. Made on the server from `templates/`.
+//! HTML pages of the console: sites, a site's devices, one device, alerts and usage. They are rendered on the
+//! server from `templates/`.
 //!
-//! Everything that a device or a site says about itself reaches a page through a template, which escapes it.
+//! All text from a device or a site reaches a page through a template, which escapes it.
 
 mod usage;
 
@@ -21,7 +22,7 @@ use crate::store::alerts::AlertLine;
 
 /// Devices or alerts on one page.
 const ROWS_PER_PAGE: u32 = 100;
-/// Readings in a device's history: a month of hours would not be read by anybody.
+/// Readings on a device's page. A month of hourly readings would be too long to read.
 const MAX_HISTORY_ROWS: u32 = 100;
 /// The console's pages, as its head names them.
 const PAGES: &[(&str, &str)] = &[("/", "Sites"), ("/usage", "Usage"), ("/alerts", "Alerts")];
@@ -189,7 +190,7 @@ struct DevicesPage {
     later: Option<String>,
 }
 
-/// The head of a column: where a click leads, and how the list is ordered now.
+/// A column header: its link, and how the list is sorted now.
 struct ColumnHeader {
     text: &'static str,
     href: String,
@@ -202,7 +203,7 @@ struct DeviceOnPage {
     href: String,
 }
 
-/// Word in addresses, text and class: those of `device_row` in `look.html`.
+/// Sort key in URLs, label and CSS class of each column of `device_row` in `look.html`.
 const DEVICE_COLUMNS: [(&str, &str, &str); 8] = [
     ("model", "Device", ""),
     ("address", "Address", "extra"),
@@ -351,7 +352,7 @@ struct ErrorPage<'a> {
     text: &'a str,
 }
 
-/// What is shown instead of a page.
+/// Renders the page that reports an error.
 pub(crate) fn error_page(status: StatusCode, text: &str) -> Html<String> {
     Html(ErrorPage { code: status.as_u16(), text }.render().unwrap_or_default())
 }
@@ -370,7 +371,7 @@ fn device_href(site: &str, device: &str) -> String {
     format!("{}/devices/{}", site_href(site), percent_encode(device))
 }
 
-/// One segment of a path or one value of a query, percent-encoded (RFC 3986).
+/// Percent-encodes one path segment or one query value (RFC 3986).
 pub(crate) fn percent_encode(text: &str) -> String {
     let mut out = String::new();
     for octet in text.bytes() {

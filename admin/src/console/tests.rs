@@ -1,4 +1,4 @@
-//! The console, as browsers and programs find it.
+//! Tests of the console's router, with requests as browsers and API clients send them.
 
 use futures::TryStreamExt as _;
 use jiff::tz::TimeZone;

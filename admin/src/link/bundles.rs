@@ -1,7 +1,10 @@
-//! Support bundles of sites: pieces of a link become one file a job, named by its hash in the database.
+//! Support bundles from sites: the parts that arrive on a link are assembled into one file per job.
 //!
-//! A file has its name only when it is whole; until then it is `ID.part`, which the first part of a new attempt
-//! replaces. File names come from ids that this server drew, never from a site.
+//! The database records the file's size and SHA-256. The file gets its final name, `ID.tar.zst`, only when it
+//! is complete. Until then it is `ID.part`, which the first part of a new attempt overwrites. A transfer is
+//! never resumed: if the stream breaks, the job is sent again and the site's leader makes a new bundle.
+//!
+//! File names come from job ids that this server generated, never from a site.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -19,9 +22,9 @@ use crate::link::intake::{AdmittedLink, malformed};
 use crate::store::database::fold_case;
 use crate::store::{AdminStore, AdminStoreError, LinkError, int, uint};
 
-/// Of one bundle: some ten times what a site of 20,000 devices sends.
+/// Size limit of a bundle: about ten times what a site of 20,000 devices sends.
 const MAX_BUNDLE_BYTES: u64 = 256 << 20;
-/// Of one part; sites send 256 KiB.
+/// Size limit of one part. Sites send 256 KiB.
 const MAX_PART_BYTES: usize = 1 << 20;
 
 /// A bundle as listings show it.
@@ -41,7 +44,7 @@ pub struct BundleLine {
     pub received_at: String,
 }
 
-/// What a part came to, where the job does not simply go on.
+/// The state of a bundle after a part was written.
 enum PartOutcome {
     Incomplete,
     Complete { bytes: u64, sha256: Vec<u8> },
@@ -49,7 +52,7 @@ enum PartOutcome {
 }
 
 impl AdminStore {
-    /// Takes a part of a bundle. Parts of jobs that are closed, or were never asked for, are dropped.
+    /// Stores one part of a bundle. Parts of closed or unknown jobs are dropped.
     pub(crate) async fn receive_bundle_part(
         &self,
         holder: AdmittedLink,
@@ -137,7 +140,7 @@ impl AdminStore {
     /// Every bundle, oldest first.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn bundles(&self, site: Option<&str>) -> Result<Vec<BundleLine>, AdminStoreError> {
         let rows: Vec<(String, String, i64, Vec<u8>, i64)> = sqlx::query_as(
             "SELECT s.name, b.id, b.octets, b.sha256, b.received_at_ms FROM bundles b
@@ -199,7 +202,7 @@ fn partial_path(dir: &Path, id: &str) -> PathBuf {
     dir.join(format!("{id}.part"))
 }
 
-/// Adds a part to its file. A part that does not follow what is there makes the bundle useless, as does a wrong hash.
+/// Appends a part to its file. A wrong offset, a wrong hash or too many bytes make the bundle invalid.
 fn append_part(dir: &Path, id: &str, part: &BundlePart) -> io::Result<PartOutcome> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let path = partial_path(dir, id);

@@ -1,6 +1,7 @@
-//! Enrolment: a one-time code becomes certificates for the nodes of a cluster.
+//! The enrolment service: exchanges a site's one-time code for the client certificates of its nodes.
 //!
-//! The only call that is answered without a certificate; therefore it trusts nothing but the code.
+//! This is the only call that is answered without a client certificate, so it trusts nothing but the code.
+//! Wrong codes are rate-limited per peer.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -18,19 +19,19 @@ use crate::link::tls::{AdminCa, CsrError};
 use crate::store::secret;
 use crate::store::{AdminStore, RegisterError, SiteRegistration};
 
-/// A cluster has at most a few hundred nodes; those that may lead and are not in it ask over the link later.
+/// A cluster has at most a few hundred nodes. Potential leaders that are not included ask later, on the link.
 pub(crate) const MAX_CERT_REQUESTS: usize = 512;
-/// [`REQUESTS_MAX`] requests of some 350 octets, names included. As much is kept of each message that is not whole yet, and
-/// whoever reaches the port may begin one.
+/// Fits [`MAX_CERT_REQUESTS`] requests of about 350 bytes, names included. This much is buffered for each
+/// incomplete message, and any peer that reaches the port can begin one.
 pub(crate) const MAX_ENROLL_MESSAGE_BYTES: usize = 256 << 10;
-/// Of node and cluster names.
+/// Length limit of node and cluster names.
 const MAX_NAME_BYTES: usize = 256;
-/// What a person who mistypes needs, and what leaves a guesser nothing of 120 bits.
+/// Enough for an operator who mistypes, and useless for guessing 120 bits.
 const MAX_WRONG_CODES_PER_MINUTE: u32 = 5;
-/// Peers remembered, 64 octets each; beyond it all are forgotten, which helps only a guesser with as many
-/// addresses, and he guesses at 120 bits.
+/// Peers that the rate limit tracks, 64 bytes each. At the limit all are forgotten, which helps only an
+/// attacker with as many addresses, who still has to guess 120 bits.
 const MAX_TRACKED_PEERS: usize = 4096;
-/// At a time: one that takes long, its repetition, and another site's.
+/// Enough for a slow registration, its retry, and another site's.
 const MAX_CONCURRENT_REGISTRATIONS: usize = 3;
 
 /// The service that answers `Register`.
@@ -112,7 +113,7 @@ impl EnrollmentService {
     }
 }
 
-/// Checks the requests of a call; says in words what is wrong with the first that is.
+/// Verifies the certificate requests of a call. The error describes the first invalid one.
 fn verify_requests(
     authority: &AdminCa,
     requests: &[CertificateRequest],
@@ -130,7 +131,7 @@ fn verify_requests(
     requests.iter().map(check).collect::<Result<_, CsrError>>().map_err(|error| error.to_string())
 }
 
-/// The numbers and names of the nodes that ask for certificates.
+/// The ids and names of the nodes that request certificates.
 pub(crate) fn node_names(requests: &[CertificateRequest]) -> Vec<(u64, String)> {
     requests.iter().map(|request| (request.node, request.name.clone())).collect()
 }
@@ -148,7 +149,7 @@ fn refusal_status(error: RegisterError) -> Status {
     }
 }
 
-/// Who gave how many wrong codes in the running minute.
+/// Rate limit on wrong codes: each peer's count in the current minute.
 #[derive(Debug, Default)]
 pub(crate) struct WrongCodeLimiter {
     peers: Mutex<HashMap<IpAddr, (u32, u64)>>,

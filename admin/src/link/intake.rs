@@ -1,10 +1,10 @@
-//! What a link does to the store: admission by epoch, batches by their readings' ids, check-ins, results.
+//! Database side of a link: admission by epoch, batches deduplicated by reading id, check-ins, job results.
 //!
-//! The high-water mark says up to where entries arrived without a gap, and nothing of a single one: a site that was put
-//! back to an earlier day gives numbers below it to new readings.
+//! The high-water mark says how far entries arrived without a gap, not that a given entry is stored: a site
+//! that was rolled back gives numbers below the mark to new readings.
 //!
-//! Every function takes the [`Holder`] of the stream and asks, in its own transaction, whether that stream
-//! is still the one: an older leader's last batch loses against a newer leader's Hello, never the other way.
+//! Each message's own transaction checks that its [`AdmittedLink`] is still the site's current stream, so
+//! an old leader's last batch loses against a newer leader's `Hello`, never the reverse.
 
 use std::collections::HashSet;
 
@@ -23,12 +23,12 @@ use crate::store::device::put_device;
 use crate::store::{AdminStore, AdminStoreError, AuthorizedSite, LinkError, LinkRefusal, int, uint};
 use crate::store::{alerts, history, identity};
 
-/// 5,000 entries of about 1 KiB are 5 MiB, within the message bound of the link.
+/// 5,000 entries of about 1 KiB are 5 MiB, within the link's message limit.
 pub(crate) const MAX_BATCH_ENTRIES: usize = 5000;
-/// Of any name, id or address that a site sends.
+/// Length limit of any name, id or address that a site sends.
 const MAX_TEXT_BYTES: usize = 256;
 
-/// A stream that was admitted.
+/// Identifies a stream that was admitted. It is the fencing token of the stream's writes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AdmittedLink {
     pub(crate) site: i64,
@@ -36,7 +36,7 @@ pub(crate) struct AdmittedLink {
     pub(crate) epoch: u64,
 }
 
-/// What a batch did.
+/// The result of storing a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BatchReceipt {
     pub(crate) through: u64,
@@ -121,7 +121,7 @@ impl AdminStore {
         Ok((AdmittedLink { site: site.key, connection, epoch }, welcome))
     }
 
-    /// Stores what of a batch is new, and moves the mark, in one transaction.
+    /// Stores the new entries of a batch and advances the high-water mark, in one transaction.
     pub(crate) async fn store_batch(
         &self,
         holder: AdmittedLink,
@@ -215,8 +215,8 @@ impl AdminStore {
         Ok(())
     }
 
-    /// A transaction for a message of a stream, which is still the one. Notes first that the site is alive: from then on
-    /// nobody else writes for it.
+    /// Begins the transaction for a message, and fails if its stream is no longer current. It first records
+    /// the time in the site's row, which locks out other writers for that site.
     pub(crate) async fn begin_fenced(
         &self,
         holder: AdmittedLink,
@@ -233,7 +233,7 @@ impl AdminStore {
         Ok((tx, fence))
     }
 
-    /// Asks whether a stream may go on, without a message of it.
+    /// Checks, without a message, that a stream may continue.
     pub(crate) async fn check_link(&self, holder: AdmittedLink) -> Result<(), LinkError> {
         let mut tx = self.streams.begin().await?;
         check_fence(&mut tx, holder).await.map(|_| ())
@@ -268,7 +268,7 @@ impl AdminStore {
         Ok(done.rows_affected() > 0)
     }
 
-    /// Forgets a stream that ended, unless a newer one took its place.
+    /// Deletes the row of a stream that ended, unless a newer stream has replaced it.
     pub(crate) async fn remove_link(&self, holder: AdmittedLink) -> Result<(), AdminStoreError> {
         let ended = sqlx::query("DELETE FROM links WHERE site = $1 AND connection = $2");
         self.execute(ended.bind(holder.site).bind(holder.connection)).await?;
@@ -276,8 +276,8 @@ impl AdminStore {
         Ok(())
     }
 
-    /// The streams, by site and connection, that have no reason to look around: they are their site's one, it is welcome,
-    /// and no job waits.
+    /// The streams, by site and connection, that need no wake-up: each is its site's current one, the site
+    /// is not revoked, and no job is pending.
     pub(crate) async fn idle_links(&self) -> Result<HashSet<(i64, i64)>, AdminStoreError> {
         let links = sqlx::query_as(
             "SELECT l.site, l.connection FROM links l JOIN sites s ON s.key = l.site
@@ -288,7 +288,7 @@ impl AdminStore {
     }
 }
 
-/// Nodes that are known here and are not among a cluster's members were removed from it.
+/// Marks the known nodes that are no longer among the cluster's members as removed.
 async fn mark_removed_nodes(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -346,7 +346,7 @@ async fn check_fence(tx: &mut Transaction<'_, Any>, holder: AdmittedLink) -> Res
     Ok(fence)
 }
 
-/// An entry that was understood.
+/// A decoded and validated outbox entry.
 struct BatchEntry {
     seq: u64,
     /// The last number that it stands for: its own, or that of a run of which later readings are left alone.
@@ -355,7 +355,7 @@ struct BatchEntry {
     encoded: bytes::Bytes,
 }
 
-/// What an entry brings. One with a row is a reading, whatever else stands in it.
+/// The content of an entry. An entry with a row is a reading, whatever else it holds.
 enum Payload {
     Reading(Box<SiteReading>),
     News(DeviceNews),
@@ -364,7 +364,7 @@ enum Payload {
     Superseded(u64),
 }
 
-/// A reading, and what is told of its device beside it.
+/// A reading, with the device data that the site sends along.
 pub(crate) struct SiteReading {
     pub(crate) row: ReadingRow,
     pub(crate) zone: String,
@@ -486,7 +486,7 @@ async fn put_reading(
     Ok((Inserted::New, one_more))
 }
 
-/// Looks at a reading whose id is taken; answers also whether what has it is the same reading of the same device.
+/// Classifies a reading whose id is taken. Also returns whether it is a duplicate from the same device.
 async fn resolve_id_clash(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -553,7 +553,7 @@ async fn add_reading(
     Ok(added.rows_affected() > 0)
 }
 
-/// A site's calendar may be so far ahead of ours, milliseconds; beyond, its time was wrong.
+/// How far a site's wall clock may be ahead of this one. Beyond that, its time was wrong.
 const MAX_SKEW_MS: u64 = 60_000;
 
 /// When a reading came. Where by our clock neither its time has come nor that of the `last` one, which was there already, it is
@@ -564,7 +564,7 @@ fn arrival(at_ms: u64, last: Option<&Tally>, now: Millis) -> Millis {
     if went_back { Millis(at_ms.max(last_ms)) } else { now }
 }
 
-/// What is known of a device before a reading.
+/// A device's stored state before a reading is applied.
 #[derive(sqlx::FromRow)]
 struct StoredDevice {
     metered_at_ms: i64,

@@ -1,7 +1,7 @@
-//! Jobs: what the Web Admin asks of a site. Kept until the site reports how each ended.
+//! Jobs: requests from the Web Admin to a site, kept open until the site reports their result.
 //!
-//! A job is sent at most once a stream and again on the next stream until it is closed; its id lets the
-//! site do it once. Says what to do, never how.
+//! A job is sent at most once per stream, and again on each new stream until it is closed. The site uses its
+//! id to run it only once. A job says what to do, never how.
 
 use quire_proto::id::Millis;
 use quire_proto::upstream::{Job, job};
@@ -12,13 +12,13 @@ use crate::store::database::{fold_case, strip_nul};
 use crate::store::secret;
 use crate::store::{AdminStore, AdminStoreError, int};
 
-/// Sent in one go after a Welcome; what is above waits for the next look.
+/// Jobs sent at once after a `Welcome`. The rest wait for the stream's next wake-up.
 const MAX_JOBS_PER_SEND: i64 = 100;
 
-/// Octets of what a site says of a job: some hundred mistakes in a file of settings.
+/// Size limit of a job's result text: enough for some hundred errors in a settings file.
 const MAX_DETAIL_BYTES: usize = 16 << 10;
 
-/// What a site says of a job, as it is kept. Where it is too long, it ends behind a whole word.
+/// A job's result text as it is stored. Overlong text is cut after a whole word.
 pub(crate) fn truncate_detail(said: &str) -> String {
     let said = strip_nul(said);
     if said.len() <= MAX_DETAIL_BYTES {
@@ -127,7 +127,7 @@ impl AdminStore {
     /// Adds a job for a site (by key) and gives its id.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn add_job(&self, site: i64, kind: &JobKind, now: Millis) -> Result<String, AdminStoreError> {
         let id = secret::random_word(16).map_err(AdminStoreError::Random)?;
         let job = sqlx::query(
@@ -183,7 +183,7 @@ impl AdminStore {
     /// Every job, oldest first.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn jobs(&self, site: Option<&str>) -> Result<Vec<JobLine>, AdminStoreError> {
         let rows: Vec<JobRow> = sqlx::query_as(
             "SELECT j.id, s.name, j.kind, CASE WHEN j.kind IN ('settings', 'script') THEN '' ELSE j.argument END, j.state,

@@ -1,6 +1,7 @@
-//! The link's TCP listener: accepts, does the TLS handshake, hands the connection to tonic.
+//! TCP listener of the link: accepts connections, runs the TLS handshake and hands them to tonic.
 //!
-//! Of what a caller says it only looks whether he shows a certificate; who it is, is decided where a call arrives.
+//! It checks only whether the peer presented a certificate, which decides the connection limit that applies.
+//! The gRPC handlers identify the peer.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,13 +17,13 @@ use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-/// Connections with a certificate: one a site, each costs about 50 KiB, so 100 MiB at the bound. There a newcomer takes the
-/// place of the oldest.
+/// Limit on connections with a certificate, one per site. Each costs about 50 KiB, so 100 MiB in all. At the
+/// limit, a new connection evicts the oldest.
 const MAX_SITE_CONNECTIONS: usize = 2048;
-/// Connections without, or not yet: of people who enrol, and of sites that shake hands. A hostile one costs two messages of
-/// an enrolment, so 256 MiB at the bound.
+/// Limit on connections without a certificate: enrolments, and sites that are still in the handshake. A
+/// hostile one costs two enrolment messages, so 256 MiB in all.
 pub(crate) const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 512;
-/// Finished handshakes that tonic has not taken yet: it takes them at once, so this never fills.
+/// Completed handshakes that tonic has not taken yet. It takes them at once, so the queue never fills.
 const MAX_READY_CONNECTIONS: usize = 64;
 /// A handshake takes two round trips; whoever needs longer is not a node.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

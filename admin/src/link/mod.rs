@@ -1,8 +1,17 @@
-//! The link: one stream a site, from the leader that holds the highest claim.
+//! Connections from sites: one gRPC stream per site, opened by the leader that holds the highest claim.
 //!
-//! Who speaks is what the certificate says; whether it may is what the store says, at every message. A
-//! refusal is a message with its reason and the end of the stream; hostile octets end the stream. Nothing
+//! This file runs the streams. `listener` accepts connections, `tls` is the certificate authority, `enroll`
+//! issues a site's first certificates, `intake` stores messages, and `jobs` and `bundles` handle requests to
+//! sites.
+//!
+//! The client certificate identifies the caller; the store authorises it, again for every message. A refusal
+//! is a message with the reason, after which the stream ends. Malformed bytes end the stream, too. Nothing
 //! that a site sends can stop the server or another site's stream.
+//!
+//! Invariant: a stream with a lower epoch than the highest accepted one is refused. The server checks this in
+//! addition to the leader's own claim deadline, because a suspended machine's clock stands still. A recovered
+//! cluster continues its epochs and outbox numbers 2^40 higher, so the same check tells it from the cluster
+//! that it replaces. Readings that it sends again are recognised by their ids.
 
 pub mod bundles;
 pub(super) mod enroll;
@@ -32,20 +41,20 @@ use crate::link::intake::{AdmittedLink, BatchReceipt};
 use crate::store::{AdminStore, AdminStoreError, AuthorizedSite, LinkError, LinkRefusal};
 use tls::{AdminCa, SiteIdentity};
 
-/// One message of a link: a batch of 5,000 readings of about 1 KiB, with room.
+/// Size limit of a link message: a batch of 5,000 readings of about 1 KiB, with a margin.
 pub(crate) const MAX_LINK_MESSAGE_BYTES: usize = 16 << 20;
-/// Answers that the site has not read yet, a few octets each but for jobs; when it is full the stream reads
-/// no further message, which is what slows a site down.
+/// Replies that the site has not read yet, a few bytes each except for jobs. When the queue is full, the
+/// stream reads no further message, which slows the site down.
 const MAX_QUEUED_REPLIES: usize = 32;
 /// A leader says Hello with its first packet.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// What a message asks of the database; a full batch takes seconds, some minutes where each question has a long way. A
 /// server that vanished without a word would be waited for for ever, and others for the connection.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
-/// Of names and words in a Hello.
+/// Length limit of the names and keywords in a `Hello`.
 const MAX_NAME_BYTES: usize = 256;
 
-/// What all streams share.
+/// The live streams, and the state that they share.
 #[derive(Debug)]
 pub(crate) struct LinkRegistry {
     authority: Arc<AdminCa>,
@@ -87,7 +96,7 @@ impl LinkRegistry {
         self.live.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends the stream whose place this one takes; false when a newer one was quicker.
+    /// Registers a stream and ends the one that it replaces. False if a newer one was registered first.
     fn register(&self, site: i64, this: LiveLink) -> bool {
         let mut live = self.live();
         if live.get(&site).is_some_and(|other| other.connection > this.connection) {
@@ -151,7 +160,7 @@ impl link_server::Link for LinkService {
     }
 }
 
-/// How a stream ends.
+/// Why a stream ends.
 enum StreamEnd {
     /// The site left or its connection broke.
     Gone(String),
@@ -386,7 +395,7 @@ impl LinkSession {
         sent.map_err(|_| StreamEnd::Gone("the connection is closed".to_owned()))
     }
 
-    /// The last word, without waiting for a site that no longer reads.
+    /// Logs the end and sends the final message, without waiting for a site that no longer reads.
     async fn close(self, end: StreamEnd) {
         let site = &self.site.name;
         let last = match end {
@@ -423,12 +432,12 @@ fn answer(what: to_site::What) -> ToSite {
     ToSite { what: Some(what), at_ms: clock::now().0 }
 }
 
-/// What the log says of readings that came under two numbers; tests of whole clusters look for it.
+/// Log message for readings whose ids belong to other stored readings. Tests of whole clusters look for it.
 pub const LOG_CONFLICTS: &str = "readings with the ids of others are kept aside";
-/// The same where both are alike.
+/// Log message for stored readings that arrived again under a new outbox number.
 pub const LOG_DUPLICATES: &str = "readings came again that are here already";
 
-/// Logs what somebody may want to know of a batch.
+/// Logs the conflicts and duplicates of a batch.
 fn log_batch(site: &str, taken: &BatchReceipt) {
     let (duplicates, conflicts) = (taken.duplicates, taken.conflicts);
     if conflicts > 0 {

@@ -1,7 +1,7 @@
-//! The admin's certificate authority and the certificates it issues.
+//! The Web Admin's certificate authority, its server certificate, and the client certificates of sites.
 //!
-//! Private keys are made here and leave this file only into rustls; they are never printed. Whether a
-//! site is still welcome is not decided here: a certificate says who, the store says whether.
+//! Private keys are generated here, are handed only to rustls, and are never printed. A certificate only
+//! identifies a site and node; the store decides whether they are still authorised.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -25,10 +25,10 @@ use crate::store::secret;
 /// The name in the server's certificate: clients ask for this one whatever address they dial.
 pub const SERVER_NAME: &str = "quire-admin";
 
-/// A request of a P-256 key is about 300 octets, of a 4096-bit RSA key about 1,200.
+/// Size limit of a request. One for a P-256 key has about 300 bytes, one for 4096-bit RSA about 1,200.
 const MAX_CSR_BYTES: usize = 4096;
 
-/// Who a client certificate says that the caller is.
+/// The site and node that a client certificate names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SiteIdentity {
     /// The site's id, not its name.
@@ -37,7 +37,7 @@ pub struct SiteIdentity {
     pub node: u64,
 }
 
-/// Why a certificate request was not answered with a certificate.
+/// Why a certificate request was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum CsrError {
     /// Longer than any request of a sane key.
@@ -46,12 +46,12 @@ pub enum CsrError {
     /// Not PKCS#10, an unknown key type, or not signed by its own key.
     #[error("the certificate request of node {0} is not valid: {1}")]
     Invalid(u64, rcgen::Error),
-    /// 0 is nobody.
+    /// The node id is 0, which names no node.
     #[error("a certificate request names no node")]
     NoNode,
 }
 
-/// The certificate authority of this Web Admin and its own server certificate.
+/// The Web Admin's certificate authority. It also issues the server certificate.
 pub struct AdminCa {
     certificate: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
@@ -104,10 +104,10 @@ impl AdminCa {
     }
 
     /// Checks that a request is signed by the key that it carries. Its subject and extensions are ignored:
-    /// what goes into a certificate is this side's word alone.
+    /// only the Web Admin decides what goes into a certificate.
     ///
     /// # Errors
-    /// [`BadRequest`] names the node.
+    /// [`CsrError`] names the node.
     pub fn verify_csr(&self, node: u64, csr: &[u8]) -> Result<VerifiedCsr, CsrError> {
         if node == 0 {
             return Err(CsrError::NoNode);
@@ -134,10 +134,10 @@ impl AdminCa {
         Ok(certificate.der().to_vec())
     }
 
-    /// TLS 1.3, `h2`, client certificates of this authority asked for but not demanded: enrolment has none yet.
+    /// TLS 1.3 and `h2`. A client certificate of this authority is optional: an enrolling site has none yet.
     ///
     /// # Errors
-    /// When `server.pem` cannot be read or written, or rustls refuses what is in it.
+    /// When `server.key` cannot be read or written, or rustls refuses what is in it.
     pub fn server_config(&self, dir: &Path, now: Millis) -> anyhow::Result<Arc<ServerConfig>> {
         let (chain, key) = self.server_certificate(dir, now).context("make the server certificate")?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -184,7 +184,7 @@ impl AdminCa {
     }
 }
 
-/// A certificate request whose signature held.
+/// A certificate request with a valid signature.
 #[derive(Debug)]
 pub struct VerifiedCsr {
     /// For which node.

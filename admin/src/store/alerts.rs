@@ -1,7 +1,12 @@
-//! What sites say about their alerts: kept one row an alert, each as it was said last, and listed.
+//! Alerts reported by sites: one row per alert, holding its last reported state, and their listing.
 //!
-//! Architecture Invariant: an entry holds the whole of its alert, so hearing it twice does no harm; sites tell nothing of
-//! what they hide. What is said last counts, whatever its numbers: a site that was put back to an earlier day gives them again.
+//! Invariant: an outbox entry holds the whole alert, so receiving it twice is harmless. The last report
+//! wins whatever its sequence number, because a site that was rolled back reuses numbers. Sites report
+//! nothing about what they hide.
+//!
+//! Invariant: the alerts open here are those open at the site. The `Welcome` carries a digest of the ids
+//! open here. If the site's differ, it sends its list once, and `reconcile_alerts` opens and clears rows to
+//! match.
 
 use std::collections::BTreeSet;
 
@@ -16,13 +21,13 @@ use crate::store::database::{fold_case, strip_nul};
 use crate::store::secret;
 use crate::store::{AdminStore, AdminStoreError, LinkError, int, uint};
 
-/// Of names and ids.
+/// Limit for names and ids.
 const MAX_NAME_BYTES: usize = 512;
-/// Of texts for people: a label and the values of a condition of 1,000 characters.
+/// Limit for descriptions: a label and the values of a condition of 1,000 characters.
 const MAX_TEXT_BYTES: usize = 16 * 1024;
-/// Of ids in a list of open alerts: a site keeps 20,000 alerts.
+/// Limit for the ids in a list of open alerts. A site keeps 20,000 alerts.
 const MAX_OPEN_ALERTS: usize = 100_000;
-/// Why an alert ended whose end no site tells.
+/// The reason stored with an alert that is cleared although its site never reported the end.
 const REASON_UNKNOWN_TO_SITE: &str = "no longer known to the site";
 
 /// One alert.
@@ -70,8 +75,8 @@ struct AlertDbRow {
     cleared_at_ms: i64,
 }
 
-/// Refuses what no honest site sends. Texts may hold what a device says of itself, as long as it likes: those are cut, for
-/// whoever refused them would get the same entry again for ever.
+/// Rejects an alert that no honest site sends. Overlong texts are truncated later and not rejected: they
+/// may come from a device, and the site would resend a rejected entry for ever.
 pub(crate) fn validate(seq: u64, alert: &AlertNews) -> Result<(), LinkError> {
     if alert.id.is_empty() || alert.id.len() > MAX_NAME_BYTES || alert.rule.is_empty() {
         return Err(malformed(format!("entry {seq} holds an alert with a name that is empty or too long")));
@@ -132,8 +137,8 @@ pub(crate) async fn digest_of_open(tx: &mut Transaction<'_, Any>, site: i64) -> 
 }
 
 impl AdminStore {
-    /// Holds those alerts open that are open at the site, and no others: of the days that a site lost, because it was put
-    /// back to an earlier one, it knows neither which alerts were raised nor which ended.
+    /// Makes the open alerts exactly those that are open at the site. After a rollback, the site knows
+    /// neither which alerts were raised in the lost days nor which were cleared.
     pub(crate) async fn reconcile_alerts(
         &self,
         holder: AdmittedLink,
@@ -169,7 +174,7 @@ impl AdminStore {
     /// Alerts, open ones first, of each the latest first; `limit` at most.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn alerts(
         &self,
         site: Option<&str>,
@@ -188,7 +193,7 @@ impl AdminStore {
     /// How many alerts are open.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn count_open_alerts(&self) -> Result<u64, AdminStoreError> {
         let count: i64 =
             sqlx::query_scalar("SELECT count(*) FROM alerts WHERE open = 1").fetch_one(&self.read).await?;

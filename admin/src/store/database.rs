@@ -1,7 +1,8 @@
-//! Where the tables are: SQLite in the data directory, or a PostgreSQL server that several Web Admins may share.
+//! Database backends: SQLite in the data directory, or a PostgreSQL server that several Web Admins may share.
 //!
-//! Architecture Invariant: what the two databases do differently is here and in `migrations/`. Every other statement is
-//! written once and understood by both: `$1` for values, numbers for truth, `ON CONFLICT` with its columns.
+//! Invariant: all differences between the two are in this file and in `migrations/`. Every other statement
+//! is written once, in SQL that both understand: `$1` for parameters, integers for booleans, and
+//! `ON CONFLICT` with explicit columns.
 
 use std::fmt;
 use std::path::Path;
@@ -32,17 +33,17 @@ const POSTGRES_SESSION: &str =
     SET idle_in_transaction_session_timeout = '60s';
     SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3";
 
-/// Console pages and listings that read at the same time.
+/// Pool size for console pages and listings.
 const MAX_READ_CONNECTIONS: u32 = 4;
-/// Streams of sites that ask something at the same time. They do not wait behind people, whose reports can take long: a site gives
-/// up when it has no welcome after a minute.
+/// Pool size for the reads of site streams. They have their own pool because reports can take long, and a
+/// site gives up if it has no `Welcome` after a minute.
 const MAX_STREAM_CONNECTIONS: u32 = 2;
-/// Batches of sites that PostgreSQL stores at the same time; SQLite has one writer.
+/// Pool size for writes on PostgreSQL, and so the bound on concurrent batches. SQLite has one writer.
 const MAX_WRITE_CONNECTIONS: u32 = 8;
-/// How long a question to the database may take that costs it nothing.
+/// Timeout for a query that costs the database almost nothing.
 pub(crate) const QUICK_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a PostgreSQL URL may say behind its `?`.
+/// The query parameters allowed in a PostgreSQL URL.
 const ALLOWED_URL_PARAMETERS: [&str; 13] = [
     "sslmode",
     "sslrootcert",
@@ -139,17 +140,17 @@ fn is_local_host(host: &str) -> bool {
         || address.is_ok_and(|address| address.is_loopback())
 }
 
-/// What somebody else wrote, without the one character that PostgreSQL keeps in no text.
+/// Removes NUL, the one character that PostgreSQL cannot store in text, from external input.
 pub(crate) fn strip_nul(text: &str) -> String {
     text.replace('\0', "")
 }
 
-/// A text as it is compared where case does not matter: SQLite knows that of ASCII alone.
+/// Lowercases text for case-insensitive comparison: SQLite folds only ASCII.
 pub(crate) fn fold_case(text: &str) -> String {
     strip_nul(&text.to_lowercase())
 }
 
-/// One of the two.
+/// The database backend in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DatabaseKind {
     Sqlite,
@@ -203,7 +204,7 @@ impl AdminStore {
         Ok(done)
     }
 
-    /// Before a transaction adds readings: whoever asks for the last in order waits for its end.
+    /// Called before a transaction inserts readings, so that [`Self::last_stable_key`] waits for its end.
     pub(crate) async fn lock_for_reading_insert(
         &self,
         tx: &mut Transaction<'_, Any>,
@@ -214,8 +215,9 @@ impl AdminStore {
         Ok(())
     }
 
-    /// The key of a reading before which none is still to come: with many writers, one can get its key before another and
-    /// be there after it. They wait for this answer, and not for whoever then reads up to it.
+    /// The highest reading key below which no reading can still appear: with several writers, a reading can
+    /// get its key before another and commit after it. Writers wait for this query only, not for the
+    /// caller's reads up to that key.
     pub(crate) async fn last_stable_key(&self) -> Result<i64, sqlx::Error> {
         let mut tx = self.read.begin().await?;
         if self.kind == DatabaseKind::Postgres {
@@ -227,8 +229,8 @@ impl AdminStore {
         Ok(last.unwrap_or(0))
     }
 
-    /// Another text after every commit, of whatever process. Asks a connection of its own, which the caller keeps: SQLite
-    /// answers each one differently.
+    /// A string that changes with every commit of any process. Uses a dedicated connection, which the
+    /// caller keeps, because SQLite's answer differs between connections.
     pub(crate) async fn change_marker(
         &self,
         asked: &mut Option<AnyConnection>,
@@ -242,7 +244,7 @@ impl AdminStore {
         Ok(version)
     }
 
-    /// True where `live_links` holds the streams of running servers alone.
+    /// Whether `live_links` holds only the streams of servers that are running.
     pub(crate) fn tracks_live_servers(&self) -> bool {
         self.kind == DatabaseKind::Postgres
     }
@@ -258,7 +260,7 @@ impl AdminStore {
     /// Sites know their Web Admin by its authority: servers that share a database share it, too.
     ///
     /// # Errors
-    /// [`StoreError::Authority`] for another one than that of the first server.
+    /// [`AdminStoreError::Authority`] for another one than that of the first server.
     pub(crate) async fn check_authority(&self, pin: &str) -> Result<(), AdminStoreError> {
         if self.kind == DatabaseKind::Sqlite {
             return Ok(());
@@ -322,7 +324,7 @@ fn file_options(file: &Path) -> Result<AnyConnectOptions, AdminStoreError> {
     Ok(AnyConnectOptions::from_url(&options.to_url_lossy())?)
 }
 
-/// Names the server and what helps, never the user or the password.
+/// Builds an error that names the server and a remedy, but never the user or the password.
 fn connect_error(options: &AnyConnectOptions, error: sqlx::Error) -> AdminStoreError {
     let url = &options.database_url;
     let Some(host) = url.host_str().filter(|host| !host.is_empty()) else { return error.into() };

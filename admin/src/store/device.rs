@@ -1,4 +1,4 @@
-//! The row of a device: its latest reading, and the columns by which lists are searched and sorted.
+//! The `devices` row: a device's latest reading, and the columns by which lists are searched and sorted.
 
 use std::net::IpAddr;
 
@@ -11,7 +11,7 @@ use crate::link::intake::SiteReading;
 use crate::store::database::{fold_case, strip_nul};
 use crate::store::{LinkError, int};
 
-/// Where a device lives, without the port at which it was asked, and by what that is sorted.
+/// A device's address without the port, and the key by which addresses are sorted.
 pub(crate) fn host_and_sort_key(address: &str) -> (String, Option<String>) {
     let host = address::socket(address).map_or_else(|| address.to_owned(), |at| at.ip().to_string());
     let bytes = host.parse().ok().map(|ip: IpAddr| match ip.to_canonical() {
@@ -21,7 +21,7 @@ pub(crate) fn host_and_sort_key(address: &str) -> (String, Option<String>) {
     (host, bytes)
 }
 
-/// What a search looks through, and what it looks for.
+/// Joins and lowercases texts, both for the `search` column and for the search term.
 pub(crate) fn search_text<'t>(texts: impl IntoIterator<Item = Option<&'t str>>) -> String {
     let known: Vec<&str> = texts.into_iter().flatten().collect();
     fold_case(&known.join(" "))

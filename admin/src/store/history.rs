@@ -1,11 +1,12 @@
-//! The readings that are kept: all of the last months, then the last of each device and day, which says what the day came to.
+//! Thinning of old readings. All readings of the last 90 days are kept; of older days, each device's last.
 //!
-//! Of older days those stay, too, without which a device that is counted again would come to something else: its first two, and
-//! those around each reset, jump or change of a source (`quire_coordinator::meters::is_spare`).
-//!
-//! Architecture Invariant: whatever is worked out from day to day is the same before and after, also where devices are joined
-//! and parted later. What was thinned out and comes again is known without its id: it still adds nothing to its neighbours.
+//! Old readings also stay if a recount of the device would differ without them: the device's first two, and
+//! those around each reset, jump or change of source. `quire_coordinator::metering::meters` decides this.
 //! Days are those of `serve`'s time zone, as months are.
+//!
+//! Invariant: usage between day boundaries is the same before and after thinning, even if devices are merged
+//! or split later. A thinned-out reading that a site sends again is recognised without its id: it still adds
+//! nothing to its neighbours.
 
 use jiff::tz::TimeZone;
 use quire_coordinator::metering::meters;
@@ -20,19 +21,19 @@ use crate::store::identity;
 use crate::store::{AdminStore, AdminStoreError, LinkError, int, uint};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
-/// For so long every reading is kept. At 1.1 KB each, 10,000 devices that are read every hour have 25 GB of them, and add 4 GB
-/// of days a year; whole years would be 100 GB each.
+/// How long every reading is kept. At 1.1 KB each, 10,000 devices read hourly need 25 GB for this, plus
+/// 4 GB a year for daily readings. Without thinning, each year would need 100 GB.
 const FULL_HISTORY_MS: u64 = 90 * DAY_MS;
-/// Readings behind the mark that are looked at together, each with its device's day: where devices are read every hour, some
-/// 240 go. Behind a batch of another site, one waits for longer.
+/// Readings after the compaction mark that one transaction examines, each with its device's whole day. With
+/// hourly reads, about 240 are deleted. A writer waits longer than that behind another site's batch.
 const THINNING_BATCH: i64 = 10;
-/// So far back are the two readings before a day, also behind a weekend.
+/// How far back to look for the two readings before a day. It covers a weekend.
 const LOOKBACK_MS: u64 = 4 * DAY_MS;
-/// Readings of a device that are thinned out together. Of a longer day the rest follows: the last one of these stays, and is
-/// looked at again in its turn.
+/// Readings of one device and day that are thinned together. The rest of a fuller day follows later: the
+/// last of these stays, and is examined again in its turn.
 const MAX_READINGS_PER_DAY: i64 = 300;
 
-/// The next `$1` readings behind the mark.
+/// The next `$1` readings after the compaction mark.
 const NEXT_BATCH_SQL: &str = "SELECT key, site, device, at_ms, received_at_ms FROM readings
      WHERE key > (SELECT compacted_through FROM history) ORDER BY key LIMIT $1";
 
@@ -47,7 +48,8 @@ macro_rules! of_device {
     };
 }
 
-/// Of these the last two from time `$3` to `$4`, and the first `$6` from there to `$5`. Keys are sorted, not readings.
+/// Of these, the last two from time `$3` to `$4`, and the first `$6` from there to `$5`. Only the keys are
+/// sorted, not whole readings.
 const DAY_READINGS_SQL: &str = concat!(
     "SELECT key, at_ms, face, reading FROM readings WHERE key IN (SELECT key FROM (",
     of_device!(),
@@ -56,7 +58,7 @@ const DAY_READINGS_SQL: &str = concat!(
     " AND at_ms > $4 AND at_ms <= $5 ORDER BY at_ms, key LIMIT $6) later) ORDER BY at_ms, key"
 );
 
-/// Not the last one of all: SQLite would give its key again, and whoever lists page after page would miss who gets it.
+/// Never deletes the highest key: SQLite would reuse it, and a paging client would miss the new reading.
 const DELETE_READING_SQL: &str =
     "DELETE FROM readings WHERE key = $1 AND key < (SELECT max(key) FROM readings)";
 
@@ -76,7 +78,7 @@ impl ThinningCandidate {
     }
 }
 
-/// A reading that is stored.
+/// A reading loaded from the database.
 struct StoredReading {
     key: i64,
     at_ms: u64,
@@ -85,11 +87,12 @@ struct StoredReading {
 }
 
 impl AdminStore {
-    /// Thins out a few days of devices of one site; false where none is old enough. Readings are looked at in the order of
+    /// Thins out a few days of devices of one site; false where none is old enough. Readings are looked at
+    /// in the order of
     /// their arrival, each once.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn compact(&self, now: Millis) -> Result<bool, AdminStoreError> {
         let next: Vec<ThinningCandidate> =
             sqlx::query_as(NEXT_BATCH_SQL).bind(THINNING_BATCH).fetch_all(&self.read).await?;
@@ -124,7 +127,7 @@ impl AdminStore {
     }
 }
 
-/// A device's readings of a day, behind the two before it.
+/// A device's readings of one day, preceded by the two before that day.
 async fn load_day(
     tx: &mut Transaction<'_, Any>,
     (site, device): (i64, &str),
@@ -148,7 +151,7 @@ async fn load_day(
     Ok(rows.into_iter().map(stored).collect())
 }
 
-/// The keys of those of a day that can go. The last one stays.
+/// The keys of the day's readings that can be deleted. The last one stays.
 fn redundant_keys(stored: &[StoredReading], day: Period) -> Vec<i64> {
     let (mut kept, mut gone): (Vec<&StoredReading>, Vec<i64>) = (Vec::new(), Vec::new());
     for (n, row) in stored.iter().enumerate() {

@@ -1,7 +1,10 @@
-//! What a site says about who is who: readings follow their faces to the device that these belong to now.
+//! Device identity updates (`DeviceNews`) from a site: readings follow their face to its current device.
 //!
-//! Architecture Invariant: no reading is added or removed here, only its device changes, and what was counted by then; news
-//! name the whole of a device's identity, so hearing them twice does no harm.
+//! Invariant: this module adds and removes no reading. Only a reading's device and its tally change. An
+//! update names all faces of a device, so applying it twice is harmless.
+//!
+//! That also repairs a rollback of either side: the site then sends an update for every device, after which
+//! both list the same devices.
 
 use std::collections::BTreeSet;
 
@@ -17,9 +20,9 @@ use crate::store::database::{fold_case, strip_nul};
 use crate::store::device::{host_and_sort_key, put_device, search_text};
 use crate::store::{AdminStore, AdminStoreError, LinkError, int, uint};
 
-/// Faces of one device: a site follows at most 512 together.
+/// Limit on the faces of one device. A site links at most 512.
 const MAX_FACES: usize = 512;
-/// Of a device's id or address.
+/// Length limit of a device's id or address.
 const MAX_ID_BYTES: usize = 255;
 
 /// All registrations of the cluster of site `$2`: one that was enrolled anew goes on with its devices.
@@ -40,21 +43,21 @@ macro_rules! of_face {
         )
     };
 }
-/// Whose they are, but for device `$1`: nearly always nobody's. Two ranges of an index say so; with `<>` each news would walk
-/// all readings of its faces.
+/// The devices other than `$1` that hold these readings: nearly always none. Two index ranges answer this;
+/// with `<>`, each update would scan all readings of its faces.
 const OTHER_OWNERS_SQL: &str = concat!(
     "SELECT device FROM readings WHERE device < $1 AND ",
     of_face!(),
     " UNION SELECT device FROM readings WHERE device > $1 AND ",
     of_face!()
 );
-/// Makes them device `$1`'s.
+/// Moves these readings to device `$1`.
 const REASSIGN_FACE_SQL: &str =
     concat!("UPDATE readings SET device = $1 WHERE device <> $1 AND ", of_face!());
-/// Whose they are; `$1` where there are none.
+/// The device that holds these readings; `$1` if there are none.
 const FACE_OWNER_SQL: &str =
     concat!("SELECT coalesce((SELECT device FROM readings WHERE ", of_face!(), " LIMIT 1), $1)");
-/// The latest reading of device `$1` of the cluster of site `$2`. Keys are sorted, not readings.
+/// The latest reading of device `$1` in the cluster of site `$2`. Only the keys are sorted, not readings.
 const LATEST_READING_SQL: &str = concat!(
     "SELECT id, unit, address, at_ms, node, epoch, reading,
             (SELECT min(at_ms) FROM readings WHERE device = $1 AND site IN (",
@@ -65,7 +68,7 @@ const LATEST_READING_SQL: &str = concat!(
     ") ORDER BY at_ms DESC, key DESC LIMIT 1)"
 );
 
-/// Refuses news that no honest site sends. A face is as long as what the device says of itself.
+/// Rejects an update that no honest site sends. A face's length is not limited: it comes from the device.
 pub(crate) fn validate(seq: u64, news: &DeviceNews) -> Result<(), LinkError> {
     let is_wrong = |text: &String| text.len() > MAX_ID_BYTES || text.contains('\0');
     if news.device.is_empty()
@@ -83,10 +86,10 @@ pub(crate) fn validate(seq: u64, news: &DeviceNews) -> Result<(), LinkError> {
 }
 
 impl AdminStore {
-    /// The device of a site that has the readings of the one that was known by this id.
+    /// The device of a site that took over the readings of the one that had this id.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub(crate) async fn merged_into(&self, site: &str, id: &str) -> Result<Option<String>, AdminStoreError> {
         let device = sqlx::query_scalar(
             "SELECT b.device FROM became b JOIN sites s ON s.key = b.site
@@ -96,7 +99,7 @@ impl AdminStore {
     }
 }
 
-/// The device that has the readings of a reading's face: it may be another one since that was made.
+/// The device that now holds the readings of this reading's face. It may have changed since the read.
 pub(crate) async fn face_owner(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -106,8 +109,8 @@ pub(crate) async fn face_owner(
     Ok(owner.fetch_one(&mut **tx).await?)
 }
 
-/// Moves readings to the device of their face and brings the devices to what is theirs; answers by how many
-/// devices there are more in the reports.
+/// Moves readings to the device of their face and updates the affected devices. Returns the change in the
+/// number of listed devices.
 pub(crate) async fn apply_news(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -164,8 +167,8 @@ pub(crate) async fn apply_news(
     Ok(more + listed_count(tx, site, &news.device).await? - before)
 }
 
-/// Gives a device the readings of its faces that others have, and makes the rows of all of them anew; answers by how many of the
-/// others there are more in the reports.
+/// Moves the readings of a device's faces from `others` to it, and rebuilds the rows of all of them.
+/// Returns the change in how many of `others` are listed.
 async fn reassign_faces(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -205,8 +208,8 @@ async fn reassign_faces(
     Ok(more)
 }
 
-/// A site tells nothing more of a device. Where it has readings left, because it is hidden since, it leaves the reports with
-/// them; none of its alerts stays open, because nobody would tell their end.
+/// Handles a device that its site no longer reports. If it still has readings, because it was hidden, it is
+/// marked as expired. Its open alerts are cleared, since the site would never report their end.
 async fn retire_device(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -232,14 +235,14 @@ async fn retire_device(
     Ok(())
 }
 
-/// 1 where the device is in the reports, else 0.
+/// 1 if the device is listed (it exists and has not expired), otherwise 0.
 async fn listed_count(tx: &mut Transaction<'_, Any>, site: i64, device: &str) -> Result<i64, LinkError> {
     let count =
         sqlx::query_scalar("SELECT count(*) FROM devices WHERE site = $1 AND id = $2 AND expired_at_ms = 0");
     Ok(count.bind(site).bind(device).fetch_one(&mut **tx).await?)
 }
 
-/// What a device was doing when it was read last.
+/// The status in a device's latest reading.
 async fn last_read_status(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -266,7 +269,7 @@ struct LatestReadingRow {
     first_ms: i64,
 }
 
-/// Makes a device's row anew from its readings, of which some came or went; one without readings is none.
+/// Rebuilds a device's row after it gained or lost readings. A device without readings is deleted.
 async fn rebuild_device(tx: &mut Transaction<'_, Any>, site: i64, device: &str) -> Result<(), LinkError> {
     let latest: Option<LatestReadingRow> =
         sqlx::query_as(LATEST_READING_SQL).bind(device).bind(site).fetch_optional(&mut **tx).await?;

@@ -1,8 +1,13 @@
-//! The store: opening it, sites, registrations, and why a caller is refused.
+//! The Web Admin's database: sites, devices, readings, alerts and API tokens.
 //!
-//! Architecture Invariant: an acknowledged outbox number is on disk, and the mark moves in the same transaction as the
-//! readings that it covers. Whoever writes for a site writes to its row first, and is alone with it until the end: so it
-//! holds with many writers, too. Nothing here knows of TLS, gRPC or HTTP, nor which database it is.
+//! This file opens the store, adds, registers and revokes sites, and defines the errors and the reasons for
+//! refusing a caller. It knows nothing of TLS, gRPC or HTTP. Only `database` knows how SQLite and PostgreSQL
+//! differ. `device`, `identity` and `alerts` store what sites report, `history` thins out old readings,
+//! `readings` and `selection` serve listings, and `users` and `secret` handle tokens and codes.
+//!
+//! Invariant: an acknowledged outbox number is on disk, and the high-water mark moves in the same transaction
+//! as the readings that it covers. A transaction that writes for a site first updates the site's row, which
+//! locks it until the commit. So this also holds with several writers.
 
 pub mod alerts;
 pub mod database;
@@ -32,7 +37,7 @@ pub(crate) const CODE_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 /// A batch of 5,000 readings takes about a second.
 const READY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What goes wrong with the store itself; nothing that a caller can do about it but try later.
+/// A failure of the store itself. The caller can only retry later.
 #[derive(Debug, thiserror::Error)]
 pub enum AdminStoreError {
     /// The connection, the disk or a damaged file.
@@ -60,7 +65,7 @@ pub enum AdminStoreError {
     Random(getrandom::Error),
 }
 
-/// What helps where another release has made the database.
+/// Advice for a database that another release created.
 fn migration_hint(error: &MigrateError) -> &'static str {
     match error {
         MigrateError::VersionMissing(_) | MigrateError::VersionMismatch(_) => {
@@ -193,7 +198,7 @@ impl From<sqlx::Error> for RegisterError {
     }
 }
 
-/// A site that a certificate may speak for.
+/// An enrolled site that is not revoked, and so may open a link.
 #[derive(Clone, Debug)]
 pub(crate) struct AuthorizedSite {
     pub(crate) key: i64,
@@ -201,7 +206,7 @@ pub(crate) struct AuthorizedSite {
     pub(crate) cluster_id: Vec<u8>,
 }
 
-/// A registration as the wire brings it, already measured.
+/// A cluster's request to enrol, with its lengths already checked.
 #[derive(Debug)]
 pub(crate) struct SiteRegistration<'a> {
     pub(crate) code: &'a str,
@@ -212,7 +217,7 @@ pub(crate) struct SiteRegistration<'a> {
     pub(crate) nodes: &'a [(u64, String)],
 }
 
-/// Of one data directory; cheap to clone.
+/// Handle to the Web Admin's database and data directory. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct AdminStore {
     pub(crate) kind: DatabaseKind,
@@ -248,11 +253,11 @@ pub(crate) fn uint(number: i64) -> u64 {
 }
 
 impl AdminStore {
-    /// Opens `admin.db` in a data directory, or the tables of a server; makes what is missing, and brings it to this version.
-    /// Its months are those of UTC.
+    /// Opens `admin.db` in a data directory, or the tables of a server; makes what is missing, and brings
+    /// it to this version. Its months are those of UTC.
     ///
     /// # Errors
-    /// [`StoreError`] when it cannot be reached, is damaged or was written by a newer version.
+    /// [`AdminStoreError`] when it cannot be reached, is damaged or was written by a newer version.
     pub async fn open(dir: &Path, server: Option<&DatabaseUrl>) -> Result<Self, AdminStoreError> {
         let file = dir.join("admin.db");
         if server.is_none() {
@@ -272,12 +277,12 @@ impl AdminStore {
         self.write.close().await;
     }
 
-    /// Rises whenever a list may look different.
+    /// Subscribes to a counter that rises whenever a listing may have changed.
     pub(crate) fn subscribe_changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// Tells everybody who waits on [`Store::changes`].
+    /// Wakes the subscribers of [`Self::subscribe_changes`].
     pub(crate) fn notify_changed(&self) {
         self.changes.send_modify(|count| *count = count.wrapping_add(1));
     }
@@ -288,10 +293,10 @@ impl AdminStore {
         matches!(tokio::time::timeout(READY_TIMEOUT, turn).await, Ok(Ok(())))
     }
 
-    /// Adds a site and gives its one-time code, which is kept only as a hash.
+    /// Adds a site and returns its one-time code, of which only a hash is stored.
     ///
     /// # Errors
-    /// [`AddError::Taken`] for a name in use.
+    /// [`AddSiteError::Taken`] for a name in use.
     pub async fn add_site(&self, name: &str, now: Millis) -> Result<String, AddSiteError> {
         let random = |length| secret::random_word(length).map_err(AdminStoreError::Random);
         // 120 bits: not to be guessed within a day, whatever the rate.
@@ -318,7 +323,7 @@ impl AdminStore {
     /// Revokes a site by name; its stream is cut within a second. False when there is no such site.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn revoke_site(&self, name: &str, now: Millis) -> Result<bool, AdminStoreError> {
         let mut tx = self.begin().await?;
         let key: Option<i64> = sqlx::query_scalar(
@@ -430,7 +435,7 @@ impl AdminStore {
         Ok((site.id, site.name))
     }
 
-    /// The enrolled, unrevoked site that a certificate names.
+    /// Looks up the site that a certificate names, if it is enrolled and not revoked.
     pub(crate) async fn authorized_site(&self, id: &str) -> Result<Option<AuthorizedSite>, AdminStoreError> {
         let row: Option<(i64, String, Vec<u8>)> = sqlx::query_as(
             "SELECT key, name, cluster_id FROM sites
@@ -452,8 +457,8 @@ impl AdminStore {
     }
 }
 
-/// What is known of a cluster's devices goes on under its new registration `$1`, or those that are switched off would be
-/// missing. Not who was removed: that a node may have said that had no right to.
+/// Carries a cluster's device data over to its new registration `$1`; otherwise devices that are switched off
+/// would be missing. Node removals are not carried over: an unauthorised node may have reported them.
 const CARRY_OVER_SQL: [&str; 8] = [
     concat!(
         "INSERT INTO devices (site, id, zone, unit, address, octets, node, vendor, model, serial, name, location, asset,

@@ -1,4 +1,4 @@
-//! Lists of readings: pages for whoever fetches them all, one device's history, and the export.
+//! Queries for readings: the paged listing, one device's history, and the streaming export.
 
 use anyhow::Context as _;
 use futures::TryStreamExt as _;
@@ -22,7 +22,7 @@ struct ReadingDbRow {
     reading: Vec<u8>,
 }
 
-/// Readings, with what their site and node are called.
+/// Selects readings with the names of their site and node.
 const READINGS_SQL: &str =
     "SELECT r.key, s.name AS site, r.id, r.device, r.unit, r.at_ms, coalesce(n.name, CAST(r.node AS TEXT)) AS node,
             r.epoch, r.seq, r.late, r.reading
@@ -36,8 +36,8 @@ fn page_sql(one: bool) -> String {
     format!("{READINGS_SQL} WHERE {of}r.key > $1 AND r.key <= $2 ORDER BY r.key LIMIT $3")
 }
 
-/// The latest `$3` readings of device `$2` of site `$1`, also those of former registrations of its cluster. Keys are sorted, not
-/// readings.
+/// The latest `$3` readings of device `$2` of site `$1`, including those of its cluster's earlier
+/// registrations. Only the keys are sorted, not whole readings.
 const HISTORY_FILTER_SQL: &str = "WHERE r.key IN
         (SELECT key FROM readings WHERE device = $2
              AND site IN (SELECT o.key FROM sites s JOIN sites o ON o.cluster_id = s.cluster_id WHERE s.folded = $1)
@@ -48,7 +48,7 @@ impl AdminStore {
     /// Readings in the order in which they were stored, those behind `after`.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn readings(
         &self,
         site: Option<&str>,
@@ -86,7 +86,7 @@ impl AdminStore {
         Ok(!self.registrations(name).await?.is_empty())
     }
 
-    /// Readings behind `after` and up to `last`, of one registration or of all.
+    /// Readings after key `after` and up to key `last`, of one registration or of all.
     async fn readings_page(
         &self,
         registration: Option<i64>,
@@ -105,7 +105,7 @@ impl AdminStore {
     /// The latest readings of one device, newest first.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn history(
         &self,
         site: &str,
@@ -125,7 +125,7 @@ impl AdminStore {
     /// How many readings are stored.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn count_readings(&self, site: Option<&str>) -> Result<u64, AdminStoreError> {
         let count: i64 = sqlx::query_scalar(
             "SELECT count(*) FROM readings r JOIN sites s ON s.key = r.site WHERE $1 IS NULL OR s.folded = $1",

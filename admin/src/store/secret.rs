@@ -1,4 +1,5 @@
-//! One-time codes and tokens: made, hashed and compared. Never stores or prints one by itself.
+//! Generation, hashing and constant-time comparison of one-time codes and API tokens. This module never
+//! stores or prints one.
 
 use ring::digest::{SHA256, digest};
 
@@ -29,7 +30,7 @@ pub(crate) fn ungrouped(code: &str) -> String {
     code.chars().filter(|c| c.is_ascii_alphanumeric()).map(|c| c.to_ascii_lowercase()).collect()
 }
 
-/// Takes the same time whatever the difference is.
+/// Compares in a time that does not depend on where the inputs differ.
 pub(crate) fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     let difference = a.iter().zip(b).fold(0, |all, (x, y)| std::hint::black_box(all | (x ^ y)));
     a.len() == b.len() && difference == 0

@@ -1,8 +1,8 @@
-//! Which devices a list has, and in which order, as the databases are asked for them.
+//! SQL for device lists: filters, search and sort order.
 //!
-//! Pages are made anew whenever something changes. That of one site must not cost a walk through the devices of all, nor the next
-//! page of a listing one through those before: neither database looks up what stands in an `$1 IS NULL OR …`, so what is asked
-//! for is said once more without.
+//! Live pages are rendered again on every change. So one site's page must not scan the devices of all sites,
+//! and the next page of a listing must not scan the earlier ones. Neither database uses an index for a
+//! condition of the form `$1 IS NULL OR …`, so each filter that is set is repeated as a plain condition.
 
 use quire_proto::address::Mac;
 
@@ -77,8 +77,9 @@ impl DeviceOrder {
     }
 }
 
-/// Of registrations `s` that were revoked, and then followed by one of the same name or cluster, what stands is not said
-/// twice: the later one says it anew. Two joins, because one with an `OR` compares every two sites.
+/// Excludes revoked registrations `s` that were followed by one of the same name or cluster. The later one
+/// reports the same things, which must not be listed twice. Two joins, because one with `OR` would compare
+/// every pair of sites.
 pub(crate) const CURRENT_SITES_SQL: &str = "s.key NOT IN (
     SELECT old.key FROM sites old JOIN sites later ON later.cluster_id = old.cluster_id
     WHERE old.revoked_at_ms IS NOT NULL AND later.enrolled_at_ms > old.enrolled_at_ms
@@ -86,7 +87,7 @@ pub(crate) const CURRENT_SITES_SQL: &str = "s.key NOT IN (
     SELECT old.key FROM sites old JOIN sites later ON later.folded = old.folded
     WHERE old.revoked_at_ms IS NOT NULL AND later.enrolled_at_ms > old.enrolled_at_ms)";
 
-/// What is known of devices, and where a human on site typed something else.
+/// The columns of a device, with the values that an operator on site has overridden.
 pub(crate) const DEVICES_SELECT: &str =
     "SELECT s.key, s.name AS site, d.id, d.zone, d.address, coalesce(n.name, CAST(d.node AS TEXT)) AS node, d.first_seen_ms,
     d.metered_at_ms, d.expired_at_ms, d.status, d.reading, d.meters,
@@ -103,7 +104,7 @@ const DEVICE_FILTER: &str = "($1 IS NULL OR s.folded = $1) AND ($2 IS NULL OR d.
           OR d.search || ' ' || d.address || ' ' || coalesce(d.status, '') || ' ' || coalesce(t.search, '')
           LIKE $3 ESCAPE '\\')";
 
-/// Which devices a list has by whether they are in the reports.
+/// The condition that excludes expired devices, unless `all` is set.
 pub(crate) fn expiry_filter(all: bool) -> &'static str {
     if all { "1 = 1" } else { "d.expired_at_ms = 0" }
 }
@@ -151,7 +152,7 @@ impl DeviceQuery {
     }
 }
 
-/// What people type, anywhere in the text.
+/// A `LIKE` pattern that matches the search term anywhere in a text.
 pub(crate) fn like_pattern(text: &str) -> String {
     let mut pattern = String::from("%");
     for character in search_text([Some(text)]).chars() {
@@ -164,7 +165,7 @@ pub(crate) fn like_pattern(text: &str) -> String {
     pattern
 }
 
-/// The same of a hardware address, however it is written: rows have it with colons.
+/// The same for a term that is a MAC address in any notation. Rows store it with colons.
 pub(crate) fn mac_pattern(text: &str) -> Option<String> {
     text.parse().ok().map(|mac: Mac| like_pattern(&mac.to_string()))
 }

@@ -1,4 +1,4 @@
-//! API tokens and roles: who may see the console. Tokens are kept as hashes only.
+//! API tokens and their roles, which grant access to the console. Only a hash of each token is stored.
 
 use std::fmt;
 
@@ -55,14 +55,14 @@ pub struct TokenLine {
     pub created_at: String,
 }
 
-/// Longer than any token: what is longer is not looked up.
+/// Longer than any valid token. Longer input is not looked up.
 const MAX_TOKEN_BYTES: usize = 128;
 
 impl AdminStore {
     /// Makes a token: `qa_<id>_<secret>`, of which only a hash stays.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn create_api_token(
         &self,
         role: AdminTokenRole,
@@ -84,7 +84,7 @@ impl AdminStore {
     /// The tokens that count, the oldest first.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn api_tokens(&self) -> Result<Vec<TokenLine>, AdminStoreError> {
         let rows: Vec<(String, String, i64)> =
             sqlx::query_as("SELECT id, role, created_at_ms FROM api_tokens ORDER BY created_at_ms, id")
@@ -97,16 +97,16 @@ impl AdminStore {
     /// Takes a token back, and with it every login that was made by it; false when there is none of this id.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn revoke_api_token(&self, id: &str) -> Result<bool, AdminStoreError> {
         let gone = self.execute(sqlx::query("DELETE FROM api_tokens WHERE id = $1").bind(id)).await?;
         Ok(gone.rows_affected() > 0)
     }
 
-    /// The role of a token; `None` for one that does not exist.
+    /// The role of a token; `None` if there is no such token.
     ///
     /// # Errors
-    /// [`StoreError`] when the store fails.
+    /// [`AdminStoreError`] when the store fails.
     pub async fn token_role(&self, token: &str) -> Result<Option<AdminTokenRole>, AdminStoreError> {
         let parts = token.strip_prefix("qa_").and_then(|rest| rest.split_once('_'));
         let Some((id, word)) = parts.filter(|_| token.len() <= MAX_TOKEN_BYTES) else { return Ok(None) };

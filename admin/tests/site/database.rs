@@ -1,4 +1,4 @@
-//! Which database the tests of a program use: SQLite, and those of `postgres.rs` a PostgreSQL server of their own.
+//! Choice of the test database: SQLite, or a private PostgreSQL server for the test program `postgres.rs`.
 
 use std::path::Path;
 use std::sync::OnceLock;
@@ -8,7 +8,7 @@ use quire_test_support::Postgres;
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{Connection as _, Executor as _, PgConnection, SqliteConnection};
 
-/// The database that belongs to a data directory; `None` is SQLite.
+/// The database URL for a data directory; `None` means SQLite.
 pub async fn url_for(data_dir: &Path) -> Option<DatabaseUrl> {
     let on_postgres = env!("CARGO_CRATE_NAME") == "postgres";
     if on_postgres { Some(url(data_dir).await.parse().unwrap()) } else { None }

@@ -1,5 +1,6 @@
-//! A site as the Web Admin sees it: real TLS, real gRPC, keys of its own. Written against the schema alone,
-//! so that it shares no mistake with the node.
+//! Test fixtures: a Web Admin, and a mock site that uses real TLS, real gRPC and its own keys.
+//!
+//! The mock is written against the protobuf schema alone, so that it shares no bug with the node.
 
 #![allow(dead_code, unreachable_pub, reason = "each test file uses its part of this module")]
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
@@ -37,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
 
-/// A server of this test.
+/// A Web Admin that runs inside the test process.
 pub struct AdminFixture {
     pub listen: SocketAddr,
     pub console: SocketAddr,
@@ -96,7 +97,7 @@ pub fn now() -> quire_proto::id::Millis {
     quire_proto::id::Millis(since.as_millis() as u64)
 }
 
-/// Believes the server when the last certificate of its chain has the pinned hash; then checks the chain.
+/// Accepts a server if the last certificate of its chain has the pinned hash and the chain is valid.
 #[derive(Debug)]
 struct PinnedVerifier(String);
 
@@ -178,7 +179,7 @@ pub async fn anonymous(address: SocketAddr, pin: &str) -> Result<Channel, tonic:
     connect(address, client(pin).with_no_client_auth()).await
 }
 
-/// A cluster with the keys of its nodes, which are numbered from 1.
+/// A mock cluster with the keys of its nodes, which are numbered from 1.
 pub struct MockSiteCluster {
     pub id: Vec<u8>,
     keys: Vec<KeyPair>,
@@ -287,7 +288,7 @@ pub fn csr(node: u64, key: &KeyPair) -> CertificateRequest {
     CertificateRequest { node, name: format!("n{node}"), csr_der }
 }
 
-/// One stream.
+/// The client side of one stream.
 pub struct MockSiteLink {
     to: mpsc::Sender<FromSite>,
     from: Streaming<ToSite>,

@@ -1,4 +1,4 @@
-//! Alerts of a site: each there once, as it was said last, whoever says it how often.
+//! Tests of alerts from a site: each is stored once, in its last reported state, however often it is sent.
 
 use prost::Message as _;
 use quire_proto::store::{AlertNews, OutboxEntry};

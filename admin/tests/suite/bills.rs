@@ -1,4 +1,5 @@
-//! Bills of months that are final: none ever changes, and together they come to what was printed, whoever was late.
+//! Tests of the bills of final months: they never change, and they add up to what was printed, whatever
+//! arrives late.
 
 use prost::Message as _;
 use prost::bytes::Bytes;
@@ -24,7 +25,7 @@ fn at(text: &str) -> Millis {
     time.parse().unwrap()
 }
 
-/// A Web Admin with one site, whose clock is the test's.
+/// A Web Admin with one site. The test supplies the time.
 struct BillingFixture {
     dir: tempfile::TempDir,
     store: AdminStore,

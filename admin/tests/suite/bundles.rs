@@ -1,4 +1,5 @@
-//! Support bundles over the link: one whole file a job, whatever a site sends.
+//! Tests of support bundles sent over the link: a job yields one complete file or none, whatever the site
+//! sends.
 
 use quire_admin::link::jobs::JobKind;
 use quire_proto::upstream::{BundlePart, JobResult, from_site, job, to_site};
@@ -33,7 +34,7 @@ async fn next_job(link: &mut MockSiteLink, id: &str) {
     }
 }
 
-/// One that was stored before counts no part behind it, so that all parts before it were handled.
+/// Sends a batch and awaits its acknowledgement, after which all parts sent before it have been handled.
 async fn wait_until_handled(link: &mut MockSiteLink, seq: u64, epoch: u64) {
     assert_eq!(received(link.batch(epoch, seq, entries(seq, seq)).await), seq);
 }

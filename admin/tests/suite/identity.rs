@@ -1,4 +1,5 @@
-//! Merges, splits and typed values of a site: devices follow, and every reading is there exactly once.
+//! Tests of a site's merges, splits and operator overrides: the device list follows them, and every reading
+//! is stored exactly once.
 
 use prost::Message as _;
 use quire_admin::console::listing::{DeviceLine, DeviceOrder, DeviceQuery};
@@ -8,7 +9,7 @@ use quire_proto::store::{AlertNews, DeviceNews, OutboxEntry, Typed};
 
 use crate::site::{AdminFixture, enrolled, entry, received};
 
-/// The reading of number `seq`, which is of the device and face `seq % 3`.
+/// The entry of reading number `seq`, whose device and face are `seq % 3`.
 fn reading_entry(seq: u64) -> Vec<u8> {
     with_face(seq, &format!("f{}", seq % 3))
 }

@@ -1,4 +1,4 @@
-//! Jobs for sites: handed over on whatever stream there is, and closed by the site.
+//! Tests of jobs: they are delivered on the site's current stream, and closed by the site's result.
 
 use quire_proto::upstream::{JobResult, from_site, job, to_site};
 

@@ -1,4 +1,4 @@
-//! The link and enrolment, over real TLS and gRPC on 127.0.0.1.
+//! Tests of enrolment and the link, over real TLS and gRPC on 127.0.0.1.
 
 use prost::Message as _;
 use prost::bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Names of sites: found in any case, and what is found under that of a site that was revoked.
+//! Tests of site names: case-insensitive lookup, and what the name of a revoked site leads to.
 
 use quire_admin::store::AddSiteError;
 

@@ -1,4 +1,4 @@
-//! What devices used in a period, as their readings come: in order, late, of devices that are joined and parted.
+//! Tests of usage reports, with readings that arrive in order or late, and devices that are merged and split.
 
 use std::collections::BTreeMap;
 
@@ -429,8 +429,8 @@ fn thirty_days() -> Vec<(&'static str, String, u64)> {
     readings
 }
 
-/// What is said of them as time goes by: at first, when all come again, when some come late, when devices are joined, when all
-/// come again, and when devices are parted.
+/// The reports on these readings at each stage: at first, after all are sent again, after late ones, after a
+/// merge, after all are sent again, and after a split.
 async fn reports_over_time(is_old: bool) -> Vec<Vec<String>> {
     let readings = thirty_days();
     let readings: Vec<_> = readings.iter().map(|(device, at, total)| (*device, &**at, *total)).collect();
@@ -497,7 +497,7 @@ async fn days_that_cannot_be_thinned_out_keep_no_later_one_whole() {
     admin.stop().await;
 }
 
-/// Numbers that are the same for the same seed (xorshift).
+/// A seeded pseudo-random generator (xorshift).
 struct XorShift(u64);
 
 impl XorShift {

@@ -1,4 +1,4 @@
-//! How wide pages are, as a browser lays them out: long texts push no number out of sight, and a model is named in full.
+//! Layout test in a real browser: long texts push no number out of view, and a model's name is shown in full.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,7 +1,8 @@
-//! What the log does to the table of alerts.
+//! Handlers of the commands that change the alerts table.
 //!
-//! Bounds: [`MOST`] rows; cleared ones go after [`KEEP_MS`], earlier where room is short, those first whose end was told.
-//! Without room a new alert is not kept, and its proposer is told.
+//! The table holds at most [`MAX_ALERTS`] rows. Cleared alerts are dropped after [`CLEARED_RETENTION_MS`], or
+//! earlier when the table is nearly full, starting with those whose clearing was delivered. When the table is
+//! full, a new alert is not stored, and the outcome tells the proposer so.
 
 use ipnet::IpNet;
 use quire_proto::id::fnv1a;
@@ -18,11 +19,11 @@ use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt as _, key_after};
 use crate::upstream::outbox;
 
-/// Rows at most, of some 500 octets: 10 MB.
+/// Row limit of the table. At about 500 bytes a row, that is 10 MB.
 pub(crate) const MAX_ALERTS: u64 = 20_000;
-/// Cleared ones are shown for a week, and dropped when another alert comes or goes.
+/// Cleared alerts are shown for a week, and then dropped when another alert is raised or cleared.
 pub const CLEARED_RETENTION_MS: u64 = 7 * rows::DAY_MS;
-/// Cleared ones looked at with each command.
+/// Cleared alerts that each command examines.
 const PRUNE_BATCH: usize = 64;
 /// Targets of one alert: more than any rule names.
 const MAX_TARGETS: usize = 16;
@@ -129,7 +130,7 @@ fn id(meta: &Meta, index: u64, change: &AlertChange) -> String {
     format!("{cluster}-{index}-{hash:016x}")
 }
 
-/// Targets that are not told yet; what others were told stays, while there is room for it.
+/// Adds new targets as not yet notified. The deliveries of other targets stay while there is space for them.
 fn add_targets(row: &mut AlertRow, targets: &[String]) {
     let targets = &targets[..targets.len().min(MAX_TARGETS)];
     let known = |row: &AlertRow, target: &String| row.deliveries.iter().any(|known| known.target == *target);
@@ -144,7 +145,7 @@ fn add_targets(row: &mut AlertRow, targets: &[String]) {
     }
 }
 
-/// True for what is of a hidden segment.
+/// Whether the alert is about a device or unit that `hide` covers.
 fn is_in_hidden_segment(tables: &Overlay<'_>, meta: &Meta, alert: &AlertRow) -> Result<bool, TableError> {
     if !alert.device.is_empty() {
         let device: Option<DeviceRow> = tables.row(Table::Devices, alert.device.as_bytes())?;
@@ -182,12 +183,12 @@ fn queue_upstream(tables: &mut Overlay<'_>, meta: &mut Meta, row: &mut AlertRow)
     Ok(())
 }
 
-/// A Web Admin that is new is told of what is open.
+/// Queues all open alerts for a newly enrolled Web Admin.
 pub(crate) fn announce_all_open(tables: &mut Overlay<'_>, meta: &mut Meta) -> Result<(), TableError> {
     announce_by_prefix(tables, meta, OPEN)
 }
 
-/// The Web Admin hears of a device from now on, or no longer: so it does of the alerts that are open.
+/// Updates a device's open alerts for the Web Admin after the device was hidden or became visible.
 pub(crate) fn announce_for_device(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -196,7 +197,7 @@ pub(crate) fn announce_for_device(
     announce_by_prefix(tables, meta, &[OPEN, device_subject_name(device).as_bytes()].concat())
 }
 
-/// Tells of the open alerts whose keys begin so, unless they are hidden.
+/// Queues the open alerts whose keys start with `prefix`, unless they are hidden.
 fn announce_by_prefix(tables: &mut Overlay<'_>, meta: &mut Meta, prefix: &[u8]) -> Result<(), TableError> {
     let open: Vec<AlertRow> = tables.all(Table::Alerts, prefix)?;
     for mut row in open {
@@ -270,7 +271,7 @@ fn prune(tables: &mut Overlay<'_>, meta: &mut Meta, at_ms: u64) -> Result<(), Ta
     Ok(())
 }
 
-/// Notes whom the leader has told, or given up to tell.
+/// Records the notifications that the leader has delivered or given up on.
 pub(crate) fn record_deliveries(
     tables: &mut Overlay<'_>,
     at_ms: u64,
@@ -297,8 +298,8 @@ pub(crate) fn record_deliveries(
     Ok(Answer::Done(true))
 }
 
-/// Keeps who was told in the order in which they were told, whatever calendars say, so that the first makes room:
-/// settings that come and go must not make a row grow for ever, and who is told now must not be forgotten for the next.
+/// Keeps deliveries in log order, whatever the wall clocks say, and evicts the oldest. Changing settings must
+/// not grow a row without bound, and the target just notified must not be evicted for the next one.
 fn push_delivery(deliveries: &mut Vec<AlertDelivery>, now: AlertDelivery) {
     deliveries.retain(|known| known.target != now.target);
     if deliveries.len() >= MAX_TARGETS {

@@ -1,7 +1,8 @@
-//! Conditions of alerts: read once, checked against the fields that there are, and judged in three values.
+//! Parser, type checker and evaluator for alert conditions.
 //!
-//! A condition knows true, false and unknown (`None`), by Kleene's rules: what depends on a value that nobody knows is
-//! unknown, unless the rest decides. There are no loops, calls or arithmetic, so judging costs no more than its length.
+//! A condition is parsed once and checked against the known fields. It evaluates to true, false or unknown
+//! (`None`) by Kleene's three-valued logic: an expression that depends on an unknown value is unknown, unless
+//! the rest decides it. There are no loops, calls or arithmetic, so evaluation is linear in its length.
 
 use quire_proto::id::fnv1a;
 
@@ -11,9 +12,9 @@ use super::lexer::{ConditionToken, tokenize};
 
 pub use super::lexer::ConditionError;
 
-/// Longest condition, in characters; those that people write have about 60.
+/// Length limit of a condition. Typical ones have about 60 characters.
 const MAX_CONDITION_CHARS: usize = 1_000;
-/// Parentheses and `!` within each other.
+/// Nesting limit for parentheses and `!`.
 const MAX_DEPTH: usize = 32;
 
 /// What must hold for an alert.
@@ -26,6 +27,8 @@ pub struct AlertCondition {
     hash: u64,
 }
 
+/// The parsed condition. Alert rows store a hash of its `Debug` text, so the variants of this type, `Op`,
+/// `Operand` and `Field` must keep their names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Expr {
     All(Vec<Expr>),
@@ -136,7 +139,7 @@ impl AlertCondition {
         self.scope
     }
 
-    /// True where the passing of time alone may change it.
+    /// True if the passing of time alone can change the result.
     pub fn depends_on_time(&self) -> bool {
         self.fields.contains(&Field::Device(DeviceField::SilentFor))
     }
@@ -146,7 +149,7 @@ impl AlertCondition {
         evaluate(&self.expr, value)
     }
 
-    /// The values that decide, for people: `toner, 4 % left`.
+    /// The values of the condition's fields, worded for users: `toner, 4 % left`.
     pub fn describe_values<'v>(&self, value: &dyn Fn(Field) -> FieldValue<'v>) -> String {
         let told = self.fields.iter().map(|field| describe_field(*field, &value(*field)));
         told.collect::<Vec<_>>().join(", ")
@@ -164,7 +167,7 @@ fn mixed_scopes_error(at: usize, first: Field, other: Field) -> ConditionError {
     ConditionError { at, what }
 }
 
-/// Those with the same first word as `near`, else all.
+/// The field names with the same first word as `near`, or else all of them.
 fn suggested_fields(near: Option<&str>) -> String {
     let group = |name: &str| name.split('.').next().unwrap_or_default().to_owned();
     let all = || Field::ALL.iter().map(|field| field.name());
@@ -180,7 +183,7 @@ struct Parser {
     depth: usize,
 }
 
-/// Fields with their places, as they come.
+/// The fields that a condition names, with their positions, in text order.
 type FieldUses = Vec<(usize, Field)>;
 
 impl Parser {
@@ -391,7 +394,8 @@ fn evaluate<'v>(expr: &Expr, value: &dyn Fn(Field) -> FieldValue<'v>) -> Option<
     }
 }
 
-/// One part that is `by` decides; else one that is unknown leaves it open.
+/// Evaluates AND (`by` is false) or OR (`by` is true). A part that equals `by` decides; otherwise an unknown
+/// part makes the result unknown.
 fn short_circuit<'v>(parts: &[Expr], value: &dyn Fn(Field) -> FieldValue<'v>, by: bool) -> Option<bool> {
     let mut sure = true;
     for part in parts {

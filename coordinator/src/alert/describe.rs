@@ -1,9 +1,9 @@
-//! Values of fields in people's words: `14 % left` where the condition has `supply.percent`.
+//! Wording of field values for alert texts: `14 % left` where the condition has `supply.percent`.
 
 use super::field::{ClusterField, DeviceField, Field, FieldValue, NodeField, SupplyField, UnitField};
 use crate::settings::format_duration_ms;
 
-/// What a field is, as somebody who reads an alert would say it.
+/// A field's value, worded for the reader of an alert.
 pub(super) fn describe_field(field: Field, value: &FieldValue<'_>) -> String {
     match (field, value) {
         (Field::Device(DeviceField::SilentFor), FieldValue::Number(ms)) => {

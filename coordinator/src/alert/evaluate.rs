@@ -1,4 +1,6 @@
-//! Rules over the tables: what holds of what, and what therefore is to be raised or cleared. Writes nothing.
+//! Evaluation of alert rules against the tables, and debouncing of the results into proposed changes.
+//!
+//! It runs on the leader and writes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,21 +17,21 @@ use crate::settings::{AlertRule, NotifyTarget};
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _, key_after};
 
-/// Alerts that wait for their `for`, at most: some 2 MB. Others wait for their next judgement.
+/// Limit on running `for` timers: about 2 MB. Further conditions wait for their next evaluation.
 const MAX_TIMERS: usize = 10_000;
 
-/// A node that joined is heard within seconds; only after so long its silence means something.
+/// A node that joins is heard within seconds. Its silence counts only after this time.
 const JOIN_GRACE_MS: u64 = 60_000;
 
-/// One that has spoken for itself was there, but the claim that names it may come after its word: claims are renewed
-/// every second.
+/// A new node that has reported on itself was alive, but the claim that lists it may come later: claims are
+/// renewed every second.
 const FIRST_CLAIM_GRACE_MS: u64 = 5_000;
 
-/// For so long a new leader takes nodes for alive that it has not heard yet (7.5 s at the slowest beat), and its claims have no
-/// word of the Web Admin.
+/// For this long, a new leader assumes that nodes it has not heard are alive (7.5 s at the slowest
+/// heartbeat), and its claims lack the state of the Web Admin link.
 const NEW_LEADER_GRACE_MS: u64 = 10_000;
 
-/// What a rule says of a subject.
+/// The result of one rule for one subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleResult {
     /// What to propose, once it is to be raised or cleared.
@@ -42,7 +44,7 @@ pub struct RuleResult {
     held_ms: Option<u64>,
 }
 
-/// Judges by the tables of one moment.
+/// Evaluates rules against one snapshot of the tables.
 pub struct RuleEvaluator<'a, T: TableRead + ?Sized> {
     rules: &'a [AlertRule],
     tables: &'a T,
@@ -61,7 +63,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         Ok(RuleEvaluator { rules, tables, meta: rows::meta(tables)?, names })
     }
 
-    /// All that the rules say of a device and its supplies. One that is gone, or left the reports, has no alerts.
+    /// Evaluates all rules for a device and its supplies. A device that is gone or expired has no alerts.
     fn evaluate_device(&self, id: &str) -> Result<Vec<RuleResult>, TableError> {
         let row: Option<DeviceRow> = self.tables.row(Table::Devices, id.as_bytes())?;
         let row = row.filter(|row| row.expired_at_ms == 0);
@@ -97,7 +99,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         Ok(verdicts)
     }
 
-    /// All that the rules say of a unit.
+    /// Evaluates all rules for a unit.
     fn evaluate_unit(&self, id: &str) -> Result<Vec<RuleResult>, TableError> {
         let row: Option<UnitRow> = self.tables.row(Table::Units, id.as_bytes())?;
         let open = self.open_of(&format!("unit/{id}"))?;
@@ -110,7 +112,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         Ok(verdicts)
     }
 
-    /// All that the rules say of nodes and the cluster.
+    /// Evaluates all rules for the nodes and the cluster.
     fn evaluate_cluster(&self) -> Result<Vec<RuleResult>, TableError> {
         let mut open = self.open_with_prefix("node/")?;
         open.extend(self.open_of(CLUSTER)?);
@@ -161,7 +163,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         Ok(joined.is_some_and(|row| !Millis(row.at_ms).has_lasted(JOIN_GRACE_MS, now)))
     }
 
-    /// All that the rules say of the subject of this name, and of what belongs to it.
+    /// Evaluates all rules for the subject with this name, and for what belongs to it.
     ///
     /// # Errors
     /// When the store fails or a row is damaged.
@@ -201,7 +203,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         Ok((subjects, next))
     }
 
-    /// Open alerts of subjects whose names begin so.
+    /// The open alerts of subjects whose names begin with `start`.
     fn open_with_prefix(&self, start: &str) -> Result<Vec<AlertRow>, TableError> {
         if self.meta.alerts_open == 0 {
             return Ok(Vec::new());
@@ -240,7 +242,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         RuleResult { change, holds, open, for_ms: rule.for_ms, held_ms: None }
     }
 
-    /// Clears what is open and was not judged: its rule is gone, or its subject unless `stays` says otherwise.
+    /// Clears open alerts that were not evaluated: their rule is gone, or their subject is (unless `stays`).
     fn clear_orphans(
         &self,
         verdicts: &mut Vec<RuleResult>,
@@ -266,7 +268,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
     }
 }
 
-/// A reading without any supplies says nothing of them.
+/// Whether the alert is about a supply and the reading lists none, which does not mean that it is gone.
 fn is_supply_unreported(alert: &AlertRow, reading: &Reading) -> bool {
     supply_index(&alert.subject).is_some() && reading.supplies.is_empty()
 }
@@ -281,8 +283,8 @@ fn forced_clear(alert: &AlertRow, why: &str) -> RuleResult {
     RuleResult { change, holds: Some(false), open: true, for_ms: 0, held_ms: None }
 }
 
-/// Turns verdicts into changes; remembers what must hold for longer. In memory: another leader counts anew, but for what must
-/// hold for long (`since`).
+/// Turns rule results into changes, and times each rule's `for` duration. The timers are in memory, so a new
+/// leader restarts them, except for the long ones that `pending` stores.
 #[derive(Clone, Debug, Default)]
 pub struct AlertDebouncer {
     /// When what holds will have held for long enough, by key.
@@ -297,7 +299,7 @@ impl AlertDebouncer {
         AlertDebouncer { began: Some(now), ..AlertDebouncer::default() }
     }
 
-    /// What to propose after a verdict at `now`, if anything.
+    /// The change to propose for a result at `now`, if any.
     pub fn handle_result(&mut self, verdict: RuleResult, now: Millis) -> Option<AlertChange> {
         let RuleResult { change, holds, open, for_ms, held_ms } = verdict;
         let key = key(true, &change.subject, &change.rule);
@@ -329,7 +331,7 @@ impl AlertDebouncer {
         }
     }
 
-    /// Call where other settings are in force: of rules that say the same as before, what has held goes on.
+    /// Call when the settings change. Timers continue only for rules that are unchanged.
     pub fn handle_rules_changed(&mut self, before: &[AlertRule], now: &[AlertRule]) {
         let is_same = |one: &AlertRule, other: &AlertRule| {
             (&one.name, &one.condition, one.for_ms) == (&other.name, &other.condition, other.for_ms)
@@ -342,8 +344,8 @@ impl AlertDebouncer {
         });
     }
 
-    /// Call where changes were not committed: what was to be raised has held for long enough all the same, and what was to be
-    /// written down is said again.
+    /// Call when changes were not committed. An alert that was to be raised stays due, and the start of a
+    /// long timer is proposed again.
     pub fn handle_commit_failed(&mut self, changes: &[AlertChange], now: Millis) {
         for change in changes.iter().filter(|change| change.raised) {
             let key = key(true, &change.subject, &change.rule);
@@ -354,12 +356,12 @@ impl AlertDebouncer {
         }
     }
 
-    /// Call after the ripe ones were judged: what is still ripe then is about something that is gone.
+    /// Call after evaluating the due subjects. A timer that is still due belongs to a subject that is gone.
     pub fn drop_due(&mut self, now: Millis) {
         self.waiting.retain(|_, (until, _)| *until > now);
     }
 
-    /// Subjects to judge again, because something of them may have held for long enough.
+    /// The subjects to evaluate again because one of their timers has run out.
     pub fn due_subjects(&self, now: Millis) -> Vec<String> {
         let ripe = self.waiting.values().filter(|(until, _)| *until <= now);
         let mut subjects: Vec<String> = ripe.map(|(_, subject)| subject.clone()).collect();

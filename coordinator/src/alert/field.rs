@@ -1,13 +1,14 @@
-//! The fields that the condition of an alert may name: what each is about, and what its values look like.
+//! The fields that an alert condition may name, with their scopes and types.
 //!
-//! A value that is not known is [`Value::Unknown`], never a guess: what depends on it is neither true nor false.
+//! A missing value is [`FieldValue::Unknown`], never a guess. An expression that depends on it is neither
+//! true nor false.
 
 use std::borrow::Cow;
 use std::fmt;
 
 use quire_proto::reading::{Condition, Status, SupplyKind, SupplyState};
 
-/// What a rule looks at, one by one.
+/// The kind of subject for which a rule is evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleScope {
     /// Every device.
@@ -23,7 +24,7 @@ pub enum RuleScope {
 }
 
 impl RuleScope {
-    /// As people say it.
+    /// The scope's name in messages.
     pub(super) fn label(self) -> &'static str {
         match self {
             RuleScope::Device => "devices",
@@ -45,7 +46,7 @@ impl RuleScope {
     }
 }
 
-/// What the values of a field are.
+/// The type of a field's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FieldType {
     Truth,
@@ -60,7 +61,7 @@ pub(super) enum FieldType {
 }
 
 impl FieldType {
-    /// As people say it, and how such a value is written.
+    /// The type's name in messages, and how to write such a value.
     pub(super) fn description(self) -> &'static str {
         match self {
             FieldType::Truth => "true or false",
@@ -219,7 +220,7 @@ fields! {
     }
 }
 
-/// What the link to the Web Admin may be.
+/// The states of the link to the Web Admin.
 const UPSTREAM_STATES: [&str; 4] = ["connected", "connecting", "disabled", "refused"];
 
 impl Field {
@@ -240,7 +241,7 @@ impl Field {
     }
 }
 
-/// What a field is of one subject.
+/// The value of a field for one subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FieldValue<'a> {
     /// Nobody knows.

@@ -1,4 +1,6 @@
-//! Words of a condition: names, texts, numbers, times and signs, each with its place. Bounded by the text's length.
+//! Lexer for alert conditions: names, strings, numbers, durations and operators, each with its position.
+//!
+//! Its work is bounded by the length of the text.
 
 use std::fmt;
 
@@ -39,7 +41,7 @@ impl fmt::Display for ConditionToken {
 /// Longer ones first.
 const SIGNS: [&str; 11] = ["&&", "||", "==", "!=", "<=", ">=", "<", ">", "!", "(", ")"];
 
-/// Takes a text apart.
+/// Splits a condition into tokens with their positions.
 pub(super) fn tokenize(text: &str) -> Result<Vec<(usize, ConditionToken)>, ConditionError> {
     let chars: Vec<char> = text.chars().collect();
     let mut tokens = Vec::new();
@@ -65,7 +67,7 @@ pub(super) fn tokenize(text: &str) -> Result<Vec<(usize, ConditionToken)>, Condi
     Ok(tokens)
 }
 
-/// The characters from `from` on that are all `fit`.
+/// The run of characters from `from` on that satisfy `fit`.
 fn take_chars(chars: &[char], from: usize, fit: impl Fn(&char) -> bool) -> String {
     chars[from..].iter().take_while(|c| fit(c)).collect()
 }

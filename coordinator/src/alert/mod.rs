@@ -1,11 +1,21 @@
-//! Alerts: of what the rules of the settings hold, what is raised and cleared because of that, and who is still to be
-//! told. The leader judges ([`Judge`], [`Watch`]) and proposes; `apply` alone writes.
+//! Alerts: evaluation of the rules in the settings, raising and clearing, and tracking of notifications.
 //!
-//! - A rule with a value that nobody knows neither raises nor clears: silence clears nothing.
-//! - What is open follows from the last readings, not from who led when: a change names the row that it was judged by,
-//!   and counts only if that is still the row, under the claim and the settings in force.
-//! - Whom the leader told is committed, so that the next one tells nobody twice of what was acknowledged.
-//! - Alerts that come and go are one episode with one id, and are told of ever more rarely ([`owed`]).
+//! The leader evaluates rules against the tables ([`RuleEvaluator`], [`AlertDebouncer`]) and proposes
+//! changes; only `apply` writes them. `apply` never evaluates rules, because another version of the program
+//! may evaluate them differently. `condition`, `lexer` and `field` are the condition language, `subject`
+//! supplies the values of fields, `describe` words them, and `pending` stores long `for` timers.
+//!
+//! Invariant: open alerts follow from the last readings, not from which node led when. A change names the row
+//! that it was evaluated against, and counts only while that row, the claim and the settings are unchanged.
+//! So neither a stale leader nor a lost proposal leaves a trace. An unknown value neither raises nor clears
+//! an alert: a silent device clears nothing.
+//!
+//! Invariant: a target is not sent a notification again that it accepted. The alert's row records each
+//! delivery, committed as soon as the target accepts it, so the next leader knows. A notification that a
+//! crash repeats has the same id. A row holds 16 targets in delivery order, and evicts the oldest. The Web
+//! Admin is notified through the outbox, with one pending entry per alert that holds its whole state.
+//!
+//! A flapping alert is one episode with one id, and its notifications back off ([`notification_due_at`]).
 
 mod apply;
 mod condition;
@@ -31,13 +41,13 @@ pub(crate) use pending::retain_pending;
 
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 
-/// Raised again so soon after it was cleared, an alert goes on under its id.
+/// An alert that is raised again within this time of being cleared keeps its id.
 const EPISODE_GAP_MS: u64 = 3_600_000;
 
-/// So many times it may be raised and cleared, each within [`SAME_EPISODE_MS`] of the one before, and everybody is told
-/// at once: raised, cleared, and raised again.
+/// State changes that are notified at once, each within [`EPISODE_GAP_MS`] of the previous one: raised,
+/// cleared, and raised again.
 const CHANGES_BEFORE_BACKOFF: u32 = 3;
-/// Behind that, between two notifications: doubled with every change.
+/// The pause between notifications after that. It doubles with every change.
 const INITIAL_BACKOFF_MS: u64 = 60_000;
 const MAX_BACKOFF_MS: u64 = 3_600_000;
 
@@ -49,7 +59,7 @@ fn key(open: bool, subject: &str, rule: &str) -> Vec<u8> {
 /// What keys of open and of cleared alerts begin with: listings have the open ones first.
 const OPEN: &[u8] = b"0";
 const CLEARED: &[u8] = b"1";
-/// The same of what has not held for long enough yet ([`since`]).
+/// The key prefix of conditions that have not yet held for long enough ([`pending`]).
 const PENDING: &[u8] = b"2";
 
 /// Whether an alert stands under this key of [`Table::Alerts`]: behind them stands what is none yet.
@@ -87,10 +97,11 @@ pub fn open_upstream_ids(tables: &(impl TableRead + ?Sized)) -> Result<Vec<Strin
     Ok(ids)
 }
 
-/// From when on a target may be told how the alert is now; `None` while it is owed nothing.
+/// When a target may be notified of the alert's current state; `None` if no notification is due.
 ///
-/// Told is who was told of the last change, whatever the state before was: of an earlier one nobody knows whether it
-/// arrived. A target that the rule did not name when the alert was raised is told of open ones only, until it was tried.
+/// A target is up to date only if it was notified of the last change, whatever the earlier state was: it is
+/// unknown whether an earlier notification arrived. A target that the rule did not name when the alert was
+/// raised is notified only of an open alert, until a delivery to it has been attempted.
 pub fn notification_due_at(row: &AlertRow, target: &str) -> Option<Millis> {
     let Some(told) = row.deliveries.iter().find(|delivery| delivery.target == target) else {
         return row.open.then_some(Millis(row.changed_at_ms));

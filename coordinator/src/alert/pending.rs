@@ -1,7 +1,8 @@
-//! Since when conditions hold that must hold for long. That stands in the table of alerts, so that the next leader counts on.
+//! Replicated start times of conditions with a long `for` duration.
 //!
-//! By the time for which the cluster served (`expiry`): while nobody leads, nobody looks. Bound: [`MOST`] rows. What is beyond
-//! counts anew under each leader.
+//! They are stored in the alerts table, so the next leader continues the count. They use the cluster's served
+//! time (`metering::expiry`), because no rule is evaluated while there is no leader. At most [`MAX_PENDING`]
+//! rows are stored; further timers restart under each leader.
 
 use quire_proto::id::fnv1a;
 use quire_proto::store::{AlertChange, AlertRow, Meta};
@@ -11,22 +12,24 @@ use crate::settings::AlertRule;
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
 
-/// What must hold for less counts anew: that costs an hour at most, and what comes and goes is in no entry of the log.
+/// Shorter `for` timers restart under a new leader. That costs at most an hour, and keeps flapping conditions
+/// out of the log.
 const MIN_STORED_FOR_MS: u64 = 3_600_000;
 
-/// No rule waits for more than a week: what is here for longer has lost its subject.
+/// No rule waits for more than a week, so an older row has lost its subject.
 const MAX_PENDING_AGE_MS: u64 = 8 * rows::DAY_MS;
 
-/// Of some 100 octets each, with the key.
+/// Row limit. A row has about 100 bytes with its key.
 const MAX_PENDING: u64 = 10_000;
 
-/// By what rows name a rule and its condition; `None` for one that need not hold for long.
+/// The hash of a rule's name and condition, which identifies it in rows; `None` if its `for` is short.
 pub fn long_rule_hash(rule: &AlertRule) -> Option<u64> {
     let named = || fnv1a([rule.name.as_bytes(), &rule.condition.hash().to_be_bytes()].concat());
     (rule.for_ms >= MIN_STORED_FOR_MS).then(named)
 }
 
-/// Drops the rows of all other rules than these: nobody sees whether their conditions go on holding, and they may come back.
+/// Drops the rows of all rules except these. Their conditions are no longer evaluated, and a rule that comes
+/// back must not resume its timer.
 pub(crate) fn retain_pending(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -64,7 +67,7 @@ pub(super) fn held_ms(
     Ok(row.map(|row| meta.served_ms.saturating_sub(row.since_ms)))
 }
 
-/// Writes down that a condition holds from now on, or no longer.
+/// Records that a condition holds from now on, or no longer holds.
 pub(super) fn record(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -79,7 +82,7 @@ pub(super) fn record(
     Ok(())
 }
 
-/// The condition of a change waits no longer.
+/// Removes the row for the condition of a change.
 pub(super) fn remove(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,

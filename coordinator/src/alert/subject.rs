@@ -1,4 +1,4 @@
-//! What rules are about: devices, their supplies, units, nodes and the cluster, and the values of their fields.
+//! Subjects of alert rules (devices, supplies, units, nodes and the cluster) and the values of their fields.
 
 use std::borrow::Cow;
 
@@ -9,7 +9,7 @@ use quire_proto::store::{DeviceRow, Member, Meta, UnitRow};
 use super::field::{ClusterField, DeviceField, Field, FieldValue, NodeField, SupplyField, UnitField};
 use crate::store::rows;
 
-/// A device with what its latest reading says.
+/// A device with its latest reading.
 #[derive(Clone, Debug)]
 pub(super) struct DeviceSubject<'a> {
     pub(super) row: &'a DeviceRow,
@@ -20,7 +20,7 @@ pub(super) struct DeviceSubject<'a> {
     pub(super) silent_ms: u64,
 }
 
-/// One thing that a rule looks at.
+/// One thing for which a rule is evaluated.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum AlertSubject<'a> {
     /// A device.
@@ -108,7 +108,7 @@ impl<'a> DeviceSubject<'a> {
         address::socket(&self.row.address).map_or_else(String::new, |at| at.ip().to_string())
     }
 
-    /// What a human typed, else what the device says; an empty text was cleared.
+    /// The operator's override, or else the reported value. An empty override means that it was cleared.
     fn override_or_reported(&self, field: &str, read: &'a Option<String>) -> FieldValue<'a> {
         let typed = self.row.typed.iter().find(|typed| typed.field == field);
         FieldValue::text(

@@ -1,4 +1,12 @@
-//! Modules.
+//! Hop discovery: finding network segments from the nodes' own links and from the tables of routers.
+//!
+//! The node queries the routers; this folder holds the decisions.
+//!
+//! - `routers`: the breadth-first exploration, which node queries which router, and the rule that accepts a
+//!   segment automatically.
+//! - `segments`: the stored rows of found segments, the operator's decisions, and which segments are swept.
+//!
+//! The planner cuts the segments of the settings into units first, and found segments get what is left.
 
 pub mod routers;
 pub mod segments;

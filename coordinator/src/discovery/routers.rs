@@ -1,12 +1,16 @@
-//! Hop discovery's decisions: which router to ask next, and which segments that makes known at which distance.
+//! Breadth-first exploration of routers: which one to query next, and the segments and distances that result.
 //!
-//! The node itself is the router at distance 0: its links are its attached prefixes, its routes name the gateways.
-//! A router at distance d makes its attached prefixes known at d hops and the next hops of its routes as routers at
-//! d + 1. Strictly breadth first, so the first distance of a router is its shortest one along the routes.
+//! The node itself is the router at distance 0: its links are its attached prefixes, and its routes name the
+//! gateways. A router at distance d reveals its attached prefixes at d hops, and the next hops of its routes
+//! as routers at d + 1. The order is strictly breadth first, so the first distance found for a router is its
+//! shortest along the routes.
 //!
-//! Never asks an excluded address or one outside the private ranges and the operator's own targets (a credential
-//! must not leave the house with a packet to a provider's router), never a router twice, never more than
-//! [`MAX_ROUTERS`]. What a router says is evidence for a proposal, not a command.
+//! Invariant: exploration ends, and stays on private networks. It queries each router once, and covers at
+//! most [`MAX_ROUTERS`] routers and [`MAX_SEGMENTS`] segments (in a cluster: per zone). It queries only
+//! addresses that are private, named by the operator, or on one of the node's own links, and never an
+//! excluded one. The gateway of a public link is queried only if it is named or `accept` is `all`: a
+//! credential must not leave the site in a packet to a provider's router. What a router reports only leads to
+//! a proposal.
 
 mod rule;
 mod split;
@@ -23,11 +27,12 @@ use rule::{is_host, is_private, is_public, is_segment};
 pub(crate) use split::rendezvous_hash;
 pub use split::{KnownRouter, RouterSurvey, survey};
 
-/// Routers that one exploration asks: 256 of them at 300 requests are at most 76,800 requests, two and a half
-/// minutes at the default 500 packets a second. Further ones are counted in [`Map::left_out`].
+/// Routers that one exploration queries. 256 of them at 300 requests each are at most 76,800 requests, two
+/// and a half minutes at the default 500 packets a second. Further ones are counted in
+/// [`NetworkMap::left_out`].
 pub const MAX_ROUTERS: usize = 256;
-/// Segments that one exploration remembers: about 100 octets and a chain of at most 33 addresses each, so under
-/// 4 MB. Further ones are counted in [`Map::left_out`].
+/// Segments that one exploration remembers: about 100 bytes and a chain of at most 33 addresses each, so
+/// under 4 MB. Further ones are counted in [`NetworkMap::left_out`].
 pub const MAX_SEGMENTS: usize = 4_096;
 /// Live addresses that one exploration remembers, 24 octets each. Further ones are dropped: they are hints.
 pub const MAX_NEIGHBOURS: usize = 16_384;
@@ -56,7 +61,7 @@ impl RouterView {
     }
 }
 
-/// How far an exploration may go.
+/// How far an exploration may go, and which addresses it may query.
 #[derive(Clone, Debug, Default)]
 pub struct ExplorationLimits {
     /// Routers between the node and the furthest segment.
@@ -71,12 +76,12 @@ pub struct ExplorationLimits {
     pub measured: BTreeSet<IpNet>,
 }
 
-/// A segment that exploration made known.
+/// A segment that an exploration found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProposedSegment {
     /// Without host bits.
     pub prefix: IpNet,
-    /// Routers between the node and the segment; a lower bound with [`Verdict::DistanceUnknown`].
+    /// Routers between the node and the segment; a lower bound with [`SegmentVerdict::DistanceUnknown`].
     pub hops: u32,
     /// The routers on the way, nearest first: the reason for the proposal.
     pub chain: Vec<IpAddr>,
@@ -84,7 +89,7 @@ pub struct ProposedSegment {
     pub verdict: SegmentVerdict,
 }
 
-/// What an exploration found.
+/// The result of an exploration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NetworkMap {
     /// By distance, then prefix.
@@ -223,7 +228,7 @@ impl Exploration {
         NetworkMap { segments, neighbours, left_out: self.left_out, silent: self.silent }
     }
 
-    /// A silent router's links are unknown, but others say what they send through it.
+    /// A silent router's links are unknown, but other routers report the prefixes that they route through it.
     fn add_segments_behind_silent_routers(&mut self) {
         for (router, prefixes) in std::mem::take(&mut self.behind) {
             let Some(seen) = self.routers.get(&router).cloned() else { continue };
@@ -276,7 +281,8 @@ impl Exploration {
         }
     }
 
-    /// Puts a router beside the one at `at` in line; false when it must not be asked, or was found to be that one.
+    /// Queues a router adjacent to the one at `at`. False if it must not be queried, or if the address
+    /// belongs to a router that has already answered.
     fn enqueue_router(&mut self, at: &RouterPath, next: IpAddr) -> bool {
         if self.owned.contains(&next) {
             return false;

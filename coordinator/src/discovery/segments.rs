@@ -1,8 +1,14 @@
-//! Found segments: what nodes learnt from links and routers, what the operator said of it, and which of it is searched.
+//! Found segments: what nodes learnt from links and routers, the operator's decisions, and what is swept.
 //!
-//! A row keeps facts (who sees the segment, over which routers, since when) and the operator's word. Whether a segment
-//! without a word is searched follows from the settings in force whenever somebody asks, so that a changed setting
-//! changes it at once. Refused stays refused; exclusions win over everything.
+//! Invariant: a row stores only facts (which nodes see the segment, over which routers, since when) and the
+//! operator's decision. Whether an undecided segment is swept is computed from the current settings each
+//! time, so a changed setting takes effect at once. Exclusions override everything.
+//!
+//! A refused segment stays refused, and is in no unit, whatever the settings name. An IPv6 unit that is too
+//! large to sweep cannot be cut around it, so [`is_refused`] answers for single addresses there.
+//!
+//! A found segment belongs to the zone of the nodes that found it, because the same prefix in another zone is
+//! another network.
 
 mod apply;
 mod policy;
@@ -32,7 +38,7 @@ pub const ACCEPTED: &str = "accepted";
 /// The word that never searches it.
 pub const REFUSED: &str = "refused";
 
-/// What becomes of a found segment.
+/// The state of a found segment: decided by the operator, accepted by the settings, or waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SegmentState {
     /// Waits for an operator.
@@ -57,7 +63,7 @@ impl SegmentState {
     }
 }
 
-/// A found segment as the settings see it.
+/// A found segment, evaluated against the settings.
 #[derive(Clone, Debug)]
 pub struct EvaluatedSegment {
     /// The prefix.
@@ -72,7 +78,7 @@ pub struct EvaluatedSegment {
     pub at_least: Option<u32>,
 }
 
-/// Zones by node.
+/// The zone of each node.
 pub type NodeZones = BTreeMap<NodeId, String>;
 
 /// The zones of members.
@@ -80,7 +86,7 @@ pub fn zones(members: &[Member]) -> NodeZones {
     members.iter().map(|member| (NodeId(member.id), member.zone.clone())).collect()
 }
 
-/// What becomes of found segments. Rows that a newer version wrote are left out.
+/// Evaluates found segments against the settings. Rows that a newer version wrote are left out.
 pub fn evaluate<'r>(
     rows: &'r [SegmentRow],
     discovery: &DiscoverySettings,
@@ -133,7 +139,7 @@ fn distance(
     }
 }
 
-/// Which found segments are searched, and which must not be.
+/// Which found segments are swept, and which must not be.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SegmentSelection {
     /// Accepted by an operator or by the settings.
@@ -142,7 +148,7 @@ pub struct SegmentSelection {
     pub refused: Vec<Segment>,
 }
 
-/// Sorts all found segments.
+/// Sorts the found segments into those to sweep and those that the operator refused.
 pub fn select(
     rows: &[SegmentRow],
     discovery: &DiscoverySettings,
@@ -161,8 +167,8 @@ pub fn select(
     wanted
 }
 
-/// Whether an address is in a segment that the operator refused inside this unit. Only IPv6 units too large to sweep have such:
-/// all others are cut around them (`planner::units_with`).
+/// Whether an address is in a segment that the operator refused inside this unit. Only IPv6 units too large
+/// to sweep contain such segments: all others are cut around them (`planner::units_with_found`).
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
@@ -186,8 +192,8 @@ pub fn is_refused(tables: &(impl TableRead + ?Sized), unit: &str, ip: IpAddr) ->
     Ok(false)
 }
 
-/// Live addresses of a prefix, as nodes and routers of the zone have seen them: what a sweep asks first, and all that
-/// is asked of an IPv6 prefix. `zone` is that of the node that asks.
+/// The live addresses of a prefix, as the nodes and routers of the zone have seen them. A sweep probes these
+/// first, and probes only these in a large IPv6 prefix. `zone` is that of the probing node.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
@@ -207,8 +213,9 @@ pub fn live_addresses(
     Ok(live)
 }
 
-/// Addresses of the zone's routers that forward, or refused a credential: no printers, and not to be asked again by
-/// the same user in the same sweep. Who did so last before `oldest_ms` is gone, and a printer may have its addresses.
+/// The addresses of the zone's routers that forward or that refused a credential. They are not printers, and
+/// the same user must not be tried there again in the same sweep. A router that last did so before
+/// `oldest_ms` counts as gone, and a printer may have its addresses.
 pub fn router_addresses<'r>(
     rows: &'r [RouterRow],
     zone: &'r str,

@@ -1,8 +1,11 @@
-//! Who lives at which address: whoever was seen there last, as far as the times of the readings say.
+//! Assignment of addresses to devices: an address belongs to the device last seen there, by reading time.
 //!
-//! An address in its zone is weak evidence. Where a device was before, whoever moves in is somebody else; a
-//! reading that comes late moves nobody who was seen there later. Where several devices answer at one address in turn, as
-//! behind a print server, the one that answered last lives there and the others keep the address in their lists.
+//! An address in its zone is weak evidence: a device that appears where another one was is a different
+//! device. A late reading never displaces a device that was seen there later. If several devices answer at
+//! one address in turn, as behind a print server, the last to answer holds it and the others keep it in their
+//! address lists.
+//!
+//! Invariant: a row whose time lies in the leader's future keeps no device from an address.
 
 use bytes::Bytes;
 use quire_proto::store::{DeviceRow, KeyRow, Meta, UnitRow};
@@ -16,7 +19,7 @@ use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt};
 /// Addresses that a device row remembers, newest first.
 const MAX_ADDRESSES: usize = 8;
 
-/// Where a reading was made.
+/// Where and when a reading was made.
 pub(crate) struct ReadingLocation<'p> {
     pub(crate) zone: &'p str,
     pub(crate) unit: &'p str,
@@ -26,8 +29,8 @@ pub(crate) struct ReadingLocation<'p> {
     pub(crate) led_ms: u64,
 }
 
-/// A row's time as far as it can be so: what lies in the leader's future was written while a calendar was ahead. It counts
-/// as of shortly ago, so that whatever is read now comes after it.
+/// Limits a row's time. A time in the leader's future was written while a wall clock was ahead. It counts as
+/// a short while ago, so that any current reading is later.
 pub(crate) fn clamp_to_leader_time(ms: u64, led_ms: u64) -> u64 {
     if ms > led_ms.saturating_add(CLOCK_TOLERANCE_MS) {
         led_ms.saturating_sub(CLOCK_TOLERANCE_MS)
@@ -36,13 +39,13 @@ pub(crate) fn clamp_to_leader_time(ms: u64, led_ms: u64) -> u64 {
     }
 }
 
-/// The id of whoever lives under a key.
+/// The id of the device that holds an address key.
 pub(crate) fn device_at(tables: &(impl TableRead + ?Sized), key: &str) -> Result<Option<String>, TableError> {
     let stored = tables.get(Table::Evidence, key.as_bytes())?;
     Ok(stored.map(|id| String::from_utf8_lossy(&id).into_owned()))
 }
 
-/// Moves a device to where its latest reading was made. Call before the row's time is set to it.
+/// Moves a device to the address of its latest reading. Call before updating the row's reading time.
 pub(crate) fn move_device(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -80,14 +83,15 @@ pub(crate) fn move_device(
     Ok(())
 }
 
-/// Whether a device's row has this place as the device's home, which it nearly always has.
+/// Whether the device's row has this location already, as it nearly always does.
 fn is_current_location(device: &DeviceRow, place: &ReadingLocation<'_>) -> bool {
     let is_latest = device.addresses.first().is_some_and(|latest| latest == place.address);
     is_latest && device.address == place.address && device.zone == place.zone && device.unit == place.unit
 }
 
-/// A reading that is not the device's latest: it does not live there, and neither does whoever was seen there before it. Nodes
-/// that meet a device at several addresses report in any order, so a new address is listed right behind the latest.
+/// Handles a reading that is not the device's latest. The device does not get the address, and a device seen
+/// there earlier loses it. Nodes that see a device at several addresses report in any order, so a new address
+/// is listed right after the latest one.
 pub(crate) fn record_past_address(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -115,7 +119,8 @@ pub(crate) fn record_past_address(
     }
 }
 
-/// True when the device now lives under `key`; whoever did before is moved out.
+/// Tries to give the address `key` to the device, displacing its previous holder. True if the device holds
+/// it.
 fn take_address(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -144,12 +149,12 @@ fn take_address(
     Ok(true)
 }
 
-/// When a device was last seen under a key where nobody lives now; 0 for never.
+/// When a device was last seen at an address that is now vacant; 0 for never.
 pub(crate) fn vacated_at(tables: &Overlay<'_>, key: &str) -> Result<u64, TableError> {
     Ok(tables.row::<KeyRow>(Table::Keys, key.as_bytes())?.map_or(0, |row| row.left_ms))
 }
 
-/// Leaves every address but the one under `stays`.
+/// Releases every address of the device except `stays`.
 fn release_other_addresses(
     tables: &mut Overlay<'_>,
     device: &mut DeviceRow,
@@ -176,7 +181,8 @@ pub(crate) fn vacate(tables: &mut Overlay<'_>, key: &str, at_ms: u64) -> Result<
     Ok(())
 }
 
-/// Another device was seen at its address: it keeps its id and history and is found again elsewhere.
+/// Takes the address from a device because another one was seen there. It keeps its id and history, and is
+/// found again elsewhere.
 fn displace(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,

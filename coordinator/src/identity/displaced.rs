@@ -1,9 +1,10 @@
-//! Devices that live nowhere: another one was met at their address, and they were not met since.
+//! Search for displaced devices: another device answers at their address, and they have not been seen since.
 //!
-//! After a power cut, DHCP servers hand out addresses anew, and most devices get one that another had. So whoever has a lost
-//! device's address tells where to look for it: where that one was before. If somebody else lives there by now, that one
-//! was somewhere, too; in the end there is an address at which nobody is known. Who answers there is the lost device, or
-//! leaves the next such address. Where addresses were handed out several times there are several such ends, and each counts.
+//! After a power cut, DHCP servers reassign addresses, and most devices get one that another device had. So
+//! the device that now holds a displaced device's address shows where to look: at its own former address. If
+//! a third device holds that one, the chain continues, until it ends at an address with no known device. The
+//! device that answers there is either the displaced one, or leads to the next such address. If addresses
+//! were reassigned several times, the chain has several ends, and all are candidates.
 
 use std::collections::BTreeSet;
 
@@ -15,17 +16,17 @@ use crate::identity::evidence::address_key;
 use crate::store::rows::DAY_MS;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 
-/// Addresses that are followed from one device to the next: as many as a unit has.
+/// Addresses that one search follows from device to device: as many as a unit has.
 const MAX_VISITED_ADDRESSES: usize = 256;
 
-/// Places where one device is looked for.
+/// Addresses at which one device is looked for.
 const MAX_CANDIDATES: usize = 16;
 
-/// Devices that were looked for in vain before their unit is swept early.
+/// Devices that must have been looked for in vain before their unit is swept early.
 const MIN_MISSING_FOR_SWEEP: usize = 3;
 
-/// A device as if it lived where it may be, if it lives nowhere: once for each such place, the likeliest first, and not at
-/// all where nothing tells. Others are as they were.
+/// For a displaced device, one copy of its row per candidate address, the likeliest first; none if there is
+/// no clue. A device that has an address is returned unchanged.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
@@ -41,7 +42,7 @@ pub fn candidates(
     Ok(vacant_addresses(tables, &device)?.into_iter().map(there).collect())
 }
 
-/// The addresses at which nobody is known now, of those that the device had, and those that have its addresses now, and so on.
+/// The vacant addresses among the device's former ones, the former ones of their current holders, and so on.
 fn vacant_addresses(tables: &(impl TableRead + ?Sized), lost: &DeviceRow) -> Result<Vec<String>, TableError> {
     let (mut passed, mut found) = (BTreeSet::new(), Vec::new());
     // The last one is next: of each device the address that it had last.

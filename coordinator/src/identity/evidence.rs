@@ -1,8 +1,13 @@
-//! What an observation says about who was seen, and which of that can tell devices apart.
+//! Extraction of identity evidence from an observation.
 //!
-//! A serial number, a hardware address and an SNMP engine's id are strong evidence; a socket address in its
-//! zone is weak: it says who lives there now. Fillers, addresses that several machines share and ids that
-//! firmware ships with never count. One combination of strong evidence is a *face* of a device.
+//! A serial number, a MAC address and an SNMP engine ID are strong evidence. A socket address in its zone is
+//! weak: it only says which device is there now. Placeholder serials, MAC addresses that several machines
+//! share and engine IDs that are recognisable firmware defaults never count.
+//!
+//! One combination of strong evidence is a *face* of a device. An engine ID alone makes a separate face at
+//! each address, because firmware may ship with a fixed ID. A further printer behind one responder has its
+//! hrDeviceIndex appended to the address (`10.0.0.5:161#2`), so each address key still holds one device. The
+//! index is also appended to the MAC address and engine ID, which those printers share.
 
 use std::net::Ipv4Addr;
 
@@ -10,7 +15,7 @@ use quire_proto::address::Mac;
 use quire_proto::id::DeviceId;
 use quire_proto::reading::Facts;
 
-/// What an observation says about who was seen.
+/// What an observation says about the identity of a device.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeviceEvidence {
     /// `serial:TEXT`, in capitals and without blanks.
@@ -21,9 +26,9 @@ pub struct DeviceEvidence {
     pub mac: Option<String>,
     /// `engine:HEX` (RFC 3411 section 5).
     pub engine: Option<String>,
-    /// See [`plain_model`]; empty where it is not known.
+    /// See [`normalize_model`]. Empty if unknown.
     pub model: String,
-    /// `address:ZONE/` and the address ([`quire_proto::address::seat`]).
+    /// `address:ZONE/` and the address (see `quire_proto::address::parse_endpoint`).
     pub address: String,
 }
 
@@ -54,7 +59,7 @@ impl DeviceEvidence {
         self.serial.iter().chain(&self.mac).chain(&self.engine).map(String::as_str)
     }
 
-    /// Whether both may be one device's: by the strongest evidence that both have, else by their models.
+    /// Whether both may come from one device: by the strongest evidence that both have, or else by model.
     pub fn may_be_same_device(&self, other: &DeviceEvidence) -> bool {
         let kinds = [(&self.serial, &other.serial), (&self.mac, &other.mac)];
         let told = kinds.into_iter().find(|(one, another)| one.is_some() && another.is_some());
@@ -78,7 +83,7 @@ impl DeviceEvidence {
     }
 }
 
-/// What a face shows beside its engine.
+/// The parts of a face's key other than its engine ID.
 pub(crate) fn parts_without_engine(face: &str) -> Vec<&str> {
     face.split('|').filter(|part| !part.starts_with("engine:")).collect()
 }
@@ -88,8 +93,8 @@ pub fn address_key(zone: &str, address: &str) -> String {
     format!("address:{zone}/{address}")
 }
 
-/// A serial number that can tell devices apart: without blanks, in capitals; `None` for the fillers that
-/// devices send instead. HP devices write theirs with and without two zeros in front.
+/// A serial number in capitals and without blanks; `None` for a placeholder. HP devices report theirs with
+/// and without two leading zeros.
 pub fn normalize_serial(text: &str, vendor: Option<&str>) -> Option<String> {
     let serial: String = text.chars().filter(|c| !c.is_whitespace() && !c.is_control()).collect();
     let mut serial = serial.to_uppercase();
@@ -108,8 +113,9 @@ pub fn normalize_serial(text: &str, vendor: Option<&str>) -> Option<String> {
     Some(serial)
 }
 
-/// True for what devices say where they have no serial number: a word for that, one letter again and again, zeros before one
-/// last letter, letters or digits in their order, or an IPv4 address. Case, blanks and punctuation do not matter.
+/// True for what devices report when they have no serial number: a word such as "none", one repeated
+/// character, zeros before one last character, consecutive letters or digits, or an IPv4 address. Case,
+/// blanks and punctuation are ignored.
 pub fn is_placeholder(serial: &str) -> bool {
     const WORDS: [&str; 27] = [
         "na",
@@ -165,7 +171,7 @@ fn is_run(serial: &str) -> bool {
     serial.len() > 5 && (is_up || steps.all(|(one, next)| next.checked_add(1) == Some(one)))
 }
 
-/// False for addresses that move from machine to machine or stand for several.
+/// False for MAC addresses that move between machines or stand for several.
 fn is_unique_mac(mac: Mac) -> bool {
     let octets = mac.octets();
     let shared: [&[u8]; 7] = [
@@ -189,8 +195,8 @@ fn mac_key(mac: Mac, zone: &str) -> String {
     if mac.octets()[0] & 2 == 2 { format!("mac:{mac}@{zone}") } else { format!("mac:{mac}") }
 }
 
-/// An engine's id in hex, where it can be one of a kind: those made of an IP address move with it, and
-/// fillers are the same in every device of a firmware.
+/// An engine ID in hex, if it can be unique. One derived from an IP address moves with that address, and a
+/// placeholder is the same on every device with that firmware.
 fn unique_engine_id(id: &[u8]) -> Option<String> {
     // RFC 3411 section 5, SnmpEngineID: 5 to 32 octets; format octet 1 is IPv4, 2 IPv6, 3 a MAC.
     let (enterprise, rest) = id.split_at_checked(4)?;
@@ -211,7 +217,7 @@ fn unique_engine_id(id: &[u8]) -> Option<String> {
     Some(id.iter().map(|octet| format!("{octet:02x}")).collect())
 }
 
-/// How a model is compared, and a filler: letters and digits alone, in small letters.
+/// Reduces a model name, or a possible placeholder, to lowercase letters and digits for comparison.
 pub fn normalize_model(model: &str) -> String {
     model.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }

@@ -1,7 +1,13 @@
-//! The table of faces: notes what was seen, works out the devices around it, and moves the rows there.
+//! The faces table: records each sighting, resolves the affected devices again and updates their rows.
 //!
-//! Architecture Invariant: which faces are one device is [`identity::resolve`]'s word alone; here it is
-//! only carried out, on the faces that can matter.
+//! Invariant: only [`identity::resolve`] decides which faces are one device. This module applies its result,
+//! for the faces that a change can affect.
+//!
+//! A face that founds a device gets an id, and a device has the id of its oldest such face. Every reading
+//! names its face, and follows it when the face moves to another device. Readings without strong evidence are
+//! the exception: they belong to the device that is at their address when they are recorded, unless the
+//! models disagree. For one serial number and MAC address, faces with four engine IDs are kept; later engine
+//! IDs are ignored.
 
 pub(crate) mod fast_path;
 mod sightings;
@@ -29,28 +35,28 @@ use crate::store::projection::{DecisionView, FaceDeviceView};
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
 use sightings::record_sighting;
 
-/// Faces under one key before it tells nothing. A device shows a handful: its card may be left out of one
-/// answer and its engine of another, and boards are swapped.
-/// Those that differ by their engines alone count once.
+/// A serial, MAC or engine ID shared by more faces than this is ignored as evidence. One device shows a
+/// handful: an answer may omit its MAC or its engine ID, and boards are swapped. Faces that differ only in
+/// their engine ID count once.
 const MAX_FACES_PER_KEY: usize = 16;
 
-/// Engines under which a serial and a card are kept as faces of their own. A board brings its own engine, and firmware may
-/// come to make it otherwise; what shows more makes it up at each boot, and what it shows then tells nothing.
+/// Engine IDs that get faces of their own for one serial and MAC. A new board or new firmware may change the
+/// ID. A device that shows more generates one at each boot, so further IDs are ignored.
 const MAX_ENGINE_IDS: usize = 4;
 
-/// Faces that are looked at together. Beyond it a chain of shared keys is no longer followed: at 16 faces a
-/// key only a fleet that shares serials, cards and engines crosswise gets there.
+/// Faces that are resolved together; a chain of shared keys is not followed further. At 16 faces per key,
+/// only a fleet that shares serials, MACs and engine IDs crosswise reaches this.
 const MAX_LINKED_FACES: usize = 512;
 
-/// Whose a reading is.
+/// The device and face that a reading belongs to.
 pub(crate) struct DeviceMatch {
     pub(crate) device: DeviceRow,
     pub(crate) face: String,
-    /// The face's row has this sighting as its latest, and nobody else shows its evidence.
+    /// This sighting is the latest in the face's row, and no other face shares its evidence.
     pub(crate) enables_fast_path: bool,
 }
 
-/// Finds the face of a reading and the device that it belongs to, which may be new. `None` for what cannot be read.
+/// Finds a reading's face and device, and creates them if needed. `None` if the reading does not decode.
 pub(crate) fn match_device(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -83,8 +89,8 @@ pub(crate) fn match_device(
     Ok(Some(DeviceMatch { device, face, enables_fast_path: settles }))
 }
 
-/// Notes a sighting of a face with strong evidence; what depends on it is worked out again. Answers the face, and whether it
-/// settles.
+/// Records a sighting of a face with strong evidence and resolves what depends on it. Returns the face, and
+/// whether later readings can take the fast path.
 fn record_strong_face(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -163,8 +169,9 @@ fn has_many_engines(tables: &Overlay<'_>, evidence: &DeviceEvidence, key: &str) 
     Ok(false)
 }
 
-/// Who lived at the address without ever telling who it is now tells it, where that is nobody who is known
-/// already, and no other one that has taken its place. True when it does.
+/// Attaches the anonymous device at this address to a new face: the device has begun to identify itself.
+/// Applies only if the face belongs to no known device, and counters and model do not suggest a replacement.
+/// Returns true if it was attached.
 fn attach_anonymous_face(
     tables: &mut Overlay<'_>,
     (key, address): (&str, &str),
@@ -191,12 +198,12 @@ fn attach_anonymous_face(
     Ok(true)
 }
 
+/// The key in [`Table::Keys`] that lists the anonymous faces attached to `face`.
 pub(crate) fn attached_faces_key(face: &str) -> String {
     format!("became:{face}")
 }
 
-/// Whoever lives at the address, where the model does not speak against it; its reading counts as one of
-/// the face that was seen there last.
+/// The latest face of the device at this address, unless the reading's model contradicts it.
 fn face_at_address(
     tables: &Overlay<'_>,
     address: &str,
@@ -210,8 +217,8 @@ fn face_at_address(
     Ok(models_agree(&face.model, &model).then_some(home))
 }
 
-/// Whoever of this model was seen at the address last without telling who it is, and does not live there now: its readings
-/// come late, or it answers there in turn with others.
+/// The anonymous face of this model that was last seen at this address and is not there now. Its readings are
+/// late, or it answers there alternately with other devices.
 fn last_anonymous_face(
     tables: &Overlay<'_>,
     evidence: &DeviceEvidence,
@@ -229,7 +236,7 @@ fn anonymous_key(evidence: &DeviceEvidence) -> String {
     format!("nameless:{}|{}", evidence.address, evidence.model)
 }
 
-/// A device of which nothing is known but where it lives and what it looks like.
+/// Creates a face and a device of which only the address and the model are known.
 fn create_anonymous_face(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -252,7 +259,7 @@ fn create_anonymous_face(
     Ok(key)
 }
 
-/// Works out the devices around some faces and moves rows, counts and the review list to the result.
+/// Resolves the devices around some faces, and updates rows, counts and the review list to the result.
 pub(crate) fn resolve_around(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -281,7 +288,7 @@ fn decision(row: &DecisionView) -> IdentityDecision {
     }
 }
 
-/// Every face that may matter for some of them.
+/// The transitive closure of some faces: all faces that can affect their identity.
 #[derive(Default)]
 struct LinkedFaces {
     faces: BTreeMap<String, FaceRow>,
@@ -355,7 +362,7 @@ impl LinkedFaces {
     }
 }
 
-/// Gives each group its id and its row; answers the device of every face that moved or was new.
+/// Gives each group of faces its device id and row. Returns the device of every face in the groups.
 fn apply_resolution(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -411,8 +418,8 @@ fn apply_resolution(
     Ok(devices)
 }
 
-/// Gives the faces of a group to the device `id`, with their readings; answers its row, and whether it has gained any that
-/// another device had. `before` are the devices as they were, `now` whose each face is.
+/// Assigns a group's faces and their readings to the device `id`. Returns its row, and whether it gained a
+/// face from another device. `before` has the previous device rows; `now` maps each face to its new device.
 fn assign_faces(
     tables: &mut Overlay<'_>,
     (group, id): (&mut [FaceRow], &str),
@@ -456,14 +463,14 @@ fn device_id_for(meta: &Meta, clerk: &mut IdAllocator, group: &mut [FaceRow]) ->
     id
 }
 
-/// A row without what the faces of its device give it, and what is noted of that device alone.
+/// A device's row without the fields that come from its faces or apply to that device alone.
 pub(crate) fn strip_identity(row: &DeviceRow) -> DeviceRow {
     let (id, faces, evidence, typed) = (String::new(), Vec::new(), Vec::new(), Vec::new());
     DeviceRow { id, faces, evidence, typed, told: None, face_ms: 0, standing: None, ..row.clone() }
 }
 
-/// Keeps the device's row as of this face's latest reading; one that is not the device's latest counts only
-/// where it is the face's.
+/// Stores a device row in a face, as of the face's latest reading. A reading that is not the device's latest
+/// counts only if it is the face's latest.
 pub(crate) fn update_latest(
     tables: &mut Overlay<'_>,
     (face, reading): (&str, &Reading),
@@ -497,7 +504,7 @@ fn build_device_row(tables: &Overlay<'_>, id: &str, group: &[FaceRow]) -> Result
     Ok(row)
 }
 
-/// Puts the new rows in the place of the old ones, with their homes and the counts that follow.
+/// Replaces the old device rows with the new ones, and updates address assignments and counts.
 fn replace_device_rows(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -539,7 +546,7 @@ fn replace_device_rows(
     Ok(())
 }
 
-/// Brings the review list to what is doubtful now about these keys.
+/// Updates the review list to the cases that are now open for these keys.
 fn update_review_list(
     tables: &mut Overlay<'_>,
     clerk: &IdAllocator,

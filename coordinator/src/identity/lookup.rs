@@ -1,5 +1,7 @@
-//! Which devices people mean: by id, also one that a merge took away, by address, or by what a device shows of itself.
-//! And which units they mean to sweep.
+//! Resolution of user input to devices and units.
+//!
+//! A device is named by its id (also one that a merge retired), address, serial number, MAC address or engine
+//! ID. Units to sweep are named by segment, unit id, prefix or address range.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -21,10 +23,11 @@ use crate::store::projection::DeviceAddressListView;
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 
-/// Devices that are listed where one was to be named.
+/// Devices that the error message lists for an ambiguous name.
 const MAX_LISTED_MATCHES: usize = 10;
 
-/// The id of the one device that `text` means, or why it means none. Over the `upstream` link there are no hidden ones.
+/// The id of the one device that `text` names, or a message why there is none. For a request from the
+/// `upstream` link, hidden devices do not exist.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
@@ -55,7 +58,8 @@ pub fn find_device(
     Ok(Err(format!("`{text}` means several devices: {}{more}; name one by its id", several.join(", "))))
 }
 
-/// As [`device_named`], for a read under these settings: why none comes of it is said at once.
+/// Like [`find_device`], but also refuses, with the reason, a device that cannot be read under these
+/// settings.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
@@ -92,8 +96,8 @@ pub fn find_readable_device(
     Ok(Err(format!("nobody reads device {id} at {}: {why}", row.address)))
 }
 
-/// Whether a device speaks SNMPv3, and the user that it let in last was refused since or has left the settings: a read offers
-/// it no other one.
+/// Whether a device speaks SNMPv3, and the user that it last accepted has since been refused or removed from
+/// the settings. A read offers no other user.
 fn has_no_working_user(meta: &Meta, settings: &Settings, device: &DeviceRow) -> bool {
     // Without users, communities are tried.
     settings.snmp.iter().any(|credential| credential.community().is_none())
@@ -101,7 +105,7 @@ fn has_no_working_user(meta: &Meta, settings: &Settings, device: &DeviceRow) -> 
         && convert::decode(&device.reading).is_ok_and(|told| told.via.contains(&Via::SnmpV3))
 }
 
-/// Whether a unit is meant by a segment, a unit's id or its prefix; all are by nothing.
+/// Whether `text` names the unit by segment, id, prefix or range. An empty text matches all units.
 pub fn unit_matches(unit: &UnitRow, text: &str) -> bool {
     let named = || [&unit.segment, &unit.unit, &unit.prefix].into_iter().any(|name| name == text);
     text.is_empty() || named() || is_in_range(unit, text)
@@ -128,9 +132,9 @@ fn segments_of_range(units: &[UnitRow], exclude: &[IpNet], text: &str) -> BTreeS
     if range.intersection_count(&known) == range.count() { segments } else { BTreeSet::new() }
 }
 
-/// What to ask for where somebody wants `text` swept, and how much that is, in words. The cluster knows segments, and
-/// units by their ids; people write a unit's prefix alone, or a range. What fits nothing is asked for as it stands, and
-/// refused.
+/// The names to request for a sweep of `text`, and a message that gives its size. The cluster knows segments
+/// and unit ids, while users also write a unit's bare prefix or a range. A text that matches nothing is
+/// passed on unchanged, and the state machine rejects it.
 pub fn sweep_targets(units: &[UnitRow], exclude: &[IpNet], text: &str) -> (Vec<String>, String) {
     let by_prefix = units.iter().filter(|unit| unit.prefix == text && unit.segment != text);
     let mut names: Vec<String> = by_prefix.map(|unit| unit.unit.clone()).collect();
@@ -142,7 +146,7 @@ pub fn sweep_targets(units: &[UnitRow], exclude: &[IpNet], text: &str) -> (Vec<S
     (names, format!("asked for a sweep of {count} {}", if count == 1 { "unit" } else { "units" }))
 }
 
-/// The ids of all devices that `text` may mean; one where it is an id.
+/// The ids of all devices that `text` may name; exactly one if it is an id.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
@@ -180,8 +184,8 @@ pub fn matching_devices(
     Ok(found)
 }
 
-/// Who lives at an address, in whichever zone; else who was met there, too: a device with several addresses lives at the one at
-/// which it was read last.
+/// The devices at an address in any zone, or else those that were seen there: a device with several addresses
+/// holds only the one where it was last read.
 fn devices_at_ip(
     tables: &(impl TableRead + ?Sized),
     ip: IpAddr,
@@ -211,7 +215,8 @@ fn devices_at_ip(
     Ok(found)
 }
 
-/// The keys under which a serial number, hardware address or engine's id stands. What a serial is, is up to its maker.
+/// The keys that `text` would have as a serial number, MAC address or engine ID. Serials are normalised by
+/// vendor, so both forms are included.
 fn evidence_keys(text: &str) -> BTreeSet<String> {
     let serials = [None, Some("another maker")]
         .into_iter()

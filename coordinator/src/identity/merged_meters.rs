@@ -1,8 +1,8 @@
-//! What a device counted, where faces come together in it or leave it.
+//! Meter arithmetic for merging and splitting devices.
 //!
-//! A device's meters follow all of its readings. While it has several faces, each of them keeps meters of its own beside
-//! (`FaceRow.latest`), which follow its readings alone: a face that leaves takes along what it counted, and nothing of what
-//! the others did.
+//! A device's meters cover all of its readings. While it has several faces, each face also keeps meters for
+//! its own readings alone (`FaceRow.latest`). A face that leaves takes its own usage along, and none of the
+//! others'.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use quire_proto::store::{DeviceRow, FaceRow, Meter};
 use crate::identity::faces;
 use crate::metering::meters::{self, same_source_and_unit, unwrapped_value, usage};
 
-/// The row that the face of a device's latest reading keeps of it.
+/// The copy of a device's row that the face of its latest reading keeps.
 pub(crate) fn face_snapshot(row: &DeviceRow, face: &FaceRow) -> DeviceRow {
     let mut latest = faces::strip_identity(row);
     if let Some(own) = face.latest.as_ref().filter(|_| row.faces.len() > 1) {
@@ -21,7 +21,7 @@ pub(crate) fn face_snapshot(row: &DeviceRow, face: &FaceRow) -> DeviceRow {
     latest
 }
 
-/// Brings the meters that a face keeps to its next reading, of which `latest` is.
+/// Advances a face's own meters to its next reading, which `latest` describes.
 pub(crate) fn advance_face_meters(latest: &mut DeviceRow, before: Option<DeviceRow>, reading: &Reading) {
     latest.meters = before.map(|before| before.meters).unwrap_or_default();
     // What happened is told of the device.
@@ -30,8 +30,9 @@ pub(crate) fn advance_face_meters(latest: &mut DeviceRow, before: Option<DeviceR
     latest.meters.retain(|meter| (meter.epoch, meter.value) != (1, 0));
 }
 
-/// The meters of the faces that are the device `id` now: of devices that came whole what they counted, of others what each
-/// face did. `before` are the devices as they were, `now` whose each face is.
+/// The meters of the faces that now form the device `id`. A device that joins whole contributes its meters;
+/// otherwise each face contributes its own. `before` has the previous device rows; `now` maps each face to
+/// its new device.
 pub(crate) fn for_group(
     group: &[FaceRow],
     id: &str,
@@ -52,7 +53,7 @@ pub(crate) fn for_group(
     combine_all(parts)
 }
 
-/// The meters that a device had before it was joined or parted, brought to what its faces told since.
+/// A device's meters from before a merge or split, advanced by what its faces have reported since.
 pub(crate) fn restore_after_undo(before: &[Meter], now: Vec<Meter>) -> Vec<Meter> {
     let is_later =
         |meter: &Meter| !before.iter().any(|old| old.field == meter.field && old.at_ms >= meter.at_ms);
@@ -60,7 +61,7 @@ pub(crate) fn restore_after_undo(before: &[Meter], now: Vec<Meter>) -> Vec<Meter
     combine_all(vec![(0, before.to_vec()), (0, since)])
 }
 
-/// One device's meters out of those of several, each with the time since when it was seen.
+/// Combines several sets of meters, each with the time when it was first seen, into those of one device.
 fn combine_all(mut parts: Vec<(u64, Vec<Meter>)>) -> Vec<Meter> {
     parts.sort_by_key(|(first_ms, _)| *first_ms);
     let mut all: Vec<Meter> = Vec::new();
@@ -75,8 +76,8 @@ fn combine_all(mut parts: Vec<(u64, Vec<Meter>)>) -> Vec<Meter> {
     all
 }
 
-/// Two counts one after the other, as of a board that was replaced, add up. Two at the same time are one, seen by two ways:
-/// only what the later one tells beyond the other adds to it.
+/// Combines two meters. Consecutive counts, as after a board swap, add up. Concurrent counts are one counter
+/// seen by two paths, so only what the later one shows beyond the other is added.
 fn combine_pair(known: Meter, other: Meter, first_ms: u64) -> Meter {
     let follows = first_ms > known.at_ms;
     let (mut older, mut newer) = if other.at_ms < known.at_ms { (other, known) } else { (known, other) };
@@ -102,7 +103,7 @@ fn combine_pair(known: Meter, other: Meter, first_ms: u64) -> Meter {
     newer
 }
 
-/// Lets a meter begin with more, and with it all that it may go back to.
+/// Adds earlier epochs and usage to a meter, and to every state that it may revert to.
 fn add_offset(meter: &mut Meter, epochs: u32, more: u64) {
     meter.epoch = meter.epoch.saturating_add(epochs);
     meter.used_before = meter.used_before.saturating_add(more);

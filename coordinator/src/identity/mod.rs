@@ -1,19 +1,27 @@
-//! Which faces are one device? A pure function of the faces and of what operators decided.
+//! Device identity resolution: which faces belong to one device.
 //!
-//! Because it is a function of a set, the order in which observations arrive does not matter, and taking a
-//! decision back brings back what was before it. Strong evidence links, contradictions split, and what
-//! contradicts itself links nothing:
+//! This folder matches readings to devices. A *face* is one combination of serial number, MAC address (a
+//! "card") and SNMP engine ID. `evidence` extracts these, `faces` maintains the rows and `addresses` tracks
+//! which device is at which address. `review` and `overrides` apply operators' decisions and values,
+//! `merged_meters` carries usage through merges and splits, `displaced` finds devices that lost their
+//! address, and `lookup` resolves names that users type.
 //!
-//! 1. Faces with one serial number (of one maker) are one device, whatever its cards: boards are swapped,
-//!    and a wired and a wireless face are two cards. A serial that several machines show at the same time
-//!    is no evidence: three cards at once, two models, or two cards whose counters run apart.
-//! 2. A face without a serial belongs to the device of its card, unless that card was seen with several serials. One serial
-//!    on one card is one device's, whatever its maker was called, and however much of it is told.
-//! 3. A face whose card tells nothing belongs to the device of its engine, under the same rule. What shows an engine alone, and
-//!    that at several addresses at the same time, is several devices; one after the other, it is one that has moved.
-//! 4. A face without strong evidence belongs to the face that it became, else to itself.
-//! 5. Operators' decisions, oldest first: a merge joins two devices, a split parts the faces that show
-//!    the evidence it names from those that do not.
+//! Invariant: devices are a pure function ([`resolve`]) of the set of faces and the operators' decisions in
+//! force. The order of observations therefore does not matter, and an undone decision leaves no trace.
+//! Strong evidence links faces, contradictions split them, and self-contradictory evidence links nothing:
+//!
+//! 1. Faces with the same serial number and vendor are one device, whatever their MAC addresses: boards are
+//!    swapped, and a device can have a wired and a wireless card. A serial that several machines show at the
+//!    same time is no evidence: three cards at once, two models, or two cards whose counters diverge.
+//! 2. A face without a serial belongs to the device of its card, unless that card was seen with several
+//!    serials. One serial on one card is one device, even if the vendor's name differs or only the end of the
+//!    serial is reported.
+//! 3. A face that its card does not identify belongs to the device of its engine ID, under the same rule. An
+//!    engine ID alone at several addresses at the same time is several devices; at one address after another,
+//!    it is one device that moved.
+//! 4. A face without strong evidence belongs to the face that it later became, or else stands alone.
+//! 5. Operators' decisions apply last, oldest first. A merge joins two devices. A split separates the faces
+//!    that show the named evidence from those that do not.
 
 pub(crate) mod addresses;
 pub mod displaced;
@@ -30,22 +38,23 @@ use crate::identity::evidence::models_agree;
 
 pub use crate::identity::evidence::standalone_id;
 
-/// Two cards that were seen within this time were there at the same time: nobody swaps a board and reads
-/// the device again so fast, and a sweep meets both faces of a device within it.
+/// Two cards seen within this time count as present at the same time. A board cannot be swapped and read
+/// again so quickly, and a sweep reaches both faces of a device within it.
 const CONCURRENT_WINDOW_MS: u64 = 15 * 60_000;
 
-/// Counters of one device read over two cards at about the same time differ by what it printed meanwhile
-/// (100 pages a minute make 1,500 in [`AT_ONCE_MS`]); those of two devices differ by their lives.
+/// Largest counter gap between two cards of one device that were read at about the same time: the pages
+/// printed in between (100 a minute make 1,500 in [`CONCURRENT_WINDOW_MS`]). The counters of two devices
+/// differ by their whole lives.
 const MAX_GAP_SEQUENTIAL: u64 = 1_500;
 
-/// The same where the cards were read in turn: then the ranges of one device overlap, and a card that
-/// remembers an answer for a minute puts them this far apart.
+/// The same limit if the cards were read alternately. One device's counter ranges then overlap, except that a
+/// card that caches an answer for a minute puts them this far apart.
 const MAX_GAP_INTERLEAVED: u64 = 100;
 
-/// Cards of one device that can be up at once: a wire and a radio.
+/// Cards of one device that can be up at once: one wired and one wireless.
 const MAX_CONCURRENT_CARDS: usize = 2;
 
-/// Characters of a serial number that may be the end of a longer one: most makers' have 8 to 15.
+/// Shortest serial number that may match the end of a longer one. Most vendors use 8 to 15 characters.
 const MIN_SERIAL_SUFFIX_LEN: usize = 6;
 
 /// What is known of a face, as far as identity depends on it.
@@ -61,9 +70,9 @@ pub struct Face {
     pub mac: Option<String>,
     /// `engine:…`.
     pub engine: Option<String>,
-    /// `address:…`, where it was seen last.
+    /// The `address:…` key of where it was last seen.
     pub address_key: String,
-    /// See [`crate::evidence::plain_model`]; may be empty.
+    /// See [`crate::identity::evidence::normalize_model`]. May be empty.
     pub model: String,
     /// All models that it ever told, as far as they are known.
     pub models: Vec<String>,
@@ -79,7 +88,7 @@ pub struct Face {
     pub attached: Option<String>,
 }
 
-/// The totals that a card told in a time.
+/// The range of totals that a card reported during a period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CounterRange {
     /// First and last seen, in milliseconds.
@@ -89,7 +98,7 @@ pub struct CounterRange {
 }
 
 impl CounterRange {
-    /// Whether two cards that were there at the same time cannot have told one counter.
+    /// Whether two cards that were present at the same time cannot have reported the same counter.
     fn diverges_from(&self, other: &CounterRange) -> bool {
         let meanwhile =
             if periods_overlap(self.seen, other.seen, 0) { MAX_GAP_INTERLEAVED } else { MAX_GAP_SEQUENTIAL };
@@ -98,7 +107,7 @@ impl CounterRange {
     }
 }
 
-/// What an operator decided.
+/// An operator's decision about device identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IdentityDecision {
     /// The devices of these two faces are one.
@@ -109,7 +118,7 @@ pub enum IdentityDecision {
     Settled(String),
 }
 
-/// What a human should look at.
+/// An ambiguous case for an operator to review.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReviewCase {
     /// Kind and key.
@@ -122,7 +131,7 @@ pub struct ReviewCase {
     pub faces: Vec<usize>,
 }
 
-/// Who is who.
+/// The result of [`resolve`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IdentityResolution {
     /// Each device as indices of its faces, in rising order.
@@ -131,7 +140,7 @@ pub struct IdentityResolution {
     pub doubts: Vec<ReviewCase>,
 }
 
-/// The names under which a case about a key may stand on the review list.
+/// The ids that a review case about this evidence key can have.
 pub fn review_case_ids(key: &str) -> [String; 3] {
     [format!("shared/{key}"), format!("cards/{key}"), format!("moved/{key}")]
 }
@@ -221,7 +230,7 @@ impl Resolver<'_> {
         index
     }
 
-    /// Joins faces of one serial; answers which faces have one that counts.
+    /// Links faces with the same serial. Returns which faces have a usable one.
     fn link_by_serial(&mut self) -> Vec<bool> {
         let mut counts = vec![false; self.faces.len()];
         for (key, members) in self.index(|face| &face.serial) {
@@ -251,7 +260,7 @@ impl Resolver<'_> {
         counts
     }
 
-    /// Gives faces without a serial that counts to the device of their card.
+    /// Links faces without a usable serial to the device of their MAC address.
     fn link_by_mac(&mut self, serials: &[bool]) {
         for (key, members) in self.index(|face| &face.mac) {
             let (known, rest): (Vec<usize>, Vec<usize>) = members.iter().partition(|n| serials[**n]);
@@ -285,7 +294,7 @@ impl Resolver<'_> {
         short == long || (ends && long.ends_with(short))
     }
 
-    /// Gives faces that neither serial nor card tells to the device of their engine.
+    /// Links faces that neither serial nor MAC address identifies to the device of their engine ID.
     fn link_by_engine(&mut self, serials: &[bool]) {
         let mut engines = self.index(|face| &face.engine);
         engines.retain(|_, members| {
@@ -314,8 +323,8 @@ impl Resolver<'_> {
         }
     }
 
-    /// Whether some of the faces that show one engine show nothing else, and were at different places at the same time. Their
-    /// counters do not matter: two new devices of a model have counted alike.
+    /// Whether faces that show only this engine ID were at different addresses at the same time. Counters are
+    /// ignored, because two new devices of one model have similar counts.
     fn seen_at_several_addresses(&self, members: &[usize]) -> bool {
         let faces = members.iter().map(|n| &self.faces[*n]);
         let alone: Vec<&Face> = faces.filter(|face| face.serial.is_none() && face.mac.is_none()).collect();
@@ -326,7 +335,7 @@ impl Resolver<'_> {
         alone.iter().enumerate().any(|(n, one)| alone[n + 1..].iter().any(|other| beside(one, other)))
     }
 
-    /// Whether the faces that show one key can be one machine's.
+    /// Whether the faces that share a key can belong to one machine.
     fn count_machines(&self, members: &[usize]) -> MachineCount {
         let mut cards: BTreeMap<&str, CardHistory> = BTreeMap::new();
         for n in members {
@@ -367,7 +376,7 @@ enum MachineCount {
     Several(&'static str),
 }
 
-/// What one card was seen as, under one key.
+/// What one network card has reported under one evidence key.
 struct CardHistory {
     model: String,
     models: Vec<String>,
@@ -396,7 +405,8 @@ impl CardHistory {
         };
     }
 
-    /// Whether both counted otherwise while both were there: in their whole lives, or in a month.
+    /// Whether the two cards' counters diverged while both were present, over their lifetimes or in any
+    /// month.
     fn counters_diverge(&self, other: &CardHistory) -> bool {
         let life = |card: &CardHistory| card.total.map(|total| CounterRange { seen: card.seen, total });
         let lives_are = life(self).zip(life(other)).is_some_and(|(one, other)| one.diverges_from(&other));
@@ -418,7 +428,7 @@ impl CardHistory {
     }
 }
 
-/// Whether two times touch, or lie no further apart than that.
+/// Whether two periods overlap, or are at most `slack_ms` apart.
 fn periods_overlap(one: (u64, u64), other: (u64, u64), slack_ms: u64) -> bool {
     one.0 <= other.1.saturating_add(slack_ms) && other.0 <= one.1.saturating_add(slack_ms)
 }

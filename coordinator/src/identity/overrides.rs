@@ -1,6 +1,7 @@
-//! Values that a human typed: name, location and asset of a device. No reading overwrites them.
+//! Operators' overrides of a device's name, location and asset number. No reading overwrites them.
 //!
-//! They are kept under the id for which they were typed, so that they come back when a merge is undone.
+//! They are stored under the device id that they were entered for, so they come back when a merge is undone.
+//! The same command clears a device's pinned certificate.
 
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{DeviceRow, FaceRow, SetDevice, Typed};
@@ -16,7 +17,7 @@ pub const FIELDS: [&str; 3] = ["name", "location", "asset"];
 /// What may be taken away beside, by an empty value: the pinned certificate, so that the next one that is met counts.
 const CERTIFICATE: &str = "certificate";
 
-/// Longest value, in octets, as of sysLocation (RFC 3418).
+/// Size limit of a value, the same as for sysLocation (RFC 3418).
 const MAX_VALUE_BYTES: usize = 255;
 
 pub(crate) fn set(
@@ -87,7 +88,7 @@ fn validation_error(values: &[Typed]) -> Option<String> {
     })
 }
 
-/// What was typed for a device: its own first, then what was typed for devices that are merged into it.
+/// The overrides of a device. Its own take precedence over those of devices that were merged into it.
 pub(crate) fn for_group(
     tables: &(impl TableRead + ?Sized),
     id: &str,

@@ -1,6 +1,7 @@
-//! Operators' word on identity: merges, splits and settled cases, each kept as a decision that can be
-//! taken back by its number. The devices follow from faces and decisions, so an undo brings back exactly
-//! what the decision had changed.
+//! Operators' identity decisions: merges, splits and settled review cases.
+//!
+//! Each is stored as a decision that can be undone by its number. Devices are derived from faces and
+//! decisions, so an undo restores exactly what the decision changed.
 
 use quire_proto::store::decide_identity::What;
 use quire_proto::store::outcome::Result as Answer;
@@ -12,11 +13,11 @@ use crate::store::outcome::{audit, refuse};
 use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt};
 
-/// Decisions that a cluster keeps. They are looked through whenever a new face shows up, and a site where
-/// people had to decide a thousand times has another trouble.
+/// Decisions per cluster. All are scanned whenever a new face appears, and a site that needs a thousand has
+/// some other problem.
 const MAX_DECISIONS: usize = 1_000;
 
-/// What a decision is, and the faces around which devices change.
+/// A decision's row, and the faces around which devices must be resolved again.
 type PreparedDecision = (DecisionRow, Vec<String>);
 
 pub(crate) fn apply_decision(
@@ -120,7 +121,7 @@ fn split(tables: &Overlay<'_>, split: &Split) -> Result<Result<PreparedDecision,
     Ok(Ok((DecisionRow { what, one, apart, counted, ..DecisionRow::default() }, row.faces)))
 }
 
-/// What a device of several faces counted with all of them. A single face keeps that itself.
+/// The faces and meters of a device with several faces, kept for an undo. A single face keeps its own meters.
 fn meter_snapshot(row: &DeviceRow) -> Option<DeviceRow> {
     let keep = || DeviceRow { faces: row.faces.clone(), meters: row.meters.clone(), ..DeviceRow::default() };
     (row.faces.len() > 1).then(keep)
@@ -158,7 +159,7 @@ fn keys_of(group: &[FaceRow]) -> Vec<String> {
     unique
 }
 
-/// People may leave out what kind of evidence it is.
+/// Whether `named` is this evidence key. The operator may omit the prefix that gives its kind.
 fn evidence_matches(key: &str, named: &str) -> bool {
     let value = key.split_once(':').map_or(key, |(_, value)| value);
     key == named || value.eq_ignore_ascii_case(named)

@@ -1,4 +1,4 @@
-//! Who is who, case by case.
+//! Tests of identity resolution, case by case.
 
 use super::*;
 

@@ -1,14 +1,14 @@
-//! Devices that were not read for `expire_after` leave the reports, counting only the time in which a node
-//! could have read them.
+//! Device expiry: a device that was not read for `expire_after` leaves the reports.
 //!
-//! That time is worked out from committed facts. A majority stood as long as the leader's claim was renewed:
-//! the cluster's *served* time goes on with every renewal that follows the one before closely, and stands
-//! still across a gap. A unit is served while it has an owner whom the leader hears and who reported that it
-//! reaches the segment. A device is idle for as long as its unit was served since its latest reading. One without a unit,
-//! or in one that no plan has, as printers on a node's own cable, is idle for as long as the cluster was.
+//! Invariant: expiry counts only time in which a node could have read the device, derived from committed
+//! facts. A quorum existed as long as the leader's claim was renewed. So the cluster's *served* time advances
+//! with every renewal that closely follows the previous one, and stands still across a gap. A unit is served
+//! while it has an owner that the leader hears and that has reported the segment reachable. A device's idle
+//! time is its unit's served time since its latest reading. For a device without a unit, or outside the plan
+//! (such as a printer attached directly to a node), the cluster's served time counts.
 //!
-//! Each node has a clock that goes while the leader hears it, and a unit's clock follows its owner's: a node with tens of
-//! thousands of units comes and goes in one entry of the log, which must not touch each of them.
+//! Each node has a service clock that runs while the leader hears it, and a unit's clock follows its owner's.
+//! A node that comes or goes thus costs one row, even if it has tens of thousands of units.
 
 use std::collections::BTreeSet;
 
@@ -20,23 +20,24 @@ use crate::state::events::{self, IdAllocator};
 use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt};
 
-/// Stands in the place of a node for the cluster, by whose served time clocks may go, too.
+/// Stands in for a node id when a clock follows the cluster's served time.
 const CLUSTER_CLOCK: u64 = NodeId::UNASSIGNED.0;
 
-/// Claims are renewed every second; a majority was lost where two of them lie further apart.
+/// Claims are renewed every second. A longer gap than this means that the quorum was lost.
 const MAX_RENEWAL_GAP_MS: u64 = 10_000;
 
-/// Six weeks, before anybody applied settings.
+/// Six weeks. Applies until settings are first applied.
 const DEFAULT_EXPIRE_AFTER_MS: u64 = 42 * 24 * 3_600_000;
 
-/// Devices looked at with each renewal: 100,000 within half an hour, at some 60 KB a second.
+/// Devices examined per renewal: 100,000 within half an hour, at about 60 KB a second.
 const SCAN_BATCH: usize = 64;
 
-/// A plan is applied in as many entries as it needs, and what it drops goes first: of 100,000 units some 400, which take less
-/// than a minute. Until then a device without a unit may get one.
+/// Time after units were dropped in which a device without a unit may still get one. A plan is applied in as
+/// many log entries as it needs, drops first; 100,000 units take about 400 entries and less than a minute.
 const REPLAN_GRACE_MS: u64 = 60_000;
 
-/// A claim was renewed or made. Call before the row of the claim in `meta` is changed; whom the leader hears is put down here.
+/// Handles a new or renewed claim, and records which nodes the leader hears. Call before updating the claim's
+/// renewal time in `meta`.
 pub(crate) fn handle_claim(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -51,7 +52,7 @@ pub(crate) fn handle_claim(
     scan_devices(tables, meta, clerk)
 }
 
-/// The leader hears these nodes from now on, and no others.
+/// Records that the leader hears exactly these nodes, and starts or stops their clocks.
 pub(crate) fn set_live_nodes(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -66,7 +67,7 @@ pub(crate) fn set_live_nodes(
     Ok(())
 }
 
-/// A unit was granted or taken away, or its owner's way to it changed.
+/// Updates a unit's clock after it was granted or revoked, or its owner's reachability changed.
 pub(crate) fn update_unit_clock(
     tables: &mut Overlay<'_>,
     meta: &Meta,
@@ -85,7 +86,7 @@ pub(crate) fn drop_unit(tables: &mut Overlay<'_>, meta: &Meta, unit: &str) -> Re
     set_clock_source(tables, meta, unit.as_bytes(), Some(CLUSTER_CLOCK))
 }
 
-/// From now on the clock under `key` follows that of a node or of the [`CLUSTER`], or stands still.
+/// Makes the clock under `key` follow a node's clock or the [`CLUSTER_CLOCK`], or stops it.
 fn set_clock_source(
     tables: &mut Overlay<'_>,
     meta: &Meta,
@@ -107,7 +108,7 @@ fn clock_value(tables: &(impl TableRead + ?Sized), meta: &Meta, row: &ServiceRow
     Ok(row.served_ms + node_served_ms(tables, meta, row.node)?.saturating_sub(since))
 }
 
-/// The part of the cluster's served time in which the leader heard a node; for the [`CLUSTER`], all of it.
+/// The part of the cluster's served time in which the leader heard a node; all of it for [`CLUSTER_CLOCK`].
 fn node_served_ms(tables: &(impl TableRead + ?Sized), meta: &Meta, node: u64) -> Result<u64, TableError> {
     if node == CLUSTER_CLOCK {
         return Ok(meta.served_ms);
@@ -116,8 +117,8 @@ fn node_served_ms(tables: &(impl TableRead + ?Sized), meta: &Meta, node: u64) ->
     Ok(row.served_ms + row.since_ms.map_or(0, |since| meta.served_ms.saturating_sub(since)))
 }
 
-/// The clock by which a device in this unit, or in none, grows old, and whether that is the cluster's because no plan has
-/// the unit.
+/// The clock by which a device in this unit (or in none) ages, and whether that is the cluster's clock
+/// because the unit is in no plan.
 fn unit_clock(
     tables: &(impl TableRead + ?Sized),
     meta: &Meta,
@@ -147,7 +148,7 @@ pub fn idle_ms(
     Ok(device.served_before_ms + if unplanned && mark == 0 { 0 } else { now.saturating_sub(mark) })
 }
 
-/// Begins to count for a device that was read when its unit had another clock, or none.
+/// Restarts the count for a device that was read when its unit had another clock, or none.
 fn rebase_mark(tables: &mut Overlay<'_>, meta: &Meta, device: &mut DeviceRow) -> Result<(), TableError> {
     let (now, unplanned) = unit_clock(tables, meta, &device.unit)?;
     let mark = device.served_mark_ms;
@@ -158,7 +159,8 @@ fn rebase_mark(tables: &mut Overlay<'_>, meta: &Meta, device: &mut DeviceRow) ->
     Ok(())
 }
 
-/// The device was read just now, in the unit that its row names: it is reported again, if it was not.
+/// Resets the idle time of a device that was just read in the unit that its row names. An expired device
+/// returns to the reports.
 pub(crate) fn mark_read(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -177,7 +179,7 @@ pub(crate) fn mark_read(
     Ok(())
 }
 
-/// The device is about to leave its unit without having been read.
+/// Saves the idle time of a device that is about to leave its unit without having been read.
 pub(crate) fn leave_unit(
     tables: &Overlay<'_>,
     meta: &Meta,
@@ -188,7 +190,7 @@ pub(crate) fn leave_unit(
     Ok(())
 }
 
-/// The device is in another unit now, and was not read there yet.
+/// Switches a device to the clock of its new unit, where it has not been read yet.
 pub(crate) fn enter_unit(
     tables: &Overlay<'_>,
     meta: &Meta,
@@ -209,8 +211,8 @@ fn event(at_ms: u64, device: &DeviceRow, kind: &str, what: &str) -> EventRow {
     }
 }
 
-/// Looks at the next devices: for those that have been idle too long, and for what became of the others without a word of
-/// theirs, because nobody asks them any more.
+/// Examines the next page of devices. Expires those that were idle too long, and updates the status of those
+/// that are no longer polled.
 fn scan_devices(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,

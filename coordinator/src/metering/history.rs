@@ -1,16 +1,19 @@
-//! The readings that every node keeps: all of the last days, then the last of each device and day.
+//! Reading history on every node: all readings of the last days, then the last one of each device and day.
 //!
-//! Meters are lifetime totals, so the last reading of a day that has one says what the day came to; 0 is none, for the device
-//! may have been starting (`glimpse::has_total`). A reading that comes late is put where it belongs; if a later one of its day
-//! is there already, and the day is behind, it adds nothing and goes.
+//! Counters are lifetime totals, so a day's last reading with a total gives the day's result. A total of 0
+//! counts as none, because the device may have been booting (`store::projection::has_total`). A late reading
+//! is inserted in time order. If its day is already compacted and has a later reading, it adds nothing and is
+//! dropped.
 //!
-//! A reading names the one that it stands for (`succeed`), so that thinning out looks for nothing where readings come in their
-//! order. What waits for the Web Admin is read here, and gets a copy where it goes from here.
+//! A reading names the earlier one of its day that it supersedes (`link_superseded`), so compaction needs no
+//! search while readings arrive in order. Pending outbox entries refer to readings here, and get a copy when
+//! the reading leaves.
 //!
-//! Where no node has room on its disk to collect, the history makes it (`make_room`).
+//! When no node has enough disk space to collect, the history frees some (`free_disk_space`).
 //!
-//! Architecture Invariant: the last reading of a device's day is never dropped before its time, unless no node has room to
-//! collect and it does not wait for the Web Admin; and only here are readings written or dropped. Days are UTC.
+//! Invariant: the last reading of a device's day is dropped only when its retention ends, or as a last resort
+//! when no node has disk space to collect and the reading is not pending for the Web Admin. Only this module
+//! writes or drops readings. Days are UTC.
 
 use bytes::Bytes;
 use prost::Message;
@@ -24,10 +27,11 @@ use crate::store::tables::{
 };
 use crate::upstream::outbox;
 
-/// What stands in [`Table::DeviceReadings`] for a reading without a total, or with one of 0; nothing for others.
+/// The value in [`Table::DeviceReadings`] for a reading whose total is missing or 0. Others have an empty
+/// one.
 const NO_TOTAL_MARKER: &[u8] = &[1];
 
-/// What the history may grow to.
+/// Retention limits of the history.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HistoryLimits {
     /// Milliseconds for which every reading is kept.
@@ -49,10 +53,10 @@ pub(crate) const LIMITS: HistoryLimits = HistoryLimits {
     daily_rows: 1_000_000,
 };
 
-/// However little room there is, so many of the latest readings stay, and so many of the latest days: at 1 KB a reading they
-/// are 50 MB each, which would bring no node back.
+/// However full the disk is, this many of the latest detailed readings stay, and as many daily ones. At 1 KB
+/// a reading that is 50 MB each, too little to bring a node back.
 const MIN_KEPT_ROWS: u64 = 50_000;
-/// Rows that one entry looks at to make room: it holds up the next one for a tenth of a second.
+/// Rows that one log entry examines to free disk space. That delays the next entry by a tenth of a second.
 const FREE_SPACE_BATCH: usize = 2_000;
 
 /// The key of a reading among those of its device, latest first.
@@ -79,14 +83,15 @@ pub fn device_readings(
     Ok(readings)
 }
 
-/// Time and id out of the part of a key behind the device.
+/// The time and id in the part of a key that follows the device id.
 fn parse_key_suffix(key: &[u8]) -> Option<(u64, &str)> {
     let (time, id) = key.split_first_chunk::<8>()?;
     Some((u64::MAX - u64::from_be_bytes(*time), std::str::from_utf8(id).ok()?))
 }
 
-/// Notes in a reading which earlier one of its day it stands for, as far as its device's row says. Only where that has one face:
-/// the readings of several may part. Of two in one millisecond both may stay.
+/// Records in a reading which earlier one of its day it supersedes, as far as the device's row shows. Only
+/// for a device with one face, because the readings of several faces may be split up. Two readings in the
+/// same millisecond may both stay.
 pub(crate) fn link_superseded(device: &mut DeviceRow, row: &mut ReadingRow, uncounted: bool) {
     if device.faces.len() != 1 {
         device.standing = None;
@@ -124,11 +129,11 @@ pub(crate) fn put(tables: &mut Overlay<'_>, meta: &mut Meta, row: &ReadingRow) -
     compact_day(tables, meta, &row.device, rows::day(row.at_ms))
 }
 
-/// Readings of one device that are given to another together, the latest ones. Of more only the last of each day goes
-/// along: at one an hour there are some 450 in the table, at one every ten seconds 17,000.
+/// The latest readings of a device that move to another device in full. Of older ones, only the last of each
+/// day moves. Hourly reads leave about 450 in the table, reads every ten seconds 17,000.
 const MAX_REASSIGNED_READINGS: usize = 5_000;
 
-/// Gives the readings that a face made as one device to another.
+/// Moves the readings of a face from one device to another.
 pub(crate) fn reassign_readings(
     tables: &mut Overlay<'_>,
     from: &str,
@@ -172,7 +177,7 @@ fn days_before(tables: &Overlay<'_>, device: &str, mut day: u64) -> Result<Vec<R
     Ok(readings)
 }
 
-/// Of a day of which a reading came under the mark: all but its last one go, as far as they are there.
+/// Drops all but the last reading of a day, among those at or before the compaction mark.
 fn compact_day(tables: &mut Overlay<'_>, meta: &mut Meta, device: &str, day: u64) -> Result<(), TableError> {
     let Some(last) = last_of_day(tables, device, day, &meta.compacted_through)? else { return Ok(()) };
     for (key, _) in compacted_in_day(tables, device, day, &meta.compacted_through)? {
@@ -197,14 +202,14 @@ fn remove(tables: &mut Overlay<'_>, meta: &mut Meta, device: &str, key: &[u8]) -
     Ok(())
 }
 
-/// The key of a reading among those of its device, by its key among all.
+/// Converts a key of [`Table::Readings`] to one of [`Table::DeviceReadings`].
 fn to_device_key(device: &str, key: &[u8]) -> Vec<u8> {
     let (time, id) = key.split_at(key.len().min(8));
     let latest_first: Vec<u8> = time.iter().map(|octet| !octet).collect();
     [device.as_bytes(), &[0], &latest_first[..], id].concat()
 }
 
-/// Where the readings of a device that are not later than `at_ms` begin, in the device's own order.
+/// The key at which a device's readings at or before `at_ms` begin in its index, which is latest first.
 fn seek_key(device: &str, at_ms: u64) -> Vec<u8> {
     [device.as_bytes(), &[0], &(u64::MAX - at_ms).to_be_bytes()].concat()
 }
@@ -217,14 +222,14 @@ fn end_of_day(device: &str, day: u64) -> Vec<u8> {
     }
 }
 
-/// The readings of a device's day up to a key of [`Table::Readings`], latest first.
+/// The readings of a device's day up to the key `mark` of [`Table::Readings`], latest first.
 fn compacted_in_day(
     tables: &Overlay<'_>,
     device: &str,
     day: u64,
     mark: &[u8],
 ) -> Result<Vec<RawRow>, TableError> {
-    /// Behind the mark there are two at the most: the one that was kept and the one that came.
+    /// A compacted day has at most two readings: the one that was kept and the new one.
     const SCAN_LIMIT: usize = 8;
     let mark = mark.first_chunk::<8>().map_or(0, |at| u64::from_be_bytes(*at));
     let from = seek_key(device, mark.min(rows::day_end(day)));
@@ -286,7 +291,7 @@ pub(crate) fn compact(
     drop_oldest(tables, meta, now_ms.saturating_sub(bounds.daily_ms), most, bounds.daily_rows)
 }
 
-/// Where the readings of a time begin, and so those before it end.
+/// The key at which the readings of `at_ms` begin, and earlier ones end.
 fn first_key_at(at_ms: u64) -> Vec<u8> {
     reading_key(at_ms, "")
 }
@@ -312,18 +317,20 @@ fn drop_oldest(
     Ok(())
 }
 
-/// How many readings can go to make room; rather too few than too many.
+/// A low estimate of how many readings can be dropped to free disk space.
 pub fn droppable_count(meta: &Meta) -> u64 {
     count_beyond(meta, MIN_KEPT_ROWS)
 }
 
-/// All but the latest `spared` of either kind, each device's latest, and what may wait for the Web Admin.
+/// Counts all readings except the latest `spared` of either kind, each device's latest, and those that may be
+/// pending for the Web Admin.
 fn count_beyond(meta: &Meta, spared: u64) -> u64 {
     let stay = meta.detailed_readings.min(spared) + spared + meta.devices + rows::outbox_pending(meta);
     (meta.detailed_readings + meta.daily_readings).saturating_sub(stay)
 }
 
-/// Gives up some of what a cluster can do without while no node has room to collect; false when nothing more can go.
+/// Drops a batch of dispensable readings, for when no node has disk space to collect. Returns false when
+/// nothing more can be dropped.
 pub(crate) fn free_disk_space(tables: &mut Overlay<'_>, now_ms: u64) -> Result<bool, TableError> {
     let mut meta = rows::meta(tables)?;
     let more = drop_batch(tables, &mut meta, now_ms, (FREE_SPACE_BATCH, MIN_KEPT_ROWS))?;
@@ -331,8 +338,8 @@ pub(crate) fn free_disk_space(tables: &mut Overlay<'_>, now_ms: u64) -> Result<b
     Ok(more)
 }
 
-/// First all but the last readings of the days go, then the days, the oldest first. Looks at some `most` rows, and leaves
-/// the latest `spared` of either kind.
+/// Compacts detailed readings first, then drops daily ones, oldest first. Examines about `most` rows, and
+/// keeps the latest `spared` of either kind.
 fn drop_batch(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,

@@ -1,4 +1,5 @@
-//! How much a device can have counted between two readings: by what presses can do, and by what it did before.
+//! Upper bounds on a counter's increase between two readings, from the speed of presses and from the
+//! device's own past rate.
 
 use quire_proto::store::Meter;
 
@@ -6,30 +7,31 @@ use crate::metering::meters::unwrapped_value;
 
 /// The fastest presses make a thousand impressions a minute.
 const MAX_PAGES_PER_MINUTE: u64 = 1_000;
-/// Those for sheets make so many.
+/// The speed of a sheet-fed press.
 const SHEET_PRESS_PAGES_PER_MINUTE: u64 = 150;
-/// What any device may have made between two readings, however close.
+/// Pages that any device may have printed between two readings, however close together.
 const BASE_ALLOWANCE: u64 = 10_000;
-/// What any device may make a day, for weeks, whatever it did before: few office copiers get there.
+/// Pages a day that any device may print for weeks, whatever its past rate. Few office copiers reach this.
 const DAILY_ALLOWANCE: u64 = 5_000;
-/// How many times its own average a device may make, for weeks.
+/// The multiple of its own average rate that a device may sustain for weeks.
 const MAX_RATE_FACTOR: u64 = 20;
 const DAY_MINUTES: u64 = 24 * 60;
-/// Milliseconds in which a device shows its pace, weekend included.
+/// The time in which a device shows its rate, weekend included.
 pub(crate) const WEEK_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 
-/// The pages that a device of which nothing is known can have printed in so many milliseconds.
+/// The pages that an unknown device can have printed in `elapsed_ms`.
 pub(crate) fn max_pages(elapsed_ms: u64) -> u64 {
     BASE_ALLOWANCE.saturating_add((elapsed_ms / 60_000).saturating_mul(MAX_PAGES_PER_MINUTE))
 }
 
-/// The same where it prints on sheets. Most used boards bring more along, within the hours of a repair.
+/// The same for a sheet-fed press. Most used boards add more than this within the hours of a repair.
 pub(crate) fn max_sheet_press_pages(elapsed_ms: u64) -> u64 {
     BASE_ALLOWANCE.saturating_add((elapsed_ms / 60_000).saturating_mul(SHEET_PRESS_PAGES_PER_MINUTE))
 }
 
-/// What a meter can have counted in so many milliseconds, by its unit: so many are on a page of 12 inches. Who is known for a
-/// day keeps to a pace of its own: a device that gets another board was off until then, and did not print like a press.
+/// How much a meter can have counted in `elapsed_ms`, in its own unit, assuming 12-inch pages. After a day of
+/// history the device's own rate applies: a device that gets another board was off until then, and did not
+/// print like a press.
 pub(crate) fn max_increase(meter: &Meter, elapsed_ms: u64) -> u64 {
     let on_a_page = match meter.unit.as_str() {
         // No more than passed. Both the count and the times are rounded.

@@ -1,16 +1,17 @@
-//! A device's counters through resets: lifetime totals as the device tells them, and what was used in all.
+//! Usage accounting: follows a device's lifetime counters through resets, wraps and board swaps.
 //!
-//! A counter that goes down starts a new epoch and is an event; use is counted within epochs alone, so it
-//! is never negative. What a Counter32 loses when it wraps at 2^32 is told from a reset by how much the
-//! device can have printed meanwhile.
+//! A counter that decreases starts a new epoch and causes an event. Usage is counted only within epochs, so
+//! it is never negative. A Counter32 wrap at 2^32 is told from a reset by how much the device could have
+//! printed in the meantime.
 //!
-//! Another main board brings other counts, lower or higher. So where the total goes down, or up beyond what the device can
-//! have printed, every counter begins a new epoch with it. That rests on a single reading, which may have been wrong (a
-//! printer that starts up may tell 0 for a while): the meters keep what was before until a later one says which of the two
-//! counts goes on.
+//! A replacement main board brings other counts, lower or higher. So if the total decreases, or rises by more
+//! than the device could have printed, every counter starts a new epoch with it. That rests on one reading,
+//! which may be wrong: a booting printer may report 0 for a while. The epoch is therefore tentative, and the
+//! meter keeps its previous state until a later reading shows which count continues.
 //!
-//! What may or may not have been printed here counts as not printed: nobody pays for pages that were never made. A press that
-//! stood idle and goes on at a pace that explains its jump did print that, and then it counts.
+//! Pages that may or may not have been printed on this device count as not printed, so a customer never pays
+//! for pages that were never made. The exception is a press that was idle and then continues at a rate that
+//! explains its jump: those pages are counted afterwards.
 
 mod thinning;
 mod usual_source;
@@ -27,23 +28,24 @@ use crate::metering::jump_limit::{self, WEEK_MS, max_increase};
 /// Where a Counter32 starts over (RFC 2578 section 7.1.6).
 const WRAP: u64 = 1 << 32;
 
-/// How long a source that fails is waited for. What fails for longer has ended, and another count is worth more than none.
+/// How long a failing source is waited for. After that it counts as gone, and another count is better than
+/// none.
 const SOURCE_TIMEOUT_MS: u64 = WEEK_MS;
-/// By so much a count may be off that changes while it is read.
+/// How far a count may be off because it changed during the read.
 const READ_TOLERANCE: u64 = 100;
 
-/// What the counter counted since it is known, all epochs together, up to the last reading that [`follow`] was given. It never
-/// falls.
+/// The pages counted since the counter was first seen, over all epochs, up to the last reading given to
+/// [`advance`]. It never decreases.
 pub fn usage(meter: &Meter) -> u64 {
     meter.used_before.saturating_add(unwrapped_value(meter).saturating_sub(meter.start))
 }
 
-/// The meter without what rests on a single reading, which the next one may take back.
+/// The meter without its tentative epoch, which the next reading may revert.
 pub fn confirmed_state(meter: &Meter) -> &Meter {
     meter.before.as_deref().unwrap_or(meter)
 }
 
-/// Where it stands, as if it had not wrapped.
+/// The counter's value as if it had never wrapped.
 pub(crate) fn unwrapped_value(meter: &Meter) -> u64 {
     u64::from(meter.wraps).saturating_mul(WRAP).saturating_add(meter.value)
 }
@@ -64,13 +66,13 @@ pub fn fields(counters: &Counters) -> [(&'static str, Option<u64>); 9] {
     ]
 }
 
-/// Where [`fields`] stand, in their order.
+/// Mutable references to the [`fields`], in the same order.
 pub fn fields_mut(counters: &mut Counters) -> [&mut Option<u64>; 9] {
     let Counters { total, mono, color, prints, copies, faxes, scans, duplex, large, unit: _ } = counters;
     [total, mono, color, prints, copies, faxes, scans, duplex, large]
 }
 
-/// What [`fields`] are called among a reading's sources.
+/// The names of the [`fields`] in a reading's sources.
 const FIELD_PATHS: [&str; 9] = [
     "counters.total",
     "counters.mono",
@@ -85,7 +87,7 @@ const FIELD_PATHS: [&str; 9] = [
 
 const TOTAL: &str = "total";
 
-/// What a reading tells of one counter, with the source and the unit as meters keep them.
+/// One counter of a reading, with its source and unit in the form that meters store.
 #[derive(Clone, Copy)]
 pub(crate) struct CounterSample<'r> {
     field: &'static str,
@@ -100,16 +102,16 @@ impl CounterSample<'_> {
         meter.field == self.field && meter.source == self.source && meter.unit == self.unit
     }
 
-    /// Whether it is the count that the meter has followed so far.
+    /// Whether this is the count that the meter has been following.
     fn continues(&self, meter: &Meter) -> bool {
         self.has_same_source(meter) && !meter.ended
     }
 }
 
-/// What a reading tells, in the order of [`fields`]: the total comes first.
+/// The counters of a reading, in the order of [`fields`]. The total comes first.
 pub(crate) type CounterSamples<'r> = [Option<CounterSample<'r>>; 9];
 
-/// What a reading tells whose sources are known by their full names.
+/// Builds the samples of a reading. `source` looks up a counter's source by its full name.
 pub(crate) fn samples_from<'r>(
     counters: &'r Counters,
     source: impl Fn(&str) -> Option<&'r str>,
@@ -132,8 +134,8 @@ fn samples_of(reading: &Reading) -> CounterSamples<'_> {
     samples_from(&reading.counters, |full| reading.sources.get(full).map(String::as_str))
 }
 
-/// Whether a reading's total is lower than the one that the `meters` had from the same source. One that is starting may tell
-/// 0.
+/// Whether a reading's total is lower than the one that `meters` have from the same source. A total of 0 does
+/// not count, because the device may be booting.
 pub fn total_decreased(meters: &[Meter], reading: &Reading) -> bool {
     let [total, ..] = samples_of(reading);
     let is_behind = |told: CounterSample<'_>| {
@@ -142,16 +144,17 @@ pub fn total_decreased(meters: &[Meter], reading: &Reading) -> bool {
     total.is_some_and(is_behind)
 }
 
-/// Brings the meters of a device to its next reading; answers what happened to them, as events without device and node.
+/// Advances a device's meters to its next reading. Returns the resulting events, without device and node.
 ///
-/// `at_ms` is the time of the reading. Readings come in the order of their times, from a first one on, for which there are no
-/// meters yet; [`used`] says what each counter has counted since. Some may be missing, as where one a day is kept: a reset then
-/// loses all that was printed between the two around it, and only a larger jump is seen.
+/// `at_ms` is the time of the reading. Readings must come in time order, starting with empty `meters`;
+/// [`usage`] gives what each counter has counted since. Readings may be missing, as when one a day is kept. A
+/// reset then loses everything printed between the two readings around it, and only larger jumps are
+/// detected.
 pub fn advance(meters: &mut Vec<Meter>, reading: &Reading, at_ms: u64) -> Vec<EventRow> {
     advance_samples(meters, &samples_of(reading), at_ms)
 }
 
-/// The same of what a reading tells.
+/// Like [`advance`], for a reading's samples.
 pub(crate) fn advance_samples(
     meters: &mut Vec<Meter>,
     told: &CounterSamples<'_>,
@@ -160,8 +163,8 @@ pub(crate) fn advance_samples(
     if try_fast_advance(meters, told, at_ms) { Vec::new() } else { advance_each(meters, told, at_ms) }
 }
 
-/// Nearly always all that is told goes on from where it was, and nothing is open; false, and nothing is done, where it is not
-/// so.
+/// Fast path for the usual case: every counter continues plausibly and nothing is tentative. Otherwise
+/// returns false and changes nothing.
 fn try_fast_advance(meters: &mut [Meter], told: &CounterSamples<'_>, at_ms: u64) -> bool {
     let is_usual = |told: &CounterSample<'_>| {
         meters.iter().any(|it| told.continues(it) && is_plausible(it, told.value, at_ms))
@@ -204,7 +207,7 @@ fn advance_each(meters: &mut Vec<Meter>, told: &CounterSamples<'_>, at_ms: u64) 
     events
 }
 
-/// What the other counters of a reading say of the one that is looked at.
+/// What the other counters of a reading imply for the one being examined.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OtherCounters {
     /// Nothing against it. So many pages were printed in all: a part of them may be of any kind, whatever the pace of that.
@@ -215,8 +218,8 @@ enum OtherCounters {
     BeginAnew,
 }
 
-/// What a reading tells, but for what it tells beside a total that is 0 all at once: a used board may say so while it starts. The
-/// next total shows whose counts they are; after a week there is none.
+/// The samples, without the nonzero ones if the total suddenly reads 0, as a used board may while it boots.
+/// The next total shows which board they belong to. After a week without one, they are accepted.
 fn trusted_samples<'r>(meters: &[Meter], told: &CounterSamples<'r>, at_ms: u64) -> CounterSamples<'r> {
     let [total, ..] = told;
     let is_starting = |total: &CounterSample<'_>| {
@@ -231,8 +234,8 @@ fn trusted_samples<'r>(meters: &[Meter], told: &CounterSamples<'r>, at_ms: u64) 
     told.map(|one| one.filter(|one| one.value == 0))
 }
 
-/// Whether pages in colour and others add up to the total as they did before, and yet one of the two is lower: no page does that,
-/// but another board. Where one of them was reset alone, they do not add up.
+/// Whether mono and colour still add up to the total as before, although one of them decreased. Printing
+/// cannot cause that; a board swap can. If only one of them was reset, they do not add up.
 fn indicates_board_swap(meters: &[Meter], told: &CounterSamples<'_>) -> bool {
     let both = |field: &str| {
         let meter = meters.iter().find(|meter| meter.field == field)?;
@@ -245,19 +248,20 @@ fn indicates_board_swap(meters: &[Meter], told: &CounterSamples<'_>) -> bool {
         && sum(mono.1, color.1, total.0).abs_diff(sum(mono.0, color.0, total.1)) <= READ_TOLERANCE
 }
 
-/// By the total.
+/// The usage of the total counter.
 fn total_usage(meters: &[Meter]) -> u64 {
     meters.iter().find(|meter| meter.field == TOTAL).map_or(0, usage)
 }
 
-/// Whether the total began an epoch in the reading of this time. A device that tells 0 may be starting.
+/// Whether the total began an epoch with the reading at `at_ms`. A total of 0 does not count, because the
+/// device may be booting.
 fn total_began_epoch(meters: &[Meter], at_ms: u64) -> bool {
     let total = meters.iter().find(|meter| meter.field == TOTAL);
     total.is_some_and(|total| total.before.is_some() && total.since_ms == at_ms && 0 < total.value)
 }
 
-/// Lets a count of which nothing but 0 was told start with what is told now: the device may have been starting, and did not
-/// print its whole life since. Beside a total that was told, a 0 is one.
+/// Starts a meter that has only read 0 at its current value: the device may have been booting, and has not
+/// printed its lifetime count since. A 0 next to a nonzero total is a real 0.
 fn start_blank_meters(meters: &mut [Meter], told: &CounterSamples<'_>, at_ms: u64) {
     if !can_start_blank_meters(meters) {
         return;
@@ -279,13 +283,14 @@ fn is_blank(meter: &Meter) -> bool {
     unwrapped_value(meter) == 0 && meter.before.is_none()
 }
 
-/// What a reading tells of the count that a meter follows.
+/// The reading's value for the count that a meter follows.
 fn sample_value(meter: &Meter, told: &CounterSamples<'_>) -> Option<u64> {
     told.iter().flatten().find(|told| told.continues(meter)).map(|told| told.value)
 }
 
-/// Lets epochs stand that rest on a single reading, where this one goes on from there. The counters that began together say so
-/// together: of another board some may be near to where they were, and a job can carry small ones past that.
+/// Confirms tentative epochs that this reading continues. Counters that began an epoch together are decided
+/// together: on another board some may be close to their old values, and one job can carry small ones past
+/// them.
 fn confirm_epochs(meters: &mut [Meter], told: &CounterSamples<'_>, at_ms: u64) -> Vec<EventRow> {
     let stands = |since_ms: u64| {
         let begun = meters.iter().filter(|meter| meter.since_ms == since_ms).filter_map(|meter| {
@@ -325,7 +330,7 @@ fn confirm_epochs(meters: &mut [Meter], told: &CounterSamples<'_>, at_ms: u64) -
     events
 }
 
-/// Whether no counter went down where these began anew, and a press can have printed up to there.
+/// Whether no counter decreased when these epochs began, and a press could have printed the difference.
 fn is_possible_press_run(meters: &[Meter], since_ms: u64) -> bool {
     let begun = meters.iter().filter(|meter| meter.since_ms == since_ms);
     let mut begun = begun.filter_map(|meter| Some((meter, meter.before.as_deref()?)));
@@ -335,8 +340,8 @@ fn is_possible_press_run(meters: &[Meter], since_ms: u64) -> bool {
     })
 }
 
-/// Counts what lies below an epoch that began with a jump, where the device went on for a week at a pace that explains it. After
-/// five weeks it is nobody's.
+/// Counts a jump as usage if the device then ran for a week at a rate that explains it. After five weeks the
+/// jump is discarded.
 fn confirm_jumps(meters: &mut [Meter], at_ms: u64) -> Vec<EventRow> {
     // Those that began together are judged together, and one that is open may yet go on where it was.
     let waits = meters.iter().filter_map(|meter| meter.before.as_deref()).any(|old| 0 < old.unsure);
@@ -367,15 +372,15 @@ fn confirm_jumps(meters: &mut [Meter], at_ms: u64) -> Vec<EventRow> {
     events
 }
 
-/// Whether a count that began anew can have come to this value, by the pace of the `old` one where it began with 0: a device
-/// with a used board may tell 0 first.
+/// Whether a new epoch can have reached this value. If it began at 0, the rate of the `old` meter applies: a
+/// device with a used board may report 0 first.
 fn continues_new_epoch(meter: &Meter, old: &Meter, value: u64, at_ms: u64) -> bool {
     let pace = if meter.value == 0 { old } else { meter };
     let more = value.checked_sub(meter.value);
     more.is_some_and(|more| more <= max_increase(pace, at_ms.saturating_sub(meter.at_ms)))
 }
 
-/// Brings one counter to what a reading tells of it.
+/// Advances one meter to its sample.
 fn advance_counter(
     meters: &mut Vec<Meter>,
     told: &CounterSample<'_>,
@@ -401,8 +406,8 @@ fn advance_counter(
     event.or_else(|| (value < before).then(|| revert_event(&seen, before)))
 }
 
-/// Begins the epoch that the total began while nothing was told of this counter. Where the total's jump is `unsure`, since when
-/// and over what time, this one's is proved with it or not at all.
+/// Begins the epoch that the total began while this counter was not reported. If the total's jump is
+/// unconfirmed, `unsure` has its time and duration, and this jump is confirmed with it or not at all.
 fn begin_missed_epoch(meter: &mut Meter, seen: &Meter, unsure: Option<(u64, u64)>) -> Option<EventRow> {
     let (before, is_same) = (meter.value, same_source_and_unit(meter, seen));
     next_epoch(meter, seen);
@@ -415,7 +420,7 @@ fn begin_missed_epoch(meter: &mut Meter, seen: &Meter, unsure: Option<(u64, u64)
     Some(jump_event(meter, before))
 }
 
-/// An OID or attribute as it is; of an address of a page what stands behind the host, which moves.
+/// An OID or attribute unchanged; for a URL, the part after the host, because the host can change.
 fn stable_source(source: &str) -> &str {
     match source.split_once("://") {
         Some((_, rest)) => rest.split_once('/').map_or("", |(_, path)| path),
@@ -464,13 +469,14 @@ pub(crate) fn same_source_and_unit(one: &Meter, other: &Meter) -> bool {
     one.source == other.source && one.unit == other.unit
 }
 
-/// Whether the device can have counted up to this value since.
+/// Whether the device can have counted up to this value since the meter's last reading.
 fn is_plausible(meter: &Meter, value: u64, at_ms: u64) -> bool {
     is_plausible_after(meter, (0, meter.at_ms), value, at_ms)
 }
 
-/// The same where something else told instead, and `counted` so much until it was read at `read_ms`: the device has counted
-/// that at least, and more only since then. However long ago the meter was read itself, no other board gets past it.
+/// Like [`is_plausible`], after another source stood in and `counted` this much until `read_ms`. The device
+/// has counted at least that, and more only since then. However old the meter's own reading is, a swapped
+/// board cannot pass.
 fn is_plausible_after(meter: &Meter, (counted, read_ms): (u64, u64), value: u64, at_ms: u64) -> bool {
     let more = value.checked_sub(meter.value.saturating_add(counted));
     more.is_some_and(|more| more <= max_increase(meter, at_ms.saturating_sub(read_ms)))
@@ -483,9 +489,9 @@ fn has_wrapped(meter: &Meter, value: u64, at_ms: u64) -> bool {
     0 < value && value < meter.value && meter.value < WRAP && WRAP - meter.value + value <= most
 }
 
-/// Two counts that need not agree: what lies between them is nobody's use. A source that tells again, as one of a script
-/// that failed for a while, goes on where it was; use never goes down by that. Where it tells less than it did, that is a
-/// reset, which may be taken back.
+/// Handles a change of source or unit. Two sources need not agree, so their difference is not usage. A source
+/// that returns, such as a script that failed for a while, continues where it was, and usage never decreases.
+/// If it returns with a lower value, that is a tentative reset.
 fn switch_source(meter: &mut Meter, seen: &Meter) -> Option<EventRow> {
     let epoch = meter.epoch;
     revert_tentative_epoch(meter);
@@ -533,13 +539,13 @@ fn reset_event(seen: &Meter, before: u64) -> EventRow {
     event("counter-reset", before, seen, what)
 }
 
-/// What was told before was wrong, or another source told it.
+/// The event for a previous value that was wrong, or came from another source.
 fn revert_event(seen: &Meter, before: u64) -> EventRow {
     let what = format!("{} is back at {}: {before} does not count", seen.field, seen.value);
     event("counter-back", before, seen, what)
 }
 
-/// The meter began an epoch where nobody can have printed up to, or a press alone.
+/// The event for an epoch that began at a value that no device, or only a press, could have printed up to.
 fn jump_event(meter: &Meter, before: u64) -> EventRow {
     let between = match meter.unsure {
         0 => "was not printed here",
@@ -570,7 +576,7 @@ fn rebase(meter: &mut Meter, seen: &Meter) {
     set_value(meter, seen);
 }
 
-/// Begins an epoch that rests on a single reading: the next one may take it back.
+/// Begins an epoch that rests on a single reading. The next reading may revert it.
 fn begin_tentative_epoch(meter: &mut Meter, seen: &Meter) {
     let elsewhere = meter.elsewhere.take();
     let before = Some(Box::new(meter.clone()));
@@ -578,7 +584,7 @@ fn begin_tentative_epoch(meter: &mut Meter, seen: &Meter) {
     (meter.elsewhere, meter.before) = (elsewhere, before);
 }
 
-/// The meter as it was before an epoch that rests on a single reading, if it is in one.
+/// Restores the meter's state from before its tentative epoch, if it has one.
 pub(crate) fn revert_tentative_epoch(meter: &mut Meter) {
     if let Some(old) = meter.before.take() {
         *meter = Meter { elsewhere: meter.elsewhere.take(), ..*old };

@@ -1,4 +1,11 @@
-//! Modules.
+//! Counter and supply tracking, reading history and device expiry.
+//!
+//! This folder derives long-lived state from a device's readings. `meters` turns lifetime counters into
+//! usage, within the plausibility limits of `jump_limit`. `supplies` detects replacements. `history` stores
+//! and compacts readings. `expiry` takes devices that are no longer read out of the reports.
+//!
+//! Invariant: usage never decreases. The Web Admin computes its tallies with the same `meters` code as the
+//! site, so both count by the same rules.
 
 pub mod expiry;
 pub mod history;

@@ -1,23 +1,23 @@
-//! A device's supplies through replacements: a level that goes up and stays up, or another serial.
+//! Detection of supply replacements: a level that rises and stays up, or a new serial number.
 //!
-//! Sensors jitter, devices that start answer 0, and a door that was opened makes a cartridge absent for a
-//! reading. So a jump of a level counts only when the next reading confirms it, and a level that falls in
-//! one reading and is back in the next has not changed. Two readings far below confirm a fall, however far it went on
-//! between them: whoever is read once a day may use so much.
+//! Sensors jitter, booting devices report 0, and an open cover makes a cartridge absent for one reading. So a
+//! jump in level counts only when the next reading confirms it, and a level that drops in one reading and is
+//! back in the next has not changed. Two readings far below the known level confirm a drop, however far the
+//! level fell between them: a device that is read once a day may use that much.
 
 use quire_proto::reading::{SupplyState, percent};
 use quire_proto::store::{EventRow, Part};
 
 use crate::store::projection::SupplyView;
 
-/// Points of a hundred between two readings that are a jump; toner gauges of the recordings go up and down
-/// by at most 10 as they are shaken.
+/// The change in percentage points between two readings that counts as a jump. Toner gauges in the recordings
+/// vary by at most 10 when shaken.
 const MIN_JUMP_PERCENT: u32 = 20;
 
-/// Supplies that are followed: the fullest device in the recordings has 30.
+/// Supplies tracked per device. The largest device in the recordings has 30.
 const MAX_SUPPLIES: usize = 64;
 
-/// A supply as one reading tells it; as in [`Part`].
+/// A supply as one reading reports it. The fields are those of [`Part`].
 struct SupplySample<'r> {
     index: u32,
     name: &'r str,
@@ -39,7 +39,7 @@ impl<'r> SupplySample<'r> {
     }
 }
 
-/// Brings the parts of a device to a later reading of it; answers what happened, without device and node.
+/// Advances a device's parts to a later reading. Returns the resulting events, without device and node.
 pub(crate) fn advance(parts: &mut Vec<Part>, supplies: &[SupplyView], at_ms: u64) -> Vec<EventRow> {
     let mut events = Vec::new();
     for seen in supplies.iter().map(SupplySample::new) {

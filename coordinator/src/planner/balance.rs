@@ -1,14 +1,13 @@
-//! Placing and moving units: orphans at once, the rest lazily and no more than needed.
+//! Load balancing of units. Units without an owner are placed at once; others move late and only as needed.
 //!
-//! Architecture Invariant: an item is moved at most once in a plan, and every loop here ends because
-//! each step moves one.
+//! Invariant: a unit moves at most once per plan. Every loop here ends, because each step moves one unit.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::{IMBALANCE_FACTOR, IMBALANCE_MS, IMBALANCE_UNITS, NodeIndex, PlanItem, Tiers};
 
-/// What each node carries: cost and number of units.
+/// Each node's total cost and number of units.
 pub(super) struct NodeLoads(Vec<(u64, usize)>);
 
 impl NodeLoads {
@@ -34,7 +33,7 @@ impl NodeLoads {
         self.0[usize::from(place)].0
     }
 
-    /// The one that carries least; the lowest id among equals.
+    /// The least loaded of these nodes; among equals, the one with the lowest id.
     fn least_loaded(&self, places: impl Iterator<Item = NodeIndex>) -> Option<NodeIndex> {
         places.min_by_key(|place| (self.0[usize::from(*place)], *place))
     }

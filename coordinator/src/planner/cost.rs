@@ -1,10 +1,11 @@
-//! What units cost: milliseconds of reading and sweeping a day, measured by whoever does the work.
+//! Measured cost of units, in milliseconds of reading and sweeping a day.
 //!
-//! A node notes how long each read and each whole sweep took, and tells what a unit's day comes to where the plan's row
-//! says something clearly different. Waiting for a silent device is no work. `apply` believes the owner alone, under the
-//! grant in force.
+//! A unit's owner times each read and each complete sweep. It reports the unit's daily cost when that differs
+//! clearly from the unit's row. Waiting for a silent device does not count as work. `apply` accepts a cost
+//! only from the owner, under the grant in force.
 //!
-//! Never: reads a clock, guesses what was not measured (a row keeps its first estimate until then).
+//! This module reads no clock and guesses nothing: a row keeps its first estimate until there are
+//! measurements.
 
 use std::collections::BTreeMap;
 
@@ -19,18 +20,18 @@ use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError};
 
 const DAY_MS: f64 = 86_400_000.0;
-/// Weight of the latest read in the mean, once there were so many: a host that is busy for a minute is no reason to move
-/// units.
+/// Weight of the latest read in the moving average, once there are that many reads. A host that is busy for a
+/// minute is no reason to move units.
 const EWMA_WEIGHT: f64 = 1.0 / 64.0;
-/// Reads before a mean is told.
+/// Reads needed before their mean is reported.
 const MIN_READS: u32 = 16;
-/// A difference of more than this part of the larger one is told: a balance that asks for a factor of two does not
-/// need to know better, and a row of the log is not for noise.
+/// A cost is reported when it differs from the row by more than this fraction of the larger one. Balancing
+/// reacts to a factor of two and needs no more precision, and noise should not cause log entries.
 const REPORT_THRESHOLD: f64 = 0.25;
-/// Units in one report: 30 KB in one entry of the log. The rest follows with the next one.
+/// The most units in one report: 30 KB in one log entry. The rest follow in the next report.
 const MAX_UNITS_PER_REPORT: usize = 500;
 
-/// What one node measured of its own units. Some 100 octets a unit.
+/// One node's measurements of its own units. Some 100 bytes a unit.
 #[derive(Clone, Debug, Default)]
 pub struct CostTracker {
     units: BTreeMap<UnitId, UnitTimings>,
@@ -45,7 +46,7 @@ struct UnitTimings {
     sweep_ms: Option<f64>,
 }
 
-/// How often the settings ask for what.
+/// How often the settings ask for reads and sweeps.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct WorkFrequency {
     /// Reads of a device a day.
@@ -55,7 +56,7 @@ pub struct WorkFrequency {
 }
 
 impl CostTracker {
-    /// A read of one of the unit's devices took so long; 0 where all of that was waiting.
+    /// Records how long a read of one of the unit's devices took; 0 if all of it was waiting.
     pub fn record_read(&mut self, unit: &UnitId, ms: u64) {
         let measured = self.units.entry(unit.clone()).or_default();
         measured.reads = measured.reads.saturating_add(1);
@@ -63,13 +64,13 @@ impl CostTracker {
         measured.read_ms += (ms as f64 - measured.read_ms) * weight;
     }
 
-    /// A sweep of all of the unit took so long.
+    /// Records how long a complete sweep of the unit took.
     pub fn record_sweep(&mut self, unit: &UnitId, ms: u64) {
         self.units.entry(unit.clone()).or_default().sweep_ms = Some(ms as f64);
     }
 
-    /// The rows whose cost is another one than was measured; `owned` are all of this node's, with the number of devices
-    /// that it reads in each.
+    /// The measured costs that differ clearly from their rows. For each unit of this node, `owned` returns
+    /// the row and the number of devices that the node reads there.
     pub fn changed_costs<'r>(
         &mut self,
         owned: impl Fn(&UnitId) -> Option<(&'r UnitRow, usize)>,
@@ -88,7 +89,7 @@ impl CostTracker {
 }
 
 impl UnitTimings {
-    /// Milliseconds; `None` while there are devices of which too few reads are known.
+    /// Milliseconds a day; `None` while the unit has devices but too few reads were timed.
     fn daily_cost(&self, prefix: IpNet, devices: usize, pace: WorkFrequency) -> Option<u64> {
         if devices > 0 && self.reads < MIN_READS {
             return None;

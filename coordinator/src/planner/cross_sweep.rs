@@ -1,11 +1,16 @@
-//! Visits: when a node looks into a unit that another has.
+//! Schedule of cross-sweeps: occasional sweeps of a unit that another node owns.
 //!
-//! A firewall may let only one node ask the printers of a segment. Where another has the units, that one finds nobody, and
-//! as long as no device is known there, nobody can tell whom it would answer. So the other nodes that could have such a
-//! unit sweep it, too, but rarely. Whom they find is known from then on, and the units go to whoever is answered
-//! (`is_kept_out`). For the same reason whoever gets a unit looks there itself, where its former owner found nobody.
+//! A firewall may let only one node reach the printers of a segment. If another node owns the units, it finds
+//! nothing, and while no device is known there, the nodes cannot tell which of them would get answers. So the
+//! other nodes that could own such a unit sweep it too, but rarely. For the same reason, a unit's new owner
+//! sweeps it if the former owner found nothing.
 //!
-//! Whose turn it is follows from the unit's row and a hash: nothing is agreed upon, and nothing is stored.
+//! A cross-sweep leaves the plan as it is. A device that it finds is known from then on, which shows which
+//! nodes get answers, and the planner moves the units to such a node (`is_firewalled`). Until the unit has
+//! moved, its owner does not report the device as silent. Handing empty units from node to node instead would
+//! move them for ever.
+//!
+//! Each node's turn follows from the unit's row and a hash, so nothing is negotiated or stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -23,19 +28,20 @@ use crate::settings::{DiscoverySettings, Settings};
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 
-/// In so many milliseconds a unit has two visits at the most. Where more than three nodes could have it they take turns,
-/// or what an empty network gets would grow with the number of nodes.
+/// A unit gets at most two cross-sweeps in this many milliseconds. If more than three nodes could own it,
+/// they take turns. Otherwise the traffic into an empty network would grow with the number of nodes.
 pub const CROSS_SWEEP_PERIOD_MS: u64 = 7 * rows::DAY_MS;
 
 /// The first visits come after the unit was granted, or a sweep of it was asked for, two a day, and no sooner than this, so
 /// that the owner sweeps it first.
 const FIRST_AFTER_MS: u64 = 3_600_000;
 
-/// How long a device that a visit found may have to wait for a node that it answers: the owner asks it within a round, is
-/// believed after two more, and the unit may go by a node that was a round behind. The last one is for the read.
+/// How long a device found by a cross-sweep may have to wait for an owner that it answers, as five rounds of
+/// firewall probes. The owner probes it within one round and is believed after two more. The unit may pass
+/// through a node that was a round behind, and the last round is for the read.
 const MOVE_GRACE_MS: u64 = 5 * FIREWALL_PROBE_INTERVAL_MS;
 
-/// A moment at which a node visits a unit. They are taken in this order.
+/// The time at which a node cross-sweeps a unit. Turns are taken in this type's order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CrossSweepTurn {
     /// When.
@@ -44,8 +50,8 @@ pub struct CrossSweepTurn {
     pub unit: String,
 }
 
-/// The first turn of the node `me` that comes after `last` and not after `now`. Units have turns where their owner found
-/// nobody, in segments without known devices.
+/// The first turn of node `me` after `last` and not after `now`. Only units whose owner found nothing, in
+/// segments without known devices, have turns.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
@@ -103,8 +109,8 @@ fn first_turn(unit: &UnitRow, node: NodeId, days: u64) -> u64 {
     unit.granted_at_ms.max(unit.asked_at_ms).saturating_add(FIRST_AFTER_MS + place)
 }
 
-/// When the owner of a unit sweeps it, whatever the schedule says, if it has not begun a sweep there yet and the last one
-/// found nobody: spread over a day, as the units of a dead node all move at once.
+/// When a unit's owner sweeps it regardless of the schedule, if the last sweep found nothing and this owner
+/// has not begun one yet. The times are spread over a day, because a dead node's units all move at once.
 pub(crate) fn first_sweep(unit: &UnitRow) -> Option<FirstSweep> {
     found_nothing(unit).then(|| {
         let at = Millis(first_turn(unit, NodeId(unit.node), 1));
@@ -112,7 +118,7 @@ pub(crate) fn first_sweep(unit: &UnitRow) -> Option<FirstSweep> {
     })
 }
 
-/// Whether a unit is another node's that found nobody, and could be this one's.
+/// Whether another node owns the unit and found nothing there, and this node could own it.
 fn may_cross_sweep(view: &PlanView, me: &NodeView, unit: &UnitRow) -> bool {
     let (Ok(prefix), Ok(segment)) = (unit.prefix.parse(), unit.segment.parse()) else { return false };
     let spec = UnitSpec { zone: unit.zone.clone(), prefix, segment };
@@ -169,8 +175,8 @@ pub fn known_devices(
     Ok(())
 }
 
-/// Whether a visit found the device a short while ago, where the unit's owner finds nobody. The owner's word that the device
-/// is silent then says nothing of the device: the unit is about to go to a node that it answers.
+/// Whether a cross-sweep recently found the device in a unit whose owner finds nothing. The owner's report
+/// that the device is silent then means nothing: the unit is about to move to a node that the device answers.
 pub fn is_found_by_cross_sweep(unit: &UnitRow, device: &DeviceRow, now: Millis) -> bool {
     let lately = !Millis(device.metered_at_ms).has_lasted(MOVE_GRACE_MS, now);
     lately && device.node != unit.node && found_nothing(unit)

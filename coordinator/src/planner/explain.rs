@@ -1,4 +1,4 @@
-//! Why a unit is where it is: `quire plan --explain ADDRESS`.
+//! Explanation of why a unit has its owner, for `quire plan --explain ADDRESS`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,7 @@ use quire_proto::id::{ANY_ZONE, Millis, NodeId, UnitId};
 use super::{NodeView, PlanView, RANK_LAST_RESORT, RANK_PINNED, UnitSpec, rank};
 use crate::planner::topology::Distance;
 
-/// The answer to "who looks after this address, and why".
+/// Which nodes are responsible for an address, and why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlanExplanation {
     /// What was asked.
@@ -25,7 +25,7 @@ pub struct UnitExplanation {
     pub unit: UnitId,
     /// What it covers.
     pub spec: UnitSpec,
-    /// Who has it; [`NodeId::NOBODY`] when nobody.
+    /// Its owner; [`NodeId::UNASSIGNED`] if it has none.
     pub owner: NodeId,
     /// When it last moved; `None` where it has no row yet.
     pub granted_at: Option<Millis>,
@@ -33,7 +33,7 @@ pub struct UnitExplanation {
     pub candidates: Vec<OwnerCandidate>,
 }
 
-/// How one node stands to a unit.
+/// One node's suitability as the owner of a unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnerCandidate {
     /// Which node.

@@ -1,7 +1,11 @@
-//! Sets of addresses as ranges: how many there are, whether one is among them, and what they leave of a prefix, without
-//! walking through them.
+//! Sets of IP addresses stored as ranges, with counting, lookup and subtraction that never enumerate
+//! addresses.
 //!
-//! Memory: a range takes some 50 octets, whatever it holds; ranges that touch become one.
+//! [`unit_hosts`] defines which addresses of a unit are hosts: all but the network and broadcast address of
+//! the segment. Those of subnets inside a segment are not known in advance, and are recognised by which hosts
+//! answer there ([`may_be_broadcast_for`]).
+//!
+//! Memory: a range takes some 50 bytes, whatever its size. Adjacent ranges are merged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -9,7 +13,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 use quire_proto::address::ScanTarget;
 
-/// A set of addresses. IPv4 and IPv6 are apart.
+/// A set of IP addresses. IPv4 and IPv6 are kept separately.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IpSet {
     /// First and last address by family, ranges that neither overlap nor touch.
@@ -23,7 +27,7 @@ fn family_and_bits(ip: IpAddr) -> (usize, u128) {
     }
 }
 
-/// The hosts of a target, first and last.
+/// The first and last host of a target.
 pub(crate) fn host_range(target: &ScanTarget) -> (IpAddr, IpAddr) {
     match *target {
         // As `Ipv4Net::hosts`: network and broadcast addresses are none, but with two addresses both are hosts.
@@ -37,8 +41,9 @@ pub(crate) fn host_range(target: &ScanTarget) -> (IpAddr, IpAddr) {
     }
 }
 
-/// The hosts of a unit, first and last. Network and broadcast address are those of the segment that it was cut from:
-/// the first and last address of a piece in its middle are hosts like any other. `None` where none is left.
+/// The first and last host of a unit; `None` if it has none. The network and broadcast address are those of
+/// the segment that it was cut from, so the first and last address of a unit in its middle are ordinary
+/// hosts.
 fn unit_host_range(prefix: IpNet, segment: &str) -> Option<(IpAddr, IpAddr)> {
     let segment = segment.parse().ok().filter(|segment: &IpNet| segment.contains(&prefix)).unwrap_or(prefix);
     let (first, last) = host_range(&ScanTarget::Prefix(segment, None));
@@ -60,14 +65,15 @@ pub fn unit_hosts(prefix: IpNet, segment: &str) -> Box<dyn Iterator<Item = IpAdd
     }
 }
 
-/// How many [`unit_hosts`] are.
+/// The number of [`unit_hosts`].
 pub fn unit_host_count(prefix: IpNet, segment: &str) -> u64 {
     unit_host_range(prefix, segment)
         .map_or(0, |(first, last)| add(0, family_and_bits(first).1, family_and_bits(last).1))
 }
 
-/// Whether `asked` may be the network or broadcast address of a subnet that `host` is in. Subnets in the middle of a segment
-/// are not known, and some routers pass what is sent there on to the whole subnet, whose hosts answer in their own names.
+/// Whether `asked` may be the network or broadcast address of a subnet that contains `host`. Subnets inside a
+/// segment are not known, and some routers forward packets for such an address to the whole subnet, whose
+/// hosts answer from their own addresses.
 pub fn may_be_broadcast_for(asked: IpAddr, host: IpAddr) -> bool {
     let (IpAddr::V4(asked), IpAddr::V4(host)) = (asked, host) else { return false };
     let (asked, host) = (u32::from(asked), u32::from(host));
@@ -126,7 +132,7 @@ impl IpSet {
         self.ranges[family].range(..=first).next_back().is_some_and(|(_, end)| *end >= last)
     }
 
-    /// Adds to `left` what of the prefix is not in it, in the fewest prefixes.
+    /// Appends to `left` the part of `prefix` that is not in this set, as the fewest possible prefixes.
     pub fn subtract_from(&self, prefix: IpNet, left: &mut Vec<IpNet>) {
         let ((family, first), (_, last)) =
             (family_and_bits(prefix.network()), family_and_bits(prefix.broadcast()));
@@ -145,7 +151,7 @@ impl IpSet {
         self.ranges.iter().flatten().fold(0, |all, (first, last)| add(all, *first, *last))
     }
 
-    /// How many of its addresses lie in `other`, too.
+    /// How many of its addresses are also in `other`.
     pub fn intersection_count(&self, other: &IpSet) -> u64 {
         let mut all = 0;
         for (mine, theirs) in self.ranges.iter().zip(&other.ranges) {
@@ -164,7 +170,8 @@ fn add(all: u64, first: u128, last: u128) -> u64 {
     all.saturating_add(u64::try_from(last - first).unwrap_or(u64::MAX).saturating_add(1))
 }
 
-/// How many sockets targets name (an address at two ports counts twice), and how many of them are excluded.
+/// How many socket addresses the targets name (an address at two ports counts twice), and how many of them
+/// are excluded.
 pub fn count_targets(targets: &[ScanTarget], port: u16, exclude: &[IpNet]) -> (u64, u64) {
     let mut by_port: BTreeMap<u16, IpSet> = BTreeMap::new();
     for target in targets {

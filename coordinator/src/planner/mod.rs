@@ -1,18 +1,32 @@
-//! Who owns which unit: the pure planner.
+//! The planner, which assigns units (chunks of a network segment) to nodes.
 //!
-//! `units(&Settings)` cuts segments into units; `plan(&PlanView)` says which grants and drops bring the
-//! current rows where they should be; `explain(&PlanView, address)` says why. The caller proposes the
-//! changes as one `Command::Plan` under its claim.
+//! [`units()`] cuts segments into units. [`plan`] returns the grants and drops that bring the current rows to
+//! the wanted state, and [`explain()`] gives the reasons for an address. The leader proposes the changes as
+//! one `Command::Plan` under its claim. The folder also holds the planner's inputs: measured costs (`cost`),
+//! paths from nodes to segments (`reach`, `topology`), and address lookup (`unit_index`, `ip_set`).
 //!
-//! Rules, in this order: nothing for a node that is dead, gone, draining, a witness or unable; zones and the operator's
-//! forbids hold; never where no route leads, or where devices answer others and not this node; who is pinned; fewest hops
-//! (unknown ones last); balanced by cost; as few moves as possible. A death is answered at once and moves the dead node's
-//! units alone; better hops and better balance wait for [`REBALANCE_AFTER_MS`].
+//! Rules, in this order:
+//! 1. A node that is dead, removed, draining, a witness or unable to collect gets nothing.
+//! 2. Zones and the operator's `forbid` lists hold.
+//! 3. A node gets no unit to which it has no route, or whose devices answer other nodes but not this one.
+//! 4. A pinned node comes first.
+//! 5. Then come the nodes with the fewest hops, and those with unknown hops last.
+//! 6. The cost is balanced.
+//! 7. As few units as possible move.
 //!
-//! One exception: a node that stands inside a segment is its last resort even without a route beyond its own links, for one
-//! address tells little of the others.
+//! One exception: a node with a link inside a segment is the segment's last resort even if it has no route
+//! beyond its own links, because the one address that was checked says little about the others.
 //!
-//! Never: reads a clock, draws lots, remembers anything between calls. `plan` of an applied plan is empty.
+//! A death is handled at once and moves only the dead node's units. Moves for fewer hops or better balance
+//! wait for [`REBALANCE_AFTER_MS`]; a start time in the distant future counts as long ago
+//! (`Millis::has_lasted`). The grant of a planned move is marked as a hand-over, so that the live former
+//! owner stops before the new one starts. No node waits for a dead owner.
+//!
+//! The plan knows no capabilities. Every node speaks SNMPv3, a node without IPv6 has no route to such
+//! segments, and pages that need Chromium are rendered by another node.
+//!
+//! Invariant: the planner reads no clock, uses no randomness and keeps no state between calls. Once a plan is
+//! applied, `plan` returns no changes.
 
 mod balance;
 pub mod cost;
@@ -60,10 +74,10 @@ pub const IMBALANCE_MS: u64 = 3_600_000;
 /// What an address costs before anything was measured, milliseconds a day: at 500 packets a second and with six of
 /// them a silent /24 takes 3 s and some waiting, twice a week.
 const ADDRESS_COST: u64 = 9;
-/// Addresses of an IPv6 prefix of which only known ones are asked: a guess, as many as a small office has.
+/// Assumed number of known addresses in an IPv6 prefix that is too large to sweep: those of a small office.
 const NEIGHBOURS_ONLY_ADDRESSES: u64 = 64;
 
-/// The first estimate of a unit's cost, milliseconds of work a day; see [`crate::cost`] for what is measured.
+/// The first estimate of a unit's cost, in milliseconds of work a day. `planner::cost` measures the real one.
 pub fn estimate_cost(prefix: IpNet) -> u64 {
     if is_neighbours_only(prefix) {
         return NEIGHBOURS_ONLY_ADDRESSES * ADDRESS_COST;
@@ -75,9 +89,9 @@ pub fn estimate_cost(prefix: IpNet) -> u64 {
 /// A row of the plan as it stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CurrentUnit {
-    /// [`NodeId::NOBODY`] when unassigned.
+    /// [`NodeId::UNASSIGNED`] if no node owns it.
     pub owner: NodeId,
-    /// Measured or by [`cost`], milliseconds of work a day.
+    /// Milliseconds of work a day, measured or from [`estimate_cost`].
     pub cost: u64,
     /// When it came to its owner.
     pub granted_at: Millis,
@@ -137,7 +151,7 @@ pub struct PlanView {
     pub now: Millis,
 }
 
-/// What an operator wants for the units within a segment; nodes that are no members are left out.
+/// A `[[placement]]` of the settings with node ids instead of names. Nodes that are not members are left out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolvedPlacement {
     /// Where.
@@ -170,10 +184,10 @@ impl PlanView {
     }
 }
 
-/// One row to change.
+/// A change to one unit's row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PlanChange {
-    /// The unit belongs to `node` from now on; [`NodeId::NOBODY`] where nobody can have it.
+    /// The unit belongs to `node` from now on; [`NodeId::UNASSIGNED`] if no node can own it.
     Grant {
         /// Which unit.
         unit: UnitId,
@@ -221,10 +235,10 @@ pub fn plan(view: &PlanView) -> Vec<PlanChange> {
     changes
 }
 
-/// The nodes that may own anything, by id; a place in this list stands for the node below.
+/// The nodes that may own units, sorted by id. The code below refers to a node by its index in this list.
 struct EligibleNodes<'v>(Vec<&'v NodeView>);
 
-/// A place in [`Nodes`]: small, because tiers hold many.
+/// An index into [`EligibleNodes`]. It is small because tiers hold many.
 type NodeIndex = u16;
 
 impl<'v> EligibleNodes<'v> {
@@ -287,8 +301,8 @@ fn rank_by(view: &PlanView, ways: Option<&ReachByNode>, node: &NodeView, spec: &
     })
 }
 
-/// Whether devices of the segment answer another node that could have the unit, and not the one whose way this is: a
-/// firewall may let only some through. Where they answer nobody, that tells nothing, and all nodes are equal.
+/// Whether the segment's devices answer another node that could own the unit, but not the node with this
+/// path: a firewall may admit only some nodes. If they answer no node, all nodes count as equal.
 fn is_firewalled(view: &PlanView, (ways, way): (&ReachByNode, &SegmentReach), spec: &UnitSpec) -> bool {
     let hears = |node: &NodeView| {
         let reaches = |way: &SegmentReach| {
@@ -301,13 +315,14 @@ fn is_firewalled(view: &PlanView, (ways, way): (&ReachByNode, &SegmentReach), sp
         && view.nodes.iter().any(|node| node.is_eligible() && node.is_stable(view.now) && hears(node))
 }
 
-/// The rank of who is pinned, and of unknown hops; known ones rank between, one higher than they are.
+/// The ranks of a pinned node and of unknown hops. A known distance ranks between them, as its hops plus one.
 const RANK_PINNED: u32 = 0;
 const RANK_UNKNOWN: u32 = u32::MAX - 1;
-/// Of who stands inside a segment and has no route to the first address beyond its links: it may have routes to other parts.
+/// The rank of a node inside a segment that has no route to the first address beyond its own links. It may
+/// have routes to other parts.
 const RANK_LAST_RESORT: u32 = u32::MAX;
-/// As one hop, the least that it can be. One measurement would stand for all the segment's networks, and give all of them to
-/// whoever is next to its middle.
+/// The rank of a node in another part of the segment: as one hop, the least possible. A single measurement
+/// would stand for all of the segment's networks, and give them all to the node next to its middle.
 const RANK_INSIDE: u32 = 2;
 
 /// The nodes that are nearest to a unit; equal lists are kept once, because most units share theirs.
@@ -320,7 +335,8 @@ struct Tiers<'v> {
     by_zone: BTreeMap<&'v str, Vec<NodeIndex>>,
 }
 
-/// Units that nothing tells apart: of one zone, segment and placement. Those on nodes' own links go by their prefix, too.
+/// Units with the same zone, segment and placement share a tier. For units on a node's own link, the prefix
+/// is part of the key too.
 type TierKey<'v> = (&'v str, IpNet, Option<usize>, Option<IpNet>);
 
 /// The list of a unit that does not move.
@@ -367,7 +383,7 @@ impl<'v> Tiers<'v> {
     }
 }
 
-/// A wanted unit on its way through the planner.
+/// A wanted unit's working state while a plan is computed.
 struct PlanItem<'v> {
     unit: &'v UnitId,
     spec: &'v UnitSpec,
@@ -400,8 +416,8 @@ fn items<'v>(view: &'v PlanView, nodes: &EligibleNodes<'_>) -> (Vec<PlanItem<'v>
     (items, gone)
 }
 
-/// The ways to those segments that bar anybody. Most bar nobody, and to look each one up would be most of a take-over's time with
-/// 100,000 segments.
+/// The paths to those segments from which some node is barred. Most segments bar no node, and with 100,000
+/// segments, looking each one up would take most of a take-over's time.
 fn restricted_segments(reach: &ReachMap) -> BTreeMap<IpNet, &ReachByNode> {
     let bars = |ways: &ReachByNode| ways.values().any(|way| !way.reachable || way.silent);
     reach.iter().filter(|(_, ways)| bars(ways)).map(|(segment, ways)| (*segment, ways)).collect()

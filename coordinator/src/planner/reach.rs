@@ -1,7 +1,8 @@
-//! What nodes say of their ways to segments, and what follows for the units and devices there.
+//! Application of `ReportReach`: stores a node's paths to segments, and updates the units and devices there.
 //!
-//! A large site has 65,000 units, each node may report a segment every second, and entries are applied one after another:
-//! so a report looks at the units alone that the node has in its segments.
+//! Paths are measured to segments, not to units. A large site has 65,000 units, each node may report a
+//! segment every second, and entries are applied serially. So a report touches only the units that the
+//! reporting node owns in the reported segments.
 
 use quire_proto::id::NodeId;
 use quire_proto::store::outcome::Result as Answer;
@@ -13,7 +14,7 @@ use crate::store::outcome::refuse;
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 
-/// Where the units stand in [`Table::Granted`] that a node has in a segment.
+/// The key prefix, in [`Table::Granted`], of the units that a node owns in a segment.
 fn granted_prefix(node: u64, segment: &str) -> Vec<u8> {
     [&rows::reach_key(NodeId(node), segment)[..], &[0]].concat()
 }
@@ -41,7 +42,8 @@ pub(crate) fn apply_report(tables: &mut Overlay<'_>, report: &ReportReach) -> Re
     Ok(Answer::Done(true))
 }
 
-/// A unit's row says how far its owner is, as measured last, not as it was when the unit was granted.
+/// Updates the node's units in the segment, so that each row has the owner's latest measured distance and not
+/// the one from the time of the grant.
 fn update_units(tables: &mut Overlay<'_>, meta: &Meta, node: u64, reach: &Reach) -> Result<(), TableError> {
     let place = granted_prefix(node, &reach.segment);
     let mut units: Vec<Vec<u8>> = Vec::new();
@@ -65,7 +67,7 @@ fn update_units(tables: &mut Overlay<'_>, meta: &Meta, node: u64, reach: &Reach)
     Ok(())
 }
 
-/// How far a unit is from its new owner: as that measured last, which may be later than the plan was made.
+/// A unit's distance from its new owner, by the owner's latest measurement, which may be newer than the plan.
 pub(crate) fn hops_for_grant(tables: &Overlay<'_>, grant: &Grant) -> Result<Option<u32>, TableError> {
     let key = rows::reach_key(NodeId(grant.node), &grant.segment);
     let row: Option<ReachRow> = tables.row(Table::Reach, &key)?;
@@ -74,7 +76,7 @@ pub(crate) fn hops_for_grant(tables: &Overlay<'_>, grant: &Grant) -> Result<Opti
         .map_or(grant.hops, |reach| topology::reach_of_unit(&reach, &grant.prefix).0))
 }
 
-/// Devices that were read before the way to their unit was measured are as far as the unit is.
+/// Gives the unit's distance to its devices that were read before that distance was measured.
 fn backfill_device_hops(tables: &mut Overlay<'_>, unit: &UnitRow) -> Result<(), TableError> {
     let Ok(prefix) = unit.prefix.parse() else { return Ok(()) };
     let mut devices = Vec::new();

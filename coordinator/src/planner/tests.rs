@@ -1,4 +1,4 @@
-//! What the planner promises, as scenes and as properties.
+//! Scenario and property tests of the planner's rules.
 
 use std::collections::BTreeSet;
 

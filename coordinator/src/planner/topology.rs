@@ -1,6 +1,14 @@
-//! How far segments lie from nodes, and what a node may send: arithmetic on what the shell measured.
+//! Distances from nodes to segments, and each node's share of its zone's packet rate.
 //!
-//! Measures nothing itself and believes no router: routes and tables are the shell's evidence.
+//! This module only computes: the caller measures, and decides which routes and router tables to trust. Paths
+//! are measured to segments, not to their up to 65,000 units. A node with links inside a segment reports
+//! those links instead of a distance ([`Distance`]).
+//!
+//! Invariant: a zone's packets a second are a ceiling for all of its nodes together, under any network
+//! partition. The nodes that the leader hears share the rate. Every other node has a small reserve until it
+//! is removed. Renewals of the claim say which nodes are heard: a node that gets none for five seconds falls
+//! back to its reserve, and after seven the others get the rest of its share. [`RateShare`] lists the
+//! exceptions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,10 +20,10 @@ use quire_proto::store::{self, Member, Meta};
 
 use crate::store::rows;
 
-/// Milliseconds between two times that a node asks known devices whether they answer it.
+/// Milliseconds between a node's checks of whether known devices answer it.
 pub const FIREWALL_PROBE_INTERVAL_MS: u64 = 3_600_000;
 
-/// One node's way to one segment, as it last measured it.
+/// One node's path to one segment, as the node last measured it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SegmentReach {
     /// Routers in between; `None` where nobody could tell.
@@ -24,7 +32,7 @@ pub struct SegmentReach {
     pub reachable: bool,
     /// Devices that are known there do not answer the node.
     pub silent: bool,
-    /// Since when that is as it is.
+    /// When `silent` last changed.
     pub silent_changed_at: Millis,
 }
 
@@ -44,10 +52,10 @@ pub fn hops_from_links(own: &[IpNet], segment: IpNet) -> Option<u32> {
     own.iter().any(|link| link.contains(&segment)).then_some(0)
 }
 
-/// The nodes' own links that lie inside a wider segment, by that.
+/// For each segment, the nodes' own links that lie inside it.
 pub type SegmentLinks = BTreeMap<IpNet, BTreeMap<NodeId, Vec<IpNet>>>;
 
-/// Links that are told of one segment; a machine with more is a router.
+/// The most links that are reported for one segment. A machine with more is a router.
 const MAX_LINKS: usize = 64;
 
 /// Those of a node's own links that are parts of a segment. A single address is no link.
@@ -64,7 +72,8 @@ pub(crate) fn touches(own: &[IpNet], unit: IpNet) -> bool {
     own.iter().any(|link| link.contains(&unit) || unit.contains(link))
 }
 
-/// What a node's way to a segment says of one `unit` there: its hops, and whether the node reaches any of it.
+/// What a node's path to a segment means for one `unit` in it: the hops, and whether the node reaches any of
+/// its addresses.
 pub fn reach_of_unit(way: &store::Reach, unit: &str) -> (Option<u32>, bool) {
     let own: Vec<IpNet> = way.links.iter().filter_map(|link| link.parse().ok()).collect();
     match unit.parse() {
@@ -119,29 +128,30 @@ impl fmt::Display for Distance {
 /// of a zone still reads some 20,000 devices an hour.
 const RESERVE: f64 = 0.1;
 
-/// A renewal of the claim that names a node gives it its full part for so long, milliseconds: five renewals, so that an
-/// election on a healthy network costs nobody a part.
+/// How long a claim renewal that names a node gives it its full share, in milliseconds: five renewals, so
+/// that an election on a healthy network costs no node its share.
 const SHARE_LEASE_MS: u64 = 5_000;
 
-/// So long after an entry was committed each node has applied it, for which it has two seconds, or has not been named for
-/// [`HOLDS_MS`], milliseconds.
+/// Delay before a share grows, in milliseconds. This long after an entry was committed, each node has either
+/// applied it, for which it has two seconds, or has not been named for [`SHARE_LEASE_MS`].
 const GROW_DELAY_MS: u64 = SHARE_LEASE_MS + 2_000;
 
-/// What one node may send of its zone's packets a second, as a part of the whole.
+/// The fraction of its zone's packets a second that one node may send.
 ///
-/// Architecture Invariant: all parts of a zone together are never more than the whole, whoever is cut off from whom.
-/// - Nodes that the leader hears share the rate evenly, less a small reserve for each one that it does not hear, until that
-///   is removed.
-/// - A node that is not heard keeps to its reserve: it may be cut off from the others and not from the printers.
-/// - Who is heard is what the last renewal of the claim says, which all nodes have from the log. A part shrinks at once,
-///   and grows only after seven seconds: by then whoever had more has less.
+/// Invariant: the shares of a zone never add up to more than the whole, under any network partition.
+/// - Nodes that the leader hears share the rate evenly, less a small reserve for each node that it does not
+///   hear, until that node is removed.
+/// - A node that is not heard keeps to its reserve: it may be cut off from its peers but not from the
+///   printers.
+/// - The last renewal of the claim, which all nodes have from the log, says which nodes are heard. A share
+///   shrinks at once, and grows only after seven seconds: by then the nodes that had more have less.
 ///
-/// Two do not wait that long. Nobody sends anything before there are settings, so the first ones find each node with its
-/// full part. And a process that is started anew within five seconds goes on with the part of the one before it.
+/// Two cases skip that delay. No node sends before there are settings, so the first settings give each node
+/// its full share. And a process that restarts within five seconds continues with its previous share.
 ///
-/// What remains: a machine that stood still together with its clock keeps its part for five seconds more, and parts may
-/// overlap for as long where nodes are cut off or start, come back and are cut off again within these seconds. A node that
-/// is cut off knows neither a new rate nor that it was removed.
+/// Known gaps: a machine that was suspended together with its clock keeps its share for five more seconds.
+/// Shares may overlap for as long if nodes are cut off or start, return, and are cut off again within these
+/// seconds. A node that is cut off learns neither of a new rate nor that it was removed.
 #[derive(Clone, Debug, Default)]
 pub struct RateShare {
     /// When the claim was renewed last, by the leader's calendar; `None` before the first tables.
@@ -179,8 +189,8 @@ impl RateShare {
         self.sends = meta.settings_index > 0;
     }
 
-    /// The part in force, above 0 and at most 1, once there were tables. To be asked again and again: it also changes
-    /// because nothing comes.
+    /// The share in force: above 0 and at most 1, once the tables were passed in. Call it repeatedly, because
+    /// it also changes when no renewal arrives.
     pub fn fraction(&mut self, now: Millis) -> f64 {
         let mut due = if now < self.heard_until { self.heard } else { self.away };
         if let Some(part) = self.part.filter(|part| due > *part) {
@@ -196,7 +206,7 @@ impl RateShare {
     }
 }
 
-/// The part of node `me` while the leader hears it, and while it does not.
+/// The share of node `me` while the leader hears it, and while it does not.
 fn fractions(members: &[Member], meta: &Meta, me: u64, zone: &str) -> (f64, f64) {
     // The only member commits every join itself, so nobody is there that it does not know of.
     if let [only] = members
@@ -227,8 +237,8 @@ fn reserve(place: u32) -> f64 {
     RESERVE / f64::from(place)
 }
 
-/// The time between two packets of a node that has this part of a zone's packets a second; zero is unlimited, as is a rate
-/// of 0.
+/// The time between two packets of a node that has this share of a zone's packets a second. Zero means
+/// unlimited, as does a rate of 0.
 pub fn packet_interval(rate: u32, part: f64) -> Duration {
     match rate {
         0 => Duration::ZERO,

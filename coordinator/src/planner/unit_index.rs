@@ -1,7 +1,7 @@
-//! What units cover: in which of them an address lies, and whether anybody reads the device there.
+//! Lookup of the unit that contains an address, and of the reason why no node reads a device.
 //!
-//! Units of the plan lie beside each other, but for IPv6 prefixes too large to sweep, which have others inside them: there
-//! the longest one counts.
+//! Units do not overlap, except that an IPv6 prefix too large to sweep can have other units inside it. There
+//! the longest prefix wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,7 +18,7 @@ use crate::planner::V4_UNIT_PREFIX_LEN;
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 
-/// The units of one node, by what they cover. Some 100 octets a unit.
+/// Longest-prefix match over one node's units. Some 100 bytes a unit.
 #[derive(Clone, Debug, Default)]
 pub struct UnitIndex {
     units: BTreeMap<IpNet, UnitId>,
@@ -34,14 +34,14 @@ impl UnitIndex {
         UnitIndex { lengths: units.keys().map(IpNet::prefix_len).collect(), units }
     }
 
-    /// The unit that an address lies in.
+    /// The unit that contains an address.
     pub fn unit_at(&self, ip: IpAddr) -> Option<&UnitId> {
         let around = |length: &u8| IpNet::new(ip, *length).ok().map(|prefix| prefix.trunc());
         self.lengths.iter().rev().filter_map(around).find_map(|prefix| self.units.get(&prefix))
     }
 }
 
-/// Why nobody reads a device at its address.
+/// Why no node reads a device at its address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnreadReason {
     /// The settings exclude it.
@@ -52,7 +52,8 @@ pub enum UnreadReason {
     Unowned,
 }
 
-/// Why nobody reads a device, where the settings exclude these addresses; `None` where somebody does, or it has no address.
+/// Why no node reads a device, given the exclusions of the settings. `None` if a node reads it, or if it has
+/// no address.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
@@ -64,7 +65,8 @@ pub fn unread_reason(
     unread_reason_with_lengths(tables, (exclude, &[]), device)
 }
 
-/// The same where units have these `lengths`, as [`note_length`] put them down; none: any.
+/// Like [`unread_reason`], but tries only the prefix `lengths` that [`record_prefix_len`] collected. An empty
+/// list means all lengths.
 pub(crate) fn unread_reason_with_lengths(
     tables: &(impl TableRead + ?Sized),
     (exclude, lengths): (&[IpNet], &[u32]),
@@ -120,8 +122,8 @@ fn length_of(prefix: &IpNet) -> u32 {
     if prefix.addr().is_ipv4() { length } else { length + 128 }
 }
 
-/// Puts down which length a unit's prefix has: nearly always there is one, so that a device whose unit is gone costs a look
-/// and not one for each length that there could be.
+/// Adds a unit's prefix length to `lengths`. There is nearly always just one, so a device whose unit is gone
+/// costs one lookup instead of one for each possible length.
 pub(crate) fn record_prefix_len(lengths: &mut Vec<u32>, prefix: &str) {
     let length = prefix.parse::<IpNet>().map(|prefix| length_of(&prefix));
     if let Some(length) = length.ok().filter(|length| !lengths.contains(length)) {
@@ -129,8 +131,8 @@ pub(crate) fn record_prefix_len(lengths: &mut Vec<u32>, prefix: &str) {
     }
 }
 
-/// Whether a node `here` reads a device in a unit of this zone that is around its address, where no plan has the unit any
-/// more that the device's row names.
+/// Whether a node in zone `here` reads a device as part of an enclosing unit of `zone`, after the unit in the
+/// device's row has left the plan.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
@@ -148,8 +150,8 @@ pub fn is_read_in_zone(
     is_in_zone(tables, device, here, zone)
 }
 
-/// Whether a device is the one that a node `here` meets at its address in a unit of this zone: the same address in two
-/// zones is two devices; one in no zone is where its last reader was.
+/// Whether this is the device that a node in zone `here` meets at its address in a unit of `zone`. The same
+/// address in two zones is two devices. A device without a zone is in the zone of the node that last read it.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
@@ -162,7 +164,7 @@ pub fn is_in_zone(
     Ok(device.zone == zone || reader_zone(tables, device)?.as_deref() == Some(here))
 }
 
-/// The zone of whoever read a device last.
+/// The zone of the node that last read a device.
 fn reader_zone(tables: &(impl TableRead + ?Sized), device: &DeviceRow) -> Result<Option<String>, TableError> {
     Ok(match device.zone.as_str() {
         ANY_ZONE => rows::member(tables, NodeId(device.node))?.map(|member| member.zone),

@@ -1,4 +1,11 @@
-//! Cutting segments into units.
+//! Division of segments into units of at most 256 addresses.
+//!
+//! The segments of the settings are cut first, and found segments get what is left. What the operator refused
+//! is in no unit, whatever the settings name. A segment without a zone belongs to the zone `any`, and goes to
+//! the node that reaches it best.
+//!
+//! A found IPv6 prefix shorter than /116 is a single unit, of which only the addresses in ARP and ND tables
+//! are probed. The settings refuse such a prefix.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,13 +28,13 @@ pub struct UnitSpec {
     pub segment: IpNet,
 }
 
-/// The longest pieces: 256 addresses, a /24 or a /120.
+/// Prefix lengths of the largest units: 256 addresses, a /24 or a /120.
 pub(crate) const V4_UNIT_PREFIX_LEN: u8 = 24;
 const V6_UNIT_PREFIX_LEN: u8 = 120;
 
-/// Units of a plan at most, four times those of 10.0.0.0/8: each takes some 500 octets while the leader plans. Of 0.0.0.0/0 there
-/// would be 16 million, and one leader after the other would die of it. Settings that name more are refused; found
-/// segments get what is left.
+/// The most units in a plan: four times those of 10.0.0.0/8. Each takes some 500 bytes while the leader
+/// plans. 0.0.0.0/0 would have 16 million, and kill one leader after another. Settings that name more are
+/// refused; found segments get what is left.
 pub const MAX_UNITS: usize = 4 << 16;
 
 /// The units that the settings ask for.
@@ -35,8 +42,8 @@ pub fn units(settings: &Settings) -> BTreeMap<UnitId, UnitSpec> {
     units_of(&settings.discovery.segments, &settings.discovery.exclude)
 }
 
-/// The units of the settings, and those of found segments in what these leave. What the operator refused is in none, also
-/// where the settings name it, or something around it.
+/// The units of the settings, plus those of found segments in the space that is left. What the operator
+/// refused is in no unit, even if the settings name it or an enclosing prefix.
 pub fn units_with_found(settings: &Settings, found: &SegmentSelection) -> BTreeMap<UnitId, UnitSpec> {
     let named = &settings.discovery.segments;
     let mut cutter = UnitCutter::new(&settings.discovery.exclude);
@@ -72,7 +79,7 @@ pub fn units_of(segments: &[Segment], exclude: &[IpNet]) -> BTreeMap<UnitId, Uni
     cutter.units
 }
 
-/// Segments being cut.
+/// The state of cutting segments into units.
 struct UnitCutter<'s> {
     excluded: IpSet,
     taken: BTreeMap<&'s str, IpSet>,
@@ -132,7 +139,7 @@ fn unit_length(prefix: IpNet) -> u8 {
     if prefix.max_prefix_len() == 32 { V4_UNIT_PREFIX_LEN } else { V6_UNIT_PREFIX_LEN }
 }
 
-/// True for prefixes of which only known addresses are asked: IPv6 shorter than a /116.
+/// Whether only addresses from neighbour tables are probed in this prefix: IPv6 shorter than /116.
 pub fn is_neighbours_only(prefix: IpNet) -> bool {
     prefix.max_prefix_len() == 128 && prefix.prefix_len() < MIN_V6_PREFIX
 }

@@ -1,4 +1,5 @@
-//! What a plan depends on, read from the tables; and the command that puts a plan in force.
+//! Conversion between the planner and the store: reads a `PlanView` from the tables, and turns the planner's
+//! changes into a `Plan` command.
 
 use quire_proto::id::{Epoch, Millis, NodeId, UnitId};
 use quire_proto::store::{Grant, Member, Plan, SegmentRow, UnitRow};
@@ -54,7 +55,7 @@ impl NodeView {
     }
 }
 
-/// The command that makes changes, under a claim.
+/// The command that applies these changes under a claim.
 pub fn to_command(claim: Epoch, changes: &[PlanChange]) -> Plan {
     let mut plan = Plan { claim: claim.0, ..Plan::default() };
     for change in changes {

@@ -1,7 +1,11 @@
-//! What the log does to the table of profiles: the same source, by hash, on every node, after a trial on one.
+//! Versions of device profiles (Rhai scripts) in the replicated state.
 //!
-//! Whether a source compiles is for its proposer to find out; nothing here knows the language. When a trial ends, and
-//! how, is decided by [`trial`] from counts that nodes reported.
+//! This module applies the commands that put and remove profiles and report their runs. Every node runs the
+//! same source, identified by hash, after a trial on one node. The proposer checks that a source compiles;
+//! nothing here knows the language. `rollout` has the rules for when and how a trial ends.
+//!
+//! Invariant: a trial is decided in `state::apply`, from run counts that the nodes commit. No node's clock or
+//! memory decides alone.
 
 pub mod rollout;
 
@@ -19,9 +23,10 @@ use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 use rollout::{RolloutVerdict, RunCounts};
 
-/// Profiles that a cluster keeps: with 64 KB in each of three versions at most 48 MB, in practice some hundred KB.
+/// Profiles per cluster. With three versions of 64 KB each that is at most 48 MB; in practice a few hundred
+/// KB.
 pub const MAX_PROFILES: usize = 256;
-/// Longest source, octets; a profile of a family has 2 to 5 KB.
+/// Size limit of a source. A device family's profile has 2 to 5 KB.
 pub const MAX_SOURCE_BYTES: usize = 64 * 1024;
 
 /// The version that a node is to run: the one on trial where it is the node of the trial, else the one in force.
@@ -30,7 +35,7 @@ pub fn version_for_node(row: &ScriptRow, node: NodeId) -> Option<ScriptVersion> 
     on_trial.and_then(|trial| trial.version.clone()).or_else(|| active_version(row))
 }
 
-/// The version in force; `None` while the first is on trial, or was taken back.
+/// The active version; `None` while the first version is on trial, or after it was rolled back.
 pub fn active_version(row: &ScriptRow) -> Option<ScriptVersion> {
     (!row.sha256.is_empty()).then(|| ScriptVersion {
         version: row.version.clone(),
@@ -49,7 +54,7 @@ fn set_active_version(row: &mut ScriptRow, version: Option<ScriptVersion>) {
     (row.put_at_ms, row.by, row.index, row.counts) = (put_at_ms, by, index, counts);
 }
 
-/// All nodes' runs of a version.
+/// The runs of a version, summed over all nodes.
 pub fn total_runs(counts: &[ScriptCount]) -> RunCounts {
     let one = |count: &ScriptCount| RunCounts { runs: count.runs, failures: count.failures };
     counts.iter().map(one).fold(RunCounts::default(), RunCounts::plus)
@@ -171,7 +176,7 @@ fn add_runs(row: &mut ScriptRow, report: &ReportScripts, runs: &ScriptRuns) {
     }
 }
 
-/// Looks at every trial: time passes and nodes go without anybody reporting.
+/// Evaluates every trial, because time passes and nodes disappear without any report.
 pub(crate) fn evaluate_trials(tables: &mut Overlay<'_>, index: u64, at_ms: u64) -> Result<(), TableError> {
     let mut told = Vec::new();
     for mut row in rows::scripts(tables)?.into_iter().filter(|row| row.trial.is_some()) {
@@ -185,7 +190,7 @@ pub(crate) fn evaluate_trials(tables: &mut Overlay<'_>, index: u64, at_ms: u64) 
     Ok(())
 }
 
-/// Ends or moves a trial, or takes back what is in force, where that is due. Says what it did.
+/// Ends or moves a trial, or rolls back the active version, if that is due. Returns the text for the audit.
 fn evaluate_rollout(
     tables: &Overlay<'_>,
     row: &mut ScriptRow,
@@ -226,7 +231,7 @@ fn evaluate_rollout(
     }
 }
 
-/// Takes the version in force back where it fails more than the one before it.
+/// Rolls back the active version if it fails more often than its predecessor.
 fn roll_back_if_failing(row: &mut ScriptRow, at_ms: u64) -> Option<String> {
     let version = active_version(row)?;
     let old = row.before.as_ref().map(|before| total_runs(&before.counts)).unwrap_or_default();
@@ -261,7 +266,7 @@ fn record_rollback(row: &mut ScriptRow, version: &ScriptVersion, old: RunCounts,
     what
 }
 
-/// True while a node reads devices and is heard.
+/// True if the node is alive, and neither a witness nor draining.
 fn can_host_trial(tables: &Overlay<'_>, node: u64) -> Result<bool, TableError> {
     let meta = rows::meta(tables)?;
     let member = rows::member(tables, NodeId(node))?;
@@ -313,14 +318,14 @@ fn count_trials(tables: &mut Overlay<'_>) -> Result<(), TableError> {
     Ok(())
 }
 
-/// One line of the audit is one entry of the log.
+/// Joins the changes into one line, because the audit has one line per log entry.
 fn audit_changes(tables: &mut Overlay<'_>, index: u64, at_ms: u64, told: &[String]) {
     if !told.is_empty() {
         audit(tables, index, at_ms, "cluster", told.join("; "));
     }
 }
 
-/// What a listing says of a script: every version that there is of it, the one in force first.
+/// All versions of a profile, the active one first.
 pub fn list_versions(row: &ScriptRow) -> Vec<ListedVersion> {
     let mut listed = Vec::new();
     let one = |state: &'static str, node, version: ScriptVersion| ListedVersion {

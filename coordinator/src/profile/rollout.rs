@@ -1,9 +1,9 @@
-//! When a new version of a script is kept and when it is taken back: numbers in, a verdict out.
+//! Canary rules for a new profile version: run counts in, a verdict out.
 //!
-//! A version is tried on one node first. It is in force everywhere once it ran often enough without failing more than
-//! the one before it; it is taken back, then or later, when it fails more.
+//! A version is first tried on one node. It becomes active everywhere once it has run often enough without
+//! failing more than its predecessor. It is rolled back, during the trial or later, if it fails more.
 
-/// How often something ran, and how often it failed.
+/// How often a version ran, and how often it failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RunCounts {
     /// All of them.
@@ -12,26 +12,26 @@ pub struct RunCounts {
     pub failures: u64,
 }
 
-/// Runs that say enough: three rounds of a handful of devices.
+/// Runs that are enough for a verdict: three rounds of a handful of devices.
 pub const MIN_TRIAL_RUNS: u64 = 10;
-/// Failures that are no accident: one device that is switched off in the middle of a read makes one.
+/// Failures that cannot be chance. A device that is switched off during a read causes one.
 pub const MIN_ROLLBACK_FAILURES: u64 = 3;
-/// A trial takes so long at the least, so that more than one read of the same second is seen.
+/// Minimum length of a trial, so that it sees more than the reads of a single second.
 pub const MIN_TRIAL_MS: u64 = 30_000;
-/// A trial ends after so long at the latest: two reads of every device at the default period. A node that has no such
-/// device has nothing to say against it.
+/// Maximum length of a trial: two reads of every device at the default period. If the node has no matching
+/// device, the version passes.
 pub const MAX_TRIAL_MS: u64 = 2 * 3_600_000;
-/// A share of failures that is not counted against a version: devices that answer badly now and then.
+/// One failure in this many runs is not held against a version: devices answer badly now and then.
 const FAILURE_MARGIN: u64 = 20;
 
-/// What is to become of a version.
+/// What to do with a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RolloutVerdict {
     /// Nothing yet.
     Wait,
     /// In force everywhere.
     Keep,
-    /// The one before it comes back.
+    /// Restore the previous version.
     RollBack,
 }
 
@@ -45,9 +45,10 @@ impl RunCounts {
         }
     }
 
-    /// True when this failed in a larger share of its runs, by more than one in [`MARGIN`]. What never ran failed never.
+    /// True if this failure rate exceeds `other`'s by more than one in [`FAILURE_MARGIN`]. No runs is a rate
+    /// of 0.
     pub fn fails_more_than(self, other: RunCounts) -> bool {
-        // mine/runs > other/runs' + 1/MARGIN, without fractions.
+        // mine/runs > theirs/their_runs + 1/FAILURE_MARGIN, without fractions.
         let [mine, runs, theirs, their_runs, margin] =
             [self.failures, self.runs.max(1), other.failures, other.runs.max(1), FAILURE_MARGIN]
                 .map(u128::from);
@@ -59,7 +60,7 @@ impl RunCounts {
     }
 }
 
-/// What is to become of a version on trial, `age_ms` after it began.
+/// The verdict on a version on trial, `age_ms` after the trial began.
 pub fn evaluate_trial(trial: RunCounts, before: RunCounts, age_ms: u64) -> RolloutVerdict {
     let worse = trial.fails_more_than(before);
     let over = age_ms >= MAX_TRIAL_MS;
@@ -70,7 +71,7 @@ pub fn evaluate_trial(trial: RunCounts, before: RunCounts, age_ms: u64) -> Rollo
     if !worse && (over || enough) { RolloutVerdict::Keep } else { RolloutVerdict::Wait }
 }
 
-/// What is to become of a version in force.
+/// The verdict on an active version.
 pub fn evaluate_active(version: RunCounts, before: RunCounts) -> RolloutVerdict {
     if version.failures >= MIN_ROLLBACK_FAILURES && version.fails_more_than(before) {
         RolloutVerdict::RollBack

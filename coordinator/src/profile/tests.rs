@@ -1,4 +1,4 @@
-//! Scripts through trial, force and being taken back, on tables in memory.
+//! Tests of profile trials, activation and rollback, on in-memory tables.
 
 use proptest::prelude::*;
 use quire_proto::store::command::Kind;
@@ -9,7 +9,7 @@ use crate::profile::rollout::{MAX_TRIAL_MS, MIN_TRIAL_MS};
 use crate::state;
 use crate::store::tables::MemoryTables;
 
-/// A cluster of nodes 1 to 3, and the clock and index of its log.
+/// A cluster of nodes 1 to 3, with its clock and log index.
 struct ProfileFixture {
     tables: MemoryTables,
     index: u64,

@@ -1,14 +1,21 @@
-//! The leader's claim: the right to plan and to use the upstream link.
+//! The leader's claim: a committed lease that permits planning and use of the upstream link.
 //!
-//! Raft's state flag says `Leader` long after quorum is gone, so it opens no link. A claim is an entry
-//! committed in this leadership; its log index is the epoch that travels with everything done under it.
-//! It is held for [`LEASE_MS`] counted from when its last committed renewal was *sent*, so whoever
-//! stands cut off loses it by its own clock, and the Web Admin refuses its epoch once a later one spoke.
+//! Raft still reports the state `Leader` long after quorum is lost, so that state alone permits neither. A
+//! claim is an entry committed during this leadership. Its log index is the epoch, the fencing token that
+//! accompanies everything done under the claim.
 //!
-//! The shell, several times a second: say by `handle_leadership` whether this node leads; propose what `poll`
-//! answers as `Command::Claim{renews}` and hand the outcome back together with the same [`ProposeClaim`]; act
-//! only under what `held(now)` answers. `now` must come from a clock that never goes back; a clock that stood
-//! still is why the server checks epochs too.
+//! Invariant: there is no plan and no upstream link without a claim. It is renewed by commits, and holds for
+//! [`LEASE_MS`] from the moment its last committed renewal was *sent*. So a partitioned leader loses it by
+//! its own clock, and the Web Admin refuses its epoch once it has seen a later one.
+//!
+//! Several times a second, the caller:
+//! 1. reports with `handle_leadership` whether this node leads;
+//! 2. proposes what `poll` returns as `Command::Claim{renews}`, and hands the outcome back together with the
+//!    same [`ProposeClaim`];
+//! 3. acts only under the epoch that `held(now)` returns.
+//!
+//! `now` must come from a monotonic clock. That clock stands still while a machine is suspended, which is why
+//! the server checks epochs too.
 
 use quire_proto::id::{Epoch, Millis};
 
@@ -19,7 +26,7 @@ pub const LEASE_MS: u64 = 3_000;
 pub const RENEW_EVERY_MS: u64 = 1_000;
 /// Milliseconds after a refusal or failure before the next attempt.
 pub const RETRY_AFTER_MS: u64 = 100;
-/// Milliseconds after which an unanswered proposal is given up; a late answer still counts.
+/// Timeout for an unanswered proposal, in milliseconds. A late answer still counts.
 pub const PROPOSAL_TIMEOUT_MS: u64 = 1_000;
 
 /// What to propose. Handed back with its outcome, so that late ones find their place.
@@ -33,7 +40,7 @@ pub struct ProposeClaim {
     pub term: u64,
 }
 
-/// The claim core of one node.
+/// The state machine with which one node acquires and renews the claim.
 #[derive(Clone, Debug, Default)]
 pub struct ClaimLease {
     leadership: Option<Leadership>,

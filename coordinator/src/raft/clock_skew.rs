@@ -1,24 +1,29 @@
-//! Whose clock is wrong.
+//! Detection of wrong wall clocks among the members.
 //!
-//! The leader's clock dates what happens in a cluster, and readings of a node whose own is off that move by as much
-//! (`record`). So the leader compares the clocks that others tell it with its own. People are told of those that are wrong, and a
-//! leader whose own is makes way for one whose is right (`membership::better`). No clock is set.
+//! The leader's clock timestamps what happens in a cluster, and `state::record` shifts the readings of a node
+//! whose clock is off by that offset. So the leader compares the times that members report with its own.
+//! Wrong clocks are shown to the operator, and a leader whose own clock is wrong hands over to a member whose
+//! clock is right (`membership::preferred_leaders`).
 //!
-//! The median is right: with three clocks or more, one wrong one does not count. Of two nobody knows which is, and the leader's
-//! counts; the Web Admin's is only compared.
+//! The median counts as right, so with three or more clocks a single wrong one has no effect. With two, it is
+//! impossible to tell which is wrong, and the leader's counts. The Web Admin's clock is only compared.
+//!
+//! Invariant: no node sets or corrects a clock. A single wrong source, such as the Web Admin's clock, would
+//! age the history, certificates and tokens of whole sites.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_proto::id::{Millis, NodeId};
 
-/// Clocks that are no further apart agree, milliseconds: an answer that took seconds tells no more closely.
+/// Clocks that differ by no more than this many milliseconds count as agreeing: a reply that took seconds
+/// allows no finer comparison.
 pub const SKEW_TOLERANCE_MS: u64 = 10_000;
-/// So long counts what a member said, milliseconds. It is heard several times a second.
+/// How long a member's reported time stays valid, in milliseconds. Reports arrive several times a second.
 const MAX_REPORT_AGE_MS: u64 = 5_000;
 
-/// What others said of their clocks. Each is kept as its time when this machine's steady clock began, milliseconds: so it stays
-/// right when this machine's own is set.
+/// The wall clocks of other members and of the Web Admin. Each is stored as its time at the origin of this
+/// machine's monotonic clock, in milliseconds, so it stays right when this machine's wall clock is set.
 #[derive(Clone, Debug, Default)]
 pub struct PeerClocks {
     /// With the steady time of the answer.
@@ -26,12 +31,12 @@ pub struct PeerClocks {
     web_admin: Option<i64>,
 }
 
-/// Dates in milliseconds fit for 292 million years; what does not is no time.
+/// `one - other`. Millisecond timestamps fit an `i64` for 292 million years; a larger value counts as 0.
 fn signed_diff(one: u64, other: u64) -> i64 {
     i64::try_from(one).unwrap_or(0).saturating_sub(i64::try_from(other).unwrap_or(0))
 }
 
-/// A difference that says something, else 0.
+/// The offset if it exceeds the tolerance, else 0.
 fn significant_skew(off_ms: i64) -> i64 {
     if off_ms.unsigned_abs() > SKEW_TOLERANCE_MS { off_ms } else { 0 }
 }
@@ -52,8 +57,8 @@ impl PeerClocks {
         self.web_admin = (at_ms > 0).then(|| signed_diff(at_ms, now.0)).or(self.web_admin);
     }
 
-    /// The nodes whose clocks are wrong, and how far they are ahead, milliseconds. `me` asks, and its own says `at_ms` at `now` by the
-    /// steady clock.
+    /// The nodes whose clocks are wrong, and by how many milliseconds each is ahead. `me` is the calling
+    /// node, whose wall clock shows `at_ms` at monotonic time `now`.
     pub fn skewed_nodes(&self, me: NodeId, at_ms: Millis, now: Millis) -> BTreeMap<NodeId, i64> {
         let fresh =
             self.members.iter().filter(|(_, (_, then))| now.0.saturating_sub(then.0) < MAX_REPORT_AGE_MS);

@@ -1,19 +1,21 @@
-//! Whether tables that are ahead of others come from them: most nodes can be put back to an earlier day, and go on from there.
+//! Detection of log divergence from the tables, after a majority was restored from old disk images.
 //!
-//! The tables keep where in the log claims were made, and when. Every leadership begins with a claim, so two histories differ
-//! in the first one after they parted, even where the same node leads again in the same term. That stays visible when the
-//! log has no entry of that time any more. Unseen is only a loss of less than a leader writes before its claim.
+//! Such a majority can elect a leader and write a second history. The tables record the log index and time of
+//! each claim. Every leadership begins with a claim, so two histories differ in the first claim after they
+//! split, even if the same node leads again in the same term. The difference stays visible after the entries
+//! of that time are purged, so it also works for a node that is sent a snapshot. Only a loss of less than
+//! what a leader writes before its claim goes undetected.
 
 use bytes::Bytes;
 
 use crate::store::rows::{day, number_key};
 use crate::store::tables::{Overlay, Table, TableError, TableRead};
 
-/// Claims kept, the newest: with one a day, nearly three years of them.
+/// How many of the newest claims are kept: nearly three years of them at one a day.
 const MAX_CLAIMS: usize = 1_000;
 
-/// Notes the claim at `index`. One that renews an earlier one, which was renewed at `renewed_ms`, is noted only on a new day:
-/// a leader that is put back together with its memory may go on under the claim that it had.
+/// Records the claim at `index`. A renewal, of a claim last renewed at `renewed_ms`, is recorded only on a
+/// new day: a leader that is rolled back together with its memory may continue under the claim that it had.
 pub(crate) fn record_claim(
     tables: &mut Overlay<'_>,
     index: u64,
@@ -31,7 +33,8 @@ pub(crate) fn record_claim(
     Ok(())
 }
 
-/// Whether the `later` tables have another history than the `earlier` ones, which the entries through `applied` made.
+/// Whether the `later` tables have another history than the `earlier` ones, which result from the entries
+/// through `applied`.
 ///
 /// # Errors
 /// When a store fails.

@@ -1,14 +1,16 @@
-//! When a node asks for votes because its leader's process is gone, which it was told and need not wait out.
+//! Fast election when the leader's process is known to be gone, without waiting for the election timeout.
 //!
-//! The shell knows whose processes are gone. [`Campaign::due`] answers whether this node should campaign; against one
-//! leadership it does so once at a time. It begins by dropping the lease that it holds for that leader. Then, again and
-//! again, it lets [`Campaign::next_turns`] turns pass, and does what [`Campaign::handle_turn`] says.
+//! The caller knows which processes are gone. [`Campaign::due`] says whether this node should campaign; it
+//! runs one campaign at a time against a leadership. The node first drops the lease that it holds for that
+//! leader. Then it loops: it waits for [`Campaign::next_turns`] turns, and does what
+//! [`Campaign::handle_turn`] returns. The surviving voters take turns, so that their votes do not split.
 //!
-//! Never: asks for votes against a leader that spoke since the last turn.
+//! Invariant: a node never requests votes against a leader that it has heard from since the last turn. A
+//! leader that is only silent starts no campaign: Raft's timers decide then.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How often the pause between two tries of a candidate doubles.
+/// How many times the pause between a candidate's attempts doubles.
 const MAX_DOUBLINGS: u32 = 4;
 
 /// One node's campaign against one leadership. `T` is a moment of the shell's steady clock.
@@ -25,9 +27,9 @@ pub struct Campaign<T> {
 /// What a candidate does when its turn has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CampaignAction {
-    /// Asks for votes.
+    /// Request votes.
     RequestVotes,
-    /// Drops the lease again, and lets the turn pass.
+    /// Drop the lease again, and skip this turn.
     Skip,
     /// Gives up: the campaign is over.
     End,

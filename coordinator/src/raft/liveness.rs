@@ -1,23 +1,28 @@
-//! Since when each member has been alive, or silent, as one leader sees it: what replacing a voter and moving units wait for.
+//! The leader's failure detector: since when each member has been alive, or silent.
+//!
+//! Replacing a voter and moving units both wait until a member's state has lasted long enough. A new term
+//! starts all of these durations over.
 
 use std::collections::BTreeMap;
 
 use quire_proto::id::{Millis, NodeId};
 
-/// A leader that has not looked for longer, milliseconds, does not know what happened meanwhile. A slow commit makes a claim
-/// lapse for less: were all forgotten at each, a dead voter would stay for as long as a living one's disk is slow.
+/// Longest gap between two observations, in milliseconds. After a longer one the leader does not know what
+/// happened meanwhile, and all durations start over. A slow commit makes the claim lapse for less than this:
+/// if each lapse reset the durations, a dead voter would stay as long as a live voter's disk is slow.
 const MAX_GAP_MS: u64 = 10_000;
 
-/// What the looks of one leadership came to.
+/// The liveness of all members, as observed during one leadership.
 #[derive(Clone, Debug, Default)]
 pub struct Liveness {
     members: BTreeMap<NodeId, (bool, Millis)>,
-    /// Raft's term and the steady time of the last look.
+    /// Raft term and monotonic time of the last observation.
     last_observed: Option<(u64, Millis)>,
 }
 
 impl Liveness {
-    /// Notes whether each member lives, in Raft's `term`, at the steady time `ticks` and the calendar's `now`.
+    /// Records whether each member is alive, in Raft's `term`, at monotonic time `ticks` and wall-clock time
+    /// `now`.
     pub fn observe(
         &mut self,
         members: impl IntoIterator<Item = (NodeId, bool)>,
@@ -35,7 +40,7 @@ impl Liveness {
         self.members = members.into_iter().map(|(id, lives)| (id, (lives, since(id, lives)))).collect();
     }
 
-    /// Whether a member lived at the last look, and since when it does or does not.
+    /// Whether a member was alive at the last observation, and since when it has been in that state.
     pub fn status(&self, member: NodeId) -> (bool, Millis) {
         self.members.get(&member).copied().unwrap_or_default()
     }

@@ -1,32 +1,41 @@
-//! How much of the log is kept. openraft would bound it in entries, which may be four octets or four million, and purge what
-//! follows a snapshot that is still on its way.
+//! Log retention: when to take a snapshot and how far to purge the log.
 //!
-//! The shell tells [`Retention`] what is appended, and [`Shelf`] who is sent a snapshot and how far that one is; every few seconds
-//! it asks [`Retention::look`] what to do.
+//! openraft would bound the log by entries, which may have four bytes or four million. It would also purge
+//! the entries that follow a snapshot that is still being sent.
 //!
-//! Never: purges what no snapshot covers; keeps the log for a follower without a bound.
+//! The caller reports appends to [`LogRetention`], and tells [`SnapshotTransfers`] which followers are being
+//! sent a snapshot and how far they are. Every few seconds it calls [`LogRetention::poll`] for what to do.
+//!
+//! One view of the tables is kept for sending at a time: for two minutes without a reader, and an hour in
+//! all. The entries after a snapshot stay until every follower that got it has caught up or has stalled for
+//! two minutes, up to 640 MB.
+//!
+//! Invariant: only entries that a snapshot covers are purged, and the log is never kept for a follower
+//! without a bound.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quire_proto::id::Millis;
 
-/// Milliseconds for which a view is kept that nobody reads, and so is what came of one: openraft tries again within a second, a
-/// host restarts in a minute.
+/// How long a view without a reader is kept, in milliseconds, and likewise what was received of one.
+/// openraft retries within a second, and a host restarts in a minute.
 pub const SNAPSHOT_IDLE_TIMEOUT_MS: u64 = 120_000;
-/// And no longer than this altogether, for it holds back the space of what changes: 3 GB at 1 MB a second.
+/// How long a view is kept in all. It pins the disk space of rows that change: 3 GB at 1 MB a second.
 const MAX_VIEW_AGE_MS: u64 = 3_600_000;
-/// Milliseconds between two looks: at 50 MB a second, the log is 100 MB larger by then.
+/// Milliseconds between two calls of [`LogRetention::poll`]. At 50 MB a second, the log grows by 100 MB
+/// meanwhile.
 pub const RETENTION_POLL_MS: u64 = 2_000;
-/// The newest octets of a node's log that are kept. Four minutes of a million devices read every hour (280 readings of 1 KB a
-/// second), and as much again until it is looked at.
+/// How many of the newest bytes of a node's log are kept: four minutes of a million devices read every hour
+/// (280 readings of 1 KB a second). The log grows by as much again before it is purged.
 pub const RETAINED_BYTES: u64 = 64 << 20;
-/// So many times as much is kept for a follower that is being sent a snapshot, which it would need once more if what follows were
-/// gone: ten minutes at 1 MB a second.
+/// This many times as much is kept for a follower that is being sent a snapshot: ten minutes at 1 MB a
+/// second. If the entries after the snapshot were purged, it would need another snapshot.
 const SNAPSHOT_RETENTION_FACTOR: u64 = 10;
 /// Marks in what is kept.
 const MARKS: u64 = 64;
 
-/// What one process has appended, and what of it may go. What was there at its start is left to the bound in entries.
+/// Tracks what this process has appended to the log, and how much of that may be purged. Entries from before
+/// its start are bounded only by their number.
 #[derive(Debug)]
 pub struct LogRetention {
     entries: u64,
@@ -39,7 +48,7 @@ pub struct LogRetention {
     purged: u64,
 }
 
-/// What the shell is to do with the log.
+/// What the caller must do with the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetentionAction {
     /// Take a snapshot: without one nothing is purged.
@@ -49,7 +58,8 @@ pub struct RetentionAction {
 }
 
 impl LogRetention {
-    /// Keeps so many `entries`, and fewer where they are more than `octets`: a follower that was away for longer gets a snapshot.
+    /// Keeps this many `entries`, or fewer if they exceed the given size in bytes. A follower that is further
+    /// behind gets a snapshot.
     pub fn new(entries: u64, bytes: u64) -> LogRetention {
         LogRetention { entries, bytes, appended: 0, marks: VecDeque::new(), large: 0, purged: 0 }
     }
@@ -66,8 +76,8 @@ impl LogRetention {
         }
     }
 
-    /// What is due, where the latest snapshot reaches through entry `covered`. Snapshots on the `shelf` that are of no use
-    /// afterwards are given up.
+    /// What to do now, given that the latest snapshot covers the entries through `covered`. Transfers that
+    /// the purge makes useless are abandoned.
     pub fn poll<V>(&mut self, shelf: &mut SnapshotTransfers<V>, covered: u64) -> RetentionAction {
         let needed = shelf.needed_after();
         let excess = self.excess(needed);
@@ -101,7 +111,8 @@ impl LogRetention {
     }
 }
 
-/// The one view `V` of the tables that is being sent, and who still needs the log behind it. Times are a steady clock's.
+/// The one view `V` of the tables that is being sent as a snapshot, and the followers that still need the log
+/// after a snapshot. Times are monotonic.
 #[derive(Debug)]
 pub struct SnapshotTransfers<V> {
     held: Option<HeldView<V>>,
@@ -145,27 +156,29 @@ impl<V> SnapshotTransfers<V> {
         self.held = Some(HeldView { view, last, readers: BTreeSet::new(), taken: now, read: now });
     }
 
-    /// The view, if it `is` the one that `node` begins to get.
+    /// Registers `node` as a reader of the held view, if `is` matches that view, and returns the view.
     pub fn add_reader(&mut self, node: u64, is: impl FnOnce(&V) -> bool) -> Option<&V> {
         let held = self.held.as_mut().filter(|held| is(&held.view))?;
         held.readers.insert(node);
         Some(&held.view)
     }
 
-    /// The view, if it `is` the one of which more was sent `now`.
+    /// Records that more of the held view was sent at `now`, if `is` matches that view, and returns the view.
     pub fn handle_progress(&mut self, is: impl FnOnce(&V) -> bool, now: Millis) -> Option<&mut V> {
         let held = self.held.as_mut().filter(|held| is(&held.view))?;
         held.read = now;
         Some(&mut held.view)
     }
 
-    /// A view through entry `last` arrived at `node`. If it `is` the one that is held, that goes with its last reader.
+    /// Records that `node` has received a view through entry `last`. If `is` matches the held view, that view
+    /// is dropped with its last reader.
     pub fn handle_delivered(&mut self, node: u64, is: impl FnOnce(&V) -> bool, last: u64, now: Millis) {
         self.behind.insert(node, (last, now));
         self.held.take_if(|held| is(&held.view) && held.readers.remove(&node) && held.readers.is_empty());
     }
 
-    /// `node` has the log through entry `last`, of which so much was `committed` when that was sent.
+    /// Records that `node` has the log through entry `last`; `committed` was the commit index when that was
+    /// sent.
     pub fn handle_ack(&mut self, node: u64, last: u64, committed: u64, now: Millis) {
         if last >= committed {
             self.behind.remove(&node);
@@ -179,13 +192,14 @@ impl<V> SnapshotTransfers<V> {
         self.behind.contains_key(&node)
     }
 
-    /// Behind which entry the log has to stay, or somebody who gets a snapshot, or has just got one, needs another.
+    /// The entry after which the log must be kept. Otherwise a follower that is receiving a snapshot, or has
+    /// just received one, would need another.
     pub fn needed_after(&self) -> Option<u64> {
         let sent = self.held.iter().map(|held| held.last);
         sent.chain(self.behind.values().map(|(last, _)| *last)).min()
     }
 
-    /// The log goes through `index`, whoever needs it: what ends before is of no use any more.
+    /// The log is being purged through `index` regardless of followers: drops the transfers that end earlier.
     pub fn abandon_before(&mut self, index: u64) {
         self.held.take_if(|held| held.last < index);
         self.behind.retain(|_, (last, _)| *last >= index);

@@ -1,17 +1,22 @@
-//! Who votes: brings Raft's configuration where the members table wants it, one change at a time.
+//! Voter selection: moves Raft's configuration towards the members table, one change at a time.
 //!
-//! `decide(&MembersView)` answers the next change, or `None` when all is well or nothing may be done
-//! now. The leader's shell asks several times a second, and hands the answer to openraft. [`successor`]
-//! says who leads instead of a leader that should not.
+//! [`next_change`] returns the next change, or `None` when none is needed or none is allowed now. The leader
+//! calls it several times a second and passes the result to openraft. [`successor`] picks the node that takes
+//! over from a leader that should step down.
 //!
-//! Rules: one voter, then three, then five; never two, because two survive less than one (the second
-//! node stays a learner until a third is there and caught up). A witness votes like any other. A voter
-//! that is dead for [`REPLACE_AFTER_MS`] gives way to a learner that lives and is caught up. So does
-//! one that is draining or short of disk, the only voter too. Voters are spread over zones. Whoever is not in the members table
-//! leaves Raft.
+//! Rules:
+//! - There are one, three or five voters. Two would survive fewer failures than one, so the second node stays
+//!   a learner until a third has joined and caught up.
+//! - A witness votes like any other member.
+//! - A voter that has been dead for [`REPLACE_AFTER_MS`] is replaced by a live learner that has caught up. So
+//!   is a voter that is draining or short of disk space, even if it is the only voter.
+//! - Voters are spread over zones.
+//! - A node that is not in the members table is removed from Raft.
+//! - A leader whose clock is more than a minute off those of most others hands over, as does one without a
+//!   certificate for the Web Admin ([`preferred_leaders`]).
 //!
-//! Never: a configuration whose majority is dead, two voters, two changes at once, a change without a
-//! living majority of the voters that must agree to it.
+//! Invariant: there is never a configuration whose majority is dead, one with two voters, two changes at
+//! once, or a change without a live majority of the voters that must agree to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,7 +32,7 @@ use crate::store::rows::CLOCK_TOLERANCE_MS;
 pub const REPLACE_AFTER_MS: u64 = 60_000;
 /// Milliseconds for which a node must have been alive without a break before it may become a voter.
 pub const PROMOTE_AFTER_MS: u64 = 1_000;
-/// A peer that lacks fewer entries than a busy second brings has caught up.
+/// A peer has caught up when it lags by at most this many entries, about what a busy second appends.
 pub const MAX_CAUGHT_UP_LAG: u64 = 100;
 
 /// A row of the members table with what the leader knows of it.
@@ -43,7 +48,7 @@ pub struct MemberView {
     pub since: Millis,
     /// An operator wants it free of duties.
     pub draining: bool,
-    /// Its disk is nearly full: it votes only where no other can in its place.
+    /// Its disk is nearly full: it votes only if no other member can replace it.
     pub low_on_disk: bool,
     /// Votes, collects nothing.
     pub witness: bool,
@@ -60,7 +65,7 @@ impl MemberView {
     }
 }
 
-/// Everything that a decision depends on.
+/// All inputs of [`next_change`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MembershipView {
     /// The node that asks: the leader.
@@ -73,7 +78,7 @@ pub struct MembershipView {
     pub learners: BTreeSet<NodeId>,
     /// A change is not committed yet, or the configuration is joint.
     pub changing: bool,
-    /// The voters that a committed joint configuration leads to: whoever changed it was interrupted.
+    /// The target voters of a committed joint configuration, left by a change that was interrupted.
     pub joint_target: Option<BTreeSet<NodeId>>,
     /// The leader's time.
     pub now: Millis,
@@ -90,8 +95,9 @@ pub enum MembershipChange {
     RemoveLearner(NodeId),
 }
 
-/// For how long a member is silent that has not answered a leader who has `led` for so long: since then, if it was heard until
-/// then. Else it is as absent as it was, and gets neither units nor a place in anybody's count of a majority.
+/// How long a member counts as silent if it has not yet answered a leader that has led for `led`. If the
+/// member was heard until the leader changed, that is `led`. Otherwise it stays absent: it gets no units and
+/// counts towards no majority.
 pub fn initial_silence(meta: &Meta, member: NodeId, led: Duration) -> Duration {
     if meta.heard.is_empty() || rows::node_liveness(meta, member.0).is_some() { led } else { Duration::MAX }
 }
@@ -123,13 +129,14 @@ pub fn next_change(view: &MembershipView) -> Option<MembershipChange> {
     fine.then_some(MembershipChange::SetVoters(wanted))
 }
 
-/// Whether a member may be given the lead: who is draining, or short of disk, would only give it on.
+/// Whether a member may be given the leadership. One that is draining or short of disk space would only pass
+/// it on.
 pub fn is_fit_to_lead(member: &Member) -> bool {
     !member.draining && member.trouble.is_empty()
 }
 
-/// Of whom one should lead rather than `me`, a leader that is fit, and why; `None` where it may go on. A clock counts as wrong
-/// where that of another node would not be believed.
+/// Why `me`, a leader that is fit to lead, should hand over, and the members that it may hand over to; `None`
+/// if it may stay. Its clock counts as wrong at the offset at which another node's would not be trusted.
 pub fn preferred_leaders(me: u64, members: &[Member], meta: &Meta) -> Option<(&'static str, BTreeSet<u64>)> {
     let clock_off_ms =
         |id: u64| meta.heard.iter().find(|heard| heard.node == id).map(|heard| heard.clock_off_ms);
@@ -168,7 +175,7 @@ fn is_majority_alive(voters: &BTreeSet<NodeId>, members: &BTreeMap<NodeId, &Memb
 enum Fitness {
     /// Lives and has the log, or is a voter that was lost a moment ago and may be back soon.
     Good,
-    /// The same, and short of disk.
+    /// Like `Good`, but short of disk space.
     LowOnDisk,
     /// A living voter that would rather not be one.
     Draining,
@@ -191,7 +198,7 @@ fn fitness(view: &MembershipView, member: &MemberView) -> Option<Fitness> {
     }
 }
 
-/// The voters that should be, which may be those that are.
+/// The voters that the cluster should have, which may be the current ones.
 fn desired_voters(view: &MembershipView, members: &BTreeMap<NodeId, &MemberView>) -> BTreeSet<NodeId> {
     let mut able: Vec<(Fitness, &MemberView)> =
         members.values().filter_map(|member| Some((fitness(view, member)?, *member))).collect();

@@ -1,4 +1,15 @@
-//! Modules.
+//! Cluster policy on top of Raft: the decisions that openraft leaves to the application.
+//!
+//! Nothing here does I/O or imports openraft. The node measures, passes the results in, and carries out the
+//! answers. The simulation drives the same code.
+//!
+//! - `membership`, `liveness`: which nodes vote, and which one takes over the leadership.
+//! - `claim`: the leader's committed lease, whose log index is the fencing token.
+//! - `timing`, `fast_election`: heartbeat and election timeouts, and elections that skip the timeout.
+//! - `clock_skew`: detection of wrong wall clocks.
+//! - `log_retention`: when the log is purged.
+//! - `recover`, `divergence`: recovery after a loss of quorum, and detection of a rolled-back majority.
+//! - `rotation`, `upgrade`: rotation of the cluster key and the CA, and rolling upgrades.
 
 pub mod claim;
 pub mod clock_skew;

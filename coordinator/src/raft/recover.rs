@@ -1,9 +1,12 @@
-//! A cluster that goes on as one node: after its quorum was lost for good, or from a backup.
+//! The `Recover` command: a cluster continues as one node, after a permanent loss of quorum or from a backup.
 //!
-//! What the lost majority committed since is not in these tables, and some of it may be with the Web Admin. So nothing
-//! is numbered again as they may have numbered it: the shell lets the log go on behind [`base`], which lifts every
-//! later epoch and node id above theirs, and here the outbox is numbered anew from there. Entries that the Web Admin
-//! has already are known to it by their reading's id.
+//! These tables lack whatever the lost majority committed later, and the Web Admin may have some of it.
+//!
+//! Invariant: a recovery skips numbers and never uses one twice. Log indices and outbox numbers continue from
+//! the next multiple of 2^40, so they cannot collide with those of the lost majority. The caller continues
+//! the log after [`next_base`], which lifts every later epoch and node id above the lost ones, and this
+//! module renumbers the outbox from there. The Web Admin's epoch fence shows which cluster is the newer one,
+//! and the Web Admin recognises readings that it already has by their ids.
 
 use quire_proto::id::NodeId;
 use quire_proto::store::outcome::Result as Answer;
@@ -21,12 +24,12 @@ use crate::upstream::outbox;
 /// recoveries, and for 8,000 in the 53 bits that JSON readers keep.
 const GAP_BITS: u32 = 40;
 
-/// Where numbers go on after a recovery of tables that know of numbers through `numbered`.
+/// Where numbering continues after a recovery of tables that have used numbers through `numbered`.
 pub fn next_base(numbered: u64) -> u64 {
     ((numbered >> GAP_BITS) + 1) << GAP_BITS
 }
 
-/// Whether no recovery lies between two numbers: a log without one never gets from one to the other.
+/// Whether no recovery lies between two numbers. Without one, a log never gets across a gap.
 pub(crate) fn no_recovery_between(one: u64, other: u64) -> bool {
     one >> GAP_BITS == other >> GAP_BITS
 }

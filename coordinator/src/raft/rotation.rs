@@ -1,14 +1,23 @@
-//! Another cluster key, another CA: what is asked for, how far it is, and what comes next.
+//! Rotation of the cluster key and of the CA: the stored state, and the leader's next step.
 //!
 //! ```text
-//! cluster key   asked -> begun (a generation and its hash) -> every living member has it -> resealed: in force
-//! CA            asked -> begun (trusted beside the old) -> every member shows a certificate of it -> the only one
+//! key  requested -> begun (generation and hash) -> every live member has it -> resealed: in force
+//! CA   requested -> begun (trusted beside the old) -> every member has a certificate of it -> the only CA
 //! ```
 //!
-//! A step is an entry of the log, made by the leader under its claim; a new leader goes on from the tables. A key is
-//! never in the log: a member fetches it from one that has it. The key comes first where both are asked for, so that
-//! the new CA is sealed with the new key. A member that is away holds up the CA, whose old one it would be locked out
-//! without, and not the key, which it fetches when it comes back.
+//! Each step is a log entry that the leader proposes under its claim; a new leader continues from the tables.
+//! If both rotations are requested, the key comes first, so that the new CA is sealed with the new key. An
+//! absent member blocks the CA rotation, because it would be locked out without the old CA. It does not block
+//! the key rotation: it fetches the key when it returns.
+//!
+//! Invariant: a key is on the disks of a majority before anything is sealed with it, and is never in the log.
+//! `BeginKey` holds only its generation and hash, and members fetch the key from a member that has it.
+//! `Reseal` changes all sealed rows in one entry, and is refused if the settings or the CA changed since they
+//! were read. Settings that arrive sealed with an older key are refused, and then sealed again.
+//!
+//! Invariant: a CA is trusted before its certificates are presented, and until no member needs it. `BeginCa`
+//! distributes the new root. Each node then gets a certificate of the new CA, and reports it once it is on
+//! its disk. When every member's row says so, `FinishCa` drops the old CA.
 
 use std::collections::BTreeSet;
 
@@ -27,8 +36,8 @@ use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt};
 
 const ROW: &[u8] = b"rotation";
 
-/// So long a leader without the key looks for a member that has it before it makes another one, milliseconds: the
-/// look itself takes a round trip.
+/// How long a leader that lacks the new key looks for a member that has it before it generates another key,
+/// in milliseconds. The search itself takes a round trip.
 pub const KEY_FETCH_TIMEOUT_MS: u64 = 10_000;
 
 /// What is in force and what is changing.
@@ -44,7 +53,8 @@ pub fn current_generation(row: &RotationRow) -> u64 {
     row.key_generation.max(1)
 }
 
-/// The generations that a member should have: that in force, and the next one once it is made; with their hashes.
+/// The key generations that a member should have, with their hashes: the current one, and the next one once
+/// it is generated.
 pub fn required_keys(row: &RotationRow) -> Vec<(u64, &Bytes)> {
     let next = row.key.as_ref().filter(|key| key.generation > 0);
     let mut wanted = vec![(current_generation(row), &row.key_sha256)];
@@ -57,7 +67,7 @@ pub fn next_ca(row: &RotationRow) -> Option<&CaChange> {
     row.ca.as_ref().filter(|ca| !ca.certificate_der.is_empty())
 }
 
-/// What the leader sees.
+/// The leader's view of the cluster: all inputs of [`next_step`].
 #[derive(Clone, Debug)]
 pub struct RotationView<'a> {
     /// The tables'.
@@ -76,7 +86,7 @@ pub struct RotationView<'a> {
     pub now: Millis,
 }
 
-/// What the leader does next.
+/// The leader's next step in a rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RotationStep {
     /// Makes the key of this generation, keeps it, and commits `BeginKey`.
@@ -89,7 +99,7 @@ pub enum RotationStep {
     FinishCa,
 }
 
-/// The next step, or `None` while members are waited for or nothing is asked for.
+/// The next step, or `None` while the leader waits for members or no rotation is requested.
 pub fn next_step(scene: &RotationView<'_>) -> Option<RotationStep> {
     match (&scene.row.key, &scene.row.ca) {
         (Some(key), _) => next_key_step(scene, key),
@@ -138,8 +148,8 @@ pub fn members_without_key<'m>(row: &RotationRow, members: &'m [Member]) -> Vec<
     members.iter().filter(|member| member.key_generation < generation).collect()
 }
 
-/// Whether a certificate of a member is one by which the others know it: by its public key, as `same` compares them.
-/// One whose row has none yet, because its cluster was just restored, is not judged.
+/// Whether a presented certificate has the public key of one in the member's row; `same` does the comparison.
+/// A member whose row has no certificate yet, because the cluster was just restored, always passes.
 pub fn matches_certificate(member: &Member, mut same: impl FnMut(&[u8]) -> bool) -> bool {
     let known = [&member.certificate_der, &member.certificate_before_der];
     member.certificate_der.is_empty() || known.into_iter().any(|der| !der.is_empty() && same(der))
@@ -149,7 +159,7 @@ fn put(tables: &mut Overlay<'_>, row: &RotationRow) {
     tables.put(Table::Rotation, ROW, row);
 }
 
-/// Why settings cannot be put: sealed with another key than the one in force.
+/// The reason to refuse settings that are sealed with another key than the current one.
 pub(crate) fn stale_key_refusal(
     tables: &Overlay<'_>,
     put: &PutSettings,
@@ -159,11 +169,11 @@ pub(crate) fn stale_key_refusal(
     Ok((!same).then(|| STALE_KEY_MESSAGE.to_owned()))
 }
 
-/// What those are told whose settings were sealed with a key that is not in force any more.
+/// The refusal of settings that were sealed with a key that is no longer current.
 pub const STALE_KEY_MESSAGE: &str =
     "the cluster key was changed in this very moment: apply the settings again";
 
-/// Whether a refusal is of the moment alone: a job that met it is tried again.
+/// Whether a refusal is transient, so that a job that got it is retried.
 pub(crate) fn is_transient(answer: &Answer) -> bool {
     matches!(answer, Answer::Rejected(why) if why == STALE_KEY_MESSAGE)
 }
@@ -315,7 +325,7 @@ pub(crate) fn finish_ca(
     Ok(Answer::Done(true))
 }
 
-/// What a member says of its certificate and keys.
+/// Applies what a member reports about its certificates and keys.
 pub(crate) fn update_member(member: &mut Member, update: &UpdateMember) {
     let fields = [
         (&mut member.certificate_der, &update.certificate_der),
@@ -330,7 +340,7 @@ pub(crate) fn update_member(member: &mut Member, update: &UpdateMember) {
     member.key_generation = update.key_generation.unwrap_or(member.key_generation);
 }
 
-/// A member was removed while a key was on its way: it may have that one, so another is made.
+/// Restarts a key rotation in progress after a member was removed, because that member may have the new key.
 pub(crate) fn handle_member_removed(tables: &mut Overlay<'_>) -> Result<(), TableError> {
     let mut row = row(tables)?;
     if let Some(key) = row.key.as_mut().filter(|key| key.generation > 0) {

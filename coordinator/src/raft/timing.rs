@@ -1,38 +1,43 @@
-//! How long Raft waits: from what disks and the ways between nodes were measured to take.
+//! Adaptive Raft timeouts, derived from measured fsync and round-trip times.
 //!
-//! All waiting hangs on one number, the leader's heartbeat ("beat"); election timeout and lease are multiples of it, so
-//! nodes that hear the same beat wait alike. The leader takes it from the slowest disk and the longest way among the
-//! voters, its heartbeats carry it, and their answers bring the measurements. Openraft lets neither be changed while it
-//! runs, so the shell stretches its clock instead (`node/src/cluster/pace.rs`).
+//! Every timeout is a multiple of one number, the leader's heartbeat interval (the "beat"), so nodes that
+//! have the same beat wait equally long. The leader derives it from the slowest disk and the slowest round
+//! trip among the voters. Heartbeats carry the beat, and their replies carry each node's measurements. A
+//! silent host is given up after 1.6 s on a healthy LAN, and after 8 s at most. openraft fixes its timeouts
+//! at startup, so the node scales openraft's clock instead (`node/src/cluster/raft/scaled_clock.rs`). Safety
+//! does not depend on these timeouts: claims are committed, and timed by the machine's own clock.
 //!
-//! The arithmetic, with a quarter on top for what measuring rounds off:
-//! - An answer to a heartbeat must be back before the next one, or openraft gives it up: a beat is as long as nine of ten
-//!   answers take. One that waits for the follower's disk, or for a host that stood still, may be given up, for the lease is
-//!   eight beats. (By 99 of 100 three pauses made a minute's beat of 0.5 s, and the next silence lasted 6 s.)
-//! - A vote needs two round trips and two synced writes, `R` and `F` for 99 of 100; drawn timeouts lie four beats apart, so
-//!   that candidates seldom tie: `4 beats >= 2 (R + F)`. Openraft waits three beats for a vote, which is one of each, and has
-//!   it then. A tie costs a second election, so for votes the beat is made longer up to a bound only ([`VOTE_MS`]).
-//! - A follower elects after lease and timeout, 12 to 16 beats of silence: eleven heartbeats in a row must be lost. A leader
-//!   whose answers are all late for eight beats stops by itself.
+//! The arithmetic, with a margin of 25% for rounding in the measurements:
+//! - openraft drops a heartbeat's reply that is not back before the next heartbeat, so a beat is as long as
+//!   the 90th percentile of replies. A reply that waits for the follower's disk or for a paused host may be
+//!   dropped, because the lease lasts eight beats. (With the 99th percentile, three pauses would raise the
+//!   beat to 0.5 s for a minute, and the next fail-over would take 6 s.)
+//! - A vote needs two round trips and two synced writes, whose 99th percentiles are `R` and `F`. Random
+//!   election timeouts span four beats, so that candidates seldom tie: `4 beats >= 2 (R + F)`. openraft waits
+//!   three beats for a vote, which is enough for the one round trip and one write that it takes. A tie only
+//!   costs a second election, so votes lengthen the beat only up to [`MAX_VOTE_BEAT_MS`].
+//! - A follower starts an election after the lease plus the timeout: 12 to 16 beats of silence, or eleven
+//!   lost heartbeats in a row. A leader whose replies are all late for eight beats stops by itself.
 //!
-//! Never: asks a clock, or follows a single slow write.
+//! This module reads no clock, and never reacts to a single slow write.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_proto::id::{Millis, NodeId};
 
-/// Of a healthy LAN with disks that sync in less than 160 ms: a silent host is given up after 1.2 to 1.6 s. Openraft drops
-/// answers that take longer than a beat, and a leader that had none for eight beats falls silent itself; six busy loops
-/// beside three nodes on two cores did not upset this, and take some 100 ms away from a process at once.
+/// The beat on a healthy LAN whose disks sync in less than 160 ms: a silent host is given up after 1.2 to
+/// 1.6 s. openraft drops replies that take longer than a beat, and a leader without a reply for eight beats
+/// stops sending. This value withstood six busy loops beside three nodes on two cores, which pause a process
+/// for some 100 ms at a time.
 pub const MIN_BEAT_MS: u64 = 100;
-/// For the sake of votes, which wait for disks, the beat is never longer: 2.4 s of silence. Slower disks do not make
-/// elections, they make them last longer, and `doctor` says so. (Where one heartbeat's answer in ten waits for a disk, that
-/// counts as way.)
+/// The longest beat that is chosen for the sake of votes, which wait for disks: 2.4 s of silence. Slower
+/// disks cause no elections but make them last longer, and `doctor` reports that. (If one heartbeat reply in
+/// ten waits for a disk, that counts as round-trip time.)
 pub const MAX_VOTE_BEAT_MS: u64 = 150;
-/// Of ways on which an answer takes half a second: 8 s of silence.
+/// The longest beat, for links on which a reply takes half a second: 8 s of silence.
 pub const MAX_BEAT_MS: u64 = 500;
-/// As long as nothing is measured.
+/// The beat while nothing has been measured.
 pub const DEFAULT_BEAT_MS: u64 = MIN_BEAT_MS;
 
 /// Timeouts in beats: the shortest and the longest that is drawn; a lease is as long as the latter.
@@ -40,12 +45,12 @@ pub const ELECTION_BEATS: (u64, u64) = (4, 8);
 
 /// What is measured counts for one to two of these, milliseconds: enough for 150 renewals of a claim.
 const WINDOW_MS: u64 = 150_000;
-/// Fewer tell nothing of the slowest hundredth.
+/// Fewer samples than this give no 99th percentile.
 const MIN_SAMPLES: u32 = 100;
-/// So long must a shorter beat have been enough, milliseconds, before it is shortened.
+/// How long a shorter beat must have sufficed before the beat is shortened, in milliseconds.
 const SHORTEN_AFTER_MS: u64 = 60_000;
 
-/// The longest silence of a dead host, milliseconds, before its followers ask for votes.
+/// The longest time that followers wait for a dead host before they request votes, in milliseconds.
 pub fn max_silence_ms(beat_ms: u64) -> u64 {
     beat_ms * 2 * ELECTION_BEATS.1
 }
@@ -55,8 +60,8 @@ pub fn turn_ms(beat_ms: u64) -> u64 {
     beat_ms * 6 / 5
 }
 
-/// How lately who takes the leadership over must have been heard, milliseconds: five heartbeats. Taking it over takes as
-/// long at most, its election included; then another is tried.
+/// Timeout of a leadership transfer, election included, in milliseconds: five heartbeats. Then another node
+/// is tried. The successor must also have been heard within this time.
 pub fn transfer_timeout_ms(beat_ms: u64) -> u64 {
     5 * beat_ms
 }
@@ -68,7 +73,7 @@ pub fn beat_ms(fsync_us: u64, way: RttPercentiles) -> u64 {
     vote.max(with_margin(way.p90_us)).clamp(MIN_BEAT_MS, MAX_BEAT_MS)
 }
 
-/// How long the answers of a peer take.
+/// Round-trip times to a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RttPercentiles {
     /// Nine of ten take no longer, microseconds.
@@ -83,7 +88,7 @@ impl RttPercentiles {
     }
 }
 
-/// A beat that somebody said, within bounds; 0 is not known.
+/// Clamps a reported beat to the allowed range; 0 means unknown.
 pub fn clamp_beat_ms(beat_ms: u64) -> u64 {
     beat_ms.clamp(MIN_BEAT_MS, MAX_BEAT_MS)
 }
@@ -91,7 +96,7 @@ pub fn clamp_beat_ms(beat_ms: u64) -> u64 {
 /// Buckets of a histogram: four an octave from 64 us on, the last from 57 s.
 const BUCKETS: usize = 80;
 
-/// A histogram of how long something took, of the last two to five minutes: 640 octets.
+/// A histogram of the latencies of the last two to five minutes. It takes 640 bytes.
 #[derive(Clone, Debug)]
 pub struct LatencyHistogram {
     lately: [u32; BUCKETS],
@@ -119,7 +124,7 @@ fn end_of(bucket: usize) -> u64 {
 }
 
 impl LatencyHistogram {
-    /// It took so long.
+    /// Records one sample.
     pub fn record(&mut self, took: Duration, now: Millis) {
         self.rotate_window(now);
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
@@ -157,7 +162,7 @@ impl LatencyHistogram {
     }
 }
 
-/// What one node measured, and what others told it of themselves.
+/// This node's latency measurements, and the fsync times that its peers reported.
 #[derive(Clone, Debug, Default)]
 pub struct LatencyTracker {
     fsync: LatencyHistogram,
@@ -170,7 +175,7 @@ struct PeerLatency {
     fsync_us: u64,
 }
 
-/// Of one node; 0 is not known.
+/// The 99th-percentile latencies of one node; 0 means unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeLatency {
     /// 99 of 100 synced writes took no longer.
@@ -205,7 +210,7 @@ impl LatencyTracker {
         NodeLatency { fsync_us: self.fsync.percentile_us(99, now).unwrap_or(0), rtt_us: 0 }
     }
 
-    /// Of a peer.
+    /// A peer's latencies.
     pub fn of_peer(&mut self, peer: NodeId, now: Millis) -> NodeLatency {
         let rtt_us = self.rtt(peer, now).map_or(0, |way| way.p99_us);
         NodeLatency { fsync_us: self.peers.get(&peer).map_or(0, |peer| peer.fsync_us), rtt_us }
@@ -216,15 +221,16 @@ impl LatencyTracker {
         Some(RttPercentiles { p90_us: rtt.percentile_us(90, now)?, p99_us: rtt.percentile_us(99, now)? })
     }
 
-    /// A peer that acknowledged nothing for so long is dead for planning, milliseconds: fifteen heartbeats, about as long as a
-    /// silent leader is waited for. Of the beat that its own way asks for, where that is longer than the one in force: learners
-    /// have no say in it, and openraft drops the answers of a distant one.
+    /// A peer that has acknowledged nothing for this many milliseconds counts as dead for planning: fifteen
+    /// heartbeats, about as long as followers wait for a silent leader. If the peer's own round-trip time
+    /// needs a longer beat than the one in force, that beat is used: learners do not influence the beat, and
+    /// openraft drops the replies of a distant one.
     pub fn peer_timeout_ms(&mut self, peer: NodeId, in_force_ms: u64, now: Millis) -> u64 {
         15 * self.rtt(peer, now).map_or(0, |way| beat_ms(0, way)).max(in_force_ms)
     }
 
-    /// The beat for these peers and this node: the slowest disk and the longest way; peers that answer nobody don't
-    /// count. `None` where nothing is known.
+    /// The beat that these peers and this node need, from the slowest disk and the slowest round trip. Peers
+    /// that do not reply are ignored. `None` if nothing has been measured.
     pub fn target_beat_ms(&mut self, peers: impl IntoIterator<Item = NodeId>, now: Millis) -> Option<u64> {
         let mut slowest = self.own(now).fsync_us;
         let mut longest: Option<RttPercentiles> = None;
@@ -237,8 +243,8 @@ impl LatencyTracker {
     }
 }
 
-/// The beat in force on one node: at once longer, but not more than twice at a time, so that followers hear of it before
-/// they miss a heartbeat; shorter only after a while in which that was enough.
+/// The beat in force on one node. It grows at once, but at most doubles per step, so that followers learn of
+/// it before they miss a heartbeat. It shrinks only after a shorter beat has sufficed for a while.
 #[derive(Clone, Copy, Debug)]
 pub struct HeartbeatTuner {
     beat_ms: u64,
@@ -261,7 +267,7 @@ impl HeartbeatTuner {
         *self = HeartbeatTuner::new(beat_ms);
     }
 
-    /// This node leads, and measured that it should be so; asked about once a second.
+    /// Moves towards the beat that this node, as the leader, measured. Called about once a second.
     pub fn handle_target(&mut self, wanted: Option<u64>, now: Millis) {
         let Some(wanted) = wanted else { return };
         if wanted > self.beat_ms {
@@ -274,7 +280,8 @@ impl HeartbeatTuner {
         }
     }
 
-    /// Nobody leads, as far as this node knows: it waits longer where its own measurements say so, and never less.
+    /// Called while this node knows no leader: lengthens the beat if its own measurements ask for that, and
+    /// never shortens it.
     pub fn handle_leaderless(&mut self, wanted: Option<u64>) {
         let longer = wanted.unwrap_or(0).min(2 * self.beat_ms).max(self.beat_ms);
         *self = HeartbeatTuner { beat_ms: longer, calm_since: None };

@@ -1,8 +1,12 @@
-//! The cluster version: what all members know how to apply, committed, so that nodes can be upgraded one by one.
+//! The committed cluster version, which makes rolling upgrades possible.
 //!
-//! A program knows versions up to its own (`quire_proto::CLUSTER_VERSION`). The cluster's rises when every member knows
-//! a later one, and never falls; what came with a version is used only from then on. So no entry of the log is read by
-//! a node that does not understand it, and a program that is too old for the cluster is refused at the door.
+//! A program knows the versions up to its own (`quire_proto::CLUSTER_VERSION`). The cluster's version rises
+//! when every member knows a later one, and never falls.
+//!
+//! Invariant: no node reads a log entry that it does not understand. What a release adds is used only once
+//! the committed version says that every member knows it. A program that is too old for the cluster is
+//! refused when it joins or starts. Clusters from before the first release ([`MIN_CLUSTER_VERSION`]) are
+//! refused, so `apply` has no older rules.
 
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Member, Meta, Upgrade};
@@ -11,13 +15,15 @@ use crate::store::outcome::{audit, refuse};
 use crate::store::rows;
 use crate::store::tables::{Overlay, TableError};
 
-/// The oldest version that a cluster may have, that of the first release. What comes with a later one gets a constant here,
-/// and those who write or apply it compare the committed version with that. So do those who check settings, for each key
-/// that is new: a node that cannot read the settings goes on by the former ones, and contacts what only the new ones
-/// exclude. And `Upgrade` fills what rows have only from then on, for nobody applies the settings anew because of it.
+/// The oldest version that a cluster may have: that of the first release.
+///
+/// A feature of a later version gets a constant here, and the code that proposes or applies it compares the
+/// committed version with that constant. Settings validation does the same for each new key: a node that
+/// cannot read the settings keeps the previous ones, and would contact what only the new ones exclude.
+/// `Upgrade` fills in the row fields that the version adds, because an upgrade does not reapply the settings.
 pub const MIN_CLUSTER_VERSION: u32 = 8;
 
-/// The version that the cluster may go to, when that is a later one than it has.
+/// The latest version that all members know, if that is later than the cluster's.
 pub fn next_version(meta: &Meta, members: &[Member]) -> Option<u32> {
     let known = members.iter().map(|member| member.cluster_version).min()?;
     (known > meta.cluster_version).then_some(known)

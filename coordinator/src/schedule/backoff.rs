@@ -1,4 +1,4 @@
-//! How long to wait before trying again. The caller draws the jitter; nothing here is random.
+//! Exponential backoff with jitter. The caller supplies the random number.
 
 /// Delays that double from a first one up to a longest one.
 #[derive(Clone, Debug, PartialEq, Eq)]

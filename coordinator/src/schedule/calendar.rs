@@ -1,8 +1,10 @@
-//! When sweeps begin: `Mon,Thu 02:00`, `daily 02:00` or `every 6h`, always in UTC.
+//! The sweep schedule (`Mon,Thu 02:00`, `daily 02:00` or `every 6h`), and the rule for when a sweep is due.
 //!
-//! A schedule names moments ("slots"); it never waits and never asks what time it is. Days are UTC so
-//! that nodes in different time zones, and a node whose zone changes, agree on every slot. What else makes a sweep due
-//! is decided here, too ([`Sweeps`]): for the node that makes it and for people who ask.
+//! A schedule names moments ("slots"); it never waits and never reads a clock. It is always in UTC, so that
+//! nodes in different time zones, and a node whose time zone changes, agree on every slot.
+//!
+//! `SweepState` adds the other reasons for a sweep: a request, an unfinished sweep, a new unit, or a new
+//! owner of a unit where nothing was found. The scheduler and the progress display both use it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -59,7 +61,7 @@ impl Schedule {
         Ok(Schedule(Kind::Weekly { days, minute }))
     }
 
-    /// How many slots a day has in the mean.
+    /// The mean number of slots in a day.
     pub fn slots_per_day(&self) -> f64 {
         match &self.0 {
             Kind::Weekly { days, .. } => days.iter().filter(|day| **day).count() as f64 / 7.0,
@@ -147,7 +149,8 @@ impl LatestSweep {
     }
 }
 
-/// When the owner of a unit looks there itself (`planner::first_look`).
+/// The deadline by which a new owner sweeps a unit where the last sweep found nothing
+/// (`planner::first_sweep`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FirstSweep {
     /// Since when it has the unit: a sweep that began earlier was another's.
@@ -156,7 +159,7 @@ pub struct FirstSweep {
     pub at: Millis,
 }
 
-/// What is known of a unit's sweeps.
+/// What is known of a unit's sweeps, as far as it decides when the next one is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SweepState {
     /// When the last whole one began; 0 for never.
@@ -167,7 +170,7 @@ pub(crate) struct SweepState {
     pub(crate) asked: Millis,
     /// The request that was answered last, by the same clock.
     pub(crate) answered: Millis,
-    /// Where the last whole one found nobody.
+    /// Set if the last complete sweep found nothing.
     pub(crate) first_sweep: Option<FirstSweep>,
 }
 
@@ -200,7 +203,7 @@ impl SweepState {
         SweepState::new(Millis(row.swept_at_ms), latest, Millis(row.asked_at_ms), planner::first_sweep(row))
     }
 
-    /// When the next one is due.
+    /// When the next sweep is due.
     pub(crate) fn next_due(&self, schedule: &Schedule) -> Millis {
         match () {
             () if self.asked > self.last && self.asked != self.answered => Self::ASKED,
@@ -216,8 +219,8 @@ impl SweepState {
     }
 }
 
-/// Notes that a sweep is wanted, at the leader's time `at_ms`. One that ended in the future, by a calendar that has been set right
-/// since, would pass for the answer.
+/// Records a request for a sweep at the leader's time `at_ms`. Future sweep times, from a wall clock that has
+/// since been corrected, are moved back: they would pass for the answer to this request.
 pub(crate) fn request_sweep(unit: &mut UnitRow, at_ms: u64) {
     unit.asked_at_ms = at_ms;
     let begun = unit.sweep.iter_mut().filter(|sweep| sweep.finished).map(|sweep| &mut sweep.started_at_ms);

@@ -1,8 +1,18 @@
-//! How far a sweep of one unit has come, so that whoever owns the unit next goes on and misses nobody.
+//! Per-address progress of a unit's sweep, so that the unit's next owner can resume it without missing a
+//! device.
 //!
-//! Addresses are done in any order, and a printer is done only when its reading is reported; so this is one bit an
-//! address, set when nothing of that address is left to do. It travels in the unit's [`SweepMark`], behind the readings
-//! in the same spool, so it is never committed before them. SNMPv3 users are counted apart and ahead: see [`trial`].
+//! Progress is a bitmap with one bit per address, set when nothing is left to do there; for a printer, that
+//! is after its reading is reported. Addresses finish in any order, so a low watermark would be held back by
+//! one slow printer early in the unit.
+//!
+//! Invariant: a sweep outlives its owner. The bitmap travels in the unit's [`SweepMark`], behind the readings
+//! in the same spool, so if a bit is committed, its reading is too. The next owner probes the remaining
+//! addresses. If a node dies, at most [`ADDRESSES_PER_MARK`] finished addresses and those in progress are
+//! probed again. Settings that change how devices are queried start the sweep over.
+//!
+//! Invariant: an SNMPv3 user is tried at most once per device and sweep. Attempts are counted separately, and
+//! `Command::Trial` is committed under the grant in force before the packet is sent (`apply_trial`). An
+//! interrupted attempt is not repeated in that sweep: losing one is better than locking the user out.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -18,11 +28,12 @@ use crate::state::events::{EVENT_RETENTION_MS, IdAllocator};
 use crate::store::outcome::refuse;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 
-/// A mark is due after so many addresses, so a /24 costs the log some six entries, and a take-over asks at most so
-/// many addresses again that were done, besides those that were being asked.
+/// A mark is due after this many addresses. So a /24 costs the log some six entries, and a take-over repeats
+/// at most this many finished addresses, besides those in progress.
 pub const ADDRESSES_PER_MARK: u32 = 64;
 
-/// A unit holds at most 256 addresses; what holds more than this is not remembered and starts over.
+/// A prefix with more host bits than this gets no bitmap, and its sweep starts over. An ordinary unit holds
+/// at most 256 addresses.
 const MAX_HOST_BITS: u8 = 12;
 
 /// Which addresses of a unit are done with.
@@ -30,7 +41,7 @@ const MAX_HOST_BITS: u8 = 12;
 pub struct Coverage {
     prefix: IpNet,
     covered: Vec<u8>,
-    /// Set since the last mark.
+    /// Bits set since the last mark.
     unreported: u32,
 }
 
@@ -52,8 +63,8 @@ impl Coverage {
         coverage
     }
 
-    /// The address's place in the unit; `None` outside. In a prefix too large for places a mixture of its octets: of
-    /// two that mix alike one may be taken for the other, and then only a trial of a user is left out.
+    /// The address's offset in the unit; `None` outside it. An offset that does not fit in 32 bits is hashed.
+    /// A collision confuses two addresses, which only skips an attempt with an SNMPv3 user.
     pub fn offset_of(&self, ip: IpAddr) -> Option<u32> {
         let number = |ip: IpAddr| match ip {
             IpAddr::V4(ip) => u128::from(u32::from(ip)),
@@ -70,7 +81,7 @@ impl Coverage {
         self.covered.iter().all(|octet| *octet == 0)
     }
 
-    /// True when nothing of this address is left to do.
+    /// Whether nothing is left to do at this address.
     pub fn is_covered(&self, ip: IpAddr) -> bool {
         let Some(place) = self.offset_of(ip) else { return false };
         self.covered.get(place as usize / 8).is_some_and(|octet| octet >> (place % 8) & 1 == 1)
@@ -93,13 +104,13 @@ impl Coverage {
         self.unreported >= ADDRESSES_PER_MARK
     }
 
-    /// What a mark carries; it is taken for reported.
+    /// The bitmap for the next mark. It counts as reported from now on.
     pub fn take_mark(&mut self) -> Vec<u8> {
         self.unreported = 0;
         self.covered.clone()
     }
 
-    /// Takes over what another says of the same sweep.
+    /// Adds what `other` has covered of the same sweep.
     pub fn merge(&mut self, other: &Coverage) {
         if self.prefix == other.prefix {
             self.covered.iter_mut().zip(&other.covered).for_each(|(own, other)| *own |= other);
@@ -116,8 +127,9 @@ pub fn users_tried(row: &UnitRow, started_at_ms: u64, settings_index: u64, place
     row.tried.iter().find(|tried| tried.address == place).map_or(0, |tried| tried.users)
 }
 
-/// Notes SNMPv3 trials before they are made: only whoever has this committed may make them, so a user is tried at most
-/// once at a device in a sweep, however often the unit moves. Refused where the unit is another's by now.
+/// Records attempts with SNMPv3 users before they are made. Only the node whose command commits may make
+/// them, so a user is tried at most once per device and sweep, however often the unit moves. Refused if the
+/// unit has another owner by now.
 pub(crate) fn apply_trial(tables: &mut Overlay<'_>, trial: &Trial) -> Result<Answer, TableError> {
     let Some(mut unit) = tables.row::<UnitRow>(Table::Units, trial.unit.as_bytes())? else {
         return Ok(refuse(format!("no unit `{}`", trial.unit)));
@@ -147,11 +159,13 @@ pub(crate) fn apply_trial(tables: &mut Overlay<'_>, trial: &Trial) -> Result<Ans
     Ok(Answer::Done(true))
 }
 
-/// Addresses of a unit that are told of as long as events are kept: all of a /24, the first ones of an IPv6 prefix.
+/// How many addresses of a unit get a `needs-credentials` event within the time that events are kept: all of
+/// a /24, and the first ones of an IPv6 prefix.
 const MAX_REPORTED_REFUSALS: usize = 256;
 
-/// Tells who is there and lets nobody in: once for each address while events are kept, however many sweeps meet it, and
-/// anew when a sweep was asked for, as new credentials do.
+/// Emits an event for a responder that refuses all credentials. Each address gets one within the time that
+/// events are kept, however many sweeps meet it, and another after a sweep was requested, as it is by new
+/// credentials.
 pub(crate) fn record_refusal(
     tables: &mut Overlay<'_>,
     (node, clerk): (NodeId, &mut IdAllocator),
@@ -188,7 +202,8 @@ pub(crate) fn record_refusal(
     Ok(())
 }
 
-/// The addresses of a unit that events told of because they let nobody in; none of a prefix too large for places.
+/// The addresses of a unit that were reported for refusing all credentials. Empty for a prefix that is too
+/// large for a bitmap.
 pub fn refusing_addresses(unit: &UnitRow) -> Vec<IpAddr> {
     let small = |prefix: &IpNet| prefix.max_prefix_len() - prefix.prefix_len() <= MAX_HOST_BITS;
     let Some(prefix) = unit.prefix.parse::<IpNet>().ok().filter(small) else { return Vec::new() };

@@ -1,4 +1,4 @@
-//! How far the sweeps are, for people: what is due, what of it is done, and about how long the rest takes.
+//! Sweep progress for display: what is due, how much of it is done, and an estimate of the remaining time.
 
 use ipnet::IpNet;
 use quire_proto::id::{Millis, UnitId};
@@ -10,7 +10,7 @@ use crate::planner::ip_set::IpSet;
 use crate::schedule::calendar::{Schedule, SweepState};
 use crate::settings::{DiscoverySettings, Segment};
 
-/// Sweeps that are due or under way, together.
+/// The combined progress of sweeps that are due or running.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SweepProgress {
     /// Units to sweep.
@@ -28,7 +28,7 @@ pub fn is_due(row: &UnitRow, schedule: &Schedule, now: Millis) -> bool {
     SweepState::of(row).next_due(schedule) <= now
 }
 
-/// How far the sweeps of these units are, all of which are due.
+/// The combined progress of these units' sweeps, all of which are due.
 pub fn summarize<'a>(
     due: impl IntoIterator<Item = &'a UnitRow>,
     discovery: &DiscoverySettings,

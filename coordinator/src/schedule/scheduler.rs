@@ -1,17 +1,23 @@
 //! One node's scheduler: which of its units to sweep next and which of its devices to read.
 //!
-//! The shell tells it what the tables say (`set_units`, `set_unit`, `set_device`, `remove_device`), starts each
-//! [`Task`] that `poll` answers, reports how it ended with `handle_done`, `handle_silent`, `handle_failed` or
-//! `handle_stopped`, and polls again at `poll_timeout`. At most so many sweeps and so many reads at a time as it was made
-//! for: neither takes the other's places, and on the wire requests go before probes.
+//! The caller passes in what the tables say (`set_units`, `set_unit`, `set_device`, `remove_device`) and
+//! starts each [`Task`] that `poll` returns. It reports the result with `handle_done`, `handle_silent`,
+//! `handle_failed` or `handle_stopped`, and polls again at `poll_timeout`. Sweeps and reads have separate
+//! concurrency limits, so neither starves the other; on the wire, the requests of reads go before probes.
 //!
-//! Reads are spread over the period by a hash of the device's id, the same on every node, so neither a
-//! start nor a take-over makes a herd: what is overdue goes first, oldest first, and after that every
-//! device keeps its own moment in the period. Devices that don't answer are tried less often, but never
-//! more rarely than once a period.
+//! Reads are spread over the period by a hash of the device id, which is the same on every node. So neither a
+//! start nor a take-over causes a thundering herd: overdue reads go first, oldest first, and after that every
+//! device keeps its own moment in the period. Retries of a device that does not answer back off, but it is
+//! still tried at least once a period.
 //!
-//! Memory: about 130 octets a device (13 MB for 100,000). Never: two tasks for one device or unit at
-//! once, a task for a unit that is not this node's.
+//! If a wall clock was ahead and is corrected, nothing waits for the wrong time to come. Work that is due
+//! beyond its next turn is rescheduled from now, and what this node did meanwhile counts as done now. A
+//! request with a future timestamp is served once, and once more when that time has come.
+//!
+//! Memory: only what scheduling needs, about 130 bytes a device (13 MB for 100,000). The node fetches a
+//! device's row when it reads the device.
+//!
+//! Invariant: there are never two tasks at once for one device or unit, and none for another node's unit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,16 +31,16 @@ use crate::schedule::calendar::{FirstSweep, LatestSweep, Schedule, SweepState};
 pub const RETRY_AFTER_MS: u64 = 60_000;
 /// Milliseconds until a sweep that failed is tried again.
 pub const SWEEP_RETRY_AFTER_MS: u64 = 60_000;
-/// Milliseconds until a sweep that an outage was in the way of is made again, and how often it is.
+/// Milliseconds until a sweep that ran into an outage is repeated. `MAX_SWEEP_REPEATS` says how often.
 pub const SWEEP_REPEAT_AFTER_MS: u64 = 3_600_000;
 const MAX_SWEEP_REPEATS: u8 = 2;
 /// How far other nodes' clocks may be ahead of this one's (see `record`): no reason to doubt a time.
 pub const CLOCK_TOLERANCE_MS: u64 = 60_000;
-/// What is read before all whose turn has come: what people asked for, then what is new.
+/// Due times that sort before all scheduled reads: requested reads first, then new devices.
 const DUE_REQUESTED: Millis = Millis(0);
 const DUE_NEW: Millis = Millis(1);
 
-/// A unit of this node as the tables have it.
+/// A unit that this node owns, as the tables have it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnedUnit {
     /// Which.
@@ -47,7 +53,7 @@ pub struct OwnedUnit {
     pub sweep: Option<LatestSweep>,
     /// When somebody asked for a sweep; 0 for never.
     pub asked_at: Millis,
-    /// Where the last sweep found nobody.
+    /// Set if the last sweep found nothing.
     pub first_sweep: Option<FirstSweep>,
 }
 
@@ -65,7 +71,7 @@ impl OwnedUnit {
     }
 }
 
-/// A device of one of this node's units as the tables have it.
+/// A device in one of this node's units, as the tables have it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnedDevice {
     /// Which.
@@ -108,7 +114,7 @@ pub enum Task {
     },
 }
 
-/// How much at a time.
+/// How many tasks of each kind may run at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TaskLimits {
     /// Units swept.
@@ -308,8 +314,9 @@ impl Scheduler {
         self.poll_sweep(now).or_else(|| self.poll_read(now))
     }
 
-    /// Nothing waits longer than until its next turn. What would was stamped by a calendar that was ahead, this
-    /// node's or that of whoever led then, and is taken as of now: else nothing would be read until that time has come.
+    /// Reschedules from now whatever is due later than its next turn. Such times come from a wall clock that
+    /// was ahead, this node's or an earlier leader's. Otherwise nothing would be read until that time had
+    /// come.
     fn clamp_future_times(&mut self, now: Millis) {
         if now < self.polled {
             self.handle_clock_set_back(now);
@@ -335,8 +342,8 @@ impl Scheduler {
         }
     }
 
-    /// This node's calendar was ahead, and was set right: what it did meanwhile it did by now, so that what is asked
-    /// for from now on is newer.
+    /// This node's wall clock was ahead and has been corrected. What it did meanwhile counts as done now, so
+    /// that later requests are newer.
     fn handle_clock_set_back(&mut self, now: Millis) {
         for known in self.units.values_mut() {
             known.finished = known.finished.map(|at| at.min(now));

@@ -1,9 +1,13 @@
-//! SNMPv3 users that an engine has refused: devices lock users, and one with many addresses, as a router, is one engine at
-//! all of them. Whichever node was refused tells the others of its zone, which then do not try the user there in this round
-//! of sweeps. Two nodes that try it at the same moment do not know of each other, and both ask.
+//! Replicated record of the SNMPv3 users that an engine has refused.
 //!
-//! Memory: a row takes some 100 octets, so 100,000 devices that refuse a user take 10 MB. A row of a day ago goes as soon as
-//! one is written shortly before it: so there are hardly more than a day's refusals.
+//! Devices lock users out after failed attempts, and a device with many addresses, such as a router, is the
+//! same engine at all of them. A node that is refused commits the refusal, and the other nodes of its zone
+//! then skip that user at that engine for this round of sweeps. Two nodes that try at the same moment do not
+//! know of each other, and both send.
+//!
+//! Memory: a row takes some 100 bytes, so 100,000 devices that refuse a user take 10 MB. Each write deletes
+//! rows older than a day that directly follow it in key order, so the table holds little more than a day's
+//! refusals.
 
 use prost::Message as _;
 use quire_proto::store::EngineRefusal;
@@ -16,15 +20,15 @@ use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt a
 /// Rows of rounds that began so long before the present one are forgotten. A sweep may take longer than a round.
 const KEEP_MS: u64 = rows::DAY_MS;
 
-/// How many rows behind the one that is written are looked at: more than one, so that old ones get fewer.
+/// How many rows after the written one are checked for expiry: more than one, so that old rows get fewer.
 const PRUNE_SCAN_ROWS: usize = 2;
 
 fn key(refusal: &EngineRefusal) -> Vec<u8> {
     [refusal.zone.as_bytes(), &[0], &refusal.engine, &refusal.user.to_be_bytes()].concat()
 }
 
-/// Why the engine refused the user in the round of `sought` or a later one, under the same settings; `None` where nobody
-/// has told so. The reason in `sought` does not matter.
+/// Why the engine refused the user in the round of `sought` or a later one, under the same settings; `None`
+/// if no node has reported that. The reason in `sought` is ignored.
 ///
 /// # Errors
 /// When the store fails or the row is damaged.
@@ -39,7 +43,7 @@ pub fn refusal_reason(
     Ok(known.filter(stands).map(|known| known.reason))
 }
 
-/// Keeps a refusal. To be told twice, or by two nodes, changes nothing.
+/// Stores a refusal. A repeated report, from the same node or another, changes nothing.
 pub(crate) fn record_refusal(
     tables: &mut Overlay<'_>,
     led_at_ms: u64,

@@ -1,6 +1,6 @@
-//! `[[alert]]` and `[mail]`: what people want to be told of, whom to tell, and through which relay.
+//! The `[[alert]]` and `[mail]` sections: alert rules, their notification targets, and the mail relay.
 //!
-//! Addresses of webhooks carry secrets behind the host: those are sealed, blanked, and never quoted.
+//! The part of a webhook URL after the host is a secret: it is sealed, redacted, and never quoted.
 
 use super::duration_within;
 use super::form::{TomlField, TomlTable};
@@ -20,7 +20,7 @@ pub struct AlertRule {
     pub notify: Vec<NotifyTarget>,
 }
 
-/// Whom an alert is told.
+/// A recipient of an alert's notifications.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotifyTarget {
     /// The Web Admin.
@@ -36,7 +36,7 @@ pub enum NotifyTarget {
     Mail(String),
 }
 
-/// Section `[mail]`: how mail leaves the site.
+/// Section `[mail]`: the relay through which mail leaves the site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MailSettings {
     /// The server that takes it.
@@ -62,13 +62,13 @@ pub enum MailTls {
     Plain,
 }
 
-/// Rules at most: each is judged for every reading.
+/// The most alert rules. Each is evaluated for every reading.
 const MAX_RULES: usize = 100;
-/// Targets of one rule at most.
+/// The most targets of one rule.
 const MAX_TARGETS: usize = 16;
-/// Of a rule's name: it stands in keys, listings and subjects of mails.
+/// Length limit of a rule's name, which appears in keys, listings and mail subjects.
 const MAX_RULE_NAME_BYTES: usize = 100;
-/// `for` at the longest.
+/// The longest `for`: a week.
 const MAX_FOR_MS: u64 = 7 * 86_400_000;
 
 pub(super) fn rules(entries: &TomlField<'_>) -> Vec<AlertRule> {

@@ -1,4 +1,10 @@
-//! What differs between two settings, in words for the operator and the audit log. Names no secret.
+//! Comparison of two settings: the list of changes for the operator and the audit log, and their effect on
+//! sweeps. No message contains a secret.
+//!
+//! New credentials, another port and lifted exclusions start a sweep of everything at once
+//! ([`Settings::needs_resweep`]): the operator who applies them waits for the result, and the next scheduled
+//! sweep may be days away. Settings that change how devices are queried start running sweeps over
+//! ([`Settings::queries_like`]).
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -12,7 +18,8 @@ use super::{
 };
 
 impl Settings {
-    /// True when a sweep under `new` may find, in the same segments, what one under these could not.
+    /// Whether a sweep under `new` may find devices in the same segments that one under these settings could
+    /// not.
     pub fn needs_resweep(&self, new: &Settings) -> bool {
         let (old_d, new_d) = (&self.discovery, &new.discovery);
         let still = |old: &IpNet| new_d.exclude.iter().any(|exclusion| exclusion.contains(old));
@@ -34,7 +41,8 @@ impl Settings {
             || !old_d.exclude.iter().all(still)
     }
 
-    /// True when devices are asked under `new` as under these: sweeps go on then, and no user is tried again.
+    /// Whether `new` queries devices in the same way as these settings. Running sweeps then continue, and no
+    /// SNMPv3 user is tried again.
     pub fn queries_like(&self, new: &Settings) -> bool {
         let (old_d, new_d) = (&self.discovery, &new.discovery);
         (&self.snmp, &old_d.segments, &old_d.exclude) == (&new.snmp, &new_d.segments, &new_d.exclude)

@@ -1,4 +1,8 @@
-//! Who to be when asking devices: SNMP communities and users, and logins of web pages.
+//! The `[[snmp]]` and `[[http_login]]` sections: SNMP communities, SNMPv3 users, and logins for web pages.
+//!
+//! Rows refer to an SNMP credential by number (`Meta.credentials`), so that a device's next owner begins with
+//! the one that worked. A number reveals nothing about the credential, stays the same while the credential is
+//! unchanged, and is never reused. So new settings cost no device its proven user.
 
 use std::net::IpAddr;
 
@@ -85,13 +89,13 @@ impl HttpLogin {
     }
 }
 
-/// What is tried where the settings say nothing.
+/// The credentials that are tried if the settings name none.
 pub(super) fn defaults() -> Vec<SnmpCredential> {
     let public = || Secret::new("public");
     vec![SnmpCredential::V2c(public()), SnmpCredential::V1(public())]
 }
 
-/// The numbers of the credentials in force, by which rows name them, in their order.
+/// The numbers by which rows refer to the current credentials, in the order of the settings.
 pub fn credential_numbers(meta: &Meta, settings: &Settings) -> Vec<u32> {
     match meta.credentials.is_empty() {
         true => (1..).take(settings.snmp.len()).collect(),
@@ -99,7 +103,8 @@ pub fn credential_numbers(meta: &Meta, settings: &Settings) -> Vec<u32> {
     }
 }
 
-/// As `PutSettings.credentials` has them: which of the credentials before, with these numbers, are in new settings, too.
+/// The value of `PutSettings.credentials`: for each credential in `new`, the number that it had in `before`,
+/// or 0 if it is new.
 pub fn kept_credential_numbers(numbers: &[u32], before: &Settings, new: &Settings) -> Vec<u32> {
     let known = |credential: &SnmpCredential| {
         let place = before.snmp.iter().position(|before| before == credential)?;
@@ -108,7 +113,7 @@ pub fn kept_credential_numbers(numbers: &[u32], before: &Settings, new: &Setting
     new.snmp.iter().map(|credential| known(credential).unwrap_or(0)).collect()
 }
 
-/// Gives each credential that is new a number that none had before.
+/// Gives each new credential a number that was never used before.
 pub(crate) fn assign_credential_numbers(meta: &mut Meta, kept: &[u32]) {
     let mut last = kept.iter().copied().fold(meta.credentials_last, u32::max);
     let mut next = || {
@@ -123,7 +128,7 @@ pub(crate) fn assign_credential_numbers(meta: &mut Meta, kept: &[u32]) {
 const MIN_PASS_PHRASE: usize = 8;
 /// usmUserName (RFC 3414 section 5) and vacmContextName (RFC 3415 section 4).
 const MAX_NAME_BYTES: usize = 32;
-/// What the SNMP engine takes (`snmp/credential.rs`).
+/// The longest community that the SNMP engine accepts (`credential.rs` in `quire-snmp`).
 const MAX_COMMUNITY_BYTES: usize = 255;
 
 /// A secret of at least `min` characters; problems never quote it.

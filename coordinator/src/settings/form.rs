@@ -1,5 +1,7 @@
-//! Reading TOML tables as forms: every key is asked for by name, what nobody asked for is a problem,
-//! and every problem knows its line. Never quotes a value that may be a secret.
+//! Strict reader for TOML tables, which collects every problem with its line number.
+//!
+//! The parser takes each key by name, and a key that is left over is a problem. No message quotes a value
+//! that may be a secret.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -8,7 +10,7 @@ use std::ops::RangeInclusive;
 
 use toml::de::{DeTable, DeValue};
 
-/// One thing that is wrong, and how to put it right.
+/// One mistake in the settings, and how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingsProblem {
     /// Counted from 1.
@@ -65,7 +67,7 @@ impl ProblemCollector {
     }
 }
 
-/// A table whose keys are taken out one by one.
+/// A TOML table whose keys are taken out one by one.
 pub(super) struct TomlTable<'a> {
     pub(super) path: String,
     pub(super) at: usize,
@@ -97,7 +99,7 @@ impl<'a> TomlTable<'a> {
         self.fields.remove(key)
     }
 
-    /// Takes a key that must be there.
+    /// Takes a required key, and reports a problem if it is missing.
     pub(super) fn require(&mut self, key: &str, fix: &str) -> Option<TomlField<'a>> {
         let field = self.take(key);
         if field.is_none() {
@@ -123,7 +125,7 @@ impl<'a> TomlTable<'a> {
     }
 }
 
-/// One value.
+/// One TOML value, with its path and position.
 #[derive(Clone)]
 pub(super) struct TomlField<'a> {
     pub(super) path: String,
@@ -151,7 +153,7 @@ impl<'a> TomlField<'a> {
         self.reject(format_args!("expected {wanted}, found {found}"));
     }
 
-    /// See [`Problems`].
+    /// Whether the text is about to be applied; see [`ProblemCollector`].
     pub(super) fn is_new(&self) -> bool {
         self.problems.is_new
     }

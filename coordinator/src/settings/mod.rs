@@ -1,20 +1,23 @@
-//! What operators want, as they write it: the TOML of the contract, checked at the door.
+//! The cluster's settings: types, parser and validation for the TOML described in `docs/settings.md`.
 //!
-//! [`Settings::parse`] is all or nothing: it answers settings without a doubtful value in them, or
-//! every problem with its line. Never quotes a secret.
+//! The submodules parse the larger sections, seal and redact secrets, and describe the changes between two
+//! settings. [`Settings::parse`] is all or nothing: it returns fully valid settings, or every problem with
+//! its line. No message quotes a secret.
 //!
-//! Decisions that the text does not show:
-//! - A prefix with host bits set (`10.1.0.5/16`) is refused: in `exclude` it could mean one or 65,536 addresses.
-//! - A range becomes the fewest prefixes that it consists of, so that nothing behind the settings knows of ranges but
-//!   the sweep, to which all addresses of a range are hosts.
-//! - The same prefix twice in one zone is refused; prefixes that overlap are not: [`crate::planner::units`]
-//!   gives each address once. A segment without a zone of which those with one leave nothing is refused when it is applied
-//!   ([`Settings::parse_new`]): it may have been meant as another network.
-//! - A prefix shorter than /12 needs `{ prefix = "10.0.0.0/8", confirm_large = true }`. IPv6 prefixes
-//!   shorter than /116 are always refused, because nobody can sweep them.
-//! - Without `[[snmp]]` the community is `public`, by v2c, then v1.
-//! - Without `hops` only the segments are searched, not the nodes' own links.
-//! - `accept` (ours): `private` searches found private segments without asking, `ask` none, `all` public ones, too.
+//! Decisions that the TOML does not show:
+//! - A prefix with host bits set (`10.1.0.5/16`) is refused: in `exclude` it could mean one or 65,536
+//!   addresses.
+//! - A range is converted to the fewest prefixes that make it up. After parsing, only the sweep cares about
+//!   ranges: it treats all their addresses as hosts.
+//! - The same prefix twice in one zone is refused. Overlapping prefixes are allowed, because `planner::units`
+//!   assigns each address once. A segment without a zone that is entirely covered by segments with a zone is
+//!   refused when it is applied ([`Settings::parse_new`]): the operator may have meant another network.
+//! - A prefix shorter than /12 needs `{ prefix = "10.0.0.0/8", confirm_large = true }`. IPv6 prefixes shorter
+//!   than /116 are always refused, because they are too large to sweep.
+//! - Without `[[snmp]]`, the community is `public`, tried with v2c and then v1.
+//! - Without `hops`, only the listed segments are swept, not the nodes' own links.
+//! - `accept` says which found segments are swept without asking: `private` ones, none (`ask`), or public
+//!   ones too (`all`).
 
 use std::fmt;
 
@@ -151,7 +154,7 @@ impl fmt::Display for BadSettings {
     }
 }
 
-/// A settings text larger than this is a mistake; the whole of it goes through the log.
+/// Size limit of the settings text, all of which goes through the log. A larger text is a mistake.
 pub const MAX_SETTINGS_BYTES: usize = 1 << 20;
 /// Further away than this nobody looks for printers (and no TTL of a LAN device returns).
 pub const MAX_HOPS: u32 = 32;
@@ -159,13 +162,13 @@ pub const MAX_HOPS: u32 = 32;
 const MAX_RATE: u32 = 1_000_000;
 const SECOND_MS: u64 = 1_000;
 const DAY_MS: u64 = 86_400 * SECOND_MS;
-/// The contract's floor of `metering.every`.
+/// The minimum of `metering.every` (`docs/settings.md`).
 const MIN_EVERY_MS: u64 = 10 * SECOND_MS;
 /// LPD and JetDirect, which has one for each of up to three printers, print whatever arrives: nothing may ever open them.
 pub const PRINTING_PORTS: [u16; 4] = [515, 9100, 9101, 9102];
 
 impl Settings {
-    /// Reads the TOML of the contract. Secrets may be clear or sealed.
+    /// Parses the TOML described in `docs/settings.md`. Secrets may be clear or sealed.
     ///
     /// # Errors
     /// Names every line with a problem, the key, and what to write instead.
@@ -225,7 +228,7 @@ impl Default for Settings {
     }
 }
 
-/// The text of a file that people write: settings, or a profile.
+/// Decodes a file that an operator wrote: settings, or a profile.
 ///
 /// # Errors
 /// Names the first line that is not UTF-8.
@@ -291,7 +294,7 @@ fn settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Setting
     settings
 }
 
-/// Puts a value in its place when the key is there and right; a wrong one is already noted.
+/// Stores the value if the key was present and valid. An invalid one has already been reported.
 fn set_if_some<T>(place: &mut T, value: Option<T>) {
     if let Some(value) = value {
         *place = value;
@@ -336,7 +339,7 @@ fn zone(text: &str) -> Result<String, String> {
     }
 }
 
-/// A duration within bounds.
+/// A parser for a duration within these bounds.
 fn duration_within(min_ms: u64, max_ms: u64) -> impl FnOnce(&str) -> Result<u64, String> {
     move |text| match parse_duration_ms(text)? {
         ms if ms < min_ms => {
@@ -406,10 +409,10 @@ const DURATION_UNITS: [(&str, u64); 5] = [
     ("ms", 1),
 ];
 
-/// `10s`, `5m`, `1h30m`, `42d`, `250ms`: whole numbers with units.
+/// Parses whole numbers with units: `10s`, `5m`, `1h30m`, `42d`, `250ms`.
 ///
 /// # Errors
-/// In words, with an example.
+/// A message with an example.
 pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
     let bad = || format!("`{text}` is not a duration: write one such as 10s, 5m, 1h or 42d");
     let mut rest = text.trim();
@@ -430,7 +433,7 @@ pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
     Ok(total)
 }
 
-/// The shortest way to write a duration: `1h30m`.
+/// Formats a duration in its shortest form, such as `1h30m`.
 pub fn format_duration_ms(mut ms: u64) -> String {
     let mut out = String::new();
     for (name, unit_ms) in DURATION_UNITS {

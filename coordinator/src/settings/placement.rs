@@ -1,4 +1,4 @@
-//! `[[placement]]`: which node an operator wants, or does not want, to work on a part of the network.
+//! The `[[placement]]` section, which pins a part of the network to a node or forbids nodes there.
 
 use ipnet::IpNet;
 use quire_proto::id::ANY_ZONE;
@@ -21,7 +21,7 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Whether it is one for the unit of a zone.
+    /// Whether it applies to this unit of a zone.
     pub fn applies_to(&self, zone: &str, unit: IpNet) -> bool {
         (self.zone == ANY_ZONE || self.zone == zone) && self.segment.contains(&unit)
     }

@@ -1,8 +1,11 @@
-//! Secrets inside settings: the type that hides them, and the transformations of the TOML that seal
-//! them before they enter a command, open them on a node, and blank them for people.
+//! Secrets in the settings: the [`Secret`] type, and the functions that seal, open and redact them in the
+//! TOML.
 //!
-//! The transformations work on the text itself, so comments and layout survive. Never logs, prints or
-//! quotes what it handles.
+//! The functions edit the text itself, so comments and layout survive. They never log, print or quote a
+//! secret.
+//!
+//! Invariant: communities and passwords are sealed with the cluster key before they enter a command, so the
+//! log, snapshots and RocksDB hold none in clear.
 
 use std::fmt;
 
@@ -12,9 +15,9 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 use super::form::ProblemCollector;
 use super::{BadSettings, syntax_error};
 
-/// What `settings show` prints instead of a secret, and what no secret may be.
+/// What `settings show` prints instead of a secret. No secret may have this value.
 pub(super) const REDACTED: &str = "…";
-/// What sealed secrets start with.
+/// The prefix of a sealed secret.
 pub(super) const SEALED_PREFIX: &str = "sealed:";
 
 /// A text that must not be seen: wiped on drop, blank in Debug output.
@@ -47,7 +50,7 @@ const SECRET_KEYS: [(&str, &[&str]); 4] = [
     ("alert", &["notify"]),
 ];
 
-/// What a webhook's address begins with; what follows its host is the secret.
+/// The prefix of a webhook target. The part after its host is the secret.
 const WEBHOOK_PREFIX: &str = "webhook:";
 
 /// Replaces every secret that is not sealed yet by what `seal` makes of it, which must start with `sealed:`.
@@ -118,7 +121,7 @@ fn replace(text: &str, change: &mut SecretRewrite<'_>) -> Result<String, BadSett
     Ok(out)
 }
 
-/// One secret of a text.
+/// The location and value of one secret in a text.
 struct SecretSpan<'a> {
     path: String,
     /// Of the whole value.

@@ -1,4 +1,4 @@
-//! What `segments` names, and the ways to write addresses: a prefix, one address, or a range.
+//! The `segments` list, and the three notations for addresses: a prefix, a single address, or a range.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -13,7 +13,7 @@ use crate::discovery::routers::MIN_V4_PREFIX_LEN;
 use crate::planner;
 use crate::planner::ip_set::IpSet;
 
-/// More IPv4 addresses than this must be meant.
+/// A segment with more IPv4 addresses than this needs `confirm_large`.
 const MAX_UNCONFIRMED_ADDRESSES: u64 = 1u64 << (32 - MIN_V4_PREFIX_LEN);
 /// The usual IPv4 subnet.
 const V4_SUBNET: u8 = 24;
@@ -38,25 +38,26 @@ impl Segment {
         }
     }
 
-    /// True for a unit of a range, which has no network and no broadcast address: all in it are hosts.
+    /// Whether this segment is part of a range and contains the unit. A range has no network or broadcast
+    /// address: all its addresses are hosts.
     pub(crate) fn is_range_containing(&self, zone: &str, unit: &IpNet) -> bool {
         self.range.is_some() && self.zone == zone && self.prefix.contains(unit)
     }
 }
 
 impl DiscoverySettings {
-    /// Whether one of the ranges has the unit: see [`Segment::is_range_of`].
+    /// Whether one of the ranges contains the unit, so that all of the unit's addresses are hosts.
     pub fn is_in_range(&self, zone: &str, unit: &IpNet) -> bool {
         self.segments.iter().any(|part| part.is_range_containing(zone, unit))
     }
 
-    /// The segments as the text names them: the parts of a range together.
+    /// The segments as the text lists them, with the prefixes of one range grouped together.
     pub fn entries(&self) -> impl Iterator<Item = &[Segment]> {
         let same = |a: &Segment, b: &Segment| a.range.is_some() && (a.range, &a.zone) == (b.range, &b.zone);
         self.segments.chunk_by(same)
     }
 
-    /// Of [`Discovery::named`] those without a zone of which segments with one leave nothing.
+    /// Those [`Self::entries`] without a zone that segments with a zone cover entirely.
     pub fn shadowed_entries(&self) -> Vec<&[Segment]> {
         let zoned = zoned(&self.segments);
         self.entries().filter(|parts| is_shadowed(parts, &zoned)).collect()
@@ -115,7 +116,7 @@ pub(super) fn read(list: &TomlField<'_>, problems: &ProblemCollector) -> Vec<Seg
     segments
 }
 
-/// The prefixes with a zone: which items of the list name them, in which zones.
+/// For each prefix with a zone: the list items that name it, and their zones.
 type ZonedPrefixes<'n> = BTreeMap<IpNet, Vec<(usize, &'n str)>>;
 
 /// Who takes something of a prefix: those within it, and those around it.
@@ -129,7 +130,8 @@ fn overlapping<'m, 'n>(
     within.map(|(_, items)| items).chain(around.filter_map(move |net| takers.get(&net))).flatten()
 }
 
-/// The same network may be meant, or another one that nobody would read any more.
+/// Refuses entries without a zone that segments with a zone cover entirely. The operator may mean the same
+/// network, or another one that no node would read any more.
 fn refuse_shadowed(named: &[(TomlField<'_>, Vec<Segment>)], problems: &ProblemCollector) {
     let zoned = zoned(named.iter().flat_map(|(_, parts)| parts));
     let mut takers = ZonedPrefixes::new();
@@ -234,7 +236,7 @@ pub(super) fn prefixes(text: &str) -> Result<Vec<IpNet>, String> {
     whole.map_or_else(|| to_prefixes(text, range), |prefix| Ok(vec![prefix]))
 }
 
-/// A prefix, one address, or a range in the fewest prefixes.
+/// A prefix, a single address or a range, as the fewest possible prefixes.
 fn to_prefixes(text: &str, range: Option<(Ipv4Addr, Ipv4Addr)>) -> Result<Vec<IpNet>, String> {
     match range {
         Some((first, last)) => Ok(Ipv4Subnets::new(first, last, 0).map(IpNet::V4).collect()),

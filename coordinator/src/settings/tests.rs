@@ -1,4 +1,5 @@
-//! The contract's example is read as it stands; every mistake is answered with its line.
+//! Tests of the settings parser: a full example in the format of `docs/settings.md` parses, and every mistake
+//! is reported with its line.
 
 use super::*;
 use proptest::prelude::*;

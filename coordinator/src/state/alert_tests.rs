@@ -1,4 +1,5 @@
-//! What rules come to: the same open alerts whoever led and whatever got lost, and nobody told twice.
+//! Tests of alerts in the state machine: the same alerts are open whichever node led and whichever proposals
+//! were lost, and no target is notified twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,4 @@
-//! What the state machine promises about devices: the same in whatever order they were seen, decisions that
-//! can be taken back, values that stay as they were typed.
+//! Tests of device identity in the state machine: independence of order, undoing decisions, and overrides.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +19,7 @@ mod events;
 mod merged_meters;
 mod unchanged;
 
-/// One sighting; which node tells it follows from the time, and it is told late, so that its time counts.
+/// One sighting. Its time determines the reporting node. It is submitted late, so that its own time counts.
 #[derive(Clone, Debug)]
 struct TestSighting {
     serial: Option<u8>,
@@ -86,7 +85,7 @@ fn picture(world: &StateFixture) -> BTreeSet<(Vec<String>, String, u64, Vec<u8>)
     devices.collect()
 }
 
-/// Devices, whose faces are, open cases, the unit, and who lives where.
+/// Devices, the device of each face, open review cases, the unit, and the address assignments.
 type IdentityState =
     (Vec<DeviceRow>, Vec<(String, String)>, Vec<ReviewRow>, UnitRow, Vec<crate::store::tables::RawRow>);
 

@@ -1,4 +1,11 @@
-//! What the others are told: events of devices for the site's people; for the Web Admin who is who, and who is silent.
+//! Device events for the site's operators, and device updates for the Web Admin.
+//!
+//! An update (`DeviceNews`) carries a device's identity, and changes that no reading reports, such as going
+//! offline. It names all faces of the device, so that the Web Admin can reassign readings by face.
+//!
+//! Invariant: after a rollback of either side, both list the same devices. The Web Admin is sent all devices,
+//! a page with each claim renewal: at enrolment, after a recovery, and when it has entries or prefers a claim
+//! that this log never had.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -11,19 +18,19 @@ use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt as _, key_after};
 use crate::upstream::outbox;
 
-/// Events older than this go: a quarter, so that a billing period can be looked into.
+/// Events are kept for a quarter of a year, so that a billing period can be investigated.
 pub(crate) const EVENT_RETENTION_MS: u64 = 92 * 24 * 3_600_000;
 
-/// At some 200 octets each, with the key by which its device has it: 200 MB. Beyond, the oldest go sooner.
+/// About 200 bytes each with the per-device index key: 200 MB. Beyond this, the oldest are dropped early.
 pub(crate) const MAX_EVENTS: u64 = 1_000_000;
 
-/// Old events dropped with one entry of the log, beside twice as many as it made.
+/// Old events that one log entry may drop, in addition to twice the number that it created.
 const PRUNE_BATCH: usize = 8;
 
-/// Devices told of with one entry of the log where all are, at some 2 KB each: 100,000 within seven minutes.
+/// Devices sent per log entry during a resync, at about 2 KB each: 100,000 within seven minutes.
 const RESYNC_BATCH: usize = 256;
 
-/// Numbers what one entry of the log makes.
+/// Numbers the ids and events that one log entry creates.
 pub(crate) struct IdAllocator {
     pub(crate) index: u64,
     pub(crate) at_ms: u64,
@@ -36,13 +43,13 @@ impl IdAllocator {
         IdAllocator { index, at_ms, minted: 0, events: 0 }
     }
 
-    /// Index and ordinal of the next thing that is minted.
+    /// The log index and ordinal for the next new id.
     pub(crate) fn next_id(&mut self) -> (u64, u16) {
         self.minted = self.minted.saturating_add(1);
         (self.index, self.minted - 1)
     }
 
-    /// Keeps an event.
+    /// Stores an event.
     pub(crate) fn put_event(&mut self, tables: &mut Overlay<'_>, event: &EventRow) {
         let key =
             [&event.at_ms.to_be_bytes()[..], &self.index.to_be_bytes(), &self.events.to_be_bytes()].concat();
@@ -52,7 +59,8 @@ impl IdAllocator {
     }
 }
 
-/// Counts the events that an entry of the log made, and drops a few that are too old or too many. Call at its end.
+/// Counts the events that a log entry created, and drops a few that are too old or over the limit. Call at
+/// the end of the entry.
 pub(crate) fn count_and_prune(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -75,7 +83,7 @@ pub(crate) fn count_and_prune(
     Ok(())
 }
 
-/// Tells the Web Admin all about a device.
+/// Queues a full update of a device for the Web Admin, unless the device is hidden.
 pub(crate) fn announce_device(tables: &mut Overlay<'_>, meta: &mut Meta, id: &str) -> Result<(), TableError> {
     let row: Option<DeviceRow> = tables.row(Table::Devices, id.as_bytes())?;
     match row.filter(|row| !is_hidden(meta, row)) {
@@ -84,16 +92,16 @@ pub(crate) fn announce_device(tables: &mut Overlay<'_>, meta: &mut Meta, id: &st
     }
 }
 
-/// Tells the Web Admin of all devices, where it may know other ones or know them otherwise: it is new, or one of the two was
-/// put back to an earlier day. Here of the first, and of others with each renewal of the claim.
+/// Starts sending all devices to the Web Admin, whose list may differ because it is new or one side was
+/// rolled back. Sends the first page now, and one more with each claim renewal.
 pub(crate) fn start_resync(tables: &mut Overlay<'_>, meta: &mut Meta) -> Result<(), TableError> {
     meta.news_seq = meta.outbox_next;
     meta.news_cursor = Some(Bytes::new());
     continue_resync(tables, meta)
 }
 
-/// The cluster was put back to an earlier day, and lost outbox entries through this one: what was merged, typed and found in
-/// the lost days is with the Web Admin.
+/// Handles a rollback that lost the outbox entries through `through`. The Web Admin still has the merges,
+/// overrides and devices of the lost days.
 pub(crate) fn handle_rollback(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -108,7 +116,7 @@ pub(crate) fn handle_rollback(
     start_resync(tables, meta)
 }
 
-/// Goes on with what [`of_all`] began, if there are more devices.
+/// Sends the next page of the resync that [`start_resync`] began, if there is one.
 pub(crate) fn continue_resync(tables: &mut Overlay<'_>, meta: &mut Meta) -> Result<(), TableError> {
     let Some(from) = meta.news_cursor.take() else { return Ok(()) };
     let page = tables.range(Table::Devices, &from, RESYNC_BATCH)?;
@@ -129,8 +137,8 @@ pub(crate) fn continue_resync(tables: &mut Overlay<'_>, meta: &mut Meta) -> Resu
     Ok(())
 }
 
-/// Tells of a device that the Web Admin may never have heard of, and of which it would then keep nothing: so the last reading
-/// comes first. Where it has that, it knows it by its id.
+/// Queues a device's last reading and then its update. The Web Admin would discard an update for a device
+/// that it has never seen. If it has the reading already, it recognises the id.
 fn announce_with_reading(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -144,7 +152,7 @@ fn announce_with_reading(
     queue_update(tables, meta, device)
 }
 
-/// Tells the Web Admin that it hears nothing more of a device, because the id is nobody's any more or it is hidden now.
+/// Tells the Web Admin that nothing more will come for a device: its id is no longer in use, or it is hidden.
 pub(crate) fn announce_gone(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -157,9 +165,9 @@ pub(crate) fn announce_gone(
     outbox::append_device_update(tables, meta, news, last_update_seq(device)).map(drop)
 }
 
-/// Tells the Web Admin what a device is doing and where it lives, where that changed and no reading says it: that it went
-/// offline, that nobody knows, that another device has its address now, or that `hide` names it since. Before there is a Web
-/// Admin it is not told: a new one is told of all devices, and readings have little room until then.
+/// Queues an update for a change that no reading reports: the device went offline, its status is unknown,
+/// another device has its address, or `hide` now covers it. Does nothing before enrolment: a new Web Admin
+/// gets all devices anyway, and until then the outbox has little space for readings.
 pub(crate) fn announce_status(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -176,7 +184,8 @@ pub(crate) fn announce_status(
     queue_update(tables, meta, device)
 }
 
-/// Tells the Web Admin that a device is hidden since, or all about one that is no longer; false where there was nothing to tell.
+/// Tells the Web Admin that a device is now hidden, or sends a full update if it no longer is. Returns false
+/// if there was nothing to send.
 pub(crate) fn announce_visibility(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -191,8 +200,8 @@ pub(crate) fn announce_visibility(
     Ok(true)
 }
 
-/// Brings a device's mark, and what the Web Admin is told of its alerts, to what `hide` says now; true where that is another
-/// word than before. One that is hidden from now on leaves the reports there.
+/// Updates a device's `hidden` flag, and its alerts at the Web Admin, to the current `hide` setting. Returns
+/// true if the flag changed. A newly hidden device leaves the Web Admin's reports.
 fn update_hidden_flag(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -211,12 +220,13 @@ fn update_hidden_flag(
     Ok(true)
 }
 
-/// The number of what the Web Admin was told last of a device itself; 0 for nothing.
+/// The outbox sequence number of the device's last update; 0 for none.
 fn last_update_seq(device: &DeviceRow) -> u64 {
     device.told.as_ref().map_or(0, |told| told.outbox_seq)
 }
 
-/// One such entry of a device waits, so that one that comes and goes takes no more room. Its row has what was said.
+/// Queues a device update in place of any pending one, so a flapping device takes no more space. The device's
+/// row records what was sent.
 fn queue_update(tables: &mut Overlay<'_>, meta: &mut Meta, device: &mut DeviceRow) -> Result<(), TableError> {
     let status = status(device).to_owned();
     let news = DeviceNews {

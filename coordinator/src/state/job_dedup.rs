@@ -1,15 +1,18 @@
-//! The Web Admin's jobs that were done: a job that is sent again is answered again, not done again. So are operators'
-//! commands whose answer was lost with a leader.
+//! Deduplication of retried jobs.
+//!
+//! A Web Admin job that is sent again gets its stored outcome and does not run again. The same goes for an
+//! operator's command whose answer was lost in a leader change.
 
 use quire_proto::store::JobRow;
 use quire_proto::store::outcome::Result as Answer;
 
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 
-/// Jobs remembered. The Web Admin sends a job again only until it has heard how it ended, at most 100 at a time.
+/// Job outcomes that are kept. The Web Admin resends a job only until it learns the outcome, and has at most
+/// 100 outstanding.
 const MAX_JOBS: usize = 1_000;
 
-/// What became of a job; `None` for what is none, or was not done yet.
+/// The outcome of a finished job; `None` for an empty id or a job that has not run.
 pub(crate) fn stored_outcome(tables: &Overlay<'_>, id: &str) -> Result<Option<Answer>, TableError> {
     if id.is_empty() {
         return Ok(None);
@@ -21,7 +24,7 @@ pub(crate) fn stored_outcome(tables: &Overlay<'_>, id: &str) -> Result<Option<An
     }))
 }
 
-/// Remembers how a job ended, and forgets the oldest.
+/// Stores a job's outcome, and evicts the oldest one at the limit.
 pub(crate) fn store_outcome(
     tables: &mut Overlay<'_>,
     index: u64,

@@ -1,8 +1,29 @@
-//! The replicated state machine: what each entry of the log does to the tables.
+//! The replicated state machine: applies each log entry to the tables.
 //!
-//! Architecture Invariants: nothing but [`apply`] writes tables; it is a function of the tables, the
-//! index and the command alone (the time comes in the command); a refusal is an outcome, an error
-//! means that the store below is broken.
+//! This module dispatches commands and handles those for membership, claims, plans, settings and enrolment.
+//! In this folder, `record` applies observations, `prefetch` batches their reads, `job_dedup` makes retried
+//! jobs idempotent, `events` stores device events and queues device updates for the Web Admin, and `tokens`
+//! revokes tokens.
+//!
+//! Invariant: only [`apply`] writes tables, and only from the log. It is a function of the tables, the log
+//! index and the command, which carries the time. A rejected command is a normal outcome; an error means that
+//! the underlying store is broken. Clusters from before the first release (`raft::upgrade::BASE`) are
+//! refused, so `apply` has no rules for them.
+//!
+//! Invariant: the leader's time bounds all others. The leader stamps each command that it accepts
+//! (`led_at_ms`). Readings are corrected against that time, and requests, join tokens and profile trials
+//! count from it.
+//!
+//! Invariant: a plan or an outbox acknowledgement counts only under the claim in force. In a planned move the
+//! grant names the former owner (`UnitRow.from`) until that node releases the unit, so two nodes never work
+//! on one unit.
+//!
+//! If the Web Admin knows a later claim than this log, the cluster was rolled back. The next renewal then
+//! raises the claim in force above that one, unless a recovery lies between the two. A cluster that is
+//! refused again within a day has a clone that does the same, and gives way.
+//!
+//! Settings with new credentials, another port or lifted exclusions start a sweep of all units at once: the
+//! operator is waiting for the result, and the next scheduled sweep may be days away.
 
 pub(crate) mod events;
 pub(crate) mod job_dedup;
@@ -35,11 +56,11 @@ use crate::upstream::outbox;
 use crate::{alert, planner, profile};
 use events::IdAllocator;
 
-/// How far a claim is raised above the one that the Web Admin prefers. A copy's next claims, one higher at each of its
-/// starts, stay below: of two copies with the same claim neither would be refused.
+/// How far a claim is raised above the one that the Web Admin prefers. A clone's next claims, one higher at
+/// each of its starts, stay below it. If two clones had the same claim, neither would be refused.
 const CLAIM_RAISE_STEP: u64 = 1 << 24;
 
-/// Only who was not outbid for so long raises its claim.
+/// A cluster raises its claim only if it was not outbid for this long.
 const CLAIM_RAISE_COOLDOWN_MS: u64 = rows::DAY_MS;
 
 /// Applies the log entry at `index`.
@@ -187,7 +208,8 @@ fn plan(tables: &mut Overlay<'_>, index: u64, at_ms: u64, plan: &Plan) -> Result
     Ok(Answer::Epoch(index))
 }
 
-/// Whom the new owner waits for: whoever works on the unit, which is not the last owner where that one waits itself.
+/// The node that the new owner must wait for: the one still working on the unit. That is not the last owner
+/// if the last owner is itself still waiting. 0 for none.
 fn former_owner(before: Option<&UnitRow>, grant: &Grant) -> u64 {
     let Some(before) = before.filter(|_| grant.hand_over) else { return 0 };
     let works = if before.from == 0 { before.node } else { before.from };

@@ -1,8 +1,10 @@
-//! Which rows some observations will ask for, known before any of them is applied: asked for together and in key order,
-//! they cost a store a fraction of what they cost one by one.
+//! Batched prefetch of the rows that a run of observations will read.
 //!
-//! Architecture Invariant: nothing depends on it but time. What is left out is asked for when it is needed, and what is
-//! fetched in vain is forgotten.
+//! The keys are worked out before any observation is applied. Read together and in key order, the rows cost
+//! the store a fraction of what single reads cost.
+//!
+//! Invariant: prefetching affects speed only. A row that was missed is read on demand, and one that was
+//! fetched needlessly is discarded.
 
 use std::cell::OnceCell;
 
@@ -19,21 +21,21 @@ use crate::identity::faces::{attached_faces_key, fast_path};
 use crate::store::projection::{FaceDeviceView, ReadingView};
 use crate::store::tables::{Overlay, RowKey, Table, TableError, TableRead as _};
 
-/// Observations whose rows are fetched together: some 1,500 rows and 1 MB of them, however long the entry.
+/// Observations per prefetch: about 1,500 rows and 1 MB, however long the log entry is.
 pub(crate) const BATCH_SIZE: usize = 512;
 
-/// An observation as far as it can be understood without the tables.
+/// An observation, decoded as far as possible without the tables.
 pub(crate) struct ParsedObservation {
     pub(crate) observation: Observation,
     pub(crate) unit: Option<UnitId>,
-    /// The key of its address.
+    /// The key of its zone and address.
     pub(crate) address_key: String,
-    /// Of a reading that can be read.
+    /// Present if the observation is a reading that decodes.
     pub(crate) reading_view: Option<ReadingView>,
     seen: OnceCell<Option<ObservedIdentity>>,
 }
 
-/// What a reading says of who was seen.
+/// A fully decoded reading with its identity evidence and its face.
 pub(crate) struct ObservedIdentity {
     pub(crate) reading: Reading,
     pub(crate) evidence: DeviceEvidence,
@@ -51,7 +53,7 @@ impl ParsedObservation {
         ParsedObservation { observation, unit, address_key: home, reading_view: told, seen: OnceCell::new() }
     }
 
-    /// Who was seen: worked out for those alone of whom their device's row does not tell that they are the same as ever.
+    /// The reading's identity. Computed lazily, because readings on the fast path do not need it.
     pub(crate) fn identity(&self) -> Option<&ObservedIdentity> {
         let work_out = || {
             let Some(What::Reading(stored)) = &self.observation.what else { return None };
@@ -69,7 +71,7 @@ fn key(table: Table, key: &str) -> RowKey {
     (table, Bytes::copy_from_slice(key.as_bytes()))
 }
 
-/// Fetches what `sightings` will ask for.
+/// Prefetches the rows that applying `sightings` will read.
 pub(crate) fn load_rows(tables: &Overlay<'_>, sightings: &[ParsedObservation]) -> Result<(), TableError> {
     let mut first: Vec<RowKey> = Vec::new();
     for sighting in sightings {
@@ -96,7 +98,7 @@ pub(crate) fn load_rows(tables: &Overlay<'_>, sightings: &[ParsedObservation]) -
     load_identity_rows(tables, &others)
 }
 
-/// Fetches what is asked of those who are not simply at home.
+/// Prefetches the additional rows for readings that miss the identity fast path.
 fn load_identity_rows(tables: &Overlay<'_>, others: &[&ObservedIdentity]) -> Result<(), TableError> {
     let mut first: Vec<RowKey> = Vec::new();
     for seen in others {

@@ -1,7 +1,26 @@
-//! Applies what nodes learnt: observations become device rows, readings and outbox entries.
+//! Handler of the `Record` command: turns a node's observations into device rows, readings and outbox
+//! entries.
 //!
-//! A fact is kept whoever brings it and however late; a duty (a sweep's progress) counts only under
-//! the grant that is in force.
+//! Invariant: a fact is kept whichever node reports it and however late, but a duty counts only under the
+//! grant in force. A late reading enters the history marked as late; sweep progress under an old epoch is
+//! dropped.
+//!
+//! Invariant: the leader's time bounds all others. If a node's clock is more than a minute off, its readings
+//! are shifted by the difference, and one that is still more than a minute ahead gets the leader's time.
+//! Readings from a unit's owner count in log order, whatever the owner's clock says.
+//!
+//! Invariant: an incomplete reading (`facts_only`) is not a reading. It makes an unknown device known, and
+//! enters neither the history nor the outbox.
+//!
+//! An unchanged device is cheap: 99 of 100 readings show the same identity at the same address. They read two
+//! rows (the device at the address, and its row) and write three: the change to the device's row, the
+//! reading (with its key in the per-device index) and its outbox entry. See `identity::faces::fast_path`.
+//! Anything unusual takes the general path, and tests hold both paths to the same result.
+//!
+//! The device's row keeps the number of the credential that worked last, so the next owner starts with it. A
+//! refusal clears that number for all printers behind the responder. The row also keeps the pinned TLS
+//! certificate: the SHA-256 of the first one seen, carried by the observation. The pin thus survives restarts
+//! and fail-over, follows the device to another address, needs no table or cleanup and costs 32 bytes.
 
 use bytes::Bytes;
 use ipnet::IpNet;
@@ -59,9 +78,9 @@ pub(crate) fn apply(
     Ok(through)
 }
 
-/// What a node's clock says moves by as much as that clock was off the leader's when the node handed it in, so that what it
-/// spooled keeps its order and distances. Nobody reads a device in the future: what still lies ahead gets the leader's time. What
-/// was said is kept beside it.
+/// Shifts an observation's time by the offset between the node's and the leader's clock at submission, so
+/// spooled observations keep their order and spacing. A time that is still in the future becomes the
+/// leader's time. The original is kept in `said_at_ms`.
 fn correct_clock_skew(observation: Observation, (sent_ms, now_ms): (u64, u64)) -> Observation {
     let said_at_ms = observation.at_ms;
     let at_ms = match sent_ms.abs_diff(now_ms) > CLOCK_TOLERANCE_MS {
@@ -183,7 +202,7 @@ fn record_reading(
     Ok(())
 }
 
-/// What a device's row has of its latest reading, which is of this face.
+/// Updates a device's row with its latest reading, which belongs to `face`.
 fn set_latest_reading(
     device: &mut DeviceRow,
     (node, observation, stored): (NodeId, &Observation, &Bytes),
@@ -210,8 +229,8 @@ fn set_latest_reading(
     }
 }
 
-/// A read that broke off says who is there and nothing of meters: a device that is not known yet is known from now
-/// on, to be read soon; one that is known is not touched, for its last whole reading is worth more.
+/// Records an incomplete read, which identifies the device but has no meters. An unknown device becomes
+/// known, to be read soon. A known one is left alone, because its last complete reading is worth more.
 fn record_facts_only(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -235,8 +254,8 @@ fn record_facts_only(
     Ok(())
 }
 
-/// Moves a device to where it was read just now. One that nobody has met before has replaced whoever lived there, and that is
-/// an event of the other one; known ones that come by have been given another address.
+/// Moves a device to the address where it was just read. A new device has replaced the previous one at that
+/// address, which gets an event. A known device has merely been given another address.
 fn update_address(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -275,8 +294,8 @@ fn name_of(device: &DeviceRow, sighting: &ParsedObservation) -> String {
     if known.is_empty() { format!("another device {id}") } else { format!("{} {id}", known.join("/")) }
 }
 
-/// The responder at an address refuses the credential that it let in before: nobody offers it that until a sweep has, whichever
-/// of its printers is read.
+/// Clears a credential that the responder at an address accepted before and now refuses. No read of any of
+/// its printers offers that credential again until a sweep has.
 fn clear_refused_credential(
     tables: &mut Overlay<'_>,
     led_ms: u64,
@@ -304,7 +323,8 @@ fn clear_refused_credential(
     Ok(())
 }
 
-/// The first certificate stays until the operator takes it away (`typed`); what is no SHA-256 is none.
+/// Pins the first certificate until the operator clears it (`identity::overrides`). Ignores a value that is
+/// not a SHA-256.
 fn pin_certificate(device: &mut DeviceRow, certificate: &Bytes) {
     const SHA256: usize = 32;
     if device.certificate.is_empty() && certificate.len() == SHA256 {
@@ -312,7 +332,8 @@ fn pin_certificate(device: &mut DeviceRow, certificate: &Bytes) {
     }
 }
 
-/// Brings what lasts longer than a reading to a later one, and keeps what happened. Answers whether a counter took a turn.
+/// Advances a device's meters and supplies to a later reading and stores the resulting events. Returns
+/// whether the reading is a turning point of a counter.
 fn update_meters_and_supplies(
     tables: &mut Overlay<'_>,
     clerk: &mut IdAllocator,
@@ -351,7 +372,7 @@ fn device_row_from_reading(
     }
 }
 
-/// A reading's own row, but for what its device and its face give it.
+/// A reading's row, without the fields that come from its device and its face.
 fn reading_row(meta: &Meta, node: NodeId, observation: &Observation, stored: &Bytes) -> ReadingRow {
     let named_ms = match observation.said_at_ms {
         0 => observation.at_ms,

@@ -1,4 +1,4 @@
-//! Changing the cluster key and the CA, step by step and in any order.
+//! Tests of cluster key and CA rotation, step by step and in random order.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What the state machine promises, command by command.
+//! Tests of the state machine, command by command, and the fixture that its other tests share.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -38,7 +38,7 @@ fn only_the_owner_says_what_its_unit_costs_and_only_under_its_grant() {
 mod hide;
 mod upkeep;
 
-/// A cluster of one node with one granted unit, and a way to go on.
+/// A one-node cluster with one granted unit, to which a test applies commands.
 pub(super) struct StateFixture {
     pub(super) tables: MemoryTables,
     pub(super) index: u64,

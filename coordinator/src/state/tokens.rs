@@ -1,6 +1,6 @@
-//! Taking back tokens: of joins that did not happen yet, and of the HTTP API.
+//! Revocation of unused join tokens and of HTTP API tokens.
 //!
-//! A token is known by its id alone; what it proves is kept as a hash, and goes with its row.
+//! A token is named by its id alone. Its secret is stored only as a hash, which is deleted with its row.
 
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{RevokeToken, TokenRow};
@@ -34,7 +34,7 @@ pub(crate) fn revoke(
     Ok(Answer::Changes(what))
 }
 
-/// Takes back all join tokens that are open: where entries of the log were lost, any of them may have been used, or taken back.
+/// Revokes all unused join tokens. After log entries were lost, any of them may have been used or revoked.
 pub(crate) fn revoke_unused_join_tokens(tables: &mut Overlay<'_>) -> Result<(), TableError> {
     let tokens: Vec<TokenRow> = tables.all(Table::Tokens, &[])?;
     for token in tokens.iter().filter(|token| token.used_by == 0) {

@@ -1,6 +1,7 @@
-//! Devices by where they live: follows whatever a command did to the devices table.
+//! Secondary index of devices by zone and address.
 //!
-//! Kept here and not where devices are written, so that no new command can forget it.
+//! It is updated from whatever a command wrote to the devices table, rather than at each place that writes a
+//! device, so a new command cannot forget it.
 
 use bytes::Bytes;
 use prost::Message as _;

@@ -1,4 +1,6 @@
-//! Refusals and audit rows, shared by the modules that apply commands.
+//! Helpers that all command handlers share: rejecting a command, and writing its line in the audit log.
+//!
+//! A rejection is a normal outcome that goes back to the proposer. Only a `TableError` stops the node.
 
 use quire_proto::store::AuditRow;
 use quire_proto::store::outcome::Result as Answer;

@@ -1,5 +1,7 @@
-//! A few fields of rows that are long: decoding these alone makes no texts of the rest, which `apply` does for every
-//! reading of a million devices. Read only; a row is written whole or not at all.
+//! Read-only projections of large rows.
+//!
+//! Skipping the other fields avoids their string allocations, which matters because `state::apply` decodes
+//! rows for every reading of up to a million devices. A projection is never stored: rows are written whole.
 
 use std::borrow::Cow;
 
@@ -8,7 +10,7 @@ use prost::Message;
 use quire_proto::reading::Counters;
 use quire_proto::{origin, reading_wire as wire};
 
-/// Of a `store::DeviceRow`: where it lives. Its texts stay octets, which copies nothing.
+/// The zone and address of a `store::DeviceRow`. The strings stay bytes, so nothing is copied.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct DeviceAddressView {
     #[prost(bytes = "bytes", tag = "3")]
@@ -17,7 +19,7 @@ pub(crate) struct DeviceAddressView {
     pub(crate) address: Bytes,
 }
 
-/// Of a `store::DeviceRow`: what tells whether a reading of it is one more like the last.
+/// The fields of a `store::DeviceRow` that show whether a reading can take the identity fast path.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct DeviceFastPathView {
     #[prost(bytes = "bytes", tag = "12")]
@@ -26,7 +28,7 @@ pub(crate) struct DeviceFastPathView {
     pub(crate) face_ms: u64,
 }
 
-/// Of a `store::DeviceRow`, too.
+/// The id and recent addresses of a `store::DeviceRow`.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct DeviceAddressListView {
     #[prost(string, tag = "1")]
@@ -35,7 +37,7 @@ pub(crate) struct DeviceAddressListView {
     pub(crate) addresses: Vec<String>,
 }
 
-/// Of a `store::UnitRow`.
+/// The owner, epoch and hop count of a `store::UnitRow`.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct UnitGrantView {
     #[prost(uint64, tag = "5")]
@@ -46,14 +48,14 @@ pub(crate) struct UnitGrantView {
     pub(crate) hops: Option<u32>,
 }
 
-/// Of a `store::FaceRow`.
+/// The device id of a `store::FaceRow`.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct FaceDeviceView {
     #[prost(string, tag = "9")]
     pub(crate) device: String,
 }
 
-/// Of a `store::DecisionRow`.
+/// The faces, evidence or review case that a `store::DecisionRow` names.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct DecisionView {
     #[prost(string, tag = "5")]
@@ -66,7 +68,7 @@ pub(crate) struct DecisionView {
     pub(crate) settled: String,
 }
 
-/// Of a `store::OutboxEntry`.
+/// The fields of a `store::OutboxEntry` that compaction needs.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct OutboxEntryView {
     #[prost(uint64, tag = "1")]
@@ -79,7 +81,7 @@ pub(crate) struct OutboxEntryView {
     pub(crate) turn: bool,
 }
 
-/// Of a `store::ReadingRow`.
+/// The fields of a `store::ReadingRow` that compaction needs.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct ReadingRowView {
     #[prost(string, tag = "2")]
@@ -92,7 +94,7 @@ pub(crate) struct ReadingRowView {
     pub(crate) outbox_seq: u64,
 }
 
-/// Of a `reading::Reading`: what is followed through all readings of a device.
+/// The fields of a `reading::Reading` that are tracked across all readings of a device.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ReadingView {
     /// As they are encoded: while they are the same, so is who was seen.
@@ -111,7 +113,7 @@ impl ReadingView {
         self.counters.as_ref()?.total
     }
 
-    /// As [`has_total`].
+    /// Like [`has_total`].
     pub(crate) fn has_nonzero_total(&self) -> bool {
         self.total().is_some_and(|total| total > 0)
     }
@@ -129,7 +131,7 @@ impl ReadingView {
     }
 }
 
-/// Of its `reading::Supply`.
+/// The fields of a `reading::Supply` that replacement detection needs.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct SupplyView {
     #[prost(uint32, tag = "1")]
@@ -146,17 +148,17 @@ pub(crate) struct SupplyView {
     pub(crate) state: u32,
 }
 
-/// Of a `reading::Reading`.
+/// The facts and the total counter of a `reading::Reading`.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct ReadingTotalView {
-    /// As in [`Told`].
+    /// As in [`ReadingView`].
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) facts: Bytes,
     #[prost(message, optional, tag = "2")]
     counters: Option<CountersTotalView>,
 }
 
-/// Of its `reading::Counters`.
+/// The total of a `reading::Counters`.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 struct CountersTotalView {
     #[prost(uint64, optional, tag = "1")]

@@ -1,4 +1,6 @@
-//! Keys and typed rows of the tables: what everybody reads, and what `state` and `record` write.
+//! Key encodings and typed accessors for the rows of the tables.
+//!
+//! Any module may read through them. The functions that write are for the state machine only.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,13 +20,13 @@ use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt, 
 /// The one key of [`Table::Meta`].
 const META: &[u8] = b"meta";
 
-/// Misses in a row before a device counts as offline; one miss never does.
+/// Consecutive missed reads after which a device counts as offline. A single miss never does.
 const OFFLINE_AFTER_MISSES: u32 = 2;
 
 /// Milliseconds of a day.
 pub const DAY_MS: u64 = 24 * 3_600_000;
 
-/// A node's clock may be so far off the leader's, milliseconds; what it says beyond is not believed.
+/// How far a node's wall clock may differ from the leader's before its times are corrected, in milliseconds.
 pub(crate) const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
 /// True for an address that the operator hides from the Web Admin.
@@ -57,7 +59,8 @@ pub fn reading_key(at_ms: u64, id: &str) -> Vec<u8> {
     [&at_ms.to_be_bytes(), id.as_bytes()].concat()
 }
 
-/// Log index of the settings by which sweeps and trials of users go: later ones that ask devices alike change neither.
+/// Log index of the settings that sweeps and SNMPv3 user trials run under. Later settings that query devices
+/// in the same way restart neither.
 pub fn query_settings_index(meta: &Meta) -> u64 {
     if meta.asked_under > 0 { meta.asked_under } else { meta.settings_index }
 }
@@ -86,8 +89,8 @@ pub fn events_of(
     Ok(events)
 }
 
-/// The key of a device in [`Table::Places`]: devices of a zone stand in the order of their addresses, those that
-/// live nowhere behind them.
+/// The key of a device in [`Table::Places`]. The devices of a zone sort by address; those without an address
+/// come last.
 pub fn address_index_key(zone: &str, address: &str, id: &str) -> Vec<u8> {
     let mut key = zone_key(zone);
     match address::socket(address) {
@@ -101,7 +104,7 @@ pub fn address_index_key(zone: &str, address: &str, id: &str) -> Vec<u8> {
     key
 }
 
-/// Stands in the place of an address, behind all of them.
+/// Key byte for a device without an address. It sorts after all addresses.
 const NO_ADDRESS: u8 = u8::MAX;
 
 fn zone_key(zone: &str) -> Vec<u8> {
@@ -130,7 +133,7 @@ pub fn devices_in(
     devices_between(tables, bound(prefix.network()), &to, visit)
 }
 
-/// The devices that were in a zone last and live nowhere now: reads these alone.
+/// Visits the devices that were last in a zone and have no address now. Reads only their rows.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
@@ -198,22 +201,22 @@ pub fn meta(tables: &(impl TableRead + ?Sized)) -> Result<Meta, TableError> {
     Ok(tables.row(Table::Meta, META)?.unwrap_or_default())
 }
 
-/// What the leader told of a node with its last claim or renewal; `None` where it does not hear it.
+/// What the leader reported about a node in its last claim or renewal; `None` if it does not hear that node.
 pub fn node_liveness(meta: &Meta, node: u64) -> Option<&Heard> {
     meta.heard.iter().find(|heard| heard.node == node)
 }
 
-/// Outbox entries that the Web Admin has not acknowledged.
+/// Number of outbox entries that the Web Admin has not acknowledged.
 pub fn outbox_pending(meta: &Meta) -> u64 {
     meta.outbox_next.saturating_sub(1).saturating_sub(meta.outbox_acked)
 }
 
-/// Devices in the reports: all but those that were not read for too long.
+/// Number of devices in the reports: all that have not expired.
 pub fn active_device_count(meta: &Meta) -> u64 {
     meta.devices.saturating_sub(meta.expired)
 }
 
-/// What the settings exclude.
+/// The prefixes that the settings exclude.
 pub(crate) fn excluded_prefixes(meta: &Meta) -> Vec<IpNet> {
     meta.exclude.iter().filter_map(|prefix| prefix.parse().ok()).collect()
 }
@@ -238,7 +241,7 @@ pub fn member(tables: &(impl TableRead + ?Sized), id: NodeId) -> Result<Option<M
     tables.row(Table::Members, &number_key(id.0))
 }
 
-/// What the audit says under the id of a node that joined.
+/// The audit line of a join. It is stored under the id of the new node.
 pub(crate) fn join_audit_text(name: &str) -> String {
     format!("node `{name}` joined")
 }
@@ -287,8 +290,8 @@ pub fn status(device: &DeviceRow, said: Option<Status>) -> Option<Status> {
     status_override(device).or(said)
 }
 
-/// What is known of a device whose last word counts no longer: it does not answer, or nobody asks it, because it lives nowhere,
-/// is excluded, or is in no segment that is searched.
+/// The status that replaces a device's last reported one: offline if it does not answer; unknown if it is not
+/// polled, because it has no address, is excluded or is in no searched segment.
 pub(crate) fn status_override(device: &DeviceRow) -> Option<Status> {
     match () {
         () if device.unasked => Some(Status::Unknown),

@@ -1,7 +1,9 @@
-//! The replicated tables, as a trait that the shell backs with RocksDB and tests back with a map.
+//! The replicated tables and their read and write interfaces.
 //!
-//! Architecture Invariant: only [`crate::state::apply`] writes tables, and it writes into an
-//! [`Overlay`] that the shell commits in one batch together with `last_applied`.
+//! The node implements [`TableRead`] with RocksDB. Tests and the simulation use [`MemoryTables`].
+//!
+//! Invariant: only `state::apply` writes tables. It writes into an [`Overlay`], which the node commits in one
+//! batch together with `last_applied`.
 
 use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, HashMap};
@@ -11,7 +13,7 @@ use prost::Message;
 
 use crate::store::write_layer::{TableWrites, WriteLayer, merge_range};
 
-/// One table each; the number is the stored name and never changes.
+/// Identifies a table. The number is its name on disk and never changes. Each variant gives `key: value`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Table {
@@ -27,7 +29,7 @@ pub enum Table {
     Units = 5,
     /// Device id: `store::DeviceRow`.
     Devices = 6,
-    /// Where somebody lives (`address:ZONE/ADDRESS`): a device id.
+    /// Address key (`address:ZONE/ADDRESS`): the id of the device that is at this address.
     Evidence = 7,
     /// Time of reading, 8 octets big-endian, then its id: `store::ReadingRow`.
     Readings = 8,
@@ -53,7 +55,8 @@ pub enum Table {
     Decisions = 32,
     /// Kind and key of a doubtful case: `store::ReviewRow`.
     Review = 33,
-    /// Time, 8 octets big-endian, then device and what: `store::EventRow`.
+    /// Time and log index, 8 bytes big-endian each, then a 2-byte ordinal within the entry:
+    /// `store::EventRow`.
     Events = 34,
     /// Unit id, or node id, 8 octets big-endian: `store::ServiceRow`.
     Service = 35,
@@ -61,7 +64,7 @@ pub enum Table {
     Typed = 36,
     /// The key in [`Table::Reach`] of an owner's way to a unit's segment, a zero octet, the unit's id: nothing.
     Granted = 37,
-    /// Where a device lives (see [`crate::rows::place_key`]): its id.
+    /// A device's zone and address (see `store::rows::address_index_key`): its id.
     Places = 60,
     /// Device id, 0, the time of a reading counted backwards, its id: nothing, or 1 for a reading without a total above 0.
     DeviceReadings = 61,
@@ -78,7 +81,7 @@ pub enum Table {
     Alerts = 100,
     /// Zone, a zero octet, snmpEngineID, a user's number in 4 octets: `store::EngineRefusal`.
     Engines = 120,
-    /// Log index of a claim (see [`crate::past`]), 8 octets big-endian: its time in milliseconds, 8 octets big-endian.
+    /// Log index of a claim (see [`crate::raft::divergence`]), 8 octets big-endian: its time in milliseconds, 8 octets big-endian.
     Past = 121,
 }
 
@@ -120,7 +123,7 @@ impl Table {
     ];
 }
 
-/// The store below failed or holds what nobody wrote: the node must stop, not guess.
+/// A storage failure or a corrupt row. The node must stop rather than guess.
 #[derive(Debug, thiserror::Error)]
 pub enum TableError {
     /// The disk or the store answered with an error.
@@ -141,13 +144,13 @@ pub enum TableError {
     },
 }
 
-/// A key with its value.
+/// A key with its encoded value.
 pub type RawRow = (Bytes, Bytes);
 
-/// A row's place.
+/// A table and a key in it.
 pub type RowKey = (Table, Bytes);
 
-/// Reads tables. Implementations show one consistent moment.
+/// Read access to the tables. An implementation shows one consistent snapshot.
 pub trait TableRead {
     /// The value under a key.
     ///
@@ -162,24 +165,25 @@ pub trait TableRead {
     /// When the store below fails.
     fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError>;
 
-    /// As [`Read::between`], to the table's end.
+    /// Like [`TableRead::between`], to the end of the table.
     ///
     /// # Errors
-    /// When the store below fails.
+    /// When the underlying store fails.
     fn range(&self, table: Table, from: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
         self.between(table, from, &[], limit)
     }
 
-    /// As [`Read::get`] for many keys, which come in order and each once; what a store can find together costs less.
+    /// Like [`TableRead::get`] for many keys, which are sorted and distinct. A store can look them up more
+    /// cheaply in one batch.
     ///
     /// # Errors
-    /// When the store below fails.
+    /// When the underlying store fails.
     fn get_many(&self, keys: &[RowKey]) -> Result<Vec<Option<Bytes>>, TableError> {
         keys.iter().map(|(table, key)| self.get(*table, key)).collect()
     }
 }
 
-/// Typed reading on top of [`Read`].
+/// Typed reads on top of [`TableRead`].
 pub trait TableReadExt: TableRead {
     /// Decodes the row under a key.
     ///
@@ -236,14 +240,15 @@ pub trait TableReadExt: TableRead {
 
 impl<T: TableRead + ?Sized> TableReadExt for T {}
 
-/// The smallest key behind `key`.
+/// The smallest key greater than `key`.
 pub fn key_after(key: &[u8]) -> Vec<u8> {
     let mut next = key.to_vec();
     next.push(0);
     next
 }
 
-/// The smallest key behind all that start with `prefix`; empty, which is the table's end, where there is none.
+/// The smallest key greater than all keys that start with `prefix`. Empty (the end of the table) if there is
+/// none.
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -260,12 +265,12 @@ pub(crate) fn is_before(key: &[u8], to: &[u8]) -> bool {
     to.is_empty() || key < to
 }
 
-/// Octets of rows that the base answered and an overlay remembers, keys included: an entry of 500 observations asks for
-/// some 3 MB. Beyond, the base is asked again.
+/// Size limit of an overlay's read cache, keys included. A log entry of 500 observations reads about 3 MB.
+/// Rows beyond the limit are read from the base again.
 const MAX_CACHE_BYTES: usize = 16 << 20;
 
-/// Tables that nearly always have next to no rows, and that every new device asks several times: known whole while they
-/// have fewer than [`SMALL`].
+/// Tables that are nearly always almost empty, and that each new device queries several times. They are
+/// cached whole while they have fewer than [`SMALL_TABLE_ROWS`] rows.
 const SMALL_TABLES: [Table; 3] = [Table::Decisions, Table::Review, Table::Typed];
 const SMALL_TABLE_ROWS: usize = 64;
 
@@ -274,15 +279,17 @@ pub struct Overlay<'a> {
     base: &'a dyn TableRead,
     writes: BTreeMap<Table, TableWrites>,
     cache: RefCell<ReadCache>,
-    /// Devices written since [`Overlay::take_devices`], with what was written before; `None`: the base has it.
+    /// Devices written since [`Overlay::take_changed_devices`], each with the overlay's previous write.
+    /// `None`: the previous row is in the base.
     devices: BTreeMap<Bytes, Option<Option<Bytes>>>,
 }
 
-/// What the base answered: it does not change under an overlay. Asked by key alone, so the order in the maps is nobody's.
+/// Rows read from the base, which does not change under an overlay. Lookups are by key only, so the order of
+/// the hash maps cannot affect a result.
 #[derive(Default)]
 struct ReadCache {
     rows: BTreeMap<Table, HashMap<Bytes, Option<Bytes>>>,
-    /// Tables of [`SMALL_ONES`] that were looked at, all rows; `None` where there are more.
+    /// All rows of the [`SMALL_TABLES`] that were read so far; `None` for one that has too many.
     whole: BTreeMap<Table, Option<Vec<RawRow>>>,
     bytes: usize,
 }
@@ -301,7 +308,7 @@ impl ReadCache {
     }
 }
 
-/// A row's key with what was under it before.
+/// A row's key with its previous value.
 pub(crate) type PreviousRow = (Bytes, Option<Bytes>);
 
 impl<'a> Overlay<'a> {
@@ -333,7 +340,7 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Asks the base for rows that will be read, all together. Nothing but time depends on it.
+    /// Loads rows from the base into the read cache in one batch. Affects speed only.
     pub(crate) fn prefetch(&self, mut keys: Vec<RowKey>) -> Result<(), TableError> {
         {
             let known = self.cache.borrow();
@@ -351,7 +358,7 @@ impl<'a> Overlay<'a> {
         Ok(())
     }
 
-    /// The devices written since the last call, with their rows before that.
+    /// The devices written since the last call, with their previous rows.
     pub(crate) fn take_changed_devices(&mut self) -> Result<Vec<PreviousRow>, TableError> {
         let written = std::mem::take(&mut self.devices).into_iter();
         written

@@ -1,6 +1,7 @@
-//! Writes that are put aside: what is over them reads as if the store below had them already.
+//! Pending writes, layered over a store that may not have them yet.
 //!
-//! The store may take them while they are read; a row that is in both is the same row.
+//! Reads through the layer behave as if the writes were committed. The store may commit them during such
+//! reads: a row that is in both places has the same value.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
@@ -9,10 +10,10 @@ use bytes::Bytes;
 
 use crate::store::tables::{RawRow, RowKey, Table, TableError, TableRead, is_before, key_after};
 
-/// Rows of one table that were written, by key; `None`: removed.
+/// The writes to one table, by key. `None` is a deletion.
 pub(crate) type TableWrites = BTreeMap<Bytes, Option<Bytes>>;
 
-/// What one overlay wrote.
+/// The writes of one overlay.
 #[derive(Debug, Default)]
 pub struct WriteLayer {
     pub(crate) writes: BTreeMap<Table, TableWrites>,
@@ -28,7 +29,7 @@ impl WriteLayer {
             .flat_map(|(table, rows)| rows.iter().map(move |(key, value)| (*table, key, value.as_ref())))
     }
 
-    /// A row as it is below, where that is in hand: of devices alone, whose rows are long and change a little.
+    /// The row as the base has it, if it is cached. Only for devices, whose rows are large and change little.
     pub fn previous_row(&self, table: Table, key: &[u8]) -> Option<&Bytes> {
         if table == Table::Devices { self.devices.get(key)?.as_ref() } else { None }
     }
@@ -43,7 +44,7 @@ impl WriteLayer {
     }
 }
 
-/// A [`Layer`] over a base.
+/// A [`WriteLayer`] over a base.
 pub struct LayeredTables<'a> {
     layer: &'a WriteLayer,
     base: &'a dyn TableRead,
@@ -74,7 +75,8 @@ impl TableRead for LayeredTables<'_> {
     }
 }
 
-/// Rows from `from` to `to`, at most `limit`, as `written` over what `base` answers for at most `limit` rows from a key on.
+/// At most `limit` rows from `from` to `to`, with `written` applied over the base. `base` returns at most
+/// `limit` rows from a given key on.
 pub(crate) fn merge_range(
     written: &TableWrites,
     from: &[u8],

@@ -1,16 +1,18 @@
-//! The outbox table: what the Web Admin does not have yet, numbered without gaps, and what is left of it when the Web
-//! Admin stays away for long.
+//! The outbox: the replicated queue of entries that the Web Admin has not acknowledged, and its compaction
+//! during long outages.
 //!
-//! The newest entries are all kept. Of older ones the last of each device and day is, before all the last that has a
-//! total (`glimpse::has_total`): meters are lifetime totals, so it says what the day came to. Where a counter begins anew,
-//! the readings around that stay, too: without them, nobody could bill what was printed since the day before. A number without
-//! an entry is superseded; the sender says so in its place, and the numbers go on without gaps.
+//! The newest entries are all kept. Among older readings, the last one of each device and day is kept,
+//! preferring one with a total (`store::projection::has_total`): counters are lifetime totals, so it gives
+//! the day's result. The readings around a counter reset or jump are kept too, because the pages since the
+//! day before could not be billed without them. Which entry is the last of its day is recorded only once many
+//! are pending. A sequence number without an entry is superseded. The sender says so in its place, so the
+//! numbers have no gaps.
 //!
-//! A reading stands in the history, and its entry reads it there; one that leaves the history leaves a copy here. What `hide`
-//! names by the time at which it would be sent is not sent.
+//! An entry refers to its reading in the history, and gets a copy when the reading leaves the history. An
+//! entry that `hide` covers at the time of sending is left out like a superseded one.
 //!
-//! Architecture Invariant: once enrolled, the last entry of a device's day leaves the table only by an
-//! acknowledgement. Days are UTC and by the reading's own time.
+//! Invariant: once the cluster is enrolled, the last entry of a device's day leaves the table only when
+//! acknowledged. Days are UTC, by the reading's own time.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -22,16 +24,17 @@ use crate::store::rows::is_hidden_address;
 use crate::store::rows::{self, number_key, reading_key};
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _, key_after};
 
-/// Entries that wait for a Web Admin where nobody enrolled at one yet: the oldest go first,
-/// and a Web Admin takes a cluster that it never saw from whichever number it starts with.
+/// Entries kept while the cluster has never enrolled. The oldest are dropped first; a Web Admin accepts any
+/// starting number from a cluster that it has never seen.
 const MAX_ENTRIES_BEFORE_ENROLMENT: u64 = 50_000;
 
-/// Newest entries that are all kept: five hours of 10,000 devices read every hour. While the Web Admin is away for longer, each
-/// device adds one entry a day: of 10,000 devices and 30 days that holds 200 MB of readings, of 0.7 KB each, and not 5 GB.
+/// The newest entries, which are all kept: five hours of 10,000 devices read hourly. In a longer outage each
+/// device adds one entry a day, so 10,000 devices and 30 days take 200 MB (0.7 KB a reading), not 5 GB.
 pub(crate) const UNCOMPACTED_ENTRIES: u64 = 50_000;
 
-/// Entries of a device's day that stay beside its last one, at most. Another board needs three; a device whose counter jumps back
-/// and forth all day gets these, 8 KB of them, and what it printed between others may be in no bill.
+/// Entries of a device's day that may stay in addition to its last one. A board swap needs three. A device
+/// whose counter jumps back and forth all day gets this many (8 KB), and pages that it printed between its
+/// other readings may go unbilled.
 const MAX_EXTRA_PER_DAY: u32 = 12;
 
 /// The key of a device's day in [`Table::OutboxDays`].
@@ -41,12 +44,12 @@ fn day_key(device: &[u8], at_ms: u64) -> Vec<u8> {
     [device, &[0], &day.to_be_bytes()].concat()
 }
 
-/// The number of the next entry.
+/// The sequence number of the next entry.
 pub(crate) fn next_seq(meta: &Meta) -> u64 {
     meta.outbox_next.max(1)
 }
 
-/// Appends a reading that the history has under [`next`]'s number.
+/// Appends a reference to a reading in the history, whose `outbox_seq` comes from [`next_seq`].
 pub(crate) fn append_reference(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -75,17 +78,17 @@ pub(crate) fn append_copy(
     append(tables, meta, &OutboxEntry { seq, row, zone, first_seen_ms, uncounted, ..OutboxEntry::default() });
 }
 
-/// A reading without what the history alone has of it.
+/// A reading without the fields that only the history uses.
 fn strip_history_fields(row: ReadingRow) -> ReadingRow {
     ReadingRow { replaces: Bytes::new(), outbox_seq: 0, ..row }
 }
 
-/// Whether an entry for a reading of the history waits.
+/// Whether a reading of the history still has an entry in the outbox.
 pub(crate) fn is_pending(tables: &Overlay<'_>, reading: &ReadingRowView) -> Result<bool, TableError> {
     Ok(reading.outbox_seq > 0 && tables.get(Table::Outbox, &number_key(reading.outbox_seq))?.is_some())
 }
 
-/// A reading is about to leave the history, or to change there: an entry that reads it there gets a copy.
+/// Copies a reading into the entry that refers to it. Call before the reading changes or leaves the history.
 pub(crate) fn inline_reading(tables: &mut Overlay<'_>, reading: &ReadingRow) -> Result<(), TableError> {
     if reading.outbox_seq == 0 {
         return Ok(());
@@ -101,7 +104,7 @@ pub(crate) fn inline_reading(tables: &mut Overlay<'_>, reading: &ReadingRow) -> 
     Ok(())
 }
 
-/// An entry with all that it says; `None` where nobody knows that any more.
+/// The entry with its reading filled in from the history; `None` if that reading is gone.
 fn resolve_reference(
     tables: &(impl TableRead + ?Sized),
     entry: OutboxEntry,
@@ -111,8 +114,8 @@ fn resolve_reference(
     Ok(row.map(|row| OutboxEntry { row: Some(strip_history_fields(row)), in_history: false, ..entry }))
 }
 
-/// What is to be sent from a number on, at most so many entries: their numbers, and what crosses the wire. Those that are left
-/// out are superseded, or of what is hidden by now.
+/// Up to `most` entries from sequence number `from` on, each with its number and its wire encoding. Missing
+/// numbers are superseded, or hidden by now.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
@@ -147,8 +150,8 @@ fn is_hidden(
     Ok(read.or(told).is_some_and(|address| is_hidden_address(meta, address)))
 }
 
-/// Appends what the Web Admin is to learn of a device, in place of the entry `before` of the same one where that still
-/// waits (0: none); answers its number. No other entry stands for it.
+/// Appends a device update and returns its number. It replaces the same device's entry `before` (0: none) if
+/// that is still pending. Compaction never supersedes it.
 pub(crate) fn append_device_update(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -161,8 +164,8 @@ pub(crate) fn append_device_update(
     Ok(seq)
 }
 
-/// Appends what the Web Admin is to learn of an alert, in place of the entry `before` of the same one where that still
-/// waits; answers its number.
+/// Appends an alert update and returns its number. It replaces the same alert's entry `before` if that is
+/// still pending.
 pub(crate) fn append_alert_update(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -175,7 +178,7 @@ pub(crate) fn append_alert_update(
     Ok(seq)
 }
 
-/// Removes an entry that still waits, if it is the one that is meant: after a recovery another one may have its number.
+/// Removes a pending entry if `is_meant` accepts it. After a recovery, another entry may have its number.
 fn remove_superseded(
     tables: &mut Overlay<'_>,
     seq: u64,
@@ -232,8 +235,8 @@ fn day_of(row: &ReadingRowView) -> Vec<u8> {
     day_key(row.device.as_bytes(), row.at_ms)
 }
 
-/// Entries that one entry of the log numbers anew: with their readings some 7 MB. A month without the Web Admin leaves three
-/// million of 100,000 devices.
+/// Entries that one log entry renumbers: about 7 MB with their readings. A month without the Web Admin leaves
+/// three million entries for 100,000 devices.
 pub(crate) const RENUMBER_BATCH: usize = 10_000;
 
 /// Numbers what waits from `base` on, in its order and without gaps; false where more is left for another call, before which
@@ -314,7 +317,8 @@ pub(crate) fn compact(
     Ok(())
 }
 
-/// Leaves one entry of a device's day, this one or the one that was left before; or both, where a counter took a turn.
+/// Keeps one entry for a device's day: this one or the one kept so far. Keeps both at a counter's turning
+/// point.
 fn compact_entry(tables: &mut Overlay<'_>, entry: &OutboxEntryView) -> Result<(), TableError> {
     let Some(row) = &entry.row else { return Ok(()) };
     let (seq, uncounted, turn) = (entry.seq, entry.uncounted, entry.turn);

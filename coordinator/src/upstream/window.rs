@@ -1,34 +1,36 @@
-//! The sending window of the upstream link: which outbox entries go out, and what may be acked.
+//! Send window of the upstream link: which outbox entries go out, and which may be acknowledged.
 //!
-//! One [`Window`] per stream. The shell tells it what the log has assigned (`handle_appended`) and what
-//! the server says (`handle_welcome` once, then `handle_received`), fetches the ranges that `wants`
-//! answers, reports each batch with `handle_sent`, and commits what `take_ack` answers as
-//! `Command::Ack`. Holds numbers only; the entries stay in the table until the ack is applied.
+//! There is one [`SendWindow`] per stream. The node reports the numbers that the log has assigned
+//! (`handle_appended`) and what the Web Admin says (`handle_welcome` once, then `handle_received`). It
+//! fetches the ranges that `next_batch` returns, reports each batch with `handle_sent`, and commits the
+//! result of `take_ack` as `Command::Ack`. The window holds only sequence numbers; the entries stay in the
+//! table until the ack is applied.
 //!
-//! Never: sends an entry twice on one stream, acks what this stream did not send and the server did not confirm, goes
-//! on with a server that lost confirmed entries.
+//! The window never sends an entry twice on one stream, acknowledges only what this stream sent and the
+//! server confirmed, and never continues with a server that has lost confirmed entries.
 //!
-//! Architecture Invariant: every stream begins behind the committed ack, not where the server says that it is. A cluster
-//! that was put back to an earlier day gives numbers again that the server has from the days it lost. The server tells
-//! readings apart by their ids.
+//! Invariant: every stream starts after the committed ack, whatever the Web Admin's high-water mark says. A
+//! rollback of the only voter, or of all nodes together, is not noticed at startup. The cluster then reuses
+//! sequence numbers that the Web Admin has from the lost days. The Web Admin tells readings apart by id, and
+//! the ids of readings and devices include a time, so no id from the lost days recurs.
 
 use std::collections::VecDeque;
 
 use quire_proto::id::Millis;
 
-/// Entries in one batch. With a row of about 1 KB that is [`MAX_BATCH_OCTETS`].
+/// Entries in one batch. With rows of about 1 KB, that is [`MAX_BATCH_BYTES`].
 pub const MAX_BATCH_ENTRIES: u64 = 500;
-/// Octets in one batch: an eighth of gRPC's usual limit of 4 MiB for a message.
+/// Bytes in one batch: an eighth of gRPC's usual message limit of 4 MiB.
 pub const MAX_BATCH_BYTES: usize = 512 * 1024;
 /// Batches without a receipt: 4 x 512 KiB = 2 MiB in memory at the most, and at 100 ms round trip
 /// 4 x 500 / 0.1 s = 20,000 entries a second. At the bound nothing is fetched until a receipt comes.
 pub const MAX_IN_FLIGHT: usize = 4;
-/// Milliseconds without a receipt after which the link counts as dead: longer than the server gives its database, and than a batch
-/// waits behind the parts of a bundle on a thin line. What is given up is sent again whole, and would take as long again. A
-/// host that is gone is found by the connection's keep-alive.
+/// Time without a receipt after which the link counts as dead. It exceeds both the server's database timeout
+/// and the time that a batch waits behind the parts of a bundle on a slow link: an abandoned batch is resent
+/// whole and would take as long again. The connection's keep-alive detects a host that is gone.
 pub const RECEIPT_TIMEOUT_MS: u64 = 330_000;
 
-/// What the server said cannot be: the link must close and a human must look.
+/// The server's answer is impossible. The link must close, and an operator must investigate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WindowError {
     /// It lost entries whose storing it had confirmed (restored from a backup?); they are trimmed here.
@@ -57,7 +59,7 @@ pub enum WindowError {
 pub struct BatchRange {
     /// The first entry.
     pub from: u64,
-    /// The last entry; fewer where [`MAX_BATCH_OCTETS`] is reached, but always one.
+    /// The last entry. The batch ends earlier if it reaches [`MAX_BATCH_BYTES`], but has at least one entry.
     pub through: u64,
 }
 
@@ -108,7 +110,7 @@ impl SendWindow {
         Ok(())
     }
 
-    /// What to fetch and send now, if anything; the same answer until `handle_sent`.
+    /// The range to fetch and send now, if any. The answer stays the same until `handle_sent`.
     pub fn next_batch(&self) -> Option<BatchRange> {
         let room = self.welcomed && self.in_flight.len() < MAX_IN_FLIGHT && self.next <= self.appended;
         room.then(|| BatchRange {
@@ -122,7 +124,7 @@ impl SendWindow {
         self.welcomed && self.next > self.appended
     }
 
-    /// A batch through `through` went out, from where [`Window::wants`] said.
+    /// Records that a batch went out, from the start that [`SendWindow::next_batch`] gave through `through`.
     pub fn handle_sent(&mut self, through: u64, now: Millis) {
         if through >= self.next {
             self.next = through + 1;

@@ -1,4 +1,4 @@
-//! What a fuzzer may do to this room: any answers to a read, any page, any IPP answer, any header.
+//! Fuzz targets of this crate: arbitrary SNMP answers, pages, IPP responses and HTTP headers.
 
 use std::net::IpAddr;
 
@@ -181,5 +181,5 @@ pub fn attributes(data: &[u8]) {
     }
 }
 
-/// Where devices of the targets are.
+/// The address of the device in all fuzz targets.
 pub(super) const DEVICE_IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 7));

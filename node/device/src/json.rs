@@ -1,11 +1,11 @@
-//! A device as the JSON of the contract: keys in its order, what is not known left out.
+//! The JSON object of a device, with its keys in the order of docs/api.md. Unknown values are left out.
 
 use std::net::IpAddr;
 
 use quire_proto::reading::Reading;
 use serde_json::{Map, Value, json};
 
-/// What a listing knows about a device beside its reading. Times are RFC 3339.
+/// What a listing knows about a device in addition to its reading. Times are RFC 3339.
 #[derive(Clone, Debug, Default)]
 pub struct DeviceListingInfo<'a> {
     /// The opaque id; one-shot discovery has none.
@@ -30,7 +30,7 @@ pub struct DeviceListingInfo<'a> {
     pub metered_at: Option<&'a str>,
 }
 
-/// The contract's device object.
+/// The device object of docs/api.md.
 pub fn device_json(place: &DeviceListingInfo<'_>, reading: &Reading) -> Value {
     let mut object = Map::new();
     let mut put = |key: &str, value: Option<Value>| {

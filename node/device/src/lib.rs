@@ -1,15 +1,21 @@
-//! How Quire understands a device over SNMP, without a socket or a clock.
+//! Device reading: turns what a printer reports over SNMP, HTTP and IPP into a `Reading`, and reads router
+//! tables.
 //!
-//! The door: [`probe_oids`] and [`judge`] for a sweep, [`Read`] for a known device,
+//! Entry points: [`probe_oids`] and [`classify_probe`] for a sweep, [`DeviceRead`] for a known device,
 //! [`RouterRead`] for a router's tables, [`script`] for profiles, [`device_json`] for listings.
-//! The standard reader (`read`, `standard`, `supply`) knows RFC 3805, RFC 2790 and RFC 1213 only; what vendors add
-//! stands in the headers of profiles and is applied by `family`; who is who stands in `vendors.toml`. Nothing here may send, sleep or ask for the time.
 //!
-//! What SNMP leaves open, a device's own pages (`ews`) and IPP (`ipp`) may say; both are sans-IO, too. `http` is the
-//! only file that connects, to one device at a time, and `web` drives it; `browser` shows pages that need JavaScript and
-//! gets all that they load through `http`.
+//! - `mib` interprets SNMP values. The standard reader knows only RFC 3805, RFC 2790 and RFC 1213. Vendor
+//!   objects are listed in profile headers and applied by `mib::family`; brands are listed in `vendors.toml`.
+//! - `read` chooses the requests of one read, and `read_plan` makes repeated reads cheap.
+//! - `web` fills in what SNMP leaves open, from the device's web pages (`web::ews`) and from IPP
+//!   (`web::ipp`). `web::http` is the only client that connects to a device's web server, one device at a
+//!   time. `web::browser` renders pages that need JavaScript, and loads everything through that client.
+//! - `script` runs profile scripts, `local` finds printers attached to the node, and `router` reads routers.
 //!
-//! Architecture Invariant: a [`Read`] asks at most [`MAX_REQUESTS`] questions, whatever the device answers.
+//! The read state machines, the MIB interpretation and the page and IPP parsers are sans-IO: they must not
+//! send, sleep or read the clock. `read::driver`, `web` and `script::live` drive them over the network.
+//!
+//! Invariant: a [`DeviceRead`] sends at most [`MAX_REQUESTS`] requests, whatever the device answers.
 
 #[doc(hidden)]
 pub mod fuzz;

@@ -1,5 +1,6 @@
-//! A responder in memory over the lines of an `.snmprec` file: GET, GETNEXT and GETBULK as RFC 3416 has them, and the
-//! manners of devices that have them otherwise. For tests only.
+//! An in-memory SNMP responder for tests, built from the lines of an `.snmprec` file.
+//!
+//! It answers GET, GETNEXT and GETBULK as RFC 3416 specifies, or with the deviations of real devices.
 
 use std::path::Path;
 
@@ -44,7 +45,7 @@ impl MemoryResponder {
         MemoryResponder::parse(&String::from_utf8_lossy(&std::fs::read(path).unwrap()))
     }
 
-    /// Of the lines of an `.snmprec` file.
+    /// Builds a responder from the lines of an `.snmprec` file.
     pub fn parse(text: &str) -> MemoryResponder {
         MemoryResponder { recording: Recording::parse(text), quirk: ResponderQuirk::Good }
     }
@@ -127,7 +128,7 @@ impl MemoryResponder {
     }
 }
 
-/// A responder asked in one version.
+/// A responder as a script's device, queried with one SNMP version.
 struct ScriptedResponder {
     responder: MemoryResponder,
     via: Via,

@@ -1,8 +1,8 @@
-//! Takes the place of the crate `base2histogram` (`[patch.crates-io]` in the workspace's manifest).
+//! No-op replacement for the crate `base2histogram` (`[patch.crates-io]` in the workspace manifest).
 //!
-//! openraft 0.10.0-alpha.37 counts its batches and stages into histograms that only `Raft::runtime_stats` shows, which nobody
-//! calls here. The first histogram makes tables of 29 MB, nearly half of what an idle node takes. openraft 0.10.2 makes
-//! none unless it is asked for them: with it, this crate goes.
+//! openraft 0.10.0-alpha.37 records its batches and stages in histograms that only `Raft::runtime_stats`
+//! shows, and Quire never calls that. The first histogram allocates 29 MB of tables, nearly half of an idle
+//! node's memory. openraft 0.10.2 creates none unless asked to; remove this crate after upgrading to it.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -1,54 +1,57 @@
-//! How fast one sweep goes below the engine's ceiling: additive increase, multiplicative decrease, and how many
-//! transmissions an address needs at the loss there is. Reads keep to the same rules, network by network (`lines`). Pure;
-//! times are microseconds since the engine began.
+//! AIMD congestion control (additive increase, multiplicative decrease) below the engine's rate limit.
 //!
-//! Only known responders tell of loss: an answer to the second transmission of a question says that the first one
-//! came to nothing. What was sent before the last slowing down says nothing of the present rate, so it counts no more,
-//! neither as a sign of loss nor, where it may have been lost, as a transmission that an address has had.
+//! Each sweep has its own controller, which also estimates how many transmissions an address needs at the
+//! current loss. Reads use the same rules, with one controller for each network (`path_stats`). No I/O; times
+//! are microseconds since the engine started.
 //!
-//! A sweep is slow because of its loss, of administrative prohibitions (a firewall that minds), of host-unreachable
-//! storms (a router that answers for thousands of absent hosts a second) and of full queues on this machine. Closed
-//! ports are no reason: a host that says so is well.
+//! Only peers that respond reveal loss: a response to the second transmission shows that the first was lost.
+//! Packets sent before the last decrease say nothing about the current rate. They count neither as loss nor,
+//! if they may have been lost, as a transmission that the address has had.
+//!
+//! Invariant: a sweep yields to other traffic. Its rate falls on loss, on ICMP "administratively prohibited"
+//! (a firewall objects), on host-unreachable storms (a router reports thousands of absent hosts a second) and
+//! on full local queues. It rises in equal steps. Addresses probed at a rate that proved too high are probed
+//! again. A closed port is no congestion signal: the host that reports it is healthy.
 
 use crate::pacing::PacketLimiter;
 
-/// The least rate, packets a second: a /24 still takes less than a minute.
+/// Lowest rate, in packets a second: a /24 still takes less than a minute.
 pub(crate) const MIN_RATE: u32 = 20;
-/// Of 1000 responders, and of as many first transmissions, so many may be lost without a change of pace: a radio link loses
-/// 50 without being full, and slowing down would not help it.
+/// Loss of first transmissions to responders that causes no decrease. A radio link loses 50 of 1000 without
+/// being congested, and a lower rate would not help it.
 const TOLERATED_LOSS_PER_MILLE: u32 = 150;
-/// Responders that must have lost something since the last change before loss is judged. Each counts once, however often it
-/// was asked in vain: one that wakes up loses several without any loss.
+/// Responders that must have lost a packet since the last change before loss is evaluated. Each counts once,
+/// however many it lost: a device that wakes up drops several on a healthy network.
 const MIN_LOSSY_PEERS: u32 = 6;
-/// Responders heard that make an estimate of loss good enough once a sweep had to slow down.
+/// Responses needed for a loss estimate once the sweep has slowed down.
 const MIN_SAMPLES_AFTER_DECREASE: u32 = 16;
-/// Responders heard that make an estimate of loss good enough to send less because of it.
+/// Responses needed for a loss estimate that may reduce the number of transmissions.
 const MIN_SAMPLES: u32 = 256;
-/// Of a million responders, so many may be missed for loss; the goal is 1000 at the most.
+/// Fraction of responders that may be missed through loss; the goal is at most 1000 in a million.
 const TARGET_MISS_RATE: f64 = 800e-6;
-/// Between raises.
+/// Time between rate increases.
 const INCREASE_INTERVAL: u64 = 100_000;
-/// Raises until a rate that was halved is reached again.
+/// Increases until a halved rate is reached again.
 const RECOVERY_STEPS: u32 = 16;
-/// Of 1000 packets that get through, reads keep to so many: queues on the way must empty, too.
+/// Share of the measured throughput that reads use, so that queues on the path can drain.
 const READ_SHARE_PER_MILLE: u32 = 800;
-/// In such a time answers to reads are counted. The best one tells what gets through, and no average: after a
-/// burst that was lost nobody sends until the first repetitions.
+/// Interval over which responses to reads are counted. The best interval gives the throughput, not the
+/// average: after a lost burst nothing is sent until the first retransmissions.
 const THROUGHPUT_BUCKET: u64 = 200_000;
-/// How long answers to reads count: a few times as long as a question takes that is repeated.
+/// How long responses to reads count: a few times the duration of a retransmitted request.
 const READ_SAMPLE_WINDOW: u64 = 5_000_000;
-/// After so long without much loss the line of reads is as good as any: where much is asked, its pace is ten times as high by
-/// then.
+/// Time without much loss after which the read rate is unlimited again. On a busy path it has grown tenfold
+/// by then.
 pub(crate) const RATE_RESET_AFTER: u64 = 300_000_000;
-/// Complaints (ICMP or full queues) within an epoch that slow a sweep down, beside a quarter of its packets.
+/// Signals (ICMP or full queues) in one interval that cause a decrease, if also a quarter of its packets.
 const MIN_CONGESTION_SIGNALS: u32 = 16;
-/// Host-unreachable errors an epoch that are a storm: 1000 a second; routers limit themselves to about as many. Below
-/// that they are what any network with absent hosts sends.
+/// Host-unreachable errors in one interval that count as a storm: 1000 a second, about where routers limit
+/// themselves. Any network with absent hosts sends fewer.
 const UNREACHABLE_STORM: u32 = 100;
-/// Storms slow a sweep no further than this, packets a second: most addresses of most networks are absent.
+/// Lowest rate that storms can cause, in packets a second: most addresses of most networks are unused.
 const MIN_STORM_RATE: u32 = 500;
 
-/// A sign that something between us and the peers minds.
+/// A sign of congestion or filtering between this host and the peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CongestionSignal {
     /// A queue of this machine is full.
@@ -59,18 +62,18 @@ pub(crate) enum CongestionSignal {
     NoHost,
 }
 
-/// What a pace is for.
+/// The kind of traffic that a controller paces.
 pub(crate) trait TrafficKind: Default {
-    /// Between raises.
+    /// Time between rate increases.
     const INCREASE_INTERVAL: u64 = INCREASE_INTERVAL;
 
-    /// Packets a second that got through, where answers tell that.
+    /// Delivered packets a second, if the responses reveal it.
     fn throughput(&self) -> Option<u64> {
         None
     }
 }
 
-/// Of a sweep, since its rate last fell.
+/// Loss statistics of a sweep since its last rate decrease.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ProbeLoss {
     /// Transmissions to all responders, answered and lost.
@@ -80,15 +83,15 @@ pub(crate) struct ProbeLoss {
     needed: Option<u8>,
 }
 
-/// Of the reads into one network, since their rate last fell. They ask none but responders: what these answer is what gets
-/// through.
+/// Throughput of the reads into one network since their last rate decrease. Reads go only to known
+/// responders, so the responses measure what the path delivers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ReadThroughput {
-    /// When the present [`MOMENT`] began, answers in it, and the most that there were in one.
+    /// Start of the current [`THROUGHPUT_BUCKET`], the responses in it, and the most in any bucket.
     bucket_start: u64,
     bucket_count: u32,
     max_bucket_count: u32,
-    /// Who has answered: a bit for each address of a /24.
+    /// Peers that have responded: one bit for each address of a /24.
     responded: [u64; 4],
 }
 
@@ -103,27 +106,27 @@ impl TrafficKind for ReadThroughput {
     }
 }
 
-/// The pace of one sweep, or of the reads into one network.
+/// Rate controller of one sweep, or of the reads into one network.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Aimd<T> {
     /// Packets a second; 0: nothing asked for slowness yet.
     rate: u32,
     /// What a raise adds.
     step: u32,
-    /// Keeps packets to the rate.
+    /// Enforces the rate.
     limiter: PacketLimiter,
-    /// When the rate last fell; before that, when the first packet went.
+    /// Time of the last decrease; before the first one, of the first packet.
     decreased_at: u64,
     /// When it last fell because packets are lost.
     lost_at: u64,
-    /// When the present epoch began, and what was sent and complained of in it.
+    /// Start of the current increase interval, and the packets and congestion signals in it.
     interval_start: u64,
     sent: u32,
     signals: u32,
     no_hosts: u32,
     /// Packets since the rate last fell.
     sent_since: u64,
-    /// Transmissions by which loss is judged since then, answered and lost, and the responders that lost something.
+    /// Answered and lost transmissions since the last decrease, and the responders that lost any.
     answered: u32,
     lost: u32,
     lossy_peers: u32,
@@ -131,8 +134,8 @@ pub(crate) struct Aimd<T> {
 }
 
 impl Aimd<ProbeLoss> {
-    /// Notes an answer to a question whose first `lost` transmissions came to nothing. `timely`: this address is
-    /// repeated as soon as its time has come, not after new ones, so its loss is no older than its luck.
+    /// Records a response after `lost` unanswered transmissions. `timely`: this address is retransmitted on
+    /// time instead of after new addresses, so its losses show as early as its successes.
     pub(crate) fn on_response(&mut self, first_sent: u64, lost: u8, timely: bool, now: u64) {
         if first_sent < self.decreased_at {
             return;
@@ -152,16 +155,15 @@ impl Aimd<ProbeLoss> {
         }
     }
 
-    /// Transmissions that an address needs at the loss there is, where that is known well.
+    /// Transmissions that an address needs at the current loss, once the estimate is reliable.
     pub(crate) fn transmissions_needed(&self) -> Option<u8> {
         self.traffic.needed
     }
 }
 
 impl Aimd<ReadThroughput> {
-    /// Notes a device's answer (`host`: the last octet of its address) to a question whose first `lost` transmissions came to
-    /// nothing. Each device's loss counts once: one that sleeps or is at the end of its powers loses much, and is no sign of a
-    /// thin line.
+    /// Records a response after `lost` unanswered transmissions; `host` is the last octet of the address.
+    /// Each device's loss counts once: a sleeping or overloaded device loses much without any congestion.
     pub(crate) fn on_response(&mut self, host: u8, first_sent: u64, lost: u8, now: u64) {
         if first_sent < self.decreased_at {
             return;
@@ -179,7 +181,7 @@ impl Aimd<ReadThroughput> {
         }
     }
 
-    /// Lets answers count only for a while, or the good ones of a long day would outweigh the loss of this moment.
+    /// Drops old samples, so that a long history of successes cannot outweigh current loss.
     pub(crate) fn expire_samples(&mut self, now: u64) {
         if now <= self.decreased_at + READ_SAMPLE_WINDOW {
             return;
@@ -217,18 +219,18 @@ impl<T: TrafficKind> Aimd<T> {
         self.rate
     }
 
-    /// True once the sweep had to slow down.
+    /// True once the rate has been decreased.
     pub(crate) fn is_throttled(&self) -> bool {
         self.rate > 0
     }
 
-    /// True when a transmission of that time belongs to a rate at which packets were lost. Those of a storm were not: they
-    /// were answered for.
+    /// True if a packet sent at that time went out at a rate that caused loss. A host-unreachable storm does
+    /// not count: the router answered those packets.
     pub(crate) fn was_too_fast(&self, sent_at: u64) -> bool {
         sent_at < self.lost_at
     }
 
-    /// Notes a packet.
+    /// Records a sent packet.
     pub(crate) fn on_sent(&mut self, now: u64) {
         if now >= self.interval_start + T::INCREASE_INTERVAL {
             self.start_interval(now);
@@ -242,7 +244,7 @@ impl<T: TrafficKind> Aimd<T> {
         self.limiter.charge(1, now);
     }
 
-    /// Judges the loss with one more responder, of whom `lost` transmissions came to nothing.
+    /// Adds a responder that lost `lost` transmissions, and decreases the rate if loss is too high.
     fn evaluate_loss(&mut self, lost: u8, now: u64) {
         self.answered += 1;
         self.lost += u32::from(lost);
@@ -256,7 +258,7 @@ impl<T: TrafficKind> Aimd<T> {
         }
     }
 
-    /// Notes a complaint.
+    /// Records a congestion signal.
     pub(crate) fn on_congestion(&mut self, complaint: CongestionSignal, now: u64) {
         match complaint {
             CongestionSignal::NoHost => self.no_hosts += 1,

@@ -1,10 +1,10 @@
-//! Writes BER (X.690), the little of it that an SNMP question needs, and helps `snmp2::AsnReader` to read it.
+//! BER (X.690) encoder for the subset that SNMP requests need, and an OID decoder for `snmp2::AsnReader`.
 //!
-//! Architecture Invariant: this file has no tag of a SetRequest-PDU, so no message that writes can be made.
+//! Invariant: this file has no tag for a SetRequest-PDU, so no message that writes can be built.
 //!
-//! Reading is `snmp2::AsnReader`'s: bounded, no panic in 32 million mutated packets, and every value type of
-//! RFC 3416. Its `Varbinds` iterator is not used, for it stops silently at the first value that it cannot
-//! decode; its message parser for SNMPv3 is not used either (see `usm.rs`).
+//! Decoding is left to `snmp2::AsnReader`: it is bounded, covers every value type of RFC 3416, and did not
+//! panic on 32 million mutated packets. Its `Varbinds` iterator is not used, because it stops silently at the
+//! first value that it cannot decode. Neither is its SNMPv3 message parser (see `usm`).
 
 use quire_proto::oid::{MAX_ARCS, Oid};
 
@@ -23,8 +23,8 @@ const GET_NEXT: u8 = 0xa1;
 /// GetBulkRequest-PDU.
 const GET_BULK: u8 = 0xa5;
 
-/// The smallest number that needs four octets: every request-id and msgID is at least this, so that it can be
-/// patched into a finished message without moving anything.
+/// The smallest number that needs four octets. Every request-id and msgID is at least this, so it can be
+/// patched into an encoded message without moving anything.
 pub(crate) const MIN_REQUEST_ID: u32 = 0x0080_0000;
 
 /// Appends one element; `contents` writes what is in it.
@@ -109,7 +109,7 @@ fn subidentifier(out: &mut Vec<u8>, value: u64) {
     out.push(value as u8 & 0x7f);
 }
 
-/// The OID of these contents octets; `None` when an arc is cut off or wider than 32 bits, or there are too many.
+/// Decodes an OID's contents octets; `None` if an arc is cut off or exceeds 32 bits, or there are too many.
 pub(crate) fn decode_oid(contents: &[u8]) -> Option<Oid> {
     let mut arcs = [0u32; MAX_ARCS];
     let mut count = 0;

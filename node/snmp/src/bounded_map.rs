@@ -1,4 +1,4 @@
-//! A map with a bound that keeps what was used lately.
+//! Bounded map that keeps the recently used entries (an approximate LRU cache with two generations).
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -6,8 +6,8 @@ use std::hash::Hash;
 
 use crate::in_flight::KeyedHashBuilder;
 
-/// Two generations: what is used moves to the young one; when that has grown to half of the bound it becomes the old one,
-/// and the old one is forgotten.
+/// A used entry moves to the young generation. When that reaches half of the capacity, it replaces the old
+/// generation, whose entries are dropped.
 #[derive(Debug)]
 pub(crate) struct BoundedMap<K, V, const CAPACITY: usize> {
     young: HashMap<K, V, KeyedHashBuilder>,
@@ -30,7 +30,7 @@ impl<K: Copy + Eq + Hash, V: Default, const CAPACITY: usize> BoundedMap<K, V, CA
         }
     }
 
-    /// What is known of `key`, beginning now if nothing is.
+    /// The entry for `key`, inserted with the default value if it is missing.
     pub(crate) fn get_or_default(&mut self, key: K) -> &mut V {
         self.rotate_if_full();
         let old = &mut self.old;

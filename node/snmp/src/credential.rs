@@ -1,6 +1,6 @@
-//! What a device wants to hear before it answers: communities and USM users.
+//! SNMP credentials: communities and USM users.
 //!
-//! Secrets live here only, wiped when dropped. Nothing in this file prints one: not `Debug`, not an error.
+//! Secrets are held here and zeroized on drop. Neither `Debug` nor an error message prints one.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -36,7 +36,7 @@ pub struct UsmUser {
     jetdirect: OnceLock<Arc<Credential>>,
 }
 
-/// What a user's keys are made of. Its contexts share this, and so their keys at an engine.
+/// A user's master keys. All contexts of the user share them, and so share the localized keys at an engine.
 pub(crate) struct MasterKeys {
     auth: Option<(AuthProtocol, MasterKey)>,
     privacy: Option<(PrivProtocol, KeyExtension, MasterKey)>,
@@ -45,7 +45,7 @@ pub(crate) struct MasterKeys {
 /// The contextName that some HP JetDirect cards keep the printer behind; the default context is the card's own.
 pub const JETDIRECT: &str = "Jetdirect";
 
-/// The parts of a USM user as configured.
+/// A USM user as configured.
 #[derive(Clone, Copy, Default)]
 pub struct UsmConfig<'a> {
     /// msgUserName, 1 to 32 octets.
@@ -161,8 +161,8 @@ impl Credential {
         }
     }
 
-    /// What is wrong where a device lets the user in and tells it nothing (authorizationError, RFC 3413 section 3.2 (5)): its
-    /// access control wants more security of the user, or has nothing for it.
+    /// A hint for the operator if the device authenticated the user but returned authorizationError (RFC 3413
+    /// section 3.2 (5)): its access control requires a higher security level, or grants the user nothing.
     pub fn access_denied_hint(&self, answer: &SnmpAnswer) -> Option<&'static str> {
         const AUTHORIZATION_ERROR: u32 = 16;
         let Credential::V3(user) = self else { return None };

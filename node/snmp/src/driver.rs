@@ -1,6 +1,12 @@
-//! The engine's shell: a task that carries datagrams, deadlines and results between the core, the sockets and those
-//! who asked. It decides nothing but as of when deadlines are judged, and is the only file of this room that asks for the
-//! time.
+//! The [`Snmp`] handle and the tokio task that drives the engine core.
+//!
+//! The task moves datagrams, deadlines and results between the core, the sockets and the callers. It is the
+//! only production code in this crate that reads the clock. Its one decision is the time against which
+//! deadlines are checked.
+//!
+//! Invariant: a deadline passes only after the sockets' buffers were drained. A response that has arrived is
+//! never requested again just because this host was slow. Under a flood, deadlines pass late, but they do
+//! pass.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,21 +29,22 @@ use crate::{
     AnyRequest, Credential, RetryPolicy, SnmpAnswer, SnmpError, SnmpOptions, Stats, Sweep, SweepEvent,
 };
 
-/// Commands that may wait for the engine, which takes them all at every turn: as many as it would take up (`Options::window`),
-/// and this many at the least. Each is some 50 octets, and its exchange as many, so 7 MB. Beyond, a question is `Busy`, as it
-/// would be behind the door, and waiting for room would cost the asker twice as much.
+/// Lower bound on the capacity of the command queue, which is otherwise `SnmpOptions::window`. The driver
+/// empties it on every iteration. A command and its exchange take about 50 bytes each, so 7 MB in all. When
+/// it is full a request is `Busy`, as it would be in the core; waiting would double the caller's memory.
 const MIN_COMMAND_QUEUE: usize = 1024;
-/// Events of a sweep that may wait in its channel; then the core holds `sweep::BACKLOG` more and pulls no address.
+/// Events in a sweep's channel. The core then holds `sweep::MAX_PENDING_EVENTS` more and takes no address.
 const SWEEP_CHANNEL_CAPACITY: usize = 1024;
-/// How long until a full sweep channel is looked at again.
+/// Delay before a full sweep channel is tried again.
 const FULL_CHANNEL_RETRY: Duration = Duration::from_millis(5);
 /// How long until what the kernel had no room for is offered again.
 const RETRY_SEND: Duration = Duration::from_millis(1);
-/// Looks in a row that left something behind, after which all is taken that lay there at the first of them: the buffer
-/// (`Options::receive_buffer`, which the kernel doubles) holds some 20,000 small packets, and a look takes 16 at the least.
+/// Consecutive incomplete reads after which everything buffered at the first of them has been read. The
+/// buffer (`SnmpOptions::receive_buffer`, which the kernel doubles) holds about 20,000 small packets, and
+/// each read takes at least 16.
 const MAX_PARTIAL_READS: u32 = 4096;
 
-/// The engine's door: cheap to clone; the engine ends when the last clone is dropped.
+/// Handle of the engine. It is cheap to clone; the engine stops when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Snmp(Arc<HandleInner>);
 
@@ -49,7 +56,7 @@ struct HandleInner {
     interval: AtomicU64,
 }
 
-/// Where the result goes, as the core tells it ([`super::engine::Told`]).
+/// Channel for a request's result, in the form that the core returns it ([`super::engine::Completion`]).
 type Reply = oneshot::Sender<Box<Result<SnmpAnswer, SnmpError>>>;
 
 enum Command {
@@ -94,8 +101,8 @@ impl Snmp {
         Ok(Snmp(Arc::new(HandleInner { commands, counters, interval })))
     }
 
-    /// Asks one peer one thing; the question is handed over at once. What waits for the answer is small, because there may be
-    /// very many that wait.
+    /// Sends one request to one peer. The request is queued at once, before the future is polled. The future
+    /// is small, because very many may be waiting.
     pub fn request<Q: Into<AnyRequest>>(
         &self,
         peer: SocketAddr,
@@ -134,14 +141,14 @@ impl Snmp {
         self.command(Command::Interval(interval));
     }
 
-    /// Notes a packet that another part of this node sent to a peer itself: it takes its place under the ceiling. Gives the time
-    /// that has to lie between two of these.
+    /// Charges a packet that another part of the node sent to the rate limit. Returns the minimum interval
+    /// between two such packets.
     pub fn count_external_packet(&self) -> Duration {
         self.command(Command::ExternalPacket);
         Duration::from_nanos(self.0.interval.load(Ordering::Relaxed))
     }
 
-    /// Waits until the engine has ended, though this door to it is open: whoever is asked then seems silent.
+    /// Waits until the engine has stopped although this handle still exists. Every peer then appears silent.
     pub async fn stopped(&self) {
         self.0.commands.closed().await;
     }
@@ -151,8 +158,7 @@ impl Snmp {
         self.0.counters.read()
     }
 
-    /// What answers told of the ways to peers, by /24 and /64, in no order. Those are left out from which nobody has
-    /// answered for six hours.
+    /// Path statistics for each /24 and /64, in no order. Networks silent for six hours are left out.
     pub async fn path_stats(&self) -> Vec<(IpNet, PathStats)> {
         let (reply, lines) = oneshot::channel();
         self.command(Command::PathStats(reply));
@@ -211,15 +217,15 @@ struct Driver {
     batch: SendBatch,
     poll_mode: PollMode,
     drained: DrainMark,
-    /// Sends beside us, once a batch was full and if there is a thread to be had.
+    /// Started with the first full batch; `Some(None)` if the thread could not be spawned.
     send_thread: Option<Option<SendThread>>,
 }
 
-/// By when all that had come was taken. Deadlines are judged as of then: an answer that lies in a socket's buffer has come,
-/// however late it is taken, and after a pause of this machine very many lie there.
+/// The time up to which all received packets have been read. Deadlines are checked against it: a response in
+/// a socket's buffer has arrived, however late it is read, and after a pause of this host there are many.
 struct DrainMark {
     at: Instant,
-    /// Looks since then that left something behind, and when the first of them was.
+    /// Incomplete reads since then, and the time of the first.
     partial_reads: u32,
     since: Instant,
 }
@@ -229,8 +235,8 @@ impl DrainMark {
         DrainMark { at: now, partial_reads: 0, since: now }
     }
 
-    /// Takes in a look, and whether it took `all`. Where packets come faster than they are taken, deadlines pass late, but
-    /// they do. Looks are counted and not time, because nobody looks during a pause.
+    /// Records a read, and whether it took `all` packets. Under a flood, deadlines pass late, but they do
+    /// pass. Reads are counted instead of time, because none happen during a pause.
     fn record_read(&mut self, all: bool, now: Instant) {
         if all {
             *self = DrainMark::new(now);

@@ -1,7 +1,13 @@
-//! The engine's core: who is asked what, when again, and what came of it. It owns no socket and no clock.
+//! Sans-IO core of the engine: requests, probes, deadlines and results. It has no socket and no clock.
 //!
-//! Bounds: `Options::window` requests and as many probes (slots); `QUEUE` requests waiting for one peer; one in
-//! flight to one peer. Beyond a bound a request is `Busy` and a sweep pulls no further address.
+//! [`EngineCore`] has further methods in `fair_queue`, `retransmit` and `exchange`.
+//!
+//! Bounds: `SnmpOptions::window` slots for requests and as many for probes; `MAX_QUEUED_PER_PEER` requests
+//! waiting for one peer; one in flight to each peer. At a bound, a request fails with `Busy` and a sweep
+//! takes no further address.
+//!
+//! Invariant: an excluded address is never contacted. `poll_transmit` checks every packet, so an exclusion
+//! also stops requests and probes that are already under way.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -22,9 +28,9 @@ use crate::sweep::{ActiveSweep, ProbeKind};
 use crate::timer_wheel::{SlotRef, TimerWheel};
 use crate::{AnyRequest, Credential, RetryPolicy, SnmpAnswer, SnmpError, SnmpOptions, Sweep, SweepEvent};
 
-/// Requests that may wait for one peer: a device answers tens a second, so that is about a second's worth.
+/// Requests that may wait for one peer. A device answers tens a second, so this is about a second's worth.
 const MAX_QUEUED_PER_PEER: usize = 32;
-/// What ICMP says of a peer that did not get our packet.
+/// An ICMP error for a packet that did not reach its peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IcmpError {
     /// The host is there and nobody listens.
@@ -35,8 +41,7 @@ pub(crate) enum IcmpError {
     Prohibited,
 }
 
-/// The result of one request, for whoever has its ticket. It is large and most questions wait for theirs, so it has room only
-/// once it is there.
+/// A request's ticket and result. The result is large and most requests are still waiting, so it is boxed.
 pub(crate) type Completion = (u64, Box<Result<SnmpAnswer, SnmpError>>);
 
 pub(crate) struct EngineCore {
@@ -52,11 +57,11 @@ pub(crate) struct EngineCore {
     pub(super) paths: PathTable,
     /// What was left of the time to live of the datagram that is being taken in.
     ttl: Option<u8>,
-    /// The slot whose turn it is at a peer; the others of that peer wait.
+    /// The active slot of each peer; the peer's other slots are in `waiting`.
     pub(super) active: HashMap<SocketAddr, u32, KeyedHashBuilder>,
     pub(super) waiting: HashMap<SocketAddr, VecDeque<u32>, KeyedHashBuilder>,
-    /// Slots of requests to be sent now, with the id that they had; those of sweeps wait in their `Run`, and those for a thin
-    /// line in `lines`.
+    /// Request slots that are ready to send, with the id that they had. Probes wait in their `ActiveSweep`,
+    /// and requests to a congested network in `paths`.
     pub(super) requests: VecDeque<SlotRef>,
     pub(super) sweeps: BTreeMap<u32, ActiveSweep>,
     next_sweep: u32,
@@ -103,12 +108,12 @@ impl EngineCore {
         now.saturating_duration_since(self.began).as_micros() as u64
     }
 
-    /// What answers tell of the ways to networks.
+    /// Path statistics for each network that has responded.
     pub(crate) fn path_stats(&self, now: Instant) -> Vec<(IpNet, PathStats)> {
         self.paths.snapshot(self.micros(now))
     }
 
-    /// Puts a question to a peer; its result comes as an event with `ticket`.
+    /// Starts a request; `poll_event` returns its result with `ticket`.
     pub(crate) fn request(
         &mut self,
         ticket: u64,
@@ -121,7 +126,7 @@ impl EngineCore {
         self.request_encoded(ticket, peer, exchange);
     }
 
-    /// The same of a question that is encoded; without one it was not to be said.
+    /// Starts an encoded request. `None` means that the credential's SNMP version cannot express it.
     pub(super) fn request_encoded(&mut self, ticket: u64, peer: SocketAddr, exchange: Option<Box<Exchange>>) {
         let queued = self.waiting.get(&peer).map_or(0, VecDeque::len);
         if self.request_slots >= self.options.window || queued >= MAX_QUEUED_PER_PEER {
@@ -145,7 +150,7 @@ impl EngineCore {
         self.excluded = prefixes;
     }
 
-    /// Ends a slot whose peer may not be sent anything.
+    /// Ends the slot and returns true if its peer is excluded.
     fn drop_if_excluded(&mut self, index: u32, now: u64) -> bool {
         let peer = self.table.slot(index).peer.ip();
         if !self.excluded.iter().any(|prefix| prefix.contains(&peer)) {
@@ -179,7 +184,7 @@ impl EngineCore {
         self.wheel.next_deadline().is_some_and(|at| at <= self.micros(now))
     }
 
-    /// True while a sweep goes as fast as this machine can.
+    /// True while a sweep runs without a rate limit.
     pub(crate) fn has_unlimited_sweep(&self) -> bool {
         self.limiter.is_unlimited() && !self.sweeps.is_empty()
     }
@@ -189,7 +194,7 @@ impl EngineCore {
         self.limiter.set_interval(interval, now);
     }
 
-    /// Takes in that packets went out which are not the engine's: they take their places under its ceiling.
+    /// Charges packets that were sent outside the engine to its rate limit.
     pub(crate) fn count_external_packets(&mut self, packets: u32, now: Instant) {
         let now = self.micros(now);
         self.limiter.charge(packets, now);
@@ -244,8 +249,8 @@ impl EngineCore {
         }
     }
 
-    /// Takes in that this machine had no room for the packet to a peer: it counts as not sent, and its sweep slows
-    /// down. The repetition comes in its time.
+    /// Handles a packet that a full local queue dropped. It counts as not sent, its sweep slows down, and it
+    /// is retransmitted at its deadline.
     pub(crate) fn handle_queue_full(&mut self, peer: SocketAddr, now: Instant) {
         let now = self.micros(now);
         let Some(index) = self.active.get(&peer).copied() else { return };
@@ -383,7 +388,7 @@ impl EngineCore {
         }
     }
 
-    /// Notes a transmission and sets its deadline.
+    /// Records a transmission and sets its deadline.
     fn on_sent(&mut self, index: u32, now: u64) {
         let wait = self.next_timeout(index, now);
         let slot = self.table.slot(index);
@@ -435,7 +440,7 @@ impl EngineCore {
         self.complete(index, transmission, from, &credential, pdu, now);
     }
 
-    /// An answer that is beyond doubt: decodes it and closes the slot.
+    /// Decodes a validated response and closes its slot.
     pub(super) fn complete(
         &mut self,
         index: u32,
@@ -479,8 +484,8 @@ impl EngineCore {
         }
     }
 
-    /// Takes the round trip into the estimates. A repetition that is still under way will take about as long, and so long
-    /// the device has enough to answer.
+    /// Updates the round-trip and loss estimates. If a retransmission is still under way, the peer gets as
+    /// long to answer it as this response took.
     pub(super) fn record_rtt(&mut self, index: u32, transmission: u8, now: u64) -> u64 {
         let lost = self.record_loss(index, transmission, now);
         let slot = self.table.slot(index);
@@ -501,13 +506,13 @@ impl EngineCore {
         rtt
     }
 
-    /// Closes a probe that found nothing, and for which nothing is waited for any more.
+    /// Closes a probe that found nothing, without waiting for an outstanding response.
     pub(super) fn abandon_probe(&mut self, index: u32, now: u64) {
         self.table.slot(index).deadline = now;
         self.end_probe(index, now);
     }
 
-    /// The same where the peer may have a repetition to answer.
+    /// Closes a probe whose peer may still answer a retransmission.
     pub(super) fn end_probe(&mut self, index: u32, now: u64) {
         let peer = self.table.slot(index).peer;
         if let SlotWork::Probe { sweep, .. } = self.finish_slot(index, now)

@@ -1,19 +1,17 @@
-//! A request under way, and with SNMPv3 the conversation around it: who are you (discovery), is the password
-//! right and what time is it there (synchronisation), and only then the question (RFC 3414 section 4).
+//! State of one request, including the SNMPv3 handshake: engine discovery, time synchronisation, and only
+//! then the request itself (RFC 3414 section 4).
 //!
-//! Synchronisation is an authenticated message that asks for nothing. It gives boots and time that are vouched
-//! for, and it tells a wrong authentication password from a wrong privacy password, to which many devices
-//! are merely silent.
+//! Synchronisation is an empty authenticated request. It yields authentic boots and time, and tells a wrong
+//! authentication password from a wrong privacy password, which many devices answer with silence.
 //!
-//! Devices lock users, and many are silent to a wrong password, as they are to a packet that got lost. To send the same datagram
-//! again would count as another wrong password: nothing remembers messages, and the digest is checked first (RFC 3414
-//! section 3.2). So a password that has yet to prove right is said once, and then it is asked who is there, which has no user in
-//! it. Who answers hears the password once more, and never a third time: if he may have slept before, if such questions show
-//! that packets get lost, or if he has found the other password right. Where as many as [`STEADY`] are answered at once, he was
-//! silent because the password is wrong.
+//! Devices lock users out, and silence may mean a wrong password or a lost packet. Resending the datagram
+//! would count as another failed attempt: agents remember no messages and check the digest first (RFC 3414
+//! section 3.2). So an unverified password is sent once, and retries are discovery messages, which name no
+//! user. A device that answers one gets the password a second time, never a third: if it may have been
+//! asleep, if discovery shows packet loss, or if it accepted the other password. If it answers
+//! [`LOSSLESS_STREAK`] discovery messages at the first try, it was silent because the password is wrong.
 //!
-//! Architecture Invariant: nothing is learnt for longer than this request from a message whose digest was not
-//! checked, but the engineID of an engine that was not known.
+//! Invariant: nothing from an unauthenticated message outlives the request, except an unknown engine's ID.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -33,11 +31,11 @@ use crate::usm::{self, LocalizedKeys};
 use crate::value::AnyRequest;
 use crate::{Credential, RetryPolicy, SnmpError, SweepEvent};
 
-/// Times that a device may correct our notion of its time or engineID within one request.
+/// How often a device may correct its engine time or engine ID within one request.
 const MAX_CORRECTIONS: u8 = 2;
 
-/// Questions in a row that are answered at the first time where a line loses nothing. Of lines that lose every tenth, there or
-/// back, one in thirty looks like that.
+/// Consecutive first-try responses after which a path counts as lossless. A path that loses every tenth
+/// exchange passes this test one time in thirty.
 const LOSSLESS_STREAK: u8 = 32;
 
 /// A request.
@@ -51,18 +49,18 @@ pub(crate) struct Exchange {
     corrections: u8,
     /// Boots and time that nobody vouched for: said once in synchronisation, never remembered.
     hint: (u32, u32),
-    /// The device has said within this exchange who it is, so it is awake.
+    /// The device has answered discovery within this exchange, so it is awake.
     discovered: bool,
     verified: VerifiedPasswords,
     /// What would have proved right had it answered: it is there, and was silent to these passwords.
     ignored: VerifiedPasswords,
-    /// Questions without a user that it has answered at the first time since then; 0 where the line is not in question.
+    /// Discovery messages answered at the first try since then; 0 unless the path is being tested for loss.
     streak: u8,
-    /// The device takes nothing in the clear from a user with privacy, so synchronisation is encrypted, too.
+    /// The device accepts no plaintext from a user with privacy, so synchronisation is encrypted too.
     encrypt_sync: bool,
 }
 
-/// Which of a user's passwords have proved right, a moment ago or within this exchange.
+/// Which of a user's passwords were verified, recently or within this exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum VerifiedPasswords {
     Nothing,
@@ -70,7 +68,7 @@ enum VerifiedPasswords {
     All,
 }
 
-/// What is asked, encoded: a tenth of what the names take that it was made of, and very many may wait.
+/// The encoded request. It takes a tenth of the memory of its OIDs, and very many requests may be waiting.
 enum EncodedRequest {
     Once(EncodedPdu),
     Prepared(Arc<PreparedRequest>),
@@ -134,7 +132,7 @@ impl Report {
 }
 
 impl Exchange {
-    /// The answer, where it is just what a prepared question expects.
+    /// The undecoded response, if it is exactly what a prepared request expects.
     pub(super) fn match_prepared(&self, pdu: &ResponsePdu<'_>) -> Option<MatchedVarBinds> {
         match &self.question {
             EncodedRequest::Once(_) => None,
@@ -165,7 +163,7 @@ impl Exchange {
         })
     }
 
-    /// Whether the present question has a password that may be wrong.
+    /// Whether the current message uses a password that may be wrong.
     pub(crate) fn has_unverified_password(&self) -> bool {
         let Some(user) = self.user().filter(|user| user.auth().is_some()) else { return false };
         match self.phase {
@@ -191,15 +189,15 @@ impl Exchange {
         }
     }
 
-    /// What this transmission of the present question says: a password in doubt is only in the first one.
+    /// The phase of this transmission: only the first one carries an unverified password.
     fn phase_of(&self, transmission: u8) -> Phase {
         if transmission > 0 && self.has_unverified_password() { Phase::Discover } else { self.phase }
     }
 
-    /// Takes in that the device has said who it is, in answer to this transmission; `void` were sent too fast or not at all.
+    /// Handles a discovery response to this transmission; `void` ones were sent too fast or not at all.
     ///
     /// # Errors
-    /// It was silent to a password, and nothing gets lost on the way.
+    /// The device ignored a password, and the path loses no packets.
     fn on_discovery_response(&mut self, transmission: u8, void: u8) -> Result<(), SnmpError> {
         let may_have_slept = self.retry_policy == RetryPolicy::WakeSleeping && !self.discovered;
         self.discovered = true;
@@ -221,7 +219,7 @@ impl Exchange {
         if self.streak < LOSSLESS_STREAK { Ok(()) } else { Err(self.error_when_ignored()) }
     }
 
-    /// What it means that a device is silent to a password though it is there.
+    /// The error for a device that is reachable but ignores a password.
     fn error_when_ignored(&self) -> SnmpError {
         match (self.retry_policy, self.verified) {
             (RetryPolicy::Normal, VerifiedPasswords::Authentication) => SnmpError::Decryption,
@@ -230,7 +228,7 @@ impl Exchange {
         }
     }
 
-    /// What silence means.
+    /// The error to report when the last transmission times out.
     pub(crate) fn error_on_timeout(&self) -> SnmpError {
         // Only who has just answered hears a password again.
         if self.has_unverified_password() && self.was_ignored() {
@@ -248,7 +246,7 @@ impl Exchange {
     }
 }
 
-/// What to do about a message.
+/// What to do with a received SNMPv3 message.
 enum V3Action<'a> {
     /// Nothing; it was counted.
     Ignore,
@@ -296,7 +294,7 @@ impl EngineCore {
             Credential::V3(user) => user,
         };
         let Some(engine) = self.engines.get(peer).and_then(|engine| engine.as_deref_mut()) else {
-            // Forgotten in between (`peers::ENGINES`), or not known yet.
+            // Evicted meanwhile (`peers::MAX_ENGINES`), or not known yet.
             exchange.phase = Phase::Discover;
             return message::write_discovery(out, id);
         };
@@ -330,7 +328,7 @@ impl EngineCore {
         }
     }
 
-    /// Takes in an SNMPv3 message.
+    /// Handles an SNMPv3 message.
     pub(super) fn handle_v3(&mut self, from: SocketAddr, sealed: &V3Message<'_>, now: u64) {
         let Some((index, transmission)) = self.match_response(sealed.id) else { return };
         let slot = self.table.slot(index);
@@ -368,7 +366,7 @@ impl EngineCore {
         }
     }
 
-    /// An answer to engine discovery: all that counts is the engineID. What it says of boots and time is a hint.
+    /// Handles a discovery response. Only its engine ID is stored; its boots and time are a hint.
     fn handle_discovery(
         &mut self,
         index: u32,
@@ -485,8 +483,8 @@ impl EngineCore {
         V3Action::Complete(plain)
     }
 
-    /// A message that nobody vouches for: a Report about our security, or an answer where none was wanted. It can
-    /// end this request, whose random msgID it knows, but nothing of it is remembered.
+    /// Checks an unauthenticated message: a USM Report, or a response without a digest. It knows the random
+    /// msgID, so it may end this request, but nothing from it is stored.
     fn validate_unauthenticated<'a>(
         &mut self,
         index: u32,
@@ -528,7 +526,7 @@ impl EngineCore {
         }
     }
 
-    /// Closes the slot with the answer to the question, which was judged and is in the clear.
+    /// Closes the slot with a validated and decrypted response.
     fn complete_v3(
         &mut self,
         index: u32,
@@ -552,7 +550,7 @@ impl EngineCore {
 }
 
 impl Exchange {
-    /// Asks again from `phase`, unless the device has changed its mind too often.
+    /// Restarts from `phase`, unless the device has made too many corrections.
     fn restart_or_fail(&mut self, failure: SnmpError, phase: Phase) -> V3Action<'static> {
         self.corrections += 1;
         if self.corrections > MAX_CORRECTIONS {
@@ -587,7 +585,7 @@ fn plaintext<'a>(sealed: &V3Message<'a>, keys: &LocalizedKeys) -> Option<Cow<'a,
     keys.decrypt(sealed.boots, sealed.time, sealed.params, &mut data).then_some(Cow::Owned(data))
 }
 
-/// The PDU in what [`in_the_clear`] gave.
+/// The PDU in the result of [`plaintext`].
 fn parse_plaintext<'a>(sealed: &V3Message<'_>, plain: &'a [u8]) -> Result<ResponsePdu<'a>, SnmpError> {
     match sealed.encrypted {
         // Authentic, but not a PDU: it was encrypted with another key.

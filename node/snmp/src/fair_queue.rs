@@ -1,7 +1,8 @@
-//! Whose turn it is: one request in flight to a peer, one sweep after another, requests before probes.
+//! Send order: one request in flight to each peer, requests before probes, and round robin between sweeps.
 //!
-//! An answer that came after its question was repeated leaves that repetition with the device. The next question waits
-//! until it was answered, too, or for as long as the answer took that came: a repetition may be lost.
+//! If a response arrives after its request was retransmitted, the device still has the duplicate to answer.
+//! The next request waits for that answer. The duplicate may be lost, so it waits at most as long as the
+//! first response took.
 
 use std::collections::hash_map::Entry;
 use std::net::SocketAddr;
@@ -45,7 +46,7 @@ impl EngineCore {
                 return None;
             }
             let peer = run.next_address()?;
-            // Where the peer is busy the slot waits, and another address is pulled: at most `Options::window` times.
+            // If the peer is busy, the slot waits and the next address is taken: at most `window` times.
             self.open_slot(peer, SlotWork::Probe { sweep: id, stage: 0 });
         }
     }
@@ -54,7 +55,7 @@ impl EngineCore {
         self.table.len() - self.request_slots < self.options.window
     }
 
-    /// Opens a slot and gives it its turn, or lets it wait for it.
+    /// Opens a slot and starts it, or queues it behind the peer's active slot.
     pub(super) fn open_slot(&mut self, peer: SocketAddr, work: SlotWork) {
         let index = self.table.open(peer, work, &mut self.random);
         match self.active.entry(peer) {
@@ -92,13 +93,13 @@ impl EngineCore {
         }
     }
 
-    /// Sends a new question from the slot: no answer to an earlier one fits any more.
+    /// Sends a new message from the slot under a fresh id, so that responses to earlier ones no longer match.
     pub(super) fn restart_slot(&mut self, index: u32) {
         self.table.renumber(index, &mut self.random);
         self.schedule(index);
     }
 
-    /// True for a question whose peer is still at a repetition of the one before; it comes back when that is over.
+    /// Defers a message while its peer may still answer a duplicate of the previous one; true if it did.
     pub(super) fn defer_if_peer_busy(&mut self, next: SlotRef, now: u64) -> bool {
         let slot = self.table.slot(next.slot);
         let early = slot.sends == 0 && slot.deadline > now;
@@ -108,7 +109,7 @@ impl EngineCore {
         early
     }
 
-    /// True for a request into a network whose line is full at the moment; it comes back when its turn has come there.
+    /// Queues a request whose network is at its rate limit; true if it did.
     pub(super) fn defer_if_congested(&mut self, next: SlotRef, now: u64) -> bool {
         let slot = self.table.slot(next.slot);
         matches!(slot.work, SlotWork::Exchange(_)) && !self.paths.admit_or_queue(slot.peer.ip(), next, now)
@@ -131,7 +132,7 @@ impl EngineCore {
         None
     }
 
-    /// Ends the slot's work, which was answered; the slot itself not before its peer is done with what it was sent.
+    /// Ends the slot's work. The slot stays occupied while its peer may still answer a retransmission.
     pub(super) fn finish_slot(&mut self, index: u32, now: u64) -> SlotWork {
         let slot = self.table.slot(index);
         if slot.deadline <= now {
@@ -149,7 +150,7 @@ impl EngineCore {
         }
     }
 
-    /// Closes the slot; the next one that waits for the peer has its turn.
+    /// Closes the slot and starts the next one that waits for the same peer.
     pub(super) fn close_slot(&mut self, index: u32) -> SlotWork {
         let peer = self.table.slot(index).peer;
         let work = self.table.close(index);
@@ -169,8 +170,8 @@ impl EngineCore {
     }
 }
 
-/// Slots whose probes are repeated as soon as their time has come, even in haste: an eighth, evenly spread, so that
-/// loss shows long before the last address was asked.
+/// Slots whose probes are retransmitted on time even without a rate limit: an evenly spread eighth, so that
+/// loss shows long before the last address is probed.
 pub(super) fn retries_on_time(slot: u32) -> bool {
     slot.is_multiple_of(8)
 }

@@ -1,4 +1,4 @@
-//! What a fuzzer may do to this room: any datagram, and any conversation with the engine.
+//! Fuzz targets of the SNMP engine: arbitrary datagrams, and arbitrary sequences of events for the core.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -20,10 +20,10 @@ use crate::value::{AnyRequest, SnmpRequest, SnmpValue};
 use crate::{RetryPolicy, SnmpOptions, Sweep, SweepEvent};
 
 const ENGINE_ID: &[u8] = b"\x80\0\x1f\x88fuzz";
-/// Steps of one conversation: more are more of the same.
+/// Steps in one run; more would add nothing new.
 const MAX_STEPS: usize = 200;
-/// When the engine must have come to an end after the last step, simulated seconds: a sweep of 8 addresses through all
-/// stages with all retries takes some 100.
+/// Simulated seconds after the last step by which all work must have ended. A sweep of 8 addresses through
+/// all stages with all retries takes about 100.
 const DRAIN_TIMEOUT_SECS: u64 = 3600;
 
 fn user(name: &str, auth: AuthProtocol, cipher: Option<PrivProtocol>) -> Option<Arc<Credential>> {
@@ -98,7 +98,7 @@ fn check_pdu(pdu: &ResponsePdu<'_>) {
     }
 }
 
-/// What was decoded is what its text and its BER say.
+/// Checks that a decoded OID survives conversion to text and to BER.
 fn check_oid_round_trip(oid: &Oid) {
     if oid.arcs().len() < 2 {
         return;
@@ -110,7 +110,7 @@ fn check_oid_round_trip(oid: &Oid) {
     assert_eq!(ber::decode_oid(contents).as_ref(), Some(oid), "its BER is {contents:?}");
 }
 
-/// What we seal opens again and is what it was.
+/// Checks that a message that we sign and encrypt parses and verifies again.
 fn check_v3_round_trip(data: &[u8]) {
     let mut dice = FuzzInput::new(data);
     let (boots, time, salt) = (dice.next_u32() >> 1, dice.next_u32() >> 1, u64::from(dice.next_u32()));
@@ -171,7 +171,7 @@ pub(super) fn pdu(tag: u8, id: u32, error: u32, varbinds: &[u8]) -> Vec<u8> {
     out
 }
 
-/// An engine at which somebody throws what he likes, when he likes.
+/// An engine core that the fuzzer drives with arbitrary events.
 struct Harness {
     core: EngineCore,
     now: Instant,
@@ -360,7 +360,7 @@ impl Harness {
         });
     }
 
-    /// Nobody says anything any more: all must come to its end.
+    /// Runs without further input; every request and sweep must end.
     fn drain(&mut self) {
         let limit =
             self.began + Duration::from_secs(DRAIN_TIMEOUT_SECS) + self.now.duration_since(self.began);
@@ -379,7 +379,7 @@ impl Harness {
     }
 }
 
-/// Version and request-id or msgID of something that we sent.
+/// Version and request-id or msgID of a packet that the engine sent.
 fn version_and_id(packet: &[u8]) -> Option<(u32, u32)> {
     let mut message = AsnReader::from_bytes(AsnReader::from_bytes(packet).read_raw(ber::SEQUENCE).ok()?);
     let version = u32::try_from(message.read_asn_integer().ok()?).ok()?;

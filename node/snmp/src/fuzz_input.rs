@@ -1,6 +1,6 @@
-//! Reads a fuzzer's octets as decisions. What is missing at the end is zero, so every input means something.
+//! Reader that turns a fuzzer's bytes into choices. Bytes past the end read as zero, so every input is valid.
 
-/// The octets that are left.
+/// The unread rest of a fuzzer's input.
 pub struct FuzzInput<'a>(&'a [u8]);
 
 impl<'a> FuzzInput<'a> {
@@ -36,7 +36,7 @@ impl<'a> FuzzInput<'a> {
         taken
     }
 
-    /// Octets behind a length of two.
+    /// Reads a two-byte length and then up to that many bytes.
     pub fn chunk(&mut self) -> &'a [u8] {
         let length = usize::from(self.byte()) << 8 | usize::from(self.byte());
         self.take(length)
@@ -48,7 +48,7 @@ impl<'a> FuzzInput<'a> {
     }
 }
 
-/// An input that `piece` takes apart again.
+/// Builds an input that `FuzzInput::chunk` splits into these parts again.
 pub fn encode_chunks<'a>(all: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut octets = Vec::new();
     for piece in all {

@@ -1,9 +1,11 @@
-//! The requests in flight and the numbers that they are known by.
+//! Table of the requests and probes in flight, indexed by request-id.
 //!
-//! A request-id (and msgID) is `base << 4 | transmission`: the base is drawn at random, unique among all that are
-//! in flight, and the low bits count transmissions. So one lookup finds the request, an answer says which
-//! transmission it answers (round trips are exact even after a retry), every retransmission has its own msgID
-//! as RFC 3412 section 6.2 wants, and an answer that comes from another address of the same device is still known.
+//! A request-id (and msgID) is `base << 4 | transmission`. The base is random and unique among all slots in
+//! flight; the low bits count transmissions. As a result:
+//!
+//! - One lookup finds the request, even if the response comes from another address of the same device.
+//! - A response identifies the transmission that it answers, so round trips are exact even after a retry.
+//! - Every retransmission has its own msgID, as RFC 3412 section 6.2 requires.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
@@ -16,10 +18,10 @@ use crate::pacing::SplitMix64;
 /// Transmissions that one base can count.
 pub(crate) const MAX_TRANSMISSIONS: u8 = 16;
 
-/// Retries at most: the first transmission and a patient request's last need their numbers, too.
+/// Retry limit: the first transmission and the extra one of a `WakeSleeping` request need ids too.
 pub(crate) const MAX_RETRIES: u8 = MAX_TRANSMISSIONS - 2;
 
-/// One request, being sent or waiting for its turn.
+/// One request or probe, in flight or waiting for its peer.
 pub(crate) struct RequestSlot {
     pub(crate) peer: SocketAddr,
     pub(crate) work: SlotWork,
@@ -37,7 +39,7 @@ pub(crate) struct RequestSlot {
 
 /// What a slot is for.
 pub(crate) enum SlotWork {
-    /// Nothing: the slot is free, or will be when its peer is done with a repetition (`turns`).
+    /// Nothing: the slot is free, or will be once its peer has answered a retransmission (`fair_queue`).
     Vacant,
     /// A sweep's prebuilt question.
     Probe {
@@ -50,7 +52,7 @@ pub(crate) enum SlotWork {
     Exchange(Box<Exchange>),
 }
 
-/// Bases are random already, and chosen by us, so they need no hashing.
+/// Trivial hasher for id bases, which are already random and chosen by us.
 #[derive(Default)]
 pub(crate) struct IdHasher(u64);
 
@@ -75,8 +77,8 @@ impl Hasher for IdHasher {
     }
 }
 
-/// Hashes addresses by folded multiplication under keys of this process: a tenth of what SipHash takes. Whoever chooses
-/// addresses does not know the keys, so he cannot choose where they fall.
+/// Hashes addresses by folded multiplication with secret random keys, at a tenth of the cost of SipHash. An
+/// attacker who chooses addresses does not know the keys, and so cannot choose their buckets.
 #[derive(Clone, Debug)]
 pub(crate) struct KeyedHashBuilder(u64, u64);
 
@@ -132,14 +134,14 @@ impl Hasher for FoldedHasher {
     }
 }
 
-/// Bound: the engine opens no more slots than `Options::window` for sweeps and as many for requests.
+/// The slots. The engine opens at most `SnmpOptions::window` for probes and as many for requests.
 #[derive(Default)]
 pub(crate) struct InFlightTable {
     slots: Vec<RequestSlot>,
     free: Vec<u32>,
     by_base: HashMap<u32, u32, BuildHasherDefault<IdHasher>>,
-    /// Hides the chance that numbers are drawn by. From a few of its own a device could reckon all that come, and answer for
-    /// others: [`Random`] is no secret, and a privacy salt shows its state.
+    /// Hides the generator that ids are drawn from. [`SplitMix64`] is predictable and a privacy salt reveals
+    /// its state, so a device could otherwise compute future ids and forge responses of other devices.
     secret: RandomState,
 }
 

@@ -1,17 +1,39 @@
-//! SNMP: one engine for a whole node. v1, v2c and v3, reading only.
+//! Read-only SNMP engine for v1, v2c and v3. One engine serves all requests and sweeps of a node.
 //!
 //! ```ignore
-//! let snmp = Snmp::bind(Options::default()).await?;
+//! let snmp = Snmp::bind(SnmpOptions::default()).await?;
 //! let community = Arc::new(Credential::v2c("public")?);
-//! let answer = snmp.ask(peer, &community, Request::Get(oids), Patience::Normal).await?;   // one request
-//! let mut events = snmp.sweep(Sweep { peers, credentials, oids });                        // very many
+//! // One request to one peer.
+//! let answer = snmp.request(peer, &community, SnmpRequest::Get(oids), RetryPolicy::Normal).await?;
+//! // The same request to many addresses.
+//! let mut events = snmp.sweep(Sweep { peers, credentials, oids });
 //! while let Some(event) = events.recv().await { /* Answered, NeedsCredentials, ..., Done */ }
 //! ```
 //!
-//! `engine` decides, `socket` sends, `shell` carries between them: all but these two take time and datagrams as arguments and ask the kernel
-//! for nothing, so a test may replay a bad network from a seed.
+//! # Structure
 //!
-//! Architecture Invariant: this engine can only read; `ber` knows no SetRequest-PDU.
+//! `engine` is a sans-IO state machine, `socket` and `send_thread` do the network I/O, and `driver` is the
+//! tokio task that connects them. All other modules take time and datagrams as arguments, so a test can
+//! replay a bad network from a seed (`sim`). A sweep's packet to one address is called a *probe*. The rate
+//! limit (`SnmpOptions::rate`) covers all traffic of the engine together.
+//!
+//! Invariant: the engine can only read. No type or encoder can express SET; `ber` has no SetRequest-PDU tag.
+//!
+//! Invariant: an excluded address is never contacted, not even for a known device or by work already under
+//! way. The engine checks the list from [`Snmp::exclude`] at the moment of sending.
+//!
+//! # Why `snmp2` is used only to decode
+//!
+//! This crate takes `snmp2::AsnReader` and its value types: that reader is bounded, covers every value type
+//! of RFC 3416, and did not panic on 32 million mutated packets. Encoding, transport and SNMPv3 are our own:
+//!
+//! - An `snmp2` session talks to one peer. A sweep keeps up to 65,536 probes in flight on two shared sockets,
+//!   under one rate limit and without a task for each address.
+//! - Our encoder cannot write a SET, and patches the request-id into a message that is encoded only once.
+//! - Its `Varbinds` iterator stops silently at the first value that it cannot decode.
+//! - `snmp2::v3` has defects that a caller cannot guard against. It takes engine boots and time from
+//!   unauthenticated messages, so one forged datagram silences an engine for good. It also fails once after
+//!   150 s of idling, rejects legal messages, and prints passwords in `Debug`. `usm` has the full list.
 
 mod aimd;
 mod ber;
@@ -69,7 +91,7 @@ pub use prepared::{MatchedVarBinds, OtherValue, PreparedRequest, ValueRef};
 pub use stats::Stats;
 pub use value::{AnyRequest, SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
-/// How an engine behaves.
+/// Configuration of an engine.
 #[derive(Clone, Debug)]
 pub struct SnmpOptions {
     /// Ceiling of packets a second, all peers and sweeps together; 0 is none.
@@ -82,9 +104,9 @@ pub struct SnmpOptions {
     pub retries: u8,
     /// All chance in the engine comes from this, but for the numbers of requests; 0 draws one from the system.
     pub seed: u64,
-    /// The most probes outstanding at once, and the most requests waiting or in flight; beyond, a request is `Busy`. A probe is some 250 octets
-    /// (`engine::tests::a_probe_is_small`); 65,536 of them were measured at 18 MB, allocator and all
-    /// (`examples/sweep_rate.rs`).
+    /// Limit on probes in flight, and separately on requests queued or in flight; a further request is
+    /// `Busy`. A probe takes about 250 bytes (`engine::tests::a_probe_is_small`). 65,536 of them measured 18
+    /// MB, allocator overhead included (`node/examples/sweep_rate.rs`).
     pub window: usize,
     /// Whether a sweep asks those that stayed silent for their SNMPv3 engine even without an SNMPv3 credential:
     /// one packet more an address, and a device that wants credentials is reported instead of missed.
@@ -107,17 +129,18 @@ impl Default for SnmpOptions {
     }
 }
 
-/// How long to keep trying. An SNMPv3 password that has yet to prove right is said once, and once more where packets get lost.
+/// Retransmission policy of a request. An unverified SNMPv3 password is sent once, and a second time if
+/// packets are being lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryPolicy {
     /// The engine's retries.
     Normal,
-    /// For a device known to be there that may sleep: waking takes 2 to 5 seconds and eats packets, so there is
-    /// one more transmission, six seconds after the first, and a closed port is not believed.
+    /// For a known device that may be asleep. Waking takes 2 to 5 seconds and drops packets, so there is one
+    /// more transmission, six seconds after the first, and ICMP port unreachable is ignored.
     WakeSleeping,
 }
 
-/// An answer.
+/// A response together with its source and round-trip time.
 #[derive(Clone, Debug)]
 pub struct SnmpAnswer {
     /// What it says. An `error_status` other than 0 (tooBig, noSuchName...) is an answer, too. Empty where `expected` is not.
@@ -132,7 +155,7 @@ pub struct SnmpAnswer {
     pub engine_id: Option<Bytes>,
 }
 
-/// Why there is no answer. The text has no secret in it.
+/// Why a request got no answer. The message contains no secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnmpError {
     /// Nothing came in time. With a wrong community that is all that a device says.
@@ -214,7 +237,7 @@ pub enum SweepEvent {
     NeedsCredentials {
         /// Who was asked.
         peer: SocketAddr,
-        /// Who answered, as in [`Answer::from`].
+        /// The address that responded, as in [`SnmpAnswer::from`].
         from: SocketAddr,
         /// snmpEngineID.
         engine_id: Bytes,

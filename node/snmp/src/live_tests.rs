@@ -1,4 +1,5 @@
-//! The whole engine against a foreign responder: net-snmp's snmpd on 127.0.0.1, in a directory of its own.
+//! Tests of the whole engine on real loopback sockets, mostly against an independent agent: net-snmp's snmpd
+//! on 127.0.0.1, in a directory of its own.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;

@@ -1,8 +1,8 @@
-//! SNMP messages: requests out, answers in. Parses at the door, so that nothing behind it sees BER.
+//! SNMP message encoding and decoding. Datagrams are parsed here, at the boundary, into types without BER.
 //!
-//! Decoding is done with `snmp2::AsnReader` and its `Value`s. Guards, each with a test below: the message
-//! framing of v3 is read here (see `usm.rs` for why), variable bindings are walked one by one so that none is
-//! dropped in silence, and nothing here writes into a received datagram.
+//! Decoding uses `snmp2::AsnReader` and its `Value` type, with these guards, each of which has a test: the
+//! SNMPv3 framing is parsed here (`usm` says why), variable bindings are walked one by one so that none is
+//! dropped silently, and a received datagram is never written to.
 
 use std::net::Ipv4Addr;
 
@@ -26,7 +26,7 @@ impl From<snmp2::Error> for Malformed {
     }
 }
 
-/// The largest answer that this engine takes, said in every SNMPv3 message (msgMaxSize).
+/// The largest response that this engine accepts, announced in every SNMPv3 message (msgMaxSize).
 const MAX_MESSAGE_BYTES: u32 = 65_507;
 
 const FLAG_AUTH: u8 = 1;
@@ -90,7 +90,7 @@ pub(crate) fn write_v3(out: &mut Vec<u8>, security: &SecurityParams<'_>, pdu: &E
     write_v3_with(out, security, id, MAX_MESSAGE_BYTES, |out| pdu.write(out, id));
 }
 
-/// Writes a message around whatever PDU `write_pdu` makes.
+/// Writes an SNMPv3 message around the PDU that `write_pdu` produces.
 fn write_v3_with(
     out: &mut Vec<u8>,
     security: &SecurityParams<'_>,
@@ -147,7 +147,7 @@ fn write_v3_with(
     }
 }
 
-/// A received message, opened as far as it can be without keys.
+/// A received message, parsed as far as is possible without keys.
 #[derive(Debug)]
 pub(crate) enum ParsedMessage<'a> {
     /// SNMPv1 or v2c.
@@ -176,7 +176,7 @@ pub(crate) struct V3Message<'a> {
     pub(crate) data: &'a [u8],
 }
 
-/// An answering PDU, its variable bindings not decoded yet.
+/// A Response or Report PDU whose variable bindings are not decoded yet.
 #[derive(Debug)]
 pub(crate) struct ResponsePdu<'a> {
     /// A Report-PDU, else a Response-PDU.
@@ -187,7 +187,7 @@ pub(crate) struct ResponsePdu<'a> {
     varbinds: &'a [u8],
 }
 
-/// Opens a datagram.
+/// Parses a datagram.
 pub(crate) fn parse(datagram: &[u8]) -> Result<ParsedMessage<'_>, Malformed> {
     let mut outer = AsnReader::from_bytes(datagram);
     let mut message = AsnReader::from_bytes(outer.read_raw(ber::SEQUENCE)?);
@@ -308,7 +308,7 @@ fn count(mut reader: AsnReader<'_>) -> Result<usize, Malformed> {
 }
 
 impl ResponsePdu<'_> {
-    /// Decodes the answer; the second result is that of [`varbinds`].
+    /// Decodes the response; the second result is the count of undecodable values from [`decode_varbinds`].
     pub(crate) fn decode(&self) -> Result<(SnmpResponse, u32), Malformed> {
         let (varbinds, undecodable) = decode_varbinds(self.varbinds)?;
         let response =
@@ -316,7 +316,7 @@ impl ResponsePdu<'_> {
         Ok((response, undecodable))
     }
 
-    /// The answer, where it is exactly what a prepared question expects.
+    /// The undecoded bindings, if they are exactly what the prepared request expects.
     pub(super) fn match_prepared(&self, question: &PreparedRequest) -> Option<MatchedVarBinds> {
         let as_expected = self.error_status == 0 && question.matches(self.varbinds);
         as_expected.then(|| MatchedVarBinds::from_checked(self.varbinds))
@@ -360,7 +360,7 @@ fn convert(value: snmp2::Value<'_>, owner: &Bytes) -> Option<SnmpValue> {
     })
 }
 
-/// True when an answer of this version and community is one to a request under `credential`.
+/// True if a response with this version and community belongs to a request under `credential`.
 pub(crate) fn matches_credential(credential: &Credential, v1: bool, community: &[u8]) -> bool {
     match credential {
         Credential::V1(own) => v1 && own.as_bytes() == community,
@@ -369,7 +369,7 @@ pub(crate) fn matches_credential(credential: &Credential, v1: bool, community: &
     }
 }
 
-/// For simulated responders, of tests and of the fuzz targets.
+/// Writes an SNMPv3 response, for the simulated agents of tests and fuzz targets.
 pub(super) fn write_v3_response(
     out: &mut Vec<u8>,
     security: &SecurityParams<'_>,

@@ -1,11 +1,13 @@
-//! How fast, how long: round-trip estimates, the packet ceiling, and the one source of chance.
-//! Times are microseconds since the engine began.
+//! Round-trip estimator (RFC 6298), packet rate limiter, and the engine's seeded random generator.
+//!
+//! Times are microseconds since the engine started.
 
 use std::time::Duration;
 
-/// What RFC 6298 section 2.3 has as the clock's granularity, microseconds: a device that gives 25 answers a second holds one
-/// back for 40 ms behind another, and this machine may be busy for as long. Without it the timeout of a steady line is its
-/// round trip, and nearly every answer that is a little late is asked for twice.
+/// The clock granularity G of RFC 6298 section 2.3, in microseconds. A device that gives 25 responses a
+/// second delays one by 40 ms behind another, and this host may be busy for as long. Without the margin, the
+/// timeout on a steady path equals its round trip, and nearly every slightly late response causes a
+/// retransmission.
 const MIN_RTO_MARGIN: u64 = 100_000;
 
 /// Round-trip estimate of one peer or one sweep (RFC 6298), in microseconds.
@@ -29,8 +31,7 @@ impl RttEstimator {
         }
     }
 
-    /// How long a request waits that has the device to itself: beyond the smoothed round trip never less than
-    /// [`LEAST_MARGIN`].
+    /// Retransmission timeout for a request: at least [`MIN_RTO_MARGIN`] above the smoothed round trip.
     pub(crate) fn request_timeout(&self) -> Option<u64> {
         let margin = (4 * u64::from(self.variation)).max(MIN_RTO_MARGIN);
         (self.smoothed > 0).then(|| u64::from(self.smoothed) + margin)
@@ -47,7 +48,7 @@ impl RttEstimator {
     }
 }
 
-/// A ceiling of packets a second, hard but for a burst of [`BURST`].
+/// A limit on packets a second, strict except for a burst of [`BURST`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PacketLimiter {
     /// Nanoseconds between packets; 0 is no ceiling.
@@ -65,13 +66,13 @@ impl PacketLimiter {
         PacketLimiter::default().with_rate(rate)
     }
 
-    /// The same at another rate, from the next packet on.
+    /// This limiter with another rate, from the next packet on.
     pub(crate) fn with_rate(self, rate: u32) -> PacketLimiter {
         PacketLimiter { interval: 1_000_000_000_u64.checked_div(rate.into()).unwrap_or(0), ..self }
     }
 
-    /// Another time between packets, from the last one on: nobody waits at a pace that is no longer in force, nor for places
-    /// that were noted at it.
+    /// Changes the time between packets, counted from the last packet. Waiting time that accrued at the old
+    /// rate is dropped.
     pub(crate) fn set_interval(&mut self, interval: Duration, now: u64) {
         let interval = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX);
         self.due = self.due.saturating_sub(self.interval).min(now * 1000).saturating_add(interval);
@@ -82,7 +83,7 @@ impl PacketLimiter {
         self.interval == 0
     }
 
-    /// Takes leave to send one packet.
+    /// Takes the permit for one packet, if one is available.
     pub(crate) fn try_acquire(&mut self, now: u64) -> bool {
         let is_open = self.ready_at() <= now;
         if is_open {
@@ -91,19 +92,19 @@ impl PacketLimiter {
         is_open
     }
 
-    /// Notes packets that went out without leave: those that follow make room for them.
+    /// Charges packets that were sent without a permit; later packets wait longer.
     pub(crate) fn charge(&mut self, packets: u32, now: u64) {
         let taken = self.interval.saturating_mul(packets.into());
         self.due = self.due.max(now * 1000).saturating_add(taken);
     }
 
-    /// When leave will be given, microseconds.
+    /// When the next permit is available, in microseconds.
     pub(crate) fn ready_at(&self) -> u64 {
         if self.interval == 0 { 0 } else { self.due.saturating_sub(BURST).div_ceil(1000) }
     }
 }
 
-/// SplitMix64: the same seed, the same run. Not for keys.
+/// Seeded generator: the same seed gives the same run. Not for keys.
 #[derive(Debug)]
 pub(crate) struct SplitMix64(u64);
 

@@ -1,10 +1,12 @@
-//! The ways to networks, as answers tell of them: how long they take, how many packets come to nothing, and how many routers
-//! lie in between. Nothing is sent for it. Where several devices of one network lose packets at the same time its line is thin:
-//! requests into it keep to a pace, and wait here for their turn. Requests elsewhere are not held up, and a sweep has a pace
-//! of its own.
+//! Passive path statistics for each network (RTT, loss and hop count), and pacing of requests to congested
+//! ones.
 //!
-//! A network is an IPv4 /24 or an IPv6 /64. Whoever is silent tells nothing: he may be gone, asleep, or of another community.
-//! Pure; times are microseconds since the engine began.
+//! The statistics come from responses; no packet is sent for them. When several devices of one network lose
+//! packets at the same time, its path counts as congested: requests to it are rate-limited and queue here.
+//! Requests to other networks are not delayed, and each sweep has a rate of its own.
+//!
+//! A network is an IPv4 /24 or an IPv6 /64. A silent peer yields no sample: it may be gone, be asleep, or use
+//! another community. No I/O; times are microseconds since the engine started.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -17,21 +19,23 @@ use crate::bounded_map::BoundedMap;
 use crate::pacing::RttEstimator;
 use crate::timer_wheel::SlotRef;
 
-/// The most networks remembered: as many as fill two maps of 2.9 MB to their brim. At the bound the half is forgotten that
-/// neither answered nor was asked longest, and with it how thin their lines are.
+/// Networks remembered: exactly what fits in two maps of 2.9 MB. At the limit, the least recently used half
+/// is dropped, together with its rates.
 const MAX_NETWORKS: usize = 2 * 14_336;
-/// How long a network is remembered from which nobody answers: devices are read every hour, as a rule.
+/// How long the statistics of a silent network are kept; devices are usually read every hour.
 const MAX_STATS_AGE: u64 = 6 * 3_600 * 1_000_000;
-/// Transmissions that the loss is measured by; older ones count half, a quarter...
+/// Transmissions over which loss is measured; older ones count half, a quarter, and so on.
 const LOSS_WINDOW: u16 = 1_000;
-/// Nothing that is reached is further away, as in the settings' largest `hops`.
+/// Largest plausible hop count, equal to the largest `hops` in the settings.
 const MAX_HOPS: u8 = 32;
-/// Voices that a distance may be ahead by: after so many the devices of a network are believed that their way has changed.
+/// Cap on the majority-vote counter for the hop count, so that a route change shows after about eight
+/// samples.
 const MAX_VOTE_LEAD: u8 = 8;
-/// Within this time a device has one voice: a router whose tables are read answers hundreds of times.
+/// Consecutive responses of one device within this time are one vote: a router whose tables are read responds
+/// hundreds of times.
 const VOTE_INTERVAL: u64 = 60_000_000;
 
-/// What answers told of the way to a network.
+/// RTT, loss and hop count of the path to a network, as measured from responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PathStats {
     /// Smoothed round trip of all who answer there, with the time that they take to answer.
@@ -42,7 +46,7 @@ pub struct PathStats {
     pub hops: Option<u8>,
 }
 
-/// One answer.
+/// The measurements from one response.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PathSample {
     /// Its round trip, where it is known which transmission it answers.
@@ -55,11 +59,11 @@ pub(crate) struct PathSample {
     pub(crate) ttl: Option<u8>,
 }
 
-/// The ways that are known, and the requests that wait for them.
+/// The known paths, and the requests that are queued for congested ones.
 #[derive(Default)]
 pub(crate) struct PathTable {
     networks: BoundedMap<IpNet, PathState, MAX_NETWORKS>,
-    /// Requests that wait for their turn on a line: of all that the engine has (`Options::window`) at most one a peer.
+    /// Requests queued for a congested path: at most one for each peer, and `SnmpOptions::window` in all.
     waiting: BTreeMap<IpNet, VecDeque<SlotRef>>,
     /// The networks in `waiting`, by when the next request may go.
     due: BTreeSet<(u64, IpNet)>,
@@ -77,13 +81,13 @@ struct PathState {
     pace: Aimd<ReadThroughput>,
 }
 
-/// The distance that most devices show (Boyer and Moore's majority vote). Those that stand out are a router that answers for
-/// itself, and so is nearer than all behind it, and devices whose time to live begins with an unusual value.
+/// The hop count that most devices show (Boyer-Moore majority vote). Outliers are a router that responds for
+/// itself, and so is nearer than the devices behind it, and devices with an unusual initial TTL.
 #[derive(Clone, Copy, Debug, Default)]
 struct HopVote {
     candidate: Option<u8>,
     lead: u8,
-    /// The last octet of who spoke last.
+    /// Last octet of the address that voted last.
     last_voter: u8,
 }
 
@@ -104,7 +108,7 @@ fn host(ip: IpAddr) -> u8 {
 }
 
 impl PathTable {
-    /// Takes leave to send a request now; where the line is full the request is kept, and given by `next_waiting`.
+    /// True if the request may be sent now. Otherwise it is queued, and `next_waiting` returns it later.
     pub(crate) fn admit_or_queue(&mut self, peer: IpAddr, request: SlotRef, now: u64) -> bool {
         let network = network(peer);
         let pace = &mut self.networks.get_or_default(network).pace;
@@ -147,7 +151,7 @@ impl PathTable {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// Takes in an answer of a peer.
+    /// Records a response from a peer.
     pub(crate) fn on_response(&mut self, peer: IpAddr, answer: PathSample, now: u64) {
         let network = self.networks.get_or_default(network(peer));
         if now > network.last_response_at + MAX_STATS_AGE {
@@ -156,17 +160,17 @@ impl PathTable {
         network.record(host(peer), answer, now);
     }
 
-    /// Takes in that something on the way to a device minds a request.
+    /// Records a congestion signal for a request to this peer.
     pub(crate) fn on_congestion(&mut self, peer: IpAddr, complaint: CongestionSignal, now: u64) {
         self.networks.get_or_default(network(peer)).pace.on_congestion(complaint, now);
     }
 
-    /// True when a request of that time went out faster than the line could take: it counts for nothing.
+    /// True if a request sent at that time exceeded the path's capacity, so that it does not count as a try.
     pub(crate) fn was_too_fast(&mut self, peer: IpAddr, sent_at: u64) -> bool {
         self.networks.get(network(peer)).is_some_and(|network| network.pace.was_too_fast(sent_at))
     }
 
-    /// What is known, in no order. Networks whose round trip was never measured are left out.
+    /// The statistics, in no order. Networks without a measured round trip are left out.
     pub(crate) fn snapshot(&self, now: u64) -> Vec<(IpNet, PathStats)> {
         let known =
             self.networks.iter().filter(|(_, network)| now <= network.last_response_at + MAX_STATS_AGE);
@@ -202,7 +206,7 @@ impl PathState {
 }
 
 impl HopVote {
-    /// Takes in the distance that a device shows; `anew` lets the one that spoke last speak again.
+    /// Records a device's hop count; `anew` lets the last voter vote again.
     fn vote(&mut self, speaker: u8, hops: u8, anew: bool) {
         let speaks = anew || self.last_voter != speaker || self.candidate.is_none();
         self.last_voter = speaker;

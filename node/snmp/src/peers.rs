@@ -1,4 +1,4 @@
-//! What is remembered of those who answered: round trips, SNMPv3 engines, localized keys.
+//! Bounded caches of per-peer state: round-trip estimates, SNMPv3 engines and their localized keys.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -10,14 +10,14 @@ use crate::credential::{MasterKeys, UsmUser};
 use crate::pacing::RttEstimator;
 use crate::usm::{LocalizedKeys, TIME_WINDOW};
 
-/// The most SNMPv3 engines remembered: at some 450 octets each with their keys, 60 MB when full. At the bound the half that was
-/// not used longest is forgotten, which costs a peer two packets.
+/// SNMPv3 engines cached: about 450 bytes each with keys, 60 MB when full. At the limit, the least recently
+/// used half is dropped, which costs each of those peers two packets.
 const MAX_ENGINES: usize = 131_072;
-/// The most round trips remembered: as many as fill two maps of 1.3 MB to their brim, and nearly as many as there may be
-/// requests at a time (`Options::window`). A peer whose round trip was forgotten is asked again after a second, if need be.
+/// Round-trip estimates cached: exactly what fits in two maps of 1.3 MB, and nearly as many as there can be
+/// concurrent requests (`SnmpOptions::window`). Without an estimate, the first retry comes after a second.
 const MAX_RTT_ENTRIES: usize = 2 * 28_672;
 
-/// How long a password that proved right is not in doubt, microseconds: a read asks one question after another.
+/// How long a verified password stays verified, in microseconds: a read sends one request after another.
 const VERIFIED_FOR: u64 = 60_000_000;
 
 /// An authoritative engine (RFC 3414 section 2.3).
@@ -27,7 +27,7 @@ pub(crate) struct AuthoritativeEngine {
     keys: Option<(Weak<MasterKeys>, Arc<LocalizedKeys>)>,
     /// The user of `keys` has sent us a message with the right digest.
     authenticated: bool,
-    /// When he was answered last, microseconds: all of his passwords were right.
+    /// When that user last got a response, in microseconds; all its passwords were right then.
     accepted_at: Option<u64>,
 }
 
@@ -40,7 +40,7 @@ struct EngineClock {
     at: u64,
 }
 
-/// snmpEngineTime and snmpEngineBoots end here (RFC 3414 section 2.2.2).
+/// Upper limit of snmpEngineTime and snmpEngineBoots (RFC 3414 section 2.2.2).
 const MAX_ENGINE_COUNTER: u32 = i32::MAX as u32;
 
 impl AuthoritativeEngine {
@@ -59,7 +59,7 @@ impl AuthoritativeEngine {
         self.clock.is_some()
     }
 
-    /// Boots and time as they should be there now; zeroes while unknown.
+    /// The engine's estimated current boots and time; zeroes while unknown.
     pub(crate) fn boots_and_time(&self, now: u64) -> (u32, u32) {
         let Some(clock) = self.clock else { return (0, 0) };
         let time = u64::from(clock.time) + now.saturating_sub(clock.at) / 1_000_000;
@@ -70,8 +70,8 @@ impl AuthoritativeEngine {
         ((clock.boots + 1).min(MAX_ENGINE_COUNTER), (time % u64::from(MAX_ENGINE_COUNTER)) as u32)
     }
 
-    /// Takes in boots and time of a message whose digest was right (RFC 3414 section 3.2 step 7b); `false` when
-    /// the message is outside the time window.
+    /// Records boots and time from an authenticated message (RFC 3414 section 3.2 step 7b); `false` if the
+    /// message is outside the time window.
     pub(crate) fn update_clock(&mut self, boots: u32, time: u32, now: u64) -> bool {
         // What came last counts (latestReceivedEngineTime), and not how far our own clock has gone since: its own may be slow.
         if self.clock.is_none_or(|latest| (boots, time) > (latest.boots, latest.time)) {
@@ -103,33 +103,33 @@ impl AuthoritativeEngine {
         keys
     }
 
-    /// Notes that the present keys proved right.
+    /// Records that the current authentication key is right.
     pub(crate) fn mark_authenticated(&mut self) {
         self.authenticated = true;
     }
 
-    /// Notes that a question under the present keys was answered.
+    /// Records that a request under the current keys got a response.
     pub(crate) fn mark_accepted(&mut self, now: u64) {
         self.accepted_at = Some(now);
     }
 
-    /// True when a question of this user was answered a moment ago.
+    /// True if a request of this user got a response within [`VERIFIED_FOR`].
     pub(crate) fn recently_accepted(&self, user: &UsmUser, now: u64) -> bool {
         self.has_authenticated(user)
             && self.accepted_at.is_some_and(|at| now.saturating_sub(at) < VERIFIED_FOR)
     }
 
-    /// True when boots and time are known and this user's password has proven right here.
+    /// True if boots and time are known and this user's authentication password was verified here.
     pub(crate) fn has_authenticated(&self, user: &UsmUser) -> bool {
         let own = |(owner, _): &(Weak<MasterKeys>, _)| owner.as_ptr() == Arc::as_ptr(user.master_keys());
         self.synchronised() && self.authenticated && self.keys.as_ref().is_some_and(own)
     }
 }
 
-/// The engines of those who answered lately.
+/// The SNMPv3 engines of peers that responded recently.
 pub(crate) type EngineCache = BoundedMap<SocketAddr, Option<Box<AuthoritativeEngine>>, MAX_ENGINES>;
 
-/// The round trips of those who answered lately.
+/// The round-trip estimates of peers that responded recently.
 pub(crate) type RttCache = BoundedMap<SocketAddr, RttEstimator, MAX_RTT_ENTRIES>;
 
 #[cfg(test)]

@@ -1,29 +1,29 @@
-//! Whether the engine is woken by each packet or looks for packets now and then. Pure.
+//! Choice between waking for each packet and polling the sockets. No I/O.
 //!
-//! A packet that comes alone costs its waking, several times what is done with it. So where answers come by the thousand a
-//! second to very many questions, the runtime is told not to watch the sockets, and the engine looks every [`TICK`]. That
-//! delays an answer by 2 ms at most (the runtime's timers have a grain of 1 ms), and only in such a crowd: whoever asks
-//! one device, or a few, is woken at once.
+//! A wake-up costs several times as much as handling the packet. So when many requests are in flight and
+//! thousands of responses arrive each second, the runtime stops watching the sockets and the driver polls
+//! every [`POLL_INTERVAL`]. That delays a response by at most 2 ms (the runtime's timers have a resolution of
+//! 1 ms). With only a few requests in flight, each packet wakes the driver at once.
 
 use std::time::{Duration, Instant};
 
-/// Between two looks.
+/// Time between two polls.
 const POLL_INTERVAL: Duration = Duration::from_micros(500);
-/// Questions in flight below which every packet wakes.
+/// With fewer requests in flight, every packet wakes the driver.
 const MIN_IN_FLIGHT_TO_POLL: usize = 64;
-/// Wakings within [`SPAN`] from which on looking is cheaper: a look costs what two or three do. Not packets: those that
-/// come many at a waking are as cheap already.
+/// Wake-ups within [`WAKEUP_WINDOW`] from which polling is cheaper; a poll costs as much as two or three.
+/// Packets are not counted: many packets in one wake-up are cheap already.
 const MIN_WAKEUPS_TO_POLL: usize = 4;
 const WAKEUP_WINDOW: Duration = Duration::from_millis(1);
-/// Looks in a row that found next to nothing, after which packets wake again.
+/// Consecutive nearly empty polls after which packets wake the driver again.
 const MAX_IDLE_POLLS: u32 = 8;
 
-/// What is to be done about the sockets.
+/// How the driver learns of received packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PollMode {
-    /// Every packet wakes; so often one did since then.
+    /// Every packet wakes the driver; `times` counts the wake-ups after `since`.
     WakePerPacket { since: Instant, times: usize },
-    /// The next look, and how many in a row found next to nothing.
+    /// The time of the next poll, and the number of consecutive nearly empty polls.
     Polling { next: Instant, idle: u32 },
 }
 
@@ -32,7 +32,7 @@ impl PollMode {
         PollMode::WakePerPacket { since: now, times: 0 }
     }
 
-    /// The next look comes a moment after now.
+    /// Polling mode, with the first poll one interval from now.
     pub(super) fn polling(now: Instant) -> PollMode {
         PollMode::Polling { next: now + POLL_INTERVAL, idle: 0 }
     }
@@ -42,7 +42,7 @@ impl PollMode {
         self.next_poll().is_none_or(|next| next <= now)
     }
 
-    /// When to look next, where no packet wakes.
+    /// The time of the next poll; `None` while packets wake the driver.
     pub(super) fn next_poll(&self) -> Option<Instant> {
         match self {
             PollMode::WakePerPacket { .. } => None,
@@ -50,7 +50,7 @@ impl PollMode {
         }
     }
 
-    /// Takes in what a look brought, and how many questions are in flight.
+    /// Updates the mode after `count` packets were received, with `in_flight` requests outstanding.
     pub(super) fn update(&mut self, count: usize, in_flight: usize, now: Instant) {
         *self = match *self {
             _ if in_flight < MIN_IN_FLIGHT_TO_POLL => PollMode::new(now),

@@ -1,8 +1,10 @@
-//! A question that is asked again and again. Its PDU is encoded once, and the names that its answer should bring, too, as they
-//! will come: so asking costs a copy of its octets, and whether an answer brings what is expected is told by comparing
-//! octets, before anything is decoded.
+//! Prepared requests: the fast path for a request that is sent many times.
 //!
-//! Whatever is not exactly as expected is no concern of this file: it is decoded in full, as any answer.
+//! The PDU is encoded once, and so are the OIDs that the response should contain. Sending then costs one
+//! copy, and a response is checked by comparing bytes before anything is decoded. If it holds exactly the
+//! expected OIDs, its values are read in place ([`ValueRef`]).
+//!
+//! Invariant: the fast path gives the same results as the general one. Any other response is decoded in full.
 
 use std::hash::{Hash, Hasher};
 use std::ops::Range;
@@ -15,7 +17,7 @@ use crate::ber::{self, EncodedPdu};
 use crate::message;
 use crate::value::{SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
-/// A question with the names of its answer. Made once and shared as an `Arc`.
+/// An encoded request with the OIDs that its response should contain. Built once and shared in an `Arc`.
 #[derive(Debug)]
 pub struct PreparedRequest {
     pub(super) pdu: EncodedPdu,
@@ -36,7 +38,7 @@ impl PreparedRequest {
         PreparedRequest { pdu: EncodedPdu::new(request, false), names: octets.into_boxed_slice() }
     }
 
-    /// True when it asks for this and nothing else.
+    /// True if this is the encoding of exactly that request.
     #[cfg(any(test, feature = "test-support"))]
     pub fn encodes(&self, request: &SnmpRequest) -> bool {
         let written = |pdu: &EncodedPdu| {
@@ -47,8 +49,8 @@ impl PreparedRequest {
         written(&self.pdu) == written(&EncodedPdu::new(request, false))
     }
 
-    /// True when these are the expected names in their order, none more, each with a value that decodes; where any name
-    /// may come, an exception may, too.
+    /// True if the bindings are exactly the expected OIDs in order, each with a valid value. Where any OID is
+    /// allowed, an exception is allowed too.
     pub(super) fn matches(&self, varbinds: &[u8]) -> bool {
         let (mut names, mut rest) = (&*self.names, varbinds);
         while let Some((_, name, more)) = element(names) {
@@ -67,17 +69,17 @@ impl PreparedRequest {
     }
 }
 
-/// An answer that is as expected, undecoded.
+/// The undecoded bindings of a response that matched its prepared request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MatchedVarBinds(Bytes);
 
 impl MatchedVarBinds {
-    /// Of the contents of a VarBindList that [`Prepared::is_answered_by`] has found right.
+    /// Copies the contents of a VarBindList that [`PreparedRequest::matches`] has accepted.
     pub(super) fn from_checked(varbinds: &[u8]) -> MatchedVarBinds {
         MatchedVarBinds(Bytes::copy_from_slice(varbinds))
     }
 
-    /// For simulated devices: what this answer is to that question, where it is as expected.
+    /// For simulated devices: encodes the response, if it matches the prepared request.
     #[cfg(any(test, feature = "test-support"))]
     pub fn from_response(question: &PreparedRequest, response: &SnmpResponse) -> Option<MatchedVarBinds> {
         let varbinds = encode(&response.varbinds);
@@ -101,7 +103,7 @@ impl MatchedVarBinds {
         SnmpResponse { varbinds: decode(&self.0), error_status: 0, error_index: 0 }
     }
 
-    /// Of these, some alone.
+    /// Decodes only the bindings at these positions.
     pub fn decode_range(&self, places: Range<usize>) -> Vec<VarBind> {
         let mut rest = &*self.0;
         let mut skip = |count: usize| {
@@ -121,12 +123,12 @@ fn decode(contents: &[u8]) -> Vec<VarBind> {
     message::decode_varbinds(contents).map(|(varbinds, _)| varbinds).unwrap_or_default()
 }
 
-/// A value where it lies: of what a repeated read asks for, numbers and short texts, nothing is copied.
+/// A borrowed value. The numbers and short strings that a repeated read requests are not copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueRef<'a> {
     /// INTEGER, Counter32, Gauge32 and Counter64 up to 2^63-1: what counts as a number.
     Number(i64),
-    /// A Counter64 beyond.
+    /// A Counter64 above 2^63-1.
     LargeCounter(u64),
     /// OCTET STRING.
     Octets(&'a [u8]),
@@ -134,13 +136,13 @@ pub enum ValueRef<'a> {
     Opaque(&'a [u8]),
     /// Contents octets of an OBJECT IDENTIFIER.
     EncodedOid(&'a [u8]),
-    /// Its arcs.
+    /// Arcs of a decoded OBJECT IDENTIFIER.
     OidArcs(&'a [u32]),
     /// What is neither: an address, a time, an exception.
     Other(OtherValue),
 }
 
-/// A value that is neither number nor text nor name.
+/// A value that is neither a number, a string nor an OID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum OtherValue {
     /// IpAddress.
@@ -252,7 +254,7 @@ fn element(octets: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     Some((octets[0], contents, &octets[from + length..]))
 }
 
-/// True of one whole element of a type that decodes to a value, or, if `exceptions` may be, to none.
+/// True for exactly one element that decodes to a value, or to an exception if `exceptions` is set.
 fn is_valid_value(value: &[u8], exceptions: bool) -> bool {
     let Some((tag, contents, [])) = element(value) else { return false };
     match tag {
@@ -268,7 +270,7 @@ fn is_valid_value(value: &[u8], exceptions: bool) -> bool {
 }
 
 impl SnmpValue {
-    /// Appends it as an element of BER, as [`Seen::read`] takes it.
+    /// Appends the value as a BER element that [`ValueRef::read`] accepts.
     pub fn write(&self, out: &mut Vec<u8>) {
         match self {
             SnmpValue::Integer(n) => ber::integer(out, ber::INTEGER, *n),

@@ -1,4 +1,4 @@
-//! Silence: how long an answer is waited for, how often a question is repeated, and what loss makes of both.
+//! Retransmission: how long to wait for a response, how often to retry, and how measured loss changes both.
 
 use std::time::Duration;
 
@@ -12,23 +12,23 @@ use crate::timer_wheel::SlotRef;
 
 /// RFC 6298 section 2.1: the timeout before anything was measured, microseconds.
 const FIRST_TIMEOUT: u64 = 1_000_000;
-/// The least that is waited: a printer's SNMP may take so long over a long request after a short one.
+/// Shortest timeout: a printer's agent may need this long for a large request that follows a small one.
 const MIN_TIMEOUT: u64 = 200_000;
-/// The same in a sweep in haste, microseconds: its question is short, and each address has several.
+/// Shortest timeout in a sweep without a rate limit, in microseconds: probes are small and are retried.
 const MIN_FAST_PROBE_TIMEOUT: u64 = 100_000;
-/// How long a sweep in haste waits before it has measured anything, unless it is the last transmission.
+/// Timeout in a sweep without a rate limit before anything is measured, except for the last transmission.
 const FIRST_FAST_PROBE_TIMEOUT: u64 = 300_000;
-/// The least that a sweep under a ceiling waits before it repeats itself, microseconds.
+/// Shortest timeout in a rate-limited sweep, in microseconds.
 const MIN_PACED_PROBE_TIMEOUT: u64 = 500_000;
-/// When a patient request is sent for the last time, after the first, and so the first question of a sweep under a ceiling:
-/// waking takes a LaserJet 2 to 5 s.
+/// Time from the first to the last transmission of a `WakeSleeping` request, and of the first stage of a
+/// rate-limited sweep. A LaserJet takes 2 to 5 s to wake.
 pub(super) const WAKE_DELAY: Duration = Duration::from_secs(6);
 /// The same in microseconds.
 const WAKE_DELAY_MICROS: u64 = WAKE_DELAY.as_micros() as u64;
 
 impl EngineCore {
-    /// How many times the slot's present question is sent at most. In haste loss that is known to be small spares
-    /// transmissions; after a slowing down loss that is still there adds some, and what went out before does not count.
+    /// Transmission limit for the slot's current message. Without a rate limit, low measured loss reduces it.
+    /// After a rate decrease, continuing loss raises it, and earlier transmissions do not count.
     pub(super) fn max_transmissions(&mut self, index: u32) -> u8 {
         let retries = self.options.retries;
         let slot = self.table.slot(index);
@@ -52,7 +52,7 @@ impl EngineCore {
         }
     }
 
-    /// How long the transmission that goes out now waits for its answer, microseconds.
+    /// Timeout for the transmission that is being sent, in microseconds.
     pub(super) fn next_timeout(&mut self, index: u32, now: u64) -> u64 {
         let timeout = self.options.timeout.as_micros() as u64;
         let tries = self.max_transmissions(index);
@@ -90,7 +90,7 @@ impl EngineCore {
         wait
     }
 
-    /// Takes note where what was sent so far went out at a rate that proved too high.
+    /// Voids the slot's transmissions so far if they were sent at a rate that proved too high.
     fn void_if_too_fast(&mut self, index: u32) {
         let slot = self.table.slot(index);
         let void = match &slot.work {
@@ -150,7 +150,7 @@ impl EngineCore {
         }
     }
 
-    /// True for a probe whose turn to be repeated comes when it has been sent often enough by now; it is done then.
+    /// Expires a queued probe that has meanwhile reached its transmission limit, and returns true if it did.
     pub(super) fn expire_if_exhausted(&mut self, index: u32, now: u64) -> bool {
         self.void_if_too_fast(index);
         let sends = self.table.slot(index).sends;
@@ -162,8 +162,8 @@ impl EngineCore {
         enough
     }
 
-    /// How many transmissions before the one that was answered came to nothing; `None` where that says nothing of the way,
-    /// because they went out too fast or met a sleeper. Tells the pace of a sweep.
+    /// Counts the transmissions lost before the answered one, and updates the sweep's rate controller. `None`
+    /// if the count says nothing about the path, because they were sent too fast or the device was asleep.
     pub(super) fn record_loss(&mut self, index: u32, transmission: u8, now: u64) -> Option<u8> {
         let (haste, tries) = (self.limiter.is_unlimited(), self.max_transmissions(index));
         let slot = self.table.slot(index);
@@ -197,8 +197,8 @@ impl EngineCore {
     }
 }
 
-/// How long a probe waits for its answer. Without a ceiling haste is wanted, and the round trips of those who answered
-/// say how long; under one, the last transmission of a question always waits in full: others are asked meanwhile.
+/// Timeout of a probe. Without a rate limit it follows the responders' round trips. With one, the last
+/// transmission always gets the full timeout, since other addresses are probed meanwhile.
 fn probe_timeout(measured: Option<u64>, last: bool, haste: bool, timeout: Duration) -> u64 {
     let timeout = timeout.as_micros() as u64;
     let wait = match (haste, measured) {

@@ -1,6 +1,8 @@
-//! A second pair of hands for a sweep in haste: a thread that sends one full batch while the engine fills and sends the
-//! next. Nearly all of a packet's cost is the kernel's, so two processors send nearly twice as much. The thread starts
-//! with the first full batch, and only a sweep without a ceiling fills batches; it ends with the engine.
+//! Second sending thread for sweeps without a rate limit.
+//!
+//! It sends one full batch while the driver fills and sends the next. Nearly all of a packet's cost is in the
+//! kernel, so two cores send nearly twice as much. The thread starts with the first full batch of such a
+//! sweep and ends with the engine.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,17 +11,17 @@ use std::time::Duration;
 
 use crate::socket::{SendBatch, Sockets, UnsentPacket};
 
-/// Batches on their way to the thread or back: one that it sends, one that waits for it, one that comes back.
+/// Batches in circulation: one being sent, one waiting for the thread, one on its way back.
 const MAX_BATCHES: usize = 3;
 
-/// How long the thread waits for room in a socket's buffer, which holds more than a thousand packets and empties at
-/// the speed of the link.
+/// How long the thread waits when the socket's buffer is full. The buffer holds over a thousand packets and
+/// drains at link speed.
 const FULL_BUFFER_PAUSE: Duration = Duration::from_millis(1);
 
-/// What became of a batch: its buffers, and what did not go out.
+/// A batch's buffers after sending, and the packets that were not sent.
 type SentBatch = (SendBatch, Vec<UnsentPacket>);
 
-/// The thread, once there is one.
+/// Handle of the sending thread.
 pub(super) struct SendThread {
     full: SyncSender<SendBatch>,
     sent: Receiver<SentBatch>,
@@ -44,7 +46,7 @@ impl SendThread {
         Ok(SendThread { full, sent, spare: (0..MAX_BATCHES).map(|_| SendBatch::default()).collect() })
     }
 
-    /// Gives the thread a full batch and takes an empty one for it; `false` when it has enough to do.
+    /// Swaps a full batch for an empty one; `false` if the thread is busy.
     pub(super) fn try_submit(&mut self, batch: &mut SendBatch) -> bool {
         let Some(spare) = self.spare.pop() else { return false };
         match self.full.try_send(std::mem::replace(batch, spare)) {
@@ -57,7 +59,7 @@ impl SendThread {
         }
     }
 
-    /// Takes back what was sent, and hands over what did not go out.
+    /// Takes back the sent batches and passes each unsent packet to `refused`.
     pub(super) fn reclaim(&mut self, refused: &mut impl FnMut(UnsentPacket)) {
         loop {
             match self.sent.try_recv() {

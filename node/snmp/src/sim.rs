@@ -1,4 +1,6 @@
-//! A simulated network for the core's tests: responders, loss, doubling and reordering, all from one seed.
+//! Simulated network for tests of the engine core: agents, loss, duplication and reordering, from one seed.
+//!
+//! Tests of other crates use its agents through [`V3TestAgent`] and [`serve`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
@@ -28,7 +30,7 @@ pub(super) fn varbind(oid: &str, tag: u8, contents: &[u8]) -> Vec<u8> {
     fuzz::bindings(&[(oid.parse().unwrap(), tag, contents.to_vec())])
 }
 
-/// What a responder speaks.
+/// The SNMP version that an agent accepts.
 pub(super) enum AgentVersion {
     V1,
     V2c,
@@ -48,15 +50,15 @@ pub(super) struct SimUsmEngine {
     pub(super) refused: u32,
     /// Authentic messages that it could not decipher, and so dropped.
     pub(super) garbled: u32,
-    /// Drops messages with a wrong digest, as many devices do, instead of saying so.
+    /// Drops messages with a wrong digest without a Report, as many devices do.
     pub(super) drops_wrong_digest: bool,
-    /// Says without a digest that a message is outside of its time window, against RFC 3414 section 3.2 (7a).
+    /// Sends notInTimeWindow Reports without a digest, against RFC 3414 section 3.2 (7a).
     pub(super) unsigned_time_report: bool,
     /// Encrypted messages that it misses, from the next one on.
     pub(super) misses: u32,
-    /// Lets users in without privacy, and tells them nothing.
+    /// Authenticates requests without privacy, but answers them with authorizationError.
     pub(super) denies_without_privacy: bool,
-    /// Takes nothing in the clear from its user.
+    /// Accepts no unencrypted message from its user.
     pub(super) rejects_plaintext: bool,
 }
 
@@ -171,7 +173,7 @@ impl SimUsmEngine {
     }
 }
 
-/// A responder.
+/// A simulated SNMP agent.
 pub(super) struct SimAgent {
     pub(super) version: AgentVersion,
     /// Hears nothing before this.
@@ -215,7 +217,7 @@ impl SimAgent {
     }
 }
 
-/// A responder with one user for tests of other rooms, silent to digests that are wrong.
+/// An SNMPv3 agent with one user, for tests of other crates. By default it ignores wrong digests.
 pub struct V3TestAgent(SimAgent);
 
 impl V3TestAgent {
@@ -227,12 +229,12 @@ impl V3TestAgent {
         })))
     }
 
-    /// One that says what is wrong.
+    /// An agent that answers a wrong digest with a Report.
     pub fn reporting(user: &Arc<Credential>) -> V3TestAgent {
         V3TestAgent(SimAgent::new(AgentVersion::V3(SimUsmEngine::new(user))))
     }
 
-    /// One that lets the user in without privacy, too, and tells it nothing then.
+    /// An agent that authenticates requests without privacy, but answers them with authorizationError.
     pub fn denying_without_privacy(user: &Arc<Credential>) -> V3TestAgent {
         V3TestAgent(SimAgent::new(AgentVersion::V3(SimUsmEngine {
             denies_without_privacy: true,
@@ -258,7 +260,7 @@ impl V3TestAgent {
     }
 }
 
-/// What a device with these answers says to a datagram of SNMPv2c, for tests of other rooms.
+/// Answers an SNMPv2c datagram with what `answer` returns, for tests of other crates.
 pub fn serve(datagram: &[u8], answer: impl FnOnce(&SnmpRequest) -> Option<SnmpResponse>) -> Option<Vec<u8>> {
     const COMMUNITY: &[u8] = b"public";
     // But for its tag a request is built as a response is.
@@ -282,7 +284,7 @@ pub fn serve(datagram: &[u8], answer: impl FnOnce(&SnmpRequest) -> Option<SnmpRe
     Some(community_message(false, COMMUNITY, &pdu))
 }
 
-/// What the wire does.
+/// Loss, duplication, delay and capacity of the simulated network.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SimConditions {
     /// Of 1000 packets each way.
@@ -299,7 +301,7 @@ pub(super) struct SimConditions {
 /// From whom, to which device (`None`: to the core), and what.
 type Datagram = (SocketAddr, Option<SocketAddr>, Vec<u8>);
 
-/// The world: a core, its wire, the devices, and a clock that jumps from event to event.
+/// An engine core, its network, the agents, and a clock that jumps from event to event.
 pub(super) struct SnmpSim {
     pub(super) core: EngineCore,
     pub(super) counters: Arc<SharedStats>,

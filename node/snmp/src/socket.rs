@@ -1,13 +1,14 @@
-//! The engine's sockets: one for IPv4, one for IPv6, for all peers. The only file of this room that touches the
-//! network; it looks into no datagram and keeps no packet that was sent.
+//! The engine's UDP sockets: one for IPv4 and one for IPv6, shared by all peers.
 //!
-//! Packets go out by `sendmmsg`, [`BATCH`] a call: 4.8 us of CPU a packet against 5.5 us one by one, measured with
-//! `examples/sweep_rate.rs` over loopback, where nearly all of it is the kernel's. `sendmmsg` is
-//! rustix's, because nix's reads uninitialised addresses when the number of packets sent is counted. ICMP errors
-//! come from the sockets' error queues (IP_RECVERR), where the kernel says whom they are about.
+//! All network system calls of the crate are here. This module parses no datagram and retransmits nothing.
 //!
-//! Packets are taken by `recvmmsg`, as many a call. The runtime is told of arrivals only while somebody wants to be woken by
-//! each: where very many answers are due, being woken costs more than all else ([`super::rhythm`]).
+//! Packets are sent with `sendmmsg`, [`BATCH`] a call: 4.8 us of CPU a packet, against 5.5 us one by one
+//! (`node/examples/sweep_rate.rs` over loopback, where nearly all of it is kernel time). `sendmmsg` comes
+//! from rustix, because nix's reads uninitialised addresses when the sent packets are counted. ICMP errors
+//! come from the sockets' error queues (IP_RECVERR), where the kernel names the peer that they concern.
+//!
+//! Packets are received with `recvmmsg`, up to as many a call. The runtime watches the sockets only while the
+//! driver wants a wake-up for each packet: under heavy load, wake-ups cost more than all else (`poll_mode`).
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -30,7 +31,7 @@ use crate::engine::IcmpError;
 
 /// Packets a system call, and datagrams that one socket may deliver before the others have their turn.
 pub(super) const BATCH: usize = 64;
-/// Datagrams a system call where packets wake.
+/// Datagrams a system call while each packet wakes the driver.
 const WAKEUP_BATCH: usize = 16;
 /// Times that one packet is tried while the kernel answers with ICMP errors that earlier ones caused.
 const SEND_TRIES: usize = 8;
@@ -55,23 +56,23 @@ fn headers<S: SockaddrLike + Copy>() -> MultiHeaders<S> {
 pub(super) struct Sockets {
     v4: WatchedSocket,
     v6: Option<WatchedSocket>,
-    /// Room for [`BATCH`] datagrams of [`LARGEST`]; what was never written to takes no memory.
+    /// Space for [`BATCH`] datagrams of [`MAX_DATAGRAM_BYTES`]; pages never written to take no memory.
     buffer: Vec<u8>,
 }
 
-/// One socket, and the runtime's eye on it.
+/// A socket and its optional registration with the runtime.
 struct WatchedSocket {
     socket: Socket,
     /// The same socket under another descriptor, so that it can be closed alone.
     watch: Option<UdpSocket>,
 }
 
-/// What was received.
+/// The outcome of one read from the sockets.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReceiveCount {
     /// Datagrams and errors.
     pub(super) count: usize,
-    /// There was nothing more at that moment.
+    /// Nothing was left in the buffer at that moment.
     pub(super) drained: bool,
 }
 
@@ -84,7 +85,7 @@ pub(super) struct UnsentPacket {
     pub(super) full: bool,
 }
 
-/// Packets on their way into the kernel; at most [`BATCH`], their buffers used again and again.
+/// Up to [`BATCH`] packets waiting for the kernel. Their buffers are reused.
 #[derive(Default)]
 pub(super) struct SendBatch {
     packets: Vec<(SocketAddr, Vec<u8>)>,
@@ -171,7 +172,7 @@ impl WatchedSocket {
         Ok(())
     }
 
-    /// Does what does not wait; while the runtime watches, only where it has seen a reason to.
+    /// Runs non-blocking I/O. While the runtime watches the socket, it runs only after a readiness event.
     fn try_io<T>(&self, reason: Interest, work: impl FnOnce(&Socket) -> io::Result<T>) -> io::Result<T> {
         match &self.watch {
             Some(watch) => watch.try_io(reason, || work(&self.socket)),
@@ -260,7 +261,8 @@ impl Sockets {
         })
     }
 
-    /// Whether the runtime is to be woken by what comes; else whoever wants to know looks. Gives what is so now.
+    /// Sets whether the runtime wakes the driver for packets; otherwise the driver polls. Returns the new
+    /// state.
     pub(super) fn set_watched(&mut self, wanted: bool) -> bool {
         let mut ports = std::iter::once(&mut self.v4).chain(&mut self.v6);
         if !wanted {

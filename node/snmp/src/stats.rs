@@ -1,4 +1,4 @@
-//! What the engine counts, for everyone to read at any time.
+//! The engine's packet and error counters, readable from any thread at any time.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -10,7 +10,7 @@ macro_rules! counters {
             $($(#[$doc])* pub $name: u64,)*
         }
 
-        /// The same, while being counted. Relaxed: each is right, together they may be a moment apart.
+        /// The live counters. Relaxed ordering: each is exact, but they may be read a moment apart.
         #[derive(Debug, Default)]
         pub(crate) struct SharedStats {
             $(pub(crate) $name: StatCounter,)*
@@ -59,7 +59,7 @@ counters! {
     unreachable,
 }
 
-/// One of them.
+/// One atomic counter.
 #[derive(Debug, Default)]
 pub(crate) struct StatCounter(AtomicU64);
 

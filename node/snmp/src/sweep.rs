@@ -1,4 +1,6 @@
-//! One sweep: what to ask, whom next, what was found. No future and no task for an address.
+//! State of one sweep: its stages, the next address to probe, and the events for the caller.
+//!
+//! An address costs one slot in `in_flight`; it has no future or task of its own.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -18,14 +20,14 @@ use crate::timer_wheel::SlotRef;
 use crate::value::SnmpRequest;
 use crate::{SnmpOptions, Sweep, SweepCounts, SweepEvent};
 
-/// Events that may wait to be taken before no new address is asked. Those in flight may add theirs, so at most
-/// this plus `Options::window` wait.
+/// Undelivered events at which no new address is probed. Probes in flight may add theirs, so at most this
+/// plus `SnmpOptions::window` are pending.
 const MAX_PENDING_EVENTS: usize = 1024;
 
 /// Microseconds between progress events.
 const PROGRESS_INTERVAL: u64 = 100_000;
 
-/// Round trips that must be known before they say anything of the addresses not heard yet.
+/// Round trips needed before the estimate is applied to addresses that have not responded yet.
 const MIN_RTT_SAMPLES: u32 = 16;
 
 /// A running sweep.
@@ -35,8 +37,8 @@ pub(crate) struct ActiveSweep {
     exhausted: bool,
     /// At least one.
     pub(crate) stages: Vec<SweepStage>,
-    /// Slots to be sent now, with the id that they had: first probes of an address, and what should not wait behind
-    /// those; then everything else. At most `Options::window` of both.
+    /// Slots that are ready to send, with the id that they had. `fresh` holds first probes and what must not
+    /// wait behind them, `retries` all others. Together at most `SnmpOptions::window`.
     pub(crate) fresh: VecDeque<SlotRef>,
     pub(crate) retries: VecDeque<SlotRef>,
     pub(crate) pace: Aimd<ProbeLoss>,
@@ -51,13 +53,14 @@ pub(crate) struct ActiveSweep {
     /// Addresses begun and not finished.
     outstanding: usize,
     events: VecDeque<SweepEvent>,
-    /// Finished since the last progress event: as many as end in [`PROGRESS`], or as are in flight.
+    /// Addresses finished since the last progress event: as many as end in [`PROGRESS_INTERVAL`], or are in
+    /// flight.
     finished: Vec<SocketAddr>,
     progress_at: u64,
     over: bool,
 }
 
-/// One way of asking; the next one is for those whom this one did not move.
+/// One kind of probe. The next stage is sent to the addresses that did not answer this one.
 pub(crate) struct SweepStage {
     pub(crate) probe: ProbeKind,
     /// Transmissions.
@@ -132,7 +135,7 @@ impl ActiveSweep {
         }
     }
 
-    /// The next address to ask, unless too many events wait to be taken.
+    /// The next address to probe, unless too many events are undelivered.
     pub(crate) fn next_address(&mut self) -> Option<SocketAddr> {
         if self.exhausted || self.events.len() >= MAX_PENDING_EVENTS {
             return None;
@@ -147,7 +150,7 @@ impl ActiveSweep {
         Some(peer)
     }
 
-    /// True when a call of `pull` may give an address.
+    /// True if `next_address` may return an address.
     pub(crate) fn has_more(&self) -> bool {
         !self.exhausted && self.events.len() < MAX_PENDING_EVENTS
     }
@@ -174,15 +177,15 @@ impl ActiveSweep {
         !self.fresh.is_empty() || !self.retries.is_empty() || window_open && self.has_more()
     }
 
-    /// Takes in a round trip.
+    /// Records a round trip.
     pub(crate) fn record_rtt(&mut self, micros: u64) {
         self.rtt.sample(micros);
         self.samples = self.samples.saturating_add(1);
     }
 
-    /// How many of the `lost` transmissions before an answer the network is to blame for. Whoever answered only to the one
-    /// that was held back may have slept (`slept`). Loss takes all before that one no more often than it takes just the
-    /// first, so beyond as many answers they did.
+    /// How many of the `lost` transmissions before a response count as network loss. A peer that answered
+    /// only the delayed last one may have been asleep (`slept`). Loss takes all earlier transmissions no more
+    /// often than it takes just the first, so any such responses beyond that number are put down to sleep.
     pub(crate) fn network_losses(&mut self, lost: u8, slept: bool) -> u8 {
         match slept {
             true if self.blamed >= self.repeated => return 0,
@@ -192,7 +195,7 @@ impl ActiveSweep {
         lost
     }
 
-    /// How long an answer takes at most here, microseconds, once enough have come to tell.
+    /// The longest expected response time, in microseconds, once there are enough samples.
     pub(crate) fn rtt_timeout(&self) -> Option<u64> {
         self.rtt.timeout().filter(|_| self.samples >= MIN_RTT_SAMPLES)
     }
@@ -254,7 +257,7 @@ impl Sweep {
         ActiveSweep::new(sweep, options).stages.iter().map(|stage| u32::from(stage.tries)).sum()
     }
 
-    /// How long an address is waited for at most that never answers.
+    /// The longest time spent on an address that never responds.
     pub fn duration_when_silent(credentials: &[Arc<Credential>], options: &SnmpOptions) -> Duration {
         let packets = Self::packets_when_silent(credentials, options);
         let all = options.timeout * packets;

@@ -1,4 +1,5 @@
-//! What a sweep of many owners needs of the engine: who is done, engines without trials, nothing to the excluded.
+//! Tests of what a cluster's sweeps need from the engine: progress for each address, SNMPv3 discovery without
+//! trying a user, and no packet to an excluded address.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,19 +1,21 @@
-//! A timer wheel: deadlines of tens of thousands of requests, set and forgotten at a constant price.
-//! Nothing is ever removed; whoever is woken checks whether the deadline still stands.
+//! Timer wheel that holds the deadlines of tens of thousands of requests at a constant cost each.
+//!
+//! Timers are never cancelled. When one fires, the engine checks whether its deadline still applies.
 
 /// Microseconds to the tick, as a shift: 2 ms, finer than tokio's timers can wake us twice.
 const TICK_SHIFT: u32 = 11;
 /// Ticks around the wheel: 8.4 s, more than the longest wait but that of a patient request, which goes round twice.
 const TICKS: usize = 4096;
 
-/// Who is to be woken: a slot, and the request-id that it sent when the deadline was set.
+/// A slot and the request-id that it had when it was queued or its timer was set; the id reveals stale
+/// entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SlotRef {
     pub(crate) slot: u32,
     pub(crate) id: u32,
 }
 
-/// An alarm and the next one of its tick.
+/// A timer and the index of the next one in the same tick.
 #[derive(Clone, Copy)]
 struct TimerEntry {
     alarm: SlotRef,
@@ -23,9 +25,9 @@ struct TimerEntry {
 /// No link.
 const END: u32 = u32::MAX;
 
-/// Bound: one alarm a transmission, one more behind a question that was repeated in vain, and no transmission without a
-/// slot; all gone within one round. A tick is a chain through what all ticks share, so that a burst leaves no room behind in
-/// the tick that it fell into.
+/// Bound: one timer for each transmission, and one more after a needless retransmission. Every transmission
+/// needs a slot, and every timer fires within one revolution. Each tick is a linked list in a shared pool, so
+/// a burst leaves no allocation behind in its tick.
 pub(crate) struct TimerWheel {
     heads: Box<[u32]>,
     links: Vec<TimerEntry>,
@@ -62,8 +64,8 @@ impl TimerWheel {
         self.occupied[place / 64] |= 1 << (place % 64);
     }
 
-    /// Moves the alarms of the next tick that has some and is not later than `now` to `alarms`, in the order in which they
-    /// were set; false where there is none.
+    /// Moves the timers of the earliest due tick to `alarms`, in the order in which they were set; false if
+    /// no tick is due.
     pub(crate) fn pop_due(&mut self, now: u64, alarms: &mut Vec<SlotRef>) -> bool {
         let last = now >> TICK_SHIFT;
         match self.first() {
@@ -88,7 +90,7 @@ impl TimerWheel {
         }
     }
 
-    /// When the next alarm is due, microseconds.
+    /// When the next timer is due, in microseconds.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         self.first().map(|tick| tick << TICK_SHIFT)
     }

@@ -1,12 +1,19 @@
-//! The user-based security model (RFC 3414; AES: RFC 3826; SHA-2: RFC 7860): keys, digests, ciphers.
-//! Pure functions of their arguments: no clock, no randomness, and no key leaves in `Debug`.
+//! User-based security model (RFC 3414; AES: RFC 3826; SHA-2: RFC 7860): keys, digests and ciphers.
 //!
-//! Why not `snmp2::v3`: it takes engine boots and time from messages before their digest is checked, and from
-//! messages without one (a single forged datagram silences an engine for good), zeroes the digest through a
-//! pointer made from a shared slice, refuses msgMaxSize above 65,507 and engineBoots 0, sends the engine time
-//! that it heard instead of the present one (fails once after 150 s of idling), hides which Report came, hashes
-//! a megabyte per password and engine, and prints passwords in `Debug`. None of that can be guarded from outside.
-//! The primitives are the same crates that it uses.
+//! All functions are pure, with no clock and no randomness. No key appears in `Debug` output.
+//!
+//! `snmp2::v3` is not used, though the cryptographic primitives come from the same crates. A caller cannot
+//! guard against any of these defects:
+//!
+//! - It takes engine boots and time from messages before their digest is checked, and from messages without
+//!   one. A single forged datagram silences an engine for good.
+//! - It zeroes the digest through a pointer made from a shared slice.
+//! - It rejects a msgMaxSize above 65,507 and an engineBoots of 0.
+//! - It sends the last received engine time instead of the current one, and so fails once after 150 s of
+//!   idling.
+//! - It hides which Report was received.
+//! - It hashes a megabyte for each password and engine.
+//! - It prints passwords in `Debug`.
 
 use aes::{Aes128, Aes192, Aes256};
 use cbc::cipher::{BlockDecryptMut, BlockEncryptMut, KeyIvInit, generic_array::GenericArray};

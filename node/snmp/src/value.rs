@@ -1,6 +1,6 @@
-//! What SNMP carries, decoded: values, variable bindings and the three requests that only read.
+//! Decoded SNMP types: values, variable bindings, responses and the three read requests.
 //!
-//! Architecture Invariant: there is no way to say SET in these types.
+//! Invariant: these types cannot express a SET.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ pub struct VarBind {
     pub value: SnmpValue,
 }
 
-/// A question. Nothing here writes.
+/// A read request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnmpRequest {
     /// GetRequest-PDU.
@@ -68,12 +68,13 @@ pub enum SnmpRequest {
     },
 }
 
-/// A question in either of its forms.
+/// A plain or a prepared request.
 #[derive(Clone, Debug)]
 pub enum AnyRequest {
     /// To be encoded.
     Plain(SnmpRequest),
-    /// Encoded already; never for SNMPv1, where it ends as [`Failure::Malformed`](super::Failure), because that has no GETBULK.
+    /// Already encoded. SNMPv1 has no GETBULK, so there it fails with
+    /// [`SnmpError::Malformed`](super::SnmpError).
     Prepared(Arc<PreparedRequest>),
 }
 
@@ -83,7 +84,7 @@ impl From<SnmpRequest> for AnyRequest {
     }
 }
 
-/// The answer to a [`Request`].
+/// The response to an [`SnmpRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnmpResponse {
     /// In the order of the request; may be fewer than asked.

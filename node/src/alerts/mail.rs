@@ -1,4 +1,6 @@
-//! Notifications by mail, through the relay of the settings. What is on its way at once to one mailbox is one mail.
+//! Alert mail over SMTP, through the relay named in the settings.
+//!
+//! The notifier combines the notifications that are due for one mailbox into one mail.
 
 use std::time::Duration;
 
@@ -9,9 +11,9 @@ use lettre::transport::smtp::client::{Tls, TlsParameters};
 use lettre::{AsyncSmtpTransport, AsyncTransport as _, Message, Tokio1Executor};
 use quire_coordinator::settings::{MailSettings, MailTls};
 
-/// How long one of the relay's addresses may take to let us in.
+/// Timeout for connecting to one of the relay's addresses.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a mail may take in all: for an answer, `lettre` waits without an end.
+/// Timeout for a whole mail. `lettre` has no timeout of its own for replies.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One mail in plain text.

@@ -1,11 +1,19 @@
-//! Alerts, on the node that leads: rules are judged as readings come in, what is raised and cleared is proposed, and
-//! webhooks and mailboxes are told.
+//! Alert evaluation and notification on the leader.
 //!
-//! Decided elsewhere: what holds and who is owed what by `quire_coordinator::alert`, what counts by `apply`. This room
-//! follows the change feed, sends, and commits whom it has told. The Web Admin is told by the outbox, not from here.
+//! The leader evaluates the rules as readings arrive, proposes the alerts to raise and clear, and notifies
+//! webhooks and mailboxes. `quire_coordinator::alert` decides which conditions hold and which notifications
+//! are pending; `state::apply` decides which proposals count. This module follows the change feed, sends, and
+//! commits the deliveries. The Web Admin gets alerts through the outbox, not from here.
 //!
-//! Architecture Invariant: without a claim nothing is judged and nobody is told; no secret of an address leaves this
-//! room but to its host.
+//! Invariant: without a claim, the node evaluates no rule and sends no notification.
+//!
+//! Invariant: open alerts follow from the latest readings. A proposed change names the row that it was
+//! evaluated against, and counts only while that row, the claim and the settings are unchanged. So neither a
+//! stale leader nor a lost proposal leaves a trace. Unknown values neither raise nor clear an alert. Rules
+//! are evaluated here and not in `apply`, because another release may evaluate them differently, and `apply`
+//! must not differ.
+//!
+//! Invariant: a secret in a target's address is sent only to that target's host.
 
 mod mail;
 mod notifier;
@@ -31,19 +39,19 @@ use crate::cluster::{AlertTargets, ChangeSet, Cluster, DbView, SettingsError};
 
 use notifier::Notifier;
 
-/// How often it looks although nothing was applied: for what must hold for a while, and for what ages.
+/// Interval of evaluation while nothing is applied, for conditions that must last a while or depend on age.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two looks, so that a busy log is judged in batches.
+/// Pause between two evaluations, so that a busy log is evaluated in batches.
 const BATCH_PAUSE: Duration = Duration::from_millis(100);
-/// Devices looked at together, some 10 ms of work: a million after a change of leader or settings take minutes, while
-/// those that are read meanwhile are judged at once.
+/// Devices per step of a full scan, about 10 ms of work. After a change of leader or settings a million
+/// devices take minutes, but those that are read meanwhile are evaluated at once.
 const SCAN_PAGE_SIZE: usize = 256;
-/// Changes in one command: at 500 octets each, 100 KB.
+/// Alert changes in one command: 100 KB at 500 bytes each.
 const MAX_CHANGES_PER_COMMAND: usize = 200;
-/// How long one commit may take.
+/// Timeout for one commit.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Judges while `held` names a claim, until told to stop.
+/// Evaluates the rules while `held` names a claim, until `stop` is cancelled.
 pub(crate) async fn run_evaluator(
     cluster: Cluster,
     held: watch::Receiver<Option<Epoch>>,
@@ -52,7 +60,7 @@ pub(crate) async fn run_evaluator(
     while_claim_held(held, &stop, |epoch| EvaluationTask::new(cluster.clone(), epoch).run()).await
 }
 
-/// Tells those who are owed a notification while `held` names a claim, until told to stop.
+/// Sends pending notifications while `held` names a claim, until `stop` is cancelled.
 pub(crate) async fn run_notifier(
     cluster: Cluster,
     held: watch::Receiver<Option<Epoch>>,
@@ -61,8 +69,8 @@ pub(crate) async fn run_notifier(
     while_claim_held(held, &stop, |epoch| Notifier::new(cluster.clone(), epoch).run()).await
 }
 
-/// Does `work` under each claim that this node holds, until told to stop. A lost claim drops what was being done: the
-/// next leader does it anew.
+/// Runs `work` under each claim that this node holds, until `stop` is cancelled. Losing the claim drops the
+/// work in progress, and the next leader repeats it.
 async fn while_claim_held<F: Future<Output = anyhow::Result<()>>>(
     mut held: watch::Receiver<Option<Epoch>>,
     stop: &CancellationToken,
@@ -84,14 +92,14 @@ async fn while_claim_held<F: Future<Output = anyhow::Result<()>>>(
     }
 }
 
-/// How far a look at everything is.
+/// Position of a scan of all subjects.
 enum FullScan {
     Devices(Vec<u8>),
     /// For those whose subject or rule is gone.
     Open(Vec<u8>),
 }
 
-/// What judging needs under one claim. All of it is in memory: another leader looks at everything anew.
+/// Evaluates the rules under one claim. Its state is only in memory: a new leader starts with a full scan.
 struct EvaluationTask {
     cluster: Cluster,
     claim: Epoch,
@@ -101,7 +109,7 @@ struct EvaluationTask {
     targets: AlertTargets,
     watch: AlertDebouncer,
     scan: Option<FullScan>,
-    /// The device behind which the search for aged ones goes on, and when it went on last.
+    /// Position of the continuous scan for age-based rules, and when it last advanced.
     age_scan: (Vec<u8>, std::time::Instant),
     warned_of_limit: bool,
 }
@@ -146,7 +154,8 @@ impl EvaluationTask {
         self.scan = Some(FullScan::Devices(Vec::new()));
     }
 
-    /// What was touched, what is due, and a page of everything where that is wanted.
+    /// Evaluates the changed subjects, those that are due, and the next page of a full scan if one is
+    /// running.
     fn evaluate(&mut self, seen: &ChangeSet) -> anyhow::Result<Vec<AlertChange>> {
         let tables = self.cluster.view();
         let meta = rows::meta(&tables)?;
@@ -216,7 +225,8 @@ impl EvaluationTask {
         self.rules.iter().flat_map(|rules| rules.iter()).any(|rule| rule.condition.scope() == scope)
     }
 
-    /// The next devices, where rules look at any; answers where to go on.
+    /// Adds the next page of devices to `into`, if any rule concerns devices. Returns the key to continue
+    /// from.
     fn next_device_page(
         &self,
         tables: &DbView,
@@ -232,7 +242,7 @@ impl EvaluationTask {
         Ok(next)
     }
 
-    /// Takes the rules in force over, and looks at everything by them.
+    /// Loads the rules in force and starts a full scan.
     fn reload_rules(&mut self, index: u64) {
         let settings = self.cluster.settings();
         if settings.as_ref().is_err_and(SettingsError::is_transient) {
@@ -273,7 +283,7 @@ impl EvaluationTask {
     }
 }
 
-/// Each device once, whichever of its supplies were named.
+/// Maps supplies to their device and nodes to the cluster, so that each is evaluated once.
 fn parent_subjects(subjects: BTreeSet<String>) -> BTreeSet<String> {
     let device = |name: String| match name.split_once("/supply/") {
         Some((device, _)) if device.starts_with("device/") => device.to_owned(),

@@ -1,10 +1,15 @@
-//! Tells webhooks and mailboxes what they are owed, and commits what they have taken.
+//! Delivery of pending alert notifications to webhooks and mailboxes.
 //!
-//! At least once: what was taken and not yet committed when the leader dies is told again, under the same id. Bounds: one
-//! request at a time to a target, [`BATCH`] before the next commit, [`TOGETHER`] webhooks and as many mailboxes, each by
-//! itself, so that neither one that hangs nor a relay that does holds up the others. A target that fails waits, twice as long
-//! each time; what it refused stands behind the rest, and what it did not take within [`GIVE_UP_MS`] is given up and listed as
-//! failed.
+//! Delivery is at least once. The leader commits a delivery to the alert's row as soon as the target has
+//! accepted it, and does not send it again. If the leader dies between the two, the next leader repeats the
+//! notification under the same id.
+//!
+//! Limits: one request at a time per target, and [`WEBHOOK_BATCH`] webhook requests before the next commit.
+//! Up to [`MAX_CONCURRENT_TARGETS`] webhooks and as many mailboxes are served concurrently and independently,
+//! so a webhook or a relay that hangs does not delay the others.
+//!
+//! A failing target is retried with exponential backoff. Notifications that it refused move to the end of its
+//! queue. Those that it has not accepted within [`GIVE_UP_MS`] are dropped and listed as failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,53 +33,56 @@ use super::webhook::{WebhookClient, WebhookError};
 use crate::clock;
 use crate::cluster::{AlertTargets, ChangeSet, Cluster};
 
-/// Notifications to one target before what it took is committed: what a crash may repeat.
+/// Notifications sent to one webhook before they are committed. A crash may repeat this many.
 const WEBHOOK_BATCH: usize = 10;
 /// Alerts in one mail; more go into the next.
 const MAX_ALERTS_PER_MAIL: usize = 100;
-/// Webhooks that are told at the same time, and mailboxes.
+/// Webhooks served concurrently. Mailboxes have a separate limit of the same size.
 const MAX_CONCURRENT_TARGETS: usize = 8;
-/// How often it looks: while a target is silent, thousands of alerts may wait for it, and each look reads them all.
+/// Interval between polls. Thousands of alerts may wait for an unreachable target, and each poll reads them
+/// all.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// After a failure, first and at the longest.
+/// First and longest delay after a failure.
 const RETRY_BACKOFF_MS: (u64, u64) = (1_000, 600_000);
 /// A mailbox gets one mail a minute at the most.
 const MAIL_PAUSE_MS: u64 = 60_000;
 /// What a target did not take for so long is given up.
 const GIVE_UP_MS: u64 = 24 * 3_600_000;
 
-/// After what could not be committed, which would be told again at once; by then another node leads, mostly.
+/// Delay after a failed commit, without which the batch would be resent at once. By then another node usually
+/// leads.
 const UNCOMMITTED_RETRY_MS: u64 = 2_000;
 
-/// Refusals remembered, some 100 octets each; at the bound all are forgotten, and tried in their order again.
+/// Refusals remembered, about 100 bytes each. At the limit all are forgotten and retried in their original
+/// order.
 const MAX_REMEMBERED_REFUSALS: usize = 1_000;
 
-/// How a target is doing.
+/// Backoff state of one target.
 struct TargetRetryState {
     backoff: Backoff,
     /// Not before.
     next: Millis,
 }
 
-/// What telling needs under one claim.
+/// Delivers notifications under one claim.
 pub(super) struct Notifier {
     cluster: Cluster,
     claim: Epoch,
     settings: Option<Arc<Settings>>,
     targets: AlertTargets,
     hooks: Arc<Result<WebhookClient, String>>,
-    /// [`TOGETHER`] for webhooks, and the same for mailboxes.
+    /// [`MAX_CONCURRENT_TARGETS`] permits for webhooks, and as many for mailboxes.
     permits: [Arc<Semaphore>; 2],
     /// Targets that are being told.
     busy: BTreeSet<String>,
     retry_state: BTreeMap<String, TargetRetryState>,
     /// Target and id of notifications that were refused.
     refused: BTreeSet<(String, String)>,
-    /// Keys of alerts of which somebody may be owed something.
+    /// Keys of alerts that may have a pending notification.
     pending_alerts: BTreeSet<Vec<u8>>,
 }
 
-/// What one target is owed, oldest first.
+/// The alerts to send, by target, oldest first.
 type PendingNotifications = BTreeMap<String, Vec<AlertRow>>;
 
 impl Notifier {
@@ -109,7 +117,7 @@ impl Notifier {
         }
     }
 
-    /// Whom to tell what now.
+    /// Returns the notifications to send now.
     fn collect_due(&mut self, seen: &ChangeSet) -> anyhow::Result<PendingNotifications> {
         let all = self.reload_settings() || seen.everything;
         let tables = self.cluster.view();
@@ -150,12 +158,12 @@ impl Notifier {
         Ok(due)
     }
 
-    /// Who has still to be told how an alert is now, and can be, and from when on.
+    /// The usable targets that have not received the alert's current state, each with its due time.
     fn pending_targets<'a>(&'a self, row: &'a AlertRow) -> impl Iterator<Item = (&'a str, Millis)> {
         self.targets.pending(row).filter(move |(name, _)| self.targets.undeliverable_reason(name).is_none())
     }
 
-    /// True where other settings are in force now.
+    /// Loads the settings in force. Returns true if they changed.
     fn reload_settings(&mut self) -> bool {
         // What cannot be read was said by those who judge.
         let Ok(now) = self.cluster.settings() else { return false };
@@ -175,7 +183,8 @@ impl Notifier {
         true
     }
 
-    /// Tells a target what it is owed, in its own order, once there is a place; `None` where the settings name it no longer.
+    /// Sends `rows` to a target in order, once a permit is free. `None` if the settings no longer name the
+    /// target.
     fn deliver(
         &mut self,
         name: String,
@@ -199,7 +208,7 @@ impl Notifier {
         })
     }
 
-    /// Commits what a target took, as soon as it did.
+    /// Commits what a target accepted, as soon as it has done so.
     async fn finish_delivery(&mut self, name: String, told: &DeliveryResult) {
         let committed = commit(&self.cluster, self.claim, &name, told).await;
         self.busy.remove(&name);
@@ -235,7 +244,7 @@ impl Notifier {
     }
 }
 
-/// What became of a batch to one target.
+/// Result of sending one batch to one target.
 #[derive(Default)]
 struct DeliveryResult {
     accepted: Vec<AlertRow>,
@@ -291,7 +300,8 @@ async fn send_mail(
     }
 }
 
-/// The same whenever the same is said again to the same mailbox, and of no other mail: receivers drop what they know.
+/// A message id that depends only on the mailbox and the notifications, so that receivers can drop
+/// duplicates.
 fn mail_message_id(to: &str, rows: &[AlertRow]) -> String {
     let said: Vec<String> = rows.iter().map(notification_id).collect();
     let digest = crate::tls::pin(format!("{to}\n{}", said.join("\n")).as_bytes());
@@ -302,7 +312,7 @@ fn state(row: &AlertRow) -> &'static str {
     if row.open { "open" } else { "cleared" }
 }
 
-/// What a webhook gets. Holds what the listing of alerts holds, and nothing of other targets.
+/// The JSON for a webhook: the fields of the alert listing, and nothing about other targets.
 fn webhook_body(cluster: &str, row: &AlertRow) -> Value {
     let mut body = json!({
         "id": notification_id(row),
@@ -325,7 +335,7 @@ fn webhook_body(cluster: &str, row: &AlertRow) -> Value {
     body
 }
 
-/// What a mail says of an alert.
+/// The text of one alert in a mail.
 fn mail_paragraph(row: &AlertRow) -> String {
     let mut text = format!(
         "{}: {}\n  {}\n  raised {}\n",
@@ -341,7 +351,8 @@ fn mail_paragraph(row: &AlertRow) -> String {
     text
 }
 
-/// Why a target was told nothing yet, for people on all nodes; `None` where they know. It is still owed, as before.
+/// Records why a target has received nothing yet, so that every node can show it. `None` if that is recorded
+/// already. The notification stays pending.
 fn failure_update(row: &AlertRow, target: &str, why: &str) -> Option<AlertTold> {
     let known = row.deliveries.iter().find(|delivery| delivery.target == target).cloned();
     // The rule may not have named it when the alert was raised.

@@ -1,4 +1,7 @@
-//! One node that leads, with a webhook that says no before it says yes; and servers that prove nothing.
+//! Tests of alert delivery from a one-node cluster.
+//!
+//! They use a webhook that refuses requests before it accepts them, and a mail relay that never answers. The
+//! file also provides a TLS server with an untrusted certificate for the webhook and mail tests.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -50,7 +53,7 @@ async fn claim(cluster: &Cluster) -> Epoch {
     }
 }
 
-/// Waits until the one alert of a rule is in this state, and its webhook was told so.
+/// Waits until the only alert of a rule is in this state and its webhook has been notified.
 async fn wait_delivered(cluster: &Cluster, rule: &str, open: bool) -> AlertRow {
     let look = async {
         loop {
@@ -137,7 +140,8 @@ async fn a_relay_that_says_nothing_holds_up_no_webhook() {
     cluster.shutdown().await;
 }
 
-/// A server with a certificate that nobody vouches for; answers whether anybody finished a handshake with it.
+/// Starts a server with a self-signed certificate. Its task returns whether a client sent data after the
+/// handshake.
 pub(super) async fn untrusted_tls_server() -> (SocketAddr, tokio::task::JoinHandle<bool>) {
     drop(rustls::crypto::ring::default_provider().install_default());
     let certified = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();

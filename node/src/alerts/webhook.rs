@@ -1,4 +1,6 @@
-//! One notification as JSON to one webhook. No redirects: the address that the operator wrote is the only host.
+//! HTTP client that posts one notification as JSON to one webhook.
+//!
+//! Redirects are not followed, so only the host that the operator configured is contacted.
 
 use std::time::Duration;
 
@@ -9,11 +11,12 @@ use serde_json::Value;
 
 use crate::telemetry::root_cause;
 
-/// How long a receiver may take to connect and to answer.
+/// Timeouts for connecting and for the whole request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The clients of webhooks: to this machine without, to others through the proxy that the environment names.
+/// Posts to webhooks: directly to this machine, and to other hosts through the proxy named in the
+/// environment.
 pub(super) struct WebhookClient {
     direct: Client,
     proxied: Client,
@@ -59,12 +62,12 @@ impl WebhookClient {
     }
 }
 
-/// Why a receiver did not take a notification, in words without its address.
+/// Why a receiver did not accept a notification. The text never contains its address.
 #[derive(Clone, Debug)]
 pub(super) enum WebhookError {
     /// It said no to this one; it may take others.
     Refused(String),
-    /// Nobody answers: others need not be tried now.
+    /// The receiver did not answer, so the rest of the batch need not be tried now.
     Unreachable(String),
 }
 

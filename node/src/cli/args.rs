@@ -1,4 +1,4 @@
-//! Every flag and command, with the texts that `--help` prints.
+//! The clap definitions of all commands and flags. Their doc comments are the `--help` text.
 
 mod discover;
 
@@ -19,7 +19,7 @@ use crate::clock;
 use crate::config::NodeOptions;
 use crate::telemetry::LogFormat;
 
-/// Wrong usage that the parser cannot see: exit status 2.
+/// A usage error that clap cannot detect. The exit status is 2.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct UsageError(pub(crate) String);
@@ -466,14 +466,14 @@ pub(crate) struct NodeArgs {
     recover: bool,
 }
 
-/// The data directory, which most commands need.
+/// Returns the data directory, which most commands need, or a usage error.
 pub(super) fn require_data_dir<D>(data_dir: Option<D>) -> Result<D, UsageError> {
     let missing = "--data-dir is missing: it names the node's directory, /var/lib/quire for the service; \
                    QUIRE_DATA_DIR does, too";
     data_dir.ok_or_else(|| UsageError(missing.to_owned()))
 }
 
-/// The options of `quire node`, the file of `--config` below the flags.
+/// Builds the options of `quire node`. Flags override the file that `--config` names.
 pub(crate) fn node_options(data_dir: Option<PathBuf>, node: NodeArgs) -> anyhow::Result<NodeOptions> {
     let data_dir = require_data_dir(data_dir)?;
     let file = node.config.as_deref().map(crate::config::ConfigFile::read).transpose()?.unwrap_or_default();

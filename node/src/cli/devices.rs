@@ -1,4 +1,6 @@
-//! Who is who: the review list and what operators decide about it, values that they type, and what happened to devices.
+//! Device commands: `quire devices`, `quire device show` and `quire device set`.
+//!
+//! Also defines the columns of the review list, of operators' identity decisions and of device events.
 
 use quire_web::columns::DEVICES;
 use serde_json::{Map, Value, json};
@@ -60,7 +62,7 @@ pub(super) async fn device(
     }
 }
 
-/// What a device has several of.
+/// The tables below a device's fields: heading, JSON key and columns.
 const DETAIL_TABLES: [(&str, &str, &[Column]); 3] =
     [("supplies", "supplies", SUPPLIES), ("evidence", "evidence", EVIDENCE), ("events", "events", EVENTS)];
 const SUPPLIES: &[Column] = &[
@@ -83,7 +85,7 @@ const EVIDENCE: &[Column] = &[
     ("LAST SEEN", "last_seen"),
 ];
 
-/// What a device has one of, a line each: first who and where it is, then its counters, each with its source.
+/// Formats a device's fields, one per line: identity and location first, then each counter with its source.
 fn format_fields(device: &Value) -> String {
     const LEADING_FIELDS: [&str; 20] = [
         "id",
@@ -118,7 +120,7 @@ fn format_fields(device: &Value) -> String {
     lines.map(|(key, value)| format!("{key:<13}{}", value.trim_end())).collect::<Vec<_>>().join("\n")
 }
 
-/// What a counter counted since the device is known, and how often it started over.
+/// Formats how much a counter has counted since the device was first seen, and how often it was reset.
 fn format_meter_usage(meter: &Value) -> String {
     let number = |key: &str| meter[key].as_u64();
     let Some(used) = number("used") else { return String::new() };
@@ -128,7 +130,7 @@ fn format_meter_usage(meter: &Value) -> String {
     }
 }
 
-/// A text as one step of a path, or as a value behind it: serial numbers may hold anything.
+/// Percent-encodes a path segment or query value. Serial numbers may contain any character.
 pub(super) fn percent_encode(text: &str) -> String {
     let plain = |octet: &u8| octet.is_ascii_alphanumeric() || b"-._:".contains(octet);
     text.bytes()
@@ -136,7 +138,7 @@ pub(super) fn percent_encode(text: &str) -> String {
         .collect()
 }
 
-/// `location=Room 7`; an empty value clears.
+/// Parses `location=Room 7`. An empty value clears the field.
 fn parse_assignment(text: &str) -> anyhow::Result<(String, Value)> {
     match text.split_once('=') {
         Some((field, value)) => Ok((field.trim().to_owned(), json!(value.trim()))),

@@ -1,4 +1,4 @@
-//! `quire discover`: from flags to a pass, from findings to a listing.
+//! The `quire discover` command: turns flags into discovery options, runs one pass and prints its devices.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -20,11 +20,11 @@ use super::secret::SecretText;
 use crate::discovery::{self, DiscoverEstimate, DiscoverEvent, DiscoverOptions, DiscoverSummary};
 use crate::snmp::{AuthProtocol, Credential, KeyExtension, PrivProtocol, UsmConfig};
 
-/// Findings on their way to the terminal: enough for a burst, small enough to hold the pass back when
-/// the terminal is slower.
+/// Capacity of the channel to the printing loop: enough for a burst, and small enough to slow the pass down
+/// when the terminal is slower.
 const FINDINGS_CAPACITY: usize = 256;
 
-/// The ports of devices' own pages that are asked where none is named.
+/// The ports of devices' web servers, unless `--http-port` is given.
 const DEFAULT_HTTP_PORTS: [u16; 3] = [80, 443, 8080];
 
 pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow::Result<()> {
@@ -90,7 +90,7 @@ async fn print(
     printed
 }
 
-/// Stops the pass when the process is told to end; answers the exit status for that.
+/// Stops the pass on SIGINT or SIGTERM, and returns the matching exit status.
 async fn stop_on_signal(stop: CancellationToken) -> anyhow::Result<u8> {
     let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
     let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
@@ -102,7 +102,7 @@ async fn stop_on_signal(stop: CancellationToken) -> anyhow::Result<u8> {
     Ok(status)
 }
 
-/// What to do about silence.
+/// Advice for the operator when no address answers.
 const NO_ANSWER_HINT: &str = "Check the community (--community) or the SNMPv3 user, that SNMP is on in the devices, its port (--port), \
                      and that UDP passes the firewalls between here and there";
 
@@ -133,10 +133,10 @@ fn nothing_found(summary: &DiscoverSummary) -> String {
     }
 }
 
-/// A target as it counts: of a prefix its network, with a word where an address's own bits were typed in it.
+/// Truncates a prefix to its network address, with a warning if it had host bits set.
 ///
 /// # Errors
-/// When no host is there.
+/// When the target contains no host.
 fn normalize_target(target: ScanTarget) -> Result<ScanTarget, UsageError> {
     let (first, last) = match target {
         ScanTarget::Prefix(net, _) => (net, net),

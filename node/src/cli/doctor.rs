@@ -1,6 +1,6 @@
-//! `doctor` and `bundle`: what is wrong here, and what somebody needs who helps from afar.
+//! The `quire doctor` and `quire bundle` commands: diagnostics and the support bundle.
 //!
-//! Both ask the node that runs; where none answers they read its data directory, and change nothing in it.
+//! Both query the running node. If no node answers, they read its data directory and change nothing in it.
 
 use std::fs::File;
 use std::io;
@@ -36,7 +36,7 @@ pub(super) async fn run(data_dir: &Path, format: OutputFormat) -> anyhow::Result
     }
 }
 
-/// What the node that runs says of itself; `None` where none answers.
+/// Asks the running node for its findings. `None` if no node answers.
 async fn check_running(data_dir: &Path) -> Option<Vec<Value>> {
     NodeClient::new(data_dir).ok()?.get_slow("control/doctor").await.ok()?.as_array().cloned()
 }
@@ -69,7 +69,7 @@ pub(super) async fn bundle(
     Ok(output::line(&format!("{}: {bytes} octets", file.display()))?)
 }
 
-/// Writes and checks.
+/// Writes the bundle, reads it back and returns the entries of its manifest.
 async fn write_and_verify(
     data_dir: &Path,
     new: &AtomicFile<'_>,

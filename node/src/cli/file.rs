@@ -1,5 +1,7 @@
-//! Files that commands read: no further than they may be long. And those that they write: whole or not at all, readable to
-//! their owner alone, and in the place of another one only when told so.
+//! File input and output of commands: size-limited reads and atomic writes.
+//!
+//! An output file is written completely or not at all, is readable by its owner only, and replaces an
+//! existing file only with `--force`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _};
@@ -33,14 +35,14 @@ pub(super) fn read_text(path: &Path, most: usize) -> anyhow::Result<String> {
     settings::decode_utf8(read(path, most)?).with_context(|| path.display().to_string())
 }
 
-/// Why a file was refused, which thereby changed nothing; several mistakes stand below each other.
+/// Builds the error for a rejected file, which changed nothing. Several mistakes get one line each.
 pub(super) fn rejected_file_error(path: &Path, why: &anyhow::Error) -> anyhow::Error {
     let why = format!("{why:#}");
     let apart = if why.contains('\n') { '\n' } else { ' ' };
     anyhow!("{} changes nothing:{apart}{why}", path.display())
 }
 
-/// A file on its way to its name; dropped before, it leaves nothing.
+/// A file that is written under a temporary name. Dropped before [`AtomicFile::persist`], it is deleted.
 pub(super) struct AtomicFile<'p> {
     path: &'p Path,
     temp_path: PathBuf,
@@ -59,7 +61,7 @@ impl<'p> AtomicFile<'p> {
         Ok(AtomicFile { path, temp_path: unfinished.into(), force })
     }
 
-    /// Where it is until it has its name.
+    /// The file's path until it is persisted.
     pub(super) fn temp_path(&self) -> &Path {
         &self.temp_path
     }
@@ -72,7 +74,7 @@ impl<'p> AtomicFile<'p> {
         made.with_context(|| format!("write {}", self.temp_path.display()))
     }
 
-    /// Gives the finished file its name, and answers its size.
+    /// Renames the finished file to its final path and returns its size in bytes.
     pub(super) fn persist(self) -> anyhow::Result<u64> {
         let bytes = fs::metadata(&self.temp_path).context("look at the finished file")?.len();
         let renamed = match self.force {
@@ -90,7 +92,7 @@ impl<'p> AtomicFile<'p> {
         Ok(bytes)
     }
 
-    /// What came of the name, where no other file may lose it.
+    /// Takes the result of a `RENAME_NOREPLACE`. If the file system lacks that flag, checks and then renames.
     fn rename_fallback(&self, done: nix::Result<()>) -> io::Result<()> {
         match done {
             // NFS and others look and rename in two steps alone (renameat2(2)).

@@ -1,6 +1,10 @@
-//! The command line: what can be typed, and which room does it.
+//! The command line of `quire`: parses arguments and dispatches each command to its module.
 //!
-//! Results go to stdout, everything else to stderr. Exit status 0 done, 1 failed, 2 wrong usage, 130 ended by Ctrl-C.
+//! Results go to stdout, everything else to stderr. The exit status is 0 on success, 1 on failure, 2 on wrong
+//! usage and 130 after Ctrl-C (143 if SIGTERM ends `discover`).
+//!
+//! Commands reach a running node by HTTP over the control socket in its data directory (`remote`). The same
+//! handlers serve the HTTP API, so a listing means the same in both.
 
 pub(crate) mod args;
 mod devices;

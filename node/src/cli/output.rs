@@ -1,4 +1,4 @@
-//! How results look: a table, JSON lines or CSV on stdout; complaints on stderr.
+//! Output formatting: tables, JSON lines or CSV on stdout; errors and warnings on stderr.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -37,7 +37,7 @@ pub(crate) fn list(format: OutputFormat, columns: &'static [Column], rows: &[Val
     listing.finish()
 }
 
-/// A listing that is printed while it comes in, however long it is.
+/// Prints a listing of any length as its rows arrive.
 pub(crate) struct ListingPrinter(Sink);
 
 enum Sink {
@@ -46,7 +46,7 @@ enum Sink {
     Table(BlockTable),
 }
 
-/// A table in blocks: columns are as wide as in the blocks before, or wider.
+/// A table that is printed in blocks of rows. A column is at least as wide as in the earlier blocks.
 struct BlockTable {
     columns: &'static [Column],
     rows: Vec<Vec<String>>,
@@ -54,7 +54,7 @@ struct BlockTable {
     header_printed: bool,
 }
 
-/// Rows of a table that are laid out together: some 300 KB.
+/// Table rows that are laid out together: about 300 KB.
 const BLOCK_ROWS: usize = 1_000;
 
 impl ListingPrinter {
@@ -174,7 +174,7 @@ pub(crate) fn cell(row: &Value, path: &str) -> String {
     }
 }
 
-/// What a device says may hold terminal escapes; they are not for the operator's terminal.
+/// Replaces control characters with spaces: text from a device may contain terminal escapes.
 pub(super) fn strip_control_chars(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
@@ -212,7 +212,7 @@ pub(crate) fn flatten(path: &str, value: &Value, into: &mut Vec<[String; 2]>) {
     }
 }
 
-/// The system's own error, by whose kind a reader that left is known: the writer of CSV wraps it into another.
+/// Unwraps the I/O error inside a CSV error, so that a broken pipe is recognised by its kind.
 fn into_io_error(error: csv::Error) -> io::Error {
     match error.into_kind() {
         csv::ErrorKind::Io(error) => error,
@@ -220,7 +220,7 @@ fn into_io_error(error: csv::Error) -> io::Error {
     }
 }
 
-/// So many of something, in words.
+/// Formats a number with its noun: `1 unit`, `7 units`.
 pub(crate) fn pluralize(number: u64, one: &str) -> String {
     format!("{number} {one}{}", if number == 1 { "" } else { "s" })
 }
@@ -233,19 +233,19 @@ pub(crate) fn line(text: &str) -> io::Result<()> {
     writeln!(io::stdout().lock(), "{text}")
 }
 
-/// True when the only trouble is that whoever read stdout has gone.
+/// True if the only failure is that the reader of stdout has closed it.
 pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
     let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
     kind == Some(io::ErrorKind::BrokenPipe)
 }
 
-/// Says on stderr what went wrong, the causes behind it included.
+/// Prints an error and its causes on stderr.
 pub(crate) fn print_error(error: &anyhow::Error) {
     // Nothing is left to tell when the terminal is gone.
     drop(writeln!(io::stderr().lock(), "quire: {error:#}"));
 }
 
-/// Prints a line beside the result, on stderr.
+/// Prints an informational line on stderr.
 pub(crate) fn print_note(text: &str) {
     drop(writeln!(io::stderr().lock(), "{text}"));
 }

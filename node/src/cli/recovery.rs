@@ -1,4 +1,6 @@
-//! When things went wrong: going on without a quorum, backups, and the start again that a recovery needs.
+//! The `quire recover`, `quire backup` and `quire restore` commands.
+//!
+//! Also runs `quire node`, because recovery from a lost quorum re-executes the node's process.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -19,13 +21,13 @@ use crate::config::NodeOptions;
 use crate::console::check_socket_path;
 use crate::telemetry::LogFormat;
 
-/// A lone voter elects itself at once; its log may have to be applied first.
+/// Time limit for a recovery. A single voter elects itself at once, but may have to apply its log first.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two looks.
+/// Time between two polls of the node's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs a node; when it was told to recover, starts it again in this process, so that whoever supervises it sees none
-/// of it.
+/// Runs a node. If the operator asks it to recover, re-executes the program in this process, so that the
+/// supervisor sees no exit.
 pub(super) async fn run_node(options: NodeOptions, log_format: LogFormat) -> anyhow::Result<()> {
     let data_dir = options.data_dir.clone();
     if options.recover {

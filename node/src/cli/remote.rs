@@ -1,4 +1,4 @@
-//! Commands that speak to the node running on a data directory, through its control socket.
+//! The client of the control socket, and the commands that use it to reach a running node.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -197,7 +197,7 @@ async fn explain(node: &NodeClient, address: std::net::IpAddr, format: OutputFor
     Ok(())
 }
 
-/// Who has the unit that an address lies in, and since when.
+/// Says which node owns the unit that contains an address, and since when.
 fn describe_owner(unit: &Value) -> String {
     let text = |key: &str| output::cell(unit, key);
     let owner = match text("node") {
@@ -265,16 +265,16 @@ pub(super) fn print_changes(answer: &Value) -> anyhow::Result<()> {
     Ok(output::line(answer["changes"].as_str().unwrap_or("done"))?)
 }
 
-/// What a node only looks up begins to come within this, on a busy machine, too.
+/// Time limit for the start of the response to a simple query, even on a busy machine.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What it works on may take so long: a first start of Chromium alone 30 s.
+/// Read timeout for requests that make the node work: the first start of Chromium alone may take 30 s.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// How often a sweep is looked at that somebody waits for.
+/// How often `quire sweep` polls the sweep's progress.
 const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Nobody listens in the directory: how to start a node, or why none may be.
+/// The error when nothing listens on the socket. Says how to start the node, or why it cannot start.
 fn not_running_error(data_dir: &Path) -> anyhow::Error {
     let shown = data_dir.display();
     if is_data_dir_locked(data_dir) == Some(true) {
@@ -294,12 +294,12 @@ fn not_running_error(data_dir: &Path) -> anyhow::Error {
     )
 }
 
-/// The directory is closed to others.
+/// The error when the data directory belongs to another user.
 fn permission_error(data_dir: &Path) -> anyhow::Error {
     anyhow!("{} is another user's: run this as the node's user", data_dir.display())
 }
 
-/// Somebody has the directory, and says nothing.
+/// The error when a process holds the data directory but does not answer.
 fn unresponsive_error(data_dir: &Path) -> anyhow::Error {
     let shown = data_dir.display();
     anyhow!(
@@ -308,7 +308,7 @@ fn unresponsive_error(data_dir: &Path) -> anyhow::Error {
     )
 }
 
-/// What it means where the socket was looked for.
+/// Turns the result of looking for the socket file into an error for the operator.
 fn check_socket(data_dir: &Path, socket: io::Result<bool>) -> anyhow::Result<()> {
     match socket {
         Ok(true) => Ok(()),
@@ -326,11 +326,11 @@ async fn json_of(answer: Response) -> anyhow::Result<Value> {
     answer.json().await.context("understand the node's answer")
 }
 
-/// The node behind a data directory.
+/// An HTTP client for the control socket of the node that runs on a data directory.
 pub(super) struct NodeClient {
     client: Client,
     data_dir: PathBuf,
-    /// [`LOOKS`], but in tests.
+    /// [`QUERY_TIMEOUT`], except in tests.
     query_timeout: Duration,
 }
 
@@ -350,7 +350,7 @@ impl NodeClient {
         Some((node, status))
     }
 
-    /// Why there is no answer. A process that was killed leaves its socket behind.
+    /// Explains a request that got no response. A killed process leaves its socket file behind.
     fn transport_error(&self, error: &reqwest::Error) -> anyhow::Error {
         let mut cause: Option<&dyn std::error::Error> = Some(error);
         while let Some(inner) = cause {
@@ -369,7 +369,8 @@ impl NodeClient {
         }
     }
 
-    /// The node's own words, or those of the cluster that shut it out. That it is a copy may be long ago.
+    /// Turns an error response into an error: the node's own message, or the cluster's if that has refused
+    /// the node permanently. A recorded refusal as a clone is not used, because it may be out of date.
     fn response_error(&self, status: StatusCode, text: &str) -> anyhow::Error {
         if let Some(why) = refusal::permanent_reason(&self.data_dir) {
             return anyhow!(why);
@@ -384,18 +385,18 @@ impl NodeClient {
         }
     }
 
-    /// What a node begins to say, whether yes or no.
+    /// Sends a request and waits for the start of the response, whatever its status.
     async fn send_with_timeout(&self, request: RequestBuilder) -> anyhow::Result<Response> {
         let answer = tokio::time::timeout(self.query_timeout, request.send()).await;
         answer.map_err(|_| unresponsive_error(&self.data_dir))?.map_err(|error| self.transport_error(&error))
     }
 
-    /// The answer of a node that says yes to a look, before it was read.
+    /// Sends a simple query. Returns a successful response with its body unread.
     async fn send_query(&self, request: RequestBuilder) -> anyhow::Result<Response> {
         self.check_status(self.send_with_timeout(request).await?).await
     }
 
-    /// As [`Node::ask`], for what may take long: not begun with a process that answers nothing at all.
+    /// Like [`NodeClient::send_query`], for slow requests. Probes `/livez` first, to detect a hung process.
     async fn send_operation(&self, request: RequestBuilder) -> anyhow::Result<Response> {
         drop(self.send_with_timeout(self.client.get(url("livez"))).await?);
         self.check_status(request.send().await.map_err(|error| self.transport_error(&error))?).await
@@ -420,7 +421,7 @@ impl NodeClient {
         json_of(self.send_query(self.client.get(url(path))).await?).await
     }
 
-    /// Reads JSON that the node has to work for.
+    /// Gets JSON that may take the node long to produce.
     pub(super) async fn get_slow(&self, path: &str) -> anyhow::Result<Value> {
         json_of(self.send_operation(self.client.get(url(path))).await?).await
     }

@@ -1,4 +1,4 @@
-//! `certificates` and `rotate`: what nodes know each other and their secrets by, and changing it.
+//! The `quire certificates` and `quire rotate` commands: show and rotate the CA and the cluster key.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::args::RotateCommand;
 use super::output::{self, Column, OutputFormat};
 use super::remote::{NodeClient, items};
 
-/// What there is, until when, and what is being changed of it.
+/// The endpoint that lists certificates, their expiry and any rotation in progress.
 const CERTIFICATES_PATH: &str = "control/certificates";
 
 const NODE_COLUMNS: &[Column] = &[
@@ -21,7 +21,8 @@ const NODE_COLUMNS: &[Column] = &[
     ("STATE", "state"),
 ];
 
-/// A change whose members all live takes some seconds; one that waits for a node may take as long as that is away.
+/// How long the command waits. A rotation takes seconds if all members are alive; otherwise it may last as
+/// long as a node is down.
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -1,4 +1,6 @@
-//! `quire script`: profiles of a running cluster, and a profile tried on a recording with no cluster at all.
+//! The `quire script` commands: manage a running cluster's profiles, or test a profile on a recording.
+//!
+//! The test needs no cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -37,7 +39,7 @@ const COLUMNS: &[Column] = &[
     ("ERROR", "error"),
 ];
 
-/// Pages of a recorded device that are looked at, and the octets of each: a bound for a wrong directory.
+/// Limits on the number and size of a recorded device's pages, in case the wrong directory is given.
 const MAX_PAGES: usize = 1000;
 const MAX_PAGE_BYTES: u64 = 1 << 20;
 
@@ -151,7 +153,8 @@ fn sorted_by_priority<'a>(
     all
 }
 
-/// As a node would: on a thread of its own, with its seconds counted. Milliseconds include the standard read.
+/// Runs profiles as a node would: on a separate thread, with a time limit. The returned milliseconds include
+/// the standard read.
 async fn run_timed(
     recording: &Recording,
     profiles: Vec<Arc<Profile>>,

@@ -1,4 +1,4 @@
-//! Secrets on the command line: read from a file with `@FILE`, and a warning when given in clear.
+//! Secret command-line options: `@FILE` reads the value from a file, and a value in clear gets a warning.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -53,7 +53,7 @@ impl ValueParserFactory for SecretText {
     }
 }
 
-/// Reads secrets. clap's own parsers print a value that is wrong.
+/// The clap value parser for secrets. clap's own parsers would print an invalid value.
 #[derive(Clone)]
 pub(crate) struct SecretParser;
 

@@ -1,4 +1,4 @@
-//! `quire status` for people.
+//! The `quire status` command and its human-readable summary.
 
 use serde_json::Value;
 
@@ -54,7 +54,8 @@ fn summary(status: &Value) -> String {
     )
 }
 
-/// Those in the reports; nodes ask the others, too, and so count them.
+/// Counts reported and expired devices separately. Nodes still poll expired ones, so their counts include
+/// them.
 fn format_devices(status: &Value) -> String {
     let number = |key: &str| status[key].as_u64().unwrap_or_default();
     let reported = pluralize(number("devices"), "device");

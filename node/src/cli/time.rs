@@ -1,11 +1,11 @@
-//! Times as people type them.
+//! Parsers for durations and points in time on the command line.
 
 use std::time::Duration;
 
 use quire_coordinator::settings::parse_duration_ms;
 use quire_proto::id::Millis;
 
-/// How long something may take or is good for, as in the settings; a number alone means seconds.
+/// Parses a positive duration in the syntax of the settings. A bare number means seconds.
 pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     let seconds = text.parse::<u64>().is_ok().then(|| format!("{text}s"));
     match parse_duration_ms(seconds.as_deref().unwrap_or(text))? {
@@ -14,7 +14,7 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// A moment in the past: in RFC 3339, a day (from midnight, UTC), or so long before `now`.
+/// Parses a point in the past: RFC 3339, a date (midnight UTC), or a duration before `now`.
 pub(super) fn parse_past_time(text: &str, now: Millis) -> Result<Millis, String> {
     let exactly = text.parse().or_else(|_| format!("{text}T00:00:00Z").parse());
     let before = || parse_duration_ms(text).map(|ms| Millis(now.0.saturating_sub(ms)));

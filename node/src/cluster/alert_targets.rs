@@ -1,4 +1,6 @@
-//! Whom rules and alerts tell, by names that may be shown and kept: a webhook's is its host and a hash of its address.
+//! The notification targets of the alert rules, under names that are safe to show and store.
+//!
+//! A webhook's address may contain a secret, so its name is its host and a hash of the address.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +12,12 @@ use ring::digest::{SHA256, digest};
 
 use super::Cluster;
 
-/// The targets of the rules in force; the Web Admin is none, the outbox tells it.
+/// The targets of the rules in force. The Web Admin is not among them: it gets alerts through the outbox.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AlertTargets {
     by_rule: BTreeMap<String, Vec<String>>,
     by_name: BTreeMap<String, NotifyTarget>,
-    /// Mail can leave the site.
+    /// Whether the settings name a mail relay.
     has_relay: bool,
 }
 
@@ -41,8 +43,8 @@ impl AlertTargets {
         self.by_rule.get(rule).map_or(&[], Vec::as_slice)
     }
 
-    /// The names of those that an alert concerns: whom its rule tells, and once it is cleared all who heard of it, though
-    /// the rule may be gone or have another name.
+    /// The targets of an alert: those of its rule and, once it is cleared, all that were notified of it, even
+    /// if the rule has been removed or renamed.
     fn recipients<'a>(&'a self, row: &'a AlertRow) -> impl Iterator<Item = &'a str> {
         let rule = self.of_rule(&row.rule);
         let heard = row.deliveries.iter().filter(move |told| !row.open && told.serial > 0);
@@ -50,13 +52,13 @@ impl AlertTargets {
         rule.iter().chain(others).map(String::as_str)
     }
 
-    /// Who has still to be told how an alert is now, and from when on.
+    /// The targets that have not received the alert's current state, each with its due time.
     pub(crate) fn pending<'a>(&'a self, row: &'a AlertRow) -> impl Iterator<Item = (&'a str, Millis)> {
         let known = self.recipients(row).filter(move |name| self.get(name).is_some());
         known.filter_map(move |name| Some((name, alert::notification_due_at(row, name)?)))
     }
 
-    /// Why nobody tries to tell a target; `None` where that is done.
+    /// Why no delivery to this target is attempted. `None` if it is.
     pub(crate) fn undeliverable_reason(&self, name: &str) -> Option<&'static str> {
         let is_mail = matches!(self.get(name), Some(NotifyTarget::Mail(_)));
         (is_mail && !self.has_relay).then_some("the settings have no [mail]")

@@ -1,4 +1,5 @@
-//! What a fuzzer may do to this room: join tokens, what other members send, rows and observations on the disk.
+//! Fuzz targets of the cluster module: join tokens, messages from other members, and the rows and spooled
+//! observations on disk.
 
 use std::sync::{LazyLock, Mutex, PoisonError};
 
@@ -38,7 +39,7 @@ pub(crate) fn token(data: &[u8]) {
     }
 }
 
-/// A token as it is printed, as a seed.
+/// A printed token, as a seed.
 pub(crate) fn token_seed() -> Vec<u8> {
     JoinToken::generate([7; 32]).map_or(Vec::new(), |token| token.text().as_bytes().to_vec())
 }

@@ -1,21 +1,35 @@
-//! Consensus: the replicated log and tables, the members, and how a node becomes one.
+//! The Raft cluster: the replicated log and tables, the members, and how a node becomes one.
 //!
-//! The rest of the node sees only [`Cluster`]: it proposes commands, reads [`View`]s and watches its
-//! [`Standing`]; the leader's duties change the membership through it.
+//! The rest of the node uses only [`Cluster`]. It proposes commands, reads the tables through a [`DbView`]
+//! and watches the [`RaftStatus`]. The leader's duties change the membership through it.
 //!
 //! ```text
-//! Cluster::init | join | open (Start)     me() keys() spool() view() watch() heard() lag()
-//! changes()                               propose_job(id, kind, patience)
-//! propose(kind, patience)                 add_learner change_voters remove transfer_leader
-//! gone() acked() successor() let_lead()   hand_over(patience) fenced()
-//! create_token(ttl, by)                   shutdown()
-//! pages()                                 show(node, page)
-//! look_for(members)                       check_lost()
+//! start       init  join  open  recover  restore  shutdown
+//! read        me  keys  spool  view  changes  settings
+//! propose     propose  propose_as_leader  propose_job  create_token
+//! status      watch_status  contact_ages  down_nodes  acked  lag  wait_fenced
+//! membership  add_learner  change_voters  remove
+//! leadership  successor  transfer_leader  request_leader_transfer  hand_over
+//! peers       probe_members  check_quorum_lost  render_on_peer  take_render_requests
 //! ```
 //!
-//! Architecture Invariants: only `state::apply` writes tables, and only from the log; rows and
-//! `applied` are one batch; a message reaches Raft only from a member that its certificate names and
-//! for this incarnation; private keys never leave their node.
+//! The folders:
+//!
+//! - `raft`: the openraft integration: log, state machine, snapshots, proposals and timing.
+//! - `storage`: the data directory, RocksDB, the spool and backups.
+//! - `rpc`: gRPC between members, and liveness detection.
+//! - `admission`: detection of rolled-back and cloned data directories.
+//! - `pki`: certificates, the cluster key and join tokens.
+//! - `lifecycle`: starting, joining, recovering and stopping a node.
+//!
+//! Invariants:
+//!
+//! - Only `state::apply` writes tables, and only from the log. Rows and the `applied` log id are one batch.
+//! - A message reaches Raft only if it comes from the member that its certificate names, and is addressed to
+//!   this incarnation of this node.
+//! - Private keys never leave their node.
+//! - Losing any one node of a cluster with at least three voters loses no committed reading and needs no
+//!   operator.
 
 pub(crate) mod admission;
 mod alert_targets;
@@ -67,7 +81,7 @@ use raft::propose::Proposer;
 use raft::timing::RaftTiming;
 use raft::{RaftPeer, TypeConfig};
 
-/// What the command line says about a start. On later starts what is given replaces what was stored.
+/// The command line's options for a start. On later starts, given values replace the stored ones.
 #[derive(Clone, Debug, Default)]
 pub struct StartOptions {
     /// Where everything of this node lives.
@@ -84,7 +98,7 @@ pub struct StartOptions {
     pub witness: bool,
 }
 
-/// Who this node is.
+/// This node's identity and addresses.
 #[derive(Clone, Debug)]
 pub struct LocalNode {
     /// Log index of the entry that admitted it; 1 for the first.
@@ -107,7 +121,7 @@ pub struct LocalNode {
     pub incarnation: Bytes,
 }
 
-/// Why the membership did not change.
+/// Why the membership or the leader did not change.
 #[derive(Debug, thiserror::Error)]
 pub enum MembershipChangeError {
     /// Only the leader changes it.
@@ -164,8 +178,8 @@ impl Cluster {
         lifecycle::start::open(start, raft::RaftTuning::default()).await.map(Cluster::from_running)
     }
 
-    /// Makes the node on `data_dir`, which must not run, the only member of its cluster, whose other nodes are lost for
-    /// good; answers its name. `sure`: others were asked before, by `check_lost`.
+    /// Makes the stopped node in `data_dir` the only member of its cluster, whose other nodes are lost for
+    /// good, and returns its name. `sure` means that `check_quorum_lost` has already probed the others.
     ///
     /// # Errors
     /// When a process runs on it, there is no node, its files are damaged, or the others are not lost.
@@ -226,19 +240,19 @@ impl Cluster {
         &self.inner.proposer
     }
 
-    /// Brings a command to the leader and waits until it is applied there.
+    /// Sends a command to the leader and waits until it is applied there.
     ///
     /// # Errors
-    /// When `patience` ends without it, or the rules refuse it.
+    /// When `timeout` expires first, or the state machine rejects the command.
     pub async fn propose(&self, kind: command::Kind, timeout: Duration) -> Result<Outcome, ProposeError> {
         self.proposer().propose(kind, timeout).await
     }
 
-    /// As [`Cluster::propose`], but only if this node leads: for what another leader must not be talked
-    /// into, such as this node's own claim.
+    /// Like [`Cluster::propose`], but never forwards. For commands that another leader must not commit, such
+    /// as this node's own claim.
     ///
     /// # Errors
-    /// As [`Cluster::propose`]; [`ProposeError::NoQuorum`] too where this node does not lead.
+    /// As [`Cluster::propose`], and [`ProposeError::NoQuorum`] if this node is not the leader.
     pub async fn propose_as_leader(
         &self,
         kind: command::Kind,
@@ -247,11 +261,11 @@ impl Cluster {
         self.proposer().propose_as_leader(kind, timeout).await
     }
 
-    /// As [`Cluster::propose_here`], on behalf of a job of the Web Admin: it is done once, however often it is proposed,
-    /// and has the same outcome again.
+    /// Like [`Cluster::propose_as_leader`], for a job of the Web Admin. The job runs once however often it is
+    /// proposed, and repeats return the same outcome.
     ///
     /// # Errors
-    /// As [`Cluster::propose_here`].
+    /// As [`Cluster::propose_as_leader`].
     pub async fn propose_job(
         &self,
         id: &str,
@@ -279,8 +293,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until this node knows what the others knew when it started. By older tables it would ask devices that are
-    /// excluded now, or another node's.
+    /// Waits until this node has applied what the others had when it started. With older tables it would
+    /// contact devices that are now excluded or belong to another node.
     pub(crate) async fn wait_caught_up(&self) {
         self.inner.startup.wait_caught_up(&self.proposer().store, self.watch_status()).await;
     }
@@ -290,27 +304,28 @@ impl Cluster {
         self.inner.feed.subscribe()
     }
 
-    /// Another number whenever measured ways may be others; take a view afterwards.
+    /// A number that changes whenever the `Reach` table may have changed. Take the view after this call.
     pub(crate) fn reach_version(&self) -> u64 {
         self.inner.feed.reach_version()
     }
 
-    /// Where this node stands; marked changed whenever something of it changes.
+    /// This node's Raft status. The receiver is notified of every change.
     pub fn watch_status(&self) -> watch::Receiver<RaftStatus> {
         self.inner.status.clone()
     }
 
-    /// How much room this node's disk has.
+    /// Whether this node has enough disk space.
     pub fn disk_space(&self) -> watch::Receiver<DiskSpace> {
         self.inner.space.clone()
     }
 
-    /// How long ago each peer acknowledged, the former leader at least spoke; empty unless this node leads.
+    /// Time since each peer last acknowledged or, for the former leader, last sent a message. Empty unless
+    /// this node leads.
     pub fn contact_ages(&self) -> BTreeMap<NodeId, Duration> {
         raft::status::contact_ages(&self.proposer().raft, &self.inner.leader_contact)
     }
 
-    /// How long ago each node's process was seen to be gone, of those that have not come back.
+    /// The nodes whose process is known to be down, each with the time since that was noticed.
     pub fn down_nodes(&self) -> BTreeMap<NodeId, Duration> {
         let now = crate::clock::monotonic();
         let gone = self.inner.down_nodes.borrow();
@@ -327,15 +342,15 @@ impl Cluster {
         raft::status::lag(&self.proposer().raft)
     }
 
-    /// The pages that other nodes want shown here; `None` where somebody takes them already.
+    /// The receiver of other nodes' render requests. `None` after the first call.
     pub(crate) fn take_render_requests(&self) -> Option<mpsc::Receiver<PeerRenderRequest>> {
         self.inner.render_queue.take_receiver()
     }
 
-    /// Asks another member to show a device's page.
+    /// Asks another member to render a device's web page.
     ///
     /// # Errors
-    /// When it does not answer, or says that it shows none now.
+    /// When the member does not answer, or cannot render now.
     pub(crate) async fn render_on_peer(
         &self,
         node: NodeId,
@@ -385,10 +400,10 @@ impl Cluster {
         raft::transfer_leader::start_transfer(&self.proposer().raft, self.me().id.0, node.0).await
     }
 
-    /// As [`Cluster::transfer_leader`], whichever node leads.
+    /// Like [`Cluster::transfer_leader`], but forwards the request if another node leads.
     ///
     /// # Errors
-    /// When nobody leads, or who leads refuses.
+    /// When there is no leader, or the leader refuses.
     pub(crate) async fn request_leader_transfer(&self, node: NodeId) -> Result<(), MembershipChangeError> {
         match self.transfer_leader(node).await {
             Err(MembershipChangeError::NotLeader(Some(leader))) => {
@@ -398,7 +413,7 @@ impl Cluster {
         }
     }
 
-    /// The pace of Raft here, and what is measured for it.
+    /// This node's heartbeat interval and the measurements behind it.
     pub(crate) fn timing(&self) -> &RaftTiming {
         &self.inner.timing
     }
@@ -416,8 +431,8 @@ impl Cluster {
         quire_coordinator::raft::membership::successor(able, lag)
     }
 
-    /// Lets another voter lead, if this node leads and there is one; waits for it, but not longer than
-    /// `patience`. True when this node does not lead any more.
+    /// Hands leadership to another voter, if this node leads and there is one, and waits up to `timeout` for
+    /// that. Returns true if this node no longer leads.
     pub async fn hand_over(&self, timeout: Duration) -> bool {
         let mut standing = self.watch_status();
         let moved = async {
@@ -437,15 +452,16 @@ impl Cluster {
         tokio::time::timeout(timeout, moved).await.unwrap_or(false)
     }
 
-    /// Asks members, this node itself among them, at the addresses that they tell others, whether they are there.
+    /// Probes these members, which may include this node, at their advertised addresses.
     pub(crate) async fn probe_members(&self, members: Vec<Member>) -> Vec<MemberProbeResult> {
         self.proposer().net.probe_members(members).await
     }
 
-    /// Refuses where other members go on without this node, which runs: it must not go on alone beside them.
+    /// Checks that this running node may be recovered, which it may not while the other members carry on
+    /// without it.
     ///
     /// # Errors
-    /// Who they are, and what to do.
+    /// When it may not. The message names those members and says what to do.
     pub(crate) async fn check_quorum_lost(&self) -> Result<(), OpenError> {
         const FIX: &str = "`quire doctor` says what keeps this node from them";
         admission::refusal::check_recoverable(self.inner.node_keys.path())?;
@@ -453,7 +469,7 @@ impl Cluster {
         lifecycle::recover::check_quorum_lost(&self.proposer().net, members, self.me().id.0, &[], FIX).await
     }
 
-    /// Waits until other members will never admit this process, and answers why.
+    /// Waits until the other members refuse this process for good, and returns the reason.
     pub async fn wait_fenced(&self) -> String {
         self.inner.startup.wait_fenced().await
     }

@@ -1,4 +1,8 @@
-//! The replicated settings, with their secrets opened in memory and sealed everywhere else.
+//! Access to the replicated settings, and sealing of their secrets with the cluster key.
+//!
+//! Invariant: communities and passwords are sealed before they enter a command, and are in clear only in
+//! memory. So the log, snapshots and RocksDB hold none in clear. Settings that were sealed with an older key
+//! are rejected, and `put_settings` seals and proposes them again.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -34,7 +38,7 @@ pub enum SettingsError {
 }
 
 impl SettingsError {
-    /// Whether it is over as soon as this node has fetched the cluster key from another member.
+    /// Whether the error ends once this node has fetched the cluster key from another member.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(self, SettingsError::Key(KeyError::Missing(_)))
     }
@@ -51,11 +55,12 @@ pub enum PutSettingsError {
     Propose(#[from] ProposeError),
 }
 
-/// How often settings are sealed again, and what lies between: a follower applies what is committed within a heartbeat.
+/// Attempts to seal the settings with the current key, and the pause between them. A follower applies a
+/// committed entry within a heartbeat.
 const MAX_RESEAL_ATTEMPTS: u32 = 20;
 const RESEAL_PAUSE: Duration = Duration::from_millis(100);
 
-/// The settings that were opened last, by the log index that made them.
+/// The settings that were last decrypted, with the log index that wrote them.
 #[derive(Default)]
 pub(super) struct SettingsCache(Mutex<Option<(u64, Arc<Settings>)>>);
 
@@ -165,11 +170,11 @@ impl Cluster {
         Ok((settings, changes))
     }
 
-    /// Puts a settings file in force, also where the cluster key is being changed, once for each job of the Web Admin
-    /// (empty: not a job); answers what it changes, in words.
+    /// Puts a settings file in force, even during a key rotation, and returns a description of the changes.
+    /// `job` is the id of a Web Admin job, which runs only once, or empty.
     ///
     /// # Errors
-    /// When the file is bad, or the change is not committed within `patience`.
+    /// When the file is invalid, or the change is not committed within `timeout`.
     pub async fn put_settings(
         &self,
         text: &str,
@@ -200,8 +205,8 @@ impl Cluster {
     }
 }
 
-/// Every secret of settings whose own are sealed: so that they can be kept out of what is shown. Those that do not open
-/// are nobody's.
+/// All secrets of sealed settings, in clear, so that they can be masked in output. Those that cannot be
+/// decrypted are skipped.
 pub(crate) fn settings_secrets(keys: &ClusterKeys, toml: &str) -> Vec<Zeroizing<String>> {
     let mut found = Vec::new();
     // Left as it is: only what passes by is of interest.

@@ -1,4 +1,8 @@
-//! This room's part of [`crate::sim`].
+//! The cluster module's exports for the simulation and for tests of real nodes, re-exported by
+//! [`crate::sim`].
+//!
+//! They are the admission logic, the change feed, the node's Raft configuration, and a reader for the
+//! database of a stopped node.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +20,7 @@ use super::raft::wire;
 use super::storage::data_dir::DB;
 use super::storage::db::{LOG, NodeDb, key};
 
-/// What a node that does not run left in its database.
+/// The contents of a stopped node's database.
 #[derive(Clone, Debug, Default)]
 pub struct StoppedNodeDump {
     /// The entry of the log that its tables have come to.

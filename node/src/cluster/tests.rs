@@ -1,4 +1,6 @@
-//! In process, on an address of 127.127.0.0/16, with real TLS and RocksDB.
+//! Shared helpers for the cluster tests, and tests of starting a single node.
+//!
+//! The nodes run in this process, on an address in 127.127.0.0/16, with real TLS and RocksDB.
 
 use std::path::Path;
 use std::sync::Once;
@@ -81,7 +83,7 @@ fn members(cluster: &Cluster) -> Vec<Member> {
     cluster.view().all(Table::Members, &[]).unwrap()
 }
 
-/// Waits until the node's standing is as wanted; only a hang can make it fail.
+/// Waits until the node's status satisfies `wanted`. Only a hang can make it fail.
 async fn wait_for_status(
     cluster: &Cluster,
     what: &str,
@@ -106,7 +108,8 @@ async fn wait(what: &str, mut look: impl FnMut() -> bool) {
     waited.unwrap_or_else(|_| panic!("waited for: {what}"));
 }
 
-/// Waits until every node knows what every member shows and has, so that nobody has anything to say of that any more.
+/// Waits until every node has each member's certificate and key generation, so that no update of them is
+/// pending.
 async fn wait_members_synced(nodes: &[&Cluster]) {
     let known = |node: &&Cluster| {
         let members = members(node);

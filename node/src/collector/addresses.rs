@@ -1,9 +1,13 @@
-//! What is known of very many addresses: each takes 32 octets, and in one network they differ in the last octet alone.
+//! A compact map keyed by socket address.
+//!
+//! A `SocketAddr` takes 32 bytes, but the addresses of one network differ only in their last octet. The map
+//! stores the common part once.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-/// Values by address. Beside its value a device takes some 8 octets where it has many neighbours, and 150 where it has none.
+/// Values by address. The overhead is about 8 bytes for an address with many neighbours, and 150 for one
+/// alone.
 pub(super) struct AddressMap<V> {
     /// By the address with 0 as its last octet: those that there are, in their order.
     networks: HashMap<SocketAddr, Vec<(u8, V)>>,

@@ -1,5 +1,7 @@
-//! Tells the cluster what this node has that another one may lack: people see it in `members`, and nodes
-//! without Chromium hand pages to those that have it.
+//! The task that publishes this node's optional capabilities, which today means Chromium.
+//!
+//! Operators see them in `members`. Nodes without Chromium use them to find a peer that renders pages.
+//! The planner ignores them.
 
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ pub(super) const CHROMIUM: &str = "chromium";
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Keeps the node's row true until it is told to stop.
+/// Keeps the capabilities in this node's member row current until `stop` is cancelled.
 pub(crate) async fn publish_capabilities(cluster: Cluster, stop: CancellationToken) -> anyhow::Result<()> {
     stop.run_until_cancelled(sync_member_row(&cluster)).await.unwrap_or(Ok(()))
 }

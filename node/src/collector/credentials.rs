@@ -1,4 +1,8 @@
-//! From the settings' credentials to those that the SNMP engine speaks with, and their numbers in the tables.
+//! Conversion of the settings' credentials into those of the SNMP engine, with their numbers in the tables.
+//!
+//! Rows name a credential by its number (`Meta.credentials`). A number reveals nothing about the credential,
+//! stays while the credential is unchanged and is never reused, so other changes of the settings cost no
+//! device its proven user.
 
 use std::sync::Arc;
 
@@ -7,7 +11,7 @@ use quire_proto::store::Meta;
 
 use crate::snmp::{self, Credential, UsmConfig};
 
-/// In the order in which they are tried: all v2c, then v1, then v3.
+/// Returns the credentials in the order in which they are tried: all v2c, then v1, then v3.
 pub(super) fn from_settings(settings: &Settings) -> Vec<Arc<Credential>> {
     numbered(settings, &Meta::default()).0
 }
@@ -35,12 +39,12 @@ pub(super) fn numbered(settings: &Settings, meta: &Meta) -> (Vec<Arc<Credential>
         .collect()
 }
 
-/// Those of the settings in force, made once: each password of an SNMPv3 user takes milliseconds.
+/// Caches the credentials of the current settings: deriving a key from an SNMPv3 password takes milliseconds.
 #[derive(Default)]
 pub(super) struct CredentialCache(Option<(Arc<Settings>, Vec<Arc<Credential>>)>);
 
 impl CredentialCache {
-    /// As [`of`] makes them.
+    /// Returns the result of [`from_settings`], cached.
     pub(super) fn get(&mut self, settings: &Arc<Settings>) -> Vec<Arc<Credential>> {
         if let Some((_, made)) = self.0.as_ref().filter(|(known, _)| Arc::ptr_eq(known, settings)) {
             return made.clone();

@@ -1,8 +1,13 @@
-//! Visits: this node sweeps units of other nodes in which these find nobody, because a firewall may let it through alone.
-//! Which and when says `planner::next_visit`.
+//! Cross-sweeps: this node sweeps other nodes' units in which the owner finds no device.
 //!
-//! One at a time, while this node has no sweep of its own to do, and as `sweep` does it: under the settings in force, and no
-//! longer than the unit's grant. What a visit finds is reported like anything else; nothing is said of its progress.
+//! A firewall may let only this node through. `quire_coordinator::planner::cross_sweep` says which unit is
+//! due, and when. A node runs one cross-sweep at a time, and only while it has no sweep of its own. It works
+//! as in `sweep`, under the settings in force, and stops when the unit's grant ends. It reports findings as
+//! usual, but no progress.
+//!
+//! A cross-sweep leaves the plan as it is. What it finds becomes a known device, from which the nodes learn
+//! which of them gets answers there. Handing empty units from node to node instead would move them forever.
+//! Until the unit has moved, its owner does not report the device as silent.
 
 use std::time::{Duration, Instant};
 
@@ -19,10 +24,10 @@ use super::sweep::UnitSweep;
 use super::{Collector, TaskOutcome, catch_panic};
 use crate::clock;
 
-/// Between two looks at whose turn has come, which read all units.
+/// Time between two checks for a due cross-sweep. Each reads all units.
 const POLL_INTERVAL: Duration = Duration::from_secs(3_600);
 
-/// What a node visits.
+/// The state of this node's cross-sweeps.
 pub(super) struct CrossSweeps {
     /// The turn that was taken last. Those from before this process started are left out.
     last: CrossSweepTurn,
@@ -32,7 +37,7 @@ pub(super) struct CrossSweeps {
     pub(super) task: JoinSet<TaskOutcome>,
 }
 
-/// A visit that goes on.
+/// A cross-sweep in progress.
 struct RunningCrossSweep {
     turn: CrossSweepTurn,
     /// Of its owner's grant.
@@ -52,7 +57,7 @@ impl CrossSweeps {
         }
     }
 
-    /// Stops where the unit was granted anew, or dropped.
+    /// Stops the cross-sweep if its unit was granted anew or dropped.
     pub(super) fn stop_if_regranted(&self, tables: &impl TableRead) -> Result<(), TableError> {
         let Some(visit) = &self.current else { return Ok(()) };
         let unit: Option<UnitRow> = tables.row(Table::Units, visit.turn.unit.as_bytes())?;
@@ -62,7 +67,7 @@ impl CrossSweeps {
         Ok(())
     }
 
-    /// A visit ended. One that was stopped is begun anew, if it is still due.
+    /// Records the end of a cross-sweep. One that was stopped starts again if it is still due.
     pub(super) fn finish(&mut self, ended: TaskOutcome) {
         if let Some(visit) = self.current.take().filter(|_| ended != TaskOutcome::Stopped) {
             self.last = visit.turn;
@@ -71,7 +76,7 @@ impl CrossSweeps {
 }
 
 impl Collector {
-    /// Begins the next visit that is due at `now`, unless this node has something of its own to sweep.
+    /// Starts the next cross-sweep that is due at `now`, unless this node is sweeping a unit of its own.
     pub(super) fn start_cross_sweep(&mut self, now: Millis) {
         let busy = self.cross_sweeps.current.is_some() || !self.sweeps.is_empty();
         if busy || clock::monotonic() < self.cross_sweeps.next_poll_at || !self.may_start() {

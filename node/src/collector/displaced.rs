@@ -1,9 +1,10 @@
-//! Devices that live nowhere, because another one was met at their address: this node asks for them where they may be
-//! (`coordinator::lost`), if that is in one of its units.
+//! The search for displaced devices: those that have no address because another device was found at theirs.
 //!
-//! At each new place a device is asked for at once, one place at each look, for one that is found there may leave the place of
-//! the next. Then it has its turns as any device that is silent, ever more seldom down to once a period, and at another place
-//! each time: it may have been switched off, or have moved again since.
+//! `quire_coordinator::identity::displaced` gives the candidate addresses, and this node queries those in its
+//! own units. A new candidate is queried at once, but only one per device in each pass, because a device
+//! found there may free the address of the next. After that the device is retried like any silent one, with a
+//! backoff of up to one metering period, and at another candidate each time: it may have been off, or have
+//! moved again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -20,20 +21,21 @@ use super::{Collector, may_contact};
 use crate::clock;
 use crate::cluster::DbView;
 
-/// Between two looks at all lost devices.
+/// Time between two passes over all displaced devices.
 const PASS_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Devices that are looked at in one go, for nothing else of the collector goes on meanwhile: mostly a few rows each, and some
-/// milliseconds where addresses have changed hands hundreds of times.
+/// Devices handled in one call, which blocks the collector's loop. Most need a few rows; a device takes some
+/// milliseconds if addresses have changed hands hundreds of times.
 const BATCH_SIZE: usize = 64;
 
-/// The devices that live nowhere.
+/// The devices without an address, and the state of the search for them.
 pub(super) struct DisplacedDevices {
     devices: BTreeMap<DeviceId, SearchState>,
     next_pass_at: Instant,
-    /// The last device that the present look has come to; `None` at its beginning.
+    /// The last device that the current pass has reached. `None` at its start.
     cursor: Option<DeviceId>,
-    /// When those were read last that this look found to be asked for in vain, by the unit where that was.
+    /// For devices that this pass found were queried without success: the time of their last reading, by
+    /// queried unit.
     unanswered: BTreeMap<UnitId, Vec<Millis>>,
 }
 
@@ -56,7 +58,7 @@ impl DisplacedDevices {
         }
     }
 
-    /// The next devices of the present look; none at its end, and then it begins anew.
+    /// The next devices of the current pass. Empty at its end, after which a new pass begins.
     fn next_batch(&mut self) -> Vec<DeviceId> {
         let behind = self.cursor.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let next = self.devices.range::<DeviceId, _>((behind, Bound::Unbounded));
@@ -77,7 +79,7 @@ impl DisplacedDevices {
         self.devices.contains_key(id)
     }
 
-    /// A device is asked for at this address now; nothing is noted of one that is not lost.
+    /// Records that a device is now queried at this address. Does nothing for a device that is not displaced.
     pub(super) fn record_query(&mut self, id: &DeviceId, address: &str) {
         if let Some(search) = self.devices.get_mut(id) {
             search.asked.retain(|before| before != address);
@@ -86,14 +88,15 @@ impl DisplacedDevices {
         }
     }
 
-    /// Which turn a place has: none, and so the first, where the device was not asked for yet, else by how long ago that was.
+    /// The sort key of a candidate address: `None`, which sorts first, if never queried; then the longest
+    /// ago.
     fn query_order(&self, id: &DeviceId, address: &str) -> Option<usize> {
         self.devices.get(id)?.asked.iter().position(|before| before == address)
     }
 }
 
 impl Collector {
-    /// Takes in all lost devices that may be near this node.
+    /// Loads all displaced devices that may be in this node's zone.
     pub(super) fn load_displaced(&mut self, tables: &DbView) -> Result<(), TableError> {
         for zone in BTreeSet::from([ANY_ZONE, self.cluster.me().zone.as_str()]) {
             rows::displaced_devices(tables, zone, |row| {
@@ -104,8 +107,8 @@ impl Collector {
         Ok(())
     }
 
-    /// Has the roster ask for lost devices where they may be now: for a few at each call. Does nothing where the last look at
-    /// all of them was a short while ago.
+    /// Schedules reads of one batch of displaced devices at their candidate addresses. Does nothing if the
+    /// last pass ended recently.
     pub(super) fn search_displaced(&mut self, now: Instant) -> Result<(), TableError> {
         if now < self.displaced.next_pass_at {
             return Ok(());
@@ -120,7 +123,7 @@ impl Collector {
         next.into_iter().try_for_each(|id| self.schedule_search(&tables, id, clock::now()))
     }
 
-    /// Has the roster ask for a device at the place whose turn it is, if it is lost and this node can.
+    /// Schedules a read at the next candidate address, if the device is displaced and this node can query it.
     fn schedule_search(&mut self, tables: &DbView, id: DeviceId, now: Millis) -> Result<(), TableError> {
         let row = rows::device(tables, &id)?;
         let Some(row) = row.filter(|row| row.address.is_empty() && row.expired_at_ms == 0) else {
@@ -150,7 +153,7 @@ impl Collector {
         Ok(())
     }
 
-    /// Sweeps units early where a look found that several devices were asked for in vain.
+    /// Sweeps a unit early if the pass found that several devices were queried there without success.
     fn sweep_for_displaced(&mut self, now: Millis) {
         for (unit, read_at) in std::mem::take(&mut self.displaced.unanswered) {
             let is_due = self.units.get(&unit).is_some_and(|row| displaced::is_sweep_due(row, &read_at, now));
@@ -160,7 +163,8 @@ impl Collector {
         }
     }
 
-    /// A device as this node asks for it, and in which of its units; `None` where it does not.
+    /// The device's row with the address at which this node reads it, and the unit. `None` if this node does
+    /// not.
     pub(super) fn read_target(
         &self,
         tables: &DbView,
@@ -169,7 +173,7 @@ impl Collector {
         Ok(self.read_targets(tables, device)?.into_iter().next())
     }
 
-    /// The same for each place where it may be: first those where it was not asked for, then by how long ago that was.
+    /// The same for every candidate address: first those never queried, then those queried longest ago.
     fn read_targets(
         &self,
         tables: &DbView,

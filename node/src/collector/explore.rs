@@ -1,9 +1,15 @@
-//! `[discovery] hops`: this node's links and routers, asked, and what they tell reported to the cluster.
+//! The router exploration task (`[discovery] hops`): reports this node's links and what its routers know.
 //!
-//! Which router is whose is decided by `explore::survey` from the replicated tables, where every answer lands as well;
-//! here it is only carried out. Once in a round each: rounds begin with the schedule of the sweeps, and when somebody
-//! asks. Without quorum nothing is asked. What is found is a fact for the tables; whether it is searched follows from
-//! the settings and the operator's word (`quire_coordinator::found`).
+//! `quire_coordinator::discovery::routers` decides from the replicated tables which node queries which
+//! router. This task only carries that out, and commits every answer to the same tables. Each router is
+//! queried once per round. A round begins with the sweep schedule or at an operator's request. Without a
+//! quorum, no router is queried.
+//!
+//! A discovered segment is only recorded as a fact. Whether it is searched follows from the settings and the
+//! operator's decision (`quire_coordinator::discovery::segments`).
+//!
+//! Invariant: SNMPv3 users are tried at a router once per round in the whole cluster. `RouterTrial` is
+//! committed before the first packet with a user is sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -36,25 +42,25 @@ use crate::device::{self, LockoutGuard, RouterOutcome, UsmPermission, UsmRound};
 use crate::routes;
 use crate::snmp::Snmp;
 
-/// How often tables and kernel are looked at; the kernel's tables cost some 100 microseconds.
+/// How often the tables and the kernel are polled. Reading the kernel's tables takes about 100 microseconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Routers that this node asks at the same time, each with one request in flight.
 const MAX_CONCURRENT_ROUTERS: usize = 8;
 
-/// Live addresses of a node's own links that go into the tables, 18 octets each; a router's come in the same number.
+/// Live addresses on this node's links that are stored, at 18 bytes each. A router has the same limit.
 const MAX_OWN_NEIGHBOURS: usize = 1_024;
 
-/// Found segments in one entry of the log: with chains of 32 routers some 200 KB at the most.
+/// Discovered segments in one log entry: at most about 200 KB, with chains of 32 routers.
 const MAX_SEGMENTS_PER_ENTRY: usize = 256;
 
-/// An answer that the tables do not show after so long was refused: the zone has too many routers.
+/// An answer that is not in the tables after this time was refused, because the zone has too many routers.
 const APPLY_TIMEOUT_MS: u64 = 60_000;
 
-/// How long a commit may take; the next look repeats it.
+/// Time limit for a commit. The next poll retries it.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Asks routers and reports.
+/// The task that queries routers and reports their answers.
 pub(crate) struct RouterExplorer {
     cluster: Cluster,
     snmp: Snmp,
@@ -62,7 +68,8 @@ pub(crate) struct RouterExplorer {
     credentials: credentials::CredentialCache,
     /// `None`: not asked, for want of a quorum.
     queries: JoinSet<(IpAddr, Option<RouterReport>)>,
-    /// Routers that are being asked, or whose answers wait for their commit: at most [`AT_ONCE`].
+    /// Routers that are being queried, or whose answers await their commit: at most
+    /// [`MAX_CONCURRENT_ROUTERS`].
     busy: BTreeSet<IpAddr>,
     /// When those were asked whose answers are committed, and which this node's tables may not show yet.
     committed: BTreeMap<IpAddr, u64>,
@@ -73,7 +80,7 @@ pub(crate) struct RouterExplorer {
     left_out: u32,
 }
 
-/// What a look depends on.
+/// What the result of a poll depends on.
 #[derive(Clone, PartialEq)]
 struct PollInputs {
     explored_index: u64,
@@ -84,7 +91,7 @@ struct PollInputs {
     own: RouterView,
 }
 
-/// The tables as one look sees them.
+/// The tables as one poll sees them.
 struct ExploreState {
     settings: Arc<Settings>,
     hops: u32,
@@ -207,7 +214,8 @@ impl RouterExplorer {
         }
     }
 
-    /// Whether this node is the one that tries SNMPv3 users at a router in this round: who has it committed.
+    /// Proposes that this node tries the SNMPv3 users at a router in this round. Only the node that commits
+    /// it may.
     fn request_usm_attempt(
         &self,
         scene: &ExploreState,
@@ -235,7 +243,7 @@ impl RouterExplorer {
         }
     }
 
-    /// Commits what routers answered; false when that has to wait. They are not asked again meanwhile.
+    /// Commits the routers' answers. False if that must wait; the routers are not queried again meanwhile.
     async fn commit_answers(&mut self) -> bool {
         while let Some(report) = self.answered.last() {
             let routers = vec![report.clone()];
@@ -289,7 +297,7 @@ fn own_view() -> RouterView {
     own
 }
 
-/// `None` where nothing is to be explored, by this node, or nothing is new since it was `idle`.
+/// Reads the tables. `None` if this node has nothing to explore, or nothing has changed since it was `idle`.
 fn load_state(
     cluster: &Cluster,
     own: &RouterView,
@@ -315,7 +323,7 @@ fn load_state(
     if !able(me.id.0) {
         return Ok(None);
     }
-    // Neighbours are hints for sweeps (`guide`), and most of what routers say.
+    // Neighbours are hints for sweeps (`sweep_hints`), and make up most of a router's answer.
     let own = RouterView { neighbours: BTreeSet::new(), ..own.clone() };
     let now = Some(Millis(meta.claim_renewed_at_ms)).filter(|now| now.0 > 0).unwrap_or_else(clock::now);
     let round = round_start(&settings.discovery.schedule, meta.explore_asked_at_ms, now);
@@ -346,15 +354,17 @@ fn load_state(
     Ok(Some((ExploreState { settings, hops, meta, zone, routers, segments, origins, now, round }, inputs)))
 }
 
-/// When the round began: a slot, or a request. One by a clock that is ahead waits until this node's has come to it:
-/// nothing that is told before would count as told in that round, and so be told without end.
+/// When the current round began: at a slot of the schedule, or at a request. A request from a clock that is
+/// ahead waits for its time, because no earlier report would count for that round and so would be repeated
+/// endlessly.
 pub(super) fn round_start(schedule: &Schedule, asked_at_ms: u64, now: Millis) -> Millis {
     let asked = Some(Millis(asked_at_ms)).filter(|asked| *asked <= now);
     schedule.last_slot(now).max(asked).unwrap_or_default()
 }
 
 impl ExploreState {
-    /// Neighbours come and go all day; the tables get them once a round.
+    /// Whether this node's own view must be reported. Neighbours change all day, so they count only once a
+    /// round.
     fn own_view_changed(&self, me: NodeId, own: &RouterView) -> bool {
         let row = self.routers.iter().find(|row| row.address.is_empty() && row.node == me.0);
         let Some(row) = row else { return true };
@@ -384,7 +394,7 @@ impl ExploreState {
         row.map_or_else(|| "its users were tried by another node".to_owned(), |row| row.refusal.clone())
     }
 
-    /// What was heard last before this is forgotten.
+    /// Answers from before this time have expired.
     fn expiry_cutoff_ms(&self) -> u64 {
         self.now.0.saturating_sub(self.settings.metering.expire_after_ms)
     }
@@ -405,8 +415,8 @@ impl ExploreState {
         }
     }
 
-    /// This node's ways as far as the tables have others. While routers are still to be asked, what lies behind them
-    /// is not told yet: it may be nearer than it looks.
+    /// This node's paths to segments, where they differ from the tables. A segment of unknown distance is
+    /// withheld while routers remain to be queried, because it may be nearer than it seems.
     fn changed_segments(&self, me: NodeId, map: &NetworkMap, done: bool) -> Vec<FoundSegment> {
         let (mut news, heard) = (Vec::new(), self.last_answered(me));
         let rows: BTreeMap<&str, &SegmentRow> =
@@ -439,7 +449,8 @@ impl ExploreState {
         news
     }
 
-    /// When each router was heard last, by all of its addresses; this node's kernel has none.
+    /// When each router last answered, under each of its addresses. This node's own kernel has the empty
+    /// address.
     fn last_answered(&self, me: NodeId) -> BTreeMap<&str, u64> {
         let mut heard = BTreeMap::new();
         for row in self.routers.iter().filter(|row| !row.address.is_empty() || row.node == me.0) {
@@ -462,16 +473,16 @@ impl ExploreState {
     }
 }
 
-/// What a sweep of a unit knows beforehand.
+/// What is known about a unit before it is swept.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SweepHints {
     /// Addresses that somebody has spoken with lately: asked first, and of a large IPv6 prefix alone.
     pub(super) live: BTreeSet<IpAddr>,
-    /// Routers that were asked already.
+    /// Routers that were queried already. The sweep skips them.
     pub(super) routers: BTreeSet<IpAddr>,
 }
 
-/// The guide to a prefix, for a node of this zone. Routers count for `expire_after_ms` after they were heard.
+/// The hints for a prefix, for a node in `zone`. A router counts for `expire_after_ms` after its last answer.
 pub(super) fn sweep_hints(tables: &DbView, zone: &str, prefix: IpNet, expire_after_ms: u64) -> SweepHints {
     let known = segments::live_addresses(tables, zone, prefix).unwrap_or_default();
     let own = routes::neighbours().into_iter().filter(|ip| prefix.contains(ip));

@@ -1,8 +1,9 @@
-//! Where devices that are known do not answer this node: a route says nothing of firewalls on the way.
+//! The firewall probe: finds segments whose known devices do not answer this node, although it has a route.
 //!
-//! Two devices of a segment are asked once an hour, only where this node has units or some node gets no answer, and not
-//! where this one has read a device meanwhile. Where no device is known, those are asked that need credentials: a visit may
-//! have found them. What it means the planner says, which knows what the others hear.
+//! Two devices of a segment are probed once an hour. That happens only where this node has units or some node
+//! gets no answer, and not where this node has read a device meanwhile. If no device is known, the probe goes
+//! to agents that need credentials, which a cross-sweep may have found. The planner interprets the result,
+//! because it knows which other nodes get answers.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,13 +22,13 @@ use super::is_excluded;
 use crate::device;
 use crate::snmp::{Credential, Snmp, Sweep, SweepEvent};
 
-/// Devices of one segment that are asked.
+/// Devices that are probed in one segment.
 const DEVICES_PER_SEGMENT: usize = 2;
 
-/// Whom to ask, by segment.
+/// The addresses to probe, by segment.
 pub(super) type ProbeTargets = BTreeMap<String, Vec<SocketAddr>>;
 
-/// Whom the node `me` in a zone asks now.
+/// Selects the addresses that node `me` in `zone` probes now.
 pub(super) fn select_targets(
     tables: &impl TableRead,
     (me, zone): (u64, &str),
@@ -85,7 +86,7 @@ fn last_read(
     Ok((!answered).then(|| known.into_iter().map(|(_, at)| at).take(DEVICES_PER_SEGMENT).collect()))
 }
 
-/// The segments of which nobody answered.
+/// Probes the targets, and returns the segments in which none answered.
 pub(super) async fn probe(
     snmp: Snmp,
     credentials: Vec<Arc<Credential>>,

@@ -1,9 +1,13 @@
-//! Follows settings, plan and devices: by what changed, and by everything only at the start, after a snapshot and when
-//! too much changed at once. When the own units change, the devices of those that came are looked up by where they
-//! live.
+//! Incremental synchronisation of the collector with the committed settings, plan and devices.
 //!
-//! Architecture Invariant: whoever has the unit that a device's address lies in reads the device. A row names the unit
-//! of the last reading, which a plan may have cut anew since.
+//! The collector reads only the rows that changed. It reloads everything only at startup, after a snapshot,
+//! or when too much changed at once. When the node gains units, their devices are looked up by address.
+//!
+//! Invariant: the owner of the unit that contains a device's address reads the device. The device's row names
+//! the unit of its last reading, which the planner may have cut differently since.
+//!
+//! Invariant: an excluded address is not contacted, even for a known device or by a task under way. New
+//! exclusions go to the SNMP engine first, which refuses at the moment of sending.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -27,7 +31,7 @@ use crate::cluster::{ChangeSet, DbView, SettingsError};
 use crate::device::web::browser::Browser;
 
 impl Collector {
-    /// Takes in what was applied since the last call.
+    /// Processes what was applied since the last call.
     pub(super) fn sync(&mut self) -> anyhow::Result<()> {
         self.synced_at = clock::monotonic();
         let seen = self.changes.take();
@@ -56,7 +60,8 @@ impl Collector {
         Ok(())
     }
 
-    /// Keeps to this node's part of the zone's packets a second, which also changes when nothing is applied any more.
+    /// Limits the engine to this node's share of the zone's packet rate. The share also changes when nothing
+    /// is applied any more.
     pub(super) fn update_rate_limit(&mut self) {
         let part = self.share.fraction(clock::monotonic_millis());
         let interval = topology::packet_interval(self.tools.settings.discovery.rate, part);
@@ -65,9 +70,9 @@ impl Collector {
         }
     }
 
-    /// Settings that this version does not understand (a later one applied them) must not stop the node,
-    /// or they would stop every node: what was in force stays, and where nothing was, nothing is started. False where the
-    /// next look tries again.
+    /// Loads new settings. Those that this version cannot read, because a later one applied them, must not
+    /// stop the node, or they would stop every node. The previous settings then stay in force; without any,
+    /// no task starts. Returns false if the next sync should retry.
     fn sync_settings(&mut self, meta: &Meta) -> bool {
         let settings = self.cluster.settings_of(meta);
         if settings.as_ref().is_err_and(SettingsError::is_transient) {
@@ -119,7 +124,7 @@ impl Collector {
         true
     }
 
-    /// The node's own units; when others come or go, so do their devices.
+    /// Updates the node's own units. Devices come and go with their units.
     fn sync_units(&mut self, tables: &DbView, seen: &ChangeSet) -> anyhow::Result<()> {
         let before: BTreeSet<UnitId> = self.units.keys().cloned().collect();
         let me = self.cluster.me().id.0;
@@ -178,13 +183,13 @@ impl Collector {
         Ok(())
     }
 
-    /// Takes the units whose former owner was waited for long enough.
+    /// Takes over the units whose former owner has not released them in time.
     pub(super) fn take_overdue_units(&mut self) -> anyhow::Result<()> {
         let overdue = self.handover.overdue(clock::monotonic());
         if overdue.iter().any(|id| !self.units.contains_key(id)) { self.sync() } else { Ok(()) }
     }
 
-    /// Lets go of units that moved, once nothing of them runs here any more.
+    /// Releases units that moved to another node, once none of their tasks runs here.
     pub(super) fn release_moved_units(&mut self) {
         let (sweeps, reads) = (&self.sweeps, &self.reads);
         let runs = |id: &UnitId| {
@@ -193,7 +198,7 @@ impl Collector {
         self.handover.propose_releases(&self.cluster, runs, clock::monotonic());
     }
 
-    /// A task under a grant that is no longer in force, or was replaced, ends at once.
+    /// Cancels the sweeps whose grant has ended or was replaced.
     fn cancel_stale_sweeps(&mut self) {
         for (unit, running) in &self.sweeps {
             if self.units.get(unit).is_none_or(|row| row.epoch != running.epoch.0) {
@@ -213,7 +218,7 @@ impl Collector {
         Ok(())
     }
 
-    /// Follows the devices of a unit, and answers which they are.
+    /// Syncs the devices of a unit, and returns the ids of those that this node reads.
     fn sync_unit_devices(&mut self, tables: &DbView, unit: &UnitId) -> anyhow::Result<Vec<DeviceId>> {
         let mut there = Vec::new();
         let Some(prefix) = unit.prefix() else { return Ok(there) };
@@ -225,11 +230,11 @@ impl Collector {
         Ok(there)
     }
 
-    /// Takes in a device's row; true when this node reads the device.
+    /// Updates the scheduler from a device's row. True if this node reads the device.
     fn sync_device(&mut self, tables: &DbView, row: &DeviceRow) -> anyhow::Result<bool> {
         let id = DeviceId::from(row.id.clone());
         if row.address.is_empty() {
-            // `look_for_lost` says whether it is asked for here.
+            // `search_displaced` decides whether this node looks for it.
             self.displaced.insert(id);
             return Ok(false);
         }
@@ -255,7 +260,8 @@ impl Collector {
         Ok(own.filter(|_| !refused))
     }
 
-    /// The one that its row names, else the one that its address lies in now, where no plan has the former any more.
+    /// The own unit that the row names. If the plan no longer has that unit, the own unit that contains the
+    /// address.
     fn containing_unit(&self, tables: &DbView, row: &DeviceRow) -> Result<Option<UnitId>, TableError> {
         let named = row.unit.parse().ok().filter(|unit| self.units.contains_key(unit));
         if named.is_some() {
@@ -273,8 +279,8 @@ impl Collector {
     }
 }
 
-/// The devices that may live in a unit of a node `here`, those of the unit's own zone last: a segment may have been given
-/// a zone, or lost it, since its devices were read.
+/// The devices that may be in a unit of a node in zone `here`, with those of the unit's own zone last. A
+/// segment may have gained or lost its zone since its devices were read.
 pub(super) fn candidate_devices(
     tables: &impl TableRead,
     here: &str,

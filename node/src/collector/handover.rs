@@ -1,8 +1,11 @@
-//! Planned moves of units, in two phases: whoever had a unit lets go of it and says so; whoever gets it waits for that
-//! word. So a device never has two nodes asking, and the move of a unit costs no packet twice.
+//! The two-phase handover of a unit in a planned move.
 //!
-//! A node that died says nothing; the leader knows, and the grant then has nobody to wait for. One that dies after the
-//! grant is waited for no longer than [`AT_MOST`].
+//! Invariant: in a planned move, two nodes never work on one unit, so no device is queried by both and no
+//! packet is sent twice. The grant names the former owner if that is alive (`UnitRow.from`). The former owner
+//! stops, waits for its open requests and commits `Release`. Until then the new owner leaves the unit alone.
+//!
+//! If the leader knows that the former owner is dead, the grant names none and the new owner starts at once.
+//! If the former owner dies after the grant, the new owner waits for at most [`HANDOVER_TIMEOUT`] (10 s).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,17 +17,18 @@ use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;
 
-/// A device that does not answer keeps its read busy for 8 s, then comes [`QUIET`], and a node that looks a second late is
-/// no reason for two askers.
+/// A read of a silent device takes 8 s, then comes [`QUIET_PERIOD`]. The rest allows for a node that notices
+/// the move a second late.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
-/// What was sent last may still be worked on: nearly all devices answer in less. Nothing is repeated once its asker has gone.
+/// Time for devices to finish the last requests; nearly all answer sooner. A cancelled task retransmits
+/// nothing.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
-/// How long a commit may take; it is tried again.
+/// Time limit for a commit, after which it is retried.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Units in one entry of the log.
 const MAX_UNITS_PER_ENTRY: usize = 1_000;
 
-/// What one node gives and gets.
+/// The units that one node is handing over or waiting for.
 #[derive(Default)]
 pub struct Handover {
     /// Units that this node had, with their new epoch, and since when nothing of them runs here.
@@ -35,7 +39,7 @@ pub struct Handover {
 }
 
 impl Handover {
-    /// How long a former owner is waited for that says nothing.
+    /// How long the new owner waits for the former owner's release.
     pub const TIMEOUT: Duration = HANDOVER_TIMEOUT;
 
     /// Takes in a unit's row; true when the unit is this node's to work on.
@@ -64,7 +68,8 @@ impl Handover {
         self.incoming.remove(id);
     }
 
-    /// Forgets what leaves, before all rows are taken in again; what is waited for is waited for no longer by that.
+    /// Forgets the outgoing units before all rows are reloaded. The deadlines of incoming units stay as they
+    /// are.
     pub fn clear_outgoing(&mut self) {
         self.outgoing.clear();
     }
@@ -85,7 +90,7 @@ impl Handover {
         free.iter().map(|(id, epoch)| release(id, *epoch)).collect()
     }
 
-    /// Tells the cluster, one entry of the log after the other.
+    /// Proposes the releases that are due, with one log entry in flight at a time.
     pub(super) fn propose_releases(
         &mut self,
         cluster: &Cluster,
@@ -106,7 +111,7 @@ impl Handover {
         });
     }
 
-    /// Units that leave and of which nothing has run here for [`QUIET`].
+    /// The outgoing units of which no task has run here for [`QUIET_PERIOD`].
     fn quiet_units(&mut self, runs: impl Fn(&UnitId) -> bool, now: Instant) -> Vec<(UnitId, Epoch)> {
         for (id, (_, quiet)) in &mut self.outgoing {
             *quiet = (!runs(id)).then(|| quiet.unwrap_or(now));

@@ -1,9 +1,9 @@
-//! Printers that hang on this node: looked for once a period and when somebody asks to read one, as long as
-//! `[discovery] local` says so.
+//! The task that reads printers attached directly to this node, while `[discovery] local` is on.
 //!
-//! They belong to their node: nobody else can read them, so no grant is needed and no failover possible. Their
-//! address is the node's own, with a port made of what names the printer: nothing is contacted there. A printer that is
-//! read over its network as well is left to that.
+//! It scans once per metering period, and when an operator asks to read one of these printers. No other node
+//! can read them, so they need no grant and have no failover. Their address is the node's own, with a port
+//! hashed from the printer's identifier; nothing is ever sent there. A printer that is also read over the
+//! network is not reported from here.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::clock;
 use crate::cluster::{Cluster, LocalNode};
 use crate::device::local::{self, LocalPrinter, LocalSources};
 
-/// How often it is looked whether a look is due.
+/// How often the task checks whether a scan is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The task that finds and reads them.
@@ -110,7 +110,7 @@ fn is_on_network(
     Ok(false)
 }
 
-/// When somebody asked last for a read of one of them that was not done since; 0 where nobody did.
+/// The time of the latest unanswered request to read a local printer, or 0 if there is none.
 fn last_read_request(tables: &(impl TableRead + ?Sized), me: &LocalNode) -> Result<u64, TableError> {
     let (unit, _) = synthetic_address(me, "");
     let mut last = 0;
@@ -137,7 +137,8 @@ fn observation(reporter: &Reporter, me: &LocalNode, found: &LocalPrinter) -> Obs
     Observation { local: true, ..seen }
 }
 
-/// The unit of a node's own printers (its address alone), and where one of them is said to be.
+/// The unit of a node's local printers, which is the node's address alone, and the address given to one of
+/// them.
 fn synthetic_address(me: &LocalNode, key: &str) -> (UnitId, SocketAddr) {
     let host = me.address.rsplit_once(':').map_or(me.address.as_str(), |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');

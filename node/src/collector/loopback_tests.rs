@@ -1,4 +1,6 @@
-//! The collector of a real node of one, on loopback addresses where nobody answers and every packet is counted.
+//! Tests of the collector on a real single-node cluster.
+//!
+//! They use loopback addresses that count every packet, and that are silent unless a test answers there.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};

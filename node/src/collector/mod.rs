@@ -1,10 +1,16 @@
-//! What every node does for its own units: sweep them, read their devices, report what it learnt. Now and then it looks
-//! into others' (`visit`).
+//! The collector: on every node, it sweeps the node's units, reads their devices and reports the results.
 //!
-//! Without quorum a node goes on reading the devices it owned and spools; it begins no sweep then.
+//! [`Collector`] runs the scheduler's tasks, and now and then sweeps another node's unit (`cross_sweep`).
+//! This folder also holds the node's other collecting tasks: router exploration, reachability, local printers
+//! and profile updates. Without a quorum, a node keeps reading the devices that it owned and spools the
+//! readings, but starts no sweep.
 //!
-//! Architecture Invariant: nothing here decides who owns what; it follows the committed plan. What a task is based on
-//! (its grant, the settings) stays in force while it runs, or it is stopped.
+//! Invariant: the collector never decides ownership; it follows the committed plan. A task is stopped if the
+//! grant or the settings that it is based on are no longer in force.
+//!
+//! For each device, a node keeps in memory only what scheduling needs (about 130 bytes) and the credential
+//! that worked, plus read plans for at most 16,384 devices. It fetches a device's row when it reads the
+//! device.
 
 mod addresses;
 mod capability;
@@ -76,23 +82,23 @@ pub(crate) use scripts::ProfileSync;
 
 const DAY_MS: f64 = 86_400_000.0;
 
-/// The least between two looks at what changed: a busy node applies hundreds of entries a second.
+/// The shortest time between two syncs with the tables: a busy node applies hundreds of entries a second.
 const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How often what units cost is compared with what the plan says.
+/// How often the measured costs of units are compared with the plan's.
 const COST_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long a report of costs may take; the next one says the same.
+/// Time limit for committing a cost report. The next report repeats it.
 const COST_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long nothing is waited for at the most.
+/// The longest sleep of the collector's loop.
 const MAX_IDLE_SLEEP: Duration = Duration::from_millis(500);
 
 /// Devices read at the same time. Each has one request in flight; a task takes some 10 KB.
 const MAX_CONCURRENT_READS: usize = 256;
 
-/// Units swept at the same time, under the node's one ceiling of packets: while the last addresses of one wait for
-/// their answers, the others go on. 8 x 256 addresses of some 250 octets are half a megabyte in the engine.
+/// Units swept at a time, under the node's one packet rate limit: while one awaits its last answers, the
+/// others go on. 8 x 256 addresses of about 250 bytes take half a megabyte in the engine.
 const MAX_CONCURRENT_SWEEPS: usize = 8;
 
 /// Reads of new devices at the same time, of all sweeps together.
@@ -111,7 +117,7 @@ pub(super) enum TaskOutcome {
     Stopped,
 }
 
-/// What a task shares.
+/// The handles and settings that the collector's tasks share.
 #[derive(Clone)]
 pub(super) struct TaskContext {
     pub(super) cluster: Cluster,
@@ -121,18 +127,18 @@ pub(super) struct TaskContext {
     pub(super) web: Arc<web::WebVisits>,
     pub(super) engines: LockoutGuard,
     pub(super) settings: Arc<Settings>,
-    /// Log index of the settings by which sweeps and trials go: see [`rows::asked_under`].
+    /// Log index of the settings by which sweeps and trials go: see [`rows::query_settings_index`].
     pub(super) settings_index: u64,
     pub(super) credentials: Arc<Vec<Arc<Credential>>>,
     /// Of each of those, by which rows name it.
     pub(super) numbers: Arc<Vec<u32>>,
     pub(super) scripts: ProfileRegistry,
-    /// Places of [`SWEEP_READS`].
+    /// [`MAX_SWEEP_READS`] permits.
     pub(super) sweep_reads: Arc<Semaphore>,
 }
 
 impl TaskContext {
-    /// As `Observation.credential` has it.
+    /// A credential's number, as in `Observation.credential`.
     fn credential_number(&self, credential: &Arc<Credential>) -> u32 {
         let place = self.credentials.iter().position(|other| Arc::ptr_eq(other, credential));
         place.and_then(|place| self.numbers.get(place)).copied().unwrap_or(0)
@@ -163,9 +169,9 @@ impl TaskContext {
         finished
     }
 
-    /// A whole reading as it is reported: with what pages add to it, and without counts that only stand in for the usual ones,
-    /// by what is known of the device that lived there: what it said of itself, its meters, and the time of its last reading.
-    /// `failed` where one of its profiles did just now.
+    /// Prepares a reading for its report. Adds what the device's pages give, and drops counters that only
+    /// stand in for the usual source. For that it needs the facts, meters and last reading time of the device
+    /// previously at this address. `failed` says that one of its profiles has just failed.
     async fn complete_reading(
         &self,
         reading: Reading,
@@ -198,8 +204,9 @@ struct RunningTask {
     peer: Option<SocketAddr>,
     unit: Option<UnitId>,
     since: Instant,
-    /// Tells what such a task costs: a sweep of all of its unit, and not of what an earlier one had left; a read of a device
-    /// that this node has read before, for a first one learns how to ask and takes ten times as long.
+    /// Whether the task's duration is a cost sample. True for a sweep of a whole unit, not for a resumed one.
+    /// True for a repeat read on this node, not for a first one, which learns the read plan and takes ten
+    /// times as long.
     measures_cost: bool,
 }
 
@@ -222,7 +229,7 @@ pub(crate) struct Collector {
     sweeps: BTreeMap<UnitId, RunningTask>,
     reads: BTreeMap<DeviceId, RunningTask>,
     cross_sweeps: CrossSweeps,
-    /// Pages that other nodes want shown, and those that are being shown.
+    /// Peers' requests to render a page, and the renders in progress.
     render_requests: Option<mpsc::Receiver<PeerRenderRequest>>,
     renders: JoinSet<()>,
     synced_at: Instant,
@@ -382,7 +389,7 @@ impl Collector {
         }
     }
 
-    /// Tells the cluster what this node's units cost, where the plan says something else.
+    /// Reports the measured costs of this node's units where they differ from the plan's.
     fn report_costs(&mut self) {
         let now = clock::monotonic();
         if now.duration_since(self.costs_reported_at) < COST_REPORT_INTERVAL {
@@ -523,8 +530,8 @@ fn is_excluded(ip: IpAddr, exclude: &[IpNet]) -> bool {
     exclude.iter().any(|prefix| prefix.contains(&ip))
 }
 
-/// What a task came to; `None` where it panicked. That must not take the node down, and with it whichever node takes over the
-/// device that did it.
+/// Runs a task and returns `None` if it panics. A panic must not end the node, and then in turn every node
+/// that takes over the device that caused it.
 async fn catch_panic<T>(about: impl Display, task: impl Future<Output = T>) -> Option<T> {
     // Nothing outlives the task but what it reported, so nothing is left half done.
     let ended = AssertUnwindSafe(task).catch_unwind().await;

@@ -1,7 +1,8 @@
-//! Further printers behind a responder that speaks for several, as a print server does. Each is a device of its own, and lives
-//! at the responder's address with its index behind it (`address::seat`).
+//! Reads of additional printers behind one SNMP agent, such as a print server.
 //!
-//! Each read of the first printer meets those that nobody knows yet. From then on they have their own turns.
+//! Each is a device of its own. Its address is the agent's with its hrDeviceIndex appended (`10.0.0.5:161#2`,
+//! see `address::parse_endpoint`), so one address still holds one device. Every read of the first printer
+//! discovers those that are not known yet. From then on they are scheduled separately.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,10 +20,10 @@ use super::{TaskContext, TaskOutcome};
 use crate::device::{self, RequestMiss};
 use crate::snmp::{Credential, RetryPolicy};
 
-/// The unit of a responder, the epoch of its grant, and how far away the responder is.
+/// An agent's unit, the epoch of that unit's grant, and the agent's hop count.
 pub(super) type AgentLocation<'a> = (&'a str, Epoch, Option<u32>);
 
-/// Reads and reports the `others` behind a responder where nobody is known to live.
+/// Reads and reports those of the `others` behind an agent at whose address no device is known.
 pub(super) async fn discover(
     tools: &TaskContext,
     place: AgentLocation<'_>,
@@ -44,8 +45,8 @@ pub(super) async fn discover(
     }
 }
 
-/// The row of whichever printer behind the responder was read last, where that is not `device`: one responder lets all of them
-/// in by the same credential.
+/// The row of the most recently read printer behind the agent, unless that is `device`. All printers of one
+/// agent accept the same credential.
 pub(super) fn last_read_sibling(
     tools: &TaskContext,
     device: &DeviceRow,

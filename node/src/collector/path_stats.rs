@@ -1,8 +1,8 @@
-//! What answers tell of this node's ways to segments: how long they take, what is lost on them, and how far devices are
-//! where nothing measures that better.
+//! Round-trip time, loss and hop count of this node's paths to segments, from the SNMP engine's statistics.
 //!
-//! The log must not fill with jitter: what was reported stands until it has doubled or halved, and is news of its own only
-//! [now and then](EVERY).
+//! The hop count is a fallback for when nothing measures it better. To keep jitter out of the log, a reported
+//! time or loss stands until it has doubled or halved. Such a change alone is reported at most once per
+//! [`REPORT_INTERVAL`].
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,23 +13,23 @@ use quire_proto::store::Reach;
 
 use crate::snmp::PathStats;
 
-/// How often times and losses are reported where nothing else is. 10 nodes make at most 60 entries an hour of it, however
-/// many segments there are; with 1,000 segments that have all changed so much, an entry has 50 kB.
+/// How often times and losses are reported if nothing else changed. 10 nodes write at most 60 entries an
+/// hour, however many segments there are. An entry with 1,000 changed segments has 50 kB.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(600);
-/// Microseconds by which devices themselves answer now later and now sooner.
+/// Smaller changes are only the jitter of the devices' own response time.
 const MIN_RTT_CHANGE_US: u32 = 2_000;
-/// Packets of 1,000: one in fifty is lost here and there.
+/// Smaller changes are noise: one packet in fifty is lost now and then.
 const MIN_LOSS_CHANGE_PER_MILLE: u32 = 20;
 
-/// A node's ways as they were reported last, by segment.
+/// This node's paths as last reported, by segment.
 pub(super) type ReportedPaths = BTreeMap<String, Reach>;
 
-/// What the engine heard, by network: a /24 of IPv4 or a /64 of IPv6.
+/// The engine's path statistics by network: an IPv4 /24 or an IPv6 /64.
 #[derive(Default)]
 pub(super) struct NetworkPathStats(BTreeMap<IpNet, PathStats>);
 
 impl NetworkPathStats {
-    /// As the engine tells them.
+    /// Indexes the statistics that the engine returns.
     pub(super) fn new(lines: Vec<(IpNet, PathStats)>) -> NetworkPathStats {
         NetworkPathStats(lines.into_iter().collect())
     }
@@ -57,7 +57,7 @@ impl NetworkPathStats {
         lines.filter_map(|line| line.hops).max().map(u32::from)
     }
 
-    /// The way with its time and losses.
+    /// Adds round-trip time and loss to a path.
     fn with_stats(&self, way: Reach, before: Option<&Reach>) -> Reach {
         if !way.reachable {
             return way;
@@ -82,14 +82,15 @@ fn median(values: impl Iterator<Item = u32>) -> Option<u32> {
     values.get(values.len() / 2).copied()
 }
 
-/// As reported `before`, until it is twice as much or half of that, and by `least` another.
+/// Keeps the value reported `before` until the new one is double or half of it and differs by at least
+/// `least`.
 fn with_hysteresis(before: Option<u32>, now: Option<u32>, least: u32) -> Option<u32> {
     let (Some(was), Some(is)) = (before, now) else { return now.or(before) };
     Some(if was.abs_diff(is) >= was.min(is).max(least) { is } else { was })
 }
 
-/// Which of a node's ways there is something new to say of. Times and losses alone are said when they are `due`; where
-/// there is other news, they go along. `lines` is only asked for when it is needed.
+/// The paths that need reporting. Changes of time and loss alone are reported only when `due`, or along with
+/// another change. `lines` is awaited only if needed.
 pub(super) async fn changed_paths(
     ways: Vec<Reach>,
     known: &ReportedPaths,

@@ -1,13 +1,16 @@
-//! Which segments this node reaches, and over how many routers.
+//! The task that measures and reports which segments this node reaches, and over how many routers.
 //!
-//! A segment on one of the node's own links is 0 hops away; one that no route leads to, or only one over a link without
-//! a carrier, is unreachable, whatever its distance was. One that has own links inside it has no one distance: these are told.
-//! All others have their turn once an hour, one after another. Where no router told the distance, a few datagrams measure it
-//! (IPv4); where these tell nothing, the answers of two known devices do. The same two for all nodes: if each went by the
-//! devices that it reads, it would seem nearest to them. Where nobody answers, the distance stays what it was.
-//! Excluded addresses are never sent anything.
-//! Where devices that are known do not answer this node is in the report, too (`silent`), and how long answers take and
-//! how much is lost (`lines`).
+//! - A segment on one of the node's own links is 0 hops away.
+//! - A segment without a route, or with a route only over a link without a carrier, is unreachable, whatever
+//!   its distance was.
+//! - A segment that contains own links has no single distance, so the node reports those links instead.
+//! - All other segments are measured once an hour, one after another. If no router gave the distance, a few
+//!   datagrams measure it (IPv4 only). If they yield nothing, the answers of two known devices do. All nodes
+//!   use the same two, because each would otherwise seem nearest to the devices that it reads. Without an
+//!   answer, the distance stays as it was.
+//!
+//! Nothing is ever sent to an excluded address. The report also says where known devices do not answer this
+//! node (`firewall_probe`), and gives round-trip time and loss (`path_stats`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -38,17 +41,17 @@ use crate::cluster::Cluster;
 use crate::routes::{self, distance};
 use crate::snmp::{Credential, Snmp};
 
-/// Links and routes change rarely, and asking the kernel is cheap.
+/// How often links and routes are polled. They change rarely, and asking the kernel is cheap.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a report may take; the next look repeats it.
+/// Time limit for committing a report. The next poll retries it.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a measured distance counts, and what lies between two questions to a device.
+/// How long a measured distance is valid, and the time between two probes of one device: an hour.
 const PROBE_INTERVAL: Duration = Duration::from_millis(FIREWALL_PROBE_INTERVAL_MS);
 
-/// The least that a segment's turn takes, because its news is an entry of the log. Where nobody answers it takes some ten
-/// seconds: 1,000 segments have had theirs after 20 minutes, or after three hours.
+/// The shortest time spent on one segment, because its result is a log entry. Without answers it takes about
+/// ten seconds. So 1,000 segments take between 20 minutes and three hours.
 const MIN_MEASUREMENT_TIME: Duration = Duration::from_secs(1);
 
 /// Addresses of one segment that are measured.
@@ -57,10 +60,10 @@ const ADDRESSES_PER_SEGMENT: usize = 2;
 /// Measured distances by segment, with when.
 type Distances = BTreeMap<IpNet, (Option<u32>, Instant)>;
 
-/// Devices that were asked within the hour, for whichever reason, and when.
+/// The devices that were probed within the hour, for whatever reason, and when.
 type RecentProbes = BTreeMap<SocketAddr, Instant>;
 
-/// Reports what changed in this node's ways.
+/// The task that reports changes in this node's paths to segments.
 pub(crate) struct ReachMonitor {
     cluster: Cluster,
     distances: Distances,
@@ -72,7 +75,7 @@ pub(crate) struct ReachMonitor {
     credentials: credentials::CredentialCache,
     /// Segments of which known devices do not answer; `None` until this process has asked.
     silent: Option<BTreeSet<String>>,
-    /// At most one: what makes `silent` anew.
+    /// At most one task: the firewall probe that recomputes `silent`.
     probing: JoinSet<BTreeSet<String>>,
     probed_at: Instant,
     recent_probes: RecentProbes,
@@ -140,7 +143,7 @@ impl ReachMonitor {
         }
     }
 
-    /// Asks known devices whether they answer this node, where that is in doubt.
+    /// Probes whether known devices answer this node, in the segments where that is in doubt.
     fn start_firewall_probe(&mut self) -> anyhow::Result<()> {
         let now = clock::monotonic();
         if !self.probing.is_empty() || now.duration_since(self.probed_at) < PROBE_INTERVAL {
@@ -250,8 +253,8 @@ fn addresses(net: Ipv4Net, devices: &[SocketAddr], exclude: &[IpNet]) -> Vec<Ipv
     if known.is_empty() { distance::candidates(net, exclude) } else { known }
 }
 
-/// Those of some devices that were not asked within the hour; they are now. A device may tell of several segments, and be
-/// one of those that are asked whether they answer.
+/// Returns the devices that were not probed within the hour, and records them as probed. A device may serve
+/// several segments, and the firewall probe too.
 fn take_unprobed(questioned: &mut RecentProbes, devices: &[SocketAddr], now: Instant) -> Vec<SocketAddr> {
     questioned.retain(|_, at| now.duration_since(*at) < PROBE_INTERVAL);
     let anew: Vec<SocketAddr> = devices.iter().copied().filter(|at| !questioned.contains_key(at)).collect();
@@ -293,10 +296,10 @@ async fn measure_by_datagrams(
     tokio::task::spawn_blocking(measured).await?
 }
 
-/// The segments that this node has to know its way to.
+/// The segments whose paths this node must know.
 #[derive(Default)]
 struct TargetSegments {
-    /// Each with its hops where routers told them.
+    /// Each segment, with its hop count if routers gave one.
     router_hops: BTreeMap<IpNet, Option<u32>>,
     /// Found ones that may lie too far away to be searched: only datagrams measure them, no device is asked there.
     unsure: BTreeSet<IpNet>,
@@ -345,8 +348,8 @@ impl TargetSegments {
     }
 }
 
-/// The node's ways, by its own `links`, those of them that are `lans`, and what the kernel says of routes to segments. What nothing measures now is as
-/// far as it was `known` to be, also by the process before this one.
+/// This node's paths, from its `links`, those of them that are `lans`, and the kernel's routes. A segment
+/// that nothing measures now keeps its `known` distance, even from an earlier process.
 fn current_paths(
     ways: &TargetSegments,
     (links, lans): (&[IpNet], &[IpNet]),

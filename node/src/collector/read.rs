@@ -1,7 +1,15 @@
-//! Reads of known devices: the way that worked last, else the other communities of its protocol.
+//! Reads of known devices, and the cache of the credential and read plan that worked at each address.
 //!
-//! Architecture Invariant: an SNMPv3 user is offered here to a device that let it in last, whoever read it then, and that has
-//! not refused it since. All others are tried as a sweep does it (`trials`), because devices lock users.
+//! A read uses the credential that worked last, or else the other communities of the same protocol. The
+//! device's row has that credential's number, so a new owner begins with the right one. For printers behind
+//! one agent, the row of the one read last counts. A read that an operator asked for is always in full.
+//!
+//! Invariant: because devices lock users out, a read offers only the SNMPv3 user that the device accepted
+//! last, from whichever node, and has not refused since. A refusal removes the user from the row. All other
+//! users are tried as a sweep tries them (`usm_attempts`).
+//!
+//! Silence may also mean a wrong password. A user that is ignored in two reads, or in a sweep and a read, is
+//! left out of reads for a time that grows with each further miss.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -23,12 +31,13 @@ use crate::clock;
 use crate::device::{self, ReadPlan, RequestMiss};
 use crate::snmp::{Credential, RetryPolicy, Snmp, SnmpRequest};
 
-/// Plans that are kept, those of silent devices among them: at rest one takes some 400 octets, so 7 MB. Beyond, those that
-/// came first stay: reads go round, so whichever was read longest ago would be needed next. The others are read in full
-/// every time.
+/// Read plans that are cached, including those of silent devices: about 400 bytes each, so 7 MB. A full cache
+/// evicts nothing: reads go round robin, so the least recently used plan would be needed next. Devices
+/// without a cached plan are read in full every time.
 const MAX_CACHED_PLANS: usize = 16_384;
 
-/// How a device was reached last, so that a repeat read needs no trying: forgotten with the process.
+/// The credential and read plan that last worked for a device, so that a repeat read need not search. Not
+/// stored.
 #[derive(Clone)]
 pub(super) struct DeviceAccess {
     pub(super) credential: Arc<Credential>,
@@ -37,8 +46,8 @@ pub(super) struct DeviceAccess {
     pub(super) proven: bool,
 }
 
-/// An SNMPv3 user whom a known device has ignored since it let one in, or did not know: he has another password there by now, or
-/// was deleted, or packets get lost, or the device starts.
+/// An SNMPv3 user that a known device has ignored, or reported as unknown, since it last accepted one. The
+/// password may have changed or the user been deleted, or packets are lost, or the device is starting.
 struct IgnoredUser {
     user: Arc<Credential>,
     /// In so many reads, one after the other; a sweep that tried him counts as one.
@@ -47,12 +56,12 @@ struct IgnoredUser {
     until: Instant,
 }
 
-/// How long a user is not offered who was ignored in two reads; then twice as long each time, as devices lock users. One read
-/// says nothing: of every fifty on a bad line one ends like that.
+/// How long a user is not offered after being ignored in two reads. It doubles with each further one, because
+/// devices lock users out. One read proves nothing: on a lossy path, one in fifty ends that way.
 const INITIAL_USER_BACKOFF: Duration = Duration::from_secs(600);
 const MAX_USER_BACKOFF: Duration = Duration::from_secs(12 * 3600);
 
-/// How long a user is not offered who was ignored in so many reads.
+/// How long a user is not offered after being ignored in this many reads.
 fn user_backoff(reads: u32) -> Duration {
     match reads.checked_sub(2) {
         Some(more) => INITIAL_USER_BACKOFF.saturating_mul(1 << more.min(10)).min(MAX_USER_BACKOFF),
@@ -60,7 +69,7 @@ fn user_backoff(reads: u32) -> Duration {
     }
 }
 
-/// Ways by address. Credentials are shared: some 16 octets a device that the node owns.
+/// [`DeviceAccess`] by address. Credentials are shared, so one costs about 16 bytes for each owned device.
 #[derive(Clone, Default)]
 pub(crate) struct AccessCache(Arc<Mutex<AccessState>>);
 
@@ -88,7 +97,8 @@ impl AccessCache {
         self.lock().plans.get(peer).cloned().unwrap_or_default()
     }
 
-    /// The way to this device, which lives there. Who asks for a read of it wants all of it, and not what a plan says.
+    /// The access for the device at `peer`. If an operator asked for this read, the plan is ended to force a
+    /// full one.
     fn for_device(&self, device: &DeviceRow, peer: SocketAddr) -> Option<DeviceAccess> {
         let mut way = self.get(peer)?;
         if device.asked_at_ms > device.metered_at_ms {
@@ -122,8 +132,8 @@ impl AccessCache {
         }
     }
 
-    /// A known device was not read by this credential; gives what is to be made of that: a user who is ignored for the first
-    /// time was not heard.
+    /// Records that a credential failed to read a known device, and returns how to treat that. The first time
+    /// that a user is ignored counts as plain silence.
     pub(super) fn record_miss(
         &self,
         peer: SocketAddr,
@@ -143,7 +153,7 @@ impl AccessCache {
         }
     }
 
-    /// Notes that a device ignores a user; gives in how many reads it did.
+    /// Records that a device ignored a user, and returns in how many reads in a row.
     fn record_ignored(&self, peer: SocketAddr, user: &Arc<Credential>, now: Instant) -> u32 {
         let mut known = self.lock();
         let before = known.ignored.get(&peer).filter(|before| Arc::ptr_eq(&before.user, user));
@@ -154,7 +164,7 @@ impl AccessCache {
         reads
     }
 
-    /// True for a user who is not offered to a device just now, because it ignored him.
+    /// True while a user is not offered to a device because the device ignored it.
     pub(super) fn is_backing_off(&self, peer: SocketAddr, user: &Arc<Credential>, now: Instant) -> bool {
         let known = self.lock();
         known
@@ -163,7 +173,7 @@ impl AccessCache {
             .is_some_and(|ignored| Arc::ptr_eq(&ignored.user, user) && now < ignored.until)
     }
 
-    /// A known device does not let a user in, whatever it did before.
+    /// Records that a known device refuses a user, even if it accepted the user before.
     pub(super) fn record_refusal(&self, peer: SocketAddr, user: &Arc<Credential>) {
         let mut known = self.lock();
         if known.credentials.get(peer).is_some_and(|right| Arc::ptr_eq(right, user)) {
@@ -174,7 +184,7 @@ impl AccessCache {
         refused.push(user.clone());
     }
 
-    /// A new sweep of a prefix may try all users there.
+    /// Lets a new sweep of a prefix try all users there.
     pub(super) fn reset_refusals(&self, prefix: IpNet) {
         let mut known = self.lock();
         known.refused.retain(|peer, _| !prefix.contains(&peer.ip()));
@@ -205,12 +215,13 @@ impl AccessCache {
     }
 }
 
-/// What a device said of itself last.
+/// The facts of a device's last reading.
 pub(super) fn last_facts(device: &DeviceRow) -> Shared<Facts> {
     convert::facts_of(&device.reading).unwrap_or_default().into()
 }
 
-/// Reads a known device. Of one that is `elsewhere`, silent to this node and not to others, silence is not reported.
+/// Reads a known device. Silence is not reported if `elsewhere` says that it may be silent only to this node,
+/// or only at this address.
 pub(super) async fn read_known(
     tools: &TaskContext,
     device: &DeviceRow,
@@ -266,7 +277,7 @@ pub(super) async fn read_known(
     TaskOutcome::Silent
 }
 
-/// What people are told of an SNMPv3 user whom a known device lets in no more.
+/// Logs and builds the report that a known device no longer accepts its SNMPv3 user.
 fn lockout_refusal(device: &DeviceRow, user: &Credential, why: RequestMiss) -> Refusal {
     let now = match why {
         RequestMiss::UnknownUser => "is unknown now",
@@ -278,7 +289,7 @@ fn lockout_refusal(device: &DeviceRow, user: &Credential, why: RequestMiss) -> R
     Refusal { reason, engine_id: last_facts(device).engine_id.clone().unwrap_or_default().into() }
 }
 
-/// Reads a device in one way, and reports what it says.
+/// Reads a device with one credential and plan, and reports the reading.
 async fn read_with(
     tools: &TaskContext,
     device: &DeviceRow,
@@ -323,8 +334,8 @@ async fn read_with(
     Ok(TaskOutcome::Done)
 }
 
-/// Asks a device whether it lets an SNMPv3 user in that this process has not seen it let in. It may sleep, so it is woken
-/// first, and then hears the password once (`snmp::exchange`).
+/// Checks that a device accepts an SNMPv3 user that this process has not yet seen it accept. The device may
+/// be asleep, so the engine wakes it first and then sends the password once (`snmp::exchange`).
 async fn verify_user(snmp: &Snmp, peer: SocketAddr, way: &DeviceAccess) -> Result<(), RequestMiss> {
     if way.proven || !matches!(*way.credential, Credential::V3(_)) {
         return Ok(());
@@ -356,10 +367,10 @@ fn access_candidates(
         .collect()
 }
 
-/// The credentials that a read may offer to a device that spoke so last: the one that it answered to first, because a device
-/// that does not know a community is silent, and costs the whole patience of a read. Beside that the communities of its
-/// protocol; all where the settings no longer hold such a credential, else a site that moves from one to another would fall
-/// silent until its next sweep.
+/// The credentials that a read may offer. The one that worked comes first, because a device ignores a wrong
+/// community and that costs a whole timeout. Then come the other communities of the protocol that it last
+/// spoke. If the settings no longer have that protocol, all communities are tried: otherwise a site that
+/// changes protocol would go unread until its next sweep.
 fn credentials_to_try(
     credentials: &[Arc<Credential>],
     right: Option<&Arc<Credential>>,

@@ -1,8 +1,13 @@
-//! Pages that need JavaScript, between nodes: asked of another node where this one has no Chromium, and shown for those
-//! that have none.
+//! Remote rendering: a node without Chromium has a peer render the pages that need JavaScript.
 //!
-//! Who asks goes on owning the device and its reading; the other one makes one visit to it, under the cluster's settings
-//! (its ports, login, exclusions), while the owner has none. A page that was asked for here is never handed on.
+//! The owner asks for the rendered page (`Show`, between members), not for a reading, and keeps the device
+//! and its reading. Ownership, plan and profile stay where they are, the log carries nothing, and no node
+//! needs to know in advance which devices have such pages.
+//!
+//! The owner ends its own visit first. The peer then makes one visit to the device under the cluster's
+//! settings (ports, login, exclusions), and never forwards the request to a third node. It renders at most
+//! [`MAX_CONCURRENT_RENDERS`] pages at a time; the queue before that is bounded in
+//! `cluster::rpc::remote_render`.
 
 use std::net::IpAddr;
 
@@ -30,13 +35,14 @@ use crate::device::web::browser::{Browser, BrowserError, BrowserOutput};
 use crate::device::web::http::{Fingerprint, HttpResponse, WebError};
 use crate::device::web::{DevicePages, PageRenderError, RemoteRenderOutcome, RemoteRenderer, WebFindings};
 
-/// Nodes that are asked for one page, one after the other: a second one where the first has just gone.
+/// Peers that are tried in turn for one page. The second covers for a first one that has just gone down.
 const MAX_PEERS_TRIED: usize = 2;
 
-/// Pages that are shown for others at the same time: as many as a browser shows, and as many that wait for it.
+/// Pages rendered for peers at a time: as many as the browser renders at once, and as many again waiting for
+/// it.
 pub(super) const MAX_CONCURRENT_RENDERS: usize = 4;
 
-/// The other nodes of the cluster, as far as they show pages.
+/// Renders pages on other nodes of the cluster.
 #[derive(Debug)]
 pub(super) struct PeerRenderer(pub(super) Cluster);
 
@@ -84,7 +90,7 @@ async fn request_render(
     Some(RemoteRenderOutcome { page, findings: WebFindings::default() })
 }
 
-/// What it means that these nodes did not show a page; `None` where nobody was asked.
+/// Maps the peers' refusals to an error. `None` if no peer was asked.
 fn refusal_error(refusals: &[Code]) -> Option<BrowserError> {
     match refusals.contains(&Code::ResourceExhausted) {
         true => Some(BrowserError::Busy),
@@ -92,8 +98,9 @@ fn refusal_error(refusals: &[Code]) -> Option<BrowserError> {
     }
 }
 
-/// The nodes that may be asked for a page of the device at `ip`: alive, with Chromium, on a way to its segment, and in
-/// its zone where it has one, because elsewhere the address is another device's; none that is forbidden there. The nearest first.
+/// The peers that may render a page of the device at `ip`, nearest first. They are alive, have Chromium,
+/// reach the segment and are not forbidden there. If the unit has a zone they are in it: elsewhere the
+/// address is another device's.
 fn candidate_peers(cluster: &Cluster, ip: IpAddr) -> Result<Vec<NodeId>, TableError> {
     let (view, me) = (cluster.view(), cluster.me().id.0);
     let units = rows::units(&view)?;
@@ -170,7 +177,7 @@ fn decode_miss(miss: &ShowMiss) -> PageRenderError {
     }
 }
 
-/// Shows a page for another node, unless that gives it up meanwhile.
+/// Renders a page for a peer, unless the peer cancels the request first.
 pub(super) async fn serve_render(tools: TaskContext, wanted: PeerRenderRequest) {
     let PeerRenderRequest { page, mut reply } = wanted;
     let shown = tokio::select! {

@@ -1,4 +1,7 @@
-//! From what a node learnt to what the cluster keeps: into the spool at once, out of it when committed.
+//! Reporting of observations: each goes into the node's spool at once, and leaves it when it is committed.
+//!
+//! [`Reporter`] appends to the spool. [`SpoolCommitter`] proposes its content in batches, oldest first, and
+//! adapts the batch size to the time that commits take.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,26 +19,27 @@ use tokio_util::sync::CancellationToken;
 use crate::clock;
 use crate::cluster::{Cluster, ProposeError};
 
-/// Observations in one entry of the log: with 1 KB each an entry of half a megabyte, which a follower
-/// fetches between two heartbeats.
+/// Observations in one log entry. At 1 KB each that is half a megabyte, which a follower can fetch between
+/// two heartbeats.
 const MAX_BATCH_OBSERVATIONS: usize = 500;
 
-/// Octets in one entry of the log. A quarter of what a proposal may hold (`PROPOSAL_OCTETS`), so that
-/// devices that say a lot cannot wedge the spool with a batch that is refused for ever.
+/// Bytes in one log entry. A quarter of the limit for a proposal, so that verbose devices cannot wedge the
+/// spool with a batch that is always refused.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// An entry whose size costs more time is followed by smaller ones, down to what the thinnest line carries in a second. There
-/// a full one would be given up and sent again for ever, and the leader's claim, which has two seconds, waits behind it.
+/// If an entry's size costs more time than this, later entries are smaller, down to what the slowest link
+/// carries in a second. There a full entry would time out and be resent forever, and the leader's claim,
+/// which has two seconds, would wait behind it.
 const SLOW_COMMIT: Duration = Duration::from_millis(1_500);
 const MIN_BATCH_BYTES: usize = 32 << 10;
 
-/// A moment for others to come along, so that a busy node commits hundreds at once.
+/// A short wait for more observations, so that a busy node commits hundreds at once.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 
-/// How long a commit may take before the batch is offered again; sent twice it still counts once.
+/// Time limit for a commit, after which the batch is proposed again. A duplicate counts only once.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Between two tries while nothing can be committed.
+/// Time between two attempts while nothing can be committed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Takes observations; cheap to clone.
@@ -66,7 +70,7 @@ impl Reporter {
         Observation { address: peer.to_string(), hops, ..self.unit_observation(unit, epoch, what) }
     }
 
-    /// What concerns a unit as a whole, now.
+    /// An observation about a unit as a whole, with the current time.
     pub(super) fn unit_observation(&self, unit: &str, epoch: Epoch, what: What) -> Observation {
         Observation {
             unit: unit.to_owned(),
@@ -148,9 +152,9 @@ impl SpoolCommitter {
     }
 }
 
-/// How large entries are.
+/// Adapts the size of log entries to the time that their commits take.
 struct BatchSizer {
-    /// What the next one holds at most.
+    /// The size limit of the next entry.
     max_bytes: usize,
     /// What the last two small ones took that no line explains: smaller ones are no help against distance or a slow disk. The
     /// lesser counts, for one may have met an election.
@@ -172,7 +176,7 @@ impl BatchSizer {
         page
     }
 
-    /// An entry of so many octets was committed, or given up, after so long.
+    /// Records that an entry of this size was committed, or timed out, after `took`.
     fn record_commit(&mut self, bytes: usize, took: Duration) {
         let in_time = took < COMMIT_TIMEOUT;
         if in_time && bytes <= MIN_BATCH_BYTES {

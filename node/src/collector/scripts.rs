@@ -1,5 +1,7 @@
-//! Keeps a node's profiles as the cluster committed them, and reports how they go: the trial of a new version is
-//! decided from what is reported here.
+//! The task that keeps this node's profiles as the cluster committed them, and reports their runs and
+//! failures.
+//!
+//! The state machine decides the trial of a new version from these reports.
 
 use std::time::Duration;
 
@@ -13,21 +15,21 @@ use crate::clock;
 use crate::cluster::{Cluster, DbView};
 use crate::device::script::{Profile, ProfileRegistry};
 
-/// How often the tables are looked at, while something changes.
+/// How often the task checks whether the tables have changed.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Between two reports while a version is on trial somewhere, and while none is: an entry of 100 octets each.
+/// Time between two reports while a version is on trial on any node, and otherwise. A report has 100 bytes.
 const TRIAL_REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long a commit may take before the report is offered again; sent twice it still counts once.
+/// Time limit for a commit, after which the report is proposed again. A duplicate counts only once.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The task that follows the committed scripts.
+/// The task that loads the committed profiles and reports their runs.
 pub(crate) struct ProfileSync {
     cluster: Cluster,
     scripts: ProfileRegistry,
-    /// Name and hash of what this node runs of them.
+    /// Name and hash of the committed profiles that this node runs.
     loaded: Vec<(String, bytes::Bytes)>,
     /// A report that is not known to be committed.
     unsent: Option<ReportScripts>,

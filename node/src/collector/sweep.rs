@@ -1,10 +1,14 @@
-//! One pass over one unit: probes to all its addresses, and a read of every new printer it meets.
+//! The sweep of one unit: probes all its addresses and reads every new printer.
 //!
-//! What is done is told in marks that travel behind the readings, so another owner, or this one after a stop, goes on
-//! where the last committed mark says (`coordinator::coverage`).
+//! Invariant: a sweep outlives its owner. Its progress is one bit per address, set only when nothing is left
+//! to do there (`quire_coordinator::schedule::coverage`). Progress marks follow the readings through the same
+//! spool, so if a bit is committed, its reading is too. The next owner, or this one after a stop, probes only
+//! the other addresses. If a node dies, at most 64 finished addresses and those in progress are probed again.
 //!
-//! Architecture Invariant: an address is covered only when nothing of it is left to do; no SNMPv3 user is tried at a
-//! device before that is committed (`trials`).
+//! Invariant: no SNMPv3 user is tried at a device before the attempt is committed (`usm_attempts`).
+//!
+//! Invariant: an incomplete read is not a reading. It only makes an unknown device known (`facts_only`), and
+//! enters neither the history nor the outbox.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -40,10 +44,10 @@ use crate::clock;
 use crate::device::{self, DeviceClass, ReadOutcome, ReadPlan, RequestMiss, UsmRejection};
 use crate::snmp::{Credential, RetryPolicy, SnmpAnswer, Sweep, SweepEvent};
 
-/// Reads of new devices at the same time in one unit; all sweeps together have [`super::SWEEP_READS`].
+/// Concurrent reads of new devices in one unit. All sweeps together have [`super::MAX_SWEEP_READS`].
 const MAX_READS_PER_UNIT: usize = 64;
 
-/// Times that a read that broke off is begun anew, before the sweep goes on without it.
+/// Attempts at a read that keeps breaking off, before the sweep goes on without it.
 const MAX_READ_ATTEMPTS: u32 = 3;
 
 /// A sweep to be done.
@@ -59,7 +63,8 @@ pub(super) struct UnitSweep {
     busy: BTreeSet<SocketAddr>,
     attempts: UsmAttempts,
     work: JoinSet<SweepStep>,
-    /// The unit is another node's (`visit`). How far it is, and which SNMPv3 users are tried there, is its owner's to say.
+    /// The unit is another node's (`cross_sweep`). Only its owner reports progress and tries SNMPv3 users
+    /// there.
     is_cross_sweep: bool,
 }
 
@@ -85,7 +90,8 @@ impl KnownOccupant {
     }
 }
 
-/// Who lives in a unit of a node `here`; `fresh` are those that were read since then.
+/// The known devices of a unit, by address, for a node in zone `here`. Those read after `fresh` count as
+/// fresh.
 fn known_occupants(
     tables: &impl TableRead,
     here: &str,
@@ -121,7 +127,7 @@ fn nested_prefixes(tables: &impl TableRead, discovery: &DiscoverySettings, unit:
     named.chain(found).filter(|other| *other != prefix && prefix.contains(other)).collect()
 }
 
-/// What a part of the sweep came to.
+/// The result of one of a sweep's subtasks.
 pub(super) enum SweepStep {
     /// A printer was read; the number counts its reads.
     Read(SocketAddr, Arc<Credential>, Box<(ReadOutcome, CertPin)>, u32),
@@ -213,7 +219,8 @@ impl UnitSweep {
         }
     }
 
-    /// Devices live in the unit that were read since yesterday: if all of it is silent, the network is to blame.
+    /// True if devices in the unit were read since yesterday. If the whole unit is silent then, the network
+    /// is at fault.
     fn has_recent_devices(&self, tools: &TaskContext) -> bool {
         let lately = clock::now().0.saturating_sub(tools.settings.metering.every_ms + rows::DAY_MS);
         self.known.values().any(|resident| resident.metered_at_ms > lately)
@@ -315,14 +322,15 @@ impl UnitSweep {
         }
     }
 
-    /// True where nobody lives, but a router passed the question on to a subnet: who answered is asked himself.
+    /// True if a router forwarded the probe of `peer` to a whole subnet. The host that answered gets its own
+    /// probe.
     fn is_broadcast_reply(&self, peer: SocketAddr, from: SocketAddr) -> bool {
         let segment = self.row.segment.parse::<IpNet>().ok().or(self.unit.prefix());
         ip_set::may_be_broadcast_for(peer.ip(), from.ip())
             && segment.is_some_and(|segment| segment.contains(&from.ip()))
     }
 
-    /// Somebody answered: a printer that is not known yet, or was not read lately, is read.
+    /// Handles an answer to a probe. Reads a printer that is unknown or was not read recently.
     fn handle_answer(
         &mut self,
         tools: &TaskContext,
@@ -387,7 +395,7 @@ impl UnitSweep {
         self.coverage.cover(peer.ip());
     }
 
-    /// Takes in what came of a part; false when the sweep cannot go on.
+    /// Handles the result of a subtask. False if the sweep cannot go on.
     fn handle_step(&mut self, tools: &TaskContext, step: SweepStep) -> bool {
         match step {
             SweepStep::Read(peer, credential, read, tries) => {
@@ -440,14 +448,15 @@ impl UnitSweep {
         true
     }
 
-    /// The number of the credential that a known device let in before, if it refuses that now; else 0.
+    /// The number of the credential that a known device accepted before, if it refuses that now. Otherwise 0.
     fn revoked_credential(&self, tools: &TaskContext, peer: SocketAddr) -> u32 {
         let before = self.known.get(&peer).map_or(0, |resident| resident.credential);
         let refused = tools.credential(before).is_some_and(|user| tools.access.is_refused(peer, user));
         if refused { before } else { 0 }
     }
 
-    /// Half a reading is no reading: it says at most who lives where nobody was known.
+    /// Reports a finished read. An incomplete one reports only the identity, and only where no device was
+    /// known.
     fn report_read(
         &mut self,
         tools: &TaskContext,

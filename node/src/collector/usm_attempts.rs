@@ -1,16 +1,18 @@
-//! SNMPv3 users at devices: each is tried at most once at a device in a sweep, in the whole cluster, because devices
-//! lock users.
+//! SNMPv3 user attempts during sweeps and reads, limited because devices lock users out.
 //!
-//! A sweep only finds out that an SNMPv3 engine is there. Who is about to be tried is committed first, under the grant
-//! in force; only then the user is tried, and `snmp::exchange` says each password once, or twice where packets get lost. If the
-//! owner dies in between, the next one goes on with the user after that: a trial may be lost, none is made twice.
+//! Invariant: in one sweep, each user is tried at most once at a device, in the whole cluster. The sweep's
+//! probe only finds that an SNMPv3 engine is there. The attempt is then committed (`Trial`) under the grant
+//! in force, and only after that is the packet sent. `snmp::exchange` sends each password once, or twice
+//! where packets get lost. If the owner dies in between, the next owner goes on with the next user: it is
+//! better to lose an attempt than to lock the user out.
 //!
-//! A read offers a known device the user that it let in last, and no other (`read`). Where that is refused or ignored, or the
-//! settings have another one now, it goes on with the users that the latest sweep has not tried there ([`left`]): the device
-//! may have been away then, or have another password since.
+//! A read offers a known device only the user that it accepted last (`read`). If that user is refused or
+//! ignored, or the settings have replaced it, the read goes on with the users that the latest sweep has not
+//! tried there ([`try_remaining_users`]). The device may have been away then, or have a new password.
 //!
-//! Devices with many addresses, as routers, are known by their engine ID: a user that was refused for good at one address
-//! is not tried at the others (`device::Engines`), and the other nodes are told ([`Nodes`]).
+//! A device with many addresses, such as a router, is recognised by its engine ID. A user that it refused
+//! definitively at one address is not tried at the others (`quire_device::read::usm_lockout`), and the other
+//! nodes learn of the refusal through the log ([`ReplicatedRefusals`]).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,13 +33,13 @@ use crate::cluster::Cluster;
 use crate::device::{self, RefusalExchange, UsmRejection, UsmRound};
 use crate::snmp::{Credential, SnmpAnswer, Sweep, SweepEvent};
 
-/// A moment for others to come along, so that a unit's devices share a commit.
+/// A short wait for more attempts, so that a unit's devices share one commit.
 const BATCH_DELAY: Duration = Duration::from_millis(100);
 
-/// How long a commit may take. A trial whose commit is uncertain is not made.
+/// Time limit for a commit. An attempt whose commit is uncertain is not made.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A user that is to be tried at an address.
+/// One attempt of an SNMPv3 user at an address.
 pub(super) struct UserAttempt {
     pub(super) peer: SocketAddr,
     pub(super) engine_id: Bytes,
@@ -50,8 +52,8 @@ pub(super) struct UserAttempt {
 }
 
 impl UserAttempt {
-    /// Tries it, unless the engine has refused it at another address, or the device has refused or ignored it in reads since
-    /// the sweep began.
+    /// Tries the user, unless the engine has refused it at another address, or the device has refused or
+    /// ignored it in reads since the sweep began.
     pub(super) async fn run(&self, tools: &TaskContext, round: UsmRound) -> Result<SnmpAnswer, UsmRejection> {
         if tools.access.is_refused(self.peer, &self.user) {
             return Err(UsmRejection::Denied("refused in a read".to_owned()));
@@ -75,13 +77,13 @@ impl UserAttempt {
     }
 }
 
-/// What the latest sweep of a unit has left to try at a device.
+/// The result of trying the users that a unit's latest sweep has not tried at a device.
 pub(super) enum RemainingUsers {
-    /// This user, who is let in.
+    /// The device accepts this user.
     Accepted(Arc<Credential>),
-    /// Nobody, or nobody who is let in.
+    /// No user is left, or none is accepted.
     Exhausted,
-    /// All of them: another sweep is about to come by.
+    /// None was tried, because another sweep is about to try them all.
     SweepPending,
 }
 
@@ -130,8 +132,8 @@ pub(super) async fn try_remaining_users(
     RemainingUsers::Exhausted
 }
 
-/// Whether a device that may live elsewhere is at an address, if it is read by an SNMPv3 user: another one that lives there
-/// would count a wrong password.
+/// Whether the engine at `peer` is that of a device that may be elsewhere. Another device there would count a
+/// wrong password. Always true for a device that is not read with an SNMPv3 user.
 pub(super) async fn engine_matches(tools: &TaskContext, device: &DeviceRow, peer: SocketAddr) -> bool {
     let user = tools.credential(device.credential).filter(|user| matches!(***user, Credential::V3(_)));
     let Some(user) = user else { return true };
@@ -156,11 +158,11 @@ async fn discover_engine_id(
     found
 }
 
-/// The other nodes of this zone, as far as they try the same users.
+/// Shares engines' refusals, through the log, with the other nodes of this zone, which try the same users.
 pub(super) struct ReplicatedRefusals(pub(super) Cluster);
 
 impl ReplicatedRefusals {
-    /// Elsewhere the same engine ID may be another device's.
+    /// Sets this node's zone. In another zone, the same engine ID may be another device's.
     fn in_own_zone(&self, refusal: EngineRefusal) -> EngineRefusal {
         EngineRefusal { zone: self.0.me().zone.clone(), ..refusal }
     }
@@ -184,7 +186,7 @@ impl RefusalExchange for ReplicatedRefusals {
     }
 }
 
-/// The trials of one sweep.
+/// The SNMPv3 user attempts of one sweep.
 pub(super) struct UsmAttempts {
     users: Vec<Arc<Credential>>,
     row: UnitRow,
@@ -230,7 +232,8 @@ impl UsmAttempts {
         coverage::users_tried(&self.row, self.started_at.0, self.settings_index, place)
     }
 
-    /// An SNMPv3 engine is here. False when there is no user, or none that was not tried in this sweep.
+    /// Queues the first untried user for the SNMPv3 engine at `peer`. False if this sweep has no user left
+    /// for it.
     pub(super) fn enqueue_first(&mut self, coverage: &Coverage, peer: SocketAddr, engine_id: Bytes) -> bool {
         let Some(place) = coverage.offset_of(peer.ip()) else { return false };
         // Two addresses of a large prefix may share a place: what is tried at one counts for the other.
@@ -240,7 +243,7 @@ impl UsmAttempts {
         self.enqueue(peer, engine_id, place, self.tried(place), None)
     }
 
-    /// A user was refused: the next one's turn. False when there is none.
+    /// Queues the next user after a refusal. False if there is none.
     pub(super) fn enqueue_next(&mut self, refused: &UserAttempt) -> bool {
         let (engine_id, why) = (refused.engine_id.clone(), refused.refused.clone());
         self.enqueue(refused.peer, engine_id, refused.place, refused.number + 1, why)
@@ -266,7 +269,7 @@ impl UsmAttempts {
         !self.waiting.is_empty()
     }
 
-    /// Waits until those that wait should be agreed upon.
+    /// Completes when the queued attempts should be committed.
     pub(super) fn batch_ready(&self) -> tokio::time::Sleep {
         tokio::time::sleep_until(self.ready_at)
     }

@@ -1,8 +1,13 @@
-//! Devices' own pages and IPP in the collector: what SNMP leaves open, without ever holding up SNMP.
+//! Visits to devices' web pages and IPP, which fill the gaps in SNMP readings.
 //!
-//! A visit may take half a minute, so it needs a place in a lane that is narrower than the room for reads: at the
-//! bound a device is reported as SNMP has it, with what its pages said of its identity before. It must never report
-//! a counter that was not read just now.
+//! Invariant: pages never hold up SNMP. A visit may take half a minute, so visits get at most half of the
+//! slots for reads. At that limit, a device is reported with its SNMP data and the identity that its pages
+//! gave earlier. That identity is reused only for the same MAC address. A counter that was not read just now
+//! is never reported.
+//!
+//! The first certificate that a device shows is pinned ([`CertPin`]). The pin travels in the observation to
+//! the device's row. So it survives restarts and failover, follows the device to another address, needs no
+//! table or cleanup, and costs 32 bytes. A login that a device has refused is not offered again.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -22,36 +27,35 @@ use crate::device::web::http::{DeviceLogin, Fingerprint, is_secure};
 use crate::device::web::{self, WebFindings, WebReadOptions};
 use crate::device::{has_gaps, merge};
 
-/// Visits at the same time, one connection each: as many sockets.
+/// Concurrent visits, each with one connection.
 const MAX_ACTIVE_VISITS: usize = 16;
-/// Scheduled reads in or waiting for a visit: half the room for reads, so the other half is always SNMP's.
+/// Scheduled reads that are in a visit or wait for one: half of all read slots, so the other half is SNMP's.
 const MAX_VISITING_READS: usize = super::MAX_CONCURRENT_READS / 2;
-/// The same of reads during sweeps, of which there may be 64 a unit.
+/// The same limit for the reads of sweeps, of which a unit may have 64.
 const MAX_VISITING_SWEEP_READS: usize = 24;
-/// How long a device is left alone that answers on each port and never says anything, and in the end any other that is
-/// asked in vain.
+/// The backoff for a device that answers on every port but never gives data, and the cap for other failures.
 const MAX_BACKOFF_MS: u64 = 24 * 60 * 60 * 1_000;
-/// After a visit that failed the next read tries again; after the second in a row a device is left alone for this long,
-/// then for about twice as long each time.
+/// After one failed visit, the next read retries. After the second in a row, a device is left alone for this
+/// long, and then for about twice as long each time.
 const BASE_BACKOFF_MS: u64 = 10 * 60 * 1_000;
-/// The longest such wait where pages said something before. A visit to ports that drop everything takes 12 s: 10,000 such
-/// devices take half of what [`ACTIVE`] visits can do in that time.
+/// The longest backoff for a device whose pages gave data before. A visit to ports that drop everything takes
+/// 12 s, so 10,000 such devices use half of what [`MAX_ACTIVE_VISITS`] visits can do in this time.
 const MAX_BACKOFF_AFTER_DATA_MS: u64 = 4 * 60 * 60 * 1_000;
 
-/// Certificates that one device is warned of for: some show two in turn, and one that makes another for each connection
-/// must not fill the log.
+/// Unexpected certificates that are logged for one device. Some alternate between two, and one that makes a
+/// new certificate for each connection must not fill the log.
 const MAX_CERT_WARNINGS: usize = 8;
 
-/// Which reads a visit takes room from.
+/// The kind of read that a visit belongs to, which selects the limit that applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadOrigin {
-    /// Those of the schedule.
+    /// A scheduled read.
     Scheduled,
     /// Those of new devices in a sweep.
     Sweep,
 }
 
-/// The certificate of one device through one read: the one that the cluster knows it by, else the first that it shows.
+/// A device's pinned certificate during one read: the one in its row, or else the first that it shows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct CertPin {
     known: Option<Fingerprint>,
@@ -59,7 +63,7 @@ pub(super) struct CertPin {
 }
 
 impl CertPin {
-    /// As a device's row has it.
+    /// From the fingerprint in a device's row.
     pub(super) fn from_stored(stored: &[u8]) -> CertPin {
         CertPin { known: stored.try_into().ok().map(Fingerprint), new: None }
     }
@@ -68,7 +72,7 @@ impl CertPin {
         self.known.or(self.new)
     }
 
-    /// Takes note of what a visit met; the first one stays, and another one is given back.
+    /// Records the certificate that a visit saw. The first one is pinned; a different one is returned.
     fn observe(&mut self, met: Option<Fingerprint>) -> Option<Fingerprint> {
         match (self.get(), met) {
             (Some(before), Some(now)) if before != now => return Some(now),
@@ -78,22 +82,22 @@ impl CertPin {
         None
     }
 
-    /// What the cluster should pin from now on; empty where that is nothing new.
+    /// The fingerprint that the cluster should pin from now on. Empty if there is no new one.
     pub(super) fn newly_pinned(&self) -> Bytes {
         self.new.map(|fingerprint| Bytes::copy_from_slice(&fingerprint.0)).unwrap_or_default()
     }
 }
 
-/// What is remembered of a device, until the process ends or the settings change: some 200 octets, and 500 more where its pages
-/// said something.
+/// What is cached about a device until the process ends or the settings change: about 200 bytes, and 500 more
+/// if its pages gave data.
 #[derive(Clone, Default)]
 struct DeviceWebState {
     login_refused: bool,
     /// It wanted the login without its pinned certificate, and has not been visited without a pin since.
     login_withheld: bool,
-    /// Certificates that are not the pinned one, which were warned of: the first [`STRANGE`].
+    /// The first [`MAX_CERT_WARNINGS`] certificates that differed from the pinned one and were logged.
     unexpected_certs: Vec<Fingerprint>,
-    /// In steady time ([`clock::ticks`]).
+    /// In steady time ([`clock::monotonic_millis`]).
     backoff_until: Millis,
     /// Its pages or IPP said something before.
     gave_data: bool,
@@ -118,7 +122,7 @@ impl DeviceWebState {
         self.login_withheld |= learnt.login_withheld;
     }
 
-    /// Says when the next visit may be, after one that ended now; `found` and `mute` as in [`Learnt`].
+    /// Sets the earliest time of the next visit, after one that has just ended.
     fn update_backoff(&mut self, now: Millis, found: bool, mute: bool) {
         if found {
             (self.gave_data, self.failures) = (true, 0);
@@ -151,7 +155,7 @@ pub(crate) struct WebVisits {
     active: Arc<Semaphore>,
     reading: Arc<Semaphore>,
     sweeping: Arc<Semaphore>,
-    /// A bound is the number of devices that a node owns.
+    /// Bounded by the number of devices that the node owns.
     devices: Mutex<HashMap<IpAddr, DeviceWebState>>,
     browser: Browser,
     zone: String,
@@ -170,8 +174,8 @@ impl WebVisits {
         }
     }
 
-    /// The same room with nothing remembered, so that changed logins are tried. What visits under way learn of the old
-    /// ones stays with these.
+    /// Shares the limits but starts with an empty cache, so that changed logins are tried. Visits under way
+    /// write what they learn about the old logins to the old cache.
     pub(super) fn with_empty_cache(&self) -> WebVisits {
         WebVisits {
             active: self.active.clone(),
@@ -183,7 +187,7 @@ impl WebVisits {
         }
     }
 
-    /// How scripts may ask a device's web server: as visits do, certificate and login included.
+    /// The options with which scripts query a device's web server: those of visits, including pin and login.
     pub(super) fn script_options(&self, settings: &Settings, ip: IpAddr, pin: &CertPin) -> WebReadOptions {
         let known = self.lock_devices().get(&ip).cloned().unwrap_or_default();
         if is_excluded(ip, &settings.discovery.exclude) {
@@ -255,8 +259,8 @@ impl WebVisits {
     }
 }
 
-/// `reading` with what the same device said of its identity before. An address is no identity: only a hardware
-/// address that is the same says that this is the same device.
+/// Adds to `reading` the identity that the device's pages gave earlier. Only an equal MAC address, not the IP
+/// address, shows that it is the same device.
 fn merge_cached_identity(reading: Reading, identity: &[u8]) -> Reading {
     let identity = convert::decode(identity).unwrap_or_default();
     let same = reading.facts.mac.is_some() && reading.facts.mac == identity.facts.mac;

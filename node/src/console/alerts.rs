@@ -1,4 +1,6 @@
-//! Alerts as JSON: for the listing, the API and the page. Open ones stand first, because their keys do.
+//! JSON rendering of alerts, for listings, the API and pages.
+//!
+//! Open alerts come first, because their keys sort first.
 
 use bytes::Bytes;
 use quire_coordinator::alert::CLEARED_RETENTION_MS;
@@ -11,8 +13,9 @@ use super::json::{NodeNames, decode, non_empty, without_nulls};
 use crate::clock;
 use crate::cluster::AlertTargets;
 
-/// Shows rows of `alerts`, and whom of these targets they still have to be told; but none that was cleared too long ago: it
-/// is dropped with the next one that comes or goes.
+/// Returns a renderer for rows of `alerts` that also lists which of `targets` are still to be notified. It
+/// skips alerts that were cleared too long ago; their rows are deleted when the next alert is raised or
+/// cleared.
 pub(super) fn renderer(
     targets: AlertTargets,
 ) -> impl Fn(&[u8], &Bytes, &NodeNames) -> Result<Option<Value>, TableError> + Send + 'static {
@@ -48,7 +51,7 @@ fn alert_json(row: &AlertRow, targets: &AlertTargets) -> Value {
     }))
 }
 
-/// Who is still to be told, and why that was not done, where it is known.
+/// A target that is still to be notified, with the reason for the failure if that is known.
 fn pending_json(row: &AlertRow, target: &str, targets: &AlertTargets) -> Value {
     let last = row.deliveries.iter().find(|delivery| delivery.target == target && delivery.serial == 0);
     let why = targets.undeliverable_reason(target).or_else(|| last.and_then(|last| non_empty(&last.failed)));

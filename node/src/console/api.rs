@@ -1,4 +1,7 @@
-//! The HTTP API: the contract's JSON by token, the three probes, and the metrics.
+//! The HTTP API of `docs/api.md`: JSON listings, `/livez`, `/readyz`, `/metrics` and the OpenAPI document.
+//!
+//! On the console's port, listings always need a token, also on loopback. The control socket serves the same
+//! listings without one.
 
 use std::sync::Arc;
 
@@ -23,7 +26,7 @@ use super::listing::TableListing;
 use super::{ConsoleState, alerts, devices, guard, json, segments};
 use crate::cluster::{AlertTargets, DiskSpace};
 
-/// Listings by token; the local control socket mounts [`listings`] without one.
+/// The API's routes. Listings need a token; the control socket mounts [`listing_routes`] without one.
 pub(super) fn routes(site: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
     let guarded = listing_routes().layer(middleware::from_fn_with_state(Arc::clone(site), require_token));
     Router::new()
@@ -35,7 +38,7 @@ pub(super) fn routes(site: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
         .merge(guarded)
 }
 
-/// Every listing, no questions asked.
+/// The routes of all listings, without authentication.
 pub(super) fn listing_routes() -> Router<Arc<ConsoleState>> {
     Router::new()
         .route("/api/v1/status", get(status))
@@ -63,8 +66,8 @@ async fn refuse_parameters(request: Request, next: Next) -> Response {
     }
 }
 
-/// The parameters of a listing. Those that it does not know must be refused: an answer that leaves out a condition says
-/// something else.
+/// Extracts a listing's query parameters. `T` must deny unknown ones: a response that ignores a filter would
+/// answer another question.
 pub(super) struct StrictQuery<T>(pub(super) T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for StrictQuery<T> {
@@ -105,7 +108,7 @@ pub(super) fn wants_ndjson(headers: &HeaderMap) -> bool {
     wants.contains("application/x-ndjson")
 }
 
-/// A listing that is small by nature.
+/// Responds with a listing that is always small enough to hold in memory.
 pub(super) fn list_response(headers: &HeaderMap, rows: Vec<Value>) -> Response {
     if !wants_ndjson(headers) {
         return Json(rows).into_response();

@@ -1,11 +1,16 @@
-//! The support bundle: one archive of what somebody needs who helps and was not there.
+//! The support bundle: one archive of diagnostics for remote support.
 //!
-//! The door: [`stream`] for a node that runs, [`write`] for whoever has the facts. A bundle is a zstd-compressed tar;
-//! its last file is a manifest with the size and SHA-256 of every other one.
+//! [`stream`] makes one on a running node; [`write()`] makes one from a [`BundleInput`] that the caller has
+//! gathered. A bundle is a zstd-compressed tar. Its last file is a manifest with the size and SHA-256 of
+//! every other file.
 //!
-//! Architecture Invariant: a bundle holds no secret. No key, token or sealed text is ever read for it; settings go through
-//! `mask`, and every text is searched for the secrets of the settings before it is written. What identifies devices is
-//! in only when an operator on site asks for it, and what is hidden never travels upstream.
+//! Invariant: a bundle contains no secret. No key, token or sealed text goes into it; sealed settings are
+//! opened only in memory. Settings pass through `mask`, and all text is searched for the settings' secrets
+//! before it is written. A bundle includes the log's last lines, which `telemetry` keeps in memory (1 MiB),
+//! so a secret must never be logged.
+//!
+//! Data that identifies devices is included only if an operator on site asks for it. Hidden devices and
+//! addresses are never in a bundle for the Web Admin.
 
 mod archive;
 mod content;
@@ -34,7 +39,7 @@ use crate::telemetry;
 pub(crate) use archive::{ManifestEntry, verify};
 use mask::Scrubber;
 
-/// What is wanted in a bundle.
+/// Selects what a bundle includes.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 pub(crate) struct BundleOptions {
     /// What identifies devices: addresses, serial numbers, names.
@@ -45,7 +50,7 @@ pub(crate) struct BundleOptions {
     pub(crate) upstream: bool,
 }
 
-/// What a bundle is made of, gathered before the first octet is written.
+/// The data that a bundle is made from, gathered before the first byte is written.
 pub(crate) struct BundleInput {
     pub(crate) wanted: BundleOptions,
     /// The node's name.
@@ -76,7 +81,7 @@ pub(crate) fn write(known: &BundleInput, out: impl io::Write) -> io::Result<()> 
     content::write(known, &meta, &scrubber, out)
 }
 
-/// Looks at everything and streams a bundle, as [`pour`] does.
+/// Runs the doctor's checks and streams a bundle through [`write_chunked`].
 pub(crate) fn stream(site: &Arc<ConsoleState>, wanted: BundleOptions) -> mpsc::Receiver<io::Result<Bytes>> {
     let (pieces, taken) = mpsc::channel(MAX_QUEUED_CHUNKS);
     let site = Arc::clone(site);

@@ -1,4 +1,4 @@
-//! Certificates, the CA and the cluster key over the control socket: what there is, until when, and changing it.
+//! Control socket handlers that list certificates and their expiry, and rotate the CA or the cluster key.
 
 use std::sync::Arc;
 

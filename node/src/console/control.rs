@@ -1,6 +1,8 @@
-//! The control socket: what the command line may do to the node that runs on a data directory.
+//! The control socket: the HTTP handlers through which the command line changes a running node.
 //!
-//! The socket belongs to the node's user alone (mode 0600); whoever can open it is an administrator.
+//! The socket is in the data directory and has mode 0600, so only the node's user can open it. Every client
+//! counts as an administrator. This module also defines [`ApiError`], the error type of the console's
+//! handlers.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
@@ -38,28 +40,29 @@ use crate::cluster::{ProposeError, PutSettingsError, RaftStatus};
 /// The socket's name in the data directory.
 pub(crate) const CONTROL_SOCKET: &str = "control.sock";
 
-/// How long a change may take before its caller is told that it did not happen.
+/// How long a change may take before the client is told that it failed.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Who the audit says it was.
+/// The actor that the audit log names for changes made over the control socket.
 pub(super) const AUDIT_ACTOR: &str = "operator";
 
-/// What `quire remove` says in the end.
+/// The advice that `quire remove` prints last.
 const REMOVAL_ADVICE: &str = "Where somebody else may have its disk: look at `quire token list`, then `quire rotate key`, \
     then `quire rotate ca`, and make no join token before that; then other credentials on the devices and in the settings.";
 
-/// Registers the cluster at a Web Admin by address, code and pin, if need be in place of one that it is connected to, and
-/// answers the site's name. Done by `upstream`, which this room does not know.
+/// Enrolls the cluster at a Web Admin and returns the site's name. The arguments are the address, the code,
+/// the pin, and whether to replace a connected Web Admin. A callback, because this module does not import
+/// `upstream`.
 pub(crate) type EnrollFn =
     Box<dyn Fn(String, String, String, bool) -> BoxFuture<'static, anyhow::Result<String>> + Send + Sync>;
 
-/// Octets that a Unix socket's path may have (unix(7): 108, with a zero at the end).
+/// The longest path of a Unix socket (unix(7): 108 bytes, including the terminating zero).
 const MAX_SOCKET_PATH_BYTES: usize = 107;
 
-/// Refuses a data directory in whose path the socket's has no room.
+/// Refuses a data directory whose path is too long to hold the control socket.
 ///
 /// # Errors
-/// How long it may be.
+/// When it is too long. The message gives the limit.
 pub(crate) fn check_socket_path(data_dir: &FilePath) -> anyhow::Result<()> {
     if data_dir.join(CONTROL_SOCKET).as_os_str().len() <= MAX_SOCKET_PATH_BYTES {
         return Ok(());
@@ -106,7 +109,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .merge(certificates::routes())
 }
 
-/// What a handler could not do: the status and the reason.
+/// A handler's failure: the HTTP status and the message.
 pub(super) struct ApiError(StatusCode, String);
 
 impl IntoResponse for ApiError {
@@ -126,7 +129,7 @@ impl From<ProposeError> for ApiError {
 }
 
 impl ApiError {
-    /// For people at a page, where programs get JSON.
+    /// Responds in plain text, for a browser. Programs get JSON.
     pub(super) fn into_text_response(self) -> Response {
         (self.0, format!("{}\n", self.1)).into_response()
     }
@@ -154,7 +157,7 @@ async fn show_settings(State(site): State<Arc<ConsoleState>>) -> Result<String, 
     Ok(redacted_settings(meta.settings_index, &meta.settings_toml))
 }
 
-/// Settings without their secrets; nothing where none were applied yet, which an empty file is not.
+/// The settings without secrets. Empty only if none were applied yet: an empty file in force gets a comment.
 fn redacted_settings(index: u64, toml: &str) -> String {
     match index > 0 && toml.trim().is_empty() {
         true => {
@@ -274,7 +277,7 @@ async fn transfer_leader(site: &ConsoleState, name: &str, id: NodeId) -> JsonRes
     }
 }
 
-/// What there is to say where a node leads already, or why it cannot; `None` where it may be asked to.
+/// Returns a message if the node leads already, an error if it cannot lead, and `None` if it may be asked to.
 fn check_transfer(
     now: &RaftStatus,
     (name, id): (&str, NodeId),
@@ -293,7 +296,7 @@ fn check_transfer(
     }
 }
 
-/// Answers what changed, in words.
+/// Responds with a description of what changed.
 pub(super) fn changes_response(changes: impl Serialize) -> JsonResult {
     Ok(Json(json!({ "changes": changes })))
 }
@@ -305,7 +308,7 @@ fn majority_without(gone: NodeId, voters: &BTreeSet<NodeId>, alive: &BTreeSet<No
     !voters.contains(&gone) || left * 2 > voters.len()
 }
 
-/// Whether other nodes get the votes that are missing without `gone`, as `membership::decide` has it.
+/// Whether other nodes get the votes that are missing without `gone`, as `membership::next_change` has it.
 fn votes_are_moving(gone: NodeId, now: &RaftStatus, living: &[Member]) -> bool {
     let heirs = living.iter().filter(|member| member.id != gone.0 && !member.draining).count();
     let drained = living.iter().any(|member| member.id == gone.0 && member.draining);
@@ -416,7 +419,7 @@ pub(super) async fn propose(site: &ConsoleState, kind: Kind) -> Result<(String, 
     Ok((changes, outcome.index))
 }
 
-/// Waits until this node's own tables have an entry, so that whoever looks next sees it; false where that takes long.
+/// Waits until this node has applied an entry, so that the next request sees it. False on timeout.
 pub(super) async fn wait_applied(site: &ConsoleState, index: u64) -> bool {
     let mut standing = site.cluster.watch_status();
     let applied = standing.wait_for(|now| now.applied >= index);

@@ -1,5 +1,7 @@
-//! Who is who, over API and control socket: the review list, operators' decisions, typed values, events, and one device
-//! with all that speaks for it.
+//! Device handlers of the API and the control socket.
+//!
+//! They serve the review list, operators' identity decisions, manual overrides, events, and a single device
+//! with all its evidence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,7 +36,7 @@ use super::listing::TableListing;
 use super::{ConsoleState, json};
 use crate::cluster::Cluster;
 
-/// What `sources` says of a value that a human typed.
+/// The entry in `sources` for a value that an operator set.
 const OVERRIDE_SOURCE: &str = "operator";
 
 pub(super) fn listing_routes() -> Router<Arc<ConsoleState>> {
@@ -65,7 +67,7 @@ fn time(at_ms: u64) -> Value {
     json!(Millis(at_ms).rfc3339())
 }
 
-/// Puts what a human typed over what was read.
+/// Replaces values that were read with those that an operator set.
 pub(super) fn apply_overrides(row: &DeviceRow, reading: &mut Reading) {
     for typed in &row.typed {
         let place = match typed.field.as_str() {
@@ -198,7 +200,7 @@ pub(super) fn readings(
     Ok(readings)
 }
 
-/// The id of the one device that somebody means by its id, address, serial number or hardware address.
+/// Resolves an id, address, serial number or MAC address to the id of exactly one device.
 fn resolve_device(tables: &crate::cluster::DbView, text: &str) -> Result<String, ApiError> {
     lookup::find_device(tables, text, false)?.map_err(bad_request)
 }
@@ -210,7 +212,7 @@ async fn show(State(site): State<Arc<ConsoleState>>, Path(id): Path<String>) -> 
     device.map(Json).ok_or_else(|| bad_request(format!("no device `{id}`")).not_found())
 }
 
-/// The contract's device, with its evidence and where that came from, and what happened to it.
+/// A device as in `docs/api.md`, with its evidence, the sources of that evidence, and its events.
 fn device_details(tables: &impl TableRead, id: &str) -> Result<Option<Value>, TableError> {
     let Some(row) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? else { return Ok(None) };
     let Some(mut device) = json::one_device(tables, id)? else { return Ok(None) };

@@ -1,4 +1,4 @@
-//! Why a unit is where it is: the planner's own word, for people.
+//! The handler of `quire plan --explain`: the planner's reasons for the assignment of an address's unit.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -73,7 +73,7 @@ fn units(tables: &impl TableRead, settings: &Settings, address: IpAddr) -> Resul
     planner::explain(&view, address).units.iter().map(said).collect()
 }
 
-/// How many units have no node once the leader has planned for these, and how many there are.
+/// Runs the planner for `nodes`. Returns how many units would have no node, and how many there are in all.
 pub(super) fn count_unassigned(
     tables: &impl TableRead,
     settings: &Settings,

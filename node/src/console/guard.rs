@@ -1,4 +1,7 @@
-//! Who may see what: API tokens, and pages without a login on a loopback console alone.
+//! Authentication of console requests: API tokens, roles, and the loopback and same-origin checks.
+//!
+//! Pages need no login only if the console listens on loopback; there, a request that names another host is
+//! refused. On any other address pages need a token. The API always needs one.
 
 use axum::http::HeaderMap;
 use quire_coordinator::store::tables::{Table, TableRead, TableReadExt as _};
@@ -27,7 +30,7 @@ impl TokenRole {
     }
 }
 
-/// Whoever asks for a page, and how the audit names them.
+/// The client that requests a page: its role, and its name in the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Caller {
     pub(super) role: TokenRole,
@@ -35,7 +38,7 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    /// Somebody on the machine itself.
+    /// A user on the node's own machine.
     pub(super) fn local() -> Caller {
         Caller { role: TokenRole::Admin, by: "console".to_owned() }
     }
@@ -44,7 +47,7 @@ impl Caller {
 /// The cookie that a login leaves.
 pub(crate) const LOGIN_COOKIE: &str = "quire_token";
 
-/// Who holds the token in the request, where there is a good one.
+/// Returns the holder of the request's token, if the token is valid.
 pub(super) fn authenticate(tables: &impl TableRead, headers: &HeaderMap) -> Option<Caller> {
     let token = bearer(headers).or_else(|| cookie(headers))?;
     let id = token.split_once('.').map_or("", |(id, _)| id);

@@ -1,4 +1,8 @@
-//! The contract's JSON, from the replicated tables: what the API, the pages and the command line show.
+//! JSON rendering of the replicated tables, as in `docs/api.md`, for the API, the pages and the command line.
+//!
+//! `status` shows on any node which members are alive, without asking a peer. The leader's claim renewals
+//! carry the members that it hears and the state of the upstream link, so every node knows both a second
+//! later.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -41,7 +45,7 @@ pub(crate) fn node_names(tables: &impl TableRead) -> Result<NodeNames, TableErro
     Ok(names)
 }
 
-/// A node's name; its number where that is all that is left of it.
+/// A node's name, or its id in parentheses if the name is no longer known.
 pub(super) fn node_name(names: &NodeNames, id: u64) -> Value {
     match names.get(&id) {
         Some(name) => json!(name),
@@ -50,7 +54,7 @@ pub(super) fn node_name(names: &NodeNames, id: u64) -> Value {
     }
 }
 
-/// An object without what is not known.
+/// Removes an object's null fields: unknown values are left out.
 pub(super) fn without_nulls(mut object: Value) -> Value {
     if let Some(object) = object.as_object_mut() {
         object.retain(|_, value| !value.is_null());
@@ -58,12 +62,12 @@ pub(super) fn without_nulls(mut object: Value) -> Value {
     object
 }
 
-/// Nothing where it is empty.
+/// `None` for an empty string.
 pub(super) fn non_empty(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
-/// Nothing where there was no such moment.
+/// Formats a time as RFC 3339. `None` for 0, which means never.
 pub(super) fn timestamp(at_ms: u64) -> Option<String> {
     (at_ms > 0).then(|| Millis(at_ms).rfc3339())
 }
@@ -293,8 +297,8 @@ fn devices_page(
     }
 }
 
-/// The same of a search for `query`. Whoever that names by id, address or serial number is found at once, however many others
-/// would be looked at before.
+/// Like [`devices_page`], for a search. A device that `query` names by id, address or serial number is found
+/// at once, however many others come before it.
 pub(crate) fn search_devices(
     tables: &impl TableRead,
     from: &[u8],
@@ -389,7 +393,7 @@ pub(crate) fn reachability(
     Ok(rows::reaches(tables)?.into_iter().filter_map(|row| reach_json(row, &names, &lives)).collect())
 }
 
-/// A row of it. A node that does not live reaches nothing.
+/// A row of `reachability`. A node that is down reaches nothing.
 pub(super) fn reach_json(row: ReachRow, names: &NodeNames, lives: impl Fn(NodeId) -> bool) -> Option<Value> {
     let (reach, alive) = (row.reach?, lives(NodeId(row.node)));
     Some(without_nulls(json!({

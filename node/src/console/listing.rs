@@ -1,5 +1,7 @@
-//! Listings, read from the tables page by page while they are sent: a table of a million rows takes no more memory than
-//! one of ten, and each page comes from a view of its own, so that a slow reader holds back nothing.
+//! Streaming and paging of table listings.
+//!
+//! A listing is read page by page while it is sent, so a million rows take no more memory than ten. Each page
+//! comes from a new view of the tables, so a slow client does not keep an old view open.
 
 use std::io;
 
@@ -13,7 +15,7 @@ use serde_json::Value;
 use super::json::{self, NodeNames};
 use crate::cluster::Cluster;
 
-/// Rows of a page: at some 2 KB of JSON half a megabyte.
+/// Rows read at a time: half a megabyte, at about 2 KB of JSON each.
 const PAGE_ROWS: usize = 256;
 
 /// Rows of a table as a page shows them: those from a key on, and the key of the next page. `render` leaves out rows for
@@ -36,7 +38,7 @@ pub(super) fn page(
     Ok((shown, next))
 }
 
-/// What a listing is read from.
+/// A listing that is streamed from a table.
 pub(super) struct TableListing<R> {
     pub(super) cluster: Cluster,
     pub(super) table: Table,
@@ -68,7 +70,7 @@ where
     }
 }
 
-/// What is still to be sent.
+/// The part of a listing that is still to be sent.
 struct ListingCursor<R> {
     listing: TableListing<R>,
     /// A row was sent.

@@ -1,7 +1,8 @@
-//! The console: pages, API and live events of one node over HTTP, and the control socket that the
-//! command line speaks to.
+//! The node's HTTP interfaces: web pages, the API, live events and the control socket for the command line.
 //!
-//! Architecture Invariant: nothing here writes tables or talks to devices; it proposes commands.
+//! The control socket speaks HTTP and shares the API's handlers, so a listing means the same in both.
+//!
+//! Invariant: the console never writes tables or contacts devices. It proposes commands.
 
 mod alerts;
 mod api;
@@ -38,14 +39,14 @@ use crate::snmp::Snmp;
 
 pub(crate) use control::{CONTROL_SOCKET, EnrollFn, check_socket_path};
 
-/// What the handlers share.
+/// The state that all handlers share.
 pub(crate) struct ConsoleState {
     pub(crate) cluster: Cluster,
     pub(crate) snmp: Snmp,
     pub(crate) scripts: ProfileRegistry,
     pub(crate) metrics: PrometheusHandle,
     pub(crate) enroll: EnrollFn,
-    /// What `doctor` looks at.
+    /// What the doctor's checks inspect.
     pub(crate) doctor: CheckContext,
     /// True where the console listens on loopback only, so that pages need no login.
     pub(crate) loopback_only: bool,

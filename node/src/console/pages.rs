@@ -1,4 +1,7 @@
-//! The pages: cluster, units, devices, one device; rendered here, refreshed when something is applied.
+//! The console's server-rendered pages, their login and their live updates.
+//!
+//! There are pages for the cluster, devices, one device, alerts, units, segments and reachability. A live
+//! page reloads on a server-sent event, only when rows that it shows were touched, and at most once a second.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -46,13 +49,13 @@ const PAGES: &[(&str, &str)] = &[
     ("/reachability", "Reachability"),
 ];
 
-/// Events a second at most, however much is applied.
+/// The shortest time between two events for a page, however much is applied.
 const MIN_EVENT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Pages that watch at the same time; each costs a connection. Above it, pages stand still until reloaded.
+/// Live pages at a time; each holds a connection. Further pages do not update until they are reloaded.
 pub(super) const MAX_EVENT_STREAMS: usize = 128;
 
-/// Of a form: a token, or a segment and its zone.
+/// Size limit of a form, which holds a token, or a segment and its zone.
 const MAX_FORM_BYTES: usize = 4096;
 
 pub(super) fn routes(site: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
@@ -76,7 +79,7 @@ pub(super) fn routes(site: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
         .layer(DefaultBodyLimit::max(MAX_FORM_BYTES))
 }
 
-/// What every answer carries: nothing of it is kept where the next user of a browser finds it.
+/// Adds the security headers, and by default `no-store`, so that a browser's next user finds nothing cached.
 pub(super) async fn add_security_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
     for (name, value) in quire_web::SECURITY_HEADERS {
@@ -86,7 +89,7 @@ pub(super) async fn add_security_headers(mut response: Response) -> Response {
     response
 }
 
-/// Whoever is on the machine itself may do everything; others, and whatever a proxy passes on, what their token says.
+/// Gives a local user full access. Other clients, and any request through a proxy, get their token's role.
 async fn require_login(State(site): State<Arc<ConsoleState>>, mut request: Request, next: Next) -> Response {
     let headers = request.headers();
     let names = headers.keys().map(header::HeaderName::as_str);
@@ -104,7 +107,7 @@ async fn require_login(State(site): State<Arc<ConsoleState>>, mut request: Reque
     next.run(request).await
 }
 
-/// For how long browsers keep what every page loads: an update of the node brings another.
+/// How long browsers cache the static assets. It is short because an upgrade of the node changes them.
 const ASSET_CACHE_CONTROL: &str = "max-age=300";
 
 async fn style() -> impl IntoResponse {
@@ -164,7 +167,7 @@ async fn logout(headers: HeaderMap) -> Response {
     ([(header::SET_COOKIE, format!("{cookie}; Max-Age=0"))], Redirect::to("/")).into_response()
 }
 
-/// What the head of every page says.
+/// The data in the header of every page.
 #[derive(Default)]
 struct PageHeader {
     cluster: String,
@@ -455,7 +458,7 @@ struct LiveQuery {
     of: String,
 }
 
-/// True when what was applied may change the page at this path; `ways`: measured ways are others.
+/// True if the applied changes may alter the page at `path`. `ways` says that reachability has changed.
 fn affects_page(path: &str, seen: &ChangeSet, ways: bool) -> bool {
     let touched = |table: Table| seen.everything || seen.rows.iter().any(|(other, _)| *other == table);
     match path {

@@ -1,7 +1,7 @@
-//! Which node reaches which segment, as a page shows it: a row for each segment, a column for each node.
+//! The reachability page's matrix: a row for each segment and a column for each node.
 //!
-//! Stored are the ways of one node after the other, with 100,000 segments each: of every node only those are read that
-//! the page may show.
+//! The table is keyed by node, then by segment, and a node may have 100,000 segments. So for each node, only
+//! the rows that the page can show are read.
 
 use std::collections::BTreeMap;
 
@@ -11,24 +11,24 @@ use quire_proto::store::{Member, Reach, ReachRow};
 
 use super::json::decode;
 
-/// A part of the matrix.
+/// One page of the matrix.
 pub(super) struct ReachMatrix {
     /// Its columns: the nodes that collect.
     pub(super) nodes: Vec<Member>,
     pub(super) segments: Vec<MatrixRow>,
 }
 
-/// A row of it.
+/// One segment, with a cell for each node.
 pub(super) struct MatrixRow {
     pub(super) prefix: String,
     /// What each node said; empty where it said nothing.
     pub(super) ways: Vec<MatrixCell>,
 }
 
-/// What a node said of a segment.
+/// What one node reported about one segment.
 #[derive(Clone, Default)]
 pub(super) struct MatrixCell {
-    /// `down` of a node that does not live, else see [`word`].
+    /// `down` for a node that is not alive; otherwise see [`reach_label`].
     pub(super) word: String,
     /// How long answers take, and how much is lost where that is one packet in a hundred or more.
     pub(super) line: String,
@@ -69,8 +69,9 @@ impl ReachMatrix {
     }
 }
 
-/// The routers in between; `yes` where nobody could count them, `no` where no route leads there, `silent` where one does
-/// and known devices do not answer. A node stands `inside` a segment that is wider than its links, or reaches its `own links` alone.
+/// The hop count, or: `yes` if it is unknown, `no` without a route, `silent` if there is a route but known
+/// devices do not answer. In a segment wider than the node's links: `inside`, or `own links` if it reaches
+/// only those.
 fn reach_label(reach: &Reach) -> String {
     match reach.hops {
         _ if !reach.reachable && !reach.links.is_empty() => "own links".to_owned(),

@@ -1,4 +1,6 @@
-//! What an operator does when things went wrong: a backup, and going on alone.
+//! Control socket handlers for backup and for recovery from a lost quorum.
+//!
+//! Also holds the adapter from a blocking writer to a response stream, which support bundles share.
 
 use std::io;
 use std::sync::Arc;
@@ -16,9 +18,9 @@ use zeroize::Zeroizing;
 use super::ConsoleState;
 use super::control::{JsonResult, bad_request, changes_response};
 
-/// Pieces of a backup that wait to be taken: four of at most [`PIECE`].
+/// Chunks of a backup or bundle that may wait for the client, each of about [`CHUNK_BYTES`].
 pub(super) const MAX_QUEUED_CHUNKS: usize = 4;
-/// Octets of a piece.
+/// A chunk is sent once it has reached this size.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Tells this node to start again as the only member of its cluster.
@@ -51,8 +53,8 @@ pub(super) async fn backup(
     Body::from_stream(ReceiverStream::new(taken)).into_response()
 }
 
-/// Gives away in pieces what `write` writes, which may block. Whoever takes them is told of a failure, and must not take
-/// less for a whole.
+/// Runs `write` on a blocking thread and sends its output in chunks. A failure is sent, too, so that the
+/// receiver does not take truncated output for complete.
 pub(super) async fn write_chunked(
     pieces: mpsc::Sender<io::Result<Bytes>>,
     write: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send + 'static,
@@ -69,7 +71,7 @@ pub(super) async fn write_chunked(
     }
 }
 
-/// Gathers what is written into pieces for a stream.
+/// A writer that collects its input into chunks for a stream.
 struct ChunkWriter {
     pieces: mpsc::Sender<io::Result<Bytes>>,
     buffer: Vec<u8>,

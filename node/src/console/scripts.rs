@@ -1,4 +1,4 @@
-//! Profiles over the control socket: which are in force, and changing that for the whole cluster.
+//! Control socket handlers that list, put and remove the cluster's profiles.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Found segments: what nodes made known, what becomes of each, and the operator's word on them.
+//! Handlers for discovered segments: their listing, with each one's state, and the operator's decisions.
 
 use std::sync::Arc;
 
@@ -95,7 +95,7 @@ fn segment(row: &SegmentRow, judged: &EvaluatedSegment, names: &NodeNames) -> Va
     }))
 }
 
-/// What an operator says of a segment: over the control socket as JSON, from the page as a form.
+/// An operator's decision on a segment: JSON over the control socket, or a form from the page.
 #[derive(Deserialize)]
 pub(super) struct SegmentDecisionRequest {
     decision: String,

@@ -1,4 +1,4 @@
-//! The console's doors, as browsers and programs find them.
+//! Tests of the console's API and pages, through requests as browsers and programs send them.
 
 use std::time::Duration;
 

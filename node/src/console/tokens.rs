@@ -1,5 +1,6 @@
-//! Tokens over the control socket: making them, naming them, taking them back. What a token proves is shown once, when
-//! it is made, and kept as a hash.
+//! Control socket handlers that create, list and revoke join tokens and API tokens.
+//!
+//! A token's secret is shown once, at creation. Only its hash is stored.
 
 use std::sync::Arc;
 use std::time::Duration;

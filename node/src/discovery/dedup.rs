@@ -1,6 +1,7 @@
-//! Whom a pass has met, and who of them is one device: a printer answers at each of its addresses.
+//! Deduplication of a scan's results: a printer responds at each of its addresses but is listed once.
 //!
-//! Memory: a reading takes some kilobytes until the pass ends, for only then it is known where else its device answers.
+//! Each reading, a few kilobytes, stays in memory until the scan ends, because only then are all addresses of
+//! its device known.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,21 +15,21 @@ use serde_json::Value;
 
 use crate::device::{DeviceListingInfo, device_json};
 
-/// A printer that was met at an address.
+/// A printer as seen at one address.
 pub(super) struct AddressSighting {
     pub(super) ip: IpAddr,
     pub(super) hops: Option<u8>,
-    /// Names it where nothing better does.
+    /// Identifies the printer if it reports no better evidence.
     pub(super) endpoint: String,
     /// It hangs on this machine, whose address stands for its own.
     pub(super) is_local: bool,
-    /// It fell silent in the middle: there is more to tell than this.
+    /// The printer stopped responding during the read, so the reading is incomplete.
     pub(super) is_partial: bool,
     pub(super) at: Millis,
     pub(super) reading: Reading,
 }
 
-/// A device with the reading at the first of its addresses, or at the first one that told all.
+/// A device, with the reading from the first of its addresses that gave a complete one, else from the first.
 pub(super) struct DiscoveredDevice {
     id: DeviceId,
     first: AddressSighting,
@@ -56,7 +57,7 @@ pub(super) fn devices(mut met: Vec<AddressSighting>) -> Vec<DiscoveredDevice> {
     devices
 }
 
-/// Gives devices that only show the same ids of their own, by where they are.
+/// Gives distinct devices with the same id new ids, derived from their addresses.
 fn make_ids_unique(devices: &mut [DiscoveredDevice]) {
     let mut times: BTreeMap<DeviceId, usize> = BTreeMap::new();
     devices.iter().for_each(|device| *times.entry(device.id.clone()).or_default() += 1);
@@ -65,8 +66,8 @@ fn make_ids_unique(devices: &mut [DiscoveredDevice]) {
     }
 }
 
-/// Parts those that cannot be one device although they show the same, such as one serial number in all of a series, by
-/// the rules that clusters go by.
+/// Splits sightings that share an id but cannot be one device, such as a whole series with one serial number.
+/// The rules are the same as in a cluster.
 fn split_by_identity(met: Vec<AddressSighting>) -> Vec<Vec<AddressSighting>> {
     let faces: Vec<Face> = met.iter().map(AddressSighting::face).collect();
     let mut met: Vec<Option<AddressSighting>> = met.into_iter().map(Some).collect();
@@ -121,7 +122,7 @@ impl DiscoveredDevice {
         self.first.is_partial.then_some(self.first.ip)
     }
 
-    /// As the contract has it; `is_read` says whether its meters were.
+    /// The device as the JSON of `docs/api.md`; `is_read` says whether its meters were read.
     pub(super) fn json(&self, is_read: bool) -> Value {
         let (first_seen, last_seen) = (self.seen.0.rfc3339(), self.seen.1.rfc3339());
         let metered_at = (is_read && !self.first.is_partial).then(|| self.first.at.rfc3339());

@@ -1,7 +1,9 @@
-//! `--hops`: asks routers for their tables, before the pass, and turns what they name into targets.
+//! Hop discovery for `quire discover --hops`: reads routers' tables before the scan and turns the segments in
+//! them into targets.
 //!
-//! What may be asked and swept is `explore`'s decision; here it is only carried out and told. Routers are asked at the
-//! pass's port with the pass's credentials, within its rate.
+//! `quire_coordinator::discovery::routers` decides which routers may be queried and which segments may be
+//! swept; this module carries that out and reports it. Routers are queried with the scan's port and
+//! credentials, within its rate limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,10 +27,10 @@ use crate::device::{self, LockoutGuard, MAX_ROUTER_REQUESTS, RouterOutcome, UsmP
 use crate::routes::{self, distance};
 use crate::snmp::Snmp;
 
-/// Routers being asked at the same time; each has one request in flight.
+/// Routers queried concurrently; each has one request in flight.
 const MAX_CONCURRENT_ROUTERS: usize = 16;
 
-/// What would be explored.
+/// What hop discovery would start with, and its limits.
 #[derive(Debug, Serialize)]
 pub(crate) struct HopEstimate {
     /// Routers between this machine and the furthest segment.
@@ -107,7 +109,7 @@ fn bounds(options: &DiscoverOptions, hops: u32) -> ExplorationLimits {
     }
 }
 
-/// What an exploration brought.
+/// The segments and routers that hop discovery found.
 #[derive(Debug, Default)]
 pub(super) struct HopResult {
     map: NetworkMap,
@@ -192,15 +194,15 @@ pub(super) async fn explore(
     Ok(HopResult { map, routers })
 }
 
-/// Measures how far those segments are whose last router tells nothing; one that is within the bound is as good as
-/// any other.
+/// Measures the hop count of segments whose last router does not answer SNMP, and accepts those within the
+/// limit.
 async fn measure_distances(
     snmp: &Snmp,
     map: &mut NetworkMap,
     options: &DiscoverOptions,
     hops: u32,
 ) -> anyhow::Result<()> {
-    /// Segments behind silent routers that are measured; each takes up to half a minute where nobody answers.
+    /// Limit on such segments; each takes up to half a minute if no host responds.
     const MAX_MEASURED_SEGMENTS: usize = 16;
     // A measurement sends at most 20 packets a second.
     let at_once = if options.rate == 0 {

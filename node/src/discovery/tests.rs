@@ -1,4 +1,4 @@
-//! Passes over devices of this machine's loopback.
+//! Tests of `quire discover` scans against simulated devices on loopback.
 
 use tokio::net::UdpSocket;
 

@@ -1,4 +1,4 @@
-//! Certificates: whose, and until when.
+//! Checks of certificate validity and of CA or cluster key rotations in progress.
 
 use quire_coordinator::raft::rotation;
 use quire_coordinator::store::rows;
@@ -11,7 +11,8 @@ use crate::cluster::Cluster;
 use crate::tls;
 
 const CHECK: &str = "certificates";
-/// So long before its end a human should act: a node renews its own with 30 days left, and tries for as long.
+/// How long before expiry an operator should act. A node starts to renew its own certificate with 30 days
+/// left, and retries until then.
 pub(crate) const EXPIRY_WARNING_MS: u64 = 14 * 86_400_000;
 
 /// What helps when one runs out: a node's, the cluster's CA, the Web Admin's CA, a node's at the Web Admin.
@@ -21,8 +22,8 @@ const ENROL_FIX: &str = "enrol the site anew at a Web Admin with another CA";
 const SIGN_FIX: &str =
     "connect the leader to the Web Admin, which signs it anew: `quire status` shows the link";
 
-/// Those of the cluster's CA, of this node towards others, and of every member towards the Web Admin; those of other members
-/// only by a clock that `counts`.
+/// Checks the certificates of the cluster's CA, of this node, and of every member towards the Web Admin.
+/// Checks other members' own certificates only if `counts` says that the clock can be trusted.
 pub(super) fn check(cluster: &Cluster, counts: bool) -> Vec<DoctorFinding> {
     let view = cluster.view();
     let Ok(meta) = rows::meta(&view) else { return Vec::new() };
@@ -53,7 +54,7 @@ pub(super) fn check(cluster: &Cluster, counts: bool) -> Vec<DoctorFinding> {
     found
 }
 
-/// What of the CA and the cluster key is being changed, and whom that waits for.
+/// Reports a CA or cluster key rotation in progress, and the members that it waits for.
 fn check_rotations(
     row: &RotationRow,
     members: &[Member],
@@ -77,13 +78,13 @@ fn check_rotations(
     key.into_iter().chain(ca).collect()
 }
 
-/// A certificate of a data directory, by its name there, with what helps when it runs out.
+/// Adds the advice for its expiry to a certificate file of a data directory, by the file's name.
 pub(super) fn with_fix((name, der): (&str, Vec<u8>)) -> (String, Vec<u8>, &'static str) {
     let fix = if name.starts_with("ca") { ROTATE_FIX } else { NODE_FIX };
     (name.to_owned(), der, fix)
 }
 
-/// Problems one by one, or one finding when all is well.
+/// Returns one problem for each bad certificate, or a single finding if all are valid.
 pub(super) fn check_validity(known: &[(String, Vec<u8>, &str)], now: Millis) -> Vec<DoctorFinding> {
     let mut found = Vec::new();
     let mut first = u64::MAX;

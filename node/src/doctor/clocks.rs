@@ -1,4 +1,4 @@
-//! Clocks that are wrong, in words: whose, and by how much.
+//! Messages about clock skew: which member's or Web Admin's clock is off, and by how much.
 
 use quire_proto::store::{Member, Meta};
 use quire_web::format_clock_offset;
@@ -27,7 +27,7 @@ fn describe_web_admin_skew(meta: &Meta) -> Option<String> {
     (off_ms != 0).then(said)
 }
 
-/// The Web Admin's, for `doctor`, which asks members itself.
+/// Checks the Web Admin's clock. The doctor checks the members' clocks by probing them directly.
 pub(super) fn check_web_admin(meta: &Meta) -> Option<DoctorFinding> {
     let fix = "set whichever is wrong, and let NTP keep both (systemd-timesyncd, chrony)";
     describe_web_admin_skew(meta).map(|what| DoctorFinding::problem("clock", what, fix))

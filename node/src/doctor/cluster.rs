@@ -1,6 +1,6 @@
-//! The cluster as this node sees it: quorum, members, their addresses and clocks, the Web Admin.
+//! Checks of the cluster from this node: quorum, members, their addresses and clocks, and the Web Admin link.
 //!
-//! Other members are asked over the cluster's own TLS whether they are there, and nothing else.
+//! The only request to other members is a liveness probe over the cluster's own TLS.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,10 +18,10 @@ use crate::cluster::{
     Cluster, MAX_SPOOLED_OBSERVATIONS, MemberProbe, MemberProbeResult, RaftRole, RaftStatus,
 };
 
-/// Entries: about a minute of a busy cluster.
+/// A member that lags by more log entries is a problem. This is about a minute of a busy cluster.
 const MAX_LAG_ENTRIES: u64 = 10_000;
 
-/// Looks for every member at its own address, this one included.
+/// Probes every member, including this node, at its advertised address.
 pub(super) async fn probe_members(cluster: &Cluster) -> Vec<MemberProbeResult> {
     let members = rows::members(&cluster.view()).unwrap_or_default();
     cluster.probe_members(members).await
@@ -36,14 +36,14 @@ pub(super) fn are_clocks_apart(looked: &[MemberProbeResult]) -> bool {
     answers(looked).any(|look| look.quorum.is_none())
 }
 
-/// What came of looking for them; `me` is this node.
+/// Turns the results of the probes into findings. `me` is this node's id.
 pub(super) fn check_members(looked: &[MemberProbeResult], me: u64) -> Vec<DoctorFinding> {
     let found = looked.iter().flat_map(|looked| check_probe(looked, looked.0.id == me));
     let members: Vec<&Member> = looked.iter().map(|(member, _)| member).collect();
     found.chain(check_versions(&members)).collect()
 }
 
-/// What came of asking a member at the address that it tells others.
+/// Evaluates the probe of one member at its advertised address.
 fn check_probe((member, look): &MemberProbeResult, me: bool) -> Vec<DoctorFinding> {
     const CHECK: &str = "reach";
     let at = &member.address;
@@ -130,13 +130,13 @@ fn check_versions(members: &[&Member]) -> Vec<DoctorFinding> {
     }
 }
 
-/// What this node's own tables and Raft say, and, where there is no quorum, those for whom it `looked`.
+/// Checks this node's tables and Raft status. Without a quorum, the probes in `looked` determine the advice.
 pub(super) fn check_status(cluster: &Cluster, looked: &[MemberProbeResult]) -> Vec<DoctorFinding> {
     let standing = cluster.watch_status().borrow().clone();
     check_tables(cluster, &standing, looked).unwrap_or_else(|fault| vec![unreadable_tables(&fault)])
 }
 
-/// Tables that cannot be read.
+/// The finding for tables that cannot be read.
 pub(super) fn unreadable_tables(fault: &TableError) -> DoctorFinding {
     let fix = "remove this node from the cluster, and join anew with an empty directory";
     DoctorFinding::problem("database", fault.to_string(), fix)
@@ -213,8 +213,8 @@ fn check_quorum(
     }
 }
 
-/// What brings the quorum back to this node, `me`, which says that it is at `address`: the last resort only where nothing
-/// speaks for another cause.
+/// Advises how node `me`, which advertises `address`, can regain its quorum. Suggests `quire recover` only if
+/// nothing points to another cause.
 fn quorum_advice((me, address): (u64, &str), members: &[Member], looked: &[MemberProbeResult]) -> String {
     if members.is_empty() {
         return format!(
@@ -239,7 +239,7 @@ fn quorum_advice((me, address): (u64, &str), members: &[Member], looked: &[Membe
         .to_owned()
 }
 
-/// How soon a silent host is replaced, and what holds that up.
+/// Reports how soon a silent host is replaced, and what delays that.
 fn check_timing(beat_ms: u64, own: NodeLatency) -> DoctorFinding {
     const CHECK: &str = "timing";
     let disk = match own.fsync_us {

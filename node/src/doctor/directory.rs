@@ -1,4 +1,4 @@
-//! The data directory and the disk below it.
+//! Checks of the data directory: ownership, permissions, disk space and file system.
 
 use std::fs;
 use std::io;
@@ -11,10 +11,10 @@ use nix::unistd::Uid;
 use super::DoctorFinding;
 use crate::cluster::{SECRET_FILES, resume_threshold};
 
-/// Free inodes: RocksDB makes and removes files all the time.
+/// RocksDB creates and deletes files all the time, so it needs free inodes.
 const MIN_FREE_INODES: u64 = 1_000;
 
-/// Everything that can be seen of a data directory from outside.
+/// Runs all checks that do not need to open the database.
 pub(super) fn check(dir: &Path) -> Vec<DoctorFinding> {
     if let Err(error) = fs::metadata(dir) {
         return vec![unreadable("data-directory", dir, &error)];
@@ -29,7 +29,7 @@ pub(super) fn check(dir: &Path) -> Vec<DoctorFinding> {
     found
 }
 
-/// Whose it is, and who else may look.
+/// Checks the directory's owner and mode.
 fn check_owner(dir: &Path, me: u32) -> DoctorFinding {
     const CHECK: &str = "data-directory";
     let shown = dir.display();
@@ -63,7 +63,7 @@ fn unreadable(check: &'static str, path: &Path, error: &io::Error) -> DoctorFind
     DoctorFinding::problem(check, what, fix)
 }
 
-/// Files that only the node's user may read.
+/// Checks that only the node's user can read the secret files.
 fn check_secret_files(dir: &Path) -> Vec<DoctorFinding> {
     const CHECK: &str = "secret-files";
     let mut found = Vec::new();
@@ -101,8 +101,8 @@ fn check_space(dir: &Path) -> DoctorFinding {
     }
 }
 
-/// `free` octets where a node steps back with half of `enough` and works again with all of it; `inodes` where they are
-/// counted; beside a database of `database` octets.
+/// Evaluates `free` bytes: a node stops collecting below half of `enough` and resumes at all of it. `inodes`
+/// are the free ones, if the file system counts them. `database` is the database's size in bytes.
 fn evaluate_space((free, enough): (u64, u64), inodes: Option<u64>, database: u64) -> DoctorFinding {
     const CHECK: &str = "space";
     let mega = |bytes: u64| bytes >> 20;
@@ -131,13 +131,13 @@ fn evaluate_space((free, enough): (u64, u64), inodes: Option<u64>, database: u64
     DoctorFinding::ok(CHECK, what)
 }
 
-/// Octets of the files in a directory; 0 where it cannot be read.
+/// The total size of the files in a directory, or 0 if it cannot be read.
 fn dir_bytes(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.metadata().ok()).map(|meta| meta.len()).sum()
 }
 
-/// What holds the directory, by /proc/self/mountinfo (proc(5)).
+/// Checks the file system that holds the directory, by /proc/self/mountinfo (proc(5)).
 fn check_file_system(mounts: &str, dir: &Path) -> DoctorFinding {
     const CHECK: &str = "file-system";
     let mount = mounts.lines().filter_map(Mount::parse).filter(|mount| dir.starts_with(&mount.at));

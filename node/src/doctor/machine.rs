@@ -1,6 +1,7 @@
-//! The machine: limits, buffers, links, clock, Chromium, CUPS; and what this process has logged.
+//! Checks of the machine: file limit, UDP buffers, links, clock, Chromium, CUPS and this process's log.
 //!
-//! Asks the kernel and services of this machine only; a socket is opened for its buffer alone and sends nothing.
+//! They query only the kernel and local services. One UDP socket is opened to learn its buffer size, and
+//! sends nothing.
 
 use std::fs;
 use std::io;
@@ -19,18 +20,18 @@ use crate::device::web::browser::{Browser, BrowserError};
 use crate::routes;
 use crate::{clock, telemetry};
 
-/// Files of RocksDB (256), connections of strangers (256) and to the console (256), members and devices.
+/// Descriptors for RocksDB (256), unauthenticated connections (256), the console (256), members and devices.
 const MIN_OPEN_FILES: u64 = 1_024;
 /// What a small datagram costs in a socket's buffer, as the kernel counts it (its `truesize`).
 const DATAGRAM_TRUESIZE: u64 = 2_304;
 /// A busy machine was seen to leave a process waiting so long, milliseconds.
 const STALL_MS: u64 = 250;
-/// An error in the log asks for a human so long, milliseconds.
+/// How long a logged error counts as a problem.
 const RECENT_ERROR_MS: u64 = 3_600_000;
-/// No clock of a machine that runs this is earlier: 1 January 2026.
+/// A clock before 1 January 2026 is certainly wrong.
 const MIN_PLAUSIBLE_TIME: Millis = Millis(1_767_225_600_000);
 
-/// What needs no more than a glance. `rate` is that of the settings, where there are any.
+/// Runs the quick checks. `rate` is the packet rate of the settings, if there are any.
 pub(super) fn check(rate: Option<u32>, local: bool) -> Vec<DoctorFinding> {
     let mut found = vec![
         check_open_files(&fs::read_to_string("/proc/self/limits").unwrap_or_default()),
@@ -61,7 +62,7 @@ fn check_open_files(limits: &str) -> DoctorFinding {
     }
 }
 
-/// What a socket is really given, and what the rate needs.
+/// Compares the receive buffer that a socket really gets with what the rate needs.
 fn check_udp_buffer(rate: u32) -> DoctorFinding {
     let wanted = crate::snmp::SnmpOptions::default().receive_buffer;
     let given = UdpSocket::bind("127.0.0.1:0").and_then(|socket| {
@@ -156,7 +157,7 @@ fn check_links() -> Vec<DoctorFinding> {
     vec![DoctorFinding::ok(CHECK, attached), way]
 }
 
-/// Only whether it lets us in; nothing is asked of it.
+/// Checks only that CUPS accepts a connection. Sends no request.
 fn check_cups(socket: &Path) -> DoctorFinding {
     const CHECK: &str = "cups";
     match UnixStream::connect(socket) {
@@ -213,7 +214,7 @@ fn evaluate_chromium(
     DoctorFinding::problem(CHECK, why.to_string(), fix)
 }
 
-/// Whom the console lets in.
+/// Reports whether other machines can reach the console.
 pub(super) fn check_console(address: SocketAddr) -> Vec<DoctorFinding> {
     const CHECK: &str = "console";
     if address.ip().is_loopback() {
@@ -223,12 +224,12 @@ pub(super) fn check_console(address: SocketAddr) -> Vec<DoctorFinding> {
     vec![DoctorFinding::note(CHECK, what, "put a proxy with TLS in front, or --console 127.0.0.1:7480")]
 }
 
-/// An ERROR line means that a human must look.
+/// Checks for ERROR lines, which need an operator's attention.
 pub(super) fn check_log() -> Vec<DoctorFinding> {
     vec![evaluate_log(telemetry::errors(), clock::now())]
 }
 
-/// A line begins with its time. What an old one complained of and still is so, the other checks find.
+/// A log line begins with its time. An old error is only a note: if its cause persists, other checks find it.
 fn evaluate_log((count, last): (u64, Option<String>), now: Millis) -> DoctorFinding {
     const CHECK: &str = "log";
     if count == 0 {

@@ -1,10 +1,11 @@
-//! What is wrong with a node and its machine, and what to do about it.
+//! The checks of `quire doctor`: what is wrong with a node and its machine, and how to fix it.
 //!
-//! The door: [`Patient::examine`] for a node that runs, [`stopped`] for a data directory alone. Both answer
-//! [`Finding`]s: each says what was looked at, and where something is wrong, what a human should do.
+//! [`CheckContext::run_checks`] checks a running node, and [`check_stopped_node`] a data directory alone.
+//! Both return [`DoctorFinding`]s. Each names its check and, for a problem, what the operator should do.
 //!
-//! Architecture Invariant: looking changes nothing. No packet goes to a device, nothing is locked or written in the data
-//! directory of a stopped node, and no finding holds a secret.
+//! Invariant: the checks change nothing. They query the kernel, local services and other members, and send no
+//! packet to a device. A stopped node's database is opened read-only, and nothing in its data directory is
+//! locked or written. No finding contains a secret.
 
 mod certificate;
 mod clocks;
@@ -30,7 +31,7 @@ pub(crate) use certificate::EXPIRY_WARNING_MS;
 pub(crate) use clocks::wrong_clocks;
 pub(crate) use stopped::check_stopped_node;
 
-/// How it stands with what was looked at.
+/// The result of a check, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum FindingState {
@@ -42,7 +43,7 @@ pub(crate) enum FindingState {
     Ok,
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct DoctorFinding {
     /// A word for it that stays the same.
@@ -86,7 +87,8 @@ impl DoctorFinding {
     }
 }
 
-/// A node that runs, in its own process: what it may do there is what counts.
+/// What the checks of a running node inspect. They run in its process, so they see its permissions and
+/// limits.
 pub(crate) struct CheckContext {
     /// Its part of the cluster.
     pub(crate) cluster: Cluster,
@@ -99,7 +101,8 @@ pub(crate) struct CheckContext {
 }
 
 impl CheckContext {
-    /// Looks at everything; worst first. Takes as long as the slowest peer, or a start of Chromium.
+    /// Runs all checks and sorts the findings worst first. Takes as long as the slowest peer or Chromium's
+    /// start.
     pub(crate) async fn run_checks(&self) -> Vec<DoctorFinding> {
         let settings = self.cluster.settings();
         let known = settings.as_ref().ok().cloned().flatten();
@@ -139,12 +142,12 @@ impl CheckContext {
     }
 }
 
-/// `1 unit has`, `7 units have`: so many of something, and the words that fit.
+/// Formats a number with the words that fit it: `1 unit has`, `7 units have`.
 fn pluralize(number: u64, one: &str, many: &str) -> String {
     format!("{number} {}", if number == 1 { one } else { many })
 }
 
-/// Worst first, otherwise as they came.
+/// Sorts findings worst first, and otherwise keeps their order.
 fn worst_first(mut found: Vec<DoctorFinding>) -> Vec<DoctorFinding> {
     found.sort_by_key(|finding| finding.state);
     found

@@ -1,4 +1,4 @@
-//! Notifications that are due and that nobody takes: alerts that reach nobody are worth nothing.
+//! Check for overdue alert notifications. An alert that cannot be delivered is useless.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ use crate::cluster::AlertTargets;
 
 const CHECK: &str = "notifications";
 
-/// So long after it was due one is late, milliseconds: a mailbox gets one mail a minute.
+/// A notification is overdue this long after it was due. A mailbox gets only one mail a minute.
 const OVERDUE_MS: u64 = 180_000;
 
-/// What one target was not told.
+/// The alerts that one target has not been notified of.
 struct TargetBacklog {
     alerts: u64,
     since: Millis,
@@ -23,7 +23,7 @@ struct TargetBacklog {
     why: String,
 }
 
-/// Of all alerts, by the targets of the settings in force.
+/// Checks all alerts against the targets of the current settings.
 pub(super) fn check(tables: &impl TableRead, targets: &AlertTargets, now: Millis) -> Vec<DoctorFinding> {
     let late = Millis(now.0.saturating_sub(OVERDUE_MS));
     match (backlogs(tables, targets, late), backlogs(tables, targets, now)) {
@@ -36,7 +36,7 @@ pub(super) fn check(tables: &impl TableRead, targets: &AlertTargets, now: Millis
     }
 }
 
-/// Of what is due, and not late.
+/// Describes the notifications that are due but not overdue.
 fn describe_waiting(debts: &BTreeMap<String, TargetBacklog>) -> String {
     let all: u64 = debts.values().map(|debt| debt.alerts).sum();
     match debts.values().map(|debt| debt.since).min() {
@@ -45,7 +45,7 @@ fn describe_waiting(debts: &BTreeMap<String, TargetBacklog>) -> String {
     }
 }
 
-/// What was due by then.
+/// The notifications that were due at `by`, by target.
 fn backlogs(
     tables: &impl TableRead,
     targets: &AlertTargets,

@@ -1,4 +1,4 @@
-//! Segments and units: those that no node can look after, and those that wait for the operator.
+//! Checks for unreachable segments, unassigned units, and segments that wait for the operator's decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use super::{DoctorFinding, pluralize};
 
 const CHECK: &str = "segments";
 
-/// By the plan, and by what nodes reported.
+/// Checks the plan and the nodes' reachability reports.
 pub(super) fn check(
     tables: &impl TableRead,
     members: &[Member],
@@ -26,7 +26,7 @@ pub(super) fn check(
     Ok(found)
 }
 
-/// Units without a node, and segments that nobody reaches.
+/// Reports units without a node, and segments that no node reaches.
 fn check_assignment(
     units: &[UnitRow],
     reaches: &[ReachRow],
@@ -111,7 +111,7 @@ fn unreachable(segment: &str, zone: &str, discovery: &DiscoverySettings) -> Doct
     DoctorFinding::problem(CHECK, what, fix).about(segment)
 }
 
-/// With `accept = "ask"` nothing that was found is searched by itself.
+/// Reports discovered segments that are not searched yet because of `accept = "ask"`.
 fn check_undecided(segments: &[SegmentRow], discovery: &DiscoverySettings) -> Option<DoctorFinding> {
     let judged = segments::evaluate(segments, discovery, &ReachMap::new(), &NodeZones::new());
     let waits = |(row, judged): &&(&SegmentRow, segments::EvaluatedSegment)| {

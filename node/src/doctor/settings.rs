@@ -1,4 +1,4 @@
-//! The settings: what is valid and yet hardly meant. Quotes no secret.
+//! Checks for settings that are valid but probably unintended. No finding quotes a secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::cluster::{Cluster, SettingsError};
 
 const CHECK: &str = "settings";
 
-/// Of the cluster's settings, as far as this node can open them.
+/// Checks the cluster's settings, as far as this node can unseal them.
 pub(super) fn check(
     cluster: &Cluster,
     settings: &Result<Option<Arc<Settings>>, SettingsError>,
@@ -46,7 +46,7 @@ pub(super) fn check(
     }
 }
 
-/// What the settings may name.
+/// The zones and nodes that the settings may refer to.
 struct ClusterNames {
     /// Where a node collects.
     zones: BTreeSet<String>,

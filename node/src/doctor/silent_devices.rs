@@ -1,5 +1,7 @@
-//! Devices that have fallen silent together, or never answered. One is switched off now and then; all of a segment have
-//! something in common.
+//! Checks for devices that stopped answering together, and for sweeps that found no printer.
+//!
+//! A single silent device may just be switched off. If nearly all in a segment are silent, they share a
+//! cause.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +16,7 @@ use super::{DoctorFinding, pluralize};
 
 const CHECK: &str = "devices";
 
-/// So few may be switched off together.
+/// Up to this many silent devices may simply have been switched off together.
 const MAX_HARMLESS_SILENT: u64 = 2;
 
 /// The devices of a segment that are in the reports.
@@ -55,7 +57,7 @@ impl SegmentDevices {
     }
 }
 
-/// Walks all devices: a few seconds where there are a million.
+/// Scans all devices, which takes a few seconds for a million.
 pub(super) fn check(tables: &impl TableRead) -> Vec<DoctorFinding> {
     let judged = groups(tables).and_then(|groups| match groups.is_empty() {
         true => Ok(vec![check_empty_sweeps(&rows::units(tables)?)]),
@@ -64,7 +66,8 @@ pub(super) fn check(tables: &impl TableRead) -> Vec<DoctorFinding> {
     judged.unwrap_or_else(|fault| vec![unreadable_tables(&fault)])
 }
 
-/// What sweeps met where no device is known. Nobody else tells of a wrong community: devices answer it with silence.
+/// Reports what the sweeps met if no device is known. Nothing else reveals a wrong community, because devices
+/// ignore it.
 fn check_empty_sweeps(units: &[UnitRow]) -> DoctorFinding {
     let sweeps: Vec<_> = units.iter().filter_map(|unit| unit.sweep.as_ref()).collect();
     let asked: u64 = sweeps.iter().map(|sweep| u64::from(sweep.total)).sum();

@@ -1,4 +1,4 @@
-//! A node that does not run, or does not answer: what its data directory alone tells.
+//! Checks of a stopped or unresponsive node, from its data directory and machine alone.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::cluster::admission::refusal;
 use crate::cluster::{DataDirInspection, last_claim_renewal};
 use crate::device::web::browser::Browser;
 
-/// Looks at the node on `dir`, which `inspection` was made of. `console` is where its console listened.
+/// Checks the node on `dir`, of which `inspection` was made. `console` is its console's last address.
 pub(crate) async fn check_stopped_node(
     dir: &Path,
     inspection: &DataDirInspection,
@@ -112,7 +112,7 @@ fn check_database(dir: &Path, inspection: &DataDirInspection) -> Vec<DoctorFindi
     found
 }
 
-/// A clock that stands before what was committed here is wrong.
+/// Reports a clock that is earlier than the last time committed here.
 fn check_last_heard(at: Millis, now: Millis) -> DoctorFinding {
     const CHECK: &str = "last-heard";
     let what = format!("the cluster was last heard at {}", at.rfc3339());

@@ -1,4 +1,4 @@
-//! Which reported ways to segments are of no use any more.
+//! Detection of stale reachability rows: those for segments that are no longer in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use quire_coordinator::settings::Settings;
 use quire_proto::id::UnitId;
 use quire_proto::store::{ReachRow, SegmentRow};
 
-/// Reported segments that are neither in the settings nor found nor in a unit.
+/// Reported segments that are not in the settings, were not found by hop discovery, and belong to no unit.
 pub(super) fn stale_segments(
     rows: &[ReachRow],
     settings: &Settings,

@@ -1,10 +1,12 @@
-//! How many routers lie before an IPv4 address, measured where no router tells its tables: datagrams whose time to
-//! live grows by one, to ports where nobody listens, until ICMP says that they arrived instead of "time exceeded".
+//! Traceroute-style measurement of the hop count to an IPv4 address, for routers that do not reveal their
+//! tables.
 //!
-//! Needs no privilege: the kernel hands the ICMP messages over by IP_RECVERR. [`Search`] decides and is sans-IO;
-//! [`measure`] blocks and belongs on a thread that may. At most [`MOST_PACKETS`] an address, 20 a second, or fewer where this
-//! node may not send as many.
-//! Never guesses: a loop, a firewall or a translated answer end in "not known".
+//! UDP datagrams with a growing TTL go to unused ports, until ICMP reports their arrival instead of "time
+//! exceeded". No privilege is needed: the kernel delivers the ICMP messages through IP_RECVERR.
+//! [`Traceroute`] is the sans-IO state machine; [`measure`] blocks and needs a thread that may block.
+//!
+//! An address gets at most [`MAX_PACKETS`] datagrams, at 20 a second or the node's rate limit if that is
+//! lower. The result is never a guess: a routing loop, a firewall or a NAT-translated reply gives "unknown".
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSliceMut};
@@ -19,11 +21,11 @@ use nix::sys::socket::{
 
 /// Datagrams to one address: 12 routers and two tries for some.
 pub(crate) const MAX_PACKETS: u32 = 24;
-/// Distances with two silent tries in a row that end the search; an address that is not there costs six packets more
-/// than the routers before it.
+/// Consecutive TTLs without a reply, after two tries each, that end the search. An absent address costs six
+/// packets more than the routers before it.
 const MAX_SILENT_HOPS: u32 = 3;
 const TRIES_PER_HOP: u32 = 2;
-/// As the settings' largest `hops`.
+/// Equal to the largest `hops` in the settings.
 const MAX_HOPS: u32 = 32;
 /// Six of these are longer than the three seconds after which a router gives up on ARP and says "host unreachable".
 const REPLY_TIMEOUT: Duration = Duration::from_millis(700);
@@ -32,7 +34,7 @@ const MIN_SEND_INTERVAL: Duration = Duration::from_millis(50);
 /// Traceroute's ports since 1987: nobody listens there, and the port tells which datagram an ICMP message is about.
 const FIRST_PORT: u16 = 33_434;
 
-/// What became of a datagram.
+/// The reply to one datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ProbeReply {
     /// ICMP time exceeded about the datagram of this time to live.
@@ -174,7 +176,7 @@ fn measure_one(
     Ok(search.finish())
 }
 
-/// Waits for so long, but not much longer once `stopped`.
+/// Sleeps for `left`, but returns soon after `stopped` becomes true.
 fn sleep_unless_stopped(mut left: Duration, stopped: &impl Fn() -> bool) {
     while !left.is_zero() && !stopped() {
         let part = left.min(REPLY_TIMEOUT);

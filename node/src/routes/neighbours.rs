@@ -1,5 +1,7 @@
-//! Whom this machine has spoken with lately on its own links: the kernel's ARP and ND tables, by netlink
-//! (rtnetlink(7), RTM_GETNEIGH), because /proc has the one for IPv4 alone. Sends nothing to anybody.
+//! The kernel's ARP and ND tables: the hosts that recently answered on this host's own links.
+//!
+//! They are read through netlink (rtnetlink(7), RTM_GETNEIGH), because /proc has only the IPv4 table. No
+//! packet is sent to the network.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -24,9 +26,9 @@ const NDA_DST: u16 = 1;
 const NDA_LLADDR: u16 = 2;
 const ANSWERED: u16 = 0x02 | 0x04 | 0x08 | 0x10 | 0x80;
 
-/// Octets before the body of a message: length, type, flags, sequence number, port.
+/// Size of a message header: length, type, flags, sequence number, port.
 const NLMSG_HEADER_BYTES: usize = 16;
-/// Family, padding, interface, state, flags, type.
+/// Size of `ndmsg`: family, padding, interface, state, flags, type.
 const NDMSG_BYTES: usize = 12;
 
 /// A dump comes in pages of at most 32 KB.
@@ -79,7 +81,7 @@ fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
     bytes.get(at..at + 2)?.try_into().ok().map(u16::from_ne_bytes)
 }
 
-/// Takes the messages of a page; true at the end of the dump.
+/// Adds the neighbours in one page to `found`; true at the end of the dump.
 fn parse_page(mut page: &[u8], found: &mut BTreeSet<IpAddr>) -> bool {
     while let Some(length) = page.get(..4).and_then(|bytes| bytes.try_into().ok()).map(u32::from_ne_bytes) {
         let length = usize::try_from(length).unwrap_or(usize::MAX);

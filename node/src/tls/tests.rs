@@ -1,3 +1,5 @@
+//! Tests of TLS handshakes, CA pins, certificate expiry and identity replacement.
+
 use super::*;
 
 /// Long after these tests.

@@ -1,4 +1,5 @@
-//! Whose certificates count: replaceable while in use, and asked again about connections that stand.
+//! The set of trusted CAs. It can be replaced while in use, and open connections are verified against it
+//! again.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -13,19 +14,19 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::{TlsError, invalid_material, parse_cert, pin, provider};
 
-/// Certificates remembered as good: more than a cluster has members; forgotten together at the bound.
+/// Verified certificates that are cached: more than a cluster has members. At the limit the cache is cleared.
 const MAX_CACHED_CERTS: usize = 1024;
 
-/// The CAs that vouch for peers. Connections made before a change are looked at again by [`Trust::vouches`].
+/// The CAs that peers' certificates must chain to. [`TrustStore::verifies`] rechecks open connections.
 pub struct TrustStore {
     current: RwLock<Arc<CertVerifiers>>,
 }
 
-/// What judges the certificates of new connections.
+/// The verifiers for the current set of CAs.
 pub(super) struct CertVerifiers {
     pub(super) servers: Arc<WebPkiServerVerifier>,
     pub(super) clients: Arc<dyn ClientCertVerifier>,
-    /// Hashes of leaves that were found good since the last change, and when they end.
+    /// Hashes of the leaf certificates verified since the last change, with their expiry times.
     verified: Mutex<HashMap<[u8; 32], Millis>>,
 }
 
@@ -60,10 +61,10 @@ impl TrustStore {
         Ok(Arc::new(TrustStore { current: RwLock::new(CertVerifiers::of(authorities)?) }))
     }
 
-    /// Trusts these CAs alone from now on.
+    /// Trusts only these CAs from now on.
     ///
     /// # Errors
-    /// As [`Trust::new`]; who was trusted before then still is.
+    /// As [`TrustStore::new`]; the previous CAs then stay trusted.
     pub fn replace(&self, authorities: &[&[u8]]) -> Result<(), TlsError> {
         let next = CertVerifiers::of(authorities)?;
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = next;
@@ -74,8 +75,8 @@ impl TrustStore {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether the chain that a client showed when it connected would be accepted at `now`. Once found good it is until
-    /// the leaf's end or the next change.
+    /// Whether the chain that a client presented on connecting is acceptable at `now`. A positive result is
+    /// cached until the leaf expires or the CAs change.
     pub fn verifies(&self, chain: &[CertificateDer<'_>], now: Millis) -> bool {
         let Some((leaf, rest)) = chain.split_first() else { return false };
         let trusted = self.current();

@@ -1,16 +1,21 @@
-//! Which alerts are open here, for a Web Admin that holds other ones open.
+//! Reconciliation of open alerts with the Web Admin.
 //!
-//! The outbox says what opens and what ends. A cluster that was put back to an earlier day, or comes from an old backup, knows
-//! nothing of the alerts of the days it lost, and no entry would ever say that they ended.
+//! The outbox reports each alert that is raised or cleared. But a cluster that was rolled back or restored
+//! from an old backup knows nothing of the alerts of the lost days, so no entry would ever clear them.
+//!
+//! Invariant: the Web Admin holds open the alerts that are open here. Its welcome carries a digest of its
+//! open alerts. If the local ones differ, the leader sends their ids once, after every outbox entry of the
+//! same view, so that no waiting entry can contradict the list. A Web Admin whose welcome has no digest gets
+//! no list.
 
 use quire_coordinator::alert;
 use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::upstream::OpenAlerts;
 use ring::digest::{SHA256, digest};
 
-/// All open alerts, unless the Web Admin holds the same ones open. `held` is what its welcome said of them: nothing where it
-/// is of a version that takes no such list. The list must stand behind every entry of the outbox that `tables` have: then no
-/// entry that waits can contradict it. Of at most 20,000 alerts it has 1 MB.
+/// All open alerts, unless the Web Admin has the same ones. `held` is the digest from its welcome, empty if
+/// its version takes no such list. Send the list after every outbox entry in `tables`, so that no waiting
+/// entry can contradict it. At the limit of 20,000 alerts it is 1 MB.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.

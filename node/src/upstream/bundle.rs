@@ -1,7 +1,8 @@
-//! Support bundles on their way to the Web Admin: made while the stream goes on, sent in pieces between its messages.
+//! Upload of support bundles to the Web Admin.
 //!
-//! A job whose stream broke is sent again, to whoever leads then, and its bundle is made anew: the Web Admin puts the
-//! newer one in the place of what it has.
+//! The leader builds a bundle while the stream continues, and sends it in parts between other messages.
+//! Nothing is resumed: if the stream breaks, the Web Admin sends the job again, and the node that leads then
+//! builds a new bundle. The Web Admin keeps one file for the job, and replaces it with the newer one.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,19 +15,20 @@ use tokio::sync::mpsc;
 
 use super::BundleBuilder;
 
-/// Octets of a part: beside batches it holds up nothing.
+/// Size limit of a part, small enough not to delay the batches of readings.
 const MAX_PART_BYTES: usize = 256 << 10;
-/// Jobs that wait while another one's bundle is made. A bundle of a minute ago serves as well as another.
+/// Jobs that may wait while another's bundle is built. A bundle from a minute ago serves as well as a new
+/// one.
 const MAX_QUEUED_BUNDLES: usize = 8;
 
-/// Those that are wanted.
+/// The queue of requested bundles, and the upload in progress.
 pub(super) struct BundleUploader {
     bundler: BundleBuilder,
     sending: Option<BundleUpload>,
     waiting: VecDeque<String>,
 }
 
-/// One that is being made and sent.
+/// A bundle that is being built and sent.
 struct BundleUpload {
     job: String,
     pieces: mpsc::Receiver<io::Result<Bytes>>,

@@ -1,4 +1,4 @@
-//! Registering the cluster at a Web Admin with a one-time code and a pin.
+//! Enrolment of the cluster at a Web Admin, with a one-time code and the pin (SHA-256) of the Web Admin's CA.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use super::dial;
 use crate::cluster::Cluster;
 use crate::tls::{Connector, pin};
 
-/// How long the commits behind an enrolment may take.
+/// Timeout for committing an enrolment.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the Web Admin may take to register a site: it signs a certificate for each node, and writes them down.
+/// Timeout for registering a site. The Web Admin signs and stores a certificate for each node.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Registers all nodes at once, so that whichever leads next has a certificate, and commits
@@ -95,8 +95,9 @@ fn check_url(url: &str) -> anyhow::Result<()> {
     )
 }
 
-/// Whether the cluster may go to the Web Admin with this pin. The one that it reports to knows itself whether it still wants
-/// the site; one that is lost or has moved cannot be asked; one that is connected loses no site by mistake.
+/// Whether the cluster may enrol at the Web Admin with this pin. Its current Web Admin decides for itself
+/// whether it still wants the site, and one that is lost or has moved cannot be asked. But a connected one
+/// must not lose a site to another by mistake.
 fn check_may_switch(meta: &Meta, pin: &[u8]) -> anyhow::Result<()> {
     let connected = meta.link.as_ref().is_some_and(|link| link.state == "connected");
     match &meta.upstream {
@@ -109,7 +110,7 @@ fn check_may_switch(meta: &Meta, pin: &[u8]) -> anyhow::Result<()> {
     }
 }
 
-/// What the Web Admin answers, if it does so in time.
+/// Waits for the Web Admin's reply, with a timeout.
 async fn await_reply<T>(
     reply: impl Future<Output = Result<Response<T>, Status>>,
     within: Duration,
@@ -128,7 +129,7 @@ fn refused(status: Status) -> anyhow::Error {
     anyhow::anyhow!("the Web Admin refuses: {}{fix}", sanitize(status.message()))
 }
 
-/// The code in what `quire-admin site add` printed, which people save as it is.
+/// Extracts the code from the output of `quire-admin site add`, which people save unchanged.
 fn extract_code(text: &str) -> &str {
     text.lines().find_map(|line| line.trim().strip_prefix("code:")).unwrap_or(text).trim()
 }

@@ -1,12 +1,17 @@
-//! The link to the Web Admin: held by the leader alone, under its claim.
+//! The link to the Web Admin, which only the leader holds, under its claim.
 //!
-//! The claim's epoch travels in every message, the server refuses lower ones, and what it acknowledges
-//! is committed, so that the next leader goes on where this one stopped. The private key of the link
-//! never leaves its node.
+//! This file connects and reconnects. `session` runs one stream, `enroll` registers the site, `bundle`
+//! uploads support bundles, and `alerts` reconciles the open alerts.
 //!
-//! Architecture Invariant: without a claim in force there is no connection; when the claim goes, the
-//! connection goes first. What the Web Admin says in words passes `telemetry::said`: every renewal of the claim brings it to
-//! all nodes.
+//! The leader commits what the Web Admin acknowledges, so the next leader continues where this one stopped.
+//! The link's private key never leaves its node.
+//!
+//! Invariant: there is no link without a claim in force, and losing the claim drops the connection. Every
+//! message also carries the claim's epoch, and the Web Admin refuses lower ones, because the clock of a
+//! suspended leader stands still.
+//!
+//! Invariant: text from the Web Admin passes through `sanitize`, because each claim renewal replicates the
+//! link's state to all nodes.
 
 mod alerts;
 mod bundle;
@@ -45,21 +50,21 @@ use session::{UpstreamSession, UpstreamSessionEnd};
 /// The name in the Web Admin's certificate, wherever it is reached.
 const SERVER_NAME: &str = "quire-admin";
 
-/// How long dialling may take.
+/// Timeout for connecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the answer to a keep-alive may take, and the octets that the kernel holds before it sends them. The question waits
-/// behind these and some 80 KB of TLS and HTTP/2, which a line of 128 kbit/s carries in six seconds.
+/// Timeout for the reply to a keep-alive, and the limit on unsent bytes in the kernel. A ping queues behind
+/// those bytes and about 80 KB of TLS and HTTP/2 buffers, which take six seconds at 128 kbit/s.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_UNSENT_BYTES: u32 = 16 << 10;
 
-/// Between two looks for an enrolment that is not there yet.
+/// Interval between polls for a new enrolment or another reason to connect.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Makes a support bundle, and gives it in pieces. Done by `console`, which this room does not know.
+/// Builds a support bundle and yields it in pieces. `console` provides it, which this module may not import.
 pub(crate) type BundleBuilder = Arc<dyn Fn() -> mpsc::Receiver<io::Result<Bytes>> + Send + Sync>;
 
-/// What a link works with; clones share it.
+/// What the link needs from the rest of the node. Clones share it.
 #[derive(Clone)]
 pub(crate) struct UpstreamContext {
     pub(crate) cluster: Cluster,
@@ -92,9 +97,9 @@ pub(crate) async fn run(
     }
 }
 
-/// Waits until the next link is due: for so long, or until an operator wants it otherwise, or somebody joins or is removed.
-/// Only a leader with a certificate of the Web Admin can ask it for those of others, so whoever may lead next needs one soon; and
-/// it lets a removed node in until it hears of that.
+/// Waits for `pause`, or until the mode, enrolment, check-in interval or members change. Only a leader with a
+/// certificate from the Web Admin can request those of other nodes, so a possible next leader needs one soon.
+/// And the Web Admin accepts a removed node until it learns of the removal.
 async fn wait_for_next_attempt(cluster: &Cluster, pause: Duration) {
     let wanted = || {
         let tables = cluster.view();
@@ -109,8 +114,9 @@ async fn wait_for_next_attempt(cluster: &Cluster, pause: Duration) {
     }
 }
 
-/// Holds the link under a claim until it ends; answers how long to wait before the next. What is told of the link stays
-/// until the next attempt has ended, and goes with the claim and with the enrolment that it was `told` of.
+/// Runs one connection under a claim, and returns how long to wait before the next. The published link state
+/// stays until the next attempt has ended. It is reset when the claim is lost or the enrolment differs from
+/// `told`.
 async fn run_link_once(
     tools: &UpstreamContext,
     held: Option<Epoch>,

@@ -1,4 +1,15 @@
-//! One stream to the Web Admin, from hello to its end.
+//! One stream to the Web Admin, from the hello to its end.
+//!
+//! The session sends outbox batches in a bounded window, commits the acknowledgements, runs the Web Admin's
+//! jobs, requests certificates for members, and sends check-ins.
+//!
+//! Invariant: nothing counts as delivered that this cluster did not send. Every stream starts after the
+//! committed acknowledgement, whatever the Web Admin's high-water mark says
+//! (`quire_coordinator::upstream::window`). A high-water mark beyond the outbox shows that the cluster was
+//! rolled back, and is reported in the link's state.
+//!
+//! Invariant: outbox numbers have no gaps on the wire. A run of numbers without an entry is sent as one entry
+//! that marks them superseded.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,33 +51,34 @@ use crate::cluster::{Cluster, ProposeError, PutSettingsError};
 use crate::device::script;
 use crate::{clock, tls};
 
-/// Messages on their way out: the window of four batches, as many that can wait, and answers to jobs. While half of these
-/// places are taken, nothing is sent that can wait: behind a full queue nobody would notice that the Web Admin reads nothing.
+/// Outgoing messages: the window of four batches, as many deferrable messages, and job results. While the
+/// queue is half full no deferrable message is sent, because a session blocked on a full queue would not
+/// notice that the Web Admin has stopped reading.
 const SEND_QUEUE_CAPACITY: usize = 16;
 
-/// Between two looks at the outbox while nothing else happens.
+/// Interval between polls of the outbox while the stream is idle.
 const OUTBOX_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How often members without a certificate are looked for: a node that joins should be able to lead at
+/// Interval between checks for members without a certificate. A node that joins should be able to lead at
 /// once.
 const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The same members are asked for again after so long.
+/// Delay before the certificates of the same members are requested again.
 const CERTIFICATE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often a live stream says that all is well, though nothing changed.
+/// Interval between check-ins on an open stream while nothing changes.
 const CHECK_IN_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How often it looks whether something did.
+/// Interval between checks for a change that needs a check-in.
 const CHECK_IN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// In Normal mode the stream stays so long after the welcome and after each job, for jobs to arrive.
 const LINGER: Duration = Duration::from_secs(2);
 
-/// How long the server may take to welcome; its database may be busy with the batches of others.
+/// Timeout for the welcome. The Web Admin's database may be busy with other sites' batches.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a commit on behalf of the link may take.
+/// Timeout for one commit on behalf of the link.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a session ended.
@@ -108,12 +120,13 @@ pub(super) struct UpstreamSession {
     enroll: Enroll,
 }
 
-/// A stream that was welcomed.
+/// A stream after the Web Admin's welcome.
 struct ActiveSession {
     session: UpstreamSession,
     up: mpsc::Sender<FromSite>,
     window: SendWindow,
-    /// The last entry that waited at the welcome, and the last that the server confirmed: a busy site always has another.
+    /// The last outbox entry at the time of the welcome, and the last that the Web Admin confirmed. A
+    /// check-in waits only for these, because a busy site always has another entry.
     pending_at_welcome: u64,
     received: u64,
     /// Since the welcome or the last job.
@@ -220,7 +233,7 @@ impl UpstreamSession {
     }
 }
 
-/// A server that does not want the site says so by these codes; any other trouble of its passes.
+/// Maps the status codes with which the Web Admin refuses a site. Any other failure is temporary.
 fn classify_rejection(status: &Status) -> anyhow::Result<UpstreamSessionEnd> {
     match status.code() {
         Code::PermissionDenied | Code::Unauthenticated => {
@@ -300,7 +313,7 @@ impl ActiveSession {
         Ok(())
     }
 
-    /// Ends the stream where mode or enrolment say so.
+    /// Ends the stream if the mode or the enrolment changed, or a check-in is complete.
     async fn end_if_due(&mut self) -> anyhow::Result<Option<UpstreamSessionEnd>> {
         let now = mode(&self.session.cluster);
         let enrolled = rows::meta(&self.session.cluster.view())?.upstream;
@@ -413,8 +426,9 @@ impl ActiveSession {
     }
 }
 
-/// Entries from the first wanted number on, as many as a batch may hold but always one, and the number that they reach.
-/// Numbers that no entry has are superseded: one small entry says so of a whole run of them.
+/// Reads a batch of entries from the first wanted number on, always at least one, and returns it with the
+/// last number that it covers. Numbers without an entry are superseded, and one small entry marks each run of
+/// them.
 ///
 /// # Errors
 /// When the store fails.
@@ -444,7 +458,8 @@ pub fn outbox_batch(tables: &impl TableRead, want: BatchRange) -> anyhow::Result
     Ok((entries, next - 1))
 }
 
-/// Octets of a job's id, of a segment and of a device: what is refused is remembered under it on every node.
+/// Length limit of a job's id and of a segment's or device's name. Every node stores a refused job under
+/// them.
 const MAX_NAME_BYTES: usize = 256;
 
 /// Why a job was not done.
@@ -469,8 +484,8 @@ impl From<ProposeError> for JobFailure {
 }
 
 impl UpstreamSession {
-    /// Does what the Web Admin asks for. `None` where nobody can say what came of it: it asks again on another stream, and
-    /// what was done is not done twice.
+    /// Runs a job of the Web Admin. `None` if the outcome is unknown: the Web Admin then resends the job on
+    /// another stream, and a job that was done is not repeated.
     async fn run_job(&self, job: Job) -> Option<JobResult> {
         let (ok, detail) = match self.try_job(&job.id, job.what).await {
             Ok(detail) => (true, detail),
@@ -483,7 +498,7 @@ impl UpstreamSession {
         Some(JobResult { id: job.id, ok, detail })
     }
 
-    /// What came of it, in words.
+    /// Runs a job and describes the result.
     async fn try_job(&self, id: &str, what: Option<JobWhat>) -> Result<String, JobFailure> {
         fn refusal(error: impl ToString) -> JobFailure {
             JobFailure::Refused(error.to_string())

@@ -1,4 +1,4 @@
-//! One node that leads, and a Web Admin that says what the test wants.
+//! Tests of the upstream link, with a one-node cluster and a mock Web Admin that each test scripts.
 
 use prost::Message as _;
 use quire_coordinator::alert;

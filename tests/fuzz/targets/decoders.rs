@@ -1,4 +1,4 @@
-//! One round of the target that `QUIRE_FUZZ_TARGET` names.
+//! libFuzzer entry point. Passes each input to the fuzz target that `QUIRE_FUZZ_TARGET` names.
 #![no_main]
 
 use std::sync::LazyLock;

@@ -1,8 +1,8 @@
-//! A simulated disk: everything that a node keeps in RocksDB, with one write-ahead log under all of it.
+//! Simulated disk. It holds everything that a node keeps in RocksDB, above one write-ahead log.
 //!
-//! What is written is seen at once and on disk only once synced. A process that is killed loses nothing, for the
-//! kernel has it; a machine that loses power loses a suffix of the batches, never a part of one, for the real log's
-//! records are checksummed and its torn tail is dropped.
+//! A write is visible at once, and durable only after a sync. A killed process loses nothing, because the
+//! kernel has the data. A power loss drops a suffix of the unsynced batches and never part of a batch,
+//! because the real log checksums its records and drops a torn tail.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use super::node::raft::{SimEntry, SimLogId, SimMembership, SimVote, digest};
 use super::runtime::{lock, pick, sleep_ms};
 
-/// All that a node keeps.
+/// The contents of a node's disk.
 #[derive(Clone, Debug, Default)]
 pub struct DiskImage {
     /// Raft's vote.
@@ -58,7 +58,7 @@ enum Undo {
     Seen(u64, Option<Seen>),
 }
 
-/// A batch that is being written: all of it counts, or nothing.
+/// An atomic write batch.
 pub struct SimBatch<'a> {
     image: &'a mut DiskImage,
     undo: Vec<Undo>,
@@ -202,7 +202,7 @@ pub struct SimDisk {
     work: Arc<Notify>,
 }
 
-/// What a sync takes on a healthy disk, milliseconds.
+/// Range of the sync latency of a healthy disk, in milliseconds.
 const HEALTHY_SYNC_MS: (u64, u64) = (1, 6);
 
 impl SimDisk {
@@ -221,7 +221,7 @@ impl SimDisk {
         SimDisk { inner: Arc::new(Mutex::new(inner)), work: Arc::new(Notify::new()) }
     }
 
-    /// Looks at what is there.
+    /// Reads the contents, unsynced writes included.
     pub fn inspect<T>(&self, at: impl FnOnce(&DiskImage) -> T) -> T {
         at(&lock(&self.inner).image)
     }
@@ -266,7 +266,7 @@ impl SimDisk {
         }
     }
 
-    /// Syncs for whoever waits, as the log's own thread does: what gathers during one sync shares the next.
+    /// Syncs on demand, like the node's log writer thread. Writes that arrive during one sync share the next.
     pub async fn sync_loop(self) {
         loop {
             let (waiting, through, (least, most)) = {

@@ -1,5 +1,10 @@
-//! Everything that breaks, and what operators do meanwhile. A fault mends itself after a while, unless mending is what
-//! somebody has to do.
+//! Random fault injection, mixed with operator actions.
+//!
+//! Processes are killed, lose power, are frozen (with or without their clocks), rolled back, cloned, drained
+//! and replaced. Disks fill up and slow down, wall clocks jump, and the network loses, delays and partitions.
+//! The Web Admin becomes unreachable, or its replies are lost.
+//!
+//! A fault heals by itself after a while, unless the repair is an operator's job.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,10 +25,11 @@ use super::runtime::{elapsed, sleep_ms, spawn_in};
 use super::scenario::{apply_settings, command, eventually, join, leader, random_node};
 use super::world::SimWorld;
 
-/// A voter that is lost for so long has been replaced, also where a new leader had to notice first.
+/// A voter that has been lost for this long must have been replaced, even if a new leader had to notice
+/// first.
 pub const VOTER_REPLACED_MS: u64 = REPLACE_AFTER_MS + 30_000;
 
-/// What happens next.
+/// Injects one random fault or operator action.
 pub async fn inject_next(world: &SimWorld, dice: &mut SmallRng) {
     let machines = world.in_use();
     if machines.is_empty() {
@@ -64,7 +70,7 @@ fn record_fault(world: &SimWorld, fault: &'static str, what: String) {
     world.checks.log(|| what);
 }
 
-/// Does something later, in the world's time.
+/// Schedules the repair of a fault, in simulated time.
 fn heal_after(world: &SimWorld, ms: u64, mend: impl FnOnce(&SimWorld) + Send + 'static) {
     let world = world.clone();
     spawn_in(None, async move {
@@ -295,7 +301,8 @@ fn can_be_lost(world: &SimWorld, node: u64) -> bool {
     voters.intersection(&left).count() * 2 > voters.len()
 }
 
-/// Leaves a lost voter where it is until nothing else was broken for so long that another votes in its place.
+/// Leaves a lost voter in the cluster until no other fault has occurred for long enough, then checks that
+/// another node votes in its place.
 async fn await_voter_replaced(world: &SimWorld, lost: u64) {
     let calm = || world.time_undisturbed() >= Duration::from_millis(VOTER_REPLACED_MS);
     let Some(leader) = eventually(2 * VOTER_REPLACED_MS, || leader(world).filter(|_| calm())).await else {
@@ -325,7 +332,8 @@ async fn remove(world: &SimWorld, node: u64) {
     }
 }
 
-/// An older copy of a machine's disk, in which the log has gone on by enough since for others to know better.
+/// An earlier image of a machine's disk. The log has advanced far enough since then for the peers to notice a
+/// rollback.
 async fn stale_image(
     world: &SimWorld,
     machine: usize,
@@ -388,7 +396,8 @@ async fn clone(world: &SimWorld, machine: usize, dice: &mut SmallRng) {
     world.retire(copy);
 }
 
-/// A directory that others know to be old must be refused; its node is removed then, and another one joins.
+/// Checks that the peers refuse a data directory that they know to be stale. Then a new node joins, and the
+/// operator removes the refused one.
 async fn expect_refusal(world: &SimWorld, machine: usize, birth: &NodeSetup) {
     let until = elapsed() + Duration::from_secs(60);
     while elapsed() < until && world.process_on(machine).is_some() {
@@ -423,7 +432,7 @@ async fn operate(world: &SimWorld, dice: &mut SmallRng) {
     }
 }
 
-/// Takes everything back that is broken.
+/// Repairs all faults.
 pub async fn heal_all(world: &SimWorld) {
     // What mends itself has done so by then.
     sleep_ms(26_000).await;

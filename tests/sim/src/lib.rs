@@ -1,13 +1,25 @@
-//! Whole clusters under virtual time, from one seed: real openraft over a simulated network and disks that tear, the real
-//! state machine, planner, roster, claim, outbox and fencing, and everything that can break.
+//! Deterministic simulation of whole clusters under virtual time.
 //!
-//! What is real: openraft with the node's own timing; everything that the coordinator decides; who may take part
-//! (`admission`, `register`), the feed of changes, the handover of units and the outbox's entries of the node. What
-//! stands in for the node's shell, because it needs sockets and RocksDB: the tasks that call these (`duties`, `collect`,
-//! `site`, `presence`, `propose`, `volume`), the disk, the network and the Web Admin's database. Each names the file that it follows.
+//! A run follows from one seed. It uses one thread and a clock that jumps to the next event. The same seed
+//! gives the same trace, which a test verifies. A run in which too little happened counts as not run.
 //!
-//! A seed is a run: the same seed gives the same trace, which a test holds. A run in which too little happened counts
-//! as not run.
+//! Real code:
+//!
+//! - openraft, with the node's own timing.
+//! - Everything that the coordinator decides: `state::apply`, planner, scheduler, sweep coverage, claim,
+//!   outbox and its window, membership, fast elections and log retention.
+//! - From the node: admission (`cluster::admission`), the change feed, the handover of units and the reading
+//!   of outbox entries.
+//!
+//! Simulated, because the real parts need sockets or RocksDB:
+//!
+//! - The node's tasks around that core, in [`node`]. Each module there names the one that it mirrors.
+//! - The network ([`net`]), which loses and delays messages and cuts links in one direction or both.
+//! - The disks ([`disk`]), which lose what was not synced.
+//! - The Web Admin, whose database is replaced by its rules (`node::upstream`).
+//!
+//! [`faults`] injects the faults, and [`checks`] sees every process and verifies the invariants. RocksDB,
+//! TLS, gRPC and the node's own tasks are covered by `tests/tests/e2e/cluster.rs` and `recovery.rs` instead.
 
 pub mod checks;
 pub mod disk;
@@ -29,7 +41,7 @@ use checks::Checks;
 use plan::RunParams;
 use world::SimWorld;
 
-/// What a run came to.
+/// The result of one run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SimReport {
     /// Which.
@@ -47,7 +59,7 @@ pub struct SimReport {
 }
 
 impl SimReport {
-    /// What was wrong with the run, if anything: something did not hold, or too little happened.
+    /// Why the run failed, if it did: an invariant was violated, or too little happened.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         self.violation.clone().or_else(|| self.too_little_activity())
@@ -70,7 +82,7 @@ impl SimReport {
     }
 }
 
-/// Raft's pace on slow and on quick disks.
+/// Runs the heartbeat scenario, with slow and then fast disks.
 #[must_use]
 pub fn measure_heartbeat(seed: u64) -> checks::heartbeat::HeartbeatReport {
     let world = SimWorld::new(Checks::default(), RunParams::new(seed, 0));
@@ -106,7 +118,7 @@ pub fn run_all(
     reports.into_inner().unwrap_or_default()
 }
 
-/// How often what happened in all of these runs together.
+/// The event counts of all these runs, added up.
 #[must_use]
 pub fn total_counts(reports: &[SimReport]) -> BTreeMap<&'static str, u64> {
     let mut total = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! `quire-sim`, behind `make sim`: whole clusters under virtual time, seed after seed, until something does not hold.
+//! `quire-sim`, the program behind `make sim`. Simulates a range of seeds, and prints the command that
+//! replays each failed one.
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
@@ -66,7 +67,7 @@ fn run_seeds(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Prints a seed's trace, where it was wanted, and what was wrong with it.
+/// Prints a seed's trace, if requested, and its result.
 fn print_report(report: &SimReport) {
     report.lines.iter().for_each(|line| print_stderr(line));
     print_stderr(&match report.failure() {

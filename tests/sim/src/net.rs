@@ -1,8 +1,14 @@
-//! The simulated network: calls between machines, with delay, loss, and links that are down in one direction or both.
+//! Simulated network: RPCs between machines, with delay, loss, and links that are down in one direction or
+//! both.
 //!
-//! It behaves as the node's connections do: a call to a machine whose process is gone is refused at once, one into a
-//! hole is given up after the keep-alives, an answer may be lost when the call was obeyed, and a call may arrive long
-//! after its caller gave up. Nothing arrives twice, for the transport is TCP; a command does when its fate is unknown.
+//! It behaves like the node's connections:
+//!
+//! - A call to a machine whose process is gone is refused at once.
+//! - A call into a black hole fails after the keep-alive timeout.
+//! - A reply may be lost although the call was executed.
+//! - A call may arrive long after its caller gave up.
+//! - No message arrives twice, because the transport is TCP. A command can, because it is retried when its
+//!   outcome is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -22,10 +28,10 @@ use super::watch;
 /// The machine that the Web Admin runs on.
 pub const ADMIN_MACHINE: usize = 1_000;
 
-/// After so long without an answer a connection is closed (`network::endpoint` of the node).
+/// After so long without an answer a connection is closed (`rpc::client::endpoint` of the node).
 const KEEP_ALIVE_MS: u64 = 6_000;
 
-/// What is asked of a node.
+/// An RPC request to a node.
 pub enum SimRequest {
     /// Raft's entries, and the leader's beat.
     Append(openraft::raft::AppendEntriesRequest<Types>, u64),
@@ -43,7 +49,7 @@ pub enum SimRequest {
     Attend(AttendRequest, Arc<SimProcess>, tokio::sync::oneshot::Sender<()>),
 }
 
-/// What a node answers.
+/// A node's reply to an RPC.
 pub enum SimReply {
     /// To entries, how long its own writes take, and what its clock says.
     Append(openraft::raft::AppendEntriesResponse<Types>, (u64, u64)),
@@ -72,7 +78,7 @@ pub enum NoReply {
     Lost,
 }
 
-/// Who is meant, and who speaks.
+/// Sender and receiver of an RPC.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SimEnvelope {
     /// The speaker.
@@ -136,7 +142,7 @@ impl SimNetwork {
         });
     }
 
-    /// Its process is gone; `dark` when the machine is, too.
+    /// Records that a machine's process is gone; with `dark`, the machine has lost power too.
     pub fn remove_host(&self, machine: usize, dark: bool) {
         self.change(|state| {
             state.hosts.remove(&machine);
@@ -157,7 +163,7 @@ impl SimNetwork {
         });
     }
 
-    /// Mends everything.
+    /// Removes all cuts, loss and delay.
     pub fn heal(&self) {
         self.change(|state| {
             state.cut.clear();
@@ -175,27 +181,27 @@ impl SimNetwork {
         lock(&self.state).slow = slow;
     }
 
-    /// Whether messages pass in this direction.
+    /// Whether messages get through in this direction.
     #[must_use]
     pub fn is_reachable(&self, from: usize, to: usize) -> bool {
         !lock(&self.state).cut.contains(&(from, to))
     }
 
-    /// Whether anything of the network is broken now.
+    /// Whether the network has no cuts, loss or delay.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         let state = lock(&self.state);
         state.cut.is_empty() && state.loss == 0 && state.slow == 0
     }
 
-    /// Whether what passes passes at once: nothing is lost or late.
+    /// Whether the links that are up neither lose nor delay messages.
     #[must_use]
     pub fn is_lossless(&self) -> bool {
         let state = lock(&self.state);
         state.loss == 0 && state.slow == 0
     }
 
-    /// Whether a machine has power.
+    /// Whether a machine has lost power.
     #[must_use]
     pub fn is_powered_off(&self, machine: usize) -> bool {
         lock(&self.state).dark.contains(&machine)
@@ -212,7 +218,7 @@ impl SimNetwork {
         state.hosts.get(&machine).map(|host| (Arc::clone(&host.process), Arc::clone(&host.handler)))
     }
 
-    /// One way.
+    /// Sleeps for the latency of one message.
     pub async fn one_way_delay(&self) {
         let slow = lock(&self.state).slow;
         // A LAN: below a millisecond mostly, which the clock cannot show, and sometimes a few.
@@ -289,8 +295,8 @@ impl SimNetwork {
         reply.ok_or(NoReply::Lost)
     }
 
-    /// Returns when a connection between two machines breaks: the other process ended, or nothing passes for as long as
-    /// keep-alives last.
+    /// Returns when a connection between two machines breaks: the other process ended, or nothing got through
+    /// until the keep-alive timeout.
     pub async fn await_disconnect(&self, here: usize, there: usize, process: &Arc<SimProcess>) {
         let mut changes = self.changes();
         loop {
@@ -315,13 +321,13 @@ impl SimNetwork {
         }
     }
 
-    /// Tells those who wait that something is other than it was.
+    /// Wakes the tasks that wait for a change of the network.
     pub fn notify_changed(&self) {
         self.change(|_| ());
     }
 }
 
-/// How long a caller waits.
+/// Waits for a call; a timeout counts as a lost connection.
 pub async fn call_with_timeout<T>(
     timeout: Duration,
     call: impl Future<Output = Result<T, NoReply>>,

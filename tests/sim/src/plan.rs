@@ -1,4 +1,5 @@
-//! What a run is made of, drawn from its seed before anything happens.
+//! Parameters of a run, drawn from its seed before it starts, and the random settings that the operator
+//! applies.
 
 use quire_coordinator::raft::log_retention::RETAINED_BYTES;
 use rand::rngs::SmallRng;
@@ -9,7 +10,7 @@ const SEGMENTS: u64 = 10;
 /// Zones that machines stand in.
 pub const ZONES: [&str; 2] = ["hq", "branch"];
 
-/// A run.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct RunParams {
     /// Draws it, and everything that happens.
@@ -20,9 +21,9 @@ pub struct RunParams {
     pub machines: usize,
     /// Entries between two snapshots, and behind the last.
     pub snapshot_entries: u64,
-    /// Most seconds between two faults.
+    /// Upper bound of the usual pause between two faults, in seconds.
     pub max_fault_gap: u64,
-    /// Of the log.
+    /// Size limit of the retained log.
     pub kept_bytes: u64,
 }
 

@@ -1,11 +1,12 @@
-//! Time, chance and processes of a simulated cluster: everything that runs, runs on one thread, and time passes only when
-//! nothing else is to be done.
+//! Deterministic single-threaded executor with virtual time and a seeded random generator.
 //!
-//! A task belongs to a [`Process`], or to the world around all of them. A process can stand still (its tasks are not
-//! polled while the world goes on), be suspended (its clocks stand still, too), and be killed (its tasks never run
-//! again). Openraft runs on [`SimRuntime`], so its timers, its dice and its tasks obey the same rules.
+//! Time advances only when no task is ready. A task belongs to a [`SimProcess`], or to the world outside all
+//! processes. A process can be paused (its tasks are not polled while the world continues), suspended (its
+//! clocks stop too) or killed (its tasks never run again). openraft runs on `SimRuntime`, so its timers,
+//! random numbers and tasks follow the same rules.
 //!
-//! Never: asks the machine's clock or its source of randomness, so a seed is the whole truth about a run.
+//! Invariant: nothing here reads the host's clock or its source of randomness, so the seed alone determines a
+//! run.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -88,7 +89,7 @@ pub fn elapsed() -> Duration {
     world(|world| world.now).unwrap_or_default()
 }
 
-/// Fresh dice of their own, so that what one part draws does not shift what another draws.
+/// A new generator seeded from the world's, so that one component's draws do not shift another's.
 #[must_use]
 pub fn fork_rng() -> SmallRng {
     SmallRng::seed_from_u64(world(|world| world.dice.random()).unwrap_or_default())
@@ -147,7 +148,7 @@ impl SimProcess {
         Arc::new(SimProcess { serial, beat_ms, state, ended: watch::channel(false) })
     }
 
-    /// Stands still until [`Process::go_on`]; with `clocks`, so do its clocks.
+    /// Stops polling its tasks until [`SimProcess::resume`]; with `clocks`, its clocks stop too.
     pub fn pause(&self, clocks: bool) {
         lock(&self.state).still.get_or_insert((elapsed(), clocks));
     }
@@ -169,7 +170,7 @@ impl SimProcess {
         }
     }
 
-    /// Its calendar jumps to so much ahead of the world's.
+    /// Sets how far its wall clock is ahead of the world's.
     pub fn set_clock_offset(&self, ahead_ms: i64) {
         lock(&self.state).ahead_ms = ahead_ms;
     }
@@ -201,7 +202,7 @@ impl SimProcess {
         lock(&self.state).dead
     }
 
-    /// Whether it stands still.
+    /// Whether it is paused.
     pub fn is_paused(&self) -> bool {
         lock(&self.state).still.is_some()
     }
@@ -237,7 +238,7 @@ pub fn current() -> Option<Arc<SimProcess>> {
     CURRENT.with(|current| current.borrow().clone())
 }
 
-/// The calendar where this is asked, milliseconds since 1970.
+/// The calling process's wall clock, in milliseconds since 1970.
 #[must_use]
 pub fn wall_clock_ms() -> u64 {
     let ahead = current().map_or(0, |process| lock(&process.state).ahead_ms);
@@ -247,13 +248,13 @@ pub fn wall_clock_ms() -> u64 {
 /// When every run begins: Sunday, 22 November 2026, 12:00 UTC, so that no run sees the slot of Monday 02:00.
 pub const EPOCH_MS: u64 = 1_795_348_800_000;
 
-/// The steady clock where this is asked.
+/// The calling process's monotonic clock.
 #[must_use]
 pub fn monotonic() -> Duration {
     current().map_or_else(elapsed, |process| process.now())
 }
 
-/// The same as the coordinator counts.
+/// The monotonic clock in the coordinator's unit.
 #[must_use]
 pub fn monotonic_ms() -> Millis {
     Millis(u64::try_from(monotonic().as_millis()).unwrap_or(0))
@@ -380,7 +381,7 @@ where
     spawn_in(current(), future)
 }
 
-/// `by` as long as it lasts at the pace of the process that asks.
+/// Scales a Raft timeout by the calling process's heartbeat interval.
 pub fn scale_to_heartbeat(by: Duration) -> Duration {
     scale(by, beat_ms(), DEFAULT_BEAT_MS)
 }
@@ -395,7 +396,8 @@ fn scale(by: Duration, times: u64, of: u64) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// A moment of the steady clock of the process that asked. As in the node, lengths of time that Raft adds are stretched.
+/// An instant on the calling process's monotonic clock. As in the node, the durations that Raft adds are
+/// scaled by the heartbeat interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SimInstant(pub Duration);
 

@@ -1,4 +1,5 @@
-//! One run: a cluster is made, works, is broken in every way there is, is mended, and must then be whole.
+//! The course of one run. A cluster is formed, works, suffers random faults of every kind, is healed, and
+//! must then converge.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -26,20 +27,21 @@ use super::plan::{self, ZONES};
 use super::runtime::{elapsed, sleep_ms, spawn_in, wall_clock_ms};
 use super::world::SimWorld;
 
-/// A cluster whose majority has been whole for so long owns all its units and has a leader with a claim.
+/// Once a majority has been healthy for this long, every unit has an owner and a leader holds the claim.
 const OWNERSHIP_DEADLINE: Duration = Duration::from_secs(20);
-/// After everything was mended, so long until nothing is left to do but what was begun. Longest takes a lost voter: at the
-/// slowest beat a silent leader is given up after 8 s, two elections that tie take another 8 s, the new leader misses the
-/// lost one after 7.5 s, and replaces it a minute later. With the commits in between these are 90 s.
+/// Time from healing all faults until only work in progress is left. A lost voter takes longest: at the
+/// slowest heartbeat a silent leader is given up after 8 s, two tied elections take another 8 s, the new
+/// leader misses the lost voter after 7.5 s, and replaces it a minute later. With the commits in between,
+/// that is 90 s.
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(faults::VOTER_REPLACED_MS);
-/// When no more is begun, so long until what was begun is with the Web Admin. A node may have four sweeps under way, of 25
-/// packets each, and 16 reads of three. Where six machines stand in one zone of 20 packets a second, 148 packets take 45 s,
-/// and their way to the Web Admin two more.
+/// Time for the work in progress to reach the Web Admin once no more is started. A node may run four sweeps
+/// of 25 packets and 16 reads of three. With six machines in a zone of 20 packets a second, 148 packets take
+/// 45 s, and the upload two more.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(50);
 const CONVERGE_TIMEOUT: Duration = SETTLE_TIMEOUT.saturating_add(DELIVERY_TIMEOUT);
 /// Entries of a quiet cluster in the two minutes for which a log waits for a follower that is gone, and of the busy minute before.
 const LOG_SLACK: u64 = 1_500;
-/// An operator's patience.
+/// Timeout of an operator's command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs it all; ends early at the first violation.
@@ -68,7 +70,7 @@ pub async fn run(world: SimWorld) {
     heal(&world).await;
 }
 
-/// The first node; true when it leads.
+/// Starts the first node and enrols the cluster; true on success.
 pub async fn bootstrap_cluster(world: &SimWorld) -> bool {
     world.install(new_setup(world, 1, world.next_machine(), true));
     world.start(1);
@@ -105,7 +107,7 @@ pub async fn command(node: &Arc<SimNode>, kind: Kind) -> Option<Answer> {
     spawn_in(Some(Arc::clone(&node.process)), task).await.ok().flatten()
 }
 
-/// A node that an operator might sit at.
+/// A random healthy node, for an operator's command.
 pub fn random_node(world: &SimWorld, dice: &mut SmallRng) -> Option<Arc<SimNode>> {
     let nodes = world.healthy();
     (!nodes.is_empty()).then(|| Arc::clone(&nodes[dice.random_range(0..nodes.len())]))
@@ -184,7 +186,7 @@ pub async fn eventually<T>(within_ms: u64, mut look: impl FnMut() -> Option<T>) 
     None
 }
 
-/// Looks at the whole, once a second.
+/// Checks unit ownership once a second.
 async fn monitor_ownership(world: SimWorld) {
     loop {
         sleep_ms(1_000).await;
@@ -229,7 +231,7 @@ fn majority(world: &SimWorld) -> Option<Vec<Arc<SimNode>>> {
     None
 }
 
-/// What is wrong with who owns what, among processes that could do everything.
+/// What is wrong with the claim or with unit ownership among these healthy, connected processes, if anything.
 fn ownership_problem(world: &SimWorld, whole: &[Arc<SimNode>]) -> Option<String> {
     let names = || whole.iter().map(|node| node.setup.me).collect::<Vec<_>>();
     let Some(leader) = whole.iter().find(|node| node.held.borrow().is_some()) else {
@@ -309,7 +311,7 @@ async fn heal(world: &SimWorld) {
     }
 }
 
-/// What is left to do; with `empty`, nothing may wait anywhere.
+/// Why the cluster has not converged yet; with `empty`, all queues must be drained too.
 fn pending_work(world: &SimWorld, empty: bool) -> Option<String> {
     let nodes = world.nodes();
     let machines = world.in_use();

@@ -1,5 +1,7 @@
-//! Whole clusters under virtual time: what `make sim` runs by the thousand, in as many seeds as a minute of two cores
-//! allows.
+//! The simulation as part of `make test`.
+//!
+//! `make sim` runs seeds by the thousand. These tests run as many as two cores manage in a minute, and the
+//! seeds that once failed.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +15,8 @@ use crate::{SimReport, measure_heartbeat, run, run_all, total_counts};
 const SEEDS: u64 = 12;
 const MINUTES: u64 = 10;
 
-/// Seeds that failed once, with minutes of faults, and what they found. A later change may lead a seed elsewhere; it is
-/// kept all the same.
+/// Seeds that once failed, with their minutes of faults and what they found. A seed is kept even if a later
+/// change gives it another course.
 const REGRESSION_SEEDS: &[(u64, u64, &str)] = &[
     (
         101,
@@ -32,7 +34,7 @@ const REGRESSION_SEEDS: &[(u64, u64, &str)] = &[
     (10027, 4, "of the simulation: a node that had no tables yet counted as one that sends"),
 ];
 
-/// What must have happened in all seeds together, at the least.
+/// Events that must occur at least once over all seeds.
 const REQUIRED_EVENTS: &[&str] = &[
     "kills",
     "power cuts",
@@ -68,7 +70,7 @@ const REQUIRED_EVENTS: &[&str] = &[
     "ownership checked without a node",
 ];
 
-/// Runs seeds on two threads; nothing may be wrong with any.
+/// Runs seeds on two threads and asserts that none fails.
 fn run_and_check(seeds: impl Iterator<Item = (u64, u64)>) -> Vec<SimReport> {
     let minutes: BTreeMap<u64, u64> = seeds.collect();
     let reports = run_all(minutes.clone().into_iter(), 2, false, |_| {});

@@ -1,4 +1,7 @@
-//! A watched value whose waiters are woken in the order in which they came: tokio's draws lots, which no seed rules.
+//! Deterministic watch channel.
+//!
+//! Waiters are woken in arrival order. Tokio's channel uses random numbers for this, which the seed does not
+//! control.
 
 use std::future::poll_fn;
 use std::ops::Deref;
@@ -10,7 +13,7 @@ use openraft::async_runtime::watch::{self, RecvError, SendError};
 
 use super::runtime::lock;
 
-/// What openraft is given.
+/// The watch channel implementation for openraft.
 #[derive(Debug)]
 pub struct SimWatch;
 
@@ -132,7 +135,7 @@ impl<T> Receiver<T> {
         .await
     }
 
-    /// The value as it is.
+    /// The current value.
     pub fn current(&self) -> Ref<'_, T> {
         self.shared.read()
     }

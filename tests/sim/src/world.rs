@@ -1,4 +1,5 @@
-//! The world around the processes: machines, their disks, what starts and ends on them, and the printers.
+//! The simulated environment: machines with their disks, the starting and stopping of processes, and the
+//! printers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -16,7 +17,7 @@ use super::node::{NodeSetup, SimNode};
 use super::plan::RunParams;
 use super::runtime::{SimProcess, elapsed, fork_rng, lock, pick, sleep_ms, spawn_in};
 
-/// All of it; clones share it.
+/// The whole environment; clones share it.
 #[derive(Clone)]
 pub struct SimWorld {
     /// What sees everything.
@@ -66,12 +67,12 @@ impl SimWorld {
         }
     }
 
-    /// Something was broken or mended.
+    /// Records that a fault began or was healed just now.
     pub fn mark_disturbed(&self) {
         lock(&self.inner).disturbed = elapsed();
     }
 
-    /// How long nothing was broken or mended.
+    /// Time since a fault last began or was healed.
     #[must_use]
     pub fn time_undisturbed(&self) -> Duration {
         elapsed().saturating_sub(lock(&self.inner).disturbed)
@@ -221,7 +222,7 @@ impl SimWorld {
         self.net.notify_changed();
     }
 
-    /// The calendar of a machine jumps.
+    /// Makes a machine's wall clock jump.
     pub fn set_clock_offset(&self, machine: usize, ahead_ms: i64) {
         self.mark_disturbed();
         if let Some(here) = lock(&self.inner).machines.get_mut(&machine) {
@@ -254,7 +255,7 @@ impl SimWorld {
         }
     }
 
-    /// There is a copy of what a machine has: its process may be taken for that.
+    /// Records that a machine has a clone, so that its own process may be refused in the clone's place.
     pub fn mark_cloned(&self, machine: usize) {
         let mut inner = lock(&self.inner);
         if let Some(here) = inner.machines.get_mut(&machine) {
@@ -281,7 +282,7 @@ impl SimWorld {
         lock(&self.inner).machines.values().filter_map(|here| here.node.clone()).collect()
     }
 
-    /// As [`World::nodes`], but only those that nothing is wrong with.
+    /// Like [`SimWorld::nodes`], but only the processes without any fault.
     #[must_use]
     pub fn healthy(&self) -> Vec<Arc<SimNode>> {
         let inner = lock(&self.inner);
@@ -290,7 +291,7 @@ impl SimWorld {
         nodes.filter(|node| !node.process.is_paused() && !node.process.is_dead()).collect()
     }
 
-    /// Whether a machine is ill without being down: its disk or its calendar is wrong.
+    /// Whether any machine in use has a faulty disk or a wrong wall clock.
     #[must_use]
     pub fn has_degraded_machine(&self) -> bool {
         lock(&self.inner)
@@ -321,7 +322,7 @@ impl SimWorld {
     }
 }
 
-/// A simulated printer: what it is does not change, what it has printed does.
+/// A simulated printer. Its identity is fixed, and its page count grows with time.
 #[derive(Clone, Debug)]
 pub struct SimPrinter {
     /// Its serial number.

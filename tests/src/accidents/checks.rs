@@ -1,5 +1,10 @@
-//! What must hold of a recorded history, whatever broke. Each invariant is a function that says what it means; the
-//! simulation holds the same ones (`tests/sim/src/checks.rs`), and sees more.
+//! Invariants over the recorded history of a run, which hold whatever faults occurred.
+//!
+//! Each invariant is one function, and is itself tested with a forged history on which it must fail. The
+//! simulation checks the same invariants (`tests/sim/src/checks/mod.rs`) and can observe more.
+//!
+//! A node's database is opened read-only at each of its deaths and at the end. `state::apply` brings each
+//! node's tables up to the newest log entry, and all tables must then be identical.
 
 use super::history::{History, HistoryEventKind};
 use anyhow::{Result, bail, ensure};
@@ -12,14 +17,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-/// Packets that a node may be ahead of its even pace (docs/benchmarks.md).
+/// Packets that a node may send ahead of its even rate (docs/benchmarks.md).
 const BURST_PACKETS: u64 = 4;
-/// The least time after which the engine takes an answer for overdue (`node/src/snmp/silence.rs`), less a little for the
-/// kernel's own way to the cable.
+/// The engine's shortest retransmission timeout (`node/snmp/src/retransmit.rs`), less a margin for the
+/// kernel's send path.
 const MIN_RETRANSMIT_DELAY: Duration = Duration::from_millis(190);
-/// After an accident ended it takes so long until all nodes know who lives: their parts of the rate follow from that.
+/// Time from the end of an accident until all nodes know who is alive, which determines their shares of the
+/// rate.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
-/// A node heeds the settings that it has; it may get them so much later.
+/// How much later than the others a node may receive new settings.
 const SETTINGS_DELAY: Duration = Duration::from_secs(1);
 
 /// All of them.
@@ -198,7 +204,7 @@ pub fn identical_tables_at_identical_index(left: &[(String, StoppedNodeDump)]) -
     Ok(count)
 }
 
-/// The tables with the entries up to `end`; `None` where the log no longer has them.
+/// The tables after applying the entries up to `end`; `None` if the log no longer has them.
 fn replay_to(
     left: &StoppedNodeDump,
     end: u64,
@@ -208,7 +214,7 @@ fn replay_to(
     for index in left.applied + 1..=end {
         let Some(command) = log.get(&index) else { return Ok(None) };
         let Some(command) = command else { continue };
-        // As the node does (`cluster/machine.rs`): what nobody can decode changes nothing.
+        // As the node does (`cluster/raft/state_machine.rs`): what nobody can decode changes nothing.
         let Ok(command) = Command::decode(command.clone()) else { continue };
         let mut overlay = Overlay::new(&tables);
         state::apply(&mut overlay, index, &command)?;
@@ -228,7 +234,7 @@ pub fn no_excluded_address_is_asked(history: &History) -> Result<u64> {
     Ok(history.asked.len() as u64)
 }
 
-/// Most packets in any second.
+/// The highest packet count in any second, and the end of that second.
 fn busiest_second(mut times: Vec<Duration>) -> (u64, Duration) {
     times.sort();
     let (mut first, mut most) = (0, (0, Duration::ZERO));
@@ -242,7 +248,7 @@ fn busiest_second(mut times: Vec<Duration>) -> (u64, Duration) {
 }
 
 /// No node alone ever asks at more than the zone's rate, and all together do not either while nothing is broken. Otherwise
-/// one node's part may count twice for a moment (`coordinator/src/topology.rs`).
+/// one node's part may count twice for a moment (`coordinator/src/planner/topology.rs`).
 pub fn the_rate_is_kept(history: &History) -> Result<()> {
     let rate = history.rate;
     let ports: BTreeSet<usize> = history.asked.iter().map(|asked| asked.port).collect();
@@ -271,7 +277,7 @@ pub fn the_rate_is_kept(history: &History) -> Result<()> {
     Ok(())
 }
 
-/// The times in which nothing was broken, nor had been shortly before.
+/// The periods without a current or recent fault.
 fn fault_free_periods(history: &History) -> Vec<(Duration, Duration)> {
     let (mut broken, mut since, mut calm) = (0i64, Some(Duration::ZERO), Vec::new());
     for event in &history.events {

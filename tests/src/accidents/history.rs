@@ -1,7 +1,9 @@
-//! What was seen of a run from outside, in the order in which it was seen: by asking every node all along, from the
-//! Web Admin's own log and listing, from the cables and from the devices. The checks know nothing else.
+//! Recorder of a run's history, as observed from outside and in the order of observation.
 //!
-//! API: [`Recorder::start`], [`Recorder::note`], [`Recorder::end`] for the [`History`].
+//! Every node is polled for its state every 150 ms. The Web Admin's log and listing, the switch and the
+//! devices supply the rest. The checks have no other input.
+//!
+//! API: [`Recorder::start`], [`Recorder::note`] and [`Recorder::end`] produce the events of the [`History`].
 
 use super::switch::CapturedPacket;
 use crate::cluster::{query_node, query_node_with_timeout};
@@ -17,15 +19,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Between two looks at a node.
+/// Interval between two polls of a node.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
-/// How long a node may take to list them.
+/// Timeout for a node to list its readings.
 pub(super) const READINGS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two looks at its readings; and so many times as long as a look took, because they become many.
+/// Minimum interval between two polls of a node's readings. The list grows, so the interval is also at least
+/// [`READINGS_BACKOFF_FACTOR`] times as long as the last poll took.
 const READINGS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const READINGS_BACKOFF_FACTOR: u32 = 20;
 
-/// What was seen.
+/// What was observed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HistoryEventKind {
     /// A node said how far it is.
@@ -62,7 +65,7 @@ pub enum HistoryEventKind {
     },
 }
 
-/// One thing that was seen.
+/// One observation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryEvent {
     /// Since the beginning.
@@ -86,7 +89,7 @@ pub struct UpstreamReading {
     pub at: Duration,
 }
 
-/// A stream that the Web Admin accepted, by its log.
+/// A stream that the Web Admin accepted, according to its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AcceptedLink {
     /// Whose.
@@ -260,7 +263,7 @@ fn text(row: &Value, key: &str) -> String {
     row[key].as_str().unwrap_or_default().to_owned()
 }
 
-/// The streams that the Web Admin's log says it accepted, and the lines about readings that it had already.
+/// Extracts the accepted streams, and the lines about duplicate readings, from the Web Admin's log.
 #[must_use]
 pub fn parse_admin_log(log: &str) -> (Vec<AcceptedLink>, Vec<String>) {
     let number = |line: &str, name: &str| {

@@ -1,9 +1,16 @@
-//! Whole clusters of real processes in network namespaces, broken on purpose by a seeded schedule, and what must hold
-//! of them. What the simulation ([`crate::sim`]) cannot run is run here: kernels, RocksDB, TLS, gRPC, the real Web Admin.
+//! Fault injection ("accidents") for clusters of real processes in network namespaces.
 //!
-//! A seed repeats the schedule and the switch's losses, not the scheduling of the machine: a run is never the same twice.
+//! This covers what the simulation (`tests/sim`) cannot run: kernels, RocksDB, TLS, gRPC and the real Web
+//! Admin. Nodes, Web Admin and devices run in namespaces ([`site`], [`wires`]) that a user-space Ethernet
+//! switch joins ([`switch`]). Each round has every kind of accident, some of them overlapping, as the seed
+//! decides ([`schedule`]). The run is recorded ([`history`]), and the invariants are functions over that
+//! history ([`checks`]).
 //!
-//! API: [`run`] with [`Options`] gives a [`Report`]; [`upgrade::run`] for an upgrade under load.
+//! A seed repeats the schedule and the switch's losses, but not the host's scheduling, so no two runs are
+//! identical.
+//!
+//! API: [`run`] takes [`AccidentOptions`] and returns an [`AccidentReport`]; [`upgrade::run`] runs a rolling
+//! upgrade under load.
 
 pub mod checks;
 pub mod history;
@@ -20,7 +27,7 @@ use site::{AccidentSite, ActiveAccident};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// How much is broken.
+/// Seed, duration and cluster size of a run.
 #[derive(Debug, Clone, Copy)]
 pub struct AccidentOptions {
     /// Of the schedule, and of the switch's losses.
@@ -31,7 +38,7 @@ pub struct AccidentOptions {
     pub nodes: usize,
 }
 
-/// What was seen of a run that went well.
+/// The event counts of a successful run.
 #[derive(Debug, Clone, Default)]
 pub struct AccidentReport {
     /// How often what was seen or done.
@@ -41,7 +48,7 @@ pub struct AccidentReport {
 }
 
 impl AccidentReport {
-    /// Why so little happened that the run proves nothing.
+    /// Which events were too rare for the run to prove anything, if any.
     #[must_use]
     pub fn too_little_activity(&self) -> Option<String> {
         let least = [
@@ -99,7 +106,7 @@ pub fn run(options: &AccidentOptions) -> Result<Option<AccidentReport>> {
     Ok(Some(report))
 }
 
-/// Rounds of accidents, each of which ends with everything in order.
+/// Runs rounds of accidents. The cluster must converge after each.
 fn run_rounds(
     site: &mut AccidentSite,
     recorder: &Recorder,
@@ -157,7 +164,7 @@ fn one_round(
     Ok(())
 }
 
-/// Kills all nodes at once and looks at what they left, and at what others saw of them.
+/// Kills all nodes, then collects their databases and what the Web Admin, the switch and the devices saw.
 fn collect_final_state(site: &mut AccidentSite, history: &mut History) -> Result<()> {
     history.devices = site.devices.stats()?;
     site.await_all_upstream()?;

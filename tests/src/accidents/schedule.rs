@@ -1,4 +1,4 @@
-//! Which accidents happen when, from one seed. Every round deals the whole deck, so each kind happens in each round.
+//! Seeded schedule of accidents. Every round shuffles the full list, so each kind occurs in each round.
 
 use super::switch::Impairment;
 use super::wires::CutDirection;
@@ -83,7 +83,7 @@ pub struct PlannedAccident {
 /// Of how many accidents one begins while the one before still lasts.
 const OVERLAP_ONE_IN: u32 = 4;
 
-/// The accidents of a round among so many nodes, in the order of their beginnings.
+/// The accidents of one round for a cluster of `nodes`, ordered by start time.
 #[must_use]
 pub fn plan_round(seed: u64, round: u64, nodes: usize) -> Vec<PlannedAccident> {
     let mut chance = StdRng::seed_from_u64(seed.wrapping_mul(1_000_003).wrapping_add(round));

@@ -1,5 +1,8 @@
-//! A whole site that can be broken: real nodes and a real Web Admin, each in its namespace, devices, one small disk,
-//! calendars that jump. And how each accident is done and undone.
+//! The site under test, and the injection and repair of each accident.
+//!
+//! Real nodes and a real Web Admin each run in their own network namespace. The site also has simulated
+//! devices, one small disk, and wall clocks that can jump (libfaketime). The disk and clock accidents are
+//! skipped where the host cannot provide them.
 
 use super::history::{HistoryEventKind, READINGS_TIMEOUT, Recorder};
 use super::schedule::{Accident, PlannedAccident, Victim};
@@ -43,12 +46,12 @@ const SPEC: ResponderSpec = ResponderSpec {
 pub const RATE: u32 = 1_000;
 /// The small disk: a twentieth of it is less than the least room that counts as enough.
 const DISK_MB: u64 = 600;
-/// For everybody to know what happened, once all is well: on a busy machine, in a debug build.
+/// Timeout for the cluster to converge once all faults are repaired, on a busy machine and in a debug build.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Databases that are kept for comparison: some MB each, and the log reaches no further back anyway.
+/// Databases kept for comparison. Each takes some MB, and the log reaches no further back anyway.
 const MAX_KEPT_DATABASES: usize = 16;
 
-/// All that runs.
+/// All processes of a run, and their network.
 pub struct AccidentSite {
     /// Nodes and Web Admin.
     pub cluster: TestCluster,
@@ -65,7 +68,7 @@ pub struct AccidentSite {
     down: BTreeSet<String>,
 }
 
-/// An accident that lasts.
+/// An accident in progress.
 #[derive(Debug, Clone)]
 pub struct ActiveAccident {
     /// When it ends, since the beginning of its round.
@@ -146,7 +149,7 @@ impl AccidentSite {
         Ok(all)
     }
 
-    /// The kinds of accidents that cannot happen here.
+    /// The kinds of accidents that this host cannot provide.
     #[must_use]
     pub fn skipped_kinds(&self) -> Vec<&'static str> {
         let clock = (!self.clocks).then(|| Accident::Clock(0).kind());
@@ -283,7 +286,7 @@ impl AccidentSite {
         }
     }
 
-    /// Reads what a dead node left.
+    /// Reads a dead node's database and keeps it for comparison.
     ///
     /// # Errors
     /// When it cannot be read.

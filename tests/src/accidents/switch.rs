@@ -1,10 +1,13 @@
-//! An Ethernet switch of our own between network namespaces: it loses, delays and refuses frames, each way of each
-//! pair by itself, and writes down who asked which device when. `tc netem` does less of this, and many kernels lack it
-//! (that of our machines does); this works wherever there are veth and packet sockets, and a seed decides its losses.
+//! User-space Ethernet switch between network namespaces.
 //!
-//! Order is kept: a frame never overtakes another one between the same two ports.
+//! It drops, delays and blocks frames, separately for each direction of each pair of ports, and records which
+//! node queried which device when. `tc netem` does less of this, and many kernels lack it, including that of
+//! the project's machines. This switch works wherever veth and packet sockets exist, and a seed decides its
+//! losses.
 //!
-//! API: [`Switch::start`], [`Switch::set`], [`Switch::counts`], [`Switch::asked`].
+//! Order is preserved: a frame never overtakes another between the same two ports.
+//!
+//! API: [`Switch::start`], [`Switch::set`], [`Switch::counts`], [`Switch::requests`].
 
 use crate::lab::enter_netns;
 use anyhow::{Context, Result, ensure};
@@ -33,14 +36,14 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const BURST: usize = 64;
 /// Frames that may wait: a second of 200 ms delay at far more than a cluster sends. More are lost, as in a real queue.
 const MAX_QUEUED_FRAMES: usize = 20_000;
-/// Longest time in which nobody looks whether to stop.
+/// How often the thread checks whether to stop.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Longest frame that is understood; veth gives longer ones only where segmentation is left to it.
+/// Size of the receive buffer. veth delivers longer frames only with segmentation offload.
 const MAX_FRAME_BYTES: usize = 66_000;
 /// Where SNMP engines listen.
 const SNMP_PORT: u16 = 161;
 
-/// What becomes of frames on one way.
+/// The cut, loss and delay of one direction between two ports.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Impairment {
     /// None arrives.
@@ -53,7 +56,8 @@ pub struct Impairment {
     pub jitter: Duration,
 }
 
-/// A question to a device, or its answer, as it came from the sender's cable, whatever became of it.
+/// An SNMP request to a device, or its response, as it arrived from the sender's port, whether or not it was
+/// delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CapturedPacket {
     /// By the kernel's time of arrival, since the switch was started.
@@ -141,7 +145,7 @@ impl Switch {
         }
     }
 
-    /// When it was started: what [`Asked::at`] counts from.
+    /// When the switch was started: the origin of [`CapturedPacket::at`].
     #[must_use]
     pub fn started_at(&self) -> Instant {
         self.began
@@ -153,13 +157,13 @@ impl Switch {
         *lock(&self.shared.counts)
     }
 
-    /// Who asked which device when, so far; in the order of each asker.
+    /// The requests to devices so far, in the order of each sender.
     #[must_use]
     pub fn requests(&self) -> Vec<CapturedPacket> {
         lock(&self.shared.asked).clone()
     }
 
-    /// Which device answered whom when, so far.
+    /// The responses of devices so far.
     #[must_use]
     pub fn responses(&self) -> Vec<CapturedPacket> {
         lock(&self.shared.answered).clone()
@@ -381,7 +385,7 @@ fn packet(frame: &[u8]) -> Option<(usize, u8)> {
     (plain && whole).then(|| (14 + usize::from(header[0] & 15) * 4, header[9]))
 }
 
-/// The device that a frame asks.
+/// The device to which the frame is an SNMP request.
 fn request_target(frame: &[u8]) -> Option<Ipv4Addr> {
     let (at, protocol) = packet(frame)?;
     let port = frame.get(at + 2..at + 4)?;
@@ -389,15 +393,15 @@ fn request_target(frame: &[u8]) -> Option<Ipv4Addr> {
     (protocol == 17 && port == SNMP_PORT.to_be_bytes()).then(|| to.into())
 }
 
-/// The device whose answer a frame is.
+/// The device from which the frame is an SNMP response.
 fn response_source(frame: &[u8]) -> Option<Ipv4Addr> {
     let (at, protocol) = packet(frame)?;
     let from: [u8; 4] = frame[26..30].try_into().ok()?;
     (protocol == 17 && *frame.get(at..at + 2)? == SNMP_PORT.to_be_bytes()).then(|| from.into())
 }
 
-/// veth leaves checksums to a card that never comes, so whoever sends such a frame on has to finish them
-/// (RFC 1071).
+/// Computes the TCP or UDP checksum (RFC 1071). veth offloads it to hardware that does not exist, so the
+/// switch must fill it in.
 fn fill_checksum(frame: &mut [u8]) {
     let Some((at, protocol)) = packet(frame) else { return };
     let field = match protocol {

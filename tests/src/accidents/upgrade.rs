@@ -1,8 +1,10 @@
-//! A cluster upgraded node by node while it works, as docs/cluster.md says: a node is stopped, the new release is
-//! started on its directory, and the next one follows once `members` shows it alive. The "new release" is the same
-//! program: what a later one may not do to an older one is tested in `coordinator/src/upgrade.rs`.
+//! Rolling upgrade under load, by the procedure of docs/cluster.md.
 //!
-//! What must hold is asserted here; how long anything took is measured for the benchmark alone.
+//! A node is stopped, the new release is started on its data directory, and the next node follows once
+//! `members` shows it alive. The "new release" is the same program; compatibility between releases is tested
+//! in `coordinator/src/raft/upgrade.rs`.
+//!
+//! The invariants are asserted here. Durations are measured only for the benchmark.
 
 use super::checks;
 use super::history::{History, HistoryEvent, HistoryEventKind, Recorder};
@@ -16,7 +18,7 @@ use std::time::{Duration, Instant};
 /// How often a device is read (`cluster::settings`).
 const READ_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What an upgrade took.
+/// The measurements of a rolling upgrade.
 #[derive(Debug, Clone, Default)]
 pub struct UpgradeReport {
     /// Readings that reached the Web Admin.

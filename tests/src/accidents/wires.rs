@@ -1,4 +1,4 @@
-//! A private network of network namespaces around a [`Switch`], with no way out, gone when dropped.
+//! Isolated network of namespaces around a [`Switch`]. It has no route out, and is removed on drop.
 //!
 //! ```text
 //! n1 10.79.0.1 ---+
@@ -8,7 +8,8 @@
 //! devices  ...5 --+    answers for 10.76.0.0/15, too
 //! ```
 //!
-//! API: [`Wires::start`], [`Wires::place`], [`Wires::cut`], [`Wires::weather`], [`Wires::plug`].
+//! API: [`SwitchedNetwork::start`], [`SwitchedNetwork::placement`], [`SwitchedNetwork::cut`],
+//! [`SwitchedNetwork::impair_all`], [`SwitchedNetwork::plug`].
 
 use super::switch::{Impairment, Switch};
 use crate::cluster::{Ports, ProgramPlacement};
@@ -26,7 +27,7 @@ pub const ADMIN: &str = "admin";
 /// Ports of all programs: each has an address of its own.
 pub const PORTS: Ports = Ports::From(7_480);
 
-/// Which way frames do not go.
+/// The direction in which frames are blocked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CutDirection {
     /// Neither to it nor from it.
@@ -37,7 +38,7 @@ pub enum CutDirection {
     Out,
 }
 
-/// Namespaces, named after this process.
+/// The namespaces, named after this process, and the switch between them.
 #[derive(Debug)]
 pub struct SwitchedNetwork {
     prefix: String,
@@ -104,8 +105,8 @@ impl SwitchedNetwork {
         Ok(())
     }
 
-    /// Nodes and devices know each other's cards: a kernel that has to ask for one keeps what it was told to send,
-    /// and after a cut sends in one burst what its senders had given up long ago.
+    /// Adds permanent ARP entries between nodes and devices. A kernel that has to resolve an address queues
+    /// the packets, and after a cut it would send in one burst what the senders gave up long ago.
     fn add_static_neighbours(&self, name: &str, end: &str) -> Result<()> {
         let others = self.ends.iter().filter(|other| (*other == DEVICES) != (end == DEVICES));
         for other in others {
@@ -120,7 +121,7 @@ impl SwitchedNetwork {
         Ok(format!("02:51:00:00:00:{:02x}", self.port(end)? + 1))
     }
 
-    /// Where a program at an end runs.
+    /// The address and namespace for a program at an end.
     ///
     /// # Errors
     /// When there is no such end.
@@ -193,7 +194,7 @@ impl SwitchedNetwork {
         Ok(())
     }
 
-    /// Loss and delay between all ends from now on; the cuts stay.
+    /// Sets the loss and delay between all ends; cuts are unchanged.
     ///
     /// # Errors
     /// When there is no switch.

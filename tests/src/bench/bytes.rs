@@ -1,4 +1,7 @@
-//! Octets a device, UDP payload both ways, by the device's own count.
+//! Traffic benchmark: bytes per device, as UDP payload in both directions.
+//!
+//! The simulated devices count the traffic of `quire discover` and of the peers. For first and repeated
+//! reads, `quire-reader` reports the engine's own counters.
 
 use super::measure::measure;
 use super::peers::{self, Exporter};
@@ -9,10 +12,10 @@ use anyhow::{Result, ensure};
 
 /// Devices that are read; each has 8 supplies.
 const DEVICES: u32 = 64;
-/// Repeated reads: as many as a plan serves, thorough ones included, and the full one that follows it.
+/// Repeated reads: as many as one read plan serves, thorough ones included, plus the full read that follows.
 const READ_PLAN_CYCLE: u32 = 25;
 
-/// What `read` moves, octets and packets a device.
+/// The bytes and packets per device that `read` causes.
 fn measure_traffic(
     far: &ResponderProcess,
     devices: u32,

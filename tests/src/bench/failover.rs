@@ -1,4 +1,5 @@
-//! Fail-over, as `quire-failover` measures it: every 10 ms, step by step.
+//! Fail-over benchmark. Runs `quire-failover`, which polls every 10 ms, and compares the time of each step
+//! with its goal.
 
 use super::BenchRow;
 use crate::cluster::Programs;

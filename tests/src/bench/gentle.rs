@@ -1,5 +1,7 @@
-//! What devices see of Quire as it is out of the box, by the devices' word: packets a second of a zone, and questions
-//! at once. The same is asserted by `tests/politeness.rs`.
+//! Benchmark of the load on devices under default settings: packets a second in a zone, and concurrent
+//! requests per device.
+//!
+//! The simulated devices do the counting. `tests/tests/e2e/politeness.rs` asserts the same limits.
 
 use super::{BenchRow, discover};
 use crate::cluster::TestCluster;
@@ -11,7 +13,7 @@ use std::time::Duration;
 
 /// Packets a second that a zone may get by default.
 pub const CEILING: u64 = 500;
-/// Packets that may run ahead of the even pace, by each node (`node/src/snmp/pace.rs`: 4 ms).
+/// Packets that may run ahead of the even pace, by each node (`node/snmp/src/rate/pacing.rs`: 4 ms).
 pub const BURST: u64 = 4;
 /// Answers come this late, so that a second question would be seen.
 const DELAY: u64 = 150;
@@ -27,7 +29,8 @@ pub fn counting_spec(addresses: u32, devices: u32) -> ResponderSpec {
     }
 }
 
-/// `quire discover` with no options over a network; what it saw, and how many devices were found.
+/// Runs `quire discover` at its default rate; returns the responder's statistics and the number of devices
+/// found.
 ///
 /// # Errors
 /// When it fails.

@@ -1,4 +1,4 @@
-//! How sweep and read grow with addresses and devices.
+//! Scaling benchmark: the cost of sweeps and reads as the numbers of addresses and devices grow.
 
 use super::reads::{ReadCost, dense, quire as read};
 use super::sweep::{quire as sweep, sparse};

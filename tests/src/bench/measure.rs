@@ -1,4 +1,4 @@
-//! What a program took: wall time, CPU of it and its children, peak memory.
+//! Resource measurement of a program: wall time, CPU time including its children, and peak memory.
 
 use crate::lab::CommandLine;
 use crate::process::run_watched;
@@ -7,12 +7,12 @@ use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeVal;
 use std::time::{Duration, Instant};
 
-/// Between two looks whether it has ended; wall times are right to this.
+/// Interval between checks whether the program has ended. This is the precision of wall times.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Looks between two looks at its memory.
+/// Polls between two samples of its memory.
 const POLLS_PER_MEMORY_SAMPLE: u32 = 5;
 
-/// What a program took, and said.
+/// A program's resource use and output.
 #[derive(Debug, Clone)]
 pub struct ProcessCost {
     /// From its start to its end.
@@ -25,7 +25,7 @@ pub struct ProcessCost {
     pub stdout: String,
 }
 
-/// Runs `line`, which must end within `patience` and exit with 0. Nothing else may be started or waited for meanwhile:
+/// Runs `line`, which must end within `timeout` and exit with 0. Nothing else may be started or waited for meanwhile:
 /// the CPU time is that of all children that ended.
 ///
 /// # Errors
@@ -82,7 +82,8 @@ pub fn own_memory(name: &str) -> f64 {
     memory_of(std::process::id(), name).map_or(0.0, |size| size as f64 / 1024.0)
 }
 
-/// Forgets this process's peak so far (proc(5), clear_refs); where that is not allowed, VmHWM is that of its whole life.
+/// Resets this process's peak memory (proc(5), clear_refs). Where that is not allowed, VmHWM covers its whole
+/// life.
 pub fn reset_peak_memory() {
     let _ = std::fs::write("/proc/self/clear_refs", "5");
 }

@@ -1,4 +1,4 @@
-//! Memory: of a question that waits, and of a node that knows very many devices.
+//! Memory benchmarks: bytes per outstanding probe, and the size of a node that knows very many devices.
 
 use super::measure::memory_of;
 use super::reads::dense;
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 /// Longest that a node may take to learn its devices.
 const LEARN: Duration = Duration::from_secs(300);
-/// After the last device was found, for what only finding them took to be given back.
+/// Wait after the last device is found, so that memory needed only for discovery is freed.
 const IDLE_TIME: Duration = Duration::from_secs(60);
 /// Packets a second while it learns.
 const RATE: u32 = 20_000;
@@ -45,7 +45,7 @@ fn measure_silent(
     Ok(quire(lab, far, prefix, options)?.peak)
 }
 
-/// What the service file tells glibc's heap: without it a node has more memory.
+/// The glibc heap settings of the service file. Without them a node uses more memory.
 fn malloc_environment() -> Vec<(String, PathBuf)> {
     let words = include_str!("../../../deploy/quire.service").split_whitespace();
     let pairs = words.filter_map(|word| word.trim_start_matches("Environment=").split_once('='));
@@ -53,7 +53,7 @@ fn malloc_environment() -> Vec<(String, PathBuf)> {
     pairs.map(|(name, value)| (name.to_owned(), PathBuf::from(value))).collect()
 }
 
-/// What a process has in memory, MB.
+/// A process's memory, in MB.
 #[derive(Debug, Clone, Copy)]
 struct MemorySize {
     resident: f64,
@@ -115,8 +115,8 @@ pub fn node_memory(devices: u32) -> Result<Vec<BenchRow>> {
     Ok(rows)
 }
 
-/// Waits until the cluster knows `wanted` devices, or for `patience`; gives how many it knows. One look a second is no load,
-/// and may be some thousand devices late.
+/// Waits until the cluster knows `wanted` devices or the timeout expires; returns how many it knows. The
+/// count may lag by some thousand devices.
 fn await_devices(cluster: &TestCluster, wanted: u32, timeout: Duration) -> Result<u64> {
     let enough = wait("more devices", timeout, || {
         let devices = cluster.status()?.devices;

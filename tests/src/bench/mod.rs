@@ -1,6 +1,8 @@
-//! What `quire-bench` measures: the real programs from outside, beside peers from the distribution's packages, in the
-//! same [`crate::lab`] against the same simulated devices. Each row says what it was measured on; a peer that is not
-//! installed has a row that says so.
+//! The benchmarks of `quire-bench`, one module for each part of its table.
+//!
+//! The real programs are measured from outside. Comparable tools from the distribution's packages ("peers")
+//! run in the same [`crate::lab`] against the same simulated devices. Each row names the conditions of its
+//! measurement, and a peer that is not installed gets a row that says so.
 
 pub mod bytes;
 pub mod failover;
@@ -23,7 +25,7 @@ use serde_json::Value;
 use std::io::Write;
 use std::time::Duration;
 
-/// For one program that is measured.
+/// Timeout for one measured program.
 pub const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// One line of the table.
@@ -136,7 +138,7 @@ pub fn goal(value: f64, least: bool, bound: f64, unit: &str) -> String {
     format!("goal {word} {bound}{unit}: {}", if met { "met" } else { "MISSED" })
 }
 
-/// What the numbers stand for.
+/// The network, processor, load and build on which the numbers were measured.
 #[must_use]
 pub fn describe_machine(lab: &DirectLab, load_before: &str) -> String {
     let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();

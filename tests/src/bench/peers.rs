@@ -1,5 +1,6 @@
-//! Programs of others that do the same, as the distribution packages them: where they are, how they are asked to do
-//! it as fast as they can, and what they found.
+//! Third-party tools for comparison, as the distribution packages them.
+//!
+//! This module locates each tool, runs it with its fastest options, and parses what it found.
 
 use super::measure::{ProcessCost, measure};
 use super::{RUN_TIMEOUT, number};
@@ -27,7 +28,7 @@ pub fn find(name: &str) -> Option<PathBuf> {
     places.iter().map(|place| Path::new(place).join(name)).find(|path| path.is_file())
 }
 
-/// What a sweep by a peer took, and whom it found.
+/// The cost of a peer's sweep, and the addresses that it found.
 #[derive(Debug)]
 pub struct PeerSweep {
     /// What it took.
@@ -111,7 +112,7 @@ pub fn masscan(lab: &DirectLab, far: &ResponderProcess, target: &str) -> Result<
     swept(lab, &program, &args, &output).map(Some)
 }
 
-/// Why a peer has no number.
+/// Why a peer was not measured.
 #[must_use]
 pub fn why_absent(lab: &DirectLab, name: &str) -> &'static str {
     match find(name) {
@@ -156,7 +157,7 @@ pub fn libsnmp(lab: &DirectLab) -> Result<Option<PathBuf>> {
     Ok(Some(program))
 }
 
-/// How a peer asks for the same objects.
+/// The request with which a peer fetches the same objects as Quire.
 #[derive(Debug, Clone)]
 pub struct PeerRequest {
     /// How many objects the answer brings.
@@ -181,7 +182,7 @@ impl PeerRequest {
         PeerRequest { objects, names, repeats: usual.bulk.then_some(usual.repeats) }
     }
 
-    /// For the table.
+    /// Its name in the table.
     #[must_use]
     pub fn label(&self) -> &'static str {
         if self.repeats.is_some() { "quire's own GETBULK" } else { "GET" }

@@ -1,6 +1,8 @@
-//! Reading the same objects of many devices: CPU seconds a read, beside a C program with net-snmp's library, the
-//! sessions of the crate snmp2 and a Prometheus exporter. The peers ask for the very objects that Quire's usual repeated
-//! read brings, by the devices' word: once by GET, as they would, and once by Quire's own GETBULK.
+//! Read benchmark: CPU time per read when the same objects are read from many devices.
+//!
+//! The peers are a C program on net-snmp's library, sessions of the crate snmp2, and a Prometheus exporter.
+//! They fetch exactly the objects that Quire's usual repeated read returns, as recorded by the devices: once
+//! by GET, as they normally would, and once by Quire's own GETBULK.
 
 use super::peers::{self, Exporter, PeerRequest};
 use super::{BenchRow, goal, number, with_commas};
@@ -15,7 +17,7 @@ const DEVICES: u32 = 1_000;
 const ROUNDS: u32 = 24;
 /// Supplies that make the repeated read 25 objects.
 const SUPPLIES: usize = 21;
-/// In flight at once, over a bad line, and how often.
+/// Concurrent reads over the slow, lossy link.
 const LOSSY_IN_FLIGHT: u32 = 50_000;
 const LOSSY_ROUNDS: u32 = 3;
 
@@ -25,7 +27,7 @@ pub fn dense(devices: u32, supplies: usize) -> ResponderSpec {
     ResponderSpec { every: 1, devices, supplies, ..super::sweep::sparse(1 << 17, 0, 0) }
 }
 
-/// What one engine took for its reads.
+/// The cost of one engine's reads.
 #[derive(Debug, Clone)]
 pub struct ReadCost {
     /// Microseconds of CPU a read.
@@ -53,7 +55,7 @@ impl ReadCost {
         })
     }
 
-    /// For the table.
+    /// Its text in the table.
     #[must_use]
     pub fn describe(&self) -> String {
         let failed = if self.failed > 0.0 { format!(", {:.0} failed", self.failed) } else { String::new() };

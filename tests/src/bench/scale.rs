@@ -1,5 +1,6 @@
-//! The planner and the state machine beyond this machine: 100 nodes, 100,000 segments, a million devices. In one process
-//! and in memory: what the decisions cost, without disk and network.
+//! Benchmark of the planner and the state machine with 100 nodes, 100,000 segments and a million devices.
+//!
+//! It runs in one process and in memory, so it measures the cost of the decisions without disk or network.
 
 use super::{BenchRow, goal, measure::own_memory, with_commas};
 use anyhow::{Context, Result, ensure};
@@ -25,7 +26,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
-/// How large.
+/// The size of the simulated cluster.
 #[derive(Debug, Clone, Copy)]
 pub struct ScaleSize {
     /// In ten zones.
@@ -182,7 +183,7 @@ fn spread(view: &PlanView) -> f64 {
     loads.values().map(of).fold(0.0, f64::max)
 }
 
-/// Tables in memory and the entries that they have seen.
+/// In-memory tables and the index of the last applied entry.
 struct MemoryStateMachine {
     tables: MemoryTables,
     index: u64,

@@ -1,6 +1,9 @@
-//! A million devices in a node's own store: real Raft, log, fsync, state machine and snapshots, without network to devices.
-//! What the collector would propose is proposed, in batches of its size; what the Web Admin would acknowledge is
-//! acknowledged. Everything is in this process, so its memory is that of all nodes in it, and of the making of readings.
+//! Storage benchmark: a million devices in a node's own store, with real Raft, log, fsync, state machine and
+//! snapshots.
+//!
+//! There is no traffic to devices. The benchmark proposes what the collector would, in batches of the same
+//! size, and acknowledges what the Web Admin would. Everything runs in this process, so the memory figures
+//! include all its nodes and the generation of readings.
 
 use super::measure::{own_cpu, own_memory, reset_peak_memory};
 use super::{BenchRow, goal, with_commas};
@@ -27,9 +30,9 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tempfile::TempDir;
 
-/// Of one node's store.
+/// Devices in the run with one node.
 pub const SINGLE_NODE_DEVICES: u32 = 1_000_000;
-/// Of three replicas.
+/// Devices in the run with three replicas.
 pub const REPLICATED_DEVICES: u32 = 200_000;
 
 /// Observations in one entry, as the collector sends them.
@@ -39,7 +42,7 @@ const COLLECTORS: u32 = 8;
 /// Devices of a unit, a /24.
 const DEVICES_PER_UNIT: u32 = 250;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// For a snapshot, or for entries that were not purged, to arrive.
+/// Timeout for a snapshot, or for the unpurged entries, to arrive.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// All rows.

@@ -1,4 +1,4 @@
-//! The sweep of a /16 beside those who do nothing else.
+//! Sweep benchmark: a /16, compared with the dedicated scanners zmap, onesixtyone and masscan.
 
 use super::peers::{self, PeerSweep};
 use super::{BenchRow, discover, goal, median, number, with_commas};
@@ -14,7 +14,7 @@ const RESPONDERS: u32 = 1_024;
 const DELAY: u64 = 20;
 /// Of 1,000 packets so many are lost, each way.
 const LOSS: u32 = 20;
-/// What one credential costs: the version is known, as in every cluster that has swept before.
+/// Options that measure one credential: the SNMP version is known, as in every cluster that has swept before.
 const ONE_CREDENTIAL_ARGS: [&str; 5] = ["--rate", "0", "--no-read", "--v2c", "--timeout"];
 /// The longest that the last question waits: 25 round trips. The others cannot be told less than a second.
 const WAIT: &str = "500ms";
@@ -37,7 +37,7 @@ pub fn sparse(addresses: u32, delay: u64, loss: u32) -> ResponderSpec {
     }
 }
 
-/// One sweep: addresses a second over the whole run, found, CPU seconds, packets.
+/// One sweep: addresses a second over the whole run, share of devices found, CPU seconds and packets.
 #[derive(Debug, Clone, Copy)]
 pub struct SweepMeasurement {
     /// Addresses a second, program start and end included.
@@ -85,7 +85,7 @@ pub fn quire(lab: &DirectLab, far: &ResponderProcess, prefix: u8, more: &[&str])
     })
 }
 
-/// The middle of several runs, number by number.
+/// The median of several runs, field by field.
 fn median_of(paces: &[SweepMeasurement]) -> SweepMeasurement {
     let of = |take: fn(&SweepMeasurement) -> f64| median(paces.iter().map(take).collect());
     SweepMeasurement {

@@ -1,5 +1,7 @@
-//! `quire-accidents`, behind `make accidents`: a cluster of real processes in network namespaces, broken by a seeded
-//! schedule for as long as it is told, and what must hold of it.
+//! `quire-accidents`, the program behind `make accidents`.
+//!
+//! It injects a seeded schedule of faults into a cluster of real processes in network namespaces for a given
+//! time, and checks the invariants.
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;

@@ -1,5 +1,7 @@
-//! `quire-bench`, behind `make bench`: what the programs do, measured from outside on simulated devices beside peers of
-//! the distribution, in one table. Numbers of a debug build or a busy machine are marked so.
+//! `quire-bench`, the program behind `make bench`.
+//!
+//! It measures the real programs from outside against simulated devices, compares them with tools from the
+//! distribution, and prints one table. The output flags a debug build and gives the machine's load.
 
 use anyhow::{Context, Result};
 use clap::{Parser, ValueEnum};

@@ -1,8 +1,10 @@
-//! `quire-demo`, behind `make demo`: a whole cluster on this machine's loopback addresses. Simulated printers,
-//! three nodes, a Web Admin; enrolled, searching, and gone without a trace on Ctrl-C.
+//! `quire-demo`, the program behind `make demo`: a whole cluster on this machine's loopback addresses.
 //!
-//! It must need no root, touch nothing outside 127.0.0.0/8 and its own temporary directory, and leave no
-//! process behind however it ends.
+//! It starts simulated printers, three nodes and a Web Admin, enrols the cluster and starts discovery. Ctrl-C
+//! removes everything.
+//!
+//! It must not need root, must touch nothing outside 127.0.0.0/8 and its own temporary directory, and must
+//! leave no process behind however it ends.
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
@@ -16,9 +18,9 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Between two looks at the cluster.
+/// Interval between two polls of the cluster.
 const LOOK: Duration = Duration::from_millis(500);
-/// Between two lines where no bar can be drawn.
+/// Interval between two progress lines where no bar can be drawn.
 const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];

@@ -1,7 +1,9 @@
-//! `quire-failover`: how long a cluster of real processes is without a leader, a link and owners when one of its
-//! nodes dies, falls silent, is cut off or is asked to go, and what an upgrade node by node costs. Prints min, half and
-//! 99 of 100 for each step, and how many elections there were that nobody asked for. Numbers of a debug build or a busy
-//! machine are marked so.
+//! `quire-failover`: fail-over times of a cluster of real processes.
+//!
+//! It measures how long the cluster has no leader, no upstream link and no unit owners after a node is
+//! killed, frozen, partitioned or stopped, and what a rolling upgrade costs. It prints minimum, median, 99th
+//! percentile and maximum for each step, or the number of spurious elections. The output flags a debug build
+//! and gives the machine's load.
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Parser, ValueEnum};
@@ -21,7 +23,7 @@ use std::time::{Duration, Instant};
 
 /// The cluster.
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
-/// Between two looks at the survivors.
+/// Interval between two polls of the survivors.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What happens to the node.

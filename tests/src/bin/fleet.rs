@@ -1,5 +1,5 @@
-//! `quire-fleet`: simulated printers and other SNMP devices on loopback addresses, for tests and demos. Answers until
-//! SIGTERM or SIGINT.
+//! `quire-fleet`: simulated printers and other SNMP devices on loopback addresses, for tests and demos. Runs
+//! until SIGTERM or SIGINT.
 
 use anyhow::{Context, Result};
 use clap::Parser;

@@ -1,6 +1,7 @@
-//! `quire-reader`: reads many devices again and again and says what it cost, as one JSON object: with the node's own
-//! engine and reader, with the sessions of the crate snmp2, or by asking a Prometheus exporter. For `quire-bench`,
-//! which gives all of them the same devices and the same objects.
+//! `quire-reader`: load generator that reads many devices repeatedly and prints the cost as one JSON object.
+//!
+//! It reads with the node's own engine and reader, with sessions of the crate snmp2, or through a Prometheus
+//! exporter. `quire-bench` gives all three the same devices and objects.
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, ValueEnum};

@@ -1,5 +1,7 @@
-//! `quire-responder`: a network of simulated devices behind one socket, for benchmarks and for evidence of
-//! politeness. `quire_tests::lab` starts it and asks by SIGUSR1 what it saw. Answers until SIGTERM or SIGINT.
+//! `quire-responder`: a network of simulated devices behind one socket, for benchmarks and rate limit tests.
+//!
+//! `quire_tests::lab` starts it, and sends SIGUSR1 to make it write its statistics. Runs until SIGTERM or
+//! SIGINT.
 
 use anyhow::{Context, Result};
 use clap::Parser;
@@ -16,7 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 #[derive(Debug, Parser)]
 #[command(name = "quire-responder", version)]
 struct Options {
-    /// What it is made of: `quire_tests::responder::Spec` as JSON.
+    /// What it is made of: `quire_tests::responder::ResponderSpec` as JSON.
     spec: String,
     /// Where to write what came and went, as JSON.
     seen: PathBuf,

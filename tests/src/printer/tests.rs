@@ -1,4 +1,4 @@
-//! Tests of [`super`].
+//! Tests of the simulated SNMP agent: walks, error responses, size limits, faults and seeding.
 
 use super::*;
 use crate::models::{OTHERS, PRINTERS};

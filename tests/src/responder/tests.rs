@@ -1,3 +1,5 @@
+//! Tests of the network responder: source addresses, traffic statistics and seeded loss.
+
 use super::*;
 use crate::ber::{self, V2C};
 use crate::process::{free_udp_port, wait};

@@ -1,12 +1,13 @@
-//! What a printer really printed, and what a report may say of it.
+//! Ground truth for the billing test: what a printer really printed, and what a report may say about it.
 //!
-//! Pages are booked when they are read. So the word on a month follows, to the page, from what had been printed by the last
-//! reading of that month and by the last one before it: what is printed between the last reading of a month and the first one
-//! of the next belongs to the next.
+//! Pages are booked when they are read. A month's usage is therefore exactly the difference between what had
+//! been printed at its last reading and at the last reading before it. Pages printed between a month's last
+//! reading and the next month's first belong to the next month.
 //!
-//! It is a range only where the rules say that nobody can know (`docs/identity.md`, Counters): around a counter that started
-//! over, up to the reading that confirms it. What was printed between the two readings around it may be lost, and nothing else.
-//! Of what a used board brings along, those pages alone may be billed that pass for printed ones.
+//! The expected value is a range only where the rules say that it cannot be known (`docs/identity.md`,
+//! Counters): around a counter reset, up to the reading that confirms it. The pages printed between the two
+//! readings around the reset may be lost, and no others. Of the count that a used board brings along, only
+//! the pages that cannot be told from printed ones may be billed.
 
 use quire_proto::id::Millis;
 use quire_proto::reading::Counters;
@@ -15,7 +16,7 @@ pub(crate) const HOUR: u64 = 3_600_000;
 pub(crate) const DAY: u64 = 24 * HOUR;
 
 pub(crate) const COUNTERS: [&str; 7] = ["total", "colour", "mono", "prints", "copies", "faxes", "scans"];
-/// Of each of [`COUNTERS`].
+/// One value for each of [`COUNTERS`].
 pub(crate) type PageCounts = [u64; COUNTERS.len()];
 
 /// Of each of [`COUNTERS`], as far as they are told.
@@ -24,7 +25,7 @@ pub(crate) fn each(counters: &Counters) -> [Option<u64>; COUNTERS.len()] {
     [*total, *color, *mono, *prints, *copies, *faxes, *scans]
 }
 
-/// A reading as a node made it.
+/// A reading as a node took it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LedgerReading {
     pub(crate) at_ms: u64,
@@ -83,7 +84,7 @@ pub(crate) struct Ledger {
     events: Vec<(u64, String)>,
 }
 
-/// A reading that the Web Admin has, and that tells a counter.
+/// A reading that reached the Web Admin and has a value for the counter.
 struct DeliveredReading<'l> {
     at_ms: u64,
     printed: u64,
@@ -108,7 +109,8 @@ impl Ledger {
         self.events.push((at_ms, what.into()));
     }
 
-    /// The counters start over, and tell so much that nobody printed here as if somebody had.
+    /// Records a counter reset. `brought` is the count that looks like printed pages although this printer
+    /// did not print them.
     pub(crate) fn note_reset(&mut self, at_ms: u64, what: String, brought: PageCounts) {
         self.breaks.push(CounterReset { at_ms, brought });
         self.event(at_ms, what);
@@ -164,7 +166,7 @@ impl Ledger {
         told
     }
 
-    /// The least and the most that a report may say of a counter for each of the periods between these times.
+    /// The minimum and maximum that a report may show for a counter, for each period between these times.
     pub(crate) fn expected_range(&self, counter: usize, ends: &[u64]) -> Vec<(u64, u64)> {
         let told = self.told(counter);
         let Some(met_ms) = told.iter().find(|one| !one.late).map(|one| one.at_ms) else {

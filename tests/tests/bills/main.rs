@@ -1,14 +1,16 @@
-//! The billed pages are the printed pages. Printers live for months of virtual time, each with a ledger of what it really
-//! printed. What nodes read of them goes through the cluster's own state machine, outbox and window and the Web Admin's own
-//! intake into a database; at the end its report says of each printer and month what the ledger says.
+//! Randomised billing test: the billed pages must equal the printed pages.
 //!
-//! Months of UTC it works out: each must say what was printed in it. The site's own months end at midnight in New York. Those are
-//! billed once they are final, and never change again. What came too late for that moves to the next one, and all together come to
-//! what was printed.
+//! Printers run for months of virtual time, each with a ledger of what it really printed. Their readings go
+//! through the cluster's real state machine, outbox and window, and through the Web Admin's real intake into
+//! a database. At the end, the usage report must agree with the ledger for each printer and month.
 //!
-//! Everything follows from a seed, which is printed: `QUIRE_SEED=N` replays a run, `QUIRE_ROUNDS=N` adds those of the next
-//! seeds. A run in which too little happened counts as not run. Printers, networks, spools and operators are simulated; Raft is
-//! left to `make sim`.
+//! Months in UTC are computed on demand, and each must show what was printed in it. The site's own months end
+//! at midnight in New York. Those are billed once they are final, and never change again. Pages that arrive
+//! too late move to the next month, and all months together add up to what was printed.
+//!
+//! Everything follows from a seed, which is printed. `QUIRE_SEED=N` replays a run, and `QUIRE_ROUNDS=N` runs
+//! N consecutive seeds. A run in which too little happened counts as not run. Printers, networks, spools and
+//! operators are simulated; Raft is left to `make sim`.
 
 #![allow(
     clippy::print_stderr,
@@ -34,7 +36,7 @@ use world::{BILLS, BillingScenario, midnight};
 
 const SEED: u64 = 1;
 
-/// What must have happened in the end, and how often at the least.
+/// The events that must have occurred by the end, each with its minimum count.
 const REQUIRED_EVENTS: [(&str, u32); 26] = [
     ("days off", 10),
     ("starting printers", 10),
@@ -64,7 +66,7 @@ const REQUIRED_EVENTS: [(&str, u32); 26] = [
     ("pages that came when their month was final", 1),
 ];
 
-/// Lines that the story of a printer may have.
+/// Maximum number of lines of a printer's history in a failure message.
 const MAX_STORY_LINES: usize = 60;
 
 #[tokio::test]
@@ -115,7 +117,7 @@ struct Report {
     whole: Lines,
 }
 
-/// A printer of which the report is wrong in a month.
+/// A printer and month for which the report is wrong.
 struct Mismatch {
     printer: usize,
     month: usize,

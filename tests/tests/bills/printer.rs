@@ -1,4 +1,4 @@
-//! A printer: what it prints, what becomes of its counters, and what it answers.
+//! Printer model of the billing test: what it prints, what happens to its counters, and what it reports.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,7 +10,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::ledger::{DAY, HOUR, Ledger, PageCounts};
 
-/// All that is left to chance comes from one seed.
+/// The source of all randomness in a run.
 #[derive(Debug)]
 pub(crate) struct SeededRng(StdRng);
 
@@ -28,7 +28,7 @@ impl SeededRng {
     }
 }
 
-/// How often something happened.
+/// How often each kind of event occurred.
 #[derive(Debug, Default)]
 pub(crate) struct EventCounts(pub(crate) BTreeMap<&'static str, u32>);
 
@@ -38,7 +38,7 @@ impl EventCounts {
     }
 }
 
-/// What can become of a printer by itself.
+/// What can happen to a printer without an operator's action.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum PrinterIncident {
     /// It is off for days.
@@ -60,7 +60,7 @@ pub(crate) enum PrinterIncident {
 /// Less than a jump (`docs/identity.md`, Counters), with a few pages of each kind.
 const NEAR: PageCounts = [5_000, 1_000, 4_000, 3_000, 1_900, 100, 500];
 
-/// What an answer lacks.
+/// What is missing or wrong in a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AnswerDefect {
     /// It starts, and tells 0 of everything.
@@ -190,7 +190,7 @@ impl BilledPrinter {
         self.off_until_ms = self.off_until_ms.max(until_ms);
     }
 
-    /// Lives through an hour.
+    /// Simulates one hour.
     pub(crate) fn advance_hour(&mut self, now_ms: u64, chance: &mut SeededRng, happened: &mut EventCounts) {
         if !self.is_on(now_ms) || self.homes.is_empty() {
             return;

@@ -1,5 +1,7 @@
-//! A cluster of two nodes without Raft, sockets and disks: its real state machine over tables in memory, its real outbox and
-//! window, and the real intake of a Web Admin at the other end.
+//! A two-node cluster without Raft, sockets or disks.
+//!
+//! It runs the real state machine on in-memory tables and the real outbox and window, against the real intake
+//! of a Web Admin.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,10 +36,10 @@ const NAME: &str = "acme";
 const CLUSTER: [u8; 16] = [7; 16];
 /// Each node has one, as long as it is heard.
 const UNITS: [&str; 2] = ["10.0.1.0/24", "10.0.2.0/24"];
-/// Devices are read so often.
+/// Interval between two reads of a device.
 pub(crate) const READ_INTERVAL: u64 = 12 * HOUR;
 
-/// Which printer, and which of its sightings.
+/// The index of a printer, and of a reading in its ledger.
 pub(crate) type ReadingIndex = (usize, usize);
 
 /// A device as a node knows it, with the epoch under which it reads it.
@@ -266,7 +268,7 @@ impl InMemorySite {
         });
     }
 
-    /// Nodes that are heard hand in what they have, some of them twice.
+    /// Commits the spools of the connected nodes, some of them twice.
     pub(crate) fn commit_spools(&mut self, now_ms: u64, twice: bool, happened: &mut EventCounts) {
         for n in 0..self.state.nodes.len() {
             let node = &mut self.state.nodes[n];
@@ -287,8 +289,8 @@ impl InMemorySite {
         }
     }
 
-    /// The leader sends what waits for the Web Admin; answers which readings arrived. With `breaks` another node leads before
-    /// anybody heard that the first batch did.
+    /// Sends the leader's outbox to the Web Admin; returns which readings arrived. With `breaks`, the leader
+    /// changes before the first batch is acknowledged.
     pub(crate) async fn upload(
         &mut self,
         now_ms: u64,
@@ -350,12 +352,12 @@ impl InMemorySite {
         Some(self.made[&(row.at_ms, row.node, row.address)])
     }
 
-    /// Keeps all as it is now, for [`Site::put_back`] or [`Site::restore`].
+    /// Saves the current state, for [`InMemorySite::roll_back`] or [`InMemorySite::restore`].
     pub(crate) fn keep_copy(&mut self) {
         self.copy = Some(self.state.clone());
     }
 
-    /// All machines are put back to their copies, and know nothing of it.
+    /// Rolls all machines back to the saved state, without their noticing.
     pub(crate) fn roll_back(&mut self) {
         self.state = self.copy.take().unwrap();
     }
@@ -405,7 +407,7 @@ fn host(address: &str) -> u64 {
     address.rsplit(['.', ':']).nth(1).and_then(|octet| octet.parse().ok()).unwrap()
 }
 
-/// As the node's collector does before it reports a reading (`Tools::complete`).
+/// As the node's collector does before it reports a reading (`TaskContext::complete_reading`).
 fn leave_out(reading: &mut Reading, device: &DeviceRow) {
     let former = convert::decode(&device.reading).unwrap().facts;
     let (before, now) = (DeviceEvidence::new(&former, "", ""), DeviceEvidence::new(&reading.facts, "", ""));

@@ -1,5 +1,7 @@
-//! Four months of a site: printers with fates of their own, nodes that are cut off, machines that are put back to earlier days,
-//! and operators who move, hide, merge and split.
+//! Scenario of the billing test: four months of one site.
+//!
+//! Printers have incidents, nodes are partitioned, machines are rolled back to earlier days, and operators
+//! move, hide, merge and split devices.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -28,7 +30,7 @@ pub(crate) fn midnight(day: &str, zone: &TimeZone) -> u64 {
     u64::try_from(midnight.timestamp().as_millisecond()).unwrap()
 }
 
-/// What is done to printers and nodes.
+/// An action on printers or nodes.
 enum ScenarioStep {
     /// A printer answers at these addresses from now on.
     Move(usize, Vec<String>),
@@ -216,7 +218,7 @@ impl BillingScenario {
         self.settle(n, 1);
     }
 
-    /// Lives until then. The Web Admin has all readings at the end.
+    /// Simulates until this time. Afterwards the Web Admin has all readings.
     pub(crate) async fn run_until(&mut self, until_ms: u64) {
         while self.now_ms < until_ms {
             let now_ms = self.now_ms;

@@ -1,5 +1,8 @@
-//! Real processes in network namespaces: one round of every accident, and an upgrade under load. What must hold is
-//! checked on the recorded history.
+//! Fault injection with real processes in network namespaces: one round of every accident, and a rolling
+//! upgrade under load.
+//!
+//! The invariants are checked on the recorded history. Without root or network namespaces, each test is
+//! skipped.
 
 use quire_tests::accidents::{AccidentOptions, run, upgrade};
 use quire_tests::process::print_stderr;

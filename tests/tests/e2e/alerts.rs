@@ -1,5 +1,7 @@
-//! Alerts end to end: toner runs low on a simulated printer, the leader dies, the toner is replaced; people on site, a
-//! webhook and the Web Admin each hear of one alert that is raised and cleared.
+//! End-to-end test of alerts.
+//!
+//! Toner runs low on a simulated printer, the leader dies, and the toner is replaced. The operator on site, a
+//! webhook and the Web Admin each see one alert that is raised and then cleared.
 
 use anyhow::{Context, Result, ensure};
 use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};
@@ -12,10 +14,10 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// For a sweep of 16 addresses with its retries, on a busy machine.
+/// Timeout for a sweep of 16 addresses with its retries, on a busy machine.
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What a webhook was sent: idempotency key and body.
+/// The requests that a webhook received: idempotency key and body.
 type WebhookCalls = Arc<Mutex<Vec<(String, Value)>>>;
 
 /// Listens on loopback, and says yes to everything.
@@ -127,7 +129,7 @@ fn mistakes_are_named(cluster: &TestCluster, text: &str) -> Result<()> {
     Ok(())
 }
 
-/// The one alert, once it is in this state and its webhook was told so.
+/// Returns the only alert once it is in this state and its webhook has been notified.
 fn await_notified(cluster: &TestCluster, state: &str) -> Result<Value> {
     let mut alerts = cluster.list(&["alerts"])?;
     ensure!(alerts.len() == 1 && alerts[0]["state"] == state, "{alerts:?}");

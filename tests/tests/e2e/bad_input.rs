@@ -1,4 +1,7 @@
-//! What people and networks get wrong: each gets a clear answer and changes nothing.
+//! Tests of invalid input: arguments, environment variables, settings, join tokens, data directories and
+//! network packets.
+//!
+//! Each mistake must get a clear error and change nothing.
 
 use anyhow::{Context, Result, ensure};
 use quire_tests::cluster::{

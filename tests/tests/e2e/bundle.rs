@@ -1,5 +1,7 @@
-//! Support bundles, on site and by the Web Admin, and the other jobs of the Web Admin, end to end. Secrets are put
-//! everywhere, and none of them may be in a bundle, in what the tables keep, or in a log.
+//! End-to-end test of support bundles, made on site and through the Web Admin, and of the Web Admin's other
+//! jobs.
+//!
+//! The test plants secrets everywhere. None of them may appear in a bundle, in the stored tables or in a log.
 
 use anyhow::{Context, Result, ensure};
 use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster};
@@ -45,7 +47,7 @@ fn holds(bytes: &[u8], what: &[u8]) -> bool {
     bytes.windows(what.len()).any(|window| window == what)
 }
 
-/// A secret, as it is and as files and texts write octets.
+/// Fails if the secret occurs, either raw or in an encoding that files and texts use for bytes.
 fn ensure_absent(bytes: &[u8], place: &str, secret: &[u8]) -> Result<()> {
     let forms = [
         secret.to_vec(),

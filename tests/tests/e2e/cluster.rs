@@ -1,5 +1,7 @@
-//! The main job, end to end: three real nodes find a simulated fleet, lose their leader to `kill -9` in the
-//! middle of a sweep, and the Web Admin still has every reading exactly once.
+//! End-to-end test of the main use case.
+//!
+//! Three real nodes discover a simulated fleet and lose their leader to `kill -9` in the middle of a sweep.
+//! The Web Admin must still have every reading exactly once.
 
 use anyhow::{Context, Result, bail, ensure};
 use quire_tests::cluster::{ParsedStatus, TRANSITION_TIMEOUT, TestCluster, settings};
@@ -10,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-/// For a sweep of 2,048 addresses at 500 packets a second with its retries, on a busy machine.
+/// Timeout for a sweep of 2,048 addresses at 500 packets a second with its retries, on a busy machine.
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[test]

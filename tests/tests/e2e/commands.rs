@@ -1,4 +1,4 @@
-//! What commands say to somebody who types them for the first time.
+//! Tests of the command line's messages: each must tell a first-time user what happened and what to do next.
 
 use anyhow::{Context, Result, ensure};
 use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};
@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-/// For a sweep of two /24, on a busy machine.
+/// Timeout for a sweep of two /24 networks, on a busy machine.
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn says(output: CommandOutput, wanted: &[&str]) -> Result<String> {

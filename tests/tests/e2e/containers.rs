@@ -1,9 +1,10 @@
-//! The cluster of `docker-compose.yml`, for real: images are built, three nodes on two routed networks form a cluster
-//! and enrol, devices reach the Web Admin, and the leader's container is killed.
+//! End-to-end test of the cluster in `docker-compose.yml`.
 //!
-//! Runs where a Docker engine answers; elsewhere it says in one line that it was left out.
-//! It must leave nothing behind but the base image, must never fetch from an image registry, and never use a
-//! network that leads out.
+//! The images are built, and three nodes on two routed networks form a cluster and enrol. Devices reach the
+//! Web Admin, and then the leader's container is killed.
+//!
+//! The test is skipped where no Docker engine answers. It must leave nothing behind but the base image, must
+//! never pull from an image registry, and must never use a network with a route out.
 
 use anyhow::{Context, Result, bail, ensure};
 use quire_test_support::{Need, skip};

@@ -1,5 +1,5 @@
-//! `quire-demo` as a person meets it: it finds its printers, ends cleanly however it is ended, and says which
-//! port is in its way.
+//! Tests of `quire-demo` from the user's side. It finds its printers, cleans up however it is ended, and
+//! names a port that is in use.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;

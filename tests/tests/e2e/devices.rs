@@ -1,5 +1,6 @@
-//! Who is who, end to end: what an operator merges, types and takes back on site is what the Web Admin shows, and
-//! every reading is there exactly once.
+//! End-to-end test of the operator's decisions on device identity.
+//!
+//! The Web Admin must show the merges, overrides and undos made on site, and have every reading exactly once.
 
 use anyhow::{Context, Result, ensure};
 use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};
@@ -10,10 +11,10 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-/// For a sweep of 16 addresses with its retries, on a busy machine.
+/// Timeout for a sweep of 16 addresses with its retries, on a busy machine.
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Of a unit of 16 addresses that nobody measured, milliseconds a day.
+/// Estimated cost of an unmeasured unit of 16 addresses, in milliseconds a day.
 const DEFAULT_UNIT_COST: u64 = 16 * 9;
 
 #[test]

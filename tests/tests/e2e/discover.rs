@@ -1,4 +1,4 @@
-//! `quire discover` with no cluster at all, against simulated devices whose truth is known.
+//! Tests of `quire discover` without a cluster, against simulated devices with known ground truth.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;

@@ -1,4 +1,4 @@
-//! `quire doctor` on real nodes: healthy, with a dead member, and stopped.
+//! Test of `quire doctor` on real nodes: a healthy cluster, one with a dead member, and a stopped node.
 
 use anyhow::{Context, Result, ensure};
 use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};

@@ -1,5 +1,7 @@
-//! Devices that fall silent in a running cluster leave the reports, on site and upstream, and come back with their ids
-//! when they answer again.
+//! End-to-end test of device expiry.
+//!
+//! Devices that stop responding in a running cluster leave the reports, on site and in the Web Admin. When
+//! they respond again, they return with the same ids.
 
 use anyhow::{Result, ensure};
 use quire_tests::cluster::{TestCluster, settings};
@@ -13,7 +15,7 @@ use std::time::Duration;
 /// How long a device may be silent here: the shortest that settings take. Read every 10 s, so a few reads may be late.
 const EXPIRE_AFTER: &str = "60s";
 
-/// For a sweep, and for a device to expire, on a busy machine.
+/// Timeout for a sweep, and for a device to expire, on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
 fn ids(rows: &[Value]) -> BTreeSet<String> {

@@ -1,5 +1,8 @@
-//! net-snmp's `snmpd` and snmpsim as foreign peers: v2c, v3 with the right and with wrong credentials. A server that
-//! answers is a responder, never a device.
+//! Interoperability tests against net-snmp's `snmpd` and snmpsim: v2c, and v3 with correct and wrong
+//! credentials.
+//!
+//! A server that answers counts as a responder, never as a device. A test is skipped if its agent is not
+//! installed.
 
 use anyhow::{Context, Result};
 use quire_test_support::{Need, skip};

@@ -1,4 +1,7 @@
-//! Hop discovery in a lab of network namespaces with real kernels and net-snmp on the routers. No way leads out of it.
+//! Tests of hop discovery in a routed lab of network namespaces, with real kernel routing and net-snmp on the
+//! routers.
+//!
+//! The lab has no route out. A test is skipped without root, or if a tool that it needs is not installed.
 
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};

@@ -1,5 +1,7 @@
-//! Data directories that were put back from a copy or run twice: each is refused by name, never votes, and
-//! the others go on.
+//! Tests of rollback and clone detection.
+//!
+//! A node whose data directory was restored from a copy, or runs twice, is refused with the reason and never
+//! votes. The other nodes continue.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;

@@ -1,4 +1,7 @@
-//! IPv6 without a network of it: a simulated printer behind `::1`, named as people name it.
+//! Tests of IPv6 without an IPv6 network: a simulated printer behind a relay on `::1`, addressed as an
+//! operator would write it.
+//!
+//! The test that needs the relay is skipped if the machine has no IPv6.
 
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};

@@ -1,4 +1,5 @@
-//! A large network over a bad line: 65,536 addresses, of which 1,024 answer, after 20 ms and with 2 % loss each way.
+//! Discovery test on a large, lossy network: 65,536 addresses, of which 1,024 respond, with 20 ms of delay
+//! and 2 % loss in each direction.
 
 use anyhow::{Context, Result, ensure};
 use quire_tests::bench::{discover, sweep::sparse};

@@ -1,4 +1,5 @@
-//! Nodes that go on purpose: the leader hands over before it is drained or stopped, a removed node stops by itself.
+//! Tests of planned node departures. The leader hands over before it is drained or stopped, and a removed
+//! node stops by itself.
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;

@@ -1,5 +1,8 @@
-//! Printers that answer IPP alone: a real CUPS whose queues hang on the node, and `ippeveprinter` on the network. Each
-//! stands in a directory, on a socket or in a network of its own; nothing of the machine's is touched.
+//! Tests of printers that speak only IPP: a real CUPS with queues attached to the node, and `ippeveprinter`
+//! on the network.
+//!
+//! Each has its own directory, socket or network namespace, so nothing of the host's is touched. A test is
+//! skipped without root or the programs that it needs.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -82,7 +85,8 @@ impl Cupsd {
     }
 }
 
-/// The kernel's list of buses with one printer on USB, in a directory: seen by a program in a mount namespace of its own.
+/// Replaces the kernel's list of buses, in the program's own mount namespace, with a directory that has one
+/// USB printer.
 const BIND_BUS_SCRIPT: &str = r#"mount --bind "$1" /sys/bus; shift; exec "$@""#;
 
 fn plugged_in(folder: &Path) -> Result<PathBuf> {

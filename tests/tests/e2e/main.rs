@@ -1,4 +1,8 @@
-//! End-to-end tests.
+//! End-to-end tests of the real programs, one module for each subject.
+//!
+//! The tests start `quire` and `quire-admin` through the harness in `quire_tests`, against simulated devices
+//! or third-party SNMP agents. A test is skipped if it needs root, the recordings or a tool that this machine
+//! lacks.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 

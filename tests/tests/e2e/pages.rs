@@ -1,5 +1,7 @@
-//! A profile that wants a page with JavaScript, on a device whose node has no Chromium: a node that has it shows the page,
-//! and the reading stays its owner's.
+//! End-to-end test of remote page rendering.
+//!
+//! A profile needs a page with JavaScript from a device whose node has no Chromium. Another node renders the
+//! page, and the reading still belongs to the owner. The test is skipped without Chromium or `setpriv`.
 
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};
@@ -12,7 +14,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
-/// For a sweep and a few reads, and Chromium's first start on a busy machine.
+/// Timeout for a sweep, a few reads and Chromium's first start, on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Only a browser shows the number.

@@ -1,5 +1,7 @@
-//! The certificate of a device's web server: pinned when it is met first, kept through the death of its node, and
-//! forgotten on the operator's word alone. The server is OpenSSL's.
+//! End-to-end test of certificate pinning for a device's web server.
+//!
+//! The certificate is pinned on first contact. The pin survives the death of the node, and only the operator
+//! can reset it. The server is OpenSSL's; without `openssl` the test is skipped.
 
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};
@@ -10,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// For a sweep and a few reads, on a busy machine.
+/// Timeout for a sweep and a few reads, on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 const OPENSSL: &str = "/usr/bin/openssl";

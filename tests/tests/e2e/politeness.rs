@@ -1,5 +1,7 @@
-//! What devices see of Quire as it is out of the box: at most 500 packets a second of a zone, three nodes together, and
-//! never more than one question in flight to a device. By the devices' own count and the kernel's times of arrival.
+//! Tests of the default limits on traffic to devices.
+//!
+//! A zone gets at most 500 packets a second, from three nodes together, and a device never has more than one
+//! request in flight. The evidence is the devices' own counts and the kernel's arrival times.
 
 use anyhow::{Context as _, Result, ensure};
 use quire_tests::bench::gentle::{self, BURST, CEILING};

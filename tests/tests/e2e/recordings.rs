@@ -1,5 +1,7 @@
-//! Real devices, as far as their answers were recorded: snmpsim serves each recording on its own address,
-//! `quire discover` reads them, and `expected.json` says what should have been found.
+//! Test against recordings of real devices.
+//!
+//! snmpsim serves each recording on its own address, `quire discover` reads them, and the results are
+//! compared with `expected.json`. The test is skipped without the recordings or snmpsim.
 
 use anyhow::{Context, Result, ensure};
 use quire_tests::cluster::Programs;
@@ -11,10 +13,10 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-/// snmpsim answers some hundred questions a second in all.
+/// Timeout for reading all recordings: snmpsim answers some hundred requests a second in total.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// (recording, field, why): differences that are known and meant. A row that no longer differs fails too.
+/// (recording, field, reason) of the intended differences. A row that no longer differs also fails the test.
 const KNOWN_DIFFERENCES: &[(&str, &str, &str)] = &[];
 
 #[test]

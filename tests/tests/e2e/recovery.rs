@@ -1,7 +1,10 @@
-//! When Raft has no way back: a quorum that is gone for good, and a cluster that exists in a backup alone. Either
-//! goes on with what one node knows, and the Web Admin still has every reading exactly once. So it does where the machine
-//! of a lone node is put back to a snapshot. What a node does while its quorum is away for some time only. And what becomes
-//! of a site whose Web Admin is lost.
+//! End-to-end tests of disaster recovery.
+//!
+//! After a permanent loss of quorum, or a restore from a backup, the cluster continues from one node's state,
+//! and the Web Admin still has every reading exactly once. The same holds when the machine of a single node
+//! is rolled back to a snapshot.
+//!
+//! The tests also cover a node whose quorum is only temporarily away, and a site whose Web Admin is lost.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
@@ -17,7 +20,8 @@ const PRINTERS: usize = 12;
 /// Reads of every printer that are waited for without a quorum; the last may still be under way when it is back.
 const READS: usize = 3;
 
-/// Packets to a device that are so many milliseconds apart belong to two reads, one of which comes every 10 s.
+/// Packets to a device that are this many milliseconds apart belong to two reads. A device is read every 10
+/// s.
 const READ_GAP_MS: u64 = 5_000;
 
 fn fleet(third: u8) -> Result<(Fleet, String)> {

@@ -1,4 +1,4 @@
-//! Segments that are written otherwise: their units are cut anew, and no device misses its readings over it.
+//! End-to-end test of changed segments. Their units are cut anew, and no device misses its readings.
 
 use anyhow::{Context, Result, ensure};
 use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const PRINTERS: usize = 6;
 
-/// For a few reads every 10 s, and a sweep of a /24, on a busy machine.
+/// Timeout for a few reads at intervals of 10 s and a sweep of a /24, on a busy machine.
 const READS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Readings by device.

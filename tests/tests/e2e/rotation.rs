@@ -1,5 +1,7 @@
-//! Another cluster key and another CA under a cluster of real processes that goes on working: with a leader that is
-//! killed in between, a node that is away, one that was removed, and one that joins afterwards.
+//! End-to-end tests of rotating the cluster key and the CA while the cluster keeps working.
+//!
+//! They cover a leader that is killed during the rotation, a node that is offline, a removed node, and a node
+//! that joins afterwards.
 
 use anyhow::{Context, Result, ensure};
 use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};

@@ -1,5 +1,7 @@
-//! Scripts of a cluster: tried on a recording without a node, sent by the Web Admin, tried on one node, in force on both,
-//! replaced and taken back by `quire script`, and gone again.
+//! End-to-end test of a profile script's life cycle.
+//!
+//! The script is tested on a recording without a node, sent by the Web Admin, tried on one node and put in
+//! force on both. Then `quire script` replaces it, rolls it back and removes it.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -28,7 +30,7 @@ const RECORDING: &str = "\
 
 const SITE: &str = "demo site";
 
-/// For a sweep of a /29, and for the ten reads and the half minute of a trial, on a busy machine.
+/// Timeout for a sweep of a /29, and for the ten reads and half minute of a trial, on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 fn scripts(cluster: &TestCluster, node: &str) -> Result<Vec<Value>> {

@@ -1,4 +1,7 @@
-//! A disk that fills up: the node on it steps back, the others do its work, and with room it is back by itself.
+//! End-to-end tests of a full disk.
+//!
+//! The affected node gives up its work to the others, and resumes by itself once there is disk space again. A
+//! test is skipped where no file system can be mounted.
 
 use anyhow::{Context as _, Result, ensure};
 use quire_test_support::{Need, skip};
@@ -61,7 +64,8 @@ fn a_node_whose_disk_fills_up_steps_back_and_comes_back() -> Result<()> {
     cluster.finish()
 }
 
-/// Takes all room, until the node has said so or has ended. What was set aside for its log may last for long.
+/// Uses up all disk space until the node reports it or exits. The space preallocated for its log may last for
+/// a long time.
 fn exhaust_disk(cluster: &mut TestCluster, disk: &SmallDisk) -> Result<()> {
     let said = |cluster: &TestCluster| {
         let log = std::fs::read_to_string(cluster.log_of("n1"))?;

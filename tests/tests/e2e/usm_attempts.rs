@@ -1,5 +1,7 @@
-//! SNMPv3 users at a real peer, net-snmp's `snmpd`: in a sweep each is tried once, whoever dies meanwhile. The peer itself
-//! counts the wrong passwords.
+//! Tests of SNMPv3 user attempts against net-snmp's `snmpd`.
+//!
+//! Each user is tried once in a sweep, whichever node dies meanwhile. The agent itself counts the wrong
+//! passwords. Without `snmpd`, each test is skipped.
 
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};
@@ -10,7 +12,8 @@ use serde_json::Value;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-/// A sweep that its owner gave up, because nothing could be committed, is tried again after a minute.
+/// Timeout for a sweep. One that its owner gave up, because nothing could be committed, is retried after a
+/// minute.
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Sweeps in which the owner is killed.

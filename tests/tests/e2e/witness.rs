@@ -1,5 +1,6 @@
-//! A witness beside two nodes that read devices: its vote keeps the cluster going when one of them is lost, and no device
-//! ever hears of it.
+//! End-to-end test of a witness beside two collecting nodes.
+//!
+//! Its vote keeps the quorum when one of them is lost, and it never sends a packet to a device.
 
 use anyhow::{Result, ensure};
 use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};

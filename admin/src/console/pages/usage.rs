@@ -1,4 +1,4 @@
-//! The page of who bills customers: what devices used in a month, by site, and the same as a file.
+//! The usage page for billing clerks: a month's usage by site and device, and its CSV download.
 
 use std::cmp::Reverse;
 use std::fs::File;
@@ -28,7 +28,7 @@ use crate::clock;
 use crate::console::{AdminConsoleState, PageError, PresentedToken, is_browser};
 use crate::store::AdminStoreError;
 
-/// Devices of a site that the page shows, those first that used most; the file has all.
+/// Devices of a site that the page shows, highest usage first. The CSV file has all.
 const MAX_DEVICES_SHOWN: usize = 100;
 
 #[derive(Debug, Default, Deserialize)]
@@ -140,7 +140,8 @@ pub(super) async fn show(
     Ok(Html(page.render()?))
 }
 
-/// When a month can be billed. Nothing is said of one that is over for long and was not: there was nobody to bill.
+/// Says whether a month is final, or when it will be. Empty for a past month that never became final: there
+/// was no site to bill.
 fn billing_status(month: Month, is_final: bool, (now, zone): (Millis, &TimeZone)) -> String {
     let period = month.period(zone);
     if is_final {
@@ -154,7 +155,7 @@ fn billing_status(month: Month, is_final: bool, (now, zone): (Millis, &TimeZone)
     }
 }
 
-/// Those of a site that are shown.
+/// Keeps the devices with the highest usage, as many as the page shows.
 fn keep_top_devices(lines: &mut Vec<UsageLine>) {
     lines.sort_by_key(|line| Reverse(line.used.total));
     lines.truncate(MAX_DEVICES_SHOWN);
@@ -163,11 +164,12 @@ fn keep_top_devices(lines: &mut Vec<UsageLine>) {
 /// By which spreadsheets know that a file is in UTF-8. Scripts take it for a part of the first heading.
 const BOM: &[u8] = "\u{feff}".as_bytes();
 
-/// Octets that are read of a file at a time.
+/// Bytes read from the file at a time.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// What `quire-admin usage --format csv` prints; for people without what a spreadsheet would take for a formula. Of a million
-/// devices that is 0.4 GB: it waits on the disk, without a name, and whoever takes it slowly keeps nobody from the database.
+/// Serves what `quire-admin usage --format csv` prints. For browsers, cells that a spreadsheet would take
+/// for a formula are escaped. A million devices make 0.4 GB, so the output goes to an unnamed temporary
+/// file first, and a slow client holds no database connection.
 pub(super) async fn download_csv(
     State(console): State<AdminConsoleState>,
     visitor: HeaderMap,
@@ -198,7 +200,7 @@ pub(super) async fn download_csv(
     Ok((headers, Body::from_stream(stream_file(file))).into_response())
 }
 
-/// The rest of a file, read as it is taken.
+/// Streams the rest of a file, reading only as fast as the client takes it.
 fn stream_file(file: File) -> impl Stream<Item = io::Result<Bytes>> {
     futures::stream::try_unfold(tokio::fs::File::from_std(file), |mut file| async move {
         let mut piece = BytesMut::with_capacity(CHUNK_BYTES);

@@ -1,4 +1,4 @@
-//! What conditions say, what they refuse, and that unknown values decide nothing.
+//! Tests of condition parsing, error messages and three-valued evaluation.
 
 use proptest::prelude::*;
 

@@ -1,4 +1,5 @@
-//! The rule that says which found segments are searched without anybody's word, and which addresses are asked at all.
+//! The rule that accepts found segments automatically, and the address classes that limit which routers are
+//! queried.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -7,16 +8,17 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use super::ExplorationLimits;
 
-/// Shorter IPv4 prefixes hold more than a million addresses: proposed, and never swept without being named.
+/// A shorter IPv4 prefix holds more than a million addresses. It is proposed, but swept only if the operator
+/// names it.
 pub const MIN_V4_PREFIX_LEN: u8 = 12;
 
-/// How names of interfaces begin that lead to containers and virtual machines inside a machine. A default route into
-/// such a bridge has made sweeps of other products last for hours. The `veth` ends of containers carry no prefix
-/// themselves; one that does is a cable like any other.
+/// Name prefixes of interfaces that lead to containers and virtual machines on the same host. A default route
+/// into such a bridge has made sweeps of other products last for hours. The `veth` ends of containers carry
+/// no IP prefix themselves; one that does is treated like any other link.
 const VIRTUAL_INTERFACE_PREFIXES: [&str; 8] =
     ["docker", "virbr", "cni", "podman", "lxcbr", "lxdbr", "flannel", "vmnet"];
 
-/// True for the name of an interface that leads inside the machine that has it.
+/// Whether the interface with this name leads to containers or virtual machines on the same host.
 pub fn is_virtual_interface(interface: &str) -> bool {
     // Docker names its bridges by the network's id. `br-lan` is the LAN of half of all small routers.
     let id = interface.strip_prefix("br-").unwrap_or_default();
@@ -24,7 +26,7 @@ pub fn is_virtual_interface(interface: &str) -> bool {
     docker || VIRTUAL_INTERFACE_PREFIXES.iter().any(|name| interface.starts_with(name))
 }
 
-/// Which found segments are searched without being asked about: `[discovery] accept` of the settings.
+/// Which found segments are swept without an operator's decision: `[discovery] accept` in the settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AcceptPolicy {
     /// None: the operator decides on each.
@@ -47,7 +49,7 @@ impl AcceptPolicy {
     }
 }
 
-/// What becomes of a found segment.
+/// Whether a found segment is swept, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SegmentVerdict {
     /// May be swept without asking anybody.
@@ -107,7 +109,7 @@ impl fmt::Display for SegmentVerdict {
     }
 }
 
-/// What is known of a segment beside its prefix.
+/// What is known of a segment besides its prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentEvidence {
     /// It lies on a link of the node's own.
@@ -116,7 +118,7 @@ pub struct SegmentEvidence {
     pub distance_known: bool,
 }
 
-/// What becomes of a segment.
+/// Decides whether a found segment is swept.
 pub fn classify_segment(
     prefix: IpNet,
     evidence: SegmentEvidence,

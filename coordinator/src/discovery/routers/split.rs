@@ -1,9 +1,9 @@
-//! Which node of a zone asks which router, and what each node then knows: the exploration of one node, run over what
-//! all nodes have been told.
+//! Division of the router queries among the nodes of a zone.
 //!
-//! Every node walks the same tables and comes to the same answer, so nobody has to hand out work: a router that is due
-//! is asked by the node that is nearest to it, and among equally near ones by lot. Tables that lag behind for a moment
-//! cost a router a second question, never more.
+//! The tables alone determine which node queries which router. Every node replays the exploration of all
+//! nodes over the same rows and gets the same result, so no work has to be handed out. The nearest node
+//! queries a router that is due, and a hash decides between equally near ones. Tables that lag for a moment
+//! cost a router a second query, never more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -24,8 +24,8 @@ pub struct KnownRouter {
 }
 
 impl KnownRouter {
-    /// What says whom the router names, and no more: each next hop once, by its first route, because the order of the
-    /// questions follows the routes.
+    /// A copy with only what identifies the router and the routers that it names. Each next hop appears once,
+    /// with its first route, because the order of the queries follows the routes.
     fn next_hops_only(&self) -> KnownRouter {
         let naming = |view: &RouterView| {
             let mut named = BTreeSet::new();
@@ -41,7 +41,7 @@ impl KnownRouter {
     }
 }
 
-/// What one node makes of the tables.
+/// One node's result: the routers that it must query, and what it knows so far.
 #[derive(Clone, Debug, Default)]
 pub struct RouterSurvey {
     /// Routers that this node asks now, nearest first.
@@ -131,8 +131,9 @@ fn walk(
     (exploration, due)
 }
 
-/// The address under which a router is asked. One that was asked at two, before anybody knew that they are one, is
-/// asked at the lower from then on, if it may be; two that claim an address both, with other addresses beside it, stay two.
+/// The address at which a router is queried. A router that was queried at two addresses, before they were
+/// known to be one router, is queried at the lower one from then on, if that is allowed. Two routers that
+/// share an address but differ in their other addresses stay two.
 fn query_address(
     next: IpAddr,
     known: &BTreeMap<IpAddr, KnownRouter>,
@@ -154,7 +155,7 @@ fn router_weight(router: IpAddr, node: NodeId) -> u64 {
     }
 }
 
-/// The lot that a node draws for something, which all nodes know.
+/// The rendezvous hash of a key and a node, which is the same on every node.
 pub(crate) fn rendezvous_hash(bytes: &[u8], node: NodeId) -> u64 {
     // Finished as SplitMix64 does: the lowest octets of addresses differ in few bits.
     let hash = fnv1a(bytes.iter().chain(&node.0.to_be_bytes()).copied());

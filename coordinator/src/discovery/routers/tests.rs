@@ -1,4 +1,5 @@
-//! Random networks whose truth is computed another way, and the traps of real ones.
+//! Tests of the exploration: random networks checked against an independent computation of the distances, and
+//! pitfalls of real networks.
 
 use super::*;
 use proptest::prelude::*;

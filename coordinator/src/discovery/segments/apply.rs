@@ -1,4 +1,8 @@
-//! What the log does to the tables of routers and found segments.
+//! Application of log commands to the tables of routers and found segments.
+//!
+//! Invariant: SNMPv3 users are tried at a router at most once per round of exploration.
+//! `Command::RouterTrial` is committed before the packet is sent, and an interrupted attempt is not repeated
+//! in that round.
 
 use ipnet::IpNet;
 use quire_proto::id::{ANY_ZONE, NodeId};
@@ -17,8 +21,8 @@ use crate::store::outcome::{audit, refuse};
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt as _, prefix_end};
 
-/// Keeps what a node learnt. Of a zone at most [`MAX_ROUTERS`] routers and [`MAX_SEGMENTS`] segments are kept; further
-/// ones are dropped.
+/// Stores what a node learnt. A zone keeps at most [`MAX_ROUTERS`] routers and [`MAX_SEGMENTS`] segments;
+/// further ones are dropped.
 pub(crate) fn apply_report(
     tables: &mut Overlay<'_>,
     index: u64,
@@ -59,7 +63,7 @@ pub(crate) fn apply_report(
     Ok(Answer::Done(true))
 }
 
-/// An operator's word on a segment.
+/// Stores an operator's decision on a segment.
 pub(crate) fn apply_decision(
     tables: &mut Overlay<'_>,
     index: u64,
@@ -111,7 +115,8 @@ pub(crate) fn apply_decision(
     Ok(Answer::Changes(what))
 }
 
-/// No plan cuts an IPv6 unit that is too large to sweep: its owner looks whom else to ask, or to leave alone.
+/// Requests a sweep of the large IPv6 units around a segment. No plan cuts such a unit, so its owner has to
+/// work out again which addresses to probe and which to skip.
 fn resweep_enclosing_units(
     tables: &mut Overlay<'_>,
     led_at_ms: u64,
@@ -193,8 +198,8 @@ fn put_router(
     Ok(())
 }
 
-/// Notes that SNMPv3 users are about to be tried at a router: only whoever has this committed may try them, so each is
-/// tried once in a round, whichever nodes die meanwhile.
+/// Records that SNMPv3 users are about to be tried at a router. Only the node whose command commits may try
+/// them, so each is tried once per round, whichever nodes die meanwhile.
 pub(crate) fn apply_router_trial(
     tables: &mut Overlay<'_>,
     led_at_ms: u64,
@@ -259,7 +264,7 @@ fn put(tables: &mut Overlay<'_>, row: &SegmentRow) {
     tables.put(Table::Segments, &rows::segment_key(&row.zone, &row.prefix), row);
 }
 
-/// Takes ways away; a segment that nobody sees and nobody has decided on goes with its last way.
+/// Removes the paths that `gone` selects. An undecided segment is deleted with its last path.
 fn remove_paths(tables: &mut Overlay<'_>, gone: impl Fn(&SegmentWay) -> bool) -> Result<(), TableError> {
     for mut row in rows::segments(tables)? {
         let before = row.ways.len();

@@ -1,4 +1,5 @@
-//! What the settings and the operator say of networks that nodes found, and what of that may not be as it was meant.
+//! The policy for found segments that follows from the settings and the operator's refusals, and warnings
+//! where its effect may be unintended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,7 +16,7 @@ use crate::settings::{DiscoverySettings, Segment};
 /// Addresses by zone.
 type IpSetsByZone<'a> = BTreeMap<&'a str, IpSet>;
 
-/// What is said of prefixes, whatever is known of them.
+/// The excluded, refused and named prefixes. They apply regardless of what was measured.
 pub(super) struct SegmentPolicy<'a> {
     excluded: IpSet,
     refused: IpSetsByZone<'a>,
@@ -57,7 +58,8 @@ impl<'a> SegmentPolicy<'a> {
         }
     }
 
-    /// Whether the settings name a prefix without a zone that is in several, of which they leave one out.
+    /// Whether the settings name, without a zone, a prefix that was found in several zones, and leave out at
+    /// least one of these zones.
     fn is_ambiguous_zone(&self, prefix: IpNet) -> bool {
         let zones = self.zones.get(&prefix).filter(|zones| zones.len() > 1);
         let leaves_out = |zones: &BTreeSet<&str>| zones.iter().any(|zone| !covers(&self.named, zone, prefix));
@@ -69,7 +71,7 @@ fn covers(zoned: &IpSetsByZone<'_>, zone: &str, prefix: IpNet) -> bool {
     zoned.get(zone).is_some_and(|extent| extent.covers(prefix))
 }
 
-/// Segments of the settings that are valid, and yet not searched as they were meant.
+/// A warning about segments of the settings that are valid but probably not swept as intended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentWarning {
     /// Which.
@@ -86,8 +88,8 @@ impl fmt::Display for SegmentWarning {
     }
 }
 
-/// What there is to note of the settings' segments, by what nodes found. Where the same zones have many prefixes, these may
-/// be one network after all, and there is one note for all of them.
+/// Warnings about the segments of the settings, based on what nodes found. Many prefixes that share the same
+/// zones may be one network after all, and get a single warning.
 pub fn warnings(rows: &[SegmentRow], discovery: &DiscoverySettings) -> Vec<SegmentWarning> {
     let said = SegmentPolicy::of(rows, discovery);
     let mut shared: BTreeMap<&BTreeSet<&str>, Vec<IpNet>> = BTreeMap::new();
@@ -102,7 +104,7 @@ pub fn warnings(rows: &[SegmentRow], discovery: &DiscoverySettings) -> Vec<Segme
         .collect()
 }
 
-/// Of a segment that is part of one that was refused.
+/// The warning for a segment that lies inside a refused one.
 fn refused_warning(rows: &[SegmentRow], parts: &[Segment]) -> Option<SegmentWarning> {
     let is_meant = |row: &SegmentRow, part: &Segment| {
         let around = |net: IpNet| net.contains(&part.prefix);

@@ -1,4 +1,5 @@
-//! Found segments in the tables: reported, decided on, forgotten; and what the settings make of them.
+//! Tests of found segments: reports, decisions and expiry in the tables, and their evaluation against the
+//! settings.
 
 use std::cell::Cell;
 

@@ -1,12 +1,13 @@
-//! Devices that are read again as they were read before, which is what happens nearly always: nothing about their identity is
-//! looked up, and the row of their face stays as it is.
+//! Identity fast path for a device that is read again unchanged, which is nearly every reading.
 //!
-//! A device whose only face shares its evidence with nobody notes since when (`DeviceRow.face_ms`). From then on a reading
-//! that says the same of who was seen, at the same address, later, in the same month, and of no lower count, adds nothing to
-//! the face that the device's row does not have: the latest such sighting stands for all of them.
+//! It does no identity lookup and leaves the face's row untouched. A device whose only face shares no
+//! evidence with another face records since when (`DeviceRow.face_ms`). From then on, a reading adds nothing
+//! that the device's row lacks if it has the same facts and address, is not older, falls in the same month
+//! and has no lower total. The latest such sighting stands for all of them.
 //!
-//! Architecture Invariant: whoever reads a face's row for what it saw brings it up to date first ([`catch_up`]), and whoever
-//! gives such a device another reading, or another face any of its evidence, writes it down before.
+//! Invariant: code that reads a face's sightings first brings its row up to date ([`catch_up`]). Code that
+//! gives such a device any other reading, or gives any of its evidence to another face, first writes the
+//! face's row ([`flush`]).
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -20,7 +21,7 @@ use crate::store::projection::{DeviceFastPathView, FaceDeviceView, ReadingTotalV
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt as _};
 
-/// The stored row of the device that lives where a reading was made, if it is such a one and the reading is of it.
+/// The stored row of the device at the reading's address, if it is on the fast path and has the same facts.
 pub(crate) fn candidate_row(
     tables: &Overlay<'_>,
     sighting: &ParsedObservation,
@@ -39,7 +40,7 @@ pub(crate) fn candidate_row(
     Ok((before.facts == told.facts).then_some(stored))
 }
 
-/// The device of a reading that adds nothing to its face.
+/// The device of a reading that adds nothing to its face; `None` if the reading needs the general path.
 pub(super) fn match_unchanged(
     tables: &Overlay<'_>,
     place: &ReadingLocation<'_>,
@@ -70,7 +71,8 @@ pub(crate) fn catch_up(face: &mut FaceRow, device: &DeviceRow) {
     }
 }
 
-/// Writes down what the face of a device saw since. The device's own row is left to the caller.
+/// Writes a device's deferred sightings to its face and ends the fast path. The caller stores the device's
+/// row.
 pub(crate) fn flush(tables: &mut Overlay<'_>, device: &mut DeviceRow) -> Result<(), TableError> {
     if device.face_ms == 0 {
         return Ok(());
@@ -85,8 +87,8 @@ pub(crate) fn flush(tables: &mut Overlay<'_>, device: &mut DeviceRow) -> Result<
     Ok(())
 }
 
-/// Writes down what a face saw, as its device is read as ever no longer: it shows something else now, or another face shows some
-/// of the same.
+/// Like [`flush`] for the device of a face, whose row it also stores. Call when the device shows different
+/// evidence, or another face shows some of the same.
 pub(super) fn flush_by_face(tables: &mut Overlay<'_>, face: &str) -> Result<(), TableError> {
     let Some(face) = tables.row::<FaceDeviceView>(Table::Faces, face.as_bytes())? else { return Ok(()) };
     let device: Option<DeviceRow> = tables.row(Table::Devices, face.device.as_bytes())?;

@@ -1,4 +1,7 @@
-//! What a face remembers of its sightings, in whichever order they come.
+//! Summary of a face's sightings, independent of their order.
+//!
+//! A face keeps its models, and its counter range for each of its last twelve months (of 30 days). A renamed
+//! device thus stays one device, and two devices with one serial number stay two when their counts meet.
 
 use quire_proto::reading::Reading;
 use quire_proto::store::{Counted, FaceRow, Provenance};
@@ -7,15 +10,16 @@ use crate::identity::addresses::ReadingLocation;
 use crate::identity::evidence::normalize_model;
 use crate::store::rows;
 
-/// Former models that a face keeps: few are renamed more than once.
+/// Former model names that a face keeps. Few devices are renamed more than once.
 const MAX_FORMER_MODELS: usize = 8;
 
-/// A face keeps what it counted in so many months, 25 octets each. Two devices of one serial count alike while one comes by
-/// the other; who prints a fifth more than the other is past it before the last month in which they differed is forgotten.
+/// Months of counter ranges that a face keeps, at 25 bytes each. Two devices with one serial have similar
+/// counts while one overtakes the other. One that prints a fifth more is past the other before the last month
+/// in which they differed is dropped.
 const MAX_MONTHS: usize = 12;
 pub(super) const MONTH_MS: u64 = 30 * rows::DAY_MS;
 
-/// Notes a sighting of a face.
+/// Adds a sighting to a face's row.
 pub(super) fn record_sighting(
     face: &mut FaceRow,
     (node, place): (u64, &ReadingLocation<'_>),
@@ -44,7 +48,7 @@ pub(super) fn record_sighting(
     }
 }
 
-/// Notes which model a face tells, if any, and keeps those that it told at other times.
+/// Records the model that a face reports, if any, and keeps those that it reported at other times.
 fn record_model(face: &mut FaceRow, model: String, is_latest: bool) {
     if model.is_empty() || model == face.model {
         return;
@@ -58,7 +62,7 @@ fn record_model(face: &mut FaceRow, model: String, is_latest: bool) {
     }
 }
 
-/// Notes what a face counted, by months. One that tells 0 says nothing, for the device may be starting.
+/// Adds a total to its month's range. A total of 0 is ignored, because the device may be booting.
 fn record_total(face: &mut FaceRow, at_ms: u64, total: Option<u64>) {
     let Some(total) = total.filter(|total| *total > 0) else { return };
     match face.months.iter_mut().find(|month| month.first_ms / MONTH_MS == at_ms / MONTH_MS) {

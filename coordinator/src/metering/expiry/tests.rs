@@ -1,4 +1,4 @@
-//! Only time in which a node could have read a device counts towards its expiry.
+//! Tests that only time in which a node could have read a device counts towards its expiry.
 
 use std::cell::Cell;
 

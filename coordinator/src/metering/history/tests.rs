@@ -1,4 +1,4 @@
-//! What stays of readings while days pass, however they come.
+//! Tests of which readings the history keeps as days pass, in whatever order they arrive.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Counters through resets, wraps, jumps and changes of their source.
+//! Tests of usage accounting through resets, wraps, jumps and changes of source.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Readings that a device's meters can do without, and those around which they cannot.
+//! Rules for thinning readings: which ones the meters can do without, and which are turning points that must
+//! stay with their neighbours.
 
 use quire_proto::reading::Reading;
 use quire_proto::store::{EventRow, Meter};
@@ -6,9 +7,9 @@ use quire_proto::store::{EventRow, Meter};
 use super::{CounterSample, CounterSamples, advance_samples, samples_of};
 use crate::metering::jump_limit;
 
-/// Whether [`follow`](super::follow) comes to the same without the third of four readings of a device, one after the other,
-/// whatever was before them and whatever comes: each counter that it tells simply went on. The first one is looked at because
-/// an epoch that began with it is open until the second.
+/// Whether [`advance`](super::advance) gives the same result without the third of four consecutive readings
+/// of a device, whatever comes before and after: each of its counters simply continued. The first reading
+/// matters because an epoch that began with it is tentative until the second.
 pub fn is_redundant([first, before, reading, after]: [&Reading; 4]) -> bool {
     let [first, before, after] = [first, before, after].map(samples_of);
     let others = first.into_iter().zip(before).zip(after);
@@ -19,8 +20,9 @@ pub fn is_redundant([first, before, reading, after]: [&Reading; 4]) -> bool {
     })
 }
 
-/// As [`follow_told`], and whether the reading is a turn: a counter began with it, or it showed which of two counts goes on. Who
-/// follows the device by fewer readings needs this one and those before and after it.
+/// Like [`advance_samples`], and also returns whether the reading is a turning point: a counter began an
+/// epoch with it, or it showed which of two counts continues. A consumer that sees fewer readings needs this
+/// one and its neighbours.
 pub(crate) fn advance_and_detect_turn(
     meters: &mut Vec<Meter>,
     told: &CounterSamples<'_>,
@@ -35,7 +37,7 @@ pub(crate) fn advance_and_detect_turn(
     (events, turns)
 }
 
-/// By no more than any device may make, however little time it had.
+/// Whether a counter rose by no more than any device may print, however short the interval.
 fn rose_normally(told: [CounterSample<'_>; 4]) -> bool {
     let [first, before, _, after] = told;
     let any = jump_limit::max_increase(&Meter { unit: after.unit.to_owned(), ..Meter::default() }, 0);

@@ -1,13 +1,16 @@
-//! Two sources need not agree on one count. Where the usual one failed in a read, no number is told rather than another's;
-//! where it is only missing, another's that is lower waits for a second reading.
+//! Handling of counters whose usual source is unavailable.
+//!
+//! Two sources need not agree on a count. If the usual source failed in a read, as when a script fails, the
+//! counter is omitted rather than taken from another source; this lasts a week at most. If the usual source
+//! is merely missing, a lower value from another source counts only once a second reading confirms it.
 
 use quire_proto::reading::{AlternativeValue, Counters, Reading};
 use quire_proto::store::Meter;
 
 use super::{FIELD_PATHS, SOURCE_TIMEOUT_MS, fields_mut, samples_of};
 
-/// Leaves out of a reading, in which something failed that tells counters, what another source than usual told: by the
-/// `meters` of its device. It stays among what was told and not chosen.
+/// For a reading in which a counter source failed: omits the counters that came from another source than the
+/// device's `meters` have. They stay in the reading's `others`.
 pub fn omit_substitute_counters(reading: &mut Reading, meters: &[Meter], at_ms: u64) {
     let told = samples_of(reading).into_iter().flatten();
     let told = told
@@ -24,9 +27,9 @@ pub fn omit_substitute_counters(reading: &mut Reading, meters: &[Meter], at_ms: 
     }
 }
 
-/// Leaves out of a reading what is lower than in the one before and comes from another source, by the `meters` of its device,
-/// which was read last at `read_ms`. Where the usual source is gone for good, the next reading lacks it, too, and the other
-/// one stands.
+/// Omits counters that are lower than in the previous reading, made at `read_ms`, and come from another
+/// source than the device's `meters` have. If the usual source is gone for good, the next reading lacks it
+/// too, and the other source is accepted.
 pub fn defer_lower_counters(reading: &mut Reading, meters: &[Meter], read_ms: u64) {
     let lower = samples_of(reading).into_iter().flatten().filter_map(|told| {
         let meter = meters.iter().find(|meter| meter.field == told.field)?;

@@ -1,4 +1,4 @@
-//! A node's day: sweeps one by one, reads spread evenly, take-overs without a herd.
+//! Tests of the scheduler: order and limits of sweeps, spreading of reads, take-overs, and wrong clocks.
 
 use super::*;
 use proptest::prelude::*;

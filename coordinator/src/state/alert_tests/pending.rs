@@ -1,4 +1,4 @@
-//! What must hold for long, while leaders come and go.
+//! Tests of long `for` timers across leader changes.
 
 use quire_proto::store::{Enroll, Link, PutSettings};
 

@@ -1,11 +1,11 @@
-//! Devices whose addresses were handed out anew are found again.
+//! Tests that devices are found again after their addresses were reassigned.
 
 use quire_proto::reading::Status;
 
 use super::*;
 use crate::identity::displaced::candidates;
 
-/// Device `n` lived at host `n`, and has another address by now.
+/// A site where device `n` was at host `n` and now has another address.
 struct ReassignedSite {
     world: StateFixture,
     /// The host of each device.

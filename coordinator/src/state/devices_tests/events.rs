@@ -1,4 +1,4 @@
-//! What the Web Admin is told of all devices, so that it lists the same ones as the site.
+//! Tests of the device resync that keeps the Web Admin's list equal to the site's, and of event pruning.
 
 use super::*;
 

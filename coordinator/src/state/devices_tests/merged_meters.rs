@@ -1,4 +1,4 @@
-//! What a device used stays true while devices are joined and parted, and whatever comes late.
+//! Tests that usage stays correct through merges, splits and late readings.
 
 use super::*;
 

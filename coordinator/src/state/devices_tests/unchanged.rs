@@ -1,4 +1,4 @@
-//! Devices that are read as ever are known as well as those for which everything is written down.
+//! Tests that the identity fast path gives the same result as the general path.
 
 use quire_proto::store::{OutboxEntry, Record, Silence};
 

@@ -1,4 +1,4 @@
-//! What the Web Admin hears of devices that `hide` names later, or no longer.
+//! Tests of what the Web Admin is sent when `hide` starts or stops covering a known device.
 
 use quire_proto::store::{Alert, AlertChange};
 

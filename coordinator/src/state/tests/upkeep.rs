@@ -1,4 +1,5 @@
-//! What keeps the tables true over time: clocks, half readings, jobs, fields, places, trials, rollbacks.
+//! Tests of table consistency over time: wrong clocks, incomplete readings, retried jobs, member updates, the
+//! address index, SNMPv3 user trials and rollbacks.
 
 use std::cell::Cell;
 
@@ -404,7 +405,7 @@ fn a_new_web_admin_is_told_of_all_devices_little_by_little() {
     assert_eq!((devices.len(), world.outbox().len()), (2_000, 2_000), "each once");
 }
 
-/// Counts how often it is asked where devices live.
+/// Counts the queries of the address index.
 struct CountingTables<'t>(&'t MemoryTables, Cell<usize>);
 
 impl TableRead for CountingTables<'_> {

@@ -1,8 +1,7 @@
-//! The print queues of CUPS on this machine whose printers hang on it: CUPS-Get-Printers, then Get-Printer-Attributes
-//! of those.
+//! CUPS queues of printers attached to this machine: CUPS-Get-Printers, then Get-Printer-Attributes for each.
 //!
-//! A queue knows its device URI, state and markers; its make and model are those of a driver, so they say nothing
-//! here. Queues of printers on a network are left alone: those printers are found there.
+//! A queue knows its device URI, state and markers. Its make and model are those of a driver, and are
+//! ignored. Queues of network printers are skipped, because those printers are found on the network.
 
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use crate::web::ipp;
 
 /// How long CUPS may take for one answer; it is on this machine.
 const CUPS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Octets of an answer: a queue has about 100.
+/// Size limit of a response. One queue takes about 100 bytes.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// The queues of printers on this machine's cables.
@@ -41,13 +40,13 @@ pub(super) async fn queues(places: &LocalSources) -> Vec<LocalPrinter> {
     found
 }
 
-/// Whether a queue's key names a printer on USB. There the kernel shows whoever is plugged in; on a parallel port some are
-/// never shown.
+/// Whether a queue's key names a USB printer. The kernel lists every attached USB printer, but some printers
+/// on a parallel port never appear.
 pub(super) fn is_usb_queue(key: &str) -> bool {
     ["cups:usb:", "cups:hp:/usb/"].iter().any(|start| key.starts_with(start))
 }
 
-/// Identity from the cable, the rest from the queue.
+/// Takes the identity from the device URI, and the rest from the queue.
 fn queue_reading(mut cable: Reading, mut queue: Reading) -> Reading {
     queue.facts.vendor = None;
     queue.facts.model = None;

@@ -1,5 +1,7 @@
-//! What names a printer on a cable: IEEE 1284 ids and USB strings in the kernel's files, ipp-usb's list of ports, and
-//! the device URIs of print queues. Reads files, asks nobody.
+//! Identification of attached printers, from files alone.
+//!
+//! The sources are the IEEE 1284 ids and USB strings in the kernel's files, ipp-usb's list of ports, and the
+//! device URIs of print queues. This module sends no requests.
 
 use std::path::Path;
 
@@ -9,14 +11,15 @@ use crate::mib::text;
 use crate::mib::vendor::VENDORS;
 use crate::web::ipp;
 
-/// Entries of one directory, and octets of one file: a bus has some dozen devices, an id at most 1,024 octets.
+/// Entries read of one directory. A bus has a few dozen devices.
 const MAX_DIR_ENTRIES: usize = 1024;
+/// Bytes read of one file. An IEEE 1284 id has at most 1,024.
 const MAX_FILE_BYTES: usize = 4096;
 
 /// USB class code of printers.
 const USB_PRINTER_CLASS: &str = "07";
 
-/// Who a printer is, as far as its cable tells.
+/// A printer's identity, as far as its USB or parallel connection reveals it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LocalPrinterId {
     pub(super) maker: Option<String>,
@@ -138,7 +141,8 @@ fn serial_of(maker: Option<&str>, serial: &str) -> Option<String> {
     ipp::serial_in(&format!("MFG:{};SN:{serial}", maker.unwrap_or_default()))
 }
 
-/// The port of a printer that is plugged in, where ipp-usb serves it. What it served before may have had the same one.
+/// The port on which ipp-usb serves an attached printer. Printers that it served earlier may have had the
+/// same.
 pub(super) fn ipp_usb_port(folder: &Path, id: &LocalPrinterId) -> Option<u16> {
     let usb = id.usb.as_ref()?;
     // A state is named by the vendor's id, the serial number and the product, some with more between them.

@@ -1,9 +1,9 @@
-//! Printers that hang on the node itself, by USB or a parallel port: from CUPS, from ipp-usb, and from what the kernel
-//! says of them.
+//! Printers attached to the node by USB or a parallel port, found through CUPS, ipp-usb and the kernel's
+//! files.
 //!
-//! The door: [`find`] with the [`Places`] to look at. It asks services of this machine only, reads files only, and
-//! never opens a printer's own device file: what is written there comes out on paper, and reading it takes the
-//! printer away from whoever prints.
+//! The entry point is [`find`], with the [`LocalSources`] to consult. This folder queries only services on
+//! this machine, and only reads files. It never opens a printer's device file: anything written there is
+//! printed, and reading it takes the printer away from a program that is printing.
 
 mod cups;
 mod ids;
@@ -19,7 +19,7 @@ use crate::web::http::{HttpAccess, HttpSession};
 use crate::web::ipp;
 use crate::web::{self, WebReadOptions};
 
-/// Printers of one node; a machine with more has a print server in front.
+/// Maximum number of printers attached to one node. A machine with more uses a print server.
 const MAX_PRINTERS: usize = 64;
 
 /// Where to look on this machine.
@@ -78,8 +78,8 @@ pub async fn find(places: &LocalSources) -> Vec<LocalPrinter> {
     merge_queues(plugged, queues)
 }
 
-/// What a printer says over its cable, with what the cable says of it. The serial number is the cable's: that is there
-/// whether the printer answers or not, and whatever names it must not change.
+/// Merges what a printer reports through ipp-usb with what the kernel reports about it. The kernel's serial
+/// number wins: it is available whether or not the printer answers, and the printer's key must not change.
 fn merge_kernel_id(mut carried: Reading, cable: Reading) -> Reading {
     if let Some(serial) = &cable.facts.serial {
         carried.facts.serial = Some(serial.clone());
@@ -103,8 +103,8 @@ async fn over_ipp_usb(port: u16) -> Option<Reading> {
     Some(reading)
 }
 
-/// Printers that are plugged in, with what their queues say. Two of one model are two, though neither tells its serial
-/// number, and each keeps the key of where it hangs whether it has a queue or not.
+/// Merges the attached printers with their queues. Two printers of one model stay two even if neither reports
+/// a serial number, and each keeps the key of its port whether or not it has a queue.
 fn merge_queues(plugged: Vec<LocalPrinter>, mut queues: Vec<LocalPrinter>) -> Vec<LocalPrinter> {
     queues.truncate(MAX_PRINTERS);
     // Each with the keys of its queues: several may print to one.

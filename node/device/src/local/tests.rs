@@ -1,4 +1,4 @@
-//! Printers on cables: the kernel's files made up in a directory, and a real CUPS on a socket of its own.
+//! Tests for attached printers, with fake kernel files in a directory and a real CUPS on a private socket.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

@@ -1,8 +1,8 @@
-//! prtAlertTable (RFC 3805 section 2.2.13 and its textual conventions): what a printer itself calls wrong, as
-//! conditions beside the bits of hrPrinterDetectedErrorState.
+//! Printer conditions from prtAlertTable (RFC 3805 section 2.2.13 and its textual conventions).
 //!
-//! A row counts by its code alone, or by its code and its group; descriptions are for people and never interpreted. What
-//! a code does not clearly say is no condition.
+//! These conditions are added to those from the bits of hrPrinterDetectedErrorState. A row is interpreted by
+//! its code, or by its code and group. Descriptions are meant for people and are never interpreted. A code
+//! without a clear meaning gives no condition.
 
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Condition, Reading, Supply, SupplyKind};
@@ -11,16 +11,18 @@ use quire_snmp::VarBind;
 use super::oids;
 use crate::read::answers::{SnmpAnswers, has_value, number};
 
-/// Most rows that are read. The most in our captures are 4; a copier with everything open and empty has about a dozen.
+/// Maximum number of rows read. Our captures have at most 4; a copier with everything open and empty has
+/// about a dozen.
 pub(crate) const MAX_ROWS: u16 = 16;
-/// Rows that one question watches beside a device's counters, at about 40 octets each; more are read anew each time.
+/// Maximum number of rows watched in the request that also fetches the counters, at about 40 bytes each.
+/// A larger table is read again every time.
 pub(crate) const MAX_WATCHED_ROWS: usize = 12;
 
 /// The columns that are read of every row, in their order.
 pub(crate) const COLUMNS: [&[u32]; 4] =
     [oids::ALERT_SEVERITY, oids::ALERT_GROUP, oids::ALERT_GROUP_INDEX, oids::ALERT_CODE];
 
-/// What the table said when it was last read.
+/// The contents of prtAlertTable when it was last read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PrtAlerts {
     /// prtAlertCode of every row. An index is not used again (RFC 3805 prtAlertIndex), so where these are the same, the
@@ -31,8 +33,8 @@ pub(crate) struct PrtAlerts {
 }
 
 impl PrtAlerts {
-    /// What the rows mean; `supplies`: those of the same device, of which an alert may speak by index; `own`: its
-    /// hrDeviceIndex where there are several.
+    /// Interprets the rows. `supplies` are those of the same device, which an alert may refer to by index.
+    /// `own` is the device's hrDeviceIndex if the responder has several printers.
     pub(crate) fn from_answers(answers: &SnmpAnswers, supplies: &[Supply], own: Option<u32>) -> PrtAlerts {
         let rows = answers.table(COLUMNS).into_iter().filter(|(_, [.., code])| code.is_some());
         let rows: Vec<AlertRow> = rows
@@ -53,7 +55,7 @@ impl PrtAlerts {
         PrtAlerts { codes, conditions }
     }
 
-    /// Of a table without a row.
+    /// A table without rows.
     pub(crate) fn empty() -> &'static PrtAlerts {
         static NONE: PrtAlerts = PrtAlerts { codes: Vec::new(), conditions: Vec::new() };
         &NONE
@@ -64,18 +66,18 @@ impl PrtAlerts {
         self.codes.is_empty()
     }
 
-    /// The names whose successors tell whether the table is still the same; none where they are too many.
+    /// The OIDs whose successors show whether the table is unchanged. Empty if the table has too many rows.
     pub(crate) fn watch_oids(&self) -> impl Iterator<Item = Oid> {
         let rows = self.codes.iter().map(|(oid, _)| oid.clone());
         std::iter::once(oids::oid(oids::ALERT_CODE)).chain(rows).take(self.watch_count())
     }
 
-    /// How many names that are.
+    /// The number of OIDs that [`PrtAlerts::watch_oids`] yields.
     pub(crate) fn watch_count(&self) -> usize {
         if self.codes.len() <= MAX_WATCHED_ROWS { self.codes.len() + 1 } else { 0 }
     }
 
-    /// True when the successors of [`Alerts::watch`] are the rows that are known, and then something behind them.
+    /// True if the successors of [`PrtAlerts::watch_oids`] are the known rows, followed by no further row.
     pub(crate) fn is_unchanged(&self, successors: &[VarBind]) -> bool {
         let same = |((oid, code), came): (&(Oid, i64), &VarBind)| {
             *oid == came.oid && number(&came.value) == Some(*code)
@@ -88,7 +90,7 @@ impl PrtAlerts {
             })
     }
 
-    /// Adds what the bits of hrPrinterDetectedErrorState did not say already.
+    /// Adds the conditions that the bits of hrPrinterDetectedErrorState did not already give.
     pub(crate) fn add_to(&self, reading: &mut Reading) {
         let mut sources: Vec<String> = reading.sources.get("conditions").cloned().into_iter().collect();
         for (condition, oid) in &self.conditions {
@@ -143,8 +145,8 @@ impl AlertRow {
         })
     }
 
-    /// True when this row says that an earlier one's cover is closed again: devices that do not remove a warning when
-    /// its cause is gone (RFC 3805 section 2.2.13.4, unary alerts) add such a row.
+    /// True if this row reports that the cover of an earlier row is closed again. Devices that do not remove
+    /// a warning when its cause is gone (RFC 3805 section 2.2.13.4, unary alerts) add such a row.
     fn cancels(&self, earlier: &AlertRow) -> bool {
         let closed = matches!((earlier.code, self.code), (3, 4) | (5, 6) | (18, 19) | (501, 502));
         closed && (self.group, self.part) == (earlier.group, earlier.part)
@@ -204,7 +206,8 @@ impl AlertRow {
         vec![one]
     }
 
-    /// What is said of a supply depends on what it is; of one that the device does not list nobody knows.
+    /// The meaning of a code depends on the kind of supply. A supply that the device does not list gives no
+    /// condition.
     fn supply_conditions(&self, supplies: &[Supply], code: i64) -> Vec<Condition> {
         let part = self.part.and_then(|part| u32::try_from(part).ok());
         let Some(supply) = supplies.iter().find(|supply| Some(supply.index) == part) else {

@@ -1,8 +1,8 @@
-//! Whose device this is and what it calls itself: brand, family of MIBs, model.
+//! Identification of a device's brand, MIB family and model.
 //!
-//! The name on the front comes from what the device writes (sysDescr, IEEE 1284 id, hrDeviceDescr) before its
-//! sysObjectID, because brands share the network cards and the MIBs of their makers. Nothing is guessed: a text that
-//! describes only the network card names no model.
+//! The brand comes from the device's own texts (sysDescr, IEEE 1284 id, hrDeviceDescr) in preference to its
+//! sysObjectID, because rebranded devices share the network cards and MIBs of their manufacturers. Nothing is
+//! guessed: a text that describes only the network card gives no model.
 
 use std::sync::Arc;
 
@@ -117,7 +117,7 @@ pub(crate) fn is_jetdirect(answers: &SnmpAnswers) -> bool {
     sys_object_id(answers).is_some_and(|oid| oid.arcs().starts_with(CARDS))
 }
 
-/// True when a vendor's object names the model: there is none better.
+/// True if a vendor object gives the model, which is the best source.
 pub(crate) fn has_vendor_model(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>]) -> bool {
     families.iter().any(|family| vendor::field_text(answers, &family.model, None).is_some())
 }

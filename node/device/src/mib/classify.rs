@@ -1,7 +1,8 @@
-//! Is it a printer? One probe packet should be enough to tell most of them from everything else.
+//! Classification of a device as a printer or something else, usually from a single probe packet.
 //!
-//! Evidence in order: objects of the Printer MIB, hrDeviceType, sysObjectID, words of sysDescr. Taking a server or a
-//! switch for a printer is the worse mistake, so general-purpose systems need the Printer MIB itself.
+//! The evidence, in order: objects of the Printer MIB, hrDeviceType, sysObjectID, words in sysDescr. Taking a
+//! server or a switch for a printer is the worse mistake, so a general-purpose system counts as a printer
+//! only if it serves the Printer MIB itself.
 
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Reading, Via};
@@ -11,21 +12,21 @@ use super::vendor::{self, VENDORS};
 use super::{brand, oids, standard, text};
 use crate::read::answers::SnmpAnswers;
 
-/// What an answer to the probe says.
+/// The classification of a device by its answer to the probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeviceClass {
     /// A printer: read it.
     Printer,
     /// Something else: leave it alone.
     NotPrinter,
-    /// Not enough to tell: a [`Read`](super::Read) decides, at the price of one or two packets more.
+    /// Too little evidence: a `DeviceRead` decides, at the cost of one or two more packets.
     Undecided,
 }
 
 /// The instances to GET in the one probe packet of a sweep.
 ///
-/// An SNMPv1 device that lacks one of them answers noSuchName (RFC 1157 section 4.1.2) without any value: judge the
-/// empty list then, which is [`Verdict::Perhaps`].
+/// An SNMPv1 device that lacks one of them answers noSuchName (RFC 1157 section 4.1.2) without any value.
+/// Classify the empty list then, which gives [`DeviceClass::Undecided`].
 pub fn probe_oids() -> Vec<Oid> {
     vec![
         oids::scalar(oids::SYS_DESCR),
@@ -37,12 +38,12 @@ pub fn probe_oids() -> Vec<Oid> {
     ]
 }
 
-/// Judges the answer to a GET of [`probe_oids`], or any other answers of the device.
+/// Classifies a device by its response to a GET of [`probe_oids`], or by any other values that it returned.
 pub fn classify_probe(varbinds: &[VarBind]) -> DeviceClass {
     classify_answers(&SnmpAnswers::from_varbinds(varbinds))
 }
 
-/// What the probe's answer alone says of a printer, for a pass that reads nothing.
+/// A printer's reading from the probe response alone, for a pass that does not read devices.
 pub fn reading_from_probe(via: Via, varbinds: &[VarBind]) -> Option<Reading> {
     standard::reading(&SnmpAnswers::from_varbinds(varbinds), via, None)
 }

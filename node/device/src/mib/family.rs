@@ -1,8 +1,11 @@
-//! What the header of a profile names: objects of a device family that are asked in the same packets as the standard
-//! ones, and what they mean.
+//! Vendor objects listed in a profile's header, and their interpretation.
 //!
-//! Pure: parses header lines and applies them to answers. It knows no vendor; the lines stand in `profiles/*.rhai`
-//! and in what operators put over them.
+//! This module parses header lines and applies them to a device's answers, without I/O. It knows no vendor:
+//! the lines are in `profiles/*.rhai` and in the profiles that operators put over those.
+//!
+//! A device family is one file. A read knows the header's OIDs before it starts, so it requests them along
+//! with the standard objects, and they need no packets of their own. The script runs only where a rule is
+//! needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,11 +17,11 @@ use super::text;
 use super::vendor::{Sourced, VendorOid};
 use crate::read::answers::{SnmpAnswers, number, octets, total};
 
-/// The counters of the contract, by the word that header, script and JSON have for them.
+/// The counters of docs/api.md, by the name that profile headers, scripts and JSON use for them.
 pub(crate) const COUNTERS: [&str; 9] =
     ["total", "mono", "color", "prints", "copies", "faxes", "scans", "duplex", "large"];
 
-/// Alternatives in one list; the longest that ships has 6.
+/// Maximum number of alternatives in one list. The longest built-in list has 6.
 const MAX_ALTERNATIVES: usize = 32;
 
 /// Parts whose values are added; `true` marks one that may be absent.
@@ -34,7 +37,7 @@ enum CounterSource {
     Typed(usize, Sum<i64>),
 }
 
-/// The objects of one family.
+/// The vendor objects of one device family.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FamilyObjects {
     /// sysObjectIDs below these are printers of the family, and nothing else.
@@ -105,10 +108,10 @@ fn counter(word: &str) -> Result<&'static str, String> {
 }
 
 impl FamilyObjects {
-    /// Takes one header line; false when its key is none of a family's.
+    /// Parses one header line. Returns false if its key is not one that lists vendor objects.
     ///
     /// # Errors
-    /// What is wrong with the value, for its author.
+    /// A description of what is wrong with the value, for the profile's author.
     pub(crate) fn parse_line(&mut self, key: &str, value: &str) -> Result<bool, String> {
         let objects = || alternatives(value, |word| oid(word).map(VendorOid));
         let list = match key {
@@ -242,7 +245,7 @@ impl FamilyObjects {
     }
 }
 
-/// Where a counter of this name is kept.
+/// The field that holds the counter of this name.
 pub(crate) fn counter_mut<'a>(counters: &'a mut Counters, name: &str) -> Option<&'a mut Option<u64>> {
     match name {
         "total" => Some(&mut counters.total),
@@ -258,7 +261,7 @@ pub(crate) fn counter_mut<'a>(counters: &'a mut Counters, name: &str) -> Option<
     }
 }
 
-/// The sum, where every part that must be there is.
+/// The sum, if every required part is present.
 fn sum_of_parts(
     answers: &SnmpAnswers,
     parts: impl IntoIterator<Item = (Option<Oid>, bool)>,

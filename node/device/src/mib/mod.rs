@@ -1,4 +1,11 @@
-//! Modules.
+//! Interpretation of SNMP values: from the objects that a device returned to a `Reading`.
+//!
+//! Nothing in this folder does I/O. `classify` decides whether a device is a printer. `standard` builds the
+//! reading with the help of `brand` (vendor and model), `supply`, `alert_table` and `text`. `family` applies
+//! the vendor objects that profile headers list, and `vendor` holds the brand table. `multi_device` separates
+//! printers that share one SNMP responder. `oids` names the standard objects.
+//!
+//! A value that the device does not report is left out, never guessed, and every value names its source.
 
 pub(super) mod alert_table;
 pub(super) mod brand;

@@ -1,7 +1,14 @@
-//! Several printers behind one responder, as behind a print server: RFC 3805 and RFC 2790 tell them apart by hrDeviceIndex.
+//! Several printers behind one SNMP responder, as behind a print server.
 //!
-//! The first one is read as any printer. Each further one is a device of its own, read by its index: in full every time, for
-//! there are few, and by the standard alone, for nobody can say whose a vendor's objects and the pages are.
+//! RFC 3805 and RFC 2790 tell them apart by hrDeviceIndex. The first is read like any printer. Each
+//! additional printer is a device of its own, read by its index. It is read in full every time, because there
+//! are few, and from standard objects alone, because vendor objects and web pages cannot be attributed to one
+//! of the printers.
+//!
+//! Invariant: a row in these tables is not yet a device. An additional printer needs a counter and a serial
+//! number of its own. Otherwise a fax would be billed, and its MFP would lose the vendor's counters. An
+//! additional printer's address is the responder's with its hrDeviceIndex appended (`10.0.0.5:161#2`), so
+//! that one address still holds one device, and its reads are scheduled separately.
 
 use std::collections::BTreeSet;
 
@@ -15,20 +22,21 @@ use crate::read::answers::{SnmpAnswers, octets, total};
 use crate::read::walk::Walk;
 use crate::read_plan::ReadPlan;
 
-/// Further printers of one responder.
+/// Maximum number of additional printers behind one responder.
 const MAX_ADDITIONAL_PRINTERS: usize = 15;
 
-/// What a read in full found where the tables of a responder have rows of several printers. Often there is but one: an MFP may
-/// list its fax, too.
+/// What a full read found in a responder whose tables have rows of several printers. Often only one of them
+/// is a real printer: an MFP may also list its fax.
 #[derive(Debug)]
 pub(crate) struct MultiDevice {
-    /// hrDeviceIndex of the first one, which was read.
+    /// The hrDeviceIndex of the first printer, which was read.
     pub(crate) primary: u32,
     additional: Vec<u32>,
 }
 
 impl MultiDevice {
-    /// Leaves of the answers what the first printer said. `None` where no table has more than one, whatever it calls it.
+    /// Removes from the answers everything that is not the first printer's. Returns `None` if no table has
+    /// more than one printer, whatever its index.
     pub(crate) fn split_off(answers: &mut SnmpAnswers) -> Option<MultiDevice> {
         let own = primary_index(answers)?;
         let several = MultiDevice { primary: own, additional: find_additional(answers, own) };
@@ -48,7 +56,7 @@ impl MultiDevice {
 }
 
 impl ReadPlan {
-    /// The further printers behind the same responder, by their hrDeviceIndex.
+    /// The hrDeviceIndex of each additional printer behind the same responder.
     pub fn additional_indices(&self) -> &[u32] {
         self.multi_device.as_ref().map_or(&[][..], |several| &several.additional[..])
     }
@@ -59,14 +67,14 @@ pub(crate) fn first_printer_index(answers: &SnmpAnswers) -> Option<u32> {
     answers.rows(oids::HR_PRINTER_STATUS).next().and_then(first_arc)
 }
 
-/// Has a walk ask for the row of hrPrinterTable behind this one: it may be another printer's.
+/// Makes a walk request the row of hrPrinterTable after this one, which may be another printer's.
 pub(crate) fn ask_next_printer(walk: &mut Walk, index: u32) {
     let column = oids::oid(oids::HR_PRINTER_STATUS);
     walk.add_successor(&column, &column.child(&[index]));
 }
 
-/// Takes an answer of the walk that asks who is there, and looks behind row 1 from the start. Where the first row turns out to be
-/// another one, it looks behind that.
+/// Handles a response of the identification walk, which starts by requesting the row after row 1. If the
+/// first row turns out to have another index, requests the row after that one.
 pub(crate) fn handle_identify(walk: &mut Walk, response: &SnmpResponse, answers: &mut SnmpAnswers) {
     let before = first_printer_index(answers);
     walk.handle(response, answers);
@@ -75,8 +83,8 @@ pub(crate) fn handle_identify(walk: &mut Walk, response: &SnmpResponse, answers:
     }
 }
 
-/// The hrDeviceIndex of the printer that is read, where there may be several: the first that has a marker, for a fax may stand
-/// before it.
+/// The hrDeviceIndex of the printer to read, if there may be several: the first that has a marker, because a
+/// fax may precede it.
 fn primary_index(answers: &SnmpAnswers) -> Option<u32> {
     let marked = |column: &[u32]| {
         let rows = answers.rows(column).filter(|(row, _)| row.arcs().len() > 1);
@@ -95,7 +103,7 @@ fn primary_index(answers: &SnmpAnswers) -> Option<u32> {
     marker.or_else(|| states.first().or(typed.first()).copied())
 }
 
-/// Drops what other printers said in their rows of RFC 3805 and RFC 2790.
+/// Drops the rows of other printers in the tables of RFC 3805 and RFC 2790.
 fn retain_printer(answers: &mut SnmpAnswers, own: u32) {
     const HR_DEVICE: &[u32] = &[1, 3, 6, 1, 2, 1, 25, 3];
     /// Arcs of a column's name in both MIBs; behind it stands the hrDeviceIndex.
@@ -103,7 +111,7 @@ fn retain_printer(answers: &mut SnmpAnswers, own: u32) {
     answers.retain(|oid| {
         let arcs = oid.arcs();
         let is_somebodys = arcs.starts_with(oids::PRINT_MIB) || arcs.starts_with(HR_DEVICE);
-        // 0 is no other one: see `own`.
+        // Index 0 is not another printer: see `primary_index`.
         !is_somebodys || arcs.get(COLUMN).is_none_or(|index| [0, own].contains(index))
     });
 }
@@ -117,9 +125,9 @@ pub(crate) fn columns(answers: &SnmpAnswers) -> Option<Vec<Oid>> {
     Some(telling.into_iter().chain(begun).map(oids::oid).collect())
 }
 
-/// The further printers. An MFP may list its fax, or a language that it prints, with rows of their own: these are no devices,
-/// or their pages would be billed twice. So each needs a count and a serial number of its own, and so does the first one, or
-/// nobody could tell whether it is another.
+/// The additional printers. An MFP may list its fax, or a printer language, in rows of their own. Those are
+/// not devices, or their pages would be billed twice. So each of them needs a counter and a serial number
+/// of its own, and the first printer needs a serial number to compare it with.
 fn find_additional(answers: &SnmpAnswers, own: u32) -> Vec<u32> {
     let serial = |index: u32| {
         let value = answers.cell(oids::PRT_SERIAL, &[index])?;
@@ -140,7 +148,7 @@ fn find_additional(answers: &SnmpAnswers, own: u32) -> Vec<u32> {
     known.into_iter().skip(1).take(MAX_ADDITIONAL_PRINTERS).map(|(index, _)| index).collect()
 }
 
-/// Asks for all that stands under one index, and for what the printers of the server have in common.
+/// A walk of everything under one index, and of what the server's printers have in common.
 pub(crate) fn additional_walk(index: u32, bulk: bool) -> Walk {
     const ONCE: [&[u32]; 7] = [
         oids::HR_DEVICE_TYPE,

@@ -1,6 +1,6 @@
-//! The object identifiers of the standard MIBs that the reader asks for, by their names.
+//! Named OIDs of the standard MIBs.
 //!
-//! Scalars are named without their `.0`, columns without their index. Nothing of a vendor belongs here.
+//! Scalars are given without their `.0`, and columns without their index. Vendor OIDs do not belong here.
 
 use quire_proto::oid::Oid;
 

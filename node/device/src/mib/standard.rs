@@ -1,7 +1,11 @@
-//! Makes a [`Reading`] of what a device answered: RFC 3805, RFC 2790 and RFC 1213 first, then the vendor's table.
+//! Construction of a [`Reading`] from a device's answers: RFC 3805, RFC 2790 and RFC 1213 first, then vendor
+//! objects.
 //!
-//! Pure and total: any answers give a reading or none. A value that is not known stays absent, and every value that is
-//! given names the OID it came from.
+//! Pure and total: any answers give a reading or `None`. An unknown value stays absent, and every value names
+//! the OID that it came from.
+//!
+//! Invariant: a printer without a serial number keeps its MAC address. As long as the address by which it is
+//! known is in ifPhysAddress, every read reports that one, whichever interface is up (`read_mac`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -162,9 +166,9 @@ fn read_serial(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>]) -> Option
     standard.or_else(private).or_else(by_id)
 }
 
-/// The network card that is read: the one that is `known` where an interface still has its address, up or not, because a
-/// printer that changes from its cable to its radio is the same. Else that of the first interface that is up, else the first;
-/// loopbacks and tunnels have none. With its row, and whether it is up.
+/// The interface whose MAC address is reported, with its row and whether it is up. It is the one with the
+/// `known` address, up or not, because a printer that switches from cable to Wi-Fi is the same printer.
+/// Otherwise it is the first interface that is up, else the first. Loopbacks and tunnels do not count.
 fn select_interface(answers: &SnmpAnswers, known: Option<Mac>) -> Option<(Mac, Oid, bool)> {
     /// IANAifType: softwareLoopback and tunnel.
     const NO_HARDWARE: [i64; 2] = [24, 131];

@@ -1,8 +1,8 @@
-//! Supplies and receptacles from prtMarkerSuppliesTable (RFC 3805 section 6), typed at the door.
+//! Supplies and receptacles from prtMarkerSuppliesTable (RFC 3805 section 6).
 //!
-//! The sentinels -1, -2 and -3 end here. A percentage exists only where level and capacity do, or where the unit is
-//! percent. Colours come from the name first and from prtMarkerColorantTable second: rows of that table are known to
-//! be in another order than the supplies.
+//! The sentinels -1, -2 and -3 become typed states here. A percentage exists only if level and capacity do,
+//! or if the unit is percent. The colour comes from the name first and from prtMarkerColorantTable second,
+//! because some devices order that table differently from their supplies.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ pub(crate) fn read(answers: &SnmpAnswers, charset: Option<i64>) -> Vec<Sourced<S
     rows(answers).iter().map(|row| read_row(answers, charset, row)).collect()
 }
 
-/// The columns of which a row has one at least.
+/// The columns of which every row has at least one.
 pub(crate) const KEY_COLUMNS: [&[u32]; 3] = [oids::SUPPLY_DESCR, oids::SUPPLY_LEVEL, oids::SUPPLY_MAX];
 
 fn rows(answers: &SnmpAnswers) -> Vec<Row<'_>> {
@@ -57,8 +57,8 @@ pub(crate) fn cells_left(answers: &SnmpAnswers, least: usize) -> usize {
     if is_whole { left } else { left.max(least) }
 }
 
-/// The rows whose names leave their colour open, and whose kind may have one: only there prtMarkerColorantTable and
-/// prtMarkerSuppliesClass can tell more.
+/// The rows whose name gives no colour, and whose kind may have one. Only for these can
+/// prtMarkerColorantTable and prtMarkerSuppliesClass add anything.
 pub(crate) fn rows_without_color(answers: &SnmpAnswers) -> Vec<Oid> {
     /// Receptacles, fusers, belts, staples and the like.
     const COLORLESS: [i64; 23] =
@@ -86,7 +86,7 @@ fn colorant_of(row: &Oid, index: i64) -> Option<Oid> {
     Some(oids::oid(oids::COLORANT_VALUE).child(device).child(&[index]))
 }
 
-/// Takes in another level of the same supply, as it came; gives the source of the level where that is another.
+/// Sets a supply's new raw level. Returns the source of the level if that has changed.
 pub(crate) fn update_level(supply: &mut Supply, raw: i64, level_from: &Oid) -> Option<String> {
     let (before, known) = (supply.level, u64::try_from(raw).ok());
     supply.percent = percent_of(known, supply.max, supply.unit.as_deref() == unit_word(PERCENT));

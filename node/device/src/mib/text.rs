@@ -1,6 +1,6 @@
-//! Text as devices write it: character sets, padding, IEEE 1284 ids, and serial numbers that are none.
+//! Decoding of device texts: character sets, padding, IEEE 1284 ids and placeholder serial numbers.
 //!
-//! Decoding never fails; what cannot be text is left out by the callers, never replaced by a guess.
+//! Decoding never fails. Callers leave out what cannot be text, and never replace it with a guess.
 
 use encoding_rs::{EUC_KR, Encoding, GBK, SHIFT_JIS, UTF_16BE, UTF_16LE};
 use quire_coordinator::identity::evidence;
@@ -54,11 +54,11 @@ const ENCODINGS: [(i64, &Encoding); 39] = [
     (2258, encoding_rs::WINDOWS_1258),
 ];
 
-/// Octets that are read of one text: four times the longest DisplayString (RFC 2579). Whatever a device says goes into rows,
-/// names and alerts.
+/// Bytes read of one text: four times the longest DisplayString (RFC 2579). The limit matters because a
+/// device's texts end up in rows, names and alerts.
 const MAX_TEXT_BYTES: usize = 1020;
 
-/// Octets as text, cut at [`LONGEST`], trimmed of blanks, NULs and control characters; `None` when nothing is left.
+/// Octets as text, cut at [`MAX_TEXT_BYTES`], trimmed of blanks, NULs and control characters; `None` when nothing is left.
 ///
 /// UTF-8 wins when it is valid: devices declare other sets and send UTF-8 (Brother says ISO 8859-2 and sends UTF-8). But
 /// ISO-2022-JP and UTF-16 are valid UTF-8, too, where only ESC or NUL between the letters shows what they are.
@@ -98,7 +98,7 @@ fn has_esc_or_nul(bytes: &[u8]) -> bool {
     bytes.iter().any(|b| matches!(b, 0 | 0x1b))
 }
 
-/// The encoding that this value of prtLocalizationCharacterSet stands for, where it is one of [`OTHER_LETTERS`].
+/// The encoding that this value of prtLocalizationCharacterSet stands for, where it is one of [`ENCODINGS`].
 fn declared(charset: Option<i64>) -> Option<&'static Encoding> {
     ENCODINGS.iter().find(|(number, _)| charset == Some(*number)).map(|(_, encoding)| *encoding)
 }
@@ -109,7 +109,7 @@ pub(crate) fn label(bytes: &[u8], charset: Option<i64>) -> Option<String> {
     clean(bytes, charset.filter(|_| fits_charset(unpadded(bytes), charset)))
 }
 
-/// True for a label that prtLocalizationCharacterSet may change.
+/// True for a label whose decoding may depend on prtLocalizationCharacterSet.
 pub(crate) fn label_needs_charset(bytes: &[u8]) -> bool {
     let bytes = unpadded(bytes);
     if std::str::from_utf8(bytes).is_ok() {
@@ -119,7 +119,7 @@ pub(crate) fn label_needs_charset(bytes: &[u8]) -> bool {
     }
 }
 
-/// True for any other text that it may change.
+/// True for any other text whose decoding may depend on prtLocalizationCharacterSet.
 pub(crate) fn needs_charset(bytes: &[u8]) -> bool {
     std::str::from_utf8(bytes).is_err() || has_esc_or_nul(unpadded(bytes))
 }

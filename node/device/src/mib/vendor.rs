@@ -1,7 +1,9 @@
-//! Vendor knowledge as data: who is who (`vendors.toml`), and the objects that the headers of profiles name.
+//! Vendor knowledge as data: the table in `vendors.toml`, and lookup of the objects that profile headers
+//! list.
 //!
-//! This file knows how such lists work and no vendor by name. A new family is a profile (`profiles/*.rhai`); a new
-//! name on a front is a line of the table.
+//! The table says which brand a device is, and which devices are printers. This module knows the format of
+//! these lists, but no vendor by name. A new family is a profile (`profiles/*.rhai`), and a new brand is an
+//! entry in the table.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -12,7 +14,7 @@ use serde::Deserialize;
 use super::{oids, text};
 use crate::read::answers::{SnmpAnswers, octets};
 
-/// The whole table.
+/// The contents of `vendors.toml`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct VendorTable {
@@ -33,7 +35,7 @@ pub(crate) struct CommonVendorData {
     pub(crate) model_marks: Vec<(String, String)>,
 }
 
-/// An OID of the table, which is written without `1.3.6.1.4.1`.
+/// A vendor's OID. `vendors.toml` writes it without the prefix `1.3.6.1.4.1`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "String")]
 pub(crate) struct VendorOid(pub(crate) Oid);
@@ -45,7 +47,7 @@ impl From<String> for VendorOid {
     }
 }
 
-/// What tells printers from other gear.
+/// The rules that tell printers from other equipment.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ClassifyRules {
@@ -73,7 +75,7 @@ pub(crate) struct Brand {
     pub(crate) descr: Vec<String>,
 }
 
-/// The table that is built in; a unit test holds that it parses.
+/// The built-in table. A unit test checks that it parses.
 pub(crate) static VENDORS: LazyLock<VendorTable> =
     LazyLock::new(|| toml::from_str(include_str!("vendors.toml")).unwrap_or_default());
 

@@ -1,7 +1,11 @@
-//! Everything one device has answered so far, sorted as SNMP sorts it.
+//! Compact store of the SNMP values that one device has returned so far, in OID order.
 //!
-//! Values are kept as they came; what they mean is decided by those who ask. Exceptions are never stored. Very many reads may
-//! wait with what they have heard, so a name and its value lie as octets, some 20 together, and are decoded for whoever asks.
+//! Values are stored as received, and callers interpret them. Exceptions are never stored. Very many reads
+//! may be waiting at once, so an OID and its value are kept as bytes (about 20 together) and decoded on
+//! access.
+//!
+//! The store also carries the profiles with which its values are interpreted. A read plan learnt with other
+//! profiles is void, so a new profile version takes effect with the very next read.
 
 use std::fmt;
 use std::ops::Range;
@@ -12,20 +16,21 @@ use quire_snmp::{SnmpValue, ValueRef, VarBind};
 
 use crate::script::{MatchSubject, ProfileSet};
 
-/// The values that a device gave, by object instance, in their order, and the profiles that know what its family's
-/// mean.
+/// The values that a device returned, by object instance in OID order, and the profiles that interpret its
+/// vendor objects.
 #[derive(Clone, Default)]
 pub(crate) struct SnmpAnswers {
-    /// Nothing as long as nothing was heard: most repeated reads keep none here.
+    /// `None` until the first value is stored; most repeated reads store none.
     packed: Option<Box<PackedVarBinds>>,
     profiles: ProfileSet,
 }
 
 #[derive(Clone, Default)]
 struct PackedVarBinds {
-    /// Of each answer two octets that say how long its name is, the name as [`encode`] has it, and the value as BER has it.
+    /// For each value: the length of its OID in two bytes, the OID as written by [`encode`], and the value in
+    /// BER.
     bytes: Vec<u8>,
-    /// Where they begin, in the order of the names.
+    /// The start of each entry in `bytes`, in OID order.
     offsets: Vec<u32>,
     /// Where the next one belongs among them, if the device goes on in order.
     next: usize,
@@ -63,7 +68,7 @@ fn encode(out: &mut Vec<u8>, arcs: &[u32]) {
     }
 }
 
-/// The first octet that stands for one more.
+/// The smallest byte that is a length prefix rather than an arc. It announces one more byte.
 const FIRST_LENGTH_BYTE: u32 = 252;
 
 /// The name of these arcs, joined.
@@ -88,7 +93,7 @@ fn decode(mut name: &[u8]) -> Oid {
 }
 
 impl PackedVarBinds {
-    /// The name of an answer, and its value with whatever follows.
+    /// The encoded OID of the entry at this offset, and its value followed by all later entries.
     fn entry_at(&self, place: u32) -> (&[u8], &[u8]) {
         match &self.bytes[place as usize..] {
             [high, low, rest @ ..] => rest.split_at(usize::from(u16::from_be_bytes([*high, *low]))),
@@ -103,12 +108,12 @@ impl PackedVarBinds {
 }
 
 impl SnmpAnswers {
-    /// Nothing heard yet, to be understood with these profiles.
+    /// An empty store whose values will be interpreted with these profiles.
     pub(crate) fn with_profiles(profiles: ProfileSet) -> SnmpAnswers {
         SnmpAnswers { packed: None, profiles }
     }
 
-    /// Those among these that hold a value.
+    /// A store of those variable bindings that hold a value.
     pub(crate) fn from_varbinds(varbinds: &[VarBind]) -> SnmpAnswers {
         let mut answers = SnmpAnswers::default();
         varbinds.iter().for_each(|varbind| answers.insert(varbind));
@@ -120,7 +125,7 @@ impl SnmpAnswers {
         &self.profiles
     }
 
-    /// The same values, understood with others.
+    /// The same values, interpreted with other profiles.
     pub(crate) fn replace_profiles(mut self, profiles: ProfileSet) -> SnmpAnswers {
         self.forget_subject();
         SnmpAnswers { profiles, ..self }
@@ -167,7 +172,7 @@ impl SnmpAnswers {
         heard.next = found.unwrap_or_else(|at| at) + 1;
     }
 
-    /// Lets go of the room that is left: there may be very many devices whose answers wait for the next.
+    /// Frees unused capacity: very many reads may be waiting for their next response.
     pub(crate) fn shrink_to_fit(&mut self) {
         if let Some(heard) = &mut self.packed {
             heard.bytes.shrink_to_fit();
@@ -175,7 +180,7 @@ impl SnmpAnswers {
         }
     }
 
-    /// Keeps what is wanted alone.
+    /// Keeps only the values whose OID is wanted.
     pub(crate) fn retain(&mut self, wanted: impl Fn(&Oid) -> bool) {
         self.forget_subject();
         if let Some(heard) = &mut self.packed {
@@ -185,17 +190,17 @@ impl SnmpAnswers {
         }
     }
 
-    /// Where the answer of this name stands among all.
+    /// The position of this OID among all stored values.
     pub(crate) fn position(&self, oid: &Oid) -> Option<usize> {
         self.packed().find(&key(oid.arcs(), &[])).ok()
     }
 
-    /// The name of the answer that stands there.
+    /// The OID at this position.
     pub(crate) fn oid_at(&self, place: usize) -> Oid {
         decode(self.packed().entry_at(self.packed().offsets[place]).0)
     }
 
-    /// Its value.
+    /// The value at this position.
     pub(crate) fn value_at(&self, place: usize) -> ValueRef<'_> {
         ValueRef::read(self.packed().entry_at(self.packed().offsets[place]).1)
     }
@@ -222,7 +227,7 @@ impl SnmpAnswers {
         })
     }
 
-    /// Where the instances below `root` stand, and how many octets of their names are the root's.
+    /// The positions of the instances below `root`, and the length in bytes of the encoded root.
     fn subtree(&self, root: &[u32]) -> (Range<usize>, usize) {
         let (heard, root) = (self.packed(), key(root, &[]));
         let from = heard.find(&root).map_or_else(|at| at, |at| at + 1);
@@ -243,7 +248,7 @@ impl SnmpAnswers {
             .collect()
     }
 
-    /// The same with the places of the answers, and the index of each row as [`encode`] has it.
+    /// Like `table`, but with the positions of the values, and each row's index as written by [`encode`].
     pub(crate) fn table_positions<const N: usize>(
         &self,
         columns: [&[u32]; N],

@@ -1,4 +1,4 @@
-//! Drives a [`Read`] or a [`RouterRead`] over the wire: the only async functions of this room.
+//! Async drivers that run a [`DeviceRead`] or a [`RouterRead`] over the SNMP engine.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::{
     DeviceRead, LockoutGuard, MAX_REQUESTS, ReadOutcome, ReadPlan, RequestMiss, RouterRead, UsmRound,
 };
 
-/// Which protocol a credential speaks.
+/// The protocol version that a credential uses.
 pub fn protocol_of(credential: &Credential) -> Via {
     match credential {
         Credential::V1(_) => Via::SnmpV1,
@@ -31,7 +31,7 @@ pub fn protocol_of(credential: &Credential) -> Via {
 /// Reads one device with the profiles in force, and with what an earlier read of it taught where there is one. A
 /// JetDirect card that shows no printer to an SNMPv3 user is asked in its own context, too, and from then on in both.
 ///
-/// There may be very many reads at a time: what one takes while it waits is a [`Read`] and little more.
+/// There may be very many reads at a time: what one takes while it waits is a [`DeviceRead`] and little more.
 pub fn read<'a>(
     snmp: &'a Snmp,
     peer: SocketAddr,
@@ -72,7 +72,7 @@ fn read_context<'a>(
     }
 }
 
-/// Hands an answer to the read; gives snmpEngineID where there is one.
+/// Passes an answer to the read, and returns its snmpEngineID if it has one.
 fn handle_answer(read: &mut DeviceRead, answer: Result<SnmpAnswer, SnmpError>) -> Option<Vec<u8>> {
     match answer {
         Err(failure) => {
@@ -110,14 +110,15 @@ async fn read_contexts(
     merge_contexts(card, printer, known)
 }
 
-/// The plan for the default context, and that for the printer behind another, where one was found there.
+/// The plan for the default context, and the plan for the printer in the JetDirect context if one was found.
 fn split_plans(mut plan: Option<ReadPlan>) -> (Option<ReadPlan>, Option<ReadPlan>) {
     let card = plan.as_mut().and_then(|plan| plan.card.take());
     if card.is_some() { (card, plan) } else { (plan, None) }
 }
 
-/// One of two contexts: the printer's word stands, and its card tells what it leaves out. The card's alone where no more
-/// is behind it; where more is `known` to be there, a printer that is lost now makes the read incomplete.
+/// Merges the reads of both contexts: the printer's values take precedence, and the card's fill the gaps.
+/// Returns the card's read alone if the other context adds nothing. If a printer is `known` to be there and
+/// its read fails now, the result is incomplete.
 fn merge_contexts(card: ReadOutcome, mut printer: ReadOutcome, known: bool) -> ReadOutcome {
     let wanted = if printer.complete { reports_more(&printer, &card) } else { known };
     if !wanted {
@@ -133,7 +134,7 @@ fn merge_contexts(card: ReadOutcome, mut printer: ReadOutcome, known: bool) -> R
     printer
 }
 
-/// True when one told a total or supplies, and the other did not.
+/// True if `one` has a total or supplies that `other` lacks.
 fn reports_more(one: &ReadOutcome, other: &ReadOutcome) -> bool {
     let supplied = |finished: &ReadOutcome| {
         finished.reading.as_ref().is_some_and(|reading| !reading.supplies.is_empty())
@@ -145,7 +146,7 @@ fn has_total(finished: &ReadOutcome) -> bool {
     finished.reading.as_ref().is_some_and(|reading| reading.counters.total.is_some())
 }
 
-/// The credential for the context in which the device of this plan was found.
+/// The credential for the SNMP context in which this plan's device was found.
 pub(crate) fn credential_for_context(credential: &Arc<Credential>, plan: &ReadPlan) -> Arc<Credential> {
     let behind = plan.card.as_ref().and_then(|_| credential.with_jetdirect_context());
     behind.unwrap_or_else(|| Arc::clone(credential))
@@ -165,10 +166,11 @@ fn finish(read: DeviceRead, engine_id: Option<Vec<u8>>) -> ReadOutcome {
     finished
 }
 
-/// Reads a further printer behind a responder, by its hrDeviceIndex ([`ReadPlan::others`]). `None` where it is there no more.
+/// Reads an additional printer of a responder by its hrDeviceIndex ([`ReadPlan::additional_indices`]). Gives
+/// `None` if it is no longer there.
 ///
 /// # Errors
-/// When the responder falls silent, or does not let the credential in.
+/// If the responder stops answering or refuses the credential.
 pub async fn read_additional(
     snmp: &Snmp,
     (peer, index): (SocketAddr, u32),
@@ -197,7 +199,7 @@ pub async fn read_additional(
     Err(RequestMiss::Silent)
 }
 
-/// What became of a router that was asked.
+/// The result of querying a router.
 #[derive(Clone, Debug)]
 pub enum RouterOutcome {
     /// Its tables.
@@ -206,18 +208,18 @@ pub enum RouterOutcome {
     Refused(String, String),
     /// Nothing was heard.
     Silent,
-    /// It is there, and wants an SNMPv3 user that was not tried for this reason.
+    /// The router is there and needs an SNMPv3 user, but none was tried, for this reason.
     NotTried(UsmPermission),
 }
 
 /// Whether SNMPv3 users may be tried now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UsmPermission {
-    /// Yes.
+    /// They may.
     Granted,
-    /// They were, by another node.
+    /// Another node has tried them.
     AlreadyTried,
-    /// Nobody can say at the moment.
+    /// It cannot be decided at the moment.
     Undecided,
 }
 
@@ -289,8 +291,8 @@ pub async fn read_router(
     read.finish().map_or(RouterOutcome::Silent, RouterOutcome::View)
 }
 
-/// Why an SNMPv3 user is not let in by a device that showed that it is there, if that is what the failure says. The device is
-/// asked no further: it locks a user whose password is wrong.
+/// Why a device that is known to be there rejected an SNMPv3 user, if that is what the failure means. The
+/// caller must then send no more requests: devices lock a user whose password is wrong.
 pub fn usm_rejection(failure: &SnmpError) -> Option<RequestMiss> {
     match failure {
         SnmpError::Ignored => Some(RequestMiss::Ignored),

@@ -1,5 +1,7 @@
-//! Exact questions: GETs of known instances, narrowed where a device finds them too many, without those it lacks. One that
-//! it refuses among others is asked alone before it is given up.
+//! Batched GETs of known instances.
+//!
+//! The batch shrinks when a device finds it too large, and instances that the device lacks are dropped. An
+//! instance that the device refuses within a batch is requested alone before it is given up.
 
 use std::collections::VecDeque;
 
@@ -9,10 +11,10 @@ use quire_snmp::{SnmpRequest, SnmpResponse, VarBind};
 use super::answers::{SnmpAnswers, has_value};
 use crate::mib::oids;
 
-/// Instances in a short question: as many as a probe has, which was answered.
+/// Instances in a short request: as many as in the probe, which the device did answer.
 const SHORT_BATCH: usize = 6;
 
-/// GETs of exact instances, some at a time.
+/// GETs of exact instances, in batches.
 #[derive(Debug)]
 pub(crate) struct BatchGet {
     pending: VecDeque<Oid>,

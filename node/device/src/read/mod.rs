@@ -1,10 +1,14 @@
-//! One read of one device: which questions to ask, in which order, and when to stop. Sans-IO.
+//! The sans-IO state machine of one SNMP read: which requests to send, in which order, and when to stop.
 //!
-//! Phases: who is it, what does it count, and the first of its supplies (one GETBULK), the rest of its supplies (one
-//! more, as long as their number is known to be by then), the vendor's own objects (one or two GETs), and what is left
-//! open. Names take most of the octets, so the table of supplies is asked for by one name, and what a probe has brought
-//! is not asked again. What was learnt becomes a [`ReadPlan`]; the next read then asks for the instances that may change alone,
-//! and starts over in full when one of them is gone or the device turns out to be another.
+//! A full read asks for identity, counters and the first supplies (one GETBULK), the remaining supplies (one
+//! more, sized by their number as known by then), the vendor's objects (one or two GETs), and whatever is
+//! still open. OIDs take most of the bytes, so the supplies table is requested by a single OID, and values
+//! from the probe are not requested again. The result includes a [`ReadPlan`]. The next read requests only
+//! the instances that may change, and starts over in full if one of them is gone or the device turns out to
+//! be another.
+//!
+//! `walk` and `get` build the requests, `answers` stores the values, `driver` runs a read over the network,
+//! and `usm_lockout` keeps SNMPv3 users from being locked out.
 
 pub(super) mod answers;
 pub(super) mod driver;
@@ -45,9 +49,10 @@ const SUPPLY_REPETITIONS: u8 = 5;
 /// Cells of supplies in the first question, when nobody knows how many there are: the kinds of eleven, or the kinds of
 /// five, their names, and two cells of the next column; none is asked in vain unless there are fewer than three.
 const FIRST_CELLS: u8 = 12;
-/// Cells of supplies in one answer: at about 24 octets they fill an Ethernet frame of 1,500.
+/// Maximum number of supply cells in one response: at about 24 bytes each they fill an Ethernet frame of
+/// 1,500.
 const MAX_CELLS: u8 = 50;
-/// Most rows of interfaces, and of devices, that are looked at.
+/// Maximum number of rows read of the interface table, and of the device table.
 const IDENTIFY_ROWS: u16 = 8;
 /// Most lines of a panel.
 const CONSOLE_ROWS: u16 = 64;
@@ -59,20 +64,20 @@ const NAMED_REPETITIONS: u8 = 20;
 /// Rows of prtAlertTable at a time: most devices have one or two.
 const ALERT_REPETITIONS: u8 = 3;
 
-/// Why a question has no answer.
+/// Why a request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestMiss {
     /// Nothing came, retries included.
     Silent,
     /// The device or the network refused: wrong credential, ICMP unreachable.
     Refused,
-    /// The device is there, and silent to the SNMPv3 user ([`Failure::Ignored`](crate::snmp::Failure::Ignored)).
+    /// The device is there, and silent to the SNMPv3 user ([`SnmpError::Ignored`](crate::snmp::Failure::Ignored)).
     Ignored,
-    /// The device does not know the SNMPv3 user: somebody deleted it, or the device is starting.
+    /// The device does not know the SNMPv3 user: an administrator deleted it, or the device is starting.
     UnknownUser,
 }
 
-/// How a read ended.
+/// The result of a read.
 #[derive(Clone, Debug)]
 pub struct ReadOutcome {
     /// `None`: not a printer; or nothing heard at all, when not `complete`. Behind a pointer, because a task that reads has room
@@ -82,24 +87,24 @@ pub struct ReadOutcome {
     pub plan: ReadPlan,
     /// False when a packet was lost or the bound reached: what is there is right, something may be missing.
     pub complete: bool,
-    /// Why an SNMPv3 user was not let in, where the device showed that it is there.
+    /// Why a device that is known to be there rejected the SNMPv3 user.
     pub usm_rejection: Option<RequestMiss>,
-    /// A profile failed: what it usually tells is missing, or told by another source.
+    /// A profile failed: the values that it usually gives are missing, or come from another source.
     pub profile_failed: bool,
     /// Who it is, for the match rules of profiles.
     pub(crate) subject: Arc<MatchSubject>,
-    /// What was heard in this read, for the profiles that go on from it.
+    /// The values received in this read, for the profile scripts that run next.
     pub(crate) answers: LazyAnswers,
 }
 
 /// Whatever is large in it stands behind a pointer: very many reads wait in the first phase.
 #[derive(Debug)]
 enum Phase {
-    /// What every read asks for, in one GETBULK; the same by exact GETs; what is asked now and then.
+    /// The frequent instances, in one GETBULK.
     Frequent,
     FrequentByGet(Box<BatchGet>),
     Occasional(Box<BatchGet>),
-    /// The same by prepared questions, so many of which are answered.
+    /// The occasional instances by prepared requests, of which this many have been answered.
     Prepared(usize),
     Identify(Box<Walk>),
     Supplies(Box<Walk>),
@@ -142,7 +147,7 @@ impl DeviceRead {
         DeviceRead::with_profiles(via, hint, ProfileSet::default())
     }
 
-    /// The same with other profiles. What was learnt with others counts no more.
+    /// Like `new`, with these profiles. Discards what was learnt with other profiles.
     pub fn with_profiles(via: Via, hint: Option<ReadPlan>, profiles: ProfileSet) -> DeviceRead {
         let mut plan = hint.unwrap_or_default();
         plan.check_profiles(&profiles);
@@ -398,7 +403,7 @@ impl DeviceRead {
         }
     }
 
-    /// Ends what need not be asked further, as far as is known who it is.
+    /// Stops the columns that are no longer needed, given what is known about the device so far.
     fn prune_walk(&mut self) {
         let Phase::Identify(walk) = &mut self.phase else { return };
         if walk.scalars_are_done() && classify_answers(&self.answers) != DeviceClass::Printer {
@@ -432,7 +437,7 @@ impl DeviceRead {
         }
     }
 
-    /// Takes the one GETBULK of a planned read, where it brought exactly what was expected.
+    /// Handles the response to the one GETBULK of a planned read. Falls back to GETs if it holds other OIDs.
     fn handle_frequent(&mut self, response: SnmpResponse) {
         self.heard = true;
         let mut response = response;
@@ -458,7 +463,7 @@ impl DeviceRead {
         self.after_patch(patched, due, thorough)
     }
 
-    /// What is to be done after patching; `due`: the alerts were to be looked at.
+    /// The phase that follows patching. `due` says whether the alerts were due for a check.
     fn after_patch(&mut self, patched: PatchOutcome, due: bool, thorough: bool) -> Phase {
         match patched {
             PatchOutcome::Reading(reading) => {
@@ -569,7 +574,7 @@ impl DeviceRead {
         };
     }
 
-    /// The vendor's objects that may tell more, and the cells of supplies that are unclear without.
+    /// The vendor objects that may add something, and the supply cells needed to resolve unclear rows.
     fn vendor_oids(&self) -> Vec<Oid> {
         let answers = &self.answers;
         let families = brand::families(answers);
@@ -588,8 +593,8 @@ impl DeviceRead {
         vendor.chain(cells).filter(|oid| answers.get(oid).is_none()).collect()
     }
 
-    /// What is asked for last, where it is still open: the character set of texts that need one, and the names of a
-    /// device that has not given a better one.
+    /// The last requests, if still needed: the character set for texts that need one, and fallback sources
+    /// for the model and serial number.
     fn fallback_oids(&self) -> Vec<Oid> {
         let families = brand::families(&self.answers);
         let mut last = Vec::new();
@@ -634,7 +639,7 @@ const IDENTIFY_COLUMNS: [&[u32]; 6] = [
     oids::IF_OPER_STATUS,
 ];
 
-/// What says who it is where nothing better does: IEEE 1284 ids, and whose enterprise's objects it serves.
+/// Fallback sources of identity: IEEE 1284 ids, and the first enterprise whose objects the device serves.
 fn id_oids() -> impl Iterator<Item = Oid> {
     [oids::oid(oids::PPM_DEVICE_ID), oids::oid(oids::ENTERPRISES)].into_iter().chain(common_ids())
 }

@@ -1,9 +1,11 @@
-//! SNMPv3 users at engines. Devices lock users after a few wrong passwords, and a device with many addresses, as a router,
-//! is one engine at all of them: so its addresses take turns, and where the engine has refused a user for good, its other
-//! addresses are not asked.
+//! Protection against SNMPv3 user lockout at engines that have several addresses.
 //!
-//! Nothing else counts for them: a datagram may be lost, and devices may have left the factory with one engine ID. Whom one
-//! of these lets in is offered to all.
+//! Devices lock a user after a few wrong passwords, and a device with many addresses, such as a router, is
+//! the same engine at all of them. The addresses of one engine are therefore tried one at a time. Once the
+//! engine has definitely refused a user, that user is not tried at its other addresses in the same round.
+//!
+//! No other failure carries over to the other addresses: a datagram may be lost, and different devices may
+//! ship with the same engine ID. A user that one of them accepts is offered to all.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -18,11 +20,11 @@ use tokio::sync::{self, OwnedMutexGuard};
 
 use crate::probe_oids;
 
-/// Engines that are remembered, some 400 octets each. Beyond, those are forgotten that nobody waits for: they are asked
-/// once more, where the cluster does not know better.
+/// Maximum number of cached engines, at about 400 bytes each. At the limit, those that no task is waiting for
+/// are dropped. Their users are tried once more, unless the cluster has recorded the refusal.
 const MAX_ENGINES: usize = 16_384;
 
-/// A round of sweeps under some settings: in a later one all users are tried anew.
+/// One round of sweeps under one version of the settings. A later round tries all users again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UsmRound {
     /// Log index of the settings, whose users are numbered.
@@ -31,16 +33,16 @@ pub struct UsmRound {
     pub began: Millis,
 }
 
-/// The other nodes of a cluster, as far as they try the same users.
+/// Shares refusals with the other nodes of the cluster, which try the same users.
 pub trait RefusalExchange: Send + Sync {
-    /// Why an engine refused a user, as far as this node has heard; `sought` names both and has no reason.
+    /// Why an engine refused a user, as far as this node knows. `sought` names both and has no reason set.
     fn known_refusal(&self, sought: EngineRefusal) -> Option<String>;
 
-    /// Tells them of a refusal, without waiting for them.
+    /// Reports a refusal to the other nodes, without waiting for them.
     fn publish(&self, refusal: EngineRefusal);
 }
 
-/// What engines said to users, for all who try them.
+/// Cache of which users each engine accepted or refused, shared by all tasks that try users.
 #[derive(Clone, Default)]
 pub struct LockoutGuard {
     /// By the settings that number the users, and snmpEngineID.
@@ -57,27 +59,27 @@ struct EngineState {
     users: BTreeMap<u32, Result<(), (SocketAddr, String)>>,
 }
 
-/// What became of some users at an address.
+/// The result of trying a list of users at one address.
 #[derive(Debug)]
 pub struct UsmLoginOutcome {
-    /// The one that was let in, and what was answered.
+    /// The user that was accepted, and the device's answer.
     pub accepted: Option<(Arc<Credential>, SnmpAnswer)>,
     /// The names of those before it, and why not.
     pub refused: Vec<(String, UsmRejection)>,
 }
 
-/// Why a user was not let in, or is told nothing. Of several reasons the greatest tells most.
+/// Why a user was rejected or has no read access. Of several reasons, the greatest is the most informative.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UsmRejection {
-    /// Nobody said so.
+    /// The device gave no reason.
     NoAnswer(String),
     /// The device is there, and silent to the user.
     Ignored(String),
     /// The device does not know the user.
     UnknownUser(String),
-    /// Its engine has refused the user at another address, which may be another device's: this one was not asked.
+    /// Not tried here: the engine refused the user at another address, which may belong to another device.
     AtOtherAddress(String),
-    /// It knows the user, and does not take its passwords or its level of security.
+    /// The device knows the user, but rejects its passwords or security level, or gives it no read access.
     Denied(String),
 }
 
@@ -108,9 +110,10 @@ impl fmt::Display for UsmRejection {
     }
 }
 
-/// Whether an engine knows the user and does not let it in, whichever of its addresses is asked. Silence says nothing, and
-/// nobody locks a user that he does not know. Only in a trial, which is not patient, silence to nothing but encrypted
-/// messages is taken for a wrong privacy password; the next round tries it again.
+/// Whether an engine knows the user and rejects it, at whichever of its addresses. Silence proves nothing,
+/// and a device cannot lock a user that it does not know. Only in a trial, which uses the normal retry
+/// policy, is silence to encrypted messages alone taken for a wrong privacy password; the next round tries
+/// again.
 pub(crate) fn is_definite_refusal(failure: &SnmpError) -> bool {
     matches!(
         failure,
@@ -123,12 +126,12 @@ pub(crate) fn is_definite_refusal(failure: &SnmpError) -> bool {
 }
 
 impl LockoutGuard {
-    /// Where other nodes try the same users.
+    /// A guard that shares refusals with other nodes.
     pub fn with_exchange(others: Arc<dyn RefusalExchange>) -> LockoutGuard {
         LockoutGuard { exchange: Some(others), ..LockoutGuard::default() }
     }
 
-    /// Waits for an address's turn at its engine; whoever has it may be stopped, and then it goes on to the next.
+    /// Waits for exclusive access to an engine's state. If the holder is cancelled, the next waiter gets it.
     async fn lock_engine(&self, round: UsmRound, engine_id: &Bytes) -> OwnedMutexGuard<EngineState> {
         let engine = {
             let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
@@ -207,7 +210,7 @@ impl LockoutGuard {
         Err(refused)
     }
 
-    /// Tries users in their order at an address, until one is let in.
+    /// Tries users in order at an address, until one is accepted.
     pub async fn try_users(
         &self,
         snmp: &Snmp,

@@ -1,9 +1,10 @@
-//! Walks several columns at once with GETBULK, and survives what devices make of it.
+//! A GETBULK walk of several columns at once that tolerates misbehaving devices.
 //!
-//! A column ends when the device leaves it, goes backwards, stands still, or reaches the column's limit. GETBULK that
-//! brings nothing is replaced by GETNEXT, an answer that is too big by a smaller question. A column that the device
-//! refuses among others is asked alone before it is given up. Never loops: every answer either advances a column, ends
-//! one, or narrows the next question, at the latest after the one column that is asked alone.
+//! A column ends when the device leaves it, goes backwards, repeats an OID, or reaches the column's row
+//! limit. If GETBULK returns nothing, the walk switches to GETNEXT; after tooBig it sends a smaller request.
+//! A column that the device refuses among others is requested alone before it is given up. The walk always
+//! terminates: every response advances a column, ends one or narrows the next request, at the latest after
+//! that single-column request.
 
 use quire_proto::oid::Oid;
 use quire_snmp::{SnmpRequest, SnmpResponse};
@@ -86,17 +87,17 @@ impl Walk {
         self.add(root, root, limit.max(2), false);
     }
 
-    /// Adds what lies below `root` behind `cursor`, column after column, asked as one: it takes one name in a question.
+    /// Adds everything below `root` after `cursor`, column after column. It takes only one OID in a request.
     pub(crate) fn add_subtree(&mut self, root: &Oid, cursor: &Oid, limit: u16) {
         self.add(root, cursor, limit, true);
     }
 
-    /// Adds the one instance below `root` behind `cursor`.
+    /// Adds the one instance below `root` that follows `cursor`.
     pub(crate) fn add_successor(&mut self, root: &Oid, cursor: &Oid) {
         self.add(root, cursor, 1, false);
     }
 
-    /// How many rows are wanted next.
+    /// Sets how many rows the next request asks for.
     pub(crate) fn set_wanted_rows(&mut self, rows: u8) {
         self.wanted = rows.max(1);
     }
@@ -106,7 +107,7 @@ impl Walk {
         self.bulk
     }
 
-    /// Goes on with GETNEXT.
+    /// Continues with GETNEXT.
     pub(crate) fn disable_bulk(&mut self) {
         self.bulk = false;
     }

@@ -1,4 +1,4 @@
-//! What a planned read brought, sorted by what it is good for, and whether it is still the same device.
+//! The values of one planned read, sorted by role, and the checks for a replaced device or cartridge.
 
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
@@ -9,10 +9,10 @@ use quire_snmp::ValueRef;
 use super::{OidRole, PlannedOid};
 use crate::read::answers::number;
 
-/// A level that rises by more than this part of its capacity is another cartridge.
+/// A level that rises by more than its capacity divided by this number indicates a new cartridge.
 const RISE_DIVISOR: i64 = 20;
 
-/// What one read brought, by what it is good for.
+/// The values of one planned read, by role.
 #[derive(Default)]
 pub(crate) struct ReadDelta<'a> {
     /// Levels, as they came.
@@ -30,7 +30,7 @@ pub(crate) struct ReadDelta<'a> {
 }
 
 impl<'a> ReadDelta<'a> {
-    /// What these answers to these questions are.
+    /// Sorts these values by the roles of the OIDs that were requested.
     pub(crate) fn from_values(asks: &'a [PlannedOid], found: &[ValueRef<'a>]) -> ReadDelta<'a> {
         let mut news = ReadDelta { levels: Vec::with_capacity(found.len()), ..ReadDelta::default() };
         asks.iter().zip(found).for_each(|(ask, value)| news.add(ask, *value));
@@ -63,7 +63,7 @@ pub(crate) fn is_replaced(old: i64, new: i64, max: Option<u64>) -> bool {
     (old < 0) != (new < 0) || new - old > size / RISE_DIVISOR
 }
 
-/// What stands for all marks together.
+/// A hash of the values of all change markers.
 pub(crate) fn hash_markers(asks: &[PlannedOid], found: &[ValueRef<'_>]) -> u64 {
     let mut hasher = DefaultHasher::new();
     let marks = asks.iter().zip(found).filter(|(ask, _)| ask.role == OidRole::Marker);

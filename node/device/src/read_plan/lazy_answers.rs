@@ -1,4 +1,10 @@
-//! What a read heard, decoded or not.
+//! The responses of one read, decoded only on demand.
+//!
+//! Invariant: repeated reads have a fast path that gives the same results as the general one. The GETBULK is
+//! encoded once for all devices of a kind. If a response holds exactly the expected OIDs, which is checked by
+//! comparing bytes, its values are read in place and it is kept here undecoded. Any other response takes the
+//! general path. `tests::fast_path` runs both side by side over random devices, changes and faults, and
+//! checks that they request, find and learn the same.
 
 use std::ops::Range;
 
@@ -6,7 +12,8 @@ use quire_snmp::MatchedVarBinds;
 
 use crate::read::answers::SnmpAnswers;
 
-/// What was heard in a read: most repeated reads decode no more of it than they need, and no profile asks for the rest.
+/// The values received in one read. Most repeated reads decode only what they need, and no profile asks for
+/// the rest.
 #[derive(Clone, Debug)]
 pub(crate) struct LazyAnswers {
     answers: SnmpAnswers,
@@ -18,7 +25,7 @@ impl LazyAnswers {
         LazyAnswers { answers, undecoded }
     }
 
-    /// All of it.
+    /// All values, decoded.
     pub(crate) fn decode(&self) -> SnmpAnswers {
         let mut answers = self.answers.clone();
         self.undecoded.iter().for_each(|undecoded| undecoded.decode_into(&mut answers));
@@ -26,19 +33,19 @@ impl LazyAnswers {
     }
 }
 
-/// Answers that were as expected.
+/// Responses that held exactly the expected OIDs.
 #[derive(Clone, Debug)]
 pub(crate) struct UndecodedResponses {
-    /// To the question of every read.
+    /// The response to the request that every read sends.
     pub(crate) frequent: MatchedVarBinds,
     /// Where in it the successors of what is watched stand, which are not the device's answers to anything.
     pub(crate) watched: Range<usize>,
-    /// To those that are asked now and then.
+    /// The responses to the requests for the occasional instances.
     pub(crate) occasional: Vec<MatchedVarBinds>,
 }
 
 impl UndecodedResponses {
-    /// Adds them to what else was heard.
+    /// Decodes the values and adds them to `answers`.
     pub(crate) fn decode_into(&self, answers: &mut SnmpAnswers) {
         let often = self.frequent.decode().varbinds.into_iter().enumerate();
         let own = often.filter(|(at, _)| !self.watched.contains(at)).map(|(_, varbind)| varbind);

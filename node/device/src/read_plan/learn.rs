@@ -1,4 +1,4 @@
-//! A plan in the making: which instances a reading was made of, and what each is good for.
+//! Construction of a read plan: which instances a reading was built from, and the role of each.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::{CounterField, OidRole, PlannedOid};
 use crate::mib::{brand, oids, supply};
 use crate::read::answers::{SnmpAnswers, number, total};
 
-/// A plan in the making. Answers are known by their places among all.
+/// A read plan under construction. Values are identified by their position in the answers.
 pub(crate) struct ReadPlanBuilder<'a> {
     answers: &'a SnmpAnswers,
     reading: &'a Reading,
@@ -49,7 +49,7 @@ impl<'a> ReadPlanBuilder<'a> {
         }
     }
 
-    /// A value that another one outranks is told beside it, every time.
+    /// A value that another source outranks is reported next to it, so every read requests it.
     pub(crate) fn add_outranked(&mut self) {
         for other in &self.reading.others {
             let sum = self.add_sum(&oids(&other.source), other.value);
@@ -57,8 +57,8 @@ impl<'a> ReadPlanBuilder<'a> {
         }
     }
 
-    /// Asks for the parts every time; gives them where `value` is their sum. What is more than that can only be had by
-    /// reading anew when it changes.
+    /// Has every read request the parts, and returns their positions if `value` is their sum. Any other
+    /// derived value needs a full read when one of its parts changes.
     fn add_sum(&mut self, parts: &[Oid], value: u64) -> Option<Vec<usize>> {
         let places: Option<Vec<usize>> = parts.iter().map(|oid| self.answers.position(oid)).collect();
         let sum =
@@ -112,10 +112,10 @@ impl<'a> ReadPlanBuilder<'a> {
         lines.iter().for_each(|oid| self.add(oid, OidRole::Display, false));
     }
 
-    /// All else that the reading was made of. One of them is asked every time: the serial number, else the address of the
-    /// network card, else what comes nearest to one.
+    /// Adds all other sources of the reading as change markers. Every read requests one of them: the serial
+    /// number, else the MAC address, else sysObjectID and sysName.
     pub(crate) fn add_markers(&mut self) {
-        // Conditions come from what state() asks and from rows that come and go.
+        // Conditions come from what add_status() requests, and from alert rows that come and go.
         const STATIC: [&str; 4] = ["vendor", "model", "mac", "conditions"];
         let mut identity = self.sources("serial");
         if identity.is_empty() {
@@ -126,7 +126,7 @@ impl<'a> ReadPlanBuilder<'a> {
         }
         identity.iter().for_each(|oid| self.add(oid, OidRole::Marker, true));
         self.add(&oids::scalar(oids::SYS_OBJECT_ID), OidRole::Marker, false);
-        // Supplies have theirs from levels().
+        // add_levels() has added the markers of supplies.
         let is_open = |field: &str| !STATIC.contains(&field) && !field.starts_with("supplies.");
         for (_, source) in self.reading.sources.iter().filter(|(field, _)| is_open(field)) {
             oids(source).iter().for_each(|oid| self.add(oid, OidRole::Marker, false));

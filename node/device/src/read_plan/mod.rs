@@ -1,10 +1,25 @@
-//! What one read teaches for the next ones: which instances to ask, how to ask for them in the fewest octets, and what
-//! each answer changes in the reading. So a repeated read decodes only what may have changed.
+//! Read plans: what a full read learns so that the next reads of the device take one packet.
 //!
-//! Every read asks for the counters, the levels, the state and one mark of identity. Every [`THOROUGH`]th, and one that
-//! finds a level risen or another state, asks for the rest as well: names, texts, capacities. Whatever cannot be told by
-//! patching the last reading (another serial number, another cartridge, an instance gone) is no plan's business: the
-//! device is read anew.
+//! A plan records which instances to request, how to do so in the fewest bytes, and what each value changes
+//! in the reading, so a repeated read decodes only what may have changed. `learn` builds a plan, `template`
+//! holds the parts that devices share, `delta` sorts the new values, and `lazy_answers` defers their
+//! decoding.
+//!
+//! Every read requests the *frequent* instances: counters, levels, status and one marker of identity. A
+//! *thorough* read adds the *occasional* ones: names, capacities and the panel's text. Every sixth read is
+//! thorough, and so is one that finds a risen level or a changed status. Every read watches the known rows of
+//! prtAlertTable: their OIDs are in its GETBULK, and the successors must be the next rows. An empty table is
+//! checked every third read.
+//!
+//! Invariant: a plan never guesses. A repeated read patches the last reading. What it cannot explain (another
+//! serial number or, without one, another MAC address; another cartridge; a missing instance) causes a full
+//! read.
+//!
+//! Invariant: a value that a device hid for a moment is missing once, not for a day. A plan serves no read if
+//! its reading lacks something that the previous one had, or a total, a serial number or supplies. If further
+//! full reads find no more, it serves one read, then two, then four, up to the usual 24. What a device had
+//! before it went silent counts, too, because it may be read while it starts. A read on request is always a
+//! full read.
 
 pub(super) mod delta;
 pub(super) mod lazy_answers;
@@ -34,19 +49,19 @@ use crate::read_plan::template::{
 };
 use crate::script::{MatchSubject, ProfileSet};
 
-/// Reads that a plan serves before everything is asked anew, so that a new finisher is seen within a day of hourly
-/// reads.
+/// Reads that a plan serves before the next full read, so that hourly reads see a new finisher within a day.
 const MAX_USES: u8 = 24;
-/// Of these, so many ask for the changing values alone before one asks for all.
+/// Every n-th planned read also requests the occasional instances.
 const THOROUGH_EVERY: u8 = 6;
-/// An alert table without a row is looked at anew every so many reads, and whenever the printer's state says that
-/// something is wrong: the look costs about 40 octets in the same packet.
+/// An empty alert table is checked every n-th read, and whenever the printer's status shows a problem. The
+/// check adds about 40 bytes to the same packet.
 const ALERT_CHECK_EVERY: u8 = 3;
-/// What stands for the reads that a plan has served where it was ended early.
+/// The use count of a plan that was invalidated early.
 const INVALIDATED: u8 = u8::MAX;
-/// Names of single instances in a GETBULK; beyond, exact GETs are cheaper to get right than to save octets on.
+/// Maximum number of single instances in a GETBULK. Beyond it, the bytes saved do not justify avoiding exact
+/// GETs.
 const MAX_SINGLES: usize = 40;
-/// Instances that a plan takes over from profiles: two packets.
+/// Maximum number of instances that a plan takes over from profile scripts: two packets.
 const MAX_SCRIPT_OIDS: usize = 64;
 /// What was learnt of a device, so that the next read of it takes one packet. Cheap to clone; opaque. Behind one pointer,
 /// because very many reads carry one about.
@@ -67,7 +82,7 @@ impl DerefMut for ReadPlan {
     }
 }
 
-/// What a plan holds.
+/// The contents of a plan.
 #[derive(Clone, Debug, Default)]
 pub struct ReadPlanState {
     learnt: Option<Arc<LearntDevice>>,
@@ -80,19 +95,20 @@ pub struct ReadPlanState {
     /// The panel's text and where it came from.
     display: Option<Arc<(String, String)>>,
     uses: u8,
-    /// Reads that it serves, at most [`USES`].
+    /// The number of reads that the plan serves, at most [`MAX_USES`].
     max_uses: u8,
     /// Instances that profiles found beside while the plan before this one served.
     found_before: u8,
     /// The rows of prtAlertTable, where it has any.
     alerts: Option<Arc<PrtAlerts>>,
-    /// Where the tables have rows of several printers.
+    /// Set if the tables have rows of several printers.
     pub(super) multi_device: Option<Arc<MultiDevice>>,
-    /// What profiles asked beside.
+    /// The additional instances that profile scripts requested.
     script_oids: Option<Arc<ScriptOids>>,
-    /// The question of every read, without and with a look at the alerts, where it is not that of all devices of the kind.
+    /// The GETBULK of every read, without and with the alert check, if it differs from that of the device's
+    /// kind.
     prepared_bulk: [Option<Arc<PreparedRequest>>; 2],
-    /// What a probe has brought, for the first read.
+    /// The values from the probe, for the first read.
     probe_answers: Option<Box<SnmpAnswers>>,
     /// How to read the JetDirect card, where the printer of this plan is behind a context of the card's.
     pub(super) card: Option<ReadPlan>,
@@ -100,14 +116,14 @@ pub struct ReadPlanState {
     pub(super) no_bulk: bool,
     /// GETBULK brought something else than was expected: exact GETs until the device is read anew.
     pub(super) exact: bool,
-    /// Asked for its alerts it said nothing: left alone until the device is read anew.
+    /// The device did not answer a request for its alerts; they are skipped until the next full read.
     pub(super) skip_alerts: bool,
 }
 
-/// What the scripts of profiles ask a device beside its reading.
+/// The instances that profile scripts request in addition to those of the reading.
 #[derive(Clone, Debug, Default)]
 struct ScriptOids {
-    /// Asked with the rest from now on.
+    /// Requested by every read from now on.
     present: Vec<Oid>,
     /// What the device does not have.
     absent: BTreeSet<Oid>,
@@ -132,8 +148,8 @@ impl PlannedOid {
     }
 }
 
-/// Supplies without what every read brings, so that devices of one kind have the same; whether there was a level decides
-/// where it is said to come from.
+/// Supplies without the values that every read fetches, so that devices of one kind have equal lists. Whether
+/// a supply had a level is kept, because that determines its source.
 fn without_levels(mut supplies: Vec<Supply>, levels: &BTreeSet<u16>) -> Vec<Supply> {
     for at in levels {
         if let Some(supply) = supplies.get_mut(usize::from(*at)) {
@@ -144,10 +160,10 @@ fn without_levels(mut supplies: Vec<Supply>, levels: &BTreeSet<u16>) -> Vec<Supp
     supplies
 }
 
-/// What an asked instance is good for.
+/// What a requested instance is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum OidRole {
-    /// A change means another device or another part.
+    /// A change marker: another value means another device or another part.
     Marker,
     /// A part of a counter.
     CounterPart,
@@ -201,24 +217,25 @@ impl CounterField {
     }
 }
 
-/// What came of patching.
+/// The result of patching the last reading.
 pub(super) enum PatchOutcome {
     /// The reading.
     Reading(Box<Reading>),
-    /// What is asked now and then must be asked now.
+    /// The occasional instances must be requested now.
     NeedsThorough,
-    /// The device is not what the plan was made for.
+    /// The device no longer matches the plan.
     NeedsFullRead,
 }
 
 impl ReadPlan {
-    /// For the first read of a device that has just answered a probe: what it said need not be asked again.
+    /// A plan for the first read of a device that has just answered a probe, whose values need no second
+    /// request.
     pub fn from_probe(varbinds: &[VarBind]) -> ReadPlan {
         let seen = Some(Box::new(SnmpAnswers::from_varbinds(varbinds)));
         ReadPlan(Box::new(ReadPlanState { probe_answers: seen, ..ReadPlanState::default() }))
     }
 
-    /// For a device of which nothing was learnt here, and that said this of itself to whoever read it last.
+    /// If this node has learnt nothing about the device, uses the facts from its last read by any node.
     pub fn or_stored_facts(mut self, former: &Shared<Facts>) -> ReadPlan {
         if self.learnt.is_none() {
             self.facts = Some(former.clone());
@@ -226,7 +243,7 @@ impl ReadPlan {
         self
     }
 
-    /// The network card that tells the device, where no serial number does.
+    /// The MAC address that identifies the device, if it has no serial number.
     pub(super) fn identifying_mac(&self) -> Option<Mac> {
         let facts = self.facts.clone().or_else(|| self.learnt.as_ref()?.facts())?;
         facts.mac.filter(|_| facts.serial.is_none())
@@ -236,23 +253,23 @@ impl ReadPlan {
         self.probe_answers.take().map(|seen| *seen).unwrap_or_default()
     }
 
-    /// Lets go of what the next read makes anew, within a microsecond: very many plans wait for an hour each.
+    /// Frees what the next read can rebuild within a microsecond: very many plans wait for an hour each.
     pub fn compact(&mut self) {
         self.facts = None;
         self.card.iter_mut().for_each(ReadPlan::compact);
     }
 
-    /// True when there is nothing to go by, or it has served long enough.
+    /// True if nothing was learnt, or the plan has served all its reads.
     pub(super) fn is_expired(&self) -> bool {
         self.learnt.is_none() || self.uses >= self.allowed_uses()
     }
 
-    /// Reads that it serves: none where profiles find less than before.
+    /// The number of reads that the plan serves: none if profile scripts find less than before.
     fn allowed_uses(&self) -> u8 {
         if self.script_oids().present.len() < usize::from(self.found_before) { 0 } else { self.max_uses }
     }
 
-    /// Has the next read ask for everything anew.
+    /// Makes the next read a full read.
     pub fn invalidate(&mut self) {
         self.uses = INVALIDATED;
         self.card.iter_mut().for_each(ReadPlan::invalidate);
@@ -270,10 +287,10 @@ impl ReadPlan {
         self
     }
 
-    /// Takes the place of `before` after a read in full that brought `reading`. A device that starts or is busy may leave
-    /// out a counter for seconds, and a plan made then would leave it out for a day. So what lacks something that was there
-    /// before, or that nearly every printer has, serves no read; each further read in full that finds no less doubles the
-    /// term, and a device that really has none costs little.
+    /// Replaces `before` after a full read that gave `reading`. A device that is starting or busy may omit a
+    /// counter for seconds, and a plan made then would omit it for a day. So a plan serves no read if it
+    /// lacks something that was there before, or that nearly every printer has. Each further full read that
+    /// finds no less doubles the allowed uses, so a device that really lacks the value costs little.
     pub(super) fn inherit_from(&mut self, before: &ReadPlan, reading: &Reading) {
         self.skip_alerts = before.skip_alerts;
         self.found_before = u8::try_from(before.script_oids().present.len()).unwrap_or(u8::MAX);
@@ -295,7 +312,7 @@ impl ReadPlan {
         self.learnt.is_none()
     }
 
-    /// What was learnt with other profiles than these counts no more; how to ask the device does.
+    /// Discards what was learnt with other profiles than these, but keeps how to query the device.
     pub(super) fn check_profiles(&mut self, profiles: &ProfileSet) {
         if self.learnt.as_ref().is_some_and(|learnt| learnt.profiles != *profiles) {
             self.facts = self.learnt.take().and_then(|learnt| learnt.facts());
@@ -308,8 +325,8 @@ impl ReadPlan {
         self.script_oids.as_deref().unwrap_or(&NO_SCRIPT_OIDS)
     }
 
-    /// Takes what profiles asked beside, and whether it was there: what was is asked with the rest from now on, what
-    /// was not is not asked again before the plan wears out.
+    /// Records the instances that profile scripts requested, and whether each existed. Every read requests
+    /// the existing ones from now on. The others are not requested again until the plan expires.
     pub(crate) fn add_script_oids(&mut self, asked: impl IntoIterator<Item = (Oid, bool)>) {
         for (oid, there) in asked {
             let beside = self.script_oids();
@@ -337,7 +354,8 @@ impl ReadPlan {
         &self.script_oids().absent
     }
 
-    /// The instances of every read, in the order of [`ReadPlan::bulk`]: what profiles ask stands before the run.
+    /// The instances of every read, in the order of [`ReadPlan::bulk_request`]: those of scripts precede the
+    /// run.
     pub(super) fn frequent_oids(&self) -> impl Iterator<Item = &Oid> {
         let shape = self.learnt.as_ref().map(|learnt| &*learnt.template);
         let (singles, run) = shape.map_or((&[][..], &[][..]), |shape| {
@@ -350,7 +368,7 @@ impl ReadPlan {
             .chain(run.iter().map(|ask| &ask.oid))
     }
 
-    /// The instances that are asked now and then.
+    /// The instances that only thorough reads request.
     pub(super) fn occasional_oids(&self) -> Vec<Oid> {
         let asks = self.learnt.iter().flat_map(|learnt| &learnt.template.asks[learnt.template.frequent..]);
         asks.map(|ask| ask.oid.clone()).collect()
@@ -363,7 +381,7 @@ impl ReadPlan {
             && !(self.exact || self.no_bulk || self.singles() > MAX_SINGLES)
     }
 
-    /// The GETBULK of every read, encoded, and what its answer should bring.
+    /// The encoded GETBULK of every read, with the OIDs that its response should hold.
     pub(super) fn prepared_request(&mut self) -> Option<Arc<PreparedRequest>> {
         if !self.has_bulk() {
             return None;
@@ -388,13 +406,13 @@ impl ReadPlan {
         Some(made)
     }
 
-    /// The `n`-th GET of the instances that are asked now and then, encoded, and what its answer should bring.
+    /// The `n`-th encoded GET of the occasional instances, with the OIDs that its response should hold.
     pub(super) fn occasional_request(&self, n: usize, width: usize) -> Option<Arc<PreparedRequest>> {
         self.learnt.as_ref()?.template.occasional_request(n, width)
     }
 
-    /// One GETBULK for the instances of every read: their predecessors once, and the column of the run. That takes one
-    /// name for all rows of it. `None` where exact GETs do better.
+    /// One GETBULK for the frequent instances: the predecessors of the singles as non-repeaters, and one OID
+    /// for all rows of the run. `None` if exact GETs do better.
     pub(super) fn bulk_request(&self) -> Option<SnmpRequest> {
         let shape = &self.learnt.as_ref()?.template;
         let singles = self.singles();
@@ -422,7 +440,7 @@ impl ReadPlan {
         shape + self.script_oids().present.len()
     }
 
-    /// True when this read looks at prtAlertTable, too: known rows are watched every time.
+    /// True if this read also checks prtAlertTable. Known rows are watched every time.
     pub(super) fn checks_alerts(&self) -> bool {
         !self.skip_alerts && (self.alerts.is_some() || (self.uses + 1).is_multiple_of(ALERT_CHECK_EVERY))
     }
@@ -441,7 +459,7 @@ impl ReadPlan {
         self.alerts.as_deref().unwrap_or(PrtAlerts::empty())
     }
 
-    /// Where the successors of what is watched stand in an answer.
+    /// The positions in a response of the successors of the watched OIDs.
     pub(super) fn watched_positions(&self) -> Range<usize> {
         self.singles()..self.singles() + self.watched_count()
     }
@@ -457,7 +475,7 @@ impl ReadPlan {
         Some(self.known_alerts().is_unchanged(&came))
     }
 
-    /// The same of an answer that is as expected.
+    /// Like `take_watched`, for a response that holds exactly the expected OIDs.
     pub(super) fn check_watched(&self, answer: &MatchedVarBinds) -> Option<bool> {
         let places = self.watched_positions();
         (!places.is_empty()).then(|| self.known_alerts().is_unchanged(&answer.decode_range(places)))

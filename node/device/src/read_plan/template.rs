@@ -1,5 +1,7 @@
-//! What a plan knows: of the device itself, and of all devices of its kind, which is most of it and kept once for all of them.
-//! And how a reading is made of that and of what was heard now.
+//! The data of a read plan, and the construction of a reading from that data and new values.
+//!
+//! A small part belongs to the device itself. Most of it is the same for all devices of a kind, and is
+//! interned so that it is stored once.
 
 use std::collections::HashMap;
 use std::collections::hash_map::DefaultHasher;
@@ -18,7 +20,7 @@ use crate::mib::{standard, supply, text};
 use crate::read::answers::total;
 use crate::script::{MatchSubject, ProfileSet};
 
-/// Values that are kept before those that no plan has are looked for.
+/// Pool size from which entries that no plan uses are removed.
 const PRUNE_THRESHOLD: usize = 256;
 
 /// Values by their digests, each as long as a plan has it: devices of one kind differ in little, and there are very many.
@@ -30,7 +32,7 @@ pub(crate) static SUBJECTS: Pool<MatchSubject> = LazyLock::new(Mutex::default);
 /// The panel's text and where it came from.
 pub(crate) static PANELS: Pool<(String, String)> = LazyLock::new(Mutex::default);
 
-/// What is the device's own.
+/// The part of a plan that is specific to one device.
 #[derive(Debug)]
 pub(crate) struct LearntDevice {
     pub(crate) template: Arc<PlanTemplate>,
@@ -40,13 +42,13 @@ pub(crate) struct LearntDevice {
     pub(crate) subject: Arc<MatchSubject>,
     /// Those that the reading was understood with.
     pub(crate) profiles: ProfileSet,
-    /// Digests of the marks that every read asks for, and of all.
+    /// Hash of the change markers that every read requests.
     pub(crate) frequent_hash: u64,
     pub(crate) thorough_hash: u64,
 }
 
-/// What else of a reading does not change but by a new read in full. It may have a counter that is the device's own, and is
-/// apart from the shape for that.
+/// The other parts of a reading that only a full read changes. They are separate from the template because
+/// they may include a counter that is specific to the device.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct FixedValues {
     /// Without those that every read brings, but for a total of 0.
@@ -86,9 +88,9 @@ pub(crate) struct PlanTemplate {
     pub(crate) others: Vec<Vec<u16>>,
     pub(crate) supplies: Vec<Supply>,
     pub(crate) sources: Sources,
-    /// The question of every read, without and with a look at an empty table of alerts.
+    /// The GETBULK of every read, without and with the check of an empty alert table.
     pub(crate) prepared_bulk: [DerivedCell<Arc<PreparedRequest>>; 2],
-    /// The GETs of what is asked now and then.
+    /// The GETs of the occasional instances.
     pub(crate) prepared_gets: DerivedCell<Vec<Arc<PreparedRequest>>>,
 }
 
@@ -99,7 +101,7 @@ impl Hash for PlanTemplate {
     }
 }
 
-/// What follows from the rest, made when it is wanted first; so it makes no difference.
+/// A value that is derived from the other fields on first use, and is therefore ignored in comparisons.
 #[derive(Debug)]
 pub(crate) struct DerivedCell<T>(pub(crate) OnceLock<T>);
 
@@ -179,9 +181,9 @@ impl LearntDevice {
         Some(reading)
     }
 
-    /// True when the reading that taught it had a value that `reading` has not, or a counter or the serial number from
-    /// elsewhere: what stands in for an object that is missing may count otherwise, or name another device. A panel may be
-    /// blank at any time.
+    /// True if the reading that this was learnt from had a value that `reading` lacks, or had a counter or
+    /// the serial number from another source: a fallback object may count differently, or name another
+    /// device. The panel's text does not count, because it may be blank at any time.
     pub(crate) fn had_more_than(&self, reading: &Reading) -> bool {
         self.template.sources.iter().any(|(field, source)| match reading.sources.get(field) {
             Some(now) => now != source && (field == "serial" || field.starts_with("counters.")),
@@ -200,7 +202,7 @@ impl LearntDevice {
 }
 
 impl PlanTemplate {
-    /// The capacities of the supplies whose levels are asked for, in the order of the asks.
+    /// The capacities of the supplies whose levels are requested, in request order.
     pub(crate) fn capacities(&self) -> impl Iterator<Item = Option<u64>> {
         self.asks.iter().filter_map(|ask| match ask.role {
             OidRole::Level(at) => Some(self.supplies.get(usize::from(at)).and_then(|supply| supply.max)),
@@ -209,7 +211,7 @@ impl PlanTemplate {
         })
     }
 
-    /// The `n`-th GET of what is asked now and then, `width` names in each.
+    /// The `n`-th GET of the occasional instances, with `width` OIDs in each.
     pub(crate) fn occasional_request(&self, n: usize, width: usize) -> Option<Arc<PreparedRequest>> {
         let prepare = |asks: &[PlannedOid]| {
             let names: Vec<Oid> = asks.iter().map(|ask| ask.oid.clone()).collect();
@@ -222,7 +224,7 @@ impl PlanTemplate {
         all.get(n).cloned()
     }
 
-    /// True when every read asks for it.
+    /// True if every read requests an instance with this role.
     pub(crate) fn is_frequent(&self, feed: OidRole) -> bool {
         self.asks[..self.frequent].iter().any(|ask| ask.role == feed)
     }
@@ -239,7 +241,7 @@ pub(crate) fn set_source(sources: &mut Sources, field: &str, source: Option<&Str
     }
 }
 
-/// The same value as one that is in use, or this one.
+/// An equal value from the pool if one is in use, else this value, which is added to the pool.
 pub(crate) fn intern<T: Eq + Hash>(pool: &Pool<T>, value: Arc<T>) -> Arc<T> {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);

@@ -1,4 +1,4 @@
-//! How long a plan serves, and what plans share.
+//! Tests of how long a read plan stays valid, and of what plans share.
 
 use quire_proto::reading::Via;
 

@@ -1,12 +1,12 @@
-//! One read of one router's tables: where its links are, whom it sends things through, whom it has spoken with. Sans-IO.
+//! The sans-IO state machine that reads one router's tables: attached networks, routes and neighbours.
 //!
-//! Addresses first (ipAddrTable and ipAddressTable: the attached prefixes), then the interfaces' names (which tell links
-//! from bridges to containers), the routes (inetCidrRouteTable, ipCidrRouteTable, ipRouteTable) and the neighbours, each
-//! from the newest table that has any of IPv4, and the routers beside it by LLDP (`router/beside.rs`) and CDP. Every
-//! table is read up to a bound: a router of the internet's core has a million routes, and the first ones are as good as
-//! the last.
+//! It reads the addresses first (ipAddrTable and ipAddressTable, which give the attached prefixes), then the
+//! interface names (which tell real links from container bridges), then the routes (inetCidrRouteTable,
+//! ipCidrRouteTable, ipRouteTable) and the ARP and ND entries, each from the newest table that has IPv4 rows.
+//! Last come the adjacent routers from LLDP and CDP (`neighbours`). Every table is read up to a row limit: an
+//! internet core router has a million routes, and the first ones are as useful as the last.
 //!
-//! Architecture Invariant: a [`RouterRead`] asks at most [`MAX_ROUTER_REQUESTS`] questions, whatever is answered.
+//! Invariant: a [`RouterRead`] sends at most [`MAX_ROUTER_REQUESTS`] requests, whatever the router answers.
 
 mod neighbours;
 

@@ -1,5 +1,7 @@
-//! The routers that a router sees beside it: LLDP's remote table (IEEE 802.1AB, LLDP-MIB) and Cisco's CDP cache
-//! (CISCO-CDP-MIB). Only those that say they route; switches, phones and printers speak both protocols, too.
+//! Adjacent routers from LLDP's remote table (IEEE 802.1AB, LLDP-MIB) and Cisco's CDP cache (CISCO-CDP-MIB).
+//!
+//! Only neighbours that advertise routing count, because switches, phones and printers speak both protocols,
+//! too.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -1,4 +1,4 @@
-//! Recorded routers, routers as RFCs describe them, and routers that answer nonsense.
+//! Tests of router reads: recorded routers, routers that follow the RFCs, and routers that answer nonsense.
 
 use quire_snmp::{SnmpValue, VarBind};
 

@@ -1,4 +1,4 @@
-//! One test for each way out of the sandbox that somebody may try, and the property that every script ends.
+//! One test for each known way to attempt a sandbox escape, and a property test that every script terminates.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +14,7 @@ use crate::RequestMiss;
 
 const HEAD: &str = "//! name: try\n//! version: 1\n//! match: family brother\n";
 
-/// A recording that counts what really reached it.
+/// A recording that counts the requests that actually reach it.
 struct CountingDevice {
     recording: Recording,
     asked: Arc<AtomicUsize>,

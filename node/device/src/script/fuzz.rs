@@ -1,4 +1,4 @@
-//! What a fuzzer may do to scripts and to what they read.
+//! Fuzz targets for scripts, the documents that they parse, and the paths that they request.
 
 use quire_proto::reading::Reading;
 use quire_snmp::fuzz_input::FuzzInput;

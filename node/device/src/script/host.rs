@@ -1,7 +1,8 @@
-//! The words that a script has: what it may ask of its device and what it may say about it.
+//! The script API: the functions with which a script queries its device and sets values in the reading.
 //!
-//! Everything is checked at this door: a sentinel is typed or refused, a value names a source that was really asked,
-//! a question is counted before it is sent. Effects go to a draft that counts only when the script ends well.
+//! Everything is validated here. A sentinel becomes a typed state or is refused, a value must name a source
+//! that was really queried, and a request is counted before it is sent. Changes go to a draft, which is used
+//! only if the script succeeds.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -39,7 +40,7 @@ pub(super) const MAX_TEXT_CHARS: usize = 400;
 type RhaiError = Box<EvalAltResult>;
 pub(super) type RhaiResult<T> = Result<T, RhaiError>;
 
-/// What a run of a script holds.
+/// The state of one script run.
 pub(super) struct ScriptHost {
     draft: Reading,
     /// What the read and the script asked so far: asked once, answered for the rest of the run.
@@ -92,7 +93,7 @@ impl ScriptHost {
         std::mem::take(&mut self.draft)
     }
 
-    /// What it wanted by name, and whether it was there.
+    /// The instances that the script requested by OID, and whether each existed.
     pub(super) fn requested_oids(&self) -> Vec<(Oid, bool)> {
         self.wanted.iter().map(|oid| (oid.clone(), self.answers.get(oid).is_some())).collect()
     }
@@ -105,7 +106,7 @@ impl ScriptHost {
         ScriptCost { operations: 0, requests: self.requests, bytes: self.bytes }
     }
 
-    /// Ends the script, `try` or no `try`.
+    /// Ends the script with an error that `try` cannot catch.
     fn abort(&mut self, budget: ScriptBudget) -> RhaiError {
         self.exhausted = Some(budget);
         Box::new(EvalAltResult::ErrorTerminated(Dynamic::UNIT, Position::NONE))

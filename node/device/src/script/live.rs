@@ -1,8 +1,8 @@
-//! Profiles on a live device: bridges the sandbox, which blocks, to the SNMP engine and the device's pages, which do
-//! not.
+//! Execution of profiles against a live device.
 //!
-//! It opens no socket of its own: questions go through the engine, pages through the one confined client (`http`) and
-//! the browser that is fed by it, all to the one address that a run was started for.
+//! Bridges the blocking sandbox to the async SNMP engine and the device's pages. This module opens no socket.
+//! SNMP requests go through the engine, and pages through the confined client (`web::http`) and the browser
+//! that it feeds, all to the one address that the run was started for.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,9 +26,9 @@ use crate::web::http::{HttpResponse, WebError};
 use crate::web::{DevicePages, PageRenderError, WebFindings, WebReadOptions};
 use crate::{ReadOutcome, RequestMiss};
 
-/// Runs the profiles that match over a complete reading, each on what the one before left. One that fails is counted
-/// and logged once per version and device family; the reading stays as it was before it, and is marked. What was learnt of
-/// the device's web server is the caller's to keep.
+/// Runs the matching profiles over a complete reading, each on the result of the one before. A failure is
+/// counted, and logged once per version and device family; the reading stays as it was before that profile,
+/// and the outcome is marked. Returns what was learnt about the device's web server, for the caller to keep.
 pub async fn apply_profiles(
     scripts: &ProfileRegistry,
     snmp: &Snmp,
@@ -112,8 +112,9 @@ async fn with_deadline(
     }
 }
 
-/// Passes once a script had so much time for itself: while it waits for a browser, others have theirs. Then its place goes to
-/// the next one, too, for good: so scripts that need no browser wait for none, and a few more run than there are places.
+/// Resolves when a script has used up its time, not counting waits for a browser. A script that waits also
+/// gives up its slot for good. Scripts that need no browser are thus not held up, and a few more may run than
+/// there are slots.
 async fn run_time_elapsed(
     mut left: Duration,
     turn: &mut watch::Receiver<BrowserWait>,
@@ -156,7 +157,7 @@ fn report_failure(
     }
 }
 
-/// One device over the wire.
+/// A device reached over the network.
 struct LiveDevice {
     snmp: Snmp,
     peer: SocketAddr,
@@ -242,8 +243,8 @@ fn to_script_page(fetched: &HttpResponse) -> ScriptPage {
     ScriptPage { url: fetched.url.to_string(), status: fetched.status, body: fetched.text(), via }
 }
 
-/// What a script is told where there is no page. A login that is missing or wrong is the operator's matter, not the
-/// script's: it sees the status that a browser without one would.
+/// What a script gets if there is no page. A missing or wrong login is for the operator to fix, so the script
+/// sees the status that a browser without a login would.
 fn page_for_error(error: &WebError, path: &WebPath) -> Result<ScriptPage, ScriptPageError> {
     match error {
         WebError::WantsLogin | WebError::LoginRefused => {

@@ -1,12 +1,16 @@
-//! Profiles that run: Rhai scripts that know a device family better than the standard, each in a sandbox of its own.
+//! Profile scripts: Rhai programs that add knowledge of a device family to the standard reading, each in a
+//! sandbox.
 //!
-//! The door: [`Profile::parse`] (a source with its header), [`Scripts`] (those in force on this node), [`improve`]
-//! (after a read, over the wire), [`rehearse`] (on a recording, without a node). The sandbox (`sandbox`, `host`) has
-//! neither clock nor socket: it sees one [`Device`] and is stopped from outside.
+//! Entry points: [`Profile::parse`] (a source with its header), [`ProfileRegistry`] (the profiles in force on
+//! this node), [`apply_profiles`] (after a read, over the network) and [`dry_run`] (on a recording, without a
+//! node). The same source, identified by its hash, runs on every node. The read plan learns which instances a
+//! script requests, and the next read requests them along with the rest.
 //!
-//! Architecture Invariant: a script holds a budget, never a socket. What it may ask goes to the one device it was
-//! started for, can only read, and is counted; what it says is checked as if the device had said it. A script that
-//! fails, in whatever way, leaves the standard reading as it was.
+//! Invariant: a script holds a budget, never a socket. The sandbox has no clock, files or network, and is
+//! stopped from outside. Through `host` it queries the one `ScriptDevice` that it was started for: every
+//! request is read-only and counted, and every value is validated as if the device had reported it. If a
+//! script fails in any way, all of its changes are dropped and the reading stays as it was. No other source
+//! then stands in for the counters that it usually gives; the coordinator's `metering::meters` enforces that.
 
 pub(super) mod fuzz;
 mod host;
@@ -52,10 +56,10 @@ pub(crate) fn run(
     sandbox::run(profile, reading, known, device, ScriptLimits::default(), &stop)
 }
 
-/// What a read leaves for the profiles that go on from it.
+/// What a read passes on to the profile scripts that follow it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PriorAnswers {
-    /// What was heard just now.
+    /// The values that the read just received.
     pub(crate) answers: SnmpAnswers,
     /// What is known not to be there.
     pub(crate) absent: BTreeSet<Oid>,
@@ -67,7 +71,7 @@ impl PriorAnswers {
     }
 }
 
-/// The one device that a script may ask. Calls block; each ends by itself within the script's seconds.
+/// The one device that a script may query. Calls block, and each returns within the script's time limit.
 pub(crate) trait ScriptDevice: Send {
     /// One SNMP question.
     fn ask(&mut self, request: &SnmpRequest) -> Result<SnmpResponse, RequestMiss>;
@@ -98,7 +102,7 @@ pub(crate) struct ScriptPage {
     pub(crate) via: Via,
 }
 
-/// A page that was shown: its body is the document that the page's scripts left.
+/// A rendered page: its body is the document after the page's own scripts have run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RenderedScriptPage {
     pub(crate) page: ScriptPage,
@@ -115,7 +119,7 @@ pub(crate) enum ScriptPageError {
     /// It is longer than what is left of the budget.
     #[error("the page is too long")]
     TooLong,
-    /// It sent somewhere else than to itself.
+    /// The device redirects to another host.
     #[error("the device redirects to another host")]
     OffDevice,
     /// The page is there, the browser is not, or not for this page.
@@ -128,7 +132,7 @@ pub(crate) enum ScriptPageError {
 pub struct WebPath(String);
 
 impl WebPath {
-    /// Longest path; the longest in use by any known printer are about 200.
+    /// Maximum length of a path. The longest that any known printer uses are about 200.
     const MAX_PATH_BYTES: usize = 512;
 
     /// `/path?query` in plain ASCII. Everything else is refused: schemes, `//host`, `..`, backslashes, `@`, controls.

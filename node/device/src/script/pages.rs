@@ -1,6 +1,6 @@
-//! What devices write on their pages, as values that a script can look through: JSON, XML, HTML.
+//! JSON, XML and HTML documents as values that a script can search.
 //!
-//! Pure. Every list has a bound; recursion ends at the parsers' own depth limits.
+//! No I/O. Every list has a limit, and recursion ends at the parsers' own depth limits.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 
 use crate::web::markup;
 
-/// Elements that one question gives: a page of counters has some hundred cells.
+/// Maximum number of elements that one query returns. A page of counters has a few hundred cells.
 const MAX_ELEMENTS: usize = 1000;
 /// Characters of the text of one element.
 const MAX_TEXT_CHARS: usize = 4096;

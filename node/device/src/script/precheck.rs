@@ -1,7 +1,7 @@
-//! The first trial of a new version: on the recordings that a node holds, before it is committed.
+//! Check of a new profile version against the node's recordings, before the version is committed.
 //!
-//! The only file of this room that reads a disk, and it reads one folder. A version that fails where the one in force
-//! does not never reaches the log.
+//! A version that fails on a recording on which the version in force succeeds never reaches the log. This is
+//! the only module of `script` that reads the disk, and it reads one directory.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,18 +14,18 @@ use tokio_util::sync::CancellationToken;
 use super::scripts::override_built_in;
 use super::{Profile, ProfileParseError, ProfileRegistry, Recording, ScriptLimits, dry_run};
 
-/// Recordings that are tried.
+/// Maximum number of recordings that are tried.
 const MAX_RECORDINGS: usize = 100;
-/// Octets of a recording: a walk of a large copier has 2 MB.
+/// Size limit of a recording. A walk of a large copier has 2 MB.
 pub const MAX_RECORDING_BYTES: usize = 8 << 20;
 
-/// For all of them; one takes some milliseconds.
+/// Time limit for all recordings together. One takes a few milliseconds.
 const PRECHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Why a script is not put.
+/// Why a new profile version is rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum PrecheckError {
-    /// No profile at all.
+    /// The source is not a valid profile.
     #[error(transparent)]
     Invalid(#[from] ProfileParseError),
     /// It fails where the one in force does not.
@@ -40,17 +40,17 @@ pub enum PrecheckError {
         /// What happened there.
         why: String,
     },
-    /// It took too long, or its thread broke off.
+    /// The check took too long, or its thread panicked.
     #[error("the recordings of this node took too long: {0:?} are allowed")]
     TimedOut(Duration),
 }
 
-/// Compiles a source and tries it on the recordings of this node, beside those of `committed` that are in force, which
-/// this node may run already or not; answers the command that puts it, and how many
-/// recordings were of its devices.
+/// Compiles a source and runs it on this node's recordings, together with the versions of `committed` that
+/// are in force, whether or not this node runs them yet. Returns the command that puts it, and the number of
+/// recordings that it matched.
 ///
 /// # Errors
-/// When it must not be put.
+/// If the version must not be put.
 pub async fn precheck_profile(
     scripts: &ProfileRegistry,
     committed: &[ScriptRow],

@@ -1,4 +1,5 @@
-//! What a profile is: a Rhai source whose first lines say its name, version and the devices it is for.
+//! The profile format: a Rhai source whose first lines give its name, its version and the devices that it is
+//! for.
 //!
 //! ```text
 //! //! name: brother-counters
@@ -8,9 +9,10 @@
 //! //! match: object-id 1.3.6.1.4.1.2435 and descr NC-8
 //! //! serial: E.2435.2.3.9.4.2.1.5.5.1.0
 //! ```
-//! The header ends at the first other line. Each `match` line is an alternative; the terms of a line, joined by ` and `,
-//! must all hold. Lines that name a fact or a counter list its objects (`device/family.rs`), which are asked with the
-//! standard ones. Compiled once, shared.
+//!
+//! The header ends at the first other line. Each `match` line is an alternative, and all terms of a line,
+//! joined by ` and `, must hold. A line that names a fact or a counter lists its objects (see `mib::family`),
+//! which are requested along with the standard ones. A profile is compiled once and shared.
 
 use std::sync::Arc;
 
@@ -24,13 +26,13 @@ use crate::mib::brand;
 use crate::mib::family::FamilyObjects;
 use crate::read::answers::SnmpAnswers;
 
-/// Longest name, so that a listing stays readable.
+/// Maximum length of a name or version, so that listings stay readable.
 const MAX_NAME_LEN: usize = 40;
 
-/// Why a text is no profile.
+/// Why a text is not a valid profile.
 #[derive(Debug, thiserror::Error)]
 pub enum ProfileParseError {
-    /// More than [`LONGEST_SOURCE`].
+    /// More than [`MAX_SOURCE_BYTES`].
     #[error("the script has {0} octets, {MAX_SOURCE_BYTES} are allowed")]
     TooLong(usize),
     /// A header line that says nothing known.
@@ -49,7 +51,7 @@ pub enum ProfileParseError {
     Syntax(String),
 }
 
-/// What a match rule looks at: who the device is, as far as the standard reading knows.
+/// What match rules are tested against: the device's identity according to the standard objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MatchSubject {
     object_id: Option<Oid>,
@@ -132,7 +134,7 @@ pub struct Profile {
     rules: Vec<Vec<MatchTerm>>,
     /// The objects that its header names.
     pub(crate) family: Arc<FamilyObjects>,
-    /// False when the header says all there is to say.
+    /// False if the profile consists of its header alone.
     pub(super) has_code: bool,
     pub(super) program: Arc<AST>,
 }
@@ -196,7 +198,7 @@ impl Profile {
         self.rules.iter().any(|terms| terms.iter().all(|term| term.holds(subject)))
     }
 
-    /// Where in the line of a device's families this profile stands: the device's own number first.
+    /// The rank of this profile among the device's families; the family of its enterprise number comes first.
     pub(super) fn family_rank(&self, subject: &MatchSubject) -> usize {
         let named = |id: &&'static str| {
             let term = MatchTerm::Family((*id).to_owned());

@@ -1,8 +1,8 @@
-//! A device on paper: the lines of an `.snmprec` file, or what `snmpwalk` printed, and, where there is one, a directory of its
+//! A recorded device: an `.snmprec` file or the output of `snmpwalk`, and optionally a directory of its
 //! pages.
 //!
-//! Pure over what it was given: answers GET, GETNEXT and GETBULK as RFC 3416 has them. `quire script test` and the
-//! tests run profiles on it; nothing here opens a socket.
+//! A recording answers GET, GETNEXT and GETBULK as RFC 3416 specifies, without any I/O. `quire script test`
+//! and the tests run profiles against it.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -35,7 +35,7 @@ impl Recording {
         Recording { objects: Arc::new(objects), pages: Arc::default() }
     }
 
-    /// The first line that [`Recording::parse`] would skip though it says something, from 1.
+    /// The number, from 1, of the first line with content that [`Recording::parse`] would skip.
     pub fn first_bad_line(text: &str) -> Option<usize> {
         // What snmpwalk says at the end.
         let is_odd = |line: &str| {
@@ -170,10 +170,10 @@ fn parse_snmpwalk_line(line: &str) -> Option<(&str, &str, String)> {
     Some((oid, tag, text.trim_matches(['(', ')']).to_owned()))
 }
 
-/// One profile's name, its end, what it took and what it logged.
+/// One profile's name, result, cost and log lines.
 pub type DryRunEntry = (String, Result<(), ScriptFailure>, ScriptCost, Vec<String>);
 
-/// What some profiles make of a recording.
+/// The result of running profiles on a recording.
 #[derive(Clone, Debug)]
 pub struct DryRunReport {
     /// The reading in the end; `None` when this is no printer.

@@ -1,7 +1,11 @@
-//! The sandbox: a Rhai engine that can count, compare and cut text, and nothing else, under limits.
+//! The sandbox: a Rhai engine under resource limits that can only calculate, compare and process text.
 //!
-//! It must never have a clock, a file, a socket, a module or `eval`. Time is up when the shell cancels the token that
-//! the run was given. What a script asks of its device goes through `host`.
+//! It must never have a clock, files, sockets, modules or `eval`. The caller enforces the time limit by
+//! cancelling the run's token. A script's requests to its device go through `host`.
+//!
+//! Rhai is built without time and modules. Its core package is left out, because no limit can interrupt its
+//! `sleep`. Rhai's size limits do not see values inserted by index (`m[k] = s`), so the sandbox measures all
+//! variables periodically.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -23,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use super::host::{self, ScriptHost};
 use super::{PriorAnswers, Profile, ScriptDevice};
 
-/// Text in one value, octets: the longest page of a known printer has some 100 KB.
+/// Size limit of one string. The longest page of a known printer has about 100 KB.
 const MAX_STRING_BYTES: usize = 256 * 1024;
 /// Elements of one array: a table of counters has some hundred rows.
 const MAX_ARRAY_LEN: usize = 8 * 1024;
@@ -31,9 +35,9 @@ const MAX_ARRAY_LEN: usize = 8 * 1024;
 const MAX_MAP_LEN: usize = 1024;
 /// Variables alive at a time.
 const MAX_VARIABLES: usize = 256;
-/// What the variables of one call may hold together, octets. The limits above do not see what is put in by index
-/// (`m[k] = s`), so all of it is added up at every `LOOK`th use of a variable: a script takes at most `CALLS` times this
-/// and `LOOK` strings more, some 150 MB where it tries, 1 MB where it does not.
+/// Size limit for all variables of one call together. The limits above do not see values inserted by index
+/// (`m[k] = s`), so everything is added up at every `MEASURE_EVERY`th use of a variable. A script can hold at
+/// most `MAX_CALL_DEPTH` times this, plus `MEASURE_EVERY` strings: about 150 MB if it tries, 1 MB otherwise.
 const MAX_SCOPE_BYTES: usize = 8 << 20;
 const MEASURE_EVERY: usize = 64;
 /// Calls inside calls. In an unoptimised build a level takes some 20 KB of stack, a blocking thread has 2 MB.
@@ -92,7 +96,7 @@ impl fmt::Display for ScriptBudget {
     }
 }
 
-/// Why a script brought nothing.
+/// Why a script run failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScriptFailure {
     /// A budget was exceeded, in this line where the interpreter tells.
@@ -115,7 +119,7 @@ impl fmt::Display for ScriptFailure {
 
 impl std::error::Error for ScriptFailure {}
 
-/// What a run took.
+/// The resources that a run used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct ScriptCost {
     /// Steps of the interpreter.
@@ -126,7 +130,7 @@ pub struct ScriptCost {
     pub bytes: usize,
 }
 
-/// How a run went.
+/// The result of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct ScriptRun {
     /// The reading with what the script added.
@@ -246,7 +250,7 @@ fn base_engine() -> Engine {
     engine
 }
 
-/// Looks now and then at all that the variables hold, and ends the script when it is too much.
+/// Measures all variables periodically, and ends the script if they hold too much.
 #[expect(deprecated, reason = "not deprecated, its authors mark it as likely to change")]
 fn limit_memory(engine: &mut Engine) {
     let uses = AtomicUsize::new(0);
@@ -262,8 +266,8 @@ fn limit_memory(engine: &mut Engine) {
     });
 }
 
-/// Takes the weight of a value off what is left; false when there is not enough, or when it nests too deep: what nests
-/// for ever would overflow the stack of whoever drops it.
+/// Subtracts a value's size from `left`. Returns false if too little is left, or if the value nests too
+/// deeply: dropping it could then overflow the stack.
 fn charge_value(value: &Dynamic, left: &mut usize, depth: usize) -> bool {
     const OVERHEAD_BYTES: usize = 32;
     const MAX_VALUE_DEPTH: usize = 64;

@@ -1,4 +1,4 @@
-//! The profiles in force on this node: those that are built in, and those that the cluster committed over them.
+//! The profiles in force on this node: the built-in ones, overridden by those that the cluster has committed.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -42,7 +42,7 @@ static PARSED: LazyLock<Vec<Arc<Profile>>> = LazyLock::new(|| {
 
 static SHIPPED: LazyLock<ProfileSet> = LazyLock::new(|| ProfileSet::of(PARSED.clone()));
 
-/// Profiles in their order: of several that match, the later has the last word. Cheap to clone.
+/// Profiles in order: of several that match, the later one takes precedence. Cheap to clone.
 #[derive(Clone)]
 pub struct ProfileSet(Arc<Vec<Arc<Profile>>>);
 
@@ -87,11 +87,11 @@ impl ProfileSet {
     }
 }
 
-/// Scripts that run at the same time on a node, beside those that wait for a browser: each holds one blocking thread, of which
-/// tokio has 512.
+/// Scripts that may run at once on a node, not counting those that wait for a browser. Each holds one of
+/// tokio's 512 blocking threads.
 const MAX_RUNNING_SCRIPTS: usize = 32;
 
-/// Cheap to clone; every clone sees the same profiles.
+/// The profiles in force, and their run statistics. Cheap to clone; all clones share the same state.
 #[derive(Clone)]
 pub struct ProfileRegistry(Arc<Inner>);
 
@@ -112,7 +112,7 @@ struct Inner {
     recordings: Option<PathBuf>,
 }
 
-/// How one version went.
+/// Run statistics of one profile version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProfileRunStats {
     /// Of the profile.

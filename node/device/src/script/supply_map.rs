@@ -1,6 +1,7 @@
-//! What a script states about a supply, checked: a map of words and numbers becomes a [`Supply`] or is refused.
+//! Validation of a supply that a script describes: a map of strings and numbers becomes a [`Supply`] or is
+//! refused.
 //!
-//! A sentinel ends here as it does where the standard's table is read.
+//! Sentinel levels become typed states here, as they do when the standard supplies table is read.
 
 use quire_proto::reading::{Supply, SupplyKind, SupplyState, percent};
 use quire_proto::shared::SharedStr;

@@ -1,4 +1,4 @@
-//! What profiles do, on recordings made up here.
+//! Tests of profiles against synthetic recordings.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

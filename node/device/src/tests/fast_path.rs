@@ -1,5 +1,8 @@
-//! The quick way of a repeated read, that decodes only what it needs, against the general one: whatever a device answers, both
-//! ask the same, find the same and learn the same.
+//! Differential test of the fast path of repeated reads, which decodes only what it needs, against the
+//! general path.
+//!
+//! Whatever a device answers, both paths must send the same requests, give the same reading and learn the
+//! same plan.
 
 use proptest::prelude::*;
 use quire_proto::oid::Oid;
@@ -81,7 +84,7 @@ impl DeviceState {
     }
 }
 
-/// What a device that is broken makes of an answer.
+/// How a faulty device corrupts a response.
 #[derive(Clone, Debug)]
 enum Corruption {
     No,

@@ -1,4 +1,5 @@
-//! Reads under bad conditions: lost packets, responders that break the rules, devices that changed between reads.
+//! Tests of reads under faults: lost packets, responders that break the rules, devices that change between
+//! reads.
 
 use proptest::prelude::*;
 use quire_proto::oid::Oid;
@@ -8,7 +9,7 @@ use quire_snmp::{SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 use crate::responder::{MemoryResponder, ResponderQuirk};
 use crate::{DeviceRead, MAX_REQUESTS, ReadOutcome, ReadPlan, RequestMiss};
 
-/// Octets of a first read of [`eight`] after its probe, both ways.
+/// Bytes, in both directions, of a first read of [`eight_supplies`] after its probe.
 const FIRST_READ_BYTES: usize = 2_200;
 
 pub(crate) const PRINTER: &str = "\

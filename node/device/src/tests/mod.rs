@@ -1,4 +1,8 @@
-//! Modules.
+//! Tests that span several modules of this crate.
+//!
+//! `faults` reads under packet loss and from misbehaving responders. `fast_path` compares the fast and the
+//! general path of repeated reads. `recordings` checks the readings of recorded real devices. `source_table`
+//! generates `docs/devices.md` and checks that it is current.
 
 mod fast_path;
 pub(crate) mod faults;

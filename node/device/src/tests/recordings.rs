@@ -1,7 +1,9 @@
-//! Reads every recorded device through an in-memory responder and compares field by field with what is expected.
+//! Tests that read every recorded device through an in-memory responder and compare each field with its
+//! expected value.
 //!
-//! The recordings stand outside the repository (`QUIRE_DEVICES`, else `../shared/devices` beside the workspace); where
-//! they are missing the tests say so and pass. Nothing here may know a recording by its name.
+//! The recordings are outside the repository: in `QUIRE_DEVICES`, else in `../shared/devices` next to the
+//! workspace. If they are missing, the tests report that and are skipped. No test may know a recording by
+//! name.
 
 #![expect(clippy::print_stderr, reason = "the tables are read by people, with --nocapture")]
 

@@ -1,6 +1,7 @@
-//! The documentation's table of which value comes from where, made from the code, so that it stays true.
+//! Generator and check for `docs/devices.md`, the table of which value comes from which source.
 //!
-//! `QUIRE_WRITE_DOCS=1` writes `docs/devices.md` anew; without it the test compares.
+//! The table is derived from the code, so that it stays true. With `QUIRE_WRITE_DOCS=1` the test rewrites the
+//! file; otherwise it compares.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

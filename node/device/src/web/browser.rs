@@ -1,12 +1,20 @@
-//! Headless Chromium for pages that are nothing without JavaScript: one browser a node, one context a page.
+//! Headless Chromium for device pages that need JavaScript: one browser per node, one context per page.
 //!
-//! The door: [`Browser`], which every clone shares; [`Browser::show`] turns a page that a [`Visit`] fetched into what a
-//! reader would see. The browser starts with the first page and ends when none was wanted for a while.
+//! All clones of a [`Browser`] share one process. [`Browser::render`] turns a page that an [`HttpSession`]
+//! fetched into what a user would see. The browser starts with the first page and exits after an idle period.
 //!
-//! Architecture Invariant: the browser has no network. Its proxy refuses everything, its resolver knows no name, and
-//! each request of a page is answered here, from the one confined client (`http`): GET, one address, its ports, its
-//! certificate, its login, its budgets. What is for anybody else is refused and counted. A page that takes too long or
-//! too much memory, there or here (`link`), is ended, with its process.
+//! Invariant: the browser has no network. Its proxy refuses and counts everything, its resolver knows no
+//! name, and WebRTC has no UDP. Each request of a page is paused (DevTools' Fetch domain), passes the URL
+//! check of `web::http` and is answered from the device's session: GET only, with that session's address,
+//! ports, certificate, login and budgets. Chromium therefore has no TLS, no login and no budget of its own.
+//! Requests for other hosts are refused and counted. What Fetch does not see (WebSockets, workers,
+//! preconnects) ends at the proxy.
+//!
+//! A page that takes too long or too much memory, in Chromium or in the node (see `devtools`), is terminated
+//! together with its process.
+//!
+//! Known weakness: DevTools listens on a random loopback port. A local user of the node's machine can look at
+//! the page that is open, or open a page without a network.
 
 mod devtools;
 mod page;
@@ -33,18 +41,18 @@ use process::{PageContext, RunningBrowser};
 const MAX_OPEN_PAGES: usize = 2;
 /// How long a page may take, from the first request to the last of its scripts.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
-/// What all processes of the browser may hold together, octets: twice what two large pages were seen to take.
+/// Memory limit for all browser processes together: twice what two large pages were measured to use.
 const MAX_MEMORY_BYTES: u64 = 1 << 30;
-/// How often that is looked at.
+/// How often the browser's memory use is checked.
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a page that is done with may take to go away; then the browser goes, too.
+/// Time limit for closing a finished page. After that the browser is terminated, too.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a page may wait for its turn: sixteen of the slowest may come before it.
+/// How long a page may wait for a slot: long enough for sixteen of the slowest pages ahead of it.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the browser waits for another page before it ends.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a page came to.
+/// The result of rendering a page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BrowserOutput {
     /// The document as the page's scripts left it, its frames behind it.
@@ -55,7 +63,7 @@ pub struct BrowserOutput {
     pub refused: u32,
 }
 
-/// Why a page was not shown.
+/// Why a page was not rendered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BrowserError {
     /// `[http] chromium = false`, or no node that runs.
@@ -73,10 +81,10 @@ pub enum BrowserError {
     /// Its scripts or its document are larger than a page's may be.
     #[error("the page is too big")]
     TooBig,
-    /// It does not stay on the device.
+    /// The page navigated away from the device.
     #[error("the page leads off the device")]
     LeftDevice,
-    /// The browser's processes hold more than they may, or told this node more than it takes.
+    /// The browser's processes exceeded their memory limit, or sent this node too much DevTools traffic.
     #[error("the page took too much memory")]
     OutOfMemory,
     /// Too many other pages came first, here or wherever else it could have been shown.
@@ -87,20 +95,19 @@ pub enum BrowserError {
     NoPeerAnswered,
 }
 
-/// How a page stands with the browsers that could show it. Whoever counts the seconds of its reader leaves out those in which
-/// it waits.
+/// Whether a page is waiting for a browser. A script's time limit does not count the time spent waiting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BrowserWait {
-    /// It waits for no browser.
+    /// The page is not waiting for a browser.
     #[default]
     NotWaiting,
-    /// Other pages come first, or the browser starts.
+    /// Other pages are ahead, or the browser is starting.
     Waiting,
-    /// See [`BrowserMiss::Busy`] and [`BrowserMiss::Silent`].
+    /// See [`BrowserError::Busy`] and [`BrowserError::NoPeerAnswered`].
     GaveUp,
 }
 
-/// A page waits for a browser until this is dropped.
+/// Marks a page as waiting for a browser until it is dropped.
 pub(crate) struct BrowserWaitGuard<'t>(&'t watch::Sender<BrowserWait>);
 
 impl<'t> BrowserWaitGuard<'t> {
@@ -121,7 +128,7 @@ impl Drop for BrowserWaitGuard<'_> {
 pub struct Browser(Option<Arc<Inner>>);
 
 struct Inner {
-    /// Where profiles are made and removed.
+    /// Directory in which Chromium's profiles are created and removed.
     profile_dir: PathBuf,
     pages: Semaphore,
     running: Mutex<Option<Arc<RunningBrowser>>>,
@@ -130,7 +137,7 @@ struct Inner {
     bounds: BrowserLimits,
 }
 
-/// What tests make smaller.
+/// Limits that tests lower.
 #[derive(Clone, Copy)]
 struct BrowserLimits {
     memory: u64,
@@ -168,16 +175,16 @@ impl Browser {
         })))
     }
 
-    /// Whether this machine has what is needed.
+    /// Whether Chromium and setpriv are installed on this machine.
     pub fn is_installed() -> bool {
         process::find_executables().is_some()
     }
 
-    /// What a browser makes of a page that `visit` fetched; the rest of the page is fetched by the same visit. At most
-    /// `most` octets of HTML. Tells through `turn` while it waits.
+    /// Renders a page that `visit` fetched; its subresources are fetched by the same session. Returns at most
+    /// `most` bytes of HTML. Reports through `turn` while it waits for a browser.
     ///
     /// # Errors
-    /// See [`BrowserMiss`].
+    /// See [`BrowserError`].
     pub async fn render(
         &self,
         visit: &mut HttpSession,
@@ -220,7 +227,7 @@ impl Browser {
     /// Starts the browser, unless it runs, and answers its version. No page is opened.
     ///
     /// # Errors
-    /// See [`BrowserMiss`].
+    /// See [`BrowserError`].
     pub async fn probe(&self) -> Result<String, BrowserError> {
         let inner = self.0.as_ref().ok_or(BrowserError::Off)?;
         let _wanted = UseGuard(Arc::clone(inner));
@@ -243,8 +250,8 @@ impl Browser {
     }
 }
 
-/// One use of the browser, from before it has a place until after. However it ends, its waiter gone included, the browser
-/// ends after a while in which nobody wanted it.
+/// One use of the browser, including the wait for a slot. However the use ends, cancellation included, the
+/// browser exits once it has then been idle for a while.
 struct UseGuard(Arc<Inner>);
 
 impl Drop for UseGuard {
@@ -273,7 +280,7 @@ fn authority(url: &Url) -> String {
 }
 
 impl Inner {
-    /// The browser that runs, started where there is none.
+    /// The running browser; starts one if there is none.
     async fn ensure_running(&self) -> Result<Arc<RunningBrowser>, BrowserError> {
         let mut slot = self.running.lock().await;
         if let Some(running) = slot.as_ref().filter(|running| running.is_alive()) {
@@ -287,7 +294,7 @@ impl Inner {
         Ok(running)
     }
 
-    /// Ends this browser, so that the next page gets a fresh one.
+    /// Terminates this browser, so that the next page gets a fresh one.
     async fn terminate(&self, running: &Arc<RunningBrowser>) {
         let mut slot = self.running.lock().await;
         slot.take_if(|current| Arc::ptr_eq(current, running));

@@ -1,10 +1,13 @@
-//! The confined HTTP client: one device, a few of its ports, and nothing but reads.
+//! The confined HTTP client: one device, a few of its ports, and read requests only.
 //!
-//! The door: [`Access`] says what is permitted, [`Visit`] is one read's conversation under it. A visit talks to the
-//! one address of its access, on the ports of its access, one request at a time over one connection. It sends GET
-//! and IPP's Get-Printer-Attributes, follows redirects on that address only, offers a login once, and knows no proxy.
-//! What a page may weigh and how long it may take are bounded here; how long a whole visit may take is its
-//! caller's business. It must never contact another host, send another method, or put a password into an error.
+//! [`HttpAccess`] says what is permitted, and an [`HttpSession`] is one read's traffic under it: one request
+//! at a time over one connection, without a proxy. The size and duration of each page are limited here; the
+//! caller limits the duration of the whole session. No error ever contains a password.
+//!
+//! Invariant: a session is confined. Every URL, redirects included, passes one check (this address, a
+//! permitted port), and the only requests are GET and IPP's Get-Printer-Attributes. A login is offered once.
+//! Scripts and the browser use this client, too; there is no second one. `tls` describes how the login is
+//! protected.
 
 mod charset;
 mod digest;
@@ -25,9 +28,9 @@ pub use tls::Fingerprint;
 
 use digest::AuthChallenge;
 
-/// The most octets of one page: the largest captured page has 120 KB.
+/// Size limit of one page. The largest captured page has 120 KB.
 const MAX_PAGE_BYTES: usize = 1024 * 1024;
-/// The most octets of one visit: eight of the largest pages.
+/// Size limit of one session: eight pages of the maximum size.
 const MAX_SESSION_BYTES: usize = 8 * MAX_PAGE_BYTES;
 /// The most requests of one visit, redirects and logins included: the longest list of pages has 9.
 const MAX_REQUESTS: u32 = 40;
@@ -59,7 +62,7 @@ impl fmt::Debug for DeviceLogin {
     }
 }
 
-/// What a visit may do.
+/// What a session may do.
 #[derive(Debug)]
 pub struct HttpAccess {
     /// The device, and the only host.
@@ -75,16 +78,16 @@ pub struct HttpAccess {
 /// What the caller does next: nothing, try later, or tell a human.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum WebError {
-    /// Nobody listens, or no answer came in time.
+    /// Nothing listens on the port, or no response came in time.
     #[error("no answer")]
     NoAnswer,
     /// What came is not HTTP or ended in the middle.
     #[error("not an HTTP answer")]
     Garbled,
-    /// Larger than a page may be, or the visit has used up what it may.
+    /// The page is too large, or the session has used up its budget.
     #[error("more than a visit may take")]
     LimitExceeded,
-    /// The device sends us to another host or port, or the path is none.
+    /// The device redirects to another host or port, or the path is invalid.
     #[error("leads off the device")]
     OffDevice,
     /// A login is wanted and none is configured.
@@ -107,7 +110,7 @@ pub struct TextPage {
     pub text: String,
 }
 
-/// What a device answered to a GET, whatever the status.
+/// A device's response to a GET, with any status.
 #[derive(Clone, Debug)]
 pub struct HttpResponse {
     /// Where it stood in the end.
@@ -152,7 +155,7 @@ struct Origin {
     port: u16,
 }
 
-/// One read's conversation with one device.
+/// One read's HTTP session with one device.
 pub struct HttpSession {
     access: HttpAccess,
     client: reqwest::Client,
@@ -166,7 +169,7 @@ pub struct HttpSession {
     login_withheld: bool,
     requests_left: u32,
     bytes_left: usize,
-    /// The most octets of one page.
+    /// Size limit of one page.
     max_page_bytes: usize,
 }
 
@@ -188,7 +191,7 @@ impl HttpSession {
     /// A visit that starts at `port`, which must be one of the access.
     ///
     /// # Errors
-    /// [`WebError::Elsewhere`] where the access does not permit the port.
+    /// [`WebError::OffDevice`] where the access does not permit the port.
     pub fn new(access: HttpAccess, port: u16) -> Result<HttpSession, WebError> {
         if !permitted(&access, port) {
             return Err(WebError::OffDevice);
@@ -244,7 +247,7 @@ impl HttpSession {
     /// Whether a whole URL may be asked for.
     ///
     /// # Errors
-    /// [`WebError::Elsewhere`] where not.
+    /// [`WebError::OffDevice`] where not.
     pub fn permits(&self, url: &str) -> Result<(), WebError> {
         check_url(&self.access, Url::parse(url).map_err(|_| WebError::OffDevice)?).map(drop)
     }
@@ -402,8 +405,8 @@ impl HttpSession {
         !has_certificate || (self.bound && self.is_https(url))
     }
 
-    /// Speaks TLS with the owner of the device's certificate alone from now on, unless another one was met beside the
-    /// pinned one: pages without a login are read there all the same.
+    /// From now on, completes TLS handshakes only with the owner of the device's certificate. Does nothing if
+    /// a certificate other than the pinned one was seen: pages that need no login are still read from there.
     fn require_certificate(&mut self, url: &Url) -> Result<(), WebError> {
         let owner = match (self.access.pin, self.new_cert.get()) {
             (Some(_), Some(_)) => None,
@@ -480,7 +483,7 @@ impl HttpSession {
         check_url(&self.access, url)
     }
 
-    /// The next pages are asked for where this one was found.
+    /// Requests later pages with the scheme and port at which this one was found.
     fn remember_origin(&mut self, url: &Url) {
         if let Some(port) = url.port_or_known_default() {
             self.origin = Some(Origin { secure: self.is_https(url), port });
@@ -513,12 +516,12 @@ fn client(seen: &tls::NewCertSlot, only: Option<Fingerprint>) -> Result<reqwest:
         .map_err(|_| WebError::Garbled)
 }
 
-/// The answer where it is a page.
+/// The response, if its status is 2xx.
 fn require_success(answer: RawResponse) -> Result<RawResponse, WebError> {
     if answer.0.is_success() { Ok(answer) } else { Err(WebError::Status(answer.0.as_u16())) }
 }
 
-/// The one gate that every URL passes before it is asked for.
+/// The one check that every URL passes before it is requested.
 fn check_url(access: &HttpAccess, url: Url) -> Result<Url, WebError> {
     let host = url.host_str().map(|host| host.trim_start_matches('[').trim_end_matches(']'));
     let here = host.and_then(|host| host.parse::<IpAddr>().ok()) == Some(access.ip);

@@ -1,9 +1,12 @@
-//! IPP's Get-Printer-Attributes: the question, and from the answer to a [`Reading`] (RFC 8011 section 4.2.5, PWG
-//! 5107.2 for printer-device-id, PWG 5100.13 for printer-supply, CUPS' marker attributes).
+//! IPP Get-Printer-Attributes: the request, and conversion of the response to a [`Reading`].
 //!
-//! Sans-IO: [`question`] makes the only request that there is, [`read`] takes what came. No captured device answers
-//! a page counter, so none is claimed. The codec is the `ipp` crate's; because devices send values that it rejects
-//! as a whole, or that make it panic, only the attributes that are wanted and sound are handed to it.
+//! Follows RFC 8011 section 4.2.5, PWG 5107.2 for printer-device-id, PWG 5100.13 for printer-supply, and
+//! CUPS' marker attributes. CUPS-Get-Printers, which lists the node's own print queues, is here too.
+//!
+//! Sans-IO: [`attributes_request`] builds the only request that devices get, and [`read`] parses the
+//! response. No captured device reports a page counter over IPP, so none is read. The codec is the `ipp`
+//! crate's. Devices send values that make it reject the whole message or panic, so it gets only the wanted,
+//! well-formed attributes.
 
 use std::io::Cursor;
 
@@ -46,7 +49,7 @@ const WANTED: [&str; 22] = [
 /// The most markers of one device; more are left out.
 const MAX_MARKERS: usize = 64;
 
-/// The request, encoded; `None` where `uri` is none.
+/// The encoded request; `None` if `uri` is invalid.
 pub(crate) fn attributes_request(uri: &str) -> Option<Vec<u8>> {
     let uri = uri.parse().ok()?;
     // IPP/1.1: every device speaks it, and some answer 2.0 with server-error-version-not-supported.
@@ -92,7 +95,7 @@ pub(crate) fn read_queue(bytes: &[u8], source: &str) -> Option<Reading> {
     Some(PrinterAttrs { printer: printers.next()?, source }.reading())
 }
 
-/// The sound part of an answer that is a success.
+/// The well-formed part of a successful response.
 fn parse_response(bytes: &[u8]) -> Option<IppRequestResponse> {
     let sound = only_wanted(bytes)?;
     let answer = IppParser::new(ipp::reader::IppReader::new(Cursor::new(sound))).parse().ok()?;
@@ -117,8 +120,9 @@ pub(crate) fn read(bytes: &[u8], source: &str) -> Option<Reading> {
 const END: u8 = 0x03;
 const PRINTER: u8 = 0x04;
 const FIRST_VALUE: u8 = 0x10;
-/// The longest value of text, name, keyword and URI (RFC 8011 section 5.1).
+/// Maximum length of a text or URI value (RFC 8011 section 5.1).
 const MAX_TEXT_BYTES: usize = 1023;
+/// Maximum length of a name or keyword value.
 const MAX_NAME_BYTES: usize = 255;
 
 /// The header and the wanted attributes of printers whose encoding is sound. What ends early ends there.
@@ -163,7 +167,7 @@ fn only_wanted(bytes: &[u8]) -> Option<Vec<u8>> {
     Some(kept)
 }
 
-/// Octets behind a two-octet length.
+/// Splits off a value that has a two-byte length prefix.
 fn split_length_prefixed(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<2>()?;
     rest.split_at_checked(usize::from(u16::from_be_bytes(*length)))

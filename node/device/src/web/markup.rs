@@ -1,21 +1,21 @@
-//! HTML and XML as devices write them, taken apart without wearing the node out.
+//! HTML and XML parsing with limits on time and memory, for the pages of devices.
 //!
-//! A page of 100 KB can ask for gigabytes, or for an hour, and nothing can stop a parser from outside. HTML's repeats
-//! formatting that was left open in every paragraph behind it, attributes included (HTML standard, "reconstruct the active
-//! formatting elements"); XML's compares the namespaces of each element with all that it inherits; and both compare each
-//! attribute of a tag with those before it.
+//! A page of 100 KB can make a parser use gigabytes or run for an hour, and a parser cannot be interrupted.
+//! The HTML parser repeats unclosed formatting elements, attributes included, in every later paragraph (HTML
+//! standard, "reconstruct the active formatting elements"). The XML parser compares each element's namespaces
+//! with all that it inherits. Both compare each attribute of a tag with those before it.
 
 use html5ever::tendril::{StrTendril, TendrilSink as _};
 use html5ever::{ParseOpts, parse_document};
 use roxmltree::{Document, Error};
 use scraper::{Html, HtmlTreeSink, Node};
 
-/// The longest page: captured ones have up to 120 KB. A tag of a megabyte of attributes would take a minute, one of these some
-/// seconds.
+/// Size limit of a page; captured pages have up to 120 KB. A tag with a megabyte of attributes would take a
+/// minute to parse, and one of this size takes a few seconds.
 const MAX_PAGE_BYTES: usize = 256 << 10;
 /// Most tags of a page. The parser's work grows with their square where they are nested; captured pages have up to 386.
 pub(crate) const MAX_TAGS: usize = 10_000;
-/// Most nodes that the parser makes of them, with their attributes: some 200 octets each.
+/// Maximum number of nodes and attributes that the parser may create, at about 200 bytes each.
 const MAX_NODES: usize = 100_000;
 /// Most declarations of namespaces in a document; captured ones have up to 7.
 const MAX_NAMESPACES: usize = 1_000;

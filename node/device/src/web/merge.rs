@@ -1,14 +1,14 @@
-//! One reading of what several protocols said: SNMP's word stands, pages and IPP fill what it leaves open.
+//! Merging of readings from several protocols: SNMP takes precedence, and web pages and IPP fill its gaps.
 
 use quire_proto::reading::{AlternativeValue, Counters, Facts, Reading, Supply, SupplyState};
 
-/// What a reading without which a device is not understood lacks: its serial, its total, or the level of any supply.
+/// True if the reading lacks something essential: the serial number, the total, or a level for any supply.
 pub fn has_gaps(reading: &Reading) -> bool {
     let level = |supply: &Supply| supply.percent.is_some() || supply.state == SupplyState::Unlimited;
     reading.facts.serial.is_none() || reading.counters.total.is_none() || !reading.supplies.iter().any(level)
 }
 
-/// Of half a reading who it is, without anything that was counted or may have been cut short.
+/// The identity in an incomplete reading, without counters or anything else that may have been cut short.
 pub fn identity_only(half: Reading) -> Reading {
     const IDENTITY: [&str; 8] = ["vendor", "model", "serial", "mac", "name", "location", "firmware", "asset"];
     let mut sources = half.sources;
@@ -28,7 +28,7 @@ fn fill(mut into: Reading, from: Reading) -> Reading {
     into
 }
 
-/// Fills what `into` leaves open from what the same machine says elsewhere.
+/// Fills the gaps of `into` from another reading of the same machine.
 pub(crate) fn fill_from(into: &mut Reading, from: &Reading) {
     let mut filler = Filler { into, from, used: false };
     filler.facts();
@@ -43,8 +43,8 @@ pub(crate) fn fill_from(into: &mut Reading, from: &Reading) {
     }
 }
 
-/// True when the two tell serial numbers of two machines: several share the address, as behind a print server. Zeros in
-/// front, and a prefix that one of the two leaves out, are the same number.
+/// True if the serial numbers belong to two machines that share the address, as behind a print server.
+/// Leading zeros, and a prefix that one of the two omits, make no difference.
 fn are_different_devices(one: &Reading, other: &Reading) -> bool {
     let plain = |reading: &Reading| {
         let serial = reading.facts.serial.as_deref()?.trim().trim_start_matches('0').to_ascii_lowercase();
@@ -74,7 +74,7 @@ impl Filler<'_> {
         }
     }
 
-    /// Takes over where a value came from.
+    /// Copies the source of a value.
     fn copy_source(&mut self, field: &str, its: &str) {
         self.used = true;
         if let Some(source) = self.from.sources.get(its) {
@@ -115,7 +115,7 @@ impl Filler<'_> {
         self.fill_field("counters.scans", |reading| &mut reading.counters.scans, scans);
     }
 
-    /// A total that another protocol tells otherwise is kept beside the one that stands.
+    /// Keeps a differing total from another protocol next to the one that takes precedence.
     fn keep_outranked_total(&mut self) {
         let (Some(ours), Some(theirs)) = (self.into.counters.total, self.from.counters.total) else { return };
         let Some(source) = self.from.sources.get("counters.total").filter(|_| ours != theirs) else { return };

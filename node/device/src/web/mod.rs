@@ -1,7 +1,12 @@
-//! Reads a device's own pages and its IPP attributes over the wire, through the confined client.
+//! Reading of a device's web pages and IPP attributes over the network, to fill the gaps that SNMP leaves.
 //!
-//! The door: [`complete`], which asks only for what a reading lacks. One connection at a time, families that the
-//! brand is known to have only, [`BUDGET`] for the whole of it.
+//! The entry point is [`fill_gaps`], which sends requests only if a reading lacks something. It uses one
+//! connection at a time, tries only the page families that the brand is known to have (or all, on request, if
+//! the brand is unknown), and takes at most [`READ_TIMEOUT`].
+//!
+//! `http` is the confined client. `ews` and `ipp` parse responses, and `markup` limits HTML and XML parsing.
+//! `merge` combines the readings. `pages` serves profile scripts, and `browser` renders pages that need
+//! JavaScript.
 
 pub mod browser;
 pub(super) mod ews;
@@ -28,10 +33,11 @@ mod pages;
 pub use pages::DevicePages;
 pub use pages::PageRenderError;
 
-/// How long pages and IPP of one device may take together.
+/// Time limit for the pages and IPP requests of one device together.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The most octets of a page that is read here: captured ones have up to 21,000, and a reader's work grows with them.
+/// Size limit of a page that is parsed here. Captured pages have up to 21,000 bytes, and a parser's work
+/// grows with the size.
 const MAX_PAGE_BYTES: usize = 256 * 1024;
 
 /// RFC 9110 section 15.6.4: the server is overloaded, for a while.
@@ -42,7 +48,7 @@ const IPP_PORT: u16 = 631;
 /// Where printers have it, most common first.
 const IPP_PATHS: [&str; 4] = ["/ipp/print", "/ipp/printer", "/ipp", "/"];
 
-/// How a device may be asked.
+/// How a device's pages and IPP may be queried.
 #[derive(Clone, Debug, Default)]
 pub struct WebReadOptions {
     /// Ports of its web server, in order; none asks for no pages.
@@ -57,13 +63,14 @@ pub struct WebReadOptions {
     pub pin: Option<Fingerprint>,
     /// What shows pages that need JavaScript to scripts.
     pub browser: Option<Browser>,
-    /// Who shows them where this machine cannot.
+    /// Renders those pages if this machine cannot.
     pub remote_renderer: Option<Arc<dyn RemoteRenderer>>,
 }
 
-/// Another machine with a browser. It makes its own visit to the device, under the same settings.
+/// Another node with a browser. It opens its own session with the device, under the same settings.
 pub trait RemoteRenderer: fmt::Debug + Send + Sync {
-    /// The page at a path of the device, at most `most` octets of it; `None` where nobody else shows pages now.
+    /// Renders the page at a path of the device, up to `most` bytes. Gives `None` if no other node renders
+    /// pages at the moment.
     fn render(
         &self,
         ip: IpAddr,
@@ -73,16 +80,16 @@ pub trait RemoteRenderer: fmt::Debug + Send + Sync {
     ) -> BoxFuture<'static, Option<RemoteRenderOutcome>>;
 }
 
-/// What came of a page that was handed over.
+/// The result of having another node render a page.
 #[derive(Debug)]
 pub struct RemoteRenderOutcome {
     /// The page, or why there is none.
     pub page: Result<(HttpResponse, BrowserOutput), PageRenderError>,
-    /// What the visit taught.
+    /// What that node's session learnt.
     pub findings: WebFindings,
 }
 
-/// What asking taught beside the reading.
+/// What the requests revealed about the device's web server, apart from the reading.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WebFindings {
     /// The first certificate that the device showed beside the pinned one.
@@ -93,7 +100,8 @@ pub struct WebFindings {
     pub login_withheld: bool,
     /// Pages or attributes were found.
     pub found: bool,
-    /// Each port answered for all pages, and none said anything: it will not say more soon. Where a visit failed, it may.
+    /// Every port answered for every page, and no page had data, so an early retry is useless. False if a
+    /// session failed.
     pub has_no_data: bool,
 }
 
@@ -107,7 +115,7 @@ impl WebFindings {
     }
 }
 
-/// `standard` with what pages and IPP add, where it lacks something.
+/// `standard`, completed from web pages and IPP if it lacks something.
 pub async fn fill_gaps(standard: Reading, ip: IpAddr, asking: &WebReadOptions) -> (Reading, WebFindings) {
     let mut learnt = WebFindings::default();
     if !has_gaps(&standard) {
@@ -187,7 +195,7 @@ async fn read_pages(
     None
 }
 
-/// What a family makes of its pages, on a thread that may block: a page made for it keeps a reader busy for seconds.
+/// Runs a family's parser on a blocking thread, because a malicious page can keep it busy for seconds.
 async fn parse_pages(reader: &'static EwsParser, sheets: Vec<EwsPage>) -> Reading {
     let reading = tokio::task::spawn_blocking(move || {
         let mut draft = ReadingBuilder::default();

@@ -1,5 +1,13 @@
-//! A device's pages for scripts, one conversation for a whole run of one: the ports of the settings in their order
-//! until one answers, and that one alone from then on.
+//! Access to a device's pages for scripts, with one HTTP session for a whole script run.
+//!
+//! The configured ports are tried in order until one answers, and only that port is used from then on.
+//!
+//! Invariant: a page that is handed over is rendered by one node, as part of its owner's read. A node without
+//! a working Chromium asks another member for the rendered page (the `Show` RPC), not for a reading.
+//! Ownership, plan and profile stay where they are, the log carries nothing, and no node needs to know in
+//! advance which devices have such pages. The owner closes its own session first. The other node then opens
+//! one under the same settings, and does not pass the page on. Both queues are bounded (the node's
+//! `cluster::rpc::remote_render` and `collector::remote_render`).
 
 use std::net::IpAddr;
 
@@ -9,9 +17,9 @@ use super::{RemoteRenderOutcome, WebFindings, WebReadOptions, open_session, reco
 use crate::web::browser::{Browser, BrowserError, BrowserOutput, BrowserWait, BrowserWaitGuard};
 use crate::web::http::{HttpResponse, HttpSession, WebError};
 
-/// What one script may ask of a web server, redirects and logins included. It has 64 requests of its own.
+/// HTTP requests of one script, redirects and logins included. The script itself may make 64.
 const MAX_SCRIPT_REQUESTS: u32 = 96;
-/// The same where a browser loads a page: the busiest captured one needs some 60.
+/// HTTP requests while a browser loads a page. The busiest captured page needs about 60.
 const MAX_BROWSER_REQUESTS: u32 = 160;
 
 /// Why there is no rendered page.
@@ -115,7 +123,7 @@ impl DevicePages {
         }
     }
 
-    /// The page as another machine shows it, which makes a visit of its own: this one ends before, so that the device
+    /// Has another node render the page in a session of its own. This session ends first, so that the device
     /// has one session at a time.
     async fn render_remotely(
         &mut self,

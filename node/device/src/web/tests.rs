@@ -1,4 +1,4 @@
-//! Captured pages and IPP answers, served by a real server and read over the wire.
+//! Tests that serve captured pages and IPP responses from a real server, and read them over the network.
 
 #![allow(clippy::print_stdout, clippy::print_stderr)] // The tally is what a human wants to see.
 

@@ -1,4 +1,5 @@
-//! The core under simulated time, loss, doubling and reordering. Every failure names the seed that replays it.
+//! Tests of the engine core under simulated time, loss, duplication and reordering. Every failure names the
+//! seed that replays it.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;

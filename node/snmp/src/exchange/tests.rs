@@ -1,4 +1,4 @@
-//! SNMPv3 users at devices that sleep, refuse or lose packets, in simulated time.
+//! Tests of the SNMPv3 handshake with devices that sleep, refuse users or lose packets, in simulated time.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

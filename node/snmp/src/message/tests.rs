@@ -1,4 +1,5 @@
-//! Guards of the decoder: every defect of snmp2 that would reach us, and broken devices.
+//! Tests of the decoder's guards: against every `snmp2` defect that could reach us, and against broken
+//! devices.
 
 use proptest::prelude::*;
 

@@ -1,4 +1,4 @@
-//! Sweeps under loss and through bottlenecks, in simulated time.
+//! Tests of sweeps under loss and through bottlenecks, in simulated time.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The options of `quire discover`.
+//! The clap definition of the options of `quire discover`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -88,7 +88,7 @@ pub(crate) struct DiscoverArgs {
     pub(crate) summary: Option<PathBuf>,
 }
 
-/// A port of devices' own pages.
+/// Parses the port of a device's web server. Refuses ports that print whatever they are sent.
 fn parse_web_port(text: &str) -> Result<u16, String> {
     match text.parse::<u16>() {
         Ok(0) | Err(_) => Err("expected a port from 1 to 65535".to_owned()),

@@ -1,9 +1,19 @@
-//! An earlier day that was put back, as messages of others show it: to this node, where it votes alone, or to most others.
+//! Detection of log divergence after the only voter, or a majority of the voters, was restored from an old
+//! disk image.
 //!
-//! Most voters together can lead from an earlier day on while whoever knows better is off. Raft would not notice when that one
-//! comes back: it takes what the leader has through the last entry that was applied here for the same, unseen, and appends the
-//! rest. Then there would be two histories in one log. So each message is looked at before Raft gets it. A snapshot would take
-//! the place of all that is here, so its tables are looked at before they do.
+//! Invariant: no log holds two histories. A restored majority can elect a leader and carry on while the node
+//! with the newer state is off. Raft would not notice when that node returns: it assumes that the leader's
+//! entries match through the last one applied locally, and appends the rest. So each append request is
+//! compared with the local log before Raft gets it, and a node that has applied other entries stops. If the
+//! leader had written less since the rollback than it lost, its introduction would be refused instead.
+//!
+//! If the new log has grown so long that the node gets a snapshot, no entries are left to compare. The claims
+//! in the snapshot's tables are then checked before they replace the local ones
+//! (`quire_coordinator::raft::divergence`).
+//!
+//! A sole voter has no peer to confirm its directory, but its log holds every join. A caller with a
+//! certificate of this cluster whose join lies beyond the end of that log shows that the directory was rolled
+//! back.
 
 use std::io;
 
@@ -22,7 +32,8 @@ use crate::cluster::rpc::members::unavailable;
 use crate::cluster::rpc::server::RaftService;
 use crate::cluster::storage::db::{LiveTables, NodeDb, key};
 
-/// Whether two entries are of two histories: in one, whoever comes later has no earlier leader.
+/// Whether two entries belong to different histories. Within one history, a later entry never has an earlier
+/// leader.
 fn ids_diverge(ours: &LogId, theirs: &LogId) -> bool {
     ours.index.cmp(&theirs.index) != ours.cmp(theirs)
 }
@@ -34,8 +45,8 @@ fn command(entry: &Entry) -> Option<&Proposal> {
     }
 }
 
-/// Whether a leader's log, of which `entries` and the one `before` them are a part, is another one than the log in `store`,
-/// of which everything through `applied` is committed.
+/// Whether the leader's log, of which `entries` and the entry `before` them are a part, differs from the log
+/// in `store`, which is committed through `applied`.
 fn log_diverges(
     store: &NodeDb,
     applied: &LogId,
@@ -53,8 +64,8 @@ fn log_diverges(
     Ok(ours.is_some_and(|ours| ours.log_id == theirs.log_id && command(&ours) != command(theirs)))
 }
 
-/// Whether a snapshot through `last`, which has arrived in the state family `active`, is of another history than the tables
-/// in force.
+/// Whether a snapshot through `last`, staged in the state family `active`, has another history than the
+/// tables in use.
 fn snapshot_diverges(store: &NodeDb, last: Option<LogId>, active: usize) -> io::Result<bool> {
     let ours = store.view()?;
     let applied = wire::decode_log_id("the applied mark", ours.meta(key::APPLIED)?)?;
@@ -65,8 +76,8 @@ fn snapshot_diverges(store: &NodeDb, last: Option<LogId>, active: usize) -> io::
 }
 
 impl RaftService {
-    /// Refuses what the node `from` sends as the leader by `vote` if its log is not the one that was applied here: entries, and
-    /// the one `before` them. This process ends then.
+    /// Refuses a request of the leader `from` if its `entries`, or the entry `before` them, contradict what
+    /// was applied here. This process then stops.
     pub(crate) async fn check_log_divergence(
         &self,
         (from, vote): (u64, Vote),
@@ -80,8 +91,8 @@ impl RaftService {
         self.refuse_divergent_leader(from, vote).await
     }
 
-    /// As [`Members::check_history`], of a snapshot that has arrived as the state family `number`: of the entries through `last`
-    /// none may be left that could be compared.
+    /// Like [`RaftService::check_log_divergence`], for a snapshot staged in the state family `number`. None
+    /// of the entries through `last` may be left to compare.
     pub(crate) async fn check_snapshot_divergence(
         &self,
         (from, vote): (u64, Vote),
@@ -98,7 +109,7 @@ impl RaftService {
         self.refuse_divergent_leader(from, vote).await
     }
 
-    /// The node `from` sends another history than was applied here.
+    /// Handles a node `from` that sends another history than the one applied here.
     async fn refuse_divergent_leader(&self, from: u64, vote: Vote) -> Result<(), Status> {
         let voted = with_raft_state(&self.raft, |state| *state.vote_ref()).await.map_err(unavailable)?;
         if vote < voted {
@@ -112,9 +123,9 @@ impl RaftService {
         Err(Status::unavailable("this node has applied other entries than the leader has"))
     }
 
-    /// The log of a node that votes alone has every join. Who has a certificate of this cluster and is to be admitted
-    /// by an entry that this log does not have yet was admitted by a later state of this very directory: it was put back
-    /// to when it was alone, and nobody else can tell it so.
+    /// Detects the rollback of a sole voter, whose log holds every join. If a caller has a certificate of
+    /// this cluster but its join entry lies beyond this log, a later state of this directory admitted it. So
+    /// the directory was restored to a time when the node was alone, which no other node can report.
     pub(crate) fn check_own_rollback(&self, node: u64) -> Result<(), Status> {
         let view = self.store.view().map_err(unavailable)?;
         let metrics = self.raft.metrics().borrow_watched().clone();
@@ -135,7 +146,7 @@ impl RaftService {
         Ok(())
     }
 
-    /// This process takes part no more, and ends.
+    /// Withdraws this process from Raft for good, which ends it.
     fn fence_self(&self, why: &str) {
         self.raft.runtime_config().elect(false);
         self.admission.send_replace(AdmissionState::Shut(why.to_owned()));

@@ -1,10 +1,14 @@
-//! Who each node was when last seen: what a directory that was rolled back or cloned cannot know.
+//! The last known state of each peer, used to detect a rolled-back or cloned data directory.
 //!
-//! Every node keeps, for every other, how often its directory had been started, which process that was, and
-//! up to where it had acknowledged the log; in its own database, so that it outlives both. A process is
-//! admitted only if its directory is at least as new, and no other process of that node is there.
+//! For each peer, a node stores the start count of its directory, the session id of that process, and the log
+//! index that it had acknowledged. The records are in the node's own database, so they survive restarts of
+//! both. A process is admitted only if its directory is at least as new, and no other process of that node is
+//! connected.
 //!
-//! Never: forgets a higher number for a lower one, or takes part in what the tables say.
+//! Only voters remember introductions; a learner remembers only those of a sole voter. A learner is not
+//! connected to every node, so it could not tell a clone from the original (see [`should_remember`]).
+//!
+//! Invariant: a stored number never decreases, and the records are not part of the replicated tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,15 +23,16 @@ use crate::cluster::raft::wire;
 use crate::cluster::raft::{RaftPeer, entry_at};
 use crate::cluster::storage::db::{META, NodeDb, NodeDbError, key};
 
-/// Shared by the listener, which judges, and presence, which notes what was acknowledged.
+/// Shared by the RPC server, which checks introductions, and the liveness client, which records
+/// acknowledgements.
 #[derive(Clone)]
 pub(crate) struct IncarnationTable {
     store: NodeDb,
-    /// Processes with an open stream: what each said of itself, and how many it has.
+    /// Processes with an open stream: the introduction of each, and its number of streams.
     connected: Arc<Mutex<BTreeMap<u64, (AttendRequest, usize)>>>,
 }
 
-/// An admitted stream; while it is open no other process of that node is admitted.
+/// Held for an admitted stream. While it exists, no other process of that node is admitted.
 pub(crate) struct AdmittedStreamGuard {
     table: IncarnationTable,
     node: u64,
@@ -49,17 +54,18 @@ fn key_of(node: u64) -> Vec<u8> {
     [key::SEEN, node.to_be_bytes().as_slice()].concat()
 }
 
-/// Whether a log whose last entry is `last` lacks the committed entry `acked`, each a term and an index. By Raft's rule, it
-/// ends no earlier, and with no earlier leader's entry: one that was cut off may have written a long tail that never counted.
+/// Whether a log that ends with `last` lacks the committed entry `acked`, both as term and index. By Raft's
+/// rule a log with that entry ends at no lower index and in no earlier term. The term matters because an
+/// isolated leader may have written a long tail that was never committed.
 fn lacks_acked_entry(last: (u64, u64), acked: (u64, u64)) -> bool {
     last.1 < acked.1 || (last.0 > 0 && last.0 < acked.0)
 }
 
-/// What an introduction means to one who remembers `seen` of that node, and has `present` of its processes in touch:
-/// refused, or welcome, with what is to be remembered from now on where that changed.
+/// Checks an introduction against the stored record `seen` and the session of the node's connected process,
+/// `present`. On success returns the new record, if it changed.
 ///
 /// # Errors
-/// The refusal.
+/// The refusal to send.
 pub fn check_introduction(
     present: Option<&Bytes>,
     seen: &Seen,
@@ -84,15 +90,17 @@ pub fn check_introduction(
     Ok(is_new.then(|| Seen { boot: asks.boot, session: asks.session.clone(), ..seen.clone() }))
 }
 
-/// Whether `me` is to remember an introduction of `node`. Every process stays in touch with the voters, and the only voter with
-/// all, so these know a copy when it comes. Any other would take it for the newer one, and refuse the original for good.
+/// Whether `me` should store an introduction of `node`. Every process is connected to all voters, and a sole
+/// voter to all members, so these nodes recognise a clone. Any other node would take the clone for the newer
+/// process and refuse the original for good.
 pub fn should_remember(me: u64, node: u64, voters: &BTreeSet<u64>) -> bool {
     voters.contains(&me) || voters.iter().all(|voter| *voter == node)
 }
 
-/// Whether an answer to an introduction counts, for a process whose log ends with the term and index `last` by now and that
-/// remembers `seen` of whoever answers. The log of one that takes part grows meanwhile, and with it what others know of it.
-/// And who has less than it once acknowledged was itself put back to an earlier day, so its welcome is worth nothing.
+/// Whether a reply to an introduction counts. `last` is the term and index at which the local log ends now,
+/// and `seen` the record of the replying node. A refusal can be outdated, because an admitted process's log
+/// keeps growing, and so does the peers' record of it. A welcome is worthless from a node that has less than
+/// it once acknowledged, because that node was itself rolled back.
 pub fn reply_counts(reply: &AttendReply, last: (u64, u64), seen: &Seen) -> bool {
     match reply.verdict() {
         Verdict::Older => lacks_acked_entry(last, (reply.term, reply.acked)),
@@ -109,7 +117,7 @@ impl IncarnationTable {
         IncarnationTable { store, connected: Arc::default() }
     }
 
-    /// What is remembered of a node.
+    /// The stored record of a node.
     pub(crate) fn last_seen(&self, node: u64) -> std::io::Result<Seen> {
         match self.store.meta(&key_of(node))? {
             Some(stored) => wire::decode("who was seen", &stored),
@@ -117,12 +125,12 @@ impl IncarnationTable {
         }
     }
 
-    /// Whether a process of that node is in touch.
+    /// Whether a process of that node has a stream open.
     pub(crate) fn is_connected(&self, node: u64) -> bool {
         self.connected.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&node)
     }
 
-    /// Who is in touch, and where by its own word.
+    /// The nodes with an open stream, at the addresses that they reported.
     pub(crate) fn connected_peers(&self) -> BTreeMap<u64, RaftPeer> {
         let peer = |said: &AttendRequest| RaftPeer {
             address: said.address.clone(),
@@ -142,7 +150,8 @@ impl IncarnationTable {
         Ok(())
     }
 
-    /// Judges an introduction; who is welcome has a place for as long as it keeps it. See [`remembers`].
+    /// Checks an introduction. An admitted process counts as connected while it holds the guard. For
+    /// `remember`, see [`should_remember`].
     pub(crate) fn admit(
         &self,
         node: u64,
@@ -167,7 +176,7 @@ impl IncarnationTable {
         Ok(Ok(AdmittedStreamGuard { table: self.clone(), node }))
     }
 
-    /// Notes up to where nodes acknowledged committed entries.
+    /// Records the committed index that each node has acknowledged.
     pub(crate) fn record_acked(&self, acked: impl IntoIterator<Item = (u64, u64)>) -> std::io::Result<()> {
         let _one_writer = self.connected.lock().unwrap_or_else(PoisonError::into_inner);
         let mut batch = WriteBatch::default();

@@ -1,9 +1,24 @@
-//! Whether this process may take part: only when other members have seen that its directory is the newest.
+//! Admission of a starting process: detection of rolled-back and cloned data directories.
 //!
-//! Until then it neither votes nor takes entries, and a refusal ends it: a rolled-back or cloned directory
-//! would break promises that this node made. Only a clone may start again, for the other one may have ended
-//! (`refusal.rs`). A majority of the voters, itself included, has to know it; without them it could
-//! not elect anybody either, so waiting costs nothing. Who votes says its own log, or a leader: they may be others by now.
+//! A node that runs on an old or copied data directory would break the promises that it made in Raft. This
+//! folder keeps such a process out:
+//!
+//! - this file: the starting process draws its conclusion from the replies of the other members.
+//! - `incarnations`: what each member remembers of the others, and how it checks an introduction.
+//! - `divergence`: detects a log with another history, after a majority of the voters was rolled back.
+//! - `refusal`: marker files that keep a refused or damaged node from starting again.
+//!
+//! Invariant: a process takes part only once other members know it. At every restart it introduces itself
+//! with its session id, its start count and the end of its log. It neither votes nor accepts entries until a
+//! majority of the voters, itself included, has confirmed that its directory is the newest. A learner needs
+//! one voter, and a sole voter needs no other node. Waiting costs nothing, because without that majority no
+//! leader could be elected either.
+//!
+//! The process takes the voters from its own log or from a leader's reply, because they may have changed
+//! while it was down. While it waits, it also introduces itself to every node that calls it.
+//!
+//! A refusal ends the process. A node that was removed or rolled back never starts again. Only one that was
+//! refused as a clone may, because the other process may have ended since.
 
 pub(super) mod divergence;
 pub(super) mod incarnations;
@@ -14,19 +29,19 @@ use std::time::{Duration, Instant};
 
 use quire_proto::cluster::attend_reply::Verdict;
 
-/// Those who don't answer are not waited for longer.
+/// How long to wait for members that do not reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
-/// A process that is said to be there twice may be its own predecessor, whose connections a dead host left
-/// open: those are closed after 6 s ([`super::network::endpoint`]).
+/// How long a duplicate must be reported before it counts. It may be this process's predecessor, whose
+/// connections a dead host left open. Those close after 6 s (see `endpoint` in `rpc::client`).
 const DUPLICATE_GRACE: Duration = Duration::from_secs(8);
-/// Who refuses is asked again after so long. Only that much of the time between two refusals counts: a machine that stood still
-/// meanwhile has not closed anything.
+/// Interval at which a refusing member is asked again. At most this much of the time between two refusals
+/// counts, because a machine that was suspended meanwhile has not closed any connection.
 pub(super) const REFUSAL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Its refusal counts no more after so many questions in vain and so long. Both, for questions may fail at once, and this process
-/// may have stood still.
+/// A duplicate report expires after this many failed requests and this much time. Both are needed: requests
+/// may fail instantly, and this process may have been suspended.
 const DUPLICATE_EXPIRY: (u32, Duration) = (6, Duration::from_secs(15));
 
-/// What a removed node is told.
+/// The message for a removed node.
 pub(super) const REMOVED_MESSAGE: &str = "this node was removed from the cluster: what this directory holds is out of use. Let \
     this machine join anew with an empty directory and a new token";
 pub(super) const DUPLICATE_MESSAGE: &str = "duplicate node id: the other members are in touch with another process of this node. This directory \
@@ -34,12 +49,12 @@ pub(super) const DUPLICATE_MESSAGE: &str = "duplicate node id: the other members
 pub(super) const ROLLED_BACK_MESSAGE: &str = "data directory is older than acknowledged: the other members know a later state of it than it holds. \
     It was restored from a copy or a snapshot, and would break promises that this node made. Remove this node from the \
     cluster, and join anew with an empty directory";
-/// See [`super::past`].
+/// See the `divergence` module.
 pub(super) const DIVERGED_MESSAGE: &str = "most other nodes were put back to an earlier day and went on from there: they have \
     other entries than this node, and cannot take over what it knows. Remove this node from the cluster, and join anew \
     with an empty directory";
 
-/// What this process may do.
+/// Whether this process may take part in Raft.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdmissionState {
     /// Nothing yet.
@@ -50,7 +65,7 @@ pub enum AdmissionState {
     Shut(String),
 }
 
-/// What others said of this process.
+/// The replies of other members to this process's introduction.
 #[derive(Default)]
 pub struct AdmissionReplies {
     welcome: BTreeSet<u64>,
@@ -62,7 +77,7 @@ pub struct AdmissionReplies {
     voters: Option<BTreeSet<u64>>,
 }
 
-/// A node sees this process twice, and has said nothing else since.
+/// A member's report of a second process of this node, which it has not withdrawn since.
 struct DuplicateReport {
     /// When it said so last.
     at: Instant,
@@ -123,13 +138,13 @@ impl AdmissionReplies {
         }
     }
 
-    /// Whether somebody sees this process twice.
+    /// Whether any member sees a second process of this node.
     pub fn has_duplicate_report(&self) -> bool {
         !self.duplicate.is_empty()
     }
 
-    /// What follows, for a process that has waited since `since` for `others`; `voters` includes `me` if it
-    /// votes.
+    /// The admission state of a process that has waited for `others` since `since`. `voters` includes `me` if
+    /// it votes.
     pub fn decide(
         &self,
         me: u64,
@@ -160,7 +175,7 @@ impl AdmissionReplies {
         }
     }
 
-    /// Whether those who know this process, itself included, are a majority of the voters.
+    /// Whether a majority of the voters, this process included, has welcomed it. A learner needs one voter.
     fn enough_welcomes(&self, me: u64, voters: &BTreeSet<u64>) -> bool {
         let known = voters.iter().filter(|node| **node == me || self.welcome.contains(node)).count();
         match (voters.is_empty(), voters.contains(&me)) {

@@ -1,6 +1,11 @@
-//! Why a node must not run, kept in its data directory: the last word of the other members to one that they do not admit, and
-//! which file of its database is damaged. It is there for whoever looks when no process is left to say it, and keeps the node
-//! from starting again, unless it was refused as a copy only.
+//! Marker files in the data directory that record why a node must not run.
+//!
+//! `refused` holds the reason for which the other members refused the node. `damaged` names the corruption
+//! that RocksDB found. The operator can read both after the process has ended. Both keep the node from
+//! starting again, unless it was refused only as a clone.
+//!
+//! `refused` also blocks a recovery. If the members that refused the node have been lost since, the operator
+//! must delete it.
 
 use std::fs;
 use std::io;
@@ -10,26 +15,26 @@ use crate::cluster::OpenError;
 use crate::cluster::storage::data_dir::{DB, write_file_atomically};
 
 const REFUSED_FILE: &str = "refused";
-/// How the refusal of a copy begins, whatever release said it.
+/// The start of the refusal of a clone, in every release.
 const DUPLICATE_PREFIX: &str = "duplicate node id";
-/// Whoever mended the database deletes it.
+/// The operator deletes this file after repairing the database.
 const DAMAGED_FILE: &str = "damaged";
 
-/// Keeps why this directory's node is refused.
+/// Records why this directory's node was refused.
 pub(crate) fn record(data_dir: &Path, why: &str) {
     if let Err(error) = write_file_atomically(data_dir, REFUSED_FILE, why.as_bytes()) {
         tracing::warn!(%error, "keep why this node is refused");
     }
 }
 
-/// The directory's node was admitted after all: its copy has ended.
+/// Removes the refusal. The node was admitted after all, because the other process has ended.
 pub(crate) fn clear_refusal(data_dir: &Path) {
     if let Err(error) = remove(data_dir, REFUSED_FILE) {
         tracing::warn!(%error, "forget why this node was refused");
     }
 }
 
-/// Removes what was said of a node that lived in the directory before.
+/// Removes the markers of a node that used this directory before.
 pub(crate) fn clear_all(data_dir: &Path) -> io::Result<()> {
     remove(data_dir, REFUSED_FILE)?;
     remove(data_dir, DAMAGED_FILE)
@@ -46,13 +51,14 @@ fn read(data_dir: &Path) -> Option<String> {
     fs::read_to_string(data_dir.join(REFUSED_FILE)).ok()
 }
 
-/// Why the node of a directory may not even start, if it was refused for more than a copy that may have ended since: among
-/// others that were put back as it was, it would be admitted, and make other entries where the cluster has some.
+/// Why the node may not even start, unless it was refused only as a clone, whose other process may have
+/// ended. Among peers that were rolled back with it, it would be admitted and write entries that conflict
+/// with the cluster's.
 pub(crate) fn permanent_reason(data_dir: &Path) -> Option<String> {
     read(data_dir).filter(|why| !why.starts_with(DUPLICATE_PREFIX))
 }
 
-/// What to say behind "no node runs on DIR" where the others refused its node, and what to do.
+/// For a refused node, the text that follows "no node runs on DIR", and the advice for the operator.
 pub(crate) fn explain(data_dir: &Path) -> Option<(String, String)> {
     let why = read(data_dir)?;
     let (what, fix) =
@@ -64,7 +70,7 @@ pub(crate) fn explain(data_dir: &Path) -> Option<(String, String)> {
     Some((format!("and none may: {what}"), fix.to_owned()))
 }
 
-/// Refuses to recover a directory whose node the others refused, until an operator says that none of them is left.
+/// Refuses to recover a node that the others refused, until the operator confirms that none of them is left.
 pub(crate) fn check_recoverable(data_dir: &Path) -> Result<(), OpenError> {
     let Some(why) = read(data_dir) else { return Ok(()) };
     let mark = data_dir.join(REFUSED_FILE);
@@ -74,8 +80,8 @@ pub(crate) fn check_recoverable(data_dir: &Path) -> Result<(), OpenError> {
     )))
 }
 
-/// Keeps what RocksDB found damaged, if that is `why` the node ends. RocksDB sees damage only where it reads, so at every
-/// start the node would vote until it reads there again.
+/// Records a RocksDB corruption, if that is `why` the node stops. RocksDB finds damage only when it reads it,
+/// so without the marker the node would vote after every start until it reads that block again.
 pub(crate) fn record_damage(data_dir: &Path, why: &str) {
     let Some((_, found)) = why.split_once("Corruption: ") else { return };
     if let Err(error) = write_file_atomically(data_dir, DAMAGED_FILE, found.as_bytes()) {

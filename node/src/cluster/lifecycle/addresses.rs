@@ -1,4 +1,4 @@
-//! Where a node listens, what others dial, and what it is called.
+//! A node's listen address, advertised address, name and zone, with their defaults.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -7,10 +7,10 @@ use tokio::net::TcpListener;
 use super::join::{check_address, check_name};
 use crate::cluster::{OpenError, StartOptions};
 
-/// Where nodes listen unless told otherwise.
+/// The default port for connections between nodes.
 const DEFAULT_PORT: u16 = 7440;
 
-/// The addresses of a start: where to listen, and what others dial.
+/// The bound listener, its address, and the address advertised to other nodes.
 pub(crate) struct NodeAddresses {
     pub(crate) listener: TcpListener,
     pub(crate) listen: SocketAddr,
@@ -20,7 +20,7 @@ pub(crate) struct NodeAddresses {
 }
 
 impl NodeAddresses {
-    /// Binds, and works out what to tell others.
+    /// Binds the listener and determines the address to advertise.
     pub(crate) async fn bind(
         listen: Option<SocketAddr>,
         advertise: Option<String>,
@@ -45,7 +45,7 @@ impl NodeAddresses {
     }
 }
 
-/// The address this host uses towards others; asks the routing table, sends nothing.
+/// This host's outward address according to the routing table. Sends no packet.
 pub(crate) fn detect_address(port: u16) -> Result<String, OpenError> {
     let route = std::net::UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
         // TEST-NET-1 (RFC 5737): connecting a UDP socket only picks a route.

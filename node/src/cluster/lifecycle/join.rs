@@ -1,7 +1,8 @@
-//! Joining: what the door answers, and what a new node asks for.
+//! Joining a cluster: the join handler (gRPC service `Door`) and the new node's client.
 //!
-//! The private key stays on the new node; the cluster key comes with the answer, inside the TLS session
-//! whose CA the token pins. The CA's key is opened for one signature at a time, and not kept.
+//! The new node's private key stays on that node. The cluster key comes with the reply, inside a TLS session
+//! whose CA the join token pins. The member decrypts the CA's key for one signature at a time and does not
+//! keep it.
 
 use std::time::Duration;
 
@@ -27,11 +28,11 @@ use crate::cluster::raft::propose::{ProposeError, Proposer};
 use crate::cluster::rpc::client::{channel_over, dial, is_handshake_interrupted, node_uri, server_name};
 use crate::tls::{self, CertNames, Connector};
 
-/// Joins worked on at once; a third waits. Each costs a proposal and two signatures.
+/// Joins handled concurrently; further ones wait. Each costs a proposal and two signatures.
 const MAX_CONCURRENT_JOINS: usize = 2;
 const JOIN_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the CA's key is sealed for.
+/// The purpose under which the CA's key is sealed.
 pub(crate) fn ca_key_purpose(cluster_id: &[u8]) -> Vec<u8> {
     [b"quire ca key ".as_slice(), cluster_id].concat()
 }
@@ -62,7 +63,7 @@ pub(crate) fn check_address(address: &str) -> Result<(), String> {
     }
 }
 
-/// Answers those who want to join.
+/// Handles the requests that need no client certificate: joins and clock queries.
 pub(crate) struct JoinService {
     proposer: Proposer,
     keys: ClusterKeys,
@@ -85,8 +86,8 @@ impl JoinService {
         Ok((meta, rotation::row(&view).map_err(|fault| Status::internal(fault.to_string()))?))
     }
 
-    /// The member that an earlier try of the same join made, if its answer was lost: while the token counts, and for the
-    /// same key. A used token opens nothing to anybody else.
+    /// The member created by an earlier attempt of the same join whose reply was lost. This requires the same
+    /// key and an unexpired token, so a used token admits no other node.
     fn find_earlier_join(&self, request: &JoinRequest, public_key: &[u8]) -> Option<u64> {
         let view = self.proposer.store.view().ok()?;
         let token: TokenRow = view.row(Table::Tokens, request.token_id.as_bytes()).ok()??;
@@ -197,7 +198,7 @@ impl Door for JoinService {
     }
 }
 
-/// Asks `seed` to let this node in.
+/// Asks the member at `seed` to admit this node.
 pub(crate) async fn request_join(
     seed: &str,
     token: &JoinToken,
@@ -237,7 +238,7 @@ pub(crate) async fn request_join(
     }
 }
 
-/// Checks that an answer is what the token promised; answers whom to trust.
+/// Checks a join reply against the token, and returns the CAs to trust.
 pub(crate) fn verify_reply(token: &JoinToken, reply: &JoinReply) -> Result<TrustRoots, OpenError> {
     let wrong = |what: &str| OpenError::Refused(format!("the answer to the join {what}"));
     let authorities =

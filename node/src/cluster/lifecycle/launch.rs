@@ -1,4 +1,6 @@
-//! A running node: Raft on its database, the listener, and the tasks that watch both.
+//! Launch and shutdown of a running node: Raft on its database, the listener, and the background tasks.
+//!
+//! A panic in one of these tasks stops the node, because no other task would do its work.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -42,10 +44,10 @@ use crate::cluster::storage::spool::{MAX_SPOOLED_OBSERVATIONS, Spool};
 use crate::cluster::{LocalNode, OpenError};
 use crate::tls::{Acceptor, Connector, TlsKeyPair, TrustStore};
 
-/// A lone voter elects itself within one election timeout; a slow disk gets longer, and a recovery applies all that its log
-/// still holds.
+/// Timeout for the first commit. A sole voter elects itself within one election timeout, but a slow disk
+/// takes longer, and a recovery first applies everything left in its log.
 const FIRST_COMMIT_TIMEOUT: Duration = Duration::from_secs(300);
-/// Between two looks for rows that nobody needs.
+/// Interval between checks for unused rows.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A started node.
@@ -130,8 +132,8 @@ impl RaftEngine {
     }
 }
 
-/// Runs Raft on this node alone, before anybody can hear of it, until `first` is committed; with `found` as the first
-/// member of a new cluster, else as the only voter that log and tables name.
+/// Runs Raft on this node alone, without a listener, until `first` is committed. With `found` the node is the
+/// first member of a new cluster; otherwise log and tables must name it as the only voter.
 pub(crate) async fn commit_alone(
     me: &LocalNode,
     authorities: &TrustRoots,
@@ -159,7 +161,8 @@ pub(crate) async fn commit_alone(
     committed.map(|_| ()).map_err(OpenError::during(what))
 }
 
-/// Runs a task that lasts as long as the node. One that panics ends the node: nobody else does its work.
+/// Spawns a task that runs as long as the node. If it panics the node stops, because no other task does its
+/// work.
 fn spawn_critical(feed: &ChangeFeed, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     let feed = feed.clone();
     tokio::spawn(async move {
@@ -169,8 +172,9 @@ fn spawn_critical(feed: &ChangeFeed, task: impl Future<Output = ()> + Send + 'st
     })
 }
 
-/// Has the database take less memory than it would, and less room: for tables that a snapshot had replaced when the node ended,
-/// and for a snapshot that never came whole. Until aborted; the node works already.
+/// Limits the database's memory for compression dictionaries, and frees disk space: that of tables which a
+/// snapshot had replaced when the node last stopped, and of incomplete snapshots. Runs until aborted; the
+/// start does not wait for it.
 async fn run_db_cleanup(store: NodeDb, gate: IncomingSnapshot) {
     for look in 0_u64.. {
         let (store, gate) = (store.clone(), gate.clone());
@@ -191,7 +195,7 @@ fn clean_db_once(store: &NodeDb, gate: &IncomingSnapshot, first: bool) -> std::i
     Ok(())
 }
 
-/// What the listener and presence share.
+/// State shared by the RPC server and the liveness client.
 struct RpcContext {
     feed: ChangeFeed,
     leader_contact: LeaderContact,
@@ -240,7 +244,7 @@ impl RpcContext {
         (stop, spawn_critical(&self.feed, serving))
     }
 
-    /// Starts attending other nodes.
+    /// Starts the liveness streams to other nodes.
     fn spawn_liveness_client(&self, proposer: &Proposer, gone: &watch::Sender<DownNodes>) -> JoinHandle<()> {
         let presence = LivenessClient {
             me: proposer.me,

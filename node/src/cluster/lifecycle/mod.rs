@@ -1,4 +1,10 @@
-//! Modules.
+//! Starting, joining, recovering and stopping a node.
+//!
+//! - `start`: the three ways to start (`init`, `join` and `open`). They fail with the errors in `open_error`.
+//! - `node_identity` and `addresses`: the keys, metadata and addresses that a start needs.
+//! - `join`: both sides of the join protocol.
+//! - `launch`: starts and stops Raft, the listener and the background tasks.
+//! - `recover`: forced recovery after a permanent loss of quorum.
 
 pub(super) mod addresses;
 pub(super) mod join;

@@ -1,4 +1,5 @@
-//! What makes a node: its card, its keys, its certificates; in memory, and to and from the data directory.
+//! A node's identity: metadata, keys and certificates, and their loading from and saving to the data
+//! directory.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,7 +19,7 @@ use crate::cluster::storage::data_dir::{
 use crate::cluster::{LocalNode, OpenError};
 use crate::tls::{TlsIdentity, TlsKeyPair, TrustStore};
 
-/// What a node needs to run.
+/// The metadata, keys and certificates that a node needs to run.
 pub(crate) struct NodeIdentity {
     pub(crate) metadata: NodeMetadata,
     pub(crate) keys: ClusterKeys,
@@ -28,7 +29,7 @@ pub(crate) struct NodeIdentity {
     pub(crate) trust_roots: TrustRoots,
 }
 
-/// What a new node is called, and its own secrets: the same for the first and for one that joins.
+/// Name and private keys of a new node, whether it founds a cluster or joins one.
 pub(crate) struct NewNodeIdentity {
     pub(crate) name: String,
     pub(crate) zone: String,
@@ -52,12 +53,12 @@ impl NewNodeIdentity {
         })
     }
 
-    /// The request for a certificate of `key`.
+    /// A certificate signing request for `key`.
     pub(crate) fn csr(&self, key: &TlsKeyPair) -> Result<Vec<u8>, OpenError> {
         key.signing_request(&self.name).map_err(OpenError::during("write a certificate request"))
     }
 
-    /// `node.json` of the node that this becomes.
+    /// The `node.json` of the new node.
     pub(crate) fn metadata(&self, id: u64, cluster: (&[u8], &str), place: &NodeAddresses) -> NodeMetadata {
         NodeMetadata {
             format: 0,
@@ -76,14 +77,14 @@ impl NewNodeIdentity {
     }
 }
 
-/// 16 random octets: of a cluster, a directory, a process.
+/// 16 random bytes, as the id of a cluster, a data directory or a process.
 pub(crate) fn random_id() -> Result<Bytes, OpenError> {
     let bytes = cluster_key::random::<16>().map_err(OpenError::during("draw random octets"))?;
     Ok(Bytes::copy_from_slice(bytes.as_slice()))
 }
 
 impl NodeIdentity {
-    /// Who this node is when it listens at `listen`.
+    /// This node's description when it listens at `listen`.
     pub(crate) fn local_node(&self, listen: SocketAddr) -> Result<LocalNode, OpenError> {
         let bytes = |hex: &str| {
             decode_hex16(hex)
@@ -111,7 +112,7 @@ impl NodeIdentity {
         Ok((identity, TrustStore::new(&self.trust_roots.roots()).map_err(during())?))
     }
 
-    /// Writes everything to the directory; from here on it holds a node.
+    /// Writes everything to the directory, which from then on holds a node.
     pub(crate) fn save(&mut self, directory: &DataDir) -> Result<(), OpenError> {
         let (node_key, upstream_key) = (self.node_key.to_pkcs8(), self.upstream_key.to_pkcs8());
         let (authorities, keys) = (self.trust_roots.to_bytes(), self.keys.to_bytes());

@@ -1,4 +1,4 @@
-//! Why a node does not start, in words for whoever starts it.
+//! [`OpenError`]: the reasons why a node does not start, with messages for the operator.
 
 use std::fmt;
 use std::io;
@@ -77,7 +77,7 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// What failed while doing `what`.
+    /// Wraps an error that occurred during the step `what`.
     pub(crate) fn during<E: fmt::Display>(what: &'static str) -> impl FnOnce(E) -> OpenError {
         move |reason| OpenError::Start(what, reason.to_string())
     }

@@ -1,10 +1,17 @@
-//! The way back when Raft has none: quorum is lost for good, and one node goes on alone with what it holds.
+//! Forced recovery after a permanent loss of quorum: one node continues as the only member.
 //!
-//! Its whole log counts as committed, the others are no members any more, and every number goes on far above what
-//! they may have used (`quire_coordinator::recover`). So the Web Admin takes this node for the newer one by its epoch,
-//! and the others, should they come back, are told that they were removed.
+//! The node's whole log counts as committed, and all other members are removed. If they come back, they learn
+//! that they were removed.
 //!
-//! Never: runs while another process has the directory, or where the others have a quorum, or would with this node.
+//! Invariant: a recovery never reuses a number. Log indexes, and with them epochs and node ids, and outbox
+//! numbers continue 2^40 higher (`quire_coordinator::raft::recover`), so they cannot collide with those of
+//! the lost majority. The Web Admin recognises the recovered cluster as the newer one by its epoch.
+//!
+//! Invariant: `recover` refuses while another process holds the directory, or while the other members have a
+//! quorum or would have one with this node. It first probes all members that it knows. Every refusal has a
+//! remedy that needs no override: start the node, set the clocks, or stop the members that answer. Only if
+//! the others refused this directory earlier, and have been lost since, must the operator delete the marker
+//! file (`admission::refusal`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -40,7 +47,7 @@ use crate::tls::Connector;
 
 const WHAT: &str = "recover the cluster";
 
-/// What to do with a node that does not run, where there is a quorum; and where a recovery of it was begun.
+/// Advice for a stopped node if the others have a quorum; the second is for a node whose recovery was begun.
 const ADVICE_START: &str = "Start this node as always";
 const ADVICE_REJOIN: &str = "`quire remove` this node there, and let it join anew with an empty directory";
 
@@ -69,7 +76,7 @@ pub(crate) async fn recover(data_dir: &Path, tuning: &RaftTuning, sure: bool) ->
     Ok(me.name)
 }
 
-/// Asks the others as this node would after a start.
+/// Probes the other members as this node would after a start.
 async fn check_stopped_node(
     parts: &mut NodeIdentity,
     me: &LocalNode,
@@ -91,15 +98,15 @@ async fn check_stopped_node(
     check_quorum_lost(&net, members, me.id.0, &voters, if begun { ADVICE_REJOIN } else { ADVICE_START }).await
 }
 
-/// Whose majorities decide, as far as the tables are.
+/// The voter sets that each need a majority, as of the last applied membership.
 fn voter_sets(view: &DbView) -> io::Result<Vec<BTreeSet<u64>>> {
     let Some(stored) = view.meta(key::MEMBERSHIP)? else { return Ok(Vec::new()) };
     let stored = wire::to_stored_membership(wire::decode("the membership", &stored)?)?;
     Ok(stored.membership().get_joint_config().clone())
 }
 
-/// Refuses to let `me` go on alone where others of the `members` have a quorum, or would if it was started and `voters` are
-/// the sets of which a majority each decides; says with `fix` what to do. Who is silent counts as lost.
+/// Refuses a recovery of `me` if the other `members` have a quorum, or if starting `me` would give a majority
+/// in each set of `voters`. `fix` is the advice in the error. A member that does not answer counts as lost.
 pub(crate) async fn check_quorum_lost(
     net: &RpcClient,
     mut members: Vec<Member>,
@@ -155,7 +162,7 @@ fn reason_to_refuse(
     })
 }
 
-/// This node's row; a log that ends before its own admission gives a new one.
+/// This node's member row, or a new one if the log ends before the node's join.
 fn own_member_row(store: &NodeDb, me: &LocalNode) -> io::Result<Member> {
     let row = rows::member(&store.view()?, me.id).map_err(io::Error::other)?;
     Ok(row.unwrap_or_else(|| Member {
@@ -171,7 +178,7 @@ fn own_member_row(store: &NodeDb, me: &LocalNode) -> io::Result<Member> {
     }))
 }
 
-/// The highest number that log and tables of `store` know: of an entry, and of the outbox.
+/// The highest log index or outbox number in `store`.
 pub(crate) fn highest_number(store: &NodeDb) -> io::Result<u64> {
     let meta = rows::meta(&store.view()?).map_err(io::Error::other)?;
     let last = last_entry(store)?.map_or(0, |id| id.index);
@@ -182,14 +189,14 @@ pub(crate) fn last_applied(store: &NodeDb) -> io::Result<Option<LogId>> {
     wire::decode_log_id("the applied mark", store.meta(key::APPLIED)?)
 }
 
-/// Only `me`, as a membership.
+/// A membership with `me` as its only node.
 pub(crate) fn single_voter_membership(me: &LocalNode) -> io::Result<Membership> {
     let peer = RaftPeer { address: me.address.clone(), incarnation: me.incarnation.clone() };
     Membership::new(vec![BTreeSet::from([me.id.0])], BTreeMap::from([(me.id.0, peer)]))
         .map_err(io::Error::other)
 }
 
-/// Appends, behind all that the log holds, the membership of this node alone, as the leader of a new term would.
+/// Appends a membership of this node alone to the log, as the leader of a new term would.
 fn force_single_voter(store: &NodeDb, me: &LocalNode) -> io::Result<()> {
     let last = last_entry(store)?.max(last_applied(store)?);
     let voted = stored_vote(store)?.map_or(0, |vote| vote.leader_id.term);
@@ -205,7 +212,7 @@ fn force_single_voter(store: &NodeDb, me: &LocalNode) -> io::Result<()> {
     Ok(store.write_synced(batch)?)
 }
 
-/// Lets the log go on behind `base`, as if a snapshot through it had been received.
+/// Makes the log continue after `base`, as if a snapshot through that index had been installed.
 fn skip_log_to(store: &NodeDb, base: u64) -> io::Result<()> {
     let last = last_applied(store)?.ok_or_else(|| NodeDbError::new(WHAT, "nothing is applied"))?;
     let mark: wire_proto::LogId = wire::log_id(&LogId { index: base, ..last });

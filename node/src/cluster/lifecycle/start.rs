@@ -1,7 +1,9 @@
-//! The three ways to start: a new cluster, a join, and every later start.
+//! The three ways to start a node: `init` for a new cluster, `join`, and `open` for every later start.
 //!
-//! Order matters: `node.json` is written when everything else is in place, and nothing speaks to other
-//! nodes before the database is known to belong to the node that `node.json` names.
+//! The order matters. `node.json` is written only when everything else is in place. Raft does not contact
+//! other nodes until the database is known to belong to the node that `node.json` names.
+//!
+//! `open` refuses tables of a cluster version that this program does not support.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
@@ -35,7 +37,7 @@ use crate::tls::ClusterCa;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// What RocksDB says when the machine is in the way and the files are whole.
+/// RocksDB error texts that mean a problem of the machine, not damaged files.
 const ENVIRONMENT_ERRORS: [&str; 8] = [
     "LOCK:",
     "No space left",
@@ -51,12 +53,12 @@ fn is_environment_error(reason: &str) -> bool {
     ENVIRONMENT_ERRORS.iter().any(|sign| reason.contains(sign))
 }
 
-/// How a database names the node that it is of.
+/// The text with which a database names the node that it belongs to.
 pub(crate) fn db_owner_tag(card: &NodeMetadata) -> String {
     format!("cluster {} node {} incarnation {}", card.cluster_id, card.id, card.incarnation)
 }
 
-/// Opens the database; a new one is marked as this node's, an old one must be.
+/// Opens the database. A new one is tagged as this node's; an existing one must carry that tag.
 pub(crate) async fn open_database(path: &Path, card: &NodeMetadata, new: bool) -> Result<NodeDb, OpenError> {
     let (path, owner) = (path.to_owned(), db_owner_tag(card));
     let opened = run_blocking(move || {
@@ -263,14 +265,14 @@ pub(crate) async fn open(start: StartOptions, tuning: RaftTuning) -> Result<Runn
     Ok(running)
 }
 
-/// What others dial: as it was, unless it was looked up and is no address of this host any more.
+/// The stored advertised address, unless it was auto-detected and no longer belongs to this host.
 fn address_to_advertise(card: &NodeMetadata) -> String {
     let before: Option<SocketAddr> = card.advertise.parse().ok();
     let gone = before.filter(|at| card.detected && UdpSocket::bind((at.ip(), 0)).is_err());
     gone.and_then(|at| detect_address(at.port()).ok()).unwrap_or_else(|| card.advertise.clone())
 }
 
-/// A certificate that ended while the node was off is renewed before anybody sees it.
+/// Renews a certificate that expired while the node was off, before any peer sees it. Returns true if it did.
 pub(crate) fn renew_expired_certificate(parts: &mut NodeIdentity, view: &DbView, life: Duration) -> bool {
     let shown = (&parts.node_key, parts.certificate.as_slice());
     match renew_if_overdue((&parts.keys, view), parts.metadata.id, shown, life) {
@@ -293,7 +295,7 @@ pub(crate) fn renew_expired_certificate(parts: &mut NodeIdentity, view: &DbView,
 
 /// Commits what this start changed about the node, as soon as there is a quorum.
 async fn update_member_row(proposer: Proposer, me: LocalNode, cluster_version: u32) {
-    /// A node that changed its address tells the cluster at once, and again until it is known.
+    /// A node with a new address reports it at once, and retries until the tables have it.
     const RETRY_INTERVAL: Duration = Duration::from_secs(2);
     loop {
         let view = proposer.store.view().ok();

@@ -1,9 +1,9 @@
-//! The cluster key: seals what must not be readable in log, snapshot, backup or on a stolen disk.
+//! The cluster key, which encrypts ("seals") the secrets in the log, snapshots, backups and on disk.
 //!
-//! It has generations: what is sealed names its own, and a node keeps those before the one in force as long as its log
-//! reaches back to their time.
+//! The cipher is XChaCha20-Poly1305. The key has numbered generations, and each ciphertext identifies its
+//! own. A node keeps older generations for as long as its log reaches back to their time.
 //!
-//! What it must never do: show its octets in `Debug`, errors or logs, or use a nonce twice.
+//! Invariant: key bytes never appear in `Debug` output, errors or logs, and no nonce is used twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,9 +13,10 @@ use chacha20poly1305::aead::{Aead, KeyInit, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use zeroize::Zeroizing;
 
-/// First octet of what the first generation sealed; a nonce and the ciphertext follow.
+/// First byte of a value sealed with the first generation. The nonce and the ciphertext follow.
 const FORMAT_FIRST_GENERATION: u8 = 1;
-/// First octet of what a later one sealed; its number comes before the nonce. A later cipher gets another number.
+/// First byte of a value sealed with a later generation, whose number precedes the nonce. Another cipher
+/// would get another format byte.
 const FORMAT_NUMBERED: u8 = 2;
 /// XChaCha20's nonce is long enough to be drawn at random for ever.
 const NONCE_BYTES: usize = 24;
@@ -26,10 +27,10 @@ const KEY_BYTES: usize = 32;
 /// The generation that a cluster begins with.
 pub(crate) const FIRST_GENERATION: u64 = 1;
 
-/// One generation's octets.
+/// The key of one generation.
 pub(crate) type KeyBytes = Zeroizing<[u8; KEY_BYTES]>;
 
-/// Why something sealed stays closed.
+/// Why sealing or opening a secret failed.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum KeyError {
     /// Not sealed by this key for this purpose, or damaged.
@@ -48,7 +49,7 @@ pub enum KeyError {
     Random(String),
 }
 
-/// The generations of the cluster's secret key that are here; clones share them. Wiped when dropped.
+/// The generations of the cluster key that this node has. Clones share them. Zeroed on drop.
 #[derive(Clone)]
 pub struct ClusterKeys(Arc<RwLock<BTreeMap<u64, KeyBytes>>>);
 
@@ -65,7 +66,7 @@ pub(crate) fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, KeyError> {
     Ok(bytes)
 }
 
-/// What the log says of a key, by which a fetched one is known to be the right one.
+/// The hash that the log holds of a key, against which a fetched key is verified.
 pub(crate) fn key_hash(generation: u64, key: &KeyBytes) -> [u8; 32] {
     let mut said = Zeroizing::new(b"quire cluster key ".to_vec());
     said.extend_from_slice(&generation.to_be_bytes());
@@ -93,7 +94,7 @@ impl ClusterKeys {
         ClusterKeys(Arc::new(RwLock::new(keys)))
     }
 
-    /// From what [`Keys::octets`] gave.
+    /// Parses the output of [`ClusterKeys::to_bytes`].
     pub(crate) fn from_bytes(stored: &[u8]) -> Option<Self> {
         if stored.len() == KEY_BYTES {
             return Some(ClusterKeys::from_map(BTreeMap::from([(
@@ -109,8 +110,8 @@ impl ClusterKeys {
         (!keys.is_empty()).then(|| ClusterKeys::from_map(keys))
     }
 
-    /// For the keys' own file, a join and a backup, nothing else: 32 octets of the first generation alone, else 8 octets
-    /// of number and 32 of key for each.
+    /// Serializes the keys, only for the key file, a join reply or a backup. The first generation alone is 32
+    /// bytes; otherwise each generation is 8 bytes of number and 32 of key.
     pub(crate) fn to_bytes(&self) -> Zeroizing<Vec<u8>> {
         let keys = self.read_lock();
         let mut out = Zeroizing::new(Vec::with_capacity(keys.len() * (GENERATION_BYTES + KEY_BYTES)));
@@ -128,18 +129,18 @@ impl ClusterKeys {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A copy that changes for itself.
+    /// A copy that shares nothing with the original.
     pub(crate) fn deep_copy(&self) -> Self {
         ClusterKeys::from_map(self.read_lock().clone())
     }
 
-    /// Takes over what a copy has become.
+    /// Replaces these keys with those of `other`.
     pub(crate) fn replace_with(&self, other: &ClusterKeys) {
         let other = other.read_lock().clone();
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = other;
     }
 
-    /// The generations that are here.
+    /// The generations that this node has.
     pub(crate) fn generations(&self) -> BTreeSet<u64> {
         self.read_lock().keys().copied().collect()
     }
@@ -191,10 +192,11 @@ impl ClusterKeys {
         Ok(out)
     }
 
-    /// Decrypts what [`Keys::seal`] made for the same `purpose`.
+    /// Decrypts the output of [`ClusterKeys::seal`] for the same `purpose`.
     ///
     /// # Errors
-    /// When it is damaged, of another key or purpose, of a generation that is not here, or of a later format.
+    /// When the value is damaged, was sealed with another key or purpose or with a generation that this node
+    /// lacks, or has a later format.
     pub fn open(&self, sealed: &[u8], purpose: &[u8]) -> Result<Zeroizing<Vec<u8>>, KeyError> {
         let (format, rest) = sealed.split_first().ok_or(KeyError::Closed)?;
         let (generation, rest) = match *format {

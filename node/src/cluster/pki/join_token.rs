@@ -1,6 +1,8 @@
-//! Join tokens: `quire1.` and base64url of the CA's SHA-256, the token's id, a secret and a check.
+//! Join tokens.
 //!
-//! The cluster commits only the hash of the secret; the text exists once, on the operator's screen.
+//! A token is `quire1.` followed by the base64url encoding of the CA's SHA-256, the token's id, a secret and
+//! a checksum. The cluster commits only the hash of the secret. The text is shown once, to the operator, and
+//! stored nowhere.
 
 use std::fmt;
 
@@ -12,7 +14,7 @@ use super::cluster_key::{self, KeyError};
 const PREFIX: &str = "quire1.";
 const PIN_BYTES: usize = 32;
 const ID_BYTES: usize = 8;
-/// 192 bits: nobody guesses it within any time to live.
+/// 192 bits, which cannot be guessed within any token's lifetime.
 const SECRET_BYTES: usize = 24;
 /// Enough to tell a mistyped or cut-off token from a wrong one.
 const CHECKSUM_BYTES: usize = 4;

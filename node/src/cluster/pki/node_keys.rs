@@ -1,5 +1,7 @@
-//! What others know a node by and what it opens secrets with, while it runs: in memory, in the ends of TLS, and in the
-//! data directory, which always has it first.
+//! A running node's certificate, private key, trusted CAs and cluster keys.
+//!
+//! Each change is written to the data directory first, and only then takes effect in memory and in the TLS
+//! acceptor and connector.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -85,12 +87,12 @@ impl NodeKeys {
         pin(held.trust_roots.signer_of(&held.certificate).unwrap_or_default())
     }
 
-    /// The key behind what this node shows.
+    /// The private key of this node's certificate.
     pub(crate) fn private_key(&self) -> Result<TlsKeyPair, TlsError> {
         TlsKeyPair::from_pkcs8(&self.files().key)
     }
 
-    /// Trusts these CAs alone from now on. Blocks on the disk.
+    /// Trusts only these CAs from now on. Blocks on the disk.
     pub(crate) fn set_trust_roots(&self, authorities: TrustRoots) -> io::Result<()> {
         let mut held = self.files();
         let key = TlsKeyPair::from_pkcs8(&held.key).map_err(unusable)?;
@@ -101,7 +103,7 @@ impl NodeKeys {
         Ok(())
     }
 
-    /// Shows another certificate from the next connection on. Blocks on the disk.
+    /// Presents this certificate from the next connection on. Blocks on the disk.
     pub(crate) fn set_certificate(&self, certificate: Vec<u8>, key: &TlsKeyPair) -> io::Result<()> {
         let mut held = self.files();
         let bytes = key.to_pkcs8();
@@ -112,7 +114,7 @@ impl NodeKeys {
         Ok(())
     }
 
-    /// Keeps another generation of the cluster key. Blocks on the disk.
+    /// Stores another generation of the cluster key. Blocks on the disk.
     pub(crate) fn add_cluster_key(&self, generation: u64, key: KeyBytes) -> io::Result<()> {
         self.change_keys(|keys| keys.add(generation, key))
     }

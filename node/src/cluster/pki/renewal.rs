@@ -1,11 +1,19 @@
-//! Keeps a node's certificate, its CAs and its cluster keys as the tables want them. Every node does this for itself:
-//! its private key never leaves it, and whoever has the cluster key and the tables can sign with the CA.
+//! Background task that keeps a node's certificate, trusted CAs and cluster keys in line with the tables.
 //!
-//! Order matters. A CA is trusted before anybody shows a certificate of it. A new public key is committed before it is
-//! shown, because members know each other by it. That a node shows a certificate of the new CA is committed last: the
-//! old CA goes when all have said so.
+//! Every node does this for itself. Its private key never leaves it, and any node with the cluster key and
+//! the tables can sign with the CA.
 //!
-//! Never: follows tables that are behind what this node knows, or gives up a certificate before the next one is on the disk.
+//! The order of the steps matters:
+//!
+//! 1. A node trusts a CA before it presents a certificate of that CA.
+//! 2. It commits a new public key before it presents it, because members identify each other by that key.
+//! 3. It reports a certificate of the new CA last, once that is on its disk. The old CA is dropped when all
+//!    members have done so.
+//!
+//! A certificate that has expired, or is about to, is renewed for the same key, which needs no other node.
+//!
+//! Invariant: the task ignores tables that are behind what this node already knows, and keeps a certificate
+//! until the next one is on disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,19 +36,19 @@ use crate::cluster::raft::wire;
 use crate::cluster::storage::db::{DbView, key};
 use crate::tls::{self, ClusterCa, TlsKeyPair};
 
-/// How long a certificate is good for. Membership is what lets a node in and what shuts it out, so this only bounds what
-/// a `node.key` that leaked alone is good for. Renewed at two thirds, it leaves a month to a node that is in trouble.
+/// Lifetime of a node certificate. Access is decided by membership, so this only limits how long a leaked
+/// `node.key` alone is useful. Renewal at two thirds leaves a month for a node in trouble.
 pub(crate) const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
-/// A certificate that ends later than this was made before certificates were renewed.
+/// A certificate with more time left than this was issued before certificates were renewed.
 const LEGACY_LIFETIME_MS: u64 = 10 * 365 * 86_400_000;
 
-/// Between two looks: how late a node follows a change. Each reads three rows.
+/// Interval between polls, and so the delay with which a node follows a change. Each reads three rows.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// For one commit, and for one member's answer.
+/// Timeout for one commit, and for one member's reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The end of a certificate that is made now. The leader's last word bounds a clock that is behind: a certificate made
-/// by it would have ended before it was shown.
+/// The expiry of a certificate issued now. The leader's last claim renewal is a lower bound for the current
+/// time: with a clock that is behind, the certificate would expire before its first use.
 pub(crate) fn certificate_expiry(meta: &Meta, life: Duration) -> Millis {
     /// 1 January 9000: dates in certificates end a thousand years later.
     const MAX_EXPIRY_MS: u64 = 221_845_392_000_000;
@@ -56,7 +64,7 @@ fn now_or_last_renewal(meta: &Meta) -> Millis {
     Millis(clock::now().0.max(meta.claim_renewed_at_ms))
 }
 
-/// What a certificate's end asks for.
+/// How urgently a certificate must be renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RenewalNeed {
     Good,
@@ -75,7 +83,7 @@ fn renewal_need(until: Millis, now: Millis, life: Duration) -> RenewalNeed {
     }
 }
 
-/// The CA that signs now, from the tables.
+/// The CA that currently signs, from the tables.
 pub(crate) fn signing_ca(keys: &ClusterKeys, meta: &Meta, row: &RotationRow) -> anyhow::Result<ClusterCa> {
     let (certificate, sealed) = match rotation::next_ca(row) {
         Some(next) => (&next.certificate_der, &next.private_key_sealed),
@@ -98,8 +106,8 @@ fn certify(
     Ok(signing_ca(keys, meta, row)?.sign(&request, &names, certificate_expiry(meta, life))?)
 }
 
-/// The certificate of a node that was off while it ended, for the same key: the way back that needs nobody. `None` where
-/// it has not ended yet.
+/// Renews, for the same key, a certificate that expired or nearly did while the node was off. This needs no
+/// other node. `None` if the certificate is not overdue.
 pub(crate) fn renew_if_overdue(
     (keys, view): (&ClusterKeys, &DbView),
     node: u64,
@@ -116,14 +124,14 @@ pub(crate) fn renew_if_overdue(
     certify(keys, (&meta, &row), node, key, life).map(Some)
 }
 
-/// The task.
+/// Renews this node's certificate, follows CA changes and fetches cluster keys.
 pub(crate) struct CertRenewer {
     pub(crate) proposer: Proposer,
     pub(crate) vault: Arc<NodeKeys>,
     pub(crate) life: Duration,
 }
 
-/// What the tables say that concerns this node.
+/// The rows that concern this node's certificate and keys.
 struct PkiRows {
     meta: Meta,
     row: RotationRow,
@@ -133,7 +141,7 @@ struct PkiRows {
 }
 
 impl CertRenewer {
-    /// Looks again and again; what fails is told once, and tried again.
+    /// Polls until aborted. A failure is logged once and retried.
     pub(crate) async fn run(self) {
         let mut look = tokio::time::interval(POLL_INTERVAL);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -277,7 +285,7 @@ impl CertRenewer {
         Ok(())
     }
 
-    /// Lets the others know a new key before it is shown.
+    /// Commits a new public key before this node presents it.
     async fn commit_next_certificate(&self, next: &[u8], shown: &[u8]) -> anyhow::Result<()> {
         self.commit(UpdateMember {
             id: self.proposer.me,
@@ -292,7 +300,7 @@ impl CertRenewer {
         Ok(self.proposer.propose(command::Kind::UpdateMember(update), REQUEST_TIMEOUT).await.map(drop)?)
     }
 
-    /// Says what this node shows and has, where the tables have it otherwise.
+    /// Commits this node's certificate, CA and key generation if its member row differs.
     async fn update_member_row(&self, tables: &PkiRows) -> anyhow::Result<()> {
         let (certificate, ca) = (self.vault.certificate(), self.vault.ca_pin());
         let member = &tables.member;
@@ -315,7 +323,7 @@ impl CertRenewer {
         .await
     }
 
-    /// Old keys go when this node's log begins behind the entry that resealed everything.
+    /// Drops old cluster keys once this node's log is purged through the entry that resealed all secrets.
     async fn drop_old_keys(&self, tables: &PkiRows) -> anyhow::Result<()> {
         let (row, in_force) = (&tables.row, rotation::current_generation(&tables.row));
         let held = self.vault.keys().generations();

@@ -1,5 +1,8 @@
-//! The leader's part in changing the cluster key and the CA: it makes what the coordinator says is next, and commits it
-//! under its claim. What fails is tried again at its next look, by whoever leads then.
+//! The leader's part in rotating the cluster key and the CA.
+//!
+//! `quire_coordinator::raft::rotation` decides the next step. The leader generates the key, ciphertexts or
+//! certificates for it, and commits the step under its claim. A failed step is retried at the next poll, by
+//! whichever node leads then.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,11 +24,11 @@ use crate::cluster::raft::run_blocking;
 use crate::cluster::settings::reseal;
 use crate::tls::{ClusterCa, pin};
 
-/// How long one commit may take; the claim must outlive it.
+/// Timeout for one commit. The claim must outlast it.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// Does what is next of a change of the cluster key or of the CA, as the leader with this claim; `alive` are those
+    /// Performs the next step of a key or CA rotation, as the leader under `claim`. `alive` are the members
     /// that answer.
     pub(crate) async fn advance_rotation(
         &self,

@@ -1,13 +1,17 @@
-//! The CAs that a node trusts: one, and two while the cluster goes over to another.
+//! The CA certificates that a node trusts: one, or two during a CA rotation.
 //!
-//! While there are two, a node shows the old one's word for the new one's key behind its own certificate. So a member
-//! that was away, and knows the old CA alone, can be reached, and hears of the new one through the log.
+//! During a rotation, a node presents a cross-certificate after its own certificate, in which the old CA
+//! signs the new CA's key. So a member that was offline and knows only the old CA can still be reached, and
+//! learns of the new CA through the log.
+//!
+//! Invariant: trust only moves forward. Tables that are behind the node's files, as during log replay, do not
+//! bring an older set of CAs back.
 
 use quire_proto::store::{Meta, RotationRow};
 
 use crate::tls;
 
-/// Roots, the oldest first, and then what one of them certifies of another's key. DER.
+/// Root certificates, oldest first, followed by cross-certificates. All are DER.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TrustRoots(Vec<Vec<u8>>);
 
@@ -28,12 +32,12 @@ impl TrustRoots {
         (!all.roots().is_empty()).then_some(all)
     }
 
-    /// From a join's answer.
+    /// From the certificates in a join reply.
     pub(crate) fn from_certificates(certificates: &[impl AsRef<[u8]>]) -> Option<Self> {
         Self::parse(&certificates.iter().flat_map(AsRef::as_ref).copied().collect::<Vec<u8>>())
     }
 
-    /// As the tables say; `None` before a cluster is in them.
+    /// From the replicated tables. `None` before the cluster is bootstrapped.
     pub(crate) fn from_tables(meta: &Meta, row: &RotationRow) -> Option<Self> {
         let next = quire_coordinator::raft::rotation::next_ca(row);
         let parts = [
@@ -44,12 +48,12 @@ impl TrustRoots {
         Self::from_certificates(&parts.into_iter().flatten().collect::<Vec<_>>())
     }
 
-    /// One certificate behind the other.
+    /// The certificates, concatenated.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         self.0.concat()
     }
 
-    /// Each, for a join's answer.
+    /// All certificates, for a join reply.
     pub(crate) fn certificates(&self) -> &[Vec<u8>] {
         &self.0
     }
@@ -78,7 +82,8 @@ impl TrustRoots {
         [vec![certificate], crosses, roots].concat()
     }
 
-    /// What to trust after the tables said `said`: they may be behind what this node knows already, and then say nothing.
+    /// The roots to trust given those in the tables (`said`). `None` if they are unchanged, or if the tables
+    /// are behind what this node already knows.
     pub(crate) fn updated_by(&self, said: TrustRoots) -> Option<TrustRoots> {
         let known = said.roots().contains(&self.newest());
         (known && said != *self).then_some(said)

@@ -1,4 +1,8 @@
-//! Keeps the log small, as [`quire_coordinator::retention`] decides.
+//! Log compaction: triggers snapshots and purges the log, as `quire_coordinator::raft::log_retention`
+//! decides.
+//!
+//! This task purges the log, not openraft. The entries after a snapshot stay until every peer that received
+//! it has caught up or has made no progress for two minutes, up to 640 MB.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -8,7 +12,7 @@ use quire_coordinator::raft::log_retention::{LogRetention, RETAINED_BYTES, RETEN
 use super::Raft;
 use super::snapshot::OutgoingSnapshot;
 
-/// What the log holds; clones share it.
+/// Tracks the size of the log. Clones share it.
 #[derive(Clone)]
 pub(crate) struct LogSize(Arc<Mutex<LogRetention>>);
 
@@ -27,7 +31,7 @@ impl LogSize {
         self.retention().appended(index, bytes);
     }
 
-    /// Until aborted, or Raft has stopped.
+    /// Compacts the log until aborted, or until Raft stops.
     pub(crate) async fn run_compaction(self, raft: Raft, shelf: OutgoingSnapshot) {
         let mut look = tokio::time::interval(Duration::from_millis(RETENTION_POLL_MS));
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

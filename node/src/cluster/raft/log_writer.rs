@@ -1,7 +1,7 @@
-//! The log's two threads: one writes in order, one syncs the write-ahead log for whoever waits.
+//! The Raft log's writer, with group commit.
 //!
-//! While a sync runs, further writes gather behind it and share the next one: group commit. Both
-//! threads are joined before the database is dropped.
+//! One thread writes batches in order, and a second syncs the write-ahead log. Writes that arrive during a
+//! sync share the next one. Both threads are joined before the database is dropped.
 
 use std::io;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -15,11 +15,11 @@ use super::timing::RaftTiming;
 use crate::clock;
 use crate::cluster::storage::db::NodeDb;
 
-/// Raft waits for each write before it makes the next, so a handful is normal; a disk that hangs fills
-/// the queue of at most 1024 callbacks (64 octets each), and then Raft waits: back-pressure, no loss.
+/// Raft waits for each write before the next, so a handful of jobs is normal. A hanging disk fills the queue
+/// with up to 1024 callbacks of 64 bytes, and then Raft waits: back-pressure, no loss.
 const QUEUE_CAPACITY: usize = 1024;
 
-/// Told when the write is on disk, or why it is not.
+/// Called when the write is on disk, or with the reason why it is not.
 type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 struct WriteJob {
@@ -28,7 +28,7 @@ struct WriteJob {
     flushed: Option<FlushCallback>,
 }
 
-/// The door to the two threads; clones share them.
+/// Handle to the two threads. Clones share them.
 #[derive(Clone)]
 pub(crate) struct LogWriter {
     jobs: SyncSender<WriteJob>,
@@ -109,7 +109,7 @@ impl LogWriter {
         synced.await.map_err(|_| stopped())?
     }
 
-    /// Handle for [`Joiner::join`], which waits for the threads once every writer is dropped.
+    /// A handle for [`LogWriterJoiner::join`], which waits for the threads once every writer is dropped.
     pub(crate) fn joiner(&self) -> LogWriterJoiner {
         LogWriterJoiner(self.threads.clone())
     }
@@ -119,7 +119,7 @@ impl LogWriter {
 pub(crate) struct LogWriterJoiner(Arc<Threads>);
 
 impl LogWriterJoiner {
-    /// Blocks until both threads have ended; they end when the last [`Writer`] is dropped.
+    /// Blocks until both threads have ended, which they do when the last [`LogWriter`] is dropped.
     pub(crate) fn join(self) {
         self.0.join();
     }
@@ -161,7 +161,7 @@ fn sync(store: &NodeDb, waiting: &Receiver<FlushCallback>) {
 mod tests {
     use super::*;
 
-    /// A node's last handle may go with its runtime, and then nobody calls [`Joiner::join`].
+    /// A node's last handle may be dropped with its runtime, without a call of [`LogWriterJoiner::join`].
     #[test]
     fn no_thread_holds_the_database_longer_than_the_last_writer() {
         let dir = tempfile::TempDir::new().unwrap();

@@ -1,7 +1,19 @@
-//! What openraft is told about us: its types, its timing, and the log in RocksDB.
+//! The openraft integration: type configuration, tuning, and the Raft log in RocksDB.
 //!
-//! Terms can have more than one leader (openraft's default leader ids), so a fencing number is always
-//! a log index, never a term.
+//! The rest of this folder:
+//!
+//! - `state_machine` applies entries, and `propose` brings commands to the leader.
+//! - `log_writer` writes the log with group commit, and `compaction` purges it.
+//! - `snapshot` sends and receives the tables.
+//! - `timing` adapts the heartbeat interval, and `scaled_clock` scales openraft's timeouts by it.
+//! - `status` publishes role, leader and quorum, and `transfer_leader` moves the leadership on request.
+//! - `wire` converts between openraft's types and protobuf.
+//!
+//! With openraft's default leader ids a term can have more than one leader, so a fencing token is always a
+//! log index, never a term.
+//!
+//! openraft is pinned to `=0.10.0-alpha.37`, because 0.10.0 could not be fetched. Outside `cluster`, the node
+//! uses it only through `Cluster`.
 
 pub(super) mod compaction;
 pub(super) mod log_writer;
@@ -68,11 +80,11 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What `state::apply` answered.
+/// The outcome that `state::apply` returned.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ApplyResponse(pub(crate) store::Outcome);
 
-/// What the membership says of a node.
+/// A node's entry in Raft's membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RaftPeer {
     /// `host:port`, where it was first reachable; its row in the members table may know better.
@@ -81,7 +93,8 @@ pub(crate) struct RaftPeer {
     pub(crate) incarnation: Bytes,
 }
 
-/// Timing and sizes; tests make them other. Times are Raft's own: [`super::pace`] says how long they last.
+/// Timing and size parameters, which tests override. Times are nominal: `scaled_clock` converts them to real
+/// time.
 #[derive(Clone, Debug)]
 pub(crate) struct RaftTuning {
     pub(crate) heartbeat_ms: u64,
@@ -89,20 +102,21 @@ pub(crate) struct RaftTuning {
     pub(crate) election_max_ms: u64,
     /// A snapshot costs nothing here (it is a view), so it follows the log closely.
     pub(crate) snapshot_entries: u64,
-    /// Of a few hundred octets, as most are; where they are larger, [`super::volume`] keeps fewer.
+    /// Entries kept in the log if they have the usual few hundred bytes. `compaction` keeps fewer if they are
+    /// larger.
     pub(crate) keep_entries: u64,
     /// The latest cluster version that this program knows.
     pub(crate) cluster_version: u32,
     /// How long nodes' certificates are good for.
     pub(crate) certificate_life: Duration,
-    /// Connections without a certificate.
+    /// Limit on connections without a client certificate.
     pub(crate) max_unauthenticated: usize,
 }
 
 impl Default for RaftTuning {
     fn default() -> Self {
-        // The unit of Raft's clock, and what holds as long as nothing is measured. They decide only how long a silent
-        // host is waited for; a process that is gone is seen by `presence`.
+        // The nominal heartbeat, which also applies until something is measured. These only decide how long a
+        // silent host is waited for; `liveness_client` detects a dead process.
         RaftTuning {
             heartbeat_ms: DEFAULT_BEAT_MS,
             election_min_ms: ELECTION_BEATS.0 * DEFAULT_BEAT_MS,
@@ -129,7 +143,7 @@ impl RaftTuning {
             // A restarted leader asks for votes, which brings its tables up to date first.
             enable_leader_restore: Some(false),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_entries),
-            // `volume` purges.
+            // The `compaction` module purges.
             max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: self.snapshot_entries + self.keep_entries,
             install_snapshot_timeout: 600_000,
@@ -149,13 +163,13 @@ pub(crate) struct LogStore {
     log_size: LogSize,
 }
 
-/// Reads the log; any number may.
+/// Reads the log. Any number of readers may exist.
 #[derive(Clone)]
 pub(crate) struct LogReader {
     store: NodeDb,
 }
 
-/// What one replication message carries at most, so that a slow link still acknowledges in time.
+/// Size limit of the entries in one replication message, so that a slow link still acknowledges in time.
 const MAX_READ_BYTES: usize = 1 << 20;
 
 impl LogStore {
@@ -182,7 +196,8 @@ fn last_purged(store: &NodeDb) -> io::Result<Option<LogId>> {
     wire::decode_log_id("the purge mark", store.meta(key::PURGED)?)
 }
 
-/// What `look` finds in Raft's state. Whoever asks may leave before the answer, as a call does that its peer gives up.
+/// Runs `look` on Raft's state and returns its result. The caller may be dropped before the answer, as
+/// happens when a peer cancels its call.
 pub(crate) async fn with_raft_state<T: Send + 'static>(
     raft: &Raft,
     look: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
@@ -214,7 +229,7 @@ pub(crate) fn index_key(index: u64) -> [u8; 8] {
     index.to_be_bytes()
 }
 
-/// Runs what may wait for the disk away from the runtime's threads.
+/// Runs work that may block on the disk outside the runtime's worker threads.
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

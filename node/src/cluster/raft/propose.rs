@@ -1,7 +1,11 @@
-//! Brings a command to the leader, wherever it is, and waits until it is applied.
+//! Proposals: forwarding a command to the current leader and waiting until it is applied.
 //!
-//! A proposal whose fate is unknown (the leader changed under it) is made again: every command is
-//! harmless twice, a join is recognised by its incarnation, and what operators are told of by its id.
+//! A proposal with an unknown outcome, as after a change of leader, is retried. Every command is safe to
+//! repeat: a join is recognised by its incarnation, and a command whose result an operator sees carries an
+//! id, under which a repeat gets the same outcome.
+//!
+//! The leader stamps each command that it accepts with its own time (`led_at_ms`), which bounds the times of
+//! all other nodes.
 
 use std::fmt;
 use std::time::Duration;
@@ -22,13 +26,13 @@ use crate::cluster::admission::AdmissionState;
 use crate::cluster::rpc::client::{RpcClient, known_peer};
 use crate::cluster::storage::db::NodeDb;
 
-/// A command is at most this long: about 5,000 observations of 800 octets.
+/// Size limit of a command: about 5,000 observations of 800 bytes.
 pub const MAX_PROPOSAL_BYTES: usize = 4 << 20;
-/// Between tries while nobody leads: a tenth of an election.
+/// Pause between attempts while there is no leader: a tenth of an election.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// How often in a row a proposal goes on at once to whoever is said to lead. While the lead is handed over two name each other,
-/// and a command may be [`PROPOSAL_OCTETS`] long.
+/// Redirects that are followed without a pause. During a leadership transfer two nodes name each other, and a
+/// command may be [`MAX_PROPOSAL_BYTES`] long.
 const MAX_REDIRECTS: u32 = 2;
 
 /// Why a proposal has no outcome.
@@ -45,7 +49,7 @@ pub enum ProposeError {
     /// Refused by the rules; says why.
     #[error("{0}")]
     Rejected(String),
-    /// Longer than [`PROPOSAL_OCTETS`].
+    /// Longer than [`MAX_PROPOSAL_BYTES`].
     #[error("a command of {0} octets is too long: split it")]
     TooLong(usize),
     /// This node's store failed and it has stopped.
@@ -79,7 +83,7 @@ fn encode(kind: command::Kind, job: &str) -> Result<Bytes, ProposeError> {
     }
 }
 
-/// An id for what would be refused if it were done already: made again, it has the outcome that it had.
+/// A random id for commands that would be rejected if repeated, so that a retry gets the original outcome.
 fn dedup_id(kind: &command::Kind) -> String {
     use command::Kind::{DecideIdentity, RemoveMember, RemoveScript, RevokeToken, Rotate};
     let once =
@@ -87,23 +91,23 @@ fn dedup_id(kind: &command::Kind) -> String {
     if once { format!("{:032x}", rand::random::<u128>()) } else { String::new() }
 }
 
-/// The observation of a record that has no other.
+/// The observation of a `Record` command that holds only one.
 fn single_observation(kind: &command::Kind) -> Option<Bytes> {
     let command::Kind::Record(record) = kind else { return None };
     let [observation] = record.observations.as_slice() else { return None };
     Some(observation.clone())
 }
 
-/// Gives up an observation that is too long for an entry of its own, and counts it as recorded: the spool would offer it
-/// for ever, and keep back all that came after it. `None` where it cannot be read.
+/// Drops an observation that is too long for an entry of its own, and reports it as recorded. Otherwise the
+/// spool would offer it forever and block all later ones. `None` if it cannot be decoded.
 fn drop_oversized(observation: Bytes, octets: usize) -> Option<Outcome> {
     let Observation { seq, unit, address, .. } = Observation::decode(observation).ok()?;
     tracing::error!(device = %address, %unit, octets, "an observation is lost: no entry of the log can hold it");
     Some(Outcome { result: Some(outcome::Result::RecordedThrough(seq)), ..Outcome::default() })
 }
 
-/// The command with the leader's time: a field that comes twice counts as it comes last, so what another who believed
-/// to lead wrote is overwritten.
+/// Appends the leader's time to an encoded command. In protobuf the last occurrence of a field wins, so this
+/// overrides the stamp of any node that wrongly believed itself the leader.
 pub(crate) fn stamp_leader_time(command: &Bytes) -> Bytes {
     let stamp = Command { led_at_ms: clock::now().0, ..Command::default() };
     let mut stamped = Vec::with_capacity(command.len() + 16);
@@ -119,21 +123,22 @@ fn rejection_to_error(outcome: Outcome) -> Result<Outcome, ProposeError> {
     }
 }
 
-/// Whether to go on at once to the `leader` that the `target` has named, `hops` after the last pause.
+/// Whether to follow at once the redirect from `target` to `leader`, `hops` redirects after the last pause.
 fn should_follow_redirect(leader: Option<u64>, target: Option<u64>, hops: u32) -> bool {
     leader.is_some() && leader != target && hops < MAX_REDIRECTS
 }
 
 enum ProposeAttempt {
     Done(Outcome),
-    /// Another node leads, or nobody knows who.
+    /// Another node leads, or the leader is unknown.
     NotLeader(Option<u64>),
     /// It may or may not have been taken.
     Unknown,
 }
 
 impl ProposeAttempt {
-    /// Whether some log may have the command by now, where one may have had it `before`. What is refused enters none.
+    /// Whether some log may hold the command now, given whether one may have held it `before`. A refused
+    /// command enters no log.
     fn may_be_in_log(&self, before: bool) -> bool {
         before || !matches!(self, ProposeAttempt::NotLeader(_))
     }
@@ -165,8 +170,8 @@ impl Proposer {
         rejection_to_error(outcome)
     }
 
-    /// As [`Proposer::propose`], but only if this node leads, and once: for what another leader must
-    /// not be talked into.
+    /// Like [`Proposer::propose`], but with one attempt and no forwarding. For commands that another leader
+    /// must not commit.
     pub(crate) async fn propose_as_leader(
         &self,
         kind: command::Kind,
@@ -175,7 +180,7 @@ impl Proposer {
         self.propose_job("", kind, timeout).await
     }
 
-    /// As [`Proposer::propose_here`], for a job of the Web Admin.
+    /// Like [`Proposer::propose_as_leader`], for a job of the Web Admin.
     pub(crate) async fn propose_job(
         &self,
         job: &str,
@@ -225,8 +230,8 @@ impl Proposer {
         Err(ProposeError::NoQuorum)
     }
 
-    /// A process that is not admitted may be a copy of one that is: under that one's name, it would have the cluster take
-    /// its observations for the other's, whose own are then dropped as known.
+    /// A process that is not admitted may be a clone. The cluster would take its observations for the
+    /// original's, and then drop the original's own as duplicates.
     fn is_admitted(&self) -> bool {
         self.admission.as_ref().is_none_or(|admission| *admission.borrow() == AdmissionState::Open)
     }
@@ -237,7 +242,7 @@ impl Proposer {
         metrics.current_leader
     }
 
-    /// Another member to ask who leads: whoever moved to a new address hears from nobody.
+    /// Another member to ask for the leader. A node that moved to a new address receives no heartbeats.
     fn next_member_to_ask(&self, round: usize) -> Option<u64> {
         let members: Vec<Member> = self.store.view().ok()?.all(Table::Members, &[]).ok()?;
         let others: Vec<u64> = members.iter().map(|member| member.id).filter(|id| *id != self.me).collect();

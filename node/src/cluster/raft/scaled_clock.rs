@@ -1,12 +1,15 @@
-//! Raft's clock, which runs as slow as disks and ways between nodes make it: openraft fixes its timeouts when it starts,
-//! so they are told in a unit of ours, and here is what the unit lasts.
+//! An openraft runtime whose timeouts scale with the current heartbeat interval.
 //!
-//! Moments are the machine's own; only lengths of time are stretched, where openraft adds them to a moment or sleeps for
-//! them. So another pace counts from the next look on, for leases and timeouts that have begun, too. Each node's Raft has
-//! its own pace, which its tasks inherit from the one that started it.
+//! openraft fixes its timeouts at startup, but they should follow the measured speed of disks and network. So
+//! they are configured for a nominal heartbeat, and this runtime scales them by the current one.
 //!
-//! What it must never do: make a moment that is not the machine's, for others compare them with theirs; or change the
-//! pace between two looks of one poll, for openraft adds up there what it took apart there.
+//! Instants are those of the machine's monotonic clock. Only durations are scaled, when openraft adds them to
+//! an instant or sleeps. So a new interval takes effect at the next poll, also for leases and timeouts that
+//! have already begun. Each Raft instance has its own interval, which its tasks inherit from the task that
+//! started it.
+//!
+//! Invariant: every instant is a real one, because other code compares them with its own. The scale never
+//! changes within one poll, because openraft adds durations back that it subtracted in the same poll.
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
@@ -20,11 +23,11 @@ use openraft::{OptionalSend, TokioRuntime};
 use quire_coordinator::raft::timing::{DEFAULT_BEAT_MS, clamp_beat_ms};
 
 thread_local! {
-    /// Of the task that is polled on this thread: its pace, and the beat as it was when the poll began.
+    /// The heartbeat interval of the task being polled on this thread, and its value when the poll began.
     static CURRENT_SCALE: RefCell<Option<(HeartbeatInterval, u64)>> = const { RefCell::new(None) };
 }
 
-/// Puts back what was there, even where a poll panics.
+/// Restores the previous scale, even if the poll panics.
 struct RestoreScaleGuard(Option<(HeartbeatInterval, u64)>);
 
 impl Drop for RestoreScaleGuard {
@@ -33,7 +36,7 @@ impl Drop for RestoreScaleGuard {
     }
 }
 
-/// The beat in force on one node; clones share it.
+/// One node's current heartbeat interval. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct HeartbeatInterval(Arc<AtomicU64>);
 
@@ -54,7 +57,7 @@ impl HeartbeatInterval {
         self.0.store(clamp_beat_ms(beat_ms), Ordering::Relaxed);
     }
 
-    /// Runs what starts a Raft at this pace.
+    /// Runs `start`, and the Raft tasks that it spawns, with timeouts scaled by this interval.
     pub(crate) async fn scope<T>(&self, start: impl Future<Output = T>) -> T {
         let mut start = std::pin::pin!(start);
         poll_fn(|context| {
@@ -65,12 +68,12 @@ impl HeartbeatInterval {
     }
 }
 
-/// The pace of the Raft whose task asks; elsewhere the unit itself.
+/// The heartbeat interval of the current Raft task, or the nominal one outside such a task.
 fn current_beat_ms() -> u64 {
     CURRENT_SCALE.with_borrow(|now| now.as_ref().map_or(DEFAULT_BEAT_MS, |(_, beat_ms)| *beat_ms))
 }
 
-/// How long a length of Raft's time lasts.
+/// Converts one of Raft's nominal durations to real time.
 pub(crate) fn to_real_duration(by: Duration) -> Duration {
     scale(by, current_beat_ms(), DEFAULT_BEAT_MS)
 }
@@ -81,18 +84,18 @@ fn scale(by: Duration, times: u64, of: u64) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// A moment of the machine's steady clock.
+/// An instant of the monotonic clock, whose arithmetic scales durations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ScaledInstant(tokio::time::Instant);
 
 impl ScaledInstant {
-    /// How long ago by the machine's clock.
+    /// The unscaled time since this instant.
     pub(crate) fn real_elapsed(self) -> Duration {
         self.0.elapsed()
     }
 }
 
-/// Some years: longer than any machine runs, and no moment overflows by it.
+/// Some years: longer than any machine runs, yet short enough that no instant overflows.
 const MAX_DURATION: Duration = Duration::from_secs(1 << 28);
 
 impl Add<Duration> for ScaledInstant {
@@ -129,7 +132,7 @@ impl openraft::Instant for ScaledInstant {
     }
 }
 
-/// Tokio with Raft's clock.
+/// Tokio with scaled timeouts.
 #[derive(Debug)]
 pub(crate) struct ScaledRuntime(TokioRuntime);
 

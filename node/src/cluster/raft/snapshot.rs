@@ -1,9 +1,20 @@
-//! A snapshot: a RocksDB view on the sending side, the other state family on the receiving side.
+//! Resumable Raft snapshots: a RocksDB view on the sender, the inactive state family on the receiver.
 //!
-//! It is sent as a stream of row batches in key order (not as checkpoint files), each written to the
-//! family that is not in force; a single write then switches families. Neither side holds more than one
-//! batch in memory. A stream that breaks is gone on with: the sender keeps the view and what it had digested after each
-//! batch ([`Shelf`]), the receiver its rows ([`Gate`]). One digest covers all of it, whatever the number of streams.
+//! A snapshot is a stream of row batches in key order. The receiver writes each batch to its inactive state
+//! family, and a single write then switches families.
+//!
+//! Rows are sent instead of checkpoint files because log, spool, tables and the node's own metadata share one
+//! database. A checkpoint would carry all of them to a node where log and metadata do not belong, and which
+//! could not open it beside its own database. Rows need no extra disk space or hard links on the sender, only
+//! memory for batches of 256 KiB, with up to four queued. The same stream also serves as a backup.
+//!
+//! A broken stream resumes, and no stored batch is sent twice. The sender keeps its view and the digest state
+//! after each batch ([`OutgoingSnapshot`]); the receiver keeps its rows ([`IncomingSnapshot`]). One digest
+//! covers the whole snapshot, however many streams it takes. The sender keeps one view at a time, for two
+//! minutes without a reader and for an hour at most.
+//!
+//! After a digest mismatch, a restart of either side or the expiry of the view, the snapshot starts again.
+//! Rows of an abandoned snapshot are deleted.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,17 +33,17 @@ use super::SnapshotMeta;
 use crate::clock;
 use crate::cluster::storage::db::{DbView, LiveTables, NodeDb, STATE};
 
-/// Rows and octets of a batch: whichever comes first. A row is at most a proposal, 4 MiB. Only whole batches count, so one
-/// has to pass a thin line in seconds.
+/// Limits of a batch in rows and bytes, whichever is reached first. A row is at most a proposal, 4 MiB. Only
+/// whole batches count, so one must get through a slow link in seconds.
 const MAX_BATCH_ROWS: usize = 4096;
 const MAX_BATCH_BYTES: usize = 256 << 10;
 
-/// For how long what came of a view is kept.
+/// How long the receiver keeps the rows of an interrupted snapshot.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(log_retention::SNAPSHOT_IDLE_TIMEOUT_MS);
-/// Batches that a stream can go on behind, the newest: about 2 GiB of rows, 3 MiB of marks.
+/// The latest batches after which a stream can resume: about 2 GiB of rows, for 3 MiB of resume points.
 const MAX_RESUME_POINTS: usize = 8192;
 
-/// What openraft carries between its parts as snapshot data.
+/// The snapshot data that openraft passes between its components.
 pub(crate) enum SnapshotPayload {
     /// This node's tables at one moment, to be sent.
     View(SnapshotView),
@@ -40,18 +51,18 @@ pub(crate) enum SnapshotPayload {
     Staged(StagedSnapshot),
 }
 
-/// Where the one view is kept that is being sent, and who still needs the log behind it; clones share it.
+/// The one view that is being sent, and the peers that still need the log after it. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct OutgoingSnapshot(Arc<Mutex<log_retention::SnapshotTransfers<RetainedView>>>);
 
-/// A view on the shelf.
+/// A view that is kept for sending, with its resume points.
 pub(crate) struct RetainedView {
     outgoing: SnapshotView,
     meta: SnapshotMeta,
     resume_points: BTreeMap<u64, ResumePoint>,
 }
 
-/// How far a reading is.
+/// A reader's position, and its digest up to there.
 #[derive(Clone)]
 struct ResumePoint {
     from: Vec<u8>,
@@ -65,7 +76,7 @@ impl ResumePoint {
     }
 }
 
-/// A view to be sent, under a name of its own.
+/// A view to be sent, with a unique id.
 #[derive(Clone)]
 pub(crate) struct SnapshotView {
     pub(crate) id: String,
@@ -73,7 +84,7 @@ pub(crate) struct SnapshotView {
 }
 
 impl OutgoingSnapshot {
-    /// Without what nobody came back for.
+    /// Runs `act` on the state, after dropping what has expired.
     pub(crate) fn with<T>(
         &self,
         act: impl FnOnce(&mut log_retention::SnapshotTransfers<RetainedView>) -> T,
@@ -83,7 +94,7 @@ impl OutgoingSnapshot {
         act(&mut shelf)
     }
 
-    /// The view whose sending is not done, else a new one with its `meta`, under the name `id`.
+    /// The view that is still being sent, or else a new one from `new`, named by `id`.
     pub(crate) fn get_or_create(
         &self,
         id: impl FnOnce() -> io::Result<String>,
@@ -105,7 +116,7 @@ impl OutgoingSnapshot {
         })
     }
 
-    /// Lets go of a view that nobody came back for.
+    /// Drops a view that no peer resumed in time.
     pub(crate) fn drop_expired(&self) {
         self.with(|_| ());
     }
@@ -122,7 +133,7 @@ impl OutgoingSnapshot {
         self.with(|shelf| shelf.handle_ack(node, last, committed, clock::monotonic_millis()));
     }
 
-    /// Reads on for `node` behind so many rows; from the beginning where that place is not known.
+    /// A reader for `node` that resumes after `rows` rows, or from the start if that position is unknown.
     pub(crate) fn reader_from(&self, node: u64, outgoing: &SnapshotView, rows: u64) -> SnapshotReader {
         let is = |held: &RetainedView| held.outgoing.id == outgoing.id;
         let mark = self.with(|shelf| shelf.add_reader(node, is)?.resume_points.get(&rows).cloned());
@@ -147,7 +158,7 @@ impl OutgoingSnapshot {
     }
 }
 
-/// Walks a view in batches and keeps the digest of what it gave out.
+/// Reads a view in batches and digests what it returns.
 pub(crate) struct SnapshotReader {
     view: DbView,
     at: ResumePoint,
@@ -185,12 +196,12 @@ impl SnapshotReader {
     }
 }
 
-/// Only one snapshot is received at a time, until it is in force or dropped; what came of one whose stream broke is kept
-/// until the next begins, or for [`IDLE`]. Clones share it.
+/// The slot for the one snapshot being received, held until it is installed or dropped. The rows of an
+/// interrupted one are kept until the next begins, or for [`IDLE_TIMEOUT`]. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct IncomingSnapshot(Arc<Turns<Option<PartialSnapshot>>>);
 
-/// Rows of a view that are in the family that is not in force.
+/// The rows of a snapshot received so far, in the inactive state family.
 struct PartialSnapshot {
     id: String,
     family: usize,
@@ -206,13 +217,14 @@ impl IncomingSnapshot {
         turn.map_err(|_| io::Error::other("another snapshot is being received"))
     }
 
-    /// How many rows of the view `id` are here.
+    /// How many rows of the snapshot `id` have been received.
     pub(crate) fn staged_rows(&self, id: &str) -> io::Result<u64> {
         Ok(self.try_acquire()?.as_ref().filter(|kept| kept.id == id).map_or(0, |kept| kept.rows))
     }
 
-    /// Deletes rows that nobody will go on with, for they may be as many as the tables have; true if there were any. The sender
-    /// may have lost the lead, or this process its predecessor's digest. Blocks on the disk.
+    /// Deletes the rows of an abandoned snapshot, which may be as large as the tables, and returns true if
+    /// there were any. The sender may have lost the leadership, or this node its digest in a restart. Blocks
+    /// on the disk.
     pub(crate) fn delete_abandoned(&self, store: &NodeDb, now: Instant) -> io::Result<bool> {
         let Ok(mut turn) = self.try_acquire() else { return Ok(false) };
         turn.take_if(|kept| now.saturating_duration_since(kept.at) > IDLE_TIMEOUT);
@@ -231,21 +243,21 @@ fn clear_family(store: &NodeDb, family: usize) -> io::Result<()> {
     Ok(store.write(batch)?)
 }
 
-/// Rows being received into the family that is not in force. Dropped before its end, it can be gone on with.
+/// Writes received rows to the inactive state family. If dropped before the end, it can be resumed.
 pub(crate) struct SnapshotStaging {
     store: NodeDb,
     /// `None` once nothing more may be added.
     open: Option<(PartialSnapshot, OwnedMutexGuard<Option<PartialSnapshot>>)>,
 }
 
-/// A complete staging.
+/// A completely received and verified snapshot.
 pub(crate) struct StagedSnapshot {
     family: usize,
     _turn: OwnedMutexGuard<Option<PartialSnapshot>>,
 }
 
 impl StagedSnapshot {
-    /// What [`super::store::key::ACTIVE`] says once it is in force.
+    /// The value of the metadata key `ACTIVE` once this snapshot is installed.
     pub(crate) fn family_number(&self) -> u8 {
         u8::from(self.family == 1)
     }
@@ -271,10 +283,10 @@ impl SnapshotStaging {
         Ok(SnapshotStaging { store: store.clone(), open: Some((kept, turn)) })
     }
 
-    /// Goes on behind so many rows of the view `id`; with 0 as [`Staging::begin`].
+    /// Resumes the snapshot `id` after `rows` rows. With 0 rows it equals [`SnapshotStaging::begin`].
     ///
     /// # Errors
-    /// When another one is being received, or they are not here: then it has to begin.
+    /// When another snapshot is being received, or those rows are not here. The sender must then start again.
     pub(crate) fn resume(store: &NodeDb, gate: &IncomingSnapshot, id: &str, rows: u64) -> io::Result<Self> {
         if rows == 0 {
             return SnapshotStaging::begin(store, gate, id);

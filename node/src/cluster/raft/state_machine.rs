@@ -1,8 +1,14 @@
-//! The state machine: committed entries through `state::apply` into one batch with `applied`.
+//! The Raft state machine: applies committed entries with `state::apply` and writes the result to RocksDB.
 //!
-//! Architecture Invariant: this is the only writer of state rows, and it writes them only together
-//! with the log id that they reach. A fault stops the node; it never guesses. Nothing is committed of a cluster version
-//! that this program does not know: from the entry on that raises it, others apply what this one might not understand.
+//! Entries are applied in batches. While one batch is being written, the next is computed on top of its write
+//! layer.
+//!
+//! Invariant: this is the only writer of the active tables, and it writes rows, outbox entries and the
+//! `applied` log id in one batch. A storage error stops the node; it never guesses.
+//!
+//! Invariant: the node applies no entry that it may not understand. It stops before it writes an entry, or
+//! installs a snapshot, with a cluster version that this program does not know. From that entry on, other
+//! members may use features that this program lacks.
 
 use std::collections::VecDeque;
 use std::io;
@@ -30,8 +36,8 @@ use crate::cluster::storage::change_feed::{ChangeFeed, ChangedRow};
 use crate::cluster::storage::db::{DbView, LiveTables, META, NodeDb, STATE, key, state_key};
 use crate::cluster::storage::merge_operator;
 
-/// Entries that share one batch, and octets of theirs at which it is full: an entry of 500 readings makes rows of six times
-/// its octets, so a batch holds some 8 MB, and one is worked out while another is written.
+/// Limits of one batch, in entries and in bytes of entries. An entry of 500 readings produces rows six times
+/// its size, so a batch holds about 8 MB. One batch is computed while another is written.
 const MAX_BATCH_ENTRIES: usize = 64;
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
@@ -45,11 +51,11 @@ pub(crate) struct StateMachine {
     state: AppliedState,
     /// The latest cluster version that this program knows.
     max_cluster_version: u32,
-    /// openraft asks for a snapshot only once it has wanted one.
+    /// Set once openraft has built or installed a snapshot. Until then there is no current snapshot.
     snapshot_requested: bool,
 }
 
-/// How far the tables are.
+/// The last applied log id, and the membership at that point.
 #[derive(Clone, Debug, Default)]
 struct AppliedState {
     applied: Option<LogId>,
@@ -57,8 +63,8 @@ struct AppliedState {
 }
 
 impl StateMachine {
-    /// Reads how far the tables of `store` are; tells `feed` of every change; views to be sent stand on `shelf`.
-    /// `knows` is the latest cluster version that is understood here.
+    /// Reads the applied state from `store`. Changes are published to `feed`, and `shelf` keeps the view that
+    /// is being sent. `knows` is the latest cluster version that this program understands.
     pub(crate) fn open(
         store: NodeDb,
         feed: ChangeFeed,
@@ -112,7 +118,7 @@ fn size(entry: &Entry) -> usize {
     }
 }
 
-/// Entries that were applied, before the store has what they wrote.
+/// Entries that were applied in memory but not yet written to the database.
 struct AppliedBatch {
     active: usize,
     layer: Arc<WriteLayer>,
@@ -126,7 +132,7 @@ fn check_cluster_version(tables: &impl TableRead, knows: u32) -> io::Result<()> 
     upgrade::check(&meta, knows).map_err(io::Error::other)
 }
 
-/// Applies entries in order, over what the store may not have yet.
+/// Applies entries in order, on top of a layer that the database may not have yet.
 fn apply_in_memory(
     store: &NodeDb,
     below: Option<&WriteLayer>,
@@ -160,7 +166,7 @@ fn apply_in_memory(
     Ok(AppliedBatch { active, layer: Arc::new(overlay.into_layer()), marks, answers })
 }
 
-/// Commits what entries wrote as one batch with the marks they reach; tells of it.
+/// Writes the rows and the applied state in one batch, and publishes the changed keys.
 fn write_batch(
     store: &NodeDb,
     feed: &ChangeFeed,
@@ -197,7 +203,7 @@ fn write_batch(
     Ok(())
 }
 
-/// A batch on its way into the store, and whom it concerns.
+/// A batch that is being written, and the proposers that wait for it.
 struct PendingWrite {
     layer: Arc<WriteLayer>,
     marks: AppliedState,
@@ -225,7 +231,7 @@ impl StateMachine {
         self.complete_write(writing, written)
     }
 
-    /// A batch is written: only now are its outcomes told.
+    /// Finishes a written batch. Only now do the proposers get their outcomes.
     fn complete_write(
         &mut self,
         writing: PendingWrite,
@@ -242,7 +248,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// An error is the last word of a state machine.
+    /// Records an error in the change feed, since any error stops the state machine.
     fn record_if_fatal<T>(&self, done: io::Result<T>) -> io::Result<T> {
         done.inspect_err(|error| self.feed.set_fatal_error(error))
     }
@@ -377,7 +383,7 @@ fn current_view(store: &NodeDb) -> io::Result<(SnapshotMeta, DbView)> {
     Ok((AppliedState::of(&view)?.meta(), view))
 }
 
-/// Takes a view: that is all a snapshot is until someone needs it sent.
+/// Builds a snapshot by taking a view. No rows are read until it is sent.
 pub(crate) struct ViewSnapshotBuilder {
     store: NodeDb,
 }

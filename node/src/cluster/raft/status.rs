@@ -1,6 +1,7 @@
-//! Where this node stands in the cluster, as a watched value.
+//! This node's Raft status (role, leader, quorum and membership), published through a watch channel.
 //!
-//! Not a licence to act: openraft keeps `Leader` when cut off. Duties need a committed claim.
+//! The status does not authorize the leader's duties: openraft keeps the role `Leader` when it is cut off.
+//! Those duties need a committed claim.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::cluster::rpc::liveness_client::DownNodes;
 use crate::cluster::rpc::server::LeaderContact;
 use crate::cluster::storage::change_feed::ChangeFeed;
 
-/// What a node does in Raft.
+/// A node's role in Raft.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RaftRole {
     /// Leads, as far as it knows.
@@ -31,7 +32,7 @@ pub enum RaftRole {
     Candidate,
 }
 
-/// A moment of this node's view of the cluster.
+/// This node's view of the cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftStatus {
     /// This node's part.
@@ -52,9 +53,11 @@ pub struct RaftStatus {
     pub learners: BTreeSet<NodeId>,
     /// A membership change is under way.
     pub changing: bool,
-    /// The voters that a change leads to of which only the first half was made, and is committed.
+    /// The target voters of a membership change whose joint configuration is committed but which is not
+    /// finished.
     pub joint_target: Option<BTreeSet<NodeId>>,
-    /// Whose process is known to be gone: its address refuses connections, or it took its leave.
+    /// Nodes whose process is known to be down: their address refuses connections, or they announced their
+    /// shutdown.
     pub down_nodes: BTreeSet<NodeId>,
     /// Why this node cannot go on, if so: mostly because its Raft has stopped for good.
     pub failed: Option<String>,
@@ -67,7 +70,7 @@ impl RaftStatus {
         self.voters.iter().filter(|_| leads).map(|id| id.0).collect()
     }
 
-    /// True when nothing differs but how far the log has come, which changes with every entry.
+    /// Whether the two are equal apart from the log indexes, which change with every entry.
     fn eq_ignoring_progress(&self, other: &RaftStatus) -> bool {
         let RaftStatus {
             role,
@@ -88,7 +91,7 @@ impl RaftStatus {
             && (halfway, gone, failed) == (&other.joint_target, &other.down_nodes, &other.failed)
     }
 
-    /// Waits until more differs than how far the log has come.
+    /// Waits until the status differs from this one in more than the log indexes.
     ///
     /// # Errors
     /// When the cluster's runtime has ended.
@@ -100,7 +103,7 @@ impl RaftStatus {
     }
 }
 
-/// Why this node cannot go on: what ended first knows it best, and Raft may not even have noticed.
+/// Why this node must stop. The change feed's error comes first, because Raft may not have noticed it.
 fn failure_reason(metrics: &RaftMetrics<TypeConfig>, feed: &ChangeFeed) -> Option<String> {
     let stopped = || metrics.running_state.as_ref().err().map(ToString::to_string);
     feed.fatal_error().map(str::to_owned).or_else(stopped)
@@ -150,7 +153,7 @@ fn compute_status(
     }
 }
 
-/// Keeps the watched value current until `raft` is gone or nobody can watch any more.
+/// Keeps the watched status current, until Raft or the sender of `gone` is dropped.
 pub(crate) async fn publish_status(
     raft: Raft,
     (last_word, feed): (LeaderContact, ChangeFeed),
@@ -179,7 +182,8 @@ pub(crate) async fn publish_status(
     }
 }
 
-/// How long ago each peer acknowledged, the former leader at least spoke; empty unless this node leads.
+/// Time since each peer last acknowledged or, for the former leader, last sent a message. Empty unless this
+/// node leads.
 pub(crate) fn contact_ages(raft: &Raft, last_word: &LeaderContact) -> BTreeMap<NodeId, Duration> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();

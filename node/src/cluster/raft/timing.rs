@@ -1,6 +1,14 @@
-//! Measures this node's synced writes and the answers of others, and keeps Raft's pace by it: the leader sets the beat,
-//! its heartbeats carry it, whoever hears one follows. What it comes to is decided by `coordinator::timing`. The answers tell the
-//! others' clocks, too, which `coordinator::clocks` compares.
+//! Adaptive heartbeat interval, from the measured times of fsyncs and of the peers' replies.
+//!
+//! Invariant: Raft waits as long as disks and network need, and all members use the same timing. Heartbeat
+//! replies bring the leader each node's measurements. The leader derives the interval from the slowest voter
+//! and sends it with its heartbeats, and the followers adopt it. All other timeouts are multiples of it: a
+//! silent host is given up after 1.6 s on a healthy LAN, and after 8 s at most. Safety does not depend on
+//! this timing, because claims are committed and timed by the machine's unscaled clock.
+//!
+//! `quire_coordinator::raft::timing` computes the interval, and `scaled_clock` applies it to openraft. The
+//! replies also carry the peers' wall-clock times, which `quire_coordinator::raft::clock_skew` compares. No
+//! node sets or corrects a clock.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,10 +26,10 @@ use super::status::{RaftRole, RaftStatus};
 use crate::clock;
 use crate::cluster::storage::db::{META, NodeDb, NodeDbError, key};
 
-/// Between two looks; the beat at most doubles with each.
+/// Interval between adjustments. Each at most doubles the heartbeat interval.
 const ADJUST_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What is measured on one node, and the pace that follows; clones share it.
+/// One node's measurements and the heartbeat interval that follows from them. Clones share it.
 #[derive(Clone)]
 pub(crate) struct RaftTiming {
     pub(crate) heartbeat: HeartbeatInterval,
@@ -59,13 +67,14 @@ impl RaftTiming {
         self.clocks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A write, begun then, is on disk.
+    /// Records that a write started at `begun` is on disk.
     pub(crate) fn record_fsync(&self, begun: Instant) {
         let took = clock::monotonic().saturating_duration_since(begun);
         self.measures().handle_fsync(took, self.now());
     }
 
-    /// A peer answered what was asked then; a heartbeat's answer `said` how long its own writes take, and what its clock says.
+    /// Records a peer's reply to a request sent at `asked`. For a heartbeat, `said` is the peer's fsync time
+    /// and its wall-clock time.
     pub(crate) fn record_reply(&self, peer: u64, asked: Instant, said: Option<(u64, u64)>) {
         let took = clock::monotonic().saturating_duration_since(asked);
         let now = self.now();
@@ -77,7 +86,7 @@ impl RaftTiming {
         }
     }
 
-    /// The Web Admin said what its clock says.
+    /// Records the Web Admin's wall-clock time.
     pub(crate) fn record_web_admin_clock(&self, at_ms: u64) {
         self.clocks().handle_web_admin(at_ms, self.now());
     }
@@ -89,35 +98,35 @@ impl RaftTiming {
         (clocks.skewed_nodes(me, at, now), clocks.web_admin_off_ms(at, now))
     }
 
-    /// This node's own.
+    /// This node's measurements.
     pub(crate) fn own_measurements(&self) -> NodeLatency {
         let now = self.now();
         self.measures().own(now)
     }
 
-    /// Of a node, as far as this one, `me`, asks it.
+    /// The measurements of `node`, as far as this node, `me`, has any.
     pub(crate) fn measurements_of(&self, node: NodeId, me: NodeId) -> NodeLatency {
         let now = self.now();
         if node == me { self.measures().own(now) } else { self.measures().of_peer(node, now) }
     }
 
-    /// For how long a peer may acknowledge nothing before it counts as dead.
+    /// How long a peer may acknowledge nothing before it counts as dead.
     pub(crate) fn dead_after(&self, peer: NodeId) -> Duration {
         let now = self.now();
         Duration::from_millis(self.measures().peer_timeout_ms(peer, self.heartbeat.beat_ms(), now))
     }
 
-    /// One candidate's turn.
+    /// The length of one candidate's turn in a fast election.
     pub(crate) fn candidate_turn(&self) -> Duration {
         Duration::from_millis(timing::turn_ms(self.heartbeat.beat_ms()))
     }
 
-    /// How lately who takes the leadership over must have been heard, and how long that takes at most.
+    /// How recently a successor must have acknowledged, and how long a leadership transfer may take.
     pub(crate) fn transfer_timeout(&self) -> Duration {
         Duration::from_millis(timing::transfer_timeout_ms(self.heartbeat.beat_ms()))
     }
 
-    /// Keeps the pace until aborted, and keeps it in mind for the next start.
+    /// Adjusts the heartbeat interval until aborted, and stores it for the next start.
     pub(crate) async fn run(self, store: NodeDb, standing: watch::Receiver<RaftStatus>) {
         let mut look = tokio::time::interval(ADJUST_INTERVAL);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -158,14 +167,14 @@ impl RaftTiming {
         self.heartbeat.set(pacemaker.beat_ms());
     }
 
-    /// The longest that a dead host's silence lasts before votes are asked for.
+    /// The longest that a dead host can be silent before an election starts.
     pub(crate) fn silence_timeout(&self) -> Duration {
         Duration::from_millis(timing::max_silence_ms(self.heartbeat.beat_ms()))
     }
 }
 
-/// Whether somebody who reads the log wants to know of it: a disk at the edge changes the beat by some milliseconds every
-/// minute, on every node.
+/// Whether a change is large enough for the info log. A borderline disk changes the interval by a few
+/// milliseconds every minute, on every node.
 fn is_worth_logging(beat_ms: u64, was_ms: u64) -> bool {
     beat_ms.abs_diff(was_ms) * 4 >= was_ms
 }

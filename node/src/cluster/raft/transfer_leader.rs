@@ -1,4 +1,5 @@
-//! Another leader because an operator says so, on whichever node: who leads is asked to let it.
+//! Leadership transfer at an operator's request. Any node accepts the request and forwards it to the leader
+//! (the `LetLead` RPC).
 
 use std::time::Duration;
 
@@ -14,10 +15,10 @@ use super::status;
 use crate::cluster::MembershipChangeError;
 use crate::cluster::rpc::client::{RpcClient, TrafficClass};
 
-/// How long the leader may take to take note.
+/// Timeout for the leader's reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Asks `to`, a voter, to lead instead of this node `me`. Returns before it does.
+/// Asks the voter `to` to take over from this node, `me`. Returns before it has.
 pub(crate) async fn start_transfer(raft: &Raft, me: u64, to: u64) -> Result<(), MembershipChangeError> {
     let metrics = raft.metrics().borrow_watched().clone();
     if metrics.state != ServerState::Leader {
@@ -39,7 +40,7 @@ pub(crate) async fn start_transfer(raft: &Raft, me: u64, to: u64) -> Result<(), 
     asked.map_err(|fatal| MembershipChangeError::Stopped(fatal.to_string()))
 }
 
-/// As [`let_lead`], of `leader`, another node.
+/// Asks `leader`, another node, to run [`start_transfer`].
 pub(crate) async fn forward_to_leader(
     net: &RpcClient,
     leader: u64,
@@ -55,7 +56,7 @@ pub(crate) async fn forward_to_leader(
     }
 }
 
-/// What a leader says to [`ask`].
+/// The leader's handler for [`forward_to_leader`].
 pub(crate) async fn handle_request(raft: &Raft, me: u64, to: u64) -> Result<proto::LetLeadReply, Status> {
     let done = start_transfer(raft, me, to).await;
     done.map(|()| proto::LetLeadReply {}).map_err(|error| Status::failed_precondition(error.to_string()))

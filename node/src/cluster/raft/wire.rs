@@ -1,4 +1,4 @@
-//! Between openraft's types and the stored and sent messages: the one place where the two meet.
+//! Conversions between openraft's types and the protobuf messages that are stored and sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,7 +10,7 @@ use quire_proto::cluster as wire;
 
 use super::{Entry, LeaderId, LogId, Membership, Proposal, RaftPeer, StoredMembership, Vote};
 
-/// Octets that nobody of this version wrote.
+/// The error for bytes that this version cannot have written.
 pub(crate) fn damaged(what: &str, reason: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{what} is damaged: {reason}"))
 }
@@ -20,7 +20,7 @@ pub(crate) fn decode<M: Message + Default>(what: &str, bytes: &[u8]) -> io::Resu
     M::decode(bytes).map_err(|reason| damaged(what, reason))
 }
 
-/// The log id in a mark, where there is one.
+/// Decodes the log id stored under a metadata key, if there is one.
 pub(crate) fn decode_log_id(what: &str, stored: Option<Vec<u8>>) -> io::Result<Option<LogId>> {
     stored.map(|stored| Ok(to_log_id(&decode(what, &stored)?))).transpose()
 }

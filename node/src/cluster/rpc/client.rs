@@ -1,6 +1,9 @@
-//! Raft's messages to peers: gRPC over TLS that both ends authenticate.
+//! gRPC client for calls to other members, over mutual TLS. It implements openraft's network traits.
 //!
-//! What it must never do: send to a node whose certificate does not carry the expected node id.
+//! Each peer gets a separate connection for each [`TrafficClass`], so that a large batch never delays a
+//! heartbeat.
+//!
+//! Invariant: nothing is sent to a peer whose certificate does not carry the expected node id.
 
 mod probe;
 
@@ -45,20 +48,23 @@ use crate::tls::{Connector, TlsError};
 
 pub(crate) use probe::{MemberProbe, MemberProbeResult, is_removed_error};
 
-/// A proposal is at most [`super::PROPOSAL_OCTETS`]; a message carries 1 MiB of entries or one larger.
+/// Size limit of a gRPC message. One carries 1 MiB of entries, or a single larger entry of up to
+/// `MAX_PROPOSAL_BYTES`.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
-/// A host that is gone must not hold a connection attempt longer than an election takes.
+/// A dead host must not hold up a connection attempt for longer than an election takes.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A batch of entries waits for the peer's disk, not only for its processor.
+/// Base timeout for a batch of entries, which waits for the peer's disk as well as its CPU.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// And for the line, as thin as so many octets a second: what is given up is sent again whole, and would never pass.
+/// The slowest link that the append timeout allows for. A batch that times out is resent whole, so with too
+/// short a timeout it would never get through.
 const MIN_BYTES_PER_SECOND: u64 = 32 << 10;
-/// How late an answer may be and still be measured: at 10 heartbeats a second, 50 wait for a silent host at most.
+/// How late a reply may be and still be measured. At 10 heartbeats a second, at most 50 wait for a silent
+/// host.
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
-/// Separate connections, so that a large batch never delays a heartbeat.
+/// Each class has its own connection, so that a large batch never delays a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum TrafficClass {
     Log,
@@ -68,7 +74,7 @@ pub(crate) enum TrafficClass {
     Render,
 }
 
-/// What a process says of itself to other members.
+/// What a process reports about itself when it opens a liveness stream.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Introduction {
     /// 16 random octets of this process.
@@ -81,7 +87,7 @@ pub(crate) struct Introduction {
     pub(crate) incarnation: Bytes,
 }
 
-/// Connections to peers; clones share them. At most five a peer, besides the stream that attends it.
+/// Connections to peers, at most five each besides the liveness stream. Clones share them.
 #[derive(Clone)]
 pub(crate) struct RpcClient(Arc<Inner>);
 
@@ -123,8 +129,8 @@ pub(crate) async fn dial(
     tls.map(TokioIo::new).map_err(io::Error::other)
 }
 
-/// Whether somebody was there, and the connection ended before both had shaken hands: one of them is too busy, or others
-/// press in.
+/// Whether the peer accepted the connection and it ended during the TLS handshake, because one side is too
+/// busy or the peer's connection limit evicted it.
 pub(crate) fn is_handshake_interrupted(error: &io::Error) -> bool {
     let shaking = error.get_ref().and_then(|why| why.downcast_ref::<TlsError>());
     matches!(shaking, Some(TlsError::Handshake(why)) if why.kind() != io::ErrorKind::InvalidData)
@@ -175,14 +181,14 @@ impl RpcClient {
         self.member_row(node).map(|row| self.0.moved.resolve(row))
     }
 
-    /// Notes where a member is by its `own` or another's word.
+    /// Records a member's address, as reported by the member itself (`own`) or by another.
     pub(crate) fn note_address(&self, node: u64, now: &str, own: bool) {
         if let Some(row) = self.member_row(node) {
             self.0.moved.record(&row, now, own);
         }
     }
 
-    /// Who said to be elsewhere than the tables have it, and where.
+    /// The members that reported another address than the tables hold, with that address.
     pub(crate) fn moved_members(&self) -> HashMap<u64, String> {
         self.0.moved.self_reported()
     }
@@ -227,7 +233,7 @@ impl RpcClient {
         member.map(|member| RaftPeer { address: member.address, incarnation: member.incarnation }).or(known)
     }
 
-    /// To a member, or to one that Raft alone has `known` so far.
+    /// A client for a member, or for a peer that so far only Raft's membership has (`known`).
     pub(crate) fn client_for(
         &self,
         target: u64,
@@ -267,7 +273,7 @@ impl RpcClient {
         reply.result.ok_or_else(|| Status::internal("an empty answer to a proposal"))
     }
 
-    /// Asks `target`, a member, to show a device's page.
+    /// Asks the member `target` to render a device's web page.
     pub(crate) async fn render_page(
         &self,
         target: u64,
@@ -280,8 +286,8 @@ impl RpcClient {
         Ok(reply.map_err(|_| Status::deadline_exceeded("the page took too long"))??.into_inner())
     }
 
-    /// Introduces this process to `target` over a connection of its own, whose end is the other's end. Refused connections
-    /// keep their [`io::ErrorKind`].
+    /// Introduces this process to `target` over a dedicated connection, whose end signals that the peer is
+    /// down. A refused connection keeps its [`io::ErrorKind`].
     pub(crate) async fn open_liveness_stream(
         &self,
         target: u64,
@@ -311,7 +317,7 @@ impl RpcClient {
     }
 }
 
-/// A channel over one connection that stands; it is never dialled again.
+/// A channel over one established connection. It never reconnects.
 pub(crate) async fn channel_over(
     stream: TokioIo<tokio_rustls::client::TlsStream<TcpStream>>,
 ) -> io::Result<Channel> {
@@ -339,7 +345,7 @@ impl RaftNetworkFactory<TypeConfig> for RpcClient {
     }
 }
 
-/// One peer on one lane.
+/// Client for one peer and one traffic class.
 pub(crate) struct PeerClient {
     net: RpcClient,
     target: u64,
@@ -372,7 +378,7 @@ impl PeerClient {
         }
     }
 
-    /// Runs a call within `patience`.
+    /// Runs a call with a timeout.
     async fn with_timeout<T>(
         &self,
         action: RPCTypes,
@@ -416,7 +422,7 @@ impl PeerClient {
         async move { asking.await.map_err(|_| Status::cancelled("this node is stopping"))? }
     }
 
-    /// How many rows of a view the peer has already; an error where it has no room for the others.
+    /// How many rows of snapshot `id` the peer already has. Fails if it lacks the disk space for the rest.
     async fn query_staged_rows(&self, id: &str) -> RpcResult<u64> {
         let (mut client, store) = (self.client(), self.net.0.store.clone());
         // Where it is not known, the peer still looks before each batch.
@@ -572,7 +578,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     }
 }
 
-/// Feeds a snapshot into its stream; four batches wait at most. Stops when nobody receives.
+/// Feeds a snapshot into its stream, with at most four batches queued. Stops when the receiver is dropped.
 async fn stream_snapshot(
     head: proto::SnapshotHead,
     mut reading: SnapshotReader,

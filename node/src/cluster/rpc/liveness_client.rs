@@ -1,11 +1,15 @@
-//! Whose process is there: one open stream from every node to every voter, from the leader to all.
+//! Client side of the liveness streams, which detect a dead process faster than Raft's timers.
 //!
-//! A stream that breaks, and an address that then refuses a connection, mean that the process is gone: the
-//! kernel of a living host says so at once, where silence would have to be waited out. A host that is gone
-//! says nothing, so the timers of Raft stay as they are. When the leader is gone, its followers drop the
-//! lease they hold for it and ask for votes, one after the other.
+//! Every node keeps an `Attend` stream open to every voter, and the leader to all members. The streams also
+//! carry this process's introduction and the replies that decide its admission.
 //!
-//! Never: takes silence for absence, or asks for votes against a leader that spoke since the last turn.
+//! If a stream breaks and the peer's address then refuses connections, the peer's process is down: the kernel
+//! of a live host says so at once. When the leader is down, its followers drop its lease and start an
+//! election at once, with pre-vote and one after the other. A dead host sends nothing, so in that case Raft's
+//! timers decide.
+//!
+//! Invariant: silence is never taken as proof that a process is down. A follower does not ask for votes if
+//! the leader has sent a message since the follower's last turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -34,31 +38,34 @@ use crate::cluster::raft::wire;
 use crate::cluster::raft::{LogId, Raft, RaftPeer, Vote, end_of_log, with_raft_state};
 use crate::cluster::storage::db::{NodeDb, key};
 
-/// Between two dials after a stream broke; doubled up to [`SELDOM`]. A dying process may accept once more.
+/// First delay before redialling a broken stream; it doubles up to [`MAX_REDIAL_DELAY`]. A dying process may
+/// accept one more connection.
 const MIN_REDIAL_DELAY: Duration = Duration::from_millis(5);
-/// Between two dials of a node that stays away: how late it is seen again.
+/// Delay between dials of a node that stays down, and so the delay with which its return is noticed.
 const MAX_REDIAL_DELAY: Duration = REFUSAL_RETRY_INTERVAL;
 
-/// For others to say that they know this process.
+/// How long a start waits for the other members to admit this process.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
-/// For them to make up their mind where one of them sees it twice: 8 s on a LAN, more where each question has a long way.
+/// Additional wait if a member reports a duplicate. Resolving that takes 8 s on a LAN, and more with high
+/// latency.
 const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(30);
-/// For the entries that others have and this process lacks, where nobody leads who could bring them.
+/// How long to wait for missing entries while there is no leader to send them.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same where somebody leads: a snapshot takes its time, and where none ever arrives whole the devices are still read.
+/// The same with a leader. A snapshot takes time, but devices must still be read if none ever completes.
 const CATCH_UP_WITH_LEADER_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// Between two notes of what others acknowledged; a directory rolled back by less goes unnoticed.
+/// Interval at which the peers' acknowledged indexes are recorded. A rollback by less than this goes
+/// unnoticed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whoever was removed before the CA was changed cannot be told so: it trusts nobody who could.
+/// A node removed before a CA rotation cannot learn of its removal, because it trusts no remaining member.
 const UNKNOWN_CA_MESSAGE: &str = "it shows a certificate of a CA that this node does not know. If this node was removed from the \
     cluster, whose CA was changed since, let this machine join anew with an empty directory and a new token; else \
     something of another cluster has that node's address";
 
-/// Whose process is known to be gone, and since when.
+/// The nodes whose process is known to be down, and since when.
 pub(crate) type DownNodes = BTreeMap<NodeId, Instant>;
 
-/// What attending needs.
+/// The task that keeps the liveness streams open and starts fast elections.
 #[derive(Clone)]
 pub(crate) struct LivenessClient {
     pub(crate) me: u64,
@@ -72,7 +79,7 @@ pub(crate) struct LivenessClient {
     pub(crate) timing: RaftTiming,
 }
 
-/// What this process was when it started, and what others said of it since.
+/// The membership that this process knew at its start, and the other members' replies since.
 pub(crate) struct StartupState {
     /// Who votes, by this node's own log.
     pub(crate) voters: BTreeSet<u64>,
@@ -105,10 +112,11 @@ impl StartupState {
         Ok(StartupState { voters, others, at: clock::monotonic(), replies: answers, admission, newest, host })
     }
 
-    /// Waits until others know this process, but not for ever: without them it can only show what it has.
+    /// Waits for admission, up to a timeout. Without the other members the node can only show its local
+    /// state.
     ///
     /// # Errors
-    /// When they know it to be none of theirs.
+    /// When the members refuse this process.
     pub(crate) async fn wait_admitted(&self) -> Result<(), String> {
         let mut admission = self.admission.subscribe();
         for timeout in [ADMISSION_TIMEOUT, DUPLICATE_TIMEOUT] {
@@ -130,8 +138,8 @@ impl StartupState {
         Ok(())
     }
 
-    /// Waits until the tables in `store` have what other members had when they welcomed this process. Without quorum nobody
-    /// brings that, so it is not waited for long; nor for ever with one.
+    /// Waits until the tables in `store` have what the other members had when they admitted this process. The
+    /// timeout is short without a quorum, since no node can send the entries then, and long with one.
     pub(crate) async fn wait_caught_up(&self, store: &NodeDb, mut standing: watch::Receiver<RaftStatus>) {
         loop {
             let quorum = standing.borrow_and_update().quorum;
@@ -144,15 +152,15 @@ impl StartupState {
         }
     }
 
-    /// Log ids compare by their leaders first. So whoever applied an entry of a later leader lacks nothing of what they had:
-    /// the rest of that was never committed, and never will be.
+    /// Whether to keep waiting. Log ids compare by leader first, so a node that applied an entry of a later
+    /// leader lacks nothing: the rest of the earlier leader's entries was never committed, and never will be.
     fn must_wait(&self, applied: Option<LogId>, quorum: bool, now: Instant) -> bool {
         let timeout = if quorum { CATCH_UP_WITH_LEADER_TIMEOUT } else { CATCH_UP_TIMEOUT };
         let newest = *self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         now.saturating_duration_since(self.at) < timeout && applied < newest
     }
 
-    /// Waits until others have refused this process for good.
+    /// Waits until the other members refuse this process for good, and returns the reason.
     pub(crate) async fn wait_fenced(&self) -> String {
         let mut admission = self.admission.subscribe();
         loop {
@@ -207,7 +215,7 @@ impl LivenessClient {
         *self.startup.admission.borrow() == AdmissionState::Waiting
     }
 
-    /// Draws the conclusion from what others said of this process.
+    /// Updates the admission state from the replies so far.
     fn update_admission(&self) {
         let StartupState { voters, others, at, admission, .. } = &*self.startup;
         let conclusion = self.replies().decide(self.me, voters, others, *at, clock::monotonic());
@@ -225,7 +233,8 @@ impl LivenessClient {
         }
     }
 
-    /// Remembers what others acknowledged, by the leader's word or as the leader.
+    /// Records the peers' acknowledged indexes, from the leader's claim renewals or from this node's own
+    /// leadership.
     fn record_acked(&self) {
         let meta = self.store.view().ok().and_then(|view| rows::meta(&view).ok()).unwrap_or_default();
         let heard = meta.heard.into_iter().map(|heard| (heard.node, heard.acked));
@@ -236,7 +245,7 @@ impl LivenessClient {
         }
     }
 
-    /// All voters; for the leader, all members.
+    /// The nodes to keep a stream to: all voters, or all members if this node leads.
     fn stream_targets(&self, now: &RaftStatus) -> BTreeSet<u64> {
         let mut wanted: BTreeSet<u64> = now.voters.iter().map(|id| id.0).collect();
         if now.role == RaftRole::Leader {
@@ -271,7 +280,7 @@ impl LivenessClient {
         }
     }
 
-    /// Where a node is that the tables do not have.
+    /// The address of a node that the tables do not have.
     fn fallback_peer(&self, node: u64) -> Option<RaftPeer> {
         let host = self.startup.host.iter().find(|host| host.id == node);
         let host =
@@ -279,7 +288,7 @@ impl LivenessClient {
         known_peer(&self.raft, node).or(host).or_else(|| self.incarnations.connected_peers().remove(&node))
     }
 
-    /// Keeps a stream to one node, for as long as it is wanted.
+    /// Keeps a stream open to one node, until aborted.
     async fn maintain_stream(self, node: u64) {
         let (mut pause, mut strange) = (MIN_REDIAL_DELAY, false);
         loop {
@@ -311,7 +320,7 @@ impl LivenessClient {
         }
     }
 
-    /// Takes in what a node says of this process; false where that does not count.
+    /// Handles a peer's reply to this process's introduction. Returns false if the reply does not count.
     fn handle_reply(&self, node: u64, reply: &AttendReply) -> bool {
         // Of a later version.
         let Ok(verdict) = Verdict::try_from(reply.verdict) else { return true };

@@ -1,4 +1,9 @@
-//! The other end of [`super::presence`]: a process introduces itself, is judged, and has a stream for as long as both live.
+//! Server side of the liveness stream (the `Attend` RPC); `liveness_client` is the other end.
+//!
+//! A peer's process introduces itself, and this node checks that against its incarnation table. An admitted
+//! peer keeps the stream for as long as both processes run. The stream carries the addresses of members that
+//! moved and, from a leader, the current voters. It ends when this node stops or the peer is removed, with a
+//! last message that says so, or when the peer's certificate is no longer trusted.
 
 use std::time::Duration;
 
@@ -18,11 +23,11 @@ use crate::cluster::raft::status::RaftStatus;
 use crate::cluster::raft::wire;
 use crate::cluster::raft::{last_entry, run_blocking};
 
-/// Between two looks whether a node that attends is still a member: one row of the tables each.
+/// Interval between checks that a connected peer is still a member. Each reads one row.
 const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl RaftService {
-    /// Judges what `node` says of itself; gives what it is told from now on.
+    /// Checks the introduction of `node` and returns the stream of replies to it.
     pub(crate) async fn accept_liveness_stream(
         &self,
         node: u64,
@@ -87,8 +92,9 @@ fn verdict_reply(verdict: Verdict) -> Result<AttendReply, Status> {
     Ok(AttendReply { verdict: verdict.into(), ..AttendReply::default() })
 }
 
-/// Keeps a stream open until this process stops, or the other is gone or no member any more, or `counts` says that what
-/// it showed does not count any more: it comes back with something that does. `last` is the end of the log here.
+/// Keeps a stream open until this process stops, the peer disconnects or is removed, or `counts` finds that
+/// its certificate is no longer accepted. In that case the peer reconnects with a valid one. `last` is the
+/// end of the local log.
 async fn keep_stream_open(
     _place: Option<AdmittedStreamGuard>,
     (node, last): (u64, LogId),

@@ -1,4 +1,7 @@
-//! Who is a member, and where members are while the tables name another place.
+//! Member lookups for RPC: whether a node was removed, and the current address of members that moved.
+//!
+//! The tables learn a new address only once there is a quorum, which may need the very member that moved.
+//! Until then its address is kept in memory.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -10,13 +13,13 @@ use tonic::Status;
 use crate::cluster::raft::wire;
 use crate::cluster::storage::db::{NodeDb, key};
 
-/// Who is a member, by this node's tables.
+/// Membership according to this node's tables.
 #[derive(Clone)]
 pub(crate) struct MemberTable(pub(crate) NodeDb);
 
 impl MemberTable {
-    /// A node's id is the index of the entry that admitted it. So one that our tables lack although
-    /// they are past that entry was removed; one they have not reached yet is simply new.
+    /// Whether `node` was removed. A node's id is the index of its join entry. So a node missing from tables
+    /// that are past that entry was removed, and one whose entry they have not reached is new.
     pub(crate) fn is_removed(&self, node: u64) -> Result<bool, Status> {
         let view = self.0.view().map_err(unavailable)?;
         if view.get(Table::Members, &node.to_be_bytes()).map_err(unavailable)?.is_some() {
@@ -34,7 +37,7 @@ pub(crate) fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
-/// Where members are that moved. The tables only learn it once there is a quorum, which may need these very members.
+/// Addresses of members that moved. The tables learn them only with a quorum, which may need these members.
 #[derive(Default)]
 pub(crate) struct AddressOverrides(Mutex<HashMap<u64, AddressOverride>>);
 
@@ -47,7 +50,8 @@ struct AddressOverride {
 }
 
 impl AddressOverrides {
-    /// Notes where a member is by its `own` or another's word; `row` is what the tables say.
+    /// Records a member's address, as reported by the member itself (`own`) or by another. `row` is its row
+    /// in the tables.
     pub(crate) fn record(&self, row: &Member, now: &str, own: bool) {
         let mut moved = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !own && moved.get(&row.id).is_some_and(|known| known.own) {
@@ -61,7 +65,7 @@ impl AddressOverrides {
         }
     }
 
-    /// The member at the address that it said last.
+    /// The member's row with its last reported address.
     pub(crate) fn resolve(&self, row: Member) -> Member {
         let moved = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match moved.get(&row.id) {
@@ -70,7 +74,7 @@ impl AddressOverrides {
         }
     }
 
-    /// Who said to be elsewhere, and where.
+    /// The members that themselves reported another address, with that address.
     pub(crate) fn self_reported(&self) -> HashMap<u64, String> {
         let moved = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         moved.iter().filter(|(_, place)| place.own).map(|(node, place)| (*node, place.now.clone())).collect()

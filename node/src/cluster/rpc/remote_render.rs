@@ -1,6 +1,10 @@
-//! What one node does for another beside Raft: showing a device's page in its browser (`Show`).
+//! Transport for remote page rendering (the `Show` RPC): one member renders a device's web page in its
+//! browser for another.
 //!
-//! This room only carries question and answer between members; who asks whom, and what may be shown, is decided above.
+//! This runs beside Raft and writes nothing to the log. The module only carries request and reply between
+//! members. `collector::remote_render` decides which node is asked and which pages may be rendered.
+//!
+//! The queue of incoming requests is bounded. When it is full, a request is refused at once.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -10,13 +14,13 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
-/// Pages that wait for this node's browser; of those that come when there are so many, the asker is told at once.
+/// Requests that may wait for this node's browser. Further ones are refused at once.
 const MAX_QUEUED_RENDERS: usize = 8;
 
-/// What a page takes at the most: two minutes until its turn, the browser's start, and a quarter of a minute of its own.
+/// Timeout for one page: two minutes in the queue, the browser's start, and 15 s for the page itself.
 pub(crate) const RENDER_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// A page that another node wants shown.
+/// Another node's request to render a page.
 #[derive(Debug)]
 pub(crate) struct PeerRenderRequest {
     /// Which, as the other node says it.
@@ -25,7 +29,7 @@ pub(crate) struct PeerRenderRequest {
     pub(crate) reply: oneshot::Sender<proto::ShowReply>,
 }
 
-/// Where questions of other nodes wait, and who takes them.
+/// The queue of other nodes' render requests.
 pub(crate) struct PeerRenderQueue {
     sender: mpsc::Sender<PeerRenderRequest>,
     queue: Mutex<Option<mpsc::Receiver<PeerRenderRequest>>>,
@@ -37,23 +41,23 @@ impl PeerRenderQueue {
         PeerRenderQueue { sender: enter, queue: Mutex::new(Some(queue)) }
     }
 
-    /// For the one who serves them.
+    /// Hands the receiving end to the task that renders. `None` after the first call.
     pub(crate) fn take_receiver(&self) -> Option<mpsc::Receiver<PeerRenderRequest>> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Where another node's questions enter.
+    /// The sending end, for the RPC server.
     pub(crate) fn handle(&self) -> PeerRenderHandle {
         PeerRenderHandle(self.sender.clone())
     }
 }
 
-/// Takes questions of other nodes.
+/// Puts other nodes' render requests into the queue.
 #[derive(Clone)]
 pub(crate) struct PeerRenderHandle(mpsc::Sender<PeerRenderRequest>);
 
 impl PeerRenderHandle {
-    /// Waits for the page. Whoever drops this gives it up, and so does the browser.
+    /// Queues the request and waits for the page. Dropping the future cancels the rendering.
     pub(crate) async fn render(&self, page: proto::ShowRequest) -> Result<proto::ShowReply, Status> {
         let (reply, shown) = oneshot::channel();
         let nobody = || Status::unavailable("this node shows no pages");

@@ -1,7 +1,13 @@
-//! The listener between nodes: Raft's service for members, the door alone for those who show no certificate.
+//! gRPC server for connections between nodes.
 //!
-//! Every message of Raft's service is admitted before Raft sees it: the right cluster, meant for this
-//! node in this incarnation, from the node that the certificate names, which is still a member.
+//! A connection with a client certificate reaches [`RaftService`]. One without reaches only the join service
+//! (`Door`), with one small request at a time. At most [`MAX_UNAUTHENTICATED_CONNECTIONS`] of those are open,
+//! and a new one evicts the oldest.
+//!
+//! Invariant: the sender of every request is checked before Raft sees it. The request must be for this
+//! cluster, this node and this incarnation, and come from the node that the certificate names, which must
+//! still be a member. To propose, request a leadership transfer or fetch a cluster key, the sender must also
+//! present the public key in its member row, not just any certificate of the CA.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -44,23 +50,23 @@ use crate::cluster::storage::db::NodeDb;
 use crate::cluster::storage::disk_space::SnapshotSpaceCheck;
 use crate::tls::{self, Acceptor, TrustStore};
 
-/// Connections that have shown no certificate, or not yet: of a hostile one TLS, one question and [`DOOR_WINDOW`] take
-/// 150 KiB, so 38 MiB altogether. A newcomer takes the place of the oldest.
+/// Connections that have not presented a certificate, or not yet. For a hostile one, TLS, one request and
+/// [`JOIN_WINDOW_BYTES`] take 150 KiB, so 38 MiB in total. At the limit, a new connection evicts the oldest.
 pub(crate) const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 256;
-/// Connections that have: at most seven a member, so that 1,000 members fit.
+/// Authenticated connections. A member has at most seven, so 1,000 members fit.
 const MAX_MEMBER_CONNECTIONS: usize = 8192;
-/// What a stranger may send before it is read.
+/// HTTP/2 window of an unauthenticated connection: what the client may send before it is read.
 const JOIN_WINDOW_BYTES: u32 = 64 << 10;
-/// Requests under way on one connection: a member has its log, its pulse, its proposals and pages on one each.
+/// Concurrent requests on one connection. A member has one each for log, heartbeats, proposals and rendering.
 const MAX_CONCURRENT_STREAMS: u32 = 256;
-/// What a node that wants to join says: two certificate requests and some names.
+/// Size limit of a join request, which holds two certificate requests and some names.
 const MAX_JOIN_REQUEST_BYTES: usize = 16 << 10;
-/// Nobody may hold a handshake longer.
+/// Timeout for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A snapshot stream that brings nothing for this long is given up, and its place is free.
+/// A snapshot stream that is idle for this long is dropped, so that another can start.
 const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// When the leader last spoke to us; what a follower knows of the quorum.
+/// The time of the last message from the leader, which is all that a follower knows of the quorum.
 #[derive(Clone, Default)]
 pub(crate) struct LeaderContact(Arc<Mutex<Option<(Instant, u64)>>>);
 
@@ -69,12 +75,12 @@ impl LeaderContact {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((clock::monotonic(), from));
     }
 
-    /// When, if ever.
+    /// The time of the last message, if any.
     pub(crate) fn last_time(&self) -> Option<Instant> {
         self.last_time_and_sender().map(|(at, _)| at)
     }
 
-    /// When and by whom, if ever.
+    /// The time and sender of the last message, if any.
     pub(crate) fn last_time_and_sender(&self) -> Option<(Instant, u64)> {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -85,7 +91,7 @@ impl LeaderContact {
     }
 }
 
-/// Answers members.
+/// Handles the RPCs of authenticated members.
 pub(crate) struct RaftService {
     pub(crate) me: u64,
     pub(crate) cluster_id: Bytes,
@@ -102,9 +108,9 @@ pub(crate) struct RaftService {
     pub(crate) leaving: watch::Receiver<bool>,
     /// Whether this process may take part itself.
     pub(crate) admission: watch::Sender<AdmissionState>,
-    /// Who others are.
+    /// The last known state of each peer.
     pub(crate) incarnations: IncarnationTable,
-    /// Where pages that they want shown are taken.
+    /// Takes the peers' render requests.
     pub(crate) render_queue: PeerRenderHandle,
     /// The pace that the leader sets, and what is measured here.
     pub(crate) timing: RaftTiming,
@@ -120,7 +126,7 @@ fn missing_field(what: &str) -> Status {
     Status::invalid_argument(format!("the request lacks {what}"))
 }
 
-/// Whether the certificate shown is for the public key that the member is known by.
+/// Whether the presented certificate has the public key in the member's row.
 pub(crate) fn presents_known_key(certificates: &[CertificateDer<'_>], member: &Member) -> bool {
     let shown = certificates.first().and_then(|leaf| tls::parse_cert(leaf)).map(|(said, _)| said.public_key);
     let same = |der: &[u8]| tls::parse_cert(der).map(|(said, _)| said.public_key) == shown;
@@ -128,7 +134,7 @@ pub(crate) fn presents_known_key(certificates: &[CertificateDer<'_>], member: &M
 }
 
 impl RaftService {
-    /// Lets through who may speak, else says why not.
+    /// Accepts a request from a current member, and refuses any other with the reason.
     fn authorize<T>(&self, request: &Request<T>, envelope: Option<&proto::Envelope>) -> Result<(), Status> {
         let from = self.authenticate(request, envelope)?;
         if self.member_table.is_removed(from)? {
@@ -137,7 +143,7 @@ impl RaftService {
         Ok(())
     }
 
-    /// Who speaks, member or not.
+    /// Authenticates the sender and returns its node id, whether or not it is still a member.
     fn authenticate<T>(
         &self,
         request: &Request<T>,
@@ -152,8 +158,8 @@ impl RaftService {
         self.check_envelope(&uri, envelope)
     }
 
-    /// As [`Members::admit`], and it shows the public key that the others know it by: with the CA's key alone nobody can
-    /// say that he is another member.
+    /// Like [`RaftService::authorize`], and the sender must present the public key in its member row. So the
+    /// CA's key alone is not enough to impersonate a member.
     fn authorize_by_key<T>(
         &self,
         request: &Request<T>,
@@ -172,7 +178,8 @@ impl RaftService {
         Ok(member)
     }
 
-    /// A generation of the cluster key that the tables name: who was removed before it was begun is no member there.
+    /// Returns a generation of the cluster key, but only one that the local tables name. Such tables also
+    /// hold every removal that preceded that generation.
     fn cluster_key_for(&self, member: &Member, generation: u64) -> Result<proto::ClusterKeyReply, Status> {
         if member.certificate_der.is_empty() {
             return Err(Status::unavailable("your certificate is not known here yet"));
@@ -186,7 +193,8 @@ impl RaftService {
         }
     }
 
-    /// As [`Members::admit`], for what changes Raft's state: not before this process may take part.
+    /// Like [`RaftService::authorize`], for requests that change Raft's state. This process must itself be
+    /// admitted.
     fn authorize_for_raft<T>(
         &self,
         request: &Request<T>,
@@ -450,8 +458,9 @@ fn vote_reply(reply: &openraft::raft::VoteResponse<TypeConfig>) -> proto::VoteRe
     }
 }
 
-/// Serves until told to stop: Raft's service those who show a certificate, the door whoever shows none. So a stranger asks one
-/// thing at a time, and cannot fill this node's memory with large messages.
+/// Serves until `stop` fires: the Raft service to clients with a certificate, the join service to those
+/// without. So an unauthenticated client has one request at a time and cannot fill this node's memory with
+/// large messages.
 pub(crate) async fn serve(
     entrance: LimitedListener,
     acceptor: Acceptor,
@@ -491,7 +500,7 @@ pub(crate) async fn serve(
 
 type ConnectionSender = mpsc::Sender<std::io::Result<TlsStream<LimitedStream>>>;
 
-/// Shakes hands with whoever comes, and tells members from strangers.
+/// Accepts connections, performs the TLS handshake, and routes each by whether it presented a certificate.
 async fn accept(
     mut entrance: LimitedListener,
     acceptor: Acceptor,

@@ -1,13 +1,15 @@
-//! A backup: the tables of one moment in a file, and a new cluster of one node from it.
+//! Backup files: a consistent copy of the tables, and its restore as a new one-node cluster.
 //!
 //! ```text
 //! "quire backup 1\n"  then, compressed with zstd, length-delimited `BackupPart`s: head, rows..., end
 //! ```
 //!
-//! Secrets in the rows are sealed with the cluster key. That key is in the head: sealed by a passphrase, or in clear,
-//! and then the file is as secret as a node's data directory.
+//! The rows are the same stream as in a snapshot. Secrets in them are sealed with the cluster key. That key
+//! is in the head, either sealed with a passphrase or in clear. In the second case the file is as secret as a
+//! node's data directory.
 //!
-//! Never: leaves half a backup under the name of a whole one, or restores rows whose end it has not seen.
+//! Invariant: a partial backup never passes for a complete one. Restored rows take effect only after the end
+//! part has been read and its digest matches.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -42,7 +44,7 @@ use crate::cluster::{LocalNode, OpenError, StartOptions};
 use crate::tls::ClusterCa;
 
 const MAGIC: &[u8] = b"quire backup 1\n";
-/// The largest part: a batch of rows is 1 MiB and one row, of at most a proposal's 4 MiB.
+/// Size limit of a part. It must hold a batch of rows plus one row of up to 4 MiB, the size of a proposal.
 const MAX_PART_BYTES: usize = 8 << 20;
 /// zstd's default: rows shrink to a quarter at some 200 MB/s.
 const ZSTD_LEVEL: i32 = 3;
@@ -128,7 +130,7 @@ pub(crate) fn write(
     out.finish()?.flush()
 }
 
-/// A backup being read; its head was.
+/// An open backup file whose head has been read.
 struct BackupReader {
     head: BackupHead,
     parts: BufReader<zstd::Decoder<'static, BufReader<File>>>,
@@ -160,7 +162,7 @@ impl BackupReader {
         ClusterKeys::from_bytes(&bytes).ok_or_else(|| invalid_data("it holds no cluster key"))
     }
 
-    /// Brings all rows into the tables of `store`, which become those in force.
+    /// Writes all rows to the inactive state family of `store` and makes it the active one.
     fn load_into(mut self, store: &NodeDb, me: &LocalNode, base: u64) -> io::Result<()> {
         let mut staging = SnapshotStaging::begin(store, &IncomingSnapshot::default(), "")?;
         let staged = loop {
@@ -272,7 +274,7 @@ pub(crate) async fn restore(
     Ok(name)
 }
 
-/// The cluster's CAs and the one that signs, from its tables.
+/// The cluster's trust roots and its signing CA, from the tables.
 fn load_cas(store: &NodeDb, keys: &ClusterKeys) -> io::Result<(TrustRoots, ClusterCa)> {
     let view = store.view()?;
     let (meta, row) =

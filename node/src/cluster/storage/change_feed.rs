@@ -1,7 +1,11 @@
-//! What applied entries changed, for whoever would otherwise look through whole tables again and again.
+//! Change feed: the keys of the rows that applied entries wrote.
 //!
-//! Only keys: whoever follows reads the rows that matter to it from a view taken afterwards, and so sees at least that
-//! change. Those who fall too far behind, and everybody after a snapshot, are told to look at everything.
+//! Invariant: no task scans a large table to find out what changed. The state machine publishes the changed
+//! keys in a bounded buffer. A subscriber then takes a view and reads the rows that it needs, so it sees at
+//! least that change. A subscriber rescans everything only at its start, after a snapshot was installed, or
+//! when it has fallen too far behind.
+//!
+//! The feed also records the error that stopped the state machine or one of the node's tasks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,11 +15,12 @@ use bytes::Bytes;
 use quire_coordinator::store::tables::Table;
 use tokio::sync::watch;
 
-/// Keys kept until all followers have seen them, mostly within a second: at about 100 octets each 6.5 MB, and more than a
-/// second's worth of 50,000 devices a second. At the bound the oldest go, and who had not seen them looks at everything.
+/// Keys are buffered until all subscribers have taken them, usually within a second. At about 100 bytes each
+/// this is 6.5 MB, and more than one second at 50,000 devices a second. At the limit the oldest are dropped,
+/// and subscribers that missed them rescan everything.
 const MAX_BUFFERED_KEYS: usize = 65_536;
 
-/// Tables whose keys are kept, because somebody follows them. Of all others one learns only that something was applied.
+/// Tables whose changed keys are published. For the others, subscribers learn only that an entry was applied.
 const TRACKED_TABLES: [Table; 7] = [
     Table::Units,
     Table::Devices,
@@ -26,10 +31,10 @@ const TRACKED_TABLES: [Table; 7] = [
     Table::Audit,
 ];
 
-/// A row that was put or removed.
+/// Table and key of a row that was written or deleted.
 pub type ChangedRow = (Table, Bytes);
 
-/// What changed since the last look.
+/// The changes since a subscriber's last call of `take`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangeSet {
     /// More than is known: look at everything. `rows` is then empty.
@@ -38,13 +43,13 @@ pub struct ChangeSet {
     pub rows: Vec<ChangedRow>,
 }
 
-/// Where the state machine tells of changes; clones share it.
+/// The publishing side, used by the state machine. Clones share it.
 #[derive(Clone)]
 pub struct ChangeFeed {
     ring: Arc<Mutex<Ring>>,
-    /// Counts what was told.
+    /// Counts the published batches.
     published: watch::Sender<u64>,
-    /// Counts the batches that changed measured ways.
+    /// Counts the batches that changed the `Reach` table.
     reach_version: Arc<AtomicU64>,
     /// Why there will be no more changes.
     fatal_error: Arc<OnceLock<String>>,
@@ -99,22 +104,23 @@ impl ChangeFeed {
         self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// True for the keys that [`Feed::tell`] wants.
+    /// Whether [`ChangeFeed::publish`] takes the keys of this table.
     pub fn is_tracked(table: Table) -> bool {
         TRACKED_TABLES.contains(&table)
     }
 
-    /// Measured ways have changed, in a batch that readers see by now: nobody wants their keys, only that it is so.
+    /// Signals that a batch, visible to readers by now, changed the `Reach` table. Its keys are not
+    /// published.
     pub(crate) fn bump_reach_version(&self) {
         self.reach_version.fetch_add(1, Ordering::Release);
     }
 
-    /// Another number whenever measured ways may be others. Take a view afterwards, not before.
+    /// A number that changes whenever the `Reach` table may have changed. Take the view after this call.
     pub(crate) fn reach_version(&self) -> u64 {
         self.reach_version.load(Ordering::Acquire)
     }
 
-    /// Tells of a batch that readers see by now.
+    /// Publishes the keys of a batch that is visible to readers by now.
     pub fn publish(&self, touched: Vec<ChangedRow>) {
         {
             let mut ring = self.ring();
@@ -124,7 +130,7 @@ impl ChangeFeed {
         self.published.send_modify(|count| *count += 1);
     }
 
-    /// Tells that everything may be another: a snapshot was installed.
+    /// Makes all subscribers rescan everything, because a snapshot was installed.
     pub fn publish_reset(&self) {
         {
             let mut ring = self.ring();
@@ -136,17 +142,18 @@ impl ChangeFeed {
         self.published.send_modify(|count| *count += 1);
     }
 
-    /// Tells why this node cannot go on; the first word counts. Raft may only find that nobody applies any more.
+    /// Records why this node must stop; the first error is kept. Raft may notice only that entries are no
+    /// longer applied.
     pub(crate) fn set_fatal_error(&self, why: &impl ToString) {
         let _ = self.fatal_error.set(why.to_string());
     }
 
-    /// Why this node cannot go on, if so.
+    /// Why this node must stop, if it must.
     pub(crate) fn fatal_error(&self) -> Option<&str> {
         self.fatal_error.get().map(String::as_str)
     }
 
-    /// One that has seen nothing yet.
+    /// A new subscriber that has seen nothing yet.
     pub fn subscribe(&self) -> ChangeSubscriber {
         let told = self.published.subscribe();
         let mut ring = self.ring();
@@ -155,7 +162,7 @@ impl ChangeFeed {
     }
 }
 
-/// One follower. The first look is at everything.
+/// One subscriber. Its first `take` asks for a full scan.
 pub struct ChangeSubscriber {
     feed: ChangeFeed,
     told: watch::Receiver<u64>,
@@ -176,15 +183,15 @@ impl Drop for ChangeSubscriber {
 }
 
 impl ChangeSubscriber {
-    /// Waits until something was applied since the last [`Changes::take`]; at once if something was. May be dropped
-    /// and called again: nothing is lost.
+    /// Waits until an entry was applied since the last [`ChangeSubscriber::take`], and returns at once if one
+    /// was. Cancel safe.
     pub async fn changed(&self) {
         let mut told = self.told.clone();
         // The sender lives in this very struct.
         let _ = told.changed().await;
     }
 
-    /// Another number whenever measured ways may be others, whose keys nobody keeps.
+    /// A number that changes whenever the `Reach` table may have changed. Its keys are not published.
     pub(crate) fn reach_version(&self) -> u64 {
         self.feed.reach_version()
     }

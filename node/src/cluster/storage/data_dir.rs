@@ -1,8 +1,8 @@
-//! The data directory: who this node is, its keys, its lock.
+//! The data directory: `node.json`, the key and certificate files, and the lock.
 //!
-//! `node.json` is written last and renamed into place: a directory without it holds no node. It names
-//! the SHA-256 of itself and of every other file, so damage is found and named before anything runs.
-//! Files are 0600, the directory 0700.
+//! `node.json` is written last and renamed into place, so a directory without it holds no node. It contains
+//! the SHA-256 of itself and of each key and certificate file, so a damaged file is found and named before
+//! anything runs. Files have mode 0600, the directory 0700.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -29,7 +29,7 @@ pub(crate) const DB: &str = "db";
 const UNFINISHED: &str = "unfinished";
 const FORMAT: u32 = 1;
 
-/// What `node.json` says.
+/// The contents of `node.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeMetadata {
     pub(crate) format: u32,
@@ -65,9 +65,9 @@ fn sha256(bytes: &[u8]) -> String {
     HEXLOWER.encode(&crate::tls::pin(bytes))
 }
 
-/// Takes from everybody else what an existing directory of a node lets them do: RocksDB makes its files as the process'
-/// mask says, and the control socket is there for a moment before it is restricted. A directory that holds other things
-/// is somebody else's to close.
+/// Removes other users' access to an existing data directory. RocksDB creates its files with the process's
+/// umask, and the control socket exists for a moment before it is restricted. A directory with unrelated
+/// content is left alone.
 fn restrict_permissions(path: &Path) {
     let Ok(meta) = fs::metadata(path) else { return };
     let mode = meta.permissions().mode();
@@ -117,7 +117,7 @@ impl DataDir {
         self.path.join(DB)
     }
 
-    /// Refuses a directory that holds a node, clears what an unfinished first start left.
+    /// Refuses a directory that holds a node, and removes the remains of an unfinished first start.
     pub(crate) fn prepare_for_new_node(&self) -> Result<(), OpenError> {
         if self.path.join(NODE_JSON).exists() {
             return Err(OpenError::Occupied(self.path.clone()));
@@ -138,8 +138,9 @@ impl DataDir {
         write_file_atomically(&self.path, UNFINISHED, b"").map_err(failed)
     }
 
-    /// Writes the files and the card that names them, so that a crash leaves all of the old ones or all of the new ones:
-    /// each is whole beside its place before the card is written, and a later start puts there what is named.
+    /// Writes the files and `node.json`, so that a crash leaves either all old or all new files. Each file is
+    /// complete under a temporary name before `node.json` is written, and a later start renames those that
+    /// `node.json` lists.
     pub(crate) fn write_atomically(
         &self,
         card: &mut NodeMetadata,
@@ -166,12 +167,13 @@ impl DataDir {
         }
     }
 
-    /// Reads and checks the card.
+    /// Reads and verifies `node.json`.
     pub(crate) fn read_metadata(&self) -> Result<NodeMetadata, OpenError> {
         read_metadata(&self.path)
     }
 
-    /// Reads a file that the card names and checks it; puts it in its place where a crash left it beside.
+    /// Reads and verifies a file listed in `node.json`. Renames it if a crash left it under its temporary
+    /// name.
     pub(crate) fn read_file(&self, card: &NodeMetadata, name: &str) -> Result<Zeroizing<Vec<u8>>, OpenError> {
         let bytes = read_file(&self.path, card, name)?;
         if fs::read(self.path.join(name)).ok().as_deref() != Some(bytes.as_slice()) {
@@ -182,7 +184,7 @@ impl DataDir {
     }
 }
 
-/// Where a file is until it is whole.
+/// The path of a file until it is complete.
 fn temp_path(path: &Path, name: &str) -> PathBuf {
     path.join(format!(".{name}.new"))
 }
@@ -205,7 +207,7 @@ fn rename_into_place(path: &Path, name: &str) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Reads and checks the card of a directory, locked or not.
+/// Reads and verifies the `node.json` of a directory, locked or not.
 pub(crate) fn read_metadata(path: &Path) -> Result<NodeMetadata, OpenError> {
     let file = path.join(NODE_JSON);
     let damaged = |reason: String| OpenError::Damaged { file: file.clone(), reason };
@@ -227,7 +229,7 @@ pub(crate) fn read_metadata(path: &Path) -> Result<NodeMetadata, OpenError> {
     Ok(stored.node)
 }
 
-/// Reads a file that the card names and checks it.
+/// Reads and verifies a file listed in `node.json`.
 pub(crate) fn read_file(
     path: &Path,
     card: &NodeMetadata,
@@ -247,7 +249,7 @@ pub(crate) fn read_file(
     }
 }
 
-/// 16 octets from hex.
+/// Decodes 16 bytes from hex.
 pub(crate) fn decode_hex16(text: &str) -> Option<[u8; 16]> {
     HEXLOWER.decode(text.as_bytes()).ok()?.try_into().ok()
 }

@@ -1,13 +1,15 @@
-//! The node's one RocksDB: column families for Raft's own marks, the log, the state tables and the spool.
+//! The node's RocksDB database, with column families for Raft metadata, the log, the state tables and the
+//! spool.
 //!
-//! All families share one write-ahead log, so a crash loses a suffix of everything together: a purge
-//! never survives the state that made it allowed. The state lives in one of two families; which one is
-//! a row of `meta`, so installing a snapshot is a single write.
+//! All families share one write-ahead log, so a crash loses the same suffix of all of them: a log purge never
+//! survives without the state that allowed it. The tables are in one of two state families. A key in `meta`
+//! says which is active, so installing a snapshot is a single write.
 //!
-//! That log counts up to its first damage (RocksDB's default), because a power cut leaves holes anywhere in what was not
-//! synced. Whoever lost more than that is refused by the other members ([`super::register`]).
+//! The write-ahead log is replayed up to its first damage (RocksDB's default), because a power cut can leave
+//! holes anywhere in unsynced data. A node that lost more than that is refused by the other members
+//! (`admission::incarnations`).
 //!
-//! What it must never do: write a state row outside the batch that also moves `applied`.
+//! Invariant: rows of the active tables are written only in the batch that also advances `applied`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -50,7 +52,7 @@ pub(crate) mod key {
     pub(crate) const HOST: &[u8] = b"host";
 }
 
-/// What RocksDB said; the node can only stop and report it.
+/// A RocksDB error. The node can only stop and report it.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}: {reason}")]
 pub(crate) struct NodeDbError {
@@ -70,26 +72,27 @@ impl From<NodeDbError> for std::io::Error {
     }
 }
 
-/// All families' memtables together: at one of them a family is flushed.
+/// Limit for the memtables of all families together. Reaching it flushes a family.
 const TOTAL_MEMTABLE_BYTES: usize = 16 << 20;
-/// One family's: a flush makes a file of about half of it.
+/// Limit for one family's memtable. A flush writes a file of about half this size.
 const MEMTABLE_BYTES: usize = 16 << 20;
-/// Of a memtable, for its filter: 160 KB each, some 40 bits a row at 500 octets.
+/// Share of a memtable used for its Bloom filter: 160 KB, about 40 bits for each row of 500 bytes.
 const MEMTABLE_BLOOM_RATIO: f64 = 0.01;
-/// New files of a state family that are compacted together, each of 8 MB and less.
+/// Level-0 files of a state family that are compacted together, each of up to 8 MB.
 const L0_COMPACTION_TRIGGER: i32 = 12;
-/// What the rows of a file have in common is written once: a dictionary of so many octets, made of so many. A file of
-/// devices' rows has 30 % less than without one, in the same time at the first of zstd's levels.
+/// Size of a file's zstd dictionary, and of the sample that it is trained on. With it a file of device rows
+/// is 30 % smaller, in the same time at zstd level 1.
 const DICTIONARY_BYTES: i32 = 16 << 10;
 const DICTIONARY_TRAINING_BYTES: i32 = 100 * DICTIONARY_BYTES;
-/// A state family's files at most.
+/// Target size of a state family's files.
 const STATE_FILE_BYTES: u64 = 16 << 20;
 /// Of a file, held in memory until its dictionary is there. Held whole, files left some 14 MB of holes in the heap behind, and
 /// drove all else out of the cache, which is charged with them.
 const DICTIONARY_BUFFER: &str = "{max_dict_buffer_bytes=4194304}";
-/// Blocks of all families. Reads go round the whole fleet, so a cache that is smaller than it hits rarely whatever its size:
-/// 64 MB were no faster at 100,000 devices. Indices and filters stand beside it, some 2 octets a row, 20 MB for the rows of
-/// a million devices: in it they would drive each other out, and a filter is read whole.
+/// Block cache of all families. Reads cycle through the whole fleet, so any cache smaller than the fleet
+/// rarely hits: 64 MB was no faster at 100,000 devices. Indexes and filters stay outside it, at about 2 bytes
+/// a row, or 20 MB for the rows of a million devices. Inside they would evict each other, and a filter is
+/// read whole.
 const BLOCK_CACHE_BYTES: usize = 8 << 20;
 /// Bounds the replay at a start, and the disk that it takes.
 const MAX_WAL_BYTES: u64 = 96 << 20;
@@ -171,7 +174,7 @@ impl NodeDb {
         &self.db
     }
 
-    /// Of a name that [`Store::open`] opened.
+    /// The handle of a column family that [`NodeDb::open`] opened.
     pub(crate) fn family(&self, name: &'static str) -> Result<&ColumnFamily, NodeDbError> {
         family(&self.db, name)
     }
@@ -193,7 +196,7 @@ impl NodeDb {
         Ok(())
     }
 
-    /// Counts this start of the directory; on disk before anybody hears of it.
+    /// Increments the directory's start count and syncs it, before any peer learns the new value.
     pub(crate) fn increment_start_count(&self) -> Result<u64, NodeDbError> {
         let before = self.meta(key::BOOT)?.and_then(|bytes| bytes.try_into().ok());
         let now = before.map_or(0, u64::from_be_bytes) + 1;
@@ -220,7 +223,7 @@ impl NodeDb {
         self.db.flush_wal(true).map_err(|reason| NodeDbError::new("sync the write-ahead log", reason))
     }
 
-    /// Octets of the tables' files, and of those among them that hold readings alone.
+    /// Bytes in the files of the active tables, and in those among them that hold only readings.
     pub(crate) fn table_sizes(&self) -> Result<(u64, u64), NodeDbError> {
         let family = STATE[self.active_family()?];
         let files = self.db.live_files().map_err(|reason| NodeDbError::new("measure the tables", reason))?;
@@ -244,14 +247,14 @@ impl NodeDb {
         Ok(())
     }
 
-    /// As [`Store::compact`], of all that is in the state family that is not in force.
+    /// Like [`NodeDb::compact`], for the whole inactive state family.
     pub(crate) fn compact_inactive(&self) -> Result<(), NodeDbError> {
         let family = self.family(STATE[1 - self.active_family()?])?;
         self.db.compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
         Ok(())
     }
 
-    /// The state family in force: 0 or 1.
+    /// The active state family: 0 or 1.
     pub(crate) fn active_family(&self) -> Result<usize, NodeDbError> {
         Ok(active_of(self.meta(key::ACTIVE)?.as_deref()))
     }
@@ -290,7 +293,8 @@ self_cell::self_cell!(
     }
 );
 
-/// The tables and marks at one moment. Keep it short: it holds back the space of whatever changes after.
+/// A consistent read-only view of tables and metadata. Drop it soon: it holds the disk space of everything
+/// that changes after it.
 #[derive(Clone)]
 pub struct DbView {
     snapshot: Arc<OwnedSnapshot>,
@@ -312,8 +316,8 @@ impl DbView {
         })
     }
 
-    /// Raw state rows from `from` (included) in key order: the stored form, for snapshots. Stops after
-    /// `limit` rows or once `octets` are gathered.
+    /// State rows in their stored form, in key order from `from` inclusive, for snapshots. Stops after
+    /// `limit` rows or `bytes` bytes.
     pub(crate) fn raw_rows(
         &self,
         from: &[u8],
@@ -343,7 +347,7 @@ impl TableRead for DbView {
     }
 }
 
-/// The tables as they are now, for the one thread that applies.
+/// The current tables of one state family, without a snapshot, for the one thread that applies entries.
 pub(crate) struct LiveTables<'a> {
     pub(crate) store: &'a NodeDb,
     pub(crate) active: usize,

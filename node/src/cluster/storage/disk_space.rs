@@ -1,9 +1,12 @@
-//! Room on the disk: a node that runs out of it gives its work and its lead to others before it must, collects nothing
-//! until there is room again, and then takes part as before, by itself. Where no node is left that could collect, the
-//! cluster's history makes room, as a last resort.
+//! Disk space monitor.
 //!
-//! A reserve stands in the data directory while there is room. It goes when room runs out, so that whatever else fills
-//! the disk, the node can still write what it takes to step back and to start again.
+//! A node that runs low on disk space gives up its work and its leadership before the disk is full. It
+//! collects nothing until there is enough space, and then resumes by itself. If no node is left that could
+//! collect, the leader deletes old readings from the history as a last resort.
+//!
+//! While there is enough space, the node keeps a reserve file in the data directory. It deletes the file when
+//! space runs low, so that it can still write what it needs to step back and to restart, whatever else fills
+//! the disk.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -29,28 +32,29 @@ use crate::cluster::raft::status::{RaftRole, RaftStatus};
 
 /// The reserve's name in the data directory.
 const RESERVE_FILE: &str = "reserve";
-/// The reserve: a full memtable and its file on their way, twice.
+/// Size of the reserve: twice a full memtable and the file that it is flushed to.
 const RESERVE_BYTES: u64 = 32 << 20;
-/// Less than any start writes: one was measured to work with 88 KB, and with 80 RocksDB ended the process without a word that
-/// helps. Where its log is too long for the room, RocksDB says so itself. That cannot be told before: it writes out only what
-/// is in no file yet, and then deletes old logs, so a start can even make room.
+/// Less than any start writes. In a measurement a start worked with 88 KB, and with 80 KB RocksDB ended the
+/// process without a useful message. If the write-ahead log is too long for the free space, RocksDB reports
+/// that itself. It cannot be predicted: RocksDB flushes only what is in no file yet and then deletes old
+/// logs, so a start can even free space.
 const MIN_START_BYTES: u64 = 64 << 10;
-/// A twentieth of the disk, but no less and no more than these, is where room counts as running out: the largest
-/// compaction of a fleet of 10,000 rewrites some 200 MB.
+/// Space counts as low below a twentieth of the disk, clamped to these bounds. The largest compaction for a
+/// fleet of 10,000 devices rewrites about 200 MB.
 const MIN_LOW_THRESHOLD_BYTES: u64 = 48 << 20;
 const MAX_LOW_THRESHOLD_BYTES: u64 = 512 << 20;
-/// A disk fills by 100 MB a second at the most on a small VM; what counts is that the lead is given away in time.
+/// A small VM's disk fills by at most 100 MB a second, and the leadership must be handed over in time.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a commit may take; the next look repeats it.
+/// Timeout for one commit. The next poll retries it.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// What a compaction of large tables writes before it deletes anything: RocksDB's bound is 25 files.
 const MAX_COMPACTION_BYTES: u64 = 400 << 20;
-/// For how long nothing else must have helped before old readings go: dips of the room pass, and nodes come back.
+/// How long a shortage must last before old readings are deleted. Brief shortages pass, and nodes come back.
 const LAST_RESORT_DELAY: Duration = Duration::from_secs(600);
-/// How often the log says that a snapshot finds no room. The leader asks every second.
+/// Interval between log messages about a snapshot refused for lack of space. The leader retries every second.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(600);
 
-/// How much room there is.
+/// Whether the node has enough disk space to work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DiskSpace {
     /// Enough to work.
@@ -60,7 +64,7 @@ pub enum DiskSpace {
     Short,
 }
 
-/// What a file system holds, octets.
+/// Free and total bytes of a file system.
 #[derive(Clone, Copy, Debug)]
 struct DiskUsage {
     free: u64,
@@ -79,12 +83,12 @@ impl DiskUsage {
         Ok(statvfs(path)?.into())
     }
 
-    /// Below this room is short; at twice as much there is enough again.
+    /// Space is low below this, and sufficient again at twice as much.
     fn low_threshold(self) -> u64 {
         (self.size / 20).clamp(MIN_LOW_THRESHOLD_BYTES, MAX_LOW_THRESHOLD_BYTES)
     }
 
-    /// What follows from `before`; between the two bounds it stays.
+    /// The state that follows `before`. Between the two thresholds it does not change.
     fn next_state(self, before: DiskSpace) -> DiskSpace {
         match before {
             DiskSpace::Enough if self.free < self.low_threshold() => DiskSpace::Short,
@@ -94,12 +98,13 @@ impl DiskUsage {
     }
 }
 
-/// With how many free octets a node that stepped back works again, on a disk of `size`.
+/// The free bytes at which a node that stepped back resumes work, on a disk of `size` bytes.
 pub(crate) fn resume_threshold(size: u64) -> u64 {
     2 * DiskUsage { free: 0, size }.low_threshold()
 }
 
-/// Keeps snapshots from filling the disk: a node that is behind can still vote, and one on a full disk ends. Clones share it.
+/// Keeps snapshots from filling the disk: a node that is behind can still vote, but one with a full disk
+/// stops. Clones share it.
 #[derive(Clone)]
 pub(crate) struct SnapshotSpaceCheck {
     dir: PathBuf,
@@ -111,14 +116,14 @@ impl SnapshotSpaceCheck {
         SnapshotSpaceCheck { dir: dir.to_owned(), reminded: Arc::default() }
     }
 
-    /// Blocks on the disk.
+    /// Checks that `bytes` more of a snapshot fit. Blocks on the disk.
     ///
     /// # Errors
-    /// When so many more `octets` of a snapshot would leave less than the reserve is. Not less than [`Room::low`]: the
-    /// others may need the vote of a node that is short of room.
+    /// When less than the size of the reserve would remain. The limit is not [`DiskUsage::low_threshold`],
+    /// because the others may need the vote of a node that is low on space.
     pub(crate) fn check(&self, bytes: u64) -> io::Result<()> {
         let needed = bytes.saturating_add(RESERVE_BYTES);
-        // Where it is not known, `keep` says so.
+        // If the free space is unknown, `monitor` logs that.
         let Some(room) = DiskUsage::of(&self.dir).ok().filter(|room| room.free < needed) else {
             return Ok(());
         };
@@ -139,7 +144,7 @@ impl SnapshotSpaceCheck {
     }
 }
 
-/// What a node that stepped back for lack of room knows of its way back.
+/// The facts from which a node that is low on space chooses a remedy.
 #[derive(Clone, Copy, Debug)]
 struct DiskShortage {
     /// It decides for all.
@@ -160,7 +165,7 @@ struct DiskShortage {
     given_up: u64,
 }
 
-/// What is left where no node can collect.
+/// The options when no node can collect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ShortageRemedy {
     /// Old readings go.
@@ -190,7 +195,7 @@ impl DiskShortage {
         })
     }
 
-    /// How many readings would have to go.
+    /// How many readings would have to be deleted.
     fn readings_to_delete(&self) -> u64 {
         self.enough.saturating_sub(self.free).div_ceil(self.each.max(1))
     }
@@ -205,7 +210,7 @@ impl DiskShortage {
     }
 }
 
-/// What was found at every look, and since when, until it was acted upon.
+/// The remedy that every poll has found, and since when, until it is carried out.
 #[derive(Debug, Default)]
 struct RemedyTimer {
     remedy: Option<ShortageRemedy>,
@@ -236,10 +241,10 @@ pub(crate) fn check_start(dir: &Path) -> Result<(), OpenError> {
     Err(OpenError::Full(dir.to_owned(), room.free >> 20, resume_threshold(room.size) >> 20))
 }
 
-/// Lets go of the reserve, so that a node can start on a disk that was full.
+/// Deletes the reserve, so that a node can start on a disk that was full.
 ///
 /// # Errors
-/// When that makes too little room.
+/// When that would free too little space.
 pub(crate) fn release_reserve_for_start(dir: &Path) -> Result<(), OpenError> {
     check_start(dir)?;
     delete_reserve(dir);
@@ -251,7 +256,7 @@ fn delete_reserve(dir: &Path) {
     let _ = fs::remove_file(dir.join(RESERVE_FILE));
 }
 
-/// Puts the reserve there.
+/// Creates the reserve file unless it exists.
 fn create_reserve(dir: &Path) -> io::Result<()> {
     let path = dir.join(RESERVE_FILE);
     if fs::metadata(&path).is_ok_and(|known| known.len() == RESERVE_BYTES) {
@@ -263,7 +268,8 @@ fn create_reserve(dir: &Path) -> io::Result<()> {
     Ok(kept.inspect_err(|_| delete_reserve(dir))?)
 }
 
-/// Looks after the room in `dir` until it is dropped: `tell` follows it, and the node's own row says so to the leader.
+/// Monitors the disk of `dir` until dropped. Publishes the state through `tell`, and to the leader through
+/// this node's member row.
 pub(crate) async fn monitor(dir: PathBuf, proposer: Proposer, tell: watch::Sender<DiskSpace>) {
     let mut look = tokio::time::interval(POLL_INTERVAL);
     look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -290,7 +296,7 @@ pub(crate) async fn monitor(dir: PathBuf, proposer: Proposer, tell: watch::Sende
     }
 }
 
-/// Has the history make room where nothing else can, until it is dropped.
+/// Deletes old readings when nothing else can free space. Runs until dropped.
 pub(crate) async fn run_last_resort(
     dir: PathBuf,
     proposer: Proposer,
@@ -309,7 +315,7 @@ pub(crate) async fn run_last_resort(
         }
         let leads = matches!(*standing.borrow(), RaftStatus { role: RaftRole::Leader, quorum: true, .. });
         let (path, store, me) = (dir.clone(), proposer.store.clone(), proposer.me);
-        // Where it is not known, `keep` says so.
+        // If the free space is unknown, `monitor` logs that.
         let Ok(short) = run_blocking(move || DiskShortage::of(&path, &store, me, leads)).await else {
             continue;
         };
@@ -342,7 +348,8 @@ pub(crate) async fn run_last_resort(
     }
 }
 
-/// Has the history give up readings on all nodes, until so many ever went, no more can go, or there is room.
+/// Deletes readings on all nodes until the total ever deleted reaches `through`, none is left to delete, or
+/// there is enough space.
 async fn delete_old_readings(
     proposer: &Proposer,
     space: &watch::Receiver<DiskSpace>,
@@ -361,7 +368,7 @@ async fn delete_old_readings(
     Ok(())
 }
 
-/// Judges the room, and keeps the reserve or gives it up.
+/// Determines the state, and creates or deletes the reserve accordingly.
 fn check_and_update_reserve(dir: &Path, before: DiskSpace) -> io::Result<(DiskSpace, DiskUsage)> {
     let room = DiskUsage::of(dir)?;
     let space = room.next_state(before);
@@ -392,7 +399,7 @@ fn log_transition(dir: &Path, space: DiskSpace, room: DiskUsage) {
     }
 }
 
-/// Tells the cluster, where it does not know yet.
+/// Commits `trouble` to this node's member row if the row differs.
 async fn report_trouble(proposer: &Proposer, trouble: String) {
     let row = proposer
         .store

@@ -1,6 +1,7 @@
-//! Looking without touching: a data directory that no process runs on.
+//! Read-only inspection of the data directory of a stopped node, for `doctor` and support bundles.
 //!
-//! Never: locks, creates or writes anything, or shows what a secret file holds.
+//! Invariant: inspection changes nothing. It takes no lock, creates and writes no file, opens the database
+//! read-only, and never shows the content of a secret file.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -23,7 +24,7 @@ use crate::cluster::pki::trust_roots::TrustRoots;
 /// Files that whoever reads them can be this node, or read its cluster's secrets.
 pub(crate) const SECRET_FILES: [&str; 3] = [NODE_KEY, CLUSTER_KEY, UPSTREAM_KEY];
 
-/// What a data directory holds.
+/// The contents and condition of a data directory.
 pub(crate) struct DataDirInspection {
     path: PathBuf,
     metadata: Option<NodeMetadata>,
@@ -35,7 +36,7 @@ pub(crate) struct DataDirInspection {
 }
 
 impl DataDirInspection {
-    /// Looks at `path`. Opens the database where no process holds it. Blocks.
+    /// Inspects `path`, and opens the database unless a process holds the lock. Blocks.
     pub(crate) fn open(path: &Path) -> DataDirInspection {
         let mut damage = Vec::new();
         let card = data_dir::read_metadata(path).map_err(|error| damage.push(error.to_string())).ok();
@@ -116,13 +117,13 @@ impl DataDirInspection {
     }
 }
 
-/// Whether a process has the data directory; `None` where the kernel does not tell.
+/// Whether a process holds the data directory's lock. `None` if the kernel does not say.
 pub(crate) fn is_data_dir_locked(data_dir: &Path) -> Option<bool> {
     is_file_locked(&data_dir.join(LOCK))
 }
 
-/// Whether somebody has a lock on `file`, by the kernel's list of locks (proc(5)): asking for the lock itself could
-/// keep a node from starting in that moment.
+/// Whether `file` is locked, according to `/proc/locks` (proc(5)). Trying the lock itself could keep a node
+/// from starting at that moment.
 fn is_file_locked(file: &Path) -> Option<bool> {
     let Ok(meta) = fs::metadata(file) else { return Some(false) };
     let locks = fs::read_to_string("/proc/locks").ok()?;

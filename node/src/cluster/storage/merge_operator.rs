@@ -1,22 +1,25 @@
-//! What changed of a row, where that is little: a device that is read again has 50 to 300 octets of its 2,000 anew. RocksDB
-//! puts them together when the row is read and when it writes files anew (as a merge operator).
+//! RocksDB merge operator that stores small changes to a row as byte patches.
 //!
-//! A patch is the length of the row before, then steps: so many octets stay, so many go, so many come, and these. What is
-//! left behind the last step stays.
+//! A repeated read of a device changes only 50 to 300 of its row's 2,000 bytes. RocksDB applies the patches
+//! when the row is read, and during compaction.
 //!
-//! What it must never do: make something of a row that is not the one that was compared.
+//! A patch starts with the length of the old row. Each step then has three lengths (bytes to keep, to delete
+//! and to insert), followed by the inserted bytes. The rest of the row after the last step is kept.
+//!
+//! Invariant: a patch is applied only to the row that it was computed from. If the row has another length,
+//! the merge fails.
 
 use prost::{decode_length_delimiter, encode_length_delimiter};
 use rocksdb::{MergeOperands, Options};
 
-/// Octets in a row that are the same again after a change.
+/// Consecutive bytes that must match to end a change.
 const RESYNC_BYTES: usize = 4;
-/// Octets that a single change may replace. Who gets another name is written whole.
+/// Bytes that a single change may replace. A larger change, such as a new name, writes the whole row.
 const MAX_CHANGE_BYTES: usize = 32;
-/// One patch of so many is a whole row instead, so that none is put together from very many pieces.
+/// About one in this many patches is replaced by the whole row, which keeps chains of patches short.
 const FULL_ROW_ONE_IN: u8 = 16;
 
-/// What makes `new` of `old`, unless that is hardly shorter.
+/// The patch that turns `old` into `new`. `None` if the whole row should be written instead.
 pub(crate) fn diff(old: &[u8], new: &[u8]) -> Option<Vec<u8>> {
     let mut patch = Vec::with_capacity(256);
     encode_length_delimiter(old.len(), &mut patch).ok()?;
@@ -41,7 +44,7 @@ pub(crate) fn diff(old: &[u8], new: &[u8]) -> Option<Vec<u8>> {
     (!sum.is_multiple_of(FULL_ROW_ONE_IN)).then_some(patch)
 }
 
-/// How many octets are the same up to the first that is not.
+/// The length of the common prefix.
 fn common_prefix_len(one: &[u8], other: &[u8]) -> usize {
     // Most of a row is: a few words at a time.
     const STEP: usize = 32;
@@ -51,7 +54,7 @@ fn common_prefix_len(one: &[u8], other: &[u8]) -> usize {
     whole + rest.take_while(|(one, other)| one == other).count()
 }
 
-/// How many octets go and come until both are the same again; the fewest, and rather as many as before.
+/// The fewest bytes to delete and insert until both rows match again, preferring equal counts.
 fn find_resync(old: &[u8], new: &[u8]) -> Option<(usize, usize)> {
     let meets = |gone: usize, come: usize| match (old.get(gone..), new.get(come..)) {
         (Some(old), Some(new)) => {
@@ -88,7 +91,7 @@ fn length(patch: &mut &[u8]) -> Option<usize> {
     decode_length_delimiter(patch).ok()
 }
 
-/// Lets a family of RocksDB hold rows in pieces.
+/// Registers the merge operator for a column family.
 pub(crate) fn install(options: &mut Options) {
     fn whole(_: &[u8], row: Option<&[u8]>, patches: &MergeOperands) -> Option<Vec<u8>> {
         patches.iter().try_fold(row?.to_vec(), |row, patch| apply(&row, patch))

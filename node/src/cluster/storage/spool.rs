@@ -1,7 +1,8 @@
-//! This node's own observations that the cluster has not committed yet; they survive restarts.
+//! The spool: a persistent queue of this node's observations that the cluster has not committed yet.
 //!
-//! Numbers rise strictly and are never used twice, even after a power cut: they are reserved on disk
-//! ahead of use. A jump is allowed, a repetition would be taken for a duplicate and lost.
+//! Invariant: sequence numbers increase strictly and are never reused, even after a power cut, because they
+//! are reserved on disk before use. A gap is harmless, but a repeated number would be taken for a duplicate
+//! and its observation lost.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -14,9 +15,9 @@ use rocksdb::WriteBatch;
 
 use super::db::{META, NodeDb, NodeDbError, SPOOL, key};
 
-/// Kept at most: 1,000,000 observations of about 600 octets are 600 MB, four days of 10,000 devices
-/// read every hour without quorum. At the bound the oldest is given up for the newest, because meters
-/// are lifetime totals, and counted in [`Spool::dropped`].
+/// 1,000,000 observations of about 600 bytes are 600 MB, or four days without quorum for 10,000 devices read
+/// hourly. At the limit the oldest is dropped for the newest, because meters are lifetime totals.
+/// [`Spool::dropped`] counts these.
 pub const MAX_SPOOLED_OBSERVATIONS: u64 = 1_000_000;
 
 /// Numbers reserved by one synced write: a fifth of a second at 50,000 observations a second.

@@ -1,4 +1,5 @@
-//! A node and those who do not hear it: whether they are lost, or it is.
+//! Tests of a node that is cut off from the others: recovery checks, changed addresses, rollbacks, diverged
+//! histories and expired certificates.
 
 use quire_proto::cluster::append_reply::Result as Kind;
 use quire_proto::cluster::{AppendRequest, LogId, RaftVote};

@@ -1,4 +1,5 @@
-//! Several nodes.
+//! Tests with several nodes: joins, failover, leadership transfer, removal, changed addresses, snapshots and
+//! cluster versions.
 
 use quire_coordinator::raft::upgrade::MIN_CLUSTER_VERSION;
 
@@ -134,7 +135,7 @@ async fn a_token_works_once_for_its_own_cluster() {
     }
 }
 
-/// What the node at `to` says to a message with this envelope from who holds this identity.
+/// The reply of the node `to` to a request with this envelope, sent under this TLS identity.
 pub(super) async fn reply_to(
     to: &Cluster,
     identity: Option<Arc<crate::tls::TlsIdentity>>,
@@ -145,7 +146,7 @@ pub(super) async fn reply_to(
     raft_client_for(to, identity).transfer_leader(request).await.unwrap_err()
 }
 
-/// A client of the node at `to` for who holds this identity.
+/// A client of the node `to` that presents this TLS identity.
 pub(super) fn raft_client_for(
     to: &Cluster,
     identity: Option<Arc<crate::tls::TlsIdentity>>,
@@ -317,7 +318,7 @@ async fn a_fresh_learner_gets_a_snapshot_when_the_log_is_gone() {
     }
 }
 
-/// Raft's own timers would take longer than `until` waits.
+/// Timing with which Raft's own timers take longer than `wait_for_status` waits.
 fn slow() -> RaftTuning {
     RaftTuning { election_min_ms: 120_000, election_max_ms: 240_000, ..RaftTuning::default() }
 }

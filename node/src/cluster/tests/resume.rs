@@ -1,4 +1,4 @@
-//! A snapshot over a connection that breaks, and to a disk that is too small.
+//! Tests of snapshot transfer over a connection that breaks, and to a disk that is too small.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,9 +10,9 @@ use super::members::{caught_up, member, raft_client_for};
 use super::rotation::{envelope, forged_identity, stolen_ca};
 use super::*;
 
-/// Octets of the rows, which carry their segment in key and value, and after how many the connection breaks. What is
-/// under way then (the stream's window of 4 MiB, four batches, the kernel's buffers) is less than half of that, so a
-/// stream that began again is seen.
+/// Total size of the rows, which carry their segment in key and value, and the bytes after which the
+/// connection breaks. The data in flight at that point (the stream's 4 MiB window, four batches, the kernel's
+/// buffers) is less than half of that, so a stream that started again is detected.
 const ROW_BYTES: u64 = 400 * 2 * 60_000;
 const BREAKS_AFTER: u64 = 30 << 20;
 

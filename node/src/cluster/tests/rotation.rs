@@ -1,4 +1,6 @@
-//! Certificates that end, another cluster key, another CA: with real nodes in this process, whose leader is driven here.
+//! Tests of certificate renewal, cluster key rotation and CA rotation.
+//!
+//! The nodes are real and run in this process. The tests perform the leader's duties themselves.
 
 use std::collections::BTreeSet;
 
@@ -111,7 +113,7 @@ async fn another_key_is_in_force_everywhere_and_never_in_log_or_tables() {
     }
 }
 
-/// The CA in force with its key, as a thief has it who has the cluster key and the tables.
+/// The current CA with its key, as an attacker with the cluster key and the tables would have it.
 pub(super) fn stolen_ca(from: &Cluster) -> ClusterCa {
     let meta = meta(from);
     let key = from
@@ -121,7 +123,7 @@ pub(super) fn stolen_ca(from: &Cluster) -> ClusterCa {
     ClusterCa::restore(&meta.ca_certificate_der, &key).unwrap()
 }
 
-/// A certificate that names `node`, for a key of one's own.
+/// A certificate that names `node`, for a newly generated key.
 pub(super) fn forged_identity(authority: &ClusterCa, from: &Cluster, node: u64) -> Option<Arc<TlsIdentity>> {
     let key = TlsKeyPair::generate().unwrap();
     let names = crate::cluster::lifecycle::join::certificate_names(&meta(from).cluster_id, node);
@@ -148,7 +150,7 @@ pub(super) fn envelope(from: u64, to: &Cluster) -> quire_proto::cluster::Envelop
     }
 }
 
-/// What the node at `to` answers who wants a cluster key.
+/// The reply of the node `to` to a request for a cluster key.
 async fn request_cluster_key(
     to: &Cluster,
     identity: Option<Arc<TlsIdentity>>,
@@ -199,7 +201,7 @@ async fn the_cas_key_alone_opens_no_door_to_the_cluster_key() {
     }
 }
 
-/// What the node at `to` answers who says that `from` has been started more often than it knows of.
+/// The reply of the node `to` to an introduction of `from` with a higher start count than it has on record.
 async fn introduce_as(
     to: &Cluster,
     identity: Option<Arc<TlsIdentity>>,

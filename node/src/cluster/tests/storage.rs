@@ -1,4 +1,4 @@
-//! openraft's own suite against our log and state machine, and what it does not look at.
+//! Tests of the log store and the state machine: openraft's own suite, and cases that it does not cover.
 
 use std::sync::{Arc, Mutex};
 

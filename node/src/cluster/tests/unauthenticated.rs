@@ -1,4 +1,5 @@
-//! Those who show no certificate.
+//! Tests of connections without a client certificate: their limit, closing them at shutdown, and the retry of
+//! an interrupted join.
 
 use quire_proto::cluster::door_client::DoorClient;
 use quire_proto::cluster::raft_client::RaftClient;

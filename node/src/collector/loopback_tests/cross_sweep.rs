@@ -1,4 +1,4 @@
-//! Visits to a unit of another node.
+//! Tests of cross-sweeps of another node's unit.
 
 use prost::Message as _;
 use quire_coordinator::planner::CROSS_SWEEP_PERIOD_MS;

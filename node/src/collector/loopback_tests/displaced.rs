@@ -1,4 +1,4 @@
-//! Devices whose addresses others have by now.
+//! Tests of displaced devices, whose addresses other devices have taken.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What a collector follows: settings, also such as it cannot read, and the units in which its devices are.
+//! Tests of how the collector follows settings, including unreadable ones, and its devices' units.
 
 use quire_coordinator::discovery::segments;
 use quire_proto::store::{DecideSegment, FoundSegment, Member, Meta, PutSettings, ReportExploration};

@@ -1,4 +1,4 @@
-//! Printers behind a print server.
+//! Tests of several printers behind one print server.
 
 use quire_proto::store::Ask;
 use quire_proto::store::ask::What as AskWhat;

@@ -1,4 +1,4 @@
-//! Which SNMPv3 users a known device hears: it locks one after a few wrong passwords.
+//! Tests of which SNMPv3 users are sent to a known device, which locks a user after a few wrong passwords.
 
 use quire_proto::store::{Ask, Tried, ask};
 

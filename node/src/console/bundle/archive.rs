@@ -1,4 +1,4 @@
-//! A zstd-compressed tar whose last file names all others with their sizes and hashes.
+//! The bundle's archive format: a zstd-compressed tar that ends with a manifest of sizes and SHA-256 hashes.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write};
@@ -15,7 +15,7 @@ const ROOT_DIR: &str = "quire-bundle";
 const MANIFEST: &str = "manifest.json";
 /// zstd's default.
 const COMPRESSION_LEVEL: i32 = 3;
-/// Of a manifest: one line for each file.
+/// Size limit for reading a manifest, which has one entry for each file.
 const MAX_MANIFEST_BYTES: u64 = 16 << 20;
 
 /// One file of a bundle.
@@ -69,10 +69,10 @@ impl<W: Write> BundleArchive<W> {
     }
 }
 
-/// Reads an archive to its end and gives what its manifest lists.
+/// Reads an archive to its end and returns the entries of its manifest.
 ///
 /// # Errors
-/// When it breaks off, or a file is not what the manifest says.
+/// When the archive is truncated, or a file does not match the manifest.
 pub(crate) fn verify(path: &Path) -> io::Result<Vec<ManifestEntry>> {
     let bad = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
     let mut tar = tar::Archive::new(zstd::Decoder::new(File::open(path)?)?);
@@ -106,7 +106,7 @@ pub(crate) fn verify(path: &Path) -> io::Result<Vec<ManifestEntry>> {
     }
 }
 
-/// Takes in what is written to it, however large.
+/// A writer that hashes its input, of any size.
 struct HashWriter(Context);
 
 impl Write for HashWriter {

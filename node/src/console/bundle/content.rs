@@ -1,4 +1,4 @@
-//! The files of a bundle, in their order. What a bundle holds is listed here and nowhere else.
+//! The files of a support bundle, in order. This is the only place that defines a bundle's content.
 
 use std::fs;
 use std::io::{self, Write};
@@ -19,7 +19,7 @@ use crate::console::json::{self, NodeNames, decode};
 use crate::console::{devices, segments};
 use crate::{clock, cluster};
 
-/// Rows of one listing: at 1 KB a row 20 MB before compression. What is more is left out, and said to be.
+/// Rows in one listing: at 1 KB each, 20 MB before compression. The manifest says how many were left out.
 const MAX_ROWS: usize = 20_000;
 /// Rows fetched at a time.
 const FETCH_ROWS: usize = 256;
@@ -68,7 +68,7 @@ struct BundleWriter<'a, W: Write> {
 /// One row as JSON, or `None` to leave it out.
 type RenderedRow = Result<Option<Value>, TableError>;
 
-/// By what rows are shown.
+/// The context for rendering table rows as JSON.
 struct RowRenderer<'a> {
     view: &'a DbView,
     names: NodeNames,

@@ -1,8 +1,8 @@
-//! What must not be in a bundle, and taking it out.
+//! Redaction of secrets, hidden addresses and device identities in support bundles.
 //!
-//! Settings lose their comments, every secret, and of addresses that people are told at all but the host. All other text
-//! is searched for the secrets of the settings, should one ever stand where none belongs; upstream also for addresses
-//! that are hidden there.
+//! Settings lose their comments and all secrets, and URLs such as those of webhooks keep only scheme and
+//! host. All other text is searched for the settings' secrets, in case one has leaked into it. In a bundle
+//! for the Web Admin, it is also searched for hidden addresses.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,12 +15,12 @@ use serde_json::{Map, Value};
 use toml::{Table, Value as Toml};
 use zeroize::Zeroizing;
 
-/// What stands instead.
+/// Replaces redacted text.
 pub(super) const PLACEHOLDER: &str = "…";
-/// In the name of a key: what it holds is nobody's business, whatever table it is in.
+/// A string is redacted if its key contains one of these words, in whatever table.
 const SECRET_KEY_WORDS: [&str; 7] =
     ["pass", "secret", "token", "community", "key", "credential", "authorization"];
-/// From here on a secret is looked for inside of words, too.
+/// A secret of at least this length is also searched for inside words.
 const MIN_SUBSTRING_CHARS: usize = 8;
 
 /// The settings as an outsider may see them.
@@ -71,7 +71,7 @@ fn host_only(text: &str) -> String {
     }
 }
 
-/// Texts after a colon and two slashes anywhere in the settings: they are secrets, too.
+/// Collects the URLs anywhere in the settings that have more than a scheme and host: they are secrets, too.
 fn collect_secret_urls(value: &Toml, found: &mut Vec<String>) {
     match value {
         Toml::String(text) if text.contains("://") && host_only(text) != *text => {
@@ -109,7 +109,7 @@ impl Scrubber {
         Scrubber { secrets, hide: hide.iter().filter_map(|prefix| prefix.parse().ok()).collect() }
     }
 
-    /// `text` without them.
+    /// Returns `text` without secrets and hidden addresses.
     pub(super) fn scrub_text(&self, text: &str) -> String {
         let mut text = text.to_owned();
         for secret in &self.secrets {
@@ -120,7 +120,7 @@ impl Scrubber {
         if self.hide.is_empty() { text } else { self.without_hidden(&text) }
     }
 
-    /// Every text in `value`, but not its keys.
+    /// Scrubs every string in `value`, but not its keys.
     pub(super) fn scrub_json(&self, value: &mut Value) {
         match value {
             Value::String(text) => *text = self.scrub_text(text),
@@ -174,7 +174,7 @@ impl Scrubber {
     }
 }
 
-/// Long secrets wherever they stand, short ones as words of their own.
+/// Redacts a long secret wherever it occurs, and a short one only as a whole word.
 fn redact_secret(text: &str, secret: &str) -> String {
     if secret.chars().count() >= MIN_SUBSTRING_CHARS {
         return text.replace(secret, PLACEHOLDER);
@@ -195,7 +195,7 @@ fn redact_secret(text: &str, secret: &str) -> String {
     out
 }
 
-/// What of a device says nothing about whose it is.
+/// The fields that do not identify a device or its owner.
 const ANONYMOUS_FIELDS: [&str; 16] = [
     "id",
     "zone",
@@ -234,7 +234,7 @@ pub(super) fn keep_keys(row: Value, keys: &[&str]) -> Value {
     Value::Object(row.into_iter().filter(|(key, _)| keys.contains(&key.as_str())).collect::<Map<_, _>>())
 }
 
-/// What operators typed stands between these in the audit.
+/// Redacts text between backticks, which is how the audit log quotes what operators typed.
 pub(super) fn redact_quoted(text: &str) -> String {
     let mut out = String::new();
     for (n, part) in text.split('`').enumerate() {

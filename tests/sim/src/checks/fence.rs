@@ -1,4 +1,7 @@
-//! No unit is under two live grants: what its former owner says of a sweep counts no more, however late that one hears of the move.
+//! Epoch fencing check for units.
+//!
+//! Invariant: no unit is under two live grants. Sweep progress from a unit's former owner changes nothing,
+//! however late that node learns of the move.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +15,8 @@ use quire_proto::store::{Command, Observation, UnitRow};
 use super::Checks;
 use crate::node::raft::SimEntry;
 
-/// The rows, as they are before an entry, of the units of which it tells sweeps under former grants, and nothing under the present one.
+/// The rows, as they were before an entry, of the units for which that entry reports sweeps under former
+/// grants and nothing under the current one.
 #[derive(Default)]
 pub struct StaleSweeps(BTreeMap<String, UnitRow>);
 
@@ -46,7 +50,7 @@ impl StaleSweeps {
         StaleSweeps(former)
     }
 
-    /// After it.
+    /// Checks, after the entry was applied, that the sweep state of these units is unchanged.
     pub fn check_unchanged(self, tables: &Overlay<'_>, checks: &Checks) {
         for (unit, before) in self.0 {
             checks.count("sweeps of former owners");

@@ -1,5 +1,7 @@
-//! Whether Raft's pace follows disks: no election while they are slow, and a silent leader is replaced within two
-//! seconds once they are quick.
+//! Scenario for the adaptive heartbeat.
+//!
+//! Slow disks must cause no election. Once the disks are fast again, a silent leader must be replaced within
+//! two seconds. A follower that returns from a partition must cause no election either.
 
 use std::time::Duration;
 
@@ -11,7 +13,7 @@ use crate::runtime::{elapsed, sleep_ms};
 use crate::scenario::{apply_settings, bootstrap_cluster, eventually, join, leader};
 use crate::world::SimWorld;
 
-/// What was seen.
+/// What the scenario measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeartbeatReport {
     /// The longest heartbeat while all disks took 100 to 300 ms a sync.

@@ -1,7 +1,11 @@
-//! What must hold of a run, all along. Each invariant is a function here that says what it means.
+//! Safety and liveness invariants of the simulation, checked throughout a run.
 //!
-//! The ledger sees everything that every process does, which no process of a real cluster could; it decides nothing
-//! for them. The first violation ends the run.
+//! [`Checks`] keeps a ledger of everything that every process does, which no process of a real cluster could
+//! see. It only observes and decides nothing for them. Each invariant is one function, and the first
+//! violation ends the run.
+//!
+//! The submodule `fence` checks that sweeps under an old epoch have no effect. `heartbeat` checks that Raft's
+//! timing follows the speed of the disks.
 
 pub mod fence;
 pub mod heartbeat;
@@ -59,7 +63,7 @@ struct Ledger {
     zones: BTreeMap<String, ZoneRate>,
 }
 
-/// How the packets of a zone are shared.
+/// How the nodes of a zone share its packet rate.
 #[derive(Default)]
 struct ZoneRate {
     /// The part of each node, and when it said so.
@@ -81,7 +85,7 @@ struct SecondCounts {
 }
 
 impl ZoneRate {
-    /// A node says what its part is; answers what all parts come to.
+    /// Records a node's share of the rate; returns the sum of all shares.
     fn report_share(&mut self, node: u64, part: f64) -> f64 {
         let now = elapsed();
         self.parts.insert(node, (now, part));
@@ -107,7 +111,7 @@ struct RunningSweep {
     since: Duration,
 }
 
-/// A sweep that runs, until this is dropped.
+/// Marks a sweep as running until it is dropped.
 pub struct SweepGuard(Checks, u64);
 
 impl Drop for SweepGuard {
@@ -117,7 +121,7 @@ impl Drop for SweepGuard {
 }
 
 impl Checks {
-    /// With the lines of a trace to be shown afterwards.
+    /// Checks that also keep a readable log of the run.
     #[must_use]
     pub fn with_log() -> Checks {
         let checks = Checks::default();
@@ -161,7 +165,7 @@ impl Checks {
         of.hash(&mut ledger.trace);
     }
 
-    /// Adds to the trace, and to what a human may read of it.
+    /// Appends a line to the readable log, if one is kept.
     pub fn log(&self, line: impl FnOnce() -> String) {
         let mut ledger = lock(&self.0);
         if let Some(lines) = &mut ledger.lines {
@@ -240,7 +244,7 @@ impl Checks {
         self.require(before == state, || format!("node {node} has other tables at {index} than others had"));
     }
 
-    /// The first application of a command anywhere: now it is committed.
+    /// Handles the first application of a command on any node, which proves that it is committed.
     fn on_committed(&self, index: u64, command: &Bytes, answer: &SimOutcome) {
         let Ok(command) = Command::decode(command.clone()) else { return };
         let refused = matches!(answer.0.result, Some(Said::Rejected(_)));
@@ -289,7 +293,7 @@ impl Checks {
         });
     }
 
-    /// A node begins to sweep a unit.
+    /// Records that a node starts to sweep a unit.
     #[must_use]
     pub fn begin_sweep(&self, unit: &str, epoch: u64, node: u64) -> SweepGuard {
         self.one_at_work_in_a_planned_move(unit, epoch, node);
@@ -488,9 +492,10 @@ impl Checks {
 /// What a node may send in a second beyond its part: the three packets of a read go out together and are paid for by the
 /// pause behind them, and that of the read before may have ended early because the part has grown.
 const BURST: f64 = 6.0;
-/// A process says what its part is twice a second.
+/// How long a reported share counts. A process reports its share twice a second.
 const SHARE_TTL: Duration = Duration::from_secs(1);
-/// A part that is somebody else's by now is given up within five seconds; that may happen to two, one after the other.
+/// How long the shares may add up to more than the zone's rate. A node gives up a reassigned share within
+/// five seconds, and that may happen to two nodes in a row.
 const MAX_OVERSHARE_TIME: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
-//! What a node does for its own units, as the node's `collector` does it: it follows the tables by the real feed, does
-//! what the real roster says is due, and spools what it learns. The printers are the world's.
+//! Simulated collector; mirrors the node's `collector`.
+//!
+//! It follows the tables through the real change feed, runs the sweeps and reads that the real scheduler says
+//! are due for the node's own units, and spools the observations. The printers come from `world`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -66,7 +68,7 @@ pub async fn report(node: Arc<SimNode>) {
     }
 }
 
-/// Reports how far the segments are.
+/// Reports this node's distance to each segment.
 pub async fn report_reach(node: Arc<SimNode>) {
     let mut reported = 0;
     loop {
@@ -115,7 +117,7 @@ struct Collector {
     done: mpsc::Sender<(u64, bool)>,
 }
 
-/// What a task works with.
+/// What a sweep or read task needs.
 #[derive(Clone)]
 struct TaskContext {
     node: Arc<SimNode>,
@@ -288,7 +290,7 @@ impl Collector {
         }
     }
 
-    /// Lets go of units that moved, and says so.
+    /// Releases the units that moved to another node, and commits the release.
     fn release_units(&mut self) {
         let running = &self.running;
         let runs = |id: &UnitId| running.values().any(|running| running.unit.as_ref() == Some(id));
@@ -542,12 +544,12 @@ impl SimNode {
         lock(&self.share).handle_tables(&members(&self.setup.disk), &meta, who, times);
     }
 
-    /// This node's part of the zone's packets a second.
+    /// This node's share of the zone's packet rate.
     fn rate_share(&self) -> f64 {
         lock(&self.share).fraction(monotonic_ms())
     }
 
-    /// Waits until so many packets fit into this node's part.
+    /// Waits until this node's share of the rate allows it to send `packets`.
     async fn await_send_slot(&self, packets: u32) {
         let mut last = self.last_turn.lock().await;
         loop {

@@ -1,4 +1,7 @@
-//! Keeps the log small, and the log behind a snapshot that is under way: as the node's `volume` and the shelf of its `snapshot`.
+//! Log compaction of one process; mirrors the node's `cluster::raft::compaction` and the outgoing snapshot of
+//! `cluster::raft::snapshot`.
+//!
+//! It keeps the log small, but retains the entries that follow a snapshot that is being sent.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -12,7 +15,7 @@ use crate::checks::Checks;
 use crate::plan::RunParams;
 use crate::runtime::{lock, monotonic, sleep_ms};
 
-/// Of one process; clones share it.
+/// The compaction state of one process; clones share it.
 #[derive(Clone)]
 pub struct SimCompaction(Arc<Mutex<CompactionState>>, Checks);
 
@@ -93,7 +96,7 @@ impl SimCompaction {
         self.with(|kept, _| kept.shelf.abandon_before(last));
     }
 
-    /// Purges until the process ends.
+    /// Purges the log until the process ends.
     pub async fn purge_loop(self, raft: SimRaft) {
         let mut snapshots = raft.watch_snapshot_progress();
         loop {

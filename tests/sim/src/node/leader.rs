@@ -1,5 +1,7 @@
-//! The leader's duties on one process, as the node's `leader` has them: the claim, the plan, the members. What is decided
-//! is decided by the coordinator's own code.
+//! Simulated leader task; mirrors the node's `leader`.
+//!
+//! It renews the claim, commits the plan, changes the membership and hands over the leadership. The
+//! coordinator's own code makes the decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,7 +32,7 @@ const REPLAN_INTERVAL_MS: u64 = 5_000;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What Raft says of this process and its peers, as the node's `standing` reads it.
+/// Raft's view of this process and its peers; mirrors the node's `cluster::raft::status`.
 #[derive(Clone, Debug)]
 pub struct SimRaftStatus {
     /// Leads, as far as it knows.
@@ -50,7 +52,7 @@ pub struct SimRaftStatus {
 }
 
 impl SimNode {
-    /// Where this process stands.
+    /// This process's role, term, quorum and membership.
     #[must_use]
     pub fn raft_status(&self) -> SimRaftStatus {
         let metrics = self.raft.metrics();
@@ -308,7 +310,8 @@ impl Leader {
         let _ = timeout(MEMBERSHIP_TIMEOUT, changing).await;
     }
 
-    /// A leader that is not fit to lead, that has no certificate for the Web Admin, or whose clock is wrong, lets another lead.
+    /// Transfers the leadership if this node is unfit to lead, has no certificate for the Web Admin, or has a
+    /// wrong clock.
     async fn step_down_if_unfit(&self, members: &[Member]) {
         let me = self.node.setup.me;
         let own = members.iter().find(|member| member.id == me);

@@ -1,5 +1,8 @@
-//! Who is there, as the node's `presence` finds out: one stream to every voter, from the leader to all; a stream that
-//! breaks and a machine that refuses mean that a process is gone, and then its followers ask for votes in turn.
+//! Simulated liveness streams; mirrors the node's `cluster::rpc::liveness_client`.
+//!
+//! Every node keeps a stream open to every voter, and the leader to all nodes. If a stream breaks and the
+//! machine refuses connections, the process is gone. If it was the leader, its followers ask for votes in
+//! turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,7 +49,7 @@ pub async fn run(node: Arc<SimNode>) {
     }
 }
 
-/// Waits until others know this process, as `start::open` does; false when they refuse it.
+/// Waits until the peers have admitted this process, as the node does at startup; false if they refuse it.
 pub async fn await_admission(node: &Arc<SimNode>) -> bool {
     let until = monotonic() + Duration::from_secs(3);
     let doubtful = until + Duration::from_secs(30);
@@ -85,7 +88,7 @@ fn update_admission(node: &Arc<SimNode>) {
     }
 }
 
-/// Remembers what others acknowledged.
+/// Stores how far each peer has acknowledged the log.
 fn record_acks(node: &SimNode) {
     let meta = node.setup.disk.inspect(|image| rows::meta(&image.tables)).unwrap_or_default();
     let mut acked: BTreeMap<u64, u64> = meta.heard.iter().map(|heard| (heard.node, heard.acked)).collect();

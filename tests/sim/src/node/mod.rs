@@ -1,7 +1,11 @@
-//! One simulated process of a node: real Raft on its disk, the door to other nodes, and what its tasks share.
+//! One simulated node process: real Raft on a simulated disk, its RPC handler, and the state that its tasks
+//! share.
 //!
-//! It starts, introduces itself and is fenced as the node's `start`, `launch` and `server` have it; who may take part is
-//! judged by the node's own code.
+//! Startup, introduction to the peers and fencing mirror the node's `cluster::lifecycle::{start, launch}` and
+//! `cluster::rpc::server`. The node's own code decides admission.
+//!
+//! The submodules replace those tasks of the node that need sockets or RocksDB. Each names the module that it
+//! mirrors.
 
 pub mod collector;
 pub mod compaction;
@@ -57,7 +61,7 @@ pub fn instant(at: Duration) -> Instant {
     *ORIGIN + at
 }
 
-/// What a process is started with.
+/// What a simulated process is started with.
 #[derive(Clone)]
 pub struct NodeSetup {
     /// Its node's id.
@@ -72,15 +76,15 @@ pub struct NodeSetup {
     pub incarnation: u64,
     /// Its data directory.
     pub disk: SimDisk,
-    /// It makes the cluster.
+    /// It creates the cluster.
     pub bootstraps: bool,
-    /// It comes from a join, so nobody can know better who it is.
+    /// It has just joined, so no peer can know a newer state of it.
     pub just_joined: bool,
-    /// Its directory is neither old nor a copy.
+    /// Its data directory is neither rolled back nor a clone.
     pub genuine: bool,
 }
 
-/// A running process; tasks share it.
+/// A running process, shared by its tasks.
 pub struct SimNode {
     /// What it was started with.
     pub setup: NodeSetup,
@@ -136,7 +140,7 @@ pub struct SimNode {
     settings: Mutex<(u64, Arc<Settings>, Duration)>,
 }
 
-/// A process in touch.
+/// A peer process with a liveness stream open to this one.
 pub struct ConnectedPeer {
     session: Bytes,
     streams: usize,
@@ -144,7 +148,7 @@ pub struct ConnectedPeer {
     pub peer: SimPeer,
 }
 
-/// How a process ended before it ran.
+/// Why a process failed to start.
 pub type SimStartError = String;
 
 impl SimNode {
@@ -231,7 +235,7 @@ impl SimNode {
         Ok(node)
     }
 
-    /// The tasks that `run` of the node spawns, once others know the process.
+    /// Spawns the tasks that the node's `run` spawns once the process is admitted.
     pub fn spawn_tasks(self: &Arc<Self>) {
         spawn(leader::lead(Arc::clone(self)));
         spawn(upstream::link(Arc::clone(self)));
@@ -339,7 +343,8 @@ impl SimNode {
         })
     }
 
-    /// An introduction, judged by the node's own code; who is welcome is in touch until the connection breaks.
+    /// Judges an introduction with the node's own code. An admitted peer counts as connected until the stream
+    /// breaks.
     fn handle_attend(
         self: &Arc<Self>,
         node: u64,
@@ -394,7 +399,7 @@ impl SimNode {
         AttendReply { last: Some(last.unwrap_or_default()), voters, ..AttendReply::default() }
     }
 
-    /// When the leader spoke last, and who it was.
+    /// When a leader was last heard from, and its id.
     pub fn last_leader_contact(&self) -> Option<(Duration, u64)> {
         *lock(&self.last_word)
     }

@@ -1,5 +1,7 @@
-//! Brings a command to the leader and waits until it is applied, as the node's `propose` does: a command whose fate is
-//! unknown is made again.
+//! Simulated command submission; mirrors the node's `cluster::raft::propose`.
+//!
+//! A command is forwarded to the leader, and the caller waits until it is applied. If the outcome is unknown,
+//! the command is retried.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +23,7 @@ use crate::runtime::{sleep_ms, timeout, wall_clock_ms};
 /// Between tries while nobody leads.
 const PAUSE_MS: u64 = 50;
 
-/// Why there is no outcome.
+/// Why a proposal has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SimProposeError {
     /// Nobody leads here.
@@ -43,7 +45,7 @@ fn encode(kind: Kind, job: &str) -> Bytes {
     command.encode_to_vec().into()
 }
 
-/// With the leader's time, which overwrites an earlier one.
+/// Stamps the command with the leader's time, which overrides an earlier stamp.
 fn stamp_leader_time(command: &Bytes) -> Bytes {
     let stamp = Command { led_at_ms: wall_clock_ms(), ..Command::default() };
     let mut stamped = command.to_vec();
@@ -52,10 +54,10 @@ fn stamp_leader_time(command: &Bytes) -> Bytes {
 }
 
 impl SimNode {
-    /// Brings a command to whoever leads.
+    /// Forwards a command to the current leader and waits for its outcome.
     ///
     /// # Errors
-    /// When `patience` ends without an outcome, or the rules refuse it.
+    /// When `limit` expires without an outcome, or the state machine rejects the command.
     pub async fn propose(self: &Arc<Self>, kind: Kind, limit: Duration) -> Result<Outcome, SimProposeError> {
         let command = encode(kind, "");
         match timeout(limit, self.until_done(&command)).await {
@@ -64,10 +66,10 @@ impl SimNode {
         }
     }
 
-    /// Only if this node leads, and once.
+    /// Proposes once, and only if this node leads.
     ///
     /// # Errors
-    /// As [`Node::propose`].
+    /// As [`SimNode::propose`].
     pub async fn propose_local(
         self: &Arc<Self>,
         job: &str,
@@ -142,7 +144,7 @@ impl SimNode {
         }
     }
 
-    /// What another node brings: written here if this node leads.
+    /// Handles a command that a peer forwarded: writes it if this node leads.
     pub async fn handle_forwarded(&self, command: &Bytes) -> SimReply {
         match self.raft.client_write(SimProposal(stamp_leader_time(command))).await {
             Ok(written) => SimReply::Outcome(written.data.0),
@@ -154,7 +156,7 @@ impl SimNode {
         }
     }
 
-    /// How this node calls others.
+    /// The client with which this node calls its peers.
     #[must_use]
     pub fn rpc_client(&self) -> SimRpcClient {
         let birth = &self.setup;

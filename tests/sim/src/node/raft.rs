@@ -1,4 +1,4 @@
-//! Openraft as the simulation instantiates it: the node's types and timing, the simulation's runtime.
+//! openraft's type configuration for the simulation: the node's types and timing on [`SimRuntime`].
 
 use std::collections::hash_map::DefaultHasher;
 use std::fmt::{self, Debug};
@@ -56,11 +56,11 @@ impl fmt::Display for SimProposal {
     }
 }
 
-/// What `state::apply` answered.
+/// The result of `state::apply`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SimOutcome(pub store::Outcome);
 
-/// What the membership says of a node.
+/// A node's entry in Raft's membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SimPeer {
     /// The machine that it runs on.

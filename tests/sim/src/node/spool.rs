@@ -1,5 +1,6 @@
-//! A node's own observations over a simulated disk, as the node's `spool` keeps them: numbers are reserved on disk ahead
-//! of use and never used twice.
+//! A node's spool of observations on a simulated disk; mirrors `cluster::storage::spool`.
+//!
+//! Sequence numbers are reserved on disk before they are used, so none is used twice.
 
 use std::sync::Mutex;
 

@@ -1,5 +1,7 @@
-//! Raft's log and the state machine over a simulated [`Disk`], as the node has them over RocksDB: the same batches, the
-//! same order, the same `state::apply`.
+//! openraft's log storage and state machine on a [`SimDisk`].
+//!
+//! They mirror those in the node's `cluster::raft`, which use RocksDB: the same batches, in the same order,
+//! with the same `state::apply`.
 
 use std::fmt::Debug;
 use std::io;
@@ -23,17 +25,17 @@ use crate::checks::fence::StaleSweeps;
 use crate::disk::SimDisk;
 use crate::runtime::{chance, monotonic, pick, sleep_ms};
 
-/// Entries that share one batch, as in the node.
+/// Maximum number of entries that share one write batch, as in the node.
 const MAX_APPLY_BATCH: usize = 64;
 
-/// The log.
+/// Raft's log storage.
 pub struct SimLogStore(pub SimDisk, pub SimTiming, pub SimCompaction);
 
 /// Reads the log.
 #[derive(Clone)]
 pub struct SimLogReader(SimDisk);
 
-/// A disk takes its time now and then, so that tasks interleave.
+/// Sleeps briefly now and then, so that tasks interleave.
 async fn random_disk_delay() {
     if chance(100) {
         sleep_ms(pick(0..4)).await;
@@ -125,7 +127,7 @@ impl RaftLogStorage<Types> for SimLogStore {
     }
 }
 
-/// A whole state, to be sent.
+/// The payload of a snapshot: all tables.
 #[derive(Clone)]
 pub struct SnapshotTables {
     /// The tables.
@@ -160,7 +162,7 @@ impl SimStateMachine {
         SimStateMachine { disk, feed, volume, checks, node, wanted: false }
     }
 
-    /// As the node's `machine::commit`: applies entries in order and commits them with the marks they reach.
+    /// As the node's `state_machine::write_batch`: applies entries in order and commits them with the marks they reach.
     fn commit(&self, entries: &[SimEntry]) -> io::Result<Vec<SimOutcome>> {
         let (tables, applied, mut membership) = self.disk.inspect(|image| {
             // The overlay borrows its base for longer than the lock is held, so the entries are applied under it.
@@ -280,7 +282,7 @@ fn snapshot(disk: &SimDisk) -> Snapshot {
     })
 }
 
-/// Takes a view.
+/// Builds a snapshot from the disk's current tables.
 pub struct SimSnapshotBuilder {
     disk: SimDisk,
 }

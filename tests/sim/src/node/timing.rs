@@ -1,5 +1,6 @@
-//! Measures and keeps a process's pace, as the node's `timing`; the process's clock for Raft is in
-//! [`super::runtime::Moment`].
+//! Latency measurements and heartbeat tuning of one process; mirrors the node's `cluster::raft::timing`.
+//!
+//! Raft's scaled clock is `runtime::SimInstant`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -14,14 +15,14 @@ use crate::runtime::{beat_ms, lock, monotonic, monotonic_ms, sleep_ms, wall_cloc
 
 const TUNE_INTERVAL_MS: u64 = 1_000;
 
-/// What one process measured; clones share it.
+/// The measurements of one process; clones share them.
 #[derive(Clone, Default)]
 pub struct SimTiming {
     measures: Arc<Mutex<LatencyTracker>>,
     clocks: Arc<Mutex<PeerClocks>>,
 }
 
-/// The longest silence of a dead host.
+/// How long a silent host counts as alive.
 pub fn silence_timeout() -> Duration {
     Duration::from_millis(max_silence_ms(beat_ms()))
 }
@@ -31,7 +32,7 @@ pub fn turn_ms() -> u64 {
     timing::turn_ms(beat_ms())
 }
 
-/// How lately who takes the leadership over must have been heard.
+/// How recently a node must have been heard to take over the leadership.
 pub fn successor_max_silence() -> Duration {
     Duration::from_millis(timing::transfer_timeout_ms(beat_ms()))
 }
@@ -69,7 +70,7 @@ impl SimTiming {
     }
 }
 
-/// Keeps the pace of a process.
+/// Adapts the heartbeat interval of a process until it ends.
 pub async fn tune_heartbeat(node: Arc<SimNode>) {
     let mut pacemaker = HeartbeatTuner::new(beat_ms());
     loop {

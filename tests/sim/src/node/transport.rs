@@ -1,4 +1,5 @@
-//! Openraft's network over the simulated one, with the patience of the node's.
+//! openraft's network traits on the simulated network, with the timeouts of the node's
+//! `cluster::rpc::client`.
 
 use std::future::Future;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::disk::SimDisk;
 use crate::net::{NoReply, SimEnvelope, SimNetwork, SimReply, SimRequest};
 use crate::runtime::{beat_ms, chance, monotonic, pick, scale_to_heartbeat, sleep_ms, spawn, timeout};
 
-/// A batch of entries waits for the peer's disk, as in the node.
+/// Timeout for a batch of entries, which waits for the peer's disk. The same as in the node.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest that a snapshot is on its way.
@@ -32,7 +33,7 @@ const SLOW_SNAPSHOT_MS: u64 = 8_000;
 
 type RpcResult<T> = Result<T, RPCError<Types>>;
 
-/// Makes links to peers.
+/// Creates connections to peers.
 #[derive(Clone)]
 pub struct SimRpcClient {
     /// From where.
@@ -57,10 +58,10 @@ impl SimRpcClient {
         row.as_ref().and_then(peer_of).or(known)
     }
 
-    /// Asks a node.
+    /// Sends a request to a node.
     ///
     /// # Errors
-    /// When there is no answer.
+    /// When there is no reply.
     pub async fn call(
         &self,
         node: u64,
@@ -81,7 +82,7 @@ impl RaftNetworkFactory<Types> for SimRpcClient {
     }
 }
 
-/// The way to one peer.
+/// The connection to one peer.
 pub struct SimConnection {
     links: SimRpcClient,
     target: u64,
@@ -97,7 +98,8 @@ fn unexpected_reply(reply: &SimReply) -> RPCError<Types> {
 }
 
 impl SimConnection {
-    /// With `measured`, an answer that comes too late for Raft counts for the pace all the same.
+    /// Calls the peer with a timeout. With `measured`, a reply that is too late for Raft still counts for
+    /// heartbeat tuning.
     async fn timed_call(
         &self,
         action: RPCTypes,

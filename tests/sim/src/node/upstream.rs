@@ -1,5 +1,7 @@
-//! The link to the Web Admin on one process, as the node's `upstream` holds it, with the real window; and a Web Admin that
-//! admits and stores by the rules of the real one (`admin/src/intake.rs`), whose database cannot run here.
+//! Simulated upstream link, and a model of the Web Admin.
+//!
+//! The link mirrors the node's `upstream` and uses the real send window. The Web Admin's database cannot run
+//! here, so [`SimAdmin`] admits links and stores readings by the rules of `admin/src/link/intake.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -26,7 +28,7 @@ use crate::runtime::{lock, monotonic, monotonic_ms, sleep, sleep_ms, spawn_in, t
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(60);
-/// Keep-alives of the link, and their patience.
+/// Time until the keep-alives detect a dead link.
 const KEEP_ALIVE_TIMEOUT_MS: u64 = 20_000;
 
 /// What a site sends.
@@ -81,7 +83,7 @@ impl SimAdmin {
         SimAdmin { state: Arc::default(), checks }
     }
 
-    /// Wants something done.
+    /// Queues a job for the site.
     pub fn add_job(&self, job: String) {
         lock(&self.state).jobs.insert(job, None);
     }
@@ -172,7 +174,7 @@ impl SimAdmin {
     }
 }
 
-/// Carries one stream between a machine and the Web Admin.
+/// Relays one stream between a machine and the Web Admin.
 async fn relay_stream(
     net: SimNetwork,
     machine: usize,

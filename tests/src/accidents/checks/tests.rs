@@ -1,4 +1,4 @@
-//! Each check holds of a quiet history and not of a doctored one.
+//! Tests of the history checks: each must accept a clean history and reject a forged one.
 
 use super::*;
 use crate::accidents::history::{AcceptedLink, HistoryEvent, UpstreamReading};

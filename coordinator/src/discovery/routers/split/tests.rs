@@ -1,4 +1,5 @@
-//! Several nodes explore random networks together: everything is found as if each were alone, and asked once.
+//! Tests in which several nodes explore random networks together: they find what each would find alone, and
+//! query each router once.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

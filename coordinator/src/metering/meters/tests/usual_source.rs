@@ -1,4 +1,4 @@
-//! Counts of which the usual source is missing.
+//! Tests of counters whose usual source failed or is missing.
 
 use super::*;
 

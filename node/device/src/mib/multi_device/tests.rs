@@ -1,4 +1,4 @@
-//! Which printers are behind one responder, and what each of them says.
+//! Tests of which printers are found behind one responder, and of each one's reading.
 
 use super::*;
 use crate::MAX_REQUESTS;

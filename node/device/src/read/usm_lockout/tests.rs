@@ -1,4 +1,4 @@
-//! One engine at several addresses, and users that it lets in or not.
+//! Tests of the lockout guard: one engine at several addresses, which accepts or refuses users.
 
 use std::net::Ipv4Addr;
 
@@ -116,7 +116,7 @@ async fn whom_an_engine_tells_nothing_is_refused_and_the_next_one_is_tried() {
     }
 }
 
-/// Another node, which the engine has refused the first user.
+/// Stands in for another node, at which the engine has refused the first user.
 #[derive(Default)]
 struct FakeExchange(Mutex<Vec<EngineRefusal>>);
 

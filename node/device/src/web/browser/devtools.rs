@@ -1,6 +1,9 @@
-//! The way from Chromium's DevTools to this node. They tell whatever a page logs or asks for, a line of a hundred megabytes in
-//! one message, and chromiumoxide takes in messages of any size and queues them without a bound. So all of it comes through here
-//! and is counted, and where a page makes it too much, no more comes.
+//! Byte-counting relay between Chromium's DevTools socket and this node.
+//!
+//! DevTools forwards whatever a page logs or requests, even a line of a hundred megabytes in one message, and
+//! chromiumoxide accepts messages of any size and queues them without a bound. All of that traffic therefore
+//! passes through this relay. When it exceeds the limit for an open page, the relay stops and the page is
+//! ended.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -13,12 +16,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Octets that may come while a page is open. One with 80 requests was measured at 0.3 MB; beside a slow one some sixteen others
-/// may come and go, and theirs count, too. What chromiumoxide makes of them takes several times the room.
+/// DevTools traffic allowed while one page is open. A page with 80 requests was measured at 0.3 MB. About
+/// sixteen other pages may open and close during a slow one, and their traffic counts, too. chromiumoxide
+/// needs several times as much memory for the parsed messages.
 const MAX_BYTES_PER_PAGE: usize = 16 << 20;
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Carries messages until it is dropped.
+/// Relays messages until it is dropped.
 pub(super) struct DevToolsRelay {
     /// Where chromiumoxide finds the browser, once.
     pub(super) address: SocketAddr,
@@ -46,14 +50,14 @@ impl DevToolsRelay {
         Ok(DevToolsRelay { address, traffic: told, task })
     }
 
-    /// Counts for one more page, until what this gives is dropped.
+    /// Starts counting for one more page, until the returned counter is dropped.
     pub(super) fn track_page(&self) -> Arc<AtomicUsize> {
         let bytes = Arc::default();
         self.traffic.pages.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&bytes));
         bytes
     }
 
-    /// Comes back when it was too much for a page. The browser is of no use from then on.
+    /// Resolves when a page has exceeded the limit. The browser is unusable from then on.
     pub(super) async fn limit_exceeded(&self) {
         self.traffic.exceeded.cancelled().await;
     }

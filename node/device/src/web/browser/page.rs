@@ -1,4 +1,7 @@
-//! One page: what it asks for is answered from the device's visit, and when it has become quiet its document is taken.
+//! Rendering of one page.
+//!
+//! The page's requests are answered from the device's HTTP session. Once it stops making requests, its
+//! document is extracted.
 
 use std::time::Duration;
 
@@ -21,21 +24,21 @@ use super::process::PageContext;
 use super::{BrowserError, BrowserOutput};
 use crate::web::http::{HttpResponse, HttpSession, WebError};
 
-/// A page is quiet when it has asked for nothing for so long.
+/// A page counts as quiet when it has made no request for this long.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
-/// A page that never becomes quiet is taken as it is so long after it was loaded.
+/// A page that never becomes quiet is extracted as it is, this long after it has loaded.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A page that never says that it is loaded (a frame of it waits for what is refused) is taken when it has asked for
-/// nothing for so long.
+/// A page that never finishes loading (one of its frames waits for a refused request) is extracted when it
+/// has made no request for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What no page of a printer needs, and what would go past any proxy.
+/// Removes APIs that no printer page needs and that would bypass any proxy.
 const PRELOAD_SCRIPT: &str =
     "for (const name of ['RTCPeerConnection', 'webkitRTCPeerConnection', 'WebTransport']) {
     try { delete window[name]; } catch (e) { }
 }";
 
-/// The document and its frames, cut off behind what may be taken, and what a reader sees of them.
+/// Returns the URL, and the HTML and visible text of the document and its frames, cut off at the limit.
 const EXTRACT_SCRIPT: &str = "(most => {
     const html = [], text = [];
     const walk = (view, depth) => {
@@ -55,7 +58,7 @@ fn cdp_error(error: CdpError) -> BrowserError {
     BrowserError::Broken(error.to_string())
 }
 
-/// Shows a page in a context of its own.
+/// Renders a page in a context of its own.
 pub(super) async fn render(
     context: &PageContext,
     visit: &mut HttpSession,
@@ -110,7 +113,7 @@ pub(super) async fn render(
     Ok(BrowserOutput { html, text, refused: feed.refused.saturating_add(elsewhere) })
 }
 
-/// Answers what the page asks for.
+/// Answers the page's requests.
 struct RequestHandler<'a> {
     visit: &'a mut HttpSession,
     /// The page itself, which was fetched already.
@@ -176,7 +179,8 @@ fn fulfilled(event: &EventRequestPaused, fetched: &HttpResponse) -> FulfillReque
     params
 }
 
-/// A request that was withdrawn meanwhile needs no answer; a browser that is gone gives none.
+/// Ignores the error for a request that was withdrawn meanwhile. Any other error means that the browser is
+/// gone.
 fn ignore_withdrawn(outcome: Result<(), CdpError>) -> Result<(), BrowserError> {
     match outcome {
         Ok(()) | Err(CdpError::Chrome(_)) => Ok(()),

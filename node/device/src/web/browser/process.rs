@@ -1,9 +1,9 @@
-//! The process of the browser: started confined, weighed, killed with all its children, its profile removed.
+//! The Chromium process: confined start, memory measurement, killing its process group, removing its profile.
 //!
-//! Chromium is started by `setpriv --pdeathsig KILL`, so that the kernel kills it when this node ends in whatever way,
-//! `kill -9` included; its children end when it is gone. The signal follows the thread that started it, so one thread
-//! does nothing but start it and wait. A node that runs as root starts it as `nobody`: its own sandbox then works, and
-//! what breaks out of it owns nothing.
+//! Chromium is started through `setpriv --pdeathsig KILL`, so the kernel kills it when this node ends in any
+//! way, `kill -9` included; its children then exit. The signal is tied to the thread that started the
+//! process, so a dedicated thread starts it and waits. A node that runs as root starts Chromium as the user
+//! `nobody`: its own sandbox then works, and code that escapes the sandbox owns nothing.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -26,13 +26,13 @@ use super::devtools::DevToolsRelay;
 use super::proxy::RefusingProxy;
 use super::{BrowserError, CLOSE_TIMEOUT, MEMORY_POLL_INTERVAL, PAGE_TIMEOUT};
 
-/// How long Chromium may take to say where it listens: 9 s were seen at the first start of a busy machine.
+/// Time limit for Chromium to report its DevTools port. A first start on a busy machine was seen to take 9 s.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The heap of a page's scripts, megabytes; a page that wants more loses its process.
+/// JavaScript heap limit of a page, in megabytes. A page that needs more loses its process.
 const MAX_HEAP_MB: u32 = 128;
 
-/// Who may be asked past the proxy. Without this, loopback may.
+/// Proxy bypass list that exempts no host. Without it, loopback would bypass the proxy.
 const NO_PROXY_BYPASS: &str = "<-loopback>";
 
 /// Flags that do not depend on anything. Chromium has neither a network nor a reason to look for one.
@@ -85,7 +85,8 @@ pub(super) fn find_executables() -> Option<(PathBuf, PathBuf)> {
     Some((chromium, anywhere("setpriv")?))
 }
 
-/// Talks to the browser that listens there. One that is silent would keep every page waiting, and whoever reads for it.
+/// Connects to the DevTools at this address. Without a timeout, a silent browser would block every page and
+/// every read that waits for one.
 pub(super) async fn connect_devtools(
     address: String,
     timeout: Duration,
@@ -98,7 +99,7 @@ pub(super) async fn connect_devtools(
     }
 }
 
-/// A browser that runs.
+/// A running browser.
 pub(super) struct RunningBrowser {
     pub(super) cdp: Cdp,
     process: Process,
@@ -155,7 +156,8 @@ impl RunningBrowser {
         self.process.terminate().await;
     }
 
-    /// Comes back when its processes hold more than so many octets, or tell more than this node may hold.
+    /// Resolves when the browser's processes use more than `most` bytes, or exceed the DevTools traffic
+    /// limit.
     pub(super) async fn memory_exceeded(&self, most: u64) {
         let mut look = tokio::time::interval(MEMORY_POLL_INTERVAL);
         loop {
@@ -186,13 +188,13 @@ impl RunningBrowser {
     }
 }
 
-/// A context of one page: nothing of it is seen by another one. It goes away with its pages when this is dropped.
+/// The browser context of one page, isolated from all others. Dropping it closes the context and its pages.
 pub(super) struct PageContext {
     pub(super) running: Arc<RunningBrowser>,
     pub(super) id: BrowserContextId,
     /// Where everything ends that its pages ask for past Fetch.
     pub(super) proxy: RefusingProxy,
-    /// What the browser told since.
+    /// Bytes of DevTools traffic since the context was opened.
     traffic: Arc<AtomicUsize>,
     open: bool,
 }
@@ -341,7 +343,7 @@ impl Process {
         })
     }
 
-    /// What they hold together without what they share, octets.
+    /// Resident memory of all these processes, without shared pages.
     fn memory_bytes(&self) -> u64 {
         const PAGE: u64 = 4096;
         let own = |path: PathBuf| {
@@ -360,7 +362,7 @@ impl Drop for Process {
     }
 }
 
-/// The directory that a browser writes to, and who it runs as where that is somebody else.
+/// The directory that a browser writes to, and the user it runs as if that is not the node's user.
 struct ProfileDir {
     path: PathBuf,
     owner: Option<(Uid, Gid)>,
@@ -369,7 +371,7 @@ struct ProfileDir {
 const PREFIX: &str = "quire-browser-";
 
 impl ProfileDir {
-    /// A new one; what nodes that were killed left there is removed.
+    /// Creates a new directory, and removes those that killed nodes left behind.
     fn create(place: &Path) -> std::io::Result<ProfileDir> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let owner = match Uid::effective().is_root() {

@@ -1,5 +1,7 @@
-//! The proxy that Chromium is given: it refuses everything and counts. Nothing that a page is meant to load comes this
-//! way, so whoever asks here for somebody else is a page that tries to reach him, or Chromium itself.
+//! Chromium's proxy, which refuses and counts every request.
+//!
+//! Nothing that a page is meant to load comes this way. A request for another host is therefore either a
+//! page's attempt to reach that host, or Chromium's own traffic.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -11,12 +13,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 const REFUSAL: &[u8] = b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
-/// How long somebody who connects may take to say what he wants; connections are made in advance, too.
+/// Time limit for a client to send its request. Chromium also opens connections in advance.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// As much of a request as tells whom it is for.
+/// Enough of a request to see its target.
 const HEAD_BYTES: usize = 512;
 
-/// Refuses until it is dropped.
+/// Refuses requests until it is dropped.
 pub(super) struct RefusingProxy {
     pub(super) address: SocketAddr,
     refused: Arc<AtomicU64>,

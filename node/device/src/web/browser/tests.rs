@@ -1,4 +1,4 @@
-//! Real Chromium and real servers on loopback: what a page may, and what none may.
+//! Tests of rendering and confinement, with real Chromium and real servers on loopback.
 
 #![allow(clippy::print_stderr)] // A machine without Chromium says so.
 
@@ -21,7 +21,7 @@ use super::*;
 use crate::responder::MemoryResponder;
 use crate::script::{Profile, ProfileRegistry, apply_profiles};
 
-/// Long enough for the first start of a busy machine, and for whatever has to go away.
+/// Long enough for a first start on a busy machine, and for any cleanup.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_PAGE_BYTES: usize = 256 << 10;
 
@@ -119,7 +119,7 @@ async fn counters_that_scripts_build_are_read() {
     browser.close().await;
 }
 
-/// Counts who comes to a port of `ip`.
+/// Counts the connections to a port of `ip`.
 async fn counting_listener(ip: Ipv4Addr) -> (u16, Arc<AtomicUsize>) {
     let listener = TcpListener::bind((ip, 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();

@@ -1,5 +1,6 @@
-//! Brother's maintenance information, and the toner bars of its status page; Fuji Xerox DocuPrint M115/P115 and some
-//! Dells have the same.
+//! Parser for Brother's maintenance information (CSV) and the toner bars of its status page.
+//!
+//! Fuji Xerox DocuPrint M115/P115 and some Dell models serve the same pages.
 
 use quire_proto::reading::SupplyKind;
 

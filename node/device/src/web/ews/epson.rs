@@ -1,4 +1,4 @@
-//! Epson's PRESENTATION pages.
+//! Parser for Epson's PRESENTATION pages.
 
 use quire_proto::address::Mac;
 use quire_proto::reading::SupplyKind;
@@ -26,8 +26,8 @@ const MAINTENANCE_PAGE: usize = 2;
 /// Height of a full ink tank, in pixels: every captured layout that draws levels as images has it.
 const FULL_TANK_PIXELS: u64 = 50;
 
-/// True for a page that says something of a printer: one with inks, or a list by Epson itself. Shops name Epson too, and its
-/// page with a login says nothing of the device.
+/// True for a page that describes a printer: one with ink tanks, or a list authored by Epson. Shops mention
+/// Epson too, and its login page says nothing about the device.
 fn is_epson_page(document: &Html) -> bool {
     let has = |selector: &str| !html::select_all(document, selector).is_empty();
     has(".inksection li.tank") || has("meta[name='Author'][content*='EPSON']") && has("li.tank, dl")
@@ -140,9 +140,9 @@ fn read_lists(document: &Html, draft: &mut ReadingBuilder) {
     draft.count(SCANS, both("Scan"));
 }
 
-/// The counters of a panel that does not speak English. The first number is the total where a later list adds up to it.
-/// The list by function adds up to more, by what was scanned. It goes in pairs of black and colour: copied, faxed where
-/// the device can, scanned, then what was printed.
+/// Reads counters by position, for pages that are not in English. The first number is the total if a later
+/// list adds up to it. The list by function exceeds the total by the number of scans. It comes in pairs of
+/// black and colour: copied, faxed (if the device can fax), scanned, then printed.
 fn read_by_position(document: &Html, draft: &mut ReadingBuilder) {
     let mut lists = html::select_all(document, "dl").into_iter().filter_map(numbers);
     let first = lists.next().and_then(|list| list.first().copied());

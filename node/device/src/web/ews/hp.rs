@@ -1,5 +1,7 @@
-//! HP: LEDM (`/DevMgmt/*.xml`, most since about 2009), the product information of those before, and FutureSmart's
-//! internal pages.
+//! Parsers for HP's pages.
+//!
+//! They cover LEDM (`/DevMgmt/*.xml`, most models since about 2009), the product information of older models,
+//! and FutureSmart's internal pages.
 
 use quire_proto::reading::{SupplyKind, SupplyState};
 use roxmltree::Node;

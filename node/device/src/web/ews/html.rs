@@ -1,12 +1,12 @@
-//! What readers of HTML share: a document that does not wear them out, text of an element, pairs of a definition list.
+//! Helpers for the HTML page parsers: parsing within limits, element text, and pairs of definition lists.
 
 use scraper::{ElementRef, Html, Selector};
 
 use super::super::markup;
 
-/// Deepest nesting of a page, because readers look below elements that lie in each other; captured ones have up to 27.
+/// Maximum nesting depth of a page, because parsers search below nested elements. Captured pages reach 27.
 const MAX_DEPTH: usize = 128;
-/// Letters that are read below one element, blanks included: four times what is kept of a text.
+/// Characters read below one element, whitespace included: four times what is kept of a text.
 const MAX_TEXT_CHARS: usize = 4_096;
 
 /// The document of a page; an empty one where it is larger or nests deeper than any page needs.
@@ -23,7 +23,7 @@ pub(super) fn text(element: ElementRef<'_>) -> String {
     super::clean(&letters.collect::<String>()).unwrap_or_default()
 }
 
-/// The elements that match; none where the selector is no selector.
+/// The matching elements; none if the selector is invalid.
 pub(super) fn select_all<'a>(document: &'a Html, selector: &str) -> Vec<ElementRef<'a>> {
     Selector::parse(selector).map(|selector| document.select(&selector).collect()).unwrap_or_default()
 }

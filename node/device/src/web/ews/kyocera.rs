@@ -1,5 +1,7 @@
-//! Kyocera Command Center RX: pages that are JavaScript assignments, served only to those who come from its own start
-//! page and carry its cookies. The start page was captured; the others are known from public software.
+//! Parser for Kyocera Command Center RX.
+//!
+//! Its pages consist of JavaScript assignments, and are served only to requests that have its start page as
+//! the referer and carry its cookies. The start page was captured; the others are known from public software.
 
 use quire_proto::reading::SupplyKind;
 

@@ -1,8 +1,13 @@
-//! What devices' own pages say: a list of paths per family, and a reader from pages to a [`Reading`].
+//! Parsers for printers' embedded web servers (EWS): each family's paths, and a function from pages to a
+//! [`Reading`].
 //!
-//! Sans-IO: a [`Reader`] names the pages it wants and reads those that came; fetching is `web`'s. One small file per
-//! family of web servers. A value that does not stand on a page stays unknown, and every value names the path it
-//! came from. Facts are from captured pages; where public software alone knows a page, the reader says so.
+//! Sans-IO: an [`EwsParser`] lists the pages that it wants and parses those that arrived; `web` fetches them.
+//! Each family of web servers has one small file. A value that is not on a page stays unknown, and every
+//! value names the path that it came from. The parsers follow captured pages; where a page is known only from
+//! public software, its parser says so.
+//!
+//! `tests::source_table` searches the text of the family files for the counter constants and the setters of
+//! [`ReadingBuilder`] to generate `docs/devices.md`.
 
 mod brother;
 mod epson;
@@ -22,19 +27,19 @@ use quire_proto::shared::SharedStr;
 use crate::mib::vendor::VENDORS;
 use crate::mib::{supply, text};
 
-/// A family of web servers.
+/// The parser for one family of web servers.
 pub(crate) struct EwsParser {
     /// What logs call it.
     pub(crate) id: &'static str,
     /// The brands that are known to have it.
     pub(crate) brands: &'static [&'static str],
-    /// The pages, in the order in which they are asked for.
+    /// The pages to fetch, in order.
     pub(crate) pages: &'static [EwsPageSpec],
-    /// From the pages that came.
+    /// Parses the pages that arrived.
     pub(crate) parse: fn(&[EwsPage], &mut ReadingBuilder),
 }
 
-/// One page to ask for.
+/// One page to fetch.
 pub(crate) struct EwsPageSpec {
     /// The first of these that is there.
     pub(crate) paths: &'static [&'static str],
@@ -42,7 +47,7 @@ pub(crate) struct EwsPageSpec {
     pub(crate) referer: Option<&'static str>,
     /// Cookies that the server's own scripts would have set.
     pub(crate) cookies: &'static [(&'static str, &'static str)],
-    /// Ask again with the cookies that the first answer set.
+    /// Fetch the page again with the cookies that the first response set.
     pub(crate) retry_with_cookies: bool,
 }
 
@@ -52,7 +57,7 @@ impl EwsPageSpec {
     }
 }
 
-/// A page that came: which of the asks it answers, under which path, and its text.
+/// A fetched page: the index of its [`EwsPageSpec`], its path and its text.
 pub(crate) struct EwsPage {
     pub(crate) spec_index: usize,
     pub(crate) path: String,
@@ -81,10 +86,10 @@ pub(crate) fn parsers_for(brand: &str) -> impl Iterator<Item = &'static EwsParse
 /// The most supplies of one device; more are left out. Captured pages have up to 7.
 const MAX_SUPPLIES: usize = 64;
 
-/// The largest count that is believed: nobody prints so much, and all numbers of a page together stay far below 2^64.
+/// The largest plausible count. No device prints more, and the sum of a page's numbers stays far below 2^64.
 const MAX_COUNT: u64 = 1 << 40;
 
-/// A reading in the making, with the page that is being read. It stays small whatever the page says.
+/// A reading under construction, and the path of the page being parsed. Its size is bounded for any page.
 #[derive(Debug, Default)]
 pub(crate) struct ReadingBuilder {
     pub(crate) reading: Reading,
@@ -103,7 +108,7 @@ const FAXES: Counter = ("counters.faxes", |counters| &mut counters.faxes);
 const SCANS: Counter = ("counters.scans", |counters| &mut counters.scans);
 
 impl ReadingBuilder {
-    /// What is said next stands on this page.
+    /// Sets the page that the following values come from.
     fn set_source(&mut self, path: &str) {
         path.clone_into(&mut self.path);
     }
@@ -189,7 +194,7 @@ impl ReadingBuilder {
     }
 }
 
-/// What a page says of a supply.
+/// A supply as a page describes it.
 struct PageSupply<'a> {
     name: &'a str,
     kind: SupplyKind,
@@ -204,7 +209,7 @@ fn clean(text: &str) -> Option<String> {
     text::clean(words.collect::<Vec<_>>().join(" ").as_bytes(), None)
 }
 
-/// A whole number, with or without thousands separators; anything else is none, and so is more than [`MOST`].
+/// A whole number, with or without thousands separators; anything else is none, and so is more than [`MAX_COUNT`].
 fn number(text: &str) -> Option<u64> {
     let text = text.trim();
     let groups: Vec<&str> = text.split([',', '.', ' ', '\u{a0}', '\'']).collect();

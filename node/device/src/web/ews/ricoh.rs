@@ -1,5 +1,7 @@
-//! Ricoh's Web Image Monitor (Savin, Lanier, Gestetner, NRG, Nashuatec). Without cookies every page is an error with status
-//! 200. The error page was captured; the counters' rows are known from public software: blank, label, colon, value.
+//! Parser for Ricoh's Web Image Monitor (also Savin, Lanier, Gestetner, NRG and Nashuatec).
+//!
+//! Without cookies, every page is an error page with status 200. That error page was captured. The layout of
+//! the counter rows (blank, label, colon, value) is known from public software.
 
 use scraper::{Html, Node};
 

@@ -1,4 +1,4 @@
-//! Samsung SyncThru, new and old; HP Laser and Xerox 3020/3025 are built on it.
+//! Parsers for new and old Samsung SyncThru, on which HP Laser and Xerox 3020/3025 are also built.
 
 use quire_proto::reading::SupplyKind;
 
@@ -30,10 +30,10 @@ pub(super) static SYNCTHRU_OLD: EwsParser = EwsParser {
 
 const COLORS: [&str; 4] = ["black", "cyan", "magenta", "yellow"];
 
-/// Deepest nesting and most values of a file; captured ones have 3 and some 150.
+/// Maximum nesting depth and number of values of a file. Captured files have 3 and about 150.
 const MAX_DEPTH: usize = 16;
 const MAX_VALUES: usize = 5_000;
-/// Letters that are kept of a key, more than any wanted one has: each of its values repeats it.
+/// Characters kept of a key, which every value below it repeats. No wanted key is as long.
 const MAX_KEY_CHARS: usize = 64;
 
 /// The leaves of a JavaScript object that is no JSON: keys without quotes, either kind of quotes, line breaks in

@@ -1,5 +1,6 @@
-//! What every reader must survive, and the traps that the captured pages do not all hold. The captured pages
-//! themselves are read over the wire in `web`'s tests.
+//! Robustness tests for all page parsers, and edge cases that the captured pages do not cover.
+//!
+//! The captured pages themselves are read over the network in the tests of `web`.
 
 use proptest::prelude::*;
 

@@ -1,4 +1,6 @@
-//! Xerox AltaLink and VersaLink: the usage counters, whose labels follow the panel's language and whose indents do not.
+//! Parser for the usage counters of Xerox AltaLink and VersaLink.
+//!
+//! The labels follow the panel's language; the indentation does not.
 
 use scraper::Html;
 

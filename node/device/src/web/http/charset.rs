@@ -1,4 +1,4 @@
-//! From a page's octets to its text.
+//! Charset detection and decoding for page bodies.
 
 use encoding_rs::Encoding;
 

@@ -1,5 +1,7 @@
-//! Digest (RFC 7616, MD5 and SHA-256) and basic (RFC 7617) authentication: from a 401's challenge to the header that
-//! answers it. It must never log or keep a password.
+//! HTTP digest (RFC 7616, MD5 and SHA-256) and basic (RFC 7617) authentication.
+//!
+//! Builds the Authorization header from the challenge of a 401 response. Passwords are never logged or
+//! stored.
 
 use md5::{Digest as _, Md5};
 use reqwest::header::{HeaderMap, WWW_AUTHENTICATE};

@@ -1,4 +1,4 @@
-//! What a fuzzer may do to the client: headers, and places that a device sends it to.
+//! Fuzz targets for the HTTP client: response headers and redirect targets.
 
 use quire_snmp::fuzz_input::FuzzInput;
 use reqwest::header::{HeaderMap, HeaderValue, SET_COOKIE, WWW_AUTHENTICATE};

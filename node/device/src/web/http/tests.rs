@@ -1,4 +1,4 @@
-//! The client against real servers on loopback: what it must do, and what it must not.
+//! Tests of the HTTP client and its confinement, against real servers on loopback.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -1,5 +1,15 @@
-//! TLS towards devices: nearly all certificates there are self-signed or expired, so a certificate proves nothing by
-//! its issuer. It is recorded once the handshake has proven that the device owns its key, and pinned by the caller.
+//! TLS to devices, with trust on first use.
+//!
+//! Nearly all device certificates are self-signed or expired, so the issuer proves nothing. A certificate is
+//! recorded once the handshake has proven that the device owns its key, and the caller pins the first one.
+//!
+//! Invariant: once a device has shown a certificate, its login goes only to the owner of that certificate,
+//! and never without TLS. The login is sent by a client that aborts every other handshake, because checking
+//! the connection that brought the challenge says nothing about the one that carries the login.
+//!
+//! The pin is a field of the device's row, and arrives there with the observation that saw it. It therefore
+//! survives restarts and fail-over, follows the device to another address, needs no table and no cleanup, and
+//! takes 32 bytes per device.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -32,7 +42,7 @@ impl fmt::Debug for Fingerprint {
     }
 }
 
-/// The first certificate that a visit met beside the pinned one.
+/// The first certificate, other than the pinned one, that a session saw.
 #[derive(Clone, Debug)]
 pub(super) struct NewCertSlot {
     pin: Option<Fingerprint>,

@@ -1,4 +1,4 @@
-//! The codec's edges; captured answers are read over the wire in `web`'s tests.
+//! Edge cases of the IPP codec. Captured responses are read over the network in the tests of `web`.
 
 use proptest::prelude::*;
 

@@ -1,5 +1,8 @@
-//! Whether members are there, what their clocks say, and whether they have a quorum: asked at their own addresses, over
-//! connections of their own.
+//! Member probe (the `Look` RPC): whether members are up, their clock offsets, and whether they have a
+//! quorum.
+//!
+//! Each member is probed at its own address over a new connection. If TLS fails because a certificate seems
+//! expired, the probe asks for the time alone, to tell a wrong clock from a real expiry.
 
 use std::future::Future;
 use std::io;
@@ -15,14 +18,14 @@ use tonic::{Code, Response, Status};
 use super::{CONNECT_TIMEOUT, RpcClient, channel_over, dial, server_name};
 use crate::clock;
 
-/// How long one member may take altogether.
+/// Timeout for probing one member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// So far apart, one of two clocks is wrong, milliseconds. Else a certificate has ended in truth.
+/// Beyond this difference one of the two clocks is wrong. Within it, the certificate has really expired.
 const MAX_CLOCK_SKEW_MS: u64 = 60_000;
-/// By what it is known that certificates have ended by this clock, and by the other one.
+/// Error texts for a certificate that has expired by this node's clock, and by the peer's.
 const EXPIRED_ERROR_TEXTS: [&str; 2] = ["certificate expired", "CertificateExpired"];
 
-/// A member that answered under its address.
+/// A member's reply to a probe.
 #[derive(Clone, Debug)]
 pub(crate) struct MemberProbe {
     /// From the question to the answer, handshake not counted.
@@ -36,16 +39,17 @@ pub(crate) struct MemberProbe {
     pub(crate) quorum: Option<bool>,
 }
 
-/// What came of looking for a member.
+/// A member and the result of probing it.
 pub(crate) type MemberProbeResult = (Member, io::Result<MemberProbe>);
 
-/// Whether a member says so that this node was removed. This machine may forbid the connection, too.
+/// Whether the error is a member's reply that this node was removed. A local firewall can cause the same
+/// error kind.
 pub(crate) fn is_removed_error(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::PermissionDenied && error.raw_os_error().is_none()
 }
 
 impl RpcClient {
-    /// Looks for all of these members at once, each where it said last that it is.
+    /// Probes these members concurrently, each at the address that it last reported.
     pub(crate) async fn probe_members(&self, members: Vec<Member>) -> Vec<MemberProbeResult> {
         let each = members.into_iter().map(|member| async move {
             let member = self.0.moved.resolve(member);
@@ -81,7 +85,7 @@ impl RpcClient {
         Ok(MemberProbe { took, ahead_ms, version: reply.version, quorum: Some(reply.quorum) })
     }
 
-    /// Asks for the time alone, whatever certificates say of it.
+    /// Asks only for the time, ignoring the certificates' validity periods.
     async fn request_time(&self, member: &Member) -> io::Result<MemberProbe> {
         let connector = self.0.connector.ignoring_expiry();
         let channel = channel_over(dial(&member.address, &connector, &server_name(member.id)).await?).await?;
