@@ -9,7 +9,7 @@ pub use quire_proto::usm::{AuthProtocol, KeyExtension, PrivProtocol};
 use zeroize::Zeroizing;
 
 use crate::SnmpAnswer;
-use crate::usm::{self, MasterKey};
+use crate::codec::usm::{self, MasterKey};
 
 /// What one request is authorised by. Make one per configured entry and share it as an `Arc`: the slow half of
 /// the key derivation (RFC 3414 section 2.6) is done when it is made, and the engine remembers the localized keys of

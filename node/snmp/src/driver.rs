@@ -20,8 +20,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::engine::EngineCore;
 use crate::exchange::Exchange;
-use crate::path_stats::PathStats;
 use crate::poll_mode::PollMode;
+use crate::rate::path_stats::PathStats;
 use crate::send_thread::SendThread;
 use crate::socket::{SendBatch, Sockets, UnsentPacket};
 use crate::stats::SharedStats;

@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 
-use crate::aimd::CongestionSignal;
+use crate::codec::message::{self, ParsedMessage, ResponsePdu};
 use crate::exchange::Exchange;
 use crate::in_flight::{InFlightTable, KeyedHashBuilder, MAX_RETRIES, SlotWork};
-use crate::message::{self, ParsedMessage, ResponsePdu};
-use crate::pacing::{PacketLimiter, SplitMix64};
-use crate::path_stats::{PathSample, PathStats, PathTable};
 use crate::peers::{EngineCache, RttCache};
+use crate::rate::aimd::CongestionSignal;
+use crate::rate::pacing::{PacketLimiter, SplitMix64};
+use crate::rate::path_stats::{PathSample, PathStats, PathTable};
 use crate::stats::SharedStats;
 use crate::sweep::{ActiveSweep, ProbeKind};
 use crate::timer_wheel::{SlotRef, TimerWheel};
@@ -46,32 +46,32 @@ pub(crate) type Completion = (u64, Box<Result<SnmpAnswer, SnmpError>>);
 
 pub(crate) struct EngineCore {
     began: Instant,
-    pub(super) options: SnmpOptions,
-    pub(super) counters: Arc<SharedStats>,
-    pub(super) random: SplitMix64,
-    pub(super) limiter: PacketLimiter,
-    pub(super) wheel: TimerWheel,
-    pub(super) table: InFlightTable,
-    pub(super) engines: EngineCache,
-    pub(super) round_trips: RttCache,
-    pub(super) paths: PathTable,
+    pub(crate) options: SnmpOptions,
+    pub(crate) counters: Arc<SharedStats>,
+    pub(crate) random: SplitMix64,
+    pub(crate) limiter: PacketLimiter,
+    pub(crate) wheel: TimerWheel,
+    pub(crate) table: InFlightTable,
+    pub(crate) engines: EngineCache,
+    pub(crate) round_trips: RttCache,
+    pub(crate) paths: PathTable,
     /// What was left of the time to live of the datagram that is being taken in.
     ttl: Option<u8>,
     /// The active slot of each peer; the peer's other slots are in `waiting`.
-    pub(super) active: HashMap<SocketAddr, u32, KeyedHashBuilder>,
-    pub(super) waiting: HashMap<SocketAddr, VecDeque<u32>, KeyedHashBuilder>,
+    pub(crate) active: HashMap<SocketAddr, u32, KeyedHashBuilder>,
+    pub(crate) waiting: HashMap<SocketAddr, VecDeque<u32>, KeyedHashBuilder>,
     /// Request slots that are ready to send, with the id that they had. Probes wait in their `ActiveSweep`,
     /// and requests to a congested network in `paths`.
-    pub(super) requests: VecDeque<SlotRef>,
-    pub(super) sweeps: BTreeMap<u32, ActiveSweep>,
+    pub(crate) requests: VecDeque<SlotRef>,
+    pub(crate) sweeps: BTreeMap<u32, ActiveSweep>,
     next_sweep: u32,
     /// The sweep that was last served; they take turns.
-    pub(super) last_served: u32,
+    pub(crate) last_served: u32,
     /// Slots that belong to requests, not sweeps.
-    pub(super) request_slots: usize,
+    pub(crate) request_slots: usize,
     events: VecDeque<Completion>,
     excluded: Vec<IpNet>,
-    pub(super) salt: u64,
+    pub(crate) salt: u64,
 }
 
 impl EngineCore {
@@ -104,7 +104,7 @@ impl EngineCore {
         }
     }
 
-    pub(super) fn micros(&self, now: Instant) -> u64 {
+    pub(crate) fn micros(&self, now: Instant) -> u64 {
         now.saturating_duration_since(self.began).as_micros() as u64
     }
 
@@ -127,7 +127,7 @@ impl EngineCore {
     }
 
     /// Starts an encoded request. `None` means that the credential's SNMP version cannot express it.
-    pub(super) fn request_encoded(&mut self, ticket: u64, peer: SocketAddr, exchange: Option<Box<Exchange>>) {
+    pub(crate) fn request_encoded(&mut self, ticket: u64, peer: SocketAddr, exchange: Option<Box<Exchange>>) {
         let queued = self.waiting.get(&peer).map_or(0, VecDeque::len);
         if self.request_slots >= self.options.window || queued >= MAX_QUEUED_PER_PEER {
             return self.push_result(ticket, Err(SnmpError::Busy));
@@ -356,7 +356,7 @@ impl EngineCore {
         self.sweeps.get(&sweep).is_some_and(ActiveSweep::has_events)
     }
 
-    pub(super) fn push_result(&mut self, ticket: u64, result: Result<SnmpAnswer, SnmpError>) {
+    pub(crate) fn push_result(&mut self, ticket: u64, result: Result<SnmpAnswer, SnmpError>) {
         self.events.push_back((ticket, Box::new(result)));
     }
 
@@ -441,7 +441,7 @@ impl EngineCore {
     }
 
     /// Decodes a validated response and closes its slot.
-    pub(super) fn complete(
+    pub(crate) fn complete(
         &mut self,
         index: u32,
         transmission: u8,
@@ -486,7 +486,7 @@ impl EngineCore {
 
     /// Updates the round-trip and loss estimates. If a retransmission is still under way, the peer gets as
     /// long to answer it as this response took.
-    pub(super) fn record_rtt(&mut self, index: u32, transmission: u8, now: u64) -> u64 {
+    pub(crate) fn record_rtt(&mut self, index: u32, transmission: u8, now: u64) -> u64 {
         let lost = self.record_loss(index, transmission, now);
         let slot = self.table.slot(index);
         let (peer, measured) = (slot.peer, slot.round_trip(transmission, now));
@@ -507,13 +507,13 @@ impl EngineCore {
     }
 
     /// Closes a probe that found nothing, without waiting for an outstanding response.
-    pub(super) fn abandon_probe(&mut self, index: u32, now: u64) {
+    pub(crate) fn abandon_probe(&mut self, index: u32, now: u64) {
         self.table.slot(index).deadline = now;
         self.end_probe(index, now);
     }
 
     /// Closes a probe whose peer may still answer a retransmission.
-    pub(super) fn end_probe(&mut self, index: u32, now: u64) {
+    pub(crate) fn end_probe(&mut self, index: u32, now: u64) {
         let peer = self.table.slot(index).peer;
         if let SlotWork::Probe { sweep, .. } = self.finish_slot(index, now)
             && let Some(run) = self.sweeps.get_mut(&sweep)

@@ -19,16 +19,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::ber::EncodedPdu;
+use crate::codec::ber::EncodedPdu;
+use crate::codec::message::{self, ResponsePdu, SecurityParams, V3Message};
+use crate::codec::prepared::{MatchedVarBinds, PreparedRequest};
+use crate::codec::usm::{self, LocalizedKeys};
+use crate::codec::value::AnyRequest;
 use crate::credential::UsmUser;
 use crate::engine::EngineCore;
 use crate::in_flight::SlotWork;
-use crate::message::{self, ResponsePdu, SecurityParams, V3Message};
 use crate::peers::AuthoritativeEngine;
-use crate::prepared::{MatchedVarBinds, PreparedRequest};
 use crate::sweep::ProbeKind;
-use crate::usm::{self, LocalizedKeys};
-use crate::value::AnyRequest;
 use crate::{Credential, RetryPolicy, SnmpError, SweepEvent};
 
 /// How often a device may correct its engine time or engine ID within one request.
@@ -133,7 +133,7 @@ impl Report {
 
 impl Exchange {
     /// The undecoded response, if it is exactly what a prepared request expects.
-    pub(super) fn match_prepared(&self, pdu: &ResponsePdu<'_>) -> Option<MatchedVarBinds> {
+    pub(crate) fn match_prepared(&self, pdu: &ResponsePdu<'_>) -> Option<MatchedVarBinds> {
         match &self.question {
             EncodedRequest::Once(_) => None,
             EncodedRequest::Prepared(prepared) => pdu.match_prepared(prepared),
@@ -141,7 +141,7 @@ impl Exchange {
     }
 
     /// A question under this credential; `None` for what its version of SNMP cannot say.
-    pub(super) fn new(
+    pub(crate) fn new(
         credential: Arc<Credential>,
         question: &AnyRequest,
         retry_policy: RetryPolicy,
@@ -259,7 +259,7 @@ enum V3Action<'a> {
 
 impl EngineCore {
     /// Decides where the slot's conversation begins, by what is known of the peer.
-    pub(super) fn choose_phase(&mut self, index: u32) {
+    pub(crate) fn choose_phase(&mut self, index: u32) {
         let slot = self.table.slot(index);
         let peer = slot.peer;
         let SlotWork::Exchange(exchange) = &mut slot.work else { return };
@@ -281,7 +281,7 @@ impl EngineCore {
     }
 
     /// Writes the next transmission of the slot's exchange.
-    pub(super) fn write_exchange(&mut self, index: u32, id: u32, now: u64, out: &mut Vec<u8>) {
+    pub(crate) fn write_exchange(&mut self, index: u32, id: u32, now: u64, out: &mut Vec<u8>) {
         let slot = self.table.slot(index);
         let (peer, transmission) = (slot.peer, slot.sends);
         let SlotWork::Exchange(exchange) = &mut slot.work else { return };
@@ -329,7 +329,7 @@ impl EngineCore {
     }
 
     /// Handles an SNMPv3 message.
-    pub(super) fn handle_v3(&mut self, from: SocketAddr, sealed: &V3Message<'_>, now: u64) {
+    pub(crate) fn handle_v3(&mut self, from: SocketAddr, sealed: &V3Message<'_>, now: u64) {
         let Some((index, transmission)) = self.match_response(sealed.id) else { return };
         let slot = self.table.slot(index);
         let discovering = match &slot.work {
@@ -402,13 +402,13 @@ impl EngineCore {
     }
 
     /// Ends the slot's question, for which nothing is waited for any more.
-    pub(super) fn abandon(&mut self, index: u32, failure: SnmpError, now: u64) {
+    pub(crate) fn abandon(&mut self, index: u32, failure: SnmpError, now: u64) {
         self.table.slot(index).deadline = now;
         self.fail(index, failure, now);
     }
 
     /// Ends the slot's question without an answer; its peer is left alone while it has a repetition to answer.
-    pub(super) fn fail(&mut self, index: u32, failure: SnmpError, now: u64) {
+    pub(crate) fn fail(&mut self, index: u32, failure: SnmpError, now: u64) {
         let slot = self.table.slot(index);
         let peer = slot.peer;
         let SlotWork::Exchange(exchange) = &slot.work else { return };

@@ -14,7 +14,7 @@ use crate::timer_wheel::SlotRef;
 
 impl EngineCore {
     /// The next slot to be sent: requests before probes, one sweep after another.
-    pub(super) fn next_to_send(&mut self, now: u64) -> Option<SlotRef> {
+    pub(crate) fn next_to_send(&mut self, now: u64) -> Option<SlotRef> {
         let request = self.paths.next_waiting(now).or_else(|| self.requests.pop_front());
         if request.is_some() {
             return request;
@@ -51,12 +51,12 @@ impl EngineCore {
         }
     }
 
-    pub(super) fn window_open(&self) -> bool {
+    pub(crate) fn window_open(&self) -> bool {
         self.table.len() - self.request_slots < self.options.window
     }
 
     /// Opens a slot and starts it, or queues it behind the peer's active slot.
-    pub(super) fn open_slot(&mut self, peer: SocketAddr, work: SlotWork) {
+    pub(crate) fn open_slot(&mut self, peer: SocketAddr, work: SlotWork) {
         let index = self.table.open(peer, work, &mut self.random);
         match self.active.entry(peer) {
             Entry::Occupied(_) => self.waiting.entry(peer).or_default().push_back(index),
@@ -73,7 +73,7 @@ impl EngineCore {
     }
 
     /// Sends the slot's question as soon as may be.
-    pub(super) fn schedule(&mut self, index: u32) {
+    pub(crate) fn schedule(&mut self, index: u32) {
         let slot = self.table.slot(index);
         let alarm = SlotRef { slot: index, id: slot.next_id() };
         let (first, begun) = (slot.sends == 0, slot.sends > slot.void);
@@ -94,13 +94,13 @@ impl EngineCore {
     }
 
     /// Sends a new message from the slot under a fresh id, so that responses to earlier ones no longer match.
-    pub(super) fn restart_slot(&mut self, index: u32) {
+    pub(crate) fn restart_slot(&mut self, index: u32) {
         self.table.renumber(index, &mut self.random);
         self.schedule(index);
     }
 
     /// Defers a message while its peer may still answer a duplicate of the previous one; true if it did.
-    pub(super) fn defer_if_peer_busy(&mut self, next: SlotRef, now: u64) -> bool {
+    pub(crate) fn defer_if_peer_busy(&mut self, next: SlotRef, now: u64) -> bool {
         let slot = self.table.slot(next.slot);
         let early = slot.sends == 0 && slot.deadline > now;
         if early {
@@ -110,13 +110,13 @@ impl EngineCore {
     }
 
     /// Queues a request whose network is at its rate limit; true if it did.
-    pub(super) fn defer_if_congested(&mut self, next: SlotRef, now: u64) -> bool {
+    pub(crate) fn defer_if_congested(&mut self, next: SlotRef, now: u64) -> bool {
         let slot = self.table.slot(next.slot);
         matches!(slot.work, SlotWork::Exchange(_)) && !self.paths.admit_or_queue(slot.peer.ip(), next, now)
     }
 
     /// The slot that waits for the answer to `id`, and which transmission that was.
-    pub(super) fn match_response(&mut self, id: i64) -> Option<(u32, u8)> {
+    pub(crate) fn match_response(&mut self, id: i64) -> Option<(u32, u8)> {
         let Some((index, transmission)) = self.table.find(id) else {
             self.counters.unmatched.add(1);
             return None;
@@ -133,7 +133,7 @@ impl EngineCore {
     }
 
     /// Ends the slot's work. The slot stays occupied while its peer may still answer a retransmission.
-    pub(super) fn finish_slot(&mut self, index: u32, now: u64) -> SlotWork {
+    pub(crate) fn finish_slot(&mut self, index: u32, now: u64) -> SlotWork {
         let slot = self.table.slot(index);
         if slot.deadline <= now {
             return self.close_slot(index);
@@ -151,7 +151,7 @@ impl EngineCore {
     }
 
     /// Closes the slot and starts the next one that waits for the same peer.
-    pub(super) fn close_slot(&mut self, index: u32) -> SlotWork {
+    pub(crate) fn close_slot(&mut self, index: u32) -> SlotWork {
         let peer = self.table.slot(index).peer;
         let work = self.table.close(index);
         self.release_request_count(&work);
@@ -172,6 +172,6 @@ impl EngineCore {
 
 /// Slots whose probes are retransmitted on time even without a rate limit: an evenly spread eighth, so that
 /// loss shows long before the last address is probed.
-pub(super) fn retries_on_time(slot: u32) -> bool {
+pub(crate) fn retries_on_time(slot: u32) -> bool {
     slot.is_multiple_of(8)
 }

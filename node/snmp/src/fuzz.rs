@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 use quire_proto::oid::Oid;
 use snmp2::AsnReader;
 
-use crate::ber;
+use crate::codec::ber;
+use crate::codec::message::{self, ParsedMessage, REPORT, RESPONSE, ResponsePdu, SecurityParams};
+use crate::codec::prepared::PreparedRequest;
+use crate::codec::usm::LocalizedKeys;
+use crate::codec::value::{AnyRequest, SnmpRequest, SnmpValue};
 use crate::credential::{AuthProtocol, Credential, KeyExtension, PrivProtocol, UsmConfig};
 use crate::engine::{EngineCore, IcmpError};
 use crate::fuzz_input::FuzzInput;
-use crate::message::{self, ParsedMessage, REPORT, RESPONSE, ResponsePdu, SecurityParams};
-use crate::prepared::PreparedRequest;
 use crate::stats::SharedStats;
-use crate::usm::LocalizedKeys;
-use crate::value::{AnyRequest, SnmpRequest, SnmpValue};
 use crate::{RetryPolicy, SnmpOptions, Sweep, SweepEvent};
 
 const ENGINE_ID: &[u8] = b"\x80\0\x1f\x88fuzz";
@@ -139,7 +139,7 @@ pub fn datagram(varbinds: &[(Oid, u8, Vec<u8>)]) -> Vec<u8> {
 }
 
 /// A whole SNMPv1 or v2c message around a PDU.
-pub(super) fn community_message(v1: bool, community: &[u8], pdu: &[u8]) -> Vec<u8> {
+pub(crate) fn community_message(v1: bool, community: &[u8], pdu: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     ber::element(&mut out, ber::SEQUENCE, |out| {
         ber::unsigned(out, u32::from(!v1));
@@ -149,7 +149,7 @@ pub(super) fn community_message(v1: bool, community: &[u8], pdu: &[u8]) -> Vec<u
     out
 }
 
-pub(super) fn bindings(varbinds: &[(Oid, u8, Vec<u8>)]) -> Vec<u8> {
+pub(crate) fn bindings(varbinds: &[(Oid, u8, Vec<u8>)]) -> Vec<u8> {
     let mut out = Vec::new();
     for (oid, tag, contents) in varbinds {
         ber::element(&mut out, ber::SEQUENCE, |out| {
@@ -160,7 +160,7 @@ pub(super) fn bindings(varbinds: &[(Oid, u8, Vec<u8>)]) -> Vec<u8> {
     out
 }
 
-pub(super) fn pdu(tag: u8, id: u32, error: u32, varbinds: &[u8]) -> Vec<u8> {
+pub(crate) fn pdu(tag: u8, id: u32, error: u32, varbinds: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     ber::element(&mut out, tag, |out| {
         ber::unsigned(out, id);

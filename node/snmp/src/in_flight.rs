@@ -11,9 +11,9 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
 use std::net::SocketAddr;
 
-use crate::ber::MIN_REQUEST_ID;
+use crate::codec::ber::MIN_REQUEST_ID;
 use crate::exchange::Exchange;
-use crate::pacing::SplitMix64;
+use crate::rate::pacing::SplitMix64;
 
 /// Transmissions that one base can count.
 pub(crate) const MAX_TRANSMISSIONS: u8 = 16;

@@ -35,9 +35,8 @@
 //!   unauthenticated messages, so one forged datagram silences an engine for good. It also fails once after
 //!   150 s of idling, rejects legal messages, and prints passwords in `Debug`. `usm` has the full list.
 
-mod aimd;
-mod ber;
 mod bounded_map;
+mod codec;
 mod credential;
 mod driver;
 mod engine;
@@ -48,20 +47,14 @@ pub mod fuzz;
 #[doc(hidden)]
 pub mod fuzz_input;
 mod in_flight;
-mod message;
-mod pacing;
-mod path_stats;
 mod peers;
 mod poll_mode;
-mod prepared;
-mod retransmit;
+mod rate;
 mod send_thread;
 mod socket;
 mod stats;
 mod sweep;
 mod timer_wheel;
-mod usm;
-mod value;
 
 #[cfg(test)]
 mod live_tests;
@@ -81,15 +74,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use quire_proto::oid::Oid;
 
+pub use codec::prepared::{MatchedVarBinds, OtherValue, PreparedRequest, ValueRef};
+pub use codec::value::{AnyRequest, SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 pub use credential::{
     AuthProtocol, BadCredential, Community, Credential, JETDIRECT, KeyExtension, PrivProtocol, UsmConfig,
     UsmUser,
 };
 pub use driver::Snmp;
-pub use path_stats::PathStats;
-pub use prepared::{MatchedVarBinds, OtherValue, PreparedRequest, ValueRef};
+pub use rate::path_stats::PathStats;
 pub use stats::Stats;
-pub use value::{AnyRequest, SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
 /// Configuration of an engine.
 #[derive(Clone, Debug)]

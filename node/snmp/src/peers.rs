@@ -6,9 +6,9 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 
 use crate::bounded_map::BoundedMap;
+use crate::codec::usm::{LocalizedKeys, TIME_WINDOW};
 use crate::credential::{MasterKeys, UsmUser};
-use crate::pacing::RttEstimator;
-use crate::usm::{LocalizedKeys, TIME_WINDOW};
+use crate::rate::pacing::RttEstimator;
 
 /// SNMPv3 engines cached: about 450 bytes each with keys, 60 MB when full. At the limit, the least recently
 /// used half is dropped, which costs each of those peers two packets.

@@ -20,7 +20,7 @@ const MAX_IDLE_POLLS: u32 = 8;
 
 /// How the driver learns of received packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PollMode {
+pub(crate) enum PollMode {
     /// Every packet wakes the driver; `times` counts the wake-ups after `since`.
     WakePerPacket { since: Instant, times: usize },
     /// The time of the next poll, and the number of consecutive nearly empty polls.
@@ -28,22 +28,22 @@ pub(super) enum PollMode {
 }
 
 impl PollMode {
-    pub(super) fn new(now: Instant) -> PollMode {
+    pub(crate) fn new(now: Instant) -> PollMode {
         PollMode::WakePerPacket { since: now, times: 0 }
     }
 
     /// Polling mode, with the first poll one interval from now.
-    pub(super) fn polling(now: Instant) -> PollMode {
+    pub(crate) fn polling(now: Instant) -> PollMode {
         PollMode::Polling { next: now + POLL_INTERVAL, idle: 0 }
     }
 
     /// True when the sockets are to be looked at now.
-    pub(super) fn is_due(&self, now: Instant) -> bool {
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
         self.next_poll().is_none_or(|next| next <= now)
     }
 
     /// The time of the next poll; `None` while packets wake the driver.
-    pub(super) fn next_poll(&self) -> Option<Instant> {
+    pub(crate) fn next_poll(&self) -> Option<Instant> {
         match self {
             PollMode::WakePerPacket { .. } => None,
             PollMode::Polling { next, .. } => Some(*next),
@@ -51,7 +51,7 @@ impl PollMode {
     }
 
     /// Updates the mode after `count` packets were received, with `in_flight` requests outstanding.
-    pub(super) fn update(&mut self, count: usize, in_flight: usize, now: Instant) {
+    pub(crate) fn update(&mut self, count: usize, in_flight: usize, now: Instant) {
         *self = match *self {
             _ if in_flight < MIN_IN_FLIGHT_TO_POLL => PollMode::new(now),
             PollMode::WakePerPacket { since, times }

@@ -22,7 +22,7 @@ const FULL_BUFFER_PAUSE: Duration = Duration::from_millis(1);
 type SentBatch = (SendBatch, Vec<UnsentPacket>);
 
 /// Handle of the sending thread.
-pub(super) struct SendThread {
+pub(crate) struct SendThread {
     full: SyncSender<SendBatch>,
     sent: Receiver<SentBatch>,
     spare: Vec<SendBatch>,
@@ -30,7 +30,7 @@ pub(super) struct SendThread {
 
 impl SendThread {
     /// Starts the thread with sockets of its own that are the engine's.
-    pub(super) fn start(sockets: &Sockets) -> io::Result<SendThread> {
+    pub(crate) fn start(sockets: &Sockets) -> io::Result<SendThread> {
         let (v4, v6) = sockets.duplicate()?;
         let (full, batches) = sync_channel::<SendBatch>(1);
         let (done, sent) = sync_channel(MAX_BATCHES);
@@ -47,7 +47,7 @@ impl SendThread {
     }
 
     /// Swaps a full batch for an empty one; `false` if the thread is busy.
-    pub(super) fn try_submit(&mut self, batch: &mut SendBatch) -> bool {
+    pub(crate) fn try_submit(&mut self, batch: &mut SendBatch) -> bool {
         let Some(spare) = self.spare.pop() else { return false };
         match self.full.try_send(std::mem::replace(batch, spare)) {
             Ok(()) => true,
@@ -60,7 +60,7 @@ impl SendThread {
     }
 
     /// Takes back the sent batches and passes each unsent packet to `refused`.
-    pub(super) fn reclaim(&mut self, refused: &mut impl FnMut(UnsentPacket)) {
+    pub(crate) fn reclaim(&mut self, refused: &mut impl FnMut(UnsentPacket)) {
         loop {
             match self.sent.try_recv() {
                 Ok((batch, unsent)) => {

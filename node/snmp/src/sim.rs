@@ -10,60 +10,61 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 use snmp2::AsnReader;
 
+use crate::codec::ber;
+use crate::codec::message::{self, ParsedMessage, SecurityParams, V3Message};
+use crate::codec::prepared::encode;
+use crate::codec::usm::LocalizedKeys;
 use crate::engine::{Completion, EngineCore, IcmpError};
-pub(super) use crate::fuzz::community_message;
-use crate::message::{self, ParsedMessage, SecurityParams, V3Message};
-use crate::pacing::SplitMix64;
-use crate::prepared::encode;
+pub(crate) use crate::fuzz::community_message;
+use crate::rate::pacing::SplitMix64;
 use crate::stats::SharedStats;
-use crate::usm::LocalizedKeys;
-use crate::{Credential, SnmpOptions, SnmpRequest, SnmpResponse, Stats, SweepEvent, ber, fuzz};
+use crate::{Credential, SnmpOptions, SnmpRequest, SnmpResponse, Stats, SweepEvent, fuzz};
 
 /// A Response or Report PDU; `varbinds` are whole, encoded bindings.
-pub(super) fn pdu(report: bool, id: i64, error_status: u32, varbinds: &[u8]) -> Vec<u8> {
+pub(crate) fn pdu(report: bool, id: i64, error_status: u32, varbinds: &[u8]) -> Vec<u8> {
     let tag = if report { message::REPORT } else { message::RESPONSE };
     fuzz::pdu(tag, u32::try_from(id).unwrap(), error_status, varbinds)
 }
 
 /// One encoded binding: any OID text, any tag, any contents.
-pub(super) fn varbind(oid: &str, tag: u8, contents: &[u8]) -> Vec<u8> {
+pub(crate) fn varbind(oid: &str, tag: u8, contents: &[u8]) -> Vec<u8> {
     fuzz::bindings(&[(oid.parse().unwrap(), tag, contents.to_vec())])
 }
 
 /// The SNMP version that an agent accepts.
-pub(super) enum AgentVersion {
+pub(crate) enum AgentVersion {
     V1,
     V2c,
     V3(SimUsmEngine),
 }
 
 /// An authoritative engine with one user.
-pub(super) struct SimUsmEngine {
-    pub(super) user: Arc<Credential>,
-    pub(super) engine_id: Vec<u8>,
-    pub(super) boots: u32,
+pub(crate) struct SimUsmEngine {
+    pub(crate) user: Arc<Credential>,
+    pub(crate) engine_id: Vec<u8>,
+    pub(crate) boots: u32,
     /// Engine time at the beginning of the world, seconds.
-    pub(super) time: u32,
-    pub(super) max_size: u32,
+    pub(crate) time: u32,
+    pub(crate) max_size: u32,
     /// Messages whose digest was checked.
-    pub(super) attempts: u32,
-    pub(super) refused: u32,
+    pub(crate) attempts: u32,
+    pub(crate) refused: u32,
     /// Authentic messages that it could not decipher, and so dropped.
-    pub(super) garbled: u32,
+    pub(crate) garbled: u32,
     /// Drops messages with a wrong digest without a Report, as many devices do.
-    pub(super) drops_wrong_digest: bool,
+    pub(crate) drops_wrong_digest: bool,
     /// Sends notInTimeWindow Reports without a digest, against RFC 3414 section 3.2 (7a).
-    pub(super) unsigned_time_report: bool,
+    pub(crate) unsigned_time_report: bool,
     /// Encrypted messages that it misses, from the next one on.
-    pub(super) misses: u32,
+    pub(crate) misses: u32,
     /// Authenticates requests without privacy, but answers them with authorizationError.
-    pub(super) denies_without_privacy: bool,
+    pub(crate) denies_without_privacy: bool,
     /// Accepts no unencrypted message from its user.
-    pub(super) rejects_plaintext: bool,
+    pub(crate) rejects_plaintext: bool,
 }
 
 impl SimUsmEngine {
-    pub(super) fn new(user: &Arc<Credential>) -> SimUsmEngine {
+    pub(crate) fn new(user: &Arc<Credential>) -> SimUsmEngine {
         let engine_id = b"\x80\0\x1f\x88sim".to_vec();
         SimUsmEngine {
             user: user.clone(),
@@ -174,23 +175,23 @@ impl SimUsmEngine {
 }
 
 /// A simulated SNMP agent.
-pub(super) struct SimAgent {
-    pub(super) version: AgentVersion,
+pub(crate) struct SimAgent {
+    pub(crate) version: AgentVersion,
     /// Hears nothing before this.
-    pub(super) awake_at: Duration,
+    pub(crate) awake_at: Duration,
     /// Answers come from there instead.
-    pub(super) answers_from: Option<SocketAddr>,
-    pub(super) error_status: u32,
+    pub(crate) answers_from: Option<SocketAddr>,
+    pub(crate) error_status: u32,
     /// What is left of the time to live of its answers.
-    pub(super) ttl: u8,
+    pub(crate) ttl: u8,
 }
 
 impl SimAgent {
-    pub(super) fn new(speaks: AgentVersion) -> SimAgent {
+    pub(crate) fn new(speaks: AgentVersion) -> SimAgent {
         SimAgent { version: speaks, awake_at: Duration::ZERO, answers_from: None, error_status: 0, ttl: 64 }
     }
 
-    pub(super) fn receive(&mut self, datagram: &[u8], now: Duration) -> Option<Vec<u8>> {
+    pub(crate) fn receive(&mut self, datagram: &[u8], now: Duration) -> Option<Vec<u8>> {
         if now < self.awake_at {
             return None;
         }
@@ -286,33 +287,33 @@ pub fn serve(datagram: &[u8], answer: impl FnOnce(&SnmpRequest) -> Option<SnmpRe
 
 /// Loss, duplication, delay and capacity of the simulated network.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct SimConditions {
+pub(crate) struct SimConditions {
     /// Of 1000 packets each way.
-    pub(super) lost: u64,
-    pub(super) duplicated: u64,
+    pub(crate) lost: u64,
+    pub(crate) duplicated: u64,
     /// One-way delay, evenly between these, microseconds.
-    pub(super) delay: (u64, u64),
+    pub(crate) delay: (u64, u64),
     /// Packets a second that the way to the devices takes, behind a queue of 50 ms; 0: any number.
-    pub(super) bottleneck: u64,
+    pub(crate) bottleneck: u64,
     /// A router says of each packet to an absent host that there is none.
-    pub(super) routed: bool,
+    pub(crate) routed: bool,
 }
 
 /// From whom, to which device (`None`: to the core), and what.
 type Datagram = (SocketAddr, Option<SocketAddr>, Vec<u8>);
 
 /// An engine core, its network, the agents, and a clock that jumps from event to event.
-pub(super) struct SnmpSim {
-    pub(super) core: EngineCore,
-    pub(super) counters: Arc<SharedStats>,
-    pub(super) devices: HashMap<SocketAddr, SimAgent>,
-    pub(super) conditions: SimConditions,
+pub(crate) struct SnmpSim {
+    pub(crate) core: EngineCore,
+    pub(crate) counters: Arc<SharedStats>,
+    pub(crate) devices: HashMap<SocketAddr, SimAgent>,
+    pub(crate) conditions: SimConditions,
     /// Who is behind the bottleneck; `None`: all.
-    pub(super) behind: Option<IpNet>,
-    pub(super) now: Duration,
+    pub(crate) behind: Option<IpNet>,
+    pub(crate) now: Duration,
     /// Every transmission: when and to whom.
-    pub(super) sent: Vec<(Duration, SocketAddr)>,
-    pub(super) last_datagram: Vec<u8>,
+    pub(crate) sent: Vec<(Duration, SocketAddr)>,
+    pub(crate) last_datagram: Vec<u8>,
     began: Instant,
     random: SplitMix64,
     /// When the bottleneck will have passed on what waits before it.
@@ -323,7 +324,7 @@ pub(super) struct SnmpSim {
 }
 
 impl SnmpSim {
-    pub(super) fn new(options: SnmpOptions, weather: SimConditions) -> SnmpSim {
+    pub(crate) fn new(options: SnmpOptions, weather: SimConditions) -> SnmpSim {
         let began = Instant::now();
         let counters = Arc::new(SharedStats::default());
         SnmpSim {
@@ -343,11 +344,11 @@ impl SnmpSim {
         }
     }
 
-    pub(super) fn instant(&self) -> Instant {
+    pub(crate) fn instant(&self) -> Instant {
         self.began + self.now
     }
 
-    pub(super) fn stats(&self) -> Stats {
+    pub(crate) fn stats(&self) -> Stats {
         self.counters.read()
     }
 
@@ -392,7 +393,7 @@ impl SnmpSim {
     }
 
     /// Goes to the next moment at which something happens, but not beyond `until`; false when that is reached.
-    pub(super) fn step(&mut self, until: Duration) -> bool {
+    pub(crate) fn step(&mut self, until: Duration) -> bool {
         self.flush();
         let arrival = self.wire.keys().next().map(|(at, _)| *at);
         let timeout = self.core.poll_timeout().map(|at| at.saturating_duration_since(self.began));
@@ -428,7 +429,7 @@ impl SnmpSim {
     }
 
     /// Runs until one request has its result.
-    pub(super) fn result(&mut self) -> Completion {
+    pub(crate) fn result(&mut self) -> Completion {
         let until = self.now + Duration::from_secs(600);
         loop {
             if let Some(told) = self.core.poll_event() {
@@ -442,7 +443,7 @@ impl SnmpSim {
     }
 
     /// Runs a sweep to its end and gives all of its events but progress.
-    pub(super) fn sweep_events(&mut self, sweep: u32) -> Vec<SweepEvent> {
+    pub(crate) fn sweep_events(&mut self, sweep: u32) -> Vec<SweepEvent> {
         let until = self.now + Duration::from_secs(36_000);
         let mut events = Vec::new();
         loop {

@@ -30,7 +30,7 @@ use tokio::net::UdpSocket;
 use crate::engine::IcmpError;
 
 /// Packets a system call, and datagrams that one socket may deliver before the others have their turn.
-pub(super) const BATCH: usize = 64;
+pub(crate) const BATCH: usize = 64;
 /// Datagrams a system call while each packet wakes the driver.
 const WAKEUP_BATCH: usize = 16;
 /// Times that one packet is tried while the kernel answers with ICMP errors that earlier ones caused.
@@ -53,7 +53,7 @@ fn headers<S: SockaddrLike + Copy>() -> MultiHeaders<S> {
     MultiHeaders::preallocate(BATCH, Some(nix::cmsg_space!(libc::c_int)))
 }
 
-pub(super) struct Sockets {
+pub(crate) struct Sockets {
     v4: WatchedSocket,
     v6: Option<WatchedSocket>,
     /// Space for [`BATCH`] datagrams of [`MAX_DATAGRAM_BYTES`]; pages never written to take no memory.
@@ -69,25 +69,25 @@ struct WatchedSocket {
 
 /// The outcome of one read from the sockets.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ReceiveCount {
+pub(crate) struct ReceiveCount {
     /// Datagrams and errors.
-    pub(super) count: usize,
+    pub(crate) count: usize,
     /// Nothing was left in the buffer at that moment.
-    pub(super) drained: bool,
+    pub(crate) drained: bool,
 }
 
 /// A packet that the kernel did not send.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct UnsentPacket {
-    pub(super) peer: SocketAddr,
-    pub(super) bytes: usize,
+pub(crate) struct UnsentPacket {
+    pub(crate) peer: SocketAddr,
+    pub(crate) bytes: usize,
     /// Only because some queue is full.
-    pub(super) full: bool,
+    pub(crate) full: bool,
 }
 
 /// Up to [`BATCH`] packets waiting for the kernel. Their buffers are reused.
 #[derive(Default)]
-pub(super) struct SendBatch {
+pub(crate) struct SendBatch {
     packets: Vec<(SocketAddr, Vec<u8>)>,
     filled: usize,
     sent: usize,
@@ -95,7 +95,7 @@ pub(super) struct SendBatch {
 
 impl SendBatch {
     /// Lets `write` fill the next packet; false when it had none or the batch is full.
-    pub(super) fn add(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Option<SocketAddr>) -> bool {
+    pub(crate) fn add(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Option<SocketAddr>) -> bool {
         if self.filled >= BATCH {
             return false;
         }
@@ -110,18 +110,18 @@ impl SendBatch {
     }
 
     /// True when all of it was taken by the kernel or given up.
-    pub(super) fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.sent == self.filled
     }
 
     /// True when nothing of it was sent yet and nothing more fits.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.sent == 0 && self.filled == BATCH
     }
 
     /// Sends the rest, each packet by the socket `of` its peer. What cannot be sent is given to `refused`. False when the kernel
     /// had no room for all of it now.
-    pub(super) fn send<'a>(
+    pub(crate) fn send<'a>(
         &mut self,
         of: impl Fn(SocketAddr) -> Option<&'a Socket>,
         mut refused: impl FnMut(UnsentPacket),
@@ -253,7 +253,7 @@ impl ReceiveCount {
 
 impl Sockets {
     /// Opens both on ports of the kernel's choice; a host without IPv6 has only the one.
-    pub(super) fn open(receive_buffer: usize) -> io::Result<Sockets> {
+    pub(crate) fn open(receive_buffer: usize) -> io::Result<Sockets> {
         Ok(Sockets {
             v4: WatchedSocket::open(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), receive_buffer)?,
             v6: WatchedSocket::open(SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)), receive_buffer).ok(),
@@ -263,7 +263,7 @@ impl Sockets {
 
     /// Sets whether the runtime wakes the driver for packets; otherwise the driver polls. Returns the new
     /// state.
-    pub(super) fn set_watched(&mut self, wanted: bool) -> bool {
+    pub(crate) fn set_watched(&mut self, wanted: bool) -> bool {
         let mut ports = std::iter::once(&mut self.v4).chain(&mut self.v6);
         if !wanted {
             ports.for_each(|port| port.watch = None);
@@ -274,14 +274,14 @@ impl Sockets {
     }
 
     /// The socket that sends to a peer.
-    pub(super) fn for_peer(&self, peer: SocketAddr) -> Option<&Socket> {
+    pub(crate) fn for_peer(&self, peer: SocketAddr) -> Option<&Socket> {
         let port = if peer.is_ipv4() { Some(&self.v4) } else { self.v6.as_ref() };
         port.map(|port| &port.socket)
     }
 
     /// Hands over what has come, with what was left of its time to live; `unasked`: even if the runtime has not seen anything
     /// come yet.
-    pub(super) fn receive(
+    pub(crate) fn receive(
         &mut self,
         unasked: bool,
         mut take: impl FnMut(SocketAddr, Option<u8>, &[u8]),
@@ -301,20 +301,20 @@ impl Sockets {
     }
 
     /// Hands over whom ICMP errors were about.
-    pub(super) fn receive_errors(&self, mut take: impl FnMut(SocketAddr, IcmpError)) -> ReceiveCount {
+    pub(crate) fn receive_errors(&self, mut take: impl FnMut(SocketAddr, IcmpError)) -> ReceiveCount {
         let v4 = self.v4.receive_errors(|at: SockaddrIn, icmp| take(SocketAddr::V4(at.into()), icmp));
         let Some(v6) = &self.v6 else { return v4 };
         v4.merge(v6.receive_errors(|at: SockaddrIn6, icmp| take(SocketAddr::V6(at.into()), icmp)))
     }
 
     /// The same sockets once more, for a thread of its own.
-    pub(super) fn duplicate(&self) -> io::Result<(Socket, Option<Socket>)> {
+    pub(crate) fn duplicate(&self) -> io::Result<(Socket, Option<Socket>)> {
         let v6 = self.v6.as_ref().map(|port| port.socket.try_clone()).transpose()?;
         Ok((self.v4.socket.try_clone()?, v6))
     }
 
     /// Waits until something can be read, or an error; for ever while nobody watches.
-    pub(super) async fn ready(&self) {
+    pub(crate) async fn ready(&self) {
         let v6 = async {
             match &self.v6 {
                 Some(port) => port.ready().await,

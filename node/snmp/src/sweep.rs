@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use zeroize::Zeroizing;
 
-use crate::aimd::{Aimd, ProbeLoss};
-use crate::ber::{EncodedPdu, MIN_REQUEST_ID};
+use crate::codec::ber::{EncodedPdu, MIN_REQUEST_ID};
+use crate::codec::message;
+use crate::codec::value::SnmpRequest;
 use crate::credential::Credential;
 use crate::in_flight::MAX_RETRIES;
-use crate::message;
-use crate::pacing::RttEstimator;
-use crate::retransmit;
+use crate::rate::aimd::{Aimd, ProbeLoss};
+use crate::rate::pacing::RttEstimator;
+use crate::rate::retransmit;
 use crate::timer_wheel::SlotRef;
-use crate::value::SnmpRequest;
 use crate::{SnmpOptions, Sweep, SweepCounts, SweepEvent};
 
 /// Undelivered events at which no new address is probed. Probes in flight may add theirs, so at most this

@@ -345,8 +345,8 @@ fn forged_boots_change_nothing() {
 
 /// An answer to `request` by someone who saw it but has not the password.
 fn forge(request: &[u8], authenticated: bool) -> Vec<u8> {
-    use crate::message::{ParsedMessage, SecurityParams, parse, write_v3_response};
-    use crate::usm::LocalizedKeys;
+    use crate::codec::message::{ParsedMessage, SecurityParams, parse, write_v3_response};
+    use crate::codec::usm::LocalizedKeys;
     let Ok(ParsedMessage::V3(sealed)) = parse(request) else { panic!("not SNMPv3") };
     let stranger = user("guessed password", None);
     let Credential::V3(stranger) = &*stranger else { unreachable!() };

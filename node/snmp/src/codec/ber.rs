@@ -8,7 +8,7 @@
 
 use quire_proto::oid::{MAX_ARCS, Oid};
 
-use crate::value::SnmpRequest;
+use crate::codec::value::SnmpRequest;
 
 pub(crate) const INTEGER: u8 = 0x02;
 pub(crate) const OCTET_STRING: u8 = 0x04;

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use quire_proto::oid::Oid;
 use snmp2::AsnReader;
 
-use crate::ber::{self, EncodedPdu};
+use crate::codec::ber::{self, EncodedPdu};
+use crate::codec::prepared::{MatchedVarBinds, PreparedRequest};
+use crate::codec::usm::{LocalizedKeys, MAX_ENGINE_ID_BYTES};
+use crate::codec::value::{SnmpResponse, SnmpValue, VarBind};
 use crate::credential::Credential;
-use crate::prepared::{MatchedVarBinds, PreparedRequest};
-use crate::usm::{LocalizedKeys, MAX_ENGINE_ID_BYTES};
-use crate::value::{SnmpResponse, SnmpValue, VarBind};
 
 /// The datagram is not an answer: broken BER, or not what an engine sends back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,8 +35,8 @@ const FLAG_REPORTABLE: u8 = 4;
 /// The user-based security model (RFC 3411 section 5).
 const USM: u32 = 3;
 
-pub(super) const RESPONSE: u8 = 0xa2;
-pub(super) const REPORT: u8 = 0xa8;
+pub(crate) const RESPONSE: u8 = 0xa2;
+pub(crate) const REPORT: u8 = 0xa8;
 
 /// Writes a whole SNMPv1 or v2c message; gives where its request-id is, for prebuilt probes.
 pub(crate) fn write_community(
@@ -279,7 +279,7 @@ fn parse_pdu<'a>(message: &mut AsnReader<'a>) -> Result<ResponsePdu<'a>, Malform
 
 /// Decodes variable bindings, all or none; their strings share one copy. A value of a type that SNMP does not have, or that
 /// is broken inside sound framing, becomes NULL and is counted in the second result; the others are still good.
-pub(super) fn decode_varbinds(contents: &[u8]) -> Result<(Vec<VarBind>, u32), Malformed> {
+pub(crate) fn decode_varbinds(contents: &[u8]) -> Result<(Vec<VarBind>, u32), Malformed> {
     let owner = &Bytes::copy_from_slice(contents);
     let mut reader = AsnReader::from_bytes(owner);
     let mut varbinds = Vec::with_capacity(count(reader.clone())?);
@@ -317,7 +317,7 @@ impl ResponsePdu<'_> {
     }
 
     /// The undecoded bindings, if they are exactly what the prepared request expects.
-    pub(super) fn match_prepared(&self, question: &PreparedRequest) -> Option<MatchedVarBinds> {
+    pub(crate) fn match_prepared(&self, question: &PreparedRequest) -> Option<MatchedVarBinds> {
         let as_expected = self.error_status == 0 && question.matches(self.varbinds);
         as_expected.then(|| MatchedVarBinds::from_checked(self.varbinds))
     }
@@ -370,7 +370,7 @@ pub(crate) fn matches_credential(credential: &Credential, v1: bool, community: &
 }
 
 /// Writes an SNMPv3 response, for the simulated agents of tests and fuzz targets.
-pub(super) fn write_v3_response(
+pub(crate) fn write_v3_response(
     out: &mut Vec<u8>,
     security: &SecurityParams<'_>,
     id: u32,

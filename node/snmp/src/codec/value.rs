@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quire_proto::oid::Oid;
 
-use crate::prepared::PreparedRequest;
+use crate::codec::prepared::PreparedRequest;
 
 /// A value (RFC 3416 section 3), the three exceptions of v2c included.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crate::RetryPolicy;
-use crate::aimd::CongestionSignal;
 use crate::engine::EngineCore;
 use crate::fair_queue::retries_on_time;
 use crate::in_flight::{MAX_TRANSMISSIONS, SlotWork};
+use crate::rate::aimd::CongestionSignal;
 use crate::sweep::ActiveSweep;
 use crate::timer_wheel::SlotRef;
 
@@ -22,14 +22,14 @@ const FIRST_FAST_PROBE_TIMEOUT: u64 = 300_000;
 const MIN_PACED_PROBE_TIMEOUT: u64 = 500_000;
 /// Time from the first to the last transmission of a `WakeSleeping` request, and of the first stage of a
 /// rate-limited sweep. A LaserJet takes 2 to 5 s to wake.
-pub(super) const WAKE_DELAY: Duration = Duration::from_secs(6);
+pub(crate) const WAKE_DELAY: Duration = Duration::from_secs(6);
 /// The same in microseconds.
 const WAKE_DELAY_MICROS: u64 = WAKE_DELAY.as_micros() as u64;
 
 impl EngineCore {
     /// Transmission limit for the slot's current message. Without a rate limit, low measured loss reduces it.
     /// After a rate decrease, continuing loss raises it, and earlier transmissions do not count.
-    pub(super) fn max_transmissions(&mut self, index: u32) -> u8 {
+    pub(crate) fn max_transmissions(&mut self, index: u32) -> u8 {
         let retries = self.options.retries;
         let slot = self.table.slot(index);
         match &slot.work {
@@ -53,7 +53,7 @@ impl EngineCore {
     }
 
     /// Timeout for the transmission that is being sent, in microseconds.
-    pub(super) fn next_timeout(&mut self, index: u32, now: u64) -> u64 {
+    pub(crate) fn next_timeout(&mut self, index: u32, now: u64) -> u64 {
         let timeout = self.options.timeout.as_micros() as u64;
         let tries = self.max_transmissions(index);
         let slot = self.table.slot(index);
@@ -107,7 +107,7 @@ impl EngineCore {
         }
     }
 
-    pub(super) fn expire(&mut self, index: u32, now: u64) {
+    pub(crate) fn expire(&mut self, index: u32, now: u64) {
         if matches!(self.table.slot(index).work, SlotWork::Vacant) {
             self.close_slot(index);
             return;
@@ -151,7 +151,7 @@ impl EngineCore {
     }
 
     /// Expires a queued probe that has meanwhile reached its transmission limit, and returns true if it did.
-    pub(super) fn expire_if_exhausted(&mut self, index: u32, now: u64) -> bool {
+    pub(crate) fn expire_if_exhausted(&mut self, index: u32, now: u64) -> bool {
         self.void_if_too_fast(index);
         let sends = self.table.slot(index).sends;
         let probe = matches!(self.table.slot(index).work, SlotWork::Probe { .. });
@@ -164,7 +164,7 @@ impl EngineCore {
 
     /// Counts the transmissions lost before the answered one, and updates the sweep's rate controller. `None`
     /// if the count says nothing about the path, because they were sent too fast or the device was asleep.
-    pub(super) fn record_loss(&mut self, index: u32, transmission: u8, now: u64) -> Option<u8> {
+    pub(crate) fn record_loss(&mut self, index: u32, transmission: u8, now: u64) -> Option<u8> {
         let (haste, tries) = (self.limiter.is_unlimited(), self.max_transmissions(index));
         let slot = self.table.slot(index);
         // A password may have met silence because it is wrong.
@@ -183,7 +183,7 @@ impl EngineCore {
         (!slept).then_some(lost)
     }
 
-    pub(super) fn on_congestion(&mut self, index: u32, complaint: CongestionSignal, now: u64) {
+    pub(crate) fn on_congestion(&mut self, index: u32, complaint: CongestionSignal, now: u64) {
         let slot = self.table.slot(index);
         match &slot.work {
             SlotWork::Probe { sweep, .. } => {

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use crate::aimd::{Aimd, CongestionSignal, ReadThroughput};
 use crate::bounded_map::BoundedMap;
-use crate::pacing::RttEstimator;
+use crate::rate::aimd::{Aimd, CongestionSignal, ReadThroughput};
+use crate::rate::pacing::RttEstimator;
 use crate::timer_wheel::SlotRef;
 
 /// Networks remembered: exactly what fits in two maps of 2.9 MB. At the limit, the least recently used half
@@ -233,7 +233,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::aimd::RATE_RESET_AFTER;
+    use crate::rate::aimd::RATE_RESET_AFTER;
     use crate::sim::{AgentVersion, SimAgent, SimConditions, SnmpSim};
     use crate::{AnyRequest, Credential, RetryPolicy, SnmpOptions, SnmpRequest};
 

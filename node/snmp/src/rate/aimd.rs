@@ -13,7 +13,7 @@
 //! on full local queues. It rises in equal steps. Addresses probed at a rate that proved too high are probed
 //! again. A closed port is no congestion signal: the host that reports it is healthy.
 
-use crate::pacing::PacketLimiter;
+use crate::rate::pacing::PacketLimiter;
 
 /// Lowest rate, in packets a second: a /24 still takes less than a minute.
 pub(crate) const MIN_RATE: u32 = 20;

@@ -13,14 +13,14 @@ use bytes::Bytes;
 use quire_proto::oid::Oid;
 use snmp2::AsnReader;
 
-use crate::ber::{self, EncodedPdu};
-use crate::message;
-use crate::value::{SnmpRequest, SnmpResponse, SnmpValue, VarBind};
+use crate::codec::ber::{self, EncodedPdu};
+use crate::codec::message;
+use crate::codec::value::{SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
 /// An encoded request with the OIDs that its response should contain. Built once and shared in an `Arc`.
 #[derive(Debug)]
 pub struct PreparedRequest {
-    pub(super) pdu: EncodedPdu,
+    pub(crate) pdu: EncodedPdu,
     /// The object identifiers of the answer in their order, as elements of BER; an empty one stands for any name.
     names: Box<[u8]>,
 }
@@ -51,7 +51,7 @@ impl PreparedRequest {
 
     /// True if the bindings are exactly the expected OIDs in order, each with a valid value. Where any OID is
     /// allowed, an exception is allowed too.
-    pub(super) fn matches(&self, varbinds: &[u8]) -> bool {
+    pub(crate) fn matches(&self, varbinds: &[u8]) -> bool {
         let (mut names, mut rest) = (&*self.names, varbinds);
         while let Some((_, name, more)) = element(names) {
             let Some((ber::SEQUENCE, pair, behind)) = element(rest) else { return false };
@@ -75,7 +75,7 @@ pub struct MatchedVarBinds(Bytes);
 
 impl MatchedVarBinds {
     /// Copies the contents of a VarBindList that [`PreparedRequest::matches`] has accepted.
-    pub(super) fn from_checked(varbinds: &[u8]) -> MatchedVarBinds {
+    pub(crate) fn from_checked(varbinds: &[u8]) -> MatchedVarBinds {
         MatchedVarBinds(Bytes::copy_from_slice(varbinds))
     }
 
@@ -296,7 +296,7 @@ impl SnmpValue {
 
 /// What a device would send.
 #[cfg(any(test, feature = "test-support"))]
-pub(super) fn encode(varbinds: &[VarBind]) -> Vec<u8> {
+pub(crate) fn encode(varbinds: &[VarBind]) -> Vec<u8> {
     let mut out = Vec::new();
     for VarBind { oid, value } in varbinds {
         ber::element(&mut out, ber::SEQUENCE, |out| {
