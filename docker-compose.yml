@@ -1,7 +1,7 @@
 # A whole cluster in containers: three nodes and sixty simulated printers on two networks with a router between them,
 # and a Web Admin behind a third leg of it.
 #
-#     make build && docker compose up --build        (or `make containers`, which also makes the base image)
+#     make tools && docker compose up --build        (or `make containers`, which also makes the base image)
 #
 # Consoles: http://127.0.0.1:9081 to 9083, Web Admin: http://127.0.0.1:9080. `down -v` forgets everything. A command:
 #

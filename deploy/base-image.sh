@@ -29,6 +29,7 @@ fi
 
 # Every configured archive that serves this suite, its updates and its security fixes; other archives stay out.
 sources() {
+    # shellcheck disable=SC2016  # apt expands these
     apt-get indextargets --format 'deb $(REPO_URI) $(CODENAME) $(COMPONENT)' 'Identifier: Packages' |
         sort -u | grep -E " ($suite|$suite-updates|$suite-security) main$" || true
 }
@@ -45,6 +46,7 @@ grep -q " $suite main$" "$work/sources.list" || {
 # The proxy and the date checks of this machine (a dated mirror needs them), not its caches and hooks.
 apt-config dump Acquire | grep -iE '::(Proxy|Check-Date|Check-Valid-Until|Retries)' >"$work/apt.conf" || true
 
+# shellcheck disable=SC2016  # the hook's own shell expands $1
 as_root mmdebstrap --quiet --mode=root --variant=minbase --include="$packages" \
     --aptopt="$work/apt.conf" \
     --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-include=/usr/share/doc/*/copyright' \

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Installs the Debian packages that one of the Makefile's targets needs: `setup.sh build|test|demo|bench|accidents|fuzz`.
+# Installs what one of the Makefile's targets needs: `setup.sh build|lint|test|demo|bench|accidents|fuzz`.
 #
 # Takes well under a second when nothing is missing, and then needs neither root nor the network. It must never
 # start a system service (snmpd's package would), and never touch a package that is already there.
@@ -9,7 +9,8 @@ set -euo pipefail
 build=(make g++ libclang-dev librocksdb-dev)
 # Foreign responders, a browser and a database for the tests: net-snmp, snmpsim in its own environment, Chromium, CUPS,
 # PostgreSQL, of which each test starts a server of its own.
-test=(snmpd snmp python3-venv chromium cups-daemon cups-client cups-ipp-utils avahi-daemon postgresql)
+test=(snmpd snmp python3-venv chromium cups-daemon cups-client cups-ipp-utils avahi-daemon postgresql nftables openssl)
+lint=(shellcheck)
 # Network namespaces, and clocks that jump.
 accidents=(iproute2 libfaketime)
 # Network namespaces, and who is measured beside Quire. A peer that this release lacks is left out: its row says so.
@@ -19,77 +20,93 @@ optional=()
 case "${1:-build}" in
     build | demo) wanted=("${build[@]}") ;;
     bench) wanted=("${build[@]}") optional=("${bench[@]}") ;;
-    test) wanted=("${build[@]}" "${test[@]}" "${accidents[@]}") ;;
+    lint) wanted=("${build[@]}" "${lint[@]}") ;;
+    test) wanted=("${build[@]}" "${lint[@]}" "${test[@]}" "${accidents[@]}") ;;
     accidents) wanted=("${build[@]}" "${accidents[@]}") ;;
     fuzz) wanted=("${build[@]}") ;;
-    *) echo "usage: $0 build|test|demo|bench|accidents|fuzz" >&2; exit 2 ;;
+    *) echo "usage: $0 build|lint|test|demo|bench|accidents|fuzz" >&2; exit 2 ;;
 esac
 
 command -v cargo >/dev/null || {
     echo "setup: cargo is not in PATH; install Rust first (rust-toolchain.toml names the version)" >&2
     exit 1
 }
-if [ "${1:-build}" = fuzz ]; then
-    # The driver of libFuzzer; a minute to compile, once.
-    cargo fuzz --version >/dev/null 2>&1 || cargo install --locked cargo-fuzz
-fi
-command -v dpkg-query >/dev/null || {
-    echo "setup: not a Debian machine; left out: ${wanted[*]} (a bundled RocksDB is compiled instead)" >&2
-    exit 0
+
+# Installs a Cargo subcommand, with further arguments for `cargo install`. Unoptimised, it compiles sooner and is fast enough.
+cargo_tool() {
+    cargo "$1" --version >/dev/null 2>&1 ||
+        CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --locked --debug "cargo-$1" "${@:2}"
 }
 
-# "ii " only: removed packages that left their settings behind count as missing.
-installed=$(dpkg-query -W -f '${db:Status-Abbrev}${Package}\n' "${wanted[@]}" "${optional[@]}" 2>/dev/null |
-    sed -n 's/^ii //p' || true)
-missing=()
-for package in "${wanted[@]}"; do
-    grep -qx -- "$package" <<<"$installed" || missing+=("$package")
-done
-absent=()
-for package in "${optional[@]}"; do
-    grep -qx -- "$package" <<<"$installed" || absent+=("$package")
-done
-[ $((${#missing[@]} + ${#absent[@]})) -gt 0 ] || exit 0
-
-as_root=()
-if [ "$(id -u)" != 0 ]; then
-    command -v sudo >/dev/null || {
-        echo "setup: neither root nor sudo; install by hand: ${missing[*]} ${absent[*]}" >&2
-        [ ${#missing[@]} -gt 0 ] || exit 0
-        exit 1
-    }
-    as_root=(sudo)
-fi
-
-# Debian starts what it installs, unless this says 101 (policy-rc.d of invoke-rc.d(8)).
-policy=/usr/sbin/policy-rc.d
-if [ ! -e "$policy" ]; then
-    trap '"${as_root[@]}" rm -f "$policy"' EXIT
-    printf '#!/bin/sh\nexit 101\n' | "${as_root[@]}" tee "$policy" >/dev/null
-    "${as_root[@]}" chmod 755 "$policy"
-fi
-
 apt() { "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -q -o DPkg::Lock::Timeout=120 "$@"; }
-apt update
-for package in "${absent[@]}"; do
-    if [ -n "$(apt-cache policy -- "$package" | sed -n 's/^ *Candidate: *//p' | grep -vx '(none)')" ]; then
-        missing+=("$package")
-    else
-        echo "setup: this release has no package $package: left out" >&2
-    fi
-done
-[ ${#missing[@]} -gt 0 ] || exit 0
-echo "setup: installing ${missing[*]}" >&2
-apt install -y --no-install-recommends "${missing[@]}"
 
-# Nor at the next boot: only the programs are wanted, and only where this script brought them.
+# Disables at boot a service that this script installed: only its programs are wanted.
 not_at_boot() {
     [[ " ${missing[*]} " == *" $1 "* ]] || return 0
     "${as_root[@]}" update-rc.d "$2" disable >/dev/null 2>&1 || true
     "${as_root[@]}" systemctl disable "${@:3}" >/dev/null 2>&1 || true
 }
-not_at_boot snmpd snmpd snmpd.service
-not_at_boot prometheus-snmp-exporter prometheus-snmp-exporter prometheus-snmp-exporter.service
-not_at_boot cups-daemon cups cups.service cups.socket cups.path
-not_at_boot avahi-daemon avahi-daemon avahi-daemon.service avahi-daemon.socket
-not_at_boot postgresql postgresql postgresql.service
+
+install_packages() {
+    command -v dpkg-query >/dev/null || {
+        echo "setup: not a Debian machine; left out: ${wanted[*]} (a bundled RocksDB is compiled instead)" >&2
+        return 0
+    }
+
+    # "ii " only: removed packages that left their settings behind count as missing.
+    installed=$(dpkg-query -W -f '${db:Status-Abbrev}${Package}\n' "${wanted[@]}" "${optional[@]}" 2>/dev/null |
+        sed -n 's/^ii //p' || true)
+    missing=()
+    for package in "${wanted[@]}"; do
+        grep -qx -- "$package" <<<"$installed" || missing+=("$package")
+    done
+    absent=()
+    for package in "${optional[@]}"; do
+        grep -qx -- "$package" <<<"$installed" || absent+=("$package")
+    done
+    [ $((${#missing[@]} + ${#absent[@]})) -gt 0 ] || return 0
+
+    as_root=()
+    if [ "$(id -u)" != 0 ]; then
+        command -v sudo >/dev/null || {
+            echo "setup: neither root nor sudo; install by hand: ${missing[*]} ${absent[*]}" >&2
+            [ ${#missing[@]} -gt 0 ] || return 0
+            exit 1
+        }
+        as_root=(sudo)
+    fi
+
+    # Debian starts what it installs, unless this says 101 (policy-rc.d of invoke-rc.d(8)).
+    policy=/usr/sbin/policy-rc.d
+    if [ ! -e "$policy" ]; then
+        trap '"${as_root[@]}" rm -f "$policy"' EXIT
+        printf '#!/bin/sh\nexit 101\n' | "${as_root[@]}" tee "$policy" >/dev/null
+        "${as_root[@]}" chmod 755 "$policy"
+    fi
+
+    apt update
+    for package in "${absent[@]}"; do
+        if [[ $(LC_ALL=C apt-cache policy -- "$package") =~ Candidate:\ +[0-9] ]]; then
+            missing+=("$package")
+        else
+            echo "setup: this release has no package $package: left out" >&2
+        fi
+    done
+    [ ${#missing[@]} -gt 0 ] || return 0
+    echo "setup: installing ${missing[*]}" >&2
+    apt install -y --no-install-recommends "${missing[@]}"
+
+    not_at_boot snmpd snmpd snmpd.service
+    not_at_boot prometheus-snmp-exporter prometheus-snmp-exporter prometheus-snmp-exporter.service
+    not_at_boot cups-daemon cups cups.service cups.socket cups.path
+    not_at_boot avahi-daemon avahi-daemon avahi-daemon.service avahi-daemon.socket
+    not_at_boot nftables nftables nftables.service
+    not_at_boot postgresql postgresql postgresql.service
+}
+
+# The packages come first: the Cargo tools need a C compiler.
+install_packages
+case "${1:-build}" in
+    lint | test) cargo_tool deny --version 0.19.0 ;;
+    fuzz) cargo_tool fuzz ;;
+esac

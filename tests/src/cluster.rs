@@ -75,6 +75,14 @@ pub struct TestNode {
     process: Option<ChildProcess>,
 }
 
+impl TestNode {
+    /// Its process id, while it runs.
+    #[must_use]
+    pub fn process_id(&self) -> Option<u32> {
+        self.process.as_ref().map(ChildProcess::id)
+    }
+}
+
 /// The Web Admin.
 #[derive(Debug)]
 pub struct TestAdmin {

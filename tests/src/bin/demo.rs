@@ -144,9 +144,10 @@ fn run(
     cluster.apply(&(settings(&[&segment(fleet)?], spec.port, 2000) + RULES))?;
     for node in cluster.nodes() {
         print_line(&format!(
-            "node {}    console http://{}  data {}",
+            "node {}    console http://{}  pid {}  data {}",
             node.name,
             node.console,
+            node.process_id().context("a node does not run")?,
             node.data.display()
         ))?;
     }

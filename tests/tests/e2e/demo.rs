@@ -66,6 +66,11 @@ fn a_demo_ends_without_a_trace_and_starts_again() -> Result<()> {
         let mut demo = found_everything(&dir.path().join(n.to_string()), &arguments)?;
         let place = directory(&demo.log())?;
         ensure!(users_of(&place).len() >= 4, "three nodes and a Web Admin: {:?}", users_of(&place));
+        let log = demo.log();
+        let line = log.lines().find(|line| line.starts_with("node n2")).context("n2 was not printed")?;
+        let pid =
+            line.split_whitespace().skip_while(|word| *word != "pid").nth(1).context("no process id")?;
+        ensure!(std::fs::read_to_string(format!("/proc/{pid}/cmdline"))?.contains("--name\0n2"), "{line}");
         demo.signal(signal);
         let status = wait("the demo to end", TIMEOUT, || demo.exit_status().context("it runs"))?;
         ensure!(status.success(), "{signal} gave {status}\n{}", demo.tail());
