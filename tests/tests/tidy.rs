@@ -1,24 +1,33 @@
-//! The house rules that a machine can hold: who may import whom, how long a file may be, what the pure crate
-//! must not touch. A rule that gets in the way is changed here, with its reason, not worked around.
+//! Source rules that a test can check: import layers, file and folder sizes, unique type names, and no I/O in the
+//! coordinator. A rule that gets in the way is changed here, with its reason.
+
+#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Floors of `node/src`, lowest first. A module imports only from lower floors; on the top floor from all.
-const FLOORS: &[&[&str]] = &[
-    &["clock", "dice", "tls", "telemetry"],
-    &["snmp", "cluster", "routes"],
-    &["device"],
+/// The top-level folders with Rust sources.
+const FOLDERS: &[&str] = &["proto", "coordinator", "node", "web", "admin", "tests"];
+
+/// Layers of `node/src`, lowest first. A module imports only from lower layers; the top layer imports from all.
+const LAYERS: &[&[&str]] = &[
+    &["clock", "tls", "telemetry"],
+    &["cluster", "routes"],
+    // The re-exported crates. Consensus and routes know nothing of devices.
+    &["snmp", "device"],
     &["doctor"],
     &["collector", "leader", "upstream", "discovery", "console", "alerts"],
     &["config", "cli", "fuzz", "sim", "lib", "main"],
 ];
 
-/// Longest source file, in lines.
-const LONGEST: usize = 600;
+/// Lines in one file, without comments and tests.
+const MAX_LINES: usize = 600;
 
-/// What `coordinator/src` must not name: it decides, others act.
+/// Source files directly in one folder, without tests.
+const MAX_FILES: usize = 24;
+
+/// What `coordinator/src` must not name: it does no I/O.
 const IMPURE: &[&str] = &[
     "std::fs",
     "std::thread",
@@ -36,16 +45,17 @@ const IMPURE: &[&str] = &[
 ];
 
 /// What `coordinator/Cargo.toml` must not depend on.
-const ACTING: &[&str] = &["tokio", "tonic", "openraft", "rocksdb", "rand", "reqwest", "getrandom", "futures"];
+const IO_CRATES: &[&str] =
+    &["tokio", "tonic", "openraft", "rocksdb", "rand", "reqwest", "getrandom", "futures"];
 
 fn workspace() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-/// Every `.rs` file below `dir`, which may be absent.
+/// Every `.rs` file below `dir`.
 fn sources(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let Ok(entries) = fs::read_dir(dir) else { return found };
+    let entries = fs::read_dir(dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
     for entry in entries {
         let path = entry.expect("list a directory").path();
         if path.is_dir() && !path.ends_with("target") {
@@ -58,9 +68,20 @@ fn sources(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
+fn all_sources() -> Vec<PathBuf> {
+    FOLDERS.iter().flat_map(|folder| sources(&workspace().join(folder))).collect()
+}
+
+/// Whether a file has only tests: it, or a folder above it within its crate, is named `tests` or `*_tests`.
+fn is_test_file(file: &Path) -> bool {
+    let inside = file.strip_prefix(workspace()).unwrap().with_extension("");
+    // The first folder is the crate, which may be `tests/` itself.
+    inside.iter().skip(1).any(|part| part.to_string_lossy().ends_with("tests"))
+}
+
 /// The lines of the product in a file: no comments, nothing behind the first `#[cfg(test)]` module.
 fn product_lines(file: &Path) -> Vec<(usize, String)> {
-    if file.file_stem().is_some_and(|stem| stem.to_string_lossy().ends_with("tests")) {
+    if is_test_file(file) {
         return Vec::new();
     }
     let text = fs::read_to_string(file).expect("read a source file");
@@ -79,8 +100,8 @@ fn product_lines(file: &Path) -> Vec<(usize, String)> {
     lines
 }
 
-fn floor_of(module: &str) -> Option<usize> {
-    FLOORS.iter().position(|floor| floor.contains(&module))
+fn layer_of(module: &str) -> Option<usize> {
+    LAYERS.iter().position(|layer| layer.contains(&module))
 }
 
 /// The modules that a line names behind `crate::`, braces included.
@@ -105,22 +126,22 @@ fn named(line: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_nodes_modules_import_only_from_lower_floors() {
+fn the_nodes_modules_import_only_from_lower_layers() {
     let src = workspace().join("node/src");
     let mut broken = Vec::new();
     for file in sources(&src) {
         let inside = file.strip_prefix(&src).unwrap();
         let module = inside.iter().next().unwrap().to_string_lossy().trim_end_matches(".rs").to_owned();
-        let Some(floor) = floor_of(&module) else {
-            broken.push(format!("{}: its module stands on no floor of the table", inside.display()));
+        let Some(layer) = layer_of(&module) else {
+            broken.push(format!("{}: its module is in no layer", inside.display()));
             continue;
         };
-        if floor == FLOORS.len() - 1 {
+        if layer == LAYERS.len() - 1 {
             continue;
         }
         for (n, line) in product_lines(&file) {
             for other in named(&line) {
-                let allowed = other == module || floor_of(&other).is_none_or(|its| its < floor);
+                let allowed = other == module || layer_of(&other).is_none_or(|its| its < layer);
                 if !allowed {
                     broken.push(format!("{}:{n}: {module} must not import {other}", inside.display()));
                 }
@@ -131,34 +152,67 @@ fn the_nodes_modules_import_only_from_lower_floors() {
 }
 
 #[test]
-fn no_file_is_a_god() {
-    let mut long = BTreeMap::new();
-    for room in ["proto", "coordinator", "node", "admin", "tests", "deploy"] {
-        for file in sources(&workspace().join(room)) {
-            let lines = fs::read_to_string(&file).unwrap().lines().count();
-            if lines > LONGEST {
-                long.insert(file, lines);
+fn no_file_is_too_long() {
+    let lengths = all_sources().into_iter().map(|file| (product_lines(&file).len(), file));
+    let long: Vec<_> = lengths.filter(|(lines, _)| *lines > MAX_LINES).collect();
+    assert!(long.is_empty(), "longer than {MAX_LINES} lines: {long:#?}");
+}
+
+#[test]
+fn no_folder_has_too_many_files() {
+    let mut counts: BTreeMap<PathBuf, usize> = BTreeMap::new();
+    for file in all_sources().iter().filter(|file| !is_test_file(file)) {
+        *counts.entry(file.parent().unwrap().to_owned()).or_default() += 1;
+    }
+    counts.retain(|_, count| *count > MAX_FILES);
+    assert!(counts.is_empty(), "more than {MAX_FILES} source files: {counts:#?}");
+}
+
+#[test]
+fn every_file_has_a_header() {
+    let mut files = all_sources();
+    files.retain(|file| !fs::read_to_string(file).unwrap().starts_with("//!"));
+    assert!(files.is_empty(), "no `//!` header: {files:#?}");
+}
+
+#[test]
+fn no_two_public_types_share_a_name() {
+    let mut defined: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for file in all_sources() {
+        for (n, line) in product_lines(&file) {
+            if let Some(name) = public_type(&line) {
+                defined.entry(name.to_owned()).or_default().push(format!("{}:{n}", file.display()));
             }
         }
     }
-    assert!(long.is_empty(), "longer than {LONGEST} lines: {long:#?}");
+    defined.retain(|_, places| places.len() > 1);
+    assert!(defined.is_empty(), "name each for its subject: {defined:#?}");
+}
+
+/// The name of the type or trait that a line defines, unless it is private.
+fn public_type(line: &str) -> Option<&str> {
+    let mut words = line.split_whitespace();
+    let (visibility, keyword, rest) = (words.next()?, words.next()?, words.next()?);
+    let is_public = visibility == "pub" || visibility.starts_with("pub(");
+    let name = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next()?;
+    (is_public && ["struct", "enum", "trait", "type"].contains(&keyword)).then_some(name)
 }
 
 #[test]
 fn the_coordinator_only_decides() {
-    let room = workspace().join("coordinator");
+    let folder = workspace().join("coordinator");
     let mut broken = Vec::new();
-    for file in sources(&room.join("src")) {
+    for file in sources(&folder.join("src")) {
         for (n, line) in product_lines(&file) {
             for word in IMPURE.iter().filter(|word| has_word(&line, word)) {
                 broken.push(format!("{}:{n}: {word}", file.display()));
             }
         }
     }
-    let manifest: toml::Table = fs::read_to_string(room.join("Cargo.toml")).unwrap().parse().unwrap();
+    let manifest: toml::Table = fs::read_to_string(folder.join("Cargo.toml")).unwrap().parse().unwrap();
     let dependencies = manifest.get("dependencies").and_then(toml::Value::as_table).unwrap();
     broken.extend(
-        ACTING
+        IO_CRATES
             .iter()
             .filter(|name| dependencies.contains_key(**name))
             .map(|name| format!("depends on {name}")),
@@ -169,8 +223,8 @@ fn the_coordinator_only_decides() {
 #[test]
 fn every_queue_has_a_bound() {
     let mut broken = Vec::new();
-    for room in ["coordinator", "node", "admin"] {
-        for file in sources(&workspace().join(room).join("src")) {
+    for folder in ["coordinator", "node", "node/snmp", "node/device", "web", "admin"] {
+        for file in sources(&workspace().join(folder).join("src")) {
             for (n, line) in product_lines(&file) {
                 if line.contains("unbounded_channel(")
                     || line.contains("mpsc::channel()")
@@ -194,12 +248,7 @@ fn the_threat_model_names_tests_that_exist() {
     };
     let named: Vec<&str> = text.split('`').skip(1).step_by(2).filter(name).collect();
     assert!(named.len() > 20, "{} tests are named", named.len());
-    let mut all = String::new();
-    for room in ["coordinator", "node", "admin", "tests"] {
-        for file in sources(&workspace().join(room)) {
-            all.push_str(&fs::read_to_string(file).unwrap());
-        }
-    }
+    let all: String = all_sources().iter().map(|file| fs::read_to_string(file).unwrap()).collect();
     let missing: Vec<_> = named.iter().filter(|name| !all.contains(&format!("fn {name}("))).collect();
     assert!(missing.is_empty(), "SECURITY.md names tests that are not there: {missing:?}");
 }
@@ -214,6 +263,10 @@ fn has_word(line: &str, word: &str) -> bool {
 #[test]
 fn the_rules_see_what_they_should() {
     assert_eq!(named("use crate::{snmp::{a, b}, device::x, tls};"), ["snmp", "device", "tls"]);
-    assert_eq!(named("    let x = crate::console::Door::open(crate::clock::now());"), ["console", "clock"]);
+    assert_eq!(named("    let x = crate::console::Guard::open(crate::clock::now());"), ["console", "clock"]);
     assert!(has_word("use std::time::Instant;", "Instant") && !has_word("Instantly", "Instant"));
+    assert_eq!(public_type("pub(super) struct Window<'a> {"), Some("Window"));
+    assert_eq!(public_type("struct Window {").or(public_type("pub fn window() {")), None);
+    assert!(is_test_file(&workspace().join("coordinator/src/state/devices_tests/events.rs")));
+    assert!(!is_test_file(&workspace().join("tests/src/fleet.rs")));
 }

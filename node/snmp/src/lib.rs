@@ -59,10 +59,7 @@ mod timer_wheel;
 #[cfg(test)]
 mod live_tests;
 #[cfg(any(test, feature = "test-support"))]
-#[cfg_attr(
-    not(test),
-    allow(dead_code, clippy::unwrap_used, reason = "test code, of which other crates use a part")
-)]
+#[allow(dead_code, clippy::unwrap_used, reason = "test code, of which other crates use a part")]
 pub mod sim;
 #[cfg(test)]
 mod sweep_tests;

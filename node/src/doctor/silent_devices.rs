@@ -40,7 +40,7 @@ impl SegmentDevices {
         self.silent > MAX_HARMLESS_SILENT && self.silent * 10 >= self.known * 9
     }
 
-    fn to_finding(&self, members: &[Member]) -> DoctorFinding {
+    fn finding(&self, members: &[Member]) -> DoctorFinding {
         let (at_ms, node) = self.last;
         let node = member_name(members, node);
         let what = format!(
@@ -113,11 +113,11 @@ fn evaluate(groups: &BTreeMap<String, SegmentDevices>, members: &[Member]) -> Ve
     let mut all = SegmentDevices::default();
     groups.values().for_each(|group| all.add(group));
     if all.is_silent() && groups.len() > 1 {
-        return vec![all.to_finding(members)];
+        return vec![all.finding(members)];
     }
     let silent = groups.iter().filter(|(_, group)| group.is_silent());
     let found: Vec<DoctorFinding> =
-        silent.map(|(segment, group)| group.to_finding(members).about(segment)).collect();
+        silent.map(|(segment, group)| group.finding(members).about(segment)).collect();
     match found.is_empty() {
         false => found,
         true => {

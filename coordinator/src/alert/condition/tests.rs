@@ -27,6 +27,12 @@ fn holds(text: &str) -> Option<bool> {
     AlertCondition::parse(text).expect(text).holds(&cartridge)
 }
 
+/// Stored alert rows have this hash; another one would close and reopen their alerts at an upgrade.
+#[test]
+fn a_conditions_hash_is_that_of_the_release() {
+    assert_eq!(AlertCondition::parse("supply.percent < 25").unwrap().hash(), 0x7c0e_479c_623d_5b74);
+}
+
 #[test]
 fn the_contracts_condition_holds() {
     let condition = AlertCondition::parse(r#"supply.kind == "toner" && supply.percent < 15"#).unwrap();

@@ -288,7 +288,6 @@ impl Drop for Cupsd {
 }
 
 #[tokio::test]
-#[expect(clippy::print_stderr, reason = "a visible line where there is no CUPS")]
 async fn a_real_cups_tells_its_local_queues_only() {
     drop(rustls::crypto::ring::default_provider().install_default());
     let Some(cups) = Cupsd::start() else { return skip(Need::Tool, "cupsd is not installed") };
