@@ -27,6 +27,8 @@ pub fn encode(reading: &Reading) -> Bytes {
             scans: counters.scans,
             duplex: counters.duplex,
             large: counters.large,
+            large_mono: counters.large_mono,
+            large_color: counters.large_color,
             unit: counters.unit.clone(),
         }),
         supplies: reading.supplies.iter().map(encode_supply).collect(),
@@ -72,6 +74,8 @@ impl From<wire::Counters> for Counters {
             scans: counters.scans,
             duplex: counters.duplex,
             large: counters.large,
+            large_mono: counters.large_mono,
+            large_color: counters.large_color,
             unit: counters.unit,
         }
     }
@@ -232,7 +236,12 @@ mod tests {
         )
             .prop_map(|(facts, supplies, total, conditions, status)| Reading {
                 facts: facts.into(),
-                counters: Counters { total, ..Counters::default() },
+                counters: Counters {
+                    total,
+                    large_mono: total.map(|total| total / 2),
+                    large_color: total.map(|total| total / 3),
+                    ..Counters::default()
+                },
                 supplies,
                 status: status.and_then(|n| value(Status::ALL, n)),
                 conditions: from_bitmask(Condition::ALL, conditions),

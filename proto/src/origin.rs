@@ -9,7 +9,8 @@ use bytes::Bytes;
 
 use crate::reading_wire::Source;
 
-/// Fields by their stored numbers, which begin with 1. New ones go to the end.
+/// Fields by their stored numbers, which begin with 1. Later fields are stored as text: a node or a Web Admin
+/// of an earlier release could not name them by a number.
 const FIELDS: [&str; 20] = [
     "vendor",
     "model",
@@ -150,6 +151,8 @@ mod tests {
         let numbers =
             ["vendor", "conditions", "counters.total", "counters.large"].map(|it| encode(it, "").known);
         assert_eq!(numbers, [1, 11, 12, 20]);
+        let later = encode("counters.large_mono", "");
+        assert_eq!((later.known, later.field.as_str()), (0, "counters.large_mono"));
     }
 
     proptest! {

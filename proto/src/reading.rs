@@ -101,6 +101,12 @@ pub struct Counters {
     /// Large format.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub large: Option<u64>,
+    /// Large format in black only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub large_mono: Option<u64>,
+    /// Large format in colour.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub large_color: Option<u64>,
     /// What `total` counts where it is not impressions: `sheets`, `feet`, `meters`, `hours`...
     /// (prtMarkerCounterUnit, RFC 3805).
     #[serde(skip_serializing_if = "Option::is_none")]

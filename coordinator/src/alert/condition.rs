@@ -9,6 +9,7 @@ use quire_proto::id::fnv1a;
 use super::describe::describe_field;
 use super::field::{DeviceField, Field, FieldType, FieldValue, RuleScope};
 use super::lexer::{ConditionToken, tokenize};
+use crate::raft::upgrade::VERSION_9;
 
 pub use super::lexer::ConditionError;
 
@@ -142,6 +143,13 @@ impl AlertCondition {
     /// True if the passing of time alone can change the result.
     pub fn depends_on_time(&self) -> bool {
         self.fields.contains(&Field::Device(DeviceField::SilentFor))
+    }
+
+    /// The first of its fields that a cluster of this version may not use: a member of an earlier release
+    /// could not parse the settings.
+    pub fn field_unknown_at(&self, cluster_version: u32) -> Option<Field> {
+        let added = [DeviceField::LargeMono, DeviceField::LargeColor].map(Field::Device);
+        self.fields.iter().copied().find(|field| cluster_version < VERSION_9 && added.contains(field))
     }
 
     /// Whether it holds; `None` where that is not known.

@@ -161,6 +161,10 @@ fields! {
         Duplex = "counters.duplex", Number;
         /// Large format.
         Large = "counters.large", Number;
+        /// Large format in black only.
+        LargeMono = "counters.large_mono", Number;
+        /// Large format in colour.
+        LargeColor = "counters.large_color", Number;
     }
     /// Of one of its supplies.
     Supply, SupplyField {

@@ -156,6 +156,8 @@ impl<'a> DeviceSubject<'a> {
             DeviceField::Scans => FieldValue::number(counters.scans),
             DeviceField::Duplex => FieldValue::number(counters.duplex),
             DeviceField::Large => FieldValue::number(counters.large),
+            DeviceField::LargeMono => FieldValue::number(counters.large_mono),
+            DeviceField::LargeColor => FieldValue::number(counters.large_color),
         }
     }
 

@@ -13,12 +13,17 @@
 //! for pages that were never made. The exception is a press that was idle and then continues at a rate that
 //! explains its jump: those pages are counted afterwards.
 
+mod counters;
 mod thinning;
 mod usual_source;
 
+use quire_proto::CLUSTER_VERSION;
 use quire_proto::reading::{Counters, Reading};
 use quire_proto::store::{EventRow, Meter};
 
+use counters::FIELD_PATHS;
+pub(crate) use counters::metered_samples;
+pub use counters::{COUNTER_COUNT, fields, fields_mut};
 pub(crate) use thinning::advance_and_detect_turn;
 pub use thinning::is_redundant;
 pub use usual_source::{defer_lower_counters, omit_substitute_counters};
@@ -50,41 +55,6 @@ pub(crate) fn unwrapped_value(meter: &Meter) -> u64 {
     u64::from(meter.wraps).saturating_mul(WRAP).saturating_add(meter.value)
 }
 
-/// The counters by the names that JSON gives them.
-pub fn fields(counters: &Counters) -> [(&'static str, Option<u64>); 9] {
-    let Counters { total, mono, color, prints, copies, faxes, scans, duplex, large, unit: _ } = counters;
-    [
-        ("total", *total),
-        ("mono", *mono),
-        ("color", *color),
-        ("prints", *prints),
-        ("copies", *copies),
-        ("faxes", *faxes),
-        ("scans", *scans),
-        ("duplex", *duplex),
-        ("large", *large),
-    ]
-}
-
-/// Mutable references to the [`fields`], in the same order.
-pub fn fields_mut(counters: &mut Counters) -> [&mut Option<u64>; 9] {
-    let Counters { total, mono, color, prints, copies, faxes, scans, duplex, large, unit: _ } = counters;
-    [total, mono, color, prints, copies, faxes, scans, duplex, large]
-}
-
-/// The names of the [`fields`] in a reading's sources.
-const FIELD_PATHS: [&str; 9] = [
-    "counters.total",
-    "counters.mono",
-    "counters.color",
-    "counters.prints",
-    "counters.copies",
-    "counters.faxes",
-    "counters.scans",
-    "counters.duplex",
-    "counters.large",
-];
-
 const TOTAL: &str = "total";
 
 /// One counter of a reading, with its source and unit in the form that meters store.
@@ -109,7 +79,7 @@ impl CounterSample<'_> {
 }
 
 /// The counters of a reading, in the order of [`fields`]. The total comes first.
-pub(crate) type CounterSamples<'r> = [Option<CounterSample<'r>>; 9];
+pub(crate) type CounterSamples<'r> = [Option<CounterSample<'r>>; COUNTER_COUNT];
 
 /// Builds the samples of a reading. `source` looks up a counter's source by its full name.
 pub(crate) fn samples_from<'r>(
@@ -151,7 +121,18 @@ pub fn total_decreased(meters: &[Meter], reading: &Reading) -> bool {
 /// reset then loses everything printed between the two readings around it, and only larger jumps are
 /// detected.
 pub fn advance(meters: &mut Vec<Meter>, reading: &Reading, at_ms: u64) -> Vec<EventRow> {
-    advance_samples(meters, &samples_of(reading), at_ms)
+    advance_at_version(meters, reading, at_ms, CLUSTER_VERSION)
+}
+
+/// Like [`advance`], by the rules of a committed cluster version, as `apply` must.
+pub(crate) fn advance_at_version(
+    meters: &mut Vec<Meter>,
+    reading: &Reading,
+    at_ms: u64,
+    cluster_version: u32,
+) -> Vec<EventRow> {
+    let samples = metered_samples(meters, samples_of(reading), cluster_version);
+    advance_samples(meters, &samples, at_ms)
 }
 
 /// Like [`advance`], for a reading's samples.

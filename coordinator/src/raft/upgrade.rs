@@ -23,6 +23,10 @@ use crate::store::tables::{Overlay, TableError};
 /// `Upgrade` fills in the row fields that the version adds, because an upgrade does not reapply the settings.
 pub const MIN_CLUSTER_VERSION: u32 = 8;
 
+/// Adds meters and alert fields for `large_mono` and `large_color`, a device's `web_problem`, the identity
+/// rules for print controllers, and discovery without SNMP.
+pub const VERSION_9: u32 = 9;
+
 /// The latest version that all members know, if that is later than the cluster's.
 pub fn next_version(meta: &Meta, members: &[Member]) -> Option<u32> {
     let known = members.iter().map(|member| member.cluster_version).min()?;

@@ -207,3 +207,12 @@ proptest! {
         prop_assert!(less.is_none() || less == more, "{:?} then {:?}", less, more);
     }
 }
+
+#[test]
+fn large_pages_by_colour_wait_for_cluster_version_9() {
+    let unknown =
+        |text: &str, version| AlertCondition::parse(text).unwrap().field_unknown_at(version).map(Field::name);
+    assert_eq!(unknown("counters.large > 1 || counters.large_color > 1", 8), Some("counters.large_color"));
+    assert_eq!(unknown("counters.total > counters.large_mono", 8), Some("counters.large_mono"));
+    assert_eq!((unknown("counters.large > 1", 8), unknown("counters.large_mono > 1", 9)), (None, None));
+}

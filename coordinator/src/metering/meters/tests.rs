@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::*;
 use proptest::prelude::*;
 
+mod upgrade;
 mod usual_source;
 
 const HOUR: u64 = 3_600_000;
@@ -402,6 +403,8 @@ fn told(counters: &[(&str, u64, &str)], unit: Option<&str>) -> Reading {
             "mono" => &mut reading.counters.mono,
             "color" => &mut reading.counters.color,
             "faxes" => &mut reading.counters.faxes,
+            "large_mono" => &mut reading.counters.large_mono,
+            "large_color" => &mut reading.counters.large_color,
             other => panic!("{other}"),
         };
         *slot = Some(*value);

@@ -7,7 +7,7 @@
 use quire_proto::reading::{AlternativeValue, Counters, Reading};
 use quire_proto::store::Meter;
 
-use super::{FIELD_PATHS, SOURCE_TIMEOUT_MS, fields_mut, samples_of};
+use super::{FIELD_PATHS, SOURCE_TIMEOUT_MS, fields_mut, samples_of, stable_source};
 
 /// For a reading in which a counter source failed: omits the counters that came from another source than the
 /// device's `meters` have. They stay in the reading's `others`.
@@ -18,7 +18,13 @@ pub fn omit_substitute_counters(reading: &mut Reading, meters: &[Meter], at_ms: 
     let told: Vec<(&str, &str, u64, bool)> = told.collect();
     let is_told = |meter: &Meter| told.iter().any(|(field, .., usual)| *usual && meter.field == *field);
     let is_late = |meter: &Meter| at_ms.saturating_sub(meter.at_ms) >= SOURCE_TIMEOUT_MS;
-    if meters.iter().all(|meter| is_told(meter) || is_late(meter)) {
+    // The usual source answered, and the read preferred another one.
+    let is_outranked = |meter: &Meter| {
+        let is_of_meter = |field: &str| field.strip_prefix("counters.") == Some(meter.field.as_str());
+        let mut others = reading.others.iter();
+        others.any(|other| is_of_meter(&other.field) && stable_source(&other.source) == meter.source)
+    };
+    if meters.iter().all(|meter| is_told(meter) || is_late(meter) || is_outranked(meter)) {
         return;
     }
     for (_, full, value, _) in told.into_iter().filter(|(.., usual)| !usual) {

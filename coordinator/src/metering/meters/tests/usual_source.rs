@@ -56,3 +56,20 @@ fn a_lower_count_of_another_source_waits_for_a_second_reading() {
     let fine = [("total", 100_060, "1.3.9"), ("mono", 7, "1.3.7.1+1.3.7.2")];
     assert_eq!(read(&fine, HOUR), told(&fine, None));
 }
+
+#[test]
+fn a_failed_profile_does_not_hold_back_a_source_that_was_preferred_to_the_usual_one() {
+    let mut meters = Vec::new();
+    advance(&mut meters, &told(&[("total", 300, "1.3.6")], Some("sheets")), HOUR);
+    let mut reading = told(&[("total", 520, "1.3.9"), ("mono", 520, "1.3.9")], None);
+    let (field, source) = ("counters.total".to_owned(), "1.3.6".to_owned());
+    reading.others.push(quire_proto::reading::AlternativeValue {
+        field,
+        value: 310,
+        source,
+        why: String::new(),
+    });
+    let whole = reading.clone();
+    omit_substitute_counters(&mut reading, &meters, 2 * HOUR);
+    assert_eq!(reading, whole);
+}
