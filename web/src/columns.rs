@@ -51,6 +51,8 @@ pub const DEVICES: Columns = columns!(
         ("ASSET", "asset"),
         ("METERED", "metered_at"),
         ("EXPIRED", "expired_at"),
+        ("LARGE MONO", "counters.large_mono"),
+        ("LARGE COLOR", "counters.large_color"),
     ],
 );
 
@@ -75,6 +77,8 @@ pub const READINGS: Columns = columns!(
         ("DUPLEX", "counters.duplex"),
         ("LARGE", "counters.large"),
         ("EPOCH", "epoch"),
+        ("LARGE MONO", "counters.large_mono"),
+        ("LARGE COLOR", "counters.large_color"),
     ],
 );
 
@@ -84,8 +88,20 @@ mod tests {
 
     #[test]
     fn files_begin_as_tables_do_and_hold_every_counter() {
-        let counters =
-            ["total", "mono", "color", "prints", "copies", "faxes", "scans", "duplex", "large", "unit"];
+        let counters = [
+            "total",
+            "mono",
+            "color",
+            "prints",
+            "copies",
+            "faxes",
+            "scans",
+            "duplex",
+            "large",
+            "large_mono",
+            "large_color",
+            "unit",
+        ];
         for listing in [DEVICES, READINGS] {
             assert!(listing.csv.starts_with(listing.table));
             for counter in counters {

@@ -24,7 +24,7 @@ pub struct MeterView {
 }
 
 /// Counter keys and their labels, in the order of `docs/api.md`.
-const COUNTER_LABELS: [(&str, &str); 9] = [
+const COUNTER_LABELS: [(&str, &str); 11] = [
     ("total", "Total"),
     ("mono", "Monochrome"),
     ("color", "Colour"),
@@ -34,6 +34,8 @@ const COUNTER_LABELS: [(&str, &str); 9] = [
     ("scans", "Scans"),
     ("duplex", "Two-sided"),
     ("large", "Large format"),
+    ("large_mono", "Large format, monochrome"),
+    ("large_color", "Large format, colour"),
 ];
 
 /// Keys and labels of a device's other attributes, except times.
@@ -90,6 +92,12 @@ impl JsonRow {
     /// A number of things: `1 unit`, `7 units`.
     pub fn counted(&self, path: &str, thing: &str) -> String {
         self.value(path).and_then(Value::as_u64).map(|number| counted(&number, thing)).unwrap_or_default()
+    }
+
+    /// The entries of an object such as `{"feet": 900}`: each amount with its thousands apart, and its unit.
+    pub fn amounts(&self, path: &str) -> Vec<(String, String)> {
+        let amounts = self.value(path).and_then(Value::as_object).into_iter().flatten();
+        amounts.filter_map(|(unit, amount)| Some((grouped(&amount.as_u64()?), unit.clone()))).collect()
     }
 
     /// A time to the second.

@@ -1,6 +1,7 @@
 //! Billing: the pages that each device printed in a period, and the monthly bills.
 //!
 //! - `tally`: what a device had counted by each reading.
+//! - `units`: the parts of a total that were counted in impressions, sheets and other units.
 //! - `month_ends`: a cache of the tallies at month boundaries.
 //! - `usage`: the usage report for a period.
 //! - `bills`: the stored lines of final months.
@@ -18,4 +19,5 @@ pub(super) mod bills;
 pub(super) mod month_ends;
 pub mod period;
 pub(super) mod tally;
+pub mod units;
 pub mod usage;

@@ -5,6 +5,7 @@
 //! changes no meters. Readings that move to another device are recounted together with that device's own.
 
 use prost::Message as _;
+use quire_coordinator::identity::billed_agent::AgentHistory;
 use quire_coordinator::metering::meters;
 use quire_proto::convert;
 use quire_proto::reading::{Counters, Reading};
@@ -12,6 +13,7 @@ use quire_proto::store::{Meter, Meters, Stand, Tally};
 use sqlx::{Any, Transaction};
 
 use crate::billing::month_ends;
+use crate::billing::units::{self, UsageByUnit};
 use crate::link::intake::SiteReading;
 use crate::store::{LinkError, int, uint};
 
@@ -49,12 +51,15 @@ const NEIGHBOURS_SQL: &str = concat!(
     tally_sql!("> $3", "ASC", "$1", "(SELECT cluster_id FROM sites WHERE key = $2)")
 );
 
+/// `Stand::counter` of the total.
+pub(super) const TOTAL: u32 = 0;
+
 /// Readings loaded at a time for a recount: about 500 KiB.
 const RECOUNT_BATCH: i64 = 500;
 
 /// The next `$5` readings of device `$1` in the cluster of site `$2`, in time order, after the one with time
 /// `$3` and key `$4`. Only the keys are sorted, not whole readings.
-const RECOUNT_BATCH_SQL: &str = "SELECT key, at_ms, late, reading, tally FROM readings WHERE key IN
+const RECOUNT_BATCH_SQL: &str = "SELECT key, at_ms, late, address, reading, tally FROM readings WHERE key IN
         (SELECT key FROM readings WHERE device = $1
              AND site IN (SELECT key FROM sites WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $2))
              AND at_ms >= $3 AND (at_ms > $3 OR key > $4)
@@ -77,11 +82,14 @@ pub(crate) fn encode_meters(meters: Vec<Meter>) -> Vec<u8> {
 
 /// The tally in a reading's row.
 pub(crate) fn decode(stored: &[u8]) -> Tally {
-    Tally::decode(stored).unwrap_or_default()
+    let mut tally = Tally::decode(stored).unwrap_or_default();
+    units::complete(&mut tally);
+    tally
 }
 
-/// Advances a device's meters by its next reading, and returns that reading's tally.
-pub(crate) fn advance(meters: &mut Vec<Meter>, reading: &Reading, at_ms: u64) -> Tally {
+/// Advances a device's meters by its next reading, and returns that reading's tally. `last` is the tally of
+/// the reading before.
+pub(crate) fn advance(meters: &mut Vec<Meter>, last: &Tally, reading: &Reading, at_ms: u64) -> Tally {
     meters::advance(meters, reading, at_ms);
     let fields = meters::fields(&Counters::default());
     let stand = |meter: &Meter| {
@@ -96,13 +104,15 @@ pub(crate) fn advance(meters: &mut Vec<Meter>, reading: &Reading, at_ms: u64) ->
             unit: shown.unit.clone(),
         })
     };
-    Tally { at_ms, stands: meters.iter().filter_map(stand).collect() }
+    let mut tally = Tally { at_ms, stands: meters.iter().filter_map(stand).collect() };
+    units::book(&mut tally, last);
+    tally
 }
 
 /// The tally of a late reading, between the tallies before and after it. It counts on from `before` or, if
 /// the counter was reset since, back from `after`.
 fn interpolate(before: &Tally, reading: &Reading, at_ms: u64, after: &Tally) -> Tally {
-    let mut tally = advance(&mut Vec::new(), reading, at_ms);
+    let mut tally = advance(&mut Vec::new(), &Tally::default(), reading, at_ms);
     for stand in &mut tally.stands {
         let (before, after) = (stand_of(before, stand.counter), stand_of(after, stand.counter));
         let Some((before, after)) = before.or(after).zip(after.or(before)) else { continue };
@@ -122,15 +132,16 @@ fn interpolate(before: &Tally, reading: &Reading, at_ms: u64, after: &Tally) -> 
     let untold = before.stands.iter().filter(|stand| stand_of(&tally, stand.counter).is_none());
     let untold: Vec<Stand> = untold.cloned().collect();
     tally.stands.extend(untold);
+    units::book_between(&mut tally, before, after);
     tally
 }
 
-fn stand_of(tally: &Tally, counter: u32) -> Option<&Stand> {
+pub(super) fn stand_of(tally: &Tally, counter: u32) -> Option<&Stand> {
     tally.stands.iter().find(|stand| stand.counter == counter)
 }
 
 /// The tally's entry for the same counter as `other`. A missing one is added with zero usage.
-fn stand_or_insert<'t>(tally: &'t mut Tally, other: &Stand) -> &'t mut Stand {
+pub(super) fn stand_or_insert<'t>(tally: &'t mut Tally, other: &Stand) -> &'t mut Stand {
     let known = tally.stands.iter().position(|stand| stand.counter == other.counter);
     let n = known.unwrap_or_else(|| {
         tally.stands.push(Stand { used: 0, ..other.clone() });
@@ -169,7 +180,8 @@ pub(crate) fn at_least(tally: &Tally, earlier: &Tally) -> Tally {
 /// What was used from one tally of a device to a later one.
 pub(crate) fn used(from: &Tally, to: &Tally) -> Counters {
     let before = |stand: &Stand| stand_of(from, stand.counter).map_or(0, |before| before.used);
-    counters(to, |stand| stand.used.saturating_sub(before(stand)))
+    let used = counters(to, |stand| stand.used.saturating_sub(before(stand)));
+    Counters { total: UsageByUnit::between(from, to).total_in(used.unit.as_deref()), ..used }
 }
 
 /// The lifetime totals that the device displayed.
@@ -201,10 +213,11 @@ pub(crate) fn resets(from: &Tally, to: &Tally) -> u32 {
     to.stands.iter().map(times).max().unwrap_or(0)
 }
 
-/// Adds what another device used. A total that counts no impressions is left out.
-pub(crate) fn add(sum: &mut Counters, used: &Counters) {
-    for ((field, value), slot) in meters::fields(used).into_iter().zip(meters::fields_mut(sum)) {
-        if let Some(value) = value.filter(|_| field != "total" || used.unit.is_none()) {
+/// Adds what another device used. Of its total, only the impressions are added.
+pub(crate) fn add(sum: &mut Counters, used: &Counters, by_unit: &UsageByUnit) {
+    let used = Counters { total: by_unit.impressions, unit: None, ..*used };
+    for ((_, value), slot) in meters::fields(&used).into_iter().zip(meters::fields_mut(sum)) {
+        if let Some(value) = value {
             *slot = Some(slot.unwrap_or(0).saturating_add(value));
         }
     }
@@ -212,12 +225,26 @@ pub(crate) fn add(sum: &mut Counters, used: &Counters) {
 
 /// A number of each counter that a tally knows.
 fn counters(tally: &Tally, number: impl Fn(&Stand) -> u64) -> Counters {
-    let unit = stand_of(tally, 0).map(|total| total.unit.clone()).filter(|unit| !unit.is_empty());
+    let unit = stand_of(tally, TOTAL).map(|total| total.unit.clone()).filter(|unit| !unit.is_empty());
     let mut counters = Counters { unit, ..Counters::default() };
     for (counter, slot) in (0..).zip(meters::fields_mut(&mut counters)) {
         *slot = stand_of(tally, counter).map(&number);
     }
     counters
+}
+
+/// Like [`advance`], for a device whose row has no tally: that of its last stored reading is looked up.
+pub(crate) async fn advance_from_stored(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    meters: &mut Vec<Meter>,
+    (fact, at_ms): (&SiteReading, u64),
+) -> Result<Tally, LinkError> {
+    let last = match meters.is_empty() {
+        true => None,
+        false => neighbours(tx, site, &fact.row.device, i64::MAX).await?.0,
+    };
+    Ok(advance(meters, &last.unwrap_or_default(), &fact.reading, at_ms))
 }
 
 /// The tally of a late reading that is not stored yet.
@@ -259,17 +286,19 @@ pub(crate) async fn backdate(
 }
 
 /// A row of [`RECOUNT_BATCH_SQL`].
-type RecountRow = (i64, i64, i64, Vec<u8>, Vec<u8>);
+type RecountRow = (i64, i64, i64, String, Vec<u8>, Vec<u8>);
 
 /// Recounts a device from its readings in time order, after readings moved to or from another device.
-/// Returns its meters and the tally of its last reading.
+/// Returns its meters, the tally of its last reading, and the key of its last billed one: of a press with a
+/// print controller, only one agent is billed.
 pub(crate) async fn recount(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     device: &str,
-) -> Result<(Vec<Meter>, Tally), LinkError> {
+) -> Result<(Vec<Meter>, Tally, Option<i64>), LinkError> {
     month_ends::invalidate(tx, (site, device), (0, i64::MAX)).await?;
     let (mut meters, mut tally, mut last) = (Vec::new(), Tally::default(), (-1_i64, 0_i64));
+    let (mut agents, mut last_billed) = (AgentHistory::default(), None);
     loop {
         let readings: Vec<RecountRow> = sqlx::query_as(RECOUNT_BATCH_SQL)
             .bind(device)
@@ -279,14 +308,16 @@ pub(crate) async fn recount(
             .bind(RECOUNT_BATCH)
             .fetch_all(&mut **tx)
             .await?;
-        let Some((key, at_ms, ..)) = readings.last() else { return Ok((meters, tally)) };
+        let Some((key, at_ms, ..)) = readings.last() else { return Ok((meters, tally, last_billed)) };
         last = (*at_ms, *key);
-        for (key, at_ms, late, reading, before) in readings {
+        for (key, at_ms, late, address, reading, before) in readings {
             let reading = convert::decode(&reading).unwrap_or_default();
+            let is_billed = agents.admit(&mut meters, &reading, &address, uint(at_ms));
+            last_billed = if is_billed { Some(key) } else { last_billed };
             // The time of one that came late may be a guess. Were it a reset, the next one that is not late would show that, too.
-            tally = match late != 0 && meters::total_decreased(&meters, &reading) {
+            tally = match !is_billed || (late != 0 && meters::total_decreased(&meters, &reading)) {
                 true => Tally { at_ms: uint(at_ms), ..tally },
-                false => advance(&mut meters, &reading, uint(at_ms)),
+                false => advance(&mut meters, &tally, &reading, uint(at_ms)),
             };
             let encoded = tally.encode_to_vec();
             if encoded != before {
@@ -315,7 +346,9 @@ mod tests {
     fn tallies(totals: &[u64]) -> Vec<Tally> {
         let mut meters = Vec::new();
         let hours = (1..).zip(totals);
-        hours.map(|(n, total)| advance(&mut meters, &reading(*total, None), n * HOUR)).collect()
+        hours
+            .map(|(n, total)| advance(&mut meters, &Tally::default(), &reading(*total, None), n * HOUR))
+            .collect()
     }
 
     /// Used, lifetime total and resets between the first and the last of these totals.
@@ -386,8 +419,8 @@ mod tests {
     #[test]
     fn a_late_reading_that_tells_less_forgets_nothing() {
         let mut meters = Vec::new();
-        let before = advance(&mut meters, &reading(100, Some(10)), HOUR);
-        let after = advance(&mut meters, &reading(200, Some(30)), 3 * HOUR);
+        let before = advance(&mut meters, &Tally::default(), &reading(100, Some(10)), HOUR);
+        let after = advance(&mut meters, &before, &reading(200, Some(30)), 3 * HOUR);
         let late = interpolate(&before, &reading(150, None), 2 * HOUR, &after);
         let sum = [used(&before, &late), used(&late, &after)].map(|used| used.color);
         assert_eq!(sum, [Some(0), Some(20)]);
@@ -415,10 +448,11 @@ mod tests {
     #[test]
     fn metres_are_not_added_to_pages() {
         let mut sum = Counters::default();
-        add(&mut sum, &Counters { total: Some(7), scans: Some(1), ..Counters::default() });
+        let pages = UsageByUnit { impressions: Some(7), ..UsageByUnit::default() };
+        add(&mut sum, &Counters { total: Some(7), scans: Some(1), ..Counters::default() }, &pages);
         let feet =
             Counters { total: Some(900), scans: Some(2), unit: Some("feet".into()), ..Counters::default() };
-        add(&mut sum, &feet);
+        add(&mut sum, &feet, &UsageByUnit { other: [("feet", 900)].into(), ..UsageByUnit::default() });
         assert_eq!(sum, Counters { total: Some(7), scans: Some(3), ..Counters::default() });
     }
 

@@ -19,6 +19,7 @@ use sqlx::query::QueryAs;
 use crate::billing::month_ends::kept_sql;
 use crate::billing::period::Period;
 use crate::billing::tally::{self, tally_sql};
+use crate::billing::units::UsageByUnit;
 use crate::store::database::fold_case;
 use crate::store::{AdminStore, AdminStoreError, int};
 
@@ -47,6 +48,8 @@ pub struct UsageLine {
     #[serde(rename = "final", skip_serializing_if = "std::ops::Not::not")]
     pub is_final: bool,
     pub used: Counters,
+    /// The usage of the total, by what it counted at the time.
+    pub by_unit: UsageByUnit,
     /// How often counters started over in between.
     pub resets: u32,
     /// It was not read in the period: what it printed then is counted with its next reading.
@@ -77,15 +80,18 @@ pub struct SiteUsage {
     pub devices: u64,
     /// Of these not read in the period.
     pub silent: u64,
-    /// Without the totals of those that count something else than impressions.
+    /// Its total has impressions only.
     pub used: Counters,
+    /// The totals of all devices, each unit apart.
+    pub by_unit: UsageByUnit,
 }
 
 impl SiteUsage {
     fn add(&mut self, line: &UsageLine) {
         self.devices += 1;
         self.silent += u64::from(line.silent);
-        tally::add(&mut self.used, &line.used);
+        tally::add(&mut self.used, &line.used, &line.by_unit);
+        self.by_unit.add(&line.by_unit);
     }
 }
 
@@ -209,6 +215,24 @@ impl AdminStore {
         Ok(lines)
     }
 
+    /// What the devices of each site used together in a period. Below several sites follows their sum.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn usage_sums(
+        &self,
+        site: Option<&str>,
+        period: Period,
+    ) -> Result<Vec<SiteUsage>, AdminStoreError> {
+        let mut sums = UsageTotals::default();
+        let each = |line| {
+            sums.add(&line);
+            Ok::<(), AdminStoreError>(())
+        };
+        self.each_usage(site, period, each).await?;
+        Ok(sums.lines())
+    }
+
     /// Hands every line to `each`, from one snapshot, in which no device is there twice, and without holding them all.
     pub(crate) async fn each_usage<E: From<AdminStoreError>>(
         &self,
@@ -262,6 +286,7 @@ fn usage_line(row: UsageDbRow, period: Period, is_final: bool) -> Option<UsageLi
         to: period.to.rfc3339(),
         is_final,
         used: tally::used(&start, &end),
+        by_unit: UsageByUnit::between(&start, &end),
         resets: tally::resets(&start, &end),
         silent: end.at_ms <= period.from.0,
         start: shown(&start, tally::start_totals(&start, &end)),

@@ -125,6 +125,15 @@ pub(crate) const USAGE: Columns = Columns {
         ("END DUPLEX", "end.counters.duplex"),
         ("END LARGE", "end.counters.large"),
         ("ID", "id"),
+        ("LARGE MONO", "used.large_mono"),
+        ("LARGE COLOR", "used.large_color"),
+        ("START LARGE MONO", "start.counters.large_mono"),
+        ("START LARGE COLOR", "start.counters.large_color"),
+        ("END LARGE MONO", "end.counters.large_mono"),
+        ("END LARGE COLOR", "end.counters.large_color"),
+        ("IMPRESSIONS", "by_unit.impressions"),
+        ("SHEETS", "by_unit.sheets"),
+        ("OTHER UNITS", "by_unit.other"),
     ],
 };
 
@@ -142,4 +151,8 @@ pub(crate) const SUMS: &[Column] = &[
     ("SCANS", "used.scans"),
     ("DUPLEX", "used.duplex"),
     ("LARGE", "used.large"),
+    ("LARGE MONO", "used.large_mono"),
+    ("LARGE COLOR", "used.large_color"),
+    ("SHEETS", "by_unit.sheets"),
+    ("OTHER UNITS", "by_unit.other"),
 ];

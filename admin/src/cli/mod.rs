@@ -147,6 +147,9 @@ struct Usage {
     /// When it ends [default: a month after it begins; without both, the last whole month is meant]
     #[arg(long, value_name = "TIME")]
     to: Option<PeriodBound>,
+    /// Print only the sums of each site, in any format
+    #[arg(long)]
+    sums: bool,
     #[command(flatten)]
     zone: Zone,
     #[command(flatten)]
@@ -479,6 +482,9 @@ async fn list_usage(store: &AdminStore, options: &Usage) -> anyhow::Result<()> {
         io::stderr(),
         &format!("from {} to {}, {standing}", period.from.rfc3339(), period.to.rfc3339()),
     );
+    if options.sums {
+        return print(list.format, SUMS, &store.usage_sums(list.site.as_deref(), period).await?);
+    }
     let mut printer = ListingWriter::new(list.format, columns::for_format(USAGE, list.format), buffered())?;
     let mut sums = UsageTotals::default();
     let each = |line| {

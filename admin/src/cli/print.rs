@@ -105,6 +105,9 @@ fn cell(value: &Value) -> String {
         Value::Array(values) if values.iter().all(Value::is_string) => {
             values.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
         }
+        Value::Object(amounts) if amounts.values().all(Value::is_u64) => {
+            amounts.iter().map(|(unit, amount)| format!("{amount} {unit}")).collect::<Vec<_>>().join(", ")
+        }
         Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
     }
 }
@@ -155,6 +158,11 @@ mod tests {
         let lines: Vec<&str> = csv.lines().collect();
         assert_eq!(lines, ["name,total,supplies", "\"a,\u{1b}[31m\",7,\"[{\"\"x\"\":1}]\""]);
         assert!(printed(ListingFormat::Table).contains('7'));
+    }
+
+    #[test]
+    fn amounts_are_written_with_their_units() {
+        assert_eq!(cell(&serde_json::json!({"feet": 900, "hours": 12})), "900 feet, 12 hours");
     }
 
     #[test]

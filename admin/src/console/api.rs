@@ -12,6 +12,7 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -57,7 +58,7 @@ struct ListParams {
     after: Option<String>,
     /// Of `devices`: those that left the reports, too.
     all: Option<bool>,
-    /// Of `usage`: the period.
+    /// Of `usage` and `usage/sums`: the period.
     from: Option<String>,
     to: Option<String>,
 }
@@ -71,6 +72,17 @@ impl ListParams {
     fn after<T>(&self, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, AdminApiError> {
         let wrong = || bad_request("`after` is not from the Link header of a page of this listing");
         self.after.as_deref().map(|after| parse(after).ok_or_else(wrong)).transpose()
+    }
+
+    /// The requested period. The next page is of the same one, should a month have ended meanwhile.
+    fn resolve_period(&mut self, zone: &TimeZone) -> Result<Period, AdminApiError> {
+        let moment = |text: &Option<String>| {
+            text.as_deref().map(str::parse::<PeriodBound>).transpose().map_err(bad_request)
+        };
+        let (from, to) = (moment(&self.from)?, moment(&self.to)?);
+        let period = Period::between(from, to, zone, clock::now()).map_err(bad_request)?;
+        (self.from, self.to) = (Some(period.from.rfc3339()), Some(period.to.rfc3339()));
+        Ok(period)
     }
 
     /// The query of the next page, if `listed` items fill this one. It repeats every parameter, because a
@@ -92,6 +104,7 @@ impl ListParams {
             ("from", "usage", self.from.is_some()),
             ("to", "usage", self.to.is_some()),
         ];
+        let path = path.trim_end_matches("/sums");
         given.into_iter().find(|(_, of, is_given)| *is_given && !path.ends_with(of)).map(|(name, ..)| name)
     }
 
@@ -130,6 +143,7 @@ pub(crate) fn routes() -> Router<AdminConsoleState> {
         .route("/api/v1/devices", get(devices))
         .route("/api/v1/readings", get(readings))
         .route("/api/v1/usage", get(usage))
+        .route("/api/v1/usage/sums", get(usage_sums))
         .route("/api/v1/alerts", get(alerts))
         .route("/api/v1/jobs", get(jobs))
         .route("/api/v1/bundles", get(bundles))
@@ -182,16 +196,15 @@ async fn devices(State(console): State<AdminConsoleState>, page: ListParams) -> 
 
 async fn usage(State(console): State<AdminConsoleState>, mut page: ListParams) -> ListResult {
     let after = page.after(parse_cursor)?;
-    let moment = |text: &Option<String>| {
-        text.as_deref().map(str::parse::<PeriodBound>).transpose().map_err(bad_request)
-    };
-    let (from, to) = (moment(&page.from)?, moment(&page.to)?);
-    let period = Period::between(from, to, &console.store.zone, clock::now()).map_err(bad_request)?;
-    // The next page is of the same one, should a month have ended meanwhile.
-    (page.from, page.to) = (Some(period.from.rfc3339()), Some(period.to.rfc3339()));
+    let period = page.resolve_period(&console.store.zone)?;
     let lines = console.store.usage(page.site.as_deref(), period, after, page.limit()).await?;
     let last = lines.last().map(|last| format!("{}.{}", percent_encode(&last.id), last.key));
     Ok(list_response(&lines, page.next_query(lines.len(), last.unwrap_or_default())))
+}
+
+async fn usage_sums(State(console): State<AdminConsoleState>, mut page: ListParams) -> ListResult {
+    let period = page.resolve_period(&console.store.zone)?;
+    page.paginate(console.store.usage_sums(page.site.as_deref(), period).await?)
 }
 
 async fn readings(State(console): State<AdminConsoleState>, page: ListParams) -> ListResult {
@@ -234,6 +247,7 @@ mod tests {
     fn a_listing_does_not_pass_over_what_another_one_knows() {
         let page = ListParams { to: Some("2026-12-01".to_owned()), ..ListParams::default() };
         assert_eq!(page.unsupported_param("/api/v1/usage"), None);
+        assert_eq!(page.unsupported_param("/api/v1/usage/sums"), None);
         assert_eq!(page.unsupported_param("/api/v1/devices"), Some("to"));
     }
 }

@@ -455,11 +455,12 @@ async fn put_reading(
     let is_late = known.as_ref().is_some_and(|known| known.is_later(row, came));
     let latest_ms = known.as_ref().map_or(0, |known| uint(known.metered_at_ms));
     let one_more = !is_late && known.as_ref().is_none_or(|known| known.expired_at_ms > 0);
-    let before = known.map(|known| known.meters).unwrap_or_default();
+    let (before, last_reading) = known.map(|known| (known.meters, known.reading)).unwrap_or_default();
     let mut meters = tally::decode_meters(&before);
-    let tally = match is_late {
-        true => tally::for_late_reading(tx, site, (fact, at_ms)).await?,
-        false => tally::advance(&mut meters, &fact.reading, at_ms),
+    let tally = match &last {
+        _ if is_late => tally::for_late_reading(tx, site, (fact, at_ms)).await?,
+        Some(last) => tally::advance(&mut meters, last, &fact.reading, at_ms),
+        None => tally::advance_from_stored(tx, site, &mut meters, (fact, at_ms)).await?,
     };
     if !add_reading(tx, site, entry.seq, row, &tally, now).await? {
         let (put, same_device) = resolve_id_clash(tx, site, (entry, row), now).await?;
@@ -473,16 +474,17 @@ async fn put_reading(
     let device = (site, row.device.as_str());
     if is_late {
         month_ends::invalidate_at(tx, device, at_ms, last.as_ref()).await?;
-        return Ok((Inserted::New, one_more));
+    } else {
+        if latest_ms > at_ms {
+            // Those before it said a time that had not come.
+            tally::backdate(tx, site, &row.device, at_ms).await?;
+        }
+        if let Some(last) = &last {
+            month_ends::record(tx, device, (last, &tally), zone).await?;
+        }
+        put_device(tx, site, fact, (&tally::encode_meters(meters), Some(&tally))).await?;
     }
-    if latest_ms > at_ms {
-        // Those before it said a time that had not come.
-        tally::backdate(tx, site, &row.device, at_ms).await?;
-    }
-    if let Some(last) = &last {
-        month_ends::record(tx, device, (last, &tally), zone).await?;
-    }
-    put_device(tx, site, fact, (&tally::encode_meters(meters), Some(&tally))).await?;
+    identity::recount_if_other_agent(tx, site, &last_reading, fact).await?;
     Ok((Inserted::New, one_more))
 }
 
@@ -571,6 +573,7 @@ struct StoredDevice {
     expired_at_ms: i64,
     meters: Vec<u8>,
     tally: Option<Vec<u8>>,
+    reading: Vec<u8>,
 }
 
 impl StoredDevice {
@@ -589,7 +592,7 @@ async fn find_device(
     device: &str,
 ) -> Result<Option<StoredDevice>, sqlx::Error> {
     let known = sqlx::query_as(
-        "SELECT metered_at_ms, expired_at_ms, meters, tally FROM devices WHERE site = $1 AND id = $2",
+        "SELECT metered_at_ms, expired_at_ms, meters, tally, reading FROM devices WHERE site = $1 AND id = $2",
     );
     known.bind(site).bind(device).fetch_optional(&mut **tx).await
 }

@@ -215,7 +215,10 @@ mod tests {
     /// What the device had counted by each of these.
     fn tallies<'s>(stored: impl IntoIterator<Item = &'s StoredReading>) -> Vec<Tally> {
         let mut meters = Vec::new();
-        stored.into_iter().map(|one| tally::advance(&mut meters, &one.reading, one.at_ms)).collect()
+        stored
+            .into_iter()
+            .map(|one| tally::advance(&mut meters, &Tally::default(), &one.reading, one.at_ms))
+            .collect()
     }
 
     #[test]

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use quire_coordinator::identity::controller::is_controller;
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::Status;
@@ -57,15 +58,13 @@ const REASSIGN_FACE_SQL: &str =
 /// The device that holds these readings; `$1` if there are none.
 const FACE_OWNER_SQL: &str =
     concat!("SELECT coalesce((SELECT device FROM readings WHERE ", of_face!(), " LIMIT 1), $1)");
-/// The latest reading of device `$1` in the cluster of site `$2`. Only the keys are sorted, not readings.
+/// The reading with key `$3`, and the time of the first one of device `$1` in the cluster of site `$2`.
 const LATEST_READING_SQL: &str = concat!(
     "SELECT id, unit, address, at_ms, node, epoch, reading,
             (SELECT min(at_ms) FROM readings WHERE device = $1 AND site IN (",
     registrations!(),
     ")) AS first_ms
-     FROM readings WHERE key = (SELECT key FROM readings WHERE device = $1 AND site IN (",
-    registrations!(),
-    ") ORDER BY at_ms DESC, key DESC LIMIT 1)"
+     FROM readings WHERE key = $3"
 );
 
 /// Rejects an update that no honest site sends. A face's length is not limited: it comes from the device.
@@ -208,6 +207,24 @@ async fn reassign_faces(
     Ok(more)
 }
 
+/// Recounts a device if only one of its `last` reading and the one just stored comes from a print controller,
+/// so that one agent of the press is billed. What final months billed stays billed.
+pub(crate) async fn recount_if_other_agent(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    last: &[u8],
+    fact: &SiteReading,
+) -> Result<(), LinkError> {
+    let was_controller = is_controller(&convert::facts_of(last).unwrap_or_default());
+    if last.is_empty() || was_controller == is_controller(&fact.reading.facts) {
+        return Ok(());
+    }
+    let device = fact.row.device.as_str();
+    let billed = bills::take_billed(tx, site, &[device]).await?;
+    rebuild_device(tx, site, device).await?;
+    bills::redistribute_billed(tx, site, &[device], billed).await
+}
+
 /// Handles a device that its site no longer reports. If it still has readings, because it was hidden, it is
 /// marked as expired. Its open alerts are cleared, since the site would never report their end.
 async fn retire_device(
@@ -271,8 +288,6 @@ struct LatestReadingRow {
 
 /// Rebuilds a device's row after it gained or lost readings. A device without readings is deleted.
 async fn rebuild_device(tx: &mut Transaction<'_, Any>, site: i64, device: &str) -> Result<(), LinkError> {
-    let latest: Option<LatestReadingRow> =
-        sqlx::query_as(LATEST_READING_SQL).bind(device).bind(site).fetch_optional(&mut **tx).await?;
     let expired: Option<i64> =
         sqlx::query_scalar("SELECT expired_at_ms FROM devices WHERE site = $1 AND id = $2")
             .bind(site)
@@ -284,8 +299,10 @@ async fn rebuild_device(tx: &mut Transaction<'_, Any>, site: i64, device: &str) 
         .bind(device)
         .execute(&mut **tx)
         .await?;
-    let (meters, tally) = tally::recount(tx, site, device).await?;
-    let Some(latest) = latest else { return Ok(()) };
+    let (meters, tally, latest) = tally::recount(tx, site, device).await?;
+    let Some(key) = latest else { return Ok(()) };
+    let latest: LatestReadingRow =
+        sqlx::query_as(LATEST_READING_SQL).bind(device).bind(site).bind(key).fetch_one(&mut **tx).await?;
     let zone = latest.unit.split_once(':').map_or("", |(zone, _)| zone).to_owned();
     let row = ReadingRow {
         id: latest.id,

@@ -553,3 +553,40 @@ async fn a_report_says_what_the_readings_say_whatever_is_kept_beside_them() {
         admin.stop().await;
     }
 }
+
+#[tokio::test]
+async fn sheets_and_feet_are_in_the_sums_as_their_own_figures() {
+    let (_dir, admin, cluster) = enrolled().await;
+    let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+    let devices = [("a", None), ("b", Some("sheets")), ("c", Some("sheets")), ("d", Some("feet"))];
+    let mut batch = Vec::new();
+    for (at, printed) in [("2023-12-02T00:00:00Z", 0), ("2023-12-20T00:00:00Z", 100)] {
+        for (device, unit) in devices {
+            let mut entry = OutboxEntry::decode(&reading(batch.len() as u64 + 1, device, at, 0)[..]).unwrap();
+            let counters = Counters {
+                total: Some(5_000 + printed),
+                large_color: unit.is_none().then_some(70 + printed / 10),
+                unit: unit.map(str::to_owned),
+                ..Counters::default()
+            };
+            let reading = quire_proto::reading::Reading { counters, ..crate::site::reading(1) };
+            entry.row.as_mut().unwrap().reading = convert::encode(&reading);
+            batch.push(entry.encode_to_vec());
+        }
+    }
+    assert_eq!(received(link.batch(5, 1, batch).await), 8);
+    let sums = admin.get("/api/v1/usage/sums?from=2023-12-01").await;
+    let wanted = r#""devices":4,"silent":0,"used":{"total":100,"large_color":10},"by_unit":{"impressions":100,"sheets":200,"other":{"feet":100}}"#;
+    assert!(sums.contains(wanted), "{sums}");
+    let file = admin.get("/usage.csv?month=2023-12").await;
+    for end in [
+        ",id,large mono,large color,start large mono,start large color,end large mono,end large color,impressions,sheets,other units",
+        ",a,,10,,70,,80,100,,",
+        ",b,,,,,,,,100,",
+        ",d,,,,,,,,,100 feet",
+    ] {
+        assert!(file.lines().any(|line| line.ends_with(end)), "no line ends with {end}: {file}");
+    }
+    let page = admin.get("/usage?month=2023-12").await;
+    assert!(page.contains("<dt>Pages</dt><dd>100<") && page.contains("<dt>Sheets</dt><dd>200<"), "{page}");
+}

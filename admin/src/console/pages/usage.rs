@@ -216,9 +216,12 @@ mod tests {
     #[test]
     fn a_month_is_shown_with_its_sums_and_its_silent_devices() {
         let month: Month = "2026-12".parse().unwrap();
-        let used = serde_json::json!({"total": 12_345, "mono": 12_000});
-        let sum = serde_json::json!({"site": "<b>", "devices": 2, "silent": 1, "used": used});
+        let used = serde_json::json!({"total": 12_345, "mono": 12_000, "large_color": 4_321});
+        let by_unit = serde_json::json!({"impressions": 12_345, "sheets": 7_654, "other": {"feet": 900}});
+        let sum =
+            serde_json::json!({"site": "<b>", "devices": 2, "silent": 1, "used": used, "by_unit": by_unit});
         let device = serde_json::json!({"model": "C650", "serial": "S1", "used": used, "resets": 1, "silent": true,
+            "by_unit": by_unit,
             "start": {"at": "2026-11-30T22:00:00.000Z", "counters": {"total": 500}},
             "end": {"at": "2026-11-30T22:00:00.000Z", "counters": {"total": 12_845}}});
         let page = UsagePage {
@@ -249,6 +252,10 @@ mod tests {
             "/usage.csv?month=2026-12&#38;site=%3Cb%3E",
             "not read",
             "started over",
+            "<dt>Sheets</dt><dd>7\u{202f}654<",
+            "<dt>Feet</dt><dd>900<",
+            "<div>900 feet<",
+            "<dt>Large colour</dt><dd>4\u{202f}321<",
         ] {
             assert!(html.contains(text), "{text} is not in {html}");
         }
