@@ -28,6 +28,8 @@ pub struct DeviceListingInfo<'a> {
     pub last_seen: Option<&'a str>,
     /// Counters read at.
     pub metered_at: Option<&'a str>,
+    /// Why its web pages cannot be read, and what to change.
+    pub web_problem: Option<&'a str>,
 }
 
 /// The device object of docs/api.md.
@@ -66,6 +68,7 @@ pub fn device_json(place: &DeviceListingInfo<'_>, reading: &Reading) -> Value {
     put("first_seen", place.first_seen.map(|at| json!(at)));
     put("last_seen", place.last_seen.map(|at| json!(at)));
     put("metered_at", place.metered_at.map(|at| json!(at)));
+    put("web_problem", place.web_problem.map(|problem| json!(problem)));
     Value::Object(object)
 }
 

@@ -4,6 +4,7 @@
 //! SNMP requests go through the engine, and pages through the confined client (`web::http`) and the browser
 //! that it feeds, all to the one address that the run was started for.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -18,13 +19,19 @@ use tokio_util::sync::CancellationToken;
 
 use super::sandbox::{self, ScriptFailure, ScriptLimits};
 use super::{
-    PriorAnswers, ProfileRegistry, RenderedScriptPage, ScriptDevice, ScriptPage, ScriptPageError, WebPath,
+    PriorAnswers, Profile, ProfileRegistry, Recording, RenderedScriptPage, ScriptDevice, ScriptPage,
+    ScriptPageError, WebPath,
 };
+use crate::mib::color_split;
 use crate::read::driver;
 use crate::web::browser::BrowserWait;
 use crate::web::http::{HttpResponse, WebError};
 use crate::web::{DevicePages, PageRenderError, WebFindings, WebReadOptions};
 use crate::{ReadOutcome, RequestMiss};
+
+/// Size limit of a page for a script without SNMP, which meets web servers of any kind. A longer page could not
+/// be held in a script's string.
+const MAX_PAGE_BYTES_WITHOUT_SNMP: usize = 250 * 1024;
 
 /// Runs the matching profiles over a complete reading, each on the result of the one before. A failure is
 /// counted, and logged once per version and device family; the reading stays as it was before that profile,
@@ -37,11 +44,9 @@ pub async fn apply_profiles(
     asking: &WebReadOptions,
     finished: &mut ReadOutcome,
 ) -> WebFindings {
-    let learnt = Arc::new(Mutex::new(WebFindings::default()));
+    let mut learnt = WebFindings::default();
     // Half a reading is no reading: nothing is built on it.
-    let Some(mut reading) = finished.reading.take_if(|_| finished.complete) else {
-        return WebFindings::default();
-    };
+    let Some(mut reading) = finished.reading.take_if(|_| finished.complete) else { return learnt };
     let credential = driver::credential_for_context(credential, &finished.plan);
     for profile in scripts.matching(&finished.subject) {
         if !profile.has_code {
@@ -49,28 +54,12 @@ pub async fn apply_profiles(
             scripts.count_run(&profile, None);
             continue;
         }
-        let Ok(place) = scripts.run_slots().acquire_owned().await else { break };
-        let stop = CancellationToken::new();
-        // Whoever waited for the reading may go away: the script then ends, too.
-        let _ends = stop.clone().drop_guard();
+        let agent = ScriptAgent { snmp: snmp.clone(), peer, credential: Arc::clone(&credential) };
         let pages = DevicePages::new(peer.ip(), asking);
-        let mut turn = pages.watch_browser_wait();
-        let device = LiveDevice {
-            snmp: snmp.clone(),
-            peer,
-            credential: Arc::clone(&credential),
-            handle: Handle::current(),
-            stop: stop.clone(),
-            pages,
-            learnt: Arc::clone(&learnt),
-        };
-        let limits = ScriptLimits::default();
-        let (work, before, known, token) =
-            (Arc::clone(&profile), reading.clone(), PriorAnswers::of(finished), stop.clone());
-        let run = tokio::task::spawn_blocking(move || {
-            sandbox::run(&work, &before, known, Box::new(device), limits, &token)
-        });
-        match with_deadline(run, limits, &stop, (&mut turn, place)).await {
+        let run =
+            run_live(scripts, &profile, &reading, Some((agent, PriorAnswers::of(finished))), pages).await;
+        learnt.add(&run.web.findings);
+        match run.result {
             Ok((better, asked)) => {
                 scripts.count_run(&profile, None);
                 *reading = better;
@@ -78,26 +67,79 @@ pub async fn apply_profiles(
             }
             Err(why) => {
                 finished.profile_failed = true;
-                if *turn.borrow() == BrowserWait::GaveUp {
+                if run.browser_busy {
                     // No fault of the profile's.
                     tracing::info!(profile = %profile.name, device = %peer, %why, "the next read asks for the page again");
                 } else {
-                    report_failure(scripts, &profile, finished.subject.family(), peer, &why);
+                    report_failure(scripts, &profile, finished.subject.family(), &peer, &why);
                 }
             }
         }
     }
+    color_split::complete(&mut reading);
     finished.reading = Some(reading);
-    *learnt.lock().unwrap_or_else(PoisonError::into_inner)
+    learnt
+}
+
+/// The SNMP agent that a script may query.
+pub(super) struct ScriptAgent {
+    snmp: Snmp,
+    peer: SocketAddr,
+    credential: Arc<Credential>,
+}
+
+/// What a run learnt about the device's web server.
+#[derive(Clone, Default)]
+pub(super) struct ScriptWebLog {
+    pub(super) findings: WebFindings,
+    /// Why the last page that did not arrive is missing.
+    pub(super) miss: Option<ScriptPageError>,
+}
+
+/// The result of one run over the network.
+pub(super) struct LiveRun {
+    /// The new reading, and the instances that the script requested.
+    pub(super) result: Result<(Reading, Vec<(Oid, bool)>), ScriptFailure>,
+    pub(super) web: ScriptWebLog,
+    /// No browser had time for a page.
+    pub(super) browser_busy: bool,
+}
+
+/// Runs one profile on `reading`, once the node has a free slot. Without an agent, every SNMP object is absent.
+pub(super) async fn run_live(
+    scripts: &ProfileRegistry,
+    profile: &Arc<Profile>,
+    reading: &Reading,
+    agent: Option<(ScriptAgent, PriorAnswers)>,
+    pages: DevicePages,
+) -> LiveRun {
+    // The semaphore is never closed.
+    let place = scripts.run_slots().acquire_owned().await.ok();
+    let stop = CancellationToken::new();
+    // Whoever waited for the reading may go away: the script then ends, too.
+    let _ends = stop.clone().drop_guard();
+    let mut turn = pages.watch_browser_wait();
+    let log = Arc::new(Mutex::new(ScriptWebLog::default()));
+    let (agent, known) = agent.unzip();
+    let device =
+        LiveDevice { agent, handle: Handle::current(), stop: stop.clone(), pages, log: Arc::clone(&log) };
+    let limits = ScriptLimits::default();
+    let (work, before, token) = (Arc::clone(profile), reading.clone(), stop.clone());
+    let run = tokio::task::spawn_blocking(move || {
+        sandbox::run(&work, &before, known.unwrap_or_default(), Box::new(device), limits, &token)
+    });
+    let result = with_deadline(run, limits, &stop, (&mut turn, place)).await;
+    let browser_busy = *turn.borrow() == BrowserWait::GaveUp;
+    let web = log.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    LiveRun { result, web, browser_busy }
 }
 
 async fn with_deadline(
-    run: tokio::task::JoinHandle<sandbox::ScriptRun>,
+    mut run: tokio::task::JoinHandle<sandbox::ScriptRun>,
     limits: ScriptLimits,
     stop: &CancellationToken,
-    (turn, place): (&mut watch::Receiver<BrowserWait>, OwnedSemaphorePermit),
+    (turn, mut place): (&mut watch::Receiver<BrowserWait>, Option<OwnedSemaphorePermit>),
 ) -> Result<(Reading, Vec<(Oid, bool)>), ScriptFailure> {
-    let (mut run, mut place) = (run, Some(place));
     let seconds = Duration::from_secs(u64::from(limits.seconds));
     let ended = tokio::select! {
         ended = &mut run => ended,
@@ -141,11 +183,11 @@ async fn run_time_elapsed(
     }
 }
 
-fn report_failure(
+pub(super) fn report_failure(
     scripts: &ProfileRegistry,
-    profile: &super::Profile,
+    profile: &Profile,
     family: &str,
-    peer: SocketAddr,
+    peer: &dyn fmt::Display,
     why: &ScriptFailure,
 ) {
     scripts.count_run(profile, Some(why));
@@ -159,14 +201,11 @@ fn report_failure(
 
 /// A device reached over the network.
 struct LiveDevice {
-    snmp: Snmp,
-    peer: SocketAddr,
-    credential: Arc<Credential>,
+    agent: Option<ScriptAgent>,
     handle: Handle,
     stop: CancellationToken,
     pages: DevicePages,
-    /// What all runs of this read learnt.
-    learnt: Arc<Mutex<WebFindings>>,
+    log: Arc<Mutex<ScriptWebLog>>,
 }
 
 impl LiveDevice {
@@ -184,19 +223,35 @@ impl LiveDevice {
         })
     }
 
-    fn save_findings(&self) {
-        self.learnt.lock().unwrap_or_else(PoisonError::into_inner).add(&self.pages.findings());
+    fn save_findings(&self, miss: Option<&ScriptPageError>) {
+        let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        log.findings.add(&self.pages.findings());
+        log.miss = miss.cloned().or(log.miss.take());
+    }
+
+    fn page_limit(&self, most: usize) -> usize {
+        if self.agent.is_some() { most } else { most.min(MAX_PAGE_BYTES_WITHOUT_SNMP) }
+    }
+
+    /// Without SNMP a source is the path alone, as with `web::ews`: a counter then keeps its source when the
+    /// device changes its address or port.
+    fn name_source(&self, mut page: ScriptPage, path: &WebPath) -> ScriptPage {
+        if self.agent.is_none() {
+            path.as_str().clone_into(&mut page.url);
+        }
+        page
     }
 }
 
 impl ScriptDevice for LiveDevice {
     fn ask(&mut self, request: &SnmpRequest) -> Result<SnmpResponse, RequestMiss> {
-        let (snmp, stop) = (self.snmp.clone(), self.stop.clone());
-        let (peer, credential, request) = (self.peer, Arc::clone(&self.credential), request.clone());
-        self.handle.block_on(async move {
+        let Some(ScriptAgent { snmp, peer, credential }) = &self.agent else {
+            return Ok(Recording::default().answer(request));
+        };
+        self.handle.block_on(async {
             tokio::select! {
-                () = stop.cancelled() => Err(RequestMiss::Silent),
-                answer = snmp.request(peer, &credential, request, RetryPolicy::Normal) => {
+                () = self.stop.cancelled() => Err(RequestMiss::Silent),
+                answer = snmp.request(*peer, credential, request.clone(), RetryPolicy::Normal) => {
                     answer.map(|answer| answer.response).map_err(driver::to_request_miss)
                 }
             }
@@ -204,6 +259,7 @@ impl ScriptDevice for LiveDevice {
     }
 
     fn fetch(&mut self, path: &WebPath, most: usize) -> Result<ScriptPage, ScriptPageError> {
+        let most = self.page_limit(most);
         let pages = &mut self.pages;
         let page = Self::wait(&self.handle, &self.stop, async {
             pages
@@ -211,11 +267,12 @@ impl ScriptDevice for LiveDevice {
                 .await
                 .map_or_else(|error| page_for_error(&error, path), |page| Ok(to_script_page(&page)))
         });
-        self.save_findings();
-        page
+        self.save_findings(page.as_ref().err());
+        page.map(|page| self.name_source(page, path))
     }
 
     fn render(&mut self, path: &WebPath, most: usize) -> Result<RenderedScriptPage, ScriptPageError> {
+        let most = self.page_limit(most);
         let pages = &mut self.pages;
         let page = Self::wait(&self.handle, &self.stop, async {
             match pages.render(path.as_str(), most).await {
@@ -229,12 +286,12 @@ impl ScriptDevice for LiveDevice {
                 Err(PageRenderError::Browser(miss)) => Err(ScriptPageError::Browser(miss.to_string())),
             }
         });
-        self.save_findings();
-        page
+        self.save_findings(page.as_ref().err());
+        page.map(|shown| RenderedScriptPage { page: self.name_source(shown.page, path), text: shown.text })
     }
 
     fn via(&self) -> Via {
-        driver::protocol_of(&self.credential)
+        self.agent.as_ref().map_or(Via::SnmpV2c, |agent| driver::protocol_of(&agent.credential))
     }
 }
 

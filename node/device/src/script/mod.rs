@@ -6,6 +6,8 @@
 //! node). The same source, identified by its hash, runs on every node. The read plan learns which instances a
 //! script requests, and the next read requests them along with the rest.
 //!
+//! `page_readers` has the profiles that `web` runs, with or without SNMP.
+//!
 //! Invariant: a script holds a budget, never a socket. The sandbox has no clock, files or network, and is
 //! stopped from outside. Through `host` it queries the one `ScriptDevice` that it was started for: every
 //! request is read-only and counted, and every value is validated as if the device had reported it. If a
@@ -15,6 +17,7 @@
 pub(super) mod fuzz;
 mod host;
 mod live;
+pub(crate) mod page_readers;
 mod pages;
 mod precheck;
 mod profile;

@@ -14,6 +14,9 @@ use crate::web::markup;
 const MAX_ELEMENTS: usize = 1000;
 /// Characters of the text of one element.
 const MAX_TEXT_CHARS: usize = 4096;
+/// Cells that one query for rows returns, and characters of each.
+const MAX_CELLS: usize = 2000;
+const MAX_CELL_CHARS: usize = 120;
 
 /// JSON as Rhai values.
 pub(super) fn json(text: &str) -> Result<Dynamic, String> {
@@ -127,6 +130,31 @@ impl Html {
             })
             .collect())
     }
+
+    /// For each element that a CSS selector finds, the texts of its child elements: the cells of a table row,
+    /// or the terms and values of a definition list.
+    pub(super) fn rows(&self, selector: &str) -> Result<Array, String> {
+        let selector = Selector::parse(selector).map_err(|_| format!("`{selector}` is no CSS selector"))?;
+        let tree = markup::html(&self.0);
+        let mut cells_left = MAX_CELLS;
+        let rows = tree.select(&selector).take(MAX_ELEMENTS).map(|row| {
+            let texts = row.child_elements().take(cells_left).map(|cell| {
+                let text = cell.text().flat_map(|part| part.chars().chain([' ']));
+                let text: String = collapse_whitespace(text).chars().take(MAX_CELL_CHARS).collect();
+                Dynamic::from(text)
+            });
+            let cells: Array = texts.collect();
+            cells_left -= cells.len();
+            Dynamic::from_array(cells)
+        });
+        Ok(rows.collect())
+    }
+}
+
+/// A count as pages write it (`1,234`, `1 234`), or `()` for any other text.
+pub(super) fn count(text: &str) -> Dynamic {
+    let count = crate::web::ews::number(text).and_then(|count| i64::try_from(count).ok());
+    count.map_or(Dynamic::UNIT, Dynamic::from_int)
 }
 
 #[cfg(test)]

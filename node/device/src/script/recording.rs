@@ -13,11 +13,13 @@ use quire_proto::reading::{Reading, Via};
 use quire_snmp::{SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 use tokio_util::sync::CancellationToken;
 
+use super::page_readers;
 use super::sandbox::{self, ScriptCost, ScriptFailure, ScriptLimits};
 use super::{
     PriorAnswers, Profile, ProfileSet, RenderedScriptPage, ScriptDevice, ScriptPage, ScriptPageError, WebPath,
 };
-use crate::{DeviceRead, RequestMiss};
+use crate::mib::color_split;
+use crate::{DeviceRead, RequestMiss, has_gaps, merge};
 
 /// A device as it once answered.
 #[derive(Clone, Debug, Default)]
@@ -199,15 +201,33 @@ pub fn dry_run(
     }
     let finished = read.finish();
     let known = PriorAnswers::of(&finished);
-    let Some(mut reading) = finished.reading else {
-        return DryRunReport { reading: None, runs: Vec::new(), read_requests };
-    };
+    let mut reading = finished.reading.map(|reading| *reading);
     let mut runs = Vec::new();
-    for profile in profiles.iter().filter(|profile| profile.matches(&finished.subject)) {
-        let device = Box::new(recording.clone());
-        let run = sandbox::run(profile, &reading, known.clone(), device, limits, stop);
-        let ended = run.result.map(|better| *reading = better);
+    let mut run = |profile: &Profile, before: &Reading, known: PriorAnswers| {
+        let run = sandbox::run(profile, before, known, Box::new(recording.clone()), limits, stop);
+        let ended = run.result.as_ref().map(drop).map_err(Clone::clone);
         runs.push((profile.name.clone(), ended, run.cost, run.log));
+        run.result.ok()
+    };
+    if let Some(reading) = &mut reading {
+        for profile in profiles.iter().filter(|profile| profile.matches(&finished.subject)) {
+            if let Some(better) = run(profile, reading, known.clone()) {
+                *reading = better;
+            }
+        }
+        color_split::complete(reading);
     }
-    DryRunReport { reading: Some(*reading), runs, read_requests }
+    for reader in profiles.iter().rev().filter(|profile| !profile.pages.is_empty()) {
+        let vendor = reading.as_ref().and_then(|reading| reading.facts.vendor.as_deref());
+        let is_due = reading.as_ref().is_none_or(has_gaps)
+            && vendor.is_none_or(|vendor| page_readers::is_for(reader, vendor));
+        if recording.pages.is_empty() || !is_due {
+            continue;
+        }
+        let found = run(reader, &Reading::default(), PriorAnswers::default());
+        if let Some(found) = found.and_then(|found| page_readers::accept(reader, found)) {
+            reading = Some(merge(reading.unwrap_or_default(), found, Reading::default()));
+        }
+    }
+    DryRunReport { reading, runs, read_requests }
 }

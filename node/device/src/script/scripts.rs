@@ -29,11 +29,19 @@ pub(super) const BUILT_IN: &[&str] = &[
     include_str!("../../../profiles/ricoh.rhai"),
     include_str!("../../../profiles/riso.rhai"),
     include_str!("../../../profiles/samsung.rhai"),
+    include_str!("../../../profiles/samsung-engine.rhai"),
     include_str!("../../../profiles/sharp.rhai"),
     include_str!("../../../profiles/toshiba.rhai"),
     include_str!("../../../profiles/tsc.rhai"),
     include_str!("../../../profiles/xerox.rhai"),
     include_str!("../../../profiles/zebra.rhai"),
+    include_str!("../../../profiles/pages/brother-information.rhai"),
+    include_str!("../../../profiles/pages/hp-futuresmart.rhai"),
+    include_str!("../../../profiles/pages/konica-pagescope.rhai"),
+    include_str!("../../../profiles/pages/lexmark-reports.rhai"),
+    include_str!("../../../profiles/pages/lexmark-webglue.rhai"),
+    include_str!("../../../profiles/pages/samsung-syncthru.rhai"),
+    include_str!("../../../profiles/pages/xerox-centreware.rhai"),
 ];
 
 static PARSED: LazyLock<Vec<Arc<Profile>>> = LazyLock::new(|| {
@@ -132,6 +140,12 @@ pub(super) fn override_built_in(profiles: impl IntoIterator<Item = Profile>) -> 
     let shipped = PARSED.iter().map(|profile| (profile.name.clone(), Arc::clone(profile)));
     let put = profiles.into_iter().map(|profile| (profile.name.clone(), Arc::new(profile)));
     shipped.chain(put).collect::<BTreeMap<String, Arc<Profile>>>().into_values().collect()
+}
+
+impl fmt::Debug for ProfileRegistry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.profiles().fmt(f)
+    }
 }
 
 impl ProfileRegistry {

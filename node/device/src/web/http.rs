@@ -7,9 +7,10 @@
 //! Invariant: a session is confined. Every URL, redirects included, passes one check (this address, a
 //! permitted port), and the only requests are GET and IPP's Get-Printer-Attributes. A login is offered once.
 //! Scripts and the browser use this client, too; there is no second one. `tls` describes how the login is
-//! protected.
+//! protected, and `client` sets up the HTTP library and interprets its errors.
 
 mod charset;
+mod client;
 mod digest;
 pub(crate) mod fuzz;
 mod tls;
@@ -17,7 +18,6 @@ mod tls;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use quire_coordinator::settings::PRINTING_PORTS;
 use reqwest::header::{self, HeaderMap, HeaderValue};
@@ -26,6 +26,8 @@ use zeroize::Zeroizing;
 
 pub use tls::Fingerprint;
 
+use super::RequestPacer;
+use client::failure;
 use digest::AuthChallenge;
 
 /// Size limit of one page. The largest captured page has 120 KB.
@@ -39,9 +41,6 @@ const MAX_REDIRECTS: u32 = 5;
 /// The most cookies of one visit, and octets of one; more are dropped.
 const MAX_COOKIES: usize = 32;
 const MAX_COOKIE_BYTES: usize = 4096;
-/// How long one answer may take. A sleeping LaserJet needs 2 to 5 seconds to wake.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A login for a device's own pages.
 pub struct DeviceLogin {
@@ -159,8 +158,10 @@ struct Origin {
 pub struct HttpSession {
     access: HttpAccess,
     client: reqwest::Client,
-    /// The client speaks TLS with nobody but the owner of the device's certificate.
-    bound: bool,
+    /// The certificate whose owner alone the client speaks TLS with.
+    bound: Option<Fingerprint>,
+    tls_problem: Option<String>,
+    pacer: Option<Arc<dyn RequestPacer>>,
     new_cert: tls::NewCertSlot,
     start: u16,
     origin: Option<Origin>,
@@ -199,8 +200,10 @@ impl HttpSession {
         let seen = tls::NewCertSlot::with_pin(access.pin);
         Ok(HttpSession {
             access,
-            client: client(&seen, None)?,
-            bound: false,
+            client: client::build(&seen, None)?,
+            bound: None,
+            tls_problem: None,
+            pacer: None,
             new_cert: seen,
             start: port,
             origin: None,
@@ -211,6 +214,21 @@ impl HttpSession {
             bytes_left: MAX_SESSION_BYTES,
             max_page_bytes: MAX_PAGE_BYTES,
         })
+    }
+
+    /// Makes every request from now on wait for `pacer`.
+    pub(super) fn set_pacer(&mut self, pacer: Option<Arc<dyn RequestPacer>>) {
+        self.pacer = pacer;
+    }
+
+    /// Why a TLS handshake of this session failed, and what to change at the device.
+    pub(super) fn tls_problem(&self) -> Option<String> {
+        self.tls_problem.clone()
+    }
+
+    /// True once the device has given an HTTP response.
+    pub(super) fn has_answered(&self) -> bool {
+        self.origin.is_some()
     }
 
     /// So many requests from now on, instead of what a visit usually may.
@@ -402,7 +420,7 @@ impl HttpSession {
     /// with that certificate alone, and each connection has to prove it: an impostor at its address would do without.
     fn may_send_login(&self, url: &Url) -> bool {
         let has_certificate = self.access.pin.or(self.new_cert.get()).is_some();
-        !has_certificate || (self.bound && self.is_https(url))
+        !has_certificate || (self.bound.is_some() && self.is_https(url))
     }
 
     /// From now on, completes TLS handshakes only with the owner of the device's certificate. Does nothing if
@@ -412,10 +430,10 @@ impl HttpSession {
             (Some(_), Some(_)) => None,
             (pinned, first) => pinned.or(first),
         };
-        if let Some(owner) = owner.filter(|_| !self.bound && self.is_https(url)) {
+        if let Some(owner) = owner.filter(|_| self.bound.is_none() && self.is_https(url)) {
             // Another client, because connections of the one before may stand that proved nothing.
-            self.client = client(&self.new_cert, Some(owner))?;
-            self.bound = true;
+            self.client = client::build(&self.new_cert, Some(owner))?;
+            self.bound = Some(owner);
         }
         Ok(())
     }
@@ -453,11 +471,11 @@ impl HttpSession {
             Some(body) => sending.header(header::CONTENT_TYPE, "application/ipp").body(body.clone()),
             None => sending.header(header::ACCEPT_LANGUAGE, "en"),
         };
-        let mut response = sending.send().await.map_err(|error| failure(&error))?;
+        let mut response = self.execute(sending.build().map_err(|_| WebError::Garbled)?).await?;
         let (status, headers) = (response.status(), response.headers().clone());
         self.keep_cookies(&headers);
         let mut bytes = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(|error| failure(&error))? {
+        while let Some(chunk) = client::next_chunk(&mut response).await? {
             self.bytes_left = self.bytes_left.checked_sub(chunk.len()).ok_or(WebError::LimitExceeded)?;
             if bytes.len() + chunk.len() > self.max_page_bytes {
                 return Err(WebError::LimitExceeded);
@@ -465,6 +483,23 @@ impl HttpSession {
             bytes.extend_from_slice(&chunk);
         }
         Ok((status, headers, bytes))
+    }
+
+    /// Sends a request, and once more if the handshake showed that the device's key needs other TLS settings.
+    async fn execute(&mut self, request: reqwest::Request) -> Result<reqwest::Response, WebError> {
+        if let Some(pacer) = &self.pacer {
+            pacer.wait().await;
+        }
+        let (url, again, knew) = (request.url().clone(), request.try_clone(), self.new_cert.has_short_key());
+        let mut sent = self.client.execute(request).await;
+        if let Some(again) = again.filter(|_| sent.is_err() && !knew && self.new_cert.has_short_key()) {
+            self.client = client::build(&self.new_cert, self.bound)?;
+            sent = self.client.execute(again).await;
+        }
+        sent.map_err(|error| {
+            self.tls_problem = self.tls_problem.take().or_else(|| client::tls_problem(&error, &url));
+            failure(&error)
+        })
     }
 
     fn keep_cookies(&mut self, headers: &HeaderMap) {
@@ -493,27 +528,6 @@ impl HttpSession {
     fn is_https(&self, url: &Url) -> bool {
         url.scheme() == "https"
     }
-}
-
-/// Speaks TLS with anybody, or with the owner of one certificate alone.
-fn client(seen: &tls::NewCertSlot, only: Option<Fingerprint>) -> Result<reqwest::Client, WebError> {
-    let tls = tls::config(seen, only).map_err(|_| WebError::Garbled)?;
-    reqwest::Client::builder()
-        .tls_backend_preconfigured(tls)
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none())
-        .retry(reqwest::retry::never())
-        .referer(false)
-        .http1_only()
-        .http1_allow_obsolete_multiline_headers_in_responses(true)
-        .http1_allow_spaces_after_header_name_in_responses(true)
-        .http1_ignore_invalid_headers_in_responses(true)
-        .pool_max_idle_per_host(1)
-        .connect_timeout(CONNECT_TIMEOUT)
-        .timeout(RESPONSE_TIMEOUT)
-        .user_agent("Mozilla/5.0 (compatible; Quire)")
-        .build()
-        .map_err(|_| WebError::Garbled)
 }
 
 /// The response, if its status is 2xx.
@@ -561,23 +575,5 @@ fn schemes(port: u16) -> Vec<bool> {
     }
 }
 
-fn failure(error: &reqwest::Error) -> WebError {
-    if error.is_timeout() {
-        return WebError::NoAnswer;
-    }
-    // A handshake that fails is reported as a connection that fails, but somebody was there.
-    let mut cause: Option<&dyn std::error::Error> = Some(error);
-    while let Some(inner) = cause {
-        if let Some(io) = inner.downcast_ref::<std::io::Error>() {
-            use std::io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
-            if matches!(io.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable | TimedOut) {
-                return WebError::NoAnswer;
-            }
-        }
-        cause = inner.source();
-    }
-    WebError::Garbled
-}
-
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

@@ -4,9 +4,11 @@
 //! CUPS' marker attributes. CUPS-Get-Printers, which lists the node's own print queues, is here too.
 //!
 //! Sans-IO: [`attributes_request`] builds the only request that devices get, and [`read`] parses the
-//! response. No captured device reports a page counter over IPP, so none is read. The codec is the `ipp`
+//! response. `counters` has the page counters, which few devices report. The codec is the `ipp`
 //! crate's. Devices send values that make it reject the whole message or panic, so it gets only the wanted,
 //! well-formed attributes.
+
+mod counters;
 
 use std::io::Cursor;
 
@@ -17,11 +19,12 @@ use ipp::prelude::{IppAttribute, IppRequestResponse, IppValue};
 use quire_proto::reading::{Condition, Reading, Status, Supply, SupplyKind, SupplyState, Via, percent};
 use quire_proto::shared::SharedStr;
 
-use crate::mib::vendor::VENDORS;
+use super::ews::brand_of_model;
+use crate::mib::vendor::{VENDORS, maker_name};
 use crate::mib::{supply, text};
 
 /// What is asked for; the rest of a device's answer is capabilities, 10 to 100 times as long.
-const WANTED: [&str; 22] = [
+const WANTED: [&str; 25] = [
     "printer-make-and-model",
     "printer-device-id",
     "printer-serial-number",
@@ -44,6 +47,9 @@ const WANTED: [&str; 22] = [
     "printer-supply",
     "printer-supply-description",
     "device-uri",
+    "color-supported",
+    counters::IMPRESSIONS,
+    counters::IMPRESSIONS_BY_COLOR,
 ];
 
 /// The most markers of one device; more are left out.
@@ -120,6 +126,7 @@ pub(crate) fn read(bytes: &[u8], source: &str) -> Option<Reading> {
 const END: u8 = 0x03;
 const PRINTER: u8 = 0x04;
 const FIRST_VALUE: u8 = 0x10;
+const BEGIN_COLLECTION: u8 = 0x34;
 /// Maximum length of a text or URI value (RFC 8011 section 5.1).
 const MAX_TEXT_BYTES: usize = 1023;
 /// Maximum length of a name or keyword value.
@@ -146,18 +153,17 @@ fn only_wanted(bytes: &[u8]) -> Option<Vec<u8>> {
         }
         let Some((name, after)) = split_length_prefixed(after) else { break };
         let Some((value, after)) = split_length_prefixed(after) else { break };
+        if printer && *tag == BEGIN_COLLECTION && name == counters::IMPRESSIONS_BY_COLOR.as_bytes() {
+            (rest, wanted) = (counters::flatten_collection(after, &mut kept)?, false);
+            continue;
+        }
         // An empty name continues the attribute before; a value of it that is left out is only one value less.
         if !name.is_empty() {
             wanted = std::str::from_utf8(name).is_ok_and(|name| WANTED.contains(&name));
         }
         let plain = without_language(*tag, value).filter(|(tag, value)| is_well_formed(*tag, value));
         if let Some((tag, value)) = plain.filter(|_| printer && wanted) {
-            kept.push(tag);
-            for part in [name, value] {
-                // Both came behind a length of two octets.
-                kept.extend(u16::try_from(part.len()).ok()?.to_be_bytes());
-                kept.extend_from_slice(part);
-            }
+            push_attribute(&mut kept, tag, name, value)?;
         } else if !name.is_empty() {
             wanted = false;
         }
@@ -165,6 +171,16 @@ fn only_wanted(bytes: &[u8]) -> Option<Vec<u8>> {
     }
     kept.push(END);
     Some(kept)
+}
+
+/// Appends one encoded attribute; `None` if its name or value is too long for that.
+fn push_attribute(message: &mut Vec<u8>, tag: u8, name: &[u8], value: &[u8]) -> Option<()> {
+    message.push(tag);
+    for part in [name, value] {
+        message.extend(u16::try_from(part.len()).ok()?.to_be_bytes());
+        message.extend_from_slice(part);
+    }
+    Some(())
 }
 
 /// Splits off a value that has a two-byte length prefix.
@@ -190,6 +206,8 @@ fn is_well_formed(tag: u8, value: &[u8]) -> bool {
     match tag {
         // integer, enum
         0x21 | 0x23 => value.len() == 4,
+        // boolean
+        0x22 => value.len() == 1,
         0x30 | 0x41 | 0x45 => value.len() <= MAX_TEXT_BYTES,
         0x42 | 0x44 => value.len() <= MAX_NAME_BYTES,
         _ => false,
@@ -256,10 +274,10 @@ impl PrinterAttrs<'_> {
         let id = self.text("printer-device-id").unwrap_or_default();
         let make_and_model = self.text("printer-make-and-model").map(|text| text.replace(['®', '™'], ""));
         let maker = text::device_id(&id, &["MFG", "MANUFACTURER"]);
-        let named = make_and_model.as_deref().and_then(|text| VENDORS.brand_by_prefix(text));
-        let brand = maker.and_then(|maker| VENDORS.brand_by_prefix(maker)).or(named);
+        let named = make_and_model.as_deref().and_then(brand_of_model);
+        let brand = maker.and_then(|maker| VENDORS.brand_by_prefix(maker)).map(|brand| brand.name.as_str());
         let facts = &mut reading.facts;
-        facts.vendor = brand.map(|brand| brand.name.clone());
+        facts.vendor = brand.or(named).map(str::to_owned).or_else(|| maker.and_then(maker_name));
         facts.model = make_and_model.or_else(|| text::device_id(&id, &["MDL", "MODEL"]).map(str::to_owned));
         facts.serial = self.text("printer-serial-number").and_then(|text| text::serial(&text));
         let in_id = facts.serial.is_none();
@@ -290,6 +308,8 @@ impl PrinterAttrs<'_> {
         if reading.supplies.is_empty() {
             self.supplies(&mut reading);
         }
+        apply_waste_reasons(&mut reading);
+        self.counters(&mut reading);
         reading
     }
 
@@ -336,7 +356,7 @@ impl PrinterAttrs<'_> {
             let low = lows.get(n).filter(|_| same(lows.len())).copied();
             let high = highs.get(n).filter(|_| same(highs.len())).copied();
             let percent = u8::try_from(levels[n]).ok().filter(|level| *level <= 100);
-            let state = state(i64::from(levels[n]), percent, low, high, kind);
+            let state = marker_state(levels[n], low, high, kind);
             let index = u32::try_from(n + 1).unwrap_or(u32::MAX);
             self.set_source(reading, &format!("supplies.{index}.percent"), "marker-levels");
             // The fill level of a waste box is not what is left of it.
@@ -359,7 +379,8 @@ impl PrinterAttrs<'_> {
             let number = |key: &str| value(key).and_then(|text| text.parse::<i64>().ok());
             let Some(level) = number("level") else { continue };
             let max = number("maxcapacity").and_then(|max| u64::try_from(max).ok()).filter(|max| *max > 0);
-            let known = u64::try_from(level).ok();
+            let plausible = |level: &u64| max.is_none_or(|max| supply::is_plausible(*level, max));
+            let known = u64::try_from(level).ok().filter(plausible);
             let percent = known.and_then(|level| percent(level, max?));
             let color = value("colorantname").unwrap_or_default();
             let name = names.get(n).filter(|name| !name.is_empty()).map_or(color, String::as_str);
@@ -375,7 +396,7 @@ impl PrinterAttrs<'_> {
                 max,
                 unit: value("unit").filter(|unit| *unit != "unknown").map(SharedStr::from),
                 percent,
-                state: state(level, percent, None, None, kind),
+                state: supply_state(level, known.is_some(), percent),
             });
         }
     }
@@ -395,37 +416,54 @@ fn blank_supply() -> Supply {
     }
 }
 
-/// The serial in an IEEE 1284 id. Epson writes its letters as hexadecimal digits.
+/// The serial in an IEEE 1284 id. Epson writes most of it in hexadecimal ([`text::unhex`]).
 pub(crate) fn serial_in(id: &str) -> Option<String> {
     let serial = text::device_id(id, &["SN", "SER", "SERN", "SERIALNUMBER"])?;
     let epson = text::device_id(id, &["MFG", "MANUFACTURER"])
-        .is_some_and(|maker| maker.eq_ignore_ascii_case("epson"));
+        .is_some_and(|maker| text::find_ascii(maker, "epson").is_some());
     let plain = epson.then(|| text::unhex(serial)).flatten();
     text::serial(plain.as_deref().unwrap_or(serial))
 }
 
-/// A level and what the device calls low (consumed) or high (a waste box); the sentinels are the Printer MIB's.
-fn state(
-    level: i64,
-    percent: Option<u8>,
-    low: Option<i32>,
-    high: Option<i32>,
-    kind: SupplyKind,
-) -> SupplyState {
-    let within = |bound: Option<i32>| bound.filter(|bound| (1..100).contains(bound)).map(i64::from);
-    match (level, percent) {
-        (-1, _) => SupplyState::Unlimited,
-        (-3, _) => SupplyState::Some,
-        (..0, _) => SupplyState::Unknown,
-        (_, Some(_)) if kind == SupplyKind::WasteToner => match within(high) {
+/// The state of a marker. Its level is a percentage: of a waste box how full it is, with `high` as nearly full.
+/// CUPS defines -1 as unavailable, -2 as unknown and -3 as some left.
+fn marker_state(level: i32, low: Option<i32>, high: Option<i32>, kind: SupplyKind) -> SupplyState {
+    let within = |bound: Option<i32>| bound.filter(|bound| (1..=100).contains(bound));
+    match u8::try_from(level) {
+        Err(_) if level == -3 => SupplyState::Some,
+        Err(_) | Ok(101..) => SupplyState::Unknown,
+        Ok(100) if kind == SupplyKind::WasteToner => SupplyState::Empty,
+        Ok(_) if kind == SupplyKind::WasteToner => match within(high) {
             Some(high) if level >= high => SupplyState::Low,
             Some(_) => SupplyState::Ok,
             None => SupplyState::Unknown,
         },
-        (0, _) => SupplyState::Empty,
-        (_, Some(_)) if within(low).is_some_and(|low| level <= low) => SupplyState::Low,
-        (_, Some(percent)) => supply::state_of_percent(percent.max(1)),
-        (_, None) => SupplyState::Ok,
+        Ok(1..) if within(low).is_some_and(|low| low < 100 && level <= low) => SupplyState::Low,
+        Ok(percent) => supply::state_of_percent(percent),
+    }
+}
+
+/// The state of a row of printer-supply, whose level is the Printer MIB's: of a waste box the room that is left.
+fn supply_state(level: i64, is_amount: bool, percent: Option<u8>) -> SupplyState {
+    match level {
+        -1 => SupplyState::Unlimited,
+        -3 => SupplyState::Some,
+        _ if !is_amount => SupplyState::Unknown,
+        0 => SupplyState::Empty,
+        _ => percent.map_or(SupplyState::Ok, |percent| supply::state_of_percent(percent.max(1))),
+    }
+}
+
+/// Makers disagree on whether a waste box's level is what it holds or the room left, so a state reason
+/// about the only box takes precedence over its level.
+fn apply_waste_reasons(reading: &mut Reading) {
+    let reasons = [(Condition::WasteFull, SupplyState::Empty), (Condition::WasteNearFull, SupplyState::Low)];
+    let said = reasons.into_iter().find(|(condition, _)| reading.conditions.contains(condition));
+    let mut boxes = reading.supplies.iter_mut().filter(|supply| supply.kind == SupplyKind::WasteToner);
+    if let (Some((_, state)), Some(only), None) = (said, boxes.next(), boxes.next())
+        && ![state, SupplyState::Empty].contains(&only.state)
+    {
+        (only.state, only.percent) = (state, None);
     }
 }
 
@@ -433,8 +471,8 @@ fn state(
 fn kind(word: &str, name: &str) -> SupplyKind {
     let word: String = word.chars().filter(char::is_ascii_alphabetic).collect::<String>().to_lowercase();
     match word.as_str() {
-        "toner" | "tonercartridge" => SupplyKind::Toner,
-        "ink" | "inkcartridge" | "inkribbon" | "solidwax" | "ribbonwax" => SupplyKind::Ink,
+        "toner" | "tonercartridge" | "mattetoner" => SupplyKind::Toner,
+        "ink" | "inkcartridge" | "matteink" | "inkribbon" | "solidwax" | "ribbonwax" => SupplyKind::Ink,
         "wastetoner" | "wasteink" | "wastewax" => SupplyKind::WasteToner,
         "opc" => SupplyKind::Drum,
         "fuser" | "fuseroil" | "fuseroilwick" | "fusercleaningpad" | "fuseroiler" => SupplyKind::Fuser,
@@ -467,14 +505,16 @@ fn color_of(name: &str, hex: &str) -> Option<String> {
     supply::color_word(name).or_else(letters).or_else(by_hex).map(str::to_owned)
 }
 
-/// RFC 8011 section 5.4.12: a keyword with `-report`, `-warning` or `-error` behind it.
+/// RFC 8011 section 5.4.12: a keyword with `-report`, `-warning` or `-error` behind it; without one it is an
+/// error. Only an error stops the printer, so any other empty tray is one of several.
 fn condition(reason: &str) -> Option<Condition> {
     let ends = ["-report", "-warning", "-error"];
     let word = ends.iter().find_map(|end| reason.strip_suffix(end)).unwrap_or(reason);
+    let is_error = !reason.ends_with("-report") && !reason.ends_with("-warning");
     Some(match word {
         "media-low" => Condition::LowPaper,
-        "media-empty" => Condition::NoPaper,
-        "media-needed" => Condition::InputTrayEmpty,
+        "media-empty" | "media-needed" if is_error => Condition::NoPaper,
+        "media-empty" | "media-needed" => Condition::InputTrayEmpty,
         "toner-low" | "marker-supply-low" => Condition::LowToner,
         "toner-empty" | "marker-supply-empty" => Condition::NoToner,
         "cover-open" | "door-open" | "interlock-open" => Condition::DoorOpen,

@@ -1,6 +1,9 @@
 //! Merging of readings from several protocols: SNMP takes precedence, and web pages and IPP fill its gaps.
 
-use quire_proto::reading::{AlternativeValue, Counters, Facts, Reading, Supply, SupplyState};
+use quire_proto::reading::{AlternativeValue, Facts, Reading, Supply, SupplyState};
+
+use crate::mib::color_split;
+use crate::mib::family::{COUNTERS, counter_mut};
 
 /// True if the reading lacks something essential: the serial number, the total, or a level for any supply.
 pub fn has_gaps(reading: &Reading) -> bool {
@@ -18,7 +21,9 @@ pub fn identity_only(half: Reading) -> Reading {
 
 /// `standard` filled from `web`, then from `ipp`; each value keeps its source, and who contributed stands in `via`.
 pub fn merge(standard: Reading, web: Reading, ipp: Reading) -> Reading {
-    fill(fill(standard, web), ipp)
+    let mut merged = fill(fill(standard, web), ipp);
+    color_split::complete(&mut merged);
+    merged
 }
 
 fn fill(mut into: Reading, from: Reading) -> Reading {
@@ -97,22 +102,36 @@ impl Filler<'_> {
         self.fill_field("sys_descr", |reading| &mut reading.facts.sys_descr, sys_descr);
     }
 
-    /// A part is taken only where it can be a part of the total that stands.
+    /// A part is taken only where it can be a part of the total that stands. Mono and colour come from one
+    /// reading: two protocols may draw the line between them differently.
     fn counters(&mut self) {
-        let from = &self.from.counters;
-        let sheets = self.into.counters.unit.is_some();
+        let from = self.from;
         self.keep_outranked_total();
-        self.fill_field("counters.total", |reading| &mut reading.counters.total, &from.total);
-        let total = self.into.counters.total;
-        let part =
-            |value: Option<u64>| value.filter(|value| !sheets && total.is_none_or(|total| *value <= total));
-        let Counters { mono, color, prints, copies, faxes, scans, .. } = from;
-        self.fill_field("counters.mono", |reading| &mut reading.counters.mono, &part(*mono));
-        self.fill_field("counters.color", |reading| &mut reading.counters.color, &part(*color));
-        self.fill_field("counters.prints", |reading| &mut reading.counters.prints, &part(*prints));
-        self.fill_field("counters.copies", |reading| &mut reading.counters.copies, &part(*copies));
-        self.fill_field("counters.faxes", |reading| &mut reading.counters.faxes, &part(*faxes));
-        self.fill_field("counters.scans", |reading| &mut reading.counters.scans, scans);
+        if self.into.counters.total.is_none() && from.counters.total.is_some() {
+            self.into.counters.unit.clone_from(&from.counters.unit);
+        }
+        self.fill_field("counters.total", |reading| &mut reading.counters.total, &from.counters.total);
+        let ours = self.into.counters.clone();
+        let mut theirs = from.counters.clone();
+        for name in COUNTERS.into_iter().filter(|name| *name != "total") {
+            let Some(value) = counter_mut(&mut theirs, name).and_then(Option::take) else { continue };
+            let is_part = ours.unit == theirs.unit && ours.total.is_none_or(|total| value <= total);
+            let fits = match name {
+                "scans" => true,
+                "mono" | "color" => is_part && ours.mono.or(ours.color).is_none(),
+                "large_mono" | "large_color" => is_part && ours.large_mono.or(ours.large_color).is_none(),
+                _ => is_part,
+            };
+            if let Some(slot @ None) = counter_mut(&mut self.into.counters, name).filter(|_| fits) {
+                *slot = Some(value);
+                let field = format!("counters.{name}");
+                self.copy_source(&field, &field);
+            }
+        }
+        let key = color_split::BLACK_ONLY;
+        if from.sources.contains_key(key) && !self.into.sources.contains_key(key) {
+            self.copy_source(key, key);
+        }
     }
 
     /// Keeps a differing total from another protocol next to the one that takes precedence.
@@ -260,6 +279,31 @@ mod tests {
             let merged = merge(standard(), page(same), Reading::default());
             assert_eq!(merged.counters.total, Some(9), "{same}");
         }
+    }
+
+    #[test]
+    fn every_counter_is_filled_with_its_source() {
+        let mut web = reading(Via::Http, None, None);
+        for name in COUNTERS {
+            *counter_mut(&mut web.counters, name).unwrap() = Some(3);
+            web.sources.insert(format!("counters.{name}"), "/usage".to_owned());
+        }
+        let mut merged = merge(reading(Via::SnmpV2c, None, Some(6)), web, Reading::default());
+        for name in COUNTERS.into_iter().filter(|name| *name != "total") {
+            assert_eq!(counter_mut(&mut merged.counters, name).copied().flatten(), Some(3), "{name}");
+            assert_eq!(merged.sources[&format!("counters.{name}")], "/usage");
+        }
+    }
+
+    #[test]
+    fn a_total_keeps_its_unit_and_takes_no_parts_in_another() {
+        let mut sheets = reading(Via::SnmpV2c, None, Some(7));
+        sheets.counters.unit = Some("sheets".to_owned());
+        let filled = merge(Reading::default(), sheets.clone(), Reading::default());
+        assert_eq!(filled.counters, sheets.counters);
+        let mut web = reading(Via::Http, None, None);
+        web.counters.duplex = Some(2);
+        assert_eq!(merge(sheets, web, Reading::default()).counters.duplex, None);
     }
 
     #[test]

@@ -57,7 +57,7 @@ impl DevicePages {
 
     /// What was learnt so far.
     pub fn findings(&self) -> WebFindings {
-        self.findings
+        self.findings.clone()
     }
 
     /// The page at a path, at most so many octets of it.

@@ -4,7 +4,8 @@
 
 use quire_proto::reading::SupplyKind;
 
-use super::{EwsPage, EwsPageSpec, EwsParser, PageSupply, ReadingBuilder, TOTAL, html, number};
+use super::{COLOR, COPIES, FAXES, MONO, PRINTS, TOTAL};
+use super::{EwsPage, EwsPageSpec, EwsParser, PageSupply, ReadingBuilder, html, number};
 use crate::mib::supply::{color_word, kind_of_name};
 
 pub(super) static MAINTENANCE: EwsParser = EwsParser {
@@ -37,14 +38,21 @@ fn read_csv(text: &str, draft: &mut ReadingBuilder) {
         return;
     }
     draft.model(model);
-    if ["HL-", "MFC-", "DCP-"].iter().any(|line| model.starts_with(line)) {
-        draft.vendor("Brother");
-    }
     draft.serial(value("Serial No."));
     draft.name(value("Node Name"));
     draft.location(value("Location"));
     draft.firmware(value("Main Firmware Version"));
-    draft.count(TOTAL, number(value("Page Counter")));
+    let total = number(value("Page Counter"));
+    draft.count(TOTAL, total);
+    // These headers repeat for each function; the first pair splits the page counter.
+    let split = number(value("B&W")).zip(number(value("Color")).or(number(value("Colour"))));
+    if let Some((mono, color)) = split.filter(|(mono, color)| Some(mono + color) == total) {
+        draft.count(MONO, Some(mono));
+        draft.count(COLOR, Some(color));
+    }
+    for (counter, header) in [(PRINTS, "Print"), (COPIES, "Copy"), (FAXES, "Fax")] {
+        draft.count(counter, number(value(header)).filter(|part| Some(*part) <= total));
+    }
     for (header, value) in &columns {
         // `% of Life Remaining(Drum Unit)`: 61.00 here, 40 there.
         let part = header.strip_prefix("% of Life Remaining(").and_then(|rest| rest.strip_suffix(')'));

@@ -57,7 +57,10 @@ fn read(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
 }
 
 fn read_status(document: &Html, draft: &mut ReadingBuilder) {
-    draft.display(&html::first_text(document, "#PRT_STATUS li").unwrap_or_default());
+    // Older models have the status beside an icon.
+    for selector in ["#PRT_STATUS li", "img[src*='/Sts_'] + span"] {
+        draft.display(&html::first_text(document, selector).unwrap_or_default());
+    }
     for row in html::select_all(document, "#info-network tr, #info-main tr") {
         let cells = html::select_below(row, "td");
         if let [label, value] = cells.as_slice() {

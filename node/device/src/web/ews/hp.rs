@@ -1,14 +1,14 @@
 //! Parsers for HP's pages.
 //!
-//! They cover LEDM (`/DevMgmt/*.xml`, most models since about 2009), the product information of older models,
-//! and FutureSmart's internal pages.
+//! They cover LEDM (`/DevMgmt/*.xml`, most models since about 2009) and the product information of older
+//! models.
 
 use quire_proto::reading::{SupplyKind, SupplyState};
 use roxmltree::Node;
 
 use super::super::markup;
-use super::{COLOR, MONO, SCANS, TOTAL};
-use super::{EwsPage, EwsPageSpec, EwsParser, PageSupply, ReadingBuilder, color_of_code, html, number};
+use super::{COLOR, DUPLEX, MONO, SCANS, TOTAL};
+use super::{EwsPage, EwsPageSpec, EwsParser, PageSupply, ReadingBuilder, color_of_code, number};
 
 pub(super) static LEDM: EwsParser = EwsParser {
     id: "hp-ledm",
@@ -26,15 +26,6 @@ pub(super) static PRODUCT_INFORMATION: EwsParser = EwsParser {
     brands: &["HP"],
     pages: &[EwsPageSpec::plain(&["/hp/device/product_information.xml"])],
     parse: read_product_information,
-};
-
-/// Known from public software alone: values carry element ids. The page counts equivalents, in which a large sheet is
-/// more than one: they are no total.
-pub(super) static FUTURE_SMART: EwsParser = EwsParser {
-    id: "hp-futuresmart",
-    brands: &["HP"],
-    pages: &[EwsPageSpec::plain(&["/hp/device/InternalPages/Index?id=UsagePage"])],
-    parse: read_future_smart,
 };
 
 /// Direct children of this local name: what lies deeper belongs to somebody else. A consumable has a
@@ -87,6 +78,7 @@ fn read_usage(root: Node<'_, '_>, draft: &mut ReadingBuilder) {
         draft.count(TOTAL, count("TotalImpressions"));
         draft.count(MONO, count("MonochromeImpressions"));
         draft.count(COLOR, count("ColorImpressions"));
+        draft.count(DUPLEX, count("DuplexSheets"));
     }
     if let Some(scanner) = child(root, &["ScannerEngineSubunit"]) {
         let count = |name| child_text(scanner, &[name]).and_then(number);
@@ -144,16 +136,5 @@ fn read_product_information(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
         draft.serial(child_text(root, &["ProductSerialNumber"]).unwrap_or_default());
         draft.firmware(child_text(root, &["FirmwareDatecode"]).unwrap_or_default());
         draft.mac(child_text(root, &["HardwareAddress"]).unwrap_or_default());
-    }
-}
-
-fn read_future_smart(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
-    for sheet in sheets {
-        draft.set_source(&sheet.path);
-        let document = html::document(&sheet.text);
-        let value =
-            |id: &str| html::first_text(&document, &format!("[id='UsagePage.DeviceInformation.{id}']"));
-        draft.model(&value("ProductName").unwrap_or_default());
-        draft.serial(&value("DeviceSerialNumber").unwrap_or_default());
     }
 }

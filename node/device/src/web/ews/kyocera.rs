@@ -6,7 +6,8 @@
 use quire_proto::reading::SupplyKind;
 
 use super::{
-    COPIES, EwsPage, EwsPageSpec, EwsParser, FAXES, PRINTS, PageSupply, ReadingBuilder, TOTAL, number,
+    COLOR, COPIES, EwsPage, EwsPageSpec, EwsParser, FAXES, MONO, PRINTS, PageSupply, ReadingBuilder, TOTAL,
+    number,
 };
 
 const REFERER: Option<&str> = Some("/startwlm/Start_Wlm.htm");
@@ -75,7 +76,16 @@ fn read(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
             draft.count(PRINTS, Some(prints));
             draft.count(COPIES, copies);
             draft.count(FAXES, faxes);
-            draft.count(TOTAL, Some(prints + copies.unwrap_or(0) + faxes.unwrap_or(0)));
+            let total = prints + copies.unwrap_or(0) + faxes.unwrap_or(0);
+            draft.count(TOTAL, Some(total));
+            let copied = count("copyBlackWhite").or(copies.is_none().then_some(0));
+            let faxed = count("faxBlackWhite").or(faxes).unwrap_or(0);
+            let mono =
+                count("printerBlackWhite").zip(copied).map(|(printed, copied)| printed + copied + faxed);
+            if let Some(mono) = mono.filter(|mono| *mono <= total) {
+                draft.count(MONO, Some(mono));
+                draft.count(COLOR, Some(total - mono).filter(|color| *color > 0));
+            }
         }
         let toners: Vec<Option<u8>> = found
             .iter()

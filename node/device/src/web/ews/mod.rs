@@ -4,7 +4,7 @@
 //! Sans-IO: an [`EwsParser`] lists the pages that it wants and parses those that arrived; `web` fetches them.
 //! Each family of web servers has one small file. A value that is not on a page stays unknown, and every
 //! value names the path that it came from. The parsers follow captured pages; where a page is known only from
-//! public software, its parser says so.
+//! public software, its parser says so. New families are profiles (`node/profiles/pages/`), not parsers.
 //!
 //! `tests::source_table` searches the text of the family files for the counter constants and the setters of
 //! [`ReadingBuilder`] to generate `docs/devices.md`.
@@ -39,6 +39,54 @@ pub(crate) struct EwsParser {
     pub(crate) parse: fn(&[EwsPage], &mut ReadingBuilder),
 }
 
+impl EwsParser {
+    /// The reading that a parser made. Pages that name no model are taken for those of the family's own brand.
+    pub(crate) fn finish(&self, draft: ReadingBuilder) -> Reading {
+        let mut reading = draft.reading;
+        let is_own = self.brands.len() == 1 || reading.facts.model.is_none();
+        if has_data(&reading) {
+            name_vendor(&mut reading, self.brands.first().copied().filter(|_| is_own));
+        }
+        reading
+    }
+}
+
+/// True if pages said anything about a printer.
+pub(crate) fn has_data(reading: &Reading) -> bool {
+    let facts = &reading.facts;
+    let named = facts.model.is_some() || facts.serial.is_some();
+    named || !reading.counters.is_empty() || !reading.supplies.is_empty()
+}
+
+/// Beginnings of model names that belong to one brand.
+const PRODUCT_LINES: [(&str, &[&str]); 7] = [
+    ("Kyocera", &["ECOSYS", "TASKalfa"]),
+    ("Fuji Xerox", &["FX ", "DocuCentre", "ApeosPort"]),
+    ("Xerox", &["WorkCentre", "VersaLink", "AltaLink", "PrimeLink", "Phaser", "ColorQube"]),
+    ("HP", &["LaserJet", "Color LaserJet", "OfficeJet", "DeskJet", "PageWide", "DesignJet"]),
+    ("Brother", &["HL-", "MFC-", "DCP-"]),
+    ("Ricoh", &["Aficio"]),
+    ("Konica Minolta", &["bizhub"]),
+];
+
+/// The brand that a model names, in so many words or by its product line.
+pub(crate) fn brand_of_model(model: &str) -> Option<&'static str> {
+    let begins = |line: &&str| model.get(..line.len()).is_some_and(|head| head.eq_ignore_ascii_case(line));
+    let by_line =
+        || PRODUCT_LINES.iter().find(|(_, lines)| lines.iter().any(begins)).map(|(brand, _)| *brand);
+    VENDORS.brand_by_prefix(model).map(|brand| brand.name.as_str()).or_else(by_line)
+}
+
+/// Gives a reading from pages the vendor that its model names, else `default`, if it has none.
+pub(crate) fn name_vendor(reading: &mut Reading, default: Option<&str>) {
+    let brand = reading.facts.model.as_deref().and_then(brand_of_model).or(default);
+    let source = reading.sources.get("model").or_else(|| reading.sources.values().next()).cloned();
+    if let (None, Some(brand), Some(source)) = (&reading.facts.vendor, brand, source) {
+        reading.facts.vendor = Some(brand.to_owned());
+        reading.sources.insert("vendor".to_owned(), source);
+    }
+}
+
 /// One page to fetch.
 pub(crate) struct EwsPageSpec {
     /// The first of these that is there.
@@ -65,7 +113,7 @@ pub(crate) struct EwsPage {
 }
 
 /// Every family, most common first.
-pub(crate) static PARSERS: [&EwsParser; 10] = [
+pub(crate) static PARSERS: [&EwsParser; 9] = [
     &hp::LEDM,
     &samsung::SYNCTHRU,
     &epson::PRESENTATION,
@@ -74,7 +122,6 @@ pub(crate) static PARSERS: [&EwsParser; 10] = [
     &ricoh::WEB_IMAGE_MONITOR,
     &xerox::USAGE,
     &hp::PRODUCT_INFORMATION,
-    &hp::FUTURE_SMART,
     &samsung::SYNCTHRU_OLD,
 ];
 
@@ -106,6 +153,10 @@ const PRINTS: Counter = ("counters.prints", |counters| &mut counters.prints);
 const COPIES: Counter = ("counters.copies", |counters| &mut counters.copies);
 const FAXES: Counter = ("counters.faxes", |counters| &mut counters.faxes);
 const SCANS: Counter = ("counters.scans", |counters| &mut counters.scans);
+const DUPLEX: Counter = ("counters.duplex", |counters| &mut counters.duplex);
+const LARGE: Counter = ("counters.large", |counters| &mut counters.large);
+const LARGE_MONO: Counter = ("counters.large_mono", |counters| &mut counters.large_mono);
+const LARGE_COLOR: Counter = ("counters.large_color", |counters| &mut counters.large_color);
 
 impl ReadingBuilder {
     /// Sets the page that the following values come from.
@@ -125,7 +176,7 @@ impl ReadingBuilder {
     /// The model; where it begins with a brand, that too.
     fn model(&mut self, model: &str) {
         let Some(model) = clean(model) else { return };
-        let brand = VENDORS.brand_by_prefix(&model).map(|brand| brand.name.clone());
+        let brand = brand_of_model(&model).map(str::to_owned);
         self.set_once("vendor", |reading| &mut reading.facts.vendor, brand);
         self.set_once("model", |reading| &mut reading.facts.model, Some(model));
     }
@@ -210,7 +261,7 @@ fn clean(text: &str) -> Option<String> {
 }
 
 /// A whole number, with or without thousands separators; anything else is none, and so is more than [`MAX_COUNT`].
-fn number(text: &str) -> Option<u64> {
+pub(crate) fn number(text: &str) -> Option<u64> {
     let text = text.trim();
     let groups: Vec<&str> = text.split([',', '.', ' ', '\u{a0}', '\'']).collect();
     let grouped = groups.len() > 1;

@@ -3,8 +3,8 @@
 use quire_proto::reading::SupplyKind;
 
 use super::{
-    COPIES, EwsPage, EwsPageSpec, EwsParser, FAXES, PRINTS, PageSupply, ReadingBuilder, SCANS, TOTAL, html,
-    number,
+    COLOR, COPIES, DUPLEX, EwsPage, EwsPageSpec, EwsParser, FAXES, MONO, PRINTS, PageSupply, ReadingBuilder,
+    SCANS, TOTAL, html, number,
 };
 
 pub(super) static SYNCTHRU: EwsParser = EwsParser {
@@ -108,6 +108,15 @@ fn read_syncthru(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
         draft.count(COPIES, count("GXI_BILLING_COPY_TOTAL_IMP_CNT"));
         draft.count(FAXES, count("GXI_BILLING_FAX_TOTAL_IMP_CNT"));
         draft.count(SCANS, count("GXI_BILLING_SEND_TO_TOTAL_CNT"));
+        let part = |kind: &str| count(&format!("GXI_BILLING_{kind}_TOTAL_CNT"));
+        let sum = |kinds: [&str; 2]| kinds.into_iter().filter_map(part).reduce(|one, other| one + other);
+        let (mono, color) = (sum(["SIMPLEX_BW", "DUPLEX_BW"]), sum(["SIMPLEX_COLOR", "DUPLEX_COLOR"]));
+        // Parts that do not make the total count something else.
+        if mono.map(|mono| mono + color.unwrap_or(0)) == count("GXI_BILLING_TOTAL_IMP_CNT") {
+            draft.count(MONO, mono);
+            draft.count(COLOR, color.filter(|_| mono.is_some()));
+            draft.count(DUPLEX, sum(["DUPLEX_BW", "DUPLEX_COLOR"]).filter(|_| mono.is_some()));
+        }
     }
 }
 

@@ -77,13 +77,63 @@ fn a_page_that_says_too_much_makes_a_small_reading() {
 }
 
 #[test]
-fn equivalents_are_no_total() {
-    let page = "<i id='UsagePage.DeviceInformation.ProductName'>HP LaserJet E1</i>\
-        <i id='UsagePage.DeviceInformation.DeviceSerialNumber'>CNB1234567</i>\
-        <i id='UsagePage.EquivalentImpressionsTable.Total.Total'>1,234.0</i>";
-    let reading = read(&hp::FUTURE_SMART, 0, page);
-    assert_eq!(reading.facts.serial.as_deref(), Some("CNB1234567"));
-    assert!(reading.counters.is_empty(), "{:?}", reading.counters);
+fn syncthru_splits_a_total_that_its_parts_make() {
+    let counters = |total: u32| {
+        let page = format!(
+            "{{ GXI_BILLING_TOTAL_IMP_CNT: {total}, GXI_BILLING_SIMPLEX_BW_TOTAL_CNT: 50, \
+             GXI_BILLING_DUPLEX_BW_TOTAL_CNT: 20, GXI_BILLING_SIMPLEX_COLOR_TOTAL_CNT: 24, \
+             GXI_BILLING_DUPLEX_COLOR_TOTAL_CNT: 6 }}"
+        );
+        let counters = read(&samsung::SYNCTHRU, 1, &page).counters;
+        (counters.mono, counters.color, counters.duplex)
+    };
+    assert_eq!(counters(100), (Some(70), Some(30), Some(26)));
+    assert_eq!(counters(130), (None, None, None));
+}
+
+#[test]
+fn colour_and_large_pages_are_read_where_a_page_has_them() {
+    let csv = "Model Name,Page Counter,Color,B&W,Copy,Color,B&W,Print,\nMFC-L1,100,30,70,9,4,5,91,\n";
+    let brother = read(&brother::MAINTENANCE, 0, csv).counters;
+    assert_eq!(
+        (brother.mono, brother.color, brother.copies, brother.prints),
+        (Some(70), Some(30), Some(9), Some(91))
+    );
+
+    let script = "_pp.printertotal = ('90');_pp.copytotal = ('10');_pp.printerBlackWhite = ('64');_pp.copyBlackWhite = ('6');";
+    let kyocera = read(&kyocera::COMMAND_CENTER, 2, script).counters;
+    assert_eq!((kyocera.total, kyocera.mono, kyocera.color), (Some(100), Some(70), Some(30)));
+
+    let rows = [
+        (0, "Total Impressions", 100),
+        (1, "Black Impressions", 70),
+        (1, "Color Impressions", 30),
+        (1, "Large Impressions", 12),
+        (2, "Black Large Impressions", 8),
+        (2, "Color Large Impressions", 4),
+    ]
+    .map(|(depth, label, n)| format!("<tr><td>{}{label}</td><td>{n}</td></tr>", "&nbsp;".repeat(3 * depth)));
+    let xerox = read(&xerox::USAGE, 0, &format!("<table class=tableDiv>{}</table>", rows.concat())).counters;
+    assert_eq!(
+        (xerox.mono, xerox.large, xerox.large_mono, xerox.large_color),
+        (Some(70), Some(12), Some(8), Some(4))
+    );
+}
+
+#[test]
+fn the_vendor_is_the_models_or_else_the_familys() {
+    let vendor = |reader: &EwsParser, page: &str| {
+        let mut draft = ReadingBuilder::default();
+        (reader.parse)(&[EwsPage { spec_index: 0, path: "/page".into(), text: page.to_owned() }], &mut draft);
+        reader.finish(draft).facts.vendor.clone()
+    };
+    assert_eq!(vendor(&samsung::SYNCTHRU, "{ GXI_BILLING_TOTAL_IMP_CNT: 7 }").as_deref(), Some("Samsung"));
+    assert_eq!(
+        vendor(&samsung::SYNCTHRU, "{ identity: { model_name: 'Phaser 3020' } }").as_deref(),
+        Some("Xerox")
+    );
+    assert_eq!(vendor(&kyocera::COMMAND_CENTER, "_pp.f_getPrinterModel = 'P-4030DN';"), None);
+    assert_eq!(vendor(&samsung::SYNCTHRU, "<title>Router</title>"), None);
 }
 
 #[test]

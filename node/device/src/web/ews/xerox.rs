@@ -5,7 +5,8 @@
 use scraper::Html;
 
 use super::{
-    COLOR, COPIES, EwsPage, EwsPageSpec, EwsParser, FAXES, MONO, PRINTS, ReadingBuilder, TOTAL, html, number,
+    COLOR, COPIES, EwsPage, EwsPageSpec, EwsParser, FAXES, LARGE, LARGE_COLOR, LARGE_MONO, MONO, PRINTS,
+    ReadingBuilder, TOTAL, html, number,
 };
 
 pub(super) static USAGE: EwsParser = EwsParser {
@@ -20,6 +21,7 @@ const INDENT: usize = 3;
 
 const BLACK: [&str; 8] = ["black", "negro", "noir", "schwarz", "nero", "preto", "zwart", "svart"];
 const COLOURED: [&str; 7] = ["color", "colour", "couleur", "farb", "colore", "kleur", "färg"];
+const LARGE_SIZE: [&str; 4] = ["large", "grand", "groß", "groot"];
 const COPIED: [&str; 2] = ["copi", "kopi"];
 
 /// A row: how deep, what, how many.
@@ -87,6 +89,13 @@ fn read_counters(rows: &[Row], draft: &mut ReadingBuilder) {
     }
     if let Some((faxes, _)) = group(&["fax"]) {
         draft.count(FAXES, Some(faxes));
+    }
+    if let Some((large, below)) = group(&LARGE_SIZE) {
+        draft.count(LARGE, Some(large));
+        for (counter, words) in [(LARGE_MONO, &BLACK[..]), (LARGE_COLOR, &COLOURED)] {
+            let row = below.iter().find(|row| row.depth == 2 && contains_any(&row.label, words));
+            draft.count(counter, row.map(|row| row.value));
+        }
     }
     // Copied and printed, of every colour: only where both stand there and no third.
     let split: Option<Vec<(u64, u64)>> = groups

@@ -10,14 +10,22 @@
 //! The pin is a field of the device's row, and arrives there with the observation that saw it. It therefore
 //! survives restarts and fail-over, follows the device to another address, needs no table and no cleanup, and
 //! takes 32 bytes per device.
+//!
+//! Many devices have an RSA key of 1024 bits. `ring` verifies its PKCS #1 signatures but not its PSS signatures,
+//! which TLS 1.3 requires. A handshake that fails for that reason is repeated with TLS 1.2 and PKCS #1 alone.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use ring::signature::{self, RsaParameters, UnparsedPublicKey};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls_pki_types::{
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, ServerName, SignatureVerificationAlgorithm,
+    UnixTime, alg_id,
+};
 use sha2::{Digest as _, Sha256};
 
 /// SHA-256 of a certificate.
@@ -47,11 +55,17 @@ impl fmt::Debug for Fingerprint {
 pub(super) struct NewCertSlot {
     pin: Option<Fingerprint>,
     new: Arc<Mutex<Option<Fingerprint>>>,
+    /// A handshake failed at a signature of an RSA key below 2048 bits.
+    short_key: Arc<AtomicBool>,
 }
 
 impl NewCertSlot {
     pub(super) fn with_pin(pin: Option<Fingerprint>) -> NewCertSlot {
-        NewCertSlot { pin, new: Arc::default() }
+        NewCertSlot { pin, new: Arc::default(), short_key: Arc::default() }
+    }
+
+    pub(super) fn has_short_key(&self) -> bool {
+        self.short_key.load(Ordering::Relaxed)
     }
 
     pub(super) fn get(&self) -> Option<Fingerprint> {
@@ -65,6 +79,39 @@ impl NewCertSlot {
     }
 }
 
+/// The length of an RSA signature is that of its key: from 1024 bits to below 2048.
+const SHORT_RSA_SIGNATURE_BYTES: std::ops::Range<usize> = 128..256;
+
+/// PKCS #1 signatures of RSA keys from 1024 bits on.
+#[derive(Debug)]
+struct ShortRsa(&'static RsaParameters, AlgorithmIdentifier);
+
+impl SignatureVerificationAlgorithm for ShortRsa {
+    fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        UnparsedPublicKey::new(self.0, key).verify(message, signature).map_err(|_| InvalidSignature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        alg_id::RSA_ENCRYPTION
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.1
+    }
+}
+
+static SHORT_RSA_SHA256: ShortRsa =
+    ShortRsa(&signature::RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY, alg_id::RSA_PKCS1_SHA256);
+static SHORT_RSA_SHA512: ShortRsa =
+    ShortRsa(&signature::RSA_PKCS1_1024_8192_SHA512_FOR_LEGACY_USE_ONLY, alg_id::RSA_PKCS1_SHA512);
+static SHORT_RSA: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
+    all: &[&SHORT_RSA_SHA256, &SHORT_RSA_SHA512],
+    mapping: &[
+        (SignatureScheme::RSA_PKCS1_SHA256, &[&SHORT_RSA_SHA256]),
+        (SignatureScheme::RSA_PKCS1_SHA512, &[&SHORT_RSA_SHA512]),
+    ],
+};
+
 /// TLS 1.2 and 1.3 that note in `seen` which certificate the device has, and end every handshake with anybody but the
 /// owner of `only`, where that is given. Sessions that are resumed were begun under the same configuration.
 ///
@@ -72,10 +119,16 @@ impl NewCertSlot {
 /// Never with `ring`, which has both versions.
 pub(super) fn config(seen: &NewCertSlot, only: Option<Fingerprint>) -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let algorithms = provider.signature_verification_algorithms;
+    let (algorithms, versions) = match seen.has_short_key() {
+        true => (SHORT_RSA, vec![&rustls::version::TLS12]),
+        false => (
+            provider.signature_verification_algorithms,
+            vec![&rustls::version::TLS13, &rustls::version::TLS12],
+        ),
+    };
     let recorder = Arc::new(RecordingVerifier { seen: seen.clone(), only, algorithms });
     let config = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?
+        .with_protocol_versions(&versions)?
         .dangerous()
         .with_custom_certificate_verifier(recorder)
         .with_no_client_auth();
@@ -112,6 +165,16 @@ impl RecordingVerifier {
         }
         Ok(valid)
     }
+
+    /// Notes a signature that may have failed only because its key is short.
+    fn note_failure(&self, dss: &DigitallySignedStruct, error: &Error) {
+        use SignatureScheme::{ECDSA_NISTP521_SHA512, ED448};
+        let is_short = SHORT_RSA_SIGNATURE_BYTES.contains(&dss.signature().len())
+            && !matches!(dss.scheme, ECDSA_NISTP521_SHA512 | ED448);
+        if is_short && matches!(error, Error::InvalidCertificate(_)) {
+            self.seen.short_key.store(true, Ordering::Relaxed);
+        }
+    }
 }
 
 impl ServerCertVerifier for RecordingVerifier {
@@ -134,6 +197,7 @@ impl ServerCertVerifier for RecordingVerifier {
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         self.check_certificate(cert, verify_tls12_signature(message, cert, dss, &self.algorithms))
+            .inspect_err(|error| self.note_failure(dss, error))
     }
 
     fn verify_tls13_signature(
@@ -143,6 +207,7 @@ impl ServerCertVerifier for RecordingVerifier {
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         self.check_certificate(cert, verify_tls13_signature(message, cert, dss, &self.algorithms))
+            .inspect_err(|error| self.note_failure(dss, error))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

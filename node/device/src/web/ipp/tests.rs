@@ -71,6 +71,112 @@ fn state_reasons_and_levels_become_words() {
     assert_eq!((waste.kind, waste.percent, waste.state), (SupplyKind::WasteToner, None, SupplyState::Low));
 }
 
+/// The counters of an answer with this total and these members of the collection: total, mono, colour, duplex.
+fn counted(total: Option<i32>, members: &[(&str, i32)]) -> [Option<u64>; 4] {
+    let values: Vec<[u8; 4]> = members.iter().map(|(_, count)| count.to_be_bytes()).collect();
+    let mut attributes = vec![MODEL, (0x34, "printer-impressions-completed-col", &b""[..])];
+    for ((name, _), value) in members.iter().zip(&values) {
+        attributes.extend([(0x4a, "", name.as_bytes()), (INTEGER, "", &value[..])]);
+    }
+    attributes.push((0x37, "", b""));
+    let total = total.map(i32::to_be_bytes);
+    attributes.extend(total.as_ref().map(|total| (INTEGER, "printer-impressions-completed", &total[..])));
+    let reading = read(&answer(0, &attributes), "ipp:/x").unwrap();
+    let counters = &reading.counters;
+    assert_eq!(reading.sources.contains_key("counters.mono"), counters.mono.is_some());
+    [counters.total, counters.mono, counters.color, counters.duplex]
+}
+
+#[test]
+fn impressions_are_read_with_their_colours() {
+    let request = attributes_request("ipp://127.0.0.1:631/ipp/print").unwrap();
+    assert!(String::from_utf8_lossy(&request).contains("printer-impressions-completed-col"));
+    assert_eq!(counted(Some(100), &[]), [Some(100), None, None, None]);
+    assert_eq!(counted(Some(-1), &[]), [None; 4]);
+    let plain = [("monochrome", 70), ("full-color", 25), ("highlight-color", 5)];
+    assert_eq!(counted(Some(100), &plain), [Some(100), Some(70), Some(30), None]);
+    assert_eq!(counted(None, &plain), [Some(100), Some(70), Some(30), None]);
+    assert_eq!(counted(Some(90), &plain), [Some(90), None, None, None], "parts larger than the total");
+    let sided = [("monochrome", 70), ("monochrome-two-sided", 20), ("full-color", 30)];
+    assert_eq!(counted(Some(120), &sided), [Some(120), Some(90), Some(30), Some(20)]);
+    assert_eq!(counted(Some(100), &sided), [Some(100), Some(70), Some(30), Some(20)]);
+}
+
+#[test]
+fn a_printer_without_colour_counts_mono() {
+    let mono = |color_supported: &[u8]| {
+        let total = (INTEGER, "printer-impressions-completed", &[0, 0, 0, 9][..]);
+        let reading = read(&answer(0, &[MODEL, total, (0x22, "color-supported", color_supported)]), "ipp:/x");
+        crate::merge(Reading::default(), Reading::default(), reading.unwrap()).counters.mono
+    };
+    assert_eq!([mono(&[0]), mono(&[1])], [Some(9), None]);
+}
+
+#[test]
+fn marker_levels_become_states() {
+    let state = |kind: &[u8], level: i32, reason: &[u8]| {
+        let attributes = [
+            MODEL,
+            (KEYWORD, "printer-state-reasons", reason),
+            (NAME, "marker-names", b"Part"),
+            (KEYWORD, "marker-types", kind),
+            (INTEGER, "marker-levels", &level.to_be_bytes()),
+            (INTEGER, "marker-high-levels", &[0, 0, 0, 95]),
+        ];
+        read(&answer(0, &attributes), "").unwrap().supplies[0].state
+    };
+    assert_eq!(state(b"waste-toner", 100, b"none"), SupplyState::Empty);
+    assert_eq!(state(b"waste-toner", 0, b"none"), SupplyState::Ok);
+    assert_eq!(state(b"waste-toner", -2, b"marker-waste-full-error"), SupplyState::Empty);
+    for (level, wanted) in [
+        (-1, SupplyState::Unknown),
+        (-3, SupplyState::Some),
+        (0, SupplyState::Empty),
+        (254, SupplyState::Unknown),
+    ] {
+        assert_eq!(state(b"toner", level, b"none"), wanted, "{level}");
+    }
+}
+
+#[test]
+fn rows_of_printer_supply_count_what_is_left() {
+    let supply = |row: &str| {
+        let supply =
+            read(&answer(0, &[MODEL, (0x30, "printer-supply", row.as_bytes())]), "").unwrap().supplies[0]
+                .clone();
+        (supply.percent, supply.state)
+    };
+    assert_eq!(supply("type=wasteToner;maxcapacity=100;level=0;"), (Some(0), SupplyState::Empty));
+    assert_eq!(supply("type=wasteToner;maxcapacity=100;level=80;"), (Some(80), SupplyState::Ok));
+    assert_eq!(supply("type=toner;maxcapacity=100;level=9000;"), (None, SupplyState::Unknown));
+}
+
+#[test]
+fn epsons_serial_is_eight_characters_in_hex_and_two_digits() {
+    assert_eq!(serial_in("MFG:SEIKO EPSON;SN:565A56503031333488;").as_deref(), Some("VZVP013488"));
+    assert_eq!(serial_in("MFG:EPSON;SN:565A52503332363264;").as_deref(), Some("VZRP326264"));
+}
+
+#[test]
+fn only_an_error_means_no_paper() {
+    for reason in ["media-empty", "media-empty-error", "media-needed-error"] {
+        assert_eq!(condition(reason), Some(Condition::NoPaper), "{reason}");
+    }
+    for reason in ["media-empty-warning", "media-empty-report", "media-needed-report"] {
+        assert_eq!(condition(reason), Some(Condition::InputTrayEmpty), "{reason}");
+    }
+}
+
+#[test]
+fn the_vendor_is_the_product_lines_or_the_devices_own_word() {
+    let vendor = |attribute: &str, text: &[u8]| {
+        let attributes = [(TEXT, attribute, text), (0x30, "printer-supply", b"level=1;")];
+        read(&answer(0, &attributes), "").unwrap().facts.vendor.clone()
+    };
+    assert_eq!(vendor("printer-make-and-model", b"ECOSYS M2040dn").as_deref(), Some("Kyocera"));
+    assert_eq!(vendor("printer-device-id", b"MFG:Acme;MDL:One;").as_deref(), Some("Acme"));
+}
+
 #[test]
 fn errors_queues_and_lists_of_printers_are_no_device() {
     assert!(read(&answer(0x0503, &[MODEL]), "").is_none());

@@ -1,0 +1,326 @@
+//! Tests of the built-in page readers and of profiles without SNMP, on made-up pages from a real server.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use axum::extract::Request;
+use axum::http::{StatusCode, header};
+use axum::response::{Html, IntoResponse};
+use futures::future::BoxFuture;
+use quire_proto::reading::Via;
+use quire_test_support::{Need, skip};
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use super::*;
+use crate::script::{Recording, ScriptLimits, dry_run};
+use crate::web::browser::Browser;
+use crate::web::http::tests::serve;
+use crate::web::{RequestPacer, fill_gaps, read_without_snmp};
+
+const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+const HP_USAGE: &str = "/hp/device/InternalPages/Index?id=UsagePage";
+const HP_SUPPLIES: &str = "/hp/device/InternalPages/Index?id=SuppliesStatus";
+
+fn options(port: u16) -> WebReadOptions {
+    WebReadOptions {
+        ports: vec![port],
+        profiles: Some(ProfileRegistry::built_in()),
+        ..WebReadOptions::default()
+    }
+}
+
+/// Serves pages by path and query.
+async fn device(pages: &[(&str, &str)]) -> WebReadOptions {
+    let pages: BTreeMap<String, String> =
+        pages.iter().map(|(path, page)| ((*path).to_owned(), (*page).to_owned())).collect();
+    let port = serve(move |request: Request| match pages.get(&request.uri().to_string()) {
+        Some(page) => Html(page.clone()).into_response(),
+        None => StatusCode::NOT_FOUND.into_response(),
+    });
+    options(port.await)
+}
+
+/// The reading of a device without SNMP; no profile may fail.
+async fn read_device(asking: &WebReadOptions) -> Option<Reading> {
+    let (reading, _) = read_without_snmp(HOST, asking).await;
+    let runs = registry(asking).take_runs();
+    assert!(runs.iter().all(|run| run.failures == 0), "{runs:?}");
+    reading
+}
+
+/// Vendor, model, serial number, counters and the supplies' kinds, colours and levels.
+fn summary(reading: &Reading) -> Value {
+    let supplies = reading.supplies.iter().map(|supply| json!([supply.kind, supply.color, supply.percent]));
+    let facts = &reading.facts;
+    json!([facts.vendor, facts.model, facts.serial, reading.counters, supplies.collect::<Vec<_>>()])
+}
+
+async fn summary_of(pages: &[(&str, &str)]) -> Value {
+    summary(&read_device(&device(pages).await).await.unwrap())
+}
+
+fn hp_usage(cells: &[(&str, &str)]) -> String {
+    let cells = cells.iter().map(|(id, text)| format!("<tr><td id='UsagePage.{id}'>{text}</td></tr>"));
+    format!(
+        "<strong id='UsagePage.DeviceInformation.ProductName'>HP LaserJet E1</strong>\
+         <strong id='UsagePage.DeviceInformation.DeviceSerialNumber'>CNB1234567</strong><table>{}</table>",
+        cells.collect::<String>()
+    )
+}
+
+fn hp_mono_usage() -> String {
+    hp_usage(&[
+        ("ImpressionsByMediaSizeTable.Print.Letter.Total", "1,200"),
+        ("ImpressionsByMediaSizeTable.Print.Legal.Total", "34"),
+        ("ImpressionsByMediaSizeTable.Print.TotalTotal", "1,234"),
+        ("EquivalentImpressionsTable.Print.Total", "1,244.2"),
+    ])
+}
+
+#[tokio::test]
+async fn futuresmart_counts_impressions_not_equivalents() {
+    let levels = "<p id='BlackCartridge1-Header_Level'>78%*</p><p id='MaintenanceKit-Header_Level'>--%</p>";
+    assert_eq!(
+        summary_of(&[(HP_USAGE, &hp_mono_usage()), (HP_SUPPLIES, levels)]).await,
+        json!(["HP", "HP LaserJet E1", "CNB1234567", {"total": 1234, "mono": 1234, "prints": 1234},
+            [["toner", "black", 78], ["maintenance-kit", null, null]]])
+    );
+    let equivalents = hp_usage(&[("EquivalentImpressionsTable.Total.Total", "1,234.0")]);
+    assert_eq!(summary_of(&[(HP_USAGE, &equivalents)]).await[3], json!({}));
+}
+
+#[tokio::test]
+async fn futuresmart_splits_by_colour_size_and_function() {
+    let usage = hp_usage(&[
+        ("ImpressionsByMediaSizeTable.Print.A4.Monochrome", "600"),
+        ("ImpressionsByMediaSizeTable.Print.A4.Color", "400"),
+        ("ImpressionsByMediaSizeTable.Print.A4.Total", "1,000"),
+        ("ImpressionsByMediaSizeTable.Print.A3.Monochrome", "20"),
+        ("ImpressionsByMediaSizeTable.Print.A3.Color", "30"),
+        ("ImpressionsByMediaSizeTable.Print.A3.Total", "50"),
+        ("ImpressionsByMediaSizeTable.Copy.A4.Monochrome", "7"),
+        ("ImpressionsByMediaSizeTable.Copy.A4.Color", "3"),
+        ("ImpressionsByMediaSizeTable.Copy.A4.Total", "10"),
+        ("EquivalentImpressionsTable.Fax.Monochrome", "5.0"),
+        ("EquivalentImpressionsTable.Fax.Color", "0.0"),
+        ("EquivalentImpressionsTable.Fax.Total", "5.0"),
+        ("EquivalentImpressionsTable.Total.Total", "1,115.0"),
+        ("ScanCountsDestinationTable.GrandTotal.Value", "88"),
+    ]);
+    assert_eq!(
+        summary_of(&[(HP_USAGE, &usage)]).await[3],
+        json!({"total": 1065, "mono": 632, "color": 433, "prints": 1050, "copies": 10, "faxes": 5, "scans": 88,
+            "large": 50, "large_mono": 20, "large_color": 30})
+    );
+}
+
+#[tokio::test]
+async fn brothers_information_page_is_read_by_label() {
+    let page = "<div class=contentsGroup><dl class=items><dt>Model&#32;Name<dd>FX DocuPrint M1<dt>Serial&#32;no.<dd>AB1-234567</dl>\
+        <dl><dt>Page&#32;Counter<dd>900<dt>Drum&#32;Count<dd>77</dl>\
+        <dl><dt>Drum&#32;Unit*<dd>6230<span class=unit>pages</span><dt>(%&#32;of&#32;Life&#32;Remaining)<dd>(63.00%)\
+        <dt>Toner**<dd>(40.00%)</dl>\
+        <dl><dt>List<dd>6<span>pages</span><dt>Copy<dd>94<span>pages</span><dt>Print<dd>800<span>pages</span></dl>\
+        <dl><dt>ADF<dd>20<span>pages</span><dt>Flatbed<dd>101<span>pages</span></dl><dl><dt>Toner<dd>8</dl></div>";
+    assert_eq!(
+        summary_of(&[("/general/information.html?kind=item", page)]).await,
+        json!(["Fuji Xerox", "FX DocuPrint M1", "AB1-234567", {"total": 900, "prints": 800, "copies": 94, "scans": 121},
+            [["drum", null, 63], ["toner", "black", 40]]])
+    );
+}
+
+#[tokio::test]
+async fn both_generations_of_lexmark_are_read() {
+    let info = "<table><tr><td><p>Page Count</p></td><td><p> =  4711 </p></td></tr>\
+        <tr><td><p>Serial Number</p></td><td><p> =  7901ABC </p></td></tr></table>";
+    let old = [
+        ("/", "<title>Lexmark T1</title>"),
+        ("/cgi-bin/dynamic/printer/config/reports/deviceinfo.html", info),
+        ("/cgi-bin/dynamic/printer/PrinterStatus.html", "<b>Toner Status</b><b>Black Cartridge ~60%</b>"),
+    ];
+    let wanted = json!(["Lexmark", "Lexmark T1", "7901ABC", {"total": 4711}, [["toner", "black", 60]]]);
+    assert_eq!(summary_of(&old).await, wanted);
+    let status = json!({"nodes": {
+        "nodes": {"DeviceFirmwareLevel": {"text": {"text": "CX.1"}}, "DeviceSerialNumberUnq": {"text": {"text": "7502XYZ"}}},
+        "supplies": {"Cyan Toner": {"curlevel": 35}, "Toner Bottle": {"curlevel": 100}}}});
+    assert_eq!(
+        summary_of(&[("/webglue/rawcontent?c=Status&lang=en", &status.to_string())]).await,
+        json!(["Lexmark", null, "7502XYZ", {}, [["toner", "cyan", 35]]])
+    );
+}
+
+#[tokio::test]
+async fn samsungs_and_konicas_counter_tables_are_read() {
+    let tables = "<table id=swstable_counterTotalList_contentTB><tr><td>Simplex<td>1<td>1<td>0<td>0<td>2\
+        <tr><td>Totales<td>1,000<td>200<td>30<td>4<td>1,234</table>\
+        <table id=swstable_counterSendList_contentTB><tr><td>Pages<td>5<td>6<td>11</table>";
+    let home = "<table><tr><td>Model Name<td>SL-M1<tr><td>Serial Number<td>Z1234567</table>";
+    let samsung = [
+        ("/sws.application/information/countersView.sws", tables),
+        ("/sws.application/home/homeDeviceInfo.sws", home),
+    ];
+    assert_eq!(
+        summary_of(&samsung).await,
+        json!(["Samsung", "SL-M1", "Z1234567", {"total": 1234, "prints": 1000, "copies": 200, "faxes": 30, "scans": 11}, []])
+    );
+    let counters = [("Total", 900), ("Document", 50), ("TotalLarge", 12)]
+        .map(|(kind, n)| format!("<TotalCounter><Type>{kind}</Type><Count>{n}</Count></TotalCounter>"));
+    assert_eq!(
+        summary_of(&[("/wcd/system_counter.xml", &format!("<MFP>{}</MFP>", counters.concat()))]).await,
+        json!(["Konica Minolta", null, null, {"total": 900, "large": 12}, []])
+    );
+}
+
+/// CentreWare's pages hold arrays, and a script writes nested tables from them.
+async fn centreware() -> WebReadOptions {
+    let page = |array: &str, rows: &str| {
+        format!(
+            "<script>{array}</script><body><script>\
+             function row(cells) {{ document.write('<tr><td>' + cells.join('</td><td>') + '</td></tr>'); }}\
+             document.write('<table><tr><td><table bgcolor=#E3E7F1>'); {rows}\
+             document.write('</table></td></tr></table>');</script>"
+        )
+    };
+    let counters = page(
+        "var info=['Total Printed Impressions',900,'Color Printed Impressions',300,'Black Printed Impressions',600,\
+         'Total Copied Impressions',100,'Color Copied Impressions',10,'Black Copied Impressions',90,\
+         'Color Large Impressions',4,'Black Large Impressions',8,'Total Scanned Images',55];",
+        "for (var i = 0; i < info.length; i += 2) row([info[i], info[i + 1]]);",
+    );
+    let description = page(
+        "var devDsc=['DocuCentre-V C1','520917'];",
+        "row(['Machine Model', devDsc[0]]); row(['Machine Serial Number', devDsc[1]]);",
+    );
+    let supplies = page(
+        "var info=[['Black Toner [K]',0,45],['Cyan Toner [C]',1,5],['Black Drum Cartridge',0,80]];",
+        "info.forEach(part => row([part[0], ['OK', 'Reorder'][part[1]], part[2] + '%']));",
+    );
+    let general = page("var spcs=['DocuCentre-V C1',['a'],'','Ready'];", "row([spcs[0]]);");
+    device(&[
+        ("/prcnt.htm", &counters),
+        ("/prdsc.htm", &description),
+        ("/stsply.htm", &supplies),
+        ("/stgen.htm", &general),
+    ])
+    .await
+}
+
+fn centreware_counters() -> Value {
+    json!({"total": 1000, "mono": 690, "color": 310, "prints": 900, "copies": 100, "scans": 55,
+        "large": 12, "large_mono": 8, "large_color": 4})
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn centreware_is_read_in_chromium() {
+    if !Browser::is_installed() {
+        return skip(Need::Tool, "Chromium is not installed");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let asking = WebReadOptions { browser: Some(Browser::new(dir.path())), ..centreware().await };
+    // Without the time limit of a visit, which a first start of Chromium on a busy machine can use up.
+    let reader = in_force(&asking).into_iter().find(|reader| reader.name == "xerox-centreware").unwrap();
+    let reading = read(&reader, HOST, &asking, &mut WebFindings::default()).await;
+    let reading = reading.unwrap_or_else(|miss| panic!("{miss:?}: {:?}", registry(&asking).take_runs()));
+    assert_eq!(
+        summary(&reading),
+        json!([
+            "Fuji Xerox",
+            "DocuCentre-V C1",
+            "520917",
+            centreware_counters(),
+            [["toner", "black", 45], ["toner", "cyan", 5], ["drum", "black", 80]]
+        ])
+    );
+    assert_eq!(reading.sources["serial"], "/prdsc.htm");
+}
+
+#[tokio::test]
+async fn centreware_gives_its_counters_without_a_browser() {
+    let reading = read_device(&centreware().await).await.unwrap();
+    assert_eq!(summary(&reading), json!(["Fuji Xerox", "DocuCentre-V C1", null, centreware_counters(), []]));
+}
+
+#[tokio::test]
+async fn another_web_server_is_no_printer_and_no_failure() {
+    let large = "x".repeat(300_000);
+    let bodies =
+        ["<title>Router</title><table><tr><td>Serial Number<td>12345</table>", "{}", "", large.as_str()];
+    for body in bodies.map(str::to_owned) {
+        let port = serve(move |_| Html(body.clone()).into_response()).await;
+        assert_eq!(read_device(&options(port)).await, None);
+    }
+    let away =
+        serve(|_| (StatusCode::FOUND, [(header::LOCATION, "http://127.0.0.2/")]).into_response()).await;
+    assert_eq!(read_device(&options(away)).await, None);
+}
+
+#[tokio::test]
+async fn a_page_reader_only_fills_what_snmp_left_open() {
+    let asking = device(&[(HP_USAGE, &hp_mono_usage())]).await;
+    let known = |vendor: &str| {
+        let mut reading = Reading { via: vec![Via::SnmpV2c], ..Reading::default() };
+        (reading.facts.vendor, reading.counters.total) = (Some(vendor.to_owned()), Some(1300));
+        reading
+    };
+    let (hp, learnt) = fill_gaps(known("HP"), HOST, &asking).await;
+    assert_eq!((hp.counters.total, hp.facts.serial.as_deref()), (Some(1300), Some("CNB1234567")));
+    assert_eq!((hp.sources["serial"].as_str(), learnt.found), (HP_USAGE, true));
+    assert_eq!(fill_gaps(known("Canon"), HOST, &asking).await.0, known("Canon"));
+}
+
+#[tokio::test]
+async fn a_dealers_profiles_run_without_snmp() {
+    let asking = device(&[("/acme", "7"), (HP_USAGE, &hp_mono_usage())]).await;
+    let put = |header: &str, code: &str| {
+        let source = format!("//! name: mine\n//! version: 1\n//! {header}\n{code}");
+        registry(&asking).set_overrides(vec![Profile::parse(&source).unwrap()]);
+    };
+    let total = "meter(`total`, count(http_get(`/acme`).body), `/acme`);";
+    put("match: family hp and device-descr laserjet e1", total);
+    let corrected = read_device(&asking).await.unwrap();
+    assert_eq!((corrected.counters.total, corrected.facts.serial.as_deref()), (Some(7), Some("CNB1234567")));
+
+    put("match: family hp", "http_get(`/acme`); throw `broken`;");
+    let (reading, learnt) = read_without_snmp(HOST, &asking).await;
+    assert_eq!((reading.unwrap().counters.total, learnt.profile_failed), (Some(1234), true));
+    assert_eq!(registry(&asking).take_runs().iter().map(|run| run.failures).sum::<u64>(), 1);
+
+    put("pages: acme", &format!("{total} fact(`vendor`, `Acme`, `/acme`);"));
+    let acme = WebReadOptions { profiles: asking.profiles.clone(), ..device(&[("/acme", "7")]).await };
+    assert_eq!(summary(&read_device(&acme).await.unwrap()), json!(["Acme", null, null, {"total": 7}, []]));
+}
+
+#[test]
+fn a_page_reader_is_tried_on_saved_pages() {
+    let recording = Recording::default().with_pages(BTreeMap::from([(HP_USAGE.to_owned(), hp_mono_usage())]));
+    let done =
+        dry_run(&recording, ProfileRegistry::shipped(), ScriptLimits::default(), &CancellationToken::new());
+    assert!(done.runs.iter().all(|(_, ended, ..)| ended.is_ok()), "{:?}", done.runs);
+    assert_eq!(done.reading.unwrap().counters.total, Some(1234));
+}
+
+#[derive(Debug, Default)]
+struct CountingPacer(AtomicUsize);
+
+impl RequestPacer for CountingPacer {
+    fn wait(&self) -> BoxFuture<'_, ()> {
+        self.0.fetch_add(1, Ordering::SeqCst);
+        Box::pin(async {})
+    }
+}
+
+#[tokio::test]
+async fn every_request_waits_for_the_pacer() {
+    let (pacer, requests) = (Arc::new(CountingPacer::default()), Arc::new(AtomicUsize::new(0)));
+    let counted = Arc::clone(&requests);
+    let port = serve(move |_| {
+        counted.fetch_add(1, Ordering::SeqCst);
+        StatusCode::NOT_FOUND.into_response()
+    });
+    read_device(&WebReadOptions { pacer: Some(pacer.clone()), ..options(port.await) }).await;
+    let requests = requests.load(Ordering::SeqCst);
+    assert!((20..50).contains(&requests), "{requests}");
+    assert_eq!(pacer.0.load(Ordering::SeqCst), requests);
+}

@@ -1,0 +1,101 @@
+//! The set-up of the HTTP library for devices, and the meaning of its errors.
+
+use std::error::Error;
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use reqwest::{Response, Url, header};
+use rustls::{AlertDescription, PeerIncompatible, PeerMisbehaved};
+
+use super::{Fingerprint, WebError, is_secure, tls};
+
+/// How long one answer may take. A sleeping LaserJet needs 2 to 5 seconds to wake.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Speaks TLS with anybody, or with the owner of one certificate alone.
+pub(super) fn build(seen: &tls::NewCertSlot, only: Option<Fingerprint>) -> Result<reqwest::Client, WebError> {
+    let tls = tls::config(seen, only).map_err(|_| WebError::Garbled)?;
+    reqwest::Client::builder()
+        .tls_backend_preconfigured(tls)
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .retry(reqwest::retry::never())
+        .referer(false)
+        .http1_only()
+        .http1_allow_obsolete_multiline_headers_in_responses(true)
+        .http1_allow_spaces_after_header_name_in_responses(true)
+        .http1_ignore_invalid_headers_in_responses(true)
+        .pool_max_idle_per_host(1)
+        .connect_timeout(CONNECT_TIMEOUT)
+        .timeout(RESPONSE_TIMEOUT)
+        .user_agent("Mozilla/5.0 (compatible; Quire)")
+        .build()
+        .map_err(|_| WebError::Garbled)
+}
+
+/// The next part of a body. One without a length ends with its connection (RFC 9112 section 6.3), and many
+/// devices close that without TLS' close_notify.
+pub(super) async fn next_chunk(response: &mut Response) -> Result<Option<Bytes>, WebError> {
+    let framing = [header::CONTENT_LENGTH, header::TRANSFER_ENCODING];
+    let has_length = framing.iter().any(|name| response.headers().contains_key(name));
+    match response.chunk().await {
+        Err(error) if !has_length && has_io_kind(&error, &[io::ErrorKind::UnexpectedEof]) => Ok(None),
+        chunk => chunk.map_err(|error| failure(&error)),
+    }
+}
+
+/// An error and its causes. An `io::Error` leaves the error that it wraps out of its own sources.
+fn causes(error: &reqwest::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(Some(error as &(dyn Error + 'static)), |&error| {
+        match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+            Some(inner) => Some(inner as &(dyn Error + 'static)),
+            None => error.source(),
+        }
+    })
+}
+
+fn has_io_kind(error: &reqwest::Error, kinds: &[io::ErrorKind]) -> bool {
+    causes(error).filter_map(|cause| cause.downcast_ref::<io::Error>()).any(|io| kinds.contains(&io.kind()))
+}
+
+pub(super) fn failure(error: &reqwest::Error) -> WebError {
+    use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
+    // A handshake that fails is reported as a connection that fails, but somebody was there.
+    let absent = [ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut];
+    if error.is_timeout() || has_io_kind(error, &absent) { WebError::NoAnswer } else { WebError::Garbled }
+}
+
+/// A sentence for the device's administrator, if a request failed because the device's TLS is too old.
+pub(super) fn tls_problem(error: &reqwest::Error, url: &Url) -> Option<String> {
+    use rustls::Error::{AlertReceived, PeerIncompatible as Incompatible, PeerMisbehaved as Misbehaved};
+    let port = url.port_or_known_default().filter(|_| url.scheme() == "https" && error.is_connect())?;
+    let closed = [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset];
+    let reason = match causes(error).find_map(|cause| cause.downcast_ref::<rustls::Error>()) {
+        Some(
+            AlertReceived(AlertDescription::ProtocolVersion)
+            | Incompatible(
+                PeerIncompatible::ServerDoesNotSupportTls12Or13
+                | PeerIncompatible::ServerTlsVersionIsDisabledByOurConfig,
+            ),
+        ) => "offers only TLS 1.1 or older",
+        Some(
+            AlertReceived(AlertDescription::HandshakeFailure | AlertDescription::InsufficientSecurity)
+            | Misbehaved(PeerMisbehaved::SelectedUnofferedCipherSuite),
+        ) => "offers only old cipher suites (RSA key exchange or CBC), or only TLS 1.1 or older",
+        // On other ports, this is how a server without TLS answers a handshake.
+        None if is_secure(port) && has_io_kind(error, &closed) => {
+            "closes the connection during the TLS handshake, as devices with only old TLS versions or cipher suites do"
+        }
+        _ => return None,
+    };
+    Some(format!(
+        "Quire cannot read this device on port {port}: it {reason}. In the device's security settings, enable \
+         TLS 1.2 with an ECDHE and AES-GCM cipher suite; this may need a firmware update. Or enable SNMP or plain \
+         HTTP on the device."
+    ))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,130 @@
+//! Tests of old TLS, against `openssl s_server` on loopback.
+
+use std::io::{BufRead as _, BufReader};
+use std::net::{IpAddr, Ipv4Addr};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+
+use quire_proto::reading::{Reading, Via};
+use quire_test_support::{Need, skip};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
+
+use crate::web::http::{HttpAccess, HttpSession, WebError};
+use crate::web::{WebFindings, WebReadOptions, fill_gaps};
+
+const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+/// An `openssl s_server` that serves a Brother's maintenance file.
+struct OpensslServer {
+    child: Child,
+    port: u16,
+    _dir: tempfile::TempDir,
+}
+
+impl OpensslServer {
+    /// `None` where this machine has no `openssl`.
+    fn start(key: &str, options: &[&str]) -> Option<OpensslServer> {
+        let dir = tempfile::tempdir().unwrap();
+        let openssl = |arguments: &str| {
+            let mut command = Command::new("openssl");
+            command.args(arguments.split(' ')).current_dir(dir.path()).stderr(Stdio::null());
+            command
+        };
+        let request =
+            format!("req -x509 -newkey {key} -nodes -keyout key.pem -out cert.pem -subj /CN=printer");
+        let Ok(made) = openssl(&request).status() else {
+            skip(Need::Tool, "openssl is not installed");
+            return None;
+        };
+        assert!(made.success());
+        std::fs::create_dir(dir.path().join("etc")).unwrap();
+        std::fs::write(dir.path().join("etc/mnt_info.csv"), "Model Name,Page Counter,\nHL-1210W,798,\n")
+            .unwrap();
+        let mut server = openssl("s_server -accept 127.0.0.1:0 -key key.pem -cert cert.pem -WWW");
+        let mut child = server.args(options).stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
+        let lines = BufReader::new(child.stdout.as_mut().unwrap()).lines();
+        let port =
+            lines.map_while(Result::ok).find_map(|line| line.strip_prefix("ACCEPT 127.0.0.1:")?.parse().ok());
+        Some(OpensslServer { child, port: port.unwrap(), _dir: dir })
+    }
+
+    async fn read(&self) -> (Reading, WebFindings) {
+        let mut known = Reading::default();
+        known.facts.vendor = Some("Brother".to_owned());
+        fill_gaps(known, HOST, &WebReadOptions { ports: vec![self.port], ..WebReadOptions::default() }).await
+    }
+}
+
+impl Drop for OpensslServer {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+#[tokio::test]
+async fn a_key_of_1024_bits_is_accepted_and_proven() {
+    for version in [&[][..], &["-tls1_2"], &["-tls1_2", "-sigalgs", "RSA+SHA256"]] {
+        let options = [&["-cipher", "DEFAULT:@SECLEVEL=0"][..], version].concat();
+        let Some(server) = OpensslServer::start("rsa:1024", &options) else { return };
+        let (reading, learnt) = server.read().await;
+        assert_eq!((reading.counters.total, reading.via), (Some(798), vec![Via::Https]), "{version:?}");
+        assert!(learnt.fingerprint.is_some() && learnt.tls_problem.is_none(), "{version:?}: {learnt:?}");
+    }
+}
+
+#[tokio::test]
+async fn tls_that_is_too_old_is_named() {
+    let cases = [
+        ("-tls1", "DEFAULT:@SECLEVEL=0", "TLS 1.1 or older"),
+        ("-tls1_2", "AES128-GCM-SHA256", "RSA key exchange"),
+        ("-tls1_2", "ECDHE-RSA-AES128-SHA256", "CBC"),
+    ];
+    for (version, ciphers, reason) in cases {
+        let Some(server) = OpensslServer::start("rsa:2048", &[version, "-cipher", ciphers]) else { return };
+        let (reading, learnt) = server.read().await;
+        let problem = learnt.tls_problem.unwrap_or_default();
+        assert!(problem.contains(reason) && problem.contains("enable TLS 1.2"), "{ciphers}: {problem}");
+        assert!(problem.contains(&format!("port {}", server.port)) && reading.counters.is_empty());
+    }
+}
+
+/// Answers every request over TLS with `response`, and closes the socket without close_notify.
+async fn closing_abruptly(response: &'static str) -> HttpSession {
+    let made = rcgen::generate_simple_self_signed(["printer".to_owned()]).unwrap();
+    let key = rustls_pki_types::PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+    let config =
+        rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![made.cert.der().clone()], key)
+            .unwrap();
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+    let listener = TcpListener::bind((HOST, 0)).await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let Ok(mut stream) = acceptor.accept(stream).await else { continue };
+            drop(stream.read(&mut [0; 4096]).await);
+            drop(stream.write_all(response.as_bytes()).await);
+            drop(stream.flush().await);
+        }
+    });
+    HttpSession::new(HttpAccess { ip: HOST, ports: vec![port], login: None, pin: None }, port).unwrap()
+}
+
+#[tokio::test]
+async fn a_body_may_end_without_close_notify_but_not_before_its_length() {
+    let mut session = closing_abruptly("HTTP/1.0 200 OK\r\n\r\n1234").await;
+    assert_eq!(session.get("/", None).await.unwrap().text, "1234");
+    for cut in [
+        "HTTP/1.0 200 OK\r\nContent-Length: 9\r\n\r\n1234",
+        "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n12\r\n",
+    ] {
+        let mut session = closing_abruptly(cut).await;
+        assert_eq!(session.get("/", None).await.unwrap_err(), WebError::Garbled);
+        assert_eq!(session.tls_problem(), None);
+    }
+}

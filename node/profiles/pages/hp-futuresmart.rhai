@@ -1,0 +1,98 @@
+//! name: hp-futuresmart
+//! version: 1
+//! pages: hp
+//! about: The usage and supplies pages of HP's Enterprise and Managed models, whose values have element ids.
+//! about: Impressions are added up from the tables by paper size, because the table of equivalents counts a large sheet twice.
+//! about: Faxes have no such table on some models; they are then taken from the equivalents.
+
+const USAGE = "/hp/device/InternalPages/Index?id=UsagePage";
+const SUPPLIES = "/hp/device/InternalPages/Index?id=SuppliesStatus";
+
+// One column of the tables by size, whose ids end in FUNCTION.SIZE.COLUMN: its sum by function, and that of large sizes.
+fn column(doc, name) {
+    let sums = #{ functions: #{}, large: () };
+    for cell in doc.select(`[id^='UsagePage.ImpressionsByMediaSizeTable.'][id$='.${name}']`) {
+        let parts = cell.attributes.id.split(".");
+        let value = count(cell.text);
+        if value == () || parts.len() < 5 || parts[2] == "Total" || parts[3] == "Total" { continue; }
+        let key = parts[2];
+        sums.functions[key] = (sums.functions[key] ?? 0) + value;
+        let size = parts[3].to_lower();
+        if ["a3", "ra3", "sra3", "11x17", "12x18", "ledger", "tabloid"].contains(size) {
+            sums.large = (sums.large ?? 0) + value;
+        }
+    }
+    sums
+}
+
+// The whole part of `1,234.5` or `1.234,5`.
+fn whole(text) {
+    if text == () { return (); }
+    count(text) ?? count(text.sub_string(0, text.len() - 2))
+}
+
+// All impressions of a column; `faxes` are added where the tables by size leave them out.
+fn impressions(sums, faxes) {
+    let functions = sums.functions;
+    if functions.is_empty() { return (); }
+    let sum = if "Fax" in functions || functions.len() > 2 { 0 } else { faxes ?? 0 };
+    for value in functions.values() { sum += value; }
+    sum
+}
+
+fn set_meter(name, value, source) { if value != () { meter(name, value, source); } }
+fn set_fact(name, value, source) { try { fact(name, value ?? "", source); } catch {} }
+
+let usage = http_get(USAGE);
+if usage.status != 200 || !usage.body.contains("UsagePage.") { return; }
+let doc = html(usage.body);
+
+let cells = #{};
+let wanted = "[id^='UsagePage.DeviceInformation.'], [id^='UsagePage.EquivalentImpressionsTable.Fax.'], "
+    + "[id='UsagePage.ScanCountsDestinationTable.GrandTotal.Value']";
+for cell in doc.select(wanted) {
+    let parts = cell.attributes.id.split(".");
+    cells[parts[-1]] = cell.text;
+}
+set_fact("model", cells.ProductName, USAGE);
+set_fact("serial", cells.DeviceSerialNumber, USAGE);
+set_meter("scans", whole(cells.Value), USAGE);
+
+let all = column(doc, "Total");
+let black = column(doc, "Monochrome");
+let color = column(doc, "Color");
+let total = impressions(all, whole(cells.Total));
+set_meter("total", total, USAGE);
+set_meter("mono", impressions(black, whole(cells.Monochrome)), USAGE);
+set_meter("color", impressions(color, whole(cells.Color)), USAGE);
+set_meter("large", all.large, USAGE);
+set_meter("large_mono", black.large, USAGE);
+set_meter("large_color", color.large, USAGE);
+// The ids follow the language of the page.
+for word in ["Print", "Imprimir", "打印"] { set_meter("prints", all.functions[word], USAGE); }
+for word in ["Copy", "Copiar", "复印"] { set_meter("copies", all.functions[word], USAGE); }
+set_meter("faxes", all.functions.Fax ?? whole(cells.Total), USAGE);
+
+let status = http_get(SUPPLIES);
+if status.status != 200 { return; }
+let kinds = [["Drum", "drum"], ["Cartridge", "toner"], ["Fuser", "fuser"], ["Transfer", "transfer"], ["Maintenance", "maintenance-kit"]];
+let cartridges = [];
+for cell in html(status.body).select("[id$='-Header_Level']") {
+    let name = cell.attributes.id.split("-")[0];
+    if name.ends_with("1") { name.pop(); }
+    let kind = ();
+    for pair in kinds { if kind == () && name.contains(pair[0]) { kind = pair[1]; } }
+    let colorant = ();
+    for word in ["Black", "Cyan", "Magenta", "Yellow"] { if name.starts_with(word) { colorant = word.to_lower(); } }
+    if kind == "toner" { cartridges.push(colorant); }
+    if kind == "toner" && (cells.ProductName ?? "").contains("PageWide") { kind = "ink"; }
+    // `<10%` and `--%` are no levels.
+    let percent = count(cell.text.split("%")[0]);
+    if percent != () && percent > 100 { percent = (); }
+    supply(#{ name: name, kind: kind ?? "other", color: colorant, percent: percent, source: SUPPLIES });
+}
+// The supplies page lists every cartridge: a printer with a black one alone prints no colour.
+if cartridges == ["black"] && black.functions.is_empty() && color.functions.is_empty() {
+    set_meter("mono", total, USAGE);
+    set_meter("large_mono", all.large, USAGE);
+}
