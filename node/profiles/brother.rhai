@@ -1,10 +1,10 @@
 //! name: brother
-//! version: 4
+//! version: 5
 //! match: family brother
-//! about: The maintenance blocks: octet strings of records of seven octets each, that are a code, two fixed
-//! about: octets and a big-endian number. The counter block is what the device's own page prints;
-//! about: prtMarkerLifeCount of some models counts more. What was printed for whom stands in a table, and so do scans:
-//! about: of single pages through the feeder, on the glass, of both sides through the feeder.
+//! about: The counter and maintenance blocks are octet strings of records: a code, a flag, a length, and a big-endian
+//! about: number of that length. The counter block is what the device's own page prints;
+//! about: prtMarkerLifeCount of some models counts more. One table counts pages by function, and another one scans:
+//! about: one-sided through the feeder, on the glass, two-sided through the feeder.
 //! printers: E.2435.2.3.9.1 | E.2435.2.3.9.2
 //! device-id: E.2435.2.3.9.1.1.7.0
 //! serial: E.2435.2.3.9.4.2.1.5.5.1.0
@@ -20,43 +20,97 @@
 const COUNTERS = "1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.10.0";
 const SUPPLIES = "1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.8.0";
 
-/// The number of each code.
+/// The numbers of a block, under the key `LENGTH:CODE`: a code means different things at different lengths.
 fn records(block) {
     let found = #{};
     if block == () { return found; }
     let at = 0;
-    while at + 7 <= block.len() {
-        // The third octet says how long the number is.
-        if block[at + 2] == 4 {
+    while at + 3 < block.len() && block[at] != 0xff {
+        let size = block[at + 2];
+        if at + 3 + size > block.len() { break; }
+        if size <= 4 {
             let value = 0;
-            for octet in 3..7 { value = value * 256 + block[at + octet]; }
-            found[block[at].to_string()] = value;
+            for octet in 0..size { value = value * 256 + block[at + 3 + octet]; }
+            found[`${size}:${block[at]}`] = value;
         }
-        at += 7;
+        at += 3 + size;
     }
     found
 }
 
-// Both in one question.
+/// The remaining life of a part in percent, or `()`.
+fn percent_of(levels, part) {
+    for code in part.hundredths ?? [] {
+        let value = levels[`4:${code}`];
+        if value != () && value < 10100 { return value / 100; }
+        // Old inkjets give the steps that are left, and the steps of a full cartridge.
+        let steps = levels[`2:${code}`];
+        if steps == () || code < 0xa1 { continue; }
+        let left = steps / 256;
+        let full = steps % 256;
+        if full > 0 && left <= full { return (left * 100 + full / 2) / full; }
+    }
+    if part.whole == () { return (); }
+    let value = levels[`4:${part.whole}`];
+    if value != () && value <= 100 { value } else { () }
+}
+
+/// `low` or `empty` if the device asks for the part, else `()`.
+fn warning_of(levels, part) {
+    for code in part.status ?? [] {
+        // Old lasers give one octet, and use it for the code of the drum's life too.
+        let value = levels[`1:${code}`];
+        if value == () && code != 0x41 { value = levels[`4:${code}`]; }
+        if value == 2 { return "low"; }
+        if value == 3 { return "empty"; }
+    }
+    ()
+}
+
+/// The row of the standard table that is this part, or `()`.
+fn row_of(rows, part) {
+    let found = ();
+    for row in rows {
+        let is_kind = if part.word == () { row.kind == part.kind } else { row.name.to_lower().contains(part.word) };
+        if part.kind == "ink" && row.kind == "toner" { is_kind = true; }
+        if part.kind == "transfer" && row.kind == "transfer" { is_kind = true; }
+        // The only toner or drum of a mono printer may have no colour.
+        if !is_kind || (row.color ?? "black") != (part.color ?? "black") { continue; }
+        if part.kind == "drum" && part.color != () && row.color == () { continue; }
+        // Of the rows for two sizes of cartridge, the fitted one.
+        if found == () || row.state == "some" { found = row; }
+    }
+    found
+}
+
+// Both in one request.
 get([COUNTERS, SUPPLIES]);
 
 let counters = records(octets(COUNTERS));
-for meter_of in [["total", 0x00], ["mono", 0x01], ["color", 0x02], ["duplex", 0x06]] {
-    let value = counters[meter_of[1].to_string()];
+for meter_of in [["total", "4:0"], ["mono", "4:1"], ["color", "4:2"], ["duplex", "4:6"]] {
+    let value = counters[meter_of[1]];
     if value != () { meter(meter_of[0], value, COUNTERS); }
 }
 
-// Printers that do nothing else leave the table of functions empty: that is no life without a print.
-let told = reading.counters;
-let others = (told.copies ?? 0) + (told.faxes ?? 0);
-if told.prints == 0 && others == 0 && (counters["0"] ?? told.total ?? 0) > 0 {
+// Some inkjets have no total in the block. Its two parts count impressions, which is better than sheets.
+let known = reading.counters;
+let total = counters["4:0"];
+if total == () && counters["4:1"] != () && counters["4:2"] != () && (known.total == () || known.unit == "sheets") {
+    total = counters["4:1"] + counters["4:2"];
+    meter("total", total, COUNTERS);
+}
+
+// Single-function printers leave the table of functions at 0, however much they print.
+let others = (known.copies ?? 0) + (known.faxes ?? 0);
+if known.prints == 0 && others == 0 && (total ?? known.total ?? 0) > 0 {
     for name in ["prints", "copies", "faxes"] { forget("counters." + name); }
 }
 
-// Some lasers have a row for each size of cartridge: of the one that is not fitted they say that it is empty.
-for row in reading.supplies {
+// Some lasers have a row for each size of cartridge, and call the one that is not fitted empty.
+let rows = reading.supplies;
+for row in rows {
     if row.state != "empty" || row.percent != () { continue; }
-    for twin in reading.supplies {
+    for twin in rows {
         if twin.name == row.name && twin.state == "some" {
             supply(#{ index: row.index, state: "unknown", source: reading.sources[`supplies.${row.index}.level`] });
             break;
@@ -64,37 +118,71 @@ for row in reading.supplies {
     }
 }
 
-// Where the standard's table of supplies is empty: hundredths of a percent.
-if reading.supplies.is_empty() {
-    let model = reading.model ?? "";
-    // Models of these letters are inkjets: their records of a toner's code are ink, and nothing else applies.
-    let inkjet = model.contains("-J") || model.contains("-T");
-    let parts = [
-        [[0x6f, 0xa1], "Black Toner", "toner", "black"],
-        [[0x70, 0xa2], "Cyan Toner", "toner", "cyan"],
-        [[0x71, 0xa3], "Magenta Toner", "toner", "magenta"],
-        [[0x72, 0xa4], "Yellow Toner", "toner", "yellow"],
-        [[0x41], "Drum", "drum", ()],
-        [[0x80], "Black Drum", "drum", "black"],
-        [[0x79], "Cyan Drum", "drum", "cyan"],
-        [[0x7a], "Magenta Drum", "drum", "magenta"],
-        [[0x7b], "Yellow Drum", "drum", "yellow"],
-        [[0x69], "Belt Unit", "transfer", ()],
-        [[0x6a], "Fuser", "fuser", ()],
-        [[0x6b], "Laser Unit", "other", ()],
-        [[0x6c], "PF Kit MP", "other", ()],
-        [[0x6d], "PF Kit 1", "other", ()],
+let levels = records(octets(SUPPLIES));
+if levels.is_empty() { return; }
+
+// Ink has the codes of toner. The standard table tells the two apart, else the model or the old form of the records.
+let model = reading.model ?? "";
+let inkjet = model.contains("-J") || model.contains("-T") || levels["2:161"] != ();
+for row in rows { if row.kind == "ink" { inkjet = true; } }
+let kind = if inkjet { "ink" } else { "toner" };
+let noun = if inkjet { "Ink" } else { "Toner" };
+
+// A laser that lists black toner and no other prints only in black. Some inkjets list only their black ink.
+let black = false;
+let colored = known.color != () || counters["4:2"] != ();
+for key in ["4:49", "1:49", "4:111", "4:129"] { black = black || levels[key] != (); }
+for code in [0x32, 0x33, 0x34, 0x70, 0x71, 0x72, 0x82, 0x83, 0x84, 0xa2, 0xa3, 0xa4] {
+    colored = colored || levels[`4:${code}`] != () || levels[`1:${code}`] != ();
+}
+for row in rows { colored = colored || (row.color ?? "black") != "black"; }
+if black && !colored && !inkjet && total != () && known.mono == () && counters["4:1"] == () {
+    meter("mono", total, COUNTERS);
+}
+
+// The codes of each part: its life in hundredths of a percent, in whole percent, and its status.
+let parts = [
+    #{ name: "Black " + noun, kind: kind, color: "black", hundredths: [0x6f, 0xa1], whole: 0x81, status: [0x31] },
+    #{ name: "Cyan " + noun, kind: kind, color: "cyan", hundredths: [0x70, 0xa2], whole: 0x82, status: [0x32] },
+    #{ name: "Magenta " + noun, kind: kind, color: "magenta", hundredths: [0x71, 0xa3], whole: 0x83, status: [0x33] },
+    #{ name: "Yellow " + noun, kind: kind, color: "yellow", hundredths: [0x72, 0xa4], whole: 0x84, status: [0x34] },
+];
+if inkjet {
+    parts.push(#{ name: "Ink Capture Box", kind: "waste-toner", whole: 0x85 });
+} else {
+    parts += [
+        #{ name: "Drum", kind: "drum", hundredths: [0x41], status: [0x41, 0x63] },
+        #{ name: "Black Drum", kind: "drum", color: "black", hundredths: [0x80], status: [0x7f] },
+        #{ name: "Cyan Drum", kind: "drum", color: "cyan", hundredths: [0x79], status: [0x76] },
+        #{ name: "Magenta Drum", kind: "drum", color: "magenta", hundredths: [0x7a], status: [0x77] },
+        #{ name: "Yellow Drum", kind: "drum", color: "yellow", hundredths: [0x7b], status: [0x78] },
+        #{ name: "Belt Unit", kind: "transfer", word: "belt", hundredths: [0x69] },
+        #{ name: "Fuser", kind: "fuser", hundredths: [0x6a] },
+        #{ name: "Laser Unit", kind: "other", word: "laser", hundredths: [0x6b] },
+        #{ name: "PF Kit MP", kind: "other", word: "kit mp", hundredths: [0x6c] },
+        #{ name: "PF Kit 1", kind: "other", word: "kit 1", hundredths: [0x6d] },
     ];
-    let levels = records(octets(SUPPLIES));
-    for part in parts {
-        let value = ();
-        for code in part[0] { value = value ?? levels[code.to_string()]; }
-        let name = part[1];
-        let kind = part[2];
-        if inkjet && kind != "toner" { continue; }
-        if inkjet { name.replace("Toner", "Ink"); kind = "ink"; }
-        if value != () && value < 10100 {
-            supply(#{ name: name, kind: kind, color: part[3], percent: value / 100, source: SUPPLIES });
-        }
+}
+
+for part in parts {
+    let percent = percent_of(levels, part);
+    let warning = warning_of(levels, part);
+    if percent == () && warning == () { continue; }
+    let row = row_of(rows, part);
+    let change = #{ source: SUPPLIES };
+    if row == () {
+        if percent == () { continue; }
+        change += #{ name: part.name, kind: part.kind, color: part.color, percent: percent };
+    } else if percent != () && row.percent == () {
+        change += #{ index: row.index, percent: percent };
+    } else if percent != () && part.kind == kind && percent != row.percent {
+        // Some models give 100 % in the standard table until the cartridge is empty.
+        change += #{ index: row.index, level: percent, max: 100, unit: "percent" };
+    } else {
+        // The standard table counts the pages of other parts, which is finer.
+        if warning == () || row.state == "empty" || row.state == warning { continue; }
+        change.index = row.index;
     }
+    if warning != () && change.percent != 0 && change.level != 0 { change.state = warning; }
+    supply(change);
 }

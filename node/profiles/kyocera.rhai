@@ -1,5 +1,5 @@
 //! name: kyocera
-//! version: 4
+//! version: 5
 //! match: family kyocera
 //! about: Toners are named by part number (TK-8527C), whose last letter is the colour. Asks the device nothing.
 //! about: Colour is one column, or two for pages of one colour and of all.
@@ -16,6 +16,18 @@
 //! faxes: E.1347.42.3.1.1.1.1.4
 //! scans: E.1347.46.10.1.1.5.3 | E.1347.42.3.1.3.1.1.2 + E.1347.42.3.1.3.1.1.4? + E.1347.42.3.1.4.1.1.1?
 //! duplex: E.1347.42.2.5.1.1.2.1
+//! about: Pages by paper size: the rows differ by model and have names. Large pages are A3 and Ledger. Columns 6 to 9 are
+//! about: all pages, black, full colour and single colour. Models without them count by colour, function and size.
+//! table: names E.1347.42.2.1.1.1.2.1 values E.1347.42.2.1.1.1.6.1 if E.1347.42.2.1.1.1.2.1.1
+//! sum large: name A3, Ledger
+//! table: names E.1347.42.2.1.1.1.2.1 values E.1347.42.2.1.1.1.7.1 if E.1347.42.2.1.1.1.2.1.1
+//! sum large_mono: name A3, Ledger
+//! table: names E.1347.42.2.1.1.1.2.1 values E.1347.42.2.1.1.1.8.1 plus E.1347.42.2.1.1.1.9.1 if E.1347.42.2.1.1.1.2.1.1
+//! sum large_color: name A3, Ledger
+//! table: names E.1347.42.2.1.1.1.2.1 values E.1347.42.3.1.6.1.2 if E.1347.42.2.1.1.1.2.1.1 unless E.1347.42.2.1.1.1.7.1.1
+//! sum large_mono: name A3, Ledger
+//! table: names E.1347.42.2.1.1.1.2.1 values E.1347.42.3.1.6.1.3 if E.1347.42.2.1.1.1.2.1.1 unless E.1347.42.2.1.1.1.7.1.1
+//! sum large_color: name A3, Ledger
 
 for row in reading.supplies {
     let name = row.name;

@@ -1,5 +1,5 @@
 //! name: oki
-//! version: 2
+//! version: 3
 //! match: family oki
 //! about: C, MC, B, ES. Every own model has the same sysObjectID.
 //! printers: E.2001.1.1.1.1
@@ -9,3 +9,5 @@
 //! total: E.2001.1.1.1.1.100.1.1.1.3.1
 //! mono: E.2001.1.1.1.1.11.1.10.130.0
 //! color: E.2001.1.1.1.1.11.1.10.140.0
+//! large_mono: E.2001.1.1.1.1.11.1.10.170.1.4.1
+//! large_color: E.2001.1.1.1.1.11.1.10.170.1.2.1

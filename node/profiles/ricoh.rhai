@@ -1,5 +1,5 @@
 //! name: ricoh
-//! version: 2
+//! version: 3
 //! match: family ricoh
 //! about: Ricoh and its brands (Gestetner, Lanier, NRG, Savin, Infotec, Rex-Rotary), which share one sysObjectID.
 //! printers: E.367.1.1
@@ -12,14 +12,24 @@
 //! types copies: 200
 //! types faxes: 300
 //! types prints: 400
-//! rows total: Counter: Machine Total | Counter:Machine Total
+//! rows total: Counter: Machine Total
 //! rows mono: Total Prints: Black & White | Counter:Total:Black & White
 //! rows color: Total Prints: Color | Counter:Total:Color
-//! rows prints: Counter:Print:Total | Counter: Print: Total
-//! rows copies: Counter:Copy:Total | Counter: Copy: Total
-//! rows faxes: Counter:FAX:Total | Counter: FAX: Total
+//! rows prints: Counter:Print:Total
+//! rows copies: Counter:Copy:Total
+//! rows faxes: Counter:FAX:Total
 //! rows scans: Counter:Transmission:Total
 //! rows duplex: No. of Printed Sides in Duplex
+//! types mono: 609 401 + 201? + 301?
+//! rows mono: "Counter:Print:Black & White" + "Counter:Copy:Black & White"? + "Counter:FAX:Black & White"?
+//! types color: 608 403 + 402? + 203? + 202?
+//! rows color: "Counter:Print:Full Color" + "Counter:Print:Single/Two-col."? + "Counter:Copy:Full Color"? + "Counter:Copy:Single/Two-color"?
+//! types scans: 870
+//! types duplex: 701 841
+//! types large: 840 700
+//! rows large: Large Paper Prints: >= A3, DLT
+//! types large_mono: 672
+//! types large_color: 671
 
 // Some models say -3 of every toner that is not empty. Their own table has percentages, in steps of ten; there -3 is some, and
 // -100 the last step before empty. Its names are English whatever the panel speaks; an only toner has no colour in its name.

@@ -3,6 +3,7 @@
 //! match: family samsung
 //! about: Samsung, and what HP sells of it.
 //! printers: E.236.11.5
+//! quirk: life-count-is-sum
 //! model: E.236.11.5.1.1.1.1.0
 //! serial: E.236.11.5.1.1.1.4.0
 //! firmware: E.236.11.5.1.1.1.2.0

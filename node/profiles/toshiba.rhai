@@ -1,5 +1,5 @@
 //! name: toshiba
-//! version: 1
+//! version: 2
 //! match: family toshiba
 //! about: e-STUDIO copiers and TEC label printers.
 //! printers: E.1129.2.3 | E.1129.1.2.1
@@ -14,3 +14,5 @@
 //! faxes: E.1129.2.3.50.1.3.21.6.1.7.1.4
 //! scans: E.1129.2.3.50.1.3.21.6.1.9.1.4
 //! large: E.1129.2.3.50.1.3.21.6.1.207.1.4
+//! large_mono: E.1129.2.3.50.1.3.21.6.1.207.1.3
+//! large_color: E.1129.2.3.50.1.3.21.6.1.207.1.1 + E.1129.2.3.50.1.3.21.6.1.207.1.2?

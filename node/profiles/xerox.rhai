@@ -1,8 +1,9 @@
 //! name: xerox
-//! version: 1
+//! version: 2
 //! match: family xerox
 //! about: Xerox, Fuji Xerox, Fujifilm.
 //! printers: E.253.8.62.1 | E.297.1.11.93
+//! quirk: life-count-is-sum
 //! device-id: E.253.8.51.1.2.1.20.1
 //! model: E.236.11.5.1.1.1.1.0
 //! serial: E.236.11.5.1.1.1.4.0
@@ -10,8 +11,29 @@
 //! total: E.253.8.53.13.2.1.6.1.20.1
 //! mono: E.253.8.53.13.2.1.6.1.20.34
 //! color: E.253.8.53.13.2.1.6.1.20.33
-//! copies: E.253.8.53.13.2.1.6.11.20.25 + E.253.8.53.13.2.1.6.11.20.3 | E.253.8.53.13.2.1.6.103.20.25? + E.253.8.53.13.2.1.6.103.20.3
-//! scans: E.253.8.53.13.2.1.6.10.20.11 + E.253.8.53.13.2.1.6.10.20.12
-//! prints: E.253.8.53.13.2.1.6.1.20.7 + E.253.8.53.13.2.1.6.1.20.29?
-//! faxes: E.253.8.53.13.2.1.6.1.20.71
-//! large: E.253.8.53.13.2.1.6.1.20.44 + E.253.8.53.13.2.1.6.1.20.43?
+//! about: The index of a counter is GROUP.20.NUMBER. Groups differ by model, so counters are found by name, else by number.
+//! about: Group 101 holds billing meters with numbers of their own.
+//! table: names E.253.8.53.13.2.1.8 values E.253.8.53.13.2.1.6
+//! rows total: Total Impressions
+//! rows mono: Black Impressions
+//! sum mono: index 20.34
+//! rows color: Color Impressions
+//! sum color: index 20.33
+//! rows prints: "Black Printed Impressions" + "Color Printed Impressions"?
+//! sum prints: index 20.7, 20.29 and index not 101.20.7
+//! rows copies: "Color Copied Impressions"? + "Black Copied Impressions"
+//! sum copies: index 20.3, 20.25 and index not 101.20.3
+//! rows faxes: Fax Impressions | Faxed Impressions
+//! rows faxes: "Embedded Fax Impressions"? + "Server Fax Impressions"? + "Internet Fax Impressions"?
+//! sum faxes: index 20.71 | index 20.14
+//! rows scans: "Network Scanning Images Sent"? + "E-mail Images Sent"?
+//! sum scans: index 20.11, 20.12
+//! rows duplex: 2 Sided Sheets
+//! sum duplex: index 20.39
+//! sum duplex: name Black Printed 2 Sided Sheets, Color Printed 2 Sided Sheets, Black Copied 2 Sided Sheets, Color Copied 2 Sided Sheets, Embedded Fax 2 Sided Sheets
+//! rows large: "Black Large Impressions" + "Color Large Impressions"? | Large Impressions
+//! sum large: index 20.43, 20.44 | index 20.47
+//! rows large_mono: Black Large Impressions
+//! sum large_mono: index 20.44
+//! rows large_color: Color Large Impressions
+//! sum large_color: index 20.43

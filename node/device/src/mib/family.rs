@@ -7,19 +7,32 @@
 //! with the standard objects, and they need no packets of their own. The script runs only where a rule is
 //! needed.
 
+mod table;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_proto::oid::Oid;
 use quire_proto::reading::Counters;
-use quire_snmp::ValueRef;
 
-use super::text;
+pub(crate) use self::table::MAX_TABLE_ROWS;
+use self::table::{AnsweredTable, CounterTable, RowCondition, parse_names};
 use super::vendor::{Sourced, VendorOid};
-use crate::read::answers::{SnmpAnswers, number, octets, total};
+use crate::read::answers::{SnmpAnswers, total};
 
 /// The counters of docs/api.md, by the name that profile headers, scripts and JSON use for them.
-pub(crate) const COUNTERS: [&str; 9] =
-    ["total", "mono", "color", "prints", "copies", "faxes", "scans", "duplex", "large"];
+pub(crate) const COUNTERS: [&str; 11] = [
+    "total",
+    "mono",
+    "color",
+    "prints",
+    "copies",
+    "faxes",
+    "scans",
+    "duplex",
+    "large",
+    "large_mono",
+    "large_color",
+];
 
 /// Maximum number of alternatives in one list. The longest built-in list has 6.
 const MAX_ALTERNATIVES: usize = 32;
@@ -31,10 +44,12 @@ type Sum<T> = Vec<(T, bool)>;
 #[derive(Clone, Debug)]
 enum CounterSource {
     Objects(Sum<Oid>),
-    /// The row of this name, in the table at this place.
-    Named(usize, String),
+    /// The rows of these names, in the table at this place.
+    Named(usize, Sum<String>),
     /// The rows of these types.
     Typed(usize, Sum<i64>),
+    /// All rows that meet these conditions.
+    Matching(usize, Vec<RowCondition>),
 }
 
 /// The vendor objects of one device family.
@@ -55,22 +70,14 @@ pub(crate) struct FamilyObjects {
     pub(crate) total_unit: Option<String>,
     /// prtMarkerLifeCount of 0 is no count.
     pub(crate) zero_is_no_total: bool,
+    /// prtMarkerLifeCount in impressions is the family's mono plus colour.
+    pub(crate) life_count_is_sum: bool,
     /// The SN of an IEEE 1284 id is the hexadecimal of the serial number.
     pub(crate) hex_serial: bool,
     /// sysObjectID below this ends in the ASCII of the model...
     pub(crate) object_id_name: Option<VendorOid>,
     /// ...unless it begins so: then it is the network card's.
     pub(crate) object_id_cards: Vec<String>,
-}
-
-/// Counters in a table whose rows say what they count.
-#[derive(Clone, Debug, Default)]
-struct CounterTable {
-    values: Oid,
-    names: Option<Oid>,
-    types: Option<Oid>,
-    /// Where rows count in several units, those count that have this number in this column.
-    units: Option<(Oid, i64)>,
 }
 
 /// `1.3.6.1.4.1.9` or `E.9`.
@@ -98,7 +105,7 @@ fn sum<T>(text: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Sum<T
     text.split('+').map(|part| term(part.trim())).collect()
 }
 
-fn kind(word: &str) -> Result<i64, String> {
+fn parse_number(word: &str) -> Result<i64, String> {
     word.parse().map_err(|_| format!("`{word}` is no number"))
 }
 
@@ -138,15 +145,26 @@ impl FamilyObjects {
         match key.split_once(' ').map_or((key, ""), |(key, of)| (key, of.trim())) {
             ("rows", of) => {
                 let table = self.last_table()?;
-                let ways = alternatives(value, |name| Ok(CounterSource::Named(table, name.to_owned())))?;
+                let ways = alternatives(value, |text| Ok(CounterSource::Named(table, parse_names(text)?)))?;
                 self.counters.entry(counter(of)?).or_default().extend(ways);
             }
             ("types", of) => {
                 let table = self.last_table()?;
                 // Alternatives are divided by spaces; those around a `+` divide nothing.
                 let value = value.replace(" + ", "+").split_whitespace().collect::<Vec<_>>().join("|");
-                let ways = alternatives(&value, |text| Ok(CounterSource::Typed(table, sum(text, kind)?)))?;
+                let ways =
+                    alternatives(&value, |text| Ok(CounterSource::Typed(table, sum(text, parse_number)?)))?;
                 self.counters.entry(counter(of)?).or_default().extend(ways);
+            }
+            ("sum", of) => {
+                let table = self.last_table()?;
+                let conditions = alternatives(value, |text| self.tables[table].parse_conditions(text))?;
+                let ways = conditions.into_iter().map(|all| CounterSource::Matching(table, all));
+                self.counters.entry(counter(of)?).or_default().extend(ways);
+            }
+            ("column", name) => {
+                let table = self.last_table()?;
+                self.tables[table].add_key(name, value)?;
             }
             ("table", "") => self.tables.push(CounterTable::parse(value)?),
             ("total-unit", "") => self.total_unit = Some(value.to_owned()),
@@ -165,7 +183,11 @@ impl FamilyObjects {
         match value {
             "zero-is-no-total" => self.zero_is_no_total = true,
             "hex-serial" => self.hex_serial = true,
-            _ => return Err(format!("`{value}` is no quirk: there are zero-is-no-total and hex-serial")),
+            "life-count-is-sum" => self.life_count_is_sum = true,
+            _ => {
+                let known = "zero-is-no-total, hex-serial and life-count-is-sum";
+                return Err(format!("`{value}` is no quirk: there are {known}"));
+            }
         }
         Ok(())
     }
@@ -190,28 +212,28 @@ impl FamilyObjects {
         let ways = COUNTERS.iter().filter_map(|name| self.counters.get(name)).flatten();
         let sums = ways.filter_map(|way| match way {
             CounterSource::Objects(sum) => Some(sum),
-            CounterSource::Named(..) | CounterSource::Typed(..) => None,
+            CounterSource::Named(..) | CounterSource::Typed(..) | CounterSource::Matching(..) => None,
         });
-        let mut seen = BTreeSet::new();
-        texts.chain(sums.flatten().map(|(oid, _)| oid)).filter(|oid| seen.insert(*oid)).cloned().collect()
+        let guards = self.tables.iter().flat_map(CounterTable::guards);
+        distinct(texts.chain(sums.flatten().map(|(oid, _)| oid)).chain(guards))
     }
 
-    /// The columns that must be walked because their rows differ by model.
-    pub(crate) fn columns(&self) -> Vec<Oid> {
-        let columns = self.tables.iter().flat_map(|table| {
-            let units = table.units.as_ref().map(|(column, _)| column);
-            [table.names.as_ref(), Some(&table.values), table.types.as_ref(), units]
-        });
-        columns.flatten().cloned().collect()
+    /// The columns that must be walked because their rows differ by model, once `instances` were requested.
+    pub(crate) fn wanted_columns(&self, answers: &SnmpAnswers) -> Vec<Oid> {
+        distinct(self.tables.iter().filter(|table| table.is_wanted(answers)).flat_map(CounterTable::columns))
     }
 
     /// The counters that the objects give, with their sources by field name.
     pub(crate) fn read(&self, answers: &SnmpAnswers) -> (Counters, BTreeMap<String, String>) {
+        let tables: Vec<_> = self.tables.iter().map(|table| AnsweredTable::new(table, answers)).collect();
+        let found =
+            self.counters.iter().filter_map(|(field, ways)| Some((*field, find(ways, &tables, answers)?)));
+        let mut found: BTreeMap<&str, Sourced<u64>> = found.collect();
+        reconcile_large(&mut found);
         let mut counters = Counters::default();
         let mut sources = BTreeMap::new();
-        for field in COUNTERS {
-            let found = self.find(field, answers);
-            if let (Some((value, source)), Some(slot)) = (found, counter_mut(&mut counters, field)) {
+        for (field, (value, source)) in found {
+            if let Some(slot) = counter_mut(&mut counters, field) {
                 *slot = Some(value);
                 sources.insert(format!("counters.{field}"), source);
             }
@@ -221,27 +243,54 @@ impl FamilyObjects {
         }
         (counters, sources)
     }
+}
 
-    /// The first way that leads to a counter. Objects behind a table count where the device lacks that table: one that is
-    /// there and has no such row says that there is nothing to count.
-    fn find(&self, field: &str, answers: &SnmpAnswers) -> Option<Sourced<u64>> {
-        let mut told = false;
-        self.counters.get(field)?.iter().find_map(|way| match way {
-            CounterSource::Objects(_) if told => None,
+fn distinct<'a>(oids: impl Iterator<Item = &'a Oid>) -> Vec<Oid> {
+    let mut seen = BTreeSet::new();
+    oids.filter(|oid| seen.insert(*oid)).cloned().collect()
+}
+
+/// The first alternative that gives a counter. Objects listed after a table count only if the device lacks that
+/// table: if it is there without such a row, there is nothing to count.
+fn find(ways: &[CounterSource], tables: &[AnsweredTable<'_>], answers: &SnmpAnswers) -> Option<Sourced<u64>> {
+    let mut has_table = false;
+    ways.iter().find_map(|way| {
+        let mut present = |at: &usize| {
+            let table = tables.get(*at).filter(|table| table.is_present());
+            has_table |= table.is_some();
+            table
+        };
+        match way {
+            CounterSource::Named(at, sum) => {
+                let table = present(at)?;
+                sum_of_parts(answers, sum.iter().map(|(name, may)| (table.named(name), *may)))
+            }
+            CounterSource::Typed(at, sum) => {
+                let table = present(at)?;
+                sum_of_parts(answers, sum.iter().map(|(kind, may)| (table.typed(*kind), *may)))
+            }
+            CounterSource::Matching(at, conditions) => {
+                let cells = present(at)?.matching(conditions);
+                sum_of_parts(answers, cells.into_iter().map(|cell| (Some(cell), false)))
+            }
+            CounterSource::Objects(_) if has_table => None,
             CounterSource::Objects(sum) => {
                 sum_of_parts(answers, sum.iter().map(|(oid, may)| (Some(oid.clone()), *may)))
             }
-            CounterSource::Named(table, name) => {
-                let table = self.tables.get(*table)?;
-                told |= table.is_present(answers);
-                sum_of_parts(answers, [(table.named(name, answers), false)])
-            }
-            CounterSource::Typed(table, sum) => {
-                let table = self.tables.get(*table)?;
-                told |= table.is_present(answers);
-                sum_of_parts(answers, sum.iter().map(|(kind, may)| (table.typed(*kind, answers), *may)))
-            }
-        })
+        }
+    })
+}
+
+/// Adds up `large` from its two parts where it has no source of its own. Removes the parts if both are 0 beside
+/// large pages: some models have these objects and never count in them.
+fn reconcile_large(found: &mut BTreeMap<&str, Sourced<u64>>) {
+    let (Some(mono), Some(color)) = (found.get("large_mono"), found.get("large_color")) else { return };
+    let Some(both) = mono.0.checked_add(color.0) else { return };
+    let source = format!("{}+{}", mono.1, color.1);
+    let (large, _) = found.entry("large").or_insert((both, source));
+    if both == 0 && *large > 0 {
+        found.remove("large_mono");
+        found.remove("large_color");
     }
 }
 
@@ -257,6 +306,8 @@ pub(crate) fn counter_mut<'a>(counters: &'a mut Counters, name: &str) -> Option<
         "scans" => Some(&mut counters.scans),
         "duplex" => Some(&mut counters.duplex),
         "large" => Some(&mut counters.large),
+        "large_mono" => Some(&mut counters.large_mono),
+        "large_color" => Some(&mut counters.large_color),
         _ => None,
     }
 }
@@ -280,57 +331,6 @@ fn sum_of_parts(
         }
     }
     (!sources.is_empty()).then(|| (value, sources.join("+")))
-}
-
-impl CounterTable {
-    /// `values OID` with `names OID`, `types OID` or both, and `units OID N` where only rows of that unit count.
-    fn parse(text: &str) -> Result<CounterTable, String> {
-        const FORM: &str =
-            "expected `values OID` with `names OID` or `types OID`, and `units OID N` where it matters";
-        let mut table = CounterTable::default();
-        let mut words = text.split_whitespace();
-        while let Some(key) = words.next() {
-            let column = oid(words.next().ok_or(FORM)?)?;
-            match key {
-                "values" => table.values = column,
-                "names" => table.names = Some(column),
-                "types" => table.types = Some(column),
-                "units" => table.units = Some((column, kind(words.next().ok_or(FORM)?)?)),
-                _ => return Err(FORM.to_owned()),
-            }
-        }
-        let whole = !table.values.arcs().is_empty() && (table.names.is_some() || table.types.is_some());
-        if whole { Ok(table) } else { Err(FORM.to_owned()) }
-    }
-
-    fn is_present(&self, answers: &SnmpAnswers) -> bool {
-        answers.first(self.values.arcs()).is_some()
-    }
-
-    fn named(&self, name: &str, answers: &SnmpAnswers) -> Option<Oid> {
-        let is = |bytes: &[u8]| text::clean(bytes, None).is_some_and(|text| text.eq_ignore_ascii_case(name));
-        self.cell(self.names.as_ref()?, answers, |value| octets(value).is_some_and(is))
-    }
-
-    fn typed(&self, kind: i64, answers: &SnmpAnswers) -> Option<Oid> {
-        self.cell(self.types.as_ref()?, answers, |value| number(value) == Some(kind))
-    }
-
-    /// Where the value of the first row is that has this in a column.
-    fn cell(
-        &self,
-        column: &Oid,
-        answers: &SnmpAnswers,
-        wanted: impl Fn(ValueRef<'_>) -> bool,
-    ) -> Option<Oid> {
-        let counts = |row: &Oid| match &self.units {
-            Some((units, unit)) => answers.cell(units.arcs(), row.arcs()).and_then(number) == Some(*unit),
-            None => true,
-        };
-        let mut rows = answers.rows(column.arcs());
-        let row = rows.find(|(row, value)| wanted(*value) && counts(row));
-        row.map(|(row, _)| self.values.child(row.arcs()))
-    }
 }
 
 #[cfg(test)]
@@ -407,7 +407,27 @@ mod tests {
         let cells = cells.map(|(cell, value)| (format!("1.3.6.1.4.1.9.{cell}"), value));
         let (counters, _) = family.read(&answered(&cells.each_ref().map(|(oid, value)| (&**oid, *value))));
         assert_eq!((counters.prints, counters.scans), (Some(50), Some(60)));
-        assert_eq!(family.columns().len(), 4);
+        assert_eq!(family.wanted_columns(&SnmpAnswers::default()).len(), 4);
+    }
+
+    #[test]
+    fn no_sum_is_taken_of_a_table_that_may_go_on() {
+        let family = family(&[("table", "types E.9.1 values E.9.2"), ("sum total", "all")]);
+        let total = |rows: u16| {
+            let cells: Vec<String> = (1..=rows).map(|row| format!("1.3.6.1.4.1.9.2.{row}")).collect();
+            family.read(&answered(&cells.iter().map(|cell| (&**cell, 1)).collect::<Vec<_>>())).0.total
+        };
+        assert_eq!(total(MAX_TABLE_ROWS - 1), Some(u64::from(MAX_TABLE_ROWS) - 1));
+        assert_eq!(total(MAX_TABLE_ROWS), None);
+    }
+
+    #[test]
+    fn a_guarded_table_is_walked_only_where_it_is_needed() {
+        let family = family(&[("table", "types E.9.1 values E.9.2 if E.9.7.0 unless E.9.8.0")]);
+        let (needed, better) = (("1.3.6.1.4.1.9.7.0", 1), ("1.3.6.1.4.1.9.8.0", 1));
+        let walked = |values: &[(&str, u32)]| family.wanted_columns(&answered(values)).len();
+        assert_eq!([walked(&[]), walked(&[needed]), walked(&[needed, better])], [0, 2, 0]);
+        assert_eq!(family.instances().len(), 2);
     }
 
     #[test]
@@ -429,7 +449,21 @@ mod tests {
         family.parse_line("table", "names E.1.2.3 values E.1.2.4").unwrap();
         assert!(family.parse_line("rows pages", "x").is_err());
         assert!(family.parse_line("types total", "1 + x").is_err());
+        for (key, value) in [
+            ("rows total", r#""A" + B"#),
+            ("rows total", r#""A" "B""#),
+            ("rows total", r#""A"#),
+            ("sum total", "type 1"),
+            ("sum total", "size 1"),
+            ("sum total", "index 1.x"),
+            ("sum total", "name"),
+            ("sum pages", "all"),
+            ("column index", "E.1.2.5"),
+            ("column", "E.1.2.5"),
+        ] {
+            assert!(family.parse_line(key, value).is_err(), "{key}: {value}");
+        }
         assert_eq!(family.parse_line("rows total", "Total 1 | All"), Ok(true));
-        assert_eq!(family.columns().len(), 2);
+        assert_eq!(family.wanted_columns(&SnmpAnswers::default()).len(), 2);
     }
 }

@@ -168,13 +168,14 @@ impl ScriptHost {
 
     /// A source as it will be kept: OIDs that have an answer, pages that were read, or a source of the reading.
     fn source(&self, text: &str) -> RhaiResult<String> {
+        // A sum of many rows has a source longer than what a script may write.
+        if self.draft.sources.values().any(|known| known == text) {
+            return Ok(text.to_owned());
+        }
         if text.is_empty() || text.chars().count() > MAX_TEXT_CHARS {
             return Err(script_error(
                 "a value needs a source: the OIDs joined by `+`, or the path of a page",
             ));
-        }
-        if self.draft.sources.values().any(|known| known == text) {
-            return Ok(text.to_owned());
         }
         let (path, mark) = text.split_once('#').map_or((text, String::new()), |(p, m)| (p, format!("#{m}")));
         if let Some((_, url)) = self.pages.iter().find(|(asked, _)| asked == path) {
@@ -511,6 +512,12 @@ fn register_documents(engine: &mut Engine, host: &Shared) {
         Xml::parse(text).map_err(|error| script_error(&error))
     });
     engine.register_fn("html", |text: &str| Html::new(text));
+    engine.register_fn("count", pages::count);
+    let h = Arc::clone(host);
+    engine.register_fn("rows", move |page: &mut Html, selector: &str| -> RhaiResult<Array> {
+        lock(&h).charge_bytes(page.len())?;
+        page.rows(selector).map_err(|error| script_error(&error))
+    });
     let h = Arc::clone(host);
     engine.register_fn("find", move |page: &mut Xml, name: &str| -> RhaiResult<Array> {
         lock(&h).charge_bytes(page.len())?;

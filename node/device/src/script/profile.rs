@@ -13,11 +13,14 @@
 //! The header ends at the first other line. Each `match` line is an alternative, and all terms of a line,
 //! joined by ` and `, must hold. A line that names a fact or a counter lists its objects (see `mib::family`),
 //! which are requested along with the standard ones. A profile is compiled once and shared.
+//!
+//! A page reader has `pages: FAMILY | FAMILY` in the place of `match` lines (see `page_readers`).
 
 use std::sync::Arc;
 
 use quire_coordinator::profile::MAX_SOURCE_BYTES;
 use quire_proto::oid::Oid;
+use quire_proto::reading::Facts;
 use rhai::AST;
 use ring::digest::{SHA256, digest};
 
@@ -68,6 +71,18 @@ impl MatchSubject {
             descr: text(brand::sys_descr(answers)).to_lowercase(),
             device_descr: text(brand::device_descr(answers)).to_lowercase(),
             families: brand::family_ids(answers),
+        }
+    }
+
+    /// The identity of a device without SNMP: its model stands for both descriptions.
+    pub(super) fn of_facts(facts: &Facts) -> MatchSubject {
+        let (vendor, model) = (facts.vendor.as_deref(), facts.model.as_deref().unwrap_or_default());
+        let brand = vendor.and_then(|vendor| crate::mib::vendor::VENDORS.brand_by_prefix(vendor));
+        MatchSubject {
+            descr: format!("{} {model}", vendor.unwrap_or_default()).to_lowercase(),
+            device_descr: model.to_lowercase(),
+            families: brand.and_then(|brand| brand.family.as_deref()).into_iter().collect(),
+            ..MatchSubject::default()
         }
     }
 
@@ -132,6 +147,8 @@ pub struct Profile {
     /// SHA-256 of the source.
     pub sha256: [u8; 32],
     rules: Vec<Vec<MatchTerm>>,
+    /// The families whose web pages it reads; empty unless it is a page reader.
+    pub(crate) pages: Vec<String>,
     /// The objects that its header names.
     pub(crate) family: Arc<FamilyObjects>,
     /// False if the profile consists of its header alone.
@@ -152,6 +169,7 @@ impl Profile {
         let text = source.strip_prefix('\u{feff}').unwrap_or(source);
         let (mut name, mut version, mut priority, mut rules) = (None, None, 0, Vec::new());
         let mut family = FamilyObjects::default();
+        let mut pages = Vec::new();
         for (line, key, value) in header(text)? {
             let wrong = |reason: String| ProfileParseError::Header { line, reason };
             match key {
@@ -166,15 +184,16 @@ impl Profile {
                 "match" => rules.push(
                     value.split(" and ").map(MatchTerm::parse).collect::<Result<_, _>>().map_err(wrong)?,
                 ),
+                "pages" => pages.extend(value.split('|').map(|family| family.trim().to_owned())),
                 "about" => {}
                 _ if family.parse_line(key, value).map_err(wrong)? => {}
                 _ => {
-                    let known = "expected name, version, priority, match, about, a fact or a counter";
+                    let known = "expected name, version, priority, match, pages, about, a fact or a counter";
                     return Err(wrong(format!("`{key}` is unknown: {known}")));
                 }
             }
         }
-        if rules.is_empty() {
+        if rules.is_empty() && pages.is_empty() {
             return Err(ProfileParseError::Missing("match"));
         }
         let program = sandbox::compile(text).map_err(ProfileParseError::Syntax)?;
@@ -187,6 +206,7 @@ impl Profile {
             source: source.into(),
             sha256,
             rules,
+            pages,
             family: Arc::new(family),
             has_code: text.lines().any(is_code),
             program: Arc::new(program),

@@ -66,6 +66,7 @@ fn apply_level(said: &Map, supply: &mut Supply) -> RhaiResult<()> {
     let size = |n: i64, what: &str| {
         u64::try_from(n).map_err(|_| script_error(&format!("supply: {what} {n} is no amount")))
     };
+    let is_far_above = |(max, level): (u64, u64)| max > 0 && !supply::is_plausible(level, max);
     if let Some(max) = integer(said, "max")? {
         supply.max = Some(size(max, "max")?);
     }
@@ -75,6 +76,9 @@ fn apply_level(said: &Map, supply: &mut Supply) -> RhaiResult<()> {
             -1 => SupplyState::Unlimited,
             -2 => SupplyState::Unknown,
             -3 => SupplyState::Some,
+            level if supply.max.zip(u64::try_from(level).ok()).is_some_and(is_far_above) => {
+                SupplyState::Unknown
+            }
             level => {
                 let level = size(level, "level")?;
                 supply.level = Some(level);

@@ -174,9 +174,10 @@ fn canons_counters_are_whole_or_none() {
     };
     let sizes = [("112", 20), ("113", 500), ("122", 10), ("123", 370), ("201", 90)];
     assert_eq!(canon(4, &sizes), (Some(520), Some(380), Some(30), Some(90)));
-    assert_eq!(canon(3, &sizes), (Some(520), Some(380), None, Some(90)));
+    assert_eq!(canon(3, &sizes), (Some(520), Some(380), Some(30), Some(90)));
     // Of what users are shown, large pages may be left out.
     assert_eq!(canon(3, &[("113", 500), ("123", 370)]), (None, None, None, None));
+    assert_eq!(canon(3, &[("113", 530), ("123", 370)]), (Some(530), Some(370), None, None), "all 900");
     assert_eq!(canon(3, &[("108", 520), ("113", 500)]), (Some(520), None, None, None));
 }
 
@@ -237,6 +238,18 @@ fn a_cartridge_that_is_not_fitted_is_not_empty() {
     };
     assert_eq!(states(&[row(1, 0), row(2, -3)].concat()), [SupplyState::Unknown, SupplyState::Some]);
     assert_eq!(states(&row(1, 0)), [SupplyState::Empty]);
+}
+
+#[test]
+fn a_level_far_above_the_capacity_is_unknown() {
+    let add = |level: u32| {
+        format!(
+            "supply(#{{ name: `Fuser`, kind: `fuser`, level: {level}, max: 100, source: `1.3.6.1.2.1.1.1.0` }});"
+        )
+    };
+    let reading = rehearsed(&[profile("levels", 0, &(add(143_065) + add(110).as_str()))]).reading.unwrap();
+    let levels: Vec<_> = reading.supplies.iter().map(|supply| (supply.percent, supply.state)).collect();
+    assert_eq!(levels, [(None, SupplyState::Unknown), (Some(100), SupplyState::Ok)]);
 }
 
 #[test]
@@ -407,7 +420,7 @@ fn what_an_operator_puts_overrides_every_vendors_facts() {
     let words: String = facts.map(|fact| format!("fact(`{fact}`, get(T), T);")).concat()
         + counters.map(|counter| format!("meter(`{counter}`, get(N), N);")).concat().as_str()
         + "fact(`vendor`, `Mine`, T);";
-    for shipped in ProfileRegistry::shipped() {
+    for shipped in ProfileRegistry::shipped().iter().filter(|profile| !profile.family.printers.is_empty()) {
         let root = &shipped.family.printers.first().unwrap().0;
         let put = |name: &str, priority: i64, rest: &str| {
             let head = format!("//! name: {name}\n//! version: 9\n//! priority: {priority}\n");
@@ -471,7 +484,7 @@ condition(`no-paper`, `1.3.6.1.4.1.99998.2.1.0`);
     let counters = (reading.counters.total, reading.counters.unit.as_deref());
     assert_eq!(counters, (Some(4711), Some("labels")));
     assert_eq!(reading.conditions.iter().map(|c| c.word()).collect::<Vec<_>>(), ["no-paper"]);
-    assert_eq!((done.read_requests, done.runs[0].2.requests), (2, 0), "asked with the rest");
+    assert_eq!((done.read_requests, done.runs[0].2.requests), (3, 0), "asked with the rest");
 }
 
 #[test]
@@ -487,8 +500,10 @@ fn what_is_wrong_for_a_family_can_be_forgotten() {
 #[test]
 fn every_file_of_the_folder_ships() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../profiles");
-    let mut files: Vec<String> = std::fs::read_dir(folder)
-        .unwrap()
+    let mut files: Vec<String> = [folder.join("pages"), folder]
+        .into_iter()
+        .flat_map(|folder| std::fs::read_dir(folder).into_iter().flatten())
+        .filter(|entry| entry.as_ref().unwrap().path().is_file())
         .map(|entry| entry.unwrap().file_name().to_string_lossy().trim_end_matches(".rhai").to_owned())
         .collect();
     files.sort();

@@ -2,9 +2,13 @@
 //!
 //! `faults` reads under packet loss and from misbehaving responders. `fast_path` compares the fast and the
 //! general path of repeated reads. `recordings` checks the readings of recorded real devices. `source_table`
-//! generates `docs/devices.md` and checks that it is current.
+//! generates `docs/devices.md` and checks that it is current. `field_cases` reads devices from public bug
+//! reports. `vendor_counters` and `brother` check the rules of the built-in profiles on made-up devices.
 
+mod brother;
 mod fast_path;
 pub(crate) mod faults;
+mod field_cases;
 pub(crate) mod recordings;
 mod source_table;
+mod vendor_counters;

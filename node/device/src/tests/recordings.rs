@@ -109,6 +109,16 @@ fn compare_model(row: &Json, vendor: &str, found: Option<&str>, tally: &mut Scor
     tally.compare("model", hit.clone().or_else(|| wanted.first().cloned()), hit.or(found));
 }
 
+/// Whether the expected values show a colour device. On any other, mono may be the total.
+fn shows_color(row: &Json) -> bool {
+    let is_colored = |supply: &Json| {
+        let said = format!("{} {}", supply["color"], supply["name"]).to_lowercase();
+        ["cyan", "magenta", "yellow"].iter().any(|color| said.contains(color))
+    };
+    row.get("color_pages").is_some()
+        || row["supplies"].as_array().is_some_and(|all| all.iter().any(is_colored))
+}
+
 fn compare_counters(row: &Json, reading: &Reading, tally: &mut Score) {
     let counters = &reading.counters;
     // Where a row is silent, what another project counted under the same object is as good.
@@ -128,6 +138,9 @@ fn compare_counters(row: &Json, reading: &Reading, tally: &mut Score) {
         ("duplex_pages", "duplex", counters.duplex),
     ] {
         let wanted = text(row, key).or_else(|| by_peer(field));
+        if field == "mono" && wanted.is_none() && found == counters.total && !shows_color(row) {
+            continue;
+        }
         // Not every row says how many pages were two-sided where the recording does: they are some of all.
         if field != "duplex" || wanted.is_some() || found > counters.total {
             tally.compare(key, wanted, found.map(|n| n.to_string()));

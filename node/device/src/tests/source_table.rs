@@ -16,46 +16,8 @@ use crate::web::ews::PARSERS;
 
 const FACTS: [&str; 6] = ["model", "serial", "firmware", "name", "asset", "display"];
 
-/// What stands above the generated part.
-const HEAD: &str = "\
-# Devices: which value comes from where
-
-Every value of a reading names its source (`sources` in the JSON of a device): OIDs joined by `+`, the URL of a page, or
-an IPP attribute. This page says which sources there are. It is made from the code, and a test holds it to that.
-
-## Every device
-
-| field | from, best first |
-|---|---|
-| vendor | the first word of sysDescr, MFG of an IEEE 1284 id, hrDeviceDescr; else sysObjectID |
-| model | the vendor's object, MDL of an IEEE 1284 id, hrDeviceDescr, sysDescr, prtGeneralPrinterName |
-| serial | prtGeneralSerialNumber, the vendor's object, SN of an IEEE 1284 id; fillers (`N/A`, zeros) are none |
-| mac | ifPhysAddress of the first interface that is up, no loopback or tunnel; without a serial number the known one stays |
-| name, location | sysName (else the vendor's object), sysLocation |
-| firmware | the vendor's object, else the version that sysDescr spells out |
-| total | prtMarkerLifeCount of the first marker, with prtMarkerCounterUnit where it is not impressions; else the vendor's |
-| other counters | the vendor's objects only |
-| supplies | prtMarkerSuppliesTable with prtMarkerColorantTable; -1, -2 and -3 become `unlimited`, `unknown`, `some` |
-| status | hrPrinterStatus with hrDeviceStatus |
-| conditions | hrPrinterDetectedErrorState, and the codes of prtAlertTable |
-| display | prtConsoleDisplayBufferText, else the vendor's object |
-
-Of prtAlertTable the code counts, where all groups share it with its group and part, and whether it stops the printer;
-texts are not interpreted. Beside the words of hrPrinterDetectedErrorState there are `waste-near-full`, `waste-full`,
-`drum-near-end` and `drum-end`. The table is asked for with every full read, whenever the state says that something is
-wrong, and every third time otherwise; rows that are known are watched by every read, in its one packet.
-
-Where one responder speaks for several printers, as a print server does, they are told apart by hrDeviceIndex. A further
-one is a device if hrDeviceType calls it a printer, its prtMarkerLifeCount is above 0, and both it and the first one have a
-prtGeneralSerialNumber of their own. So the fax or the emulation that an MFP lists beside itself is no device, and takes
-nothing from it. Of the printers of a server, the first one too, only the standard's objects are read.
-
-What SNMP leaves open is filled from the device's own pages, then from IPP's Get-Printer-Attributes
-(printer-make-and-model, printer-device-id, printer-state and -reasons, marker-*, printer-supply), which no captured
-device answers with a counter. Printers that hang on a node: CUPS' queues with a `usb:`, `hp:/usb` or `parallel:` URI,
-ipp-usb's ports, and the kernel's IEEE 1284 ids and USB strings.
-
-";
+/// The written part of the page, above the generated tables.
+const HEAD: &str = include_str!("source_table_head.txt");
 
 fn header(profile: &Profile) -> Vec<(&str, &str)> {
     let lines = profile.source.lines().map_while(|line| line.strip_prefix("//!"));
@@ -72,7 +34,7 @@ fn brands(profile: &Profile) -> Vec<&'static str> {
     VENDORS.brand.iter().filter(of).map(|brand| brand.name.as_str()).collect()
 }
 
-/// Source texts of the page readers, by their brand: what they keep is what they name.
+/// The sources of the page readers that are written in Rust, by family. They are searched for field names.
 const PAGES: [(&str, &str); 7] = [
     ("brother", include_str!("../web/ews/brother.rs")),
     ("epson", include_str!("../web/ews/epson.rs")),
@@ -84,6 +46,10 @@ const PAGES: [(&str, &str); 7] = [
 ];
 
 fn on_pages(profile: &Profile, field: &str) -> bool {
+    let mut readers = ProfileRegistry::shipped().iter().filter(|reader| reader.pages.contains(&profile.name));
+    if readers.any(|reader| sets(reader, field)) {
+        return true;
+    }
     let text = PAGES.iter().find(|(family, _)| *family == profile.name).map_or("", |(_, text)| *text);
     let code = text.split("#[cfg(test)]").next().unwrap_or_default();
     if COUNTERS.contains(&field) {
@@ -97,7 +63,23 @@ fn on_pages(profile: &Profile, field: &str) -> bool {
         || code.contains(&format!(".{field}("))
 }
 
-/// `V` where the header names objects, `R` where the script says it, `W` where its pages do.
+/// Whether a profile's script sets the field.
+fn sets(profile: &Profile, field: &str) -> bool {
+    let code: String = profile.source.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+    match field {
+        "supplies" => code.contains("supply("),
+        counter if COUNTERS.contains(&counter) => {
+            code.contains("meter(") && code.contains(&format!("\"{counter}\""))
+        }
+        fact => code.contains(&format!("fact(\"{fact}\"")),
+    }
+}
+
+fn snmp_profiles() -> impl Iterator<Item = &'static Profile> {
+    ProfileRegistry::shipped().iter().map(|profile| &**profile).filter(|profile| profile.pages.is_empty())
+}
+
+/// `V` if the header lists objects for the field, `R` if the script sets it, `W` if a page reader does.
 fn cell(profile: &Profile, field: &str) -> String {
     let key = if field == "name" { "name-from" } else { field };
     // An IEEE 1284 id holds both.
@@ -105,29 +87,22 @@ fn cell(profile: &Profile, field: &str) -> String {
     let named = header(profile).iter().any(|(known, _)| {
         *known == key
             || in_id(known)
-            || known.split_once(' ').is_some_and(|(kind, of)| kind != "match" && of == key)
+            || known.split_once(' ').is_some_and(|(kind, of)| kind != "column" && of == key)
     });
-    let code: String = profile.source.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
-    let ruled = match field {
-        "supplies" => code.contains("supply("),
-        counter if COUNTERS.contains(&counter) => {
-            code.contains("meter(") && code.contains(&format!("\"{counter}\""))
-        }
-        fact => code.contains(&format!("fact(\"{fact}\"")),
-    };
-    let marks = [("V", named), ("R", ruled), ("W", on_pages(profile, field))];
+    let marks = [("V", named), ("R", sets(profile, field)), ("W", on_pages(profile, field))];
     marks.iter().filter(|(_, holds)| *holds).map(|(mark, _)| *mark).collect::<Vec<_>>().join(" ")
 }
 
 fn matrix(out: &mut String) {
     let fields: Vec<&str> = FACTS.into_iter().chain(COUNTERS).chain(["supplies"]).collect();
-    *out += "## Vendor by field\n\nBeside the standard: `V` objects in the header of the vendor's profile \
-             (`node/profiles/`), `R` a rule of its script,\n`W` the device's own pages. An empty cell has the \
-             standard's source or none.\n\n| profile | names on the front |";
+    *out += "\n## Fields by make\n\nSources in addition to the standard MIBs: `V` objects in the header of the profile \
+             (`node/profiles/`), `R` the profile's script,\n`W` the device's web pages. An empty cell means the \
+             standard source or none. `samsung-engine` applies to every printer\nthat Samsung built, also under the \
+             names HP, Xerox, Dell and Ricoh.\n\n| profile | brands |";
     fields.iter().for_each(|field| *out += &format!(" {field} |"));
     *out += "\n|---|---|";
     fields.iter().for_each(|_| *out += "---|");
-    for profile in ProfileRegistry::shipped() {
+    for profile in snmp_profiles() {
         write!(out, "\n| {} | {} |", profile.name, brands(profile).join(", ")).unwrap();
         fields.iter().for_each(|field| *out += &format!(" {} |", cell(profile, field)));
     }
@@ -135,16 +110,17 @@ fn matrix(out: &mut String) {
 }
 
 fn objects(out: &mut String) {
-    *out += "## Objects of the vendors\n\n`E.` is 1.3.6.1.4.1; alternatives are divided by `;`, best first; `+` adds, \
-             `?` marks a part that may be absent.\n\n| profile | field | objects |\n|---|---|---|\n";
-    for profile in ProfileRegistry::shipped() {
+    *out += "## Vendor objects\n\nThe header lines of each profile, as [profiles.md](profiles.md#header) explains them. \
+             `E.` is 1.3.6.1.4.1. `;` separates\nalternatives, best first. `+` adds, and `?` marks a part that may be \
+             missing.\n\n| profile | key | value |\n|---|---|---|\n";
+    for profile in snmp_profiles() {
         let skipped = ["name", "version", "match", "about", "priority"];
         for (key, value) in header(profile).into_iter().filter(|(key, _)| !skipped.contains(key)) {
             let value = value.replace(" | ", " ; ");
             writeln!(out, "| {} | {key} | {value} |", profile.name).unwrap();
         }
     }
-    *out += "\n## Pages\n\n| family | brands | asked for |\n|---|---|---|\n";
+    *out += "\n## Web pages\n\nReaders written in Rust:\n\n| reader | brands | pages |\n|---|---|---|\n";
     for reader in PARSERS {
         let paths: Vec<String> = reader
             .pages
@@ -153,9 +129,16 @@ fn objects(out: &mut String) {
             .collect();
         writeln!(out, "| {} | {} | {} |", reader.id, reader.brands.join(", "), paths.join(", ")).unwrap();
     }
+    *out += "\nReaders written as profiles (`node/profiles/pages/`). They follow public software and excerpts of real \
+             pages, and are\ntested on made-up pages only.\n\n| profile | families | pages |\n|---|---|---|\n";
+    for reader in ProfileRegistry::shipped().iter().filter(|profile| !profile.pages.is_empty()) {
+        let about = header(reader).into_iter().filter(|(key, _)| *key == "about");
+        let about: Vec<&str> = about.map(|(_, text)| text).collect();
+        writeln!(out, "| {} | {} | {} |", reader.name, reader.pages.join(", "), about.join(" ")).unwrap();
+    }
 }
 
-/// What stands on this machine to test with: a number per brand.
+/// The number of recordings, texts and captures of each brand.
 fn tested(folder: &Path) -> String {
     let expected: Json =
         serde_json::from_slice(&std::fs::read(folder.join("expected.json")).unwrap()).unwrap();
@@ -179,9 +162,10 @@ fn tested(folder: &Path) -> String {
         }
     }
     let mut out = String::from(
-        "\n## Tested on\n\nRecordings of real devices, which stand outside this repository: read over SNMP, of them such \
-         that hold only who\nthe device is, texts that classify, captured pages, captured IPP answers. Vendors without a \
-         row were tested on\nnothing but made-up devices; `tests/` simulates printers of most of the families.\n\n\
+        "\n## Tested on\n\nThe recordings of real devices are outside this repository. The columns count SNMP \
+         recordings, recordings that only\nidentify a device, description texts, captured web pages and captured IPP \
+         responses. Makes without a row were tested\nonly on made-up devices; `tests/` simulates printers of most \
+         families.\n\n\
          | vendor | recordings | identity only | texts | pages | IPP |\n|---|---|---|---|---|---|\n",
     );
     for (vendor, [whole, identity, texts, pages, ipp]) in counts {

@@ -1,0 +1,233 @@
+//! Vendor tables whose rows say what they count: the header lines that describe one, and the selection of its
+//! rows by name, by type or by conditions on several columns.
+
+use quire_proto::oid::Oid;
+
+use super::{Sum, oid, parse_number};
+use crate::mib::text;
+use crate::read::answers::{SnmpAnswers, number, octets, total};
+
+/// Most rows that are read of a vendor's table. A table with this many may go on, so no sum is taken of it.
+pub(crate) const MAX_TABLE_ROWS: u16 = 256;
+
+/// The columns of one table.
+#[derive(Clone, Debug, Default)]
+pub(super) struct CounterTable {
+    values: Oid,
+    /// A second column of values, which `sum` lines add where a row has it.
+    plus: Option<Oid>,
+    names: Option<Oid>,
+    types: Option<Oid>,
+    /// Where rows count in several units, those count that have this number in this column.
+    units: Option<(Oid, i64)>,
+    /// Further numeric columns, by the names that `sum` lines use.
+    keys: Vec<(String, Oid)>,
+    /// The table is walked only if each of these objects exists (`true`) or does not (`false`).
+    guards: Vec<(Oid, bool)>,
+}
+
+/// One condition of a `sum` line: a row passes if it has one of the listed values, or none if `negated`.
+#[derive(Clone, Debug)]
+pub(super) struct RowCondition {
+    test: RowTest,
+    negated: bool,
+}
+
+#[derive(Clone, Debug)]
+enum RowTest {
+    /// The row's name, as [`label_key`] writes it.
+    Name(Vec<String>),
+    /// The last arcs of the row's index.
+    Index(Vec<Vec<u32>>),
+    /// A numeric column. If it is `optional`, a row without this cell passes.
+    Number { column: Oid, wanted: Vec<i64>, optional: bool },
+}
+
+/// A row name for comparison. Models of one make differ in case, spacing and the spelling of "colour".
+fn label_key(name: &str) -> String {
+    name.split_whitespace().collect::<String>().to_lowercase().replace("colour", "color")
+}
+
+/// One alternative of a `rows` line: a bare name, or a sum of quoted names such as `"A" + "B"?`.
+pub(super) fn parse_names(text: &str) -> Result<Sum<String>, String> {
+    if !text.starts_with('"') {
+        return Ok(vec![(label_key(text), false)]);
+    }
+    let bad = || format!("`{text}` is no sum of names: write \"Name\" + \"Other name\"?");
+    let mut parts = Vec::new();
+    let mut rest = text;
+    // Each round takes at least the two quotes.
+    loop {
+        let (name, after) = rest.strip_prefix('"').and_then(|rest| rest.split_once('"')).ok_or_else(bad)?;
+        let (after, optional) = after.strip_prefix('?').map_or((after, false), |after| (after, true));
+        parts.push((label_key(name), optional));
+        if after.trim().is_empty() {
+            return Ok(parts);
+        }
+        rest = after.trim_start().strip_prefix('+').ok_or_else(bad)?.trim_start();
+    }
+}
+
+impl CounterTable {
+    /// The value of a `table` line.
+    pub(super) fn parse(text: &str) -> Result<CounterTable, String> {
+        const FORM: &str = "expected `values OID` with `names OID` or `types OID`, \
+                            and optionally `plus OID`, `units OID N`, `if OID` and `unless OID`";
+        let mut table = CounterTable::default();
+        let mut words = text.split_whitespace();
+        while let Some(key) = words.next() {
+            let column = oid(words.next().ok_or(FORM)?)?;
+            match key {
+                "values" => table.values = column,
+                "plus" => table.plus = Some(column),
+                "names" => table.names = Some(column),
+                "types" => table.types = Some(column),
+                "units" => table.units = Some((column, parse_number(words.next().ok_or(FORM)?)?)),
+                "if" => table.guards.push((column, true)),
+                "unless" => table.guards.push((column, false)),
+                _ => return Err(FORM.to_owned()),
+            }
+        }
+        let whole = !table.values.arcs().is_empty() && (table.names.is_some() || table.types.is_some());
+        if whole { Ok(table) } else { Err(FORM.to_owned()) }
+    }
+
+    /// A `column NAME` line.
+    pub(super) fn add_key(&mut self, name: &str, column: &str) -> Result<(), String> {
+        let is_taken = ["name", "type", "index", "all"].contains(&name) || self.key(name).is_some();
+        if is_taken || name.is_empty() || !name.chars().all(|c| c.is_ascii_lowercase()) {
+            return Err(format!("`{name}` cannot name a column: use a new word of a-z"));
+        }
+        self.keys.push((name.to_owned(), oid(column)?));
+        Ok(())
+    }
+
+    fn key(&self, name: &str) -> Option<&Oid> {
+        let declared = self.keys.iter().find(|(known, _)| known == name).map(|(_, column)| column);
+        if name == "type" { self.types.as_ref() } else { declared }
+    }
+
+    /// One alternative of a `sum` line: `all`, or conditions joined by ` and `.
+    pub(super) fn parse_conditions(&self, text: &str) -> Result<Vec<RowCondition>, String> {
+        if text == "all" {
+            return Ok(Vec::new());
+        }
+        text.split(" and ").map(|condition| self.parse_condition(condition.trim())).collect()
+    }
+
+    fn parse_condition(&self, text: &str) -> Result<RowCondition, String> {
+        let (key, list) =
+            text.split_once(' ').ok_or_else(|| format!("`{text}` is no condition: write `COLUMN 1, 2`"))?;
+        let (list, negated) = list.trim().strip_prefix("not ").map_or((list, false), |list| (list, true));
+        let list = list.split(',').map(str::trim);
+        let arcs = |word: &str| -> Result<Vec<u32>, String> {
+            word.split('.').map(|arc| arc.parse().map_err(|_| format!("`{word}` is no index"))).collect()
+        };
+        let test = match key {
+            "name" if self.names.is_some() => RowTest::Name(list.map(label_key).collect()),
+            "index" => RowTest::Index(list.map(arcs).collect::<Result<_, _>>()?),
+            _ => {
+                let (key, optional) = key.strip_suffix('?').map_or((key, false), |key| (key, true));
+                let column = self.key(key).ok_or_else(|| format!("the table has no column `{key}`"))?.clone();
+                RowTest::Number {
+                    column,
+                    wanted: list.map(parse_number).collect::<Result<_, _>>()?,
+                    optional,
+                }
+            }
+        };
+        Ok(RowCondition { test, negated })
+    }
+
+    /// The objects that decide whether the table is walked.
+    pub(super) fn guards(&self) -> impl Iterator<Item = &Oid> {
+        self.guards.iter().map(|(guard, _)| guard)
+    }
+
+    /// Whether the table is to be walked, once its guards have been requested.
+    pub(super) fn is_wanted(&self, answers: &SnmpAnswers) -> bool {
+        self.guards.iter().all(|(guard, exists)| answers.get(guard).is_some() == *exists)
+    }
+
+    pub(super) fn columns(&self) -> impl Iterator<Item = &Oid> {
+        let units = self.units.as_ref().map(|(column, _)| column);
+        let fixed = [self.names.as_ref(), Some(&self.values), self.plus.as_ref(), self.types.as_ref(), units];
+        fixed.into_iter().flatten().chain(self.keys.iter().map(|(_, column)| column))
+    }
+}
+
+/// A table with what one device answered of it.
+pub(super) struct AnsweredTable<'a> {
+    table: &'a CounterTable,
+    answers: &'a SnmpAnswers,
+    /// The name of each row that has one, as [`label_key`] writes it.
+    labels: Vec<(Oid, String)>,
+}
+
+impl<'a> AnsweredTable<'a> {
+    pub(super) fn new(table: &'a CounterTable, answers: &'a SnmpAnswers) -> AnsweredTable<'a> {
+        let cells = table.names.iter().flat_map(|column| answers.rows(column.arcs()));
+        let labels =
+            cells.filter_map(|(row, name)| Some((row, label_key(&text::clean(octets(name)?, None)?))));
+        AnsweredTable { table, answers, labels: labels.collect() }
+    }
+
+    pub(super) fn is_present(&self) -> bool {
+        self.table.is_wanted(self.answers) && self.answers.first(self.table.values.arcs()).is_some()
+    }
+
+    /// The value cell of the first row with this name.
+    pub(super) fn named(&self, key: &str) -> Option<Oid> {
+        let (row, _) = self.labels.iter().find(|(row, label)| label == key && self.has_unit(row))?;
+        Some(self.value_cell(row))
+    }
+
+    /// The value cell of the first row of this type.
+    pub(super) fn typed(&self, kind: i64) -> Option<Oid> {
+        let mut rows = self.answers.rows(self.table.types.as_ref()?.arcs());
+        let (row, _) = rows.find(|(row, value)| number(*value) == Some(kind) && self.has_unit(row))?;
+        Some(self.value_cell(&row))
+    }
+
+    /// The value cells of all rows that meet the conditions. Unused rows have negative values and are left out.
+    pub(super) fn matching(&self, conditions: &[RowCondition]) -> Vec<Oid> {
+        let rows = self.answers.rows(self.table.values.arcs());
+        if rows.len() >= usize::from(MAX_TABLE_ROWS) {
+            return Vec::new();
+        }
+        let meets = |row: &Oid| self.has_unit(row) && conditions.iter().all(|it| self.meets(row, it));
+        let rows = rows.filter(|(row, value)| total(*value).is_some() && meets(row));
+        let second = |row: &Oid| {
+            let cell = self.table.plus.as_ref()?.child(row.arcs());
+            self.answers.get(&cell).and_then(total).map(|_| cell)
+        };
+        rows.flat_map(|(row, _)| [Some(self.value_cell(&row)), second(&row)]).flatten().collect()
+    }
+
+    fn meets(&self, row: &Oid, condition: &RowCondition) -> bool {
+        let is_listed = match &condition.test {
+            RowTest::Index(ends) => ends.iter().any(|end| row.arcs().ends_with(end)),
+            RowTest::Name(wanted) => {
+                // Names with a shorter index, such as those of paper sizes, hold for all rows that end in it.
+                let label = self.labels.iter().find(|(named, _)| row.arcs().ends_with(named.arcs()));
+                let Some((_, label)) = label else { return false };
+                wanted.contains(label)
+            }
+            RowTest::Number { column, wanted, optional } => {
+                let cell = self.answers.cell(column.arcs(), row.arcs()).and_then(number);
+                let Some(cell) = cell else { return *optional };
+                wanted.contains(&cell)
+            }
+        };
+        is_listed != condition.negated
+    }
+
+    fn has_unit(&self, row: &Oid) -> bool {
+        let unit_of = |column: &Oid| self.answers.cell(column.arcs(), row.arcs()).and_then(number);
+        self.table.units.as_ref().is_none_or(|(column, unit)| unit_of(column) == Some(*unit))
+    }
+
+    fn value_cell(&self, row: &Oid) -> Oid {
+        self.table.values.child(row.arcs())
+    }
+}

@@ -1,0 +1,78 @@
+//! Reads the devices from public bug reports and compares them with the values in their `case.json`.
+//!
+//! The cases are in the folder `field` next to the recordings. Those with web pages or several SNMP agents need
+//! a whole program, and are left to the end-to-end tests.
+
+use std::path::Path;
+
+use quire_proto::reading::Via;
+use serde_json::Value as Json;
+
+use super::recordings::files;
+use crate::responder::{MemoryResponder, ResponderQuirk};
+use crate::{DeviceListingInfo, device_json};
+
+/// genErr of RFC 3416 section 3.
+const GENERAL_ERROR: u32 = 5;
+
+/// The value of a key such as `counters.mono` or `supplies[name=Drum].percent`; null if it is absent.
+fn look_up(device: &Json, key: &str) -> Json {
+    let plain = |json: &Json, path: &str| {
+        path.split('.').filter(|step| !step.is_empty()).fold(json, |json, step| &json[step]).clone()
+    };
+    let Some((list, rest)) = key.split_once('[') else { return plain(device, key) };
+    let (selector, rest) = rest.split_once(']').unwrap();
+    let (field, wanted) = selector.split_once('=').unwrap();
+    let is_wanted =
+        |row: &&Json| row[field] == wanted || row[field].as_u64().is_some_and(|n| wanted.parse() == Ok(n));
+    let list = plain(device, list);
+    list.as_array().and_then(|rows| rows.iter().find(is_wanted)).map_or(Json::Null, |row| plain(row, rest))
+}
+
+/// What is wrong with the first read of a case and with two repeated ones.
+fn faults(recording: &Path, case: &Json) -> Vec<String> {
+    let mut responder = MemoryResponder::load(recording);
+    let mut via = Via::SnmpV2c;
+    if case["serve"]["v1_only"] == true {
+        (responder.quirk, via) = (ResponderQuirk::V1, Via::SnmpV1);
+    } else if case["serve"]["getbulk"] == "error" {
+        responder.quirk = ResponderQuirk::Refusing(usize::MAX, GENERAL_ERROR);
+    }
+    let (mut faults, mut plan) = (Vec::new(), None);
+    for read in 1..=3 {
+        let (outcome, _) = responder.read(via, plan);
+        let reading = outcome.reading.filter(|_| outcome.complete);
+        let device =
+            reading.map_or(Json::Null, |reading| device_json(&DeviceListingInfo::default(), &reading));
+        for (key, wanted) in case["expect"].as_object().unwrap() {
+            let found = match key.as_str() {
+                "device" => Json::from(!device.is_null()),
+                "devices" => Json::from(u8::from(!device.is_null())),
+                _ => look_up(&device, key),
+            };
+            if found != *wanted {
+                faults.push(format!("{}, read {read}: {key} is {found}, not {wanted}", recording.display()));
+            }
+        }
+        plan = Some(outcome.plan);
+    }
+    faults
+}
+
+#[test]
+fn every_reported_device_is_read_right() {
+    let Some(folder) = quire_test_support::recordings() else { return };
+    let (mut cases, mut wrong) = (0, Vec::new());
+    for entry in std::fs::read_dir(folder.join("field")).unwrap() {
+        let folder = entry.unwrap().path();
+        let Ok(text) = std::fs::read(folder.join("case.json")) else { continue };
+        let case: Json = serde_json::from_slice(&text).unwrap();
+        let is_snmp_only = case["pages"].is_null() && case["serve"]["silent"] != true;
+        if let ([recording], true) = (&files(&folder)[..], is_snmp_only) {
+            cases += 1;
+            wrong.extend(faults(recording, &case));
+        }
+    }
+    assert!(cases > 0, "no case was found");
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}

@@ -1,0 +1,257 @@
+//! Tests of the counters that the built-in profiles read, on made-up devices.
+
+use quire_proto::reading::{Counters, Reading, Via};
+
+use crate::responder::{MemoryResponder, ResponderQuirk};
+
+const SHEETS: &str = "1.3.6.1.2.1.43.10.2.1.3.1.1|2|8\n";
+
+/// A printer of the make with this sysObjectID below enterprises. Its prtMarkerLifeCount is 900.
+fn printer(object_id: &str, objects: &str) -> MemoryResponder {
+    MemoryResponder::parse(&format!(
+        "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.{object_id}\n1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n\
+         1.3.6.1.2.1.43.5.1.1.17.1|4|SER12345\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n{objects}"
+    ))
+}
+
+/// The reading of such a printer. A repeated read and SNMPv1 must give the same counters.
+pub(super) fn read(object_id: &str, objects: &str) -> Reading {
+    let mut responder = printer(object_id, objects);
+    let (first, _) = responder.read(Via::SnmpV2c, None);
+    let (again, _) = responder.read(Via::SnmpV2c, Some(first.plan));
+    assert_eq!(again.reading, first.reading);
+    responder.quirk = ResponderQuirk::V1;
+    let (old, _) = responder.read(Via::SnmpV1, None);
+    let reading = *first.reading.unwrap();
+    assert!(first.complete && old.complete);
+    assert_eq!(old.reading.unwrap().counters, reading.counters);
+    reading
+}
+
+fn numbers(root: &str, cells: &[(&str, i64)]) -> String {
+    cells.iter().map(|(index, value)| format!("1.3.6.1.4.1.{root}.{index}|2|{value}\n")).collect()
+}
+
+/// Rows of index, name and value in these two columns.
+fn named(names: &str, values: &str, rows: &[(&str, &str, i64)]) -> String {
+    let row = |(index, name, value): &(&str, &str, i64)| {
+        format!("1.3.6.1.4.1.{names}.{index}|4|{name}\n1.3.6.1.4.1.{values}.{index}|2|{value}\n")
+    };
+    rows.iter().map(row).collect()
+}
+
+/// Rows of numbers in these columns of a table entry, with the indexes 1.1, 1.2 and so on.
+fn table<const N: usize>(entry: &str, columns: [u32; N], rows: &[[i64; N]]) -> String {
+    let cells = (1..).zip(rows).flat_map(|(row, cells): (u32, _)| {
+        columns.into_iter().zip(cells).map(move |(column, value)| (format!("{column}.1.{row}"), *value))
+    });
+    cells.map(|(index, value)| numbers(entry, &[(&index, value)])).collect()
+}
+
+fn large(counters: &Counters) -> [Option<u64>; 3] {
+    [counters.large, counters.large_mono, counters.large_color]
+}
+
+fn colors(counters: &Counters) -> [Option<u64>; 2] {
+    [counters.mono, counters.color]
+}
+
+fn functions(counters: &Counters) -> [Option<u64>; 5] {
+    [counters.prints, counters.copies, counters.faxes, counters.scans, counters.duplex]
+}
+
+#[test]
+fn canon_is_read_by_the_names_of_its_counters() {
+    let canon = |rows: &[(&str, &str, i64)]| {
+        read("1602.4.7", &named("1602.1.11.2.1.1.2", "1602.1.11.2.1.1.3", rows)).counters
+    };
+    let (black, color) =
+        (("7", "Total (Black/Small)", 500), ("3", "Total (Full Color + Single Color/Small)", 370));
+    let counters = canon(&[
+        ("1", "Total 2", 930),
+        ("2", "Total (Full Color + Single Color/Large)", 10),
+        color,
+        ("4", "Print (Full Color + Single Color/Large)", 9),
+        ("6", "Total (Black/Large)", 20),
+        black,
+        ("8", "Total 1 (2-Sided)", 44),
+        ("9", "Receive Print (Total 1)", 3),
+    ]);
+    assert_eq!((colors(&counters), large(&counters)), ([520, 380].map(Some), [30, 20, 10].map(Some)));
+    assert_eq!(functions(&counters), [None, None, Some(3), None, Some(44)]);
+    let small = canon(&[black, color]);
+    assert_eq!((colors(&small), large(&small)), ([500, 370].map(Some), [None; 3]));
+}
+
+#[test]
+fn xerox_is_read_in_whichever_groups_it_counts() {
+    let rows = [
+        ("5.20.7", "Black Printed Impressions", 400),
+        ("5.20.29", "Color Printed Impressions", 300),
+        ("5.20.33", "Color Impressions", 330),
+        ("5.20.34", "Black Impressions ", 570),
+        ("5.20.39", "2 Sided Sheets", 60),
+        ("5.20.43", "Color Large Impressions", 5),
+        ("5.20.44", "Black Large Impressions", 7),
+        ("101.20.3", "Meter 3", 9999),
+        ("102.20.11", "Network Scanning Images Sent", 11),
+        ("102.20.12", "E-mail Images Sent", 12),
+        ("103.20.3", "Black Copied Impressions", 150),
+        ("103.20.4", "Black Copied Sheets", 140),
+        ("103.20.25", "Color Copied Impressions", 30),
+        ("104.20.14", "Embedded Fax Impressions", 18),
+        ("139.20.14", "Server Fax Impressions", 2),
+    ];
+    let foreign = rows.map(|(index, _, value)| (index, "Compteur", value));
+    for rows in [rows, foreign] {
+        let counters = read("253.8.62.1.1", &named("253.8.53.13.2.1.8", "253.8.53.13.2.1.6", &rows)).counters;
+        assert_eq!((colors(&counters), large(&counters)), ([570, 330].map(Some), [12, 7, 5].map(Some)));
+        assert_eq!(functions(&counters), [700, 180, 20, 23, 60].map(Some));
+    }
+}
+
+#[test]
+fn samsungs_table_is_read_under_every_name() {
+    // Job type, size, unit, sides, colour and value.
+    let rows = [
+        [1, 5, 7, 1, 3, 500],
+        [1, 5, 7, 2, 3, 200],
+        [1, 5, 8, 2, 3, 100],
+        [1, 20, 7, 1, 1, 40],
+        [2, 20, 7, 1, 3, 30],
+        [2, 5, 7, 1, 2, 200],
+        [3, 5, 7, 1, 3, 20],
+        [4, 5, 7, 1, 3, 77],
+        [5, 20, 7, 1, 1, 60],
+        [6, 5, 7, 1, 3, 10],
+        [11, 1, 7, 1, 1, 6],
+        [1, 3, 7, 1, 3, -1],
+    ];
+    let objects = table("236.11.5.11.53.11.2.1", [2, 3, 4, 5, 6, 7], &rows) + SHEETS;
+    for make in ["236.11.5.1", "11.2.3.9.1", "253.8.62.1.1", "674.10898.1"] {
+        let counters = read(make, &objects).counters;
+        assert_eq!((counters.total, &counters.unit), (Some(1000), &None), "{make}");
+        assert_eq!((colors(&counters), large(&counters)), ([760, 240].map(Some), [70, 30, 40].map(Some)));
+        assert_eq!(functions(&counters), [740, 230, 20, 66, 200].map(Some), "{make}");
+    }
+}
+
+#[test]
+fn sharp_is_read_by_name_where_its_rows_have_other_numbers() {
+    let rows = [
+        ("2.4.60", "Prints", 700),
+        ("3.4.61", "Black & White Total Count", 600),
+        ("3.4.63", "Full Colour Total Count", 290),
+        ("3.4.64", "Two Colour Total Count", 10),
+        ("9.4.2", "Fax Receive", 4),
+    ];
+    let counters = read("2385.3.1.1", &named("2385.1.1.19.2.1.4", "2385.1.1.19.2.1.3", &rows)).counters;
+    assert_eq!(
+        (colors(&counters), counters.prints, counters.faxes),
+        ([600, 300].map(Some), Some(700), Some(4))
+    );
+}
+
+#[test]
+fn kyocera_counts_large_pages_in_the_rows_of_those_sizes() {
+    let sizes = |rows: &[(&str, &str, i64)]| named("1347.42.2.1.1.1.2.1", "1347.42.2.1.1.1.6.1", rows);
+    let kyocera = |objects: &str| large(&read("1347.41", objects).counters);
+    let all = sizes(&[("1", "A3", 30), ("2", "B4", 1), ("3", "A4", 800), ("7", "Ledger", 12)]);
+    let by_size = [
+        ("7.1.1", 20),
+        ("7.1.3", 500),
+        ("7.1.7", 8),
+        ("8.1.1", 7),
+        ("8.1.3", 300),
+        ("8.1.7", 4),
+        ("9.1.1", 3),
+    ];
+    assert_eq!(kyocera(&(numbers("1347.42.2.1.1.1", &by_size) + all.as_str())), [42, 28, 14].map(Some));
+    // By colour, function and size.
+    let by_function =
+        [("2.1.1", 15), ("2.1.3", 500), ("2.2.1", 5), ("2.4.7", 8), ("3.1.1", 14), ("3.2.3", 9)];
+    assert_eq!(kyocera(&(numbers("1347.42.3.1.6.1", &by_function) + all.as_str())), [42, 28, 14].map(Some));
+    let small =
+        sizes(&[("1", "A4", 800), ("7", "Statement", 100)]) + numbers("1347.42.2.1.1.1", &by_size).as_str();
+    assert_eq!(kyocera(&small), [None; 3]);
+}
+
+#[test]
+fn ricoh_counts_large_pages_and_adds_up_its_functions() {
+    let ricoh = |rows: &[[i64; 2]]| read("367.1.1", &table("367.3.2.1.2.19.5.1", [2, 9], rows)).counters;
+    let counters = ricoh(&[[201, 100], [203, 50], [301, 5], [401, 500], [402, 15], [403, 230], [701, 66]]);
+    assert_eq!((colors(&counters), counters.duplex), ([605, 295].map(Some), Some(66)));
+    assert_eq!(large(&ricoh(&[[671, 10], [672, 30], [700, 40]])), [40, 30, 10].map(Some));
+    assert_eq!(
+        large(&ricoh(&[[671, 0], [672, 0], [840, 40]])),
+        [Some(40), None, None],
+        "rows that never count"
+    );
+    let by_name =
+        named("367.3.2.1.2.19.5.1.5", "367.3.2.1.2.19.5.1.9", &[("4", "Large Paper Prints: >=A3,DLT", 9)]);
+    assert_eq!(read("367.1.1", &by_name).counters.large, Some(9));
+}
+
+#[test]
+fn other_makes_count_large_pages_by_colour() {
+    let sides = [[68, 600, 200], [67, 15, 10], [67, 3, 0], [14, 2, 0]];
+    let hp =
+        [("1.1.1.27.0", 12), ("1.1.3.27.0", 3), ("1.1.1.11.0", 2), ("1.1.1.26.0", 600), ("3.1.3.27.0", 5)];
+    let konica = [("1.1", 5), ("1.2", 15), ("2.1", 1), ("2.2", 7), ("4.2", 2)];
+    let epson = named(
+        "1248.1.2.2.6.1.1.2",
+        "1248.1.2.2.6.1.1.4",
+        &[("1.1", "A3/Ledger", 30), ("1.2", "A4/Letter", 870)],
+    ) + numbers("1248.1.2.2.6.1.1.5", &[("1.1", 10), ("1.2", 300)]).as_str();
+    for (make, objects) in [
+        ("641.2.1", table("641.6.4.2.2.1", [2, 6, 7], &sides)),
+        ("674.10898.1", table("674.10898.100.6.4.2.2.1", [2, 6, 7], &sides)),
+        ("11.2.3.9.1", numbers("11.2.3.9.4.2.1.1.16", &hp)),
+        ("18334.1.1.1.2.1.1", numbers("18334.1.1.1.5.7.2.2.1.7", &konica)),
+        ("1129.2.3.1", numbers("1129.2.3.50.1.3.21.6.1.207.1", &[("1", 9), ("2", 1), ("3", 20), ("4", 30)])),
+        ("2001.1.1.1.1", numbers("2001.1.1.1.1.11.1.10.170.1", &[("2.1", 10), ("3.1", 70), ("4.1", 20)])),
+        ("24807.1.1", numbers("24807.1.2.2.3.4.1", &[("2.1", 70), ("3.1", 10), ("3.2", 20)])),
+        ("1248.1.1.2.1.3.1.65", epson),
+    ] {
+        assert_eq!(large(&read(make, &objects).counters), [30, 20, 10].map(Some), "{make}");
+    }
+}
+
+#[test]
+fn a_total_in_impressions_outranks_one_in_sheets() {
+    let sides = [[2, 5, 900], [2, 4, 1500]];
+    let by_color = "1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.10.0|4x|010104000003e8020104000001f4ff\n";
+    for (make, objects) in [
+        ("367.1.1", numbers("367.3.2.1.2.19", &[("1.0", 1500)])),
+        ("641.2.1", table("641.6.4.2.1.1", [2, 3, 4], &sides)),
+        ("641.1", numbers("641.2.1.5", &[("1.0", 1500)])),
+        ("674.10898.1", table("674.10898.100.6.4.2.1.1", [2, 3, 4], &sides)),
+        ("1602.4.7", numbers("1602.1.11.1.3.1.4", &[("101", 1500)])),
+        ("1347.41", numbers("1347.43.10.1.1.12", &[("1.1", 1500)])),
+        ("1248.1.1.2.1.3.1.65", numbers("1248.1.2.2.27.1.1", &[("3.1.1", 1000), ("4.1.1", 500)])),
+        ("2435.2.3.9.1", by_color.to_owned()),
+    ] {
+        let total = |unit: &str| {
+            let counters = read(make, &format!("{objects}{unit}")).counters;
+            (counters.total, counters.unit)
+        };
+        assert_eq!(total(SHEETS), (Some(1500), None), "{make}");
+        assert_eq!(total(""), (Some(900), None), "{make}: prtMarkerLifeCount in impressions stays");
+    }
+    let counters = read("367.1.1", SHEETS).counters;
+    assert_eq!((counters.total, counters.unit.as_deref()), (Some(900), Some("sheets")));
+}
+
+#[test]
+fn a_repeated_read_follows_the_rows_of_a_sum() {
+    let samsung = |a3: i64| {
+        let rows = [[2, 5, 3, 100], [2, 20, 3, a3], [2, 20, 1, 5]];
+        printer("236.11.5.1", &table("236.11.5.11.53.11.2.1", [2, 3, 6, 7], &rows))
+    };
+    let (first, _) = samsung(10).read(Via::SnmpV2c, None);
+    let (second, _) = samsung(10).read(Via::SnmpV2c, Some(first.plan));
+    let (later, cost) = samsung(17).read(Via::SnmpV2c, Some(second.plan));
+    let counters = later.reading.unwrap().counters;
+    assert_eq!((counters.copies, large(&counters)), (Some(122), [22, 17, 5].map(Some)));
+    assert!(cost.packets <= 2, "{} packets", cost.packets);
+}
