@@ -1,11 +1,11 @@
-//! The list of counters that meters follow, and the rules for one that a device begins to report.
+//! The list of counters that meters follow, and the rules for new and derived ones.
 //!
 //! Invariant: stored tallies name a counter by its position, so a new counter goes to the end.
 
 use quire_proto::reading::Counters;
 use quire_proto::store::Meter;
 
-use super::{CounterSample, CounterSamples, TOTAL, confirmed_state};
+use super::{CounterSample, CounterSamples, READ_TOLERANCE, TOTAL, confirmed_state};
 use crate::raft::upgrade::VERSION_9;
 
 /// The number of [`fields`].
@@ -79,8 +79,31 @@ pub(crate) fn metered_samples<'r>(
         for sample in &mut samples[1..] {
             sample.take_if(|sample| sample.value == 0 && !is_known(sample));
         }
+    } else {
+        hold_differences(meters, &mut samples);
     }
     samples
+}
+
+/// Keeps a counter that is derived as a difference at its last value while it is a few pages lower and the
+/// total is not. The device printed between the reads of the two operands: that is no reset.
+fn hold_differences(meters: &[Meter], samples: &mut CounterSamples<'_>) {
+    let last_value = |sample: &CounterSample<'_>| {
+        meters.iter().find(|meter| sample.continues(meter) && meter.before.is_none()).map(|meter| meter.value)
+    };
+    let [Some(total), rest @ ..] = samples else { return };
+    if last_value(total).is_none_or(|last| total.value < last) {
+        return;
+    }
+    for sample in rest.iter_mut().flatten().filter(|sample| is_difference(sample.source)) {
+        let held = sample.value..=sample.value.saturating_add(READ_TOLERANCE);
+        sample.value = last_value(sample).filter(|last| held.contains(last)).unwrap_or(sample.value);
+    }
+}
+
+/// Whether a source is OIDs of which one is subtracted.
+fn is_difference(source: &str) -> bool {
+    source.contains('-') && source.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'+' | b'-'))
 }
 
 /// Whether a device that has reported a total before reports none now, or 0.

@@ -63,3 +63,15 @@ fn a_new_counter_at_0_beside_a_real_total_counts_its_first_pages() {
     ];
     assert_eq!(usage_after(&readings, VERSION_9), named([("total", 20), ("large_color", 4)]));
 }
+
+#[test]
+fn a_derived_counter_that_dips_by_a_few_pages_is_not_billed_for_them_again() {
+    let color_used = |source: &str, counts: [(u64, u64); 5]| {
+        let readings = counts.map(|(total, color)| [("total", total, "1.3"), ("color", color, source)]);
+        usage_after(&readings.each_ref().map(|reading| &reading[..]), VERSION_9)[1].1
+    };
+    let dips = [(900, 100), (910, 102), (920, 100), (930, 100), (940, 105)];
+    assert_eq!(color_used("1.3-1.4", dips), 5);
+    assert_eq!(color_used("printer-impressions", dips), 7, "a counter that is read directly was reset");
+    assert_eq!(color_used("1.3-1.4", [(900, 50), (910, 52), (5, 1), (9, 2), (20, 6)]), 7, "so was the total");
+}
