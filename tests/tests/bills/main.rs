@@ -8,6 +8,8 @@
 //! at midnight in New York. Those are billed once they are final, and never change again. Pages that arrive
 //! too late move to the next month, and all months together add up to what was printed.
 //!
+//! `upgrade` is a second scenario: counters, sources and units that change when the nodes are upgraded.
+//!
 //! Everything follows from a seed, which is printed. `QUIRE_SEED=N` replays a run, and `QUIRE_ROUNDS=N` runs
 //! N consecutive seeds. A run in which too little happened counts as not run. Printers, networks, spools and
 //! operators are simulated; Raft is left to `make sim`.
@@ -21,6 +23,7 @@
 mod ledger;
 mod printer;
 mod site;
+mod upgrade;
 mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,10 +72,15 @@ const REQUIRED_EVENTS: [(&str, u32); 26] = [
 /// Maximum number of lines of a printer's history in a failure message.
 const MAX_STORY_LINES: usize = 60;
 
+/// The first seed, and how many to run.
+fn seeds() -> (u64, u64) {
+    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
+    (number("QUIRE_SEED").unwrap_or(SEED), number("QUIRE_ROUNDS").unwrap_or(1))
+}
+
 #[tokio::test]
 async fn the_billed_pages_are_the_printed_pages() {
-    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let (seed, rounds) = (number("QUIRE_SEED").unwrap_or(SEED), number("QUIRE_ROUNDS").unwrap_or(1));
+    let (seed, rounds) = seeds();
     let mut happened: BTreeMap<&str, u32> = BTreeMap::new();
     // Whatever this machine knows of zones.
     let new_york = TimeZone::posix("EST5EDT,M3.2.0,M11.1.0").unwrap();

@@ -25,7 +25,7 @@ use quire_proto::store::observation::What;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
     Ack, Bootstrap, Claim, Command, DecideIdentity, DeviceRow, Enroll, Grant, Link, Member, Meta,
-    Observation, OutboxEntry, Plan, PutSettings, Record, Recover, Silence,
+    Observation, OutboxEntry, Plan, PutSettings, Record, Recover, Silence, UpdateMember, Upgrade,
 };
 use quire_proto::{CLUSTER_VERSION, convert};
 
@@ -82,11 +82,17 @@ pub(crate) struct InMemorySite {
 
 impl InMemorySite {
     pub(crate) async fn new(store: AdminStore, now_ms: u64) -> InMemorySite {
+        InMemorySite::at_version(store, now_ms, CLUSTER_VERSION).await
+    }
+
+    /// A cluster that was founded by the release of this cluster version.
+    pub(crate) async fn at_version(store: AdminStore, now_ms: u64, cluster_version: u32) -> InMemorySite {
         let enrolled = EnrolledSite::new(&store, NAME, &CLUSTER, Millis(now_ms)).await.unwrap();
         let nodes = vec![Node::new(1), Node::new(2)];
         let state = State { tables: MemoryTables::default(), index: 0, claim: 0, leader: 0, nodes };
         let mut site = InMemorySite { state, copy: None, store, enrolled, made: BTreeMap::new() };
-        let (cluster_id, first) = (Bytes::from_static(&CLUSTER), Some(member(1)));
+        let (cluster_id, first) =
+            (Bytes::from_static(&CLUSTER), Some(Member { cluster_version, ..member(1) }));
         site.done(now_ms, Kind::Bootstrap(Bootstrap { cluster_id, first, ..Bootstrap::default() }));
         site.enroll(now_ms);
         site.lead(now_ms, 0);
@@ -112,6 +118,18 @@ impl InMemorySite {
 
     fn enroll(&mut self, now_ms: u64) {
         self.done(now_ms, Kind::Enroll(Enroll { site: NAME.to_owned(), ..Enroll::default() }));
+    }
+
+    /// All members know this version now, and the cluster goes to it.
+    pub(crate) fn upgrade(&mut self, now_ms: u64, version: u32) {
+        let knows = UpdateMember { id: 1, cluster_version: Some(version), ..UpdateMember::default() };
+        self.done(now_ms, Kind::UpdateMember(knows));
+        self.done(now_ms, Kind::Upgrade(Upgrade { version }));
+    }
+
+    /// Whether any device's row has a meter for this counter.
+    pub(crate) fn has_meter(&self, field: &str) -> bool {
+        self.devices().iter().flat_map(|row| &row.meters).any(|meter| meter.field == field)
     }
 
     /// A node leads from now on.
@@ -213,6 +231,37 @@ impl InMemorySite {
                 if let Some(reading) = self.ask(n, asked, None, printers, happened) {
                     self.note(n, asked, (unit.unit.as_str(), unit.epoch), What::Reading(reading));
                 }
+            }
+        }
+    }
+
+    /// Each node reads its devices, and each connected node sweeps the other `addresses` of its units. `answer`
+    /// gets the place of the node, the place of the address and the time.
+    pub(crate) fn poll(
+        &mut self,
+        now_ms: u64,
+        addresses: &[String],
+        mut answer: impl FnMut(usize, usize, u64) -> Option<Reading>,
+    ) {
+        let units = rows::units(&self.state.tables).unwrap();
+        for n in 0..self.state.nodes.len() {
+            let node = self.state.nodes[n].id;
+            let turns = self.state.nodes[n].cut.clone().unwrap_or_else(|| self.turns(n));
+            for (place, address) in addresses.iter().enumerate() {
+                let known = turns.iter().find(|(device, _)| device.address == *address);
+                let mut own = units.iter().filter(|unit| unit.node == node);
+                let swept = own.find(|unit| address.starts_with(unit.prefix.trim_end_matches("0/24")));
+                let grant = known.map(|(device, epoch)| (device.unit.as_str(), *epoch));
+                let Some(grant) = grant.or(swept.map(|unit| (unit.unit.as_str(), unit.epoch))) else {
+                    continue;
+                };
+                let at_ms = now_ms + 15_000 * host(address) + 5_000 * n as u64;
+                let Some(mut reading) = answer(n, place, at_ms) else { continue };
+                if let Some((device, _)) = known {
+                    leave_out(&mut reading, device);
+                }
+                self.made.insert((at_ms, node, address.clone()), (place, 0));
+                self.note(n, (at_ms, address), grant, What::Reading(convert::encode(&reading)));
             }
         }
     }
