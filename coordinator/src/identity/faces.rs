@@ -9,30 +9,37 @@
 //! models disagree. For one serial number and MAC address, faces with four engine IDs are kept; later engine
 //! IDs are ignored.
 
+pub(crate) mod agents;
 pub(crate) mod fast_path;
+mod linked;
 mod sightings;
 
 use std::borrow::Cow;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quire_proto::id::DeviceId;
 use quire_proto::reading::Reading;
-use quire_proto::store::{Counted, DeviceRow, FaceRow, KeyRow, Meta, ReviewRow};
+use quire_proto::store::{DeviceRow, FaceRow, KeyRow, Meta, ReviewRow};
 
 use crate::identity::addresses::{ReadingLocation, adjust_unit_device_count, device_at, vacate, vacated_at};
 use crate::identity::evidence::{
     DeviceEvidence, address_key, models_agree, normalize_model, parts_without_engine,
 };
 use crate::identity::merged_meters;
-use crate::identity::{self, CounterRange, Face, IdentityDecision, ReviewCase};
+use crate::identity::{self, IdentityDecision, ReviewCase, controller, epson};
 use crate::metering::expiry;
 use crate::metering::history;
 use crate::metering::meters;
+use crate::raft::upgrade::VERSION_9;
 use crate::state::events::{self, IdAllocator};
 use crate::state::prefetch::{ObservedIdentity, ParsedObservation};
 use crate::store::projection::{DecisionView, FaceDeviceView};
+use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
+use agents::AgentMeters;
+use linked::LinkedFaces;
 use sightings::record_sighting;
 
 /// A serial, MAC or engine ID shared by more faces than this is ignored as evidence. One device shows a
@@ -43,10 +50,6 @@ const MAX_FACES_PER_KEY: usize = 16;
 /// Engine IDs that get faces of their own for one serial and MAC. A new board or new firmware may change the
 /// ID. A device that shows more generates one at each boot, so further IDs are ignored.
 const MAX_ENGINE_IDS: usize = 4;
-
-/// Faces that are resolved together; a chain of shared keys is not followed further. At 16 faces per key,
-/// only a fleet that shares serials, MACs and engine IDs crosswise reaches this.
-const MAX_LINKED_FACES: usize = 512;
 
 /// The device and face that a reading belongs to.
 pub(crate) struct DeviceMatch {
@@ -118,6 +121,10 @@ fn record_strong_face(
         ..FaceRow::default()
     });
     record_sighting(&mut face, (node, place), reading);
+    if meta.cluster_version >= VERSION_9 {
+        // A later reading that lacks the name does not make it a press.
+        face.controller_of = controller::press_model(&reading.facts).or(face.controller_of);
+    }
     tables.put(Table::Faces, key.as_bytes(), &face);
     let mut around = vec![key.to_string()];
     let mut alone = true;
@@ -267,8 +274,8 @@ pub(crate) fn resolve_around(
     around: &[String],
 ) -> Result<(), TableError> {
     let decisions: Vec<DecisionView> = tables.all(Table::Decisions, &[])?;
-    let closure = LinkedFaces::around(tables, around, &decisions)?;
-    let faces: Vec<Face> = closure.faces.values().map(|row| closure.face(row)).collect();
+    let closure = LinkedFaces::around(tables, meta.cluster_version, around, &decisions)?;
+    let faces = closure.to_resolve();
     let decisions: Vec<IdentityDecision> = decisions.iter().map(decision).collect();
     let resolution = identity::resolve(&faces, &decisions);
     let rows: Vec<FaceRow> = closure.faces.into_values().collect();
@@ -278,6 +285,25 @@ pub(crate) fn resolve_around(
     update_review_list(tables, clerk, &closure.keys, &resolution.doubts, &rows, &moved)
 }
 
+/// Joins the Epson devices that are stored under a right and a wrong form of one serial number. Call when the
+/// cluster reaches version 9: upgraded nodes have reported the right form since before that.
+pub(crate) fn link_epson_serials(tables: &mut Overlay<'_>, index: u64, at_ms: u64) -> Result<(), TableError> {
+    let mut serials = Vec::new();
+    tables.each(Table::Faces, format!("{}|", epson::VENDOR).as_bytes(), |_, face: FaceRow| {
+        serials.extend(face.serial.map(|serial| (face.key, serial)));
+        true
+    })?;
+    let known: BTreeSet<&String> = serials.iter().map(|(_, serial)| serial).collect();
+    let (mut meta, mut clerk) = (rows::meta(tables)?, IdAllocator::new(index, at_ms));
+    for (face, serial) in &serials {
+        if epson::related_keys(Some(epson::VENDOR), serial).iter().any(|key| known.contains(key)) {
+            resolve_around(tables, &mut meta, &mut clerk, std::slice::from_ref(face))?;
+        }
+    }
+    rows::put_meta(tables, &meta);
+    Ok(())
+}
+
 fn decision(row: &DecisionView) -> IdentityDecision {
     match row {
         DecisionView { settled, .. } if !settled.is_empty() => IdentityDecision::Settled(settled.clone()),
@@ -285,80 +311,6 @@ fn decision(row: &DecisionView) -> IdentityDecision {
             IdentityDecision::Apart(one.clone(), apart.clone())
         }
         DecisionView { one, other, .. } => IdentityDecision::Same(one.clone(), other.clone()),
-    }
-}
-
-/// The transitive closure of some faces: all faces that can affect their identity.
-#[derive(Default)]
-struct LinkedFaces {
-    faces: BTreeMap<String, FaceRow>,
-    common: BTreeSet<String>,
-    keys: BTreeSet<String>,
-}
-
-impl LinkedFaces {
-    fn around(
-        tables: &Overlay<'_>,
-        around: &[String],
-        decisions: &[DecisionView],
-    ) -> Result<Self, TableError> {
-        let mut closure = LinkedFaces::default();
-        let mut queue: Vec<String> = around.to_vec();
-        while let Some(key) = queue.pop() {
-            if closure.faces.contains_key(&key) || closure.faces.len() >= MAX_LINKED_FACES {
-                continue;
-            }
-            let Some(mut face) = tables.row::<FaceRow>(Table::Faces, key.as_bytes())? else { continue };
-            let own = [&face.serial, &face.mac, &face.engine].into_iter().flatten().cloned();
-            for evidence in own.chain([attached_faces_key(&key)]) {
-                if !closure.keys.insert(evidence.clone()) {
-                    continue;
-                }
-                let row: KeyRow = tables.row(Table::Keys, evidence.as_bytes())?.unwrap_or_default();
-                match row.common {
-                    true => drop(closure.common.insert(evidence)),
-                    false => queue.extend(row.faces),
-                }
-            }
-            queue.extend(face.attached.clone());
-            for decision in decisions {
-                let other = [(&decision.one, &decision.other), (&decision.other, &decision.one)];
-                queue.extend(other.into_iter().filter(|(one, _)| **one == key).map(|(_, it)| it.clone()));
-            }
-            // Devices as they are now come whole.
-            if !face.device.is_empty() {
-                let device: DeviceRow =
-                    tables.row(Table::Devices, face.device.as_bytes())?.unwrap_or_default();
-                fast_path::catch_up(&mut face, &device);
-                queue.extend(device.faces);
-            }
-            closure.faces.insert(key, face);
-        }
-        Ok(closure)
-    }
-
-    fn face(&self, row: &FaceRow) -> Face {
-        let common = [&row.serial, &row.mac, &row.engine];
-        let models = row.models.iter().chain([&row.model]).filter(|model| !model.is_empty());
-        let month = |month: &Counted| CounterRange {
-            seen: (month.first_ms, month.last_ms),
-            total: (month.low, month.high),
-        };
-        Face {
-            key: row.key.clone(),
-            serial: row.serial.clone(),
-            vendor: row.vendor.clone(),
-            mac: row.mac.clone(),
-            engine: row.engine.clone(),
-            address_key: address_key(&row.zone, &row.address),
-            model: row.model.clone(),
-            models: models.cloned().collect(),
-            seen: (row.first_ms, row.last_ms),
-            total: row.low.zip(row.high),
-            months: row.months.iter().map(month).collect(),
-            common: common.into_iter().flatten().filter(|key| self.common.contains(*key)).cloned().collect(),
-            attached: row.attached.clone(),
-        }
     }
 }
 
@@ -427,6 +379,7 @@ fn assign_faces(
     now: &BTreeMap<String, String>,
 ) -> Result<(DeviceRow, bool), TableError> {
     let meters = merged_meters::for_group(group, id, before, now);
+    let agents = AgentMeters::of(group, id, before, now);
     let mut has_gained = false;
     for face in group.iter_mut() {
         // The row of a device is that of its latest reading: that face takes it along.
@@ -441,7 +394,11 @@ fn assign_faces(
         id.clone_into(&mut face.device);
         tables.put(Table::Faces, face.key.as_bytes(), face);
     }
-    let mut row = DeviceRow { meters, ..build_device_row(tables, id, group)? };
+    let (billed, meters) = match agents {
+        Some(agents) => agents.combine(tables, id, group)?,
+        None => (None, meters),
+    };
+    let mut row = DeviceRow { meters, ..build_device_row(tables, id, group, billed.as_ref())? };
     if let Some(before) = before.get(id) {
         (row.told, row.hidden) = (before.told.clone(), before.hidden);
     }
@@ -475,20 +432,27 @@ pub(crate) fn update_latest(
     tables: &mut Overlay<'_>,
     (face, reading): (&str, &Reading),
     (mut latest, newest): (DeviceRow, bool),
+    cluster_version: u32,
 ) -> Result<(), TableError> {
     let Some(mut row) = tables.row::<FaceRow>(Table::Faces, face.as_bytes())? else { return Ok(()) };
     if newest || row.latest.as_ref().is_none_or(|before| before.metered_at_ms <= latest.metered_at_ms) {
-        merged_meters::advance_face_meters(&mut latest, row.latest.take(), reading);
+        merged_meters::advance_face_meters(&mut latest, row.latest.take(), reading, cluster_version);
         row.latest = Some(latest);
         tables.put(Table::Faces, face.as_bytes(), &row);
     }
     Ok(())
 }
 
-fn build_device_row(tables: &Overlay<'_>, id: &str, group: &[FaceRow]) -> Result<DeviceRow, TableError> {
+/// The row as of the latest reading of the `billed` face, if one is given, or else of any face.
+fn build_device_row(
+    tables: &Overlay<'_>,
+    id: &str,
+    group: &[FaceRow],
+    billed: Option<&String>,
+) -> Result<DeviceRow, TableError> {
     let metered = |face: &FaceRow| face.latest.as_ref().map_or(0, |row| row.metered_at_ms);
     let mut order: Vec<&FaceRow> = group.iter().collect();
-    order.sort_by(|a, b| (metered(b), &a.key).cmp(&(metered(a), &b.key)));
+    order.sort_by_key(|face| (billed != Some(&face.key), Reverse(metered(face)), &face.key));
     let mut row = order.first().and_then(|face| face.latest.clone()).unwrap_or_default();
     id.clone_into(&mut row.id);
     row.faces = order.iter().map(|face| face.key.clone()).collect();

@@ -22,10 +22,15 @@ pub(crate) fn face_snapshot(row: &DeviceRow, face: &FaceRow) -> DeviceRow {
 }
 
 /// Advances a face's own meters to its next reading, which `latest` describes.
-pub(crate) fn advance_face_meters(latest: &mut DeviceRow, before: Option<DeviceRow>, reading: &Reading) {
+pub(crate) fn advance_face_meters(
+    latest: &mut DeviceRow,
+    before: Option<DeviceRow>,
+    reading: &Reading,
+    cluster_version: u32,
+) {
     latest.meters = before.map(|before| before.meters).unwrap_or_default();
     // What happened is told of the device.
-    meters::advance(&mut latest.meters, reading, latest.metered_at_ms);
+    meters::advance_at_version(&mut latest.meters, reading, latest.metered_at_ms, cluster_version);
     // A face may come up as the device starts, which then tells 0 for a moment.
     latest.meters.retain(|meter| (meter.epoch, meter.value) != (1, 0));
 }
@@ -104,7 +109,7 @@ fn combine_pair(known: Meter, other: Meter, first_ms: u64) -> Meter {
 }
 
 /// Adds earlier epochs and usage to a meter, and to every state that it may revert to.
-fn add_offset(meter: &mut Meter, epochs: u32, more: u64) {
+pub(super) fn add_offset(meter: &mut Meter, epochs: u32, more: u64) {
     meter.epoch = meter.epoch.saturating_add(epochs);
     meter.used_before = meter.used_before.saturating_add(more);
     // The other one may have seen that being printed.

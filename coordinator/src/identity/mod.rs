@@ -4,7 +4,9 @@
 //! "card") and SNMP engine ID. `evidence` extracts these, `faces` maintains the rows and `addresses` tracks
 //! which device is at which address. `review` and `overrides` apply operators' decisions and values,
 //! `merged_meters` carries usage through merges and splits, `displaced` finds devices that lost their
-//! address, and `lookup` resolves names that users type.
+//! address, and `lookup` resolves names that users type. `controller` recognises print controllers,
+//! `billed_agent` chooses between the counters of a press and of its controller, and `epson` links serial
+//! numbers that were stored in a wrong form.
 //!
 //! Invariant: devices are a pure function ([`resolve`]) of the set of faces and the operators' decisions in
 //! force. The order of observations therefore does not matter, and an undone decision leaves no trace.
@@ -12,7 +14,8 @@
 //!
 //! 1. Faces with the same serial number and vendor are one device, whatever their MAC addresses: boards are
 //!    swapped, and a device can have a wired and a wireless card. A serial that several machines show at the
-//!    same time is no evidence: three cards at once, two models, or two cards whose counters diverge.
+//!    same time is no evidence: three cards at once, two models, or two cards whose counters diverge. A
+//!    print controller is no machine of its own: it belongs to the one press with its serial that it can drive.
 //! 2. A face without a serial belongs to the device of its card, unless that card was seen with several
 //!    serials. One serial on one card is one device, even if the vendor's name differs or only the end of the
 //!    serial is reported.
@@ -24,7 +27,10 @@
 //!    that show the named evidence from those that do not.
 
 pub(crate) mod addresses;
+pub mod billed_agent;
+pub mod controller;
 pub mod displaced;
+pub(crate) mod epson;
 pub mod evidence;
 pub(crate) mod faces;
 pub mod lookup;
@@ -86,6 +92,10 @@ pub struct Face {
     pub common: Vec<String>,
     /// The face that it became.
     pub attached: Option<String>,
+    /// Present for a print controller: see [`controller::press_model`].
+    pub controller_of: Option<String>,
+    /// The `serial:…` that counts instead of `serial`, which was stored in a wrong form.
+    pub corrected_serial: Option<String>,
 }
 
 /// The range of totals that a card reported during a period.
@@ -148,10 +158,12 @@ pub fn review_case_ids(key: &str) -> [String; 3] {
 /// Works out the devices. `faces` must be closed: whoever shares a key that is not common with a face of it, or is named
 /// together with one by a decision, is in it.
 pub fn resolve(faces: &[Face], decisions: &[IdentityDecision]) -> IdentityResolution {
-    let mut work = Resolver { faces, groups: UnionFind::new(faces.len()), doubts: Vec::new() };
+    let mut work =
+        Resolver { faces, groups: UnionFind::new(faces.len()), doubts: Vec::new(), controllers: Vec::new() };
     let serials = work.link_by_serial();
     work.link_by_mac(&serials);
     work.link_by_engine(&serials);
+    work.link_controllers();
     for (n, face) in faces.iter().enumerate() {
         let to = face.attached.as_ref().and_then(|key| faces.iter().position(|other| other.key == *key));
         if let Some(to) = to {
@@ -212,6 +224,8 @@ struct Resolver<'f> {
     groups: UnionFind,
     /// With whether it stands while its faces are one device, or while they are several.
     doubts: Vec<(ReviewCase, bool)>,
+    /// Print controllers, each with the faces that can be its engine.
+    controllers: Vec<(usize, Vec<usize>)>,
 }
 
 impl Resolver<'_> {
@@ -233,7 +247,10 @@ impl Resolver<'_> {
     /// Links faces with the same serial. Returns which faces have a usable one.
     fn link_by_serial(&mut self) -> Vec<bool> {
         let mut counts = vec![false; self.faces.len()];
-        for (key, members) in self.index(|face| &face.serial) {
+        for (key, mut members) in self.index(Face::effective_serial) {
+            let controllers = controller::take_controllers(self.faces, &mut members);
+            controllers.iter().for_each(|(n, _)| counts[*n] = true);
+            self.controllers.extend(controllers);
             let makers: BTreeSet<&str> =
                 members.iter().filter_map(|n| self.faces[*n].vendor.as_deref()).collect();
             // Whoever tells no maker is of the only one that is known.
@@ -258,6 +275,16 @@ impl Resolver<'_> {
             }
         }
         counts
+    }
+
+    /// Links each print controller to its press, unless several machines can be that.
+    fn link_controllers(&mut self) {
+        for (controller, engines) in std::mem::take(&mut self.controllers) {
+            let presses: BTreeSet<usize> = engines.iter().map(|n| self.groups.root(*n)).collect();
+            if let (1, Some(press)) = (presses.len(), presses.first()) {
+                self.groups.join(controller, *press);
+            }
+        }
     }
 
     /// Links faces without a usable serial to the device of their MAC address.
@@ -285,7 +312,9 @@ impl Resolver<'_> {
     /// Whether two faces of one card tell one serial number. Firmware, a page or another object of the device may leave out
     /// what stands in front of it.
     fn show_one_serial(&self, one: usize, other: usize) -> bool {
-        let (Some(one), Some(other)) = (&self.faces[one].serial, &self.faces[other].serial) else {
+        let (Some(one), Some(other)) =
+            (self.faces[one].effective_serial(), self.faces[other].effective_serial())
+        else {
             return false;
         };
         let [one, other] = [one, other].map(|key| value(key));
@@ -465,6 +494,10 @@ fn apply_decisions(faces: &[Face], groups: &mut UnionFind, decisions: &[Identity
 }
 
 impl Face {
+    fn effective_serial(&self) -> &Option<String> {
+        if self.corrected_serial.is_some() { &self.corrected_serial } else { &self.serial }
+    }
+
     /// Whether it shows this key, or is it.
     pub fn shows(&self, key: &str) -> bool {
         let keys = [Some(&self.key), self.serial.as_ref(), self.mac.as_ref(), self.engine.as_ref()];

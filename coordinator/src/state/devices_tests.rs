@@ -14,7 +14,9 @@ use quire_proto::store::{
 use super::tests::{StateFixture, UNIT};
 use super::*;
 
+mod controllers;
 mod displaced;
+mod epson;
 mod events;
 mod merged_meters;
 mod unchanged;

@@ -128,7 +128,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<A
         Some(Kind::RevokeToken(revoke)) => tokens::revoke(tables, index, at_ms, revoke)?,
         Some(Kind::Trial(trial)) => coverage::apply_trial(tables, trial)?,
         Some(Kind::Release(releases)) => release(tables, releases)?,
-        Some(Kind::Upgrade(upgrade)) => upgrade::apply(tables, index, at_ms, upgrade)?,
+        Some(Kind::Upgrade(upgrade)) => self::upgrade(tables, index, at_ms, upgrade)?,
         Some(Kind::Alert(alert)) => alert::apply(tables, index, at_ms, alert)?,
         Some(Kind::AlertsTold(told)) => alert::record_deliveries(tables, at_ms, told)?,
         Some(Kind::ReportCosts(report)) => cost::apply(tables, report)?,
@@ -159,6 +159,21 @@ fn bootstrap(tables: &mut Overlay<'_>, bootstrap: &Bootstrap) -> Result<Answer, 
     }
     rows::put_meta(tables, &meta);
     Ok(Answer::Done(true))
+}
+
+/// Raises the cluster version, and applies the new version's rules to what is stored.
+fn upgrade(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    at_ms: u64,
+    to: &quire_proto::store::Upgrade,
+) -> Result<Answer, TableError> {
+    let before = rows::meta(tables)?.cluster_version;
+    let answer = upgrade::apply(tables, index, at_ms, to)?;
+    if before < upgrade::VERSION_9 && upgrade::VERSION_9 <= rows::meta(tables)?.cluster_version {
+        crate::identity::faces::link_epson_serials(tables, index, at_ms)?;
+    }
+    Ok(answer)
 }
 
 fn plan(tables: &mut Overlay<'_>, index: u64, at_ms: u64, plan: &Plan) -> Result<Answer, TableError> {

@@ -12,6 +12,8 @@
 //! Invariant: an incomplete reading (`facts_only`) is not a reading. It makes an unknown device known, and
 //! enters neither the history nor the outbox.
 //!
+//! Of a press with a print controller, only the readings of one agent are kept (`identity::faces::agents`).
+//!
 //! An unchanged device is cheap: 99 of 100 readings show the same identity at the same address. They read two
 //! rows (the device at the address, and its row) and write three: the change to the device's row, the
 //! reading (with its key in the per-device index) and its outbox entry. See `identity::faces::fast_path`.
@@ -31,9 +33,11 @@ use quire_proto::store::observation::What;
 use quire_proto::store::{DeviceRow, EventRow, Meta, Observation, ReadingRow, Record, SweepMark, UnitRow};
 
 use crate::identity::addresses::{self, ReadingLocation};
+use crate::identity::billed_agent::AgentChoice;
 use crate::identity::faces;
-use crate::identity::faces::{DeviceMatch, fast_path};
+use crate::identity::faces::{DeviceMatch, agents, fast_path};
 use crate::metering::{expiry, history, meters, supplies};
+use crate::raft::upgrade::VERSION_9;
 use crate::state::events::{self, IdAllocator};
 use crate::state::prefetch::{self, ParsedObservation};
 use crate::store::address_index;
@@ -155,23 +159,35 @@ fn record_reading(
     if observation.facts_only {
         return record_facts_only(tables, meta, (node, clerk), (sighting, &place), stored, device);
     }
+    let choice = agents::choose(meta, &device, sighting);
+    if choice == AgentChoice::Ignore {
+        return record_unbilled_agent(tables, meta, (node, &face), (sighting, &place), stored, device);
+    }
+    let is_switch = choice != AgentChoice::Same;
+    if is_switch {
+        switch_agent(tables, (node, clerk), &mut device, (&face, choice), sighting)?;
+    }
     // Whoever owns the unit hands in its readings in their order, whatever its clock says; for others the time decides.
     let in_order = !late && device.unit == observation.unit;
     let read_ms = addresses::clamp_to_leader_time(device.metered_at_ms, place.led_ms);
     // A clock that is wrong now may have been right while this waited in a spool. After what another node has read, it would
     // pass for a reset, and its pages would be billed again.
-    let is_doubtful = late && observation.said_at_ms > 0 && !is_new && device.node != node.0;
+    let is_doubtful = late && observation.said_at_ms > 0 && !is_new && !is_switch && device.node != node.0;
     let at_ms =
         if is_doubtful { observation.at_ms.min(read_ms.saturating_sub(1)) } else { observation.at_ms };
-    let newest = in_order || at_ms >= read_ms;
-    let mut turn = false;
+    let newest = in_order || at_ms >= read_ms || is_switch;
+    let mut turn = is_switch;
     if newest {
         update_address(tables, meta, clerk, (node, &place), &mut device, sighting)?;
-        turn = update_meters_and_supplies(tables, clerk, (node, observation.at_ms), &mut device, told);
+        turn |=
+            update_meters_and_supplies(tables, (meta, clerk), (node, observation.at_ms), &mut device, told);
         expiry::mark_read(tables, meta, clerk, &mut device)?;
         // Read before the way was measured, or by a node that did not know it yet: as far as the unit.
         device.hops = observation.hops.or(unit_hops);
         set_latest_reading(&mut device, (node, observation, stored), (&face, settles));
+        if meta.cluster_version >= VERSION_9 {
+            device.web_problem.clone_from(&observation.web_problem);
+        }
     } else if !is_doubtful {
         addresses::record_past_address(tables, meta, &mut device, &place)?;
     }
@@ -189,7 +205,7 @@ fn record_reading(
         } else {
             device_row_from_reading(&place, node, observation, stored)
         };
-        faces::update_latest(tables, (&face, &seen.reading), (latest, newest))?;
+        faces::update_latest(tables, (&face, &seen.reading), (latest, newest), meta.cluster_version)?;
     }
     let row = ReadingRow { late, face, at_ms, ..reading_row(meta, node, observation, stored) };
     // A late reading may come from where the device no longer is.
@@ -198,6 +214,52 @@ fn record_reading(
     if is_new && meta.lost_through > 0 {
         // The Web Admin may have it from the days that were lost, by another id.
         events::announce_device(tables, meta, &device.id)?;
+    }
+    Ok(())
+}
+
+/// Records a reading of the agent of a press that is not billed. Only its face keeps the reading.
+fn record_unbilled_agent(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    (node, face): (NodeId, &str),
+    (sighting, place): (&ParsedObservation, &ReadingLocation<'_>),
+    stored: &Bytes,
+    mut device: DeviceRow,
+) -> Result<(), TableError> {
+    addresses::record_past_address(tables, meta, &mut device, place)?;
+    device.first_seen_ms = device.first_seen_ms.min(place.at_ms);
+    device.last_seen_ms = device.last_seen_ms.max(place.at_ms);
+    tables.put(Table::Devices, device.id.as_bytes(), &device);
+    let Some(seen) = sighting.identity().filter(|_| device.faces.len() > 1) else { return Ok(()) };
+    let latest = device_row_from_reading(place, node, &sighting.observation, stored);
+    faces::update_latest(tables, (face, &seen.reading), (latest, false), meta.cluster_version)
+}
+
+/// Makes the agent of this reading the billed one. An event says so, unless nothing was billed yet.
+fn switch_agent(
+    tables: &mut Overlay<'_>,
+    (node, clerk): (NodeId, &mut IdAllocator),
+    device: &mut DeviceRow,
+    (face, choice): (&str, AgentChoice),
+    sighting: &ParsedObservation,
+) -> Result<(), TableError> {
+    let (Some(seen), observation) = (sighting.identity(), &sighting.observation) else { return Ok(()) };
+    let before = device.meters.iter().find(|meter| meter.field == "total").map(|meter| meter.value);
+    agents::switch(tables, device, (face, choice), (&seen.reading, observation.at_ms))?;
+    if device.meters.iter().any(|meter| 0 < meters::usage(meter)) {
+        let agent = if choice == AgentChoice::ToEngine { "print engine" } else { "print controller" };
+        let event = EventRow {
+            at_ms: observation.at_ms,
+            device: device.id.clone(),
+            kind: "counter-source".to_owned(),
+            field: "total".to_owned(),
+            before,
+            after: seen.reading.counters.total,
+            what: format!("the counters now come from the {agent} at {}", host(&observation.address)),
+            node: node.0,
+        };
+        clerk.put_event(tables, &event);
     }
     Ok(())
 }
@@ -336,14 +398,18 @@ fn pin_certificate(device: &mut DeviceRow, certificate: &Bytes) {
 /// whether the reading is a turning point of a counter.
 fn update_meters_and_supplies(
     tables: &mut Overlay<'_>,
-    clerk: &mut IdAllocator,
+    (meta, clerk): (&Meta, &mut IdAllocator),
     (node, at_ms): (NodeId, u64),
     device: &mut DeviceRow,
     told: &ReadingView,
 ) -> bool {
     let (counters, sources) = (told.counters(), told.sources());
     let source = |field: &str| sources.iter().find(|(known, _)| *known == *field).map(|(_, from)| &**from);
-    let counted = meters::samples_from(&counters, source);
+    let counted = meters::metered_samples(
+        &device.meters,
+        meters::samples_from(&counters, source),
+        meta.cluster_version,
+    );
     let (mut events, turn) = meters::advance_and_detect_turn(&mut device.meters, &counted, at_ms);
     events.extend(supplies::advance(&mut device.parts, &told.supplies, at_ms));
     for event in events {

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use quire_coordinator::identity::evidence::{DeviceEvidence, normalize_model};
-use quire_coordinator::identity::{self, Face};
+use quire_coordinator::identity::evidence::DeviceEvidence;
+use quire_coordinator::identity::{self, Face, controller};
 use quire_proto::address;
 use quire_proto::id::{DeviceId, Millis};
 use quire_proto::reading::Reading;
@@ -30,6 +30,7 @@ pub(super) struct AddressSighting {
 }
 
 /// A device, with the reading from the first of its addresses that gave a complete one, else from the first.
+/// A press has the reading of its engine, not that of its print controller.
 pub(super) struct DiscoveredDevice {
     id: DeviceId,
     first: AddressSighting,
@@ -43,10 +44,15 @@ pub(super) fn devices(mut met: Vec<AddressSighting>) -> Vec<DiscoveredDevice> {
     met.sort_by_key(|one| (one.is_local, one.ip));
     // A card's address alone does not make one device of two models: some makers gave several cards the same.
     let mut alike: BTreeMap<(DeviceId, String), Vec<AddressSighting>> = BTreeMap::new();
+    let mut by_id: BTreeMap<DeviceId, Vec<AddressSighting>> = BTreeMap::new();
     for one in met {
-        let id = identity::standalone_id(&one.reading.facts, &one.endpoint);
-        let model = one.reading.facts.model.as_deref().map(normalize_model).unwrap_or_default();
-        alike.entry((id, model)).or_default().push(one);
+        by_id.entry(identity::standalone_id(&one.reading.facts, &one.endpoint)).or_default().push(one);
+    }
+    for (id, met) in by_id {
+        let faces: Vec<Face> = met.iter().map(AddressSighting::face).collect();
+        for (one, face) in met.into_iter().zip(&faces) {
+            alike.entry((id.clone(), machine_model(face, &faces).to_owned())).or_default().push(one);
+        }
     }
     let each = alike.into_iter().flat_map(|((id, _), met)| {
         split_by_identity(met).into_iter().filter_map(move |met| DiscoveredDevice::new(id.clone(), met))
@@ -55,6 +61,17 @@ pub(super) fn devices(mut met: Vec<AddressSighting>) -> Vec<DiscoveredDevice> {
     make_ids_unique(&mut devices);
     devices.sort_by_key(|device| (device.first.ip, device.first.index()));
     devices
+}
+
+/// The model of the machine behind a face. For a print controller, that is the model of its press among the
+/// faces with the same id, if only one model can be that.
+fn machine_model<'f>(face: &'f Face, alike: &'f [Face]) -> &'f str {
+    if face.controller_of.is_none() {
+        return &face.model;
+    }
+    let mut presses = alike.iter().filter(|other| controller::can_drive(face, other));
+    let press = presses.next().filter(|first| presses.all(|other| other.model == first.model));
+    &press.unwrap_or(face).model
 }
 
 /// Gives distinct devices with the same id new ids, derived from their addresses.
@@ -95,6 +112,7 @@ impl AddressSighting {
             model,
             seen: (self.at.0, self.at.0),
             total: total.zip(total),
+            controller_of: controller::press_model(&self.reading.facts),
             ..Face::default()
         }
     }
@@ -109,12 +127,14 @@ impl DiscoveredDevice {
         let mut addresses: Vec<IpAddr> =
             met.iter().filter(|one| one.is_local == is_local).map(|one| one.ip).collect();
         addresses.dedup();
-        Some(DiscoveredDevice {
-            id,
-            first: met.into_iter().min_by_key(|one| one.is_partial)?,
-            addresses,
-            seen,
-        })
+        let is_controller = |one: &AddressSighting| controller::is_controller(&one.reading.facts);
+        let has_total = |one: &AddressSighting| one.reading.counters.total.is_some_and(|total| total > 0);
+        let controller_counts = met.iter().any(|one| is_controller(one) && has_total(one));
+        // As in a cluster, the controller stands in for an engine that has no total.
+        let rank = |one: &AddressSighting| {
+            (controller_counts && !one.is_partial && !has_total(one), is_controller(one), one.is_partial)
+        };
+        Some(DiscoveredDevice { id, first: met.into_iter().min_by_key(rank)?, addresses, seen })
     }
 
     /// The address where it stopped answering, if it told all at no other.
@@ -206,6 +226,33 @@ mod tests {
         assert_eq!((&both["address"], both.get("incomplete")), (&Value::from("10.0.0.30"), None));
         let alone = told(vec![half("10.0.0.9")]);
         assert!(alone["incomplete"] == true && alone.get("metered_at").is_none(), "{alone}");
+    }
+
+    #[test]
+    fn a_press_and_its_controller_are_one_device_with_the_counters_of_the_engine() {
+        let both = [("10.0.0.1", "10.0.0.2"), ("10.0.0.2", "10.0.0.1")];
+        for (model, total) in [("AccurioPrint C4065 IC-607", 328_967), ("Fiery PRO80 80C-KM", 90_000)] {
+            for ((engine, controller), [card, other]) in both.into_iter().zip([[CARD, RADIO], ["", ""]]) {
+                let all = vec![
+                    met(controller, model, "ACC2011047356", other, total),
+                    met(engine, "AccurioPrint C4065", "ACC2011047356", card, 329_280),
+                ];
+                let told: Vec<Value> = devices(all).iter().map(|device| device.json(true)).collect();
+                let [press] = &told[..] else { panic!("{told:?}") };
+                assert_eq!(press["addresses"], serde_json::json!(["10.0.0.1", "10.0.0.2"]));
+                assert_eq!(press["address"], engine);
+                assert_eq!(press["counters"]["total"], 329_280);
+            }
+        }
+    }
+
+    #[test]
+    fn the_controller_of_another_press_with_the_same_serial_stays_apart() {
+        for (model, total) in [("AccurioPress C3080 IC-605", 5_000), ("AccurioPrint C4065 IC-607", 800_000)] {
+            let engine = met("10.0.0.1", "AccurioPrint C4065", "ACC2011047356", CARD, 329_280);
+            let all = vec![engine, met("10.0.0.2", model, "ACC2011047356", RADIO, total)];
+            assert_eq!(addresses(all), ["[10.0.0.1]", "[10.0.0.2]"], "{model}");
+        }
     }
 
     #[test]

@@ -2,6 +2,8 @@
 //!
 //! The Web Admin must show the merges, overrides and undos made on site, and have every reading exactly once.
 
+mod press;
+
 use anyhow::{Context, Result, ensure};
 use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};
 use quire_tests::fleet::{Fleet, FleetSpec};

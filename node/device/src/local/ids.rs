@@ -73,12 +73,12 @@ impl LocalPrinterId {
     }
 }
 
-/// The text of a small file; `None` where there is none or nothing in it.
+/// The text of a small file; `None` where there is none or nothing in it. See [`text::lossy`].
 fn file(path: &Path) -> Option<String> {
     use std::io::Read as _;
     let mut bytes = Vec::new();
     std::fs::File::open(path).ok()?.take(MAX_FILE_BYTES as u64).read_to_end(&mut bytes).ok()?;
-    text::clean(&bytes, None)
+    text::lossy(&bytes, None)
 }
 
 /// Names in a directory, in order.
@@ -115,7 +115,7 @@ fn from_interface(bus: &Path, name: &str) -> Option<LocalPrinterId> {
     let (device, _) = name.split_once(':')?;
     let class = file(&bus.join(name).join("bInterfaceClass"))?;
     (class == USB_PRINTER_CLASS).then_some(())?;
-    let string = |what: &str| file(&bus.join(device).join(what));
+    let string = |what: &str| file(&bus.join(device).join(what)).filter(|string| text::is_decoded(string));
     let usb = UsbStrings {
         vendor: string("idVendor").unwrap_or_default(),
         serial: string("serial").unwrap_or_default(),
@@ -221,7 +221,7 @@ mod tests {
         let hplip = id("hp:/usb/HP_LaserJet_P2015_Series?serial=00CNCJP12345");
         assert_eq!(hplip, Some((some("HP"), some("HP LaserJet P2015 Series"), some("00CNCJP12345"))));
         let epson = id("usb://EPSON/ET-2750%20Series?serial=583456593031323334");
-        assert_eq!(epson, Some((some("EPSON"), some("ET-2750 Series"), some("X4VY01234"))));
+        assert_eq!(epson, Some((some("EPSON"), some("ET-2750 Series"), some("X4VY012334"))));
         assert_eq!(id("parallel:/dev/lp0"), Some((None, None, None)));
         for other in [
             "socket://10.0.0.1:9100",

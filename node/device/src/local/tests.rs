@@ -38,7 +38,7 @@ async fn the_kernels_printers_are_found_and_nothing_else() {
         "MFG:EPSON;CMD:ESCPL2;MDL:ET-2750 Series;CLS:PRINTER;SN:583456593031323334;",
     );
     write(&usb.join("1-2/product"), "EPSON ET-2750 Series\n");
-    write(&usb.join("1-2/serial"), "X4VY01234\n");
+    write(&usb.join("1-2/serial"), "X4VY012334\n");
     // One that usblp may not ask; the maker's strings are as in its ids.
     write(&usb.join("1-4:1.0/bInterfaceClass"), "07\n");
     write(&usb.join("1-4/manufacturer"), "EPSON\n");
@@ -63,13 +63,13 @@ async fn the_kernels_printers_are_found_and_nothing_else() {
         })
         .collect();
     let wanted = [
-        ("Epson", "ET-2750 Series", Some("X4VY01234")),
-        ("Epson", "WF-2630 Series", Some("X4VY05678")),
+        ("Epson", "ET-2750 Series", Some("X4VY012334")),
+        ("Epson", "WF-2630 Series", Some("X4VY056738")),
         ("Brother", "QL-700", Some("000A1Z234567")),
         ("HP", "HP LaserJet 4", None),
     ];
     assert_eq!(facts, wanted);
-    assert_eq!(found[0].key, "serial:X4VY01234");
+    assert_eq!(found[0].key, "serial:X4VY012334");
     assert_eq!(found[0].reading.sources["serial"], "usb:1-2");
     assert!(found.iter().all(|found| found.reading.via == [Via::Usb] && found.reading.counters.is_empty()));
     assert!(find(&nowhere(folder.path())).await.is_empty());
@@ -122,11 +122,11 @@ fn printers_of_one_model_are_as_many_as_are_plugged_in() {
 
 #[test]
 fn a_printer_has_one_serial_number_whether_it_answers_or_not() {
-    let cable = shown("usb:1-2", "ET-2750", "X4VY01234").reading;
+    let cable = shown("usb:1-2", "ET-2750", "X4VY012334").reading;
     let mut carried = shown("", "ET-2750 Series", "583456593031323334").reading;
     carried.counters.total = Some(4711);
     let whole = merge_kernel_id(carried, cable);
-    assert_eq!((whole.facts.serial.as_deref(), whole.counters.total), (Some("X4VY01234"), Some(4711)));
+    assert_eq!((whole.facts.serial.as_deref(), whole.counters.total), (Some("X4VY012334"), Some(4711)));
 }
 
 /// What ipp-usb carries is the printer's own web server: here one that answers IPP as a captured printer would.
