@@ -123,6 +123,7 @@ impl MemoryResponder {
             cost.bytes += run.cost.bytes;
             *reading = run.result.unwrap_or_else(|error| panic!("{}: {error}", profile.name));
         }
+        crate::mib::color_split::complete(&mut reading);
         finished.reading = Some(reading);
         (finished, cost)
     }

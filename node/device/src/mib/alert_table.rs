@@ -3,6 +3,10 @@
 //! These conditions are added to those from the bits of hrPrinterDetectedErrorState. A row is interpreted by
 //! its code, or by its code and group. Descriptions are meant for people and are never interpreted. A code
 //! without a clear meaning gives no condition.
+//!
+//! A row of severity warning(4) reports a single event in RFC 3805, and stays in the table when that is over. In
+//! RFC 1759 it is also the severity of states such as low toner, and many devices still use it so.
+//! `AlertRow::lasts` tells the two apart.
 
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Condition, Reading, Supply, SupplyKind};
@@ -11,9 +15,11 @@ use quire_snmp::VarBind;
 use super::oids;
 use crate::read::answers::{SnmpAnswers, has_value, number};
 
-/// Maximum number of rows read. Our captures have at most 4; a copier with everything open and empty has
+/// How many rows count: the newest of those whose code has a meaning. A copier with everything open and empty has
 /// about a dozen.
-pub(crate) const MAX_ROWS: u16 = 16;
+const MAX_ROWS: usize = 24;
+/// The percentage of a supply above which an earlier warning about it is over.
+const REFILLED_PERCENT: u8 = 50;
 /// Maximum number of rows watched in the request that also fetches the counters, at about 40 bytes each.
 /// A larger table is read again every time.
 pub(crate) const MAX_WATCHED_ROWS: usize = 12;
@@ -25,33 +31,78 @@ pub(crate) const COLUMNS: [&[u32]; 4] =
 /// The contents of prtAlertTable when it was last read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PrtAlerts {
-    /// prtAlertCode of every row. An index is not used again (RFC 3805 prtAlertIndex), so where these are the same, the
+    /// prtAlertCode of the first rows. An index is not used again (RFC 3805 prtAlertIndex), so where these are the same, the
     /// table is.
     codes: Vec<(Oid, i64)>,
-    /// What they mean, each condition once, with the row that said it first.
-    conditions: Vec<(Condition, Oid)>,
+    /// What they mean, oldest first.
+    conditions: Vec<AlertCondition>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct AlertCondition {
+    condition: Condition,
+    /// prtAlertCode of the row.
+    source: Oid,
+    /// The supply whose refill ends the condition, if the row may outlast its cause.
+    ends_with_refill_of: Option<i64>,
+}
+
+/// The rows that count, oldest first. `own` is the device's hrDeviceIndex if the responder has several printers.
+fn newest_rows(answers: &SnmpAnswers, own: Option<u32>) -> Vec<(Oid, i64)> {
+    let rows = codes(answers, own).rev().filter(|(_, code)| has_meaning(*code));
+    let mut rows: Vec<(Oid, i64)> = rows.take(MAX_ROWS).collect();
+    rows.reverse();
+    rows
+}
+
+/// The index and code of every row.
+fn codes(answers: &SnmpAnswers, own: Option<u32>) -> impl DoubleEndedIterator<Item = (Oid, i64)> {
+    let rows = answers.rows(oids::ALERT_CODE).filter_map(|(row, code)| Some((row, number(code)?)));
+    rows.filter(move |(row, _)| own.is_none_or(|own| row.arcs().first() == Some(&own)))
+}
+
+/// The cells of the rows that count which are not known yet.
+pub(crate) fn missing_cells(answers: &SnmpAnswers) -> Vec<Oid> {
+    let rows = newest_rows(answers, None).into_iter();
+    let cells = rows.flat_map(|(row, _)| COLUMNS.map(|column| oids::oid(column).child(row.arcs())));
+    cells.filter(|oid| answers.get(oid).is_none()).collect()
+}
+
+/// True for the codes that `AlertRow::conditions` or `AlertRow::cancels` know.
+fn has_meaning(code: i64) -> bool {
+    let is_generic = matches!(code, 3..=6 | 8..=15 | 18 | 19 | 22 | 30 | 33 | 37 | 38);
+    is_generic || matches!(code, 501 | 502 | 801 | 807 | 808 | 901..=903 | 1003 | 1004 | 1101..=1112 | 1115)
 }
 
 impl PrtAlerts {
     /// Interprets the rows. `supplies` are those of the same device, which an alert may refer to by index.
     /// `own` is the device's hrDeviceIndex if the responder has several printers.
     pub(crate) fn from_answers(answers: &SnmpAnswers, supplies: &[Supply], own: Option<u32>) -> PrtAlerts {
-        let rows = answers.table(COLUMNS).into_iter().filter(|(_, [.., code])| code.is_some());
-        let rows: Vec<AlertRow> = rows
-            .filter(|(index, _)| own.is_none_or(|own| index.arcs().first() == Some(&own)))
-            .take(usize::from(MAX_ROWS))
-            .filter_map(|(index, cells)| AlertRow::of(&index, cells.map(|cell| cell.and_then(number))))
+        let mut rows: Vec<AlertRow> = newest_rows(answers, own)
+            .iter()
+            .map(|(index, code)| AlertRow::of(answers, index, *code))
             .collect();
-        let codes = rows.iter().map(|row| (row.oid.clone(), row.code)).collect();
-        let mut conditions: Vec<(Condition, Oid)> = Vec::new();
+        // A row that went away during the read has a code and nothing else.
+        let has_severities = answers.first(oids::ALERT_SEVERITY).is_some();
+        rows.retain(|row| row.severity.is_some() || !has_severities);
+        let mut conditions = Vec::new();
         for (at, row) in rows.iter().enumerate() {
-            let over = rows[at + 1..].iter().any(|later| later.cancels(row));
-            for condition in row.conditions(supplies).into_iter().filter(|_| !over) {
-                if !conditions.iter().any(|(known, _)| *known == condition) {
-                    conditions.push((condition, row.oid.clone()));
-                }
+            if rows[at + 1..].iter().any(|later| later.cancels(row)) {
+                continue;
             }
+            let may_be_over = row.severity == Some(WARNING) && row.group == Some(MARKER_SUPPLIES);
+            let ends_with_refill_of = row.part.filter(|_| may_be_over);
+            let lasting =
+                row.conditions(supplies).into_iter().filter(|condition| row.lasts(*condition, &rows));
+            conditions.extend(lasting.map(|condition| AlertCondition {
+                condition,
+                source: row.oid.clone(),
+                ends_with_refill_of,
+            }));
         }
+        // One more than can be watched shows that the table is too large for that.
+        let codes = codes(answers, own).take(MAX_WATCHED_ROWS + 1);
+        let codes = codes.map(|(row, code)| (oids::oid(oids::ALERT_CODE).child(row.arcs()), code)).collect();
         PrtAlerts { codes, conditions }
     }
 
@@ -93,12 +144,16 @@ impl PrtAlerts {
     /// Adds the conditions that the bits of hrPrinterDetectedErrorState did not already give.
     pub(crate) fn add_to(&self, reading: &mut Reading) {
         let mut sources: Vec<String> = reading.sources.get("conditions").cloned().into_iter().collect();
-        for (condition, oid) in &self.conditions {
-            if reading.conditions.contains(condition) {
+        for AlertCondition { condition, source, ends_with_refill_of } in &self.conditions {
+            let is_refilled = |supply: &Supply| {
+                Some(i64::from(supply.index)) == *ends_with_refill_of
+                    && supply.percent > Some(REFILLED_PERCENT)
+            };
+            if reading.conditions.contains(condition) || reading.supplies.iter().any(is_refilled) {
                 continue;
             }
             reading.conditions.push(*condition);
-            let source = oid.to_string();
+            let source = source.to_string();
             if !sources.contains(&source) {
                 sources.push(source);
             }
@@ -124,6 +179,10 @@ struct AlertRow {
 
 /// PrtAlertSeverityLevelTC critical: printing has stopped for it.
 const CRITICAL: i64 = 3;
+/// warning: a single event, or in RFC 1759 a state.
+const WARNING: i64 = 4;
+/// warningBinaryChangeEvent: a state, whose row is removed when it ends.
+const BINARY_WARNING: i64 = 5;
 
 /// PrtAlertGroupTC.
 const GENERAL_PRINTER: i64 = 5;
@@ -135,14 +194,25 @@ const MARKER_SUPPLIES: i64 = 11;
 const MEDIA_PATH: i64 = 13;
 
 impl AlertRow {
-    fn of(index: &Oid, [severity, group, part, code]: [Option<i64>; 4]) -> Option<AlertRow> {
-        Some(AlertRow {
-            oid: oids::oid(oids::ALERT_CODE).child(index.arcs()),
-            severity,
-            group,
-            part,
-            code: code?,
-        })
+    fn of(answers: &SnmpAnswers, index: &Oid, code: i64) -> AlertRow {
+        let [severity, group, part, _] =
+            COLUMNS.map(|column| answers.cell(column, index.arcs()).and_then(number));
+        AlertRow { oid: oids::oid(oids::ALERT_CODE).child(index.arcs()), severity, group, part, code }
+    }
+
+    /// False if the row reports a single event, and not a condition that holds as long as the row is in the `table`.
+    fn lasts(&self, condition: Condition, table: &[AlertRow]) -> bool {
+        if self.severity != Some(WARNING) {
+            return true;
+        }
+        if condition == Condition::DoorOpen {
+            // A device that logs closed covers has not closed this one.
+            return table.iter().any(|row| matches!(row.code, 4 | 6 | 19 | 502));
+        }
+        // These stop the printer, so a row would be critical while they last.
+        let stops =
+            [Condition::Jammed, Condition::Offline, Condition::MarkerSupplyMissing].contains(&condition);
+        !stops && !table.iter().any(|row| row.severity == Some(BINARY_WARNING))
     }
 
     /// True if this row reports that the cover of an earlier row is closed again. Devices that do not remove
@@ -228,7 +298,7 @@ impl AlertRow {
 
 #[cfg(test)]
 mod tests {
-    use crate::responder::MemoryResponder;
+    use crate::responder::{MemoryResponder, ResponderQuirk};
     use quire_proto::reading::Via;
 
     const PRINTER: &str = "\
@@ -312,10 +382,88 @@ mod tests {
     }
 
     #[test]
-    fn a_table_without_end_is_read_in_part() {
-        let rows: Vec<(u32, i64, i64, i64, i64)> = (1..200).map(|n| (n, 3, 13, 1, 8)).collect();
-        let (finished, cost) = MemoryResponder::parse(&with(&rows)).read(Via::SnmpV2c, None);
-        assert!(finished.complete && cost.packets < 12, "{} packets", cost.packets);
-        assert_eq!(words(&rows), ["low-toner", "jammed"]);
+    fn a_single_event_is_no_condition() {
+        // A jam, an open cover, going offline, a missing cartridge.
+        for (group, code, word) in
+            [(13, 8, "jammed"), (6, 3, "door-open"), (5, 22, "offline"), (11, 1115, "marker-supply-missing")]
+        {
+            assert_eq!(words(&[(1, 4, group, 1, code)]), ["low-toner"]);
+            for severity in [3, 5] {
+                assert_eq!(words(&[(1, severity, group, 1, code)]), ["low-toner", word]);
+            }
+        }
+        let (tray, drum) = ((1, 4, 8, 2, 808), (2, 5, 11, 3, 1111));
+        assert_eq!(
+            words(&[tray, drum]),
+            ["low-toner", "drum-near-end"],
+            "this device gives states severity 5"
+        );
+    }
+
+    #[test]
+    fn a_warning_about_a_supply_ends_with_its_refill() {
+        let mut plan = None;
+        for (level, wanted) in [(3, 2), (100, 1), (99, 1)] {
+            let levels =
+                format!("1.3.6.1.2.1.43.11.1.1.8.1.2|2|100\n1.3.6.1.2.1.43.11.1.1.9.1.2|2|{level}\n");
+            let text =
+                format!("{}{levels}1.3.6.1.2.1.43.5.1.1.17.1|4|SER12345", with(&[(1, 4, 11, 2, 1107)]));
+            let responder = MemoryResponder::parse(&text);
+            let finished = responder.read(Via::SnmpV2c, plan).0;
+            assert_eq!(finished.reading, responder.read(Via::SnmpV2c, None).0.reading);
+            assert_eq!(finished.reading.unwrap().conditions.len(), wanted, "{level}");
+            plan = Some(finished.plan);
+        }
+    }
+
+    #[test]
+    fn the_newest_rows_of_a_long_table_count() {
+        for (count, step) in [(4, 1), (17, 1), (30, 1000), (33, 1), (199, 3), (251, 1), (3000, 1)] {
+            // An old state, events without a meaning, a cover that was closed again, and a new jam.
+            let mut rows: Vec<(u32, i64, i64, i64, i64)> =
+                (1..=count).map(|n| (n * step, 4, 5, 1, 23)).collect();
+            rows[0] = (step, 5, 8, 1, 807);
+            let last = [(4, 6, 1, 3), (4, 6, 1, 4), (3, 13, 1, 8)];
+            for (row, (severity, group, part, code)) in rows.iter_mut().rev().zip(last.into_iter().rev()) {
+                *row = (row.0, severity, group, part, code);
+            }
+            let mut responder = MemoryResponder::parse(&with(&rows));
+            for (quirk, via, most) in [
+                (ResponderQuirk::Good, Via::SnmpV2c, 25),
+                (ResponderQuirk::V1, Via::SnmpV1, 70),
+                (ResponderQuirk::Small(9), Via::SnmpV2c, 90),
+            ] {
+                responder.quirk = quirk;
+                let mut plan = None;
+                for _ in 0..3 {
+                    let (finished, cost) = responder.read(via, plan);
+                    assert!(finished.complete && cost.packets <= most, "{count} {quirk:?}: {}", cost.packets);
+                    let conditions = finished.reading.unwrap().conditions;
+                    let words: Vec<&str> = conditions.iter().map(|condition| condition.word()).collect();
+                    assert_eq!(words, ["low-paper", "low-toner", "jammed"], "{count} {quirk:?}");
+                    plan = Some(finished.plan);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn of_many_rows_with_a_meaning_the_oldest_are_dropped() {
+        let rows = (1..100).map(|n| if n < 50 { (n, 3, 13, 1, 8) } else { (n, 5, 9, 1, 903) });
+        assert_eq!(words(&rows.collect::<Vec<_>>()), ["low-toner", "output-full"]);
+    }
+
+    #[test]
+    fn every_code_that_gives_a_condition_is_read() {
+        for (code, group) in (0..2000).flat_map(|code| (5..14).map(move |group| (code, group))) {
+            let row = super::AlertRow {
+                oid: Default::default(),
+                severity: Some(3),
+                group: Some(group),
+                part: None,
+                code,
+            };
+            assert!(row.conditions(&[]).is_empty() || super::has_meaning(code), "{code}");
+        }
     }
 }

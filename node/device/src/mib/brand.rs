@@ -10,10 +10,16 @@ use quire_proto::oid::Oid;
 
 use super::family::FamilyObjects;
 use super::vendor::{self, Brand, Sourced, VENDORS};
-use super::{oids, standard, text};
+use super::{localization, oids, standard, text};
 use crate::read::answers::{SnmpAnswers, object_id, octets};
 
-/// sysDescr as text.
+/// The columns that name the maker of a device's trays, which is the device's own unless it says otherwise.
+pub(crate) const PART_VENDORS: [&[u32]; 2] = [oids::INPUT_VENDOR, oids::OUTPUT_VENDOR];
+
+/// The keys of the maker in an IEEE 1284 id.
+const MAKER_KEYS: [&str; 3] = ["MFG", "MANUFACTURER", "MANUFACTURE"];
+
+/// sysDescr as text; see [`text::lossy`].
 pub(crate) fn sys_descr(answers: &SnmpAnswers) -> Option<Sourced<String>> {
     instance_text(answers, &oids::scalar(oids::SYS_DESCR))
 }
@@ -25,8 +31,8 @@ pub(crate) fn sys_object_id(answers: &SnmpAnswers) -> Option<Oid> {
 }
 
 fn instance_text(answers: &SnmpAnswers, oid: &Oid) -> Option<Sourced<String>> {
-    let text = text::clean(octets(answers.get(oid)?)?, None)?;
-    Some((text, oid.to_string()))
+    let bytes = octets(answers.get(oid)?)?;
+    Some((text::lossy(bytes, localization::charset_for_label(answers, bytes))?, oid.to_string()))
 }
 
 /// The hrDeviceIndex of the printer: the row of type hrDevicePrinter, else that of hrPrinterTable, else 1 where no row
@@ -62,9 +68,8 @@ pub(crate) fn device_ids(answers: &SnmpAnswers) -> impl Iterator<Item = Sourced<
 /// The name on the front, where anything says it.
 pub(crate) fn brand(answers: &SnmpAnswers) -> Option<(&'static Brand, String)> {
     let written = |(text, source): Sourced<String>| Some((VENDORS.brand_by_prefix(&text)?, source));
-    let by_maker = |(id, source): Sourced<String>| {
-        written((text::device_id(&id, &["MFG", "MANUFACTURER", "MANUFACTURE"])?.to_owned(), source))
-    };
+    let by_maker =
+        |(id, source): Sourced<String>| written((text::device_id(&id, &MAKER_KEYS)?.to_owned(), source));
     let by_number = || {
         let brand = VENDORS.brand_by_object_id(&sys_object_id(answers)?)?;
         Some((brand, oids::scalar(oids::SYS_OBJECT_ID).to_string()))
@@ -79,6 +84,21 @@ pub(crate) fn brand(answers: &SnmpAnswers) -> Option<(&'static Brand, String)> {
         .or_else(|| device_descr(answers).and_then(written))
         .or_else(by_number)
         .or_else(by_family)
+}
+
+/// The vendor's name: the brand, or for a maker that the table lacks, what the device calls it.
+pub(crate) fn vendor_name(answers: &SnmpAnswers) -> Option<Sourced<String>> {
+    let by_id = |(id, source): Sourced<String>| {
+        Some((vendor::maker_name(text::device_id(&id, &MAKER_KEYS)?)?, source))
+    };
+    let by_part = |column: &[u32]| {
+        let (name, source) = vendor::label(answers, &answers.first(column)?.0)?;
+        Some((vendor::maker_name(&name)?, source))
+    };
+    brand(answers)
+        .map(|(brand, source)| (brand.name.clone(), source))
+        .or_else(|| device_ids(answers).find_map(by_id))
+        .or_else(|| PART_VENDORS.into_iter().find_map(by_part))
 }
 
 fn family_by_enterprise(answers: &SnmpAnswers) -> Option<(&'static str, String)> {
@@ -119,7 +139,11 @@ pub(crate) fn is_jetdirect(answers: &SnmpAnswers) -> bool {
 
 /// True if a vendor object gives the model, which is the best source.
 pub(crate) fn has_vendor_model(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>]) -> bool {
-    families.iter().any(|family| vendor::field_text(answers, &family.model, None).is_some())
+    vendor_model(answers, families).is_some()
+}
+
+fn vendor_model(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>]) -> Option<Sourced<String>> {
+    families.iter().flat_map(|family| &family.model).find_map(|entry| vendor::label(answers, &entry.0))
 }
 
 /// The model as the device writes it, best source first.
@@ -128,14 +152,14 @@ pub(crate) fn model(
     families: &[Arc<FamilyObjects>],
     serial: Option<&str>,
 ) -> Option<Sourced<String>> {
-    let private = families.iter().find_map(|family| vendor::field_text(answers, &family.model, None));
-    private
+    let is_decoded = |(model, _): &Sourced<String>| text::is_decoded(model);
+    vendor_model(answers, families)
         .or_else(|| from_device_id(answers))
-        .or_else(|| from_kernel_descr(answers))
-        .or_else(|| from_device_descr(answers, serial))
-        .or_else(|| from_sys_descr(answers))
+        .or_else(|| from_kernel_descr(answers).filter(is_decoded))
+        .or_else(|| from_device_descr(answers, serial).filter(is_decoded))
+        .or_else(|| from_sys_descr(answers).filter(is_decoded))
         .or_else(|| from_object_id(answers, families))
-        .or_else(|| answers.first(oids::PRT_NAME).and_then(|(oid, _)| instance_text(answers, &oid)))
+        .or_else(|| answers.first(oids::PRT_NAME).and_then(|(oid, _)| vendor::label(answers, &oid)))
 }
 
 fn from_device_id(answers: &SnmpAnswers) -> Option<Sourced<String>> {
@@ -219,6 +243,7 @@ fn from_object_id(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>]) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quire_proto::reading::Via;
     use quire_snmp::{SnmpValue, VarBind};
 
     fn described(descr: &str) -> SnmpAnswers {
@@ -248,6 +273,28 @@ mod tests {
         ] {
             assert_eq!(brand_and_model(descr), (Some(brand), Some(model.to_owned())), "{descr}");
         }
+    }
+
+    #[test]
+    fn a_maker_outside_the_table_comes_from_the_device_id_or_the_trays() {
+        let vendor = |more: &str| {
+            let text = format!(
+                "1.3.6.1.2.1.1.1.0|4|NEWCO_M100\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.8072.3.2.10\n\
+                 1.3.6.1.2.1.43.5.1.1.17.1|4|SER12345\n{more}"
+            );
+            let finished = crate::responder::MemoryResponder::parse(&text).read(Via::SnmpV2c, None).0;
+            let reading = finished.reading.unwrap();
+            reading.facts.vendor.clone().zip(reading.sources.get("vendor").cloned())
+        };
+        let (id, input, output) =
+            ("1.3.6.1.4.1.2699.1.2.1.2.1.1.3.1", "1.3.6.1.2.1.43.8.2.1.14.1.1", "1.3.6.1.2.1.43.9.2.1.8.1.1");
+        let newco = |source: &str| Some(("Newco".to_owned(), source.to_owned()));
+        assert_eq!(vendor(&format!("{id}|4|MFG:Newco Ltd.;MDL:M100;\n{input}|4|Trayco\n")), newco(id));
+        assert_eq!(vendor(&format!("{id}|4|MFG:Generic;MDL:M100;\n{input}|4|NEWCO\n")), newco(input));
+        assert_eq!(vendor(&format!("{input}|4|\n{output}|4|NEWCO\n")), newco(output));
+        assert_eq!(vendor(&format!("{input}|4|Unknown\n")), None);
+        let listed = vendor(&format!("{id}|4|MFG:Canon;\n{input}|4|Trayco\n"));
+        assert_eq!(listed.unwrap().0, "Canon");
     }
 
     #[test]

@@ -3,14 +3,20 @@
 //! Nothing in this folder does I/O. `classify` decides whether a device is a printer. `standard` builds the
 //! reading with the help of `brand` (vendor and model), `supply`, `alert_table` and `text`. `family` applies
 //! the vendor objects that profile headers list, and `vendor` holds the brand table. `multi_device` separates
-//! printers that share one SNMP responder. `oids` names the standard objects.
+//! printers that share one SNMP responder. `oids` names the standard objects. `localization` selects the declared
+//! character set, and `detect_charset` stands in where there is none. `colorants` tells black-only devices, and
+//! `color_split` derives mono and colour counts.
 //!
 //! A value that the device does not report is left out, never guessed, and every value names its source.
 
 pub(super) mod alert_table;
 pub(super) mod brand;
 pub(super) mod classify;
+pub(super) mod color_split;
+pub(super) mod colorants;
+mod detect_charset;
 pub(super) mod family;
+pub(super) mod localization;
 pub(super) mod multi_device;
 pub(super) mod oids;
 pub(super) mod standard;

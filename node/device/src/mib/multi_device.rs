@@ -150,7 +150,9 @@ fn find_additional(answers: &SnmpAnswers, own: u32) -> Vec<u32> {
 
 /// A walk of everything under one index, and of what the server's printers have in common.
 pub(crate) fn additional_walk(index: u32, bulk: bool) -> Walk {
-    const ONCE: [&[u32]; 7] = [
+    const ONCE: [&[u32]; 9] = [
+        oids::PRT_CURRENT_LOCALIZATION,
+        oids::PRT_CONSOLE_LOCALIZATION,
         oids::HR_DEVICE_TYPE,
         oids::HR_DEVICE_DESCR,
         oids::HR_DEVICE_STATUS,
@@ -169,13 +171,15 @@ pub(crate) fn additional_walk(index: u32, bulk: bool) -> Walk {
         oids::CONSOLE_TEXT,
     ];
     const CARDS: [&[u32]; 3] = [oids::IF_TYPE, oids::IF_PHYS_ADDRESS, oids::IF_OPER_STATUS];
-    /// Rows of each, and rows at a time: 47 values in an answer, which fill an Ethernet frame of 1,500.
+    /// Rows of each, and rows at a time: some 50 values in an answer, which fill an Ethernet frame of 1,500.
     const ROWS: u16 = 64;
     const REPETITIONS: u8 = 2;
     let many = MANY.into_iter().chain(supply::COLUMNS).chain(alert_table::COLUMNS);
     let many = many.map(|root| oids::oid(root).child(&[index])).chain(CARDS.into_iter().map(oids::oid));
     let common = [oids::SYS_NAME, oids::SYS_LOCATION].map(oids::oid);
-    let mut walk = Walk::new(&common, &many.collect::<Vec<Oid>>(), ROWS, REPETITIONS, bulk);
+    let marker = [oids::PROCESS_COLORANTS, oids::SPOT_COLORANTS].map(|root| oids::oid(root).child(&[index]));
+    let mut walk =
+        Walk::new(&[common, marker].concat(), &many.collect::<Vec<Oid>>(), ROWS, REPETITIONS, bulk);
     for root in ONCE.map(oids::oid) {
         walk.add_successor(&root, &root.child(&[index.saturating_sub(1)]));
     }

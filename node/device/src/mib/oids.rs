@@ -35,16 +35,28 @@ pub(crate) const HR_PRINTER_ERRORS: &[u32] = &[1, 3, 6, 1, 2, 1, 25, 3, 5, 1, 2]
 
 /// printmib (RFC 3805): anything below it is a printer's.
 pub(crate) const PRINT_MIB: &[u32] = &[1, 3, 6, 1, 2, 1, 43];
+/// prtGeneralCurrentLocalization.
+pub(crate) const PRT_CURRENT_LOCALIZATION: &[u32] = &[1, 3, 6, 1, 2, 1, 43, 5, 1, 1, 2];
+/// prtConsoleLocalization.
+pub(crate) const PRT_CONSOLE_LOCALIZATION: &[u32] = &[1, 3, 6, 1, 2, 1, 43, 5, 1, 1, 10];
 /// prtGeneralPrinterName.
 pub(crate) const PRT_NAME: &[u32] = &[1, 3, 6, 1, 2, 1, 43, 5, 1, 1, 16];
 /// prtGeneralSerialNumber.
 pub(crate) const PRT_SERIAL: &[u32] = &[1, 3, 6, 1, 2, 1, 43, 5, 1, 1, 17];
 /// prtLocalizationCharacterSet.
 pub(crate) const PRT_CHARSET: &[u32] = &[1, 3, 6, 1, 2, 1, 43, 7, 1, 1, 4];
+/// prtInputVendorName.
+pub(crate) const INPUT_VENDOR: &[u32] = &[1, 3, 6, 1, 2, 1, 43, 8, 2, 1, 14];
+/// prtOutputVendorName.
+pub(crate) const OUTPUT_VENDOR: &[u32] = &[1, 3, 6, 1, 2, 1, 43, 9, 2, 1, 8];
 /// prtMarkerCounterUnit.
 pub(crate) const PRT_COUNTER_UNIT: &[u32] = &[1, 3, 6, 1, 2, 1, 43, 10, 2, 1, 3];
 /// prtMarkerLifeCount.
 pub(crate) const PRT_LIFE_COUNT: &[u32] = &[1, 3, 6, 1, 2, 1, 43, 10, 2, 1, 4];
+/// prtMarkerProcessColorants.
+pub(crate) const PROCESS_COLORANTS: &[u32] = &[1, 3, 6, 1, 2, 1, 43, 10, 2, 1, 6];
+/// prtMarkerSpotColorants.
+pub(crate) const SPOT_COLORANTS: &[u32] = &[1, 3, 6, 1, 2, 1, 43, 10, 2, 1, 7];
 /// prtMarkerSuppliesEntry.
 pub(crate) const SUPPLY_ENTRY: &[u32] = &[1, 3, 6, 1, 2, 1, 43, 11, 1, 1];
 /// prtMarkerSuppliesColorantIndex.

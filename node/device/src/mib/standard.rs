@@ -16,12 +16,12 @@ use quire_proto::reading::{AlternativeValue, Condition, Counters, Facts, Reading
 use quire_snmp::ValueRef;
 
 use super::alert_table::PrtAlerts;
-use super::brand;
 use super::classify::{DeviceClass, classify_answers};
-use super::family::FamilyObjects;
+use super::colorants::{self, ColorAbility};
+use super::family::{COUNTERS, FamilyObjects, counter_mut};
 use super::supply::{self, unit_word};
-use super::vendor::{self, Sourced, VendorOid};
-use super::{oids, text};
+use super::vendor::{self, Sourced, VendorOid, label};
+use super::{brand, color_split, localization, oids, text};
 use crate::read::answers::{SnmpAnswers, number, object_id, octets, total};
 
 /// prtMarkerCounterUnit impressions: what a total counts unless something else is said.
@@ -35,8 +35,8 @@ pub(crate) fn reading(answers: &SnmpAnswers, via: Via, known: Option<Mac>) -> Op
     let families = brand::families(answers);
     let mut reading = Reading { via: vec![via], ..Reading::default() };
     read_facts(answers, &families, known, &mut reading);
-    read_counters(answers, &families, &mut reading);
     read_supplies(answers, &mut reading);
+    read_counters(answers, &families, &mut reading);
     read_condition(answers, &mut reading);
     PrtAlerts::from_answers(answers, &reading.supplies, None).add_to(&mut reading);
     let display = read_display(answers, &families);
@@ -54,15 +54,6 @@ fn record_source<T>(
     Some(value)
 }
 
-/// prtLocalizationCharacterSet of the first localisation.
-pub(crate) fn charset(answers: &SnmpAnswers) -> Option<i64> {
-    answers.first(oids::PRT_CHARSET).and_then(|(_, value)| number(value))
-}
-
-fn label(answers: &SnmpAnswers, oid: &Oid) -> Option<Sourced<String>> {
-    Some((text::label(octets(answers.get(oid)?)?, charset(answers))?, oid.to_string()))
-}
-
 fn read_facts(
     answers: &SnmpAnswers,
     families: &[Arc<FamilyObjects>],
@@ -72,11 +63,12 @@ fn read_facts(
     let sources = &mut reading.sources;
     let serial = read_serial(answers, families);
     let model = brand::model(answers, families, serial.as_ref().map(|(serial, _)| serial.as_str()));
-    let vendor = brand::brand(answers).map(|(brand, source)| (brand.name.clone(), source));
+    let vendor = brand::vendor_name(answers);
     let name = label(answers, &oids::scalar(oids::SYS_NAME))
         .or_else(|| field(answers, families, |family| &family.name));
     let firmware = field(answers, families, |family| &family.firmware)
-        .or_else(|| brand::sys_descr(answers).and_then(firmware_in));
+        .or_else(|| brand::sys_descr(answers).and_then(firmware_in))
+        .filter(|(version, _)| text::is_decoded(version));
     *reading.facts = Facts {
         vendor: record_source(sources, "vendor", vendor),
         model: record_source(sources, "model", model),
@@ -87,7 +79,7 @@ fn read_facts(
         firmware: record_source(sources, "firmware", firmware),
         asset: record_source(sources, "asset", field(answers, families, |family| &family.asset)),
         sys_object_id: brand::sys_object_id(answers),
-        sys_descr: brand::sys_descr(answers).map(|(text, _)| text),
+        sys_descr: brand::sys_descr(answers).map(|(descr, _)| descr).filter(|descr| text::is_decoded(descr)),
         engine_id: None,
     };
 }
@@ -131,17 +123,6 @@ pub(crate) fn first_arc((row, _): (Oid, ValueRef<'_>)) -> Option<u32> {
 pub(crate) fn has_console_text(answers: &SnmpAnswers) -> bool {
     let mut lines = answers.rows(oids::CONSOLE_TEXT);
     lines.any(|(_, value)| octets(value).is_some_and(|bytes| text::clean(bytes, None).is_some()))
-}
-
-/// True when prtLocalizationCharacterSet can change how a text is read.
-pub(crate) fn needs_charset(answers: &SnmpAnswers) -> bool {
-    let any = |roots: &[&[u32]], needs: fn(&[u8]) -> bool| {
-        let values = roots.iter().flat_map(|root| answers.rows(root));
-        values.filter_map(|(_, value)| octets(value)).any(needs)
-    };
-    any(&[oids::SYS_NAME, oids::SYS_LOCATION], text::label_needs_charset)
-        || any(&[oids::SUPPLY_DESCR, oids::CONSOLE_TEXT], text::needs_charset)
-        || any(&[oids::ENTERPRISES], |bytes| std::str::from_utf8(bytes).is_err())
 }
 
 /// prtGeneralSerialNumber, else the vendor's, else the one in an IEEE 1284 id; junk in one is no reason to skip the next.
@@ -225,45 +206,77 @@ fn read_counters(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>], reading
             reading.sources.entry(field).or_insert(source);
         }
     }
-    if let Some((total, unit, source)) = standard {
-        if let (Some(other), Some(from)) = (counters.total, reading.sources.get("counters.total"))
-            && other != total
-        {
-            reading.others.push(AlternativeValue {
-                field: "counters.total".to_owned(),
-                value: other,
-                source: from.clone(),
-                why: "prtMarkerLifeCount stands: it counts what the marker made, jobs or not (RFC 3805)"
-                    .to_owned(),
-            });
-        }
-        counters.total = Some(total);
-        counters.unit = unit;
-        reading.sources.insert("counters.total".to_owned(), source);
-    }
     reading.counters = counters;
+    match colorants::color_ability(answers, reading) {
+        ColorAbility::BlackOnly(evidence) if reading.counters.color.is_none_or(|pages| pages == 0) => {
+            reading.sources.insert(color_split::BLACK_ONLY.to_owned(), evidence.to_string());
+        }
+        ability @ (ColorAbility::BlackOnly(_) | ColorAbility::Color | ColorAbility::Unknown) => {
+            let is_sum = families.iter().any(|family| family.life_count_is_sum);
+            let life_count = standard.clone().filter(|total| is_sum && total.unit.is_none());
+            let sum = vendor_total(reading).filter(|total| total.unit.is_none()).or(life_count);
+            if let Some(MarkerTotal { value, source, .. }) = sum {
+                color_split::subtract_from(&(value, source), reading, ability == ColorAbility::Color);
+            }
+        }
+    }
+    if let Some(standard) = standard {
+        choose_total(standard, reading);
+    }
+    color_split::copy_life_count(reading);
+}
+
+/// A count of everything that the marker made.
+#[derive(Clone)]
+struct MarkerTotal {
+    value: u64,
+    /// `None` for impressions.
+    unit: Option<String>,
+    source: String,
+}
+
+/// The total that the vendor's objects gave, before [`choose_total`].
+fn vendor_total(reading: &Reading) -> Option<MarkerTotal> {
+    let (value, source) = (reading.counters.total?, reading.sources.get("counters.total")?.clone());
+    Some(MarkerTotal { value, unit: reading.counters.unit.clone(), source })
+}
+
+/// Sets the total to prtMarkerLifeCount, unless that counts sheets and the vendor's total counts impressions. The
+/// other one is kept as an alternative if it differs.
+fn choose_total(standard: MarkerTotal, reading: &mut Reading) {
+    let counts_sheets = standard.unit.as_deref() == Some("sheets");
+    let (chosen, other, why) = match vendor_total(reading) {
+        Some(own) if counts_sheets && own.unit.is_none() && own.value > 0 => {
+            let why = "prtMarkerLifeCount counts sheets here, and the vendor's total counts impressions";
+            (own, Some(standard), why)
+        }
+        own => {
+            let why = "prtMarkerLifeCount stands: it counts what the marker made, jobs or not (RFC 3805)";
+            (standard, own, why)
+        }
+    };
+    if let Some(MarkerTotal { value, source, .. }) = other.filter(|other| other.value != chosen.value) {
+        let (field, why) = ("counters.total".to_owned(), why.to_owned());
+        reading.others.push(AlternativeValue { field, value, source, why });
+    }
+    (reading.counters.total, reading.counters.unit) = (Some(chosen.value), chosen.unit);
+    reading.sources.insert("counters.total".to_owned(), chosen.source);
 }
 
 /// Keeps what the first family said.
-fn merge(into: &mut Counters, more: Counters) {
-    let Counters { total, mono, color, prints, copies, faxes, scans, duplex, large, unit } = more;
-    into.total = into.total.or(total);
-    into.mono = into.mono.or(mono);
-    into.color = into.color.or(color);
-    into.prints = into.prints.or(prints);
-    into.copies = into.copies.or(copies);
-    into.faxes = into.faxes.or(faxes);
-    into.scans = into.scans.or(scans);
-    into.duplex = into.duplex.or(duplex);
-    into.large = into.large.or(large);
-    into.unit = into.unit.take().or(unit);
+fn merge(into: &mut Counters, mut more: Counters) {
+    if into.total.is_none() {
+        into.unit = more.unit.take();
+    }
+    for name in COUNTERS {
+        if let (Some(known), Some(other)) = (counter_mut(into, name), counter_mut(&mut more, name)) {
+            *known = known.or(*other);
+        }
+    }
 }
 
 /// prtMarkerLifeCount of the first marker with its unit; -2 is unknown, and 0 where the vendor's devices never count.
-fn read_total(
-    answers: &SnmpAnswers,
-    families: &[Arc<FamilyObjects>],
-) -> Option<(u64, Option<String>, String)> {
+fn read_total(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>]) -> Option<MarkerTotal> {
     let (oid, value) = answers.first(oids::PRT_LIFE_COUNT)?;
     let total = total(value)?;
     if total == 0 && families.iter().any(|family| family.zero_is_no_total) {
@@ -272,11 +285,11 @@ fn read_total(
     let row = oid.arcs().get(oids::PRT_LIFE_COUNT.len()..)?;
     let unit = answers.cell(oids::PRT_COUNTER_UNIT, row).and_then(number);
     let unit = unit.filter(|unit| *unit != IMPRESSIONS).and_then(unit_word).map(str::to_owned);
-    Some((total, unit, oid.to_string()))
+    Some(MarkerTotal { value: total, unit, source: oid.to_string() })
 }
 
 fn read_supplies(answers: &SnmpAnswers, reading: &mut Reading) {
-    for (supply, source) in supply::read(answers, charset(answers)) {
+    for (supply, source) in supply::read(answers, localization::charset(answers)) {
         reading.sources.insert(format!("supplies.{}.level", supply.index), source);
         reading.supplies.push(supply);
     }
@@ -306,14 +319,16 @@ fn read_condition(answers: &SnmpAnswers, reading: &mut Reading) {
 /// hrPrinterStatus and hrDeviceStatus joined (RFC 3805 appendix E).
 pub(crate) fn status(printer: Option<i64>, device: Option<i64>) -> Option<Status> {
     const RUNNING: i64 = 2;
+    const WARNING: i64 = 3;
     const DOWN: i64 = 5;
     match (printer, device) {
         (Some(5), _) => Some(Status::Warmup),
         (_, Some(DOWN)) => Some(Status::Stopped),
         (Some(3), _) => Some(Status::Idle),
         (Some(4), _) => Some(Status::Printing),
-        // Appendix E: other beside running is standby, which takes jobs as idle does.
-        (Some(1), Some(RUNNING)) => Some(Status::Idle),
+        // Appendix E: other beside running is standby, which takes jobs as idle does. A warning, such as
+        // low toner, does not change that.
+        (Some(1), Some(RUNNING | WARNING)) => Some(Status::Idle),
         (Some(_), _) => Some(Status::Unknown),
         (None, _) => None,
     }
@@ -334,7 +349,7 @@ pub(crate) fn conditions(bytes: &[u8]) -> Vec<Condition> {
 
 /// prtConsoleDisplayBufferText, its lines joined; else the vendor's panel text.
 fn read_display(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>]) -> Option<Sourced<String>> {
-    let charset = charset(answers);
+    let charset = localization::console_charset(answers);
     let lines = answers.rows(oids::CONSOLE_TEXT).filter_map(|(row, value)| {
         let text = text::clean(octets(value)?, charset)?;
         Some((text, oids::oid(oids::CONSOLE_TEXT).child(row.arcs()).to_string()))
@@ -374,7 +389,7 @@ mod tests {
         };
         let facts = read("1.3.6.1.2.1.43.7.1.1.4.1.1|2|17\n");
         assert_eq!((facts.name.as_deref(), facts.location.as_deref()), (Some("受付"), Some("東京")));
-        assert_eq!(read("").location, None, "no charset is guessed");
+        assert_eq!(read("").location.as_deref(), Some("東京"), "detected");
     }
 
     #[test]
@@ -450,6 +465,7 @@ mod tests {
         assert_eq!(status(Some(4), Some(3)), Some(Status::Printing));
         assert_eq!(status(Some(1), Some(5)), Some(Status::Stopped));
         assert_eq!(status(Some(1), Some(2)), Some(Status::Idle));
+        assert_eq!(status(Some(1), Some(3)), Some(Status::Idle), "standby with a warning");
         assert_eq!(status(Some(2), None), Some(Status::Unknown));
         assert_eq!(status(None, Some(2)), None);
     }

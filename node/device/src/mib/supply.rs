@@ -1,7 +1,7 @@
 //! Supplies and receptacles from prtMarkerSuppliesTable (RFC 3805 section 6).
 //!
 //! The sentinels -1, -2 and -3 become typed states here. A percentage exists only if level and capacity do,
-//! or if the unit is percent. The colour comes from the name first and from prtMarkerColorantTable second,
+//! or if the unit is percent. A level far above the capacity is unknown. The colour comes from the name first and from prtMarkerColorantTable second,
 //! because some devices order that table differently from their supplies.
 
 use std::collections::BTreeSet;
@@ -88,16 +88,30 @@ fn colorant_of(row: &Oid, index: i64) -> Option<Oid> {
 
 /// Sets a supply's new raw level. Returns the source of the level if that has changed.
 pub(crate) fn update_level(supply: &mut Supply, raw: i64, level_from: &Oid) -> Option<String> {
-    let (before, known) = (supply.level, u64::try_from(raw).ok());
-    supply.percent = percent_of(known, supply.max, supply.unit.as_deref() == unit_word(PERCENT));
+    let of_hundred = supply.unit.as_deref() == unit_word(PERCENT);
+    let level = plausible_level(raw, supply.max, of_hundred);
+    let (before, known) = (supply.level, level.and_then(|n| u64::try_from(n).ok()));
+    supply.percent = percent_of(known, supply.max, of_hundred);
     supply.level = known;
-    supply.state = state(Some(raw), supply.percent);
+    supply.state = state(level, supply.percent);
     if before.is_some() == known.is_some() {
         return None;
     }
     let row = level_from.arcs().strip_prefix(oids::SUPPLY_LEVEL)?;
     let name_from = || oids::oid(oids::SUPPLY_DESCR).child(row);
     Some(if known.is_some() { level_from.to_string() } else { name_from().to_string() })
+}
+
+/// False for a level above 1.5 times the capacity. A cartridge may hold somewhat more than its nominal yield, but
+/// such a number is a placeholder or counts something else.
+pub(crate) fn is_plausible(level: u64, max: u64) -> bool {
+    level <= max.saturating_add(max / 2)
+}
+
+/// A raw level or sentinel, unless it is far above the capacity.
+fn plausible_level(raw: i64, max: Option<u64>, of_hundred: bool) -> Option<i64> {
+    let both = u64::try_from(raw).ok().zip(max.or(of_hundred.then_some(100)));
+    both.is_none_or(|(level, max)| is_plausible(level, max)).then_some(raw)
 }
 
 fn percent_of(level: Option<u64>, max: Option<u64>, of_hundred: bool) -> Option<u8> {
@@ -113,6 +127,7 @@ fn read_row(answers: &SnmpAnswers, charset: Option<i64>, (row, cells): &Row<'_>)
     let [level, max, code, unit, class, colorant] = numbers.map(|cell| cell.and_then(number));
     let name = name.and_then(octets).and_then(|bytes| text::clean(bytes, charset)).unwrap_or_default();
     let max = max.and_then(|n| u64::try_from(n).ok()).filter(|max| *max > 0);
+    let level = level.and_then(|raw| plausible_level(raw, max, unit == Some(PERCENT)));
     let known = level.and_then(|n| u64::try_from(n).ok());
     let percent = percent_of(known, max, unit == Some(PERCENT));
     let named = || colorant_name(answers, &colorant_of(row, colorant?)?);
@@ -218,11 +233,11 @@ pub(crate) fn color_word(name: &str) -> Option<&'static str> {
 /// prtMarkerSuppliesType folded to what operators order; where it says nothing, the name tells.
 fn kind(code: Option<i64>, class: Option<i64>, unit: Option<i64>, name: &str) -> SupplyKind {
     match code {
-        Some(3 | 21) if class == Some(RECEPTACLE) => SupplyKind::WasteToner,
-        Some(3 | 21) => SupplyKind::Toner,
+        Some(3 | 21 | 35) if class == Some(RECEPTACLE) => SupplyKind::WasteToner,
+        Some(3 | 21 | 35) => SupplyKind::Toner,
         Some(4 | 8 | 14) => SupplyKind::WasteToner,
-        Some(5 | 6) if class == Some(RECEPTACLE) => SupplyKind::WasteToner,
-        Some(5 | 6 | 7 | 12 | 13) => SupplyKind::Ink,
+        Some(5 | 6 | 36) if class == Some(RECEPTACLE) => SupplyKind::WasteToner,
+        Some(5 | 6 | 7 | 12 | 13 | 36) => SupplyKind::Ink,
         Some(9) => SupplyKind::Drum,
         Some(11 | 15 | 17 | 19 | 22) => SupplyKind::Fuser,
         Some(20) => SupplyKind::Transfer,
@@ -324,6 +339,26 @@ mod tests {
         assert_eq!(row(55, -2, 7).percent, None);
         assert_eq!(row(55, 0, 7).percent, None);
         assert_eq!(row(150, 100, 19).percent, Some(100));
+    }
+
+    #[test]
+    fn a_level_far_above_the_capacity_is_unknown() {
+        let oid = oids::oid(oids::SUPPLY_LEVEL).child(&[1, 1]);
+        for (level, max, unit) in [(143_065, 100, 19), (255, 100, 19), (255, -2, 19), (9001, 6000, 7)] {
+            let supply = row(level, max, unit);
+            assert_eq!((supply.level, supply.percent, supply.state), (None, None, SupplyState::Unknown));
+            let mut planned = row(50, max, unit);
+            assert!(update_level(&mut planned, level, &oid).is_some());
+            assert_eq!(planned, supply, "a planned read says the same");
+        }
+        assert_eq!(row(6300, 6000, 7).percent, Some(100));
+        assert_eq!(row(143_065, -2, 7).level, Some(143_065));
+    }
+
+    #[test]
+    fn matte_toner_and_ink_are_toner_and_ink() {
+        let kinds = [34, 35, 36, 37].map(|code| kind(Some(code), Some(3), None, "X-1"));
+        assert_eq!(kinds, [SupplyKind::Other, SupplyKind::Toner, SupplyKind::Ink, SupplyKind::Other]);
     }
 
     #[test]

@@ -1,9 +1,11 @@
 //! Decoding of device texts: character sets, padding, IEEE 1284 ids and placeholder serial numbers.
 //!
-//! Decoding never fails. Callers leave out what cannot be text, and never replace it with a guess.
+//! Bytes that are in no declared or detectable character set give no text: a value is left out, never garbled.
 
 use encoding_rs::{EUC_KR, Encoding, GBK, SHIFT_JIS, UTF_16BE, UTF_16LE};
 use quire_coordinator::identity::evidence;
+
+use super::detect_charset;
 
 /// Values of prtLocalizationCharacterSet (IANACharset of IANA-CHARSET-MIB, RFC 3808) that change how octets are read: those
 /// that `encoding_rs` lacks, then all others. GB2312 is a part of GBK, and csKSC56011987 what EUC-KR has; csWindows31J is what
@@ -54,11 +56,15 @@ const ENCODINGS: [(i64, &Encoding); 39] = [
     (2258, encoding_rs::WINDOWS_1258),
 ];
 
+/// The value of prtLocalizationCharacterSet for UTF-8.
+const UTF_8: i64 = 106;
+
 /// Bytes read of one text: four times the longest DisplayString (RFC 2579). The limit matters because a
 /// device's texts end up in rows, names and alerts.
 const MAX_TEXT_BYTES: usize = 1020;
 
-/// Octets as text, cut at [`MAX_TEXT_BYTES`], trimmed of blanks, NULs and control characters; `None` when nothing is left.
+/// Octets as text, cut at [`MAX_TEXT_BYTES`], trimmed of blanks, NULs and control characters; `None` when nothing is left,
+/// or their character set is unknown.
 ///
 /// UTF-8 wins when it is valid: devices declare other sets and send UTF-8 (Brother says ISO 8859-2 and sends UTF-8). But
 /// ISO-2022-JP and UTF-16 are valid UTF-8, too, where only ESC or NUL between the letters shows what they are.
@@ -72,13 +78,17 @@ pub(crate) fn clean(bytes: &[u8], charset: Option<i64>) -> Option<String> {
             let text = text.trim();
             return (!text.is_empty()).then(|| text.to_owned());
         }
-        Ok(_) if declared(charset).is_some_and(shifts) => decode(bytes, charset),
+        Ok(_) if declared(charset).is_some_and(shifts) => decode(bytes, charset)?,
         Ok(text) => text.to_owned(),
-        // A character that the cut went through.
-        Err(error) if error.error_len().is_none() && bytes.len() < whole.len() => {
+        // A character that a cut went through: ours, or the device's in a text that is UTF-8 up to there.
+        Err(error)
+            if error.error_len().is_none()
+                && (bytes.len() < whole.len()
+                    || charset.is_none_or(|it| it == UTF_8) && !bytes[..error.valid_up_to()].is_ascii()) =>
+        {
             String::from_utf8_lossy(&bytes[..error.valid_up_to()]).into_owned()
         }
-        Err(_) => decode(bytes, charset),
+        Err(_) => decode(bytes, charset)?,
     };
     let text: String = text.chars().map(|c| if c.is_control() { '\u{1}' } else { c }).collect();
     // U+FFFD at an end is a character that a cut went through.
@@ -88,8 +98,9 @@ pub(crate) fn clean(bytes: &[u8], charset: Option<i64>) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-/// Without the NULs that fill it up.
+/// Without the NULs that fill it up, and without the two bytes by which HP's own objects mark a text as UTF-8.
 fn unpadded(bytes: &[u8]) -> &[u8] {
+    let bytes = bytes.strip_prefix(b"\xfd\xe8").unwrap_or(bytes);
     &bytes[..bytes.iter().rposition(|b| *b != 0).map_or(0, |last| last + 1)]
 }
 
@@ -106,7 +117,26 @@ fn declared(charset: Option<i64>) -> Option<&'static Encoding> {
 /// A name, a place and the like: many people write them in Latin-1, whatever charset the device declares for its panel. It is
 /// believed where the octets look more like words in it.
 pub(crate) fn label(bytes: &[u8], charset: Option<i64>) -> Option<String> {
-    clean(bytes, charset.filter(|_| fits_charset(unpadded(bytes), charset)))
+    clean(bytes, charset.filter(|_| fits_charset(unpadded(bytes), charset))).or_else(|| clean(bytes, charset))
+}
+
+/// Like [`label`], for a text that values are cut from, such as an IEEE 1284 id. If its character set is unknown, the
+/// ASCII is kept and other bytes become U+FFFD. Check each value with [`is_decoded`].
+pub(crate) fn lossy(bytes: &[u8], charset: Option<i64>) -> Option<String> {
+    label(bytes, charset).or_else(|| {
+        let letter = |byte: &u8| match byte {
+            _ if byte.is_ascii_control() => ' ',
+            _ if byte.is_ascii() => char::from(*byte),
+            _ => char::REPLACEMENT_CHARACTER,
+        };
+        let text: String = unpadded(bytes).iter().take(MAX_TEXT_BYTES).map(letter).collect();
+        Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+    })
+}
+
+/// False for a part of a [`lossy`] text in which bytes were replaced.
+pub(crate) fn is_decoded(text: &str) -> bool {
+    !text.contains(char::REPLACEMENT_CHARACTER)
 }
 
 /// True for a label whose decoding may depend on prtLocalizationCharacterSet.
@@ -115,7 +145,7 @@ pub(crate) fn label_needs_charset(bytes: &[u8]) -> bool {
     if std::str::from_utf8(bytes).is_ok() {
         has_esc_or_nul(bytes)
     } else {
-        implausibility(&latin_1(bytes)) > 0
+        implausibility(&latin_1(bytes)) > 0 || clean(bytes, None).is_none()
     }
 }
 
@@ -133,7 +163,8 @@ fn fits_charset(bytes: &[u8], charset: Option<i64>) -> bool {
     }
     // Where a letter has several octets, all of them being some is proof enough.
     let several = encoding.is_some_and(|encoding| !encoding.is_single_byte());
-    implausibility(&latin_1(bytes)) > if several { 0 } else { implausibility(&decode(bytes, charset)) }
+    let own = if several { Some(0) } else { decode(bytes, charset).map(|text| implausibility(&text)) };
+    own.is_some_and(|own| implausibility(&latin_1(bytes)) > own)
 }
 
 /// The text that it is in this encoding, and whether all of it is one.
@@ -146,17 +177,24 @@ fn read_as(encoding: &'static Encoding, bytes: &[u8]) -> (String, bool) {
     (text.into_owned(), !is_broken)
 }
 
-fn decode(bytes: &[u8], charset: Option<i64>) -> String {
-    match (charset, declared(charset)) {
-        (_, Some(encoding)) => read_as(encoding, bytes).0,
+/// The text in the declared character set if the bytes fit it, else in a detected one.
+fn decode(bytes: &[u8], charset: Option<i64>) -> Option<String> {
+    let text = match (charset, declared(charset)) {
+        (_, Some(encoding)) => Some(read_as(encoding, bytes).0),
         (Some(ROMAN_8), None) => {
             // Some devices declare roman8 and send Latin-1: take what looks like words.
-            let (roman, latin) = (by_table(bytes, 0xa0, ROMAN_8_LETTERS), latin_1(bytes));
-            if implausibility(&roman) < implausibility(&latin) { roman } else { latin }
+            let roman = by_table(bytes, 0xa0, ROMAN_8_LETTERS);
+            let is_better = implausibility(&roman) < implausibility(&latin_1(bytes));
+            let roman = Some(roman).filter(|text| detect_charset::is_western(text));
+            if is_better { roman } else { detect_charset::decode(bytes).or(roman) }
         }
-        (Some(IBM_850 | IBM_437), None) => by_table(bytes, 0x80, IBM_LETTERS),
-        (_, None) => latin_1(bytes),
-    }
+        (Some(IBM_850 | IBM_437), None) => Some(by_table(bytes, 0x80, IBM_LETTERS)),
+        (_, None) => None,
+    };
+    let is_undefined = |c: char| matches!(c, '\u{80}'..='\u{9f}' | '\u{fffd}');
+    // The device may have cut the last character.
+    let fits = |text: &String| !text.strip_suffix('\u{fffd}').unwrap_or(text).contains(is_undefined);
+    text.filter(fits).or_else(|| detect_charset::decode(bytes))
 }
 
 fn latin_1(bytes: &[u8]) -> String {
@@ -201,15 +239,21 @@ pub(crate) fn device_id<'a>(id: &'a str, keys: &[&str]) -> Option<&'a str> {
     id.split(';').find_map(|pair| {
         let (key, value) = pair.split_once(':')?;
         let value = value.trim();
-        (keys.iter().any(|wanted| key.trim().eq_ignore_ascii_case(wanted)) && !value.is_empty())
-            .then_some(value)
+        (keys.iter().any(|wanted| key.trim().eq_ignore_ascii_case(wanted))
+            && !value.is_empty()
+            && is_decoded(value))
+        .then_some(value)
     })
 }
 
-/// The letters and digits that hexadecimal text spells; `None` where it spells anything else.
+/// The serial number that hexadecimal text spells; `None` where it spells anything but letters and digits.
+/// Epson's 18 digits are eight characters in hexadecimal and two decimal digits that stand for themselves.
 pub(crate) fn unhex(text: &str) -> Option<String> {
-    let bytes = data_encoding::HEXUPPER_PERMISSIVE.decode(text.as_bytes()).ok()?;
-    bytes.iter().all(u8::is_ascii_alphanumeric).then(|| bytes.iter().map(|b| char::from(*b)).collect())
+    let is_plain_end = |(_, end): &(&str, &str)| end.len() == 2 && end.bytes().all(|b| b.is_ascii_digit());
+    let (hex, end) = text.split_at_checked(16).filter(is_plain_end).unwrap_or((text, ""));
+    let bytes = data_encoding::HEXUPPER_PERMISSIVE.decode(hex.as_bytes()).ok()?;
+    let spelled = || bytes.iter().map(|b| char::from(*b)).chain(end.chars()).collect();
+    bytes.iter().all(u8::is_ascii_alphanumeric).then(spelled)
 }
 
 /// A serial number that can tell two devices apart; placeholders are none.
@@ -240,6 +284,7 @@ mod tests {
     fn padding_and_control_characters_go() {
         assert_eq!(clean(b"Black Cartridge HP CF360A\0\0", None).unwrap(), "Black Cartridge HP CF360A");
         assert_eq!(clean(b"\x01\x15VNCRC48198", None).unwrap(), "VNCRC48198");
+        assert_eq!(clean(b"\xfd\xe820140704", None).unwrap(), "20140704");
         assert_eq!(clean(b"   \0", None), None);
         assert_eq!(clean(b"", None), None);
     }
@@ -249,7 +294,7 @@ mod tests {
         assert_eq!(clean("x".repeat(60_000).as_bytes(), None).unwrap().len(), MAX_TEXT_BYTES);
         let cut = clean(format!("x{}", "ü".repeat(30_000)).as_bytes(), None).unwrap();
         assert!(cut.len() < MAX_TEXT_BYTES && cut.chars().skip(1).all(|c| c == 'ü'), "{cut}");
-        assert_eq!(clean(&[0xe9; 60_000], None).unwrap().chars().count(), MAX_TEXT_BYTES);
+        assert_eq!(clean(&[0xe9; 60_000], Some(2252)).unwrap().chars().count(), MAX_TEXT_BYTES);
     }
 
     #[test]
@@ -280,6 +325,19 @@ mod tests {
             assert_eq!(clean(b"Ger\x84t \x99ffnen, gro\xe1", Some(charset)).unwrap(), "Gerät Öffnen, groß");
         }
         assert_eq!([ROMAN_8_LETTERS, IBM_LETTERS].map(|letters| letters.chars().count()), [95, 128]);
+    }
+
+    #[test]
+    fn bytes_that_do_not_fit_the_declared_charset_are_detected_or_left_out() {
+        // None, ASCII, Latin-1, ISO 8859-2, UTF-8 and roman-8.
+        for charset in [None, Some(3), Some(4), Some(5), Some(UTF_8), Some(ROMAN_8)] {
+            for decode in [clean, label] {
+                assert_eq!(decode(b"Hall \x96 Joe\x92s", charset).unwrap(), "Hall – Joe’s", "{charset:?}");
+                assert_eq!(decode(b"\x91\x8d\x96\xb1\x95\x94", charset).unwrap(), "総務部", "{charset:?}");
+                assert_eq!(decode(b"\x91\xaa\xab\xa0\xa4", charset), None, "{charset:?}");
+            }
+        }
+        assert_eq!(clean(&"Büro Süd".as_bytes()[..8], None).unwrap(), "Büro S", "cut by the device");
     }
 
     #[test]
@@ -348,7 +406,9 @@ mod tests {
 
     #[test]
     fn hexadecimal_serials_are_spelled_out() {
-        assert_eq!(unhex("565A52503332363264").unwrap(), "VZRP3262d");
+        assert_eq!(unhex("565A52503332363264").unwrap(), "VZRP326264");
+        assert_eq!(unhex("565A56503031333488").unwrap(), "VZVP013488");
+        assert_eq!(unhex("58334238303232373933").unwrap(), "X3B8022793");
         assert_eq!(unhex("X3B8022793"), None);
         assert_eq!(unhex("12345678"), None);
     }

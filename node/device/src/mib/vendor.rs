@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use quire_proto::oid::Oid;
 use serde::Deserialize;
 
-use super::{oids, text};
+use super::{localization, oids, text};
 use crate::read::answers::{SnmpAnswers, octets};
 
 /// The contents of `vendors.toml`.
@@ -111,6 +111,63 @@ impl VendorTable {
     }
 }
 
+/// The name of the maker that a text such as the MFG of an IEEE 1284 id gives: the table's brand, else the text
+/// without the legal form. `None` for a placeholder.
+pub(crate) fn maker_name(text: &str) -> Option<String> {
+    const LEGAL_FORMS: [&str; 14] = [
+        "inc",
+        "co",
+        "ltd",
+        "corp",
+        "corporation",
+        "company",
+        "limited",
+        "llc",
+        "gmbh",
+        "ag",
+        "sa",
+        "spa",
+        "bv",
+        "jsc",
+    ];
+    const PLACEHOLDERS: [&str; 14] = [
+        "generic",
+        "unknown",
+        "none",
+        "null",
+        "na",
+        "other",
+        "default",
+        "oem",
+        "printer",
+        "vendor",
+        "manufacturer",
+        "not",
+        "tray",
+        "standard",
+    ];
+    const MAX_CHARS: usize = 40;
+    /// Words in capitals up to this length are taken for abbreviations.
+    const MAX_ABBREVIATION: usize = 3;
+    if let Some(brand) = VENDORS.brand_by_prefix(text.trim()) {
+        return Some(brand.name.clone());
+    }
+    let is_in = |list: &[&str], word: &str| {
+        let letters: String = word.chars().filter(|c| c.is_alphanumeric()).collect();
+        list.iter().any(|known| known.eq_ignore_ascii_case(&letters))
+    };
+    let spelled =
+        |word: &str| match word.len() > MAX_ABBREVIATION && word.bytes().all(|b| b.is_ascii_uppercase()) {
+            true => format!("{}{}", &word[..1], word[1..].to_ascii_lowercase()),
+            false => word.to_owned(),
+        };
+    let words = text.split([' ', '_', ',']).filter(|word| !word.is_empty());
+    let words: Vec<String> = words.take_while(|word| !is_in(&LEGAL_FORMS, word)).map(spelled).collect();
+    let name = words.join(" ");
+    let is_name = name.chars().filter(|c| c.is_alphabetic()).count() > 1 && name.chars().count() <= MAX_CHARS;
+    (is_name && text::is_decoded(&name) && !is_in(&PLACEHOLDERS, words.first()?)).then_some(name)
+}
+
 /// A value with the OIDs that it came from, joined by `+`.
 pub(crate) type Sourced<T> = (T, String);
 
@@ -124,6 +181,12 @@ pub(crate) fn field_text(
         let text = text::clean(octets(answers.get(oid)?)?, charset)?;
         Some((text, oid.to_string()))
     })
+}
+
+/// The text of an instance that is a name, a place or a model.
+pub(crate) fn label(answers: &SnmpAnswers, oid: &Oid) -> Option<Sourced<String>> {
+    let bytes = octets(answers.get(oid)?)?;
+    Some((text::label(bytes, localization::charset_for_label(answers, bytes))?, oid.to_string()))
 }
 
 #[cfg(test)]
@@ -141,6 +204,22 @@ mod tests {
         for family in table.enterprises.keys() {
             let named = |brand: &&Brand| brand.default && brand.family.as_ref() == Some(family);
             assert!(table.brand.iter().filter(named).count() <= 1, "{family}");
+        }
+    }
+
+    #[test]
+    fn a_maker_outside_the_table_is_named_as_the_device_names_it() {
+        for (text, name) in [
+            ("Hewlett-Packard", "HP"),
+            ("KATUSHA", "Katusha"),
+            ("ABC Imaging Co.,Ltd.", "ABC Imaging"),
+            ("F+ imaging", "F+ imaging"),
+            ("iDPRT, Inc.", "iDPRT"),
+        ] {
+            assert_eq!(maker_name(text).as_deref(), Some(name));
+        }
+        for text in ["", "Generic", "UNKNOWN", "N/A", "Not Available", "0000", "-", "Tray 1"] {
+            assert_eq!(maker_name(text), None, "{text}");
         }
     }
 

@@ -7,14 +7,16 @@
 //! the instances that may change, and starts over in full if one of them is gone or the device turns out to
 //! be another.
 //!
-//! `walk` and `get` build the requests, `answers` stores the values, `driver` runs a read over the network,
-//! and `usm_lockout` keeps SNMPv3 users from being locked out.
+//! `wanted` lists the objects of each phase. `walk`, `get` and `alert_scan` build the requests, `answers`
+//! stores the values, `driver` runs a read over the network, and `usm_lockout` keeps SNMPv3 users from being locked out.
 
+mod alert_scan;
 pub(super) mod answers;
 pub(super) mod driver;
 pub(super) mod get;
 pub(super) mod usm_lockout;
 pub(super) mod walk;
+mod wanted;
 
 use std::sync::Arc;
 
@@ -22,23 +24,23 @@ use quire_proto::oid::Oid;
 use quire_proto::reading::{Reading, Status, Via};
 use quire_snmp::{AnyRequest, MatchedVarBinds, SnmpRequest, SnmpResponse};
 
-use crate::mib::alert_table;
 use crate::mib::classify::{DeviceClass, classify_answers, has_printer_mib};
-use crate::mib::family::FamilyObjects;
+use crate::mib::family::MAX_TABLE_ROWS;
 use crate::mib::multi_device::{self, MultiDevice};
-use crate::mib::vendor::{VENDORS, VendorOid};
-use crate::mib::{brand, oids, standard, supply};
+use crate::mib::{brand, localization, oids, standard, supply};
+use crate::read::alert_scan::AlertScan;
 use crate::read::answers::{SnmpAnswers, has_value};
 use crate::read::get::BatchGet;
 use crate::read::walk::Walk;
+use crate::read::wanted::{IDENTIFY_COLUMNS, IDENTIFY_ONCE};
 use crate::read_plan::PatchOutcome;
 pub use crate::read_plan::ReadPlan;
 use crate::read_plan::lazy_answers::{LazyAnswers, UndecodedResponses};
 use crate::script::{MatchSubject, ProfileSet};
 
 /// The most questions of one read: 4 to 6 are usual, GETNEXT over 14 supplies takes about 30, and over a vendor's table of
-/// counters up to `NAMED_ROWS` more. At the bound the read ends with what is known and is not complete.
-pub const MAX_REQUESTS: usize = 160;
+/// counters up to `MAX_TABLE_ROWS` more. At the bound the read ends with what is known and is not complete.
+pub const MAX_REQUESTS: usize = 384;
 
 /// Instances in one GET: at about 30 octets each on the wire 40 stay below an Ethernet frame of 1,500.
 const GET_WIDTH: usize = 40;
@@ -58,11 +60,8 @@ const IDENTIFY_ROWS: u16 = 8;
 const CONSOLE_ROWS: u16 = 64;
 /// Most supplies of one device.
 const SUPPLY_ROWS: u16 = 64;
-/// Most rows of a vendor's table of named counters.
-const NAMED_ROWS: u16 = 120;
+/// Rows at a time of a vendor's table of named counters.
 const NAMED_REPETITIONS: u8 = 20;
-/// Rows of prtAlertTable at a time: most devices have one or two.
-const ALERT_REPETITIONS: u8 = 3;
 
 /// Why a request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,8 +111,11 @@ enum Phase {
     Colors(Box<BatchGet>),
     Tables(Box<Walk>),
     Fallbacks(Box<Walk>),
+    /// The current localizations and the first character set, where a text needs them.
+    Localizations(Box<Walk>),
+    Charsets(Box<BatchGet>),
     /// The rows of prtAlertTable, where there are any.
-    Alerts(Box<Walk>),
+    Alerts(Box<AlertScan>),
     Done,
 }
 
@@ -178,14 +180,7 @@ impl DeviceRead {
     }
 
     fn alerts_phase(&self) -> Phase {
-        let columns = alert_table::COLUMNS.map(oids::oid);
-        Phase::Alerts(Box::new(Walk::new(
-            &[],
-            &columns,
-            alert_table::MAX_ROWS,
-            ALERT_REPETITIONS,
-            !self.no_bulk,
-        )))
+        Phase::Alerts(Box::new(AlertScan::new(!self.no_bulk, self.via == Via::SnmpV1)))
     }
 
     fn get_phase(&self) -> Phase {
@@ -223,13 +218,15 @@ impl DeviceRead {
                         self.plan.occasional_oids().into_iter().skip(*answered * GET_WIDTH).take(GET_WIDTH);
                     Some(SnmpRequest::Get(rest.collect()))
                 }
-                Phase::Vendor(fetch) | Phase::Colors(fetch) => fetch.request(),
+                Phase::Vendor(fetch) | Phase::Colors(fetch) | Phase::Charsets(fetch) => fetch.request(),
                 Phase::Identify(walk) | Phase::Supplies(walk) => walk.request(),
-                Phase::Tables(walk) | Phase::Fallbacks(walk) | Phase::Alerts(walk) => walk.request(),
+                Phase::Tables(walk) | Phase::Fallbacks(walk) | Phase::Localizations(walk) => walk.request(),
+                Phase::Alerts(scan) => scan.request(&self.answers),
                 Phase::Done => return None,
             };
             if request.is_some() && self.asked >= MAX_REQUESTS {
-                self.complete = false;
+                // The alerts come last, and a part of them is no reason to discard the counters.
+                self.complete &= matches!(self.phase, Phase::Alerts(_));
                 self.phase = Phase::Done;
                 return None;
             }
@@ -363,7 +360,7 @@ impl DeviceRead {
             brand::is_branded(&self.answers) && classify_answers(&self.answers) == DeviceClass::Printer;
         self.named = !branded;
         if self.named {
-            once.extend(id_oids());
+            once.extend(wanted::id_oids());
         }
         let mut walk = Walk::new(&once, &[], 0, MAX_CELLS, !self.no_bulk);
         let typed = standard::printer_row(&self.answers) == Some(1);
@@ -394,11 +391,17 @@ impl DeviceRead {
                 multi_device::handle_identify(walk, response, &mut self.answers);
                 self.prune_walk();
             }
-            Phase::Supplies(walk) | Phase::Tables(walk) | Phase::Fallbacks(walk) | Phase::Alerts(walk) => {
+            Phase::Supplies(walk)
+            | Phase::Tables(walk)
+            | Phase::Fallbacks(walk)
+            | Phase::Localizations(walk) => {
                 walk.handle(response, &mut self.answers);
                 self.no_bulk |= !walk.uses_bulk();
             }
-            Phase::Vendor(fetch) | Phase::Colors(fetch) => fetch.handle(response, &mut self.answers),
+            Phase::Alerts(scan) => scan.handle(response, &mut self.answers),
+            Phase::Vendor(fetch) | Phase::Colors(fetch) | Phase::Charsets(fetch) => {
+                fetch.handle(response, &mut self.answers)
+            }
             Phase::Frequent | Phase::Prepared(_) | Phase::Done => {}
         }
     }
@@ -492,7 +495,11 @@ impl DeviceRead {
         let suspect = self.heard || self.plan.is_empty() || self.plan.no_bulk;
         let retry = !self.retried && !self.no_bulk && suspect;
         match &mut self.phase {
-            Phase::Identify(walk) | Phase::Supplies(walk) | Phase::Tables(walk) | Phase::Fallbacks(walk)
+            Phase::Identify(walk)
+            | Phase::Supplies(walk)
+            | Phase::Tables(walk)
+            | Phase::Fallbacks(walk)
+            | Phase::Localizations(walk)
                 if retry =>
             {
                 walk.disable_bulk();
@@ -514,9 +521,13 @@ impl DeviceRead {
             Phase::Identify(_) | Phase::Supplies(_) | Phase::Tables(_) | Phase::Fallbacks(_) => {
                 self.give_up()
             }
-            Phase::Vendor(_) | Phase::Colors(_) => self.give_up(),
-            Phase::Alerts(walk) if walk.uses_bulk() => walk.disable_bulk(),
-            Phase::Alerts(_) => {
+            Phase::Vendor(_) | Phase::Colors(_) | Phase::Localizations(_) | Phase::Charsets(_) => {
+                self.give_up()
+            }
+            Phase::Alerts(scan) => {
+                if scan.shrink() {
+                    return;
+                }
                 // All else is known: a table that silences the device costs its alerts, not its counters.
                 // One that has told some does not choke on it: they hold until it says otherwise.
                 self.plan.skip_alerts = !self.planned || self.plan.known_alerts().is_empty();
@@ -542,7 +553,7 @@ impl DeviceRead {
                 Phase::Supplies(Box::new(Walk::new(&[], &many, SUPPLY_ROWS, SUPPLY_REPETITIONS, false)))
             }
             Phase::Identify(_) | Phase::Supplies(_) => Phase::Vendor(Box::new(BatchGet::new(
-                self.vendor_oids(),
+                wanted::vendor_oids(&self.answers),
                 VENDOR_GET_WIDTH,
                 self.via == Via::SnmpV1,
             ))),
@@ -551,104 +562,35 @@ impl DeviceRead {
                 Phase::Colors(Box::new(BatchGet::new(supply::colorants(&self.answers), GET_WIDTH, by_next)))
             }
             Phase::Colors(_) => {
-                let families = brand::families(&self.answers);
-                let named = families.iter().flat_map(|family| family.columns());
-                let columns: Vec<Oid> =
-                    multi_device::columns(&self.answers).into_iter().flatten().chain(named).collect();
+                let columns = wanted::table_columns(&self.answers);
                 let fit = usize::from(MAX_CELLS) / columns.len().max(1);
                 let rows = u8::try_from(fit).unwrap_or(1).clamp(1, NAMED_REPETITIONS);
-                Phase::Tables(Box::new(Walk::new(&[], &columns, NAMED_ROWS, rows, !self.no_bulk)))
+                Phase::Tables(Box::new(Walk::new(&[], &columns, MAX_TABLE_ROWS, rows, !self.no_bulk)))
             }
             Phase::Tables(_) => {
-                Phase::Fallbacks(Box::new(Walk::new(&self.fallback_oids(), &[], 0, 1, !self.no_bulk)))
+                let oids = wanted::fallback_oids(&self.answers, self.named);
+                Phase::Fallbacks(Box::new(Walk::new(&oids, &[], 0, 1, !self.no_bulk)))
             }
-            Phase::Fallbacks(_) if self.answers.first(oids::ALERT_CODE).is_some() => self.alerts_phase(),
+            Phase::Fallbacks(_) => {
+                let columns = localization::wanted_columns(&self.answers);
+                Phase::Localizations(Box::new(Walk::new(&columns, &[], 0, 1, !self.no_bulk)))
+            }
+            Phase::Localizations(_) => {
+                let oids = localization::missing_charsets(&self.answers);
+                Phase::Charsets(Box::new(BatchGet::new(oids, GET_WIDTH, self.via == Via::SnmpV1)))
+            }
+            Phase::Charsets(_) if self.answers.first(oids::ALERT_CODE).is_some() => self.alerts_phase(),
             Phase::Alerts(_) if self.planned => {
                 let supplies = self.patched.as_ref().map_or(&[][..], |reading| &reading.supplies);
                 self.plan.learn_alerts(&self.answers, supplies);
                 Phase::Done
             }
-            Phase::Frequent | Phase::Prepared(_) | Phase::Fallbacks(_) | Phase::Alerts(_) | Phase::Done => {
+            Phase::Frequent | Phase::Prepared(_) | Phase::Charsets(_) | Phase::Alerts(_) | Phase::Done => {
                 Phase::Done
             }
         };
-    }
-
-    /// The vendor objects that may add something, and the supply cells needed to resolve unclear rows.
-    fn vendor_oids(&self) -> Vec<Oid> {
-        let answers = &self.answers;
-        let families = brand::families(answers);
-        let (serial, console) = (standard::has_standard_serial(answers), standard::has_console_text(answers));
-        let name = answers.get(&oids::scalar(oids::SYS_NAME)).is_some();
-        let known = |family: &FamilyObjects, oid: &Oid| {
-            let is = |list: &[VendorOid]| list.iter().any(|entry| entry.0 == *oid);
-            serial && is(&family.serial) || console && is(&family.display) || name && is(&family.name)
-        };
-        let vendor = families.iter().flat_map(|family| {
-            family.instances().into_iter().filter(|oid| !known(family, oid)).collect::<Vec<Oid>>()
-        });
-        let cells = supply::rows_without_color(answers).into_iter().flat_map(|row| {
-            [oids::SUPPLY_COLORANT, oids::SUPPLY_CLASS].map(|root| oids::oid(root).child(row.arcs()))
-        });
-        vendor.chain(cells).filter(|oid| answers.get(oid).is_none()).collect()
-    }
-
-    /// The last requests, if still needed: the character set for texts that need one, and fallback sources
-    /// for the model and serial number.
-    fn fallback_oids(&self) -> Vec<Oid> {
-        let families = brand::families(&self.answers);
-        let mut last = Vec::new();
-        if standard::needs_charset(&self.answers) {
-            last.push(oids::oid(oids::PRT_CHARSET));
-        }
-        let named = self.named
-            || brand::has_vendor_model(&self.answers, &families)
-                && standard::has_serial(&self.answers, &families);
-        if !named {
-            last.extend(id_oids());
-        }
-        if brand::model(&self.answers, &families, None).is_none() {
-            last.push(oids::oid(oids::PRT_NAME));
-        }
-        last
     }
 }
 
 const HR_DEVICE_ENTRY: &[u32] = &[1, 3, 6, 1, 2, 1, 25, 3, 2, 1];
 const IF_ENTRY: &[u32] = &[1, 3, 6, 1, 2, 1, 2, 2, 1];
-
-/// Asked for the first instance: scalars, and the first row of tables with one.
-const IDENTIFY_ONCE: [&[u32]; 9] = [
-    oids::SYS_DESCR,
-    oids::SYS_OBJECT_ID,
-    oids::SYS_NAME,
-    oids::SYS_LOCATION,
-    oids::HR_PRINTER_STATUS,
-    oids::HR_PRINTER_ERRORS,
-    oids::PRT_SERIAL,
-    oids::PRT_COUNTER_UNIT,
-    oids::PRT_LIFE_COUNT,
-];
-
-const IDENTIFY_COLUMNS: [&[u32]; 6] = [
-    oids::HR_DEVICE_TYPE,
-    oids::HR_DEVICE_DESCR,
-    oids::HR_DEVICE_STATUS,
-    oids::IF_TYPE,
-    oids::IF_PHYS_ADDRESS,
-    oids::IF_OPER_STATUS,
-];
-
-/// Fallback sources of identity: IEEE 1284 ids, and the first enterprise whose objects the device serves.
-fn id_oids() -> impl Iterator<Item = Oid> {
-    [oids::oid(oids::PPM_DEVICE_ID), oids::oid(oids::ENTERPRISES)].into_iter().chain(common_ids())
-}
-
-/// IEEE 1284 ids that any vendor may serve, as names to go on from.
-fn common_ids() -> impl Iterator<Item = Oid> {
-    VENDORS
-        .common
-        .device_id
-        .iter()
-        .map(|entry| oids::oid(entry.0.arcs().split_last().map_or(&[][..], |(_, rest)| rest)))
-}

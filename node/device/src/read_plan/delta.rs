@@ -7,6 +7,7 @@ use quire_proto::oid::Oid;
 use quire_snmp::ValueRef;
 
 use super::{OidRole, PlannedOid};
+use crate::mib::text;
 use crate::read::answers::number;
 
 /// A level that rises by more than its capacity divided by this number indicates a new cartridge.
@@ -35,6 +36,11 @@ impl<'a> ReadDelta<'a> {
         let mut news = ReadDelta { levels: Vec::with_capacity(found.len()), ..ReadDelta::default() };
         asks.iter().zip(found).for_each(|(ask, value)| news.add(ask, *value));
         news
+    }
+
+    /// True if the text of the panel depends on the device's character set.
+    pub(crate) fn panel_needs_charset(&self) -> bool {
+        self.display.iter().any(|(_, line)| text::needs_charset(line))
     }
 
     fn add(&mut self, ask: &'a PlannedOid, value: ValueRef<'a>) {

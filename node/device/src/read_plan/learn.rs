@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Reading, Status};
 
-use super::{CounterField, OidRole, PlannedOid};
-use crate::mib::{brand, oids, supply};
-use crate::read::answers::{SnmpAnswers, number, total};
+use super::counter::{CounterField, CounterTerms};
+use super::{OidRole, PlannedOid};
+use crate::mib::{brand, localization, oids, supply};
+use crate::read::answers::{SnmpAnswers, number};
 
 /// A read plan under construction. Values are identified by their position in the answers.
 pub(crate) struct ReadPlanBuilder<'a> {
@@ -15,9 +16,9 @@ pub(crate) struct ReadPlanBuilder<'a> {
     reading: &'a Reading,
     /// What is asked, what for, and whether every time.
     asks: BTreeMap<usize, (OidRole, bool)>,
-    fields: Vec<(CounterField, Vec<usize>)>,
+    fields: Vec<(CounterField, CounterTerms<usize>)>,
     /// What the outranked values are sums of; nothing where they are more than that.
-    others: Vec<Vec<usize>>,
+    others: Vec<Option<CounterTerms<usize>>>,
 }
 
 impl<'a> ReadPlanBuilder<'a> {
@@ -43,8 +44,8 @@ impl<'a> ReadPlanBuilder<'a> {
         let mut counters = self.reading.counters.clone();
         for (field, name) in CounterField::ALL {
             let Some(value) = *field.get_mut(&mut counters) else { continue };
-            let parts = self.sources(name);
-            let sum = self.add_sum(&parts, value);
+            let source = self.reading.sources.get(name).map_or("", String::as_str);
+            let sum = self.add_sum(source, value);
             self.fields.extend(sum.map(|parts| (field, parts)));
         }
     }
@@ -52,20 +53,22 @@ impl<'a> ReadPlanBuilder<'a> {
     /// A value that another source outranks is reported next to it, so every read requests it.
     pub(crate) fn add_outranked(&mut self) {
         for other in &self.reading.others {
-            let sum = self.add_sum(&oids(&other.source), other.value);
-            self.others.push(sum.unwrap_or_default());
+            let sum = self.add_sum(&other.source, other.value);
+            self.others.push(sum);
         }
     }
 
-    /// Has every read request the parts, and returns their positions if `value` is their sum. Any other
-    /// derived value needs a full read when one of its parts changes.
-    fn add_sum(&mut self, parts: &[Oid], value: u64) -> Option<Vec<usize>> {
-        let places: Option<Vec<usize>> = parts.iter().map(|oid| self.answers.position(oid)).collect();
-        let sum =
-            |places: &[usize]| places.iter().map(|at| total(self.answers.value_at(*at))).sum::<Option<u64>>();
-        let plain = places.filter(|places| sum(places) == Some(value) && !places.is_empty());
+    /// Has every read request the OIDs of a source such as `A+B-C`, and returns their positions if they give
+    /// `value`. Any other derived value needs a full read when one of its parts changes.
+    fn add_sum(&mut self, source: &str, value: u64) -> Option<CounterTerms<usize>> {
+        let (added, subtracted) = source.split_once('-').unwrap_or((source, ""));
+        let terms = CounterTerms { added: oids(added), subtracted: oids(subtracted) };
+        let answers = self.answers;
+        let plain = terms.try_map(|oid| answers.position(oid)).filter(|places| {
+            !places.added.is_empty() && places.evaluate(|at| answers.value_at(*at)) == Some(value)
+        });
         let feed = if plain.is_some() { OidRole::CounterPart } else { OidRole::Marker };
-        parts.iter().for_each(|oid| self.add(oid, feed, true));
+        terms.added.iter().chain(&terms.subtracted).for_each(|oid| self.add(oid, feed, true));
         plain
     }
 
@@ -126,6 +129,9 @@ impl<'a> ReadPlanBuilder<'a> {
         }
         identity.iter().for_each(|oid| self.add(oid, OidRole::Marker, true));
         self.add(&oids::scalar(oids::SYS_OBJECT_ID), OidRole::Marker, false);
+        for (oid, _) in localization::SELECTORS.into_iter().filter_map(|column| self.answers.first(column)) {
+            self.add(&oid, OidRole::Marker, false);
+        }
         // add_levels() has added the markers of supplies.
         let is_open = |field: &str| !STATIC.contains(&field) && !field.starts_with("supplies.");
         for (_, source) in self.reading.sources.iter().filter(|(field, _)| is_open(field)) {
@@ -151,23 +157,23 @@ impl<'a> ReadPlanBuilder<'a> {
     }
 
     /// The counters with the positions of their parts in this order.
-    pub(crate) fn sums(&self, order: &[(usize, PlannedOid)]) -> Vec<(CounterField, Vec<u16>)> {
+    pub(crate) fn sums(&self, order: &[(usize, PlannedOid)]) -> Vec<(CounterField, CounterTerms<u16>)> {
         self.fields.iter().filter_map(|(field, parts)| Some((*field, positions(parts, order)?))).collect()
     }
 
     /// The same of the outranked values.
-    pub(crate) fn outranked(&self, order: &[(usize, PlannedOid)]) -> Vec<Vec<u16>> {
-        self.others.iter().map(|parts| positions(parts, order).unwrap_or_default()).collect()
+    pub(crate) fn outranked(&self, order: &[(usize, PlannedOid)]) -> Vec<Option<CounterTerms<u16>>> {
+        self.others.iter().map(|parts| positions(parts.as_ref()?, order)).collect()
     }
 }
 
 fn oids(source: &str) -> Vec<Oid> {
-    source.split('+').filter_map(|oid| oid.parse().ok()).collect()
+    source.split(['+', '-']).filter_map(|oid| oid.parse().ok()).collect()
 }
 
-fn positions(parts: &[usize], order: &[(usize, PlannedOid)]) -> Option<Vec<u16>> {
+fn positions(parts: &CounterTerms<usize>, order: &[(usize, PlannedOid)]) -> Option<CounterTerms<u16>> {
     let position = |part: &usize| u16::try_from(order.iter().position(|(place, _)| place == part)?).ok();
-    parts.iter().map(position).collect()
+    parts.try_map(position)
 }
 
 /// Where the longest run of rows of one column begins, that follow each other, and how many they are.

@@ -2,8 +2,8 @@
 //!
 //! A plan records which instances to request, how to do so in the fewest bytes, and what each value changes
 //! in the reading, so a repeated read decodes only what may have changed. `learn` builds a plan, `template`
-//! holds the parts that devices share, `delta` sorts the new values, and `lazy_answers` defers their
-//! decoding.
+//! holds the parts that devices share, `delta` sorts the new values, `counter` computes counts from them,
+//! and `lazy_answers` defers their decoding.
 //!
 //! Every read requests the *frequent* instances: counters, levels, status and one marker of identity. A
 //! *thorough* read adds the *occasional* ones: names, capacities and the panel's text. Every sixth read is
@@ -21,6 +21,7 @@
 //! before it went silent counts, too, because it may be read while it starts. A read on request is always a
 //! full read.
 
+pub(super) mod counter;
 pub(super) mod delta;
 pub(super) mod lazy_answers;
 pub(super) mod learn;
@@ -33,13 +34,13 @@ use std::sync::Arc;
 use quire_proto::address::Mac;
 use quire_proto::convert;
 use quire_proto::oid::Oid;
-use quire_proto::reading::{Counters, Facts, Reading, Supply, SupplyState};
+use quire_proto::reading::{Facts, Reading, Supply, SupplyState};
 use quire_proto::shared::Shared;
 use quire_snmp::{MatchedVarBinds, PreparedRequest, SnmpRequest, ValueRef, VarBind};
 
 use crate::mib::alert_table::PrtAlerts;
 use crate::mib::multi_device::MultiDevice;
-use crate::mib::{oids, standard};
+use crate::mib::{localization, oids, standard};
 use crate::read::answers::SnmpAnswers;
 use crate::read_plan::delta::{ReadDelta, hash_markers, is_replaced};
 use crate::read_plan::learn::ReadPlanBuilder;
@@ -174,47 +175,6 @@ pub(super) enum OidRole {
     Errors,
     /// A line of the panel, and its only one where a vendor has an object for it.
     Display,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum CounterField {
-    Total,
-    Mono,
-    Color,
-    Prints,
-    Copies,
-    Faxes,
-    Scans,
-    Duplex,
-    Large,
-}
-
-impl CounterField {
-    pub(super) const ALL: [(CounterField, &str); 9] = [
-        (CounterField::Total, "counters.total"),
-        (CounterField::Mono, "counters.mono"),
-        (CounterField::Color, "counters.color"),
-        (CounterField::Prints, "counters.prints"),
-        (CounterField::Copies, "counters.copies"),
-        (CounterField::Faxes, "counters.faxes"),
-        (CounterField::Scans, "counters.scans"),
-        (CounterField::Duplex, "counters.duplex"),
-        (CounterField::Large, "counters.large"),
-    ];
-
-    pub(super) fn get_mut(self, counters: &mut Counters) -> &mut Option<u64> {
-        match self {
-            CounterField::Total => &mut counters.total,
-            CounterField::Mono => &mut counters.mono,
-            CounterField::Color => &mut counters.color,
-            CounterField::Prints => &mut counters.prints,
-            CounterField::Copies => &mut counters.copies,
-            CounterField::Faxes => &mut counters.faxes,
-            CounterField::Scans => &mut counters.scans,
-            CounterField::Duplex => &mut counters.duplex,
-            CounterField::Large => &mut counters.large,
-        }
-    }
 }
 
 /// The result of patching the last reading.
@@ -558,6 +518,9 @@ impl ReadPlan {
             // From now on hrDeviceStatus is asked for every time.
             return PatchOutcome::NeedsFullRead;
         }
+        if next.panel_needs_charset() && !learnt.fixed.knows_charset {
+            return PatchOutcome::NeedsFullRead;
+        }
         if thorough {
             self.display = learnt.display(&next).map(|panel| intern(&PANELS, Arc::new(panel)));
         }
@@ -593,7 +556,10 @@ impl ReadPlan {
         let (sums, others) = (draft.sums(&order), draft.outranked(&order));
         let found: Vec<ValueRef<'_>> = order.iter().map(|(place, _)| answers.value_at(*place)).collect();
         let asks: Vec<PlannedOid> = order.into_iter().map(|(_, ask)| ask).collect();
-        let ReadDelta { levels, state, errors, .. } = ReadDelta::from_values(&asks, &found);
+        let delta = ReadDelta::from_values(&asks, &found);
+        let charset = localization::console_charset(answers);
+        let knows_charset = charset.is_some() || delta.panel_needs_charset();
+        let ReadDelta { levels, state, errors, .. } = delta;
         let mut sources = reading.sources.clone();
         // Rows of alerts, which come and go, are added to it every time.
         set_source(&mut sources, "conditions", errors.map(|(oid, _)| oid.to_string()).as_ref());
@@ -611,7 +577,7 @@ impl ReadPlan {
             prepared_gets: DerivedCell::default(),
         };
         let panel = reading.display.clone().zip(reading.sources.get("display").cloned());
-        let frame = FixedValues::of(reading, &shape, standard::charset(answers));
+        let frame = FixedValues::of(reading, &shape, charset, knows_charset);
         let learnt = LearntDevice {
             template: intern(&TEMPLATES, Arc::new(shape)),
             fixed: intern(&FIXED_VALUES, Arc::new(frame)),

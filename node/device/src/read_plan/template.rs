@@ -14,10 +14,10 @@ use quire_proto::reading::{AlternativeValue, Counters, Facts, Reading, Supply, V
 use quire_proto::shared::{Shared, Sources};
 use quire_snmp::{PreparedRequest, SnmpRequest, ValueRef};
 
+use super::counter::{CounterField, CounterTerms};
 use super::delta::ReadDelta;
-use super::{CounterField, OidRole, PlannedOid};
+use super::{OidRole, PlannedOid};
 use crate::mib::{standard, supply, text};
-use crate::read::answers::total;
 use crate::script::{MatchSubject, ProfileSet};
 
 /// Pool size from which entries that no plan uses are removed.
@@ -56,21 +56,29 @@ pub(crate) struct FixedValues {
     via: Vec<Via>,
     /// 0 in place of values that every read brings.
     others: Vec<AlternativeValue>,
+    /// The character set of the panel.
     charset: Option<i64>,
+    /// False if the full read had no reason to request `charset`.
+    pub(crate) knows_charset: bool,
 }
 
 impl FixedValues {
     /// Of a reading whose plan has this shape.
-    pub(crate) fn of(reading: &Reading, shape: &PlanTemplate, charset: Option<i64>) -> FixedValues {
+    pub(crate) fn of(
+        reading: &Reading,
+        shape: &PlanTemplate,
+        charset: Option<i64>,
+        knows_charset: bool,
+    ) -> FixedValues {
         let (mut counters, mut others) = (reading.counters.clone(), reading.others.clone());
         for (field, _) in &shape.sums {
             let counter = field.get_mut(&mut counters);
             *counter = counter.filter(|value| *value == 0 && *field == CounterField::Total);
         }
-        for (other, _) in others.iter_mut().zip(&shape.others).filter(|(_, parts)| !parts.is_empty()) {
+        for (other, _) in others.iter_mut().zip(&shape.others).filter(|(_, terms)| terms.is_some()) {
             other.value = 0;
         }
-        FixedValues { counters, via: reading.via.clone(), others, charset }
+        FixedValues { counters, via: reading.via.clone(), others, charset, knows_charset }
     }
 }
 
@@ -82,10 +90,10 @@ pub(crate) struct PlanTemplate {
     pub(crate) frequent: usize,
     /// Of those asked every time, the last so many are rows of one column, one after the other.
     pub(crate) run: usize,
-    /// The counters with the positions whose sum they are.
-    pub(crate) sums: Vec<(CounterField, Vec<u16>)>,
-    /// The positions whose sums the outranked values are, in their order.
-    pub(crate) others: Vec<Vec<u16>>,
+    /// The counters with the positions of their terms.
+    pub(crate) sums: Vec<(CounterField, CounterTerms<u16>)>,
+    /// The same of the outranked values, in their order; `None` for one that is computed otherwise.
+    pub(crate) others: Vec<Option<CounterTerms<u16>>>,
     pub(crate) supplies: Vec<Supply>,
     pub(crate) sources: Sources,
     /// The GETBULK of every read, without and with the check of an empty alert table.
@@ -149,9 +157,7 @@ impl LearntDevice {
             via: frame.via.clone(),
             others: frame.others.clone(),
         };
-        let sum = |parts: &[u16]| {
-            parts.iter().try_fold(0u64, |sum, at| sum.checked_add(total(found[usize::from(*at)])?))
-        };
+        let sum = |terms: &CounterTerms<u16>| terms.evaluate(|at| found[usize::from(*at)]);
         for (field, parts) in &shape.sums {
             let value = sum(parts)?;
             // A total of nothing is what some devices say that never count. Where the read in full believed it, it is one.
@@ -160,8 +166,8 @@ impl LearntDevice {
             }
             *field.get_mut(&mut reading.counters) = Some(value);
         }
-        for (other, parts) in reading.others.iter_mut().zip(&shape.others).filter(|(_, p)| !p.is_empty()) {
-            other.value = sum(parts)?;
+        for (other, terms) in reading.others.iter_mut().zip(&shape.others) {
+            other.value = terms.as_ref().map_or(Some(other.value), sum)?;
         }
         // What says the same now is no other value.
         let counters = &mut reading.counters;

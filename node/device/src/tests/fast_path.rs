@@ -14,7 +14,7 @@ use crate::{DeviceRead, ReadOutcome, ReadPlan, RequestMiss};
 
 const IDENTITY: &str = "\
 1.3.6.1.2.1.1.1.0|4|Test Printer
-1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.99999.1
+1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.11.2.3.9.1
 1.3.6.1.2.1.1.5.0|4|PR1
 1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5
 1.3.6.1.2.1.25.3.2.1.3.1|4|Test 100
@@ -24,6 +24,7 @@ const IDENTITY: &str = "\
 #[derive(Clone, Debug)]
 struct DeviceState {
     total: u32,
+    color: Option<u32>,
     levels: Vec<i64>,
     status: u8,
     device: u8,
@@ -40,9 +41,10 @@ fn state(supplies: usize) -> impl Strategy<Value = DeviceState> {
     let card = prop_oneof![9 => Just(Some(1u8)), 1 => Just(Some(2)), 3 => Just(None)];
     let alerts = prop::sample::subsequence(vec![1u32, 2, 9], 0..=3);
     let plain = (0u32..9_000, 3u8..6, 2u8..6, prop_oneof![3 => Just(0u8), 1 => any::<u8>()], 0u8..3);
-    (plain, levels, serial, card, alerts).prop_map(
-        |((total, status, device, errors, display), levels, serial, card, alerts)| DeviceState {
+    (plain, levels, serial, card, alerts, prop::option::of(0u32..3_000)).prop_map(
+        |((total, status, device, errors, display), levels, serial, card, alerts, color)| DeviceState {
             total,
+            color,
             levels,
             status,
             device,
@@ -66,6 +68,9 @@ impl DeviceState {
         lines.extend(self.card.map(|n| format!("1.3.6.1.2.1.2.2.1.6.1|4x|001ba90ba75{n}")));
         lines.extend(self.serial.map(|n| format!("1.3.6.1.2.1.43.5.1.1.17.1|4|SERIAL{n}")));
         lines.push(format!("1.3.6.1.2.1.43.10.2.1.4.1.1|65|{total}"));
+        // Black-only by its marker, or with a colour count from which mono is derived.
+        lines.push(format!("1.3.6.1.2.1.43.10.2.1.6.1.1|2|{}", if self.color.is_some() { 4 } else { 1 }));
+        lines.extend(self.color.map(|n| format!("1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.7.0|2|{n}")));
         lines.push(format!("1.3.6.1.2.1.43.16.5.1.2.1.1|4|Line {display}"));
         for (row, level) in (1..).zip(&self.levels) {
             let cells = [(5, "2|3".to_owned()), (6, format!("4|Part {row}")), (7, "2|19".to_owned())];
@@ -76,7 +81,7 @@ impl DeviceState {
         for (column, row) in
             [2, 4, 5, 7].into_iter().flat_map(|column| self.alerts.iter().map(move |row| (column, row)))
         {
-            let value = [4, 0, 6, 1, 0, 3][column - 2];
+            let value = [5, 0, 6, 1, 0, 3][column - 2];
             lines.push(format!("1.3.6.1.2.1.43.18.1.1.{column}.1.{row}|2|{value}"));
         }
         lines.sort_by_key(|line| line.split('|').next().unwrap().parse::<Oid>().unwrap());
@@ -214,6 +219,7 @@ proptest! {
 fn a_steady_device_is_read_without_decoding() {
     let state = DeviceState {
         total: 7,
+        color: Some(2),
         levels: vec![50; 5],
         status: 3,
         device: 2,
@@ -226,6 +232,7 @@ fn a_steady_device_is_read_without_decoding() {
     let responder = MemoryResponder::parse(&state.text());
     let (first, _) = responder.read(Via::SnmpV2c, None);
     let ([slow, quick], undecoded) = read_both(&responder, [Some(first.plan.clone()), Some(first.plan)], &[]);
+    assert_eq!(first.reading.as_ref().unwrap().counters.mono, Some(5));
     assert_eq!((undecoded, &quick.reading), (1, &first.reading));
     assert_eq!(slow.answers.decode(), quick.answers.decode());
 }

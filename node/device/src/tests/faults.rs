@@ -212,7 +212,7 @@ fn a_repeated_read_of_eight_supplies_takes_few_octets() {
 /// The printer with these rows of (index, group, group index, code) in its prtAlertTable.
 fn with_alerts(printer: &str, rows: &[(u32, u32, u32, u32)]) -> String {
     let cell = |column: usize, (index, group, part, code): &(u32, u32, u32, u32)| {
-        let value = [4, 0, *group, *part, 0, *code][column - 2];
+        let value = [5, 0, *group, *part, 0, *code][column - 2];
         format!("1.3.6.1.2.1.43.18.1.1.{column}.1.{index}|2|{value}\n")
     };
     let cells = [2, 4, 5, 7].into_iter().flat_map(|column| rows.iter().map(move |row| cell(column, row)));

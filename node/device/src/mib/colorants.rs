@@ -1,0 +1,135 @@
+//! Whether a device can print colour, by its marker, its colorants and its supplies (RFC 3805).
+//!
+//! Taking a colour printer for a black-only one bills its colour pages as mono. So any sign of colour overrules
+//! the evidence for black, and a table counts as evidence only if it is complete.
+
+use quire_proto::oid::Oid;
+use quire_proto::reading::{Reading, Supply, SupplyKind};
+
+use super::{brand, oids, supply, text};
+use crate::read::answers::{SnmpAnswers, number, octets};
+
+/// What a device shows of its ability to print colour.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ColorAbility {
+    /// It cannot, as this object shows.
+    BlackOnly(Oid),
+    /// It can.
+    Color,
+    /// It shows neither.
+    Unknown,
+}
+
+/// The number of toners or inks without a known colour from which they may be cyan, magenta and yellow.
+const PROCESS_COLORS: usize = 3;
+
+/// prtMarkerProcessColorants and prtMarkerSpotColorants of the marker that gives the total.
+fn marker_oids(answers: &SnmpAnswers) -> [Oid; 2] {
+    let row = answers.rows(oids::PRT_LIFE_COUNT).next().map(|(row, _)| row);
+    let row = row.unwrap_or_else(|| Oid::new(&[brand::device_index(answers).unwrap_or(1), 1]));
+    [oids::PROCESS_COLORANTS, oids::SPOT_COLORANTS].map(|column| oids::oid(column).child(row.arcs()))
+}
+
+/// True if the device has the Printer MIB, and the names of its supplies do not show colour already.
+fn is_open(answers: &SnmpAnswers) -> bool {
+    let mut names = answers.rows(oids::SUPPLY_DESCR).filter_map(|(_, name)| text::clean(octets(name)?, None));
+    answers.first(oids::PRINT_MIB).is_some() && !names.any(|name| names_a_color(&name))
+}
+
+/// The instances that a read must request.
+pub(crate) fn wanted_oids(answers: &SnmpAnswers) -> Vec<Oid> {
+    if is_open(answers) { marker_oids(answers).into() } else { Vec::new() }
+}
+
+/// The column that a read must walk if [`wanted_oids`] did not decide.
+pub(crate) fn wanted_column(answers: &SnmpAnswers) -> Option<Oid> {
+    (is_open(answers) && by_marker(answers) == ColorAbility::Unknown).then(|| oids::oid(oids::COLORANT_VALUE))
+}
+
+/// Judges a device by its answers, and by the model and supplies that were read from them.
+pub(crate) fn color_ability(answers: &SnmpAnswers, reading: &Reading) -> ColorAbility {
+    let supplies = &reading.supplies;
+    if has_color_supply(supplies) {
+        return ColorAbility::Color;
+    }
+    let unnamed = supplies.iter().filter(|supply| is_colorant(supply) && supply.color.is_none()).count();
+    match by_marker(answers) {
+        ColorAbility::BlackOnly(_) if unnamed >= PROCESS_COLORS => ColorAbility::Unknown,
+        ColorAbility::Unknown => by_tables(answers, reading, unnamed),
+        decided @ (ColorAbility::BlackOnly(_) | ColorAbility::Color) => decided,
+    }
+}
+
+fn by_marker(answers: &SnmpAnswers) -> ColorAbility {
+    let [process, spot] = marker_oids(answers);
+    let count = |oid: &Oid| answers.get(oid).and_then(number);
+    match (count(&process), count(&spot).unwrap_or(0)) {
+        (Some(2..), _) => ColorAbility::Color,
+        (Some(1), 0) | (Some(0), 1) => ColorAbility::BlackOnly(process),
+        (_, _) => ColorAbility::Unknown,
+    }
+}
+
+/// By prtMarkerColorantTable, else by prtMarkerSuppliesTable, which has `unnamed` toners or inks without a colour.
+fn by_tables(answers: &SnmpAnswers, reading: &Reading, unnamed: usize) -> ColorAbility {
+    let rows = answers.rows(oids::COLORANT_VALUE);
+    let names = rows.map(|(_, value)| octets(value).and_then(|name| text::clean(name, None)));
+    let names: Vec<String> = names.map(Option::unwrap_or_default).collect();
+    if names.iter().any(|name| names_a_color(name)) {
+        return ColorAbility::Color;
+    }
+    // "Color LaserJet", "Tri-color Cartridge".
+    let mut texts = reading.supplies.iter().map(|supply| &*supply.name).chain(reading.facts.model.as_deref());
+    if texts.any(|text| ["color", "colour"].iter().any(|word| text::find_ascii(text, word).is_some())) {
+        return ColorAbility::Unknown;
+    }
+    let all_black = names.iter().all(|name| supply::color_word(name) == Some("black"));
+    let column = if !names.is_empty() && all_black && unnamed <= 1 {
+        Some(oids::COLORANT_VALUE).filter(|column| has_no_gap(answers, column))
+    } else if names.len() <= 1 && has_only_black(&reading.supplies, unnamed) {
+        // The levels are the last column that is read: a walk that broke off lacks some.
+        let is_whole = |column: &&[u32]| {
+            answers.rows(column).len() == reading.supplies.len() && has_no_gap(answers, column)
+        };
+        [oids::SUPPLY_DESCR, oids::SUPPLY_LEVEL].iter().all(is_whole).then_some(oids::SUPPLY_DESCR)
+    } else {
+        None
+    };
+    let first = column.and_then(|column| answers.first(column));
+    first.map_or(ColorAbility::Unknown, |(oid, _)| ColorAbility::BlackOnly(oid))
+}
+
+/// True if there is toner or ink, and all of it is black. An only toner need not name its colour; an only ribbon
+/// may have several.
+fn has_only_black(supplies: &[Supply], unnamed: usize) -> bool {
+    let colorants: Vec<&Supply> = supplies.iter().filter(|supply| is_colorant(supply)).collect();
+    match colorants[..] {
+        [] => false,
+        [only] if only.kind == SupplyKind::Toner => true,
+        _ => unnamed == 0,
+    }
+}
+
+/// True if the rows of a column are numbered from 1 without a gap.
+fn has_no_gap(answers: &SnmpAnswers, column: &[u32]) -> bool {
+    answers.rows(column).zip(1..).all(|((row, _), n)| row.arcs().last() == Some(&n))
+}
+
+/// True for toner, ink, and a cartridge of unknown kind.
+fn is_colorant(supply: &Supply) -> bool {
+    matches!(supply.kind, SupplyKind::Toner | SupplyKind::Ink)
+        || supply.kind == SupplyKind::Other && text::find_ascii(&supply.name, "cartridge").is_some()
+}
+
+/// True if a text names one colour, and that is not black.
+fn names_a_color(text: &str) -> bool {
+    supply::color_word(text).is_some_and(|color| color != "black")
+}
+
+/// True if any supply is of another colour than black.
+pub(crate) fn has_color_supply(supplies: &[Supply]) -> bool {
+    supplies.iter().any(|supply| {
+        let color = supply.color.as_deref().filter(|color| !color.ends_with("black"));
+        color.is_some_and(|color| is_colorant(supply) || names_a_color(color))
+    })
+}
