@@ -4,6 +4,7 @@
 //! receives each [`DiscoverEvent`] through a channel. `hops` adds targets from routers' tables, and `dedup`
 //! merges the addresses of one device.
 
+mod browser;
 mod dedup;
 mod hops;
 
@@ -28,10 +29,12 @@ use tokio_util::sync::CancellationToken;
 use crate::clock;
 use crate::device::local::{self, LocalSources};
 use crate::device::script::{self, ProfileRegistry};
-use crate::device::web::{self, WebReadOptions};
+use crate::device::web::{self, WebFindings, WebReadOptions};
 use crate::device::{self, DeviceClass, LockoutGuard, ReadOutcome, ReadPlan, UsmLoginOutcome, UsmRound};
 use crate::routes;
 use crate::snmp::{self, Credential, RetryPolicy, Snmp, SnmpAnswer, Sweep, SweepEvent, VarBind};
+use crate::web_probe::{self, WebProbe};
+use browser::ScanBrowser;
 use dedup::AddressSighting;
 
 /// What to scan, and how.
@@ -48,8 +51,10 @@ pub(crate) struct DiscoverOptions {
     pub(crate) read: bool,
     /// Ports of the devices' own pages; none asks for no pages.
     pub(crate) http: Vec<u16>,
-    /// The ports were named, so addresses that are silent to SNMP are asked, too.
+    /// The ports were named, so every page family is tried at a device of unknown make.
     pub(crate) http_named: bool,
+    /// Addresses that are silent to SNMP are asked by IPP and HTTP.
+    pub(crate) without_snmp: bool,
     pub(crate) ipp: bool,
     /// How many routers away from this machine's own links to look; `None`: at the targets only.
     pub(crate) hops: Option<u32>,
@@ -147,6 +152,9 @@ pub(crate) struct DiscoverEstimate {
     pub(crate) http_ports: Vec<u16>,
     /// Whether they are asked over IPP.
     pub(crate) ipp: bool,
+    /// TCP ports that are tried at every address that is silent to SNMP. The packets and seconds above include that.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) without_snmp_ports: Vec<u16>,
     /// What would be explored before, with `--hops`. The numbers above have this machine's own links; what routers name comes
     /// on top.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -212,17 +220,30 @@ fn explain_from(options: &DiscoverOptions, own: impl FnOnce() -> RouterView) -> 
     let timeout = Sweep::duration_when_silent(&options.credentials, &engine).as_secs_f64();
     let windows = addresses.div_ceil(engine.window as u64) as f64;
     let sending = if options.rate > 0 { packets_at_most as f64 / f64::from(options.rate) } else { 0.0 };
+    let without_snmp_ports =
+        if options.without_snmp { web_probe::probed_ports(&options.web_options()) } else { Vec::new() };
+    let (tcp_packets, tcp_seconds) = estimate_tcp(addresses, without_snmp_ports.len() as u64, options.rate);
     DiscoverEstimate {
         addresses,
-        packets_at_most,
+        packets_at_most: packets_at_most.saturating_add(tcp_packets),
         packets_at_least: addresses,
+        without_snmp_ports,
         seconds_at_most: sending.max((windows - 1.0).max(0.0) * timeout)
-            + if addresses > 0 { timeout } else { 0.0 },
+            + if addresses > 0 { timeout } else { 0.0 }
+            + tcp_seconds,
         excluded,
         http_ports: options.http.clone(),
         ipp: options.ipp,
         explore,
     }
+}
+
+/// The packets and seconds that it takes to try so many TCP ports at addresses that drop everything.
+fn estimate_tcp(addresses: u64, ports: u64, rate: u32) -> (u64, f64) {
+    let packets = addresses.saturating_mul(ports * u64::from(web_probe::PACKETS_PER_ATTEMPT));
+    let sending = if rate > 0 { packets as f64 / f64::from(rate) } else { 0.0 };
+    let rounds = addresses.div_ceil(web_probe::MAX_CONCURRENT_PROBES as u64) as f64;
+    (packets, sending + rounds * ports as f64 * web_probe::CONNECT_TIMEOUT.as_secs_f64())
 }
 
 /// Devices read concurrently. Each has one request in flight, so memory stays at a few megabytes and a slow
@@ -244,12 +265,16 @@ pub(crate) async fn run(
 ) -> anyhow::Result<DiscoverSummary> {
     let started = clock::monotonic();
     let snmp = Snmp::bind(options.snmp_options()).await.context("open the SNMP sockets")?;
-    let mut pass = Scan::new(&options, tell);
+    let browser = if options.http.is_empty() { None } else { ScanBrowser::create() };
+    let mut pass = Scan::new(&options, browser.as_ref(), tell);
     let ended = tokio::select! {
         biased;
         () = stop.cancelled() => Ok(()),
         ended = pass.execute(&snmp, options) => ended,
     };
+    if let Some(browser) = browser {
+        browser.close().await;
+    }
     pass.emit_devices().await;
     ended?;
     let stats = snmp.stats();
@@ -271,13 +296,13 @@ async fn complete_from_web(
     asking: &WebReadOptions,
     ip: IpAddr,
     reading: Reading,
-) -> Reading {
+) -> (Reading, WebFindings) {
     if !device::has_gaps(&reading) {
-        return reading;
+        return (reading, WebFindings::default());
     }
     // The semaphore is never closed; were it, the device would be read all the same.
     let _turn = visits.acquire().await;
-    web::fill_gaps(reading, ip, asking).await.0
+    web::fill_gaps(reading, ip, asking).await
 }
 
 /// Reads a printer that was just met, and once more where it fell silent in the middle.
@@ -310,6 +335,8 @@ struct Scan {
     /// Who told something by SNMP, printer or not.
     answered: BTreeSet<IpAddr>,
     sightings: Vec<AddressSighting>,
+    /// Why TLS failed, by address.
+    web_problems: BTreeMap<IpAddr, String>,
     /// All that is asked.
     asked: IpSet,
     found: hops::HopResult,
@@ -325,25 +352,33 @@ type ReadTasks = JoinSet<TaskOutcome>;
 enum TaskOutcome {
     /// The printers at the address, by their index in [`address::parse_endpoint`]: none, one, or a print
     /// server's.
-    Read(SocketAddr, Vec<(u32, Reading)>),
+    Read(SocketAddr, Vec<(u32, Reading)>, WebFindings),
     /// The device stopped responding during both attempts.
-    Partial(SocketAddr, Box<Reading>),
+    Partial(SocketAddr, Box<Reading>, WebFindings),
     Admitted(SocketAddr, UsmLoginOutcome),
 }
 
 impl Scan {
-    fn new(options: &DiscoverOptions, tell: mpsc::Sender<DiscoverEvent>) -> Scan {
+    fn new(
+        options: &DiscoverOptions,
+        browser: Option<&ScanBrowser>,
+        tell: mpsc::Sender<DiscoverEvent>,
+    ) -> Scan {
         let users = options.credentials.iter().filter(|credential| credential.user().is_some());
         Scan {
             events: tell,
             summary: DiscoverSummary::default(),
             read: options.read,
-            asking: Arc::new(options.web_options()),
+            asking: Arc::new(WebReadOptions {
+                browser: browser.map(ScanBrowser::handle),
+                ..options.web_options()
+            }),
             multi_port: MultiPortHosts::default(),
             visits: Arc::new(Semaphore::new(MAX_CONCURRENT_VISITS)),
             responders: BTreeSet::new(),
             answered: BTreeSet::new(),
             sightings: Vec::new(),
+            web_problems: BTreeMap::new(),
             asked: IpSet::default(),
             found: hops::HopResult::default(),
             scripts: ProfileRegistry::built_in(),
@@ -381,18 +416,22 @@ impl Scan {
                 },
                 Some(done) = reads.join_next(), if !reads.is_empty() => {
                     match done.context("read a device")? {
-                        TaskOutcome::Read(peer, printers) => {
+                        TaskOutcome::Read(peer, printers, findings) => {
+                            self.add_web_problem(peer.ip(), findings).await;
                             printers.into_iter().for_each(|(n, reading)| self.add_sighting((peer, n), reading, false));
                         }
-                        TaskOutcome::Partial(peer, reading) => self.add_sighting((peer, 0), *reading, true),
+                        TaskOutcome::Partial(peer, reading, findings) => {
+                            self.add_web_problem(peer.ip(), findings).await;
+                            self.add_sighting((peer, 0), *reading, true);
+                        }
                         TaskOutcome::Admitted(peer, came) => self.on_users_tried(snmp, peer, came, &mut reads).await,
                     }
                 }
                 else => break,
             }
         }
-        if options.http_named {
-            self.visit_silent(peers(&options), options.rate).await?;
+        if options.without_snmp {
+            self.visit_silent(snmp, peers(&options)).await?;
         }
         Ok(())
     }
@@ -481,14 +520,16 @@ impl Scan {
         let scripts = self.scripts.clone();
         reads.spawn(async move {
             let mut finished = read(&snmp, peer, &credential, &answer.response.varbinds, &scripts).await;
-            // One pass and no pages' login: there is nothing to remember.
-            let _learnt =
+            let mut findings =
                 script::apply_profiles(&scripts, &snmp, peer, &credential, &asking, &mut finished).await;
-            let Some(reading) = finished.reading else { return TaskOutcome::Read(peer, Vec::new()) };
+            let Some(reading) = finished.reading else {
+                return TaskOutcome::Read(peer, Vec::new(), findings);
+            };
             let told = if finished.complete { *reading } else { device::identity_only(*reading) };
-            let whole = complete_from_web(&visits, &asking, peer.ip(), told).await;
+            let (whole, of_visit) = complete_from_web(&visits, &asking, peer.ip(), told).await;
+            findings.add(&of_visit);
             if !finished.complete {
-                return TaskOutcome::Partial(peer, Box::new(whole));
+                return TaskOutcome::Partial(peer, Box::new(whole), findings);
             }
             let mut printers = vec![(0, whole)];
             for index in finished.plan.additional_indices() {
@@ -497,7 +538,7 @@ impl Scan {
                     device::read_additional(&snmp, at, &credential, RetryPolicy::Normal, profiles).await;
                 printers.extend(read.ok().flatten().map(|reading| (*index, reading)));
             }
-            TaskOutcome::Read(peer, printers)
+            TaskOutcome::Read(peer, printers, findings)
         });
     }
 
@@ -541,40 +582,54 @@ impl Scan {
                 let remark = format!("{ip}: stopped answering; its values are incomplete");
                 self.emit(DiscoverEvent::Remark(remark)).await;
             }
-            self.emit(DiscoverEvent::Device(device.json(self.read))).await;
+            let mut json = device.json(self.read);
+            let ip = json["address"].as_str().and_then(|address| address.parse().ok());
+            if let Some(problem) = ip.and_then(|ip: IpAddr| self.web_problems.get(&ip)) {
+                json["web_problem"] = problem.as_str().into();
+            }
+            self.emit(DiscoverEvent::Device(json)).await;
         }
     }
 
-    /// Pages and IPP of the addresses that SNMP heard nothing of, new ones no faster than packets may be sent.
+    /// Asks the addresses that gave no SNMP data by IPP and HTTP.
     async fn visit_silent(
         &mut self,
-        peers: impl Iterator<Item = SocketAddr>,
-        rate: u32,
+        snmp: &Snmp,
+        mut peers: impl Iterator<Item = SocketAddr>,
     ) -> anyhow::Result<()> {
-        let mut reads: JoinSet<(SocketAddr, Option<Reading>)> = JoinSet::new();
-        let mut peers = peers;
-        let gap = Duration::from_secs(1).checked_div(rate).unwrap_or_default();
+        let probe = Arc::new(WebProbe::at_full_rate(snmp.clone()));
+        let (mut reads, mut visited) = (JoinSet::new(), BTreeSet::new());
+        // Counted anew from the addresses that are done.
+        let mut done = self.answered.len() as u64;
         loop {
-            if reads.len() < MAX_CONCURRENT_VISITS
+            if reads.len() < MAX_CONCURRENT_READS
                 && let Some(peer) = peers.next()
             {
-                if self.answered.insert(peer.ip()) {
-                    let (asking, visits) = (self.asking.clone(), self.visits.clone());
-                    reads.spawn(async move {
-                        let reading =
-                            complete_from_web(&visits, &asking, peer.ip(), Reading::default()).await;
-                        (peer, (!reading.via.is_empty()).then_some(reading))
-                    });
-                    tokio::time::sleep(gap).await;
+                let ip = peer.ip();
+                if !self.answered.contains(&ip) && (!self.multi_port.contains(ip) || visited.insert(ip)) {
+                    let (probe, asking) = (probe.clone(), self.asking.clone());
+                    reads.spawn(async move { (peer, probe.read(ip, &asking).await) });
                 }
                 continue;
             }
-            let Some(done) = reads.join_next().await else { return Ok(()) };
-            let (peer, reading) = done.context("read a device's pages")?;
+            let Some(read) = reads.join_next().await else { return Ok(()) };
+            let (peer, (reading, findings)) = read.context("read a device's pages")?;
+            done += 1;
+            self.emit(DiscoverEvent::Progress(done)).await;
+            self.add_web_problem(peer.ip(), findings).await;
             if let Some(reading) = reading {
                 self.responders.insert(peer);
                 self.add_sighting((peer, 0), reading, false);
             }
+        }
+    }
+
+    /// Tells the operator, once for each address, why TLS failed there.
+    async fn add_web_problem(&mut self, ip: IpAddr, findings: WebFindings) {
+        if let Some(problem) = findings.tls_problem
+            && self.web_problems.insert(ip, problem.clone()).is_none()
+        {
+            self.emit(DiscoverEvent::Remark(format!("{ip}: {problem}"))).await;
         }
     }
 

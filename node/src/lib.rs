@@ -12,8 +12,8 @@
 //!
 //! 1. `clock tls telemetry`
 //! 2. `cluster routes`
-//! 3. `doctor`
-//! 4. `collector leader upstream discovery console alerts`
+//! 3. `doctor web_probe`
+//! 4. `collector leader upstream discovery recorder console alerts`
 //! 5. `config cli fuzz sim lib main`
 
 mod alerts;
@@ -28,12 +28,14 @@ mod doctor;
 #[doc(hidden)]
 pub mod fuzz;
 mod leader;
+mod recorder;
 mod routes;
 #[doc(hidden)]
 pub mod sim;
 mod telemetry;
 pub mod tls;
 mod upstream;
+mod web_probe;
 
 pub use quire_device as device;
 pub use quire_snmp as snmp;

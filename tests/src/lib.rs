@@ -16,6 +16,7 @@ pub mod printer;
 pub mod process;
 pub mod responder;
 pub mod routed;
+pub mod snmprec_agent;
 pub mod status;
 pub mod website;
 pub mod world;

@@ -83,7 +83,13 @@ pub(super) fn rules(entries: &TomlField<'_>) -> Vec<AlertRule> {
             Err(mistake) => Err(format!("rule `{called}`, {mistake}")),
         };
         let when = form.require("when", "write the condition, such as 'supply.percent < 15'");
-        let when = when.and_then(|field| field.parsed("'supply.percent < 15'", condition));
+        let when = when.and_then(|field| {
+            let condition = field.parsed("'supply.percent < 15'", condition)?;
+            if let Some(unknown) = condition.field_unknown_at(field.cluster_version()) {
+                field.reject_until_upgrade(format_args!("`{}`", unknown.name()));
+            }
+            Some(condition)
+        });
         let held = form.take("for").map(|field| field.parsed("\"10m\"", duration_within(0, MAX_FOR_MS)));
         let notify = form.require("notify", "write notify = [\"upstream\"]").map(|field| targets(&field));
         form.finish(&["name", "when", "for", "notify"]);

@@ -1,7 +1,7 @@
 //! Comparison of two settings: the list of changes for the operator and the audit log, and their effect on
 //! sweeps. No message contains a secret.
 //!
-//! New credentials, another port and lifted exclusions start a sweep of everything at once
+//! New credentials, another port, lifted exclusions and `without_snmp` start a sweep of everything at once
 //! ([`Settings::needs_resweep`]): the operator who applies them waits for the result, and the next scheduled
 //! sweep may be days away. Settings that change how devices are queried start running sweeps over
 //! ([`Settings::queries_like`]).
@@ -34,10 +34,12 @@ impl Settings {
         // A read offers a device only the user that it let in last: whose user is gone waits for a sweep to find another.
         let is_user = |credential: &&SnmpCredential| credential.community().is_none();
         let has_lost = self.snmp.iter().filter(is_user).any(|user| !new.snmp.contains(user));
+        let has_more_web_ports = new.http.ports.iter().any(|port| !self.http.ports.contains(port));
         new.snmp.iter().any(|credential| !self.snmp.contains(credential))
             || has_lost && new.snmp.iter().any(|credential| is_user(&credential))
             || new_d.segments.iter().any(has_more_hosts)
             || old_d.port != new_d.port
+            || new_d.without_snmp && (!old_d.without_snmp || has_more_web_ports)
             || !old_d.exclude.iter().all(still)
     }
 
@@ -46,7 +48,8 @@ impl Settings {
     pub fn queries_like(&self, new: &Settings) -> bool {
         let (old_d, new_d) = (&self.discovery, &new.discovery);
         (&self.snmp, &old_d.segments, &old_d.exclude) == (&new.snmp, &new_d.segments, &new_d.exclude)
-            && (old_d.port, old_d.hops) == (new_d.port, new_d.hops)
+            && (old_d.port, old_d.hops, old_d.without_snmp) == (new_d.port, new_d.hops, new_d.without_snmp)
+            && (!new_d.without_snmp || self.http.ports == new.http.ports)
     }
 
     /// What to know beside the changes before `new` is applied over these. `asked` is the mode that the Web Admin's last
@@ -90,6 +93,7 @@ impl Settings {
         diff_value("discovery.rate", old_d.rate, new_d.rate, &mut said);
         diff_value("discovery.local", old_d.local, new_d.local, &mut said);
         diff_value("discovery.port", old_d.port, new_d.port, &mut said);
+        diff_value("discovery.without_snmp", old_d.without_snmp, new_d.without_snmp, &mut said);
         let (old_m, new_m) = (&self.metering, &new.metering);
         diff_value(
             "metering.every",

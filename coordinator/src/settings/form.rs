@@ -36,13 +36,25 @@ pub(super) struct ProblemCollector {
     ends: Vec<usize>,
     /// It is about to be applied: what earlier releases let pass is a problem, too.
     pub(super) is_new: bool,
+    /// The committed version of the cluster that the text is for.
+    cluster_version: u32,
     found: RefCell<Vec<SettingsProblem>>,
 }
 
 impl ProblemCollector {
     pub(super) fn of(text: &str, is_new: bool) -> Self {
         let ends = text.match_indices('\n').map(|(at, _)| at).collect();
-        ProblemCollector { ends, is_new, found: RefCell::default() }
+        ProblemCollector {
+            ends,
+            is_new,
+            cluster_version: quire_proto::CLUSTER_VERSION,
+            found: RefCell::default(),
+        }
+    }
+
+    /// The same for a cluster that may be at an earlier version than this program.
+    pub(super) fn at_version(self, cluster_version: u32) -> Self {
+        ProblemCollector { cluster_version, ..self }
     }
 
     pub(super) fn add(&self, at: usize, key: &str, reason: impl fmt::Display) {
@@ -156,6 +168,19 @@ impl<'a> TomlField<'a> {
     /// Whether the text is about to be applied; see [`ProblemCollector`].
     pub(super) fn is_new(&self) -> bool {
         self.problems.is_new
+    }
+
+    /// The committed version of the cluster that the text is for.
+    pub(super) fn cluster_version(&self) -> u32 {
+        self.problems.cluster_version
+    }
+
+    /// Refuses something that nodes at the cluster's version do not know.
+    pub(super) fn reject_until_upgrade(&self, what: impl fmt::Display) {
+        self.reject(format_args!(
+            "the cluster is at version {}, which does not know {what}: upgrade every node first, or leave it out",
+            self.cluster_version()
+        ));
     }
 
     pub(super) fn is_table(&self) -> bool {

@@ -22,6 +22,7 @@
 use std::fmt;
 
 use ipnet::IpNet;
+use quire_proto::CLUSTER_VERSION;
 use toml::de::DeTable;
 
 mod alerts;
@@ -33,6 +34,7 @@ mod secrets;
 mod segments;
 
 use crate::discovery::routers::AcceptPolicy;
+use crate::raft::upgrade::VERSION_9;
 use crate::schedule::calendar::Schedule;
 pub use alerts::{AlertRule, MailSettings, MailTls, NotifyTarget};
 pub(crate) use credentials::assign_credential_numbers;
@@ -89,6 +91,8 @@ pub struct DiscoverySettings {
     pub local: bool,
     /// UDP port of the SNMP agents (ours, not in every file: fleets behind port mappings).
     pub port: u16,
+    /// Whether addresses that do not answer SNMP are asked by IPP and HTTP.
+    pub without_snmp: bool,
 }
 
 /// Section `[metering]`.
@@ -173,7 +177,7 @@ impl Settings {
     /// # Errors
     /// Names every line with a problem, the key, and what to write instead.
     pub fn parse(text: &str) -> Result<Settings, BadSettings> {
-        Settings::read(text, false)
+        Settings::read(text, false, CLUSTER_VERSION)
     }
 
     /// As [`Settings::parse`], of a text that is about to be applied. Refuses also what earlier releases let pass: a cluster
@@ -182,10 +186,19 @@ impl Settings {
     /// # Errors
     /// As [`Settings::parse`].
     pub fn parse_new(text: &str) -> Result<Settings, BadSettings> {
-        Settings::read(text, true)
+        Settings::parse_new_at(text, CLUSTER_VERSION)
     }
 
-    fn read(text: &str, is_new: bool) -> Result<Settings, BadSettings> {
+    /// As [`Settings::parse_new`], for a cluster at this committed version. Refuses also the keys and alert
+    /// fields that a node of that version could not read.
+    ///
+    /// # Errors
+    /// As [`Settings::parse`].
+    pub fn parse_new_at(text: &str, cluster_version: u32) -> Result<Settings, BadSettings> {
+        Settings::read(text, true, cluster_version)
+    }
+
+    fn read(text: &str, is_new: bool, cluster_version: u32) -> Result<Settings, BadSettings> {
         if text.len() > MAX_SETTINGS_BYTES {
             let reason = format!("settings of {} octets: {MAX_SETTINGS_BYTES} at the most", text.len());
             return Err(BadSettings {
@@ -193,7 +206,7 @@ impl Settings {
             });
         }
         let root = DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
-        let problems = ProblemCollector::of(text, is_new);
+        let problems = ProblemCollector::of(text, is_new).at_version(cluster_version);
         let settings = settings(TomlTable::new("", 0, root.get_ref(), &problems), &problems);
         let problems = problems.into_sorted();
         if problems.is_empty() { Ok(settings) } else { Err(BadSettings { problems }) }
@@ -215,6 +228,7 @@ impl Default for Settings {
                 rate: 500,
                 local: true,
                 port: 161,
+                without_snmp: false,
             },
             metering: MeteringSettings { every_ms, expire_after_ms: 42 * DAY_MS },
             snmp: credentials::defaults(),
@@ -321,7 +335,25 @@ fn discovery(mut form: TomlTable<'_>, into: &mut DiscoverySettings, problems: &P
     set_if_some(&mut into.local, form.take("local").and_then(|field| field.boolean()));
     let port = form.take("port").and_then(|field| field.number(1..=65535));
     set_if_some(&mut into.port, port.and_then(|port| u16::try_from(port).ok()));
-    form.finish(&["segments", "hops", "accept", "exclude", "hide", "schedule", "rate", "local", "port"]);
+    if let Some(field) = form.take("without_snmp") {
+        // Also `false`: an older node cannot read settings that have the key.
+        if field.cluster_version() < VERSION_9 {
+            field.reject_until_upgrade("this key");
+        }
+        set_if_some(&mut into.without_snmp, field.boolean());
+    }
+    form.finish(&[
+        "segments",
+        "hops",
+        "accept",
+        "exclude",
+        "hide",
+        "schedule",
+        "rate",
+        "local",
+        "port",
+        "without_snmp",
+    ]);
 }
 
 fn accept(text: &str) -> Result<AcceptPolicy, String> {

@@ -507,3 +507,35 @@ fn placements_name_what_is_wrong() {
         assert!(problem.key == key && problem.reason.contains(reason), "{text}: {refused}");
     }
 }
+
+#[test]
+fn what_version_9_adds_is_refused_until_the_cluster_is_there() {
+    let rule = "[[alert]]\nname = \"a3\"\nwhen = 'counters.large_color > 5'\nnotify = []\n";
+    for (text, wanted) in [
+        ("[discovery]\nwithout_snmp = true\n", "line 2: discovery.without_snmp: the cluster is at version 8"),
+        (
+            "[discovery]\nwithout_snmp = false\n",
+            "line 2: discovery.without_snmp: the cluster is at version 8",
+        ),
+        (
+            rule,
+            "line 3: alert[1].when: the cluster is at version 8, which does not know `counters.large_color`",
+        ),
+    ] {
+        let said = Settings::parse_new_at(text, 8).unwrap_err().to_string();
+        assert!(said.starts_with(wanted) && said.contains("upgrade every node"), "{said}");
+        assert!(Settings::parse_new_at(text, 9).is_ok(), "{text}");
+    }
+    assert!(Settings::parse_new_at("[discovery]\nrate = 5\n", 8).is_ok());
+}
+
+#[test]
+fn switching_without_snmp_on_starts_a_sweep() {
+    let (off, on) = (Settings::default(), Settings::parse("[discovery]\nwithout_snmp = true\n").unwrap());
+    assert!(!off.discovery.without_snmp && on.discovery.without_snmp);
+    assert_eq!(off.changes(&on), ["discovery.without_snmp: false -> true"]);
+    assert!(off.needs_resweep(&on) && !off.queries_like(&on));
+    assert!(!on.needs_resweep(&off) && !on.needs_resweep(&on));
+    let other_port = Settings::parse("[discovery]\nwithout_snmp = true\n[http]\nports = [8631]\n").unwrap();
+    assert!(on.needs_resweep(&other_port));
+}

@@ -10,7 +10,7 @@ use clap::{Args, Parser, Subcommand};
 use ipnet::IpNet;
 use quire_proto::id::Millis;
 
-pub(crate) use discover::DiscoverArgs;
+pub(crate) use discover::{DiscoverArgs, RecordArgs, SnmpAccessArgs};
 
 use super::output::OutputFormat;
 use super::secret::SecretText;
@@ -56,6 +56,11 @@ pub(crate) struct Arguments {
 pub(crate) enum CliCommand {
     /// Look for devices once, with no cluster, and print what they say
     Discover(Box<DiscoverArgs>),
+    /// Print an anonymised .snmprec of one device, for `script test` or a bug report
+    ///
+    /// Serial numbers, IP and MAC addresses, names, locations and contacts are replaced. Job tables and secrets are left
+    /// out, and so is every other text that is no printing term and that Quire does not need.
+    Record(Box<RecordArgs>),
     /// Run a node of a cluster
     Node(Box<NodeArgs>),
     /// Make tokens with which nodes join

@@ -87,7 +87,7 @@ const EVIDENCE: &[Column] = &[
 
 /// Formats a device's fields, one per line: identity and location first, then each counter with its source.
 fn format_fields(device: &Value) -> String {
-    const LEADING_FIELDS: [&str; 20] = [
+    const LEADING_FIELDS: [&str; 21] = [
         "id",
         "address",
         "addresses",
@@ -108,6 +108,7 @@ fn format_fields(device: &Value) -> String {
         "last_seen",
         "metered_at",
         "certificate",
+        "web_problem",
     ];
     let known = |key: &str| Some((key.to_owned(), cell(device, key))).filter(|(_, value)| !value.is_empty());
     let counters = device.get("counters").and_then(Value::as_object).into_iter().flat_map(Map::keys);

@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::args::{DiscoverArgs, Interrupted, UsageError};
+use super::args::{DiscoverArgs, Interrupted, SnmpAccessArgs, UsageError};
 use super::output::{self, ListingPrinter, OutputFormat};
 use super::secret::SecretText;
 use crate::discovery::{self, DiscoverEstimate, DiscoverEvent, DiscoverOptions, DiscoverSummary};
@@ -36,6 +36,7 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
     // Made before the first packet: whether it can be is not to be found out after hours.
     let create = |path: &Path| File::create(path).with_context(|| format!("write {}", path.display()));
     let summary_file = summary_path.as_deref().map(create).transpose()?;
+    let asks_snmp_only = !options.without_snmp;
     let bar = progress_bar(discovery::explain(&options).addresses);
     let (tell, findings) = mpsc::channel(FINDINGS_CAPACITY);
     let stop = CancellationToken::new();
@@ -49,6 +50,9 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
         && !stop.is_cancelled()
     {
         output::print_note(&nothing_found(summary));
+        if asks_snmp_only && summary.responders < summary.addresses {
+            output::print_note("--without-snmp also finds printers that have SNMP switched off");
+        }
     }
     let (printed, summary) = (printed.and_then(|()| listing.finish()), summary?);
     // Whoever read the listing may have gone, or its disk be full: the summary is another file.
@@ -186,23 +190,32 @@ fn print_explanation(
         None | Some(0) => "",
         Some(_) => ", and those of segments that routers name",
     };
-    let ports = options.http.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
-    let pages = match (ports.is_empty(), options.http_named) {
-        (true, _) => String::new(),
-        (false, true) => format!(
-            "pages: every address without SNMP, and devices that leave something open, on TCP {ports}\n"
+    let list = |ports: &[u16]| ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
+    let pages = match options.http.as_slice() {
+        [] => String::new(),
+        ports => format!(
+            "pages: devices that leave their serial, total or supplies open, on TCP {}\n",
+            list(ports)
         ),
-        (false, false) => {
-            format!("pages: devices that leave their serial, total or supplies open, on TCP {ports}\n")
+    };
+    let ipp = if options.ipp { "IPP: the same devices, on TCP 631 and 443\n" } else { "" };
+    let silent = match explanation.without_snmp_ports.as_slice() {
+        [] => String::new(),
+        ports => {
+            let protocols = match (options.ipp, options.http.is_empty()) {
+                (true, false) => "IPP and HTTP",
+                (true, true) => "IPP",
+                (false, _) => "HTTP",
+            };
+            format!("{protocols}: every address without SNMP, on TCP {}\n", list(ports))
         }
     };
-    let ipp = if options.ipp { "IPP: the same devices, on TCP 631\n" } else { "" };
     let local = match options.local {
         true => "this machine's own printers: asked of CUPS, ipp-usb and the kernel here\n",
         false => "",
     };
     let text = format!(
-        "{first}{local}{} addresses ({} excluded){more}\n{} to {} packets to find responders; reading a device takes a few more\n{pages}{ipp}{time}\nnothing was sent",
+        "{first}{local}{} addresses ({} excluded){more}\n{} to {} packets to find responders; reading a device takes a few more\n{pages}{ipp}{silent}{time}\nnothing was sent",
         explanation.addresses,
         explanation.excluded,
         explanation.packets_at_least,
@@ -212,25 +225,33 @@ fn print_explanation(
 }
 
 fn options(discover: DiscoverArgs) -> anyhow::Result<DiscoverOptions> {
-    let credentials = credentials(&discover)?;
+    if discover.without_snmp && discover.no_http && discover.no_ipp {
+        return Err(UsageError(
+            "--without-snmp asks by IPP and HTTP: leave out --no-http or --no-ipp".into(),
+        )
+        .into());
+    }
+    let credentials = credentials(&discover.snmp)?;
+    let http_named = !discover.http_port.is_empty() && !discover.no_read;
     let nobody = NON_HOST_PREFIXES.map(|(net, _)| net);
     Ok(DiscoverOptions {
         targets: discover.targets.into_iter().map(normalize_target).collect::<Result<_, _>>()?,
-        port: discover.port,
+        port: discover.snmp.port,
         credentials,
         exclude: discover.exclude.into_iter().flat_map(|exclusion| exclusion.0).chain(nobody).collect(),
         rate: discover.rate,
         timeout: discover.timeout,
         retries: discover.retries,
         // Who names a version wants no other on the wire.
-        find_engines: !discover.v1 && !discover.v2c,
+        find_engines: !discover.snmp.v1 && !discover.snmp.v2c,
         read: !discover.no_read,
         http: match (discover.no_http || discover.no_read, discover.http_port.is_empty()) {
             (true, _) => Vec::new(),
             (false, true) => DEFAULT_HTTP_PORTS.to_vec(),
             (false, false) => discover.http_port.clone(),
         },
-        http_named: !discover.http_port.is_empty() && !discover.no_read,
+        http_named,
+        without_snmp: discover.without_snmp || http_named,
         ipp: !discover.no_ipp && !discover.no_read,
         hops: discover.hops,
         local: discover.local,
@@ -239,38 +260,38 @@ fn options(discover: DiscoverArgs) -> anyhow::Result<DiscoverOptions> {
 
 /// In the order in which they are tried: v2c, then v1 for those that stay silent, then v3. A user alone stands for SNMPv3
 /// alone; a community or a version that is named beside it is asked by, too.
-fn credentials(discover: &DiscoverArgs) -> anyhow::Result<Vec<Arc<Credential>>> {
+pub(super) fn credentials(snmp: &SnmpAccessArgs) -> anyhow::Result<Vec<Arc<Credential>>> {
     let wrong = |error: crate::snmp::BadCredential| UsageError(error.to_string());
     let mut credentials = Vec::new();
-    let communities: Vec<&str> = match discover.community.as_slice() {
-        [] if discover.v3_user.is_some() && !discover.v1 && !discover.v2c => Vec::new(),
+    let communities: Vec<&str> = match snmp.community.as_slice() {
+        [] if snmp.v3_user.is_some() && !snmp.v1 && !snmp.v2c => Vec::new(),
         [] => vec!["public"],
         named => named.iter().map(SecretText::expose).collect(),
     };
-    if !discover.v1 {
+    if !snmp.v1 {
         for community in &communities {
             credentials.push(Arc::new(Credential::v2c(community).map_err(wrong)?));
         }
     }
-    if !discover.v2c {
+    if !snmp.v2c {
         for community in &communities {
             credentials.push(Arc::new(Credential::v1(community).map_err(wrong)?));
         }
     }
-    if let Some(user) = &discover.v3_user {
-        let auth = match (&discover.v3_auth, &discover.v3_auth_pass) {
+    if let Some(user) = &snmp.v3_user {
+        let auth = match (&snmp.v3_auth, &snmp.v3_auth_pass) {
             (Some(protocol), Some(pass)) => Some((parse_auth_protocol(protocol)?, pass.expose())),
             _ => None,
         };
-        let privacy = match (&discover.v3_priv, &discover.v3_priv_pass) {
+        let privacy = match (&snmp.v3_priv, &snmp.v3_priv_pass) {
             (Some(protocol), Some(pass)) => Some((parse_priv_protocol(protocol)?, pass.expose())),
             _ => None,
         };
-        let extension = match &discover.v3_priv_extension {
+        let extension = match &snmp.v3_priv_extension {
             Some(word) => parse_key_extension(word, privacy.map(|(protocol, _)| protocol))?,
             None => KeyExtension::default(),
         };
-        let context = discover.v3_context.as_deref().unwrap_or_default();
+        let context = snmp.v3_context.as_deref().unwrap_or_default();
         let v3 = UsmConfig { user, auth, privacy, extension, context };
         credentials.push(Arc::new(Credential::v3(v3).map_err(wrong)?));
     }
@@ -315,7 +336,7 @@ mod tests {
     #[test]
     fn a_user_alone_stands_for_snmpv3_alone() {
         let asked = |more: &str| {
-            let credentials = credentials(&typed(more)).unwrap();
+            let credentials = credentials(&typed(more).snmp).unwrap();
             credentials.iter().map(|credential| credential.version()).collect::<Vec<_>>()
         };
         assert_eq!(asked(""), ["2c", "1"]);

@@ -12,6 +12,7 @@ mod discover;
 mod doctor;
 mod file;
 mod output;
+mod record;
 mod recovery;
 mod remote;
 mod rotate;
@@ -81,6 +82,7 @@ async fn dispatch(arguments: Arguments) -> anyhow::Result<()> {
     let Arguments { data_dir, format, log_format, command } = arguments;
     match command {
         CliCommand::Discover(discover) => discover::run(*discover, format).await,
+        CliCommand::Record(args) => record::run(*args).await,
         CliCommand::Node(node) => recovery::run_node(args::node_options(data_dir, *node)?, log_format).await,
         CliCommand::Script { command } => script::run(data_dir.as_deref(), command, format).await,
         command => {

@@ -95,6 +95,7 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         CliCommand::Read { device } => node.change("control/read", json!({ "device": device })).await,
         // `dispatch` keeps these for itself.
         CliCommand::Discover(_)
+        | CliCommand::Record(_)
         | CliCommand::Node(_)
         | CliCommand::Script { .. }
         | CliCommand::Doctor

@@ -109,7 +109,7 @@ mod tests {
         let line = ["quire", "discover", "10.0.0.5", "--community", value, "--v2c"];
         let command = Arguments::try_parse_from(line).map_err(|error| error.to_string())?.command;
         let CliCommand::Discover(discover) = command else { panic!("another command") };
-        Ok(discover.community[0].expose().to_owned())
+        Ok(discover.snmp.community[0].expose().to_owned())
     }
 
     #[test]

@@ -115,7 +115,7 @@ impl Cluster {
         // What is sealed and does not open here would never open, and nobody could read the settings.
         let text = settings::open_secrets(text, &mut |path, sealed| open(keys, path, sealed).ok())?;
         let text = Zeroizing::new(text);
-        let new = Settings::parse_new(&text)?;
+        let new = Settings::parse_new_at(&text, meta.cluster_version)?;
         let (known, lost) = match self.settings_of(&meta) {
             Err(SettingsError::Bad(_)) => (None, true),
             known => (known?, false),

@@ -19,6 +19,7 @@ use quire_proto::id::ANY_ZONE;
 use quire_proto::store::{ReachRow, UnitRow};
 
 use super::is_excluded;
+use super::without_snmp::was_read_without_snmp;
 use crate::device;
 use crate::snmp::{Credential, Snmp, Sweep, SweepEvent};
 
@@ -80,7 +81,10 @@ fn last_read(
     let (mut known, mut answered) = (BTreeSet::new(), false);
     planner::known_devices(tables, (zone, prefix), discovery, |at, row| {
         answered |= row.node == me && row.metered_at_ms > since_ms;
-        known.insert((Reverse(row.metered_at_ms), at));
+        // The silence of a device without SNMP says nothing about a firewall.
+        if !was_read_without_snmp(&row) {
+            known.insert((Reverse(row.metered_at_ms), at));
+        }
         !answered
     })?;
     Ok((!answered).then(|| known.into_iter().map(|(_, at)| at).take(DEVICES_PER_SEGMENT).collect()))

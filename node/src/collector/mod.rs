@@ -32,6 +32,7 @@ mod scripts;
 mod sweep;
 mod usm_attempts;
 mod web;
+mod without_snmp;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -49,6 +50,7 @@ use quire_coordinator::planner;
 use quire_coordinator::planner::cost::{CostTracker, WorkFrequency};
 use quire_coordinator::planner::topology::RateShare;
 use quire_coordinator::planner::unit_index::UnitIndex;
+use quire_coordinator::raft::upgrade::VERSION_9;
 use quire_coordinator::schedule::coverage::Coverage;
 use quire_coordinator::schedule::scheduler::{Scheduler, Task, TaskLimits};
 use quire_coordinator::settings::Settings;
@@ -68,6 +70,7 @@ use crate::device::script::{self, ProfileRegistry};
 use crate::device::web::browser::Browser;
 use crate::device::{self, LockoutGuard, ReadOutcome, ReadPlan};
 use crate::snmp::{Credential, RetryPolicy, Snmp};
+use crate::web_probe::WebProbe;
 
 pub(crate) use capability::publish_capabilities;
 use cross_sweep::CrossSweeps;
@@ -125,6 +128,7 @@ pub(super) struct TaskContext {
     pub(super) reporter: Reporter,
     pub(super) access: AccessCache,
     pub(super) web: Arc<web::WebVisits>,
+    pub(super) web_probe: Arc<WebProbe>,
     pub(super) engines: LockoutGuard,
     pub(super) settings: Arc<Settings>,
     /// Log index of the settings by which sweeps and trials go: see [`rows::query_settings_index`].
@@ -161,8 +165,7 @@ impl TaskContext {
     ) -> ReadOutcome {
         let profiles = self.scripts.profiles();
         let mut finished = device::read(&self.snmp, peer, credential, plan, retry_policy, profiles).await;
-        let mut asking = self.web.script_options(&self.settings, peer.ip(), pin);
-        asking.remote_renderer = Some(Arc::new(remote_render::PeerRenderer(self.cluster.clone())));
+        let asking = self.web.read_options(&self.settings, peer.ip(), pin);
         let learnt =
             script::apply_profiles(&self.scripts, &self.snmp, peer, credential, &asking, &mut finished).await;
         self.web.learn(peer.ip(), &learnt, pin);
@@ -175,24 +178,41 @@ impl TaskContext {
     async fn complete_reading(
         &self,
         reading: Reading,
-        (former, meters, read_ms): (&Facts, &[Meter], u64),
+        usual: (&Facts, &[Meter], u64),
         failed: bool,
         ip: IpAddr,
         lane: web::ReadOrigin,
         pin: &mut web::CertPin,
     ) -> Reading {
         let mut whole = self.web.complete(&self.settings, reading, ip, lane, pin).await;
-        let (before, now) = (DeviceEvidence::new(former, "", ""), DeviceEvidence::new(&whole.facts, "", ""));
-        if !now.may_be_same_device(&before) {
-            // What is usual of another device says nothing of this one.
-            return whole;
-        }
-        if failed {
-            meters::omit_substitute_counters(&mut whole, meters, clock::now().0);
-        }
-        meters::defer_lower_counters(&mut whole, meters, read_ms);
+        let failed = failed || self.web.has_profile_failed(ip);
+        drop_substitute_counters(&mut whole, usual, failed);
         whole
     }
+
+    /// The `web_problem` of a reading at `ip`. Empty while a member may not know the field.
+    fn web_problem(&self, ip: IpAddr) -> String {
+        let is_known =
+            |_: &String| rows::meta(&self.cluster.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_9);
+        self.web.tls_problem(ip).filter(is_known).unwrap_or_default()
+    }
+}
+
+/// Drops the counters that only stand in for the usual source of the device that had these facts and meters.
+fn drop_substitute_counters(
+    reading: &mut Reading,
+    (former, meters, read_ms): (&Facts, &[Meter], u64),
+    profile_failed: bool,
+) {
+    let (before, now) = (DeviceEvidence::new(former, "", ""), DeviceEvidence::new(&reading.facts, "", ""));
+    if !now.may_be_same_device(&before) {
+        // What is usual of another device says nothing of this one.
+        return;
+    }
+    if profile_failed {
+        meters::omit_substitute_counters(reading, meters, clock::now().0);
+    }
+    meters::defer_lower_counters(reading, meters, read_ms);
 }
 
 /// A task that runs.
@@ -252,12 +272,16 @@ impl Collector {
         let settings = Arc::new(Settings::default());
         let limits = TaskLimits { sweeps: MAX_CONCURRENT_SWEEPS, reads: MAX_CONCURRENT_READS };
         let roster = Scheduler::new(settings.discovery.schedule.clone(), settings.metering.every_ms, limits);
+        let renderer = Arc::new(remote_render::PeerRenderer(cluster.clone()));
+        let visits =
+            web::WebVisits::new(browser, &cluster.me().zone).with_profiles(scripts.clone(), renderer);
         let tools = TaskContext {
             cluster: cluster.clone(),
+            web_probe: Arc::new(WebProbe::at_half_rate(snmp.clone())),
             snmp,
             reporter,
             access: AccessCache::default(),
-            web: Arc::new(web::WebVisits::new(browser, &cluster.me().zone)),
+            web: Arc::new(visits),
             engines: LockoutGuard::with_exchange(Arc::new(usm_attempts::ReplicatedRefusals(cluster.clone()))),
             settings,
             settings_index: 0,

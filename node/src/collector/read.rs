@@ -26,7 +26,7 @@ use quire_proto::{address, convert};
 
 use super::addresses::AddressMap;
 use super::usm_attempts::{self, RemainingUsers};
-use super::{TaskContext, TaskOutcome, multi_device, web};
+use super::{TaskContext, TaskOutcome, multi_device, web, without_snmp};
 use crate::clock;
 use crate::device::{self, ReadPlan, RequestMiss};
 use crate::snmp::{Credential, RetryPolicy, Snmp, SnmpRequest};
@@ -229,6 +229,13 @@ pub(super) async fn read_known(
     elsewhere: bool,
 ) -> TaskOutcome {
     let Some(peer) = address::socket(&device.address) else { return TaskOutcome::Done };
+    if tools.settings.discovery.without_snmp && without_snmp::was_read_without_snmp(device) {
+        return Box::pin(without_snmp::read_known(tools, device, (peer, epoch), elsewhere)).await;
+    }
+    if device.asked_at_ms > device.metered_at_ms && !device.web_problem.is_empty() {
+        // The operator may have just changed the device's TLS settings.
+        tools.web.end_backoff(peer.ip());
+    }
     if elsewhere && !usm_attempts::engine_matches(tools, device, peer).await {
         return TaskOutcome::Silent;
     }
@@ -328,8 +335,8 @@ async fn read_with(
         .await;
     let what = What::Reading(convert::encode(&reading));
     let observation = tools.reporter.observation(&device.unit, epoch, peer, device.hops, what);
-    let certificate = pin.newly_pinned();
-    tools.reporter.report(Observation { credential: number, certificate, ..observation });
+    let (certificate, web_problem) = (pin.newly_pinned(), tools.web_problem(peer.ip()));
+    tools.reporter.report(Observation { credential: number, certificate, web_problem, ..observation });
     multi_device::discover(tools, (&device.unit, epoch, device.hops), (peer, &credential), &others).await;
     Ok(TaskOutcome::Done)
 }

@@ -5,6 +5,8 @@
 //! spool, so if a bit is committed, its reading is too. The next owner, or this one after a stop, probes only
 //! the other addresses. If a node dies, at most 64 finished addresses and those in progress are probed again.
 //!
+//! With `without_snmp`, an address that gives no SNMP data is asked by IPP and HTTP before its bit is set.
+//!
 //! Invariant: no SNMPv3 user is tried at a device before the attempt is committed (`usm_attempts`).
 //!
 //! Invariant: an incomplete read is not a reading. It only makes an unknown device known (`facts_only`), and
@@ -27,7 +29,7 @@ use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::address::ScanTarget;
 use quire_proto::convert;
 use quire_proto::id::{ANY_ZONE, Epoch, Millis, UnitId};
-use quire_proto::reading::Facts;
+use quire_proto::reading::{Facts, Reading};
 use quire_proto::shared::Shared;
 use quire_proto::store::observation::What;
 use quire_proto::store::{DeviceRow, Meter, Observation, Refusal, SweepMark, UnitRow};
@@ -39,7 +41,7 @@ use super::read::{self, DeviceAccess};
 use super::usm_attempts::{UserAttempt, UsmAttempts};
 use super::web::{CertPin, ReadOrigin};
 use super::{TaskContext, TaskOutcome, catch_panic, is_excluded};
-use super::{explore, follow, multi_device};
+use super::{explore, follow, multi_device, without_snmp};
 use crate::clock;
 use crate::device::{self, DeviceClass, ReadOutcome, ReadPlan, RequestMiss, UsmRejection};
 use crate::snmp::{Credential, RetryPolicy, SnmpAnswer, Sweep, SweepEvent};
@@ -61,6 +63,8 @@ pub(super) struct UnitSweep {
     known: BTreeMap<SocketAddr, KnownOccupant>,
     /// Addresses with something left to do besides the probe.
     busy: BTreeSet<SocketAddr>,
+    /// Addresses that this run has finished. `coverage` has no bits for those of a large IPv6 prefix.
+    finished: BTreeSet<SocketAddr>,
     attempts: UsmAttempts,
     work: JoinSet<SweepStep>,
     /// The unit is another node's (`cross_sweep`). Only its owner reports progress and tries SNMPv3 users
@@ -80,6 +84,8 @@ struct KnownOccupant {
     meters: Vec<Meter>,
     /// What it said of itself last.
     facts: Shared<Facts>,
+    /// Its last reading came by SNMP.
+    has_snmp: bool,
 }
 
 impl KnownOccupant {
@@ -87,6 +93,13 @@ impl KnownOccupant {
     /// credential that does not read it yet: its next read goes by its last one.
     fn needs_no_read(&self, credential: u32) -> bool {
         self.fresh && self.credential == credential
+    }
+
+    /// Whether a reading by IPP or HTTP may take the place of this device's. If it was read by SNMP after
+    /// `recent_ms`, that needs the same serial number: a lost SNMP answer must not make a second device of it.
+    fn yields_to(&self, reading: &Reading, recent_ms: u64) -> bool {
+        let is_same = self.facts.serial.is_some() && self.facts.serial == reading.facts.serial;
+        !self.has_snmp || self.metered_at_ms <= recent_ms || is_same
     }
 }
 
@@ -106,8 +119,10 @@ fn known_occupants(
         if unit_index::is_in_zone(tables, &device, here, unit.zone())? {
             let fresh = device.metered_at_ms > fresh && device.unit == unit.as_str();
             let (pin, facts) = (CertPin::from_stored(&device.certificate), read::last_facts(&device));
+            let has_snmp = !without_snmp::was_read_without_snmp(&device);
             let DeviceRow { metered_at_ms, credential, meters, .. } = device;
-            known.insert(at, KnownOccupant { fresh, metered_at_ms, credential, pin, meters, facts });
+            known
+                .insert(at, KnownOccupant { fresh, metered_at_ms, credential, pin, meters, facts, has_snmp });
         }
     }
     Ok(known)
@@ -127,10 +142,17 @@ fn nested_prefixes(tables: &impl TableRead, discovery: &DiscoverySettings, unit:
     named.chain(found).filter(|other| *other != prefix && prefix.contains(other)).collect()
 }
 
+/// Devices that were read after this time count as recently read: one period and a day ago.
+fn recent_since_ms(tools: &TaskContext) -> u64 {
+    clock::now().0.saturating_sub(tools.settings.metering.every_ms + rows::DAY_MS)
+}
+
 /// The result of one of a sweep's subtasks.
 pub(super) enum SweepStep {
     /// A printer was read; the number counts its reads.
     Read(SocketAddr, Arc<Credential>, Box<(ReadOutcome, CertPin)>, u32),
+    /// An address was asked by IPP and HTTP.
+    ReadWithoutSnmp(SocketAddr, Option<Box<(Reading, CertPin)>>),
     /// The read of a printer panicked.
     Panicked(SocketAddr),
     /// Users may be tried now, or not at all any more.
@@ -169,6 +191,7 @@ impl UnitSweep {
             mark,
             known,
             busy,
+            finished: BTreeSet::new(),
             attempts: trials,
             work,
             is_cross_sweep: false,
@@ -222,8 +245,9 @@ impl UnitSweep {
     /// True if devices in the unit were read since yesterday. If the whole unit is silent then, the network
     /// is at fault.
     fn has_recent_devices(&self, tools: &TaskContext) -> bool {
-        let lately = clock::now().0.saturating_sub(tools.settings.metering.every_ms + rows::DAY_MS);
-        self.known.values().any(|resident| resident.metered_at_ms > lately)
+        let lately = recent_since_ms(tools);
+        let is_probed = |resident: &&KnownOccupant| resident.has_snmp || !resident.fresh;
+        self.known.values().filter(is_probed).any(|resident| resident.metered_at_ms > lately)
     }
 
     /// True when everything is done.
@@ -301,8 +325,11 @@ impl UnitSweep {
                 self.handle_answer(tools, peer, credential, &answer.response.varbinds);
             }
             SweepEvent::Progress { finished, .. } => {
-                let done = finished.into_iter().filter(|peer| !self.busy.contains(peer));
-                done.for_each(|peer| self.coverage.cover(peer.ip()));
+                for peer in finished {
+                    if !self.busy.contains(&peer) && !self.finished.contains(&peer) {
+                        self.handle_no_snmp(tools, peer);
+                    }
+                }
             }
             SweepEvent::NeedsCredentials { peer, engine_id, .. } => {
                 self.mark.responders += 1;
@@ -389,9 +416,45 @@ impl UnitSweep {
         self.work.spawn(async move { catch_panic(peer, read).await.unwrap_or(SweepStep::Panicked(peer)) });
     }
 
+    /// Handles an address that gave no SNMP data: asks it by IPP and HTTP, if the settings say so.
+    fn handle_no_snmp(&mut self, tools: &TaskContext, peer: SocketAddr) {
+        let resident = self.known.get(&peer);
+        if !tools.settings.discovery.without_snmp || resident.is_some_and(|resident| resident.fresh) {
+            return self.mark_covered(peer);
+        }
+        let known = |it: &KnownOccupant| (it.facts.clone(), it.meters.clone(), it.metered_at_ms, it.pin);
+        let (former, meters, read_ms, mut pin) = resident.map(known).unwrap_or_default();
+        let tools = tools.clone();
+        let read = async move {
+            let reading = without_snmp::read(&tools, peer.ip(), (&former, &meters, read_ms), &mut pin).await;
+            SweepStep::ReadWithoutSnmp(peer, reading.map(|reading| Box::new((reading, pin))))
+        };
+        self.busy.insert(peer);
+        self.work.spawn(async move { catch_panic(peer, read).await.unwrap_or(SweepStep::Panicked(peer)) });
+    }
+
+    fn report_without_snmp(
+        &mut self,
+        tools: &TaskContext,
+        peer: SocketAddr,
+        reading: &Reading,
+        pin: CertPin,
+    ) {
+        if self.known.get(&peer).is_some_and(|resident| !resident.yields_to(reading, recent_since_ms(tools)))
+        {
+            return;
+        }
+        self.mark.responders += 1;
+        self.mark.devices += 1;
+        let observation = self.observation(tools, peer, What::Reading(convert::encode(reading)));
+        let (certificate, web_problem) = (pin.newly_pinned(), tools.web_problem(peer.ip()));
+        tools.reporter.report(Observation { certificate, web_problem, ..observation });
+    }
+
     /// Nothing of this address is left to do.
     fn mark_covered(&mut self, peer: SocketAddr) {
         self.busy.remove(&peer);
+        self.finished.insert(peer);
         self.coverage.cover(peer.ip());
     }
 
@@ -406,6 +469,12 @@ impl UnitSweep {
                     self.report_read(tools, peer, credential, finished, pin.newly_pinned());
                     self.mark_covered(peer);
                 }
+            }
+            SweepStep::ReadWithoutSnmp(peer, read) => {
+                if let Some(read) = read {
+                    self.report_without_snmp(tools, peer, &read.0, read.1);
+                }
+                self.mark_covered(peer);
             }
             SweepStep::Panicked(peer) => self.mark_covered(peer),
             SweepStep::Granted(None) => return false,
@@ -441,7 +510,7 @@ impl UnitSweep {
                     tools
                         .reporter
                         .report(Observation { credential: self.revoked_credential(tools, peer), ..refusal });
-                    self.mark_covered(peer);
+                    self.handle_no_snmp(tools, peer);
                 }
             }
         }
@@ -471,7 +540,8 @@ impl UnitSweep {
             self.mark.devices += 1;
             tools.access.put(peer, DeviceAccess { credential, plan: finished.plan, proven: true });
             let observation = self.observation(tools, peer, What::Reading(convert::encode(&reading)));
-            let observation = Observation { credential: number, certificate, ..observation };
+            let web_problem = tools.web_problem(peer.ip());
+            let observation = Observation { credential: number, certificate, web_problem, ..observation };
             return tools.reporter.report(observation);
         }
         tracing::debug!(%peer, "reads were lost in the middle");
@@ -523,10 +593,32 @@ mod tests {
             pin: CertPin::default(),
             meters: Vec::new(),
             facts: Shared::default(),
+            has_snmp: true,
         };
         assert!(by(7).needs_no_read(7));
         assert!(!by(7).needs_no_read(8), "the same user with another password");
         assert!(!KnownOccupant { fresh: false, ..by(7) }.needs_no_read(7));
+    }
+
+    #[test]
+    fn a_device_that_lately_answered_snmp_yields_only_to_its_own_serial_number() {
+        let with = |serial: Option<&str>| Reading {
+            facts: Facts { serial: serial.map(str::to_owned), ..Facts::default() }.into(),
+            ..Reading::default()
+        };
+        let known = KnownOccupant {
+            fresh: false,
+            metered_at_ms: 100,
+            credential: 1,
+            pin: CertPin::default(),
+            meters: Vec::new(),
+            facts: with(Some("S1")).facts,
+            has_snmp: true,
+        };
+        let yields = [Some("S1"), Some("S2"), None].map(|serial| known.yields_to(&with(serial), 99));
+        assert_eq!(yields, [true, false, false]);
+        assert!(known.yields_to(&with(None), 100), "SNMP has been silent for long");
+        assert!(KnownOccupant { has_snmp: false, ..known }.yields_to(&with(None), 99));
     }
 
     #[test]

@@ -18,13 +18,14 @@ use quire_coordinator::settings::Settings;
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Counters, Reading};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::is_excluded;
 use crate::clock;
+use crate::device::script::ProfileRegistry;
 use crate::device::web::browser::Browser;
 use crate::device::web::http::{DeviceLogin, Fingerprint, is_secure};
-use crate::device::web::{self, WebFindings, WebReadOptions};
+use crate::device::web::{self, RemoteRenderer, WebFindings, WebReadOptions};
 use crate::device::{has_gaps, merge};
 
 /// Concurrent visits, each with one connection.
@@ -105,6 +106,12 @@ struct DeviceWebState {
     failures: u32,
     /// What its pages said last, without counters and levels, as it is stored.
     identity: Bytes,
+    /// Why TLS failed in the last visit.
+    visit_tls_problem: Option<String>,
+    /// Why TLS failed for the scripts of the last read.
+    script_tls_problem: Option<String>,
+    /// A profile failed in the last visit.
+    profile_failed: bool,
 }
 
 impl DeviceWebState {
@@ -120,6 +127,19 @@ impl DeviceWebState {
                  certificate or switched its TLS off: quire device set {ip} certificate=");
         }
         self.login_withheld |= learnt.login_withheld;
+    }
+
+    fn tls_problem(&self) -> Option<&String> {
+        self.visit_tls_problem.as_ref().or(self.script_tls_problem.as_ref())
+    }
+
+    /// Logs a TLS problem, unless it is the known one.
+    fn warn_tls_problem(&self, ip: IpAddr, learnt: &WebFindings) {
+        if let Some(problem) =
+            learnt.tls_problem.as_ref().filter(|problem| self.tls_problem() != Some(problem))
+        {
+            tracing::warn!(%ip, problem, "the device's pages cannot be read over TLS");
+        }
     }
 
     /// Sets the earliest time of the next visit, after one that has just ended.
@@ -159,6 +179,9 @@ pub(crate) struct WebVisits {
     devices: Mutex<HashMap<IpAddr, DeviceWebState>>,
     browser: Browser,
     zone: String,
+    /// `None` stands for the built-in ones.
+    profiles: Option<ProfileRegistry>,
+    renderer: Option<Arc<dyn RemoteRenderer>>,
 }
 
 impl WebVisits {
@@ -171,7 +194,18 @@ impl WebVisits {
             devices: Mutex::default(),
             browser,
             zone: zone.to_owned(),
+            profiles: None,
+            renderer: None,
         }
+    }
+
+    /// The same with the profiles that read pages, and what renders pages that this node cannot.
+    pub(super) fn with_profiles(
+        self,
+        profiles: ProfileRegistry,
+        renderer: Arc<dyn RemoteRenderer>,
+    ) -> WebVisits {
+        WebVisits { profiles: Some(profiles), renderer: Some(renderer), ..self }
     }
 
     /// Shares the limits but starts with an empty cache, so that changed logins are tried. Visits under way
@@ -184,6 +218,8 @@ impl WebVisits {
             devices: Mutex::default(),
             browser: self.browser.clone(),
             zone: self.zone.clone(),
+            profiles: self.profiles.clone(),
+            renderer: self.renderer.clone(),
         }
     }
 
@@ -194,16 +230,50 @@ impl WebVisits {
             return WebReadOptions::default();
         }
         let browser = settings.http.chromium.then(|| self.browser.clone());
-        WebReadOptions { browser, ..visit_options(settings, (&self.zone, ip), &known, pin) }
+        let profiles = self.profiles.clone();
+        WebReadOptions { browser, profiles, ..visit_options(settings, (&self.zone, ip), &known, pin) }
+    }
+
+    /// The options of a read by this node, which may hand a page to another node for rendering.
+    pub(super) fn read_options(&self, settings: &Settings, ip: IpAddr, pin: &CertPin) -> WebReadOptions {
+        WebReadOptions { remote_renderer: self.renderer.clone(), ..self.script_options(settings, ip, pin) }
+    }
+
+    /// A slot for a scheduled read that needs the web; `None` at the limit.
+    pub(super) fn try_reserve_read(&self) -> Option<SemaphorePermit<'_>> {
+        self.reading.try_acquire().ok()
+    }
+
+    /// Why the device's pages could not be read over TLS when that was last tried.
+    pub(super) fn tls_problem(&self, ip: IpAddr) -> Option<String> {
+        self.lock_devices().get(&ip)?.tls_problem().cloned()
+    }
+
+    /// Whether a profile failed in the last visit.
+    pub(super) fn has_profile_failed(&self, ip: IpAddr) -> bool {
+        self.lock_devices().get(&ip).is_some_and(|known| known.profile_failed)
+    }
+
+    /// Lets the next read visit the device, however often visits have failed.
+    pub(super) fn end_backoff(&self, ip: IpAddr) {
+        if let Some(known) = self.lock_devices().get_mut(&ip) {
+            known.backoff_until = Millis(0);
+        }
     }
 
     /// Remembers what somebody learnt of a device's web server.
     pub(super) fn learn(&self, ip: IpAddr, learnt: &WebFindings, pin: &mut CertPin) {
         let strange = pin.observe(learnt.fingerprint);
-        if learnt.login_refused || learnt.login_withheld || strange.is_some() {
-            let mut known = self.lock_devices();
-            let known = known.entry(ip).or_default();
+        let is_news = learnt.login_refused
+            || learnt.login_withheld
+            || learnt.tls_problem.is_some()
+            || strange.is_some();
+        let mut all = self.lock_devices();
+        if is_news || all.contains_key(&ip) {
+            let known = all.entry(ip).or_default();
             known.warn_unexpected_cert(ip, strange);
+            known.warn_tls_problem(ip, learnt);
+            known.script_tls_problem.clone_from(&learnt.tls_problem);
             known.learn(ip, learnt);
         }
     }
@@ -227,6 +297,9 @@ impl WebVisits {
         pin: &mut CertPin,
     ) -> Reading {
         if settings.http.ports.is_empty() || !has_gaps(&standard) {
+            if let Some(known) = self.lock_devices().get_mut(&ip) {
+                (known.visit_tls_problem, known.profile_failed) = (None, false);
+            }
             return standard;
         }
         let known = self.lock_devices().get(&ip).cloned().unwrap_or_default();
@@ -242,7 +315,7 @@ impl WebVisits {
         }
         let Ok(_room) = room.try_acquire() else { return merge_cached_identity(standard, &known.identity) };
         let Ok(_turn) = self.active.acquire().await else { return standard };
-        let asking = visit_options(settings, (&self.zone, ip), &known, pin);
+        let asking = self.read_options(settings, ip, pin);
         let (whole, learnt) = web::fill_gaps(standard, ip, &asking).await;
         // As it is by now: another read of the device may have learnt something meanwhile.
         let mut all = self.lock_devices();
@@ -250,6 +323,8 @@ impl WebVisits {
         known.warn_unexpected_cert(ip, pin.observe(learnt.fingerprint));
         known.login_withheld &= pin.known.is_some();
         known.learn(ip, &learnt);
+        known.warn_tls_problem(ip, &learnt);
+        (known.visit_tls_problem, known.profile_failed) = (learnt.tls_problem, learnt.profile_failed);
         let whole = merge_cached_identity(whole, &known.identity);
         if learnt.found {
             known.identity = convert::encode(&identity_of(&whole));
@@ -286,8 +361,7 @@ fn visit_options(
         try_all_families: false,
         login: login.map(|login| Arc::new(DeviceLogin::new(&login.user, login.password.expose()))),
         pin: pin.get(),
-        browser: None,
-        remote_renderer: None,
+        ..WebReadOptions::default()
     }
 }
 
@@ -420,6 +494,16 @@ mod tests {
             web.script_options(&settings, "10.1.0.5".parse().unwrap(), &pin).ports.is_empty(),
             "excluded"
         );
+    }
+
+    #[test]
+    fn a_tls_problem_lasts_until_a_read_no_longer_meets_it() {
+        let (web, ip) = (WebVisits::new(Browser::off(), "hq"), "10.1.2.3".parse().unwrap());
+        let met = WebFindings { tls_problem: Some("Switch TLS 1.2 on.".into()), ..WebFindings::default() };
+        web.learn(ip, &met, &mut CertPin::default());
+        assert_eq!(web.tls_problem(ip), met.tls_problem);
+        web.learn(ip, &WebFindings::default(), &mut CertPin::default());
+        assert_eq!(web.tls_problem(ip), None);
     }
 
     #[test]

@@ -343,6 +343,7 @@ fn device_row(row: &DeviceRow, names: &NodeNames) -> Value {
         first_seen: Some(&first_seen),
         last_seen: Some(&last_seen),
         metered_at: metered_at.as_deref(),
+        web_problem: Some(row.web_problem.as_str()).filter(|problem| !problem.is_empty()),
     };
     let mut device = device_json(&place, &reading);
     super::devices::add_history(row, &mut device);

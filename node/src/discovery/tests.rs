@@ -43,6 +43,7 @@ fn options(targets: Vec<ScanTarget>) -> DiscoverOptions {
         read: true,
         http: Vec::new(),
         http_named: false,
+        without_snmp: false,
         ipp: false,
         hops: None,
         local: false,

@@ -17,6 +17,7 @@ mod segments;
 mod settings;
 mod silent_devices;
 mod stopped;
+mod web_problems;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -133,6 +134,7 @@ impl CheckContext {
             if cluster.watch_status().borrow().quorum {
                 let view = cluster.view();
                 found.extend(silent_devices::check(&view));
+                found.extend(web_problems::check(&view));
                 found.extend(notifications::check(&view, &AlertTargets::in_force(&cluster), clock::now()));
             }
             found

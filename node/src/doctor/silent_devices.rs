@@ -82,7 +82,8 @@ fn check_empty_sweeps(units: &[UnitRow]) -> DoctorFinding {
         return DoctorFinding::note(CHECK, what, fix);
     }
     let fix = "check the community or the user in [[snmp]], that SNMP is on in the devices, and the firewalls (UDP 161); `quire \
-               discover ADDRESS` on a node shows whether one answers";
+               discover ADDRESS` on a node shows whether one answers. For printers with SNMP switched off, set \
+               without_snmp = true in [discovery]";
     DoctorFinding::note(CHECK, format!("{searched}, and nobody answered SNMP"), fix)
 }
 

@@ -211,8 +211,8 @@ fn of_a_node(cups: &Cupsd) -> Result<()> {
     Ok(())
 }
 
-/// In a network namespace of its own: a bus and a name service, which `ippeveprinter` insists on, the printer, and one
-/// pass of `quire discover`. Whatever was started ends with the script.
+/// In a network namespace of its own: a bus and a name service, which `ippeveprinter` insists on, the printer, passes
+/// of `quire discover`, and a node. It prints what each finds. Whatever was started ends with the script.
 const IPP_PRINTER_SCRIPT: &str = r#"
 set -eu
 cd "$1"
@@ -232,7 +232,15 @@ until ipptool -t ipp://localhost:631/ipp/print get-printer-attributes.test >ippt
         printer="$!"; started="$started $!"
     fi
 done
-"$2" discover 127.0.0.1 --http-port 8099 --timeout 200ms --retries 0 --format json
+for options in "" "--http-port 8099" "--without-snmp" "--without-snmp --no-ipp" "--without-snmp --exclude 127.0.0.1"; do
+    echo "[\"$options\", [$("$2" discover 127.0.0.1 $options --timeout 200ms --retries 0 --format json)]]"
+done
+export QUIRE_DATA_DIR="$1/node"
+"$2" node --init site --name n1 --listen 127.0.0.2:7440 --console 127.0.0.2:7480 >node.log 2>&1 & node="$!"; started="$started $!"
+printf '[discovery]\nsegments = ["127.0.0.1"]\nlocal = false\nwithout_snmp = true\n[metering]\nevery = "10s"\n' >settings.toml
+until "$2" settings apply settings.toml >apply.log 2>&1; do kill -0 "$node"; sleep 0.2; done
+until [ "$("$2" readings --format json 2>/dev/null | wc -l)" -ge 2 ]; do kill -0 "$node"; sleep 0.5; done
+echo "[\"node\", [$("$2" devices --format json | paste -sd,)]]"
 "#;
 
 #[test]
@@ -264,9 +272,13 @@ fn over_ipp() -> Result<()> {
     let unshare = program("unshare").context("no unshare")?;
     let args =
         ["-n", "--kill-child", "--fork", "-p", "--", "bash", "-c", IPP_PRINTER_SCRIPT, "eve", &at, &quire];
-    let said = run(&unshare, &args, TIMEOUT)?;
-    let devices: Vec<Value> = said.clone().json()?;
-    let [device] = devices.as_slice() else { anyhow::bail!("not one device: {said:?}") };
+    let passes: Vec<Value> = run(&unshare, &args, 3 * TIMEOUT)?.json()?;
+    let found: Vec<_> = passes.iter().map(|pass| pass[1].as_array().map(Vec::len)).collect();
+    ensure!(found == [0, 1, 1, 0, 0, 1].map(Some), "{passes:?}");
+    passes.iter().filter_map(|pass| pass[1].get(0)).try_for_each(check_ippeveprinter)
+}
+
+fn check_ippeveprinter(device: &Value) -> Result<()> {
     ensure!(device["model"] == "PWG Test Color Laser" && device["status"] == "idle", "{device}");
     ensure!(device["via"] == serde_json::json!(["ipp"]), "{device}");
     ensure!(device["counters"].is_null(), "it counts nothing, and nothing is said: {device}");

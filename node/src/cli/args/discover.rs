@@ -1,4 +1,4 @@
-//! The clap definition of the options of `quire discover`.
+//! The clap definition of the options of `quire discover` and `quire record`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use quire_coordinator::settings::PRINTING_PORTS;
 use quire_proto::address::{Exclusion, ScanTarget};
+use quire_proto::oid::Oid;
 
 use crate::cli::secret::SecretText;
 use crate::cli::time::parse_duration;
@@ -16,6 +17,75 @@ pub(crate) struct DiscoverArgs {
     /// Where to look: 10.1.0.0/24, 10.1.0.5-90, 10.1.0.5, each with an optional :PORT
     #[arg(required_unless_present_any = ["hops", "local"], value_name = "TARGET")]
     pub(crate) targets: Vec<ScanTarget>,
+    #[command(flatten)]
+    pub(crate) snmp: SnmpAccessArgs,
+    /// Never contacted: 10.1.9.0/24, 10.1.0.5-90 or 10.1.0.5; repeatable
+    #[arg(long, value_name = "TARGET")]
+    pub(crate) exclude: Vec<Exclusion>,
+    /// Also search this machine's links, and the networks up to N routers away that its gateways name
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=32))]
+    pub(crate) hops: Option<u32>,
+    /// Also list the printers on this machine's own USB and parallel ports
+    #[arg(long)]
+    pub(crate) local: bool,
+    /// Packets a second; 0 is unlimited
+    #[arg(long, default_value_t = 500, value_name = "PPS")]
+    pub(crate) rate: u32,
+    /// How long to wait for an answer before asking again
+    #[arg(long, default_value = "2s", value_parser = parse_duration, value_name = "TIME")]
+    pub(crate) timeout: Duration,
+    /// How often to ask again, 14 times at most
+    #[arg(long, default_value_t = 2, value_name = "N")]
+    pub(crate) retries: u8,
+    /// Port of the devices' web pages; repeatable. If given, addresses that do not answer SNMP are asked for pages, too
+    /// [default: 80, 443, 8080]
+    #[arg(long, value_name = "PORT", value_parser = parse_web_port, conflicts_with = "no_http")]
+    pub(crate) http_port: Vec<u16>,
+    /// Also find printers that have SNMP switched off: ask the addresses that stay silent by IPP and HTTP
+    #[arg(long, conflicts_with = "no_read")]
+    pub(crate) without_snmp: bool,
+    /// Do not read the devices' web pages
+    #[arg(long)]
+    pub(crate) no_http: bool,
+    /// Do not ask over IPP
+    #[arg(long)]
+    pub(crate) no_ipp: bool,
+    /// Only find devices, do not read their meters. Their ids may differ from those after a read: go by the addresses
+    #[arg(long)]
+    pub(crate) no_read: bool,
+    /// Send nothing; print what would be sent
+    #[arg(long)]
+    pub(crate) explain: bool,
+    /// Write how much was sent, received and found to FILE, as one JSON object; also after Ctrl-C
+    #[arg(long, value_name = "FILE")]
+    pub(crate) summary: Option<PathBuf>,
+}
+
+/// `quire record`.
+#[derive(Debug, Args)]
+pub(crate) struct RecordArgs {
+    /// The device: 10.1.0.5, with an optional :PORT
+    #[arg(value_name = "TARGET")]
+    pub(crate) target: ScanTarget,
+    #[command(flatten)]
+    pub(crate) snmp: SnmpAccessArgs,
+    /// Keep the texts below this OID, which are otherwise removed; known identifiers are still replaced. Repeatable
+    #[arg(long, value_name = "OID")]
+    pub(crate) keep: Vec<Oid>,
+    /// Packets a second; 0 is unlimited
+    #[arg(long, default_value_t = 500, value_name = "PPS")]
+    pub(crate) rate: u32,
+    /// How long to wait for an answer before asking again
+    #[arg(long, default_value = "2s", value_parser = parse_duration, value_name = "TIME")]
+    pub(crate) timeout: Duration,
+    /// How often to ask again, 14 times at most
+    #[arg(long, default_value_t = 2, value_name = "N")]
+    pub(crate) retries: u8,
+}
+
+// How to reach a device's SNMP agent. A doc comment here would replace the command's own in `--help`.
+#[derive(Debug, Args)]
+pub(crate) struct SnmpAccessArgs {
     /// SNMP port of targets that name none
     #[arg(long, default_value_t = 161, value_parser = clap::value_parser!(u16).range(1..), value_name = "PORT")]
     pub(crate) port: u16,
@@ -49,43 +119,6 @@ pub(crate) struct DiscoverArgs {
     /// How the device lengthens keys for aes192 and aes256 [default: blumenthal]
     #[arg(long, requires = "v3_priv", value_parser = ["blumenthal", "reeder"], value_name = "EXTENSION")]
     pub(crate) v3_priv_extension: Option<String>,
-    /// Never contacted: 10.1.9.0/24, 10.1.0.5-90 or 10.1.0.5; repeatable
-    #[arg(long, value_name = "TARGET")]
-    pub(crate) exclude: Vec<Exclusion>,
-    /// Also search this machine's links, and the networks up to N routers away that its gateways name
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=32))]
-    pub(crate) hops: Option<u32>,
-    /// Also list the printers on this machine's own USB and parallel ports
-    #[arg(long)]
-    pub(crate) local: bool,
-    /// Packets a second; 0 is unlimited
-    #[arg(long, default_value_t = 500, value_name = "PPS")]
-    pub(crate) rate: u32,
-    /// How long to wait for an answer before asking again
-    #[arg(long, default_value = "2s", value_parser = parse_duration, value_name = "TIME")]
-    pub(crate) timeout: Duration,
-    /// How often to ask again, 14 times at most
-    #[arg(long, default_value_t = 2, value_name = "N")]
-    pub(crate) retries: u8,
-    /// Port of the devices' web pages; repeatable. If given, addresses that do not answer SNMP are asked for pages, too
-    /// [default: 80, 443, 8080]
-    #[arg(long, value_name = "PORT", value_parser = parse_web_port, conflicts_with = "no_http")]
-    pub(crate) http_port: Vec<u16>,
-    /// Do not read the devices' web pages
-    #[arg(long)]
-    pub(crate) no_http: bool,
-    /// Do not ask over IPP
-    #[arg(long)]
-    pub(crate) no_ipp: bool,
-    /// Only find devices, do not read their meters. Their ids may differ from those after a read: go by the addresses
-    #[arg(long)]
-    pub(crate) no_read: bool,
-    /// Send nothing; print what would be sent
-    #[arg(long)]
-    pub(crate) explain: bool,
-    /// Write how much was sent, received and found to FILE, as one JSON object; also after Ctrl-C
-    #[arg(long, value_name = "FILE")]
-    pub(crate) summary: Option<PathBuf>,
 }
 
 /// Parses the port of a device's web server. Refuses ports that print whatever they are sent.

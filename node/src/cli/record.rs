@@ -1,0 +1,50 @@
+//! The `quire record` command: turns flags into options, and prints the recording of one device.
+
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+
+use quire_proto::address::{ScanTarget, has_hosts};
+
+use super::args::{RecordArgs, UsageError};
+use super::secret::SecretText;
+use super::{discover, output};
+use crate::recorder::{self, RecordOptions};
+use crate::snmp::SnmpOptions;
+
+pub(super) async fn run(args: RecordArgs) -> anyhow::Result<()> {
+    let outcome = recorder::run(options(args)?).await?;
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(outcome.text.as_bytes())?;
+    stdout.flush()?;
+    outcome.warnings.iter().for_each(|warning| output::warn(warning));
+    output::print_note(&format!(
+        "recorded {}, and removed {} that may be private. Look through it before you publish it",
+        output::pluralize(outcome.objects as u64, "object"),
+        output::pluralize(outcome.removed as u64, "value")
+    ));
+    Ok(())
+}
+
+fn options(args: RecordArgs) -> anyhow::Result<RecordOptions> {
+    let ScanTarget::Host(ip, port) = args.target else {
+        return Err(UsageError("record takes the address of one device, such as 10.1.0.5".to_owned()).into());
+    };
+    has_hosts(ip.into()).map_err(UsageError)?;
+    let access = args.snmp;
+    let credentials = discover::credentials(&access)?;
+    let passwords = access.community.into_iter().chain(access.v3_auth_pass).chain(access.v3_priv_pass);
+    let secrets = passwords.map(SecretText::into_inner).chain(access.v3_user.map(Into::into)).collect();
+    Ok(RecordOptions {
+        peer: SocketAddr::new(ip, port.unwrap_or(access.port)),
+        credentials,
+        secrets,
+        keep: args.keep,
+        snmp: SnmpOptions {
+            rate: args.rate,
+            timeout: args.timeout,
+            retries: args.retries,
+            find_engines: !access.v1 && !access.v2c,
+            ..SnmpOptions::default()
+        },
+    })
+}

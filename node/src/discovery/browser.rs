@@ -1,0 +1,43 @@
+//! The browser of a scan, for profiles whose pages need JavaScript.
+//!
+//! A scan has no data directory, so Chromium gets a private temporary one. It starts only when a profile asks for a page.
+
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+
+use crate::device::web::browser::Browser;
+
+/// A browser and its directory, which is removed when this is dropped.
+pub(super) struct ScanBrowser {
+    browser: Browser,
+    dir: PathBuf,
+}
+
+impl ScanBrowser {
+    /// `None` where Chromium is not installed or no temporary directory can be made.
+    pub(super) fn create() -> Option<ScanBrowser> {
+        if !Browser::is_installed() {
+            return None;
+        }
+        let dir = std::env::temp_dir().join(format!("quire-discover-{:016x}", getrandom::u64().ok()?));
+        std::fs::DirBuilder::new().mode(0o700).create(&dir).ok()?;
+        Some(ScanBrowser { browser: Browser::new(&dir), dir })
+    }
+
+    pub(super) fn handle(&self) -> Browser {
+        self.browser.clone()
+    }
+
+    /// Ends Chromium, if it runs.
+    pub(super) async fn close(self) {
+        self.browser.close().await;
+    }
+}
+
+impl Drop for ScanBrowser {
+    fn drop(&mut self) {
+        if let Err(error) = std::fs::remove_dir_all(&self.dir) {
+            tracing::debug!(%error, dir = %self.dir.display(), "the browser's directory stays");
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Tests of anonymisation on made-up objects and on the recordings of real devices.
+
+use data_encoding::HEXLOWER;
+
+use super::*;
+use crate::device::responder::MemoryResponder;
+use crate::snmp::SnmpRequest;
+
+/// All objects of a recording.
+fn objects(text: &str) -> Objects {
+    let (device, mut objects) = (MemoryResponder::parse(text), Objects::new());
+    let mut at = Oid::new(&[1, 3]);
+    for _ in text.lines() {
+        let next = device.answer(&SnmpRequest::GetNext(vec![at])).varbinds.remove(0);
+        if next.value == SnmpValue::EndOfMibView {
+            break;
+        }
+        at = next.oid.clone();
+        objects.insert(next.oid, next.value);
+    }
+    objects
+}
+
+fn anonymized(text: &str, keep: &[Oid]) -> RecordOutcome {
+    run(&objects(text), IpAddr::from([10, 2, 1, 4]), &["public".to_owned().into()], keep)
+}
+
+const PRINTER: &str = "1.3.6.1.2.1.1.1.0|4|Brother NC-8300w\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.2435.2.3.9.1\n\
+                       1.3.6.1.2.1.25.3.2.1.3.1|4|Brother HL-L2340D\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n";
+
+#[test]
+fn an_address_that_is_also_part_of_a_standard_oid_changes_no_counter() {
+    let outcome = anonymized(PRINTER, &[]);
+    assert_eq!((outcome.text.as_str(), outcome.removed, outcome.warnings.len()), (PRINTER, 0, 0));
+}
+
+#[test]
+fn a_name_that_repeats_the_model_or_a_supply_changes_neither() {
+    let more = "1.3.6.1.2.1.1.5.0|4|HL-L2340D\n1.3.6.1.2.1.1.6.0|4|Black\n1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black Toner\n";
+    let text = anonymized(&format!("{PRINTER}{more}"), &[]).text;
+    for line in ["3.1|4|Brother HL-L2340D\n", "1.6.0|4|location\n", "|4|Black Toner\n"] {
+        assert!(text.contains(line), "no {line} in {text}");
+    }
+}
+
+#[test]
+fn an_address_in_a_vendors_index_is_told_from_a_table_number() {
+    let device =
+        format!("{PRINTER}1.3.6.1.4.1.683.6.3.1.4.10.1.2.1|2|5\n1.3.6.1.4.1.9999.6.1.1.2.10.8.77.31|2|1\n");
+    let text = anonymized(&device, &[]).text;
+    assert!(text.ends_with("683.6.3.1.4.10.1.2.1|2|5\n1.3.6.1.4.1.9999.6.1.1.2.192.0.2.2|2|1\n"), "{text}");
+}
+
+#[test]
+fn unknown_texts_are_removed_unless_they_are_asked_for() {
+    let device = format!("{PRINTER}1.3.6.1.4.1.9999.1.0|4|Seiten gesamt 10.2.1.4\n");
+    assert!(anonymized(&device, &[]).text.ends_with("9999.1.0|4|removed\n"));
+    let kept = anonymized(&device, &["1.3.6.1.4.1.9999".parse().unwrap()]).text;
+    assert!(kept.ends_with("9999.1.0|4|Seiten gesamt 192.0.2.1\n"), "{kept}");
+}
+
+#[test]
+fn only_the_texts_that_the_reading_depends_on_come_back() {
+    let entry = |oid: &str, value: &str| {
+        let form = |text: &[u8]| (oid.parse().unwrap(), SnmpValue::OctetString(text.to_vec().into()));
+        Entry { scrubbed: form(value.as_bytes()), safe: Some(form(REMOVED)) }
+    };
+    let mut entries: Vec<Entry> =
+        (1..20).map(|n| entry(&format!("1.3.6.1.4.1.9999.{n}.0"), "hunter2")).collect();
+    entries.insert(7, entry("1.3.6.1.2.1.43.11.1.1.6.1.1", "Tonerkassette"));
+    entries.extend(
+        objects(PRINTER).into_iter().map(|object| Entry { scrubbed: object.clone(), safe: Some(object) }),
+    );
+    assert_eq!(find_needed(&entries), BTreeSet::from([7]));
+}
+
+#[test]
+fn recorded_printers_keep_their_values_and_lose_their_identity() {
+    let Some(dir) = quire_test_support::recordings() else { return };
+    let mut checked = 0;
+    for file in std::fs::read_dir(dir.join("recordings")).unwrap().map(|entry| entry.unwrap().path()) {
+        let text = String::from_utf8_lossy(&std::fs::read(&file).unwrap()).into_owned();
+        let Some(before) = read(&objects(&text)) else { continue };
+        let written = anonymized(&text, &[]).text;
+        assert_eq!(Recording::first_bad_line(&written), None, "{file:?}");
+        let after = read(&objects(&written)).unwrap();
+        assert_eq!((&after.counters, &after.supplies), (&before.counters, &before.supplies), "{file:?}");
+        assert_eq!(after.facts.vendor, before.facts.vendor, "{file:?}");
+        let mac = before.facts.mac.map(|mac| HEXLOWER.encode(&mac.octets()));
+        let written = written.to_lowercase();
+        for secret in before.facts.serial.iter().chain(&mac).filter(|secret| secret.len() > 5) {
+            let spellings = [secret.to_lowercase(), HEXLOWER.encode(secret.as_bytes())];
+            assert!(!spellings.iter().any(|spelled| written.contains(spelled)), "{file:?} has {secret}");
+        }
+        checked += 1;
+    }
+    assert!(checked >= 60, "{checked}");
+}

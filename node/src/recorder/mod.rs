@@ -1,0 +1,105 @@
+//! `quire record`: an anonymised `.snmprec` of one device, for `script test` and for bug reports.
+//!
+//! `capture` reads the device as a node would and then walks it. `anonymize` decides what is written of each
+//! object, with `identifiers` for what is replaced and `vocabulary` for the texts that may stay. `snmprec` writes
+//! the lines.
+//!
+//! Invariant: text is written only if it is known to be harmless. Lists of the places where devices keep passwords
+//! and job names are never complete, so an unknown text is removed unless the reading depends on it.
+
+mod anonymize;
+mod capture;
+mod identifiers;
+mod snmprec;
+mod vocabulary;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::{Context as _, bail};
+use quire_proto::oid::Oid;
+use quire_proto::reading::Reading;
+use zeroize::Zeroizing;
+
+use crate::device::{self, LockoutGuard, UsmRound};
+use crate::snmp::{Credential, Snmp, SnmpOptions, SnmpValue, Sweep, SweepEvent};
+
+/// A device's objects in the order of a walk.
+type Objects = BTreeMap<Oid, SnmpValue>;
+
+/// Which device to record, and how.
+pub(crate) struct RecordOptions {
+    pub(crate) peer: SocketAddr,
+    pub(crate) credentials: Vec<Arc<Credential>>,
+    /// The communities, passwords and user name of those credentials.
+    pub(crate) secrets: Vec<Zeroizing<String>>,
+    /// Subtrees whose texts the operator wants to keep.
+    pub(crate) keep: Vec<Oid>,
+    pub(crate) snmp: SnmpOptions,
+}
+
+/// A finished recording.
+pub(crate) struct RecordOutcome {
+    /// The lines of the `.snmprec` file.
+    pub(crate) text: String,
+    pub(crate) objects: usize,
+    /// Values that were removed or left out because they may be private.
+    pub(crate) removed: usize,
+    /// What the operator should know about gaps in it.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Records one device.
+///
+/// # Errors
+/// When the device does not answer, refuses the credentials or falls silent during the read.
+pub(crate) async fn run(options: RecordOptions) -> anyhow::Result<RecordOutcome> {
+    let snmp = Snmp::bind(options.snmp.clone()).await.context("open the SNMP sockets")?;
+    let credential = find_credential(&snmp, &options).await?;
+    let (objects, mut warnings) = capture::run(&snmp, options.peer, &credential).await?;
+    // Profiles run in it, and they block.
+    let anonymize = move || anonymize::run(&objects, options.peer.ip(), &options.secrets, &options.keep);
+    let mut outcome = tokio::task::spawn_blocking(anonymize).await.context("anonymise the recording")?;
+    warnings.append(&mut outcome.warnings);
+    Ok(RecordOutcome { warnings, ..outcome })
+}
+
+/// The first credential that the device accepts, tried as in a sweep.
+async fn find_credential(snmp: &Snmp, options: &RecordOptions) -> anyhow::Result<Arc<Credential>> {
+    let (peer, credentials) = (options.peer, options.credentials.clone());
+    let peers = Box::new(std::iter::once(peer));
+    let mut events = snmp.sweep(Sweep { peers, credentials, oids: device::probe_oids() });
+    while let Some(event) = events.recv().await {
+        match event {
+            SweepEvent::Answered { credential, .. } => return Ok(credential),
+            SweepEvent::NeedsCredentials { engine_id, .. } => {
+                let mut users = options.credentials.clone();
+                users.retain(|credential| credential.user().is_some());
+                let guard = LockoutGuard::default();
+                let login = guard.try_users(snmp, UsmRound::default(), peer, &engine_id, &users).await;
+                if let Some((credential, _)) = login.accepted {
+                    return Ok(credential);
+                }
+                match login.refused.first() {
+                    Some((user, reason)) => bail!("{peer}: user {user}: {reason}"),
+                    None => bail!(
+                        "{peer} answers only SNMPv3, or another community: see --v3-user and --community"
+                    ),
+                }
+            }
+            SweepEvent::Progress { .. } | SweepEvent::Done(_) => {}
+        }
+    }
+    bail!(
+        "no answer from {peer}. Check the community (--community) or the SNMPv3 user, that SNMP is on in the device, \
+         and its port"
+    )
+}
+
+/// The objects that a reading names as the sources of the fields that `is_wanted` selects.
+fn source_oids(reading: &Reading, is_wanted: impl Fn(&str) -> bool) -> Vec<Oid> {
+    let sources = reading.sources.iter().filter(|(field, _)| is_wanted(field));
+    let words = sources.flat_map(|(_, source)| source.split(|c: char| !c.is_ascii_digit() && c != '.'));
+    words.filter(|word| word.starts_with("1.3.6.1.")).filter_map(|word| word.parse().ok()).collect()
+}

@@ -1,0 +1,173 @@
+//! Rate-limited reading of addresses that do not answer SNMP, by IPP and HTTP.
+//!
+//! [`WebProbe::read`] connects to each port in turn, and sends requests only if one is open. `quire discover` and
+//! the collector both use it, and both leave out excluded addresses before they call it.
+//!
+//! Invariant: every connection attempt and every request is charged to the SNMP engine's rate limit before it
+//! is sent, so TCP and SNMP share one ceiling.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use quire_coordinator::settings::PRINTING_PORTS;
+use quire_proto::reading::{Reading, Via};
+use tokio::net::TcpStream;
+use tokio::sync::{Mutex, Semaphore};
+use tokio::time::Instant;
+
+use crate::device::web::{self, RequestPacer, WebFindings, WebReadOptions};
+use crate::snmp::Snmp;
+
+/// The ports of IPP (RFC 8010 section 3) and of IPP over HTTPS.
+const IPP_PORTS: [u16; 2] = [631, 443];
+
+/// Time limit of a connection attempt. The kernel sends its SYN three times within it.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// Packets charged for one attempt (three SYNs, or SYN, ACK and FIN) and for one request.
+pub(crate) const PACKETS_PER_ATTEMPT: u32 = 3;
+
+/// Addresses probed at a time, with one socket each. Further ones wait.
+pub(crate) const MAX_CONCURRENT_PROBES: usize = 256;
+
+/// Devices read at a time where packets are at most a millisecond apart. At a lower rate there are fewer in
+/// proportion, so that each read gets its requests through within its time limit.
+const MAX_CONCURRENT_READS: u32 = 64;
+
+/// How far the pacer may catch up after a late timer, whose grain is a millisecond.
+const MAX_CATCH_UP: Duration = Duration::from_millis(4);
+
+/// The ports to which [`WebProbe::read`] connects, in order.
+pub(crate) fn probed_ports(options: &WebReadOptions) -> Vec<u16> {
+    let mut ports = Vec::new();
+    for port in IPP_PORTS.iter().filter(|_| options.ipp).chain(&options.ports) {
+        if !ports.contains(port) && !PRINTING_PORTS.contains(port) {
+            ports.push(*port);
+        }
+    }
+    ports
+}
+
+/// Whether a reading came from IPP and web pages alone.
+pub(crate) fn is_without_snmp(via: &[Via]) -> bool {
+    !via.is_empty() && via.iter().all(|via| matches!(via, Via::Http | Via::Https | Via::Ipp))
+}
+
+/// Spaces TCP traffic by the SNMP engine's packet interval, first come, first served.
+#[derive(Debug)]
+struct TcpPacer {
+    snmp: Snmp,
+    /// TCP takes at most one in so many packets of the rate.
+    rate_divisor: u32,
+    next: Mutex<Instant>,
+    /// The time between two TCP packets at the last charge.
+    interval_ms: AtomicU32,
+}
+
+impl RequestPacer for TcpPacer {
+    fn wait(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut next = self.next.lock().await;
+            if *next > Instant::now() {
+                tokio::time::sleep_until(*next).await;
+            }
+            let charged = (0..PACKETS_PER_ATTEMPT).map(|_| self.snmp.count_external_packet());
+            let pause = charged.sum::<Duration>() * self.rate_divisor;
+            let interval_ms = (pause / PACKETS_PER_ATTEMPT).as_millis();
+            self.interval_ms.store(u32::try_from(interval_ms).unwrap_or(u32::MAX), Ordering::Relaxed);
+            let now = Instant::now();
+            *next = (*next).max(now.checked_sub(MAX_CATCH_UP).unwrap_or(now)) + pause;
+        })
+    }
+}
+
+/// The limits that all probes of one process share.
+#[derive(Debug)]
+pub(crate) struct WebProbe {
+    pacer: Arc<TcpPacer>,
+    /// Lets one connection attempt at a time queue at the pacer, so that requests do not wait behind hundreds.
+    attempt_queue: Mutex<()>,
+    probes: Semaphore,
+    reads: Semaphore,
+}
+
+impl WebProbe {
+    /// A probe that may use the whole packet rate, because no SNMP runs beside it.
+    pub(crate) fn at_full_rate(snmp: Snmp) -> WebProbe {
+        WebProbe::new(snmp, 1)
+    }
+
+    /// A probe that leaves half of the packet rate to SNMP.
+    pub(crate) fn at_half_rate(snmp: Snmp) -> WebProbe {
+        WebProbe::new(snmp, 2)
+    }
+
+    fn new(snmp: Snmp, rate_divisor: u32) -> WebProbe {
+        let (next, interval_ms) = (Mutex::new(Instant::now()), AtomicU32::new(0));
+        WebProbe {
+            pacer: Arc::new(TcpPacer { snmp, rate_divisor, next, interval_ms }),
+            attempt_queue: Mutex::new(()),
+            probes: Semaphore::new(MAX_CONCURRENT_PROBES),
+            reads: Semaphore::new(MAX_CONCURRENT_READS as usize),
+        }
+    }
+
+    /// Reads the printer at `ip`. The reading is `None` if no port is open, or if what answers is no printer.
+    pub(crate) async fn read(&self, ip: IpAddr, options: &WebReadOptions) -> (Option<Reading>, WebFindings) {
+        // The semaphores are never closed. The slot is held until the read starts, which bounds those that wait.
+        let probing = self.probes.acquire().await;
+        let mut open = Vec::new();
+        for port in probed_ports(options) {
+            if self.is_open(SocketAddr::new(ip, port)).await {
+                open.push(port);
+            }
+        }
+        if open.is_empty() {
+            return (None, WebFindings::default());
+        }
+        let weight = self.pacer.interval_ms.load(Ordering::Relaxed).clamp(1, MAX_CONCURRENT_READS);
+        let _reading = self.reads.acquire_many(weight).await;
+        drop(probing);
+        let mut options = WebReadOptions { pacer: Some(self.pacer.clone()), ..options.clone() };
+        options.ports.retain(|port| open.contains(port));
+        web::read_without_snmp(ip, &options).await
+    }
+
+    async fn is_open(&self, peer: SocketAddr) -> bool {
+        let turn = self.attempt_queue.lock().await;
+        self.pacer.wait().await;
+        drop(turn);
+        matches!(tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(peer)).await, Ok(Ok(_)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+    use crate::snmp::SnmpOptions;
+
+    #[test]
+    fn each_port_is_probed_once_and_none_that_prints() {
+        let ports = |ipp| {
+            probed_ports(&WebReadOptions { ports: vec![80, 443, 9100, 515], ipp, ..Default::default() })
+        };
+        assert_eq!((ports(true), ports(false)), (vec![631, 443, 80], vec![80, 443]));
+    }
+
+    #[tokio::test]
+    async fn attempts_are_spaced_by_the_engines_interval() {
+        let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
+        let hour = Duration::from_secs(3_600);
+        snmp.set_interval(hour);
+        let before = Instant::now();
+        let probe = WebProbe::at_half_rate(snmp);
+        probe.pacer.wait().await;
+        assert!(*probe.pacer.next.lock().await >= before + 2 * PACKETS_PER_ATTEMPT * hour);
+        assert!(probe.pacer.wait().now_or_never().is_none(), "the second attempt waits");
+    }
+}
