@@ -1,7 +1,5 @@
 //! Tests of rendering and confinement, with real Chromium and real servers on loopback.
 
-#![allow(clippy::print_stderr)] // A machine without Chromium says so.
-
 use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -255,13 +253,18 @@ async fn endless_and_huge_pages_are_ended_and_others_go_on() {
     }
     // Its process is ended, not left to turn in circles.
     eventually("a renderer is left", || running.processes() <= before).await;
+    assert_eq!(show(&browser, port, "/good").await.unwrap().text.trim(), "good");
+    browser.close().await;
+    drop((running, dir));
+
+    // These pages end by another limit, and a busy machine must not make them time out first.
+    let Some((browser, _dir)) = self::browser(MAX_MEMORY_BYTES, TEST_TIMEOUT) else { return };
     assert_eq!(show(&browser, port, "/asks").await.unwrap().text.trim(), "settled");
     assert_eq!(show(&browser, port, "/long").await, Err(BrowserError::TooBig));
     let heap = show(&browser, port, "/heap").await;
     assert!(matches!(heap, Err(BrowserError::TooBig | BrowserError::OutOfMemory)), "{heap:?}");
     assert_eq!(show(&browser, port, "/good").await.unwrap().text.trim(), "good");
     browser.close().await;
-    drop((running, dir));
 
     // Memory that no heap counts.
     let Some((browser, _dir)) = self::browser(600 << 20, TEST_TIMEOUT) else { return };
