@@ -47,6 +47,9 @@ struct Printed {
     large_color: u64,
 }
 
+/// One figure of what was printed.
+type PrintedCount = fn(Printed) -> u64;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MachineKind {
     /// Only a total in impressions, until the upgrade adds mono.
@@ -292,17 +295,17 @@ impl UpgradeRun {
     }
 
     /// What a machine printed between its last reads before the two ends of a month.
-    fn due(&self, machine: &Machine, month: usize, count: fn(Printed) -> u64) -> u64 {
+    fn due(&self, machine: &Machine, month: usize, count: PrintedCount) -> u64 {
         count(machine.printed_by(self.ends[month + 1])) - count(machine.printed_by(self.ends[month]))
     }
 
     /// What it printed in February from the `n`-th read by an upgraded node on, counted from 0.
-    fn due_since_upgrade(&self, machine: &Machine, n: usize, count: fn(Printed) -> u64) -> u64 {
+    fn due_since_upgrade(&self, machine: &Machine, n: usize, count: PrintedCount) -> u64 {
         count(machine.printed_by(self.ends[MARCH])) - count(machine.upgraded_reads().nth(n).unwrap().printed)
     }
 
     /// What it printed in February until the last read before the upgrade.
-    fn due_until_upgrade(&self, machine: &Machine, count: fn(Printed) -> u64) -> u64 {
+    fn due_until_upgrade(&self, machine: &Machine, count: PrintedCount) -> u64 {
         let upgraded_ms = machine.upgraded_reads().next().unwrap().at_ms;
         count(machine.printed_by(upgraded_ms - 1)) - count(machine.printed_by(self.ends[FEBRUARY]))
     }
@@ -315,7 +318,7 @@ impl UpgradeRun {
         let appears = |n, count| [None, Some(self.due_since_upgrade(machine, n, count)), due(count)[MARCH]];
         let (impressions, sheets) = (each(|line| line.by_unit.impressions), each(|line| line.by_unit.sheets));
         let (total, mono) = (each(|line| line.used.total), each(|line| line.used.mono));
-        let (sides, paper): (fn(Printed) -> u64, fn(Printed) -> u64) = (|it| it.impressions, |it| it.sheets);
+        let (sides, paper): (PrintedCount, PrintedCount) = (|it| it.impressions, |it| it.sheets);
         match kind {
             MachineKind::BlackOnly => assert_eq!((total, mono), (due(sides), appears(0, sides))),
             MachineKind::BootingBlackOnly => assert_eq!((total, mono), (due(sides), appears(1, sides))),

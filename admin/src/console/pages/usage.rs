@@ -254,8 +254,8 @@ mod tests {
             "started over",
             "<dt>Sheets</dt><dd>7\u{202f}654<",
             "<dt>Feet</dt><dd>900<",
-            "<div>900 feet<",
-            "<dt>Large colour</dt><dd>4\u{202f}321<",
+            "<div>900&nbsp;feet<",
+            "<small>4\u{202f}321&nbsp;large<",
         ] {
             assert!(html.contains(text), "{text} is not in {html}");
         }
