@@ -53,6 +53,8 @@ const NEIGHBOURS_SQL: &str = concat!(
 
 /// `Stand::counter` of the total.
 pub(super) const TOTAL: u32 = 0;
+/// `Stand::counter` of the mono count.
+pub(super) const MONO: u32 = 1;
 
 /// Readings loaded at a time for a recount: about 500 KiB.
 const RECOUNT_BATCH: i64 = 500;
@@ -106,6 +108,7 @@ pub(crate) fn advance(meters: &mut Vec<Meter>, last: &Tally, reading: &Reading, 
     };
     let mut tally = Tally { at_ms, stands: meters.iter().filter_map(stand).collect() };
     units::book(&mut tally, last);
+    units::book_mono(&mut tally, last, reading);
     tally
 }
 

@@ -3,15 +3,18 @@
 //! A total's meter counts on when its unit changes. So a tally also has an entry for each unit other than
 //! impressions, with the part of the total's usage that was counted in it. The rest is impressions.
 //!
+//! The mono count of a black-only printer is its total. One more entry has the part of mono that is sheets.
+//!
 //! Invariant: the units of a period add up to the total's usage, and the months of a year add up to the year
 //! in each unit.
 
 use std::collections::BTreeMap;
 
+use quire_proto::reading::Reading;
 use quire_proto::store::{Stand, Tally};
 use serde::Serialize;
 
-use crate::billing::tally::{TOTAL, stand_of, stand_or_insert};
+use crate::billing::tally::{MONO, TOTAL, stand_of, stand_or_insert};
 
 const SHEETS: &str = "sheets";
 
@@ -34,6 +37,8 @@ const UNITS: [&str; 12] = [
 
 /// `Stand::counter` of the first unit, well above that of any counter.
 const FIRST_UNIT: u32 = 100;
+/// `Stand::counter` of the part of mono that was counted in sheets.
+const MONO_SHEETS: u32 = 99;
 
 /// The usage of a total, or of several, by what was counted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -90,7 +95,7 @@ impl UsageByUnit {
     }
 }
 
-fn sum(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+pub(super) fn sum(one: Option<u64>, other: Option<u64>) -> Option<u64> {
     one.into_iter().chain(other).reduce(u64::saturating_add)
 }
 
@@ -147,12 +152,37 @@ pub(crate) fn book_between(tally: &mut Tally, before: &Tally, after: &Tally) {
     }
     // Else it would pass for a tally of the first release.
     own.into_iter().for_each(|counter| add_to_unit(tally, counter, 0));
+    carry_mono_sheets(tally, before, stand_of(after, MONO_SHEETS).map(|after| increase(before, after)));
+}
+
+/// Books mono's usage since the tally `before` as sheets, if the reading's mono is its total in sheets. A mono
+/// count from another source counts impressions, whatever the total does.
+pub(crate) fn book_mono(tally: &mut Tally, before: &Tally, reading: &Reading) {
+    let [mono, total] = ["counters.mono", "counters.total"].map(|field| reading.sources.get(field));
+    let is_sheets = reading.counters.unit.as_deref() == Some(SHEETS) && mono.is_some() && mono == total;
+    carry_mono_sheets(tally, before, is_sheets.then_some(u64::MAX));
+}
+
+/// Gives a tally the mono sheets of the one before it, plus at `most` so much of mono's usage since.
+fn carry_mono_sheets(tally: &mut Tally, before: &Tally, most: Option<u64>) {
+    tally.stands.retain(|stand| stand.counter != MONO_SHEETS);
+    tally.stands.extend(stand_of(before, MONO_SHEETS).cloned());
+    if let Some((mono, most)) = stand_of(tally, MONO).zip(most) {
+        let more = increase(before, mono).min(most);
+        add_to_unit(tally, MONO_SHEETS, more);
+    }
+}
+
+/// The part of mono's usage from one tally to a later one that was counted in sheets.
+pub(crate) fn mono_sheets(from: &Tally, to: &Tally) -> Option<u64> {
+    let sheets = increase(from, stand_of(to, MONO_SHEETS)?).min(increase(from, stand_of(to, MONO)?));
+    (0 < sheets || stand_of(to, TOTAL).is_some_and(|total| total.unit == SHEETS)).then_some(sheets)
 }
 
 #[cfg(test)]
 mod tests {
     use prost::Message as _;
-    use quire_proto::reading::{Counters, Reading};
+    use quire_proto::reading::Counters;
     use serde_json::{Value, json};
 
     use super::*;

@@ -19,7 +19,7 @@ use sqlx::query::QueryAs;
 use crate::billing::month_ends::kept_sql;
 use crate::billing::period::Period;
 use crate::billing::tally::{self, tally_sql};
-use crate::billing::units::UsageByUnit;
+use crate::billing::units::{self, UsageByUnit};
 use crate::store::database::fold_case;
 use crate::store::{AdminStore, AdminStoreError, int};
 
@@ -50,6 +50,9 @@ pub struct UsageLine {
     pub used: Counters,
     /// The usage of the total, by what it counted at the time.
     pub by_unit: UsageByUnit,
+    /// The part of `used.mono` that was counted in sheets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mono_sheets: Option<u64>,
     /// How often counters started over in between.
     pub resets: u32,
     /// It was not read in the period: what it printed then is counted with its next reading.
@@ -80,17 +83,23 @@ pub struct SiteUsage {
     pub devices: u64,
     /// Of these not read in the period.
     pub silent: u64,
-    /// Its total has impressions only.
+    /// Its total and mono have impressions only.
     pub used: Counters,
     /// The totals of all devices, each unit apart.
     pub by_unit: UsageByUnit,
+    /// The sheets of black-only printers: a part of `by_unit.sheets`, and none of `used.mono`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mono_sheets: Option<u64>,
 }
 
 impl SiteUsage {
     fn add(&mut self, line: &UsageLine) {
         self.devices += 1;
         self.silent += u64::from(line.silent);
-        tally::add(&mut self.used, &line.used, &line.by_unit);
+        let mono = line.used.mono.map(|mono| mono.saturating_sub(line.mono_sheets.unwrap_or(0)));
+        let mono = mono.filter(|mono| 0 < *mono || line.mono_sheets.is_none());
+        tally::add(&mut self.used, &Counters { mono, unit: None, ..line.used }, &line.by_unit);
+        self.mono_sheets = units::sum(self.mono_sheets, line.mono_sheets);
         self.by_unit.add(&line.by_unit);
     }
 }
@@ -287,6 +296,7 @@ fn usage_line(row: UsageDbRow, period: Period, is_final: bool) -> Option<UsageLi
         is_final,
         used: tally::used(&start, &end),
         by_unit: UsageByUnit::between(&start, &end),
+        mono_sheets: units::mono_sheets(&start, &end),
         resets: tally::resets(&start, &end),
         silent: end.at_ms <= period.from.0,
         start: shown(&start, tally::start_totals(&start, &end)),

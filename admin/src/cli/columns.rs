@@ -134,6 +134,7 @@ pub(crate) const USAGE: Columns = Columns {
         ("IMPRESSIONS", "by_unit.impressions"),
         ("SHEETS", "by_unit.sheets"),
         ("OTHER UNITS", "by_unit.other"),
+        ("MONO SHEETS", "mono_sheets"),
     ],
 };
 
@@ -155,4 +156,5 @@ pub(crate) const SUMS: &[Column] = &[
     ("LARGE COLOR", "used.large_color"),
     ("SHEETS", "by_unit.sheets"),
     ("OTHER UNITS", "by_unit.other"),
+    ("MONO SHEETS", "mono_sheets"),
 ];

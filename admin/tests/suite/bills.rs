@@ -9,7 +9,7 @@ use quire_admin::sim::{EnrolledSite, SiteStream};
 use quire_admin::store::AdminStore;
 use quire_proto::convert;
 use quire_proto::id::Millis;
-use quire_proto::reading::Counters;
+use quire_proto::reading::{Counters, Facts, Reading};
 use quire_proto::store::{DeviceNews, OutboxEntry};
 
 use crate::site::AdminFixture;
@@ -57,15 +57,40 @@ impl BillingFixture {
     /// The same; `late`: by a node that no longer owns their unit.
     async fn deliver(&mut self, now: &str, readings: &[(&str, &str, u64)], late: bool) {
         for (device, read, total) in readings {
-            let mut entry = OutboxEntry::decode(&crate::site::entry(self.next)[..]).unwrap();
-            let row = entry.row.as_mut().unwrap();
-            (row.device, row.face) = ((*device).to_owned(), format!("face of {device}"));
-            (row.at_ms, row.late) = (at(read).0, late);
             let counters = Counters { total: Some(*total), ..Counters::default() };
-            row.reading =
-                convert::encode(&quire_proto::reading::Reading { counters, ..crate::site::reading(1) });
-            self.take(now, entry).await;
+            let reading = Reading { counters, ..crate::site::reading(1) };
+            self.deliver_one(now, (device, device), (read, late), &reading).await;
         }
+    }
+
+    /// A reading of `device` by one of its agents. Each agent has its own face and address.
+    async fn deliver_one(
+        &mut self,
+        now: &str,
+        (device, agent): (&str, &str),
+        (read, late): (&str, bool),
+        reading: &Reading,
+    ) {
+        let mut entry = OutboxEntry::decode(&crate::site::entry(self.next)[..]).unwrap();
+        let row = entry.row.as_mut().unwrap();
+        (row.device, row.face) = (device.to_owned(), format!("face of {agent}"));
+        (row.at_ms, row.late, row.reading) = (at(read).0, late, convert::encode(reading));
+        row.address = format!("127.2.0.{}", agent.bytes().next().unwrap());
+        self.take(now, entry).await;
+    }
+
+    /// A reading of a press by its "engine" or its "controller", with its mono and colour counts.
+    async fn read_press(&mut self, read: &str, (device, agent): (&str, &str), (mono, color): (u64, u64)) {
+        let model = format!("AccurioPrint C4065{}", if agent == "controller" { " IC-607" } else { "" });
+        let facts = Facts { model: Some(model), serial: Some("ACC2011".to_owned()), ..Facts::default() };
+        let counters = Counters {
+            total: Some(mono + color),
+            mono: Some(mono),
+            color: Some(color),
+            ..Counters::default()
+        };
+        let reading = Reading { facts: facts.into(), counters, ..Reading::default() };
+        self.deliver_one(read, (device, agent), (read, false), &reading).await;
     }
 
     /// The site says that the faces of these devices are this one's.
@@ -226,6 +251,74 @@ async fn what_was_billed_twice_is_set_off_against_what_is_printed_next() {
     assert_eq!(world.short(DECEMBER).await, december);
     assert_eq!(world.short(JANUARY).await, [line("cable", 0, true)]);
     assert_eq!(world.short(FEBRUARY).await, [line("cable", 30, false)], "230 in all");
+    world.store.close().await;
+}
+
+#[tokio::test]
+async fn what_a_final_month_billed_for_a_print_controller_is_set_off_after_the_merge() {
+    // Either id may be the older one, and the engine's next reading may come before the news or after them.
+    for (kept, is_read_first) in
+        [("engine", false), ("engine", true), ("controller", false), ("controller", true)]
+    {
+        let mut world = BillingFixture::new().await;
+        for (read, agent, counts) in [
+            ("2023-12-06T01:00", "engine", (9_000, 5_000)),
+            ("2023-12-06T02:00", "controller", (2_000, 1_000)),
+            ("2023-12-20T01:00", "engine", (9_110, 5_050)),
+            ("2023-12-20T02:00", "controller", (2_100, 1_040)),
+        ] {
+            world.read_press(read, (agent, agent), counts).await;
+        }
+        assert!(world.end_month("2024-01-05").await);
+        assert_eq!(world.short(DECEMBER).await, [line("controller", 140, true), line("engine", 160, true)]);
+        let december = format!("{:?}", world.report(DECEMBER).await);
+        world.read_press("2024-01-08", ("controller", "controller"), (2_120, 1_050)).await;
+        if is_read_first {
+            world.read_press("2024-01-10", (kept, "engine"), (9_140, 5_070)).await;
+        }
+        world.send_news("2024-01-10", kept, &["engine", "controller"]).await;
+        world.read_press("2024-01-20", (kept, "engine"), (9_160, 5_080)).await;
+        assert!(world.end_month("2024-02-05").await);
+        world.read_press("2024-02-10", (kept, "engine"), (9_400, 5_200)).await;
+        assert_eq!(format!("{:?}", world.report(DECEMBER).await), december);
+        // The engine counted 400 and 200 in all, of which December billed 210 and 90.
+        for (month, wanted) in [(JANUARY, [0, 0, 0]), (FEBRUARY, [300, 190, 110])] {
+            let lines = world.report(month).await;
+            let [UsageLine { id, used, resets, .. }] = &lines[..] else { panic!("{lines:?}") };
+            let billed = (id.as_str(), [used.total, used.mono, used.color], *resets);
+            assert_eq!(billed, (kept, wanted.map(Some), 0), "{month:?}, read first: {is_read_first}");
+        }
+        world.store.close().await;
+    }
+}
+
+#[tokio::test]
+async fn mono_is_summed_in_the_unit_in_which_it_was_counted() {
+    let mut world = BillingFixture::new().await;
+    // The third one comes late. From the fourth on, the vendor's total in impressions is read.
+    for (read, total, unit) in [
+        ("2023-12-06", 500, Some("sheets")),
+        ("2024-01-03", 600, Some("sheets")),
+        ("2023-12-30", 540, Some("sheets")),
+        ("2024-01-10", 9_000, None),
+        ("2024-01-20", 9_150, None),
+        ("2024-02-02", 9_200, None),
+    ] {
+        let (count, source) = (Some(total), if unit.is_some() { "1.3.1" } else { "1.3.2" });
+        let counters =
+            Counters { total: count, mono: count, unit: unit.map(str::to_owned), ..Counters::default() };
+        let sources = ["counters.total", "counters.mono"].map(|field| (field.to_owned(), source.to_owned()));
+        let reading = Reading { counters, sources: sources.into_iter().collect(), ..Reading::default() };
+        world.deliver_one("2024-02-03", ("d", "d"), (read, false), &reading).await;
+    }
+    for (month, impressions, sheets) in
+        [(DECEMBER, None, Some(40)), (JANUARY, Some(150), Some(60)), (FEBRUARY, Some(50), None)]
+    {
+        let period = Period { from: at(month[0]), to: at(month[1]) };
+        let sum = world.store.usage_sums(None, period).await.unwrap().remove(0);
+        assert_eq!((sum.used.total, sum.by_unit.sheets), (impressions, sheets), "{month:?}");
+        assert_eq!((sum.used.mono, sum.mono_sheets), (impressions, sheets), "{month:?}");
+    }
     world.store.close().await;
 }
 

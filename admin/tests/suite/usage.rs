@@ -565,28 +565,40 @@ async fn sheets_and_feet_are_in_the_sums_as_their_own_figures() {
             let mut entry = OutboxEntry::decode(&reading(batch.len() as u64 + 1, device, at, 0)[..]).unwrap();
             let counters = Counters {
                 total: Some(5_000 + printed),
+                mono: (device != "d").then_some(5_000 + printed),
                 large_color: unit.is_none().then_some(70 + printed / 10),
                 unit: unit.map(str::to_owned),
                 ..Counters::default()
             };
-            let reading = quire_proto::reading::Reading { counters, ..crate::site::reading(1) };
+            let mut reading = quire_proto::reading::Reading { counters, ..crate::site::reading(1) };
+            // Only "c" has a mono count of its own, which is in impressions.
+            for (field, source) in
+                [("total", "1.3.1"), ("mono", if device == "c" { "1.3.2" } else { "1.3.1" })]
+            {
+                reading.sources.insert(format!("counters.{field}"), source.to_owned());
+            }
             entry.row.as_mut().unwrap().reading = convert::encode(&reading);
             batch.push(entry.encode_to_vec());
         }
     }
     assert_eq!(received(link.batch(5, 1, batch).await), 8);
     let sums = admin.get("/api/v1/usage/sums?from=2023-12-01").await;
-    let wanted = r#""devices":4,"silent":0,"used":{"total":100,"large_color":10},"by_unit":{"impressions":100,"sheets":200,"other":{"feet":100}}"#;
+    let wanted = r#""devices":4,"silent":0,"used":{"total":100,"mono":200,"large_color":10},"by_unit":{"impressions":100,"sheets":200,"other":{"feet":100}},"mono_sheets":100"#;
     assert!(sums.contains(wanted), "{sums}");
     let file = admin.get("/usage.csv?month=2023-12").await;
     for end in [
-        ",id,large mono,large color,start large mono,start large color,end large mono,end large color,impressions,sheets,other units",
-        ",a,,10,,70,,80,100,,",
-        ",b,,,,,,,,100,",
-        ",d,,,,,,,,,100 feet",
+        ",id,large mono,large color,start large mono,start large color,end large mono,end large color,impressions,sheets,other units,mono sheets",
+        ",a,,10,,70,,80,100,,,",
+        ",b,,,,,,,,100,,100",
+        ",c,,,,,,,,100,,",
+        ",d,,,,,,,,,100 feet,",
     ] {
         assert!(file.lines().any(|line| line.ends_with(end)), "no line ends with {end}: {file}");
     }
     let page = admin.get("/usage?month=2023-12").await;
-    assert!(page.contains("<dt>Pages</dt><dd>100<") && page.contains("<dt>Sheets</dt><dd>200<"), "{page}");
+    assert!(
+        page.contains("<dt>Pages</dt><dd>100<") && page.contains("<dt>Monochrome</dt><dd>200 "),
+        "{page}"
+    );
+    assert!(page.contains("<dt>Sheets</dt><dd>200 <small>100&nbsp;monochrome<"), "{page}");
 }
