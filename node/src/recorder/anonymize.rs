@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use quire_proto::oid::{MAX_ARCS, Oid};
-use quire_proto::reading::Reading;
+use quire_proto::reading::{Reading, Supply};
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
@@ -92,13 +92,18 @@ pub(super) fn run(
     let restored = find_needed(&entries);
     let written = select(&entries, &restored);
     let result = read(&written).unwrap_or_default();
-    if (&result.counters, &result.supplies) != (&original.counters, &original.supplies) {
+    if result.counters != original.counters || supply_values(&result) != supply_values(&original) {
         warnings.push(
             "counters or supplies differ from the device's, because they contain a replaced name".to_owned(),
         );
     }
     let removed = entries.iter().filter(|entry| entry.is_doubtful()).count() - restored.len();
     RecordOutcome { text: snmprec::format(&written), objects: written.len(), removed, warnings }
+}
+
+/// The supplies without their names, in which serial numbers are replaced.
+fn supply_values(reading: &Reading) -> Vec<Supply> {
+    reading.supplies.iter().map(|supply| Supply { name: "".into(), ..supply.clone() }).collect()
 }
 
 /// What `script test` reads from these objects with the built-in profiles.
@@ -202,7 +207,8 @@ impl<'a> Anonymizer<'a> {
         // After the names, which must not count as harmless because a supply is called the same.
         let supplies = self.reading.supplies.iter().map(|supply| &*supply.name);
         for text in facts.vendor.iter().chain(&facts.model).map(String::as_str).chain(supplies) {
-            self.vocabulary.add(text);
+            let rest = self.identifiers.scrub(text.as_bytes(), self.firmware()).rest;
+            self.vocabulary.add(&String::from_utf8_lossy(&rest));
         }
     }
 
@@ -225,8 +231,9 @@ impl<'a> Anonymizer<'a> {
             self.learn_serial(trim(bytes));
         } else if let Some(pseudonym) = owner_pseudonym(arcs) {
             self.learn_name(trim(bytes), pseudonym);
-        } else if !arcs.starts_with(PRT_SUPPLIES) {
-            // The serial numbers of cartridges stay: they are part of the supplies' names.
+        } else if arcs.starts_with(PRT_SUPPLIES) {
+            cartridge_serials(bytes).into_iter().for_each(|serial| self.learn_serial(serial));
+        } else {
             labelled_serials(bytes).into_iter().for_each(|serial| self.learn_serial(serial));
             // Finds addresses by their form, so that their other spellings are known everywhere.
             self.identifiers.scrub(bytes, self.firmware());
@@ -396,6 +403,19 @@ fn labelled_serials(text: &[u8]) -> Vec<&[u8]> {
         }
     }
     found
+}
+
+/// The serial numbers in the name of a supply: `S/N:CRUM-210418C7D21`, and `;SN48178080E0000481` with no separator.
+/// A prefix such as `CRUM-` stays. A value without a digit is a placeholder.
+fn cartridge_serials(name: &[u8]) -> Vec<&[u8]> {
+    const MIN_CHARS: usize = 6;
+    let has_digit = |text: &[u8]| text.iter().any(u8::is_ascii_digit);
+    let labelled = labelled_serials(name).into_iter().map(|value| {
+        let letters = value.iter().take_while(|byte| byte.is_ascii_alphabetic()).count();
+        value[letters..].strip_prefix(b"-").unwrap_or(value)
+    });
+    let joined = name.split(|byte| !byte.is_ascii_alphanumeric()).filter_map(|word| word.strip_prefix(b"SN"));
+    labelled.chain(joined).filter(|serial| serial.len() >= MIN_CHARS && has_digit(serial)).collect()
 }
 
 #[cfg(test)]

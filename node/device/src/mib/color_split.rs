@@ -105,7 +105,7 @@ pub(crate) fn subtract_from(total: &(u64, String), reading: &mut Reading, prints
 
 fn is_black_only(reading: &Reading) -> bool {
     reading.sources.contains_key(BLACK_ONLY)
-        && reading.counters.color.is_none_or(|pages| pages == 0)
+        && [reading.counters.color, reading.counters.large_color].iter().all(|pages| pages.unwrap_or(0) == 0)
         && !has_color_supply(&reading.supplies)
 }
 

@@ -53,11 +53,36 @@ pub(crate) fn color_ability(answers: &SnmpAnswers, reading: &Reading) -> ColorAb
         return ColorAbility::Color;
     }
     let unnamed = supplies.iter().filter(|supply| is_colorant(supply) && supply.color.is_none()).count();
-    match by_marker(answers) {
-        ColorAbility::BlackOnly(_) if unnamed >= PROCESS_COLORS => ColorAbility::Unknown,
+    let ability = match by_marker(answers) {
         ColorAbility::Unknown => by_tables(answers, reading, unnamed),
         decided @ (ColorAbility::BlackOnly(_) | ColorAbility::Color) => decided,
-    }
+    };
+    let is_doubtful = matches!(ability, ColorAbility::BlackOnly(_))
+        && (unnamed >= PROCESS_COLORS || suggests_color(reading));
+    if is_doubtful { ColorAbility::Unknown } else { ability }
+}
+
+/// True if the model or the supplies point to colour, though no supply is of one known colour.
+fn suggests_color(reading: &Reading) -> bool {
+    let words_of = |text: &str| -> Vec<String> {
+        text.split(|c: char| !c.is_alphanumeric()).map(str::to_lowercase).collect()
+    };
+    // "Color LaserJet", "Tri-color Cartridge", "YMCKO Ribbon".
+    let means_color = |word: &String| {
+        word.contains("color")
+            || word.contains("colour")
+            || word.starts_with("cmy")
+            || word.starts_with("ymc")
+    };
+    let not_black =
+        || reading.supplies.iter().filter(|supply| supply::color_word(&supply.name) != Some("black"));
+    let words: Vec<String> = not_black().flat_map(|supply| words_of(&supply.name)).collect();
+    let inks = || reading.supplies.iter().filter(|supply| supply.kind == SupplyKind::Ink);
+    reading.facts.model.iter().any(|model| words_of(model).iter().any(means_color))
+        || words.iter().any(|word| means_color(word) || names_a_color(word))
+        || ["c", "m", "y"].iter().all(|letter| words.iter().any(|word| word == letter))
+        // One cartridge may hold three inks.
+        || inks().count() > 1 && inks().any(|ink| ink.color.is_none())
 }
 
 fn by_marker(answers: &SnmpAnswers) -> ColorAbility {
@@ -78,11 +103,6 @@ fn by_tables(answers: &SnmpAnswers, reading: &Reading, unnamed: usize) -> ColorA
     if names.iter().any(|name| names_a_color(name)) {
         return ColorAbility::Color;
     }
-    // "Color LaserJet", "Tri-color Cartridge".
-    let mut texts = reading.supplies.iter().map(|supply| &*supply.name).chain(reading.facts.model.as_deref());
-    if texts.any(|text| ["color", "colour"].iter().any(|word| text::find_ascii(text, word).is_some())) {
-        return ColorAbility::Unknown;
-    }
     let all_black = names.iter().all(|name| supply::color_word(name) == Some("black"));
     let column = if !names.is_empty() && all_black && unnamed <= 1 {
         Some(oids::COLORANT_VALUE).filter(|column| has_no_gap(answers, column))
@@ -99,13 +119,14 @@ fn by_tables(answers: &SnmpAnswers, reading: &Reading, unnamed: usize) -> ColorA
     first.map_or(ColorAbility::Unknown, |(oid, _)| ColorAbility::BlackOnly(oid))
 }
 
-/// True if there is toner or ink, and all of it is black. An only toner need not name its colour; an only ribbon
-/// may have several.
+/// True if there is toner or ink, and all of it is black. An only toner need not name its colour. An only ink
+/// proves nothing: some colour inkjets list just their black one.
 fn has_only_black(supplies: &[Supply], unnamed: usize) -> bool {
     let colorants: Vec<&Supply> = supplies.iter().filter(|supply| is_colorant(supply)).collect();
     match colorants[..] {
         [] => false,
         [only] if only.kind == SupplyKind::Toner => true,
+        [only] if only.kind == SupplyKind::Ink => false,
         _ => unnamed == 0,
     }
 }

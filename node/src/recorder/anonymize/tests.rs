@@ -44,6 +44,17 @@ fn a_name_that_repeats_the_model_or_a_supply_changes_neither() {
 }
 
 #[test]
+fn serial_numbers_of_cartridges_are_replaced_wherever_they_occur() {
+    let more = "1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black Toner S/N:CRUM-190507A1B22\n\
+                1.3.6.1.2.1.43.11.1.1.6.1.2|4|Drum, PN 013R00662;SN77AB0080E0000123\n\
+                1.3.6.1.2.1.43.11.1.1.6.1.3|4|Fuser, PN unknown;SNunknown\n1.3.6.1.4.1.9999.1.0|4|190507A1B22\n";
+    let outcome = anonymized(&format!("{PRINTER}{more}"), &[]);
+    let wanted = more.replace("190507A1B22", "SN000000001").replace("77AB0080E0000123", "SN00000000000002");
+    assert_eq!(outcome.text, format!("{PRINTER}{wanted}"));
+    assert_eq!(outcome.warnings, [""; 0]);
+}
+
+#[test]
 fn an_address_in_a_vendors_index_is_told_from_a_table_number() {
     let device =
         format!("{PRINTER}1.3.6.1.4.1.683.6.3.1.4.10.1.2.1|2|5\n1.3.6.1.4.1.9999.6.1.1.2.10.8.77.31|2|1\n");
@@ -84,7 +95,12 @@ fn recorded_printers_keep_their_values_and_lose_their_identity() {
         let written = anonymized(&text, &[]).text;
         assert_eq!(Recording::first_bad_line(&written), None, "{file:?}");
         let after = read(&objects(&written)).unwrap();
-        assert_eq!((&after.counters, &after.supplies), (&before.counters, &before.supplies), "{file:?}");
+        assert_eq!(after.counters, before.counters, "{file:?}");
+        assert_eq!(supply_values(&after), supply_values(&before), "{file:?}");
+        for (new, old) in after.supplies.iter().zip(&before.supplies) {
+            let has_serial = !cartridge_serials(old.name.as_bytes()).is_empty();
+            assert_eq!(new.name != old.name, has_serial, "{file:?}: {}", &*old.name);
+        }
         assert_eq!(after.facts.vendor, before.facts.vendor, "{file:?}");
         let mac = before.facts.mac.map(|mac| HEXLOWER.encode(&mac.octets()));
         let written = written.to_lowercase();

@@ -87,6 +87,14 @@ fn the_total_is_not_split_without_evidence() {
         printer(&[(1, 6, "Black Cartridge"), (2, 6, "Tri-color Cartridge")], ""),
         printer(&[(1, 6, "Black Cartridge"), (2, 1, "Cartridge 2")], ""),
         printer(&[(1, 7, "YMCKO Ribbon")], ""),
+        printer(&[(1, 7, "YMCKO Ribbon")], &format!("{PROCESS}|2|1\n")),
+        printer(&[(1, 6, "Black Ink"), (2, 6, "Tri-color Ink")], &format!("{PROCESS}|2|1\n")),
+        printer(&[(1, 6, "PG-540"), (2, 6, "CL-541")], &format!("{PROCESS}|2|1\n")),
+        printer(&[(1, 6, "Black"), (2, 6, "CL-541")], &colorants(&[(1, "black")])),
+        printer(&[(1, 3, "Cyan/Magenta/Yellow Toner")], ""),
+        printer(&[(1, 3, "Toner"), (2, 9, "Drum C"), (3, 9, "Drum M"), (4, 9, "Drum Y")], ""),
+        printer(&[(1, 5, "Black Ink Cartridge")], ""),
+        printer(&BLACK, &format!("{PROCESS}|2|1\n1.3.6.1.2.1.25.3.2.1.3.1|4|Acme Color 300\n")),
         printer(&[(1, 9, "Drum")], ""),
         printer(&BLACK, "1.3.6.1.2.1.25.3.2.1.3.1|4|Acme Colour 300\n"),
         printer(&BLACK, &format!("{PROCESS}|2|1\n{UNIT}|2|16\n")),
@@ -238,6 +246,7 @@ fn large_pages_follow_the_same_rules() {
     assert_eq!(large(reading_of(&[all]), true), [Some(50), Some(50), None]);
     assert_eq!(large(reading_of(&[(LARGE_MONO, 7, part)]), true), [Some(7), Some(7), None]);
     assert_eq!(large(reading_of(&[all]), false), [Some(50), None, None]);
+    assert_eq!(large(reading_of(&[all, (LARGE_COLOR, 20, part)]), true), [Some(50), Some(30), Some(20)]);
     assert_eq!(large(reading_of(&[all, (LARGE_COLOR, 20, part)]), false), [Some(50), Some(30), Some(20)]);
 }
 
