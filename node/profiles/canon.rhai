@@ -24,8 +24,8 @@
 //! total: E.1602.1.11.1.4.1.4.101 | E.1602.1.11.1.3.1.4.101
 //! rows mono: Total (Black 1) | Total (Black & White 1) | "Total (Black/Small)" + "Total (Black/Large)"?
 //! mono: E.1602.1.11.1.4.1.4.108
-//! rows color: "Total (Full Color + Single Color/Small)" + "Total (Full Color + Single Color/Large)"?
 //! rows color: Total (Full Color + Single Color 1) | Total (Full Color + Single Color/1)
+//! rows color: "Total (Full Color + Single Color/Small)" + "Total (Full Color + Single Color/Large)"?
 //! rows color: "Total (Full Color 1)" + "Total (Single Color 1)"?
 //! rows prints: Print (Total 1)
 //! rows copies: Copy (Total 1)

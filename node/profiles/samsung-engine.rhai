@@ -10,7 +10,8 @@
 //! about: kind of job, paper size, side and colour. The counters of the make on the front come first.
 //! about: Types: 1 print, 2 copy, 3 received fax, 5 scan, 6 report, 11 digital send. Sizes: 2 large, 19 Ledger, 20 A3,
 //! about: 31 over A3. Unit 7 is impressions. Sides: 2 is two-sided. Colours: 1 full, 2 single, 3 black.
-//! table: types E.236.11.5.11.53.11.2.1.2 values E.236.11.5.11.53.11.2.1.7 if E.236.11.5.11.53.11.2.1.7.1.1
+//! about: The sysDescr of these printers names Samsung, or the version of the engine.
+//! table: types E.236.11.5.11.53.11.2.1.2 values E.236.11.5.11.53.11.2.1.7 if E.236.11.5.11.53.11.2.1.7.1.1 or-descr Samsung or-descr Engine
 //! column size: E.236.11.5.11.53.11.2.1.3
 //! column unit: E.236.11.5.11.53.11.2.1.4
 //! column sides: E.236.11.5.11.53.11.2.1.5

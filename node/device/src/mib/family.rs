@@ -16,6 +16,7 @@ use quire_proto::reading::Counters;
 
 pub(crate) use self::table::MAX_TABLE_ROWS;
 use self::table::{AnsweredTable, CounterTable, RowCondition, parse_names};
+use super::oids;
 use super::vendor::{Sourced, VendorOid};
 use crate::read::answers::{SnmpAnswers, total};
 
@@ -229,6 +230,9 @@ impl FamilyObjects {
         let found =
             self.counters.iter().filter_map(|(field, ways)| Some((*field, find(ways, &tables, answers)?)));
         let mut found: BTreeMap<&str, Sourced<u64>> = found.collect();
+        if self.life_count_is_sum {
+            self.drop_partial_colors(&mut found, &tables, answers);
+        }
         reconcile_large(&mut found);
         let mut counters = Counters::default();
         let mut sources = BTreeMap::new();
@@ -242,6 +246,31 @@ impl FamilyObjects {
             counters.unit.clone_from(&self.total_unit);
         }
         (counters, sources)
+    }
+
+    /// Removes a mono or colour count that lacks an optional named row, unless the two add up to the total. The
+    /// device may count such pages, large ones for example, without listing the row.
+    fn drop_partial_colors(
+        &self,
+        found: &mut BTreeMap<&str, Sourced<u64>>,
+        tables: &[AnsweredTable<'_>],
+        answers: &SnmpAnswers,
+    ) {
+        let count = |field: &str| found.get(field).map(|(value, _)| *value);
+        let life_count = || total(answers.first(oids::PRT_LIFE_COUNT)?.1);
+        let both = count("mono").unwrap_or(0).checked_add(count("color").unwrap_or(0));
+        if count("total").or_else(life_count) == both {
+            return;
+        }
+        for field in ["mono", "color"] {
+            let mut ways = self.counters.get(field).into_iter().flatten();
+            let used = ways.find(|way| find(std::slice::from_ref(way), tables, answers).is_some());
+            if let Some(CounterSource::Named(at, sum)) = used
+                && sum.iter().any(|(name, _)| tables[*at].named(name).is_none())
+            {
+                found.remove(field);
+            }
+        }
     }
 }
 

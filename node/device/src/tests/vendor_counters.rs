@@ -79,8 +79,14 @@ fn canon_is_read_by_the_names_of_its_counters() {
     ]);
     assert_eq!((colors(&counters), large(&counters)), ([520, 380].map(Some), [30, 20, 10].map(Some)));
     assert_eq!(functions(&counters), [None, None, Some(3), None, Some(44)]);
-    let small = canon(&[black, color]);
+    let small = canon(&[("1", "Total 1", 870), black, color]);
     assert_eq!((colors(&small), large(&small)), ([500, 370].map(Some), [None; 3]));
+    // 30 large pages have no row.
+    let total = ("1", "Total 1", 900);
+    assert_eq!(colors(&canon(&[total, black, color])), [None; 2]);
+    let counters = canon(&[total, ("5", "Total (Black 1)", 520), color]);
+    assert_eq!(counters.mono, Some(520));
+    assert_ne!(counters.color, Some(370));
 }
 
 #[test]
@@ -134,6 +140,13 @@ fn samsungs_table_is_read_under_every_name() {
         assert_eq!((colors(&counters), large(&counters)), ([760, 240].map(Some), [70, 30, 40].map(Some)));
         assert_eq!(functions(&counters), [740, 230, 20, 66, 200].map(Some), "{make}");
     }
+}
+
+#[test]
+fn samsungs_table_need_not_begin_with_its_first_row() {
+    let rows = numbers("236.11.5.11.53.11.2.1", &[("2.1.7", 2), ("7.1.7", 41)]);
+    let objects = format!("1.3.6.1.2.1.1.1.0|4|HP Laser MFP 137; V3.82; Engine V1.00.11; NIC 31.03\n{rows}");
+    assert_eq!(read("11.2.3.9.1", &objects).counters.copies, Some(41));
 }
 
 #[test]

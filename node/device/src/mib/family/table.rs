@@ -4,7 +4,7 @@
 use quire_proto::oid::Oid;
 
 use super::{Sum, oid, parse_number};
-use crate::mib::text;
+use crate::mib::{brand, text};
 use crate::read::answers::{SnmpAnswers, number, octets, total};
 
 /// Most rows that are read of a vendor's table. A table with this many may go on, so no sum is taken of it.
@@ -24,6 +24,8 @@ pub(super) struct CounterTable {
     keys: Vec<(String, Oid)>,
     /// The table is walked only if each of these objects exists (`true`) or does not (`false`).
     guards: Vec<(Oid, bool)>,
+    /// A device whose sysDescr contains one of these words has the table walked, whatever the guards say.
+    descr_words: Vec<String>,
 }
 
 /// One condition of a `sum` line: a row passes if it has one of the listed values, or none if `negated`.
@@ -72,11 +74,16 @@ impl CounterTable {
     /// The value of a `table` line.
     pub(super) fn parse(text: &str) -> Result<CounterTable, String> {
         const FORM: &str = "expected `values OID` with `names OID` or `types OID`, \
-                            and optionally `plus OID`, `units OID N`, `if OID` and `unless OID`";
+                            and optionally `plus OID`, `units OID N`, `if OID`, `unless OID` and `or-descr WORD`";
         let mut table = CounterTable::default();
         let mut words = text.split_whitespace();
         while let Some(key) = words.next() {
-            let column = oid(words.next().ok_or(FORM)?)?;
+            let word = words.next().ok_or(FORM)?;
+            if key == "or-descr" {
+                table.descr_words.push(word.to_lowercase());
+                continue;
+            }
+            let column = oid(word)?;
             match key {
                 "values" => table.values = column,
                 "plus" => table.plus = Some(column),
@@ -146,7 +153,11 @@ impl CounterTable {
 
     /// Whether the table is to be walked, once its guards have been requested.
     pub(super) fn is_wanted(&self, answers: &SnmpAnswers) -> bool {
+        let is_described = |word: &String| {
+            brand::sys_descr(answers).is_some_and(|(descr, _)| descr.to_lowercase().contains(word))
+        };
         self.guards.iter().all(|(guard, exists)| answers.get(guard).is_some() == *exists)
+            || self.descr_words.iter().any(is_described)
     }
 
     pub(super) fn columns(&self) -> impl Iterator<Item = &Oid> {
@@ -173,7 +184,7 @@ impl<'a> AnsweredTable<'a> {
     }
 
     pub(super) fn is_present(&self) -> bool {
-        self.table.is_wanted(self.answers) && self.answers.first(self.table.values.arcs()).is_some()
+        self.answers.first(self.table.values.arcs()).is_some() && self.table.is_wanted(self.answers)
     }
 
     /// The value cell of the first row with this name.
