@@ -10,7 +10,7 @@ const GENERAL = "/stgen.htm";
 const DESCRIPTION = "/prdsc.htm";
 const SUPPLIES = "/stsply.htm";
 
-// The table rows of a page after its scripts have run; none where no node has a browser.
+// The table rows of a page after its scripts have run; none where no node has a browser that works.
 fn rendered_rows(path) {
     let shown = ();
     try {
@@ -18,7 +18,8 @@ fn rendered_rows(path) {
     } catch (error) {
         let why = `${error}`;
         // A browser that is only busy must not make the device lose its serial number for one read.
-        if !why.contains("switched off") && !why.contains("not installed") { throw error; }
+        let is_lasting = why.contains("switched off") || why.contains("not installed") || why.contains("does not work here");
+        if !is_lasting { throw error; }
         log(why);
     }
     if shown == () || shown.status != 200 { [] } else { html(shown.html).rows("tr") }

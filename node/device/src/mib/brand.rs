@@ -88,6 +88,45 @@ pub(crate) fn brand(answers: &SnmpAnswers) -> Option<(&'static Brand, String)> {
 
 /// The vendor's name: the brand, or for a maker that the table lacks, what the device calls it.
 pub(crate) fn vendor_name(answers: &SnmpAnswers) -> Option<Sourced<String>> {
+    stated_vendor(answers).or_else(|| described_vendor(answers))
+}
+
+/// The maker in the sysDescr of a device that has the Printer MIB, unless that text is only the host's name.
+fn described_vendor(answers: &SnmpAnswers) -> Option<Sourced<String>> {
+    answers.first(oids::PRINT_MIB)?;
+    let (descr, source) = sys_descr(answers)?;
+    let name = instance_text(answers, &oids::scalar(oids::SYS_NAME));
+    if name.is_some_and(|(name, _)| name.eq_ignore_ascii_case(&descr)) {
+        return None;
+    }
+    Some((maker_before_model(&descr)?, source))
+}
+
+/// The first word of `Maker M100`, `MAKER_M100` or `Maker Laser 100; ...`, if it can be a maker of printers.
+fn maker_before_model(descr: &str) -> Option<String> {
+    const MIN_LETTERS: usize = 3;
+    /// The model number is among this many words after the maker.
+    const MODEL_WORDS: usize = 3;
+    /// Parts of a text that describes software or a print server.
+    const NOT_A_PRINTER: [&str; 7] = ["server", "agent", "snmp", "linux", "kernel", "pocketpro", "jetdirect"];
+    let (common, judge) = (&VENDORS.common, &VENDORS.judge);
+    let lower = descr.to_ascii_lowercase();
+    let mut foreign = common.cards.iter().map(String::as_str).chain(NOT_A_PRINTER);
+    if foreign.any(|part| lower.contains(part)) {
+        return None;
+    }
+    let head = descr.split([';', ',', '(']).next()?;
+    let mut words = head.split([' ', '_']).filter(|word| !word.is_empty());
+    let maker = words.next()?;
+    let is_word = maker.len() >= MIN_LETTERS && maker.bytes().all(|b| b.is_ascii_alphabetic());
+    let lists = [&common.not_makers, &judge.system_descr, &judge.other_words, &judge.printer_words];
+    let is_listed = lists.into_iter().flatten().any(|entry| text::begins_with_word(entry, maker));
+    let number = words.take(MODEL_WORDS).find(|word| word.contains(|c: char| c.is_ascii_digit()))?;
+    (is_word && !is_listed && !is_version(number)).then(|| vendor::maker_name(maker))?
+}
+
+/// The brand, else the value of an object whose purpose is to name a maker.
+pub(crate) fn stated_vendor(answers: &SnmpAnswers) -> Option<Sourced<String>> {
     let by_id = |(id, source): Sourced<String>| {
         Some((vendor::maker_name(text::device_id(&id, &MAKER_KEYS)?)?, source))
     };
@@ -292,9 +331,62 @@ mod tests {
         assert_eq!(vendor(&format!("{id}|4|MFG:Newco Ltd.;MDL:M100;\n{input}|4|Trayco\n")), newco(id));
         assert_eq!(vendor(&format!("{id}|4|MFG:Generic;MDL:M100;\n{input}|4|NEWCO\n")), newco(input));
         assert_eq!(vendor(&format!("{input}|4|\n{output}|4|NEWCO\n")), newco(output));
-        assert_eq!(vendor(&format!("{input}|4|Unknown\n")), None);
+        assert_eq!(vendor(&format!("{input}|4|Unknown\n")), newco("1.3.6.1.2.1.1.1.0"));
+        assert_eq!(vendor(""), newco("1.3.6.1.2.1.1.1.0"));
+        assert_eq!(vendor("1.3.6.1.2.1.1.5.0|4|newco_m100\n"), None);
         let listed = vendor(&format!("{id}|4|MFG:Canon;\n{input}|4|Trayco\n"));
         assert_eq!(listed.unwrap().0, "Canon");
+    }
+
+    #[test]
+    fn sys_descr_names_a_maker_only_before_a_model() {
+        for descr in
+            ["NEWCO_M247e", "Newco M100", "Newco Laser MFP 100dn; firmware 1.2", "NEWCO P-20 Printer"]
+        {
+            assert_eq!(maker_before_model(descr).as_deref(), Some("Newco"), "{descr}");
+        }
+        for descr in [
+            "Linux prn01 4.9.0",
+            "FreeBSD host1",
+            "Windows CE6",
+            "SomeOS 5.5",
+            "Newco SNMP Agent 2",
+            "Newco PS100 Print Server",
+            "AXIS 5400",
+            "Network Printer 17",
+            "Printer_01",
+            "Laser 100",
+            "Color MFP 300",
+            "ECOSYS M2040dn",
+            "Generic 28C-1",
+            "M247e 12",
+            "Newco2 M100",
+            "MX 3050",
+            "Newco",
+            "Second floor",
+        ] {
+            assert_eq!(maker_before_model(descr), None, "{descr}");
+        }
+        assert_eq!(vendor_name(&described("Newco X100")), None, "without the Printer MIB");
+    }
+
+    #[test]
+    fn no_known_description_of_a_printer_gives_a_wrong_maker() {
+        let Some(folder) = quire_test_support::recordings() else { return };
+        let mut rows = csv::Reader::from_path(folder.join("fingerprints.csv")).unwrap();
+        let rows = rows.records().map(|row| row.unwrap());
+        let rows = rows.filter(|row| &row[0] == "sysDescr" && &row[5] == "true");
+        let mut known: Vec<String> = rows.map(|row| row[1].to_owned()).collect();
+        let listed: Vec<serde_json::Value> =
+            serde_json::from_slice(&std::fs::read(folder.join("identify.json")).unwrap()).unwrap();
+        let printers = listed.iter().filter(|entry| entry["type"] == "PRINTER");
+        known.extend(printers.filter_map(|entry| entry["sysdescr"].as_str().map(str::to_owned)));
+        // What is left names print servers and product lines.
+        known.retain(|descr| VENDORS.brand_by_prefix(descr).is_none());
+        assert!(!known.is_empty());
+        for descr in known {
+            assert_eq!(maker_before_model(&descr), None, "{descr}");
+        }
     }
 
     #[test]

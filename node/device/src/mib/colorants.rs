@@ -41,15 +41,31 @@ pub(crate) fn wanted_oids(answers: &SnmpAnswers) -> Vec<Oid> {
     if is_open(answers) { marker_oids(answers).into() } else { Vec::new() }
 }
 
-/// The column that a read must walk if [`wanted_oids`] did not decide.
+/// The column that a read must walk unless [`wanted_oids`] showed colour.
 pub(crate) fn wanted_column(answers: &SnmpAnswers) -> Option<Oid> {
-    (is_open(answers) && by_marker(answers) == ColorAbility::Unknown).then(|| oids::oid(oids::COLORANT_VALUE))
+    (is_open(answers) && by_marker(answers) != ColorAbility::Color).then(|| oids::oid(oids::COLORANT_VALUE))
+}
+
+/// For a read that broke off before the end of [`wanted_column`]: removes the evidence for black that the rest of
+/// that column could have overruled.
+pub(crate) fn forget_unconfirmed(answers: &mut SnmpAnswers) {
+    if wanted_column(answers).is_some() && !colorant_names(answers).iter().any(|name| names_a_color(name)) {
+        let marker = marker_oids(answers);
+        answers.retain(|oid| !marker.contains(oid) && !oid.arcs().starts_with(oids::COLORANT_VALUE));
+    }
+}
+
+/// The values of prtMarkerColorantTable; empty where one is no text.
+fn colorant_names(answers: &SnmpAnswers) -> Vec<String> {
+    let rows = answers.rows(oids::COLORANT_VALUE);
+    let names = rows.map(|(_, value)| octets(value).and_then(|name| text::clean(name, None)));
+    names.map(Option::unwrap_or_default).collect()
 }
 
 /// Judges a device by its answers, and by the model and supplies that were read from them.
 pub(crate) fn color_ability(answers: &SnmpAnswers, reading: &Reading) -> ColorAbility {
     let supplies = &reading.supplies;
-    if has_color_supply(supplies) {
+    if has_color_supply(supplies) || colorant_names(answers).iter().any(|name| names_a_color(name)) {
         return ColorAbility::Color;
     }
     let unnamed = supplies.iter().filter(|supply| is_colorant(supply) && supply.color.is_none()).count();
@@ -97,12 +113,7 @@ fn by_marker(answers: &SnmpAnswers) -> ColorAbility {
 
 /// By prtMarkerColorantTable, else by prtMarkerSuppliesTable, which has `unnamed` toners or inks without a colour.
 fn by_tables(answers: &SnmpAnswers, reading: &Reading, unnamed: usize) -> ColorAbility {
-    let rows = answers.rows(oids::COLORANT_VALUE);
-    let names = rows.map(|(_, value)| octets(value).and_then(|name| text::clean(name, None)));
-    let names: Vec<String> = names.map(Option::unwrap_or_default).collect();
-    if names.iter().any(|name| names_a_color(name)) {
-        return ColorAbility::Color;
-    }
+    let names = colorant_names(answers);
     let all_black = names.iter().all(|name| supply::color_word(name) == Some("black"));
     let column = if !names.is_empty() && all_black && unnamed <= 1 {
         Some(oids::COLORANT_VALUE).filter(|column| has_no_gap(answers, column))

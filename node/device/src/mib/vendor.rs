@@ -31,6 +31,8 @@ pub(crate) struct CommonVendorData {
     pub(crate) device_id: Vec<VendorOid>,
     /// Parts of a sysDescr that describes a network card or a product line, not a model.
     pub(crate) cards: Vec<String>,
+    /// Words that a sysDescr may begin with and that name no maker of printers.
+    pub(crate) not_makers: Vec<String>,
     /// Marks in a sysDescr that a model stands between.
     pub(crate) model_marks: Vec<(String, String)>,
 }

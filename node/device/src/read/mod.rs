@@ -27,7 +27,7 @@ use quire_snmp::{AnyRequest, MatchedVarBinds, SnmpRequest, SnmpResponse};
 use crate::mib::classify::{DeviceClass, classify_answers, has_printer_mib};
 use crate::mib::family::MAX_TABLE_ROWS;
 use crate::mib::multi_device::{self, MultiDevice};
-use crate::mib::{brand, localization, oids, standard, supply};
+use crate::mib::{brand, colorants, localization, oids, standard, supply};
 use crate::read::alert_scan::AlertScan;
 use crate::read::answers::{SnmpAnswers, has_value};
 use crate::read::get::BatchGet;
@@ -538,6 +538,9 @@ impl DeviceRead {
     }
 
     fn give_up(&mut self) {
+        if matches!(self.phase, Phase::Vendor(_) | Phase::Colors(_) | Phase::Tables(_)) {
+            colorants::forget_unconfirmed(&mut self.answers);
+        }
         self.complete = false;
         self.phase = Phase::Done;
     }

@@ -70,7 +70,7 @@ pub(super) fn fallback_oids(answers: &SnmpAnswers, has_ids: bool) -> Vec<Oid> {
     if brand::model(answers, &families, None).is_none() {
         last.push(oids::oid(oids::PRT_NAME));
     }
-    if brand::vendor_name(answers).is_none() {
+    if brand::stated_vendor(answers).is_none() {
         last.extend(brand::PART_VENDORS.map(oids::oid));
     }
     last

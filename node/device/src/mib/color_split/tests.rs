@@ -3,6 +3,7 @@
 use quire_proto::reading::{Supply, SupplyKind, SupplyState, Via};
 
 use super::*;
+use crate::read::{DeviceRead, RequestMiss};
 use crate::responder::{MemoryResponder, ResponderQuirk};
 
 const LIFE_COUNT: &str = "1.3.6.1.2.1.43.10.2.1.4.1.1";
@@ -101,6 +102,38 @@ fn the_total_is_not_split_without_evidence() {
     ];
     for (n, responder) in cases.into_iter().enumerate() {
         assert_eq!(split(responder), (None, None), "case {n}");
+    }
+}
+
+#[test]
+fn a_colour_in_the_colorant_table_overrules_the_marker() {
+    let table = colorants(&[(1, "black"), (2, "cyan")]);
+    for marker in [format!("{PROCESS}|2|1\n"), format!("{PROCESS}|2|0\n{SPOT}|2|1\n")] {
+        assert_eq!(split(printer(&[], &format!("{marker}{table}"))), (None, None));
+        assert_eq!(split(printer(&BLACK, &format!("{marker}{table}"))), (None, None));
+        assert_eq!(
+            split(printer(&[], &format!("{marker}{}", colorants(&[(1, "black")])))),
+            (Some(1000), None)
+        );
+    }
+}
+
+#[test]
+fn a_read_that_breaks_off_before_the_colorants_does_not_trust_the_marker() {
+    let responder = printer(&[], &format!("{PROCESS}|2|1\n{}", colorants(&[(1, "black"), (2, "cyan")])));
+    for via in [Via::SnmpV2c, Via::SnmpV1] {
+        for answered in 1..=responder.read(via, None).1.packets {
+            let mut read = DeviceRead::new(via, None);
+            for _ in 0..answered {
+                let Some(request) = read.poll_request() else { break };
+                read.handle(Ok(responder.answer(&request)));
+            }
+            while read.poll_request().is_some() {
+                read.handle(Err(RequestMiss::Silent));
+            }
+            let reading = read.finish().reading.unwrap();
+            assert!(!reading.sources.contains_key(BLACK_ONLY), "{via:?}, {answered} answers");
+        }
     }
 }
 

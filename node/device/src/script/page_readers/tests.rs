@@ -9,13 +9,17 @@ use axum::http::{StatusCode, header};
 use axum::response::{Html, IntoResponse};
 use futures::future::BoxFuture;
 use quire_proto::reading::Via;
+use quire_snmp::{SnmpRequest, SnmpResponse};
 use quire_test_support::{Need, skip};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::script::{Recording, ScriptLimits, dry_run};
-use crate::web::browser::Browser;
+use crate::RequestMiss;
+use crate::script::{
+    PriorAnswers, Recording, RenderedScriptPage, ScriptDevice, ScriptLimits, ScriptPage, WebPath, dry_run,
+};
+use crate::web::browser::{Browser, BrowserError};
 use crate::web::http::tests::serve;
 use crate::web::{RequestPacer, fill_gaps, read_without_snmp};
 
@@ -240,6 +244,44 @@ async fn centreware_is_read_in_chromium() {
 async fn centreware_gives_its_counters_without_a_browser() {
     let reading = read_device(&centreware().await).await.unwrap();
     assert_eq!(summary(&reading), json!(["Fuji Xerox", "DocuCentre-V C1", null, centreware_counters(), []]));
+}
+
+/// A device with recorded pages, on a node whose browser fails.
+struct FailingBrowser(Recording, BrowserError);
+
+impl ScriptDevice for FailingBrowser {
+    fn ask(&mut self, request: &SnmpRequest) -> Result<SnmpResponse, RequestMiss> {
+        self.0.ask(request)
+    }
+
+    fn fetch(&mut self, path: &WebPath, most: usize) -> Result<ScriptPage, ScriptPageError> {
+        self.0.fetch(path, most)
+    }
+
+    fn render(&mut self, _: &WebPath, _: usize) -> Result<RenderedScriptPage, ScriptPageError> {
+        Err(ScriptPageError::Browser(self.1.to_string()))
+    }
+
+    fn via(&self) -> Via {
+        self.0.via()
+    }
+}
+
+#[test]
+fn centreware_gives_its_counters_when_chromium_does_not_start() {
+    let readers = in_force(&options(80));
+    let reader = readers.iter().find(|reader| reader.name == "xerox-centreware").unwrap();
+    let total = |error: BrowserError| {
+        let page = "<script>var info=['Total Printed Impressions',900];</script>";
+        let recording =
+            Recording::default().with_pages(BTreeMap::from([("/prcnt.htm".to_owned(), page.to_owned())]));
+        let device = Box::new(FailingBrowser(recording, error));
+        let run = crate::script::run(reader, &Reading::default(), PriorAnswers::default(), device);
+        run.result.ok().and_then(|reading| reading.counters.total)
+    };
+    assert_eq!(total(BrowserError::Broken("it does not start".to_owned())), Some(900));
+    assert_eq!(total(BrowserError::Missing), Some(900));
+    assert_eq!(total(BrowserError::Busy), None, "the next read may have the serial number too");
 }
 
 #[tokio::test]
