@@ -274,6 +274,13 @@ impl AdminStore {
     pub async fn close(&self) {
         self.read.close().await;
         self.streams.close().await;
+        // The write-ahead log can still hold the settings of closed jobs. SQLite empties it only when the
+        // last connection closes, and one of a cancelled query or of a command may still be open.
+        if self.kind == DatabaseKind::Sqlite
+            && let Err(error) = sqlx::query("PRAGMA wal_checkpoint(TRUNCATE)").execute(&self.write).await
+        {
+            tracing::warn!(%error, "the database's write-ahead log could not be emptied");
+        }
         self.write.close().await;
     }
 

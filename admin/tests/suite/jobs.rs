@@ -74,6 +74,14 @@ async fn what_a_revoked_site_never_fetched_is_not_kept() {
     assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
     let job = admin.store.jobs(None).await.unwrap().remove(0);
     assert_eq!((job.state.as_str(), job.detail.as_deref()), ("failed", Some("the site was revoked")));
+    // While another connection is open, SQLite does not empty its write-ahead log by itself.
+    let other = quire_admin::store::AdminStore::open(
+        dir.path(),
+        crate::site::database::url_for(dir.path()).await.as_ref(),
+    )
+    .await
+    .unwrap();
+    assert_eq!(other.jobs(None).await.unwrap().len(), 1);
     admin.stop().await;
     for file in std::fs::read_dir(dir.path()).unwrap() {
         let path = file.unwrap().path();
