@@ -44,6 +44,10 @@ fn behind_a_silent_router_the_distance_is_measured() -> Result<()> {
     // A segment that nobody has: what is sent there goes in circles between r2 and r3, and the search ends.
     lab.ip("r2", "route add 10.77.8.0/24 via 10.77.102.2")?;
     lab.serve(R3_SILENT)?;
+    // Each search uses up the routers' allowance of ICMP messages, which the next one needs at once for measuring.
+    for router in ["r1", "r2", "r3"] {
+        lab.sysctl(router, "net.ipv4.icmp_ratelimit=0")?;
+    }
     let (found, said, _) = lab.discover(&["--hops", "5"])?;
     ensure!(said.contains("10.77.102.2 does not tell its tables"), "silent: {said}");
     ensure!(found == printers(3), "silent: {found:?}\n{said}");
