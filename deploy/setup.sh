@@ -9,7 +9,7 @@ set -euo pipefail
 build=(make g++ libclang-dev librocksdb-dev)
 # Foreign responders, a browser and a database for the tests: net-snmp, snmpsim in its own environment, Chromium, CUPS,
 # PostgreSQL, of which each test starts a server of its own.
-test=(snmpd snmp python3-venv chromium cups-daemon cups-client cups-ipp-utils avahi-daemon postgresql nftables openssl)
+test=(snmpd snmp python3-venv chromium cups-daemon cups-client cups-ipp-utils avahi-daemon postgresql nftables openssl tinyproxy-bin pgbouncer)
 lint=(shellcheck)
 # Network namespaces, and clocks that jump.
 accidents=(iproute2 libfaketime)
@@ -102,6 +102,7 @@ install_packages() {
     not_at_boot avahi-daemon avahi-daemon avahi-daemon.service avahi-daemon.socket
     not_at_boot nftables nftables nftables.service
     not_at_boot postgresql postgresql postgresql.service
+    not_at_boot pgbouncer pgbouncer pgbouncer.service
 }
 
 # The packages come first: the Cargo tools need a C compiler.
