@@ -1,5 +1,7 @@
-// Keeps an open page true: ages grow, and when the server says that something changed, the page is fetched again and only
-// what differs is changed, so that focus, selection and scrolling stay. Without it every page works, it only stands still.
+// Live refresh, relative times and Copy buttons. Every page also works without this script.
+//
+// When the server reports a change, the page is fetched again and only the differences are applied, so that typed
+// input, focus, open <details> and the scroll position stay.
 "use strict";
 (() => {
   const live = document.getElementById("live");
@@ -16,42 +18,102 @@
     return distance < 0 ? `in ${age}` : `${age} ago`;
   }
 
-  function tell() {
+  function updateAges() {
     for (const time of document.querySelectorAll("time")) {
       const age = ago(time.dateTime);
       if (time.textContent !== age) time.textContent = age;
     }
   }
 
-  // Makes `old` what `fresh` is.
-  function renew(old, fresh) {
-    if (old.nodeName !== fresh.nodeName) return old.replaceWith(fresh);
-    if (old.nodeType === Node.TEXT_NODE) {
+  // Forms that the user has typed in. They are not updated, so their hidden fields keep matching what the user saw.
+  const edited = new WeakSet();
+  document.addEventListener("input", ({ target }) => target.form && edited.add(target.form));
+
+  // What a form acts on: its address and its hidden fields.
+  function formTarget(form) {
+    const hidden = [...form.querySelectorAll("input[type=hidden]")].map(({ name, value }) => `${name}=${value}`);
+    return [form.getAttribute("action"), ...hidden].join(" ");
+  }
+
+  // A button's form is identified by its target, so that a click never reaches another row's device.
+  function key(node) {
+    const id = node.getAttribute?.("id") ?? "";
+    if (id || node.nodeName !== "FORM") return `${node.nodeName}#${id}`;
+    const hasFields = node.querySelector("input:not([type=hidden]), select, textarea");
+    return `FORM ${hasFields ? node.getAttribute("action") : formTarget(node)}`;
+  }
+
+  function isInUse(form) {
+    const question = form.closest("details.confirm");
+    return edited.has(form) || question?.open || (question ?? form).contains(document.activeElement);
+  }
+
+  // Maps the children of `fresh` to those of `old`: first the ones around a form in use, then by key and order.
+  function pair(old, fresh, inUse) {
+    const pairs = new Map();
+    const unpaired = new Set(old.childNodes);
+    const childWith = (parent, node) => [...parent.children].find((child) => child.contains(node));
+    for (const [oldForm, freshForm] of inUse) {
+      if (!old.contains(oldForm)) continue;
+      const [had, has] = [childWith(old, oldForm), childWith(fresh, freshForm)];
+      if (had && has && key(had) === key(has) && !pairs.has(has) && unpaired.delete(had)) pairs.set(has, had);
+    }
+    const queues = new Map();
+    for (const child of [...unpaired].reverse()) {
+      const name = key(child);
+      if (!queues.has(name)) queues.set(name, []);
+      queues.get(name).push(child);
+    }
+    for (const child of fresh.childNodes) {
+      const had = !pairs.has(child) && queues.get(key(child))?.pop();
+      if (had) pairs.set(child, had);
+    }
+    return pairs;
+  }
+
+  // Changes `old` to match `fresh`.
+  function patch(old, fresh, inUse) {
+    if (old.nodeType !== Node.ELEMENT_NODE) {
       if (old.data !== fresh.data) old.data = fresh.data;
       return;
     }
+    if (edited.has(old) || (old.hasAttribute("data-keep") && fresh.hasAttribute("data-keep"))) return;
     if (old.nodeName === "TIME" && old.dateTime === fresh.dateTime) return;
-    for (const { name, value } of fresh.attributes ?? []) {
-      if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+    for (const { name, value } of fresh.attributes) {
+      if (name !== "open" && old.getAttribute(name) !== value) old.setAttribute(name, value);
     }
-    // What a reader opened stays open.
-    for (const { name } of [...(old.attributes ?? [])]) {
+    for (const { name } of [...old.attributes]) {
       if (name !== "open" && !fresh.hasAttribute(name)) old.removeAttribute(name);
     }
-    const [had, has] = [[...old.childNodes], [...fresh.childNodes]];
-    had.forEach((child, n) => (has[n] ? renew(child, has[n]) : child.remove()));
-    old.append(...has.slice(had.length));
+    const pairs = pair(old, fresh, inUse);
+    const kept = new Set(pairs.values());
+    for (const child of [...old.childNodes]) if (!kept.has(child)) child.remove();
+    let cursor = old.firstChild;
+    for (const child of [...fresh.childNodes]) {
+      const had = pairs.get(child);
+      // Moving an element would take its focus away, so the others move around it.
+      if (had && (had === cursor || had.contains(document.activeElement))) cursor = had.nextSibling;
+      else old.insertBefore(had ?? child, cursor);
+      if (had) patch(had, child, inUse);
+    }
   }
 
   async function fetchAgain() {
-    const answer = await fetch(location.href, { headers: { accept: "text/html" } });
+    const answer = await fetch(location.href, { headers: { accept: "text/html", "x-quire-refresh": "1" } });
     if (!answer.ok || answer.redirected) return;
-    const page = new DOMParser().parseFromString(await answer.text(), "text/html");
-    renew(document.querySelector("main"), page.querySelector("main"));
-    tell();
+    const fresh = new DOMParser().parseFromString(await answer.text(), "text/html").querySelector("main");
+    const old = document.querySelector("main");
+    const forms = [...fresh.querySelectorAll("form")];
+    const counterpart = (form) => {
+      const similar = forms.filter((other) => key(other) === key(form));
+      return similar.find((other) => formTarget(other) === formTarget(form)) ?? similar[0];
+    };
+    const inUse = [...old.querySelectorAll("form")].filter(isInUse).map((form) => [form, counterpart(form)]);
+    patch(old, fresh, inUse.filter(([, found]) => found));
+    updateAges();
   }
 
-  // One at a time; what changes meanwhile is fetched after it.
+  // One fetch at a time; a change during a fetch causes one more.
   let [wanted, busy] = [false, false];
   async function refresh() {
     wanted = true;
@@ -64,25 +126,48 @@
     busy = false;
   }
 
-  function say(text, state) {
+  function showState(text, state) {
     live.textContent = text;
     live.className = `live ${state}`;
   }
 
   // A hidden page holds no connection: browsers open only six to a server, for all pages together.
-  function follow() {
+  function subscribe() {
     events?.close();
     if (document.hidden) return;
-    events = new EventSource(`/events?of=${encodeURIComponent(location.pathname)}`);
-    // Something may have changed since the page was made, or while nobody listened.
-    events.onopen = () => { say("live", "on"); refresh(); };
-    events.onerror = () => say("not connected", "off");
-    events.addEventListener("change", refresh);
+    const source = events = new EventSource(`/events?of=${encodeURIComponent(location.pathname)}`);
+    // Something may have changed before the stream was open.
+    source.onopen = () => { showState("live", "on"); refresh(); };
+    source.onerror = () => {
+      showState("not connected", "off");
+      // Browsers give up after an error status, such as a proxy's while the server restarts.
+      if (source.readyState === EventSource.CLOSED) setTimeout(() => source === events && subscribe(), 5000);
+    };
+    source.addEventListener("change", refresh);
   }
 
-  tell();
-  setInterval(tell, 1000);
-  if (!live) return;
-  follow();
-  document.addEventListener("visibilitychange", follow);
+  // The Clipboard API is missing over plain HTTP.
+  document.addEventListener("click", async ({ target }) => {
+    const box = target.dataset?.copy && document.getElementById(target.dataset.copy);
+    if (!box) return;
+    box.select();
+    const copied = document.execCommand("copy") ||
+      await navigator.clipboard?.writeText(box.value).then(() => true, () => false);
+    target.textContent = copied ? "Copied" : "Press Ctrl+C";
+    setTimeout(() => { target.textContent = "Copy"; }, 3000);
+  });
+
+  document.addEventListener("keydown", ({ key: pressed, target }) => {
+    const question = pressed === "Escape" && target.closest?.("details.confirm[open]");
+    if (!question) return;
+    question.open = false;
+    question.querySelector("summary").focus();
+  });
+
+  updateAges();
+  setInterval(updateAges, 1000);
+  if (!live || document.querySelector("[data-static]")) return;
+  subscribe();
+  document.addEventListener("visibilitychange", subscribe);
+  window.addEventListener("pagehide", () => events?.close());
 })();

@@ -7,7 +7,11 @@
 //! - `row`, `chart`: the data that templates render.
 //! - `columns`: the columns of listings.
 //! - `http_security`: request checks, response headers and the login cookie.
+//! - `csrf`: the cross-site check of every form.
+//! - `notice`: the result of an action, shown once after a redirect.
+//! - `settings_form`: the settings editor, from forms to the reviewed change.
 //! - `conn_limit`: the limit on unauthenticated connections.
+//! - `input_file`: the reader for text files that users name.
 //! - `options`: environment variables that stand in for command-line options.
 //!
 //! A page is rendered from the JSON described in `docs/api.md`, so it shows what the API returns. This
@@ -16,13 +20,19 @@
 mod chart;
 pub mod columns;
 mod conn_limit;
+pub mod csrf;
+mod expiring;
 mod http_security;
+pub mod input_file;
+pub mod notice;
 mod options;
 mod row;
+pub mod settings_form;
 
 pub use chart::Chart;
 pub use conn_limit::{ConnLimit, LimitedListener, LimitedStream, MAX_CONSOLE_CONNECTIONS};
 pub use http_security::{SECURITY_HEADERS, is_loopback_host, is_proxied, login_cookie};
+pub use notice::Notice;
 pub use options::with_environment;
 pub use row::{JsonRow, MeterView};
 

@@ -1,0 +1,120 @@
+//! One-time notices, which show the result of an action on the page that a form redirects to.
+//!
+//! The text stays on the server and a cookie carries a random key to it, so no link can make a page show a text.
+
+use std::time::Duration;
+
+use askama::Template;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Redirect, Response};
+
+use crate::expiring::ExpiringStore;
+
+const COOKIE: &str = "quire_notice";
+const COOKIE_ATTRIBUTES: &str = "Path=/; HttpOnly; SameSite=Strict";
+/// The element of `frame.html` that receives the notice.
+const SLOT: &str = r#"<div id="notice" data-keep></div>"#;
+/// Request header with which `app.js` marks a live refresh.
+const REFRESH_HEADER: &str = "x-quire-refresh";
+/// A longer text is cut off.
+const MAX_TEXT_CHARS: usize = 2000;
+
+static PENDING: ExpiringStore<Notice> = ExpiringStore::new(1024, Duration::from_secs(120));
+
+/// The result of an action, in a sentence or two of plain text.
+#[derive(Clone, Debug, Template)]
+#[template(
+    ext = "html",
+    source = r#"{% import "form.html" as form %}{{ form::notice(self.tone, self.text.as_str()) }}"#
+)]
+pub struct Notice {
+    tone: &'static str,
+    text: String,
+}
+
+impl Notice {
+    /// The action was done.
+    pub fn success(text: impl Into<String>) -> Notice {
+        Notice::new("good", &text.into())
+    }
+
+    /// The action was done in part, or is not finished.
+    pub fn warning(text: impl Into<String>) -> Notice {
+        Notice::new("warn", &text.into())
+    }
+
+    /// The action failed.
+    pub fn error(text: impl Into<String>) -> Notice {
+        Notice::new("bad", &text.into())
+    }
+
+    fn new(tone: &'static str, text: &str) -> Notice {
+        Notice { tone, text: text.chars().take(MAX_TEXT_CHARS).collect() }
+    }
+
+    /// Redirects to a page, which shows the notice once. The router needs the [`show`] middleware.
+    pub fn redirect(self, to: &str) -> Response {
+        let cookie =
+            PENDING.insert(self).map(|key| format!("{COOKIE}={key}; {COOKIE_ATTRIBUTES}; Max-Age=120"));
+        (cookie.map(|cookie| [(header::SET_COOKIE, cookie)]), Redirect::to(to)).into_response()
+    }
+}
+
+/// Middleware that puts a pending notice into the next page.
+///
+/// It also marks a page that answers a POST as static, because a live refresh would fetch another page.
+pub async fn show(request: Request, next: Next) -> Response {
+    let is_static = !request.method().is_safe();
+    let key = cookie(request.headers()).filter(|_| !request.headers().contains_key(REFRESH_HEADER));
+    let response = next.run(request).await;
+    let content_type = response.headers().get(header::CONTENT_TYPE);
+    let is_page = content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
+    if !is_page || (key.is_none() && !is_static) {
+        return response;
+    }
+    let (mut parts, body) = response.into_parts();
+    // Pages are rendered into memory, so this copies nothing unbounded.
+    let Ok(page) = axum::body::to_bytes(body, usize::MAX).await else {
+        return StatusCode::INTERNAL_SERVER_ERROR.into_response();
+    };
+    let notice = key.and_then(|key| PENDING.take(&key, |_| true));
+    let expired = HeaderValue::try_from(format!("{COOKIE}=; {COOKIE_ATTRIBUTES}; Max-Age=0"));
+    if let (Some(_), Ok(expired)) = (&notice, expired) {
+        parts.headers.append(header::SET_COOKIE, expired);
+    }
+    let filled = format!(
+        r#"<div id="notice" data-keep{}>{}</div>"#,
+        if is_static { " data-static" } else { "" },
+        notice.map(|notice| notice.to_string()).unwrap_or_default()
+    );
+    parts.headers.remove(header::CONTENT_LENGTH);
+    Response::from_parts(parts, Body::from(String::from_utf8_lossy(&page).replacen(SLOT, &filled, 1)))
+}
+
+fn cookie(headers: &HeaderMap) -> Option<String> {
+    let lines = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
+    let mut pairs = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
+    pairs.find(|(name, _)| *name == COOKIE).map(|(_, key)| key.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_frame_has_the_slot() {
+        assert!(include_str!("../templates/frame.html").contains(SLOT));
+    }
+
+    #[test]
+    fn the_text_stays_on_the_server_and_is_escaped() {
+        let response = Notice::error("<b>No</b>").redirect("/devices");
+        assert_eq!(response.headers()[header::LOCATION], "/devices");
+        let sent = HeaderMap::from_iter([(header::COOKIE, response.headers()[header::SET_COOKIE].clone())]);
+        let html = PENDING.take(&cookie(&sent).unwrap(), |_| true).unwrap().to_string();
+        assert_eq!(html.trim(), r#"<p class="notice bad" role="alert">&#60;b&#62;No&#60;/b&#62;</p>"#);
+    }
+}

@@ -1,0 +1,45 @@
+//! The line diff of two settings texts, as HTML without secrets.
+
+use std::time::Duration;
+
+use askama::Template;
+use similar::{ChangeTag, TextDiff};
+
+use super::secrets;
+
+/// Unchanged lines shown around a change.
+const CONTEXT_LINES: usize = 2;
+/// After this long, the diff is finished with a coarser result.
+const TIME_LIMIT: Duration = Duration::from_millis(500);
+
+#[derive(Template)]
+#[template(path = "settings/diff.html")]
+struct DiffView {
+    hunks: Vec<Vec<(ChangeTag, String)>>,
+}
+
+/// Renders the changes from `old` to `new`. Secrets are masked, also if a text has them in clear.
+pub fn diff(old: &str, new: &str) -> String {
+    let [old, new] =
+        [old, new].map(|text| secrets::mask_all(text).lines().map(str::to_owned).collect::<Vec<_>>());
+    let [old, new] = [&old, &new].map(|lines| lines.iter().map(String::as_str).collect::<Vec<_>>());
+    let diff = TextDiff::configure().timeout(TIME_LIMIT).diff_slices(&old, &new);
+    let mut hunks = Vec::new();
+    for group in diff.grouped_ops(CONTEXT_LINES) {
+        let changes = group.iter().flat_map(|operation| diff.iter_changes(operation));
+        let mut lines: Vec<_> =
+            changes.map(|change| (change.tag(), secrets::readable(change.value()))).collect();
+        // Names the table of a change whose header is further up.
+        let above =
+            group.first().and_then(|operation| old.get(..operation.old_range().start)).unwrap_or_default();
+        let first = lines.iter().map(|(_, line)| line.trim()).find(|line| !line.is_empty());
+        if let (Some(header), false) = (
+            above.iter().rfind(|line| line.starts_with('[')),
+            first.is_some_and(|line| line.starts_with('[')),
+        ) {
+            lines.insert(0, (ChangeTag::Equal, (*header).to_owned()));
+        }
+        hunks.push(lines);
+    }
+    DiffView { hunks }.to_string()
+}

@@ -1,0 +1,221 @@
+//! Keeps secrets out of pages. A typed secret is replaced by a placeholder on arrival, and put back only into the
+//! text that is applied.
+//!
+//! Three values stand for a secret. Each follows the host in a webhook's address:
+//!
+//! | value | meaning |
+//! |---|---|
+//! | `…` | the stored secret |
+//! | `…@snmp[2].community` | the secret stored at that place, which stays right when rows are removed |
+//! | `…new-1a2b3c4d` | a typed secret that [`TypedSecrets`] holds |
+//!
+//! Texts are scanned without parsing them, because a text with a syntax error also goes back to its author.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use toml_edit::Value;
+use zeroize::Zeroizing;
+
+pub(super) const MASK: &str = "…";
+pub(super) const WEBHOOK: &str = "webhook:";
+const STORED: &str = "…@";
+const TYPED: &str = "…new-";
+
+/// The secrets that were typed into one form, as TOML values by placeholder.
+#[derive(Clone, Default)]
+pub(super) struct TypedSecrets(BTreeMap<String, Zeroizing<String>>);
+
+impl TypedSecrets {
+    /// Holds the secret of a password field, and returns its placeholder.
+    pub(super) fn hold(&mut self, secret: &str) -> String {
+        self.hold_value("", Value::from(secret).to_string())
+    }
+
+    /// Holds a webhook target if it has a secret part, and returns what a page may show of it.
+    pub(super) fn hold_webhook(&mut self, target: &str) -> String {
+        match public_part(target) {
+            Some(public) => self.hold_value(public, Value::from(target).to_string()),
+            None => target.to_owned(),
+        }
+    }
+
+    /// Holds every secret of a text, and returns the text with placeholders.
+    pub(super) fn hold_all(&mut self, text: &str) -> String {
+        rewrite(text, |token| Some(quoted(&self.hold_value(token.public_part()?, token.raw.to_owned()))))
+    }
+
+    fn hold_value(&mut self, public: &str, toml: String) -> String {
+        // Random, so that a placeholder from an expired form names no other secret.
+        let id = getrandom::u32().unwrap_or_default();
+        let placeholder = format!("{public}{TYPED}{id:08x}{}", self.0.len());
+        self.0.insert(placeholder.clone(), Zeroizing::new(toml));
+        placeholder
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn holds(&self, placeholder: &str) -> bool {
+        self.0.contains_key(placeholder)
+    }
+
+    /// Puts the secrets back. The error lists the lines whose secret is not held.
+    pub(super) fn restore(&self, text: &str) -> Result<Zeroizing<String>, Vec<usize>> {
+        let mut lost = Vec::new();
+        let restored = rewrite(text, |token| {
+            let secret = self.0.get(&token.content);
+            if secret.is_none() && token.content.contains(TYPED) {
+                lost.push(text[..token.span.start].matches('\n').count() + 1);
+            }
+            secret.map(|secret| secret.to_string())
+        });
+        if lost.is_empty() { Ok(Zeroizing::new(restored)) } else { Err(lost) }
+    }
+}
+
+/// Whether a value is the placeholder of a typed secret.
+pub(super) fn is_typed(value: &str) -> bool {
+    value.contains(TYPED)
+}
+
+/// A masked value that names its place in the stored settings. `None` for any other value.
+pub(super) fn with_place(value: &str, place: &str) -> Option<String> {
+    Some(format!("{}{STORED}{place}", value.strip_suffix(MASK)?))
+}
+
+/// A masked value without its place.
+pub(super) fn without_place(value: &str) -> String {
+    value.split_once(STORED).map_or_else(|| value.to_owned(), |(public, _)| format!("{public}{MASK}"))
+}
+
+/// Replaces every clear secret of a text by a mask.
+pub(super) fn mask_all(text: &str) -> String {
+    rewrite(text, |token| Some(quoted(&format!("{}{TYPED}", token.public_part()?))))
+}
+
+/// A line of masked text for people: `…` for a stored secret, and `… (new)` for a typed one.
+pub(super) fn readable(line: &str) -> String {
+    rewrite(line, |token| match token.content.split_once(TYPED) {
+        Some((public, _)) => Some(quoted(&format!("{public}{MASK} (new)"))),
+        None => token.content.contains(STORED).then(|| quoted(&without_place(&token.content))),
+    })
+}
+
+/// Whether a value is a mask or a placeholder, and nothing else.
+fn is_masked(value: &str) -> bool {
+    let is_plain = |rest: &str| rest.chars().all(|c| c.is_ascii_alphanumeric() || "[]._".contains(c));
+    let is_number = |rest: &str| rest.len() <= 2 && rest.chars().all(|c| c.is_ascii_digit());
+    value.strip_prefix(MASK).is_some_and(is_number)
+        || [STORED, TYPED].iter().any(|marker| value.strip_prefix(marker).is_some_and(is_plain))
+}
+
+/// The start of an address up to its secret, which is a login or all that follows the host. `None` without a secret.
+fn public_part(address: &str) -> Option<&str> {
+    let host = address.find("://").map_or(0, |at| at + 3);
+    let end = address[host..].find(['/', '?', '#']).map_or(address.len(), |at| host + at);
+    if address[host..end].contains('@') && host > 0 {
+        return Some(&address[..host]);
+    }
+    let (public, secret) = address.split_at(end + usize::from(address[end..].starts_with('/')));
+    (!secret.is_empty() && !is_masked(secret)).then_some(public)
+}
+
+/// One value of a text.
+struct ValueToken<'a> {
+    /// The key that it belongs to, in lower case.
+    key: &'a str,
+    span: Range<usize>,
+    raw: &'a str,
+    /// Without quotes and escapes.
+    content: String,
+}
+
+impl ValueToken<'_> {
+    /// What a page may show of the value. `None` if it may show everything.
+    fn public_part(&self) -> Option<&str> {
+        let content = self.content.as_str();
+        if is_secret_key(self.key) {
+            (!content.is_empty() && !is_masked(content)).then_some("")
+        } else if matches!(self.key, "notify" | "relay") || content.starts_with(WEBHOOK) {
+            public_part(content).filter(|_| !content.starts_with("mailto:"))
+        } else {
+            None
+        }
+    }
+}
+
+/// Also true of likely misspellings, which are refused and so come back in a page.
+fn is_secret_key(key: &str) -> bool {
+    ["pass", "pwd", "munity", "commun", "secret"].iter().any(|part| key.contains(part))
+}
+
+/// Calls `replace` for each string value, and for each unquoted value of a secret key.
+fn rewrite(text: &str, mut replace: impl FnMut(&ValueToken<'_>) -> Option<String>) -> String {
+    let mut out = String::with_capacity(text.len());
+    let (mut at, mut copied) = (0, 0);
+    let (mut word, mut key) = ("", String::new());
+    // From the equals sign to the first token behind it.
+    let mut expects_secret = false;
+    while let Some(c) = text[at..].chars().next() {
+        let rest = &text[at..];
+        let line = rest.find('\n').unwrap_or(rest.len());
+        let is_string = matches!(c, '"' | '\'');
+        let mut length = c.len_utf8();
+        if is_string || (expects_secret && !c.is_whitespace()) {
+            length = if is_string { string_length(rest) } else { line };
+            let after = rest[length..].trim_start_matches([' ', '\t']);
+            // A quote inside a secret ends the string early: the rest of the line belongs to the secret, too.
+            if expects_secret && !after.is_empty() && !after.starts_with(['\n', '\r', '#', ',', '}']) {
+                length += rest[length..].find('\n').unwrap_or(rest.len() - length);
+            }
+            let raw = &rest[..length];
+            if !expects_secret && after.starts_with('=') {
+                word = raw.trim_matches(c);
+            } else {
+                let parsed = raw.parse::<Value>().ok().and_then(|value| value.as_str().map(str::to_owned));
+                let content = parsed.unwrap_or_else(|| raw.trim_matches(['"', '\'']).to_owned());
+                if let Some(new) = replace(&ValueToken { key: &key, span: at..at + length, raw, content }) {
+                    out.extend([&text[copied..at], new.as_str()]);
+                    copied = at + length;
+                }
+            }
+            expects_secret = false;
+        } else if c == '#' {
+            length = line;
+        } else if c == '=' || c == ':' {
+            key = word.to_lowercase();
+            expects_secret = is_secret_key(&key);
+        } else if c == '\n' {
+            expects_secret = false;
+        } else if c.is_alphanumeric() {
+            length = rest.find(|c: char| !c.is_alphanumeric() && c != '_' && c != '-').unwrap_or(rest.len());
+            word = &rest[..length];
+        }
+        at += length;
+    }
+    out + &text[copied..]
+}
+
+/// The length of the string at the start of a text. An unterminated one ends with its line, or with the text.
+fn string_length(text: &str) -> usize {
+    let is_multiline = text.starts_with("\"\"\"") || text.starts_with("'''");
+    let delimiter = &text[..if is_multiline { 3 } else { 1 }];
+    let mut chars = text.char_indices().skip(delimiter.len());
+    while let Some((at, c)) = chars.next() {
+        if text[at..].starts_with(delimiter) {
+            let quotes = text[at..].chars().take(5).take_while(|next| *next == c).count();
+            return at + if is_multiline { quotes } else { 1 };
+        } else if c == '\n' && !is_multiline {
+            return at;
+        } else if c == '\\' && delimiter.starts_with('"') && !text[at..].starts_with("\\\n") {
+            chars.next();
+        }
+    }
+    text.len()
+}
+
+fn quoted(text: &str) -> String {
+    Value::from(text).to_string()
+}

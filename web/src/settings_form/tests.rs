@@ -1,0 +1,321 @@
+//! Tests of the editor through its pages: each one posts the fields that a browser would find in the HTML.
+
+use std::fmt::Write as _;
+
+use super::*;
+
+const STORED: &str = r#"# Acme Berlin
+
+[[snmp]]
+version = "2c" # the old printers
+community = "…"
+
+[[snmp]]
+version = "2c"
+community = "…"
+
+[[snmp]]
+version = "3"
+user = "meter"
+auth = "SHA-256"
+auth_pass = "…"
+permission = "J. <Doe>"
+
+[discovery]
+segments = [
+  "10.1.0.0/16", # office
+  # across the road
+  { prefix = "192.168.7.0/24", zone = "warehouse" }, # stock
+  "10.9.0.0/24" # lab
+]
+exclude = ['10.1.0.5', "masked:0123456789ab"]
+rate = 1_000 # agreed with the network team
+
+[[alert]]
+name = "low toner"
+when = """supply.kind == "toner" &&
+  supply.percent < 15"""
+notify = ["webhook:https://hooks.example/…", "mailto:it@example.org", "upstream", "webhook:https://hooks.example/…"]
+
+[mail]
+relay = "smtps://mail.example.org"
+from = "quire@example.org"
+user = "quire"
+password = "…"
+"#;
+
+const EDITOR: SettingsEditor<'static> = SettingsEditor {
+    action: "/settings",
+    owner: "ann",
+    current: STORED,
+    version: 7,
+    mode: EditorMode::Site,
+    read_only: false,
+};
+
+fn unescape(html: &str) -> String {
+    [("&#34;", "\""), ("&#39;", "'"), ("&#60;", "<"), ("&#62;", ">"), ("&#38;", "&")]
+        .iter()
+        .fold(html.to_owned(), |text, (entity, plain)| text.replace(entity, plain))
+}
+
+/// The fields that a browser would post from a page, with some of them replaced or added.
+fn fields(page: &str, changes: &[(&str, &str)]) -> Vec<(String, String)> {
+    let (mut found, mut select) = (Vec::new(), String::new());
+    for element in page.split('<') {
+        let (tag, content) = element.split_once('>').unwrap_or_default();
+        let attribute =
+            |name: &str| Some(unescape(tag.split_once(&format!(" {name}=\""))?.1.split('"').next()?));
+        let (name, value) = (attribute("name").unwrap_or_default(), attribute("value").unwrap_or_default());
+        match tag.split(' ').next().unwrap() {
+            "input" if !tag.contains("checkbox") || tag.contains(" checked") => found.push((name, value)),
+            "textarea" => found.push((name, unescape(&content[1..]).replace('\n', "\r\n"))),
+            "select" => select = name,
+            "option" if tag.contains(" selected") => found.push((select.clone(), value)),
+            _ => {}
+        }
+    }
+    found.retain(|(name, _)| changes.iter().all(|(changed, _)| changed != name));
+    found.extend(changes.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
+    found
+}
+
+fn page(step: EditorStep) -> String {
+    let EditorStep::Page(_, html) = step else { panic!("expected a page") };
+    html
+}
+
+fn draft(step: EditorStep) -> SettingsDraft {
+    match step {
+        EditorStep::Check(draft) | EditorStep::Save(draft) => draft,
+        EditorStep::Page(status, html) => panic!("expected a draft, got {status}: {html:.900}"),
+    }
+}
+
+fn edit(editor: SettingsEditor<'_>, changes: &[(&str, &str)]) -> EditorStep {
+    editor.submit(fields(&editor.show(&EditorQuery::default()), changes))
+}
+
+/// The lines that a draft removes and adds.
+fn changed_lines(draft: &SettingsDraft) -> String {
+    let diff = similar::TextDiff::from_lines(draft.before.as_str(), draft.text());
+    let changes = diff.iter_all_changes().filter(|change| change.tag() != similar::ChangeTag::Equal);
+    changes.filter(|change| !change.value().trim().is_empty()).fold(String::new(), |mut lines, change| {
+        write!(lines, "{}{}", change.tag(), change.value()).unwrap();
+        lines
+    })
+}
+
+#[test]
+fn an_unchanged_form_changes_nothing() {
+    let inline = "snmp = [{ version = '1', community = '…' }]\r\nmetering.every = '5m'\r\n[[discovery.segments]]\r\nprefix = '10.0.0.0/8'";
+    for (current, mode) in [
+        (STORED, EditorMode::Site),
+        (inline, EditorMode::Remote),
+        ("", EditorMode::Site),
+        ("", EditorMode::Merge),
+    ] {
+        let editor = SettingsEditor { current, mode, ..EDITOR };
+        for view in ["", "text"] {
+            let shown = editor.show(&EditorQuery { view: view.to_owned() });
+            assert!(
+                page(editor.submit(fields(&shown, &[]))).contains("Nothing was changed."),
+                "{mode:?} {view}"
+            );
+        }
+    }
+    assert!(
+        page(edit(EDITOR, &[("snmp.rows", "1 2 3 n1")])).contains("Nothing was changed."),
+        "an empty new row"
+    );
+}
+
+#[test]
+fn only_changed_keys_are_written() {
+    let changes = [
+        ("discovery.rate", "200"),
+        ("discovery.exclude", "10.1.0.5\r\n10.1.9.0 255.255.255.0, 10.2.0.1"),
+        ("discovery.local", ""),
+        ("metering.every", " 4h "),
+        ("http.ports", ""),
+    ];
+    assert_eq!(
+        changed_lines(&draft(edit(EDITOR, &changes))),
+        r#"-exclude = ['10.1.0.5', "masked:0123456789ab"]
+-rate = 1_000 # agreed with the network team
++exclude = ['10.1.0.5', "10.1.9.0 255.255.255.0", "10.2.0.1"]
++rate = 200 # agreed with the network team
++local = false
++[metering]
++every = "4h"
++[http]
++ports = []
+"#
+    );
+}
+
+#[test]
+fn rows_take_their_comments_along() {
+    let changes = [
+        ("discovery.segments.rows", "1 3 n1"),
+        ("discovery.segments.1.zone", "hq"),
+        ("discovery.segments.n1.prefix", "10.4.0.0/24"),
+    ];
+    let edited = draft(edit(EDITOR, &changes));
+    let list = "segments = [\n  { prefix = \"10.1.0.0/16\", zone = \"hq\" }, # office\n  \"10.9.0.0/24\", # lab\n  \"10.4.0.0/24\",\n]\n";
+    assert!(edited.text().contains(list), "{}", edited.text());
+}
+
+#[test]
+fn a_kept_secret_names_its_stored_place() {
+    let removed = page(edit(EDITOR, &[("remove", "snmp.1")]));
+    let edited = draft(EDITOR.submit(fields(&removed, &[("alert.1.webhook", "https://hooks.example/…2")])));
+    let text = edited.text();
+    assert!(
+        text.starts_with("# Acme Berlin\n\n[[snmp]]\nversion = \"2c\"\ncommunity = \"…@snmp[2].community\""),
+        "{text}"
+    );
+    let notify = r#"notify = ["webhook:https://hooks.example/…@alert[1].notify[4]", "mailto:it@example.org", "upstream"]"#;
+    assert!(text.contains(notify) && text.contains("…@mail[1].password"), "{text}");
+    assert!(!EDITOR.review(edited, &ReviewNotes::default()).contains("…@"));
+}
+
+#[test]
+fn keys_that_no_longer_apply_are_removed() {
+    let changes = [
+        ("snmp.3.version", "1"),
+        ("snmp.3.community", "new one"),
+        ("mail.relay", ""),
+        ("mail.from", ""),
+        ("mail.user", ""),
+    ];
+    let edited = draft(edit(EDITOR, &changes));
+    assert!(
+        edited.text().contains("version = \"1\"\ncommunity = \"new one\"\n\n[discovery]"),
+        "{}",
+        edited.text()
+    );
+    assert!(!edited.text().contains("[mail]"));
+    let last = SettingsEditor { current: "snmp = [{ version = '1', community = '…' }]\n", ..EDITOR };
+    assert_eq!(draft(edit(last, &[("snmp.rows", "")])).text(), "");
+}
+
+#[test]
+fn typed_secrets_survive_every_step_and_appear_in_no_page() {
+    let editor = SettingsEditor { owner: "secrets", ..EDITOR };
+    let typed = [
+        ("snmp.1.community", "hu\"sh 1"),
+        ("alert.1.webhook", "https://chat.example/hush2"),
+        ("add", "alert.0"),
+    ];
+    let added = page(edit(editor, &typed));
+    let problem =
+        FormProblem { line: Some(3), key: "alert[2].name".to_owned(), reason: "is <taken>".to_owned() };
+    let rejected =
+        editor.reject(draft(editor.submit(fields(&added, &[("metering.every", "2h")]))), &[problem]);
+    assert!(rejected.contains(r##"<a href="#alert.n1.name">Rule 2, Rule name</a>: is &#60;taken&#62;"##));
+    let review = editor.review(draft(editor.submit(fields(&rejected, &[]))), &ReviewNotes::default());
+    assert!(unescape(&review).contains(r#"community = "… (new)""#), "{review}");
+    let back = page(editor.submit(fields(&review, &[("step", "back")])));
+    for html in [&added, &rejected, &review, &back] {
+        assert!(!html.contains("hush") && !html.contains("sh 1"));
+    }
+    let save = fields(&review, &[("step", "save")]);
+    for other in [SettingsEditor { owner: "bob", ..editor }, SettingsEditor { action: "/other", ..editor }] {
+        assert!(page(other.submit(save.clone())).contains("expired"));
+        assert!(page(other.submit(fields(&back, &[]))).contains("Enter them again"));
+    }
+    let EditorStep::Save(saved) = editor.submit(save.clone()) else { panic!("not saved") };
+    let document: DocumentMut = saved.text().parse().unwrap();
+    assert_eq!(document["snmp"][0]["community"].as_str(), Some("hu\"sh 1"));
+    assert_eq!(document["alert"][0]["notify"][0].as_str(), Some("webhook:https://chat.example/hush2"));
+    assert_eq!(document["alert"][1]["notify"][0].as_str(), Some("upstream"));
+    assert_eq!(document["metering"]["every"].as_str(), Some("2h"));
+    assert!(page(editor.submit(save)).contains("already submitted"));
+}
+
+#[test]
+fn secrets_in_a_broken_text_do_not_come_back() {
+    let editor = SettingsEditor { owner: "text", ..EDITOR };
+    let shown = editor.show(&EditorQuery { view: "text".to_owned() });
+    for line in [
+        "community = \"hush\" # ours",
+        "community=hush hush",
+        "\"community\" = 'hush",
+        "Comunity = “hush”",
+        "password: hush",
+        "password = \"a\"hush\"",
+        "auth_pass = \"\"\"a\nhush\"\"\"",
+        "priv_pass = \"…hush\"",
+        "snmp = [{ version = \"1\", community = \"hu\\\"hush\" }",
+        "notify = [\n  \"upstream\",\n  'webhook:https://chat.example?hush',\n  \"https://chat.example/hush\"]",
+        "relay = \"smtps://quire:hush@mail.example\"",
+    ] {
+        let text = format!("[[snmp]\n{line}\n");
+        let first = draft(editor.submit(fields(&shown, &[("text", &text)])));
+        let rejected = editor.reject(first, &[FormProblem::general("this is not TOML")]);
+        assert!(!rejected.contains("hush") && !diff("", &text).contains("hush"), "{line}");
+        assert_eq!(draft(editor.submit(fields(&rejected, &[]))).text(), text);
+    }
+}
+
+#[test]
+fn a_change_made_meanwhile_is_not_overwritten() {
+    let current = STORED.replace("1_000", "50");
+    let later = SettingsEditor { current: &current, version: 8, owner: "conflict", ..EDITOR };
+    let editor = SettingsEditor { owner: "conflict", ..EDITOR };
+    let form = fields(&editor.show(&EditorQuery::default()), &[("metering.every", "3h")]);
+    let review = editor.review(draft(editor.submit(form.clone())), &ReviewNotes::default());
+    for posted in [form, fields(&review, &[("step", "save")])] {
+        let EditorStep::Page(StatusCode::CONFLICT, html) = later.submit(posted) else {
+            panic!("no conflict")
+        };
+        let html = unescape(&html);
+        assert!(html.contains("<ins>rate = 50") && html.contains("<ins>every = \"3h\""), "{html:.2000}");
+    }
+}
+
+#[test]
+fn only_the_site_changes_remote_and_privacy() {
+    let changes = [("remote.deny", "script"), ("remote.deny", "bundle"), ("privacy.mask", "mac")];
+    assert_eq!(
+        changed_lines(&draft(edit(EDITOR, &changes))),
+        "+[remote]\n+deny = [\"script\", \"bundle\"]\n+may_lift = [\"exclude\", \"hide\"]\n+[privacy]\n+mask = [\"mac\"]\n"
+    );
+    assert!(
+        page(edit(SettingsEditor { mode: EditorMode::Remote, ..EDITOR }, &changes))
+            .contains("Nothing was changed.")
+    );
+    let viewer = SettingsEditor { read_only: true, ..EDITOR };
+    assert!(matches!(edit(viewer, &changes), EditorStep::Page(StatusCode::FORBIDDEN, _)));
+}
+
+#[test]
+fn a_merge_has_only_what_was_filled_in() {
+    let editor = SettingsEditor { current: "", mode: EditorMode::Merge, ..EDITOR };
+    let edited = draft(edit(editor, &[("metering.every", "1h"), ("discovery.without_snmp", "false")]));
+    assert_eq!(edited.text(), "[discovery]\nwithout_snmp = false\n\n[metering]\nevery = \"1h\"\n");
+}
+
+#[test]
+fn every_documented_key_has_a_field() {
+    let mut table = "";
+    for line in include_str!("../../../docs/settings.md").lines() {
+        if let Some(heading) = line.strip_prefix("## ") {
+            table = heading.strip_prefix('[').map_or("", |name| name.trim_matches(['[', ']']));
+        }
+        let Some(cell) = line.strip_prefix("| `").and_then(|row| row.split(" |").next()) else { continue };
+        for key in cell.split(", ").map(|key| key.trim_matches('`')).filter(|_| !table.is_empty()) {
+            let has = |section: &&schema::SectionSpec| {
+                section.path.split('.').next() == Some(table)
+                    && (section.path.ends_with(key) || section.fields.iter().any(|field| field.key == key))
+            };
+            let is_option = |section: &&schema::SectionSpec| {
+                section.fields.iter().any(|field| {
+                    matches!(field.kind, schema::FieldKind::Set(options) if options.iter().any(|(value, _)| *value == key))
+                })
+            };
+            assert!(SECTIONS.iter().any(has) || SECTIONS.iter().any(is_option), "[{table}] {key}");
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! The data that the form templates render, and the assignment of problems to fields.
+
+use std::collections::BTreeMap;
+
+use super::schema::{FieldCondition, FieldKind, FieldSpec, SECTIONS, SectionSpec};
+use super::secrets::{self, MASK};
+use super::values::{FormValues, field_name};
+use super::{EditorMode, FormProblem};
+
+/// The options of a checkbox in a form that only adds to other settings.
+const FLAG_OPTIONS: &[(&str, &str)] = &[("true", "Yes"), ("false", "No")];
+
+pub(super) struct CardView {
+    pub(super) spec: &'static SectionSpec,
+    pub(super) is_locked: bool,
+    pub(super) row_ids: String,
+    /// One group for a table, and one for each row of a list.
+    pub(super) groups: Vec<FieldGroup>,
+}
+
+pub(super) struct FieldGroup {
+    pub(super) prefix: String,
+    pub(super) fields: Vec<FieldView>,
+    pub(super) advanced: Vec<FieldView>,
+    pub(super) shows_advanced: bool,
+}
+
+pub(super) struct FieldView {
+    pub(super) name: String,
+    pub(super) label: &'static str,
+    pub(super) hint: String,
+    pub(super) control: FieldControl,
+    pub(super) value: String,
+    pub(super) placeholder: &'static str,
+    pub(super) options: Vec<OptionView>,
+    pub(super) error: String,
+    pub(super) class: String,
+    pub(super) has_focus: bool,
+}
+
+pub(super) enum FieldControl {
+    Line,
+    Lines,
+    Password,
+    Checkbox,
+    Checkboxes,
+    Select,
+}
+
+pub(super) struct OptionView {
+    pub(super) value: String,
+    pub(super) label: String,
+    pub(super) is_chosen: bool,
+}
+
+/// A line of the list of problems above the form.
+pub(super) struct ProblemView {
+    /// The id of its field or card, or empty.
+    pub(super) target: String,
+    pub(super) place: String,
+    pub(super) reason: String,
+}
+
+impl FieldView {
+    /// The height of a text area, in lines.
+    pub(super) fn rows(&self) -> usize {
+        (self.value.lines().count() + 1).clamp(2, 10)
+    }
+
+    /// The attributes that every control has. Names come from the schema and from checked row ids.
+    pub(super) fn attributes(&self) -> String {
+        let name = &self.name;
+        let invalid = if self.error.is_empty() { "" } else { r#" aria-invalid="true""# };
+        let focus = if self.has_focus { " autofocus" } else { "" };
+        format!(r#"id="{name}" name="{name}" aria-describedby="{name}-hint"{invalid}{focus}"#)
+    }
+}
+
+/// Finds the field that a problem's key names, such as `snmp[2].auth_pass` or `discovery.exclude[3]`.
+pub(super) fn locate(values: &FormValues, problem: &FormProblem) -> ProblemView {
+    let in_section = |section: &&'static SectionSpec| {
+        let mut rest = problem.key.strip_prefix(section.path)?;
+        let (mut prefix, mut place) = (section.path.to_owned(), section.title.to_owned());
+        if let Some(rows) = &section.rows {
+            let Some((number, after)) = rest.strip_prefix('[').and_then(|rest| rest.split_once(']')) else {
+                return rest.is_empty().then(|| (section.id.to_owned(), place));
+            };
+            prefix =
+                values.prefixes(section).into_iter().nth(number.parse::<usize>().ok()?.checked_sub(1)?)?;
+            (rest, place) = (after, format!("{} {number}", rows.noun));
+        }
+        if rest.is_empty() {
+            let first = section.fields.first().filter(|_| section.rows.is_some());
+            return Some((first.map_or(section.id.to_owned(), |field| field_name(&prefix, field)), place));
+        }
+        let key = rest.strip_prefix('.')?.split('[').next()?;
+        let mut candidates = section.fields.iter().filter(|field| field.key == key);
+        let field = candidates.next()?;
+        // Several fields share `notify`, and the parser's message says which kind of target is wrong.
+        let field = candidates
+            .find(|other| problem.reason.contains(other.name.trim_end_matches("to")))
+            .unwrap_or(field);
+        Some((field_name(&prefix, field), format!("{place}, {}", field.label)))
+    };
+    let (target, place) =
+        SECTIONS.iter().find_map(in_section).unwrap_or_else(|| (String::new(), problem.key.clone()));
+    ProblemView { target, place, reason: problem.reason.clone() }
+}
+
+/// What the cards are rendered from.
+pub(super) struct CardSource<'a> {
+    pub(super) values: &'a FormValues,
+    pub(super) mode: EditorMode,
+    pub(super) problems: &'a [ProblemView],
+    /// The prefix of the row that was just added.
+    pub(super) new_row: Option<&'a str>,
+}
+
+impl CardSource<'_> {
+    pub(super) fn cards(&self) -> Vec<CardView> {
+        let mut errors: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for problem in self.problems {
+            errors.entry(&problem.target).or_default().push(&problem.reason);
+        }
+        let shown =
+            SECTIONS.into_iter().filter(|spec| self.mode != EditorMode::Merge || !spec.is_site_only());
+        let card = |spec: &'static SectionSpec| CardView {
+            spec,
+            is_locked: spec.is_site_only() && self.mode != EditorMode::Site,
+            row_ids: self.values.row_ids(spec).join(" "),
+            groups: self
+                .values
+                .prefixes(spec)
+                .into_iter()
+                .map(|prefix| self.group(spec, prefix, &errors))
+                .collect(),
+        };
+        shown.map(card).collect()
+    }
+
+    fn group(&self, spec: &SectionSpec, prefix: String, errors: &BTreeMap<&str, Vec<&str>>) -> FieldGroup {
+        let mut group =
+            FieldGroup { prefix, fields: Vec::new(), advanced: Vec::new(), shows_advanced: false };
+        for field in spec.fields {
+            let mut view =
+                self.field(field, &group.prefix, self.mode == EditorMode::Merge && spec.rows.is_none());
+            view.error = errors.get(view.name.as_str()).map(|reasons| reasons.join("; ")).unwrap_or_default();
+            view.has_focus = group.fields.is_empty() && self.new_row == Some(group.prefix.as_str());
+            if field.is_advanced {
+                let is_set = !view.value.is_empty() && view.value != field.default;
+                group.shows_advanced |= is_set || !view.error.is_empty();
+                group.advanced.push(view);
+            } else {
+                group.fields.push(view);
+            }
+        }
+        group
+    }
+
+    /// With `is_optional`, an empty field means that the setting stays as each site has it.
+    fn field(&self, field: &FieldSpec, prefix: &str, is_optional: bool) -> FieldView {
+        let mut value = self.values.get(prefix, field).to_owned();
+        let (control, options) = match field.kind {
+            FieldKind::Secret => (FieldControl::Password, &[][..]),
+            FieldKind::Flag if is_optional => (FieldControl::Select, FLAG_OPTIONS),
+            FieldKind::Flag => (FieldControl::Checkbox, &[][..]),
+            FieldKind::Choice(options) => (FieldControl::Select, options),
+            FieldKind::Set(options) => (FieldControl::Checkboxes, options),
+            FieldKind::Lines | FieldKind::Webhooks => (FieldControl::Lines, &[][..]),
+            _ => (FieldControl::Line, field.suggestions),
+        };
+        let option = |option: &str, label: &str| OptionView {
+            value: option.to_owned(),
+            label: label.to_owned(),
+            is_chosen: value.split('\n').any(|chosen| chosen == option),
+        };
+        let mut options: Vec<_> = options.iter().map(|(value, label)| option(value, label)).collect();
+        if field.kind == FieldKind::TimeZone {
+            options = time_zones().iter().map(|zone| option(zone, "")).collect();
+        }
+        if matches!(control, FieldControl::Select) {
+            if is_optional {
+                options.insert(0, option("", "No change"));
+            }
+            if !options.iter().any(|option| option.is_chosen) {
+                options.push(option(&value, &value));
+            }
+        }
+        let (mut hint, mut placeholder) = (field.hint.to_owned(), "");
+        if is_optional && !matches!(control, FieldControl::Lines) {
+            placeholder = "No change";
+            hint = hint.split(" Empty means").next().unwrap_or_default().replace("; empty means none", "");
+        }
+        if field.kind == FieldKind::Secret && !value.is_empty() {
+            placeholder = if secrets::is_typed(&value) { "Entered, not saved yet" } else { "Stored" };
+            hint = "Leave it empty to keep it.".to_owned();
+            if value == MASK {
+                value.clear();
+            }
+        }
+        let width = if field.is_wide && !matches!(control, FieldControl::Select) { " full" } else { "" };
+        let class = format!("field{width}{}", version_class(field));
+        let name = field_name(prefix, field);
+        FieldView {
+            name,
+            label: field.label,
+            hint,
+            control,
+            value,
+            placeholder,
+            options,
+            error: String::new(),
+            class,
+            has_focus: false,
+        }
+    }
+}
+
+/// The class by which the stylesheet hides a field of the other SNMP versions.
+fn version_class(field: &FieldSpec) -> &'static str {
+    match field.needs {
+        FieldCondition::Community => " snmp-community",
+        FieldCondition::Usm | FieldCondition::UsmAndFilled(_) => " snmp-usm",
+        FieldCondition::Always | FieldCondition::Filled(_) => "",
+    }
+}
+
+/// UTC and the zones that are named after a place.
+fn time_zones() -> Vec<String> {
+    const AREAS: [&str; 8] =
+        ["Africa", "America", "Asia", "Atlantic", "Australia", "Europe", "Indian", "Pacific"];
+    let all = jiff::tz::db().available().map(|name| name.to_string());
+    let mut zones: Vec<_> =
+        all.filter(|name| name.split_once('/').is_some_and(|(area, _)| AREAS.contains(&area))).collect();
+    zones.sort();
+    zones.insert(0, "UTC".to_owned());
+    zones
+}
