@@ -6,6 +6,7 @@
 pub mod accidents;
 pub mod bench;
 pub mod ber;
+pub mod browser;
 pub mod cluster;
 pub mod disk;
 pub mod fleet;
