@@ -113,6 +113,17 @@ pub enum BadTarget {
          fd00::/120; IPv6 ranges and zone ids (%eth0) are not possible"
     )]
     FormV6(String),
+    /// A netmask that follows no address.
+    #[error(
+        "`{0}` is a netmask, not a target: write it with its network, such as 10.1.0.0/24 or 10.1.0.0/255.255.255.0"
+    )]
+    LoneMask(String),
+    /// A mask with gaps, or one that means different things as a netmask and as a wildcard mask.
+    #[error("`{0}` has no clear netmask: write the prefix length, such as 10.1.0.0/24")]
+    Mask(String),
+    /// A line with an address behind a leading semicolon.
+    #[error("`{0}` may be a comment or a target: remove the `;`, or start the comment with `#`")]
+    Semicolon(String),
     /// Port 0 stands for no port (RFC 6335 section 6).
     #[error("`{0}` names port 0: ports go from 1 to 65535")]
     NoPort(String),

@@ -1,0 +1,25 @@
+//! Parsers for input as people save, type and paste it, shared by both programs.
+//!
+//! Each kind of input has one parser, which serves the command line, the settings and the pages.
+//!
+//! Invariant: a spelling is accepted only if it has one meaning. An ambiguous one is refused, and the message names
+//! the form to use.
+
+mod date;
+mod duration;
+mod snmp_names;
+mod targets;
+mod text;
+mod week;
+
+pub use date::{DateInput, parse_date};
+pub use duration::{format_duration_ms, is_compact_duration, parse_duration, parse_duration_ms};
+pub use snmp_names::{parse_auth_protocol, parse_key_extension, parse_priv_protocol, parse_snmp_version};
+pub use targets::{
+    BadTargetList, TargetKind, TypedTarget, canonical_target, continues_target, parse_targets,
+};
+pub use text::{
+    BadText, csv_text, decode_secret, decode_text, fold_word, is_invisible, normalize_name, same_name,
+    text_lines,
+};
+pub use week::{parse_time_of_day, parse_weekdays, split_days};

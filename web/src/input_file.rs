@@ -1,0 +1,58 @@
+//! The reader for every text file that a user names to either program. It limits the size, and decodes the bytes with
+//! `quire_proto::input`.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use quire_proto::input::{decode_secret, decode_text};
+use zeroize::Zeroizing;
+
+/// Size limit of a file with one secret.
+pub const MAX_SECRET_BYTES: usize = 64 * 1024;
+
+/// How messages name a file; `-` is standard input.
+pub fn display_name(path: &Path) -> String {
+    if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() }
+}
+
+fn too_large(max_bytes: usize) -> io::Error {
+    io::Error::other(format!("it is longer than the limit of {max_bytes} bytes: is it the right file?"))
+}
+
+/// The bytes of a file, or of standard input for `-`. The limit allows for text of `max_bytes` in UTF-16.
+///
+/// # Errors
+/// When it cannot be read or is too large. The error does not name the file.
+pub fn read_bytes(path: &Path, max_bytes: usize) -> io::Result<Zeroizing<Vec<u8>>> {
+    let (mut bytes, limit) = (Zeroizing::new(Vec::new()), 2 * max_bytes as u64 + 2);
+    match path == Path::new("-") {
+        true => io::stdin().take(limit + 1).read_to_end(&mut bytes)?,
+        false => File::open(path)?.take(limit + 1).read_to_end(&mut bytes)?,
+    };
+    if bytes.len() as u64 > limit { Err(too_large(max_bytes)) } else { Ok(bytes) }
+}
+
+/// The text of a file, or of standard input for `-`, with LF line ends.
+///
+/// # Errors
+/// When it cannot be read, is not text, or is longer than `max_bytes`. The error names the file.
+pub fn read_text(path: &Path, max_bytes: usize) -> io::Result<String> {
+    let read = || {
+        let bytes = read_bytes(path, max_bytes)?;
+        let text = decode_text(&bytes).map_err(io::Error::other)?;
+        if str::from_utf8(&bytes).is_err() && !bytes.contains(&0) {
+            tracing::warn!("{} is not UTF-8, and is read as Windows-1252", display_name(path));
+        }
+        if text.len() > max_bytes { Err(too_large(max_bytes)) } else { Ok(text) }
+    };
+    read().map_err(|error| io::Error::new(error.kind(), format!("read {}: {error}", display_name(path))))
+}
+
+/// The secret in a file: its one line, without the spaces around it.
+///
+/// # Errors
+/// When it cannot be read or has several lines. The error does not name the file: the name may be a mistyped secret.
+pub fn read_secret(path: &Path) -> io::Result<Zeroizing<String>> {
+    decode_secret(&read_bytes(path, MAX_SECRET_BYTES)?).map(Zeroizing::new).map_err(io::Error::other)
+}
