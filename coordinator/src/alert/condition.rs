@@ -5,10 +5,12 @@
 //! the rest decides it. There are no loops, calls or arithmetic, so evaluation is linear in its length.
 
 use quire_proto::id::fnv1a;
+use quire_proto::input::{normalize_name, same_name};
 
 use super::describe::describe_field;
 use super::field::{DeviceField, Field, FieldType, FieldValue, RuleScope};
 use super::lexer::{ConditionToken, tokenize};
+use super::spelling::{TextPattern, never_matches};
 use crate::raft::upgrade::VERSION_9;
 
 pub use super::lexer::ConditionError;
@@ -26,6 +28,7 @@ pub struct AlertCondition {
     /// Each once, in the order of the text.
     fields: Vec<Field>,
     hash: u64,
+    never_matches: Option<String>,
 }
 
 /// The parsed condition. Alert rows store a hash of its `Debug` text, so the variants of this type, `Op`,
@@ -37,6 +40,25 @@ enum Expr {
     Not(Box<Expr>),
     Is(Field),
     Compare(Field, Op, Operand),
+    /// A comparison with a text that has several spellings. It replaces a `Compare` after the hash is taken.
+    Match(Field, Op, String, TextPattern),
+}
+
+impl Expr {
+    /// Prepares the comparisons with texts for evaluation, and notes why one can never match.
+    fn prepare(&mut self, never: &mut Option<String>) {
+        match self {
+            Expr::All(parts) | Expr::Any(parts) => parts.iter_mut().for_each(|part| part.prepare(never)),
+            Expr::Not(inner) => inner.prepare(never),
+            Expr::Compare(field, op, Operand::Text(text)) => {
+                *never = never.take().or_else(|| never_matches(*field, text, *op == Op::Contains));
+                if let Some(pattern) = TextPattern::new(*field, text) {
+                    *self = Expr::Match(*field, *op, std::mem::take(text), pattern);
+                }
+            }
+            Expr::Is(_) | Expr::Compare(..) | Expr::Match(..) => {}
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +122,7 @@ impl AlertCondition {
         }
         let mut parser = Parser { tokens: tokenize(text)?, next: 0, end: text.chars().count() + 1, depth: 0 };
         let mut found = Vec::new();
-        let expr = parser.parse_or(&mut found)?;
+        let mut expr = parser.parse_or(&mut found)?;
         if let Some((at, token)) = parser.tokens.get(parser.next) {
             return Err(ConditionError {
                 at: *at,
@@ -127,7 +149,14 @@ impl AlertCondition {
             });
         };
         let hash = fnv1a(format!("{expr:?}").into_bytes()).max(1);
-        Ok(AlertCondition { expr, scope, fields, hash })
+        let mut never_matches = None;
+        expr.prepare(&mut never_matches);
+        Ok(AlertCondition { expr, scope, fields, hash, never_matches })
+    }
+
+    /// Why one of its texts can never match its field. Stored settings may have such a rule; new ones may not.
+    pub fn never_matches(&self) -> Option<&str> {
+        self.never_matches.as_deref()
     }
 
     /// The same for conditions that say the same, and never 0. Another release may have others.
@@ -399,6 +428,10 @@ fn evaluate<'v>(expr: &Expr, value: &dyn Fn(Field) -> FieldValue<'v>) -> Option<
             };
             compare(&value(*field), *op, &with)
         }
+        Expr::Match(field, op, text, pattern) => {
+            let FieldValue::Text(found) = value(*field) else { return None };
+            equal(Some(pattern.matches(&found) || (*op == Op::Contains && contains(&found, text))), *op)
+        }
     }
 }
 
@@ -429,10 +462,8 @@ fn compare(value: &FieldValue<'_>, op: Op, with: &FieldValue<'_>) -> Option<bool
         }),
         (FieldValue::Truth(a), FieldValue::Truth(b)) => equal(Some(a == b), op),
         (FieldValue::Words(all), FieldValue::Text(one)) => Some(all.contains(&one.as_ref())),
-        (FieldValue::Text(a), FieldValue::Text(b)) if op == Op::Contains => {
-            Some(a.to_lowercase().contains(&b.to_lowercase()))
-        }
-        (FieldValue::Text(a), FieldValue::Text(b)) => equal(Some(a == b), op),
+        (FieldValue::Text(a), FieldValue::Text(b)) if op == Op::Contains => Some(contains(a, b)),
+        (FieldValue::Text(a), FieldValue::Text(b)) => equal(Some(same_name(a, b)), op),
         (FieldValue::Word(word, telling), FieldValue::Text(text))
         | (FieldValue::Text(text), FieldValue::Word(word, telling)) => {
             // A word that tells nothing rules out no other.
@@ -441,6 +472,15 @@ fn compare(value: &FieldValue<'_>, op: Op, with: &FieldValue<'_>) -> Option<bool
         (FieldValue::Word(a, _), FieldValue::Word(b, _)) => equal(Some(a == b), op),
         _ => None,
     }
+}
+
+/// Ignores letter case and the Unicode normal form. Spaces at the ends of `part` count.
+fn contains(whole: &str, part: &str) -> bool {
+    let folded = |text: &str| normalize_name(text).to_lowercase();
+    whole.to_lowercase().contains(&part.to_lowercase())
+        || (!(whole.is_ascii() && part.is_ascii())
+            && part.trim() == part
+            && folded(whole).contains(&folded(part)))
 }
 
 fn equal(same: Option<bool>, op: Op) -> Option<bool> {

@@ -3,8 +3,9 @@
 //! Its work is bounded by the length of the text.
 
 use std::fmt;
+use std::ops::Range;
 
-use crate::settings::parse_duration_ms;
+use quire_proto::input::parse_duration_ms;
 
 /// What is wrong with a condition, and where.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,6 +44,11 @@ const SIGNS: [&str; 11] = ["&&", "||", "==", "!=", "<=", ">=", "<", ">", "!", "(
 
 /// Splits a condition into tokens with their positions.
 pub(super) fn tokenize(text: &str) -> Result<Vec<(usize, ConditionToken)>, ConditionError> {
+    Ok(tokenize_spans(text)?.into_iter().map(|(span, token)| (span.start + 1, token)).collect())
+}
+
+/// Splits a condition into tokens, each with the indices of its characters.
+pub(super) fn tokenize_spans(text: &str) -> Result<Vec<(Range<usize>, ConditionToken)>, ConditionError> {
     let chars: Vec<char> = text.chars().collect();
     let mut tokens = Vec::new();
     let mut next = 0;
@@ -61,7 +67,7 @@ pub(super) fn tokenize(text: &str) -> Result<Vec<(usize, ConditionToken)>, Condi
             }
             other => sign(&chars, next, other)?,
         };
-        tokens.push((next + 1, token));
+        tokens.push((next..next + length, token));
         next += length;
     }
     Ok(tokens)
@@ -84,8 +90,12 @@ fn quoted(chars: &[char], from: usize) -> Result<(ConditionToken, usize), Condit
     }
 }
 
-/// `15`, or a time: `90s`, `1h30m`.
+/// `15`, or a time: `90s`, `1h30m`, `1.5 hours`.
 fn number(chars: &[char], from: usize) -> Result<(ConditionToken, usize), ConditionError> {
+    let phrase = take_chars(chars, from, |c| c.is_ascii_alphanumeric() || matches!(c, '.' | ' '));
+    if let Ok(ms) = parse_duration_ms(&phrase) {
+        return Ok((ConditionToken::Span(ms), phrase.trim_end().len()));
+    }
     let text = take_chars(chars, from, char::is_ascii_alphanumeric);
     let (at, length) = (from + 1, text.len());
     let bad = |what: String| Err(ConditionError { at, what });
@@ -115,6 +125,7 @@ fn sign(chars: &[char], from: usize, first: char) -> Result<(ConditionToken, usi
         '=' => "write == to compare".to_owned(),
         '&' => "write && for and".to_owned(),
         '|' => "write || for or".to_owned(),
+        '\u{2018}'..='\u{201f}' => "this is a typographic quote: write a straight one (\")".to_owned(),
         '-' => "numbers below zero are not known here".to_owned(),
         other => format!("`{other}` has no meaning here"),
     };

@@ -2,8 +2,8 @@
 //!
 //! The leader evaluates rules against the tables ([`RuleEvaluator`], [`AlertDebouncer`]) and proposes
 //! changes; only `apply` writes them. `apply` never evaluates rules, because another version of the program
-//! may evaluate them differently. `condition`, `lexer` and `field` are the condition language, `subject`
-//! supplies the values of fields, `describe` words them, and `pending` stores long `for` timers.
+//! may evaluate them differently. `condition`, `lexer`, `field` and `spelling` are the condition language,
+//! `subject` supplies the values of fields, `describe` words them, and `pending` stores long `for` timers.
 //!
 //! Invariant: open alerts follow from the last readings, not from which node led when. A change names the row
 //! that it was evaluated against, and counts only while that row, the claim and the settings are unchanged.
@@ -24,12 +24,14 @@ mod evaluate;
 mod field;
 mod lexer;
 mod pending;
+mod spelling;
 mod subject;
 
 use quire_proto::id::Millis;
 use quire_proto::store::AlertRow;
 
 pub use apply::CLEARED_RETENTION_MS;
+pub(crate) use apply::open_news_of_device;
 #[cfg(test)]
 pub(crate) use apply::MAX_ALERTS;
 pub(crate) use apply::{announce_all_open, announce_for_device, apply, record_deliveries};
@@ -38,6 +40,7 @@ pub use evaluate::{AlertDebouncer, RuleEvaluator, RuleResult};
 pub use field::{Field, FieldValue, RuleScope};
 pub use pending::long_rule_hash;
 pub(crate) use pending::retain_pending;
+pub(crate) use spelling::normalize_condition;
 
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 

@@ -31,6 +31,8 @@ fn holds(text: &str) -> Option<bool> {
 #[test]
 fn a_conditions_hash_is_that_of_the_release() {
     assert_eq!(AlertCondition::parse("supply.percent < 25").unwrap().hash(), 0x7c0e_479c_623d_5b74);
+    let released = fnv1a(*br#"Compare(Device(Vendor), Equal, Text("hp"))"#);
+    assert_eq!(AlertCondition::parse("device.vendor == 'hp'").unwrap().hash(), released);
 }
 
 #[test]
@@ -54,7 +56,8 @@ fn every_operator_says_what_it_means() {
         ("!(supply.percent < 4)", Some(true)),
         ("supply.kind != 'ink'", Some(true)),
         ("supply.name contains 'CARTRIDGE'", Some(true)),
-        ("supply.name == 'black cartridge'", Some(false)),
+        ("supply.name == 'black cartridge'", Some(true)),
+        ("supply.name == 'black'", Some(false)),
         ("conditions contains \"jammed\"", Some(true)),
         ("\"door-open\" in conditions", Some(false)),
         ("device.silent_for > 2h", Some(true)),
@@ -121,7 +124,6 @@ fn every_mistake_names_its_place_and_the_fix() {
             "device.silent_for > 3",
             "character 21: `device.silent_for` is a time: write one such as 30m, 2h or 3d",
         ),
-        ("device.silent_for > 3 days", "character 21: `device.silent_for` is a time"),
         ("device.silent_for > 3x", "character 21: `3x` is not a duration"),
         ("supply.percent", "character 1: `supply.percent` is compared with nothing: it is a number"),
         ("15", "character 1: a value says nothing alone"),

@@ -226,6 +226,18 @@ mod tests {
     }
 
     #[test]
+    fn an_alert_rule_may_name_a_brand_by_any_of_its_words() {
+        use quire_coordinator::alert::{AlertCondition, FieldValue};
+        for brand in &VENDORS.brand {
+            // That one is the start of a description, not a name.
+            for word in brand.words.iter().filter(|word| !word.starts_with("Thermal ")) {
+                let rule = AlertCondition::parse(&format!("device.vendor == \"{word}\"")).unwrap();
+                assert_eq!(rule.holds(&|_| FieldValue::Text(brand.name.as_str().into())), Some(true), "{word}");
+            }
+        }
+    }
+
+    #[test]
     fn the_longest_brand_wins() {
         let brand = |text: &str| VENDORS.brand_by_prefix(text).map(|brand| brand.name.as_str());
         assert_eq!(brand("FUJI XEROX DocuPrint"), Some("Fuji Xerox"));
