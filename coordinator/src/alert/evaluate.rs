@@ -13,6 +13,7 @@ use super::field::RuleScope;
 use super::subject::{AlertSubject, CLUSTER, DeviceSubject, device_subject_name, supply_index};
 use super::{CLEARED, OPEN, key, pending};
 use crate::metering::expiry;
+use crate::schedule::hours::WorkingHours;
 use crate::settings::{AlertRule, NotifyTarget};
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _, key_after};
@@ -47,6 +48,7 @@ pub struct RuleResult {
 /// Evaluates rules against one snapshot of the tables.
 pub struct RuleEvaluator<'a, T: TableRead + ?Sized> {
     rules: &'a [AlertRule],
+    hours: WorkingHours,
     tables: &'a T,
     meta: Meta,
     /// Of nodes.
@@ -60,7 +62,13 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
     /// When the store fails or a row is damaged.
     pub fn new(rules: &'a [AlertRule], tables: &'a T) -> Result<Self, TableError> {
         let names = rows::members(tables)?.into_iter().map(|member| (member.id, member.name)).collect();
-        Ok(RuleEvaluator { rules, tables, meta: rows::meta(tables)?, names })
+        Ok(RuleEvaluator { rules, hours: WorkingHours::default(), tables, meta: rows::meta(tables)?, names })
+    }
+
+    /// Counts only these hours in `device.silent_for`.
+    #[must_use]
+    pub fn with_working_hours(self, hours: WorkingHours) -> Self {
+        RuleEvaluator { hours, ..self }
     }
 
     /// Evaluates all rules for a device and its supplies. A device that is gone or expired has no alerts.
@@ -73,7 +81,8 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
             return Ok(open.iter().map(|alert| forced_clear(alert, "the device left the reports")).collect());
         };
         let reading = convert::decode(&row.reading).unwrap_or_default();
-        let silent_ms = expiry::idle_ms(self.tables, &self.meta, &row)?;
+        let idle_ms = expiry::idle_ms(self.tables, &self.meta, &row)?;
+        let silent_ms = self.hours.working_ms(idle_ms, Millis(self.meta.claim_renewed_at_ms));
         let node = self.names.get(&row.node).map(String::as_str);
         let device = DeviceSubject { row: &row, reading: &reading, node, silent_ms };
         let mut verdicts = Vec::new();

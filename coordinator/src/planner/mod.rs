@@ -55,6 +55,7 @@ use topology::{Distance, ReachMap, SegmentLinks, SegmentReach};
 pub(crate) use units::V4_UNIT_PREFIX_LEN;
 pub(crate) use units::unit_count;
 pub use units::{MAX_UNITS, UnitSpec, is_neighbours_only, units, units_of, units_with_found};
+pub(crate) use view::with_found;
 pub use view::{count_units, to_command};
 
 /// Milliseconds for which a unit stays where it was granted, and for which a node must have been alive

@@ -106,7 +106,7 @@ fn current_unit(row: UnitRow) -> Option<(UnitId, CurrentUnit)> {
 
 /// Reported ways, and below them the distances at which nodes found segments: a fresh segment then begins with the
 /// nearest node instead of moving there later.
-fn with_found(mut map: ReachMap, found: &[SegmentRow]) -> ReachMap {
+pub(crate) fn with_found(mut map: ReachMap, found: &[SegmentRow]) -> ReachMap {
     for row in found {
         let Ok(segment) = row.prefix.parse() else { continue };
         for way in &row.ways {

@@ -26,8 +26,8 @@ use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::rotate::What;
 use quire_proto::store::{
-    BeginCa, BeginKey, CaChange, FinishCa, KeyChange, Member, PutSettings, Reseal, Rotate, RotationRow,
-    TokenRow, UpdateMember,
+    BeginCa, BeginKey, CaChange, FinishCa, KeyChange, Member, PutJobKeys, PutSettings, Reseal, Rotate, RotationRow,
+    TokenRow, UpdateMember, UpstreamProxy,
 };
 
 use crate::store::outcome::{audit, refuse};
@@ -175,7 +175,12 @@ pub const STALE_KEY_MESSAGE: &str =
 
 /// Whether a refusal is transient, so that a job that got it is retried.
 pub(crate) fn is_transient(answer: &Answer) -> bool {
-    matches!(answer, Answer::Rejected(why) if why == STALE_KEY_MESSAGE)
+    matches!(answer, Answer::Rejected(why) if is_transient_refusal(why))
+}
+
+/// Whether settings were refused only because the key or the settings in force changed while they were prepared.
+pub fn is_transient_refusal(why: &str) -> bool {
+    why == STALE_KEY_MESSAGE || why == crate::settings::history::STALE_BASE_MESSAGE
 }
 
 fn stale_claim_refusal(tables: &Overlay<'_>, claim: u64) -> Result<Option<Answer>, TableError> {
@@ -251,17 +256,38 @@ pub(crate) fn reseal(
     if read != (meta.settings_index, row.ca_index, &next) {
         return Ok(refuse("settings or CA changed meanwhile: what is sealed is read again"));
     }
+    let version = |proxy: &Option<UpstreamProxy>| proxy.as_ref().map(|proxy| proxy.index);
+    if version(&reseal.upstream_proxy) != version(&meta.upstream_proxy) {
+        return Ok(refuse("the proxy changed meanwhile: what is sealed is read again"));
+    }
+    meta.upstream_proxy.clone_from(&reseal.upstream_proxy);
     meta.settings_toml.clone_from(&reseal.settings_toml);
+    crate::settings::history::replace_resealed(tables, &reseal.settings_history);
     meta.ca_private_key_sealed.clone_from(&reseal.ca_private_key_sealed);
     if let Some(ca) = row.ca.as_mut().filter(|ca| !ca.certificate_der.is_empty()) {
         ca.private_key_sealed.clone_from(&reseal.next_ca_private_key_sealed);
     }
     rows::put_meta(tables, &meta);
+    row.job_keys_sealed.clone_from(&reseal.job_keys_sealed);
     row.key_generation = key.generation;
     row.key_sha256 = key.sha256;
     (row.key_index, row.key_at_ms) = (index, at_ms);
     put(tables, &row);
     audit(tables, index, at_ms, &key.by, format!("cluster key {} is in force", row.key_generation));
+    Ok(Answer::Done(true))
+}
+
+/// Stores the first job key. It is refused during a key rotation, whose `Reseal` may have been prepared
+/// without it.
+pub(crate) fn put_job_keys(tables: &mut Overlay<'_>, keys: &PutJobKeys) -> Result<Answer, TableError> {
+    let mut row = row(tables)?;
+    if row.key.is_some() || keys.key_generation != current_generation(&row) {
+        return Ok(refuse("the cluster key is being changed"));
+    }
+    if row.job_keys_sealed.is_empty() {
+        row.job_keys_sealed.clone_from(&keys.sealed);
+        put(tables, &row);
+    }
     Ok(Answer::Done(true))
 }
 

@@ -1,7 +1,7 @@
 //! The sweep schedule (`Mon,Thu 02:00`, `daily 02:00` or `every 6h`), and the rule for when a sweep is due.
 //!
-//! A schedule names moments ("slots"); it never waits and never reads a clock. It is always in UTC, so that
-//! nodes in different time zones, and a node whose time zone changes, agree on every slot.
+//! A schedule names moments ("slots"); it never waits and never reads a clock. Its time zone is that of the
+//! settings, never the machine's, so that all nodes agree on every slot. `every` counts from 1970 in UTC.
 //!
 //! `SweepState` adds the other reasons for a sweep: a request, an unfinished sweep, a new unit, or a new
 //! owner of a unit where nothing was found. The scheduler and the progress display both use it.
@@ -10,23 +10,23 @@ use std::fmt;
 use std::str::FromStr;
 
 use quire_proto::id::Millis;
+use quire_proto::input::{parse_time_of_day, parse_weekdays};
 use quire_proto::store::{SweepMark, UnitRow};
 
+use super::local_time::SiteTimeZone;
 use crate::planner;
 use crate::settings::{format_duration_ms, parse_duration_ms};
 use crate::store::rows::CLOCK_TOLERANCE_MS;
 
 const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
-/// 1 January 1970 was a Thursday, and weeks start on Monday here.
-const EPOCH_WEEKDAY: u64 = 3;
 const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
 /// Sweeping more often than this is polling; the smallest period that `every` takes.
 const MIN_EVERY_MS: u64 = MINUTE_MS;
 
 /// The moments at which every unit becomes due for a sweep.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Schedule(Kind);
+pub struct Schedule(Kind, SiteTimeZone);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Kind {
@@ -38,9 +38,7 @@ enum Kind {
 
 /// What is wrong with the text of a schedule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "`{0}` is not a schedule: expected \"Mon,Thu 02:00\", \"daily 02:00\" (UTC) or \"every 6h\" (1m to 28d)"
-)]
+#[error("`{0}` is not a schedule: expected \"Mon,Thu 02:00\", \"daily 02:00\" or \"every 6h\" (1m to 28d)")]
 pub struct BadSchedule(String);
 
 impl Schedule {
@@ -54,11 +52,23 @@ impl Schedule {
         let at = at.trim();
         if days.eq_ignore_ascii_case("every") {
             let period_ms = parse_duration_ms(at).ok().filter(|ms| (MIN_EVERY_MS..=28 * DAY_MS).contains(ms));
-            return period_ms.map(|period_ms| Schedule(Kind::Every { period_ms })).ok_or_else(bad);
+            return period_ms
+                .map(|period_ms| Schedule(Kind::Every { period_ms }, SiteTimeZone::default()))
+                .ok_or_else(bad);
         }
-        let days = weekdays(days).ok_or_else(bad)?;
-        let minute = minute_of_day(at).ok_or_else(bad)?;
-        Ok(Schedule(Kind::Weekly { days, minute }))
+        let days = parse_weekdays(days).ok_or_else(bad)?;
+        let minute =
+            parse_time_of_day(at).map(u64::from).filter(|minute| *minute < 24 * 60).ok_or_else(bad)?;
+        Ok(Schedule(Kind::Weekly { days, minute }, SiteTimeZone::default()))
+    }
+
+    /// The time zone of its days and times.
+    pub fn time_zone(&self) -> &SiteTimeZone {
+        &self.1
+    }
+
+    pub(crate) fn set_time_zone(&mut self, zone: SiteTimeZone) {
+        self.1 = zone;
     }
 
     /// The mean number of slots in a day.
@@ -74,13 +84,8 @@ impl Schedule {
         match &self.0 {
             Kind::Every { period_ms } => Some(Millis(now.0 - now.0 % period_ms)),
             Kind::Weekly { days, minute } => {
-                let today = now.0 / DAY_MS;
-                (0..=7)
-                    .filter_map(|back| today.checked_sub(back))
-                    .filter(|day| days[weekday(*day)])
-                    .map(|day| day * DAY_MS + minute * MINUTE_MS)
-                    .find(|slot| *slot <= now.0)
-                    .map(Millis)
+                let scheduled = self.1.days_around(now, -8, 0).filter(|day| days[day.weekday()]);
+                scheduled.filter_map(|day| day.at(*minute)).filter(|slot| *slot <= now).last()
             }
         }
     }
@@ -90,12 +95,9 @@ impl Schedule {
         match &self.0 {
             Kind::Every { period_ms } => Millis((now.0 - now.0 % period_ms).saturating_add(*period_ms)),
             Kind::Weekly { days, minute } => {
-                let today = now.0 / DAY_MS;
-                let slot = (today..=today + 7)
-                    .filter(|day| days[weekday(*day)])
-                    .map(|day| day.saturating_mul(DAY_MS).saturating_add(minute * MINUTE_MS))
-                    .find(|slot| *slot > now.0);
-                Millis(slot.unwrap_or(u64::MAX))
+                let scheduled = self.1.days_around(now, -1, 8).filter(|day| days[day.weekday()]);
+                let slot = scheduled.filter_map(|day| day.at(*minute)).find(|slot| *slot > now);
+                slot.unwrap_or(Millis(u64::MAX))
             }
         }
     }
@@ -107,7 +109,7 @@ impl Default for Schedule {
         let mut days = [false; 7];
         days[0] = true;
         days[3] = true;
-        Schedule(Kind::Weekly { days, minute: 120 })
+        Schedule(Kind::Weekly { days, minute: 120 }, SiteTimeZone::default())
     }
 }
 
@@ -124,10 +126,7 @@ impl fmt::Display for Schedule {
         match &self.0 {
             Kind::Every { period_ms } => write!(f, "every {}", format_duration_ms(*period_ms)),
             Kind::Weekly { days, minute } => {
-                let named: Vec<&str> =
-                    DAYS.iter().zip(days).filter(|(_, on)| **on).map(|(name, _)| *name).collect();
-                let named = if named.len() == 7 { "daily".to_owned() } else { named.join(",") };
-                write!(f, "{named} {:02}:{:02}", minute / 60, minute % 60)
+                write!(f, "{} {:02}:{:02}", day_names(days), minute / 60, minute % 60)
             }
         }
     }
@@ -231,32 +230,10 @@ pub(crate) fn request_sweep(unit: &mut UnitRow, at_ms: u64) {
     }
 }
 
-fn weekday(day: u64) -> usize {
-    usize::try_from((day + EPOCH_WEEKDAY) % 7).unwrap_or(0)
-}
-
-/// `daily`, or days by their first three letters, joined by commas.
-fn weekdays(text: &str) -> Option<[bool; 7]> {
-    if text.eq_ignore_ascii_case("daily") {
-        return Some([true; 7]);
-    }
-    let mut days = [false; 7];
-    for name in text.split(',') {
-        let day = DAYS.iter().position(|day| day.eq_ignore_ascii_case(name.trim()))?;
-        days[day] = true;
-    }
-    Some(days)
-}
-
-/// `HH:MM`, 24 hours, both with two digits.
-fn minute_of_day(text: &str) -> Option<u64> {
-    let (hours, minutes) = text.split_once(':')?;
-    let two = |digits: &str| {
-        (digits.len() == 2 && digits.bytes().all(|b| b.is_ascii_digit()))
-            .then(|| digits.parse::<u64>().ok())?
-    };
-    let (hours, minutes) = (two(hours)?, two(minutes)?);
-    (hours < 24 && minutes < 60).then_some(hours * 60 + minutes)
+/// `daily`, or the days joined by commas.
+pub(crate) fn day_names(days: &[bool; 7]) -> String {
+    let named: Vec<&str> = DAYS.iter().zip(days).filter(|(_, on)| **on).map(|(name, _)| *name).collect();
+    if named.len() == 7 { "daily".to_owned() } else { named.join(",") }
 }
 
 #[cfg(test)]
@@ -292,19 +269,30 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_schedule() {
-        for bad in [
-            "",
-            "Mon",
-            "Mon 2:00",
-            "Mon 24:00",
-            "Mon 02:60",
-            "Mond 02:00",
-            "every 6",
-            "every 1s",
-            "every 0h",
-            "Mon, 02:00",
+    fn daylight_saving_neither_skips_nor_repeats_a_slot() {
+        let mut daily = Schedule::parse("daily 02:30").unwrap();
+        daily.set_time_zone(SiteTimeZone::parse("europe/berlin").unwrap());
+        for slots in [
+            // 02:30 does not exist on 29 March, and exists twice on 25 October.
+            ["2026-03-28T01:30:00Z", "2026-03-29T01:30:00Z", "2026-03-30T00:30:00Z"],
+            ["2026-10-24T00:30:00Z", "2026-10-25T00:30:00Z", "2026-10-26T01:30:00Z"],
         ] {
+            for pair in slots.map(at).windows(2) {
+                assert_eq!(daily.next_slot(pair[0]), pair[1]);
+                assert_eq!(daily.last_slot(Millis(pair[1].0 - 1)), Some(pair[0]));
+            }
+        }
+        let mut monday = Schedule::parse("Mon 02:00").unwrap();
+        monday.set_time_zone(SiteTimeZone::parse("Pacific/Auckland").unwrap());
+        assert_eq!(monday.next_slot(at("2026-11-22T11:00:00Z")), at("2026-11-22T13:00:00Z"), "Sunday in UTC");
+        assert!(SiteTimeZone::parse("new york").unwrap_err().contains("\"America/New_York\""));
+    }
+
+    #[test]
+    fn what_is_no_schedule() {
+        for bad in
+            ["", "Mon", "Mon 2", "Mon 24:00", "Mon 02:60", "Mun 02:00", "every 6", "every 1s", "every 0h"]
+        {
             assert!(Schedule::parse(bad).is_err(), "{bad}");
         }
     }

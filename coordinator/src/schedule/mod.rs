@@ -4,6 +4,8 @@
 //!
 //! - `scheduler`: one node's queues of due sweeps and reads.
 //! - `calendar`: the sweep schedule of the settings, and the rule for when a sweep is due.
+//! - `hours`: the working hours, outside which known devices are not read.
+//! - `local_time`: the time zone of both.
 //! - `coverage`: the addresses that a sweep has finished, and the SNMPv3 users that it has tried.
 //! - `progress`: progress and remaining time of sweeps, for display.
 //! - `usm_refusals`: SNMPv3 users that an engine has refused, shared between nodes.
@@ -12,6 +14,8 @@
 pub mod backoff;
 pub mod calendar;
 pub mod coverage;
+pub mod hours;
+pub mod local_time;
 pub mod progress;
 pub mod scheduler;
 pub mod usm_refusals;

@@ -26,6 +26,7 @@ use quire_proto::store::{DeviceRow, UnitRow};
 
 use crate::planner;
 use crate::schedule::calendar::{FirstSweep, LatestSweep, Schedule, SweepState};
+use crate::schedule::hours::WorkingHours;
 
 /// Milliseconds until a device that missed once is tried again; doubles with every further miss.
 pub const RETRY_AFTER_MS: u64 = 60_000;
@@ -128,6 +129,7 @@ pub struct TaskLimits {
 pub struct Scheduler {
     schedule: Schedule,
     every_ms: u64,
+    hours: WorkingHours,
     limits: TaskLimits,
     sweeping: bool,
     units: BTreeMap<UnitId, UnitEntry>,
@@ -184,6 +186,7 @@ impl Scheduler {
         Scheduler {
             schedule,
             every_ms: every_ms.max(1),
+            hours: WorkingHours::default(),
             limits,
             sweeping: true,
             units: BTreeMap::new(),
@@ -211,6 +214,11 @@ impl Scheduler {
         let units: Vec<UnitId> = self.units.keys().cloned().collect();
         units.iter().for_each(|unit| self.queue_sweep(unit));
         self.queue_all_reads();
+    }
+
+    /// Outside these hours only requested reads begin.
+    pub fn set_working_hours(&mut self, hours: WorkingHours) {
+        self.hours = hours;
     }
 
     /// Without quorum a node reads what it owned but begins no sweep.
@@ -387,7 +395,8 @@ impl Scheduler {
         if self.running_reads.len() >= self.limits.reads {
             return None;
         }
-        let (due, place) = self.reads.first().copied().filter(|(due, _)| *due <= now)?;
+        let (due, place) =
+            self.reads.first().copied().filter(|(due, _)| self.read_start(*due, now) <= now)?;
         self.reads.remove(&(due, place));
         let device = self.devices[place as usize].as_mut()?;
         device.answered = device.asked_at;
@@ -457,8 +466,15 @@ impl Scheduler {
     pub fn poll_timeout(&self) -> Option<Millis> {
         let sweep = self.sweeps.first().filter(|_| self.may_sweep());
         let read = self.reads.first().filter(|_| self.running_reads.len() < self.limits.reads);
-        let (sweep, read) = (sweep.map(|(due, _)| *due), read.map(|(due, _)| *due));
+        let (sweep, read) =
+            (sweep.map(|(due, _)| *due), read.map(|(due, _)| self.read_start(*due, self.polled)));
         sweep.into_iter().chain(read).min()
+    }
+
+    /// When a read that is due at `due` may begin.
+    fn read_start(&self, due: Millis, now: Millis) -> Millis {
+        let start = self.hours.next_working_time(due.max(now));
+        if due == DUE_REQUESTED || start == now { due } else { start }
     }
 
     fn end_read(&mut self, id: &DeviceId, now: Millis) {

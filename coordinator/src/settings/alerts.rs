@@ -88,6 +88,9 @@ pub(super) fn rules(entries: &TomlField<'_>) -> Vec<AlertRule> {
             if let Some(unknown) = condition.field_unknown_at(field.cluster_version()) {
                 field.reject_until_upgrade(format_args!("`{}`", unknown.name()));
             }
+            if let Some(why) = condition.never_matches().filter(|_| field.is_new()) {
+                field.reject(format_args!("rule `{called}`: {why}"));
+            }
             Some(condition)
         });
         let held = form.take("for").map(|field| field.parsed("\"10m\"", duration_within(0, MAX_FOR_MS)));

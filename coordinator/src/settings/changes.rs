@@ -90,6 +90,8 @@ impl Settings {
         diff_sets("exclusion", &texts(&old_d.exclude), &texts(&new_d.exclude), &mut said);
         diff_sets("hidden prefix", &texts(&old_d.hide), &texts(&new_d.hide), &mut said);
         diff_value("discovery.schedule", &old_d.schedule, &new_d.schedule, &mut said);
+        let (old_zone, new_zone) = (old_d.schedule.time_zone(), new_d.schedule.time_zone());
+        diff_value("discovery.time_zone", old_zone.name(), new_zone.name(), &mut said);
         diff_value("discovery.rate", old_d.rate, new_d.rate, &mut said);
         diff_value("discovery.local", old_d.local, new_d.local, &mut said);
         diff_value("discovery.port", old_d.port, new_d.port, &mut said);
@@ -107,6 +109,7 @@ impl Settings {
             format_duration_ms(new_m.expire_after_ms),
             &mut said,
         );
+        diff_value("metering.hours", &old_m.hours, &new_m.hours, &mut said);
         credentials(&self.snmp, &new.snmp, &mut said);
         diff_value(
             "http.ports",
@@ -122,7 +125,18 @@ impl Settings {
         diff_value("upstream.mode", self.upstream.mode.as_str(), new.upstream.mode.as_str(), &mut said);
         let (old_u, new_u) = (self.upstream.check_in_ms, new.upstream.check_in_ms);
         diff_value("upstream.check_in", format_duration_ms(old_u), format_duration_ms(new_u), &mut said);
+        site_sections(self, new, &mut said);
         said
+    }
+}
+
+fn site_sections(old: &Settings, new: &Settings, said: &mut Vec<String>) {
+    for (key, old, new) in [
+        ("remote.deny", old.remote.deny.clone(), new.remote.deny.clone()),
+        ("remote.may_lift", old.remote.may_lift(), new.remote.may_lift()),
+        ("privacy.mask", old.privacy.words(), new.privacy.words()),
+    ] {
+        diff_value(key, format!("{old:?}"), format!("{new:?}"), said);
     }
 }
 

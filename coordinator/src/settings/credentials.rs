@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use quire_proto::id::ANY_ZONE;
+use quire_proto::input::{parse_auth_protocol, parse_key_extension, parse_priv_protocol, parse_snmp_version};
 use quire_proto::store::Meta;
 use quire_proto::usm::{AuthProtocol, KeyExtension, PrivProtocol};
 
@@ -52,15 +53,6 @@ pub struct V3User {
     pub context: String,
     /// Who allowed it: v3 users lock when they fail.
     pub permission: String,
-}
-
-/// What one of these words means.
-fn one_of<T: Copy>(all: &[T], word: fn(T) -> &'static str, text: &str) -> Result<T, String> {
-    let found = all.iter().copied().find(|value| word(*value) == text);
-    found.ok_or_else(|| {
-        let words: Vec<&str> = all.iter().copied().map(word).collect();
-        format!("`{text}` is unknown: write one of {}", words.join(", "))
-    })
 }
 
 /// One `[[http_login]]`.
@@ -157,20 +149,14 @@ fn community(field: &TomlField<'_>) -> Option<Secret> {
 pub(super) fn snmp(item: &TomlField<'_>) -> Option<SnmpCredential> {
     let mut form = item.table()?;
     let version = form.require("version", "write version = \"2c\"")?;
-    match version.text("\"2c\"") {
-        Some(text @ ("1" | "2c")) => {
-            let community = form.require("community", "write community = \"public\"");
-            form.finish(&["version", "community"]);
-            let community = self::community(&community?)?;
-            Some(if text == "1" { SnmpCredential::V1(community) } else { SnmpCredential::V2c(community) })
-        }
-        Some("3") => v3(form).map(SnmpCredential::V3),
-        Some(other) => {
-            version.reject(format_args!("`{other}` is not a version: write \"1\", \"2c\" or \"3\""));
-            None
-        }
-        None => None,
+    let version = version.parsed("\"2c\"", parse_snmp_version)?;
+    if version == "3" {
+        return v3(form).map(SnmpCredential::V3);
     }
+    let community = form.require("community", "write community = \"public\"");
+    form.finish(&["version", "community"]);
+    let community = self::community(&community?)?;
+    Some(if version == "1" { SnmpCredential::V1(community) } else { SnmpCredential::V2c(community) })
 }
 
 /// Of a user or a context.
@@ -213,8 +199,8 @@ fn v3(mut form: TomlTable<'_>) -> Option<V3User> {
         "permission",
     ];
     form.finish(&known);
-    let auth = auth.read("\"sha256\"", AuthProtocol::ALL, AuthProtocol::word);
-    let privacy = privacy_field.read("\"aes\"", PrivProtocol::ALL, PrivProtocol::word);
+    let auth = auth.read("\"sha256\"", parse_auth_protocol);
+    let privacy = privacy_field.read("\"aes\"", parse_priv_protocol);
     let extension = match extension {
         Some(field) => key_extension(&field, privacy.as_ref()),
         None => Some(KeyExtension::default()),
@@ -240,7 +226,7 @@ fn key_extension(
             None
         }
         Some(Some((PrivProtocol::Aes192 | PrivProtocol::Aes256, _))) | None => {
-            field.parsed("\"reeder\"", |text| one_of(KeyExtension::ALL, KeyExtension::word, text))
+            field.parsed("\"reeder\"", parse_key_extension)
         }
     }
 }
@@ -254,17 +240,12 @@ enum ProtocolAndPass<'a> {
 
 impl ProtocolAndPass<'_> {
     /// `None` where something is wrong, which was then said.
-    fn read<T: Copy>(
-        &self,
-        example: &str,
-        all: &[T],
-        word: fn(T) -> &'static str,
-    ) -> Option<Option<(T, Secret)>> {
+    fn read<T>(&self, example: &str, parse: fn(&str) -> Result<T, String>) -> Option<Option<(T, Secret)>> {
         match self {
             ProtocolAndPass::Absent => Some(None),
             ProtocolAndPass::Half(_) => None,
             ProtocolAndPass::Given(kind, pass) => {
-                let kind = kind.parsed(example, |text| one_of(all, word, text));
+                let kind = kind.parsed(example, parse);
                 let pass = secret(pass, MIN_PASS_PHRASE);
                 Some(Some((kind?, pass?)))
             }

@@ -111,6 +111,16 @@ impl<'a> TomlTable<'a> {
         self.fields.remove(key)
     }
 
+    /// Takes a key that nodes know from a cluster version on. Before that it is a problem, whatever its value: an
+    /// older node cannot read settings that have it.
+    pub(super) fn take_since(&mut self, version: u32, key: &str) -> Option<TomlField<'a>> {
+        let field = self.take(key)?;
+        if field.cluster_version() < version {
+            field.reject_until_upgrade(if field.is_table() { "this section" } else { "this key" });
+        }
+        Some(field)
+    }
+
     /// Takes a required key, and reports a problem if it is missing.
     pub(super) fn require(&mut self, key: &str, fix: &str) -> Option<TomlField<'a>> {
         let field = self.take(key);

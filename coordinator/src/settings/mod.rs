@@ -26,26 +26,50 @@ use quire_proto::CLUSTER_VERSION;
 use toml::de::DeTable;
 
 mod alerts;
+mod apply;
 mod changes;
 mod credentials;
 mod form;
+pub mod history;
+mod masked;
+mod merge;
+mod normalize;
+mod origins;
 mod placement;
+mod remote;
+mod revision;
+mod scope;
 mod secrets;
 mod segments;
+mod syntax_hint;
 
 use crate::discovery::routers::AcceptPolicy;
 use crate::raft::upgrade::VERSION_9;
 use crate::schedule::calendar::Schedule;
+use crate::schedule::hours::WorkingHours;
+use crate::schedule::local_time::SiteTimeZone;
 pub use alerts::{AlertRule, MailSettings, MailTls, NotifyTarget};
-pub(crate) use credentials::assign_credential_numbers;
+pub(crate) use apply::put_settings;
 pub use credentials::{HttpLogin, SnmpCredential, V3User, credential_numbers, kept_credential_numbers};
 pub use form::SettingsProblem;
 use form::{ProblemCollector, TomlField, TomlTable};
+pub use masked::{check_masked, show};
+pub use merge::{is_blank, merge};
+pub use normalize::normalize;
+pub use origins::{Provenance, SettingsOrigin};
 pub use placement::Placement;
+pub use quire_proto::input::{format_duration_ms, parse_duration_ms};
 pub use quire_proto::usm::{AuthProtocol, KeyExtension, PrivProtocol};
+pub use remote::{JOB_KINDS, PrivacySettings, RemoteSettings};
+pub use revision::{
+    RevisionError, SettingsFile, SettingsInForce, SettingsRevision, has_site_sections, removal_warnings,
+};
+pub use scope::{
+    CredentialScope, credential_warnings, found_network_warning, name_list, withheld_credentials,
+};
 pub use secrets::{Secret, open_secrets, redact, seal_secrets};
 pub use segments::Segment;
-use segments::prefixes;
+pub use syntax_hint::syntax_hint;
 
 /// Everything that an operator sets, with defaults for what the text left out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +92,12 @@ pub struct Settings {
     pub mail: Option<MailSettings>,
     /// How the leader talks to the Web Admin.
     pub upstream: UpstreamSettings,
+    /// What the Web Admin may do.
+    pub remote: RemoteSettings,
+    /// What does not leave the site.
+    pub privacy: PrivacySettings,
+    /// Where the parts came from. It is stored beside the text; `None` means all from the site.
+    pub provenance: Option<Provenance>,
 }
 
 /// Section `[discovery]`.
@@ -102,6 +132,8 @@ pub struct MeteringSettings {
     pub every_ms: u64,
     /// Silence after which a device is given up, in milliseconds.
     pub expire_after_ms: u64,
+    /// When known devices are read without a request.
+    pub hours: WorkingHours,
 }
 
 /// Section `[http]`.
@@ -205,6 +237,7 @@ impl Settings {
                 problems: vec![SettingsProblem { line: 1, key: String::new(), reason }],
             });
         }
+        let text = &*normalize(text);
         let root = DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
         let problems = ProblemCollector::of(text, is_new).at_version(cluster_version);
         let settings = settings(TomlTable::new("", 0, root.get_ref(), &problems), &problems);
@@ -230,7 +263,11 @@ impl Default for Settings {
                 port: 161,
                 without_snmp: false,
             },
-            metering: MeteringSettings { every_ms, expire_after_ms: 42 * DAY_MS },
+            metering: MeteringSettings {
+                every_ms,
+                expire_after_ms: 42 * DAY_MS,
+                hours: WorkingHours::default(),
+            },
             snmp: credentials::defaults(),
             http: HttpSettings { ports: vec![80, 443, 8080], chromium: true },
             http_logins: Vec::new(),
@@ -238,28 +275,22 @@ impl Default for Settings {
             placements: Vec::new(),
             mail: None,
             upstream: UpstreamSettings { mode: UpstreamMode::default(), check_in_ms: 300 * SECOND_MS },
+            remote: RemoteSettings::default(),
+            privacy: PrivacySettings::default(),
+            provenance: None,
         }
     }
-}
-
-/// Decodes a file that an operator wrote: settings, or a profile.
-///
-/// # Errors
-/// Names the first line that is not UTF-8.
-pub fn decode_utf8(bytes: Vec<u8>) -> Result<String, BadSettings> {
-    String::from_utf8(bytes).map_err(|error| {
-        let before = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
-        let line = before.filter(|octet| **octet == b'\n').count() + 1;
-        let reason = "this is not UTF-8: save the file in that encoding".to_owned();
-        BadSettings { problems: vec![SettingsProblem { line, key: String::new(), reason }] }
-    })
 }
 
 fn syntax_error(text: &str, error: &toml::de::Error) -> BadSettings {
     let problems = ProblemCollector::of(text, false);
     // Only the message: the error's Display quotes the line, which may hold a secret.
-    let reason = format!("this is not TOML: {}", error.message());
-    problems.add(error.span().map_or(0, |span| span.start), "", reason);
+    let at = error.span().map_or(0, |span| span.start);
+    problems.add(
+        at,
+        "",
+        format_args!("this is not TOML: {}", syntax_hint(text, at).unwrap_or(error.message())),
+    );
     BadSettings { problems: problems.into_sorted() }
 }
 
@@ -269,7 +300,7 @@ fn settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Setting
         discovery(form, &mut settings.discovery, problems);
     }
     if let Some(form) = root.section("metering") {
-        metering(form, &mut settings.metering, problems);
+        metering(form, &mut settings.metering, settings.discovery.schedule.time_zone(), problems);
     }
     if let Some(entries) = root.take("snmp") {
         let wanted = "a list of tables: write [[snmp]] with two brackets";
@@ -294,6 +325,12 @@ fn settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Setting
     if let Some(form) = root.section("upstream") {
         upstream(form, &mut settings.upstream);
     }
+    if let Some(form) = root.take_since(VERSION_9, "remote").and_then(|field| field.table()) {
+        settings.remote = remote::remote(form);
+    }
+    if let Some(form) = root.take_since(VERSION_9, "privacy").and_then(|field| field.table()) {
+        settings.privacy = remote::privacy(form);
+    }
     root.finish(&[
         "[discovery]",
         "[metering]",
@@ -304,6 +341,8 @@ fn settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Setting
         "[[placement]]",
         "[mail]",
         "[upstream]",
+        "[remote]",
+        "[privacy]",
     ]);
     settings
 }
@@ -323,7 +362,7 @@ fn discovery(mut form: TomlTable<'_>, into: &mut DiscoverySettings, problems: &P
     set_if_some(&mut into.accept, form.take("accept").and_then(|field| field.parsed("\"private\"", accept)));
     let addresses = |field: TomlField<'_>| -> Vec<IpNet> {
         let items = field.list("a list of prefixes, ranges and addresses");
-        items.iter().filter_map(|item| item.parsed("\"10.1.0.5\"", prefixes)).flatten().collect()
+        items.iter().filter_map(segments::addresses).flatten().collect()
     };
     set_if_some(&mut into.exclude, form.take("exclude").map(addresses));
     set_if_some(&mut into.hide, form.take("hide").map(addresses));
@@ -331,17 +370,18 @@ fn discovery(mut form: TomlTable<'_>, into: &mut DiscoverySettings, problems: &P
         &mut into.schedule,
         form.take("schedule").and_then(|f| f.parsed("\"Mon,Thu 02:00\"", Schedule::parse)),
     );
+    let zone = form.take_since(VERSION_9, "time_zone");
+    if let Some(zone) = zone.and_then(|field| field.parsed("\"Europe/Berlin\"", SiteTimeZone::parse)) {
+        into.schedule.set_time_zone(zone);
+    }
     set_if_some(&mut into.rate, form.take("rate").and_then(|field| field.number(0..=MAX_RATE)));
     set_if_some(&mut into.local, form.take("local").and_then(|field| field.boolean()));
     let port = form.take("port").and_then(|field| field.number(1..=65535));
     set_if_some(&mut into.port, port.and_then(|port| u16::try_from(port).ok()));
-    if let Some(field) = form.take("without_snmp") {
-        // Also `false`: an older node cannot read settings that have the key.
-        if field.cluster_version() < VERSION_9 {
-            field.reject_until_upgrade("this key");
-        }
-        set_if_some(&mut into.without_snmp, field.boolean());
-    }
+    set_if_some(
+        &mut into.without_snmp,
+        form.take_since(VERSION_9, "without_snmp").and_then(|field| field.boolean()),
+    );
     form.finish(&[
         "segments",
         "hops",
@@ -349,6 +389,7 @@ fn discovery(mut form: TomlTable<'_>, into: &mut DiscoverySettings, problems: &P
         "exclude",
         "hide",
         "schedule",
+        "time_zone",
         "rate",
         "local",
         "port",
@@ -382,7 +423,12 @@ fn duration_within(min_ms: u64, max_ms: u64) -> impl FnOnce(&str) -> Result<u64,
     }
 }
 
-fn metering(mut form: TomlTable<'_>, into: &mut MeteringSettings, problems: &ProblemCollector) {
+fn metering(
+    mut form: TomlTable<'_>,
+    into: &mut MeteringSettings,
+    zone: &SiteTimeZone,
+    problems: &ProblemCollector,
+) {
     let every = form
         .take("every")
         .and_then(|field| field.parsed("\"1h\"", duration_within(MIN_EVERY_MS, 28 * DAY_MS)));
@@ -398,7 +444,13 @@ fn metering(mut form: TomlTable<'_>, into: &mut MeteringSettings, problems: &Pro
             "is shorter than metering.every: no device would live that long",
         );
     }
-    form.finish(&["every", "expire_after"]);
+    let hours = form.take_since(VERSION_9, "hours");
+    let parse_hours = |text: &str| WorkingHours::parse(text, zone);
+    set_if_some(
+        &mut into.hours,
+        hours.and_then(|field| field.parsed("\"Mon-Fri 07:00-19:00\"", parse_hours)),
+    );
+    form.finish(&["every", "expire_after", "hours"]);
 }
 
 fn http(mut form: TomlTable<'_>, into: &mut HttpSettings) {
@@ -429,52 +481,6 @@ fn upstream(mut form: TomlTable<'_>, into: &mut UpstreamSettings) {
         form.take("check_in").and_then(|f| f.parsed("\"5m\"", duration_within(MIN_EVERY_MS, 7 * DAY_MS)));
     set_if_some(&mut into.check_in_ms, check_in);
     form.finish(&["mode", "check_in"]);
-}
-
-/// Units of durations, in milliseconds, longest first.
-const DURATION_UNITS: [(&str, u64); 5] = [
-    ("d", DAY_MS),
-    ("h", 3_600 * SECOND_MS),
-    ("m", 60 * SECOND_MS),
-    ("s", SECOND_MS),
-    // Behind "m" and "s", which it must not be mistaken for.
-    ("ms", 1),
-];
-
-/// Parses whole numbers with units: `10s`, `5m`, `1h30m`, `42d`, `250ms`.
-///
-/// # Errors
-/// A message with an example.
-pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
-    let bad = || format!("`{text}` is not a duration: write one such as 10s, 5m, 1h or 42d");
-    let mut rest = text.trim();
-    let mut total = 0u64;
-    if rest.is_empty() {
-        return Err(bad());
-    }
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit()).ok_or_else(bad)?;
-        let (number, behind) = rest.split_at(digits);
-        let letters = behind.find(|c: char| c.is_ascii_digit()).unwrap_or(behind.len());
-        let (unit, next) = behind.split_at(letters);
-        let (_, unit_ms) = DURATION_UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(bad)?;
-        let number: u64 = number.parse().map_err(|_| bad())?;
-        total = number.checked_mul(*unit_ms).and_then(|ms| total.checked_add(ms)).ok_or_else(bad)?;
-        rest = next;
-    }
-    Ok(total)
-}
-
-/// Formats a duration in its shortest form, such as `1h30m`.
-pub fn format_duration_ms(mut ms: u64) -> String {
-    let mut out = String::new();
-    for (name, unit_ms) in DURATION_UNITS {
-        if ms >= unit_ms {
-            out.push_str(&format!("{}{name}", ms / unit_ms));
-            ms %= unit_ms;
-        }
-    }
-    if out.is_empty() { "0s".to_owned() } else { out }
 }
 
 #[cfg(test)]

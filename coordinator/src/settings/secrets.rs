@@ -98,7 +98,7 @@ fn replace(text: &str, change: &mut SecretRewrite<'_>) -> Result<String, BadSett
     let root = DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
     let mut edits = Vec::new();
     let problems = ProblemCollector::of(text, false);
-    for SecretSpan { path, span, open, value } in secrets(root.get_ref()) {
+    for SecretSpan { path, span, open, value, .. } in secrets(root.get_ref()) {
         match change(&path, value) {
             Ok(Some(new)) => edits.push((span, quoted(&format!("{open}{new}")))),
             Ok(None) => {}
@@ -109,6 +109,11 @@ fn replace(text: &str, change: &mut SecretRewrite<'_>) -> Result<String, BadSett
     if !problems.is_empty() {
         return Err(BadSettings { problems });
     }
+    Ok(apply_edits(text, edits))
+}
+
+/// Replaces ranges of a text that do not overlap.
+pub(super) fn apply_edits(text: &str, mut edits: Vec<(std::ops::Range<usize>, String)>) -> String {
     edits.sort_by_key(|(span, _)| span.start);
     let mut out = String::with_capacity(text.len() + 64 * edits.len());
     let mut done = 0;
@@ -118,20 +123,31 @@ fn replace(text: &str, change: &mut SecretRewrite<'_>) -> Result<String, BadSett
         done = span.end;
     }
     out.push_str(&text[done..]);
-    Ok(out)
+    out
 }
 
 /// The location and value of one secret in a text.
-struct SecretSpan<'a> {
-    path: String,
+pub(super) struct SecretSpan<'a> {
+    pub(super) path: String,
+    pub(super) section: &'static str,
+    /// The entry's place in its section, counted from 1.
+    pub(super) number: usize,
+    pub(super) entry: &'a DeTable<'a>,
+    pub(super) key: &'static str,
     /// Of the whole value.
-    span: std::ops::Range<usize>,
+    pub(super) span: std::ops::Range<usize>,
     /// The part before the secret, which everybody may see.
-    open: &'a str,
-    value: &'a str,
+    pub(super) open: &'a str,
+    pub(super) value: &'a str,
 }
 
-fn secrets<'a>(root: &'a DeTable<'a>) -> Vec<SecretSpan<'a>> {
+impl SecretSpan<'_> {
+    pub(super) fn is_webhook(&self) -> bool {
+        !self.open.is_empty()
+    }
+}
+
+pub(super) fn secrets<'a>(root: &'a DeTable<'a>) -> Vec<SecretSpan<'a>> {
     let mut found = Vec::new();
     for (section, keys) in SECRET_KEYS {
         let entries: Vec<&DeValue<'_>> = match root.get(section).map(|value| value.get_ref()) {
@@ -140,18 +156,28 @@ fn secrets<'a>(root: &'a DeTable<'a>) -> Vec<SecretSpan<'a>> {
             Some(table @ DeValue::Table(_)) => vec![table],
             _ => Vec::new(),
         };
-        for (n, entry) in entries.into_iter().enumerate() {
-            for key in keys {
-                let Some(value) = entry.as_table().and_then(|table| table.get(*key)) else { continue };
-                let path = format!("{section}[{}].{key}", n + 1);
+        for (entry, number) in entries.into_iter().zip(1..) {
+            let Some(entry) = entry.as_table() else { continue };
+            for &key in keys {
+                let Some(value) = entry.get(key) else { continue };
+                let path = format!("{section}[{number}].{key}");
+                let secret = |path, span, open, value| SecretSpan {
+                    path,
+                    section,
+                    number,
+                    entry,
+                    key,
+                    span,
+                    open,
+                    value,
+                };
                 match value.get_ref() {
-                    DeValue::String(clear) => {
-                        found.push(SecretSpan { path, span: value.span(), open: "", value: clear.as_ref() });
-                    }
+                    DeValue::String(clear) => found.push(secret(path, value.span(), "", clear.as_ref())),
                     DeValue::Array(targets) => {
-                        found.extend(
-                            targets.iter().enumerate().filter_map(|(n, target)| webhook(&path, n, target)),
-                        );
+                        found.extend(targets.iter().zip(1..).filter_map(|(target, n)| {
+                            let (open, value) = split_webhook(target.get_ref().as_str()?)?;
+                            Some(secret(format!("{path}[{n}]"), target.span(), open, value))
+                        }))
                     }
                     _ => {}
                 }
@@ -161,21 +187,16 @@ fn secrets<'a>(root: &'a DeTable<'a>) -> Vec<SecretSpan<'a>> {
     found
 }
 
-/// The part of a webhook's address that is a secret, if the target is one.
-fn webhook<'a>(path: &str, n: usize, target: &'a toml::Spanned<DeValue<'a>>) -> Option<SecretSpan<'a>> {
-    let DeValue::String(text) = target.get_ref() else { return None };
-    let address = text.strip_prefix(WEBHOOK_PREFIX)?;
+/// Splits a webhook target into its open part, up to the separator after the host, and its secret.
+fn split_webhook(target: &str) -> Option<(&str, &str)> {
+    let address = target.strip_prefix(WEBHOOK_PREFIX)?;
     let scheme = address.find("://").map_or(0, |at| at + 3);
-    let host = address[scheme..].find(['/', '?', '#']).map(|at| scheme + at)?;
-    // The slash stays with the host.
-    let at = WEBHOOK_PREFIX.len() + host + usize::from(address[host..].starts_with('/'));
-    let (open, value) = text.split_at(at);
-    let path = format!("{path}[{}]", n + 1);
-    (!value.is_empty()).then(|| SecretSpan { path, span: target.span(), open, value })
+    let separator = scheme + address[scheme..].find(['/', '?', '#'])?;
+    Some(target.split_at(WEBHOOK_PREFIX.len() + separator + 1)).filter(|(_, secret)| !secret.is_empty())
 }
 
 /// A TOML basic string.
-fn quoted(text: &str) -> String {
+pub(super) fn quoted(text: &str) -> String {
     let mut out = String::from('"');
     for c in text.chars() {
         match c {

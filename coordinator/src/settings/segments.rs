@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use ipnet::{IpNet, Ipv4Subnets};
 use quire_proto::address::{BadTarget, MIN_V6_PREFIX, ScanTarget, canonical, has_hosts, looks_like_v6};
 use quire_proto::id::ANY_ZONE;
+use quire_proto::input::{TargetKind, parse_targets};
 
 use super::form::{ProblemCollector, TomlField};
 use super::{DiscoverySettings, zone};
@@ -164,11 +165,11 @@ fn refuse_shadowed(named: &[(TomlField<'_>, Vec<Segment>)], problems: &ProblemCo
 fn segment(item: &TomlField<'_>) -> Option<Vec<Segment>> {
     let example = "\"10.1.0.0/16\"";
     if !item.is_table() {
-        return item.parsed(example, parts).filter(|parts| size_is_fine(item, parts, false));
+        return parsed_target(item, example, parts).filter(|parts| size_is_fine(item, parts, false));
     }
     let mut form = item.table()?;
     let prefix = form.require("prefix", "write prefix = \"10.1.0.0/16\"");
-    let prefix = prefix.and_then(|field| field.parsed(example, parts));
+    let prefix = prefix.and_then(|field| parsed_target(&field, example, parts));
     let zone = form.take("zone").map(|field| field.parsed("\"hq\"", zone));
     let confirmed = form.take("confirm_large").and_then(|field| field.boolean()).unwrap_or(false);
     form.finish(&["prefix", "zone", "confirm_large"]);
@@ -199,6 +200,33 @@ fn size_is_fine(item: &TomlField<'_>, parts: &[Segment], confirmed: bool) -> boo
         return false;
     }
     true
+}
+
+/// One item of `exclude` or `hide`.
+pub(super) fn addresses(item: &TomlField<'_>) -> Option<Vec<IpNet>> {
+    parsed_target(item, "\"10.1.0.5\"", prefixes)
+}
+
+/// Parses an item. In a new file a netmask that stands alone is refused; earlier releases took it for an address.
+fn parsed_target<T>(item: &TomlField<'_>, example: &str, parse: fn(&str) -> Result<T, String>) -> Option<T> {
+    item.parsed(example, |text| match notation_problem(text).filter(|_| item.is_new()) {
+        Some(problem) => Err(problem),
+        None => parse(text),
+    })
+}
+
+/// Why a text was not rewritten into addresses, where more can be said than that it is no prefix.
+fn notation_problem(text: &str) -> Option<String> {
+    match parse_targets(text).map_err(|error| error.cause) {
+        Ok(targets) => targets.iter().find_map(|target| match &target.kind {
+            TargetKind::HostName(name, _) => Some(format!(
+                "`{name}` is not a prefix but a host name, whose address may change: write the address, such as 10.1.0.5"
+            )),
+            TargetKind::Addresses(_) => None,
+        }),
+        Err(BadTarget::Form(_) | BadTarget::FormV6(_) | BadTarget::NoPort(_)) => None,
+        Err(problem) => Some(problem.to_string()),
+    }
 }
 
 /// What a text names, for all zones.

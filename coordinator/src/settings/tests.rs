@@ -53,7 +53,14 @@ fn the_contract_is_understood() {
     assert_eq!(discovery.segments[1], hq);
     assert_eq!((discovery.hops, discovery.rate, discovery.port), (Some(2), 500, 161));
     assert_eq!(discovery.exclude, ["10.1.0.5/32".parse().unwrap()]);
-    assert_eq!(settings.metering, MeteringSettings { every_ms: 3_600_000, expire_after_ms: 42 * DAY_MS });
+    assert_eq!(
+        settings.metering,
+        MeteringSettings {
+            every_ms: 3_600_000,
+            expire_after_ms: 42 * DAY_MS,
+            hours: WorkingHours::default()
+        }
+    );
     let [SnmpCredential::V2c(public), SnmpCredential::V3(meter)] = &settings.snmp[..] else { panic!() };
     assert_eq!(public.expose(), "public");
     assert_eq!(meter.auth, Some((AuthProtocol::Sha256, Secret::new("correct horse"))));
@@ -94,7 +101,7 @@ fn every_mistake_names_its_line_key_and_fix() {
             "[metering]\nevery = 3600",
             "line 2: metering.every: expected a text in quotes such as \"1h\", found a whole",
         ),
-        ("[metering]\nevery = \"1 hour\"", "line 2: metering.every: `1 hour` is not a duration"),
+        ("[metering]\nevery = \"1 month\"", "line 2: metering.every: `1 month` is not a duration"),
         (
             "[metering]\nevery = \"2h\"\nexpire_after = \"1h\"",
             "line 3: metering.expire_after: is shorter than",
@@ -124,7 +131,7 @@ fn every_mistake_names_its_line_key_and_fix() {
             "[discovery]\nsegments = [{ prefix = \"10.1.0.0/16\", zone = \"h:q\" }]",
             "line 2: discovery.segments[1].zone: `h:q`",
         ),
-        ("[discovery]\nsegments = \"10.1.0.0/16\"", "line 2: discovery.segments: expected a list"),
+        ("[discovery]\nsegments = 16", "line 2: discovery.segments: expected a list"),
         ("[discovery]\nhops = 33", "line 2: discovery.hops: expected a whole number from 0 to 32, found 33"),
         ("[discovery]\nhops = -1", "line 2: discovery.hops: expected a whole number from 0 to 32, found -1"),
         (
@@ -141,7 +148,7 @@ fn every_mistake_names_its_line_key_and_fix() {
             "[snmp]\nversion = \"2c\"",
             "line 1: snmp: expected a list of tables: write [[snmp]] with two brackets",
         ),
-        ("[[snmp]]\nversion = 3", "line 2: snmp[1].version: expected a text in quotes"),
+        ("[[snmp]]\nversion = true", "line 2: snmp[1].version: expected a text in quotes"),
         ("[[snmp]]\nversion = \"4\"", "line 2: snmp[1].version: `4` is not a version"),
         ("[[snmp]]\nversion = \"2c\"", "line 1: snmp[1].community: is missing"),
         (
@@ -246,13 +253,6 @@ fn what_no_device_can_have_is_refused_when_it_is_applied() {
     }
 }
 
-#[test]
-fn the_line_that_is_not_utf8_is_named() {
-    assert_eq!(decode_utf8("ä\n".into()).unwrap(), "ä\n");
-    let said = decode_utf8(b"[discovery]\n# B\xfcro\n".to_vec()).unwrap_err().to_string();
-    assert!(said.starts_with("line 2: this is not UTF-8"), "{said}");
-}
-
 /// Nearly as long as settings may be. Each compared with all others, it would take minutes.
 #[test]
 fn each_of_many_taken_segments_is_told_by_whom() {
@@ -309,8 +309,8 @@ fn v3_entries_are_whole_or_refused() {
         ["snmp[1]: v3 user m (sha, aes192) -> v3 user m (sha, aes192, reeder)"]
     );
     assert!(refusal(&extended("aes", "reeder")).starts_with("line 9: snmp[1].priv_extension: only keys for"));
-    let unknown = refusal(&extended("aes256", "cisco"));
-    assert!(unknown.ends_with("`cisco` is unknown: write one of blumenthal, reeder"), "{unknown}");
+    let unknown = refusal(&extended("aes256", "juniper"));
+    assert!(unknown.ends_with("`juniper` is unknown: write one of blumenthal, reeder"), "{unknown}");
     let privacy = "auth = \"md5\"\nauth_pass = \"12345678\"\npriv = \"3des\"\npriv_pass = \"1234567\"";
     let said = refusal(&v3(privacy));
     assert_eq!(said.lines().count(), 2, "all problems are said at once: {said}");

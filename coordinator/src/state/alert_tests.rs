@@ -10,7 +10,7 @@ use quire_proto::reading::{Facts, Reading, Supply, SupplyKind, SupplyState};
 use quire_proto::store::observation::What;
 use quire_proto::store::{
     Alert, AlertChange, AlertDelivery, AlertRow, AlertTold, AlertsTold, EventRow, Heard, Observation,
-    OutboxEntry, Silence,
+    OutboxEntry, PutSettings, Silence,
 };
 
 use super::tests::{StateFixture, UNIT};

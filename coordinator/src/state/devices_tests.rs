@@ -8,7 +8,8 @@ use quire_proto::reading::{Counters, Facts, Reading, Supply, SupplyKind, SupplyS
 use quire_proto::store::decide_identity::What as Decide;
 use quire_proto::store::observation::What;
 use quire_proto::store::{
-    DecideIdentity, DecisionRow, EventRow, FaceRow, Merge, Observation, ReviewRow, SetDevice, Split, Typed,
+    DecideIdentity, DecisionRow, EventRow, FaceRow, Merge, Observation, PutSettings, ReviewRow, SetDevice,
+    Split, Typed,
 };
 
 use super::tests::{StateFixture, UNIT};

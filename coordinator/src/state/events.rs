@@ -229,21 +229,27 @@ fn last_update_seq(device: &DeviceRow) -> u64 {
 /// row records what was sent.
 fn queue_update(tables: &mut Overlay<'_>, meta: &mut Meta, device: &mut DeviceRow) -> Result<(), TableError> {
     let status = status(device).to_owned();
-    let news = DeviceNews {
-        device: device.id.clone(),
-        faces: device.faces.clone(),
-        typed: device.typed.clone(),
-        expired_at_ms: device.expired_at_ms,
-        gone: false,
-        status: status.clone(),
-        address: device.address.clone(),
-    };
+    let news = device_news(device);
     let outbox_seq = outbox::append_device_update(tables, meta, news, last_update_seq(device))?;
     if meta.upstream.is_some() {
         device.told = Some(StatusTold { status, outbox_seq, nowhere: device.address.is_empty() });
         tables.put(Table::Devices, device.id.as_bytes(), device);
     }
     Ok(())
+}
+
+/// The full update of a device.
+pub(crate) fn device_news(device: &DeviceRow) -> DeviceNews {
+    DeviceNews {
+        device: device.id.clone(),
+        faces: device.faces.clone(),
+        typed: device.typed.clone(),
+        expired_at_ms: device.expired_at_ms,
+        gone: false,
+        status: status(device).to_owned(),
+        address: device.address.clone(),
+        anchors: Vec::new(),
+    }
 }
 
 /// As in [`DeviceNews`].

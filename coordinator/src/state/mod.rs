@@ -38,7 +38,7 @@ use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
     Ack, ApiTokenRow, Ask, Bootstrap, Claim, Command, CreateApiToken, CreateToken, DeviceRow, Enroll,
-    ForgetReaches, Grant, Join, Link, Member, Outcome, Plan, PutSettings, PutUpstreamIdentities, ReachRow,
+    ForgetReaches, Grant, Join, Link, Member, Outcome, Plan, PutUpstreamIdentities, ReachRow,
     Releases, RemoveMember, SetUpstreamMode, TokenRow, UnitRow, UpdateMember,
 };
 
@@ -53,7 +53,7 @@ use crate::store::outcome::{audit, refuse};
 use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt};
 use crate::upstream::outbox;
-use crate::{alert, planner, profile};
+use crate::{alert, profile};
 use events::IdAllocator;
 
 /// How far a claim is raised above the one that the Web Admin prefers. A clone's next claims, one higher at
@@ -102,13 +102,14 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<A
         }
         Some(Kind::Plan(plan)) => self::plan(tables, index, at_ms, plan)?,
         Some(Kind::Claim(claim)) => self::claim(tables, index, at_ms, claim)?,
-        Some(Kind::PutSettings(settings)) => put_settings(tables, index, led_at_ms, settings)?,
+        Some(Kind::PutSettings(settings)) => crate::settings::put_settings(tables, index, led_at_ms, settings)?,
         Some(Kind::CreateToken(token)) => create_token(tables, index, (at_ms, led_at_ms), token),
         Some(Kind::Join(join)) => self::join(tables, index, led_at_ms, join)?,
         Some(Kind::UpdateMember(update)) => update_member(tables, index, at_ms, update)?,
         Some(Kind::RemoveMember(remove)) => remove_member(tables, index, at_ms, remove)?,
-        Some(Kind::Ack(ack)) => self::ack(tables, ack)?,
+        Some(Kind::Ack(ack)) => self::ack(tables, led_at_ms, ack)?,
         Some(Kind::Enroll(enroll)) => self::enroll(tables, index, at_ms, enroll)?,
+        Some(Kind::SetUpstreamProxy(set)) => crate::upstream::proxy::apply(tables, index, at_ms, set)?,
         Some(Kind::PutUpstreamIdentities(identities)) => put_upstream_identities(tables, identities)?,
         Some(Kind::ReportReach(report)) => reach::apply_report(tables, report)?,
         Some(Kind::Ask(ask)) => self::ask(tables, index, led_at_ms, ask)?,
@@ -138,6 +139,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<A
         Some(Kind::Reseal(reseal)) => rotation::reseal(tables, index, at_ms, reseal)?,
         Some(Kind::BeginCa(begin)) => rotation::begin_ca(tables, begin)?,
         Some(Kind::FinishCa(finish)) => rotation::finish_ca(tables, index, at_ms, finish)?,
+        Some(Kind::PutJobKeys(keys)) => rotation::put_job_keys(tables, keys)?,
         Some(Kind::MakeRoom(_)) => Answer::Done(history::free_disk_space(tables, led_at_ms)?),
         Some(Kind::EngineRefusal(refusal)) => usm_refusals::record_refusal(tables, led_at_ms, refusal)?,
         None => refuse("this version does not know the command"),
@@ -298,38 +300,6 @@ fn claim(tables: &mut Overlay<'_>, index: u64, at_ms: u64, claim: &Claim) -> Res
     Ok(Answer::Epoch(meta.claim_epoch))
 }
 
-fn put_settings(
-    tables: &mut Overlay<'_>,
-    index: u64,
-    at_ms: u64,
-    settings: &PutSettings,
-) -> Result<Answer, TableError> {
-    if let Some(why) = rotation::stale_key_refusal(tables, settings)? {
-        return Ok(refuse(why));
-    }
-    let mut meta = rows::meta(tables)?;
-    let asks_alike = settings.asks_like > 0 && settings.asks_like == meta.settings_index;
-    meta.asked_under = if asks_alike { rows::query_settings_index(&meta) } else { 0 };
-    meta.settings_index = index;
-    meta.settings_toml.clone_from(&settings.toml);
-    meta.hide.clone_from(&settings.hide);
-    meta.expire_after_ms = settings.expire_after_ms;
-    meta.exclude.clone_from(&settings.exclude);
-    crate::settings::assign_credential_numbers(&mut meta, &settings.credentials);
-    alert::retain_pending(tables, &mut meta, &settings.waits)?;
-    rows::put_meta(tables, &meta);
-    for mut unit in rows::units(tables)? {
-        // Where known addresses alone are asked, those that another segment names are left to that one.
-        let known_only = unit.prefix.parse().is_ok_and(planner::is_neighbours_only);
-        if settings.sweep_again || known_only {
-            crate::schedule::calendar::request_sweep(&mut unit, at_ms);
-            tables.put(Table::Units, unit.unit.as_bytes(), &unit);
-        }
-    }
-    audit(tables, index, at_ms, &settings.by, "applied settings".to_owned());
-    Ok(Answer::Done(true))
-}
-
 /// The token lives as long from `now_ms` on as its proposer meant it to from `at_ms` on.
 fn create_token(
     tables: &mut Overlay<'_>,
@@ -435,6 +405,11 @@ fn remove_member(
     let Some(member) = rows::member(tables, NodeId(remove.id))? else {
         return Ok(refuse(format!("node {} is not a member", remove.id)));
     };
+    let mut meta = rows::meta(tables)?;
+    if meta.cluster_version >= crate::raft::upgrade::VERSION_9 {
+        rows::keep_former_name(tables, &mut meta, &member)?;
+        rows::put_meta(tables, &meta);
+    }
     tables.delete(Table::Members, &number_key(remove.id));
     let ways: Vec<ReachRow> = tables.all(Table::Reach, &number_key(remove.id))?;
     for way in ways.iter().filter_map(|row| row.reach.as_ref()) {
@@ -446,13 +421,14 @@ fn remove_member(
     Ok(Answer::Done(true))
 }
 
-fn ack(tables: &mut Overlay<'_>, ack: &Ack) -> Result<Answer, TableError> {
+fn ack(tables: &mut Overlay<'_>, at_ms: u64, ack: &Ack) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
     if ack.claim != meta.claim_epoch {
         return Ok(refuse(format!("the acknowledgement's claim {} is not in force", ack.claim)));
     }
     let through = ack.through.min(meta.outbox_next.saturating_sub(1));
     outbox::trim(tables, &mut meta, through)?;
+    crate::privacy::apply::count_sent_bytes(&mut meta, ack.sent_bytes, at_ms);
     rows::put_meta(tables, &meta);
     Ok(Answer::Done(true))
 }
@@ -539,6 +515,10 @@ fn ask(tables: &mut Overlay<'_>, index: u64, at_ms: u64, ask: &Ask) -> Result<An
             "asked for an exploration of links and routers".to_owned()
         }
         Some(AskWhat::Bundle(_)) => "asked for a support bundle".to_owned(),
+        Some(AskWhat::RefuseJob(why)) => {
+            audit(tables, index, at_ms, &ask.by, format!("refused a job: {why}"));
+            return Ok(refuse(why));
+        }
         Some(AskWhat::Lead(id)) => {
             let Some(member) = rows::member(tables, NodeId(*id))? else {
                 return Ok(refuse(format!("node {id} is not a member")));

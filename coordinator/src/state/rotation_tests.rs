@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use quire_proto::id::Millis;
 use quire_proto::store::rotate::What;
-use quire_proto::store::{BeginCa, BeginKey, FinishCa, Reseal, Rotate};
+use quire_proto::store::{BeginCa, BeginKey, FinishCa, PutSettings, Reseal, Rotate};
 
 use super::tests::StateFixture;
 use super::*;
@@ -50,6 +50,9 @@ fn resealed(world: &StateFixture, generation: u64) -> Reseal {
         settings_toml: format!("sealed with {generation}"),
         ca_private_key_sealed: format!("ca sealed with {generation}").into(),
         next_ca_private_key_sealed: next.map_or(Bytes::new(), |_| format!("next with {generation}").into()),
+        job_keys_sealed: Bytes::new(),
+        upstream_proxy: meta.upstream_proxy,
+        settings_history: Vec::new(),
     }
 }
 

@@ -7,8 +7,8 @@ use quire_proto::convert;
 use quire_proto::reading::{Counters, Facts, Reading};
 use quire_proto::store::observation::What;
 use quire_proto::store::{
-    Grant, Observation, OutboxEntry, Reach, ReadingRow, Record, Recover, Release, ReportCosts, ReportReach,
-    Silence, SweepMark, UnitCost,
+    Grant, Observation, OutboxEntry, PutSettings, Reach, ReadingRow, Record, Recover, Release, ReportCosts,
+    ReportReach, Silence, SweepMark, UnitCost,
 };
 
 use super::*;
@@ -383,11 +383,11 @@ fn plans_and_acknowledgements_need_the_claim_in_force() {
             .contains("no longer in force")
     );
     world.apply_rejected(Kind::Plan(Plan { claim: old, ..Plan::default() }));
-    world.apply_rejected(Kind::Ack(Ack { claim: old, through: 2 }));
+    world.apply_rejected(Kind::Ack(Ack { claim: old, through: 2, sent_bytes: 0 }));
     let new = rows::meta(&world.tables).unwrap().claim_epoch;
-    world.apply_ok(Kind::Ack(Ack { claim: new, through: 1 }));
+    world.apply_ok(Kind::Ack(Ack { claim: new, through: 1, sent_bytes: 0 }));
     assert_eq!(world.outbox().iter().map(|entry| entry.seq).collect::<Vec<_>>(), [2]);
-    world.apply_ok(Kind::Ack(Ack { claim: new, through: 99 }));
+    world.apply_ok(Kind::Ack(Ack { claim: new, through: 99, sent_bytes: 0 }));
     assert_eq!(rows::meta(&world.tables).unwrap().outbox_acked, 2, "only what was ever sent");
 }
 
@@ -493,7 +493,7 @@ fn tokens_admit_once_in_time_and_by_name() {
 fn a_recovered_cluster_has_one_member_and_numbers_that_nobody_used() {
     let mut world = StateFixture::new();
     world.record(1, &[seen(1, "10.0.0.5", "CNB1", MAC_A, 7), seen(2, "10.0.0.6", "CNB2", MAC_B, 9)]);
-    world.apply_ok(Kind::Ack(Ack { claim: world.claim, through: 1 }));
+    world.apply_ok(Kind::Ack(Ack { claim: world.claim, through: 1, sent_bytes: 0 }));
     let waiting: Vec<_> = world.outbox().into_iter().map(|entry| entry.row).collect();
     let base = crate::raft::recover::next_base(world.index);
     let keep = Member { id: 9, name: "n9".into(), ..Member::default() };

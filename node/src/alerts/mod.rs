@@ -173,7 +173,8 @@ impl EvaluationTask {
             self.restart_scan();
         }
         let now = clock::now();
-        let judge = RuleEvaluator::new(&rules, &tables)?;
+        let settings = self.cluster.settings_of(&meta).ok().flatten().unwrap_or_default();
+        let judge = RuleEvaluator::new(&rules, &tables)?.with_working_hours(settings.metering.hours.clone());
         let mut subjects: BTreeSet<String> = BTreeSet::from(["cluster".to_owned()]);
         for (table, key) in &seen.rows {
             let name = String::from_utf8_lossy(key);

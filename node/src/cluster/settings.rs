@@ -2,23 +2,21 @@
 //!
 //! Invariant: communities and passwords are sealed before they enter a command, and are in clear only in
 //! memory. So the log, snapshots and RocksDB hold none in clear. Settings that were sealed with an older key
-//! are rejected, and `put_settings` seals and proposes them again.
+//! are rejected, and `change` seals and proposes them again.
+
+mod change;
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use data_encoding::BASE64_NOPAD;
-use ipnet::IpNet;
-use quire_coordinator::alert;
-use quire_coordinator::discovery::segments;
-use quire_coordinator::raft::rotation;
-use quire_coordinator::settings::{self, BadSettings, Settings};
+use quire_coordinator::settings::{self, BadSettings, Provenance, RevisionError, Settings, history};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
-use quire_proto::store::{Meta, PutSettings, command};
+use quire_proto::store::{Meta, SettingsVersion};
 use zeroize::Zeroizing;
 
 use super::{Cluster, ClusterKeys, KeyError, ProposeError};
+pub use change::{SettingsChange, SettingsOutcome};
 
 /// Marks a secret that is sealed with the cluster's key.
 const SEALED: &str = "sealed:";
@@ -35,6 +33,32 @@ pub enum SettingsError {
     /// The key could not be used.
     #[error(transparent)]
     Key(#[from] KeyError),
+    /// The change is probably a slip, or not possible now.
+    #[error("{0}")]
+    Refused(String),
+    /// The Web Admin may not make this change.
+    #[error("{0}")]
+    Denied(String),
+    /// The author edited a version that is no longer in force.
+    #[error(
+        "the settings were changed meanwhile, from version {base} to {current}: load them again and repeat the change"
+    )]
+    Conflict {
+        /// The version that was edited.
+        base: u64,
+        /// The version in force.
+        current: u64,
+    },
+}
+
+impl From<RevisionError> for SettingsError {
+    fn from(error: RevisionError) -> Self {
+        match error {
+            RevisionError::Bad(bad) => SettingsError::Bad(bad),
+            RevisionError::Refused(why) => SettingsError::Refused(why),
+            RevisionError::Denied(why) => SettingsError::Denied(why),
+        }
+    }
 }
 
 impl SettingsError {
@@ -54,11 +78,6 @@ pub enum PutSettingsError {
     #[error(transparent)]
     Propose(#[from] ProposeError),
 }
-
-/// Attempts to seal the settings with the current key, and the pause between them. A follower applies a
-/// committed entry within a heartbeat.
-const MAX_RESEAL_ATTEMPTS: u32 = 20;
-const RESEAL_PAUSE: Duration = Duration::from_millis(100);
 
 /// The settings that were last decrypted, with the log index that wrote them.
 #[derive(Default)]
@@ -84,125 +103,47 @@ impl Cluster {
         {
             return Ok(Some(Arc::clone(settings)));
         }
-        let (keys, mut missing) = (self.keys(), None);
-        let clear =
-            settings::open_secrets(&meta.settings_toml, &mut |path, sealed| match open(keys, path, sealed) {
-                Ok(clear) => Some(clear),
-                Err(error @ KeyError::Missing(_)) => {
-                    missing = Some(error);
-                    None
-                }
-                Err(_) => None,
-            });
-        if let Some(missing) = missing {
-            return Err(missing.into());
-        }
-        let clear = clear?;
-        let settings = Arc::new(Settings::parse(&clear)?);
+        let stored = history::version_in_force(&self.view(), meta)?.unwrap_or_default();
+        let settings = Arc::new(parse_stored(&open_text(self.keys(), &stored.toml)?, &stored)?);
         *latest = Some((meta.settings_index, Arc::clone(&settings)));
         Ok(Some(settings))
     }
+}
 
-    /// Checks a settings file and makes the command that puts it in force, secrets sealed; with what it
-    /// would change, in words. Settings in force that nobody can read any more are no reason to keep them.
-    ///
-    /// # Errors
-    /// When the file is bad; it names the line.
-    pub fn seal_settings(&self, text: &str, by: &str) -> Result<(PutSettings, Vec<String>), SettingsError> {
-        let tables = self.view();
-        let meta = rows::meta(&tables)?;
-        let keys = self.keys();
-        // What is sealed and does not open here would never open, and nobody could read the settings.
-        let text = settings::open_secrets(text, &mut |path, sealed| open(keys, path, sealed).ok())?;
-        let text = Zeroizing::new(text);
-        let new = Settings::parse_new_at(&text, meta.cluster_version)?;
-        let (known, lost) = match self.settings_of(&meta) {
-            Err(SettingsError::Bad(_)) => (None, true),
-            known => (known?, false),
-        };
-        let first = known.is_none() && !lost;
-        let credentials = match &known {
-            Some(known) => {
-                settings::kept_credential_numbers(&settings::credential_numbers(&meta, known), known, &new)
-            }
-            None => vec![0; new.snmp.len()],
-        };
-        let alike = known.as_ref().is_some_and(|known| known.queries_like(&new));
-        let before = known.map_or_else(Settings::default, |settings| (*settings).clone());
-        let key_generation = rotation::current_generation(&rotation::row(&tables)?);
-        let mut failed = None;
-        let toml = settings::seal_secrets(&text, &mut |path, clear| {
-            seal(keys, key_generation, path, clear).unwrap_or_else(|error| {
-                failed = Some(error);
-                SEALED.to_owned()
-            })
-        })?;
-        if let Some(error) = failed {
-            return Err(error.into());
-        }
-        let texts = |prefixes: &[IpNet]| prefixes.iter().map(ToString::to_string).collect::<Vec<_>>();
-        let (hide, exclude) = (texts(&new.discovery.hide), texts(&new.discovery.exclude));
-        let mut changes = before.changes(&new);
-        changes.extend(before.notes(&new, &meta.upstream_mode));
-        let notes = segments::warnings(&rows::segments(&tables)?, &new.discovery);
-        changes.extend(notes.iter().map(|note| format!("note: {note}")));
-        let expire_after_ms = new.metering.expire_after_ms;
-        if lost {
-            changes.push("note: the settings until now cannot be read, so they count as none".to_owned());
-        }
-        let sweep_again = lost || !first && before.needs_resweep(&new);
-        if sweep_again {
-            changes.push("note: everything is swept again, as more may be found".to_owned());
-        }
-        let by = by.to_owned();
-        let settings = PutSettings {
-            toml,
-            by,
-            hide,
-            expire_after_ms,
-            sweep_again,
-            key_generation,
-            exclude,
-            credentials,
-            asks_like: if alike { meta.settings_index } else { 0 },
-            waits: new.alerts.iter().filter_map(alert::long_rule_hash).collect(),
-        };
-        Ok((settings, changes))
-    }
+/// Parses the opened text of a stored version, and adds where its parts came from.
+fn parse_stored(text: &str, stored: &SettingsVersion) -> Result<Settings, BadSettings> {
+    let settings = Settings::parse(text)?;
+    let provenance = Provenance::of_stored(stored.origins.as_ref(), &stored.by, text, &settings);
+    Ok(Settings { provenance: Some(provenance), ..settings })
+}
 
-    /// Puts a settings file in force, even during a key rotation, and returns a description of the changes.
-    /// `job` is the id of a Web Admin job, which runs only once, or empty.
-    ///
-    /// # Errors
-    /// When the file is invalid, or the change is not committed within `timeout`.
-    pub async fn put_settings(
-        &self,
-        text: &str,
-        by: &str,
-        job: &str,
-        timeout: Duration,
-    ) -> Result<Vec<String>, PutSettingsError> {
-        let mut tries = 0;
-        loop {
-            let (command, changes) = self.seal_settings(text, by)?;
-            tries += 1;
-            let command = command::Kind::PutSettings(command);
-            let proposed = match job {
-                "" => self.propose(command, timeout).await,
-                job => self.propose_job(job, command, timeout).await,
-            };
-            match proposed {
-                Ok(_) => return Ok(changes),
-                // Sealed a moment before another key was put in force; this node's tables may be a moment behind.
-                Err(ProposeError::Rejected(why))
-                    if why == rotation::STALE_KEY_MESSAGE && tries < MAX_RESEAL_ATTEMPTS =>
-                {
-                    tokio::time::sleep(RESEAL_PAUSE).await;
-                }
-                Err(error) => return Err(error.into()),
-            }
+/// Opens all secrets of a stored text.
+fn open_text(keys: &ClusterKeys, toml: &str) -> Result<Zeroizing<String>, SettingsError> {
+    let mut missing = None;
+    let clear = settings::open_secrets(toml, &mut |path, sealed| match open(keys, path, sealed) {
+        Ok(clear) => Some(clear),
+        Err(error @ KeyError::Missing(_)) => {
+            missing = Some(error);
+            None
         }
+        Err(_) => None,
+    });
+    match missing {
+        Some(missing) => Err(missing.into()),
+        None => Ok(Zeroizing::new(clear?)),
     }
+}
+
+/// Seals all secrets of a text.
+fn seal_text(keys: &ClusterKeys, generation: u64, text: &str) -> Result<String, SettingsError> {
+    let mut failed = None;
+    let toml = settings::seal_secrets(text, &mut |path, clear| {
+        seal(keys, generation, path, clear).unwrap_or_else(|error| {
+            failed = Some(error);
+            SEALED.to_owned()
+        })
+    })?;
+    failed.map_or(Ok(toml), |error| Err(error.into()))
 }
 
 /// All secrets of sealed settings, in clear, so that they can be masked in output. Those that cannot be
@@ -257,6 +198,10 @@ fn open(keys: &ClusterKeys, path: &str, sealed: &str) -> Result<String, KeyError
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use quire_proto::store::{PutSettings, command};
+
     use super::*;
 
     #[test]

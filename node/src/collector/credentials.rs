@@ -3,20 +3,23 @@
 //! Rows name a credential by its number (`Meta.credentials`). A number reveals nothing about the credential,
 //! stays while the credential is unchanged and is never reused, so other changes of the settings cost no
 //! device its proven user.
+//!
+//! Invariant: outside the [`CredentialScope`], a task does not have the credentials that were entered on site.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quire_coordinator::settings::{self, Settings, SnmpCredential, V3User};
-use quire_proto::store::Meta;
+use quire_coordinator::settings::{self, CredentialScope, Settings, SnmpCredential, V3User};
+use quire_coordinator::store::tables::TableError;
+use quire_proto::address;
+use quire_proto::store::{DeviceRow, Meta};
 
+use super::TaskContext;
+use crate::cluster::Cluster;
 use crate::snmp::{self, Credential, UsmConfig};
 
-/// Returns the credentials in the order in which they are tried: all v2c, then v1, then v3.
-pub(super) fn from_settings(settings: &Settings) -> Vec<Arc<Credential>> {
-    numbered(settings, &Meta::default()).0
-}
-
-/// The same, with the number of each.
+/// Returns the credentials in the order in which they are tried, with the number of each: all v2c, then v1,
+/// then v3.
 pub(super) fn numbered(settings: &Settings, meta: &Meta) -> (Vec<Arc<Credential>>, Vec<u32>) {
     let rank = |credential: &SnmpCredential| match credential {
         SnmpCredential::V2c(_) => 0,
@@ -39,17 +42,108 @@ pub(super) fn numbered(settings: &Settings, meta: &Meta) -> (Vec<Arc<Credential>
         .collect()
 }
 
+/// What a task may use outside the scope of the site's credentials.
+#[derive(Default)]
+pub(super) struct RestrictedAccess {
+    settings: Arc<Settings>,
+    credentials: Arc<Vec<Arc<Credential>>>,
+    numbers: Arc<Vec<u32>>,
+}
+
+impl RestrictedAccess {
+    /// Selects from the result of [`numbered`].
+    pub(super) fn new(settings: &Settings, meta: &Meta, all: &[Arc<Credential>], numbers: &[u32]) -> Self {
+        let in_order = settings::credential_numbers(meta, settings).into_iter().enumerate();
+        let open: Vec<u32> = in_order
+            .filter(|(index, _)| !settings.is_site_credential(*index))
+            .map(|(_, number)| number)
+            .collect();
+        let pairs = all.iter().cloned().zip(numbers.iter().copied());
+        let (credentials, numbers) = pairs.filter(|(_, number)| open.contains(number)).unzip();
+        RestrictedAccess {
+            settings: Arc::new(settings.without_site_credentials()),
+            credentials: Arc::new(credentials),
+            numbers: Arc::new(numbers),
+        }
+    }
+}
+
+impl TaskContext {
+    /// The context for a device: without the site's credentials, unless they are allowed there.
+    pub(super) fn restricted_unless(&self, is_allowed: bool) -> TaskContext {
+        if is_allowed {
+            return self.clone();
+        }
+        let RestrictedAccess { settings, credentials, numbers } = &*self.restricted;
+        let (settings, credentials, numbers) = (settings.clone(), credentials.clone(), numbers.clone());
+        TaskContext { settings, credentials, numbers, is_restricted: true, ..self.clone() }
+    }
+
+    /// The context for reading a known device. `elsewhere` says that it may not be at its address.
+    pub(super) fn for_read(&self, device: &DeviceRow, elsewhere: bool) -> TaskContext {
+        // A device at a port that the site has given up goes on with the site's credential that it has.
+        let has_site_credential = !elsewhere
+            && self.credential(device.credential).is_some()
+            && !self.restricted.numbers.contains(&device.credential);
+        self.restricted_unless(address::socket(&device.address).is_some_and(|peer| {
+            self.scope.allows(peer) || has_site_credential && self.scope.allows_address(peer.ip())
+        }))
+    }
+}
+
+/// The credentials of the settings, and where the site's own may be offered.
+#[derive(Clone, Default)]
+pub(super) struct ScopedCredentials {
+    all: Vec<Arc<Credential>>,
+    restricted: Vec<Arc<Credential>>,
+    scope: Arc<CredentialScope>,
+}
+
+impl ScopedCredentials {
+    /// Credentials that may be offered anywhere.
+    #[cfg(test)]
+    pub(super) fn everywhere(all: Vec<Arc<Credential>>) -> Self {
+        ScopedCredentials { all, ..ScopedCredentials::default() }
+    }
+
+    /// Groups devices by the credentials that they may be offered.
+    pub(super) fn partition(
+        self,
+        peers: impl IntoIterator<Item = SocketAddr>,
+    ) -> [(Vec<SocketAddr>, Vec<Arc<Credential>>); 2] {
+        let (inside, outside) = peers.into_iter().partition(|peer| self.scope.allows(*peer));
+        [(inside, self.all), (outside, self.restricted)]
+    }
+
+    /// Those that a router may be offered.
+    pub(super) fn for_router(&self, peer: SocketAddr) -> Vec<Arc<Credential>> {
+        if self.scope.allows_router(peer) { self.all.clone() } else { self.restricted.clone() }
+    }
+}
+
 /// Caches the credentials of the current settings: deriving a key from an SNMPv3 password takes milliseconds.
 #[derive(Default)]
-pub(super) struct CredentialCache(Option<(Arc<Settings>, Vec<Arc<Credential>>)>);
+pub(super) struct CredentialCache(Option<(Arc<Settings>, ScopedCredentials)>);
 
 impl CredentialCache {
-    /// Returns the result of [`from_settings`], cached.
-    pub(super) fn get(&mut self, settings: &Arc<Settings>) -> Vec<Arc<Credential>> {
+    /// The credentials of `settings`, with their scope as the tables have it now.
+    pub(super) fn get(
+        &mut self,
+        cluster: &Cluster,
+        settings: &Arc<Settings>,
+    ) -> Result<ScopedCredentials, TableError> {
+        let scope = Arc::new(CredentialScope::read(&cluster.view(), settings, &cluster.me().zone)?);
+        Ok(ScopedCredentials { scope, ..self.converted(settings) })
+    }
+
+    fn converted(&mut self, settings: &Arc<Settings>) -> ScopedCredentials {
         if let Some((_, made)) = self.0.as_ref().filter(|(known, _)| Arc::ptr_eq(known, settings)) {
             return made.clone();
         }
-        let made = from_settings(settings);
+        let (all, numbers) = numbered(settings, &Meta::default());
+        let restricted =
+            RestrictedAccess::new(settings, &Meta::default(), &all, &numbers).credentials.to_vec();
+        let made = ScopedCredentials { all, restricted, scope: Arc::default() };
         self.0 = Some((settings.clone(), made.clone()));
         made
     }
@@ -77,6 +171,10 @@ fn v3(user: &V3User) -> Result<Credential, snmp::BadCredential> {
 mod tests {
     use super::*;
 
+    fn from_settings(settings: &Settings) -> Vec<Arc<Credential>> {
+        numbered(settings, &Meta::default()).0
+    }
+
     #[test]
     fn a_user_asks_in_its_context() {
         let text = "[[snmp]]\nversion = \"3\"\nuser = \"meter\"\ncontext = \"MFP\"\npermission = \"ours\"\n";
@@ -91,9 +189,11 @@ mod tests {
             Arc::new(Settings::parse(&text).unwrap())
         };
         let (mut made, old, new) = (CredentialCache::default(), settings("a"), settings("b"));
-        let first = made.get(&old);
-        assert!(Arc::ptr_eq(&first[0], &made.get(&old)[0]));
-        assert!(matches!(&*made.get(&new)[0], Credential::V2c(community) if community.as_bytes() == b"b"));
+        let first = made.converted(&old).all;
+        assert!(Arc::ptr_eq(&first[0], &made.converted(&old).all[0]));
+        assert!(
+            matches!(&*made.converted(&new).all[0], Credential::V2c(community) if community.as_bytes() == b"b")
+        );
     }
 
     #[test]

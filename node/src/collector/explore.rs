@@ -166,14 +166,21 @@ impl RouterExplorer {
             self.left_out = survey.map.left_out;
             tracing::warn!(left_out = self.left_out, "more routers or segments than are explored");
         }
-        self.query_routers(&scene, &survey.ask);
+        if !survey.ask.is_empty() {
+            let credentials = self.credentials.get(&self.cluster, &scene.settings)?;
+            self.query_routers(&scene, &survey.ask, &credentials);
+        }
         let reported = self.report_segments(&scene, &survey.map, survey.done).await;
         self.idle = (reported && survey.ask.is_empty() && self.busy.is_empty()).then_some(inputs);
         Ok(())
     }
 
-    fn query_routers(&mut self, scene: &ExploreState, routers: &[IpAddr]) {
-        let credentials = self.credentials.get(&scene.settings);
+    fn query_routers(
+        &mut self,
+        scene: &ExploreState,
+        routers: &[IpAddr],
+        credentials: &credentials::ScopedCredentials,
+    ) {
         let settings_index = scene.meta.settings_index;
         let shown = |router: &IpAddr, at: u64| {
             scene.routers.iter().any(|row| row.asked_at_ms >= at && row.address == router.to_string())
@@ -185,8 +192,8 @@ impl RouterExplorer {
             if waits || self.busy.len() >= MAX_CONCURRENT_ROUTERS || !self.busy.insert(*router) {
                 continue;
             }
-            let (snmp, credentials, router) = (self.snmp.clone(), credentials.clone(), *router);
-            let peer = SocketAddr::new(router, scene.settings.discovery.port);
+            let peer = SocketAddr::new(*router, scene.settings.discovery.port);
+            let (snmp, credentials, router) = (self.snmp.clone(), credentials.for_router(peer), *router);
             let (leave, before) = (self.request_usm_attempt(scene, router), scene.refusal(router));
             let (engines, round) = (self.engines.clone(), UsmRound { settings_index, began: scene.round });
             self.queries.spawn(async move {

@@ -8,7 +8,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use quire_coordinator::planner;
 use quire_coordinator::planner::topology::FIREWALL_PROBE_INTERVAL_MS;
@@ -18,10 +17,11 @@ use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadEx
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::{ReachRow, UnitRow};
 
+use super::credentials::ScopedCredentials;
 use super::is_excluded;
 use super::without_snmp::was_read_without_snmp;
 use crate::device;
-use crate::snmp::{Credential, Snmp, Sweep, SweepEvent};
+use crate::snmp::{Snmp, Sweep, SweepEvent};
 
 /// Devices that are probed in one segment.
 const DEVICES_PER_SEGMENT: usize = 2;
@@ -93,24 +93,34 @@ fn last_read(
 /// Probes the targets, and returns the segments in which none answered.
 pub(super) async fn probe(
     snmp: Snmp,
-    credentials: Vec<Arc<Credential>>,
+    credentials: ScopedCredentials,
     witnesses: ProbeTargets,
 ) -> BTreeSet<String> {
     let peers: BTreeSet<SocketAddr> = witnesses.values().flatten().copied().collect();
-    let (peers, oids) = (Box::new(peers.into_iter()), device::probe_oids());
-    let mut events = snmp.sweep(Sweep { peers, credentials, oids });
-    let mut heard = BTreeSet::new();
-    while let Some(event) = events.recv().await {
-        if let SweepEvent::Answered { peer, .. } | SweepEvent::NeedsCredentials { peer, .. } = event {
-            heard.insert(peer);
+    let (mut heard, mut unasked) = (BTreeSet::new(), BTreeSet::new());
+    for (peers, credentials) in credentials.partition(peers) {
+        if peers.is_empty() || credentials.is_empty() {
+            unasked.extend(peers);
+            continue;
+        }
+        let (peers, oids) = (Box::new(peers.into_iter()), device::probe_oids());
+        let mut events = snmp.sweep(Sweep { peers, credentials, oids });
+        while let Some(event) = events.recv().await {
+            if let SweepEvent::Answered { peer, .. } | SweepEvent::NeedsCredentials { peer, .. } = event {
+                heard.insert(peer);
+            }
         }
     }
+    // No credential may be offered to these, so they say nothing of a firewall.
+    heard.append(&mut unasked);
     let silent = witnesses.into_iter().filter(|(_, asked)| !asked.iter().any(|peer| heard.contains(peer)));
     silent.map(|(segment, _)| segment).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use quire_coordinator::settings::Settings;
     use quire_coordinator::store::rows;
     use quire_coordinator::store::tables::MemoryTables;
@@ -120,7 +130,7 @@ mod tests {
 
     use super::*;
     use crate::snmp::sim::V3TestAgent;
-    use crate::snmp::{AuthProtocol, SnmpOptions, UsmConfig};
+    use crate::snmp::{AuthProtocol, Credential, SnmpOptions, UsmConfig};
 
     const SEGMENT: &str = "10.9.0.0/16";
     const NOW: u64 = 100 * FIREWALL_PROBE_INTERVAL_MS;
@@ -199,7 +209,7 @@ mod tests {
         };
         let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
         tokio::select! {
-            silent = probe(snmp, vec![user], whom) => assert!(silent.iter().eq(["10.2.0.0/16"])),
+            silent = probe(snmp, ScopedCredentials::everywhere(vec![user]), whom) => assert!(silent.iter().eq(["10.2.0.0/16"])),
             () = answering => (),
         }
     }

@@ -18,6 +18,7 @@ use quire_coordinator::planner;
 use quire_coordinator::planner::topology;
 use quire_coordinator::planner::unit_index::{self, UnitIndex};
 use quire_coordinator::schedule::scheduler::{OwnedDevice, OwnedUnit};
+use quire_coordinator::settings::CredentialScope;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::address;
@@ -38,6 +39,7 @@ impl Collector {
         let tables = self.cluster.view();
         let meta = rows::meta(&tables)?;
         let settings = meta.settings_index != self.settings_index && self.sync_settings(&meta);
+        self.sync_scope(&tables, &meta)?;
         let me = self.cluster.me();
         let (who, times) = ((me.id.0, me.zone.as_str()), (clock::monotonic_millis(), clock::now()));
         self.share.handle_tables(&rows::members(&tables)?, &meta, who, times);
@@ -56,6 +58,16 @@ impl Collector {
                     self.scheduler.remove_device(&DeviceId::from(String::from_utf8_lossy(id).into_owned()))
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Reads where the site's credentials may be offered. That comes before any new unit is taken.
+    fn sync_scope(&mut self, tables: &DbView, meta: &Meta) -> Result<(), TableError> {
+        let indices = [self.settings_index, meta.explored_index, meta.plan_epoch];
+        if std::mem::replace(&mut self.scope_read_at, indices) != indices {
+            self.tools.scope =
+                Arc::new(CredentialScope::read(tables, &self.tools.settings, &self.cluster.me().zone)?);
         }
         Ok(())
     }
@@ -117,7 +129,11 @@ impl Collector {
             // Reads under way keep theirs: what they learn of old communities and users says nothing of the new ones.
             self.tools.access = AccessCache::default();
         }
+        let restricted =
+            credentials::RestrictedAccess::new(&settings, meta, &self.tools.credentials, &self.tools.numbers);
+        self.tools.restricted = Arc::new(restricted);
         self.tools.web = Arc::new(self.tools.web.with_empty_cache());
+        self.scheduler.set_working_hours(settings.metering.hours.clone());
         self.scheduler.set_settings(settings.discovery.schedule.clone(), settings.metering.every_ms);
         self.tools.settings = settings;
         self.has_settings = true;

@@ -128,6 +128,7 @@ fn last_read_request(tables: &(impl TableRead + ?Sized), me: &LocalNode) -> Resu
 fn is_due(looked: Option<std::time::Instant>, settings: &Settings) -> bool {
     let every = Duration::from_millis(settings.metering.every_ms);
     looked.is_none_or(|at| clock::monotonic().duration_since(at) >= every)
+        && settings.metering.hours.contains(clock::now())
 }
 
 fn observation(reporter: &Reporter, me: &LocalNode, found: &LocalPrinter) -> Observation {

@@ -53,7 +53,7 @@ use quire_coordinator::planner::unit_index::UnitIndex;
 use quire_coordinator::raft::upgrade::VERSION_9;
 use quire_coordinator::schedule::coverage::Coverage;
 use quire_coordinator::schedule::scheduler::{Scheduler, Task, TaskLimits};
-use quire_coordinator::settings::Settings;
+use quire_coordinator::settings::{CredentialScope, Settings};
 use quire_coordinator::store::rows;
 use quire_proto::address;
 use quire_proto::id::{DeviceId, Epoch, Millis, UnitId};
@@ -136,6 +136,12 @@ pub(super) struct TaskContext {
     pub(super) credentials: Arc<Vec<Arc<Credential>>>,
     /// Of each of those, by which rows name it.
     pub(super) numbers: Arc<Vec<u32>>,
+    /// Where the credentials that were entered on site may be offered.
+    scope: Arc<CredentialScope>,
+    /// What takes the place of `settings`, `credentials` and `numbers` elsewhere.
+    restricted: Arc<credentials::RestrictedAccess>,
+    /// Whether it has taken their place.
+    is_restricted: bool,
     pub(super) scripts: ProfileRegistry,
     /// [`MAX_SWEEP_READS`] permits.
     pub(super) sweep_reads: Arc<Semaphore>,
@@ -252,6 +258,8 @@ pub(crate) struct Collector {
     /// Peers' requests to render a page, and the renders in progress.
     render_requests: Option<mpsc::Receiver<PeerRenderRequest>>,
     renders: JoinSet<()>,
+    /// The log indices of the settings, the exploration and the plan for which `tools.scope` was read.
+    scope_read_at: [u64; 3],
     synced_at: Instant,
     costs: CostTracker,
     costs_reported_at: Instant,
@@ -287,6 +295,9 @@ impl Collector {
             settings_index: 0,
             credentials: Arc::default(),
             numbers: Arc::default(),
+            scope: Arc::default(),
+            restricted: Arc::default(),
+            is_restricted: false,
             scripts,
             sweep_reads: Arc::new(Semaphore::new(MAX_SWEEP_READS)),
         };
@@ -307,6 +318,7 @@ impl Collector {
             sweeps: BTreeMap::new(),
             reads: BTreeMap::new(),
             cross_sweeps: CrossSweeps::new(),
+            scope_read_at: [0; 3],
             synced_at: clock::monotonic(),
             costs: CostTracker::default(),
             costs_reported_at: clock::monotonic(),
@@ -513,6 +525,11 @@ impl Collector {
         let device = DeviceRow { unit: unit.to_string(), ..device };
         let stop = CancellationToken::new();
         let peer = address::socket(&device.address);
+        let tools = self.tools.for_read(&device, elsewhere);
+        if tools.is_restricted && tools.credentials.is_empty() && device.credential > 0 {
+            // Nothing may be sent, so nothing is learnt.
+            return self.scheduler.handle_done(task, clock::now());
+        }
         let counts = peer.is_some_and(|peer| self.tools.access.knows(peer));
         let running = RunningTask {
             stop: stop.clone(),
@@ -523,7 +540,7 @@ impl Collector {
             measures_cost: counts,
         };
         self.reads.insert(id.clone(), running);
-        let (tools, task) = (self.tools.clone(), task.clone());
+        let task = task.clone();
         self.tasks.spawn(async move {
             let ended = tokio::select! {
                 biased;

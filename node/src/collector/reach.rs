@@ -15,7 +15,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -39,7 +38,7 @@ use super::{credentials, firewall_probe};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::routes::{self, distance};
-use crate::snmp::{Credential, Snmp};
+use crate::snmp::Snmp;
 
 /// How often links and routes are polled. They change rarely, and asking the kernel is cheap.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -150,6 +149,9 @@ impl ReachMonitor {
             return Ok(());
         }
         let Ok(Some(settings)) = self.cluster.settings() else { return Ok(()) };
+        if !settings.metering.hours.contains(clock::now()) {
+            return Ok(());
+        }
         let (tables, me) = (self.cluster.view(), self.cluster.me());
         let whom = firewall_probe::select_targets(
             &tables,
@@ -159,7 +161,8 @@ impl ReachMonitor {
         )?;
         self.probed_at = now;
         self.recent_probes.extend(whom.values().flatten().map(|device| (*device, now)));
-        self.probing.spawn(firewall_probe::probe(self.snmp.clone(), self.credentials.get(&settings), whom));
+        let credentials = self.credentials.get(&self.cluster, &settings)?;
+        self.probing.spawn(firewall_probe::probe(self.snmp.clone(), credentials, whom));
         Ok(())
     }
 
@@ -185,8 +188,11 @@ impl ReachMonitor {
             IpNet::V4(_) | IpNet::V6(_) => Vec::new(),
         };
         let devices = if ways.unsure.contains(&segment) { Vec::new() } else { devices };
-        let asked = take_unprobed(&mut self.recent_probes, &devices, now);
-        let speaking = (self.snmp.clone(), self.credentials.get(&settings));
+        let asked = match settings.metering.hours.contains(clock::now()) {
+            true => take_unprobed(&mut self.recent_probes, &devices, now),
+            false => Vec::new(),
+        };
+        let speaking = (self.snmp.clone(), self.credentials.get(&self.cluster, &settings)?);
         let changed = self.changed.clone();
         self.measuring.spawn(async move {
             let measured = measure(addresses, (devices, asked), speaking, changed.clone());
@@ -268,7 +274,7 @@ fn take_unprobed(questioned: &mut RecentProbes, devices: &[SocketAddr], now: Ins
 async fn measure(
     addresses: Vec<Ipv4Addr>,
     (devices, asked): (Vec<SocketAddr>, Vec<SocketAddr>),
-    (snmp, credentials): (Snmp, Vec<Arc<Credential>>),
+    (snmp, credentials): (Snmp, credentials::ScopedCredentials),
     changed: CancellationToken,
 ) -> Option<u32> {
     let asked = [(String::new(), asked)].into();
@@ -512,7 +518,8 @@ mod tests {
             }
         };
         let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
-        let speaking = (snmp, vec![Arc::new(Credential::v2c("public").unwrap())]);
+        let public = std::sync::Arc::new(crate::snmp::Credential::v2c("public").unwrap());
+        let speaking = (snmp, credentials::ScopedCredentials::everywhere(vec![public]));
         tokio::select! {
             hops = measure(Vec::new(), (vec![at], vec![at]), speaking, CancellationToken::new()) => {
                 assert_eq!(hops, Some(0));

@@ -358,7 +358,9 @@ fn access_candidates(
     peer: SocketAddr,
     elsewhere: bool,
 ) -> Vec<DeviceAccess> {
-    if let Some(way) = tools.access.for_device(device, peer) {
+    let is_offered =
+        |way: &DeviceAccess| !tools.is_restricted || tools.credential_number(&way.credential) > 0;
+    if let Some(way) = tools.access.for_device(device, peer).filter(is_offered) {
         return vec![way];
     }
     // Where it may be, only its own engine was looked for.

@@ -201,6 +201,7 @@ async fn render_for_peer(tools: &TaskContext, page: &ShowRequest) -> ShowReply {
     if !searched || !Browser::is_installed() {
         return refused("the page is not shown by that node");
     }
+    let tools = tools.restricted_unless(tools.scope.allows_address(ip));
     let mut asking = tools.web.script_options(&tools.settings, ip, &CertPin::from_stored(&page.certificate));
     asking.remote_renderer = None;
     let mut pages = DevicePages::new(ip, &asking);

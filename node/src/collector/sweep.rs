@@ -86,6 +86,8 @@ struct KnownOccupant {
     facts: Shared<Facts>,
     /// Its last reading came by SNMP.
     has_snmp: bool,
+    /// It answered its last read.
+    is_answering: bool,
 }
 
 impl KnownOccupant {
@@ -120,9 +122,21 @@ fn known_occupants(
             let fresh = device.metered_at_ms > fresh && device.unit == unit.as_str();
             let (pin, facts) = (CertPin::from_stored(&device.certificate), read::last_facts(&device));
             let has_snmp = !without_snmp::was_read_without_snmp(&device);
+            let is_answering = device.misses == 0 && device.expired_at_ms == 0 && device.metered_at_ms > 0;
             let DeviceRow { metered_at_ms, credential, meters, .. } = device;
-            known
-                .insert(at, KnownOccupant { fresh, metered_at_ms, credential, pin, meters, facts, has_snmp });
+            known.insert(
+                at,
+                KnownOccupant {
+                    fresh,
+                    metered_at_ms,
+                    credential,
+                    pin,
+                    meters,
+                    facts,
+                    has_snmp,
+                    is_answering,
+                },
+            );
         }
     }
     Ok(known)
@@ -142,9 +156,11 @@ fn nested_prefixes(tables: &impl TableRead, discovery: &DiscoverySettings, unit:
     named.chain(found).filter(|other| *other != prefix && prefix.contains(other)).collect()
 }
 
-/// Devices that were read after this time count as recently read: one period and a day ago.
+/// Devices that were read after this time count as recently read: one period, the longest pause in the
+/// working hours and a day ago.
 fn recent_since_ms(tools: &TaskContext) -> u64 {
-    clock::now().0.saturating_sub(tools.settings.metering.every_ms + rows::DAY_MS)
+    let metering = &tools.settings.metering;
+    clock::now().0.saturating_sub(metering.every_ms + metering.hours.longest_pause_ms() + rows::DAY_MS)
 }
 
 /// The result of one of a sweep's subtasks.
@@ -222,16 +238,16 @@ impl UnitSweep {
             (self.mark.responders, self.mark.devices) = (before.responders, before.devices);
         }
         self.report_mark(tools, &hosts);
-        let mut events = tools.snmp.sweep(Sweep {
-            peers: Box::new(left.into_iter()),
-            credentials: tools.credentials.to_vec(),
-            oids: device::probe_oids(),
-        });
-        if !self.drain(tools, &mut events, &hosts).await {
-            // The engine or the quorum went away under it: what is not covered is not swept, and what is need not be
-            // asked again.
-            self.report_mark(tools, &hosts);
-            return TaskOutcome::Failed;
+        let left = self.skip_sleeping(tools, left);
+        let (inside, outside): (Vec<_>, Vec<_>) =
+            left.into_iter().partition(|peer| tools.scope.allows(*peer));
+        for (peers, is_allowed) in [(inside, true), (outside, false)] {
+            if !peers.is_empty() && !self.probe(&tools.restricted_unless(is_allowed), peers, &hosts).await {
+                // The engine or the quorum went away under it: what is not covered is not swept, and what is need not
+                // be asked again.
+                self.report_mark(tools, &hosts);
+                return TaskOutcome::Failed;
+            }
         }
         self.mark.finished = true;
         self.report_mark(tools, &hosts);
@@ -240,6 +256,32 @@ impl UnitSweep {
         } else {
             TaskOutcome::Silent
         }
+    }
+
+    /// Probes addresses with the credentials of `tools`. True when everything is done.
+    async fn probe(&mut self, tools: &TaskContext, peers: Vec<SocketAddr>, hosts: &[SocketAddr]) -> bool {
+        if tools.is_restricted {
+            self.attempts = UsmAttempts::new(tools, &self.row, Millis(self.mark.started_at_ms));
+        }
+        let (peers, credentials) = (Box::new(peers.into_iter()), tools.credentials.to_vec());
+        let mut events = tools.snmp.sweep(Sweep { peers, credentials, oids: device::probe_oids() });
+        self.drain(tools, &mut events, hosts).await
+    }
+
+    /// Outside working hours, a sweep that nobody asked for leaves out the devices that answered their last read,
+    /// and counts them as responders. Returns the other addresses.
+    fn skip_sleeping(&mut self, tools: &TaskContext, peers: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        let is_requested = self.row.asked_at_ms > self.row.swept_at_ms && !self.is_cross_sweep;
+        if is_requested || tools.settings.metering.hours.contains(clock::now()) {
+            return peers;
+        }
+        let is_asleep = |peer: &SocketAddr| self.known.get(peer).is_some_and(|known| known.is_answering);
+        let (asleep, others): (Vec<_>, Vec<_>) = peers.into_iter().partition(is_asleep);
+        for peer in asleep {
+            self.mark.responders += 1;
+            self.mark_covered(peer);
+        }
+        others
     }
 
     /// True if devices in the unit were read since yesterday. If the whole unit is silent then, the network
@@ -594,6 +636,7 @@ mod tests {
             meters: Vec::new(),
             facts: Shared::default(),
             has_snmp: true,
+            is_answering: true,
         };
         assert!(by(7).needs_no_read(7));
         assert!(!by(7).needs_no_read(8), "the same user with another password");
@@ -614,6 +657,7 @@ mod tests {
             meters: Vec::new(),
             facts: with(Some("S1")).facts,
             has_snmp: true,
+            is_answering: true,
         };
         let yields = [Some("S1"), Some("S2"), None].map(|serial| known.yields_to(&with(serial), 99));
         assert_eq!(yields, [true, false, false]);

@@ -350,7 +350,7 @@ fn visit_options(
 ) -> WebReadOptions {
     let login = settings.http_logins.iter().find(|login| login.is_for(zone, ip));
     let login = login.filter(|_| !known.login_refused);
-    let mut ports = settings.http.ports.clone();
+    let mut ports = settings.http_ports_with(login);
     if login.is_some() && pin.get().is_some() {
         // The login goes over TLS alone, and a port without it may show some of the pages.
         ports.sort_by_key(|port| !is_secure(*port));

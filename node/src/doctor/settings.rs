@@ -6,7 +6,9 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use quire_coordinator::discovery::segments;
 use quire_coordinator::planner;
-use quire_coordinator::settings::{AuthProtocol, PrivProtocol, Segment, Settings, SnmpCredential};
+use quire_coordinator::settings::{
+    AuthProtocol, PrivProtocol, Segment, Settings, SnmpCredential, withheld_credentials,
+};
 use quire_coordinator::store::rows;
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::Member;
@@ -41,6 +43,13 @@ pub(super) fn check(
                     .into_iter()
                     .map(|note| DoctorFinding::note(CHECK, note.what, note.fix).about(note.about)),
             );
+            found.extend(withheld_credentials(&view, settings).unwrap_or_default().into_iter().map(|what| {
+                DoctorFinding::note(
+                    CHECK,
+                    what,
+                    "`quire settings adopt`, if you agree with the Web Admin's choice",
+                )
+            }));
             found
         }
     }

@@ -165,6 +165,7 @@ pub async fn apply_settings(world: &SimWorld, toml: String) {
             credentials: Vec::new(),
             asks_like: 0,
             waits: Vec::new(),
+            ..PutSettings::default()
         };
         let _ = command(&node, Kind::PutSettings(put)).await;
     }

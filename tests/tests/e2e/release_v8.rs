@@ -49,7 +49,7 @@ fn the_data_directories_of_three_nodes_open_whole() -> Result<()> {
     let _nodes = NODES.iter().map(|name| site.start("quire", name, &["node"])).collect::<Result<Vec<_>>>()?;
     for name in NODES {
         site.await_quorum(name)?;
-        site.compare_node(name, &[])?;
+        site.compare_node(name)?;
     }
     Ok(())
 }
@@ -63,9 +63,28 @@ fn backups_restore_whole() -> Result<()> {
         site.run("quire", name, &[&restore, options].concat())?.ok()?;
         let _node = site.start("quire", name, &["node", "--console", "127.0.0.1:7489"])?;
         site.await_quorum(name)?;
-        // `restore` does not keep the name of the node that wrote the backup.
-        site.compare_node(name, &["node"])?;
+        site.compare_node(name)?;
     }
+    Ok(())
+}
+
+#[test]
+fn the_settings_of_the_release_can_be_rolled_back_to() -> Result<()> {
+    let Some(site) = FixtureSite::unpack()? else { return Ok(()) };
+    let quire = |args: &[&str]| site.run("quire", "r1", args)?.ok();
+    quire(&["restore", &fixture("backup"), "--name", "r1", "--listen", "127.0.0.1:7449"])?;
+    let _node = site.start("quire", "r1", &["node", "--console", "127.0.0.1:7489"])?;
+    site.await_quorum("r1")?;
+    let before = site.rows("quire", "r1", &["settings", "history"])?;
+    ensure!(before.len() == 1 && before[0]["what"] == "applied settings", "{before:?}");
+    let file = site.lab.scratch("other.toml").display().to_string();
+    fs::write(&file, "[remote]\n")?;
+    wait("the cluster to be upgraded", TRANSITION_TIMEOUT, || quire(&["settings", "apply", &file]))?;
+    quire(&["rotate", "key"])?;
+    ensure!(site.rows("quire", "r1", &["settings", "history"])?[0] == before[0]);
+    quire(&["settings", "rollback", &before[0]["version"].to_string()])?;
+    let verdict = quire(&["settings", "validate", &fixture("settings.toml")])?;
+    ensure!(verdict.contains("would change nothing"), "{verdict}");
     Ok(())
 }
 
@@ -118,7 +137,7 @@ fn contains(new: &Value, old: &Value) -> bool {
 }
 
 /// Checks that each row in the release's `file` is in `rows` exactly once, with its values.
-fn compare_rows(listing: &Listing, file: &str, rows: &[Value], ignored: &[&str]) -> Result<()> {
+fn compare_rows(listing: &Listing, file: &str, rows: &[Value]) -> Result<()> {
     let id = |row: &Value| listing.id.iter().map(|key| row[key].to_string()).collect::<Vec<_>>();
     let mut by_id: BTreeMap<_, Vec<&Value>> = BTreeMap::new();
     for row in rows {
@@ -129,7 +148,7 @@ fn compare_rows(listing: &Listing, file: &str, rows: &[Value], ignored: &[&str])
     for line in text.lines() {
         let mut old: Value = serde_json::from_str(line)?;
         let keys = old.as_object_mut().context("a row is an object")?;
-        keys.retain(|key, _| !listing.live.contains(&key.as_str()) && !ignored.contains(&key.as_str()));
+        keys.retain(|key, _| !listing.live.contains(&key.as_str()));
         let found = by_id.remove(&id(&old)).unwrap_or_default();
         ensure!(matches!(found[..], [new] if contains(new, &old)), "{file}:\nwas {old}\nis {}", json!(found));
     }
@@ -206,10 +225,10 @@ impl FixtureSite {
         })
     }
 
-    fn compare_node(&self, node: &str, ignored: &[&str]) -> Result<()> {
+    fn compare_node(&self, node: &str) -> Result<()> {
         for listing in NODE_LISTINGS {
             let file = format!("listings/quire_{}.json", listing.command[0]);
-            compare_rows(listing, &file, &self.rows("quire", node, listing.command)?, ignored)
+            compare_rows(listing, &file, &self.rows("quire", node, listing.command)?)
                 .with_context(|| format!("on {node}"))?;
         }
         let old: Value = toml::from_str(&fs::read_to_string(fixture("listings/quire_settings_show.toml"))?)?;
@@ -232,7 +251,7 @@ impl FixtureSite {
         })?;
         for listing in ADMIN_LISTINGS {
             let file = format!("{listings}/quire-admin_{}.json", listing.command[0]);
-            compare_rows(listing, &file, &self.rows("quire-admin", data, listing.command)?, &[])?;
+            compare_rows(listing, &file, &self.rows("quire-admin", data, listing.command)?)?;
         }
         Ok(())
     }

@@ -178,7 +178,7 @@ pub(super) fn is_public(prefix: IpNet) -> bool {
 }
 
 /// RFC 1918 and unique local IPv6 addresses (RFC 4193).
-pub(super) fn is_private(ip: IpAddr) -> bool {
+pub(crate) fn is_private(ip: IpAddr) -> bool {
     is_private_net(IpNet::from(ip))
 }
 

@@ -102,13 +102,17 @@ pub(crate) fn apply_decision(
         return Ok(refuse(why));
     }
     let zones: Vec<String> = rows.iter().map(|row| row.zone.clone()).collect();
+    let mut is_adopted = false;
     for mut row in rows {
-        row.decision.clone_from(&decide.decision);
+        // The site's credentials are offered there from now on.
+        is_adopted |= row.site_decision.is_some() && !decide.from_web_admin;
+        let before = std::mem::replace(&mut row.decision, decide.decision.clone());
+        row.site_decision = row.site_decision.or(Some(before)).filter(|_| decide.from_web_admin);
         row.decided_by.clone_from(&decide.by);
         row.decided_at_ms = at_ms;
         put(tables, &row);
     }
-    resweep_enclosing_units(tables, led_at_ms, prefix, &zones)?;
+    resweep_units(tables, led_at_ms, (prefix, is_adopted), &zones)?;
     let what = format!("{verb} segment {prefix} in zone {}", zones.join(", "));
     audit(tables, index, at_ms, &decide.by, what.clone());
     mark_changed(tables, index)?;
@@ -116,17 +120,21 @@ pub(crate) fn apply_decision(
 }
 
 /// Requests a sweep of the large IPv6 units around a segment. No plan cuts such a unit, so its owner has to
-/// work out again which addresses to probe and which to skip.
-fn resweep_enclosing_units(
+/// work out again which addresses to probe and which to skip. If the site has adopted the segment from the Web
+/// Admin, the units inside it are swept too.
+fn resweep_units(
     tables: &mut Overlay<'_>,
     led_at_ms: u64,
-    inside: IpNet,
+    (inside, is_adopted): (IpNet, bool),
     zones: &[String],
 ) -> Result<(), TableError> {
-    let is_around = |prefix: IpNet| planner::is_neighbours_only(prefix) && prefix.contains(&inside);
+    let is_affected = |prefix: IpNet| {
+        planner::is_neighbours_only(prefix) && prefix.contains(&inside)
+            || is_adopted && inside.contains(&prefix)
+    };
     for mut unit in rows::units(tables)? {
         let may_be_theirs = unit.zone == ANY_ZONE || zones.contains(&unit.zone);
-        if may_be_theirs && unit.prefix.parse().is_ok_and(is_around) {
+        if may_be_theirs && unit.prefix.parse().is_ok_and(is_affected) {
             crate::schedule::calendar::request_sweep(&mut unit, led_at_ms);
             tables.put(Table::Units, unit.unit.as_bytes(), &unit);
         }
@@ -272,7 +280,7 @@ fn remove_paths(tables: &mut Overlay<'_>, gone: impl Fn(&SegmentWay) -> bool) ->
         if row.ways.len() == before {
             continue;
         }
-        match row.ways.is_empty() && row.decision.is_empty() {
+        match row.ways.is_empty() && row.decision.is_empty() && row.site_decision().is_empty() {
             true => tables.delete(Table::Segments, &rows::segment_key(&row.zone, &row.prefix)),
             false => put(tables, &row),
         }

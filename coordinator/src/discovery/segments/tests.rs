@@ -77,6 +77,7 @@ impl World {
             decision: decision.into(),
             by: "operator".into(),
             confirm_large: false,
+            from_web_admin: false,
         }))
     }
 

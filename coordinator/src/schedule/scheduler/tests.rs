@@ -474,3 +474,18 @@ proptest! {
         prop_assert!(next.0 <= at + every && next.0 % every == phase);
     }
 }
+
+#[test]
+fn outside_working_hours_only_requested_reads_begin() {
+    let mut roster = new_scheduler(8);
+    roster.set_sweeping(false);
+    roster.set_working_hours(WorkingHours::parse("Mon-Fri 07:00-19:00", &Default::default()).unwrap());
+    roster.set_units(&[swept(0)]);
+    let (overdue, asked) = (device(1, 5), OwnedDevice { asked_at: NOW, ..device(2, 5) });
+    roster.set_device(&overdue, NOW);
+    roster.set_device(&asked, NOW);
+    assert_eq!(roster.poll(NOW), Some(Task::Read { device: asked.id }));
+    let monday: Millis = "2026-11-23T07:00:00Z".parse().unwrap();
+    assert_eq!((roster.poll(NOW), roster.poll_timeout()), (None, Some(monday)));
+    assert_eq!(roster.poll(monday), Some(Task::Read { device: overdue.id }));
+}

@@ -5,7 +5,7 @@ use super::*;
 /// Whatever waits is with the Web Admin now.
 fn acknowledge(world: &mut StateFixture) {
     let through = rows::meta(&world.tables).unwrap().outbox_next - 1;
-    world.apply_ok(Kind::Ack(Ack { claim: world.claim, through }));
+    world.apply_ok(Kind::Ack(Ack { claim: world.claim, through, sent_bytes: 0 }));
     assert!(world.outbox().is_empty());
 }
 

@@ -1,0 +1,50 @@
+//! Application of `PutSettings` to the tables.
+//!
+//! The command carries every value that `apply` needs, so the settings are never parsed here.
+
+use quire_proto::store::PutSettings;
+use quire_proto::store::outcome::Result as Answer;
+
+use super::{credentials, history};
+use crate::raft::rotation;
+use crate::store::outcome::{audit, refuse};
+use crate::store::rows;
+use crate::store::tables::{Overlay, Table, TableError};
+use crate::{alert, planner};
+
+pub(crate) fn put_settings(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    at_ms: u64,
+    settings: &PutSettings,
+) -> Result<Answer, TableError> {
+    if let Some(why) = rotation::stale_key_refusal(tables, settings)? {
+        return Ok(refuse(why));
+    }
+    let mut meta = rows::meta(tables)?;
+    if settings.base_index.is_some_and(|base| base != meta.settings_index) {
+        return Ok(refuse(history::STALE_BASE_MESSAGE));
+    }
+    history::record(tables, &mut meta, at_ms, settings)?;
+    let asks_alike = settings.asks_like > 0 && settings.asks_like == meta.settings_index;
+    meta.asked_under = if asks_alike { rows::query_settings_index(&meta) } else { 0 };
+    meta.settings_index = index;
+    meta.settings_toml.clone_from(&settings.toml);
+    meta.hide.clone_from(&settings.hide);
+    meta.expire_after_ms = settings.expire_after_ms;
+    meta.exclude.clone_from(&settings.exclude);
+    credentials::assign_credential_numbers(&mut meta, &settings.credentials);
+    alert::retain_pending(tables, &mut meta, &settings.waits)?;
+    crate::privacy::apply::set_mask(tables, &mut meta, settings)?;
+    rows::put_meta(tables, &meta);
+    for mut unit in rows::units(tables)? {
+        // Where known addresses alone are asked, those that another segment names are left to that one.
+        let known_only = unit.prefix.parse().is_ok_and(planner::is_neighbours_only);
+        if settings.sweep_again || known_only {
+            crate::schedule::calendar::request_sweep(&mut unit, at_ms);
+            tables.put(Table::Units, unit.unit.as_bytes(), &unit);
+        }
+    }
+    audit(tables, index, at_ms, &settings.by, "applied settings".to_owned());
+    Ok(Answer::Done(true))
+}

@@ -1,0 +1,123 @@
+//! The history of the settings: a row for each version, with its time, author and sealed text.
+//!
+//! Versions are numbered consecutively. Applying the text that is already in force makes no new version, so
+//! configuration management does not push earlier ones out. Settings from before cluster version 9 have their
+//! log index as their number, and enter the history when they are replaced.
+//!
+//! The row of the version in force has no text: that is in `Meta`.
+
+use quire_proto::store::{AuditRow, Meta, PutSettings, SettingsVersion};
+
+use crate::raft::upgrade::VERSION_9;
+use crate::store::rows::number_key;
+use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
+
+/// Versions that are kept. The oldest one is dropped first.
+pub const MAX_VERSIONS: usize = 50;
+/// Size limit of the earlier versions together. A key rotation carries them all in one log entry.
+const MAX_HISTORY_BYTES: usize = 3 << 19;
+/// The rows are in [`Table::Meta`], under this prefix and the version.
+const KEY_PREFIX: &[u8] = b"settings/";
+
+/// The refusal of a change that was computed from settings that are no longer in force.
+pub const STALE_BASE_MESSAGE: &str = "the settings were changed at the same moment: apply them again";
+
+/// The number of the settings in force; 0 before the first.
+pub fn current_version(meta: &Meta) -> u64 {
+    if meta.settings_version > 0 { meta.settings_version } else { meta.settings_index }
+}
+
+/// All versions that are kept, oldest first. The last one is in force.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn versions(tables: &impl TableRead, meta: &Meta) -> Result<Vec<SettingsVersion>, TableError> {
+    let mut all = earlier_versions(tables, meta)?;
+    all.extend(version_in_force(tables, meta)?);
+    Ok(all)
+}
+
+/// The versions before the one in force, oldest first.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn earlier_versions(tables: &impl TableRead, meta: &Meta) -> Result<Vec<SettingsVersion>, TableError> {
+    let mut rows: Vec<SettingsVersion> = tables.all(Table::Meta, KEY_PREFIX)?;
+    rows.retain(|row| row.version < current_version(meta));
+    Ok(rows)
+}
+
+/// The version in force, with its text; `None` before the first.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn version_in_force(tables: &impl TableRead, meta: &Meta) -> Result<Option<SettingsVersion>, TableError> {
+    let version = current_version(meta);
+    if version == 0 {
+        return Ok(None);
+    }
+    let row = match tables.row(Table::Meta, &key(version))? {
+        Some(row) => row,
+        None => {
+            let AuditRow { at_ms, by, what } =
+                tables.row(Table::Audit, &number_key(meta.settings_index))?.unwrap_or_default();
+            SettingsVersion { version, at_ms, by, what, ..SettingsVersion::default() }
+        }
+    };
+    Ok(Some(SettingsVersion {
+        toml: meta.settings_toml.clone(),
+        origins: meta.settings_origins.clone(),
+        ..row
+    }))
+}
+
+/// Whether a command makes a new version of the settings.
+pub fn is_new_version(meta: &Meta, put: &PutSettings) -> bool {
+    meta.settings_index == 0 || (&put.toml, &put.origins) != (&meta.settings_toml, &meta.settings_origins)
+}
+
+/// Records a new version. `meta` must still have the settings that it replaces.
+pub(crate) fn record(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    at_ms: u64,
+    put: &PutSettings,
+) -> Result<(), TableError> {
+    if meta.cluster_version < VERSION_9 {
+        return Ok(());
+    }
+    let mut all = versions(tables, meta)?;
+    if let Some(in_force) = all.last() {
+        tables.put(Table::Meta, &key(in_force.version), in_force);
+        meta.settings_version = in_force.version;
+    }
+    if is_new_version(meta, put) {
+        let (mut kept, mut bytes) = (1, 0);
+        while let Some(row) = all.pop() {
+            (kept, bytes) = (kept + 1, bytes + prost::Message::encoded_len(&row));
+            if kept > MAX_VERSIONS || bytes > MAX_HISTORY_BYTES {
+                tables.delete(Table::Meta, &key(row.version));
+            }
+        }
+        meta.settings_version += 1;
+        meta.settings_origins.clone_from(&put.origins);
+        let (by, what) = (put.by.clone(), put.what.clone());
+        all.push(SettingsVersion { version: meta.settings_version, at_ms, by, what, ..Default::default() });
+    }
+    if let Some(in_force) = all.pop() {
+        let row = SettingsVersion { toml: String::new(), origins: None, ..in_force };
+        tables.put(Table::Meta, &key(row.version), &row);
+    }
+    Ok(())
+}
+
+/// Replaces earlier versions by the same ones sealed with a new key.
+pub(crate) fn replace_resealed(tables: &mut Overlay<'_>, resealed: &[SettingsVersion]) {
+    for row in resealed {
+        tables.put(Table::Meta, &key(row.version), row);
+    }
+}
+
+fn key(version: u64) -> Vec<u8> {
+    [KEY_PREFIX, &number_key(version)].concat()
+}

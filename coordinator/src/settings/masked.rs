@@ -1,0 +1,239 @@
+//! Masked secrets: the text that `settings show` prints, and the restoration of its secrets when it is applied.
+//!
+//! A masked secret is matched to a stored one by the first of these that applies:
+//! 1. A reference to its place, `…@snmp[2].community`. The forms write these.
+//! 2. The comment that [`show`] adds where entries differ only in their secrets, `# secret 2 of version 7`. It
+//!    counts only for that version, and is never stored.
+//! 3. The other keys of its entry: the version of a community, the user, the segment, the rule's name.
+//!
+//! Invariant: a secret is never guessed, and never moves to another key or to another webhook host.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use quire_proto::store::Meta;
+use toml::de::{DeTable, DeValue};
+use zeroize::Zeroizing;
+
+use super::form::ProblemCollector;
+use super::secrets::{REDACTED, SecretSpan, apply_edits, quoted, redact, secrets};
+use super::{BadSettings, Settings, history, syntax_error};
+
+const MARKER_START: &str = " # secret ";
+const MARKER_MIDDLE: &str = " of version ";
+
+/// The number of sets of keys that [`identity`] compares.
+const MATCH_PASSES: usize = 3;
+
+const NOTHING_TO_KEEP: &str =
+    "is masked, and the settings in force have no such secret to keep: write the secret itself";
+const AMBIGUOUS: &str = "is masked, and could mean more than one secret of the settings in force: edit a fresh \
+    output of `settings show` and leave its comments in, or write the secret itself";
+const AMBIGUOUS_WEBHOOK: &str =
+    "is masked, and could mean more than one webhook at this host: write the whole address";
+
+/// The settings in force with their secrets masked. Empty only if none were applied yet.
+pub fn show(meta: &Meta) -> String {
+    if meta.settings_index > 0 && meta.settings_toml.trim().is_empty() {
+        return "# empty settings are in force: every value is the default, and nothing is searched\n"
+            .to_owned();
+    }
+    let text = redact(&meta.settings_toml);
+    let Ok(root) = DeTable::parse(&text) else { return text };
+    let all = secrets(root.get_ref());
+    let mut alike: BTreeMap<Vec<&str>, usize> = BTreeMap::new();
+    all.iter().filter_map(|secret| identity(secret, 0)).for_each(|key| *alike.entry(key).or_default() += 1);
+    let needs_marker = |secret: &&SecretSpan<'_>| {
+        !secret.is_webhook() && identity(secret, 0).is_some_and(|key| alike[&key] > 1)
+    };
+    let version = history::current_version(meta);
+    let marker = |secret: &SecretSpan<'_>| {
+        let end = rest_of_line(&text, secret)?.end;
+        Some((end..end, format!("{MARKER_START}{}{MARKER_MIDDLE}{version}", secret.number)))
+    };
+    apply_edits(&text, all.iter().filter(needs_marker).filter_map(marker).collect())
+}
+
+/// Checks settings in which secrets may be masked.
+///
+/// # Errors
+/// As [`Settings::parse_new`].
+pub fn check_masked(text: &str) -> Result<(), BadSettings> {
+    let text = super::normalize(text);
+    let root = DeTable::parse(&text).map_err(|error| syntax_error(&text, &error))?;
+    let masked = secrets(root.get_ref()).into_iter().filter(|secret| is_masked(secret.value));
+    let edits = masked.map(|secret| (secret.span, quoted(&format!("{}placeholder", secret.open))));
+    Settings::parse_new(&apply_edits(&text, edits.collect())).map(drop)
+}
+
+/// A text whose masked secrets were replaced by the stored ones. Its lines keep their numbers.
+pub(super) struct UnmaskedText {
+    pub(super) text: Zeroizing<String>,
+    /// Whether any secret was masked.
+    pub(super) has_kept: bool,
+    /// The secrets that were written out.
+    pub(super) typed: Zeroizing<Vec<String>>,
+}
+
+/// Restores the masked secrets of `text` from `stored`, the settings of `version` with their secrets in clear.
+pub(super) fn unmask(text: &str, stored: &str, version: u64) -> Result<UnmaskedText, BadSettings> {
+    let root = DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
+    let stored_root = DeTable::parse(stored).map_err(|error| syntax_error(stored, &error))?;
+    let (all, stored) = (secrets(root.get_ref()), secrets(stored_root.get_ref()));
+    let mut matcher = SecretMatcher {
+        text,
+        stored: &stored,
+        used: BTreeSet::new(),
+        edits: Vec::new(),
+        problems: ProblemCollector::of(text, false),
+    };
+    let mut typed = Zeroizing::new(Vec::new());
+    let mut unmatched = Vec::new();
+    for secret in &all {
+        let marker = find_marker(text, secret);
+        matcher.edits.extend(marker.iter().map(|marker| (marker.span.clone(), String::new())));
+        let marked = marker.filter(|marker| marker.version == version).map(|marker| marker.path(secret));
+        match (secret.value.strip_prefix(REDACTED), marked) {
+            _ if !is_masked(secret.value) => typed.push(secret.value.to_owned()),
+            (Some(""), Some(path)) => matcher.keep_at(secret, &path),
+            (Some(reference), _) if !reference.is_empty() => matcher.keep_at(secret, &reference[1..]),
+            _ => unmatched.push(secret),
+        }
+    }
+    for pass in 0..MATCH_PASSES {
+        unmatched = matcher.match_by_identity(unmatched, pass, &typed);
+    }
+    unmatched.iter().for_each(|secret| matcher.reject(secret, NOTHING_TO_KEEP));
+    let problems = matcher.problems.into_sorted();
+    if !problems.is_empty() {
+        return Err(BadSettings { problems });
+    }
+    let text = Zeroizing::new(apply_edits(matcher.text, matcher.edits));
+    Ok(UnmaskedText { text, has_kept: typed.len() < all.len(), typed })
+}
+
+fn is_masked(value: &str) -> bool {
+    value.strip_prefix(REDACTED).is_some_and(|rest| rest.is_empty() || rest.starts_with('@'))
+}
+
+struct SecretMatcher<'m, 'a> {
+    text: &'m str,
+    stored: &'m [SecretSpan<'a>],
+    /// Indices into `stored`.
+    used: BTreeSet<usize>,
+    edits: Vec<(Range<usize>, String)>,
+    problems: ProblemCollector,
+}
+
+impl SecretMatcher<'_, '_> {
+    fn reject(&self, secret: &SecretSpan<'_>, reason: &str) {
+        self.problems.add(secret.span.start, &secret.path, reason);
+    }
+
+    fn keep(&mut self, secret: &SecretSpan<'_>, index: usize) {
+        self.used.insert(index);
+        let value = Zeroizing::new(format!("{}{}", secret.open, self.stored[index].value));
+        self.edits.push((secret.span.clone(), quoted(&value)));
+    }
+
+    fn keep_at(&mut self, secret: &SecretSpan<'_>, path: &str) {
+        let fits = |stored: &SecretSpan<'_>| {
+            stored.path == path
+                && (stored.section, stored.key, stored.open) == (secret.section, secret.key, secret.open)
+        };
+        match self.stored.iter().position(fits) {
+            Some(index) => self.keep(secret, index),
+            None => self.reject(secret, NOTHING_TO_KEEP),
+        }
+    }
+
+    /// Matches the secrets that have the identity of stored ones in this pass, and returns the others.
+    fn match_by_identity<'s, 't>(
+        &mut self,
+        masked: Vec<&'s SecretSpan<'t>>,
+        pass: usize,
+        typed: &[String],
+    ) -> Vec<&'s SecretSpan<'t>> {
+        let mut candidates: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+        for (index, stored) in self.stored.iter().enumerate() {
+            candidates.entry(identity(stored, pass)).or_default().push(index);
+        }
+        let mut groups: BTreeMap<_, Vec<&SecretSpan<'_>>> = BTreeMap::new();
+        masked.into_iter().for_each(|secret| groups.entry(identity(secret, pass)).or_default().push(secret));
+        let mut unmatched = Vec::new();
+        for (key, group) in groups {
+            let all = candidates.get(&key).filter(|_| key.is_some()).cloned().unwrap_or_default();
+            let is_free = |index: &usize| !self.used.contains(index);
+            let mut free: Vec<usize> = all.iter().copied().filter(is_free).collect();
+            let is_webhook = group[0].is_webhook();
+            if free.len() > group.len() {
+                free.retain(|index| !typed.iter().any(|value| value == self.stored[*index].value));
+            }
+            // Several rules may notify one webhook.
+            if is_webhook && free.len() != group.len() {
+                free = all;
+            }
+            let values: BTreeSet<&str> = free.iter().map(|index| self.stored[*index].value).collect();
+            if free.is_empty() {
+                unmatched.extend(group);
+            } else if values.len() == 1 && (is_webhook || group.len() <= free.len()) {
+                let indices = free.into_iter().cycle();
+                group.into_iter().zip(indices).for_each(|(secret, index)| self.keep(secret, index));
+            } else if group.len() == free.len() && (pass == 0 || is_webhook && pass == 1) {
+                // The entries differ only in their secrets, so all are kept.
+                group.into_iter().zip(free).for_each(|(secret, index)| self.keep(secret, index));
+            } else if values.len() == 1 {
+                group[free.len()..].iter().for_each(|secret| self.reject(secret, NOTHING_TO_KEEP));
+            } else {
+                let reason = if is_webhook { AMBIGUOUS_WEBHOOK } else { AMBIGUOUS };
+                group.iter().for_each(|secret| self.reject(secret, reason));
+            }
+        }
+        unmatched
+    }
+}
+
+/// The values that identify a secret's entry. Later passes compare fewer keys; `None` if there are no more.
+fn identity<'a>(secret: &SecretSpan<'a>, pass: usize) -> Option<Vec<&'a str>> {
+    let passes: &[&[&str]] = match (secret.section, secret.key) {
+        ("snmp", "community") => &[&["version"], &[]],
+        ("snmp", _) => &[&["user", "context", "auth", "priv", "permission"], &["user", "context"], &["user"]],
+        ("http_login", _) => &[&["segment", "zone", "user"], &["segment", "user"], &["user"]],
+        ("alert", _) => &[&["name"], &["when"], &[]],
+        _ => &[&[]],
+    };
+    let value = |key: &&str| match secret.entry.get(*key).map(|value| value.get_ref()) {
+        Some(DeValue::String(text)) => text.as_ref(),
+        _ => "",
+    };
+    let place = [secret.section, secret.key, secret.open];
+    Some(place.into_iter().chain(passes.get(pass)?.iter().map(value)).collect())
+}
+
+/// The comment that [`show`] adds to a secret's line.
+struct SecretMarker {
+    span: Range<usize>,
+    number: usize,
+    version: u64,
+}
+
+impl SecretMarker {
+    fn path(&self, secret: &SecretSpan<'_>) -> String {
+        format!("{}[{}].{}", secret.section, self.number, secret.key)
+    }
+}
+
+fn find_marker(text: &str, secret: &SecretSpan<'_>) -> Option<SecretMarker> {
+    let rest = rest_of_line(text, secret)?;
+    let (before, marker) = text[rest.clone()].rsplit_once(MARKER_START)?;
+    let (number, version) = marker.trim_end().split_once(MARKER_MIDDLE)?;
+    let span = rest.start + before.len()..rest.end;
+    Some(SecretMarker { span, number: number.parse().ok()?, version: version.parse().ok()? })
+}
+
+/// What follows a secret on its line, if that is at most a comment.
+fn rest_of_line(text: &str, secret: &SecretSpan<'_>) -> Option<Range<usize>> {
+    let rest = text[secret.span.end..].lines().next().unwrap_or_default();
+    let is_last = rest.trim().is_empty() || rest.trim_start().starts_with('#');
+    is_last.then(|| secret.span.end..secret.span.end + rest.len())
+}

@@ -1,0 +1,258 @@
+//! Merging of a partial settings file into the settings in force, with the comments of both.
+//!
+//! A single value is replaced. A list gains the items that it lacks. An entry such as `[[alert]]` replaces the
+//! entry with the same identity, or is added. So merging a file twice is the same as merging it once.
+//!
+//! A list that the settings leave out has a default, and that is what is added to: otherwise one new community
+//! would end the use of `public`.
+
+use ipnet::IpNet;
+use toml::de::DeTable;
+use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Key, RawString, Table, Value};
+
+use super::segments::{prefix, prefixes};
+use super::{BadSettings, Settings, SettingsProblem, syntax_error};
+
+const DEFAULT_CREDENTIALS: &str = "\n# The default, as before other credentials were added.\n\
+    [[snmp]]\nversion = \"2c\"\ncommunity = \"public\"\n\n[[snmp]]\nversion = \"1\"\ncommunity = \"public\"\n";
+
+/// Whether a text has nothing but comments and white space.
+pub fn is_blank(text: &str) -> bool {
+    let is_space = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\0');
+    text.lines()
+        .map(|line| line.trim_start_matches(is_space))
+        .all(|line| line.is_empty() || line.starts_with('#'))
+}
+
+/// Merges `addition` into `current`. The result is not validated.
+///
+/// # Errors
+/// When one of them is not TOML.
+pub fn merge(current: &str, addition: &str) -> Result<String, BadSettings> {
+    let (mut merged, addition) = (document(current)?, document(addition)?);
+    let discovery = merged.get("discovery");
+    let is_searching = discovery.is_some_and(|discovery| {
+        let is_empty = |list: &Item| list.as_array().is_some_and(Array::is_empty);
+        discovery.get("hops").is_some() || discovery.get("segments").is_some_and(|list| !is_empty(list))
+    });
+    let adds_credentials = addition.get("snmp").and_then(entries).is_some_and(|list| !list.is_empty());
+    if is_searching && adds_credentials && !merged.contains_key("snmp") {
+        merge_document(&mut merged, &document(DEFAULT_CREDENTIALS)?);
+    }
+    let adds_ports = addition.get("http").is_some_and(|http| http.get("ports").is_some());
+    if adds_ports && merged.get("http").is_none_or(|http| http.get("ports").is_none()) {
+        let ports = format!("\n[http]\nports = {:?}\n", Settings::default().http.ports);
+        merge_document(&mut merged, &document(&ports)?);
+    }
+    merge_document(&mut merged, &addition);
+    Ok(merged.to_string())
+}
+
+/// Parses a text for editing.
+pub(super) fn document(text: &str) -> Result<DocumentMut, BadSettings> {
+    DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
+    text.parse().map_err(|error: toml_edit::TomlError| {
+        let reason = format!("this is not TOML: {}", error.message());
+        BadSettings { problems: vec![SettingsProblem { line: 1, key: String::new(), reason }] }
+    })
+}
+
+/// The part of a text that has these sections.
+pub(super) fn only_sections(text: &str, sections: &[&str]) -> Result<DocumentMut, BadSettings> {
+    let mut part = document(text)?;
+    part.retain(|name, _| sections.contains(&name));
+    part.set_trailing("");
+    Ok(part)
+}
+
+fn merge_document(merged: &mut DocumentMut, addition: &DocumentMut) {
+    for (name, added) in addition.iter() {
+        let end = last_position(merged) + 1;
+        let stored = merged.get(name);
+        let mut item = match (stored.map(section), section(added), stored.map(entries), entries(added)) {
+            (Some(Some(mut stored)), Some(added), ..) => {
+                merge_section(&mut stored, &added);
+                Item::Table(stored)
+            }
+            (None, Some(added), ..) => Item::Table(placed(added, end)),
+            (_, _, stored @ (None | Some(Some(_))), Some(added)) => {
+                let mut stored = stored.flatten().unwrap_or_default();
+                added.into_iter().for_each(|entry| merge_entry(name, &mut stored, entry, end));
+                if stored.is_empty() {
+                    continue;
+                }
+                Item::ArrayOfTables(stored)
+            }
+            // The wrong type, which validation reports.
+            _ => added.clone(),
+        };
+        // The comment above an inline value goes above the header that replaces it.
+        let comment = merged.key(name).and_then(|key| key.leaf_decor().prefix()).cloned();
+        let first = match &mut item {
+            Item::Table(table) => Some(table),
+            Item::ArrayOfTables(list) => list.get_mut(0),
+            Item::None | Item::Value(_) => None,
+        };
+        if let Some((table, comment)) =
+            first.zip(comment).filter(|(_, comment)| raw(Some(comment)).contains('#'))
+        {
+            table.decor_mut().set_prefix(comment);
+        }
+        merged.insert_formatted(&Key::new(name), item);
+    }
+}
+
+fn section(item: &Item) -> Option<Table> {
+    item.clone().into_table().ok()
+}
+
+fn entries(item: &Item) -> Option<ArrayOfTables> {
+    match item.as_array() {
+        Some(list) if list.is_empty() => Some(ArrayOfTables::new()),
+        _ => item.clone().into_array_of_tables().ok(),
+    }
+}
+
+fn last_position(table: &Table) -> isize {
+    let nested = table.iter().flat_map(|(_, item)| {
+        item.as_table().into_iter().chain(item.as_array_of_tables().into_iter().flat_map(ArrayOfTables::iter))
+    });
+    nested.map(last_position).chain(table.position()).max().unwrap_or(0)
+}
+
+/// Gives a table of the addition its place in the merged text, with an empty line above it.
+fn placed(mut table: Table, position: isize) -> Table {
+    let prefix = format!("\n{}", raw(table.decor().prefix()).trim_start());
+    table.decor_mut().set_prefix(prefix);
+    table.set_position(Some(position));
+    table.set_dotted(false);
+    table.set_implicit(false);
+    table.iter_mut().for_each(|(_, item)| item.make_value());
+    table
+}
+
+fn merge_section(stored: &mut Table, added: &Table) {
+    for (name, item) in added {
+        let Some((key, mut value)) = added.key(name).zip(item.clone().into_value().ok()) else { continue };
+        let Some(before) = stored.get_mut(name) else {
+            stored.insert_formatted(key, Item::Value(value));
+            continue;
+        };
+        before.make_value();
+        match (before.as_value_mut(), &value) {
+            (Some(Value::Array(list)), Value::Array(added)) => extend_list(list, added),
+            (Some(before), _) if content(before) == content(&value) => {}
+            (Some(before), _) => {
+                if !raw(value.decor().suffix()).contains('#') {
+                    *value.decor_mut() = before.decor().clone();
+                }
+                *before = value;
+            }
+            (None, _) => {}
+        }
+    }
+}
+
+fn extend_list(list: &mut Array, added: &Array) {
+    let mut known: std::collections::BTreeSet<String> = list.iter().map(item_identity).collect();
+    for (n, item) in added.iter().enumerate() {
+        if known.insert(item_identity(item)) {
+            let after = added.get(n + 1).map_or(Some(added.trailing()), |next| next.decor().prefix());
+            let after = format!("{}{}", raw(item.decor().suffix()), raw(after));
+            push_item(list, item.clone(), after.lines().next().filter(|line| line.contains('#')));
+        }
+    }
+}
+
+/// Appends an item, on a line of its own if the list spans lines or the item has a comment.
+fn push_item(list: &mut Array, item: Value, comment: Option<&str>) {
+    let mut after = String::new();
+    if let Some(last) = list.len().checked_sub(1).and_then(|last| list.get_mut(last)) {
+        after.push_str(raw(last.decor().suffix()));
+        last.decor_mut().set_suffix("");
+    }
+    after.push_str(raw(Some(list.trailing())));
+    if after.contains('\n') || comment.is_some() {
+        list.push_formatted(item.decorated(format!("{}\n    ", after.trim_end()), ""));
+        list.set_trailing(format!("{}\n", comment.unwrap_or_default()));
+        list.set_trailing_comma(true);
+    } else {
+        list.push_formatted(item.decorated(if list.is_empty() { "" } else { " " }, ""));
+    }
+}
+
+/// Adds or replaces one entry of a list of tables.
+fn merge_entry(list: &str, stored: &mut ArrayOfTables, entry: Table, end: isize) {
+    let identity = entry_identity(list, &entry);
+    if let Some(same) = stored.iter_mut().find(|other| entry_identity(list, other) == identity) {
+        if table_content(same, |_| true) != table_content(&entry, |_| true) {
+            let (decor, position) = (same.decor().clone(), same.position());
+            *same = placed(entry, end);
+            same.set_position(position);
+            if !raw(same.decor().prefix()).contains('#') {
+                *same.decor_mut() = decor;
+            }
+        }
+        return;
+    }
+    // The first login or placement that fits counts, so a narrower one goes before a wider one.
+    let segment = |table: &Table| -> Option<IpNet> { prefix(table.get("segment")?.as_str()?).ok() };
+    let is_wider = |other: &Table| {
+        let fits_zone = other.get("zone").is_none() || text(other, "zone") == text(&entry, "zone");
+        fits_zone && segment(other).zip(segment(&entry)).is_some_and(|(other, own)| other.contains(&own))
+    };
+    let index = stored.iter().position(is_wider).unwrap_or(stored.len());
+    let neighbour = stored.get(index).or_else(|| stored.iter().last());
+    let mut entry = placed(entry, end);
+    if let Some(neighbour) = neighbour {
+        entry.set_position(neighbour.position());
+    }
+    stored.insert(index, entry);
+}
+
+/// What two entries have in common if one replaces the other.
+fn entry_identity(list: &str, entry: &Table) -> String {
+    match list {
+        "alert" => text(entry, "name").trim().to_owned(),
+        "http_login" | "placement" => network_identity(text(entry, "segment"), text(entry, "zone")),
+        _ => table_content(entry, |key| key != "permission"),
+    }
+}
+
+/// What two items of a list have in common if they mean the same.
+fn item_identity(item: &Value) -> String {
+    let field = |key| item.as_inline_table()?.get(key)?.as_str();
+    match item.as_str().or_else(|| field("prefix")) {
+        Some(text) => network_identity(text, field("zone").unwrap_or_default()),
+        None => content(item),
+    }
+}
+
+fn network_identity(text: &str, zone: &str) -> String {
+    prefixes(text).map_or_else(|_| format!("{text:?} {zone}"), |prefixes| format!("{prefixes:?} {zone}"))
+}
+
+/// A value without its layout and comments.
+fn content(value: &Value) -> String {
+    match value {
+        Value::String(text) => format!("{:?}", text.value()),
+        Value::Integer(number) => number.value().to_string(),
+        Value::Array(items) => format!("{:?}", items.iter().map(content).collect::<Vec<_>>()),
+        other => other.clone().decorated("", "").to_string(),
+    }
+}
+
+fn table_content(table: &Table, counts: impl Fn(&str) -> bool) -> String {
+    let fields = table.iter().filter(|(key, _)| counts(key));
+    let mut fields: Vec<_> = fields.map(|(key, item)| (key, item.as_value().map(content))).collect();
+    fields.sort();
+    format!("{fields:?}")
+}
+
+fn text<'t>(table: &'t Table, key: &str) -> &'t str {
+    table.get(key).and_then(Item::as_str).unwrap_or_default()
+}
+
+fn raw(text: Option<&RawString>) -> &str {
+    text.and_then(RawString::as_str).unwrap_or_default()
+}

@@ -1,0 +1,307 @@
+//! The record of what the site chose in the settings, and of the secrets that the Web Admin supplied.
+//!
+//! Invariant: a change by the Web Admin never alters [`SiteChoices`], and makes a secret its own only by writing
+//! it out. So no sequence of jobs widens where the site's credentials are offered (see `scope`).
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use ipnet::IpNet;
+use quire_proto::id::ANY_ZONE;
+use quire_proto::store::{SettingsOrigins, SiteSegment};
+use toml::de::DeTable;
+use toml_edit::DocumentMut;
+
+use super::secrets::secrets;
+use super::{AcceptPolicy, DiscoverySettings, HttpLogin, Segment, Settings, SnmpCredential};
+use crate::planner::ip_set::IpSet;
+
+/// The start of the audit log's name for the Web Admin.
+const WEB_ADMIN_ACTOR: &str = "web admin";
+
+/// Who changes the settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SettingsOrigin {
+    /// An operator on site.
+    Site,
+    /// A job of the Web Admin.
+    WebAdmin,
+}
+
+/// Where the parts of the settings came from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Provenance {
+    /// Paths of the secrets that the Web Admin supplied.
+    pub(super) remote_secrets: BTreeSet<String>,
+    /// Whether the Web Admin named the mail relay.
+    pub(super) remote_relay: bool,
+    pub(super) site: SiteChoices,
+}
+
+/// The values that the site last chose for the keys that decide whom the nodes contact.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct SiteChoices {
+    /// Prefix and zone.
+    pub(super) segments: BTreeSet<(IpNet, String)>,
+    pub(super) exclude: Vec<IpNet>,
+    pub(super) hide: Vec<IpNet>,
+    pub(super) hops: Option<u32>,
+    pub(super) accept: AcceptPolicy,
+    pub(super) port: u16,
+    pub(super) http_ports: Vec<u16>,
+}
+
+impl Provenance {
+    /// For settings that the site wrote as a whole.
+    pub fn all_from_site(settings: &Settings) -> Provenance {
+        Provenance { remote_secrets: BTreeSet::new(), remote_relay: false, site: SiteChoices::of(settings) }
+    }
+
+    /// Decodes the record of stored settings. Settings without one were written as a whole by their author `by`.
+    pub fn of_stored(
+        stored: Option<&SettingsOrigins>,
+        by: &str,
+        text: &str,
+        settings: &Settings,
+    ) -> Provenance {
+        match stored {
+            Some(stored) => Provenance::decode(stored),
+            None if by.starts_with(WEB_ADMIN_ACTOR) => Provenance {
+                remote_secrets: secret_paths(text, |_, _| true),
+                remote_relay: settings.mail.is_some(),
+                site: SiteChoices::of(&Settings::default()),
+            },
+            None => Provenance::all_from_site(settings),
+        }
+    }
+
+    fn decode(stored: &SettingsOrigins) -> Provenance {
+        let prefixes = |texts: &[String]| texts.iter().filter_map(|text| text.parse().ok()).collect();
+        let segment = |stored: &SiteSegment| Some((stored.prefix.parse().ok()?, stored.zone.clone()));
+        Provenance {
+            remote_secrets: stored.remote_secrets.iter().cloned().collect(),
+            remote_relay: stored.remote_relay,
+            site: SiteChoices {
+                segments: stored.segments.iter().filter_map(segment).collect(),
+                exclude: prefixes(&stored.exclude),
+                hide: prefixes(&stored.hide),
+                hops: stored.hops,
+                accept: super::accept(&stored.accept).unwrap_or(AcceptPolicy::Ask),
+                port: u16::try_from(stored.port).unwrap_or(0),
+                http_ports: stored.http_ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect(),
+            },
+        }
+    }
+
+    /// The record as it is stored.
+    pub fn encode(&self) -> SettingsOrigins {
+        let texts = |prefixes: &[IpNet]| prefixes.iter().map(ToString::to_string).collect();
+        let segment =
+            |(prefix, zone): &(IpNet, String)| SiteSegment { prefix: prefix.to_string(), zone: zone.clone() };
+        SettingsOrigins {
+            remote_secrets: self.remote_secrets.iter().cloned().collect(),
+            remote_relay: self.remote_relay,
+            segments: self.site.segments.iter().map(segment).collect(),
+            exclude: texts(&self.site.exclude),
+            hide: texts(&self.site.hide),
+            hops: self.site.hops,
+            accept: self.site.accept.as_str().to_owned(),
+            port: self.site.port.into(),
+            http_ports: self.site.http_ports.iter().copied().map(u32::from).collect(),
+        }
+    }
+}
+
+/// The paths of the secrets in a text that `selects` picks by path and value.
+pub(super) fn secret_paths(text: &str, selects: impl Fn(&str, &str) -> bool) -> BTreeSet<String> {
+    let Ok(root) = DeTable::parse(text) else { return BTreeSet::new() };
+    let all = secrets(root.get_ref()).into_iter().filter(|secret| !secret.is_webhook());
+    all.filter(|secret| selects(&secret.path, secret.value)).map(|secret| secret.path).collect()
+}
+
+impl SiteChoices {
+    pub(super) fn of(settings: &Settings) -> SiteChoices {
+        let discovery = &settings.discovery;
+        SiteChoices {
+            segments: discovery.segments.iter().map(|part| (part.prefix, part.zone.clone())).collect(),
+            exclude: discovery.exclude.clone(),
+            hide: discovery.hide.clone(),
+            hops: discovery.hops,
+            accept: discovery.accept,
+            port: discovery.port,
+            http_ports: settings.http.ports.clone(),
+        }
+    }
+
+    /// The choices after the site has edited the settings from `before` to `after`. The site has chosen what it
+    /// changed, and what it names in a merged file. What it merely left standing keeps its origin.
+    pub(super) fn after_edit(
+        &self,
+        before: &Settings,
+        after: &Settings,
+        merged: &DocumentMut,
+    ) -> SiteChoices {
+        let (before, after) = (SiteChoices::of(before), SiteChoices::of(after));
+        let named = SiteChoices::of(&Settings::parse(&merged.to_string()).unwrap_or_default());
+        let names = |section, key| merged.get(section).is_some_and(|section| section.get(key).is_some());
+        let mut segments = BTreeSet::new();
+        for segment in &after.segments {
+            if !before.segments.contains(segment)
+                || named.segments.contains(segment)
+                || self.segments.contains(segment)
+            {
+                segments.insert(segment.clone());
+            } else {
+                segments.extend(self.segments.iter().filter_map(|own| intersection(own, segment)));
+            }
+        }
+        let is_own_port = |port: &u16| {
+            let is_named = names("http", "ports") && named.http_ports.contains(port);
+            is_named || self.http_ports.contains(port) || !before.http_ports.contains(port)
+        };
+        let chose = |key, is_changed: bool| if is_changed || names("discovery", key) { &after } else { self };
+        SiteChoices {
+            segments,
+            exclude: edited_list(&self.exclude, &before.exclude, &after.exclude, &named.exclude),
+            hide: edited_list(&self.hide, &before.hide, &after.hide, &named.hide),
+            hops: chose("hops", before.hops != after.hops).hops,
+            accept: chose("accept", before.accept != after.accept).accept,
+            port: chose("port", before.port != after.port).port,
+            http_ports: after.http_ports.iter().copied().filter(is_own_port).collect(),
+        }
+    }
+
+    /// The `[discovery]` section as it would be without the Web Admin's changes.
+    pub(super) fn discovery(&self, in_force: &DiscoverySettings) -> DiscoverySettings {
+        let segment =
+            |(prefix, zone): &(IpNet, String)| Segment { prefix: *prefix, zone: zone.clone(), range: None };
+        DiscoverySettings {
+            segments: self.segments.iter().map(segment).collect(),
+            exclude: self.exclude.clone(),
+            hops: self.hops,
+            accept: self.accept,
+            port: self.port,
+            ..in_force.clone()
+        }
+    }
+}
+
+/// The addresses and zone that two segments share.
+fn intersection(a: &(IpNet, String), b: &(IpNet, String)) -> Option<(IpNet, String)> {
+    let zone = if a.1 == ANY_ZONE { &b.1 } else { &a.1 };
+    let prefix = if a.0.contains(&b.0) { b.0 } else { a.0 };
+    (b.0.contains(&prefix) && (b.1 == ANY_ZONE || b.1 == *zone)).then(|| (prefix, zone.clone()))
+}
+
+/// The site's part of `exclude` or `hide` after an edit on site.
+fn edited_list(own: &[IpNet], before: &[IpNet], after: &[IpNet], named: &[IpNet]) -> Vec<IpNet> {
+    let kept = subtract(own, &subtract(before, after));
+    let known: BTreeSet<&IpNet> = before.iter().collect();
+    let added = after.iter().filter(|prefix| !known.contains(prefix));
+    let mut seen = BTreeSet::new();
+    kept.iter().chain(added).chain(named).copied().filter(|prefix| seen.insert(*prefix)).collect()
+}
+
+/// The addresses of `prefixes` that are not in `others`.
+pub(super) fn subtract(prefixes: &[IpNet], others: &[IpNet]) -> Vec<IpNet> {
+    let (others, mut left) = (IpSet::of(others), Vec::new());
+    prefixes.iter().for_each(|prefix| others.subtract_from(*prefix, &mut left));
+    left
+}
+
+impl Settings {
+    /// Where their parts came from.
+    pub fn provenance(&self) -> Cow<'_, Provenance> {
+        self.provenance.as_ref().map_or_else(|| Cow::Owned(Provenance::all_from_site(self)), Cow::Borrowed)
+    }
+
+    /// The networks, exclusions and ports that the Web Admin chose in these settings, and that are the site's own
+    /// choice in `new`.
+    pub fn adopted_in(&self, new: &Settings) -> Vec<String> {
+        let (before, after, in_force) = (self.provenance(), new.provenance(), SiteChoices::of(self));
+        let (before, after) = (&before.site, &after.site);
+        let segments =
+            in_force.segments.difference(&before.segments).filter(|part| after.segments.contains(part));
+        let lifted = subtract(&subtract(&before.exclude, &in_force.exclude), &after.exclude);
+        let mut ports = in_force.http_ports.iter().filter(|port| !before.http_ports.contains(port));
+        let keys = [
+            ("discovery.hops", before.hops < in_force.hops && after.hops == in_force.hops),
+            ("discovery.accept", before.accept != in_force.accept && after.accept == in_force.accept),
+            ("discovery.port", before.port != in_force.port && after.port == in_force.port),
+            ("http.ports", ports.any(|port| after.http_ports.contains(port))),
+        ];
+        let prefixes = segments.map(|(prefix, _)| prefix).chain(&lifted).map(ToString::to_string);
+        prefixes
+            .chain(keys.into_iter().filter(|(_, is_adopted)| *is_adopted).map(|(key, _)| key.to_owned()))
+            .collect()
+    }
+
+    /// Whether a sweep under `new` may find devices because a credential is no longer withheld from them.
+    pub fn withholds_more_than(&self, new: &Settings) -> bool {
+        let is_supplied = |index: usize| {
+            let place = new.snmp.iter().position(|credential| *credential == self.snmp[index]);
+            self.is_site_credential(index) && place.is_some_and(|place| !new.is_site_credential(place))
+        };
+        let has_remote_choices = self.provenance().site != SiteChoices::of(self);
+        self.has_site_credentials() && !self.adopted_in(new).is_empty()
+            || has_remote_choices && (0..self.snmp.len()).any(is_supplied)
+    }
+
+    /// Whether the secret at this path was entered on site.
+    pub(super) fn is_site_secret(&self, path: &str) -> bool {
+        self.provenance.as_ref().is_none_or(|provenance| !provenance.remote_secrets.contains(path))
+    }
+
+    /// Whether `snmp[index]` has a secret that was entered on site. The default community is no secret.
+    pub fn is_site_credential(&self, index: usize) -> bool {
+        let is_site = |key| self.is_site_secret(&format!("snmp[{}].{key}", index + 1));
+        match self.snmp.get(index) {
+            Some(SnmpCredential::V1(community) | SnmpCredential::V2c(community)) => {
+                community.expose() != "public" && is_site("community")
+            }
+            Some(SnmpCredential::V3(user)) => {
+                user.auth.is_some() && is_site("auth_pass") || user.privacy.is_some() && is_site("priv_pass")
+            }
+            None => false,
+        }
+    }
+
+    /// The logins whose passwords were entered on site, with their indices.
+    pub(super) fn site_logins(&self) -> impl Iterator<Item = (usize, &HttpLogin)> {
+        let is_site = |index: usize| self.is_site_secret(&format!("http_login[{}].password", index + 1));
+        self.http_logins.iter().enumerate().filter(move |(index, _)| is_site(*index))
+    }
+
+    /// Whether any credential for devices was entered on site.
+    pub fn has_site_credentials(&self) -> bool {
+        (0..self.snmp.len()).any(|index| self.is_site_credential(index))
+            || self.site_logins().next().is_some()
+    }
+
+    /// The web ports to use at a device that is offered `login`. A login that was entered on site goes only to
+    /// the ports that the site chose, in the site's order.
+    pub fn http_ports_with(&self, login: Option<&HttpLogin>) -> Vec<u16> {
+        let is_site_login = self.site_logins().any(|(_, own)| Some(own) == login);
+        match self.provenance.as_ref().filter(|_| is_site_login) {
+            Some(provenance) => {
+                let chosen = provenance.site.http_ports.iter().copied();
+                chosen.filter(|port| self.http.ports.contains(port)).collect()
+            }
+            None => self.http.ports.clone(),
+        }
+    }
+
+    /// These settings for an address outside the [`super::CredentialScope`]: without the credentials that were
+    /// entered on site.
+    #[must_use]
+    pub fn without_site_credentials(&self) -> Settings {
+        let mut settings = self.clone();
+        let site_logins: BTreeSet<usize> = self.site_logins().map(|(index, _)| index).collect();
+        let (mut credential, mut login) = (0.., 0..);
+        settings.snmp.retain(|_| credential.next().is_some_and(|index| !self.is_site_credential(index)));
+        settings.http_logins.retain(|_| login.next().is_some_and(|index| !site_logins.contains(&index)));
+        // The paths of secrets no longer fit.
+        settings.provenance = None;
+        settings
+    }
+}

@@ -1,0 +1,99 @@
+//! The `[remote]` and `[privacy]` sections, which limit what the Web Admin may do and see. Only the site can
+//! change them.
+
+use super::form::{TomlField, TomlTable};
+
+/// The sections that settings from the Web Admin never change.
+pub(super) const SITE_SECTIONS: [&str; 2] = ["remote", "privacy"];
+
+/// The kinds of job, as `[remote] deny` names them.
+pub const JOB_KINDS: [&str; 9] =
+    ["sweep", "read", "settings", "script", "bundle", "service-mode", "segment", "device", "identity"];
+
+const LIFTABLE_LISTS: [&str; 2] = ["exclude", "hide"];
+const MASKABLE_FIELDS: [&str; 4] = ["name", "location", "address", "mac"];
+
+/// Section `[remote]`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RemoteSettings {
+    /// Whether the settings have the section.
+    pub is_set: bool,
+    /// The kinds of job that the site refuses, in the order of [`JOB_KINDS`].
+    pub deny: Vec<&'static str>,
+    /// Whether a job may lift an `exclude` that was set on site.
+    pub may_lift_exclude: bool,
+    /// Whether a job may lift a `hide` that was set on site.
+    pub may_lift_hide: bool,
+}
+
+/// A site without the section has not chosen, and allows everything.
+impl Default for RemoteSettings {
+    fn default() -> Self {
+        RemoteSettings { is_set: false, deny: Vec::new(), may_lift_exclude: true, may_lift_hide: true }
+    }
+}
+
+impl RemoteSettings {
+    /// Whether the site refuses jobs of this kind, one of [`JOB_KINDS`].
+    pub fn denies(&self, kind: &str) -> bool {
+        self.deny.contains(&kind)
+    }
+
+    /// The words of `may_lift`.
+    pub(super) fn may_lift(&self) -> Vec<&'static str> {
+        selected(&LIFTABLE_LISTS, &[self.may_lift_exclude, self.may_lift_hide])
+    }
+}
+
+/// Section `[privacy]`: the fields of a device that do not leave the site.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PrivacySettings {
+    /// Its name.
+    pub name: bool,
+    /// Its location.
+    pub location: bool,
+    /// Its IP address.
+    pub address: bool,
+    /// Its MAC address.
+    pub mac: bool,
+}
+
+impl PrivacySettings {
+    /// The words of `mask`.
+    pub fn words(&self) -> Vec<&'static str> {
+        selected(&MASKABLE_FIELDS, &[self.name, self.location, self.address, self.mac])
+    }
+}
+
+fn selected(words: &[&'static str], flags: &[bool]) -> Vec<&'static str> {
+    words.iter().zip(flags).filter(|(_, on)| **on).map(|(word, _)| *word).collect()
+}
+
+pub(super) fn remote(mut form: TomlTable<'_>) -> RemoteSettings {
+    let deny = words(form.take("deny"), &JOB_KINDS);
+    let may_lift = words(form.take("may_lift"), &LIFTABLE_LISTS);
+    form.finish(&["deny", "may_lift"]);
+    let (may_lift_exclude, may_lift_hide) = (may_lift.contains(&"exclude"), may_lift.contains(&"hide"));
+    RemoteSettings { is_set: true, deny, may_lift_exclude, may_lift_hide }
+}
+
+pub(super) fn privacy(mut form: TomlTable<'_>) -> PrivacySettings {
+    let mask = words(form.take("mask"), &MASKABLE_FIELDS);
+    form.finish(&["mask"]);
+    let [name, location, address, mac] = MASKABLE_FIELDS.map(|field| mask.contains(&field));
+    PrivacySettings { name, location, address, mac }
+}
+
+/// Reads a list of words from `known`, and returns them in that order. Case does not matter, and `_` or a
+/// space may stand for `-`.
+fn words(list: Option<TomlField<'_>>, known: &[&'static str]) -> Vec<&'static str> {
+    let example = format!("\"{}\"", known[0]);
+    let word = |text: &str| {
+        let typed = text.trim().replace(['_', ' '], "-");
+        let found = known.iter().copied().find(|word| word.eq_ignore_ascii_case(&typed));
+        found.ok_or_else(|| format!("`{text}` is unknown: write one of {}", known.join(", ")))
+    };
+    let items = list.map_or_else(Vec::new, |list| list.list(&format!("a list such as [{example}]")));
+    let named: Vec<&str> = items.iter().filter_map(|item| item.parsed(&example, word)).collect();
+    known.iter().copied().filter(|word| named.contains(word)).collect()
+}

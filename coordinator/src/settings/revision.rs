@@ -1,0 +1,313 @@
+//! Computation of the next settings from those in force and a file: masked secrets, merging, and the limits on
+//! what the Web Admin may change.
+//!
+//! Invariant: settings from the Web Admin leave `[remote]` and `[privacy]` as they are, and never move a
+//! password that was entered on site to another segment or mail relay.
+
+use std::collections::BTreeSet;
+
+use ipnet::IpNet;
+use toml::de::DeTable;
+use toml_edit::DocumentMut;
+use zeroize::Zeroizing;
+
+use super::masked::{UnmaskedText, unmask};
+use super::merge::{document, is_blank, merge, only_sections};
+use super::origins::{Provenance, SettingsOrigin, SiteChoices, secret_paths, subtract};
+use super::remote::SITE_SECTIONS;
+use super::secrets::secrets;
+use super::{
+    BadSettings, HttpLogin, MAX_SETTINGS_BYTES, MailSettings, Settings, SettingsProblem, credentials, scope,
+};
+use crate::raft::upgrade::VERSION_9;
+
+const MAIL_PASSWORD_PATH: &str = "mail[1].password";
+
+/// The settings in force.
+#[derive(Clone, Copy)]
+pub struct SettingsInForce<'a> {
+    /// With the secrets in clear.
+    pub text: &'a str,
+    /// The same, parsed.
+    pub settings: &'a Settings,
+    /// Their number in the history.
+    pub version: u64,
+    /// The committed version of the cluster.
+    pub cluster_version: u32,
+}
+
+/// A file to apply.
+#[derive(Clone, Copy)]
+pub struct SettingsFile<'a> {
+    /// Its secrets are in clear or masked.
+    pub text: &'a str,
+    /// Who sent it.
+    pub origin: SettingsOrigin,
+    /// It adds to the settings in force, and does not replace them.
+    pub merge: bool,
+    /// It may be empty.
+    pub force: bool,
+    /// It is an edited copy of the settings in force, so it repeats choices that are not its author's.
+    pub is_edit: bool,
+}
+
+/// The next settings.
+pub struct SettingsRevision {
+    /// With the secrets in clear.
+    pub text: Zeroizing<String>,
+    /// The same, parsed, with their provenance.
+    pub settings: Settings,
+    /// What the author should know.
+    pub warnings: Vec<String>,
+}
+
+/// Why a file is not applied.
+#[derive(Debug, thiserror::Error)]
+pub enum RevisionError {
+    /// It has mistakes.
+    #[error(transparent)]
+    Bad(#[from] BadSettings),
+    /// It is probably a slip, or not possible yet.
+    #[error("{0}")]
+    Refused(String),
+    /// The Web Admin may not make this change.
+    #[error("{0}")]
+    Denied(String),
+}
+
+impl SettingsInForce<'_> {
+    /// Applies a file to these settings.
+    ///
+    /// # Errors
+    /// With the reason and the fix.
+    pub fn revise(&self, file: SettingsFile<'_>) -> Result<SettingsRevision, RevisionError> {
+        if is_blank(file.text) && !file.force {
+            let effect =
+                if file.merge { "add nothing" } else { "remove all networks, credentials and rules" };
+            return Err(RevisionError::Refused(format!(
+                "the file is empty, and would {effect}: check that it is the right one, or add --force"
+            )));
+        }
+        if file.text.len() > MAX_SETTINGS_BYTES {
+            Settings::parse(file.text)?;
+        }
+        let unmasked = unmask(file.text, self.text, self.version)?;
+        let is_remote = file.origin == SettingsOrigin::WebAdmin;
+        if is_remote && (file.merge || unmasked.has_kept) && self.cluster_version < VERSION_9 {
+            return Err(RevisionError::Refused(format!(
+                "the cluster is at version {}, at which the Web Admin can neither merge settings nor keep a masked \
+                 secret: upgrade every node first",
+                self.cluster_version
+            )));
+        }
+        let mut next = self.validate(&unmasked.text, file.merge)?;
+        if is_remote {
+            self.keep_site_sections(&mut next)?;
+            self.keep_site_lists(&mut next)?;
+        }
+        next.settings.provenance = Some(self.provenance_after(file, &unmasked, &next)?);
+        self.check_site_passwords(file, &next.settings)?;
+        next.warnings.extend(removal_warnings(self.settings, &next.settings));
+        Ok(next)
+    }
+
+    /// These settings, with the Web Admin's networks and ports as the site's own choice.
+    pub fn adopt(&self) -> SettingsRevision {
+        let provenance =
+            Provenance { site: SiteChoices::of(self.settings), ..self.settings.provenance().into_owned() };
+        let settings = Settings { provenance: Some(provenance), ..self.settings.clone() };
+        SettingsRevision { text: Zeroizing::new(self.text.to_owned()), settings, warnings: Vec::new() }
+    }
+
+    /// Merges if asked to, and parses. A mistake that only new files are checked for is tolerated if the
+    /// settings in force have it, so that it does not block unrelated changes.
+    fn validate(&self, file: &str, is_merge: bool) -> Result<SettingsRevision, BadSettings> {
+        let problems_of = |text: &str| {
+            Settings::parse_new_at(text, self.cluster_version).err().map_or_else(Vec::new, |bad| bad.problems)
+        };
+        let text = Zeroizing::new(if is_merge { merge(self.text, file)? } else { file.to_owned() });
+        let (found, known) = (problems_of(&text), problems_of(self.text));
+        let is_known = |problem: &SettingsProblem| known.iter().any(|known| known.reason == problem.reason);
+        let (tolerated, mut problems): (Vec<_>, Vec<_>) = found.into_iter().partition(is_known);
+        if is_merge && !problems.is_empty() {
+            problems = relocate(problems, problems_of(file));
+        }
+        if !problems.is_empty() {
+            return Err(BadSettings { problems });
+        }
+        let warning = |problem: SettingsProblem| format!("as before, {}: {}", problem.key, problem.reason);
+        let warnings = tolerated.into_iter().map(warning).collect();
+        Ok(SettingsRevision { settings: Settings::parse(&text)?, text, warnings })
+    }
+
+    /// Refuses a change of `[remote]` or `[privacy]`, and copies them where the file leaves them out.
+    fn keep_site_sections(&self, next: &mut SettingsRevision) -> Result<(), RevisionError> {
+        let (before, after) = (self.settings, &next.settings);
+        let file = document(&next.text)?;
+        let is_changed = [before.remote != after.remote, before.privacy != after.privacy];
+        for (section, is_changed) in SITE_SECTIONS.into_iter().zip(is_changed) {
+            if is_changed && file.contains_key(section) {
+                return Err(RevisionError::Denied(format!(
+                    "only the site can change [{section}]: leave the section out, or ask the site's administrator"
+                )));
+            }
+        }
+        let missing: Vec<&str> =
+            SITE_SECTIONS.into_iter().filter(|section| !file.contains_key(section)).collect();
+        let kept = only_sections(self.text, &missing)?;
+        if !kept.is_empty() {
+            next.add(&kept.to_string())?;
+        }
+        Ok(())
+    }
+
+    /// Puts back what the site set in `exclude` and `hide`, unless `[remote]` lets the Web Admin lift it.
+    fn keep_site_lists(&self, next: &mut SettingsRevision) -> Result<(), BadSettings> {
+        let (provenance, remote) = (self.settings.provenance(), &self.settings.remote);
+        let (site, before, after) =
+            (&provenance.site, &self.settings.discovery, next.settings.discovery.clone());
+        for (key, may_lift, own, before, after) in [
+            ("exclude", remote.may_lift_exclude, &site.exclude, &before.exclude, &after.exclude),
+            ("hide", remote.may_lift_hide, &site.hide, &before.hide, &after.hide),
+        ] {
+            let in_force = subtract(own, &subtract(own, before));
+            let lifted: Vec<String> = subtract(&in_force, after).iter().map(IpNet::to_string).collect();
+            if !may_lift && !lifted.is_empty() {
+                next.add(&format!("[discovery]\n{key} = {lifted:?}\n"))?;
+                // The Web Admin is not told which addresses are hidden.
+                let kept = if key == "hide" { "its entries".to_owned() } else { scope::name_list(lifted) };
+                next.warnings.push(format!(
+                    "discovery.{key} keeps {kept}: the site set that, and its [remote] may_lift does not list \"{key}\""
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn provenance_after(
+        &self,
+        file: SettingsFile<'_>,
+        unmasked: &UnmaskedText,
+        next: &SettingsRevision,
+    ) -> Result<Provenance, BadSettings> {
+        let is_remote = file.origin == SettingsOrigin::WebAdmin;
+        if !(is_remote || file.merge || file.is_edit || unmasked.has_kept) {
+            return Ok(Provenance::all_from_site(&next.settings));
+        }
+        let before = self.settings.provenance();
+        let stored = DeTable::parse(self.text).map_err(|error| super::syntax_error(self.text, &error))?;
+        let supplied = secrets(stored.get_ref())
+            .into_iter()
+            .filter(|secret| before.remote_secrets.contains(&secret.path));
+        let typed = unmasked.typed.iter().map(String::as_str).filter(|_| is_remote);
+        let known: BTreeSet<&str> = supplied.map(|secret| secret.value).chain(typed).collect();
+        let merged = match file.merge {
+            true => document(&unmasked.text)?,
+            false => DocumentMut::new(),
+        };
+        let is_new_relay = relay(self.settings.mail.as_ref()) != relay(next.settings.mail.as_ref());
+        let names_relay = merged.get("mail").is_some_and(|mail| mail.get("relay").is_some());
+        let named = only_sections(&merged.to_string(), &["discovery", "http"])?;
+        Ok(Provenance {
+            remote_secrets: secret_paths(&next.text, |_, value| known.contains(value)),
+            remote_relay: match is_remote {
+                true => before.remote_relay || is_new_relay,
+                false => before.remote_relay && !is_new_relay && !names_relay,
+            } && next.settings.mail.is_some(),
+            site: match is_remote {
+                true => before.site.clone(),
+                false => before.site.after_edit(self.settings, &next.settings, &named),
+            },
+        })
+    }
+
+    /// Refuses settings that would send a password from the site to a relay or segment of the Web Admin's.
+    fn check_site_passwords(&self, file: SettingsFile<'_>, next: &Settings) -> Result<(), RevisionError> {
+        let has_password = next.mail.as_ref().is_some_and(|mail| mail.login.is_some());
+        if has_password && next.is_site_secret(MAIL_PASSWORD_PATH) && next.provenance().remote_relay {
+            return Err(match file.origin {
+                SettingsOrigin::WebAdmin => RevisionError::Denied(
+                    "mail.password was entered on site, and is not sent to another relay: send a password for the \
+                     new relay with it"
+                        .to_owned(),
+                ),
+                SettingsOrigin::Site => RevisionError::Refused(
+                    "the Web Admin chose mail.relay, so a password from the site is not sent there: to confirm \
+                     the relay, merge a file that has both `relay` and `password` in [mail]"
+                        .to_owned(),
+                ),
+            });
+        }
+        let was_allowed = |login: &HttpLogin| {
+            self.settings.http_logins.iter().any(|before| {
+                let fits_zone = before.zone == login.zone || before.zone == quire_proto::id::ANY_ZONE;
+                before.password == login.password && fits_zone && before.segment.contains(&login.segment)
+            })
+        };
+        match next
+            .site_logins()
+            .find(|(_, login)| file.origin == SettingsOrigin::WebAdmin && !was_allowed(login))
+        {
+            Some((index, _)) => Err(RevisionError::Denied(format!(
+                "http_login[{}].password was entered on site, and is not offered in another segment or zone: \
+                 write the password itself",
+                index + 1
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+impl SettingsRevision {
+    fn add(&mut self, addition: &str) -> Result<(), BadSettings> {
+        self.text = Zeroizing::new(merge(&self.text, addition)?);
+        self.settings = Settings::parse(&self.text)?;
+        Ok(())
+    }
+}
+
+fn relay(mail: Option<&MailSettings>) -> Option<(&str, u16, super::MailTls)> {
+    mail.map(|mail| (mail.host.as_str(), mail.port, mail.tls))
+}
+
+/// Gives the problems of merged settings their lines in the merged file, where that has the same problem.
+fn relocate(merged: Vec<SettingsProblem>, mut in_file: Vec<SettingsProblem>) -> Vec<SettingsProblem> {
+    let mut relocate =
+        |problem: SettingsProblem| match in_file.iter().position(|own| own.reason == problem.reason) {
+            Some(index) => in_file.remove(index),
+            None => {
+                let reason =
+                    format!("{} (this line is in the settings as merged, not in the file)", problem.reason);
+                SettingsProblem { reason, ..problem }
+            }
+        };
+    let mut problems: Vec<SettingsProblem> = merged.into_iter().map(&mut relocate).collect();
+    problems.sort_by_key(|problem| problem.line);
+    problems
+}
+
+/// Warns of a change that removes all segments or all credentials of a kind.
+pub fn removal_warnings(before: &Settings, after: &Settings) -> Vec<String> {
+    let has_credentials =
+        |settings: &Settings| !settings.snmp.is_empty() && settings.snmp != credentials::defaults();
+    let lost = [
+        ("segments", !before.discovery.segments.is_empty() && after.discovery.segments.is_empty()),
+        ("SNMP credentials", has_credentials(before) && !has_credentials(after)),
+        ("web logins", !before.http_logins.is_empty() && after.http_logins.is_empty()),
+    ];
+    let warning = |(what, _)| {
+        format!(
+            "this removes all {what}, because a file replaces the settings. To add to them, use --merge; \
+             `quire settings history` and `quire settings rollback` on site undo a change"
+        )
+    };
+    lost.into_iter().filter(|(_, is_lost)| *is_lost).map(warning).collect()
+}
+
+/// Whether stored settings have a section that only the site may change. Their secrets may be sealed.
+pub fn has_site_sections(text: &str) -> bool {
+    only_sections(text, &SITE_SECTIONS).is_ok_and(|sections| !sections.is_empty())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,374 @@
+//! Tests of sequences of changes: masked secrets, merging, the history, and the limits on the Web Admin.
+
+use quire_proto::store::{DecideSegment, FoundSegment, Member, Meta, PutSettings, SegmentRow, SegmentWay};
+
+use super::SettingsOrigin::{Site, WebAdmin};
+use super::*;
+use crate::discovery::segments::apply_decision;
+use crate::settings::{
+    CredentialScope, NotifyTarget, check_masked, credential_warnings, history, put_settings, show,
+};
+use crate::store::rows;
+use crate::store::tables::{MemoryTables, Table};
+
+const NETWORK: &str = "[discovery]\nsegments = [\"10.1.0.0/16\"] # head office\nexclude = [\"10.1.0.5\"]\n";
+const LOGIN: &str =
+    "[[http_login]]\nsegment = \"10.0.0.0/8\"\nuser = \"viewer\"\npassword = \"login secret\"\n";
+const MAIL: &str = "[mail]\nrelay = \"smtps://mail.example\"\nfrom = \"q@example\"\nuser = \"q\"\npassword = \"mail secret\"\n";
+
+fn community(secret: &str) -> String {
+    format!("[[snmp]]\nversion = \"2c\"\ncommunity = \"{secret}\"\n")
+}
+
+fn rule(name: &str, target: &str) -> String {
+    format!(
+        "[[alert]]\nname = \"{name}\"\nwhen = 'supply.percent < {}'\nnotify = [\"{target}\"]\n",
+        name.len()
+    )
+}
+
+/// The tables of a cluster with one node in zone `hq`. Its secrets are stored in clear.
+struct TestSite {
+    tables: MemoryTables,
+    settings: Settings,
+}
+
+impl TestSite {
+    fn new(text: &str) -> TestSite {
+        let mut site = TestSite { tables: MemoryTables::default(), settings: Settings::default() };
+        site.tables.change(|tables| {
+            rows::put_meta(tables, &Meta { cluster_version: VERSION_9, ..Meta::default() });
+            tables.put(
+                Table::Members,
+                &rows::number_key(1),
+                &Member { id: 1, zone: "hq".into(), ..Member::default() },
+            );
+        });
+        site.apply(Site, text).unwrap();
+        site
+    }
+
+    fn meta(&self) -> Meta {
+        rows::meta(&self.tables).unwrap()
+    }
+
+    fn change(&mut self, origin: SettingsOrigin, text: &str, merge: bool) -> Result<Vec<String>, String> {
+        let meta = self.meta();
+        let in_force = SettingsInForce {
+            text: &meta.settings_toml,
+            settings: &self.settings,
+            version: history::current_version(&meta),
+            cluster_version: meta.cluster_version,
+        };
+        let file = SettingsFile { text, origin, merge, force: false, is_edit: false };
+        let next = in_force.revise(file).map_err(|error| error.to_string())?;
+        let origins = next.settings.provenance().encode();
+        assert_eq!(
+            Provenance::of_stored(Some(&origins), "", "", &next.settings),
+            *next.settings.provenance()
+        );
+        let put =
+            PutSettings { toml: next.text.to_string(), origins: Some(origins), ..PutSettings::default() };
+        self.tables.change(|tables| put_settings(tables, meta.settings_index + 10, 0, &put)).unwrap();
+        self.settings = next.settings;
+        Ok([next.warnings, credential_warnings(&self.tables, &self.settings).unwrap()].concat())
+    }
+
+    fn apply(&mut self, origin: SettingsOrigin, text: &str) -> Result<Vec<String>, String> {
+        self.change(origin, text, false)
+    }
+
+    fn merge(&mut self, origin: SettingsOrigin, text: &str) -> Result<Vec<String>, String> {
+        self.change(origin, text, true)
+    }
+
+    fn edit(&mut self, origin: SettingsOrigin, from: &str, to: &str) -> Result<Vec<String>, String> {
+        let shown = show(&self.meta());
+        assert!(shown.contains(from), "{shown}");
+        self.apply(origin, &shown.replacen(from, to, 1))
+    }
+
+    fn communities(&self) -> Vec<&str> {
+        self.settings.snmp.iter().filter_map(|credential| Some(credential.community()?.expose())).collect()
+    }
+
+    fn webhooks(&self) -> Vec<&str> {
+        let targets = self.settings.alerts.iter().flat_map(|rule| &rule.notify);
+        targets
+            .filter_map(
+                |to| if let NotifyTarget::Webhook { url, .. } = to { Some(url.expose()) } else { None },
+            )
+            .collect()
+    }
+
+    fn scope(&self) -> CredentialScope {
+        CredentialScope::read(&self.tables, &self.settings, "hq").unwrap()
+    }
+
+    fn offers_at(&self, peer: &str) -> bool {
+        self.scope().allows(peer.parse().unwrap())
+    }
+
+    fn find(&mut self, prefix: &str, hops: u32) {
+        let found = Some(FoundSegment { prefix: prefix.into(), hops, ..FoundSegment::default() });
+        let ways = vec![SegmentWay { node: 1, found }];
+        let row = SegmentRow { zone: "hq".into(), prefix: prefix.into(), ways, ..SegmentRow::default() };
+        self.tables.change(|tables| tables.put(Table::Segments, &rows::segment_key("hq", prefix), &row));
+    }
+
+    fn decide(&mut self, origin: SettingsOrigin, prefix: &str, decision: &str) {
+        let (prefix, decision, from_web_admin) = (prefix.into(), decision.into(), origin == WebAdmin);
+        let decide = DecideSegment { prefix, decision, from_web_admin, ..DecideSegment::default() };
+        self.tables.change(|tables| apply_decision(tables, 1, (0, 0), &decide)).unwrap();
+    }
+}
+
+#[test]
+fn masked_communities_follow_their_lines() {
+    let text = ["a", "b", "c"].map(community).concat();
+    let mut site = TestSite::new(&text);
+    site.apply(Site, &show(&site.meta())).unwrap();
+    assert_eq!((site.meta().settings_toml, site.meta().settings_version), (text, 1), "nothing changed");
+    assert_eq!(check_masked(&show(&site.meta())), Ok(()));
+
+    let shown = show(&site.meta());
+    let entries: Vec<String> =
+        shown.split("[[snmp]]").skip(1).map(|entry| format!("[[snmp]]{entry}")).collect();
+    site.apply(Site, &[entries[2].clone(), community("d"), entries[0].clone()].concat()).unwrap();
+    assert_eq!(site.communities(), ["c", "d", "a"]);
+    assert!(!site.meta().settings_toml.contains('#'));
+
+    for ambiguous in [entries[0].clone(), community("…"), community("…").repeat(4)] {
+        let refused = site.apply(Site, &ambiguous).unwrap_err();
+        assert!(refused.starts_with("line 3: snmp[1].community: is masked, and could mean"), "{refused}");
+    }
+    site.apply(Site, &[community("e"), community("…").repeat(3)].concat()).unwrap();
+    assert_eq!(site.communities(), ["e", "c", "d", "a"]);
+    site.apply(Site, &community("…@snmp[3].community")).unwrap();
+    site.edit(Site, "\"2c\"", "\"1\"").unwrap();
+    assert_eq!(site.communities(), ["d"]);
+}
+
+#[test]
+fn masked_passwords_are_matched_by_user_and_never_change_their_key() {
+    let user = |name: &str, pass: &str| {
+        format!(
+            "[[snmp]]\nversion = \"3\"\nuser = \"{name}\"\nauth = \"sha\"\nauth_pass = \"{pass}\"\npermission = \"p\"\n"
+        )
+    };
+    let mut site =
+        TestSite::new(&[user("ann", "password a"), user("bob", "password b"), MAIL.into()].concat());
+    for moved in
+        [user("eve", "…"), community("…"), community("…@mail[1].password"), community("…@snmp[1].auth_pass")]
+    {
+        assert!(site.apply(WebAdmin, &moved).unwrap_err().contains("no such secret to keep"), "{moved}");
+    }
+    site.apply(Site, &user("bob", "…")).unwrap();
+    assert_eq!(site.meta().settings_toml, user("bob", "password b"));
+}
+
+#[test]
+fn masked_webhooks_follow_their_rules_and_stay_at_their_hosts() {
+    let hook = |name, rest: &str| rule(name, &format!("webhook:https://{rest}"));
+    let mut site = TestSite::new(
+        &[hook("a", "h.example/1"), hook("bb", "h.example/2"), hook("ccc", "q.example?t=3")].concat(),
+    );
+    assert!(!show(&site.meta()).contains("t=3"));
+    site.edit(Site, "name = \"bb\"", "name = \"renamed\"").unwrap();
+    assert_eq!(site.webhooks(), ["https://h.example/1", "https://h.example/2", "https://q.example?t=3"]);
+    assert!(site.merge(Site, &hook("dddd", "h.example/…")).unwrap_err().contains("more than one webhook"));
+    for stolen in ["evil.example/…", "evil.example/…@alert[1].notify[1]", "h.example:8443/…"] {
+        assert!(site.merge(WebAdmin, &hook("a", stolen)).unwrap_err().contains("no such secret"), "{stolen}");
+    }
+    site.apply(Site, &[hook("eeeee", "q.example?…"), hook("renamed", "h.example/…")].concat()).unwrap();
+    assert_eq!(site.webhooks(), ["https://q.example?t=3", "https://h.example/2"]);
+}
+
+#[test]
+fn merging_adds_replaces_keeps_comments_and_is_idempotent() {
+    let before = format!(
+        "# ours\n[discovery]\nsegments = [\n    \"10.1.0.0/24\", # office\n]\nrate = 100 # slow\n\n{}\n# first\n{}\n{LOGIN}",
+        community("a"),
+        rule("low", "upstream")
+    );
+    let addition = format!(
+        "discovery.segments = [\"10.1.0.1-254\",\n \"10.2.0.0/24\" # depot\n]\ndiscovery.rate = 200\nhttp = {{ ports = [8443] }}\n{}{}{}{}{}",
+        community("b"),
+        community("a"),
+        rule("low", "mailto:it@example"),
+        rule("new", "upstream"),
+        LOGIN.replace("10.0.0.0/8", "10.2.0.0/24")
+    );
+    let mut site = TestSite::new(&before);
+    site.merge(Site, &addition).unwrap();
+    let (text, settings) = (site.meta().settings_toml, &site.settings);
+    let head = "# ours\n[discovery]\nsegments = [\n    \"10.1.0.0/24\", # office\n    \"10.2.0.0/24\", # depot\n]\nrate = 200 # slow\n";
+    assert!(text.starts_with(head) && text.contains("# first\n[[alert]]"), "{text}");
+    assert_eq!(site.communities(), ["a", "b"]);
+    assert_eq!(settings.http.ports, [80, 443, 8080, 8443]);
+    assert_eq!(settings.alerts.iter().map(|rule| rule.name.as_str()).collect::<Vec<_>>(), ["low", "new"]);
+    assert_eq!(settings.alerts[0].notify, [NotifyTarget::Mail("it@example".into())]);
+    assert_eq!(settings.http_logins[0].segment.to_string(), "10.2.0.0/24", "the narrower login comes first");
+    for again in [addition, show(&site.meta())] {
+        site.merge(Site, &again).unwrap();
+        assert_eq!((&site.meta().settings_toml, site.meta().settings_version), (&text, 2));
+    }
+    let refused =
+        site.merge(Site, "[[alert]]\nname = \"third\"\nwhen = 'nothing'\nnotify = []\n").unwrap_err();
+    assert!(refused.starts_with("line 3: alert[1].when: "), "{refused}");
+}
+
+#[test]
+fn merging_keeps_the_default_community_and_reads_inline_tables() {
+    let mut site = TestSite::new("# inline\ndiscovery = { segments = [\"10.1.0.0/24\"] }\nalert = []\n");
+    site.merge(Site, &format!("[discovery]\nrate = 5 # low\n{}{}", community("a"), rule("r", "upstream")))
+        .unwrap();
+    assert_eq!((site.communities(), site.settings.alerts.len()), (vec!["public", "public", "a"], 1));
+    assert!(site.meta().settings_toml.contains("# inline\n[discovery]"), "{}", site.meta().settings_toml);
+}
+
+#[test]
+fn the_history_is_bounded_and_a_stale_change_is_refused() {
+    let mut site = TestSite::new(NETWORK);
+    for rate in 1..=60 {
+        site.merge(Site, &format!("discovery.rate = {rate}")).unwrap();
+    }
+    let kept = history::versions(&site.tables, &site.meta()).unwrap();
+    assert!(kept.iter().map(|row| row.version).eq(12..=61));
+    assert!(kept[0].toml.contains("rate = 11") && kept[49].toml.contains("rate = 60"));
+    let stale = PutSettings { base_index: Some(10), ..PutSettings::default() };
+    let answer = site.tables.change(|tables| put_settings(tables, 9_000, 0, &stale)).unwrap();
+    assert!(crate::raft::rotation::is_transient(&answer) && site.meta().settings_version == 61);
+}
+
+#[test]
+fn the_web_admin_changes_neither_site_sections_nor_protected_lists() {
+    let sections = "[remote]\ndeny = [\"script\"]\n[privacy]\nmask = [\"mac\"]\n";
+    let mut site = TestSite::new(&format!("{NETWORK}hide = [\"10.1.9.0/24\"]\n{sections}"));
+    for change in
+        ["[remote]\ndeny = [\"read\"]", "[remote]\nmay_lift = [\"hide\"]", "privacy.mask = [\"name\"]"]
+    {
+        assert!(
+            site.merge(WebAdmin, change).unwrap_err().starts_with("only the site can change"),
+            "{change}"
+        );
+    }
+    assert!(site.apply(WebAdmin, "[privacy]\n").unwrap_err().contains("[privacy]"));
+    site.merge(WebAdmin, "discovery.exclude = [\"10.1.0.6\"]").unwrap();
+    let warnings = site.apply(WebAdmin, "discovery.segments = [\"10.1.0.0/16\"]").unwrap();
+    assert!(
+        warnings[0].starts_with("discovery.exclude keeps 10.1.0.5/32:") && warnings.len() == 2,
+        "{warnings:?}"
+    );
+    let Settings { remote, privacy, discovery, .. } = &site.settings;
+    assert!(remote.denies("script") && !remote.denies("read") && privacy.mac);
+    assert_eq!(
+        (discovery.exclude.len(), discovery.hide.len()),
+        (1, 1),
+        "only the Web Admin's own was lifted"
+    );
+
+    site.merge(Site, "remote.may_lift = [\"hide\"]").unwrap();
+    site.apply(WebAdmin, "discovery.rate = 5").unwrap();
+    assert_eq!((site.settings.discovery.exclude.len(), site.settings.discovery.hide.len()), (1, 0));
+
+    let mut unchosen = TestSite::new(NETWORK);
+    unchosen.apply(WebAdmin, "discovery.rate = 5").unwrap();
+    assert!(unchosen.settings.discovery.exclude.is_empty(), "a site without [remote] allows it");
+    assert!(unchosen.merge(WebAdmin, "[remote]").is_err());
+    assert!(unchosen.apply(Site, "remote.deny = [\"reboot\"]").unwrap_err().contains("one of sweep, read"));
+}
+
+#[test]
+fn new_keys_and_remote_merges_wait_for_version_9() {
+    for text in ["[remote]", "[privacy]", "discovery.time_zone = \"UTC\"", "metering.hours = \"always\""] {
+        assert!(
+            Settings::parse_new_at(text, 8).unwrap_err().to_string().contains("upgrade every node"),
+            "{text}"
+        );
+    }
+    let mut site = TestSite::new(&community("a"));
+    let meta = Meta { cluster_version: 8, ..site.meta() };
+    site.tables.change(|tables| rows::put_meta(tables, &meta));
+    assert!(site.merge(WebAdmin, NETWORK).unwrap_err().contains("upgrade every node"));
+    assert!(site.apply(WebAdmin, &community("…")).unwrap_err().contains("upgrade every node"));
+}
+
+#[test]
+fn site_credentials_stay_at_the_addresses_that_the_site_chose() {
+    let mut site = TestSite::new(&[NETWORK, &community("site"), LOGIN].concat());
+    let warnings =
+        site.merge(WebAdmin, &format!("discovery.segments = [\"10.2.0.0/24\"]\n{}", community("dealer")));
+    assert!(warnings.unwrap()[0].contains("not offered in 10.2.0.0/24"));
+    let restricted = site.settings.without_site_credentials();
+    assert_eq!((restricted.snmp.as_slice(), restricted.http_logins.len()), (&site.settings.snmp[1..], 0));
+    site.edit(WebAdmin, "\"10.1.0.5\"", "").unwrap();
+    site.edit(WebAdmin, "10.1.0.0/16", "10.0.0.0/12").unwrap();
+    // The site saves its settings without touching the Web Admin's parts.
+    site.edit(Site, "[discovery]", "[discovery]\nrate = 9").unwrap();
+    site.merge(Site, &community("another")).unwrap();
+    for (peer, is_offered) in
+        [("10.1.0.6:161", true), ("10.1.0.5:161", false), ("10.2.0.1:161", false), ("10.3.0.1:161", false)]
+    {
+        assert_eq!(site.offers_at(peer), is_offered, "{peer}");
+    }
+    assert_eq!([0, 1, 2].map(|index| site.settings.is_site_credential(index)), [true, false, true]);
+
+    site.merge(WebAdmin, "discovery.port = 1161\nhttp.ports = [8081]").unwrap();
+    assert!(!site.offers_at("10.1.0.6:1161"));
+    assert_eq!(site.settings.http_ports_with(site.settings.http_logins.first()), [80, 443, 8080]);
+    let before = site.settings.clone();
+    site.merge(Site, "discovery.port = 1161\ndiscovery.segments = [\"10.2.0.0/24\"]").unwrap();
+    assert!(site.offers_at("10.2.0.1:1161") && !site.offers_at("10.3.0.1:1161"));
+    assert_eq!(before.adopted_in(&site.settings), ["10.2.0.0/24", "discovery.port"]);
+}
+
+#[test]
+fn another_zone_is_another_network() {
+    let text = "discovery.segments = [{ prefix = \"10.1.0.0/24\", zone = \"depot\" }]\n";
+    let mut site = TestSite::new(&[text, &community("site")].concat());
+    assert_eq!(site.edit(WebAdmin, "depot", "hq").unwrap().len(), 1);
+    assert!(!site.offers_at("10.1.0.1:161"));
+}
+
+#[test]
+fn found_networks_and_routers_follow_the_sites_own_hops_and_decisions() {
+    let mut site = TestSite::new(&["discovery.hops = 1\n", &community("site")].concat());
+    for (prefix, hops) in [("10.1.0.0/24", 1), ("10.2.0.0/24", 2), ("10.3.0.0/24", 1), ("198.51.100.0/24", 1)]
+    {
+        site.find(prefix, hops);
+    }
+    site.decide(Site, "10.3.0.0/24", "refused");
+    let router = "10.9.9.1:161".parse().unwrap();
+    assert!(site.scope().allows_router(router));
+    for (prefix, decision) in
+        [("10.3.0.0/24", ""), ("10.3.0.0/24", "accepted"), ("198.51.100.0/24", "accepted")]
+    {
+        site.decide(WebAdmin, prefix, decision);
+    }
+    assert!(!site.scope().allows_router("198.51.100.1:161".parse().unwrap()));
+    site.merge(WebAdmin, "discovery.hops = 3\ndiscovery.accept = \"all\"").unwrap();
+    let offered = |site: &TestSite| {
+        ["10.1.0.1:161", "10.2.0.1:161", "10.3.0.1:161", "198.51.100.1:161"].map(|peer| site.offers_at(peer))
+    };
+    assert_eq!(offered(&site), [true, false, false, false]);
+    assert!(!site.scope().allows_router(router));
+    site.decide(Site, "10.3.0.0/24", "accepted");
+    assert_eq!(offered(&site), [true, false, true, false]);
+}
+
+#[test]
+fn site_passwords_move_to_no_other_relay_or_segment() {
+    let mut site = TestSite::new(&[NETWORK, &LOGIN.replace("10.0.0.0/8", "10.1.1.0/24"), MAIL].concat());
+    assert!(
+        site.merge(WebAdmin, "mail.relay = \"smtps://evil.example\"").unwrap_err().contains("another relay")
+    );
+    assert!(site.edit(WebAdmin, "mail.example", "mail.example:25").unwrap_err().contains("another relay"));
+    assert!(site.edit(WebAdmin, "10.1.1.0/24", "10.1.2.0/24").unwrap_err().contains("another segment"));
+    site.merge(WebAdmin, "mail.from = \"dealer@example\"").unwrap();
+    site.merge(WebAdmin, "mail.relay = \"smtps://dealer.example\"\nmail.password = \"theirs\"").unwrap();
+    assert!(
+        site.merge(Site, "mail.password = \"ours\"").unwrap_err().contains("the Web Admin chose mail.relay")
+    );
+    site.merge(Site, MAIL).unwrap();
+}

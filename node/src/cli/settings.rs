@@ -1,0 +1,108 @@
+//! `quire settings`: its arguments, and the commands that show, change and roll back the settings.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use quire_coordinator::settings::MAX_SETTINGS_BYTES;
+use serde_json::{Value, json};
+
+use super::file::{read_text, rejected_file_error};
+use super::output::{self, Column, OutputFormat};
+use super::remote::{NodeClient, items};
+
+const HISTORY: &[Column] = &[("VERSION", "version"), ("AT", "at"), ("BY", "by"), ("WHAT", "what")];
+
+/// `quire settings`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum SettingsCommand {
+    /// Print the settings in force, with "…" for each secret; the output can be edited and applied
+    Show,
+    /// Check a file and put it in force: all of it or nothing
+    Apply(SettingsFileArgs),
+    /// Check a file and change nothing
+    Validate(SettingsFileArgs),
+    /// List the versions of the settings, oldest first; the last one is in force
+    History,
+    /// Put an earlier version in force again, with its secrets
+    Rollback {
+        /// As `settings history` prints it
+        #[arg(id = "settings_version", value_name = "VERSION")]
+        version: u64,
+    },
+    /// Offer the credentials that were entered on site also in the networks that the Web Admin added
+    Adopt,
+}
+
+/// The file of `quire settings apply` and `validate`.
+#[derive(Debug, Args)]
+pub(crate) struct SettingsFileArgs {
+    /// TOML; a secret that is "…" keeps the stored one
+    file: PathBuf,
+    /// Add to the settings in force, instead of replacing them
+    #[arg(long)]
+    merge: bool,
+    /// Accept an empty file, which removes all networks, credentials and rules
+    #[arg(long)]
+    force: bool,
+}
+
+pub(super) async fn run(
+    node: &NodeClient,
+    command: SettingsCommand,
+    format: OutputFormat,
+) -> anyhow::Result<()> {
+    match command {
+        SettingsCommand::Show => {
+            let text = node.get_text("control/settings").await?;
+            if text.trim().is_empty() {
+                output::print_note(
+                    "no settings were applied yet, so nothing is searched: `quire settings apply FILE`",
+                );
+                return Ok(());
+            }
+            Ok(output::line(text.trim_end())?)
+        }
+        SettingsCommand::Apply(args) => {
+            print_outcome(&args.send(node, "control/settings").await?, None, "no change")
+        }
+        SettingsCommand::Validate(args) => print_outcome(
+            &args.send(node, "control/settings/validate").await?,
+            Some("valid; nothing was changed. `settings apply` would mean:"),
+            "valid; `settings apply` would change nothing",
+        ),
+        SettingsCommand::History => {
+            Ok(output::list(format, HISTORY, items(&node.get("control/settings/history").await?))?)
+        }
+        SettingsCommand::Rollback { version } => {
+            let answer = node.post(&format!("control/settings/rollback/{version}"), &json!({})).await?;
+            print_outcome(&answer, None, "no change")
+        }
+        SettingsCommand::Adopt => {
+            let answer = node.post("control/settings/adopt", &json!({})).await?;
+            print_outcome(
+                &answer,
+                None,
+                "no change: no credential was withheld because of the Web Admin's settings",
+            )
+        }
+    }
+}
+
+impl SettingsFileArgs {
+    async fn send(&self, node: &NodeClient, path: &str) -> anyhow::Result<Value> {
+        let text = read_text(&self.file, MAX_SETTINGS_BYTES)?;
+        let path = format!("{path}?merge={}&force={}", self.merge, self.force);
+        node.post_text(&path, text).await.map_err(|why| rejected_file_error(&self.file, &why))
+    }
+}
+
+/// Prints the changes under `heading`, or `unchanged` if there are none. Warnings go to standard error.
+fn print_outcome(answer: &Value, heading: Option<&str>, unchanged: &str) -> anyhow::Result<()> {
+    let lines = |key: &str| items(&answer[key]).iter().filter_map(Value::as_str);
+    match lines("changes").next() {
+        Some(_) => heading.into_iter().chain(lines("changes")).try_for_each(output::line)?,
+        None => output::line(unchanged)?,
+    }
+    lines("warnings").for_each(output::warn);
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! The control socket's handlers for `quire settings`.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, Query, State};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use quire_coordinator::settings;
+use quire_coordinator::store::rows;
+use quire_proto::id::Millis;
+use quire_proto::store::SettingsVersion;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::ConsoleState;
+use super::control::{AUDIT_ACTOR, ApiError, COMMAND_TIMEOUT, JsonResult, bad_request};
+use crate::cluster::{PutSettingsError, SettingsChange, SettingsOrigin, SettingsOutcome};
+
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
+    Router::new()
+        .route("/control/settings", get(show).post(apply))
+        .route("/control/settings/validate", post(validate))
+        .route("/control/settings/history", get(history))
+        .route("/control/settings/rollback/{version}", post(rollback))
+        .route("/control/settings/adopt", post(adopt))
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(default)]
+struct ApplyFlags {
+    merge: bool,
+    force: bool,
+}
+
+impl ApplyFlags {
+    fn change(self, text: &str, dry_run: bool) -> SettingsChange<'_> {
+        let ApplyFlags { merge, force } = self;
+        SettingsChange {
+            merge,
+            force,
+            dry_run,
+            ..SettingsChange::new(text, AUDIT_ACTOR, SettingsOrigin::Site)
+        }
+    }
+}
+
+async fn show(State(site): State<Arc<ConsoleState>>) -> Result<String, ApiError> {
+    Ok(settings::show(&rows::meta(&site.cluster.view())?))
+}
+
+async fn apply(
+    State(site): State<Arc<ConsoleState>>,
+    Query(flags): Query<ApplyFlags>,
+    text: String,
+) -> JsonResult {
+    respond(site.cluster.change_settings(flags.change(&text, false), COMMAND_TIMEOUT).await)
+}
+
+async fn validate(
+    State(site): State<Arc<ConsoleState>>,
+    Query(flags): Query<ApplyFlags>,
+    text: String,
+) -> JsonResult {
+    respond(site.cluster.change_settings(flags.change(&text, true), COMMAND_TIMEOUT).await)
+}
+
+async fn history(State(site): State<Arc<ConsoleState>>) -> JsonResult {
+    let versions = site.cluster.settings_history().map_err(|error| bad_request(error.to_string()))?;
+    let line = |row: SettingsVersion| json!({"version": row.version, "at": Millis(row.at_ms).rfc3339(), "by": row.by, "what": row.what});
+    Ok(Json(versions.into_iter().map(line).collect()))
+}
+
+async fn rollback(State(site): State<Arc<ConsoleState>>, Path(version): Path<u64>) -> JsonResult {
+    respond(site.cluster.rollback_settings(version, AUDIT_ACTOR, COMMAND_TIMEOUT).await)
+}
+
+async fn adopt(State(site): State<Arc<ConsoleState>>) -> JsonResult {
+    respond(site.cluster.adopt_settings(AUDIT_ACTOR, COMMAND_TIMEOUT).await)
+}
+
+fn respond(result: Result<SettingsOutcome, PutSettingsError>) -> JsonResult {
+    match result {
+        Ok(SettingsOutcome { changes, warnings, version }) => {
+            Ok(Json(json!({"changes": changes, "warnings": warnings, "version": version})))
+        }
+        Err(PutSettingsError::Settings(error)) => Err(bad_request(error.to_string())),
+        Err(PutSettingsError::Propose(error)) => Err(error.into()),
+    }
+}
