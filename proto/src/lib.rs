@@ -9,7 +9,11 @@
 
 pub mod address;
 pub mod convert;
+pub mod enrollment;
 pub mod id;
+pub mod input;
+#[cfg(feature = "grpc")]
+pub mod job_cipher;
 pub mod oid;
 pub mod origin;
 pub mod reading;

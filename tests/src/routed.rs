@@ -100,7 +100,9 @@ impl RoutedLab {
         Ok(Some(lab))
     }
 
-    fn name_of(&self, namespace: &str) -> String {
+    /// The machine-wide name of one of the lab's namespaces.
+    #[must_use]
+    pub fn name_of(&self, namespace: &str) -> String {
         format!("{}{namespace}", self.prefix)
     }
 

@@ -27,8 +27,13 @@ pub(crate) const SITES: &[Column] = &[
     ("LAST MESSAGE", "last_message"),
     ("MODE", "mode"),
     ("OVERDUE", "overdue"),
+    ("CUSTOMER", "customer"),
 ];
-pub(crate) const TOKENS: &[Column] = &[("ID", "id"), ("ROLE", "role"), ("CREATED", "created_at")];
+pub(crate) const CUSTOMERS: &[Column] =
+    &[("CUSTOMER", "customer"), ("SITES", "sites"), ("DEVICES", "devices"), ("CREATED", "created_at")];
+pub(crate) const USERS: &[Column] = &[("EMAIL", "email"), ("ROLE", "role"), ("ALL CUSTOMERS", "all_customers"), ("CUSTOMERS", "customers"), ("STATE", "state"), ("TOTP", "totp"), ("LAST LOGIN", "last_login")];
+pub(crate) const TOKENS: &[Column] = &[("ID", "id"), ("ROLE", "role"), ("CREATED", "created_at"), ("NAME", "name"), ("ALL CUSTOMERS", "all_customers"), ("CUSTOMERS", "customers"), ("EXPIRES", "expires_at"), ("READ ONLY", "read_only"), ("CREATED BY", "created_by")];
+pub(crate) const AUDIT: &[Column] = &[("AT", "at"), ("BY", "by"), ("ADDRESS", "address"), ("ACTION", "action"), ("TARGET", "target"), ("DETAIL", "detail")];
 pub(crate) const LINKS: &[Column] = &[
     ("SITE", "site"),
     ("NODE", "node"),
@@ -46,6 +51,7 @@ pub(crate) const JOBS: &[Column] = &[
     ("CREATED", "created_at"),
     ("CLOSED", "closed_at"),
     ("DETAIL", "detail"),
+    ("BY", "by"),
 ];
 pub(crate) const ALERTS: &[Column] = &[
     ("SITE", "site"),

@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use data_encoding::HEXLOWER;
 use quire_proto::id::Millis;
-use quire_proto::upstream::BundlePart;
+use quire_proto::upstream::{BundlePart, JobResult};
 use ring::digest::{Context, SHA256};
 use serde::Serialize;
 
 use crate::link::intake::{AdmittedLink, malformed};
 use crate::store::database::fold_case;
-use crate::store::{AdminStore, AdminStoreError, LinkError, int, uint};
+use crate::store::{ActionError, AdminStore, AdminStoreError, LinkError, int, uint};
 
 /// Size limit of a bundle: about ten times what a site of 20,000 devices sends.
 const MAX_BUNDLE_BYTES: u64 = 256 << 20;
@@ -120,9 +120,7 @@ impl AdminStore {
         .bind(holder.site)
         .execute(&mut *tx)
         .await?;
-        tx.commit().await?;
-        self.notify_changed();
-        Ok(())
+        Ok(self.commit_and_signal(tx, None).await?)
     }
 
     async fn fail_bundle(
@@ -134,7 +132,8 @@ impl AdminStore {
     ) -> Result<(), LinkError> {
         // Not there where nothing came.
         drop(fs::remove_file(partial_path(&self.bundles, id)));
-        self.close_job(holder, id, false, why, now).await.map(drop)
+        let result = JobResult { id: id.to_owned(), ok: false, detail: why.to_owned(), read: None };
+        self.close_job(holder, &result, now).await.map(drop)
     }
 
     /// Every bundle, oldest first.
@@ -142,10 +141,10 @@ impl AdminStore {
     /// # Errors
     /// [`AdminStoreError`] when the store fails.
     pub async fn bundles(&self, site: Option<&str>) -> Result<Vec<BundleLine>, AdminStoreError> {
-        let rows: Vec<(String, String, i64, Vec<u8>, i64)> = sqlx::query_as(
+        let rows: Vec<(String, String, i64, Vec<u8>, i64)> = sqlx::query_as(self.scoped(
             "SELECT s.name, b.id, b.octets, b.sha256, b.received_at_ms FROM bundles b
              JOIN sites s ON s.key = b.site WHERE $1 IS NULL OR s.folded = $1 ORDER BY b.key",
-        )
+        ))
         .bind(site.map(fold_case))
         .fetch_all(&self.read)
         .await?;
@@ -184,6 +183,26 @@ impl AdminStore {
         Ok(bundle.octets)
     }
 
+    /// Opens a bundle for a download, which is audited. Returns the file, its name and its size.
+    pub(crate) async fn open_bundle(&self, id: &str) -> Result<(File, String, u64), ActionError> {
+        let sql =
+            self.scoped("SELECT b.id, b.site FROM bundles b JOIN sites s ON s.key = b.site WHERE b.id = $1");
+        let row: Option<(String, i64)> = sqlx::query_as(sql)
+            .bind(crate::store::database::strip_nul(id))
+            .fetch_optional(&self.read)
+            .await?;
+        let (id, site) = row.ok_or_else(|| ActionError::NotFound(format!("no bundle `{id}`")))?;
+        let opened =
+            File::open(self.bundles.join(file_name(&id))).and_then(|file| Ok((file.metadata()?.len(), file)));
+        let (bytes, file) = opened.map_err(|error| {
+            ActionError::NotFound(format!(
+                "this server does not have the file of bundle `{id}` ({error}): ask the site for a new bundle"
+            ))
+        })?;
+        self.audit_site(site, "bundle.download", &id).await?;
+        Ok((file, file_name(&id), bytes))
+    }
+
     /// Removes what broken streams left.
     pub(crate) fn clear_bundle_parts(&self) {
         for entry in fs::read_dir(&self.bundles).into_iter().flatten().flatten() {
@@ -194,7 +213,7 @@ impl AdminStore {
     }
 }
 
-fn file_name(id: &str) -> String {
+pub(crate) fn file_name(id: &str) -> String {
     format!("{id}.tar.zst")
 }
 

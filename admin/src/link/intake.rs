@@ -1,4 +1,4 @@
-//! Database side of a link: admission by epoch, batches deduplicated by reading id, check-ins, job results.
+//! Database side of a link: admission by epoch, batches deduplicated by reading id, and check-ins.
 //!
 //! The high-water mark says how far entries arrived without a gap, not that a given entry is stored: a site
 //! that was rolled back gives numbers below the mark to new readings.
@@ -18,7 +18,7 @@ use sqlx::{Any, Transaction};
 
 use crate::billing::{month_ends, tally};
 use crate::link::enroll::MAX_CERT_REQUESTS;
-use crate::link::jobs;
+use crate::privacy;
 use crate::store::device::put_device;
 use crate::store::{AdminStore, AdminStoreError, AuthorizedSite, LinkError, LinkRefusal, int, uint};
 use crate::store::{alerts, history, identity};
@@ -89,6 +89,7 @@ impl AdminStore {
         if epoch < highest || (epoch == highest && by != hello.node) || epoch == 0 {
             return Err(LinkRefusal::Epoch { highest }.into());
         }
+        privacy::record_mask(&mut tx, site.key, hello.mask, now).await?;
         // After a recovery the cluster numbers from there; what it sends again is known by its reading's id.
         let through = fence.through.map(|through| uint(through).max(hello.outbox_base.saturating_sub(1)));
         sqlx::query("UPDATE clusters SET epoch = $1, epoch_node = $2, through = $3 WHERE cluster_id = $4")
@@ -113,11 +114,18 @@ impl AdminStore {
         .bind(int(now.0)?)
         .execute(&mut *tx)
         .await?;
+        let report_sha256 = Self::put_job_support(&mut tx, site.key, hello.jobs.as_ref()).await?.into();
         let open_alerts = alerts::digest_of_open(&mut tx, site.key).await?.into();
         tx.commit().await?;
         self.put_nodes(site.key, &[(hello.node, hello.node_name.clone())]).await?;
         self.notify_changed();
-        let welcome = Welcome { through: through.unwrap_or(0), site: site.name.clone(), open_alerts };
+        let welcome = Welcome {
+            through: through.unwrap_or(0),
+            site: site.name.clone(),
+            open_alerts,
+            accepts_reports: true,
+            report_sha256,
+        };
         Ok((AdmittedLink { site: site.key, connection, epoch }, welcome))
     }
 
@@ -237,35 +245,6 @@ impl AdminStore {
     pub(crate) async fn check_link(&self, holder: AdmittedLink) -> Result<(), LinkError> {
         let mut tx = self.streams.begin().await?;
         check_fence(&mut tx, holder).await.map(|_| ())
-    }
-
-    /// Closes a job; false when the site has no such open job.
-    pub(crate) async fn close_job(
-        &self,
-        holder: AdmittedLink,
-        id: &str,
-        ok: bool,
-        detail: &str,
-        now: Millis,
-    ) -> Result<bool, LinkError> {
-        let (mut tx, _) = self.begin_fenced(holder, now).await?;
-        // Settings can carry passwords: not kept longer than the site needs them.
-        // A bundle is done when its file is there, whatever the site says.
-        let done = sqlx::query(
-            "UPDATE jobs SET state = CASE kind WHEN 'bundle' THEN 'failed' ELSE $1 END, detail = $2, closed_at_ms = $3,
-                    argument = CASE kind WHEN 'settings' THEN '' ELSE argument END
-             WHERE id = $4 AND site = $5 AND state IN ('pending', 'sent')",
-        )
-        .bind(if ok { "done" } else { "failed" })
-        .bind(jobs::truncate_detail(detail))
-        .bind(int(now.0)?)
-        .bind(id)
-        .bind(holder.site)
-        .execute(&mut *tx)
-        .await?;
-        tx.commit().await?;
-        self.notify_changed();
-        Ok(done.rows_affected() > 0)
     }
 
     /// Deletes the row of a stream that ended, unless a newer stream has replaced it.
@@ -505,7 +484,9 @@ async fn resolve_id_clash(
     .await?;
     let same_device = device == row.device;
     // What is stored is no later than it came.
-    let same_reading = at_ms <= int(row.at_ms)? && face == row.face && reading == row.reading;
+    let same_reading = at_ms <= int(row.at_ms)?
+        && ((face == row.face && reading == row.reading)
+            || privacy::faces::match_remasked(tx, site, (&face, &reading), row).await?);
     // The device of a face may be another one since.
     if (same_device || !row.face.is_empty()) && same_reading {
         return Ok((Inserted::Duplicate, same_device));

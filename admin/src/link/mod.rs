@@ -1,8 +1,7 @@
 //! Connections from sites: one gRPC stream per site, opened by the leader that holds the highest claim.
 //!
 //! This file runs the streams. `listener` accepts connections, `tls` is the certificate authority, `enroll`
-//! issues a site's first certificates, `intake` stores messages, and `jobs` and `bundles` handle requests to
-//! sites.
+//! issues a site's first certificates, `intake` stores messages, and `bundles` receives support bundles.
 //!
 //! The client certificate identifies the caller; the store authorises it, again for every message. A refusal
 //! is a message with the reason, after which the stream ends. Malformed bytes end the stream, too. Nothing
@@ -14,9 +13,9 @@
 //! that it replaces. Readings that it sends again are recognised by their ids.
 
 pub mod bundles;
+pub mod connect_string;
 pub(super) mod enroll;
 pub(super) mod intake;
-pub mod jobs;
 pub(super) mod listener;
 pub mod tls;
 
@@ -36,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::clock;
+use crate::jobs::ServerJobKey;
 use crate::link::enroll::{MAX_CERT_REQUESTS, node_names};
 use crate::link::intake::{AdmittedLink, BatchReceipt};
 use crate::store::{AdminStore, AdminStoreError, AuthorizedSite, LinkError, LinkRefusal};
@@ -58,6 +58,7 @@ const MAX_NAME_BYTES: usize = 256;
 #[derive(Debug)]
 pub(crate) struct LinkRegistry {
     authority: Arc<AdminCa>,
+    job_key: ServerJobKey,
     store: AdminStore,
     stop: CancellationToken,
     /// By site key. The store's numbers say which stream is the newer one: nobody holds this while the database works, so
@@ -78,7 +79,8 @@ impl LinkRegistry {
     pub(crate) fn new(authority: Arc<AdminCa>, store: AdminStore, stop: CancellationToken) -> Self {
         let writers = store.write.options().get_max_connections();
         let batches = Semaphore::new(writers.saturating_sub(1).max(1) as usize);
-        LinkRegistry { authority, store, stop, live: Mutex::default(), batches }
+        let job_key = ServerJobKey::of(&authority);
+        LinkRegistry { authority, job_key, store, stop, live: Mutex::default(), batches }
     }
 
     /// Lets streams look for jobs, revocation and newer streams, which other processes may have written to the database.
@@ -90,6 +92,13 @@ impl LinkRegistry {
             }
         }
         Ok(())
+    }
+
+    /// Lets a site's stream look for jobs, if this server holds it.
+    pub(crate) fn wake_site(&self, site: i64) {
+        if let Some(live) = self.live().get(&site) {
+            live.wake.notify_one();
+        }
     }
 
     fn live(&self) -> MutexGuard<'_, HashMap<i64, LiveLink>> {
@@ -311,6 +320,7 @@ impl LinkSession {
                 Ok(self.links.store.reconcile_alerts(holder, open.ids, clock::now()).await?)
             }
             from_site::What::JobResult(result) => self.close_job(holder, &result).await,
+            from_site::What::Status(status) => Ok(self.links.store.put_status(holder, &status, clock::now()).await?),
             from_site::What::Goodbye(_) => Err(StreamEnd::Gone("goodbye".to_owned())),
         }
     }
@@ -369,8 +379,7 @@ impl LinkSession {
     }
 
     async fn close_job(&mut self, holder: AdmittedLink, result: &JobResult) -> Result<(), StreamEnd> {
-        let JobResult { id, ok, detail } = result;
-        let known = self.links.store.close_job(holder, id, *ok, detail, clock::now()).await?;
+        let known = self.links.store.close_job(holder, result, clock::now()).await?;
         if !known {
             tracing::warn!(site = self.site.name, "the result of a job that is not open");
         }
@@ -383,7 +392,7 @@ impl LinkSession {
     }
 
     async fn send_jobs(&mut self, holder: AdmittedLink) -> Result<(), StreamEnd> {
-        for job in self.links.store.take_jobs(holder.site, clock::now()).await? {
+        for job in self.links.store.take_jobs(holder.site, &self.links.job_key, clock::now()).await? {
             tracing::info!(site = self.site.name, job = job.id, "job sent");
             self.answer(to_site::What::Job(job)).await?;
         }

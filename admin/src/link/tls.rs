@@ -22,7 +22,7 @@ use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, PrivateKeyD
 
 use crate::store::secret;
 
-/// The name in the server's certificate: clients ask for this one whatever address they dial.
+/// The name in the server's certificate: clients expect this one, whatever address they dial and send as SNI.
 pub const SERVER_NAME: &str = "quire-admin";
 
 /// Size limit of a request. One for a P-256 key has about 300 bytes, one for 4096-bit RSA about 1,200.
@@ -96,6 +96,12 @@ impl AdminCa {
     /// SHA-256 of the CA certificate in DER, as `sha256:<hex>`: what a site pins before its first call.
     pub fn pin(&self) -> String {
         format!("sha256:{}", data_encoding::HEXLOWER.encode(&secret::sha256(&self.certificate)))
+    }
+
+    /// A secret for `purpose`, the same on all servers that share this authority.
+    pub(crate) fn derive_secret(&self, purpose: &str) -> Vec<u8> {
+        let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, self.issuer.key().serialized_der());
+        ring::hmac::sign(&key, purpose.as_bytes()).as_ref().to_vec()
     }
 
     /// The CA certificate.
@@ -254,7 +260,7 @@ pub(crate) fn open_private(path: &Path) -> anyhow::Result<fs::File> {
 }
 
 /// Whole or not at all, readable by the owner alone.
-fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
+pub(super) fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
     let draft = path.with_extension("draft");
     let write = || -> io::Result<()> {
         let _ = fs::remove_file(&draft);

@@ -9,7 +9,7 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
     let (dir, admin, cluster) = enrolled().await;
     let other = crate::site::open(dir.path()).await;
     let key = 1;
-    let kind = quire_admin::link::jobs::JobKind::Sweep("10.1.0.0/16".to_owned());
+    let kind = quire_admin::jobs::JobKind::Sweep("10.1.0.0/16".to_owned());
     let id = other.add_job(key, &kind, crate::site::now()).await.unwrap();
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let job = |answer| match answer {
@@ -20,18 +20,18 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
     assert_eq!(first.id, id);
     assert_eq!(first.what, Some(job::What::SweepSegment("10.1.0.0/16".to_owned())));
     // Live, while the first one is still open; and only the new one.
-    let kind = quire_admin::link::jobs::JobKind::ServiceMode(true);
+    let kind = quire_admin::jobs::JobKind::ServiceMode(true);
     let second_id = other.add_job(key, &kind, crate::site::now()).await.unwrap();
     assert_eq!(job(link.next().await).id, second_id);
     let source = "//! name: acme\n".to_owned();
-    let kind = quire_admin::link::jobs::JobKind::Script(source.clone());
+    let kind = quire_admin::jobs::JobKind::Script(source.clone());
     let script = other.add_job(key, &kind, crate::site::now()).await.unwrap();
     let sent = job(link.next().await);
     assert_eq!((sent.id, sent.what), (script.clone(), Some(job::What::ScriptSource(source))));
     let tried = "put script `acme` version 1, on trial on node `n1`".to_owned();
-    let result = JobResult { id: script, ok: true, detail: tried.clone() };
+    let result = JobResult { id: script, ok: true, detail: tried.clone(), read: None };
     link.send(5, from_site::What::JobResult(result)).await;
-    let result = JobResult { id: id.clone(), ok: true, detail: "340 devices".to_owned() };
+    let result = JobResult { id: id.clone(), ok: true, detail: "340 devices".to_owned(), read: None };
     link.send(5, from_site::What::JobResult(result)).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 1)).await), 1);
     // What is still open is sent again on the next stream.
@@ -48,7 +48,7 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
 #[tokio::test]
 async fn jobs_beyond_the_first_hundred_are_not_forgotten() {
     let (_dir, admin, cluster) = enrolled().await;
-    let kind = quire_admin::link::jobs::JobKind::ServiceMode(true);
+    let kind = quire_admin::jobs::JobKind::ServiceMode(true);
     for _ in 0..130 {
         admin.store.add_job(1, &kind, crate::site::now()).await.unwrap();
     }
@@ -69,7 +69,7 @@ async fn jobs_beyond_the_first_hundred_are_not_forgotten() {
 async fn what_a_revoked_site_never_fetched_is_not_kept() {
     let (dir, admin, _cluster) = enrolled().await;
     let secret = "correct-horse-battery-staple";
-    let kind = quire_admin::link::jobs::JobKind::Settings(format!("# {secret}"));
+    let kind = quire_admin::jobs::JobKind::Settings(quire_admin::jobs::SettingsUpdate { text: format!("x = 1 # {secret}"), ..Default::default() });
     admin.store.add_job(1, &kind, crate::site::now()).await.unwrap();
     assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
     let job = admin.store.jobs(None).await.unwrap().remove(0);

@@ -119,6 +119,11 @@ impl SendWindow {
         })
     }
 
+    /// True when the server was sent the entries through this number.
+    pub fn has_sent(&self, through: u64) -> bool {
+        self.next > through
+    }
+
     /// True when the server was sent every entry that exists.
     pub fn has_sent_all(&self) -> bool {
         self.welcomed && self.next > self.appended

@@ -11,6 +11,7 @@ mod certificate;
 mod clocks;
 mod cluster;
 mod directory;
+mod dns;
 mod machine;
 mod notifications;
 mod segments;
@@ -22,6 +23,7 @@ mod web_problems;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use futures::future::OptionFuture;
 use serde::Serialize;
 
 use crate::clock;
@@ -105,14 +107,26 @@ impl CheckContext {
     /// Runs all checks and sorts the findings worst first. Takes as long as the slowest peer or Chromium's
     /// start.
     pub(crate) async fn run_checks(&self) -> Vec<DoctorFinding> {
+        self.run(false).await
+    }
+
+    /// The checks for the site report, which runs them unattended. They do not start Chromium, and name no
+    /// hidden device.
+    pub(crate) async fn run_checks_for_report(&self) -> Vec<DoctorFinding> {
+        self.run(true).await
+    }
+
+    async fn run(&self, for_report: bool) -> Vec<DoctorFinding> {
         let settings = self.cluster.settings();
         let known = settings.as_ref().ok().cloned().flatten();
-        let (looked, chromium) = tokio::join!(
+        let (looked, names, chromium) = tokio::join!(
             cluster::probe_members(&self.cluster),
-            machine::check_chromium(&self.browser, known.as_deref())
+            dns::check(&self.cluster),
+            OptionFuture::from((!for_report).then(|| machine::check_chromium(&self.browser, known.as_deref())))
         );
         let mut found = cluster::check_members(&looked, self.cluster.me().id.0);
-        found.extend(chromium);
+        found.extend(names);
+        found.extend(chromium.into_iter().flatten());
         found.extend(cluster::check_status(&self.cluster, &looked));
         // Without members it has nothing of the cluster yet, neither a CA nor settings.
         if !looked.is_empty() {
@@ -134,7 +148,7 @@ impl CheckContext {
             if cluster.watch_status().borrow().quorum {
                 let view = cluster.view();
                 found.extend(silent_devices::check(&view));
-                found.extend(web_problems::check(&view));
+                found.extend(web_problems::check(&view, for_report));
                 found.extend(notifications::check(&view, &AlertTargets::in_force(&cluster), clock::now()));
             }
             found

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableRead, TableReadExt as _};
 use quire_proto::store::DeviceRow;
 
@@ -17,10 +18,13 @@ const CHECK: &str = "web-pages";
 const MAX_NAMED_DEVICES: usize = 5;
 
 /// Scans all devices.
-pub(super) fn check(tables: &impl TableRead) -> Vec<DoctorFinding> {
+pub(super) fn check(tables: &impl TableRead, skip_hidden: bool) -> Vec<DoctorFinding> {
+    let meta = rows::meta(tables).unwrap_or_default();
+    let is_skipped =
+        |device: &DeviceRow| skip_hidden && rows::is_hidden_address(&meta, rows::last_address(device));
     let mut problems: BTreeMap<String, (u64, Vec<String>)> = BTreeMap::new();
     let scanned = tables.each(Table::Devices, &[], |_, device: DeviceRow| {
-        if !device.web_problem.is_empty() && device.expired_at_ms == 0 {
+        if !device.web_problem.is_empty() && device.expired_at_ms == 0 && !is_skipped(&device) {
             let (count, named) = problems.entry(device.web_problem).or_default();
             *count += 1;
             if named.len() < MAX_NAMED_DEVICES {
@@ -61,9 +65,9 @@ mod tests {
                 tables.put(Table::Devices, row.id.as_bytes(), &row);
             }
         });
-        let found = check(&tables);
+        let found = check(&tables, false);
         assert_eq!((found.len(), found[0].fix.as_str()), (1, "Switch TLS 1.2 on."));
         assert!(found[0].what.contains("7 devices") && found[0].what.contains("d4 and others"), "{found:?}");
-        assert_eq!(check(&MemoryTables::default()), []);
+        assert_eq!(check(&MemoryTables::default(), false), []);
     }
 }

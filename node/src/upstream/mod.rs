@@ -1,7 +1,8 @@
 //! The link to the Web Admin, which only the leader holds, under its claim.
 //!
 //! This file connects and reconnects. `session` runs one stream, `enroll` registers the site, `bundle`
-//! uploads support bundles, and `alerts` reconciles the open alerts.
+//! uploads support bundles, `alerts` reconciles the open alerts, `jobs` runs the Web Admin's jobs, and
+//! `report` describes the site.
 //!
 //! The leader commits what the Web Admin acknowledges, so the next leader continues where this one stopped.
 //! The link's private key never leaves its node.
@@ -16,10 +17,11 @@
 mod alerts;
 mod bundle;
 mod enroll;
+mod jobs;
+mod report;
 mod session;
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +33,6 @@ use quire_coordinator::store::rows;
 use quire_proto::id::Epoch;
 use quire_proto::store::{Enroll, Link};
 use quire_proto::text::sanitize;
-use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -40,23 +41,19 @@ use tower::service_fn;
 
 use crate::cluster::Cluster;
 use crate::device::script::ProfileRegistry;
+use crate::net::proxy::HttpProxy;
+use crate::net::route::{self, SERVER_NAME};
 use crate::telemetry::root_cause;
 use crate::tls::{Connector, TlsIdentity, TrustStore};
 
 pub(crate) use enroll::enroll;
+pub(crate) use report::FindingsCache;
 pub use session::outbox_batch;
 use session::{UpstreamSession, UpstreamSessionEnd};
 
-/// The name in the Web Admin's certificate, wherever it is reached.
-const SERVER_NAME: &str = "quire-admin";
-
-/// Timeout for connecting.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Timeout for the reply to a keep-alive, and the limit on unsent bytes in the kernel. A ping queues behind
-/// those bytes and about 80 KB of TLS and HTTP/2 buffers, which take six seconds at 128 kbit/s.
+/// Timeout for the reply to a keep-alive. A ping queues behind the kernel's unsent bytes and about 80 KB of
+/// TLS and HTTP/2 buffers, which take six seconds at 128 kbit/s.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
-const MAX_UNSENT_BYTES: u32 = 16 << 10;
 
 /// Interval between polls for a new enrolment or another reason to connect.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -70,6 +67,7 @@ pub(crate) struct UpstreamContext {
     pub(crate) cluster: Cluster,
     pub(crate) scripts: ProfileRegistry,
     pub(crate) bundler: BundleBuilder,
+    pub(crate) checks: FindingsCache,
 }
 
 /// Links while `held` names a claim, until told to stop; tells of the link through `link`.
@@ -97,8 +95,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Waits for `pause`, or until the mode, enrolment, check-in interval or members change. Only a leader with a
-/// certificate from the Web Admin can request those of other nodes, so a possible next leader needs one soon.
+/// Waits for `pause`, or until the mode, enrolment, mask, proxy, check-in interval or members change. Only a leader
+/// with a certificate from the Web Admin can request those of other nodes, so a possible next leader needs one soon.
 /// And the Web Admin accepts a removed node until it learns of the removal.
 async fn wait_for_next_attempt(cluster: &Cluster, pause: Duration) {
     let wanted = || {
@@ -106,7 +104,8 @@ async fn wait_for_next_attempt(cluster: &Cluster, pause: Duration) {
         let check_in = session::settings(cluster).upstream.check_in_ms;
         let members: Vec<u64> =
             rows::members(&tables).into_iter().flatten().map(|member| member.id).collect();
-        (session::mode(cluster), rows::meta(&tables).ok().and_then(|meta| meta.upstream), check_in, members)
+        let enrolled = rows::meta(&tables).ok().map(|meta| (meta.upstream, meta.mask));
+        (session::mode(cluster), enrolled, proxy_version(cluster), check_in, members)
     };
     let (before, until) = (wanted(), Instant::now() + pause);
     while Instant::now() < until && wanted() == before {
@@ -151,7 +150,7 @@ async fn run_link_once(
         link.send_modify(|link| link.ahead = ahead);
     };
     let session = UpstreamSession::new(tools.clone(), epoch, mode, enroll.clone());
-    match run_session(session, &enroll, identity, connected).await {
+    match run_session(&tools.cluster, session, &enroll, identity, connected).await {
         Ok(UpstreamSessionEnd::CheckedIn { next }) => {
             backoff.reset();
             return next;
@@ -193,59 +192,50 @@ fn credentials(cluster: &Cluster) -> anyhow::Result<Option<(Enroll, Arc<TlsIdent
 }
 
 async fn run_session(
+    cluster: &Cluster,
     session: UpstreamSession,
     enroll: &Enroll,
     identity: Arc<TlsIdentity>,
     connected: impl FnMut(String, u64),
 ) -> anyhow::Result<UpstreamSessionEnd> {
     let connector = Connector::new(Some(identity), TrustStore::new(&[&enroll.ca_certificate_der])?);
-    let channel = dial(&enroll.url, connector).await?;
-    session.run(channel, connected).await
+    let version = proxy_version(cluster);
+    let linked = async {
+        let proxy = cluster.upstream_proxy()?;
+        let channel = dial(&enroll.url, &connector, proxy.as_ref()).await?;
+        session.run(channel, connected).await
+    };
+    let proxy_changed = async {
+        while proxy_version(cluster) == version {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        ended = linked => ended,
+        () = proxy_changed => Ok(UpstreamSessionEnd::Changed),
+    }
 }
 
-/// Opens a channel to the Web Admin.
-async fn dial(url: &str, connector: Connector) -> anyhow::Result<Channel> {
-    let uri: Uri = url.parse().with_context(|| format!("understand the address {url}"))?;
-    let host = uri.host().with_context(|| format!("{url} names no host: expected https://HOST:PORT"))?;
-    let authority = format!("{}:{}", host, uri.port_u16().unwrap_or(443));
+/// Changes whenever the proxy is set or removed.
+fn proxy_version(cluster: &Cluster) -> Option<u64> {
+    Some(rows::meta(&cluster.view()).ok()?.upstream_proxy?.index)
+}
+
+/// Opens a channel to the Web Admin over one connection. It never reconnects.
+async fn dial(url: &str, connector: &Connector, proxy: Option<&HttpProxy>) -> anyhow::Result<Channel> {
+    let mut stream = Some(route::open(url, connector, proxy).await.map_err(anyhow::Error::msg)?);
+    let service = service_fn(move |_: Uri| {
+        std::future::ready(stream.take().map(TokioIo::new).ok_or_else(|| io::Error::other("the connection was lost")))
+    });
     // TLS is ours, so that certificates rotate without a restart; to tonic it looks like plain text.
-    let endpoint = Endpoint::from_shared(format!("http://{SERVER_NAME}"))
+    Endpoint::from_shared(format!("http://{SERVER_NAME}"))
         .context("prepare the channel")?
-        .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-        .keep_alive_while_idle(true);
-    let service = service_fn(move |_: Uri| {
-        let (connector, authority) = (connector.clone(), authority.clone());
-        async move {
-            let addresses: Vec<SocketAddr> = tokio::net::lookup_host(&authority).await?.collect();
-            let stream = connect(&addresses, CONNECT_TIMEOUT).await?;
-            stream.set_nodelay(true)?;
-            socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES)?;
-            let stream = connector.connect(SERVER_NAME, stream).await.map_err(std::io::Error::other)?;
-            Ok::<_, std::io::Error>(TokioIo::new(stream))
-        }
-    });
-    let dialled = tokio::time::timeout(CONNECT_TIMEOUT, endpoint.connect_with_connector(service)).await;
-    dialled
-        .map_err(|_| anyhow::anyhow!("{url} does not answer"))?
+        .keep_alive_while_idle(true)
+        .connect_with_connector(service)
+        .await
         .map_err(|error| anyhow::anyhow!("reach {url}: {}", root_cause(&error)))
-}
-
-/// Connects to the first of a name's addresses that answers. Each has its share of the time that is left: the kernel would
-/// wait two minutes for one that is silent.
-async fn connect(addresses: &[SocketAddr], within: Duration) -> io::Result<TcpStream> {
-    let until = Instant::now() + within;
-    let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for (address, left) in addresses.iter().zip((1..=addresses.len() as u32).rev()) {
-        let share = until.saturating_duration_since(Instant::now()) / left;
-        match tokio::time::timeout(share, TcpStream::connect(address)).await {
-            Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => failed = error,
-            Err(_) => failed = io::Error::new(io::ErrorKind::TimedOut, format!("{address} does not answer")),
-        }
-    }
-    Err(failed)
 }
 
 #[cfg(test)]

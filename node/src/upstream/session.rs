@@ -1,7 +1,7 @@
 //! One stream to the Web Admin, from the hello to its end.
 //!
-//! The session sends outbox batches in a bounded window, commits the acknowledgements, runs the Web Admin's
-//! jobs, requests certificates for members, and sends check-ins.
+//! The session sends outbox batches in a bounded window, commits the acknowledgements, passes the Web Admin's
+//! jobs to `jobs`, requests certificates for members, and sends check-ins and the site report.
 //!
 //! Invariant: nothing counts as delivered that this cluster did not send. Every stream starts after the
 //! committed acknowledgement, whatever the Web Admin's high-water mark says
@@ -17,7 +17,6 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use prost::Message as _;
-use quire_coordinator::identity::lookup;
 use quire_coordinator::planner;
 use quire_coordinator::settings::{Settings, UpstreamMode};
 use quire_coordinator::store::rows;
@@ -26,18 +25,13 @@ use quire_coordinator::upstream::outbox;
 use quire_coordinator::upstream::window::{BatchRange, MAX_BATCH_BYTES, MAX_BATCH_ENTRIES, SendWindow};
 use quire_proto::WIRE_VERSION;
 use quire_proto::id::{Epoch, Millis};
-use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
-use quire_proto::store::outcome::Result as Answer;
-use quire_proto::store::{
-    Ack, Ask, Enroll, OutboxEntry, PutUpstreamIdentities, SetUpstreamMode, UpstreamIdentity,
-};
+use quire_proto::store::{Ack, Enroll, OutboxEntry, PutUpstreamIdentities, UpstreamIdentity};
 use quire_proto::upstream::from_site::What as Up;
-use quire_proto::upstream::job::What as JobWhat;
 use quire_proto::upstream::link_client::LinkClient;
 use quire_proto::upstream::to_site::What as Down;
 use quire_proto::upstream::{
-    Batch, CertificateRequest, CheckIn, FromSite, Goodbye, Hello, Job, JobResult, SignRequest, ToSite,
+    Batch, CertificateRequest, CheckIn, FromSite, Goodbye, Hello, Job, SignRequest, ToSite,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -46,9 +40,12 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use super::bundle::BundleUploader;
+use super::jobs::{self, JobProgress, JobRunner};
+use super::report::{REPORT_POLL_INTERVAL, SiteReporter};
 use super::{UpstreamContext, alerts};
-use crate::cluster::{Cluster, ProposeError, PutSettingsError};
-use crate::device::script;
+use crate::cluster::Cluster;
+use crate::net::traffic;
+use crate::privacy::{self, OutboundMask};
 use crate::{clock, tls};
 
 /// Outgoing messages: the window of four batches, as many deferrable messages, and job results. While the
@@ -88,7 +85,7 @@ pub(super) enum UpstreamSessionEnd {
         /// When.
         next: Duration,
     },
-    /// Another mode or another enrolment was committed.
+    /// Another mode, enrolment or privacy mask was committed.
     Changed,
     /// The server does not want this cluster, node or epoch; with the epoch that it prefers to ours, else 0.
     Refused(String, u64),
@@ -137,6 +134,9 @@ struct ActiveSession {
     units: (Epoch, u64),
     /// Members whose certificates were asked for last, and when.
     signing: Option<(Vec<u64>, std::time::Instant)>,
+    jobs: JobRunner,
+    reporter: SiteReporter,
+    mask: OutboundMask,
     /// Support bundles that jobs want.
     bundles: BundleUploader,
     /// What the Web Admin said at the welcome of the alerts that it holds open; empty once it was compared with ours.
@@ -157,14 +157,21 @@ impl UpstreamSession {
     ) -> anyhow::Result<UpstreamSessionEnd> {
         let (up, outward) = mpsc::channel(SEND_QUEUE_CAPACITY);
         let me = self.cluster.me();
+        if let Err(error) = self.cluster.ensure_job_key().await {
+            tracing::debug!(%error, "no job key yet");
+        }
+        let support = jobs::support(&self.cluster)?;
+        let mask = OutboundMask::new(&rows::meta(&self.cluster.view())?);
         let hello = Up::Hello(Hello {
             cluster_id: me.cluster_id.to_vec().into(),
             node: me.id.0,
             node_name: me.name.clone(),
             mode: self.mode.as_str().to_owned(),
             wire_version: WIRE_VERSION,
+            jobs: Some(support.clone()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             outbox_base: rows::meta(&self.cluster.view())?.outbox_base,
+            mask: mask.bits,
             check_in_ms: match self.mode {
                 UpstreamMode::Normal => settings(&self.cluster).upstream.check_in_ms,
                 UpstreamMode::Service => 0,
@@ -211,6 +218,9 @@ impl UpstreamSession {
         }
         let bundles = BundleUploader::new(self.tools.bundler.clone());
         let mut welcomed = ActiveSession {
+            jobs: JobRunner::new(self.tools.clone()),
+            reporter: SiteReporter::new(&self.tools, &welcome, support),
+            mask,
             session: self,
             up,
             window,
@@ -248,9 +258,12 @@ impl ActiveSession {
         let mut look = tokio::time::interval(OUTBOX_POLL_INTERVAL);
         let mut sign = tokio::time::interval(CERTIFICATE_POLL_INTERVAL);
         let mut alive = tokio::time::interval(CHECK_IN_POLL_INTERVAL);
+        let mut report = tokio::time::interval(REPORT_POLL_INTERVAL);
+        report.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            self.commit_ack().await;
             self.send_batches().await?;
+            self.send_deferred_results().await?;
+            self.commit_ack().await;
             if let Some(ended) = self.end_if_due().await? {
                 return Ok(ended);
             }
@@ -273,13 +286,17 @@ impl ActiveSession {
                     self.quiet_since = clock::monotonic();
                     self.send(step).await?;
                 }
+                () = self.jobs.wait_for_read() => {}
+                _ = report.tick(), if room => self.send_report(false).await?,
                 _ = sign.tick(), if room => self.ask_for_certificates().await?,
                 _ = alive.tick(), if room => self.check_in().await?,
             }
         }
     }
 
-    async fn send(&self, what: Up) -> anyhow::Result<()> {
+    /// Every message after the hello passes here, and so through the privacy mask.
+    async fn send(&self, mut what: Up) -> anyhow::Result<()> {
+        self.mask.apply(&self.session.cluster.view(), &mut what)?;
         let message = FromSite { epoch: self.session.epoch.0, what: Some(what) };
         self.up.send(message).await.context("send to the Web Admin")
     }
@@ -287,18 +304,26 @@ impl ActiveSession {
     /// Commits what the server stored, so that another leader does not send it again.
     async fn commit_ack(&mut self) {
         let Some(through) = self.window.take_ack() else { return };
-        let command = Kind::Ack(Ack { claim: self.session.epoch.0, through });
+        let sent_bytes = rows::meta(&self.session.cluster.view()).map_or(0, |meta| traffic::to_commit(&meta));
+        let command = Kind::Ack(Ack { claim: self.session.epoch.0, through, sent_bytes });
         if let Err(error) = self.session.cluster.propose_as_leader(command, COMMIT_TIMEOUT).await {
             // The server makes up for it: it knows what is sent again.
             tracing::debug!(%error, through, "acknowledgement not committed");
             let acked = rows::meta(&self.session.cluster.view()).map_or(0, |meta| meta.outbox_acked);
             self.window.handle_ack_failed(acked);
+        } else {
+            traffic::mark_committed(sent_bytes);
         }
     }
 
     async fn send_batches(&mut self) -> anyhow::Result<()> {
         let tables = self.session.cluster.view();
-        self.window.handle_appended(rows::meta(&tables)?.outbox_next.saturating_sub(1));
+        let meta = rows::meta(&tables)?;
+        if meta.mask != self.mask.bits {
+            // The next stream's hello tells the Web Admin of the mask first.
+            return Ok(());
+        }
+        self.window.handle_appended(meta.outbox_next.saturating_sub(1));
         while let Some(want) = self.window.next_batch() {
             let (entries, through) = outbox_batch(&tables, want)?;
             self.send(Up::Batch(Batch { first_seq: want.from, entries })).await?;
@@ -313,15 +338,19 @@ impl ActiveSession {
         Ok(())
     }
 
-    /// Ends the stream if the mode or the enrolment changed, or a check-in is complete.
+    /// Ends the stream if the mode, the enrolment or the mask changed, or a check-in is complete.
     async fn end_if_due(&mut self) -> anyhow::Result<Option<UpstreamSessionEnd>> {
         let now = mode(&self.session.cluster);
-        let enrolled = rows::meta(&self.session.cluster.view())?.upstream;
-        if now != self.session.mode || enrolled.as_ref() != Some(&self.session.enroll) {
+        let meta = rows::meta(&self.session.cluster.view())?;
+        let is_same = meta.upstream.as_ref() == Some(&self.session.enroll) && meta.mask == self.mask.bits;
+        if now != self.session.mode || !is_same {
             self.send(Up::Goodbye(Goodbye {})).await?;
             return Ok(Some(UpstreamSessionEnd::Changed));
         }
-        let quiet = clock::monotonic().duration_since(self.quiet_since) > LINGER && self.bundles.is_idle();
+        let quiet = clock::monotonic().duration_since(self.quiet_since) > LINGER
+            && self.bundles.is_idle()
+            && self.jobs.is_idle()
+            && self.reporter.is_idle();
         if now == UpstreamMode::Normal && quiet && self.received >= self.pending_at_welcome {
             self.send(Up::Goodbye(Goodbye {})).await?;
             let every = settings(&self.session.cluster).upstream.check_in_ms;
@@ -356,24 +385,59 @@ impl ActiveSession {
                     tracing::debug!(%error, "certificates not committed; they are asked for again");
                 }
             }
-            Some(Down::Job(job)) => {
-                let (id, wants_bundle) = (job.id.clone(), matches!(job.what, Some(JobWhat::Bundle(_))));
-                let Some(result) = self.session.run_job(job).await else {
-                    return Ok(Some(UpstreamSessionEnd::Lost));
-                };
-                // Then the bundle is the answer.
-                if !(wants_bundle && result.ok) {
-                    self.send(Up::JobResult(result)).await?;
-                } else if let Err(result) = self.bundles.add(id) {
-                    self.send(Up::JobResult(result)).await?;
-                }
-                self.quiet_since = clock::monotonic();
-            }
+            Some(Down::Job(job)) => return self.handle_job(job).await,
             Some(Down::Refused(refused)) => return Ok(Some(UpstreamSessionEnd::Refused(refused.reason, 0))),
             // A second welcome, or a message of a newer version.
             Some(Down::Welcome(_)) | None => {}
         }
         Ok(None)
+    }
+
+    async fn handle_job(&mut self, job: Job) -> anyhow::Result<Option<UpstreamSessionEnd>> {
+        let mut job = self.jobs.decrypt(job);
+        privacy::resolve_job(&self.session.cluster.view(), &mut job)?;
+        match self.jobs.start(job).await {
+            JobProgress::Ended(result) => {
+                self.send_report(result.ok).await?;
+                self.send(Up::JobResult(result)).await?;
+            }
+            JobProgress::Bundle(id) => {
+                if let Err(result) = self.bundles.add(id) {
+                    self.send(Up::JobResult(result)).await?;
+                }
+            }
+            JobProgress::Deferred => {}
+            JobProgress::Interrupted => return Ok(Some(UpstreamSessionEnd::Lost)),
+        }
+        self.quiet_since = clock::monotonic();
+        Ok(None)
+    }
+
+    /// Sends the results whose readings and device updates were sent. The Web Admin stores a stream's messages
+    /// in order, so it has those when it closes the job.
+    async fn send_deferred_results(&mut self) -> anyhow::Result<()> {
+        while let Some(result) = self.jobs.take_result(|through| self.window.has_sent(through)) {
+            if result.ok && result.read.is_none() {
+                self.send_report(true).await?;
+            }
+            self.send(Up::JobResult(result)).await?;
+            self.quiet_since = clock::monotonic();
+        }
+        Ok(())
+    }
+
+    /// Sends the site report if it changed. After a job it precedes the result, so that whoever waits for the
+    /// job then sees its effect.
+    async fn send_report(&mut self, after_job: bool) -> anyhow::Result<()> {
+        let was_idle = self.reporter.is_idle();
+        if let Some(update) = self.reporter.poll(after_job).await? {
+            self.send(Up::Status(update)).await?;
+            // A check-in lingers for its first report and for the checks, but not for a whole sweep.
+            if !was_idle {
+                self.quiet_since = clock::monotonic();
+            }
+        }
+        Ok(())
     }
 
     async fn ask_for_certificates(&mut self) -> anyhow::Result<()> {
@@ -440,7 +504,9 @@ pub fn outbox_batch(tables: &impl TableRead, want: BatchRange) -> anyhow::Result
         Bytes::from(entry.encode_to_vec())
     };
     let most = usize::try_from(MAX_BATCH_ENTRIES).unwrap_or(usize::MAX);
+    let meta = rows::meta(tables)?;
     for (seq, entry) in outbox::pending_entries(tables, want.from, most)? {
+        let entry = privacy::mask_entry(tables, &meta, entry)?;
         bytes += entry.len();
         if bytes > MAX_BATCH_BYTES && !entries.is_empty() {
             return Ok((entries, next - 1));
@@ -456,114 +522,6 @@ pub fn outbox_batch(tables: &impl TableRead, want: BatchRange) -> anyhow::Result
         next = want.through + 1;
     }
     Ok((entries, next - 1))
-}
-
-/// Length limit of a job's id and of a segment's or device's name. Every node stores a refused job under
-/// them.
-const MAX_NAME_BYTES: usize = 256;
-
-/// Why a job was not done.
-#[derive(Debug)]
-enum JobFailure {
-    /// For good.
-    Refused(String),
-    /// Who leads changed meanwhile, or the answer is not there in time: it may still take effect.
-    Unknown(String),
-}
-
-impl From<ProposeError> for JobFailure {
-    fn from(error: ProposeError) -> Self {
-        let why = error.to_string();
-        match error {
-            ProposeError::Rejected(_) | ProposeError::TooLong(_) => JobFailure::Refused(why),
-            ProposeError::NoQuorum | ProposeError::Timeout | ProposeError::Stopped(_) => {
-                JobFailure::Unknown(why)
-            }
-        }
-    }
-}
-
-impl UpstreamSession {
-    /// Runs a job of the Web Admin. `None` if the outcome is unknown: the Web Admin then resends the job on
-    /// another stream, and a job that was done is not repeated.
-    async fn run_job(&self, job: Job) -> Option<JobResult> {
-        let (ok, detail) = match self.try_job(&job.id, job.what).await {
-            Ok(detail) => (true, detail),
-            Err(JobFailure::Refused(why)) => (false, why),
-            Err(JobFailure::Unknown(why)) => {
-                tracing::info!(job = job.id, why, "a job is left for the next stream");
-                return None;
-            }
-        };
-        Some(JobResult { id: job.id, ok, detail })
-    }
-
-    /// Runs a job and describes the result.
-    async fn try_job(&self, id: &str, what: Option<JobWhat>) -> Result<String, JobFailure> {
-        fn refusal(error: impl ToString) -> JobFailure {
-            JobFailure::Refused(error.to_string())
-        }
-        if let Some(JobWhat::SweepSegment(name) | JobWhat::ReadDevice(name)) = &what
-            && name.len() > MAX_NAME_BYTES
-        {
-            return Err(refusal("no segment and no device has such a long name"));
-        }
-        if id.len() > MAX_NAME_BYTES {
-            return Err(refusal("the job's id is too long"));
-        }
-        let by = "web admin".to_owned();
-        let command = match what {
-            Some(JobWhat::SweepSegment(segment)) => return self.sweep(id, &by, &segment).await,
-            Some(JobWhat::ReadDevice(device)) => {
-                let (tables, settings) = (self.cluster.view(), settings(&self.cluster));
-                let named =
-                    lookup::find_readable_device(&tables, &settings, &device, true).map_err(refusal)?;
-                Kind::Ask(Ask { by, what: Some(AskWhat::ReadDevice(named.map_err(JobFailure::Refused)?)) })
-            }
-            Some(JobWhat::Bundle(_)) => Kind::Ask(Ask { by, what: Some(AskWhat::Bundle(true)) }),
-            Some(JobWhat::ServiceMode(on)) => {
-                let mode = if on { UpstreamMode::Service } else { UpstreamMode::Normal };
-                Kind::SetUpstreamMode(SetUpstreamMode { mode: mode.as_str().to_owned(), by })
-            }
-            Some(JobWhat::SettingsToml(text)) => {
-                let put = self.cluster.put_settings(&text, &by, id, COMMIT_TIMEOUT).await;
-                let told = |changes: Vec<String>| match changes.is_empty() {
-                    true => "no change: these settings were in force already".to_owned(),
-                    false => changes.join("; "),
-                };
-                return put.map(told).map_err(|error| match error {
-                    PutSettingsError::Settings(error) => refusal(error),
-                    PutSettingsError::Propose(error) => error.into(),
-                });
-            }
-            Some(JobWhat::ScriptSource(source)) => {
-                let committed = rows::scripts(&self.cluster.view()).map_err(refusal)?;
-                let accepted =
-                    script::precheck_profile(&self.tools.scripts, &committed, source, &by, false).await;
-                Kind::PutScript(accepted.map_err(refusal)?.0)
-            }
-            None => return Err(refusal("this version does not know the job")),
-        };
-        let outcome = self.cluster.propose_job(id, command, COMMIT_TIMEOUT).await?;
-        Ok(match outcome.result {
-            Some(Answer::Changes(changes)) => changes,
-            _ => String::new(),
-        })
-    }
-
-    /// One prefix may mean units in several zones; each is asked for as a job of its own, so that none is swept twice.
-    async fn sweep(&self, id: &str, by: &str, segment: &str) -> Result<String, JobFailure> {
-        let units =
-            rows::units(&self.cluster.view()).map_err(|fault| JobFailure::Refused(fault.to_string()))?;
-        let settings = settings(&self.cluster);
-        let (names, asked) = lookup::sweep_targets(&units, &settings.discovery.exclude, segment);
-        for (n, name) in names.into_iter().enumerate() {
-            let own = if n == 0 { id.to_owned() } else { format!("{id}/{n}") };
-            let ask = Ask { by: by.to_owned(), what: Some(AskWhat::SweepSegment(name)) };
-            self.cluster.propose_job(&own, Kind::Ask(ask), COMMIT_TIMEOUT).await?;
-        }
-        Ok(asked)
-    }
 }
 
 /// Whether a member has no certificate, or less than a third of its certificate's life is left: the Web Admin signs another
@@ -592,14 +550,6 @@ mod tests {
         assert!(!needs_certificate(&certificate, "2009-12-01T00:00:00Z".parse().unwrap()));
         assert!(needs_certificate(&certificate, "2010-02-01T00:00:00Z".parse().unwrap()));
         assert!(needs_certificate(&certificate, "2031-01-01T00:00:00Z".parse().unwrap()));
-    }
-
-    #[test]
-    fn a_job_is_answered_only_where_it_is_known_what_came_of_it() {
-        let answered = |error: ProposeError| matches!(JobFailure::from(error), JobFailure::Refused(_));
-        assert!(answered(ProposeError::Rejected("no such segment".to_owned())));
-        assert!(answered(ProposeError::TooLong(5_000_000)));
-        assert!(!answered(ProposeError::NoQuorum) && !answered(ProposeError::Timeout));
     }
 
     #[test]

@@ -1,5 +1,8 @@
 //! Tests of the upstream link, with a one-node cluster and a mock Web Admin that each test scripts.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
 use prost::Message as _;
 use quire_coordinator::alert;
 use quire_coordinator::settings::Settings;
@@ -19,7 +22,7 @@ use quire_proto::upstream::to_site::What as Down;
 use quire_proto::upstream::{FromSite, Job, Received, Refused, Signed, ToSite, Welcome};
 use ring::digest::{SHA256, digest};
 use tempfile::TempDir;
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpListener;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -103,6 +106,7 @@ async fn enrolled(dir: &TempDir) -> (UpstreamContext, Epoch, mpsc::Receiver<Stre
         cluster,
         scripts: ProfileRegistry::built_in(),
         bundler: Arc::new(|| mpsc::channel(1).1),
+        checks: FindingsCache::new(Arc::new(|| Box::pin(async { Vec::new() }))),
     };
     (tools, Epoch(epoch), streams)
 }
@@ -363,18 +367,28 @@ async fn jobs_take_the_names_that_people_write() {
         .await;
     let admin = async {
         let (mut input, answers) = welcomed(&mut streams).await;
-        for (id, what, wanted) in [
-            ("1", JobWhat::ReadDevice("127.0.0.9".into()), "asked for a read of device "),
-            ("2", JobWhat::SweepSegment("10.1.3.0/24".into()), "asked for a sweep of 1 unit"),
+        for (id, what) in [
+            ("1", JobWhat::ReadDevice("127.0.0.9".into())),
+            ("2", JobWhat::SweepSegment("10.1.3.0/24".into())),
         ] {
-            answers.send(to_site(Down::Job(Job { id: id.into(), what: Some(what) }))).await.unwrap();
-            let result = loop {
-                if let Some(Up::JobResult(result)) = input.message().await.unwrap().unwrap().what {
-                    break result;
-                }
-            };
-            assert!(result.ok && result.detail.starts_with(wanted), "{result:?}");
+            let job = Job { id: id.into(), what: Some(what), ..Job::default() };
+            answers.send(to_site(Down::Job(job))).await.unwrap();
         }
+        let mut results = BTreeMap::new();
+        while results.len() < 2 {
+            match input.message().await.unwrap().unwrap().what {
+                Some(Up::JobResult(result)) => {
+                    if result.id == "2" {
+                        propose(&tools.cluster, reading(2)).await;
+                    }
+                    results.insert(result.id.clone(), result);
+                }
+                Some(Up::Status(_)) => panic!("this Web Admin does not accept reports"),
+                _ => {}
+            }
+        }
+        assert!(results["1"].ok && results["1"].detail.contains("CNB1234567"), "{results:?}");
+        assert!(results["2"].ok && results["2"].detail == "asked for a sweep of 1 unit", "{results:?}");
     };
     let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
     tokio::select! {
@@ -398,7 +412,7 @@ async fn a_web_admin_that_reads_nothing_for_a_while_is_heard_all_the_same() {
     let mut standing = tools.cluster.watch_status();
     let admin = async {
         let (_unread, answers) = welcomed(&mut streams).await;
-        let bundle = Job { id: "1".into(), what: Some(JobWhat::Bundle(true)) };
+        let bundle = Job { id: "1".into(), what: Some(JobWhat::Bundle(true)), ..Job::default() };
         answers.send(to_site(Down::Job(bundle))).await.unwrap();
         // Far more than there is room for parts of the bundle; each is an entry of the log.
         for _ in 0..100 {
@@ -417,17 +431,4 @@ async fn a_web_admin_that_reads_nothing_for_a_while_is_heard_all_the_same() {
     // Only a hang can make it fail.
     assert!(tokio::time::timeout(Duration::from_secs(60), heard).await.is_ok());
     tools.cluster.shutdown().await;
-}
-
-#[tokio::test]
-async fn a_silent_address_does_not_hide_the_one_that_answers() {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
-    // Its queue has room for one connection; the kernel answers no other.
-    let (silent, good) = (socket.listen(0).unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let addresses = [silent.local_addr().unwrap(), good.local_addr().unwrap()];
-    let _first = TcpStream::connect(addresses[0]).await.unwrap();
-    let stream = connect(&addresses, Duration::from_secs(1)).await.unwrap();
-    assert_eq!(stream.peer_addr().unwrap(), addresses[1]);
-    assert!(connect(&[], Duration::from_secs(1)).await.is_err());
 }

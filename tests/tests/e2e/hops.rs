@@ -5,7 +5,7 @@
 
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};
-use quire_tests::cluster::{Programs, TestCluster};
+use quire_tests::cluster::{ProgramPlacement, Programs, TestCluster};
 use quire_tests::process::{print_stderr, wait};
 use quire_tests::routed::{LAB_TIMEOUT, PRINTERS, RoutedLab, RouterAgent, printers};
 use quire_tests::world::Recordings;
@@ -229,7 +229,7 @@ fn a_cluster_follows_routers_and_its_operator() -> Result<()> {
         lab.ip(namespace, &format!("link set p-{interface} up"))?;
     }
     lab.serve(ALL)?;
-    let cluster = lab.cluster(&[N1])?;
+    let mut cluster = lab.cluster(&[N1])?;
     let said = cluster.apply(&settings("hops = 2"))?;
     let notes: Vec<&str> = said.lines().filter(|line| line.starts_with("note")).collect();
     ensure!(notes.len() == 1 && notes[0].contains("the nodes' own links"), "{said}");
@@ -252,6 +252,11 @@ fn a_cluster_follows_routers_and_its_operator() -> Result<()> {
     ensure!(!prefixes(&cluster.list(&["units"])?).contains("8.8.8.0/24"), "a public prefix is swept");
 
     decisions(&cluster)?;
+    let namespace = Some(lab.name_of(N1.0));
+    cluster
+        .set_placement("admin", ProgramPlacement { host: N1.1.parse()?, namespace, environment: Vec::new() });
+    cluster.start_admin()?;
+    decisions_by_job(&cluster)?;
     reach_follows(&cluster)?;
     cluster.finish()
 }
@@ -289,6 +294,21 @@ fn decisions(cluster: &TestCluster) -> Result<()> {
     })?;
     cluster.quire_any(&["segments", "accept", "10.77.3.0/24"])?.ok()?;
     searched("10.77.3.0/24", true)
+}
+
+/// The Web Admin sees the networks that wait, and decides on them.
+fn decisions_by_job(cluster: &TestCluster) -> Result<()> {
+    cluster.enroll("acme")?;
+    for (decision, state) in [("refuse", "refused"), ("reset", "proposed"), ("accept", "accepted")] {
+        cluster.quire_admin(&["job", "acme", "segment", decision, "10.77.1.0/24", "--wait"])?.ok()?;
+        ensure!(states(cluster)?["10.77.1.0/24"] == state);
+        let status: Value = serde_json::from_str(&cluster.quire_admin(&["report", "acme"])?.ok()?)?;
+        let mut networks = status["report"]["networks"].as_array().into_iter().flatten();
+        ensure!(networks.any(|it| it["network"] == "10.77.1.0/24" && it["state"] == state), "{status}");
+    }
+    let job = cluster.job("acme", &["segment", "accept", "10.99.0.0/24"])?;
+    ensure!(job["state"] == "failed" && job["detail"].to_string().contains("no node found"), "{job}");
+    Ok(())
 }
 
 /// Reach rows come with a segment and go with it.

@@ -28,6 +28,7 @@
 //! renewed for the same key, which needs no other node.
 
 pub(super) mod cluster_key;
+mod job_keys;
 pub(super) mod join_token;
 pub(super) mod node_keys;
 pub(super) mod renewal;

@@ -16,6 +16,7 @@ use quire_proto::store::{BeginCa, BeginKey, FinishCa, Meta, Reseal, RotationRow}
 use tracing::info;
 
 use super::cluster_key::{self, KeyBytes};
+use super::job_keys;
 use super::renewal::signing_ca;
 use crate::clock;
 use crate::cluster::Cluster;
@@ -108,6 +109,12 @@ impl Cluster {
                 Some(ca) => again(&ca.private_key_sealed)?,
                 None => Bytes::new(),
             },
+            job_keys_sealed: job_keys::rotate(self.keys(), generation, &row.job_keys_sealed)?,
+            upstream_proxy: match &meta.upstream_proxy {
+                Some(proxy) => Some(self.reseal_proxy(proxy, generation)?),
+                None => None,
+            },
+            settings_history: self.resealed_settings_history(generation)?,
         }))
         .await
     }

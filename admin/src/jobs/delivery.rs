@@ -1,0 +1,194 @@
+//! The link's side of jobs: taking the waiting ones for a stream, and storing their results.
+
+use quire_proto::id::Millis;
+use quire_proto::upstream::{Job, JobResult, SettingsJob, job, settings_job};
+
+use super::encryption::{ServerJobKey, TO_SERVER};
+use super::{JobAvailability, JobKind, JobMeters};
+use crate::link::intake::AdmittedLink;
+use crate::store::database::strip_nul;
+use crate::store::{AdminStore, AdminStoreError, LinkError, int};
+
+/// Jobs that one transaction takes.
+const MAX_JOBS_PER_SEND: i64 = 100;
+/// Size limit of a job's result text: enough for some hundred errors in a settings file.
+const MAX_DETAIL_BYTES: usize = 16 << 10;
+/// How `created_by` begins for a command. The name of a local account means nothing at a site.
+const COMMAND_LINE_ACTOR: &str = "command line";
+
+/// A job's result text as it is stored. Overlong text is cut after a whole word.
+fn truncate_detail(detail: &str) -> String {
+    let detail = strip_nul(detail);
+    if detail.len() <= MAX_DETAIL_BYTES {
+        return detail;
+    }
+    let fits = &detail[..detail.floor_char_boundary(MAX_DETAIL_BYTES)];
+    let words = fits.rfind(char::is_whitespace).map_or(fits, |end| &fits[..end]);
+    format!("{} …", words.trim_end())
+}
+
+#[derive(sqlx::FromRow)]
+struct PendingJob {
+    key: i64,
+    id: String,
+    kind: String,
+    argument: String,
+    options: Option<String>,
+    created_by: Option<String>,
+    encrypted: Option<Vec<u8>>,
+    encrypted_to: Option<String>,
+}
+
+impl PendingJob {
+    /// The job as this site is to get it, or the reason why it cannot.
+    fn into_wire(self, site: &JobAvailability, server_key: &ServerJobKey) -> Result<Job, String> {
+        let kind = JobKind::from_row(&self.kind, self.argument, self.options.as_deref())
+            .ok_or("this Web Admin does not know the job: a later release created it")?;
+        if let Some(why) = site.why_unknown(&kind) {
+            return Err(why);
+        }
+        let force = matches!(&kind, JobKind::Settings(update) if update.force);
+        let what = match (kind, self.encrypted) {
+            (JobKind::Settings(update), Some(encrypted)) => {
+                let text = if self.encrypted_to.as_deref() == Some(TO_SERVER) {
+                    settings_job::Text::Toml(server_key.decrypt(&self.id, &encrypted).ok_or(
+                        "the settings cannot be decrypted, because the Web Admin's ca.pem changed: send them again",
+                    )?)
+                } else {
+                    settings_job::Text::Encrypted(encrypted.into())
+                };
+                match text {
+                    settings_job::Text::Toml(toml) if !update.needs_options() => {
+                        job::What::SettingsToml(toml)
+                    }
+                    text => job::What::Settings(SettingsJob {
+                        text: Some(text),
+                        merge: update.merge,
+                        base_version: update.base_version,
+                    }),
+                }
+            }
+            (JobKind::Settings(_), None) if self.options.is_some() => {
+                return Err("the settings of this job are missing: send them again".to_owned());
+            }
+            (kind, _) => kind.into_wire(),
+        };
+        let by = self.created_by.filter(|by| !by.starts_with(COMMAND_LINE_ACTOR)).unwrap_or_default();
+        Ok(Job { id: self.id, what: Some(what), by, force })
+    }
+}
+
+impl AdminStore {
+    /// Makes every open job of a site pending again, because the previous stream may have lost it.
+    pub(crate) async fn reopen_jobs(&self, site: i64) -> Result<(), AdminStoreError> {
+        let any = sqlx::query("SELECT key FROM jobs WHERE site = $1 AND state = 'sent' LIMIT 1").bind(site);
+        if any.fetch_optional(&self.streams).await?.is_some() {
+            let sent = sqlx::query("UPDATE jobs SET state = 'pending' WHERE site = $1 AND state = 'sent'");
+            self.execute(sent.bind(site)).await?;
+        }
+        Ok(())
+    }
+
+    /// Marks pending jobs of a site as sent and returns them. Those that the site does not know fail instead.
+    pub(crate) async fn take_jobs(
+        &self,
+        site: i64,
+        server_key: &ServerJobKey,
+        now: Millis,
+    ) -> Result<Vec<Job>, AdminStoreError> {
+        let rows: Vec<PendingJob> = sqlx::query_as(
+            "SELECT key, id, kind, argument, options, created_by, encrypted, encrypted_to FROM jobs
+             WHERE site = $1 AND state IN ('pending', 'sent') AND state = 'pending' ORDER BY key LIMIT $2",
+        )
+        .bind(site)
+        .bind(MAX_JOBS_PER_SEND)
+        .fetch_all(&self.streams)
+        .await?;
+        if rows.is_empty() {
+            return Ok(Vec::new());
+        }
+        let more = i64::try_from(rows.len()) == Ok(MAX_JOBS_PER_SEND);
+        let available = self.job_availability(&self.streams, site).await?;
+        let mut jobs = Vec::with_capacity(rows.len());
+        let mut tx = self.begin().await?;
+        for row in rows {
+            let key = row.key;
+            match row.into_wire(&available, server_key) {
+                Ok(job) => {
+                    let sent = sqlx::query(
+                        "UPDATE jobs SET state = 'sent', sent_at_ms = $1 WHERE key = $2 AND closed_at_ms IS NULL",
+                    );
+                    // No row: it was cancelled a moment ago.
+                    if sent.bind(int(now.0)?).bind(key).execute(&mut *tx).await?.rows_affected() > 0 {
+                        jobs.push(job);
+                    }
+                }
+                Err(why) => {
+                    let failed = sqlx::query(
+                        "UPDATE jobs SET state = 'failed', detail = $1, closed_at_ms = $2, encrypted = NULL
+                         WHERE key = $3 AND closed_at_ms IS NULL",
+                    );
+                    failed.bind(why).bind(int(now.0)?).bind(key).execute(&mut *tx).await?;
+                }
+            }
+        }
+        self.commit_and_signal(tx, more.then_some(site)).await?;
+        Ok(jobs)
+    }
+
+    /// Closes a job with the site's result. False when the site has no such open job.
+    pub(crate) async fn close_job(
+        &self,
+        holder: AdmittedLink,
+        result: &JobResult,
+        now: Millis,
+    ) -> Result<bool, LinkError> {
+        let meters = result.read.as_ref().filter(|_| result.ok).map(|read| JobMeters {
+            device: strip_nul(&read.device),
+            at: Millis(read.at_ms.min(now.0)).rfc3339(),
+            counters: read.counters.iter().map(|(name, count)| (name.clone(), *count)).collect(),
+        });
+        let stored = meters.as_ref().and_then(|meters| serde_json::to_string(meters).ok());
+        let stored = stored.filter(|json| json.len() <= MAX_DETAIL_BYTES);
+        let device = meters.filter(|_| stored.is_some()).map(|meters| meters.device);
+        let (mut tx, _) = self.begin_fenced(holder, now).await?;
+        // A bundle is done when its file is there, whatever the site says.
+        let closed = sqlx::query(
+            "UPDATE jobs SET state = CASE kind WHEN 'bundle' THEN 'failed' ELSE $1 END, detail = $2, closed_at_ms = $3,
+                    argument = CASE kind WHEN 'settings' THEN '' ELSE argument END, encrypted = NULL,
+                    result = nullif($4, ''), device = coalesce(nullif($5, ''), device)
+             WHERE id = $6 AND site = $7 AND state IN ('pending', 'sent')",
+        )
+        .bind(if result.ok { "done" } else { "failed" })
+        .bind(truncate_detail(&result.detail))
+        .bind(int(now.0)?)
+        .bind(stored.unwrap_or_default())
+        .bind(device.unwrap_or_default())
+        .bind(strip_nul(&result.id))
+        .bind(holder.site)
+        .execute(&mut *tx)
+        .await?;
+        self.commit_and_signal(tx, None).await?;
+        Ok(closed.rows_affected() > 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_result_is_cut_after_a_whole_word() {
+        let mistakes = vec!["line 7: [[alert]] when: höchstens so viel"; 100].join("\n");
+        assert_eq!(truncate_detail(&mistakes), mistakes);
+        let cut = truncate_detail(&mistakes.repeat(9));
+        assert!(
+            cut.len() <= MAX_DETAIL_BYTES + " …".len() && cut.len() > MAX_DETAIL_BYTES - 50,
+            "{}",
+            cut.len()
+        );
+        let last = cut.strip_suffix(" …").and_then(|kept| kept.split_whitespace().last()).unwrap();
+        assert!(mistakes.split_whitespace().any(|word| word == last), "{last}");
+        assert!(truncate_detail(&"x".repeat(2 * MAX_DETAIL_BYTES)).ends_with("x …"));
+    }
+}

@@ -1,0 +1,321 @@
+//! The closed list of jobs: their arguments, their limits, and their stored and wire forms.
+
+use quire_coordinator::privacy::has_token;
+use quire_coordinator::settings::{self, BadSettings};
+use quire_proto::upstream::{
+    DeviceJob, IdentityJob, MergeDevices, SegmentJob, SplitDevice, identity_job, job,
+};
+use serde::{Deserialize, Serialize};
+
+/// Size limit of a settings file. The largest customer's has a few KiB.
+pub const MAX_SETTINGS_BYTES: usize = 1 << 20;
+/// Size limit of a profile: the most that a site accepts.
+pub const MAX_SCRIPT_BYTES: usize = 64 << 10;
+/// Size limit of the arguments of any other job. The site applies its own, lower limits.
+const MAX_ARGUMENT_BYTES: usize = 128 << 10;
+
+/// The `argument` column of a settings job. It is not TOML, so if a server of the first release still runs on
+/// the same database and sends it, the site refuses it.
+pub(super) const ENCRYPTED_ARGUMENT: &str = "(encrypted)";
+
+/// What a site can be asked for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JobKind {
+    /// Sweep one segment, or all of them when it is empty.
+    Sweep(String),
+    /// Read one device, and wait for its meters.
+    Read(String),
+    /// Apply settings.
+    Settings(SettingsUpdate),
+    /// Put a profile (its source), which the site tries before it is in force.
+    Script(String),
+    /// Send a support bundle.
+    Bundle,
+    /// Stay connected for remote service, or go back to check-ins.
+    ServiceMode(bool),
+    /// Decide on a network that the site found.
+    Segment(SegmentChoice),
+    /// Set a device's name, location or asset number.
+    Device(DeviceEdit),
+    /// Decide which readings belong to which device.
+    Identity(IdentityAction),
+}
+
+/// The arguments of a settings job.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettingsUpdate {
+    /// TOML. It is stored only in encrypted form.
+    #[serde(skip)]
+    pub text: String,
+    /// Add to the settings in force instead of replacing them.
+    pub merge: bool,
+    /// Apply the text even if it is empty.
+    pub force: bool,
+    /// Fail if the settings in force have another version.
+    pub base_version: Option<u64>,
+}
+
+impl std::fmt::Debug for SettingsUpdate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SettingsUpdate").field("merge", &self.merge).finish_non_exhaustive()
+    }
+}
+
+impl SettingsUpdate {
+    /// Whether a site of the first release would do something other than what is meant.
+    pub(super) fn needs_options(&self) -> bool {
+        self.merge || self.base_version.is_some()
+    }
+}
+
+/// The arguments of a segment job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SegmentChoice {
+    /// A prefix, or the id of a network in the site report.
+    pub segment: String,
+    /// Empty for every zone in which it was found.
+    pub zone: String,
+    /// What becomes of it.
+    pub decision: SegmentVerb,
+    /// Accept it even if it is larger than a /12.
+    pub confirm_large: bool,
+}
+
+/// A decision on a found network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum SegmentVerb {
+    /// Search it
+    Accept,
+    /// Leave it alone
+    Refuse,
+    /// Take the decision back
+    Reset,
+}
+
+impl SegmentVerb {
+    fn word(self) -> &'static str {
+        match self {
+            SegmentVerb::Accept => "accept",
+            SegmentVerb::Refuse => "refuse",
+            SegmentVerb::Reset => "reset",
+        }
+    }
+}
+
+/// The arguments of a device job. `None` keeps a value, and an empty one clears it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceEdit {
+    /// Its id, address or serial number.
+    pub device: String,
+    /// Its name.
+    pub name: Option<String>,
+    /// Where it stands.
+    pub location: Option<String>,
+    /// Its asset number.
+    pub asset: Option<String>,
+}
+
+/// The arguments of an identity job. Devices are named by id, address or serial number.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum IdentityAction {
+    /// Two devices are one.
+    Merge {
+        /// One device.
+        into: String,
+        /// The other.
+        from: String,
+    },
+    /// One device is two.
+    Split {
+        /// The device.
+        device: String,
+        /// What only one of the two shows.
+        evidence: Vec<String>,
+    },
+    /// Take a decision back.
+    Undo {
+        /// Its id in the site report.
+        decision: u64,
+    },
+    /// Possible duplicates are not the same device.
+    KeepApart {
+        /// Its id in the site report.
+        case: String,
+    },
+}
+
+impl JobKind {
+    /// The name in listings, in the API and in `[remote] deny`.
+    pub fn word(&self) -> &'static str {
+        match self {
+            JobKind::Sweep(_) => "sweep",
+            JobKind::Read(_) => "read",
+            JobKind::Settings(_) => "settings",
+            JobKind::Script(_) => "script",
+            JobKind::Bundle => "bundle",
+            JobKind::ServiceMode(_) => "service-mode",
+            JobKind::Segment(_) => "segment",
+            JobKind::Device(_) => "device",
+            JobKind::Identity(_) => "identity",
+        }
+    }
+
+    /// The `argument` column.
+    pub(super) fn argument(&self) -> String {
+        match self {
+            JobKind::Sweep(text) | JobKind::Read(text) | JobKind::Script(text) => text.clone(),
+            JobKind::Settings(_) => ENCRYPTED_ARGUMENT.to_owned(),
+            JobKind::Bundle => String::new(),
+            JobKind::ServiceMode(on) => if *on { "on" } else { "off" }.to_owned(),
+            JobKind::Segment(choice) => format!("{} {}", choice.decision.word(), choice.segment),
+            JobKind::Device(edit) => edit.device.clone(),
+            JobKind::Identity(IdentityAction::Merge { into, from }) => format!("merge {into} and {from}"),
+            JobKind::Identity(IdentityAction::Split { device, .. }) => format!("split {device}"),
+            JobKind::Identity(IdentityAction::Undo { decision }) => format!("undo decision {decision}"),
+            JobKind::Identity(IdentityAction::KeepApart { case }) => format!("keep apart {case}"),
+        }
+    }
+
+    /// The `options` column.
+    pub(super) fn options(&self) -> Option<String> {
+        match self {
+            JobKind::Settings(update) => serde_json::to_string(update).ok(),
+            JobKind::Segment(choice) => serde_json::to_string(choice).ok(),
+            JobKind::Device(edit) => serde_json::to_string(edit).ok(),
+            JobKind::Identity(action) => serde_json::to_string(action).ok(),
+            _ => None,
+        }
+    }
+
+    /// The device that the job names, as it was given.
+    pub(super) fn device(&self) -> Option<&str> {
+        match self {
+            JobKind::Read(device)
+            | JobKind::Device(DeviceEdit { device, .. })
+            | JobKind::Identity(
+                IdentityAction::Merge { into: device, .. } | IdentityAction::Split { device, .. },
+            ) => Some(device),
+            _ => None,
+        }
+    }
+
+    /// Parses the columns. The text of a settings job is empty, unless the first release stored it.
+    pub(super) fn from_row(kind: &str, argument: String, options: Option<&str>) -> Option<Self> {
+        match (kind, options) {
+            ("sweep", _) => Some(JobKind::Sweep(argument)),
+            ("read", _) => Some(JobKind::Read(argument)),
+            ("script", _) => Some(JobKind::Script(argument)),
+            ("bundle", _) => Some(JobKind::Bundle),
+            ("service-mode", _) => Some(JobKind::ServiceMode(argument == "on")),
+            ("settings", None) => {
+                Some(JobKind::Settings(SettingsUpdate { text: argument, ..SettingsUpdate::default() }))
+            }
+            ("settings", Some(options)) => serde_json::from_str(options).ok().map(JobKind::Settings),
+            ("segment", Some(options)) => serde_json::from_str(options).ok().map(JobKind::Segment),
+            ("device", Some(options)) => serde_json::from_str(options).ok().map(JobKind::Device),
+            ("identity", Some(options)) => serde_json::from_str(options).ok().map(JobKind::Identity),
+            _ => None,
+        }
+    }
+
+    /// The wire form. Settings get that of the first release, which has no options.
+    pub(super) fn into_wire(self) -> job::What {
+        match self {
+            JobKind::Sweep(segment) => job::What::SweepSegment(segment),
+            JobKind::Read(device) => job::What::ReadDevice(device),
+            JobKind::Settings(update) => job::What::SettingsToml(update.text),
+            JobKind::Script(source) => job::What::ScriptSource(source),
+            JobKind::Bundle => job::What::Bundle(true),
+            JobKind::ServiceMode(on) => job::What::ServiceMode(on),
+            JobKind::Segment(SegmentChoice { segment, zone, decision, confirm_large }) => {
+                let decision = decision.word().to_owned();
+                job::What::Segment(SegmentJob { network: segment, zone, decision, confirm_large })
+            }
+            JobKind::Device(DeviceEdit { device, name, location, asset }) => {
+                job::What::Device(DeviceJob { device, name, location, asset })
+            }
+            JobKind::Identity(action) => {
+                use identity_job::What;
+                let what = match action {
+                    IdentityAction::Merge { into, from } => What::Merge(MergeDevices { into, from }),
+                    IdentityAction::Split { device, evidence } => {
+                        What::Split(SplitDevice { device, evidence })
+                    }
+                    IdentityAction::Undo { decision } => What::Undo(decision),
+                    IdentityAction::KeepApart { case } => What::KeepApart(case),
+                };
+                job::What::Identity(IdentityJob { what: Some(what) })
+            }
+        }
+    }
+
+    /// Finds the mistakes for which no site has to be asked.
+    pub(super) fn validate(&self) -> Result<(), String> {
+        let argument = self.argument();
+        let (what, size, limit) = match self {
+            JobKind::Settings(update) => ("settings file", update.text.len(), MAX_SETTINGS_BYTES),
+            JobKind::Script(source) => ("profile", source.len(), MAX_SCRIPT_BYTES),
+            _ => ("argument", self.options().map_or(argument.len(), |text| text.len()), MAX_ARGUMENT_BYTES),
+        };
+        let problem = match self {
+            _ if size > limit => return Err(format!("the {what} has {size} bytes, and may have {limit}")),
+            _ if argument.contains('\0') => return Err(format!("the {what} contains a NUL character")),
+            _ if self.device().is_some_and(|device| device.trim().is_empty()) => {
+                "name the device by its id, address or serial number"
+            }
+            JobKind::Settings(update) if !update.force && settings::is_blank(&update.text) => {
+                if update.merge {
+                    "the settings are empty, so there is nothing to merge"
+                } else {
+                    "the settings are empty, which would remove all networks and credentials of the site: \
+                     add --force if you mean that"
+                }
+            }
+            JobKind::Script(source) if source.trim().is_empty() => "the profile is empty",
+            JobKind::Segment(choice) if choice.segment.trim().is_empty() => {
+                "name the network, such as 10.1.0.0/24"
+            }
+            JobKind::Device(DeviceEdit { name: None, location: None, asset: None, .. }) => {
+                "nothing to change: give a name, a location or an asset number"
+            }
+            JobKind::Identity(IdentityAction::Merge { from, .. }) if from.trim().is_empty() => {
+                "name the second device by its id, address or serial number"
+            }
+            JobKind::Identity(IdentityAction::Split { evidence, .. }) if evidence.is_empty() => {
+                "name a serial number or MAC address that only one of the two devices shows"
+            }
+            _ => return Ok(()),
+        };
+        Err(problem.to_owned())
+    }
+}
+
+/// Checks settings as far as the Web Admin can. Lines with a value that only the site knows are not checked.
+///
+/// # Errors
+/// The problems, each with its line.
+pub fn check_settings(text: &str) -> Result<(), BadSettings> {
+    let Err(mut bad) = settings::check_masked(text) else { return Ok(()) };
+    let lines: Vec<&str> = text.lines().collect();
+    bad.problems.retain(|problem| {
+        let line = lines.get(problem.line.saturating_sub(1)).copied().unwrap_or_default();
+        !line.contains("masked:") && !has_token(line)
+    });
+    if bad.problems.is_empty() { Ok(()) } else { Err(bad) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_that_only_the_site_knows_pass_the_check_and_mistakes_do_not() {
+        let text = "[discovery]\nsegments = [\"10.1.0.0/24\"]\nhide = [\"masked:0123456789ab\"]\n\
+                    [[snmp]]\nversion = \"2c\"\ncommunity = \"…\"\n";
+        assert!(check_settings(text).is_ok());
+        let bad = check_settings(&text.replace("/24", "/44")).unwrap_err();
+        assert_eq!(bad.problems.iter().map(|problem| problem.line).collect::<Vec<_>>(), [2]);
+    }
+}

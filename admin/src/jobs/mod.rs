@@ -1,0 +1,346 @@
+//! Jobs: requests from the Web Admin to a site, kept open until the site reports their result.
+//!
+//! This file creates, lists, cancels and waits for jobs. `kind` is the closed list, `delivery` sends jobs and
+//! stores results, `encryption` protects waiting settings, `signal` wakes a site's stream from any process,
+//! and `status` keeps what each site says about itself.
+//!
+//! A job is sent at most once per stream, and again on each new stream until it is closed. The site uses its
+//! id to run it only once. A job says what to do, never how.
+//!
+//! Invariant: the text of a settings job is encrypted before it is bound to a statement.
+//!
+//! Invariant: a cancelled job was never sent, and a site is sent only jobs that it knows.
+
+mod delivery;
+mod encryption;
+mod kind;
+pub(crate) mod signal;
+mod status;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quire_proto::id::Millis;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use utoipa::ToSchema;
+
+use crate::console::listing::format_time;
+use crate::store::database::{fold_case, strip_nul};
+use crate::store::{ActionError, AdminStore, AdminStoreError, int, secret};
+
+pub(crate) use encryption::ServerJobKey;
+pub use kind::{
+    DeviceEdit, IdentityAction, JobKind, MAX_SCRIPT_BYTES, MAX_SETTINGS_BYTES, SegmentChoice, SegmentVerb,
+    SettingsUpdate, check_settings,
+};
+pub use status::{DevicePart, JobAvailability, SiteStatus};
+
+/// The shortest and the longest pause between two queries for a job that somebody waits for.
+const MIN_WAIT_PAUSE: Duration = Duration::from_millis(10);
+const MAX_WAIT_PAUSE: Duration = Duration::from_millis(500);
+
+/// A job, with its result once it has ended.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct JobLine {
+    /// Unique for ever.
+    pub id: String,
+    /// The site's name.
+    pub site: String,
+    /// `sweep`, `read`, `settings`, `script`, `bundle`, `service-mode`, `segment`, `device` or `identity`.
+    pub kind: String,
+    /// Left out of settings, which can be long and secret, and of scripts.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub argument: String,
+    /// `pending`, `sent`, `done` or `failed`. A cancelled job is `failed`.
+    pub state: String,
+    /// RFC 3339.
+    pub created_at: String,
+    /// When it was last sent to the site.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sent_at: Option<String>,
+    /// When it ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub closed_at: Option<String>,
+    /// The result in words, or the reason for the failure.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
+    /// The user or token that created it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
+    /// The meters of a read that is done. A site of the first release reports none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub result: Option<JobMeters>,
+    #[serde(skip)]
+    merge: bool,
+}
+
+/// The meters that a read job got.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct JobMeters {
+    /// The device's id.
+    pub device: String,
+    /// When it was read, RFC 3339.
+    pub at: String,
+    /// By name, as in a reading.
+    pub counters: BTreeMap<String, u64>,
+}
+
+impl JobLine {
+    /// Whether the job has not ended yet.
+    pub fn is_open(&self) -> bool {
+        self.closed_at.is_none()
+    }
+
+    /// Whether the job waits, and no site has seen it.
+    pub fn can_cancel(&self) -> bool {
+        self.is_open() && self.sent_at.is_none()
+    }
+
+    /// The state as pages show it.
+    pub fn state_label(&self) -> &'static str {
+        match self.state.as_str() {
+            "done" => "Done",
+            "failed" => "Failed",
+            _ if self.can_cancel() => "Waiting",
+            _ => "Running",
+        }
+    }
+
+    /// What the job does, as pages show it.
+    pub fn title(&self) -> String {
+        let argument = self.argument.as_str();
+        match (self.kind.as_str(), argument.split_once(' ').unwrap_or((argument, ""))) {
+            ("sweep", ("", _)) => "Sweep all networks".to_owned(),
+            ("sweep", _) => format!("Sweep {argument}"),
+            ("read", _) => format!("Read {argument}"),
+            ("settings", _) if self.merge => "Merge settings".to_owned(),
+            ("settings", _) => "Apply settings".to_owned(),
+            ("script", _) => "Upload a profile".to_owned(),
+            ("bundle", _) => "Get a support bundle".to_owned(),
+            ("service-mode", _) => format!("Turn ServiceMode {argument}"),
+            ("segment", ("accept", network)) => format!("Accept network {network}"),
+            ("segment", ("refuse", network)) => format!("Refuse network {network}"),
+            ("segment", (_, network)) => format!("Reset the decision on network {network}"),
+            ("device", _) => format!("Edit device {argument}"),
+            ("identity", ("merge", devices)) => format!("Merge devices {devices}"),
+            ("identity", ("split", device)) => format!("Split device {device}"),
+            ("identity", ("undo", decision)) => format!("Undo {decision}"),
+            ("identity", _) => "Mark devices as not the same".to_owned(),
+            (kind, _) => format!("{kind} {argument}"),
+        }
+    }
+}
+
+/// Which jobs [`AdminStore::recent_jobs`] lists.
+#[derive(Clone, Copy, Debug)]
+pub struct JobFilter<'a> {
+    /// A site's name.
+    pub site: Option<&'a str>,
+    /// A device's id.
+    pub device: Option<&'a str>,
+    /// `pending`, `sent`, `done` or `failed`.
+    pub state: Option<&'a str>,
+    /// A part of the site's name, the kind, the argument, the creator or the result.
+    pub search: Option<&'a str>,
+    /// The most rows to return.
+    pub limit: i64,
+    /// Rows to skip.
+    pub offset: i64,
+}
+
+impl Default for JobFilter<'_> {
+    fn default() -> Self {
+        JobFilter { site: None, device: None, state: None, search: None, limit: 100, offset: 0 }
+    }
+}
+
+const SELECT_JOBS: &str = "SELECT j.id, s.name AS site, j.kind,
+        CASE WHEN j.kind IN ('settings', 'script') THEN '' ELSE j.argument END AS argument,
+        j.state, j.created_at_ms, j.sent_at_ms, j.closed_at_ms, j.detail, j.created_by, j.options, j.result
+    FROM jobs j JOIN sites s ON s.key = j.site";
+
+#[derive(sqlx::FromRow)]
+struct ListedJob {
+    id: String,
+    site: String,
+    kind: String,
+    argument: String,
+    state: String,
+    created_at_ms: i64,
+    sent_at_ms: Option<i64>,
+    closed_at_ms: Option<i64>,
+    detail: Option<String>,
+    created_by: Option<String>,
+    options: Option<String>,
+    result: Option<String>,
+}
+
+impl From<ListedJob> for JobLine {
+    fn from(row: ListedJob) -> Self {
+        let kind = JobKind::from_row(&row.kind, String::new(), row.options.as_deref());
+        JobLine {
+            id: row.id,
+            site: row.site,
+            kind: row.kind,
+            argument: row.argument,
+            state: row.state,
+            created_at: format_time(row.created_at_ms),
+            sent_at: row.sent_at_ms.map(format_time),
+            closed_at: row.closed_at_ms.map(format_time),
+            detail: row.detail,
+            by: row.created_by,
+            result: row.result.and_then(|result| serde_json::from_str(&result).ok()),
+            merge: matches!(kind, Some(JobKind::Settings(update)) if update.merge),
+        }
+    }
+}
+
+impl AdminStore {
+    /// Adds a job for a site (by key) and returns its id. A job of a kind that the site denies is added too:
+    /// the site decides, and records the refusal.
+    ///
+    /// # Errors
+    /// When the job is invalid, the site is revoked or does not know the job, or the store fails.
+    pub async fn add_job(&self, site: i64, kind: &JobKind, now: Millis) -> Result<String, ActionError> {
+        kind.validate().map_err(ActionError::Invalid)?;
+        let available = self.job_availability(&self.read, site).await?;
+        if let Some(why) = available.why_unknown(kind) {
+            return Err(ActionError::Conflict(why));
+        }
+        let id = secret::random_word(16).map_err(AdminStoreError::Random)?;
+        let (encrypted, encrypted_to) = match kind {
+            JobKind::Settings(update) => {
+                // A site of an earlier release reads only the canonical spellings.
+                let text = quire_coordinator::settings::normalize(&update.text);
+                Some(self.encrypt_settings(&available, &id, &text).await?)
+            }
+            _ => None,
+        }
+        .unzip();
+        let mut tx = self.begin().await?;
+        // Locks the site's row, so that a revocation either sees this job or prevents it.
+        let active = sqlx::query("UPDATE sites SET name = name WHERE key = $1 AND revoked_at_ms IS NULL");
+        if active.bind(site).execute(&mut *tx).await?.rows_affected() == 0 {
+            return Err(ActionError::Conflict("the site is revoked, and takes no jobs".to_owned()));
+        }
+        sqlx::query(
+            "INSERT INTO jobs (id, site, kind, argument, state, created_at_ms, created_by, options, device,
+                               encrypted, encrypted_to)
+             VALUES ($1, $2, $3, $4, 'pending', $5, $6, $7, nullif($8, ''), $9, nullif($10, ''))",
+        )
+        .bind(&id)
+        .bind(site)
+        .bind(kind.word())
+        .bind(kind.argument())
+        .bind(int(now.0)?)
+        .bind(self.actor())
+        .bind(kind.options())
+        .bind(kind.device().unwrap_or_default())
+        .bind(encrypted)
+        .bind(encrypted_to.unwrap_or_default())
+        .execute(&mut *tx)
+        .await?;
+        self.audit_site_in(&mut tx, site, "job.create", &format!("{} ({id})", kind.word())).await?;
+        self.commit_and_signal(tx, Some(site)).await?;
+        Ok(id)
+    }
+
+    /// Ends a job that no site has seen as `failed`, and returns it.
+    ///
+    /// # Errors
+    /// When there is no such job, it was already sent or has ended, or the store fails.
+    pub async fn cancel_job(&self, id: &str, now: Millis) -> Result<JobLine, ActionError> {
+        let not_found = || ActionError::NotFound(format!("no job `{id}`"));
+        let job = self.job(id).await?.ok_or_else(not_found)?;
+        let mut tx = self.begin().await?;
+        let site: Option<i64> = sqlx::query_scalar(
+            "UPDATE jobs SET state = 'failed', detail = $1, closed_at_ms = $2, encrypted = NULL,
+                    argument = CASE kind WHEN 'settings' THEN '' ELSE argument END
+             WHERE id = $3 AND closed_at_ms IS NULL AND sent_at_ms IS NULL RETURNING site",
+        )
+        .bind(format!("cancelled by {}", self.actor()))
+        .bind(int(now.0)?)
+        .bind(&job.id)
+        .fetch_optional(&mut *tx)
+        .await?;
+        let Some(site) = site else {
+            let why = if job.is_open() { "the site already has it" } else { "it has already ended" };
+            return Err(ActionError::Conflict(format!("job {id} cannot be cancelled: {why}")));
+        };
+        self.audit_site_in(&mut tx, site, "job.cancel", &format!("{} ({id})", job.kind)).await?;
+        self.commit_and_signal(tx, None).await?;
+        self.job(id).await?.ok_or_else(not_found)
+    }
+
+    /// One job.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn job(&self, id: &str) -> Result<Option<JobLine>, AdminStoreError> {
+        let query = sqlx::query_as(self.scoped(format!("{SELECT_JOBS} WHERE j.id = $1")));
+        let row: Option<ListedJob> = query.bind(strip_nul(id)).fetch_optional(&self.read).await?;
+        Ok(row.map(JobLine::from))
+    }
+
+    /// Waits until a job has ended and returns it. After `timeout` it returns the open job.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn wait_for_job(
+        &self,
+        id: &str,
+        timeout: Duration,
+    ) -> Result<Option<JobLine>, AdminStoreError> {
+        let (started, mut changes) = (Instant::now(), self.subscribe_changes());
+        loop {
+            changes.mark_unchanged();
+            let job = self.job(id).await?;
+            let left = timeout.saturating_sub(started.elapsed());
+            if left.is_zero() || !job.as_ref().is_some_and(JobLine::is_open) {
+                return Ok(job);
+            }
+            // A command hears of no changes, so it polls; a busy server hears of too many.
+            let poll = (started.elapsed() / 10).clamp(MIN_WAIT_PAUSE, MAX_WAIT_PAUSE).min(left);
+            let changed = tokio::time::timeout(poll, changes.changed());
+            let _ = tokio::join!(changed, tokio::time::sleep(poll / 5));
+        }
+    }
+
+    /// Every job, oldest first.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn jobs(&self, site: Option<&str>) -> Result<Vec<JobLine>, AdminStoreError> {
+        let sql = self.scoped(format!("{SELECT_JOBS} WHERE $1 IS NULL OR s.folded = $1 ORDER BY j.key"));
+        let rows: Vec<ListedJob> =
+            sqlx::query_as(sql).bind(site.map(fold_case)).fetch_all(&self.read).await?;
+        Ok(rows.into_iter().map(JobLine::from).collect())
+    }
+
+    /// A page of jobs, newest first.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn recent_jobs(&self, filter: &JobFilter<'_>) -> Result<Vec<JobLine>, AdminStoreError> {
+        let escape = |text: &str| fold_case(text).replace('!', "!!").replace('%', "!%").replace('_', "!_");
+        let sql = self.scoped(format!(
+            "{SELECT_JOBS}
+             WHERE ($1 = '' OR s.folded = $1) AND ($2 = '' OR j.device = $2) AND ($3 = '' OR j.state = $3)
+                 AND ($4 = '%%' OR s.folded || ' ' || lower(j.id || ' ' || j.kind || ' '
+                     || CASE WHEN j.kind IN ('settings', 'script') THEN '' ELSE j.argument END || ' '
+                     || coalesce(j.created_by, '') || ' ' || coalesce(j.detail, '')) LIKE $4 ESCAPE '!')
+             ORDER BY j.key DESC LIMIT $5 OFFSET $6"
+        ));
+        let rows: Vec<ListedJob> = sqlx::query_as(sql)
+            .bind(fold_case(filter.site.unwrap_or_default()))
+            .bind(strip_nul(filter.device.unwrap_or_default()))
+            .bind(strip_nul(filter.state.unwrap_or_default()))
+            .bind(format!("%{}%", escape(filter.search.unwrap_or_default().trim())))
+            .bind(filter.limit.max(0))
+            .bind(filter.offset.max(0))
+            .fetch_all(&self.read)
+            .await?;
+        Ok(rows.into_iter().map(JobLine::from).collect())
+    }
+}

@@ -1,0 +1,108 @@
+//! Signals that a job was created or has ended, from any process to the running servers.
+//!
+//! With PostgreSQL a signal is a `NOTIFY`. With SQLite it is a datagram to an abstract Unix socket that is
+//! named after the data directory. A signal carries only a site's key, and makes the server query the
+//! database. It may be lost: the server also polls the database.
+
+use std::io;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::Arc;
+use std::time::Duration;
+
+use sqlx::postgres::{PgConnectOptions, PgListener, PgPoolOptions};
+use sqlx::{Any, ConnectOptions as _, Transaction};
+use tokio_util::sync::CancellationToken;
+
+use crate::link::LinkRegistry;
+use crate::store::AdminStore;
+use crate::store::database::DatabaseKind;
+
+const CHANNEL: &str = "quire_jobs";
+/// Pause before the server listens again after a failure.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+impl AdminStore {
+    /// Commits a change of jobs and tells all servers. `waiting` is a site that has jobs to be sent.
+    pub(crate) async fn commit_and_signal(
+        &self,
+        mut tx: Transaction<'_, Any>,
+        waiting: Option<i64>,
+    ) -> Result<(), sqlx::Error> {
+        let payload = waiting.map(|site| site.to_string()).unwrap_or_default();
+        if self.kind == DatabaseKind::Postgres {
+            let notify = sqlx::query("SELECT 1 FROM pg_notify($1, $2)").bind(CHANNEL).bind(&payload);
+            notify.execute(&mut *tx).await?;
+        }
+        tx.commit().await?;
+        self.notify_changed();
+        if self.kind == DatabaseKind::Sqlite && waiting.is_some() {
+            // Fails when no server runs, or its queue is full.
+            let _ = self.send_datagram(&payload);
+        }
+        Ok(())
+    }
+
+    fn signal_address(&self) -> io::Result<SocketAddr> {
+        let dir = self.dir.metadata()?;
+        SocketAddr::from_abstract_name(format!("quire-admin-jobs-{}-{}", dir.dev(), dir.ino()))
+    }
+
+    fn send_datagram(&self, payload: &str) -> io::Result<usize> {
+        let socket = UnixDatagram::unbound()?;
+        socket.set_nonblocking(true)?;
+        socket.send_to_addr(payload.as_bytes(), &self.signal_address()?)
+    }
+}
+
+/// Wakes streams and live pages at each signal, until `stop`.
+pub(crate) async fn listen(
+    store: AdminStore,
+    links: Arc<LinkRegistry>,
+    stop: CancellationToken,
+) -> (&'static str, anyhow::Result<()>) {
+    let handle = |payload: &str| {
+        if let Ok(site) = payload.parse() {
+            links.wake_site(site);
+        }
+        store.notify_changed();
+    };
+    let listening = async {
+        loop {
+            let ended = match store.kind {
+                DatabaseKind::Sqlite => listen_for_datagrams(&store, &handle).await,
+                DatabaseKind::Postgres => listen_for_notifications(&store, &handle).await,
+            };
+            if let Err(error) = ended {
+                tracing::debug!(%error, "no job signals: jobs wait for the next poll of the database");
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    };
+    stop.run_until_cancelled(listening).await;
+    ("job signals", Ok(()))
+}
+
+async fn listen_for_datagrams(store: &AdminStore, handle: &(impl Fn(&str) + Sync)) -> anyhow::Result<()> {
+    let socket = UnixDatagram::bind_addr(&store.signal_address()?)?;
+    socket.set_nonblocking(true)?;
+    let socket = tokio::net::UnixDatagram::from_std(socket)?;
+    let mut payload = [0; 20];
+    loop {
+        let length = socket.recv(&mut payload).await?;
+        handle(str::from_utf8(&payload[..length]).unwrap_or_default());
+    }
+}
+
+async fn listen_for_notifications(store: &AdminStore, handle: &(impl Fn(&str) + Sync)) -> anyhow::Result<()> {
+    // PgBouncer refuses `extra_float_digits` as a startup parameter.
+    let options =
+        PgConnectOptions::from_url(&store.read.connect_options().database_url)?.extra_float_digits(None);
+    let pool = PgPoolOptions::new().max_connections(1).connect_lazy_with(options);
+    let mut listener = PgListener::connect_with(&pool).await?;
+    listener.listen(CHANNEL).await?;
+    loop {
+        handle(listener.recv().await?.payload());
+    }
+}

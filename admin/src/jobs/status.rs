@@ -1,0 +1,305 @@
+//! What each site says about itself: the jobs that it takes, and its latest report.
+
+use prost::Message as _;
+use quire_proto::convert;
+use quire_proto::id::Millis;
+use quire_proto::upstream::{JobSupport, SiteReport, StatusUpdate};
+use serde::Serialize;
+use sqlx::{Any, AnyPool, Transaction};
+use utoipa::ToSchema;
+
+use super::JobKind;
+use crate::console::listing::format_time;
+use crate::link::intake::{AdmittedLink, malformed};
+use crate::store::database::strip_nul;
+use crate::store::{AdminStore, AdminStoreError, LinkError, int, secret};
+
+/// The kinds of job that a site of the first release knows.
+const FIRST_RELEASE_KINDS: [&str; 6] = ["sweep", "read", "settings", "script", "bundle", "service-mode"];
+/// Size limit of an encoded `JobSupport`.
+const MAX_SUPPORT_BYTES: usize = 4 << 10;
+/// Size limit of an encoded report: twice what a site sends.
+const MAX_REPORT_BYTES: usize = 2 << 20;
+/// The most parts of a device that are offered for a split.
+const MAX_DEVICE_PARTS: i64 = 50;
+
+/// Which jobs a site takes, as of its last contact.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct JobAvailability {
+    /// The kinds of job that it knows. All of them while it has never connected.
+    pub kinds: Vec<String>,
+    /// The kinds that its `[remote] deny` lists.
+    pub denied: Vec<String>,
+    /// Whether its settings jobs may have `merge` and `base_version`.
+    pub merge: bool,
+    /// Whether its leader runs the first release.
+    pub earlier_release: bool,
+    #[serde(skip)]
+    public_key: Vec<u8>,
+}
+
+impl JobAvailability {
+    fn new(has_connected: bool, support: Option<&[u8]>) -> Self {
+        let owned = |kinds: &[&str]| kinds.iter().map(|kind| (*kind).to_owned()).collect();
+        let reported = support.and_then(|support| JobSupport::decode(support).ok());
+        let earlier_release = has_connected && reported.is_none();
+        let support = reported.unwrap_or_else(|| JobSupport {
+            kinds: owned(if has_connected {
+                &FIRST_RELEASE_KINDS
+            } else {
+                &quire_coordinator::settings::JOB_KINDS
+            }),
+            settings_options: !has_connected,
+            ..JobSupport::default()
+        });
+        JobAvailability {
+            kinds: support.kinds,
+            denied: support.denied,
+            merge: support.settings_options,
+            earlier_release,
+            public_key: support.public_key.into(),
+        }
+    }
+
+    /// Why a job of this kind would fail: the site does not know it, or denies it.
+    pub fn why_not(&self, kind: &str) -> Option<String> {
+        if !self.kinds.iter().any(|known| known == kind) {
+            return Some(self.too_old(&format!("does not know `{kind}` jobs")));
+        }
+        self.denied.iter().any(|denied| denied == kind).then(|| {
+            format!(
+                "This site refuses `{kind}` jobs. Only its own admin can allow them, in [remote] deny of its settings."
+            )
+        })
+    }
+
+    /// Why a settings job with `merge` or `base_version` would fail.
+    pub fn why_no_merge(&self) -> Option<String> {
+        (!self.merge)
+            .then(|| self.too_old("can only replace its settings, without a merge or a version check"))
+    }
+
+    /// Why the site would not understand a job.
+    pub(super) fn why_unknown(&self, job: &JobKind) -> Option<String> {
+        match job {
+            _ if !self.kinds.iter().any(|known| known == job.word()) => self.why_not(job.word()),
+            JobKind::Settings(update) if update.needs_options() => self.why_no_merge(),
+            _ => None,
+        }
+    }
+
+    fn too_old(&self, limit: &str) -> String {
+        let who = if self.earlier_release { "This site runs" } else { "Some nodes of this site run" };
+        format!("{who} an earlier release of Quire, which {limit}. Upgrade all its nodes first.")
+    }
+
+    pub(super) fn public_key(&self) -> &[u8] {
+        &self.public_key
+    }
+}
+
+/// A site's connection and its latest report. Times are RFC 3339.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct SiteStatus {
+    /// The site's name.
+    pub site: String,
+    /// Whether its stream is open now.
+    pub connected: bool,
+    /// `service` (always connected) or `normal` (check-ins).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mode: Option<String>,
+    /// The version of its leader's program.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// When its last message arrived.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_contact: Option<String>,
+    /// When it is due again, in normal mode.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_check_in: Option<String>,
+    /// When the report last changed. It was still valid at `last_contact`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reported_at: Option<String>,
+    /// Which jobs it takes.
+    pub jobs: JobAvailability,
+    /// Absent if the site has never connected, or runs the first release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub report: Option<SiteReport>,
+}
+
+impl SiteStatus {
+    /// Why `report` is absent.
+    pub fn why_no_report(&self) -> &'static str {
+        match self.version {
+            None => "This site has not connected yet.",
+            Some(_) if self.jobs.earlier_release => {
+                "This site runs an earlier release of Quire, which reports neither its state nor its settings. \
+                 Upgrade its nodes to see them here."
+            }
+            Some(_) => "This site has not sent its report yet. It does so when it next connects.",
+        }
+    }
+}
+
+/// The readings of a device that show one combination of serial number and MAC address.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct DevicePart {
+    /// The `evidence` with which a split makes these readings a device of their own.
+    pub evidence: String,
+    /// From the latest of these readings, like the fields below.
+    pub serial: Option<String>,
+    /// Its MAC address.
+    pub mac: Option<String>,
+    /// Its model.
+    pub model: Option<String>,
+    /// Where it was read.
+    pub address: String,
+    /// RFC 3339.
+    pub last_read: String,
+}
+
+#[derive(sqlx::FromRow)]
+struct StatusRow {
+    name: String,
+    version: Option<String>,
+    last_message_ms: Option<i64>,
+    check_in_ms: Option<i64>,
+    link_mode: Option<String>,
+    job_support: Option<Vec<u8>>,
+    report: Option<Vec<u8>>,
+    reported_at_ms: Option<i64>,
+}
+
+impl AdminStore {
+    pub(super) async fn job_availability(
+        &self,
+        pool: &AnyPool,
+        site: i64,
+    ) -> Result<JobAvailability, AdminStoreError> {
+        let row: Option<(Option<String>, Option<Vec<u8>>)> = sqlx::query_as(
+            "SELECT s.version, r.job_support FROM sites s LEFT JOIN site_reports r ON r.site = s.key WHERE s.key = $1",
+        )
+        .bind(site)
+        .fetch_optional(pool)
+        .await?;
+        let (version, support) = row.unwrap_or_default();
+        Ok(JobAvailability::new(version.is_some(), support.as_deref()))
+    }
+
+    /// The connection and the latest report of a site (by key).
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn site_status(&self, site: i64) -> Result<Option<SiteStatus>, AdminStoreError> {
+        let row: Option<StatusRow> = sqlx::query_as(self.scoped(
+            "SELECT s.name, s.version, s.last_message_ms, s.check_in_ms, l.mode AS link_mode,
+                    r.job_support, r.report, r.reported_at_ms
+             FROM sites s LEFT JOIN live_links l ON l.site = s.key LEFT JOIN site_reports r ON r.site = s.key
+             WHERE s.key = $1",
+        ))
+        .bind(site)
+        .fetch_optional(&self.read)
+        .await?;
+        let Some(row) = row else { return Ok(None) };
+        let interval = row.check_in_ms.filter(|interval| *interval > 0);
+        let last_mode = row.check_in_ms.map(|_| if interval.is_some() { "normal" } else { "service" });
+        let due = interval.zip(row.last_message_ms).map(|(interval, last)| last.saturating_add(interval));
+        Ok(Some(SiteStatus {
+            site: row.name,
+            connected: row.link_mode.is_some(),
+            mode: row.link_mode.or(last_mode.map(str::to_owned)),
+            last_contact: row.last_message_ms.map(format_time),
+            next_check_in: due.map(format_time),
+            reported_at: row.reported_at_ms.map(format_time),
+            jobs: JobAvailability::new(row.version.is_some(), row.job_support.as_deref()),
+            version: row.version,
+            report: row.report.and_then(|report| SiteReport::decode(report.as_slice()).ok()),
+        }))
+    }
+
+    /// The parts of a device, latest first. A device with two or more can be split.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn device_parts(&self, site: i64, device: &str) -> Result<Vec<DevicePart>, AdminStoreError> {
+        let rows: Vec<(String, String, i64, Vec<u8>)> = sqlx::query_as(self.scoped(
+            "SELECT r.face, r.address, r.at_ms, r.reading FROM readings r JOIN sites s ON s.key = r.site
+             WHERE r.key IN (SELECT max(key) FROM readings WHERE site = $1 AND device = $2 AND face <> '' GROUP BY face)
+             ORDER BY r.at_ms DESC LIMIT $3",
+        ))
+        .bind(site)
+        .bind(strip_nul(device))
+        .bind(MAX_DEVICE_PARTS)
+        .fetch_all(&self.read)
+        .await?;
+        let part = |(evidence, address, at_ms, reading): (String, String, i64, Vec<u8>)| {
+            let facts = convert::decode(&reading).unwrap_or_default().facts;
+            DevicePart {
+                evidence,
+                serial: facts.serial.as_ref().map(ToString::to_string),
+                mac: facts.mac.map(|mac| mac.to_string()),
+                model: facts.model.as_ref().map(ToString::to_string),
+                address,
+                last_read: format_time(at_ms),
+            }
+        };
+        Ok(rows.into_iter().map(part).collect())
+    }
+
+    /// Stores the jobs that a site takes, and returns the hash of its stored report. A leader of the first
+    /// release says nothing, and would leave the report stale, so both are deleted.
+    pub(crate) async fn put_job_support(
+        tx: &mut Transaction<'_, Any>,
+        site: i64,
+        support: Option<&JobSupport>,
+    ) -> Result<Vec<u8>, LinkError> {
+        let Some(support) = support else {
+            sqlx::query("DELETE FROM site_reports WHERE site = $1").bind(site).execute(&mut **tx).await?;
+            return Ok(Vec::new());
+        };
+        if support.encoded_len() > MAX_SUPPORT_BYTES {
+            return Err(malformed("the list of the site's jobs is too long"));
+        }
+        let hash: Option<Vec<u8>> = sqlx::query_scalar(
+            "INSERT INTO site_reports (site, job_support) VALUES ($1, $2)
+             ON CONFLICT (site) DO UPDATE SET job_support = excluded.job_support
+             RETURNING CASE WHEN report IS NOT NULL THEN report_sha256 END",
+        )
+        .bind(site)
+        .bind(support.encode_to_vec())
+        .fetch_one(&mut **tx)
+        .await?;
+        Ok(hash.unwrap_or_default())
+    }
+
+    /// Stores what a site says has changed.
+    pub(crate) async fn put_status(
+        &self,
+        holder: AdmittedLink,
+        status: &StatusUpdate,
+        now: Millis,
+    ) -> Result<(), LinkError> {
+        let report = status.report.as_ref().map(SiteReport::encode_to_vec);
+        if report.as_ref().is_some_and(|report| report.len() > MAX_REPORT_BYTES) {
+            return Err(malformed(format!("a report of more than {MAX_REPORT_BYTES} bytes")));
+        }
+        let (mut tx, _) = self.begin_fenced(holder, now).await?;
+        if status.jobs.is_some() {
+            Self::put_job_support(&mut tx, holder.site, status.jobs.as_ref()).await?;
+        }
+        if let Some(report) = report {
+            sqlx::query(
+                "UPDATE site_reports SET report_sha256 = $1, report = $2, reported_at_ms = $3 WHERE site = $4",
+            )
+            .bind(secret::sha256(&report))
+            .bind(report)
+            .bind(int(now.0)?)
+            .bind(holder.site)
+            .execute(&mut *tx)
+            .await?;
+        }
+        tx.commit().await?;
+        self.notify_changed();
+        Ok(())
+    }
+}

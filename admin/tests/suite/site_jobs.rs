@@ -1,0 +1,179 @@
+//! Tests of what depends on a site's release and report: the jobs that it gets, their encryption, and its state.
+
+use std::time::Duration;
+
+use quire_admin::jobs::{DeviceEdit, JobFilter, JobKind, SettingsUpdate};
+use quire_admin::store::ActionError;
+use quire_proto::job_cipher;
+use quire_proto::upstream::{
+    Hello, Job, JobResult, JobSupport, ReadResult, SiteReport, StatusUpdate, Welcome, from_site, job,
+    settings_job, to_site,
+};
+
+use crate::site::{AdminFixture, MockSiteCluster, MockSiteLink, database, enrolled, entries, now, received};
+
+const SECRET: &str = "correct-horse-battery-staple";
+const SITE_SEED: [u8; 32] = [9; 32];
+
+fn text() -> String {
+    format!("[[snmp]]\nversion = \"2c\"\ncommunity = \"{SECRET}\"\n")
+}
+
+fn settings(merge: bool, base_version: Option<u64>) -> JobKind {
+    JobKind::Settings(SettingsUpdate { text: text(), merge, force: false, base_version })
+}
+
+fn rename() -> JobKind {
+    JobKind::Device(DeviceEdit { device: "d1".into(), name: Some("hall".into()), ..DeviceEdit::default() })
+}
+
+async fn next_job(link: &mut MockSiteLink) -> Job {
+    match link.next().await {
+        Some(to_site::What::Job(job)) => job,
+        other => panic!("no job but {other:?}"),
+    }
+}
+
+/// Connects as a site of this release.
+async fn connect(admin: &AdminFixture, cluster: &MockSiteCluster, epoch: u64) -> (MockSiteLink, Welcome) {
+    let from_site::What::Hello(hello) = cluster.hello(1) else { unreachable!() };
+    let jobs = JobSupport {
+        kinds: quire_coordinator::settings::JOB_KINDS.map(str::to_owned).to_vec(),
+        denied: vec!["script".to_owned()],
+        settings_options: true,
+        public_key: job_cipher::public_key(&SITE_SEED).into(),
+    };
+    let mut link = cluster.link(admin.listen, 1).await;
+    link.send(epoch, from_site::What::Hello(Hello { jobs: Some(jobs), check_in_ms: 60_000, ..hello })).await;
+    let Some(to_site::What::Welcome(welcome)) = link.next().await else { panic!("no welcome") };
+    (link, welcome)
+}
+
+/// Asserts that no row has the secret, nor does any file of SQLite.
+async fn assert_no_secret(dir: &std::path::Path) {
+    if database::url_for(dir).await.is_some() {
+        let rows = "SELECT CAST(j AS TEXT) || coalesce(encode(j.encrypted, 'escape'), '') FROM jobs j";
+        let rows: Vec<String> =
+            sqlx::query_scalar(rows).fetch_all(&mut database::connect(dir).await).await.unwrap();
+        assert!(!rows.is_empty() && !rows.concat().contains(SECRET), "{rows:?}");
+    }
+    // In another process: closing a file would release this one's SQLite locks.
+    let found = std::process::Command::new("grep").args(["-rl", SECRET]).arg(dir).output().unwrap();
+    assert_eq!(found.status.code(), Some(1), "{found:?}");
+}
+
+#[tokio::test]
+async fn a_site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
+    let (dir, admin, cluster) = enrolled().await;
+    let unknown = [settings(true, None), settings(false, Some(3)), rename()];
+    // Its release is not known before it connects.
+    let mut waiting = Vec::new();
+    for kind in &unknown {
+        waiting.push(admin.store.add_job(1, kind, now()).await.unwrap());
+    }
+    let plain = admin.store.add_job(1, &settings(false, None), now()).await.unwrap();
+    assert_no_secret(dir.path()).await;
+    let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+    let sent = next_job(&mut link).await;
+    assert_eq!((sent.id, sent.what), (plain, Some(job::What::SettingsToml(text()))));
+    for (id, kind) in waiting.iter().zip(&unknown) {
+        let job = admin.store.job(id).await.unwrap().unwrap();
+        assert!(job.state == "failed" && job.detail.unwrap().contains("earlier release"), "{kind:?}");
+        let refused = admin.store.add_job(1, kind, now()).await;
+        assert!(matches!(&refused, Err(ActionError::Conflict(why)) if why.contains("earlier release")));
+    }
+    let status = admin.store.site_status(1).await.unwrap().unwrap();
+    assert!(status.report.is_none() && status.why_no_report().contains("earlier release"));
+    assert!(status.jobs.why_not("read").is_none() && status.jobs.why_no_merge().is_some());
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn waiting_settings_are_encrypted_to_the_site() {
+    let (dir, admin, cluster) = enrolled().await;
+    let (mut link, _) = connect(&admin, &cluster, 5).await;
+    let id = admin.store.add_job(1, &settings(true, Some(3)), now()).await.unwrap();
+    let Some(job::What::Settings(sent)) = next_job(&mut link).await.what else { panic!("no settings") };
+    let Some(settings_job::Text::Encrypted(encrypted)) = &sent.text else { panic!("{sent:?}") };
+    assert_eq!(job_cipher::decrypt(&SITE_SEED, &id, encrypted), Some(text()));
+    assert_eq!((sent.merge, sent.base_version), (true, Some(3)));
+    assert_no_secret(dir.path()).await;
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn settings_that_the_first_release_left_waiting_are_encrypted_at_start() {
+    let (dir, admin, cluster) = enrolled().await;
+    admin.stop().await;
+    let insert = "INSERT INTO jobs (id, site, kind, argument, state, created_at_ms)
+                  VALUES ('old', 1, 'settings', 'x = \"correct-horse-battery-staple\"', 'pending', 1)";
+    database::execute(dir.path(), insert).await;
+    let admin = AdminFixture::start(dir.path()).await;
+    assert_no_secret(dir.path()).await;
+    let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+    assert_eq!(next_job(&mut link).await.what, Some(job::What::SettingsToml(format!("x = \"{SECRET}\""))));
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn a_job_is_cancelled_while_it_waits_or_ends_with_its_result() {
+    let (dir, admin, cluster) = enrolled().await;
+    let command = crate::site::open(dir.path()).await;
+    let cancelled = command.add_job(1, &JobKind::Bundle, now()).await.unwrap();
+    let job = command.cancel_job(&cancelled, now()).await.unwrap();
+    assert!(job.state == "failed" && job.detail.unwrap() == format!("cancelled by {}", job.by.unwrap()));
+    assert!(matches!(command.cancel_job("none", now()).await, Err(ActionError::NotFound(_))));
+
+    let (mut link, _) = connect(&admin, &cluster, 5).await;
+    let id = command.add_job(1, &JobKind::Read("CNB_1".into()), now()).await.unwrap();
+    assert_eq!(next_job(&mut link).await.id, id, "the cancelled job was sent");
+    assert!(matches!(command.cancel_job(&id, now()).await, Err(ActionError::Conflict(_))));
+    assert!(command.wait_for_job(&id, Duration::from_millis(20)).await.unwrap().unwrap().is_open());
+    let read = ReadResult { device: "d1".into(), at_ms: 1, counters: [("total".to_owned(), 7)].into() };
+    let result = JobResult { id: id.clone(), ok: true, detail: "total 7".into(), read: Some(read) };
+    link.send(5, from_site::What::JobResult(result)).await;
+    let job = command.wait_for_job(&id, Duration::from_secs(30)).await.unwrap().unwrap();
+    assert_eq!((job.state.as_str(), job.result.unwrap().counters["total"]), ("done", 7));
+
+    let all = JobFilter::default();
+    for (filter, wanted) in [
+        (all, vec![&id, &cancelled]),
+        (JobFilter { offset: 1, site: Some("ACME-berlin"), ..all }, vec![&cancelled]),
+        (JobFilter { device: Some("d1"), ..all }, vec![&id]),
+        (JobFilter { state: Some("failed"), ..all }, vec![&cancelled]),
+        (JobFilter { search: Some("cnb_"), ..all }, vec![&id]),
+        (JobFilter { search: Some("%"), ..all }, vec![]),
+    ] {
+        let jobs = command.recent_jobs(&filter).await.unwrap();
+        assert_eq!(jobs.iter().map(|job| &job.id).collect::<Vec<_>>(), wanted, "{filter:?}");
+    }
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn a_report_is_kept_until_a_leader_of_the_first_release_connects() {
+    let (_dir, admin, cluster) = enrolled().await;
+    let (mut link, welcome) = connect(&admin, &cluster, 5).await;
+    assert!(welcome.accepts_reports && welcome.report_sha256.is_empty());
+    let report = SiteReport { cluster: "acme\0".into(), cluster_version: 9, ..SiteReport::default() };
+    link.send(5, from_site::What::Status(StatusUpdate { jobs: None, report: Some(report.clone()) })).await;
+    assert_eq!(received(link.batch(5, 1, entries(1, 1)).await), 1);
+    let status = admin.store.site_status(1).await.unwrap().unwrap();
+    assert!(status.connected && status.next_check_in > status.last_contact, "{status:?}");
+    assert!(
+        status.jobs.why_not("script").unwrap().contains("refuses") && status.jobs.why_not("device").is_none()
+    );
+    assert_eq!(status.report, Some(report));
+    assert!(admin.store.device_parts(1, "nobody").await.unwrap().is_empty());
+
+    let (mut link, welcome) = connect(&admin, &cluster, 6).await;
+    assert_eq!(welcome.report_sha256.len(), 32);
+    let huge = SiteReport { cluster: "x".repeat(3 << 20), ..SiteReport::default() };
+    link.send(6, from_site::What::Status(StatusUpdate { jobs: None, report: Some(huge) })).await;
+    assert!(link.refused().await.0.starts_with("malformed"));
+
+    let _old = cluster.welcomed(admin.listen, 2, 7).await;
+    let status = admin.store.site_status(1).await.unwrap().unwrap();
+    assert!(status.report.is_none() && status.jobs.earlier_release, "{status:?}");
+    admin.stop().await;
+}

@@ -1,0 +1,56 @@
+//! Identity jobs: resolves the devices, decisions and review cases that a job names, among the visible ones.
+
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_proto::store::decide_identity::What as Decision;
+use quire_proto::store::{DecisionRow, Merge, ReviewRow, Split};
+use quire_proto::upstream::IdentityJob;
+use quire_proto::upstream::identity_job::What;
+
+use super::{JobFailure, checked_name, find_device, refusal};
+use crate::cluster::Cluster;
+use crate::upstream::report::{are_visible, case_alias, visible_devices_of_decision};
+
+/// Evidence that one split may name.
+const MAX_EVIDENCE: usize = 64;
+/// Length limit of one piece of evidence. A face joins a vendor, a serial number, a MAC and an engine ID.
+const MAX_EVIDENCE_BYTES: usize = 1024;
+
+/// The decision to commit for a job.
+pub(super) fn resolve(cluster: &Cluster, job: IdentityJob) -> Result<Decision, JobFailure> {
+    let tables = cluster.view();
+    let meta = rows::meta(&tables)?;
+    match job.what.ok_or_else(|| refusal("this version does not know the decision"))? {
+        What::Merge(merge) => Ok(Decision::Merge(Merge {
+            into: find_device(cluster, &merge.into)?,
+            from: find_device(cluster, &merge.from)?,
+        })),
+        What::Split(split) => {
+            let is_too_long = |evidence: &String| evidence.len() > MAX_EVIDENCE_BYTES;
+            if split.evidence.len() > MAX_EVIDENCE || split.evidence.iter().any(is_too_long) {
+                return Err(refusal("no device has so much evidence"));
+            }
+            Ok(Decision::Split(Split {
+                device: find_device(cluster, &split.device)?,
+                evidence: split.evidence,
+            }))
+        }
+        What::Undo(number) => {
+            let row: Option<DecisionRow> = tables.row(Table::Decisions, &rows::number_key(number))?;
+            match row {
+                Some(row) if visible_devices_of_decision(&tables, &meta, &row)?.is_some() => {
+                    Ok(Decision::Undo(number))
+                }
+                _ => Err(refusal(format!("no decision {number} is in force: the site's report lists them"))),
+            }
+        }
+        What::KeepApart(case) => {
+            let (case, key) = (checked_name(&case)?, cluster.alias_key()?);
+            let cases: Vec<ReviewRow> = tables.all(Table::Review, &[])?;
+            match cases.into_iter().find(|row| row.id == case || case_alias(&key, row) == case) {
+                Some(row) if are_visible(&tables, &meta, &row.devices)? => Ok(Decision::Settle(row.id)),
+                _ => Err(refusal(format!("no case `{case}` waits for review: the site's report lists them"))),
+            }
+        }
+    }
+}

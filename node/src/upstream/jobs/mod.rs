@@ -1,0 +1,448 @@
+//! Execution of the Web Admin's jobs on the leader.
+//!
+//! This file checks `[remote] deny` and runs each kind. `read` waits for meters while the link goes on, and
+//! `identity` checks identity decisions against hidden devices.
+//!
+//! Invariant: a job takes effect once. It is committed under its id, and when the Web Admin sends it again,
+//! because the stream broke or the leader died, the stored outcome is the answer.
+//!
+//! Invariant: for a job, a hidden device or network does not exist.
+
+mod identity;
+mod read;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use quire_coordinator::discovery::segments::{ACCEPTED, REFUSED};
+use quire_coordinator::identity::lookup;
+use quire_coordinator::raft::upgrade::VERSION_9;
+use quire_coordinator::settings::{JOB_KINDS, SettingsOrigin, UpstreamMode};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
+use quire_proto::store::ask::What as AskWhat;
+use quire_proto::store::command::Kind;
+use quire_proto::store::outcome::Result as Answer;
+use quire_proto::store::{Ask, DecideIdentity, DecideSegment, JobRow, SetDevice, SetUpstreamMode, Typed};
+use quire_proto::text::sanitize;
+use quire_proto::upstream::job::What as JobWhat;
+use quire_proto::upstream::{DeviceJob, Job, JobResult, JobSupport, SegmentJob, SettingsJob, settings_job};
+
+use super::report::keep_comments;
+use super::report::{HiddenAddresses, restore_withheld};
+use super::{UpstreamContext, session};
+use crate::cluster::{Cluster, ProposeError, PutSettingsError, SettingsChange, SettingsError};
+use crate::device::script;
+use read::PendingReads;
+
+/// Timeout for one commit on behalf of a job.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Length limit of a job's id and of a segment's or device's name. Every node stores a refused job under
+/// them.
+const MAX_NAME_BYTES: usize = 256;
+
+/// The kinds that need cluster version 9. With them left out, it does not matter which node of a partly
+/// upgraded cluster leads.
+const VERSION_9_KINDS: [&str; 3] = ["segment", "device", "identity"];
+
+/// The jobs that this cluster takes now.
+pub(super) fn support(cluster: &Cluster) -> Result<JobSupport, TableError> {
+    let is_upgraded = rows::meta(&cluster.view())?.cluster_version >= VERSION_9;
+    let kinds = JOB_KINDS.into_iter().filter(|kind| is_upgraded || !VERSION_9_KINDS.contains(kind));
+    Ok(JobSupport {
+        kinds: kinds.map(str::to_owned).collect(),
+        denied: denied_kinds(cluster)?,
+        settings_options: is_upgraded,
+        public_key: cluster.job_public_key().unwrap_or_default().into(),
+    })
+}
+
+/// `[remote] deny`. It also holds while this node cannot open the secrets of the settings.
+fn denied_kinds(cluster: &Cluster) -> Result<Vec<String>, TableError> {
+    if let Ok(settings) = cluster.settings() {
+        return Ok(settings.unwrap_or_default().remote.deny.iter().map(|kind| (*kind).to_owned()).collect());
+    }
+    let stored: toml::Table = rows::meta(&cluster.view())?.settings_toml.parse().unwrap_or_default();
+    Ok(match stored.get("remote").and_then(|remote| remote.get("deny")) {
+        None => Vec::new(),
+        Some(toml::Value::Array(kinds)) if kinds.is_empty() => Vec::new(),
+        // Only the settings parser knows all spellings of the kinds.
+        Some(_) => JOB_KINDS.map(str::to_owned).to_vec(),
+    })
+}
+
+fn kind_of(what: &JobWhat) -> &'static str {
+    match what {
+        JobWhat::SweepSegment(_) => "sweep",
+        JobWhat::ReadDevice(_) => "read",
+        JobWhat::SettingsToml(_) | JobWhat::Settings(_) => "settings",
+        JobWhat::ScriptSource(_) => "script",
+        JobWhat::Bundle(_) => "bundle",
+        JobWhat::ServiceMode(_) => "service-mode",
+        JobWhat::Segment(_) => "segment",
+        JobWhat::Device(_) => "device",
+        JobWhat::Identity(_) => "identity",
+    }
+}
+
+/// Why a job was not done.
+#[derive(Debug)]
+enum JobFailure {
+    /// For good.
+    Refused(String),
+    /// The leader changed meanwhile, or the answer did not come in time: the job may still take effect.
+    Unknown(String),
+}
+
+fn refusal(why: impl ToString) -> JobFailure {
+    JobFailure::Refused(why.to_string())
+}
+
+impl From<ProposeError> for JobFailure {
+    fn from(error: ProposeError) -> Self {
+        let why = error.to_string();
+        match error {
+            ProposeError::Rejected(_) | ProposeError::TooLong(_) => JobFailure::Refused(why),
+            ProposeError::NoQuorum | ProposeError::Timeout | ProposeError::Stopped(_) => {
+                JobFailure::Unknown(why)
+            }
+        }
+    }
+}
+
+impl From<TableError> for JobFailure {
+    fn from(error: TableError) -> Self {
+        refusal(error)
+    }
+}
+
+impl From<SettingsError> for JobFailure {
+    fn from(error: SettingsError) -> Self {
+        if error.is_transient() { JobFailure::Unknown(error.to_string()) } else { refusal(error) }
+    }
+}
+
+/// What the session has to do after [`JobRunner::start`].
+pub(super) enum JobProgress {
+    /// Send this result, after a new report.
+    Ended(JobResult),
+    /// Upload a support bundle for the job with this id.
+    Bundle(String),
+    /// Nothing: [`JobRunner::take_result`] will have the result.
+    Deferred,
+    /// End the stream. The outcome is unknown, and the Web Admin sends the job again on the next one.
+    Interrupted,
+}
+
+/// How a job that was accepted goes on.
+enum Accepted {
+    Done(String),
+    /// Done, and its result must follow the device updates that it put into the outbox.
+    DoneAfterOutbox(String),
+    Bundle,
+    Reading,
+}
+
+/// The jobs of one stream.
+pub(super) struct JobRunner {
+    cluster: Cluster,
+    tools: UpstreamContext,
+    reads: PendingReads,
+    /// Results, each with the last outbox entry that must be sent before it. The Web Admin sends a job once per
+    /// stream, so these are at most as many as its open jobs.
+    deferred: VecDeque<(u64, JobResult)>,
+}
+
+impl JobRunner {
+    pub(super) fn new(tools: UpstreamContext) -> Self {
+        let cluster = tools.cluster.clone();
+        JobRunner { reads: PendingReads::new(cluster.clone()), cluster, tools, deferred: VecDeque::new() }
+    }
+
+    /// Whether every job has been answered.
+    pub(super) fn is_idle(&self) -> bool {
+        self.reads.is_empty() && self.deferred.is_empty()
+    }
+
+    /// Waits until a read has ended. Cancel safe.
+    pub(super) async fn wait_for_read(&mut self) {
+        let result = self.reads.next().await;
+        self.defer(result);
+    }
+
+    /// The next deferred result, once `has_sent` is true for the outbox entries that precede it.
+    pub(super) fn take_result(&mut self, has_sent: impl Fn(u64) -> bool) -> Option<JobResult> {
+        self.deferred.pop_front_if(|(through, _)| has_sent(*through)).map(|(_, result)| result)
+    }
+
+    fn defer(&mut self, result: JobResult) {
+        let next = rows::meta(&self.cluster.view()).map_or(0, |meta| meta.outbox_next);
+        self.deferred.push_back((next.saturating_sub(1), result));
+    }
+
+    /// Replaces a job's encrypted settings with their text. A job that cannot be decrypted stays as it is, and
+    /// [`JobRunner::start`] says why.
+    pub(super) fn decrypt(&self, mut job: Job) -> Job {
+        if let Some(JobWhat::Settings(settings)) = &mut job.what
+            && let Some(settings_job::Text::Encrypted(encrypted)) = &settings.text
+            && let Ok(Some(text)) = self.cluster.decrypt_job(&job.id, encrypted)
+        {
+            settings.text = Some(settings_job::Text::Toml(text));
+        }
+        job
+    }
+
+    /// Runs a job as far as it needs no device.
+    pub(super) async fn start(&mut self, job: Job) -> JobProgress {
+        let id = job.id.clone();
+        let accepted = self.run(job).await;
+        let hidden = HiddenAddresses::of(&rows::meta(&self.cluster.view()).unwrap_or_default());
+        let result = |ok, detail: String| JobResult { id: id.clone(), ok, detail, read: None };
+        match accepted {
+            Ok(Accepted::Done(detail)) => JobProgress::Ended(result(true, hidden.redact(&detail))),
+            Ok(Accepted::DoneAfterOutbox(detail)) => {
+                self.defer(result(true, hidden.redact(&detail)));
+                JobProgress::Deferred
+            }
+            Ok(Accepted::Bundle) => JobProgress::Bundle(id),
+            Ok(Accepted::Reading) => JobProgress::Deferred,
+            Err(JobFailure::Refused(why)) => JobProgress::Ended(result(false, hidden.redact(&why))),
+            Err(JobFailure::Unknown(why)) => {
+                tracing::info!(job = id, why, "a job is left for the next stream");
+                JobProgress::Interrupted
+            }
+        }
+    }
+
+    async fn run(&mut self, job: Job) -> Result<Accepted, JobFailure> {
+        let (id, force) = (job.id.as_str(), job.force);
+        if id.len() > MAX_NAME_BYTES {
+            return Err(refusal("the job's id is too long"));
+        }
+        let what = job.what.ok_or_else(|| refusal("this version does not know the job"))?;
+        let (kind, by) = (kind_of(&what), audit_actor(&job.by));
+        let before: Option<JobRow> = self.cluster.view().row(Table::Jobs, id.as_bytes())?;
+        match &before {
+            Some(row) if !row.rejected.is_empty() => return Err(refusal(&row.rejected)),
+            // These go on after their first commit, or their result does not depend on it.
+            Some(_) if matches!(kind, "read" | "bundle" | "sweep" | "service-mode") => {}
+            Some(_) => return Ok(Accepted::Done("done before the connection was interrupted".to_owned())),
+            None => {}
+        }
+        let support = support(&self.cluster)?;
+        if support.denied.iter().any(|denied| denied == kind) {
+            let why = format!("the site denies `{kind}` jobs in [remote] deny of its settings");
+            return Err(self.refuse_and_audit(id, &by, why).await);
+        }
+        let needs_options = matches!(&what, JobWhat::Settings(it) if it.merge || it.base_version.is_some());
+        if !support.kinds.iter().any(|known| known == kind) || (needs_options && !support.settings_options) {
+            return Err(refusal("some nodes of the site run an earlier release: upgrade them first"));
+        }
+        let command = match what {
+            JobWhat::SweepSegment(segment) => return self.sweep(id, &by, checked_name(&segment)?).await,
+            JobWhat::ReadDevice(device) => {
+                self.reads.start(id, &by, checked_name(&device)?, before.is_some()).await?;
+                return Ok(Accepted::Reading);
+            }
+            JobWhat::Bundle(_) => {
+                self.commit(id, Kind::Ask(Ask { by, what: Some(AskWhat::Bundle(true)) })).await?;
+                return Ok(Accepted::Bundle);
+            }
+            JobWhat::SettingsToml(text) => {
+                let job =
+                    SettingsJob { text: Some(settings_job::Text::Toml(text)), ..SettingsJob::default() };
+                return self.change_settings(id, &by, job, force).await;
+            }
+            JobWhat::Settings(job) => return self.change_settings(id, &by, job, force).await,
+            JobWhat::Segment(job) => return self.decide_segment(id, by, job).await,
+            JobWhat::ServiceMode(on) => {
+                let mode = if on { UpstreamMode::Service } else { UpstreamMode::Normal };
+                self.commit(
+                    id,
+                    Kind::SetUpstreamMode(SetUpstreamMode { mode: mode.as_str().to_owned(), by }),
+                )
+                .await?;
+                return Ok(Accepted::Done(format!("ServiceMode is {}", if on { "on" } else { "off" })));
+            }
+            JobWhat::ScriptSource(source) => {
+                let committed = rows::scripts(&self.cluster.view())?;
+                let accepted =
+                    script::precheck_profile(&self.tools.scripts, &committed, source, &by, false).await;
+                return self
+                    .commit(id, Kind::PutScript(accepted.map_err(refusal)?.0))
+                    .await
+                    .map(Accepted::Done);
+            }
+            JobWhat::Device(job) => self.device_command(by, job)?,
+            JobWhat::Identity(job) => Kind::DecideIdentity(DecideIdentity {
+                by,
+                what: Some(identity::resolve(&self.cluster, job)?),
+            }),
+        };
+        let changes = self.commit(id, command).await?;
+        // The hint about `quire undo` is for the site's own shell.
+        let changes = changes.rsplit_once(" (`quire undo ").map_or(changes.as_str(), |(changes, _)| changes);
+        Ok(Accepted::DoneAfterOutbox(changes.to_owned()))
+    }
+
+    /// Commits a command under the job's id, and returns what it changed.
+    async fn commit(&self, id: &str, command: Kind) -> Result<String, JobFailure> {
+        Ok(match self.cluster.propose_job(id, command, COMMIT_TIMEOUT).await?.result {
+            Some(Answer::Changes(changes)) => changes,
+            _ => String::new(),
+        })
+    }
+
+    /// Records in the audit log that the site's policy refused a job.
+    async fn refuse_and_audit(&self, id: &str, by: &str, why: String) -> JobFailure {
+        if rows::meta(&self.cluster.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_9) {
+            let ask = Ask { by: by.to_owned(), what: Some(AskWhat::RefuseJob(why.clone())) };
+            if let Err(JobFailure::Unknown(why)) = self.commit(&format!("{id}/refused"), Kind::Ask(ask)).await
+            {
+                return JobFailure::Unknown(why);
+            }
+        }
+        JobFailure::Refused(why)
+    }
+
+    /// One prefix may mean units in several zones. Each is committed as a job of its own, so that none is
+    /// swept twice.
+    async fn sweep(&self, id: &str, by: &str, segment: &str) -> Result<Accepted, JobFailure> {
+        let units = rows::units(&self.cluster.view())?;
+        let settings = session::settings(&self.cluster);
+        if HiddenAddresses::of(&rows::meta(&self.cluster.view())?).covers_network(segment) {
+            return Err(refusal(format!(
+                "no segment `{segment}` is searched: `quire units` lists those that are"
+            )));
+        }
+        let (names, asked) = lookup::sweep_targets(&units, &settings.discovery.exclude, segment);
+        for (n, name) in names.into_iter().enumerate() {
+            let own = if n == 0 { id.to_owned() } else { format!("{id}/{n}") };
+            let ask = Ask { by: by.to_owned(), what: Some(AskWhat::SweepSegment(name)) };
+            self.commit(&own, Kind::Ask(ask)).await?;
+        }
+        Ok(Accepted::Done(asked))
+    }
+
+    async fn change_settings(
+        &self,
+        id: &str,
+        by: &str,
+        job: SettingsJob,
+        force: bool,
+    ) -> Result<Accepted, JobFailure> {
+        let text = match job.text {
+            Some(settings_job::Text::Toml(text)) => Some(text),
+            Some(settings_job::Text::Encrypted(encrypted)) => self.cluster.decrypt_job(id, &encrypted)?,
+            None => return Err(refusal("this version does not know the job")),
+        };
+        let text = zeroize::Zeroizing::new(text.ok_or_else(|| {
+            refusal("the settings were encrypted to a key that the site no longer has: send them again")
+        })?);
+        let text = zeroize::Zeroizing::new(restore_withheld(&self.cluster, &text)?.map_err(refusal)?);
+        let text = match job.base_version.filter(|_| !job.merge) {
+            Some(_) => {
+                let stored = quire_coordinator::store::rows::meta(&self.cluster.view())?.settings_toml;
+                zeroize::Zeroizing::new(keep_comments(&quire_coordinator::settings::redact(&stored), &text))
+            }
+            None => text,
+        };
+        let change = SettingsChange {
+            job: id,
+            merge: job.merge,
+            force,
+            base_version: job.base_version,
+            ..SettingsChange::new(&text, by, SettingsOrigin::WebAdmin)
+        };
+        match self.cluster.change_settings(change, COMMIT_TIMEOUT).await {
+            Ok(outcome) => Ok(Accepted::Done(outcome.summary())),
+            Err(PutSettingsError::Settings(SettingsError::Denied(why))) => {
+                Err(self.refuse_and_audit(id, by, why).await)
+            }
+            Err(PutSettingsError::Settings(error)) => Err(error.into()),
+            Err(PutSettingsError::Propose(error)) => Err(error.into()),
+        }
+    }
+
+    async fn decide_segment(&self, id: &str, by: String, job: SegmentJob) -> Result<Accepted, JobFailure> {
+        let decision = match job.decision.as_str() {
+            "accept" => ACCEPTED,
+            "refuse" => REFUSED,
+            "reset" => "",
+            _ => return Err(refusal("this version does not know the decision")),
+        };
+        let typed = checked_name(&job.network)?;
+        let prefix = quire_proto::input::canonical_target(typed).unwrap_or_else(|_| typed.to_owned());
+        let tables = self.cluster.view();
+        let is_found = |network: ipnet::IpNet| {
+            Ok::<_, TableError>(
+                rows::segments(&tables)?.iter().any(|row| row.prefix == network.trunc().to_string()),
+            )
+        };
+        let is_hidden = HiddenAddresses::of(&rows::meta(&tables)?).covers_network(&prefix);
+        if let Ok(network) = prefix.parse()
+            && (is_hidden || !is_found(network)?)
+        {
+            return Err(refusal(format!("no node found {prefix}: add other networks to the settings")));
+        }
+        drop(tables);
+        let command = DecideSegment {
+            prefix: prefix.clone(),
+            zone: checked_name(&job.zone)?.to_owned(),
+            decision: decision.to_owned(),
+            by,
+            confirm_large: job.confirm_large,
+            from_web_admin: true,
+        };
+        let mut changes = self.commit(id, Kind::DecideSegment(command)).await?;
+        if decision == ACCEPTED
+            && let Some(note) = prefix.parse().ok().and_then(|prefix| self.cluster.credential_note(prefix))
+        {
+            changes = format!("{changes}; {note}");
+        }
+        Ok(Accepted::Done(changes))
+    }
+
+    fn device_command(&self, by: String, job: DeviceJob) -> Result<Kind, JobFailure> {
+        let device = find_device(&self.cluster, &job.device)?;
+        let mut values = Vec::new();
+        for (field, value) in [("name", job.name), ("location", job.location), ("asset", job.asset)] {
+            values.extend(value.map(|value| Typed { field: field.to_owned(), value, ..Typed::default() }));
+        }
+        Ok(Kind::SetDevice(SetDevice { device, by, values }))
+    }
+}
+
+/// The id of the device that a job names.
+fn find_device(cluster: &Cluster, text: &str) -> Result<String, JobFailure> {
+    lookup::find_device(&cluster.view(), checked_name(text)?, true)?.map_err(JobFailure::Refused)
+}
+
+fn checked_name(name: &str) -> Result<&str, JobFailure> {
+    match name.len() <= MAX_NAME_BYTES {
+        true => Ok(name),
+        false => Err(refusal("no segment and no device has such a long name")),
+    }
+}
+
+/// The actor in the site's audit log, for the Web Admin's user or token.
+fn audit_actor(user: &str) -> String {
+    match sanitize(&user[..user.floor_char_boundary(MAX_NAME_BYTES)]).as_str() {
+        "" => "web admin".to_owned(),
+        user => format!("web admin ({user})"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_is_answered_only_if_its_outcome_is_known() {
+        let answered = |error: ProposeError| matches!(JobFailure::from(error), JobFailure::Refused(_));
+        assert!(answered(ProposeError::Rejected("no such segment".to_owned())));
+        assert!(answered(ProposeError::TooLong(5_000_000)));
+        assert!(!answered(ProposeError::NoQuorum) && !answered(ProposeError::Timeout));
+    }
+}

@@ -1,0 +1,122 @@
+//! Read jobs, each of which waits in a task of its own until the device has answered or stayed silent.
+//!
+//! The tasks end with the stream. The Web Admin then sends the open jobs to the next leader.
+
+use std::collections::BTreeMap;
+
+use quire_coordinator::identity::lookup;
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_proto::convert;
+use quire_proto::store::ask::What as AskWhat;
+use quire_proto::store::command::Kind;
+use quire_proto::store::{Ask, DeviceRow};
+use quire_proto::upstream::{JobResult, ReadResult};
+use tokio::task::JoinSet;
+
+use super::{COMMIT_TIMEOUT, JobFailure, refusal};
+use crate::cluster::{Cluster, READ_TIMEOUT, ReadOutcome};
+use crate::upstream::report::is_hidden_device;
+use crate::upstream::session;
+
+/// Reads that may wait at once. A further one fails, and says so.
+const MAX_PENDING_READS: usize = 4_096;
+
+/// The counters that a result names in words. All others are in its `read` field.
+const MAIN_COUNTERS: [&str; 3] = ["total", "mono", "color"];
+
+/// The read jobs that wait for their devices.
+pub(super) struct PendingReads {
+    cluster: Cluster,
+    tasks: JoinSet<JobResult>,
+}
+
+impl PendingReads {
+    pub(super) fn new(cluster: Cluster) -> Self {
+        PendingReads { cluster, tasks: JoinSet::new() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.tasks.is_empty()
+    }
+
+    /// Asks for a read of `device`. `is_repeat` says that the job was committed before.
+    pub(super) async fn start(
+        &mut self,
+        job: &str,
+        by: &str,
+        device: &str,
+        is_repeat: bool,
+    ) -> Result<(), JobFailure> {
+        if self.tasks.len() >= MAX_PENDING_READS {
+            return Err(refusal(format!("{MAX_PENDING_READS} reads are waiting already: try again later")));
+        }
+        let settings = session::settings(&self.cluster);
+        let device = lookup::find_readable_device(&self.cluster.view(), &settings, device, true)?;
+        let device = device.map_err(JobFailure::Refused)?;
+        let row: DeviceRow = self.cluster.view().row(Table::Devices, device.as_bytes())?.unwrap_or_default();
+        let ask = Kind::Ask(Ask { by: by.to_owned(), what: Some(AskWhat::ReadDevice(device.clone())) });
+        // The first request may have ended with a miss that nobody reported. No second one would follow it.
+        let asked = match is_repeat && row.misses > 0 {
+            true => self.cluster.propose_as_leader(ask, COMMIT_TIMEOUT).await?,
+            false => self.cluster.propose_job(job, ask, COMMIT_TIMEOUT).await?,
+        };
+        let (cluster, id) = (self.cluster.clone(), job.to_owned());
+        self.tasks.spawn(async move {
+            match wait_for_meters(&cluster, &device, asked.index).await {
+                Ok((detail, read)) => JobResult { id, ok: true, detail, read: Some(read) },
+                Err(detail) => JobResult { id, ok: false, detail, read: None },
+            }
+        });
+        Ok(())
+    }
+
+    /// The result of the next read that ends. Waits for ever while there is none. Cancel safe.
+    pub(super) async fn next(&mut self) -> JobResult {
+        loop {
+            match self.tasks.join_next().await {
+                Some(Ok(result)) => return result,
+                Some(Err(error)) => tracing::error!(%error, "a read job is left for the next stream"),
+                None => std::future::pending().await,
+            }
+        }
+    }
+}
+
+async fn wait_for_meters(
+    cluster: &Cluster,
+    device: &str,
+    asked: u64,
+) -> Result<(String, ReadResult), String> {
+    let outcome =
+        cluster.wait_for_read(device, asked, READ_TIMEOUT).await.map_err(|error| error.to_string())?;
+    let meta = rows::meta(&cluster.view()).map_err(|error| error.to_string())?;
+    if let ReadOutcome::Read(row) | ReadOutcome::Silent(row) = &outcome
+        && is_hidden_device(&meta, row)
+    {
+        return Err(format!("no device `{device}`"));
+    }
+    let row = outcome.into_result()?;
+    let reading = convert::decode(&row.reading).map_err(|error| error.to_string())?;
+    let counters: BTreeMap<String, u64> = serde_json::to_value(&reading.counters)
+        .and_then(serde_json::from_value)
+        .map_err(|error| error.to_string())?;
+    let serial = reading.facts.serial.as_ref().map(|serial| format!(" (serial {serial})")).unwrap_or_default();
+    let detail = format!("read device {}{serial}: {}", row.id, describe(&counters));
+    Ok((
+        detail,
+        ReadResult { device: row.id, at_ms: row.metered_at_ms, counters: counters.into_iter().collect() },
+    ))
+}
+
+fn describe(counters: &BTreeMap<String, u64>) -> String {
+    let mut shown: Vec<(&String, &u64)> =
+        MAIN_COUNTERS.iter().filter_map(|name| counters.get_key_value(*name)).collect();
+    if shown.is_empty() {
+        shown.extend(counters);
+    }
+    if shown.is_empty() {
+        return "it reports no meters".to_owned();
+    }
+    shown.iter().map(|(name, count)| format!("{name} {count}")).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,282 @@
+//! The site report, built from the tables.
+
+use std::collections::BTreeMap;
+
+use quire_coordinator::discovery::routers::SegmentVerdict;
+use quire_coordinator::discovery::segments::{self, SegmentState};
+use quire_coordinator::profile;
+use quire_coordinator::schedule::progress;
+use quire_coordinator::settings::{DiscoverySettings, history};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
+use quire_proto::id::{Millis, NodeId};
+use quire_proto::store::{DecisionRow, Member, Meta, ReviewRow, UnitRow};
+use quire_proto::upstream::{
+    ReportedChecks, ReportedDecision, ReportedDuplicate, ReportedFinding, ReportedNetwork, ReportedNode,
+    ReportedProfile, ReportedSettings, ReportedSweep, SiteReport,
+};
+use ring::hmac;
+
+use super::{HiddenAddresses, are_visible, settings, visible_devices_of_decision};
+use crate::clock;
+use crate::cluster::{Cluster, SettingsError};
+use crate::doctor::{DoctorFinding, FindingState};
+use crate::upstream::session;
+
+/// Size limits of each of the six lists and of the settings. They keep a report below 1 MiB.
+const MAX_LIST_BYTES: usize = 64 << 10;
+const MAX_SETTINGS_BYTES: usize = 512 << 10;
+
+/// The id of a review case in the report. Its own id may contain an address.
+pub(in crate::upstream) fn case_alias(secret: &hmac::Key, case: &ReviewRow) -> String {
+    settings::alias(secret, "review", &case.id)
+}
+
+/// Builds the report. Reads whole tables, so it must not run on the runtime's threads.
+pub(super) fn build(
+    cluster: &Cluster,
+    findings: Option<&[DoctorFinding]>,
+) -> Result<SiteReport, SettingsError> {
+    let (tables, secret) = (cluster.view(), cluster.alias_key()?);
+    let (meta, members, mut units) = (rows::meta(&tables)?, rows::members(&tables)?, rows::units(&tables)?);
+    let (hidden, in_force) = (HiddenAddresses::of(&meta), session::settings(cluster));
+    let discovery = &in_force.discovery;
+    units.retain(|unit| !hidden.covers_network(&unit.prefix));
+    let now = clock::now();
+    let is_due = |unit: &UnitRow| unit.node > 0 && progress::is_due(unit, &discovery.schedule, now);
+    let sweep = progress::summarize(units.iter().filter(|unit| is_due(unit)), discovery);
+    let toml = settings::for_report(&meta, &secret).0;
+    let mut truncated = Vec::new();
+    if toml.len() > MAX_SETTINGS_BYTES {
+        truncated.push("settings".to_owned());
+    }
+    let configured = searched_networks(&tables, &hidden, &units, is_due)?;
+    let networks = networks(&tables, (&hidden, discovery), &members, configured)?;
+    Ok(SiteReport {
+        cluster: meta.cluster_name.clone(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        cluster_version: meta.cluster_version,
+        nodes: bounded("nodes", nodes(cluster, &meta, &members), &mut truncated),
+        networks: bounded("networks", networks, &mut truncated),
+        sweep: (sweep.units > 0).then_some(ReportedSweep {
+            addresses: sweep.addresses,
+            done: sweep.done,
+            seconds_left: sweep.seconds_left,
+        }),
+        doctor: findings.map(|findings| {
+            let passed = findings.iter().filter(|finding| finding.state == FindingState::Ok).count();
+            let findings = bounded("doctor", problems_and_notes(findings, &hidden), &mut truncated);
+            ReportedChecks { passed: u32::try_from(passed).unwrap_or(u32::MAX), findings }
+        }),
+        duplicates: bounded("duplicates", duplicates(&tables, &meta, &secret)?, &mut truncated),
+        decisions: bounded("decisions", decisions(&tables, &meta)?, &mut truncated),
+        profiles: bounded("profiles", profiles(&tables, &hidden, &members)?, &mut truncated),
+        settings: (toml.len() <= MAX_SETTINGS_BYTES)
+            .then(|| ReportedSettings { version: history::current_version(&meta), toml }),
+        truncated,
+    })
+}
+
+/// The leading items that fit into [`MAX_LIST_BYTES`]. Adds `name` to `truncated` if that is not all.
+fn bounded<M: prost::Message>(name: &str, mut items: Vec<M>, truncated: &mut Vec<String>) -> Vec<M> {
+    let mut bytes = 0;
+    let is_over = |item: &M| {
+        bytes += item.encoded_len();
+        bytes > MAX_LIST_BYTES
+    };
+    if let Some(fitting) = items.iter().position(is_over) {
+        items.truncate(fitting);
+        truncated.push(name.to_owned());
+    }
+    items
+}
+
+fn timestamp(at_ms: u64) -> String {
+    if at_ms == 0 { String::new() } else { Millis(at_ms).rfc3339() }
+}
+
+fn nodes(cluster: &Cluster, meta: &Meta, members: &[Member]) -> Vec<ReportedNode> {
+    let (voters, hidden) = (cluster.watch_status().borrow().voters.clone(), HiddenAddresses::of(meta));
+    let node = |member: &Member| {
+        let role = match member.witness {
+            true => "witness",
+            false if voters.contains(&NodeId(member.id)) => "voter",
+            false => "learner",
+        };
+        ReportedNode {
+            name: member.name.clone(),
+            address: hidden.redact(&member.address),
+            zone: member.zone.clone(),
+            role: role.to_owned(),
+            leader: member.id == cluster.me().id.0,
+            alive: cluster.is_alive(meta, NodeId(member.id)),
+            draining: member.draining,
+            version: member.version.clone(),
+            trouble: hidden.redact(&member.trouble),
+        }
+    };
+    members.iter().map(node).collect()
+}
+
+/// Networks by prefix and zone.
+type NetworkMap = BTreeMap<(String, String), ReportedNetwork>;
+
+fn network(prefix: &str, zone: &str) -> ReportedNetwork {
+    let (network, zone) = (prefix.to_owned(), zone.to_owned());
+    ReportedNetwork {
+        id: network.clone(),
+        network,
+        zone,
+        state: "configured".to_owned(),
+        ..Default::default()
+    }
+}
+
+/// The segments that have units, with the sums of those.
+fn searched_networks(
+    tables: &impl TableRead,
+    hidden: &HiddenAddresses,
+    units: &[UnitRow],
+    is_due: impl Fn(&UnitRow) -> bool,
+) -> Result<NetworkMap, TableError> {
+    let mut hidden_devices: BTreeMap<String, u32> = BTreeMap::new();
+    for prefix in ipnet::IpNet::aggregate(&hidden.0) {
+        for zone in rows::zones_in(tables, Table::Places)? {
+            rows::devices_in(tables, &zone, prefix, |device| {
+                *hidden_devices.entry(device.unit).or_default() += 1;
+                true
+            })?;
+        }
+    }
+    let mut by_segment: BTreeMap<(&str, &str), Vec<&UnitRow>> = BTreeMap::new();
+    for unit in units {
+        by_segment.entry((&unit.segment, &unit.zone)).or_default().push(unit);
+    }
+    let visible = |unit: &&UnitRow| {
+        u64::from(unit.devices.saturating_sub(hidden_devices.get(&unit.unit).copied().unwrap_or(0)))
+    };
+    let summed = by_segment.into_iter().map(|((prefix, zone), units)| {
+        let swept = units.iter().map(|unit| unit.swept_at_ms);
+        let is_complete = swept.clone().all(|at_ms| at_ms > 0);
+        let summed = ReportedNetwork {
+            hops: units.iter().filter_map(|unit| unit.hops).min(),
+            devices: units.iter().map(visible).sum(),
+            swept_at: timestamp(swept.max().filter(|_| is_complete).unwrap_or(0)),
+            sweeping: units.iter().any(|unit| is_due(unit)),
+            ..network(prefix, zone)
+        };
+        ((prefix.to_owned(), zone.to_owned()), summed)
+    });
+    Ok(summed.collect())
+}
+
+/// All networks. Those that wait for a decision come first, so that a long list keeps them.
+fn networks(
+    tables: &impl TableRead,
+    (hidden, discovery): (&HiddenAddresses, &DiscoverySettings),
+    members: &[Member],
+    mut searched: NetworkMap,
+) -> Result<Vec<ReportedNetwork>, TableError> {
+    let mut take = |prefix: &str, zone: &str| {
+        searched.remove(&(prefix.to_owned(), zone.to_owned())).unwrap_or_else(|| network(prefix, zone))
+    };
+    let mut all: Vec<ReportedNetwork> =
+        discovery.segments.iter().map(|segment| take(&segment.prefix.to_string(), &segment.zone)).collect();
+    let (found, (reach, _)) = (rows::segments(tables)?, rows::reach_map(tables)?);
+    for (row, evaluated) in segments::evaluate(&found, discovery, &reach, &segments::zones(members)) {
+        if evaluated.verdict == SegmentVerdict::Named && row.decision.is_empty() {
+            continue;
+        }
+        let is_decided = matches!(evaluated.state, SegmentState::Accepted | SegmentState::Refused)
+            && evaluated.verdict != SegmentVerdict::Excluded;
+        let why =
+            if is_decided { format!("decided by {}", row.decided_by) } else { evaluated.verdict.to_string() };
+        let state = evaluated.state.as_str().to_owned();
+        all.push(ReportedNetwork { state, why, hops: evaluated.hops, ..take(&row.prefix, &row.zone) });
+    }
+    all.retain(|network| !hidden.covers_network(&network.network));
+    let waits = |network: &ReportedNetwork| network.state == SegmentState::Proposed.as_str();
+    all.sort_by_cached_key(|network| (!waits(network), network.network.parse::<ipnet::IpNet>().ok()));
+    Ok(all)
+}
+
+fn problems_and_notes(findings: &[DoctorFinding], hidden: &HiddenAddresses) -> Vec<ReportedFinding> {
+    let shown = findings.iter().filter(|it| it.state != FindingState::Ok && !hidden.is_named_in(&it.about));
+    let reported = |finding: &DoctorFinding| ReportedFinding {
+        check: finding.check.to_owned(),
+        about: finding.about.clone(),
+        state: if finding.state == FindingState::Problem { "problem" } else { "note" }.to_owned(),
+        what: hidden.redact(&finding.what),
+        fix: hidden.redact(&finding.fix),
+    };
+    shown.map(reported).collect()
+}
+
+fn duplicates(
+    tables: &impl TableRead,
+    meta: &Meta,
+    secret: &hmac::Key,
+) -> Result<Vec<ReportedDuplicate>, TableError> {
+    let (hidden, mut reported) = (HiddenAddresses::of(meta), Vec::new());
+    for case in tables.all::<ReviewRow>(Table::Review, &[])? {
+        if are_visible(tables, meta, &case.devices)? {
+            reported.push(ReportedDuplicate {
+                id: case_alias(secret, &case),
+                what: hidden.redact(&case.what),
+                why: hidden.redact(&case.why),
+                devices: case.devices,
+                since: timestamp(case.since_ms),
+            });
+        }
+    }
+    Ok(reported)
+}
+
+fn decisions(tables: &impl TableRead, meta: &Meta) -> Result<Vec<ReportedDecision>, TableError> {
+    let (hidden, mut reported) = (HiddenAddresses::of(meta), Vec::new());
+    for row in tables.all::<DecisionRow>(Table::Decisions, &[])?.into_iter().rev() {
+        if let Some(devices) = visible_devices_of_decision(tables, meta, &row)? {
+            let (at, what) = (timestamp(row.at_ms), hidden.redact(&row.what));
+            reported.push(ReportedDecision { id: row.index, at, by: row.by, what, devices });
+        }
+    }
+    Ok(reported)
+}
+
+fn profiles(
+    tables: &impl TableRead,
+    hidden: &HiddenAddresses,
+    members: &[Member],
+) -> Result<Vec<ReportedProfile>, TableError> {
+    let name_of = |node: NodeId| members.iter().find(|member| member.id == node.0).map(|it| it.name.clone());
+    let mut reported = Vec::new();
+    for row in rows::scripts(tables)? {
+        reported.extend(profile::list_versions(&row).into_iter().map(|listed| ReportedProfile {
+            name: row.name.clone(),
+            version: listed.version.version,
+            state: listed.state.to_owned(),
+            node: listed.node.and_then(name_of).unwrap_or_default(),
+            runs: listed.tally.runs,
+            failures: listed.tally.failures,
+            why: hidden.redact(&listed.why.unwrap_or_default()),
+            error: hidden.redact(&listed.error),
+            put_at: timestamp(listed.version.put_at_ms),
+        }));
+    }
+    Ok(reported)
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+
+    #[test]
+    fn a_long_list_is_cut_and_named() {
+        let (one, mut truncated) = (network("10.100.100.0/24", "warehouse"), Vec::new());
+        assert_eq!(bounded("few", vec![one.clone(); 3], &mut truncated).len(), 3);
+        let kept = bounded("many", vec![one.clone(); 10_000], &mut truncated).len();
+        assert_eq!((kept, truncated), (MAX_LIST_BYTES / one.encoded_len(), vec!["many".to_owned()]));
+    }
+}

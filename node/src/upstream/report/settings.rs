@@ -1,0 +1,139 @@
+//! The settings as the Web Admin sees them, and the way back for those that it sends.
+//!
+//! Comments are dropped, because they may hold old passwords. Secrets are masked as in `settings show`. A value
+//! that names a hidden address, or a URL with a password, is replaced with an alias: a keyed hash of the value
+//! and its key. The alias is resolved only under that key, so a job cannot move the value to a place from which
+//! it would be sent upstream.
+
+use std::collections::BTreeMap;
+
+use data_encoding::HEXLOWER;
+use quire_coordinator::settings;
+use quire_coordinator::store::rows;
+use quire_proto::store::Meta;
+use ring::hmac;
+use toml_edit::visit_mut::{self, VisitMut};
+use toml_edit::{DocumentMut, Formatted, Item, KeyMut};
+
+use super::HiddenAddresses;
+use crate::cluster::{Cluster, SettingsError};
+
+const ALIAS_PREFIX: &str = "masked:";
+/// The bytes of the hash that an alias shows.
+const ALIAS_BYTES: usize = 6;
+
+/// A code for `value` that says nothing about it.
+pub(super) fn alias(secret: &hmac::Key, key: &str, value: &str) -> String {
+    HEXLOWER.encode(&hmac::sign(secret, format!("{key}\0{value}").as_bytes()).as_ref()[..ALIAS_BYTES])
+}
+
+/// The withheld values by key and alias.
+type Withheld = BTreeMap<(String, String), String>;
+
+/// The settings in force for the report, and the values that they leave out.
+pub(super) fn for_report(meta: &Meta, secret: &hmac::Key) -> (String, Withheld) {
+    // A table has no comments.
+    let table = meta.settings_toml.parse::<toml::Table>().ok();
+    let settings_toml = table.and_then(|table| toml::to_string(&table).ok()).unwrap_or_default();
+    let shown = settings::show(&Meta { settings_toml, ..meta.clone() });
+    let (hidden, mut withheld) = (HiddenAddresses::of(meta), Withheld::new());
+    let text = rewrite_strings(&shown, &mut |key, value| {
+        if key != "hide" && !hidden.is_named_in(value) && !has_user_info(value) {
+            return None;
+        }
+        let alias = format!("{ALIAS_PREFIX}{}", alias(secret, key, value));
+        withheld.insert((key.to_owned(), alias.clone()), value.to_owned());
+        Some(alias)
+    });
+    (text.unwrap_or_default(), withheld)
+}
+
+/// Whether a URL has a user name or password before its host.
+fn has_user_info(text: &str) -> bool {
+    let authority = text.split_once("://").and_then(|(_, rest)| rest.split(['/', '?', '#']).next());
+    authority.is_some_and(|authority| authority.contains('@'))
+}
+
+/// The settings of a job with each alias resolved, or a message about one that cannot be.
+pub(in crate::upstream) fn restore_withheld(
+    cluster: &Cluster,
+    text: &str,
+) -> Result<Result<String, String>, SettingsError> {
+    if !text.contains(ALIAS_PREFIX) {
+        return Ok(Ok(text.to_owned()));
+    }
+    let (_, withheld) = for_report(&rows::meta(&cluster.view())?, &cluster.alias_key()?);
+    Ok(restore(text, &withheld))
+}
+
+fn restore(text: &str, withheld: &Withheld) -> Result<String, String> {
+    let mut unknown = None;
+    let restored = rewrite_strings(text, &mut |key, value| {
+        let code = HEXLOWER.decode(value.strip_prefix(ALIAS_PREFIX)?.as_bytes()).ok()?;
+        let known = withheld.get(&(key.to_owned(), value.to_owned())).cloned();
+        if known.is_none() && code.len() == ALIAS_BYTES {
+            unknown = Some(format!(
+                "`{value}` stands for no value of `{key}` in the site's settings: get the settings again, and repeat \
+                 the change"
+            ));
+        }
+        known
+    });
+    // The settings parser reports a syntax error with its line.
+    unknown.map_or_else(|| Ok(restored.unwrap_or_else(|| text.to_owned())), Err)
+}
+
+/// Gets a string's key and value, and returns the new value, if any.
+type StringRewrite<'a> = dyn FnMut(&str, &str) -> Option<String> + 'a;
+
+/// Rewrites string values and keeps the layout. `None` if the text is not TOML.
+fn rewrite_strings(text: &str, rewrite: &mut StringRewrite<'_>) -> Option<String> {
+    struct Visitor<'a, 'b> {
+        key: String,
+        rewrite: &'a mut StringRewrite<'b>,
+    }
+    impl VisitMut for Visitor<'_, '_> {
+        fn visit_table_like_kv_mut(&mut self, key: KeyMut<'_>, node: &mut Item) {
+            let outer = std::mem::replace(&mut self.key, key.get().to_owned());
+            visit_mut::visit_table_like_kv_mut(self, key, node);
+            self.key = outer;
+        }
+
+        fn visit_string_mut(&mut self, node: &mut Formatted<String>) {
+            if let Some(value) = (self.rewrite)(&self.key, node.value()) {
+                let decor = node.decor().clone();
+                *node = Formatted::new(value);
+                *node.decor_mut() = decor;
+            }
+        }
+    }
+    let mut document: DocumentMut = text.parse().ok()?;
+    Visitor { key: String::new(), rewrite }.visit_document_mut(&mut document);
+    Some(document.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reported_settings_have_no_secret_and_no_hidden_address_and_can_be_sent_back() {
+        let settings_toml = "# was secret-1\n[discovery]\nsegments = [\"10.1.0.0/16\", # secret-2\n \"10.9.0.0/24\"]\n\
+            hide = [\"10.9.0.0/24\"]\n[[snmp]]\nversion = \"2c\"\ncommunity = \"secret-3\"\n[[alert]]\nname = \"low\"\n\
+            notify = [\"webhook:https://u:secret-4@hooks.example/secret-5?t=secret-6\"]\n";
+        let meta = Meta {
+            settings_index: 1,
+            settings_toml: settings_toml.to_owned(),
+            hide: vec!["10.9.0.0/24".into()],
+            ..Meta::default()
+        };
+        let (shown, withheld) = for_report(&meta, &hmac::Key::new(hmac::HMAC_SHA256, b"key"));
+        assert!(
+            !shown.contains("secret-") && !shown.contains("10.9.") && shown.contains("10.1.0.0/16"),
+            "{shown}"
+        );
+        assert_eq!(restore(&shown, &withheld).unwrap().matches("\"10.9.0.0/24\"").count(), 2);
+        let moved = restore(&shown.replace("hide =", "name ="), &withheld).unwrap_err();
+        assert!(moved.contains("no value of `name`"), "{moved}");
+    }
+}
