@@ -5,8 +5,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use quire_coordinator::settings::syntax_hint;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
+
+use crate::cluster::{StartOptions, holds_node};
 
 /// Everything that `quire node` was told.
 pub(crate) struct NodeOptions {
@@ -26,10 +29,31 @@ pub(crate) struct NodeOptions {
     pub init: Option<String>,
     /// Join the cluster of this member with this token.
     pub join: Option<(String, Zeroizing<String>)>,
+    /// Serve the set-up page if the data directory holds no node.
+    pub setup: bool,
     /// Vote and keep the log, collect nothing.
     pub witness: bool,
     /// First make this node the only member of its cluster.
     pub recover: bool,
+}
+
+impl NodeOptions {
+    /// Whether this start begins with the set-up page. `--init` and `--join` take precedence.
+    pub(crate) fn needs_setup(&self) -> bool {
+        self.setup && self.init.is_none() && self.join.is_none() && !holds_node(&self.data_dir)
+    }
+
+    /// The options that the cluster needs.
+    pub(crate) fn start_options(&self) -> StartOptions {
+        StartOptions {
+            data_dir: self.data_dir.clone(),
+            name: self.name.clone(),
+            zone: self.zone.clone(),
+            listen: self.listen,
+            advertise: self.advertise.clone(),
+            witness: self.witness,
+        }
+    }
 }
 
 /// The file of `--config`, and the one in the data directory that remembers the console.
@@ -46,6 +70,8 @@ pub(crate) struct ConfigFile {
     pub(crate) advertise: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) console: Option<SocketAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) setup: Option<bool>,
 }
 
 /// Where the console listens unless told otherwise: this machine only.
@@ -54,11 +80,19 @@ pub(crate) const DEFAULT_CONSOLE: &str = "127.0.0.1:7480";
 /// File in the data directory that stores the console's address for later starts.
 const CONSOLE_FILE: &str = "console.toml";
 
+/// Size limit of the file, which has a few lines.
+const MAX_CONFIG_BYTES: usize = 64 * 1024;
+
 impl ConfigFile {
     /// Reads and checks a file.
     pub(crate) fn read(path: &Path) -> anyhow::Result<ConfigFile> {
-        let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
-        toml::from_str(&text).with_context(|| format!("understand {}", path.display()))
+        let text = quire_web::input_file::read_text(path, MAX_CONFIG_BYTES)?;
+        let explain = |error: toml::de::Error| {
+            let is_toml = text.parse::<toml::Table>().is_ok();
+            let hint = error.span().and_then(|span| syntax_hint(&text, span.start)).filter(|_| !is_toml);
+            anyhow::anyhow!("understand {}: {error}{}", path.display(), hint.unwrap_or_default())
+        };
+        toml::from_str(&text).map_err(explain)
     }
 }
 

@@ -11,10 +11,11 @@
 //! import each other. `tests/tests/tidy.rs` enforces this.
 //!
 //! 1. `clock tls telemetry`
-//! 2. `cluster routes`
-//! 3. `doctor web_probe`
-//! 4. `collector leader upstream discovery recorder console alerts`
-//! 5. `config cli fuzz sim lib main`
+//! 2. `net`
+//! 3. `cluster routes`
+//! 4. `doctor privacy web_probe`
+//! 5. `collector leader upstream discovery recorder console alerts`
+//! 6. `config cli fuzz sim lib main`
 
 mod alerts;
 pub mod cli;
@@ -28,6 +29,8 @@ mod doctor;
 #[doc(hidden)]
 pub mod fuzz;
 mod leader;
+mod net;
+mod privacy;
 mod recorder;
 mod routes;
 #[doc(hidden)]
@@ -53,7 +56,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use cluster::admission::refusal;
-use cluster::{Cluster, OpenError, RaftStatus, StartOptions, is_data_dir_locked};
+use cluster::{Cluster, OpenError, RaftStatus, is_data_dir_locked};
 use collector::{Collector, LocalPrinters, ProfileSync, ReachMonitor, Reporter};
 use config::NodeOptions;
 use console::ConsoleState;
@@ -87,7 +90,14 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     let data_dir = options.data_dir.clone();
     console::check_socket_path(&data_dir)?;
     let console_address = checked_console_address(&options).await?;
-    let cluster = open(options).await?;
+    net::dns::persist_in(&data_dir);
+    let (cluster, console_socket) = if options.needs_setup() {
+        let Some((cluster, socket)) = set_up(&options, console_address).await? else { return Ok(AfterStop::Exit) };
+        (cluster, Some(socket))
+    } else {
+        (open(options).await?, None)
+    };
+    console::remove_setup_link(&data_dir);
     // As its directory remembers it: later starts need no flags.
     let witness = cluster.me().witness;
     config::store_console_address(&data_dir, console_address)?;
@@ -106,6 +116,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         scripts: scripts.clone(),
         snmp: snmp.clone(),
         metrics: PrometheusBuilder::new().install_recorder().context("start the metrics")?,
+        sessions: console::ConsoleSessions::open(&data_dir, cluster.me()),
         enroll: enroll_with(cluster.clone()),
         doctor: CheckContext {
             cluster: cluster.clone(),
@@ -123,6 +134,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         cluster: cluster.clone(),
         scripts: scripts.clone(),
         bundler: bundle_of(&site),
+        checks: checks_of(&site),
     };
 
     let mut tasks = Tasks::default();
@@ -131,8 +143,9 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     tasks.spawn("upstream", upstream::run(tools, claim.clone(), tell_link, stop.clone()));
     tasks.spawn("alerts", alerts::run_evaluator(cluster.clone(), claim.clone(), stop.clone()));
     tasks.spawn("notifications", alerts::run_notifier(cluster.clone(), claim, stop.clone()));
+    tasks.spawn("dns", cluster.clone().prefetch_host_names(stop.clone()));
     tasks.spawn("proposer", proposer.run(stop.clone()));
-    tasks.spawn("console", console::serve(Arc::clone(&site), console_address));
+    tasks.spawn("console", console::serve(Arc::clone(&site), console_address, console_socket));
     tasks.spawn("control", console::serve_control(site, data_dir.clone()));
     if !witness {
         let collector =
@@ -195,7 +208,10 @@ async fn exit_if_fenced(cluster: Cluster, data_dir: PathBuf, stop: CancellationT
 }
 
 fn stopped_error(why: &str) -> anyhow::Error {
-    anyhow!("this node has stopped: {why}")
+    match cluster::newer_format::is_cause_of(why) {
+        true => anyhow!("this node cannot read its database ({why}): {}", cluster::newer_format::ADVICE),
+        false => anyhow!("this node has stopped: {why}"),
+    }
 }
 
 /// Waits until this node cannot continue, and returns the reason.
@@ -212,9 +228,16 @@ async fn wait_for_failure(mut standing: watch::Receiver<RaftStatus>) -> String {
 
 /// What the console does when told to enrol.
 fn enroll_with(cluster: Cluster) -> console::EnrollFn {
-    Box::new(move |url, code, pin, replace| {
-        Box::pin(upstream::enroll(cluster.clone(), url, code, pin, replace))
-    })
+    Box::new(move |request| Box::pin(upstream::enroll(cluster.clone(), request)))
+}
+
+/// How upstream gets the findings for the site report.
+fn checks_of(site: &Arc<ConsoleState>) -> upstream::FindingsCache {
+    let site = Arc::clone(site);
+    upstream::FindingsCache::new(Arc::new(move || {
+        let site = Arc::clone(&site);
+        Box::pin(async move { site.doctor.run_checks_for_report().await })
+    }))
 }
 
 /// How upstream gets a bundle: without what identifies devices, and without what is hidden.
@@ -235,16 +258,23 @@ async fn checked_console_address(options: &NodeOptions) -> anyhow::Result<Socket
     Ok(address)
 }
 
+/// Serves the set-up page until the node is a member of a cluster. `None` if a signal comes first.
+async fn set_up(options: &NodeOptions, console: SocketAddr) -> anyhow::Result<Option<(Cluster, tokio::net::TcpListener)>> {
+    let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
+    let server = console::SetupServer::bind(options.start_options(), console).await?;
+    cli::print_setup_link(server.link(), console);
+    let file = options.data_dir.join(console::SETUP_LINK_FILE);
+    tracing::info!(file = %file.display(), "waiting to be set up in a browser; the file has the link");
+    tokio::select! {
+        started = server.run() => started.map(Some),
+        _ = terminate.recv() => Ok(None),
+        _ = interrupt.recv() => Ok(None),
+    }
+}
+
 async fn open(options: NodeOptions) -> anyhow::Result<Cluster> {
-    let data_dir = options.data_dir.clone();
-    let start = StartOptions {
-        data_dir: options.data_dir,
-        name: options.name,
-        zone: options.zone,
-        listen: options.listen,
-        advertise: options.advertise,
-        witness: options.witness,
-    };
+    let (data_dir, start) = (options.data_dir.clone(), options.start_options());
     let opened = match (options.init, options.join) {
         (Some(name), _) => Cluster::init(start, &name).await,
         (None, Some((seed, token))) => Cluster::join(start, &seed, &token).await,

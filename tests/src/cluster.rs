@@ -49,6 +49,12 @@ impl Programs {
         Ok(Programs { dir: dir.to_owned() })
     }
 
+    /// The programs in a directory, such as those of another release.
+    #[must_use]
+    pub fn in_dir(dir: PathBuf) -> Programs {
+        Programs { dir }
+    }
+
     /// A program by name.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
@@ -110,6 +116,7 @@ pub struct TestCluster {
     /// Nodes that find no other program of this machine.
     deprived: Vec<String>,
     places: BTreeMap<String, ProgramPlacement>,
+    other_programs: BTreeMap<String, Programs>,
 }
 
 /// Address, namespace and environment of a program that does not run on the cluster's own address.
@@ -179,6 +186,7 @@ impl TestCluster {
             ports,
             deprived: Vec::new(),
             places: BTreeMap::new(),
+            other_programs: BTreeMap::new(),
         })
     }
 
@@ -191,6 +199,15 @@ impl TestCluster {
     /// Sets where this node, or `admin`, runs from its next start on.
     pub fn set_placement(&mut self, name: &str, place: ProgramPlacement) {
         self.places.insert(name.to_owned(), place);
+    }
+
+    /// Sets the programs that run and query this node, or `admin`, from its next start on.
+    pub fn set_programs(&mut self, name: &str, programs: Programs) {
+        self.other_programs.insert(name.to_owned(), programs);
+    }
+
+    fn programs_of(&self, name: &str) -> &Programs {
+        self.other_programs.get(name).unwrap_or(&self.programs)
     }
 
     fn host_of(&self, name: &str) -> IpAddr {
@@ -228,6 +245,17 @@ impl TestCluster {
         let token = format!("@{}", file.display());
         self.spawn(name, &[&["--join", &door, "--token", &token], more].concat())?;
         self.await_quorum(name)
+    }
+
+    /// Starts a new node into its set-up page, and returns the link that it prints.
+    pub fn start_setup(&mut self, name: &str) -> Result<String> {
+        self.add(name)?;
+        self.spawn(name, &["--setup"])?;
+        wait("the set-up link", TRANSITION_TIMEOUT, || {
+            self.ensure_running(name)?;
+            let log = self.running(name)?.log();
+            Ok(log.lines().find(|line| line.contains("/setup?code=")).context("none is printed")?.to_owned())
+        })
     }
 
     /// Makes a node from a backup, with `more` options, and starts it.
@@ -301,7 +329,7 @@ impl TestCluster {
 
     fn spawn_with(&mut self, name: &str, options: &[&str]) -> Result<()> {
         let log = self.log_of(name);
-        let program = self.programs.path("quire");
+        let program = self.programs_of(name).path("quire");
         let nowhere = self.dir.path().join("no-programs");
         let bare = self.deprived.iter().any(|deprived| deprived == name);
         let mut environment = if bare { vec![("PATH", nowhere.as_path())] } else { Vec::new() };
@@ -354,7 +382,7 @@ impl TestCluster {
     /// Runs `quire --data-dir D ARGS` against one node.
     pub fn quire(&self, name: &str, args: &[&str]) -> Result<CommandOutput> {
         let data = self.node(name)?.data.display().to_string();
-        self.programs.quire(&[&["--data-dir", &data], args].concat())
+        self.programs_of(name).quire(&[&["--data-dir", &data], args].concat())
     }
 
     /// Runs `quire --data-dir D ARGS` against the first running node.
@@ -403,7 +431,8 @@ impl TestCluster {
         };
         let (path, on, people) = (data.display().to_string(), listen.to_string(), console.to_string());
         let args = ["serve", "--data-dir", &path, "--listen", &on, "--console", &people];
-        let line = netns_command(self.namespace_of("admin"), &self.programs.path("quire-admin"), &args);
+        let line =
+            netns_command(self.namespace_of("admin"), &self.programs_of("admin").path("quire-admin"), &args);
         let mut process = ChildProcess::start("admin", &line.program, &line.args, &self.log_of("admin"))?;
         wait("the Web Admin to answer", TRANSITION_TIMEOUT, || {
             process.ensure_running()?;
@@ -425,7 +454,11 @@ impl TestCluster {
     pub fn quire_admin(&self, args: &[&str]) -> Result<CommandOutput> {
         let admin = self.admin.as_ref().context("no Web Admin runs")?;
         let data = admin.data.display().to_string();
-        run(&self.programs.path("quire-admin"), &[&["--data-dir", &data], args].concat(), COMMAND_TIMEOUT)
+        run(
+            &self.programs_of("admin").path("quire-admin"),
+            &[&["--data-dir", &data], args].concat(),
+            COMMAND_TIMEOUT,
+        )
     }
 
     /// A listing of the Web Admin as JSON: `devices`, `readings`, `links`.

@@ -157,10 +157,10 @@ impl JsonRow {
     fn used(&self, meter: &str) -> String {
         let told = |key: &str| self.value(&format!("{meter}.{key}")).and_then(Value::as_u64);
         let Some(used) = told("used") else { return String::new() };
-        let used = format!("{} since it is known", grouped(&used));
+        let used = format!("{} since first seen", grouped(&used));
         match told("epoch").unwrap_or(1).saturating_sub(1) + told("wraps").unwrap_or(0) {
             0 => used,
-            resets => format!("{used}, started over {}", counted(&resets, "time")),
+            resets => format!("{used}, reset {}", counted(&resets, "time")),
         }
     }
 
@@ -206,7 +206,7 @@ impl JsonRow {
     pub fn left(&self) -> String {
         match self.text("state").as_str() {
             "some" => "some left".to_owned(),
-            "unknown" => "not told".to_owned(),
+            "unknown" => "Not reported".to_owned(),
             state => state.to_owned(),
         }
     }
@@ -248,9 +248,9 @@ mod tests {
             let device = JsonRow(json!({"counters": {"total": 70}, "meters": {"total": meter}}));
             device.meters().remove(0).used
         };
-        assert_eq!(used(json!({"epoch": 1, "wraps": 0, "used": 1234})), "1\u{202f}234 since it is known");
+        assert_eq!(used(json!({"epoch": 1, "wraps": 0, "used": 1234})), "1\u{202f}234 since first seen");
         let twice = used(json!({"epoch": 2, "wraps": 1, "used": 130}));
-        assert_eq!(twice, "130 since it is known, started over 2 times");
+        assert_eq!(twice, "130 since first seen, reset 2 times");
     }
 
     #[test]

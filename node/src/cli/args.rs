@@ -9,12 +9,14 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use ipnet::IpNet;
 use quire_proto::id::Millis;
+use quire_proto::input::parse_duration;
 
 pub(crate) use discover::{DiscoverArgs, RecordArgs, SnmpAccessArgs};
 
 use super::output::OutputFormat;
-use super::secret::SecretText;
-use super::time::{parse_duration, parse_past_time};
+use super::secret::{SecretParser, SecretText};
+use super::targets::parse_one;
+use super::time::parse_past_time;
 use crate::clock;
 use crate::config::NodeOptions;
 use crate::telemetry::LogFormat;
@@ -62,7 +64,10 @@ pub(crate) enum CliCommand {
     /// out, and so is every other text that is no printing term and that Quire does not need.
     Record(Box<RecordArgs>),
     /// Run a node of a cluster
+    #[command(alias = "run")]
     Node(Box<NodeArgs>),
+    /// Print a one-time link that logs a browser in to this node's console
+    LoginLink(super::login::LoginLinkArgs),
     /// Make tokens with which nodes join
     Token {
         #[command(subcommand)]
@@ -80,7 +85,7 @@ pub(crate) enum CliCommand {
     /// Which node has which unit
     Plan {
         /// Say why this address is read by the node that reads it
-        #[arg(long, value_name = "ADDRESS")]
+        #[arg(long, value_name = "ADDRESS", value_parser = parse_one::<std::net::IpAddr>)]
         explain: Option<std::net::IpAddr>,
     },
     /// The units and how far their sweeps have come
@@ -139,7 +144,7 @@ pub(crate) enum CliCommand {
     },
     /// The readings, oldest first
     Readings {
-        /// Only those since then: 2026-12-18T08:00:00Z, 2026-12-18 (UTC), or 2h or 3d ago
+        /// Only those since then: 2026-12-18T08:00:00Z, 2026-12-18 or 2026-12 (UTC), or 2h or 3d ago
         #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_past_time(text, clock::now()))]
         since: Option<Millis>,
     },
@@ -150,7 +155,7 @@ pub(crate) enum CliCommand {
     /// Show, check or change the settings of the cluster
     Settings {
         #[command(subcommand)]
-        command: SettingsCommand,
+        command: super::settings::SettingsCommand,
     },
     /// List, change and try the profiles: what is known of device families beyond the standard
     Script {
@@ -185,7 +190,12 @@ pub(crate) enum CliCommand {
         node: String,
     },
     /// Register the cluster at a Web Admin
-    Enroll(EnrollArgs),
+    Enroll(super::enroll::EnrollArgs),
+    /// Show, change or remove the HTTP proxy through which the cluster reaches the Web Admin
+    Proxy {
+        #[command(subcommand)]
+        command: Option<super::enroll::ProxyCommand>,
+    },
     /// Sweep a segment now, or all
     Sweep {
         /// As written in the settings, or a unit's prefix
@@ -195,6 +205,9 @@ pub(crate) enum CliCommand {
     Read {
         /// Its id, address or serial number
         device: String,
+        /// Wait for the reading and print it; exit status 1 if the device does not answer
+        #[arg(long)]
+        wait: bool,
     },
     /// Go on with this node alone, when so many others are lost for good that no majority can come back
     ///
@@ -252,7 +265,7 @@ pub(crate) struct RestoreArgs {
     /// What `quire backup` wrote
     pub(crate) file: PathBuf,
     /// The one that the backup was written with, or @FILE
-    #[arg(long, value_name = "PASSPHRASE", allow_hyphen_values = true)]
+    #[arg(long, value_name = "PASSPHRASE", allow_hyphen_values = true, value_parser = SecretParser::ANY_LINES)]
     pub(crate) passphrase: Option<SecretText>,
     /// The node's name [default: the host's name]
     #[arg(long)]
@@ -319,6 +332,7 @@ pub(crate) enum SegmentsCommand {
     /// Search a found segment
     Accept {
         /// As `segments` prints it
+        #[arg(value_parser = parse_one::<IpNet>)]
         prefix: IpNet,
         /// In this zone only
         #[arg(long)]
@@ -330,6 +344,7 @@ pub(crate) enum SegmentsCommand {
     /// Leave a found segment alone, whatever the settings accept
     Refuse {
         /// As `segments` prints it
+        #[arg(value_parser = parse_one::<IpNet>)]
         prefix: IpNet,
         /// In this zone only
         #[arg(long)]
@@ -338,6 +353,7 @@ pub(crate) enum SegmentsCommand {
     /// Take a decision back: the settings decide
     Reset {
         /// As `segments` prints it
+        #[arg(value_parser = parse_one::<IpNet>)]
         prefix: IpNet,
         /// In this zone only
         #[arg(long)]
@@ -362,23 +378,6 @@ pub(crate) enum DeviceCommand {
         /// Such as location="Room 7"; certificate= forgets the pinned certificate of its web server
         #[arg(required = true, value_name = "FIELD=VALUE")]
         values: Vec<String>,
-    },
-}
-
-/// `quire settings`.
-#[derive(Debug, Subcommand)]
-pub(crate) enum SettingsCommand {
-    /// Print the settings in force, secrets left out
-    Show,
-    /// Check a file and put it in force: all of it or nothing
-    Apply {
-        /// TOML
-        file: PathBuf,
-    },
-    /// Check a file and change nothing
-    Validate {
-        /// TOML
-        file: PathBuf,
     },
 }
 
@@ -416,23 +415,6 @@ pub(crate) enum ScriptCommand {
     },
 }
 
-/// `quire enroll`.
-#[derive(Debug, Args)]
-pub(crate) struct EnrollArgs {
-    /// The Web Admin
-    #[arg(long, value_name = "https://HOST:PORT")]
-    pub(crate) upstream: String,
-    /// The one-time code that `quire-admin site add` printed, or @FILE
-    #[arg(long, value_name = "CODE")]
-    pub(crate) code: SecretText,
-    /// The pin that `quire-admin site add` printed
-    #[arg(long, value_name = "sha256:HEX")]
-    pub(crate) pin: String,
-    /// Leave the Web Admin that the cluster is connected to for this one
-    #[arg(long)]
-    pub(crate) replace: bool,
-}
-
 /// `quire node`.
 #[derive(Debug, Args)]
 pub(crate) struct NodeArgs {
@@ -451,9 +433,12 @@ pub(crate) struct NodeArgs {
     /// Console and HTTP API [default: 127.0.0.1:7480]
     #[arg(long, value_name = "ADDR:PORT")]
     console: Option<SocketAddr>,
-    /// The options of this command as TOML: name, zone, listen, advertise, console
+    /// The options of this command as TOML: name, zone, listen, advertise, console, setup
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// If the data directory holds no node yet, print a link to a page that creates or joins a cluster
+    #[arg(long)]
+    setup: bool,
     /// First start of the first node: make a cluster of this name
     #[arg(long, value_name = "NAME", conflicts_with = "join")]
     init: Option<String>,
@@ -489,6 +474,7 @@ pub(crate) fn node_options(data_dir: Option<PathBuf>, node: NodeArgs) -> anyhow:
         listen: node.listen.or(file.listen),
         advertise: node.advertise.or(file.advertise),
         console: node.console.or(file.console),
+        setup: node.setup || file.setup == Some(true),
         init: node.init,
         join: node.join.zip(node.token.map(SecretText::into_inner)),
         witness: node.witness,

@@ -10,7 +10,9 @@ pub(crate) mod args;
 mod devices;
 mod discover;
 mod doctor;
+mod enroll;
 mod file;
+mod login;
 mod output;
 mod record;
 mod recovery;
@@ -18,7 +20,9 @@ mod remote;
 mod rotate;
 mod script;
 mod secret;
+mod settings;
 mod status;
+mod targets;
 mod time;
 
 use std::process::ExitCode;
@@ -27,6 +31,7 @@ use anyhow::Context as _;
 use clap::{CommandFactory as _, FromArgMatches as _};
 
 use args::{Arguments, CliCommand};
+pub(crate) use login::print_setup_link;
 
 /// Runs the program; the only function of `main`.
 pub fn main() -> ExitCode {
@@ -40,7 +45,7 @@ pub fn main() -> ExitCode {
         }
     };
     secret::warn_of_clear_text(&matches);
-    let arguments = match Arguments::from_arg_matches(&matches) {
+    let arguments = match arguments_of(&matches) {
         Ok(arguments) => arguments,
         Err(error) => error.exit(),
     };
@@ -53,6 +58,14 @@ pub fn main() -> ExitCode {
             ExitCode::from(exit_status(&error))
         }
     }
+}
+
+fn arguments_of(matches: &clap::ArgMatches) -> Result<Arguments, clap::Error> {
+    let mut arguments = Arguments::from_arg_matches(matches)?;
+    if let (CliCommand::Discover(discover), Some((_, matches))) = (&mut arguments.command, matches.subcommand()) {
+        targets::rejoin_exclusions(discover, matches);
+    }
+    Ok(arguments)
 }
 
 fn exit_status(error: &anyhow::Error) -> u8 {
@@ -92,6 +105,7 @@ async fn dispatch(arguments: Arguments) -> anyhow::Result<()> {
                 CliCommand::Bundle { file, with_devices, force } => {
                     return doctor::bundle(&data_dir, &file, with_devices, force).await;
                 }
+                CliCommand::LoginLink(args) => return login::print_link(&data_dir, args).await,
                 CliCommand::Recover { .. } => return recovery::recover(&data_dir).await,
                 CliCommand::Backup { file, passphrase, force } => {
                     return recovery::backup(&data_dir, &file, passphrase, force).await;

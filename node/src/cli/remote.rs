@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use indicatif::{ProgressBar, ProgressStyle};
-use quire_coordinator::settings::MAX_SETTINGS_BYTES;
 use quire_web::columns::READINGS;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
 
-use super::args::{ApiTokenCommand, CliCommand, SegmentsCommand, SettingsCommand, TokenCommand};
-use super::file::{AtomicFile, read_text, rejected_file_error};
+use super::args::{ApiTokenCommand, CliCommand, SegmentsCommand, TokenCommand};
+use super::file::AtomicFile;
 use super::output::{self, Column, OutputFormat, columns, format_duration, pluralize};
 use super::{devices, rotate, status};
 use crate::cluster::admission::refusal;
@@ -78,25 +77,23 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         CliCommand::ApiToken { command: ApiTokenCommand::Create { role } } => {
             node.create_token("control/api-token", &json!({ "role": role })).await
         }
-        CliCommand::Settings { command } => settings(&node, command).await,
+        CliCommand::Settings { command } => super::settings::run(&node, command, format).await,
         CliCommand::Drain { node: name } => node.change_member(&name, "drain").await,
         CliCommand::Resume { node: name } => node.change_member(&name, "resume").await,
         CliCommand::Remove { node: name } => node.change_member(&name, "remove").await,
         CliCommand::Certificates => rotate::list(&node, format).await,
         CliCommand::Rotate { command } => rotate::rotate(&node, command).await,
         CliCommand::TransferLeader { node: name } => node.change_member(&name, "lead").await,
-        CliCommand::Enroll(enroll) => {
-            let body = json!({"upstream": enroll.upstream, "code": enroll.code.expose(), "pin": enroll.pin,
-                "replace": enroll.replace});
-            let answer = node.post("control/enroll", &body).await?;
-            Ok(output::line(&format!("enrolled as site {}", answer["site"].as_str().unwrap_or_default()))?)
-        }
+        CliCommand::Enroll(args) => super::enroll::enroll(&node, args).await,
+        CliCommand::Proxy { command } => super::enroll::proxy(&node, command).await,
         CliCommand::Sweep { segment } => node.sweep(segment).await,
-        CliCommand::Read { device } => node.change("control/read", json!({ "device": device })).await,
+        CliCommand::Read { device, wait: true } => devices::read_and_wait(&node, &device, format).await,
+        CliCommand::Read { device, wait: false } => node.change("control/read", json!({ "device": device })).await,
         // `dispatch` keeps these for itself.
         CliCommand::Discover(_)
         | CliCommand::Record(_)
         | CliCommand::Node(_)
+        | CliCommand::LoginLink(_)
         | CliCommand::Script { .. }
         | CliCommand::Doctor
         | CliCommand::Bundle { .. }
@@ -225,37 +222,6 @@ async fn decide_segment(node: &NodeClient, command: SegmentsCommand) -> anyhow::
     node.change("control/segments", body).await
 }
 
-async fn settings(node: &NodeClient, command: SettingsCommand) -> anyhow::Result<()> {
-    let (path, file, first, none) = match &command {
-        SettingsCommand::Show => {
-            let text = node.get_text("control/settings").await?;
-            if text.trim().is_empty() {
-                output::print_note(
-                    "no settings were applied yet, so nothing is searched: `quire settings apply FILE`",
-                );
-                return Ok(());
-            }
-            return Ok(output::line(text.trim_end())?);
-        }
-        SettingsCommand::Apply { file } => ("control/settings", file, None, "no change"),
-        SettingsCommand::Validate { file } => {
-            let first = "valid; nothing was changed. `settings apply` would mean:";
-            ("control/settings/validate", file, Some(first), "valid; `settings apply` would change nothing")
-        }
-    };
-    let text = read_text(file, MAX_SETTINGS_BYTES)?;
-    let answer = node.post_text(path, text).await.map_err(|why| rejected_file_error(file, &why))?;
-    let changes = items(&answer["changes"]);
-    if changes.is_empty() {
-        return Ok(output::line(none)?);
-    }
-    first.map_or(Ok(()), output::line)?;
-    for change in changes {
-        output::line(change.as_str().unwrap_or_default())?;
-    }
-    Ok(())
-}
-
 /// What a list holds; nothing where there is none.
 pub(super) fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
@@ -278,6 +244,9 @@ const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The error when nothing listens on the socket. Says how to start the node, or why it cannot start.
 fn not_running_error(data_dir: &Path) -> anyhow::Error {
     let shown = data_dir.display();
+    if super::login::pending_setup_link(data_dir).is_some() {
+        return anyhow!("the node on {shown} is not set up yet: open the link that `quire --data-dir {shown} login-link` prints");
+    }
     if is_data_dir_locked(data_dir) == Some(true) {
         return anyhow!(
             "the node on {shown} does not answer yet: it is starting, and looks for the other members first, or it is about \
@@ -412,7 +381,7 @@ impl NodeClient {
     }
 
     /// Reads text.
-    async fn get_text(&self, path: &str) -> anyhow::Result<String> {
+    pub(super) async fn get_text(&self, path: &str) -> anyhow::Result<String> {
         let answer = self.send_query(self.client.get(url(path))).await?;
         answer.text().await.context("read the node's answer")
     }

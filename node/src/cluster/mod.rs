@@ -35,8 +35,10 @@ pub(crate) mod admission;
 mod alert_targets;
 pub(crate) mod fuzz;
 mod lifecycle;
+mod outbound;
 mod pki;
 mod raft;
+mod read_now;
 mod rpc;
 mod settings;
 pub(crate) mod sim;
@@ -59,19 +61,24 @@ use quire_proto::store::{CreateToken, Member, Meta, Outcome, command};
 use tokio::sync::{mpsc, watch};
 
 pub(crate) use alert_targets::AlertTargets;
+pub(crate) use lifecycle::addresses::{default_name, detect_address};
 pub use lifecycle::open_error::OpenError;
 pub use pki::cluster_key::{ClusterKeys, KeyError};
 pub use pki::join_token::BadJoinToken;
 pub(crate) use quire_coordinator::raft::membership::is_fit_to_lead;
 pub use raft::propose::{MAX_PROPOSAL_BYTES, ProposeError};
 pub use raft::status::{RaftRole, RaftStatus};
+pub use read_now::{READ_TIMEOUT, ReadOutcome};
 pub(crate) use rpc::client::{MemberProbe, MemberProbeResult};
 pub(crate) use rpc::remote_render::PeerRenderRequest;
-pub use settings::{PutSettingsError, SettingsError};
+pub use quire_coordinator::settings::SettingsOrigin;
+pub use settings::{PutSettingsError, SettingsChange, SettingsError, SettingsOutcome};
 pub(crate) use settings::{open_settings, settings_secrets};
 pub use storage::change_feed::{ChangeSet, ChangeSubscriber, ChangedRow};
+pub(crate) use storage::data_dir::{DataDir, holds_node, write_file_atomically};
 pub use storage::db::DbView;
 pub use storage::disk_space::DiskSpace;
+pub(crate) use storage::newer_format;
 pub(crate) use storage::disk_space::resume_threshold;
 pub(crate) use storage::inspect::{DataDirInspection, SECRET_FILES, is_data_dir_locked, last_claim_renewal};
 pub use storage::spool::{MAX_SPOOLED_OBSERVATIONS, Spool, SpoolError};
@@ -194,9 +201,9 @@ impl Cluster {
     pub async fn restore(
         start: StartOptions,
         file: &Path,
-        passphrase: Option<&str>,
+        passphrases: &[&str],
     ) -> Result<String, OpenError> {
-        storage::backup::restore(start, file, passphrase, &raft::RaftTuning::default()).await
+        storage::backup::restore(start, file, passphrases, &raft::RaftTuning::default()).await
     }
 
     /// Writes a backup of the tables as they are now. Blocks on the disk, and on `out`.

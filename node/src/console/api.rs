@@ -22,8 +22,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::control::{ApiError, JsonResult, bad_request};
-use super::listing::TableListing;
-use super::{ConsoleState, alerts, devices, guard, json, segments};
+use super::listing::{KeyLoader, TableListing, order};
+use super::{ConsoleState, alerts, devices, json, segments};
 use crate::cluster::{AlertTargets, DiskSpace};
 
 /// The API's routes. Listings need a token; the control socket mounts [`listing_routes`] without one.
@@ -50,6 +50,7 @@ pub(super) fn listing_routes() -> Router<Arc<ConsoleState>> {
         .route("/api/v1/alerts", get(list_alerts))
         .route("/api/v1/audit", get(audit))
         .merge(devices::listing_routes())
+        .merge(super::pages::privacy::listing_routes())
         .layer(middleware::from_fn(refuse_parameters))
         .route("/api/v1/devices", get(list_devices))
         .route("/api/v1/readings", get(readings))
@@ -80,7 +81,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for StrictQuery<T>
 }
 
 async fn require_token(State(site): State<Arc<ConsoleState>>, request: Request, next: Next) -> Response {
-    match guard::authenticate(&site.cluster.view(), request.headers()) {
+    match site.authenticate(request.headers()) {
         Some(_) => next.run(request).await,
         None => {
             let why = "a token is needed: `quire api-token create --role viewer`, then `Authorization: Bearer TOKEN`";
@@ -159,8 +160,20 @@ fn list(
         .respond()
 }
 
+/// A listing of a whole table, by zone and address.
+fn list_by_address(
+    site: &ConsoleState,
+    headers: &HeaderMap,
+    table: Table,
+    render: impl Fn(&[u8], &Bytes, &json::NodeNames) -> Result<Option<Value>, TableError> + Send + 'static,
+    keys: KeyLoader,
+) -> Response {
+    let (cluster, ndjson) = (site.cluster.clone(), wants_ndjson(headers));
+    TableListing { cluster, table, from: Vec::new(), render, ndjson }.respond_sorted(keys)
+}
+
 async fn units(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
-    list(&site, &headers, Table::Units, Vec::new(), json::unit)
+    list_by_address(&site, &headers, Table::Units, json::unit, |view, _| Ok((order::unit_keys(view)?, None)))
 }
 
 #[derive(Deserialize)]
@@ -177,7 +190,7 @@ async fn list_devices(
     headers: HeaderMap,
 ) -> Response {
     let render = if which.all { json::device_including_expired } else { json::device };
-    list(&site, &headers, Table::Devices, Vec::new(), render)
+    list_by_address(&site, &headers, Table::Devices, render, |view, _| Ok((order::device_keys(view)?, None)))
 }
 
 #[derive(Deserialize)]
@@ -212,7 +225,7 @@ async fn reachability(
             let row = json::decode(Table::Reach, stored)?;
             Ok(json::reach_json(row, names, |node| cluster.is_alive(&meta, node)))
         };
-    Ok(list(&site, &headers, Table::Reach, Vec::new(), render))
+    Ok(list_by_address(&site, &headers, Table::Reach, render, order::reach_keys))
 }
 
 async fn list_segments(
@@ -261,6 +274,8 @@ fn openapi() -> Value {
             "/api/v1/segments": list("The segments that nodes and routers made known"),
             "/api/v1/alerts": list("The alerts, open ones first, then those of the last week that are cleared"),
             "/api/v1/audit": list("What operators did"),
+            "/api/v1/privacy": answers("The privacy mask and the bytes sent to the Web Admin", "One object"),
+            "/api/v1/privacy/{device}": answers("What is sent to the Web Admin for a device", "One object"),
         }
     })
 }

@@ -29,7 +29,7 @@ use serde_json::{Map, Value, json};
 
 use super::api::{StrictQuery, list_response, wants_ndjson};
 use super::control::{
-    AUDIT_ACTOR, ApiError, JsonResult, bad_request, changes_response, propose, propose_change, wait_applied,
+    AUDIT_ACTOR, ApiError, JsonResult, bad_request, changes_response, commit, propose, wait_applied,
 };
 use super::json::{non_empty, without_nulls};
 use super::listing::TableListing;
@@ -246,12 +246,9 @@ fn face_json(face: &FaceRow, names: &json::NodeNames) -> Value {
     }))
 }
 
-async fn decide(site: &ConsoleState, what: What) -> JsonResult {
-    propose_change(
-        site,
-        Kind::DecideIdentity(DecideIdentity { by: AUDIT_ACTOR.to_owned(), what: Some(what) }),
-    )
-    .await
+/// Commits an operator's decision on identity, and returns it in words.
+pub(super) async fn decide(site: &ConsoleState, what: What, by: &str) -> Result<String, ApiError> {
+    commit(site, Kind::DecideIdentity(DecideIdentity { by: by.to_owned(), what: Some(what) })).await
 }
 
 #[derive(Deserialize)]
@@ -261,18 +258,28 @@ struct MergeOptions {
 }
 
 async fn merge(State(site): State<Arc<ConsoleState>>, Json(it): Json<MergeOptions>) -> JsonResult {
+    changes_response(merge_devices(&site, &it.into, &it.from, AUDIT_ACTOR).await?)
+}
+
+/// Makes one device of two, each named by its id, address or serial number.
+pub(super) async fn merge_devices(
+    site: &ConsoleState,
+    into: &str,
+    from: &str,
+    by: &str,
+) -> Result<String, ApiError> {
     let (into, from) =
-        (resolve_device(&site.cluster.view(), &it.into)?, resolve_device(&site.cluster.view(), &it.from)?);
+        (resolve_device(&site.cluster.view(), into)?, resolve_device(&site.cluster.view(), from)?);
     let what = Some(What::Merge(Merge { into: into.clone(), from: from.clone() }));
-    let decided = Kind::DecideIdentity(DecideIdentity { by: AUDIT_ACTOR.to_owned(), what });
-    let (mut changes, index) = propose(&site, decided).await?;
-    if wait_applied(&site, index).await {
+    let decided = Kind::DecideIdentity(DecideIdentity { by: by.to_owned(), what });
+    let (mut changes, index) = propose(site, decided).await?;
+    if wait_applied(site, index).await {
         // The device has the older of both ids, whichever was named first.
         let first = rows::device(&site.cluster.view(), &DeviceId::from(into.clone()))?.is_some();
         let (stays, goes) = if first { (into, from) } else { (from, into) };
         changes.push_str(&format!(": the device is {stays} now, and {goes} means it, too"));
     }
-    changes_response(changes)
+    Ok(changes)
 }
 
 #[derive(Deserialize)]
@@ -283,7 +290,7 @@ struct SplitOptions {
 
 async fn split(State(site): State<Arc<ConsoleState>>, Json(it): Json<SplitOptions>) -> JsonResult {
     let device = resolve_device(&site.cluster.view(), &it.device)?;
-    decide(&site, What::Split(Split { device, evidence: it.evidence })).await
+    changes_response(decide(&site, What::Split(Split { device, evidence: it.evidence }), AUDIT_ACTOR).await?)
 }
 
 #[derive(Deserialize)]
@@ -292,7 +299,7 @@ struct SettleOptions {
 }
 
 async fn settle(State(site): State<Arc<ConsoleState>>, Json(it): Json<SettleOptions>) -> JsonResult {
-    decide(&site, What::Settle(it.case)).await
+    changes_response(decide(&site, What::Settle(it.case), AUDIT_ACTOR).await?)
 }
 
 #[derive(Deserialize)]
@@ -301,7 +308,7 @@ struct UndoOptions {
 }
 
 async fn undo(State(site): State<Arc<ConsoleState>>, Json(it): Json<UndoOptions>) -> JsonResult {
-    decide(&site, What::Undo(it.decision)).await
+    changes_response(decide(&site, What::Undo(it.decision), AUDIT_ACTOR).await?)
 }
 
 async fn set(
@@ -309,10 +316,20 @@ async fn set(
     Path(device): Path<String>,
     Json(values): Json<std::collections::BTreeMap<String, String>>,
 ) -> JsonResult {
-    let device = resolve_device(&site.cluster.view(), &device)?;
+    changes_response(set_values(&site, &device, values, AUDIT_ACTOR).await?)
+}
+
+/// Overrides fields of a device. An empty value gives the field back to the readings.
+pub(super) async fn set_values(
+    site: &ConsoleState,
+    device: &str,
+    values: BTreeMap<String, String>,
+    by: &str,
+) -> Result<String, ApiError> {
+    let device = resolve_device(&site.cluster.view(), device)?;
     let typed = |(field, value)| Typed { field, value, ..Typed::default() };
     let values = values.into_iter().map(typed).collect();
-    propose_change(&site, Kind::SetDevice(SetDevice { device, by: AUDIT_ACTOR.to_owned(), values })).await
+    commit(site, Kind::SetDevice(SetDevice { device, by: by.to_owned(), values })).await
 }
 
 #[cfg(test)]

@@ -1,46 +1,88 @@
-//! Authentication of console requests: API tokens, roles, and the loopback and same-origin checks.
+//! Authentication of console requests: roles, API tokens, sessions and the loopback check.
 //!
-//! Pages need no login only if the console listens on loopback; there, a request that names another host is
-//! refused. On any other address pages need a token. The API always needs one.
+//! Pages can be viewed without a login only if the console listens on loopback; there, a request that names another
+//! host is refused. Acting needs an operator's login everywhere, and the API always needs a login.
+
+pub(super) mod sessions;
 
 use axum::http::HeaderMap;
 use quire_coordinator::store::tables::{Table, TableRead, TableReadExt as _};
 use quire_proto::store::ApiTokenRow;
 use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+use super::ConsoleState;
+use crate::clock;
 
 /// What a caller may do; each role includes those before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum TokenRole {
-    /// Reads.
+    /// Views.
     Viewer,
-    /// Accepts and refuses found segments.
+    /// Does everything that the pages offer.
     Operator,
     /// May do no more here: all else is asked for at the control socket.
     Admin,
 }
 
 impl TokenRole {
-    fn from_word(word: &str) -> Option<TokenRole> {
-        match word {
-            "viewer" => Some(TokenRole::Viewer),
-            "operator" => Some(TokenRole::Operator),
-            "admin" => Some(TokenRole::Admin),
-            _ => None,
+    pub(super) fn word(self) -> &'static str {
+        match self {
+            TokenRole::Viewer => "viewer",
+            TokenRole::Operator => "operator",
+            TokenRole::Admin => "admin",
         }
+    }
+
+    fn from_word(word: &str) -> Option<TokenRole> {
+        [TokenRole::Viewer, TokenRole::Operator, TokenRole::Admin]
+            .into_iter()
+            .find(|role| role.word() == word)
     }
 }
 
-/// The client that requests a page: its role, and its name in the audit log.
+/// How a caller logged in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum LoginKind {
+    None,
+    Token,
+    /// With the session's id.
+    Session(String),
+}
+
+/// The client that requests a page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Caller {
     pub(super) role: TokenRole,
+    /// Its name in the audit log.
     pub(super) by: String,
+    pub(super) login: LoginKind,
+    /// It is on the node's own machine.
+    pub(super) local: bool,
 }
 
 impl Caller {
-    /// A user on the node's own machine.
+    /// A user on the node's own machine who has not logged in.
     pub(super) fn local() -> Caller {
-        Caller { role: TokenRole::Admin, by: "console".to_owned() }
+        Caller { role: TokenRole::Viewer, by: "console".to_owned(), login: LoginKind::None, local: true }
+    }
+
+    /// Whether it may accept and refuse found segments. That is the one action that a local user needs no login for.
+    pub(super) fn may_decide_segments(&self) -> bool {
+        self.local || self.role >= TokenRole::Operator
+    }
+}
+
+impl ConsoleState {
+    /// Returns the holder of the request's session or token, if that is valid.
+    pub(super) fn authenticate(&self, headers: &HeaderMap) -> Option<Caller> {
+        let secret = cookie(headers, self.sessions.cookie_name()).filter(|_| bearer(headers).is_none());
+        let Some(session) = secret.and_then(|secret| self.sessions.find(secret, clock::now())) else {
+            return authenticate(&self.cluster.view(), headers);
+        };
+        let login = LoginKind::Session(session.id().to_owned());
+        Some(Caller { role: session.role, by: format!("console, {}", session.name), login, local: false })
     }
 }
 
@@ -48,10 +90,15 @@ impl Caller {
 pub(crate) const LOGIN_COOKIE: &str = "quire_token";
 
 /// Returns the holder of the request's token, if the token is valid.
-pub(super) fn authenticate(tables: &impl TableRead, headers: &HeaderMap) -> Option<Caller> {
-    let token = bearer(headers).or_else(|| cookie(headers))?;
+fn authenticate(tables: &impl TableRead, headers: &HeaderMap) -> Option<Caller> {
+    let token = bearer(headers).or_else(|| cookie(headers, LOGIN_COOKIE))?;
     let id = token.split_once('.').map_or("", |(id, _)| id);
-    role_of(tables, token).map(|role| Caller { role, by: format!("console, token {id}") })
+    role_of(tables, token).map(|role| Caller {
+        role,
+        by: format!("console, token {id}"),
+        login: LoginKind::Token,
+        local: false,
+    })
 }
 
 /// The role of a token, where it is a good one.
@@ -67,10 +114,9 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     header_text(headers, "authorization")?.strip_prefix("Bearer ")
 }
 
-fn cookie(headers: &HeaderMap) -> Option<&str> {
-    header_text(headers, "cookie")?
-        .split("; ")
-        .find_map(|pair| pair.strip_prefix(LOGIN_COOKIE)?.strip_prefix('='))
+fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+    let lines = headers.get_all("cookie").iter().filter_map(|line| line.to_str().ok());
+    lines.flat_map(|line| line.split(';')).find_map(|pair| pair.trim().strip_prefix(name)?.strip_prefix('='))
 }
 
 /// A header's text.
@@ -81,20 +127,6 @@ pub(super) fn header_text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h 
 /// True when the request names the console by a loopback address.
 pub(crate) fn is_loopback_host(headers: &HeaderMap) -> bool {
     header_text(headers, "host").is_some_and(quire_web::is_loopback_host)
-}
-
-/// True when a form was sent by a page of this console. Browsers say so over TLS and on the machine itself, and else name
-/// the page's origin: behind a proxy with TLS, the host may have another name than in the browser.
-pub(crate) fn is_same_origin(headers: &HeaderMap) -> bool {
-    match (
-        header_text(headers, "sec-fetch-site"),
-        header_text(headers, "origin"),
-        header_text(headers, "host"),
-    ) {
-        (Some(site), _, _) => site == "same-origin",
-        (None, Some(origin), Some(host)) => origin.split_once("://").is_some_and(|(_, from)| from == host),
-        (None, _, _) => false,
-    }
 }
 
 #[cfg(test)]
@@ -114,27 +146,14 @@ mod tests {
             let headers = HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static(token))]);
             authenticate(&tables, &headers)
         };
-        let known = Caller { role: TokenRole::Operator, by: "console, token abc".to_owned() };
+        let known = Caller {
+            role: TokenRole::Operator,
+            by: "console, token abc".to_owned(),
+            login: LoginKind::Token,
+            local: false,
+        };
         assert_eq!(with("Bearer abc.hush"), Some(known));
         assert_eq!((with("Bearer abc.other"), with("Bearer abc"), with("abc.hush")), (None, None, None));
-    }
-
-    #[test]
-    fn forms_of_other_sites_are_foreign() {
-        let from = |origin: &'static str| {
-            let host = HeaderValue::from_static("127.0.0.1:7480");
-            HeaderMap::from_iter([(header::HOST, host), (header::ORIGIN, HeaderValue::from_static(origin))])
-        };
-        assert!(is_same_origin(&from("http://127.0.0.1:7480")));
-        for bad in ["http://evil.example", "null", "http://127.0.0.1:9"] {
-            assert!(!is_same_origin(&from(bad)), "{bad}");
-        }
-        assert!(!is_same_origin(&HeaderMap::new()));
-        let mut proxied = from("https://quire.example");
-        for (site, ours) in [("same-origin", true), ("same-site", false), ("cross-site", false)] {
-            proxied.insert("sec-fetch-site", HeaderValue::from_static(site));
-            assert_eq!(is_same_origin(&proxied), ours, "{site}");
-        }
     }
 
     #[test]

@@ -1,7 +1,9 @@
 //! Streaming and paging of table listings.
 //!
-//! A listing is read page by page while it is sent, so a million rows take no more memory than ten. Each page
-//! comes from a new view of the tables, so a slow client does not keep an old view open.
+//! A listing is read page by page while it is sent, so only its keys are ever all in memory, and only if it is sorted. Each
+//! page comes from a new view of the tables, so a slow client does not keep an old view open.
+
+pub(super) mod order;
 
 use std::io;
 
@@ -9,11 +11,12 @@ use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use quire_coordinator::store::tables::{Table, TableError, TableRead, key_after};
+use quire_coordinator::store::tables::{RawRow, Table, TableError, TableRead, key_after};
 use serde_json::Value;
 
 use super::json::{self, NodeNames};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, DbView};
+use order::ListedKey;
 
 /// Rows read at a time: half a megabyte, at about 2 KB of JSON each.
 const PAGE_ROWS: usize = 256;
@@ -56,8 +59,17 @@ where
 {
     /// The answer, which is read while it is sent.
     pub(super) fn respond(self) -> Response {
+        self.stream(None)
+    }
+
+    /// Like [`TableListing::respond`], for the keys that `load` gives, in their order.
+    pub(super) fn respond_sorted(self, load: KeyLoader) -> Response {
+        self.stream(Some(SortedKeys { load, next_group: Some(0), pending: Vec::new().into_iter() }))
+    }
+
+    fn stream(self, sorted: Option<SortedKeys>) -> Response {
         let kind = if self.ndjson { "application/x-ndjson" } else { "application/json" };
-        let started = Some(ListingCursor { listing: self, opened: false });
+        let started = Some(ListingCursor { listing: self, sorted, opened: false });
         let stream = futures::stream::unfold(started, |rest| async move {
             let rest = rest?;
             match rest.page() {
@@ -70,9 +82,36 @@ where
     }
 }
 
+/// Returns the sorted keys of one group of rows, and the number of the next group. The first group is 0.
+pub(super) type KeyLoader = fn(&DbView, u64) -> Result<(Vec<ListedKey>, Option<u64>), TableError>;
+
+/// The keys of a sorted listing that are still to be sent.
+struct SortedKeys {
+    load: KeyLoader,
+    next_group: Option<u64>,
+    pending: std::vec::IntoIter<ListedKey>,
+}
+
+impl SortedKeys {
+    /// The next rows, and whether they are the last. A row that was deleted meanwhile is left out.
+    fn next_rows(&mut self, view: &DbView, table: Table) -> Result<(Vec<RawRow>, bool), TableError> {
+        if let Some(group) = self.next_group.filter(|_| self.pending.len() == 0) {
+            let (keys, next_group) = (self.load)(view, group)?;
+            (self.pending, self.next_group) = (keys.into_iter(), next_group);
+        }
+        let mut rows = Vec::new();
+        for key in self.pending.by_ref().take(PAGE_ROWS) {
+            rows.extend(view.get(table, &key)?.map(|stored| (Bytes::from(key), stored)));
+        }
+        Ok((rows, self.pending.len() == 0 && self.next_group.is_none()))
+    }
+}
+
 /// The part of a listing that is still to be sent.
 struct ListingCursor<R> {
     listing: TableListing<R>,
+    /// `None` for the order of the table.
+    sorted: Option<SortedKeys>,
     /// A row was sent.
     opened: bool,
 }
@@ -82,8 +121,14 @@ impl<R: Fn(&[u8], &Bytes, &NodeNames) -> Result<Option<Value>, TableError>> List
     fn page(mut self) -> Result<(String, Option<Self>), TableError> {
         let view = self.listing.cluster.view();
         let names = json::node_names(&view)?;
-        let rows = view.range(self.listing.table, &self.listing.from, PAGE_ROWS)?;
-        let last = rows.len() < PAGE_ROWS;
+        let (rows, last) = match &mut self.sorted {
+            Some(sorted) => sorted.next_rows(&view, self.listing.table)?,
+            None => {
+                let rows = view.range(self.listing.table, &self.listing.from, PAGE_ROWS)?;
+                let last = rows.len() < PAGE_ROWS;
+                (rows, last)
+            }
+        };
         let lines = self.listing.ndjson;
         let mut text = String::new();
         for (key, stored) in rows {

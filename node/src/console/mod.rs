@@ -2,7 +2,8 @@
 //!
 //! The control socket speaks HTTP and shares the API's handlers, so a listing means the same in both.
 //!
-//! Invariant: the console never writes tables or contacts devices. It proposes commands.
+//! Invariant: the console never writes tables. It proposes commands. It contacts a device only when an operator
+//! tests a credential.
 
 mod alerts;
 mod api;
@@ -14,11 +15,16 @@ mod explain;
 mod guard;
 pub(crate) mod json;
 mod listing;
+mod members;
 mod pages;
+mod proxy;
 mod reachability;
+mod read_wait;
 mod recovery;
 mod scripts;
 mod segments;
+mod settings_control;
+mod setup;
 mod tokens;
 
 use std::net::SocketAddr;
@@ -38,6 +44,8 @@ use crate::doctor::CheckContext;
 use crate::snmp::Snmp;
 
 pub(crate) use control::{CONTROL_SOCKET, EnrollFn, check_socket_path};
+pub(crate) use guard::sessions::ConsoleSessions;
+pub(crate) use setup::{SETUP_LINK_FILE, SetupServer, remove_setup_link};
 
 /// The state that all handlers share.
 pub(crate) struct ConsoleState {
@@ -46,9 +54,10 @@ pub(crate) struct ConsoleState {
     pub(crate) scripts: ProfileRegistry,
     pub(crate) metrics: PrometheusHandle,
     pub(crate) enroll: EnrollFn,
+    pub(crate) sessions: ConsoleSessions,
     /// What the doctor's checks inspect.
     pub(crate) doctor: CheckContext,
-    /// True where the console listens on loopback only, so that pages need no login.
+    /// True where the console listens on loopback only, so that viewing pages needs no login.
     pub(crate) loopback_only: bool,
     pub(crate) stop: CancellationToken,
     /// Cancelled when an operator wants this node to go on alone.
@@ -56,7 +65,7 @@ pub(crate) struct ConsoleState {
 }
 
 /// What `/metrics` says of each metric.
-const METRICS: [(&str, &str); 17] = [
+const METRICS: [(&str, &str); 18] = [
     ("quire_quorum", "1 with quorum, else 0"),
     ("quire_term", "Raft's term: it rises with every election"),
     ("quire_applied_index", "Last log entry applied"),
@@ -65,6 +74,7 @@ const METRICS: [(&str, &str); 17] = [
     ("quire_devices", "Devices in the reports"),
     ("quire_alerts_open", "Open alerts"),
     ("quire_outbox_pending", "Entries that the Web Admin does not have yet"),
+    ("quire_upstream_sent_bytes_total", "Bytes that this node sent to the Web Admin"),
     ("quire_snmp_packets_sent_total", "SNMP packets sent"),
     ("quire_snmp_packets_received_total", "SNMP packets received"),
     ("quire_snmp_timeouts_total", "SNMP requests without an answer"),
@@ -97,6 +107,7 @@ impl ConsoleState {
         metrics::gauge!("quire_heartbeat_seconds").set(timing.heartbeat.beat_ms() as f64 / 1e3);
         metrics::gauge!("quire_fsync_p99_seconds").set(timing.own_measurements().fsync_us as f64 / 1e6);
         metrics::gauge!("quire_quorum").set(f64::from(u8::from(standing.quorum)));
+        metrics::counter!("quire_upstream_sent_bytes_total").absolute(crate::net::traffic::sent_by_process());
         metrics::counter!("quire_snmp_packets_sent_total").absolute(stats.packets_sent);
         metrics::counter!("quire_snmp_packets_received_total").absolute(stats.packets_received);
         metrics::counter!("quire_snmp_timeouts_total").absolute(stats.timeouts);
@@ -124,6 +135,8 @@ fn router(site: Arc<ConsoleState>) -> Router {
     Router::new()
         .merge(api::routes(&site))
         .merge(pages::routes(&site))
+        .layer(middleware::from_fn(quire_web::notice::show))
+        .layer(middleware::from_fn(quire_web::csrf::reject_cross_site))
         .layer(middleware::map_response(pages::add_security_headers))
         .with_state(site)
 }
@@ -138,12 +151,15 @@ pub(crate) async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
     })
 }
 
-/// Serves console and API until told to stop.
+/// Serves console and API until told to stop, on the set-up page's socket if there is one.
 ///
 /// # Errors
 /// When the address cannot be listened on.
-pub(crate) async fn serve(site: Arc<ConsoleState>, address: SocketAddr) -> anyhow::Result<()> {
-    let listener = listen(address).await?;
+pub(crate) async fn serve(site: Arc<ConsoleState>, address: SocketAddr, inherited: Option<TcpListener>) -> anyhow::Result<()> {
+    let listener = match inherited {
+        Some(listener) => listener,
+        None => listen(address).await?,
+    };
     tracing::info!(%address, "console");
     let stop = site.stop.clone();
     axum::serve(LimitedListener::new(listener, MAX_CONSOLE_CONNECTIONS), router(site))

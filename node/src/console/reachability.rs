@@ -1,15 +1,16 @@
 //! The reachability page's matrix: a row for each segment and a column for each node.
 //!
-//! The table is keyed by node, then by segment, and a node may have 100,000 segments. So for each node, only
-//! the rows that the page can show are read.
+//! The table is keyed by node, then by the segment's text, and a node may have 100,000 segments. So the keys are
+//! scanned for the page's segments, and only their rows are decoded.
 
 use std::collections::BTreeMap;
 
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Table, TableError, TableRead, prefix_end};
+use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
+use quire_proto::id::NodeId;
 use quire_proto::store::{Member, Reach, ReachRow};
 
-use super::json::decode;
+use super::listing::order;
 
 /// One page of the matrix.
 pub(super) struct ReachMatrix {
@@ -45,26 +46,36 @@ impl ReachMatrix {
     ) -> Result<(ReachMatrix, Option<Vec<u8>>), TableError> {
         let mut nodes = rows::members(tables)?;
         nodes.retain(|node| !node.witness);
-        let mut found: BTreeMap<String, Vec<MatrixCell>> = BTreeMap::new();
-        for (column, node) in nodes.iter().enumerate() {
-            let alive = lives(node);
-            let key = |segment: &[u8]| [&rows::number_key(node.id)[..], segment].concat();
-            let (first, end) = (key(from.max(start.as_bytes())), prefix_end(&key(start.as_bytes())));
-            for (_, stored) in tables.between(Table::Reach, &first, &end, most + 1)? {
-                let row: ReachRow = decode(Table::Reach, &stored)?;
-                let Some(reach) = row.reach else { continue };
-                let way = match alive {
-                    true => MatrixCell { word: reach_label(&reach), line: rtt_and_loss(&reach) },
-                    false => MatrixCell { word: "down".to_owned(), line: String::new() },
-                };
-                let ways =
-                    found.entry(reach.segment).or_insert_with(|| vec![MatrixCell::default(); nodes.len()]);
-                ways[column] = way;
-            }
+        let mut found: BTreeMap<Vec<u8>, String> = BTreeMap::new();
+        for node in &nodes {
+            order::scan(tables, Table::Reach, &rows::reach_key(NodeId(node.id), start), |key, _| {
+                let segment = String::from_utf8_lossy(&key[size_of::<u64>()..]);
+                let position = order::prefix_order("", &segment);
+                if position.as_slice() >= from {
+                    found.insert(position, segment.into_owned());
+                }
+                if found.len() > most + 1 {
+                    found.pop_last();
+                }
+            })?;
         }
-        let next = found.keys().nth(most).map(|prefix| prefix.clone().into_bytes());
-        let segments =
-            found.into_iter().take(most).map(|(prefix, ways)| MatrixRow { prefix, ways }).collect();
+        let next = found.keys().nth(most).cloned();
+        let mut segments = Vec::new();
+        for prefix in found.into_values().take(most) {
+            let cell = |node: &Member| -> Result<MatrixCell, TableError> {
+                let row: Option<ReachRow> =
+                    tables.row(Table::Reach, &rows::reach_key(NodeId(node.id), &prefix))?;
+                Ok(match row.and_then(|row| row.reach) {
+                    None => MatrixCell::default(),
+                    Some(reach) if lives(node) => {
+                        MatrixCell { word: reach_label(&reach), line: rtt_and_loss(&reach) }
+                    }
+                    Some(_) => MatrixCell { word: "down".to_owned(), line: String::new() },
+                })
+            };
+            let ways = nodes.iter().map(cell).collect::<Result<_, _>>()?;
+            segments.push(MatrixRow { prefix, ways });
+        }
         Ok((ReachMatrix { nodes, segments }, next))
     }
 }
@@ -93,7 +104,6 @@ fn rtt_and_loss(reach: &Reach) -> String {
 #[cfg(test)]
 mod tests {
     use quire_coordinator::store::tables::MemoryTables;
-    use quire_proto::id::NodeId;
 
     use super::*;
 

@@ -4,10 +4,6 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::uri::PathAndQuery;
-use axum::http::{HeaderMap, Uri};
-use axum::response::{IntoResponse, Redirect, Response};
-use axum::{Extension, Form, http::StatusCode};
 use quire_coordinator::discovery::routers::SegmentVerdict;
 use quire_coordinator::discovery::segments::{
     self, ACCEPTED, EvaluatedSegment, REFUSED, SegmentState as Found,
@@ -23,13 +19,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::ConsoleState;
-use super::control::{
-    AUDIT_ACTOR, ApiError, JsonResult, bad_request, changes_response, propose, propose_ask,
-};
-use super::guard::{self, Caller, TokenRole};
+use super::control::{AUDIT_ACTOR, ApiError, JsonResult, bad_request, changes_response, propose_ask};
 use super::json::{self, NodeNames, timestamp, without_nulls};
+use super::listing::order;
 
-/// `segments`: found ones, by zone.
+/// `segments`: found ones, by zone and address.
 pub(super) fn list(tables: &impl TableRead, settings: Option<&Settings>) -> Result<Vec<Value>, TableError> {
     Ok(page(tables, settings, &[], usize::MAX)?.0)
 }
@@ -47,8 +41,9 @@ pub(super) fn page(
     let (reach, _) = rows::reach_map(tables)?;
     let zones = segments::zones(&rows::members(tables)?);
     let rows = rows::segments(tables)?;
-    let judged = segments::evaluate(&rows, discovery, &reach, &zones);
-    let key = |row: &SegmentRow| rows::segment_key(&row.zone, &row.prefix);
+    let mut judged = segments::evaluate(&rows, discovery, &reach, &zones);
+    let key = |row: &SegmentRow| order::prefix_order(&row.zone, &row.prefix);
+    judged.sort_by_cached_key(|(row, _)| key(row));
     let mut rest = judged.iter().skip_while(|(row, _)| key(row).as_slice() < from);
     let shown = rest.by_ref().take(most).map(|(row, judged)| segment(row, judged, &names)).collect();
     Ok((shown, rest.next().map(|(row, _)| key(row))))
@@ -117,27 +112,12 @@ pub(super) async fn explore(State(site): State<Arc<ConsoleState>>) -> JsonResult
     propose_ask(&site, AskWhat::Explore(true)).await
 }
 
-/// The buttons of the page. Operators only, and only from a page of this console: another site's form would arrive
-/// with its own origin.
-pub(super) async fn decide_on_page(
-    State(site): State<Arc<ConsoleState>>,
-    Extension(visitor): Extension<Caller>,
-    uri: Uri,
-    headers: HeaderMap,
-    Form(decision): Form<SegmentDecisionRequest>,
-) -> Response {
-    if !guard::is_same_origin(&headers) || visitor.role < TokenRole::Operator {
-        return (StatusCode::FORBIDDEN, "this needs the token of an operator, and a page of this console\n")
-            .into_response();
-    }
-    match commit(&site, decision, &visitor.by).await {
-        // Back to where the button was.
-        Ok(_) => Redirect::to(uri.path_and_query().map_or("/segments", PathAndQuery::as_str)).into_response(),
-        Err(trouble) => trouble.into_text_response(),
-    }
-}
-
-async fn commit(site: &ConsoleState, decision: SegmentDecisionRequest, by: &str) -> Result<String, ApiError> {
+/// Commits a decision, and returns it in words.
+pub(super) async fn commit(
+    site: &ConsoleState,
+    decision: SegmentDecisionRequest,
+    by: &str,
+) -> Result<String, ApiError> {
     let word = match decision.decision.as_str() {
         "accept" => ACCEPTED,
         "refuse" => REFUSED,
@@ -145,13 +125,14 @@ async fn commit(site: &ConsoleState, decision: SegmentDecisionRequest, by: &str)
         other => return Err(bad_request(format!("`{other}` cannot be decided: accept, refuse or reset"))),
     };
     let command = DecideSegment {
-        prefix: decision.segment,
+        prefix: quire_proto::input::canonical_target(&decision.segment).unwrap_or(decision.segment),
         zone: decision.zone,
         decision: word.to_owned(),
         by: by.to_owned(),
         confirm_large: decision.confirm_large,
+        from_web_admin: false,
     };
-    Ok(propose(site, Kind::DecideSegment(command)).await?.0)
+    super::control::commit(site, Kind::DecideSegment(command)).await
 }
 
 #[cfg(test)]

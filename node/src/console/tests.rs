@@ -36,11 +36,12 @@ async fn console_state(dir: &TempDir, open: bool) -> Arc<ConsoleState> {
         console: SocketAddr::from(([127, 0, 0, 1], 7480)),
     };
     Arc::new(ConsoleState {
+        sessions: ConsoleSessions::open(dir.path(), cluster.me()),
         cluster,
         snmp: Snmp::bind(snmp::SnmpOptions::default()).await.unwrap(),
         scripts: ProfileRegistry::built_in(),
         metrics: PrometheusBuilder::new().build_recorder().handle(),
-        enroll: Box::new(|_, _, _, _| Box::pin(async { Err(anyhow::anyhow!("there is no Web Admin")) })),
+        enroll: Box::new(|_| Box::pin(async { Err(anyhow::anyhow!("there is no Web Admin")) })),
         doctor: patient,
         loopback_only: open,
         stop: CancellationToken::new(),
@@ -279,5 +280,45 @@ async fn pages_that_watch_are_bounded() {
     watching.pop();
     assert_eq!(watch().await.status(), StatusCode::OK);
     drop(watching);
+    site.cluster.clone().shutdown().await;
+}
+
+/// The paths of all routes, with an id in place of each parameter. A router lists them in its `Debug` output.
+fn all_paths(router: &Router) -> std::collections::BTreeSet<String> {
+    let text = format!("{router:?}");
+    let paths =
+        text.split('"').skip(1).step_by(2).filter(|path| path.starts_with('/') && !path.contains("{*"));
+    let fill = |step: &'_ str| if step.starts_with('{') { "1".to_owned() } else { step.to_owned() };
+    paths.map(|path| path.split('/').map(fill).collect::<Vec<_>>().join("/")).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_form_refuses_other_sites_and_needs_an_operator() {
+    const WITHOUT_LOGIN: [&str; 4] = ["/login", "/login/link", "/logout", "/setup"];
+    let dir = TempDir::new().unwrap();
+    let site = console_state(&dir, true).await;
+    let cookie = async |role| format!("{}={}", guard::LOGIN_COOKIE, token(&site, role).await);
+    let (viewer, operator) = (cookie("viewer").await, cookie("operator").await);
+    let router = router(Arc::clone(&site));
+    let paths = all_paths(&router);
+    assert!(
+        ["/login", "/nodes/remove", "/devices/1/edit", "/settings"].iter().all(|path| paths.contains(*path)),
+        "{paths:?}"
+    );
+    let (here, proxied) = (("host", "127.0.0.1:7480"), ("via", "1.1 proxy"));
+    for path in paths.iter().filter(|path| !path.starts_with("/api/")) {
+        let post = async |headers: &[(&str, &str)]| ask(&router, path, headers, Some("")).await;
+        for foreign in [("origin", "http://other.example"), ("sec-fetch-site", "same-site")] {
+            let (status, _, body) = post(&[here, ("cookie", &operator), foreign]).await;
+            assert!(status == StatusCode::FORBIDDEN && body.contains("another site"), "{path}: {status}");
+        }
+        let (status, headers, _) = post(&[here, proxied]).await;
+        if WITHOUT_LOGIN.contains(&path.as_str()) || status == StatusCode::METHOD_NOT_ALLOWED {
+            continue;
+        }
+        assert_eq!(headers[header::LOCATION], "/login", "{path}");
+        assert_eq!(post(&[here, proxied, ("cookie", &viewer)]).await.0, StatusCode::FORBIDDEN, "{path}");
+        assert_eq!(post(&[here]).await.0 == StatusCode::FORBIDDEN, path != "/segments", "{path}");
+    }
     site.cluster.clone().shutdown().await;
 }

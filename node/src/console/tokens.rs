@@ -1,4 +1,4 @@
-//! Control socket handlers that create, list and revoke join tokens and API tokens.
+//! Control socket handlers that create, list and revoke join tokens and API tokens, and create login links.
 //!
 //! A token's secret is shown once, at creation. Only its hash is stored.
 
@@ -15,7 +15,8 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::control::{AUDIT_ACTOR, ApiError, COMMAND_TIMEOUT, JsonResult, bad_request, propose_change};
+use super::control::{AUDIT_ACTOR, ApiError, JsonResult, bad_request, commit, propose_change};
+use super::guard::{TokenRole, sessions};
 use super::{ConsoleState, json};
 use crate::clock;
 
@@ -24,6 +25,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/control/token", get(list).post(create))
         .route("/control/token/revoke", post(revoke))
         .route("/control/api-token", get(list_api).post(create_api))
+        .route("/control/login-link", post(create_login_link))
 }
 
 #[derive(Deserialize)]
@@ -45,6 +47,15 @@ async fn create_api(
     State(site): State<Arc<ConsoleState>>,
     Json(options): Json<ApiTokenOptions>,
 ) -> JsonResult {
+    Ok(Json(json!({ "token": create_api_token(&site, options.role, AUDIT_ACTOR).await? })))
+}
+
+/// Commits a new API token and returns its text.
+pub(super) async fn create_api_token(
+    site: &ConsoleState,
+    role: String,
+    by: &str,
+) -> Result<String, ApiError> {
     let mut random = [0u8; 38];
     getrandom::fill(&mut random).map_err(|error| bad_request(format!("draw random numbers: {error}")))?;
     let id = data_encoding::BASE32_NOPAD.encode(&random[..6]).to_lowercase();
@@ -52,11 +63,34 @@ async fn create_api(
     let command = CreateApiToken {
         id: id.clone(),
         secret_sha256: digest(&SHA256, secret.as_bytes()).as_ref().to_vec().into(),
-        role: options.role,
-        by: AUDIT_ACTOR.to_owned(),
+        role,
+        by: by.to_owned(),
     };
-    site.cluster.propose(Kind::CreateApiToken(command), COMMAND_TIMEOUT).await?;
-    Ok(Json(json!({ "token": format!("{id}.{secret}") })))
+    commit(site, Kind::CreateApiToken(command)).await?;
+    Ok(format!("{id}.{secret}"))
+}
+
+#[derive(Deserialize)]
+struct LoginLinkOptions {
+    name: String,
+    role: TokenRole,
+    #[serde(default)]
+    log_out_all: bool,
+}
+
+async fn create_login_link(
+    State(site): State<Arc<ConsoleState>>,
+    Json(options): Json<LoginLinkOptions>,
+) -> JsonResult {
+    if options.log_out_all {
+        site.sessions.end_all().map_err(|error| bad_request(format!("end the sessions: {error}")))?;
+    }
+    let code = site.sessions.create_link(&options.name, options.role, clock::now());
+    let code = code.map_err(|error| bad_request(error.to_string()))?;
+    let console = sessions::console_url(site.doctor.console, &site.cluster.me().address);
+    Ok(Json(
+        json!({ "link": format!("{console}/login/link?code={code}"), "minutes": sessions::LINK_LIFETIME_MINUTES }),
+    ))
 }
 
 async fn list(State(site): State<Arc<ConsoleState>>) -> Result<Json<Vec<Value>>, ApiError> {

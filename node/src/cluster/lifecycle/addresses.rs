@@ -60,7 +60,8 @@ pub(crate) fn detect_address(port: u16) -> Result<String, OpenError> {
     }
 }
 
-fn default_name() -> String {
+/// The host's name, if it can be a node's.
+pub(crate) fn default_name() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let short = host.trim().split('.').next().unwrap_or_default();
     if check_name("the name", short).is_ok() { short.to_owned() } else { "node".to_owned() }

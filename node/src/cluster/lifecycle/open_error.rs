@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use crate::cluster::pki::join_token::BadJoinToken;
+use crate::cluster::storage::newer_format;
 
 /// Why a node does not start; each says where and what to do.
 #[derive(Debug, thiserror::Error)]
@@ -20,7 +21,7 @@ pub enum OpenError {
     #[error("the disk of {} is full: {} MB are free. Make room there until {} MB are, and start again", .0.display(), .1, .2)]
     Full(PathBuf, u64, u64),
     /// A later start where no node lives.
-    #[error("data directory {} holds no node: give --init NAME for the first node, --join ADDR:PORT --token TOKEN for any other", .0.display())]
+    #[error("data directory {} holds no node: give --init NAME for the first node, --join ADDR:PORT --token TOKEN for any other, or --setup to choose in a browser", .0.display())]
     Empty(PathBuf),
     /// Another process runs on it.
     #[error("data directory {} is in use by another process: stop it first", .0.display())]
@@ -33,6 +34,9 @@ pub enum OpenError {
         /// How one sees it.
         reason: String,
     },
+    /// A database in a format that this build does not know, and RocksDB's error.
+    #[error("{} cannot be read: {}. (RocksDB: {})", .0.display(), newer_format::ADVICE, .1)]
+    NewerFormat(PathBuf, String),
     /// Parts of two nodes or clusters in one directory: which file, and whose it is.
     #[error("{} is not of the node that node.json names (it is of {}): put back the files that belong together", .0.display(), .1)]
     Foreign(PathBuf, String),
@@ -77,6 +81,14 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// The error for a database that RocksDB refuses for `reason`.
+    pub(crate) fn unreadable_database(file: PathBuf, reason: String) -> OpenError {
+        match newer_format::is_cause_of(&reason) {
+            true => OpenError::NewerFormat(file, reason.replace("Corruption: ", "")),
+            false => OpenError::Damaged { file, reason },
+        }
+    }
+
     /// Wraps an error that occurred during the step `what`.
     pub(crate) fn during<E: fmt::Display>(what: &'static str) -> impl FnOnce(E) -> OpenError {
         move |reason| OpenError::Start(what, reason.to_string())

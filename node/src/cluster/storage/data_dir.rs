@@ -85,6 +85,11 @@ fn restrict_permissions(path: &Path) {
     }
 }
 
+/// Whether a directory holds a node, or what is left of one. An unfinished first start does not count.
+pub(crate) fn holds_node(path: &Path) -> bool {
+    path.join(NODE_JSON).exists() || (path.join(DB).exists() && !path.join(UNFINISHED).exists())
+}
+
 impl DataDir {
     /// Locks `path`, creating it when `create`.
     pub(crate) fn lock(path: &Path, create: bool) -> Result<Self, OpenError> {
@@ -218,13 +223,20 @@ pub(crate) fn read_metadata(path: &Path) -> Result<NodeMetadata, OpenError> {
         }
         Err(reason) => return Err(damaged(reason.to_string())),
     };
+    // First, because a later format may have other fields.
+    let format = serde_json::from_slice::<serde_json::Value>(&text)
+        .ok()
+        .and_then(|json| json["node"]["format"].as_u64());
+    if let Some(format) = format.filter(|format| *format > u64::from(FORMAT)) {
+        return Err(OpenError::Version(format!(
+            "{} has format {format}, of a later release: keep the directory as it is, and install that release here",
+            file.display()
+        )));
+    }
     let stored: Stored = serde_json::from_slice(&text).map_err(|reason| damaged(reason.to_string()))?;
     let again = serde_json::to_string(&stored.node).map_err(|reason| damaged(reason.to_string()))?;
     if sha256(again.as_bytes()) != stored.sha256 {
         return Err(damaged("its check does not match; restore the file, don't edit it".into()));
-    }
-    if stored.node.format > FORMAT {
-        return Err(damaged(format!("format {} is of a later version", stored.node.format)));
     }
     Ok(stored.node)
 }

@@ -1,0 +1,63 @@
+//! The links that open the console: `quire login-link`, and the set-up link of a new node.
+//!
+//! Both are secrets. They go to standard output and never to the log.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use clap::Args;
+use serde_json::json;
+
+use super::output;
+use super::remote::NodeClient;
+use crate::cluster::is_data_dir_locked;
+use crate::console::SETUP_LINK_FILE;
+
+/// `quire login-link`.
+#[derive(Debug, Args)]
+pub(crate) struct LoginLinkArgs {
+    /// Who logs in, for the audit log [default: your user name]
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// What the login may do
+    #[arg(long, default_value = "operator", value_parser = ["viewer", "operator", "admin"])]
+    role: String,
+    /// First end all sessions that links have started on this node, and cancel unused links
+    #[arg(long)]
+    log_out_all: bool,
+}
+
+/// Prints a login link, or the set-up link if the node waits for that.
+pub(super) async fn print_link(data_dir: &Path, args: LoginLinkArgs) -> anyhow::Result<()> {
+    if let Some(link) = pending_setup_link(data_dir) {
+        output::print_note("this node is not set up yet: the link opens its set-up page");
+        return Ok(output::line(&link)?);
+    }
+    let name =
+        args.user.or_else(|| ["SUDO_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok()));
+    let body =
+        json!({ "name": name.unwrap_or_default(), "role": args.role, "log_out_all": args.log_out_all });
+    let answer = NodeClient::new(data_dir)?.post("control/login-link", &body).await?;
+    output::print_note(&format!("the link works once, within {} minutes", answer["minutes"]));
+    Ok(output::line(answer["link"].as_str().unwrap_or_default())?)
+}
+
+/// The link of a node that runs and waits to be set up.
+pub(super) fn pending_setup_link(data_dir: &Path) -> Option<String> {
+    let link = std::fs::read_to_string(data_dir.join(SETUP_LINK_FILE)).ok()?;
+    (is_data_dir_locked(data_dir) != Some(false)).then(|| link.trim().to_owned())
+}
+
+/// Tells the admin where to set a new node up.
+pub(crate) fn print_setup_link(link: &str, console: SocketAddr) {
+    let mut text = format!("This node is not set up yet. Open this link in a browser:\n\n{link}\n");
+    if console.ip().is_loopback() {
+        let port = console.port();
+        text.push_str(&format!(
+            "\nThe link works on this machine only. From another one, first run `ssh -L {port}:{console} THIS-HOST` and open \
+             it at localhost, or start the node with --console 0.0.0.0:{port}.\n"
+        ));
+    }
+    // Without a standard output, the link is still in its file.
+    drop(text.lines().try_for_each(output::line));
+}

@@ -1,0 +1,117 @@
+//! The page for logins: API tokens, which work on every node, and this node's browser sessions.
+
+use std::sync::Arc;
+
+use askama::Template;
+use axum::Router;
+use axum::extract::{Form, State};
+use axum::response::Response;
+use axum::routing::{get, post};
+use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_proto::id::Millis;
+use quire_proto::store::command::Kind;
+use quire_proto::store::{ApiTokenRow, RevokeToken};
+use serde::Deserialize;
+
+use super::{Operator, PageHeader, PageResult, render_page, show_result};
+use crate::clock;
+use crate::console::control::{bad_request, commit};
+use crate::console::guard::{Caller, LoginKind};
+use crate::console::{ConsoleState, tokens};
+
+const ROLES: [(&str, &str); 2] =
+    [("operator", "Operator: can change everything"), ("viewer", "Viewer: can only view")];
+
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
+    Router::new()
+        .route("/access", get(show).post(create_token))
+        .route("/access/revoke", post(revoke_token))
+        .route("/access/end-session", post(end_session))
+}
+
+#[derive(Template)]
+#[template(path = "access.html")]
+struct AccessPage {
+    head: PageHeader,
+    now: Millis,
+    /// Shown once, after it was created.
+    new_token: String,
+    tokens: Vec<ApiTokenRow>,
+    sessions: Vec<SessionLine>,
+}
+
+struct SessionLine {
+    id: String,
+    name: String,
+    role: &'static str,
+    expires_at: String,
+    own: bool,
+}
+
+fn page(site: &ConsoleState, head: PageHeader, caller: &Caller, new_token: String) -> PageResult {
+    let now = clock::now();
+    let sessions = site.sessions.list(now).into_iter().map(|session| SessionLine {
+        id: session.id().to_owned(),
+        own: caller.login == LoginKind::Session(session.id().to_owned()),
+        role: session.role.word(),
+        expires_at: Millis(session.expires_at_ms).rfc3339(),
+        name: session.name,
+    });
+    let tokens = site.cluster.view().all(Table::ApiTokens, &[])?;
+    Ok(render_page(&AccessPage { head, now, new_token, tokens, sessions: sessions.collect() }))
+}
+
+async fn show(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    head: PageHeader,
+) -> PageResult {
+    page(&site, head, &caller, String::new())
+}
+
+#[derive(Deserialize)]
+struct RoleForm {
+    role: String,
+}
+
+async fn create_token(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    head: PageHeader,
+    Form(form): Form<RoleForm>,
+) -> PageResult {
+    let created = match ROLES.iter().any(|(role, _)| *role == form.role) {
+        true => tokens::create_api_token(&site, form.role, &caller.by).await,
+        false => Err(bad_request("choose the role operator or viewer")),
+    };
+    match created {
+        Ok(token) => page(&site, head, &caller, token),
+        Err(error) => Ok(show_result("/access", Err(error))),
+    }
+}
+
+#[derive(Deserialize)]
+struct IdForm {
+    id: String,
+}
+
+async fn revoke_token(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    Form(IdForm { id }): Form<IdForm>,
+) -> Response {
+    let revoked = commit(&site, Kind::RevokeToken(RevokeToken { id: id.clone(), by: caller.by })).await;
+    show_result("/access", revoked.map(|_| format!("Token {id} is revoked.")))
+}
+
+async fn end_session(
+    State(site): State<Arc<ConsoleState>>,
+    _: Operator,
+    Form(IdForm { id }): Form<IdForm>,
+) -> Response {
+    let ended = site
+        .sessions
+        .end(&id)
+        .map_err(|error| bad_request(format!("the sessions cannot be stored: {error}")));
+    show_result("/access", ended.map(|()| "The session has ended.".to_owned()))
+}

@@ -1,0 +1,74 @@
+//! The page of open and recently cleared alerts.
+
+use std::sync::Arc;
+
+use askama::Template;
+use axum::Router;
+use axum::extract::{Query, State};
+use axum::routing::get;
+use quire_coordinator::alert;
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::Table;
+use quire_proto::id::Millis;
+use quire_web::JsonRow;
+
+use super::{PAGE_ROWS, PageHeader, PageResult, SearchQuery, cursor, render_page};
+use crate::clock;
+use crate::cluster::AlertTargets;
+use crate::console::{ConsoleState, alerts, listing};
+
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
+    Router::new().route("/alerts", get(list_alerts))
+}
+
+#[derive(Template)]
+#[template(path = "alerts.html")]
+struct AlertsPage {
+    head: PageHeader,
+    now: Millis,
+    alerts: Vec<JsonRow>,
+    open: u64,
+    rules: usize,
+    next: String,
+    later: bool,
+}
+
+async fn list_alerts(
+    State(site): State<Arc<ConsoleState>>,
+    head: PageHeader,
+    Query(search): Query<SearchQuery>,
+) -> PageResult {
+    let (tables, from) = (site.cluster.view(), search.from());
+    let (alerts, next) = listing::page(
+        &tables,
+        Table::Alerts,
+        &from,
+        PAGE_ROWS,
+        alerts::renderer(AlertTargets::in_force(&site.cluster)),
+    )?;
+    let next = next.filter(|key| alert::is_alert(key));
+    Ok(render_page(&AlertsPage {
+        head,
+        now: clock::now(),
+        alerts: alerts.into_iter().map(JsonRow).collect(),
+        open: rows::meta(&tables)?.alerts_open,
+        rules: site.cluster.settings().ok().flatten().map_or(0, |settings| settings.alerts.len()),
+        next: cursor(next),
+        later: !from.is_empty(),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_behind_the_last_alert_does_not_say_that_all_is_well() {
+        let page = |later| {
+            let (head, now, next) = (PageHeader::default(), Millis::default(), String::new());
+            AlertsPage { head, now, alerts: Vec::new(), open: 7, rules: 1, next, later }.render().unwrap()
+        };
+        assert!(page(false).contains("All is well"));
+        assert!(page(true).contains("7 open") && !page(true).contains("All is well"));
+    }
+}

@@ -1,0 +1,150 @@
+//! The start page with the cluster's state, and the actions on its nodes: add, drain, resume and remove.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use askama::Template;
+use axum::Router;
+use axum::extract::{Form, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use axum::routing::{get, post};
+use quire_coordinator::store::tables::Table;
+use quire_proto::id::Millis;
+use quire_web::{JsonRow, Notice};
+use serde::Deserialize;
+
+use super::{MessagePage, Operator, PageHeader, PageResult, render_page, show_result};
+use crate::clock;
+use crate::cluster::AlertTargets;
+use crate::console::setup::join_line::JoinLine;
+use crate::console::{ConsoleState, alerts, json, listing, members};
+
+/// Alerts shown beside the cluster.
+const MAX_ALERTS: usize = 5;
+
+const JOIN_LINE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
+    Router::new()
+        .route("/", get(show))
+        .route("/nodes/add", get(explain_adding).post(add))
+        .route("/nodes/drain", post(drain))
+        .route("/nodes/resume", post(resume))
+        .route("/nodes/remove", post(remove))
+}
+
+#[derive(Template)]
+#[template(path = "cluster.html")]
+struct ClusterPage {
+    head: PageHeader,
+    status: JsonRow,
+    /// Some of the open alerts.
+    alerts: Vec<JsonRow>,
+    now: Millis,
+}
+
+async fn show(State(site): State<Arc<ConsoleState>>, head: PageHeader) -> PageResult {
+    let status = JsonRow(json::status(&site.cluster)?);
+    let render = alerts::renderer(AlertTargets::in_force(&site.cluster));
+    let (alerts, _) = listing::page(&site.cluster.view(), Table::Alerts, &[], MAX_ALERTS, render)?;
+    let alerts = alerts.into_iter().map(JsonRow).filter(|alert| alert.text("state") == "open").collect();
+    Ok(render_page(&ClusterPage { head, status, alerts, now: clock::now() }))
+}
+
+#[derive(Template)]
+#[template(path = "add_node.html")]
+struct AddNodePage {
+    head: PageHeader,
+    /// This node's advertised address.
+    address: String,
+    /// Empty until the operator asks for it.
+    line: String,
+}
+
+async fn explain_adding(State(site): State<Arc<ConsoleState>>, _: Operator, head: PageHeader) -> Response {
+    render_page(&AddNodePage { head, address: site.cluster.me().address.clone(), line: String::new() })
+}
+
+async fn add(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    head: PageHeader,
+) -> Response {
+    let address = site.cluster.me().address.clone();
+    match site.cluster.create_token(JOIN_LINE_LIFETIME, &caller.by).await {
+        Ok(token) => {
+            let line = JoinLine { member: address.clone(), token: token.into() }.text();
+            render_page(&AddNodePage { head, address, line })
+        }
+        Err(error) => show_result("/", Err(error.into())),
+    }
+}
+
+#[derive(Deserialize)]
+struct NodeForm {
+    node: String,
+}
+
+async fn drain(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    Form(NodeForm { node }): Form<NodeForm>,
+) -> Response {
+    match members::drain(&site, &node, &caller.by).await {
+        Ok((0, _)) => Notice::success(format!("Node {node} is drained. Its work goes to other nodes.")).redirect("/"),
+        Ok((unassigned, all)) => Notice::warning(format!(
+            "Node {node} is drained. No other node can take {unassigned} of {all} units, so their devices are not read."
+        ))
+        .redirect("/"),
+        Err(error) => show_result("/", Err(error)),
+    }
+}
+
+async fn resume(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    Form(NodeForm { node }): Form<NodeForm>,
+) -> Response {
+    let resumed = members::resume(&site, &node, &caller.by).await;
+    show_result("/", resumed.map(|()| format!("Node {node} gets work again.")))
+}
+
+async fn remove(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    Form(NodeForm { node }): Form<NodeForm>,
+) -> Response {
+    let removed = members::remove(&site, &node, &caller.by).await;
+    let text = format!(
+        "Node {node} is removed and stops by itself. If somebody else may get its disk, rotate the cluster key and the \
+         CA, and change the device credentials."
+    );
+    if removed.is_ok() && node == site.cluster.me().name {
+        // This console is about to stop, so it could not answer a redirect.
+        let (head, title) = (PageHeader::default(), "This node is removed");
+        let text = format!("{text} Use the console of another node from now on.");
+        return MessagePage { head, title, text: &text, href: "", button: "" }.respond(StatusCode::OK);
+    }
+    show_result("/", removed.map(|()| text))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn open_alerts_are_listed_in_part_and_counted_as_a_whole() {
+        let status =
+            JsonRow(json!({"cluster": "hq", "quorum": true, "alerts": 7, "units": 1, "unassigned": 1}));
+        let alerts = vec![JsonRow(json!({"what": "toner, 4 % left", "state": "open"}))];
+        let html = ClusterPage { head: PageHeader::default(), status, alerts, now: Millis::default() }
+            .render()
+            .unwrap();
+        for text in ["No node reaches 1 of 1 unit.", ">Open alerts</h2>", r#"<a href="/alerts">All 7</a>"#] {
+            assert!(html.contains(text), "{text} is not in {html}");
+        }
+    }
+}

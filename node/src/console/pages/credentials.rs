@@ -1,0 +1,176 @@
+//! The form that tests one SNMP credential against one address.
+
+mod probe;
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use askama::Template;
+use axum::Router;
+use axum::extract::{Form, State};
+use axum::response::Response;
+use axum::routing::get;
+use ipnet::IpNet;
+use quire_coordinator::settings::{Settings, SnmpCredential};
+use quire_coordinator::store::rows;
+use quire_proto::input::{parse_auth_protocol, parse_key_extension, parse_priv_protocol};
+use serde::Deserialize;
+
+use super::{Operator, PageHeader, render_page, sentence};
+use crate::console::ConsoleState;
+use crate::snmp::{Credential, KeyExtension, UsmConfig};
+
+const AUTH_PROTOCOLS: [(&str, &str); 7] = [
+    ("", "None"),
+    ("md5", "MD5"),
+    ("sha", "SHA-1"),
+    ("sha224", "SHA-224"),
+    ("sha256", "SHA-256"),
+    ("sha384", "SHA-384"),
+    ("sha512", "SHA-512"),
+];
+
+const PRIV_PROTOCOLS: [(&str, &str); 5] =
+    [("", "None"), ("des", "DES"), ("aes", "AES-128"), ("aes192", "AES-192"), ("aes256", "AES-256")];
+
+const KEY_EXTENSIONS: [(&str, &str); 2] =
+    [("blumenthal", "Blumenthal (net-snmp)"), ("reeder", "Reeder (Cisco)")];
+
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
+    Router::new().route("/credential-test", get(show).post(test))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct TestForm {
+    address: String,
+    /// `2c`, `1`, `3`, or `saved-N` for the N-th credential of the settings.
+    credential: String,
+    community: String,
+    user: String,
+    context: String,
+    auth: String,
+    auth_password: String,
+    privacy: String,
+    priv_password: String,
+    extension: String,
+}
+
+#[derive(Template)]
+#[template(path = "credential_test.html")]
+struct TestPage {
+    head: PageHeader,
+    fields: TestForm,
+    choices: Vec<(String, String)>,
+    result: Option<Result<String, String>>,
+}
+
+fn page(
+    site: &ConsoleState,
+    head: PageHeader,
+    fields: TestForm,
+    result: Option<Result<String, String>>,
+) -> Response {
+    let typed = [("2c", "A community, SNMPv2c"), ("1", "A community, SNMPv1"), ("3", "An SNMPv3 user")];
+    let mut choices: Vec<_> = typed.map(|(value, label)| (value.to_owned(), label.to_owned())).into();
+    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
+    for (number, credential) in (1..).zip(&settings.snmp) {
+        let what = match credential {
+            SnmpCredential::V1(_) => "SNMPv1 community".to_owned(),
+            SnmpCredential::V2c(_) => "SNMPv2c community".to_owned(),
+            SnmpCredential::V3(user) => format!("SNMPv3 user {}", user.user),
+        };
+        choices.push((format!("saved-{number}"), format!("Saved credential {number}: {what}")));
+    }
+    render_page(&TestPage { head, fields, choices, result })
+}
+
+async fn show(State(site): State<Arc<ConsoleState>>, _: Operator, head: PageHeader) -> Response {
+    page(&site, head, TestForm::default(), None)
+}
+
+async fn test(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    head: PageHeader,
+    Form(fields): Form<TestForm>,
+) -> Response {
+    let result = run(&site, &fields, &caller.by).await;
+    page(&site, head, fields, Some(result))
+}
+
+async fn run(site: &ConsoleState, fields: &TestForm, by: &str) -> Result<String, String> {
+    let settings = probe::current_settings(site).await?;
+    let peer = parse_peer(&fields.address, settings.discovery.port)?;
+    let credential = match fields.credential.strip_prefix("saved-") {
+        Some(number) => saved_credential(site, &settings, number, peer)?,
+        None => typed_credential(fields).map_err(|error| sentence(&error))?,
+    };
+    tracing::info!(by, %peer, version = credential.version(), "credential test");
+    probe::run(site, &settings, peer, credential).await
+}
+
+fn parse_peer(text: &str, default_port: u16) -> Result<SocketAddr, String> {
+    let text = text.trim();
+    let bare = text.trim_matches(['[', ']']).parse::<IpAddr>().map(|ip| SocketAddr::new(ip, default_port));
+    let peer = text.parse::<SocketAddr>().or(bare);
+    let peer = peer.map_err(|_| format!("“{text}” is not an IP address. Write it like 10.1.0.25."))?;
+    // An IPv4 address in IPv6 notation must meet the same exclusions.
+    Ok(SocketAddr::new(peer.ip().to_canonical(), peer.port()))
+}
+
+/// A credential of the settings. It goes only where a sweep could send it, so the test reveals no stored secret.
+fn saved_credential(
+    site: &ConsoleState,
+    settings: &Settings,
+    number: &str,
+    peer: SocketAddr,
+) -> Result<Credential, String> {
+    let saved = number.parse::<usize>().ok().and_then(|number| settings.snmp.get(number.checked_sub(1)?));
+    let saved = saved.ok_or("This credential is no longer in the settings. Choose another one.")?;
+    let units = rows::units(&site.cluster.view()).map_err(|error| error.to_string())?;
+    let zone = site.cluster.me().zone.as_str();
+    let own_zone =
+        units.iter().filter(|unit| [quire_proto::id::ANY_ZONE, zone].contains(&unit.zone.as_str()));
+    let is_searched =
+        own_zone.filter_map(|unit| unit.prefix.parse::<IpNet>().ok()).any(|net| net.contains(&peer.ip()));
+    if !is_searched || peer.port() != settings.discovery.port {
+        return Err(format!(
+            "Nothing was sent: saved credentials go only to the networks and the port that are searched, and {peer} is not \
+             among them. Add its network, or enter the credential here."
+        ));
+    }
+    probe::from_settings(saved).map_err(|error| sentence(&error.to_string()))
+}
+
+fn typed_credential(fields: &TestForm) -> Result<Credential, String> {
+    let community = fields.community.trim();
+    let credential = match fields.credential.as_str() {
+        "1" | "2c" if community.is_empty() => return Err("enter the community".to_owned()),
+        "1" => Credential::v1(community),
+        "2c" => Credential::v2c(community),
+        "3" if fields.user.trim().is_empty() => return Err("enter the SNMPv3 user".to_owned()),
+        "3" => {
+            let auth = (!fields.auth.is_empty()).then(|| parse_auth_protocol(&fields.auth)).transpose()?;
+            let privacy =
+                (!fields.privacy.is_empty()).then(|| parse_priv_protocol(&fields.privacy)).transpose()?;
+            // Without its protocol a password would be left out, and the device would count a failure.
+            if auth.is_none() && !fields.auth_password.is_empty()
+                || privacy.is_none() && !fields.priv_password.is_empty()
+            {
+                return Err("choose the protocol for each password".to_owned());
+            }
+            let extension =
+                (!fields.extension.is_empty()).then(|| parse_key_extension(&fields.extension)).transpose()?;
+            Credential::v3(UsmConfig {
+                user: fields.user.trim(),
+                auth: auth.map(|protocol| (protocol, fields.auth_password.as_str())),
+                privacy: privacy.map(|protocol| (protocol, fields.priv_password.as_str())),
+                extension: extension.unwrap_or(KeyExtension::Blumenthal),
+                context: fields.context.trim(),
+            })
+        }
+        _ => return Err("choose a credential".to_owned()),
+    };
+    credential.map_err(|error| error.to_string())
+}

@@ -1,0 +1,278 @@
+//! The list of devices and the page of one device, with "Read now" and the form for its name and location.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use askama::Template;
+use axum::Router;
+use axum::extract::{Form, Path, Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::{get, post};
+use quire_coordinator::identity::lookup;
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_proto::convert;
+use quire_proto::id::Millis;
+use quire_proto::store::DeviceRow;
+use quire_web::{Chart, JsonRow};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{
+    MessagePage, Operator, PAGE_ROWS, PageHeader, PageResult, SearchQuery, cursor, render_page, sentence,
+    show_result,
+};
+use crate::clock;
+use crate::cluster::READ_TIMEOUT;
+use crate::console::control::{ApiError, bad_request};
+use crate::console::listing::order;
+use crate::console::{ConsoleState, devices, json};
+
+/// Readings shown below a device.
+const MAX_READINGS: usize = 20;
+
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
+    Router::new()
+        .route("/devices", get(list))
+        .route("/devices/{id}", get(show))
+        .route("/devices/{id}/read", post(read_now))
+        .route("/devices/{id}/edit", get(edit).post(save))
+}
+
+/// The row of the device that `text` names, as the API finds it: a merge may have retired an id.
+pub(super) fn find(site: &ConsoleState, text: &str) -> Result<Option<DeviceRow>, ApiError> {
+    let tables = site.cluster.view();
+    let Ok(id) = lookup::find_device(&tables, text, false)? else { return Ok(None) };
+    Ok(tables.row(Table::Devices, id.as_bytes())?)
+}
+
+/// The device as the API shows it.
+pub(super) fn as_json(site: &ConsoleState, id: &str) -> Result<JsonRow, ApiError> {
+    Ok(JsonRow(json::one_device(&site.cluster.view(), id)?.unwrap_or_default()))
+}
+
+pub(super) fn not_found(head: PageHeader) -> Response {
+    let text = "No single device has this id, address or serial number.";
+    MessagePage { head, title: "Device not found", text, href: "/devices", button: "Show all devices" }
+        .respond(StatusCode::NOT_FOUND)
+}
+
+#[derive(Template)]
+#[template(path = "devices.html")]
+struct DevicesPage {
+    head: PageHeader,
+    now: Millis,
+    devices: Vec<JsonRow>,
+    query: String,
+    all: u64,
+    has_networks: bool,
+    /// Possible duplicates.
+    to_review: usize,
+    next: String,
+    later: bool,
+}
+
+async fn list(
+    State(site): State<Arc<ConsoleState>>,
+    head: PageHeader,
+    Query(search): Query<SearchQuery>,
+) -> PageResult {
+    let needle = search.q.trim().to_lowercase();
+    let matches = |device: &Value| needle.is_empty() || searchable_text(device).contains(&needle);
+    let (tables, from) = (site.cluster.view(), search.from());
+    let (devices, next) = json::search_devices(&tables, &from, PAGE_ROWS, (search.q.as_str(), matches))?;
+    let mut to_review = 0;
+    order::scan(&tables, Table::Review, &[], |_, _| to_review += 1)?;
+    Ok(render_page(&DevicesPage {
+        head,
+        now: clock::now(),
+        devices: devices.into_iter().map(JsonRow).collect(),
+        query: search.q,
+        all: rows::active_device_count(&rows::meta(&tables)?),
+        has_networks: super::networks::has_networks(&site),
+        to_review,
+        next: cursor(next),
+        later: !from.is_empty(),
+    }))
+}
+
+fn searchable_text(device: &Value) -> String {
+    ["address", "vendor", "model", "serial", "mac", "name", "location", "asset", "status", "id"]
+        .iter()
+        .filter_map(|key| device.get(key).and_then(Value::as_str))
+        .collect::<Vec<_>>()
+        .join(" ")
+        .to_lowercase()
+}
+
+#[derive(Template)]
+#[template(path = "device.html")]
+struct DevicePage {
+    head: PageHeader,
+    now: Millis,
+    device: JsonRow,
+    readings: Vec<JsonRow>,
+    chart: Option<Chart>,
+}
+
+async fn show(State(site): State<Arc<ConsoleState>>, head: PageHeader, Path(id): Path<String>) -> PageResult {
+    let Some(row) = find(&site, &id)? else { return Ok(not_found(head)) };
+    if row.id != id {
+        return Ok(Redirect::to(&format!("/devices/{}", row.id)).into_response());
+    }
+    let readings: Vec<JsonRow> =
+        json::readings_of(&site.cluster.view(), &id, MAX_READINGS)?.into_iter().map(JsonRow).collect();
+    let (device, chart) = (as_json(&site, &id)?, Chart::from_readings(&readings));
+    Ok(render_page(&DevicePage { head, now: clock::now(), device, chart, readings }))
+}
+
+async fn read_now(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    head: PageHeader,
+    Path(id): Path<String>,
+) -> PageResult {
+    let Some(row) = find(&site, &id)? else { return Ok(not_found(head)) };
+    Ok(show_result(&format!("/devices/{}", row.id), read(&site, &row.id, &caller.by).await))
+}
+
+async fn read(site: &ConsoleState, id: &str, by: &str) -> Result<String, ApiError> {
+    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
+    let id =
+        lookup::find_readable_device(&site.cluster.view(), &settings, id, false)?.map_err(bad_request)?;
+    let row = site.cluster.read_and_wait(&id, by, READ_TIMEOUT).await?.into_result().map_err(bad_request)?;
+    Ok(match convert::decode(&row.reading).unwrap_or_default().counters.total {
+        Some(total) => format!("The device was read just now. Its total is {}.", quire_web::grouped(&total)),
+        None => "The device was read just now.".to_owned(),
+    })
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct EditForm {
+    name: String,
+    location: String,
+    asset: String,
+    /// Not empty to forget the pinned certificate.
+    certificate: String,
+}
+
+#[derive(Template)]
+#[template(path = "device_edit.html")]
+struct EditPage {
+    head: PageHeader,
+    device: JsonRow,
+    fields: EditForm,
+    /// What the device itself says: name, location and asset number.
+    hints: [String; 3],
+    has_certificate: bool,
+    error: String,
+}
+
+/// The value that an operator set for `field`, or an empty text.
+fn override_of(row: &DeviceRow, field: &str) -> String {
+    row.typed.iter().find(|typed| typed.field == field).map(|typed| typed.value.clone()).unwrap_or_default()
+}
+
+fn edit_page(
+    site: &ConsoleState,
+    head: PageHeader,
+    row: &DeviceRow,
+    fields: EditForm,
+    error: String,
+) -> PageResult {
+    let facts = convert::decode(&row.reading).unwrap_or_default().facts;
+    let hints = [&facts.name, &facts.location, &facts.asset].map(|reported| match reported {
+        Some(value) => format!("Leave empty to use what the device reports: {value}"),
+        None => "Not reported by the device".to_owned(),
+    });
+    let (device, has_certificate) = (as_json(site, &row.id)?, !row.certificate.is_empty());
+    let status = if error.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
+    Ok((status, render_page(&EditPage { head, device, fields, hints, has_certificate, error }))
+        .into_response())
+}
+
+async fn edit(
+    State(site): State<Arc<ConsoleState>>,
+    _: Operator,
+    head: PageHeader,
+    Path(id): Path<String>,
+) -> PageResult {
+    let Some(row) = find(&site, &id)? else { return Ok(not_found(head)) };
+    let [name, location, asset] = ["name", "location", "asset"].map(|field| override_of(&row, field));
+    edit_page(&site, head, &row, EditForm { name, location, asset, ..EditForm::default() }, String::new())
+}
+
+async fn save(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    head: PageHeader,
+    Path(id): Path<String>,
+    Form(fields): Form<EditForm>,
+) -> PageResult {
+    let Some(row) = find(&site, &id)? else { return Ok(not_found(head)) };
+    let typed = [("name", &fields.name), ("location", &fields.location), ("asset", &fields.asset)];
+    let changed = typed.into_iter().filter(|(field, value)| value.trim() != override_of(&row, field));
+    let mut values: BTreeMap<String, String> =
+        changed.map(|(field, value)| (field.into(), value.clone())).collect();
+    if !fields.certificate.is_empty() {
+        values.insert("certificate".to_owned(), String::new());
+    }
+    let path = format!("/devices/{}", row.id);
+    if values.is_empty() {
+        return Ok(show_result(&path, Ok("Nothing was changed.".to_owned())));
+    }
+    match devices::set_values(&site, &row.id, values, &caller.by).await {
+        Ok(_) => Ok(show_result(&path, Ok("The changes are saved.".to_owned()))),
+        Err(error) => edit_page(&site, head, &row, fields, sentence(error.message())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_device_shows_its_age_and_what_it_says_of_its_supplies() {
+        let now = Millis(1_700_000_000_000);
+        let read_at = Millis(now.0 - 8_000).rfc3339();
+        let supply =
+            json!({"index": 1, "name": "Yellow <b>", "color": "yellow", "percent": 14, "state": "ok"});
+        let device = json!({"id": "d1", "model": "C650", "status": "idle", "metered_at": read_at,
+            "counters": {"total": 417_562}, "sources": {"counters.total": "1.3.6.1"}, "supplies": [supply]});
+        let readings = vec![JsonRow(json!({"id": "r1", "at": read_at, "counters": {"total": 417_562}}))];
+        let page =
+            DevicePage { head: PageHeader::default(), now, device: JsonRow(device), readings, chart: None };
+        let html = page.render().unwrap();
+        let shown = [
+            r#"title="2023-11-14 22:13:12 UTC">8 s ago</time>"#,
+            "417\u{202f}562",
+            r#"class="bar yellow good""#,
+            "Yellow &#60;b&#62;",
+            "from 1.3.6.1",
+        ];
+        for text in shown {
+            assert!(html.contains(text), "{text} is not in {html}");
+        }
+        assert!(!html.contains("bad"), "nothing is wrong with it: {html}");
+    }
+
+    #[test]
+    fn the_command_for_a_device_without_counters_is_one() {
+        let device = JsonRow(json!({"id": "d1", "address": "10.1.0.5"}));
+        let page = DevicePage {
+            head: PageHeader::default(),
+            now: Millis::default(),
+            device,
+            readings: Vec::new(),
+            chart: None,
+        };
+        let html = page.render().unwrap();
+        let command = html.split("<code>").nth(1).and_then(|rest| rest.split("</code>").next()).unwrap();
+        let parsed = <crate::cli::args::Arguments as clap::Parser>::try_parse_from(command.split(' '));
+        assert!(parsed.is_ok(), "{command}: {parsed:?}");
+    }
+}

@@ -1,0 +1,149 @@
+//! Server-sent events for live pages.
+//!
+//! A page reloads on an event, which is sent only if rows that the page shows were touched, and at most once a second.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Extension, Router};
+use futures::Stream;
+use quire_coordinator::store::tables::Table;
+use serde::Deserialize;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+use crate::cluster::ChangeSet;
+use crate::console::ConsoleState;
+
+/// The shortest time between two events for a page, however much is applied.
+const MIN_EVENT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The wait after a change, so that one event covers the entries that follow it at once.
+const BATCH_DELAY: Duration = Duration::from_millis(30);
+
+/// Live pages at a time; each holds a connection. Further pages do not update until they are reloaded.
+pub(in crate::console) const MAX_EVENT_STREAMS: usize = 128;
+
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
+    Router::new().route("/events", get(events).layer(Extension(Arc::new(Semaphore::new(MAX_EVENT_STREAMS)))))
+}
+
+/// Whether the page at `path` follows changes.
+pub(super) fn is_live(path: &str) -> bool {
+    const LISTS: [&str; 9] = [
+        "/",
+        "/start",
+        "/devices",
+        "/duplicates",
+        "/alerts",
+        "/segments",
+        "/units",
+        "/reachability",
+        "/web-admin",
+    ];
+    LISTS.contains(&path) || path.strip_prefix("/devices/").is_some_and(|id| !id.contains('/'))
+}
+
+#[derive(Deserialize)]
+struct LiveQuery {
+    /// The path of the page that waits.
+    #[serde(default)]
+    of: String,
+}
+
+/// True if the applied changes may alter the page at `path`.
+fn affects_page(path: &str, seen: &ChangeSet, reach_changed: bool) -> bool {
+    let touched = |table: Table| seen.everything || seen.rows.iter().any(|(other, _)| *other == table);
+    match path {
+        "/units" => touched(Table::Units),
+        "/devices" | "/duplicates" => touched(Table::Devices) || touched(Table::Audit),
+        "/alerts" => touched(Table::Alerts),
+        "/reachability" => reach_changed,
+        // A network's state also depends on its distance and on the settings, whose changes add to the audit log.
+        "/segments" => {
+            reach_changed || [Table::Segments, Table::Units, Table::Audit].into_iter().any(touched)
+        }
+        _ => match path.strip_prefix("/devices/") {
+            Some(id) => {
+                seen.everything || seen.rows.contains(&(Table::Devices, id.as_bytes().to_vec().into()))
+            }
+            None => true,
+        },
+    }
+}
+
+async fn events(
+    State(site): State<Arc<ConsoleState>>,
+    Extension(streams): Extension<Arc<Semaphore>>,
+    Query(query): Query<LiveQuery>,
+) -> Response {
+    let Ok(permit) = streams.try_acquire_owned() else {
+        return (StatusCode::SERVICE_UNAVAILABLE, "too many live pages are open\n").into_response();
+    };
+    Sse::new(change_events(&site, query.of, permit)).keep_alive(KeepAlive::default()).into_response()
+}
+
+fn change_events(
+    site: &ConsoleState,
+    path: String,
+    permit: OwnedSemaphorePermit,
+) -> impl Stream<Item = Result<Event, Infallible>> + use<> {
+    let mut changes = site.cluster.changes();
+    let _ = changes.take();
+    let (stop, reach) = (site.stop.clone(), changes.reach_version());
+    let started = (changes, path, stop, reach, Instant::now(), permit);
+    futures::stream::unfold(started, |(mut changes, path, stop, mut reach, not_before, permit)| async move {
+        loop {
+            let next = async {
+                changes.changed().await;
+                tokio::time::sleep_until(not_before.max(Instant::now() + BATCH_DELAY)).await;
+            };
+            tokio::select! {
+                () = stop.cancelled() => return None,
+                () = next => {}
+            }
+            let seen = changes.take();
+            let before = std::mem::replace(&mut reach, changes.reach_version());
+            if affects_page(&path, &seen, reach != before) {
+                let event = Event::default().event("change").data("1");
+                return Some((
+                    Ok(event),
+                    (changes, path, stop, reach, Instant::now() + MIN_EVENT_INTERVAL, permit),
+                ));
+            }
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_is_told_of_what_it_shows() {
+        let seen =
+            |table, key: &'static str| ChangeSet { everything: false, rows: vec![(table, key.into())] };
+        let device = seen(Table::Devices, "d1");
+        assert!(
+            affects_page("/reachability", &device, true) && !affects_page("/reachability", &device, false)
+        );
+        let concerns = |path: &str, seen: &ChangeSet| affects_page(path, seen, false);
+        assert!(concerns("/devices/d1", &device) && !concerns("/devices/d2", &device));
+        assert!(concerns("/devices", &device) && !concerns("/units", &device) && concerns("/", &device));
+        assert!(concerns("/units", &seen(Table::Units, "any:10.0.0.0/24")));
+        assert!(concerns("/segments", &seen(Table::Segments, "any")) && !concerns("/segments", &device));
+        let everything = ChangeSet { everything: true, rows: Vec::new() };
+        assert!(concerns("/alerts", &seen(Table::Alerts, "0cluster")) && !concerns("/alerts", &device));
+        assert!(
+            ["/", "/units", "/alerts", "/devices", "/devices/d1"]
+                .iter()
+                .all(|path| concerns(path, &everything))
+        );
+    }
+}

@@ -1,0 +1,201 @@
+//! Logging in by token or by link, logging out, and the checks of who may see a page or send a form.
+
+use std::sync::Arc;
+
+use askama::Template;
+use axum::Router;
+use axum::extract::{DefaultBodyLimit, Form, FromRequestParts, Query, Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode, Version, header};
+use axum::middleware::Next;
+use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
+use axum::routing::{get, post};
+use serde::Deserialize;
+
+use super::{MessagePage, PageHeader, render_page};
+use crate::clock;
+use crate::console::ConsoleState;
+use crate::console::guard::{self, Caller, LoginKind, TokenRole};
+
+/// Size limit of the forms that need no login.
+const MAX_LOGIN_BYTES: usize = 4096;
+
+/// The one form that a local user may send without a login: the decision on a found network.
+const LOCAL_FORM: &str = "/segments";
+
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
+    Router::new()
+        .route("/login", get(login_page).post(log_in_by_token))
+        .route("/login/link", get(link_page).post(log_in_by_link))
+        .route("/logout", post(log_out))
+        .route("/setup", get(used_setup_link).post(used_setup_link))
+        .layer(DefaultBodyLimit::max(MAX_LOGIN_BYTES))
+}
+
+/// A request to a console on loopback names another host, as with DNS rebinding.
+pub(super) struct ForeignHost;
+
+/// Finds out who sent a request. A local user is a viewer even without a login, but not through a proxy.
+pub(super) fn identify(
+    site: &ConsoleState,
+    version: Version,
+    headers: &HeaderMap,
+) -> Result<Option<Caller>, ForeignHost> {
+    let names = headers.keys().map(header::HeaderName::as_str);
+    let local = site.loopback_only && !quire_web::is_proxied(version == Version::HTTP_10, names);
+    if local && !guard::is_loopback_host(headers) {
+        return Err(ForeignHost);
+    }
+    let caller = site.authenticate(headers).or_else(|| local.then(Caller::local));
+    Ok(caller.map(|caller| Caller { local, ..caller }))
+}
+
+/// Lets viewers see pages, and only operators send forms.
+pub(super) async fn require_login(
+    State(site): State<Arc<ConsoleState>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let caller = match identify(&site, request.version(), request.headers()) {
+        Ok(Some(caller)) => caller,
+        Ok(None) => return Redirect::to("/login").into_response(),
+        Err(ForeignHost) => {
+            return (StatusCode::FORBIDDEN, "this console answers to its loopback address only\n")
+                .into_response();
+        }
+    };
+    let path = request.uri().path();
+    let may_send =
+        if path == LOCAL_FORM { caller.may_decide_segments() } else { caller.role >= TokenRole::Operator };
+    if !request.method().is_safe() && !may_send {
+        return operator_needed(PageHeader::new(&site, Some(&caller), path));
+    }
+    request.extensions_mut().insert(caller);
+    next.run(request).await
+}
+
+/// Extracts a caller who is at least an operator.
+pub(super) struct Operator(pub(super) Caller);
+
+impl FromRequestParts<Arc<ConsoleState>> for Operator {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, site: &Arc<ConsoleState>) -> Result<Self, Response> {
+        match parts.extensions.get::<Caller>() {
+            Some(caller) if caller.role >= TokenRole::Operator => Ok(Operator(caller.clone())),
+            caller => Err(operator_needed(PageHeader::new(site, caller, parts.uri.path()))),
+        }
+    }
+}
+
+fn operator_needed(head: PageHeader) -> Response {
+    let text = match head.login {
+        true => "Your login can only view. This page needs an operator's login.",
+        false => "Without a login you can only view. This page needs an operator's login.",
+    };
+    MessagePage { head, title: "Log in as an operator", text, href: "/login", button: "Log in" }
+        .respond(StatusCode::FORBIDDEN)
+}
+
+#[derive(Template)]
+#[template(path = "login.html")]
+struct LoginPage {
+    data_dir: String,
+    error: &'static str,
+}
+
+fn login_form(site: &ConsoleState, error: &'static str) -> Response {
+    // The path helps a local user to type the command, and is nothing for strangers.
+    let data_dir =
+        if site.loopback_only { site.doctor.data_dir.display().to_string() } else { "DIR".to_owned() };
+    let status = if error.is_empty() { StatusCode::OK } else { StatusCode::FORBIDDEN };
+    (status, render_page(&LoginPage { data_dir, error })).into_response()
+}
+
+async fn login_page(State(site): State<Arc<ConsoleState>>) -> Response {
+    login_form(&site, "")
+}
+
+async fn used_setup_link(State(site): State<Arc<ConsoleState>>) -> Response {
+    login_form(&site, "This node is set up already, so its set-up link no longer works.")
+}
+
+/// Redirects to the start page with the given login, and ends the browser's previous one. An empty text is no login.
+fn replace_login(site: &ConsoleState, headers: &HeaderMap, token: &str, session: &str) -> Response {
+    if let Some(Caller { login: LoginKind::Session(id), .. }) = site.authenticate(headers)
+        && let Err(error) = site.sessions.end(&id)
+    {
+        tracing::warn!(%error, "the end of a console session cannot be stored");
+    }
+    let proto = guard::header_text(headers, "x-forwarded-proto");
+    let token_cookie = quire_web::login_cookie(guard::LOGIN_COOKIE, token, proto);
+    let token_cookie = if token.is_empty() { format!("{token_cookie}; Max-Age=0") } else { token_cookie };
+    let mut cookies = [token_cookie, site.sessions.cookie(session, proto)];
+    if !session.is_empty() {
+        cookies.reverse();
+    }
+    (AppendHeaders(cookies.map(|cookie| (header::SET_COOKIE, cookie))), Redirect::to("/")).into_response()
+}
+
+#[derive(Deserialize)]
+struct TokenForm {
+    token: String,
+}
+
+async fn log_in_by_token(
+    State(site): State<Arc<ConsoleState>>,
+    headers: HeaderMap,
+    Form(form): Form<TokenForm>,
+) -> Response {
+    let token = form.token.trim();
+    match guard::role_of(&site.cluster.view(), token) {
+        Some(_) => replace_login(&site, &headers, token, ""),
+        None => login_form(&site, "This token is not valid. It may be cut off, or revoked."),
+    }
+}
+
+const LINK_REFUSED: &str = "This login link was used already, or has expired. Get a new one.";
+
+#[derive(Deserialize)]
+struct LinkCode {
+    #[serde(default)]
+    code: String,
+}
+
+#[derive(Template)]
+#[template(path = "login_link.html")]
+struct LinkPage {
+    cluster: String,
+    name: String,
+    code: String,
+}
+
+/// Shows a button instead of logging in, because mail and chat programs open links to preview them.
+async fn link_page(
+    State(site): State<Arc<ConsoleState>>,
+    Query(LinkCode { code }): Query<LinkCode>,
+) -> Response {
+    match site.sessions.find_link(&code, clock::now()) {
+        Some(link) => {
+            render_page(&LinkPage { cluster: site.cluster.me().cluster_name.clone(), name: link.name, code })
+        }
+        None => login_form(&site, LINK_REFUSED),
+    }
+}
+
+async fn log_in_by_link(
+    State(site): State<Arc<ConsoleState>>,
+    headers: HeaderMap,
+    Form(LinkCode { code }): Form<LinkCode>,
+) -> Response {
+    match site.sessions.redeem_link(&code, clock::now()) {
+        Ok(Some(secret)) => replace_login(&site, &headers, "", &secret),
+        Ok(None) => login_form(&site, LINK_REFUSED),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
+}
+
+/// Ends a session. A token stays valid, and the browser forgets it.
+async fn log_out(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
+    replace_login(&site, &headers, "", "")
+}

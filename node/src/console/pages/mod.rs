@@ -1,0 +1,241 @@
+//! The console's server-rendered pages: their routes, the header that they share, and error pages.
+//!
+//! Each file has the pages of one subject, with the handlers of their forms. A form's handler calls the same function
+//! as the control socket, with the caller's name for the audit log, and redirects to a page that shows the result.
+
+mod access;
+mod alerts;
+mod cluster;
+mod credentials;
+mod devices;
+mod duplicates;
+mod live;
+mod login;
+mod networks;
+pub(super) mod privacy;
+mod settings;
+mod start;
+mod support;
+mod web_admin;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use askama::Template;
+use axum::extract::{DefaultBodyLimit, FromRequestParts, Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::response::{Html, IntoResponse, Response};
+use axum::routing::get;
+use axum::{Router, middleware};
+use data_encoding::BASE64URL_NOPAD;
+use quire_web::Notice;
+use serde::Deserialize;
+
+use super::ConsoleState;
+use super::control::ApiError;
+use super::guard::{Caller, LoginKind, TokenRole};
+
+#[cfg(test)]
+pub(super) use live::MAX_EVENT_STREAMS;
+use login::Operator;
+
+/// Rows on one page: about a screenful of scrolling, and a bound on what one request renders.
+const PAGE_ROWS: usize = 200;
+
+/// Size limit of a form. The longest input is a pasted list of networks.
+pub(super) const MAX_FORM_BYTES: usize = 64 << 10;
+
+/// The main navigation.
+const TABS: &[(&str, &str)] = &[
+    ("/", "Cluster"),
+    ("/devices", "Devices"),
+    ("/alerts", "Alerts"),
+    ("/segments", "Networks"),
+    ("/web-admin", "Web Admin"),
+    ("/settings", "Settings"),
+    ("/support", "Support"),
+    ("/access", "Access"),
+];
+
+pub(super) fn routes(site: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
+    let guarded = Router::new()
+        .merge(access::routes())
+        .merge(alerts::routes())
+        .merge(cluster::routes())
+        .merge(credentials::routes())
+        .merge(devices::routes())
+        .merge(duplicates::routes())
+        .merge(live::routes())
+        .merge(networks::routes())
+        .merge(privacy::routes())
+        .merge(settings::routes())
+        .merge(start::routes())
+        .merge(support::routes())
+        .merge(web_admin::routes())
+        .route_layer(middleware::from_fn_with_state(Arc::clone(site), login::require_login));
+    login::routes()
+        .merge(asset_routes())
+        .merge(guarded)
+        .fallback(unknown_path)
+        .layer(DefaultBodyLimit::max(MAX_FORM_BYTES))
+}
+
+/// The stylesheet, the script and the icon. Browsers cache them briefly, because an upgrade changes them.
+pub(super) fn asset_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
+    let asset = |kind: &'static str, text: &'static str| {
+        get(
+            move || async move { ([(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, "max-age=300")], text) },
+        )
+    };
+    Router::new()
+        .route("/assets/style.css", asset("text/css", quire_web::STYLE))
+        .route("/assets/app.js", asset("text/javascript", quire_web::SCRIPT))
+        .route("/assets/icon.svg", asset("image/svg+xml", quire_web::ICON))
+}
+
+/// Adds the security headers, and by default `no-store`, so that a browser's next user finds nothing cached.
+pub(super) async fn add_security_headers(mut response: Response) -> Response {
+    let headers = response.headers_mut();
+    for (name, value) in quire_web::SECURITY_HEADERS {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+    headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    response
+}
+
+/// The data in the header of every page.
+#[derive(Default)]
+struct PageHeader {
+    /// Empty for a client that may not see pages.
+    cluster: String,
+    /// The path of the current tab.
+    tab: &'static str,
+    /// The caller has logged in, and can log out.
+    login: bool,
+    /// The caller may act, so pages show their buttons.
+    operator: bool,
+    /// The page follows changes.
+    live: bool,
+}
+
+impl PageHeader {
+    fn new(site: &ConsoleState, caller: Option<&Caller>, path: &str) -> PageHeader {
+        let Some(caller) = caller else { return PageHeader::default() };
+        PageHeader {
+            cluster: site.cluster.me().cluster_name.clone(),
+            tab: tab_of(path),
+            login: caller.login != LoginKind::None,
+            operator: caller.role >= TokenRole::Operator,
+            live: false,
+        }
+    }
+
+    fn tabs(&self) -> &'static [(&'static str, &'static str)] {
+        if self.cluster.is_empty() { &[] } else { TABS }
+    }
+}
+
+fn tab_of(path: &str) -> &'static str {
+    match path.split('/').nth(1).unwrap_or_default() {
+        "" | "nodes" | "start" => "/",
+        "duplicates" => "/devices",
+        "units" | "reachability" | "credential-test" => "/segments",
+        "privacy" => "/web-admin",
+        first => TABS.iter().map(|(tab, _)| *tab).find(|tab| tab[1..] == *first).unwrap_or_default(),
+    }
+}
+
+impl FromRequestParts<Arc<ConsoleState>> for PageHeader {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, site: &Arc<ConsoleState>) -> Result<Self, Infallible> {
+        let path = parts.uri.path();
+        let live = parts.method == Method::GET && live::is_live(path);
+        Ok(PageHeader { live, ..PageHeader::new(site, parts.extensions.get(), path) })
+    }
+}
+
+pub(super) fn render_page(template: &impl Template) -> Response {
+    match template.render() {
+        Ok(html) => Html(html).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
+}
+
+type PageResult = Result<Response, ApiError>;
+
+/// A page with one message and one button.
+#[derive(Template)]
+#[template(path = "message.html")]
+struct MessagePage<'a> {
+    head: PageHeader,
+    title: &'a str,
+    text: &'a str,
+    href: &'a str,
+    button: &'a str,
+}
+
+impl MessagePage<'_> {
+    fn respond(mut self, status: StatusCode) -> Response {
+        self.head.live = false;
+        (status, render_page(&self)).into_response()
+    }
+}
+
+async fn unknown_path(State(site): State<Arc<ConsoleState>>, request: Request) -> Response {
+    let caller = login::identify(&site, request.version(), request.headers()).ok().flatten();
+    let head = PageHeader { tab: "", ..PageHeader::new(&site, caller.as_ref(), "") };
+    let text = "This console has no page at this address. Check the link.";
+    MessagePage { head, title: "Page not found", text, href: "/", button: "Go to the start page" }
+        .respond(StatusCode::NOT_FOUND)
+}
+
+/// Redirects to `path`, which then shows the result of an action.
+fn show_result(path: &str, result: Result<String, ApiError>) -> Response {
+    match result {
+        Ok(text) => Notice::success(text).redirect(path),
+        Err(error) => Notice::error(sentence(error.message())).redirect(path),
+    }
+}
+
+/// A message of the command line as a sentence: with a capital letter and a full stop.
+pub(super) fn sentence(message: &str) -> String {
+    let first_word = message.split([' ', ':', ',']).next().unwrap_or_default();
+    let mut text = message.to_owned();
+    // A node's name or an address keeps its spelling.
+    if first_word.chars().all(|c| c.is_ascii_lowercase())
+        && let Some(first) = text.get_mut(..1)
+    {
+        first.make_ascii_uppercase();
+    }
+    if !text.ends_with(['.', '?', '!']) {
+        text.push('.');
+    }
+    text
+}
+
+/// The values of a form's field that may occur several times, such as a group of checkboxes.
+fn field_values<'f>(fields: &'f [(String, String)], name: &'f str) -> impl Iterator<Item = &'f str> {
+    fields.iter().filter(move |(field, _)| field == name).map(|(_, value)| value.as_str())
+}
+
+/// A table key as a URL can carry it.
+fn cursor(key: Option<Vec<u8>>) -> String {
+    key.map(|key| BASE64URL_NOPAD.encode(&key)).unwrap_or_default()
+}
+
+#[derive(Deserialize)]
+struct SearchQuery {
+    #[serde(default)]
+    q: String,
+    /// The key that the page begins with.
+    #[serde(default)]
+    from: String,
+}
+
+impl SearchQuery {
+    fn from(&self) -> Vec<u8> {
+        BASE64URL_NOPAD.decode(self.from.as_bytes()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,277 @@
+//! The pages about networks: those that are searched and those that were found, their units, and reachability.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use askama::Template;
+use axum::extract::{Form, Query, State};
+use axum::http::Uri;
+use axum::http::uri::PathAndQuery;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{get, post};
+use axum::{Extension, Router};
+use quire_coordinator::schedule::progress;
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Table, TableRead as _};
+use quire_proto::id::{ANY_ZONE, Millis, NodeId};
+use quire_proto::store::{Member, UnitRow};
+use quire_web::JsonRow;
+use serde::Deserialize;
+
+use super::{
+    MessagePage, Operator, PAGE_ROWS, PageHeader, PageResult, SearchQuery, cursor, render_page, sentence,
+    show_result,
+};
+use crate::clock;
+use crate::console::control::{self, bad_request};
+use crate::console::guard::Caller;
+use crate::console::listing::order;
+use crate::console::reachability::ReachMatrix;
+use crate::console::segments::{self, SegmentDecisionRequest};
+use crate::console::{ConsoleState, json};
+
+/// Rows of the reachability page: with 100 nodes they have 10,000 cells.
+const MATRIX_ROWS: usize = 100;
+
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
+    Router::new()
+        .route("/segments", get(list).post(decide))
+        .route("/segments/sweep", post(sweep))
+        .route("/units", get(units))
+        .route("/reachability", get(reachability))
+}
+
+/// Whether the settings name anything to search.
+pub(super) fn has_networks(site: &ConsoleState) -> bool {
+    let settings = site.cluster.settings().ok().flatten();
+    settings
+        .is_some_and(|settings| !settings.discovery.segments.is_empty() || settings.discovery.hops.is_some())
+}
+
+/// Whether rows in these zones need their zone to be told apart.
+fn has_several_zones<'z>(zones: impl Iterator<Item = &'z str>) -> bool {
+    zones.collect::<BTreeSet<_>>().len() > 1
+}
+
+/// A network that is searched: the sum of its units.
+#[derive(Default)]
+struct SearchedNetwork {
+    prefix: String,
+    zone: String,
+    devices: u64,
+    sweeping: bool,
+    unassigned: bool,
+    /// When the least recently swept unit was swept. Empty if one never was.
+    swept_at: String,
+}
+
+/// The networks of these units, by zone and address.
+fn searched_networks(units: &[UnitRow]) -> Vec<SearchedNetwork> {
+    let mut groups: BTreeMap<Vec<u8>, Vec<&UnitRow>> = BTreeMap::new();
+    for unit in units {
+        groups.entry(order::prefix_order(&unit.zone, &unit.segment)).or_default().push(unit);
+    }
+    let network = |units: Vec<&UnitRow>| SearchedNetwork {
+        prefix: units[0].segment.clone(),
+        zone: units[0].zone.clone(),
+        devices: units.iter().map(|unit| u64::from(unit.devices)).sum(),
+        sweeping: units.iter().any(|unit| unit.node > 0 && !progress::is_done(unit)),
+        unassigned: units.iter().any(|unit| unit.node == 0),
+        swept_at: units
+            .iter()
+            .map(|unit| unit.swept_at_ms)
+            .min()
+            .and_then(json::timestamp)
+            .unwrap_or_default(),
+    };
+    groups.into_values().map(network).collect()
+}
+
+#[derive(Default, Template)]
+#[template(path = "segments.html")]
+struct NetworksPage {
+    head: PageHeader,
+    now: Millis,
+    searched: Vec<SearchedNetwork>,
+    /// Searched networks that do not fit on the page.
+    more_searched: usize,
+    has_networks: bool,
+    /// The networks that nodes found.
+    segments: Vec<JsonRow>,
+    show_zones: bool,
+    exploring: bool,
+    /// The caller may accept and refuse found networks.
+    decides: bool,
+    next: String,
+    later: bool,
+}
+
+async fn list(
+    State(site): State<Arc<ConsoleState>>,
+    head: PageHeader,
+    Extension(caller): Extension<Caller>,
+    Query(search): Query<SearchQuery>,
+) -> PageResult {
+    let (settings, tables, from) =
+        (site.cluster.settings().ok().flatten(), site.cluster.view(), search.from());
+    let (segments, next) = segments::page(&tables, settings.as_deref(), &from, PAGE_ROWS)?;
+    let mut searched = searched_networks(&rows::units(&tables)?);
+    let more_searched = searched.len().saturating_sub(PAGE_ROWS);
+    searched.truncate(PAGE_ROWS);
+    let members = rows::members(&tables)?;
+    let zones = members.iter().map(|member| member.zone.as_str());
+    let zones =
+        zones.chain(searched.iter().map(|network| network.zone.as_str()).filter(|zone| *zone != ANY_ZONE));
+    let show_zones = has_several_zones(zones);
+    Ok(render_page(&NetworksPage {
+        head,
+        now: clock::now(),
+        searched,
+        more_searched,
+        has_networks: has_networks(&site),
+        segments: segments.into_iter().map(JsonRow).collect(),
+        show_zones,
+        exploring: settings.is_some_and(|settings| settings.discovery.hops.is_some()),
+        decides: caller.may_decide_segments(),
+        next: cursor(next),
+        later: !from.is_empty(),
+    }))
+}
+
+async fn decide(
+    State(site): State<Arc<ConsoleState>>,
+    Extension(caller): Extension<Caller>,
+    head: PageHeader,
+    uri: Uri,
+    Form(decision): Form<SegmentDecisionRequest>,
+) -> Response {
+    // The query keeps the place in a long list.
+    let href = uri.path_and_query().map_or("/segments", PathAndQuery::as_str);
+    match segments::commit(&site, decision, &caller.by).await {
+        Ok(change) => show_result(href, Ok(sentence(&change))),
+        Err(error) => {
+            let text = sentence(error.message());
+            MessagePage { head, title: "Nothing was changed", text: &text, href, button: "Back to networks" }
+                .respond(error.into_response().status())
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct SweepForm {
+    /// Empty for all networks.
+    #[serde(default)]
+    segment: String,
+}
+
+async fn sweep(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    Form(SweepForm { segment }): Form<SweepForm>,
+) -> Response {
+    let asked = control::request_sweep(&site, &segment, &caller.by).await;
+    let what = if segment.is_empty() { "all networks" } else { &segment };
+    show_result("/segments", asked.map(|_| format!("The sweep of {what} has started.")))
+}
+
+#[derive(Template)]
+#[template(path = "units.html")]
+struct UnitsPage {
+    head: PageHeader,
+    now: Millis,
+    units: Vec<JsonRow>,
+    show_zones: bool,
+    /// Where the next page begins, and whether this is not the first.
+    next: String,
+    later: bool,
+}
+
+async fn units(
+    State(site): State<Arc<ConsoleState>>,
+    head: PageHeader,
+    Query(search): Query<SearchQuery>,
+) -> PageResult {
+    let (tables, from) = (site.cluster.view(), search.from());
+    let (keys, names) = (order::unit_keys(&tables)?, json::node_names(&tables)?);
+    let zones = keys.iter().filter_map(|key| std::str::from_utf8(key).ok()?.split(':').next());
+    let rest = &keys[keys.partition_point(|key| order::unit_order(key) < from)..];
+    let mut units = Vec::new();
+    for key in rest.iter().take(PAGE_ROWS) {
+        if let Some(stored) = tables.get(Table::Units, key)? {
+            units.extend(json::unit(key, &stored, &names)?.map(JsonRow));
+        }
+    }
+    let next = cursor(rest.get(PAGE_ROWS).map(|key| order::unit_order(key)));
+    let (show_zones, later) = (has_several_zones(zones), !from.is_empty());
+    Ok(render_page(&UnitsPage { head, now: clock::now(), units, show_zones, next, later }))
+}
+
+#[derive(Template)]
+#[template(path = "reachability.html")]
+struct ReachabilityPage {
+    head: PageHeader,
+    matrix: ReachMatrix,
+    query: String,
+    has_networks: bool,
+    next: String,
+    later: bool,
+}
+
+async fn reachability(
+    State(site): State<Arc<ConsoleState>>,
+    head: PageHeader,
+    Query(search): Query<SearchQuery>,
+) -> PageResult {
+    let (query, from) = (search.q.trim().to_owned(), search.from());
+    let (later, cluster, start) = (!from.is_empty(), site.cluster.clone(), query.clone());
+    let read = tokio::task::spawn_blocking(move || {
+        let view = cluster.view();
+        let meta = rows::meta(&view)?;
+        let is_alive = |node: &Member| cluster.is_alive(&meta, NodeId(node.id));
+        ReachMatrix::read(&view, &start, &from, MATRIX_ROWS, is_alive)
+    });
+    let (matrix, next) = read.await.map_err(|error| bad_request(error.to_string()))??;
+    let has_networks = has_networks(&site);
+    Ok(render_page(&ReachabilityPage { head, matrix, query, has_networks, next: cursor(next), later }))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::console::reachability::{MatrixCell, MatrixRow};
+
+    #[test]
+    fn reachability_has_a_row_for_each_network_or_says_what_to_do() {
+        let page = |cells: &[&str], has_networks, query: &str| {
+            let node = Member { name: "vm1".into(), ..Member::default() };
+            let row = |cell: &&str| {
+                let (word, line) = cell.split_once(' ').unwrap_or((*cell, ""));
+                let cell = MatrixCell { word: word.to_owned(), line: line.to_owned() };
+                MatrixRow { prefix: "10.1.0.0/24".into(), ways: vec![cell] }
+            };
+            let matrix = ReachMatrix { nodes: vec![node], segments: cells.iter().map(row).collect() };
+            let (head, query, next) = (PageHeader::default(), query.to_owned(), String::new());
+            ReachabilityPage { head, matrix, query, has_networks, next, later: false }.render().unwrap()
+        };
+        let html = page(&["3", "no", "1 9 ms"], true, "");
+        let (far, none) = (">10.1.0.0/24</th><td>3</td>", r#"<td><span class="bad">no</span></td>"#);
+        for text in [">vm1<", far, none, "<td>1<small>9 ms</small></td>"] {
+            assert!(html.contains(text), "{text} is not in {html}");
+        }
+        assert!(page(&[], false, "").contains("Add a network"));
+        assert!(page(&[], true, "").contains("No node has reported"));
+        assert!(page(&[], true, "<10.").contains("begins with “&#60;10.”"));
+    }
+
+    #[test]
+    fn only_callers_who_may_decide_see_the_buttons() {
+        let page = |decides| {
+            let segments =
+                vec![JsonRow(json!({"segment": "10.1.0.0/24", "zone": "any", "state": "proposed"}))];
+            NetworksPage { segments, decides, ..NetworksPage::default() }.render().unwrap()
+        };
+        assert!(page(true).contains("<button") && !page(false).contains("<button"));
+    }
+}

@@ -1,0 +1,273 @@
+//! The settings pages: the editor, the history with rollback, and adoption of the Web Admin's networks.
+
+use std::sync::Arc;
+
+use askama::Template;
+use axum::Router;
+use axum::extract::{DefaultBodyLimit, Form, Path, Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{get, post};
+use quire_coordinator::settings::{self, history};
+use quire_coordinator::store::rows;
+use quire_proto::id::Millis;
+use quire_proto::store::SettingsVersion;
+use quire_web::Notice;
+use quire_web::settings_form::{
+    self, EditorMode, EditorQuery, EditorStep, FormProblem, ReviewNotes, SettingsDraft, SettingsEditor,
+};
+use serde::Deserialize;
+
+use super::{MessagePage, Operator, PageHeader, PageResult, render_page, sentence};
+use crate::cluster::{PutSettingsError, SettingsChange, SettingsError, SettingsOrigin, SettingsOutcome};
+use crate::console::ConsoleState;
+use crate::console::control::COMMAND_TIMEOUT;
+
+const EDITOR_PATH: &str = "/settings";
+const HISTORY_PATH: &str = "/settings/history";
+
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
+    Router::new()
+        .route(
+            EDITOR_PATH,
+            get(show).post(submit).layer(DefaultBodyLimit::max(settings_form::MAX_FORM_BYTES)),
+        )
+        .route("/settings/adopt", post(adopt))
+        .route(HISTORY_PATH, get(list_versions))
+        .route("/settings/history/{version}", get(show_version).post(roll_back))
+}
+
+#[derive(Template)]
+#[template(path = "settings.html")]
+struct SettingsPage {
+    head: PageHeader,
+    /// Where the site's credentials are not offered, because the Web Admin chose the place.
+    withheld: Vec<String>,
+    version: u64,
+    editor: String,
+}
+
+fn editor<'a>(by: &'a str, current: &'a str, version: u64) -> SettingsEditor<'a> {
+    SettingsEditor {
+        action: EDITOR_PATH,
+        owner: by,
+        current,
+        version,
+        mode: EditorMode::Site,
+        read_only: false,
+    }
+}
+
+async fn show(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    head: PageHeader,
+    Query(query): Query<EditorQuery>,
+) -> PageResult {
+    let tables = site.cluster.view();
+    let meta = rows::meta(&tables)?;
+    let withheld = match site.cluster.settings() {
+        Ok(Some(settings)) => settings::credential_warnings(&tables, &settings)?,
+        _ => Vec::new(),
+    };
+    // The second sentence names the command for which the page has a button.
+    let withheld = withheld.iter().filter_map(|warning| warning.split(". ").next()).map(sentence).collect();
+    let version = history::current_version(&meta);
+    let editor = editor(&caller.by, &settings::show(&meta), version).show(&query);
+    Ok(render_page(&SettingsPage { head, withheld, version, editor }))
+}
+
+async fn submit(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    head: PageHeader,
+    Form(fields): Form<Vec<(String, String)>>,
+) -> PageResult {
+    let meta = rows::meta(&site.cluster.view())?;
+    let (current, version) = (settings::show(&meta), history::current_version(&meta));
+    let editor = editor(&caller.by, &current, version);
+    let reject = |draft, error| (StatusCode::UNPROCESSABLE_ENTITY, editor.reject(draft, &problems(error)));
+    let (status, editor) = match editor.submit(fields) {
+        EditorStep::Page(status, html) => (status, html),
+        EditorStep::Check(draft) => match change(&site, &draft, &caller.by, true).await {
+            Ok(outcome) => {
+                let notes = ReviewNotes {
+                    warnings: warnings(&outcome),
+                    changes: outcome.changes,
+                    html: String::new(),
+                };
+                (StatusCode::OK, editor.review(draft, &notes))
+            }
+            Err(error) => reject(draft, error),
+        },
+        EditorStep::Save(draft) => match change(&site, &draft, &caller.by, false).await {
+            Ok(outcome) => return Ok(saved("Settings saved", &outcome).redirect(EDITOR_PATH)),
+            Err(error) => reject(draft, error),
+        },
+    };
+    Ok((status, render_page(&SettingsPage { head, withheld: Vec::new(), version, editor })).into_response())
+}
+
+async fn change(
+    site: &ConsoleState,
+    draft: &SettingsDraft,
+    by: &str,
+    dry_run: bool,
+) -> Result<SettingsOutcome, PutSettingsError> {
+    let change = SettingsChange {
+        dry_run,
+        // The review says what empty settings remove, and asks for confirmation.
+        force: true,
+        base_version: Some(draft.version()),
+        ..SettingsChange::new(draft.text(), by, SettingsOrigin::Site)
+    };
+    site.cluster.change_settings(change, COMMAND_TIMEOUT).await
+}
+
+fn problems(error: PutSettingsError) -> Vec<FormProblem> {
+    match error {
+        PutSettingsError::Settings(SettingsError::Bad(bad)) => {
+            let problems = bad.problems.into_iter();
+            problems
+                .map(|found| FormProblem { line: Some(found.line), key: found.key, reason: found.reason })
+                .collect()
+        }
+        other => vec![FormProblem::general(sentence(&other.to_string()))],
+    }
+}
+
+/// The warnings without those about `--merge`, which the review gives in its own words.
+fn warnings(outcome: &SettingsOutcome) -> Vec<String> {
+    outcome
+        .warnings
+        .iter()
+        .filter(|warning| !warning.contains("--merge"))
+        .map(|warning| sentence(warning))
+        .collect()
+}
+
+fn saved(what: &str, outcome: &SettingsOutcome) -> Notice {
+    let text = format!("{what}. Version {} is in effect.", outcome.version);
+    match warnings(outcome).as_slice() {
+        [] => Notice::success(text),
+        warnings => Notice::warning(format!("{text}\n{}", warnings.join("\n"))),
+    }
+}
+
+/// The version that a page showed, so that its button confirms only what the operator saw.
+#[derive(Deserialize)]
+struct ShownVersion {
+    current: u64,
+}
+
+impl ShownVersion {
+    fn is_outdated(&self, site: &ConsoleState) -> bool {
+        rows::meta(&site.cluster.view()).is_ok_and(|meta| history::current_version(&meta) != self.current)
+    }
+}
+
+const OUTDATED: &str =
+    "The settings were changed meanwhile, so nothing was done. Check the page and try again.";
+
+async fn adopt(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    Form(shown): Form<ShownVersion>,
+) -> Response {
+    if shown.is_outdated(&site) {
+        return Notice::error(OUTDATED).redirect(EDITOR_PATH);
+    }
+    match site.cluster.adopt_settings(&caller.by, COMMAND_TIMEOUT).await {
+        Ok(outcome) => saved("The site's credentials are now used there, too", &outcome),
+        Err(error) => Notice::error(sentence(&error.to_string())),
+    }
+    .redirect(EDITOR_PATH)
+}
+
+#[derive(Template)]
+#[template(path = "settings_history.html")]
+struct HistoryPage {
+    head: PageHeader,
+    /// Newest first, each with its time.
+    versions: Vec<(String, SettingsVersion)>,
+}
+
+fn saved_at(version: &SettingsVersion) -> String {
+    if version.at_ms == 0 {
+        "Not known".to_owned()
+    } else {
+        quire_web::exact(&Millis(version.at_ms).rfc3339())
+    }
+}
+
+async fn list_versions(State(site): State<Arc<ConsoleState>>, _: Operator, head: PageHeader) -> PageResult {
+    let tables = site.cluster.view();
+    let all = history::versions(&tables, &rows::meta(&tables)?)?;
+    let versions = all.into_iter().rev().map(|row| (saved_at(&row), row)).collect();
+    Ok(render_page(&HistoryPage { head, versions }))
+}
+
+#[derive(Template)]
+#[template(path = "settings_version.html")]
+struct VersionPage<'a> {
+    head: PageHeader,
+    row: &'a SettingsVersion,
+    at: String,
+    action: String,
+    current: u64,
+    /// From the version before it, if that is kept.
+    own_diff: Option<String>,
+    /// From the settings in effect.
+    rollback_diff: String,
+}
+
+async fn show_version(
+    State(site): State<Arc<ConsoleState>>,
+    _: Operator,
+    head: PageHeader,
+    Path(version): Path<String>,
+) -> PageResult {
+    let tables = site.cluster.view();
+    let meta = rows::meta(&tables)?;
+    let all = history::versions(&tables, &meta)?;
+    let Some(row) = all.iter().find(|row| row.version.to_string() == version) else {
+        let text = "The history does not have this version of the settings.";
+        let page = MessagePage {
+            head,
+            title: "Version not found",
+            text,
+            href: HISTORY_PATH,
+            button: "Show the history",
+        };
+        return Ok(page.respond(StatusCode::NOT_FOUND));
+    };
+    let diff_from = |old: &str| settings_form::diff(&settings::redact(old), &settings::redact(&row.toml));
+    Ok(render_page(&VersionPage {
+        head,
+        row,
+        at: saved_at(row),
+        action: format!("{HISTORY_PATH}/{version}"),
+        current: history::current_version(&meta),
+        own_diff: all
+            .iter()
+            .rfind(|other| other.version < row.version)
+            .map(|earlier| diff_from(&earlier.toml)),
+        rollback_diff: diff_from(&meta.settings_toml),
+    }))
+}
+
+async fn roll_back(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    Path(version): Path<u64>,
+    Form(shown): Form<ShownVersion>,
+) -> Response {
+    if shown.is_outdated(&site) {
+        return Notice::error(OUTDATED).redirect(&format!("{HISTORY_PATH}/{version}"));
+    }
+    match site.cluster.rollback_settings(version, &caller.by, COMMAND_TIMEOUT).await {
+        Ok(outcome) => saved(&format!("The settings of version {version} are restored"), &outcome),
+        Err(error) => Notice::error(sentence(&error.to_string())),
+    }
+    .redirect(HISTORY_PATH)
+}

@@ -1,0 +1,226 @@
+//! The short form that adds networks and a community, alone and as the first step of "Get started".
+//!
+//! It only adds to the settings. Everything else is changed on the settings page.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use askama::Template;
+use axum::Router;
+use axum::extract::{Form, State};
+use axum::http::{StatusCode, Uri};
+use axum::response::IntoResponse as _;
+use axum::routing::get;
+use ipnet::IpNet;
+use quire_coordinator::settings::Settings;
+use quire_proto::id::Millis;
+use quire_proto::input::{TargetKind, parse_targets};
+use quire_web::{JsonRow, Notice};
+use zeroize::Zeroizing;
+
+use super::{Operator, PageHeader, PageResult, field_values, networks, render_page, sentence};
+use crate::cluster::{PutSettingsError, SettingsChange, SettingsError, SettingsOrigin};
+use crate::console::control::COMMAND_TIMEOUT;
+use crate::console::{ConsoleState, json};
+use crate::{clock, routes};
+
+/// Devices shown on "Get started".
+const MAX_DEVICES: usize = 10;
+
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
+    Router::new().route("/start", get(show).post(add)).route("/segments/add", get(show).post(add))
+}
+
+/// What the admin entered.
+#[derive(Default)]
+struct NetworkForm {
+    /// The selected networks of this node.
+    selected: Vec<String>,
+    typed: String,
+    community: Zeroizing<String>,
+    port: String,
+}
+
+/// A network that this node is connected to.
+struct OwnNetwork {
+    prefix: String,
+    label: String,
+    selected: bool,
+}
+
+#[derive(Template)]
+#[template(path = "start.html")]
+struct StartPage {
+    head: PageHeader,
+    now: Millis,
+    /// With the steps after the form.
+    guided: bool,
+    own: Vec<OwnNetwork>,
+    fields: NetworkForm,
+    error: String,
+    has_networks: bool,
+    has_credentials: bool,
+    status: JsonRow,
+    devices: Vec<JsonRow>,
+}
+
+/// The IPv4 networks among `links` that can hold printers, in numeric order. IPv6 links are too large to sweep.
+fn own_networks(links: Vec<IpNet>, selected: &[String]) -> Vec<OwnNetwork> {
+    let usable = |link: &IpNet| matches!(link, IpNet::V4(net) if net.prefix_len() <= 30 && !net.addr().is_link_local());
+    let offer = |link: IpNet| {
+        let (prefix, hosts) = (link.to_string(), (1u64 << (32 - link.prefix_len())) - 2);
+        let label = format!("{prefix} ({} addresses)", quire_web::grouped(&hosts));
+        OwnNetwork { selected: selected.contains(&prefix), prefix, label }
+    };
+    links.into_iter().filter(usable).collect::<BTreeSet<_>>().into_iter().map(offer).collect()
+}
+
+fn page(site: &ConsoleState, head: PageHeader, uri: &Uri, fields: NetworkForm, error: String) -> PageResult {
+    let (devices, _) =
+        json::search_devices(&site.cluster.view(), &[], MAX_DEVICES, ("", |_: &serde_json::Value| true))?;
+    let settings = site.cluster.settings().ok().flatten();
+    let status = if error.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
+    let page = StartPage {
+        head,
+        now: clock::now(),
+        guided: uri.path() == "/start",
+        own: own_networks(routes::lans(), &fields.selected),
+        fields,
+        error,
+        has_networks: networks::has_networks(site),
+        has_credentials: settings.is_some(),
+        status: JsonRow(json::status(&site.cluster)?),
+        devices: devices.into_iter().map(JsonRow).collect(),
+    };
+    Ok((status, render_page(&page)).into_response())
+}
+
+async fn show(State(site): State<Arc<ConsoleState>>, _: Operator, head: PageHeader, uri: Uri) -> PageResult {
+    page(&site, head, &uri, NetworkForm::default(), String::new())
+}
+
+async fn add(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    head: PageHeader,
+    uri: Uri,
+    Form(posted): Form<Vec<(String, String)>>,
+) -> PageResult {
+    let text = |name| field_values(&posted, name).next().unwrap_or_default().trim().to_owned();
+    let fields = NetworkForm {
+        selected: field_values(&posted, "own").map(str::to_owned).collect(),
+        typed: text("networks"),
+        community: text("community").into(),
+        port: text("port"),
+    };
+    match apply(&site, &fields, &caller.by).await {
+        Ok(notice) => Ok(notice.redirect(if uri.path() == "/start" { "/start" } else { "/segments" })),
+        Err(error) => page(&site, head, &uri, fields, error),
+    }
+}
+
+async fn apply(site: &ConsoleState, fields: &NetworkForm, by: &str) -> Result<Notice, String> {
+    let current = site.cluster.settings().map_err(|error| sentence(&error.to_string()))?;
+    let text = addition(fields, current.as_deref(), networks::has_networks(site))?;
+    let change = SettingsChange { merge: true, ..SettingsChange::new(&text, by, SettingsOrigin::Site) };
+    match site.cluster.change_settings(change, COMMAND_TIMEOUT).await {
+        Ok(outcome) if !outcome.warnings.is_empty() => {
+            let warnings: Vec<String> = outcome.warnings.iter().map(|warning| sentence(warning)).collect();
+            Ok(Notice::warning(format!("Saved. {}", warnings.join(" "))))
+        }
+        Ok(outcome) if outcome.changes.is_empty() => {
+            Ok(Notice::success("The settings have all of this already."))
+        }
+        Ok(_) => Ok(Notice::success("Saved. Printers appear as they answer.")),
+        // Line numbers would refer to a text that the admin never saw.
+        Err(PutSettingsError::Settings(SettingsError::Bad(bad))) => {
+            Err(bad.problems.iter().map(|problem| sentence(&problem.reason)).collect::<Vec<_>>().join(" "))
+        }
+        Err(error) => Err(sentence(&error.to_string())),
+    }
+}
+
+/// The settings to merge into the `current` ones.
+fn addition(
+    fields: &NetworkForm,
+    current: Option<&Settings>,
+    has_networks: bool,
+) -> Result<Zeroizing<String>, String> {
+    let quoted = |text: &str| toml::Value::from(text).to_string();
+    let mut segments: Vec<String> = fields.selected.iter().map(|prefix| quoted(prefix)).collect();
+    if !fields.typed.is_empty() {
+        for target in parse_targets(&fields.typed).map_err(|error| format!("Other networks: {error}."))? {
+            match target.kind {
+                TargetKind::Addresses(addresses) => segments.push(quoted(&addresses)),
+                TargetKind::HostName(name, _) => {
+                    return Err(format!(
+                        "“{name}” is not a network. Write it like 10.1.0.0/24, or enter an IP address."
+                    ));
+                }
+            }
+        }
+    }
+    if segments.is_empty() && (!has_networks || fields.community.is_empty() && fields.port.is_empty()) {
+        return Err("Select or enter at least one network.".to_owned());
+    }
+    let mut text = Zeroizing::new("[discovery]\n".to_owned());
+    if !segments.is_empty() {
+        text.push_str(&format!("segments = [{}]\n", segments.join(", ")));
+    }
+    if !fields.port.is_empty() {
+        let port = fields.port.parse::<std::num::NonZeroU16>();
+        text.push_str(&format!("port = {}\n", port.map_err(|_| "The SNMP port must be from 1 to 65535.")?));
+    }
+    if fields.community.is_empty() {
+        return Ok(text);
+    }
+    // Known printers may depend on the default community, which applies only while the settings name no other.
+    let defaults = Settings::default().snmp;
+    let keeps_default = has_networks && current.is_some_and(|settings| settings.snmp == defaults);
+    let default = (keeps_default && *fields.community != "public").then_some("public");
+    for community in default.into_iter().chain([fields.community.as_str()]) {
+        // Older printers speak only version 1.
+        for version in ["2c", "1"] {
+            text.push_str(&format!(
+                "\n[[snmp]]\nversion = \"{version}\"\ncommunity = {}\n",
+                quoted(community)
+            ));
+        }
+    }
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_sweepable_links_are_offered() {
+        let links =
+            ["10.1.10.0/24", "fd00::/64", "169.254.0.0/16", "10.1.2.0/23", "10.9.9.9/32", "10.1.10.0/24"];
+        let offered =
+            own_networks(links.map(|link| link.parse().unwrap()).into(), &["10.1.10.0/24".to_owned()]);
+        let offered: Vec<_> = offered.iter().map(|own| (own.label.as_str(), own.selected)).collect();
+        assert_eq!(offered, [("10.1.2.0/23 (510 addresses)", false), ("10.1.10.0/24 (254 addresses)", true)]);
+    }
+
+    #[test]
+    fn a_first_community_does_not_displace_the_default_that_is_in_use() {
+        let community = "a\"b\\\n[http]";
+        let fields = NetworkForm {
+            typed: "10.2.0.*".into(),
+            community: community.to_owned().into(),
+            ..NetworkForm::default()
+        };
+        let communities = |current: Option<&Settings>| {
+            let text = addition(&fields, current, current.is_some()).unwrap();
+            assert!(text.contains("10.2.0.0/24"), "{}", *text);
+            let parsed: toml::Table = text.parse().unwrap();
+            let entries = parsed["snmp"].as_array().unwrap().iter();
+            entries.map(|entry| entry["community"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
+        };
+        assert_eq!(communities(None), [community; 2]);
+        let in_use = Settings::parse("[discovery]\nsegments = [\"10.1.0.0/24\"]\n").unwrap();
+        assert_eq!(communities(Some(&in_use)), ["public", "public", community, community]);
+    }
+}

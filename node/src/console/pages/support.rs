@@ -1,0 +1,64 @@
+//! The support page: the findings of `doctor`, and the support bundle as a download.
+
+use std::sync::Arc;
+
+use askama::Template;
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Query, State};
+use axum::http::header;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use serde::Deserialize;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::{Operator, PageHeader, render_page, sentence};
+use crate::clock;
+use crate::console::ConsoleState;
+use crate::console::bundle::{self, BundleOptions};
+use crate::doctor::{DoctorFinding, FindingState};
+
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
+    Router::new().route("/support", get(show)).route("/support/bundle", get(download))
+}
+
+#[derive(Template)]
+#[template(path = "support.html")]
+struct SupportPage {
+    head: PageHeader,
+    node: String,
+    problems: u64,
+    /// Problems first, then notes.
+    findings: Vec<DoctorFinding>,
+    passed: Vec<DoctorFinding>,
+}
+
+async fn show(State(site): State<Arc<ConsoleState>>, _: Operator, head: PageHeader) -> Response {
+    let all = site.doctor.run_checks().await;
+    let problems = all.iter().filter(|finding| finding.state == FindingState::Problem).count() as u64;
+    let (passed, findings) = all.into_iter().partition(|finding| finding.state == FindingState::Ok);
+    render_page(&SupportPage { head, node: site.cluster.me().name.clone(), problems, findings, passed })
+}
+
+#[derive(Deserialize)]
+struct BundleQuery {
+    #[serde(default)]
+    with_devices: bool,
+}
+
+async fn download(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    Query(BundleQuery { with_devices }): Query<BundleQuery>,
+) -> Response {
+    tracing::info!(by = caller.by, with_devices, "support bundle downloaded");
+    let today = clock::now().rfc3339();
+    // A node's name has only letters, digits, `-`, `_` and `.`.
+    let name = format!("quire-{}-{}.tar.zst", site.cluster.me().name, today.get(..10).unwrap_or_default());
+    let headers = [
+        (header::CONTENT_TYPE, "application/zstd".to_owned()),
+        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\"")),
+    ];
+    let pieces = bundle::stream(&site, BundleOptions { with_devices, ..BundleOptions::default() });
+    (headers, Body::from_stream(ReceiverStream::new(pieces))).into_response()
+}

@@ -1,0 +1,94 @@
+//! The page about the link to the Web Admin, with the form that connects the cluster to one.
+
+use std::sync::Arc;
+
+use askama::Template;
+use axum::Router;
+use axum::extract::{Form, State};
+use axum::http::StatusCode;
+use axum::response::IntoResponse as _;
+use axum::routing::get;
+use quire_coordinator::store::rows;
+use quire_web::JsonRow;
+use serde::Deserialize;
+
+use super::{Operator, PageHeader, PageResult, render_page, sentence, show_result};
+use crate::console::{ConsoleState, json};
+use crate::net::EnrollRequest;
+
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
+    Router::new().route("/web-admin", get(show).post(connect))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ConnectForm {
+    connect: String,
+    proxy: String,
+    /// Not empty to leave the current Web Admin.
+    replace: String,
+}
+
+#[derive(Template)]
+#[template(path = "web_admin.html")]
+struct WebAdminPage {
+    head: PageHeader,
+    status: JsonRow,
+    /// The Web Admin's address and the site's name there. Both are empty until the cluster is enrolled.
+    url: String,
+    site: String,
+    fields: ConnectForm,
+    error: String,
+}
+
+fn page(site: &ConsoleState, head: PageHeader, fields: ConnectForm, error: String) -> PageResult {
+    let upstream = rows::meta(&site.cluster.view())?.upstream.unwrap_or_default();
+    let code = if error.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
+    let status = JsonRow(json::status(&site.cluster)?);
+    let page = WebAdminPage { head, status, url: upstream.url, site: upstream.site, fields, error };
+    Ok((code, render_page(&page)).into_response())
+}
+
+async fn show(State(site): State<Arc<ConsoleState>>, head: PageHeader) -> PageResult {
+    page(&site, head, ConnectForm::default(), String::new())
+}
+
+async fn connect(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    head: PageHeader,
+    Form(mut fields): Form<ConnectForm>,
+) -> PageResult {
+    match enroll(&site, &fields, caller.by).await {
+        Ok(name) => Ok(show_result("/web-admin", Ok(format!("This site is registered as {name}.")))),
+        Err(error) => {
+            // The proxy's password is not sent back.
+            if fields.proxy.contains('@') {
+                fields.proxy.clear();
+            }
+            page(&site, head, fields, sentence(&in_page_words(&error)))
+        }
+    }
+}
+
+async fn enroll(site: &ConsoleState, fields: &ConnectForm, by: String) -> Result<String, String> {
+    let request = EnrollRequest {
+        proxy: Some(fields.proxy.trim().to_owned()).filter(|proxy| !proxy.is_empty()),
+        replace: !fields.replace.is_empty(),
+        by,
+        ..EnrollRequest::from_connect_string(&fields.connect)?
+    };
+    // A task of its own: the code works once, so a browser that disconnects must not interrupt the enrolment.
+    let enrolled = tokio::spawn((site.enroll)(request)).await.map_err(|error| error.to_string())?;
+    enrolled.map_err(|error| format!("{error:#}"))
+}
+
+/// Replaces the options of `quire enroll` in a message by the fields of the form.
+fn in_page_words(message: &str) -> String {
+    let fields = [
+        ("add --replace", "select “Leave the current Web Admin”"),
+        ("--upstream and --pin", "the connection string"),
+        ("--proxy", "the field “Proxy”"),
+    ];
+    fields.iter().fold(message.to_owned(), |text, (option, field)| text.replace(option, field))
+}

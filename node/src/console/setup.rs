@@ -1,0 +1,300 @@
+//! The set-up page of a node that belongs to no cluster yet.
+//!
+//! It runs on the console's port until the admin has created or joined a cluster. Every request must carry the code
+//! of the set-up link, which works until that has succeeded once. The admin's browser then has a session, and the
+//! console takes over the listening socket.
+//!
+//! Invariant: the link never passes through the log, because support bundles contain the log.
+
+pub(super) mod join_line;
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use askama::Template;
+use axum::extract::{DefaultBodyLimit, Form, Query, State};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+use axum::{Router, middleware};
+use quire_web::{LimitedListener, MAX_CONSOLE_CONNECTIONS};
+use serde::Deserialize;
+use tokio::net::TcpListener;
+use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use self::join_line::JoinLine;
+use super::guard::sessions::{self, ConsoleSessions};
+use super::guard::{self, TokenRole};
+use super::pages::{self, render_page, sentence};
+use crate::clock;
+use crate::cluster::{
+    Cluster, DataDir, OpenError, StartOptions, default_name, detect_address, holds_node,
+    write_file_atomically,
+};
+
+/// The file in the data directory that holds the link while the node waits.
+pub(crate) const SETUP_LINK_FILE: &str = "setup-link";
+
+/// How long open connections may delay the start of the node.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A set-up page that listens, but does not answer yet.
+pub(crate) struct SetupServer {
+    listener: std::net::TcpListener,
+    link: String,
+    state: Arc<SetupState>,
+}
+
+struct SetupState {
+    /// The options of the command line, which the form's fields override.
+    start: StartOptions,
+    code_sha256: String,
+    /// Locked during an attempt, so a form that is sent twice sets the node up once.
+    progress: Mutex<Progress>,
+    finished: CancellationToken,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// Keeps other processes out of the data directory between attempts.
+    directory: Option<DataDir>,
+    /// The cluster, or an error after which no other attempt is possible.
+    outcome: Option<Result<Cluster, OpenError>>,
+    /// The `Set-Cookie` value of the admin's session.
+    cookie: Option<String>,
+}
+
+impl SetupServer {
+    /// Takes the data directory and the console's port, and writes the link to [`SETUP_LINK_FILE`].
+    ///
+    /// # Errors
+    /// When either is in use.
+    pub(crate) async fn bind(start: StartOptions, console: SocketAddr) -> anyhow::Result<SetupServer> {
+        let directory = DataDir::lock(&start.data_dir, true)?;
+        let listener = super::listen(console).await?.into_std().context("take the console's socket")?;
+        let bound = listener.local_addr().context("find the console's address")?;
+        let advertised = start.advertise.clone().or_else(|| detect_address(bound.port()).ok());
+        let code = sessions::random_secret()?;
+        let link =
+            format!("{}/setup?code={code}", sessions::console_url(bound, &advertised.unwrap_or_default()));
+        write_file_atomically(&start.data_dir, SETUP_LINK_FILE, format!("{link}\n").as_bytes())
+            .with_context(|| format!("write {}", start.data_dir.join(SETUP_LINK_FILE).display()))?;
+        let state = SetupState {
+            start,
+            code_sha256: sessions::hash(&code),
+            progress: Mutex::new(Progress { directory: Some(directory), ..Progress::default() }),
+            finished: CancellationToken::new(),
+        };
+        Ok(SetupServer { listener, link, state: Arc::new(state) })
+    }
+
+    /// The link to print.
+    pub(crate) fn link(&self) -> &str {
+        &self.link
+    }
+
+    /// Serves the page until the node is a member of a cluster. Returns the socket for the console, too: browsers
+    /// that connect meanwhile wait in its backlog.
+    ///
+    /// # Errors
+    /// When the node was written to the data directory, but does not start.
+    pub(crate) async fn run(&self) -> anyhow::Result<(Cluster, TcpListener)> {
+        let share = || {
+            self.listener.try_clone().and_then(TcpListener::from_std).context("share the console's socket")
+        };
+        let finished = self.state.finished.clone();
+        let serving = axum::serve(
+            LimitedListener::new(share()?, MAX_CONSOLE_CONNECTIONS),
+            router(Arc::clone(&self.state)),
+        )
+        .with_graceful_shutdown(finished.clone().cancelled_owned());
+        let overdue = async {
+            finished.cancelled().await;
+            tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
+        };
+        tokio::select! {
+            served = serving.into_future() => served.context("serve the set-up page")?,
+            () = overdue => {}
+        }
+        let outcome = self.state.progress.lock().await.outcome.take();
+        Ok((outcome.context("the set-up page ended early")??, share()?))
+    }
+}
+
+impl Drop for SetupServer {
+    fn drop(&mut self) {
+        remove_setup_link(&self.state.start.data_dir);
+    }
+}
+
+/// Removes the link's file. If that fails, it holds a link that no longer works.
+pub(crate) fn remove_setup_link(data_dir: &Path) {
+    let _ = std::fs::remove_file(data_dir.join(SETUP_LINK_FILE));
+}
+
+fn router(state: Arc<SetupState>) -> Router {
+    Router::new()
+        .route("/setup", get(show).post(submit))
+        .route("/livez", get(|| async { "ok\n" }))
+        .route("/readyz", get(|| async { (StatusCode::SERVICE_UNAVAILABLE, "not set up\n") }))
+        .merge(pages::asset_routes())
+        .fallback(other_path)
+        .layer(DefaultBodyLimit::max(pages::MAX_FORM_BYTES))
+        .layer(middleware::from_fn(quire_web::csrf::reject_cross_site))
+        .layer(middleware::map_response(pages::add_security_headers))
+        .with_state(state)
+}
+
+/// The fields of the page, and the parameters of its link.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+struct SetupForm {
+    code: String,
+    /// `join`, or anything else for a new cluster.
+    mode: String,
+    cluster: String,
+    line: String,
+    name: String,
+    zone: String,
+    advertise: String,
+    person: String,
+}
+
+impl SetupForm {
+    fn joins(&self) -> bool {
+        self.mode == "join"
+    }
+}
+
+#[derive(Template)]
+#[template(path = "setup.html")]
+struct SetupPage {
+    fields: SetupForm,
+    error: String,
+}
+
+#[derive(Template)]
+#[template(path = "setup_link.html")]
+struct LinkNeededPage {
+    wrong_code: bool,
+}
+
+fn wrong_code() -> Response {
+    (StatusCode::FORBIDDEN, render_page(&LinkNeededPage { wrong_code: true })).into_response()
+}
+
+async fn other_path(State(state): State<Arc<SetupState>>, uri: Uri) -> Response {
+    if state.finished.is_cancelled() && !uri.path().starts_with("//") {
+        // A new connection reaches the console.
+        return ([(header::CONNECTION, "close")], Redirect::temporary(uri.path())).into_response();
+    }
+    (StatusCode::SERVICE_UNAVAILABLE, render_page(&LinkNeededPage { wrong_code: false })).into_response()
+}
+
+async fn show(State(state): State<Arc<SetupState>>, Query(link): Query<SetupForm>) -> Response {
+    if sessions::hash(&link.code) != state.code_sha256 {
+        return wrong_code();
+    }
+    let start = &state.start;
+    let fields = SetupForm {
+        code: link.code,
+        mode: link.mode,
+        name: start.name.clone().unwrap_or_else(default_name),
+        zone: start.zone.clone().unwrap_or_default(),
+        advertise: start.advertise.clone().unwrap_or_default(),
+        ..SetupForm::default()
+    };
+    render_page(&SetupPage { fields, error: String::new() })
+}
+
+async fn submit(
+    State(state): State<Arc<SetupState>>,
+    headers: HeaderMap,
+    Form(fields): Form<SetupForm>,
+) -> Response {
+    if sessions::hash(&fields.code) != state.code_sha256 {
+        return wrong_code();
+    }
+    let proto = guard::header_text(&headers, "x-forwarded-proto").map(str::to_owned);
+    // A task of its own: a browser that disconnects must not interrupt a half-written data directory.
+    let attempted = tokio::spawn(attempt(state, fields.clone(), proto)).await;
+    match attempted.unwrap_or_else(|error| Err(error.to_string())) {
+        Ok(cookie) => {
+            let next = Redirect::to(if fields.joins() { "/" } else { "/start" });
+            ([(header::SET_COOKIE, cookie), (header::CONNECTION, "close".to_owned())], next).into_response()
+        }
+        Err(error) => (StatusCode::BAD_REQUEST, render_page(&SetupPage { fields, error })).into_response(),
+    }
+}
+
+/// Creates or joins the cluster, and returns the cookie of the admin's session.
+async fn attempt(state: Arc<SetupState>, fields: SetupForm, proto: Option<String>) -> Result<String, String> {
+    let mut progress = state.progress.lock().await;
+    if state.finished.is_cancelled() {
+        return progress.cookie.clone().ok_or_else(|| "The set-up has ended. See the node's log.".to_owned());
+    }
+    let line = fields.joins().then(|| JoinLine::parse(&fields.line)).transpose()?;
+    let typed = |text: &str| Some(text.trim().to_owned()).filter(|text| !text.is_empty());
+    let start = StartOptions {
+        name: typed(&fields.name),
+        zone: typed(&fields.zone),
+        advertise: typed(&fields.advertise),
+        ..state.start.clone()
+    };
+    let data_dir = &state.start.data_dir;
+    progress.directory = None;
+    let started = match line {
+        Some(line) => Cluster::join(start, &line.member, &line.token).await,
+        None => Cluster::init(start, fields.cluster.trim()).await,
+    };
+    let result = match &started {
+        Ok(cluster) => {
+            let logins = ConsoleSessions::open(data_dir, cluster.me());
+            let secret = logins.start(&fields.person, TokenRole::Admin, clock::now());
+            secret.map(|secret| logins.cookie(&secret, proto.as_deref())).map_err(|error| error.to_string())
+        }
+        Err(error) => Err(describe(error)),
+    };
+    if started.is_err() && !holds_node(data_dir) {
+        progress.directory = DataDir::lock(data_dir, true).ok();
+        return result;
+    }
+    (progress.outcome, progress.cookie) = (Some(started), result.clone().ok());
+    state.finished.cancel();
+    result
+}
+
+/// The error in the words of the page, which has fields where the command line has options.
+fn describe(error: &OpenError) -> String {
+    const NEW_LINE: &str = "Get a new line from “Add a node” in the console of a cluster member.";
+    match error {
+        OpenError::Token(_) => "The line is cut off or mistyped. Copy all of it again.".to_owned(),
+        OpenError::WrongAuthority(member) => {
+            format!("{member} is not in the cluster that made this line. {NEW_LINE}")
+        }
+        OpenError::NoMember(member, why) => {
+            format!(
+                "No node answers at {member} ({why}). Check that it runs, and that firewalls allow TCP to that port."
+            )
+        }
+        OpenError::Refused(why) if why.contains("token") => {
+            format!("The cluster refused this node: {why}. {NEW_LINE}")
+        }
+        other => {
+            let fields = [
+                ("--init needs", "the cluster needs"),
+                ("--name", "node name"),
+                ("--zone", "zone"),
+                ("with --advertise HOST:PORT", "under “More options”"),
+                ("--advertise", "the address for other nodes"),
+            ];
+            sentence(
+                &fields.iter().fold(other.to_string(), |text, (option, field)| text.replace(option, field)),
+            )
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! One admin's way through the console in Chromium, from an empty data directory on.
+//!
+//! No command runs on a node after its start, until the last step compares the command line's listings.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use anyhow::{Context as _, Result, ensure};
+use quire_tests::browser::Browser;
+use quire_tests::cluster::{Ports, TRANSITION_TIMEOUT, TestCluster, unique_loopback};
+use quire_tests::process::{free_udp_port, wait};
+use quire_tests::snmprec_agent::SnmprecAgent;
+
+const COMMUNITY: &str = "s3cret \"ro\"";
+
+/// In numeric order, which is not their order as text.
+const NETWORKS: [&str; 2] = ["127.90.2.0/28", "127.90.10.0/28"];
+
+/// A printer's agent, with the last byte of its MAC address.
+fn printer(address: [u8; 4], port: u16, serial: &str, card: u8) -> Result<SnmprecAgent> {
+    let recording = format!(
+        "1.3.6.1.2.1.1.1.0|4|Example Laser 4000\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.32473.1\n\
+         1.3.6.1.2.1.2.2.1.3.1|2|6\n1.3.6.1.2.1.2.2.1.6.1|4x|0050aa3177{card:02x}\n\
+         1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n1.3.6.1.2.1.25.3.2.1.3.1|4|Example Laser 4000\n\
+         1.3.6.1.2.1.43.5.1.1.17.1|4|{serial}\n\
+         1.3.6.1.2.1.43.10.2.1.3.1.1|2|7\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|812\n"
+    );
+    SnmprecAgent::start(SocketAddr::from((address, port)), COMMUNITY, &recording)
+}
+
+#[test]
+fn a_site_is_set_up_and_run_from_a_browser() -> Result<()> {
+    let Some(browser) = Browser::start() else { return Ok(()) };
+    let port = free_udp_port(Ipv4Addr::new(127, 90, 2, 9).into())?;
+    let _printers = [
+        printer([127, 90, 2, 9], port, "KX7730291", 1)?,
+        printer([127, 90, 2, 10], port, "KX5518842", 2)?,
+        // One card with two serial numbers is a case to review.
+        printer([127, 90, 10, 1], port, "KX9046117", 3)?,
+        printer([127, 90, 10, 2], port, "KX2860435", 3)?,
+    ];
+    let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
+    cluster.start_admin()?;
+    browser.goto(&cluster.start_setup("n1")?);
+    find_printers(&browser, port);
+    connect_to_the_web_admin(&browser, &cluster)?;
+    test_a_credential(&browser);
+    edit_and_read_a_device(&browser);
+    review_duplicates(&browser);
+    change_the_settings(&browser);
+    get_support(&browser)?;
+    add_and_remove_a_node(&browser, &mut cluster)?;
+    log_in_again(&browser);
+    check_listings(&cluster)?;
+    cluster.finish()
+}
+
+fn find_printers(browser: &Browser, port: u16) {
+    browser.inspect("setup");
+    browser.fill("Cluster name", "Acme Berlin");
+    browser.fill("Your name", "Ann");
+    browser.click("Create the cluster");
+    browser.wait_for_text("Get started");
+    browser.inspect("start-empty");
+    browser.fill("Other networks", "127.90.10.0/33");
+    browser.click("Search for printers");
+    browser.wait_for_text("Other networks:");
+    browser.fill("Other networks", "127.90.10.0 255.255.255.240\n127.90.2.0/28");
+    browser.fill("SNMP community", COMMUNITY);
+    browser.click("More options");
+    browser.fill("SNMP port", &port.to_string());
+    browser.click("Search for printers");
+    browser.wait_for_text("4 printers found");
+    assert!(!browser.html().contains("s3cret"));
+    browser.inspect("start-printers");
+}
+
+fn connect_to_the_web_admin(browser: &Browser, cluster: &TestCluster) -> Result<()> {
+    let added = cluster.quire_admin(&["site", "add", "Berlin"])?.ok()?;
+    let string =
+        added.lines().find_map(|line| line.strip_prefix("connect:")).context("no connection string")?;
+    browser.fill("Connection string", &string[..string.len() - 9]);
+    browser.click("Connect");
+    browser.wait_for_text("Not connected to a Web Admin");
+    browser.inspect("web-admin-error");
+    browser.fill("Connection string", string);
+    browser.click("Connect");
+    browser.wait_for_text("This site is registered as Berlin");
+    browser.within("State").wait_for_text("Connected");
+    browser.inspect("web-admin");
+    wait("the printers at the Web Admin", TRANSITION_TIMEOUT, || {
+        let devices = cluster.admin_list("devices")?;
+        ensure!(devices.len() == 4, "{devices:?}");
+        Ok(())
+    })
+}
+
+fn test_a_credential(browser: &Browser) {
+    browser.click("Networks");
+    assert_in_order(&browser.text(), &NETWORKS);
+    browser.within(NETWORKS[0]).click("Sweep now");
+    browser.wait_for_text(&format!("The sweep of {} has started", NETWORKS[0]));
+    browser.inspect("networks");
+    for (page, name) in [("Sweep details", "units"), ("Reachability", "reachability")] {
+        browser.click(page);
+        browser.wait_for_text(NETWORKS[1]);
+        assert_in_order(&browser.text(), &NETWORKS);
+        assert!(!browser.text().contains("any:"));
+        browser.inspect(name);
+    }
+    browser.click("Test a credential");
+    browser.fill("Device address", "127.90.2.9");
+    browser.fill("Credential", "saved-1");
+    browser.click("Run the test");
+    browser.wait_for_text("It is a printer with the serial number KX7730291");
+    browser.click("SNMPv3 user");
+    browser.inspect("credential-test");
+}
+
+fn open_device(browser: &Browser, text: &str) {
+    browser.click("Devices");
+    browser.within(text).click("Example Laser 4000");
+}
+
+fn edit_and_read_a_device(browser: &Browser) {
+    open_device(browser, "KX7730291");
+    browser.click("Read now");
+    browser.wait_for_text("The device was read just now. Its total is 812.");
+    browser.click("Edit");
+    browser.fill("Location", "Room <7> & hall");
+    browser.inspect("device-edit");
+    browser.click("Save");
+    browser.wait_for_text("Room <7> & hall");
+    browser.inspect("device");
+}
+
+fn review_duplicates(browser: &Browser) {
+    let expect_devices = |count: usize| {
+        browser.click("Devices");
+        browser.wait_for_text(&format!("{count} devices"));
+    };
+    expect_devices(4);
+    assert_in_order(&browser.text(), &["127.90.2.9", "127.90.2.10", "127.90.10."]);
+    browser.inspect("devices");
+    browser.click("Duplicates: 1 to review");
+    browser.inspect("duplicates");
+    browser.click("Keep as it is");
+    browser.wait_for_text("Nothing to review");
+    browser.click("Undo");
+    browser.wait_for_text("The decision is undone");
+    browser.check("KX9046117", true);
+    browser.check("KX2860435", true);
+    browser.click("Merge selected");
+    expect_devices(3);
+
+    open_device(browser, "127.90.10.");
+    browser.click("Merge or split");
+    browser.check("Serial number KX2860435", true);
+    browser.inspect("device-identity");
+    browser.click("Split");
+    browser.wait_for_text("The device is split in two");
+    expect_devices(4);
+
+    open_device(browser, "KX7730291");
+    browser.click("Merge or split");
+    browser.fill("Other device", "127.90.2.10");
+    browser.click("Merge");
+    browser.wait_for_text("The devices are merged");
+    expect_devices(3);
+    browser.click("Duplicates");
+    browser.inspect("decisions");
+    // The newest decision comes first.
+    browser.click("Undo");
+    expect_devices(4);
+}
+
+fn change_the_settings(browser: &Browser) {
+    browser.click("Settings");
+    browser.fill("Read every", "2h");
+    browser.click("Review changes");
+    browser.wait_for_text("2h");
+    assert!(!browser.html().contains("s3cret"));
+    browser.click("Save settings");
+    browser.click("Settings");
+    assert_eq!(browser.value("Read every"), "2h");
+}
+
+fn get_support(browser: &Browser) -> Result<()> {
+    browser.click("Support");
+    browser.wait_for_text("checks passed");
+    browser.inspect("support");
+    browser.click("Download the bundle");
+    let (name, bundle) = browser.download();
+    let bundle = String::from_utf8_lossy(&zstd::decode_all(&bundle[..])?).into_owned();
+    ensure!(name.starts_with("quire-n1-") && name.ends_with(".tar.zst"), "{name}");
+    ensure!(bundle.contains("manifest.json") && !bundle.contains("s3cret") && !bundle.contains("KX7730291"));
+    Ok(())
+}
+
+fn add_and_remove_a_node(browser: &Browser, cluster: &mut TestCluster) -> Result<()> {
+    browser.click("Cluster");
+    let first = browser.url();
+    browser.click("Add a node");
+    browser.click("Create a join line");
+    let line = browser.value("Join line");
+    browser.inspect("add-node");
+
+    browser.goto(&cluster.start_setup("n2")?);
+    browser.click("Existing cluster");
+    browser.fill("Join line", &line[..line.len() - 5]);
+    browser.click("Join the cluster");
+    browser.wait_for_text("The line is cut off");
+    browser.inspect("setup-join");
+    browser.fill("Join line", &line);
+    browser.fill("Node name", "n1");
+    browser.click("Join the cluster");
+    browser.wait_for_text("The cluster refused this node");
+    browser.fill("Node name", "n2");
+    browser.click("Join the cluster");
+    browser.wait_for_text("Nodes online 2 of 2");
+    browser.wait_for_text("Add a node");
+
+    browser.goto(&first);
+    browser.within("n2").click("Drain");
+    browser.wait_for_text("Node n2 is drained");
+    browser.inspect("cluster");
+    browser.within("n2").click("Resume");
+    browser.wait_for_text("Node n2 gets work again");
+    browser.within("n2").confirm("Remove");
+    browser.wait_for_text("Node n2 is removed");
+    browser.wait_for_text("Nodes online 1 of 1");
+    cluster.expect_error("removed");
+    cluster.await_exit("n2").map(drop)
+}
+
+fn log_in_again(browser: &Browser) {
+    browser.click("Access");
+    browser.click("Create a token");
+    let token = browser.value("New token");
+    browser.inspect("access");
+    browser.click("Log out");
+    browser.click("Settings");
+    browser.wait_for_text("Log in as an operator");
+    browser.click("Log in");
+    browser.inspect("login");
+    browser.fill("Token", &token);
+    browser.click("Log in");
+    browser.wait_for_text("Add a node");
+    browser.goto(&format!("{}nothing", browser.url()));
+    browser.wait_for_text("Page not found");
+    browser.inspect("not-found");
+}
+
+fn check_listings(cluster: &TestCluster) -> Result<()> {
+    for entry in cluster.list(&["audit"])? {
+        let by = entry["by"].as_str().unwrap_or_default();
+        ensure!(by != "operator" && (!by.starts_with("console") || by == "console, Ann"), "{entry}");
+    }
+    let csv = |listing| cluster.quire("n1", &[listing, "--format", "csv"])?.ok();
+    assert_in_order(&csv("audit")?, &["console, Ann", "Room <7>", "n2"]);
+    assert_in_order(&csv("devices")?, &["127.90.2.9", "127.90.2.10", "127.90.10."]);
+    assert_in_order(&csv("units")?, &NETWORKS);
+    assert_in_order(&csv("reachability")?, &NETWORKS);
+    Ok(())
+}
+
+#[track_caller]
+fn assert_in_order(text: &str, parts: &[&str]) {
+    let positions: Option<Vec<usize>> = parts.iter().map(|part| text.find(part)).collect();
+    assert!(
+        positions.is_some_and(|positions| positions.is_sorted()),
+        "{parts:?} are not in this order in:\n{text}"
+    );
+}
