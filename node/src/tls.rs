@@ -8,10 +8,11 @@
 //! is taken from a signing request. A private key is never printed, and leaves this module only as PKCS#8
 //! bytes: a node's key for its own file on that node, the CA's key to be sealed.
 
+mod fixed_name;
 mod trust;
 
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use quire_proto::id::Millis;
@@ -32,6 +33,7 @@ use rustls_pki_types::{
 use tokio::io::{AsyncRead, AsyncWrite};
 use zeroize::Zeroizing;
 
+use fixed_name::FixedName;
 pub use trust::TrustStore;
 
 /// The only protocol inside: gRPC (RFC 9113).
@@ -51,6 +53,12 @@ pub enum TlsError {
     /// The other end could not be agreed with.
     #[error("TLS handshake: {0}")]
     Handshake(#[from] std::io::Error),
+    /// No trusted CA signed the server's certificate. Only [`Connector::connect_to_host`] reports this.
+    #[error("invalid peer certificate: issued by `{issuer}`")]
+    UnknownCa {
+        /// The issuer's name, as the certificate gives it.
+        issuer: String,
+    },
 }
 
 fn material_error(what: &'static str) -> impl FnOnce(rcgen::Error) -> TlsError {
@@ -362,12 +370,44 @@ impl Connector {
         server_name: &str,
         stream: S,
     ) -> Result<tokio_rustls::client::TlsStream<S>, TlsError> {
-        let name = ServerName::try_from(server_name.to_owned())
-            .map_err(|reason| invalid_material("check the server's name", reason))?;
-        let verifier: Arc<dyn ServerCertVerifier> = match &self.servers {
+        self.handshake(parse_name(server_name)?, self.verifier(), stream).await
+    }
+
+    /// As [`Connector::connect`], but sends `host` as SNI, for proxies and load balancers that route by it.
+    /// An IP address sends no SNI.
+    ///
+    /// # Errors
+    /// As [`Connector::connect`].
+    pub async fn connect_to_host<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        host: &str,
+        server_name: &str,
+        stream: S,
+    ) -> Result<tokio_rustls::client::TlsStream<S>, TlsError> {
+        let name = parse_name(server_name)?;
+        let sni = parse_name(host).unwrap_or_else(|_| name.clone());
+        let verifier = Arc::new(FixedName { inner: self.verifier(), name, unknown_issuer: OnceLock::new() });
+        self.handshake(sni, verifier.clone(), stream).await.map_err(|error| {
+            verifier
+                .unknown_issuer
+                .get()
+                .map_or(error, |issuer| TlsError::UnknownCa { issuer: issuer.clone() })
+        })
+    }
+
+    fn verifier(&self) -> Arc<dyn ServerCertVerifier> {
+        match &self.servers {
             ServerTrust::Trusted(trust) => trust.current().servers.clone(),
             ServerTrust::Pinned(ca_pin) => Arc::new(PinnedCa { pin: *ca_pin, provider: provider() }),
-        };
+        }
+    }
+
+    async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        name: ServerName<'static>,
+        verifier: Arc<dyn ServerCertVerifier>,
+        stream: S,
+    ) -> Result<tokio_rustls::client::TlsStream<S>, TlsError> {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|reason| invalid_material("configure TLS", reason))?
@@ -386,6 +426,11 @@ impl Connector {
         }
         Ok(tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await?)
     }
+}
+
+fn parse_name(name: &str) -> Result<ServerName<'static>, TlsError> {
+    ServerName::try_from(name.to_owned())
+        .map_err(|reason| invalid_material("check the server's name", reason))
 }
 
 /// Verifies a chain against the CA that it brings itself, if that CA is the pinned one.

@@ -13,10 +13,11 @@ const FOLDERS: &[&str] = &["proto", "coordinator", "node", "web", "admin", "test
 /// Layers of `node/src`, lowest first. A module imports only from lower layers; the top layer imports from all.
 const LAYERS: &[&[&str]] = &[
     &["clock", "tls", "telemetry"],
+    &["net"],
     &["cluster", "routes"],
     // The re-exported crates. Consensus and routes know nothing of devices.
     &["snmp", "device"],
-    &["doctor", "web_probe"],
+    &["doctor", "privacy", "web_probe"],
     &["collector", "leader", "upstream", "discovery", "recorder", "console", "alerts"],
     &["config", "cli", "fuzz", "sim", "lib", "main"],
 ];

@@ -9,4 +9,5 @@
 //! Invariant: an entry counts as delivered only if this cluster sent it and the Web Admin confirmed it.
 
 pub mod outbox;
+pub mod proxy;
 pub mod window;

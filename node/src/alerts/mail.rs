@@ -2,19 +2,24 @@
 //!
 //! The notifier combines the notifications that are due for one mailbox into one mail.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use lettre::Message;
 use lettre::message::header::{HeaderName, HeaderValue};
 use lettre::message::{Mailbox, SinglePart};
-use lettre::transport::smtp::authentication::Credentials;
-use lettre::transport::smtp::client::{Tls, TlsParameters};
-use lettre::{AsyncSmtpTransport, AsyncTransport as _, Message, Tokio1Executor};
+use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
+use lettre::transport::smtp::client::{AsyncSmtpConnection, TlsParameters};
+use lettre::transport::smtp::extension::ClientId;
 use quire_coordinator::settings::{MailSettings, MailTls};
+
+use crate::net::{dns, fqdn};
 
 /// Timeout for connecting to one of the relay's addresses.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for a whole mail. `lettre` has no timeout of its own for replies.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
+const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One mail in plain text.
 pub(super) struct OutgoingMail {
@@ -37,22 +42,39 @@ async fn send_within(timeout: Duration, mail: &MailSettings, letter: OutgoingMai
     let message = message(mail, letter)?;
     let host = mail.host.trim_start_matches('[').trim_end_matches(']').to_owned();
     let parameters = || TlsParameters::new(host.clone()).map_err(|error| format!("prepare TLS: {error}"));
-    let tls = match mail.tls {
-        MailTls::Implicit => Tls::Wrapper(parameters()?),
-        MailTls::StartTls => Tls::Required(parameters()?),
-        MailTls::Plain => Tls::None,
-    };
-    let mut relay = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(host)
-        .port(mail.port)
-        .tls(tls)
-        .timeout(Some(CONNECT_TIMEOUT));
-    if let Some((user, password)) = &mail.login {
-        relay = relay.credentials(Credentials::new(user.clone(), password.expose().to_owned()));
-    }
-    match tokio::time::timeout(timeout, relay.build().send(message)).await {
-        Ok(sent) => sent.map(drop).map_err(|error| error.to_string()),
+    let tls = if mail.tls == MailTls::Plain { None } else { Some(parameters()?) };
+    let addresses = dns::resolve(&host).await.map_err(|error| error.to_string())?;
+    let addresses: Vec<SocketAddr> = addresses.into_iter().map(|ip| SocketAddr::new(ip, mail.port)).collect();
+    let sent = match tokio::time::timeout(timeout, deliver(mail, &addresses, tls, &message)).await {
+        Ok(sent) => sent.map_err(|error| error.to_string()),
         Err(_) => Err(format!("the relay did not take it within {} s", timeout.as_secs())),
+    };
+    sent.inspect_err(|_| dns::report_failure(&host))
+}
+
+/// One SMTP session. `tls` is given unless the settings say plain text.
+async fn deliver(
+    mail: &MailSettings,
+    addresses: &[SocketAddr],
+    tls: Option<TlsParameters>,
+    message: &Message,
+) -> Result<(), lettre::transport::smtp::Error> {
+    // Relays refuse a greeting with a loopback address or a name without a domain.
+    let sender_domain = message.envelope().from().map_or("", |from| from.domain());
+    let hello = ClientId::Domain(fqdn::of_this_host(sender_domain));
+    let (implicit, starttls) = if mail.tls == MailTls::Implicit { (tls, None) } else { (None, tls) };
+    let mut relay =
+        AsyncSmtpConnection::connect_tokio1(addresses, Some(CONNECT_TIMEOUT), &hello, implicit, None).await?;
+    if let Some(tls) = starttls {
+        relay.starttls(tls, &hello).await?;
     }
+    if let Some((user, password)) = &mail.login {
+        relay.auth(DEFAULT_MECHANISMS, &Credentials::new(user.clone(), password.expose().to_owned())).await?;
+    }
+    relay.send(message.envelope(), &message.formatted()).await?;
+    // The relay has the mail, whatever it answers to QUIT.
+    drop(tokio::time::timeout(QUIT_TIMEOUT, relay.quit()).await);
+    Ok(())
 }
 
 fn message(mail: &MailSettings, letter: OutgoingMail) -> Result<Message, String> {

@@ -2,13 +2,17 @@
 //!
 //! Redirects are not followed, so only the host that the operator configured is contacted.
 
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quire_coordinator::settings::Secret;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Url};
 use serde_json::Value;
 
+use crate::net::{dns, proxy};
 use crate::telemetry::root_cause;
 
 /// Timeouts for connecting and for the whole request.
@@ -29,6 +33,7 @@ impl WebhookClient {
         let client = || {
             Client::builder()
                 .redirect(Policy::none())
+                .dns_resolver(Arc::new(CachedResolver))
                 .connect_timeout(CONNECT_TIMEOUT)
                 .timeout(REQUEST_TIMEOUT)
                 .user_agent(concat!("quire/", env!("CARGO_PKG_VERSION")))
@@ -47,11 +52,14 @@ impl WebhookClient {
             .parse()
             .map_err(|_| WebhookError::Unreachable("the address is no URL".to_owned()))?;
         let client = if url.scheme() == "http" { &self.direct } else { &self.proxied };
+        // Before the request, whose timeouts would include a first lookup.
+        let host = proxy::first_hop(url.as_str()).unwrap_or_default();
+        dns::resolve(&host).await.map_err(|error| WebhookError::Unreachable(error.to_string()))?;
         let request = client.post(url).header("idempotency-key", id).json(body);
-        let answer = request
-            .send()
-            .await
-            .map_err(|error| WebhookError::Unreachable(root_cause(&error.without_url())))?;
+        let answer = request.send().await.map_err(|error| {
+            dns::report_failure(&host);
+            WebhookError::Unreachable(root_cause(&error.without_url()))
+        })?;
         match answer.status() {
             status if status.is_success() => Ok(()),
             status if status.is_redirection() => {
@@ -59,6 +67,18 @@ impl WebhookClient {
             }
             status => Err(WebhookError::Refused(status.to_string())),
         }
+    }
+}
+
+/// The node's DNS cache as `reqwest`'s resolver.
+struct CachedResolver;
+
+impl Resolve for CachedResolver {
+    fn resolve(&self, name: Name) -> Resolving {
+        Box::pin(async move {
+            let addresses = dns::resolve(name.as_str()).await?;
+            Ok(Box::new(addresses.into_iter().map(|ip| SocketAddr::new(ip, 0))) as Addrs)
+        })
     }
 }
 
@@ -78,7 +98,7 @@ mod tests {
     use axum::http::{HeaderMap, StatusCode};
     use axum::routing::post;
     use serde_json::json;
-    use std::sync::{Arc, Mutex};
+    use std::sync::Mutex;
 
     #[tokio::test]
     async fn a_webhook_hears_the_id_and_only_a_yes_counts() {

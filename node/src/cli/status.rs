@@ -84,13 +84,14 @@ fn format_upstream(upstream: &Value) -> String {
     }
     let because = upstream["detail"].as_str().map_or_else(String::new, |why| format!(": {why}"));
     let set_by = if upstream["mode_by"].is_string() { ", as a job of the Web Admin set it" } else { "" };
+    let through = upstream["proxy"].as_str().map_or_else(String::new, |proxy| format!(", through {proxy}"));
     let pending = match upstream["pending"].as_u64() {
         Some(1) => "1 entry".to_owned(),
         pending => format!("{} entries", pending.unwrap_or(0)),
     };
     // The number of the last entry that was confirmed is no count, and says nothing to people.
     format!(
-        "{}{because} ({} mode{set_by}), held by {}, {pending} pending",
+        "{}{because} ({} mode{set_by}), held by {}, {pending} pending{through}",
         text("state"),
         text("mode"),
         text("holder"),

@@ -396,6 +396,17 @@ fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding
             "set the leader's clock, and let NTP keep it; if it is right, restart the Web Admin: each start makes a new \
              certificate",
         ),
+        _ if link.detail.contains(crate::net::route::INTERCEPTION) => DoctorFinding::problem(
+            CHECK,
+            format!("{url} is not connected{because}"),
+            "the link uses mutual TLS with a pinned CA, so it cannot pass TLS inspection: ask the administrator of the \
+             proxy or firewall for an exception. Readings are kept meanwhile",
+        ),
+        _ if link.detail.contains("the proxy http") && !link.detail.contains("pinned CA") => DoctorFinding::problem(
+            CHECK,
+            format!("{url} is not connected{because}; {pending}"),
+            "let every node use the proxy, or name another with `quire proxy set`. Readings are kept meanwhile",
+        ),
         _ if foreign.iter().any(|sign| link.detail.contains(sign)) => DoctorFinding::problem(
             CHECK,
             format!(

@@ -4,16 +4,19 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use quire_coordinator::store::rows;
+use quire_coordinator::upstream::proxy::check_supported;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Enroll, Meta, UpstreamIdentity};
 use quire_proto::text::sanitize;
 use quire_proto::upstream::enrollment_client::EnrollmentClient;
 use quire_proto::upstream::{CertificateRequest, RegisterRequest};
-use tonic::transport::Uri;
+use tonic::transport::{Channel, Uri};
 use tonic::{Code, Response, Status};
 
 use super::dial;
 use crate::cluster::Cluster;
+use crate::net::proxy::{self, HttpProxy};
+use crate::net::{EnrollRequest, dns, host_of, route};
 use crate::tls::{Connector, pin};
 
 /// Timeout for committing an enrolment.
@@ -27,26 +30,19 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// When the Web Admin cannot be trusted, refuses, or the result cannot be committed.
-pub(crate) async fn enroll(
-    cluster: Cluster,
-    url: String,
-    code: String,
-    pin_text: String,
-    replace: bool,
-) -> anyhow::Result<String> {
+pub(crate) async fn enroll(cluster: Cluster, request: EnrollRequest) -> anyhow::Result<String> {
+    let url = request.upstream.trim().to_owned();
     check_url(&url)?;
-    let expected = parse_pin(&pin_text)?;
-    let code = extract_code(&code).to_owned();
+    let expected = parse_pin(request.pin.trim())?;
+    let (code, by) = (extract_code(&request.code).to_owned(), request.by.clone());
     let (meta, members) = {
         let tables = cluster.view();
         (rows::meta(&tables)?, rows::members(&tables)?)
     };
-    if !replace {
+    if !request.replace {
         check_may_switch(&meta, &expected)?;
     }
-    let channel = dial(&url, Connector::pinned(expected)).await.with_context(|| {
-        format!("the Web Admin at {url} cannot be trusted or reached: check --upstream and --pin, and the clocks of both machines")
-    })?;
+    let (channel, new_proxy) = connect(&cluster, &meta, &request, &Connector::pinned(expected)).await?;
     let requests = members
         .iter()
         .filter(|member| !member.upstream_csr_der.is_empty())
@@ -78,10 +74,54 @@ pub(crate) async fn enroll(
         pin_sha256: expected.to_vec().into(),
         site: site.clone(),
         ca_certificate_der: reply.ca_certificate_der,
-        by: "operator".to_owned(),
+        by,
     };
+    if let Some(proxy) = &new_proxy {
+        cluster.set_upstream_proxy(Some(proxy), &command.by).await?;
+    }
     cluster.propose(Kind::Enroll(command), COMMIT_TIMEOUT).await?;
     Ok(site)
+}
+
+/// Connects to the Web Admin, and returns the proxy that the cluster must store to connect the same way.
+async fn connect(
+    cluster: &Cluster,
+    meta: &Meta,
+    request: &EnrollRequest,
+    connector: &Connector,
+) -> anyhow::Result<(Channel, Option<HttpProxy>)> {
+    let url = request.upstream.trim();
+    let given = request.proxy.as_deref().filter(|text| !text.trim().is_empty());
+    let given = given.map(HttpProxy::parse).transpose().map_err(anyhow::Error::msg)?;
+    if given.is_some() {
+        check_supported(meta).map_err(anyhow::Error::msg)?;
+    }
+    let proxy = if given.is_some() { given.clone() } else { cluster.upstream_proxy()? };
+    let authority = route::authority_of(url).unwrap_or_default();
+    if proxy.is_some() || proxy::from_environment(url).is_none() {
+        dns::revalidate(proxy.as_ref().map_or(host_of(&authority), HttpProxy::host)).await;
+    }
+    let mut why = match dial(url, connector, proxy.as_ref()).await {
+        Ok(channel) => return Ok((channel, given)),
+        Err(error) => format!("{error:#}"),
+    };
+    let is_untried = |text: &&String| proxy.is_none() && proxy::from_environment(url).as_ref() != Some(*text);
+    let shell = request.shell_proxy.as_ref().filter(is_untried).and_then(|text| HttpProxy::parse(text).ok());
+    if let Some(shell) = shell.filter(|_| check_supported(meta).is_ok()) {
+        match dial(url, connector, Some(&shell)).await {
+            Ok(channel) => return Ok((channel, Some(shell))),
+            Err(error) => why = format!("{why}; HTTPS_PROXY of this shell: {error:#}"),
+        }
+    }
+    let hint = match (&given, &proxy) {
+        (None, None) => ". If this network requires a proxy, give it with --proxy",
+        (None, Some(_)) => ". `quire proxy` changes or removes the cluster's proxy",
+        (Some(_), _) => "",
+    };
+    bail!(
+        "the Web Admin at {url} cannot be trusted or reached: {why}. Also check --upstream and --pin, and the clocks of both \
+         machines{hint}"
+    )
 }
 
 /// The link is TLS, whatever somebody writes before the host.

@@ -205,6 +205,7 @@ pub(crate) async fn request_join(
     request: JoinRequest,
 ) -> Result<JoinReply, OpenError> {
     check_address(seed).map_err(OpenError::Address)?;
+    crate::net::dns::revalidate(crate::net::host_of(seed)).await;
     let connector = Connector::pinned(token.ca_pin);
     let silent = |reason: String| OpenError::NoMember(seed.to_owned(), reason);
     let deadline = tokio::time::Instant::now() + 3 * JOIN_COMMIT_TIMEOUT;

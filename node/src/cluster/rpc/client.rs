@@ -44,6 +44,7 @@ use crate::cluster::raft::timing::RaftTiming;
 use crate::cluster::raft::wire;
 use crate::cluster::raft::{Raft, RaftPeer, TypeConfig, Vote, end_of_log, run_blocking};
 use crate::cluster::storage::db::NodeDb;
+use crate::net;
 use crate::tls::{Connector, TlsError};
 
 pub(crate) use probe::{MemberProbe, MemberProbeResult, is_removed_error};
@@ -119,11 +120,12 @@ pub(crate) async fn dial(
     connector: &Connector,
     name: &str,
 ) -> io::Result<TokioIo<tokio_rustls::client::TlsStream<TcpStream>>> {
-    let tcp = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
-        .await
-        .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer from {address}")))??;
+    let tcp = net::connect(address, CONNECT_TIMEOUT).await?;
     tcp.set_nodelay(true)?;
     let tls = tokio::time::timeout(CONNECT_TIMEOUT, connector.connect(name, tcp)).await;
+    if !matches!(tls, Ok(Ok(_))) {
+        net::dns::report_failure(net::host_of(address));
+    }
     let tls =
         tls.map_err(|late| io::Error::new(io::ErrorKind::TimedOut, TlsError::Handshake(late.into())))?;
     tls.map(TokioIo::new).map_err(io::Error::other)

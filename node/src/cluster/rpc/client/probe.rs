@@ -16,7 +16,7 @@ use tokio::io::AsyncBufReadExt as _;
 use tonic::{Code, Response, Status};
 
 use super::{CONNECT_TIMEOUT, RpcClient, channel_over, dial, server_name};
-use crate::clock;
+use crate::{clock, net};
 
 /// Timeout for probing one member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,6 +53,10 @@ impl RpcClient {
     pub(crate) async fn probe_members(&self, members: Vec<Member>) -> Vec<MemberProbeResult> {
         let each = members.into_iter().map(|member| async move {
             let member = self.0.moved.resolve(member);
+            // A slow first lookup must not make a member look dead.
+            if let Err(error) = net::socket_addresses(&member.address).await {
+                return (member, Err(error));
+            }
             let looked = tokio::time::timeout(PROBE_TIMEOUT, self.probe(&member)).await;
             (member, looked.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer"))))
         });

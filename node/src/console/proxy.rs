@@ -1,0 +1,55 @@
+//! The control handler of `quire proxy`, which changes the cluster's route to the Web Admin.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use quire_coordinator::store::rows;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::ConsoleState;
+use super::control::{AUDIT_ACTOR, JsonResult, bad_request};
+use crate::cluster::Cluster;
+use crate::net::proxy::HttpProxy;
+use crate::net::route;
+use crate::tls::{Connector, TrustStore};
+
+#[derive(Deserialize)]
+pub(super) struct ProxyChange {
+    /// `None` removes the proxy.
+    proxy: Option<String>,
+    /// Skips the test of the new route.
+    #[serde(default)]
+    force: bool,
+}
+
+pub(super) async fn change(
+    State(site): State<Arc<ConsoleState>>,
+    Json(change): Json<ProxyChange>,
+) -> JsonResult {
+    let done = apply(&site.cluster, change).await.map_err(|error| bad_request(format!("{error:#}")))?;
+    Ok(Json(json!({ "changes": done })))
+}
+
+async fn apply(cluster: &Cluster, change: ProxyChange) -> anyhow::Result<String> {
+    let proxy = change.proxy.as_deref().map(HttpProxy::parse).transpose().map_err(anyhow::Error::msg)?;
+    let meta = rows::meta(&cluster.view())?;
+    if proxy.is_none() && meta.upstream_proxy.is_none() {
+        return Ok("the cluster has no proxy".to_owned());
+    }
+    if let Some(enroll) = meta.upstream.filter(|_| !change.force) {
+        let connector = Connector::new(None, TrustStore::new(&[&enroll.ca_certificate_der])?);
+        if let Err(why) = route::open(&enroll.url, &connector, proxy.as_ref()).await {
+            anyhow::bail!(
+                "{} cannot be reached that way: {why}. Nothing was changed; --force skips this test",
+                enroll.url
+            );
+        }
+    }
+    cluster.set_upstream_proxy(proxy.as_ref(), AUDIT_ACTOR).await?;
+    Ok(match proxy {
+        Some(proxy) => format!("the cluster reaches the Web Admin through {proxy}"),
+        None => "removed the proxy".to_owned(),
+    })
+}

@@ -1,0 +1,217 @@
+//! Cache of host names in front of the system resolver, one for the process.
+//!
+//! A name that was resolved once is answered from the cache at once, also after a restart and while DNS is
+//! down. Lookups repeat in the background: periodically, and when a connection to the name fails. Only a
+//! successful lookup replaces addresses.
+//!
+//! Each lookup has its own thread, at most one a name. `getaddrinfo` cannot be cancelled, and on Tokio's
+//! blocking pool it would delay the node's exit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
+use std::net::{IpAddr, ToSocketAddrs as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use tokio::sync::watch;
+
+/// The cache's file in the data directory: a JSON object of names and their addresses.
+const CACHE_FILE: &str = "dns-cache.json";
+/// Age at which addresses are looked up again.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// Shortest time between two lookups of a name to which connections fail.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Longest wait for a lookup. By default glibc gives up on three silent servers after 30 s.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// A name that was not used for this long is dropped. This bounds the cache to the configured names.
+const UNUSED_LIFETIME: Duration = Duration::from_secs(60 * 60);
+
+static CACHE: Mutex<Cache> = Mutex::new(Cache { names: BTreeMap::new(), changed: false });
+/// Where the cache is saved. Held while the file is written, so that lookups never wait for the disk.
+static FILE: Mutex<Option<PathBuf>> = Mutex::new(None);
+
+struct Cache {
+    names: BTreeMap<String, Entry>,
+    /// Whether the file is out of date.
+    changed: bool,
+}
+
+struct Entry {
+    state: watch::Sender<NameState>,
+    used: Instant,
+}
+
+/// What is known of one name.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NameState {
+    /// The last good addresses; empty if there never were any.
+    pub(crate) addresses: Vec<IpAddr>,
+    /// When the running lookup began.
+    pub(crate) running_since: Option<Instant>,
+    /// The last lookup that ended in this process.
+    pub(crate) last: Option<FinishedLookup>,
+}
+
+/// The result of one lookup.
+#[derive(Clone, Debug)]
+pub(crate) struct FinishedLookup {
+    pub(crate) ended: Instant,
+    pub(crate) took: Duration,
+    pub(crate) error: Option<String>,
+}
+
+fn cache() -> MutexGuard<'static, Cache> {
+    CACHE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Cache {
+    fn entry(&mut self, name: &str) -> &watch::Sender<NameState> {
+        let new = || Entry { state: watch::Sender::default(), used: Instant::now() };
+        let entry = self.names.entry(name.to_ascii_lowercase()).or_insert_with(new);
+        entry.used = Instant::now();
+        &entry.state
+    }
+}
+
+/// The address, if `host` is one. IPv6 may have brackets and a scope.
+pub(crate) fn literal(host: &str) -> Option<IpAddr> {
+    host.trim_matches(['[', ']']).split('%').next()?.parse().ok()
+}
+
+/// Loads the cache of a data directory, and saves it there from now on. An unreadable file is ignored.
+pub(crate) fn persist_in(data_dir: &Path) {
+    let path = data_dir.join(CACHE_FILE);
+    let stored = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    let stored: BTreeMap<String, Vec<IpAddr>> = stored.unwrap_or_default();
+    for (name, addresses) in stored {
+        cache().entry(&name).send_modify(|state| state.addresses = addresses);
+    }
+    *FILE.lock().unwrap_or_else(PoisonError::into_inner) = Some(path);
+}
+
+/// The addresses of `host`. Waits only for a name that was never resolved.
+pub(crate) async fn resolve(host: &str) -> io::Result<Vec<IpAddr>> {
+    if let Some(address) = literal(host) {
+        return Ok(vec![address]);
+    }
+    let cached = refresh(host, REFRESH_INTERVAL).borrow().addresses.clone();
+    if !cached.is_empty() {
+        return Ok(cached);
+    }
+    let state = await_lookup(refresh(host, RETRY_INTERVAL), LOOKUP_TIMEOUT).await;
+    if !state.addresses.is_empty() {
+        return Ok(state.addresses);
+    }
+    let error = state.last.and_then(|last| last.error);
+    let why = error.unwrap_or_else(|| format!("no answer within {} s", LOOKUP_TIMEOUT.as_secs()));
+    Err(io::Error::new(io::ErrorKind::NotFound, format!("DNS lookup of {host} failed: {why}")))
+}
+
+/// Looks `host` up now, and returns its state when the lookup ends or `within` is over.
+pub(crate) async fn look_up(host: &str, within: Duration) -> NameState {
+    await_lookup(refresh(host, Duration::ZERO), within).await
+}
+
+/// Brings a name up to date before a command that connects only once.
+pub(crate) async fn revalidate(host: &str) {
+    if literal(host).is_none() {
+        await_lookup(refresh(host, RETRY_INTERVAL), LOOKUP_TIMEOUT).await;
+    }
+}
+
+/// Starts a lookup because a connection to `host` failed: its address may have changed.
+pub(crate) fn report_failure(host: &str) {
+    if literal(host).is_none() {
+        refresh(host, RETRY_INTERVAL);
+    }
+}
+
+/// Starts the lookups that are due for `names`, and drops unused names.
+pub(crate) fn keep_fresh(names: &BTreeSet<String>) {
+    for name in names {
+        refresh(name, REFRESH_INTERVAL);
+    }
+    let mut cache = cache();
+    let before = cache.names.len();
+    cache.names.retain(|_, entry| entry.used.elapsed() < UNUSED_LIFETIME);
+    cache.changed |= cache.names.len() < before;
+}
+
+async fn await_lookup(mut state: watch::Receiver<NameState>, within: Duration) -> NameState {
+    drop(tokio::time::timeout(within, state.wait_for(|state| state.running_since.is_none())).await);
+    state.borrow().clone()
+}
+
+/// Starts a lookup, unless one is running or ended less than `max_age` ago.
+fn refresh(name: &str, max_age: Duration) -> watch::Receiver<NameState> {
+    let state = cache().entry(name).clone();
+    let due = state.send_if_modified(|state| {
+        let due = state.running_since.is_none()
+            && state.last.as_ref().is_none_or(|last| last.ended.elapsed() >= max_age);
+        if due {
+            state.running_since = Some(Instant::now());
+        }
+        due
+    });
+    if due {
+        let (host, shared) = (name.to_owned(), state.clone());
+        let lookup = move || {
+            let found = (host.as_str(), 0).to_socket_addrs();
+            finish(&host, &shared, found.map(|all| all.map(|address| address.ip()).collect()));
+            save();
+        };
+        if let Err(error) = std::thread::Builder::new().name("dns".to_owned()).spawn(lookup) {
+            finish(name, &state, Err(error));
+        }
+    }
+    state.subscribe()
+}
+
+fn finish(name: &str, state: &watch::Sender<NameState>, found: io::Result<Vec<IpAddr>>) {
+    let mut changed = false;
+    state.send_modify(|state| {
+        let took = state.running_since.take().map_or(Duration::ZERO, |since| since.elapsed());
+        let error = found.as_ref().err().map(|error| {
+            error.to_string().trim_start_matches("failed to lookup address information: ").to_owned()
+        });
+        state.last = Some(FinishedLookup { ended: Instant::now(), took, error });
+        let Ok(addresses) = found else { return };
+        // Round-robin DNS changes only the order.
+        changed = BTreeSet::from_iter(&addresses) != BTreeSet::from_iter(&state.addresses);
+        if changed && !state.addresses.is_empty() {
+            tracing::debug!(name, ?addresses, "a host name has new addresses");
+        }
+        state.addresses = addresses;
+    });
+    cache().changed |= changed;
+}
+
+/// Writes the file if it is out of date. After a failure, the next lookup tries again.
+fn save() {
+    let file = FILE.lock().unwrap_or_else(PoisonError::into_inner);
+    let Some(path) = file.as_ref() else { return };
+    let known: BTreeMap<String, Vec<IpAddr>> = {
+        let mut cache = cache();
+        if !std::mem::take(&mut cache.changed) {
+            return;
+        }
+        let all =
+            cache.names.iter().map(|(name, entry)| (name.clone(), entry.state.borrow().addresses.clone()));
+        all.filter(|(_, addresses)| !addresses.is_empty()).collect()
+    };
+    let draft = path.with_extension("tmp");
+    let write = || -> io::Result<()> {
+        let mut out =
+            fs::OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(&draft)?;
+        out.write_all(&serde_json::to_vec(&known)?)?;
+        out.sync_all()?;
+        fs::rename(&draft, path)
+    };
+    if let Err(error) = write() {
+        tracing::debug!(%error, "the DNS cache cannot be saved");
+        cache().changed = true;
+    }
+}

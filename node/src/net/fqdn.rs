@@ -1,0 +1,62 @@
+//! This host's fully qualified domain name, found without a DNS query.
+
+use std::fs;
+
+/// The host name if it has a domain, else its long form in `/etc/hosts`, else the host name in the domain of
+/// `/etc/resolv.conf`, else in `fallback_domain`.
+pub(crate) fn of_this_host(fallback_domain: &str) -> String {
+    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    let host = read("/proc/sys/kernel/hostname");
+    qualify(host.trim(), &read("/etc/hosts"), &read("/etc/resolv.conf"), fallback_domain)
+}
+
+fn qualify(host: &str, hosts: &str, resolv_conf: &str, fallback_domain: &str) -> String {
+    let host = host.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-");
+    if is_qualified(&host) {
+        return host;
+    }
+    let label = host.split('.').next().unwrap_or_default().trim_matches('-');
+    let label = if matches!(label, "" | "localhost") { "quire" } else { label };
+    let is_long_form =
+        |name: &&str| name.split('.').next().is_some_and(|first| first.eq_ignore_ascii_case(label));
+    let listed = hosts.lines().flat_map(|line| words(line).skip(1)).filter(is_long_form).map(str::to_owned);
+    let domains = resolv_conf.lines().filter(|line| matches!(words(line).next(), Some("domain" | "search")));
+    let domains = domains.flat_map(|line| words(line).skip(1)).chain([fallback_domain]);
+    let composed = domains.map(|domain| format!("{label}.{}", domain.trim_end_matches('.')));
+    listed.chain(composed).find(|name| is_qualified(name)).unwrap_or_else(|| label.to_owned())
+}
+
+fn words(line: &str) -> impl Iterator<Item = &str> {
+    line.split(['#', ';']).next().unwrap_or_default().split_whitespace()
+}
+
+/// Whether `name` is a domain by RFC 5321, section 4.1.2, with several labels, and is no placeholder.
+fn is_qualified(name: &str) -> bool {
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && label.trim_matches('-') == label
+            && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+    };
+    name.contains('.')
+        && name.split('.').all(is_label)
+        && !name.starts_with("localhost.")
+        && !name.ends_with(".localdomain")
+        && super::dns::literal(name).is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_source_is_used_in_turn() {
+        let hosts = "127.0.0.1 localhost\n# 10.0.0.1 q1.old.example\n127.0.1.1 q1.hosts.example q1\n";
+        let resolv = "nameserver 10.0.0.53\nsearch . corp.example other.example\n";
+        assert_eq!(qualify("q1.own.example", hosts, resolv, "from.example"), "q1.own.example");
+        assert_eq!(qualify("q1", hosts, resolv, "from.example"), "q1.hosts.example");
+        assert_eq!(qualify("q2", hosts, resolv, "from.example"), "q2.corp.example");
+        assert_eq!(qualify("q_2", hosts, "", "from.example"), "q-2.from.example");
+        assert_eq!(qualify("localhost.localdomain", "", "", "from.example"), "quire.from.example");
+        assert_eq!(qualify("q2", "", "", "[10.0.0.1]"), "q2");
+    }
+}

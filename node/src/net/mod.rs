@@ -1,0 +1,113 @@
+//! Outgoing TCP connections to peers, the Web Admin, webhooks and mail relays. Devices are not reached here.
+//!
+//! `dns` caches host names, `proxy` speaks HTTP CONNECT, `route` opens TLS to the Web Admin directly or
+//! through a proxy, and `fqdn` finds this host's own name.
+//!
+//! Invariant: no name lookup runs inside a connect timeout. glibc waits 5 s for a silent name server, which
+//! is longer than those timeouts.
+
+pub(crate) mod dns;
+pub(crate) mod fqdn;
+pub(crate) mod proxy;
+pub(crate) mod route;
+pub(crate) mod traffic;
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quire_proto::enrollment::EnrollmentString;
+use serde::{Deserialize, Serialize};
+use tokio::net::TcpStream;
+use tokio::time::Instant;
+
+/// An operator's request to enrol the cluster at a Web Admin. It holds secrets, and so has no `Debug`.
+#[derive(Clone, Default, Deserialize, Serialize)]
+pub(crate) struct EnrollRequest {
+    /// `https://HOST:PORT`.
+    pub(crate) upstream: String,
+    /// The one-time code.
+    pub(crate) code: String,
+    /// `sha256:HEX` of the Web Admin's CA.
+    pub(crate) pin: String,
+    /// Whether the cluster may leave a Web Admin that it is connected to.
+    #[serde(default)]
+    pub(crate) replace: bool,
+    /// `http://[USER:PASSWORD@]HOST:PORT`. The cluster keeps using it.
+    #[serde(default)]
+    pub(crate) proxy: Option<String>,
+    /// `HTTPS_PROXY` of the operator's shell. It is tried last, and kept if only it reaches the Web Admin.
+    #[serde(default)]
+    pub(crate) shell_proxy: Option<String>,
+    /// The actor for the audit log. The handler sets it.
+    #[serde(skip)]
+    pub(crate) by: String,
+}
+
+impl EnrollRequest {
+    /// The request for pasted text that contains a connection string.
+    pub(crate) fn from_connect_string(text: &str) -> Result<EnrollRequest, String> {
+        let string = text.parse::<EnrollmentString>().map_err(|error| error.to_string())?;
+        let pin = string.pin_text();
+        Ok(EnrollRequest { upstream: string.upstream, code: string.code, pin, ..EnrollRequest::default() })
+    }
+}
+
+/// The host of `HOST:PORT`.
+pub(crate) fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// Connects to `HOST:PORT`. `timeout` begins when the addresses are known.
+pub(crate) async fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
+    let addresses = socket_addresses(address).await?;
+    connect_first(&addresses, timeout).await.inspect_err(|_| dns::report_failure(host_of(address)))
+}
+
+/// The socket addresses of `HOST:PORT`.
+pub(crate) async fn socket_addresses(address: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(literal) = address.parse() {
+        return Ok(vec![literal]);
+    }
+    let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
+    let (host, port) = parts.ok_or_else(|| {
+        io::Error::new(io::ErrorKind::InvalidInput, format!("`{address}` is not HOST:PORT"))
+    })?;
+    Ok(dns::resolve(host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+}
+
+/// Connects to the first address that answers. Each gets an equal share of the remaining time, because the
+/// kernel would wait two minutes for a silent one.
+async fn connect_first(addresses: &[SocketAddr], within: Duration) -> io::Result<TcpStream> {
+    let until = Instant::now() + within;
+    let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    for (address, left) in addresses.iter().zip((1..=addresses.len() as u32).rev()) {
+        let share = until.saturating_duration_since(Instant::now()) / left;
+        match tokio::time::timeout(share, TcpStream::connect(address)).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) => failed = error,
+            Err(_) => failed = io::Error::new(io::ErrorKind::TimedOut, format!("no answer from {address}")),
+        }
+    }
+    Err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_address_does_not_hide_the_one_that_answers() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        // Its queue has room for one connection; the kernel answers no other.
+        let (silent, good) = (socket.listen(0).unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let addresses = [silent.local_addr().unwrap(), good.local_addr().unwrap()];
+        let _first = TcpStream::connect(addresses[0]).await.unwrap();
+        let stream = connect_first(&addresses, Duration::from_secs(1)).await.unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), addresses[1]);
+        assert!(connect_first(&[], Duration::from_secs(1)).await.is_err());
+    }
+}
