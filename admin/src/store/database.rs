@@ -4,6 +4,8 @@
 //! is written once, in SQL that both understand: `$1` for parameters, integers for booleans, and
 //! `ON CONFLICT` with explicit columns.
 
+mod postgres_driver;
+
 use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
@@ -32,6 +34,10 @@ const POSTGRES_SESSION: &str =
     "SET default_transaction_isolation = 'read committed'; SET lock_timeout = '30s'; SET jit = off;
     SET idle_in_transaction_session_timeout = '60s';
     SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3";
+
+/// `secure_delete` leaves copies of rows that moved between pages, and only `VACUUM` removes them. It stops all
+/// writers, for a few seconds at this size.
+const MAX_VACUUM_BYTES: i64 = 256 << 20;
 
 /// Pool size for console pages and listings.
 const MAX_READ_CONNECTIONS: u32 = 4;
@@ -76,8 +82,8 @@ impl FromStr for DatabaseUrl {
     /// Fails only where a file cannot be read: whoever reports the error may repeat the value.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let Some(path) = text.strip_prefix('@') else { return Ok(DatabaseUrl(text.to_owned())) };
-        let content = std::fs::read_to_string(path).map_err(|error| format!("read {path}: {error}"))?;
-        Ok(DatabaseUrl(content.trim().to_owned()))
+        let url = quire_web::input_file::read_secret(path.as_ref()).map_err(|error| format!("read {path}: {error}"))?;
+        Ok(DatabaseUrl(url.to_string()))
     }
 }
 
@@ -145,9 +151,9 @@ pub(crate) fn strip_nul(text: &str) -> String {
     text.replace('\0', "")
 }
 
-/// Lowercases text for case-insensitive comparison: SQLite folds only ASCII.
+/// Text in lower case and in NFC, for comparison: SQLite folds only ASCII, and neither database normalises.
 pub(crate) fn fold_case(text: &str) -> String {
-    strip_nul(&text.to_lowercase())
+    strip_nul(&quire_proto::input::normalize_name(&text.to_lowercase()))
 }
 
 /// The database backend in use.
@@ -163,7 +169,7 @@ pub(crate) async fn open(
     file: &Path,
     server: Option<&DatabaseUrl>,
 ) -> Result<(DatabaseKind, [AnyPool; 3]), AdminStoreError> {
-    sqlx::any::install_default_drivers();
+    postgres_driver::install();
     let (kind, options) = match server {
         Some(url) => (DatabaseKind::Postgres, url.options()?),
         None => (DatabaseKind::Sqlite, file_options(file)?),
@@ -244,6 +250,26 @@ impl AdminStore {
         Ok(version)
     }
 
+    /// Removes what was deleted or overwritten from SQLite's file and WAL. False while a reader keeps the WAL
+    /// from being emptied. PostgreSQL leaves this to autovacuum.
+    pub(crate) async fn erase_old_rows(&self) -> Result<bool, sqlx::Error> {
+        if self.kind == DatabaseKind::Postgres {
+            return Ok(true);
+        }
+        let mut connection = self.write.acquire().await?;
+        if !truncate_wal(&mut connection).await? {
+            return Ok(false);
+        }
+        let size = sqlx::query_scalar("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size");
+        let bytes: i64 = size.fetch_one(&mut *connection).await?;
+        if bytes <= MAX_VACUUM_BYTES
+            && let Err(error) = connection.execute("VACUUM").await
+        {
+            tracing::warn!(%error, "cannot rewrite the database file: unused parts of it may hold masked values");
+        }
+        truncate_wal(&mut connection).await
+    }
+
     /// Whether `live_links` holds only the streams of servers that are running.
     pub(crate) fn tracks_live_servers(&self) -> bool {
         self.kind == DatabaseKind::Postgres
@@ -271,6 +297,15 @@ impl AdminStore {
         let first: String = sqlx::query_scalar("SELECT pin FROM authority").fetch_one(&self.write).await?;
         if first == pin { Ok(()) } else { Err(AdminStoreError::Authority(first)) }
     }
+}
+
+/// Empties SQLite's WAL. Writers wait meanwhile, so it gives up on a long reader soon.
+async fn truncate_wal(connection: &mut AnyConnection) -> Result<bool, sqlx::Error> {
+    connection.execute("PRAGMA busy_timeout = 200").await?;
+    let checkpoint = sqlx::query_scalar("PRAGMA wal_checkpoint(TRUNCATE)");
+    let busy: Result<i64, _> = checkpoint.fetch_one(&mut *connection).await;
+    connection.execute(SQLITE_SESSION).await?;
+    Ok(busy? == 0)
 }
 
 impl DatabaseKind {
@@ -392,7 +427,8 @@ mod tests {
             reports.push(store.read.acquire().await.unwrap());
         }
         assert!(store.authorized_site("nobody").await.unwrap().is_none());
-        assert!(store.take_jobs(1, Millis(1)).await.unwrap().is_empty());
+        let key = crate::jobs::ServerJobKey::of(&crate::link::tls::AdminCa::open(dir.path(), Millis(1)).unwrap());
+        assert!(store.take_jobs(1, &key, Millis(1)).await.unwrap().is_empty());
         assert!(store.idle_links().await.unwrap().is_empty());
         drop(reports);
         store.close().await;

@@ -54,6 +54,10 @@ pub(crate) fn apply(
         return Ok(Answer::Done(false));
     }
     for member in rows::members(tables)? {
+        // At any cluster version: no other node applies this entry.
+        if member.id != keep.id {
+            rows::keep_former_name(tables, &mut meta, &member)?;
+        }
         tables.delete(Table::Members, &number_key(member.id));
     }
     tables.put(Table::Members, &number_key(keep.id), keep);

@@ -30,7 +30,7 @@ pub const DAY_MS: u64 = 24 * 3_600_000;
 pub(crate) const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
 /// True for an address that the operator hides from the Web Admin.
-pub(crate) fn is_hidden_address(meta: &Meta, address: &str) -> bool {
+pub fn is_hidden_address(meta: &Meta, address: &str) -> bool {
     if meta.hide.is_empty() {
         return false;
     }
@@ -253,6 +253,30 @@ pub(crate) fn join_audit_text(name: &str) -> String {
 pub fn joined_as(tables: &(impl TableRead + ?Sized), node: NodeId) -> Result<Option<String>, TableError> {
     let entry: Option<AuditRow> = tables.row(Table::Audit, &number_key(node.0))?;
     Ok(entry.filter(|entry| entry.what == join_audit_text(&entry.by)).map(|entry| entry.by))
+}
+
+/// The last name of a node that is no member any more.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn former_name(tables: &(impl TableRead + ?Sized), node: NodeId) -> Result<Option<String>, TableError> {
+    match meta(tables)?.former_members.into_iter().find(|former| former.id == node.0) {
+        Some(former) => Ok(Some(former.name)),
+        None => joined_as(tables, node),
+    }
+}
+
+/// Keeps the name of a member that leaves in `meta`, unless the audit row of its join has it.
+pub(crate) fn keep_former_name(
+    tables: &(impl TableRead + ?Sized),
+    meta: &mut Meta,
+    member: &Member,
+) -> Result<(), TableError> {
+    if joined_as(tables, NodeId(member.id))?.as_ref() != Some(&member.name) {
+        meta.former_members
+            .push(quire_proto::store::FormerMember { id: member.id, name: member.name.clone() });
+    }
+    Ok(())
 }
 
 /// All units, by id.

@@ -13,6 +13,7 @@ use std::path::Path;
 
 use crate::cluster::OpenError;
 use crate::cluster::storage::data_dir::{DB, write_file_atomically};
+use crate::cluster::storage::newer_format;
 
 const REFUSED_FILE: &str = "refused";
 /// The start of the refusal of a clone, in every release.
@@ -83,7 +84,9 @@ pub(crate) fn check_recoverable(data_dir: &Path) -> Result<(), OpenError> {
 /// Records a RocksDB corruption, if that is `why` the node stops. RocksDB finds damage only when it reads it,
 /// so without the marker the node would vote after every start until it reads that block again.
 pub(crate) fn record_damage(data_dir: &Path, why: &str) {
-    let Some((_, found)) = why.split_once("Corruption: ") else { return };
+    let Some((_, found)) = why.split_once("Corruption: ").filter(|_| !newer_format::is_cause_of(why)) else {
+        return;
+    };
     if let Err(error) = write_file_atomically(data_dir, DAMAGED_FILE, found.as_bytes()) {
         tracing::warn!(%error, "keep what is damaged");
     }
@@ -96,6 +99,10 @@ pub(crate) fn check_damage(data_dir: &Path) -> Result<(), OpenError> {
         return Ok(());
     }
     let found = fs::read_to_string(&mark).unwrap_or_default();
+    // Release 0.1.0 also recorded formats that it did not know.
+    if newer_format::is_cause_of(&found) {
+        return Ok(());
+    }
     let reason = format!("{found} (if you have mended that, delete {})", mark.display());
     Err(OpenError::Damaged { file: data_dir.join(DB), reason })
 }

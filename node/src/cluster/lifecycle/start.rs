@@ -62,7 +62,7 @@ pub(crate) fn db_owner_tag(card: &NodeMetadata) -> String {
 pub(crate) async fn open_database(path: &Path, card: &NodeMetadata, new: bool) -> Result<NodeDb, OpenError> {
     let (path, owner) = (path.to_owned(), db_owner_tag(card));
     let opened = run_blocking(move || {
-        let damaged = |reason: String| OpenError::Damaged { file: path.clone(), reason };
+        let damaged = |reason: String| OpenError::unreadable_database(path.clone(), reason);
         if let Err(full) = path.parent().map_or(Ok(()), disk_space::release_reserve_for_start) {
             return Ok(Err(full));
         }

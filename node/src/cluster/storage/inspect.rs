@@ -63,7 +63,7 @@ impl DataDirInspection {
 
     fn database(&self) -> Result<NodeDb, String> {
         let db = self.path.join(DB);
-        let said = |reason: String| OpenError::Damaged { file: db.clone(), reason }.to_string();
+        let said = |reason: String| OpenError::unreadable_database(db.clone(), reason).to_string();
         if !db.join("CURRENT").exists() {
             return Err(said("the database is missing or was wiped".to_owned()));
         }

@@ -17,4 +17,5 @@ pub(super) mod db;
 pub(super) mod disk_space;
 pub(super) mod inspect;
 pub(super) mod merge_operator;
+pub(crate) mod newer_format;
 pub(super) mod spool;
