@@ -4,7 +4,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo test build tools bench sim accidents fuzz setup lint fmt clean containers deny
+.PHONY: help demo test upgrade-test build tools bench sim accidents fuzz setup lint fmt clean containers deny
 
 # Cargo with the distribution's RocksDB.
 CARGO := deploy/cargo.sh
@@ -12,7 +12,7 @@ CARGO := deploy/cargo.sh
 PRODUCTS := --bin quire --bin quire-admin
 
 help: ## list the targets
-	@sed -n 's/^\([a-z]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 12
+	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
 demo: ## a whole cluster on this machine: printers, three nodes, a Web Admin; Ctrl-C ends it
 	@deploy/setup.sh demo
@@ -25,6 +25,10 @@ test: lint ## everything that CI runs
 	$(CARGO) test --workspace --doc --locked
 	@# Last, so that its summary is the last line.
 	tests/run.sh
+
+upgrade-test: ## upgrade a cluster of release 0.1.0 node by node, with its real programs; the first run builds them
+	@deploy/setup.sh build
+	@exec tests/upgrade-test.sh
 
 build: ## release programs: target/release/quire and target/release/quire-admin
 	@deploy/setup.sh build

@@ -1,0 +1,226 @@
+//! A rolling upgrade from the real programs of release 0.1.0 (commit 3c79560) to this build.
+//!
+//! `make upgrade-test` builds the old programs and runs these tests. `QUIRE_OLD_PROGRAMS` names their directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::net::Ipv4Addr;
+
+use anyhow::{Context, Result, ensure};
+use quire_tests::cluster::{Ports, Programs, TRANSITION_TIMEOUT, TestCluster, settings, unique_loopback};
+use quire_tests::fleet::{Fleet, FleetSpec};
+use quire_tests::process::{CommandOutput, free_udp_port, print_stderr, wait};
+use serde_json::Value;
+
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
+const SITE: &str = "site";
+const PRINTERS: usize = 6;
+/// Settings that release 0.1.0 cannot parse: the section of each, and its line.
+const NEW_KEYS: [(&str, &str); 4] = [
+    ("[discovery]\n", "without_snmp = true\n"),
+    ("[discovery]\n", "time_zone = \"Europe/Berlin\"\n"),
+    ("[privacy]\n", "mask = [\"location\"]\n"),
+    ("[remote]\n", "deny = [\"sweep\"]\n"),
+];
+
+fn old_programs() -> Result<Programs> {
+    Ok(Programs::in_dir(std::env::var_os("QUIRE_OLD_PROGRAMS").context("run `make upgrade-test`")?.into()))
+}
+
+#[test]
+#[ignore = "needs the programs of release 0.1.0: run `make upgrade-test`"]
+fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()> {
+    let base = Ipv4Addr::new(127, 91, 0, 1);
+    let port = free_udp_port(base.into())?;
+    let spec = FleetSpec {
+        base,
+        port,
+        printers: PRINTERS.try_into()?,
+        others: 0,
+        per_net: 2,
+        ..FleetSpec::default()
+    };
+    let fleet = Fleet::start(&spec)?;
+    let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
+    for name in NODES.into_iter().chain(["admin"]) {
+        cluster.set_programs(name, old_programs()?);
+    }
+    cluster.form(&NODES)?;
+    cluster.await_voters(3)?;
+    cluster.start_admin()?;
+    cluster.enroll(SITE)?;
+    let settings = settings(&["127.91.0.0/28", "127.91.1.0/28", "127.91.2.0/28"], port, 500);
+    cluster.apply(&settings)?;
+    let serial = fleet.printers().find_map(|printer| printer.serial.clone()).context("no serial")?;
+    let mut site = UpgradedSite { cluster, settings, serial, rate: 500, readings: BTreeSet::new() };
+    site.check("all programs are old")?;
+
+    site.cluster.kill_admin()?;
+    site.cluster.set_programs("admin", Programs::find()?);
+    site.cluster.start_admin()?;
+    site.check("the Web Admin is new")?;
+
+    let leader = site.cluster.leader()?;
+    let followers: Vec<&str> = NODES.into_iter().filter(|name| *name != leader).collect();
+    for name in &followers {
+        site.upgrade(name)?;
+        site.check_new_features_are_refused(name)?;
+        site.check(&format!("{name} is new"))?;
+    }
+    site.cluster.quire(&leader, &["transfer-leader", followers[0]])?.ok()?;
+    site.check_new_features_are_refused(followers[0])?;
+    site.check("a new node leads an old one")?;
+    site.cluster.quire(&leader, &["transfer-leader", &leader])?.ok()?;
+    ensure!(!site.is_at_version_9()?, "the version rose beside an old node");
+
+    site.upgrade(&leader)?;
+    wait("cluster version 9", TRANSITION_TIMEOUT, || {
+        site.is_at_version_9()?.then_some(()).context("not yet")
+    })?;
+    site.check("all programs are new")?;
+    site.check_new_features_work()?;
+    site.cluster.finish()
+}
+
+#[test]
+#[ignore = "needs the programs of release 0.1.0: run `make upgrade-test`"]
+fn a_new_node_enrols_at_an_old_web_admin_by_its_host_name() -> Result<()> {
+    let mut cluster = TestCluster::empty(Ipv4Addr::LOCALHOST.into(), Ports::Free)?;
+    cluster.set_programs("admin", old_programs()?);
+    cluster.init("n1")?;
+    cluster.start_admin()?;
+    let printed = cluster.quire_admin(&["site", "add", SITE])?.ok()?;
+    let pin = printed.lines().find_map(|line| line.strip_prefix("pin: ")).context("no pin")?;
+    let url = format!("https://localhost:{}", cluster.admin().context("no Web Admin")?.listen.port());
+    cluster.quire_any(&["enroll", "--upstream", &url, "--code", &printed, "--pin", pin])?.ok()?;
+    let job = cluster.job(SITE, &["bundle"])?;
+    ensure!(job["state"] == "done", "{job}");
+    cluster.finish()
+}
+
+struct UpgradedSite {
+    cluster: TestCluster,
+    settings: String,
+    /// Of one printer.
+    serial: String,
+    /// The packet rate in force. Each settings job raises it by one.
+    rate: u32,
+    /// The ids of all readings seen at earlier steps.
+    readings: BTreeSet<String>,
+}
+
+impl UpgradedSite {
+    fn upgrade(&mut self, name: &str) -> Result<()> {
+        self.cluster.stop(name)?;
+        self.cluster.set_programs(name, Programs::find()?);
+        self.cluster.restart(name)?;
+        self.cluster.await_all_alive()
+    }
+
+    fn check(&mut self, step: &str) -> Result<()> {
+        self.check_readings().and_then(|()| self.check_jobs()).with_context(|| format!("when {step}"))?;
+        print_stderr(&format!(
+            "{step}: {} readings, each once; settings, read and sweep jobs work",
+            self.readings.len()
+        ));
+        Ok(())
+    }
+
+    /// Every printer gets a new reading, and every node and the Web Admin have all readings so far, once.
+    fn check_readings(&mut self) -> Result<()> {
+        let before = devices_by_reading(&self.cluster.list(&["readings"])?)?;
+        let now = wait("a new reading of every printer", TRANSITION_TIMEOUT, || {
+            let now = devices_by_reading(&self.cluster.list(&["readings"])?)?;
+            let read: BTreeSet<_> =
+                now.iter().filter(|(id, _)| !before.contains_key(*id)).map(|new| new.1).collect();
+            ensure!(read.len() == PRINTERS, "{} were read", read.len());
+            Ok(now)
+        })?;
+        self.readings.extend(now.into_keys());
+        wait("all readings everywhere", TRANSITION_TIMEOUT, || {
+            let upstream = devices_by_reading(&self.cluster.admin_list("readings")?)?;
+            ensure!(self.readings.iter().all(|id| upstream.contains_key(id)), "the Web Admin lacks readings");
+            for name in NODES {
+                let here = devices_by_reading(
+                    &self.cluster.quire(name, &["readings", "--format", "json"])?.json()?,
+                )?;
+                ensure!(upstream.keys().all(|id| here.contains_key(id)), "{name} lacks readings");
+            }
+            ensure!(self.cluster.admin_list("devices")?.len() == PRINTERS, "a device is missing or doubled");
+            Ok(())
+        })
+    }
+
+    fn check_jobs(&mut self) -> Result<()> {
+        let rate = format!("rate = {}", self.rate + 1);
+        self.settings = self.settings.replace(&format!("rate = {}", self.rate), &rate);
+        self.rate += 1;
+        let file = self.write(&self.settings)?;
+        for job in [&["settings", &file][..], &["read", &self.serial], &["sweep"]] {
+            let job = self.cluster.job(SITE, job)?;
+            ensure!(job["state"] == "done", "{job}");
+        }
+        NODES.into_iter().try_for_each(|name| self.await_settings(name, &rate))
+    }
+
+    fn check_new_features_are_refused(&self, new_node: &str) -> Result<()> {
+        let is_refusal = |output: &CommandOutput| output.code == 1 && output.stderr.contains("upgrade");
+        for key in NEW_KEYS {
+            let file = self.write(&with_key(&self.settings, key))?;
+            let output = self.cluster.quire(new_node, &["settings", "apply", &file])?;
+            ensure!(is_refusal(&output), "{key:?}: {output:?}");
+        }
+        let job =
+            self.cluster.job(SITE, &["settings", &self.write(&with_key(&self.settings, NEW_KEYS[0]))?])?;
+        ensure!(job["state"] == "failed", "{job}");
+        let output = self.cluster.quire(new_node, &["proxy", "set", "http://127.0.0.1:9", "--force"])?;
+        ensure!(is_refusal(&output), "{output:?}");
+        Ok(())
+    }
+
+    fn check_new_features_work(&self) -> Result<()> {
+        self.cluster
+            .apply(&NEW_KEYS.into_iter().fold(self.settings.clone(), |text, key| with_key(&text, key)))?;
+        NODES.into_iter().try_for_each(|name| self.await_settings(name, "Europe/Berlin"))?;
+        let denied = self.cluster.quire_admin(&["job", SITE, "sweep", "--wait"])?;
+        ensure!(denied.code == 1 && format!("{denied:?}").contains("deny"), "{denied:?}");
+        let shown = self.cluster.quire_admin(&["settings", SITE])?.ok()?;
+        ensure!(shown.contains("127.91.0.0/28"), "{shown}");
+        self.cluster.quire_any(&["proxy", "set", "http://127.0.0.1:9", "--force"])?.ok()?;
+        self.cluster.quire_any(&["proxy", "remove"])?.ok()?;
+        self.cluster.quire_admin(&["job", SITE, "read", &self.serial, "--wait"])?.ok().map(drop)
+    }
+
+    fn await_settings(&self, name: &str, text: &str) -> Result<()> {
+        wait(&format!("`{text}` in the settings of {name}"), TRANSITION_TIMEOUT, || {
+            let shown = self.cluster.quire(name, &["settings", "show"])?.ok()?;
+            ensure!(shown.contains(text), "{shown}");
+            Ok(())
+        })
+    }
+
+    fn is_at_version_9(&self) -> Result<bool> {
+        Ok(self.cluster.list(&["audit"])?.iter().any(|row| row["what"] == "cluster version 9 (was 8)"))
+    }
+
+    fn write(&self, settings: &str) -> Result<String> {
+        let file = self.cluster.scratch("next.toml");
+        fs::write(&file, settings)?;
+        Ok(file.display().to_string())
+    }
+}
+
+fn with_key(settings: &str, (section, line): (&str, &str)) -> String {
+    match settings.contains(section) {
+        true => settings.replace(section, &format!("{section}{line}")),
+        false => format!("{settings}\n{section}{line}"),
+    }
+}
+
+/// The device of each reading by the reading's id. Fails if an id occurs twice.
+fn devices_by_reading(rows: &[Value]) -> Result<BTreeMap<String, String>> {
+    let devices: BTreeMap<_, _> =
+        rows.iter().map(|row| (row["id"].to_string(), row["device"].to_string())).collect();
+    ensure!(devices.len() == rows.len(), "a reading is listed twice");
+    Ok(devices)
+}
