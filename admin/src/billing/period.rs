@@ -6,6 +6,7 @@ use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan as _, Zoned};
 use quire_proto::id::Millis;
+use quire_proto::input::{DateInput, parse_date};
 
 /// From one moment to another. A reading of the very moment belongs to what was before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,33 +17,15 @@ pub struct Period {
     pub to: Millis,
 }
 
-/// A bound of a period as the user types it: a timestamp, or a date that stands for its first midnight.
+/// A bound of a period as the user types it. A day or a month stands for its first midnight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PeriodBound {
-    At(Millis),
-    Day(Date),
-}
+pub(crate) struct PeriodBound(DateInput);
 
 impl FromStr for PeriodBound {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if let Ok(at) = text.parse() {
-            return Ok(PeriodBound::At(at));
-        }
-        // A time without a zone would pass as its day.
-        let day = text.parse::<Date>().ok().filter(|_| text.len() == "2026-12-01".len());
-        day.map(PeriodBound::Day)
-            .ok_or_else(|| format!("`{text}` is no time: expected 2026-12-01 or 2026-12-01T08:00:00Z"))
-    }
-}
-
-impl PeriodBound {
-    fn at(self, zone: &TimeZone) -> Millis {
-        match self {
-            PeriodBound::At(at) => at,
-            PeriodBound::Day(day) => midnight(day, zone),
-        }
+        parse_date(text).map(PeriodBound)
     }
 }
 
@@ -89,7 +72,7 @@ impl Period {
         zone: &TimeZone,
         now: Millis,
     ) -> Result<Period, String> {
-        let (from, to) = (from.map(|from| from.at(zone)), to.map(|to| to.at(zone)));
+        let (from, to) = (from.map(|from| from.0.start(zone, now)), to.map(|to| to.0.start(zone, now)));
         let later = |at: Millis, months: i32| {
             local(at, zone).checked_add(months.months()).map_or(at, |later| millis(&later))
         };
@@ -126,9 +109,9 @@ impl FromStr for Month {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match format!("{text}-01").parse() {
-            Ok(PeriodBound::Day(first)) => Ok(Month(first)),
-            Ok(PeriodBound::At(_)) | Err(_) => Err(format!("`{text}` is no month: expected 2026-12")),
+        match parse_date(text) {
+            Ok(DateInput::Month(first)) => Ok(Month(first)),
+            Ok(_) | Err(_) => Err(format!("`{text}` is no month: expected 2026-12")),
         }
     }
 }
@@ -212,6 +195,7 @@ mod tests {
         let november = ("2026-10-31T23:00:00.000Z".to_owned(), "2026-11-30T23:00:00.000Z".to_owned());
         assert_eq!(period(None, None), Ok(november.clone()));
         assert_eq!(period(Some("2026-11-01"), None), Ok(november.clone()));
+        assert_eq!(period(Some("2026-11"), Some("2026-12-01 00:00")), Ok(november.clone()));
         assert_eq!(period(None, Some("2026-12-01")), Ok(november.clone()));
         assert_eq!(period(None, Some("2026-12-01T00:00:00+01:00")), Ok(november));
         // Summer time begins in it: the month has an hour less.
@@ -224,7 +208,7 @@ mod tests {
         assert!(period(Some("2026-12-01"), Some("2026-12-01")).unwrap_err().contains("must be later"));
         assert!(period(Some("2026-12-19"), None).unwrap_err().contains("has not begun"));
         assert!(period(Some("2026-12-18"), None).is_ok(), "it is still running");
-        for text in ["", "yesterday", "2026-13-01", "2026-12-01T08:00:00", "2026-12"] {
+        for text in ["", "soon", "2026-13-01", "2026-12-01T25:00:00"] {
             assert!(period(Some(text), None).unwrap_err().contains("is no time: expected"), "{text}");
         }
     }
@@ -269,7 +253,7 @@ mod tests {
         );
         assert_eq!([month.add_months(1).short(), month.add_months(-12).short()], ["2027-01", "2025-12"]);
         assert_eq!(month.period(&berlin()).from.rfc3339(), "2026-11-30T23:00:00.000Z");
-        assert!(["2026", "2026-13", "12-2026", ""].iter().all(|text| text.parse::<Month>().is_err()));
+        assert!(["2026", "2026-13", "2026-12-01", ""].iter().all(|text| text.parse::<Month>().is_err()));
         assert!(parse_time_zone("utc").is_ok() && parse_time_zone("Nowhere/At_All").is_err());
     }
 }

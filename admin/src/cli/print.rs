@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use anyhow::Context as _;
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
+use quire_proto::input::csv_text;
 use quire_web::columns::Column;
 use serde::Serialize;
 use serde_json::Value;
@@ -25,8 +26,6 @@ pub(crate) enum ListingFormat {
 pub(crate) struct ListingWriter<W: Write> {
     /// Where the value of each column stands in a line (RFC 6901).
     pointers: Vec<String>,
-    /// Whether a spreadsheet opens it at a click, which carries out what looks like a formula.
-    is_for_people: bool,
     out: Sink<W>,
 }
 
@@ -57,12 +56,7 @@ impl<W: Write> ListingWriter<W> {
             }
         };
         let pointers = columns.iter().map(|(_, path)| format!("/{}", path.replace('.', "/"))).collect();
-        Ok(ListingWriter { pointers, is_for_people: false, out })
-    }
-
-    /// Sets whether CSV cells that look like formulas are escaped: a device can name itself with one.
-    pub(crate) fn escape_formulas(self, is_for_people: bool) -> Self {
-        ListingWriter { is_for_people, ..self }
+        Ok(ListingWriter { pointers, out })
     }
 
     pub(crate) fn line(&mut self, line: &impl Serialize) -> anyhow::Result<()> {
@@ -76,8 +70,7 @@ impl<W: Write> ListingWriter<W> {
             Sink::Table(table, _) => {
                 table.add_row(cells.map(|text| sanitize_cell(&text)));
             }
-            Sink::Csv(writer) if self.is_for_people => writer.write_record(cells.map(escape_formula))?,
-            Sink::Csv(writer) => writer.write_record(cells)?,
+            Sink::Csv(writer) => writer.write_record(cells.map(|cell| csv_text(&cell).into_owned()))?,
             Sink::Json(_) => {}
         }
         Ok(())
@@ -110,11 +103,6 @@ fn cell(value: &Value) -> String {
         }
         Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
     }
-}
-
-/// Makes spreadsheets treat a cell as text, whatever it begins with.
-fn escape_formula(cell: String) -> String {
-    if cell.starts_with(['=', '+', '-', '@']) { format!("'{cell}") } else { cell }
 }
 
 /// Replaces control characters, so that a device's text cannot steer the terminal, and joins lines.

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use quire_proto::address::{self, Mac, ScanTarget};
 use quire_proto::convert;
+use quire_proto::input;
 use quire_proto::reading::Via;
 use quire_proto::store::{DecisionRow, DeviceRow, FaceRow, KeyRow, Meta, UnitRow};
 
@@ -105,6 +106,12 @@ fn has_no_working_user(meta: &Meta, settings: &Settings, device: &DeviceRow) -> 
         && convert::decode(&device.reading).is_ok_and(|told| told.via.contains(&Via::SnmpV3))
 }
 
+/// A typed segment in the notation of units' rows. A unit's id, and what is no target, is unchanged.
+pub fn canonical_segment(text: &str) -> String {
+    let Ok(target) = input::canonical_target(text) else { return text.trim().to_owned() };
+    target.parse::<IpNet>().map_or(target, |prefix| prefix.trunc().to_string())
+}
+
 /// Whether `text` names the unit by segment, id, prefix or range. An empty text matches all units.
 pub fn unit_matches(unit: &UnitRow, text: &str) -> bool {
     let named = || [&unit.segment, &unit.unit, &unit.prefix].into_iter().any(|name| name == text);
@@ -136,10 +143,11 @@ fn segments_of_range(units: &[UnitRow], exclude: &[IpNet], text: &str) -> BTreeS
 /// and unit ids, while users also write a unit's bare prefix or a range. A text that matches nothing is
 /// passed on unchanged, and the state machine rejects it.
 pub fn sweep_targets(units: &[UnitRow], exclude: &[IpNet], text: &str) -> (Vec<String>, String) {
-    let by_prefix = units.iter().filter(|unit| unit.prefix == text && unit.segment != text);
+    let text = &canonical_segment(text);
+    let by_prefix = units.iter().filter(|unit| unit.prefix == *text && unit.segment != *text);
     let mut names: Vec<String> = by_prefix.map(|unit| unit.unit.clone()).collect();
     names.extend(segments_of_range(units, exclude, text));
-    if names.is_empty() || units.iter().any(|unit| unit.segment == text) {
+    if names.is_empty() || units.iter().any(|unit| unit.segment == *text) {
         names.push(text.to_owned());
     }
     let count = units.iter().filter(|unit| unit_matches(unit, text)).count();
@@ -159,10 +167,11 @@ pub fn matching_devices(
         return Ok(BTreeSet::from([text.to_owned()]));
     }
     // An IPv4 address may be written as an IPv6 one.
-    let seat = address::parse_endpoint(text);
+    let canonical = input::canonical_target(text).ok().filter(|_| !text.contains('#'));
+    let seat = address::parse_endpoint(canonical.as_deref().unwrap_or(text));
     let seat = seat.map(|(at, index)| (SocketAddr::new(at.ip().to_canonical(), at.port()), index));
     let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
-    let ip = bare.parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
+    let ip = canonical.as_deref().unwrap_or(bare).parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
     if let Some(ip) = seat.map(|(at, _)| at.ip()).or(ip) {
         return devices_at_ip(tables, ip, seat);
     }

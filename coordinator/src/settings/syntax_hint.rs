@@ -27,6 +27,9 @@ pub fn syntax_hint(text: &str, offset: usize) -> Option<&'static str> {
     if before.contains('\\') || after.starts_with('\\') {
         return Some("a backslash in double quotes starts an escape: put the value in single quotes");
     }
+    if line.trim_start().starts_with("```") {
+        return Some("the line is a Markdown code fence: remove it, and the one that closes it");
+    }
     if line.trim_start().starts_with([';', '/']) {
         return Some("comments start with #");
     }
@@ -58,6 +61,7 @@ mod tests {
             ("community = hush", "value in quotes"),
             ("community = \"hush\\x\"", "single quotes"),
             ("local = True", "lower case"),
+            ("```toml", "code fence"),
         ] {
             let said = Settings::parse(&format!("[discovery]\n{line}\n")).unwrap_err().to_string();
             assert!(

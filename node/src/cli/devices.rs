@@ -1,4 +1,4 @@
-//! Device commands: `quire devices`, `quire device show` and `quire device set`.
+//! Device commands: `quire devices`, `quire read --wait`, `quire device show` and `quire device set`.
 //!
 //! Also defines the columns of the review list, of operators' identity decisions and of device events.
 
@@ -60,6 +60,25 @@ pub(super) async fn device(
             Ok(())
         }
     }
+}
+
+/// Reads a device now and prints the reading. A silent device is an error.
+pub(super) async fn read_and_wait(
+    node: &NodeClient,
+    device: &str,
+    format: OutputFormat,
+) -> anyhow::Result<()> {
+    let read = node.post("control/read/wait", &json!({ "device": device })).await?;
+    if format != OutputFormat::Table {
+        return Ok(output::list(format, output::columns(DEVICES, format), &[read])?);
+    }
+    output::line(&format_fields(&read))?;
+    let supplies = items(&read["supplies"]);
+    if !supplies.is_empty() {
+        output::line("\nsupplies")?;
+        output::list(format, SUPPLIES, supplies)?;
+    }
+    Ok(())
 }
 
 /// The tables below a device's fields: heading, JSON key and columns.

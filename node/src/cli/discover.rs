@@ -18,7 +18,7 @@ use super::args::{DiscoverArgs, Interrupted, SnmpAccessArgs, UsageError};
 use super::output::{self, ListingPrinter, OutputFormat};
 use super::secret::SecretText;
 use crate::discovery::{self, DiscoverEstimate, DiscoverEvent, DiscoverOptions, DiscoverSummary};
-use crate::snmp::{AuthProtocol, Credential, KeyExtension, PrivProtocol, UsmConfig};
+use crate::snmp::{Credential, PrivProtocol, UsmConfig};
 
 /// Capacity of the channel to the printing loop: enough for a burst, and small enough to slow the pass down
 /// when the terminal is slower.
@@ -233,12 +233,13 @@ fn options(discover: DiscoverArgs) -> anyhow::Result<DiscoverOptions> {
     }
     let credentials = credentials(&discover.snmp)?;
     let http_named = !discover.http_port.is_empty() && !discover.no_read;
+    let (targets, excluded) = super::targets::targets_and_exclusions(&discover)?;
     let nobody = NON_HOST_PREFIXES.map(|(net, _)| net);
     Ok(DiscoverOptions {
-        targets: discover.targets.into_iter().map(normalize_target).collect::<Result<_, _>>()?,
+        targets: targets.into_iter().map(normalize_target).collect::<Result<_, _>>()?,
         port: discover.snmp.port,
         credentials,
-        exclude: discover.exclude.into_iter().flat_map(|exclusion| exclusion.0).chain(nobody).collect(),
+        exclude: excluded.into_iter().chain(nobody).collect(),
         rate: discover.rate,
         timeout: discover.timeout,
         retries: discover.retries,
@@ -266,7 +267,7 @@ pub(super) fn credentials(snmp: &SnmpAccessArgs) -> anyhow::Result<Vec<Arc<Crede
     let communities: Vec<&str> = match snmp.community.as_slice() {
         [] if snmp.v3_user.is_some() && !snmp.v1 && !snmp.v2c => Vec::new(),
         [] => vec!["public"],
-        named => named.iter().map(SecretText::expose).collect(),
+        named => named.iter().flat_map(SecretText::community_forms).collect(),
     };
     if !snmp.v1 {
         for community in &communities {
@@ -279,42 +280,21 @@ pub(super) fn credentials(snmp: &SnmpAccessArgs) -> anyhow::Result<Vec<Arc<Crede
         }
     }
     if let Some(user) = &snmp.v3_user {
-        let auth = match (&snmp.v3_auth, &snmp.v3_auth_pass) {
-            (Some(protocol), Some(pass)) => Some((parse_auth_protocol(protocol)?, pass.expose())),
-            _ => None,
-        };
-        let privacy = match (&snmp.v3_priv, &snmp.v3_priv_pass) {
-            (Some(protocol), Some(pass)) => Some((parse_priv_protocol(protocol)?, pass.expose())),
-            _ => None,
-        };
-        let extension = match &snmp.v3_priv_extension {
-            Some(word) => parse_key_extension(word, privacy.map(|(protocol, _)| protocol))?,
-            None => KeyExtension::default(),
-        };
+        let auth = snmp.v3_auth.zip(snmp.v3_auth_pass.as_ref().map(SecretText::v3_password));
+        let privacy = snmp.v3_priv.zip(snmp.v3_priv_pass.as_ref().map(SecretText::v3_password));
+        let is_extended = matches!(snmp.v3_priv, Some(PrivProtocol::Aes192 | PrivProtocol::Aes256));
+        if snmp.v3_priv_extension.is_some() && !is_extended {
+            return Err(UsageError(
+                "--v3-priv-extension is for --v3-priv aes192 and aes256 alone".to_owned(),
+            )
+            .into());
+        }
+        let extension = snmp.v3_priv_extension.unwrap_or_default();
         let context = snmp.v3_context.as_deref().unwrap_or_default();
         let v3 = UsmConfig { user, auth, privacy, extension, context };
         credentials.push(Arc::new(Credential::v3(v3).map_err(wrong)?));
     }
     Ok(credentials)
-}
-
-fn parse_auth_protocol(word: &str) -> Result<AuthProtocol, UsageError> {
-    AuthProtocol::from_word(word).ok_or_else(|| UsageError(format!("`{word}` is no authentication protocol")))
-}
-
-fn parse_priv_protocol(word: &str) -> Result<PrivProtocol, UsageError> {
-    PrivProtocol::from_word(word).ok_or_else(|| UsageError(format!("`{word}` is no privacy protocol")))
-}
-
-fn parse_key_extension(word: &str, privacy: Option<PrivProtocol>) -> Result<KeyExtension, UsageError> {
-    match privacy {
-        Some(PrivProtocol::Aes192 | PrivProtocol::Aes256) => {
-            KeyExtension::from_word(word).ok_or_else(|| UsageError(format!("`{word}` is no key extension")))
-        }
-        Some(PrivProtocol::Des | PrivProtocol::Aes128) | None => {
-            Err(UsageError("--v3-priv-extension is for --v3-priv aes192 and aes256 alone".to_owned()))
-        }
-    }
 }
 
 #[cfg(test)]
@@ -371,7 +351,7 @@ mod tests {
         assert_eq!(count(""), (1, 0));
         assert_eq!(count("255.255.255.250-255"), (6, 1));
         for nobody in ["0.0.0.0", "255.255.255.255", "224.0.0.0/28", "224.0.0.1-9", "ff02::1", "::"] {
-            let why = options(typed(nobody)).err().unwrap().to_string();
+            let why = options(typed(&format!("10.0.1.0/24 {nobody}"))).err().unwrap().to_string();
             assert!(why.contains("no host has it"), "{why}");
         }
         assert_eq!(count("10.0.0.6 --exclude ::ffff:10.0.0.6"), (1, 1));

@@ -4,35 +4,17 @@
 //! existing file only with `--force`.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-use quire_coordinator::settings;
 
-/// What a file holds.
-///
-/// # Errors
-/// When it cannot be read, or has more than `most` octets: then it is another file than was meant, and maybe endless.
-pub(super) fn read(path: &Path, most: usize) -> anyhow::Result<Vec<u8>> {
-    let (mut bytes, end) = (Vec::new(), most as u64 + 1);
-    let done = File::open(path).and_then(|file| file.take(end).read_to_end(&mut bytes));
-    done.with_context(|| format!("read {}", path.display()))?;
-    if bytes.len() > most {
-        bail!("{} is longer than the {most} octets that it may have", path.display());
-    }
-    Ok(bytes)
-}
-
-/// The same of a text.
-///
-/// # Errors
-/// Also names the first line that is not UTF-8.
-pub(super) fn read_text(path: &Path, most: usize) -> anyhow::Result<String> {
-    settings::decode_utf8(read(path, most)?).with_context(|| path.display().to_string())
+/// The text of a file, or of standard input for `-`.
+pub(super) fn read_text(path: &Path, max_bytes: usize) -> anyhow::Result<String> {
+    Ok(quire_web::input_file::read_text(path, max_bytes)?)
 }
 
 /// Builds the error for a rejected file, which changed nothing. Several mistakes get one line each.
@@ -132,8 +114,8 @@ mod tests {
 
     #[test]
     fn no_more_is_read_than_a_file_may_have() {
-        let why = read(Path::new("/dev/zero"), 1_000).unwrap_err().to_string();
-        assert!(why.contains("1000 octets"), "{why}");
+        let why = read_text(Path::new("/dev/zero"), 1_000).unwrap_err().to_string();
+        assert!(why.contains("1000 bytes"), "{why}");
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("a");
         fs::write(&path, "à la\nmode").unwrap();

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use clap::ValueEnum;
 use comfy_table::presets;
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width};
+use quire_proto::input::csv_text;
 pub(crate) use quire_web::columns::Column;
 use quire_web::columns::Columns;
 pub(crate) use quire_web::format_duration;
@@ -99,7 +100,8 @@ impl ListingPrinter {
                 out.write_all(b"\n")
             }
             Sink::Csv(out, columns) => {
-                out.write_record(columns.iter().map(|(_, path)| cell(row, path))).map_err(into_io_error)
+                let cells = columns.iter().map(|(_, path)| csv_text(&cell(row, path)).into_owned());
+                out.write_record(cells).map_err(into_io_error)
             }
             Sink::Table(blocks) => blocks.row(row),
         }
@@ -191,7 +193,10 @@ pub(crate) fn object(format: OutputFormat, value: &Value, text: &str) -> io::Res
             out.write_record(["name", "value"]).map_err(into_io_error)?;
             let mut fields = Vec::new();
             flatten("", value, &mut fields);
-            fields.iter().try_for_each(|field| out.write_record(field)).map_err(into_io_error)?;
+            for field in &fields {
+                out.write_record(field.iter().map(|cell| csv_text(cell).into_owned()))
+                    .map_err(into_io_error)?;
+            }
             out.flush()
         }
         OutputFormat::Table => line(text),

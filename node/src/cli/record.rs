@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 
-use quire_proto::address::{ScanTarget, has_hosts};
+use quire_proto::address::has_hosts;
 
 use super::args::{RecordArgs, UsageError};
 use super::secret::SecretText;
@@ -26,9 +26,7 @@ pub(super) async fn run(args: RecordArgs) -> anyhow::Result<()> {
 }
 
 fn options(args: RecordArgs) -> anyhow::Result<RecordOptions> {
-    let ScanTarget::Host(ip, port) = args.target else {
-        return Err(UsageError("record takes the address of one device, such as 10.1.0.5".to_owned()).into());
-    };
+    let (ip, port) = super::targets::one_device(&args.target)?;
     has_hosts(ip.into()).map_err(UsageError)?;
     let access = args.snmp;
     let credentials = discover::credentials(&access)?;

@@ -55,6 +55,7 @@ pub(super) async fn run_node(options: NodeOptions, log_format: LogFormat) -> any
 /// Makes the node on `data_dir` its cluster's only member, whether it runs or not.
 pub(super) async fn recover(data_dir: &Path) -> anyhow::Result<()> {
     let Some((node, _)) = NodeClient::running(data_dir).await else {
+        crate::net::dns::persist_in(data_dir);
         return print_recovered(&Cluster::recover(data_dir, false).await?);
     };
     node.post("control/recover", &json!({})).await?;
@@ -114,8 +115,9 @@ pub(super) async fn restore(data_dir: PathBuf, restore: RestoreArgs) -> anyhow::
         advertise: restore.advertise,
         witness: false,
     };
-    let passphrase = restore.passphrase.as_ref().map(SecretText::expose);
-    let name = Cluster::restore(start, &restore.file, passphrase).await?;
+    let forms = restore.passphrase.as_ref().map(SecretText::passphrase_forms).unwrap_or_default();
+    let passphrases: Vec<&str> = forms.iter().map(|form| form.as_str()).collect();
+    let name = Cluster::restore(start, &restore.file, &passphrases).await?;
     Ok(output::line(&format!(
         "restored cluster {name}: start it with `quire node --data-dir {}`, let others join, enroll it anew",
         data_dir.display()
@@ -131,7 +133,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (empty, file) = (dir.path().join("empty"), dir.path().join("backup"));
         std::fs::write(&empty, "\n").unwrap();
-        let passphrase = SecretText::read(format!("@{}", empty.display()).as_ref()).unwrap();
+        let passphrase = crate::cli::secret::SecretParser::ONE_LINE.read(format!("@{}", empty.display()).as_ref()).unwrap();
         let why = backup(dir.path(), &file, Some(passphrase), false).await.unwrap_err().to_string();
         assert!(why.contains("passphrase is empty") && !file.exists(), "{why}");
     }

@@ -10,12 +10,14 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use data_encoding::HEXLOWER;
 use quire_coordinator::profile::MAX_SOURCE_BYTES;
+use quire_proto::input::decode_text;
 use quire_proto::reading::Reading;
+use quire_web::input_file;
 use serde_json::{Map, Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::args::ScriptCommand;
-use super::file::{read, read_text};
+use super::file::read_text;
 use super::output::{self, Column, OutputFormat};
 use super::remote::{self, NodeClient};
 use crate::clock;
@@ -109,15 +111,13 @@ async fn test(
 ) -> anyhow::Result<()> {
     let source = read_text(file, MAX_SOURCE_BYTES)?;
     let profile = Profile::parse(&source).with_context(|| file.display().to_string())?;
-    let bytes = read(recording, MAX_RECORDING_BYTES)?;
-    let lines = String::from_utf8_lossy(&bytes);
-    if let Some(line) = Recording::first_bad_line(&lines) {
-        let name = recording.display();
-        bail!(
-            "line {line} of {name} is not OID|TAG|VALUE, nor what `snmpwalk -m '' -Onx --hexOutputLength=0` prints"
-        );
+    let name = input_file::display_name(recording);
+    let bytes =
+        input_file::read_bytes(recording, MAX_RECORDING_BYTES).with_context(|| format!("read {name}"))?;
+    if web.is_none() && bytes.trim_ascii().is_empty() {
+        bail!("{name} is empty: `quire record` makes a recording");
     }
-    let mut recorded = Recording::parse(&lines);
+    let mut recorded = Recording::from_file(&bytes).map_err(|why| anyhow!("{name}: {why}"))?;
     if let Some(folder) = web {
         recorded = recorded.with_pages(load_pages(folder)?);
     }
@@ -193,7 +193,10 @@ fn load_pages(folder: &Path) -> anyhow::Result<BTreeMap<String, String>> {
                     .with_context(|| format!("read {}", entry.path().display()))?;
                 let path = entry.path();
                 let inside = path.strip_prefix(folder).unwrap_or(&path).to_string_lossy().into_owned();
-                pages.insert(format!("/{inside}"), String::from_utf8_lossy(&bytes).into_owned());
+                // Images lie between the pages.
+                let text =
+                    decode_text(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
+                pages.insert(format!("/{inside}"), text);
             }
         }
     }

@@ -33,7 +33,8 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 const SLOW_COMMIT: Duration = Duration::from_millis(1_500);
 const MIN_BATCH_BYTES: usize = 32 << 10;
 
-/// A short wait for more observations, so that a busy node commits hundreds at once.
+/// The pause after a commit, in which a busy node collects hundreds of observations for the next. An idle node commits
+/// an observation at once.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// Time limit for a commit, after which the batch is proposed again. A duplicate counts only once.
@@ -100,14 +101,19 @@ pub(crate) struct SpoolCommitter {
 impl SpoolCommitter {
     /// Works until told to stop.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
+        let mut next_batch = tokio::time::Instant::now();
         loop {
+            let had_work = self.cluster.spool().peek(1).is_ok_and(|page| !page.is_empty());
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 () = self.drain_spool() => {}
             }
+            if had_work {
+                next_batch = tokio::time::Instant::now() + BATCH_DELAY;
+            }
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                () = self.appended.notified() => tokio::time::sleep(BATCH_DELAY).await,
+                () = self.appended.notified() => tokio::time::sleep_until(next_batch).await,
                 () = tokio::time::sleep(RETRY_INTERVAL) => {}
             }
         }

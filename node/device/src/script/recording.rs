@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use quire_proto::input::text_lines;
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Reading, Via};
 use quire_snmp::{SnmpRequest, SnmpResponse, SnmpValue, VarBind};
@@ -37,13 +38,31 @@ impl Recording {
         Recording { objects: Arc::new(objects), pages: Arc::default() }
     }
 
-    /// The number, from 1, of the first line with content that [`Recording::parse`] would skip.
-    pub fn first_bad_line(text: &str) -> Option<usize> {
-        // What snmpwalk says at the end.
-        let is_odd = |line: &str| {
-            !line.trim().is_empty() && !line.contains(" = No more variables") && parse_line(line).is_none()
-        };
-        text.lines().position(is_odd).map(|at| at + 1)
+    /// Reads a file in any encoding and with any line ends. The bytes of a text value are kept as they are, so
+    /// that they are decoded like those of a live device.
+    ///
+    /// # Errors
+    /// Names the first line that is neither an object, a comment nor blank.
+    pub fn from_file(bytes: &[u8]) -> Result<Recording, String> {
+        let mut objects = BTreeMap::new();
+        for (number, line) in (1..).zip(text_lines(bytes).map_err(|why| why.to_string())?) {
+            let text = String::from_utf8_lossy(&line);
+            // The last is what snmpwalk says at the end.
+            if text.trim().is_empty() || text.trim().starts_with('#') || text.contains(" = No more variables")
+            {
+                continue;
+            }
+            let (oid, mut value) = parse_line(&text).ok_or_else(|| {
+                format!("line {number} is not OID|TAG|VALUE, nor what `snmpwalk -m '' -Onx --hexOutputLength=0` prints")
+            })?;
+            if let [_, tag, raw] = line.splitn(3, |byte| *byte == b'|').collect::<Vec<_>>()[..]
+                && tag.trim_ascii() == b"4"
+            {
+                value = SnmpValue::OctetString(raw.to_vec().into());
+            }
+            objects.insert(oid, value);
+        }
+        Ok(Recording { objects: Arc::new(objects), pages: Arc::default() })
     }
 
     /// With its pages by path (`/status.html`).
@@ -124,7 +143,9 @@ fn parse_line(line: &str) -> Option<(Oid, SnmpValue)> {
         Some((oid, value)) => value.split_once('|').map(|(tag, text)| (oid, tag, text.to_owned()))?,
         None => parse_snmpwalk_line(line)?,
     };
-    let (oid, text): (Oid, &str) = (oid.parse().ok()?, &text);
+    let (oid, tag): (Oid, &str) = (oid.trim().parse().ok()?, tag.trim());
+    // Spaces belong only to a text value.
+    let text = if tag == "4" { text.as_str() } else { text.trim() };
     let bytes = match tag.strip_suffix('x') {
         Some(_) => data_encoding::HEXLOWER_PERMISSIVE.decode(text.get(..text.len() & !1)?.as_bytes()).ok()?,
         None => text.as_bytes().to_vec(),
@@ -143,7 +164,8 @@ fn parse_line(line: &str) -> Option<(Oid, SnmpValue)> {
         "66" => SnmpValue::Gauge32(narrow(text)?),
         "67" => SnmpValue::TimeTicks(narrow(text)?),
         "70" => SnmpValue::Counter64(text.parse().ok()?),
-        _ => SnmpValue::Opaque(bytes.into()),
+        other if other.starts_with(|c: char| c.is_ascii_digit()) => SnmpValue::Opaque(bytes.into()),
+        _ => return None,
     };
     Some((oid, value))
 }

@@ -378,9 +378,10 @@ fn what_snmpwalk_prints_is_a_recording_too() {
         let oid = line.split('|').next().unwrap().parse().unwrap();
         assert_eq!(walked.get(&oid), written.get(&oid));
     }
-    assert_eq!([WALK, SAME].map(Recording::first_bad_line), [None, None]);
+    assert_eq!([WALK, SAME].map(|text| Recording::from_file(text.as_bytes()).err()), [None, None]);
     for (text, line) in [("1.3.6.1|4|x\n\n1.3.6.1 4 x\n", 3), (".1.3.6.1 = STRING: \"x\"", 1)] {
-        assert_eq!(Recording::first_bad_line(text), Some(line), "{text}");
+        let why = Recording::from_file(text.as_bytes()).unwrap_err();
+        assert!(why.starts_with(&format!("line {line} ")), "{text}: {why}");
     }
 }
 

@@ -1,27 +1,33 @@
 //! The clap definition of the options of `quire discover` and `quire record`.
 
+use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
+use clap::builder::{PossibleValue, TypedValueParser};
+use clap::{Arg, Args, Command};
 use quire_coordinator::settings::PRINTING_PORTS;
-use quire_proto::address::{Exclusion, ScanTarget};
+use quire_proto::input::{parse_auth_protocol, parse_duration, parse_key_extension, parse_priv_protocol};
 use quire_proto::oid::Oid;
+use quire_proto::usm::{AuthProtocol, KeyExtension, PrivProtocol};
 
 use crate::cli::secret::SecretText;
-use crate::cli::time::parse_duration;
 
 /// `quire discover`.
 #[derive(Debug, Args)]
 pub(crate) struct DiscoverArgs {
-    /// Where to look: 10.1.0.0/24, 10.1.0.5-90, 10.1.0.5, each with an optional :PORT
+    /// Where to look: 10.1.0.0/24, 10.1.0.*, 10.1.0.5-90, 10.1.0.5 or a host name, each with an optional :PORT;
+    /// @FILE or - reads a list from a file or from standard input
     #[arg(required_unless_present_any = ["hops", "local"], value_name = "TARGET")]
-    pub(crate) targets: Vec<ScanTarget>,
+    pub(crate) targets: Vec<String>,
     #[command(flatten)]
     pub(crate) snmp: SnmpAccessArgs,
-    /// Never contacted: 10.1.9.0/24, 10.1.0.5-90 or 10.1.0.5; repeatable
+    /// Never contacted: like a target, without a port; also a list with commas, or @FILE; repeatable
     #[arg(long, value_name = "TARGET")]
-    pub(crate) exclude: Vec<Exclusion>,
+    pub(crate) exclude: Vec<String>,
+    /// The targets that stand right behind an `--exclude`, and may have been meant as a part of it.
+    #[arg(skip)]
+    pub(crate) after_exclude: Vec<String>,
     /// Also search this machine's links, and the networks up to N routers away that its gateways name
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=32))]
     pub(crate) hops: Option<u32>,
@@ -64,9 +70,9 @@ pub(crate) struct DiscoverArgs {
 /// `quire record`.
 #[derive(Debug, Args)]
 pub(crate) struct RecordArgs {
-    /// The device: 10.1.0.5, with an optional :PORT
+    /// The device: 10.1.0.5 or a host name, with an optional :PORT
     #[arg(value_name = "TARGET")]
-    pub(crate) target: ScanTarget,
+    pub(crate) target: String,
     #[command(flatten)]
     pub(crate) snmp: SnmpAccessArgs,
     /// Keep the texts below this OID, which are otherwise removed; known identifiers are still replaced. Repeatable
@@ -105,20 +111,36 @@ pub(crate) struct SnmpAccessArgs {
     #[arg(long, requires = "v3_user", value_name = "NAME")]
     pub(crate) v3_context: Option<String>,
     /// SNMPv3 authentication protocol
-    #[arg(long, requires_all = ["v3_auth_pass", "v3_user"], value_parser = ["md5", "sha", "sha224", "sha256", "sha384", "sha512"], value_name = "PROTOCOL")]
-    pub(crate) v3_auth: Option<String>,
+    #[arg(long, requires_all = ["v3_auth_pass", "v3_user"], value_parser = NameParser(AuthProtocol::ALL, AuthProtocol::word, parse_auth_protocol), value_name = "PROTOCOL")]
+    pub(crate) v3_auth: Option<AuthProtocol>,
     /// SNMPv3 authentication password, or @FILE
     #[arg(long, requires = "v3_auth", value_name = "PASSWORD", allow_hyphen_values = true)]
     pub(crate) v3_auth_pass: Option<SecretText>,
     /// SNMPv3 privacy protocol
-    #[arg(long, requires_all = ["v3_priv_pass", "v3_auth"], value_parser = ["des", "aes", "aes192", "aes256"], value_name = "PROTOCOL")]
-    pub(crate) v3_priv: Option<String>,
+    #[arg(long, requires_all = ["v3_priv_pass", "v3_auth"], value_parser = NameParser(PrivProtocol::ALL, PrivProtocol::word, parse_priv_protocol), value_name = "PROTOCOL")]
+    pub(crate) v3_priv: Option<PrivProtocol>,
     /// SNMPv3 privacy password, or @FILE
     #[arg(long, requires = "v3_priv", value_name = "PASSWORD", allow_hyphen_values = true)]
     pub(crate) v3_priv_pass: Option<SecretText>,
     /// How the device lengthens keys for aes192 and aes256 [default: blumenthal]
-    #[arg(long, requires = "v3_priv", value_parser = ["blumenthal", "reeder"], value_name = "EXTENSION")]
-    pub(crate) v3_priv_extension: Option<String>,
+    #[arg(long, requires = "v3_priv", value_parser = NameParser(KeyExtension::ALL, KeyExtension::word, parse_key_extension), value_name = "EXTENSION")]
+    pub(crate) v3_priv_extension: Option<KeyExtension>,
+}
+
+/// The values of an option, their canonical names for `--help`, and the parser for all their spellings.
+#[derive(Clone)]
+struct NameParser<T: 'static>(&'static [T], fn(T) -> &'static str, fn(&str) -> Result<T, String>);
+
+impl<T: Copy + Send + Sync> TypedValueParser for NameParser<T> {
+    type Value = T;
+
+    fn parse_ref(&self, command: &Command, option: Option<&Arg>, value: &OsStr) -> Result<T, clap::Error> {
+        self.2.parse_ref(command, option, value)
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        Some(Box::new(self.0.iter().map(|value| PossibleValue::new((self.1)(*value)))))
+    }
 }
 
 /// Parses the port of a device's web server. Refuses ports that print whatever they are sent.

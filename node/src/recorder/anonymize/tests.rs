@@ -93,7 +93,7 @@ fn recorded_printers_keep_their_values_and_lose_their_identity() {
         let text = String::from_utf8_lossy(&std::fs::read(&file).unwrap()).into_owned();
         let Some(before) = read(&objects(&text)) else { continue };
         let written = anonymized(&text, &[]).text;
-        assert_eq!(Recording::first_bad_line(&written), None, "{file:?}");
+        assert_eq!(Recording::from_file(written.as_bytes()).err(), None, "{file:?}");
         let after = read(&objects(&written)).unwrap();
         assert_eq!(after.counters, before.counters, "{file:?}");
         assert_eq!(supply_values(&after), supply_values(&before), "{file:?}");

@@ -1,0 +1,54 @@
+//! Upgrade of the lookup keys of site names. Release 0.1.0 stored them in the Unicode normal form that was typed, and
+//! SQL cannot normalise.
+
+use std::collections::BTreeSet;
+
+use super::database::fold_case;
+use super::{AdminStore, AdminStoreError};
+
+impl AdminStore {
+    /// Brings every site's key into the form that lookups use. Sites whose names differ only in that form stay apart:
+    /// a number is appended to one name.
+    pub(super) async fn refold_site_names(&self) -> Result<(), AdminStoreError> {
+        let keys = sqlx::query_scalar("SELECT DISTINCT folded FROM sites");
+        let mut keys: BTreeSet<String> = keys.fetch_all(&self.read).await?.into_iter().collect();
+        let outdated: Vec<String> = keys.iter().filter(|key| fold_case(key) != **key).cloned().collect();
+        for old in outdated {
+            let folded = fold_case(&old);
+            let mut suffixes =
+                std::iter::once(String::new()).chain((2..=keys.len()).map(|n| format!(" ({n})")));
+            let Some(suffix) = suffixes.find(|suffix| keys.insert(format!("{folded}{suffix}"))) else {
+                continue;
+            };
+            if !suffix.is_empty() {
+                tracing::warn!(site = %folded, %suffix, "two sites have this name in different Unicode forms: one gets a suffix");
+            }
+            let update = sqlx::query("UPDATE sites SET folded = $1, name = name || $2 WHERE folded = $3");
+            self.execute(update.bind(format!("{folded}{suffix}")).bind(suffix).bind(old)).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_proto::id::Millis;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_name_stored_in_the_other_normal_form_is_found() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
+        for (typed, stored) in [("a", "A\u{30a}rhus"), ("b", "Mu\u{308}ller"), ("c", "Müller")] {
+            store.add_site(typed, Millis(1)).await.unwrap();
+            let rename = sqlx::query("UPDATE sites SET name = $1, folded = $2 WHERE name = $3");
+            store.execute(rename.bind(stored).bind(stored.to_lowercase()).bind(typed)).await.unwrap();
+        }
+        store.close().await;
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
+        for (name, key) in [("århus", 1), ("A\u{30a}rhus", 1), ("Müller (2)", 2), ("Mu\u{308}ller", 3)] {
+            assert_eq!(store.site_key(name).await.unwrap(), Some(key), "{name}");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Requested reads: asks for a read of one device, and waits on any node until its result is committed.
+
+use std::time::Duration;
+
+use quire_coordinator::schedule::scheduler::CLOCK_TOLERANCE_MS;
+use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
+use quire_proto::id::Millis;
+use quire_proto::store::ask::What;
+use quire_proto::store::command::Kind;
+use quire_proto::store::{Ask, DeviceRow};
+
+use super::{Cluster, ProposeError};
+
+/// How long to wait for a requested read. It covers the retries for a sleeping device, and its web pages.
+pub const READ_TIMEOUT: Duration = Duration::from_secs(75);
+
+/// Time limit for committing the request.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How a requested read ended.
+#[derive(Clone, Debug)]
+pub enum ReadOutcome {
+    /// The device's row with the new reading.
+    Read(Box<DeviceRow>),
+    /// The device did not answer; its row has the previous reading.
+    Silent(Box<DeviceRow>),
+    /// No result was committed in time.
+    TimedOut,
+    /// The device was merged into another one, or deleted.
+    Gone,
+}
+
+impl ReadOutcome {
+    /// The row with the new reading.
+    ///
+    /// # Errors
+    /// A message for the user who asked.
+    pub fn into_result(self) -> Result<DeviceRow, String> {
+        match self {
+            ReadOutcome::Read(row) => Ok(*row),
+            ReadOutcome::Silent(row) => {
+                let last = match row.metered_at_ms {
+                    0 => String::new(),
+                    at => format!(". Its last reading is of {}", Millis(at).rfc3339()),
+                };
+                Err(format!(
+                    "device {} does not answer at {}: check that it is switched on and connected, and that its SNMP \
+                     credentials are unchanged{last}",
+                    row.id, row.address
+                ))
+            }
+            ReadOutcome::TimedOut => {
+                Err("no reading arrived in time: the device does not answer, or the node that reads it is down or busy"
+                    .to_owned())
+            }
+            ReadOutcome::Gone => Err("the device was merged or deleted during the read: look it up again".to_owned()),
+        }
+    }
+}
+
+/// The result of the read, if the row shows one. `asked` is the row as it was first seen after the request.
+fn outcome(asked: &DeviceRow, row: DeviceRow) -> Option<ReadOutcome> {
+    // The reading node's clock may be behind the leader's, which stamped the request.
+    let is_new = row.metered_at_ms > asked.metered_at_ms
+        && row.metered_at_ms.saturating_add(CLOCK_TOLERANCE_MS) >= asked.asked_at_ms;
+    if is_new || (row.metered_at_ms >= asked.asked_at_ms && row.misses == 0) {
+        return Some(ReadOutcome::Read(Box::new(row)));
+    }
+    (row.misses > asked.misses).then(|| ReadOutcome::Silent(Box::new(row)))
+}
+
+impl Cluster {
+    /// Asks for a read of the device with this id, and waits for its result for at most `timeout`.
+    ///
+    /// # Errors
+    /// When the request is refused or cannot be committed.
+    pub async fn read_and_wait(
+        &self,
+        device: &str,
+        by: &str,
+        timeout: Duration,
+    ) -> Result<ReadOutcome, ProposeError> {
+        let ask = Ask { by: by.to_owned(), what: Some(What::ReadDevice(device.to_owned())) };
+        let index = self.propose(Kind::Ask(ask), COMMIT_TIMEOUT).await?.index;
+        self.wait_for_read(device, index, timeout)
+            .await
+            .map_err(|error| ProposeError::Stopped(error.to_string()))
+    }
+
+    /// Waits for the result of the read that the log entry at `ask_index` requested.
+    ///
+    /// # Errors
+    /// When the device's row cannot be read.
+    pub async fn wait_for_read(
+        &self,
+        device: &str,
+        ask_index: u64,
+        timeout: Duration,
+    ) -> Result<ReadOutcome, TableError> {
+        let wait = async {
+            if self.watch_status().wait_for(|status| status.applied >= ask_index).await.is_err() {
+                return Ok(ReadOutcome::TimedOut);
+            }
+            let (mut changes, mut asked) = (self.changes(), None);
+            loop {
+                let changed = changes.take();
+                let is_device =
+                    |(table, key): &super::ChangedRow| *table == Table::Devices && key == device.as_bytes();
+                if changed.everything || changed.rows.iter().any(is_device) {
+                    let Some(row) = self.view().row::<DeviceRow>(Table::Devices, device.as_bytes())? else {
+                        return Ok(ReadOutcome::Gone);
+                    };
+                    if let Some(outcome) = outcome(asked.get_or_insert_with(|| row.clone()), row) {
+                        return Ok(outcome);
+                    }
+                }
+                changes.changed().await;
+            }
+        };
+        tokio::time::timeout(timeout, wait).await.unwrap_or(Ok(ReadOutcome::TimedOut))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_reading_or_a_new_miss_ends_the_wait() {
+        let row = |metered_at_ms, misses| DeviceRow {
+            asked_at_ms: 500_000,
+            metered_at_ms,
+            misses,
+            ..DeviceRow::default()
+        };
+        let after = |now| outcome(&row(100_000, 2), now).map(|outcome| outcome.into_result().is_ok());
+        assert_eq!(after(row(100_000, 2)), None);
+        assert_eq!(after(row(200_000, 0)), None, "an old reading from a spool");
+        assert_eq!(after(row(500_020, 0)), Some(true));
+        assert_eq!(after(row(499_000, 0)), Some(true), "the reader's clock is behind");
+        assert_eq!(after(row(100_000, 3)), Some(false));
+    }
+}
