@@ -3,9 +3,11 @@
 //! [`Server::start`] is the entry point for the `serve` command and for tests; [`cli`] is the command line.
 //!
 //! - `clock`: the wall clock.
-//! - `store`: the SQLite or PostgreSQL database with sites, devices, readings, alerts and API tokens.
+//! - `store`: the SQLite or PostgreSQL database with sites, devices, readings, alerts and accounts.
 //! - `billing`: tallies, usage reports and monthly bills.
 //! - `link`: TLS, enrolment and the gRPC streams of clusters.
+//! - `privacy`: forgetting of the fields that a site masks.
+//! - `jobs`: requests to sites, and the reports of sites.
 //! - `console`: pages and HTTP API for users.
 //! - `sim`: a test API that feeds the store without a network.
 //!
@@ -17,7 +19,9 @@ pub mod billing;
 pub mod cli;
 mod clock;
 pub mod console;
+pub mod jobs;
 pub mod link;
+pub mod privacy;
 pub mod sim;
 pub mod store;
 
@@ -46,7 +50,7 @@ use crate::store::{AdminStore, AdminStoreError};
 /// A link whose other end vanished (a suspended VM) is gone after 25 seconds: on a thin line, a site's answer waits behind its batches.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
-/// How soon a revocation or a job from the command line reaches a live stream. A poll is one short query.
+/// How soon a revocation, or a job whose signal was lost, reaches a live stream. A poll is one short query.
 const DATABASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Old readings are thinned out in pieces, and others write in between. A million devices need three a second.
 const THIN_OUT_PAUSE: Duration = Duration::from_millis(100);
@@ -72,10 +76,14 @@ pub struct ServerOptions {
     pub database: Option<DatabaseUrl>,
     /// For clusters.
     pub listen: SocketAddr,
+    /// Where sites reach `listen` from outside; it goes into connection strings.
+    pub public_address: Option<link::connect_string::PublicAddress>,
     /// For people.
     pub console: SocketAddr,
     /// Whether these need a token on a loopback address, too.
     pub login: bool,
+    /// The console's URL and certificate.
+    pub web: console::ConsoleOptions,
     /// Where the days and months begin that people are shown the usage of.
     pub time_zone: TimeZone,
 }
@@ -112,11 +120,16 @@ impl Server {
         store.check_authority(&authority.pin()).await?;
         store.clear_links().await.context("forget old links")?;
         store.clear_bundle_parts();
+        store
+            .prepare_job_encryption(&jobs::ServerJobKey::of(&authority))
+            .await
+            .context("encrypt waiting jobs")?;
         let config = authority.server_config(dir, clock::now())?;
         let listener = bind(options.listen).await?;
         let links = Arc::new(LinkRegistry::new(Arc::clone(&authority), store.clone(), stop.clone()));
         let console_listener = bind(options.console).await?;
         let (listen, console) = (listener.local_addr()?, console_listener.local_addr()?);
+        link::connect_string::record_address(dir, options.public_address.as_ref(), listen)?;
         // Before the first counter counts.
         if console::recorder().is_none() {
             tracing::warn!("another recorder of metrics is installed: /metrics stays empty");
@@ -140,10 +153,12 @@ impl Server {
             )
             .serve_with_incoming_shutdown(incoming, stop.clone().cancelled_owned());
         tasks.spawn(async move { ("link", serving.await.context("serve the link")) });
-        let pages = console::serve(console_listener, store.clone(), options.login, stop.clone());
+        let pages = console::start(console_listener, store.clone(), options, listen, stop.clone()).await?;
         tasks.spawn(async move { ("console", pages.await) });
+        tasks.spawn(jobs::signal::listen(store.clone(), Arc::clone(&links), stop.clone()));
         tasks.spawn(poll_database(store.clone(), links, stop.clone()));
         tasks.spawn(run_maintenance(store.clone(), stop.clone()));
+        tasks.spawn(privacy::run_forgetting(store.clone(), stop.clone()));
         Ok(Server { listen, console, pin: authority.pin(), tasks, store, stop, _lock: lock })
     }
 

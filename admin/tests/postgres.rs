@@ -12,7 +12,7 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use quire_admin::link::jobs::JobKind;
+use quire_admin::jobs::JobKind;
 use quire_proto::upstream::{Batch, from_site, to_site};
 use site::{AdminFixture, MockSiteCluster, database, enrolled, entries, received};
 use sqlx::Executor as _;
@@ -231,7 +231,8 @@ async fn what_is_written_after_somebody_went_is_there() {
 #[tokio::test]
 async fn a_nul_that_somebody_types_is_no_failure_of_the_database() {
     let (_dir, admin, _) = enrolled().await;
-    assert!(admin.store.token_role("qa_\0_x").await.unwrap().is_none());
+    let revoked = admin.store.revoke_api_token("\0", site::now()).await;
+    assert!(matches!(revoked, Err(quire_admin::store::ActionError::NotFound(_))), "{revoked:?}");
     for (path, status) in [
         ("/sites/acme-berlin/devices/%00", "404"),
         ("/api/v1/devices?after=%00.1", "200"),

@@ -84,10 +84,10 @@ impl AdminStore {
 
     /// Whether a period is a month that is final, and has bills. For a site that was enrolled since, it is not.
     pub(crate) async fn is_final(&self, site: Option<&str>, period: Period) -> Result<bool, AdminStoreError> {
-        let line: Option<i64> = sqlx::query_scalar(
+        let line: Option<i64> = sqlx::query_scalar(self.scoped(
             "SELECT site FROM bills WHERE until_ms = $1 AND from_ms = $2 AND ($3 IS NULL OR EXISTS
                  (SELECT 1 FROM sites WHERE folded = $3 AND billed_from_ms < $1)) LIMIT 1",
-        )
+        ))
         .bind(int(period.to.0)?)
         .bind(int(period.from.0)?)
         .bind(site.map(fold_case))

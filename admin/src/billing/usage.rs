@@ -210,7 +210,7 @@ impl AdminStore {
         let (mut lines, limit) = (Vec::new(), limit as usize);
         let is_final = self.is_final(site, period).await?;
         while lines.len() < limit {
-            let rows = usage_query(site, (period, is_final), after, DEVICES_PER_QUERY.into())?
+            let rows = usage_query(self, site, (period, is_final), after, DEVICES_PER_QUERY.into())?
                 .fetch_all(&self.read)
                 .await?;
             let is_last = rows.len() < DEVICES_PER_QUERY as usize;
@@ -250,7 +250,7 @@ impl AdminStore {
         mut each: impl FnMut(UsageLine) -> Result<(), E>,
     ) -> Result<(), E> {
         let is_final = self.is_final(site, period).await?;
-        let mut rows = usage_query(site, (period, is_final), None, i64::MAX)?.fetch(&self.read);
+        let mut rows = usage_query(self, site, (period, is_final), None, i64::MAX)?.fetch(&self.read);
         while let Some(row) = rows.try_next().await.map_err(AdminStoreError::from)? {
             if let Some(line) = usage_line(row, period, is_final) {
                 each(line)?;
@@ -262,13 +262,14 @@ impl AdminStore {
 
 /// Builds the query for up to `limit` devices after `after`.
 fn usage_query(
+    store: &AdminStore,
     site: Option<&str>,
     (period, is_final): (Period, bool),
     after: Option<UsageCursor>,
     limit: i64,
-) -> Result<QueryAs<'_, Any, UsageDbRow, AnyArguments>, AdminStoreError> {
+) -> Result<QueryAs<'static, Any, UsageDbRow, AnyArguments>, AdminStoreError> {
     let (id, key) = after.unzip();
-    Ok(sqlx::query_as(if is_final { BILLS_SQL } else { USAGE_SQL })
+    Ok(sqlx::query_as(store.scoped(if is_final { BILLS_SQL } else { USAGE_SQL }))
         .bind(int(period.from.0)?)
         .bind(int(period.to.0)?)
         .bind(site.map(fold_case))

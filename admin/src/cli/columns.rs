@@ -31,9 +31,34 @@ pub(crate) const SITES: &[Column] = &[
 ];
 pub(crate) const CUSTOMERS: &[Column] =
     &[("CUSTOMER", "customer"), ("SITES", "sites"), ("DEVICES", "devices"), ("CREATED", "created_at")];
-pub(crate) const USERS: &[Column] = &[("EMAIL", "email"), ("ROLE", "role"), ("ALL CUSTOMERS", "all_customers"), ("CUSTOMERS", "customers"), ("STATE", "state"), ("TOTP", "totp"), ("LAST LOGIN", "last_login")];
-pub(crate) const TOKENS: &[Column] = &[("ID", "id"), ("ROLE", "role"), ("CREATED", "created_at"), ("NAME", "name"), ("ALL CUSTOMERS", "all_customers"), ("CUSTOMERS", "customers"), ("EXPIRES", "expires_at"), ("READ ONLY", "read_only"), ("CREATED BY", "created_by")];
-pub(crate) const AUDIT: &[Column] = &[("AT", "at"), ("BY", "by"), ("ADDRESS", "address"), ("ACTION", "action"), ("TARGET", "target"), ("DETAIL", "detail")];
+pub(crate) const USERS: &[Column] = &[
+    ("EMAIL", "email"),
+    ("ROLE", "role"),
+    ("ALL CUSTOMERS", "all_customers"),
+    ("CUSTOMERS", "customers"),
+    ("STATE", "state"),
+    ("TOTP", "totp"),
+    ("LAST LOGIN", "last_login"),
+];
+pub(crate) const TOKENS: &[Column] = &[
+    ("ID", "id"),
+    ("ROLE", "role"),
+    ("CREATED", "created_at"),
+    ("NAME", "name"),
+    ("ALL CUSTOMERS", "all_customers"),
+    ("CUSTOMERS", "customers"),
+    ("EXPIRES", "expires_at"),
+    ("READ ONLY", "read_only"),
+    ("CREATED BY", "created_by"),
+];
+pub(crate) const AUDIT: &[Column] = &[
+    ("AT", "at"),
+    ("BY", "by"),
+    ("ADDRESS", "address"),
+    ("ACTION", "action"),
+    ("TARGET", "target"),
+    ("DETAIL", "detail"),
+];
 pub(crate) const LINKS: &[Column] = &[
     ("SITE", "site"),
     ("NODE", "node"),

@@ -6,12 +6,14 @@
 //! Results go to stdout, everything else to stderr. The exit code is 0 for success, 1 for failure and 2 for
 //! wrong usage.
 
+mod accounts;
 pub(super) mod columns;
+mod jobs;
 pub(super) mod print;
+mod sites;
 
 use std::ffi::OsStr;
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -21,7 +23,6 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 use jiff::tz::TimeZone;
-use quire_coordinator::settings::decode_utf8;
 use quire_web::columns::{Column, DEVICES, READINGS};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
@@ -29,21 +30,12 @@ use tracing_subscriber::EnvFilter;
 use crate::billing::period;
 use crate::billing::period::{Period, PeriodBound};
 use crate::billing::usage::UsageTotals;
-use crate::cli::columns::{ALERTS, BUNDLES, JOBS, LINKS, SITES, SUMS, TOKENS, USAGE};
+use crate::cli::columns::{ALERTS, BUNDLES, JOBS, LINKS, SUMS, USAGE};
 use crate::cli::print::{ListingFormat, ListingWriter, is_broken_pipe};
-use crate::link::jobs::JobKind;
-use crate::link::tls::AdminCa;
+use crate::console::{ConsoleOptions, ConsoleTlsFiles};
 use crate::store::AdminStore;
 use crate::store::database::DatabaseUrl;
-use crate::store::users::AdminTokenRole;
 use crate::{ServerOptions, clock};
-
-/// Size limit of a settings file. The largest customer's has a few KiB.
-const MAX_SETTINGS_BYTES: usize = 1 << 20;
-/// Size limit of a script: the most that a site accepts.
-const MAX_SCRIPT_BYTES: usize = 64 * 1024;
-/// Length limit of a site's name.
-const MAX_SITE_NAME_BYTES: usize = 64;
 
 #[derive(Debug, Parser)]
 #[command(name = "quire-admin", version, about = "The Web Admin: where the clusters of all sites report to")]
@@ -72,10 +64,15 @@ enum LogFormat {
 enum Command {
     /// Receive the sites' clusters, and serve the console
     Serve(Serve),
-    /// Add, list and revoke sites
+    /// Add, list, rename and remove customers
+    Customer {
+        #[command(subcommand)]
+        command: sites::CustomerCommand,
+    },
+    /// Add, list, rename, move and revoke sites
     Site {
         #[command(subcommand)]
-        command: SiteCommand,
+        command: sites::SiteCommand,
     },
     /// The pages that devices used in a period: what customers are billed for
     Usage(Usage),
@@ -104,17 +101,29 @@ enum Command {
         command: Option<BundleCommand>,
     },
     /// Ask a site to do something
-    Job {
+    Job(jobs::JobArgs),
+    /// Print a site's settings as TOML, with secrets masked
+    Settings {
         /// The site's name
         site: String,
-        #[command(subcommand)]
-        command: JobCommand,
+    },
+    /// Print a site's state as JSON: nodes, networks, sweep, findings, duplicates, decisions and profiles
+    Report {
+        /// The site's name
+        site: String,
     },
     /// Make, list and revoke tokens for the console and its API
     ApiToken {
         #[command(subcommand)]
-        command: TokenCommand,
+        command: accounts::ApiTokenCommand,
     },
+    /// Add, list, change and remove the console's users
+    User {
+        #[command(subcommand)]
+        command: accounts::UserCommand,
+    },
+    /// List who did what, newest first
+    Audit(accounts::AuditOptions),
 }
 
 #[derive(Args, Debug)]
@@ -122,12 +131,24 @@ struct Serve {
     /// Where clusters reach it
     #[arg(long, value_name = "ADDR:PORT", default_value = "0.0.0.0:443")]
     listen: SocketAddr,
-    /// Where people reach it; a loopback address needs no token to read
+    /// The address of --listen from outside, for the connection strings of new sites [default: that address, or this host's name]
+    #[arg(long, value_name = "HOST[:PORT]")]
+    public_address: Option<crate::link::connect_string::PublicAddress>,
+    /// Where people reach it; a loopback address needs no login to read
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:8480")]
     console: SocketAddr,
-    /// Ask for a token on a loopback address, too: for a console behind a proxy
+    /// Ask for a login on a loopback address, too: for a console behind a proxy
     #[arg(long)]
     login: bool,
+    /// Where browsers reach the console, for invitation and reset links: https://quire.example.com
+    #[arg(long, value_name = "URL", value_parser = accounts::parse_console_url)]
+    console_url: Option<String>,
+    /// Serve the console by HTTPS with this PEM certificate chain; it is reloaded when it changes
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    tls_cert: Option<PathBuf>,
+    /// The PEM private key of --tls-cert
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
     #[command(flatten)]
     zone: Zone,
 }
@@ -156,26 +177,6 @@ struct Usage {
     list: List,
 }
 
-#[derive(Debug, Subcommand)]
-enum SiteCommand {
-    /// Print the one-time code and the pin for `quire enroll`
-    Add {
-        /// Unique among sites that are not revoked
-        name: String,
-    },
-    /// List sites
-    List {
-        /// How to print
-        #[arg(long, value_enum, default_value_t)]
-        format: ListingFormat,
-    },
-    /// End a site's right to report; its stream is cut at once
-    Revoke {
-        /// The site's name, which is free again afterwards
-        name: String,
-    },
-}
-
 #[derive(Args, Debug)]
 struct List {
     /// Of this site alone
@@ -184,43 +185,6 @@ struct List {
     /// How to print
     #[arg(long, value_enum, default_value_t)]
     format: ListingFormat,
-}
-
-#[derive(Debug, Subcommand)]
-enum JobCommand {
-    /// Sweep a segment, or all of them
-    Sweep {
-        /// CIDR
-        segment: Option<String>,
-    },
-    /// Read one device now
-    Read {
-        /// Its id, address or serial number
-        device: String,
-    },
-    /// Apply settings
-    Settings {
-        /// TOML
-        file: PathBuf,
-    },
-    /// Put a script on the site, which tries it before it is in force
-    Script {
-        /// Rhai
-        file: PathBuf,
-    },
-    /// Have the site send a support bundle: no credentials, and nothing that identifies devices; `bundles` lists it
-    Bundle,
-    /// Keep the stream open for remote service, or go back to check-ins
-    ServiceMode {
-        /// Which
-        mode: Switch,
-    },
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Switch {
-    On,
-    Off,
 }
 
 #[derive(Debug, Subcommand)]
@@ -234,27 +198,6 @@ enum BundleCommand {
         /// Take the place of a file that is there
         #[arg(long)]
         force: bool,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-enum TokenCommand {
-    /// Print a new token, which is shown only now
-    Create {
-        /// What it allows
-        #[arg(long, value_enum)]
-        role: AdminTokenRole,
-    },
-    /// Those that count, without their secrets
-    List {
-        /// How to print
-        #[arg(long, value_enum, default_value_t)]
-        format: ListingFormat,
-    },
-    /// Take a token back: it counts no longer, nor does a login with it
-    Revoke {
-        /// As `api-token list` prints it
-        id: String,
     },
 }
 
@@ -343,11 +286,10 @@ impl StoreLocation<'_> {
 async fn run(command: &Command, place: StoreLocation<'_>) -> anyhow::Result<()> {
     match command {
         Command::Serve(options) => serve(place, options).await,
-        Command::Site { command: SiteCommand::Add { name } } => add_site(place, name).await,
-        Command::Site { command: SiteCommand::Revoke { name } } => {
-            revoke_site(&place.open().await?, name).await
-        }
-        Command::Site { command: SiteCommand::List { format } } => list_sites(place, *format).await,
+        Command::Customer { command } => sites::run_customer(place, command).await,
+        Command::Site { command } => sites::run_site(place, command).await,
+        Command::User { command } => accounts::run_user(place, command).await,
+        Command::Audit(options) => accounts::list_audit(&place.open().await?, options).await,
         Command::Usage(options) => list_usage(&place.open().await?, options).await,
         Command::Devices { list, all } => list_devices(&place.open().await?, list, *all).await,
         Command::Readings(list) => list_readings(&place.open().await?, list).await,
@@ -373,25 +315,14 @@ async fn run(command: &Command, place: StoreLocation<'_>) -> anyhow::Result<()> 
             print_line(io::stdout(), &format!("{}: {bytes} octets", file.display()));
             Ok(())
         }
-        Command::Job { site, command } => add_job(place, site, command).await,
-        Command::ApiToken { command } => token(&place.open().await?, command).await,
-    }
-}
-
-async fn token(store: &AdminStore, command: &TokenCommand) -> anyhow::Result<()> {
-    match command {
-        TokenCommand::Create { role } => {
-            print_line(io::stdout(), &store.create_api_token(*role, clock::now()).await?);
+        Command::Job(args) => jobs::run(&place.open().await?, args).await,
+        Command::Settings { site } => jobs::print_settings(&place.open().await?, site).await,
+        Command::Report { site } => {
+            let store = place.open().await?;
+            jobs::print_report(&store, site, store.tracks_live_servers() || crate::is_served(place.dir)).await
         }
-        TokenCommand::List { format } => print(*format, TOKENS, &store.api_tokens().await?)?,
-        TokenCommand::Revoke { id } => {
-            if !store.revoke_api_token(id).await? {
-                bail!("no token `{id}`: `api-token list` names them");
-            }
-            print_line(io::stderr(), &format!("revoked {id}"));
-        }
+        Command::ApiToken { command } => accounts::run_token(&place.open().await?, command).await,
     }
-    Ok(())
 }
 
 async fn serve(place: StoreLocation<'_>, options: &Serve) -> anyhow::Result<()> {
@@ -407,58 +338,24 @@ async fn serve(place: StoreLocation<'_>, options: &Serve) -> anyhow::Result<()> 
         tracing::info!("stopping");
         signalled.cancel();
     });
+    let tls = options.tls_cert.clone().zip(options.tls_key.clone());
+    let tls = tls.map(|(certificate, key)| ConsoleTlsFiles { certificate, key });
     let options = ServerOptions {
         data_dir: place.dir.to_owned(),
         database: place.server.cloned(),
         listen: options.listen,
+        public_address: options.public_address.clone(),
         console: options.console,
         login: options.login,
+        web: ConsoleOptions { url: options.console_url.clone(), tls },
         time_zone: options.zone.time_zone.clone(),
     };
     crate::run(&options, stop).await
 }
 
-async fn add_site(place: StoreLocation<'_>, name: &str) -> anyhow::Result<()> {
-    let plain = |c: char| !c.is_control() && !matches!(c, '/' | '?' | '#' | '\\');
-    if name.trim() != name || name.is_empty() || name.len() > MAX_SITE_NAME_BYTES || !name.chars().all(plain)
-    {
-        bail!(
-            "a site's name has 1 to {MAX_SITE_NAME_BYTES} octets, without / ? # \\ and without space at its ends"
-        );
-    }
-    let authority = AdminCa::open(place.dir, clock::now())?;
-    let store = place.open_or_create().await?;
-    store.check_authority(&authority.pin()).await?;
-    let code = store.add_site(name, clock::now()).await?;
-    if store.registrations(name).await?.len() > 1 {
-        let before = "what a revoked site of this name delivered is listed with it: is it the same customer?";
-        print_line(io::stderr(), &format!("quire-admin: {before}"));
-    }
-    print_line(io::stdout(), &format!("code: {code}\npin: {}", authority.pin()));
-    Ok(())
-}
-
-async fn revoke_site(store: &AdminStore, name: &str) -> anyhow::Result<()> {
-    if !store.revoke_site(name, clock::now()).await? {
-        bail!("no site named `{name}` that is not revoked");
-    }
-    print_line(io::stderr(), &format!("revoked {name}"));
-    Ok(())
-}
-
 async fn check_site(store: &AdminStore, list: &List) -> anyhow::Result<()> {
     let Some(name) = &list.site else { return Ok(()) };
     if store.knows_site(name).await? { Ok(()) } else { bail!("no site named `{name}`") }
-}
-
-async fn list_sites(place: StoreLocation<'_>, format: ListingFormat) -> anyhow::Result<()> {
-    let store = place.open().await?;
-    let mut sites = store.sites(clock::now()).await?;
-    let served = store.tracks_live_servers() || crate::is_served(place.dir);
-    for site in &mut sites {
-        site.connected &= served;
-    }
-    print(format, SITES, &sites)
 }
 
 async fn list_links(place: StoreLocation<'_>, list: &List) -> anyhow::Result<()> {
@@ -519,31 +416,6 @@ async fn list_readings(store: &AdminStore, list: &List) -> anyhow::Result<()> {
         ListingWriter::new(list.format, &columns::with_site(READINGS, list.format), buffered())?;
     store.each_reading(list.site.as_deref(), |reading| printer.line(reading)).await?;
     printer.finish()
-}
-
-async fn add_job(place: StoreLocation<'_>, site: &str, command: &JobCommand) -> anyhow::Result<()> {
-    let kind = match command {
-        JobCommand::Sweep { segment } => JobKind::Sweep(segment.clone().unwrap_or_default()),
-        JobCommand::Read { device } => JobKind::Read(device.clone()),
-        JobCommand::Settings { file } => JobKind::Settings(read_text(file, MAX_SETTINGS_BYTES)?),
-        JobCommand::ServiceMode { mode } => JobKind::ServiceMode(matches!(mode, Switch::On)),
-        JobCommand::Script { file } => JobKind::Script(read_text(file, MAX_SCRIPT_BYTES)?),
-        JobCommand::Bundle => JobKind::Bundle,
-    };
-    let store = place.open().await?;
-    let Some(key) = store.site_key(site).await? else { bail!("no site named `{site}`") };
-    print_line(io::stdout(), &store.add_job(key, &kind, clock::now()).await?);
-    Ok(())
-}
-
-fn read_text(file: &Path, most: usize) -> anyhow::Result<String> {
-    let (mut bytes, end) = (Vec::new(), most as u64 + 1);
-    let done = File::open(file).and_then(|file| file.take(end).read_to_end(&mut bytes));
-    done.with_context(|| format!("read {}", file.display()))?;
-    if bytes.len() > most {
-        bail!("{} is longer than the {most} octets that it may have", file.display());
-    }
-    decode_utf8(bytes).with_context(|| file.display().to_string())
 }
 
 fn buffered() -> io::BufWriter<io::Stdout> {

@@ -1,4 +1,4 @@
-//! The read-only HTTP API, `/api/v1`: the listings of the command line as JSON arrays.
+//! The listings of the HTTP API, `/api/v1`, and the errors of all its routes.
 //!
 //! Listings are paged. If there is more, the `Link` header (RFC 8288) holds the query of the next page. See
 //! `docs/api.md`.
@@ -6,42 +6,82 @@
 use std::fmt::Display;
 
 use axum::Json;
-use axum::Router;
-use axum::extract::{FromRequestParts, Query, State};
+use axum::extract::{FromRequestParts, Query, Request};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
+use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use utoipa::ToSchema;
 
 use crate::billing::period::{Period, PeriodBound};
 use crate::clock;
-use crate::console::AdminConsoleState;
 use crate::console::listing::{DeviceOrder, DeviceQuery};
 use crate::console::pages::percent_encode;
-use crate::store::AdminStoreError;
+use crate::console::{AdminCaller, AdminConsoleState, RouteAccess, RouteTable, is_api};
 use crate::store::database::strip_nul;
+use crate::store::{ActionError, AdminStoreError};
 
 /// Objects in a response by default, and at most. Each is about 2 KiB.
-const DEFAULT_PAGE_SIZE: u32 = 1000;
-const MAX_PAGE_SIZE: u32 = 10_000;
+pub(super) const DEFAULT_PAGE_SIZE: u32 = 1000;
+pub(super) const MAX_PAGE_SIZE: u32 = 10_000;
 
 /// An error response of the API: status code and message.
 pub(crate) struct AdminApiError(pub(crate) StatusCode, pub(crate) String);
 
+/// The body of every error response.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct ApiErrorBody {
+    /// What is wrong, and what to do.
+    error: String,
+}
+
 impl IntoResponse for AdminApiError {
     fn into_response(self) -> Response {
-        (self.0, Json(json!({ "error": self.1 }))).into_response()
+        (self.0, Json(ApiErrorBody { error: self.1 })).into_response()
     }
 }
 
 impl From<AdminStoreError> for AdminApiError {
     fn from(error: AdminStoreError) -> Self {
-        tracing::error!(%error, "answer the API");
+        tracing::error!(%error, "answer a request");
         AdminApiError(StatusCode::SERVICE_UNAVAILABLE, "the database failed".to_owned())
     }
+}
+
+impl From<ActionError> for AdminApiError {
+    fn from(error: ActionError) -> Self {
+        match error {
+            ActionError::Invalid(why) => AdminApiError(StatusCode::BAD_REQUEST, why),
+            ActionError::Forbidden(why) => AdminApiError(StatusCode::FORBIDDEN, why),
+            ActionError::NotFound(why) => AdminApiError(StatusCode::NOT_FOUND, why),
+            ActionError::Conflict(why) => AdminApiError(StatusCode::CONFLICT, why),
+            ActionError::Store(error) => error.into(),
+        }
+    }
+}
+
+/// Middleware that gives the API's form to the plain-text errors of axum's extractors and router.
+pub(super) async fn errors_as_json(request: Request, next: Next) -> Response {
+    let for_api = is_api(request.uri());
+    let response = next.run(request).await;
+    let is_json = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json");
+    if !for_api || is_json || response.status().as_u16() < 400 {
+        return response;
+    }
+    let (mut parts, body) = response.into_parts();
+    let text = axum::body::to_bytes(body, 1 << 16).await.unwrap_or_default();
+    let error = match String::from_utf8_lossy(&text).trim() {
+        "" => parts.status.canonical_reason().unwrap_or_default().to_lowercase(),
+        text => text.to_owned(),
+    };
+    if parts.status == StatusCode::UNPROCESSABLE_ENTITY {
+        parts.status = StatusCode::BAD_REQUEST;
+    }
+    parts.headers.remove(header::CONTENT_TYPE);
+    parts.headers.remove(header::CONTENT_LENGTH);
+    (parts, Json(ApiErrorBody { error })).into_response()
 }
 
 fn bad_request(why: impl Into<String>) -> AdminApiError {
@@ -129,47 +169,46 @@ impl FromRequestParts<AdminConsoleState> for ListParams {
             return Err(bad_request(format!("{} does not know `{name}`", parts.uri.path())));
         }
         let Some(site) = &page.site else { return Ok(page) };
-        if console.store.knows_site(site).await? {
-            return Ok(page);
-        }
-        Err(AdminApiError(StatusCode::NOT_FOUND, format!("no site named `{site}`")))
+        let caller = AdminCaller::from_request_parts(parts, console).await;
+        let caller = caller.map_err(|status| AdminApiError(status, "a token is needed".to_owned()))?;
+        if caller.store.knows_site(site).await? { Ok(page) } else { Err(ActionError::no_site(site).into()) }
     }
 }
 
-pub(crate) fn routes() -> Router<AdminConsoleState> {
-    Router::new()
-        .route("/api/v1/sites", get(sites))
-        .route("/api/v1/links", get(links))
-        .route("/api/v1/devices", get(devices))
-        .route("/api/v1/readings", get(readings))
-        .route("/api/v1/usage", get(usage))
-        .route("/api/v1/usage/sums", get(usage_sums))
-        .route("/api/v1/alerts", get(alerts))
-        .route("/api/v1/jobs", get(jobs))
-        .route("/api/v1/bundles", get(bundles))
+pub(crate) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get("/api/v1/sites", RouteAccess::Viewer, sites)
+        .get("/api/v1/links", RouteAccess::Viewer, links)
+        .get("/api/v1/devices", RouteAccess::Viewer, devices)
+        .get("/api/v1/readings", RouteAccess::Viewer, readings)
+        .get("/api/v1/usage", RouteAccess::Viewer, usage)
+        .get("/api/v1/usage/sums", RouteAccess::Viewer, usage_sums)
+        .get("/api/v1/alerts", RouteAccess::Viewer, alerts)
+        .get("/api/v1/jobs", RouteAccess::Viewer, jobs)
+        .get("/api/v1/bundles", RouteAccess::Viewer, bundles)
 }
 
 type ListResult = Result<Response, AdminApiError>;
 
-async fn sites(State(console): State<AdminConsoleState>, page: ListParams) -> ListResult {
-    page.paginate(console.store.sites_named(page.site.as_deref(), clock::now()).await?)
+async fn sites(caller: AdminCaller, page: ListParams) -> ListResult {
+    page.paginate(caller.store.sites_named(page.site.as_deref(), clock::now()).await?)
 }
 
-async fn links(State(console): State<AdminConsoleState>, page: ListParams) -> ListResult {
-    page.paginate(console.store.links(page.site.as_deref()).await?)
+async fn links(caller: AdminCaller, page: ListParams) -> ListResult {
+    page.paginate(caller.store.links(page.site.as_deref()).await?)
 }
 
-async fn jobs(State(console): State<AdminConsoleState>, page: ListParams) -> ListResult {
-    page.paginate(console.store.jobs(page.site.as_deref()).await?)
+async fn jobs(caller: AdminCaller, page: ListParams) -> ListResult {
+    page.paginate(caller.store.jobs(page.site.as_deref()).await?)
 }
 
-async fn bundles(State(console): State<AdminConsoleState>, page: ListParams) -> ListResult {
-    page.paginate(console.store.bundles(page.site.as_deref()).await?)
+async fn bundles(caller: AdminCaller, page: ListParams) -> ListResult {
+    page.paginate(caller.store.bundles(page.site.as_deref()).await?)
 }
 
-async fn alerts(State(console): State<AdminConsoleState>, page: ListParams) -> ListResult {
+async fn alerts(caller: AdminCaller, page: ListParams) -> ListResult {
     let (limit, before) = (page.limit(), page.after(|after| after.parse().ok())?.unwrap_or(0));
-    let alerts = console.store.alerts(page.site.as_deref(), limit.into(), before).await?;
+    let alerts = caller.store.alerts(page.site.as_deref(), limit.into(), before).await?;
     Ok(list_response(&alerts, page.next_query(alerts.len(), before.saturating_add(limit))))
 }
 
@@ -180,7 +219,7 @@ fn parse_cursor(after: &str) -> Option<(String, i64)> {
     Some((strip_nul(id), key.parse().ok()?))
 }
 
-async fn devices(State(console): State<AdminConsoleState>, page: ListParams) -> ListResult {
+async fn devices(caller: AdminCaller, page: ListParams) -> ListResult {
     let query = DeviceQuery {
         site: page.site.clone(),
         all: page.all.unwrap_or(false),
@@ -189,33 +228,33 @@ async fn devices(State(console): State<AdminConsoleState>, page: ListParams) -> 
         after: page.after(parse_cursor)?,
         ..DeviceQuery::default()
     };
-    let devices = console.store.devices(&query).await?;
+    let devices = caller.store.devices(&query).await?;
     let last = devices.last().map(|last| format!("{}.{}", percent_encode(&last.id), last.key));
     Ok(list_response(&devices, page.next_query(devices.len(), last.unwrap_or_default())))
 }
 
-async fn usage(State(console): State<AdminConsoleState>, mut page: ListParams) -> ListResult {
+async fn usage(caller: AdminCaller, mut page: ListParams) -> ListResult {
     let after = page.after(parse_cursor)?;
-    let period = page.resolve_period(&console.store.zone)?;
-    let lines = console.store.usage(page.site.as_deref(), period, after, page.limit()).await?;
+    let period = page.resolve_period(&caller.store.zone)?;
+    let lines = caller.store.usage(page.site.as_deref(), period, after, page.limit()).await?;
     let last = lines.last().map(|last| format!("{}.{}", percent_encode(&last.id), last.key));
     Ok(list_response(&lines, page.next_query(lines.len(), last.unwrap_or_default())))
 }
 
-async fn usage_sums(State(console): State<AdminConsoleState>, mut page: ListParams) -> ListResult {
-    let period = page.resolve_period(&console.store.zone)?;
-    page.paginate(console.store.usage_sums(page.site.as_deref(), period).await?)
+async fn usage_sums(caller: AdminCaller, mut page: ListParams) -> ListResult {
+    let period = page.resolve_period(&caller.store.zone)?;
+    page.paginate(caller.store.usage_sums(page.site.as_deref(), period).await?)
 }
 
-async fn readings(State(console): State<AdminConsoleState>, page: ListParams) -> ListResult {
+async fn readings(caller: AdminCaller, page: ListParams) -> ListResult {
     let after = page.after(|after| after.parse().ok())?.unwrap_or(0);
-    let readings = console.store.readings(page.site.as_deref(), after, page.limit()).await?;
+    let readings = caller.store.readings(page.site.as_deref(), after, page.limit()).await?;
     let last = readings.last().map_or(after, |last| last.key);
     Ok(list_response(&readings, page.next_query(readings.len(), last)))
 }
 
 /// Responds with a JSON array. `Link: <?…>; rel="next"` (RFC 8288) gives the next page's query, if any.
-fn list_response<T: Serialize>(items: &[T], next: Option<String>) -> Response {
+pub(super) fn list_response<T: Serialize>(items: &[T], next: Option<String>) -> Response {
     let mut response = Json(items).into_response();
     if let Some(value) = next.and_then(|next| format!("<?{next}>; rel=\"next\"").parse().ok()) {
         response.headers_mut().insert(header::LINK, value);

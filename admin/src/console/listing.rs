@@ -31,7 +31,7 @@ const OVERDUE_GRACE_MS: u64 = 120_000;
 const MAX_CLOCK_OFFSET_MS: u64 = 60_000;
 
 /// A site.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub struct SiteLine {
     /// In certificates.
     pub id: String,
@@ -86,6 +86,8 @@ pub struct SiteLine {
     pub devices: u64,
     /// Readings that came; old ones are thinned out since.
     pub readings: u64,
+    /// The name of the customer that owns it.
+    pub customer: String,
     /// Of the registration.
     #[serde(skip)]
     pub(crate) key: i64,
@@ -226,6 +228,7 @@ struct SiteRow {
     link: Option<i64>,
     device_count: i64,
     reading_count: i64,
+    customer: String,
 }
 
 #[derive(sqlx::FromRow)]
@@ -272,13 +275,15 @@ impl AdminStore {
             "SELECT s.key, s.id, s.name, s.folded, s.created_at_ms, s.code_expires_ms, s.cluster_name, s.enrolled_at_ms,
                     s.revoked_at_ms, s.last_message_ms, s.check_in_ms, s.version, s.members, s.alive, s.pending,
                     s.clock_off_ms, c.epoch, c.through, l.site AS link,
-                    CASE WHEN {CURRENT_SITES_SQL} THEN s.device_count ELSE 0 END AS device_count, s.reading_count
-             FROM sites s LEFT JOIN clusters c ON c.cluster_id = s.cluster_id AND s.revoked_at_ms IS NULL
+                    CASE WHEN {CURRENT_SITES_SQL} THEN s.device_count ELSE 0 END AS device_count, s.reading_count,
+                    o.name AS customer
+             FROM sites s JOIN customers o ON o.key = s.customer
+             LEFT JOIN clusters c ON c.cluster_id = s.cluster_id AND s.revoked_at_ms IS NULL
              LEFT JOIN live_links l ON l.site = s.key
              WHERE $1 IS NULL OR s.folded = $1
              ORDER BY s.revoked_at_ms IS NOT NULL, s.folded, s.key",
         );
-        let rows = sqlx::query_as(sqlx::AssertSqlSafe(sql)).bind(name.map(fold_case));
+        let rows = sqlx::query_as(self.scoped(sql)).bind(name.map(fold_case));
         let rows: Vec<SiteRow> = rows.fetch_all(&self.read).await?;
         Ok(rows.into_iter().map(|row| site_line(row, now)).collect())
     }
@@ -289,10 +294,10 @@ impl AdminStore {
     /// [`AdminStoreError`] when the store fails.
     pub async fn links(&self, site: Option<&str>) -> Result<Vec<LinkLine>, AdminStoreError> {
         let rows: Vec<(String, String, i64, String, i64, i64)> = sqlx::query_as(
-            "SELECT s.name, coalesce(n.name, CAST(l.node AS TEXT)), l.epoch, l.mode, l.since_ms, l.last_message_ms
+            self.scoped("SELECT s.name, coalesce(n.name, CAST(l.node AS TEXT)), l.epoch, l.mode, l.since_ms, l.last_message_ms
              FROM live_links l JOIN sites s ON s.key = l.site
              LEFT JOIN nodes n ON n.site = l.site AND n.node = l.node
-             WHERE $1 IS NULL OR s.folded = $1 ORDER BY s.folded",
+             WHERE $1 IS NULL OR s.folded = $1 ORDER BY s.folded"),
         )
         .bind(site.map(fold_case))
         .fetch_all(&self.read)
@@ -314,7 +319,7 @@ impl AdminStore {
     /// [`AdminStoreError`] when the store fails.
     pub async fn devices(&self, query: &DeviceQuery) -> Result<Vec<DeviceLine>, AdminStoreError> {
         let (id, key) = query.after.as_ref().map(|(id, key)| (id, *key)).unzip();
-        let rows: Vec<DeviceDbRow> = sqlx::query_as(sqlx::AssertSqlSafe(query.list_sql()))
+        let rows: Vec<DeviceDbRow> = sqlx::query_as(self.scoped(query.list_sql()))
             .bind(query.site.as_deref().map(fold_case))
             .bind(query.id.as_deref().map(strip_nul))
             .bind(query.text.as_deref().map(like_pattern))
@@ -338,7 +343,7 @@ impl AdminStore {
             let sites = self.sites_named(query.site.as_deref(), Millis(0)).await?;
             return Ok(sites.iter().map(|site| site.devices).sum());
         }
-        let count: i64 = sqlx::query_scalar(sqlx::AssertSqlSafe(query.count_sql()))
+        let count: i64 = sqlx::query_scalar(self.scoped(query.count_sql()))
             .bind(query.site.as_deref().map(fold_case))
             .bind(query.id.as_deref().map(strip_nul))
             .bind(query.text.as_deref().map(like_pattern))
@@ -353,7 +358,8 @@ impl AdminStore {
     /// # Errors
     /// [`AdminStoreError`] when the store fails.
     pub async fn count_conflicts(&self) -> Result<u64, AdminStoreError> {
-        let count: i64 = sqlx::query_scalar("SELECT count(*) FROM conflicts").fetch_one(&self.read).await?;
+        let sql = self.scoped("SELECT count(*) FROM conflicts c JOIN sites s ON s.key = c.site");
+        let count: i64 = sqlx::query_scalar(sql).fetch_one(&self.read).await?;
         Ok(uint(count))
     }
 
@@ -370,7 +376,7 @@ impl AdminStore {
              WHERE {CURRENT_SITES_SQL} AND ($1 IS NULL OR s.folded = $1) AND {} ORDER BY d.site, d.id",
             expiry_filter(all)
         );
-        let mut rows = sqlx::query_as(sqlx::AssertSqlSafe(sql)).bind(site.map(fold_case)).fetch(&self.read);
+        let mut rows = sqlx::query_as(self.scoped(sql)).bind(site.map(fold_case)).fetch(&self.read);
         while let Some(row) = rows.try_next().await.context("read devices")? {
             each(&device_line(row))?;
         }
@@ -414,6 +420,7 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
             .map(quire_web::format_clock_offset),
         devices: uint(row.device_count),
         readings: uint(row.reading_count),
+        customer: row.customer,
     }
 }
 

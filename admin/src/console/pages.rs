@@ -3,48 +3,46 @@
 //!
 //! All text from a device or a site reaches a page through a template, which escapes it.
 
-mod usage;
+pub(super) mod usage;
 
 use askama::Template;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse as _, Redirect, Response};
-use axum::routing::get;
-use axum::{Extension, Router};
 use quire_proto::id::Millis;
 use quire_web::{Chart, JsonRow};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
+use crate::cli::columns::SITES;
 use crate::clock;
 use crate::console::listing::{DeviceOrder, DeviceQuery, LinkLine, SiteLine};
-use crate::console::{AdminConsoleState, PageError, PresentedToken, safe_redirect_target};
+use crate::console::table::{TableColumn, TableQuery, TableView};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::store::alerts::AlertLine;
 
 /// Devices or alerts on one page.
 const ROWS_PER_PAGE: u32 = 100;
 /// Readings on a device's page. A month of hourly readings would be too long to read.
 const MAX_HISTORY_ROWS: u32 = 100;
-/// The console's pages, as its head names them.
-const PAGES: &[(&str, &str)] = &[("/", "Sites"), ("/usage", "Usage"), ("/alerts", "Alerts")];
 
-type PageResult = Result<Html<String>, PageError>;
+pub(crate) type PageResult = Result<Html<String>, PageError>;
 
-pub(crate) fn routes() -> Router<AdminConsoleState> {
-    Router::new()
-        .route("/", get(overview))
-        .route("/alerts", get(alerts))
-        .route("/usage", get(usage::show))
-        .route("/usage.csv", get(usage::download_csv))
-        .route("/sites/{site}", get(devices))
-        .route("/sites/{site}/devices/{device}", get(device))
+pub(crate) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get("/", RouteAccess::Viewer, overview)
+        .get("/alerts", RouteAccess::Viewer, alerts)
+        .get("/usage", RouteAccess::Viewer, usage::show)
+        .get("/usage.csv", RouteAccess::Viewer, usage::download_csv)
+        .get("/sites/{site}", RouteAccess::Viewer, devices)
+        .get("/sites/{site}/devices/{device}", RouteAccess::Viewer, device)
 }
 
 #[derive(Template)]
 #[template(path = "overview.html")]
 struct OverviewPage {
-    login: bool,
+    frame: PageFrame,
     now: Millis,
-    sites: Vec<SiteOnPage>,
+    table: TableView<SiteOnPage>,
     alive: usize,
     enrolled: usize,
     devices: u64,
@@ -54,21 +52,33 @@ struct OverviewPage {
     conflicts: u64,
 }
 
+const SITE_COLUMNS: &[TableColumn] = &[
+    ("site", "Site", ""),
+    ("customer", "Customer", "extra"),
+    ("devices", "Devices", "number"),
+    ("overdue", "Link", ""),
+    ("last_message", "Last message", "extra"),
+    ("readings", "Readings", "number extra"),
+    ("pending", "Not yet uploaded", "number extra"),
+    ("alive", "Nodes alive", "extra"),
+];
+
+#[derive(Serialize)]
 struct SiteOnPage {
+    #[serde(flatten)]
     line: SiteLine,
+    #[serde(skip)]
     link: Option<LinkLine>,
     /// Nobody can use its code any more.
     is_late: bool,
+    #[serde(skip)]
     href: String,
 }
 
-async fn overview(
-    State(console): State<AdminConsoleState>,
-    shown: Option<Extension<PresentedToken>>,
-) -> PageResult {
-    let (mut links, now) = (console.store.links(None).await?, clock::now());
+async fn overview(caller: AdminCaller, Query(query): Query<TableQuery>) -> Result<Response, PageError> {
+    let (mut links, now) = (caller.store.links(None).await?, clock::now());
     let (revoked, all): (Vec<SiteLine>, Vec<SiteLine>) =
-        console.store.sites(now).await?.into_iter().partition(|site| site.state == "revoked");
+        caller.store.sites(now).await?.into_iter().partition(|site| site.state == "revoked");
     let mut sites = Vec::new();
     for mut line in all {
         // What a site that was added anew had goes on.
@@ -82,18 +92,18 @@ async fn overview(
         sites.push(SiteOnPage { href: site_href(&line.name), line, link, is_late });
     }
     let page = OverviewPage {
-        login: shown.is_some(),
+        frame: caller.frame(),
         now,
         alive: sites.iter().filter(|site| site.line.is_alive()).count(),
         enrolled: sites.iter().filter(|site| site.line.state == "enrolled").count(),
         devices: sites.iter().map(|site| site.line.devices).sum(),
         readings: sites.iter().map(|site| site.line.readings).sum(),
         pending: sites.iter().filter_map(|site| site.line.pending).sum(),
-        alerts: console.store.count_open_alerts().await?,
-        conflicts: console.store.count_conflicts().await?,
-        sites,
+        alerts: caller.store.count_open_alerts().await?,
+        conflicts: caller.store.count_conflicts().await?,
+        table: TableView::new(sites, query, SITE_COLUMNS),
     };
-    Ok(Html(page.render()?))
+    page.table.export("sites", SITES)?.map_or_else(|| Ok(Html(page.render()?).into_response()), Ok)
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -106,7 +116,7 @@ struct AlertQuery {
 #[derive(Template)]
 #[template(path = "alerts.html")]
 struct AlertsPage {
-    login: bool,
+    frame: PageFrame,
     now: Millis,
     site: Option<String>,
     count: u64,
@@ -123,20 +133,16 @@ struct AlertOnPage {
     href: Option<String>,
 }
 
-async fn alerts(
-    State(console): State<AdminConsoleState>,
-    shown: Option<Extension<PresentedToken>>,
-    Query(query): Query<AlertQuery>,
-) -> PageResult {
+async fn alerts(caller: AdminCaller, Query(query): Query<AlertQuery>) -> PageResult {
     if let Some(site) = &query.site
-        && !console.store.knows_site(site).await?
+        && !caller.store.knows_site(site).await?
     {
         return Err(PageError::NotFound);
     }
     let page = query.page.min(100_000);
     // One more than is shown says whether there is a next page.
     let (limit, offset) = (i64::from(ROWS_PER_PAGE) + 1, page * ROWS_PER_PAGE);
-    let mut lines = console.store.alerts(query.site.as_deref(), limit, offset).await?;
+    let mut lines = caller.store.alerts(query.site.as_deref(), limit, offset).await?;
     let more = lines.len() > ROWS_PER_PAGE as usize;
     lines.truncate(ROWS_PER_PAGE as usize);
     let narrowed =
@@ -148,9 +154,9 @@ async fn alerts(
         line,
     };
     let page = AlertsPage {
-        login: shown.is_some(),
+        frame: caller.frame(),
         now: clock::now(),
-        count: console.store.count_open_alerts().await?,
+        count: caller.store.count_open_alerts().await?,
         alerts: lines.into_iter().map(on_page).collect(),
         earlier: page.checked_sub(1).map(href),
         later: more.then(|| href(page + 1)),
@@ -174,12 +180,13 @@ struct ListQuery {
 #[derive(Template)]
 #[template(path = "devices.html")]
 struct DevicesPage {
-    login: bool,
+    frame: PageFrame,
     now: Millis,
     site: SiteLine,
     link: Option<LinkLine>,
     /// Address and name of the site as which the cluster of a revoked one goes on.
     successor: Option<(String, String)>,
+    privacy: crate::privacy::SitePrivacy,
     query: ListQuery,
     heads: Vec<ColumnHeader>,
     devices: Vec<DeviceOnPage>,
@@ -216,12 +223,11 @@ const DEVICE_COLUMNS: [(&str, &str, &str); 8] = [
 ];
 
 async fn devices(
-    State(console): State<AdminConsoleState>,
-    shown: Option<Extension<PresentedToken>>,
+    caller: AdminCaller,
     Path(site): Path<String>,
     Query(query): Query<ListQuery>,
 ) -> PageResult {
-    let site = find_site(&console, &site).await?;
+    let site = find_site(&caller, &site).await?;
     let order = DeviceOrder::ALL.iter().find(|(word, _)| *word == query.sort);
     let mut narrowed = DeviceQuery {
         site: Some(site.name.clone()),
@@ -231,11 +237,11 @@ async fn devices(
         limit: ROWS_PER_PAGE,
         ..DeviceQuery::default()
     };
-    let total = console.store.count_devices(&narrowed).await?;
+    let total = caller.store.count_devices(&narrowed).await?;
     // Where devices left, the last page is an earlier one.
     let page = query.page.min(last_page(total));
     narrowed.offset = page.saturating_mul(ROWS_PER_PAGE);
-    let lines = console.store.devices(&narrowed).await?;
+    let lines = caller.store.devices(&narrowed).await?;
     let from = u64::from(narrowed.offset);
     let to = from + lines.len() as u64;
     let list = |sort: &str, desc: bool, page: u32| {
@@ -253,11 +259,12 @@ async fn devices(
         };
         ColumnHeader { text, href: list(word, is_sorted && !query.desc, 0), sorted, class }
     });
-    let successor = console.store.successor(site.key).await?;
+    let successor = caller.store.successor(site.key).await?;
     let page = DevicesPage {
-        login: shown.is_some(),
+        privacy: caller.store.site_privacy_by_name(&site.name).await?,
+        frame: caller.frame(),
         now: clock::now(),
-        link: console.store.links(Some(&site.name)).await?.pop(),
+        link: caller.store.links(Some(&site.name)).await?.pop(),
         successor: successor.map(|name| (site_href(&name), name)),
         heads: heads.collect(),
         earlier: page.checked_sub(1).map(|page| list(sort, query.desc, page)),
@@ -283,7 +290,7 @@ fn last_page(devices: u64) -> u32 {
 #[derive(Template)]
 #[template(path = "device.html")]
 struct DevicePage {
-    login: bool,
+    frame: PageFrame,
     now: Millis,
     /// Its site is: what it said last still holds.
     alive: bool,
@@ -294,24 +301,23 @@ struct DevicePage {
 }
 
 async fn device(
-    State(console): State<AdminConsoleState>,
-    shown: Option<Extension<PresentedToken>>,
+    caller: AdminCaller,
     Path((site, id)): Path<(String, String)>,
 ) -> Result<Response, PageError> {
-    let site = find_site(&console, &site).await?;
-    if let Some(name) = console.store.successor(site.key).await? {
+    let site = find_site(&caller, &site).await?;
+    if let Some(name) = caller.store.successor(site.key).await? {
         return Ok(Redirect::to(&device_href(&name, &id)).into_response());
     }
     let name = Some(site.name.clone());
     let query = DeviceQuery { site: name, id: Some(id.clone()), limit: 1, ..DeviceQuery::default() };
-    let Some(device) = console.store.devices(&query).await?.pop() else {
-        let id = console.store.merged_into(&site.name, &id).await?.ok_or(PageError::NotFound)?;
+    let Some(device) = caller.store.devices(&query).await?.pop() else {
+        let id = caller.store.merged_into(&site.name, &id).await?.ok_or(PageError::NotFound)?;
         return Ok(Redirect::to(&device_href(&site.name, &id)).into_response());
     };
-    let history = console.store.history(&site.name, &device.id, MAX_HISTORY_ROWS).await?;
+    let history = caller.store.history(&site.name, &device.id, MAX_HISTORY_ROWS).await?;
     let readings: Vec<JsonRow> = history.iter().map(JsonRow::of).collect();
     let page = DevicePage {
-        login: shown.is_some(),
+        frame: caller.frame(),
         now: clock::now(),
         alive: site.is_alive(),
         site_href: site_href(&site.name),
@@ -320,29 +326,6 @@ async fn device(
         readings,
     };
     Ok(Html(page.render()?).into_response())
-}
-
-#[derive(Template)]
-#[template(path = "login.html")]
-struct LoginPage<'a> {
-    refused: bool,
-    /// Where it leads.
-    to: &'a str,
-}
-
-#[derive(Debug, Deserialize)]
-pub(crate) struct LoginPageQuery {
-    #[serde(default)]
-    to: String,
-}
-
-pub(crate) async fn login(Query(asked): Query<LoginPageQuery>) -> PageResult {
-    Ok(Html(LoginPage { refused: false, to: safe_redirect_target(&asked.to) }.render()?))
-}
-
-/// The login form again.
-pub(crate) fn refused_login(to: &str) -> Html<String> {
-    Html(LoginPage { refused: true, to }.render().unwrap_or_default())
 }
 
 #[derive(Template)]
@@ -357,17 +340,20 @@ pub(crate) fn error_page(status: StatusCode, text: &str) -> Html<String> {
     Html(ErrorPage { code: status.as_u16(), text }.render().unwrap_or_default())
 }
 
-async fn find_site(console: &AdminConsoleState, name: &str) -> Result<SiteLine, PageError> {
-    // A name is free only once its site is revoked: the last that got it is the living one, if there is one.
-    let named = console.store.sites_named(Some(name), clock::now()).await?;
-    named.into_iter().max_by_key(|site| site.key).ok_or(PageError::NotFound)
+/// The latest registration of a site in the caller's scope.
+pub(crate) async fn find_site(caller: &AdminCaller, name: &str) -> Result<SiteLine, PageError> {
+    Ok(caller.store.site(name, clock::now()).await?)
 }
 
-fn site_href(site: &str) -> String {
+pub(crate) fn customer_href(customer: &str) -> String {
+    format!("/customers/{}", percent_encode(customer))
+}
+
+pub(crate) fn site_href(site: &str) -> String {
     format!("/sites/{}", percent_encode(site))
 }
 
-fn device_href(site: &str, device: &str) -> String {
+pub(crate) fn device_href(site: &str, device: &str) -> String {
     format!("{}/devices/{}", site_href(site), percent_encode(device))
 }
 
@@ -398,7 +384,7 @@ mod tests {
         );
         let site_href = "/sites/%3Cb%3E".to_owned();
         let page = DevicePage {
-            login: false,
+            frame: PageFrame::default(),
             now,
             alive: true,
             device,

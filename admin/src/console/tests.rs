@@ -5,11 +5,19 @@ use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 
 use super::*;
+use crate::store::accounts::tokens::NewApiToken;
+use crate::store::accounts::{AccountRights, AdminRole};
+
+async fn viewer_token(store: &AdminStore) -> String {
+    let rights = AccountRights { role: AdminRole::Viewer, customers: None };
+    store.create_api_token(&NewApiToken { name: None, rights, ttl: None }, Millis(1)).await.unwrap().1
+}
 
 async fn console(open: bool) -> (tempfile::TempDir, AdminStore, Router) {
     let dir = tempfile::tempdir().unwrap();
     let store = AdminStore::open(dir.path(), None).await.unwrap();
-    let console = AdminConsoleState::new(store.clone(), open, CancellationToken::new());
+    let console =
+        AdminConsoleState::new(store.clone(), open, ConsoleOptions::default(), CancellationToken::new());
     (dir, store, router(console))
 }
 
@@ -54,8 +62,8 @@ async fn a_loopback_console_is_open_but_not_to_foreign_names() {
     // Behind a proxy everybody would name this machine.
     let passed_on = [here[0], ("x-forwarded-for", "192.0.2.7")];
     assert_eq!(ask(&router, "/", &passed_on).await.0, StatusCode::UNAUTHORIZED);
-    let token = store.create_api_token(AdminTokenRole::Viewer, Millis(1)).await.unwrap();
-    let cookie = format!("{COOKIE}={token}");
+    let token = viewer_token(&store).await;
+    let cookie = format!("quire_admin={token}");
     for path in ["/", "/usage"] {
         let logged_in = [passed_on[0], passed_on[1], ("cookie", cookie.as_str())];
         assert!(ask(&router, path, &logged_in).await.2.contains(r#"action="/logout""#), "{path}");
@@ -179,7 +187,7 @@ async fn metrics_are_described() {
 #[tokio::test]
 async fn elsewhere_a_token_is_needed() {
     let (_dir, store, router) = console(false).await;
-    let token = store.create_api_token(AdminTokenRole::Viewer, Millis(1)).await.unwrap();
+    let token = viewer_token(&store).await;
     for path in ["/", "/sites/x", "/events", "/metrics", "/api/v1/sites", "/api/v1/readings"] {
         assert_eq!(ask(&router, path, &[]).await.0, StatusCode::UNAUTHORIZED, "{path}");
         let other = if token.ends_with('x') { 'y' } else { 'x' };
@@ -200,18 +208,18 @@ async fn elsewhere_a_token_is_needed() {
     }
     let bearer = format!("Bearer {token}");
     assert_eq!(ask(&router, "/api/v1/sites", &[("authorization", &bearer)]).await.0, StatusCode::OK);
-    let cookie = format!("{COOKIE}={token}");
+    let cookie = format!("quire_admin={token}");
     assert_eq!(ask(&router, "/", &[("cookie", &cookie)]).await.0, StatusCode::OK);
-    let known = store.api_tokens().await.unwrap().remove(0);
-    assert!(token.contains(&known.id) && !store.revoke_api_token("other").await.unwrap());
-    assert!(store.revoke_api_token(&known.id).await.unwrap());
+    let known = store.api_tokens(Millis(1)).await.unwrap().remove(0);
+    assert!(token.contains(&known.id) && store.revoke_api_token("other", Millis(1)).await.is_err());
+    store.revoke_api_token(&known.id, Millis(1)).await.unwrap();
     assert_eq!(ask(&router, "/", &[("cookie", &cookie)]).await.0, StatusCode::UNAUTHORIZED);
 }
 
 #[tokio::test]
 async fn the_login_form_gives_a_cookie_to_a_token_alone() {
     let (_dir, store, router) = console(false).await;
-    let token = store.create_api_token(AdminTokenRole::Viewer, Millis(1)).await.unwrap();
+    let token = viewer_token(&store).await;
     let log_in = async |token: &str, site: &str| {
         let request = axum::http::Request::post("/login")
             .header("content-type", "application/x-www-form-urlencoded")
@@ -226,38 +234,9 @@ async fn the_login_form_gives_a_cookie_to_a_token_alone() {
     let refused = log_in("qa_no_such", "same-origin").await;
     assert_eq!(refused.status(), StatusCode::FORBIDDEN);
     assert!(!refused.headers().contains_key(header::SET_COOKIE));
-    assert_eq!(log_in(&token, "cross-site").await.status(), StatusCode::BAD_REQUEST);
+    assert_eq!(log_in(&token, "cross-site").await.status(), StatusCode::FORBIDDEN);
     let asked_for = log_in(&format!("{token}&to=%2Fusage%3Fmonth%3D2026-12"), "same-origin").await;
     assert_eq!(asked_for.headers()[header::LOCATION], "/usage?month=2026-12");
-}
-
-#[test]
-fn a_login_leads_to_no_other_server() {
-    for path in ["/", "/usage?month=2026-12&site=a%20b", "/sites/x//y"] {
-        assert_eq!(safe_redirect_target(path), path);
-    }
-    let long = format!("/{}", "x".repeat(MAX_REDIRECT_BYTES));
-    for other in [
-        "",
-        "evil.example",
-        "https://evil.example",
-        "//evil.example",
-        "/\\evil.example",
-        "/\t/evil.example",
-        &long,
-    ] {
-        assert_eq!(safe_redirect_target(other), "/", "{other:?}");
-    }
-}
-
-#[test]
-fn tokens_come_from_header_or_cookie() {
-    let mut headers = HeaderMap::new();
-    assert_eq!(token(&headers), None);
-    headers.insert(header::COOKIE, HeaderValue::from_static("a=b; quire_admin=qa_1_2"));
-    assert_eq!(token(&headers), Some("qa_1_2"));
-    headers.insert(header::AUTHORIZATION, HeaderValue::from_static("Bearer qa_3_4"));
-    assert_eq!(token(&headers), Some("qa_3_4"));
 }
 
 /// One that checks in now and then is silent in between, and so is a dead one.
@@ -314,13 +293,13 @@ async fn a_site_whose_clock_is_off_is_named() {
 #[tokio::test]
 async fn whose_token_is_taken_back_watches_no_longer() {
     let (_dir, store, router) = console(false).await;
-    let token = store.create_api_token(AdminTokenRole::Viewer, Millis(1)).await.unwrap();
+    let token = viewer_token(&store).await;
     let request = axum::http::Request::get("/events").header("authorization", format!("Bearer {token}"));
     let request = request.body(axum::body::Body::empty()).unwrap();
     let watching = tower::ServiceExt::oneshot(router, request).await.unwrap();
     assert_eq!(watching.status(), StatusCode::OK);
-    let known = store.api_tokens().await.unwrap().remove(0);
-    assert!(store.revoke_api_token(&known.id).await.unwrap());
+    let known = store.api_tokens(Millis(1)).await.unwrap().remove(0);
+    store.revoke_api_token(&known.id, Millis(1)).await.unwrap();
     store.notify_changed();
     let said = axum::body::to_bytes(watching.into_body(), 1 << 20).await.unwrap();
     assert!(said.is_empty(), "it ends: {said:?}");
@@ -352,15 +331,15 @@ async fn a_month_is_listed_by_site_once_it_has_begun() {
 }
 
 #[tokio::test]
-async fn a_file_for_people_holds_no_formula() {
+async fn a_csv_file_holds_no_formula() {
     let (_dir, store, router) = console(true).await;
     store.add_site("acme", Millis(1)).await.unwrap();
     put_devices(&store).await;
     store.execute(sqlx::query("UPDATE devices SET name = '=1+1'")).await.unwrap();
     let here = ("host", "localhost");
-    for (accept, cell) in [("text/html,*/*;q=0.8", ",'=1+1,"), ("*/*", ",=1+1,")] {
+    for accept in ["text/html,*/*;q=0.8", "*/*"] {
         let (_, _, file) = ask(&router, "/usage.csv?month=1970-01", &[here, ("accept", accept)]).await;
-        assert!(file.contains(cell), "{accept}: {file}");
+        assert!(file.contains(",'=1+1,"), "{accept}: {file}");
     }
 }
 

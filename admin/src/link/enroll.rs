@@ -178,7 +178,7 @@ impl WrongCodeLimiter {
 }
 
 /// One subscriber is one IPv4 address or one IPv6 /64.
-fn network(peer: IpAddr) -> IpAddr {
+pub(crate) fn network(peer: IpAddr) -> IpAddr {
     match peer.to_canonical() {
         IpAddr::V4(address) => IpAddr::V4(address),
         IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),

@@ -181,7 +181,7 @@ impl AdminStore {
         limit: i64,
         offset: u32,
     ) -> Result<Vec<AlertLine>, AdminStoreError> {
-        let rows: Vec<AlertDbRow> = sqlx::query_as(sqlx::AssertSqlSafe(list_sql(site.is_some())))
+        let rows: Vec<AlertDbRow> = sqlx::query_as(self.scoped(list_sql(site.is_some())))
             .bind(site.map(fold_case))
             .bind(limit)
             .bind(i64::from(offset))
@@ -195,8 +195,9 @@ impl AdminStore {
     /// # Errors
     /// [`AdminStoreError`] when the store fails.
     pub async fn count_open_alerts(&self) -> Result<u64, AdminStoreError> {
-        let count: i64 =
-            sqlx::query_scalar("SELECT count(*) FROM alerts WHERE open = 1").fetch_one(&self.read).await?;
+        let sql =
+            self.scoped("SELECT count(*) FROM alerts a JOIN sites s ON s.key = a.site WHERE a.open = 1");
+        let count: i64 = sqlx::query_scalar(sql).fetch_one(&self.read).await?;
         Ok(uint(count))
     }
 }

@@ -23,6 +23,8 @@ use crate::store::{AdminStore, AdminStoreError, LinkError, int, uint};
 
 /// Limit on the faces of one device. A site links at most 512.
 const MAX_FACES: usize = 512;
+/// Limit on the anchors of one update. A site sends three for a face.
+const MAX_ANCHORS: usize = 8 * MAX_FACES;
 /// Length limit of a device's id or address.
 const MAX_ID_BYTES: usize = 255;
 
@@ -55,6 +57,8 @@ const OTHER_OWNERS_SQL: &str = concat!(
 /// Moves these readings to device `$1`.
 const REASSIGN_FACE_SQL: &str =
     concat!("UPDATE readings SET device = $1 WHERE device <> $1 AND ", of_face!());
+/// Gives these readings the face `$1`.
+pub(crate) const RENAME_FACE_SQL: &str = concat!("UPDATE readings SET face = $1 WHERE ", of_face!());
 /// The device that holds these readings; `$1` if there are none.
 const FACE_OWNER_SQL: &str =
     concat!("SELECT coalesce((SELECT device FROM readings WHERE ", of_face!(), " LIMIT 1), $1)");
@@ -73,6 +77,7 @@ pub(crate) fn validate(seq: u64, news: &DeviceNews) -> Result<(), LinkError> {
     if news.device.is_empty()
         || [&news.device, &news.address].into_iter().any(is_wrong)
         || news.faces.len() > MAX_FACES
+        || news.anchors.len() > MAX_ANCHORS
     {
         return Err(malformed(format!(
             "entry {seq} holds news with a name that is empty, too long or no text"
@@ -90,10 +95,10 @@ impl AdminStore {
     /// # Errors
     /// [`AdminStoreError`] when the store fails.
     pub(crate) async fn merged_into(&self, site: &str, id: &str) -> Result<Option<String>, AdminStoreError> {
-        let device = sqlx::query_scalar(
+        let device = sqlx::query_scalar(self.scoped(
             "SELECT b.device FROM became b JOIN sites s ON s.key = b.site
              WHERE s.folded = $1 AND b.id = $2 ORDER BY b.site DESC LIMIT 1",
-        );
+        ));
         Ok(device.bind(fold_case(site)).bind(strip_nul(id)).fetch_optional(&self.read).await?)
     }
 }
@@ -121,6 +126,7 @@ pub(crate) async fn apply_news(
         retire_device(tx, site, &news.device, now).await?;
         return Ok(listed_count(tx, site, &news.device).await? - before);
     }
+    crate::privacy::faces::apply_anchors(tx, site, news).await?;
     let mut others: BTreeSet<String> = BTreeSet::new();
     for face in &news.faces {
         let found: Vec<String> = sqlx::query_scalar(OTHER_OWNERS_SQL)

@@ -1,26 +1,33 @@
 //! The Web Admin's database: sites, devices, readings, alerts and API tokens.
 //!
-//! This file opens the store, adds, registers and revokes sites, and defines the errors and the reasons for
+//! This file opens the store, registers the clusters of sites, and defines the errors and the reasons for
 //! refusing a caller. It knows nothing of TLS, gRPC or HTTP. Only `database` knows how SQLite and PostgreSQL
 //! differ. `device`, `identity` and `alerts` store what sites report, `history` thins out old readings,
-//! `readings` and `selection` serve listings, and `users` and `secret` handle tokens and codes.
+//! `readings` and `selection` serve listings, and `secret` makes codes. `customers`, `sites` and `accounts`
+//! have what admins manage, `scope` restricts a handle to some customers, and `audit` records who did what.
 //!
 //! Invariant: an acknowledged outbox number is on disk, and the high-water mark moves in the same transaction
 //! as the readings that it covers. A transaction that writes for a site first updates the site's row, which
 //! locks it until the commit. So this also holds with several writers.
 
+pub mod accounts;
 pub mod alerts;
+pub mod audit;
+pub mod customers;
 pub mod database;
 pub(super) mod device;
 pub(super) mod history;
 pub(super) mod identity;
 pub(super) mod readings;
+mod refold;
+pub(super) mod scope;
 pub(super) mod secret;
 pub(super) mod selection;
-pub mod users;
+pub mod sites;
 
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::tz::TimeZone;
@@ -30,7 +37,9 @@ use sqlx::{Any, AnyPool, Transaction};
 use tokio::sync::watch;
 
 use crate::billing::period::Month;
+use audit::AuditActor;
 use database::{DatabaseKind, DatabaseUrl, fold_case};
+use scope::CustomerScope;
 
 /// How long a one-time code of `site add` may be used.
 pub(crate) const CODE_TTL_MS: u64 = 24 * 60 * 60 * 1000;
@@ -63,6 +72,9 @@ pub enum AdminStoreError {
     /// The operating system gives no randomness.
     #[error("draw a random number: {0}")]
     Random(getrandom::Error),
+    /// Argon2 failed.
+    #[error("hash a password: {0}")]
+    Hash(String),
 }
 
 /// Advice for a database that another release created.
@@ -75,15 +87,44 @@ fn migration_hint(error: &MigrateError) -> &'static str {
     }
 }
 
-/// Why a site cannot be added.
+/// Why a request of a user, a token or a command is refused. The text says what to do.
 #[derive(Debug, thiserror::Error)]
-pub enum AddSiteError {
-    /// Names are unique among sites that are not revoked.
-    #[error("a site named `{0}` exists already: `site revoke \"{0}\"` frees the name")]
-    Taken(String),
+pub enum ActionError {
+    /// The request itself is wrong.
+    #[error("{0}")]
+    Invalid(String),
+    /// The caller's role or scope does not allow it.
+    #[error("{0}")]
+    Forbidden(String),
+    /// Also for what exists outside the caller's scope.
+    #[error("{0}")]
+    NotFound(String),
+    /// The current state does not allow it.
+    #[error("{0}")]
+    Conflict(String),
     /// The store failed.
     #[error(transparent)]
     Store(#[from] AdminStoreError),
+}
+
+impl ActionError {
+    pub(crate) fn no_site(name: &str) -> Self {
+        ActionError::NotFound(format!("no site named `{name}`"))
+    }
+
+    /// Converts the violation of a unique index into a conflict with this message.
+    pub(crate) fn if_duplicate(message: String) -> impl FnOnce(sqlx::Error) -> Self {
+        move |error| match error {
+            sqlx::Error::Database(error) if error.is_unique_violation() => ActionError::Conflict(message),
+            error => error.into(),
+        }
+    }
+}
+
+impl From<sqlx::Error> for ActionError {
+    fn from(error: sqlx::Error) -> Self {
+        ActionError::Store(error.into())
+    }
 }
 
 /// Why a registration is refused.
@@ -93,7 +134,9 @@ pub enum RegisterError {
     #[error("the code is wrong")]
     Wrong,
     /// It was right once.
-    #[error("the code has expired: `quire-admin site revoke` and `site add` make a new one")]
+    #[error(
+        "the code has expired: the site's Manage page in the Web Admin, or `quire-admin site code`, makes a new one"
+    )]
     Expired,
     /// By another cluster, or by this one with other keys.
     #[error("the code has been used already")]
@@ -232,6 +275,9 @@ pub struct AdminStore {
     /// By whose midnight months begin.
     pub(crate) zone: TimeZone,
     changes: watch::Sender<u64>,
+    /// The customers that this handle sees.
+    scope: Arc<CustomerScope>,
+    actor: Arc<AuditActor>,
 }
 
 /// The registration before `$1` of the same cluster.
@@ -267,7 +313,21 @@ impl AdminStore {
         }
         let (kind, [write, read, streams]) = database::open(&file, server).await?;
         let (dir, bundles, zone) = (dir.to_owned(), dir.join("bundles"), TimeZone::UTC);
-        Ok(AdminStore { kind, write, read, streams, dir, bundles, zone, changes: watch::Sender::new(0) })
+        let (scope, actor) = (Arc::new(CustomerScope::All), Arc::new(AuditActor::command_line()));
+        let store = AdminStore {
+            scope,
+            actor,
+            kind,
+            write,
+            read,
+            streams,
+            dir,
+            bundles,
+            zone,
+            changes: watch::Sender::new(0),
+        };
+        store.refold_site_names().await?;
+        Ok(store)
     }
 
     /// Closes the connections after what runs has ended.
@@ -300,81 +360,24 @@ impl AdminStore {
         matches!(tokio::time::timeout(READY_TIMEOUT, turn).await, Ok(Ok(())))
     }
 
-    /// Adds a site and returns its one-time code, of which only a hash is stored.
-    ///
-    /// # Errors
-    /// [`AddSiteError::Taken`] for a name in use.
-    pub async fn add_site(&self, name: &str, now: Millis) -> Result<String, AddSiteError> {
-        let random = |length| secret::random_word(length).map_err(AdminStoreError::Random);
-        // 120 bits: not to be guessed within a day, whatever the rate.
-        let (id, code) = (random(16)?, random(24)?);
-        let site = sqlx::query(
-            "INSERT INTO sites (id, name, folded, created_at_ms, code_sha256, code_expires_ms)
-             VALUES ($1, $2, $3, $4, $5, $6)",
-        )
-        .bind(id)
-        .bind(name)
-        .bind(fold_case(name))
-        .bind(int(now.0)?)
-        .bind(secret::sha256(code.as_bytes()))
-        .bind(int(now.0.saturating_add(CODE_TTL_MS))?);
-        match self.execute(site).await {
-            Ok(_) => Ok(secret::grouped(&code)),
-            Err(sqlx::Error::Database(error)) if error.is_unique_violation() => {
-                Err(AddSiteError::Taken(name.to_owned()))
-            }
-            Err(error) => Err(AdminStoreError::from(error).into()),
-        }
-    }
-
-    /// Revokes a site by name; its stream is cut within a second. False when there is no such site.
+    /// The key of a site in scope that is not revoked.
     ///
     /// # Errors
     /// [`AdminStoreError`] when the store fails.
-    pub async fn revoke_site(&self, name: &str, now: Millis) -> Result<bool, AdminStoreError> {
-        let mut tx = self.begin().await?;
-        let key: Option<i64> = sqlx::query_scalar(
-            "UPDATE sites SET revoked_at_ms = $1 WHERE folded = $2 AND revoked_at_ms IS NULL RETURNING key",
-        )
-        .bind(int(now.0)?)
-        .bind(fold_case(name))
-        .fetch_optional(&mut *tx)
-        .await?;
-        // What was never handed over is not kept: settings can carry passwords.
-        sqlx::query(
-            "UPDATE jobs SET state = 'failed', argument = '', detail = 'the site was revoked', closed_at_ms = $1
-             WHERE closed_at_ms IS NULL AND site = $2",
-        )
-        .bind(int(now.0)?)
-        .bind(key)
-        .execute(&mut *tx)
-        .await?;
-        // Nobody tells their end any more.
-        sqlx::query(
-            "UPDATE alerts SET open = 0, why = 'the site was revoked', cleared_at_ms = $1 WHERE open = 1 AND site = $2",
-        )
-        .bind(int(now.0)?)
-        .bind(key)
-        .execute(&mut *tx)
-        .await?;
-        tx.commit().await?;
-        self.notify_changed();
-        Ok(key.is_some())
-    }
-
-    /// The key of a site that is not revoked.
-    pub(crate) async fn site_key(&self, name: &str) -> Result<Option<i64>, AdminStoreError> {
-        let key = sqlx::query_scalar("SELECT key FROM sites WHERE folded = $1 AND revoked_at_ms IS NULL");
+    pub async fn site_key(&self, name: &str) -> Result<Option<i64>, AdminStoreError> {
+        let key = sqlx::query_scalar(
+            self.scoped("SELECT key FROM sites WHERE folded = $1 AND revoked_at_ms IS NULL"),
+        );
         Ok(key.bind(fold_case(name)).fetch_optional(&self.read).await?)
     }
 
     /// The name under which the cluster of a revoked registration was enrolled since.
     pub(crate) async fn successor(&self, site: i64) -> Result<Option<String>, AdminStoreError> {
-        let name = sqlx::query_scalar(
+        let name = sqlx::query_scalar(self.scoped(
             "SELECT later.name FROM sites old JOIN sites later ON later.cluster_id = old.cluster_id
              WHERE old.key = $1 AND later.enrolled_at_ms > old.enrolled_at_ms
              ORDER BY later.enrolled_at_ms DESC LIMIT 1",
-        );
+        ));
         Ok(name.bind(site).fetch_optional(&self.read).await?)
     }
 
@@ -396,7 +399,7 @@ impl AdminStore {
         .bind(registration.cluster_id)
         .execute(&mut *tx)
         .await?;
-        let site = find_code(&mut tx, registration.code).await?.ok_or(RegisterError::Wrong)?;
+        let mut site = find_code(&mut tx, registration.code).await?.ok_or(RegisterError::Wrong)?;
         match &site.request_sha256 {
             // The reply got lost and the same keys ask again.
             Some(used) if secret::constant_time_eq(used, registration.request_sha256) => {
@@ -405,6 +408,9 @@ impl AdminStore {
             Some(_) => return Err(RegisterError::Used),
             None if uint(site.code_expires_ms) < now.0 => return Err(RegisterError::Expired),
             None => {}
+        }
+        if let Some(successor) = sites::replace_if_enrolled(&mut tx, site.key, now).await? {
+            (site.key, site.id) = successor;
         }
         let other =
             sqlx::query_scalar("SELECT name FROM sites WHERE cluster_id = $1 AND revoked_at_ms IS NULL");
@@ -437,6 +443,8 @@ impl AdminStore {
         for statement in CARRY_OVER_SQL {
             sqlx::query(statement).bind(site.key).execute(&mut *tx).await?;
         }
+        let cluster = self.acting_as(&format!("cluster {}", registration.cluster_name));
+        cluster.audit_site_in(&mut tx, site.key, "site.enroll", "").await?;
         tx.commit().await?;
         self.notify_changed();
         Ok((site.id, site.name))

@@ -77,7 +77,7 @@ impl AdminStore {
 
     /// All that ever had this name, in their order: a name is free only once its site delivers nothing more.
     pub(crate) async fn registrations(&self, name: &str) -> Result<Vec<i64>, AdminStoreError> {
-        let keys = sqlx::query_scalar("SELECT key FROM sites WHERE folded = $1 ORDER BY key");
+        let keys = sqlx::query_scalar(self.scoped("SELECT key FROM sites WHERE folded = $1 ORDER BY key"));
         Ok(keys.bind(fold_case(name)).fetch_all(&self.read).await?)
     }
 
@@ -94,7 +94,7 @@ impl AdminStore {
         last: i64,
         limit: u32,
     ) -> Result<Vec<ReadingDbRow>, sqlx::Error> {
-        let sql = sqlx::AssertSqlSafe(page_sql(registration.is_some()));
+        let sql = self.scoped(page_sql(registration.is_some()));
         let mut page = sqlx::query_as(sql).bind(after).bind(last).bind(i64::from(limit));
         if let Some(registration) = registration {
             page = page.bind(registration);
@@ -112,7 +112,7 @@ impl AdminStore {
         device: &str,
         limit: u32,
     ) -> Result<Vec<ReadingLine>, AdminStoreError> {
-        let sql = sqlx::AssertSqlSafe(format!("{READINGS_SQL} {HISTORY_FILTER_SQL}"));
+        let sql = self.scoped(format!("{READINGS_SQL} {HISTORY_FILTER_SQL}"));
         let rows: Vec<ReadingDbRow> = sqlx::query_as(sql)
             .bind(fold_case(site))
             .bind(device)
@@ -128,7 +128,7 @@ impl AdminStore {
     /// [`AdminStoreError`] when the store fails.
     pub async fn count_readings(&self, site: Option<&str>) -> Result<u64, AdminStoreError> {
         let count: i64 = sqlx::query_scalar(
-            "SELECT count(*) FROM readings r JOIN sites s ON s.key = r.site WHERE $1 IS NULL OR s.folded = $1",
+            self.scoped("SELECT count(*) FROM readings r JOIN sites s ON s.key = r.site WHERE $1 IS NULL OR s.folded = $1"),
         )
         .bind(site.map(fold_case))
         .fetch_one(&self.read)
@@ -147,7 +147,7 @@ impl AdminStore {
             None => vec![None],
         };
         for registration in registrations {
-            let sql = sqlx::AssertSqlSafe(page_sql(registration.is_some()));
+            let sql = self.scoped(page_sql(registration.is_some()));
             let mut all = sqlx::query_as(sql).bind(0_i64).bind(i64::MAX).bind(i64::MAX);
             if let Some(registration) = registration {
                 all = all.bind(registration);

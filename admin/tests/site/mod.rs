@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 
 pub mod database;
+pub mod http;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -84,7 +85,16 @@ impl AdminFixture {
 pub fn options(dir: &Path, database: Option<DatabaseUrl>) -> ServerOptions {
     let free = SocketAddr::from(([127, 0, 0, 1], 0));
     let time_zone = jiff::tz::TimeZone::UTC;
-    ServerOptions { data_dir: dir.to_owned(), database, listen: free, console: free, login: false, time_zone }
+    ServerOptions {
+        data_dir: dir.to_owned(),
+        database,
+        listen: free,
+        public_address: None,
+        console: free,
+        login: false,
+        web: Default::default(),
+        time_zone,
+    }
 }
 
 /// A store of its own on the same database, as the command line has it.
@@ -258,6 +268,8 @@ impl MockSiteCluster {
             version: "0.1.0".to_owned(),
             outbox_base: 0,
             check_in_ms: 0,
+            mask: 0,
+            jobs: None,
         })
     }
 

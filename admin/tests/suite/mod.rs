@@ -1,5 +1,6 @@
 //! Tests that run on both databases: `sqlite.rs` and `postgres.rs` each include them.
 
+mod accounts;
 mod alerts;
 mod bills;
 mod bundles;
@@ -7,4 +8,7 @@ mod identity;
 mod jobs;
 mod link;
 mod names;
+mod privacy;
+mod scope;
+mod site_jobs;
 mod usage;

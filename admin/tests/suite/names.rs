@@ -1,6 +1,6 @@
 //! Tests of site names: case-insensitive lookup, and what the name of a revoked site leads to.
 
-use quire_admin::store::AddSiteError;
+use quire_admin::store::ActionError;
 
 use crate::site::{AdminFixture, enrolled, entries, received};
 
@@ -10,7 +10,7 @@ async fn a_name_is_the_same_in_any_case() {
     let admin = AdminFixture::start(dir.path()).await;
     admin.add_site("Müller & Söhne").await;
     let again = admin.store.add_site("müller & SÖHNE", crate::site::now()).await;
-    assert!(matches!(again, Err(AddSiteError::Taken(_))), "{again:?}");
+    assert!(matches!(again, Err(ActionError::Conflict(_))), "{again:?}");
     for page in ["/sites/m%C3%BCller%20%26%20S%C3%96HNE", "/usage?site=M%C3%9CLLER%20%26%20s%C3%B6hne"] {
         let page = admin.get(page).await;
         assert!(page.starts_with("HTTP/1.1 200 "), "{page}");

@@ -6,9 +6,8 @@ use std::io::{self, Seek as _, Write as _};
 
 use anyhow::Context as _;
 use askama::Template;
-use axum::Extension;
 use axum::body::Body;
-use axum::extract::{Query, State};
+use axum::extract::Query;
 use axum::http::{HeaderMap, header};
 use axum::response::{Html, IntoResponse as _, Response};
 use bytes::{Bytes, BytesMut};
@@ -19,13 +18,14 @@ use quire_web::JsonRow;
 use serde::Deserialize;
 use tokio::io::AsyncReadExt as _;
 
-use super::{DeviceOnPage, PAGES, PageResult, device_href, percent_encode};
+use super::{DeviceOnPage, PageResult, device_href, percent_encode};
 use crate::billing::period::Month;
 use crate::billing::usage::{SiteUsage, UsageLine, UsageTotals};
 use crate::cli::columns::USAGE;
 use crate::cli::print::{ListingFormat, ListingWriter};
 use crate::clock;
-use crate::console::{AdminConsoleState, PageError, PresentedToken, is_browser};
+use crate::console::table::UTF8_BOM;
+use crate::console::{AdminCaller, PageError, PageFrame, is_browser};
 use crate::store::AdminStoreError;
 
 /// Devices of a site that the page shows, highest usage first. The CSV file has all.
@@ -40,14 +40,14 @@ pub(super) struct UsagePageQuery {
 }
 
 impl UsagePageQuery {
-    async fn month(&self, console: &AdminConsoleState) -> Result<Month, PageError> {
+    async fn month(&self, caller: &AdminCaller) -> Result<Month, PageError> {
         if let Some(site) = &self.site
-            && !console.store.knows_site(site).await?
+            && !caller.store.knows_site(site).await?
         {
             return Err(PageError::NotFound);
         }
         if self.month.is_empty() {
-            return Ok(Month::last_complete(&console.store.zone, clock::now()));
+            return Ok(Month::last_complete(&caller.store.zone, clock::now()));
         }
         self.month.parse().map_err(|_| PageError::BadRequest("a month is written 2026-12"))
     }
@@ -62,7 +62,7 @@ impl UsagePageQuery {
 #[derive(Template)]
 #[template(path = "usage.html")]
 struct UsagePage {
-    login: bool,
+    frame: PageFrame,
     now: Millis,
     month: Month,
     /// By whose midnight it begins and ends.
@@ -85,12 +85,8 @@ struct SiteOnPage {
     href: String,
 }
 
-pub(super) async fn show(
-    State(console): State<AdminConsoleState>,
-    shown: Option<Extension<PresentedToken>>,
-    Query(asked): Query<UsagePageQuery>,
-) -> PageResult {
-    let (month, now) = (asked.month(&console).await?, clock::now());
+pub(super) async fn show(caller: AdminCaller, Query(asked): Query<UsagePageQuery>) -> PageResult {
+    let (month, now) = (asked.month(&caller).await?, clock::now());
     let site = asked.site.as_deref();
     let (mut sums, mut lines) = (UsageTotals::default(), Vec::new());
     let each = |line: UsageLine| {
@@ -103,13 +99,13 @@ pub(super) async fn show(
         }
         Ok::<(), AdminStoreError>(())
     };
-    let period = month.period(&console.store.zone);
+    let period = month.period(&caller.store.zone);
     let begun = period.has_begun(now);
     let standing =
-        billing_status(month, console.store.is_final(site, period).await?, (now, &console.store.zone));
+        billing_status(month, caller.store.is_final(site, period).await?, (now, &caller.store.zone));
     // Else every device would pass for one that could not be read.
     if begun {
-        console.store.each_usage(site, period, each).await?;
+        caller.store.each_usage(site, period, each).await?;
     }
     keep_top_devices(&mut lines);
     let on_page = |sum: &SiteUsage| SiteOnPage {
@@ -120,19 +116,19 @@ pub(super) async fn show(
         |line: &UsageLine| DeviceOnPage { row: JsonRow::of(line), href: device_href(&line.site, &line.id) };
     let next = month.add_months(1);
     let page = UsagePage {
-        login: shown.is_some(),
+        frame: caller.frame(),
         now,
         all: JsonRow::of(&sums.all),
         sites: sums.sites.values().map(on_page).collect(),
         devices: lines.iter().map(device).collect(),
         earlier: UsagePageQuery::href("/usage", month.add_months(-1), site),
         later: next
-            .period(&console.store.zone)
+            .period(&caller.store.zone)
             .has_begun(now)
             .then(|| UsagePageQuery::href("/usage", next, site)),
         file: UsagePageQuery::href("/usage.csv", month, site),
         month,
-        zone: console.store.zone.iana_name().unwrap_or("local time").to_owned(),
+        zone: caller.store.zone.iana_name().unwrap_or("local time").to_owned(),
         begun,
         standing,
         site: asked.site,
@@ -161,34 +157,30 @@ fn keep_top_devices(lines: &mut Vec<UsageLine>) {
     lines.truncate(MAX_DEVICES_SHOWN);
 }
 
-/// By which spreadsheets know that a file is in UTF-8. Scripts take it for a part of the first heading.
-const BOM: &[u8] = "\u{feff}".as_bytes();
-
 /// Bytes read from the file at a time.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Serves what `quire-admin usage --format csv` prints. For browsers, cells that a spreadsheet would take
-/// for a formula are escaped. A million devices make 0.4 GB, so the output goes to an unnamed temporary
+/// Serves what `quire-admin usage --format csv` prints. For browsers it starts with a byte order
+/// mark. A million devices make 0.4 GB, so the output goes to an unnamed temporary
 /// file first, and a slow client holds no database connection.
 pub(super) async fn download_csv(
-    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
     visitor: HeaderMap,
     Query(asked): Query<UsagePageQuery>,
 ) -> Result<Response, PageError> {
-    let month = asked.month(&console).await?;
-    let period = month.period(&console.store.zone);
+    let month = asked.month(&caller).await?;
+    let period = month.period(&caller.store.zone);
     if !period.has_begun(clock::now()) {
         return Err(PageError::BadRequest("this month has not begun yet"));
     }
     let is_for_people = is_browser(&visitor);
-    let mut file = tempfile::tempfile_in(&console.store.dir).context("make a file in the data directory")?;
+    let mut file = tempfile::tempfile_in(&caller.store.dir).context("make a file in the data directory")?;
     if is_for_people {
-        file.write_all(BOM).context("begin the file")?;
+        file.write_all(UTF8_BOM).context("begin the file")?;
     }
-    let mut printer =
-        ListingWriter::new(ListingFormat::Csv, USAGE.csv, &mut file)?.escape_formulas(is_for_people);
+    let mut printer = ListingWriter::new(ListingFormat::Csv, USAGE.csv, &mut file)?;
     let each = |line: UsageLine| printer.line(&line).map_err(PageError::from);
-    console.store.each_usage(asked.site.as_deref(), period, each).await?;
+    caller.store.each_usage(asked.site.as_deref(), period, each).await?;
     printer.finish()?;
     let bytes = file.stream_position().context("measure the file")?;
     file.rewind().context("go back to the file's beginning")?;
@@ -201,7 +193,7 @@ pub(super) async fn download_csv(
 }
 
 /// Streams the rest of a file, reading only as fast as the client takes it.
-fn stream_file(file: File) -> impl Stream<Item = io::Result<Bytes>> {
+pub(crate) fn stream_file(file: File) -> impl Stream<Item = io::Result<Bytes>> {
     futures::stream::try_unfold(tokio::fs::File::from_std(file), |mut file| async move {
         let mut piece = BytesMut::with_capacity(CHUNK_BYTES);
         let length = file.read_buf(&mut piece).await?;
@@ -225,7 +217,7 @@ mod tests {
             "start": {"at": "2026-11-30T22:00:00.000Z", "counters": {"total": 500}},
             "end": {"at": "2026-11-30T22:00:00.000Z", "counters": {"total": 12_845}}});
         let page = UsagePage {
-            login: false,
+            frame: PageFrame::default(),
             now: "2027-01-02T00:00:00Z".parse().unwrap(),
             month,
             zone: "Europe/Berlin".to_owned(),

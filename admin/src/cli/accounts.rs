@@ -1,0 +1,253 @@
+//! The commands `user`, `api-token` and `audit`.
+
+use std::io;
+use std::path::Path;
+
+use anyhow::{Context as _, bail};
+use axum::http::Uri;
+use clap::{Args, Subcommand};
+
+use super::columns::{AUDIT, TOKENS, USERS};
+use super::print::{ListingFormat, ListingWriter};
+use super::sites::with_hint;
+use super::{StoreLocation, buffered, print, print_line};
+use crate::clock;
+use crate::store::accounts::tokens::{DEFAULT_TTL, NewApiToken, parse_ttl};
+use crate::store::accounts::users::UserLine;
+use crate::store::accounts::{AccountRights, AdminRole};
+use crate::store::{ActionError, AdminStore};
+
+#[derive(Args, Debug)]
+pub(super) struct RightsOptions {
+    /// What it allows
+    #[arg(long, value_enum, ignore_case = true)]
+    role: AdminRole,
+    /// Only for this customer; may be repeated [default: all customers]
+    #[arg(long, value_name = "NAME")]
+    customer: Vec<String>,
+}
+
+impl RightsOptions {
+    fn rights(&self) -> AccountRights {
+        AccountRights {
+            role: self.role,
+            customers: Some(self.customer.clone()).filter(|names| !names.is_empty()),
+        }
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum UserCommand {
+    /// Add a user; without --password, print an invitation link
+    Add {
+        /// The login name
+        email: String,
+        #[command(flatten)]
+        rights: RightsOptions,
+        /// A file that holds the password, or @- for standard input
+        #[arg(long, value_name = "@FILE")]
+        password: Option<String>,
+    },
+    /// List users
+    List {
+        /// How to print
+        #[arg(long, value_enum, default_value_t)]
+        format: ListingFormat,
+    },
+    /// Change a user's role or customers; what is not given stays
+    Change {
+        /// The login name
+        email: String,
+        /// The new role
+        #[arg(long, value_enum, ignore_case = true, required_unless_present_any = ["customer", "all_customers"])]
+        role: Option<AdminRole>,
+        /// Only for this customer; may be repeated
+        #[arg(long, value_name = "NAME")]
+        customer: Vec<String>,
+        /// For all customers, including later ones
+        #[arg(long, conflicts_with = "customer")]
+        all_customers: bool,
+    },
+    /// Print a one-time link with which a user sets a new password
+    Reset {
+        /// The login name
+        email: String,
+        /// Also turn off the user's TOTP, for a lost phone
+        #[arg(long)]
+        remove_totp: bool,
+    },
+    /// End all sessions of a user
+    Logout {
+        /// The login name
+        email: String,
+    },
+    /// Remove a user, whose sessions end at once
+    Remove {
+        /// The login name
+        email: String,
+        /// Also the last admin of all customers
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum ApiTokenCommand {
+    /// Print a new token, which is shown only now
+    Create {
+        #[command(flatten)]
+        rights: RightsOptions,
+        /// What it is for [default: its role]
+        #[arg(long, value_name = "TEXT")]
+        name: Option<String>,
+        /// How long it is valid: 90d, 12h, or never
+        #[arg(long, value_name = "TIME", default_value = DEFAULT_TTL, value_parser = check_ttl)]
+        ttl: String,
+    },
+    /// List tokens, without their secrets
+    List {
+        /// How to print
+        #[arg(long, value_enum, default_value_t)]
+        format: ListingFormat,
+    },
+    /// Revoke a token, and every login with it
+    Revoke {
+        /// As `api-token list` prints it
+        id: String,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(super) struct AuditOptions {
+    /// Only entries that contain this text
+    #[arg(long, value_name = "TEXT")]
+    search: Option<String>,
+    /// How to print
+    #[arg(long, value_enum, default_value_t)]
+    format: ListingFormat,
+}
+
+fn check_ttl(text: &str) -> Result<String, ActionError> {
+    parse_ttl(text).map(|_| text.to_owned())
+}
+
+/// Parses `--console-url`. The console cannot be served below a path.
+pub(super) fn parse_console_url(text: &str) -> Result<String, &'static str> {
+    let url = text.trim().trim_end_matches('/');
+    let is_origin = |uri: Uri| {
+        matches!(uri.scheme_str(), Some("http" | "https"))
+            && uri.authority().is_some_and(|host| url.ends_with(&format!("//{host}")) && !url.contains('@'))
+    };
+    match url.parse().is_ok_and(is_origin) {
+        true => Ok(url.to_owned()),
+        false => Err("expected a scheme and a host without a path, such as https://quire.example.com"),
+    }
+}
+
+pub(super) async fn run_user(place: StoreLocation<'_>, command: &UserCommand) -> anyhow::Result<()> {
+    let hint = with_hint("user list");
+    match command {
+        UserCommand::Add { email, rights, password } => {
+            add_user(place, email, rights, password.as_deref()).await?
+        }
+        UserCommand::List { format } => print(*format, USERS, &place.open().await?.users().await?)?,
+        UserCommand::Change { email, role, customer, all_customers } => {
+            let store = place.open().await?;
+            let user = store.user(email).await.map_err(&hint)?;
+            let customers = match customer.is_empty() {
+                true => {
+                    Some(user.granted.customers).filter(|_| !all_customers && !user.granted.all_customers)
+                }
+                false => Some(customer.clone()),
+            };
+            let rights = AccountRights { role: role.unwrap_or(user.role), customers };
+            let user = store.set_user_rights(email, &rights).await.map_err(hint)?;
+            print_line(io::stderr(), &format!("{} is {} for {}", user.email, user.role, user.granted));
+        }
+        UserCommand::Reset { email, remove_totp } => {
+            let store = place.open().await?;
+            let user = store.user(email).await.map_err(hint)?;
+            if *remove_totp {
+                store.remove_totp(&user).await?;
+            }
+            print_link(&store, &user).await?;
+        }
+        UserCommand::Logout { email } => {
+            let store = place.open().await?;
+            store.end_sessions(&store.user(email).await.map_err(hint)?, None, "session.revoke").await?;
+            print_line(io::stderr(), &format!("ended the sessions of {email}"));
+        }
+        UserCommand::Remove { email, force } => {
+            match place.open().await?.remove_user(email, *force).await {
+                Err(ActionError::Conflict(why)) => bail!("{why}, or add --force"),
+                removed => removed.map_err(hint)?,
+            }
+            print_line(io::stderr(), &format!("removed {email}"));
+        }
+    }
+    Ok(())
+}
+
+async fn add_user(
+    place: StoreLocation<'_>,
+    email: &str,
+    rights: &RightsOptions,
+    password: Option<&str>,
+) -> anyhow::Result<()> {
+    let read = |value: &str| {
+        let visible =
+            "--password takes @FILE, or @- for standard input: other users can see a command's arguments";
+        let file = value.strip_prefix('@').context(visible)?;
+        quire_web::input_file::read_secret(Path::new(file))
+            .with_context(|| format!("read the password from {file}"))
+    };
+    let password = password.map(read).transpose()?;
+    let password = password.as_ref().map(|password| password.as_str());
+    let store = place.initialize().await?;
+    let user = store
+        .add_user(email, &rights.rights(), password, clock::now())
+        .await
+        .map_err(with_hint("user list"))?;
+    print_line(io::stderr(), &format!("added {} as {} for {}", user.email, user.role, user.granted));
+    if password.is_none() {
+        print_link(&store, &user).await?;
+    }
+    Ok(())
+}
+
+async fn print_link(store: &AdminStore, user: &UserLine) -> anyhow::Result<()> {
+    let link = store.create_password_link(user, clock::now()).await?;
+    let until = quire_web::exact(&link.expires_at.rfc3339());
+    print_line(
+        io::stderr(),
+        &format!("with this link, {} sets a password, once and until {until}", user.email),
+    );
+    print_line(io::stdout(), &format!("{}{}", store.console_url().await?, link.path));
+    Ok(())
+}
+
+pub(super) async fn run_token(store: &AdminStore, command: &ApiTokenCommand) -> anyhow::Result<()> {
+    let (hint, now) = (with_hint("api-token list"), clock::now());
+    match command {
+        ApiTokenCommand::Create { rights, name, ttl } => {
+            let new = NewApiToken { name: name.clone(), rights: rights.rights(), ttl: parse_ttl(ttl)? };
+            let (token, secret) = store.create_api_token(&new, now).await.map_err(hint)?;
+            print_line(io::stdout(), &secret);
+            if let Some(at) = token.expires_at.filter(|_| io::IsTerminal::is_terminal(&io::stderr())) {
+                print_line(io::stderr(), &format!("valid until {}", quire_web::exact(&at)));
+            }
+        }
+        ApiTokenCommand::List { format } => print(*format, TOKENS, &store.api_tokens(now).await?)?,
+        ApiTokenCommand::Revoke { id } => {
+            store.revoke_api_token(id, now).await.map_err(hint)?;
+            print_line(io::stderr(), &format!("revoked {id}"));
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn list_audit(store: &AdminStore, options: &AuditOptions) -> anyhow::Result<()> {
+    let mut printer = ListingWriter::new(options.format, AUDIT, buffered())?;
+    store.each_audit_line(options.search.as_deref().unwrap_or_default(), |line| printer.line(line)).await?;
+    printer.finish()
+}

@@ -1,0 +1,193 @@
+//! The commands `customer` and `site`.
+
+use std::io;
+
+use anyhow::bail;
+use clap::Subcommand;
+use quire_proto::enrollment::EnrollmentString;
+
+use super::columns::{CUSTOMERS, SITES};
+use super::print::ListingFormat;
+use super::{StoreLocation, print, print_line};
+use crate::clock;
+use crate::link::connect_string;
+use crate::link::tls::AdminCa;
+use crate::store::customers::checked_name;
+use crate::store::{ActionError, AdminStore};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum CustomerCommand {
+    /// Add a customer
+    Add {
+        /// Unique in any letter case
+        name: String,
+    },
+    /// List customers
+    List {
+        /// How to print
+        #[arg(long, value_enum, default_value_t)]
+        format: ListingFormat,
+    },
+    /// Rename a customer
+    Rename {
+        /// Its name now
+        name: String,
+        /// Its new name
+        new_name: String,
+    },
+    /// Remove a customer that has no sites, users or tokens
+    Remove {
+        /// The customer's name
+        name: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum SiteCommand {
+    /// Add a site, and print its connection string, one-time code and pin for `quire enroll`
+    Add {
+        /// Unique among sites that are not revoked
+        name: String,
+        /// Who owns it [default: the customer of a revoked site of this name, or the default customer]
+        #[arg(long, value_name = "NAME")]
+        customer: Option<String>,
+    },
+    /// List sites
+    List {
+        /// How to print
+        #[arg(long, value_enum, default_value_t)]
+        format: ListingFormat,
+    },
+    /// Print a new connection string for a site; its cluster keeps reporting until the string is used
+    Code {
+        /// The site's name
+        name: String,
+    },
+    /// Rename a site
+    Rename {
+        /// Its name now
+        name: String,
+        /// Its new name
+        new_name: String,
+    },
+    /// Give a site to another customer, with its readings and bills
+    Move {
+        /// The site's name
+        name: String,
+        /// Its new owner
+        #[arg(long, value_name = "NAME")]
+        customer: String,
+    },
+    /// End a site's right to report; its stream is cut at once
+    Revoke {
+        /// The site's name, which is free again afterwards
+        name: String,
+    },
+}
+
+impl StoreLocation<'_> {
+    /// For the commands that may be the first one: creates the data directory, the CA and the database.
+    pub(super) async fn initialize(self) -> anyhow::Result<AdminStore> {
+        let authority = AdminCa::open(self.dir, clock::now())?;
+        let store = self.open_or_create().await?;
+        store.check_authority(&authority.pin()).await?;
+        Ok(store)
+    }
+}
+
+/// Adds the command that helps to the refusal of an unknown name.
+pub(super) fn with_hint(hint: &'static str) -> impl Fn(ActionError) -> anyhow::Error {
+    move |error| match error {
+        ActionError::NotFound(why) if why.starts_with("no customer") => {
+            anyhow::anyhow!("{why}: `customer list` names them, and `customer add` adds one")
+        }
+        ActionError::NotFound(why) => anyhow::anyhow!("{why}: `{hint}` names them"),
+        error => error.into(),
+    }
+}
+
+pub(super) async fn run_customer(place: StoreLocation<'_>, command: &CustomerCommand) -> anyhow::Result<()> {
+    let hint = with_hint("customer list");
+    let done = match command {
+        CustomerCommand::List { format } => {
+            return print(*format, CUSTOMERS, &place.open().await?.customers().await?);
+        }
+        CustomerCommand::Add { name } => {
+            let name = checked_name("customer", name)?;
+            place.initialize().await?.add_customer(&name, clock::now()).await?;
+            format!("added {name}")
+        }
+        CustomerCommand::Rename { name, new_name } => {
+            place.open().await?.rename_customer(name, new_name).await.map_err(hint)?;
+            format!("renamed {name} to {new_name}")
+        }
+        CustomerCommand::Remove { name } => {
+            place.open().await?.remove_customer(name).await.map_err(hint)?;
+            format!("removed {name}")
+        }
+    };
+    print_line(io::stderr(), &done);
+    Ok(())
+}
+
+pub(super) async fn run_site(place: StoreLocation<'_>, command: &SiteCommand) -> anyhow::Result<()> {
+    let (hint, now) = (with_hint("site list"), clock::now());
+    match command {
+        SiteCommand::Add { name, customer } => add_site(place, name, customer.as_deref()).await?,
+        SiteCommand::List { format } => list_sites(place, *format).await?,
+        SiteCommand::Code { name } => {
+            let store = place.open().await?;
+            store.check_authority(&AdminCa::open(place.dir, now)?.pin()).await?;
+            let code = store.renew_site_code(name, now).await.map_err(hint)?.code;
+            print_code(&code, &connect_string::for_code(place.dir, &code)?);
+        }
+        SiteCommand::Rename { name, new_name } => {
+            let site =
+                place.open().await?.change_site(name, Some(new_name), None, now).await.map_err(hint)?;
+            print_line(io::stderr(), &format!("renamed {name} to {}", site.name));
+        }
+        SiteCommand::Move { name, customer } => {
+            let site =
+                place.open().await?.change_site(name, None, Some(customer), now).await.map_err(hint)?;
+            print_line(io::stderr(), &format!("moved {} to {}", site.name, site.customer));
+        }
+        SiteCommand::Revoke { name } => {
+            if !place.open().await?.revoke_site(name, now).await? {
+                bail!("no site named `{name}` that is not revoked");
+            }
+            print_line(io::stderr(), &format!("revoked {name}"));
+        }
+    }
+    Ok(())
+}
+
+async fn add_site(place: StoreLocation<'_>, name: &str, customer: Option<&str>) -> anyhow::Result<()> {
+    let name = checked_name("site", name)?;
+    let store = place.initialize().await?;
+    let added = match store.add_site_to(&name, customer, clock::now()).await {
+        Err(ActionError::Conflict(why)) => {
+            bail!("{why}, or get a new code for it with `site code \"{name}\"`")
+        }
+        added => added.map_err(with_hint("site list"))?,
+    };
+    if store.registrations(&name).await?.len() > 1 {
+        let before = "what a revoked site of this name delivered is listed with it: is it the same customer?";
+        print_line(io::stderr(), &format!("quire-admin: {before}"));
+    }
+    print_code(&added.code, &connect_string::for_code(place.dir, &added.code)?);
+    Ok(())
+}
+
+fn print_code(code: &str, connect: &EnrollmentString) {
+    print_line(io::stdout(), &format!("code: {code}\npin: {}\nconnect: {connect}", connect.pin_text()));
+}
+
+async fn list_sites(place: StoreLocation<'_>, format: ListingFormat) -> anyhow::Result<()> {
+    let store = place.open().await?;
+    let mut sites = store.sites(clock::now()).await?;
+    let served = store.tracks_live_servers() || crate::is_served(place.dir);
+    for site in &mut sites {
+        site.connected &= served;
+    }
+    print(format, SITES, &sites)
+}

@@ -1,0 +1,110 @@
+//! What a request says about its sender: address, credentials and cookies, also behind a reverse proxy.
+
+use std::convert::Infallible;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use axum::extract::{ConnectInfo, FromRequestParts};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, header};
+
+use super::AdminConsoleState;
+
+/// Holds a session, or the API token that was entered on the login page.
+pub(super) const SESSION_COOKIE: &str = "quire_admin";
+
+/// The sender of a request.
+#[derive(Clone)]
+pub(super) struct HttpClient {
+    pub(super) address: IpAddr,
+    /// Its `User-Agent`.
+    pub(super) browser: String,
+    /// `--console-url`, or else the scheme and host of this request.
+    pub(super) console_url: String,
+    pub(super) path: String,
+    is_https: bool,
+}
+
+impl HttpClient {
+    /// A `Set-Cookie` value. Over HTTPS the cookie is `Secure`.
+    pub(super) fn cookie(&self, name: &str, value: &str, seconds: u64) -> String {
+        format!(
+            "{}; Max-Age={seconds}",
+            quire_web::login_cookie(name, value, self.is_https.then_some("https"))
+        )
+    }
+}
+
+impl FromRequestParts<AdminConsoleState> for HttpClient {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, console: &AdminConsoleState) -> Result<Self, Infallible> {
+        let text = |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok());
+        let peer = parts.extensions.get::<ConnectInfo<SocketAddr>>().map(|peer| peer.0.ip().to_canonical());
+        let host = text("x-forwarded-host").or(text("host")).unwrap_or("localhost");
+        let is_named = |url: &String| url.strip_prefix("https://") == Some(host);
+        let is_https = console.options.tls.is_some()
+            || text("x-forwarded-proto") == Some("https")
+            || console.options.url.as_ref().is_some_and(is_named);
+        let own_url = || format!("{}://{host}", if is_https { "https" } else { "http" });
+        Ok(HttpClient {
+            address: client_address(peer.unwrap_or(Ipv4Addr::LOCALHOST.into()), &parts.headers),
+            browser: text("user-agent").unwrap_or_default().to_owned(),
+            console_url: console.options.url.clone().unwrap_or_else(own_url),
+            path: parts.uri.path().to_owned(),
+            is_https,
+        })
+    }
+}
+
+/// The peer's address or, if the peer is a proxy on this machine, the address that the proxy appended to
+/// `X-Forwarded-For`. Earlier entries, and the header of any other peer, can be forged.
+fn client_address(peer: IpAddr, headers: &HeaderMap) -> IpAddr {
+    let forwarded = headers.get_all("x-forwarded-for").iter().next_back().filter(|_| peer.is_loopback());
+    let last = forwarded.and_then(|list| list.to_str().ok()?.rsplit(',').next()?.trim().parse().ok());
+    last.map_or(peer, |address: IpAddr| address.to_canonical())
+}
+
+/// A cookie's value, unless it is empty. HTTP/2 clients send one header for each cookie.
+pub(super) fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+    let pairs =
+        headers.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let mut pairs = pairs.filter_map(|pair| std::str::from_utf8(pair).ok()?.trim().split_once('='));
+    pairs.find_map(|(key, value)| (key == name && !value.is_empty()).then_some(value))
+}
+
+/// The token or session of a request: `Authorization: Bearer`, or else the cookie. Any other `Authorization`
+/// without a cookie counts as an invalid token, so that a mistyped header does not read as a local user.
+pub(super) fn presented_secret(headers: &HeaderMap) -> Option<String> {
+    let authorization = headers.get(header::AUTHORIZATION);
+    let parts = authorization.and_then(|value| value.to_str().ok()?.split_once(' '));
+    let bearer =
+        parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token.trim());
+    bearer.or_else(|| cookie(headers, SESSION_COOKIE)).or(authorization.map(|_| "")).map(str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(lines: &[(&'static str, &str)]) -> HeaderMap {
+        lines.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+    }
+
+    #[test]
+    fn the_secret_comes_from_header_or_cookie() {
+        let secret = |lines: &[(&'static str, &str)]| presented_secret(&headers(lines));
+        let cookies = [("cookie", "a=b"), ("cookie", "name=Jörg; quire_admin=qa_1_2")];
+        assert_eq!(secret(&[("cookie", "quire_admin=")]), None);
+        assert_eq!(secret(&cookies).unwrap(), "qa_1_2");
+        assert_eq!(secret(&[cookies[1], ("authorization", "bearer qa_3_4")]).unwrap(), "qa_3_4");
+        assert_eq!(secret(&[cookies[1], ("authorization", "Basic eDp5")]).unwrap(), "qa_1_2");
+        assert_eq!(secret(&[("authorization", "qa_3_4")]).unwrap(), "");
+    }
+
+    #[test]
+    fn only_a_local_proxy_names_the_client() {
+        let forwarded = headers(&[("x-forwarded-for", "198.51.100.1, 192.0.2.7")]);
+        let address = |peer: &str| client_address(peer.parse().unwrap(), &forwarded).to_string();
+        assert_eq!([address("127.0.0.1"), address("203.0.113.9")], ["192.0.2.7", "203.0.113.9"]);
+    }
+}

@@ -1,0 +1,240 @@
+//! Access control of the console: who calls, and whether a route admits them.
+//!
+//! `routes` is the route table, which puts [`guard`] in front of every route that is not public. `login` has the
+//! public pages that open a session, `throttle` their rate limit, and `client` reads addresses and cookies.
+//!
+//! Invariant: only this module holds the unrestricted store. A handler gets the store from [`AdminCaller`],
+//! restricted to the caller's customers.
+//!
+//! On a loopback address, a direct request without credentials may read everything, unless `--login` is given.
+//! A request with credentials is judged by them alone, there too.
+
+mod client;
+pub(super) mod login;
+pub(super) mod routes;
+mod throttle;
+
+use std::sync::Arc;
+
+use axum::RequestExt as _;
+use axum::extract::{FromRequestParts, RawPathParams, Request, State};
+use axum::http::request::Parts;
+use axum::http::uri::PathAndQuery;
+use axum::http::{HeaderValue, StatusCode, Version, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use self::client::{HttpClient, SESSION_COOKIE};
+use self::routes::RouteAccess;
+use self::throttle::LoginThrottle;
+use crate::clock;
+use crate::console::api::AdminApiError;
+use crate::console::frame::PageFrame;
+use crate::console::live::MAX_LIVE_PAGES;
+use crate::console::{ConsoleOptions, PageError, is_api, is_browser, pages};
+use crate::store::accounts::{AdminRole, Principal};
+use crate::store::audit::AuditActor;
+use crate::store::scope::CustomerScope;
+use crate::store::{ActionError, AdminStore, AdminStoreError};
+
+/// State shared by all handlers of the console.
+#[derive(Clone)]
+pub(crate) struct AdminConsoleState {
+    store: AdminStore,
+    /// True on a loopback address without `--login`.
+    open: bool,
+    options: Arc<ConsoleOptions>,
+    throttle: Arc<LoginThrottle>,
+    /// The port on which sites connect, if the host name under which they do is not known.
+    pub(super) link_port: Option<u16>,
+    pub(super) watchers: Arc<Semaphore>,
+    pub(crate) stop: CancellationToken,
+}
+
+impl AdminConsoleState {
+    pub(super) fn new(
+        store: AdminStore,
+        open: bool,
+        options: ConsoleOptions,
+        stop: CancellationToken,
+    ) -> Self {
+        let watchers = Arc::new(Semaphore::new(MAX_LIVE_PAGES));
+        AdminConsoleState {
+            store,
+            open,
+            options: Arc::new(options),
+            throttle: Arc::default(),
+            link_port: None,
+            watchers,
+            stop,
+        }
+    }
+
+    pub(super) async fn is_ready(&self) -> bool {
+        self.store.is_ready().await
+    }
+
+    /// Whether a request may read without credentials. One that a proxy forwards can name this machine as its
+    /// host, as a local user's does, and so may not.
+    pub(super) fn is_open_to(&self, request: &Request) -> bool {
+        let headers = request.headers().keys().map(header::HeaderName::as_str);
+        self.open && !quire_web::is_proxied(request.version() == Version::HTTP_10, headers)
+    }
+
+    /// The account behind a session's or a token's text.
+    async fn principal(&self, secret: &str) -> Result<Option<Principal>, AdminStoreError> {
+        match self.store.session_principal(secret, clock::now()).await? {
+            Some(principal) => Ok(Some(principal)),
+            None => self.store.token_principal(secret, clock::now()).await,
+        }
+    }
+
+    /// The caller with the rights that the account has now; `None` once its session or token has ended.
+    pub(super) async fn refresh(&self, caller: &AdminCaller) -> Result<Option<AdminCaller>, AdminStoreError> {
+        let Some(secret) = &caller.secret else { return Ok(Some(caller.clone())) };
+        let principal = self.principal(secret).await?;
+        Ok(principal.map(|principal| self.caller(principal, caller.secret.clone(), caller.client.clone())))
+    }
+
+    fn caller(&self, principal: Principal, secret: Option<String>, client: HttpClient) -> AdminCaller {
+        let actor = AuditActor { name: principal.name, address: client.address.to_string() };
+        let store = self.store.restricted(principal.scope, actor);
+        AdminCaller { store, role: principal.role, session: principal.session, secret, client }
+    }
+}
+
+/// The caller of a request that the guard has admitted.
+#[derive(Clone)]
+pub(crate) struct AdminCaller {
+    /// Restricted to the caller's customers. Its changes are audited under the caller's name.
+    pub(crate) store: AdminStore,
+    pub(crate) role: AdminRole,
+    /// The id of a user's session.
+    pub(super) session: Option<String>,
+    /// `None` on the open loopback console.
+    secret: Option<String>,
+    client: HttpClient,
+}
+
+impl AdminCaller {
+    /// A user's email address, or a token's name and id.
+    pub(crate) fn name(&self) -> &str {
+        self.store.actor()
+    }
+
+    pub(crate) fn can_operate(&self) -> bool {
+        self.role >= AdminRole::Operator
+    }
+
+    pub(crate) fn is_admin(&self) -> bool {
+        self.role == AdminRole::Admin
+    }
+
+    /// Scheme, host and port of the console, for links that are passed on to other people.
+    pub(super) fn console_url(&self) -> &str {
+        &self.client.console_url
+    }
+
+    /// What the frame of a page shows for this caller.
+    pub(crate) fn frame(&self) -> PageFrame {
+        PageFrame {
+            name: self.secret.is_some().then(|| self.name().to_owned()),
+            has_account: self.session.is_some(),
+            can_operate: self.can_operate(),
+            is_admin: self.is_admin(),
+            has_all_customers: self.store.is_unrestricted(),
+            path: self.client.path.clone(),
+        }
+    }
+
+    /// Checks the role and, if the path names a site, that the site is in scope.
+    async fn authorize(&self, access: RouteAccess, site: Option<String>) -> Result<(), ActionError> {
+        if access == RouteAccess::User && self.session.is_none() {
+            return Err(ActionError::Forbidden(
+                "this needs a login with email address and password".to_owned(),
+            ));
+        }
+        if self.role < access.role() {
+            let (needed, role) = (access.role(), self.role);
+            return Err(ActionError::Forbidden(format!(
+                "this needs the role {needed}, and you have the rights of the role {role}: ask your admin"
+            )));
+        }
+        match site {
+            Some(site) if !self.store.knows_site(&site).await? => Err(ActionError::no_site(&site)),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for AdminCaller {
+    /// A public route has no caller.
+    type Rejection = StatusCode;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, StatusCode> {
+        parts.extensions.get().cloned().ok_or(StatusCode::UNAUTHORIZED)
+    }
+}
+
+/// Admits a request to a route that needs `access`, and attaches its [`AdminCaller`].
+async fn guard(
+    State((console, access)): State<(AdminConsoleState, RouteAccess)>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let for_api = is_api(request.uri());
+    let refuse = |error: ActionError| match for_api {
+        true => AdminApiError::from(error).into_response(),
+        false => PageError::from(error).into_response(),
+    };
+    let Ok(client) = request.extract_parts_with_state::<HttpClient, _>(&console).await;
+    let secret = client::presented_secret(request.headers());
+    let may_read =
+        access == RouteAccess::Viewer && request.method().is_safe() && console.is_open_to(&request);
+    let principal = match &secret {
+        Some(secret) => console.principal(secret).await,
+        None => Ok(may_read.then(|| Principal {
+            name: "local reader".to_owned(),
+            role: AdminRole::Viewer,
+            scope: CustomerScope::All,
+            session: None,
+        })),
+    };
+    let caller = match principal {
+        Ok(Some(principal)) => console.caller(principal, secret, client),
+        Ok(None) => return unauthenticated(&request, &client, secret.is_some()),
+        Err(error) => return refuse(error.into()),
+    };
+    let Ok(params) = request.extract_parts::<RawPathParams>().await else {
+        return refuse(ActionError::Invalid("the path is not valid UTF-8".to_owned()));
+    };
+    let site = params.iter().find(|(name, _)| *name == "site").map(|(_, site)| site.to_owned());
+    if let Err(error) = caller.authorize(access, site).await {
+        return refuse(error);
+    }
+    request.extensions_mut().insert(caller);
+    next.run(request).await
+}
+
+/// Sends a browser to the login page, and answers a script with 401.
+fn unauthenticated(request: &Request, client: &HttpClient, had_secret: bool) -> Response {
+    if is_browser(request.headers()) && !is_api(request.uri()) {
+        let asked = request.uri().path_and_query().filter(|_| request.method().is_safe());
+        let to = pages::percent_encode(asked.map_or("/", PathAndQuery::as_str));
+        let mut response = Redirect::to(&format!("/login?to={to}")).into_response();
+        if had_secret && let Ok(cleared) = HeaderValue::try_from(client.cookie(SESSION_COOKIE, "", 0)) {
+            response.headers_mut().insert(header::SET_COOKIE, cleared);
+        }
+        return response;
+    }
+    let why = match had_secret {
+        true => "this token or session is unknown, revoked or expired",
+        false => {
+            "a token is needed: `quire-admin api-token create --role ROLE`, then `Authorization: Bearer TOKEN`"
+        }
+    };
+    let refused = AdminApiError(StatusCode::UNAUTHORIZED, why.to_owned());
+    ([(header::WWW_AUTHENTICATE, "Bearer")], refused).into_response()
+}

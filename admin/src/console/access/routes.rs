@@ -1,0 +1,157 @@
+//! The route table: every route with the access that it needs.
+//!
+//! The router, the OpenAPI document and the list that the scope test walks all come from it, so no route can be
+//! served without a guard or without that test knowing it.
+
+use axum::Router;
+use axum::extract::DefaultBodyLimit;
+use axum::handler::Handler;
+use axum::http::Method;
+use axum::middleware::from_fn_with_state;
+use axum::routing::{MethodRouter, get, post};
+use utoipa::openapi::OpenApi;
+use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
+
+use super::{AdminConsoleState, guard};
+use crate::store::accounts::AdminRole;
+
+/// Who may call a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RouteAccess {
+    /// Anybody. The handler has no caller, and so no store.
+    Public,
+    /// Any role, and reading requests to the open loopback console.
+    Viewer,
+    /// A user of any role who is logged in, but no token.
+    User,
+    /// Operators and admins.
+    Operator,
+    /// Admins.
+    Admin,
+}
+
+impl RouteAccess {
+    /// The lowest role that is admitted.
+    pub(super) fn role(self) -> AdminRole {
+        match self {
+            RouteAccess::Public | RouteAccess::Viewer | RouteAccess::User => AdminRole::Viewer,
+            RouteAccess::Operator => AdminRole::Operator,
+            RouteAccess::Admin => AdminRole::Admin,
+        }
+    }
+}
+
+/// One method of one path.
+#[derive(Clone, Debug)]
+pub struct RouteInfo {
+    /// `GET` includes `HEAD`.
+    pub method: Method,
+    /// With parameters in braces.
+    pub path: String,
+    /// Who may call it.
+    pub access: RouteAccess,
+}
+
+struct TableEntry {
+    path: String,
+    methods: Vec<Method>,
+    access: RouteAccess,
+    handler: MethodRouter<AdminConsoleState>,
+}
+
+/// Routes that are not served yet.
+#[derive(Default)]
+pub(crate) struct RouteTable {
+    entries: Vec<TableEntry>,
+    /// Of the routes that were added with [`RouteTable::api`].
+    document: OpenApi,
+}
+
+impl RouteTable {
+    pub(crate) fn get<H, T>(self, path: &str, access: RouteAccess, handler: H) -> Self
+    where
+        H: Handler<T, AdminConsoleState>,
+        T: 'static,
+    {
+        self.with(TableEntry {
+            path: path.to_owned(),
+            methods: vec![Method::GET],
+            access,
+            handler: get(handler),
+        })
+    }
+
+    pub(crate) fn post<H, T>(self, path: &str, access: RouteAccess, handler: H) -> Self
+    where
+        H: Handler<T, AdminConsoleState>,
+        T: 'static,
+    {
+        let methods = vec![Method::POST];
+        self.with(TableEntry { path: path.to_owned(), methods, access, handler: post(handler) })
+    }
+
+    /// Adds the result of `utoipa_axum::routes!`: the documented handlers of one path.
+    pub(crate) fn api(mut self, access: RouteAccess, routes: UtoipaMethodRouter<AdminConsoleState>) -> Self {
+        assert_eq!(routes.1.paths.len(), 1, "the handlers of one `routes!` must share their path");
+        for (path, item) in &routes.1.paths {
+            let operations = [
+                (Method::GET, &item.get),
+                (Method::POST, &item.post),
+                (Method::PUT, &item.put),
+                (Method::PATCH, &item.patch),
+                (Method::DELETE, &item.delete),
+            ];
+            let methods =
+                operations.into_iter().filter(|(_, is)| is.is_some()).map(|(method, _)| method).collect();
+            self.entries.push(TableEntry { path: path.clone(), methods, access, handler: routes.2.clone() });
+        }
+        self.document = OpenApiRouter::with_openapi(self.document).routes(routes).into_openapi();
+        self
+    }
+
+    /// Sets the size limit of request bodies for the route that was added last.
+    pub(crate) fn body_limit(mut self, bytes: usize) -> Self {
+        if let Some(entry) = self.entries.last_mut() {
+            entry.handler = std::mem::take(&mut entry.handler).layer(DefaultBodyLimit::max(bytes));
+        }
+        self
+    }
+
+    pub(crate) fn merge(mut self, other: RouteTable) -> Self {
+        self.entries.extend(other.entries);
+        self.document.merge(other.document);
+        self
+    }
+
+    fn with(mut self, entry: TableEntry) -> Self {
+        self.entries.push(entry);
+        self
+    }
+
+    pub(crate) fn openapi(self) -> OpenApi {
+        self.document
+    }
+
+    pub(crate) fn list(&self) -> Vec<RouteInfo> {
+        let methods =
+            self.entries.iter().flat_map(|entry| entry.methods.iter().map(move |method| (entry, method)));
+        methods
+            .map(|(entry, method)| RouteInfo {
+                method: method.clone(),
+                path: entry.path.clone(),
+                access: entry.access,
+            })
+            .collect()
+    }
+
+    /// Builds the router, with the guard in front of every route that is not public.
+    pub(crate) fn into_router(self, console: &AdminConsoleState) -> Router<AdminConsoleState> {
+        self.entries.into_iter().fold(Router::new(), |router, entry| {
+            let handler = match entry.access {
+                RouteAccess::Public => entry.handler,
+                access => entry.handler.route_layer(from_fn_with_state((console.clone(), access), guard)),
+            };
+            router.route(&entry.path, handler)
+        })
+    }
+}

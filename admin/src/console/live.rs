@@ -1,0 +1,83 @@
+//! The event stream of live pages. An event says only that something in the caller's scope has changed.
+//!
+//! A page gets a burst of events without delay, so that the result of a click appears at once, and then one a
+//! second. The stream ends with the caller's session or token.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse as _, Response};
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::{Instant, sleep_until};
+
+use crate::console::{AdminCaller, AdminConsoleState, PageError};
+use crate::store::{AdminStore, AdminStoreError};
+
+/// Limit on pages with an open event stream, one connection each. Further pages update only on reload.
+pub(super) const MAX_LIVE_PAGES: usize = 128;
+/// The sustained interval between a page's events: rendering a page takes some milliseconds.
+const EVENT_INTERVAL: Duration = Duration::from_secs(1);
+/// Events that a page may get ahead of that rate. A job causes about five changes.
+const EVENT_BURST: u32 = 8;
+/// Changes within this time become one event.
+const COALESCE_DELAY: Duration = Duration::from_millis(20);
+/// The same where the change may be another customer's, which takes a query to find out.
+const SCOPED_COALESCE_DELAY: Duration = Duration::from_millis(100);
+
+pub(super) async fn events(
+    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
+) -> Result<Response, PageError> {
+    let Ok(permit) = console.watchers.clone().try_acquire_owned() else {
+        return Ok((StatusCode::SERVICE_UNAVAILABLE, "too many pages watch\n").into_response());
+    };
+    let changes = caller.store.subscribe_changes();
+    let seen = fingerprint(&caller.store).await?;
+    let page = LivePage { console, caller, changes, seen, due: Instant::now(), _permit: permit };
+    let stream = futures::stream::unfold(page, |mut page| async move {
+        let stop = page.console.stop.clone();
+        let event = stop.run_until_cancelled(page.next()).await.flatten()?;
+        Some((Ok::<_, Infallible>(event), page))
+    });
+    Ok(Sse::new(stream).keep_alive(KeepAlive::default()).into_response())
+}
+
+/// `None` for a caller whom every change concerns.
+async fn fingerprint(store: &AdminStore) -> Result<Option<u64>, AdminStoreError> {
+    if store.is_unrestricted() { Ok(None) } else { store.scope_fingerprint().await.map(Some) }
+}
+
+/// The event subscription of one open page.
+struct LivePage {
+    console: AdminConsoleState,
+    caller: AdminCaller,
+    changes: watch::Receiver<u64>,
+    /// The fingerprint at the last event.
+    seen: Option<u64>,
+    /// When the next event would be due at the sustained rate.
+    due: Instant,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl LivePage {
+    /// The next change in scope; `None` once the caller has no access any more.
+    async fn next(&mut self) -> Option<Event> {
+        loop {
+            self.changes.changed().await.ok()?;
+            let delay = if self.seen.is_some() { SCOPED_COALESCE_DELAY } else { COALESCE_DELAY };
+            let ahead = self.due.saturating_duration_since(Instant::now());
+            sleep_until(Instant::now() + delay.max(ahead.saturating_sub(EVENT_INTERVAL * EVENT_BURST))).await;
+            self.changes.mark_unchanged();
+            self.caller = self.console.refresh(&self.caller).await.ok()??;
+            let current = fingerprint(&self.caller.store).await.ok()?;
+            if current.is_none() || current != self.seen {
+                self.seen = current;
+                self.due = self.due.max(Instant::now()) + EVENT_INTERVAL;
+                return Some(Event::default().event("change").data("1"));
+            }
+        }
+    }
+}

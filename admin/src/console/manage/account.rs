@@ -1,0 +1,148 @@
+//! A user's own account page: password, two-step login, and sessions. Changing a credential needs the password.
+
+use askama::Template;
+use axum::extract::{Form, State};
+use axum::response::{IntoResponse as _, Redirect};
+use qrcode::QrCode;
+use qrcode::render::svg;
+use quire_proto::id::Millis;
+use quire_web::Notice;
+use serde::Deserialize;
+
+use super::users::SessionChoice;
+use super::{FormResult, refuse_at, render};
+use crate::clock;
+use crate::console::{AdminCaller, AdminConsoleState, PageFrame, RouteAccess, RouteTable};
+use crate::store::ActionError;
+use crate::store::accounts::password::HashedPassword;
+use crate::store::accounts::sessions::SessionLine;
+use crate::store::accounts::users::UserLine;
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get("/account", RouteAccess::User, show)
+        .post("/account/password", RouteAccess::User, change_password)
+        .post("/account/totp/begin", RouteAccess::User, begin_totp)
+        .get("/account/totp", RouteAccess::User, show_totp)
+        .post("/account/totp", RouteAccess::User, confirm_totp)
+        .post("/account/totp/remove", RouteAccess::User, remove_totp)
+        .post("/account/end-sessions", RouteAccess::User, end_sessions)
+}
+
+/// The fields of all forms of the page.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct AccountForm {
+    current: String,
+    password: String,
+    repeated: String,
+    code: String,
+}
+
+#[derive(Template)]
+#[template(path = "manage/account.html")]
+struct AccountPage {
+    frame: PageFrame,
+    now: Millis,
+    user: UserLine,
+    sessions: Vec<SessionLine>,
+    own_session: String,
+}
+
+async fn show(caller: AdminCaller) -> FormResult {
+    let (user, now) = (caller.store.user(caller.name()).await?, clock::now());
+    let sessions = caller.store.sessions(&user, now).await?;
+    render(&AccountPage {
+        frame: caller.frame(),
+        now,
+        user,
+        sessions,
+        own_session: caller.session.unwrap_or_default(),
+    })
+}
+
+async fn change_password(
+    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
+    Form(form): Form<AccountForm>,
+) -> FormResult {
+    let changed = async {
+        let user = console.confirm_password(&caller, &form.current).await?;
+        if form.password != form.repeated {
+            return Err(ActionError::Invalid("the two new passwords differ".to_owned()));
+        }
+        let password = HashedPassword::new(&form.password).await?;
+        Ok(caller
+            .store
+            .change_password(&user, &password, caller.session.as_deref().unwrap_or_default())
+            .await?)
+    };
+    match changed.await {
+        Ok(()) => {
+            Ok(Notice::success("Your password is changed. Your other sessions have ended.")
+                .redirect("/account"))
+        }
+        Err(error) => refuse_at("/account", error),
+    }
+}
+
+async fn begin_totp(
+    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
+    Form(form): Form<AccountForm>,
+) -> FormResult {
+    match console.confirm_password(&caller, &form.current).await {
+        Ok(user) => caller.store.begin_totp(&user).await?,
+        Err(error) => return refuse_at("/account", error),
+    }
+    Ok(Redirect::to("/account/totp").into_response())
+}
+
+#[derive(Template)]
+#[template(path = "manage/totp.html")]
+struct TotpPage {
+    frame: PageFrame,
+    key: String,
+    /// Made of the code's squares alone, so it is safe as HTML.
+    qr_svg: String,
+}
+
+async fn show_totp(caller: AdminCaller) -> FormResult {
+    let user = caller.store.user(caller.name()).await?;
+    let Some(pending) = caller.store.pending_totp(&user).await? else {
+        return Ok(Redirect::to("/account").into_response());
+    };
+    let code = QrCode::new(&pending.url).map_err(|error| anyhow::anyhow!("make a QR code: {error}"))?;
+    let document = code.render::<svg::Color<'_>>().build();
+    let qr_svg = document[document.find("<svg").unwrap_or(0)..].to_owned();
+    render(&TotpPage { frame: caller.frame(), key: pending.key, qr_svg })
+}
+
+async fn confirm_totp(caller: AdminCaller, Form(form): Form<AccountForm>) -> FormResult {
+    let user = caller.store.user(caller.name()).await?;
+    match caller.store.confirm_totp(&user, &form.code, clock::now()).await {
+        Ok(()) => {
+            Ok(Notice::success("Two-step login is on. Each login now asks for a code.").redirect("/account"))
+        }
+        Err(error) => refuse_at("/account/totp", error),
+    }
+}
+
+async fn remove_totp(
+    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
+    Form(form): Form<AccountForm>,
+) -> FormResult {
+    match console.confirm_password(&caller, &form.current).await {
+        Ok(user) => caller.store.remove_totp(&user).await?,
+        Err(error) => return refuse_at("/account", error),
+    }
+    Ok(Notice::success("Two-step login is off.").redirect("/account"))
+}
+
+async fn end_sessions(caller: AdminCaller, Form(form): Form<SessionChoice>) -> FormResult {
+    let user = caller.store.user(caller.name()).await?;
+    caller.store.end_sessions(&user, form.session.as_deref(), "session.revoke").await?;
+    let ended = if form.session.is_some() { "The session has ended." } else { "All sessions have ended." };
+    Ok(Notice::success(ended).redirect("/account"))
+}

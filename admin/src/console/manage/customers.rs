@@ -1,0 +1,115 @@
+//! The pages of customers: their list, and one customer with its sites.
+
+use askama::Template;
+use axum::extract::{Form, Path, Query};
+use quire_web::Notice;
+use serde::Deserialize;
+
+use super::{FormResult, customer_href, refuse_at, render, render_again};
+use crate::cli::columns::CUSTOMERS;
+use crate::clock;
+use crate::console::listing::SiteLine;
+use crate::console::pages::{percent_encode, site_href};
+use crate::console::table::{TableColumn, TableQuery, TableView};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
+use crate::store::customers::CustomerLine;
+
+const COLUMNS: &[TableColumn] =
+    &[("customer", "Customer", ""), ("sites", "Sites", "number"), ("devices", "Devices", "number")];
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get("/customers", RouteAccess::Viewer, list)
+        .post("/customers", RouteAccess::Admin, add)
+        .get("/customers/{customer}", RouteAccess::Viewer, show)
+        .post("/customers/{customer}/rename", RouteAccess::Admin, rename)
+        .post("/customers/{customer}/remove", RouteAccess::Admin, remove)
+}
+
+#[derive(Deserialize)]
+struct NameForm {
+    name: String,
+}
+
+#[derive(Template)]
+#[template(path = "manage/customers.html")]
+struct CustomersPage {
+    frame: PageFrame,
+    table: TableView<CustomerLine>,
+    /// What was typed, and why it was refused.
+    typed: String,
+    problem: String,
+}
+
+async fn list_page(caller: &AdminCaller, query: TableQuery) -> Result<CustomersPage, PageError> {
+    let table = TableView::new(caller.store.customers().await?, query, COLUMNS);
+    Ok(CustomersPage { frame: caller.frame(), table, typed: String::new(), problem: String::new() })
+}
+
+async fn list(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
+    let page = list_page(&caller, query).await?;
+    page.table.export("customers", CUSTOMERS)?.map_or_else(|| render(&page), Ok)
+}
+
+async fn add(caller: AdminCaller, Form(form): Form<NameForm>) -> FormResult {
+    match caller.store.add_customer(&form.name, clock::now()).await {
+        Ok(name) => {
+            Ok(Notice::success(format!("Added the customer {name}.")).redirect(&customer_href(&name)))
+        }
+        Err(error) => {
+            let page = list_page(&caller, TableQuery::default()).await?;
+            render_again(error, |problem| CustomersPage { typed: form.name, problem, ..page })
+        }
+    }
+}
+
+#[derive(Template)]
+#[template(path = "manage/customer.html")]
+struct CustomerPage {
+    frame: PageFrame,
+    customer: CustomerLine,
+    href: String,
+    /// The latest registration of each name, revoked ones last.
+    sites: Vec<SiteLine>,
+    typed: String,
+    problem: String,
+}
+
+async fn customer_page(caller: &AdminCaller, name: &str) -> Result<CustomerPage, PageError> {
+    let customer = caller.store.customer(name).await?;
+    let mut all = caller.store.sites(clock::now()).await?;
+    all.retain(|site| site.customer == customer.name);
+    let is_latest =
+        |site: &&SiteLine| !all.iter().any(|other| other.folded == site.folded && other.key > site.key);
+    Ok(CustomerPage {
+        frame: caller.frame(),
+        href: customer_href(&customer.name),
+        sites: all.iter().filter(is_latest).cloned().collect(),
+        typed: customer.name.clone(),
+        problem: String::new(),
+        customer,
+    })
+}
+
+async fn show(caller: AdminCaller, Path(name): Path<String>) -> FormResult {
+    render(&customer_page(&caller, &name).await?)
+}
+
+async fn rename(caller: AdminCaller, Path(name): Path<String>, Form(form): Form<NameForm>) -> FormResult {
+    match caller.store.rename_customer(&name, &form.name).await {
+        Ok(name) => {
+            Ok(Notice::success(format!("The customer is now named {name}.")).redirect(&customer_href(&name)))
+        }
+        Err(error) => {
+            let page = customer_page(&caller, &name).await?;
+            render_again(error, |problem| CustomerPage { typed: form.name, problem, ..page })
+        }
+    }
+}
+
+async fn remove(caller: AdminCaller, Path(name): Path<String>) -> FormResult {
+    match caller.store.remove_customer(&name).await {
+        Ok(()) => Ok(Notice::success(format!("Removed the customer {name}.")).redirect("/customers")),
+        Err(error) => refuse_at(&customer_href(&name), error),
+    }
+}

@@ -1,0 +1,70 @@
+//! The fields for role and customers that the forms of users and tokens share.
+
+use clap::ValueEnum as _;
+
+use crate::console::AdminCaller;
+use crate::store::accounts::{AccountRights, AdminRole, GrantedCustomers};
+use crate::store::{ActionError, AdminStoreError};
+
+/// A posted form, in which a name can repeat.
+pub(super) type PostedFields = Vec<(String, String)>;
+
+/// The first value of a field; empty if it is missing.
+pub(super) fn field<'f>(fields: &'f PostedFields, name: &str) -> &'f str {
+    fields.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
+}
+
+/// The state of the fields. `manage/parts.html` draws them.
+pub(super) struct RightsFields {
+    pub(super) role: String,
+    pub(super) all_customers: bool,
+    chosen: Vec<String>,
+    /// The caller's customers.
+    known: Vec<String>,
+    pub(super) offers_all: bool,
+}
+
+impl RightsFields {
+    /// With the posted values, which are none for a new form. If there is only one customer, it is chosen.
+    pub(super) async fn posted(caller: &AdminCaller, fields: &PostedFields) -> Result<Self, AdminStoreError> {
+        let known: Vec<String> =
+            caller.store.customers().await?.into_iter().map(|customer| customer.name).collect();
+        let offers_all = caller.store.is_unrestricted();
+        let chosen = fields.iter().filter(|(key, _)| key == "customer").map(|(_, name)| name.clone());
+        let chosen = if fields.is_empty() && !offers_all && known.len() == 1 {
+            known.clone()
+        } else {
+            chosen.collect()
+        };
+        let all_customers = !field(fields, "all_customers").is_empty();
+        Ok(RightsFields { role: field(fields, "role").to_owned(), all_customers, chosen, known, offers_all })
+    }
+
+    /// With the rights that an account has.
+    pub(super) fn showing(self, role: AdminRole, granted: &GrantedCustomers) -> Self {
+        let (all_customers, chosen) = (granted.all_customers, granted.customers.clone());
+        RightsFields { role: role.to_string(), all_customers, chosen, ..self }
+    }
+
+    /// Each customer, and whether it is chosen.
+    pub(super) fn customers(&self) -> Vec<(&str, bool)> {
+        self.known.iter().map(|name| (name.as_str(), self.chosen.contains(name))).collect()
+    }
+
+    pub(super) fn roles(&self) -> [(&'static str, &'static str); 3] {
+        [
+            ("viewer", "Viewer: reads"),
+            ("operator", "Operator: also works on sites"),
+            ("admin", "Admin: also manages sites and users"),
+        ]
+    }
+
+    pub(super) fn rights(&self) -> Result<AccountRights, ActionError> {
+        let role = AdminRole::from_str(&self.role, true)
+            .map_err(|_| ActionError::Invalid("choose a role".to_owned()))?;
+        if self.all_customers && !self.chosen.is_empty() {
+            return Err(ActionError::Invalid("choose either all customers or single ones".to_owned()));
+        }
+        Ok(AccountRights { role, customers: (!self.all_customers).then(|| self.chosen.clone()) })
+    }
+}

@@ -1,0 +1,172 @@
+//! The pages that add a site and manage it: connection string, name, customer and revocation.
+
+use askama::Template;
+use axum::extract::{Form, Path, Query, State};
+use axum::http::uri::Authority;
+use quire_proto::enrollment::EnrollmentString;
+use quire_web::Notice;
+use serde::Deserialize;
+
+use super::{FormResult, customer_href, refuse_at, render, render_again};
+use crate::clock;
+use crate::console::listing::SiteLine;
+use crate::console::pages::{find_site, site_href};
+use crate::console::{AdminCaller, AdminConsoleState, PageError, PageFrame, RouteAccess, RouteTable};
+use crate::link::connect_string;
+use crate::store::sites::SiteCode;
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get("/add-site", RouteAccess::Admin, show_add)
+        .post("/add-site", RouteAccess::Admin, add)
+        .get("/sites/{site}/manage", RouteAccess::Admin, show_manage)
+        .post("/sites/{site}/manage", RouteAccess::Admin, change)
+        .post("/sites/{site}/code", RouteAccess::Admin, renew_code)
+        .post("/sites/{site}/revoke", RouteAccess::Admin, revoke)
+}
+
+/// The connection string for a code. If the server does not know its public address, the string names the host
+/// under which the caller reached the console.
+pub(super) fn connection_string(
+    console: &AdminConsoleState,
+    caller: &AdminCaller,
+    code: &SiteCode,
+) -> anyhow::Result<EnrollmentString> {
+    let mut connect = connect_string::for_code(&caller.store.dir, &code.code)?;
+    let authority =
+        caller.console_url().split_once("://").and_then(|(_, host)| host.parse::<Authority>().ok());
+    let authority = authority.filter(|authority| !quire_web::is_loopback_host(authority.host()));
+    if let (Some(authority), Some(port)) = (authority, console.link_port) {
+        connect.upstream = format!("https://{}:{port}", authority.host());
+    }
+    Ok(connect)
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct SiteForm {
+    name: String,
+    customer: String,
+}
+
+impl SiteForm {
+    fn customer(&self) -> Option<&str> {
+        Some(self.customer.as_str()).filter(|name| !name.is_empty())
+    }
+}
+
+/// The options of the customer field.
+async fn customer_options(caller: &AdminCaller) -> Result<Vec<String>, PageError> {
+    Ok(caller.store.customers().await?.into_iter().map(|customer| customer.name).collect())
+}
+
+#[derive(Template)]
+#[template(path = "manage/add_site.html")]
+struct AddSitePage {
+    frame: PageFrame,
+    customers: Vec<String>,
+    typed: SiteForm,
+    problem: String,
+}
+
+async fn add_page(caller: &AdminCaller, typed: SiteForm) -> Result<AddSitePage, PageError> {
+    Ok(AddSitePage {
+        frame: caller.frame(),
+        customers: customer_options(caller).await?,
+        typed,
+        problem: String::new(),
+    })
+}
+
+async fn show_add(caller: AdminCaller, Query(typed): Query<SiteForm>) -> FormResult {
+    render(&add_page(&caller, typed).await?)
+}
+
+async fn add(
+    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
+    Form(form): Form<SiteForm>,
+) -> FormResult {
+    match caller.store.add_site_to(&form.name, form.customer(), clock::now()).await {
+        Ok(code) => show_code(&console, &caller, code),
+        Err(error) => {
+            let page = add_page(&caller, form).await?;
+            render_again(error, |problem| AddSitePage { problem, ..page })
+        }
+    }
+}
+
+#[derive(Template)]
+#[template(path = "manage/connect.html")]
+struct ConnectPage {
+    frame: PageFrame,
+    connect: EnrollmentString,
+    code: SiteCode,
+}
+
+fn show_code(console: &AdminConsoleState, caller: &AdminCaller, code: SiteCode) -> FormResult {
+    render(&ConnectPage { frame: caller.frame(), connect: connection_string(console, caller, &code)?, code })
+}
+
+#[derive(Template)]
+#[template(path = "manage/site.html")]
+struct ManageSitePage {
+    frame: PageFrame,
+    site: SiteLine,
+    href: String,
+    customers: Vec<String>,
+    typed: SiteForm,
+    problem: String,
+}
+
+async fn manage_page(caller: &AdminCaller, name: &str) -> Result<ManageSitePage, PageError> {
+    let site = find_site(caller, name).await?;
+    Ok(ManageSitePage {
+        frame: caller.frame(),
+        href: site_href(&site.name),
+        customers: customer_options(caller).await?,
+        typed: SiteForm { name: site.name.clone(), customer: site.customer.clone() },
+        problem: String::new(),
+        site,
+    })
+}
+
+fn manage_href(site: &str) -> String {
+    format!("{}/manage", site_href(site))
+}
+
+async fn show_manage(caller: AdminCaller, Path(name): Path<String>) -> FormResult {
+    render(&manage_page(&caller, &name).await?)
+}
+
+async fn change(caller: AdminCaller, Path(name): Path<String>, Form(form): Form<SiteForm>) -> FormResult {
+    match caller.store.change_site(&name, Some(&form.name), form.customer(), clock::now()).await {
+        Ok(site) => {
+            let saved = format!("Saved. {} belongs to {}.", site.name, site.customer);
+            Ok(Notice::success(saved).redirect(&manage_href(&site.name)))
+        }
+        Err(error) => {
+            let page = manage_page(&caller, &name).await?;
+            render_again(error, |problem| ManageSitePage { typed: form, problem, ..page })
+        }
+    }
+}
+
+async fn renew_code(
+    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
+    Path(name): Path<String>,
+) -> FormResult {
+    match caller.store.renew_site_code(&name, clock::now()).await {
+        Ok(code) => show_code(&console, &caller, code),
+        Err(error) => refuse_at(&manage_href(&name), error),
+    }
+}
+
+async fn revoke(caller: AdminCaller, Path(name): Path<String>) -> FormResult {
+    let notice = match caller.store.revoke_site(&name, clock::now()).await? {
+        true => Notice::success(format!("Revoked {name}. Its readings and bills are kept.")),
+        false => Notice::warning(format!("{name} was revoked already.")),
+    };
+    Ok(notice.redirect(&manage_href(&name)))
+}

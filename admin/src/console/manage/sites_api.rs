@@ -1,0 +1,201 @@
+//! The API that manages customers and sites.
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+use super::ManageResult;
+use super::sites::connection_string;
+use crate::clock;
+use crate::console::api::{AdminApiError, ApiErrorBody};
+use crate::console::listing::SiteLine;
+use crate::console::{AdminCaller, AdminConsoleState, RouteAccess, RouteTable};
+use crate::store::customers::CustomerLine;
+use crate::store::sites::SiteCode;
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .api(RouteAccess::Viewer, routes!(list_customers))
+        .api(RouteAccess::Admin, routes!(add_customer))
+        .api(RouteAccess::Viewer, routes!(get_customer))
+        .api(RouteAccess::Admin, routes!(rename_customer, remove_customer))
+        .api(RouteAccess::Admin, routes!(add_site))
+        .api(RouteAccess::Viewer, routes!(get_site))
+        .api(RouteAccess::Admin, routes!(change_site))
+        .api(RouteAccess::Admin, routes!(renew_site_code))
+        .api(RouteAccess::Admin, routes!(revoke_site))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct CustomerName {
+    /// The customer's name.
+    customer: String,
+}
+
+/// List customers.
+#[utoipa::path(get, path = "/api/v1/customers", tag = "customers",
+    responses((status = 200, description = "The caller's customers, by name", body = [CustomerLine])))]
+async fn list_customers(caller: AdminCaller) -> ManageResult<Json<Vec<CustomerLine>>> {
+    Ok(Json(caller.store.customers().await?))
+}
+
+/// Add a customer. Needs an admin of all customers.
+#[utoipa::path(post, path = "/api/v1/customers", tag = "customers", request_body = CustomerName,
+    responses((status = 201, description = "The new customer", body = CustomerLine),
+              (status = 409, description = "The name is in use", body = ApiErrorBody)))]
+async fn add_customer(
+    caller: AdminCaller,
+    Json(body): Json<CustomerName>,
+) -> ManageResult<(StatusCode, Json<CustomerLine>)> {
+    let name = caller.store.add_customer(&body.customer, clock::now()).await?;
+    Ok((StatusCode::CREATED, Json(caller.store.customer(&name).await?)))
+}
+
+/// Get one customer.
+#[utoipa::path(get, path = "/api/v1/customers/{customer}", tag = "customers",
+    params(("customer" = String, Path, description = "The customer's name")),
+    responses((status = 200, description = "The customer", body = CustomerLine)))]
+async fn get_customer(caller: AdminCaller, Path(name): Path<String>) -> ManageResult<Json<CustomerLine>> {
+    Ok(Json(caller.store.customer(&name).await?))
+}
+
+/// Rename a customer. Needs an admin of all customers.
+#[utoipa::path(patch, path = "/api/v1/customers/{customer}", tag = "customers", request_body = CustomerName,
+    params(("customer" = String, Path, description = "The customer's name")),
+    responses((status = 200, description = "The customer", body = CustomerLine),
+              (status = 409, description = "The name is in use", body = ApiErrorBody)))]
+async fn rename_customer(
+    caller: AdminCaller,
+    Path(name): Path<String>,
+    Json(body): Json<CustomerName>,
+) -> ManageResult<Json<CustomerLine>> {
+    let name = caller.store.rename_customer(&name, &body.customer).await?;
+    Ok(Json(caller.store.customer(&name).await?))
+}
+
+/// Remove a customer. Needs an admin of all customers.
+#[utoipa::path(delete, path = "/api/v1/customers/{customer}", tag = "customers",
+    params(("customer" = String, Path, description = "The customer's name")),
+    responses((status = 204, description = "Removed"),
+              (status = 409, description = "It has sites, users or tokens, or is the default", body = ApiErrorBody)))]
+async fn remove_customer(caller: AdminCaller, Path(name): Path<String>) -> ManageResult<StatusCode> {
+    caller.store.remove_customer(&name).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewSite {
+    /// The site's name.
+    site: String,
+    /// Its owner. By default that of a revoked site of this name, else the default customer.
+    customer: Option<String>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct SiteChange {
+    /// A new name.
+    site: Option<String>,
+    /// A new owner, who also gets the site's readings and bills.
+    customer: Option<String>,
+}
+
+/// What a cluster needs to enrol. It is returned only once.
+#[derive(Serialize, ToSchema)]
+struct SiteConnection {
+    site: String,
+    customer: String,
+    /// The one string to paste on site. It holds `upstream`, `code` and `pin`.
+    connect: String,
+    upstream: String,
+    code: String,
+    pin: String,
+    /// RFC 3339.
+    expires_at: String,
+}
+
+impl SiteConnection {
+    fn new(console: &AdminConsoleState, caller: &AdminCaller, code: SiteCode) -> ManageResult<Self> {
+        let connect = connection_string(console, caller, &code).map_err(|error| {
+            tracing::error!(error = format!("{error:#}"), "make a connection string");
+            AdminApiError(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "the server cannot read its CA certificate".to_owned(),
+            )
+        })?;
+        Ok(SiteConnection {
+            site: code.site,
+            customer: code.customer,
+            connect: connect.to_string(),
+            pin: connect.pin_text(),
+            upstream: connect.upstream,
+            code: code.code,
+            expires_at: code.expires_at.rfc3339(),
+        })
+    }
+}
+
+/// Add a site.
+#[utoipa::path(post, path = "/api/v1/sites", tag = "sites", request_body = NewSite,
+    responses((status = 201, description = "The connection string", body = SiteConnection),
+              (status = 404, description = "No such customer", body = ApiErrorBody),
+              (status = 409, description = "The name is in use", body = ApiErrorBody)))]
+async fn add_site(
+    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
+    Json(body): Json<NewSite>,
+) -> ManageResult<(StatusCode, Json<SiteConnection>)> {
+    let code = caller.store.add_site_to(&body.site, body.customer.as_deref(), clock::now()).await?;
+    Ok((StatusCode::CREATED, Json(SiteConnection::new(&console, &caller, code)?)))
+}
+
+/// Get one site.
+#[utoipa::path(get, path = "/api/v1/sites/{site}", tag = "sites",
+    params(("site" = String, Path, description = "The site's name")),
+    responses((status = 200, description = "Its latest registration", body = SiteLine)))]
+async fn get_site(caller: AdminCaller, Path(name): Path<String>) -> ManageResult<Json<SiteLine>> {
+    Ok(Json(caller.store.site(&name, clock::now()).await?))
+}
+
+/// Rename a site, or move it to another customer.
+#[utoipa::path(patch, path = "/api/v1/sites/{site}", tag = "sites", request_body = SiteChange,
+    params(("site" = String, Path, description = "The site's name")),
+    responses((status = 200, description = "The site", body = SiteLine),
+              (status = 409, description = "The name is or was in use", body = ApiErrorBody)))]
+async fn change_site(
+    caller: AdminCaller,
+    Path(name): Path<String>,
+    Json(body): Json<SiteChange>,
+) -> ManageResult<Json<SiteLine>> {
+    Ok(Json(
+        caller.store.change_site(&name, body.site.as_deref(), body.customer.as_deref(), clock::now()).await?,
+    ))
+}
+
+/// Make a new connection string. An enrolled cluster keeps reporting until it is used.
+#[utoipa::path(post, path = "/api/v1/sites/{site}/code", tag = "sites",
+    params(("site" = String, Path, description = "The site's name")),
+    responses((status = 200, description = "The connection string", body = SiteConnection),
+              (status = 409, description = "The site is revoked, and another has its name", body = ApiErrorBody)))]
+async fn renew_site_code(
+    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
+    Path(name): Path<String>,
+) -> ManageResult<Json<SiteConnection>> {
+    let code = caller.store.renew_site_code(&name, clock::now()).await?;
+    Ok(Json(SiteConnection::new(&console, &caller, code)?))
+}
+
+/// Revoke a site. Its readings and bills are kept.
+#[utoipa::path(post, path = "/api/v1/sites/{site}/revoke", tag = "sites",
+    params(("site" = String, Path, description = "The site's name")),
+    responses((status = 200, description = "The revoked site", body = SiteLine)))]
+async fn revoke_site(caller: AdminCaller, Path(name): Path<String>) -> ManageResult<Json<SiteLine>> {
+    caller.store.revoke_site(&name, clock::now()).await?;
+    Ok(Json(caller.store.site(&name, clock::now()).await?))
+}

@@ -1,0 +1,101 @@
+//! The page on which admins create and revoke API tokens.
+
+use askama::Template;
+use axum::extract::{Form, Path, Query};
+use quire_proto::id::Millis;
+use quire_web::Notice;
+
+use super::rights::{PostedFields, RightsFields, field};
+use super::{FormResult, render, render_again};
+use crate::cli::columns::TOKENS;
+use crate::clock;
+use crate::console::table::{TableColumn, TableQuery, TableView};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
+use crate::store::accounts::tokens::{DEFAULT_TTL, NewApiToken, TokenLine, parse_ttl};
+
+const COLUMNS: &[TableColumn] = &[
+    ("name", "Token", ""),
+    ("role", "Role", ""),
+    ("customers", "Customers", "extra"),
+    ("created_at", "Created", "extra"),
+    ("expires_at", "Expires", "extra"),
+    ("", "Action", ""),
+];
+const LIFETIMES: [(&str, &str); 5] =
+    [("1d", "1 day"), ("30d", "30 days"), ("90d", "90 days"), (DEFAULT_TTL, "1 year"), ("never", "Never")];
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get("/tokens", RouteAccess::Admin, list)
+        .post("/tokens", RouteAccess::Admin, create)
+        .post("/tokens/{token}/revoke", RouteAccess::Admin, revoke)
+}
+
+#[derive(Template)]
+#[template(path = "manage/tokens.html")]
+struct TokensPage {
+    frame: PageFrame,
+    now: Millis,
+    table: TableView<TokenLine>,
+    typed: String,
+    ttl: String,
+    rights: RightsFields,
+    problem: String,
+}
+
+async fn list_page(
+    caller: &AdminCaller,
+    query: TableQuery,
+    fields: &PostedFields,
+) -> Result<TokensPage, PageError> {
+    let now = clock::now();
+    Ok(TokensPage {
+        frame: caller.frame(),
+        now,
+        table: TableView::new(caller.store.api_tokens(now).await?, query, COLUMNS),
+        typed: field(fields, "name").to_owned(),
+        ttl: Some(field(fields, "ttl")).filter(|ttl| !ttl.is_empty()).unwrap_or(DEFAULT_TTL).to_owned(),
+        rights: RightsFields::posted(caller, fields).await?,
+        problem: String::new(),
+    })
+}
+
+async fn list(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
+    let page = list_page(&caller, query, &Vec::new()).await?;
+    page.table.export("tokens", TOKENS)?.map_or_else(|| render(&page), Ok)
+}
+
+#[derive(Template)]
+#[template(path = "manage/token.html")]
+struct NewTokenPage {
+    frame: PageFrame,
+    token: TokenLine,
+    secret: String,
+    console_url: String,
+}
+
+async fn create(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResult {
+    let page = list_page(&caller, TableQuery::default(), &fields).await?;
+    let created = async {
+        let (rights, ttl) = (page.rights.rights()?, parse_ttl(&page.ttl)?);
+        caller
+            .store
+            .create_api_token(&NewApiToken { name: Some(page.typed.clone()), rights, ttl }, page.now)
+            .await
+    }
+    .await;
+    match created {
+        Ok((token, secret)) => render(&NewTokenPage {
+            frame: page.frame,
+            token,
+            secret,
+            console_url: caller.console_url().to_owned(),
+        }),
+        Err(error) => render_again(error, |problem| TokensPage { problem, ..page }),
+    }
+}
+
+async fn revoke(caller: AdminCaller, Path(id): Path<String>) -> FormResult {
+    caller.store.revoke_api_token(&id, clock::now()).await?;
+    Ok(Notice::success("The token is revoked.").redirect("/tokens"))
+}

@@ -1,0 +1,186 @@
+//! The pages on which admins invite, change and remove users, and end their sessions.
+
+use askama::Template;
+use axum::extract::{Form, Path, Query};
+use quire_proto::id::Millis;
+use quire_web::Notice;
+use serde::Deserialize;
+
+use super::rights::{PostedFields, RightsFields, field};
+use super::{FormResult, refuse_at, render, render_again};
+use crate::cli::columns::USERS;
+use crate::clock;
+use crate::console::pages::percent_encode;
+use crate::console::table::{TableColumn, TableQuery, TableView};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
+use crate::store::accounts::sessions::SessionLine;
+use crate::store::accounts::users::UserLine;
+
+const COLUMNS: &[TableColumn] = &[
+    ("email", "User", ""),
+    ("role", "Role", ""),
+    ("customers", "Customers", "extra"),
+    ("totp", "Two-step login", "extra"),
+    ("last_login", "Last login", ""),
+];
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get("/users", RouteAccess::Admin, list)
+        .post("/users", RouteAccess::Admin, invite)
+        .get("/users/{email}", RouteAccess::Admin, show)
+        .post("/users/{email}", RouteAccess::Admin, change)
+        .post("/users/{email}/link", RouteAccess::Admin, renew_link)
+        .post("/users/{email}/remove-totp", RouteAccess::Admin, remove_totp)
+        .post("/users/{email}/end-sessions", RouteAccess::Admin, end_sessions)
+        .post("/users/{email}/remove", RouteAccess::Admin, remove)
+}
+
+fn user_href(email: &str) -> String {
+    format!("/users/{}", percent_encode(email))
+}
+
+#[derive(Template)]
+#[template(path = "manage/users.html")]
+struct UsersPage {
+    frame: PageFrame,
+    now: Millis,
+    table: TableView<UserLine>,
+    typed: String,
+    rights: RightsFields,
+    problem: String,
+}
+
+async fn list_page(
+    caller: &AdminCaller,
+    query: TableQuery,
+    fields: &PostedFields,
+) -> Result<UsersPage, PageError> {
+    Ok(UsersPage {
+        frame: caller.frame(),
+        now: clock::now(),
+        table: TableView::new(caller.store.users().await?, query, COLUMNS),
+        typed: field(fields, "email").to_owned(),
+        rights: RightsFields::posted(caller, fields).await?,
+        problem: String::new(),
+    })
+}
+
+async fn list(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
+    let page = list_page(&caller, query, &Vec::new()).await?;
+    page.table.export("users", USERS)?.map_or_else(|| render(&page), Ok)
+}
+
+async fn invite(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResult {
+    let page = list_page(&caller, TableQuery::default(), &fields).await?;
+    let added =
+        async { caller.store.add_user(&page.typed, &page.rights.rights()?, None, clock::now()).await }.await;
+    match added {
+        Ok(user) => show_link(&caller, user).await,
+        Err(error) => render_again(error, |problem| UsersPage { problem, ..page }),
+    }
+}
+
+#[derive(Template)]
+#[template(path = "manage/link.html")]
+struct LinkPage {
+    frame: PageFrame,
+    user: UserLine,
+    url: String,
+    expires_at: String,
+}
+
+async fn show_link(caller: &AdminCaller, user: UserLine) -> FormResult {
+    let link = caller.store.create_password_link(&user, clock::now()).await?;
+    let url = format!("{}{}", caller.console_url(), link.path);
+    render(&LinkPage { frame: caller.frame(), user, url, expires_at: link.expires_at.rfc3339() })
+}
+
+#[derive(Template)]
+#[template(path = "manage/user.html")]
+struct UserPage {
+    frame: PageFrame,
+    now: Millis,
+    user: UserLine,
+    href: String,
+    rights: RightsFields,
+    sessions: Vec<SessionLine>,
+    own_session: String,
+    problem: String,
+}
+
+async fn user_page(caller: &AdminCaller, email: &str) -> Result<UserPage, PageError> {
+    let (user, now) = (caller.store.user(email).await?, clock::now());
+    Ok(UserPage {
+        frame: caller.frame(),
+        now,
+        href: user_href(&user.email),
+        rights: RightsFields::posted(caller, &Vec::new()).await?.showing(user.role, &user.granted),
+        sessions: caller.store.sessions(&user, now).await?,
+        own_session: caller.session.clone().unwrap_or_default(),
+        problem: String::new(),
+        user,
+    })
+}
+
+async fn show(caller: AdminCaller, Path(email): Path<String>) -> FormResult {
+    render(&user_page(&caller, &email).await?)
+}
+
+async fn change(
+    caller: AdminCaller,
+    Path(email): Path<String>,
+    Form(fields): Form<PostedFields>,
+) -> FormResult {
+    let rights = RightsFields::posted(&caller, &fields).await?;
+    let changed = async { caller.store.set_user_rights(&email, &rights.rights()?).await }.await;
+    match changed {
+        Ok(user) => {
+            let saved =
+                Notice::success(format!("Saved. {} is {} for {}.", user.email, user.role, user.granted));
+            // Admins who change their own rights may not see this page any more.
+            Ok(saved.redirect(&if user.email == caller.name() {
+                "/account".to_owned()
+            } else {
+                user_href(&email)
+            }))
+        }
+        Err(error) => {
+            let page = user_page(&caller, &email).await?;
+            render_again(error, |problem| UserPage { rights, problem, ..page })
+        }
+    }
+}
+
+async fn renew_link(caller: AdminCaller, Path(email): Path<String>) -> FormResult {
+    show_link(&caller, caller.store.user(&email).await?).await
+}
+
+async fn remove_totp(caller: AdminCaller, Path(email): Path<String>) -> FormResult {
+    caller.store.remove_totp(&caller.store.user(&email).await?).await?;
+    Ok(Notice::success(format!("Two-step login is off for {email}.")).redirect(&user_href(&email)))
+}
+
+/// Names one session to end. Without it, all end.
+#[derive(Deserialize)]
+pub(super) struct SessionChoice {
+    pub(super) session: Option<String>,
+}
+
+async fn end_sessions(
+    caller: AdminCaller,
+    Path(email): Path<String>,
+    Form(form): Form<SessionChoice>,
+) -> FormResult {
+    let user = caller.store.user(&email).await?;
+    caller.store.end_sessions(&user, form.session.as_deref(), "session.revoke").await?;
+    let ended = if form.session.is_some() { "The session has ended." } else { "All sessions have ended." };
+    Ok(Notice::success(ended).redirect(&user_href(&email)))
+}
+
+async fn remove(caller: AdminCaller, Path(email): Path<String>) -> FormResult {
+    match caller.store.remove_user(&email, false).await {
+        Ok(()) => Ok(Notice::success(format!("Removed {email}.")).redirect("/users")),
+        Err(error) => refuse_at(&user_href(&email), error),
+    }
+}

@@ -1,0 +1,72 @@
+//! The Prometheus endpoint `/metrics`.
+
+use std::sync::OnceLock;
+
+use axum::http::header;
+use axum::response::{IntoResponse as _, Response};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+
+use crate::clock;
+use crate::console::{AdminCaller, PageError};
+
+/// What `/metrics` says of each metric.
+const METRICS: [(&str, &str); 10] = [
+    ("quire_admin_links", "Sites that are connected"),
+    ("quire_admin_sites_overdue", "Sites that should have checked in and did not"),
+    ("quire_admin_readings_stored_total", "Readings stored"),
+    ("quire_admin_readings_duplicate_total", "Newer entries whose reading was there already"),
+    ("quire_admin_readings_skipped_total", "Entries that a site sent again after a lost acknowledgement"),
+    ("quire_admin_readings_conflict_total", "Readings with a known id and other content"),
+    ("quire_admin_conflicts", "Readings with a known id and other content, as stored in the database"),
+    ("quire_admin_refused_total", "Links that were refused"),
+    ("quire_admin_alerts_open", "Open alerts of all sites"),
+    ("quire_admin_time_seconds", "The Web Admin's clock"),
+];
+
+/// One recorder a process, whatever the number of servers in it (tests start several).
+pub(crate) fn recorder() -> Option<&'static PrometheusHandle> {
+    static RECORDER: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
+    let install = || {
+        let recorder = PrometheusBuilder::new().install_recorder().ok()?;
+        for (name, text) in METRICS {
+            match name.ends_with("_total") {
+                true => metrics::describe_counter!(name, text),
+                false => metrics::describe_gauge!(name, text),
+            }
+        }
+        // Present from the start, so that an alert on zero links can fire and `rate()` sees the first increase.
+        metrics::gauge!("quire_admin_links").set(0.0);
+        for (name, _) in METRICS.into_iter().filter(|(name, _)| name.starts_with("quire_admin_readings_")) {
+            metrics::counter!(name).increment(0);
+        }
+        Some(recorder)
+    };
+    RECORDER.get_or_init(install).as_ref()
+}
+
+/// A caller with some customers gets gauges of these alone, and no counters: they count all sites.
+pub(super) async fn show(caller: AdminCaller) -> Result<Response, PageError> {
+    let (store, now) = (&caller.store, clock::now());
+    let sites = store.sites(now).await?;
+    let gauges = [
+        ("quire_admin_conflicts", store.count_conflicts().await? as f64),
+        ("quire_admin_alerts_open", store.count_open_alerts().await? as f64),
+        ("quire_admin_sites_overdue", sites.iter().filter(|site| site.overdue).count() as f64),
+        ("quire_admin_time_seconds", now.0 as f64 / 1000.0),
+    ];
+    let set_gauges = || gauges.iter().for_each(|(name, value)| metrics::gauge!(*name).set(*value));
+    let text = if store.is_unrestricted() {
+        set_gauges();
+        recorder().map(PrometheusHandle::render).unwrap_or_default()
+    } else {
+        let own = PrometheusBuilder::new().build_recorder();
+        metrics::with_local_recorder(&own, || {
+            set_gauges();
+            metrics::gauge!("quire_admin_links")
+                .set(sites.iter().filter(|site| site.connected).count() as f64);
+            METRICS.iter().for_each(|(name, text)| metrics::describe_gauge!(*name, *text));
+        });
+        own.handle().render()
+    };
+    Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response())
+}

@@ -1,0 +1,166 @@
+//! Search, order, paging and CSV export for lists that fit in memory. `templates/table.html` draws the controls.
+//!
+//! Rows are searched and sorted by their JSON, so a column is named by its key in the API.
+
+use std::cmp::Ordering;
+
+use axum::http::header;
+use axum::response::{IntoResponse as _, Response};
+use quire_web::columns::Column;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::cli::print::{ListingFormat, ListingWriter};
+use crate::console::PageError;
+use crate::console::pages::percent_encode;
+use crate::store::database::fold_case;
+
+const ROWS_PER_PAGE: usize = 100;
+/// By which spreadsheets know that a file is in UTF-8.
+pub(crate) const UTF8_BOM: &[u8] = "\u{feff}".as_bytes();
+
+/// A column: its JSON key, its heading, and its CSS class. Without a key it cannot be sorted.
+pub(crate) type TableColumn = (&'static str, &'static str, &'static str);
+
+/// The query string of a list page.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct TableQuery {
+    pub(crate) q: String,
+    pub(crate) sort: String,
+    pub(crate) desc: bool,
+    page: usize,
+    /// `csv` downloads all matching rows.
+    format: String,
+}
+
+/// A column's heading.
+pub(crate) struct TableHead {
+    pub(crate) label: &'static str,
+    pub(crate) class: &'static str,
+    /// Sorts by this column; empty if it cannot.
+    pub(crate) href: String,
+    /// The value of `aria-sort`.
+    pub(crate) sorted: &'static str,
+}
+
+/// The matching rows of a list, in order.
+pub(crate) struct TableView<T> {
+    rows: Vec<T>,
+    pub(crate) query: TableQuery,
+    columns: &'static [TableColumn],
+}
+
+impl<T: Serialize> TableView<T> {
+    /// Keeps the rows in whose texts the search term occurs. Without a chosen column, their order stays.
+    pub(crate) fn new(rows: Vec<T>, mut query: TableQuery, columns: &'static [TableColumn]) -> Self {
+        if !columns.iter().any(|column| column.0 == query.sort) {
+            query.sort.clear();
+        }
+        let term = fold_case(query.q.trim());
+        let with_json = rows.into_iter().map(|row| (serde_json::to_value(&row).unwrap_or_default(), row));
+        let mut rows: Vec<(Value, T)> =
+            with_json.filter(|(json, _)| search_text(json).contains(&term)).collect();
+        rows.sort_by(|(one, _), (other, _)| {
+            let order = compare(&one[&query.sort], &other[&query.sort]);
+            if query.desc { order.reverse() } else { order }
+        });
+        query.page = query.page.min(rows.len().saturating_sub(1) / ROWS_PER_PAGE);
+        TableView { rows: rows.into_iter().map(|(_, row)| row).collect(), query, columns }
+    }
+
+    /// The download, if the query asks for it.
+    pub(crate) fn export(&self, name: &str, columns: &[Column]) -> Result<Option<Response>, PageError> {
+        if self.query.format != "csv" {
+            return Ok(None);
+        }
+        let mut file = UTF8_BOM.to_vec();
+        let mut writer = ListingWriter::new(ListingFormat::Csv, columns, &mut file)?;
+        self.rows.iter().try_for_each(|row| writer.line(row))?;
+        writer.finish()?;
+        Ok(Some((csv_headers(name), file).into_response()))
+    }
+
+    /// The rows of the current page.
+    pub(crate) fn rows(&self) -> &[T] {
+        self.rows.chunks(ROWS_PER_PAGE).nth(self.query.page).unwrap_or_default()
+    }
+
+    pub(crate) fn heads(&self) -> Vec<TableHead> {
+        let head = |&(key, label, class): &TableColumn| {
+            let is_sorted = !key.is_empty() && key == self.query.sort;
+            let direction = if self.query.desc { "descending" } else { "ascending" };
+            let href =
+                if key.is_empty() { String::new() } else { self.href(key, is_sorted && !self.query.desc, 0) };
+            TableHead { label, class, href, sorted: if is_sorted { direction } else { "none" } }
+        };
+        self.columns.iter().map(head).collect()
+    }
+
+    pub(crate) fn previous_href(&self) -> Option<String> {
+        self.query.page.checked_sub(1).map(|page| self.href(&self.query.sort, self.query.desc, page))
+    }
+
+    pub(crate) fn next_href(&self) -> Option<String> {
+        let page = self.query.page + 1;
+        (page * ROWS_PER_PAGE < self.rows.len()).then(|| self.href(&self.query.sort, self.query.desc, page))
+    }
+
+    pub(crate) fn csv_href(&self) -> String {
+        format!("{}&format=csv", self.href(&self.query.sort, self.query.desc, 0))
+    }
+
+    fn href(&self, sort: &str, desc: bool, page: usize) -> String {
+        format!("?q={}&sort={sort}&desc={desc}&page={page}", percent_encode(&self.query.q))
+    }
+}
+
+/// The headers of a CSV download.
+pub(crate) fn csv_headers(name: &str) -> [(header::HeaderName, String); 2] {
+    [
+        (header::CONTENT_TYPE, "text/csv; charset=utf-8".to_owned()),
+        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}.csv\"")),
+    ]
+}
+
+/// All strings in a value, in lower case.
+fn search_text(value: &Value) -> String {
+    match value {
+        Value::String(text) => fold_case(text),
+        Value::Array(items) => items.iter().map(search_text).collect::<Vec<_>>().join("\n"),
+        Value::Object(fields) => fields.values().map(search_text).collect::<Vec<_>>().join("\n"),
+        Value::Null | Value::Bool(_) | Value::Number(_) => String::new(),
+    }
+}
+
+/// Orders the values of one column. Absent ones come first.
+fn compare(one: &Value, other: &Value) -> Ordering {
+    let key = |value: &Value| (value.as_u64(), value.as_bool(), search_text(value));
+    key(one).cmp(&key(other))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_list_is_searched_then_sorted_then_paged() {
+        let rows = || {
+            (0..300).map(|n| json!({"name": if n % 2 == 0 { "Ärzte" } else { "other" }, "n": n})).collect()
+        };
+        let view = |page| {
+            let query =
+                TableQuery { q: " äRZ".into(), sort: "n".into(), desc: true, page, ..TableQuery::default() };
+            TableView::<Value>::new(rows(), query, &[("name", "Name", ""), ("n", "Number", "")])
+        };
+        let (first, last) = (view(0), view(usize::MAX));
+        assert_eq!(
+            (first.rows().len(), &first.rows()[0]["n"], first.previous_href()),
+            (100, &json!(298), None)
+        );
+        assert_eq!(first.next_href().unwrap(), "?q=%20%C3%A4RZ&sort=n&desc=true&page=1");
+        assert_eq!((last.rows().len(), &last.rows()[0]["n"], last.next_href()), (50, &json!(98), None));
+    }
+}

@@ -1,0 +1,150 @@
+//! One-time links that set a password: for the first admin, for an invitation, and for a reset.
+//!
+//! A new link replaces the earlier one of the same user. Only a hash of its code is stored.
+
+use quire_proto::id::Millis;
+use sqlx::{Any, Transaction};
+
+use super::password::HashedPassword;
+use super::users::{COUNT_ADMINS_SQL, NewUserRow, UserLine, check_email, count_admins};
+use super::{AdminRole, GrantedCustomers};
+use crate::store::{ActionError, AdminStore, AdminStoreError, int, secret};
+
+const DAY_MS: u64 = 86_400_000;
+/// Long enough for a colleague who is away for some days.
+const INVITATION_TTL_MS: u64 = 7 * DAY_MS;
+/// Of the other links.
+const RESET_TTL_MS: u64 = DAY_MS;
+
+/// A link that was just made.
+pub(crate) struct PasswordLink {
+    /// The URL without scheme and host.
+    pub(crate) path: String,
+    pub(crate) expires_at: Millis,
+}
+
+fn invalid_link() -> ActionError {
+    ActionError::NotFound(
+        "this link was used already or has expired: ask your admin for a new one".to_owned(),
+    )
+}
+
+/// Stores a new code of 160 bits for `owner`, and returns it.
+async fn insert_link(
+    tx: &mut Transaction<'_, Any>,
+    owner: Option<i64>,
+    expires_at: Millis,
+) -> Result<String, AdminStoreError> {
+    let code = secret::random_word(32).map_err(AdminStoreError::Random)?;
+    let earlier = sqlx::query("DELETE FROM password_links WHERE coalesce(owner, 0) = $1");
+    earlier.bind(owner.unwrap_or(0)).execute(&mut **tx).await?;
+    let link =
+        sqlx::query("INSERT INTO password_links (secret_sha256, owner, expires_at_ms) VALUES ($1, $2, $3)");
+    link.bind(secret::sha256(code.as_bytes()))
+        .bind(owner)
+        .bind(int(expires_at.0)?)
+        .execute(&mut **tx)
+        .await?;
+    Ok(code)
+}
+
+/// Deletes a link, and fails if another request has done so first.
+async fn spend_link(tx: &mut Transaction<'_, Any>, code: &str) -> Result<(), ActionError> {
+    let link = sqlx::query("DELETE FROM password_links WHERE secret_sha256 = $1");
+    let deleted = link.bind(secret::sha256(code.as_bytes())).execute(&mut **tx).await?;
+    if deleted.rows_affected() == 1 { Ok(()) } else { Err(invalid_link()) }
+}
+
+impl AdminStore {
+    /// Records where browsers reach the console.
+    pub(crate) async fn set_console_url(&self, url: &str) -> Result<(), AdminStoreError> {
+        self.execute(sqlx::query("UPDATE console SET url = $1").bind(url)).await?;
+        Ok(())
+    }
+
+    /// Where browsers reach the console, according to the server that started last.
+    pub(crate) async fn console_url(&self) -> Result<String, AdminStoreError> {
+        Ok(sqlx::query_scalar("SELECT url FROM console").fetch_one(&self.read).await?)
+    }
+
+    /// Whether an admin of all customers can log in.
+    pub(crate) async fn has_admin(&self) -> Result<bool, AdminStoreError> {
+        Ok(sqlx::query_scalar::<_, i64>(COUNT_ADMINS_SQL).fetch_one(&self.read).await? > 0)
+    }
+
+    /// Makes the link that creates the first admin; `None` if there is an admin.
+    pub(crate) async fn create_setup_link(
+        &self,
+        now: Millis,
+    ) -> Result<Option<PasswordLink>, AdminStoreError> {
+        let mut tx = self.begin_account_change().await?;
+        if count_admins(&mut tx).await? > 0 {
+            return Ok(None);
+        }
+        let expires_at = Millis(now.0 + RESET_TTL_MS);
+        let code = insert_link(&mut tx, None, expires_at).await?;
+        tx.commit().await?;
+        Ok(Some(PasswordLink { path: format!("/welcome/{code}"), expires_at }))
+    }
+
+    /// Makes a user's invitation or reset link. A password that is set stays valid until the link is used.
+    pub(crate) async fn create_password_link(
+        &self,
+        user: &UserLine,
+        now: Millis,
+    ) -> Result<PasswordLink, AdminStoreError> {
+        let (action, ttl_ms) = match user.password {
+            None => ("user.invite", INVITATION_TTL_MS),
+            Some(_) => ("user.reset-link", RESET_TTL_MS),
+        };
+        let expires_at = Millis(now.0 + ttl_ms);
+        let mut tx = self.begin_account_change().await?;
+        let code = insert_link(&mut tx, Some(user.key), expires_at).await?;
+        self.audit_user_in(&mut tx, user, action, "").await?;
+        tx.commit().await?;
+        Ok(PasswordLink { path: format!("/welcome/{code}"), expires_at })
+    }
+
+    /// The user whose password a valid link sets; `None` for the first admin's link.
+    pub(crate) async fn link_owner(&self, code: &str, now: Millis) -> Result<Option<UserLine>, ActionError> {
+        let link = sqlx::query_scalar(
+            "SELECT u.email FROM password_links l LEFT JOIN users u ON u.key = l.owner
+             WHERE l.secret_sha256 = $1 AND l.expires_at_ms > $2",
+        );
+        let link = link.bind(secret::sha256(code.as_bytes())).bind(int(now.0)?);
+        let owner: Option<Option<String>> = link.fetch_optional(&self.read).await?;
+        match owner.ok_or_else(invalid_link)? {
+            Some(email) => Ok(Some(self.user(&email).await?)),
+            None if self.has_admin().await? => Err(invalid_link()),
+            None => Ok(None),
+        }
+    }
+
+    /// Spends a link to set a password, which ends the user's sessions. `email` names the first admin, and is
+    /// ignored for other links.
+    pub(crate) async fn use_password_link(
+        &self,
+        code: &str,
+        email: &str,
+        password: &str,
+        now: Millis,
+    ) -> Result<UserLine, ActionError> {
+        let owner = self.link_owner(code, now).await?;
+        let email = owner.as_ref().map_or(email.trim(), |user| &user.email);
+        check_email(email)?;
+        let password = HashedPassword::new(password).await?;
+        let store = self.acting_as(email);
+        let mut tx = self.begin_account_change().await?;
+        spend_link(&mut tx, code).await?;
+        match &owner {
+            Some(user) => store.set_password_in(&mut tx, user, &password, "").await?,
+            None => {
+                let granted = &GrantedCustomers { all_customers: true, ..GrantedCustomers::default() };
+                let row = NewUserRow { email, role: AdminRole::Admin, granted, password: Some(&password) };
+                store.insert_user(&mut tx, row, now).await?;
+            }
+        }
+        tx.commit().await?;
+        self.user(email).await
+    }
+}

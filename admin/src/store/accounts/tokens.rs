@@ -1,0 +1,211 @@
+//! API tokens, each with a name, a role, customers and an expiry.
+//!
+//! A token that was made before tokens could act is marked `read_only`, and counts as a viewer whatever its role.
+
+use std::time::Duration;
+
+use quire_proto::id::Millis;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::{AccountRights, AdminRole, BearerSecret, GrantedCustomers, Principal, take_grant};
+use crate::console::listing::format_time;
+use crate::store::audit::AuditEvent;
+use crate::store::database::strip_nul;
+use crate::store::{ActionError, AdminStore, AdminStoreError, int, uint};
+
+const PREFIX: &str = "qa";
+const MAX_NAME_CHARS: usize = 100;
+const MAX_TTL: Duration = Duration::from_secs(100 * 365 * 86_400);
+/// The lifetime of a token for which none is given.
+pub(crate) const DEFAULT_TTL: &str = "365d";
+
+/// A token to be made.
+#[derive(Clone, Debug)]
+pub struct NewApiToken {
+    /// What it is for. Without one, it is named after its role.
+    pub name: Option<String>,
+    /// Its role and customers.
+    pub rights: AccountRights,
+    /// `None` for a token that never expires.
+    pub ttl: Option<Duration>,
+}
+
+/// A token without its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub struct TokenLine {
+    /// Its second part.
+    pub id: String,
+    /// What it may do, unless it is `read_only`.
+    pub role: AdminRole,
+    /// RFC 3339.
+    pub created_at: String,
+    /// What it is for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// Its customers.
+    #[serde(flatten)]
+    pub granted: GrantedCustomers,
+    /// RFC 3339. Absent if it never expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<String>,
+    /// True once it has expired.
+    pub expired: bool,
+    /// True for a token of a release in which tokens only read. It still only reads.
+    pub read_only: bool,
+    /// Who made it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub created_by: Option<String>,
+    /// Of its secret part.
+    #[serde(skip)]
+    secret_sha256: Vec<u8>,
+}
+
+impl TokenLine {
+    /// The token as pages and the audit log name it.
+    pub(crate) fn label(&self) -> String {
+        label(self.name.as_deref(), &self.id)
+    }
+}
+
+fn label(name: Option<&str>, id: &str) -> String {
+    name.map_or_else(|| format!("token {id}"), |name| format!("token {name} ({id})"))
+}
+
+/// Parses a token's lifetime: a duration such as `90d`, or `never`.
+pub(crate) fn parse_ttl(text: &str) -> Result<Option<Duration>, ActionError> {
+    if text.trim().eq_ignore_ascii_case("never") {
+        return Ok(None);
+    }
+    let invalid = |why: String| ActionError::Invalid(format!("the token's lifetime: {why}"));
+    let ttl = quire_proto::input::parse_duration(text).map_err(invalid)?;
+    if ttl.is_zero() || ttl > MAX_TTL {
+        return Err(invalid("it must be above 0 and at most 100 years, or `never`".to_owned()));
+    }
+    Ok(Some(ttl))
+}
+
+#[derive(sqlx::FromRow)]
+struct TokenRow {
+    id: String,
+    secret_sha256: Vec<u8>,
+    role: String,
+    created_at_ms: i64,
+    read_only: i64,
+    all_customers: i64,
+    expires_at_ms: Option<i64>,
+    name: Option<String>,
+    created_by: Option<String>,
+}
+
+impl AdminStore {
+    /// Makes a token. Returns it as listed, and its text `qa_<id>_<secret>`, of which only a hash is stored.
+    ///
+    /// # Errors
+    /// [`ActionError`] for an invalid name, and for customers outside this handle's scope.
+    pub async fn create_api_token(
+        &self,
+        new: &NewApiToken,
+        now: Millis,
+    ) -> Result<(TokenLine, String), ActionError> {
+        let role = new.rights.role;
+        let name = new.name.as_deref().map_or(role.word(), str::trim);
+        if !(1..=MAX_NAME_CHARS).contains(&name.chars().count()) || name.contains(char::is_control) {
+            let why = format!("a token's name is one line of 1 to {MAX_NAME_CHARS} characters");
+            return Err(ActionError::Invalid(why));
+        }
+        let granted = self.resolve_grant(&new.rights).await?;
+        let expires = new.ttl.map(|ttl| int(now.0 + ttl.min(MAX_TTL).as_millis() as u64)).transpose()?;
+        let (secret, text) = BearerSecret::generate(PREFIX)?;
+        let concerns = &granted.scope();
+        let mut tx = self.begin_account_change().await?;
+        sqlx::query(
+            "INSERT INTO api_tokens (id, secret_sha256, role, created_at_ms, read_only, all_customers, expires_at_ms,
+                                     name, created_by)
+             VALUES ($1, $2, $3, $4, 0, $5, $6, $7, $8)",
+        )
+        .bind(&secret.id)
+        .bind(&secret.sha256)
+        .bind(role.word())
+        .bind(int(now.0)?)
+        .bind(concerns.flag())
+        .bind(expires)
+        .bind(name)
+        .bind(self.actor())
+        .execute(&mut *tx)
+        .await?;
+        for customer in concerns.keys() {
+            let row = sqlx::query("INSERT INTO token_customers (owner, customer) VALUES ($1, $2)");
+            row.bind(&secret.id).bind(customer).execute(&mut *tx).await?;
+        }
+        let expiry = expires.map_or_else(|| "never".to_owned(), format_time);
+        let (target, detail) =
+            (&label(Some(name), &secret.id), &format!("{role} for {granted}, expires {expiry}"));
+        self.audit_in(&mut tx, AuditEvent { action: "token.create", target, detail, concerns }).await?;
+        tx.commit().await?;
+        Ok((self.api_token(&secret.id, now).await?, text))
+    }
+
+    /// The tokens in scope, oldest first.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn api_tokens(&self, now: Millis) -> Result<Vec<TokenLine>, AdminStoreError> {
+        self.find_tokens(None, now).await
+    }
+
+    async fn api_token(&self, id: &str, now: Millis) -> Result<TokenLine, ActionError> {
+        let token = self.find_tokens(Some(&strip_nul(id)), now).await?.pop();
+        token.ok_or_else(|| ActionError::NotFound(format!("no token `{id}`")))
+    }
+
+    async fn find_tokens(&self, id: Option<&str>, now: Millis) -> Result<Vec<TokenLine>, AdminStoreError> {
+        let sql = "SELECT * FROM api_tokens WHERE $1 IS NULL OR id = $1 ORDER BY created_at_ms, id";
+        let rows: Vec<TokenRow> = sqlx::query_as(self.scoped(sql)).bind(id).fetch_all(&self.read).await?;
+        let mut grants = self.grants("token_customers", id).await?;
+        let line = |row: TokenRow| TokenLine {
+            granted: take_grant(&mut grants, &row.id, row.all_customers),
+            id: row.id,
+            role: AdminRole::from_column(&row.role),
+            created_at: format_time(row.created_at_ms),
+            name: row.name,
+            expires_at: row.expires_at_ms.map(format_time),
+            expired: row.expires_at_ms.is_some_and(|at_ms| uint(at_ms) <= now.0),
+            read_only: row.read_only != 0,
+            created_by: row.created_by,
+            secret_sha256: row.secret_sha256,
+        };
+        Ok(rows.into_iter().map(line).collect())
+    }
+
+    /// Revokes a token, and with it every login that was made with it.
+    ///
+    /// # Errors
+    /// [`ActionError::NotFound`] if no token in scope has this id.
+    pub async fn revoke_api_token(&self, id: &str, now: Millis) -> Result<(), ActionError> {
+        let token = self.api_token(id, now).await?;
+        let mut tx = self.begin().await?;
+        sqlx::query("DELETE FROM api_tokens WHERE id = $1").bind(&token.id).execute(&mut *tx).await?;
+        let (target, concerns) = (&token.label(), &token.granted.scope());
+        self.audit_in(&mut tx, AuditEvent { action: "token.revoke", target, detail: "", concerns }).await?;
+        Ok(tx.commit().await?)
+    }
+
+    /// The account of a token; `None` if the token is unknown or has expired.
+    pub(crate) async fn token_principal(
+        &self,
+        text: &str,
+        now: Millis,
+    ) -> Result<Option<Principal>, AdminStoreError> {
+        let Some(secret) = BearerSecret::parse(PREFIX, text) else { return Ok(None) };
+        let token = self.find_tokens(Some(&secret.id), now).await?.pop();
+        Ok(token.filter(|token| secret.matches(&token.secret_sha256) && !token.expired).map(|token| {
+            Principal {
+                name: token.label(),
+                role: if token.read_only { AdminRole::Viewer } else { token.role },
+                scope: token.granted.scope(),
+                session: None,
+            }
+        }))
+    }
+}

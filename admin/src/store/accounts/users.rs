@@ -1,0 +1,292 @@
+//! Users: adding, listing, changing and removing them.
+//!
+//! Invariant: no change removes the last admin of all customers who can log in, unless it is forced.
+
+use quire_proto::id::Millis;
+use serde::Serialize;
+use sqlx::{Any, Transaction};
+use utoipa::ToSchema;
+
+use super::password::HashedPassword;
+use super::{AccountRights, AdminRole, GrantedCustomers, take_grant};
+use crate::console::listing::format_time;
+use crate::store::audit::AuditEvent;
+use crate::store::database::fold_case;
+use crate::store::scope::CustomerScope;
+use crate::store::{ActionError, AdminStore, AdminStoreError, int};
+
+/// The limit of RFC 5321.
+const MAX_EMAIL_BYTES: usize = 254;
+
+/// A user.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct UserLine {
+    /// The login name, unique in any letter case.
+    pub email: String,
+    /// What the user may do.
+    pub role: AdminRole,
+    /// The user's customers.
+    #[serde(flatten)]
+    pub granted: GrantedCustomers,
+    /// `invited` until a password is set, then `active`.
+    pub state: &'static str,
+    /// Whether a login needs a TOTP code.
+    pub totp: bool,
+    /// RFC 3339.
+    pub created_at: String,
+    /// RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_login: Option<String>,
+    /// Its row.
+    #[serde(skip)]
+    pub(crate) key: i64,
+    /// `None` while invited.
+    #[serde(skip)]
+    pub(crate) password: Option<HashedPassword>,
+}
+
+#[derive(sqlx::FromRow)]
+struct UserRow {
+    key: i64,
+    email: String,
+    role: String,
+    all_customers: i64,
+    password_hash: Option<String>,
+    totp_secret: Option<Vec<u8>>,
+    created_at_ms: i64,
+    last_login_ms: Option<i64>,
+}
+
+/// Checks the form of an email address. Nothing is ever sent to it.
+pub(super) fn check_email(email: &str) -> Result<(), ActionError> {
+    let is_plain = |c: char| !c.is_control() && !c.is_whitespace() && !"/\\?#<>,;:\"".contains(c);
+    let has_parts = matches!(email.split('@').collect::<Vec<_>>()[..], [name, host] if !name.is_empty() && !host.is_empty());
+    match has_parts && email.len() <= MAX_EMAIL_BYTES && email.chars().all(is_plain) {
+        true => Ok(()),
+        false => Err(ActionError::Invalid("an email address is written like ann@example.com".to_owned())),
+    }
+}
+
+/// Counts the users who can log in and manage everything.
+pub(super) const COUNT_ADMINS_SQL: &str =
+    "SELECT count(*) FROM users WHERE role = 'admin' AND all_customers = 1 AND password_hash IS NOT NULL";
+
+pub(super) async fn count_admins(tx: &mut Transaction<'_, Any>) -> Result<i64, sqlx::Error> {
+    sqlx::query_scalar(COUNT_ADMINS_SQL).fetch_one(&mut **tx).await
+}
+
+fn last_admin(user: &UserLine) -> ActionError {
+    let email = &user.email;
+    ActionError::Conflict(format!(
+        "the last admin of all customers is {email}: make another user admin first"
+    ))
+}
+
+async fn put_customers(
+    tx: &mut Transaction<'_, Any>,
+    user: i64,
+    scope: &CustomerScope,
+) -> Result<(), sqlx::Error> {
+    sqlx::query("DELETE FROM user_customers WHERE owner = $1").bind(user).execute(&mut **tx).await?;
+    for customer in scope.keys() {
+        let row = sqlx::query("INSERT INTO user_customers (owner, customer) VALUES ($1, $2)");
+        row.bind(user).bind(customer).execute(&mut **tx).await?;
+    }
+    Ok(())
+}
+
+/// A user's row before it is inserted.
+pub(super) struct NewUserRow<'a> {
+    pub(super) email: &'a str,
+    pub(super) role: AdminRole,
+    pub(super) granted: &'a GrantedCustomers,
+    pub(super) password: Option<&'a HashedPassword>,
+}
+
+impl AdminStore {
+    /// The users in scope, by email address.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn users(&self) -> Result<Vec<UserLine>, AdminStoreError> {
+        self.find_users(None).await
+    }
+
+    /// A user in scope, by email address in any letter case.
+    pub(crate) async fn user(&self, email: &str) -> Result<UserLine, ActionError> {
+        let user = self.find_user(email).await?;
+        user.ok_or_else(|| ActionError::NotFound(format!("no user `{email}`")))
+    }
+
+    pub(crate) async fn find_user(&self, email: &str) -> Result<Option<UserLine>, AdminStoreError> {
+        Ok(self.find_users(Some(fold_case(email.trim()))).await?.pop())
+    }
+
+    async fn find_users(&self, folded: Option<String>) -> Result<Vec<UserLine>, AdminStoreError> {
+        let sql = self.scoped("SELECT * FROM users WHERE $1 IS NULL OR folded = $1 ORDER BY folded");
+        let rows: Vec<UserRow> = sqlx::query_as(sql).bind(&folded).fetch_all(&self.read).await?;
+        let owner = folded.map(|_| rows.first().map_or(0, |row| row.key).to_string());
+        let mut grants = self.grants("user_customers", owner.as_deref()).await?;
+        let line = |row: UserRow| UserLine {
+            email: row.email,
+            role: AdminRole::from_column(&row.role),
+            granted: take_grant(&mut grants, &row.key.to_string(), row.all_customers),
+            state: if row.password_hash.is_some() { "active" } else { "invited" },
+            totp: row.totp_secret.is_some(),
+            created_at: format_time(row.created_at_ms),
+            last_login: row.last_login_ms.map(format_time),
+            key: row.key,
+            password: row.password_hash.map(HashedPassword),
+        };
+        Ok(rows.into_iter().map(line).collect())
+    }
+
+    /// Adds a user. Without a password, the user needs a link from [`Self::create_password_link`].
+    ///
+    /// # Errors
+    /// [`ActionError`] for an invalid or used address, an invalid password, and customers outside the scope.
+    pub async fn add_user(
+        &self,
+        email: &str,
+        rights: &AccountRights,
+        password: Option<&str>,
+        now: Millis,
+    ) -> Result<UserLine, ActionError> {
+        let email = email.trim();
+        check_email(email)?;
+        let granted = &self.resolve_grant(rights).await?;
+        let password = match password {
+            Some(password) => Some(HashedPassword::new(password).await?),
+            None => None,
+        };
+        let mut tx = self.begin_account_change().await?;
+        let row = NewUserRow { email, role: rights.role, granted, password: password.as_ref() };
+        self.insert_user(&mut tx, row, now).await?;
+        tx.commit().await?;
+        self.user(email).await
+    }
+
+    pub(super) async fn insert_user(
+        &self,
+        tx: &mut Transaction<'_, Any>,
+        user: NewUserRow<'_>,
+        now: Millis,
+    ) -> Result<(), ActionError> {
+        let (target, concerns) = (user.email, &user.granted.scope());
+        let key: i64 = sqlx::query_scalar(
+            "INSERT INTO users (email, folded, role, all_customers, password_hash, created_at_ms)
+             VALUES ($1, $2, $3, $4, $5, $6) RETURNING key",
+        )
+        .bind(user.email)
+        .bind(fold_case(user.email))
+        .bind(user.role.word())
+        .bind(concerns.flag())
+        .bind(user.password.map(|hash| hash.0.clone()))
+        .bind(int(now.0)?)
+        .fetch_one(&mut **tx)
+        .await
+        .map_err(ActionError::if_duplicate(format!("a user `{target}` exists already")))?;
+        put_customers(tx, key, concerns).await?;
+        if count_admins(tx).await? > 0 {
+            sqlx::query("DELETE FROM password_links WHERE owner IS NULL").execute(&mut **tx).await?;
+        }
+        let detail = &format!("{} for {}", user.role, user.granted);
+        Ok(self.audit_in(tx, AuditEvent { action: "user.add", target, detail, concerns }).await?)
+    }
+
+    /// Changes a user's role and customers, with effect on the next request of each session.
+    pub(crate) async fn set_user_rights(
+        &self,
+        email: &str,
+        rights: &AccountRights,
+    ) -> Result<UserLine, ActionError> {
+        let user = self.user(email).await?;
+        let granted = self.resolve_grant(rights).await?;
+        if (user.role, user.granted.scope()) == (rights.role, granted.scope()) {
+            return Ok(user);
+        }
+        let mut tx = self.begin_account_change().await?;
+        let admins = count_admins(&mut tx).await?;
+        let update = sqlx::query("UPDATE users SET role = $1, all_customers = $2 WHERE key = $3");
+        update.bind(rights.role.word()).bind(granted.scope().flag()).bind(user.key).execute(&mut *tx).await?;
+        put_customers(&mut tx, user.key, &granted.scope()).await?;
+        if admins > 0 && count_admins(&mut tx).await? == 0 {
+            return Err(last_admin(&user));
+        }
+        // Whoever made a link for this user may have fewer rights than the user has now.
+        sqlx::query("DELETE FROM password_links WHERE owner = $1").bind(user.key).execute(&mut *tx).await?;
+        let detail = &format!("{} for {granted}; was {} for {}", rights.role, user.role, user.granted);
+        let concerns = &granted.scope().union(&user.granted.scope());
+        self.audit_in(&mut tx, AuditEvent { action: "user.change", target: &user.email, detail, concerns })
+            .await?;
+        tx.commit().await?;
+        Ok(UserLine { role: rights.role, granted, ..user })
+    }
+
+    /// Removes a user with all sessions and links. `force` also removes the last admin.
+    pub(crate) async fn remove_user(&self, email: &str, force: bool) -> Result<(), ActionError> {
+        let user = self.user(email).await?;
+        let mut tx = self.begin_account_change().await?;
+        let admins = count_admins(&mut tx).await?;
+        sqlx::query("DELETE FROM users WHERE key = $1").bind(user.key).execute(&mut *tx).await?;
+        if !force && admins > 0 && count_admins(&mut tx).await? == 0 {
+            return Err(last_admin(&user));
+        }
+        self.audit_user_in(&mut tx, &user, "user.remove", "").await?;
+        Ok(tx.commit().await?)
+    }
+
+    /// Sets a password, and ends the user's links and all sessions except `keep`.
+    pub(super) async fn set_password_in(
+        &self,
+        tx: &mut Transaction<'_, Any>,
+        user: &UserLine,
+        password: &HashedPassword,
+        keep: &str,
+    ) -> Result<(), AdminStoreError> {
+        let update = sqlx::query("UPDATE users SET password_hash = $1 WHERE key = $2");
+        update.bind(&password.0).bind(user.key).execute(&mut **tx).await?;
+        sqlx::query("DELETE FROM password_links WHERE owner = $1").bind(user.key).execute(&mut **tx).await?;
+        let others = sqlx::query("DELETE FROM sessions WHERE owner = $1 AND id <> $2");
+        others.bind(user.key).bind(keep).execute(&mut **tx).await?;
+        self.audit_user_in(tx, user, "user.password", "").await
+    }
+
+    /// Changes a user's own password. Only the session `keep` stays logged in.
+    pub(crate) async fn change_password(
+        &self,
+        user: &UserLine,
+        password: &HashedPassword,
+        keep: &str,
+    ) -> Result<(), AdminStoreError> {
+        let mut tx = self.begin().await?;
+        self.set_password_in(&mut tx, user, password, keep).await?;
+        Ok(tx.commit().await?)
+    }
+
+    pub(super) async fn audit_user_in(
+        &self,
+        tx: &mut Transaction<'_, Any>,
+        user: &UserLine,
+        action: &str,
+        detail: &str,
+    ) -> Result<(), AdminStoreError> {
+        let concerns = &user.granted.scope();
+        self.audit_in(tx, AuditEvent { action, target: &user.email, detail, concerns }).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_email_address_has_two_parts_and_fits_in_a_url() {
+        for valid in ["ann@example.com", "o'hara+quire@localhost", "jörg@müller.example"] {
+            assert!(check_email(valid).is_ok(), "{valid}");
+        }
+        for invalid in ["", "ann", "@x", "ann@", "a@b@c", "a b@c", "a/b@c", "Ann <a@b>", "a@b\0"] {
+            assert!(check_email(invalid).is_err(), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! The audit log: who did what, from pages, API and command line alike.
+//!
+//! Invariant: a change and its entry are one transaction. No entry holds a secret.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+use sqlx::{Any, Transaction};
+use utoipa::ToSchema;
+
+use crate::clock;
+use crate::console::listing::format_time;
+use crate::store::database::{fold_case, strip_nul};
+use crate::store::scope::CustomerScope;
+use crate::store::selection::like_pattern;
+use crate::store::{AdminStore, AdminStoreError, int};
+
+/// Longer details are cut.
+const MAX_DETAIL_BYTES: usize = 2000;
+
+/// Who acts through a store handle.
+#[derive(Clone, Debug)]
+pub(crate) struct AuditActor {
+    pub(crate) name: String,
+    /// The client's IP address; empty for a command.
+    pub(crate) address: String,
+}
+
+impl AuditActor {
+    /// The operating system's user of this process.
+    pub(crate) fn command_line() -> Self {
+        let user = ["SUDO_USER", "USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok());
+        let name = user.map_or_else(|| "command line".to_owned(), |user| format!("command line ({user})"));
+        AuditActor { name, address: String::new() }
+    }
+}
+
+/// An entry to be written.
+pub(crate) struct AuditEvent<'a> {
+    pub(crate) action: &'a str,
+    pub(crate) target: &'a str,
+    pub(crate) detail: &'a str,
+    /// Only an admin of all these customers sees the entry.
+    pub(crate) concerns: &'a CustomerScope,
+}
+
+/// An entry of the audit log.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct AuditLine {
+    /// Later entries have higher numbers.
+    pub id: i64,
+    /// RFC 3339.
+    pub at: String,
+    /// A user's email address, a token, or the command line.
+    pub by: String,
+    /// The client's IP address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+    /// Such as `site.add` or `login.failed`.
+    pub action: String,
+    /// The name that the site, customer, user or token had at the time.
+    pub target: String,
+    /// What changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
+}
+
+/// Actions in the words of the audit page.
+const ACTION_LABELS: &[(&str, &str)] = &[
+    ("login", "Logged in"),
+    ("login.failed", "Login refused"),
+    ("logout", "Logged out"),
+    ("session.revoke", "Ended a session"),
+    ("customer.add", "Added a customer"),
+    ("customer.rename", "Renamed a customer"),
+    ("customer.remove", "Removed a customer"),
+    ("site.add", "Added a site"),
+    ("site.code", "Made a connection string"),
+    ("site.enroll", "Connected a site"),
+    ("site.rename", "Renamed a site"),
+    ("site.move", "Moved a site"),
+    ("site.revoke", "Revoked a site"),
+    ("user.add", "Added a user"),
+    ("user.invite", "Made an invitation link"),
+    ("user.reset-link", "Made a reset link"),
+    ("user.password", "Set a password"),
+    ("user.change", "Changed a user's rights"),
+    ("user.totp-on", "Turned on two-step login"),
+    ("user.totp-off", "Turned off two-step login"),
+    ("user.remove", "Removed a user"),
+    ("token.create", "Created a token"),
+    ("token.revoke", "Revoked a token"),
+    ("job.create", "Sent a job"),
+    ("job.cancel", "Cancelled a job"),
+    ("bundle.download", "Downloaded a support bundle"),
+];
+
+fn action_label(action: &str) -> &str {
+    ACTION_LABELS.iter().find(|(known, _)| *known == action).map_or(action, |(_, label)| label)
+}
+
+impl AuditLine {
+    /// The action in words.
+    pub(crate) fn label(&self) -> &str {
+        action_label(&self.action)
+    }
+}
+
+impl AdminStore {
+    /// The name under which this handle's changes are recorded.
+    pub(crate) fn actor(&self) -> &str {
+        &self.actor.name
+    }
+
+    /// The same handle under another name, once a login or a link has shown who acts.
+    pub(crate) fn acting_as(&self, name: &str) -> AdminStore {
+        let actor = AuditActor { name: name.to_owned(), address: self.actor.address.clone() };
+        AdminStore { actor: Arc::new(actor), ..self.clone() }
+    }
+
+    /// Writes an entry as part of `tx`.
+    pub(crate) async fn audit_in(
+        &self,
+        tx: &mut Transaction<'_, Any>,
+        event: AuditEvent<'_>,
+    ) -> Result<(), AdminStoreError> {
+        let detail = &event.detail[..event.detail.floor_char_boundary(MAX_DETAIL_BYTES)];
+        let texts = [self.actor(), &self.actor.address, event.action, event.target, detail];
+        let mut insert = sqlx::query_scalar(
+            "INSERT INTO audit (actor, address, action, target, detail, search, at_ms, all_customers)
+             VALUES ($1, $2, $3, $4, $5, $6, $7, $8) RETURNING key",
+        );
+        for text in texts {
+            insert = insert.bind(strip_nul(text));
+        }
+        let insert = insert
+            .bind(fold_case(&format!("{} {}", texts.join(" "), action_label(event.action))))
+            .bind(int(clock::now().0)?);
+        let key: i64 = insert.bind(event.concerns.flag()).fetch_one(&mut **tx).await?;
+        for customer in event.concerns.keys() {
+            let row = sqlx::query("INSERT INTO audit_customers (owner, customer) VALUES ($1, $2)");
+            row.bind(key).bind(customer).execute(&mut **tx).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes an entry about a site as part of `tx`.
+    pub(crate) async fn audit_site_in(
+        &self,
+        tx: &mut Transaction<'_, Any>,
+        site: i64,
+        action: &str,
+        detail: &str,
+    ) -> Result<(), AdminStoreError> {
+        let row = sqlx::query_as("SELECT name, customer FROM sites WHERE key = $1").bind(site);
+        let (target, customer): (String, i64) = row.fetch_one(&mut **tx).await?;
+        let concerns = &CustomerScope::one(customer);
+        self.audit_in(tx, AuditEvent { action, target: &target, detail, concerns }).await
+    }
+
+    /// Writes an entry about a site, for an action that changes nothing else, such as a download.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn audit_site(&self, site: i64, action: &str, detail: &str) -> Result<(), AdminStoreError> {
+        let mut tx = self.begin().await?;
+        self.audit_site_in(&mut tx, site, action, detail).await?;
+        Ok(tx.commit().await?)
+    }
+
+    /// Up to `limit` entries that contain `search`, newest first, starting below the id `before`.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn audit_log(
+        &self,
+        search: &str,
+        before: Option<i64>,
+        limit: u32,
+    ) -> Result<Vec<AuditLine>, AdminStoreError> {
+        type Row = (i64, i64, String, String, String, String, String);
+        let rows: Vec<Row> = sqlx::query_as(self.scoped(
+            "SELECT key, at_ms, actor, address, action, target, detail FROM audit
+             WHERE key < $1 AND search LIKE $2 ESCAPE '\\' ORDER BY key DESC LIMIT $3",
+        ))
+        .bind(before.unwrap_or(i64::MAX))
+        .bind(like_pattern(search.trim()))
+        .bind(i64::from(limit))
+        .fetch_all(&self.read)
+        .await?;
+        let known = |text: String| Some(text).filter(|text| !text.is_empty());
+        let line = |(id, at_ms, by, address, action, target, detail): Row| AuditLine {
+            id,
+            at: format_time(at_ms),
+            by,
+            address: known(address),
+            action,
+            target,
+            detail: known(detail),
+        };
+        Ok(rows.into_iter().map(line).collect())
+    }
+
+    /// Passes every entry that contains `search` to `each`, newest first, without holding them all.
+    pub(crate) async fn each_audit_line(
+        &self,
+        search: &str,
+        mut each: impl FnMut(&AuditLine) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let mut before = None;
+        loop {
+            let lines = self.audit_log(search, before, 1000).await?;
+            let Some(last) = lines.last() else { return Ok(()) };
+            before = Some(last.id);
+            lines.iter().try_for_each(&mut each)?;
+        }
+    }
+}

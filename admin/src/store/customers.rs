@@ -1,0 +1,154 @@
+//! Customers, which own sites and define the scope of users and tokens.
+
+use quire_proto::id::Millis;
+use quire_proto::input::normalize_name;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::console::listing::format_time;
+use crate::store::audit::AuditEvent;
+use crate::store::database::fold_case;
+use crate::store::scope::CustomerScope;
+use crate::store::selection::CURRENT_SITES_SQL;
+use crate::store::{ActionError, AdminStore, AdminStoreError, int, uint};
+
+/// The key of the customer that owns a site for which none was named.
+pub(crate) const DEFAULT_CUSTOMER: i64 = 1;
+/// Length limit of the name of a site or a customer.
+const MAX_NAME_CHARS: usize = 64;
+
+/// A customer.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct CustomerLine {
+    /// Its name, unique in any letter case.
+    #[serde(rename = "customer")]
+    pub name: String,
+    /// Sites that are not revoked.
+    pub sites: u64,
+    /// Devices of its sites.
+    pub devices: u64,
+    /// True for the customer that gets sites for which none is named.
+    pub default: bool,
+    /// RFC 3339.
+    pub created_at: String,
+    /// Its row.
+    #[serde(skip)]
+    pub(crate) key: i64,
+}
+
+/// Normalises and checks a new name, which becomes one segment of a URL. `what` is "site" or "customer".
+pub(crate) fn checked_name(what: &str, name: &str) -> Result<String, ActionError> {
+    let name = normalize_name(name);
+    let fits = (1..=MAX_NAME_CHARS).contains(&name.chars().count());
+    // Browsers resolve the segments `.` and `..`, even if they are percent-encoded.
+    if fits && !name.contains(char::is_control) && !matches!(name.as_str(), "." | "..") {
+        return Ok(name);
+    }
+    Err(ActionError::Invalid(format!(
+        "a {what}'s name is one line of 1 to {MAX_NAME_CHARS} characters, other than . and .."
+    )))
+}
+
+/// Looks a customer up by its name in any letter case.
+pub(crate) fn find<'c>(customers: &'c [CustomerLine], name: &str) -> Result<&'c CustomerLine, ActionError> {
+    let folded = fold_case(name);
+    let found = customers.iter().find(|customer| fold_case(&customer.name) == folded);
+    found.ok_or_else(|| ActionError::NotFound(format!("no customer named `{name}`")))
+}
+
+fn name_taken(name: &str) -> impl FnOnce(sqlx::Error) -> ActionError {
+    ActionError::if_duplicate(format!("a customer named `{name}` exists already: choose another name"))
+}
+
+impl AdminStore {
+    /// The customers in scope, by name.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn customers(&self) -> Result<Vec<CustomerLine>, AdminStoreError> {
+        let rows: Vec<(i64, String, i64, i64, i64)> = sqlx::query_as(self.scoped(format!(
+            "SELECT c.key, c.name, c.created_at_ms, coalesce(o.sites, 0), coalesce(o.devices, 0) FROM customers c
+             LEFT JOIN (SELECT s.customer, count(*) - count(s.revoked_at_ms) AS sites,
+                               CAST(sum(s.device_count) AS BIGINT) AS devices
+                        FROM sites s WHERE {CURRENT_SITES_SQL} GROUP BY s.customer) o ON o.customer = c.key
+             ORDER BY c.folded"
+        )))
+        .fetch_all(&self.read)
+        .await?;
+        let line = |(key, name, created_ms, sites, devices)| CustomerLine {
+            name,
+            sites: uint(sites),
+            devices: uint(devices),
+            default: key == DEFAULT_CUSTOMER,
+            created_at: format_time(created_ms),
+            key,
+        };
+        Ok(rows.into_iter().map(line).collect())
+    }
+
+    /// A customer in scope, by its name in any letter case.
+    pub(crate) async fn customer(&self, name: &str) -> Result<CustomerLine, ActionError> {
+        find(&self.customers().await?, name).cloned()
+    }
+
+    /// Adds a customer, and returns its name as it is stored.
+    ///
+    /// # Errors
+    /// [`ActionError`] for a name that is invalid or in use, and for a restricted handle.
+    pub async fn add_customer(&self, name: &str, now: Millis) -> Result<String, ActionError> {
+        self.require_all_customers("add a customer")?;
+        let name = &checked_name("customer", name)?;
+        let mut tx = self.begin().await?;
+        let insert = "INSERT INTO customers (name, folded, created_at_ms) VALUES ($1, $2, $3) RETURNING key";
+        let insert = sqlx::query_scalar(insert).bind(name).bind(fold_case(name)).bind(int(now.0)?);
+        let concerns = &CustomerScope::one(insert.fetch_one(&mut *tx).await.map_err(name_taken(name))?);
+        self.audit_in(&mut tx, AuditEvent { action: "customer.add", target: name, detail: "", concerns })
+            .await?;
+        tx.commit().await?;
+        Ok(name.clone())
+    }
+
+    /// Renames a customer, and returns the new name as it is stored.
+    pub(crate) async fn rename_customer(&self, name: &str, new_name: &str) -> Result<String, ActionError> {
+        let customer = self.customer(name).await?;
+        self.require_all_customers("rename a customer")?;
+        let new_name = &checked_name("customer", new_name)?;
+        let mut tx = self.begin().await?;
+        let update = sqlx::query("UPDATE customers SET name = $1, folded = $2 WHERE key = $3");
+        let update = update.bind(new_name).bind(fold_case(new_name)).bind(customer.key);
+        update.execute(&mut *tx).await.map_err(name_taken(new_name))?;
+        let (detail, concerns) = (&format!("was {}", customer.name), &CustomerScope::one(customer.key));
+        self.audit_in(&mut tx, AuditEvent { action: "customer.rename", target: new_name, detail, concerns })
+            .await?;
+        tx.commit().await?;
+        Ok(new_name.clone())
+    }
+
+    /// Removes a customer to which nothing belongs.
+    pub(crate) async fn remove_customer(&self, name: &str) -> Result<(), ActionError> {
+        let customer = self.customer(name).await?;
+        self.require_all_customers("remove a customer")?;
+        let name = &customer.name;
+        if customer.default {
+            return Err(ActionError::Conflict(format!(
+                "`{name}` is the default customer: rename it instead"
+            )));
+        }
+        let mut tx = self.begin_account_change().await?;
+        for (query, remedy) in [
+            ("SELECT count(*) FROM sites WHERE customer = $1", "sites: move them first, revoked ones too"),
+            ("SELECT count(*) FROM user_customers WHERE customer = $1", "users: change or remove them first"),
+            ("SELECT count(*) FROM token_customers WHERE customer = $1", "API tokens: revoke them first"),
+        ] {
+            let count: i64 = sqlx::query_scalar(query).bind(customer.key).fetch_one(&mut *tx).await?;
+            if count > 0 {
+                return Err(ActionError::Conflict(format!("`{name}` still has {remedy}")));
+            }
+        }
+        sqlx::query("DELETE FROM customers WHERE key = $1").bind(customer.key).execute(&mut *tx).await?;
+        let concerns = &CustomerScope::All;
+        self.audit_in(&mut tx, AuditEvent { action: "customer.remove", target: name, detail: "", concerns })
+            .await?;
+        Ok(tx.commit().await?)
+    }
+}

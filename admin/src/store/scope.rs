@@ -1,0 +1,129 @@
+//! Customer scope: the one place that decides which rows a user or a token can see.
+//!
+//! A store handle carries a scope. [`AdminStore::scoped`] prefixes a query with common table expressions that
+//! shadow the tables `sites`, `customers`, `users`, `api_tokens` and `audit` with their rows in that scope.
+//! Devices, readings, bills, alerts, jobs and bundles are reached by a join with `sites`, so a query needs no
+//! condition of its own, not even in its subqueries.
+//!
+//! Invariant: every read that a console handler can reach passes through `scoped`, and every write takes a key
+//! that such a read returned.
+
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+
+use sqlx::AssertSqlSafe;
+
+use crate::store::audit::AuditActor;
+use crate::store::database::DatabaseKind;
+use crate::store::{ActionError, AdminStore, AdminStoreError};
+
+/// The customers that a user, a token or an audit entry belongs to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum CustomerScope {
+    /// Including those that are added later.
+    All,
+    /// Customer keys.
+    Only(BTreeSet<i64>),
+}
+
+impl CustomerScope {
+    pub(crate) fn one(customer: i64) -> Self {
+        CustomerScope::Only(BTreeSet::from([customer]))
+    }
+
+    /// The listed keys; none for all customers.
+    pub(crate) fn keys(&self) -> Vec<i64> {
+        match self {
+            CustomerScope::All => Vec::new(),
+            CustomerScope::Only(keys) => keys.iter().copied().collect(),
+        }
+    }
+
+    /// The value of an `all_customers` column.
+    pub(crate) fn flag(&self) -> i64 {
+        i64::from(*self == CustomerScope::All)
+    }
+
+    pub(crate) fn union(&self, other: &CustomerScope) -> CustomerScope {
+        match (self, other) {
+            (CustomerScope::Only(one), CustomerScope::Only(other)) => CustomerScope::Only(one | other),
+            _ => CustomerScope::All,
+        }
+    }
+}
+
+/// Tables whose rows belong to a set of customers: the table, its key, and the table that lists the customers.
+/// Such a row is visible only if all its customers are in the scope.
+const SHARED_TABLES: [(&str, &str, &str); 3] = [
+    ("users", "key", "user_customers"),
+    ("api_tokens", "id", "token_customers"),
+    ("audit", "key", "audit_customers"),
+];
+
+impl AdminStore {
+    /// A handle that sees only `scope`, and whose changes are audited as those of `actor`.
+    pub(crate) fn restricted(&self, scope: CustomerScope, actor: AuditActor) -> AdminStore {
+        AdminStore { scope: Arc::new(scope), actor: Arc::new(actor), ..self.clone() }
+    }
+
+    /// Whether this handle sees all customers.
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        *self.scope == CustomerScope::All
+    }
+
+    /// Refuses `what` to a handle that sees only some customers.
+    pub(crate) fn require_all_customers(&self, what: &str) -> Result<(), ActionError> {
+        match self.is_unrestricted() {
+            true => Ok(()),
+            false => Err(ActionError::Forbidden(format!("only an admin of all customers can {what}"))),
+        }
+    }
+
+    /// Restricts a `SELECT` to this handle's scope. It may begin with `WITH`, but not with `WITH RECURSIVE`.
+    /// `sql` must consist of literals: external input is bound.
+    pub(crate) fn scoped(&self, sql: impl AsRef<str>) -> AssertSqlSafe<String> {
+        let sql = sql.as_ref();
+        let CustomerScope::Only(keys) = &*self.scope else { return AssertSqlSafe(sql.to_owned()) };
+        // No customer has key 0. It keeps the list from being empty.
+        let keys = keys.iter().fold("0".to_owned(), |list, key| format!("{list}, {key}"));
+        // In SQLite, the unqualified name would refer to the expression itself.
+        let schema = if self.kind == DatabaseKind::Sqlite { "main." } else { "" };
+        let shadow = |table: &str, condition: String| {
+            format!("{table} AS NOT MATERIALIZED (SELECT * FROM {schema}{table} t WHERE {condition})")
+        };
+        let mut tables = vec![
+            shadow("sites", format!("t.customer IN ({keys})")),
+            shadow("customers", format!("t.key IN ({keys})")),
+        ];
+        tables.extend(SHARED_TABLES.map(|(table, key, customers)| {
+            let outside =
+                format!("SELECT 1 FROM {customers} WHERE owner = t.{key} AND customer NOT IN ({keys})");
+            shadow(table, format!("t.all_customers = 0 AND NOT EXISTS ({outside})"))
+        }));
+        AssertSqlSafe(match sql.trim_start().strip_prefix("WITH ") {
+            Some(rest) => format!("WITH {}, {rest}", tables.join(", ")),
+            None => format!("WITH {} {sql}", tables.join(", ")),
+        })
+    }
+
+    /// A number that changes with the data in scope, and not with that of other customers. Every message of a
+    /// site updates its row, and every action of a user is audited.
+    pub(crate) async fn scope_fingerprint(&self) -> Result<u64, AdminStoreError> {
+        let sites: Vec<(i64, Option<i64>, i64, Option<i64>, i64)> = sqlx::query_as(self.scoped(
+            "SELECT s.key, s.last_message_ms, s.reading_count, l.connection,
+                    (SELECT count(*) FROM jobs j WHERE j.site = s.key AND j.state IN ('pending', 'sent')
+                        AND j.sent_at_ms IS NULL)
+             FROM sites s LEFT JOIN live_links l ON l.site = s.key ORDER BY s.key",
+        ))
+        .fetch_all(&self.read)
+        .await?;
+        let audited: Option<i64> =
+            sqlx::query_scalar(self.scoped("SELECT key FROM audit ORDER BY key DESC LIMIT 1"))
+                .fetch_optional(&self.read)
+                .await?;
+        let mut hasher = DefaultHasher::new();
+        (sites, audited).hash(&mut hasher);
+        Ok(hasher.finish())
+    }
+}

@@ -1,0 +1,203 @@
+//! Tests that walk every route of the console: as an admin of another customer, with each role, without a login, and
+//! from another site's page.
+
+mod probes;
+mod world;
+
+use std::collections::BTreeSet;
+
+use quire_admin::console::{RouteAccess, route_list};
+use quire_admin::store::accounts::AdminRole;
+
+use self::probes::{PROBES, RouteProbe};
+use self::world::{EPOCH, MARKER, ProbeNames, ScopeWorld};
+use crate::site::http::{ConsoleClient, ConsoleReply};
+use crate::site::{database, now};
+
+impl RouteProbe {
+    fn reads(&self) -> bool {
+        self.line.starts_with("GET ")
+    }
+
+    fn has_names(&self, names: &ProbeNames) -> bool {
+        names.iter().any(|(key, _)| [self.line, self.body, self.id].iter().any(|text| text.contains(key)))
+    }
+
+    async fn send(&self, client: &ConsoleClient, names: &ProbeNames) -> ConsoleReply {
+        let fill = |text: &str| {
+            let text = text.replace("{id}", self.id).replace("{own}", "ours-site");
+            let text = text.replace("{month}", &now().rfc3339()[..7]);
+            names.iter().fold(text, |text, (key, value)| text.replace(key, value))
+        };
+        client.send(&fill(self.line), &fill(self.body)).await
+    }
+}
+
+/// All that a request could change, as an admin of all customers sees it.
+async fn snapshot(world: &ScopeWorld) -> Vec<String> {
+    let mut listings = Vec::new();
+    for path in ["sites", "customers", "users", "users/zebra@example.com/sessions", "tokens", "jobs", "audit"]
+    {
+        listings.push(world.root().expect(200, &format!("GET /api/v1/{path}"), "").await.to_string());
+    }
+    listings
+}
+
+fn assert_no_leak(probe: &RouteProbe, reply: &ConsoleReply, theirs: &ProbeNames) {
+    let text = format!("{:?} {}", reply.headers, reply.text).to_lowercase();
+    // The dealer's own staff may be named as the author of an action on our things.
+    let text = text.replace("zebra-keeper", "");
+    for secret in theirs.iter().map(|(_, value)| value.as_str()).chain([MARKER]) {
+        assert!(!text.contains(secret), "{} shows `{secret}` of another customer: {text}", probe.line);
+    }
+}
+
+#[test]
+fn every_route_has_a_probe_with_its_access() {
+    let routes =
+        route_list().into_iter().map(|route| format!("{:?} {} {}", route.access, route.method, route.path));
+    let probes =
+        PROBES.iter().map(|probe| format!("{:?} {}", probe.access, probe.line.split('?').next().unwrap()));
+    let (routes, probes): (BTreeSet<_>, BTreeSet<_>) = (routes.collect(), probes.collect());
+    let (unknown, gone): (Vec<_>, Vec<_>) =
+        (routes.difference(&probes).collect(), probes.difference(&routes).collect());
+    assert!(
+        unknown.is_empty() && gone.is_empty(),
+        "admin/tests/suite/scope/probes.rs lacks {unknown:#?}, and has these, which are not served: {gone:#?}"
+    );
+}
+
+#[tokio::test]
+async fn no_route_shows_or_changes_another_customers_data() {
+    let world = ScopeWorld::new().await;
+    let ours = world.anonymous.log_in("ours@example.com").await;
+    let missing: ProbeNames =
+        world.theirs.iter().map(|(key, _)| (*key, format!("no-{}", key.trim_matches(['{', '}'])))).collect();
+    let guarded = || PROBES.iter().filter(|probe| probe.access != RouteAccess::Public);
+    let before = snapshot(&world).await;
+    for probe in guarded().filter(|probe| probe.has_names(&missing)) {
+        let (theirs, none) = (probe.send(&ours, &world.theirs).await, probe.send(&ours, &missing).await);
+        assert!(theirs.status == 404 || probe.is_filter, "{} {}: {theirs:?}", probe.line, probe.body);
+        // Only the name that was asked for may differ from the answer for a name that does not exist.
+        let names = world.theirs.iter().zip(&missing);
+        let text = names.fold(theirs.text, |text, (their, none)| text.replace(&their.1, &none.1));
+        assert_eq!((theirs.status, text), (none.status, none.text), "{}", probe.line);
+    }
+    for (line, body) in [
+        ("PATCH /api/v1/sites/ours-site", r#"{"customer": "Zebra"}"#),
+        ("POST /sites/ours-site/manage", "name=ours-site&customer=Zebra"),
+        ("PATCH /api/v1/users/ours@example.com", r#"{"customers": ["Ours", "Zebra"]}"#),
+        ("POST /api/v1/users/zebra-and-ours@example.com/link", ""),
+        ("GET /sites/ours-site/devices/zebra-device", ""),
+    ] {
+        ours.expect(404, line, body).await;
+    }
+    ours.expect(403, "PATCH /api/v1/users/ours@example.com", r#"{"all_customers": true}"#).await;
+    for probe in guarded().filter(|probe| !probe.has_names(&missing)) {
+        let reply = probe.send(&ours, &missing).await;
+        assert!(reply.status < 400 || !probe.reads() && reply.status == 403, "{}: {reply:?}", probe.line);
+        assert_no_leak(probe, &reply, &world.theirs);
+    }
+    assert_eq!(snapshot(&world).await, before);
+
+    for probe in guarded().filter(|probe| probe.reads() && probe.has_names(&missing)) {
+        let reply = probe.send(&ours, &world.ours).await;
+        assert!(
+            reply.status < 400 || reply.status == 409,
+            "{} fails for our own things: {reply:?}",
+            probe.line
+        );
+        assert_no_leak(probe, &reply, &world.theirs);
+    }
+    sums_and_counts_are_scoped(&world, &ours).await;
+    events_are_scoped(&world).await;
+    world.admin.stop().await;
+}
+
+async fn sums_and_counts_are_scoped(world: &ScopeWorld, ours: &ConsoleClient) {
+    let final_month = format!("GET /api/v1/usage?from={}-01", &now().rfc3339()[..7]);
+    assert_eq!(ours.expect(200, &final_month, "").await[0]["final"], true);
+    for (client, count) in [(ours, 1), (&world.root(), 2)] {
+        let metrics = client.send("GET /metrics", "").await.text;
+        assert!(metrics.contains(&format!("\nquire_admin_alerts_open {count}\n")), "{metrics}");
+        assert_eq!(metrics.contains("_total"), count > 1, "{metrics}");
+        assert!(client.send("GET /alerts", "").await.text.contains(&format!(">{count} open<")));
+        assert!(client.send("GET /", "").await.text.contains(&format!("<dt>Devices</dt><dd>{count}<")));
+    }
+    let sums = ours.expect(200, "GET /api/v1/usage/sums?from=2023-11-01", "").await;
+    assert_eq!((sums.as_array().unwrap().len(), sums[0]["devices"].as_u64()), (1, Some(1)), "{sums}");
+    // The searches above would have found the other customer.
+    for listing in
+        ["devices", "readings", "alerts", "links", "jobs", "bundles", "audit", "usage?from=2023-11-01"]
+    {
+        let line = format!("GET /api/v1/{listing}");
+        assert!(world.root().send(&line, "").await.text.contains("zebra-"), "{listing}");
+        assert!(ours.send(&line, "").await.text.contains("ours-"), "{listing}");
+    }
+}
+
+async fn events_are_scoped(world: &ScopeWorld) {
+    let ours =
+        world.anonymous.with_token(&world.admin.add_token("watcher", AdminRole::Viewer, &["Ours"]).await);
+    let (quiet, mut all) = (ours.open("GET /events", "").await, world.root().open("GET /events", "").await);
+    for _ in 0..8 {
+        world.links[1].check_in(EPOCH).await;
+        assert!(all.chunk().await.unwrap().is_some());
+    }
+    database::execute(world.dir.path(), "DELETE FROM api_tokens WHERE name = 'watcher'").await;
+    let heard = quiet.text().await.unwrap();
+    assert!(!heard.contains("change"), "{heard}");
+
+    let ours =
+        world.anonymous.with_token(&world.admin.add_token("watcher", AdminRole::Viewer, &["Ours"]).await);
+    let mut events = ours.open("GET /events", "").await;
+    world.links[0].check_in(EPOCH).await;
+    assert!(events.chunk().await.unwrap().unwrap().starts_with(b"event: change"));
+}
+
+#[tokio::test]
+async fn every_route_needs_its_role_and_no_other_site_can_post() {
+    let world = ScopeWorld::new().await;
+    let (admin, anonymous) = (&world.admin, &world.anonymous);
+    admin.add_user("viewer@example.com", AdminRole::Viewer, &["Ours"]).await;
+    let viewer = anonymous.log_in("viewer@example.com").await;
+    let operator = anonymous.with_token(&admin.add_token("operator", AdminRole::Operator, &["Ours"]).await);
+    // As the earlier release stored an admin's token.
+    let stored = "INSERT INTO api_tokens (id, secret_sha256, role, created_at_ms)
+        SELECT 'earlier', secret_sha256, 'admin', 1 FROM api_tokens WHERE name = 'zebra-keeper'";
+    database::execute(world.dir.path(), stored).await;
+    let earlier =
+        anonymous.with_token(&format!("qa_earlier_{}", world.root_token.rsplit('_').next().unwrap()));
+    let ours = anonymous.log_in("ours@example.com").await;
+    let invalid = [
+        anonymous.with_token("qa_earlier_wrong"),
+        anonymous.with("cookie", "quire_admin=qs_no_such"),
+        anonymous.with("x-forwarded-for", "192.0.2.7"),
+    ];
+    let forged = [ours.with("sec-fetch-site", "cross-site"), ours.with("origin", "http://other.example")];
+    let before = snapshot(&world).await;
+    for probe in PROBES {
+        let mut refused: Vec<(&ConsoleClient, u16)> = match probe.access {
+            RouteAccess::Public | RouteAccess::Viewer => Vec::new(),
+            RouteAccess::User => vec![(anonymous, 401), (&operator, 403)],
+            RouteAccess::Operator => vec![(anonymous, 401), (&viewer, 403), (&earlier, 403)],
+            RouteAccess::Admin => vec![(anonymous, 401), (&viewer, 403), (&earlier, 403), (&operator, 403)],
+        };
+        if probe.access != RouteAccess::Public {
+            refused.extend(invalid.iter().map(|client| (client, 401)));
+        }
+        if !probe.reads() {
+            assert_ne!(probe.access, RouteAccess::Viewer, "{} lets a viewer act", probe.line);
+            refused.extend(forged.iter().map(|client| (client, 403)));
+        }
+        for (at, (client, status)) in refused.into_iter().enumerate() {
+            assert_eq!(probe.send(client, &world.ours).await.status, status, "{}, caller {at}", probe.line);
+        }
+    }
+    assert_eq!(snapshot(&world).await, before);
+    for reader in [anonymous, &earlier] {
+        assert_eq!(reader.expect(200, "GET /api/v1/links", "").await.as_array().unwrap().len(), 2);
+    }
+    operator.expect(202, "POST /api/v1/jobs", r#"{"site": "ours-new", "kind": "sweep"}"#).await;
+    world.admin.stop().await;
+}
