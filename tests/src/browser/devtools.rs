@@ -46,6 +46,7 @@ const FLAGS: &[&str] = &[
      PasswordLeakDetection,RenderDocument,SpareRendererForSitePerProcess,Translate,WebUIOmniboxPopup",
     "--enable-automation",
     "--hide-scrollbars",
+    "--log-level=3",
     "--no-first-run",
     "--password-store=basic",
 ];

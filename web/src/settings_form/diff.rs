@@ -1,4 +1,4 @@
-//! The line diff of two settings texts, as HTML without secrets.
+//! The line diff of two settings texts, without secrets.
 
 use std::time::Duration;
 
@@ -20,6 +20,18 @@ struct DiffView {
 
 /// Renders the changes from `old` to `new`. Secrets are masked, also if a text has them in clear.
 pub fn diff(old: &str, new: &str) -> String {
+    DiffView { hunks: hunks(old, new) }.to_string()
+}
+
+/// The same as plain text: lines begin with `+`, `-` or a space, and each group of them with a line `@@`.
+pub fn unified_diff(old: &str, new: &str) -> String {
+    let group = |lines: Vec<(ChangeTag, String)>| {
+        lines.iter().fold("@@\n".to_owned(), |text, (tag, line)| text + &format!("{tag}{line}\n"))
+    };
+    hunks(old, new).into_iter().map(group).collect()
+}
+
+fn hunks(old: &str, new: &str) -> Vec<Vec<(ChangeTag, String)>> {
     let [old, new] =
         [old, new].map(|text| secrets::mask_all(text).lines().map(str::to_owned).collect::<Vec<_>>());
     let [old, new] = [&old, &new].map(|lines| lines.iter().map(String::as_str).collect::<Vec<_>>());
@@ -41,5 +53,5 @@ pub fn diff(old: &str, new: &str) -> String {
         }
         hunks.push(lines);
     }
-    DiffView { hunks }.to_string()
+    hunks
 }

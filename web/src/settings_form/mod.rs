@@ -25,7 +25,7 @@ use toml_edit::DocumentMut;
 use zeroize::Zeroizing;
 
 use crate::expiring::ExpiringStore;
-pub use diff::diff;
+pub use diff::{diff, unified_diff};
 use edit::FormChange;
 use schema::SECTIONS;
 use secrets::TypedSecrets;
@@ -187,6 +187,7 @@ struct ReviewView<'a> {
     editor: &'a SettingsEditor<'a>,
     draft: String,
     diff: String,
+    removals: Vec<String>,
     notes: &'a ReviewNotes,
 }
 
@@ -213,7 +214,7 @@ impl SettingsEditor<'_> {
         }
         let field = |name: &str| posted.get(name).map_or("", String::as_str);
         if self.read_only {
-            return self.start_again(StatusCode::FORBIDDEN, "Your login may not change settings.");
+            return self.start_again(StatusCode::FORBIDDEN, "These settings cannot be changed from here.");
         }
         let is_own = |state: &Arc<FormState>| state.owner == self.owner && state.action == self.action;
         // A draft is saved only once.
@@ -235,7 +236,8 @@ impl SettingsEditor<'_> {
     /// The review of a valid draft, with the buttons to save it and to go back.
     pub fn review(&self, draft: SettingsDraft, notes: &ReviewNotes) -> String {
         let diff = diff(&draft.before, &draft.masked);
-        ReviewView { editor: self, draft: hold(draft.state), diff, notes }.to_string()
+        let removals = removals(&draft.before, &draft.masked);
+        ReviewView { editor: self, draft: hold(draft.state), diff, removals, notes }.to_string()
     }
 
     /// The editor with what was typed, and why it was refused.
@@ -352,7 +354,11 @@ impl SettingsEditor<'_> {
             let line = problem.line.map(|line| format!("Line {line}"));
             let place = line.into_iter().chain(Some(problem.key.clone()).filter(|key| !key.is_empty()));
             let place = place.collect::<Vec<_>>().join(", ");
-            ProblemView { target: "settings-text".to_owned(), place, reason: problem.reason.clone() }
+            ProblemView {
+                target: "settings-text".to_owned(),
+                place,
+                reason: view::with_quotes(&problem.reason),
+            }
         };
         let (problems, text, cards): (Vec<_>, _, _) = match &state.input {
             FormInput::Text(text) => {
@@ -392,6 +398,16 @@ impl SettingsEditor<'_> {
             EditorMode::Merge => "Send to sites",
         }
     }
+}
+
+/// A warning for each list, such as the networks, that a change leaves empty.
+fn removals(before: &str, after: &str) -> Vec<String> {
+    let [before, after] =
+        [before, after].map(|text| FormValues::read(&text.parse().unwrap_or_default(), false));
+    let emptied = SECTIONS
+        .into_iter()
+        .filter(|list| !before.row_ids(list).is_empty() && after.row_ids(list).is_empty());
+    emptied.map(|list| format!("This removes every entry under “{}”.", list.title)).collect()
 }
 
 /// Keeps a form's state on the server, and returns its key.

@@ -197,7 +197,10 @@ fn keys_that_no_longer_apply_are_removed() {
     );
     assert!(!edited.text().contains("[mail]"));
     let last = SettingsEditor { current: "snmp = [{ version = '1', community = '…' }]\n", ..EDITOR };
-    assert_eq!(draft(edit(last, &[("snmp.rows", "")])).text(), "");
+    let emptied = draft(edit(last, &[("snmp.rows", "")]));
+    assert_eq!(emptied.text(), "");
+    let review = last.review(emptied, &ReviewNotes::default());
+    assert!(review.contains("This removes every entry under “SNMP credentials”."));
 }
 
 #[test]

@@ -104,7 +104,13 @@ pub(super) fn locate(values: &FormValues, problem: &FormProblem) -> ProblemView 
     };
     let (target, place) =
         SECTIONS.iter().find_map(in_section).unwrap_or_else(|| (String::new(), problem.key.clone()));
-    ProblemView { target, place, reason: problem.reason.clone() }
+    ProblemView { target, place, reason: with_quotes(&problem.reason) }
+}
+
+/// Replaces the backticks of a message for the command line by quotation marks.
+pub(super) fn with_quotes(message: &str) -> String {
+    let marks = [""].into_iter().chain(["“", "”"].into_iter().cycle());
+    marks.zip(message.split('`')).flat_map(|(mark, part)| [mark, part]).collect()
 }
 
 /// What the cards are rendered from.

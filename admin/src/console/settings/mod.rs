@@ -1,0 +1,280 @@
+//! A site's settings at the Web Admin: the editor for one site here, one change to several sites in `several`, and
+//! the same in `api`.
+//!
+//! The editor works on the masked settings of the site's latest report. Its result goes to the site as a job that
+//! names the version which was edited, so the site refuses it if its settings have changed since.
+
+mod api;
+mod several;
+
+use std::time::Duration;
+
+use askama::Template;
+use axum::extract::{Form, Path, Query};
+use axum::http::StatusCode;
+use axum::response::{Html, IntoResponse as _, Response};
+use quire_coordinator::raft::upgrade::VERSION_9;
+use quire_coordinator::settings::{self, BadSettings, Settings, SettingsProblem};
+use quire_proto::id::Millis;
+use quire_proto::upstream::ReportedSettings;
+use quire_web::Notice;
+use quire_web::settings_form::{
+    EditorMode, EditorQuery, EditorStep, FormProblem, MAX_FORM_BYTES, ReviewNotes, SettingsDraft,
+    SettingsEditor,
+};
+
+use super::frame::PageFrame;
+use super::listing::SiteLine;
+use super::pages::{find_site, site_href};
+use super::{AdminCaller, PageError, RouteAccess, RouteTable};
+use crate::clock;
+use crate::jobs::{JobFilter, JobKind, JobLine, SettingsUpdate, SiteStatus, check_settings};
+use crate::store::{ActionError, AdminStore, AdminStoreError};
+
+/// How long a page waits for a connected site's answer. After that, the list of changes shows the result.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Changes that a site's page lists.
+const LISTED_CHANGES: usize = 3;
+
+pub(crate) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get("/sites/{site}/settings", RouteAccess::Viewer, show)
+        .post("/sites/{site}/settings", RouteAccess::Operator, submit)
+        .body_limit(MAX_FORM_BYTES)
+        .merge(several::routes())
+        .merge(api::routes())
+}
+
+/// A site, and what is known of its settings.
+struct SettingsTarget {
+    site: SiteLine,
+    status: SiteStatus,
+}
+
+impl SettingsTarget {
+    async fn load(store: &AdminStore, site: SiteLine) -> Result<SettingsTarget, ActionError> {
+        let gone = || ActionError::NotFound(format!("there is no site `{}`", site.name));
+        let status = store.site_status(site.key).await?.ok_or_else(gone)?;
+        Ok(SettingsTarget { site, status })
+    }
+
+    fn reported(&self) -> Option<&ReportedSettings> {
+        self.status.report.as_ref()?.settings.as_ref()
+    }
+
+    /// Why `reported` is `None`.
+    fn why_unknown(&self) -> &'static str {
+        match self.status.report {
+            Some(_) => "This site's report does not include its settings. Open them in its own console.",
+            None => self.status.why_no_report(),
+        }
+    }
+
+    /// Why the site takes no settings job. `is_edit` is for a merge, or a change of the reported settings.
+    fn why_refused(&self, is_edit: bool) -> Option<String> {
+        if self.site.state == "revoked" {
+            return Some("This site is revoked, and takes no jobs.".to_owned());
+        }
+        self.status.jobs.why_not("settings").or_else(|| self.status.jobs.why_no_merge().filter(|_| is_edit))
+    }
+
+    /// Checks a text as far as that is possible without the site.
+    fn check(&self, text: &str, merge: bool) -> Result<(), BadSettings> {
+        if self.status.jobs.merge {
+            check_text(text, merge)
+        } else {
+            Settings::parse_new_at(text, VERSION_9 - 1).map(drop)
+        }
+    }
+
+    /// Creates the job. The text is normalised here, because a site of the earlier release knows fewer spellings.
+    async fn send(&self, store: &AdminStore, update: SettingsUpdate) -> Result<String, ActionError> {
+        let update = SettingsUpdate { text: settings::normalize(&update.text).to_string(), ..update };
+        store.add_job(self.site.key, &JobKind::Settings(update), clock::now()).await
+    }
+
+    fn editor<'a>(&'a self, caller: &'a AdminCaller, action: &'a str) -> SettingsEditor<'a> {
+        let reported = self.reported();
+        SettingsEditor {
+            action,
+            owner: owner(caller),
+            current: reported.map_or("", |settings| &settings.toml),
+            version: reported.map_or(0, |settings| settings.version),
+            mode: if reported.is_some() { EditorMode::Remote } else { EditorMode::Replace },
+            read_only: !caller.can_operate() || self.why_refused(reported.is_some()).is_some(),
+        }
+    }
+
+    fn href(&self) -> String {
+        format!("{}/settings", site_href(&self.site.name))
+    }
+}
+
+/// The login that a draft belongs to.
+fn owner(caller: &AdminCaller) -> &str {
+    caller.session.as_deref().unwrap_or(caller.name())
+}
+
+/// Checks settings, or an addition to them. The site's own settings may supply what an addition lacks.
+fn check_text(text: &str, is_addition: bool) -> Result<(), BadSettings> {
+    let Err(mut bad) = check_settings(text) else { return Ok(()) };
+    let depends_on_site = |problem: &SettingsProblem| {
+        let is_incomplete = problem.reason.starts_with("is missing") || problem.reason.contains("both");
+        problem.reason.contains("[mail]") || (problem.key.starts_with("mail") && is_incomplete)
+    };
+    bad.problems.retain(|problem| !(is_addition && depends_on_site(problem)));
+    if bad.problems.is_empty() { Ok(()) } else { Err(bad) }
+}
+
+fn form_problems(bad: BadSettings) -> Vec<FormProblem> {
+    let problems = bad.problems.into_iter();
+    problems
+        .map(|found| FormProblem { line: Some(found.line), key: found.key, reason: found.reason })
+        .collect()
+}
+
+/// The latest settings jobs of one site or of all, newest first.
+async fn recent_changes(
+    store: &AdminStore,
+    site: Option<&str>,
+    count: usize,
+) -> Result<Vec<JobLine>, AdminStoreError> {
+    let jobs =
+        store.recent_jobs(&JobFilter { site, search: Some("settings"), ..JobFilter::default() }).await?;
+    Ok(jobs.into_iter().filter(|job| job.kind == "settings").take(count).collect())
+}
+
+#[derive(Template)]
+#[template(path = "settings/site.html")]
+struct SiteSettingsPage<'a> {
+    frame: PageFrame,
+    now: Millis,
+    target: &'a SettingsTarget,
+    refusal: Option<String>,
+    changes: Vec<JobLine>,
+    /// Empty while the settings are not known and nobody has asked to replace them.
+    editor: String,
+}
+
+async fn render(
+    caller: &AdminCaller,
+    target: &SettingsTarget,
+    editor: String,
+) -> Result<Html<String>, PageError> {
+    let changes = recent_changes(&caller.store, Some(&target.site.name), LISTED_CHANGES).await?;
+    let refusal = target.why_refused(target.reported().is_some());
+    Ok(Html(
+        SiteSettingsPage { frame: caller.frame(), now: clock::now(), target, refusal, changes, editor }
+            .render()?,
+    ))
+}
+
+async fn show(
+    caller: AdminCaller,
+    Path(site): Path<String>,
+    Query(query): Query<EditorQuery>,
+) -> Result<Html<String>, PageError> {
+    let target = SettingsTarget::load(&caller.store, find_site(&caller, &site).await?).await?;
+    let action = target.href();
+    let editor = target.editor(&caller, &action);
+    let is_shown = editor.mode == EditorMode::Remote || (query.view == "text" && !editor.read_only);
+    render(&caller, &target, if is_shown { editor.show(&query) } else { String::new() }).await
+}
+
+async fn submit(
+    caller: AdminCaller,
+    Path(site): Path<String>,
+    Form(fields): Form<Vec<(String, String)>>,
+) -> Result<Response, PageError> {
+    let target = SettingsTarget::load(&caller.store, find_site(&caller, &site).await?).await?;
+    let action = target.href();
+    let editor = target.editor(&caller, &action);
+    let reject =
+        |draft, problems: &[FormProblem]| (StatusCode::UNPROCESSABLE_ENTITY, editor.reject(draft, problems));
+    let (status, html) = match editor.submit(fields) {
+        EditorStep::Page(status, html) => (status, html),
+        EditorStep::Check(draft) => match target.check(draft.text(), false) {
+            Ok(()) => {
+                let warnings = warnings(&caller.store, &target, &draft).await?;
+                (StatusCode::OK, editor.review(draft, &ReviewNotes { warnings, ..ReviewNotes::default() }))
+            }
+            Err(bad) => reject(draft, &form_problems(bad)),
+        },
+        EditorStep::Save(draft) => match send_and_wait(&caller.store, &target, &draft).await {
+            Ok(notice) => return Ok(notice.redirect(&action)),
+            Err(ActionError::Store(error)) => return Err(error.into()),
+            Err(refusal) => reject(draft, &[FormProblem::general(refusal)]),
+        },
+    };
+    Ok((status, render(&caller, &target, html).await?).into_response())
+}
+
+/// What the sender should know before sending.
+async fn warnings(
+    store: &AdminStore,
+    target: &SettingsTarget,
+    draft: &SettingsDraft,
+) -> Result<Vec<String>, AdminStoreError> {
+    let Some(reported) = target.reported() else {
+        return Ok(vec![
+            "This replaces all settings of the site. What the text leaves out is removed.".to_owned(),
+        ]);
+    };
+    let mut warnings = Vec::new();
+    if adds_networks_to_credentials(&reported.toml, draft.masked_text()) {
+        warnings.push(CREDENTIALS_WARNING.to_owned());
+    }
+    if recent_changes(store, Some(&target.site.name), LISTED_CHANGES).await?.iter().any(JobLine::is_open) {
+        let text =
+            "An earlier change still waits for this site. If the site applies that one, it refuses this one.";
+        warnings.push(text.to_owned());
+    }
+    Ok(warnings)
+}
+
+const CREDENTIALS_WARNING: &str = "Credentials that were entered on site are not used in a network that is added \
+    here, until the site's admin allows it. Add a credential with the network if its printers need one.";
+
+/// Whether a change adds a network to settings that list SNMP credentials.
+fn adds_networks_to_credentials(before: &str, after: &str) -> bool {
+    let (Ok(before), Ok(after)) = (before.parse::<toml::Table>(), after.parse::<toml::Table>()) else {
+        return false;
+    };
+    let networks = |table: &toml::Table| {
+        table
+            .get("discovery")
+            .and_then(|table| table.get("segments")?.as_array().cloned())
+            .unwrap_or_default()
+    };
+    let known = networks(&before);
+    before.contains_key("snmp") && networks(&after).iter().any(|network| !known.contains(network))
+}
+
+/// Sends a draft, and describes the site's answer. A refusal by the site is an error, so that the input is kept.
+async fn send_and_wait(
+    store: &AdminStore,
+    target: &SettingsTarget,
+    draft: &SettingsDraft,
+) -> Result<Notice, ActionError> {
+    let base_version = target.reported().map(|_| draft.version());
+    // The review has said what empty settings remove.
+    let update = SettingsUpdate { text: draft.text().to_owned(), merge: false, force: true, base_version };
+    let id = target.send(store, update).await?;
+    let timeout = if target.status.connected { ANSWER_TIMEOUT } else { Duration::ZERO };
+    match store.wait_for_job(&id, timeout).await? {
+        Some(job) if job.state == "done" => {
+            Ok(match job.detail.filter(|detail| detail.contains("warning: ")) {
+                Some(detail) => Notice::warning(format!("The site applied the change: {detail}")),
+                None => Notice::success("The site applied the change."),
+            })
+        }
+        Some(job) if !job.is_open() => Err(ActionError::Conflict(format!(
+            "The site refused the change: {}",
+            job.detail.unwrap_or_default()
+        ))),
+        _ if target.status.connected => {
+            Ok(Notice::warning("The change was sent. Its result will appear below."))
+        }
+        _ => Ok(Notice::warning("The site is not connected. It gets the change when it next connects.")),
+    }
+}

@@ -1,0 +1,267 @@
+//! One change to several sites: choose the sites, fill in what to add or replace, review it for each site, and send.
+//!
+//! The change is merged into each site's own settings, so it needs no base version.
+
+use askama::Template;
+use axum::extract::{Form, Query};
+use axum::http::StatusCode;
+use axum::response::{Html, IntoResponse as _, Response};
+use quire_coordinator::settings;
+use quire_proto::id::Millis;
+use quire_proto::input::same_name;
+use quire_web::Notice;
+use quire_web::settings_form::{
+    self, EditorMode, EditorQuery, EditorStep, FormProblem, MAX_FORM_BYTES, ReviewNotes, SettingsEditor,
+};
+
+use super::{
+    CREDENTIALS_WARNING, SettingsTarget, adds_networks_to_credentials, check_text, form_problems, owner,
+    recent_changes,
+};
+use crate::clock;
+use crate::console::frame::PageFrame;
+use crate::console::listing::SiteLine;
+use crate::console::pages::{percent_encode, site_href};
+use crate::console::{AdminCaller, PageError, RouteAccess, RouteTable};
+use crate::jobs::{JobLine, SettingsUpdate};
+use crate::store::database::fold_case;
+use crate::store::{ActionError, AdminStore, AdminStoreError};
+
+const CHOICE_PATH: &str = "/settings";
+const EDITOR_PATH: &str = "/settings/merge";
+/// Sites with a checkbox, and sites whose diff the review shows. A search narrows the list down.
+const MAX_LISTED_SITES: usize = 200;
+const LISTED_CHANGES: usize = 50;
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get(CHOICE_PATH, RouteAccess::Viewer, choose)
+        .get(EDITOR_PATH, RouteAccess::Operator, show)
+        .post(EDITOR_PATH, RouteAccess::Operator, submit)
+        .body_limit(MAX_FORM_BYTES)
+}
+
+/// The query of these pages: `site=NAME` for each chosen site, or `all=1` for all that match the search `q`.
+struct SiteChoice(Vec<(String, String)>);
+
+impl SiteChoice {
+    fn values(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
+    }
+
+    fn search(&self) -> &str {
+        self.values("q").next().unwrap_or_default().trim()
+    }
+
+    /// The sites that are not revoked and whose name or customer matches the search.
+    async fn listed(&self, store: &AdminStore) -> Result<Vec<SiteLine>, AdminStoreError> {
+        let search = fold_case(self.search());
+        let mut sites = store.sites(clock::now()).await?;
+        let matches =
+            |site: &SiteLine| site.folded.contains(&search) || fold_case(&site.customer).contains(&search);
+        sites.retain(|site| site.state != "revoked" && matches(site));
+        Ok(sites)
+    }
+
+    async fn chosen(&self, store: &AdminStore) -> Result<Vec<SiteLine>, AdminStoreError> {
+        let mut sites = self.listed(store).await?;
+        if self.values("all").next().is_none() {
+            sites.retain(|site| self.values("site").any(|name| same_name(name, &site.name)));
+        }
+        Ok(sites)
+    }
+
+    /// The editor's URL for this choice.
+    fn action(&self) -> String {
+        let kept = self.0.iter().filter(|(key, _)| ["q", "all", "site"].contains(&key.as_str()));
+        let query: Vec<_> = kept.map(|(key, value)| format!("{key}={}", percent_encode(value))).collect();
+        format!("{EDITOR_PATH}?{}", query.join("&"))
+    }
+}
+
+#[derive(Template)]
+#[template(path = "settings/choose.html")]
+struct ChoicePage<'a> {
+    frame: PageFrame,
+    now: Millis,
+    search: &'a str,
+    sites: Vec<SiteLine>,
+    changes: Vec<JobLine>,
+}
+
+async fn choose(
+    caller: AdminCaller,
+    Query(query): Query<Vec<(String, String)>>,
+) -> Result<Html<String>, PageError> {
+    let choice = SiteChoice(query);
+    let sites = choice.listed(&caller.store).await?;
+    let changes = recent_changes(&caller.store, None, LISTED_CHANGES).await?;
+    Ok(Html(
+        ChoicePage { frame: caller.frame(), now: clock::now(), search: choice.search(), sites, changes }
+            .render()?,
+    ))
+}
+
+#[derive(Template)]
+#[template(path = "settings/merge.html")]
+struct MergePage<'a> {
+    frame: PageFrame,
+    sites: &'a [SiteLine],
+    editor: String,
+}
+
+fn editor<'a>(caller: &'a AdminCaller, action: &'a str) -> SettingsEditor<'a> {
+    SettingsEditor {
+        action,
+        owner: owner(caller),
+        current: "",
+        version: 0,
+        mode: EditorMode::Merge,
+        read_only: false,
+    }
+}
+
+fn none_chosen() -> Response {
+    Notice::error("Choose at least one site.").redirect(CHOICE_PATH)
+}
+
+async fn show(
+    caller: AdminCaller,
+    Query(query): Query<Vec<(String, String)>>,
+) -> Result<Response, PageError> {
+    let choice = SiteChoice(query);
+    let sites = choice.chosen(&caller.store).await?;
+    if sites.is_empty() {
+        return Ok(none_chosen());
+    }
+    let view = choice.values("view").next().unwrap_or_default().to_owned();
+    let editor = editor(&caller, &choice.action()).show(&EditorQuery { view });
+    Ok(Html(MergePage { frame: caller.frame(), sites: &sites, editor }.render()?).into_response())
+}
+
+async fn submit(
+    caller: AdminCaller,
+    Query(query): Query<Vec<(String, String)>>,
+    Form(fields): Form<Vec<(String, String)>>,
+) -> Result<Response, PageError> {
+    let choice = SiteChoice(query);
+    let sites = choice.chosen(&caller.store).await?;
+    if sites.is_empty() {
+        return Ok(none_chosen());
+    }
+    let action = choice.action();
+    let editor = editor(&caller, &action);
+    let reject =
+        |draft, problems: &[FormProblem]| (StatusCode::UNPROCESSABLE_ENTITY, editor.reject(draft, problems));
+    let (status, editor) = match editor.submit(fields) {
+        EditorStep::Page(status, html) => (status, html),
+        EditorStep::Check(draft) => match check_text(draft.text(), true) {
+            Ok(()) => {
+                let notes = preview(&caller.store, &sites, draft.masked_text()).await?;
+                (StatusCode::OK, editor.review(draft, &notes))
+            }
+            Err(bad) => reject(draft, &form_problems(bad)),
+        },
+        EditorStep::Save(draft) => {
+            let results = send_to_all(&caller.store, &sites, draft.text()).await?;
+            let reason = |(site, result): (&SiteLine, Result<_, String>)| {
+                Some(format!("{}: {}", site.name, result.err()?))
+            };
+            let skipped: Vec<String> = sites.iter().zip(results).filter_map(reason).collect();
+            if skipped.len() < sites.len() {
+                return Ok(sent_notice(sites.len() - skipped.len(), &skipped).redirect(CHOICE_PATH));
+            }
+            reject(draft, &skipped.iter().map(FormProblem::general).collect::<Vec<_>>())
+        }
+    };
+    Ok((status, Html(MergePage { frame: caller.frame(), sites: &sites, editor }.render()?)).into_response())
+}
+
+fn sent_notice(sent: usize, skipped: &[String]) -> Notice {
+    let count = |sites: usize| quire_web::counted(&(sites as u64), "site");
+    let text = format!("The change was sent to {}. The results appear below.", count(sent));
+    match skipped {
+        [] => Notice::success(text),
+        _ => Notice::warning(format!(
+            "{text} It was not sent to {}:\n{}",
+            count(skipped.len()),
+            skipped.join("\n")
+        )),
+    }
+}
+
+/// Sends a merge to each site that takes it. Returns, in their order, the job's id or why the site gets none.
+pub(super) async fn send_to_all(
+    store: &AdminStore,
+    sites: &[SiteLine],
+    text: &str,
+) -> Result<Vec<Result<String, String>>, ActionError> {
+    let mut results = Vec::new();
+    for site in sites {
+        let target = SettingsTarget::load(store, site.clone()).await?;
+        let update = SettingsUpdate { text: text.to_owned(), merge: true, ..SettingsUpdate::default() };
+        results.push(match target.why_not_merged(text) {
+            Some(why) => Err(why),
+            // One site's failure must not hide that the others got their jobs.
+            None => target.send(store, update).await.map_err(|error| error.to_string()),
+        });
+    }
+    Ok(results)
+}
+
+impl SettingsTarget {
+    /// Why the site would refuse a merge, as far as its report tells.
+    pub(super) fn why_not_merged(&self, addition: &str) -> Option<String> {
+        self.why_refused(true).or_else(|| {
+            let (before, after) = self.merged(addition)?;
+            let known = check_text(before, false).err().map(|bad| bad.problems).unwrap_or_default();
+            let mut found = check_text(&after, false).err()?.problems.into_iter();
+            let problem = found.find(|problem| known.iter().all(|other| other.reason != problem.reason))?;
+            Some(format!("Its settings would be invalid: {}: {}", problem.key, problem.reason))
+        })
+    }
+
+    /// The reported settings before and after a merge; `None` if they are not known.
+    pub(super) fn merged(&self, addition: &str) -> Option<(&str, String)> {
+        let before = &self.reported()?.toml;
+        Some((before, settings::merge(before, &settings::normalize(addition)).ok()?))
+    }
+}
+
+/// What a merge would do at one site.
+struct SitePreview {
+    name: String,
+    summary: String,
+    is_skipped: bool,
+    diff: String,
+}
+
+#[derive(Template)]
+#[template(path = "settings/preview.html")]
+struct PreviewView {
+    previews: Vec<SitePreview>,
+    unlisted: usize,
+}
+
+async fn preview(store: &AdminStore, sites: &[SiteLine], addition: &str) -> Result<ReviewNotes, PageError> {
+    let (mut previews, mut adds_networks) = (Vec::new(), false);
+    for site in sites.iter().take(MAX_LISTED_SITES) {
+        let target = SettingsTarget::load(store, site.clone()).await?;
+        let refusal = target.why_not_merged(addition);
+        let (summary, diff) = match (&refusal, target.merged(addition)) {
+            (Some(why), _) => (format!("Not sent. {why}"), String::new()),
+            (None, None) => (format!("{} The change waits for it.", target.why_unknown()), String::new()),
+            (None, Some((before, after))) if before == after => {
+                ("It has all of this already.".to_owned(), String::new())
+            }
+            (None, Some((before, after))) => {
+                adds_networks |= adds_networks_to_credentials(before, &after);
+                (String::new(), settings_form::diff(before, &after))
+            }
+        };
+        previews.push(SitePreview { name: site.name.clone(), summary, is_skipped: refusal.is_some(), diff });
+    }
+    let html = PreviewView { unlisted: sites.len() - previews.len(), previews }.render()?;
+    let warnings = adds_networks.then(|| CREDENTIALS_WARNING.to_owned()).into_iter().collect();
+    Ok(ReviewNotes { changes: Vec::new(), warnings, html })
+}
