@@ -63,7 +63,20 @@ impl EnrolledSite {
     ) -> Result<(SiteStream, u64), LinkError> {
         let node_name = format!("n{node}");
         let hello = Hello { node, node_name, outbox_base, mode: "service".to_owned(), ..Hello::default() };
-        let (holder, welcome) = self.store.admit(&self.site, &hello, epoch, now).await?;
+        self.open_with(&hello, epoch, now).await
+    }
+
+    /// Like [`Self::open`], with any `Hello`.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub async fn open_with(
+        &self,
+        hello: &Hello,
+        epoch: u64,
+        now: Millis,
+    ) -> Result<(SiteStream, u64), LinkError> {
+        let (holder, welcome) = self.store.admit(&self.site, hello, epoch, now).await?;
         Ok((SiteStream { store: self.store.clone(), holder }, welcome.through))
     }
 }

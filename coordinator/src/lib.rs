@@ -9,6 +9,7 @@ pub mod discovery;
 pub mod identity;
 pub mod metering;
 pub mod planner;
+pub mod privacy;
 pub mod profile;
 pub mod raft;
 pub mod schedule;

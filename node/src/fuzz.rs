@@ -281,7 +281,7 @@ fn command_messages() -> Vec<Vec<u8>> {
         Kind::Claim(row::Claim { node: 1, ..row::Claim::default() }),
         Kind::Plan(row::Plan { claim: 0, grants: vec![grant], ..row::Plan::default() }),
         Kind::Record(row::Record { node: 1, observations }),
-        Kind::Ack(row::Ack { claim: 0, through: 1 }),
+        Kind::Ack(row::Ack { claim: 0, through: 1, sent_bytes: 0 }),
         Kind::RemoveMember(row::RemoveMember { id: 1, by: "x".to_owned() }),
     ];
     kinds

@@ -82,7 +82,8 @@ impl FromStr for DatabaseUrl {
     /// Fails only where a file cannot be read: whoever reports the error may repeat the value.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let Some(path) = text.strip_prefix('@') else { return Ok(DatabaseUrl(text.to_owned())) };
-        let url = quire_web::input_file::read_secret(path.as_ref()).map_err(|error| format!("read {path}: {error}"))?;
+        let url = quire_web::input_file::read_secret(path.as_ref())
+            .map_err(|error| format!("read {path}: {error}"))?;
         Ok(DatabaseUrl(url.to_string()))
     }
 }
@@ -260,7 +261,8 @@ impl AdminStore {
         if !truncate_wal(&mut connection).await? {
             return Ok(false);
         }
-        let size = sqlx::query_scalar("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size");
+        let size =
+            sqlx::query_scalar("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size");
         let bytes: i64 = size.fetch_one(&mut *connection).await?;
         if bytes <= MAX_VACUUM_BYTES
             && let Err(error) = connection.execute("VACUUM").await
@@ -427,7 +429,8 @@ mod tests {
             reports.push(store.read.acquire().await.unwrap());
         }
         assert!(store.authorized_site("nobody").await.unwrap().is_none());
-        let key = crate::jobs::ServerJobKey::of(&crate::link::tls::AdminCa::open(dir.path(), Millis(1)).unwrap());
+        let key =
+            crate::jobs::ServerJobKey::of(&crate::link::tls::AdminCa::open(dir.path(), Millis(1)).unwrap());
         assert!(store.take_jobs(1, &key, Millis(1)).await.unwrap().is_empty());
         assert!(store.idle_links().await.unwrap().is_empty());
         drop(reports);

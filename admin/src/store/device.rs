@@ -27,6 +27,14 @@ pub(crate) fn search_text<'t>(texts: impl IntoIterator<Item = Option<&'t str>>) 
     fold_case(&known.join(" "))
 }
 
+/// The `search` column of a device.
+pub(crate) fn device_search_text(id: &str, facts: &reading::Facts) -> String {
+    let mac = facts.mac.map(|mac| mac.to_string());
+    let texts =
+        [&facts.vendor, &facts.model, &facts.serial, &mac, &facts.name, &facts.location, &facts.asset];
+    search_text(texts.into_iter().map(Option::as_deref).chain([Some(id)]))
+}
+
 /// Makes this reading the latest of its device, which has these encoded meters with it, and this tally where it is known.
 pub(crate) async fn put_device(
     tx: &mut Transaction<'_, Any>,
@@ -37,10 +45,6 @@ pub(crate) async fn put_device(
     let (row, reading, facts) = (&fact.row, &fact.reading, &fact.reading.facts);
     let total = reading.counters.total.and_then(|total| i64::try_from(total).ok());
     let (address, bytes) = host_and_sort_key(&row.address);
-    let mac = facts.mac.map(|mac| mac.to_string());
-    let texts =
-        [&facts.vendor, &facts.model, &facts.serial, &mac, &facts.name, &facts.location, &facts.asset];
-    let texts = texts.into_iter().map(Option::as_deref).chain([Some(row.device.as_str())]);
     sqlx::query(
         "INSERT INTO devices (site, id, zone, unit, address, octets, node, vendor, model, serial, name, location,
                               asset, status, total, lowest, search, first_seen_ms, metered_at_ms, tally, reading, meters)
@@ -69,7 +73,7 @@ pub(crate) async fn put_device(
     .bind(reading.status.map(reading::Status::word))
     .bind(total)
     .bind(reading.supplies.iter().filter_map(|supply| supply.percent).min().map(i64::from))
-    .bind(search_text(texts))
+    .bind(device_search_text(&row.device, facts))
     .bind(int(if fact.first_seen_ms == 0 { row.at_ms } else { fact.first_seen_ms })?)
     .bind(int(row.at_ms)?)
     .bind(tally.map(|tally| tally.encode_to_vec()))

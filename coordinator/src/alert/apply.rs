@@ -16,7 +16,7 @@ use super::{CLEARED, EPISODE_GAP_MS, OPEN, key, pending, row};
 use crate::state::events::{self, IdAllocator, is_hidden};
 use crate::store::outcome::refuse;
 use crate::store::rows;
-use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt as _, key_after};
+use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _, key_after};
 use crate::upstream::outbox;
 
 /// Row limit of the table. At about 500 bytes a row, that is 10 MB.
@@ -126,7 +126,9 @@ fn next_row(
 fn id(meta: &Meta, index: u64, change: &AlertChange) -> String {
     let cluster: String = meta.cluster_id.iter().take(4).map(|octet| format!("{octet:02x}")).collect();
     // Two alerts of one entry differ in rule or subject.
-    let hash = fnv1a([change.subject.as_bytes(), &[0], change.rule.as_bytes()].concat());
+    // A unit's prefix could be found by trying which one gives the hash.
+    let salt: &[u8] = if change.subject.starts_with("unit/") { &meta.pseudonym_key } else { &[] };
+    let hash = fnv1a([salt, change.subject.as_bytes(), &[0], change.rule.as_bytes()].concat());
     format!("{cluster}-{index}-{hash:016x}")
 }
 
@@ -162,11 +164,8 @@ fn is_in_hidden_segment(tables: &Overlay<'_>, meta: &Meta, alert: &AlertRow) -> 
     Ok(if prefix.is_some() { meta.hide.iter().any(within) } else { alert.hidden })
 }
 
-fn queue_upstream(tables: &mut Overlay<'_>, meta: &mut Meta, row: &mut AlertRow) -> Result<(), TableError> {
-    if !row.upstream || row.hidden {
-        return Ok(());
-    }
-    let news = AlertNews {
+fn to_news(row: &AlertRow) -> AlertNews {
+    AlertNews {
         id: row.id.clone(),
         rule: row.rule.clone(),
         subject: row.subject.clone(),
@@ -177,7 +176,24 @@ fn queue_upstream(tables: &mut Overlay<'_>, meta: &mut Meta, row: &mut AlertRow)
         what: row.what.clone(),
         raises: row.raises,
         why: row.why.clone(),
-    };
+    }
+}
+
+/// The open alerts of a device that go to the Web Admin.
+pub(crate) fn open_news_of_device(
+    tables: &impl TableRead,
+    device: &str,
+) -> Result<Vec<AlertNews>, TableError> {
+    let open: Vec<AlertRow> =
+        tables.all(Table::Alerts, &[OPEN, device_subject_name(device).as_bytes()].concat())?;
+    Ok(open.iter().filter(|row| row.upstream && !row.hidden).map(to_news).collect())
+}
+
+fn queue_upstream(tables: &mut Overlay<'_>, meta: &mut Meta, row: &mut AlertRow) -> Result<(), TableError> {
+    if !row.upstream || row.hidden {
+        return Ok(());
+    }
+    let news = to_news(row);
     // The news hold all of the alert, so that of one that comes and goes a single entry waits.
     row.outbox_seq = outbox::append_alert_update(tables, meta, news, row.outbox_seq)?;
     Ok(())

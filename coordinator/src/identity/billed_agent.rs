@@ -58,7 +58,9 @@ pub(crate) fn choose(
         return AgentChoice::Same;
     }
     let silent_ms = next.at_ms.checked_sub(last.at_ms);
-    let is_gone = silent_ms.is_some_and(|ms| ENGINE_TIMEOUT_MS <= ms || next.address == last.address);
+    // The Web Admin has no addresses of a site that masks them.
+    let has_its_address = !next.address.is_empty() && next.address == last.address;
+    let is_gone = silent_ms.is_some_and(|ms| ENGINE_TIMEOUT_MS <= ms || has_its_address);
     if is_gone || (is_counted && !was_counted) { AgentChoice::ToController } else { AgentChoice::Ignore }
 }
 

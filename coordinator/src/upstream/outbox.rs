@@ -79,7 +79,7 @@ pub(crate) fn append_copy(
 }
 
 /// A reading without the fields that only the history uses.
-fn strip_history_fields(row: ReadingRow) -> ReadingRow {
+pub(crate) fn strip_history_fields(row: ReadingRow) -> ReadingRow {
     ReadingRow { replaces: Bytes::new(), outbox_seq: 0, ..row }
 }
 

@@ -10,7 +10,7 @@
 //! so a secret must never be logged.
 //!
 //! Data that identifies devices is included only if an operator on site asks for it. Hidden devices and
-//! addresses are never in a bundle for the Web Admin.
+//! addresses, and the values that `[privacy]` masks, are never in a bundle for the Web Admin.
 
 mod archive;
 mod content;
@@ -34,6 +34,7 @@ use super::recovery::{MAX_QUEUED_CHUNKS, write_chunked};
 use super::{ConsoleState, json};
 use crate::cluster::{ClusterKeys, DbView};
 use crate::doctor::DoctorFinding;
+use crate::privacy::SiteMasker;
 use crate::telemetry;
 
 pub(crate) use archive::{ManifestEntry, verify};
@@ -77,7 +78,10 @@ pub(crate) fn write(known: &BundleInput, out: impl io::Write) -> io::Result<()> 
         None => Vec::new(),
     };
     let hide: &[String] = if known.wanted.upstream { &meta.hide } else { &[] };
-    let scrubber = Scrubber::new(&secrets, &meta.settings_toml, hide);
+    let mut scrubber = Scrubber::new(&secrets, &meta.settings_toml, hide);
+    if let Some(view) = known.view.as_ref().filter(|_| known.wanted.upstream) {
+        scrubber.privacy = SiteMasker::load(view, &meta).map_err(io::Error::other)?;
+    }
     content::write(known, &meta, &scrubber, out)
 }
 

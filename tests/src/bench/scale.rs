@@ -338,7 +338,7 @@ fn record(
             .apply(Kind::Record(Record { node: machine.owner(from % size.segments), observations }))?;
         let last = u64::from(done + through);
         ensure!(answer == Answer::RecordedThrough(last), "recorded {answer:?}, not {last}");
-        machine.apply(Kind::Ack(Ack { claim, through: u64::MAX }))?;
+        machine.apply(Kind::Ack(Ack { claim, through: u64::MAX, sent_bytes: 0 }))?;
     }
     Ok(())
 }

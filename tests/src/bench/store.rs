@@ -148,7 +148,7 @@ impl Site {
                     let last = u64::from(round * each + through - first);
                     let answer = propose(&cluster, Kind::Record(record)).await?;
                     ensure!(answer == Answer::RecordedThrough(last), "recorded {answer:?}, not {last}");
-                    propose(&cluster, Kind::Ack(Ack { claim, through: u64::MAX })).await?;
+                    propose(&cluster, Kind::Ack(Ack { claim, through: u64::MAX, sent_bytes: 0 })).await?;
                 }
                 Ok(())
             })

@@ -358,7 +358,7 @@ impl InMemorySite {
             }
             window.handle_received(received).unwrap();
             if let Some(through) = window.take_ack() {
-                self.done(now_ms, Kind::Ack(Ack { claim: self.state.claim, through }));
+                self.done(now_ms, Kind::Ack(Ack { claim: self.state.claim, through, sent_bytes: 0 }));
             }
         }
         if breaks {

@@ -385,7 +385,7 @@ fn word(status: &str, seq: u64) -> (u64, String) {
 fn enrolled() -> ExpiryFixture {
     let mut world = ready();
     world.apply(Kind::Enroll(Enroll::default()));
-    world.apply(Kind::Ack(Ack { claim: world.claim, through: 3 }));
+    world.apply(Kind::Ack(Ack { claim: world.claim, through: 3, sent_bytes: 0 }));
     world
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Settings lose their comments and all secrets, and URLs such as those of webhooks keep only scheme and
 //! host. All other text is searched for the settings' secrets, in case one has leaked into it. In a bundle
-//! for the Web Admin, it is also searched for hidden addresses.
+//! for the Web Admin, it is also searched for hidden addresses and for what `[privacy]` masks.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -14,6 +14,8 @@ use quire_proto::store::DeviceRow;
 use serde_json::{Map, Value};
 use toml::{Table, Value as Toml};
 use zeroize::Zeroizing;
+
+use crate::privacy::SiteMasker;
 
 /// Replaces redacted text.
 pub(super) const PLACEHOLDER: &str = "…";
@@ -92,6 +94,8 @@ pub(super) struct Scrubber {
     /// The longest first, so that none is left in part.
     secrets: Vec<Zeroizing<String>>,
     hide: Vec<IpNet>,
+    /// The site's privacy mask, in a bundle for the Web Admin.
+    pub(super) privacy: Option<SiteMasker>,
 }
 
 impl Scrubber {
@@ -106,10 +110,14 @@ impl Scrubber {
         all.sort_by(|a, b| (b.len(), a).cmp(&(a.len(), b)));
         all.dedup();
         let secrets = all.into_iter().map(Zeroizing::new).collect();
-        Scrubber { secrets, hide: hide.iter().filter_map(|prefix| prefix.parse().ok()).collect() }
+        Scrubber {
+            secrets,
+            hide: hide.iter().filter_map(|prefix| prefix.parse().ok()).collect(),
+            privacy: None,
+        }
     }
 
-    /// Returns `text` without secrets and hidden addresses.
+    /// Returns `text` without secrets, hidden addresses and masked values.
     pub(super) fn scrub_text(&self, text: &str) -> String {
         let mut text = text.to_owned();
         for secret in &self.secrets {
@@ -117,7 +125,10 @@ impl Scrubber {
                 text = redact_secret(&text, secret);
             }
         }
-        if self.hide.is_empty() { text } else { self.without_hidden(&text) }
+        if !self.hide.is_empty() {
+            text = self.without_hidden(&text);
+        }
+        self.privacy.as_ref().map(|privacy| privacy.text(&text)).unwrap_or(text)
     }
 
     /// Scrubs every string in `value`, but not its keys.

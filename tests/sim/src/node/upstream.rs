@@ -308,7 +308,7 @@ impl Session<'_> {
 
     async fn commit_ack(&mut self) {
         let Some(through) = self.window.take_ack() else { return };
-        let command = Kind::Ack(Ack { claim: self.epoch.0, through });
+        let command = Kind::Ack(Ack { claim: self.epoch.0, through, sent_bytes: 0 });
         if self.node.propose_local("", command, PROPOSE_TIMEOUT).await.is_err() {
             self.window.handle_ack_failed(meta(self.node).outbox_acked);
         }

@@ -1,0 +1,90 @@
+//! Renaming of stored faces, for sites that send pseudonyms in place of them.
+//!
+//! A face's own name contains a MAC or IP address. Forgetting replaces it with a local name, and the site's
+//! anchors replace either with the pseudonym, so merges and splits still move the earlier readings.
+
+use quire_coordinator::privacy::entry::FACE_PSEUDONYM_PREFIX;
+use quire_proto::convert;
+use quire_proto::store::{DeviceNews, ReadingRow};
+use sqlx::{Any, Transaction};
+
+use crate::store::database::strip_nul;
+use crate::store::identity::RENAME_FACE_SQL;
+
+/// Begins the local name of a face whose pseudonym is not known.
+const LOCAL_PREFIX: &str = "forgotten:";
+
+/// Gives the readings of one face of the site's cluster another face name, and returns their number.
+async fn rename(tx: &mut Transaction<'_, Any>, site: i64, from: &str, to: &str) -> Result<u64, sqlx::Error> {
+    if from == to || to.is_empty() {
+        return Ok(0);
+    }
+    let renamed = sqlx::query(RENAME_FACE_SQL).bind(strip_nul(to)).bind(site).bind(from);
+    Ok(renamed.execute(&mut **tx).await?.rows_affected())
+}
+
+/// Replaces a face's own name with a local one made from the key of one of its readings. Returns the number
+/// of readings changed.
+pub(super) async fn forget(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    face: &str,
+    key: i64,
+) -> Result<u64, sqlx::Error> {
+    if is_opaque(face) { Ok(0) } else { rename(tx, site, face, &format!("{LOCAL_PREFIX}{key}")).await }
+}
+
+/// Whether a face's name says nothing about the device.
+pub(super) fn is_opaque(face: &str) -> bool {
+    face.is_empty() || face.starts_with(FACE_PSEUDONYM_PREFIX) || face.starts_with(LOCAL_PREFIX)
+}
+
+/// Renames the faces of the readings that a device update names as anchors.
+pub(crate) async fn apply_anchors(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    news: &DeviceNews,
+) -> Result<(), sqlx::Error> {
+    for anchor in &news.anchors {
+        let stored: Option<String> = sqlx::query_scalar(
+            "SELECT face FROM readings WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $1) AND id = $2",
+        )
+        .bind(site)
+        .bind(strip_nul(&anchor.reading))
+        .fetch_optional(&mut **tx)
+        .await?;
+        if let Some(stored) = stored {
+            rename(tx, site, &stored, &anchor.face).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a reading that arrives again is the stored one of its id under another mask. If so, its face takes
+/// the name that the site now uses.
+pub(crate) async fn match_remasked(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    (face, reading): (&str, &[u8]),
+    again: &ReadingRow,
+) -> Result<bool, sqlx::Error> {
+    let measured = |stored: &[u8]| {
+        let reading = convert::decode(stored).unwrap_or_default();
+        let levels: Vec<_> = reading.supplies.iter().map(|supply| (supply.index, supply.level)).collect();
+        (reading.counters, reading.status, levels)
+    };
+    let masks: i64 = sqlx::query_scalar(
+        "SELECT count(*) FROM privacy p JOIN sites s ON s.key = p.site
+         WHERE s.cluster_id = (SELECT cluster_id FROM sites WHERE key = $1)",
+    )
+    .bind(site)
+    .fetch_one(&mut **tx)
+    .await?;
+    // A mask that was set and lifted between two connections shows only in the pseudonyms.
+    let was_masked = masks > 0 || again.face.starts_with(FACE_PSEUDONYM_PREFIX);
+    if !was_masked || measured(reading) != measured(&again.reading) {
+        return Ok(false);
+    }
+    rename(tx, site, face, &again.face).await?;
+    Ok(true)
+}

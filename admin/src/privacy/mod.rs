@@ -1,0 +1,203 @@
+//! Sites' privacy masks at the Web Admin: it forgets what it has of a field once the site masks it.
+//!
+//! A site names its mask in each `Hello`. This file records it and runs the forgetting, `tables` rewrites the
+//! rows, and `faces` follows the renaming of faces to their pseudonyms.
+//!
+//! Invariant: forgetting changes no counter, tally or time, and no reading's device. Bills keep their numbers.
+//!
+//! Invariant: each transaction rewrites a bounded number of rows and stores its position, so forgetting
+//! continues after a restart and other sites' batches are stored in between.
+
+pub(crate) mod faces;
+mod tables;
+
+use std::time::Duration;
+
+use quire_coordinator::privacy::PrivacyMask;
+use quire_proto::id::Millis;
+use sqlx::{Any, Transaction};
+use tokio_util::sync::CancellationToken;
+
+use crate::store::{AdminStore, AdminStoreError, int};
+use tables::{ForgetCursor, Forgetting, STEPS};
+
+/// Interval between checks for a site with something to forget.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Pause between two batches, in which other writers get their turn.
+const BATCH_PAUSE: Duration = Duration::from_millis(5);
+/// Pause while a long report or export still reads the old rows.
+const READER_PAUSE: Duration = Duration::from_secs(2);
+/// Pause after a failure of the database.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+/// What a site keeps from the Web Admin.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SitePrivacy {
+    /// The fields that it does not send.
+    pub mask: PrivacyMask,
+    /// Whether the Web Admin is still removing what it had of them.
+    pub forgetting: bool,
+}
+
+impl SitePrivacy {
+    /// A sentence for the site's pages; empty without a mask.
+    pub fn note(&self) -> String {
+        let fields = self.mask.describe();
+        match (self.mask.is_empty(), self.forgetting) {
+            (true, _) => String::new(),
+            (false, false) => format!("This site does not send {fields}."),
+            (false, true) => format!("This site does not send {fields}. Earlier values are being removed."),
+        }
+    }
+}
+
+#[derive(sqlx::FromRow)]
+struct ProgressRow {
+    forget: i64,
+    since_ms: i64,
+    step: i64,
+    after_key: i64,
+    after_id: String,
+}
+
+fn stored_mask(bits: i64) -> PrivacyMask {
+    PrivacyMask::from_bits(u32::try_from(bits).unwrap_or(0))
+}
+
+/// Records the mask of a `Hello` for all registrations of the site's cluster. A newly masked field starts the
+/// forgetting anew, and a field that is no longer masked is not forgotten any further.
+pub(crate) async fn record_mask(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    mask: u32,
+    now: Millis,
+) -> Result<(), AdminStoreError> {
+    let mask = i64::from(PrivacyMask::from_bits(mask).bits());
+    let known: Vec<(i64, i64, i64)> = sqlx::query_as(
+        "SELECT s.key, coalesce(p.mask, 0), coalesce(p.forget, 0) FROM sites s LEFT JOIN privacy p ON p.site = s.key
+         WHERE s.cluster_id = (SELECT cluster_id FROM sites WHERE key = $1)",
+    )
+    .bind(site)
+    .fetch_all(&mut **tx)
+    .await?;
+    for (key, before, forget) in known.into_iter().filter(|(_, before, _)| *before != mask) {
+        let added = mask & !before;
+        let statement = match added {
+            0 => sqlx::query("UPDATE privacy SET mask = $1, forget = $2 WHERE site = $3"),
+            _ => sqlx::query(
+                "INSERT INTO privacy (mask, forget, site, since_ms) VALUES ($1, $2, $3, $4)
+                 ON CONFLICT (site) DO UPDATE SET mask = excluded.mask, forget = excluded.forget,
+                     since_ms = excluded.since_ms, step = 0, after_key = 0, after_id = ''",
+            ),
+        };
+        let statement = statement.bind(mask).bind((forget | added) & mask).bind(key);
+        if added == 0 {
+            statement.execute(&mut **tx).await?;
+        } else {
+            statement.bind(int(now.0)?).execute(&mut **tx).await?;
+            tables::drop_report(tx, key).await?;
+        }
+    }
+    Ok(())
+}
+
+impl AdminStore {
+    /// The mask of a site, by its key.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn site_privacy(&self, site: i64) -> Result<SitePrivacy, AdminStoreError> {
+        let row = sqlx::query_as("SELECT mask, forget FROM privacy WHERE site = $1").bind(site);
+        let (mask, forget): (i64, i64) = row.fetch_optional(&self.read).await?.unwrap_or_default();
+        Ok(SitePrivacy { mask: stored_mask(mask), forgetting: forget != 0 })
+    }
+
+    /// The same by name; no mask for a site that is revoked or unknown.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn site_privacy_by_name(&self, name: &str) -> Result<SitePrivacy, AdminStoreError> {
+        match self.site_key(name).await? {
+            Some(site) => self.site_privacy(site).await,
+            None => Ok(SitePrivacy::default()),
+        }
+    }
+
+    /// Forgets one batch of one site's rows. False when there is nothing to do now.
+    async fn forget_batch(&self) -> Result<bool, AdminStoreError> {
+        let next = sqlx::query_as(
+            "SELECT site, step FROM privacy WHERE forget <> 0 ORDER BY step, since_ms LIMIT 1",
+        );
+        let next: Option<(i64, i64)> = next.fetch_optional(&self.streams).await?;
+        let Some((site, step)) = next else { return Ok(false) };
+        if usize::try_from(step).is_ok_and(|step| step >= STEPS.len()) {
+            return self.finish_forgetting(site, step).await;
+        }
+        let mut tx = self.begin().await?;
+        // Locks out the site's batches, and other servers that forget.
+        sqlx::query(
+            "UPDATE sites SET reading_count = reading_count
+             WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $1)",
+        )
+        .bind(site)
+        .execute(&mut *tx)
+        .await?;
+        let row: ProgressRow =
+            sqlx::query_as("SELECT forget, since_ms, step, after_key, after_id FROM privacy WHERE site = $1")
+                .bind(site)
+                .fetch_one(&mut *tx)
+                .await?;
+        let step = usize::try_from(row.step).ok().and_then(|step| STEPS.get(step));
+        let Some(step) = step.filter(|_| row.forget != 0) else { return Ok(true) };
+        let after = ForgetCursor { key: row.after_key, id: row.after_id };
+        let (mask, since_ms, bundles) = (stored_mask(row.forget), row.since_ms, self.bundles.as_path());
+        let next = Forgetting { tx: &mut tx, site, mask, since_ms, after, bundles }.run(*step).await?;
+        let step = row.step + i64::from(next.is_none());
+        let next = next.unwrap_or_default();
+        sqlx::query("UPDATE privacy SET step = $1, after_key = $2, after_id = $3 WHERE site = $4")
+            .bind(step)
+            .bind(next.key)
+            .bind(next.id)
+            .bind(site)
+            .execute(&mut *tx)
+            .await?;
+        tx.commit().await?;
+        self.notify_changed();
+        Ok(true)
+    }
+
+    /// Removes the old rows from the database's files. False while a reader still needs them.
+    async fn finish_forgetting(&self, site: i64, step: i64) -> Result<bool, AdminStoreError> {
+        if !self.erase_old_rows().await? {
+            tokio::time::sleep(READER_PAUSE).await;
+            return Ok(false);
+        }
+        let done = sqlx::query("UPDATE privacy SET forget = 0 WHERE site = $1 AND step = $2");
+        self.execute(done.bind(site).bind(step)).await?;
+        tracing::info!(site, "the fields that a site masks are forgotten");
+        self.notify_changed();
+        Ok(true)
+    }
+}
+
+/// Forgets the fields that sites mask, until `stop`.
+pub(crate) async fn run_forgetting(
+    store: AdminStore,
+    stop: CancellationToken,
+) -> (&'static str, anyhow::Result<()>) {
+    let forgetting = async {
+        loop {
+            let pause = match store.forget_batch().await {
+                Ok(true) => BATCH_PAUSE,
+                Ok(false) => POLL_INTERVAL,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot forget the fields that sites mask: trying again");
+                    RETRY_PAUSE
+                }
+            };
+            tokio::time::sleep(pause).await;
+        }
+    };
+    stop.run_until_cancelled(forgetting).await;
+    ("privacy", Ok(()))
+}

@@ -1,0 +1,392 @@
+//! The steps of forgetting: for each table, the rewriting of one batch of a site's rows.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use prost::Message as _;
+use quire_coordinator::privacy::entry::{mask_alert, mask_entry, mask_row};
+use quire_coordinator::privacy::text::MaskedValues;
+use quire_coordinator::privacy::{MASK_PLACEHOLDER, PrivacyMask};
+use quire_proto::convert;
+use quire_proto::store::{AlertNews, OutboxEntry, ReadingRow};
+use sqlx::{Any, Transaction};
+
+use super::faces;
+use crate::link::bundles::file_name;
+use crate::store::AdminStoreError;
+use crate::store::database::strip_nul;
+use crate::store::device::{device_search_text, host_and_sort_key, search_text};
+
+/// Rows that one transaction examines.
+const BATCH_ROWS: i64 = 200;
+/// Readings after which a transaction renames no further face.
+const MAX_RENAMED_READINGS: u64 = 2_000;
+/// Replaces the result of a job that ended before the mask was set.
+const FORGOTTEN_RESULT: &str = "Removed by the site's privacy settings.";
+
+/// A table to rewrite.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ForgetStep {
+    Bundles,
+    Jobs,
+    Devices,
+    Typed,
+    Alerts,
+    Bills,
+    Conflicts,
+    Faces,
+    Readings,
+}
+
+/// The order, whose positions are stored. Readings come late, because earlier steps take the values to search
+/// for from them. Devices and bills come again, because a merge or a month's end may have copied from a row that
+/// was not rewritten yet.
+pub(super) const STEPS: [ForgetStep; 11] = [
+    ForgetStep::Bundles,
+    ForgetStep::Jobs,
+    ForgetStep::Devices,
+    ForgetStep::Typed,
+    ForgetStep::Alerts,
+    ForgetStep::Bills,
+    ForgetStep::Conflicts,
+    ForgetStep::Faces,
+    ForgetStep::Readings,
+    ForgetStep::Devices,
+    ForgetStep::Bills,
+];
+
+/// The last row that a step has done.
+#[derive(Debug, Default)]
+pub(super) struct ForgetCursor {
+    pub(super) key: i64,
+    pub(super) id: String,
+}
+
+/// The last row of a batch; `None` when the step is complete.
+type BatchEnd = Result<Option<ForgetCursor>, AdminStoreError>;
+
+fn after_key(key: i64) -> ForgetCursor {
+    ForgetCursor { key, id: String::new() }
+}
+
+fn after_id(id: &str) -> ForgetCursor {
+    ForgetCursor { key: 0, id: id.to_owned() }
+}
+
+/// A device's name, location and asset number.
+#[derive(sqlx::FromRow)]
+struct LabelRow {
+    device: String,
+    name: Option<String>,
+    location: Option<String>,
+    asset: Option<String>,
+}
+
+impl LabelRow {
+    /// Name, location and asset number after masking.
+    fn masked(&self, values: &mut MaskedValues) -> [Option<String>; 3] {
+        let labels = [("name", &self.name), ("location", &self.location), ("asset", &self.asset)];
+        for (field, value) in labels {
+            values.add_field(field, value.as_deref().unwrap_or_default());
+        }
+        labels.map(|(field, value)| {
+            value.as_deref().filter(|_| !values.mask().covers(field)).map(|value| values.redact(value))
+        })
+    }
+}
+
+#[derive(sqlx::FromRow)]
+struct BillLabelRow {
+    until_ms: i64,
+    serial: Option<String>,
+    model: Option<String>,
+    #[sqlx(flatten)]
+    labels: LabelRow,
+}
+
+/// Deletes a site's report, which the site sends again with its mask applied.
+pub(super) async fn drop_report(tx: &mut Transaction<'_, Any>, site: i64) -> Result<(), sqlx::Error> {
+    sqlx::query("UPDATE site_reports SET report = NULL WHERE site = $1")
+        .bind(site)
+        .execute(&mut **tx)
+        .await
+        .map(drop)
+}
+
+/// One batch of forgetting.
+pub(super) struct Forgetting<'t> {
+    pub(super) tx: &'t mut Transaction<'static, Any>,
+    pub(super) site: i64,
+    pub(super) mask: PrivacyMask,
+    /// What arrived after this time was masked by the site.
+    pub(super) since_ms: i64,
+    pub(super) after: ForgetCursor,
+    pub(super) bundles: &'t Path,
+}
+
+impl Forgetting<'_> {
+    pub(super) async fn run(mut self, step: ForgetStep) -> BatchEnd {
+        match step {
+            ForgetStep::Bundles => self.bundles().await,
+            ForgetStep::Jobs => self.jobs().await,
+            ForgetStep::Devices => self.devices().await,
+            ForgetStep::Typed => self.typed().await,
+            ForgetStep::Alerts => self.alerts().await,
+            ForgetStep::Bills => self.bills().await,
+            ForgetStep::Conflicts => self.conflicts().await,
+            ForgetStep::Faces => self.faces().await,
+            ForgetStep::Readings => self.readings().await,
+        }
+    }
+
+    /// The next rows after the cursor's key. The statement takes the site, that key and the limit.
+    async fn by_key<R>(&mut self, sql: &'static str) -> Result<Vec<R>, sqlx::Error>
+    where
+        R: for<'r> sqlx::FromRow<'r, sqlx::any::AnyRow> + Send + Unpin,
+    {
+        sqlx::query_as(sql)
+            .bind(self.site)
+            .bind(self.after.key)
+            .bind(BATCH_ROWS)
+            .fetch_all(&mut **self.tx)
+            .await
+    }
+
+    /// The same after the cursor's id.
+    async fn by_id<R>(&mut self, sql: &'static str) -> Result<Vec<R>, sqlx::Error>
+    where
+        R: for<'r> sqlx::FromRow<'r, sqlx::any::AnyRow> + Send + Unpin,
+    {
+        let after = self.after.id.clone();
+        sqlx::query_as(sql).bind(self.site).bind(after).bind(BATCH_ROWS).fetch_all(&mut **self.tx).await
+    }
+
+    /// The masked values of a device, by its last reading from before the mask.
+    async fn values_of(&mut self, device: &str) -> Result<MaskedValues, sqlx::Error> {
+        let last: Option<(String, Vec<u8>)> = sqlx::query_as(
+            "SELECT address, reading FROM readings WHERE site = $1 AND device = $2 AND received_at_ms < $3
+             ORDER BY at_ms DESC LIMIT 1",
+        )
+        .bind(self.site)
+        .bind(device)
+        .bind(self.since_ms)
+        .fetch_optional(&mut **self.tx)
+        .await?;
+        let (address, reading) = last.unwrap_or_default();
+        let mut values = MaskedValues::new(self.mask);
+        values.add_address(&address);
+        values.add_facts(&convert::facts_of(&reading).unwrap_or_default());
+        Ok(values)
+    }
+
+    /// A bundle cannot be masked afterwards, so it is deleted.
+    async fn bundles(&mut self) -> BatchEnd {
+        let rows: Vec<(i64, String, i64)> = self
+            .by_key("SELECT key, id, received_at_ms FROM bundles WHERE site = $1 AND key > $2 ORDER BY key LIMIT $3")
+            .await?;
+        for (key, id, _) in rows.iter().filter(|(_, _, received_at_ms)| *received_at_ms <= self.since_ms) {
+            remove_file(&self.bundles.join(file_name(id)))?;
+            sqlx::query("DELETE FROM bundles WHERE key = $1").bind(*key).execute(&mut **self.tx).await?;
+        }
+        Ok(rows.last().map(|row| after_key(row.0)))
+    }
+
+    /// Arguments and results are free text and may quote any device, so they are removed whole.
+    async fn jobs(&mut self) -> BatchEnd {
+        let rows: Vec<(i64, String, String, String, Option<i64>)> = self
+            .by_key(
+                "SELECT key, id, kind, substr(argument, 1, 100), closed_at_ms FROM jobs
+                 WHERE site = $1 AND key > $2 AND kind NOT IN ('service-mode', 'script') ORDER BY key LIMIT $3",
+            )
+            .await?;
+        for (key, id, kind, argument, _) in
+            rows.iter().filter(|row| row.4.is_some_and(|at| at <= self.since_ms))
+        {
+            remove_file(&self.bundles.join(format!("{id}.part")))?;
+            let argument = match (kind.as_str(), argument.split_once(' ')) {
+                _ if argument.is_empty() => String::new(),
+                ("segment" | "identity", Some((verb, _))) => format!("{verb} {MASK_PLACEHOLDER}"),
+                _ => MASK_PLACEHOLDER.to_owned(),
+            };
+            let update = sqlx::query(
+                "UPDATE jobs SET argument = $1, detail = $2, options = CASE kind WHEN 'settings' THEN options END
+                 WHERE key = $3",
+            );
+            update.bind(argument).bind(FORGOTTEN_RESULT).bind(*key).execute(&mut **self.tx).await?;
+        }
+        Ok(rows.last().map(|row| after_key(row.0)))
+    }
+
+    async fn devices(&mut self) -> BatchEnd {
+        let rows: Vec<(String, String, String, Vec<u8>)> = self
+            .by_id("SELECT id, unit, address, reading FROM devices WHERE site = $1 AND id > $2 ORDER BY id LIMIT $3")
+            .await?;
+        let last = rows.last().map(|row| after_id(&row.0));
+        for (id, unit, address, reading) in rows {
+            let Some(row) = self.masked_row(unit, address, reading) else { continue };
+            let facts = convert::facts_of(&row.reading).unwrap_or_default();
+            let (address, octets) = host_and_sort_key(&row.address);
+            let mut update = sqlx::query(
+                "UPDATE devices SET model = $1, serial = $2, name = $3, location = $4, asset = $5, unit = $6,
+                     address = $7, octets = $8, search = $9, reading = $10
+                 WHERE site = $11 AND id = $12",
+            );
+            for text in [&facts.model, &facts.serial, &facts.name, &facts.location, &facts.asset] {
+                update = update.bind(text.as_deref().map(strip_nul));
+            }
+            let update =
+                update.bind(row.unit).bind(address).bind(octets).bind(device_search_text(&id, &facts));
+            update.bind(row.reading.to_vec()).bind(self.site).bind(id).execute(&mut **self.tx).await?;
+        }
+        Ok(last)
+    }
+
+    /// A reading with its unit and address after masking; `None` if that changes nothing.
+    fn masked_row(&self, unit: String, address: String, reading: Vec<u8>) -> Option<ReadingRow> {
+        let clear = ReadingRow { unit, address, reading: reading.into(), ..ReadingRow::default() };
+        let mut row = clear.clone();
+        mask_row(&MaskedValues::new(self.mask), &mut row);
+        (row != clear).then_some(row)
+    }
+
+    async fn typed(&mut self) -> BatchEnd {
+        let rows: Vec<LabelRow> = self
+            .by_id(
+                "SELECT device, name, location, asset FROM typed WHERE site = $1 AND device > $2
+                 ORDER BY device LIMIT $3",
+            )
+            .await?;
+        for row in
+            rows.iter().filter(|row| row.name.is_some() || row.location.is_some() || row.asset.is_some())
+        {
+            let labels = row.masked(&mut self.values_of(&row.device).await?);
+            let mut update = sqlx::query(
+                "UPDATE typed SET search = $1, name = $2, location = $3, asset = $4 WHERE site = $5 AND device = $6",
+            );
+            update = update.bind(search_text(labels.iter().map(Option::as_deref)));
+            for label in labels {
+                update = update.bind(label);
+            }
+            update.bind(self.site).bind(&row.device).execute(&mut **self.tx).await?;
+        }
+        Ok(rows.last().map(|row| after_id(&row.device)))
+    }
+
+    async fn alerts(&mut self) -> BatchEnd {
+        let rows: Vec<(String, String, String, String, String)> = self
+            .by_id(
+                "SELECT id, device, subject, what, why FROM alerts WHERE site = $1 AND id > $2 ORDER BY id LIMIT $3",
+            )
+            .await?;
+        let last = rows.last().map(|row| after_id(&row.0));
+        for (id, device, subject, what, why) in rows {
+            let values = self.values_of(&device).await?;
+            let mut alert = AlertNews { device, subject, what, why, ..AlertNews::default() };
+            mask_alert(&values, &mut alert);
+            let update = sqlx::query(
+                "UPDATE alerts SET subject = $1, what = $2, why = $3 WHERE site = $4 AND id = $5",
+            );
+            let update = update.bind(alert.subject).bind(alert.what).bind(alert.why);
+            update.bind(self.site).bind(id).execute(&mut **self.tx).await?;
+        }
+        Ok(last)
+    }
+
+    async fn bills(&mut self) -> BatchEnd {
+        let rows: Vec<BillLabelRow> = sqlx::query_as(
+            "SELECT until_ms, device, serial, model, name, location, asset FROM bills
+             WHERE site = $1 AND until_ms >= $2 AND (until_ms > $2 OR device > $3) ORDER BY until_ms, device LIMIT $4",
+        )
+        .bind(self.site)
+        .bind(self.after.key)
+        .bind(self.after.id.clone())
+        .bind(BATCH_ROWS)
+        .fetch_all(&mut **self.tx)
+        .await?;
+        for row in &rows {
+            let mut values = self.values_of(&row.labels.device).await?;
+            let serial = row.serial.clone().filter(|serial| !values.is_masked_serial(serial));
+            let model = row.model.as_deref().map(|model| values.redact_known(model));
+            let mut update = sqlx::query(
+                "UPDATE bills SET serial = $1, model = $2, name = $3, location = $4, asset = $5
+                 WHERE until_ms = $6 AND site = $7 AND device = $8",
+            );
+            for label in [serial, model].into_iter().chain(row.labels.masked(&mut values)) {
+                update = update.bind(label);
+            }
+            update
+                .bind(row.until_ms)
+                .bind(self.site)
+                .bind(&row.labels.device)
+                .execute(&mut **self.tx)
+                .await?;
+        }
+        Ok(rows.last().map(|row| ForgetCursor { key: row.until_ms, id: row.labels.device.clone() }))
+    }
+
+    /// The table has no key, and several rows may have one number.
+    async fn conflicts(&mut self) -> BatchEnd {
+        let rows: Vec<(i64, Vec<u8>)> = self
+            .by_key(
+                "SELECT seq, entry FROM conflicts WHERE site = $1 AND seq IN
+                     (SELECT seq FROM conflicts WHERE site = $1 AND seq > $2 ORDER BY seq LIMIT $3)
+                 ORDER BY seq",
+            )
+            .await?;
+        for (seq, stored) in &rows {
+            let mut entry = OutboxEntry::decode(stored.as_slice()).unwrap_or_default();
+            mask_entry(&MaskedValues::new(self.mask), &mut entry);
+            if let Some(row) = entry.row.as_mut().filter(|row| !faces::is_opaque(&row.face)) {
+                row.face.clear();
+            }
+            let update =
+                sqlx::query("UPDATE conflicts SET entry = $1 WHERE site = $2 AND seq = $3 AND entry = $4");
+            let update = update.bind(entry.encode_to_vec()).bind(self.site).bind(*seq).bind(stored.clone());
+            update.execute(&mut **self.tx).await?;
+        }
+        Ok(rows.last().map(|row| after_key(row.0)))
+    }
+
+    async fn faces(&mut self) -> BatchEnd {
+        let rows: Vec<(i64, String)> = self
+            .by_key("SELECT key, face FROM readings WHERE site = $1 AND key > $2 ORDER BY key LIMIT $3")
+            .await?;
+        let mut renamed = 0;
+        for (key, face) in &rows {
+            renamed += faces::forget(self.tx, self.site, face, *key).await?;
+            if renamed >= MAX_RENAMED_READINGS {
+                return Ok(Some(after_key(*key)));
+            }
+        }
+        Ok(last_if_full(&rows).map(|row| after_key(row.0)))
+    }
+
+    async fn readings(&mut self) -> BatchEnd {
+        let rows: Vec<(i64, String, String, Vec<u8>)> = self
+            .by_key(
+                "SELECT key, unit, address, reading FROM readings WHERE site = $1 AND key > $2 ORDER BY key LIMIT $3",
+            )
+            .await?;
+        let last = last_if_full(&rows).map(|row| after_key(row.0));
+        for (key, unit, address, reading) in rows {
+            let Some(row) = self.masked_row(unit, address, reading) else { continue };
+            let update =
+                sqlx::query("UPDATE readings SET unit = $1, address = $2, reading = $3 WHERE key = $4");
+            let update = update.bind(row.unit).bind(row.address).bind(row.reading.to_vec());
+            update.bind(key).execute(&mut **self.tx).await?;
+        }
+        Ok(last)
+    }
+}
+
+/// The last row of a full batch. A short batch ends the step, or a busy site would always have another reading.
+fn last_if_full<R>(rows: &[R]) -> Option<&R> {
+    rows.last().filter(|_| usize::try_from(BATCH_ROWS).is_ok_and(|limit| rows.len() == limit))
+}
+
+fn remove_file(path: &Path) -> Result<(), AdminStoreError> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(sqlx::Error::Io(error).into()),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,216 @@
+//! Tests of forgetting: once a site masks a field, no table has it, and bills and identity are as before.
+
+use std::path::Path;
+use std::time::Duration;
+
+use prost::Message as _;
+use prost::bytes::Bytes;
+use quire_admin::billing::period::Period;
+use quire_admin::console::listing::DeviceQuery;
+use quire_admin::sim::{EnrolledSite, SiteStream};
+use quire_admin::store::AdminStore;
+use quire_coordinator::privacy::PrivacyMask;
+use quire_coordinator::privacy::entry::mask_entry;
+use quire_coordinator::privacy::text::MaskedValues;
+use quire_proto::convert;
+use quire_proto::id::Millis;
+use quire_proto::reading::{Counters, Facts, Reading};
+use quire_proto::store::{AlertNews, DeviceNews, FaceAnchor, OutboxEntry, ReadingRow, Typed};
+use quire_proto::upstream::Hello;
+
+use crate::site::{AdminFixture, database};
+
+const ALL: PrivacyMask = PrivacyMask { name: true, location: true, address: true, mac: true };
+/// More than one batch of forgetting.
+const READINGS: u64 = 230;
+const MASKED: [&[u8]; 7] = [
+    b"prn-oncology",
+    b"lindenstrasse",
+    b"typed-by-hand",
+    b"former-room",
+    b"10.44.7.",
+    b"00:17:c8:65:e2",
+    &[0x00, 0x17, 0xc8, 0x65, 0xe2],
+];
+
+fn at(day: &str) -> Millis {
+    format!("{day}T12:00:00Z").parse().unwrap()
+}
+
+/// Reading `n` of device `d0` or `d1`, which have no serial number.
+fn reading(cluster: u8, n: u64) -> OutboxEntry {
+    let (card, text) = (n % 2, |text: &str| Some(text.to_owned()));
+    let mac = format!("00:17:c8:65:e2:0{card}");
+    let (name, location) = (text("prn-oncology"), text("Lindenstrasse 14"));
+    let facts = Facts { model: text("M404"), mac: mac.parse().ok(), name, location, ..Facts::default() };
+    let counters = Counters { total: Some(1_000 + n), ..Counters::default() };
+    let sources = [("counters.total".to_owned(), "http://10.44.7.19/usage".to_owned())].into_iter().collect();
+    let row = ReadingRow {
+        id: format!("{cluster}-{n}"),
+        device: format!("d{card}"),
+        face: format!("mac:{mac}"),
+        unit: "hq:10.44.7.0/24".to_owned(),
+        address: format!("10.44.7.1{card}:161"),
+        at_ms: at("2023-12-06").0 + n * 3_600_000,
+        reading: convert::encode(&Reading { facts: facts.into(), counters, sources, ..Reading::default() }),
+        ..ReadingRow::default()
+    };
+    OutboxEntry { row: Some(row), zone: "hq".to_owned(), ..OutboxEntry::default() }
+}
+
+/// The same as a site with the full mask sends it.
+fn masked_reading(n: u64) -> OutboxEntry {
+    let mut entry = reading(7, n);
+    mask_entry(&MaskedValues::new(ALL), &mut entry);
+    entry.row.as_mut().unwrap().face = format!("face:{}", n % 2);
+    entry
+}
+
+fn update(news: DeviceNews) -> OutboxEntry {
+    OutboxEntry { news: Some(news), ..OutboxEntry::default() }
+}
+
+async fn send(stream: &SiteStream, first: u64, entries: Vec<OutboxEntry>, day: &str) -> u64 {
+    let encode = |(entry, seq)| Bytes::from(OutboxEntry { seq, ..entry }.encode_to_vec());
+    let entries: Vec<Bytes> = entries.into_iter().zip(first..).map(encode).collect();
+    stream.store_batch(first, &entries, at(day)).await.unwrap() + 1
+}
+
+async fn open(site: &EnrolledSite, mask: PrivacyMask, day: &str) -> SiteStream {
+    let hello = Hello { node: 1, mask: mask.bits(), ..Hello::default() };
+    site.open_with(&hello, 5, at(day)).await.unwrap().0
+}
+
+/// Device, pages and finality of each line.
+async fn usage(store: &AdminStore, from: &str, to: &str) -> Vec<(String, Option<u64>, bool)> {
+    let start = |day: &str| Millis(at(day).0 - 12 * 3_600_000);
+    let lines =
+        store.usage(Some("acme"), Period { from: start(from), to: start(to) }, None, 10).await.unwrap();
+    lines.into_iter().map(|line| (line.id, line.used.total, line.is_final)).collect()
+}
+
+/// The masked values that SQLite's files or PostgreSQL's tables contain.
+async fn stored_values(dir: &Path) -> Vec<&'static [u8]> {
+    let mut all = Vec::new();
+    if database::url_for(dir).await.is_some() {
+        let mut connection = database::connect(dir).await;
+        let names =
+            sqlx::query_scalar("SELECT CAST(tablename AS TEXT) FROM pg_tables WHERE schemaname = 'public'");
+        let names: Vec<String> = names.fetch_all(&mut connection).await.unwrap();
+        for table in names {
+            let rows =
+                sqlx::query_scalar(sqlx::AssertSqlSafe(format!("SELECT CAST(t AS TEXT) FROM {table} t")));
+            let rows: Vec<String> = rows.fetch_all(&mut connection).await.unwrap();
+            all.extend(rows.concat().into_bytes());
+        }
+    } else {
+        for name in ["admin.db", "admin.db-wal"] {
+            all.extend(std::fs::read(dir.join(name)).unwrap_or_default());
+        }
+    }
+    all.make_ascii_lowercase();
+    let has = |value: &[u8]| all.windows(value.len()).any(|window| window == value);
+    // PostgreSQL prints a blob in hexadecimal, where case cannot be ignored: the first letter is left out.
+    MASKED
+        .into_iter()
+        .filter(|value| has(value) || has(data_encoding::HEXLOWER.encode(&value[1..]).as_bytes()))
+        .collect()
+}
+
+async fn wait_until_forgotten(admin: &AdminFixture) {
+    let forgotten = async {
+        while admin.store.site_privacy_by_name("acme").await.unwrap().forgetting {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(120), forgotten).await.unwrap();
+}
+
+#[tokio::test]
+async fn masked_fields_are_forgotten_and_bills_and_merges_are_not_affected() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = crate::site::open(dir.path()).await;
+    let site = EnrolledSite::new(&store, "acme", &[7; 16], at("2023-12-05")).await.unwrap();
+    let stream = open(&site, PrivacyMask::default(), "2023-12-05").await;
+    let typed =
+        |field: &str, value: &str| Typed { field: field.into(), value: value.into(), ..Typed::default() };
+    let typed = vec![typed("name", "Typed-by-hand"), typed("asset", "A-17")];
+    let news =
+        DeviceNews { device: "d0".into(), address: "10.44.7.10:161".into(), typed, ..Default::default() };
+    let what = "M404 at 10.44.7.10: offline, location Former-room".to_owned();
+    let alert =
+        AlertNews { id: "a".into(), rule: "r".into(), device: "d0".into(), what, ..Default::default() };
+    let alert = OutboxEntry { alert: Some(alert), ..OutboxEntry::default() };
+    let mut conflict = reading(7, 2);
+    "7-0".clone_into(&mut conflict.row.as_mut().unwrap().id);
+    let entries = (0..READINGS).map(|n| reading(7, n)).chain([update(news), alert, conflict]).collect();
+    let next = send(&stream, 1, entries, "2023-12-30").await;
+    assert!(store.finalize_month(at("2024-01-06")).await.unwrap());
+    let december = usage(&store, "2023-12-01", "2024-01-01").await;
+    assert_eq!(december, [("d0".to_owned(), Some(228), true), ("d1".to_owned(), Some(228), true)]);
+    assert_eq!(stored_values(dir.path()).await, MASKED);
+
+    // By the server's clock these readings are old enough to be thinned out.
+    database::execute(dir.path(), "UPDATE history SET compacted_through = 1000000").await;
+
+    // The server that is told of the mask stops before it forgets anything.
+    open(&site, ALL, "2024-01-07").await;
+    let admin = AdminFixture::start(dir.path()).await;
+    wait_until_forgotten(&admin).await;
+    assert_eq!(stored_values(dir.path()).await, Vec::<&[u8]>::new());
+    assert_eq!(usage(&store, "2023-12-01", "2024-01-01").await, december);
+    let all = DeviceQuery { limit: 10, ..DeviceQuery::default() };
+    assert_eq!(store.devices(&all).await.unwrap()[0].asset.as_deref(), Some("A-17"));
+    assert_eq!(store.alerts(None, 10, 0).await.unwrap()[0].what, "M404: offline, location …");
+
+    // A resent reading is a duplicate, and names the face of d0. An anchor names that of d1.
+    let stream = open(&site, ALL, "2024-01-07").await;
+    let anchors = vec![FaceAnchor { face: "face:1".into(), reading: "7-1".into() }];
+    let faces = |device: &str, faces: &[&str]| {
+        let faces = faces.iter().map(ToString::to_string).collect();
+        DeviceNews { device: device.into(), faces, ..DeviceNews::default() }
+    };
+    let anchored = update(DeviceNews { anchors, ..faces("d1", &["face:1"]) });
+    let entries = vec![masked_reading(READINGS - 2), anchored, masked_reading(760)];
+    let next = send(&stream, next, entries, "2024-01-07").await;
+    let january = usage(&store, "2024-01-01", "2024-02-01").await;
+    assert_eq!(january[0], ("d0".to_owned(), Some(760 - 228), false), "the counter's source is the same");
+    let history = async |device| store.history("acme", device, 1_000).await.unwrap().len();
+    let next = send(&stream, next, vec![update(faces("d0", &["face:0", "face:1"]))], "2024-01-07").await;
+    assert_eq!((history("d0").await, history("d1").await), (231, 0));
+    let next = send(&stream, next, vec![update(faces("d2", &["face:0"]))], "2024-01-07").await;
+    assert_eq!((history("d0").await, history("d2").await), (115, 116));
+
+    // Without the mask, the device's last reading comes again with all its fields.
+    let stream = open(&site, PrivacyMask::default(), "2024-01-08").await;
+    let mut again = reading(7, 760);
+    let row = again.row.as_mut().unwrap();
+    (row.device, row.face) = ("d2".to_owned(), "face:0".to_owned());
+    send(&stream, next, vec![again], "2024-01-08").await;
+    let device = store.devices(&all).await.unwrap().into_iter().find(|device| device.id == "d2").unwrap();
+    assert_eq!((device.address.as_str(), device.name.as_deref()), ("10.44.7.10", Some("prn-oncology")));
+    assert_eq!(store.count_readings(None).await.unwrap(), READINGS + 1);
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn only_the_masked_field_of_the_masking_site_is_forgotten() {
+    let dir = tempfile::tempdir().unwrap();
+    let admin = AdminFixture::start(dir.path()).await;
+    for (name, id, location) in [("other", 8, false), ("acme", 7, true)] {
+        let site = EnrolledSite::new(&admin.store, name, &[id; 16], at("2023-12-05")).await.unwrap();
+        let stream = open(&site, PrivacyMask::default(), "2023-12-05").await;
+        send(&stream, 1, vec![reading(id, 0)], "2023-12-07").await;
+        open(&site, PrivacyMask { location, ..PrivacyMask::default() }, "2023-12-08").await;
+    }
+    wait_until_forgotten(&admin).await;
+    let devices = admin.store.devices(&DeviceQuery { limit: 10, ..DeviceQuery::default() }).await.unwrap();
+    assert_eq!(devices.len(), 2);
+    for device in devices {
+        assert_eq!((device.address.as_str(), device.name.as_deref()), ("10.44.7.10", Some("prn-oncology")));
+        assert_eq!(device.location.is_some(), device.site == "other");
+    }
+    let search = DeviceQuery { text: Some("linden".to_owned()), limit: 10, ..DeviceQuery::default() };
+    assert_eq!(admin.store.count_devices(&search).await.unwrap(), 1);
+    admin.stop().await;
+}

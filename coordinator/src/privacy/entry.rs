@@ -1,0 +1,254 @@
+//! Masking of outbox entries: readings, device updates and alerts.
+//!
+//! A face is named after its evidence, which includes MAC addresses and, without a serial number, the IP
+//! address. Once a mask was set, faces leave the site only as keyed hashes, also after it is lifted. The Web
+//! Admin cannot compute those for the readings that it has, so the updates after a change carry *anchors*: ids
+//! of such readings, each with the new name of its face.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::Message as _;
+use quire_proto::reading::Facts;
+use quire_proto::store::{AlertNews, DeviceNews, DeviceRow, FaceAnchor, Meta, OutboxEntry, ReadingRow};
+use quire_proto::{convert, origin, reading_wire};
+
+use super::text::MaskedValues;
+use super::{KeyedHash, MASK_PLACEHOLDER, PrivacyMask};
+use crate::alert;
+use crate::identity::controller::is_controller;
+use crate::metering::history;
+use crate::state::events;
+use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
+use crate::upstream::outbox;
+
+/// Begins the pseudonym of a face.
+pub const FACE_PSEUDONYM_PREFIX: &str = "face:";
+/// 128 bits of the hash.
+const FACE_PSEUDONYM_DIGITS: usize = 32;
+
+/// Anchors of one face. The Web Admin may lack a reading that a later one of its day superseded.
+const ANCHORS_PER_FACE: usize = 3;
+/// Readings of a device that are searched for anchors: first a few, then many if a face still has none.
+const ANCHOR_SEARCH_DEPTHS: [usize; 2] = [16, 4_096];
+
+/// An outbox entry as it leaves the site.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn mask_outgoing(
+    tables: &(impl TableRead + ?Sized),
+    meta: &Meta,
+    hash: KeyedHash<'_>,
+    mut entry: OutboxEntry,
+) -> Result<OutboxEntry, TableError> {
+    if meta.mask == 0 && meta.pseudonym_key.is_empty() {
+        return Ok(entry);
+    }
+    let row = entry.row.as_ref().map(|row| &row.device);
+    let id = row.or(entry.news.as_ref().map(|it| &it.device)).or(entry.alert.as_ref().map(|it| &it.device));
+    let device: Option<DeviceRow> = tables.row(Table::Devices, id.map_or("", String::as_str).as_bytes())?;
+    let mut values = MaskedValues::new(PrivacyMask::from_bits(meta.mask));
+    if let Some(device) = &device {
+        add_device(&mut values, device);
+    }
+    mask_entry(&values, &mut entry);
+    let pseudonym = |face: &mut String| {
+        if !face.is_empty() {
+            *face = format!("{FACE_PSEUDONYM_PREFIX}{:.FACE_PSEUDONYM_DIGITS$}", hash(face));
+        }
+    };
+    if let Some(row) = &mut entry.row {
+        pseudonym(&mut row.face);
+    }
+    if let Some(news) = &mut entry.news {
+        if entry.seq < meta.news_seq || meta.news_cursor.is_some() {
+            news.anchors = find_anchors(tables, meta, news)?;
+        }
+        news.faces.iter_mut().chain(news.anchors.iter_mut().map(|it| &mut it.face)).for_each(pseudonym);
+    }
+    Ok(entry)
+}
+
+/// The entries that describe a device now, before masking: its latest reading, its update and its open alerts.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn entries_of_device(
+    tables: &impl TableRead,
+    meta: &Meta,
+    device: &DeviceRow,
+) -> Result<Vec<OutboxEntry>, TableError> {
+    let empty = || OutboxEntry { seq: meta.outbox_next, ..OutboxEntry::default() };
+    let readings = history::device_readings(tables, &device.id, 1)?.into_iter().map(|row| OutboxEntry {
+        row: Some(outbox::strip_history_fields(row)),
+        zone: device.zone.clone(),
+        first_seen_ms: device.first_seen_ms,
+        ..empty()
+    });
+    let update = OutboxEntry { news: Some(events::device_news(device)), ..empty() };
+    let alerts = alert::open_news_of_device(tables, &device.id)?.into_iter();
+    Ok(readings
+        .chain([update])
+        .chain(alerts.map(|alert| OutboxEntry { alert: Some(alert), ..empty() }))
+        .collect())
+}
+
+/// Adds the masked values of a device.
+pub(super) fn add_device(values: &mut MaskedValues, device: &DeviceRow) {
+    values.add_facts(&convert::facts_of(&device.reading).unwrap_or_default());
+    values.add_typed(&device.typed);
+    device.addresses.iter().chain([&device.address]).for_each(|address| values.add_address(address));
+}
+
+/// For each face of a device, the latest readings that the Web Admin got before faces had pseudonyms.
+fn find_anchors(
+    tables: &(impl TableRead + ?Sized),
+    meta: &Meta,
+    news: &DeviceNews,
+) -> Result<Vec<FaceAnchor>, TableError> {
+    let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for depth in ANCHOR_SEARCH_DEPTHS {
+        found.clear();
+        let readings = history::device_readings(tables, &news.device, depth)?;
+        let is_all = readings.len() < depth;
+        for reading in readings {
+            if reading.outbox_seq <= meta.clear_faces_through && news.faces.contains(&reading.face) {
+                found.entry(reading.face).or_default().push(reading.id);
+            }
+        }
+        if is_all || found.len() == news.faces.len() {
+            break;
+        }
+    }
+    let anchors = found.into_iter().flat_map(|(face, ids)| {
+        ids.into_iter().take(ANCHORS_PER_FACE).map(move |reading| FaceAnchor { face: face.clone(), reading })
+    });
+    Ok(anchors.collect())
+}
+
+/// Masks all of an entry but its faces. `values` are those known of its device.
+pub fn mask_entry(values: &MaskedValues, entry: &mut OutboxEntry) {
+    if values.mask().is_empty() {
+        return;
+    }
+    if let Some(row) = &mut entry.row {
+        mask_row(values, row);
+    }
+    if let Some(news) = &mut entry.news {
+        let mut values = values.clone();
+        values.add_typed(&news.typed);
+        news.typed.retain(|typed| !values.mask().covers(&typed.field));
+        for typed in &mut news.typed {
+            typed.value = values.redact(&typed.value);
+            // The Web Admin does not use the operator's name.
+            typed.by.clear();
+        }
+        if values.mask().address {
+            news.address.clear();
+        }
+    }
+    if let Some(alert) = &mut entry.alert {
+        mask_alert(values, alert);
+    }
+}
+
+/// Masks a reading with its address and unit.
+pub fn mask_row(values: &MaskedValues, row: &mut ReadingRow) {
+    let mut values = values.clone();
+    values.add_address(&row.address);
+    row.reading = mask_reading(values.clone(), &row.reading);
+    if values.mask().address {
+        row.address.clear();
+        if let Some((zone, _)) = row.unit.split_once(':') {
+            row.unit = format!("{zone}:{MASK_PLACEHOLDER}");
+        }
+    }
+}
+
+/// Fields that a later version added are dropped, and so is a reading that cannot be decoded.
+fn mask_reading(mut values: MaskedValues, stored: &[u8]) -> Bytes {
+    let mut reading = reading_wire::Reading::decode(stored).unwrap_or_default();
+    let (clear, mask) = (convert::facts_of(stored).unwrap_or_default(), values.mask());
+    values.add_facts(&clear);
+    if let Some(facts) = &mut reading.facts {
+        mask_facts(&values, facts, &clear);
+    }
+    reading.display =
+        reading.display.filter(|_| !mask.covers("display")).map(|display| values.redact(&display));
+    for supply in &mut reading.supplies {
+        supply.name = MaskedValues::new(mask).redact(&supply.name);
+    }
+    reading.sources.retain(|source| !mask.covers(&origin::field(source)));
+    if mask.address || mask.name || mask.mac {
+        for source in &mut reading.sources {
+            source.from = without_host(&source.from);
+        }
+        for other in &mut reading.others {
+            other.from = without_host(&other.from);
+            other.why = MaskedValues::new(mask).redact(&other.why);
+        }
+    }
+    reading.encode_to_vec().into()
+}
+
+fn mask_facts(values: &MaskedValues, facts: &mut reading_wire::Facts, clear: &Facts) {
+    let mask = values.mask();
+    let redact = |text: &Option<String>| text.as_deref().map(|text| values.redact(text));
+    let redact_known = |text: &Option<String>| text.as_deref().map(|text| values.redact_known(text));
+    facts.name = redact(&facts.name).filter(|_| !mask.name);
+    facts.location = redact(&facts.location).filter(|_| !mask.location);
+    facts.asset = redact(&facts.asset);
+    facts.firmware = redact_known(&facts.firmware);
+    facts.sys_descr = redact(&facts.sys_descr);
+    facts.serial.take_if(|serial| values.is_masked_serial(serial));
+    facts.mac.take_if(|_| mask.mac);
+    facts.engine_id.take_if(|_| mask.name || mask.address || mask.mac);
+    // Print controllers are recognised by the model and by sysDescr, and billing depends on that.
+    let model = redact_known(&facts.model);
+    let is_controller_with = |model: &Option<String>, sys_descr: Option<&str>| {
+        is_controller(&Facts {
+            model: model.clone(),
+            sys_descr: sys_descr.map(str::to_owned),
+            ..Facts::default()
+        })
+    };
+    if is_controller_with(&model, None) == is_controller_with(&facts.model, None) {
+        facts.model = model;
+    }
+    if is_controller(clear) && !is_controller_with(&facts.model, facts.sys_descr.as_deref()) {
+        let mut words = clear.sys_descr.iter().flat_map(|text| text.split(|c: char| !c.is_alphanumeric()));
+        let product = words.find(|word| is_controller_with(&None, Some(word)));
+        facts.sys_descr = product.map(str::to_owned).or(facts.sys_descr.take());
+    }
+}
+
+/// Replaces the host in each URL of a source.
+fn without_host(source: &str) -> String {
+    let mut parts = source.split("://");
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |text, rest| {
+        let path = rest.find(['/', ' ']).map_or("", |at| &rest[at..]);
+        format!("{text}://{MASK_PLACEHOLDER}{path}")
+    })
+}
+
+/// Masks the subject and the texts of an alert.
+pub fn mask_alert(values: &MaskedValues, alert: &mut AlertNews) {
+    if alert.device.is_empty() {
+        alert.subject = values.redact(&alert.subject);
+    }
+    alert.what = mask_alert_text(values, &alert.what);
+    alert.why = mask_alert_text(values, &alert.why);
+}
+
+/// An alert's text is `LABEL: FIELD VALUE, FIELD VALUE`. It may quote a name or location that the device no
+/// longer has, and values may contain commas, so the text ends at the first such field.
+fn mask_alert_text(values: &MaskedValues, text: &str) -> String {
+    let mask = values.mask();
+    let fields = ["name", "location", "display"].into_iter().filter(|field| mask.covers(field));
+    let labels = fields.flat_map(|field| [format!(": {field} "), format!(", {field} ")]);
+    let end = labels.filter_map(|label| text.find(&label).map(|at| at + label.len())).min();
+    let text = end.map_or_else(|| text.to_owned(), |end| format!("{}{MASK_PLACEHOLDER}", &text[..end]));
+    values.redact(&text).replace(&format!(" at {MASK_PLACEHOLDER}:"), ":")
+}

@@ -1,0 +1,86 @@
+//! `[privacy] mask`: removal of names, locations, addresses and MAC addresses from what the Web Admin gets.
+//!
+//! `text` finds masked values in free text, `entry` masks outbox entries, `site` masks reports and settings
+//! with the values of all devices, and `apply` stores the mask. The site's own tables are never masked.
+//!
+//! Invariant: the site masks when it sends, so the mask also covers what was queued before it was set. The Web
+//! Admin forgets with the same functions, and masking twice changes nothing.
+//!
+//! Invariant: masking changes no device id, reading id, counter or time, and no source of a counter except for
+//! the host in a URL, which meters ignore. Usage is therefore the same with and without a mask.
+
+pub(crate) mod apply;
+pub mod entry;
+pub mod site;
+pub mod text;
+
+#[cfg(test)]
+mod tests;
+
+/// Replaces a masked value in a reading or an alert.
+pub const MASK_PLACEHOLDER: &str = "…";
+
+/// Begins the pseudonym that replaces a masked value in reports, settings and bundles.
+pub const TOKEN_PREFIX: &str = "masked-";
+
+/// A keyed hash of a text in at least 32 hexadecimal digits. The node provides it.
+pub type KeyedHash<'a> = &'a dyn Fn(&str) -> String;
+
+/// Whether a text has a pseudonym, which only the site can resolve.
+pub fn has_token(text: &str) -> bool {
+    text.contains(TOKEN_PREFIX)
+}
+
+/// The kinds of value that stay on site.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PrivacyMask {
+    /// Device names, reported or typed, and the panel's text, which may name a user or a document.
+    pub name: bool,
+    /// Device locations, reported or typed.
+    pub location: bool,
+    /// IP addresses and prefixes.
+    pub address: bool,
+    /// MAC addresses.
+    pub mac: bool,
+}
+
+impl PrivacyMask {
+    /// The stored form.
+    pub fn bits(self) -> u32 {
+        self.flags().iter().rev().fold(0, |bits, flag| bits << 1 | u32::from(*flag))
+    }
+
+    /// Reads the stored form, and ignores bits of later versions.
+    pub fn from_bits(bits: u32) -> Self {
+        let [name, location, address, mac] = [1, 2, 4, 8].map(|bit| bits & bit != 0);
+        PrivacyMask { name, location, address, mac }
+    }
+
+    /// True when everything is sent.
+    pub fn is_empty(self) -> bool {
+        self == PrivacyMask::default()
+    }
+
+    /// The masked fields as the settings spell them.
+    pub fn words(self) -> Vec<&'static str> {
+        self.select(["name", "location", "address", "mac"])
+    }
+
+    /// The masked fields for a page: `names, IP addresses`.
+    pub fn describe(self) -> String {
+        self.select(["names", "locations", "IP addresses", "MAC addresses"]).join(", ")
+    }
+
+    /// Whether the field of this name is masked.
+    pub fn covers(self, field: &str) -> bool {
+        self.words().contains(&field) || (self.name && field == "display")
+    }
+
+    fn flags(self) -> [bool; 4] {
+        [self.name, self.location, self.address, self.mac]
+    }
+
+    fn select(self, words: [&'static str; 4]) -> Vec<&'static str> {
+        words.into_iter().zip(self.flags()).filter_map(|(word, is_set)| is_set.then_some(word)).collect()
+    }
+}

@@ -1,0 +1,122 @@
+//! Tests of masking in texts, readings, alerts and settings.
+
+use quire_proto::convert;
+use quire_proto::reading::{Facts, Reading};
+use quire_proto::store::{AlertNews, ReadingRow};
+
+use super::entry::{mask_alert, mask_row};
+use super::text::MaskedValues;
+use super::{PrivacyMask, site};
+use crate::identity::controller::is_controller;
+
+const ALL: PrivacyMask = PrivacyMask { name: true, location: true, address: true, mac: true };
+
+fn facts() -> Facts {
+    let text = |text: &str| Some(text.to_owned());
+    Facts {
+        model: text("HL-L8360CDW"),
+        serial: text("E7712345"),
+        mac: "00:1b:a9:12:34:56".parse().ok(),
+        name: text("BRN001BA9123456"),
+        location: text("Ward 3, Oncology"),
+        firmware: text("1.2.3.4"),
+        sys_descr: text("Brother NC-8300h brn001ba9123456 at 010.001.002.003"),
+        engine_id: Some(vec![0x80, 0, 9, 0x83, 3, 0, 0x1b, 0xa9, 0x12, 0x34, 0x56]),
+        ..Facts::default()
+    }
+}
+
+fn masked(mask: PrivacyMask, facts: Facts) -> (ReadingRow, Reading) {
+    let sources = [("counters.total", "http://10.1.2.3:80/status"), ("name", "1.3.6.1.2.1.1.5.0")];
+    let sources = sources.into_iter().map(|(field, from)| (field.to_owned(), from.to_owned())).collect();
+    let reading = convert::encode(&Reading { facts: facts.into(), sources, ..Reading::default() });
+    let (unit, address) = ("hq:10.1.2.0/24".to_owned(), "10.1.2.3:161".to_owned());
+    let mut row = ReadingRow { unit, address, reading, ..ReadingRow::default() };
+    mask_row(&MaskedValues::new(mask), &mut row);
+    let mut again = row.clone();
+    mask_row(&MaskedValues::new(mask), &mut again);
+    assert_eq!(again, row, "masking twice changes nothing");
+    let reading = convert::decode(&row.reading).unwrap();
+    (row, reading)
+}
+
+#[test]
+fn the_stored_mask_keeps_its_bits() {
+    assert_eq!(PrivacyMask::from_bits(1 | 4).words(), ["name", "address"]);
+    assert_eq!(PrivacyMask::from_bits(2 | 8).words(), ["location", "mac"]);
+    assert!((0..16).all(|bits| PrivacyMask::from_bits(bits).bits() == bits));
+}
+
+#[test]
+fn values_are_found_in_their_usual_spellings() {
+    let mut values = MaskedValues::new(ALL);
+    values.add_facts(&facts());
+    values.add_address("10.1.2.3:161");
+    for (text, expected) in [
+        ("10.9.8.7:161: no answer from any:10.9.8.0/24.", "…:161: no answer from any:…/24."),
+        ("[fd00:9::5]:161, hq:fd00:9::/64, fe80::1%eth0, fd00::7: down", "[…]:161, hq:…/64, …%eth0, …: down"),
+        ("hp|serial:X|mac:aa:bb:cc:00:11:22|engine:80000009", "hp|serial:X|mac:…|engine:…"),
+        ("AA-BB-CC-00-11-22 aabb.cc00.1122 NPI123456 00 1B A9 12 34 56", "… … NPI… …"),
+        ("location=\"WARD 3 / oncology\" host prn-10-1-2-3", "location=\"…\" host prn-…"),
+    ] {
+        assert_eq!(values.redact(text), expected);
+    }
+    let harmless = "1.3.6.1.2.1.1.5.0 at 2026-12-26T12:30:10.123Z quire::cluster::add v0.1.0 Ward 30 größer";
+    assert_eq!(values.redact(harmless), harmless);
+}
+
+#[test]
+fn a_masked_reading_keeps_what_billing_needs() {
+    let (row, reading) = masked(ALL, facts());
+    assert_eq!((row.unit.as_str(), row.address.as_str()), ("hq:…", ""));
+    let sys_descr = Some("Brother NC-8300h … at …".to_owned());
+    assert_eq!(
+        *reading.facts,
+        Facts { mac: None, name: None, location: None, engine_id: None, sys_descr, ..facts() }
+    );
+    assert_eq!(reading.sources.get("counters.total").unwrap(), "http://…/status");
+    assert!(!reading.sources.contains_key("name"));
+}
+
+#[test]
+fn a_mac_address_is_masked_in_the_name_and_the_serial_number() {
+    let mac_only = PrivacyMask { mac: true, ..PrivacyMask::default() };
+    let (row, reading) = masked(mac_only, Facts { serial: Some("001BA9123456".to_owned()), ..facts() });
+    assert_eq!((reading.facts.name.as_deref(), &reading.facts.serial), (Some("BRN…"), &None));
+    assert_eq!((row.address.as_str(), &reading.facts.location), ("10.1.2.3:161", &facts().location));
+}
+
+#[test]
+fn a_print_controller_stays_one() {
+    let (name, sys_descr) = (Some("Fiery-Studio".to_owned()), Some("Fiery-Studio E200".to_owned()));
+    let (_, reading) = masked(ALL, Facts { name, sys_descr, ..facts() });
+    assert!(is_controller(&reading.facts));
+    assert_eq!(reading.facts.sys_descr.as_deref(), Some("Fiery"));
+}
+
+#[test]
+fn an_alert_loses_a_location_that_is_no_longer_known() {
+    let what = "Toner of M404 at 10.1.2.3: 9 % left, location Room 7, east, total 12".to_owned();
+    let mut alert = AlertNews { subject: "unit/any:10.1.2.0/24".to_owned(), what, ..AlertNews::default() };
+    mask_alert(&MaskedValues::new(ALL), &mut alert);
+    assert_eq!((&*alert.subject, &*alert.what), ("unit/any:…/24", "Toner of M404: 9 % left, location …"));
+}
+
+#[test]
+fn masked_settings_resolve_to_the_same_values() {
+    let text =
+        "[discovery]\nsegments = [\"10.1.0.0/16\"]\n[[alert]]\nwhen = 'device.location == \"Ward 3\"'\n";
+    let mut values = MaskedValues::new(ALL);
+    site::add_rule_values(&mut values, text);
+    let mut known = std::collections::BTreeMap::new();
+    let shown = site::map_strings(text, &mut |text| {
+        values.replace(text, &mut |value| {
+            let token = site::token(&|value| format!("{:032x}", value.len() << 60).split_off(16), value);
+            known.insert(token.clone(), value.to_owned());
+            token
+        })
+    });
+    assert!(["10.1", "Ward"].iter().all(|value| !shown.contains(value)), "{shown}");
+    let resolved = site::map_strings(&shown, &mut |text| site::resolve_tokens(text, &known));
+    assert_eq!(resolved.parse::<toml::Table>().unwrap(), text.parse::<toml::Table>().unwrap());
+}

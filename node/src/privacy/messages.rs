@@ -1,0 +1,156 @@
+//! Masking of the messages on the upstream link, and resolution of the tokens that come back in jobs.
+//!
+//! Messages are matched without a wildcard, so a new message or report field does not compile until it is
+//! decided here whether it can hold a masked value.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use quire_coordinator::privacy::entry::FACE_PSEUDONYM_PREFIX;
+use quire_coordinator::privacy::{has_token, site};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
+use quire_proto::store::{DeviceRow, Meta};
+use quire_proto::upstream::from_site::What as Up;
+use quire_proto::upstream::identity_job::What as IdentityWhat;
+use quire_proto::upstream::job::What as JobWhat;
+use quire_proto::upstream::settings_job::Text;
+use quire_proto::upstream::{IdentityJob, Job, SettingsJob, SiteReport, SplitDevice};
+
+use super::{SiteMasker, keyed_hash};
+use crate::clock;
+
+/// The values of all devices are reused for this many times as long as it took to load them, which bounds the
+/// share of the leader's time that reports take.
+const REUSE_FACTOR: u32 = 10;
+
+/// The mask of one stream.
+pub(crate) struct OutboundMask {
+    /// As the stream's `Hello` names it.
+    pub(crate) bits: u32,
+    /// With the settings that it was loaded under, and the end of its use.
+    loaded: Mutex<Option<(Arc<SiteMasker>, u64, Instant)>>,
+}
+
+impl OutboundMask {
+    pub(crate) fn new(meta: &Meta) -> Self {
+        OutboundMask { bits: meta.mask, loaded: Mutex::default() }
+    }
+
+    /// Masks a message by the mask in force.
+    pub(crate) fn apply(&self, tables: &impl TableRead, message: &mut Up) -> Result<(), TableError> {
+        match message {
+            Up::JobResult(result) => {
+                // It may quote a value that was typed a moment ago.
+                if let Some(masker) = SiteMasker::load(tables, &rows::meta(tables)?)? {
+                    result.detail = masker.text(&result.detail);
+                }
+            }
+            Up::Status(status) => {
+                if let Some(report) = &mut status.report
+                    && let Some(masker) = self.masker(tables)?
+                {
+                    mask_report(&masker, report);
+                }
+            }
+            // Masked where they are made: `outbox_batch` and the bundle's writer.
+            Up::Batch(_) | Up::Bundle(_) => {}
+            Up::Hello(_) | Up::CheckIn(_) | Up::Sign(_) | Up::Goodbye(_) | Up::OpenAlerts(_) => {}
+        }
+        Ok(())
+    }
+
+    fn masker(&self, tables: &impl TableRead) -> Result<Option<Arc<SiteMasker>>, TableError> {
+        let (meta, start) = (rows::meta(tables)?, clock::monotonic());
+        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        if !loaded.as_ref().is_some_and(|(_, index, until)| *index == meta.settings_index && start < *until) {
+            *loaded = SiteMasker::load(tables, &meta)?.map(|masker| {
+                let now = clock::monotonic();
+                (Arc::new(masker), meta.settings_index, now + now.duration_since(start) * REUSE_FACTOR)
+            });
+        }
+        Ok(loaded.as_ref().map(|(masker, ..)| Arc::clone(masker)))
+    }
+}
+
+fn mask_report(masker: &SiteMasker, report: &mut SiteReport) {
+    let SiteReport {
+        cluster: _,
+        version: _,
+        cluster_version: _,
+        sweep: _,
+        truncated: _,
+        nodes,
+        networks,
+        doctor,
+        duplicates,
+        decisions,
+        profiles,
+        settings,
+    } = report;
+    let findings = doctor.iter_mut().flat_map(|doctor| &mut doctor.findings);
+    let texts = (nodes.iter_mut().flat_map(|it| [&mut it.address, &mut it.trouble]))
+        .chain(networks.iter_mut().flat_map(|it| [&mut it.id, &mut it.network, &mut it.why]))
+        .chain(findings.flat_map(|it| [&mut it.about, &mut it.what, &mut it.fix]))
+        .chain(duplicates.iter_mut().flat_map(|it| [&mut it.id, &mut it.what, &mut it.why]))
+        .chain(decisions.iter_mut().map(|it| &mut it.what))
+        .chain(profiles.iter_mut().flat_map(|it| [&mut it.why, &mut it.error]));
+    for text in texts {
+        *text = masker.text(text);
+    }
+    if let Some(settings) = settings {
+        settings.toml = site::map_strings(&settings.toml, &mut |text| masker.text(text));
+    }
+}
+
+/// Replaces the tokens and pseudonyms in a job with what they stand for. Settings must be decrypted.
+pub(crate) fn resolve_job(tables: &impl TableRead, job: &mut Job) -> Result<(), TableError> {
+    let argument = match &mut job.what {
+        Some(JobWhat::SweepSegment(network)) => network,
+        Some(JobWhat::Segment(segment)) => &mut segment.network,
+        Some(JobWhat::Identity(IdentityJob { what: Some(IdentityWhat::KeepApart(case)) })) => case,
+        Some(JobWhat::Identity(IdentityJob { what: Some(IdentityWhat::Split(split)) })) => {
+            return resolve_faces(tables, split);
+        }
+        Some(
+            JobWhat::SettingsToml(text) | JobWhat::Settings(SettingsJob { text: Some(Text::Toml(text)), .. }),
+        ) => {
+            return resolve_settings(tables, text);
+        }
+        _ => return Ok(()),
+    };
+    let meta = rows::meta(tables)?;
+    if has_token(argument)
+        && let Some(masker) = SiteMasker::load(tables, &meta)?
+    {
+        *argument = site::resolve_tokens(argument, &masker.known_tokens(tables, &meta)?);
+    }
+    Ok(())
+}
+
+/// A text that is not TOML stays as it is, so that its error names the right line.
+fn resolve_settings(tables: &impl TableRead, text: &mut String) -> Result<(), TableError> {
+    let meta = rows::meta(tables)?;
+    if has_token(text)
+        && text.parse::<toml::Table>().is_ok()
+        && let Some(masker) = SiteMasker::load(tables, &meta)?
+    {
+        let known = masker.known_tokens(tables, &meta)?;
+        *text = site::map_strings(text, &mut |text| site::resolve_tokens(text, &known));
+    }
+    Ok(())
+}
+
+fn resolve_faces(tables: &impl TableRead, split: &mut SplitDevice) -> Result<(), TableError> {
+    let device: Option<DeviceRow> = tables.row(Table::Devices, split.device.as_bytes())?;
+    let (faces, hash) = (device.unwrap_or_default().faces, keyed_hash(&rows::meta(tables)?));
+    for evidence in &mut split.evidence {
+        // All 128 bits, or a short prefix would match any face.
+        let digits = evidence.strip_prefix(FACE_PSEUDONYM_PREFIX).filter(|digits| digits.len() >= 32);
+        if let Some(face) = digits.and_then(|digits| faces.iter().find(|face| hash(face).starts_with(digits)))
+        {
+            face.clone_into(evidence);
+        }
+    }
+    Ok(())
+}
