@@ -93,10 +93,14 @@ impl SettingsInForce<'_> {
         }
         let unmasked = unmask(file.text, self.text, self.version)?;
         let is_remote = file.origin == SettingsOrigin::WebAdmin;
-        if is_remote && (file.merge || unmasked.has_kept) && self.cluster_version < VERSION_9 {
+        // Until then the origins cannot be stored, so all of the settings must have one author.
+        let has_other_author =
+            is_remote || *self.settings.provenance() != Provenance::all_from_site(self.settings);
+        let keeps_parts = file.merge || unmasked.has_kept || file.is_edit && !is_remote;
+        if self.cluster_version < VERSION_9 && has_other_author && keeps_parts {
             return Err(RevisionError::Refused(format!(
-                "the cluster is at version {}, at which the Web Admin can neither merge settings nor keep a masked \
-                 secret: upgrade every node first",
+                "the cluster is at version {}, which cannot combine settings from the site and from the Web Admin: \
+                 upgrade every node first, or apply a complete file with its secrets",
                 self.cluster_version
             )));
         }

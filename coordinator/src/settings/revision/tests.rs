@@ -292,6 +292,9 @@ fn new_keys_and_remote_merges_wait_for_version_9() {
     site.tables.change(|tables| rows::put_meta(tables, &meta));
     assert!(site.merge(WebAdmin, NETWORK).unwrap_err().contains("upgrade every node"));
     assert!(site.apply(WebAdmin, &community("…")).unwrap_err().contains("upgrade every node"));
+    site.merge(Site, NETWORK).unwrap();
+    site.apply(WebAdmin, "discovery.segments = [\"10.2.0.0/24\"]").unwrap();
+    assert!(site.merge(Site, &community("b")).unwrap_err().contains("upgrade every node"));
 }
 
 #[test]

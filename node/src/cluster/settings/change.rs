@@ -149,6 +149,10 @@ impl Cluster {
         timeout: Duration,
     ) -> Result<SettingsOutcome, PutSettingsError> {
         self.commit_settings("", timeout, |base| {
+            if base.meta.cluster_version < VERSION_9 {
+                let why = "the cluster keeps no earlier settings before version 9: upgrade every node first";
+                return Err(SettingsError::Refused(why.to_owned()));
+            }
             let all = history::versions(&base.tables, &base.meta)?;
             let Some(wanted) = all.iter().find(|row| row.version == version) else {
                 let kept = match (all.first(), all.last()) {
