@@ -37,7 +37,7 @@ pub(crate) fn node_names(tables: &impl TableRead) -> Result<NodeNames, TableErro
     for (key, _) in tables.range(Table::Recorded, &[], usize::MAX)? {
         let id = key.as_ref().try_into().map_or(0, u64::from_be_bytes);
         if !names.contains_key(&id)
-            && let Some(name) = rows::joined_as(tables, NodeId(id))?
+            && let Some(name) = rows::former_name(tables, NodeId(id))?
         {
             names.insert(id, name);
         }
@@ -162,6 +162,7 @@ fn upstream(meta: &Meta, names: &NodeNames, quorum: bool) -> Value {
         "acked": meta.outbox_acked,
         "pending": rows::outbox_pending(meta),
         "detail": non_empty(&link.detail),
+        "proxy": meta.upstream_proxy.as_ref().map(|proxy| &proxy.url),
     }))
 }
 
@@ -324,7 +325,7 @@ pub(crate) fn one_device(tables: &impl TableRead, id: &str) -> Result<Option<Val
     Ok(Some(device))
 }
 
-fn device_row(row: &DeviceRow, names: &NodeNames) -> Value {
+pub(super) fn device_row(row: &DeviceRow, names: &NodeNames) -> Value {
     let mut reading = convert::decode(&row.reading).unwrap_or_default();
     reading.status = rows::status(row, reading.status);
     super::devices::apply_overrides(row, &mut reading);

@@ -96,9 +96,9 @@ fn of_devices(cluster: &TestCluster) -> Result<()> {
     for since in ["2h", "2020-01-01", "2020-01-01T00:00:00+01:00"] {
         ensure!(!cluster.list(&["readings", "--since", since])?.is_empty(), "{since}");
     }
-    let wrong = cluster.quire_any(&["readings", "--since", "yesterday"])?;
+    let wrong = cluster.quire_any(&["readings", "--since", "soon"])?;
     ensure!(wrong.code == 2, "{wrong:?}");
-    says(wrong, &["2026-12-18", "2h"]).map(drop)
+    says(wrong, &["2026-12-01", "2h"]).map(drop)
 }
 
 fn of_files(cluster: &TestCluster) -> Result<()> {

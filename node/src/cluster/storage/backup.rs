@@ -150,14 +150,20 @@ impl BackupReader {
         }
     }
 
-    fn keys(&self, passphrase: Option<&str>) -> io::Result<ClusterKeys> {
+    /// The cluster key, opened with the first of the passphrases that fits.
+    fn keys(&self, passphrases: &[&str]) -> io::Result<ClusterKeys> {
         let head = &self.head;
-        let bytes = match (passphrase, head.cluster_key_sealed.is_empty()) {
+        let open = |passphrase: &&str| {
+            let key = derive_key(passphrase, &head.salt).ok()?;
+            key.open(&head.cluster_key_sealed, &seal_purpose(&head.cluster_id)).ok()
+        };
+        let bytes = match (passphrases, head.cluster_key_sealed.is_empty()) {
             (_, true) => zeroize::Zeroizing::new(head.cluster_key.to_vec()),
-            (None, false) => return Err(invalid_data("it is protected: give --passphrase @FILE")),
-            (Some(passphrase), false) => derive_key(passphrase, &head.salt)?
-                .open(&head.cluster_key_sealed, &seal_purpose(&head.cluster_id))
-                .map_err(|_| invalid_data("--passphrase is not the one it was written with"))?,
+            ([], false) => return Err(invalid_data("it is protected: give --passphrase @FILE")),
+            (_, false) => {
+                let opened = passphrases.iter().find_map(open);
+                opened.ok_or_else(|| invalid_data("--passphrase is not the one it was written with"))?
+            }
         };
         ClusterKeys::from_bytes(&bytes).ok_or_else(|| invalid_data("it holds no cluster key"))
     }
@@ -219,13 +225,13 @@ fn read_part(from: &mut impl BufRead) -> io::Result<Option<Part>> {
 pub(crate) async fn restore(
     start: StartOptions,
     file: &Path,
-    passphrase: Option<&str>,
+    passphrases: &[&str],
     tuning: &RaftTuning,
 ) -> Result<String, OpenError> {
     let unusable = |reason: io::Error| OpenError::Backup(file.to_owned(), reason);
     let labels = name_and_zone(&start)?;
     let backup = BackupReader::open(file).map_err(unusable)?;
-    let keys = backup.keys(passphrase).map_err(unusable)?;
+    let keys = backup.keys(passphrases).map_err(unusable)?;
     let directory = DataDir::lock(&start.data_dir, true)?;
     directory.prepare_for_new_node()?;
     let place = NodeAddresses::bind(start.listen, start.advertise).await?;
