@@ -68,7 +68,7 @@ pub use pki::join_token::BadJoinToken;
 pub(crate) use quire_coordinator::raft::membership::is_fit_to_lead;
 pub use raft::propose::{MAX_PROPOSAL_BYTES, ProposeError};
 pub use raft::status::{RaftRole, RaftStatus};
-pub use read_now::{READ_TIMEOUT, ReadOutcome};
+pub use read_now::{READ_TIMEOUT, ReadResult};
 pub(crate) use rpc::client::{MemberProbe, MemberProbeResult};
 pub(crate) use rpc::remote_render::PeerRenderRequest;
 pub use quire_coordinator::settings::SettingsOrigin;

@@ -19,7 +19,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How a requested read ended.
 #[derive(Clone, Debug)]
-pub enum ReadOutcome {
+pub enum ReadResult {
     /// The device's row with the new reading.
     Read(Box<DeviceRow>),
     /// The device did not answer; its row has the previous reading.
@@ -30,15 +30,15 @@ pub enum ReadOutcome {
     Gone,
 }
 
-impl ReadOutcome {
+impl ReadResult {
     /// The row with the new reading.
     ///
     /// # Errors
     /// A message for the user who asked.
     pub fn into_result(self) -> Result<DeviceRow, String> {
         match self {
-            ReadOutcome::Read(row) => Ok(*row),
-            ReadOutcome::Silent(row) => {
+            ReadResult::Read(row) => Ok(*row),
+            ReadResult::Silent(row) => {
                 let last = match row.metered_at_ms {
                     0 => String::new(),
                     at => format!(". Its last reading is of {}", Millis(at).rfc3339()),
@@ -49,24 +49,24 @@ impl ReadOutcome {
                     row.id, row.address
                 ))
             }
-            ReadOutcome::TimedOut => {
+            ReadResult::TimedOut => {
                 Err("no reading arrived in time: the device does not answer, or the node that reads it is down or busy"
                     .to_owned())
             }
-            ReadOutcome::Gone => Err("the device was merged or deleted during the read: look it up again".to_owned()),
+            ReadResult::Gone => Err("the device was merged or deleted during the read: look it up again".to_owned()),
         }
     }
 }
 
 /// The result of the read, if the row shows one. `asked` is the row as it was first seen after the request.
-fn outcome(asked: &DeviceRow, row: DeviceRow) -> Option<ReadOutcome> {
+fn outcome(asked: &DeviceRow, row: DeviceRow) -> Option<ReadResult> {
     // The reading node's clock may be behind the leader's, which stamped the request.
     let is_new = row.metered_at_ms > asked.metered_at_ms
         && row.metered_at_ms.saturating_add(CLOCK_TOLERANCE_MS) >= asked.asked_at_ms;
     if is_new || (row.metered_at_ms >= asked.asked_at_ms && row.misses == 0) {
-        return Some(ReadOutcome::Read(Box::new(row)));
+        return Some(ReadResult::Read(Box::new(row)));
     }
-    (row.misses > asked.misses).then(|| ReadOutcome::Silent(Box::new(row)))
+    (row.misses > asked.misses).then(|| ReadResult::Silent(Box::new(row)))
 }
 
 impl Cluster {
@@ -79,7 +79,7 @@ impl Cluster {
         device: &str,
         by: &str,
         timeout: Duration,
-    ) -> Result<ReadOutcome, ProposeError> {
+    ) -> Result<ReadResult, ProposeError> {
         let ask = Ask { by: by.to_owned(), what: Some(What::ReadDevice(device.to_owned())) };
         let index = self.propose(Kind::Ask(ask), COMMIT_TIMEOUT).await?.index;
         self.wait_for_read(device, index, timeout)
@@ -96,10 +96,10 @@ impl Cluster {
         device: &str,
         ask_index: u64,
         timeout: Duration,
-    ) -> Result<ReadOutcome, TableError> {
+    ) -> Result<ReadResult, TableError> {
         let wait = async {
             if self.watch_status().wait_for(|status| status.applied >= ask_index).await.is_err() {
-                return Ok(ReadOutcome::TimedOut);
+                return Ok(ReadResult::TimedOut);
             }
             let (mut changes, mut asked) = (self.changes(), None);
             loop {
@@ -108,7 +108,7 @@ impl Cluster {
                     |(table, key): &super::ChangedRow| *table == Table::Devices && key == device.as_bytes();
                 if changed.everything || changed.rows.iter().any(is_device) {
                     let Some(row) = self.view().row::<DeviceRow>(Table::Devices, device.as_bytes())? else {
-                        return Ok(ReadOutcome::Gone);
+                        return Ok(ReadResult::Gone);
                     };
                     if let Some(outcome) = outcome(asked.get_or_insert_with(|| row.clone()), row) {
                         return Ok(outcome);
@@ -117,7 +117,7 @@ impl Cluster {
                 changes.changed().await;
             }
         };
-        tokio::time::timeout(timeout, wait).await.unwrap_or(Ok(ReadOutcome::TimedOut))
+        tokio::time::timeout(timeout, wait).await.unwrap_or(Ok(ReadResult::TimedOut))
     }
 }
 

@@ -15,7 +15,7 @@ use quire_proto::upstream::{JobResult, ReadResult};
 use tokio::task::JoinSet;
 
 use super::{COMMIT_TIMEOUT, JobFailure, refusal};
-use crate::cluster::{Cluster, READ_TIMEOUT, ReadOutcome};
+use crate::cluster::{Cluster, READ_TIMEOUT, ReadResult};
 use crate::upstream::report::is_hidden_device;
 use crate::upstream::session;
 
@@ -91,7 +91,7 @@ async fn wait_for_meters(
     let outcome =
         cluster.wait_for_read(device, asked, READ_TIMEOUT).await.map_err(|error| error.to_string())?;
     let meta = rows::meta(&cluster.view()).map_err(|error| error.to_string())?;
-    if let ReadOutcome::Read(row) | ReadOutcome::Silent(row) = &outcome
+    if let ReadResult::Read(row) | ReadResult::Silent(row) = &outcome
         && is_hidden_device(&meta, row)
     {
         return Err(format!("no device `{device}`"));
@@ -101,7 +101,8 @@ async fn wait_for_meters(
     let counters: BTreeMap<String, u64> = serde_json::to_value(&reading.counters)
         .and_then(serde_json::from_value)
         .map_err(|error| error.to_string())?;
-    let serial = reading.facts.serial.as_ref().map(|serial| format!(" (serial {serial})")).unwrap_or_default();
+    let serial =
+        reading.facts.serial.as_ref().map(|serial| format!(" (serial {serial})")).unwrap_or_default();
     let detail = format!("read device {}{serial}: {}", row.id, describe(&counters));
     Ok((
         detail,
