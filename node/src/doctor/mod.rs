@@ -113,7 +113,10 @@ impl CheckContext {
     /// The checks for the site report, which runs them unattended. They do not start Chromium, and name no
     /// hidden device.
     pub(crate) async fn run_checks_for_report(&self) -> Vec<DoctorFinding> {
-        self.run(true).await
+        let mut found = self.run(true).await;
+        // The link's state in the tables lags behind, and a report that arrives shows that the link works.
+        found.retain(|finding| finding.check != "upstream" || finding.state != FindingState::Problem);
+        found
     }
 
     async fn run(&self, for_report: bool) -> Vec<DoctorFinding> {

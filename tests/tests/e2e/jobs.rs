@@ -216,6 +216,7 @@ fn hidden_devices(site: &Site) -> Result<()> {
     })?;
     ensure!(report["nodes"][0]["leader"] == true && report["networks"][0]["network"] == "127.77.61.0/28");
     ensure!(!report.to_string().contains("127.77.61.7"), "{report}");
+    ensure!(!report["doctor"].to_string().contains("is not connected"), "{report}");
     Ok(())
 }
 
@@ -310,16 +311,16 @@ fn jobs_survive_a_key_rotation_and_the_death_of_the_leader() -> Result<()> {
     site.create(&["cancel", &cancelled])?;
     site.ensure_no_secret_at_admin()?;
     site.cluster.quire_any(&["rotate", "key"])?.ok()?;
+    drop(dead);
+    let silent = site.create(&["read", "SERIAL0006"])?;
+    let next = site.create(&["device", "SERIAL0005", "name=hall"])?;
     site.cluster.start_admin()?;
+    let next = site.ended(&next)?;
     let job = site.ended(&waiting)?;
     ensure!(job["state"] == "done", "{job}");
     let job = site.job(&cancelled)?;
     ensure!(job["state"] == "failed" && job["sent_at"].is_null(), "{job}");
 
-    drop(dead);
-    let silent = site.create(&["read", "SERIAL0006"])?;
-    site.done(&["device", "SERIAL0005", "name=hall"])?;
-    ensure!(site.job(&silent)?["state"] == "sent", "a silent printer held up the next job");
     let leader = site.cluster.leader()?;
     site.cluster.signal(&leader, Signal::SIGSTOP)?;
     let read = site.create(&["read", "SERIAL0005"])?;
@@ -331,6 +332,7 @@ fn jobs_survive_a_key_rotation_and_the_death_of_the_leader() -> Result<()> {
     ensure!(job["state"] == "done", "{job}");
     let job = site.ended(&silent)?;
     ensure!(job["state"] == "failed" && job["detail"].to_string().contains("does not answer"), "{job}");
+    ensure!(next["closed_at"].as_str() < job["closed_at"].as_str(), "a silent printer held up {next}");
     wait("the new leader's report", TRANSITION_TIMEOUT, || {
         let nodes = site.report()?["nodes"].clone();
         let old = nodes.as_array().into_iter().flatten().find(|node| node["name"] == leader.as_str());

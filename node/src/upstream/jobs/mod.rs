@@ -17,7 +17,7 @@ use std::time::Duration;
 use quire_coordinator::discovery::segments::{ACCEPTED, REFUSED};
 use quire_coordinator::identity::lookup;
 use quire_coordinator::raft::upgrade::VERSION_9;
-use quire_coordinator::settings::{JOB_KINDS, SettingsOrigin, UpstreamMode};
+use quire_coordinator::settings::{JOB_KINDS, SettingsOrigin, UpstreamMode, redact};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_proto::store::ask::What as AskWhat;
@@ -28,8 +28,7 @@ use quire_proto::text::sanitize;
 use quire_proto::upstream::job::What as JobWhat;
 use quire_proto::upstream::{DeviceJob, Job, JobResult, JobSupport, SegmentJob, SettingsJob, settings_job};
 
-use super::report::keep_comments;
-use super::report::{HiddenAddresses, restore_withheld};
+use super::report::{HiddenAddresses, keep_comments, restore_withheld};
 use super::{UpstreamContext, session};
 use crate::cluster::{Cluster, ProposeError, PutSettingsError, SettingsChange, SettingsError};
 use crate::device::script;
@@ -343,8 +342,8 @@ impl JobRunner {
         let text = zeroize::Zeroizing::new(restore_withheld(&self.cluster, &text)?.map_err(refusal)?);
         let text = match job.base_version.filter(|_| !job.merge) {
             Some(_) => {
-                let stored = quire_coordinator::store::rows::meta(&self.cluster.view())?.settings_toml;
-                zeroize::Zeroizing::new(keep_comments(&quire_coordinator::settings::redact(&stored), &text))
+                let stored = rows::meta(&self.cluster.view())?.settings_toml;
+                zeroize::Zeroizing::new(keep_comments(&redact(&stored), &text))
             }
             None => text,
         };

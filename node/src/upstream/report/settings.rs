@@ -14,6 +14,8 @@ use quire_proto::store::Meta;
 use ring::hmac;
 use toml_edit::visit_mut::{self, VisitMut};
 use toml_edit::{DocumentMut, Formatted, Item, KeyMut};
+use toml_parser::Source;
+use toml_parser::lexer::TokenKind;
 
 use super::HiddenAddresses;
 use crate::cluster::{Cluster, SettingsError};
@@ -32,9 +34,7 @@ type Withheld = BTreeMap<(String, String), String>;
 
 /// The settings in force for the report, and the values that they leave out.
 pub(super) fn for_report(meta: &Meta, secret: &hmac::Key) -> (String, Withheld) {
-    // A table has no comments.
-    let table = meta.settings_toml.parse::<toml::Table>().ok();
-    let settings_toml = table.and_then(|table| toml::to_string(&table).ok()).unwrap_or_default();
+    let settings_toml = without_comments(&meta.settings_toml);
     let shown = settings::show(&Meta { settings_toml, ..meta.clone() });
     let (hidden, mut withheld) = (HiddenAddresses::of(meta), Withheld::new());
     let text = rewrite_strings(&shown, &mut |key, value| {
@@ -46,6 +46,22 @@ pub(super) fn for_report(meta: &Meta, secret: &hmac::Key) -> (String, Withheld) 
         Some(alias)
     });
     (text.unwrap_or_default(), withheld)
+}
+
+/// The text without its comments, and without the lines that had nothing else.
+fn without_comments(text: &str) -> String {
+    let (mut kept, mut drops_line) = (String::with_capacity(text.len()), false);
+    for token in Source::new(text).lex() {
+        match token.kind() {
+            TokenKind::Comment => {
+                kept.truncate(kept.trim_end_matches([' ', '\t']).len());
+                drops_line = kept.is_empty() || kept.ends_with('\n');
+            }
+            TokenKind::Newline if drops_line => drops_line = false,
+            _ => kept.push_str(&text[token.span().start()..token.span().end()]),
+        }
+    }
+    kept
 }
 
 /// Whether a URL has a user name or password before its host.
@@ -115,6 +131,11 @@ fn rewrite_strings(text: &str, rewrite: &mut StringRewrite<'_>) -> Option<String
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_comments_are_dropped() {
+        assert_eq!(without_comments("# a\nb = 'c # d' # e\n  # f\n\na = 1 # g"), "b = 'c # d'\n\na = 1");
+    }
 
     #[test]
     fn reported_settings_have_no_secret_and_no_hidden_address_and_can_be_sent_back() {
