@@ -32,14 +32,7 @@ fn old_programs() -> Result<Programs> {
 fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()> {
     let base = Ipv4Addr::new(127, 91, 0, 1);
     let port = free_udp_port(base.into())?;
-    let spec = FleetSpec {
-        base,
-        port,
-        printers: PRINTERS.try_into()?,
-        others: 0,
-        per_net: 2,
-        ..FleetSpec::default()
-    };
+    let spec = FleetSpec { base, port, printers: PRINTERS, others: 0, per_net: 2, ..FleetSpec::default() };
     let fleet = Fleet::start(&spec)?;
     let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
     for name in NODES.into_iter().chain(["admin"]) {
