@@ -46,12 +46,13 @@ impl ReachMatrix {
     ) -> Result<(ReachMatrix, Option<Vec<u8>>), TableError> {
         let mut nodes = rows::members(tables)?;
         nodes.retain(|node| !node.witness);
+        let first = order::prefix_order("", &String::from_utf8_lossy(from));
         let mut found: BTreeMap<Vec<u8>, String> = BTreeMap::new();
         for node in &nodes {
             order::scan(tables, Table::Reach, &rows::reach_key(NodeId(node.id), start), |key, _| {
                 let segment = String::from_utf8_lossy(&key[size_of::<u64>()..]);
                 let position = order::prefix_order("", &segment);
-                if position.as_slice() >= from {
+                if from.is_empty() || position >= first {
                     found.insert(position, segment.into_owned());
                 }
                 if found.len() > most + 1 {
@@ -59,7 +60,7 @@ impl ReachMatrix {
                 }
             })?;
         }
-        let next = found.keys().nth(most).cloned();
+        let next = found.values().nth(most).map(|prefix| prefix.clone().into_bytes());
         let mut segments = Vec::new();
         for prefix in found.into_values().take(most) {
             let cell = |node: &Member| -> Result<MatrixCell, TableError> {

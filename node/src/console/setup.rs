@@ -281,6 +281,10 @@ fn describe(error: &OpenError) -> String {
                 "No node answers at {member} ({why}). Check that it runs, and that firewalls allow TCP to that port."
             )
         }
+        OpenError::Refused(why) if why.contains("--name") => {
+            "The cluster has a node of this name already. Choose another name, or first remove that node on the cluster's page."
+                .to_owned()
+        }
         OpenError::Refused(why) if why.contains("token") => {
             format!("The cluster refused this node: {why}. {NEW_LINE}")
         }

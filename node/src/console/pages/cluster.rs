@@ -17,6 +17,7 @@ use serde::Deserialize;
 use super::{MessagePage, Operator, PageHeader, PageResult, render_page, show_result};
 use crate::clock;
 use crate::cluster::AlertTargets;
+use crate::console::control::bad_request;
 use crate::console::setup::join_line::JoinLine;
 use crate::console::{ConsoleState, alerts, json, listing, members};
 
@@ -126,7 +127,8 @@ async fn remove(
         let text = format!("{text} Use the console of another node from now on.");
         return MessagePage { head, title, text: &text, href: "", button: "" }.respond(StatusCode::OK);
     }
-    show_result("/", removed.map(|()| text))
+    let in_page_words = |message: &str| message.replace(&format!("`quire drain {node}`"), "“Drain”");
+    show_result("/", removed.map(|()| text).map_err(|error| bad_request(in_page_words(error.message()))))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use axum::extract::{Form, State};
 use axum::response::Response;
 use axum::routing::get;
 use ipnet::IpNet;
-use quire_coordinator::settings::{Settings, SnmpCredential};
+use quire_coordinator::settings::{CredentialScope, Settings, SnmpCredential};
 use quire_coordinator::store::rows;
 use quire_proto::input::{parse_auth_protocol, parse_key_extension, parse_priv_protocol};
 use serde::Deserialize;
@@ -126,10 +126,11 @@ fn saved_credential(
     number: &str,
     peer: SocketAddr,
 ) -> Result<Credential, String> {
-    let saved = number.parse::<usize>().ok().and_then(|number| settings.snmp.get(number.checked_sub(1)?));
-    let saved = saved.ok_or("This credential is no longer in the settings. Choose another one.")?;
-    let units = rows::units(&site.cluster.view()).map_err(|error| error.to_string())?;
-    let zone = site.cluster.me().zone.as_str();
+    let index = number.parse::<usize>().ok().and_then(|number| number.checked_sub(1));
+    let index = index.filter(|index| *index < settings.snmp.len());
+    let index = index.ok_or("This credential is no longer in the settings. Choose another one.")?;
+    let (tables, zone) = (site.cluster.view(), site.cluster.me().zone.as_str());
+    let units = rows::units(&tables).map_err(|error| error.to_string())?;
     let own_zone =
         units.iter().filter(|unit| [quire_proto::id::ANY_ZONE, zone].contains(&unit.zone.as_str()));
     let is_searched =
@@ -140,7 +141,14 @@ fn saved_credential(
              among them. Add its network, or enter the credential here."
         ));
     }
-    probe::from_settings(saved).map_err(|error| sentence(&error.to_string()))
+    let scope = CredentialScope::read(&tables, settings, zone).map_err(|error| error.to_string())?;
+    if settings.is_site_credential(index) && !scope.allows(peer) {
+        return Err(format!(
+            "Nothing was sent: this credential was entered on site, and only the Web Admin chose to search {peer}. Enter the \
+             credential here to test it anyway."
+        ));
+    }
+    probe::from_settings(&settings.snmp[index]).map_err(|error| sentence(&error.to_string()))
 }
 
 fn typed_credential(fields: &TestForm) -> Result<Credential, String> {

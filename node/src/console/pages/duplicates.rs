@@ -1,6 +1,7 @@
 //! The pages for device identity: possible duplicates to review, merging and splitting, and undoing a decision.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use askama::Template;
@@ -87,6 +88,8 @@ struct DecisionView {
     at: String,
     by: String,
     what: String,
+    /// The device that the decision is about, if it still exists.
+    device: JsonRow,
 }
 
 #[derive(Deserialize)]
@@ -108,24 +111,35 @@ async fn list(
     let case = |row: ReviewRow| -> Result<CaseView, ApiError> {
         let (what, why) = describe(&row);
         let shown = row.devices.iter().take(MAX_CASE_DEVICES);
+        let mut devices: Vec<JsonRow> = shown.map(|id| as_json(&site, id)).collect::<Result<_, _>>()?;
+        devices.sort_by_key(|device| device.text("address").parse::<IpAddr>().ok());
         Ok(CaseView {
-            devices: shown.map(|id| as_json(&site, id)).collect::<Result<_, _>>()?,
+            devices,
             more: row.devices.len().saturating_sub(MAX_CASE_DEVICES),
             what,
             why,
             id: row.id,
         })
     };
-    let decision = |row: DecisionRow| DecisionView {
-        number: row.index.to_string(),
-        at: Millis(row.at_ms).rfc3339(),
-        what: sentence(&row.what),
-        by: row.by,
+    let decision = |row: DecisionRow| -> Result<DecisionView, ApiError> {
+        let face: Option<FaceRow> = tables.row(Table::Faces, row.one.as_bytes())?;
+        Ok(DecisionView {
+            number: row.index.to_string(),
+            at: Millis(row.at_ms).rfc3339(),
+            what: sentence(&row.what.replace('`', "")),
+            device: as_json(&site, &face.unwrap_or_default().device)?,
+            by: row.by,
+        })
     };
     let cases =
         cases.into_iter().skip(page * PAGE_ITEMS).take(PAGE_ITEMS).map(case).collect::<Result<_, _>>()?;
-    let decisions =
-        decisions.into_iter().rev().skip(page * PAGE_ITEMS).take(PAGE_ITEMS).map(decision).collect();
+    let decisions = decisions
+        .into_iter()
+        .rev()
+        .skip(page * PAGE_ITEMS)
+        .take(PAGE_ITEMS)
+        .map(decision)
+        .collect::<Result<_, _>>()?;
     Ok(render_page(&DuplicatesPage { head, now: clock::now(), cases, decisions, page, has_next }))
 }
 

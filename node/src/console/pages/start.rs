@@ -133,10 +133,21 @@ async fn apply(site: &ConsoleState, fields: &NetworkForm, by: &str) -> Result<No
         }
         Ok(_) => Ok(Notice::success("Saved. Printers appear as they answer.")),
         // Line numbers would refer to a text that the admin never saw.
-        Err(PutSettingsError::Settings(SettingsError::Bad(bad))) => {
-            Err(bad.problems.iter().map(|problem| sentence(&problem.reason)).collect::<Vec<_>>().join(" "))
-        }
+        Err(PutSettingsError::Settings(SettingsError::Bad(bad))) => Err(bad
+            .problems
+            .iter()
+            .map(|problem| in_page_words(&problem.reason))
+            .collect::<Vec<_>>()
+            .join(" ")),
         Err(error) => Err(sentence(&error.to_string())),
+    }
+}
+
+/// The reason why the settings were refused, without advice that only fits a settings file.
+fn in_page_words(reason: &str) -> String {
+    match reason.split_once(": write {").filter(|_| reason.contains("confirm_large")) {
+        Some((size, _)) => format!("{size}. Enter a smaller network, or confirm its size under Settings."),
+        None => sentence(reason),
     }
 }
 

@@ -213,7 +213,9 @@ fn add_and_remove_a_node(browser: &Browser, cluster: &mut TestCluster) -> Result
     browser.fill("Join line", &line);
     browser.fill("Node name", "n1");
     browser.click("Join the cluster");
-    browser.wait_for_text("The cluster refused this node");
+    browser.wait_for_text("The cluster has a node of this name already");
+    assert!(!browser.html().contains(&line[line.len() - 30..]));
+    browser.fill("Join line", &line);
     browser.fill("Node name", "n2");
     browser.click("Join the cluster");
     browser.wait_for_text("Nodes online 2 of 2");
@@ -256,7 +258,7 @@ fn check_listings(cluster: &TestCluster) -> Result<()> {
         ensure!(by != "operator" && (!by.starts_with("console") || by == "console, Ann"), "{entry}");
     }
     let csv = |listing| cluster.quire("n1", &[listing, "--format", "csv"])?.ok();
-    assert_in_order(&csv("audit")?, &["console, Ann", "Room <7>", "n2"]);
+    assert_in_order(&csv("audit")?, &["console, Ann", "Room <7>", "drained node", "removed node"]);
     assert_in_order(&csv("devices")?, &["127.90.2.9", "127.90.2.10", "127.90.10."]);
     assert_in_order(&csv("units")?, &NETWORKS);
     assert_in_order(&csv("reachability")?, &NETWORKS);
