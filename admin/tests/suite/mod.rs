@@ -10,5 +10,6 @@ mod link;
 mod names;
 mod privacy;
 mod scope;
+mod settings_pages;
 mod site_jobs;
 mod usage;

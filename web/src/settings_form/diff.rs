@@ -49,7 +49,11 @@ fn hunks(old: &str, new: &str) -> Vec<Vec<(ChangeTag, String)>> {
             above.iter().rfind(|line| line.starts_with('[')),
             first.is_some_and(|line| line.starts_with('[')),
         ) {
-            lines.insert(0, (ChangeTag::Equal, (*header).to_owned()));
+            let gap = (above.last() != Some(header)).then_some("⋮");
+            lines.splice(
+                0..0,
+                [*header].into_iter().chain(gap).map(|line| (ChangeTag::Equal, line.to_owned())),
+            );
         }
         hunks.push(lines);
     }

@@ -27,7 +27,7 @@ use zeroize::Zeroizing;
 use crate::expiring::ExpiringStore;
 pub use diff::{diff, unified_diff};
 use edit::FormChange;
-use schema::SECTIONS;
+use schema::{NETWORKS, SECTIONS, SNMP};
 use secrets::TypedSecrets;
 use values::FormValues;
 use view::{CardSource, CardView, FieldControl, ProblemView};
@@ -400,14 +400,21 @@ impl SettingsEditor<'_> {
     }
 }
 
-/// A warning for each list, such as the networks, that a change leaves empty.
+/// Warns of each list that a change leaves empty, and of the end of the default community.
 fn removals(before: &str, after: &str) -> Vec<String> {
     let [before, after] =
         [before, after].map(|text| FormValues::read(&text.parse().unwrap_or_default(), false));
     let emptied = SECTIONS
         .into_iter()
         .filter(|list| !before.row_ids(list).is_empty() && after.row_ids(list).is_empty());
-    emptied.map(|list| format!("This removes every entry under “{}”.", list.title)).collect()
+    let mut warnings: Vec<_> =
+        emptied.map(|list| format!("This removes every entry under “{}”.", list.title)).collect();
+    let has = |values: &FormValues, list| !values.row_ids(list).is_empty();
+    if has(&before, &NETWORKS) && !has(&before, &SNMP) && has(&after, &SNMP) {
+        let text = "Until now Quire used the community “public”. If printers need it, it must be among the credentials.";
+        warnings.push(text.to_owned());
+    }
+    warnings
 }
 
 /// Keeps a form's state on the server, and returns its key.

@@ -148,7 +148,7 @@ const ZONE: FieldSpec =
 /// The path of the one list whose rows may be plain texts, which then stand for their first field.
 pub(super) const SEGMENTS: &str = "discovery.segments";
 
-const NETWORKS: SectionSpec = SectionSpec {
+pub(super) const NETWORKS: SectionSpec = SectionSpec {
     id: "networks",
     title: "Networks",
     intro: "Where Quire looks for printers: a network such as 10.1.0.0/24, a range such as 10.1.0.5-90, or one address.",
@@ -189,7 +189,7 @@ const PRIVACY_PROTOCOLS: Options =
 const KEY_EXTENSIONS: Options =
     &[("", "Default"), ("blumenthal", "Blumenthal"), ("reeder", "Reeder (Cisco)")];
 
-const SNMP: SectionSpec = SectionSpec {
+pub(super) const SNMP: SectionSpec = SectionSpec {
     id: "snmp",
     title: "SNMP credentials",
     intro: "How Quire identifies itself to printers. It only reads. Once a credential is listed here, the community \

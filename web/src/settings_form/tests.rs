@@ -294,6 +294,13 @@ fn only_the_site_changes_remote_and_privacy() {
 }
 
 #[test]
+fn the_first_credential_warns_that_it_replaces_the_default() {
+    let editor = SettingsEditor { current: "discovery.segments = ['10.1.0.0/24']\n", ..EDITOR };
+    let edited = draft(edit(editor, &[("snmp.rows", "n1"), ("snmp.n1.community", "hush")]));
+    assert!(editor.review(edited, &ReviewNotes::default()).contains("Until now Quire used the community"));
+}
+
+#[test]
 fn a_merge_has_only_what_was_filled_in() {
     let editor = SettingsEditor { current: "", mode: EditorMode::Merge, ..EDITOR };
     let edited = draft(edit(editor, &[("metering.every", "1h"), ("discovery.without_snmp", "false")]));
