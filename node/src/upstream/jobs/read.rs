@@ -15,7 +15,7 @@ use quire_proto::upstream::{JobResult, ReadResult};
 use tokio::task::JoinSet;
 
 use super::{COMMIT_TIMEOUT, JobFailure, refusal};
-use crate::cluster::{Cluster, READ_TIMEOUT, ReadResult};
+use crate::cluster::{self, Cluster, READ_TIMEOUT};
 use crate::upstream::report::is_hidden_device;
 use crate::upstream::session;
 
@@ -91,7 +91,7 @@ async fn wait_for_meters(
     let outcome =
         cluster.wait_for_read(device, asked, READ_TIMEOUT).await.map_err(|error| error.to_string())?;
     let meta = rows::meta(&cluster.view()).map_err(|error| error.to_string())?;
-    if let ReadResult::Read(row) | ReadResult::Silent(row) = &outcome
+    if let cluster::ReadResult::Read(row) | cluster::ReadResult::Silent(row) = &outcome
         && is_hidden_device(&meta, row)
     {
         return Err(format!("no device `{device}`"));
