@@ -92,7 +92,7 @@ pub(super) enum UserCommand {
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum ApiTokenCommand {
+pub(super) enum AdminTokenCommand {
     /// Print a new token, which is shown only now
     Create {
         #[command(flatten)]
@@ -226,10 +226,10 @@ async fn print_link(store: &AdminStore, user: &UserLine) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) async fn run_token(store: &AdminStore, command: &ApiTokenCommand) -> anyhow::Result<()> {
+pub(super) async fn run_token(store: &AdminStore, command: &AdminTokenCommand) -> anyhow::Result<()> {
     let (hint, now) = (with_hint("api-token list"), clock::now());
     match command {
-        ApiTokenCommand::Create { rights, name, ttl } => {
+        AdminTokenCommand::Create { rights, name, ttl } => {
             let new = NewApiToken { name: name.clone(), rights: rights.rights(), ttl: parse_ttl(ttl)? };
             let (token, secret) = store.create_api_token(&new, now).await.map_err(hint)?;
             print_line(io::stdout(), &secret);
@@ -237,8 +237,8 @@ pub(super) async fn run_token(store: &AdminStore, command: &ApiTokenCommand) -> 
                 print_line(io::stderr(), &format!("valid until {}", quire_web::exact(&at)));
             }
         }
-        ApiTokenCommand::List { format } => print(*format, TOKENS, &store.api_tokens(now).await?)?,
-        ApiTokenCommand::Revoke { id } => {
+        AdminTokenCommand::List { format } => print(*format, TOKENS, &store.api_tokens(now).await?)?,
+        AdminTokenCommand::Revoke { id } => {
             store.revoke_api_token(id, now).await.map_err(hint)?;
             print_line(io::stderr(), &format!("revoked {id}"));
         }

@@ -115,7 +115,7 @@ enum Command {
     /// Make, list and revoke tokens for the console and its API
     ApiToken {
         #[command(subcommand)]
-        command: accounts::ApiTokenCommand,
+        command: accounts::AdminTokenCommand,
     },
     /// Add, list, change and remove the console's users
     User {

@@ -5,6 +5,7 @@ const TABS: &[(&str, &str, bool)] = &[
     ("/", "Sites", false),
     ("/usage", "Usage", false),
     ("/alerts", "Alerts", false),
+    ("/jobs", "Jobs", false),
     ("/settings", "Settings", false),
     ("/customers", "Customers", false),
     ("/users", "Users", true),

@@ -15,6 +15,8 @@ const METRICS: [(&str, &str); 10] = [
     ("quire_admin_sites_overdue", "Sites that should have checked in and did not"),
     ("quire_admin_readings_stored_total", "Readings stored"),
     ("quire_admin_readings_duplicate_total", "Newer entries whose reading was there already"),
+    ("quire_admin_delta_batches_total", "Batches that arrived as differences from stored readings"),
+    ("quire_admin_delta_batches_resent_total", "Such batches that the site had to send again whole"),
     ("quire_admin_readings_skipped_total", "Entries that a site sent again after a lost acknowledgement"),
     ("quire_admin_readings_conflict_total", "Readings with a known id and other content"),
     ("quire_admin_conflicts", "Readings with a known id and other content, as stored in the database"),

@@ -74,11 +74,7 @@ impl<T: Serialize> TableView<T> {
         if self.query.format != "csv" {
             return Ok(None);
         }
-        let mut file = UTF8_BOM.to_vec();
-        let mut writer = ListingWriter::new(ListingFormat::Csv, columns, &mut file)?;
-        self.rows.iter().try_for_each(|row| writer.line(row))?;
-        writer.finish()?;
-        Ok(Some((csv_headers(name), file).into_response()))
+        csv_download(name, columns, &self.rows).map(Some)
     }
 
     /// The rows of the current page.
@@ -97,6 +93,10 @@ impl<T: Serialize> TableView<T> {
         self.columns.iter().map(head).collect()
     }
 
+    pub(crate) fn current_href(&self) -> String {
+        self.href(&self.query.sort, self.query.desc, self.query.page)
+    }
+
     pub(crate) fn previous_href(&self) -> Option<String> {
         self.query.page.checked_sub(1).map(|page| self.href(&self.query.sort, self.query.desc, page))
     }
@@ -113,6 +113,19 @@ impl<T: Serialize> TableView<T> {
     fn href(&self, sort: &str, desc: bool, page: usize) -> String {
         format!("?q={}&sort={sort}&desc={desc}&page={page}", percent_encode(&self.query.q))
     }
+}
+
+/// A CSV file of rows that are in memory.
+pub(crate) fn csv_download(
+    name: &str,
+    columns: &[Column],
+    rows: &[impl Serialize],
+) -> Result<Response, PageError> {
+    let mut file = UTF8_BOM.to_vec();
+    let mut writer = ListingWriter::new(ListingFormat::Csv, columns, &mut file)?;
+    rows.iter().try_for_each(|row| writer.line(row))?;
+    writer.finish()?;
+    Ok((csv_headers(name), file).into_response())
 }
 
 /// The headers of a CSV download.

@@ -28,7 +28,7 @@ const MAX_BUNDLE_BYTES: u64 = 256 << 20;
 const MAX_PART_BYTES: usize = 1 << 20;
 
 /// A bundle as listings show it.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub struct BundleLine {
     /// The site's name.
     pub site: String,
@@ -41,6 +41,7 @@ pub struct BundleLine {
     /// Of the file.
     pub sha256: String,
     /// RFC 3339.
+    #[schema(format = DateTime)]
     pub received_at: String,
 }
 
@@ -180,6 +181,8 @@ impl AdminStore {
             false => bail!("{} is damaged: it is not what the site sent", from.display()),
         });
         whole.inspect_err(|_| drop(fs::remove_file(&draft)))?;
+        let site = sqlx::query_scalar("SELECT site FROM bundles WHERE id = $1").bind(id);
+        self.audit_site(site.fetch_one(&self.read).await?, "bundle.download", id).await?;
         Ok(bundle.octets)
     }
 

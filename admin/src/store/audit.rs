@@ -50,6 +50,7 @@ pub struct AuditLine {
     /// Later entries have higher numbers.
     pub id: i64,
     /// RFC 3339.
+    #[schema(format = DateTime)]
     pub at: String,
     /// A user's email address, a token, or the command line.
     pub by: String,

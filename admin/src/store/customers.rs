@@ -30,6 +30,7 @@ pub struct CustomerLine {
     /// True for the customer that gets sites for which none is named.
     pub default: bool,
     /// RFC 3339.
+    #[schema(format = DateTime)]
     pub created_at: String,
     /// Its row.
     #[serde(skip)]

@@ -110,7 +110,8 @@ impl AdminStore {
     /// A number that changes with the data in scope, and not with that of other customers. Every message of a
     /// site updates its row, and every action of a user is audited.
     pub(crate) async fn scope_fingerprint(&self) -> Result<u64, AdminStoreError> {
-        let sites: Vec<(i64, Option<i64>, i64, Option<i64>, i64)> = sqlx::query_as(self.scoped(
+        type SiteActivity = (i64, Option<i64>, i64, Option<i64>, i64);
+        let sites: Vec<SiteActivity> = sqlx::query_as(self.scoped(
             "SELECT s.key, s.last_message_ms, s.reading_count, l.connection,
                     (SELECT count(*) FROM jobs j WHERE j.site = s.key AND j.state IN ('pending', 'sent')
                         AND j.sent_at_ms IS NULL)

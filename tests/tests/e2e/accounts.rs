@@ -191,7 +191,7 @@ fn log_in_with_totp(browser: &Browser, dealer: &Dealer, link: &str) -> Result<()
 }
 
 fn scope_and_revocation(browser: &Browser, dealer: &Dealer) -> Result<()> {
-    browser.click("Sites");
+    browser.goto(&dealer.url("/"));
     browser.wait_for_text(SITE);
     ensure!(!browser.text().contains("Rival") && !browser.text().contains("Audit log"), "{}", browser.text());
     let statuses =

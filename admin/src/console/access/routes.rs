@@ -7,12 +7,15 @@ use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use axum::handler::Handler;
 use axum::http::Method;
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::{MethodRouter, get, post};
+use quire_web::api::refuse_parameters;
+use serde_json::{Value, json};
 use utoipa::openapi::OpenApi;
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 
 use super::{AdminConsoleState, guard};
+use crate::console::api::DESCRIPTION;
 use crate::store::accounts::AdminRole;
 
 /// Who may call a route.
@@ -101,9 +104,14 @@ impl RouteTable {
                 (Method::PATCH, &item.patch),
                 (Method::DELETE, &item.delete),
             ];
+            let mut handler = routes.2.clone();
+            let takes_query = |(_, operation): &(Method, _)| has_parameter(&json!(operation), "in", "query");
+            if access != RouteAccess::Public && !operations.iter().any(takes_query) {
+                handler = handler.route_layer(from_fn(refuse_parameters));
+            }
             let methods =
                 operations.into_iter().filter(|(_, is)| is.is_some()).map(|(method, _)| method).collect();
-            self.entries.push(TableEntry { path: path.clone(), methods, access, handler: routes.2.clone() });
+            self.entries.push(TableEntry { path: path.clone(), methods, access, handler });
         }
         self.document = OpenApiRouter::with_openapi(self.document).routes(routes).into_openapi();
         self
@@ -128,8 +136,25 @@ impl RouteTable {
         self
     }
 
-    pub(crate) fn openapi(self) -> OpenApi {
-        self.document
+    /// The OpenAPI document, with the role of each route and the `Link` header of each paged listing.
+    pub(crate) fn openapi(&self) -> Value {
+        let routes = self.list();
+        let mut document = DESCRIPTION.document(&self.document, |method, path| {
+            let is_it =
+                |route: &&RouteInfo| route.path == path && route.method.as_str().eq_ignore_ascii_case(method);
+            let access = routes.iter().find(is_it)?.access;
+            (access != RouteAccess::Public).then(|| access.role().to_string())
+        });
+        let link = json!({
+            "description": "`<?QUERY>; rel=\"next\"` with the query of the next page, if this one is full",
+            "schema": { "type": "string" },
+        });
+        for item in document["paths"].as_object_mut().into_iter().flat_map(|paths| paths.values_mut()) {
+            if let Some(listing) = item.get_mut("get").filter(|get| has_parameter(get, "name", "after")) {
+                listing["responses"]["200"]["headers"]["Link"] = link.clone();
+            }
+        }
+        document
     }
 
     pub(crate) fn list(&self) -> Vec<RouteInfo> {
@@ -154,4 +179,8 @@ impl RouteTable {
             router.route(&entry.path, handler)
         })
     }
+}
+
+fn has_parameter(operation: &Value, key: &str, value: &str) -> bool {
+    operation["parameters"].as_array().into_iter().flatten().any(|parameter| parameter[key] == value)
 }

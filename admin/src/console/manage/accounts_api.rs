@@ -89,6 +89,7 @@ struct UserLink {
     email: String,
     link: String,
     /// RFC 3339.
+    #[schema(format = DateTime)]
     expires_at: String,
 }
 

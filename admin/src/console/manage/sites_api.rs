@@ -116,6 +116,7 @@ struct SiteConnection {
     code: String,
     pin: String,
     /// RFC 3339.
+    #[schema(format = DateTime)]
     expires_at: String,
 }
 

@@ -21,7 +21,7 @@ const COLUMNS: &[TableColumn] = &[
     ("role", "Role", ""),
     ("customers", "Customers", "extra"),
     ("totp", "Two-step login", "extra"),
-    ("last_login", "Last login", ""),
+    ("last_login", "Last login", "extra"),
 ];
 
 pub(super) fn routes() -> RouteTable {

@@ -33,10 +33,13 @@ pub struct SessionLine {
     /// The `User-Agent` of the login.
     pub browser: String,
     /// RFC 3339.
+    #[schema(format = DateTime)]
     pub created_at: String,
     /// RFC 3339, to within five minutes.
+    #[schema(format = DateTime)]
     pub last_seen: String,
     /// RFC 3339.
+    #[schema(format = DateTime)]
     pub expires_at: String,
 }
 

@@ -39,6 +39,7 @@ pub struct TokenLine {
     /// What it may do, unless it is `read_only`.
     pub role: AdminRole,
     /// RFC 3339.
+    #[schema(format = DateTime)]
     pub created_at: String,
     /// What it is for.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -48,6 +49,7 @@ pub struct TokenLine {
     pub granted: GrantedCustomers,
     /// RFC 3339. Absent if it never expires.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
     pub expires_at: Option<String>,
     /// True once it has expired.
     pub expired: bool,

@@ -33,9 +33,11 @@ pub struct UserLine {
     /// Whether a login needs a TOTP code.
     pub totp: bool,
     /// RFC 3339.
+    #[schema(format = DateTime)]
     pub created_at: String,
     /// RFC 3339.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
     pub last_login: Option<String>,
     /// Its row.
     #[serde(skip)]

@@ -8,7 +8,7 @@ use quire_admin::store::accounts::AdminRole;
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Facts, Reading};
-use quire_proto::store::{AlertNews, OutboxEntry};
+use quire_proto::store::{AlertNews, OutboxEntry, ReadingRow};
 use quire_proto::upstream::{BundlePart, from_site, to_site};
 use ring::digest::{SHA256, digest};
 
@@ -105,10 +105,12 @@ impl ScopeWorld {
             ..AlertNews::default()
         };
         let raised = OutboxEntry { seq: 2, alert: Some(alert), ..OutboxEntry::default() };
-        assert_eq!(
-            received(link.batch(EPOCH, 1, vec![read.encode_to_vec(), raised.encode_to_vec()]).await),
-            2
-        );
+        // A month becomes final only if something was read in it.
+        let row =
+            read.row.clone().map(|row| ReadingRow { id: format!("{}0", row.id), at_ms: now().0, ..row });
+        let read_today = OutboxEntry { seq: 3, row, ..read.clone() };
+        let batch = [read, raised, read_today].map(|entry| entry.encode_to_vec());
+        assert_eq!(received(link.batch(EPOCH, 1, batch.into()).await), 3);
         self.links.push(link);
         bundle
     }
