@@ -2,7 +2,7 @@
 //!
 //! Every call waits for its element, and panics with the page's URL and text if it does not appear. Chromium reaches
 //! only 127.0.0.0/8. The name `quire.test` resolves to 127.0.0.1, for tests that need an origin which browsers do not
-//! treat as secure. With `QUIRE_SCREENSHOTS=DIR`, [`Browser::inspect`] saves screenshots.
+//! treat as secure. With `QUIRE_SCREENSHOTS=DIR`, [`TestBrowser::inspect`] saves screenshots.
 
 mod devtools;
 
@@ -15,6 +15,7 @@ use quire_test_support::{Need, skip};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+pub use self::TestBrowser as Browser;
 use devtools::DevTools;
 
 const PROGRAMS: [&str; 3] =
@@ -28,7 +29,7 @@ const WINDOW_HEIGHT: u64 = 900;
 const MAX_SCREENSHOT_HEIGHT: u64 = 8000;
 
 /// One Chromium with one page.
-pub struct Browser {
+pub struct TestBrowser {
     tools: RefCell<DevTools>,
     timeout: Duration,
     directory: TempDir,
@@ -37,20 +38,20 @@ pub struct Browser {
 /// The whole page, or the smallest row, list item, fieldset, form or section that has a text and the wanted element.
 #[derive(Clone, Copy)]
 pub struct PageScope<'a> {
-    browser: &'a Browser,
+    browser: &'a TestBrowser,
     text: Option<&'a str>,
 }
 
-impl Browser {
+impl TestBrowser {
     /// Starts Chromium, or reports the test as skipped if it is not installed.
-    pub fn start() -> Option<Browser> {
+    pub fn start() -> Option<TestBrowser> {
         let Some(program) = PROGRAMS.iter().map(Path::new).find(|path| path.is_file()) else {
             skip(Need::Tool, "Chromium is not installed");
             return None;
         };
         let directory = TempDir::new().expect("create Chromium's directory");
         let tools = DevTools::launch(program, directory.path()).expect("start Chromium");
-        let browser = Browser { tools: RefCell::new(tools), timeout: TIMEOUT, directory };
+        let browser = TestBrowser { tools: RefCell::new(tools), timeout: TIMEOUT, directory };
         browser.resize(DESKTOP_WIDTH, WINDOW_HEIGHT);
         Some(browser)
     }
