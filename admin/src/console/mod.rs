@@ -2,13 +2,15 @@
 //!
 //! `access` decides who may call a route, and gives its handler a store that is restricted to the caller's
 //! customers. `pages` renders HTML, `api` serves JSON, and `listing` builds the lines that both and the command
-//! line show. `manage` has the pages and the API for customers, sites, users, tokens and the audit log. `frame` is
+//! line show. `site` has a site's pages and their buttons, and `jobs` the list of what they asked for.
+//! `manage` has the pages and the API for customers, sites, users, tokens and the audit log. `frame` is
 //! the navigation, `table` the search, order and paging of short lists, and `live` the event stream.
 
 mod access;
 pub(super) mod api;
 mod frame;
 mod https;
+mod jobs;
 mod jobs_api;
 pub mod listing;
 mod live;
@@ -16,6 +18,7 @@ mod manage;
 mod metrics;
 pub(super) mod pages;
 mod settings;
+mod site;
 mod table;
 
 use std::net::SocketAddr;
@@ -101,7 +104,7 @@ pub(crate) fn sentence(message: &str) -> String {
     letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).chain(['.']).collect()
 }
 
-/// Loads the certificate, and logs the first admin's link if there is no admin. The future serves until `stop`.
+/// Loads the certificate, and prints the first admin's link if there is no admin. The future serves until `stop`.
 /// `link` is the address on which sites connect.
 pub(crate) async fn start(
     listener: TcpListener,
@@ -115,10 +118,10 @@ pub(crate) async fn start(
     let url = options.web.url.clone().unwrap_or_else(|| default_url(address, certificate.is_some()));
     store.set_console_url(&url).await?;
     if let Some(setup) = store.create_setup_link(clock::now()).await? {
-        tracing::warn!(
-            "there is no admin yet; this link creates one, once and within a day: {url}{}",
-            setup.path
-        );
+        // The link is a secret, so it is not logged.
+        let intro = "there is no admin yet; this link creates one, once and within a day";
+        crate::cli::print_line(std::io::stdout(), &format!("{intro}: {url}{}", setup.path));
+        tracing::warn!("there is no admin: open the link on standard output, or run `quire-admin user add`");
     }
     let open = !options.login && address.ip().is_loopback();
     let mut console = AdminConsoleState::new(store, open, options.web.clone(), stop.clone());
@@ -157,6 +160,8 @@ fn route_table() -> RouteTable {
         .merge(pages::routes())
         .merge(api::routes())
         .merge(manage::routes())
+        .merge(site::routes())
+        .merge(jobs::routes())
         .merge(jobs_api::routes())
         .merge(settings::routes())
         .get("/events", RouteAccess::Viewer, live::events)
@@ -174,7 +179,7 @@ pub fn route_list() -> Vec<RouteInfo> {
 }
 
 /// The OpenAPI document that the API's handlers declare.
-pub fn openapi() -> utoipa::openapi::OpenApi {
+pub fn openapi() -> serde_json::Value {
     route_table().openapi()
 }
 
@@ -183,9 +188,9 @@ fn router(console: AdminConsoleState) -> Router {
         .into_router(&console)
         .fallback(not_found)
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
-        .layer(from_fn(quire_web::csrf::reject_cross_site))
+        .layer(from_fn(access::login::reject_cross_site))
         .layer(from_fn(quire_web::notice::show))
-        .layer(from_fn(api::errors_as_json))
+        .layer(from_fn(quire_web::api::errors_as_json))
         .layer(from_fn_with_state(console.clone(), check_host))
         .with_state(console)
 }

@@ -1,29 +1,27 @@
-//! HTML pages of the console: sites, a site's devices, one device, alerts and usage. They are rendered on the
-//! server from `templates/`.
+//! The pages about all sites (the overview, alerts and usage), the error page, and the addresses of pages. Pages are
+//! rendered on the server from `templates/`.
 //!
 //! All text from a device or a site reaches a page through a template, which escapes it.
 
 pub(super) mod usage;
 
 use askama::Template;
-use axum::extract::{Path, Query};
+use axum::extract::Query;
 use axum::http::StatusCode;
-use axum::response::{Html, IntoResponse as _, Redirect, Response};
+use axum::response::{Html, IntoResponse as _, Response};
 use quire_proto::id::Millis;
-use quire_web::{Chart, JsonRow};
+use quire_web::JsonRow;
 use serde::{Deserialize, Serialize};
 
-use crate::cli::columns::SITES;
+use crate::cli::columns::{ALERTS, SITES};
 use crate::clock;
-use crate::console::listing::{DeviceOrder, DeviceQuery, LinkLine, SiteLine};
-use crate::console::table::{TableColumn, TableQuery, TableView};
+use crate::console::listing::{DeviceLine, DeviceQuery, LinkLine, SiteLine};
+use crate::console::table::{TableColumn, TableQuery, TableView, csv_download};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::store::alerts::AlertLine;
 
-/// Devices or alerts on one page.
+/// Alerts on one page.
 const ROWS_PER_PAGE: u32 = 100;
-/// Readings on a device's page. A month of hourly readings would be too long to read.
-const MAX_HISTORY_ROWS: u32 = 100;
 
 pub(crate) type PageResult = Result<Html<String>, PageError>;
 
@@ -33,8 +31,6 @@ pub(crate) fn routes() -> RouteTable {
         .get("/alerts", RouteAccess::Viewer, alerts)
         .get("/usage", RouteAccess::Viewer, usage::show)
         .get("/usage.csv", RouteAccess::Viewer, usage::download_csv)
-        .get("/sites/{site}", RouteAccess::Viewer, devices)
-        .get("/sites/{site}/devices/{device}", RouteAccess::Viewer, device)
 }
 
 #[derive(Template)]
@@ -56,11 +52,11 @@ const SITE_COLUMNS: &[TableColumn] = &[
     ("site", "Site", ""),
     ("customer", "Customer", "extra"),
     ("devices", "Devices", "number"),
-    ("overdue", "Link", ""),
-    ("last_message", "Last message", "extra"),
+    ("overdue", "Connection", ""),
+    ("last_message", "Last contact", "extra"),
     ("readings", "Readings", "number extra"),
     ("pending", "Not yet uploaded", "number extra"),
-    ("alive", "Nodes alive", "extra"),
+    ("alive", "Nodes online", "extra"),
 ];
 
 #[derive(Serialize)]
@@ -107,10 +103,13 @@ async fn overview(caller: AdminCaller, Query(query): Query<TableQuery>) -> Resul
 }
 
 #[derive(Debug, Default, Deserialize)]
+#[serde(default)]
 struct AlertQuery {
     site: Option<String>,
-    #[serde(default)]
+    q: String,
     page: u32,
+    /// `csv` downloads all matching alerts.
+    format: String,
 }
 
 #[derive(Template)]
@@ -118,231 +117,89 @@ struct AlertQuery {
 struct AlertsPage {
     frame: PageFrame,
     now: Millis,
-    site: Option<String>,
+    query: AlertQuery,
     count: u64,
-    alerts: Vec<AlertOnPage>,
-    earlier: Option<String>,
-    later: Option<String>,
+    alerts: Vec<AlertLine>,
+    has_more: bool,
 }
 
-struct AlertOnPage {
-    line: AlertLine,
-    /// The site's name as a query holds it.
-    site_query: String,
-    /// Of the device's page.
-    href: Option<String>,
+impl AlertsPage {
+    /// The address of this page of the list, or of one beside it.
+    fn href(&self, step: i32) -> String {
+        let site = self.query.site.as_deref().map(|site| format!("site={}&", percent_encode(site)));
+        let page = self.query.page.saturating_add_signed(step);
+        format!("?{}q={}&page={page}", site.unwrap_or_default(), percent_encode(&self.query.q))
+    }
 }
 
-async fn alerts(caller: AdminCaller, Query(query): Query<AlertQuery>) -> PageResult {
-    if let Some(site) = &query.site
+async fn alerts(caller: AdminCaller, Query(mut query): Query<AlertQuery>) -> Result<Response, PageError> {
+    let site = query.site.as_deref();
+    if let Some(site) = site
         && !caller.store.knows_site(site).await?
     {
         return Err(PageError::NotFound);
     }
-    let page = query.page.min(100_000);
-    // One more than is shown says whether there is a next page.
-    let (limit, offset) = (i64::from(ROWS_PER_PAGE) + 1, page * ROWS_PER_PAGE);
-    let mut lines = caller.store.alerts(query.site.as_deref(), limit, offset).await?;
-    let more = lines.len() > ROWS_PER_PAGE as usize;
-    lines.truncate(ROWS_PER_PAGE as usize);
-    let narrowed =
-        query.site.as_deref().map(|site| format!("site={}&", percent_encode(site))).unwrap_or_default();
-    let href = |page: u32| format!("?{narrowed}page={page}");
-    let on_page = |line: AlertLine| AlertOnPage {
-        site_query: percent_encode(&line.site),
-        href: (!line.device.is_empty()).then(|| device_href(&line.site, &line.device)),
-        line,
-    };
-    let page = AlertsPage {
-        frame: caller.frame(),
-        now: clock::now(),
-        count: caller.store.count_open_alerts().await?,
-        alerts: lines.into_iter().map(on_page).collect(),
-        earlier: page.checked_sub(1).map(href),
-        later: more.then(|| href(page + 1)),
-        site: query.site,
-    };
-    Ok(Html(page.render()?))
-}
-
-#[derive(Debug, Default, Deserialize)]
-struct ListQuery {
-    #[serde(default)]
-    q: String,
-    #[serde(default)]
-    sort: String,
-    #[serde(default)]
-    desc: bool,
-    #[serde(default)]
-    page: u32,
-}
-
-#[derive(Template)]
-#[template(path = "devices.html")]
-struct DevicesPage {
-    frame: PageFrame,
-    now: Millis,
-    site: SiteLine,
-    link: Option<LinkLine>,
-    /// Address and name of the site as which the cluster of a revoked one goes on.
-    successor: Option<(String, String)>,
-    privacy: crate::privacy::SitePrivacy,
-    query: ListQuery,
-    heads: Vec<ColumnHeader>,
-    devices: Vec<DeviceOnPage>,
-    total: u64,
-    from: u64,
-    to: u64,
-    earlier: Option<String>,
-    later: Option<String>,
-}
-
-/// A column header: its link, and how the list is sorted now.
-struct ColumnHeader {
-    text: &'static str,
-    href: String,
-    sorted: &'static str,
-    class: &'static str,
-}
-
-struct DeviceOnPage {
-    row: JsonRow,
-    href: String,
-}
-
-/// Sort key in URLs, label and CSS class of each column of `device_row` in `look.html`.
-const DEVICE_COLUMNS: [(&str, &str, &str); 8] = [
-    ("model", "Device", ""),
-    ("address", "Address", "extra"),
-    ("serial", "Serial", "extra"),
-    ("location", "Location", "extra"),
-    ("status", "Status", ""),
-    ("supplies", "Supplies", ""),
-    ("total", "Total", "number extra"),
-    ("metered", "Read", "extra"),
-];
-
-async fn devices(
-    caller: AdminCaller,
-    Path(site): Path<String>,
-    Query(query): Query<ListQuery>,
-) -> PageResult {
-    let site = find_site(&caller, &site).await?;
-    let order = DeviceOrder::ALL.iter().find(|(word, _)| *word == query.sort);
-    let mut narrowed = DeviceQuery {
-        site: Some(site.name.clone()),
-        text: Some(query.q.trim().to_owned()).filter(|text| !text.is_empty()),
-        order: order.map_or(DeviceOrder::Model, |(_, order)| *order),
-        descending: query.desc,
-        limit: ROWS_PER_PAGE,
-        ..DeviceQuery::default()
-    };
-    let total = caller.store.count_devices(&narrowed).await?;
-    // Where devices left, the last page is an earlier one.
-    let page = query.page.min(last_page(total));
-    narrowed.offset = page.saturating_mul(ROWS_PER_PAGE);
-    let lines = caller.store.devices(&narrowed).await?;
-    let from = u64::from(narrowed.offset);
-    let to = from + lines.len() as u64;
-    let list = |sort: &str, desc: bool, page: u32| {
-        format!("?q={}&sort={sort}&desc={desc}&page={page}", percent_encode(&query.q))
-    };
-    let sort = order.map_or("model", |(word, _)| *word);
-    let heads = DEVICE_COLUMNS.iter().map(|(word, text, class)| {
-        let is_sorted = *word == sort;
-        let sorted = if !is_sorted {
-            "none"
-        } else if query.desc {
-            "descending"
-        } else {
-            "ascending"
-        };
-        ColumnHeader { text, href: list(word, is_sorted && !query.desc, 0), sorted, class }
-    });
-    let successor = caller.store.successor(site.key).await?;
-    let page = DevicesPage {
-        privacy: caller.store.site_privacy_by_name(&site.name).await?,
-        frame: caller.frame(),
-        now: clock::now(),
-        link: caller.store.links(Some(&site.name)).await?.pop(),
-        successor: successor.map(|name| (site_href(&name), name)),
-        heads: heads.collect(),
-        earlier: page.checked_sub(1).map(|page| list(sort, query.desc, page)),
-        later: (to < total).then(|| list(sort, query.desc, page + 1)),
-        devices: lines
-            .iter()
-            .map(|line| DeviceOnPage { href: device_href(&line.site, &line.id), row: JsonRow::of(line) })
-            .collect(),
-        total,
-        from: if to > from { from + 1 } else { from },
-        to,
-        site,
-        query,
-    };
-    Ok(Html(page.render()?))
-}
-
-/// The page that has the last of so many devices.
-fn last_page(devices: u64) -> u32 {
-    u32::try_from(devices.saturating_sub(1) / u64::from(ROWS_PER_PAGE)).unwrap_or(u32::MAX)
-}
-
-#[derive(Template)]
-#[template(path = "device.html")]
-struct DevicePage {
-    frame: PageFrame,
-    now: Millis,
-    /// Its site is: what it said last still holds.
-    alive: bool,
-    device: JsonRow,
-    site_href: String,
-    readings: Vec<JsonRow>,
-    chart: Option<Chart>,
-}
-
-async fn device(
-    caller: AdminCaller,
-    Path((site, id)): Path<(String, String)>,
-) -> Result<Response, PageError> {
-    let site = find_site(&caller, &site).await?;
-    if let Some(name) = caller.store.successor(site.key).await? {
-        return Ok(Redirect::to(&device_href(&name, &id)).into_response());
+    if query.format == "csv" {
+        return csv_download(
+            "alerts",
+            ALERTS,
+            &caller.store.search_alerts(site, &query.q, i64::MAX, 0).await?,
+        );
     }
-    let name = Some(site.name.clone());
-    let query = DeviceQuery { site: name, id: Some(id.clone()), limit: 1, ..DeviceQuery::default() };
-    let Some(device) = caller.store.devices(&query).await?.pop() else {
-        let id = caller.store.merged_into(&site.name, &id).await?.ok_or(PageError::NotFound)?;
-        return Ok(Redirect::to(&device_href(&site.name, &id)).into_response());
-    };
-    let history = caller.store.history(&site.name, &device.id, MAX_HISTORY_ROWS).await?;
-    let readings: Vec<JsonRow> = history.iter().map(JsonRow::of).collect();
-    let page = DevicePage {
-        frame: caller.frame(),
-        now: clock::now(),
-        alive: site.is_alive(),
-        site_href: site_href(&site.name),
-        device: JsonRow::of(&device),
-        chart: Chart::from_readings(&readings),
-        readings,
-    };
+    query.page = query.page.min(100_000);
+    // One more than is shown says whether there is a next page.
+    let (limit, offset) = (i64::from(ROWS_PER_PAGE) + 1, query.page * ROWS_PER_PAGE);
+    let mut alerts = caller.store.search_alerts(site, &query.q, limit, offset).await?;
+    let has_more = alerts.len() > ROWS_PER_PAGE as usize;
+    alerts.truncate(ROWS_PER_PAGE as usize);
+    let count = caller.store.count_open_alerts().await?;
+    let page = AlertsPage { frame: caller.frame(), now: clock::now(), query, count, alerts, has_more };
     Ok(Html(page.render()?).into_response())
+}
+
+/// A line about a device, with the address of its page.
+pub(super) struct DeviceOnPage {
+    pub(super) row: JsonRow,
+    pub(super) href: String,
+}
+
+impl DeviceOnPage {
+    pub(super) fn of(line: &DeviceLine) -> DeviceOnPage {
+        DeviceOnPage { href: device_href(&line.site, &line.id), row: JsonRow::of(line) }
+    }
 }
 
 #[derive(Template)]
 #[template(path = "failure.html")]
 struct ErrorPage<'a> {
-    code: u16,
+    title: &'static str,
     text: &'a str,
 }
 
 /// Renders the page that reports an error.
 pub(crate) fn error_page(status: StatusCode, text: &str) -> Html<String> {
-    Html(ErrorPage { code: status.as_u16(), text }.render().unwrap_or_default())
+    let title = match status {
+        StatusCode::NOT_FOUND => "Page not found",
+        StatusCode::FORBIDDEN => "Not allowed",
+        _ if status.is_server_error() => "The Web Admin has a problem",
+        _ => "That did not work",
+    };
+    Html(ErrorPage { title, text }.render().unwrap_or_default())
 }
 
 /// The latest registration of a site in the caller's scope.
 pub(crate) async fn find_site(caller: &AdminCaller, name: &str) -> Result<SiteLine, PageError> {
     Ok(caller.store.site(name, clock::now()).await?)
+}
+
+/// A site's device by its id, also if it has left the reports.
+pub(super) async fn find_device(
+    caller: &AdminCaller,
+    site: &str,
+    id: &str,
+) -> Result<Option<DeviceLine>, PageError> {
+    let (site, id) = (Some(site.to_owned()), Some(id.to_owned()));
+    Ok(caller.store.devices(&DeviceQuery { site, id, limit: 1, ..DeviceQuery::default() }).await?.pop())
 }
 
 pub(crate) fn customer_href(customer: &str) -> String {
@@ -373,36 +230,6 @@ pub(crate) fn percent_encode(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_device_is_shown_as_on_site() {
-        let now = Millis(1_700_000_000_000);
-        let read_at = Millis(now.0 - 180_000).rfc3339();
-        let device = JsonRow(
-            serde_json::json!({"site": "<b>", "model": "C650", "status": "stopped", "metered_at": read_at,
-            "counters": {"total": 1234}, "supplies": [{"name": "Waste", "state": "some"}]}),
-        );
-        let site_href = "/sites/%3Cb%3E".to_owned();
-        let page = DevicePage {
-            frame: PageFrame::default(),
-            now,
-            alive: true,
-            device,
-            site_href,
-            readings: Vec::new(),
-            chart: None,
-        };
-        let html = page.render().unwrap();
-        for text in ["3 min ago", "1\u{202f}234", r#"class="state bad">stopped"#, "some left", "&#60;b&#62;"]
-        {
-            assert!(html.contains(text), "{text} is not in {html}");
-        }
-    }
-
-    #[test]
-    fn no_page_is_behind_the_last_device() {
-        assert_eq!([0, 1, 100, 101].map(last_page), [0, 0, 0, 1]);
-    }
 
     #[test]
     fn paths_are_encoded() {

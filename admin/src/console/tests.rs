@@ -55,7 +55,7 @@ async fn a_loopback_console_is_open_but_not_to_foreign_names() {
     let (status, headers, page) = ask(&router, "/", &here).await;
     assert_eq!(status, StatusCode::OK);
     assert!(page.contains("&#60;b&#62;acme") && !page.contains("<b>acme"), "{page}");
-    assert!(page.contains("its code has expired") && !page.contains("valid until"), "{page}");
+    assert!(page.contains("connection string expired") && !page.contains("valid until"), "{page}");
     assert!(!headers[header::CONTENT_SECURITY_POLICY].to_str().unwrap().contains("unsafe"));
     assert_eq!(ask(&router, "/", &[("host", "evil.example")]).await.0, StatusCode::MISDIRECTED_REQUEST);
     assert_eq!(ask(&router, "/", &[]).await.0, StatusCode::MISDIRECTED_REQUEST);
@@ -168,7 +168,7 @@ async fn the_devices_of_a_site_are_counted_for_a_search_alone() {
         store.execute(sqlx::query(statement)).await.unwrap();
     }
     for (query, count) in [("", ">1 to 1 of 1\u{202f}000\u{202f}000 devices,"), ("?q=c650", ">1 device,")] {
-        let (_, _, page) = ask(&router, &format!("/sites/acme{query}"), &[("host", "localhost")]).await;
+        let (_, _, page) = ask(&router, &format!("/sites/acme/devices{query}"), &[("host", "localhost")]).await;
         assert!(page.contains(count), "{count} is not in {page}");
     }
 }
@@ -260,7 +260,8 @@ async fn a_site_that_did_not_come_when_it_should_is_overdue() {
         assert_eq!((&sites[0]["mode"], &sites[0]["overdue"]), (&mode.into(), &overdue.into()), "{body}");
         for path in ["/", "/sites/acme"] {
             let (_, _, page) = ask(&router, path, &here).await;
-            assert!(page.contains(&format!(">{word}<")) && page.contains(&format!("{mode} mode")), "{page}");
+            let mode = if mode == "normal" { ">Normal mode<" } else { ">ServiceMode<" };
+            assert!(page.contains(&format!(">{word}<")) && page.contains(mode), "{page}");
         }
         // Nobody knows whether its devices are as they were.
         for (path, mark) in

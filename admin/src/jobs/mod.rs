@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use crate::console::listing::format_time;
+use crate::privacy;
 use crate::store::database::{fold_case, strip_nul};
 use crate::store::{ActionError, AdminStore, AdminStoreError, int, secret};
 
@@ -55,12 +56,15 @@ pub struct JobLine {
     /// `pending`, `sent`, `done` or `failed`. A cancelled job is `failed`.
     pub state: String,
     /// RFC 3339.
+    #[schema(format = DateTime)]
     pub created_at: String,
     /// When it was last sent to the site.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
     pub sent_at: Option<String>,
     /// When it ended.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
     pub closed_at: Option<String>,
     /// The result in words, or the reason for the failure.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -81,6 +85,7 @@ pub struct JobMeters {
     /// The device's id.
     pub device: String,
     /// When it was read, RFC 3339.
+    #[schema(format = DateTime)]
     pub at: String,
     /// By name, as in a reading.
     pub counters: BTreeMap<String, u64>,
@@ -139,7 +144,7 @@ pub struct JobFilter<'a> {
     pub site: Option<&'a str>,
     /// A device's id.
     pub device: Option<&'a str>,
-    /// `pending`, `sent`, `done` or `failed`.
+    /// `pending`, `sent`, `done` or `failed`. A job that waits to be sent again counts as `sent`.
     pub state: Option<&'a str>,
     /// A part of the site's name, the kind, the argument, the creator or the result.
     pub search: Option<&'a str>,
@@ -268,6 +273,7 @@ impl AdminStore {
             let why = if job.is_open() { "the site already has it" } else { "it has already ended" };
             return Err(ActionError::Conflict(format!("job {id} cannot be cancelled: {why}")));
         };
+        privacy::jobs::forget_closed(&mut tx, &job.id).await?;
         self.audit_site_in(&mut tx, site, "job.cancel", &format!("{} ({id})", job.kind)).await?;
         self.commit_and_signal(tx, None).await?;
         self.job(id).await?.ok_or_else(not_found)
@@ -326,7 +332,8 @@ impl AdminStore {
         let escape = |text: &str| fold_case(text).replace('!', "!!").replace('%', "!%").replace('_', "!_");
         let sql = self.scoped(format!(
             "{SELECT_JOBS}
-             WHERE ($1 = '' OR s.folded = $1) AND ($2 = '' OR j.device = $2) AND ($3 = '' OR j.state = $3)
+             WHERE ($1 = '' OR s.folded = $1) AND ($2 = '' OR j.device = $2)
+                 AND ($3 = '' OR $3 = CASE WHEN j.state = 'pending' AND j.sent_at_ms IS NOT NULL THEN 'sent' ELSE j.state END)
                  AND ($4 = '%%' OR s.folded || ' ' || lower(j.id || ' ' || j.kind || ' '
                      || CASE WHEN j.kind IN ('settings', 'script') THEN '' ELSE j.argument END || ' '
                      || coalesce(j.created_by, '') || ' ' || coalesce(j.detail, '')) LIKE $4 ESCAPE '!')

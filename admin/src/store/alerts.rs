@@ -19,6 +19,7 @@ use crate::console::listing::format_time;
 use crate::link::intake::{AdmittedLink, malformed};
 use crate::store::database::{fold_case, strip_nul};
 use crate::store::secret;
+use crate::store::selection::like_pattern;
 use crate::store::{AdminStore, AdminStoreError, LinkError, int, uint};
 
 /// Limit for names and ids.
@@ -31,7 +32,7 @@ const MAX_OPEN_ALERTS: usize = 100_000;
 const REASON_UNKNOWN_TO_SITE: &str = "no longer known to the site";
 
 /// One alert.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, utoipa::ToSchema)]
 pub struct AlertLine {
     /// The site's name.
     pub site: String,
@@ -49,11 +50,13 @@ pub struct AlertLine {
     /// For people.
     pub what: String,
     /// RFC 3339.
+    #[schema(format = DateTime)]
     pub raised_at: String,
     /// How often it came back within the same episode.
     pub raises: u64,
     /// RFC 3339.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
     pub cleared_at: Option<String>,
     /// What cleared it, for people.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -181,10 +184,22 @@ impl AdminStore {
         limit: i64,
         offset: u32,
     ) -> Result<Vec<AlertLine>, AdminStoreError> {
+        self.search_alerts(site, "", limit, offset).await
+    }
+
+    /// The same of those that have a text in their site's name, their rule's name or their description.
+    pub(crate) async fn search_alerts(
+        &self,
+        site: Option<&str>,
+        text: &str,
+        limit: i64,
+        offset: u32,
+    ) -> Result<Vec<AlertLine>, AdminStoreError> {
         let rows: Vec<AlertDbRow> = sqlx::query_as(self.scoped(list_sql(site.is_some())))
             .bind(site.map(fold_case))
             .bind(limit)
             .bind(i64::from(offset))
+            .bind(like_pattern(text.trim()))
             .fetch_all(&self.read)
             .await?;
         Ok(rows.into_iter().map(alert_line).collect())
@@ -202,14 +217,15 @@ impl AdminStore {
     }
 }
 
-/// `$1` the site, `$2` how many, `$3` how many to leave out first. Those of `one` site are said once more, so that they are looked
-/// up: alerts stay for ever.
+/// `$1` the site, `$2` how many, `$3` how many to leave out first, `$4` a search pattern. The condition for `one` site
+/// is repeated so that an index is used: alerts stay for ever.
 fn list_sql(one: bool) -> String {
     let of = if one { " AND a.site IN (SELECT key FROM sites WHERE folded = $1)" } else { "" };
     format!(
         "SELECT s.name AS site, a.id, a.name, a.device, a.subject, a.what, a.why, a.open, a.raises,
                 a.raised_at_ms, a.cleared_at_ms
          FROM alerts a JOIN sites s ON s.key = a.site WHERE ($1 IS NULL OR s.folded = $1){of}
+             AND ($4 = '%%' OR s.folded || ' ' || lower(a.name || ' ' || a.what) LIKE $4 ESCAPE '\\')
          ORDER BY a.open DESC, a.raised_at_ms DESC, a.site, a.id LIMIT $2 OFFSET $3"
     )
 }

@@ -18,7 +18,7 @@ use quire_web::JsonRow;
 use serde::Deserialize;
 use tokio::io::AsyncReadExt as _;
 
-use super::{DeviceOnPage, PageResult, device_href, percent_encode};
+use super::{DeviceOnPage, PageResult, device_href, percent_encode, site_href};
 use crate::billing::period::Month;
 use crate::billing::usage::{SiteUsage, UsageLine, UsageTotals};
 use crate::cli::columns::USAGE;
@@ -63,10 +63,9 @@ impl UsagePageQuery {
 #[template(path = "usage.html")]
 struct UsagePage {
     frame: PageFrame,
-    now: Millis,
     month: Month,
-    /// By whose midnight it begins and ends.
-    zone: String,
+    /// The month begins and ends at its midnight.
+    zone: TimeZone,
     begun: bool,
     /// Behind that, whether it is time to bill it.
     standing: String,
@@ -78,6 +77,14 @@ struct UsagePage {
     earlier: String,
     later: Option<String>,
     file: String,
+}
+
+impl UsagePage {
+    /// A time as a bill has it: `30 Nov 2026, 23:58`.
+    fn local_time(&self, at: &str) -> String {
+        let zoned = at.parse::<jiff::Timestamp>().map(|at| at.to_zoned(self.zone.clone()));
+        zoned.map(|at| at.strftime("%-d %b %Y, %H:%M").to_string()).unwrap_or_default()
+    }
 }
 
 struct SiteOnPage {
@@ -117,7 +124,6 @@ pub(super) async fn show(caller: AdminCaller, Query(asked): Query<UsagePageQuery
     let next = month.add_months(1);
     let page = UsagePage {
         frame: caller.frame(),
-        now,
         all: JsonRow::of(&sums.all),
         sites: sums.sites.values().map(on_page).collect(),
         devices: lines.iter().map(device).collect(),
@@ -128,7 +134,7 @@ pub(super) async fn show(caller: AdminCaller, Query(asked): Query<UsagePageQuery
             .then(|| UsagePageQuery::href("/usage", next, site)),
         file: UsagePageQuery::href("/usage.csv", month, site),
         month,
-        zone: caller.store.zone.iana_name().unwrap_or("local time").to_owned(),
+        zone: caller.store.zone.clone(),
         begun,
         standing,
         site: asked.site,
@@ -218,9 +224,8 @@ mod tests {
             "end": {"at": "2026-11-30T22:00:00.000Z", "counters": {"total": 12_845}}});
         let page = UsagePage {
             frame: PageFrame::default(),
-            now: "2027-01-02T00:00:00Z".parse().unwrap(),
             month,
-            zone: "Europe/Berlin".to_owned(),
+            zone: TimeZone::get("Europe/Berlin").unwrap(),
             begun: true,
             standing: billing_status(month, false, ("2027-01-02T00:00:00Z".parse().unwrap(), &TimeZone::UTC)),
             site: Some("<b>".to_owned()),
@@ -243,7 +248,8 @@ mod tests {
             "/usage?month=2026-11",
             "/usage.csv?month=2026-12&#38;site=%3Cb%3E",
             "not read",
-            "started over",
+            "counter was reset",
+            "since 30 Nov 2026, 23:00<",
             "<dt>Sheets</dt><dd>7\u{202f}654<",
             "<dt>Feet</dt><dd>900<",
             "<div>900&nbsp;feet<",

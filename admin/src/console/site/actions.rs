@@ -1,0 +1,97 @@
+//! The buttons of a site's pages: from the posted form to a job, and back to the page.
+
+use std::time::Duration;
+
+use axum::extract::{Form, Path};
+use axum::response::{IntoResponse as _, Redirect};
+use quire_web::Notice;
+
+use super::SiteResult;
+use crate::clock;
+use crate::console::jobs::{return_href, with_job};
+use crate::console::listing::SiteLine;
+use crate::console::pages::{find_site, site_href};
+use crate::console::{AdminCaller, sentence};
+use crate::jobs::{IdentityAction, JobKind, SegmentChoice, SegmentVerb};
+use crate::store::ActionError;
+
+/// How long a button waits for a connected site, so that the next page already has the result. A later result
+/// arrives by live refresh.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The fields of a button: `action`, its `target` (twice for a merge), a `detail`, and the page to go `back` to.
+struct ButtonForm(Vec<(String, String)>);
+
+impl ButtonForm {
+    fn all(&self, name: &str) -> Vec<String> {
+        self.0.iter().filter(|(field, _)| field == name).map(|(_, value)| value.clone()).collect()
+    }
+
+    fn one(&self, name: &str) -> String {
+        self.all(name).pop().unwrap_or_default()
+    }
+
+    fn job(&self) -> Result<JobKind, &'static str> {
+        let (action, target) = (self.one("action"), self.one("target").trim().to_owned());
+        let decide = |decision| {
+            let (segment, zone) = (target.clone(), self.one("detail"));
+            JobKind::Segment(SegmentChoice {
+                segment,
+                zone,
+                decision,
+                confirm_large: action == "accept-large",
+            })
+        };
+        Ok(match action.as_str() {
+            "sweep" => JobKind::Sweep(target),
+            "read" => JobKind::Read(target),
+            "bundle" => JobKind::Bundle,
+            "service-mode-on" => JobKind::ServiceMode(true),
+            "service-mode-off" => JobKind::ServiceMode(false),
+            "accept" | "accept-large" => decide(SegmentVerb::Accept),
+            "refuse" => decide(SegmentVerb::Refuse),
+            "reset" => decide(SegmentVerb::Reset),
+            "merge" => {
+                let [into, from] = <[String; 2]>::try_from(self.all("target"))
+                    .map_err(|_| "Choose the two devices that are the same printer.")?;
+                JobKind::Identity(IdentityAction::Merge { into, from })
+            }
+            "split" => {
+                JobKind::Identity(IdentityAction::Split { device: target, evidence: self.all("detail") })
+            }
+            "keep-apart" => JobKind::Identity(IdentityAction::KeepApart { case: target }),
+            "undo" => JobKind::Identity(IdentityAction::Undo {
+                decision: target.parse().map_err(|_| "Choose a decision from the list.")?,
+            }),
+            _ => return Err("This button is not known. Reload the page and try again."),
+        })
+    }
+}
+
+pub(super) async fn submit(
+    caller: AdminCaller,
+    Path(site): Path<String>,
+    Form(fields): Form<Vec<(String, String)>>,
+) -> SiteResult {
+    let (site, form) = (find_site(&caller, &site).await?, ButtonForm(fields));
+    let back = return_href(&form.one("back")).map_or_else(|| site_href(&site.name), str::to_owned);
+    match form.job() {
+        Ok(job) => start(&caller, &site, &job, &back).await,
+        Err(why) => Ok(Notice::error(why).redirect(&back)),
+    }
+}
+
+/// Creates a job and leads to the page `back`, which shows its state or why it was not created.
+pub(super) async fn start(caller: &AdminCaller, site: &SiteLine, job: &JobKind, back: &str) -> SiteResult {
+    let id = match caller.store.add_job(site.key, job, clock::now()).await {
+        Ok(id) => id,
+        Err(ActionError::Invalid(why) | ActionError::Conflict(why)) => {
+            return Ok(Notice::error(sentence(&why)).redirect(back));
+        }
+        Err(error) => return Err(error.into()),
+    };
+    if site.connected {
+        caller.store.wait_for_job(&id, ANSWER_TIMEOUT).await?;
+    }
+    Ok(Redirect::to(&with_job(back, &id)).into_response())
+}

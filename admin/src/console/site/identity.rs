@@ -1,0 +1,143 @@
+//! The pages that correct which readings belong to which device: duplicates to review, decisions to undo, and the
+//! merge or split of one device.
+
+use askama::Template;
+use axum::extract::{Path, Query};
+use quire_proto::upstream::{ReportedDecision, ReportedDuplicate};
+use quire_web::JsonRow;
+use quire_web::columns::Column;
+use serde::Deserialize;
+
+use super::{SiteHeader, SiteResult, device, render};
+use crate::console::jobs::FollowedJob;
+use crate::console::listing::{DeviceOrder, DeviceQuery};
+use crate::console::pages::{DeviceOnPage, find_device};
+use crate::console::table::{TableColumn, TableQuery, TableView};
+use crate::console::{AdminCaller, PageError, PageFrame};
+use crate::jobs::DevicePart;
+
+const CASES_PER_PAGE: usize = 20;
+/// Devices that are shown of one case or decision, and that are offered for a merge.
+const DEVICES_SHOWN: usize = 10;
+
+const DECISION_COLUMNS: &[TableColumn] =
+    &[("what", "Decision", ""), ("by", "By", "extra"), ("at", "When", "extra")];
+const DECISION_CSV: &[Column] =
+    &[("ID", "id"), ("AT", "at"), ("BY", "by"), ("WHAT", "what"), ("DEVICES", "devices")];
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct CasePageQuery {
+    /// The page of the cases, from 0.
+    cases: usize,
+}
+
+struct CaseOnPage {
+    line: ReportedDuplicate,
+    devices: Vec<DeviceOnPage>,
+}
+
+#[derive(Template)]
+#[template(path = "site/duplicates.html")]
+struct DuplicatesPage {
+    frame: PageFrame,
+    head: SiteHeader,
+    cases: Vec<CaseOnPage>,
+    earlier: Option<usize>,
+    later: Option<usize>,
+    table: TableView<ReportedDecision>,
+    /// The devices of each decision on the page.
+    decided: Vec<Vec<DeviceOnPage>>,
+}
+
+/// The first of these devices that the Web Admin knows.
+async fn known_devices(
+    caller: &AdminCaller,
+    site: &str,
+    ids: &[String],
+) -> Result<Vec<DeviceOnPage>, PageError> {
+    let mut devices = Vec::new();
+    for id in ids.iter().take(DEVICES_SHOWN) {
+        devices.extend(find_device(caller, site, id).await?.as_ref().map(DeviceOnPage::of));
+    }
+    Ok(devices)
+}
+
+pub(super) async fn show_duplicates(
+    caller: AdminCaller,
+    Path(site): Path<String>,
+    Query(followed): Query<FollowedJob>,
+    Query(paging): Query<CasePageQuery>,
+    Query(query): Query<TableQuery>,
+) -> SiteResult {
+    let head = SiteHeader::load(&caller, &site, "/duplicates", &followed).await?;
+    let (all, decisions) =
+        head.report().map(|report| (report.duplicates.clone(), report.decisions.clone())).unwrap_or_default();
+    let table = TableView::new(decisions, query, DECISION_COLUMNS);
+    if let Some(file) = table.export("decisions", DECISION_CSV)? {
+        return Ok(file);
+    }
+    let last = all.len().saturating_sub(1) / CASES_PER_PAGE;
+    let page = paging.cases.min(last);
+    let (mut cases, mut decided) = (Vec::new(), Vec::new());
+    for line in all.into_iter().skip(page * CASES_PER_PAGE).take(CASES_PER_PAGE) {
+        cases.push(CaseOnPage {
+            devices: known_devices(&caller, &head.site.name, &line.devices).await?,
+            line,
+        });
+    }
+    for decision in table.rows() {
+        decided.push(known_devices(&caller, &head.site.name, &decision.devices).await?);
+    }
+    let (earlier, later) = (page.checked_sub(1), (page < last).then_some(page + 1));
+    render(&DuplicatesPage { frame: caller.frame(), head, cases, earlier, later, table, decided })
+}
+
+#[derive(Template)]
+#[template(path = "site/device_identity.html")]
+struct DeviceIdentityPage {
+    frame: PageFrame,
+    head: SiteHeader,
+    device_href: String,
+    id: String,
+    device: JsonRow,
+    search: String,
+    /// The devices that match the search, and whether there are more.
+    others: Vec<DeviceOnPage>,
+    has_more: bool,
+    parts: Vec<DevicePart>,
+}
+
+pub(super) async fn show_device(
+    caller: AdminCaller,
+    Path((site, id)): Path<(String, String)>,
+    Query(query): Query<TableQuery>,
+) -> SiteResult {
+    let (mut head, device) = device::load(&caller, (&site, &id), &FollowedJob::default()).await?;
+    // A merge may end this device's id, and that page has the button to undo it.
+    let duplicates = head.link("/duplicates");
+    let device_href = std::mem::replace(&mut head.back, duplicates);
+    let matching = DeviceQuery {
+        site: Some(head.site.name.clone()),
+        text: Some(query.q.trim().to_owned()).filter(|text| !text.is_empty()),
+        // A printer that is listed twice has often left the list under its old address.
+        all: true,
+        order: DeviceOrder::Model,
+        limit: DEVICES_SHOWN as u32 + 2,
+        ..DeviceQuery::default()
+    };
+    let mut others = caller.store.devices(&matching).await?;
+    others.retain(|other| other.id != device.id);
+    let parts = caller.store.device_parts(device.key, &device.id).await?;
+    render(&DeviceIdentityPage {
+        frame: caller.frame(),
+        head,
+        device_href,
+        device: JsonRow::of(&device),
+        id: device.id,
+        search: query.q,
+        has_more: others.len() > DEVICES_SHOWN,
+        others: others.iter().take(DEVICES_SHOWN).map(DeviceOnPage::of).collect(),
+        parts,
+    })
+}

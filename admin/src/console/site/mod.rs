@@ -1,0 +1,135 @@
+//! The pages of one site. Their buttons create jobs.
+//!
+//! `overview` is the site's own page and its networks, `devices` the device list, `device` one device, `identity`
+//! duplicates, merges and splits, and `profiles` uploaded profiles. `actions` turns a button into a job.
+//!
+//! A button leads back to its page with `?job=ID`. The page shows that job's state, which live refresh keeps current.
+
+mod actions;
+mod device;
+mod devices;
+mod identity;
+mod overview;
+mod profiles;
+
+use askama::Template;
+use axum::response::{Html, IntoResponse as _, Response};
+use quire_proto::id::Millis;
+use quire_proto::upstream::SiteReport;
+
+use super::jobs::{self, FollowedJob, JobView};
+use super::listing::SiteLine;
+use super::pages::{find_site, site_href};
+use super::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
+use crate::clock;
+use crate::jobs::SiteStatus;
+use crate::privacy::SitePrivacy;
+
+type SiteResult = Result<Response, PageError>;
+
+/// The sub-navigation: the path below the site's, the label, and whether only admins see it.
+const TABS: [(&str, &str, bool); 8] = [
+    ("", "Overview", false),
+    ("/devices", "Devices", false),
+    ("/networks", "Networks", false),
+    ("/duplicates", "Duplicates", false),
+    ("/profiles", "Profiles", false),
+    ("/jobs", "Jobs", false),
+    ("/settings", "Settings", false),
+    ("/manage", "Manage", true),
+];
+
+pub(super) fn routes() -> RouteTable {
+    use RouteAccess::{Operator, Viewer};
+    RouteTable::default()
+        .get("/sites/{site}", Viewer, overview::show)
+        .get("/sites/{site}/networks", Viewer, overview::show_networks)
+        .get("/sites/{site}/devices", Viewer, devices::show)
+        .get("/sites/{site}/devices/{device}", Viewer, device::show)
+        .get("/sites/{site}/devices/{device}/edit", Operator, device::show_edit)
+        .post("/sites/{site}/devices/{device}/edit", Operator, device::edit)
+        .get("/sites/{site}/devices/{device}/identity", Operator, identity::show_device)
+        .get("/sites/{site}/duplicates", Viewer, identity::show_duplicates)
+        .get("/sites/{site}/profiles", Viewer, profiles::show)
+        .post("/sites/{site}/profiles", Operator, profiles::upload)
+        .body_limit(profiles::MAX_UPLOAD_BYTES)
+        .post("/sites/{site}/jobs", Operator, actions::submit)
+}
+
+/// Address and label of each tab of a site, and whether it is the one at `here`.
+pub(crate) fn tabs(site: &SiteLine, frame: &PageFrame, here: &str) -> Vec<(String, &'static str, bool)> {
+    let visible = TABS.iter().filter(|(.., for_admins)| frame.is_admin || !for_admins);
+    visible
+        .map(|(path, label, _)| (format!("{}{path}", site_href(&site.name)), *label, *path == here))
+        .collect()
+}
+
+/// What every page of a site shows above its content, and which buttons it offers.
+pub(super) struct SiteHeader {
+    pub(super) site: SiteLine,
+    pub(super) status: SiteStatus,
+    pub(super) privacy: SitePrivacy,
+    pub(super) now: Millis,
+    /// Of the site's own page.
+    pub(super) href: String,
+    /// The path of the current tab, as in `TABS`.
+    pub(super) tab: &'static str,
+    /// The page to which buttons lead back.
+    pub(super) back: String,
+    /// The name under which the cluster of a revoked site reports now.
+    pub(super) successor: Option<String>,
+    /// The job of the button that led here.
+    pub(super) followed: Option<JobView>,
+    pub(super) can_operate: bool,
+}
+
+impl SiteHeader {
+    pub(super) async fn load(
+        caller: &AdminCaller,
+        name: &str,
+        tab: &'static str,
+        followed: &FollowedJob,
+    ) -> Result<SiteHeader, PageError> {
+        let site = find_site(caller, name).await?;
+        let href = site_href(&site.name);
+        Ok(SiteHeader {
+            // Loaded first: the page must not show a job as done beside the data from before it.
+            followed: jobs::followed(caller, followed).await?.filter(|view| view.job.site == site.name),
+            status: caller.store.site_status(site.key).await?.ok_or(PageError::NotFound)?,
+            privacy: caller.store.site_privacy_by_name(&site.name).await?,
+            successor: caller.store.successor(site.key).await?,
+            now: clock::now(),
+            back: format!("{href}{tab}"),
+            can_operate: caller.can_operate(),
+            site,
+            href,
+            tab,
+        })
+    }
+
+    /// Why the site takes no job of a kind.
+    pub(super) fn why_not(&self, kind: &str) -> Option<String> {
+        if self.site.state == "revoked" {
+            return Some("This site is revoked, and takes no jobs.".to_owned());
+        }
+        self.status.jobs.why_not(kind).map(|why| sentence(&why))
+    }
+
+    fn report(&self) -> Option<&SiteReport> {
+        self.status.report.as_ref()
+    }
+
+    /// Whether the site left out the end of a list of its report.
+    fn is_truncated(&self, list: &str) -> bool {
+        self.report().is_some_and(|report| report.truncated.iter().any(|name| name == list))
+    }
+
+    /// The address of one of the site's pages.
+    fn link(&self, path: &str) -> String {
+        format!("{}{path}", self.href)
+    }
+}
+
+fn render(page: &impl Template) -> SiteResult {
+    Ok(Html(page.render()?).into_response())
+}

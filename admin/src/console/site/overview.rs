@@ -1,0 +1,177 @@
+//! A site's own page, and the full list of its networks.
+
+use askama::Template;
+use axum::extract::{Path, Query, RawQuery};
+use axum::response::{IntoResponse as _, Redirect};
+use quire_coordinator::discovery::routers::MIN_V4_PREFIX_LEN;
+use quire_proto::upstream::{ReportedNetwork, ReportedSweep};
+use quire_web::columns::Column;
+use serde::Serialize;
+
+use super::devices::DEVICE_COLUMNS;
+use super::{SiteHeader, SiteResult, render};
+use crate::console::jobs::{self, FollowedJob, JobView};
+use crate::console::listing::{DeviceOrder, DeviceQuery};
+use crate::console::pages::{DeviceOnPage, site_href};
+use crate::console::table::{TableColumn, TableQuery, TableView};
+use crate::console::{AdminCaller, PageFrame};
+use crate::jobs::JobFilter;
+
+/// Rows of the lists that have a tab of their own.
+const NETWORKS_SHOWN: usize = 10;
+const DEVICES_SHOWN: u32 = 10;
+const JOBS_SHOWN: i64 = 5;
+
+const NETWORK_COLUMNS: &[TableColumn] = &[
+    ("network", "Network", ""),
+    ("label", "State", ""),
+    ("devices", "Devices", "number extra"),
+    ("swept_at", "Last sweep", "extra"),
+];
+const NETWORK_CSV: &[Column] = &[
+    ("NETWORK", "network"),
+    ("ZONE", "zone"),
+    ("STATE", "state"),
+    ("WHY", "why"),
+    ("HOPS", "hops"),
+    ("DEVICES", "devices"),
+    ("SWEPT", "swept_at"),
+];
+
+#[derive(Serialize)]
+struct NetworkOnPage {
+    #[serde(flatten)]
+    line: ReportedNetwork,
+    label: &'static str,
+    tone: &'static str,
+    /// True where the site has several zones.
+    shows_zone: bool,
+}
+
+impl NetworkOnPage {
+    fn all(head: &SiteHeader) -> Vec<NetworkOnPage> {
+        let networks = head.report().map_or(&[][..], |report| &report.networks);
+        let shows_zone = networks.windows(2).any(|pair| pair[0].zone != pair[1].zone);
+        let on_page = |line: &ReportedNetwork| {
+            let (label, tone) = match line.state.as_str() {
+                "proposed" => ("To decide", "warn"),
+                "refused" => ("Refused", "off"),
+                "accepted" => ("Accepted", "good"),
+                "automatic" => ("Found", "good"),
+                _ => ("Configured", "good"),
+            };
+            NetworkOnPage { line: line.clone(), label, tone, shows_zone }
+        };
+        networks.iter().map(on_page).collect()
+    }
+
+    fn is_searched(&self) -> bool {
+        !matches!(self.line.state.as_str(), "proposed" | "refused")
+    }
+
+    /// Whether the site wants a confirmation before it accepts this network.
+    fn is_large(&self) -> bool {
+        let length = self.line.network.rsplit_once('/').and_then(|(_, length)| length.parse::<u8>().ok());
+        length.is_some_and(|length| length < MIN_V4_PREFIX_LEN)
+    }
+}
+
+impl SiteHeader {
+    fn sweep(&self) -> Option<&ReportedSweep> {
+        self.report()?.sweep.as_ref()
+    }
+
+    /// The progress of the sweep in words.
+    fn sweep_text(&self) -> String {
+        let Some(sweep) = self.sweep() else { return String::new() };
+        let (done, all) = (quire_web::grouped(&sweep.done), quire_web::grouped(&sweep.addresses));
+        let left =
+            sweep.seconds_left.map(|left| format!(", about {} left", quire_web::format_duration(left)));
+        format!("Sweeping: {done} of {all} addresses{}", left.unwrap_or_default())
+    }
+
+    /// What the site refuses, as the buttons call it.
+    fn denied(&self) -> Vec<&str> {
+        self.status.jobs.denied.iter().map(|kind| denied_label(kind)).collect()
+    }
+}
+
+fn denied_label(kind: &str) -> &str {
+    match kind {
+        "sweep" => "sweeps",
+        "read" => "reading a device",
+        "settings" => "changes to its settings",
+        "script" => "profile uploads",
+        "bundle" => "support bundles",
+        "service-mode" => "switching ServiceMode",
+        "segment" => "decisions on found networks",
+        "device" => "editing devices",
+        "identity" => "merging and splitting devices",
+        other => other,
+    }
+}
+
+#[derive(Template)]
+#[template(path = "site/overview.html")]
+struct SiteOverviewPage {
+    frame: PageFrame,
+    head: SiteHeader,
+    networks: Vec<NetworkOnPage>,
+    network_count: usize,
+    devices: Vec<DeviceOnPage>,
+    jobs: Vec<JobView>,
+    /// The id and the time of the latest support bundle.
+    bundle: Option<(String, String)>,
+}
+
+pub(super) async fn show(
+    caller: AdminCaller,
+    Path(site): Path<String>,
+    Query(followed): Query<FollowedJob>,
+    RawQuery(query): RawQuery,
+) -> SiteResult {
+    // Release 0.1.0 had the device list here, and bookmarks still have its parameters.
+    let is_for_list = |pair: &str| ["q=", "sort=", "page="].iter().any(|key| pair.starts_with(key));
+    if let Some(query) = query.filter(|query| query.is_ascii() && query.split('&').any(is_for_list)) {
+        return Ok(Redirect::to(&format!("{}/devices?{query}", site_href(&site))).into_response());
+    }
+    let head = SiteHeader::load(&caller, &site, "", &followed).await?;
+    let name = head.site.name.as_str();
+    let first_devices = DeviceQuery {
+        site: Some(name.to_owned()),
+        order: DeviceOrder::Model,
+        limit: DEVICES_SHOWN,
+        ..DeviceQuery::default()
+    };
+    let latest_jobs = JobFilter { site: Some(name), limit: JOBS_SHOWN, ..JobFilter::default() };
+    let mut networks = NetworkOnPage::all(&head);
+    let network_count = networks.len();
+    networks.truncate(NETWORKS_SHOWN);
+    let devices = caller.store.devices(&first_devices).await?.iter().map(DeviceOnPage::of).collect();
+    let jobs = jobs::views(&caller, caller.store.recent_jobs(&latest_jobs).await?).await?;
+    let bundle = caller.store.bundles(Some(name)).await?.pop().map(|bundle| (bundle.id, bundle.received_at));
+    render(&SiteOverviewPage { frame: caller.frame(), head, networks, network_count, devices, jobs, bundle })
+}
+
+#[derive(Template)]
+#[template(path = "site/networks.html")]
+struct SiteNetworksPage {
+    frame: PageFrame,
+    head: SiteHeader,
+    table: TableView<NetworkOnPage>,
+}
+
+pub(super) async fn show_networks(
+    caller: AdminCaller,
+    Path(site): Path<String>,
+    Query(followed): Query<FollowedJob>,
+    Query(query): Query<TableQuery>,
+) -> SiteResult {
+    let mut head = SiteHeader::load(&caller, &site, "/networks", &followed).await?;
+    let table = TableView::new(NetworkOnPage::all(&head), query, NETWORK_COLUMNS);
+    if let Some(file) = table.export("networks", NETWORK_CSV)? {
+        return Ok(file);
+    }
+    head.back.push_str(&table.current_href());
+    render(&SiteNetworksPage { frame: caller.frame(), head, table })
+}

@@ -1,0 +1,81 @@
+//! Tests of a site's pages where no real cluster is needed: waiting jobs, an earlier release, and bad input.
+
+use quire_admin::jobs::JobKind;
+use quire_admin::store::accounts::AdminRole;
+
+use crate::site::http::ConsoleClient;
+use crate::site::{database, enrolled, entries, now, received};
+
+const SITE: &str = "/sites/acme-berlin";
+
+/// Posts a form, and returns the page to which it leads.
+async fn press(client: &ConsoleClient, path: &str, form: &str) -> String {
+    let reply = client.send(&format!("POST {path}"), form).await;
+    assert_eq!(reply.status, 303, "{reply:?}");
+    let location = reply.headers["location"].to_str().unwrap();
+    client.with("cookie", &reply.cookies()).send(&format!("GET {location}"), "").await.text
+}
+
+#[track_caller]
+fn assert_has(page: &str, texts: &[&str]) {
+    for text in texts {
+        assert!(page.contains(text), "{text} is not in {page}");
+    }
+}
+
+#[tokio::test]
+async fn a_waiting_job_says_when_it_starts_and_can_be_cancelled() {
+    let (dir, admin, _cluster) = enrolled().await;
+    let client =
+        ConsoleClient::new(&admin).with_token(&admin.add_token("ann", AdminRole::Operator, &[]).await);
+    let buttons = format!("{SITE}/jobs");
+    let page = press(&client, &buttons, "action=sweep&back=//other.example").await;
+    assert_has(&page, &["Waiting: Sweep all networks.", "when it first connects", "Cancel job"]);
+
+    let checked_in = format!("UPDATE sites SET check_in_ms = 330000, last_message_ms = {}", now().0);
+    database::execute(dir.path(), checked_in.leak()).await;
+    let page = press(&client, &buttons, "action=bundle").await;
+    assert_has(&page, &["at its next check-in, <time", ">in 5 min<", "Turn ServiceMode on"]);
+    assert_has(&press(&client, &buttons, "action=merge&target=d1").await, &["Choose the two devices"]);
+
+    let cancel = format!("/jobs/{}/cancel", admin.store.jobs(None).await.unwrap()[0].id);
+    let page = press(&client, &cancel, "back=/jobs?state=failed").await;
+    assert_has(&page, &["The job is cancelled.", "Cancelled by token ann"]);
+    assert!(!page.contains("Get a support bundle"), "{page}");
+    assert_has(&press(&client, &cancel, "").await, &["cannot be cancelled any more"]);
+
+    let key = admin.store.site_key("acme-berlin").await.unwrap().unwrap();
+    for n in 0..50 {
+        admin.store.add_job(key, &JobKind::Read(format!("=serial-{n}")), now()).await.unwrap();
+    }
+    let older = client.send("GET /jobs?page=1", "").await.text;
+    assert!(older.matches("<tr id=\"job-").count() == 2 && !older.contains("rel=\"next\""), "{older}");
+    let file = client.send("GET /jobs?q=SERIAL&state=pending&format=csv", "").await.text;
+    assert!(file.lines().count() == 51 && file.contains(",'=serial-7,"), "{file}");
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn the_pages_say_what_a_site_of_the_first_release_cannot_do() {
+    let (_dir, admin, cluster) = enrolled().await;
+    let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+    assert_eq!(received(link.batch(5, 1, entries(1, 3)).await), 3);
+    let client =
+        ConsoleClient::new(&admin).with_token(&admin.add_token("ann", AdminRole::Operator, &[]).await);
+    let get = async |path: &str| client.send(&format!("GET {SITE}{path}"), "").await;
+    for tab in ["", "/networks", "/duplicates", "/profiles"] {
+        assert_has(&get(tab).await.text, &["runs an earlier release of Quire"]);
+    }
+    assert_has(&get("").await.text, &["<button>Sweep all networks<", "Sweep this network"]);
+    let page = get("/devices/d1").await.text;
+    assert_has(&page, &["primary\">Read now<", "<button disabled>Edit<", "does not know “device” jobs"]);
+    let edit = format!("{SITE}/devices/d1/edit");
+    assert_has(&press(&client, &edit, "name=hall").await, &["notice bad", "Upgrade all its nodes first."]);
+    assert_has(&press(&client, &edit, "name=hall+&shown_name=hall").await, &["Nothing was changed."]);
+    assert!(admin.store.jobs(None).await.unwrap().is_empty());
+
+    assert_eq!(get("?q=d1&page=0").await.headers["location"], "/sites/acme-berlin/devices?q=d1&page=0");
+    let devices = admin.store.sites(now()).await.unwrap()[0].devices;
+    assert_eq!(get("/devices?format=csv").await.text.lines().count() as u64, 1 + devices);
+    admin.stop().await;
+}
