@@ -33,6 +33,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use jiff::tz::TimeZone;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use quire_proto::upstream::enrollment_server::EnrollmentServer;
 use quire_proto::upstream::link_server::LinkServer;
 use quire_web::LimitedListener;
@@ -212,9 +213,18 @@ impl Server {
 /// # Errors
 /// As [`Server::start`] and [`Server::wait`].
 pub async fn run(options: &ServerOptions, stop: CancellationToken) -> anyhow::Result<()> {
+    raise_file_limit();
     let server = Server::start(options, stop).await?;
     tracing::info!(listen = %server.listen(), console = %server.console(), pin = server.pin(), "serving");
     server.wait().await
+}
+
+/// Raises the soft limit on open files, often 1,024, to the hard limit: each connected site takes one.
+fn raise_file_limit() {
+    let limits = getrlimit(Resource::RLIMIT_NOFILE);
+    if let Err(error) = limits.and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard)) {
+        tracing::warn!(%error, "cannot raise the limit on open files: for many sites, set `ulimit -n 65536`");
+    }
 }
 
 fn flatten(ended: Result<(&'static str, anyhow::Result<()>), tokio::task::JoinError>) -> anyhow::Result<()> {

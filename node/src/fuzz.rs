@@ -428,7 +428,10 @@ fn upstream(data: &[u8]) {
                     assert!(window.pending() <= pending);
                 }
             }
-            to_site::What::Signed(_) | to_site::What::Job(_) | to_site::What::Refused(_) => {}
+            to_site::What::Signed(_)
+            | to_site::What::Job(_)
+            | to_site::What::Refused(_)
+            | to_site::What::Resend(_) => {}
         }
         if let Some(want) = window.next_batch() {
             assert!(want.from <= want.through);

@@ -9,6 +9,7 @@
 
 pub mod address;
 pub mod convert;
+pub mod delta;
 pub mod enrollment;
 pub mod id;
 pub mod input;

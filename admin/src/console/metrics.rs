@@ -10,7 +10,7 @@ use crate::clock;
 use crate::console::{AdminCaller, PageError};
 
 /// What `/metrics` says of each metric.
-const METRICS: [(&str, &str); 10] = [
+const METRICS: [(&str, &str); 12] = [
     ("quire_admin_links", "Sites that are connected"),
     ("quire_admin_sites_overdue", "Sites that should have checked in and did not"),
     ("quire_admin_readings_stored_total", "Readings stored"),

@@ -8,7 +8,6 @@
 
 use std::collections::HashSet;
 
-use jiff::tz::TimeZone;
 use prost::Message as _;
 use quire_proto::id::Millis;
 use quire_proto::store::{AlertNews, DeviceNews, OutboxEntry, ReadingRow, Tally};
@@ -17,6 +16,7 @@ use quire_proto::{convert, reading};
 use sqlx::{Any, Transaction};
 
 use crate::billing::{month_ends, tally};
+use crate::link::bulk::{self, GroupOutcome, IntakeTarget, StoredDevice};
 use crate::link::enroll::MAX_CERT_REQUESTS;
 use crate::privacy;
 use crate::store::device::put_device;
@@ -26,7 +26,7 @@ use crate::store::{alerts, history, identity};
 /// 5,000 entries of about 1 KiB are 5 MiB, within the link's message limit.
 pub(crate) const MAX_BATCH_ENTRIES: usize = 5000;
 /// Length limit of any name, id or address that a site sends.
-const MAX_TEXT_BYTES: usize = 256;
+pub(super) const MAX_TEXT_BYTES: usize = 256;
 
 /// Identifies a stream that was admitted. It is the fencing token of the stream's writes.
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +51,7 @@ pub(crate) struct BatchReceipt {
 
 #[derive(sqlx::FromRow)]
 pub(crate) struct LinkFence {
+    cluster_id: Vec<u8>,
     revoked_at_ms: Option<i64>,
     connection: Option<i64>,
     epoch: i64,
@@ -124,6 +125,7 @@ impl AdminStore {
             site: site.name.clone(),
             open_alerts,
             accepts_reports: true,
+            accepts_deltas: true,
             report_sha256,
         };
         Ok((AdmittedLink { site: site.key, connection, epoch }, welcome))
@@ -141,6 +143,24 @@ impl AdminStore {
             return Err(malformed(format!("a batch of {} entries", entries.len())));
         }
         let entries = decode_batch(first_seq, entries)?;
+        let mut in_groups = true;
+        // Twice at most: only a group can make an attempt fail.
+        loop {
+            if let Some(receipt) = self.store_entries(holder, (first_seq, &entries), now, in_groups).await? {
+                return Ok(receipt);
+            }
+            in_groups = false;
+        }
+    }
+
+    /// One attempt at a batch. `None`, with nothing stored, if a group has a reading whose id is taken.
+    async fn store_entries(
+        &self,
+        holder: AdmittedLink,
+        (first_seq, entries): (u64, &[BatchEntry]),
+        now: Millis,
+        in_groups: bool,
+    ) -> Result<Option<BatchReceipt>, LinkError> {
         let (mut tx, fence) = self.begin_fenced(holder, now).await?;
         self.lock_for_reading_insert(&mut tx).await?;
         let mark = uint(fence.through.unwrap_or(0));
@@ -150,12 +170,23 @@ impl AdminStore {
         if first_seq > expected {
             return Err(LinkRefusal::Gap { expected, got: first_seq }.into());
         }
-        let mut devices = 0;
-        for entry in &entries {
+        let target = IntakeTarget { site: holder.site, cluster_id: &fence.cluster_id, now, zone: &self.zone };
+        // The entries before `group_end` belong to a group that was tried, and `is_stored` says how that went.
+        let (mut devices, mut group_end, mut is_stored) = (0, 0, false);
+        for (index, entry) in entries.iter().enumerate() {
+            if in_groups && index >= group_end {
+                let group = bulk::next_group(entries[index..].iter().map_while(BatchEntry::reading));
+                (group_end, is_stored) = (index + group.len(), false);
+                match bulk::put_group(&mut tx, target, &group).await? {
+                    GroupOutcome::Stored { revived } => (devices, is_stored) = (devices + revived, true),
+                    GroupOutcome::Unusual => {}
+                    GroupOutcome::IdTaken => return Ok(tx.rollback().await.map(|()| None)?),
+                }
+            }
             match &entry.what {
+                Payload::Reading(_) if is_stored => taken.stored += 1,
                 Payload::Reading(fact) => {
-                    let (put, one_more) =
-                        put_reading(&mut tx, holder.site, (entry, fact), now, &self.zone).await?;
+                    let (put, one_more) = put_reading(&mut tx, target, (entry, fact)).await?;
                     devices += i64::from(one_more);
                     match put {
                         Inserted::New => taken.stored += 1,
@@ -193,7 +224,7 @@ impl AdminStore {
         .await?;
         tx.commit().await?;
         self.notify_changed();
-        Ok(taken)
+        Ok(Some(taken))
     }
 
     /// Notes that the site is alive and what it counts.
@@ -303,7 +334,7 @@ pub(crate) fn malformed(what: impl Into<String>) -> LinkError {
 
 async fn load_fence(tx: &mut Transaction<'_, Any>, site: i64) -> Result<LinkFence, LinkError> {
     let fence: Option<LinkFence> = sqlx::query_as(
-        "SELECT s.revoked_at_ms, l.connection, c.epoch, c.epoch_node, c.through
+        "SELECT c.cluster_id, s.revoked_at_ms, l.connection, c.epoch, c.epoch_node, c.through
          FROM sites s JOIN clusters c ON c.cluster_id = s.cluster_id LEFT JOIN links l ON l.site = s.key
          WHERE s.key = $1",
     )
@@ -332,6 +363,12 @@ struct BatchEntry {
     through: u64,
     what: Payload,
     encoded: bytes::Bytes,
+}
+
+impl BatchEntry {
+    fn reading(&self) -> Option<bulk::NumberedReading<'_>> {
+        if let Payload::Reading(fact) = &self.what { Some((self.seq, &**fact)) } else { None }
+    }
 }
 
 /// The content of an entry. An entry with a row is a reading, whatever else it holds.
@@ -417,16 +454,14 @@ enum Inserted {
 /// Stores a reading that is not there yet; answers also whether the reports have one device more.
 async fn put_reading(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    target: IntakeTarget<'_>,
     (entry, fact): (&BatchEntry, &SiteReading),
-    now: Millis,
-    zone: &TimeZone,
 ) -> Result<(Inserted, bool), LinkError> {
-    let row = &fact.row;
+    let (row, IntakeTarget { site, now, zone, .. }) = (&fact.row, target);
     if history::is_thinned_out(tx, site, fact, (now, zone)).await? {
         return Ok((Inserted::Duplicate, false));
     }
-    let known = find_device(tx, site, &row.device).await?;
+    let known = bulk::find_devices(tx, site, &[row.device.as_str()]).await?.pop();
     let last = known.as_ref().and_then(|known| known.tally.as_deref()).map(tally::decode);
     let came = arrival(row.at_ms, last.as_ref(), now);
     // By this time it is ordered and billed: no later than it came, whatever the site's calendar said.
@@ -441,7 +476,7 @@ async fn put_reading(
         Some(last) => tally::advance(&mut meters, last, &fact.reading, at_ms),
         None => tally::advance_from_stored(tx, site, &mut meters, (fact, at_ms)).await?,
     };
-    if !add_reading(tx, site, entry.seq, row, &tally, now).await? {
+    if !bulk::add_readings(tx, target, &[(entry.seq, row, &tally)]).await? {
         let (put, same_device) = resolve_id_clash(tx, site, (entry, row), now).await?;
         let is_latest = same_device && latest_ms <= row.at_ms;
         if is_latest {
@@ -502,40 +537,6 @@ async fn resolve_id_clash(
     Ok((Inserted::Conflict, false))
 }
 
-/// Adds a reading at the time of its tally; false where the id is taken.
-async fn add_reading(
-    tx: &mut Transaction<'_, Any>,
-    site: i64,
-    seq: u64,
-    row: &ReadingRow,
-    tally: &Tally,
-    now: Millis,
-) -> Result<bool, LinkError> {
-    let added = sqlx::query(
-        "INSERT INTO readings
-             (cluster_id, id, site, seq, device, unit, address, at_ms, node, epoch, late, reading, received_at_ms, face, tally)
-         SELECT cluster_id, $1, key, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13 FROM sites WHERE key = $14
-         ON CONFLICT (cluster_id, id) DO NOTHING",
-    )
-    .bind(&row.id)
-    .bind(int(seq)?)
-    .bind(&row.device)
-    .bind(&row.unit)
-    .bind(&row.address)
-    .bind(int(tally.at_ms)?)
-    .bind(int(row.node)?)
-    .bind(int(row.epoch)?)
-    .bind(i64::from(row.late))
-    .bind(row.reading.as_ref())
-    .bind(int(now.0)?)
-    .bind(&row.face)
-    .bind(tally.encode_to_vec())
-    .bind(site)
-    .execute(&mut **tx)
-    .await?;
-    Ok(added.rows_affected() > 0)
-}
-
 /// How far a site's wall clock may be ahead of this one. Beyond that, its time was wrong.
 const MAX_SKEW_MS: u64 = 60_000;
 
@@ -547,16 +548,6 @@ fn arrival(at_ms: u64, last: Option<&Tally>, now: Millis) -> Millis {
     if went_back { Millis(at_ms.max(last_ms)) } else { now }
 }
 
-/// A device's stored state before a reading is applied.
-#[derive(sqlx::FromRow)]
-struct StoredDevice {
-    metered_at_ms: i64,
-    expired_at_ms: i64,
-    meters: Vec<u8>,
-    tally: Option<Vec<u8>>,
-    reading: Vec<u8>,
-}
-
 impl StoredDevice {
     /// The latest reading wins; one that arrives late is history alone. Of a time that has not come none is the latest: a site
     /// whose calendar was ahead must not stand still here until then. What the site itself calls late shows no such thing: it may
@@ -565,15 +556,4 @@ impl StoredDevice {
         let metered_at_ms = uint(self.metered_at_ms);
         metered_at_ms > row.at_ms && (row.late || metered_at_ms <= now.0.saturating_add(MAX_SKEW_MS))
     }
-}
-
-async fn find_device(
-    tx: &mut Transaction<'_, Any>,
-    site: i64,
-    device: &str,
-) -> Result<Option<StoredDevice>, sqlx::Error> {
-    let known = sqlx::query_as(
-        "SELECT metered_at_ms, expired_at_ms, meters, tally, reading FROM devices WHERE site = $1 AND id = $2",
-    );
-    known.bind(site).bind(device).fetch_optional(&mut **tx).await
 }

@@ -17,9 +17,9 @@ use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-/// Limit on connections with a certificate, one per site. Each costs about 50 KiB, so 100 MiB in all. At the
-/// limit, a new connection evicts the oldest.
-const MAX_SITE_CONNECTIONS: usize = 2048;
+/// Limit on connections with a certificate, one per site, and a second while a site replaces a broken one. At
+/// the limit, a new connection evicts the oldest. docs/benchmarks.md has what each costs.
+const MAX_SITE_CONNECTIONS: usize = 4096;
 /// Limit on connections without a certificate: enrolments, and sites that are still in the handshake. A
 /// hostile one costs two enrolment messages, so 256 MiB in all.
 pub(crate) const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 512;

@@ -1,7 +1,8 @@
 //! Connections from sites: one gRPC stream per site, opened by the leader that holds the highest claim.
 //!
 //! This file runs the streams. `listener` accepts connections, `tls` is the certificate authority, `enroll`
-//! issues a site's first certificates, `intake` stores messages, and `bundles` receives support bundles.
+//! issues a site's first certificates, `intake` and `bulk` store messages, `delta` loads the bases of delta
+//! batches, and `bundles` receives support bundles.
 //!
 //! The client certificate identifies the caller; the store authorises it, again for every message. A refusal
 //! is a message with the reason, after which the stream ends. Malformed bytes end the stream, too. Nothing
@@ -12,8 +13,10 @@
 //! cluster continues its epochs and outbox numbers 2^40 higher, so the same check tells it from the cluster
 //! that it replaces. Readings that it sends again are recognised by their ids.
 
+mod bulk;
 pub mod bundles;
 pub mod connect_string;
+mod delta;
 pub(super) mod enroll;
 pub(super) mod intake;
 pub(super) mod listener;
@@ -26,8 +29,8 @@ use std::time::Duration;
 use prost::bytes::Bytes;
 use quire_proto::WIRE_VERSION;
 use quire_proto::upstream::{
-    Batch, FromSite, Hello, IssuedCertificate, JobResult, Received, Refused, SignRequest, Signed, ToSite,
-    from_site, link_server, to_site,
+    Batch, DeltaBatch, FromSite, Hello, IssuedCertificate, JobResult, Received, Refused, Resend, SignRequest,
+    Signed, ToSite, from_site, link_server, to_site,
 };
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -66,6 +69,8 @@ pub(crate) struct LinkRegistry {
     live: Mutex<HashMap<i64, LiveLink>>,
     /// Batches wait here and not for a connection, so that a Hello or a person waits for one of them at most.
     batches: Semaphore,
+    /// The same for loading the bases of delta batches, which uses a connection of the streams' pool.
+    base_loads: Semaphore,
 }
 
 #[derive(Debug)]
@@ -80,7 +85,15 @@ impl LinkRegistry {
         let writers = store.write.options().get_max_connections();
         let batches = Semaphore::new(writers.saturating_sub(1).max(1) as usize);
         let job_key = ServerJobKey::of(&authority);
-        LinkRegistry { authority, job_key, store, stop, live: Mutex::default(), batches }
+        LinkRegistry {
+            authority,
+            job_key,
+            store,
+            stop,
+            live: Mutex::default(),
+            batches,
+            base_loads: Semaphore::new(1),
+        }
     }
 
     /// Lets streams look for jobs, revocation and newer streams, which other processes may have written to the database.
@@ -309,6 +322,7 @@ impl LinkSession {
         match what {
             from_site::What::Hello(_) => Err(malformed("a second Hello")),
             from_site::What::Batch(batch) => self.receive_batch(holder, &batch).await,
+            from_site::What::DeltaBatch(batch) => self.receive_delta_batch(holder, &batch).await,
             from_site::What::CheckIn(check_in) => {
                 Ok(self.links.store.check_in(holder, &check_in, clock::now()).await?)
             }
@@ -320,7 +334,9 @@ impl LinkSession {
                 Ok(self.links.store.reconcile_alerts(holder, open.ids, clock::now()).await?)
             }
             from_site::What::JobResult(result) => self.close_job(holder, &result).await,
-            from_site::What::Status(status) => Ok(self.links.store.put_status(holder, &status, clock::now()).await?),
+            from_site::What::Status(status) => {
+                Ok(self.links.store.put_status(holder, &status, clock::now()).await?)
+            }
             from_site::What::Goodbye(_) => Err(StreamEnd::Gone("goodbye".to_owned())),
         }
     }
@@ -336,6 +352,22 @@ impl LinkSession {
         metrics::counter!("quire_admin_readings_conflict_total").increment(taken.conflicts);
         log_batch(&self.site.name, &taken);
         self.answer(to_site::What::Received(Received { through: taken.through })).await
+    }
+
+    async fn receive_delta_batch(
+        &mut self,
+        holder: AdmittedLink,
+        delta: &DeltaBatch,
+    ) -> Result<(), StreamEnd> {
+        let turn = self.links.base_loads.acquire().await;
+        let bases = self.links.store.delta_bases(holder.site, delta).await?;
+        drop(turn);
+        let Some(batch) = quire_proto::delta::decode(delta, bases) else {
+            metrics::counter!("quire_admin_delta_batches_resent_total").increment(1);
+            return self.answer(to_site::What::Resend(Resend { first_seq: delta.first_seq })).await;
+        };
+        metrics::counter!("quire_admin_delta_batches_total").increment(1);
+        self.receive_batch(holder, &batch).await
     }
 
     /// Signs for nodes of the site itself; one bad request does not cost the others their certificates.

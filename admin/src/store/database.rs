@@ -6,7 +6,7 @@
 
 mod postgres_driver;
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
@@ -155,6 +155,19 @@ pub(crate) fn strip_nul(text: &str) -> String {
 /// Text in lower case and in NFC, for comparison: SQLite folds only ASCII, and neither database normalises.
 pub(crate) fn fold_case(text: &str) -> String {
     strip_nul(&quire_proto::input::normalize_name(&text.to_lowercase()))
+}
+
+/// The rows of a `VALUES` list. Each begins with the first `shared` parameters, and has `own` more of its own.
+pub(crate) fn value_rows(rows: usize, shared: usize, own: usize) -> String {
+    let mut sql = String::new();
+    for row in 0..rows {
+        let first = shared + row * own + 1;
+        for (column, parameter) in (1..=shared).chain(first..first + own).enumerate() {
+            let _ = write!(sql, "{}${parameter}", if column == 0 { "(" } else { "," });
+        }
+        sql.push_str(if row + 1 < rows { ")," } else { ")" });
+    }
+    sql
 }
 
 /// The database backend in use.

@@ -8,7 +8,7 @@ use quire_proto::{address, reading};
 use sqlx::{Any, Transaction};
 
 use crate::link::intake::SiteReading;
-use crate::store::database::{fold_case, strip_nul};
+use crate::store::database::{fold_case, strip_nul, value_rows};
 use crate::store::{LinkError, int};
 
 /// A device's address without the port, and the key by which addresses are sorted.
@@ -42,13 +42,26 @@ pub(crate) async fn put_device(
     fact: &SiteReading,
     (meters, tally): (&[u8], Option<&Tally>),
 ) -> Result<(), LinkError> {
-    let (row, reading, facts) = (&fact.row, &fact.reading, &fact.reading.facts);
-    let total = reading.counters.total.and_then(|total| i64::try_from(total).ok());
-    let (address, bytes) = host_and_sort_key(&row.address);
-    sqlx::query(
+    put_devices(tx, site, &[DeviceUpdate { fact, meters, tally }]).await
+}
+
+/// The arguments of [`put_device`] for one device.
+pub(crate) struct DeviceUpdate<'a> {
+    pub(crate) fact: &'a SiteReading,
+    pub(crate) meters: &'a [u8],
+    pub(crate) tally: Option<&'a Tally>,
+}
+
+/// [`put_device`] for several different devices, in one statement.
+pub(crate) async fn put_devices(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    updates: &[DeviceUpdate<'_>],
+) -> Result<(), LinkError> {
+    let sql = format!(
         "INSERT INTO devices (site, id, zone, unit, address, octets, node, vendor, model, serial, name, location,
                               asset, status, total, lowest, search, first_seen_ms, metered_at_ms, tally, reading, meters)
-         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19, $20, $21, $22)
+         VALUES {}
          ON CONFLICT (site, id) DO UPDATE SET
              zone = excluded.zone, unit = excluded.unit, address = excluded.address, octets = excluded.octets,
              node = excluded.node, vendor = excluded.vendor, model = excluded.model, serial = excluded.serial,
@@ -56,31 +69,37 @@ pub(crate) async fn put_device(
              total = excluded.total, lowest = excluded.lowest, search = excluded.search,
              metered_at_ms = excluded.metered_at_ms, tally = excluded.tally, reading = excluded.reading,
              meters = excluded.meters, expired_at_ms = 0",
-    )
-    .bind(site)
-    .bind(&row.device)
-    .bind(&fact.zone)
-    .bind(&row.unit)
-    .bind(address)
-    .bind(bytes)
-    .bind(int(row.node)?)
-    .bind(facts.vendor.as_deref().map(strip_nul))
-    .bind(facts.model.as_deref().map(strip_nul))
-    .bind(facts.serial.as_deref().map(strip_nul))
-    .bind(facts.name.as_deref().map(strip_nul))
-    .bind(facts.location.as_deref().map(strip_nul))
-    .bind(facts.asset.as_deref().map(strip_nul))
-    .bind(reading.status.map(reading::Status::word))
-    .bind(total)
-    .bind(reading.supplies.iter().filter_map(|supply| supply.percent).min().map(i64::from))
-    .bind(device_search_text(&row.device, facts))
-    .bind(int(if fact.first_seen_ms == 0 { row.at_ms } else { fact.first_seen_ms })?)
-    .bind(int(row.at_ms)?)
-    .bind(tally.map(|tally| tally.encode_to_vec()))
-    .bind(row.reading.as_ref())
-    .bind(meters)
-    .execute(&mut **tx)
-    .await?;
+        value_rows(updates.len(), 1, 21)
+    );
+    let mut upsert = sqlx::query(sqlx::AssertSqlSafe(sql)).bind(site);
+    for &DeviceUpdate { fact, meters, tally } in updates {
+        let (row, reading, facts) = (&fact.row, &fact.reading, &fact.reading.facts);
+        let total = reading.counters.total.and_then(|total| i64::try_from(total).ok());
+        let (address, bytes) = host_and_sort_key(&row.address);
+        upsert = upsert
+            .bind(&row.device)
+            .bind(&fact.zone)
+            .bind(&row.unit)
+            .bind(address)
+            .bind(bytes)
+            .bind(int(row.node)?)
+            .bind(facts.vendor.as_deref().map(strip_nul))
+            .bind(facts.model.as_deref().map(strip_nul))
+            .bind(facts.serial.as_deref().map(strip_nul))
+            .bind(facts.name.as_deref().map(strip_nul))
+            .bind(facts.location.as_deref().map(strip_nul))
+            .bind(facts.asset.as_deref().map(strip_nul))
+            .bind(reading.status.map(reading::Status::word))
+            .bind(total)
+            .bind(reading.supplies.iter().filter_map(|supply| supply.percent).min().map(i64::from))
+            .bind(device_search_text(&row.device, facts))
+            .bind(int(if fact.first_seen_ms == 0 { row.at_ms } else { fact.first_seen_ms })?)
+            .bind(int(row.at_ms)?)
+            .bind(tally.map(|tally| tally.encode_to_vec()))
+            .bind(row.reading.as_ref())
+            .bind(meters);
+    }
+    upsert.execute(&mut **tx).await?;
     Ok(())
 }
 

@@ -172,6 +172,11 @@ fn adds_nothing(face: &str, reading: &Reading, others: [&StoredReading; 3]) -> b
     others.iter().all(|other| other.face == face) && meters::is_redundant([first, before, reading, after])
 }
 
+/// Whether a reading is older than the history that is kept in full.
+pub(crate) fn may_be_thinned_out(fact: &SiteReading, now: Millis) -> bool {
+    Millis(fact.row.at_ms).has_lasted(FULL_HISTORY_MS, now)
+}
+
 /// Whether a reading that comes now is one that was thinned out, or would be.
 pub(crate) async fn is_thinned_out(
     tx: &mut Transaction<'_, Any>,
@@ -180,7 +185,7 @@ pub(crate) async fn is_thinned_out(
     (now, zone): (Millis, &TimeZone),
 ) -> Result<bool, LinkError> {
     let (row, at) = (&fact.row, Millis(fact.row.at_ms));
-    if !at.has_lasted(FULL_HISTORY_MS, now) {
+    if !may_be_thinned_out(fact, now) {
         return Ok(false);
     }
     let mark: i64 = sqlx::query_scalar("SELECT compacted_through FROM history").fetch_one(&mut **tx).await?;

@@ -213,16 +213,21 @@ async fn reassign_faces(
     Ok(more)
 }
 
-/// Recounts a device if only one of its `last` reading and the one just stored comes from a print controller,
-/// so that one agent of the press is billed. What final months billed stays billed.
+/// Whether only one of a device's `last` reading and its next one comes from a print controller.
+pub(crate) fn is_other_agent(last: &[u8], fact: &SiteReading) -> bool {
+    let was_controller = is_controller(&convert::facts_of(last).unwrap_or_default());
+    !last.is_empty() && was_controller != is_controller(&fact.reading.facts)
+}
+
+/// Recounts a device if the reading just stored [`is_other_agent`], so that one agent of the press is billed.
+/// What final months billed stays billed.
 pub(crate) async fn recount_if_other_agent(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     last: &[u8],
     fact: &SiteReading,
 ) -> Result<(), LinkError> {
-    let was_controller = is_controller(&convert::facts_of(last).unwrap_or_default());
-    if last.is_empty() || was_controller == is_controller(&fact.reading.facts) {
+    if !is_other_agent(last, fact) {
         return Ok(());
     }
     let device = fact.row.device.as_str();

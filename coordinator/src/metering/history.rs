@@ -83,6 +83,24 @@ pub fn device_readings(
     Ok(readings)
 }
 
+/// A device's last reading before a time.
+///
+/// # Errors
+/// When the store fails.
+pub fn reading_before(
+    tables: &(impl TableRead + ?Sized),
+    device: &str,
+    at_ms: u64,
+) -> Result<Option<ReadingRow>, TableError> {
+    let prefix = [device.as_bytes(), &[0]].concat();
+    let from = device_reading_key(device, at_ms.saturating_sub(1), "");
+    let keys = tables.between(Table::DeviceReadings, &from, &prefix_end(&prefix), 1)?;
+    let Some((at_ms, id)) = keys.first().and_then(|(key, _)| parse_key_suffix(&key[prefix.len()..])) else {
+        return Ok(None);
+    };
+    tables.row(Table::Readings, &reading_key(at_ms, id))
+}
+
 /// The time and id in the part of a key that follows the device id.
 fn parse_key_suffix(key: &[u8]) -> Option<(u64, &str)> {
     let (time, id) = key.split_first_chunk::<8>()?;

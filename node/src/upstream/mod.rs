@@ -16,6 +16,7 @@
 
 mod alerts;
 mod bundle;
+mod delta;
 mod enroll;
 mod jobs;
 mod report;

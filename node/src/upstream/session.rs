@@ -40,6 +40,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use super::bundle::BundleUploader;
+use super::delta::DeltaSender;
 use super::jobs::{self, JobProgress, JobRunner};
 use super::report::{REPORT_POLL_INTERVAL, SiteReporter};
 use super::{UpstreamContext, alerts};
@@ -122,6 +123,7 @@ struct ActiveSession {
     session: UpstreamSession,
     up: mpsc::Sender<FromSite>,
     window: SendWindow,
+    deltas: DeltaSender,
     /// The last outbox entry at the time of the welcome, and the last that the Web Admin confirmed. A
     /// check-in waits only for these, because a busy site always has another entry.
     pending_at_welcome: u64,
@@ -224,6 +226,7 @@ impl UpstreamSession {
             session: self,
             up,
             window,
+            deltas: DeltaSender::new(welcome.accepts_deltas),
             pending_at_welcome: owed,
             received: meta.outbox_acked,
             quiet_since: clock::monotonic(),
@@ -324,15 +327,22 @@ impl ActiveSession {
             return Ok(());
         }
         self.window.handle_appended(meta.outbox_next.saturating_sub(1));
-        while let Some(want) = self.window.next_batch() {
+        if let Some(held) = self.deltas.release() {
+            self.send(held).await?;
+        }
+        while let Some(want) = self.window.next_batch().filter(|_| !self.deltas.is_waiting()) {
             let (entries, through) = outbox_batch(&tables, want)?;
-            self.send(Up::Batch(Batch { first_seq: want.from, entries })).await?;
+            let batch = self.deltas.encode(&tables, &meta, Batch { first_seq: want.from, entries });
+            self.send(batch).await?;
             self.window.handle_sent(through, clock::monotonic_millis());
         }
         if self.window.has_sent_all() {
             let held = std::mem::take(&mut self.open_alerts);
             if let Some(open) = alerts::open_alerts_if_different(&tables, &held)? {
-                self.send(Up::OpenAlerts(open)).await?;
+                match self.deltas.is_waiting() {
+                    true => self.deltas.hold(Up::OpenAlerts(open)),
+                    false => self.send(Up::OpenAlerts(open)).await?,
+                }
             }
         }
         Ok(())
@@ -370,6 +380,15 @@ impl ActiveSession {
                     self.quiet_since = clock::monotonic();
                 }
                 self.received = received.through;
+                self.deltas.handle_received(received.through);
+            }
+            Some(Down::Resend(resend)) => {
+                // Under a new mask this stream is about to end, and the next one sends the entries.
+                if rows::meta(&self.session.cluster.view())?.mask == self.mask.bits
+                    && let Some(batch) = self.deltas.handle_resend(resend.first_seq)
+                {
+                    self.send(Up::Batch(batch)).await?;
+                }
             }
             Some(Down::Signed(signed)) => {
                 let identities = signed
@@ -416,7 +435,9 @@ impl ActiveSession {
     /// Sends the results whose readings and device updates were sent. The Web Admin stores a stream's messages
     /// in order, so it has those when it closes the job.
     async fn send_deferred_results(&mut self) -> anyhow::Result<()> {
-        while let Some(result) = self.jobs.take_result(|through| self.window.has_sent(through)) {
+        while let Some(result) =
+            self.jobs.take_result(|through| self.window.has_sent(through) && self.deltas.is_final(through))
+        {
             if result.ok && result.read.is_none() {
                 self.send_report(true).await?;
             }

@@ -1,0 +1,113 @@
+//! Sending side of delta batches (`quire_proto::delta`).
+//!
+//! The Web Admin asks for a batch whole if it cannot restore it. Until it has answered, the session sends no
+//! further batch, and no message that must follow this batch's entries. So their order is kept.
+
+use prost::Message as _;
+use quire_coordinator::metering::history;
+use quire_coordinator::store::tables::{TableError, TableRead};
+use quire_proto::delta;
+use quire_proto::store::{Meta, OutboxEntry, ReadingRow};
+use quire_proto::upstream::Batch;
+use quire_proto::upstream::from_site::What as Up;
+
+use crate::privacy;
+
+/// Chooses the form of each batch of one stream.
+pub(super) struct DeltaSender {
+    /// Whether the Web Admin accepts delta batches.
+    enabled: bool,
+    /// The whole form of the delta batch that has no answer yet.
+    unanswered: Option<Batch>,
+    /// A message that must follow that batch.
+    held: Option<Up>,
+}
+
+impl DeltaSender {
+    pub(super) fn new(enabled: bool) -> Self {
+        DeltaSender { enabled, unanswered: None, held: None }
+    }
+
+    /// The message for a batch whose entries are already masked.
+    pub(super) fn encode(&mut self, tables: &impl TableRead, meta: &Meta, batch: Batch) -> Up {
+        // A reading whose base cannot be loaded goes whole.
+        let base = |row: &ReadingRow| sent_base(tables, meta, row, batch.first_seq).ok().flatten();
+        let Some(delta) = self.enabled.then(|| delta::encode(&batch, base)).flatten() else {
+            return Up::Batch(batch);
+        };
+        self.unanswered = Some(batch);
+        Up::DeltaBatch(delta)
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        self.unanswered.is_some()
+    }
+
+    /// Whether the sent entries through this number will not be asked for again.
+    pub(super) fn is_final(&self, through: u64) -> bool {
+        self.unanswered.as_ref().is_none_or(|batch| through < batch.first_seq)
+    }
+
+    /// Holds a message that must follow all batches sent so far.
+    pub(super) fn hold(&mut self, message: Up) {
+        self.held = Some(message);
+    }
+
+    /// The held message, once it may be sent.
+    pub(super) fn release(&mut self) -> Option<Up> {
+        self.held.take_if(|_| self.unanswered.is_none())
+    }
+
+    pub(super) fn handle_received(&mut self, through: u64) {
+        self.unanswered.take_if(|batch| through >= batch.first_seq);
+    }
+
+    /// The whole batch that the Web Admin asks for.
+    pub(super) fn handle_resend(&mut self, first_seq: u64) -> Option<Batch> {
+        self.unanswered.take_if(|batch| batch.first_seq == first_seq)
+    }
+}
+
+/// The device's previous reading as an earlier batch carried it. A reading of a hidden device has no outbox
+/// number and is never a base, because a difference would disclose it.
+fn sent_base(
+    tables: &impl TableRead,
+    meta: &Meta,
+    row: &ReadingRow,
+    first_seq: u64,
+) -> Result<Option<ReadingRow>, TableError> {
+    let previous = history::reading_before(tables, &row.device, row.at_ms)?;
+    let Some(previous) = previous.filter(|previous| (1..first_seq).contains(&previous.outbox_seq)) else {
+        return Ok(None);
+    };
+    let entry = OutboxEntry { seq: previous.outbox_seq, row: Some(previous), ..OutboxEntry::default() };
+    let masked = privacy::mask_entry(tables, meta, entry.encode_to_vec().into())?;
+    Ok(OutboxEntry::decode(masked).ok().and_then(|entry| entry.row))
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_proto::upstream::OpenAlerts;
+
+    use super::*;
+
+    #[test]
+    fn what_must_follow_a_delta_batch_waits_for_its_answer() {
+        let batch = Batch { first_seq: 8, entries: Vec::new() };
+        let waiting = || {
+            let mut sender = DeltaSender { unanswered: Some(batch.clone()), ..DeltaSender::new(true) };
+            sender.hold(Up::OpenAlerts(OpenAlerts::default()));
+            sender
+        };
+        let mut sender = waiting();
+        sender.handle_received(7);
+        assert!(sender.is_waiting() && sender.is_final(7) && !sender.is_final(8));
+        assert_eq!((sender.release(), sender.handle_resend(3)), (None, None));
+        sender.handle_received(8);
+        assert!(sender.is_final(8) && sender.release().is_some() && sender.release().is_none());
+
+        let mut sender = waiting();
+        assert_eq!(sender.handle_resend(8), Some(batch.clone()));
+        assert!(!sender.is_waiting() && sender.release().is_some());
+    }
+}
