@@ -14,7 +14,7 @@ lint=(shellcheck)
 # Network namespaces, and clocks that jump.
 accidents=(iproute2 libfaketime)
 # Network namespaces, and who is measured beside Quire. A peer that this release lacks is left out: its row says so.
-bench=(iproute2 snmp libsnmp-dev zmap onesixtyone masscan prometheus-snmp-exporter)
+bench=(iproute2 snmp libsnmp-dev zmap onesixtyone masscan prometheus-snmp-exporter postgresql)
 optional=()
 
 case "${1:-build}" in

@@ -4,6 +4,7 @@
 //! run in the same [`crate::lab`] against the same simulated devices. Each row names the conditions of its
 //! measurement, and a peer that is not installed gets a row that says so.
 
+pub mod admin;
 pub mod bytes;
 pub mod failover;
 pub mod gentle;

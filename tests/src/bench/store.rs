@@ -170,7 +170,7 @@ fn collector_of(unit: u32, devices: u32) -> u32 {
 }
 
 /// What a colour or a black and white printer of an office says, about 1 KB: four or eight supplies, six counters.
-fn reading(device: u32, round: u32) -> Reading {
+pub(super) fn reading(device: u32, round: u32) -> Reading {
     let color = device % 2 == 1;
     let names = ["Black", "Cyan", "Magenta", "Yellow"];
     let supply = |index: u32| {

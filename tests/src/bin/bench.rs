@@ -6,8 +6,8 @@
 use anyhow::{Context, Result};
 use clap::{Parser, ValueEnum};
 use quire_tests::bench::{
-    BenchRow, bytes, describe_machine, failover, gentle, growth, load_average, memory, print_table, reads,
-    scale, store, sweep,
+    BenchRow, admin, bytes, describe_machine, failover, gentle, growth, load_average, memory, print_table,
+    reads, scale, store, sweep,
 };
 use quire_tests::lab::DirectLab;
 use quire_tests::process::{exit_code_of, print_stderr};
@@ -37,6 +37,8 @@ enum Part {
     Scale,
     /// A million devices in a node's own store, and three replicas; takes gigabytes of disk in $TMPDIR.
     Store,
+    /// The Web Admin on both databases: "Read now", connected sites, readings stored, bytes on the link.
+    Admin,
 }
 
 /// Measures with the real programs.
@@ -57,6 +59,8 @@ struct Options {
     /// Devices in a node's store.
     #[arg(long, default_value_t = store::SINGLE_NODE_DEVICES, value_parser = clap::value_parser!(u32).range(1_000..=2_000_000))]
     stored: u32,
+    #[command(flatten)]
+    admin: admin::AdminBenchSizes,
 }
 
 fn main() -> ExitCode {
@@ -98,6 +102,7 @@ fn measure(part: Part, options: &Options, lab: &DirectLab) -> Result<Vec<BenchRo
         Part::Gentleness => gentle::rows(lab),
         Part::Growth => growth::rows(lab),
         Part::Failover => failover::rows(&options.failover),
+        Part::Admin => admin::rows(options.admin),
         Part::Scale => scale::rows(scale::LARGE),
         Part::Store => store::rows(options.stored, options.stored.min(store::REPLICATED_DEVICES)),
     }

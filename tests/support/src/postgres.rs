@@ -11,10 +11,10 @@ use crate::{Need, skip};
 
 /// The user `nobody`: PostgreSQL refuses to run as root.
 const UNPRIVILEGED: u32 = 65534;
-/// Runs until its standard input closes, however the test ends. `$1` is the server's directory.
+/// Runs until its standard input closes, however the test ends. `$1` is the server's directory, `$2` its `fsync`.
 const SCRIPT: &str = r#"
     initdb -D "$1/data" -U quire -A trust --no-locale -E UTF8 --no-sync >&2 || exit
-    postgres -D "$1/data" -k "$1" -c listen_addresses= -c fsync=off &
+    postgres -D "$1/data" -k "$1" -c listen_addresses= -c fsync="$2" &
     read -r _
     kill -QUIT $!
     wait
@@ -35,6 +35,18 @@ impl Postgres {
     /// # Errors
     /// When it is installed and does not start.
     pub fn start() -> io::Result<Option<Postgres>> {
+        Postgres::start_with_fsync("off")
+    }
+
+    /// The same with commits that wait for the disk, as in production.
+    ///
+    /// # Errors
+    /// As [`Postgres::start`].
+    pub fn start_durable() -> io::Result<Option<Postgres>> {
+        Postgres::start_with_fsync("on")
+    }
+
+    fn start_with_fsync(fsync: &str) -> io::Result<Option<Postgres>> {
         let Some(programs) = find_programs() else {
             skip(Need::Tool, "PostgreSQL is not installed");
             return Ok(None);
@@ -46,7 +58,8 @@ impl Postgres {
             shell.uid(UNPRIVILEGED).gid(UNPRIVILEGED);
         }
         let path = format!("{}:/usr/bin:/bin", programs.display());
-        shell.args(["-c", SCRIPT, "sh"]).arg(&dir).current_dir("/").env("PATH", path).env("LC_ALL", "C");
+        shell.args(["-c", SCRIPT, "sh"]).arg(&dir).arg(fsync);
+        shell.current_dir("/").env("PATH", path).env("LC_ALL", "C");
         shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut shell = shell.spawn()?;
         let mut log = String::new();

@@ -1,0 +1,186 @@
+//! Web Admin benchmark: "Read now", connected sites, readings stored, and bytes on the link, on both databases.
+//!
+//! Each measurement has a new `quire-admin serve` process with an empty database.
+
+mod read_now;
+mod server;
+mod site;
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use futures::{StreamExt as _, TryStreamExt as _};
+use quire_coordinator::upstream::window::MAX_BATCH_ENTRIES;
+use quire_test_support::Postgres;
+
+use super::measure::{cpu_of, memory_of};
+use super::{BenchRow, goal, median, with_commas};
+use crate::process::{print_stderr, raise_file_limit};
+use server::AdminProcess;
+use site::{BatchForm, CountingRelay, HourlyFleet, SimulatedSite};
+
+const BATCH_SIZE: usize = MAX_BATCH_ENTRIES as usize;
+/// Sites that enrol at once.
+const CONCURRENT_ENROLMENTS: usize = 16;
+/// Devices of each of the many connected sites.
+const SMALL_SITE_DEVICES: u32 = 20;
+/// Sites that send readings at once, and the hours of readings that each has for each form of batch.
+const SENDING_SITES: u32 = 8;
+const BACKLOG_HOURS: u32 = 4;
+/// Devices of the site whose bytes are counted.
+const COUNTED_DEVICES: u32 = 100;
+
+/// The sizes of the measurements.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub struct AdminBenchSizes {
+    /// Sites connected to the Web Admin.
+    #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..=4_000))]
+    pub sites: u32,
+    /// Seconds for which these sites stay idle.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    pub idle_seconds: u64,
+    /// Devices of each of the 8 sites that send readings at once.
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=50_000))]
+    pub site_devices: u32,
+    /// Clicks on "Read now".
+    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub clicks: u32,
+}
+
+/// All rows, for SQLite and, where it is installed, PostgreSQL.
+///
+/// # Errors
+/// When a program fails, or the Web Admin does not store what it was sent.
+pub fn rows(sizes: AdminBenchSizes) -> Result<Vec<BenchRow>> {
+    let mut rows = rows_on(None, sizes)?;
+    match Postgres::start_durable().context("start PostgreSQL")? {
+        Some(postgres) => rows.extend(rows_on(Some(&postgres), sizes)?),
+        None => rows.push(BenchRow::absent("Web Admin", "PostgreSQL", "not installed")),
+    }
+    Ok(rows)
+}
+
+/// The rows for one database: this server, else SQLite.
+///
+/// # Errors
+/// As [`rows`].
+pub fn rows_on(postgres: Option<&Postgres>, sizes: AdminBenchSizes) -> Result<Vec<BenchRow>> {
+    raise_file_limit(u64::from(sizes.sites) + 1_024);
+    let who = if postgres.is_some() { "quire-admin, PostgreSQL" } else { "quire-admin, SQLite" };
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start tokio")?;
+    runtime.block_on(async {
+        let mut rows = Vec::new();
+        for measurement in [Measurement::ReadNow, Measurement::Sites, Measurement::Rate, Measurement::Bytes] {
+            let (began, admin) = (Instant::now(), AdminProcess::start(postgres).await?);
+            let measured = match measurement {
+                Measurement::ReadNow => click_times(&admin, sizes.clicks).await,
+                Measurement::Sites => connected_sites(&admin, sizes).await,
+                Measurement::Rate => storing_rates(&admin, sizes.site_devices).await,
+                Measurement::Bytes => link_bytes(&admin).await,
+            };
+            let step = format!("{who}: {measurement:?}");
+            let measured = admin.finish().and(measured).context(step.clone())?;
+            print_stderr(&format!("{step} took {:.0} s", began.elapsed().as_secs_f64()));
+            rows.extend(measured.into_iter().map(|row| BenchRow { who: who.to_owned(), ..row }));
+        }
+        Ok(rows)
+    })
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Measurement {
+    ReadNow,
+    Sites,
+    Rate,
+    Bytes,
+}
+
+async fn click_times(admin: &AdminProcess, clicks: u32) -> Result<Vec<BenchRow>> {
+    let seconds = read_now::measure(admin, clicks).await?;
+    let (longest, middle) = (seconds.iter().copied().fold(0.0, f64::max), median(seconds));
+    let value = format!("{middle:.3} s, at most {longest:.3} s");
+    let on = format!("median of {clicks} clicks, one node in ServiceMode");
+    let row = BenchRow::new("\"Read now\" until the meters are shown", "", value, &on);
+    Ok(vec![row.against(goal(middle, false, 0.3, " s"))])
+}
+
+async fn connected_sites(admin: &AdminProcess, sizes: AdminBenchSizes) -> Result<Vec<BenchRow>> {
+    let memory = |name| memory_of(admin.id(), name).map(|kib| kib as f64 * 1024.0 / 1e6).context("no memory");
+    let empty = memory("VmRSS")?;
+    let connect = async |number: u32| {
+        let mut fleet = HourlyFleet::new(number, SMALL_SITE_DEVICES, 1);
+        let mut site = SimulatedSite::start(admin, &fleet, admin.listen).await?;
+        site.deliver(fleet.next_hour(BATCH_SIZE, BatchForm::Whole)?).await?;
+        anyhow::Ok(site)
+    };
+    let connecting =
+        futures::stream::iter(0..sizes.sites).map(connect).buffer_unordered(CONCURRENT_ENROLMENTS);
+    let sites: Vec<SimulatedSite> = connecting.try_collect().await?;
+    let cpu_before = cpu_of(admin.id())?;
+    tokio::time::sleep(Duration::from_secs(sizes.idle_seconds)).await;
+    let load = (cpu_of(admin.id())? - cpu_before) / sizes.idle_seconds as f64;
+    let links = admin.metric("quire_admin_links").await?;
+    ensure!(links == sites.len() as f64, "{links} of {} sites are connected", sites.len());
+    let resident = memory("VmRSS")?;
+    let on = format!("{} sites, each has sent {SMALL_SITE_DEVICES} readings", with_commas(links));
+    let value = format!("{resident:.0} MB, {:.0} KB a site", (resident - empty) * 1e3 / links);
+    let against = if sizes.sites >= 2_000 { goal(resident, false, 300.0, " MB") } else { String::new() };
+    Ok(vec![
+        BenchRow::new("memory with connected sites", "", value, &on).against(against),
+        BenchRow::new("CPU while they are idle", "", format!("{:.1} % of a core", load * 100.0), &on),
+    ])
+}
+
+async fn storing_rates(admin: &AdminProcess, devices: u32) -> Result<Vec<BenchRow>> {
+    let mut sites = Vec::new();
+    for number in 0..SENDING_SITES {
+        let fleet = HourlyFleet::new(number, devices, 1 + 2 * BACKLOG_HOURS);
+        sites.push((SimulatedSite::start(admin, &fleet, admin.listen).await?, fleet));
+    }
+    let on = format!("{SENDING_SITES} sites of {} devices at once", with_commas(devices.into()));
+    let (mut rows, mut sent) = (Vec::new(), 0.0);
+    for (what, hours, form) in [
+        ("readings stored, new devices", 1, BatchForm::Whole),
+        ("readings stored", BACKLOG_HOURS, BatchForm::Delta),
+        ("readings stored, sent whole", BACKLOG_HOURS, BatchForm::Whole),
+    ] {
+        let mut deliveries = Vec::new();
+        for (site, fleet) in &mut sites {
+            let batches =
+                (0..hours).map(|_| fleet.next_hour(BATCH_SIZE, form)).collect::<Result<Vec<_>>>()?;
+            deliveries.push(site.deliver(batches.concat()));
+        }
+        let began = Instant::now();
+        futures::future::try_join_all(deliveries).await?;
+        let readings = f64::from(SENDING_SITES * devices * hours);
+        let rate = readings / began.elapsed().as_secs_f64();
+        let row = BenchRow::new(what, "", format!("{} a second", with_commas(rate)), &on);
+        rows.push(if form == BatchForm::Delta { row.against(goal(rate, true, 20_000.0, "")) } else { row });
+        sent += readings;
+    }
+    let stored = admin.metric("quire_admin_readings_stored_total").await?;
+    ensure!(stored == sent, "{stored} of {sent} readings are stored");
+    Ok(rows)
+}
+
+async fn link_bytes(admin: &AdminProcess) -> Result<Vec<BenchRow>> {
+    let relay = CountingRelay::start(admin.listen).await?;
+    let mut fleet = HourlyFleet::new(0, COUNTED_DEVICES, 5);
+    let mut site = SimulatedSite::start(admin, &fleet, relay.address).await?;
+    site.deliver(fleet.next_hour(BATCH_SIZE, BatchForm::Whole)?).await?;
+    let mut rows = Vec::new();
+    for (what, size) in
+        [("bytes of a reading, hourly batch", BATCH_SIZE), ("bytes of a reading, sent alone", 1)]
+    {
+        let mut measure = async |form| {
+            let before = relay.sent();
+            site.deliver(fleet.next_hour(size, form)?).await?;
+            anyhow::Ok((relay.sent() - before) as f64 / f64::from(COUNTED_DEVICES))
+        };
+        let (delta, whole) = (measure(BatchForm::Delta).await?, measure(BatchForm::Whole).await?);
+        let on = format!("{COUNTED_DEVICES} devices, only counters changed; TCP payload from the site");
+        let row = BenchRow::new(what, "", format!("{delta:.0} bytes; {whole:.0} sent whole"), &on);
+        rows.push(row.against(goal(delta, false, 40.0, " bytes")));
+    }
+    Ok(rows)
+}
