@@ -21,7 +21,7 @@ demo: ## a whole cluster on this machine: printers, three nodes, a Web Admin; Ct
 
 test: lint ## everything that CI runs
 	@deploy/setup.sh test
-	@tests/snmpsim-setup.sh
+	@tests/python-setup.sh
 	$(CARGO) test --workspace --doc --locked
 	@# Last, so that its summary is the last line.
 	tests/run.sh
@@ -65,7 +65,7 @@ containers: ## the cluster of docker-compose.yml in the foreground; Ctrl-C ends 
 
 setup: ## install what `make test` needs
 	@deploy/setup.sh test
-	@tests/snmpsim-setup.sh
+	@tests/python-setup.sh
 
 lint: deny ## formatting, shellcheck, dependency policy and clippy
 	$(CARGO) fmt --all --check

@@ -32,7 +32,7 @@ pub struct Reading {
 }
 
 /// A value that the device reported but that was not chosen, kept so that no reported counter is lost.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, utoipa::ToSchema)]
 pub struct AlternativeValue {
     /// As in [`Reading::sources`].
     pub field: String,
@@ -72,7 +72,7 @@ pub struct Facts {
 }
 
 /// Lifetime totals; never deltas.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, utoipa::ToSchema)]
 pub struct Counters {
     /// Everything the marker made.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -121,16 +121,18 @@ impl Counters {
 }
 
 /// One supply or receptacle.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, utoipa::ToSchema)]
 pub struct Supply {
     /// prtMarkerSuppliesIndex, or the position where there is none.
     pub index: u32,
     /// prtMarkerSuppliesDescription.
+    #[schema(value_type = String)]
     pub name: SharedStr,
     /// What it is.
     pub kind: SupplyKind,
     /// `black`, `cyan`, `magenta`, `yellow`...
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
     pub color: Option<SharedStr>,
     /// What is left, in `unit`; of a receptacle the room that is left (RFC 3805).
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -140,6 +142,7 @@ pub struct Supply {
     pub max: Option<u64>,
     /// `percent`, `impressions`, `grams/10`...
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
     pub unit: Option<SharedStr>,
     /// From level and max, or as the device itself reports it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -155,6 +158,16 @@ macro_rules! words {
         pub enum $name {
             $($(#[$doc])* #[serde(rename = $word)] $variant,)*
         }
+
+        // The derive macro of utoipa does not see a `rename` that comes from a macro.
+        impl utoipa::PartialSchema for $name {
+            fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
+                let text = utoipa::openapi::ObjectBuilder::new().schema_type(utoipa::openapi::Type::String);
+                text.enum_values(Some([$($word),*])).into()
+            }
+        }
+
+        impl utoipa::ToSchema for $name {}
 
         impl $name {
             /// Every value, in the order of its stored number.

@@ -199,7 +199,7 @@ impl Recordings {
         Some(Recordings { expected: serde_json::from_slice(&expected).expect("parse expected.json"), dir })
     }
 
-    /// The responder in its Python environment, made by `tests/snmpsim-setup.sh`. Skips the test where there is none.
+    /// The responder in its Python environment, made by `tests/python-setup.sh`. Skips the test where there is none.
     #[must_use]
     pub fn snmpsim_program() -> Option<PathBuf> {
         let program = "bin/snmpsim-command-responder";

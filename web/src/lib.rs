@@ -7,6 +7,7 @@
 //! - `row`, `chart`: the data that templates render.
 //! - `columns`: the columns of listings.
 //! - `http_security`: request checks, response headers and the login cookie.
+//! - `api`: the errors of both HTTP APIs, and the common parts of their OpenAPI documents.
 //! - `csrf`: the cross-site check of every form.
 //! - `notice`: the result of an action, shown once after a redirect.
 //! - `settings_form`: the settings editor, from forms to the reviewed change.
@@ -17,6 +18,7 @@
 //! A page is rendered from the JSON described in `docs/api.md`, so it shows what the API returns. This
 //! crate does not know where the JSON comes from.
 
+pub mod api;
 mod chart;
 pub mod columns;
 mod conn_limit;

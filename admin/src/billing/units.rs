@@ -41,7 +41,7 @@ const FIRST_UNIT: u32 = 100;
 const MONO_SHEETS: u32 = 99;
 
 /// The usage of a total, or of several, by what was counted.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, utoipa::ToSchema)]
 pub struct UsageByUnit {
     /// Printed sides.
     #[serde(skip_serializing_if = "Option::is_none")]

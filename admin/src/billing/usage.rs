@@ -24,7 +24,7 @@ use crate::store::database::fold_case;
 use crate::store::{AdminStore, AdminStoreError, int};
 
 /// What a device used in a period.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 #[allow(missing_docs, reason = "the names say it")]
 pub struct UsageLine {
     pub site: String,
@@ -42,7 +42,9 @@ pub struct UsageLine {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub asset: Option<String>,
     /// The period.
+    #[schema(format = DateTime)]
     pub from: String,
+    #[schema(format = DateTime)]
     pub to: String,
     /// It is a month that is final: the line changes no more.
     #[serde(rename = "final", skip_serializing_if = "std::ops::Not::not")]
@@ -66,16 +68,17 @@ pub struct UsageLine {
 }
 
 /// The lifetime totals that a device displayed, and when. A customer can check them at the machine.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub struct CounterSnapshot {
     /// RFC 3339.
+    #[schema(format = DateTime)]
     pub at: String,
     /// As at the machine.
     pub counters: Counters,
 }
 
 /// The total usage of a site's devices.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, utoipa::ToSchema)]
 pub struct SiteUsage {
     /// Its name; empty for all sites.
     pub site: String,
@@ -151,7 +154,7 @@ const DEVICES_PER_QUERY: u32 = 500;
 /// of site `$3`, if given. It excludes devices that had expired before, unless they came back, and those
 /// of sites that had been revoked. A cluster that enrolled again continues under its new registration.
 /// Readings are queried only for tallies that are not cached. The second tally is NULL for a device that was
-/// first seen later.
+/// first seen later. Registrations of different customers are billed apart, even if they share a cluster.
 ///
 /// If `$1` is the end of the last final month, usage counts on from the device's last bill. A device without
 /// a bill was reported too late: all its usage since billing of its site began is still due. A device with
@@ -162,13 +165,13 @@ pub(crate) const USAGE_SQL: &str = concat!(
             CASE WHEN $1 = (SELECT ended_ms FROM history) THEN b.tally END, ",
     kept_sql!("s.since_ms"),
     ", ",
-    tally_sql!("<= s.since_ms", "DESC", "d.id", "s.cluster_id"),
+    tally_sql!("<= s.since_ms", "DESC", "d.id", "s.cluster_id AND o.customer = s.customer"),
     ", ",
-    tally_sql!("> s.since_ms", "ASC", "d.id", "s.cluster_id"),
+    tally_sql!("> s.since_ms", "ASC", "d.id", "s.cluster_id AND o.customer = s.customer"),
     ") AS start_tally, coalesce(",
     kept_sql!("$2"),
     ", ",
-    tally_sql!("<= $2", "DESC", "d.id", "s.cluster_id"),
+    tally_sql!("<= $2", "DESC", "d.id", "s.cluster_id AND o.customer = s.customer"),
     ") AS end_tally
      FROM devices d
      JOIN (SELECT sites.*, CASE WHEN $1 = (SELECT ended_ms FROM history) AND billed_from_ms < $1 THEN billed_from_ms
@@ -178,7 +181,8 @@ pub(crate) const USAGE_SQL: &str = concat!(
      WHERE ($3 IS NULL OR s.folded = $3)
          AND (d.metered_at_ms > coalesce(CASE WHEN $1 = (SELECT ended_ms FROM history) THEN b.through_ms END, s.since_ms)
               OR ((d.expired_at_ms = 0 OR d.expired_at_ms > $1) AND (s.revoked_at_ms IS NULL OR s.revoked_at_ms > $1)))
-         AND NOT EXISTS (SELECT 1 FROM sites l WHERE l.cluster_id = s.cluster_id AND l.enrolled_at_ms > s.enrolled_at_ms)
+         AND NOT EXISTS (SELECT 1 FROM sites l WHERE l.cluster_id = s.cluster_id AND l.customer = s.customer
+                             AND l.enrolled_at_ms > s.enrolled_at_ms)
          AND ($4 IS NULL OR s.key > $5 OR (s.key = $5 AND d.id > $4))
      ORDER BY s.key, d.id LIMIT $6"
 );

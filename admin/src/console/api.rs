@@ -4,22 +4,30 @@
 //! `docs/api.md`.
 
 use std::fmt::Display;
+use std::sync::LazyLock;
 
 use axum::Json;
-use axum::extract::{FromRequestParts, Query, Request};
+use axum::extract::{FromRequestParts, Path, Query};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use jiff::tz::TimeZone;
+use quire_web::api::ApiDescription;
+pub(crate) use quire_web::api::ApiErrorBody;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use serde_json::Value;
+use utoipa::IntoParams;
+use utoipa_axum::routes;
 
 use crate::billing::period::{Period, PeriodBound};
+use crate::billing::usage::{SiteUsage, UsageLine};
 use crate::clock;
-use crate::console::listing::{DeviceOrder, DeviceQuery};
+use crate::console::listing::{DeviceLine, DeviceOrder, DeviceQuery, LinkLine, ReadingLine, SiteLine};
 use crate::console::pages::percent_encode;
-use crate::console::{AdminCaller, AdminConsoleState, RouteAccess, RouteTable, is_api};
+use crate::console::{AdminCaller, AdminConsoleState, RouteAccess, RouteTable};
+use crate::jobs::JobLine;
+use crate::link::bundles::BundleLine;
+use crate::store::alerts::AlertLine;
 use crate::store::database::strip_nul;
 use crate::store::{ActionError, AdminStoreError};
 
@@ -27,15 +35,19 @@ use crate::store::{ActionError, AdminStoreError};
 pub(super) const DEFAULT_PAGE_SIZE: u32 = 1000;
 pub(super) const MAX_PAGE_SIZE: u32 = 10_000;
 
+/// The states of a job.
+const JOB_STATES: [&str; 4] = ["pending", "sent", "done", "failed"];
+
+pub(super) const DESCRIPTION: ApiDescription = ApiDescription {
+    title: "Quire Web Admin",
+    about: "Customers, sites, devices, usage, jobs, users and tokens. A caller sees only its own customers. \
+            A key whose value is not known is left out. Later releases may add keys.",
+    token_command: "quire-admin api-token create --role ROLE",
+    failure: ("503", "The database failed"),
+};
+
 /// An error response of the API: status code and message.
 pub(crate) struct AdminApiError(pub(crate) StatusCode, pub(crate) String);
-
-/// The body of every error response.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct ApiErrorBody {
-    /// What is wrong, and what to do.
-    error: String,
-}
 
 impl IntoResponse for AdminApiError {
     fn into_response(self) -> Response {
@@ -62,44 +74,32 @@ impl From<ActionError> for AdminApiError {
     }
 }
 
-/// Middleware that gives the API's form to the plain-text errors of axum's extractors and router.
-pub(super) async fn errors_as_json(request: Request, next: Next) -> Response {
-    let for_api = is_api(request.uri());
-    let response = next.run(request).await;
-    let is_json = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json");
-    if !for_api || is_json || response.status().as_u16() < 400 {
-        return response;
-    }
-    let (mut parts, body) = response.into_parts();
-    let text = axum::body::to_bytes(body, 1 << 16).await.unwrap_or_default();
-    let error = match String::from_utf8_lossy(&text).trim() {
-        "" => parts.status.canonical_reason().unwrap_or_default().to_lowercase(),
-        text => text.to_owned(),
-    };
-    if parts.status == StatusCode::UNPROCESSABLE_ENTITY {
-        parts.status = StatusCode::BAD_REQUEST;
-    }
-    parts.headers.remove(header::CONTENT_TYPE);
-    parts.headers.remove(header::CONTENT_LENGTH);
-    (parts, Json(ApiErrorBody { error })).into_response()
-}
-
 fn bad_request(why: impl Into<String>) -> AdminApiError {
     AdminApiError(StatusCode::BAD_REQUEST, why.into())
 }
 
 /// Query parameters of a listing. Unknown ones are rejected: ignoring a filter would give a wrong answer.
-#[derive(Debug, Default, Deserialize)]
+///
+/// The document has the common ones from here. A handler declares those that only its listing takes.
+#[derive(Debug, Default, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
 struct ListParams {
+    /// Only the site of this name.
     site: Option<String>,
+    /// Objects on a page: 1,000 by default, 10,000 at most.
     limit: Option<u32>,
-    /// Where to start, from the `Link` header of the page before.
+    /// Where to continue, from the `Link` header of the page before.
     after: Option<String>,
-    /// Of `devices`: those that left the reports, too.
+    #[param(ignore)]
     all: Option<bool>,
-    /// Of `usage` and `usage/sums`: the period.
+    #[param(ignore)]
+    q: Option<String>,
+    #[param(ignore)]
+    state: Option<String>,
+    #[param(ignore)]
     from: Option<String>,
+    #[param(ignore)]
     to: Option<String>,
 }
 
@@ -130,7 +130,14 @@ impl ListParams {
     /// listing would continue with other sites.
     fn next_query(&self, listed: usize, after: impl Display) -> Option<String> {
         let all = self.all.map(|all| all.to_string());
-        let asked = [("site", &self.site), ("all", &all), ("from", &self.from), ("to", &self.to)];
+        let asked = [
+            ("site", &self.site),
+            ("all", &all),
+            ("q", &self.q),
+            ("state", &self.state),
+            ("from", &self.from),
+            ("to", &self.to),
+        ];
         let asked = asked.into_iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
         let asked: String = asked.map(|(name, value)| format!("{name}={}&", percent_encode(value))).collect();
         let limit = self.limit();
@@ -141,6 +148,8 @@ impl ListParams {
     fn unsupported_param(&self, path: &str) -> Option<&'static str> {
         let given = [
             ("all", "devices", self.all.is_some()),
+            ("q", "devices", self.q.is_some()),
+            ("state", "jobs", self.state.is_some()),
             ("from", "usage", self.from.is_some()),
             ("to", "usage", self.to.is_some()),
         ];
@@ -177,35 +186,71 @@ impl FromRequestParts<AdminConsoleState> for ListParams {
 
 pub(crate) fn routes() -> RouteTable {
     RouteTable::default()
-        .get("/api/v1/sites", RouteAccess::Viewer, sites)
-        .get("/api/v1/links", RouteAccess::Viewer, links)
-        .get("/api/v1/devices", RouteAccess::Viewer, devices)
-        .get("/api/v1/readings", RouteAccess::Viewer, readings)
-        .get("/api/v1/usage", RouteAccess::Viewer, usage)
-        .get("/api/v1/usage/sums", RouteAccess::Viewer, usage_sums)
-        .get("/api/v1/alerts", RouteAccess::Viewer, alerts)
-        .get("/api/v1/jobs", RouteAccess::Viewer, jobs)
-        .get("/api/v1/bundles", RouteAccess::Viewer, bundles)
+        .api(RouteAccess::Viewer, routes!(sites))
+        .api(RouteAccess::Viewer, routes!(links))
+        .api(RouteAccess::Viewer, routes!(devices))
+        .api(RouteAccess::Viewer, routes!(get_device))
+        .api(RouteAccess::Viewer, routes!(readings))
+        .api(RouteAccess::Viewer, routes!(usage))
+        .api(RouteAccess::Viewer, routes!(usage_sums))
+        .api(RouteAccess::Viewer, routes!(alerts))
+        .api(RouteAccess::Viewer, routes!(jobs))
+        .api(RouteAccess::Viewer, routes!(bundles))
+        .api(RouteAccess::Public, routes!(get_openapi))
+}
+
+/// Get this document.
+#[utoipa::path(get, path = "/api/v1/openapi.json", tag = "openapi",
+    responses((status = 200, description = "An OpenAPI 3.1 document", body = Object)))]
+async fn get_openapi() -> Response {
+    static DOCUMENT: LazyLock<Value> = LazyLock::new(super::openapi);
+    Json(&*DOCUMENT).into_response()
 }
 
 type ListResult = Result<Response, AdminApiError>;
 
+/// List sites.
+#[utoipa::path(get, path = "/api/v1/sites", tag = "sites", operation_id = "list_sites",
+    params(ListParams),
+    responses((status = 200, description = "Sites by name, revoked ones last", body = [SiteLine])))]
 async fn sites(caller: AdminCaller, page: ListParams) -> ListResult {
     page.paginate(caller.store.sites_named(page.site.as_deref(), clock::now()).await?)
 }
 
+/// List the open connections of sites.
+#[utoipa::path(get, path = "/api/v1/links", tag = "sites", operation_id = "list_links",
+    params(ListParams),
+    responses((status = 200, description = "Connections, by site", body = [LinkLine])))]
 async fn links(caller: AdminCaller, page: ListParams) -> ListResult {
     page.paginate(caller.store.links(page.site.as_deref()).await?)
 }
 
+/// List jobs.
+#[utoipa::path(get, path = "/api/v1/jobs", tag = "jobs", operation_id = "list_jobs",
+    params(ListParams,
+           ("state" = Option<String>, Query, description = "Only `pending`, `sent`, `done` or `failed` ones")),
+    responses((status = 200, description = "One page of jobs", body = [JobLine])))]
 async fn jobs(caller: AdminCaller, page: ListParams) -> ListResult {
-    page.paginate(caller.store.jobs(page.site.as_deref()).await?)
+    if page.state.as_deref().is_some_and(|state| !JOB_STATES.contains(&state)) {
+        return Err(bad_request(format!("`state` is one of {}", JOB_STATES.join(", "))));
+    }
+    let mut jobs = caller.store.jobs(page.site.as_deref()).await?;
+    jobs.retain(|job| page.state.as_ref().is_none_or(|state| *state == job.state));
+    page.paginate(jobs)
 }
 
+/// List support bundles.
+#[utoipa::path(get, path = "/api/v1/bundles", tag = "jobs", operation_id = "list_bundles",
+    params(ListParams),
+    responses((status = 200, description = "One page of bundles", body = [BundleLine])))]
 async fn bundles(caller: AdminCaller, page: ListParams) -> ListResult {
     page.paginate(caller.store.bundles(page.site.as_deref()).await?)
 }
 
+/// List alerts.
+#[utoipa::path(get, path = "/api/v1/alerts", tag = "devices", operation_id = "list_alerts",
+    params(ListParams),
+    responses((status = 200, description = "One page of alerts", body = [AlertLine])))]
 async fn alerts(caller: AdminCaller, page: ListParams) -> ListResult {
     let (limit, before) = (page.limit(), page.after(|after| after.parse().ok())?.unwrap_or(0));
     let alerts = caller.store.alerts(page.site.as_deref(), limit.into(), before).await?;
@@ -219,9 +264,16 @@ fn parse_cursor(after: &str) -> Option<(String, i64)> {
     Some((strip_nul(id), key.parse().ok()?))
 }
 
+/// List devices.
+#[utoipa::path(get, path = "/api/v1/devices", tag = "devices", operation_id = "list_devices",
+    params(ListParams,
+           ("all" = Option<bool>, Query, description = "Also list the devices that left the reports"),
+           ("q" = Option<String>, Query, description = "Only devices that the console's search finds")),
+    responses((status = 200, description = "Devices with their latest reading, by id", body = [DeviceLine])))]
 async fn devices(caller: AdminCaller, page: ListParams) -> ListResult {
     let query = DeviceQuery {
         site: page.site.clone(),
+        text: page.q.as_deref().map(str::trim).filter(|text| !text.is_empty()).map(str::to_owned),
         all: page.all.unwrap_or(false),
         order: DeviceOrder::Id,
         limit: page.limit(),
@@ -233,6 +285,27 @@ async fn devices(caller: AdminCaller, page: ListParams) -> ListResult {
     Ok(list_response(&devices, page.next_query(devices.len(), last.unwrap_or_default())))
 }
 
+/// Get one device.
+#[utoipa::path(get, path = "/api/v1/sites/{site}/devices/{device}", tag = "devices",
+    params(("site" = String, Path, description = "The site's name"),
+           ("device" = String, Path, description = "The device's id")),
+    responses((status = 200, description = "The device with its latest reading", body = DeviceLine)))]
+async fn get_device(
+    caller: AdminCaller,
+    Path((site, device)): Path<(String, String)>,
+) -> Result<Json<DeviceLine>, AdminApiError> {
+    let missing = ActionError::NotFound(format!("the site `{site}` has no device with the id `{device}`"));
+    let query =
+        DeviceQuery { site: Some(site), id: Some(device), all: true, limit: 1, ..DeviceQuery::default() };
+    Ok(Json(caller.store.devices(&query).await?.pop().ok_or(missing)?))
+}
+
+/// List what each device used in a period.
+#[utoipa::path(get, path = "/api/v1/usage", tag = "usage", operation_id = "list_usage",
+    params(ListParams,
+           ("from" = Option<String>, Query, description = "The first day, or a time. Alone, it begins a month"),
+           ("to" = Option<String>, Query, description = "The end, exclusive. Without both: the last whole month")),
+    responses((status = 200, description = "Usage, by device id", body = [UsageLine])))]
 async fn usage(caller: AdminCaller, mut page: ListParams) -> ListResult {
     let after = page.after(parse_cursor)?;
     let period = page.resolve_period(&caller.store.zone)?;
@@ -241,11 +314,21 @@ async fn usage(caller: AdminCaller, mut page: ListParams) -> ListResult {
     Ok(list_response(&lines, page.next_query(lines.len(), last.unwrap_or_default())))
 }
 
+/// List what each site used in a period.
+#[utoipa::path(get, path = "/api/v1/usage/sums", tag = "usage", operation_id = "list_usage_sums",
+    params(ListParams,
+           ("from" = Option<String>, Query, description = "The first day, or a time. Alone, it begins a month"),
+           ("to" = Option<String>, Query, description = "The end, exclusive. Without both: the last whole month")),
+    responses((status = 200, description = "Each site, and `all sites` after several", body = [SiteUsage])))]
 async fn usage_sums(caller: AdminCaller, mut page: ListParams) -> ListResult {
     let period = page.resolve_period(&caller.store.zone)?;
     page.paginate(caller.store.usage_sums(page.site.as_deref(), period).await?)
 }
 
+/// List readings.
+#[utoipa::path(get, path = "/api/v1/readings", tag = "devices", operation_id = "list_readings",
+    params(ListParams),
+    responses((status = 200, description = "Readings, in the order of arrival", body = [ReadingLine])))]
 async fn readings(caller: AdminCaller, page: ListParams) -> ListResult {
     let after = page.after(|after| after.parse().ok())?.unwrap_or(0);
     let readings = caller.store.readings(page.site.as_deref(), after, page.limit()).await?;

@@ -203,7 +203,8 @@ async fn site_key(caller: &AdminCaller, site: &str) -> Result<i64, AdminApiError
 ///
 /// The site runs it at once in ServiceMode, and otherwise at its next check-in.
 #[utoipa::path(post, path = "/api/v1/jobs", tag = "jobs", request_body = JobRequest, responses(
-    (status = 202, description = "The job, which waits for the site", body = JobLine),
+    (status = 202, description = "The job, which waits for the site", body = JobLine,
+        headers(("Location" = String, description = "The job's path"))),
     (status = 400, description = "The job is invalid", body = ApiErrorBody),
     (status = 403, description = "The caller is a viewer", body = ApiErrorBody),
     (status = 404, description = "No such site", body = ApiErrorBody),

@@ -12,6 +12,7 @@ use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::{AlternativeValue, Condition, Counters, Reading, Status, Supply, Via};
 use quire_proto::store::Meter;
+use quire_web::api::MeterSchema;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -51,15 +52,19 @@ pub struct SiteLine {
     /// It should have come, and did not: nobody knows whether it lives.
     pub overdue: bool,
     /// RFC 3339.
+    #[schema(format = DateTime)]
     pub created_at: String,
     /// Until when the code may be used, where the site waits for that.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
     pub code_expires_at: Option<String>,
     /// When its cluster used the code.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
     pub enrolled_at: Option<String>,
     /// Of whatever stream.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
     pub last_message: Option<String>,
     /// Of the node that spoke last.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -109,7 +114,7 @@ impl SiteLine {
 }
 
 /// A live stream.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, utoipa::ToSchema)]
 pub struct LinkLine {
     /// The site's name.
     pub site: String,
@@ -120,13 +125,15 @@ pub struct LinkLine {
     /// `normal` or `service`.
     pub mode: String,
     /// RFC 3339.
+    #[schema(format = DateTime)]
     pub since: String,
     /// RFC 3339.
+    #[schema(format = DateTime)]
     pub last_message: String,
 }
 
 /// A device with its latest reading.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 #[allow(missing_docs, reason = "docs/api.md describes the keys")]
 pub struct DeviceLine {
     pub id: String,
@@ -163,16 +170,22 @@ pub struct DeviceLine {
     pub supplies: Vec<Supply>,
     /// Of `meters` those that started over.
     #[serde(skip_serializing_if = "Map::is_empty")]
+    #[schema(value_type = BTreeMap<String, MeterSchema>)]
     pub counter_epochs: Map<String, Value>,
+    #[schema(value_type = BTreeMap<String, MeterSchema>)]
     pub meters: Map<String, Value>,
     pub sources: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<AlternativeValue>,
+    #[schema(format = DateTime)]
     pub first_seen: String,
+    #[schema(format = DateTime)]
     pub last_seen: String,
+    #[schema(format = DateTime)]
     pub metered_at: String,
     /// Lists have none that left the reports, unless they are asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
     pub expired_at: Option<String>,
     pub site: String,
     /// Of the site's registration: with the id, where the next page starts.
@@ -181,12 +194,13 @@ pub struct DeviceLine {
 }
 
 /// One reading.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 #[allow(missing_docs, reason = "docs/api.md describes the keys")]
 pub struct ReadingLine {
     pub id: String,
     pub device: String,
     pub unit: String,
+    #[schema(format = DateTime)]
     pub at: String,
     pub node: String,
     pub epoch: u64,

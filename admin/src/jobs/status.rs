@@ -113,12 +113,15 @@ pub struct SiteStatus {
     pub version: Option<String>,
     /// When its last message arrived.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
     pub last_contact: Option<String>,
     /// When it is due again, in normal mode.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
     pub next_check_in: Option<String>,
     /// When the report last changed. It was still valid at `last_contact`.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
     pub reported_at: Option<String>,
     /// Which jobs it takes.
     pub jobs: JobAvailability,
@@ -155,6 +158,7 @@ pub struct DevicePart {
     /// Where it was read.
     pub address: String,
     /// RFC 3339.
+    #[schema(format = DateTime)]
     pub last_read: String,
 }
 

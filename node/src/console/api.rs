@@ -3,7 +3,9 @@
 //! On the console's port, listings always need a token, also on loopback. The control socket serves the same
 //! listings without one.
 
-use std::sync::Arc;
+pub(super) mod schemas;
+
+use std::sync::{Arc, LazyLock};
 
 use axum::Json;
 use axum::Router;
@@ -17,14 +19,33 @@ use bytes::Bytes;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError};
 use quire_proto::id::Millis;
+use quire_web::api::{ApiDescription, ApiErrorBody, errors_as_json, refuse_parameters};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
 
+use self::schemas::{
+    AlertSchema, AuditEntrySchema, DeviceSchema, MemberSchema, ReachabilitySchema, ReadingSchema,
+    SegmentSchema, StatusSchema, UnitSchema,
+};
 use super::control::{ApiError, JsonResult, bad_request};
 use super::listing::{KeyLoader, TableListing, order};
 use super::{ConsoleState, alerts, devices, json, segments};
 use crate::cluster::{AlertTargets, DiskSpace};
+
+/// Routes with the declarations of their handlers.
+pub(super) type DocumentedRoutes = OpenApiRouter<Arc<ConsoleState>>;
+
+const DESCRIPTION: ApiDescription = ApiDescription {
+    title: "Quire node",
+    about: "The state of a cluster and its devices. A key whose value is not known is left out. \
+            Later releases may add keys.",
+    token_command: "quire api-token create --role viewer",
+    failure: ("500", "The node cannot read its database"),
+};
 
 /// The API's routes. Listings need a token; the control socket mounts [`listing_routes`] without one.
 pub(super) fn routes(site: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
@@ -33,38 +54,37 @@ pub(super) fn routes(site: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
-        .route("/api/v1/openapi.json", get(|| async { Json(openapi()) }))
         .route("/api/{*rest}", any(unknown_path))
+        .merge(public_routes().split_for_parts().0)
         .merge(guarded)
+        .layer(middleware::from_fn(errors_as_json))
 }
 
 /// The routes of all listings, without authentication.
 pub(super) fn listing_routes() -> Router<Arc<ConsoleState>> {
-    Router::new()
-        .route("/api/v1/status", get(status))
-        .route("/api/v1/members", get(members))
-        .route("/api/v1/units", get(units))
-        .route("/api/v1/plan", get(units))
-        .route("/api/v1/reachability", get(reachability))
-        .route("/api/v1/segments", get(list_segments))
-        .route("/api/v1/alerts", get(list_alerts))
-        .route("/api/v1/audit", get(audit))
+    documented_listings().split_for_parts().0
+}
+
+fn public_routes() -> DocumentedRoutes {
+    OpenApiRouter::new().routes(routes!(get_openapi))
+}
+
+fn documented_listings() -> DocumentedRoutes {
+    OpenApiRouter::new()
+        .routes(routes!(status))
+        .routes(routes!(members))
+        .routes(routes!(units))
+        .routes(routes!(plan))
+        .routes(routes!(reachability))
+        .routes(routes!(list_segments))
+        .routes(routes!(list_alerts))
+        .routes(routes!(audit))
         .merge(devices::listing_routes())
         .merge(super::pages::privacy::listing_routes())
         .layer(middleware::from_fn(refuse_parameters))
-        .route("/api/v1/devices", get(list_devices))
-        .route("/api/v1/readings", get(readings))
-        .route("/api/v1/events", get(devices::list_events))
-}
-
-/// For listings that know none.
-async fn refuse_parameters(request: Request, next: Next) -> Response {
-    match request.uri().query() {
-        None | Some("") => next.run(request).await,
-        Some(_) => {
-            error_response(StatusCode::BAD_REQUEST, format!("{} takes no parameters", request.uri().path()))
-        }
-    }
+        .routes(routes!(list_devices))
+        .routes(routes!(readings))
+        .routes(routes!(devices::list_events))
 }
 
 /// Extracts a listing's query parameters. `T` must deny unknown ones: a response that ignores a filter would
@@ -100,7 +120,7 @@ async fn unknown_path(uri: Uri) -> Response {
 
 /// An error as JSON.
 pub(super) fn error_response(status: StatusCode, why: impl Into<String>) -> Response {
-    (status, Json(json!({ "error": why.into() }))).into_response()
+    (status, Json(ApiErrorBody { error: why.into() })).into_response()
 }
 
 /// Whether one object a line is wanted instead of one array.
@@ -139,10 +159,16 @@ async fn metrics(State(site): State<Arc<ConsoleState>>) -> String {
     site.metrics.render()
 }
 
+/// Get the cluster's status.
+#[utoipa::path(get, path = "/api/v1/status", tag = "cluster", operation_id = "get_status",
+    responses((status = 200, description = "The status", body = StatusSchema)))]
 async fn status(State(site): State<Arc<ConsoleState>>) -> JsonResult {
     Ok(Json(json::status(&site.cluster)?))
 }
 
+/// List the nodes.
+#[utoipa::path(get, path = "/api/v1/members", tag = "cluster", operation_id = "list_members",
+    responses((status = 200, description = "The nodes", body = [MemberSchema])))]
 async fn members(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Result<Response, ApiError> {
     let status = json::status(&site.cluster)?;
     Ok(list_response(&headers, status["members"].as_array().cloned().unwrap_or_default()))
@@ -172,18 +198,33 @@ fn list_by_address(
     TableListing { cluster, table, from: Vec::new(), render, ndjson }.respond_sorted(keys)
 }
 
+/// List the units with the progress of their sweeps.
+#[utoipa::path(get, path = "/api/v1/units", tag = "networks", operation_id = "list_units",
+    responses((status = 200, description = "Units, by zone and address", body = [UnitSchema])))]
 async fn units(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
     list_by_address(&site, &headers, Table::Units, json::unit, |view, _| Ok((order::unit_keys(view)?, None)))
 }
 
-#[derive(Deserialize)]
+/// List the units with their owners.
+#[utoipa::path(get, path = "/api/v1/plan", tag = "networks", operation_id = "list_plan",
+    responses((status = 200, description = "The same as `/api/v1/units`", body = [UnitSchema])))]
+async fn plan(site: State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
+    units(site, headers).await
+}
+
+#[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
 struct DevicesQuery {
-    /// Those too that left the reports.
+    /// Also list the devices that left the reports.
     #[serde(default)]
     all: bool,
 }
 
+/// List devices.
+#[utoipa::path(get, path = "/api/v1/devices", tag = "devices",
+    params(DevicesQuery),
+    responses((status = 200, description = "Devices, by zone and address", body = [DeviceSchema])))]
 async fn list_devices(
     State(site): State<Arc<ConsoleState>>,
     StrictQuery(which): StrictQuery<DevicesQuery>,
@@ -193,13 +234,22 @@ async fn list_devices(
     list_by_address(&site, &headers, Table::Devices, render, |view, _| Ok((order::device_keys(view)?, None)))
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
 struct ReadingsQuery {
+    /// Only readings from this time on.
+    #[param(format = DateTime)]
     since: Option<String>,
+    /// Only those of the device with this id, address, serial number or MAC address.
     device: Option<String>,
 }
 
+/// List readings.
+#[utoipa::path(get, path = "/api/v1/readings", tag = "devices", operation_id = "list_readings",
+    params(ReadingsQuery),
+    responses((status = 200, description = "Readings, oldest first", body = [ReadingSchema]),
+              (status = 404, description = "No such device, or several", body = ApiErrorBody)))]
 async fn readings(
     State(site): State<Arc<ConsoleState>>,
     StrictQuery(query): StrictQuery<ReadingsQuery>,
@@ -215,6 +265,9 @@ async fn readings(
     Ok(list_response(&headers, devices::readings(&site.cluster.view(), &device, since)?))
 }
 
+/// List which node reaches which segment.
+#[utoipa::path(get, path = "/api/v1/reachability", tag = "networks", operation_id = "list_reachability",
+    responses((status = 200, description = "One object for each node and segment", body = [ReachabilitySchema])))]
 async fn reachability(
     State(site): State<Arc<ConsoleState>>,
     headers: HeaderMap,
@@ -228,6 +281,9 @@ async fn reachability(
     Ok(list_by_address(&site, &headers, Table::Reach, render, order::reach_keys))
 }
 
+/// List the networks that nodes and routers made known.
+#[utoipa::path(get, path = "/api/v1/segments", tag = "networks",
+    responses((status = 200, description = "Segments, by zone and address", body = [SegmentSchema])))]
 async fn list_segments(
     State(site): State<Arc<ConsoleState>>,
     headers: HeaderMap,
@@ -237,45 +293,40 @@ async fn list_segments(
     Ok(list_response(&headers, segments::list(&site.cluster.view(), settings.as_deref())?))
 }
 
+/// List alerts.
+#[utoipa::path(get, path = "/api/v1/alerts", tag = "alerts",
+    responses((status = 200, description = "Open alerts, then those cleared in the last week", body = [AlertSchema])))]
 async fn list_alerts(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
     list(&site, &headers, Table::Alerts, Vec::new(), alerts::renderer(AlertTargets::in_force(&site.cluster)))
 }
 
+/// List the audit log.
+#[utoipa::path(get, path = "/api/v1/audit", tag = "cluster", operation_id = "list_audit",
+    responses((status = 200, description = "Entries, oldest first", body = [AuditEntrySchema])))]
 async fn audit(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
     list(&site, &headers, Table::Audit, Vec::new(), json::audit)
 }
 
-fn openapi() -> Value {
-    let answers = |summary: &str, what: &str| {
-        json!({"get": {"summary": summary, "security": [{"token": []}], "responses": {
-            "200": {"description": what},
-            "400": {"description": "A parameter that is not known, or not understood"},
-            "401": {"description": "No token, or one that is not known"}}}})
-    };
-    let list = |summary: &str| {
-        answers(summary, "An array of objects; one object a line with Accept: application/x-ndjson")
-    };
-    json!({
-        "openapi": "3.1.0",
-        "info": {"title": "Quire node", "version": env!("CARGO_PKG_VERSION")},
-        "components": {"securitySchemes": {"token": {"type": "http", "scheme": "bearer"}}},
-        "paths": {
-            "/api/v1/status": answers("The cluster", "One object"),
-            "/api/v1/members": list("The nodes"),
-            "/api/v1/units": list("The units and how far their sweeps have come"),
-            "/api/v1/plan": list("Which node has which unit"),
-            "/api/v1/devices": list("The devices; ?all=true with those that left the reports"),
-            "/api/v1/device/{id}": answers("A device with its evidence, decisions and events", "One object"),
-            "/api/v1/events": list("What happened to devices, oldest first; ?device=ID"),
-            "/api/v1/review": list("What is doubtful about who is who"),
-            "/api/v1/decisions": list("What operators decided about it"),
-            "/api/v1/readings": list("The readings, oldest first; ?since=TIME&device=ID"),
-            "/api/v1/reachability": list("Which node reaches which segment"),
-            "/api/v1/segments": list("The segments that nodes and routers made known"),
-            "/api/v1/alerts": list("The alerts, open ones first, then those of the last week that are cleared"),
-            "/api/v1/audit": list("What operators did"),
-            "/api/v1/privacy": answers("The privacy mask and the bytes sent to the Web Admin", "One object"),
-            "/api/v1/privacy/{device}": answers("What is sent to the Web Admin for a device", "One object"),
+/// Get this document.
+#[utoipa::path(get, path = "/api/v1/openapi.json", tag = "openapi",
+    responses((status = 200, description = "An OpenAPI 3.1 document", body = Object)))]
+async fn get_openapi() -> Response {
+    static DOCUMENT: LazyLock<Value> = LazyLock::new(openapi);
+    Json(&*DOCUMENT).into_response()
+}
+
+/// The OpenAPI document that the handlers declare.
+pub(super) fn openapi() -> Value {
+    let public = public_routes().into_openapi();
+    let declared = documented_listings().merge(public_routes()).into_openapi();
+    let role = |_: &str, path: &str| (!public.paths.paths.contains_key(path)).then(|| "viewer".to_owned());
+    let mut document = DESCRIPTION.document(&declared, role);
+    // Every array is also served as one object a line.
+    for item in document["paths"].as_object_mut().into_iter().flat_map(|paths| paths.values_mut()) {
+        let Some(content) = item.pointer_mut("/get/responses/200/content") else { continue };
+        if let Some(line) = content["application/json"]["schema"].get("items").cloned() {
+            content["application/x-ndjson"] = json!({ "schema": line });
         }
-    })
+    }
+    document
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
-use axum::routing::{get, post};
+use axum::routing::post;
 use axum::{Json, Router};
 use data_encoding::HEXLOWER;
 use quire_coordinator::identity::lookup;
@@ -24,10 +24,14 @@ use quire_proto::store::{
     DecideIdentity, DecisionRow, DeviceRow, EventRow, FaceRow, Merge, Meter, ReviewRow, SetDevice, Split,
     Typed,
 };
+use quire_web::api::ApiErrorBody;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+use utoipa::IntoParams;
+use utoipa_axum::routes;
 
-use super::api::{StrictQuery, list_response, wants_ndjson};
+use super::api::schemas::{DecisionSchema, DeviceSchema, EventSchema, ReviewCaseSchema};
+use super::api::{DocumentedRoutes, StrictQuery, list_response, wants_ndjson};
 use super::control::{
     AUDIT_ACTOR, ApiError, JsonResult, bad_request, changes_response, commit, propose, wait_applied,
 };
@@ -39,11 +43,8 @@ use crate::cluster::Cluster;
 /// The entry in `sources` for a value that an operator set.
 const OVERRIDE_SOURCE: &str = "operator";
 
-pub(super) fn listing_routes() -> Router<Arc<ConsoleState>> {
-    Router::new()
-        .route("/api/v1/review", get(|site, headers| respond_with_list(site, headers, review)))
-        .route("/api/v1/decisions", get(|site, headers| respond_with_list(site, headers, decisions)))
-        .route("/api/v1/device/{id}", get(show))
+pub(super) fn listing_routes() -> DocumentedRoutes {
+    DocumentedRoutes::new().routes(routes!(list_review)).routes(routes!(list_decisions)).routes(routes!(show))
 }
 
 pub(super) fn control_routes() -> Router<Arc<ConsoleState>> {
@@ -55,12 +56,24 @@ pub(super) fn control_routes() -> Router<Arc<ConsoleState>> {
         .route("/control/device/{id}", post(set))
 }
 
-async fn respond_with_list(
+/// List the devices that may be duplicates.
+#[utoipa::path(get, path = "/api/v1/review", tag = "devices",
+    responses((status = 200, description = "The open cases", body = [ReviewCaseSchema])))]
+async fn list_review(
     State(site): State<Arc<ConsoleState>>,
     headers: HeaderMap,
-    of: fn(&crate::cluster::DbView) -> Result<Vec<Value>, TableError>,
 ) -> Result<Response, ApiError> {
-    Ok(list_response(&headers, of(&site.cluster.view())?))
+    Ok(list_response(&headers, review(&site.cluster.view())?))
+}
+
+/// List operators' decisions on identity.
+#[utoipa::path(get, path = "/api/v1/decisions", tag = "devices",
+    responses((status = 200, description = "Decisions, oldest first", body = [DecisionSchema])))]
+async fn list_decisions(
+    State(site): State<Arc<ConsoleState>>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    Ok(list_response(&headers, decisions(&site.cluster.view())?))
 }
 
 fn time(at_ms: u64) -> Value {
@@ -143,12 +156,19 @@ pub(super) fn event_json(row: &EventRow, names: &json::NodeNames) -> Value {
     }))
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
 pub(super) struct EventsQuery {
+    /// Only events of the device with this id, address, serial number or MAC address.
     device: Option<String>,
 }
 
+/// List what happened to devices.
+#[utoipa::path(get, path = "/api/v1/events", tag = "devices",
+    params(EventsQuery),
+    responses((status = 200, description = "Events, oldest first", body = [EventSchema]),
+              (status = 404, description = "No such device, or several", body = ApiErrorBody)))]
 pub(super) async fn list_events(
     State(site): State<Arc<ConsoleState>>,
     StrictQuery(of): StrictQuery<EventsQuery>,
@@ -205,6 +225,11 @@ fn resolve_device(tables: &crate::cluster::DbView, text: &str) -> Result<String,
     lookup::find_device(tables, text, false)?.map_err(bad_request)
 }
 
+/// Get a device with its evidence, meters and events.
+#[utoipa::path(get, path = "/api/v1/device/{id}", tag = "devices", operation_id = "get_device",
+    params(("id" = String, Path, description = "A device's id, address, serial number or MAC address")),
+    responses((status = 200, description = "The device", body = DeviceSchema),
+              (status = 404, description = "No such device, or several", body = ApiErrorBody)))]
 async fn show(State(site): State<Arc<ConsoleState>>, Path(id): Path<String>) -> JsonResult {
     let tables = site.cluster.view();
     let id = resolve_device(&tables, &id).map_err(ApiError::not_found)?;

@@ -119,6 +119,19 @@ async fn the_api_wants_a_token_and_refuses_what_it_does_not_know() {
     site.cluster.clone().shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_openapi_document_has_every_api_route() {
+    let dir = TempDir::new().unwrap();
+    let site = console_state(&dir, true).await;
+    // Only its debug output lists a router's paths.
+    let listed = format!("{:?}", router(Arc::clone(&site)));
+    let is_api = |text: &&str| text.starts_with("/api/") && *text != "/api/{*rest}";
+    let served: std::collections::BTreeSet<&str> = listed.split('"').filter(is_api).collect();
+    let document = api::openapi();
+    assert_eq!(served, document["paths"].as_object().unwrap().keys().map(String::as_str).collect());
+    site.cluster.clone().shutdown().await;
+}
+
 /// Every node has its word on every segment.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_reaches_what_is_never_all_in_memory() {

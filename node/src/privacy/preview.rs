@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::net::traffic;
 
 /// The mask and the traffic of the upstream link.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, utoipa::ToSchema)]
 pub(crate) struct PrivacySummary {
     /// The fields that stay on site.
     pub(crate) mask: Vec<&'static str>,
@@ -27,6 +27,7 @@ pub(crate) struct PrivacySummary {
     pub(crate) sent_bytes: u64,
     /// When the count began, RFC 3339.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
     pub(crate) sent_since: Option<String>,
     /// Entries that the Web Admin does not have yet.
     pub(crate) pending: u64,

@@ -9,7 +9,7 @@ use axum::handler::Handler;
 use axum::http::Method;
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::{MethodRouter, get, post};
-use quire_web::api::refuse_parameters;
+use quire_web::api::{refuse_array_body, refuse_parameters};
 use serde_json::{Value, json};
 use utoipa::openapi::OpenApi;
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
@@ -108,6 +108,9 @@ impl RouteTable {
             let takes_query = |(_, operation): &(Method, _)| has_parameter(&json!(operation), "in", "query");
             if access != RouteAccess::Public && !operations.iter().any(takes_query) {
                 handler = handler.route_layer(from_fn(refuse_parameters));
+            }
+            if operations.iter().filter_map(|(_, is)| is.as_ref()).any(|it| it.request_body.is_some()) {
+                handler = handler.route_layer(from_fn(refuse_array_body));
             }
             let methods =
                 operations.into_iter().filter(|(_, is)| is.is_some()).map(|(method, _)| method).collect();

@@ -12,9 +12,12 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::store::DeviceRow;
 use serde::Deserialize;
+use utoipa_axum::routes;
 
 use super::{PageHeader, PageResult, render_page};
 use crate::console::ConsoleState;
+use crate::console::api::DocumentedRoutes;
+use crate::console::api::schemas::PreviewSchema;
 use crate::console::control::{ApiError, bad_request};
 use crate::privacy::preview::{self, DevicePreview, PrivacySummary};
 
@@ -22,8 +25,8 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new().route("/privacy", get(page))
 }
 
-pub(in crate::console) fn listing_routes() -> Router<Arc<ConsoleState>> {
-    Router::new().route("/api/v1/privacy", get(summary)).route("/api/v1/privacy/{device}", get(device))
+pub(in crate::console) fn listing_routes() -> DocumentedRoutes {
+    DocumentedRoutes::new().routes(routes!(summary)).routes(routes!(device))
 }
 
 /// The preview of the device with this id, address or serial number, or why there is none.
@@ -36,10 +39,17 @@ fn find_preview(tables: &impl TableRead, name: &str) -> Result<Result<DevicePrev
     preview::of_device(tables, &row).map(Ok)
 }
 
+/// Get the privacy mask and the bytes sent to the Web Admin.
+#[utoipa::path(get, path = "/api/v1/privacy", tag = "privacy", operation_id = "get_privacy",
+    responses((status = 200, description = "The mask and the traffic", body = PrivacySummary)))]
 async fn summary(State(site): State<Arc<ConsoleState>>) -> Result<Json<PrivacySummary>, ApiError> {
     Ok(Json(PrivacySummary::of(&rows::meta(&site.cluster.view())?)))
 }
 
+/// Get what is sent to the Web Admin for a device.
+#[utoipa::path(get, path = "/api/v1/privacy/{device}", tag = "privacy", operation_id = "get_device_preview",
+    params(("device" = String, Path, description = "A device's id, address, serial number or MAC address")),
+    responses((status = 200, description = "The entries after masking", body = PreviewSchema)))]
 async fn device(
     State(site): State<Arc<ConsoleState>>,
     Path(name): Path<String>,

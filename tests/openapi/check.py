@@ -1,0 +1,250 @@
+"""Checks the OpenAPI documents of a running node and Web Admin. tests/tests/e2e/openapi.rs starts both.
+
+usage: check.py SERVERS.json
+
+Each document is validated, and then closed, so that a response with an undocumented key fails. A scenario calls
+every operation successfully at least once. Last, schemathesis sends generated requests. They change data and create
+jobs with any address, so run this only against throwaway servers in a network namespace without a route out.
+"""
+
+import copy
+import json
+import os
+import sys
+import tempfile
+import time
+import zlib
+from pathlib import Path
+
+import requests
+import schemathesis
+from openapi_spec_validator import validate
+from schemathesis.cli import schemathesis as schemathesis_cli
+from schemathesis.specs.openapi import checks
+
+SEED = os.environ.get("OPENAPI_SEED", "1")
+EXAMPLES = os.environ.get("OPENAPI_EXAMPLES", "10")
+TIMEOUT_SECONDS = 60
+CONFORMANCE = [
+    schemathesis.checks.not_a_server_error,
+    checks.status_code_conformance,
+    checks.content_type_conformance,
+    checks.response_headers_conformance,
+    checks.response_schema_conformance,
+]
+# Valid data may be refused: a schema cannot say which names exist, or what valid TOML is.
+FUZZING_CHECKS = [check.__name__ for check in CONFORMANCE] + ["negative_data_rejection", "unsupported_method"]
+PROFILE = "//! name: acme\n//! version: 1\n//! match: object-id E.99999\n"
+SETTINGS = '[metering]\nevery = "4h"\n'
+
+
+def close_schemas(document):
+    """Returns a copy in which objects have no keys but the documented ones."""
+    closed = copy.deepcopy(document)
+    schemas = closed["components"]["schemas"]
+
+    def flatten(schema):
+        schema = schemas[schema["$ref"].split("/")[-1]] if "$ref" in schema else schema
+        for part in map(flatten, schema.pop("allOf", [])):
+            schema.setdefault("properties", {}).update(part["properties"])
+            schema.setdefault("required", []).extend(part.get("required", []))
+            schema["type"] = "object"
+        return schema
+
+    for name, schema in schemas.items():
+        flatten(schema)
+        if schema.get("type") == "object":
+            assert schema.get("properties"), f"the schema {name} has no keys"
+            schema["additionalProperties"] = False
+    return closed
+
+
+class Api:
+    """One server. Every response is checked against its document."""
+
+    def __init__(self, url, token):
+        self.url, self.headers = url, {"Authorization": f"Bearer {token}"}
+        document = requests.get(f"{url}/api/v1/openapi.json", timeout=TIMEOUT_SECONDS).json()
+        validate(document)
+        self.document = close_schemas(document)
+        self.schema = schemathesis.openapi.from_dict(self.document)
+        self.uncalled = {f"{method.upper()} {path}" for path, item in document["paths"].items() for method in item}
+        # Values for parameters and fields of these names: things that exist.
+        self.names = {}
+
+    def send(self, request, status=200, body=None, query=None, headers=None, **path):
+        method, template = request.replace(" ", " /api/v1").split()
+        path = {name: value for name, value in (self.names | path).items() if f"{{{name}}}" in template}
+        content = {} if body is None else {"body": body, "media_type": "application/json"}
+        case = self.schema[template][method].Case(path_parameters=path, query=query, **content)
+        response = case.call(self.url, headers=self.headers if headers is None else headers, timeout=TIMEOUT_SECONDS)
+        assert response.status_code == status, f"{request} {path} {body}: {response.status_code} {response.text}"
+        case.validate_response(response, checks=CONFORMANCE)
+        if status < 300:
+            self.uncalled.discard(f"{method} {template}")
+        return response
+
+    def call(self, *args, **options):
+        response = self.send(*args, **options)
+        return response.json() if response.content else None
+
+    def read_everything(self):
+        """Calls every GET, with a valid token, with an invalid one, and with an unknown parameter."""
+        for path, item in self.document["paths"].items():
+            if "get" in item:
+                request = "GET " + path.removeprefix("/api/v1")
+                self.send(request)
+                if item["get"]["security"]:
+                    self.send(request, 401, headers={"Authorization": "Bearer unknown.token"})
+                    self.send(request, 400, query={"unknown": "1"})
+
+    def fuzz(self):
+        """Returns whether all generated requests passed. Runs in this process, to keep the token private."""
+        assert not self.uncalled, f"add these operations to the scenario: {sorted(self.uncalled)}"
+
+        @schemathesis.hook
+        def before_call(context, case, kwargs):
+            # Generated names do not exist. Most requests get real ones, so that they pass the lookup.
+            if zlib.crc32(ascii((case.path_parameters, case.query, case.body)).encode()) % 4:
+                ends_site = case.method == "PATCH" or case.path.endswith("/revoke")
+                names = self.names | ({"site": "Spare"} if ends_site else {})
+                for values in (case.path_parameters, case.query, case.body):
+                    if isinstance(values, dict):
+                        known = {key: names[key] for key in values if key in names}
+                        values.update({key: name for key, name in known.items() if type(name) is type(values[key])})
+
+        Path("openapi.json").write_text(json.dumps(self.document))
+        try:
+            schemathesis_cli(
+                ["run", "openapi.json", f"--url={self.url}", f"--header=Authorization: {self.headers['Authorization']}",
+                 f"--seed={SEED}", f"--max-examples={EXAMPLES}", "--phases=examples,coverage,fuzzing", "--no-shrink",
+                 f"--checks={','.join(FUZZING_CHECKS)}", "--generation-database=none", "--warnings=off",
+                 "--generation-with-security-parameters=false", "--suppress-health-check=all",
+                 f"--request-timeout={TIMEOUT_SECONDS}"])
+        except SystemExit as end:
+            return end.code == 0
+        finally:
+            schemathesis.hooks.unregister(before_call)
+
+
+def wait_for(what, look):
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not (found := look()):
+        assert time.monotonic() < deadline, f"timed out waiting for {what}"
+        time.sleep(0.1)
+    return found
+
+
+def run_jobs(admin, node):
+    """Runs every kind of job, and returns a device's id."""
+    def end(job, state="done"):
+        job = admin.call("GET /jobs/{id}", id=job["id"], query={"wait": TIMEOUT_SECONDS // 2})
+        assert job["state"] == state, job
+        return job
+
+    def run(kind, state="done", **fields):
+        return end(admin.call("POST /jobs", 202, {"site": site, "kind": kind, **fields}), state)
+
+    def report():
+        return admin.call("GET /sites/{site}/report").get("report", {})
+
+    site = admin.names["site"]
+    first, second, third = admin.call("GET /devices")[:3]
+    assert [device["id"] for device in admin.call("GET /devices", query={"q": first["serial"]})] == [first["id"]]
+    assert admin.call("GET /sites/{site}/devices/{device}", device=first["id"])["serial"] == first["serial"]
+    admin.call("GET /sites/{site}/devices/{device}", 404, device="unknown")
+
+    run("service-mode", argument="on")
+    run("sweep")
+    assert run("read", argument=first["serial"])["result"]["counters"]["total"] >= first["counters"]["total"]
+    run("device", argument=first["id"], location="Room 7")
+    run("script", argument=PROFILE)
+    found = wait_for("a found network", lambda: node.call("GET /segments"))[0]
+    run("segment", argument=found["segment"], action="refuse")
+    run("identity", argument=second["id"], action="merge", other=third["id"])
+    run("identity", argument=second["serial"], action="split", evidence=[third["serial"]])
+    split = wait_for("both decisions", lambda: report().get("decisions", [])[:-1])[0]
+    run("identity", argument=str(split["id"]), action="undo")
+    failed = run("read", "failed", argument="unknown")
+    assert [job["id"] for job in admin.call("GET /jobs", query={"state": "failed"})] == [failed["id"]]
+    admin.call("GET /jobs", 400, query={"state": "lost"})
+    admin.call("POST /jobs/{id}/cancel", 409, id=failed["id"])
+
+    version = admin.call("GET /sites/{site}/settings")["version"]
+    preview = admin.call("POST /settings/preview", 200, {"sites": [site], "toml": SETTINGS, "merge": True})
+    assert "4h" in preview["results"][0]["diff"], preview
+    end(admin.call("POST /sites/{site}/settings", 202, {"toml": SETTINGS, "merge": True, "base_version": version}))
+    end({"id": admin.call("POST /settings", 202, {"sites": [site], "toml": SETTINGS})["results"][0]["job"]})
+    run("settings", argument=SETTINGS, merge=True)
+    admin.names["id"] = run("bundle")["id"]
+    wait_for("a complete report", lambda: all(report().get(key) for key in ("decisions", "profiles", "doctor")))
+    return first["id"]
+
+
+def manage(admin):
+    """Adds, changes and removes a customer, a site, a user and a token. Leaves a spare one of each."""
+    admin.call("POST /customers", 201, {"customer": "Old name"})
+    admin.call("POST /customers", 409, {"customer": "Old name"})
+    admin.call("PATCH /customers/{customer}", 200, {"customer": "Spare"}, customer="Old name")
+    admin.call("POST /customers", 201, {"customer": "Gone"})
+    admin.call("DELETE /customers/{customer}", 204, customer="Gone")
+
+    admin.call("POST /sites", 400, ["New", None])
+    admin.call("POST /sites", 201, {"site": "New"})
+    moved = admin.call("PATCH /sites/{site}", 200, {"site": "Spare", "customer": "Spare"}, site="New")
+    assert (moved["site"], moved["customer"]) == ("Spare", "Spare"), moved
+    admin.call("POST /sites/{site}/code", site="Spare")
+    waiting = admin.call("POST /jobs", 202, {"site": "Spare", "kind": "sweep"})
+    assert admin.call("POST /jobs/{id}/cancel", id=waiting["id"])["state"] == "failed"
+    admin.call("POST /sites", 201, {"site": "Gone"})
+    assert admin.call("POST /sites/{site}/revoke", site="Gone")["state"] == "revoked"
+
+    rights = {"role": "viewer", "customers": ["Spare"]}
+    admin.names |= {"customer": "Spare", "email": "ann@example.com"}
+    admin.call("POST /users", 201, {"email": admin.names["email"], **rights})
+    link, password = admin.call("POST /users/{email}/link")["link"], "correct horse battery"
+    requests.post(link, {"password": password, "repeated": password}, timeout=TIMEOUT_SECONDS).raise_for_status()
+    (session,) = admin.call("GET /users/{email}/sessions")
+    admin.call("DELETE /users/{email}/sessions/{session}", 204, session=session["id"])
+    admin.call("DELETE /users/{email}/sessions", 204)
+    admin.call("DELETE /users/{email}/totp", 204)
+    assert admin.call("PATCH /users/{email}", 200, {"role": "operator"})["role"] == "operator"
+    admin.call("POST /users", 201, {"email": "gone@example.com", **rights})
+    admin.call("DELETE /users/{email}", 204, email="gone@example.com")
+
+    token = admin.call("POST /tokens", 201, {"name": "viewer", **rights})
+    viewer = {"Authorization": f"Bearer {token['token']}"}
+    admin.call("GET /sites/{site}", 404, headers=viewer)
+    admin.call("POST /jobs", 403, {"site": "Spare", "kind": "sweep"}, headers=viewer)
+    admin.call("DELETE /tokens/{token}", 204, token=token["id"])
+    assert "link" in admin.send("GET /audit", query={"limit": 1}).headers
+
+
+def main():
+    routes = Path("/proc/self/net/route").read_text().splitlines()[1:]
+    assert all(route.split()[1] != "00000000" for route in routes), "this network namespace has a default route"
+    os.environ["no_proxy"] = "*"
+    servers = json.loads(Path(sys.argv[1]).read_text())
+    node, admin = Api(**servers["node"]), Api(**servers["admin"])
+
+    admin.names = {"site": servers["site"], "sites": [servers["site"]]}
+    admin.names["device"] = device = run_jobs(admin, node)
+    manage(admin)
+    admin.read_everything()
+    this_month = {"from": time.strftime("%Y-%m-01", time.gmtime())}
+    assert admin.call("GET /usage", query=this_month) and admin.call("GET /usage/sums", query=this_month)
+
+    node.names = {"id": device, "device": device}
+    node.read_everything()
+    lines = node.send("GET /devices", headers=node.headers | {"Accept": "application/x-ndjson"}).text.splitlines()
+    assert [json.loads(line)["id"] for line in lines] == [device["id"] for device in node.call("GET /devices")]
+    for listing in ("alerts", "decisions", "events", "readings", "segments"):
+        assert node.call(f"GET /{listing}"), f"{listing} is empty, so its schema was not checked"
+
+    with tempfile.TemporaryDirectory() as scratch:
+        os.chdir(scratch)
+        sys.exit(0 if all([node.fuzz(), admin.fuzz()]) else 1)
+
+
+if __name__ == "__main__":
+    main()

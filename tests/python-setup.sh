@@ -1,0 +1,25 @@
+#!/usr/bin/env bash
+# Makes the Python environments of the tests: snmpsim serves recordings of real devices, and schemathesis checks the
+# OpenAPI documents. Quick when they are already there.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+# usage: install_venv DIR PACKAGE...
+install_venv() {
+    local venv=$1
+    shift
+    # Its programs name the directory that they were made in, so a checkout that was moved needs another.
+    local stamp="$venv/.quire-stamp" made="$* in $PWD"
+    if [ -x "$venv/bin/python" ] && [ "$(cat "$stamp" 2>/dev/null)" = "$made" ]; then
+        return
+    fi
+    rm -rf "$venv"
+    mkdir -p "$(dirname "$venv")"
+    python3 -m venv "$venv"
+    "$venv/bin/pip" install --quiet --disable-pip-version-check "$@"
+    echo "$made" > "$stamp"
+}
+
+install_venv target/snmpsim-venv snmpsim==1.2.2 pysmi cryptography
+# Hypothesis generates the requests, so the same seed means the same requests only with the same version.
+install_venv target/openapi-venv schemathesis==4.32.5 hypothesis==6.178.0 openapi-spec-validator==0.9.0
