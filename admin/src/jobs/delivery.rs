@@ -6,6 +6,7 @@ use quire_proto::upstream::{Job, JobResult, SettingsJob, job, settings_job};
 use super::encryption::{ServerJobKey, TO_SERVER};
 use super::{JobAvailability, JobKind, JobMeters};
 use crate::link::intake::AdmittedLink;
+use crate::privacy;
 use crate::store::database::strip_nul;
 use crate::store::{AdminStore, AdminStoreError, LinkError, int};
 
@@ -112,7 +113,7 @@ impl AdminStore {
         let mut jobs = Vec::with_capacity(rows.len());
         let mut tx = self.begin().await?;
         for row in rows {
-            let key = row.key;
+            let (key, id) = (row.key, row.id.clone());
             match row.into_wire(&available, server_key) {
                 Ok(job) => {
                     let sent = sqlx::query(
@@ -129,6 +130,7 @@ impl AdminStore {
                          WHERE key = $3 AND closed_at_ms IS NULL",
                     );
                     failed.bind(why).bind(int(now.0)?).bind(key).execute(&mut *tx).await?;
+                    privacy::jobs::forget_closed(&mut tx, &id).await?;
                 }
             }
         }
@@ -168,6 +170,9 @@ impl AdminStore {
         .bind(holder.site)
         .execute(&mut *tx)
         .await?;
+        if closed.rows_affected() > 0 {
+            privacy::jobs::forget_closed(&mut tx, &strip_nul(&result.id)).await?;
+        }
         self.commit_and_signal(tx, None).await?;
         Ok(closed.rows_affected() > 0)
     }

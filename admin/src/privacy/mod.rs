@@ -1,7 +1,7 @@
 //! Sites' privacy masks at the Web Admin: it forgets what it has of a field once the site masks it.
 //!
 //! A site names its mask in each `Hello`. This file records it and runs the forgetting, `tables` rewrites the
-//! rows, and `faces` follows the renaming of faces to their pseudonyms.
+//! rows, `jobs` removes what was entered for jobs, and `faces` follows the renaming of faces to their pseudonyms.
 //!
 //! Invariant: forgetting changes no counter, tally or time, and no reading's device. Bills keep their numbers.
 //!
@@ -9,6 +9,7 @@
 //! continues after a restart and other sites' batches are stored in between.
 
 pub(crate) mod faces;
+pub(crate) mod jobs;
 mod tables;
 
 use std::time::Duration;

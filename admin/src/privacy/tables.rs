@@ -4,14 +4,14 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use prost::Message as _;
+use quire_coordinator::privacy::PrivacyMask;
 use quire_coordinator::privacy::entry::{mask_alert, mask_entry, mask_row};
 use quire_coordinator::privacy::text::MaskedValues;
-use quire_coordinator::privacy::{MASK_PLACEHOLDER, PrivacyMask};
 use quire_proto::convert;
 use quire_proto::store::{AlertNews, OutboxEntry, ReadingRow};
 use sqlx::{Any, Transaction};
 
-use super::faces;
+use super::{faces, jobs};
 use crate::link::bundles::file_name;
 use crate::store::AdminStoreError;
 use crate::store::database::strip_nul;
@@ -203,16 +203,9 @@ impl Forgetting<'_> {
             rows.iter().filter(|row| row.4.is_some_and(|at| at <= self.since_ms))
         {
             remove_file(&self.bundles.join(format!("{id}.part")))?;
-            let argument = match (kind.as_str(), argument.split_once(' ')) {
-                _ if argument.is_empty() => String::new(),
-                ("segment" | "identity", Some((verb, _))) => format!("{verb} {MASK_PLACEHOLDER}"),
-                _ => MASK_PLACEHOLDER.to_owned(),
-            };
-            let update = sqlx::query(
-                "UPDATE jobs SET argument = $1, detail = $2, options = CASE kind WHEN 'settings' THEN options END
-                 WHERE key = $3",
-            );
-            update.bind(argument).bind(FORGOTTEN_RESULT).bind(*key).execute(&mut **self.tx).await?;
+            jobs::forget_input(self.tx, *key, Some(&jobs::forgotten_argument(kind, argument))).await?;
+            let update = sqlx::query("UPDATE jobs SET detail = $1 WHERE key = $2");
+            update.bind(FORGOTTEN_RESULT).bind(*key).execute(&mut **self.tx).await?;
         }
         Ok(rows.last().map(|row| after_key(row.0)))
     }

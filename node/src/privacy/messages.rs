@@ -3,9 +3,6 @@
 //! Messages are matched without a wildcard, so a new message or report field does not compile until it is
 //! decided here whether it can hold a masked value.
 
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
-
 use quire_coordinator::privacy::entry::FACE_PSEUDONYM_PREFIX;
 use quire_coordinator::privacy::{has_token, site};
 use quire_coordinator::store::rows;
@@ -18,23 +15,16 @@ use quire_proto::upstream::settings_job::Text;
 use quire_proto::upstream::{IdentityJob, Job, SettingsJob, SiteReport, SplitDevice};
 
 use super::{SiteMasker, keyed_hash};
-use crate::clock;
-
-/// The values of all devices are reused for this many times as long as it took to load them, which bounds the
-/// share of the leader's time that reports take.
-const REUSE_FACTOR: u32 = 10;
 
 /// The mask of one stream.
 pub(crate) struct OutboundMask {
     /// As the stream's `Hello` names it.
     pub(crate) bits: u32,
-    /// With the settings that it was loaded under, and the end of its use.
-    loaded: Mutex<Option<(Arc<SiteMasker>, u64, Instant)>>,
 }
 
 impl OutboundMask {
     pub(crate) fn new(meta: &Meta) -> Self {
-        OutboundMask { bits: meta.mask, loaded: Mutex::default() }
+        OutboundMask { bits: meta.mask }
     }
 
     /// Masks a message by the mask in force.
@@ -46,34 +36,17 @@ impl OutboundMask {
                     result.detail = masker.text(&result.detail);
                 }
             }
-            Up::Status(status) => {
-                if let Some(report) = &mut status.report
-                    && let Some(masker) = self.masker(tables)?
-                {
-                    mask_report(&masker, report);
-                }
-            }
-            // Masked where they are made: `outbox_batch` and the bundle's writer.
-            Up::Batch(_) | Up::Bundle(_) => {}
+            // Masked where they are made: `outbox_batch`, `mask_report` and the bundle's writer.
+            Up::Batch(_) | Up::DeltaBatch(_) | Up::Status(_) | Up::Bundle(_) => {}
             Up::Hello(_) | Up::CheckIn(_) | Up::Sign(_) | Up::Goodbye(_) | Up::OpenAlerts(_) => {}
         }
         Ok(())
     }
-
-    fn masker(&self, tables: &impl TableRead) -> Result<Option<Arc<SiteMasker>>, TableError> {
-        let (meta, start) = (rows::meta(tables)?, clock::monotonic());
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
-        if !loaded.as_ref().is_some_and(|(_, index, until)| *index == meta.settings_index && start < *until) {
-            *loaded = SiteMasker::load(tables, &meta)?.map(|masker| {
-                let now = clock::monotonic();
-                (Arc::new(masker), meta.settings_index, now + now.duration_since(start) * REUSE_FACTOR)
-            });
-        }
-        Ok(loaded.as_ref().map(|(masker, ..)| Arc::clone(masker)))
-    }
 }
 
-fn mask_report(masker: &SiteMasker, report: &mut SiteReport) {
+/// Masks a site report by the mask in force. Reads every device.
+pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> Result<(), TableError> {
+    let Some(masker) = SiteMasker::load(tables, &rows::meta(tables)?)? else { return Ok(()) };
     let SiteReport {
         cluster: _,
         version: _,
@@ -101,6 +74,7 @@ fn mask_report(masker: &SiteMasker, report: &mut SiteReport) {
     if let Some(settings) = settings {
         settings.toml = site::map_strings(&settings.toml, &mut |text| masker.text(text));
     }
+    Ok(())
 }
 
 /// Replaces the tokens and pseudonyms in a job with what they stand for. Settings must be decrypted.

@@ -21,7 +21,7 @@ use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadEx
 use quire_proto::store::{Meta, OutboxEntry, ReviewRow};
 use ring::hmac;
 
-pub(crate) use messages::{OutboundMask, resolve_job};
+pub(crate) use messages::{OutboundMask, mask_report, resolve_job};
 
 /// HMAC-SHA256 with the cluster's pseudonym key.
 fn keyed_hash(meta: &Meta) -> impl Fn(&str) -> String + Send + Sync + use<> {

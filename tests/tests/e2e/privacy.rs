@@ -140,6 +140,23 @@ fn check_identity(cluster: &TestCluster, ids: &[String]) -> Result<()> {
     })
 }
 
+/// A new stream does not send the report that the Web Admin has. Repeated, because the report may really change.
+fn check_report_is_kept(cluster: &mut TestCluster) -> Result<()> {
+    let reported_at = |cluster: &TestCluster| -> Result<String> {
+        // A job's result follows the report.
+        run_job(cluster, &["service-mode", "on"])?;
+        let status: Value = serde_json::from_str(&cluster.quire_admin(&["report", "acme"])?.ok()?)?;
+        Ok(status["reported_at"].as_str().context("no report")?.to_owned())
+    };
+    wait("a stream without a report", TRANSITION_TIMEOUT, || {
+        let before = reported_at(cluster)?;
+        cluster.kill_admin()?;
+        cluster.start_admin()?;
+        ensure!(reported_at(cluster)? == before);
+        Ok(())
+    })
+}
+
 fn check_console(cluster: &TestCluster) -> Result<()> {
     let console = cluster.node("n1")?.console;
     let (status, page) = http_get(console, "/privacy?device=RH28Y00024")?;
@@ -196,14 +213,16 @@ fn the_web_admin_has_nothing_that_is_masked_and_bills_the_same() -> Result<()> {
     cluster.quire_any(&["device", "set", &ids[0], "name=Typed-by-hand", "asset=A-17"])?.ok()?;
     run_job(&cluster, &["bundle"])?;
     run_job(&cluster, &["read", "127.77.41.6"])?;
+    ensure!(cluster.job("acme", &["read", "127.77.41.9"])?["state"] == "failed");
     wait("all values at the Web Admin", TRANSITION_TIMEOUT, || {
         let found = found_at_admin(&cluster)?;
         ensure!(found.len() == MASKED.len(), "{found:?}");
         Ok(())
     })?;
 
-    // These readings wait in the outbox while the mask is set.
+    // This job and these readings wait while the mask is set.
     cluster.kill_admin()?;
+    cluster.quire_admin(&["job", "acme", "sweep", "127.77.41.0/28"])?.ok()?;
     let mut print = |pages| -> Result<()> {
         agents.clear();
         agents = printers(port, pages)?;
@@ -224,6 +243,7 @@ fn the_web_admin_has_nothing_that_is_masked_and_bills_the_same() -> Result<()> {
     read_printers(&cluster, &ids)?;
     cluster.quire_any(&["device", "set", &ids[1], "location=Typed-by-hand too"])?.ok()?;
     wait_for_usage(&cluster, &[30; 3])?;
+    check_report_is_kept(&mut cluster)?;
     let shown = cluster.quire_admin(&["settings", "acme"])?.ok()?;
     let network = shown.split('"').find(|text| text.starts_with("masked-") && text.ends_with("/28"));
     run_job(&cluster, &["sweep", network.with_context(|| shown.clone())?])?;

@@ -18,10 +18,10 @@ use quire_proto::upstream::{
 use ring::hmac;
 
 use super::{HiddenAddresses, are_visible, settings, visible_devices_of_decision};
-use crate::clock;
 use crate::cluster::{Cluster, SettingsError};
 use crate::doctor::{DoctorFinding, FindingState};
 use crate::upstream::session;
+use crate::{clock, privacy};
 
 /// Size limits of each of the six lists and of the settings. They keep a report below 1 MiB.
 const MAX_LIST_BYTES: usize = 64 << 10;
@@ -32,7 +32,8 @@ pub(in crate::upstream) fn case_alias(secret: &hmac::Key, case: &ReviewRow) -> S
     settings::alias(secret, "review", &case.id)
 }
 
-/// Builds the report. Reads whole tables, so it must not run on the runtime's threads.
+/// Builds the report and masks it, so that its hash is that of the Web Admin's copy. Reads whole tables, so it
+/// must not run on the runtime's threads.
 pub(super) fn build(
     cluster: &Cluster,
     findings: Option<&[DoctorFinding]>,
@@ -52,7 +53,7 @@ pub(super) fn build(
     }
     let configured = searched_networks(&tables, &hidden, &units, is_due)?;
     let networks = networks(&tables, (&hidden, discovery), &members, configured)?;
-    Ok(SiteReport {
+    let mut report = SiteReport {
         cluster: meta.cluster_name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster_version: meta.cluster_version,
@@ -74,7 +75,10 @@ pub(super) fn build(
         settings: (toml.len() <= MAX_SETTINGS_BYTES)
             .then(|| ReportedSettings { version: history::current_version(&meta), toml }),
         truncated,
-    })
+    };
+    // A new view, because a mask may have been set meanwhile.
+    privacy::mask_report(&cluster.view(), &mut report)?;
+    Ok(report)
 }
 
 /// The leading items that fit into [`MAX_LIST_BYTES`]. Adds `name` to `truncated` if that is not all.

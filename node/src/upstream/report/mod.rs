@@ -1,7 +1,7 @@
 //! The site report: what the Web Admin shows of a cluster beyond its devices.
 //!
 //! This file decides when a report is built, and sends only what changed. `content` builds it, `settings`
-//! prepares the settings for it, and `hidden` keeps hidden devices out. The session applies the privacy mask.
+//! prepares the settings for it, and `hidden` keeps hidden devices out.
 //!
 //! Invariant: a Web Admin whose welcome does not accept reports is sent none.
 
