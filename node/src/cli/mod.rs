@@ -81,8 +81,11 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     drop(rustls::crypto::ring::default_provider().install_default());
     let default = match arguments.command {
         // What openraft warns of, such as a heartbeat that took long, the cluster deals with by itself; and a heartbeat
-        // that outlives its leadership by a moment calls that an error.
-        CliCommand::Node(_) => "info,openraft=error,openraft::core::heartbeat=off",
+        // that outlives its leadership by a moment calls that an error. So does a membership change, which the next
+        // leader repeats.
+        CliCommand::Node(_) => {
+            "info,openraft=error,openraft::core::heartbeat=off,openraft::raft::api::management=off"
+        }
         _ => "warn",
     };
     crate::telemetry::init(arguments.log_format, default);
