@@ -29,6 +29,12 @@ impl FromStr for PeriodBound {
     }
 }
 
+impl From<Month> for PeriodBound {
+    fn from(month: Month) -> Self {
+        PeriodBound(DateInput::Month(month.0))
+    }
+}
+
 /// Looks up a time zone by name: `Europe/Berlin`.
 pub(crate) fn parse_time_zone(name: &str) -> Result<TimeZone, String> {
     // Also on a machine that knows no other.

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
 use crate::billing::period;
-use crate::billing::period::{Period, PeriodBound};
+use crate::billing::period::{Month, Period, PeriodBound};
 use crate::billing::usage::UsageTotals;
 use crate::cli::columns::{ALERTS, BUNDLES, JOBS, LINKS, SUMS, USAGE};
 use crate::cli::print::{ListingFormat, ListingWriter, is_broken_pipe};
@@ -162,6 +162,9 @@ struct Zone {
 
 #[derive(Args, Debug)]
 struct Usage {
+    /// A calendar month, such as 2026-12, in place of --from and --to
+    #[arg(long, conflicts_with_all = ["from", "to"])]
+    month: Option<Month>,
     /// When the period begins: 2026-12-01 or 2026-12-01T08:00:00Z [default: a month before it ends]
     #[arg(long, value_name = "TIME")]
     from: Option<PeriodBound>,
@@ -255,7 +258,7 @@ fn start_log(format: LogFormat) {
 }
 
 /// Writes a line and ignores errors: the stream's reader may be gone.
-fn print_line(mut stream: impl io::Write, text: &str) {
+pub(crate) fn print_line(mut stream: impl io::Write, text: &str) {
     let _ = writeln!(stream, "{text}");
 }
 
@@ -371,7 +374,9 @@ async fn list_links(place: StoreLocation<'_>, list: &List) -> anyhow::Result<()>
 async fn list_usage(store: &AdminStore, options: &Usage) -> anyhow::Result<()> {
     let list = &options.list;
     check_site(store, list).await?;
-    let period = Period::between(options.from, options.to, &options.zone.time_zone, clock::now());
+    let from = options.from.or(options.month.map(PeriodBound::from));
+    let to = options.to.or(options.month.map(|month| month.add_months(1).into()));
+    let period = Period::between(from, to, &options.zone.time_zone, clock::now());
     let period = period.unwrap_or_else(|why| Cli::command().error(ErrorKind::ValueValidation, why).exit());
     let is_final = store.is_final(list.site.as_deref(), period).await?;
     let standing = if is_final { "final" } else { "not final: this can still change" };

@@ -131,13 +131,14 @@ impl Settings {
 }
 
 fn site_sections(old: &Settings, new: &Settings, said: &mut Vec<String>) {
-    for (key, old, new) in [
-        ("remote.deny", old.remote.deny.clone(), new.remote.deny.clone()),
-        ("remote.may_lift", old.remote.may_lift(), new.remote.may_lift()),
-        ("privacy.mask", old.privacy.words(), new.privacy.words()),
-    ] {
-        diff_value(key, format!("{old:?}"), format!("{new:?}"), said);
-    }
+    let list = |words: &[&str]| format!("{words:?}");
+    let may_lift = |settings: &Settings| match settings.remote.is_set {
+        true => list(&settings.remote.may_lift()),
+        false => "unset".to_owned(),
+    };
+    diff_value("remote.deny", list(&old.remote.deny), list(&new.remote.deny), said);
+    diff_value("remote.may_lift", may_lift(old), may_lift(new), said);
+    diff_value("privacy.mask", list(&old.privacy.words()), list(&new.privacy.words()), said);
 }
 
 fn diff_value(key: &str, old: impl Display, new: impl Display, said: &mut Vec<String>) {

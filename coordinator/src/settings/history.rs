@@ -18,6 +18,8 @@ pub const MAX_VERSIONS: usize = 50;
 const MAX_HISTORY_BYTES: usize = 3 << 19;
 /// The rows are in [`Table::Meta`], under this prefix and the version.
 const KEY_PREFIX: &[u8] = b"settings/";
+/// The key of a row in [`Table::Meta`] that exists if the first settings were applied at version 9 or later.
+const NEW_SITE_KEY: &[u8] = b"new-site";
 
 /// The refusal of a change that was computed from settings that are no longer in force.
 pub const STALE_BASE_MESSAGE: &str = "the settings were changed at the same moment: apply them again";
@@ -25,6 +27,15 @@ pub const STALE_BASE_MESSAGE: &str = "the settings were changed at the same mome
 /// The number of the settings in force; 0 before the first.
 pub fn current_version(meta: &Meta) -> u64 {
     if meta.settings_version > 0 { meta.settings_version } else { meta.settings_index }
+}
+
+/// Whether the site had settings before cluster version 9, or is still at an earlier version.
+///
+/// # Errors
+/// When the store fails.
+pub fn is_upgraded_site(tables: &impl TableRead, meta: &Meta) -> Result<bool, TableError> {
+    let is_new = meta.settings_index == 0 || tables.get(Table::Meta, NEW_SITE_KEY)?.is_some();
+    Ok(meta.cluster_version < VERSION_9 || !is_new)
 }
 
 /// All versions that are kept, oldest first. The last one is in force.
@@ -85,6 +96,9 @@ pub(crate) fn record(
 ) -> Result<(), TableError> {
     if meta.cluster_version < VERSION_9 {
         return Ok(());
+    }
+    if meta.settings_index == 0 {
+        tables.put(Table::Meta, NEW_SITE_KEY, &SettingsVersion { version: 1, ..SettingsVersion::default() });
     }
     let mut all = versions(tables, meta)?;
     if let Some(in_force) = all.last() {

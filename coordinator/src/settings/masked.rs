@@ -22,6 +22,9 @@ use super::{BadSettings, Settings, history, syntax_error};
 const MARKER_START: &str = " # secret ";
 const MARKER_MIDDLE: &str = " of version ";
 
+/// The mask as people retype it, and as a Windows shell or editor reads its UTF-8 in the code pages 1252, 850 and 437.
+const MASK_VARIANTS: [&str; 4] = ["...", "â€¦", "ÔÇª", "ΓÇª"];
+
 /// The number of sets of keys that [`identity`] compares.
 const MATCH_PASSES: usize = 3;
 
@@ -93,7 +96,7 @@ pub(super) fn unmask(text: &str, stored: &str, version: u64) -> Result<UnmaskedT
         let marker = find_marker(text, secret);
         matcher.edits.extend(marker.iter().map(|marker| (marker.span.clone(), String::new())));
         let marked = marker.filter(|marker| marker.version == version).map(|marker| marker.path(secret));
-        match (secret.value.strip_prefix(REDACTED), marked) {
+        match (after_mask(secret.value), marked) {
             _ if !is_masked(secret.value) => typed.push(secret.value.to_owned()),
             (Some(""), Some(path)) => matcher.keep_at(secret, &path),
             (Some(reference), _) if !reference.is_empty() => matcher.keep_at(secret, &reference[1..]),
@@ -113,7 +116,12 @@ pub(super) fn unmask(text: &str, stored: &str, version: u64) -> Result<UnmaskedT
 }
 
 fn is_masked(value: &str) -> bool {
-    value.strip_prefix(REDACTED).is_some_and(|rest| rest.is_empty() || rest.starts_with('@'))
+    after_mask(value).is_some_and(|rest| rest.is_empty() || rest.starts_with('@'))
+}
+
+/// What follows the mask at the start of a value.
+fn after_mask(value: &str) -> Option<&str> {
+    if MASK_VARIANTS.contains(&value) { Some("") } else { value.strip_prefix(REDACTED) }
 }
 
 struct SecretMatcher<'m, 'a> {

@@ -26,7 +26,7 @@ pub struct RemoteSettings {
     pub may_lift_hide: bool,
 }
 
-/// A site without the section has not chosen, and allows everything.
+/// Without the section no job is denied. Lifting is allowed only at an upgraded site: see `SettingsInForce`.
 impl Default for RemoteSettings {
     fn default() -> Self {
         RemoteSettings { is_set: false, deny: Vec::new(), may_lift_exclude: true, may_lift_hide: true }

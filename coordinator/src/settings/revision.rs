@@ -34,6 +34,8 @@ pub struct SettingsInForce<'a> {
     pub version: u64,
     /// The committed version of the cluster.
     pub cluster_version: u32,
+    /// The site had settings under release 0.1.0. Until it has a `[remote]` section, jobs may lift its lists.
+    pub is_upgraded_site: bool,
 }
 
 /// A file to apply.
@@ -168,6 +170,7 @@ impl SettingsInForce<'_> {
     /// Puts back what the site set in `exclude` and `hide`, unless `[remote]` lets the Web Admin lift it.
     fn keep_site_lists(&self, next: &mut SettingsRevision) -> Result<(), BadSettings> {
         let (provenance, remote) = (self.settings.provenance(), &self.settings.remote);
+        let is_protected_by_default = !remote.is_set && !self.is_upgraded_site;
         let (site, before, after) =
             (&provenance.site, &self.settings.discovery, next.settings.discovery.clone());
         for (key, may_lift, own, before, after) in [
@@ -176,7 +179,7 @@ impl SettingsInForce<'_> {
         ] {
             let in_force = subtract(own, &subtract(own, before));
             let lifted: Vec<String> = subtract(&in_force, after).iter().map(IpNet::to_string).collect();
-            if !may_lift && !lifted.is_empty() {
+            if (is_protected_by_default || !may_lift) && !lifted.is_empty() {
                 next.add(&format!("[discovery]\n{key} = {lifted:?}\n"))?;
                 // The Web Admin is not told which addresses are hidden.
                 let kept = if key == "hide" { "its entries".to_owned() } else { scope::name_list(lifted) };

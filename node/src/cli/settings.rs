@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use quire_coordinator::settings::MAX_SETTINGS_BYTES;
+use quire_coordinator::settings::{MAX_SETTINGS_BYTES, is_blank};
 use serde_json::{Value, json};
 
 use super::file::{read_text, rejected_file_error};
@@ -91,6 +91,12 @@ pub(super) async fn run(
 impl SettingsFileArgs {
     async fn send(&self, node: &NodeClient, path: &str) -> anyhow::Result<Value> {
         let text = read_text(&self.file, MAX_SETTINGS_BYTES)?;
+        if self.merge || is_blank(&text) && !self.force {
+            // A node that still runs release 0.1.0 would ignore the options and replace the settings. It has no history.
+            node.get("control/settings/history")
+                .await
+                .map_err(|why| rejected_file_error(&self.file, &why))?;
+        }
         let path = format!("{path}?merge={}&force={}", self.merge, self.force);
         node.post_text(&path, text).await.map_err(|why| rejected_file_error(&self.file, &why))
     }

@@ -3,13 +3,14 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::os::unix::net::UnixListener;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster};
+use quire_tests::cluster::{COMMAND_TIMEOUT, Programs, TRANSITION_TIMEOUT, TestCluster};
 use quire_tests::fleet::{Fleet, FleetSpec};
-use quire_tests::process::{CommandOutput, free_udp_port, wait};
+use quire_tests::process::{CommandOutput, free_udp_port, run, wait};
 use serde_json::Value;
 
 const SITE_SECRET: &str = "entered-on-site";
@@ -120,6 +121,9 @@ fn no_slip_loses_the_settings() -> Result<()> {
     ensure!(settings(&cluster, "apply", rule, &["--merge"])?.ok()?.trim() == "no change");
     let text = shown(&cluster)?;
     ensure!(text.contains("# head office") && !text.contains("second") && !text.contains("token"), "{text}");
+    for mask in ["...", "â€¦", "ÔÇª", "ΓÇª"] {
+        ensure_in_force(&cluster, &text.replace('…', mask))?;
+    }
     let (before, rest) = text.split_once("[[snmp]]").context("an entry")?;
     cluster.apply(&format!("{before}{}", &rest[rest.find("[[snmp]]").context("a second entry")?..]))?;
     ensure_in_force(&cluster, &[network, &community("second"), rule].concat())?;
@@ -147,6 +151,31 @@ fn no_slip_loses_the_settings() -> Result<()> {
     cluster.quire_any(&["settings", "rollback", "1"])?.ok()?;
     ensure_in_force(&cluster, &first)?;
     cluster.finish()
+}
+
+#[test]
+fn a_node_of_the_earlier_release_is_sent_no_merge_and_no_empty_file() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let node = UnixListener::bind(dir.path().join("control.sock"))?;
+    let (requests, received) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        for mut stream in node.incoming().take(2).flatten() {
+            let mut request = [0; 4096];
+            let length = stream.read(&mut request).unwrap_or(0);
+            let _ = requests.send(String::from_utf8_lossy(&request[..length]).into_owned());
+            let _ = stream.write_all(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n");
+        }
+    });
+    let (data_dir, file) = (dir.path().display().to_string(), dir.path().join("change.toml"));
+    for (text, flags) in [("[discovery]\nrate = 5\n", &["--merge"][..]), ("", &[])] {
+        std::fs::write(&file, text)?;
+        let args = ["--data-dir", &data_dir, "settings", "apply", &file.display().to_string()];
+        let refused = run(&Programs::find()?.path("quire"), &[&args, flags].concat(), COMMAND_TIMEOUT)?;
+        ensure!(refused.code == 1 && refused.stderr.contains("restart it"), "{refused:?}");
+        let request = received.recv_timeout(COMMAND_TIMEOUT)?;
+        ensure!(request.starts_with("GET "), "{request}");
+    }
+    Ok(())
 }
 
 #[test]
@@ -181,6 +210,9 @@ fn the_sites_credentials_reach_no_address_that_the_web_admin_chose() -> Result<(
     cluster.quire_any(&["read", own, "--wait"])?.ok()?;
 
     let lifted = shown(&cluster)?.replace("\"127.94.0.2\"", "");
+    let kept = job(&cluster, &lifted, &[], "done")?;
+    ensure!(kept.contains("exclude keeps 127.94.0.2"), "a new site has not allowed it: {kept}");
+    settings(&cluster, "apply", "[remote]\nmay_lift = [\"exclude\"]\n", &["--merge"])?.ok()?;
     job(&cluster, &lifted, &[], "done")?;
     in_excluded.ensure_only_the_dealers("a lifted exclusion")?;
     job(&cluster, &format!("[discovery]\nport = {other_port}\n"), &["--merge"], "done")?;

@@ -210,6 +210,8 @@ fn site_names_and_months_are_read_as_they_are_typed() -> Result<()> {
     };
     admin(&["site", "add", "A\u{30a}berg A/S"])?.ok()?;
     ensure!(admin(&["site", "add", "Åberg A/S"])?.code == 1, "one name was added twice");
+    let month = admin(&["usage", "--month", "2025-11"])?;
+    ensure!(month.stderr.contains("from 2025-11-01T00:00:00.000Z to 2025-12-01T00:00"), "{month:?}");
     let usage = admin(&["usage", "--site", "åberg a/s", "--from", "2025-11", "--to", "15.12.2025"])?;
     ensure!(
         usage.code == 0 && usage.stderr.contains("from 2025-11-01T00:00:00.000Z to 2025-12-15T"),

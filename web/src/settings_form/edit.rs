@@ -71,7 +71,7 @@ impl FormChange<'_> {
     fn apply_table(self, section: &SectionSpec, document: &mut DocumentMut) {
         let is_new = !document.contains_key(section.path);
         let Some(table) = table_at(document, section.path) else { return };
-        self.apply_fields(section, section.path, table, |field| is_new && field.without_table.is_some());
+        self.apply_fields(section, section.path, table, |_| false);
         // An empty `[mail]` would lack its required keys.
         if table.is_empty() && (is_new || section.path == "mail") {
             let removed = document.remove(section.path);

@@ -34,8 +34,6 @@ pub(super) struct FieldSpec {
     pub(super) kind: FieldKind,
     /// What the settings mean without the key.
     pub(super) default: &'static str,
-    /// What the settings mean without the whole table, if that differs.
-    pub(super) without_table: Option<&'static str>,
     pub(super) suggestions: Options,
     pub(super) needs: FieldCondition,
     /// Written even if it has its default.
@@ -97,7 +95,6 @@ const fn field(key: &'static str, label: &'static str, kind: FieldKind, hint: &'
         hint,
         kind,
         default: "",
-        without_table: None,
         suggestions: &[],
         needs: FieldCondition::Always,
         is_required: false,
@@ -473,10 +470,7 @@ const REMOTE: SectionSpec = SectionSpec {
     rows: None,
     fields: &[
         field("deny", "The site refuses to", Set(JOB_KINDS), ""),
-        FieldSpec {
-            without_table: Some("exclude\nhide"),
-            ..field("may_lift", "The Web Admin may remove the site's entries from", Set(LIFTS), "")
-        },
+        field("may_lift", "The Web Admin may remove the site's entries from", Set(LIFTS), ""),
     ],
 };
 

@@ -283,7 +283,7 @@ fn only_the_site_changes_remote_and_privacy() {
     let changes = [("remote.deny", "script"), ("remote.deny", "bundle"), ("privacy.mask", "mac")];
     assert_eq!(
         changed_lines(&draft(edit(EDITOR, &changes))),
-        "+[remote]\n+deny = [\"script\", \"bundle\"]\n+may_lift = [\"exclude\", \"hide\"]\n+[privacy]\n+mask = [\"mac\"]\n"
+        "+[remote]\n+deny = [\"script\", \"bundle\"]\n+[privacy]\n+mask = [\"mac\"]\n"
     );
     assert!(
         page(edit(SettingsEditor { mode: EditorMode::Remote, ..EDITOR }, &changes))

@@ -30,10 +30,9 @@ impl FormValues {
             let item = section.path.split('.').try_fold(document.as_item(), |item, key| item.get(key));
             if section.rows.is_none() {
                 for field in section.fields {
-                    let default = field.without_table.filter(|_| item.is_none()).unwrap_or(field.default);
                     let stored =
                         item.and_then(|table| table.get(field.key)).map(|value| display(field, value));
-                    let value = stored.or_else(|| show_defaults.then(|| default.to_owned()));
+                    let value = stored.or_else(|| show_defaults.then(|| field.default.to_owned()));
                     values.set(section.path, field, value.unwrap_or_default());
                 }
                 continue;

@@ -59,6 +59,7 @@ impl TestSite {
             settings: &self.settings,
             version: history::current_version(&meta),
             cluster_version: meta.cluster_version,
+            is_upgraded_site: true,
         };
         let file = SettingsFile { text, origin, merge, force: false, is_edit: false };
         let next = in_force.revise(file).map_err(|error| error.to_string())?;
@@ -274,7 +275,7 @@ fn the_web_admin_changes_neither_site_sections_nor_protected_lists() {
 
     let mut unchosen = TestSite::new(NETWORK);
     unchosen.apply(WebAdmin, "discovery.rate = 5").unwrap();
-    assert!(unchosen.settings.discovery.exclude.is_empty(), "a site without [remote] allows it");
+    assert!(unchosen.settings.discovery.exclude.is_empty(), "an upgraded site without [remote] allows it");
     assert!(unchosen.merge(WebAdmin, "[remote]").is_err());
     assert!(unchosen.apply(Site, "remote.deny = [\"reboot\"]").unwrap_err().contains("one of sweep, read"));
 }

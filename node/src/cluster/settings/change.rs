@@ -98,6 +98,7 @@ struct BaseSettings {
     settings: Arc<Settings>,
     /// The stored settings cannot be read, and count as none.
     is_unreadable: bool,
+    is_upgraded_site: bool,
 }
 
 impl BaseSettings {
@@ -107,6 +108,7 @@ impl BaseSettings {
             settings: &self.settings,
             version: history::current_version(&self.meta),
             cluster_version: self.meta.cluster_version,
+            is_upgraded_site: self.is_upgraded_site,
         }
     }
 }
@@ -311,7 +313,8 @@ impl Cluster {
                 (open_text(self.keys(), &meta.settings_toml)?, settings, false)
             }
         };
-        Ok(BaseSettings { tables, meta, text, settings, is_unreadable })
+        let is_upgraded_site = history::is_upgraded_site(&tables, &meta)?;
+        Ok(BaseSettings { tables, meta, text, settings, is_unreadable, is_upgraded_site })
     }
 
     fn prepare_change(

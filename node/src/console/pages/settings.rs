@@ -8,10 +8,12 @@ use axum::extract::{DefaultBodyLimit, Form, Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
+use quire_coordinator::raft::upgrade::VERSION_9;
 use quire_coordinator::settings::{self, history};
 use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::TableError;
 use quire_proto::id::Millis;
-use quire_proto::store::SettingsVersion;
+use quire_proto::store::{Meta, SettingsVersion};
 use quire_web::Notice;
 use quire_web::settings_form::{
     self, EditorMode, EditorQuery, EditorStep, FormProblem, ReviewNotes, SettingsDraft, SettingsEditor,
@@ -58,6 +60,19 @@ fn editor<'a>(by: &'a str, current: &'a str, version: u64) -> SettingsEditor<'a>
     }
 }
 
+/// The settings for the forms. What an upgraded site allows without `[remote]` is written out, so that they show it.
+fn editable_text(site: &ConsoleState, meta: &Meta) -> Result<String, TableError> {
+    let mut text = settings::show(meta);
+    let has_not_chosen = matches!(site.cluster.settings_of(meta), Ok(Some(stored)) if !stored.remote.is_set);
+    if has_not_chosen
+        && meta.cluster_version >= VERSION_9
+        && history::is_upgraded_site(&site.cluster.view(), meta)?
+    {
+        text.push_str("\n[remote]\nmay_lift = [\"exclude\", \"hide\"]\n");
+    }
+    Ok(text)
+}
+
 async fn show(
     State(site): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
@@ -73,7 +88,7 @@ async fn show(
     // The second sentence names the command for which the page has a button.
     let withheld = withheld.iter().filter_map(|warning| warning.split(". ").next()).map(sentence).collect();
     let version = history::current_version(&meta);
-    let editor = editor(&caller.by, &settings::show(&meta), version).show(&query);
+    let editor = editor(&caller.by, &editable_text(&site, &meta)?, version).show(&query);
     Ok(render_page(&SettingsPage { head, withheld, version, editor }))
 }
 
@@ -84,7 +99,7 @@ async fn submit(
     Form(fields): Form<Vec<(String, String)>>,
 ) -> PageResult {
     let meta = rows::meta(&site.cluster.view())?;
-    let (current, version) = (settings::show(&meta), history::current_version(&meta));
+    let (current, version) = (editable_text(&site, &meta)?, history::current_version(&meta));
     let editor = editor(&caller.by, &current, version);
     let reject = |draft, error| (StatusCode::UNPROCESSABLE_ENTITY, editor.reject(draft, &problems(error)));
     let (status, editor) = match editor.submit(fields) {
