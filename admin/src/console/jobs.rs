@@ -158,6 +158,10 @@ fn describe_result(job: &JobLine) -> String {
         ("bundle", "done") => "The bundle is ready.".to_owned(),
         ("sweep", "done") if detail.ends_with(" 0 units") => "The site has no network to sweep.".to_owned(),
         ("sweep", "done") => "The sweep has started.".to_owned(),
+        ("device", "done") => sentence(detail.split_once(": ").map_or(detail, |(_, changes)| changes)),
+        ("identity", "done") if job.argument.starts_with("merge ") => "They are one device now.".to_owned(),
+        ("identity", "done") if job.argument.starts_with("split ") => "It is two devices now.".to_owned(),
+        ("identity", "done") if job.argument.starts_with("keep ") => "The case is closed.".to_owned(),
         _ if detail.is_empty() => String::new(),
         _ => sentence(detail),
     }

@@ -13,7 +13,7 @@ use crate::console::jobs::FollowedJob;
 use crate::console::listing::{DeviceOrder, DeviceQuery};
 use crate::console::pages::{DeviceOnPage, find_device};
 use crate::console::table::{TableColumn, TableQuery, TableView};
-use crate::console::{AdminCaller, PageError, PageFrame};
+use crate::console::{AdminCaller, PageError, PageFrame, sentence};
 use crate::jobs::DevicePart;
 
 const CASES_PER_PAGE: usize = 20;
@@ -35,6 +35,13 @@ pub(super) struct CasePageQuery {
 struct CaseOnPage {
     line: ReportedDuplicate,
     devices: Vec<DeviceOnPage>,
+}
+
+impl CaseOnPage {
+    /// The site's explanation, without the advice for its command line.
+    fn why(&self) -> String {
+        sentence(self.line.why.split("; `quire ").next().unwrap_or_default())
+    }
 }
 
 #[derive(Template)]

@@ -51,7 +51,7 @@ struct NetworkOnPage {
 impl NetworkOnPage {
     fn all(head: &SiteHeader) -> Vec<NetworkOnPage> {
         let networks = head.report().map_or(&[][..], |report| &report.networks);
-        let shows_zone = networks.windows(2).any(|pair| pair[0].zone != pair[1].zone);
+        let shows_zone = head.has_several_zones();
         let on_page = |line: &ReportedNetwork| {
             let (label, tone) = match line.state.as_str() {
                 "proposed" => ("To decide", "warn"),
@@ -77,6 +77,10 @@ impl NetworkOnPage {
 }
 
 impl SiteHeader {
+    fn has_several_zones(&self) -> bool {
+        self.report().is_some_and(|report| report.nodes.windows(2).any(|pair| pair[0].zone != pair[1].zone))
+    }
+
     fn sweep(&self) -> Option<&ReportedSweep> {
         self.report()?.sweep.as_ref()
     }
