@@ -280,10 +280,11 @@ pub struct AdminStore {
     actor: Arc<AuditActor>,
 }
 
-/// The registration before `$1` of the same cluster.
+/// The registration before `$1` of the same cluster and customer. Another customer's data stays where it is.
 macro_rules! former {
     () => {
         "(SELECT key FROM sites WHERE key <> $1 AND cluster_id = (SELECT cluster_id FROM sites WHERE key = $1)
+              AND customer = (SELECT customer FROM sites WHERE key = $1)
           ORDER BY enrolled_at_ms DESC, key DESC LIMIT 1)"
     };
 }

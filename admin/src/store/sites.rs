@@ -4,7 +4,7 @@
 //! cluster. Renaming and moving take them all along, so that readings and bills stay with the site.
 
 use quire_proto::id::Millis;
-use sqlx::{Any, Transaction};
+use sqlx::{Any, AssertSqlSafe, Transaction};
 
 use crate::console::listing::SiteLine;
 use crate::store::audit::AuditEvent;
@@ -136,11 +136,7 @@ impl AdminStore {
             self.audit_site_in(&mut tx, site.key, "site.rename", &format!("was {}", site.name)).await?;
         }
         if to.key != from.key {
-            let moved = sqlx::query(
-                "UPDATE sites SET customer = $1 WHERE customer = $2
-                     AND (folded = $3 OR cluster_id IN (SELECT cluster_id FROM sites WHERE folded = $3 AND customer = $2))",
-            );
-            moved.bind(to.key).bind(from.key).bind(fold_case(&new_name)).execute(&mut *tx).await?;
+            move_registrations(&mut tx, &site, &new_name, (from.key, to.key)).await?;
             // One entry for each side, because neither may learn the other's name.
             for (customer, way) in [(&from, "from"), (&to, "to")] {
                 let (detail, concerns) =
@@ -187,6 +183,31 @@ async fn rename(
     }
     let update = sqlx::query("UPDATE sites SET name = $1, folded = $2 WHERE folded = $3 AND customer = $4");
     update.bind(new_name).bind(&folded).bind(&site.folded).bind(customer).execute(&mut **tx).await?;
+    Ok(())
+}
+
+/// Gives the registrations of a site, which is now called `name`, from one customer to another. Those of one
+/// cluster stay together, and belong to the site under whose name it was enrolled last.
+async fn move_registrations(
+    tx: &mut Transaction<'_, Any>,
+    site: &SiteLine,
+    name: &str,
+    (from, to): (i64, i64),
+) -> Result<(), ActionError> {
+    let last = "FROM sites l WHERE l.cluster_id = sites.cluster_id AND l.customer = sites.customer
+                ORDER BY l.enrolled_at_ms DESC, l.key DESC LIMIT 1";
+    let owner = format!("SELECT coalesce((SELECT l.name {last}), name) FROM sites WHERE key = $1");
+    let owner: String = sqlx::query_scalar(AssertSqlSafe(owner)).bind(site.key).fetch_one(&mut **tx).await?;
+    if fold_case(&owner) != fold_case(name) {
+        return Err(ActionError::Conflict(format!(
+            "the cluster of `{name}` was enrolled again as `{owner}`: move that site, and this one goes with it"
+        )));
+    }
+    let update = format!(
+        "UPDATE sites SET customer = $1 WHERE key IN
+             (SELECT key FROM sites WHERE customer = $2 AND coalesce((SELECT l.folded {last}), folded) = $3)"
+    );
+    sqlx::query(AssertSqlSafe(update)).bind(to).bind(from).bind(fold_case(name)).execute(&mut **tx).await?;
     Ok(())
 }
 

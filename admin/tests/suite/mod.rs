@@ -2,8 +2,10 @@
 
 mod accounts;
 mod alerts;
+mod batches;
 mod bills;
 mod bundles;
+mod customers;
 mod identity;
 mod jobs;
 mod link;
@@ -12,4 +14,5 @@ mod privacy;
 mod scope;
 mod settings_pages;
 mod site_jobs;
+mod site_pages;
 mod usage;

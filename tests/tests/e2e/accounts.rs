@@ -108,7 +108,9 @@ fn log_in(browser: &Browser, email: &str) {
 }
 
 fn create_the_first_admin(browser: &Browser, log: &str) -> Result<()> {
-    let link = log.split_whitespace().find(|word| word.contains("/welcome/")).context("no link is logged")?;
+    let line = log.lines().find(|line| line.contains("/welcome/")).context("no link is printed")?;
+    ensure!(line.starts_with("there is no admin yet"), "the link is part of a log record: {line}");
+    let link = line.rsplit(' ').next().unwrap_or_default();
     browser.goto(link);
     browser.inspect("admin-first");
     browser.fill("Email", ADMIN);

@@ -74,12 +74,15 @@ pub(super) fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> 
 
 /// The token or session of a request: `Authorization: Bearer`, or else the cookie. Any other `Authorization`
 /// without a cookie counts as an invalid token, so that a mistyped header does not read as a local user.
+/// `Basic` is ignored: it is the login of a proxy in front of the console.
 pub(super) fn presented_secret(headers: &HeaderMap) -> Option<String> {
     let authorization = headers.get(header::AUTHORIZATION);
     let parts = authorization.and_then(|value| value.to_str().ok()?.split_once(' '));
     let bearer =
         parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token.trim());
-    bearer.or_else(|| cookie(headers, SESSION_COOKIE)).or(authorization.map(|_| "")).map(str::to_owned)
+    let is_basic = parts.is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
+    let invalid = (authorization.is_some() && !is_basic).then_some("");
+    bearer.or_else(|| cookie(headers, SESSION_COOKIE)).or(invalid).map(str::to_owned)
 }
 
 #[cfg(test)]

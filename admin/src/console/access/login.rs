@@ -1,8 +1,9 @@
 //! The public pages that open and end a session: login, the TOTP prompt, logout, and the one-time links.
 
 use askama::Template;
-use axum::extract::{Form, Path, Query, State};
+use axum::extract::{Form, Path, Query, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::Next;
 use axum::response::{AppendHeaders, Html, IntoResponse as _, Redirect, Response};
 use quire_web::Notice;
 use serde::Deserialize;
@@ -35,6 +36,20 @@ pub(in crate::console) fn routes() -> RouteTable {
         .post("/logout", RouteAccess::Public, log_out)
         .get("/welcome/{code}", RouteAccess::Public, show_link)
         .post("/welcome/{code}", RouteAccess::Public, use_link)
+}
+
+/// Refuses cross-site requests. A proxy that rewrites `Host` and sets no `X-Forwarded-Host` leaves nothing to
+/// compare `Origin` with. Its users can still log in, read and log out, but not act over plain HTTP.
+pub(in crate::console) async fn reject_cross_site(mut request: Request, next: Next) -> Response {
+    let headers = request.headers();
+    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    let is_host_lost = super::is_proxied(&request)
+        && !headers.contains_key("x-forwarded-host")
+        && host.is_some_and(quire_web::is_loopback_host);
+    if is_host_lost && matches!(request.uri().path(), "/login" | "/logout") {
+        request.headers_mut().remove(header::ORIGIN);
+    }
+    quire_web::csrf::reject_cross_site(request, next).await
 }
 
 /// The target of the redirect after login: `to` if it is a path on this console, otherwise `/`. Browsers

@@ -79,8 +79,7 @@ impl AdminConsoleState {
     /// Whether a request may read without credentials. One that a proxy forwards can name this machine as its
     /// host, as a local user's does, and so may not.
     pub(super) fn is_open_to(&self, request: &Request) -> bool {
-        let headers = request.headers().keys().map(header::HeaderName::as_str);
-        self.open && !quire_web::is_proxied(request.version() == Version::HTTP_10, headers)
+        self.open && !is_proxied(request)
     }
 
     /// The account behind a session's or a token's text.
@@ -176,6 +175,11 @@ impl<S: Sync> FromRequestParts<S> for AdminCaller {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, StatusCode> {
         parts.extensions.get().cloned().ok_or(StatusCode::UNAUTHORIZED)
     }
+}
+
+fn is_proxied(request: &Request) -> bool {
+    let headers = request.headers().keys().map(header::HeaderName::as_str);
+    quire_web::is_proxied(request.version() == Version::HTTP_10, headers)
 }
 
 /// Admits a request to a route that needs `access`, and attaches its [`AdminCaller`].

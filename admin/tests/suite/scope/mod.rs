@@ -43,13 +43,16 @@ async fn snapshot(world: &ScopeWorld) -> Vec<String> {
     listings
 }
 
-fn assert_no_leak(probe: &RouteProbe, reply: &ConsoleReply, theirs: &ProbeNames) {
+/// The first name or text of the other customer in a response.
+fn find_leak<'n>(reply: &ConsoleReply, theirs: &'n ProbeNames) -> Option<&'n str> {
     let text = format!("{:?} {}", reply.headers, reply.text).to_lowercase();
     // The dealer's own staff may be named as the author of an action on our things.
     let text = text.replace("zebra-keeper", "");
-    for secret in theirs.iter().map(|(_, value)| value.as_str()).chain([MARKER]) {
-        assert!(!text.contains(secret), "{} shows `{secret}` of another customer: {text}", probe.line);
-    }
+    theirs.iter().map(|(_, value)| value.as_str()).chain([MARKER]).find(|secret| text.contains(secret))
+}
+
+fn assert_no_leak(probe: &RouteProbe, reply: &ConsoleReply, theirs: &ProbeNames) {
+    assert_eq!(find_leak(reply, theirs), None, "{} shows another customer's data: {reply:?}", probe.line);
 }
 
 #[test]
@@ -109,9 +112,27 @@ async fn no_route_shows_or_changes_another_customers_data() {
         );
         assert_no_leak(probe, &reply, &world.theirs);
     }
+    an_unscoped_caller_fails_the_same_checks(&world, &missing).await;
     sums_and_counts_are_scoped(&world, &ours).await;
     events_are_scoped(&world).await;
     world.admin.stop().await;
+}
+
+/// Shows that the walk can fail: the other customer's names exist, and the listings have something to leak.
+async fn an_unscoped_caller_fails_the_same_checks(world: &ScopeWorld, missing: &ProbeNames) {
+    let (root, mut leaks) = (world.root(), Vec::new());
+    for probe in PROBES.iter().filter(|probe| probe.reads() && probe.access != RouteAccess::Public) {
+        let reply = probe.send(&root, &world.theirs).await;
+        assert_ne!(reply.status, 404, "{} finds nothing even without a scope", probe.line);
+        if !probe.has_names(missing) && find_leak(&reply, &world.theirs).is_some() {
+            leaks.push(probe.line.split('?').next().unwrap());
+        }
+    }
+    for line in
+        ["GET /", "GET /alerts", "GET /jobs", "GET /audit", "GET /api/v1/devices", "GET /api/v1/usage"]
+    {
+        assert!(leaks.contains(&line), "{line} is not among {leaks:?}");
+    }
 }
 
 async fn sums_and_counts_are_scoped(world: &ScopeWorld, ours: &ConsoleClient) {
