@@ -293,7 +293,7 @@ fn relocate(merged: Vec<SettingsProblem>, mut in_file: Vec<SettingsProblem>) -> 
     problems
 }
 
-/// Warns of a change that removes all segments or all credentials of a kind.
+/// Warns of a change that removes all segments, all credentials of a kind, or all limits on the Web Admin.
 pub fn removal_warnings(before: &Settings, after: &Settings) -> Vec<String> {
     let has_credentials =
         |settings: &Settings| !settings.snmp.is_empty() && settings.snmp != credentials::defaults();
@@ -301,6 +301,8 @@ pub fn removal_warnings(before: &Settings, after: &Settings) -> Vec<String> {
         ("segments", !before.discovery.segments.is_empty() && after.discovery.segments.is_empty()),
         ("SNMP credentials", has_credentials(before) && !has_credentials(after)),
         ("web logins", !before.http_logins.is_empty() && after.http_logins.is_empty()),
+        ("denials of [remote]", !before.remote.deny.is_empty() && after.remote.deny.is_empty()),
+        ("masks of [privacy]", !before.privacy.words().is_empty() && after.privacy.words().is_empty()),
     ];
     let warning = |(what, _)| {
         format!(

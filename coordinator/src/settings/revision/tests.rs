@@ -376,3 +376,12 @@ fn site_passwords_move_to_no_other_relay_or_segment() {
     );
     site.merge(Site, MAIL).unwrap();
 }
+
+#[test]
+fn a_file_that_omits_the_denials_and_the_mask_warns() {
+    let limits = "[remote]\ndeny = [\"script\"]\n[privacy]\nmask = [\"name\"]\n";
+    let mut site = TestSite::new(&format!("{NETWORK}{limits}"));
+    let warnings = site.apply(Site, NETWORK).unwrap();
+    let removed: Vec<_> = warnings.iter().filter_map(|warning| warning.split(',').next()).collect();
+    assert_eq!(removed, ["this removes all denials of [remote]", "this removes all masks of [privacy]"]);
+}
