@@ -92,7 +92,9 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     let console_address = checked_console_address(&options).await?;
     net::dns::persist_in(&data_dir);
     let (cluster, console_socket) = if options.needs_setup() {
-        let Some((cluster, socket)) = set_up(&options, console_address).await? else { return Ok(AfterStop::Exit) };
+        let Some((cluster, socket)) = set_up(&options, console_address).await? else {
+            return Ok(AfterStop::Exit);
+        };
         (cluster, Some(socket))
     } else {
         (open(options).await?, None)
@@ -259,7 +261,10 @@ async fn checked_console_address(options: &NodeOptions) -> anyhow::Result<Socket
 }
 
 /// Serves the set-up page until the node is a member of a cluster. `None` if a signal comes first.
-async fn set_up(options: &NodeOptions, console: SocketAddr) -> anyhow::Result<Option<(Cluster, tokio::net::TcpListener)>> {
+async fn set_up(
+    options: &NodeOptions,
+    console: SocketAddr,
+) -> anyhow::Result<Option<(Cluster, tokio::net::TcpListener)>> {
     let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
     let server = console::SetupServer::bind(options.start_options(), console).await?;

@@ -73,7 +73,8 @@ impl JobView {
     }
 
     pub(super) fn has_bundle(&self) -> bool {
-        self.job.kind == "bundle" && self.job.state == "done"
+        let forgotten = self.job.detail.as_deref() == Some(crate::privacy::tables::FORGOTTEN_RESULT);
+        self.job.kind == "bundle" && self.job.state == "done" && !forgotten
     }
 }
 

@@ -168,7 +168,8 @@ async fn the_devices_of_a_site_are_counted_for_a_search_alone() {
         store.execute(sqlx::query(statement)).await.unwrap();
     }
     for (query, count) in [("", ">1 to 1 of 1\u{202f}000\u{202f}000 devices,"), ("?q=c650", ">1 device,")] {
-        let (_, _, page) = ask(&router, &format!("/sites/acme/devices{query}"), &[("host", "localhost")]).await;
+        let (_, _, page) =
+            ask(&router, &format!("/sites/acme/devices{query}"), &[("host", "localhost")]).await;
         assert!(page.contains(count), "{count} is not in {page}");
     }
 }

@@ -10,7 +10,7 @@
 
 pub(crate) mod faces;
 pub(crate) mod jobs;
-mod tables;
+pub(crate) mod tables;
 
 use std::time::Duration;
 

@@ -22,7 +22,7 @@ const BATCH_ROWS: i64 = 200;
 /// Readings after which a transaction renames no further face.
 const MAX_RENAMED_READINGS: u64 = 2_000;
 /// Replaces the result of a job that ended before the mask was set.
-const FORGOTTEN_RESULT: &str = "Removed by the site's privacy settings.";
+pub(crate) const FORGOTTEN_RESULT: &str = "Removed by the site's privacy settings.";
 
 /// A table to rewrite.
 #[derive(Clone, Copy, Debug)]

@@ -69,7 +69,10 @@ async fn jobs_beyond_the_first_hundred_are_not_forgotten() {
 async fn what_a_revoked_site_never_fetched_is_not_kept() {
     let (dir, admin, _cluster) = enrolled().await;
     let secret = "correct-horse-battery-staple";
-    let kind = quire_admin::jobs::JobKind::Settings(quire_admin::jobs::SettingsUpdate { text: format!("x = 1 # {secret}"), ..Default::default() });
+    let kind = quire_admin::jobs::JobKind::Settings(quire_admin::jobs::SettingsUpdate {
+        text: format!("x = 1 # {secret}"),
+        ..Default::default()
+    });
     admin.store.add_job(1, &kind, crate::site::now()).await.unwrap();
     assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
     let job = admin.store.jobs(None).await.unwrap().remove(0);

@@ -31,9 +31,9 @@ use quire_proto::id::Millis;
 use quire_proto::store::AlertRow;
 
 pub use apply::CLEARED_RETENTION_MS;
-pub(crate) use apply::open_news_of_device;
 #[cfg(test)]
 pub(crate) use apply::MAX_ALERTS;
+pub(crate) use apply::open_news_of_device;
 pub(crate) use apply::{announce_all_open, announce_for_device, apply, record_deliveries};
 pub use condition::{AlertCondition, ConditionError};
 pub use evaluate::{AlertDebouncer, RuleEvaluator, RuleResult};

@@ -26,8 +26,8 @@ use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::rotate::What;
 use quire_proto::store::{
-    BeginCa, BeginKey, CaChange, FinishCa, KeyChange, Member, PutJobKeys, PutSettings, Reseal, Rotate, RotationRow,
-    TokenRow, UpdateMember, UpstreamProxy,
+    BeginCa, BeginKey, CaChange, FinishCa, KeyChange, Member, PutJobKeys, PutSettings, Reseal, Rotate,
+    RotationRow, TokenRow, UpdateMember, UpstreamProxy,
 };
 
 use crate::store::outcome::{audit, refuse};

@@ -38,8 +38,8 @@ use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
     Ack, ApiTokenRow, Ask, Bootstrap, Claim, Command, CreateApiToken, CreateToken, DeviceRow, Enroll,
-    ForgetReaches, Grant, Join, Link, Member, Outcome, Plan, PutUpstreamIdentities, ReachRow,
-    Releases, RemoveMember, SetUpstreamMode, TokenRow, UnitRow, UpdateMember,
+    ForgetReaches, Grant, Join, Link, Member, Outcome, Plan, PutUpstreamIdentities, ReachRow, Releases,
+    RemoveMember, SetUpstreamMode, TokenRow, UnitRow, UpdateMember,
 };
 
 use crate::discovery::segments;
@@ -102,7 +102,9 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<A
         }
         Some(Kind::Plan(plan)) => self::plan(tables, index, at_ms, plan)?,
         Some(Kind::Claim(claim)) => self::claim(tables, index, at_ms, claim)?,
-        Some(Kind::PutSettings(settings)) => crate::settings::put_settings(tables, index, led_at_ms, settings)?,
+        Some(Kind::PutSettings(settings)) => {
+            crate::settings::put_settings(tables, index, led_at_ms, settings)?
+        }
         Some(Kind::CreateToken(token)) => create_token(tables, index, (at_ms, led_at_ms), token),
         Some(Kind::Join(join)) => self::join(tables, index, led_at_ms, join)?,
         Some(Kind::UpdateMember(update)) => update_member(tables, index, at_ms, update)?,

@@ -62,7 +62,9 @@ pub fn main() -> ExitCode {
 
 fn arguments_of(matches: &clap::ArgMatches) -> Result<Arguments, clap::Error> {
     let mut arguments = Arguments::from_arg_matches(matches)?;
-    if let (CliCommand::Discover(discover), Some((_, matches))) = (&mut arguments.command, matches.subcommand()) {
+    if let (CliCommand::Discover(discover), Some((_, matches))) =
+        (&mut arguments.command, matches.subcommand())
+    {
         targets::rejoin_exclusions(discover, matches);
     }
     Ok(arguments)

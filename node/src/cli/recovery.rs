@@ -133,7 +133,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (empty, file) = (dir.path().join("empty"), dir.path().join("backup"));
         std::fs::write(&empty, "\n").unwrap();
-        let passphrase = crate::cli::secret::SecretParser::ONE_LINE.read(format!("@{}", empty.display()).as_ref()).unwrap();
+        let passphrase = crate::cli::secret::SecretParser::ONE_LINE
+            .read(format!("@{}", empty.display()).as_ref())
+            .unwrap();
         let why = backup(dir.path(), &file, Some(passphrase), false).await.unwrap_err().to_string();
         assert!(why.contains("passphrase is empty") && !file.exists(), "{why}");
     }

@@ -88,7 +88,9 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         CliCommand::Proxy { command } => super::enroll::proxy(&node, command).await,
         CliCommand::Sweep { segment } => node.sweep(segment).await,
         CliCommand::Read { device, wait: true } => devices::read_and_wait(&node, &device, format).await,
-        CliCommand::Read { device, wait: false } => node.change("control/read", json!({ "device": device })).await,
+        CliCommand::Read { device, wait: false } => {
+            node.change("control/read", json!({ "device": device })).await
+        }
         // `dispatch` keeps these for itself.
         CliCommand::Discover(_)
         | CliCommand::Record(_)
@@ -245,7 +247,9 @@ const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 fn not_running_error(data_dir: &Path) -> anyhow::Error {
     let shown = data_dir.display();
     if super::login::pending_setup_link(data_dir).is_some() {
-        return anyhow!("the node on {shown} is not set up yet: open the link that `quire --data-dir {shown} login-link` prints");
+        return anyhow!(
+            "the node on {shown} is not set up yet: open the link that `quire --data-dir {shown} login-link` prints"
+        );
     }
     if is_data_dir_locked(data_dir) == Some(true) {
         return anyhow!(

@@ -155,7 +155,11 @@ pub(crate) async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
 ///
 /// # Errors
 /// When the address cannot be listened on.
-pub(crate) async fn serve(site: Arc<ConsoleState>, address: SocketAddr, inherited: Option<TcpListener>) -> anyhow::Result<()> {
+pub(crate) async fn serve(
+    site: Arc<ConsoleState>,
+    address: SocketAddr,
+    inherited: Option<TcpListener>,
+) -> anyhow::Result<()> {
     let listener = match inherited {
         Some(listener) => listener,
         None => listen(address).await?,

@@ -402,11 +402,13 @@ fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding
             "the link uses mutual TLS with a pinned CA, so it cannot pass TLS inspection: ask the administrator of the \
              proxy or firewall for an exception. Readings are kept meanwhile",
         ),
-        _ if link.detail.contains("the proxy http") && !link.detail.contains("pinned CA") => DoctorFinding::problem(
-            CHECK,
-            format!("{url} is not connected{because}; {pending}"),
-            "let every node use the proxy, or name another with `quire proxy set`. Readings are kept meanwhile",
-        ),
+        _ if link.detail.contains("the proxy http") && !link.detail.contains("pinned CA") => {
+            DoctorFinding::problem(
+                CHECK,
+                format!("{url} is not connected{because}; {pending}"),
+                "let every node use the proxy, or name another with `quire proxy set`. Readings are kept meanwhile",
+            )
+        }
         _ if foreign.iter().any(|sign| link.detail.contains(sign)) => DoctorFinding::problem(
             CHECK,
             format!(

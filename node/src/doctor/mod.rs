@@ -125,7 +125,9 @@ impl CheckContext {
         let (looked, names, chromium) = tokio::join!(
             cluster::probe_members(&self.cluster),
             dns::check(&self.cluster),
-            OptionFuture::from((!for_report).then(|| machine::check_chromium(&self.browser, known.as_deref())))
+            OptionFuture::from(
+                (!for_report).then(|| machine::check_chromium(&self.browser, known.as_deref()))
+            )
         );
         let mut found = cluster::check_members(&looked, self.cluster.me().id.0);
         found.extend(names);

@@ -52,14 +52,14 @@ impl BundleUploader {
     ///
     /// # Errors
     /// How the job ends when too many wait.
-    pub(super) fn add(&mut self, job: String) -> Result<(), JobResult> {
+    pub(super) fn add(&mut self, job: String) -> Result<(), Box<JobResult>> {
         let known = self.sending.as_ref().is_some_and(|sending| sending.job == job);
         if known || self.waiting.contains(&job) {
             return Ok(());
         }
         if self.waiting.len() >= MAX_QUEUED_BUNDLES {
             let detail = format!("{MAX_QUEUED_BUNDLES} bundles wait already: take one of those");
-            return Err(JobResult { id: job, ok: false, detail, read: None });
+            return Err(Box::new(JobResult { id: job, ok: false, detail, read: None }));
         }
         self.waiting.push_back(job);
         Ok(())

@@ -226,7 +226,9 @@ fn proxy_version(cluster: &Cluster) -> Option<u64> {
 async fn dial(url: &str, connector: &Connector, proxy: Option<&HttpProxy>) -> anyhow::Result<Channel> {
     let mut stream = Some(route::open(url, connector, proxy).await.map_err(anyhow::Error::msg)?);
     let service = service_fn(move |_: Uri| {
-        std::future::ready(stream.take().map(TokioIo::new).ok_or_else(|| io::Error::other("the connection was lost")))
+        std::future::ready(
+            stream.take().map(TokioIo::new).ok_or_else(|| io::Error::other("the connection was lost")),
+        )
     });
     // TLS is ours, so that certificates rotate without a restart; to tonic it looks like plain text.
     Endpoint::from_shared(format!("http://{SERVER_NAME}"))

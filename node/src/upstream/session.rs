@@ -422,7 +422,7 @@ impl ActiveSession {
             }
             JobProgress::Bundle(id) => {
                 if let Err(result) = self.bundles.add(id) {
-                    self.send(Up::JobResult(result)).await?;
+                    self.send(Up::JobResult(*result)).await?;
                 }
             }
             JobProgress::Deferred => {}

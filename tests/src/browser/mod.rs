@@ -15,7 +15,6 @@ use quire_test_support::{Need, skip};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-pub use self::TestBrowser as Browser;
 use devtools::DevTools;
 
 const PROGRAMS: [&str; 3] =

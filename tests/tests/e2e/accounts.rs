@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use quire_test_support::Postgres;
-use quire_tests::browser::Browser;
+use quire_tests::browser::TestBrowser;
 use quire_tests::cluster::{Ports, TRANSITION_TIMEOUT, TestCluster, unique_loopback};
 use quire_tests::process::{ChildProcess, CommandOutput, free_tcp_port, http_get, run, wait};
 use serde_json::json;
@@ -19,13 +19,13 @@ const SITE: &str = "Århus <1>";
 
 #[test]
 fn people_log_in_and_see_only_their_customers_on_sqlite() {
-    let Some(browser) = Browser::start() else { return };
+    let Some(browser) = TestBrowser::start() else { return };
     scenario(&browser, None).unwrap();
 }
 
 #[test]
 fn people_log_in_and_see_only_their_customers_on_postgres() {
-    let (Some(browser), Some(postgres)) = (Browser::start(), Postgres::start().unwrap()) else { return };
+    let (Some(browser), Some(postgres)) = (TestBrowser::start(), Postgres::start().unwrap()) else { return };
     scenario(&browser, Some(postgres.url("postgres"))).unwrap();
 }
 
@@ -70,7 +70,7 @@ impl Dealer {
     }
 }
 
-fn scenario(browser: &Browser, database: Option<String>) -> Result<()> {
+fn scenario(browser: &TestBrowser, database: Option<String>) -> Result<()> {
     let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
     cluster.init("n1")?;
     let mut options = vec![format!("--data-dir={}", cluster.scratch("admin").display())];
@@ -94,20 +94,20 @@ fn scenario(browser: &Browser, database: Option<String>) -> Result<()> {
     dealer.cluster.finish()
 }
 
-fn choose_password(browser: &Browser, button: &str) {
+fn choose_password(browser: &TestBrowser, button: &str) {
     browser.fill("Password", PASSWORD);
     browser.fill("Repeat the password", PASSWORD);
     browser.click(button);
     browser.wait_for_text("Your password is set.");
 }
 
-fn log_in(browser: &Browser, email: &str) {
+fn log_in(browser: &TestBrowser, email: &str) {
     browser.fill("Email", email);
     browser.fill("Password", PASSWORD);
     browser.click("Log in");
 }
 
-fn create_the_first_admin(browser: &Browser, log: &str) -> Result<()> {
+fn create_the_first_admin(browser: &TestBrowser, log: &str) -> Result<()> {
     let line = log.lines().find(|line| line.contains("/welcome/")).context("no link is printed")?;
     ensure!(line.starts_with("there is no admin yet"), "the link is part of a log record: {line}");
     let link = line.rsplit(' ').next().unwrap_or_default();
@@ -120,7 +120,7 @@ fn create_the_first_admin(browser: &Browser, log: &str) -> Result<()> {
     Ok(())
 }
 
-fn add_a_customer_and_a_site(browser: &Browser, dealer: &Dealer) -> Result<()> {
+fn add_a_customer_and_a_site(browser: &TestBrowser, dealer: &Dealer) -> Result<()> {
     browser.click("Customers");
     browser.fill("Customer name", CUSTOMER);
     browser.click("Add customer");
@@ -147,7 +147,7 @@ fn add_a_customer_and_a_site(browser: &Browser, dealer: &Dealer) -> Result<()> {
     Ok(())
 }
 
-fn invite_a_user(browser: &Browser) -> String {
+fn invite_a_user(browser: &TestBrowser) -> String {
     browser.click("Users");
     browser.fill("Email", GUEST);
     browser.fill("Role", "operator");
@@ -162,7 +162,7 @@ fn invite_a_user(browser: &Browser) -> String {
     link
 }
 
-fn log_in_with_totp(browser: &Browser, dealer: &Dealer, link: &str) -> Result<()> {
+fn log_in_with_totp(browser: &TestBrowser, dealer: &Dealer, link: &str) -> Result<()> {
     browser.goto(link);
     choose_password(browser, "Set password");
     browser.click(GUEST);
@@ -192,7 +192,7 @@ fn log_in_with_totp(browser: &Browser, dealer: &Dealer, link: &str) -> Result<()
     Ok(())
 }
 
-fn scope_and_revocation(browser: &Browser, dealer: &Dealer) -> Result<()> {
+fn scope_and_revocation(browser: &TestBrowser, dealer: &Dealer) -> Result<()> {
     browser.goto(&dealer.url("/"));
     browser.wait_for_text(SITE);
     ensure!(!browser.text().contains("Rival") && !browser.text().contains("Audit log"), "{}", browser.text());
@@ -200,7 +200,7 @@ fn scope_and_revocation(browser: &Browser, dealer: &Dealer) -> Result<()> {
         ["/sites/Rival%20HQ", "/api/v1/devices?site=Rival%20HQ", "/users"].map(|path| browser.fetch(path).0);
     ensure!(statuses == [404, 404, 403], "{statuses:?}");
 
-    let admin = Browser::start().context("start a second browser")?;
+    let admin = TestBrowser::start().context("start a second browser")?;
     admin.goto(&dealer.url("/users"));
     log_in(&admin, ADMIN);
     admin.click(GUEST);
@@ -238,7 +238,7 @@ fn scope_and_revocation(browser: &Browser, dealer: &Dealer) -> Result<()> {
     Ok(())
 }
 
-fn commands(browser: &Browser, dealer: &Dealer) -> Result<()> {
+fn commands(browser: &TestBrowser, dealer: &Dealer) -> Result<()> {
     let list = |what: &str| dealer.command(&[what, "list", "--format", "json"])?.json();
     let password = dealer.file("password", &format!("\u{feff}{PASSWORD}\r\n"))?;
     let add = ["user", "add", "cy@example.com", "--role", "viewer", "--customer", CUSTOMER, "--customer"];

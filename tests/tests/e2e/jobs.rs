@@ -201,12 +201,12 @@ fn hidden_devices(site: &Site) -> Result<()> {
         site.fails(job, "no device")?;
     }
     site.cluster.quire_any(&["merge", hidden, "SERIAL0006"])?.ok()?;
-    let decision = site.cluster.list(&["decisions"])?.pop().context("no decision")?["id"].to_string();
-    site.fails(&["undo", &decision], "no decision")?;
+    let decision = site.cluster.list(&["decisions"])?.pop().context("no decision")?["id"].clone();
+    site.fails(&["undo", &decision.to_string()], "no decision")?;
     site.done(&["sweep"])?;
     let report = site.report()?;
     let decisions = report["decisions"].as_array().context("no decisions")?;
-    ensure!(decisions.iter().all(|listed| listed["id"].to_string() != decision), "{report}");
+    ensure!(decisions.iter().all(|listed| listed["id"] != decision), "{report}");
     site.cluster.quire_any(&["undo", &decision])?.ok()?;
 
     let report = wait("the sweep to end", TRANSITION_TIMEOUT, || {

@@ -10,7 +10,7 @@ use quire_coordinator::store::rows::number_key;
 use quire_coordinator::store::tables::{MemoryTables, Table};
 use quire_coordinator::upstream::window::BatchRange;
 use quire_proto::store::{DeviceNews, Meta, OutboxEntry};
-use quire_tests::browser::Browser;
+use quire_tests::browser::TestBrowser;
 use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster};
 use quire_tests::process::{free_udp_port, http_get, wait};
 use quire_tests::snmprec_agent::SnmprecAgent;
@@ -186,7 +186,7 @@ fn check_console(cluster: &TestCluster) -> Result<()> {
     let reading = &get("/api/v1/privacy/RH28Y00024")?["entries"][0]["fields"];
     ensure!(reading["counters"]["total"] == 50_030 && reading.get("name").is_none(), "{reading}");
     if std::env::var_os("QUIRE_SCREENSHOTS").is_some()
-        && let Some(browser) = Browser::start()
+        && let Some(browser) = TestBrowser::start()
     {
         browser.goto(&format!("http://{console}/privacy?device=RH28Y00024"));
         browser.inspect("privacy");

@@ -1,7 +1,7 @@
 //! End-to-end test of the settings forms in Chromium: in a node's console, and at a Web Admin for that site.
 
 use anyhow::{Context, Result, ensure};
-use quire_tests::browser::Browser;
+use quire_tests::browser::TestBrowser;
 use quire_tests::cluster::{Ports, TRANSITION_TIMEOUT, TestCluster, settings, unique_loopback};
 use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{ChildProcess, free_tcp_port, free_udp_port, wait};
@@ -15,11 +15,11 @@ const PASSWORD: &str = "correct horse battery";
 
 #[test]
 fn settings_are_edited_in_forms_on_site_and_at_the_web_admin() {
-    let Some(browser) = Browser::start() else { return };
+    let Some(browser) = TestBrowser::start() else { return };
     scenario(&browser).unwrap();
 }
 
-fn scenario(browser: &Browser) -> Result<()> {
+fn scenario(browser: &TestBrowser) -> Result<()> {
     let base = Ipv4Addr::new(127, 173, 0, 1);
     let port = free_udp_port(base.into())?;
     let _fleet = Fleet::start(&FleetSpec { base, port, printers: 1, others: 0, ..FleetSpec::default() })?;
@@ -48,7 +48,7 @@ fn version(cluster: &TestCluster) -> Result<u64> {
 }
 
 /// Waits until the Web Admin's page shows the site's present settings.
-fn wait_for_report(browser: &Browser, cluster: &TestCluster) -> Result<()> {
+fn wait_for_report(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     browser.wait_for_text(&format!("Version {}", version(cluster)?));
     Ok(())
 }
@@ -59,7 +59,7 @@ fn merge_on_site(cluster: &TestCluster, text: &str) -> Result<()> {
     cluster.quire_any(&["settings", "apply", &file.display().to_string(), "--merge"])?.ok().map(drop)
 }
 
-fn on_site(browser: &Browser, cluster: &TestCluster) -> Result<()> {
+fn on_site(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     let console = format!("http://{}", cluster.node("n1")?.console);
     let token = cluster.quire_any(&["api-token", "create", "--role", "operator"])?.ok()?;
     browser.goto(&format!("{console}/login"));
@@ -122,7 +122,7 @@ fn on_site(browser: &Browser, cluster: &TestCluster) -> Result<()> {
 }
 
 /// A page on another port of the same host is the same site, so the browser sends the login's cookie with its form.
-fn foreign_forms_are_refused(browser: &Browser, cluster: &TestCluster) -> Result<()> {
+fn foreign_forms_are_refused(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     let console = cluster.node("n1")?.console;
     let form = |path: &str| {
         format!("<form method=post action=http://{console}{path}><button>{path}</button></form>")
@@ -137,7 +137,7 @@ fn foreign_forms_are_refused(browser: &Browser, cluster: &TestCluster) -> Result
     Ok(())
 }
 
-fn at_the_web_admin(browser: &Browser, cluster: &TestCluster) -> Result<()> {
+fn at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     let console = format!("http://{}", cluster.admin().context("no Web Admin")?.console);
     let file = cluster.scratch("password");
     std::fs::write(&file, PASSWORD)?;
@@ -201,7 +201,7 @@ fn at_the_web_admin(browser: &Browser, cluster: &TestCluster) -> Result<()> {
     Ok(())
 }
 
-fn several_sites(browser: &Browser, cluster: &TestCluster) -> Result<()> {
+fn several_sites(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     cluster.quire_admin(&["site", "add", "Waiting"])?.ok()?;
     browser.click("Change several sites");
     browser.click("Waiting");
@@ -227,7 +227,7 @@ fn several_sites(browser: &Browser, cluster: &TestCluster) -> Result<()> {
     Ok(())
 }
 
-fn by_the_api(browser: &Browser, cluster: &TestCluster) -> Result<()> {
+fn by_the_api(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     let post = |path: &str, body: Value| {
         let request = json!({"method": "POST", "headers": {"content-type": "application/json"}, "body": body.to_string()});
         let answer = browser
@@ -265,7 +265,7 @@ fn by_the_api(browser: &Browser, cluster: &TestCluster) -> Result<()> {
 }
 
 /// Browsers send no `Sec-Fetch-Site` to a name other than `localhost` without TLS, so `Origin` decides.
-fn forms_work_over_plain_http(browser: &Browser, cluster: &TestCluster) -> Result<()> {
+fn forms_work_over_plain_http(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     let host = Ipv4Addr::LOCALHOST;
     let port = free_tcp_port(host.into())?;
     let (data, console) = (cluster.scratch("plain").display().to_string(), format!("{host}:{port}"));

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::Signal;
 use quire_test_support::{Need, skip};
-use quire_tests::browser::Browser;
+use quire_tests::browser::TestBrowser;
 use quire_tests::cluster::TestCluster;
 use quire_tests::lab::ip;
 use quire_tests::process::free_udp_port;
@@ -62,7 +62,7 @@ fn settings(port: u16, is_isolated: bool) -> String {
     )
 }
 
-fn log_in(browser: &Browser, cluster: &TestCluster, role: &str) -> Result<()> {
+fn log_in(browser: &TestBrowser, cluster: &TestCluster, role: &str) -> Result<()> {
     let (email, file) = (format!("{role}@example.com"), cluster.scratch("password"));
     std::fs::write(&file, PASSWORD)?;
     let password = format!("@{}", file.display());
@@ -75,17 +75,17 @@ fn log_in(browser: &Browser, cluster: &TestCluster, role: &str) -> Result<()> {
     Ok(())
 }
 
-fn open_site(browser: &Browser) {
+fn open_site(browser: &TestBrowser) {
     browser.click("Sites");
     browser.click(SITE);
 }
 
-fn open_device(browser: &Browser, serial: &str) {
+fn open_device(browser: &TestBrowser, serial: &str) {
     browser.click("Devices");
     browser.within(serial).click(MODEL);
 }
 
-fn expect_devices(browser: &Browser, count: usize) {
+fn expect_devices(browser: &TestBrowser, count: usize) {
     browser.click("Devices");
     browser.wait_for_text(&format!("{count} devices"));
 }
@@ -93,7 +93,7 @@ fn expect_devices(browser: &Browser, count: usize) {
 #[test]
 fn an_operator_runs_a_site_with_buttons() -> Result<()> {
     let is_isolated = isolate()?;
-    let Some(mut browser) = Browser::start() else { return Ok(()) };
+    let Some(mut browser) = TestBrowser::start() else { return Ok(()) };
     browser.set_timeout(quire_tests::cluster::TRANSITION_TIMEOUT);
     let port = free_udp_port(Ipv4Addr::new(127, 91, 0, 5).into())?;
     let first = printer(port, (5, 1), "KX7730291", 812)?;
@@ -144,7 +144,7 @@ fn an_operator_runs_a_site_with_buttons() -> Result<()> {
     cluster.finish()
 }
 
-fn read_and_edit(browser: &Browser) {
+fn read_and_edit(browser: &TestBrowser) {
     browser.click("Devices");
     browser.inspect("admin-devices");
     open_device(browser, "KX7730291");
@@ -178,7 +178,7 @@ fn read_and_edit(browser: &Browser) {
     browser.within("First seen").wait_for_text("printer-5");
 }
 
-fn correct_identities(browser: &Browser) {
+fn correct_identities(browser: &TestBrowser) {
     open_site(browser);
     browser.click("Review duplicates");
     browser.click("Keep as it is");
@@ -212,7 +212,7 @@ fn correct_identities(browser: &Browser) {
     expect_devices(browser, 4);
 }
 
-fn decide_on_a_found_network(browser: &Browser) {
+fn decide_on_a_found_network(browser: &TestBrowser) {
     browser.within(FOUND).wait_for_text("To decide");
     browser.inspect("admin-site");
     browser.click("Networks");
@@ -225,7 +225,7 @@ fn decide_on_a_found_network(browser: &Browser) {
     browser.inspect("admin-networks");
 }
 
-fn sweep(browser: &Browser) {
+fn sweep(browser: &TestBrowser) {
     browser.click("Overview");
     browser.within(CONFIGURED).click("Sweep");
     browser.wait_for_text(&format!("Done: Sweep {CONFIGURED}. The sweep has started."));
@@ -234,7 +234,7 @@ fn sweep(browser: &Browser) {
     browser.wait_for_text("Done: Sweep all networks.");
 }
 
-fn upload_a_profile(browser: &Browser, cluster: &TestCluster) -> Result<()> {
+fn upload_a_profile(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     let file = cluster.scratch("example.rhai");
     browser.click("Profiles");
     browser.wait_for_text("No profiles uploaded.");
@@ -253,7 +253,7 @@ fn upload_a_profile(browser: &Browser, cluster: &TestCluster) -> Result<()> {
     Ok(())
 }
 
-fn fetch_a_bundle(browser: &Browser) -> Result<()> {
+fn fetch_a_bundle(browser: &TestBrowser) -> Result<()> {
     browser.click("Overview");
     browser.click("Get a support bundle");
     browser.click("Download the bundle");
@@ -263,7 +263,7 @@ fn fetch_a_bundle(browser: &Browser) -> Result<()> {
     Ok(())
 }
 
-fn read_while_the_leader_dies(browser: &Browser, cluster: &mut TestCluster) -> Result<()> {
+fn read_while_the_leader_dies(browser: &TestBrowser, cluster: &mut TestCluster) -> Result<()> {
     open_device(browser, "KX7730291");
     let leader = cluster.leader()?;
     cluster.signal(&leader, Signal::SIGSTOP)?;
@@ -279,7 +279,7 @@ fn read_while_the_leader_dies(browser: &Browser, cluster: &mut TestCluster) -> R
     Ok(())
 }
 
-fn switch_service_mode(browser: &Browser) {
+fn switch_service_mode(browser: &TestBrowser) {
     browser.click("Turn ServiceMode off");
     browser.wait_for_text("Next check-in");
     browser.wait_for_text("checked in");
@@ -290,7 +290,7 @@ fn switch_service_mode(browser: &Browser) {
     browser.wait_for_text("Stays connected");
 }
 
-fn list_jobs(browser: &Browser) {
+fn list_jobs(browser: &TestBrowser) {
     browser.click("Sites");
     browser.click("Jobs");
     browser.wait_for_text("operator@example.com");
@@ -309,7 +309,7 @@ fn list_jobs(browser: &Browser) {
     }
 }
 
-fn show_limits(browser: &Browser, cluster: &TestCluster, settings: &str) -> Result<()> {
+fn show_limits(browser: &TestBrowser, cluster: &TestCluster, settings: &str) -> Result<()> {
     open_site(browser);
     cluster.apply(&format!(
         "{settings}[remote]\ndeny = [\"sweep\", \"read\"]\n[privacy]\nmask = [\"location\"]\n"

@@ -158,9 +158,11 @@ async fn sums_and_counts_are_scoped(world: &ScopeWorld, ours: &ConsoleClient) {
 }
 
 async fn events_are_scoped(world: &ScopeWorld) {
-    let ours =
-        world.anonymous.with_token(&world.admin.add_token("watcher", AdminRole::Viewer, &["Ours"]).await);
-    let (quiet, mut all) = (ours.open("GET /events", "").await, world.root().open("GET /events", "").await);
+    // A customer without sites has no events of its own, however long the test takes.
+    world.admin.store.add_customer("Idle", now()).await.unwrap();
+    let idle =
+        world.anonymous.with_token(&world.admin.add_token("watcher", AdminRole::Viewer, &["Idle"]).await);
+    let (quiet, mut all) = (idle.open("GET /events", "").await, world.root().open("GET /events", "").await);
     for _ in 0..8 {
         world.links[1].check_in(EPOCH).await;
         assert!(all.chunk().await.unwrap().is_some());

@@ -232,7 +232,11 @@ mod tests {
             // That one is the start of a description, not a name.
             for word in brand.words.iter().filter(|word| !word.starts_with("Thermal ")) {
                 let rule = AlertCondition::parse(&format!("device.vendor == \"{word}\"")).unwrap();
-                assert_eq!(rule.holds(&|_| FieldValue::Text(brand.name.as_str().into())), Some(true), "{word}");
+                assert_eq!(
+                    rule.holds(&|_| FieldValue::Text(brand.name.as_str().into())),
+                    Some(true),
+                    "{word}"
+                );
             }
         }
     }

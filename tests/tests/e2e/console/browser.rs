@@ -5,7 +5,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::{Context as _, Result, ensure};
-use quire_tests::browser::Browser;
+use quire_tests::browser::TestBrowser;
 use quire_tests::cluster::{Ports, TRANSITION_TIMEOUT, TestCluster, unique_loopback};
 use quire_tests::process::{free_udp_port, wait};
 use quire_tests::snmprec_agent::SnmprecAgent;
@@ -29,7 +29,7 @@ fn printer(address: [u8; 4], port: u16, serial: &str, card: u8) -> Result<Snmpre
 
 #[test]
 fn a_site_is_set_up_and_run_from_a_browser() -> Result<()> {
-    let Some(browser) = Browser::start() else { return Ok(()) };
+    let Some(browser) = TestBrowser::start() else { return Ok(()) };
     let port = free_udp_port(Ipv4Addr::new(127, 90, 2, 9).into())?;
     let _printers = [
         printer([127, 90, 2, 9], port, "KX7730291", 1)?,
@@ -54,7 +54,7 @@ fn a_site_is_set_up_and_run_from_a_browser() -> Result<()> {
     cluster.finish()
 }
 
-fn find_printers(browser: &Browser, port: u16) {
+fn find_printers(browser: &TestBrowser, port: u16) {
     browser.inspect("setup");
     browser.fill("Cluster name", "Acme Berlin");
     browser.fill("Your name", "Ann");
@@ -74,7 +74,7 @@ fn find_printers(browser: &Browser, port: u16) {
     browser.inspect("start-printers");
 }
 
-fn connect_to_the_web_admin(browser: &Browser, cluster: &TestCluster) -> Result<()> {
+fn connect_to_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     let added = cluster.quire_admin(&["site", "add", "Berlin"])?.ok()?;
     let string =
         added.lines().find_map(|line| line.strip_prefix("connect:")).context("no connection string")?;
@@ -94,7 +94,7 @@ fn connect_to_the_web_admin(browser: &Browser, cluster: &TestCluster) -> Result<
     })
 }
 
-fn test_a_credential(browser: &Browser) {
+fn test_a_credential(browser: &TestBrowser) {
     browser.click("Networks");
     assert_in_order(&browser.text(), &NETWORKS);
     browser.within(NETWORKS[0]).click("Sweep now");
@@ -116,12 +116,12 @@ fn test_a_credential(browser: &Browser) {
     browser.inspect("credential-test");
 }
 
-fn open_device(browser: &Browser, text: &str) {
+fn open_device(browser: &TestBrowser, text: &str) {
     browser.click("Devices");
     browser.within(text).click("Example Laser 4000");
 }
 
-fn edit_and_read_a_device(browser: &Browser) {
+fn edit_and_read_a_device(browser: &TestBrowser) {
     open_device(browser, "KX7730291");
     browser.click("Read now");
     browser.wait_for_text("The device was read just now. Its total is 812.");
@@ -133,7 +133,7 @@ fn edit_and_read_a_device(browser: &Browser) {
     browser.inspect("device");
 }
 
-fn review_duplicates(browser: &Browser) {
+fn review_duplicates(browser: &TestBrowser) {
     let expect_devices = |count: usize| {
         browser.click("Devices");
         browser.wait_for_text(&format!("{count} devices"));
@@ -173,7 +173,7 @@ fn review_duplicates(browser: &Browser) {
     expect_devices(4);
 }
 
-fn change_the_settings(browser: &Browser) {
+fn change_the_settings(browser: &TestBrowser) {
     browser.click("Settings");
     browser.fill("Read every", "2h");
     browser.click("Review changes");
@@ -184,7 +184,7 @@ fn change_the_settings(browser: &Browser) {
     assert_eq!(browser.value("Read every"), "2h");
 }
 
-fn get_support(browser: &Browser) -> Result<()> {
+fn get_support(browser: &TestBrowser) -> Result<()> {
     browser.click("Support");
     browser.wait_for_text("checks passed");
     browser.inspect("support");
@@ -196,7 +196,7 @@ fn get_support(browser: &Browser) -> Result<()> {
     Ok(())
 }
 
-fn add_and_remove_a_node(browser: &Browser, cluster: &mut TestCluster) -> Result<()> {
+fn add_and_remove_a_node(browser: &TestBrowser, cluster: &mut TestCluster) -> Result<()> {
     browser.click("Cluster");
     let first = browser.url();
     browser.click("Add a node");
@@ -234,7 +234,7 @@ fn add_and_remove_a_node(browser: &Browser, cluster: &mut TestCluster) -> Result
     cluster.await_exit("n2").map(drop)
 }
 
-fn log_in_again(browser: &Browser) {
+fn log_in_again(browser: &TestBrowser) {
     browser.click("Access");
     browser.click("Create a token");
     let token = browser.value("New token");
