@@ -21,7 +21,6 @@ demo: ## a whole cluster on this machine: printers, three nodes, a Web Admin; Ct
 
 test: lint ## everything that CI runs
 	@deploy/setup.sh test
-	@tests/python-setup.sh
 	$(CARGO) test --workspace --doc --locked
 	@# Last, so that its summary is the last line.
 	tests/run.sh
@@ -67,9 +66,11 @@ setup: ## install what `make test` needs
 	@deploy/setup.sh test
 	@tests/python-setup.sh
 
-lint: deny ## formatting, shellcheck, dependency policy and clippy
+lint: deny ## formatting, shellcheck, ruff, dependency policy and clippy
 	$(CARGO) fmt --all --check
 	shellcheck .ci/run $$(find deploy tests -name '*.sh' -not -path '*/target/*')
+	@tests/python-setup.sh
+	target/ruff-venv/bin/ruff check --no-cache tests/openapi
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 
 fmt: ## format the sources
