@@ -207,7 +207,7 @@ fn hidden_devices(site: &Site) -> Result<()> {
     let report = site.report()?;
     let decisions = report["decisions"].as_array().context("no decisions")?;
     ensure!(decisions.iter().all(|listed| listed["id"] != decision), "{report}");
-    site.cluster.quire_any(&["undo", &decision])?.ok()?;
+    site.cluster.quire_any(&["undo", &decision.to_string()])?.ok()?;
 
     let report = wait("the sweep to end", TRANSITION_TIMEOUT, || {
         let report = site.report()?;
