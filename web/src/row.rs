@@ -157,7 +157,9 @@ impl JsonRow {
     fn used(&self, meter: &str) -> String {
         let told = |key: &str| self.value(&format!("{meter}.{key}")).and_then(Value::as_u64);
         let Some(used) = told("used") else { return String::new() };
-        let used = format!("{} since first seen", grouped(&used));
+        // The page names any other unit below the counters.
+        let in_pages = matches!(self.text("counters.unit").as_str(), "" | "impressions");
+        let used = if in_pages { counted(&used, "page") } else { grouped(&used) } + " since first seen";
         match told("epoch").unwrap_or(1).saturating_sub(1) + told("wraps").unwrap_or(0) {
             0 => used,
             resets => format!("{used}, reset {}", counted(&resets, "time")),
@@ -248,9 +250,14 @@ mod tests {
             let device = JsonRow(json!({"counters": {"total": 70}, "meters": {"total": meter}}));
             device.meters().remove(0).used
         };
-        assert_eq!(used(json!({"epoch": 1, "wraps": 0, "used": 1234})), "1\u{202f}234 since first seen");
+        assert_eq!(
+            used(json!({"epoch": 1, "wraps": 0, "used": 1234})),
+            "1\u{202f}234 pages since first seen"
+        );
         let twice = used(json!({"epoch": 2, "wraps": 1, "used": 130}));
-        assert_eq!(twice, "130 since first seen, reset 2 times");
+        assert_eq!(twice, "130 pages since first seen, reset 2 times");
+        let plotter = json!({"counters": {"total": 70, "unit": "feet"}, "meters": {"total": {"used": 9}}});
+        assert_eq!(JsonRow(plotter).meters()[0].used, "9 since first seen");
     }
 
     #[test]
