@@ -37,7 +37,7 @@ pub use kind::{
 };
 pub use status::{DevicePart, JobAvailability, SiteStatus};
 
-/// The shortest and the longest pause between two queries for a job that somebody waits for.
+/// The bounds of the polling interval while a caller waits for a job's result.
 const MIN_WAIT_PAUSE: Duration = Duration::from_millis(10);
 const MAX_WAIT_PAUSE: Duration = Duration::from_millis(500);
 

@@ -1,8 +1,8 @@
 //! Rate limit on guessing passwords and TOTP codes.
 //!
-//! No limit applies to all users at once, so a stranger cannot lock everybody out, not even from behind the same
-//! proxy. A browser in which the user has logged in before is counted apart, so a stranger cannot lock that out
-//! either. An attempt is counted before it is checked, and forgiven if it succeeds: parallel requests gain nothing.
+//! There is no global counter, so an attacker's failed logins cannot block all users, even behind a shared proxy.
+//! A browser in which the user has logged in before has its own counter, which those failures do not raise.
+//! An attempt is counted before it is checked, and forgiven if it succeeds: parallel requests gain nothing.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -30,7 +30,7 @@ pub(super) enum AttemptSource {
     Address(IpAddr),
     /// A browser with the user's mark, or with a session.
     KnownBrowser,
-    /// Somebody who knows the password, and enters a TOTP code.
+    /// A client that has passed the password check and now sends a TOTP code.
     CodePrompt,
 }
 

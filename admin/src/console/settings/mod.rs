@@ -152,7 +152,7 @@ struct SiteSettingsPage<'a> {
     target: &'a SettingsTarget,
     refusal: Option<String>,
     changes: Vec<JobLine>,
-    /// Empty while the settings are not known and nobody has asked to replace them.
+    /// The editor's HTML. Empty if the site has reported no settings, unless the user chose to replace them.
     editor: String,
 }
 

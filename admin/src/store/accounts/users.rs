@@ -215,7 +215,7 @@ impl AdminStore {
         if admins > 0 && count_admins(&mut tx).await? == 0 {
             return Err(last_admin(&user));
         }
-        // Whoever made a link for this user may have fewer rights than the user has now.
+        // An open password link would give the user's new rights to the admin who created it.
         sqlx::query("DELETE FROM password_links WHERE owner = $1").bind(user.key).execute(&mut *tx).await?;
         let detail = &format!("{} for {granted}; was {} for {}", rights.role, user.role, user.granted);
         let concerns = &granted.scope().union(&user.granted.scope());
