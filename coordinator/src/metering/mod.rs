@@ -12,3 +12,5 @@ pub mod history;
 pub(crate) mod jump_limit;
 pub mod meters;
 pub(crate) mod supplies;
+
+pub use supplies::serial_in;

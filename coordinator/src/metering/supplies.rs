@@ -123,7 +123,7 @@ fn record_replacement(part: &mut Part, before: Option<u32>, at_ms: u64) -> Optio
 }
 
 /// The serial number that some makers write into a supply's description: `Black Toner, S/N:CRUM-120308112`.
-fn serial_in(name: &str) -> Option<&str> {
+pub fn serial_in(name: &str) -> Option<&str> {
     let (_, behind) = ["S/N:", "S/N ", "SN:", ";SN"].iter().find_map(|mark| name.split_once(mark))?;
     let serial = behind.split([',', ';', ' ']).find(|word| !word.is_empty())?;
     (serial.len() >= 4).then_some(serial)

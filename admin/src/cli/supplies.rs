@@ -1,0 +1,173 @@
+//! The `supplies` commands: the forecasts, orders, and replaced cartridges.
+//!
+//! Each first applies the readings that no server has applied yet, so it needs no running server.
+
+use std::io;
+
+use clap::{Args, Subcommand};
+use quire_web::columns::Columns;
+
+use super::print::{ListingFormat, ListingWriter};
+use super::{buffered, columns, print_line};
+use crate::clock;
+use crate::store::AdminStore;
+use crate::supplies::{OrderAction, SupplyFilter, SupplyName, SupplyStage};
+
+/// Columns for a CSV file, after those of the supply's place.
+macro_rules! with_place {
+    ($($column:expr),* $(,)?) => {
+        &[
+            ("CUSTOMER", "customer"),
+            ("SITE", "site"),
+            ("DEVICE", "device"),
+            ("VENDOR", "vendor"),
+            ("MODEL", "model"),
+            ("SERIAL", "serial"),
+            ("EQUIPMENT_ID", "equipment_id"),
+            ("LOCATION", "location"),
+            ("INDEX", "index"),
+            ("NAME", "name"),
+            ("PART_NUMBER", "part_number"),
+            ("KIND", "kind"),
+            ("COLOR", "color"),
+            $($column),*
+        ]
+    };
+}
+
+pub(crate) const SUPPLIES: Columns = Columns {
+    table: &[
+        ("SITE", "site"),
+        ("DEVICE", "device"),
+        ("SERIAL", "serial"),
+        ("LOCATION", "location"),
+        ("INDEX", "index"),
+        ("NAME", "name"),
+        ("PERCENT", "percent"),
+        ("STATE", "state"),
+        ("DAYS LEFT", "days_left"),
+        ("EMPTY AT", "empty_at"),
+        ("ORDERED AT", "ordered_at"),
+    ],
+    csv: with_place![
+        ("PERCENT", "percent"),
+        ("FILLS", "fills"),
+        ("STATE", "state"),
+        ("DAYS_LEFT", "days_left"),
+        ("EMPTY_AT", "empty_at"),
+        ("EMPTY_EARLIEST", "empty_earliest"),
+        ("EMPTY_LATEST", "empty_latest"),
+        ("READ_AT", "read_at"),
+        ("ORDERED_AT", "ordered_at"),
+        ("ORDERED_BY", "ordered_by"),
+        ("MANAGED", "managed"),
+    ],
+};
+
+pub(crate) const CARTRIDGES: Columns = Columns {
+    table: &[
+        ("SITE", "site"),
+        ("DEVICE", "device"),
+        ("SERIAL", "serial"),
+        ("NAME", "name"),
+        ("REPLACED AT", "replaced_at"),
+        ("PAGES", "pages"),
+        ("COMPLETE", "complete"),
+        ("PERCENT LEFT", "percent_left"),
+    ],
+    csv: with_place![
+        ("FIRST_READ_AT", "first_read_at"),
+        ("REPLACED_AT", "replaced_at"),
+        ("PAGES", "pages"),
+        ("COMPLETE", "complete"),
+        ("PERCENT_LEFT", "percent_left"),
+        ("EARLY", "early"),
+    ],
+};
+
+#[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(super) struct SuppliesArgs {
+    #[command(flatten)]
+    filter: SupplyFilter,
+    /// Which supplies
+    #[arg(long = "show", value_name = "WHICH", value_enum, default_value_t)]
+    stage: SupplyStage,
+    /// How to print
+    #[arg(long, value_enum, default_value_t)]
+    format: ListingFormat,
+    #[command(subcommand)]
+    command: Option<SuppliesCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum SuppliesCommand {
+    /// Mark supplies of a device as ordered: they leave the list until they are replaced
+    Order(NamedSupplies),
+    /// Undo the orders of supplies of a device
+    UndoOrder(NamedSupplies),
+    /// List replaced cartridges with the pages that they gave, the latest first
+    Cartridges {
+        #[command(flatten)]
+        filter: SupplyFilter,
+        /// Only those replaced with 20 % or more left
+        #[arg(long = "early")]
+        only_early: bool,
+        /// How to print
+        #[arg(long, value_enum, default_value_t)]
+        format: ListingFormat,
+    },
+}
+
+#[derive(Args, Debug)]
+struct NamedSupplies {
+    /// The site's name
+    site: String,
+    /// The device's serial number or id
+    device: String,
+    /// As `supplies` prints it
+    #[arg(required = true, value_name = "INDEX")]
+    indexes: Vec<u32>,
+}
+
+pub(super) async fn run(store: &AdminStore, args: &SuppliesArgs) -> anyhow::Result<()> {
+    let writer =
+        |columns, format| ListingWriter::new(format, columns::for_format(columns, format), buffered());
+    match &args.command {
+        Some(SuppliesCommand::Order(named)) => change(store, OrderAction::Order, named).await,
+        Some(SuppliesCommand::UndoOrder(named)) => change(store, OrderAction::Undo, named).await,
+        Some(SuppliesCommand::Cartridges { filter, only_early, format }) => {
+            let query = SupplyFilter { early: *only_early, ..filter.clone() }.query(None)?;
+            refresh(store, query.site.as_deref()).await?;
+            let mut writer = writer(CARTRIDGES, *format)?;
+            store.each_cartridge(&query, clock::now(), |line| writer.line(line)).await?;
+            writer.finish()
+        }
+        None => {
+            let query = SupplyFilter { show: Some(args.stage), ..args.filter.clone() }.query(None)?;
+            refresh(store, query.site.as_deref()).await?;
+            let mut writer = writer(SUPPLIES, args.format)?;
+            store.each_supply(&query, clock::now(), |line| writer.line(line)).await?;
+            writer.finish()
+        }
+    }
+}
+
+async fn refresh(store: &AdminStore, site: Option<&str>) -> anyhow::Result<()> {
+    let Some(name) = site else { return Ok(store.refresh_supplies_of(None).await?) };
+    anyhow::ensure!(store.knows_site(name).await?, "no site named `{name}`");
+    if let Some(key) = store.site_key(name).await? {
+        store.refresh_supplies_of(Some(key)).await?;
+    }
+    Ok(())
+}
+
+async fn change(store: &AdminStore, action: OrderAction, named: &NamedSupplies) -> anyhow::Result<()> {
+    refresh(store, Some(&named.site)).await?;
+    let supply =
+        |index: &u32| SupplyName { site: named.site.clone(), device: named.device.clone(), index: *index };
+    let supplies: Vec<SupplyName> = named.indexes.iter().map(supply).collect();
+    let count = store.change_orders(action, &supplies, clock::now()).await?;
+    print_line(io::stdout(), &action.report(count));
+    Ok(())
+}

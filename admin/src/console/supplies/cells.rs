@@ -1,0 +1,93 @@
+//! The texts of a supply's row that depend on the time and the time zone, and the supplies' card on a device's page.
+
+use askama::Template;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use quire_proto::id::Millis;
+
+use crate::store::{ActionError, AdminStore};
+use crate::supplies::forecast::DAY_MS;
+use crate::supplies::{CartridgeLine, ManagedChoice, SupplyLine, SupplyQuery, SupplyStage};
+
+/// A level that is older is shown with its date.
+const STALE_MS: u64 = 3 * DAY_MS;
+/// Rows of each table on a device's page.
+const DEVICE_ROWS: u32 = 200;
+
+/// The time and the time zone of a page.
+pub(super) struct PageClock {
+    pub(super) now: Millis,
+    pub(super) zone: TimeZone,
+}
+
+impl PageClock {
+    /// `30 Nov 2026`.
+    pub(super) fn date(&self, at: &str) -> String {
+        let date = |at: Timestamp| at.to_zoned(self.zone.clone()).strftime("%-d %b %Y").to_string();
+        at.parse().map(date).unwrap_or_default()
+    }
+
+    /// `28 Nov to 4 Dec`; empty if the range is one day.
+    pub(super) fn range(&self, line: &SupplyLine) -> String {
+        let [from, to] =
+            [&line.empty_earliest, &line.empty_latest].map(|at| self.date(at.as_deref().unwrap_or("")));
+        let is_near = line.days_left.is_some_and(|days| days < 120);
+        let short =
+            |date: &str| date.rsplit_once(' ').filter(|_| is_near).map_or(date, |(day, _)| day).to_owned();
+        if from == to { String::new() } else { format!("{} to {}", short(&from), short(&to)) }
+    }
+
+    pub(super) fn is_stale(&self, line: &SupplyLine) -> bool {
+        line.read_at.parse().is_ok_and(|at: Millis| at.has_lasted(STALE_MS, self.now))
+    }
+
+    /// The class that colours the days left.
+    pub(super) fn tone(&self, line: &SupplyLine) -> &'static str {
+        match line.days_left {
+            Some(0..=3) => "bad",
+            Some(4..=14) => "warn",
+            Some(_) => "good",
+            None if line.state == "low" && !line.fills => "warn",
+            None => "off",
+        }
+    }
+}
+
+/// Forecasts, orders and replaced cartridges of one device.
+#[derive(Template)]
+#[template(path = "supplies/panel.html")]
+pub(crate) struct SuppliesPanel {
+    clock: PageClock,
+    can_operate: bool,
+    supplies: Vec<SupplyLine>,
+    /// The latest first.
+    pub(crate) cartridges: Vec<CartridgeLine>,
+}
+
+impl AdminStore {
+    /// The card for a device in scope.
+    pub(crate) async fn supplies_panel(
+        &self,
+        site: &str,
+        device: &str,
+        can_operate: bool,
+        now: Millis,
+    ) -> Result<SuppliesPanel, ActionError> {
+        let query = SupplyQuery {
+            site: Some(site.to_owned()),
+            device: Some(device.to_owned()),
+            managed: ManagedChoice::All,
+            view: SupplyStage::All,
+            limit: Some(DEVICE_ROWS),
+            ..SupplyQuery::default()
+        };
+        let (supplies, cartridges) =
+            (self.supplies(&query, now).await?.0, self.cartridges(&query, now).await?.0);
+        Ok(SuppliesPanel {
+            clock: PageClock { now, zone: self.zone.clone() },
+            can_operate,
+            supplies,
+            cartridges,
+        })
+    }
+}

@@ -1,0 +1,151 @@
+//! Tests of the forecast on histories whose end is known. `make bench` measures its error on random ones.
+
+use super::*;
+
+/// Daily readings of these levels, with 100 pages between two.
+fn daily(levels: &[u8]) -> Vec<LevelSample> {
+    let sample = |(day, level): (u64, &u8)| LevelSample {
+        at_ms: day * DAY_MS,
+        pages: Some(100 * day),
+        percent: Some(*level),
+        ..LevelSample::default()
+    };
+    (0..).zip(levels).map(sample).collect()
+}
+
+/// The day on which the supply is empty.
+fn empty_on(samples: &[LevelSample]) -> Option<f64> {
+    let said = forecast(&CleanLevels::new(samples, false))?;
+    assert!(said.earliest_ms <= said.empty_at_ms && said.empty_at_ms <= said.latest_ms, "{said:?}");
+    Some(days(said.empty_at_ms))
+}
+
+#[track_caller]
+fn assert_near(said: Option<f64>, day: f64, tolerance: f64) {
+    assert!(said.is_some_and(|said| (said - day).abs() <= tolerance), "{said:?} is not {day}");
+}
+
+fn replacement_days(levels: &[u8]) -> Vec<u64> {
+    CleanLevels::new(&daily(levels), false)
+        .replaced()
+        .iter()
+        .map(|used| used.replaced_at_ms / DAY_MS)
+        .collect()
+}
+
+#[test]
+fn too_little_history_or_use_gives_no_forecast() {
+    for levels in [&[][..], &[50], &[50, 40, 30, 20], &[50; 30], &[50, 50, 50, 50, 40, 40, 40, 40]] {
+        assert_eq!(empty_on(&daily(levels)), None, "{levels:?}");
+    }
+    assert_near(empty_on(&daily(&[51, 49, 47, 45, 43, 41, 39])), 25.5, 0.5);
+    assert_eq!(empty_on(&daily(&[3, 0, 0])), Some(1.0), "an empty supply needs no history");
+}
+
+#[test]
+fn nothing_is_used_on_weekends() {
+    // Day 0 is a Monday, and the last reading is on a Saturday morning with four working days left.
+    let worked = |day: u64| day / 7 * 5 + (day % 7).min(5);
+    for has_counter in [true, false] {
+        let sample = |day: u64| LevelSample {
+            at_ms: day * DAY_MS,
+            pages: has_counter.then_some(100 * worked(day)),
+            percent: Some(87 - 3 * worked(day) as u8),
+            ..LevelSample::default()
+        };
+        assert_near(empty_on(&(0..=33).map(sample).collect::<Vec<_>>()), 39.0, 0.5);
+    }
+}
+
+#[test]
+fn a_gauge_with_steps_is_read_however_it_rounds() {
+    for step in [10.0, 25.0] {
+        for round in [f64::ceil, f64::round, f64::floor] {
+            // Replaced on day 10, and empty on day 90.
+            let left =
+                |day: i32| if day < 10 { 12.0 - f64::from(day) } else { f64::from(90 - day) * 1.25 - 0.6 };
+            let levels: Vec<u8> = (0..76).map(|day| (round(left(day) / step) * step) as u8).collect();
+            assert_near(empty_on(&daily(&levels)), 89.5, 1.5);
+        }
+    }
+}
+
+#[test]
+fn a_new_cartridge_is_forecast_by_the_one_before() {
+    let levels: Vec<u8> = (0..20).map(|day| 43 - 2 * day).chain([100, 98]).collect();
+    assert_near(empty_on(&daily(&levels)), 70.0, 1.0);
+}
+
+#[test]
+fn false_readings_do_not_move_the_forecast() {
+    let mut levels: Vec<u8> = (0..30).map(|day| 99 - 2 * day).collect();
+    for (day, level) in [(5, 0), (12, 0), (13, 0), (22, 100), (23, 100), (29, 0)] {
+        levels[day] = level;
+    }
+    assert_near(empty_on(&daily(&levels)), 49.5, 1.0);
+}
+
+#[test]
+fn only_a_rise_that_remains_is_a_replacement() {
+    for (levels, replaced) in [
+        (&[12, 8, 100, 99][..], &[2][..]),
+        (&[12, 8, 100], &[]),
+        (&[4, 100, 4, 100, 3, 3], &[]),
+        (&[4, 4, 100, 100, 4], &[]),
+        (&[60, 0, 0, 60, 59], &[]),
+        (&[3, 3, 25, 22, 18], &[]),
+        (&[75, 100, 100, 75, 75], &[]),
+        (&[25, 0, 25, 25, 0, 100, 100], &[5]),
+        (&[100, 100, 10, 10, 100, 100], &[4]),
+        (&[78, 77, 100, 100], &[2]),
+        (&[3, 100, 99, 0, 98, 97], &[1]),
+        (&[90, 65, 40, 15, 100, 75, 50, 25, 100, 75], &[4, 8]),
+    ] {
+        assert_eq!(replacement_days(levels), replaced, "{levels:?}");
+    }
+    let mut samples = daily(&[60, 59, 65, 64]);
+    samples.iter_mut().zip([1, 1, 2, 2]).for_each(|(sample, serial)| sample.serial = Some(serial));
+    assert_eq!(CleanLevels::new(&samples, false).replaced().len(), 1, "another serial number");
+}
+
+#[test]
+fn a_cartridge_has_its_pages_and_what_was_left() {
+    let replaced = CleanLevels::new(&daily(&[9, 5, 100, 80, 60, 41, 100, 90]), false).replaced();
+    let figures: Vec<_> =
+        replaced.iter().map(|used| (used.complete, used.pages, used.percent_left)).collect();
+    assert_eq!(figures, [(false, Some(200), Some(5)), (true, Some(400), Some(41))]);
+}
+
+#[test]
+fn a_waste_box_may_count_up_or_down() {
+    let filling: Vec<u8> = (0..10).map(|day| 71 + 3 * day).chain((0..10).map(|day| 3 * day)).collect();
+    let room: Vec<u8> = filling.iter().map(|level| 100 - level).collect();
+    for (levels, fills) in [(filling, true), (room, false)] {
+        let levels = CleanLevels::new(&daily(&levels), true);
+        assert_eq!((levels.fills, levels.replaced().len()), (fills, 1));
+        assert_near(forecast(&levels).map(|said| days(said.empty_at_ms)), 43.3, 1.0);
+    }
+}
+
+#[test]
+fn a_device_without_levels_is_forecast_by_its_earlier_cartridges() {
+    // Each cartridge lasts 30 days, and is low for the last 5.
+    let states = |days: usize| -> Vec<LevelSample> {
+        let state = |(day, sample): (usize, LevelSample)| LevelSample {
+            percent: None,
+            is_low: Some(day % 30 >= 25),
+            ..sample
+        };
+        daily(&vec![0; days]).into_iter().enumerate().map(state).collect()
+    };
+    assert_eq!(empty_on(&states(50)), None, "no cartridge was seen from start to end");
+    assert_near(empty_on(&states(75)), 90.0, 0.5);
+    assert_near(empty_on(&states(58)), 60.0, 0.5);
+}
+
+#[test]
+fn a_level_that_stands_still_moves_the_date_away() {
+    let mut samples = daily(&(0..20).map(|day| 51 - 2 * day).chain([13; 30]).collect::<Vec<u8>>());
+    samples.iter_mut().for_each(|sample| sample.pages = None);
+    assert!(empty_on(&samples).is_none_or(|day| day > 49.0 + 10.0), "{:?}", empty_on(&samples));
+}

@@ -1,0 +1,217 @@
+//! A device's supply levels and page counts over time, thinned out and stored as one value.
+//!
+//! The latest readings are all kept, then the last of each day, then the last of each week. Readings on both sides of a
+//! jump stay as well, so a replacement keeps its time and its page count.
+
+use bytes::Bytes;
+use prost::Message;
+use quire_coordinator::metering::serial_in;
+use quire_proto::reading::{SupplyState, percent};
+use quire_proto::store::Tally;
+
+use super::forecast::{DAY_MS, LevelSample, SMALLEST_REPLACEMENT};
+
+/// Supplies of one device. The largest device in the recordings has 30.
+const MAX_SLOTS: usize = 64;
+const LATEST_ROWS: usize = 8;
+const DAILY_MS: u64 = 120 * DAY_MS;
+const WEEKLY_MS: u64 = 800 * DAY_MS;
+/// Beyond this number, the oldest rows that are kept only for a jump are dropped.
+const MAX_ROWS: usize = 400;
+/// The positions of the counters in a tally.
+const TOTAL: u32 = 0;
+const COLOR: u32 = 2;
+/// Values of a row before those of its supplies: time, total pages, colour pages.
+const FIXED_COLUMNS: usize = 3;
+
+/// The supplies of a stored reading. Decoding nothing else takes a fraction of the time.
+#[derive(Message)]
+struct SuppliesOnly {
+    #[prost(message, repeated, tag = "3")]
+    supplies: Vec<SupplyLevelOnly>,
+}
+
+#[derive(Message)]
+struct SupplyLevelOnly {
+    #[prost(uint32, tag = "1")]
+    index: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    name: Bytes,
+    #[prost(uint64, optional, tag = "5")]
+    level: Option<u64>,
+    #[prost(uint64, optional, tag = "6")]
+    max: Option<u64>,
+    #[prost(uint32, optional, tag = "8")]
+    percent: Option<u32>,
+    #[prost(uint32, tag = "9")]
+    state: u32,
+}
+
+/// A supply in one reading, as one number: the level in bits 0 to 6, the state in bits 7 and 8, and a hash of the serial
+/// number above. Each part is 0 if it is not known.
+fn pack(supply: &SupplyLevelOnly) -> u64 {
+    let state = SupplyState::ALL.get(supply.state as usize);
+    let level = supply.percent.map(u64::from).or_else(|| percent(supply.level?, supply.max?).map(u64::from));
+    let level = level.or((state == Some(&SupplyState::Empty)).then_some(0));
+    let state = match state {
+        Some(SupplyState::Ok | SupplyState::Some) => 1,
+        Some(SupplyState::Low | SupplyState::Empty) => 2,
+        _ => 0,
+    };
+    let serial = std::str::from_utf8(&supply.name).ok().and_then(serial_in);
+    let hash =
+        serial.map(|serial| serial.bytes().fold(0, |hash, byte| (hash * 131 + u64::from(byte)) % 65_521));
+    from_option(level.map(|level| level.min(100))) | state << 7 | from_option(hash) << 9
+}
+
+fn from_option(value: Option<u64>) -> u64 {
+    value.map_or(0, |value| value.saturating_add(1))
+}
+
+fn is_jump(before: u64, after: u64) -> bool {
+    before >> 7 != after >> 7 || (before & 127).abs_diff(after & 127) >= u64::from(SMALLEST_REPLACEMENT)
+}
+
+/// The stored form: the rows one after another, each value as its difference from the row before.
+#[derive(Message)]
+struct StoredHistory {
+    #[prost(uint32, repeated, tag = "1")]
+    slots: Vec<u32>,
+    #[prost(sint64, repeated, tag = "2")]
+    differences: Vec<i64>,
+}
+
+/// The history of one device.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct SupplyHistory {
+    /// The index of the supply in each column after the fixed ones.
+    slots: Vec<u32>,
+    /// In the order of their times. All have the same length.
+    rows: Vec<Vec<u64>>,
+}
+
+impl SupplyHistory {
+    pub(super) fn decode(stored: &[u8]) -> Option<SupplyHistory> {
+        let StoredHistory { slots, differences } = StoredHistory::decode(stored).ok()?;
+        let mut row = vec![0_u64; FIXED_COLUMNS + slots.len()];
+        let rows = differences.chunks_exact(row.len()).map(|differences| {
+            for (value, difference) in row.iter_mut().zip(differences) {
+                *value = value.wrapping_add_signed(*difference);
+            }
+            row.clone()
+        });
+        Some(SupplyHistory { rows: rows.collect(), slots })
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let zeros = vec![0; FIXED_COLUMNS + self.slots.len()];
+        let pairs = std::iter::once(&zeros).chain(&self.rows).zip(&self.rows);
+        let values = pairs.flat_map(|(before, row)| before.iter().zip(row));
+        let differences = values.map(|(before, value)| value.wrapping_sub(*before).cast_signed()).collect();
+        StoredHistory { slots: self.slots.clone(), differences }.encode_to_vec()
+    }
+
+    /// Adds a stored reading with its tally, in any order. Adding it again changes nothing.
+    pub(super) fn add(&mut self, at_ms: u64, reading: Vec<u8>, tally: &[u8]) {
+        let supplies = SuppliesOnly::decode(Bytes::from(reading)).unwrap_or_default().supplies;
+        if supplies.is_empty() {
+            return;
+        }
+        for supply in &supplies {
+            if !self.slots.contains(&supply.index) && self.slots.len() < MAX_SLOTS {
+                self.slots.push(supply.index);
+                self.rows.iter_mut().for_each(|row| row.push(0));
+            }
+        }
+        let stands = Tally::decode(tally).unwrap_or_default().stands;
+        let used = |counter| from_option(stands.iter().find(|it| it.counter == counter).map(|it| it.used));
+        let packed = |slot: &u32| supplies.iter().find(|supply| supply.index == *slot).map_or(0, pack);
+        let row =
+            [at_ms, used(TOTAL), used(COLOR)].into_iter().chain(self.slots.iter().map(packed)).collect();
+        match self.rows.binary_search_by_key(&at_ms, |row| row[0]) {
+            Ok(same) => self.rows[same] = row,
+            Err(next) => self.rows.insert(next, row),
+        }
+    }
+
+    /// Thins the rows out. Those after the device's latest reading come from a clock that was ahead, and are dropped.
+    pub(super) fn thin_out(&mut self, latest_ms: u64) {
+        self.rows.retain(|row| row[0] <= latest_ms && latest_ms - row[0] <= WEEKLY_MS);
+        let rows = &self.rows;
+        let is_regular = |at: usize| {
+            let period = if latest_ms - rows[at][0] <= DAILY_MS { DAY_MS } else { 7 * DAY_MS };
+            at == 0 || at + LATEST_ROWS >= rows.len() || rows[at][0] / period != rows[at + 1][0] / period
+        };
+        let jumps_after = |at: usize| {
+            let mut supplies = rows[at].iter().zip(&rows[at + 1]).skip(FIXED_COLUMNS);
+            supplies.any(|(before, after)| is_jump(*before, *after))
+        };
+        let mut kept: Vec<bool> = (0..rows.len()).map(is_regular).collect();
+        let room = MAX_ROWS.saturating_sub(kept.iter().filter(|is_kept| **is_kept).count());
+        let at_jumps =
+            (0..rows.len()).rev().filter(|&at| !is_regular(at) && (jumps_after(at - 1) || jumps_after(at)));
+        at_jumps.take(room).for_each(|at| kept[at] = true);
+        let mut kept = kept.into_iter();
+        self.rows.retain(|_| kept.next().unwrap_or(true));
+    }
+
+    /// The time of the latest reading with supplies.
+    pub(super) fn latest_ms(&self) -> Option<u64> {
+        self.rows.last().map(|row| row[0])
+    }
+
+    /// The samples of one supply. Those of a colour have colour pages, if the device counts them.
+    pub(super) fn samples(&self, slot: u32, is_color: bool) -> Vec<LevelSample> {
+        let Some(position) = self.slots.iter().position(|other| *other == slot) else { return Vec::new() };
+        let pages_column = if is_color && self.rows.iter().all(|row| row[2] > 0) { 2 } else { 1 };
+        let sample = |row: &Vec<u64>| {
+            let packed = row[FIXED_COLUMNS + position];
+            LevelSample {
+                at_ms: row[0],
+                pages: row[pages_column].checked_sub(1),
+                percent: ((packed & 127) as u8).checked_sub(1),
+                is_low: (packed >> 7 & 3).checked_sub(1).map(|state| state == 1),
+                serial: ((packed >> 9) as u16).checked_sub(1),
+            }
+        };
+        self.rows.iter().map(sample).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: u64 = DAY_MS / 24;
+
+    /// Reads a device every hour, and thins its history out after each day.
+    fn hourly(hours: u64, level: impl Fn(u64) -> u32) -> SupplyHistory {
+        let mut history = SupplyHistory::default();
+        for hour in 0..hours {
+            let toner =
+                SupplyLevelOnly { index: 7, percent: Some(level(hour)), ..SupplyLevelOnly::default() };
+            history.add(hour * HOUR_MS, SuppliesOnly { supplies: vec![toner] }.encode_to_vec(), &[]);
+            if hour % 24 == 23 {
+                history.thin_out(hour * HOUR_MS);
+            }
+        }
+        history
+    }
+
+    #[test]
+    fn thinning_keeps_the_readings_around_a_replacement() {
+        let history = hourly(150 * 24, |hour| if hour < 100 { 15 } else { 100 });
+        assert_eq!(SupplyHistory::decode(&history.encode()).as_ref(), Some(&history));
+        let samples = history.samples(7, false);
+        assert!((125..140).contains(&samples.len()), "{}", samples.len());
+        let new = samples.iter().position(|sample| sample.percent == Some(100)).unwrap();
+        assert_eq!([samples[new - 1].at_ms, samples[new].at_ms], [99 * HOUR_MS, 100 * HOUR_MS]);
+    }
+
+    #[test]
+    fn a_level_that_flaps_all_the_time_displaces_no_day() {
+        let samples = hourly(40 * 24, |hour| if hour % 2 == 0 { 0 } else { 60 }).samples(7, false);
+        assert_eq!(samples.len(), MAX_ROWS);
+        assert!((0..40).all(|day| samples.iter().any(|sample| sample.at_ms / DAY_MS == day)));
+    }
+}

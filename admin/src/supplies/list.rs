@@ -1,0 +1,327 @@
+//! The lines of the lists of supplies and of replaced cartridges, as pages, API and commands show them.
+
+use futures::TryStreamExt as _;
+use quire_proto::id::Millis;
+use quire_web::{JsonRow, counted};
+use serde::Serialize;
+use serde_json::json;
+use utoipa::ToSchema;
+
+use super::forecast::DAY_MS;
+use super::selection::{EARLY_PERCENT, ListedTable, OPEN_ORDER_SQL, SupplyCount, SupplyQuery, SupplyStage};
+use crate::console::listing::format_time;
+use crate::store::{ActionError, AdminStore, AdminStoreError, uint};
+
+/// Supplies that Home shows.
+const HOME_ROWS: u32 = 5;
+
+/// A supply's place and description.
+#[derive(Clone, Debug, Serialize, ToSchema, sqlx::FromRow)]
+pub struct SupplyPlace {
+    /// The customer's name.
+    pub customer: String,
+    /// The site's name.
+    pub site: String,
+    /// The device's id.
+    pub device: String,
+    /// The device's make.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vendor: Option<String>,
+    /// The device's model.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub model: Option<String>,
+    /// The device's serial number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serial: Option<String>,
+    /// Where the device stands.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
+    /// The device's ID in the dealer's accounting system.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub equipment_id: Option<String>,
+    /// The supply's number within its device.
+    #[sqlx(rename = "slot", try_from = "i64")]
+    pub index: u32,
+    /// The device's description of the supply.
+    pub name: String,
+    /// From the description, if that has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[sqlx(rename = "part")]
+    pub part_number: Option<String>,
+    /// Such as `toner`, `drum` or `waste-toner`.
+    pub kind: String,
+    /// Such as `black` or `cyan`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub color: Option<String>,
+}
+
+impl SupplyPlace {
+    /// The device's make and model.
+    pub fn title(&self) -> String {
+        JsonRow(json!({"vendor": self.vendor, "model": self.model, "id": self.device})).title()
+    }
+}
+
+/// A supply with its forecast and its open order.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct SupplyLine {
+    /// Which supply it is.
+    #[serde(flatten)]
+    pub place: SupplyPlace,
+    /// Whether the device is managed.
+    pub managed: bool,
+    /// The level in the latest reading.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub percent: Option<u64>,
+    /// True for a waste box whose `percent` rises with use.
+    pub fills: bool,
+    /// `ok`, `low`, `empty`, `some`, `unknown` or `unlimited`.
+    pub state: String,
+    /// Whole days until `empty_at`; 0 once that has passed. Absent without a forecast.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub days_left: Option<u64>,
+    /// When it is empty, or a waste box full.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub empty_at: Option<String>,
+    /// The start of the forecast's range.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub empty_earliest: Option<String>,
+    /// The end of the forecast's range.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub empty_latest: Option<String>,
+    /// The time of the latest reading.
+    #[schema(format = DateTime)]
+    pub read_at: String,
+    /// When it was marked as ordered. Absent once it is replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub ordered_at: Option<String>,
+    /// The user, token or command that marked it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ordered_by: Option<String>,
+}
+
+impl SupplyLine {
+    /// The level in words: `4 %`, `Some left`.
+    pub fn level_text(&self) -> String {
+        match (self.percent, self.state.as_str()) {
+            (Some(percent), _) => format!("{percent} %{}", if self.fills { " full" } else { "" }),
+            (None, "ok" | "some") => "Some left".to_owned(),
+            (None, "low") => "Low".to_owned(),
+            (None, "empty") => self.end_word().to_owned(),
+            (None, "unlimited") => "Unlimited".to_owned(),
+            (None, _) => "Not reported".to_owned(),
+        }
+    }
+
+    /// The forecast in words: `3 days left`, `Empty`, or why there is none.
+    pub fn outlook(&self) -> String {
+        let is_spent = if self.fills { self.percent == Some(100) } else { self.state == "empty" };
+        match (self.days_left, self.percent) {
+            (Some(0), _) if is_spent => self.end_word().to_owned(),
+            (Some(0), _) => "Due now".to_owned(),
+            (Some(days), _) => format!("{} left", counted(&days, "day")),
+            (None, Some(_)) => "Too little history".to_owned(),
+            (None, None) => "No forecast".to_owned(),
+        }
+    }
+
+    fn end_word(&self) -> &'static str {
+        if self.place.kind == "waste-toner" { "Full" } else { "Empty" }
+    }
+}
+
+/// A cartridge that was replaced.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct CartridgeLine {
+    /// The supply that it was, by its current description.
+    #[serde(flatten)]
+    pub place: SupplyPlace,
+    /// Its first reading.
+    #[schema(format = DateTime)]
+    pub first_read_at: String,
+    /// The first reading of its successor.
+    #[schema(format = DateTime)]
+    pub replaced_at: String,
+    /// The same in milliseconds.
+    #[serde(skip)]
+    pub replaced_at_ms: i64,
+    /// False if it was in the device before its first reading. It then gave more than `pages`.
+    pub complete: bool,
+    /// Printed between those two readings. A cyan, magenta or yellow one has colour pages, if the device counts them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pages: Option<u64>,
+    /// What was left at its last reading.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub percent_left: Option<u64>,
+    /// True if 20 % or more was left.
+    pub early: bool,
+}
+
+/// The supplies that are to be ordered.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct DueSupplies {
+    /// How many there are.
+    pub count: u64,
+    /// True if there are more than `count`: counting stops at 10,000.
+    pub capped: bool,
+    /// The most urgent ones.
+    pub first: Vec<SupplyLine>,
+}
+
+#[derive(sqlx::FromRow)]
+struct SupplyRow {
+    #[sqlx(flatten)]
+    place: SupplyPlace,
+    managed: i64,
+    percent: Option<i64>,
+    fills: i64,
+    state: String,
+    empty_at_ms: Option<i64>,
+    earliest_ms: Option<i64>,
+    latest_ms: Option<i64>,
+    read_at_ms: i64,
+    ordered_at_ms: Option<i64>,
+    ordered_by: Option<String>,
+}
+
+impl SupplyRow {
+    const COLUMNS: &str =
+        "p.percent, p.fills, p.state, p.empty_at_ms, p.earliest_ms, p.latest_ms, p.read_at_ms,
+        o.ordered_at_ms, o.ordered_by";
+
+    fn line(self, now: Millis) -> SupplyLine {
+        SupplyLine {
+            place: self.place,
+            managed: self.managed != 0,
+            percent: self.percent.map(uint),
+            fills: self.fills != 0,
+            state: self.state,
+            days_left: self.empty_at_ms.map(|at| (uint(at).saturating_sub(now.0) + DAY_MS / 2) / DAY_MS),
+            empty_at: self.empty_at_ms.map(format_time),
+            empty_earliest: self.earliest_ms.map(format_time),
+            empty_latest: self.latest_ms.map(format_time),
+            read_at: format_time(self.read_at_ms),
+            ordered_at: self.ordered_at_ms.map(format_time),
+            ordered_by: self.ordered_by,
+        }
+    }
+}
+
+#[derive(sqlx::FromRow)]
+struct CartridgeRow {
+    #[sqlx(flatten)]
+    place: SupplyPlace,
+    first_read_ms: i64,
+    replaced_at_ms: i64,
+    complete: i64,
+    pages: Option<i64>,
+    percent_left: Option<i64>,
+}
+
+impl CartridgeRow {
+    const COLUMNS: &str = "c.first_read_ms, c.replaced_at_ms, c.complete, c.pages, c.percent_left";
+    const JOIN: &str = "LEFT JOIN cartridges c
+        ON c.site = k.of_site AND c.device = k.of_device AND c.slot = k.of_slot AND c.replaced_at_ms = k.sort_time";
+
+    fn line(self) -> CartridgeLine {
+        CartridgeLine {
+            place: self.place,
+            first_read_at: format_time(self.first_read_ms),
+            replaced_at: format_time(self.replaced_at_ms),
+            replaced_at_ms: self.replaced_at_ms,
+            complete: self.complete != 0,
+            pages: self.pages.map(uint),
+            percent_left: self.percent_left.map(uint),
+            early: self.percent_left.is_some_and(|left| left >= i64::from(EARLY_PERCENT)),
+        }
+    }
+}
+
+fn order_join() -> String {
+    format!("LEFT JOIN supply_orders o ON {OPEN_ORDER_SQL}")
+}
+
+impl AdminStore {
+    /// A page of supplies, and the length of their list.
+    pub(crate) async fn supplies(
+        &self,
+        query: &SupplyQuery,
+        now: Millis,
+    ) -> Result<(Vec<SupplyLine>, SupplyCount), ActionError> {
+        let selection = self.select_supplies(query, ListedTable::Supplies, now).await?;
+        let rows: Vec<SupplyRow> =
+            selection.rows(SupplyRow::COLUMNS, &order_join()).fetch_all(&self.read).await?;
+        let count = selection.count(self, rows.len()).await?;
+        Ok((rows.into_iter().map(|row| row.line(now)).collect(), count))
+    }
+
+    /// A page of replaced cartridges, and the length of their list.
+    pub(crate) async fn cartridges(
+        &self,
+        query: &SupplyQuery,
+        now: Millis,
+    ) -> Result<(Vec<CartridgeLine>, SupplyCount), ActionError> {
+        let selection = self.select_supplies(query, ListedTable::Cartridges, now).await?;
+        let rows: Vec<CartridgeRow> =
+            selection.rows(CartridgeRow::COLUMNS, CartridgeRow::JOIN).fetch_all(&self.read).await?;
+        let count = selection.count(self, rows.len()).await?;
+        Ok((rows.into_iter().map(CartridgeRow::line).collect(), count))
+    }
+
+    /// Passes each supply to `each`, without holding them all.
+    pub(crate) async fn each_supply(
+        &self,
+        query: &SupplyQuery,
+        now: Millis,
+        mut each: impl FnMut(&SupplyLine) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let selection = self.select_supplies(query, ListedTable::Supplies, now).await?;
+        let mut rows = selection.rows::<SupplyRow>(SupplyRow::COLUMNS, &order_join()).fetch(&self.read);
+        while let Some(row) = rows.try_next().await? {
+            each(&row.line(now))?;
+        }
+        Ok(())
+    }
+
+    /// Passes each replaced cartridge to `each`, without holding them all.
+    pub(crate) async fn each_cartridge(
+        &self,
+        query: &SupplyQuery,
+        now: Millis,
+        mut each: impl FnMut(&CartridgeLine) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let selection = self.select_supplies(query, ListedTable::Cartridges, now).await?;
+        let mut rows =
+            selection.rows::<CartridgeRow>(CartridgeRow::COLUMNS, CartridgeRow::JOIN).fetch(&self.read);
+        while let Some(row) = rows.try_next().await? {
+            each(&row.line())?;
+        }
+        Ok(())
+    }
+
+    /// The supplies of managed devices that are to be ordered.
+    ///
+    /// # Errors
+    /// [`ActionError::Store`] when the store fails.
+    pub async fn supplies_due(&self, now: Millis) -> Result<DueSupplies, ActionError> {
+        let query = SupplyQuery { view: SupplyStage::Due, limit: Some(HOME_ROWS), ..SupplyQuery::default() };
+        let (first, SupplyCount { count, capped }) = self.supplies(&query, now).await?;
+        Ok(DueSupplies { count, capped, first })
+    }
+
+    /// Whether the supplies of some devices in scope have yet to be computed for the first time.
+    pub(crate) async fn has_uncomputed_supplies(&self) -> Result<bool, AdminStoreError> {
+        let site: Option<i64> = sqlx::query_scalar(self.scoped(
+            "SELECT s.key FROM sites s WHERE s.revoked_at_ms IS NULL AND s.device_count > 0
+                 AND (s.key NOT IN (SELECT site FROM supply_progress) OR s.key IN (SELECT site FROM supply_rebuilds))
+             LIMIT 1",
+        ))
+        .fetch_optional(&self.read)
+        .await?;
+        Ok(site.is_some())
+    }
+}
