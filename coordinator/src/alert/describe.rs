@@ -10,7 +10,7 @@ pub(super) fn describe_field(field: Field, value: &FieldValue<'_>) -> String {
             format!("silent for {}", format_duration_ms(ms / 1_000 * 1_000))
         }
         (Field::Device(DeviceField::Conditions), FieldValue::Words(words)) if words.is_empty() => {
-            "nothing ails it".to_owned()
+            "no problem reported".to_owned()
         }
         (Field::Device(DeviceField::Conditions), FieldValue::Words(words)) => words.join(", "),
         (Field::Supply(SupplyField::Percent), FieldValue::Number(percent)) => format!("{percent} % left"),
@@ -60,7 +60,7 @@ mod tests {
             ("supply.level", FieldValue::Number(300), "level 300"),
             ("status", FieldValue::Word("offline", false), "offline"),
             ("conditions", FieldValue::Words(vec!["jam", "door-open"]), "jam, door-open"),
-            ("conditions", FieldValue::Words(Vec::new()), "nothing ails it"),
+            ("conditions", FieldValue::Words(Vec::new()), "no problem reported"),
             ("device.silent_for", FieldValue::Number(7_200_400), "silent for 2h"),
             ("device.hops", FieldValue::Number(2), "hops 2"),
             ("device.zone", FieldValue::Text(Cow::Borrowed("hq")), "zone hq"),

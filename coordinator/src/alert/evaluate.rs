@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quire_proto::convert;
 use quire_proto::id::Millis;
-use quire_proto::reading::Reading;
+use quire_proto::reading::{Reading, Supply};
 use quire_proto::store::{AlertChange, AlertRow, AuditRow, DeviceRow, Member, Meta, UnitRow};
 
+use super::condition::AlertCondition;
 use super::field::RuleScope;
 use super::subject::{AlertSubject, CLUSTER, DeviceSubject, device_subject_name, supply_index};
 use super::{CLEARED, OPEN, key, pending};
@@ -227,16 +228,28 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
     }
 
     fn evaluate_rule(&self, rule: &AlertRule, subject: AlertSubject<'_>, open: &[AlertRow]) -> RuleResult {
-        let value = |field| subject.value(field);
         let name = subject.name();
-        let is = |alert: &&AlertRow| alert.rule == rule.name && alert.subject == name;
-        let open = open.iter().any(|alert| is(&alert));
-        let holds = rule.condition.holds(&value);
-        // Nobody reads the text of what stays as it is.
+        let alert = open.iter().find(|alert| alert.rule == rule.name && alert.subject == name);
+        // A removed rule of this name raised it for the site alone. The next evaluation raises it for the Web Admin.
+        if let Some(alert) = alert.filter(|alert| rule.builtin.is_some() && !alert.upstream) {
+            return forced_clear(alert, "the rule is gone");
+        }
+        let open = alert.is_some();
+        let mut holds = rule.condition.holds(&|field| subject.value(field));
+        let mut is_covered = false;
+        if let (Some(builtin), AlertSubject::Device(device)) = (&rule.builtin, subject) {
+            let covers = |condition: &AlertCondition| {
+                let mut supplies = device.reading.supplies.iter().map(|it| AlertSubject::Supply(device, it));
+                supplies.any(|it| condition.holds(&|field| it.value(field)) == Some(true))
+            };
+            is_covered = holds == Some(true) && builtin.covered_by.as_ref().is_some_and(covers);
+            // A device that has only an alert table reports no conditions at all once that is empty.
+            holds = Some(holds == Some(true) && !is_covered);
+        }
+        // The text is stored only with a change.
         let what = match holds {
-            Some(holds) if holds != open => {
-                format!("{}: {}", subject.label(), rule.condition.describe_values(&value))
-            }
+            Some(_) if open && is_covered => "the supply's own alert replaces it".to_owned(),
+            Some(holds) if holds != open => describe(rule, subject),
             _ => String::new(),
         };
         let waits = pending::long_rule_hash(rule).filter(|_| !open).unwrap_or(0);
@@ -275,6 +288,32 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
             }
         }
     }
+}
+
+/// An alert's text: its subject, and the values that decided.
+fn describe(rule: &AlertRule, subject: AlertSubject<'_>) -> String {
+    let text =
+        format!("{}: {}", subject.label(), rule.condition.describe_values(&|field| subject.value(field)));
+    match subject {
+        AlertSubject::Supply(_, Supply { percent: Some(percent), .. }) if rule.builtin.is_some() => {
+            format!("{text}, {percent} % left")
+        }
+        _ => text,
+    }
+}
+
+/// The texts of the alerts that a rule about devices or supplies would raise for a device, whatever its `for`.
+pub fn preview_device(rule: &AlertRule, row: &DeviceRow, node: Option<&str>, silent_ms: u64) -> Vec<String> {
+    let reading = convert::decode(&row.reading).unwrap_or_default();
+    let device = DeviceSubject { row, reading: &reading, node, silent_ms };
+    let subjects = match rule.condition.scope() {
+        RuleScope::Device => vec![AlertSubject::Device(&device)],
+        RuleScope::Supply => reading.supplies.iter().map(|it| AlertSubject::Supply(&device, it)).collect(),
+        RuleScope::Unit | RuleScope::Node | RuleScope::Cluster => Vec::new(),
+    };
+    let holds =
+        |subject: &AlertSubject<'_>| rule.condition.holds(&|field| subject.value(field)) == Some(true);
+    subjects.into_iter().filter(holds).map(|subject| describe(rule, subject)).collect()
 }
 
 /// Whether the alert is about a supply and the reading lists none, which does not mean that it is gone.

@@ -4,6 +4,7 @@
 //! changes; only `apply` writes them. `apply` never evaluates rules, because another version of the program
 //! may evaluate them differently. `condition`, `lexer`, `field` and `spelling` are the condition language,
 //! `subject` supplies the values of fields, `describe` words them, and `pending` stores long `for` timers.
+//! `builtin` has the rules that need no settings.
 //!
 //! Invariant: open alerts follow from the last readings, not from which node led when. A change names the row
 //! that it was evaluated against, and counts only while that row, the claim and the settings are unchanged.
@@ -18,6 +19,7 @@
 //! A flapping alert is one episode with one id, and its notifications back off ([`notification_due_at`]).
 
 mod apply;
+mod builtin;
 mod condition;
 mod describe;
 mod evaluate;
@@ -35,8 +37,9 @@ pub use apply::CLEARED_RETENTION_MS;
 pub(crate) use apply::MAX_ALERTS;
 pub(crate) use apply::open_news_of_device;
 pub(crate) use apply::{announce_all_open, announce_for_device, apply, record_deliveries};
+pub use builtin::{BUILTIN_RULE_NAMES, BuiltinRule, rules_in_force};
 pub use condition::{AlertCondition, ConditionError};
-pub use evaluate::{AlertDebouncer, RuleEvaluator, RuleResult};
+pub use evaluate::{AlertDebouncer, RuleEvaluator, RuleResult, preview_device};
 pub use field::{Field, FieldValue, RuleScope};
 pub use pending::long_rule_hash;
 pub(crate) use pending::retain_pending;

@@ -1,11 +1,11 @@
-//! The `[[alert]]` and `[mail]` sections: alert rules, their notification targets, and the mail relay.
+//! The `[[alert]]`, `[alerts]` and `[mail]` sections: alert rules, their notification targets, and the mail relay.
 //!
 //! The part of a webhook URL after the host is a secret: it is sealed, redacted, and never quoted.
 
 use super::duration_within;
 use super::form::{TomlField, TomlTable};
 use super::secrets::{REDACTED, Secret};
-use crate::alert::AlertCondition;
+use crate::alert::{AlertCondition, BuiltinRule};
 
 /// One `[[alert]]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub struct AlertRule {
     pub for_ms: u64,
     /// Whom to tell.
     pub notify: Vec<NotifyTarget>,
+    /// `None` for a rule of the settings.
+    pub builtin: Option<BuiltinRule>,
 }
 
 /// A recipient of an alert's notifications.
@@ -106,9 +108,21 @@ pub(super) fn rules(entries: &TomlField<'_>) -> Vec<AlertRule> {
             field.reject(format_args!("is one rule too many: there may be {MAX_RULES}"));
         }
         let for_ms = held.flatten().unwrap_or(0);
-        rules.push(AlertRule { name, condition, for_ms, notify });
+        rules.push(AlertRule { name, condition, for_ms, notify, builtin: None });
     }
     rules
+}
+
+/// The value of `builtin` in `[alerts]`.
+pub(super) fn builtin(section: &TomlField<'_>) -> Option<bool> {
+    if !section.is_table() {
+        section.reject("is a section with the key `builtin`: for a rule, write [[alert]]");
+        return None;
+    }
+    let mut form = section.table()?;
+    let builtin = form.take("builtin").and_then(|field| field.boolean());
+    form.finish(&["builtin"]);
+    builtin
 }
 
 fn name(text: &str) -> Result<String, String> {

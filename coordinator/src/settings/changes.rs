@@ -120,6 +120,7 @@ impl Settings {
         diff_value("http.chromium", self.http.chromium, new.http.chromium, &mut said);
         logins(self, new, &mut said);
         alerts(self, new, &mut said);
+        diff_value("alerts.builtin", self.builtin_alerts, new.builtin_alerts, &mut said);
         placements(self, new, &mut said);
         mail(self.mail.as_ref(), new.mail.as_ref(), &mut said);
         diff_value("upstream.mode", self.upstream.mode.as_str(), new.upstream.mode.as_str(), &mut said);

@@ -48,6 +48,25 @@ pub fn merge(current: &str, addition: &str) -> Result<String, BadSettings> {
     Ok(merged.to_string())
 }
 
+/// The settings without the `[[alert]]` of this name.
+///
+/// # Errors
+/// When the text is not TOML.
+pub fn without_alert_rule(current: &str, name: &str) -> Result<String, BadSettings> {
+    let mut settings = document(current)?;
+    if let Some(rules) = settings.get_mut("alert") {
+        match rules {
+            Item::ArrayOfTables(rules) => rules.retain(|rule| entry_identity("alert", rule) != name),
+            Item::Value(Value::Array(rules)) => rules.retain(|rule| {
+                let own = rule.as_inline_table().and_then(|rule| rule.get("name")?.as_str());
+                own.map(str::trim) != Some(name)
+            }),
+            _ => {}
+        }
+    }
+    Ok(settings.to_string())
+}
+
 /// Parses a text for editing.
 pub(super) fn document(text: &str) -> Result<DocumentMut, BadSettings> {
     DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;

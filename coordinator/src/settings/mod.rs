@@ -54,7 +54,7 @@ pub use credentials::{HttpLogin, SnmpCredential, V3User, credential_numbers, kep
 pub use form::SettingsProblem;
 use form::{ProblemCollector, TomlField, TomlTable};
 pub use masked::{check_masked, show};
-pub use merge::{is_blank, merge};
+pub use merge::{is_blank, merge, without_alert_rule};
 pub use normalize::normalize;
 pub use origins::{Provenance, SettingsOrigin};
 pub use placement::Placement;
@@ -86,6 +86,8 @@ pub struct Settings {
     pub http_logins: Vec<HttpLogin>,
     /// What to tell people about.
     pub alerts: Vec<AlertRule>,
+    /// `[alerts] builtin`: whether the built-in rules are in force, too.
+    pub builtin_alerts: bool,
     /// Who shall work where; the first that fits a unit counts.
     pub placements: Vec<Placement>,
     /// How mail leaves the site; without it nobody gets any.
@@ -272,6 +274,7 @@ impl Default for Settings {
             http: HttpSettings { ports: vec![80, 443, 8080], chromium: true },
             http_logins: Vec::new(),
             alerts: Vec::new(),
+            builtin_alerts: true,
             placements: Vec::new(),
             mail: None,
             upstream: UpstreamSettings { mode: UpstreamMode::default(), check_in_ms: 300 * SECOND_MS },
@@ -316,6 +319,9 @@ fn settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Setting
     if let Some(entries) = root.take("alert") {
         settings.alerts = alerts::rules(&entries);
     }
+    if let Some(section) = root.take_since(VERSION_9, "alerts") {
+        set_if_some(&mut settings.builtin_alerts, alerts::builtin(&section));
+    }
     if let Some(form) = root.section("mail") {
         settings.mail = alerts::mail(form);
     }
@@ -338,6 +344,7 @@ fn settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Setting
         "[http]",
         "[[http_login]]",
         "[[alert]]",
+        "[alerts]",
         "[[placement]]",
         "[mail]",
         "[upstream]",

@@ -30,7 +30,7 @@ enum Shape {
 }
 
 /// Section, key and shape of each value that has several spellings.
-const KEYS: [(&str, &str, Shape); 24] = [
+const KEYS: [(&str, &str, Shape); 25] = [
     ("discovery", "segments", Shape::Targets),
     ("discovery", "exclude", Shape::Targets),
     ("discovery", "hide", Shape::Targets),
@@ -57,6 +57,7 @@ const KEYS: [(&str, &str, Shape); 24] = [
     ("placement", "segment", Shape::Text(target)),
     ("alert", "when", Shape::Text(normalize_condition)),
     ("alert", "for", Shape::Text(duration)),
+    ("alerts", "builtin", Shape::Bare(boolean)),
     ("upstream", "mode", Shape::Text(keyword)),
     ("upstream", "check_in", Shape::Text(duration)),
 ];

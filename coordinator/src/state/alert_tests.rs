@@ -19,6 +19,7 @@ use crate::alert::{self, AlertDebouncer, RuleEvaluator};
 use crate::settings::{AlertRule, NotifyTarget, Settings};
 use crate::store::tables::MemoryTables;
 
+mod builtin;
 mod pending;
 
 const HOOK: &str = "webhook:hooks.example#1";

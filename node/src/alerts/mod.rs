@@ -23,14 +23,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use quire_coordinator::alert::{AlertDebouncer, RuleEvaluator, RuleScope};
+use quire_coordinator::alert::{AlertDebouncer, RuleEvaluator, RuleScope, rules_in_force};
 use quire_coordinator::settings::AlertRule;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableRead as _, key_after};
 use quire_proto::id::Epoch;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
-use quire_proto::store::{Alert, AlertChange};
+use quire_proto::store::{Alert, AlertChange, Meta};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -41,6 +41,9 @@ use notifier::Notifier;
 
 /// Interval of evaluation while nothing is applied, for conditions that must last a while or depend on age.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Between two steps of the scan for silent devices, if only the built-in rule needs it. A pass over 100,000
+/// devices then takes about an hour, of a limit of three days.
+const BUILTIN_AGE_SCAN_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause between two evaluations, so that a busy log is evaluated in batches.
 const BATCH_PAUSE: Duration = Duration::from_millis(100);
 /// Devices per step of a full scan, about 10 ms of work. After a change of leader or settings a million
@@ -104,6 +107,8 @@ struct EvaluationTask {
     cluster: Cluster,
     claim: Epoch,
     settings_index: u64,
+    /// The cluster version under which the rules were loaded; 0 before the first load.
+    cluster_version: u32,
     /// `None`: this version cannot read them, so nothing is judged.
     rules: Option<Vec<AlertRule>>,
     targets: AlertTargets,
@@ -120,6 +125,7 @@ impl EvaluationTask {
             cluster,
             claim,
             settings_index: 0,
+            cluster_version: 0,
             rules: Some(Vec::new()),
             targets: AlertTargets::default(),
             watch: AlertDebouncer::new(clock::now()),
@@ -159,8 +165,8 @@ impl EvaluationTask {
     fn evaluate(&mut self, seen: &ChangeSet) -> anyhow::Result<Vec<AlertChange>> {
         let tables = self.cluster.view();
         let meta = rows::meta(&tables)?;
-        if meta.settings_index != self.settings_index {
-            self.reload_rules(meta.settings_index);
+        if (meta.settings_index, meta.cluster_version) != (self.settings_index, self.cluster_version) {
+            self.reload_rules(&meta);
         }
         let rules = match self.rules.clone() {
             Some(rules) if !rules.is_empty() || meta.alerts_open > 0 => rules,
@@ -203,9 +209,10 @@ impl EvaluationTask {
                 next.map(FullScan::Open)
             }
         };
-        if rules.iter().any(|rule| rule.condition.depends_on_time())
-            && clock::monotonic().duration_since(self.age_scan.1) >= POLL_INTERVAL
-        {
+        let interval =
+            |rule: &AlertRule| if rule.builtin.is_some() { BUILTIN_AGE_SCAN_INTERVAL } else { POLL_INTERVAL };
+        let interval = rules.iter().filter(|rule| rule.condition.depends_on_time()).map(interval).min();
+        if interval.is_some_and(|interval| clock::monotonic().duration_since(self.age_scan.1) >= interval) {
             let next = self.next_device_page(&tables, &self.age_scan.0, &mut subjects)?;
             self.age_scan = (next.unwrap_or_default(), clock::monotonic());
         }
@@ -244,15 +251,18 @@ impl EvaluationTask {
     }
 
     /// Loads the rules in force and starts a full scan.
-    fn reload_rules(&mut self, index: u64) {
+    fn reload_rules(&mut self, meta: &Meta) {
         let settings = self.cluster.settings();
         if settings.as_ref().is_err_and(SettingsError::is_transient) {
             return;
         }
-        self.settings_index = index;
+        (self.settings_index, self.cluster_version) = (meta.settings_index, meta.cluster_version);
         let before = self.rules.take().unwrap_or_default();
         (self.rules, self.targets) = match settings.map(Option::unwrap_or_default) {
-            Ok(settings) => (Some(settings.alerts.clone()), AlertTargets::from_settings(&settings)),
+            Ok(settings) => (
+                Some(rules_in_force(&settings, meta.cluster_version)),
+                AlertTargets::from_settings(&settings),
+            ),
             Err(error) => {
                 tracing::error!(%error, "the settings cannot be read: no alert is raised or cleared");
                 (None, AlertTargets::default())

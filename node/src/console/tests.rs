@@ -242,7 +242,7 @@ async fn alerts_have_no_empty_pages() {
     let changes = (0..201).map(waits).collect();
     propose(Kind::Alert(Alert { claim, settings_index: 0, changes })).await;
     let (_, _, page) = ask(&router(Arc::clone(&site)), "/alerts", &[("host", "localhost")], None).await;
-    assert!(page.contains("No rules yet"), "{page}");
+    assert!(page.contains("All is well"), "{page}");
     site.cluster.clone().shutdown().await;
 }
 

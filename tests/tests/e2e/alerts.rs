@@ -72,7 +72,7 @@ fn an_alert_is_raised_and_cleared_once_although_the_leader_dies() -> Result<()> 
     cluster.enroll("demo site")?;
     let rule = |when: &str| {
         format!(
-            "{}\n[[alert]]\nname = \"low toner\"\nwhen = '{when}'\nnotify = [\"upstream\", \"webhook:http://{hook}/T0ken\"]\n",
+            "{}\n[alerts]\nbuiltin = false\n[[alert]]\nname = \"low toner\"\nwhen = '{when}'\nnotify = [\"upstream\", \"webhook:http://{hook}/T0ken\"]\n",
             settings(&["127.28.0.0/28"], port, 500)
         )
     };

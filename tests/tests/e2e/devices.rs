@@ -98,7 +98,8 @@ fn merges_are_taken_back(cluster: &TestCluster, before: &[String]) -> Result<()>
     let told = |start: &str| audit.iter().any(|row| text(row, "what").starts_with(start));
     ensure!(told("merged devices") && told("took back"), "{audit:?}");
     ensure!(cluster.list(&["review"])?.is_empty(), "nothing is doubtful");
-    let events = cluster.list(&["events"])?;
+    let mut events = cluster.list(&["events"])?;
+    events.retain(|event| !text(event, "kind").starts_with("alert-"));
     ensure!(events.is_empty(), "what was decided and taken back happened to no device: {events:?}");
     Ok(())
 }

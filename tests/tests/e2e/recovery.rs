@@ -186,9 +186,10 @@ fn devices_upstream(cluster: &TestCluster, count: usize, typed: usize) -> Result
     })
 }
 
-/// The Web Admin has one alert, in this state and for this reason.
+/// The Web Admin has one alert of the test's rule, in this state and for this reason.
 fn alert_upstream(cluster: &TestCluster, state: &str, why: &Value) -> Result<()> {
-    let alerts = cluster.admin_list("alerts")?;
+    let mut alerts = cluster.admin_list("alerts")?;
+    alerts.retain(|alert| alert["name"] == "devices");
     ensure!(alerts.len() == 1 && alerts[0]["state"] == state && alerts[0]["why"] == *why, "{alerts:?}");
     Ok(())
 }

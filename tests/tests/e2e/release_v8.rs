@@ -27,6 +27,16 @@ struct Listing {
     live: &'static [&'static str],
 }
 
+const BUILTIN_RULES: [&str; 7] = [
+    "low toner",
+    "toner empty",
+    "waste box full",
+    "service needed",
+    "printer silent",
+    "node down",
+    "site overdue",
+];
+
 const NODE_LISTINGS: &[Listing] = &[
     Listing { command: &["devices"], id: &["id"], live: &["node", "status", "hops"] },
     Listing { command: &["readings"], id: &["id"], live: &[] },
@@ -152,7 +162,9 @@ fn compare_rows(listing: &Listing, file: &str, rows: &[Value]) -> Result<()> {
         let found = by_id.remove(&id(&old)).unwrap_or_default();
         ensure!(matches!(found[..], [new] if contains(new, &old)), "{file}:\nwas {old}\nis {}", json!(found));
     }
-    // Starting and restoring add audit rows; no other table may gain any.
+    // The built-in rules raise alerts after the upgrade, and starting and restoring add audit rows. Nothing else is new.
+    let is_builtin = |rule: &Value| BUILTIN_RULES.iter().any(|name| rule == name);
+    by_id.retain(|_, rows| !rows.iter().all(|row| is_builtin(&row["name"]) || is_builtin(&row["field"])));
     ensure!(by_id.is_empty() || listing.command == ["audit"], "{file} lacks {:?}", by_id.keys());
     Ok(())
 }

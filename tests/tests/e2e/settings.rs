@@ -303,7 +303,8 @@ fn outside_working_hours_a_printer_is_read_only_on_request_and_is_not_silent() -
     };
     cluster.apply(&format!(
         "[discovery]\nsegments = [\"{base}\"]\nlocal = false\nport = {port}\ntime_zone = \"Etc/GMT-12\"\n\
-         [metering]\nevery = \"10s\"\nhours = \"{hours}\"\n[http]\nports = []\nchromium = false\n{}{}",
+         [metering]\nevery = \"10s\"\nhours = \"{hours}\"\n[http]\nports = []\nchromium = false\n\
+         [alerts]\nbuiltin = false\n{}{}",
         rule("silent", "device.silent_for > 1s", "0s"),
         rule("more than a period has passed", "counters.total >= 0", "13s"),
     ))?;

@@ -117,7 +117,8 @@ fn a_requested_read_prints_the_reading_or_fails_for_a_silent_device() -> Result<
         |(n, when): (usize, &&str)| format!("[[alert]]\nname = \"r{n}\"\nwhen = '{when}'\nnotify = []\n");
     let settings = format!(
         "[discovery]\nsegments = [\"{ip} 255.255.255.255\"]\nlocal = false\nport = {}\n[metering]\nevery = \"1 day\"\n\
-         [http]\nports = []\nchromium = false\n[[snmp]]\nversion = 2\ncommunity = \"public\"\n{}",
+         [http]\nports = []\nchromium = false\n[[snmp]]\nversion = 2\ncommunity = \"public\"\n\
+         [alerts]\nbuiltin = \"no\"\n{}",
         address.port(),
         rules.iter().enumerate().map(rule).collect::<String>()
     );

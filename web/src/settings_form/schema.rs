@@ -320,7 +320,7 @@ const CONDITIONS: Options = &[
 const ALERTS: SectionSpec = SectionSpec {
     id: "alerts",
     title: "Alert rules",
-    intro: "What to watch, and whom to notify.",
+    intro: "What else to watch, and whom to notify. A rule with the name of a built-in rule replaces it.",
     path: "alert",
     rows: Some(RowsSpec {
         noun: "Rule",
@@ -365,6 +365,21 @@ const ALERTS: SectionSpec = SectionSpec {
         )
         .named("webhook"),
     ],
+};
+
+const BUILTIN_ALERTS: SectionSpec = SectionSpec {
+    id: "builtin-alerts",
+    title: "Built-in alerts",
+    intro: "Toner low or empty, waste box full, service needed, printer silent for three days, node down.",
+    path: "alerts",
+    rows: None,
+    fields: &[field(
+        "builtin",
+        "Use the built-in rules",
+        Flag,
+        "Their alerts are listed here and at the Web Admin. The site sends no mail or webhook for them.",
+    )
+    .or("true")],
 };
 
 const MAIL: SectionSpec = SectionSpec {
@@ -491,12 +506,13 @@ const PRIVACY: SectionSpec = SectionSpec {
 };
 
 /// The cards, in the order of the page.
-pub(super) const SECTIONS: [&SectionSpec; 13] = [
+pub(super) const SECTIONS: [&SectionSpec; 14] = [
     &NETWORKS,
     &EXCLUSIONS,
     &SNMP,
     &SEARCH,
     &READINGS,
+    &BUILTIN_ALERTS,
     &ALERTS,
     &MAIL,
     &WEB_PAGES,

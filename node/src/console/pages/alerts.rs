@@ -47,12 +47,13 @@ async fn list_alerts(
         alerts::renderer(AlertTargets::in_force(&site.cluster)),
     )?;
     let next = next.filter(|key| alert::is_alert(key));
+    let (meta, settings) = (rows::meta(&tables)?, site.cluster.settings().ok().flatten().unwrap_or_default());
     Ok(render_page(&AlertsPage {
         head,
         now: clock::now(),
         alerts: alerts.into_iter().map(JsonRow).collect(),
-        open: rows::meta(&tables)?.alerts_open,
-        rules: site.cluster.settings().ok().flatten().map_or(0, |settings| settings.alerts.len()),
+        open: meta.alerts_open,
+        rules: alert::rules_in_force(&settings, meta.cluster_version).len(),
         next: cursor(next),
         later: !from.is_empty(),
     }))

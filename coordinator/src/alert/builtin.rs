@@ -1,0 +1,134 @@
+//! The built-in alert rules, and how they combine with a site's own.
+//!
+//! They notify only the Web Admin, so an upgrade sends nothing new to a site's webhooks and mailboxes. They are
+//! in force from cluster version 9: a leader of an earlier release would clear their alerts as those of a
+//! removed rule, and the next leader would raise them again.
+
+use quire_proto::input::same_name;
+
+use super::condition::AlertCondition;
+use crate::raft::upgrade::VERSION_9;
+use crate::settings::{AlertRule, NotifyTarget, Settings};
+use crate::store::rows::DAY_MS;
+
+/// The names of the built-in rules.
+pub const BUILTIN_RULE_NAMES: [&str; 6] =
+    [LOW_TONER, TONER_EMPTY, WASTE_FULL, SERVICE_NEEDED, PRINTER_SILENT, NODE_DOWN];
+
+const LOW_TONER: &str = "low toner";
+const TONER_EMPTY: &str = "toner empty";
+const WASTE_FULL: &str = "waste box full";
+const SERVICE_NEEDED: &str = "service needed";
+const PRINTER_SILENT: &str = "printer silent";
+const NODE_DOWN: &str = "node down";
+
+const SILENT_AFTER_MS: u64 = 3 * DAY_MS;
+/// Longer than the restart of a node's service.
+const NODE_DOWN_AFTER_MS: u64 = 60_000;
+
+/// What a built-in rule has beyond the keys of `[[alert]]`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BuiltinRule {
+    /// The device gets no alert while this holds for one of its supplies, which has its own.
+    pub(super) covered_by: Option<AlertCondition>,
+}
+
+/// The site's own rules, followed by the built-in ones that are in force.
+///
+/// A site's rule replaces the built-in rule with its name and scope. Of two built-in rules with one name, the
+/// other stays under a longer name, because a rule's name selects the targets of its alerts.
+pub fn rules_in_force(settings: &Settings, cluster_version: u32) -> Vec<AlertRule> {
+    let mut rules = settings.alerts.clone();
+    if !settings.builtin_alerts || cluster_version < VERSION_9 {
+        return rules;
+    }
+    let own = |name: &str| settings.alerts.iter().find(|rule| same_name(&rule.name, name));
+    for mut rule in builtin_rules(settings.metering.every_ms) {
+        if own(&rule.name).is_some_and(|own| own.condition.scope() != rule.condition.scope()) {
+            rule.name += " (built-in)";
+        }
+        if own(&rule.name).is_none() {
+            rules.push(rule);
+        }
+    }
+    rules
+}
+
+fn builtin_rules(read_every_ms: u64) -> Vec<AlertRule> {
+    let toner = |state: &str| format!(r#"(supply.kind == "toner" || supply.kind == "ink") && ({state})"#);
+    let (low, empty) = (r#"supply.state == "low""#, r#"supply.state == "empty""#);
+    let waste = format!(r#"supply.kind == "waste-toner" && {empty}"#);
+    let has = |condition: &str| format!(r#"conditions contains "{condition}""#);
+    // A device that is read once a week is not silent between two reads.
+    let silent_s = SILENT_AFTER_MS.max(2 * read_every_ms) / 1_000;
+    let rules = [
+        (LOW_TONER, toner(low), None),
+        (
+            LOW_TONER,
+            format!("{} && !({})", has("low-toner"), has("no-toner")),
+            Some(toner(&format!("{low} || {empty}"))),
+        ),
+        (TONER_EMPTY, toner(empty), None),
+        (TONER_EMPTY, has("no-toner"), Some(toner(empty))),
+        (WASTE_FULL, waste.clone(), None),
+        (WASTE_FULL, has("waste-full"), Some(waste)),
+        (SERVICE_NEEDED, format!("{} || {}", has("service-requested"), has("overdue-maintenance")), None),
+        (PRINTER_SILENT, format!("device.silent_for > {silent_s}s"), None),
+        (NODE_DOWN, "!node.alive".to_owned(), None),
+    ];
+    let rule = |(name, when, covered_by): (&str, String, Option<String>)| {
+        let covered_by = covered_by.as_deref().map(AlertCondition::parse).transpose().ok()?;
+        Some(AlertRule {
+            name: name.to_owned(),
+            condition: AlertCondition::parse(&when).ok()?,
+            for_ms: if name == NODE_DOWN { NODE_DOWN_AFTER_MS } else { 0 },
+            notify: vec![NotifyTarget::Upstream],
+            builtin: Some(BuiltinRule { covered_by }),
+        })
+    };
+    rules.into_iter().filter_map(rule).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::alert::FieldValue;
+
+    fn names(text: &str, cluster_version: u32) -> Vec<String> {
+        let rules = rules_in_force(&Settings::parse(text).unwrap(), cluster_version);
+        rules.into_iter().map(|rule| rule.name).collect()
+    }
+
+    #[test]
+    fn they_are_in_force_by_default_once_every_node_knows_them() {
+        let mut all = names("", VERSION_9);
+        assert_eq!(all.len(), 9, "every condition parses");
+        all.dedup();
+        assert_eq!(all, BUILTIN_RULE_NAMES);
+        assert!(names("", VERSION_9 - 1).is_empty());
+        assert!(names("[alerts]\nbuiltin = false", VERSION_9).is_empty());
+        let refused = Settings::parse_new_at("[alerts]\nbuiltin = false", VERSION_9 - 1).unwrap_err();
+        assert!(refused.to_string().contains("alerts: the cluster is at version 8"), "{refused}");
+        let refused = Settings::parse("[[alerts]]\nname = \"low\"").unwrap_err();
+        assert!(refused.to_string().contains("write [[alert]]"), "{refused}");
+    }
+
+    #[test]
+    fn a_rule_of_the_site_replaces_the_one_with_its_name_and_scope() {
+        let own = "[[alert]]\nname = \"Low Toner\"\nwhen = 'supply.percent < 20'\nnotify = []\n\
+                   [[alert]]\nname = \"node down\"\nwhen = '!node.alive'\nnotify = []";
+        let all = names(own, VERSION_9);
+        assert_eq!(all[..4], ["Low Toner", "node down", "low toner (built-in)", TONER_EMPTY]);
+        assert_eq!((all.len(), all.last().unwrap().as_str()), (9, PRINTER_SILENT));
+    }
+
+    #[test]
+    fn silence_lasts_three_days_and_two_read_intervals() {
+        let is_silent = |every_ms, silent_ms| {
+            let rule = builtin_rules(every_ms).into_iter().find(|rule| rule.name == PRINTER_SILENT).unwrap();
+            rule.condition.holds(&|_| FieldValue::Number(silent_ms)).unwrap()
+        };
+        assert!(!is_silent(3_600_000, 3 * DAY_MS) && is_silent(3_600_000, 3 * DAY_MS + 1));
+        assert!(!is_silent(7 * DAY_MS, 8 * DAY_MS) && is_silent(7 * DAY_MS, 15 * DAY_MS));
+    }
+}
