@@ -6,7 +6,7 @@
 //!
 //! - `mib` interprets SNMP values. The standard reader knows only RFC 3805, RFC 2790 and RFC 1213. Vendor
 //!   objects are listed in profile headers and applied by `mib::family`; brands are listed in `vendors.toml`.
-//! - `read` chooses the requests of one read, and `read_plan` makes repeated reads cheap.
+//! - `read` chooses the requests of one read, `prefetch` makes first reads cheap, and `read_plan` repeated ones.
 //! - `web` fills in what SNMP leaves open, from the device's web pages (`web::ews`) and from IPP
 //!   (`web::ipp`). `web::http` is the only client that connects to a device's web server, one device at a
 //!   time. `web::browser` renders pages that need JavaScript, and loads everything through that client.
@@ -22,6 +22,7 @@ pub mod fuzz;
 mod json;
 pub mod local;
 mod mib;
+mod prefetch;
 mod read;
 mod read_plan;
 mod router;

@@ -104,7 +104,7 @@ impl BatchGet {
 }
 
 /// A name whose successor is `oid` where that exists: for `.0` the object, else the instance before.
-fn predecessor(oid: &Oid) -> Oid {
+pub(crate) fn predecessor(oid: &Oid) -> Oid {
     match oid.arcs().split_last() {
         Some((0, rest)) => oids::oid(rest),
         Some((last, rest)) => oids::oid(rest).child(&[last - 1]),

@@ -7,12 +7,13 @@
 //! the instances that may change, and starts over in full if one of them is gone or the device turns out to
 //! be another.
 //!
-//! `wanted` lists the objects of each phase. `walk`, `get` and `alert_scan` build the requests, `answers`
+//! `full` has the phases of a full read, and `wanted` the objects of each. `walk`, `get` and `alert_scan` build the requests, `answers`
 //! stores the values, `driver` runs a read over the network, and `usm_lockout` keeps SNMPv3 users from being locked out.
 
 mod alert_scan;
 pub(super) mod answers;
 pub(super) mod driver;
+mod full;
 pub(super) mod get;
 pub(super) mod usm_lockout;
 pub(super) mod walk;
@@ -24,15 +25,13 @@ use quire_proto::oid::Oid;
 use quire_proto::reading::{Reading, Status, Via};
 use quire_snmp::{AnyRequest, MatchedVarBinds, SnmpRequest, SnmpResponse};
 
-use crate::mib::classify::{DeviceClass, classify_answers, has_printer_mib};
-use crate::mib::family::MAX_TABLE_ROWS;
 use crate::mib::multi_device::{self, MultiDevice};
-use crate::mib::{brand, colorants, localization, oids, standard, supply};
+use crate::mib::{colorants, standard};
+use crate::prefetch::Prefetch;
 use crate::read::alert_scan::AlertScan;
 use crate::read::answers::{SnmpAnswers, has_value};
 use crate::read::get::BatchGet;
 use crate::read::walk::Walk;
-use crate::read::wanted::{IDENTIFY_COLUMNS, IDENTIFY_ONCE};
 use crate::read_plan::PatchOutcome;
 pub use crate::read_plan::ReadPlan;
 use crate::read_plan::lazy_answers::{LazyAnswers, UndecodedResponses};
@@ -43,25 +42,10 @@ use crate::script::{MatchSubject, ProfileSet};
 pub const MAX_REQUESTS: usize = 384;
 
 /// Instances in one GET: at about 30 octets each on the wire 40 stay below an Ethernet frame of 1,500.
-const GET_WIDTH: usize = 40;
-/// A vendor's instances in one GET: names of private objects are longer, and their text too.
-const VENDOR_GET_WIDTH: usize = 24;
-/// Rows at a time of supplies where columns are asked side by side.
-const SUPPLY_REPETITIONS: u8 = 5;
-/// Cells of supplies in the first question, when nobody knows how many there are: the kinds of eleven, or the kinds of
-/// five, their names, and two cells of the next column; none is asked in vain unless there are fewer than three.
-const FIRST_CELLS: u8 = 12;
+pub(crate) const GET_WIDTH: usize = 40;
 /// Maximum number of supply cells in one response: at about 24 bytes each they fill an Ethernet frame of
 /// 1,500.
-const MAX_CELLS: u8 = 50;
-/// Maximum number of rows read of the interface table, and of the device table.
-const IDENTIFY_ROWS: u16 = 8;
-/// Most lines of a panel.
-const CONSOLE_ROWS: u16 = 64;
-/// Most supplies of one device.
-const SUPPLY_ROWS: u16 = 64;
-/// Rows at a time of a vendor's table of named counters.
-const NAMED_REPETITIONS: u8 = 20;
+pub(crate) const MAX_CELLS: u8 = 50;
 
 /// Why a request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,7 +115,8 @@ pub struct DeviceRead {
     answers: SnmpAnswers,
     undecoded: Option<Box<UndecodedResponses>>,
     phase: Phase,
-    asked: usize,
+    prefetch: Option<Box<Prefetch>>,
+    asked: u16,
     heard: bool,
     retried: bool,
     /// GETBULK brings nothing here, or silence; the plan remembers it.
@@ -163,6 +148,7 @@ impl DeviceRead {
             answers: SnmpAnswers::with_profiles(profiles),
             undecoded: None,
             phase: Phase::Frequent,
+            prefetch: None,
             asked: 0,
             heard: false,
             retried: false,
@@ -200,7 +186,7 @@ impl DeviceRead {
         } else {
             None
         };
-        if let Some(prepared) = prepared.filter(|_| self.asked < MAX_REQUESTS) {
+        if let Some(prepared) = prepared.filter(|_| usize::from(self.asked) < MAX_REQUESTS) {
             self.asked += 1;
             return Some(AnyRequest::Prepared(prepared));
         }
@@ -209,6 +195,21 @@ impl DeviceRead {
 
     /// The next question; `None` when the read has finished.
     pub fn poll_request(&mut self) -> Option<SnmpRequest> {
+        if let Some(request) = self.prefetch.as_mut().and_then(|prefetch| prefetch.next_request()) {
+            self.asked += 1;
+            return Some(request);
+        }
+        // Each pass counts as a request, so `MAX_REQUESTS` ends the loop.
+        loop {
+            let request = self.phase_request()?;
+            match self.prefetch.as_mut().and_then(|prefetch| prefetch.answer(&request)) {
+                Some(response) => self.handle_response(&response),
+                None => return Some(request),
+            }
+        }
+    }
+
+    fn phase_request(&mut self) -> Option<SnmpRequest> {
         loop {
             let request = match &mut self.phase {
                 Phase::Frequent => self.plan.bulk_request(),
@@ -224,7 +225,7 @@ impl DeviceRead {
                 Phase::Alerts(scan) => scan.request(&self.answers),
                 Phase::Done => return None,
             };
-            if request.is_some() && self.asked >= MAX_REQUESTS {
+            if request.is_some() && usize::from(self.asked) >= MAX_REQUESTS {
                 // The alerts come last, and a part of them is no reason to discard the counters.
                 self.complete &= matches!(self.phase, Phase::Alerts(_));
                 self.phase = Phase::Done;
@@ -240,6 +241,11 @@ impl DeviceRead {
 
     /// Takes the answer to the last question, or that there is none.
     pub fn handle(&mut self, answer: Result<SnmpResponse, RequestMiss>) {
+        if let (Ok(_) | Err(RequestMiss::Silent), Some(prefetch)) = (&answer, &mut self.prefetch)
+            && prefetch.handle(answer.as_ref().ok())
+        {
+            return;
+        }
         if let (Ok(_) | Err(RequestMiss::Silent), Phase::Prepared(answered)) = (&answer, &self.phase) {
             // Not as expected: the general way goes on from here.
             let mut fetch =
@@ -317,6 +323,10 @@ impl DeviceRead {
                 answers: fresh,
             };
         }
+        self.plan.model_hints = None;
+        if let Some(prefetch) = self.prefetch.filter(|_| self.complete) {
+            prefetch.finish();
+        }
         let several = MultiDevice::split_off(&mut self.answers).map(Arc::new);
         let subject = match &several {
             Some(several) if several.is_server() => Arc::default(),
@@ -345,39 +355,6 @@ impl DeviceRead {
         }
     }
 
-    fn start_over(&mut self) {
-        self.planned = false;
-        self.plan.skip_alerts = false;
-        self.answers = self.plan.take_probe_answers().replace_profiles(self.answers.profiles().clone());
-        let seen = |root: &[u32]| self.answers.first(root).is_some();
-        let mut once: Vec<Oid> =
-            IDENTIFY_ONCE.iter().filter(|root| !seen(root)).map(|root| oids::oid(root)).collect();
-        if !has_printer_mib(&self.answers) {
-            once.push(oids::oid(oids::PRINT_MIB));
-        }
-        // Who names its brand in sysDescr needs its IEEE 1284 id later, if at all.
-        let branded =
-            brand::is_branded(&self.answers) && classify_answers(&self.answers) == DeviceClass::Printer;
-        self.named = !branded;
-        if self.named {
-            once.extend(wanted::id_oids());
-        }
-        let mut walk = Walk::new(&once, &[], 0, MAX_CELLS, !self.no_bulk);
-        let typed = standard::printer_row(&self.answers) == Some(1);
-        for root in IDENTIFY_COLUMNS.iter().filter(|root| !(typed && **root == oids::HR_DEVICE_TYPE)) {
-            walk.add_row_by_row(&oids::oid(root), IDENTIFY_ROWS);
-        }
-        multi_device::ask_next_printer(&mut walk, 1);
-        // One row tells whether there are any.
-        walk.add_row_by_row(&oids::oid(oids::ALERT_CODE), 1);
-        if !self.no_bulk {
-            walk.add_row_by_row(&oids::oid(oids::CONSOLE_TEXT), CONSOLE_ROWS);
-            walk.add_subtree(&oids::oid(oids::SUPPLY_ENTRY), &oids::oid(oids::SUPPLY_TYPE), SUPPLY_ROWS * 5);
-            walk.set_wanted_rows(FIRST_CELLS);
-        }
-        self.phase = Phase::Identify(Box::new(walk));
-    }
-
     fn handle_response(&mut self, response: &SnmpResponse) {
         self.heard = true;
         match &mut self.phase {
@@ -390,6 +367,7 @@ impl DeviceRead {
             Phase::Identify(walk) => {
                 multi_device::handle_identify(walk, response, &mut self.answers);
                 self.prune_walk();
+                self.start_prefetch();
             }
             Phase::Supplies(walk)
             | Phase::Tables(walk)
@@ -403,40 +381,6 @@ impl DeviceRead {
                 fetch.handle(response, &mut self.answers)
             }
             Phase::Frequent | Phase::Prepared(_) | Phase::Done => {}
-        }
-    }
-
-    /// Stops the columns that are no longer needed, given what is known about the device so far.
-    fn prune_walk(&mut self) {
-        let Phase::Identify(walk) = &mut self.phase else { return };
-        if walk.scalars_are_done() && classify_answers(&self.answers) != DeviceClass::Printer {
-            walk.stop(&[]);
-        }
-        if standard::device_row_is_known(&self.answers) && !walk.is_untouched(oids::HR_DEVICE_STATUS) {
-            walk.stop(HR_DEVICE_ENTRY);
-        }
-        // What stands behind many processors and disks is not reached row by row.
-        if let Some(own) =
-            multi_device::first_printer_index(&self.answers).filter(|own| *own > u32::from(IDENTIFY_ROWS))
-        {
-            walk.skip_to(HR_DEVICE_ENTRY, own);
-        }
-        if standard::mac_is_known(&self.answers, self.plan.identifying_mac()) {
-            walk.stop(IF_ENTRY);
-        }
-        if !walk.is_untouched(oids::ALERT_CODE) {
-            walk.stop(oids::ALERT_CODE);
-        }
-        self.no_bulk |= !walk.uses_bulk();
-        if self.no_bulk {
-            // Row by row is no way to read tables: they are read by columns then, side by side.
-            walk.stop(oids::SUPPLY_ENTRY);
-            walk.stop(oids::CONSOLE_TEXT);
-            return;
-        }
-        match supply::cells_left(&self.answers, FIRST_CELLS.into()) {
-            0 => walk.stop(oids::SUPPLY_ENTRY),
-            left => walk.set_wanted_rows(u8::try_from(left).unwrap_or(MAX_CELLS)),
         }
     }
 
@@ -542,58 +486,7 @@ impl DeviceRead {
             colorants::forget_unconfirmed(&mut self.answers);
         }
         self.complete = false;
+        self.prefetch = None;
         self.phase = Phase::Done;
     }
-
-    fn advance(&mut self) {
-        self.phase = match std::mem::replace(&mut self.phase, Phase::Done) {
-            Phase::FrequentByGet(_) => self.patch(false),
-            Phase::Occasional(_) => self.patch(true),
-            Phase::Identify(_) if classify_answers(&self.answers) != DeviceClass::Printer => Phase::Done,
-            Phase::Identify(_) if self.no_bulk && has_printer_mib(&self.answers) => {
-                let columns = supply::COLUMNS.iter().chain([&oids::CONSOLE_TEXT]);
-                let many: Vec<Oid> = columns.map(|root| oids::oid(root)).collect();
-                Phase::Supplies(Box::new(Walk::new(&[], &many, SUPPLY_ROWS, SUPPLY_REPETITIONS, false)))
-            }
-            Phase::Identify(_) | Phase::Supplies(_) => Phase::Vendor(Box::new(BatchGet::new(
-                wanted::vendor_oids(&self.answers),
-                VENDOR_GET_WIDTH,
-                self.via == Via::SnmpV1,
-            ))),
-            Phase::Vendor(_) => {
-                let by_next = self.via == Via::SnmpV1;
-                Phase::Colors(Box::new(BatchGet::new(supply::colorants(&self.answers), GET_WIDTH, by_next)))
-            }
-            Phase::Colors(_) => {
-                let columns = wanted::table_columns(&self.answers);
-                let fit = usize::from(MAX_CELLS) / columns.len().max(1);
-                let rows = u8::try_from(fit).unwrap_or(1).clamp(1, NAMED_REPETITIONS);
-                Phase::Tables(Box::new(Walk::new(&[], &columns, MAX_TABLE_ROWS, rows, !self.no_bulk)))
-            }
-            Phase::Tables(_) => {
-                let oids = wanted::fallback_oids(&self.answers, self.named);
-                Phase::Fallbacks(Box::new(Walk::new(&oids, &[], 0, 1, !self.no_bulk)))
-            }
-            Phase::Fallbacks(_) => {
-                let columns = localization::wanted_columns(&self.answers);
-                Phase::Localizations(Box::new(Walk::new(&columns, &[], 0, 1, !self.no_bulk)))
-            }
-            Phase::Localizations(_) => {
-                let oids = localization::missing_charsets(&self.answers);
-                Phase::Charsets(Box::new(BatchGet::new(oids, GET_WIDTH, self.via == Via::SnmpV1)))
-            }
-            Phase::Charsets(_) if self.answers.first(oids::ALERT_CODE).is_some() => self.alerts_phase(),
-            Phase::Alerts(_) if self.planned => {
-                let supplies = self.patched.as_ref().map_or(&[][..], |reading| &reading.supplies);
-                self.plan.learn_alerts(&self.answers, supplies);
-                Phase::Done
-            }
-            Phase::Frequent | Phase::Prepared(_) | Phase::Charsets(_) | Phase::Alerts(_) | Phase::Done => {
-                Phase::Done
-            }
-        };
-    }
 }
-
-const HR_DEVICE_ENTRY: &[u32] = &[1, 3, 6, 1, 2, 1, 25, 3, 2, 1];
-const IF_ENTRY: &[u32] = &[1, 3, 6, 1, 2, 1, 2, 2, 1];

@@ -41,6 +41,7 @@ use quire_snmp::{MatchedVarBinds, PreparedRequest, SnmpRequest, ValueRef, VarBin
 use crate::mib::alert_table::PrtAlerts;
 use crate::mib::multi_device::MultiDevice;
 use crate::mib::{localization, oids, standard};
+use crate::prefetch::ModelHints;
 use crate::read::answers::SnmpAnswers;
 use crate::read_plan::delta::{ReadDelta, hash_markers, is_replaced};
 use crate::read_plan::learn::ReadPlanBuilder;
@@ -111,6 +112,8 @@ pub struct ReadPlanState {
     prepared_bulk: [Option<Arc<PreparedRequest>>; 2],
     /// The values from the probe, for the first read.
     probe_answers: Option<Box<SnmpAnswers>>,
+    /// What first reads have learnt of each model, for the first read.
+    pub(super) model_hints: Option<ModelHints>,
     /// How to read the JetDirect card, where the printer of this plan is behind a context of the card's.
     pub(super) card: Option<ReadPlan>,
     /// GETBULK brought nothing.

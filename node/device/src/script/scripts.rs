@@ -7,10 +7,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError, RwLock};
 
 use quire_proto::text::sanitize;
+use quire_snmp::VarBind;
 use tokio::sync::Semaphore;
 
 use super::{MatchSubject, Profile, ScriptFailure};
+use crate::ReadPlan;
 use crate::mib::family::FamilyObjects;
+use crate::prefetch::ModelHints;
 
 /// Sources that ship with the program. A test holds that each is a profile and that no file is left out.
 pub(super) const BUILT_IN: &[&str] = &[
@@ -118,6 +121,8 @@ struct Inner {
     runs: Mutex<BTreeMap<VersionKey, (u64, u64, String)>>,
     /// Where this node holds recordings to try new versions on.
     recordings: Option<PathBuf>,
+    /// Replaced with the profiles, whose objects the hints ask for.
+    model_hints: RwLock<ModelHints>,
 }
 
 /// Run statistics of one profile version.
@@ -166,6 +171,7 @@ impl ProfileRegistry {
             running: Arc::new(Semaphore::new(MAX_RUNNING_SCRIPTS)),
             runs: Mutex::default(),
             recordings,
+            model_hints: RwLock::default(),
         };
         ProfileRegistry(Arc::new(inner))
     }
@@ -179,6 +185,15 @@ impl ProfileRegistry {
     pub fn set_overrides(&self, profiles: Vec<Profile>) {
         let active = ProfileSet::of(override_built_in(profiles));
         *self.0.active.write().unwrap_or_else(PoisonError::into_inner) = active;
+        *self.0.model_hints.write().unwrap_or_else(PoisonError::into_inner) = ModelHints::default();
+    }
+
+    /// A plan for the first read of a device that has just answered a probe. The read uses what earlier ones have learnt of
+    /// its model.
+    pub fn first_read_plan(&self, probe: &[VarBind]) -> ReadPlan {
+        let mut plan = ReadPlan::from_probe(probe);
+        plan.model_hints = Some(self.0.model_hints.read().unwrap_or_else(PoisonError::into_inner).clone());
+        plan
     }
 
     /// All in force.

@@ -1,0 +1,98 @@
+//! The cache of prefetch hints by device model.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use quire_proto::oid::Oid;
+use quire_snmp::SnmpRequest;
+
+use crate::mib::{oids, supply};
+use crate::read::answers::{SnmpAnswers, octets};
+
+/// Models in the cache. One more empties it.
+const MAX_MODELS: usize = 1_024;
+/// Hints made for one model. The first is made from GETs, and asks for each missing object; the second from the responses to
+/// that, which show the missing objects that one GETNEXT covers.
+const GENERATIONS: u8 = 2;
+/// Requests of a model's hint that may fail before its devices are read without it.
+const MAX_FAILURES: u8 = 3;
+
+/// The requests that fetch what a first read of one model needs after its first response.
+#[derive(Debug)]
+pub(super) struct ModelHint {
+    pub(super) requests: Vec<SnmpRequest>,
+    /// The instances among them that a read asks by GET, and that the model has.
+    pub(super) present: Vec<Oid>,
+}
+
+/// A hash of a device's model and of the number of its supplies. A collision costs only requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct ModelKey(u64);
+
+impl ModelKey {
+    pub(super) fn of(answers: &SnmpAnswers) -> ModelKey {
+        const SERIAL_HEAD: usize = 6;
+        let text = |root: &[u32]| answers.first(root).and_then(|(_, value)| octets(value));
+        let name = text(oids::HR_DEVICE_DESCR).or_else(|| text(oids::SYS_DESCR)).unwrap_or_default();
+        // Some devices append their serial number.
+        let serial = text(oids::PRT_SERIAL).and_then(|serial| serial.get(..SERIAL_HEAD));
+        let end = serial.and_then(|serial| name.windows(SERIAL_HEAD).position(|part| part == serial));
+        let mut hasher = DefaultHasher::new();
+        name[..end.unwrap_or(name.len())].hash(&mut hasher);
+        answers.cell(oids::SYS_OBJECT_ID, &[0]).hash(&mut hasher);
+        supply::COLUMNS.map(|column| answers.rows(column).len()).hash(&mut hasher);
+        ModelKey(hasher.finish())
+    }
+}
+
+/// The right to make a model's next hint. If its read fails and drops it, the next read gets one.
+#[derive(Debug)]
+pub(super) struct HintLease(Arc<u8>);
+
+#[derive(Debug, Default)]
+struct ModelEntry {
+    hint: Option<Arc<ModelHint>>,
+    generation: u8,
+    failures: u8,
+    lease: Weak<u8>,
+}
+
+/// The hints of one node or scan. Cheap to clone; all clones share the same state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ModelHints(Arc<Mutex<HashMap<ModelKey, ModelEntry>>>);
+
+impl ModelHints {
+    fn lock(&self) -> MutexGuard<'_, HashMap<ModelKey, ModelEntry>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn look_up(&self, key: ModelKey) -> (Option<Arc<ModelHint>>, Option<HintLease>) {
+        let mut models = self.lock();
+        if models.len() >= MAX_MODELS && !models.contains_key(&key) {
+            models.clear();
+        }
+        let entry = models.entry(key).or_default();
+        if entry.failures >= MAX_FAILURES {
+            return (None, None);
+        }
+        let lease = (entry.generation < GENERATIONS && entry.lease.strong_count() == 0).then(|| {
+            let lease = Arc::new(entry.generation + 1);
+            entry.lease = Arc::downgrade(&lease);
+            HintLease(lease)
+        });
+        (entry.hint.clone(), lease)
+    }
+
+    pub(super) fn store(&self, key: ModelKey, lease: HintLease, hint: ModelHint) {
+        if let Some(entry) = self.lock().get_mut(&key) {
+            (entry.hint, entry.generation) = (Some(Arc::new(hint)), *lease.0);
+        }
+    }
+
+    pub(super) fn count_failure(&self, key: ModelKey) {
+        if let Some(entry) = self.lock().get_mut(&key) {
+            entry.failures = entry.failures.saturating_add(1);
+        }
+    }
+}
