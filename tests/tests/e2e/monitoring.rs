@@ -1,0 +1,72 @@
+//! Tests of the Prometheus rules and the Grafana dashboard in `deploy/monitoring`.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use quire_test_support::{Need, skip};
+use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster};
+use quire_tests::process::{http_get, run, wait};
+use serde_json::{Value, json};
+
+fn file(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring").join(name)
+}
+
+fn metric_names(text: &str) -> BTreeSet<&str> {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    words.filter(|word| word.starts_with("quire_")).collect()
+}
+
+#[test]
+fn promtool_accepts_the_rules_and_the_dashboard_queries() -> Result<()> {
+    let promtool = Path::new("/usr/bin/promtool");
+    if !promtool.exists() {
+        skip(Need::Tool, "promtool is not installed");
+        return Ok(());
+    }
+    let tests = std::fs::read_to_string(file("quire-rules-test.yml"))?;
+    for line in std::fs::read_to_string(file("quire-rules.yml"))?.lines() {
+        let name = line.trim().strip_prefix("- alert: ");
+        ensure!(name.is_none_or(|name| tests.contains(name)), "no test of {name:?}");
+    }
+    let check = |verb: &str, path: &Path| {
+        run(promtool, &[verb, "rules", &path.to_string_lossy()], TRANSITION_TIMEOUT)?.ok()
+    };
+    check("test", &file("quire-rules-test.yml"))?;
+
+    // As recording rules, which promtool parses. JSON is YAML.
+    let dashboard: Value = serde_json::from_slice(&std::fs::read(file("quire-dashboard.json"))?)?;
+    let panels = dashboard["panels"].as_array().context("no panels")?;
+    let targets = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
+    let rules: Vec<Value> = (targets.filter_map(|target| target["expr"].as_str()).enumerate())
+        .map(|(n, expr)| json!({"record": format!("q{n}"), "expr": expr.replace("$__rate_interval", "5m")}))
+        .collect();
+    ensure!(rules.len() >= 10, "{} queries", rules.len());
+    let queries = tempfile::NamedTempFile::new()?;
+    std::fs::write(&queries, json!({"groups": [{"name": "dashboard", "rules": rules}]}).to_string())?;
+    check("check", queries.path()).map(drop)
+}
+
+#[test]
+fn every_metric_of_the_rules_and_the_dashboard_is_served() -> Result<()> {
+    let mut cluster = TestCluster::start(&["n1"])?;
+    cluster.start_admin()?;
+    let admin = cluster.admin().context("no Web Admin")?.console;
+    let served = wait("the leader's metrics", TRANSITION_TIMEOUT, || {
+        let text =
+            [http_get(cluster.node("n1")?.console, "/metrics")?.1, http_get(admin, "/metrics")?.1].concat();
+        for sample in ["quire_leader 1", "quire_members_down 0", "quire_disk_low 0", "quire_enrolled 0"] {
+            ensure!(text.lines().any(|line| line == sample), "no `{sample}` in {text}");
+        }
+        Ok(text.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join("\n"))
+    })?;
+    let served = metric_names(&served);
+    for name in ["quire-rules.yml", "quire-dashboard.json"] {
+        let text = std::fs::read_to_string(file(name))?;
+        let used = metric_names(&text);
+        let missing: Vec<_> = used.difference(&served).collect();
+        ensure!(used.len() >= 10 && missing.is_empty(), "{name} uses {missing:?}, which no program serves");
+    }
+    cluster.finish()
+}
