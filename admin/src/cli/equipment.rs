@@ -1,0 +1,135 @@
+//! The `equipment` commands: list, set and import the managed flag and the equipment ID of devices.
+
+use std::io;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use clap::{ArgGroup, Subcommand};
+use quire_proto::input::same_name;
+use quire_web::columns::Column;
+use quire_web::input_file;
+
+use super::print::ListingFormat;
+use super::{print, print_line};
+use crate::equipment::sheet::{MAX_SHEET_BYTES, read_sheet};
+use crate::equipment::{EquipmentEdit, EquipmentLine, EquipmentQuery, parse_managed};
+use crate::store::{ActionError, AdminStore};
+
+const EQUIPMENT: &[Column] = &[
+    ("SITE", "site"),
+    ("DEVICE", "device"),
+    ("MODEL", "model"),
+    ("SERIAL", "serial"),
+    ("MANAGED", "managed"),
+    ("EQUIPMENT ID", "equipment_id"),
+];
+pub(crate) const IMPORTED_ROWS: &[Column] = &[
+    ("SHEET", "sheet"),
+    ("ROW", "row"),
+    ("SERIAL", "serial"),
+    ("SITE", "before.site"),
+    ("NEW MANAGED", "managed"),
+    ("NEW EQUIPMENT ID", "equipment_id"),
+    ("OLD EQUIPMENT ID", "before.equipment_id"),
+    ("NOT USED BECAUSE", "problem"),
+];
+
+#[derive(Debug, Subcommand)]
+pub(super) enum EquipmentCommand {
+    /// List devices with their managed flag and equipment ID; the CSV can be edited and imported
+    List {
+        /// Of this site alone
+        #[arg(long, value_name = "NAME")]
+        site: Option<String>,
+        /// Only managed devices, or only the others
+        #[arg(long, value_name = "yes|no", value_parser = parse_managed)]
+        managed: Option<bool>,
+        /// How to print
+        #[arg(long, value_enum, default_value_t)]
+        format: ListingFormat,
+    },
+    /// Mark devices as managed or not, or set one device's equipment ID
+    #[command(group(ArgGroup::new("value").required(true).multiple(true)))]
+    Set {
+        /// The site's name
+        site: String,
+        /// Serial numbers or ids
+        #[arg(required = true, value_name = "DEVICE")]
+        devices: Vec<String>,
+        /// Whether the devices are billed and supplied
+        #[arg(long, group = "value", value_name = "yes|no", value_parser = parse_managed)]
+        managed: Option<bool>,
+        /// The number in the accounting system; "" removes it
+        #[arg(long, group = "value", value_name = "TEXT")]
+        equipment_id: Option<String>,
+    },
+    /// Import both from a CSV or xlsx file, by serial number; exits with 1 if a row is not used
+    Import {
+        /// The file, or - for standard input
+        file: PathBuf,
+        /// Only print what would change
+        #[arg(long)]
+        preview: bool,
+        /// How to print the rows that change a device or are not used
+        #[arg(long, value_enum, default_value_t)]
+        format: ListingFormat,
+    },
+}
+
+pub(super) async fn run(store: &AdminStore, command: &EquipmentCommand) -> anyhow::Result<()> {
+    match command {
+        EquipmentCommand::List { site, managed, format } => {
+            print(*format, EQUIPMENT, &list(store, site.clone(), *managed).await?)
+        }
+        EquipmentCommand::Set { site, devices, managed, equipment_id } => {
+            let lines = list(store, Some(site.clone()), None).await?;
+            let devices = devices.iter().map(|typed| Ok((site.clone(), device_id(&lines, site, typed)?)));
+            let devices = devices.collect::<anyhow::Result<Vec<_>>>()?;
+            let edit = EquipmentEdit { managed: *managed, equipment_id: equipment_id.clone() };
+            print(ListingFormat::Table, EQUIPMENT, &store.set_equipment(&devices, &edit).await?)
+        }
+        EquipmentCommand::Import { file, preview, format } => {
+            let read =
+                || read_sheet(&input_file::read_bytes(file, MAX_SHEET_BYTES)?).map_err(|why| anyhow!(why));
+            let rows = read().with_context(|| format!("read {}", input_file::display_name(file)))?;
+            let result = store.import_equipment(&rows, !preview).await?;
+            if !result.rows.is_empty() || *format != ListingFormat::Table {
+                print(*format, IMPORTED_ROWS, &result.rows)?;
+            }
+            ensure!(result.not_used == 0, "{}", result.summary());
+            print_line(io::stderr(), &result.summary());
+            Ok(())
+        }
+    }
+}
+
+async fn list(
+    store: &AdminStore,
+    site: Option<String>,
+    managed: Option<bool>,
+) -> anyhow::Result<Vec<EquipmentLine>> {
+    if let Some(site) = &site
+        && !store.knows_site(site).await?
+    {
+        return Err(ActionError::no_site(site).into());
+    }
+    Ok(store.equipment(&EquipmentQuery { site, managed, ..EquipmentQuery::default() }).await?)
+}
+
+/// The id of the one device that has this id or serial number.
+fn device_id(lines: &[EquipmentLine], site: &str, typed: &str) -> anyhow::Result<String> {
+    let is_named = |line: &&EquipmentLine| {
+        line.device == typed || line.serial.as_deref().is_some_and(|serial| same_name(serial, typed))
+    };
+    let ids: Vec<&str> = lines.iter().filter(is_named).map(|line| line.device.as_str()).collect();
+    match ids[..] {
+        [id] => Ok(id.to_owned()),
+        [] => {
+            bail!("the site `{site}` has no device `{typed}`: `equipment list` prints serial numbers and ids")
+        }
+        _ => bail!(
+            "several devices have the serial number `{typed}`: name one by its id, {}",
+            ids.join(" or ")
+        ),
+    }
+}

@@ -1,0 +1,147 @@
+//! The API for the managed flag and the equipment ID of devices.
+
+use axum::Json;
+use axum::extract::{Path, Query};
+use axum::response::Response;
+use serde::Deserialize;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+use super::{MAX_IMPORT_BYTES, MAX_SELECTION_BYTES, read_file};
+use crate::console::api::{AdminApiError, ApiErrorBody, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response};
+use crate::console::pages::percent_encode;
+use crate::console::{AdminCaller, RouteAccess, RouteTable};
+use crate::equipment::import::EquipmentImport;
+use crate::equipment::{EquipmentEdit, EquipmentLine, EquipmentQuery};
+use crate::store::ActionError;
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .api(RouteAccess::Viewer, routes!(list_equipment))
+        .api(RouteAccess::Operator, routes!(change_equipment))
+        .api(RouteAccess::Operator, routes!(mark_managed))
+        .body_limit(MAX_SELECTION_BYTES)
+        .api(RouteAccess::Operator, routes!(import_equipment))
+        .body_limit(MAX_IMPORT_BYTES)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct EquipmentParams {
+    /// Only the site of this name.
+    site: Option<String>,
+    /// Only managed devices, or only the others.
+    managed: Option<bool>,
+    /// Objects on a page: 1,000 by default, 10,000 at most.
+    limit: Option<u32>,
+    /// Where to continue, from the `Link` header of the page before.
+    after: Option<String>,
+}
+
+/// List devices with their managed flag and equipment ID.
+#[utoipa::path(get, path = "/api/v1/equipment", tag = "equipment", params(EquipmentParams),
+    responses((status = 200, description = "One page of devices, by site and id", body = [EquipmentLine]),
+              (status = 404, description = "No such site", body = ApiErrorBody)))]
+async fn list_equipment(
+    caller: AdminCaller,
+    Query(params): Query<EquipmentParams>,
+) -> Result<Response, AdminApiError> {
+    let EquipmentParams { site, managed, limit, after } = params;
+    if let Some(site) = &site
+        && !caller.store.knows_site(site).await?
+    {
+        return Err(ActionError::no_site(site).into());
+    }
+    let cursor = |after: String| {
+        let parsed = after.split_once('.').and_then(|(key, id)| Some((key.parse().ok()?, id.to_owned())));
+        parsed.ok_or_else(|| {
+            ActionError::Invalid("`after` is not from the Link header of this listing".to_owned())
+        })
+    };
+    let (limit, after) =
+        (limit.unwrap_or(DEFAULT_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE), after.map(cursor).transpose()?);
+    let query = EquipmentQuery { site, managed, after, limit: Some(limit), device: None };
+    let lines = caller.store.equipment(&query).await?;
+    let next = lines.get(limit as usize - 1).map(|last| {
+        let site = query.site.map(|site| format!("site={}&", percent_encode(&site))).unwrap_or_default();
+        let managed = managed.map(|managed| format!("managed={managed}&")).unwrap_or_default();
+        format!("{site}{managed}limit={limit}&after={}.{}", last.site_key, percent_encode(&last.device))
+    });
+    Ok(list_response(&lines, next))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct EquipmentChange {
+    /// Whether the dealer bills and supplies the device.
+    managed: Option<bool>,
+    /// At most 64 characters. An empty text removes the equipment ID.
+    equipment_id: Option<String>,
+}
+
+/// Change a device's managed flag, its equipment ID, or both.
+#[utoipa::path(patch, path = "/api/v1/sites/{site}/devices/{device}/equipment", tag = "equipment",
+    request_body = EquipmentChange,
+    params(("site" = String, Path, description = "The site's name"),
+           ("device" = String, Path, description = "The device's id")),
+    responses((status = 200, description = "The device with its new values", body = EquipmentLine)))]
+async fn change_equipment(
+    caller: AdminCaller,
+    Path((site, device)): Path<(String, String)>,
+    Json(EquipmentChange { managed, equipment_id }): Json<EquipmentChange>,
+) -> Result<Json<EquipmentLine>, AdminApiError> {
+    caller
+        .store
+        .set_equipment(&[(site.clone(), device.clone())], &EquipmentEdit { managed, equipment_id })
+        .await?;
+    Ok(Json(caller.store.equipment_of(&site, &device).await?))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct ManagedSelection {
+    /// The site's name.
+    site: String,
+    /// The ids of devices of that site.
+    devices: Vec<String>,
+    /// The new value for all of them.
+    managed: bool,
+}
+
+/// Mark several devices of a site as managed or not. An unknown device refuses the whole request.
+#[utoipa::path(post, path = "/api/v1/equipment/managed", tag = "equipment", request_body = ManagedSelection,
+    responses((status = 200, description = "The devices with their new values", body = [EquipmentLine]),
+              (status = 404, description = "No such site or device", body = ApiErrorBody)))]
+async fn mark_managed(
+    caller: AdminCaller,
+    Json(body): Json<ManagedSelection>,
+) -> Result<Json<Vec<EquipmentLine>>, AdminApiError> {
+    let devices: Vec<_> = body.devices.into_iter().map(|device| (body.site.clone(), device)).collect();
+    let edit = EquipmentEdit { managed: Some(body.managed), equipment_id: None };
+    Ok(Json(caller.store.set_equipment(&devices, &edit).await?))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct EquipmentFile {
+    /// A CSV or xlsx file of at most 32 MB, in base64.
+    file: String,
+    /// Only report what would change.
+    #[serde(default)]
+    preview: bool,
+}
+
+/// Import managed flags and equipment IDs from a spreadsheet, by serial number.
+#[utoipa::path(post, path = "/api/v1/equipment/import", tag = "equipment", request_body = EquipmentFile,
+    responses((status = 200, description = "The changes, and the rows that were not used", body = EquipmentImport)))]
+async fn import_equipment(
+    caller: AdminCaller,
+    Json(mut body): Json<EquipmentFile>,
+) -> Result<Json<EquipmentImport>, AdminApiError> {
+    body.file.retain(|c| !c.is_ascii_whitespace());
+    let file = data_encoding::BASE64.decode(body.file.as_bytes());
+    let file = file.map_err(|error| ActionError::Invalid(format!("`file` is not in base64: {error}")))?;
+    let rows = read_file(file).await.map_err(ActionError::Invalid)?;
+    Ok(Json(caller.store.import_equipment(&rows, !body.preview).await?))
+}

@@ -1,0 +1,208 @@
+//! Forms for a device's managed flag and equipment ID: on its page, for several devices at once, and the import of
+//! a spreadsheet. `api` offers the same.
+//!
+//! The preview of an import carries the file's rows in its form, so any server can complete the import.
+
+mod api;
+
+use askama::Template;
+use axum::extract::multipart::{MultipartError, MultipartRejection};
+use axum::extract::{Form, Multipart, Path};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::response::{Html, IntoResponse as _, Response};
+use quire_web::{Notice, counted};
+use serde::Deserialize;
+
+use crate::cli::equipment::IMPORTED_ROWS;
+use crate::console::pages::device_href;
+use crate::console::table::csv_download;
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
+use crate::equipment::EquipmentEdit;
+use crate::equipment::import::{EquipmentImport, ImportedRow};
+use crate::equipment::sheet::{self, MAX_SHEET_BYTES, MAX_SHEET_ROWS, SheetRow};
+use crate::store::{ActionError, AdminStore};
+
+const IMPORT_PATH: &str = "/equipment/import";
+/// Room for a file in base64, or for its rows as JSON.
+const MAX_IMPORT_BYTES: usize = MAX_SHEET_BYTES / 2 * 3;
+/// Room for 10,000 selected devices.
+const MAX_SELECTION_BYTES: usize = 1 << 20;
+/// Rows of each kind that the page of an import lists. Its download has all.
+const LISTED_ROWS: usize = 500;
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .post("/sites/{site}/devices/{device}/equipment", RouteAccess::Operator, save)
+        .post("/equipment/managed", RouteAccess::Operator, mark_selected)
+        .body_limit(MAX_SELECTION_BYTES)
+        .get(IMPORT_PATH, RouteAccess::Operator, choose_file)
+        .post(IMPORT_PATH, RouteAccess::Operator, import)
+        .body_limit(MAX_IMPORT_BYTES)
+        .merge(api::routes())
+}
+
+/// The card on a device's page.
+#[derive(Template)]
+#[template(path = "equipment/card.html")]
+pub(crate) struct EquipmentForm {
+    /// The device's page.
+    href: String,
+    managed: bool,
+    equipment_id: String,
+    can_edit: bool,
+}
+
+impl AdminStore {
+    /// The card for a device in scope. It is a form if `can_edit`.
+    pub(crate) async fn equipment_form(
+        &self,
+        site: &str,
+        device: &str,
+        can_edit: bool,
+    ) -> Result<EquipmentForm, ActionError> {
+        let line = self.equipment_of(site, device).await?;
+        let (href, equipment_id) = (device_href(site, device), line.equipment_id.unwrap_or_default());
+        Ok(EquipmentForm { href, managed: line.managed, equipment_id, can_edit })
+    }
+}
+
+/// The card on a page of its own, with what was typed and why it was refused.
+#[derive(Template)]
+#[template(path = "equipment/refused.html")]
+struct RefusedPage {
+    frame: PageFrame,
+    card: EquipmentForm,
+    problem: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct TypedEquipment {
+    managed: bool,
+    equipment_id: String,
+}
+
+async fn save(
+    caller: AdminCaller,
+    Path(device): Path<(String, String)>,
+    Form(TypedEquipment { managed, equipment_id }): Form<TypedEquipment>,
+) -> Result<Response, PageError> {
+    let href = device_href(&device.0, &device.1);
+    let edit = EquipmentEdit { managed: Some(managed), equipment_id: Some(equipment_id.clone()) };
+    match caller.store.set_equipment(&[device], &edit).await {
+        Ok(lines) => {
+            let state = if managed { "managed" } else { "not managed" };
+            let id = lines.into_iter().find_map(|line| line.equipment_id);
+            let id = id.map_or_else(|| "no equipment ID".to_owned(), |id| format!("the equipment ID {id}"));
+            Ok(Notice::success(format!("Saved. The device is {state} and has {id}.")).redirect(&href))
+        }
+        Err(ActionError::Invalid(why)) => {
+            let card = EquipmentForm { href, managed, equipment_id, can_edit: true };
+            let page = RefusedPage { frame: caller.frame(), card, problem: sentence(&why) };
+            Ok((StatusCode::BAD_REQUEST, Html(page.render()?)).into_response())
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The device list that a form was sent from, with its filters.
+fn referring_list(headers: &HeaderMap) -> String {
+    let referrer = headers.get(header::REFERER).and_then(|value| value.to_str().ok()?.parse::<Uri>().ok());
+    let list = referrer.filter(|uri| uri.path() == "/devices" || uri.path().starts_with("/sites/"));
+    list.and_then(|uri| Some(uri.path_and_query()?.to_string())).unwrap_or_else(|| "/devices".to_owned())
+}
+
+/// Each `device` field is a site's name, a slash and a device's id.
+async fn mark_selected(
+    caller: AdminCaller,
+    headers: HeaderMap,
+    Form(fields): Form<Vec<(String, String)>>,
+) -> Result<Response, PageError> {
+    let values =
+        |name: &'static str| fields.iter().filter(move |field| field.0 == name).map(|field| &field.1);
+    let managed = values("managed").find_map(|value| value.parse::<bool>().ok());
+    let managed =
+        managed.ok_or(PageError::BadRequest("the form does not say whether the devices are managed"))?;
+    let devices = values("device").filter_map(|value| value.rsplit_once('/'));
+    let devices: Vec<_> = devices.map(|(site, device)| (site.to_owned(), device.to_owned())).collect();
+    let back = referring_list(&headers);
+    if devices.is_empty() {
+        return Ok(
+            Notice::warning("No device was selected. Tick the devices to change first.").redirect(&back)
+        );
+    }
+    let edit = EquipmentEdit { managed: Some(managed), equipment_id: None };
+    let count = caller.store.set_equipment(&devices, &edit).await?.len() as u64;
+    let state = if managed { "managed" } else { "not managed" };
+    Ok(Notice::success(format!("Marked {} as {state}.", counted(&count, "device"))).redirect(&back))
+}
+
+#[derive(Template)]
+#[template(path = "equipment/import.html")]
+struct ImportPage {
+    frame: PageFrame,
+    /// `None` until a file is chosen.
+    result: Option<EquipmentImport>,
+    /// The file's rows as JSON.
+    rows: String,
+}
+
+impl ImportPage {
+    /// The first rows that are not used, or the first that change a device.
+    fn listed(&self, with_problem: bool) -> Vec<&ImportedRow> {
+        let rows = self.result.iter().flat_map(|result| &result.rows);
+        rows.filter(|row| row.problem.is_some() == with_problem).take(LISTED_ROWS).collect()
+    }
+
+    fn is_cut(&self) -> bool {
+        self.result.as_ref().is_some_and(|result| result.changed.max(result.not_used) > LISTED_ROWS as u64)
+    }
+}
+
+async fn choose_file(caller: AdminCaller) -> Result<Html<String>, PageError> {
+    Ok(Html(ImportPage { frame: caller.frame(), result: None, rows: String::new() }.render()?))
+}
+
+/// Reads a file on a thread for blocking work: a large workbook takes seconds.
+async fn read_file(file: impl AsRef<[u8]> + Send + 'static) -> Result<Vec<SheetRow>, String> {
+    let reading = tokio::task::spawn_blocking(move || sheet::read_sheet(file.as_ref()));
+    reading.await.map_err(|_| "the file is damaged: save it again as .xlsx or CSV".to_owned())?
+}
+
+/// The rows of the uploaded file or of a preview, and the button that was pressed.
+async fn read_form(form: Option<Multipart>) -> Result<(Vec<SheetRow>, String), String> {
+    let unreadable = |error: MultipartError| match error.status() {
+        StatusCode::PAYLOAD_TOO_LARGE => sheet::too_large(),
+        _ => "the file did not arrive completely: upload it again".to_owned(),
+    };
+    let no_file = "choose a CSV or .xlsx file";
+    let (mut form, mut rows, mut action) = (form.ok_or(no_file)?, None, String::new());
+    while let Some(field) = form.next_field().await.map_err(unreadable)? {
+        let name = field.name().unwrap_or_default().to_owned();
+        let content = field.bytes().await.map_err(unreadable)?;
+        match name.as_str() {
+            "file" if rows.is_none() => rows = Some(read_file(content).await?),
+            "rows" => rows = serde_json::from_slice(&content).ok(),
+            "action" => action = String::from_utf8_lossy(&content).into_owned(),
+            _ => {}
+        }
+    }
+    let rows: Vec<SheetRow> = rows.ok_or(no_file)?;
+    if rows.len() > MAX_SHEET_ROWS { Err(sheet::too_many_rows()) } else { Ok((rows, action)) }
+}
+
+async fn import(
+    caller: AdminCaller,
+    form: Result<Multipart, MultipartRejection>,
+) -> Result<Response, PageError> {
+    let (rows, action) = match read_form(form.ok()).await {
+        Ok(read) => read,
+        Err(why) => return Ok(Notice::error(sentence(&why)).redirect(IMPORT_PATH)),
+    };
+    let result = caller.store.import_equipment(&rows, action == "import").await?;
+    if action == "download" {
+        return csv_download("import", IMPORTED_ROWS, &result.rows);
+    }
+    let rows = serde_json::to_string(&rows).map_err(anyhow::Error::from)?;
+    Ok(Html(ImportPage { frame: caller.frame(), result: Some(result), rows }.render()?).into_response())
+}

@@ -1,0 +1,290 @@
+//! What the dealer records about a device: whether it is managed, and its equipment ID in the accounting system.
+//!
+//! This file lists and changes these records. `sheet` reads a spreadsheet file into rows, `headings` knows how
+//! people spell headings and values, and `import` matches the rows to devices by serial number.
+//!
+//! Invariant: a device without a row in `equipment` is managed and has no equipment ID.
+
+mod headings;
+pub mod import;
+pub mod sheet;
+
+use std::collections::BTreeMap;
+
+use quire_proto::input::normalize_name;
+use serde::Serialize;
+use sqlx::{Any, AssertSqlSafe, Transaction};
+use utoipa::ToSchema;
+
+pub(crate) use self::headings::parse_managed;
+use crate::store::database::{fold_case, strip_nul, value_rows};
+use crate::store::selection::CURRENT_SITES_SQL;
+use crate::store::{ActionError, AdminStore, AdminStoreError};
+
+/// Length limit of an equipment ID.
+const MAX_ID_CHARS: usize = 64;
+/// Rows that one statement writes.
+const ROWS_PER_STATEMENT: usize = 32;
+/// Devices of one site that an audit entry names. It counts the others.
+const AUDITED_DEVICES: usize = 20;
+
+/// A device with the dealer's record of it.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct EquipmentLine {
+    /// The site's name.
+    pub site: String,
+    /// The device's id.
+    pub device: String,
+    /// As the device reports it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serial: Option<String>,
+    /// As the device reports it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub model: Option<String>,
+    /// Whether the dealer bills and supplies it.
+    pub managed: bool,
+    /// Its number in the dealer's accounting system.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub equipment_id: Option<String>,
+    #[serde(skip)]
+    pub(crate) site_key: i64,
+    /// True if it left the reports.
+    #[serde(skip)]
+    is_expired: bool,
+}
+
+/// Which devices to list.
+#[derive(Clone, Debug, Default)]
+pub struct EquipmentQuery {
+    /// A site's name.
+    pub site: Option<String>,
+    /// A device's id.
+    pub device: Option<String>,
+    /// Only managed devices, or only the others.
+    pub managed: Option<bool>,
+    /// The site key and the id of the last device of the page before.
+    pub after: Option<(i64, String)>,
+    /// All devices if `None`.
+    pub limit: Option<u32>,
+}
+
+/// New values for a device. `None` keeps a value.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EquipmentEdit {
+    /// Whether the device is managed.
+    pub managed: Option<bool>,
+    /// An empty text removes the equipment ID.
+    pub equipment_id: Option<String>,
+}
+
+impl EquipmentEdit {
+    /// The same edit without the values that `line` has already.
+    fn differences(&self, line: &EquipmentLine) -> EquipmentEdit {
+        let stored = line.equipment_id.as_deref().unwrap_or_default();
+        EquipmentEdit {
+            managed: self.managed.filter(|managed| *managed != line.managed),
+            equipment_id: self.equipment_id.clone().filter(|id| id != stored),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        *self == EquipmentEdit::default()
+    }
+
+    /// The edit in the words of the audit log.
+    fn describe(&self, line: &EquipmentLine) -> String {
+        let managed = self.managed.map(|is| if is { "managed" } else { "not managed" }.to_owned());
+        let was = line.equipment_id.as_ref().map(|id| format!(" (was {id})")).unwrap_or_default();
+        let id = self.equipment_id.as_deref().map(|id| match id {
+            "" => format!("no equipment ID{was}"),
+            id => format!("equipment ID {id}{was}"),
+        });
+        let values: Vec<String> = managed.into_iter().chain(id).collect();
+        format!("{}: {}", line.serial.as_ref().unwrap_or(&line.device), values.join(", "))
+    }
+}
+
+/// An equipment ID as it is stored.
+fn checked_id(typed: &str) -> Result<String, String> {
+    let id = normalize_name(typed);
+    if id.chars().count() > MAX_ID_CHARS || id.contains(char::is_control) {
+        return Err(format!("an equipment ID is one line of at most {MAX_ID_CHARS} characters"));
+    }
+    Ok(id)
+}
+
+impl AdminStore {
+    /// Devices in scope by site and id, also those that left the reports or were added for typed meters.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn equipment(&self, query: &EquipmentQuery) -> Result<Vec<EquipmentLine>, AdminStoreError> {
+        type Row = (i64, String, String, Option<String>, Option<String>, i64, i64, Option<String>);
+        // Each filter that is set is a plain condition, so that it uses its index.
+        let site = if query.site.is_some() { "s.folded = $1" } else { "$1 IS NULL" };
+        let device = if query.device.is_some() { "d.id = $2" } else { "$2 IS NULL" };
+        let (after_site, after_id) = query.after.clone().unwrap_or_default();
+        let rows: Vec<Row> = sqlx::query_as(self.scoped(format!(
+            "SELECT d.site, s.name, d.id, d.serial, d.model, d.expired_at_ms, coalesce(e.managed, 1), e.equipment_id
+             FROM (SELECT site, id, serial, model, expired_at_ms FROM devices
+                   UNION ALL SELECT site, id, serial, model, retired_at_ms FROM manual_devices) d
+             JOIN sites s ON s.key = d.site
+             LEFT JOIN equipment e ON e.site = d.site AND e.device = d.id
+             WHERE {site} AND {device} AND coalesce(e.managed, 1) <> $3 AND (d.site, d.id) > ($4, $5)
+                 AND {CURRENT_SITES_SQL}
+             ORDER BY d.site, d.id LIMIT $6"
+        )))
+        .bind(query.site.as_deref().map(fold_case))
+        .bind(query.device.as_deref().map(strip_nul))
+        .bind(query.managed.map_or(-1, |managed| i64::from(!managed)))
+        .bind(after_site)
+        .bind(strip_nul(&after_id))
+        .bind(query.limit.map_or(i64::MAX, i64::from))
+        .fetch_all(&self.read)
+        .await?;
+        let line = |(site_key, site, device, serial, model, expired_ms, managed, equipment_id): Row| {
+            let (managed, is_expired) = (managed != 0, expired_ms != 0);
+            EquipmentLine { site, device, serial, model, managed, equipment_id, site_key, is_expired }
+        };
+        Ok(rows.into_iter().map(line).collect())
+    }
+
+    /// One device in scope, by its site's name and its id.
+    ///
+    /// # Errors
+    /// [`ActionError::NotFound`] if there is none.
+    pub async fn equipment_of(&self, site: &str, device: &str) -> Result<EquipmentLine, ActionError> {
+        let (named, id) = (Some(site.to_owned()), Some(device.to_owned()));
+        let found = self.equipment(&EquipmentQuery { site: named, device: id, ..Default::default() }).await?;
+        let missing = || format!("the site `{site}` has no device with the id `{device}`");
+        found.into_iter().next().ok_or_else(|| ActionError::NotFound(missing()))
+    }
+
+    /// Applies one edit to devices, each given as its site's name and its id. Changes all of them or none, and
+    /// returns them with their new values.
+    ///
+    /// # Errors
+    /// [`ActionError`] for an unknown device or an invalid edit.
+    pub async fn set_equipment(
+        &self,
+        devices: &[(String, String)],
+        edit: &EquipmentEdit,
+    ) -> Result<Vec<EquipmentLine>, ActionError> {
+        let mut found = BTreeMap::new();
+        for (site, device) in devices {
+            let line = self.equipment_of(site, device).await?;
+            found.insert((line.site_key, line.device.clone()), line);
+        }
+        let mut lines: Vec<EquipmentLine> = found.into_values().collect();
+        let id = edit.equipment_id.as_deref().map(checked_id).transpose().map_err(ActionError::Invalid)?;
+        if lines.len() > 1 && id.as_ref().is_some_and(|id| !id.is_empty()) {
+            return Err(ActionError::Invalid("an equipment ID is for one device: name only one".to_owned()));
+        }
+        let edit = EquipmentEdit { managed: edit.managed, equipment_id: id };
+        let edits: Vec<_> = lines.iter().map(|line| (line, edit.differences(line))).collect();
+        self.write_equipment(&edits, "equipment.set").await?;
+        for line in &mut lines {
+            line.managed = edit.managed.unwrap_or(line.managed);
+            let id = edit.equipment_id.clone().or(line.equipment_id.take());
+            line.equipment_id = id.filter(|id| !id.is_empty());
+        }
+        Ok(lines)
+    }
+
+    /// Writes the edits of different devices in one transaction, with one audit entry for each site.
+    async fn write_equipment(
+        &self,
+        edits: &[(&EquipmentLine, EquipmentEdit)],
+        action: &str,
+    ) -> Result<(), AdminStoreError> {
+        let mut sites: BTreeMap<i64, Vec<&(&EquipmentLine, EquipmentEdit)>> = BTreeMap::new();
+        for edit in edits.iter().filter(|(_, edit)| !edit.is_empty()) {
+            sites.entry(edit.0.site_key).or_default().push(edit);
+        }
+        if sites.is_empty() {
+            return Ok(());
+        }
+        let mut tx = self.begin().await?;
+        for (site, edits) in sites {
+            let lock = sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1");
+            lock.bind(site).execute(&mut *tx).await?;
+            upsert(&mut tx, site, &edits).await?;
+            let mut detail: Vec<String> =
+                edits.iter().take(AUDITED_DEVICES).map(|(line, edit)| edit.describe(line)).collect();
+            if edits.len() > AUDITED_DEVICES {
+                detail.insert(0, format!("{} devices, of which the first {AUDITED_DEVICES}", edits.len()));
+            }
+            self.audit_site_in(&mut tx, site, action, &detail.join("; ")).await?;
+        }
+        tx.commit().await?;
+        self.notify_changed();
+        Ok(())
+    }
+}
+
+/// Writes each value on its own, so that an edit never overwrites a value that it does not name.
+async fn upsert(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    edits: &[&(&EquipmentLine, EquipmentEdit)],
+) -> Result<(), sqlx::Error> {
+    let flags: Vec<_> = edits.iter().filter_map(|(line, edit)| Some((&line.device, edit.managed?))).collect();
+    for rows in flags.chunks(ROWS_PER_STATEMENT) {
+        let sql = format!(
+            "INSERT INTO equipment (site, device, managed) VALUES {}
+             ON CONFLICT (site, device) DO UPDATE SET managed = excluded.managed",
+            value_rows(rows.len(), 1, 2)
+        );
+        let mut insert = sqlx::query(AssertSqlSafe(sql)).bind(site);
+        for (device, managed) in rows {
+            insert = insert.bind(device.as_str()).bind(i64::from(*managed));
+        }
+        insert.execute(&mut **tx).await?;
+    }
+    let ids = edits.iter().filter_map(|(line, edit)| Some((&line.device, edit.equipment_id.as_deref()?)));
+    for rows in ids.collect::<Vec<_>>().chunks(ROWS_PER_STATEMENT) {
+        let sql = format!(
+            "INSERT INTO equipment (site, device, equipment_id, search) VALUES {}
+             ON CONFLICT (site, device) DO UPDATE SET equipment_id = excluded.equipment_id, search = excluded.search",
+            value_rows(rows.len(), 1, 3)
+        );
+        let mut insert = sqlx::query(AssertSqlSafe(sql)).bind(site);
+        for (device, id) in rows {
+            let stored = Some((*id).to_owned()).filter(|id| !id.is_empty());
+            insert = insert.bind(device.as_str()).bind(stored).bind(fold_case(id));
+        }
+        insert.execute(&mut **tx).await?;
+    }
+    Ok(())
+}
+
+/// Carries the record along after readings moved from the device `from` to the device `to`. Call it when the row
+/// of `from` in `devices` is rebuilt, and that of `to` is not yet.
+///
+/// In a merge, `to` keeps its own values and takes those that it lacks. The row of `from` stays, for an undo. In a
+/// split, a new device is unmanaged if `from` is, and an equipment ID that both have stays with `to` alone.
+pub(crate) async fn follow_readings(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    from: &str,
+    to: &str,
+) -> Result<(), sqlx::Error> {
+    let remains = sqlx::query_scalar("SELECT count(*) FROM devices WHERE site = $1 AND id = $2");
+    let remains: i64 = remains.bind(site).bind(from).fetch_one(&mut **tx).await?;
+    let merge = ["INSERT INTO equipment (site, device, managed, equipment_id, search)
+         SELECT site, $3, managed, equipment_id, search FROM equipment WHERE site = $1 AND device = $2
+         ON CONFLICT (site, device) DO UPDATE SET equipment_id = excluded.equipment_id, search = excluded.search
+         WHERE equipment.equipment_id IS NULL"];
+    let split = [
+        "INSERT INTO equipment (site, device, managed)
+         SELECT site, $3, managed FROM equipment WHERE site = $1 AND device = $2 AND managed = 0
+             AND NOT EXISTS (SELECT 1 FROM devices WHERE site = $1 AND id = $3)
+         ON CONFLICT (site, device) DO NOTHING",
+        "UPDATE equipment SET equipment_id = NULL, search = '' WHERE site = $1 AND device = $2
+             AND equipment_id = (SELECT equipment_id FROM equipment WHERE site = $1 AND device = $3)",
+    ];
+    for statement in if remains == 0 { &merge[..] } else { &split[..] } {
+        sqlx::query(*statement).bind(site).bind(from).bind(to).execute(&mut **tx).await?;
+    }
+    Ok(())
+}
