@@ -10,6 +10,21 @@ pub(crate) fn with_site(columns: Columns, format: ListingFormat) -> Vec<Column> 
     [site, for_format(columns, format)].concat()
 }
 
+/// The columns of the device list. Files end with what only the Web Admin knows.
+pub(crate) fn device_columns(format: ListingFormat) -> Vec<Column> {
+    let mut columns = with_site(quire_web::columns::DEVICES, format);
+    if format == ListingFormat::Csv {
+        columns.extend([
+            ("CUSTOMER", "customer"),
+            ("MANAGED", "managed"),
+            ("EQUIPMENT ID", "equipment_id"),
+            ("SILENT", "silent"),
+            ("FIRST SEEN", "first_seen"),
+        ]);
+    }
+    columns
+}
+
 /// The CSV columns for CSV output, otherwise the table columns.
 pub(crate) fn for_format(columns: Columns, format: ListingFormat) -> &'static [Column] {
     if format == ListingFormat::Csv { columns.csv } else { columns.table }
@@ -28,6 +43,9 @@ pub(crate) const SITES: &[Column] = &[
     ("MODE", "mode"),
     ("OVERDUE", "overdue"),
     ("CUSTOMER", "customer"),
+    ("VERSION", "version"),
+    ("NODES BY VERSION", "node_versions"),
+    ("SILENT", "silent"),
 ];
 pub(crate) const CUSTOMERS: &[Column] =
     &[("CUSTOMER", "customer"), ("SITES", "sites"), ("DEVICES", "devices"), ("CREATED", "created_at")];
@@ -78,7 +96,7 @@ pub(crate) const JOBS: &[Column] = &[
     ("DETAIL", "detail"),
     ("BY", "by"),
 ];
-pub(crate) const ALERTS: &[Column] = &[
+pub(crate) const ALERT_LIST: &[Column] = &[
     ("SITE", "site"),
     ("DEVICE", "device"),
     ("NAME", "name"),
@@ -87,6 +105,40 @@ pub(crate) const ALERTS: &[Column] = &[
     ("CLEARED", "cleared_at"),
     ("WHAT", "what"),
     ("ID", "id"),
+    ("SERIAL", "serial"),
+    ("WORK", "work"),
+];
+pub(crate) const ALERT_RULES: &[Column] = &[
+    ("NAME", "name"),
+    ("BUILTIN", "builtin"),
+    ("DESCRIPTION", "description"),
+    ("WHEN", "when"),
+    ("FOR", "for"),
+    ("SITES", "sites"),
+];
+pub(crate) const ALERT_PREVIEW: &[Column] =
+    &[("SITE", "site"), ("DEVICE", "device"), ("SERIAL", "serial"), ("LOCATION", "location"), ("WHAT", "what")];
+pub(crate) const ALERT_RULE_RESULTS: &[Column] = &[("SITE", "site"), ("JOB", "job"), ("ERROR", "error")];
+pub(crate) const ALERT_EXPORT: &[Column] = &[
+    ("SITE", "site"),
+    ("DEVICE", "device"),
+    ("NAME", "name"),
+    ("STATE", "state"),
+    ("RAISED", "raised_at"),
+    ("CLEARED", "cleared_at"),
+    ("WHAT", "what"),
+    ("ID", "id"),
+    ("CUSTOMER", "customer"),
+    ("MODEL", "model"),
+    ("SERIAL", "serial"),
+    ("LOCATION", "location"),
+    ("EQUIPMENT ID", "equipment_id"),
+    ("MANAGED", "managed"),
+    ("WORK", "work"),
+    ("ACKNOWLEDGED", "acknowledged_at"),
+    ("SNOOZED UNTIL", "snoozed_until"),
+    ("HANDLED BY", "handled_by"),
+    ("NOTE", "note"),
 ];
 pub(crate) const BUNDLES: &[Column] = &[
     ("SITE", "site"),
@@ -111,6 +163,9 @@ pub(crate) const USAGE: Columns = Columns {
         ("START TOTAL", "start.counters.total"),
         ("END TOTAL", "end.counters.total"),
         ("END", "end.at"),
+        ("UNCLASSIFIED", "used.unclassified"),
+        ("TYPED", "typed"),
+        ("CUSTOMER", "customer"),
     ],
     csv: &[
         ("SITE", "site"),
@@ -166,6 +221,14 @@ pub(crate) const USAGE: Columns = Columns {
         ("SHEETS", "by_unit.sheets"),
         ("OTHER UNITS", "by_unit.other"),
         ("MONO SHEETS", "mono_sheets"),
+        ("UNCLASSIFIED", "used.unclassified"),
+        ("UNCLASSIFIED REASON", "unclassified_reason"),
+        ("CUSTOMER", "customer"),
+        ("MANAGED", "managed"),
+        ("EQUIPMENT ID", "equipment_id"),
+        ("TYPED", "typed"),
+        ("START TYPED", "start.typed"),
+        ("END TYPED", "end.typed"),
     ],
 };
 
@@ -188,4 +251,8 @@ pub(crate) const SUMS: &[Column] = &[
     ("SHEETS", "by_unit.sheets"),
     ("OTHER UNITS", "by_unit.other"),
     ("MONO SHEETS", "mono_sheets"),
+    ("UNCLASSIFIED", "used.unclassified"),
+    ("TYPED", "typed"),
+    ("CUSTOMER", "customer"),
+    ("FINAL", "final"),
 ];

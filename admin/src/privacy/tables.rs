@@ -211,13 +211,14 @@ impl Forgetting<'_> {
     }
 
     async fn devices(&mut self) -> BatchEnd {
-        let rows: Vec<(String, String, String, Vec<u8>)> = self
-            .by_id("SELECT id, unit, address, reading FROM devices WHERE site = $1 AND id > $2 ORDER BY id LIMIT $3")
+        let rows: Vec<(String, String, String, String, Vec<u8>)> = self
+            .by_id("SELECT id, zone, unit, address, reading FROM devices WHERE site = $1 AND id > $2 ORDER BY id LIMIT $3")
             .await?;
         let last = rows.last().map(|row| after_id(&row.0));
-        for (id, unit, address, reading) in rows {
+        for (id, zone, unit, address, reading) in rows {
             let Some(row) = self.masked_row(unit, address, reading) else { continue };
-            let facts = convert::facts_of(&row.reading).unwrap_or_default();
+            let reading = convert::decode(&row.reading).unwrap_or_default();
+            let (facts, search) = (&reading.facts, device_search_text(&id, &zone, &reading));
             let (address, octets) = host_and_sort_key(&row.address);
             let mut update = sqlx::query(
                 "UPDATE devices SET model = $1, serial = $2, name = $3, location = $4, asset = $5, unit = $6,
@@ -227,8 +228,8 @@ impl Forgetting<'_> {
             for text in [&facts.model, &facts.serial, &facts.name, &facts.location, &facts.asset] {
                 update = update.bind(text.as_deref().map(strip_nul));
             }
-            let update =
-                update.bind(row.unit).bind(address).bind(octets).bind(device_search_text(&id, &facts));
+            let update = update.bind(row.unit).bind(address).bind(octets).bind(search);
+            crate::supplies::forget_names(self.tx, self.site, &id).await?;
             update.bind(row.reading.to_vec()).bind(self.site).bind(id).execute(&mut **self.tx).await?;
         }
         Ok(last)
@@ -266,20 +267,21 @@ impl Forgetting<'_> {
     }
 
     async fn alerts(&mut self) -> BatchEnd {
-        let rows: Vec<(String, String, String, String, String)> = self
+        let rows: Vec<(String, String, String, String, String, String)> = self
             .by_id(
-                "SELECT id, device, subject, what, why FROM alerts WHERE site = $1 AND id > $2 ORDER BY id LIMIT $3",
+                "SELECT id, device, subject, what, why, notes FROM alerts WHERE site = $1 AND id > $2 ORDER BY id LIMIT $3",
             )
             .await?;
         let last = rows.last().map(|row| after_id(&row.0));
-        for (id, device, subject, what, why) in rows {
+        for (id, device, subject, what, why, notes) in rows {
             let values = self.values_of(&device).await?;
             let mut alert = AlertNews { device, subject, what, why, ..AlertNews::default() };
             mask_alert(&values, &mut alert);
             let update = sqlx::query(
-                "UPDATE alerts SET subject = $1, what = $2, why = $3 WHERE site = $4 AND id = $5",
+                "UPDATE alerts SET subject = $1, what = $2, why = $3, notes = $4 WHERE site = $5 AND id = $6",
             );
             let update = update.bind(alert.subject).bind(alert.what).bind(alert.why);
+            let update = update.bind(crate::alerts::redact_notes(&values, &notes));
             update.bind(self.site).bind(id).execute(&mut **self.tx).await?;
         }
         Ok(last)

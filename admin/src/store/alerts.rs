@@ -1,4 +1,4 @@
-//! Alerts reported by sites: one row per alert, holding its last reported state, and their listing.
+//! Alerts reported by sites: one row per alert, holding its last reported state. `crate::alerts` lists them.
 //!
 //! Invariant: an outbox entry holds the whole alert, so receiving it twice is harmless. The last report
 //! wins whatever its sequence number, because a site that was rolled back reuses numbers. Sites report
@@ -6,20 +6,18 @@
 //!
 //! Invariant: the alerts open here are those open at the site. The `Welcome` carries a digest of the ids
 //! open here. If the site's differ, it sends its list once, and `reconcile_alerts` opens and clears rows to
-//! match.
+//! match. Alerts that the Web Admin raised itself (`own`) are left out of that.
 
 use std::collections::BTreeSet;
 
 use quire_proto::id::Millis;
 use quire_proto::store::AlertNews;
-use serde::Serialize;
 use sqlx::{Any, Transaction};
 
-use crate::console::listing::format_time;
+use crate::alerts::announce;
 use crate::link::intake::{AdmittedLink, malformed};
-use crate::store::database::{fold_case, strip_nul};
+use crate::store::database::strip_nul;
 use crate::store::secret;
-use crate::store::selection::like_pattern;
 use crate::store::{AdminStore, AdminStoreError, LinkError, int, uint};
 
 /// Limit for names and ids.
@@ -30,53 +28,6 @@ const MAX_TEXT_BYTES: usize = 16 * 1024;
 const MAX_OPEN_ALERTS: usize = 100_000;
 /// The reason stored with an alert that is cleared although its site never reported the end.
 const REASON_UNKNOWN_TO_SITE: &str = "no longer known to the site";
-
-/// One alert.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, utoipa::ToSchema)]
-pub struct AlertLine {
-    /// The site's name.
-    pub site: String,
-    /// Unique for ever.
-    pub id: String,
-    /// The device's id, where it is about one.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub device: String,
-    /// Of its rule.
-    pub name: String,
-    /// `open` or `cleared`.
-    pub state: &'static str,
-    /// What exactly it is about, as the site names it.
-    pub subject: String,
-    /// For people.
-    pub what: String,
-    /// RFC 3339.
-    #[schema(format = DateTime)]
-    pub raised_at: String,
-    /// How often it came back within the same episode.
-    pub raises: u64,
-    /// RFC 3339.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(format = DateTime)]
-    pub cleared_at: Option<String>,
-    /// What cleared it, for people.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub why: String,
-}
-
-#[derive(sqlx::FromRow)]
-struct AlertDbRow {
-    site: String,
-    id: String,
-    name: String,
-    device: String,
-    subject: String,
-    what: String,
-    why: String,
-    open: i64,
-    raises: i64,
-    raised_at_ms: i64,
-    cleared_at_ms: i64,
-}
 
 /// Rejects an alert that no honest site sends. Overlong texts are truncated later and not rejected: they
 /// may come from a device, and the site would resend a rejected entry for ever.
@@ -99,14 +50,16 @@ pub(crate) async fn put(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     alert: &AlertNews,
+    now: Millis,
 ) -> Result<(), LinkError> {
-    sqlx::query(
+    let seen_raises = sqlx::query_scalar(
         "INSERT INTO alerts (site, id, name, device, subject, what, why, open, raises, raised_at_ms,
                              cleared_at_ms)
          VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)
          ON CONFLICT (site, id) DO UPDATE SET
              what = excluded.what, why = excluded.why, open = excluded.open, raises = excluded.raises,
-             raised_at_ms = excluded.raised_at_ms, cleared_at_ms = excluded.cleared_at_ms",
+             raised_at_ms = excluded.raised_at_ms, cleared_at_ms = excluded.cleared_at_ms
+         RETURNING seen_raises",
     )
     .bind(site)
     .bind(&alert.id)
@@ -119,16 +72,17 @@ pub(crate) async fn put(
     .bind(i64::from(alert.raises))
     .bind(int(alert.raised_at_ms)?)
     .bind(int(alert.cleared_at_ms)?)
-    .execute(&mut **tx)
+    .fetch_one(&mut **tx)
     .await?;
-    Ok(())
+    Ok(announce::handle_report(tx, site, (alert, seen_raises), now).await?)
 }
 
 async fn open_ids(tx: &mut Transaction<'_, Any>, site: i64) -> Result<BTreeSet<String>, sqlx::Error> {
-    let ids: Vec<String> = sqlx::query_scalar("SELECT id FROM alerts WHERE site = $1 AND open = 1")
-        .bind(site)
-        .fetch_all(&mut **tx)
-        .await?;
+    let ids: Vec<String> =
+        sqlx::query_scalar("SELECT id FROM alerts WHERE site = $1 AND open = 1 AND own = 0")
+            .bind(site)
+            .fetch_all(&mut **tx)
+            .await?;
     Ok(ids.into_iter().collect())
 }
 
@@ -168,41 +122,18 @@ impl AdminStore {
             .bind(id)
             .execute(&mut *tx)
             .await?;
+            if is_open {
+                // It is new work, and the site counts its openings from an earlier number.
+                let reset = sqlx::query(
+                    "UPDATE alerts SET seen_raises = 1, acknowledged_at_ms = 0, snoozed_until_ms = 0, handled_by = ''
+                     WHERE site = $1 AND id = $2",
+                );
+                reset.bind(holder.site).bind(id).execute(&mut *tx).await?;
+            }
         }
         tx.commit().await?;
         self.notify_changed();
         Ok(())
-    }
-
-    /// Alerts, open ones first, of each the latest first; `limit` at most.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn alerts(
-        &self,
-        site: Option<&str>,
-        limit: i64,
-        offset: u32,
-    ) -> Result<Vec<AlertLine>, AdminStoreError> {
-        self.search_alerts(site, "", limit, offset).await
-    }
-
-    /// The same of those that have a text in their site's name, their rule's name or their description.
-    pub(crate) async fn search_alerts(
-        &self,
-        site: Option<&str>,
-        text: &str,
-        limit: i64,
-        offset: u32,
-    ) -> Result<Vec<AlertLine>, AdminStoreError> {
-        let rows: Vec<AlertDbRow> = sqlx::query_as(self.scoped(list_sql(site.is_some())))
-            .bind(site.map(fold_case))
-            .bind(limit)
-            .bind(i64::from(offset))
-            .bind(like_pattern(text.trim()))
-            .fetch_all(&self.read)
-            .await?;
-        Ok(rows.into_iter().map(alert_line).collect())
     }
 
     /// How many alerts are open.
@@ -214,50 +145,5 @@ impl AdminStore {
             self.scoped("SELECT count(*) FROM alerts a JOIN sites s ON s.key = a.site WHERE a.open = 1");
         let count: i64 = sqlx::query_scalar(sql).fetch_one(&self.read).await?;
         Ok(uint(count))
-    }
-}
-
-/// `$1` the site, `$2` how many, `$3` how many to leave out first, `$4` a search pattern. The condition for `one` site
-/// is repeated so that an index is used: alerts stay for ever.
-fn list_sql(one: bool) -> String {
-    let of = if one { " AND a.site IN (SELECT key FROM sites WHERE folded = $1)" } else { "" };
-    format!(
-        "SELECT s.name AS site, a.id, a.name, a.device, a.subject, a.what, a.why, a.open, a.raises,
-                a.raised_at_ms, a.cleared_at_ms
-         FROM alerts a JOIN sites s ON s.key = a.site WHERE ($1 IS NULL OR s.folded = $1){of}
-             AND ($4 = '%%' OR s.folded || ' ' || lower(a.name || ' ' || a.what) LIKE $4 ESCAPE '\\')
-         ORDER BY a.open DESC, a.raised_at_ms DESC, a.site, a.id LIMIT $2 OFFSET $3"
-    )
-}
-
-fn alert_line(row: AlertDbRow) -> AlertLine {
-    let open = row.open == 1;
-    AlertLine {
-        site: row.site,
-        id: row.id,
-        device: row.device,
-        name: row.name,
-        state: if open { "open" } else { "cleared" },
-        subject: row.subject,
-        what: row.what,
-        raised_at: format_time(row.raised_at_ms),
-        raises: uint(row.raises),
-        cleared_at: (!open).then(|| format_time(row.cleared_at_ms)),
-        why: row.why,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn the_alerts_of_a_site_are_looked_up() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = AdminStore::open(dir.path(), None).await.unwrap();
-        let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {}", list_sql(true)));
-        let plan: Vec<(i64, i64, i64, String)> = sqlx::query_as(sql).fetch_all(&store.read).await.unwrap();
-        assert!(plan.iter().any(|step| step.3.starts_with("SEARCH a ")), "{plan:?}");
-        store.close().await;
     }
 }

@@ -8,7 +8,7 @@ use ring::digest::{SHA256, digest};
 
 use crate::site::{AdminFixture, MockSiteCluster, MockSiteLink, enrolled, entry, received};
 
-fn alert(id: &str, open: bool) -> AlertNews {
+pub(super) fn alert(id: &str, open: bool) -> AlertNews {
     AlertNews {
         id: id.to_owned(),
         rule: "low toner".to_owned(),
@@ -23,7 +23,7 @@ fn alert(id: &str, open: bool) -> AlertNews {
     }
 }
 
-fn alert_entry(seq: u64, alert: AlertNews) -> Vec<u8> {
+pub(super) fn alert_entry(seq: u64, alert: AlertNews) -> Vec<u8> {
     OutboxEntry { seq, alert: Some(alert), ..OutboxEntry::default() }.encode_to_vec()
 }
 
@@ -60,12 +60,16 @@ async fn an_alert_is_there_once_as_it_was_said_last() {
     admin.stop().await;
 }
 
-fn sha256(text: &str) -> Vec<u8> {
+pub(super) fn sha256(text: &str) -> Vec<u8> {
     digest(&SHA256, text.as_bytes()).as_ref().to_vec()
 }
 
 /// A stream, and what the Web Admin says of the alerts that it holds open.
-async fn welcomed(admin: &AdminFixture, cluster: &MockSiteCluster, epoch: u64) -> (MockSiteLink, Vec<u8>) {
+pub(super) async fn welcomed(
+    admin: &AdminFixture,
+    cluster: &MockSiteCluster,
+    epoch: u64,
+) -> (MockSiteLink, Vec<u8>) {
     let mut link = cluster.link(admin.listen, 1).await;
     link.send(epoch, cluster.hello(1)).await;
     match link.next().await {

@@ -153,6 +153,9 @@ async fn masked_fields_are_forgotten_and_bills_and_merges_are_not_affected() {
     // By the server's clock these readings are old enough to be thinned out.
     database::execute(dir.path(), "UPDATE history SET compacted_through = 1000000").await;
 
+    let note = "UPDATE alerts SET notes = '2024-01-02T08:00:00Z\tann\tGo to Lindenstrasse 14\n'";
+    database::execute(dir.path(), note).await;
+
     // The server that is told of the mask stops before it forgets anything.
     open(&site, ALL, "2024-01-07").await;
     let admin = AdminFixture::start(dir.path()).await;
@@ -162,6 +165,7 @@ async fn masked_fields_are_forgotten_and_bills_and_merges_are_not_affected() {
     let all = DeviceQuery { limit: 10, ..DeviceQuery::default() };
     assert_eq!(store.devices(&all).await.unwrap()[0].asset.as_deref(), Some("A-17"));
     assert_eq!(store.alerts(None, 10, 0).await.unwrap()[0].what, "M404: offline, location …");
+    assert_eq!(store.alerts(None, 10, 0).await.unwrap()[0].note.as_deref(), Some("Go to …"));
 
     // A resent reading is a duplicate, and names the face of d0. An anchor names that of d1.
     let stream = open(&site, ALL, "2024-01-07").await;

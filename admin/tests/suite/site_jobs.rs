@@ -13,7 +13,7 @@ use quire_proto::upstream::{
 use crate::site::{AdminFixture, MockSiteCluster, MockSiteLink, database, enrolled, entries, now, received};
 
 const SECRET: &str = "correct-horse-battery-staple";
-const SITE_SEED: [u8; 32] = [9; 32];
+pub(super) const SITE_SEED: [u8; 32] = [9; 32];
 
 fn text() -> String {
     format!("[[snmp]]\nversion = \"2c\"\ncommunity = \"{SECRET}\"\n")
@@ -27,7 +27,7 @@ fn rename() -> JobKind {
     JobKind::Device(DeviceEdit { device: "d1".into(), name: Some("hall".into()), ..DeviceEdit::default() })
 }
 
-async fn next_job(link: &mut MockSiteLink) -> Job {
+pub(super) async fn next_job(link: &mut MockSiteLink) -> Job {
     match link.next().await {
         Some(to_site::What::Job(job)) => job,
         other => panic!("no job but {other:?}"),
@@ -35,7 +35,11 @@ async fn next_job(link: &mut MockSiteLink) -> Job {
 }
 
 /// Connects as a site of this release.
-async fn connect(admin: &AdminFixture, cluster: &MockSiteCluster, epoch: u64) -> (MockSiteLink, Welcome) {
+pub(super) async fn connect(
+    admin: &AdminFixture,
+    cluster: &MockSiteCluster,
+    epoch: u64,
+) -> (MockSiteLink, Welcome) {
     let from_site::What::Hello(hello) = cluster.hello(1) else { unreachable!() };
     let jobs = JobSupport {
         kinds: quire_coordinator::settings::JOB_KINDS.map(str::to_owned).to_vec(),

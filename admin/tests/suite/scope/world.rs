@@ -58,6 +58,7 @@ impl ScopeWorld {
         world.ours = world.populate("Ours", 2).await;
         world.theirs = world.populate("Zebra", 3).await;
         world.admin.add_user("zebra-and-ours@example.com", AdminRole::Viewer, &["Ours", "Zebra"]).await;
+        world.admin.store.refresh_supplies(now()).await.unwrap();
         let later = Millis(now().0 + 45 * 86_400_000);
         for _ in 0..4 {
             world.admin.store.finalize_month(later).await.unwrap();
@@ -98,7 +99,7 @@ impl ScopeWorld {
         (row.device, row.reading) =
             (format!("{word}-device"), convert::encode(&Reading { facts: facts.into(), ..reading(1) }));
         let alert = AlertNews {
-            id: word.clone(),
+            id: format!("{word}-alert"),
             rule: word.clone(),
             what: word,
             open: true,
@@ -128,11 +129,22 @@ impl ScopeWorld {
         self.anonymous.log_in(&email).await;
         let sessions = self.root().expect(200, &format!("GET /api/v1/users/{email}/sessions"), "").await;
         let token = self.admin.add_token(&word, AdminRole::Viewer, &[customer]).await;
+        let body =
+            format!(r#"{{"name": "{word}", "customer": "{customer}", "columns": [{{"column": "site"}}]}}"#);
+        let layout = self.root().expect(201, "POST /api/v1/layouts", &body).await;
+        // Its bills stay in the queue, because there is no mail relay.
+        let body = format!(
+            r#"{{"name": "{word}", "mail": ["{email}"], "customers": ["{customer}"], "sends": "bills"}}"#
+        );
+        let destination = self.root().expect(201, "POST /api/v1/destinations", &body).await;
         vec![
+            ("{layout}", layout["id"].as_str().unwrap().to_owned()),
+            ("{destination}", destination["id"].as_str().unwrap().to_owned()),
             ("{site}", site),
             ("{customer}", customer.to_owned()),
             ("{device}", format!("{word}-device")),
             ("{job}", job),
+            ("{alert}", format!("{word}-alert")),
             ("{bundle}", bundle),
             ("{email}", email),
             ("{session}", sessions[0]["id"].as_str().unwrap().to_owned()),

@@ -1,0 +1,139 @@
+//! Which openings and ends of alerts are queued for mail and webhooks.
+//!
+//! The column `announced` records what is outstanding. Invariant: openings and ends of one alert alternate at a
+//! destination, and each opening that was queued gets its end. A snooze or a flapping alert only postpones both.
+
+use quire_proto::id::Millis;
+use quire_proto::store::AlertNews;
+use sqlx::{Any, Transaction};
+
+use crate::delivery::queue_alert;
+use crate::store::{AdminStore, AdminStoreError, int};
+
+/// Values of `announced`.
+const NOTHING_OUTSTANDING: i64 = 0;
+pub(super) const OPENING_DUE: i64 = 1;
+const OPENING_SENT: i64 = 2;
+
+/// An opening that arrives later than this, plus the site's check-in interval, is part of a backlog.
+const MAX_DELAY_MS: i64 = 3_600_000;
+/// A smaller offset of a site's clock is the latency of its check-in.
+const MIN_CLOCK_OFFSET_MS: i64 = 60_000;
+/// From this opening on, an alert is flapping, and is quiet for [`FLAPPING_PAUSE_MS`] after each one that is sent.
+const FLAPPING_RAISES: i64 = 3;
+const FLAPPING_PAUSE_MS: i64 = 3_600_000;
+/// Alerts of one pass of [`AdminStore::announce_due_alerts`]. The next pass takes the others.
+const MAX_PER_PASS: i64 = 1_000;
+
+/// Handles a site's report of an alert, whose row is written and had `seen_raises`. A repeated report changes nothing.
+pub(crate) async fn handle_report(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    (alert, seen_raises): (&AlertNews, i64),
+    now: Millis,
+) -> Result<(), AdminStoreError> {
+    let (raises, now_ms) = (i64::from(alert.raises.max(1)), int(now.0)?);
+    if raises < seen_raises {
+        return Ok(());
+    }
+    if raises > seen_raises {
+        // A site does not say when an alert opened again.
+        let raised_at_ms = if seen_raises == 0 { Some(int(alert.raised_at_ms)?) } else { None };
+        let is_due = alert.open && is_news(tx, site, (&alert.device, raised_at_ms), now_ms).await?;
+        let update = sqlx::query(
+            "UPDATE alerts SET seen_raises = $3, acknowledged_at_ms = 0, snoozed_until_ms = 0, handled_by = '',
+                 announced = CASE WHEN announced = 0 THEN $4 ELSE announced END
+             WHERE site = $1 AND id = $2",
+        );
+        let announced = if is_due { OPENING_DUE } else { NOTHING_OUTSTANDING };
+        update.bind(site).bind(&alert.id).bind(raises).bind(announced).execute(&mut **tx).await?;
+    }
+    Ok(announce(tx, site, &alert.id, now_ms).await?)
+}
+
+/// Whether an opening is worth a message: its device is managed, and it is neither from before the site's enrolment
+/// nor from a backlog.
+async fn is_news(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    (device, raised_at_ms): (&str, Option<i64>),
+    now_ms: i64,
+) -> Result<bool, sqlx::Error> {
+    let row = sqlx::query_as(
+        "SELECT coalesce(s.enrolled_at_ms, 0), coalesce(s.check_in_ms, 0), coalesce(s.clock_off_ms, 0),
+                coalesce(e.managed, 1)
+         FROM sites s LEFT JOIN equipment e ON e.site = s.key AND e.device = $2 WHERE s.key = $1",
+    );
+    let (enrolled_ms, check_in_ms, offset_ms, managed): (i64, i64, i64, i64) =
+        row.bind(site).bind(device.replace('\0', "")).fetch_one(&mut **tx).await?;
+    let offset_ms = if offset_ms.saturating_abs() < MIN_CLOCK_OFFSET_MS { 0 } else { offset_ms };
+    let oldest_ms = enrolled_ms.max(now_ms.saturating_sub(check_in_ms).saturating_sub(MAX_DELAY_MS));
+    Ok(managed == 1 && raised_at_ms.is_none_or(|at_ms| at_ms.saturating_sub(offset_ms) >= oldest_ms))
+}
+
+/// Queues what is outstanding of one alert, unless it is quiet. The caller has locked the site's row.
+pub(super) async fn announce(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    id: &str,
+    now_ms: i64,
+) -> Result<(), sqlx::Error> {
+    let row = sqlx::query_as(
+        "SELECT open, announced, seen_raises, raised_at_ms, cleared_at_ms FROM alerts
+         WHERE site = $1 AND id = $2 AND announced > 0 AND quiet_until_ms <= $3",
+    );
+    let row: Option<(i64, i64, i64, i64, i64)> =
+        row.bind(site).bind(id).bind(now_ms).fetch_optional(&mut **tx).await?;
+    let Some((open, announced, raises, raised_at_ms, cleared_at_ms)) = row else { return Ok(()) };
+    let (announced, quiet_until_ms) = match (open == 1, announced) {
+        (true, OPENING_SENT) => return Ok(()),
+        (true, _) => {
+            // The time is part of the key that makes a message unique.
+            let at_ms = if raises > 1 { now_ms } else { raised_at_ms };
+            queue_alert(tx, site, id, true, at_ms).await?;
+            (OPENING_SENT, if raises >= FLAPPING_RAISES { now_ms + FLAPPING_PAUSE_MS } else { 0 })
+        }
+        (false, OPENING_SENT) => {
+            queue_alert(tx, site, id, false, cleared_at_ms).await?;
+            (NOTHING_OUTSTANDING, 0)
+        }
+        (false, _) => (NOTHING_OUTSTANDING, 0),
+    };
+    let update =
+        sqlx::query("UPDATE alerts SET announced = $3, quiet_until_ms = $4 WHERE site = $1 AND id = $2");
+    update.bind(site).bind(id).bind(announced).bind(quiet_until_ms).execute(&mut **tx).await.map(drop)
+}
+
+/// Locks a site's row, as its stream does before it writes an alert.
+pub(super) async fn lock_site(tx: &mut Transaction<'_, Any>, site: i64) -> Result<(), sqlx::Error> {
+    let lock = sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1");
+    lock.bind(site).execute(&mut **tx).await.map(drop)
+}
+
+impl AdminStore {
+    /// Queues the messages whose quiet time is over, and the ends of alerts that were cleared without a report,
+    /// such as by a revocation.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn announce_due_alerts(&self, now: Millis) -> Result<(), AdminStoreError> {
+        let now_ms = int(now.0)?;
+        let due = sqlx::query_as(
+            "SELECT site, id FROM alerts WHERE announced > 0 AND announced = 1 AND quiet_until_ms <= $1
+             UNION ALL
+             SELECT site, id FROM alerts WHERE announced > 0 AND announced = 2 AND open = 0 AND quiet_until_ms <= $1
+             LIMIT $2",
+        );
+        let mut due: Vec<(i64, String)> = due.bind(now_ms).bind(MAX_PER_PASS).fetch_all(&self.read).await?;
+        due.sort();
+        for of_site in due.chunk_by(|one, other| one.0 == other.0) {
+            let mut tx = self.begin().await?;
+            lock_site(&mut tx, of_site[0].0).await?;
+            for (site, id) in of_site {
+                announce(&mut tx, *site, id, now_ms).await?;
+            }
+            tx.commit().await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,203 @@
+//! What a user does with alerts: acknowledge, snooze, put back on the list, and add notes.
+
+use std::collections::BTreeSet;
+
+use quire_coordinator::privacy::text::MaskedValues;
+use quire_proto::id::Millis;
+use quire_proto::input::parse_duration_ms;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::announce::lock_site;
+use crate::store::database::{strip_nul, value_rows};
+use crate::store::{ActionError, AdminStore, int};
+
+/// The most alerts of one action.
+pub(super) const MAX_SELECTED: usize = 5_000;
+/// Ids in one look-up.
+const IDS_PER_QUERY: usize = 500;
+const MAX_NOTE_CHARS: usize = 500;
+/// An alert takes no further note once its notes have this many characters.
+const MAX_NOTES_CHARS: i64 = 10_000;
+const MAX_SNOOZE_MS: u64 = 366 * 86_400_000;
+
+/// A note on an alert.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub struct AlertNote {
+    /// RFC 3339.
+    #[schema(format = DateTime)]
+    pub at: String,
+    /// The user or token that wrote it.
+    pub by: String,
+    /// One line of text.
+    pub text: String,
+}
+
+/// Parses the column `notes`.
+pub(super) fn parse_notes(stored: &str) -> Vec<AlertNote> {
+    let note = |line: &str| {
+        let mut parts = line.splitn(3, '\t').map(str::to_owned);
+        Some(AlertNote { at: parts.next()?, by: parts.next()?, text: parts.next()? })
+    };
+    stored.lines().filter_map(note).collect()
+}
+
+fn note_line(at: &str, by: &str, text: &str) -> String {
+    let one_line = |text: &str| text.replace(char::is_control, " ");
+    format!("{at}\t{}\t{}\n", one_line(by), one_line(text))
+}
+
+/// The column `notes` without the values that a site masks.
+pub(crate) fn redact_notes(values: &MaskedValues, stored: &str) -> String {
+    parse_notes(stored).iter().map(|note| note_line(&note.at, &note.by, &values.redact(&note.text))).collect()
+}
+
+/// What to do. `reset` takes an acknowledgement or a snooze back, and `note` only adds the note.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum AlertVerb {
+    Acknowledge,
+    Snooze,
+    Reset,
+    Note,
+}
+
+/// An action on alerts.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AlertAction {
+    /// The alerts' ids.
+    #[schema(min_items = 1, max_items = 5000)]
+    pub(crate) ids: Vec<String>,
+    pub(crate) action: AlertVerb,
+    /// How long to snooze: a year at most.
+    #[serde(default, rename = "for")]
+    #[schema(example = "3d")]
+    pub(crate) duration: String,
+    /// A note to add, with any action: 500 characters at most.
+    #[serde(default)]
+    pub(crate) note: String,
+}
+
+impl AlertAction {
+    /// Checks the action, and returns the end of its snooze; 0 for another action.
+    fn validate(&self, now: Millis) -> Result<u64, String> {
+        if !(1..=MAX_SELECTED).contains(&self.ids.len()) {
+            return Err(format!("select at least one alert, and at most {MAX_SELECTED}"));
+        }
+        if self.note.chars().count() > MAX_NOTE_CHARS {
+            return Err(format!("the note is too long: write at most {MAX_NOTE_CHARS} characters"));
+        }
+        match (self.action, self.duration.trim()) {
+            (AlertVerb::Note, _) if self.note.trim().is_empty() => {
+                Err("the note is empty: write a text".to_owned())
+            }
+            (AlertVerb::Snooze, "") => {
+                Err("`for` is missing: write how long to snooze, such as 3d".to_owned())
+            }
+            (AlertVerb::Snooze, duration) => match parse_duration_ms(duration)? {
+                ms @ 1..=MAX_SNOOZE_MS => Ok(now.0 + ms),
+                _ => Err("a snooze lasts from a second to a year".to_owned()),
+            },
+            (_, "") => Ok(0),
+            _ => Err("only a snooze has a duration: leave `for` out".to_owned()),
+        }
+    }
+}
+
+/// The result of an action.
+#[derive(Debug, Default, Serialize, ToSchema)]
+pub(crate) struct AlertActionResult {
+    /// Alerts that were changed.
+    pub(crate) changed: u64,
+    /// Alerts that have cleared, and so were not acknowledged, snoozed or reset. They still got the note.
+    pub(crate) cleared: u64,
+    /// The end of a snooze, RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub(crate) until: Option<String>,
+}
+
+impl AdminStore {
+    /// Applies an action to all of its alerts, or to none.
+    pub(crate) async fn act_on_alerts(
+        &self,
+        action: &AlertAction,
+        now: Millis,
+    ) -> Result<AlertActionResult, ActionError> {
+        let until_ms = action.validate(now).map_err(ActionError::Invalid)?;
+        let alerts = self.find_alerts(&action.ids).await?;
+        let until = (until_ms > 0).then(|| Millis(until_ms).rfc3339());
+        let mut result = AlertActionResult { until, ..AlertActionResult::default() };
+        let (audited, acknowledged_ms, by) = match action.action {
+            AlertVerb::Acknowledge => ("alert.acknowledge", now.0, self.actor()),
+            AlertVerb::Snooze => ("alert.snooze", 0, self.actor()),
+            AlertVerb::Reset => ("alert.reset", 0, ""),
+            AlertVerb::Note => ("alert.note", 0, ""),
+        };
+        let note = Some(action.note.trim()).filter(|note| !note.is_empty());
+        let note = note.map(|text| note_line(&now.rfc3339(), self.actor(), text));
+        let mut tx = self.begin().await?;
+        for of_site in alerts.chunk_by(|one, other| one.0 == other.0) {
+            let site = of_site[0].0;
+            lock_site(&mut tx, site).await?;
+            let mut changed = Vec::new();
+            for (_, id) in of_site {
+                let mut is_changed = false;
+                if action.action != AlertVerb::Note {
+                    let update = sqlx::query(
+                        "UPDATE alerts SET acknowledged_at_ms = $3, snoozed_until_ms = $4, quiet_until_ms = $4,
+                             handled_by = $5
+                         WHERE site = $1 AND id = $2 AND open = 1",
+                    );
+                    let update = update.bind(site).bind(id).bind(int(acknowledged_ms)?).bind(int(until_ms)?);
+                    is_changed = update.bind(strip_nul(by)).execute(&mut *tx).await?.rows_affected() > 0;
+                }
+                match is_changed || action.action == AlertVerb::Note {
+                    true => result.changed += 1,
+                    false => result.cleared += 1,
+                }
+                if let Some(note) = &note {
+                    let append = sqlx::query(
+                        "UPDATE alerts SET notes = notes || $3 WHERE site = $1 AND id = $2 AND length(notes) < $4",
+                    );
+                    let append = append.bind(site).bind(id).bind(note).bind(MAX_NOTES_CHARS);
+                    if append.execute(&mut *tx).await?.rows_affected() == 0 {
+                        let why =
+                            format!("the alert `{id}` has no room for another note: leave the note out");
+                        return Err(ActionError::Conflict(why));
+                    }
+                }
+                changed.extend((is_changed || note.is_some()).then_some(id.as_str()));
+            }
+            if !changed.is_empty() {
+                let count = quire_web::counted(&(changed.len() as u64), "alert");
+                let until = result.until.as_ref().map(|at| format!(" until {at}")).unwrap_or_default();
+                let detail = format!("{count}{until}: {}", changed.join(", "));
+                self.audit_site_in(&mut tx, site, audited, &detail).await?;
+            }
+        }
+        tx.commit().await?;
+        self.notify_changed();
+        Ok(result)
+    }
+
+    /// The site's key and the id of each of these alerts, by site.
+    async fn find_alerts(&self, ids: &[String]) -> Result<Vec<(i64, String)>, ActionError> {
+        let mut found: BTreeSet<(i64, String)> = BTreeSet::new();
+        for ids in ids.chunks(IDS_PER_QUERY) {
+            let list = value_rows(1, 0, ids.len());
+            let sql = format!(
+                "SELECT a.site, a.id FROM alerts a JOIN sites s ON s.key = a.site WHERE a.id IN {list}"
+            );
+            let query =
+                ids.iter().fold(sqlx::query_as(self.scoped(sql)), |query, id| query.bind(strip_nul(id)));
+            let rows: Vec<(i64, String)> = query.fetch_all(&self.read).await?;
+            if let Some(missing) = ids.iter().find(|id| rows.iter().all(|row| row.1 != **id)) {
+                return Err(ActionError::NotFound(format!("there is no alert `{missing}`")));
+            }
+            found.extend(rows);
+        }
+        Ok(found.into_iter().collect())
+    }
+}

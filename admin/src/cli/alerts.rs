@@ -1,0 +1,133 @@
+//! The commands `alerts` and `alert-rule`.
+
+use std::io;
+
+use anyhow::bail;
+use clap::{Args, Subcommand};
+
+use super::columns::{ALERT_EXPORT, ALERT_LIST, ALERT_PREVIEW, ALERT_RULE_RESULTS, ALERT_RULES};
+use super::print::ListingFormat;
+use super::{print, print_line};
+use crate::alerts::rules::{AlertRuleDraft, AlertRuleSites};
+use crate::alerts::{AlertAction, AlertFilter, AlertVerb};
+use crate::clock;
+use crate::store::AdminStore;
+
+#[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(super) struct AlertsArgs {
+    #[command(flatten)]
+    filter: AlertFilter,
+    /// How to print
+    #[arg(long, value_enum, default_value_t)]
+    format: ListingFormat,
+    #[command(subcommand)]
+    command: Option<AlertCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum AlertCommand {
+    /// Take alerts off the to-do list until they clear and open again
+    #[command(alias = "ack")]
+    Acknowledge(SelectedAlerts),
+    /// Take alerts off the to-do list for a time, and send nothing about them meanwhile
+    Snooze {
+        #[command(flatten)]
+        alerts: SelectedAlerts,
+        /// How long, such as 3d
+        #[arg(long = "for", value_name = "TIME")]
+        duration: String,
+    },
+    /// Put acknowledged or snoozed alerts back on the to-do list
+    Reset(SelectedAlerts),
+    /// Add the text of --note to alerts
+    Note(SelectedAlerts),
+}
+
+#[derive(Args, Debug)]
+struct SelectedAlerts {
+    /// As `alerts` prints them
+    #[arg(required = true, value_name = "ID")]
+    ids: Vec<String>,
+    /// A note to add
+    #[arg(long, value_name = "TEXT")]
+    note: Option<String>,
+}
+
+pub(super) async fn run_alerts(store: &AdminStore, args: &AlertsArgs) -> anyhow::Result<()> {
+    let (action, alerts, duration) = match &args.command {
+        None => {
+            store.check_alert_filter(&args.filter).await?;
+            let alerts = store.filtered_alerts(&args.filter, (i64::MAX, 0), clock::now()).await?;
+            let columns = if args.format == ListingFormat::Csv { ALERT_EXPORT } else { ALERT_LIST };
+            return print(args.format, columns, &alerts);
+        }
+        Some(AlertCommand::Acknowledge(alerts)) => (AlertVerb::Acknowledge, alerts, ""),
+        Some(AlertCommand::Snooze { alerts, duration }) => (AlertVerb::Snooze, alerts, duration.as_str()),
+        Some(AlertCommand::Reset(alerts)) => (AlertVerb::Reset, alerts, ""),
+        Some(AlertCommand::Note(alerts)) => (AlertVerb::Note, alerts, ""),
+    };
+    let (ids, note) = (alerts.ids.clone(), alerts.note.clone().unwrap_or_default());
+    let action = AlertAction { ids, action, duration: duration.to_owned(), note };
+    let result = store.act_on_alerts(&action, clock::now()).await?;
+    let mut text = format!("changed {}", quire_web::counted(&result.changed, "alert"));
+    text.extend(result.until.map(|at| format!(", snoozed until {at}")));
+    text.extend((result.cleared > 0).then(|| format!("; {} had already cleared", result.cleared)));
+    print_line(io::stderr(), &text);
+    Ok(())
+}
+
+#[derive(Args, Debug)]
+pub(super) struct AlertRuleArgs {
+    /// How to print
+    #[arg(long, global = true, value_enum, default_value_t)]
+    format: ListingFormat,
+    #[command(subcommand)]
+    command: AlertRuleCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum AlertRuleCommand {
+    /// List the rules that the sites have reported
+    List,
+    /// List the alerts that a rule would open; nothing is sent
+    Preview(RuleAtSites),
+    /// Add a rule to sites, or replace their rule of that name; exit 1 if a site gets no job
+    Set(RuleAtSites),
+    /// Remove a rule from sites; exit 1 if a site that has it gets no job
+    Remove {
+        /// The rule's name
+        name: String,
+        #[command(flatten)]
+        sites: AlertRuleSites,
+    },
+}
+
+#[derive(Args, Debug)]
+struct RuleAtSites {
+    #[command(flatten)]
+    rule: AlertRuleDraft,
+    #[command(flatten)]
+    sites: AlertRuleSites,
+}
+
+pub(super) async fn run_rule(store: &AdminStore, args: &AlertRuleArgs) -> anyhow::Result<()> {
+    let now = clock::now();
+    let results = match &args.command {
+        AlertRuleCommand::List => return print(args.format, ALERT_RULES, &store.alert_rules().await?),
+        AlertRuleCommand::Preview(RuleAtSites { rule, sites }) => {
+            let preview = store.preview_alert_rule(rule, sites, now).await?;
+            preview.warnings.iter().for_each(|text| print_line(io::stderr(), &format!("warning: {text}")));
+            let alerts = quire_web::counted(&preview.count, "alert");
+            print_line(io::stderr(), &format!("{alerts} would open for `{}`", preview.when));
+            return print(args.format, ALERT_PREVIEW, &preview.alerts);
+        }
+        AlertRuleCommand::Set(RuleAtSites { rule, sites }) => store.send_alert_rule(rule, sites, now).await?,
+        AlertRuleCommand::Remove { name, sites } => store.remove_alert_rule(name, sites, now).await?,
+    };
+    print(args.format, ALERT_RULE_RESULTS, &results)?;
+    match results.iter().filter(|result| result.error.is_some()).count() as u64 {
+        0 => Ok(()),
+        refused => bail!("{} got no job", quire_web::counted(&refused, "site")),
+    }
+}

@@ -1,0 +1,224 @@
+//! Tests of the alert list and its actions, of the messages that alerts cause, and of "site overdue".
+
+use std::path::Path;
+
+use quire_admin::store::accounts::AdminRole;
+use quire_proto::id::Millis;
+use quire_proto::store::AlertNews;
+use quire_proto::upstream::{OpenAlerts, from_site};
+use serde_json::{Value, json};
+use sqlx::Connection as _;
+
+use super::alerts::{alert, alert_entry, sha256, welcomed};
+use crate::site::http::ConsoleClient;
+use crate::site::{AdminFixture, MockSiteLink, database, enrolled, entries, now, received};
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// A site's stream, which numbers its entries.
+struct AlertSender {
+    link: MockSiteLink,
+    next: u64,
+}
+
+impl AlertSender {
+    /// Sends one reading of each of the devices `d0`, `d1` and `d2`.
+    async fn new(mut link: MockSiteLink) -> AlertSender {
+        assert_eq!(received(link.batch(5, 1, entries(1, 3)).await), 3);
+        AlertSender { link, next: 4 }
+    }
+
+    async fn send(&mut self, alerts: &[AlertNews]) {
+        let batch = (self.next..).zip(alerts).map(|(seq, alert)| alert_entry(seq, alert.clone()));
+        self.next = received(self.link.batch(5, self.next, batch.collect()).await) + 1;
+    }
+}
+
+/// An alert that has just been raised or cleared, for the `raises`th time.
+fn fresh(id: &str, open: bool, raises: u32) -> AlertNews {
+    let cleared_at_ms = if open { 0 } else { now().0 + u64::from(raises) };
+    AlertNews { raised_at_ms: now().0, cleared_at_ms, raises, ..alert(id, open) }
+}
+
+async fn operator(admin: &AdminFixture) -> ConsoleClient {
+    ConsoleClient::new(admin).with_token(&admin.add_token("desk", AdminRole::Operator, &[]).await)
+}
+
+async fn act(client: &ConsoleClient, status: u16, action: Value) -> Value {
+    client.expect(status, "POST /api/v1/alerts/actions", &action.to_string()).await
+}
+
+/// The ids that a query lists, joined.
+async fn listed(client: &ConsoleClient, query: &str) -> String {
+    let alerts = client.expect(200, &format!("GET /api/v1/alerts?{query}"), "").await;
+    alerts.as_array().unwrap().iter().map(|alert| alert["id"].as_str().unwrap()).collect()
+}
+
+/// Adds a destination to which nothing is sent, so that its queue stays.
+async fn add_paused_destination(dir: &Path) {
+    let insert = "INSERT INTO destinations (id, name, kind, address, allow_internal, all_customers, sends, send_cleared,
+                                            format, not_before_ms, lease, lease_until_ms)
+                  VALUES ('t', 't', 'mail', 'a@example.org', 0, 1, 'alerts', 1, 'csv', 9000000000000, 't', 9000000000000)";
+    database::execute(dir, insert).await;
+}
+
+/// The queued messages, such as `open a`.
+async fn queued(dir: &Path) -> Vec<String> {
+    let query = "SELECT d.kind || ' ' || CASE a.own WHEN 1 THEN a.name ELSE a.id END
+                 FROM deliveries d JOIN alerts a ON a.site = d.site AND a.id = d.alert ORDER BY d.key";
+    if database::url_for(dir).await.is_some() {
+        return sqlx::query_scalar(query).fetch_all(&mut database::connect(dir).await).await.unwrap();
+    }
+    let url = format!("sqlite://{}", dir.join("admin.db").display());
+    let mut connection = sqlx::SqliteConnection::connect(&url).await.unwrap();
+    sqlx::query_scalar(query).fetch_all(&mut connection).await.unwrap()
+}
+
+#[tokio::test]
+async fn the_list_is_searched_sorted_paged_and_worked_off() {
+    let (dir, admin, cluster) = enrolled().await;
+    let mut site = AlertSender::new(cluster.welcomed(admin.listen, 1, 5).await.0).await;
+    let of = |id: &str, device: &str, rule: &str| AlertNews {
+        device: device.to_owned(),
+        rule: rule.to_owned(),
+        what: "Black of HP LaserJet M605 at 127.2.0.1: <b>low".to_owned(),
+        ..alert(id, true)
+    };
+    site.send(&[of("a", "d1", "low toner"), of("b", "d0", "low toner"), of("c", "d2", "service needed")])
+        .await;
+    let set_up = "INSERT INTO typed (site, device, location, search) VALUES (1, 'd1', 'Küche', 'küche');
+                  INSERT INTO equipment (site, device, managed, search) VALUES (1, 'd2', 0, '')";
+    database::execute(dir.path(), set_up).await;
+    let client = operator(&admin).await;
+    let first = &client.expect(200, "GET /api/v1/alerts", "").await[0];
+    let shown = ["customer", "model", "serial", "location", "work"].map(|key| first[key].as_str().unwrap());
+    assert_eq!(shown, ["Default", "HP LaserJet M605", "SN1", "Küche", "todo"]);
+    for (query, wanted) in [
+        ("q=m605%20K%C3%9CCHE%20toner", "a"),
+        ("q=%25", ""),
+        ("rule=Low%20toner&customer=default", "ab"),
+        ("device=d2&site=acme-berlin", "c"),
+        ("managed=yes", "ab"),
+        ("managed=no", "c"),
+        ("sort=serial", "bac"),
+        ("sort=serial&desc=true&limit=2&after=1", "ab"),
+        ("sort=location&desc=true", "abc"),
+        ("sort=rule&desc=true", "cab"),
+    ] {
+        assert_eq!(listed(&client, query).await, wanted, "{query}");
+    }
+    let link = client.send("GET /api/v1/alerts?q=low&limit=2", "").await.headers["link"].clone();
+    assert_eq!(link, "<?q=low&limit=2&after=2>; rel=\"next\"");
+    for wrong in ["state=lost", "unknown=1", "after=x"] {
+        client.expect(400, &format!("GET /api/v1/alerts?{wrong}"), "").await;
+    }
+    assert_eq!(admin.store.alerts_to_do(now()).await.unwrap().count, 2, "one device is not managed");
+
+    act(&client, 404, json!({"ids": ["a", "unknown"], "action": "acknowledge"})).await;
+    act(&client, 400, json!({"ids": ["a"], "action": "snooze", "for": "400d"})).await;
+    act(&client, 400, json!({"ids": ["a"], "action": "note", "note": " "})).await;
+    assert_eq!(listed(&client, "state=todo").await, "abc");
+    act(&client, 200, json!({"ids": ["a"], "action": "acknowledge", "note": "=called\n<Ann>"})).await;
+    act(&client, 200, json!({"ids": ["b"], "action": "snooze", "for": "2 hours"})).await;
+    let parts = ["state=todo", "state=acknowledged", "state=snoozed", "q=called"];
+    for (query, wanted) in parts.into_iter().zip(["c", "a", "b", "a"]) {
+        assert_eq!(listed(&client, query).await, wanted, "{query}");
+    }
+    assert_eq!(admin.store.alerts_to_do(now()).await.unwrap().count, 0);
+    let later = admin.store.alerts_to_do(Millis(now().0 + 3 * HOUR_MS)).await.unwrap();
+    assert_eq!((later.count, later.first[0].detail().as_str()), (1, "Black: <b>low"));
+    let page = client.send("GET /alerts?state=open", "").await.text;
+    assert!(page.contains("Snoozed until") && page.contains("=called &#60;Ann"), "{page}");
+    assert!(!page.contains("<b>"), "{page}");
+    let file = client.send("GET /alerts?state=acknowledged&format=csv", "").await.text;
+    assert!(file.lines().count() == 2 && file.contains(",SN1,Küche,") && file.contains("'=called"), "{file}");
+
+    // A repeated report is not new work, but another opening is. The notes stay.
+    site.send(&[alert("a", true)]).await;
+    assert_eq!(listed(&client, "state=acknowledged").await, "a");
+    site.send(&[alert("a", false), alert("b", false)]).await;
+    let result = act(&client, 200, json!({"ids": ["a", "c"], "action": "acknowledge"})).await;
+    assert_eq!(result, json!({"changed": 1, "cleared": 1}));
+    site.send(&["a", "b"].map(|id| AlertNews { raises: 2, ..alert(id, true) })).await;
+    assert_eq!(listed(&client, "state=todo").await + &listed(&client, "state=todo&q=called").await, "aba");
+
+    let refused = client.send("POST /alerts", "action=acknowledge&note=keep+me").await;
+    assert!(refused.status == 422 && refused.text.contains("value=\"keep me\""), "{refused:?}");
+    let all = format!("action=snooze&for=1d&all={}", now().rfc3339());
+    assert_eq!(client.send("POST /alerts?q=SN0", &all).await.status, 303);
+    assert_eq!(listed(&client, "state=snoozed").await, "b");
+    assert_eq!(admin.store.audit_log("alert.snooze", None, 10).await.unwrap().len(), 2);
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn only_news_is_queued_and_each_change_once() {
+    let (dir, admin, cluster) = enrolled().await;
+    let (dir, client) = (dir.path(), operator(&admin).await);
+    add_paused_destination(dir).await;
+    database::execute(dir, "INSERT INTO equipment (site, device, managed, search) VALUES (1, 'd2', 0, '')")
+        .await;
+    let mut site = AlertSender::new(cluster.welcomed(admin.listen, 1, 5).await.0).await;
+    let aged = |id, ms| AlertNews { raised_at_ms: now().0 - ms, ..alert(id, true) };
+    site.send(&[aged("before enrolment", 600_000)]).await;
+    database::execute(dir, "UPDATE sites SET enrolled_at_ms = 1").await;
+    let unmanaged = AlertNews { device: "d2".to_owned(), ..fresh("unmanaged", true, 1) };
+    site.send(&[aged("backlog", 5 * HOUR_MS), alert("backlog", false), fresh("over", false, 1), unmanaged])
+        .await;
+    assert!(queued(dir).await.is_empty());
+
+    let history = [fresh("a", true, 1), fresh("a", false, 1), fresh("a", true, 2)];
+    site.send(&history).await;
+    site.next -= 3;
+    site.send(&history).await;
+    assert_eq!(queued(dir).await, ["open a", "cleared a", "open a"]);
+
+    act(&client, 200, json!({"ids": ["a"], "action": "snooze", "for": "2h"})).await;
+    site.send(&[fresh("a", false, 2), fresh("a", true, 3), fresh("a", false, 3)]).await;
+    admin.store.announce_due_alerts(now()).await.unwrap();
+    assert_eq!(queued(dir).await.len(), 3, "it is snoozed");
+    admin.store.announce_due_alerts(Millis(now().0 + 3 * HOUR_MS)).await.unwrap();
+    assert_eq!(queued(dir).await[3..], ["cleared a"]);
+
+    site.send(&[fresh("a", true, 4), fresh("a", false, 4), fresh("a", true, 5), fresh("b", true, 1)]).await;
+    assert_eq!(queued(dir).await[4..], ["open a", "open b"], "it is flapping");
+    assert!(admin.store.revoke_site("acme-berlin", now()).await.unwrap());
+    admin.store.announce_due_alerts(now()).await.unwrap();
+    assert_eq!(queued(dir).await[6..], ["cleared b"]);
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn an_overdue_site_has_one_alert_until_it_is_back() {
+    let (dir, admin, cluster) = enrolled().await;
+    add_paused_destination(dir.path()).await;
+    admin.add_site("never enrolled").await;
+    admin.store.raise_overdue_alerts(now()).await.unwrap();
+    assert_eq!(admin.store.count_open_alerts().await.unwrap(), 0);
+
+    database::execute(dir.path(), "UPDATE sites SET last_message_ms = 1700000000123 WHERE key = 1").await;
+    let other_server = crate::site::open(dir.path()).await;
+    let raised =
+        tokio::join!(admin.store.raise_overdue_alerts(now()), other_server.raise_overdue_alerts(now()));
+    raised.0.and(raised.1).unwrap();
+    admin.store.clear_overdue_alerts(now()).await.unwrap();
+    let to_do = admin.store.alerts_to_do(now()).await.unwrap();
+    assert_eq!(
+        (to_do.count, to_do.first[0].what.as_str()),
+        (1, "No contact with the site since 14 Nov 2023, 22:13")
+    );
+
+    // The site is not asked about it, and its list of open alerts does not end it.
+    let (mut link, digest) = welcomed(&admin, &cluster, 5).await;
+    assert_eq!(digest, sha256(""));
+    link.send(5, from_site::What::OpenAlerts(OpenAlerts::default())).await;
+    assert_eq!(received(link.batch(5, 1, entries(1, 1)).await), 1);
+    let cleared =
+        tokio::join!(admin.store.clear_overdue_alerts(now()), other_server.clear_overdue_alerts(now()));
+    cleared.0.and(cleared.1).unwrap();
+    let alerts = admin.store.alerts(None, 10, 0).await.unwrap();
+    assert_eq!((alerts.len(), alerts[0].why.as_str()), (1, "the site has connected again"));
+    assert_eq!(queued(dir.path()).await, ["open site overdue", "cleared site overdue"]);
+    other_server.close().await;
+    admin.stop().await;
+}
