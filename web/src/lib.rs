@@ -5,6 +5,7 @@
 //! - `assets/`: stylesheet, script and icon.
 //! - This file: formatting of ages, durations and numbers.
 //! - `row`, `chart`: the data that templates render.
+//! - `search`: the words of a search, and the text in which a device is found.
 //! - `columns`: the columns of listings.
 //! - `http_security`: request checks, response headers and the login cookie.
 //! - `api`: the errors of both HTTP APIs, and the common parts of their OpenAPI documents.
@@ -13,7 +14,9 @@
 //! - `settings_form`: the settings editor, from forms to the reviewed change.
 //! - `conn_limit`: the limit on unauthenticated connections.
 //! - `input_file`: the reader for text files that users name.
+//! - `outgoing`: the sending of one mail or one webhook request.
 //! - `options`: environment variables that stand in for command-line options.
+//! - `packaging`: shell completions, man pages and the service's data directory.
 //!
 //! A page is rendered from the JSON described in `docs/api.md`, so it shows what the API returns. This
 //! crate does not know where the JSON comes from.
@@ -28,10 +31,13 @@ mod http_security;
 pub mod input_file;
 pub mod notice;
 mod options;
+pub mod outgoing;
+pub mod packaging;
 mod row;
+pub mod search;
 pub mod settings_form;
 
-pub use chart::Chart;
+pub use chart::{Chart, ChartBar, ChartColumn, ChartTick, TimeAxis};
 pub use conn_limit::{ConnLimit, LimitedListener, LimitedStream, MAX_CONSOLE_CONNECTIONS};
 pub use http_security::{SECURITY_HEADERS, is_loopback_host, is_proxied, login_cookie};
 pub use notice::Notice;
@@ -82,6 +88,17 @@ pub fn grouped(number: &u64) -> String {
         out.push(digit);
     }
     out
+}
+
+/// A text in pieces, and whether a piece is a part number that a browser would break, such as `TK-5240K`.
+pub fn part_numbers(text: &str) -> Vec<(&str, bool)> {
+    /// A longer word may break, so that it fits a phone.
+    const MAX_BYTES: usize = 20;
+    let is_part = |word: &str| {
+        word.len() <= MAX_BYTES && word.contains(['-', '/']) && word.contains(|c: char| c.is_ascii_digit())
+    };
+    let words = text.split_inclusive(' ').flat_map(|word| <[&str; 2]>::from(word.split_at(word.trim_end().len())));
+    words.map(|word| (word, is_part(word))).collect()
 }
 
 /// `1 device`, `1 234 devices`.

@@ -5,30 +5,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use lettre::Message;
-use lettre::message::header::{HeaderName, HeaderValue};
-use lettre::message::{Mailbox, SinglePart};
-use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
-use lettre::transport::smtp::client::{AsyncSmtpConnection, TlsParameters};
-use lettre::transport::smtp::extension::ClientId;
 use quire_coordinator::settings::{MailSettings, MailTls};
+pub(super) use quire_web::outgoing::mail::OutgoingMail;
+use quire_web::outgoing::mail::{RelaySecurity, SmtpRelay};
 
-use crate::net::{dns, fqdn};
+use crate::net::dns;
 
-/// Timeout for connecting to one of the relay's addresses.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout for a whole mail. `lettre` has no timeout of its own for replies.
+/// Timeout for a whole mail.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
-const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// One mail in plain text.
-pub(super) struct OutgoingMail {
-    pub(super) to: String,
-    /// The same whenever the same is said again: receivers tell by it.
-    pub(super) id: String,
-    pub(super) subject: String,
-    pub(super) text: String,
-}
 
 /// Hands a mail to the relay, and answers once that has taken it.
 ///
@@ -39,59 +23,20 @@ pub(super) async fn send(mail: &MailSettings, letter: OutgoingMail) -> Result<()
 }
 
 async fn send_within(timeout: Duration, mail: &MailSettings, letter: OutgoingMail) -> Result<(), String> {
-    let message = message(mail, letter)?;
-    let host = mail.host.trim_start_matches('[').trim_end_matches(']').to_owned();
-    let parameters = || TlsParameters::new(host.clone()).map_err(|error| format!("prepare TLS: {error}"));
-    let tls = if mail.tls == MailTls::Plain { None } else { Some(parameters()?) };
-    let addresses = dns::resolve(&host).await.map_err(|error| error.to_string())?;
+    let host = mail.host.trim_matches(['[', ']']);
+    let addresses = dns::resolve(host).await.map_err(|error| error.to_string())?;
     let addresses: Vec<SocketAddr> = addresses.into_iter().map(|ip| SocketAddr::new(ip, mail.port)).collect();
-    let sent = match tokio::time::timeout(timeout, deliver(mail, &addresses, tls, &message)).await {
-        Ok(sent) => sent.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("the relay did not take it within {} s", timeout.as_secs())),
+    let security = match mail.tls {
+        MailTls::Implicit => RelaySecurity::Tls,
+        MailTls::StartTls => RelaySecurity::Starttls,
+        MailTls::Plain => RelaySecurity::None,
     };
-    sent.inspect_err(|_| dns::report_failure(&host))
-}
-
-/// One SMTP session. `tls` is given unless the settings say plain text.
-async fn deliver(
-    mail: &MailSettings,
-    addresses: &[SocketAddr],
-    tls: Option<TlsParameters>,
-    message: &Message,
-) -> Result<(), lettre::transport::smtp::Error> {
-    // Relays refuse a greeting with a loopback address or a name without a domain.
-    let sender_domain = message.envelope().from().map_or("", |from| from.domain());
-    let hello = ClientId::Domain(fqdn::of_this_host(sender_domain));
-    let (implicit, starttls) = if mail.tls == MailTls::Implicit { (tls, None) } else { (None, tls) };
-    let mut relay =
-        AsyncSmtpConnection::connect_tokio1(addresses, Some(CONNECT_TIMEOUT), &hello, implicit, None).await?;
-    if let Some(tls) = starttls {
-        relay.starttls(tls, &hello).await?;
-    }
-    if let Some((user, password)) = &mail.login {
-        relay.auth(DEFAULT_MECHANISMS, &Credentials::new(user.clone(), password.expose().to_owned())).await?;
-    }
-    relay.send(message.envelope(), &message.formatted()).await?;
-    // The relay has the mail, whatever it answers to QUIT.
-    drop(tokio::time::timeout(QUIT_TIMEOUT, relay.quit()).await);
-    Ok(())
-}
-
-fn message(mail: &MailSettings, letter: OutgoingMail) -> Result<Message, String> {
-    let mailbox =
-        |text: &str| text.parse::<Mailbox>().map_err(|error| format!("the address {text}: {error}"));
-    // What devices say of themselves may hold anything.
-    let plain = |c: char| if c.is_control() { ' ' } else { c };
-    // Nobody's holiday notice needs to answer (RFC 3834).
-    let submitted = HeaderName::new_from_ascii_str("Auto-Submitted");
-    Message::builder()
-        .from(mailbox(&mail.from)?)
-        .to(mailbox(&letter.to)?)
-        .message_id(Some(format!("<{}@quire>", letter.id)))
-        .subject(letter.subject.chars().map(plain).collect::<String>())
-        .raw_header(HeaderValue::new(submitted, "auto-generated".to_owned()))
-        .singlepart(SinglePart::plain(letter.text))
-        .map_err(|error| format!("write the mail: {error}"))
+    let login = mail.login.as_ref().map(|(user, password)| (user.as_str(), password.expose()));
+    let relay = SmtpRelay { host, addresses: &addresses, security, from: &mail.from, login, timeout };
+    relay.send(letter, None).await.map_err(|failure| {
+        dns::report_failure(host);
+        failure.reason().to_owned()
+    })
 }
 
 #[cfg(test)]

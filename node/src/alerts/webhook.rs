@@ -4,20 +4,15 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quire_coordinator::settings::Secret;
+pub(super) use quire_web::outgoing::SendFailure as WebhookError;
+use quire_web::outgoing::{root_cause, webhook};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use reqwest::redirect::Policy;
 use reqwest::{Client, Url};
 use serde_json::Value;
 
 use crate::net::{dns, proxy};
-use crate::telemetry::root_cause;
-
-/// Timeouts for connecting and for the whole request.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Posts to webhooks: directly to this machine, and to other hosts through the proxy named in the
 /// environment.
@@ -30,14 +25,7 @@ impl WebhookClient {
     /// # Errors
     /// When this machine has no certificates to check others by.
     pub(super) fn new() -> Result<WebhookClient, String> {
-        let client = || {
-            Client::builder()
-                .redirect(Policy::none())
-                .dns_resolver(Arc::new(CachedResolver))
-                .connect_timeout(CONNECT_TIMEOUT)
-                .timeout(REQUEST_TIMEOUT)
-                .user_agent(concat!("quire/", env!("CARGO_PKG_VERSION")))
-        };
+        let client = || webhook::client_builder().dns_resolver(Arc::new(CachedResolver));
         let build = |client: reqwest::ClientBuilder| client.build().map_err(|error| root_cause(&error));
         Ok(WebhookClient { direct: build(client().no_proxy())?, proxied: build(client())? })
     }
@@ -55,18 +43,11 @@ impl WebhookClient {
         // Before the request, whose timeouts would include a first lookup.
         let host = proxy::first_hop(url.as_str()).unwrap_or_default();
         dns::resolve(&host).await.map_err(|error| WebhookError::Unreachable(error.to_string()))?;
-        let request = client.post(url).header("idempotency-key", id).json(body);
-        let answer = request.send().await.map_err(|error| {
+        let posted = webhook::post(client.post(url).json(body), id).await;
+        if matches!(posted, Err(WebhookError::Unreachable(_))) {
             dns::report_failure(&host);
-            WebhookError::Unreachable(root_cause(&error.without_url()))
-        })?;
-        match answer.status() {
-            status if status.is_success() => Ok(()),
-            status if status.is_redirection() => {
-                Err(WebhookError::Refused(format!("{status}: redirects are not followed")))
-            }
-            status => Err(WebhookError::Refused(status.to_string())),
         }
+        posted
     }
 }
 
@@ -80,15 +61,6 @@ impl Resolve for CachedResolver {
             Ok(Box::new(addresses.into_iter().map(|ip| SocketAddr::new(ip, 0))) as Addrs)
         })
     }
-}
-
-/// Why a receiver did not accept a notification. The text never contains its address.
-#[derive(Clone, Debug)]
-pub(super) enum WebhookError {
-    /// It said no to this one; it may take others.
-    Refused(String),
-    /// The receiver did not answer, so the rest of the batch need not be tried now.
-    Unreachable(String),
 }
 
 #[cfg(test)]

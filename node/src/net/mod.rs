@@ -1,13 +1,12 @@
 //! Outgoing TCP connections to peers, the Web Admin, webhooks and mail relays. Devices are not reached here.
 //!
-//! `dns` caches host names, `proxy` speaks HTTP CONNECT, `route` opens TLS to the Web Admin directly or
-//! through a proxy, and `fqdn` finds this host's own name.
+//! `dns` caches host names, `proxy` speaks HTTP CONNECT, and `route` opens TLS to the Web Admin directly or
+//! through a proxy.
 //!
 //! Invariant: no name lookup runs inside a connect timeout. glibc waits 5 s for a silent name server, which
 //! is longer than those timeouts.
 
 pub(crate) mod dns;
-pub(crate) mod fqdn;
 pub(crate) mod proxy;
 pub(crate) mod route;
 pub(crate) mod traffic;

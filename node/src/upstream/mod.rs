@@ -44,7 +44,6 @@ use crate::cluster::Cluster;
 use crate::device::script::ProfileRegistry;
 use crate::net::proxy::HttpProxy;
 use crate::net::route::{self, SERVER_NAME};
-use crate::telemetry::root_cause;
 use crate::tls::{Connector, TlsIdentity, TrustStore};
 
 pub(crate) use enroll::enroll;
@@ -238,7 +237,7 @@ async fn dial(url: &str, connector: &Connector, proxy: Option<&HttpProxy>) -> an
         .keep_alive_while_idle(true)
         .connect_with_connector(service)
         .await
-        .map_err(|error| anyhow::anyhow!("reach {url}: {}", root_cause(&error)))
+        .map_err(|error| anyhow::anyhow!("reach {url}: {}", quire_web::outgoing::root_cause(&error)))
 }
 
 #[cfg(test)]

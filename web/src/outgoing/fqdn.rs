@@ -4,7 +4,7 @@ use std::fs;
 
 /// The host name if it has a domain, else its long form in `/etc/hosts`, else the host name in the domain of
 /// `/etc/resolv.conf`, else in `fallback_domain`.
-pub(crate) fn of_this_host(fallback_domain: &str) -> String {
+pub(super) fn of_this_host(fallback_domain: &str) -> String {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let host = read("/proc/sys/kernel/hostname");
     qualify(host.trim(), &read("/etc/hosts"), &read("/etc/resolv.conf"), fallback_domain)
@@ -41,7 +41,7 @@ fn is_qualified(name: &str) -> bool {
         && name.split('.').all(is_label)
         && !name.starts_with("localhost.")
         && !name.ends_with(".localdomain")
-        && super::dns::literal(name).is_none()
+        && name.parse::<std::net::IpAddr>().is_err()
 }
 
 #[cfg(test)]

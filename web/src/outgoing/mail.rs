@@ -1,0 +1,151 @@
+//! One mail to an SMTP relay.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use lettre::Message;
+use lettre::message::header::{self, ContentType, HeaderName, HeaderValue};
+use lettre::message::{Attachment, Mailbox, Mailboxes, MultiPart, SinglePart};
+use lettre::transport::smtp::Error as SmtpError;
+use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
+use lettre::transport::smtp::client::{AsyncSmtpConnection, TlsParameters};
+use lettre::transport::smtp::extension::ClientId;
+use serde::{Deserialize, Serialize};
+
+use super::{SendFailure, fqdn};
+
+/// Timeout for connecting to one of the relay's addresses.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How the connection to a relay is encrypted.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize, utoipa::ToSchema,
+)]
+#[serde(rename_all = "lowercase")]
+pub enum RelaySecurity {
+    /// After STARTTLS, without which nothing is sent
+    #[default]
+    Starttls,
+    /// From the first byte
+    Tls,
+    /// Not at all
+    None,
+}
+
+/// An SMTP relay.
+pub struct SmtpRelay<'a> {
+    /// The name in its certificate.
+    pub host: &'a str,
+    /// What that name resolves to.
+    pub addresses: &'a [SocketAddr],
+    /// How the connection is encrypted.
+    pub security: RelaySecurity,
+    /// The sender.
+    pub from: &'a str,
+    /// User and password.
+    pub login: Option<(&'a str, &'a str)>,
+    /// For the whole mail. `lettre` has no timeout of its own for replies.
+    pub timeout: Duration,
+}
+
+/// One mail in plain text.
+#[derive(Debug)]
+pub struct OutgoingMail {
+    /// Mailboxes, separated by commas.
+    pub to: String,
+    /// The same whenever the mail is repeated, so that receivers can drop duplicates.
+    pub id: String,
+    /// Control characters become spaces.
+    pub subject: String,
+    /// The body.
+    pub text: String,
+}
+
+/// A file in a mail.
+#[derive(Debug)]
+pub struct MailAttachment {
+    /// Its file name.
+    pub name: String,
+    /// Its media type.
+    pub content_type: &'static str,
+    /// Its content.
+    pub bytes: Vec<u8>,
+}
+
+impl SmtpRelay<'_> {
+    /// Hands a mail to the relay, and returns once the relay has accepted it.
+    ///
+    /// # Errors
+    /// [`SendFailure`] with the relay's reply.
+    pub async fn send(&self, mail: OutgoingMail, file: Option<MailAttachment>) -> Result<(), SendFailure> {
+        let message = self.message(mail, file).map_err(SendFailure::Refused)?;
+        let session = async {
+            let connected = self.connect(&message).await;
+            let mut relay = connected.map_err(|error| SendFailure::Unreachable(self.explain(&error)))?;
+            match relay.send(message.envelope(), &message.formatted()).await {
+                Ok(_) => Ok(relay),
+                Err(error) if error.is_permanent() => Err(SendFailure::Refused(self.explain(&error))),
+                Err(error) => Err(SendFailure::Unreachable(self.explain(&error))),
+            }
+        };
+        let late = |_| format!("the relay did not take it within {} s", self.timeout.as_secs());
+        let ended = tokio::time::timeout(self.timeout, session).await.map_err(late);
+        let mut relay = ended.map_err(SendFailure::Unreachable)??;
+        // The relay has the mail, whatever it answers to QUIT.
+        drop(tokio::time::timeout(QUIT_TIMEOUT, relay.quit()).await);
+        Ok(())
+    }
+
+    /// A relay's reply may repeat the password.
+    fn explain(&self, error: &SmtpError) -> String {
+        match self.login.filter(|(_, password)| !password.is_empty()) {
+            Some((_, password)) => error.to_string().replace(password, "…"),
+            None => error.to_string(),
+        }
+    }
+
+    async fn connect(&self, message: &Message) -> Result<AsyncSmtpConnection, SmtpError> {
+        // Relays refuse a greeting with a loopback address or a name without a domain.
+        let sender_domain = message.envelope().from().map_or("", |from| from.domain());
+        let hello = ClientId::Domain(fqdn::of_this_host(sender_domain));
+        let tls = || TlsParameters::new(self.host.to_owned());
+        let implicit = (self.security == RelaySecurity::Tls).then(tls).transpose()?;
+        let timeout = Some(CONNECT_TIMEOUT);
+        let mut relay =
+            AsyncSmtpConnection::connect_tokio1(self.addresses, timeout, &hello, implicit, None).await?;
+        if self.security == RelaySecurity::Starttls {
+            relay.starttls(tls()?, &hello).await?;
+        }
+        if let Some((user, password)) = self.login {
+            relay.auth(DEFAULT_MECHANISMS, &Credentials::new(user.to_owned(), password.to_owned())).await?;
+        }
+        Ok(relay)
+    }
+
+    fn message(&self, mail: OutgoingMail, file: Option<MailAttachment>) -> Result<Message, String> {
+        let from: Mailbox =
+            self.from.parse().map_err(|error| format!("the address {}: {error}", self.from))?;
+        let to: Mailboxes = mail.to.parse().map_err(|error| format!("the address {}: {error}", mail.to))?;
+        // A subject may hold text from a device.
+        let plain = |c: char| if c.is_control() { ' ' } else { c };
+        // Prevents automatic replies (RFC 3834).
+        let submitted = HeaderName::new_from_ascii_str("Auto-Submitted");
+        let builder = Message::builder()
+            .from(from)
+            .mailbox(header::To::from(to))
+            .message_id(Some(format!("<{}@quire>", mail.id)))
+            .subject(mail.subject.chars().map(plain).collect::<String>())
+            .raw_header(HeaderValue::new(submitted, "auto-generated".to_owned()));
+        let text = SinglePart::plain(mail.text);
+        let message = match file {
+            None => builder.singlepart(text),
+            Some(file) => {
+                let kind = ContentType::parse(file.content_type).map_err(|error| error.to_string())?;
+                let file = Attachment::new(file.name).body(file.bytes, kind);
+                builder.multipart(MultiPart::mixed().singlepart(text).singlepart(file))
+            }
+        };
+        message.map_err(|error| format!("write the mail: {error}"))
+    }
+}
