@@ -57,6 +57,36 @@ async fn two_servers_store_each_reading_once() {
     second.stop().await;
 }
 
+#[tokio::test]
+async fn two_servers_send_each_alert_once() {
+    const DESTINATIONS: usize = 4;
+    const ALERTS: usize = 15;
+    let mut world = suite::delivery::DeliveryWorld::new().await;
+    let (_second_dir, second) = second_server(&world.dir).await;
+    for n in 0..DESTINATIONS {
+        world.add(&world.hook.destination(&format!("Hook {n}"), r#""all_customers": true"#)).await;
+    }
+    // While the first answers are held back, both servers poll the queue several times.
+    let held = world.hook.gate.clone().write_owned().await;
+    for n in 0..ALERTS {
+        world.raise(&format!("a{n}")).await;
+    }
+    world.hook.requests.wait_for(DESTINATIONS).await;
+    tokio::time::sleep(Duration::from_millis(1200)).await;
+    drop(held);
+    world.log_when("state=sent", |log| log.len() == DESTINATIONS * ALERTS).await;
+    let requests = world.hook.requests.all();
+    let ids: HashSet<&str> = requests.iter().map(|request| request.header("webhook-id")).collect();
+    assert_eq!((requests.len(), ids.len()), (DESTINATIONS * ALERTS, DESTINATIONS * ALERTS));
+
+    // The other server has the key to the secrets, too.
+    world.admin.stop().await;
+    database::execute(world.dir.path(), "UPDATE deliveries SET state = 'pending' WHERE key = 1").await;
+    let repeated = world.hook.requests.wait_for(requests.len() + 1).await.pop().unwrap();
+    assert!(ids.contains(repeated.json()["id"].as_str().unwrap()));
+    second.stop().await;
+}
+
 /// Whoever reads page after page, while sites report at the same time, gets everything.
 #[tokio::test]
 async fn pages_of_readings_leave_none_out() {

@@ -1,9 +1,8 @@
 //! The commands `user`, `api-token` and `audit`.
 
 use std::io;
-use std::path::Path;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use axum::http::Uri;
 use clap::{Args, Subcommand};
 
@@ -194,15 +193,8 @@ async fn add_user(
     rights: &RightsOptions,
     password: Option<&str>,
 ) -> anyhow::Result<()> {
-    let read = |value: &str| {
-        let visible =
-            "--password takes @FILE, or @- for standard input: other users can see a command's arguments";
-        let file = value.strip_prefix('@').context(visible)?;
-        quire_web::input_file::read_secret(Path::new(file))
-            .with_context(|| format!("read the password from {file}"))
-    };
-    let password = password.map(read).transpose()?;
-    let password = password.as_ref().map(|password| password.as_str());
+    let password = super::delivery::read_secret_option("password", password)?;
+    let password = password.as_deref();
     let store = place.initialize().await?;
     let user = store
         .add_user(email, &rights.rights(), password, clock::now())

@@ -91,7 +91,8 @@ impl<W: Write> ListingWriter<W> {
     }
 }
 
-fn cell(value: &Value) -> String {
+/// A value as a table or a file shows it.
+pub(crate) fn cell(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Null => String::new(),

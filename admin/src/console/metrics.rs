@@ -10,7 +10,7 @@ use crate::clock;
 use crate::console::{AdminCaller, PageError};
 
 /// What `/metrics` says of each metric.
-const METRICS: [(&str, &str); 12] = [
+const METRICS: [(&str, &str); 13] = [
     ("quire_admin_links", "Sites that are connected"),
     ("quire_admin_sites_overdue", "Sites that should have checked in and did not"),
     ("quire_admin_readings_stored_total", "Readings stored"),
@@ -20,6 +20,7 @@ const METRICS: [(&str, &str); 12] = [
     ("quire_admin_readings_skipped_total", "Entries that a site sent again after a lost acknowledgement"),
     ("quire_admin_readings_conflict_total", "Readings with a known id and other content"),
     ("quire_admin_conflicts", "Readings with a known id and other content, as stored in the database"),
+    ("quire_admin_delivery_attempts_total", "Attempts to send a mail or call a webhook"),
     ("quire_admin_refused_total", "Links that were refused"),
     ("quire_admin_alerts_open", "Open alerts of all sites"),
     ("quire_admin_time_seconds", "The Web Admin's clock"),

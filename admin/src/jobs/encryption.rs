@@ -18,7 +18,7 @@ use crate::store::{ActionError, AdminStore, AdminStoreError};
 const TO_SITE: &str = "site";
 pub(super) const TO_SERVER: &str = "server";
 
-/// The Web Admin's own key for waiting jobs.
+/// The Web Admin's own key for waiting jobs, the mail relay's password and the secrets of webhooks.
 pub(crate) struct ServerJobKey(Vec<u8>);
 
 impl std::fmt::Debug for ServerJobKey {
@@ -36,7 +36,7 @@ impl ServerJobKey {
         job_cipher::public_key(&self.0)
     }
 
-    pub(super) fn decrypt(&self, job: &str, encrypted: &[u8]) -> Option<String> {
+    pub(crate) fn decrypt(&self, job: &str, encrypted: &[u8]) -> Option<String> {
         job_cipher::decrypt(&self.0, job, encrypted)
     }
 }
@@ -52,15 +52,19 @@ impl AdminStore {
         if let Some(encrypted) = job_cipher::encrypt(site.public_key(), job, text) {
             return Ok((encrypted, TO_SITE));
         }
+        Ok((self.encrypt_to_server(job, text).await?, TO_SERVER))
+    }
+
+    /// Encrypts a text to the Web Admin's own key. It can be decrypted only with the same `context`.
+    pub(crate) async fn encrypt_to_server(&self, context: &str, text: &str) -> Result<Vec<u8>, ActionError> {
         let stored = sqlx::query_scalar("SELECT public_key FROM server_job_key");
         let key: Vec<u8> = match stored.fetch_optional(&self.read).await? {
             Some(key) => key,
             None => self.public_key_from_data_dir().await?,
         };
-        let encrypted = job_cipher::encrypt(&key, job, text).ok_or_else(|| {
+        job_cipher::encrypt(&key, context, text).ok_or_else(|| {
             ActionError::Conflict("the key for jobs is damaged: restart `quire-admin serve`".to_owned())
-        })?;
-        Ok((encrypted, TO_SERVER))
+        })
     }
 
     /// The server's public key while no server of this release has stored it yet.

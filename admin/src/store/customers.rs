@@ -140,6 +140,10 @@ impl AdminStore {
             ("SELECT count(*) FROM sites WHERE customer = $1", "sites: move them first, revoked ones too"),
             ("SELECT count(*) FROM user_customers WHERE customer = $1", "users: change or remove them first"),
             ("SELECT count(*) FROM token_customers WHERE customer = $1", "API tokens: revoke them first"),
+            (
+                "SELECT count(*) FROM destination_customers WHERE customer = $1",
+                "destinations of notifications: change or remove them first",
+            ),
         ] {
             let count: i64 = sqlx::query_scalar(query).bind(customer.key).fetch_one(&mut *tx).await?;
             if count > 0 {

@@ -1,7 +1,7 @@
 //! Customer scope: the one place that decides which rows a user or a token can see.
 //!
 //! A store handle carries a scope. [`AdminStore::scoped`] prefixes a query with common table expressions that
-//! shadow the tables `sites`, `customers`, `users`, `api_tokens` and `audit` with their rows in that scope.
+//! shadow the tables `sites`, `customers`, `users`, `api_tokens`, `audit` and `destinations` with their rows in that scope.
 //! Devices, readings, bills, alerts, jobs and bundles are reached by a join with `sites`, so a query needs no
 //! condition of its own, not even in its subqueries.
 //!
@@ -55,10 +55,11 @@ impl CustomerScope {
 
 /// Tables whose rows belong to a set of customers: the table, its key, and the table that lists the customers.
 /// Such a row is visible only if all its customers are in the scope.
-const SHARED_TABLES: [(&str, &str, &str); 3] = [
+const SHARED_TABLES: [(&str, &str, &str); 4] = [
     ("users", "key", "user_customers"),
     ("api_tokens", "id", "token_customers"),
     ("audit", "key", "audit_customers"),
+    ("destinations", "id", "destination_customers"),
 ];
 
 impl AdminStore {

@@ -7,6 +7,7 @@
 
 pub mod database;
 pub mod http;
+pub mod receivers;
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -15,7 +15,7 @@ use crate::cli::columns::AUDIT;
 use crate::cli::print::{ListingFormat, ListingWriter};
 use crate::console::api::{DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response};
 use crate::console::pages::percent_encode;
-use crate::console::pages::usage::stream_file;
+use crate::export::spool::stream_file;
 use crate::console::table::{UTF8_BOM, csv_headers};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
 use crate::store::audit::AuditLine;

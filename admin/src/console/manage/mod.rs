@@ -8,7 +8,7 @@ mod account;
 mod accounts_api;
 mod audit;
 mod customers;
-mod rights;
+pub(super) mod rights;
 mod sites;
 mod sites_api;
 mod tokens;
@@ -24,8 +24,8 @@ use crate::console::pages::customer_href;
 use crate::console::{PageError, RouteTable, sentence};
 use crate::store::ActionError;
 
-type FormResult = Result<Response, PageError>;
-type ManageResult<T> = Result<T, AdminApiError>;
+pub(super) type FormResult = Result<Response, PageError>;
+pub(super) type ManageResult<T> = Result<T, AdminApiError>;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -39,12 +39,12 @@ pub(super) fn routes() -> RouteTable {
         .merge(users::routes())
 }
 
-fn render(page: &impl Template) -> FormResult {
+pub(super) fn render(page: &impl Template) -> FormResult {
     Ok(Html(page.render()?).into_response())
 }
 
 /// Shows a form again with what was typed, if the user can correct the error there. `page` gets the message.
-fn render_again<T: Template>(error: ActionError, page: impl FnOnce(String) -> T) -> FormResult {
+pub(super) fn render_again<T: Template>(error: ActionError, page: impl FnOnce(String) -> T) -> FormResult {
     let (status, why) = match error {
         ActionError::Invalid(why) => (StatusCode::BAD_REQUEST, why),
         ActionError::Conflict(why) => (StatusCode::CONFLICT, why),
@@ -54,7 +54,7 @@ fn render_again<T: Template>(error: ActionError, page: impl FnOnce(String) -> T)
 }
 
 /// Returns to the page of a button, with the reason why it was refused.
-fn refuse_at(href: &str, error: ActionError) -> FormResult {
+pub(super) fn refuse_at(href: &str, error: ActionError) -> FormResult {
     match error {
         ActionError::Invalid(why) | ActionError::Conflict(why) => {
             Ok(Notice::error(sentence(&why)).redirect(href))

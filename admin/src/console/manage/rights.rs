@@ -7,26 +7,26 @@ use crate::store::accounts::{AccountRights, AdminRole, GrantedCustomers};
 use crate::store::{ActionError, AdminStoreError};
 
 /// A posted form, in which a name can repeat.
-pub(super) type PostedFields = Vec<(String, String)>;
+pub(crate) type PostedFields = Vec<(String, String)>;
 
 /// The first value of a field; empty if it is missing.
-pub(super) fn field<'f>(fields: &'f PostedFields, name: &str) -> &'f str {
+pub(crate) fn field<'f>(fields: &'f PostedFields, name: &str) -> &'f str {
     fields.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
 }
 
 /// The state of the fields. `manage/parts.html` draws them.
-pub(super) struct RightsFields {
-    pub(super) role: String,
-    pub(super) all_customers: bool,
+pub(crate) struct RightsFields {
+    pub(crate) role: String,
+    pub(crate) all_customers: bool,
     chosen: Vec<String>,
     /// The caller's customers.
     known: Vec<String>,
-    pub(super) offers_all: bool,
+    pub(crate) offers_all: bool,
 }
 
 impl RightsFields {
     /// With the posted values, which are none for a new form. If there is only one customer, it is chosen.
-    pub(super) async fn posted(caller: &AdminCaller, fields: &PostedFields) -> Result<Self, AdminStoreError> {
+    pub(crate) async fn posted(caller: &AdminCaller, fields: &PostedFields) -> Result<Self, AdminStoreError> {
         let known: Vec<String> =
             caller.store.customers().await?.into_iter().map(|customer| customer.name).collect();
         let offers_all = caller.store.is_unrestricted();
@@ -41,17 +41,17 @@ impl RightsFields {
     }
 
     /// With the rights that an account has.
-    pub(super) fn showing(self, role: AdminRole, granted: &GrantedCustomers) -> Self {
+    pub(crate) fn showing(self, role: AdminRole, granted: &GrantedCustomers) -> Self {
         let (all_customers, chosen) = (granted.all_customers, granted.customers.clone());
         RightsFields { role: role.to_string(), all_customers, chosen, ..self }
     }
 
     /// Each customer, and whether it is chosen.
-    pub(super) fn customers(&self) -> Vec<(&str, bool)> {
+    pub(crate) fn customers(&self) -> Vec<(&str, bool)> {
         self.known.iter().map(|name| (name.as_str(), self.chosen.contains(name))).collect()
     }
 
-    pub(super) fn roles(&self) -> [(&'static str, &'static str); 3] {
+    pub(crate) fn roles(&self) -> [(&'static str, &'static str); 3] {
         [
             ("viewer", "Viewer: reads"),
             ("operator", "Operator: also works on sites"),
@@ -59,7 +59,7 @@ impl RightsFields {
         ]
     }
 
-    pub(super) fn rights(&self) -> Result<AccountRights, ActionError> {
+    pub(crate) fn rights(&self) -> Result<AccountRights, ActionError> {
         let role = AdminRole::from_str(&self.role, true)
             .map_err(|_| ActionError::Invalid("choose a role".to_owned()))?;
         if self.all_customers && !self.chosen.is_empty() {

@@ -109,8 +109,17 @@ impl fmt::Display for GrantedCustomers {
 impl AdminStore {
     /// Resolves the customer names of a request within this handle's scope.
     async fn resolve_grant(&self, rights: &AccountRights) -> Result<GrantedCustomers, ActionError> {
-        let Some(names) = &rights.customers else {
-            self.require_all_customers("grant access to all customers")?;
+        self.resolve_customers(rights.customers.as_deref(), "grant access to all customers").await
+    }
+
+    /// The same for a list of names. `None` means all customers, and is the `action` that a scope forbids.
+    pub(crate) async fn resolve_customers(
+        &self,
+        names: Option<&[String]>,
+        action: &str,
+    ) -> Result<GrantedCustomers, ActionError> {
+        let Some(names) = names else {
+            self.require_all_customers(action)?;
             return Ok(GrantedCustomers { all_customers: true, ..GrantedCustomers::default() });
         };
         if names.is_empty() {
@@ -126,8 +135,8 @@ impl AdminStore {
         Ok(granted)
     }
 
-    /// The rows of `user_customers` or `token_customers`, by the owner's key as text; of one owner, or of all.
-    async fn grants(
+    /// The rows of a table such as `user_customers`, by the owner's key as text; of one owner, or of all.
+    pub(crate) async fn grants(
         &self,
         table: &'static str,
         owner: Option<&str>,
@@ -157,7 +166,7 @@ impl AdminStore {
 }
 
 /// Takes one owner's customers out of the result of [`AdminStore::grants`].
-fn take_grant(
+pub(crate) fn take_grant(
     grants: &mut HashMap<String, GrantedCustomers>,
     owner: &str,
     all_customers: i64,

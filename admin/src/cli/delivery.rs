@@ -1,0 +1,259 @@
+//! The commands `mail-relay`, `destination` and `deliveries`.
+
+use std::io;
+use std::path::Path;
+
+use anyhow::{Context as _, bail};
+use clap::{ArgAction, Args, Subcommand};
+use quire_web::outgoing::mail::RelaySecurity;
+
+use super::print::{ListingFormat, ListingWriter};
+use super::sites::with_hint;
+use super::{buffered, print, print_line};
+use crate::delivery::destinations::{DESTINATION_COLUMNS, DeliveryTopic, DestinationChange};
+use crate::delivery::log::{DELIVERY_COLUMNS, DeliveryFilter, DeliveryState};
+use crate::delivery::relay::RelayChange;
+use crate::export::{CsvDelimiter, ExportFormat};
+use crate::store::{ActionError, AdminStore};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum RelayCommand {
+    /// Set the SMTP server through which the Web Admin sends mail
+    Set {
+        /// Its host name or address
+        host: String,
+        /// Its port [default: 587 with starttls, 465 with tls, 25 with none]
+        #[arg(long)]
+        port: Option<u16>,
+        /// How the connection is encrypted
+        #[arg(long, value_enum, ignore_case = true, default_value_t)]
+        security: RelaySecurity,
+        /// The sender of all mail
+        #[arg(long, value_name = "ADDRESS")]
+        from: String,
+        /// The login name, if the relay needs a login
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+        /// A file that holds the password, or @- for standard input
+        #[arg(long, value_name = "@FILE", requires = "user")]
+        password: Option<String>,
+    },
+    /// Print the relay as JSON, without its password
+    Show,
+    /// Remove the relay; mail then waits in the queue
+    Remove,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct DestinationOptions {
+    /// Send mail to this address; may be repeated
+    #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["url", "secret"])]
+    mail: Vec<String>,
+    /// Post to the webhook whose URL is in this file, or @- for standard input
+    #[arg(long, value_name = "@FILE")]
+    url: Option<String>,
+    /// A file that holds the webhook's signing secret, of at least 16 characters
+    #[arg(long, value_name = "@FILE")]
+    secret: Option<String>,
+    /// Only for this customer; may be repeated
+    #[arg(long, value_name = "NAME")]
+    customer: Vec<String>,
+    /// For all customers, including later ones; the default of a new destination
+    #[arg(long, conflicts_with = "customer")]
+    all_customers: bool,
+    /// Send alerts once a day, at this hour of the server's time zone
+    #[arg(long, value_name = "HOUR")]
+    digest: Option<u8>,
+    /// Send alerts at once; the default of a new destination
+    #[arg(long, conflicts_with = "digest")]
+    at_once: bool,
+    /// Whether alerts that clear are sent, too [default: true]
+    #[arg(long, value_name = "BOOL", action = ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
+    cleared: Option<bool>,
+    /// The type of a bill's file [default: csv]
+    #[arg(long, value_enum, ignore_case = true, value_name = "TYPE")]
+    file_type: Option<ExportFormat>,
+    /// The saved layout of a bill, or "" for the standard columns
+    #[arg(long, value_name = "NAME")]
+    layout: Option<String>,
+    /// What separates the cells of a bill in CSV [default: that of the layout]
+    #[arg(long, value_enum, ignore_case = true)]
+    delimiter: Option<CsvDelimiter>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum DestinationCommand {
+    /// Add a mailbox or a webhook that receives alerts or bills
+    Add {
+        /// What to call it
+        name: String,
+        /// What it receives
+        #[arg(long, value_enum, ignore_case = true, default_value_t)]
+        sends: DeliveryTopic,
+        #[command(flatten)]
+        options: DestinationOptions,
+    },
+    /// List destinations, without URLs and secrets
+    List {
+        /// How to print
+        #[arg(long, value_enum, default_value_t)]
+        format: ListingFormat,
+    },
+    /// Change a destination; what is not given stays
+    Change {
+        /// Its name or id
+        destination: String,
+        /// Its new name
+        #[arg(long, value_name = "NAME")]
+        rename: Option<String>,
+        #[command(flatten)]
+        options: DestinationOptions,
+    },
+    /// Have the running server send a test message; exit 1 if it is not accepted
+    Test {
+        /// Its name or id
+        destination: String,
+    },
+    /// Send its failed and failing messages again
+    Retry {
+        /// Its name or id
+        destination: String,
+        /// Only this one, as `deliveries` numbers it
+        #[arg(long, value_name = "ID")]
+        delivery: Option<i64>,
+    },
+    /// Remove a destination with its queue and its log
+    Remove {
+        /// Its name or id
+        destination: String,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(super) struct DeliveriesOptions {
+    /// Only those of this destination
+    #[arg(long, value_name = "NAME")]
+    destination: Option<String>,
+    /// Only those in this state
+    #[arg(long, value_enum, ignore_case = true)]
+    state: Option<DeliveryState>,
+    /// How to print
+    #[arg(long, value_enum, default_value_t)]
+    format: ListingFormat,
+}
+
+/// Reads the value of an option that takes a secret.
+pub(super) fn read_secret_option(option: &str, value: Option<&str>) -> anyhow::Result<Option<String>> {
+    let Some(value) = value else { return Ok(None) };
+    let Some(file) = value.strip_prefix('@') else {
+        bail!("--{option} takes @FILE, or @- for standard input: other users can see a command's arguments");
+    };
+    let secret = quire_web::input_file::read_secret(Path::new(file));
+    Ok(Some(secret.with_context(|| format!("read the {option} from {file}"))?.to_string()))
+}
+
+pub(super) async fn run_relay(store: &AdminStore, command: &RelayCommand) -> anyhow::Result<()> {
+    match command {
+        RelayCommand::Set { host, port, security, from, user, password } => {
+            let change = RelayChange {
+                host: host.clone(),
+                port: *port,
+                security: *security,
+                from: from.clone(),
+                user: user.clone(),
+                password: read_secret_option("password", password.as_deref())?,
+            };
+            store.set_mail_relay(&change).await?;
+            print_line(io::stderr(), "set the mail relay: `destination test` tries it");
+        }
+        RelayCommand::Show => print_line(io::stdout(), &serde_json::to_string(&store.mail_relay().await?)?),
+        RelayCommand::Remove => {
+            store.remove_mail_relay().await?;
+            print_line(io::stderr(), "removed the mail relay");
+        }
+    }
+    Ok(())
+}
+
+impl DestinationOptions {
+    fn change(&self) -> anyhow::Result<DestinationChange> {
+        let given = |values: &Vec<String>| Some(values.clone()).filter(|values| !values.is_empty());
+        Ok(DestinationChange {
+            mail: given(&self.mail),
+            url: read_secret_option("url", self.url.as_deref())?,
+            secret: read_secret_option("secret", self.secret.as_deref())?,
+            customers: given(&self.customer),
+            all_customers: self.all_customers.then_some(true),
+            cleared: self.cleared,
+            digest: self.at_once.then_some(false),
+            digest_hour: self.digest,
+            format: self.file_type,
+            layout: self.layout.clone(),
+            delimiter: self.delimiter,
+            ..DestinationChange::default()
+        })
+    }
+}
+
+fn explain(error: ActionError) -> anyhow::Error {
+    let is_layout = matches!(&error, ActionError::NotFound(why) if why.starts_with("no layout"));
+    with_hint(if is_layout { "layout list" } else { "destination list" })(error)
+}
+
+pub(super) async fn run_destination(store: &AdminStore, command: &DestinationCommand) -> anyhow::Result<()> {
+    let done = match command {
+        DestinationCommand::Add { name, sends, options } => {
+            let change = DestinationChange {
+                name: Some(name.clone()),
+                sends: Some(*sends),
+                all_customers: Some(options.customer.is_empty()),
+                ..options.change()?
+            };
+            let line = store.save_destination(None, &change).await.map_err(explain)?;
+            format!("added {}: {} to {}, for {}", line.name, line.summary(), line.address, line.granted)
+        }
+        DestinationCommand::List { format } => {
+            return print(*format, DESTINATION_COLUMNS, &store.destinations(None).await?);
+        }
+        DestinationCommand::Change { destination, rename, options } => {
+            let change = DestinationChange { name: rename.clone(), ..options.change()? };
+            let line = store.save_destination(Some(destination), &change).await.map_err(explain)?;
+            format!("changed {}: {} to {}, for {}", line.name, line.summary(), line.address, line.granted)
+        }
+        DestinationCommand::Test { destination } => {
+            let line = store.test_destination(destination).await.map_err(explain)?;
+            match line.state {
+                DeliveryState::Sent => format!("sent a test message to {}", line.destination),
+                DeliveryState::Failed => bail!("the test failed: {}", line.error.unwrap_or_default()),
+                DeliveryState::Pending => {
+                    bail!(
+                        "the test is still queued: check that `serve` runs; `deliveries` will show the result"
+                    )
+                }
+            }
+        }
+        DestinationCommand::Retry { destination, delivery } => {
+            let count = store.retry_deliveries(destination, *delivery).await.map_err(explain)?;
+            format!("queued {} again", quire_web::counted(&count, "message"))
+        }
+        DestinationCommand::Remove { destination } => {
+            format!("removed {}", store.remove_destination(destination).await.map_err(explain)?)
+        }
+    };
+    print_line(io::stderr(), &done);
+    Ok(())
+}
+
+pub(super) async fn list_deliveries(store: &AdminStore, options: &DeliveriesOptions) -> anyhow::Result<()> {
+    let mut filter = DeliveryFilter { state: options.state, ..DeliveryFilter::default() };
+    if let Some(wanted) = &options.destination {
+        filter.destination = Some(store.destination(wanted).await.map_err(explain)?.id);
+    }
+    let mut printer = ListingWriter::new(options.format, DELIVERY_COLUMNS, buffered())?;
+    loop {
+        let lines = store.deliveries(&filter, 1000).await?;
+        let Some(last) = lines.last() else { return printer.finish() };
+        filter.before = Some(last.id);
+        lines.iter().try_for_each(|line| printer.line(line))?;
+    }
+}

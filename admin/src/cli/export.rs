@@ -1,0 +1,193 @@
+//! The command `layout`, and the files that `usage` writes.
+
+use std::io::{self, IsTerminal as _};
+use std::path::PathBuf;
+
+use anyhow::{Context as _, bail};
+use clap::{Args, Subcommand, ValueEnum};
+
+use super::print::ListingFormat;
+use super::sites::with_hint;
+use super::{print, print_line};
+use crate::billing::report::UsageReport;
+use crate::export::columns::{self, LayoutColumn};
+use crate::export::layouts::{LAYOUT_COLUMNS, LayoutChange};
+use crate::export::{CsvDelimiter, ExportFormat};
+use crate::store::AdminStore;
+
+/// How usage is printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum UsageFormat {
+    /// For people.
+    Table,
+    /// One object a line.
+    Json,
+    /// With a head line.
+    Csv,
+    /// An Excel workbook.
+    Xlsx,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct UsageOutputOptions {
+    /// How to print [default: table; with --output, --layout or --delimiter csv, or xlsx for such a file]
+    #[arg(long, value_enum)]
+    format: Option<UsageFormat>,
+    /// Write CSV or xlsx to this file instead of standard output
+    #[arg(long, short, value_name = "FILE", conflicts_with = "sums")]
+    output: Option<PathBuf>,
+    /// The columns of this saved layout, in CSV or xlsx
+    #[arg(long, value_name = "NAME", conflicts_with = "sums")]
+    layout: Option<String>,
+    /// What separates the cells of CSV [default: that of the layout, or comma]
+    #[arg(long, value_enum, ignore_case = true, conflicts_with = "sums")]
+    delimiter: Option<CsvDelimiter>,
+}
+
+/// What `usage` writes.
+pub(super) enum UsageOutput {
+    Listing(ListingFormat),
+    File(ExportFormat),
+}
+
+impl UsageOutputOptions {
+    /// The error is one of usage.
+    pub(super) fn choose(&self, sums: bool) -> Result<UsageOutput, &'static str> {
+        let wants_file = self.output.is_some() || self.layout.is_some() || self.delimiter.is_some();
+        let extension = self.output.as_ref().and_then(|path| path.extension());
+        let implied = match extension {
+            Some(extension) if extension.eq_ignore_ascii_case("xlsx") => UsageFormat::Xlsx,
+            _ if wants_file => UsageFormat::Csv,
+            _ => UsageFormat::Table,
+        };
+        match self.format.unwrap_or(implied) {
+            UsageFormat::Table | UsageFormat::Json if wants_file => {
+                Err("--output, --layout and --delimiter need --format csv or xlsx")
+            }
+            UsageFormat::Table => Ok(UsageOutput::Listing(ListingFormat::Table)),
+            UsageFormat::Json => Ok(UsageOutput::Listing(ListingFormat::Json)),
+            UsageFormat::Csv if sums => Ok(UsageOutput::Listing(ListingFormat::Csv)),
+            UsageFormat::Csv => Ok(UsageOutput::File(ExportFormat::Csv)),
+            UsageFormat::Xlsx if self.output.is_none() && io::stdout().is_terminal() => {
+                Err("a workbook cannot be shown in a terminal: add --output FILE")
+            }
+            UsageFormat::Xlsx if sums => Err("a workbook has one line for each device: leave out --sums"),
+            UsageFormat::Xlsx => Ok(UsageOutput::File(ExportFormat::Xlsx)),
+        }
+    }
+
+    /// Writes a report, and returns the number of its lines. The output file is opened only once the export is complete.
+    pub(super) async fn write(
+        &self,
+        store: &AdminStore,
+        report: &UsageReport,
+        format: ExportFormat,
+    ) -> anyhow::Result<u64> {
+        let style = store.export_style(format, self.layout.as_deref(), self.delimiter).await;
+        let mut export = store.export_usage(report, style.map_err(with_hint("layout list"))?).await?;
+        match self.output.as_ref().filter(|path| path.as_os_str() != "-") {
+            Some(path) => {
+                let written =
+                    std::fs::File::create(path).and_then(|mut file| io::copy(&mut export.file, &mut file));
+                written.with_context(|| format!("write {}", path.display()))?;
+            }
+            None => {
+                let mut out = io::stdout().lock();
+                io::copy(&mut export.file, &mut out)?;
+                io::Write::flush(&mut out)?;
+            }
+        }
+        Ok(export.lines)
+    }
+}
+
+#[derive(Args, Debug)]
+pub(super) struct LayoutOptions {
+    /// A column, optionally with its header: "serial=Serial no."; repeat it in the order of the file
+    #[arg(long, value_name = "COLUMN[=HEADER]")]
+    column: Vec<String>,
+    /// What separates the cells of CSV [default: comma]
+    #[arg(long, value_enum, ignore_case = true)]
+    delimiter: Option<CsvDelimiter>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum LayoutCommand {
+    /// Save a choice of columns for exports of usage
+    Add {
+        /// What to call it
+        name: String,
+        /// The customer that it belongs to [default: all customers share it]
+        #[arg(long, value_name = "NAME")]
+        customer: Option<String>,
+        #[command(flatten)]
+        options: LayoutOptions,
+    },
+    /// List layouts
+    List {
+        /// How to print
+        #[arg(long, value_enum, default_value_t)]
+        format: ListingFormat,
+    },
+    /// List the columns that a layout can have
+    Columns,
+    /// Change a layout; what is not given stays
+    Change {
+        /// Its name or id
+        layout: String,
+        /// Its new name
+        #[arg(long, value_name = "NAME")]
+        rename: Option<String>,
+        #[command(flatten)]
+        options: LayoutOptions,
+    },
+    /// Remove a layout
+    Remove {
+        /// Its name or id
+        layout: String,
+    },
+}
+
+impl LayoutOptions {
+    fn change(&self, name: Option<&String>, customer: Option<&String>) -> LayoutChange {
+        let columns = self.column.iter().map(|text| {
+            let (column, header) = text.split_once('=').unwrap_or((text, ""));
+            LayoutColumn { column: column.to_owned(), header: header.to_owned() }
+        });
+        let columns = (!self.column.is_empty()).then(|| columns.collect());
+        LayoutChange { name: name.cloned(), customer: customer.cloned(), columns, delimiter: self.delimiter }
+    }
+}
+
+pub(super) async fn run_layout(store: &AdminStore, command: &LayoutCommand) -> anyhow::Result<()> {
+    let hint = with_hint("layout list");
+    let done = match command {
+        LayoutCommand::Add { options, .. } if options.column.is_empty() => {
+            bail!("name at least one --column: `layout columns` lists them")
+        }
+        LayoutCommand::Add { name, customer, options } => {
+            let line = store
+                .save_layout(None, &options.change(Some(name), customer.as_ref()))
+                .await
+                .map_err(hint)?;
+            format!("added {}: {}", line.name, line.headers())
+        }
+        LayoutCommand::List { format } => return print(*format, LAYOUT_COLUMNS, &store.layouts().await?),
+        LayoutCommand::Columns => {
+            print_line(io::stdout(), &columns::names().join("\n"));
+            return Ok(());
+        }
+        LayoutCommand::Change { layout, rename, options } => {
+            let line = store
+                .save_layout(Some(layout), &options.change(rename.as_ref(), None))
+                .await
+                .map_err(hint)?;
+            format!("changed {}: {}", line.name, line.headers())
+        }
+        LayoutCommand::Remove { layout } => {
+            format!("removed {}", store.remove_layout(layout).await.map_err(hint)?)
+        }
+    };
+    print_line(io::stderr(), &done);
+    Ok(())
+}

@@ -1,0 +1,176 @@
+//! The API of the mail relay, the destinations and the delivery log.
+
+use axum::Json;
+use axum::extract::{Path, Query};
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+use crate::console::api::{ApiErrorBody, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response};
+use crate::console::manage::ManageResult;
+use crate::console::{AdminCaller, RouteAccess, RouteTable};
+use crate::delivery::destinations::{DestinationChange, DestinationLine};
+use crate::delivery::log::{DeliveryFilter, DeliveryLine, DeliveryState};
+use crate::delivery::relay::{RelayChange, RelayStatus};
+use crate::export::word_of;
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .api(RouteAccess::Admin, routes!(get_mail_relay, set_mail_relay, remove_mail_relay))
+        .api(RouteAccess::Admin, routes!(list_destinations, add_destination))
+        .api(RouteAccess::Admin, routes!(get_destination, change_destination, remove_destination))
+        .api(RouteAccess::Admin, routes!(test_destination))
+        .api(RouteAccess::Admin, routes!(retry_destination))
+        .api(RouteAccess::Admin, routes!(list_deliveries))
+}
+
+/// Get the mail relay.
+#[utoipa::path(get, path = "/api/v1/mail-relay", tag = "notifications",
+    responses((status = 200, description = "The relay, without its password", body = RelayStatus)))]
+async fn get_mail_relay(caller: AdminCaller) -> ManageResult<Json<RelayStatus>> {
+    Ok(Json(caller.store.mail_relay().await?))
+}
+
+/// Set the mail relay. This needs an admin of all customers.
+#[utoipa::path(put, path = "/api/v1/mail-relay", tag = "notifications", request_body = RelayChange,
+    responses((status = 200, description = "The relay, without its password", body = RelayStatus)))]
+async fn set_mail_relay(
+    caller: AdminCaller,
+    Json(body): Json<RelayChange>,
+) -> ManageResult<Json<RelayStatus>> {
+    caller.store.set_mail_relay(&body).await?;
+    get_mail_relay(caller).await
+}
+
+/// Remove the mail relay. This needs an admin of all customers.
+#[utoipa::path(delete, path = "/api/v1/mail-relay", tag = "notifications",
+    responses((status = 204, description = "There is no relay")))]
+async fn remove_mail_relay(caller: AdminCaller) -> ManageResult<StatusCode> {
+    caller.store.remove_mail_relay().await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// List the destinations whose customers are all the caller's.
+#[utoipa::path(get, path = "/api/v1/destinations", tag = "notifications",
+    responses((status = 200, description = "Destinations, by name", body = [DestinationLine])))]
+async fn list_destinations(caller: AdminCaller) -> ManageResult<Json<Vec<DestinationLine>>> {
+    Ok(Json(caller.store.destinations(None).await?))
+}
+
+/// Add a mailbox or a webhook that receives alerts or bills.
+#[utoipa::path(post, path = "/api/v1/destinations", tag = "notifications", request_body = DestinationChange,
+    responses((status = 201, description = "The destination", body = DestinationLine),
+              (status = 404, description = "No such customer or layout", body = ApiErrorBody),
+              (status = 409, description = "The name is in use", body = ApiErrorBody)))]
+async fn add_destination(
+    caller: AdminCaller,
+    Json(body): Json<DestinationChange>,
+) -> ManageResult<(StatusCode, Json<DestinationLine>)> {
+    Ok((StatusCode::CREATED, Json(caller.store.save_destination(None, &body).await?)))
+}
+
+/// Get one destination.
+#[utoipa::path(get, path = "/api/v1/destinations/{destination}", tag = "notifications",
+    params(("destination" = String, Path, description = "Its id or name")),
+    responses((status = 200, description = "The destination", body = DestinationLine)))]
+async fn get_destination(
+    caller: AdminCaller,
+    Path(wanted): Path<String>,
+) -> ManageResult<Json<DestinationLine>> {
+    Ok(Json(caller.store.destination(&wanted).await?))
+}
+
+/// Change a destination.
+#[utoipa::path(patch, path = "/api/v1/destinations/{destination}", tag = "notifications",
+    params(("destination" = String, Path, description = "Its id or name")), request_body = DestinationChange,
+    responses((status = 200, description = "The destination", body = DestinationLine),
+              (status = 409, description = "The name is in use", body = ApiErrorBody)))]
+async fn change_destination(
+    caller: AdminCaller,
+    Path(wanted): Path<String>,
+    Json(body): Json<DestinationChange>,
+) -> ManageResult<Json<DestinationLine>> {
+    Ok(Json(caller.store.save_destination(Some(&wanted), &body).await?))
+}
+
+/// Remove a destination with its queue and its log.
+#[utoipa::path(delete, path = "/api/v1/destinations/{destination}", tag = "notifications",
+    params(("destination" = String, Path, description = "Its id or name")),
+    responses((status = 204, description = "It is removed")))]
+async fn remove_destination(caller: AdminCaller, Path(wanted): Path<String>) -> ManageResult<StatusCode> {
+    caller.store.remove_destination(&wanted).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Send a test message, and wait up to 15 seconds for the result.
+#[utoipa::path(post, path = "/api/v1/destinations/{destination}/test", tag = "notifications",
+    params(("destination" = String, Path, description = "Its id or name")),
+    responses((status = 200, description = "The test; its `state` says how it ended", body = DeliveryLine),
+              (status = 409, description = "No mail relay is set", body = ApiErrorBody)))]
+async fn test_destination(
+    caller: AdminCaller,
+    Path(wanted): Path<String>,
+) -> ManageResult<Json<DeliveryLine>> {
+    Ok(Json(caller.store.test_destination(&wanted).await?))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct RetryParams {
+    /// Only the delivery with this id.
+    delivery: Option<i64>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct RetriedDeliveries {
+    /// How many are due at once.
+    queued: u64,
+}
+
+/// Send a destination's failed and failing messages again.
+#[utoipa::path(post, path = "/api/v1/destinations/{destination}/retry", tag = "notifications",
+    params(("destination" = String, Path, description = "Its id or name"), RetryParams),
+    responses((status = 200, description = "Their number", body = RetriedDeliveries)))]
+async fn retry_destination(
+    caller: AdminCaller,
+    Path(wanted): Path<String>,
+    Query(asked): Query<RetryParams>,
+) -> ManageResult<Json<RetriedDeliveries>> {
+    Ok(Json(RetriedDeliveries { queued: caller.store.retry_deliveries(&wanted, asked.delivery).await? }))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct DeliveryParams {
+    /// Only those of the destination with this id or name.
+    destination: Option<String>,
+    /// Only those in this state.
+    #[param(inline)]
+    state: Option<DeliveryState>,
+    /// Where to continue, from the `Link` header of the page before.
+    after: Option<i64>,
+    /// Lines on a page: 1,000 by default, 10,000 at most.
+    limit: Option<u32>,
+}
+
+/// List the delivery log, newest first.
+#[utoipa::path(get, path = "/api/v1/deliveries", tag = "notifications", params(DeliveryParams),
+    responses((status = 200, description = "One page of the log", body = [DeliveryLine]),
+              (status = 404, description = "No such destination", body = ApiErrorBody)))]
+async fn list_deliveries(caller: AdminCaller, Query(asked): Query<DeliveryParams>) -> ManageResult<Response> {
+    let limit = asked.limit.unwrap_or(DEFAULT_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE);
+    let mut filter = DeliveryFilter { destination: None, state: asked.state, before: asked.after };
+    let mut kept = asked.state.map(|state| format!("state={}&", word_of(&state))).unwrap_or_default();
+    if let Some(wanted) = &asked.destination {
+        let id = caller.store.destination(wanted).await?.id;
+        kept.push_str(&format!("destination={id}&"));
+        filter.destination = Some(id);
+    }
+    let lines = caller.store.deliveries(&filter, limit).await?;
+    let last = lines.last().filter(|_| lines.len() == limit as usize);
+    Ok(list_response(&lines, last.map(|last| format!("{kept}limit={limit}&after={}", last.id))))
+}

@@ -1,0 +1,205 @@
+//! The form of a destination, and its buttons.
+
+use askama::Template;
+use axum::extract::{Form, Path, Query};
+use quire_web::Notice;
+use serde::Deserialize;
+
+use super::LIST_HREF;
+use crate::console::exports::layout_choices;
+use crate::console::manage::rights::{PostedFields, RightsFields, field};
+use crate::console::manage::{FormResult, refuse_at, render, render_again};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
+use crate::delivery::destinations::{DeliveryTopic, DestinationChange, DestinationKind, DestinationLine};
+use crate::delivery::log::DeliveryState;
+use crate::export::{CsvDelimiter, ExportFormat, parse_choice, word_of};
+use crate::store::ActionError;
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get("/notifications/new", RouteAccess::Admin, show_new)
+        .post("/notifications/new", RouteAccess::Admin, add)
+        .get("/notifications/destinations/{destination}", RouteAccess::Admin, show)
+        .post("/notifications/destinations/{destination}", RouteAccess::Admin, change)
+        .post("/notifications/destinations/{destination}/test", RouteAccess::Admin, test)
+        .post("/notifications/destinations/{destination}/retry", RouteAccess::Admin, retry)
+        .post("/notifications/destinations/{destination}/remove", RouteAccess::Admin, remove)
+}
+
+#[derive(Template)]
+#[template(path = "delivery/destination.html")]
+struct DestinationPage {
+    frame: PageFrame,
+    /// `None` for a new one.
+    existing: Option<DestinationLine>,
+    fields: PostedFields,
+    rights: RightsFields,
+    layouts: Vec<(String, String)>,
+    times: Vec<(String, String)>,
+    zone: String,
+    problem: String,
+}
+
+impl DestinationPage {
+    const KINDS: [(&str, &str); 2] = [("mail", "Mail"), ("webhook", "Webhook")];
+    const TOPICS: [(&str, &str); 2] = [("alerts", "Alerts"), ("bills", "Bills, when a period becomes final")];
+
+    async fn new(
+        caller: &AdminCaller,
+        existing: Option<DestinationLine>,
+        fields: PostedFields,
+    ) -> Result<Self, PageError> {
+        let daily = (0..24).map(|hour| (hour.to_string(), format!("Daily digest at {hour:02}:00")));
+        Ok(DestinationPage {
+            frame: caller.frame(),
+            existing,
+            rights: RightsFields::posted(caller, &fields).await?,
+            fields,
+            layouts: layout_choices(&caller.store.layouts().await?),
+            times: [(String::new(), "At once".to_owned())].into_iter().chain(daily).collect(),
+            zone: caller.store.zone.iana_name().unwrap_or("the server's time zone").to_owned(),
+            problem: String::new(),
+        })
+    }
+
+    fn value(&self, name: &str) -> &str {
+        field(&self.fields, name)
+    }
+
+    /// The form has the fields of all kinds and topics; only those of the chosen ones count.
+    fn change(&self) -> Result<DestinationChange, ActionError> {
+        let text = |name: &str| self.value(name).to_owned();
+        // Empty fields keep the stored secrets.
+        let secret = |name: &str| Some(text(name)).filter(|text| !text.is_empty() || self.existing.is_none());
+        let customers = self.fields.iter().filter(|(key, _)| key == "customer").map(|(_, name)| name.clone());
+        let mut change = DestinationChange {
+            name: Some(text("name")),
+            customers: Some(customers.collect()),
+            all_customers: Some(self.rights.all_customers),
+            sends: parse_choice("sends", self.value("sends"))?,
+            ..DestinationChange::default()
+        };
+        match parse_choice("kind", self.value("kind"))?.unwrap_or_default() {
+            DestinationKind::Mail => change.mail = Some(vec![text("mail")]),
+            DestinationKind::Webhook => (change.url, change.secret) = (secret("url"), secret("secret")),
+        }
+        if change.sends == Some(DeliveryTopic::Bills) {
+            change.format = parse_choice("format", self.value("format"))?;
+            change.delimiter = parse_choice("delimiter", self.value("delimiter"))?;
+            change.layout = Some(text("layout"));
+        } else {
+            change.cleared = Some(!self.value("cleared").is_empty());
+            change.digest_hour = self.value("digest_hour").parse().ok();
+            change.digest = Some(change.digest_hour.is_some());
+        }
+        Ok(change)
+    }
+
+    async fn save(self, caller: &AdminCaller) -> FormResult {
+        let id = self.existing.as_ref().map(|line| line.id.clone());
+        let saved = match self.change() {
+            Ok(change) => caller.store.save_destination(id.as_deref(), &change).await,
+            Err(error) => Err(error),
+        };
+        match saved {
+            Ok(line) => {
+                let text = format!("Saved {}: {} to {}.", line.name, line.summary(), line.address);
+                Ok(Notice::success(text).redirect(LIST_HREF))
+            }
+            Err(error) => render_again(error, |problem| DestinationPage { problem, ..self }),
+        }
+    }
+}
+
+/// A destination as its form posts it.
+fn fields_of(line: &DestinationLine) -> PostedFields {
+    let flag = |is_set: bool| if is_set { "true".to_owned() } else { String::new() };
+    let fields = [
+        ("name", line.name.clone()),
+        ("kind", word_of(&line.kind)),
+        ("mail", line.address.clone()),
+        ("sends", word_of(&line.sends)),
+        ("cleared", flag(line.cleared)),
+        ("digest_hour", line.digest_hour.map(|hour| hour.to_string()).unwrap_or_default()),
+        ("format", word_of(&line.format)),
+        ("layout", line.layout.clone().unwrap_or_default()),
+        ("delimiter", line.delimiter.as_ref().map(word_of).unwrap_or_default()),
+        ("all_customers", flag(line.granted.all_customers)),
+    ];
+    let customers = line.granted.customers.iter().map(|name| ("customer", name.clone()));
+    fields.into_iter().chain(customers).map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct NewQuery {
+    sends: String,
+}
+
+async fn show_new(caller: AdminCaller, Query(asked): Query<NewQuery>) -> FormResult {
+    let sends = parse_choice("sends", &asked.sends)?.unwrap_or_default();
+    let mut line = DestinationLine::empty(sends);
+    line.format = ExportFormat::Xlsx;
+    if let [only] = caller.store.customers().await?.as_slice() {
+        line.granted.customers.push(only.name.clone());
+    }
+    render(&DestinationPage::new(&caller, None, fields_of(&line)).await?)
+}
+
+async fn add(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResult {
+    DestinationPage::new(&caller, None, fields).await?.save(&caller).await
+}
+
+async fn show(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
+    let line = caller.store.destination(&wanted).await?;
+    let fields = fields_of(&line);
+    render(&DestinationPage::new(&caller, Some(line), fields).await?)
+}
+
+async fn change(
+    caller: AdminCaller,
+    Path(wanted): Path<String>,
+    Form(fields): Form<PostedFields>,
+) -> FormResult {
+    let line = caller.store.destination(&wanted).await?;
+    DestinationPage::new(&caller, Some(line), fields).await?.save(&caller).await
+}
+
+async fn test(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
+    let line = match caller.store.test_destination(&wanted).await {
+        Ok(line) => line,
+        Err(error) => return refuse_at(LIST_HREF, error),
+    };
+    let notice = match line.state {
+        DeliveryState::Sent => {
+            Notice::success(format!("The test message to {} was accepted.", line.destination))
+        }
+        DeliveryState::Failed => {
+            Notice::error(sentence(&format!("the test failed: {}", line.error.unwrap_or_default())))
+        }
+        DeliveryState::Pending => {
+            Notice::warning("There is no answer yet. The delivery log will show the result.")
+        }
+    };
+    Ok(notice.redirect(LIST_HREF))
+}
+
+#[derive(Deserialize)]
+struct RetryForm {
+    delivery: Option<i64>,
+}
+
+async fn retry(caller: AdminCaller, Path(wanted): Path<String>, Form(form): Form<RetryForm>) -> FormResult {
+    let notice = match caller.store.retry_deliveries(&wanted, form.delivery).await? {
+        0 => Notice::warning("There is nothing to send again."),
+        count => {
+            Notice::success(format!("Queued {} to be sent at once.", quire_web::counted(&count, "message")))
+        }
+    };
+    Ok(notice.redirect("/notifications/log"))
+}
+
+async fn remove(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
+    let name = caller.store.remove_destination(&wanted).await?;
+    Ok(Notice::success(format!("Removed the destination {name}.")).redirect(LIST_HREF))
+}

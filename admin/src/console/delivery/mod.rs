@@ -1,0 +1,123 @@
+//! The pages under Notifications, on which admins set the mail relay and the destinations, and read the delivery log.
+//!
+//! This file has the two lists, `destination` and `relay` the forms, and `api` the same in JSON.
+//!
+//! Invariant: no response holds a password, a secret or a webhook's URL, not even a form that is shown again.
+
+mod api;
+mod destination;
+mod relay;
+
+use askama::Template;
+use axum::extract::Query;
+use jiff::tz::TimeZone;
+use serde::Deserialize;
+
+use crate::console::manage::{FormResult, render};
+use crate::console::table::{TableColumn, TableQuery, TableView};
+use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable, sentence};
+use crate::delivery::destinations::{DESTINATION_COLUMNS, DestinationKind, DestinationLine};
+use crate::delivery::log::{DELIVERY_COLUMNS, DeliveryFilter, DeliveryLine, DeliveryState};
+use crate::export::parse_choice;
+use crate::fleet::local_time;
+
+const LIST_HREF: &str = "/notifications";
+/// The newest lines of the log that its page searches and sorts.
+const MAX_LOG_LINES: u32 = 5000;
+
+const DESTINATION_HEADS: &[TableColumn] = &[
+    ("name", "Destination", ""),
+    ("sends", "Receives", "extra"),
+    ("customers", "Customers", "extra"),
+    ("last_sent_at", "State", ""),
+    ("", "Action", ""),
+];
+const LOG_HEADS: &[TableColumn] = &[
+    ("about", "Message", ""),
+    ("destination", "Destination", "extra"),
+    ("queued_at", "Queued", "extra"),
+    ("state", "State", ""),
+];
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get(LIST_HREF, RouteAccess::Admin, list)
+        .get("/notifications/log", RouteAccess::Admin, log)
+        .merge(destination::routes())
+        .merge(relay::routes())
+        .merge(api::routes())
+}
+
+#[derive(Template)]
+#[template(path = "delivery/list.html")]
+struct DestinationsPage {
+    frame: PageFrame,
+    zone: TimeZone,
+    table: TableView<DestinationLine>,
+    /// True if there are mail destinations, and no relay.
+    lacks_relay: bool,
+}
+
+async fn list(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
+    let lines = caller.store.destinations(None).await?;
+    let has_mail = lines.iter().any(|line| line.kind == DestinationKind::Mail);
+    let page = DestinationsPage {
+        frame: caller.frame(),
+        zone: caller.store.zone.clone(),
+        table: TableView::new(lines, query, DESTINATION_HEADS),
+        lacks_relay: has_mail && !caller.store.mail_relay().await?.configured,
+    };
+    page.table.export("destinations", DESTINATION_COLUMNS)?.map_or_else(|| render(&page), Ok)
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct LogQuery {
+    destination: String,
+    state: String,
+}
+
+#[derive(Template)]
+#[template(path = "delivery/log.html")]
+struct DeliveryLogPage {
+    frame: PageFrame,
+    zone: TimeZone,
+    table: TableView<DeliveryLine>,
+    asked: LogQuery,
+    /// Id and name, after the entry for all.
+    destinations: Vec<(String, String)>,
+    is_cut: bool,
+}
+
+impl DeliveryLogPage {
+    const STATES: [(&str, &str); 4] =
+        [("", "All"), ("pending", "Waiting"), ("sent", "Sent"), ("failed", "Failed")];
+}
+
+async fn log(
+    caller: AdminCaller,
+    Query(query): Query<TableQuery>,
+    Query(asked): Query<LogQuery>,
+) -> FormResult {
+    let store = &caller.store;
+    let mut filter =
+        DeliveryFilter { state: parse_choice("state", &asked.state)?, ..DeliveryFilter::default() };
+    if !asked.destination.is_empty() {
+        filter.destination = Some(store.destination(&asked.destination).await?.id);
+    }
+    let lines = store.deliveries(&filter, MAX_LOG_LINES).await?;
+    let is_cut = lines.len() >= MAX_LOG_LINES as usize;
+    let table = TableView::new(lines, query, LOG_HEADS);
+    let table = table.with_filter("destination", &asked.destination).with_filter("state", &asked.state);
+    let mut destinations = vec![(String::new(), "All".to_owned())];
+    destinations.extend(store.destinations(None).await?.into_iter().map(|line| (line.id, line.name)));
+    let page = DeliveryLogPage {
+        frame: caller.frame(),
+        zone: store.zone.clone(),
+        table,
+        asked,
+        destinations,
+        is_cut,
+    };
+    page.table.export("deliveries", DELIVERY_COLUMNS)?.map_or_else(|| render(&page), Ok)
+}

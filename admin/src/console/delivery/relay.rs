@@ -1,0 +1,109 @@
+//! The form of the mail relay.
+
+use askama::Template;
+use axum::extract::Form;
+use quire_web::Notice;
+use serde::Deserialize;
+
+use crate::console::manage::{FormResult, render, render_again};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
+use crate::delivery::relay::{RelayChange, RelayLine};
+use crate::export::{parse_choice, word_of};
+use crate::store::ActionError;
+
+const HREF: &str = "/notifications/relay";
+const SECURITIES: [(&str, &str); 3] = [
+    ("starttls", "STARTTLS (port 587)"),
+    ("tls", "TLS (port 465)"),
+    ("none", "None (port 25, without a login)"),
+];
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default().get(HREF, RouteAccess::Admin, show).post(HREF, RouteAccess::Admin, save).post(
+        "/notifications/relay/remove",
+        RouteAccess::Admin,
+        remove,
+    )
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct RelayForm {
+    host: String,
+    port: String,
+    security: String,
+    from: String,
+    user: String,
+    password: String,
+}
+
+impl RelayForm {
+    fn showing(relay: RelayLine) -> Self {
+        RelayForm {
+            host: relay.host,
+            port: relay.port.to_string(),
+            security: word_of(&relay.security),
+            from: relay.from,
+            user: relay.user.unwrap_or_default(),
+            password: String::new(),
+        }
+    }
+
+    fn change(&self) -> Result<RelayChange, ActionError> {
+        Ok(RelayChange {
+            host: self.host.clone(),
+            // The store refuses port 0.
+            port: Some(self.port.trim())
+                .filter(|port| !port.is_empty())
+                .map(|port| port.parse().unwrap_or(0)),
+            security: parse_choice("security", &self.security)?.unwrap_or_default(),
+            from: self.from.clone(),
+            user: Some(self.user.clone()),
+            password: Some(self.password.clone()),
+        })
+    }
+}
+
+#[derive(Template)]
+#[template(path = "delivery/relay.html")]
+struct RelayPage {
+    frame: PageFrame,
+    configured: bool,
+    has_password: bool,
+    typed: RelayForm,
+    problem: String,
+}
+
+async fn page(caller: &AdminCaller) -> Result<RelayPage, PageError> {
+    let status = caller.store.mail_relay().await?;
+    Ok(RelayPage {
+        frame: caller.frame(),
+        configured: status.configured,
+        has_password: status.relay.as_ref().is_some_and(|relay| relay.user.is_some()),
+        typed: status.relay.map(RelayForm::showing).unwrap_or_default(),
+        problem: String::new(),
+    })
+}
+
+async fn show(caller: AdminCaller) -> FormResult {
+    render(&page(&caller).await?)
+}
+
+async fn save(caller: AdminCaller, Form(typed): Form<RelayForm>) -> FormResult {
+    let saved = async { caller.store.set_mail_relay(&typed.change()?).await }.await;
+    match saved {
+        Ok(()) => {
+            let text = "Saved the mail relay. To try it, send a test to a mail destination.";
+            Ok(Notice::success(text).redirect(super::LIST_HREF))
+        }
+        Err(error) => {
+            let page = page(&caller).await?;
+            render_again(error, |problem| RelayPage { typed, problem, ..page })
+        }
+    }
+}
+
+async fn remove(caller: AdminCaller) -> FormResult {
+    caller.store.remove_mail_relay().await?;
+    Ok(Notice::success("Removed the mail relay.").redirect(HREF))
+}

@@ -1,0 +1,151 @@
+//! The export page with its download form and saved layouts, and the downloads themselves.
+//!
+//! `layout` is the form of a layout, and `api` has the same in JSON.
+
+mod api;
+mod layout;
+
+use askama::Template;
+use axum::body::Body;
+use axum::extract::Query;
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse as _, Response};
+use serde::Deserialize;
+
+use crate::clock;
+use crate::console::billing::UsageParams;
+use crate::console::manage::{FormResult, render};
+use crate::console::table::{TableColumn, TableQuery, TableView};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, is_browser};
+use crate::export::layouts::{LAYOUT_COLUMNS, LayoutLine};
+use crate::export::spool::{file_name, stream_file};
+use crate::export::{CsvDelimiter, ExportFormat, parse_choice};
+
+const LAYOUT_HEADS: &[TableColumn] =
+    &[("name", "Layout", ""), ("customer", "For", ""), ("", "Columns", "extra")];
+const MANAGED: [(&str, &str); 3] =
+    [("", "All devices"), ("yes", "Managed devices"), ("no", "Devices that are not managed")];
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get("/exports", RouteAccess::Viewer, show)
+        .get("/exports/layouts", RouteAccess::Viewer, list_layouts)
+        .get("/exports/usage", RouteAccess::Viewer, download)
+        .get("/usage.csv", RouteAccess::Viewer, download_csv)
+        .merge(layout::routes())
+        .merge(api::routes())
+}
+
+/// The query keys that say how a file is written.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct FileParams {
+    format: String,
+    layout: String,
+    delimiter: String,
+}
+
+/// Value and label of the standard columns and of each layout.
+pub(super) fn layout_choices(layouts: &[LayoutLine]) -> Vec<(String, String)> {
+    let saved = layouts.iter().map(|line| (line.id.clone(), line.label()));
+    [(String::new(), "Standard: all columns".to_owned())].into_iter().chain(saved).collect()
+}
+
+#[derive(Template)]
+#[template(path = "exports/download.html")]
+struct ExportPage {
+    frame: PageFrame,
+    usage: UsageParams,
+    file: FileParams,
+    month: String,
+    customers: Vec<(String, String)>,
+    layouts: Vec<(String, String)>,
+}
+
+impl ExportPage {
+    /// The filters of the usage page that this form has no field for: key, label and value.
+    fn kept_filters(&self) -> Vec<(&'static str, &'static str, &str)> {
+        let UsageParams { from, to, site, q, only, .. } = &self.usage;
+        let all = [
+            ("from", "From", from),
+            ("to", "To", to),
+            ("site", "Site", site),
+            ("q", "Search", q),
+            ("only", "Only", only),
+        ];
+        let given = all.into_iter().filter(|(.., value)| !value.is_empty());
+        given.map(|(key, label, value)| (key, label, value.as_str())).collect()
+    }
+}
+
+async fn show(
+    caller: AdminCaller,
+    Query(mut usage): Query<UsageParams>,
+    Query(file): Query<FileParams>,
+) -> FormResult {
+    let store = &caller.store;
+    if !usage.customer.is_empty() {
+        usage.customer = store.customer(&usage.customer).await?.name;
+    }
+    let mut customers = vec![(String::new(), "All customers".to_owned())];
+    customers.extend(store.customers().await?.into_iter().map(|line| (line.name.clone(), line.name)));
+    let (month, layouts) = (usage.month(store)?.short(), layout_choices(&store.layouts().await?));
+    render(&ExportPage { frame: caller.frame(), usage, file, month, customers, layouts })
+}
+
+#[derive(Template)]
+#[template(path = "exports/layouts.html")]
+struct LayoutsPage {
+    frame: PageFrame,
+    table: TableView<LayoutLine>,
+}
+
+async fn list_layouts(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
+    let table = TableView::new(caller.store.layouts().await?, query, LAYOUT_HEADS);
+    let page = LayoutsPage { frame: caller.frame(), table };
+    page.table.export("layouts", LAYOUT_COLUMNS)?.map_or_else(|| render(&page), Ok)
+}
+
+async fn download(
+    caller: AdminCaller,
+    headers: HeaderMap,
+    Query(usage): Query<UsageParams>,
+    Query(file): Query<FileParams>,
+) -> FormResult {
+    file_response(&caller, &usage, &file, is_browser(&headers)).await
+}
+
+/// What `quire-admin usage --format csv` prints.
+async fn download_csv(
+    caller: AdminCaller,
+    headers: HeaderMap,
+    Query(usage): Query<UsageParams>,
+) -> FormResult {
+    file_response(&caller, &usage, &FileParams::default(), is_browser(&headers)).await
+}
+
+async fn file_response(
+    caller: &AdminCaller,
+    usage: &UsageParams,
+    file: &FileParams,
+    byte_order_mark: bool,
+) -> Result<Response, PageError> {
+    let store = &caller.store;
+    let format: ExportFormat = parse_choice("format", &file.format)?.unwrap_or_default();
+    let delimiter: Option<CsvDelimiter> = parse_choice("delimiter", &file.delimiter)?;
+    let mut style = store.export_style(format, Some(&file.layout), delimiter).await?;
+    style.byte_order_mark = byte_order_mark;
+    let query = usage.query(store)?;
+    let report = store.usage_report(&query, clock::now()).await?;
+    let export = store.export_usage(&report, style).await?;
+    let is_month = usage.from.is_empty() && usage.to.is_empty();
+    let period =
+        if is_month { usage.month(store)?.short() } else { format!("{} to {}", usage.from, usage.to) };
+    let name = file_name(query.customer.as_deref(), &period, format);
+    let headers = [
+        (header::CONTENT_TYPE, format.content_type().to_owned()),
+        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\"")),
+        (header::CONTENT_LENGTH, export.bytes.to_string()),
+    ];
+    Ok((headers, Body::from_stream(stream_file(export.file))).into_response())
+}

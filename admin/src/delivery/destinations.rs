@@ -1,0 +1,455 @@
+//! Destinations: the mailboxes and webhooks that receive the alerts or the bills of some or all customers.
+//!
+//! A handle sees a destination only if all its customers are in the handle's scope.
+
+use clap::ValueEnum;
+use quire_web::columns::Column;
+use serde::{Deserialize, Serialize};
+use sqlx::{Any, Transaction};
+use utoipa::ToSchema;
+
+use super::relay::checked_mailbox;
+use super::webhook_url;
+use crate::console::listing::format_time;
+use crate::export::layouts::pick_by_id_or_name;
+use crate::export::{CsvDelimiter, ExportFormat, parse_choice, word_of};
+use crate::store::accounts::{GrantedCustomers, take_grant};
+use crate::store::audit::AuditEvent;
+use crate::store::customers::checked_name;
+use crate::store::database::fold_case;
+use crate::store::scope::CustomerScope;
+use crate::store::{ActionError, AdminStore, AdminStoreError, secret, uint};
+
+/// A handle that sees this many destinations adds no more.
+const MAX_DESTINATIONS: usize = 1000;
+const MAX_RECIPIENTS: usize = 20;
+const DEFAULT_DIGEST_HOUR: u8 = 7;
+
+pub(crate) const DESTINATION_COLUMNS: &[Column] = &[
+    ("ID", "id"),
+    ("NAME", "name"),
+    ("KIND", "kind"),
+    ("ADDRESS", "address"),
+    ("SENDS", "sends"),
+    ("DIGEST HOUR", "digest_hour"),
+    ("ALL CUSTOMERS", "all_customers"),
+    ("CUSTOMERS", "customers"),
+    ("PENDING", "pending"),
+    ("LAST SENT", "last_sent_at"),
+    ("LAST ERROR", "last_error"),
+];
+
+/// How a destination is reached.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum DestinationKind {
+    #[default]
+    Mail,
+    Webhook,
+}
+
+/// What a destination receives.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum DeliveryTopic {
+    /// Alerts that open or clear
+    #[default]
+    Alerts,
+    /// A customer's usage as a file, when its period becomes final
+    Bills,
+}
+
+/// A destination, without its URL and secret.
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
+pub(crate) struct DestinationLine {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) kind: DestinationKind,
+    /// The recipients, or the host of the webhook.
+    pub(crate) address: String,
+    #[serde(flatten)]
+    pub(crate) granted: GrantedCustomers,
+    pub(crate) sends: DeliveryTopic,
+    /// Whether alerts that clear are sent, too.
+    pub(crate) cleared: bool,
+    /// The hour of the daily digest in the server's time zone; left out if alerts are sent at once.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) digest_hour: Option<u8>,
+    /// Of a bill.
+    pub(crate) format: ExportFormat,
+    /// The id of a bill's layout; left out for the standard columns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) layout: Option<String>,
+    /// Left out if the layout's delimiter is used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) delimiter: Option<CsvDelimiter>,
+    /// Messages in its queue.
+    pub(crate) pending: u64,
+    /// RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub(crate) last_sent_at: Option<String>,
+    /// Why the last attempt failed; left out if it succeeded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_error: Option<String>,
+    #[serde(skip)]
+    pub(super) webhook: EncryptedWebhook,
+    /// Failed attempts since the last success.
+    #[serde(skip)]
+    pub(super) failures: i64,
+}
+
+/// The URL and the signing secret of a webhook as they are stored.
+#[derive(Clone, Debug, Default)]
+pub(super) struct EncryptedWebhook {
+    pub(super) url: Option<Vec<u8>>,
+    pub(super) secret: Option<Vec<u8>>,
+    /// Whether an admin of all customers entered the URL.
+    pub(super) allow_internal: bool,
+}
+
+impl DestinationLine {
+    /// The defaults of a new destination.
+    pub(crate) fn empty(sends: DeliveryTopic) -> Self {
+        DestinationLine { sends, cleared: true, ..DestinationLine::default() }
+    }
+
+    /// What it receives and when, in words.
+    pub(crate) fn summary(&self) -> String {
+        match (self.sends, self.digest_hour) {
+            (DeliveryTopic::Bills, _) => format!("Final bills as {}", word_of(&self.format)),
+            (DeliveryTopic::Alerts, None) => "Alerts at once".to_owned(),
+            (DeliveryTopic::Alerts, Some(hour)) => format!("Alerts daily at {hour:02}:00"),
+        }
+    }
+
+    /// What the encrypted value of `field` is bound to.
+    pub(super) fn context(&self, field: &str) -> String {
+        format!("destination {} {field}", self.id)
+    }
+}
+
+/// A new destination, or the changes of one. What is left out stays as it is.
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DestinationChange {
+    pub(crate) name: Option<String>,
+    /// Recipients. A new destination needs either these or `url`.
+    pub(crate) mail: Option<Vec<String>>,
+    /// The webhook's URL. It is never returned.
+    pub(crate) url: Option<String>,
+    /// The webhook's signing secret, of at least 16 characters. It is never returned.
+    pub(crate) secret: Option<String>,
+    /// Customer names. A new destination needs either these or `all_customers`.
+    pub(crate) customers: Option<Vec<String>>,
+    pub(crate) all_customers: Option<bool>,
+    /// `alerts` by default. It cannot be changed later.
+    pub(crate) sends: Option<DeliveryTopic>,
+    /// Whether alerts that clear are sent, too; true by default.
+    pub(crate) cleared: Option<bool>,
+    /// True for one message a day, false for messages at once.
+    pub(crate) digest: Option<bool>,
+    /// The hour of the digest, from 0 to 23; 7 by default. It implies `digest`.
+    pub(crate) digest_hour: Option<u8>,
+    pub(crate) format: Option<ExportFormat>,
+    /// The id or name of a layout, or an empty text for the standard columns. It resets `delimiter`.
+    pub(crate) layout: Option<String>,
+    pub(crate) delimiter: Option<CsvDelimiter>,
+}
+
+#[derive(sqlx::FromRow)]
+struct DestinationRow {
+    id: String,
+    name: String,
+    kind: String,
+    address: String,
+    url: Option<Vec<u8>>,
+    secret: Option<Vec<u8>>,
+    allow_internal: i64,
+    all_customers: i64,
+    sends: String,
+    send_cleared: i64,
+    digest_hour: Option<i64>,
+    format: String,
+    layout: Option<String>,
+    delimiter: Option<String>,
+    failures: i64,
+    last_error: Option<String>,
+    last_sent_ms: Option<i64>,
+    pending: i64,
+}
+
+fn invalid<T>(why: &str) -> Result<T, ActionError> {
+    Err(ActionError::Invalid(why.to_owned()))
+}
+
+fn stored_choice<T: ValueEnum>(word: &str) -> Option<T> {
+    parse_choice("", word).ok().flatten()
+}
+
+/// Recipients as the `address` column holds them. One text may name several.
+fn checked_recipients(texts: &[String]) -> Result<String, ActionError> {
+    let parts =
+        texts.iter().flat_map(|text| text.split([',', ';', '\n'])).filter(|part| !part.trim().is_empty());
+    let addresses = parts.map(|part| Ok(checked_mailbox(part)?.email.to_string()));
+    let addresses = addresses.collect::<Result<Vec<String>, ActionError>>()?;
+    if !(1..=MAX_RECIPIENTS).contains(&addresses.len()) {
+        return invalid(&format!("enter 1 to {MAX_RECIPIENTS} mail addresses"));
+    }
+    Ok(addresses.join(", "))
+}
+
+impl AdminStore {
+    /// The destinations in scope, by name; only the one with `id`, if that is given.
+    pub(crate) async fn destinations(
+        &self,
+        id: Option<&str>,
+    ) -> Result<Vec<DestinationLine>, AdminStoreError> {
+        let rows: Vec<DestinationRow> = sqlx::query_as(self.scoped(
+            "SELECT d.id, d.name, d.kind, d.address, d.url, d.secret, d.allow_internal, d.all_customers, d.sends,
+                    d.send_cleared, d.digest_hour, d.format, d.layout, d.delimiter, d.failures, d.last_error,
+                    d.last_sent_ms,
+                    (SELECT count(*) FROM deliveries q WHERE q.destination = d.id AND q.state = 'pending') AS pending
+             FROM destinations d WHERE $1 IS NULL OR d.id = $1",
+        ))
+        .bind(id)
+        .fetch_all(&self.read)
+        .await?;
+        let mut grants = self.grants("destination_customers", id).await?;
+        let line = |row: DestinationRow| DestinationLine {
+            granted: take_grant(&mut grants, &row.id, row.all_customers),
+            id: row.id,
+            name: row.name,
+            kind: stored_choice(&row.kind).unwrap_or_default(),
+            address: row.address,
+            sends: stored_choice(&row.sends).unwrap_or_default(),
+            cleared: row.send_cleared != 0,
+            digest_hour: row.digest_hour.and_then(|hour| u8::try_from(hour).ok()),
+            format: stored_choice(&row.format).unwrap_or_default(),
+            layout: row.layout,
+            delimiter: row.delimiter.as_deref().and_then(stored_choice),
+            pending: uint(row.pending),
+            last_sent_at: row.last_sent_ms.map(format_time),
+            last_error: row.last_error,
+            webhook: EncryptedWebhook {
+                url: row.url,
+                secret: row.secret,
+                allow_internal: row.allow_internal != 0,
+            },
+            failures: row.failures,
+        };
+        let mut lines: Vec<DestinationLine> = rows.into_iter().map(line).collect();
+        lines.sort_by_cached_key(|line| (fold_case(&line.name), line.id.clone()));
+        Ok(lines)
+    }
+
+    /// A destination in scope, by its id or name.
+    pub(crate) async fn destination(&self, wanted: &str) -> Result<DestinationLine, ActionError> {
+        pick_by_id_or_name(self.destinations(None).await?, "destination", wanted, |line| {
+            (&line.id, &line.name)
+        })
+    }
+
+    /// Adds a destination, or changes the one with the id or name `existing`. Its waiting messages are tried at once.
+    pub(crate) async fn save_destination(
+        &self,
+        existing: Option<&str>,
+        change: &DestinationChange,
+    ) -> Result<DestinationLine, ActionError> {
+        let mut line = match existing {
+            Some(wanted) => self.destination(wanted).await?,
+            None => DestinationLine {
+                id: secret::random_word(12).map_err(AdminStoreError::Random)?,
+                kind: if change.url.is_some() { DestinationKind::Webhook } else { DestinationKind::Mail },
+                ..DestinationLine::empty(change.sends.unwrap_or_default())
+            },
+        };
+        let (scope_before, hour_before) = (line.granted.scope(), line.digest_hour);
+        self.apply_customers(&mut line, change).await?;
+        line.name = checked_name("destination", change.name.as_ref().unwrap_or(&line.name))?;
+        self.apply_address(&mut line, change).await?;
+        self.apply_content(&mut line, change).await?;
+        let mut others = self.destinations(None).await?;
+        others.retain(|other| other.id != line.id);
+        if existing.is_none() && others.len() >= MAX_DESTINATIONS {
+            return Err(ActionError::Conflict(format!(
+                "there are {MAX_DESTINATIONS} destinations: remove one first"
+            )));
+        }
+        let is_twin = |other: &DestinationLine| {
+            other.granted.scope() == line.granted.scope() && fold_case(&other.name) == fold_case(&line.name)
+        };
+        if others.iter().any(is_twin) {
+            let why = format!("a destination named `{}` exists already: choose another name", line.name);
+            return Err(ActionError::Conflict(why));
+        }
+        let mut tx = self.begin().await?;
+        write_destination(&mut tx, &line).await?;
+        if line.digest_hour != hour_before {
+            let reschedule = sqlx::query(
+                "UPDATE deliveries SET due_ms = NULL WHERE destination = $1 AND state = 'pending' AND kind <> 'test'",
+            );
+            reschedule.bind(&line.id).execute(&mut *tx).await?;
+        }
+        let mut detail = format!("{} to {}, for {}", line.summary(), line.address, line.granted);
+        for (given, words) in [(&change.url, "; new URL"), (&change.secret, "; new secret")] {
+            detail.push_str(if given.is_some() && existing.is_some() { words } else { "" });
+        }
+        let action = if existing.is_some() { "destination.change" } else { "destination.add" };
+        let concerns = &scope_before.union(&line.granted.scope());
+        self.audit_in(&mut tx, AuditEvent { action, target: &line.name, detail: &detail, concerns }).await?;
+        tx.commit().await?;
+        Ok(line)
+    }
+
+    async fn apply_customers(
+        &self,
+        line: &mut DestinationLine,
+        change: &DestinationChange,
+    ) -> Result<(), ActionError> {
+        let named = change.customers.as_deref().filter(|names| !names.is_empty());
+        let names = match (change.all_customers, named) {
+            (Some(true), Some(_)) => return invalid("choose either all customers or single ones"),
+            (Some(true), None) => None,
+            (_, Some(names)) => Some(names),
+            (None, None) if line.granted.all_customers => return Ok(()),
+            (None, None) if change.customers.is_none() => Some(line.granted.customers.as_slice()),
+            (_, None) => Some([].as_slice()),
+        };
+        line.granted = self.resolve_customers(names, "add a destination for all customers").await?;
+        Ok(())
+    }
+
+    async fn apply_address(
+        &self,
+        line: &mut DestinationLine,
+        change: &DestinationChange,
+    ) -> Result<(), ActionError> {
+        let has_webhook_fields = change.url.is_some() || change.secret.is_some();
+        if if line.kind == DestinationKind::Mail { has_webhook_fields } else { change.mail.is_some() } {
+            return invalid("a destination has either mail addresses, or a URL and a secret");
+        }
+        if line.kind == DestinationKind::Mail {
+            line.address =
+                checked_recipients(change.mail.as_deref().unwrap_or(std::slice::from_ref(&line.address)))?;
+            return Ok(());
+        }
+        if let Some(url) = &change.url {
+            let url = webhook_url::checked(url, self.is_unrestricted())?;
+            line.address = url.host_str().unwrap_or_default().to_owned();
+            line.webhook.url = Some(self.encrypt_to_server(&line.context("url"), url.as_str()).await?);
+            line.webhook.allow_internal = self.is_unrestricted();
+        }
+        if change.secret.is_some() || line.webhook.secret.is_none() {
+            let secret = change.secret.as_deref().unwrap_or_default().trim();
+            webhook_url::signing_key(secret)?;
+            line.webhook.secret = Some(self.encrypt_to_server(&line.context("secret"), secret).await?);
+        }
+        Ok(())
+    }
+
+    async fn apply_content(
+        &self,
+        line: &mut DestinationLine,
+        change: &DestinationChange,
+    ) -> Result<(), ActionError> {
+        if change.sends.is_some_and(|sends| sends != line.sends) {
+            return invalid("a destination receives either alerts or bills: add another destination");
+        }
+        line.cleared = change.cleared.unwrap_or(line.cleared);
+        line.digest_hour = match (change.digest, change.digest_hour) {
+            (_, Some(24..)) => return invalid("the hour of the digest is a number from 0 to 23"),
+            (Some(false), Some(_)) => {
+                return invalid("choose either messages at once or an hour for the digest");
+            }
+            (_, Some(hour)) => Some(hour),
+            (Some(true), None) => line.digest_hour.or(Some(DEFAULT_DIGEST_HOUR)),
+            (Some(false), None) => None,
+            (None, None) => line.digest_hour,
+        };
+        let has_file_options =
+            change.format.is_some() || change.layout.is_some() || change.delimiter.is_some();
+        match line.sends {
+            DeliveryTopic::Alerts if has_file_options => {
+                return invalid("format, layout and delimiter are for bills");
+            }
+            DeliveryTopic::Bills if line.digest_hour.is_some() => return invalid("a digest is for alerts"),
+            DeliveryTopic::Alerts | DeliveryTopic::Bills => {}
+        }
+        line.format = change.format.unwrap_or(line.format);
+        line.delimiter = change.delimiter.or(line.delimiter.filter(|_| change.layout.is_none()));
+        let wanted = change.layout.clone().or(line.layout.take()).filter(|layout| !layout.is_empty());
+        if let Some(wanted) = wanted {
+            let layout = self.layout(&wanted).await?;
+            // Otherwise one customer's operator could change the files of other customers.
+            if layout.scope() != CustomerScope::All && layout.scope() != line.granted.scope() {
+                let name = layout.label();
+                return invalid(&format!(
+                    "the layout `{name}` is only for a destination of that one customer"
+                ));
+            }
+            line.layout = Some(layout.id);
+        }
+        Ok(())
+    }
+
+    /// Removes a destination with its queue and its log, and returns its name.
+    pub(crate) async fn remove_destination(&self, wanted: &str) -> Result<String, ActionError> {
+        let line = self.destination(wanted).await?;
+        let mut tx = self.begin().await?;
+        sqlx::query("DELETE FROM destinations WHERE id = $1").bind(&line.id).execute(&mut *tx).await?;
+        self.audit_destination_in(&mut tx, &line, "destination.remove", "").await?;
+        tx.commit().await?;
+        Ok(line.name)
+    }
+
+    pub(super) async fn audit_destination_in(
+        &self,
+        tx: &mut Transaction<'_, Any>,
+        line: &DestinationLine,
+        action: &str,
+        detail: &str,
+    ) -> Result<(), AdminStoreError> {
+        self.audit_in(tx, AuditEvent { action, target: &line.name, detail, concerns: &line.granted.scope() })
+            .await
+    }
+}
+
+async fn write_destination(tx: &mut Transaction<'_, Any>, line: &DestinationLine) -> Result<(), sqlx::Error> {
+    let scope = line.granted.scope();
+    sqlx::query(
+        "INSERT INTO destinations (id, name, kind, address, url, secret, allow_internal, all_customers, sends,
+                                   send_cleared, digest_hour, format, layout, delimiter)
+         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14)
+         ON CONFLICT (id) DO UPDATE SET name = excluded.name, address = excluded.address, url = excluded.url,
+             secret = excluded.secret, allow_internal = excluded.allow_internal,
+             all_customers = excluded.all_customers, send_cleared = excluded.send_cleared,
+             digest_hour = excluded.digest_hour, format = excluded.format, layout = excluded.layout,
+             delimiter = excluded.delimiter, not_before_ms = 0",
+    )
+    .bind(&line.id)
+    .bind(&line.name)
+    .bind(word_of(&line.kind))
+    .bind(&line.address)
+    .bind(line.webhook.url.clone())
+    .bind(line.webhook.secret.clone())
+    .bind(i64::from(line.webhook.allow_internal))
+    .bind(scope.flag())
+    .bind(word_of(&line.sends))
+    .bind(i64::from(line.cleared))
+    .bind(line.digest_hour.map(i64::from))
+    .bind(word_of(&line.format))
+    .bind(line.layout.clone())
+    .bind(line.delimiter.as_ref().map(word_of))
+    .execute(&mut **tx)
+    .await?;
+    sqlx::query("DELETE FROM destination_customers WHERE owner = $1")
+        .bind(&line.id)
+        .execute(&mut **tx)
+        .await?;
+    for customer in scope.keys() {
+        let row = sqlx::query("INSERT INTO destination_customers (owner, customer) VALUES ($1, $2)");
+        row.bind(&line.id).bind(customer).execute(&mut **tx).await?;
+    }
+    Ok(())
+}

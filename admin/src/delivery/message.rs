@@ -1,0 +1,326 @@
+//! The content of messages, which is read from the database at the moment of sending.
+
+use std::fmt::Write as _;
+
+use jiff::tz::TimeZone;
+use quire_proto::id::Millis;
+use serde_json::{Value, json};
+
+use super::destinations::{DestinationKind, DestinationLine};
+use super::queue::covers_sql;
+use crate::billing::period::Month;
+use crate::billing::report::{UsagePeriod, UsageQuery};
+use crate::console::listing::format_time;
+use crate::console::pages::{device_href, percent_encode, site_href};
+use crate::export::spool::{ExportFile, file_name};
+use crate::store::{AdminStore, AdminStoreError, secret, uint};
+
+/// Alerts in one mail or one digest; more go into the next.
+const MAX_ALERTS_PER_MESSAGE: i64 = 500;
+/// A larger bill is not attached to a mail. Base64 makes it 20 MB, which most relays accept.
+const MAX_ATTACHMENT_BYTES: u64 = 14 << 20;
+
+/// The condition that delivery `q` can be sent at `$1`. It waits while its site's masked fields are being forgotten.
+macro_rules! due_sql {
+    () => {
+        "q.state = 'pending' AND q.due_ms <= $1 AND NOT EXISTS
+             (SELECT 1 FROM privacy p JOIN sites ps ON ps.key = p.site
+              WHERE p.forget <> 0 AND (p.site = q.site OR ps.customer = q.customer))"
+    };
+}
+pub(super) use due_sql;
+
+/// A row of the queue, with what it refers to.
+#[derive(sqlx::FromRow)]
+pub(super) struct QueuedRow {
+    pub(super) key: i64,
+    pub(super) kind: String,
+    pub(super) attempts: i64,
+    event: String,
+    at_ms: i64,
+    from_ms: Option<i64>,
+    /// `None` if the customer was removed, or is not one of the destination's.
+    customer: Option<String>,
+    site: Option<String>,
+    cluster: Option<String>,
+    alert: Option<String>,
+    rule: Option<String>,
+    device: Option<String>,
+    subject: Option<String>,
+    what: Option<String>,
+    why: Option<String>,
+    open: Option<i64>,
+    raised_at_ms: Option<i64>,
+    model: Option<String>,
+    serial: Option<String>,
+    location: Option<String>,
+    equipment_id: Option<String>,
+}
+
+/// Up to `$3` deliveries of destination `$2` that are due at `$1`. Tests come first if `$4` is 1, and not at all otherwise.
+const QUEUED_SQL: &str = concat!(
+    "SELECT q.key, q.kind, q.attempts, q.event, q.at_ms, q.from_ms, c.name AS customer, s.name AS site,
+            s.cluster_name AS cluster, a.id AS alert, a.name AS rule, a.device, a.subject, a.what, a.why, a.open,
+            a.raised_at_ms, v.model, v.serial, coalesce(t.location, v.location) AS location, e.equipment_id
+     FROM (SELECT * FROM deliveries q WHERE q.destination = $2 AND (q.kind <> 'test' OR $4 = 1) AND ",
+    due_sql!(),
+    " ORDER BY q.due_ms, q.key LIMIT $3) q
+     JOIN destinations d ON d.id = q.destination
+     LEFT JOIN sites s ON s.key = q.site
+     LEFT JOIN customers c ON c.key = coalesce(q.customer, s.customer) AND ",
+    covers_sql!("c.key"),
+    " LEFT JOIN alerts a ON a.site = q.site AND a.id = q.alert
+     LEFT JOIN devices v ON v.site = a.site AND v.id = a.device
+     LEFT JOIN typed t ON t.site = a.site AND t.device = a.device
+     LEFT JOIN equipment e ON e.site = a.site AND e.device = a.device
+     ORDER BY q.due_ms, q.key"
+);
+
+/// A bill's file.
+pub(super) struct BillFile {
+    pub(super) name: String,
+    pub(super) content_type: &'static str,
+    pub(super) export: ExportFile,
+    /// What a webhook's request says about the file.
+    pub(super) headers: Vec<(&'static str, String)>,
+}
+
+/// A message in the forms of both kinds of destination.
+pub(super) struct OutgoingMessage {
+    /// The same whenever the message is repeated.
+    pub(super) id: String,
+    /// `alert`, `digest`, `bill` or `test`.
+    pub(super) event: &'static str,
+    pub(super) subject: String,
+    pub(super) text: String,
+    /// A webhook's body, unless there is a file.
+    pub(super) json: Value,
+    pub(super) file: Option<BillFile>,
+}
+
+impl QueuedRow {
+    pub(super) fn is_alert(&self) -> bool {
+        matches!(self.kind.as_str(), "open" | "cleared")
+    }
+
+    /// False once its alert is gone, or its site or customer is not the destination's.
+    pub(super) fn is_deliverable(&self) -> bool {
+        self.kind == "test" || (self.customer.is_some() && (self.alert.is_some() || !self.is_alert()))
+    }
+
+    fn link(&self, console: &str) -> String {
+        let site = self.site.as_deref().unwrap_or_default();
+        match self.device.as_deref().filter(|device| !device.is_empty()) {
+            Some(device) => format!("{console}{}", device_href(site, device)),
+            None => format!("{console}{}", site_href(site)),
+        }
+    }
+
+    /// The keys of a node's webhook, followed by those that only the Web Admin knows.
+    fn alert_json(&self, destination: &DestinationLine, console: &str) -> Value {
+        let is_cleared = self.kind == "cleared";
+        let raised_at_ms =
+            self.raised_at_ms.filter(|at| is_cleared && *at < self.at_ms).unwrap_or(self.at_ms);
+        let mut body = json!({
+            "id": message_id(destination, std::slice::from_ref(self)),
+            "event": "alert",
+            "alert": self.alert,
+            "sequence": self.key,
+            "cluster": self.cluster,
+            "name": self.rule,
+            "state": self.kind,
+            "subject": self.subject,
+            "what": self.what,
+            "raised_at": format_time(raised_at_ms),
+            "device": self.device,
+            "cleared_at": is_cleared.then(|| format_time(self.at_ms)),
+            "why": self.why.as_ref().filter(|_| is_cleared),
+            "customer": self.customer,
+            "site": self.site,
+            "model": self.model,
+            "serial": self.serial,
+            "location": self.location,
+            "equipment_id": self.equipment_id,
+            "link": self.link(console),
+        });
+        if let Some(fields) = body.as_object_mut() {
+            fields.retain(|_, value| !value.is_null() && *value != "");
+        }
+        body
+    }
+
+    /// `Cleared: low toner at Acme, Berlin`.
+    fn headline(&self) -> String {
+        let state = match (self.kind.as_str(), self.open) {
+            ("cleared", _) => "Cleared",
+            (_, Some(0)) => "Opened and cleared",
+            _ => "Open",
+        };
+        let [rule, customer, site] = [&self.rule, &self.customer, &self.site].map(one_line);
+        format!("{state}: {rule} at {customer}, {site}")
+    }
+
+    fn paragraph(&self, console: &str, zone: &TimeZone) -> String {
+        let mut text = format!("{}\n  {}\n", self.headline(), one_line(&self.what));
+        let is_cleared = self.kind == "cleared";
+        for (label, value) in [
+            ("Model", one_line(&self.model)),
+            ("Serial number", one_line(&self.serial)),
+            ("Equipment ID", one_line(&self.equipment_id)),
+            ("Location", one_line(&self.location)),
+            (if is_cleared { "Cleared" } else { "Opened" }, local(self.at_ms, zone, "%-d %b %Y, %H:%M %Z")),
+            ("Reason", if is_cleared { one_line(&self.why) } else { String::new() }),
+        ] {
+            if !value.is_empty() {
+                let _ = writeln!(text, "  {label}: {value}");
+            }
+        }
+        format!("{text}  {}\n", self.link(console))
+    }
+}
+
+/// A device's text cannot add lines to a mail.
+fn one_line(text: &Option<String>) -> String {
+    text.as_deref().unwrap_or_default().replace(char::is_control, " ")
+}
+
+fn local(at_ms: i64, zone: &TimeZone, format: &str) -> String {
+    let at = jiff::Timestamp::from_millisecond(at_ms).unwrap_or_default();
+    at.to_zoned(zone.clone()).strftime(format).to_string()
+}
+
+/// `1 Nov 2026 to 30 Nov 2026`.
+pub(super) fn period_words(from_ms: i64, to_ms: i64, zone: &TimeZone) -> String {
+    [from_ms, to_ms - 1].map(|at_ms| local(at_ms, zone, "%-d %b %Y")).join(" to ")
+}
+
+fn message_id(destination: &DestinationLine, rows: &[QueuedRow]) -> String {
+    let named = rows.iter().fold(destination.id.clone(), |named, row| named + "\n" + &row.event);
+    data_encoding::HEXLOWER.encode(&secret::sha256(named.as_bytes())[..16])
+}
+
+impl AdminStore {
+    /// The deliveries that make a destination's next message; none if nothing is due.
+    pub(super) async fn next_message_rows(
+        &self,
+        destination: &DestinationLine,
+        now_ms: i64,
+    ) -> Result<Vec<QueuedRow>, AdminStoreError> {
+        let query = |limit: i64, with_tests: i64| {
+            sqlx::query_as::<_, QueuedRow>(QUEUED_SQL)
+                .bind(now_ms)
+                .bind(destination.id.clone())
+                .bind(limit)
+                .bind(with_tests)
+        };
+        let first = query(1, 1).fetch_all(&self.read).await?;
+        let combines = destination.kind == DestinationKind::Mail || destination.digest_hour.is_some();
+        if combines && first.iter().any(QueuedRow::is_alert) {
+            return Ok(query(MAX_ALERTS_PER_MESSAGE, 0).fetch_all(&self.read).await?);
+        }
+        Ok(first)
+    }
+
+    /// Writes the message for the result of [`Self::next_message_rows`].
+    pub(super) async fn write_message(
+        &self,
+        destination: &DestinationLine,
+        rows: &[QueuedRow],
+        now_ms: i64,
+    ) -> anyhow::Result<OutgoingMessage> {
+        let (id, console) = (message_id(destination, rows), self.console_url().await?);
+        let mut message = match rows {
+            [row] if row.kind == "bill" => self.bill_message(destination, row, &console, now_ms).await?,
+            [row] if row.kind == "test" => OutgoingMessage {
+                id: String::new(),
+                event: "test",
+                subject: "Test message".to_owned(),
+                text: format!(
+                    "This is a test. The Web Admin can reach this address.\n{}.\n",
+                    destination.summary()
+                ),
+                json: json!({"id": id, "event": "test", "destination": destination.name}),
+                file: None,
+            },
+            _ => alerts_message(destination, rows, &console, &self.zone),
+        };
+        message.id = id;
+        message.subject.insert_str(0, "[Quire] ");
+        let _ = write!(message.text, "\n-- \nSent to “{}” by {console}/notifications\n", destination.name);
+        Ok(message)
+    }
+
+    async fn bill_message(
+        &self,
+        destination: &DestinationLine,
+        row: &QueuedRow,
+        console: &str,
+        now_ms: i64,
+    ) -> anyhow::Result<OutgoingMessage> {
+        let (customer, from_ms) = (one_line(&row.customer), row.from_ms.unwrap_or_default());
+        let month = Month::of_period_end(Millis(uint(row.at_ms)), &self.zone);
+        let query = UsageQuery {
+            customer: Some(customer.clone()),
+            managed: Some(true),
+            ..UsageQuery::new(UsagePeriod::Month(month))
+        };
+        let report = self.usage_report(&query, Millis(uint(now_ms))).await?;
+        let (format, is_mail) = (destination.format, destination.kind == DestinationKind::Mail);
+        let mut style =
+            self.export_style(format, destination.layout.as_deref(), destination.delimiter).await?;
+        style.byte_order_mark = is_mail;
+        let export = self.export_usage(&report, style).await?;
+        let fits = !is_mail || export.bytes <= MAX_ATTACHMENT_BYTES;
+        let days = period_words(from_ms, row.at_ms, &self.zone);
+        let text = format!(
+            "The usage of {customer} from {days} is final: {}.\n{}\n{console}/exports?month={}&customer={}&managed=yes\n",
+            quire_web::counted(&export.lines, "managed device"),
+            if fits {
+                "The file is attached, and can be downloaded here:"
+            } else {
+                "The file is too large for a mail. Download it here:"
+            },
+            month.short(),
+            percent_encode(&customer),
+        );
+        let headers = vec![
+            ("quire-customer", percent_encode(&customer)),
+            ("quire-period-from", format_time(from_ms)),
+            ("quire-period-to", format_time(row.at_ms)),
+        ];
+        let name = file_name(Some(&customer), &month.short(), format);
+        Ok(OutgoingMessage {
+            id: String::new(),
+            event: "bill",
+            subject: format!("Final usage of {customer}, {days}"),
+            text,
+            json: Value::Null,
+            file: fits.then(|| BillFile { name, content_type: format.content_type(), export, headers }),
+        })
+    }
+}
+
+fn alerts_message(
+    destination: &DestinationLine,
+    rows: &[QueuedRow],
+    console: &str,
+    zone: &TimeZone,
+) -> OutgoingMessage {
+    let is_digest = destination.digest_hour.is_some();
+    let cleared = rows.iter().filter(|row| row.kind == "cleared").count();
+    let counts = format!("{} opened, {cleared} cleared", rows.len() - cleared);
+    let (subject, json) = match rows {
+        [row] if !is_digest => (row.headline(), row.alert_json(destination, console)),
+        _ => {
+            let alerts: Vec<Value> = rows.iter().map(|row| row.alert_json(destination, console)).collect();
+            let subject =
+                format!("{}: {counts}", if is_digest { "Daily digest of alerts" } else { "Alerts" });
+            (subject, json!({"id": message_id(destination, rows), "event": "digest", "alerts": alerts}))
+        }
+    };
+    let mut by_site: Vec<&QueuedRow> = rows.iter().collect();
+    by_site.sort_by_key(|row| (row.customer.clone(), row.site.clone(), row.key));
+    let text = by_site.iter().map(|row| row.paragraph(console, zone)).collect::<Vec<_>>().join("\n");
+    let event = if is_digest { "digest" } else { "alert" };
+    OutgoingMessage { id: String::new(), event, subject, text, json, file: None }
+}

@@ -1,0 +1,178 @@
+//! The task that works off the queue. Every server runs it.
+//!
+//! It serves several destinations concurrently and each one in order, so a receiver that hangs delays no other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_web::outgoing::SendFailure;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::attempts::LEASE_MS;
+use super::destinations::{DestinationKind, DestinationLine};
+use super::message::QueuedRow;
+use super::queue::now_ms;
+use super::transport::{WebhookTarget, send_mail};
+use crate::jobs::ServerJobKey;
+use crate::store::{AdminStore, AdminStoreError, secret};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Pause after a failure of the database.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const TRIM_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_CONCURRENT_DESTINATIONS: usize = 16;
+/// Messages to one destination before others get their turn.
+const MESSAGES_PER_TURN: usize = 200;
+/// Writing and sending a message ends well before its lease does.
+const MESSAGE_TIMEOUT: Duration = Duration::from_millis(LEASE_MS as u64 * 3 / 4);
+/// How long a message that is being sent may take after a signal.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Attempts to record a result. A message whose success is not recorded is sent again.
+const RECORD_ATTEMPTS: u32 = 3;
+
+struct DeliverySender {
+    store: AdminStore,
+    key: ServerJobKey,
+    /// Marks this server's leases.
+    holder: String,
+    stop: CancellationToken,
+}
+
+/// Sends what is due, until `stop`.
+pub(crate) async fn run(
+    store: AdminStore,
+    key: ServerJobKey,
+    stop: CancellationToken,
+) -> (&'static str, anyhow::Result<()>) {
+    // Fails only if the process has installed a provider already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let holder = match secret::random_word(16) {
+        Ok(holder) => holder,
+        Err(error) => return ("delivery", Err(AdminStoreError::Random(error).into())),
+    };
+    let sender = Arc::new(DeliverySender { store, key, holder, stop: stop.clone() });
+    let (mut turns, mut next_trim) = (JoinSet::new(), Instant::now());
+    let polling = async {
+        loop {
+            let polled = sender.start_turns(&mut turns, &mut next_trim).await;
+            if let Err(error) = &polled {
+                tracing::warn!(%error, "cannot read the queue of mail and webhooks: trying again");
+            }
+            tokio::time::sleep(if polled.is_ok() { POLL_INTERVAL } else { RETRY_PAUSE }).await;
+        }
+    };
+    stop.run_until_cancelled(polling).await;
+    drop(tokio::time::timeout(STOP_TIMEOUT, async { while turns.join_next().await.is_some() {} }).await);
+    turns.shutdown().await;
+    let release = sender.store.release_leases(&sender.holder, None, now_ms());
+    // A lease that stays runs out by itself.
+    drop(tokio::time::timeout(POLL_INTERVAL, release).await);
+    ("delivery", Ok(()))
+}
+
+impl DeliverySender {
+    async fn start_turns(
+        self: &Arc<Self>,
+        turns: &mut JoinSet<()>,
+        next_trim: &mut Instant,
+    ) -> Result<(), AdminStoreError> {
+        while turns.try_join_next().is_some() {}
+        if *next_trim <= Instant::now() {
+            self.store.trim_deliveries(now_ms()).await?;
+            *next_trim = Instant::now() + TRIM_INTERVAL;
+        }
+        self.store.schedule_digests(now_ms()).await?;
+        let free = MAX_CONCURRENT_DESTINATIONS.saturating_sub(turns.len());
+        for id in self.store.lease_destinations(&self.holder, free, now_ms()).await? {
+            let sender = Arc::clone(self);
+            turns.spawn(async move {
+                let served = sender.serve(&id).await;
+                let released = sender.store.release_leases(&sender.holder, Some(&id), now_ms()).await;
+                if let Err(error) = served.and(released) {
+                    tracing::warn!(destination = id, %error, "cannot work off the queue of a destination");
+                }
+            });
+        }
+        Ok(())
+    }
+
+    /// Sends a destination's due messages until one fails.
+    async fn serve(&self, id: &str) -> Result<(), AdminStoreError> {
+        let Some(mut destination) = self.store.destinations(Some(id)).await?.pop() else { return Ok(()) };
+        let mut webhook = None;
+        for _ in 0..MESSAGES_PER_TURN {
+            let rows = self.store.next_message_rows(&destination, now_ms()).await?;
+            if rows.is_empty() || self.stop.is_cancelled() {
+                break;
+            }
+            let (rows, undeliverable): (Vec<_>, Vec<_>) =
+                rows.into_iter().partition(QueuedRow::is_deliverable);
+            if !undeliverable.is_empty() {
+                self.store.fail_undeliverable(&undeliverable, now_ms()).await?;
+                continue;
+            }
+            let sent =
+                tokio::time::timeout(MESSAGE_TIMEOUT, self.send(&destination, &rows, &mut webhook)).await;
+            let result =
+                sent.unwrap_or_else(|_| Err(SendFailure::Refused("sending took too long".to_owned())));
+            let outcome = if result.is_ok() { "sent" } else { "failed" };
+            metrics::counter!("quire_admin_delivery_attempts_total", "result" => outcome).increment(1);
+            if let (Err(failure), 0) = (&result, destination.failures) {
+                tracing::warn!(
+                    destination = destination.name,
+                    why = failure.reason(),
+                    "a message was not delivered"
+                );
+            }
+            if !self.record(&destination, &rows, &result).await? {
+                break;
+            }
+            destination.failures = 0;
+        }
+        Ok(())
+    }
+
+    async fn send(
+        &self,
+        destination: &DestinationLine,
+        rows: &[QueuedRow],
+        webhook: &mut Option<WebhookTarget>,
+    ) -> Result<(), SendFailure> {
+        // The cause may name files and tables, which a customer's admin must not read in the delivery log.
+        let unwritten = |error: anyhow::Error| {
+            tracing::error!(error = format!("{error:#}"), "write a message");
+            SendFailure::Refused(
+                "the message could not be written: the server's log has the cause".to_owned(),
+            )
+        };
+        let message = self.store.write_message(destination, rows, now_ms()).await.map_err(unwritten)?;
+        if destination.kind == DestinationKind::Mail {
+            let relay = self.store.stored_relay().await.map_err(|error| unwritten(error.into()))?;
+            return send_mail(&self.key, relay, &destination.address, message).await;
+        }
+        let target = match webhook.take() {
+            Some(target) => target,
+            None => WebhookTarget::open(&self.key, destination).await?,
+        };
+        webhook.insert(target).post(message).await
+    }
+
+    async fn record(
+        &self,
+        destination: &DestinationLine,
+        rows: &[QueuedRow],
+        result: &Result<(), SendFailure>,
+    ) -> Result<bool, AdminStoreError> {
+        for _ in 1..RECORD_ATTEMPTS {
+            if let Ok(more) =
+                self.store.record_attempt(&self.holder, destination, rows, result, now_ms()).await
+            {
+                return Ok(more);
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        self.store.record_attempt(&self.holder, destination, rows, result, now_ms()).await
+    }
+}

@@ -1,0 +1,154 @@
+//! The sending of one message through the mail relay or to a webhook.
+//!
+//! Webhooks are signed by the Standard Webhooks scheme: HMAC-SHA256 of `ID.TIMESTAMP.BODY`.
+
+use std::io::{self, Read as _, Seek as _};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quire_web::outgoing::mail::{MailAttachment, OutgoingMail, SmtpRelay};
+use quire_web::outgoing::{SendFailure, root_cause, webhook};
+use reqwest::header::{CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
+use reqwest::{Body, Client, Url};
+use ring::hmac;
+
+use super::destinations::DestinationLine;
+use super::message::OutgoingMessage;
+use super::queue::now_ms;
+use super::relay::{PASSWORD_CONTEXT, RelayLine};
+use super::webhook_url;
+use crate::export::spool::stream_file;
+use crate::jobs::ServerJobKey;
+
+/// Timeout for a whole mail, and for a request with a file.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const NO_RELAY: &str =
+    "no mail relay is set: an admin of all customers sets one under Notifications";
+
+fn decrypt(
+    key: &ServerJobKey,
+    context: &str,
+    encrypted: Option<&[u8]>,
+    what: &str,
+) -> Result<String, SendFailure> {
+    let why = || format!("the stored {what} was encrypted with another ca.pem: enter it again");
+    encrypted
+        .and_then(|encrypted| key.decrypt(context, encrypted))
+        .ok_or_else(|| SendFailure::Unreachable(why()))
+}
+
+fn unreadable(error: io::Error) -> SendFailure {
+    SendFailure::Refused(format!("the export cannot be read: {error}"))
+}
+
+pub(super) async fn send_mail(
+    key: &ServerJobKey,
+    relay: Option<RelayLine>,
+    to: &str,
+    message: OutgoingMessage,
+) -> Result<(), SendFailure> {
+    let relay = relay.ok_or_else(|| SendFailure::Unreachable(NO_RELAY.to_owned()))?;
+    let password =
+        relay.user.as_ref().map(|_| decrypt(key, PASSWORD_CONTEXT, relay.password.as_deref(), "password"));
+    let password = password.transpose()?;
+    let unknown =
+        |error| SendFailure::Unreachable(format!("the name of the mail relay cannot be resolved: {error}"));
+    let addresses: Vec<SocketAddr> =
+        tokio::net::lookup_host((relay.host.as_str(), relay.port)).await.map_err(unknown)?.collect();
+    let mut attachment = None;
+    if let Some(mut bill) = message.file {
+        let mut bytes = Vec::new();
+        bill.export.file.read_to_end(&mut bytes).map_err(unreadable)?;
+        attachment = Some(MailAttachment { name: bill.name, content_type: bill.content_type, bytes });
+    }
+    let smtp = SmtpRelay {
+        host: &relay.host,
+        addresses: &addresses,
+        security: relay.security,
+        from: &relay.from,
+        login: relay.user.as_deref().zip(password.as_deref()),
+        timeout: TRANSFER_TIMEOUT,
+    };
+    let mail =
+        OutgoingMail { to: to.to_owned(), id: message.id, subject: message.subject, text: message.text };
+    smtp.send(mail, attachment).await.map_err(|failure| match failure {
+        SendFailure::Refused(why) => SendFailure::Refused(format!("the mail relay refused the mail: {why}")),
+        SendFailure::Unreachable(why) => {
+            SendFailure::Unreachable(format!("the mail relay cannot be used: {why}"))
+        }
+    })
+}
+
+/// A webhook with its secrets decrypted.
+pub(super) struct WebhookTarget {
+    url: Url,
+    key: hmac::Key,
+    client: Client,
+}
+
+impl WebhookTarget {
+    pub(super) async fn open(key: &ServerJobKey, destination: &DestinationLine) -> Result<Self, SendFailure> {
+        let stored = &destination.webhook;
+        let failed = |error: &dyn std::error::Error| SendFailure::Unreachable(root_cause(error));
+        let url = decrypt(key, &destination.context("url"), stored.url.as_deref(), "URL")?;
+        let url = webhook_url::checked(&url, stored.allow_internal).map_err(|error| failed(&error))?;
+        let secret = decrypt(key, &destination.context("secret"), stored.secret.as_deref(), "secret")?;
+        let secret = webhook_url::signing_key(&secret).map_err(|error| failed(&error))?;
+        let mut client = webhook::client_builder();
+        if !stored.allow_internal {
+            let addresses = webhook_url::public_addresses(&url).await.map_err(SendFailure::Unreachable)?;
+            client = client.resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses);
+        }
+        if webhook_url::is_loopback(&url) {
+            client = client.no_proxy();
+        }
+        if url.scheme() == "http" {
+            // Saves loading the system's certificates.
+            client = client.tls_certs_only([]);
+        }
+        let client = client.build().map_err(|error| failed(&error))?;
+        Ok(WebhookTarget { url, key: hmac::Key::new(hmac::HMAC_SHA256, &secret), client })
+    }
+
+    pub(super) async fn post(&self, message: OutgoingMessage) -> Result<(), SendFailure> {
+        let timestamp = now_ms() / 1000;
+        let mut signature = hmac::Context::with_key(&self.key);
+        signature.update(format!("{}.{timestamp}.", message.id).as_bytes());
+        let mut request = self.client.post(self.url.clone());
+        if let Some(bill) = message.file {
+            let mut file = bill.export.file;
+            let mut piece = vec![0; 64 << 10];
+            while let length @ 1.. = file.read(&mut piece).map_err(unreadable)? {
+                signature.update(&piece[..length]);
+            }
+            file.rewind().map_err(unreadable)?;
+            for (name, value) in bill.headers {
+                request = request.header(name, value);
+            }
+            request = request
+                .header(CONTENT_TYPE, bill.content_type)
+                .header(CONTENT_DISPOSITION, format!("attachment; filename=\"{}\"", bill.name))
+                .header(CONTENT_LENGTH, bill.export.bytes)
+                .timeout(TRANSFER_TIMEOUT)
+                .body(Body::wrap_stream(stream_file(file)));
+        } else {
+            let body = message.json.to_string();
+            signature.update(body.as_bytes());
+            request = request.header(CONTENT_TYPE, "application/json").body(body);
+        }
+        let request = request
+            .header("quire-event", message.event)
+            .header("webhook-id", &message.id)
+            .header("webhook-timestamp", timestamp)
+            .header(
+                "webhook-signature",
+                format!("v1,{}", data_encoding::BASE64.encode(signature.sign().as_ref())),
+            );
+        webhook::post(request, &message.id).await.map_err(|failure| match failure {
+            SendFailure::Refused(why) => SendFailure::Refused(format!("the receiver answered {why}")),
+            SendFailure::Unreachable(why) => {
+                SendFailure::Unreachable(format!("the receiver cannot be reached: {why}"))
+            }
+        })
+    }
+}

@@ -1,0 +1,101 @@
+//! Usage as a CSV or xlsx file, for downloads, the command line and delivered bills.
+//!
+//! `columns` lists what a file can hold, `layouts` stores the users' choices of columns, `writer` writes the two
+//! formats, and `spool` connects a writer to the stream of usage lines. This file has the options of an export.
+//!
+//! Invariant: memory does not grow with the number of lines.
+//!
+//! Invariant: no text becomes a formula. CSV cells and headers pass `csv_text`, and xlsx cells are typed.
+
+pub(crate) mod columns;
+pub(crate) mod layouts;
+pub(crate) mod spool;
+mod writer;
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use self::columns::LayoutColumn;
+use crate::store::ActionError;
+
+/// The type of a file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ExportFormat {
+    /// Text in UTF-8
+    #[default]
+    Csv,
+    /// An Excel workbook
+    Xlsx,
+}
+
+impl ExportFormat {
+    pub(crate) const CHOICES: [(&str, &str); 2] = [("xlsx", "Excel workbook (xlsx)"), ("csv", "CSV")];
+
+    pub(crate) fn content_type(self) -> &'static str {
+        match self {
+            ExportFormat::Csv => "text/csv; charset=utf-8",
+            ExportFormat::Xlsx => "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet",
+        }
+    }
+}
+
+/// What separates the cells of a CSV file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum CsvDelimiter {
+    #[default]
+    #[value(alias = ",")]
+    Comma,
+    #[value(alias = ";")]
+    Semicolon,
+    #[value(alias = "\t", alias = "\\t")]
+    Tab,
+    #[value(alias = "|")]
+    Pipe,
+}
+
+impl CsvDelimiter {
+    /// The first leaves the choice to the layout.
+    pub(crate) const CHOICES: [(&str, &str); 5] = [
+        ("", "As in the layout"),
+        ("comma", "Comma"),
+        ("semicolon", "Semicolon"),
+        ("tab", "Tab"),
+        ("pipe", "Vertical bar"),
+    ];
+
+    fn byte(self) -> u8 {
+        match self {
+            CsvDelimiter::Comma => b',',
+            CsvDelimiter::Semicolon => b';',
+            CsvDelimiter::Tab => b'\t',
+            CsvDelimiter::Pipe => b'|',
+        }
+    }
+}
+
+/// How a file is written.
+#[derive(Clone, Debug)]
+pub(crate) struct ExportStyle {
+    pub(crate) format: ExportFormat,
+    pub(crate) columns: Vec<LayoutColumn>,
+    pub(crate) delimiter: CsvDelimiter,
+    /// Begins a CSV file with a byte order mark, by which spreadsheets recognise UTF-8.
+    pub(crate) byte_order_mark: bool,
+}
+
+/// The word for a choice in forms, commands and the database.
+pub(crate) fn word_of(choice: &impl ValueEnum) -> String {
+    choice.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+}
+
+/// Parses such a word; `None` if it is empty.
+pub(crate) fn parse_choice<T: ValueEnum>(field: &str, word: &str) -> Result<Option<T>, ActionError> {
+    let wrong = |_| {
+        let known: Vec<String> = T::value_variants().iter().map(word_of).collect();
+        ActionError::Invalid(format!("`{field}` is one of {}", known.join(", ")))
+    };
+    (!word.is_empty()).then(|| T::from_str(word, true).map_err(wrong)).transpose()
+}

@@ -1,0 +1,230 @@
+//! Writers of CSV and xlsx files, which take one line at a time.
+
+use std::fs::File;
+use std::io::{BufWriter, Write as _};
+use std::path::Path;
+
+use jiff::civil::{Date, DateTime};
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
+use quire_proto::input::csv_text;
+use rust_xlsxwriter::{Format, Workbook, Worksheet};
+use serde_json::Value;
+
+use super::columns::{self, CellSource};
+use super::{ExportFormat, ExportStyle};
+use crate::cli::print::cell;
+use crate::console::table::UTF8_BOM;
+
+/// Lines of a worksheet below its header. Further lines go into the next one.
+const LINES_PER_SHEET: u32 = 1_048_575;
+/// Excel's limit for a cell.
+const MAX_CELL_BYTES: usize = 32_767;
+/// The day that has the serial number 0 in a workbook.
+const EXCEL_EPOCH: DateTime = DateTime::constant(1899, 12, 30, 0, 0, 0, 0);
+
+/// The typed content of a cell.
+enum Cell<'v> {
+    Value(&'v Value),
+    Time(&'v str),
+    Day(Date),
+}
+
+/// Reads the cells of a line's JSON.
+struct CellReader {
+    /// Each source with the steps of its path.
+    sources: Vec<(CellSource, Vec<&'static str>)>,
+    zone: TimeZone,
+}
+
+impl CellReader {
+    fn new(style: &ExportStyle, zone: TimeZone) -> Self {
+        let sources = style.columns.iter().map(|column| {
+            let source = columns::find(&column.column).map_or(CellSource::Empty, |(_, source)| source);
+            let path = match source {
+                CellSource::Value(path) | CellSource::Time(path) => path,
+                CellSource::FirstDay => "from",
+                CellSource::LastDay => "to",
+                CellSource::Empty => "",
+            };
+            (source, path.split('.').collect())
+        });
+        CellReader { sources: sources.collect(), zone }
+    }
+
+    fn local(&self, time: &str) -> Option<DateTime> {
+        time.parse::<Timestamp>().ok().map(|at| self.zone.to_datetime(at))
+    }
+
+    fn cells<'v>(&self, line: &'v Value) -> impl Iterator<Item = Option<Cell<'v>>> {
+        self.sources.iter().map(move |(source, path)| {
+            let value = path.iter().try_fold(line, |value, step| value.get(step))?;
+            Some(match source {
+                CellSource::Value(_) | CellSource::Empty => Cell::Value(value),
+                CellSource::Time(_) => Cell::Time(value.as_str()?),
+                CellSource::FirstDay => Cell::Day(self.local(value.as_str()?)?.date()),
+                // A period that ends at midnight does not include the day that begins then.
+                CellSource::LastDay => Cell::Day(
+                    self.local(value.as_str()?)?.saturating_sub(SignedDuration::from_millis(1)).date(),
+                ),
+            })
+        })
+    }
+}
+
+/// Writes `lines` to `file`. A workbook needs temporary files, which are made in `scratch`.
+pub(super) fn write(
+    file: &File,
+    style: &ExportStyle,
+    zone: TimeZone,
+    scratch: &Path,
+    lines: impl Iterator<Item = Value>,
+) -> anyhow::Result<()> {
+    let reader = CellReader::new(style, zone);
+    match style.format {
+        ExportFormat::Csv => write_csv(file, style, &reader, lines),
+        ExportFormat::Xlsx => {
+            let mut workbook = Workbook::new();
+            workbook.set_tempdir(scratch)?;
+            fill_workbook(&mut workbook, style, &reader, lines, LINES_PER_SHEET)?;
+            let mut out = BufWriter::new(file);
+            workbook.save_to_writer(&mut out)?;
+            Ok(out.flush()?)
+        }
+    }
+}
+
+fn write_csv(
+    mut file: &File,
+    style: &ExportStyle,
+    reader: &CellReader,
+    lines: impl Iterator<Item = Value>,
+) -> anyhow::Result<()> {
+    if style.byte_order_mark {
+        file.write_all(UTF8_BOM)?;
+    }
+    let mut out = csv::WriterBuilder::new()
+        .delimiter(style.delimiter.byte())
+        .buffer_capacity(64 << 10)
+        .from_writer(file);
+    out.write_record(style.columns.iter().map(|column| csv_text(&column.header).into_owned()))?;
+    for line in lines {
+        for content in reader.cells(&line) {
+            let text = match content {
+                None => String::new(),
+                Some(Cell::Value(value)) => cell(value),
+                Some(Cell::Time(time)) => time.to_owned(),
+                Some(Cell::Day(day)) => day.to_string(),
+            };
+            out.write_field(csv_text(&text).as_bytes())?;
+        }
+        out.write_record(None::<&[u8]>)?;
+    }
+    Ok(out.flush()?)
+}
+
+fn fill_workbook(
+    workbook: &mut Workbook,
+    style: &ExportStyle,
+    reader: &CellReader,
+    lines: impl Iterator<Item = Value>,
+    lines_per_sheet: u32,
+) -> anyhow::Result<()> {
+    let time_format = Format::new().set_num_format("yyyy-mm-dd hh:mm");
+    let day_format = Format::new().set_num_format("yyyy-mm-dd");
+    let serial = |at: DateTime| at.duration_since(EXCEL_EPOCH).as_secs() as f64 / 86_400.0;
+    let mut lines = lines.peekable();
+    for number in 1.. {
+        let sheet = workbook.add_worksheet_with_constant_memory()?;
+        sheet.set_name(if number == 1 { "Usage".to_owned() } else { format!("Usage {number}") })?;
+        write_header(sheet, style, reader)?;
+        let mut last_row = 0;
+        for (row, line) in (1..=lines_per_sheet).zip(lines.by_ref()) {
+            for (column, content) in (0..).zip(reader.cells(&line)) {
+                match content {
+                    None | Some(Cell::Value(Value::Null)) => continue,
+                    Some(Cell::Value(Value::Bool(flag))) => sheet.write_boolean(row, column, *flag)?,
+                    Some(Cell::Value(Value::Number(number))) => {
+                        sheet.write_number(row, column, number.as_f64().unwrap_or_default())?
+                    }
+                    Some(Cell::Value(value)) => {
+                        let mut text = cell(value);
+                        text.truncate(text.floor_char_boundary(MAX_CELL_BYTES));
+                        sheet.write_string(row, column, text)?
+                    }
+                    Some(Cell::Time(time)) => match reader.local(time) {
+                        Some(at) => sheet.write_number_with_format(row, column, serial(at), &time_format)?,
+                        None => sheet.write_string(row, column, time)?,
+                    },
+                    Some(Cell::Day(day)) => {
+                        sheet.write_number_with_format(row, column, serial(day.into()), &day_format)?
+                    }
+                };
+            }
+            last_row = row;
+        }
+        sheet.autofilter(0, 0, last_row, u16::try_from(style.columns.len().saturating_sub(1))?)?;
+        if lines.peek().is_none() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn write_header(sheet: &mut Worksheet, style: &ExportStyle, reader: &CellReader) -> anyhow::Result<()> {
+    let bold = Format::new().set_bold();
+    for (at, (column, (source, _))) in (0..).zip(style.columns.iter().zip(&reader.sources)) {
+        // A spreadsheet shows `###` for a date or a number that does not fit.
+        let content = match source {
+            CellSource::Time(_) => 17,
+            CellSource::Value("customer" | "site" | "serial" | "model" | "name" | "location") => 24,
+            _ => 12,
+        };
+        let header = u32::try_from(column.header.chars().count())? + 4;
+        sheet.set_column_width(at, header.max(content))?;
+        sheet.write_string_with_format(0, at, &column.header, &bold)?;
+    }
+    sheet.set_freeze_panes(1, 0)?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Cursor;
+
+    use calamine::{Data, Reader as _, Xlsx};
+    use serde_json::json;
+
+    use super::*;
+    use crate::export::CsvDelimiter;
+    use crate::export::columns::LayoutColumn;
+
+    #[test]
+    fn a_workbook_has_local_dates_and_continues_on_further_sheets() {
+        let column = |name: &str| LayoutColumn { column: name.to_owned(), header: name.to_owned() };
+        let style = ExportStyle {
+            format: ExportFormat::Xlsx,
+            columns: ["total", "first day", "last day", "end", "name"].map(column).into(),
+            delimiter: CsvDelimiter::Comma,
+            byte_order_mark: false,
+        };
+        let line = |n: u64| {
+            json!({"used": {"total": n}, "from": "2026-10-31T23:00:00.000Z", "to": "2026-11-30T23:00:00.000Z",
+                   "end": {"at": "2026-11-30T17:00:00.000Z"}, "name": "ü".repeat(40_000)})
+        };
+        let reader = CellReader::new(&style, TimeZone::fixed(jiff::tz::offset(1)));
+        let mut workbook = Workbook::new();
+        fill_workbook(&mut workbook, &style, &reader, (1..=4).map(line), 2).unwrap();
+        let mut read = Xlsx::new(Cursor::new(workbook.save_to_buffer().unwrap())).unwrap();
+        assert_eq!(read.sheet_names(), ["Usage", "Usage 2"]);
+        let sheet = read.worksheet_range("Usage 2").unwrap();
+        let rows: Vec<&[Data]> = sheet.rows().collect();
+        assert_eq!((rows.len(), &rows[0][0], &rows[1][0]), (3, &"total".into(), &Data::Float(3.0)));
+        let serials: Vec<f64> = rows[2][1..4]
+            .iter()
+            .map(|cell| if let Data::DateTime(at) = cell { at.as_f64() } else { panic!("{cell:?}") })
+            .collect();
+        // 1 November, 30 November, and 18:00 on that day.
+        assert_eq!(serials, [46_327.0, 46_356.0, 46_356.75]);
+    }
+}

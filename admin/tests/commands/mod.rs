@@ -1,0 +1,67 @@
+//! The commands for notifications and exports, run as the real program on SQLite.
+
+use std::path::Path;
+use std::process::{Output, Stdio};
+
+use calamine::{Data, Reader as _, Xlsx};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::net::TcpListener;
+use tokio::process::Command;
+
+use crate::site::now;
+use crate::site::receivers::{WEBHOOK_SECRET, WEBHOOK_TOKEN};
+use crate::suite::delivery::DeliveryWorld;
+
+fn command(dir: &Path, line: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quire-admin"));
+    command.env_clear().current_dir(dir).args(["--data-dir", "."]).args(line.split(' ')).kill_on_drop(true);
+    command
+}
+
+async fn run(dir: &Path, line: &str, code: i32) -> Output {
+    let output = command(dir, line).output().await.unwrap();
+    assert_eq!(output.status.code(), Some(code), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    output
+}
+
+#[tokio::test]
+async fn usage_is_written_in_a_layout_and_a_webhook_goes_through_the_proxy() {
+    let world = DeliveryWorld::new().await;
+    world.admin.stop().await;
+    let (dir, usage) = (world.dir.path(), format!("usage --month {}", &now().rfc3339()[..7]));
+    run(dir, "layout add Books --column serial=No. --column end_total --delimiter ;", 0).await;
+    assert_eq!(
+        run(dir, &format!("{usage} --layout books"), 0).await.stdout,
+        b"No.;end total\n00123E4;1000\n"
+    );
+    let piped = run(dir, &format!("{usage} --format xlsx"), 0).await.stdout;
+    run(dir, &format!("{usage} --output bill.xlsx"), 0).await;
+    for bytes in [piped, std::fs::read(dir.join("bill.xlsx")).unwrap()] {
+        let sheet = Xlsx::new(std::io::Cursor::new(bytes)).unwrap().worksheet_range("Usage").unwrap();
+        assert_eq!(sheet.get_value((1, 1)), Some(&Data::from("00123E4")));
+    }
+    run(dir, &format!("{usage} --format json --layout books"), 2).await;
+
+    // In this notation the address is not taken for the own machine, so the request goes to the proxy.
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let target = format!("[::ffff:7f00:1]:{}", proxy.local_addr().unwrap().port());
+    std::fs::write(dir.join("url"), format!("https://{target}/{WEBHOOK_TOKEN}\n")).unwrap();
+    std::fs::write(dir.join("secret"), WEBHOOK_SECRET).unwrap();
+    run(dir, &format!("destination add Hook --url @url --secret {WEBHOOK_SECRET}"), 1).await;
+    run(dir, "destination add Hook --url @url --secret @secret", 0).await;
+    let mut serve = command(dir, "serve --listen 127.0.0.1:0 --console 127.0.0.1:0");
+    serve.env("HTTPS_PROXY", format!("http://{}", proxy.local_addr().unwrap()));
+    let mut server = serve.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let asked = tokio::spawn(async move {
+        BufReader::new(proxy.accept().await.unwrap().0).lines().next_line().await.unwrap().unwrap()
+    });
+    let tested = run(dir, "destination test Hook", 1).await;
+    assert!(String::from_utf8_lossy(&tested.stderr).contains("cannot be reached"), "{tested:?}");
+    assert_eq!(asked.await.unwrap(), format!("CONNECT {target} HTTP/1.1"));
+    server.start_kill().unwrap();
+    let logged = server.wait_with_output().await.unwrap().stderr;
+    let listed = run(dir, "deliveries --state failed --format csv", 0).await.stdout;
+    let said = String::from_utf8_lossy(&[logged, listed].concat()).into_owned();
+    assert!(said.contains("not delivered") && said.contains("Hook,Test message,failed"), "{said}");
+    assert!(!said.contains(WEBHOOK_TOKEN) && !said.contains(WEBHOOK_SECRET), "{said}");
+}

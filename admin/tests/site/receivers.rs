@@ -1,0 +1,192 @@
+//! An SMTP relay and a webhook receiver on loopback, which keep what they accept.
+
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use axum::body::Bytes;
+use axum::http::{HeaderMap, StatusCode};
+use data_encoding::BASE64;
+use ring::hmac;
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::RwLock;
+
+pub const WEBHOOK_SECRET: &str = "signing-secret-of-the-test";
+/// The path of the receiver's URL.
+pub const WEBHOOK_TOKEN: &str = "token-in-the-url";
+pub const RELAY_PASSWORD: &str = "password-of-the-relay";
+
+/// Polls until `look` finds something.
+pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+    for _ in 0..600 {
+        if let Some(found) = look().await {
+            return found;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    panic!("waited a minute for {what}");
+}
+
+/// Messages in the order of their arrival.
+#[derive(Clone)]
+pub struct Inbox<T>(Arc<Mutex<Vec<T>>>);
+
+impl<T: Clone> Inbox<T> {
+    pub fn all(&self) -> Vec<T> {
+        self.0.lock().unwrap().clone()
+    }
+
+    /// All messages, once there are at least `count`.
+    pub async fn wait_for(&self, count: usize) -> Vec<T> {
+        eventually("a message", async || Some(self.all()).filter(|all| all.len() >= count)).await
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct ReceivedRequest {
+    pub headers: HeaderMap,
+    pub body: Bytes,
+}
+
+impl ReceivedRequest {
+    pub fn header(&self, name: &str) -> &str {
+        self.headers[name].to_str().unwrap()
+    }
+
+    /// The body, after checking its signature as a receiver does.
+    pub fn verified(&self) -> &[u8] {
+        let prefix = format!("{}.{}.", self.header("webhook-id"), self.header("webhook-timestamp"));
+        let signature =
+            BASE64.decode(self.header("webhook-signature").strip_prefix("v1,").unwrap().as_bytes());
+        let key = hmac::Key::new(hmac::HMAC_SHA256, WEBHOOK_SECRET.as_bytes());
+        hmac::verify(&key, &[prefix.as_bytes(), &self.body].concat(), &signature.unwrap()).unwrap();
+        assert_eq!(self.header("webhook-id"), self.header("idempotency-key"));
+        &self.body
+    }
+
+    pub fn json(&self) -> Value {
+        serde_json::from_slice(self.verified()).unwrap()
+    }
+}
+
+pub struct WebhookReceiver {
+    pub url: String,
+    /// Also those that it refused.
+    pub requests: Inbox<ReceivedRequest>,
+    /// While a test holds it for writing, requests arrive and get no answer.
+    pub gate: Arc<RwLock<()>>,
+    status: Arc<AtomicU16>,
+}
+
+impl WebhookReceiver {
+    pub async fn start() -> Self {
+        let (requests, status) = (Inbox(Arc::default()), Arc::new(AtomicU16::new(200)));
+        let gate = Arc::new(RwLock::new(()));
+        let (inbox, answer, open) = (requests.clone(), Arc::clone(&status), Arc::clone(&gate));
+        let take = move |headers: HeaderMap, body: Bytes| async move {
+            let status = StatusCode::from_u16(answer.load(Ordering::SeqCst)).unwrap();
+            inbox.0.lock().unwrap().push(ReceivedRequest { headers, body });
+            drop(open.read().await);
+            (status, [("location", "/moved")], "body of the response")
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/{WEBHOOK_TOKEN}", listener.local_addr().unwrap());
+        tokio::spawn(async move { axum::serve(listener, axum::Router::new().fallback(take)).await });
+        WebhookReceiver { url, requests, gate, status }
+    }
+
+    pub fn answer_with(&self, status: u16) {
+        self.status.store(status, Ordering::SeqCst);
+    }
+
+    /// The JSON that adds it as a destination; `rest` has further keys.
+    pub fn destination(&self, name: &str, rest: &str) -> String {
+        format!(r#"{{"name": "{name}", "url": "{}", "secret": "{WEBHOOK_SECRET}", {rest}}}"#, self.url)
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct ReceivedMail {
+    pub recipients: Vec<String>,
+    /// Headers and body as they were sent.
+    pub data: String,
+}
+
+impl ReceivedMail {
+    /// With folded headers and the soft line breaks of quoted-printable joined.
+    pub fn text(&self) -> String {
+        let (head, body) = self.data.split_once("\n\n").unwrap();
+        format!("{}\n\n{}", head.replace("\n ", " "), body.replace("=\n", "").replace("=3D", "="))
+    }
+
+    /// The content of a binary attachment.
+    pub fn attachment(&self) -> Vec<u8> {
+        let (_, part) = self.data.split_once("Content-Disposition: attachment").unwrap();
+        let encoded = part.split_once("\n\n").unwrap().1.split("--").next().unwrap();
+        BASE64.decode(encoded.replace('\n', "").as_bytes()).unwrap()
+    }
+}
+
+/// Demands a login with [`RELAY_PASSWORD`], and refuses the recipient `unknown@example.com`.
+pub struct MockRelay {
+    pub port: u16,
+    pub mails: Inbox<ReceivedMail>,
+}
+
+impl MockRelay {
+    pub async fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let relay = MockRelay { port: listener.local_addr().unwrap().port(), mails: Inbox(Arc::default()) };
+        let mails = relay.mails.clone();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(smtp_session(stream, mails.clone()));
+            }
+        });
+        relay
+    }
+
+    /// The JSON that sets it as the relay.
+    pub fn settings(&self, password: &str) -> String {
+        let login = format!(r#""user": "quire", "password": "{password}""#);
+        format!(
+            r#"{{"host": "127.0.0.1", "port": {}, "security": "none", "from": "quire@example.com", {login}}}"#,
+            self.port
+        )
+    }
+}
+
+async fn smtp_session(stream: TcpStream, mails: Inbox<ReceivedMail>) -> std::io::Result<()> {
+    let (read, mut write) = stream.into_split();
+    let (mut lines, mut mail) = (BufReader::new(read).lines(), ReceivedMail::default());
+    let login = format!("AUTH PLAIN {}", BASE64.encode(format!("\0quire\0{RELAY_PASSWORD}").as_bytes()));
+    let mut logged_in = false;
+    write.write_all(b"220 relay\r\n").await?;
+    while let Some(line) = lines.next_line().await? {
+        logged_in |= line == login;
+        let answer = match line.split(' ').next().unwrap_or_default() {
+            "EHLO" => "250-relay\r\n250 AUTH PLAIN",
+            "QUIT" => "221 bye",
+            _ if !logged_in => "535 wrong login",
+            "AUTH" => "235 welcome",
+            "RCPT" if line.contains("<unknown@") => "550 no such mailbox",
+            "RCPT" => {
+                mail.recipients.push(line.split(['<', '>']).nth(1).unwrap().to_owned());
+                "250 ok"
+            }
+            "DATA" => {
+                write.write_all(b"354 go on\r\n").await?;
+                while let Some(line) = lines.next_line().await?.filter(|line| line != ".") {
+                    mail.data.extend([line.as_str(), "\n"]);
+                }
+                mails.0.lock().unwrap().push(std::mem::take(&mut mail));
+                "250 taken"
+            }
+            _ => "250 ok",
+        };
+        write.write_all(format!("{answer}\r\n").as_bytes()).await?;
+    }
+    Ok(())
+}
