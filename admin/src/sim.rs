@@ -1,12 +1,12 @@
 //! Test API: a site's stream without certificates, sockets or the wall clock.
 //!
-//! `tests/tests/bills` uses it to simulate months of a site. The server does not use it.
+//! `tests/tests/bills` and the demo use it to simulate months of a site. The server does not use it.
 
 use anyhow::Context as _;
 use bytes::Bytes;
 use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
-use quire_proto::upstream::Hello;
+use quire_proto::upstream::{CheckIn, Hello};
 
 use crate::link::intake::AdmittedLink;
 pub use crate::link::{LOG_CONFLICTS, LOG_DUPLICATES};
@@ -17,6 +17,14 @@ use crate::store::{AdminStore, AuthorizedSite, LinkError, SiteRegistration};
 pub fn with_time_zone(mut store: AdminStore, zone: TimeZone) -> AdminStore {
     store.zone = zone;
     store
+}
+
+/// Renames the customer that a new database has.
+///
+/// # Errors
+/// When it was renamed before, or the store fails.
+pub async fn rename_default_customer(store: &AdminStore, name: &str) -> anyhow::Result<()> {
+    Ok(store.rename_customer("Default", name).await.map(drop)?)
 }
 
 /// A cluster that is enrolled as a site.
@@ -37,7 +45,21 @@ impl EnrolledSite {
         cluster_id: &[u8],
         now: Millis,
     ) -> anyhow::Result<EnrolledSite> {
-        let code = store.add_site(name, now).await?;
+        EnrolledSite::of_customer(store, None, name, cluster_id, now).await
+    }
+
+    /// Like [`Self::new`], for any customer.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub async fn of_customer(
+        store: &AdminStore,
+        customer: Option<&str>,
+        name: &str,
+        cluster_id: &[u8],
+        now: Millis,
+    ) -> anyhow::Result<EnrolledSite> {
+        let code = store.add_site_to(name, customer, now).await?.code;
         let registration = SiteRegistration {
             code: &code,
             cluster_id,
@@ -48,6 +70,21 @@ impl EnrolledSite {
         let (id, _) = store.register(&registration, now).await?;
         let site = store.authorized_site(&id).await?.context("find the site that was just enrolled")?;
         Ok(EnrolledSite { store: store.clone(), site })
+    }
+
+    /// Gives the site with its history and its bills to a real cluster. `enroll` enrols that with a new code.
+    ///
+    /// # Errors
+    /// When `enroll` or the store fails.
+    pub async fn hand_over(self, enroll: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let (store, key) = (&self.store, self.site.key);
+        let billed = sqlx::query_as("SELECT billed_from_ms, ended_ms FROM sites WHERE key = $1").bind(key);
+        let (from_ms, ended_ms): (i64, i64) = billed.fetch_one(&store.read).await?;
+        store.execute(sqlx::query("UPDATE sites SET cluster_id = NULL WHERE key = $1").bind(key)).await?;
+        enroll()?;
+        let restore = sqlx::query("UPDATE sites SET billed_from_ms = $1, ended_ms = $2 WHERE key = $3");
+        store.execute(restore.bind(from_ms).bind(ended_ms).bind(key)).await?;
+        Ok(())
     }
 
     /// Opens the stream of whoever holds a claim, and ends the one before. Entries are numbered from `outbox_base` on since the
@@ -100,5 +137,14 @@ impl SiteStream {
         now: Millis,
     ) -> Result<u64, LinkError> {
         Ok(self.store.store_batch(self.holder, first_seq, entries, now).await?.through)
+    }
+
+    /// Checks in at the time that `last` names, and ends the stream.
+    ///
+    /// # Errors
+    /// When another stream has replaced this one, or the store fails.
+    pub async fn close(self, last: &CheckIn) -> Result<(), LinkError> {
+        self.store.check_in(self.holder, last, Millis(last.at_ms)).await?;
+        Ok(self.store.remove_link(self.holder).await?)
     }
 }

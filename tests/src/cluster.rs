@@ -479,11 +479,16 @@ impl TestCluster {
 
     /// Adds a site, enrols the cluster and waits until the link is up.
     pub fn enroll(&self, site: &str) -> Result<()> {
+        self.enroll_by(&["site", "add", site])
+    }
+
+    /// The same with the code that this command of `quire-admin` prints.
+    pub fn enroll_by(&self, command: &[&str]) -> Result<()> {
         let admin = self.admin.as_ref().context("no Web Admin runs")?;
-        let said = self.quire_admin(&["site", "add", site])?.ok()?;
+        let said = self.quire_admin(command)?.ok()?;
         let field = |name: &str| {
             let line = said.lines().find_map(|line| line.trim().strip_prefix(name)).map(str::trim);
-            line.with_context(|| format!("`site add` printed no `{name}`: {said}"))
+            line.with_context(|| format!("{command:?} printed no `{name}`: {said}"))
         };
         let code = self.scratch("enrolment.code");
         std::fs::write(&code, field("code:")?).context("write the code")?;

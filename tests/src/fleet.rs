@@ -62,6 +62,9 @@ pub struct FleetSpec {
     /// Allow addresses outside 127.0.0.0/8; they must be this machine's or container's own.
     #[arg(long)]
     pub any_address: bool,
+    /// The printers' models in turn, as indices into [`PRINTERS`]; empty for all.
+    #[arg(skip)]
+    pub models: &'static [usize],
     /// Printers with faults.
     #[command(flatten)]
     pub faults: FleetFaults,
@@ -101,6 +104,7 @@ impl Default for FleetSpec {
             community: "public".to_owned(),
             seed: 1,
             any_address: false,
+            models: &[],
             faults: FleetFaults::default(),
         }
     }
@@ -149,7 +153,8 @@ impl FleetSpec {
             .zip(addresses)
             .map(|((printer, n), address)| {
                 if printer {
-                    let kind = n % PRINTERS.len();
+                    let chosen = n.checked_rem(self.models.len()).map(|at| self.models[at]);
+                    let kind = chosen.unwrap_or(n) % PRINTERS.len();
                     let behaviour = self.faults.behaviour(n);
                     FleetDevice::printer(address, &PRINTERS[kind], &tables[kind], behaviour, &manner)
                 } else {

@@ -1,7 +1,7 @@
 //! `quire-demo`, the program behind `make demo`: a whole cluster on this machine's loopback addresses.
 //!
-//! It starts simulated printers, three nodes and a Web Admin, enrols the cluster and starts discovery. Ctrl-C
-//! removes everything.
+//! It starts simulated printers and three nodes. Once these have found the printers, it fills a Web Admin with
+//! their simulated history, and enrols the cluster as the site of that history. Ctrl-C removes everything.
 //!
 //! It must not need root, must touch nothing outside 127.0.0.0/8 and its own temporary directory, and must
 //! leave no process behind however it ends.
@@ -9,11 +9,16 @@
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
+use quire_admin::store::AdminStore;
 use quire_tests::cluster::{Ports, Programs, TestCluster, settings};
 use quire_tests::fleet::{Fleet, FleetSpec};
-use quire_tests::process::{interrupt, interrupted};
+use quire_tests::history::demo::{DEMO_SITE, load_demo};
+use quire_tests::history::{DEALER_MODELS, HistoryPrinter, read_fleet};
+use quire_tests::process::{interrupt, interrupted, wait};
+use std::fs::DirBuilder;
 use std::io::{IsTerminal, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
@@ -24,6 +29,10 @@ const LOOK: Duration = Duration::from_millis(500);
 const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+const USER: &str = "demo@example.com";
+/// Further printers are new to the Web Admin, which bounds the time until the demo is ready.
+const MAX_PRINTERS_WITH_HISTORY: usize = 200;
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A whole cluster on this machine: simulated printers, three nodes, a Web Admin. Ctrl-C ends it.
 #[derive(Debug, Parser)]
@@ -33,10 +42,10 @@ struct Options {
     #[arg(long, default_value = "127.2.0.1")]
     base: Ipv4Addr,
     /// Simulated printers.
-    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u16).range(1..=4000))]
+    #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=4000))]
     printers: u16,
     /// Simulated devices that are no printers.
-    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(0..=4000))]
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(0..=4000))]
     others: u16,
     /// UDP port of the simulated devices.
     #[arg(long, default_value_t = 1161)]
@@ -44,14 +53,16 @@ struct Options {
     /// First of 14 TCP ports on 127.0.0.1: the Web Admin's console, the nodes' consoles, and 10 higher what they listen on.
     #[arg(long, default_value_t = 8400, value_parser = clap::value_parser!(u16).range(1..=65000))]
     first_port: u16,
+    /// Days of simulated history.
+    #[arg(long, default_value_t = 122, value_parser = clap::value_parser!(u32).range(0..=730))]
+    days: u32,
+    /// Start only the Web Admin with its history, and no cluster.
+    #[arg(long)]
+    history_only: bool,
     /// End by itself after this many seconds.
     #[arg(long = "for", value_name = "SECONDS")]
     seconds: Option<u64>,
 }
-
-/// One printer in eight is nearly out of toner or ink.
-const RULES: &str = "\n[[alert]]\nname = \"low toner or ink\"\n\
-    when = '(supply.kind == \"toner\" || supply.kind == \"ink\") && supply.percent < 10'\nnotify = [\"upstream\"]\n";
 
 fn main() -> ExitCode {
     let options = Options::parse();
@@ -110,6 +121,7 @@ fn demo(options: &Options) -> Result<()> {
         printers: options.printers.into(),
         others: options.others.into(),
         per_net: 16,
+        models: DEALER_MODELS,
         ..FleetSpec::default()
     };
     let fleet = Fleet::start(&spec).context("start the simulated devices (is another demo running?)")?;
@@ -134,14 +146,36 @@ fn run(
     options: &Options,
     started: Instant,
 ) -> Result<()> {
-    let (first, others) = NAMES.split_first().context("no node")?;
-    cluster.init(first)?;
-    for name in others {
-        cluster.join(name)?;
+    let runtime = tokio::runtime::Runtime::new().context("start a runtime")?;
+    // Before any node reads them, so that no counter of the history is above a node's first.
+    let mut printers = runtime.block_on(read_fleet(fleet, spec, options.days))?;
+    printers.truncate(MAX_PRINTERS_WITH_HISTORY);
+    if !options.history_only {
+        cluster.form(&NAMES)?;
+        cluster.apply(&settings(&[&segment(fleet)?], spec.port, 2000))?;
+        take_device_ids(cluster, &mut printers)?;
     }
-    cluster.start_admin()?;
-    cluster.enroll("demo")?;
-    cluster.apply(&(settings(&[&segment(fleet)?], spec.port, 2000) + RULES))?;
+    print_line(&format!("history    simulating {} days of two customers", options.days))?;
+    let (loading, data) = (Instant::now(), cluster.scratch("admin"));
+    DirBuilder::new().mode(0o700).create(&data).context("make the Web Admin's directory")?;
+    let [_, second, third, fourth] = spec.base.octets();
+    let spare = Ipv4Addr::new(127, second ^ 64, third, fourth);
+    runtime.block_on(async {
+        let store = AdminStore::open(&data, None).await?;
+        let load = load_demo(&store, printers, !options.history_only, spare, options.days);
+        let site = tokio::select! {
+            site = load => site.context("simulate the history")?,
+            () = until_interrupted() => bail!("interrupted"),
+        };
+        print_line(&format!("history    stored in {:.1} s", loading.elapsed().as_secs_f64()))?;
+        cluster.start_admin()?;
+        if !options.history_only {
+            site.hand_over(|| cluster.enroll_by(&["site", "code", DEMO_SITE])).await?;
+        }
+        store.close().await;
+        Ok(())
+    })?;
+    let password = add_user(cluster)?;
     for node in cluster.nodes() {
         print_line(&format!(
             "node {}    console http://{}  pid {}  data {}",
@@ -153,9 +187,44 @@ fn run(
     }
     if let Some(admin) = cluster.admin() {
         print_line(&format!("Web Admin  console http://{}  data {}", admin.console, admin.data.display()))?;
+        print_line(&format!(
+            "           to change something, log in as {USER} with the password in {password}"
+        ))?;
     }
     print_line(&format!("ready after {:.1} s; Ctrl-C ends it", started.elapsed().as_secs_f64()))?;
     watch(cluster, fleet.printers().count() as u64, options.seconds)
+}
+
+async fn until_interrupted() {
+    while !interrupted() {
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+/// Waits until the cluster has found these printers, and gives them the cluster's ids.
+fn take_device_ids(cluster: &TestCluster, printers: &mut [HistoryPrinter]) -> Result<()> {
+    wait("the cluster to find the printers", DISCOVERY_TIMEOUT, || {
+        let devices = cluster.list(&["devices"])?;
+        for printer in printers.iter_mut() {
+            let address = printer.address.ip().to_string();
+            let device = devices.iter().find(|device| device["address"] == address.as_str());
+            let text = |key: &str| Some(device?[key].as_str()?.to_owned());
+            (printer.id, printer.zone) =
+                text("id").zip(text("zone")).with_context(|| format!("not {address}"))?;
+        }
+        Ok(())
+    })
+}
+
+/// Adds an admin with a random password, and returns the file that holds it.
+fn add_user(cluster: &TestCluster) -> Result<String> {
+    let file = cluster.scratch("admin").join("demo-password");
+    std::fs::write(&file, format!("{:016x}\n", rand::random::<u64>())).context("write the password")?;
+    let file = file.display().to_string();
+    cluster
+        .quire_admin(&["user", "add", USER, "--role", "admin", "--password", &format!("@{file}")])?
+        .ok()?;
+    Ok(file)
 }
 
 /// The smallest prefix that holds every simulated device.

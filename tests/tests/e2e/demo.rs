@@ -1,15 +1,20 @@
-//! Tests of `quire-demo` from the user's side. It finds its printers, cleans up however it is ended, and
-//! names a port that is in use.
+//! Tests of `quire-demo` from the user's side. It finds its printers, continues their history, cleans up however it
+//! is ended, and names a port that is in use.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use quire_tests::cluster::Programs;
+use quire_tests::history::demo::DEMO_SITE;
+use quire_tests::history::{days_before, now};
 use quire_tests::process::{ChildProcess, free_udp_port, run, wait};
+use serde_json::Value;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+/// Enough for a final month on any day.
+const HISTORY_DAYS: u32 = 40;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A first port with all 14 free a moment ago, in a range of the test's own. Above 32767 the kernel gives ports
@@ -22,10 +27,11 @@ fn first_port(net: u8) -> Result<u16> {
 }
 
 /// A small demo, with the third octets of its devices' addresses to itself.
-fn arguments(net: u8) -> Result<Vec<String>> {
+fn arguments(net: u8, days: u32) -> Result<Vec<String>> {
     let base = Ipv4Addr::new(127, 28, net, 1);
     let (port, first) = (free_udp_port(base.into())?, first_port(net)?);
-    let line = format!("--base {base} --port {port} --first-port {first} --printers 20 --others 5");
+    let line =
+        format!("--base {base} --port {port} --first-port {first} --printers 20 --others 5 --days {days}");
     Ok(line.split(' ').map(str::to_owned).collect())
 }
 
@@ -61,7 +67,7 @@ fn found_everything(log: &Path, arguments: &[String]) -> Result<ChildProcess> {
 #[test]
 fn a_demo_ends_without_a_trace_and_starts_again() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let arguments = arguments(0)?;
+    let arguments = arguments(0, 0)?;
     for (n, signal) in [Signal::SIGINT, Signal::SIGTERM].into_iter().enumerate() {
         let mut demo = found_everything(&dir.path().join(n.to_string()), &arguments)?;
         let place = directory(&demo.log())?;
@@ -80,11 +86,52 @@ fn a_demo_ends_without_a_trace_and_starts_again() -> Result<()> {
     Ok(())
 }
 
+/// Checks that the running printers continue their simulated history, and what a user finds of it.
+fn check_history(place: &Path) -> Result<()> {
+    let data = place.join("admin").display().to_string();
+    let admin = |args: &[&str]| {
+        let line = [&["--data-dir", &data], args, &["--format", "json"]].concat();
+        run(&Programs::find()?.path("quire-admin"), &line, TIMEOUT)
+    };
+    let ready_at = now().rfc3339();
+    let devices = wait("a reading of each running printer", TIMEOUT, || {
+        let devices = admin(&["devices", "--site", DEMO_SITE])?.json()?;
+        let is_live = |device: &Value| device["metered_at"].as_str() > Some(ready_at.as_str());
+        ensure!(devices.len() == 20 && devices.iter().all(is_live), "{devices:?}");
+        Ok(devices)
+    })?;
+    let since = &days_before(now(), HISTORY_DAYS + 1).rfc3339()[..10];
+    let until = (jiff::Timestamp::now() + jiff::SignedDuration::from_hours(1)).to_string();
+    let usage = admin(&["usage", "--site", DEMO_SITE, "--from", since, "--to", &until])?.json()?;
+    ensure!(usage.len() == devices.len(), "{usage:?}");
+    let is_unclassified =
+        |line: &&Value| line["used"]["unclassified"].as_i64().is_some_and(|pages| pages != 0);
+    ensure!(usage.iter().filter(is_unclassified).count() == 2, "all but two have mono and colour: {usage:?}");
+    for line in &usage {
+        let [start, end, used] = ["start", "end", "used"].map(|key| line[key]["total"].as_u64());
+        ensure!(
+            used > Some(0) && used == end.zip(start).map(|(end, start)| end - start),
+            "a reset or jump: {line}"
+        );
+    }
+    let month = &days_before(now(), 36).rfc3339()[..7];
+    let bill = admin(&["usage", "--site", DEMO_SITE, "--month", month])?;
+    ensure!(bill.stderr.contains("final") && !bill.stderr.contains("not final"), "{bill:?}");
+    ensure!(bill.clone().json()?.iter().any(|line| line["equipment_id"].is_string()), "{bill:?}");
+    let customers = admin(&["customer", "list"])?.json()?;
+    let is_marked = |customer: &Value| customer["customer"].to_string().contains("(simulated)");
+    ensure!(customers.len() == 2 && customers.iter().all(is_marked), "{customers:?}");
+    ensure!(admin(&["supplies"])?.json()?.iter().any(|supply| supply["days_left"].as_f64() > Some(0.0)));
+    ensure!(admin(&["alerts"])?.json()?.iter().any(|alert| alert["name"] == "printer silent"));
+    Ok(())
+}
+
 #[test]
-fn a_demo_that_is_killed_takes_its_processes_with_it() -> Result<()> {
+fn a_demo_continues_its_history_and_takes_its_processes_with_it_when_killed() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let demo = found_everything(&dir.path().join("log"), &arguments(16)?)?;
+    let demo = found_everything(&dir.path().join("log"), &arguments(16, HISTORY_DAYS)?)?;
     let place = directory(&demo.log())?;
+    check_history(&place)?;
     demo.signal(Signal::SIGKILL);
     wait("its processes to end", TIMEOUT, || {
         ensure!(users_of(&place).is_empty(), "{:?} run", users_of(&place));
@@ -96,7 +143,7 @@ fn a_demo_that_is_killed_takes_its_processes_with_it() -> Result<()> {
 
 #[test]
 fn a_taken_port_is_named() -> Result<()> {
-    let mut arguments = arguments(32)?;
+    let mut arguments = arguments(32, 0)?;
     let at = arguments.iter().position(|arg| arg == "--first-port").context("no first port")? + 1;
     let first: u16 = arguments[at].parse()?;
     let taken = TcpListener::bind((HOST, first + 12))?;

@@ -1,0 +1,106 @@
+//! The demo's two customers with their four sites. Every name says that it is simulated.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use anyhow::Result;
+use quire_admin::sim::{self, EnrolledSite};
+use quire_admin::store::AdminStore;
+
+use super::{HistoryPrinter, HistorySite, days_before, import_contracts, now, past_printers};
+
+/// The site of the demo's running cluster.
+pub const DEMO_SITE: &str = "Head office (simulated)";
+const CUSTOMERS: [&str; 2] = ["Alder Logistics (simulated)", "Birch Health (simulated)"];
+
+/// A site without a cluster.
+struct PastSite {
+    customer: &'static str,
+    name: &'static str,
+    /// Days since it last checked in.
+    absent_days: u32,
+    /// One for each printer.
+    locations: &'static [&'static str],
+}
+
+const PAST_SITES: [PastSite; 3] = [
+    PastSite {
+        customer: CUSTOMERS[0],
+        name: "Warehouse (simulated)",
+        absent_days: 2,
+        locations: &["Goods in", "Dispatch", "Customs desk", "Shift office"],
+    },
+    PastSite {
+        customer: CUSTOMERS[1],
+        name: "Clinic (simulated)",
+        absent_days: 0,
+        locations: &["Reception", "Ward 1", "Ward 2", "Radiology", "Pharmacy", "Accounts", SILENT_AT, NEW_AT],
+    },
+    PastSite {
+        customer: CUSTOMERS[1],
+        name: "Laboratory (simulated)",
+        absent_days: 0,
+        locations: &["Sample intake", "Reports", "Library", "Office 12"],
+    },
+];
+/// The location of the printer that stopped answering, and how many days ago.
+const SILENT_AT: &str = "Archive";
+const SILENT_DAYS: u32 = 9;
+/// The location of the printer that was found last, and how many days ago.
+const NEW_AT: &str = "Ward 3";
+const NEW_DAYS: u32 = 3;
+
+/// Fills an empty Web Admin with `days` of history, and makes the bills final that are due. Returns [`DEMO_SITE`],
+/// whose printers are `printers`. The other printers run from `spare` on for a moment.
+///
+/// # Errors
+/// When a printer cannot be read, or the store fails.
+pub async fn load_demo(
+    store: &AdminStore,
+    printers: Vec<HistoryPrinter>,
+    is_continued: bool,
+    spare: Ipv4Addr,
+    days: u32,
+) -> Result<EnrolledSite> {
+    let count = PAST_SITES.iter().map(|site| site.locations.len()).sum();
+    let mut others = past_printers(spare, count, days).await?.into_iter();
+    let (began, now) = (days_before(now(), days + SILENT_DAYS), now());
+    sim::rename_default_customer(store, CUSTOMERS[0]).await?;
+    store.add_customer(CUSTOMERS[1], began).await?;
+
+    let (customer, name) = (CUSTOMERS[0].to_owned(), DEMO_SITE.to_owned());
+    let mut sites = vec![HistorySite { customer, name, printers, connected: (began, now), is_continued }];
+    for (network, site) in (1..).zip(&PAST_SITES) {
+        let last_seen = days_before(now, site.absent_days);
+        let mut printers = Vec::new();
+        for ((host, location), mut printer) in (11..).zip(site.locations).zip(&mut others) {
+            printer.address = SocketAddr::from(([10, 20, network, host], 161));
+            printer.latest.facts.location = Some((*location).to_owned());
+            printer.seen = match *location {
+                SILENT_AT => (printer.seen.0, days_before(now, SILENT_DAYS)),
+                NEW_AT => (days_before(now, NEW_DAYS), now),
+                _ => (printer.seen.0, last_seen),
+            };
+            printers.push(printer);
+        }
+        let (customer, name) = (site.customer.to_owned(), site.name.to_owned());
+        sites.push(HistorySite {
+            customer,
+            name,
+            printers,
+            connected: (began, last_seen),
+            is_continued: false,
+        });
+    }
+
+    let head_office = sites[0].load(store).await?;
+    for site in &sites[1..] {
+        site.load(store).await?;
+    }
+    let known = sites.iter().flat_map(|site| &site.printers);
+    let known: Vec<_> =
+        known.filter(|printer| printer.latest.facts.location.as_deref() != Some(NEW_AT)).collect();
+    import_contracts(store, &known).await?;
+    while store.finalize_month(now).await? {}
+    store.refresh_supplies(now).await?;
+    Ok(head_office)
+}

@@ -1,0 +1,106 @@
+//! Simulated months of a dealer's sites, for the demo and the dealer benchmark.
+//!
+//! The node's reader takes one real reading from each simulated printer. `printer` computes the days before it,
+//! `site` stores them through the Web Admin's intake, and `demo` has the demo's customers.
+
+pub mod demo;
+mod printer;
+mod site;
+
+use std::fmt::Write as _;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, anyhow};
+use futures::{StreamExt as _, TryStreamExt as _};
+use quire_admin::equipment::sheet::read_sheet;
+use quire_admin::store::AdminStore;
+use quire_node::device::script::{ProfileRegistry, apply_profiles};
+use quire_node::device::web::WebReadOptions;
+use quire_node::snmp::{Credential, RetryPolicy, Snmp, SnmpOptions};
+use quire_proto::id::{ANY_ZONE, DeviceId, Millis};
+
+pub use self::printer::HistoryPrinter;
+pub use self::site::HistorySite;
+use crate::fleet::{Fleet, FleetSpec};
+use crate::process::free_udp_port;
+
+/// The models of a dealer's fleet, as indices into [`crate::models::PRINTERS`]. One in ten is a colour device that
+/// reports no colour counter, so its pages are unclassified.
+pub const DEALER_MODELS: &[usize] = &[1, 0, 9, 6, 8, 10, 5, 11, 14, 1, 13, 9, 0, 8, 2, 6, 3, 1, 10, 9];
+const CONCURRENT_READS: usize = 16;
+/// One printer in this many is not managed.
+const UNMANAGED_EVERY: usize = 12;
+
+/// The wall clock.
+#[must_use]
+pub fn now() -> Millis {
+    Millis(u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0))
+}
+
+/// The time so many days before another.
+#[must_use]
+pub fn days_before(time: Millis, days: u32) -> Millis {
+    Millis(time.0.saturating_sub(u64::from(days) * printer::DAY_MS))
+}
+
+/// Reads every printer of a fleet as a node does, and gives each a history of `days`.
+///
+/// # Errors
+/// When a printer does not answer.
+pub async fn read_fleet(fleet: &Fleet, spec: &FleetSpec, days: u32) -> Result<Vec<HistoryPrinter>> {
+    let options = SnmpOptions { rate: 0, find_engines: false, ..SnmpOptions::default() };
+    let snmp = Snmp::bind(options).await.context("open the SNMP sockets")?;
+    let community = Arc::new(Credential::v2c(&spec.community).context("make a credential")?);
+    let (profiles, no_pages) = (ProfileRegistry::built_in(), WebReadOptions::default());
+    let read = async |address: SocketAddr| {
+        let mut outcome = quire_node::device::read(
+            &snmp,
+            address,
+            &community,
+            None,
+            RetryPolicy::Normal,
+            profiles.profiles(),
+        )
+        .await;
+        apply_profiles(&profiles, &snmp, address, &community, &no_pages, &mut outcome).await;
+        let latest = *outcome.reading.with_context(|| format!("the printer at {address} does not answer"))?;
+        let (id, at) = (DeviceId::from_evidence(&address.ip().to_string()).to_string(), now());
+        let (zone, seen) = (ANY_ZONE.to_owned(), (days_before(at, days), at));
+        anyhow::Ok(HistoryPrinter { id, zone, address, latest, seen, level_step: 1 })
+    };
+    let addresses = fleet.printers().map(|printer| SocketAddr::from((printer.address, spec.port)));
+    futures::stream::iter(addresses).map(read).buffered(CONCURRENT_READS).try_collect().await
+}
+
+/// Printers that exist only as a history. They run from `base` on, for one reading each. Some report levels in steps.
+///
+/// # Errors
+/// When an address is in use, or a printer does not answer.
+pub async fn past_printers(base: Ipv4Addr, printers: usize, days: u32) -> Result<Vec<HistoryPrinter>> {
+    let port = free_udp_port(base.into())?;
+    let spec = FleetSpec { base, port, printers, others: 0, models: DEALER_MODELS, ..FleetSpec::default() };
+    let mut printers = read_fleet(&Fleet::start(&spec)?, &spec, days).await?;
+    for (printer, step) in printers.iter_mut().zip([1, 10, 1, 1, 25].into_iter().cycle()) {
+        printer.level_step = step;
+    }
+    Ok(printers)
+}
+
+/// Imports a spreadsheet that gives these printers equipment IDs, except for a few that are not managed.
+///
+/// # Errors
+/// When the store fails, or does not have one of them.
+pub async fn import_contracts(store: &AdminStore, printers: &[&HistoryPrinter]) -> Result<()> {
+    let mut sheet = "Serial number,Managed,Equipment ID\n".to_owned();
+    for (n, serial) in (1..).zip(printers.iter().filter_map(|printer| printer.latest.facts.serial.as_ref())) {
+        match n % UNMANAGED_EVERY {
+            0 => writeln!(sheet, "{serial},no,")?,
+            _ => writeln!(sheet, "{serial},yes,EQ-{}", 1_000 + n)?,
+        }
+    }
+    let result =
+        store.import_equipment(&read_sheet(sheet.as_bytes()).map_err(|why| anyhow!(why))?, true).await?;
+    anyhow::ensure!(result.not_used == 0, "the import left rows out: {:?}", result.rows);
+    Ok(())
+}
